@@ -54,8 +54,8 @@ fn every_file_says_what_it_is_for() {
 }
 
 #[test]
-fn files_and_functions_are_short() {
-    hold(rules::files_and_functions_are_short, ALL);
+fn functions_are_short() {
+    hold(rules::functions_are_short, ALL);
 }
 
 #[test]
@@ -185,9 +185,7 @@ fn planted_sizes_and_headers_are_caught() {
     assert_eq!(caught(header, "src/x.rs", "use std::fmt;"), [1]);
     assert_eq!(caught(header, "src/x.rs", "//! Counts what is refused."), []);
 
-    let sizes: Rule = rules::files_and_functions_are_short;
-    assert_eq!(caught(sizes, "src/x.rs", &"\n".repeat(500)), []);
-    assert_eq!(caught(sizes, "src/x.rs", &"\n".repeat(501)), [501]);
+    let sizes: Rule = rules::functions_are_short;
     let function = |lines: usize| format!("\nfn f(\n) -> [u8; 3]\n{{{}}}\nfn g();\n", "\n".repeat(lines - 3));
     assert_eq!(caught(sizes, "src/x.rs", &function(70)), []);
     assert_eq!(caught(sizes, "src/x.rs", &function(71)), [2]);

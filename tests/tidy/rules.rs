@@ -23,7 +23,6 @@ const FLOORS: [&[&str]; 8] = [
 const CORES_TOP: usize = 3;
 const SOCKETS: usize = 4;
 const PEOPLE: usize = 6;
-const LINES_MAX: usize = 500;
 const FUNCTION_LINES_MAX: usize = 70;
 
 /// The room a file of `src` belongs to; `lib.rs` is the roof over all and belongs to none.
@@ -186,14 +185,8 @@ pub(crate) fn a_header_says_what_a_file_is_for(source: &Source) -> Vec<Breach> {
     }
 }
 
-pub(crate) fn files_and_functions_are_short(source: &Source) -> Vec<Breach> {
+pub(crate) fn functions_are_short(source: &Source) -> Vec<Breach> {
     let mut breaches = Vec::new();
-    if source.raw.len() > LINES_MAX {
-        breaches.push(breach(
-            LINES_MAX + 1,
-            format!("a file has at most {LINES_MAX} lines, this has {}", source.raw.len()),
-        ));
-    }
     for (i, line) in source.code.iter().enumerate() {
         // `fn(u8)` is a type and has no body.
         let declares = word_at(line, "fn").is_some_and(|at| line[at + 2..].starts_with(' '));

@@ -1,13 +1,11 @@
 //! Nodes with a data directory, as processes that are killed: what was acknowledged is there afterwards, what was deleted is not, and who may not use a directory is told so.
 //! What disks do wrong is tested in `src/disk/tests.rs`; `tests/show/kill_all.py` does this for longer.
 
-mod running;
-
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use running::{Node, connect, refused, tell, until};
+use crate::running::{Node, connect, refused, tell, until};
 
 const QUICK: [&str; 4] = ["--heartbeat-interval", "100", "--failure-timeout", "1000"];
 
@@ -261,7 +259,8 @@ fn values_that_leave_memory_are_read_from_the_disk_and_survive() {
     assert_eq!(tell(&node.main, "SET k7 short\r\nDEL k7\r\n", 2), "+OK\r\n:1\r\n");
     set(&node, 7..8, 1);
     let page = node.http("GET", "/metrics").1;
-    let metric = |name: &str| *running::parse_metrics(&page).get(name).unwrap_or_else(|| panic!("{name}: {page}"));
+    let metric =
+        |name: &str| *crate::running::parse_metrics(&page).get(name).unwrap_or_else(|| panic!("{name}: {page}"));
     assert!(metric("trellis_cold_values_written_total") > 3_000.0 && metric("trellis_evicted_keys_total") == 0.0);
     assert!(metric("trellis_memory_bytes") < 3e6);
     kill(node);

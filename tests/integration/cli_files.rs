@@ -1,12 +1,10 @@
 //! What `trellis-cli` reads and writes besides its command line: files of keys, and lines for its prompt. Against one node and against three;
 //! what else it does is in `cli.rs`.
 
-mod running;
-
 use std::io::Write;
 use std::process::{Output, Stdio};
 
-use running::{Node, program, tell};
+use crate::running::{Node, program, tell};
 
 /// Runs a command against a server, with something on standard input.
 fn cli_with(server: &str, args: &[&str], input: &[u8]) -> Output {

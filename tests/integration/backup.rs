@@ -1,8 +1,6 @@
 //! `trellis-cli backup` and `restore` with real nodes: what a cluster under load had taken is found again in one of another size. What the files are is tested
 //! beside `src/bin/trellis-cli/archive.rs`.
 
-mod running;
-
 use std::future::IntoFuture;
 use std::path::Path;
 use std::process::Output;
@@ -12,8 +10,8 @@ use std::time::Duration;
 use serde_json::Value as Json;
 use tokio::runtime::Runtime;
 
-use running::cli::{cli, cli_with};
-use running::{Node, tell, until};
+use crate::running::cli::{cli, cli_with};
+use crate::running::{Node, tell, until};
 use trellis::client::{Client, Error, Level, Lifetime};
 
 /// Keys written before the backup begins.

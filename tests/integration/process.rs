@@ -1,7 +1,5 @@
 //! The `trellis` process as a user or a supervisor meets it: its first line, its exit codes, its sockets, its admin pages.
 
-mod running;
-
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, UdpSocket};
@@ -9,7 +7,7 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::time::Duration;
 
-use running::{DEADLINE, Node, connect, harm, parse_metrics, refused, tell, until};
+use crate::running::{DEADLINE, Node, connect, harm, parse_metrics, refused, tell, until};
 use serde_json::Value as Json;
 use trellis::base::id::NodeId;
 use trellis::base::slot::Slot;

@@ -1,8 +1,6 @@
 //! How many copies there are, on nodes as processes: another number by a restart of one node after the other, under quorum writes, and copies of
 //! everything everywhere. What becomes of it amid faults is the simulation's to show.
 
-mod running;
-
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
@@ -12,7 +10,7 @@ use std::thread::JoinHandle;
 
 use trellis::base::slot::Partition;
 
-use running::{DEADLINE, Node, tell, until};
+use crate::running::{DEADLINE, Node, tell, until};
 
 /// Keys that are written again and again.
 const KEYS: usize = 500;

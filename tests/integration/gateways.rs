@@ -1,12 +1,10 @@
 //! Members that own nothing, as processes: they answer for every key, be they the first that others join, one that died and is back, or one that gave up its
 //! share for a while.
 
-mod running;
-
 use serde_json::Value as Json;
 
-use running::cli::{cli, expect};
-use running::{Node, tell, until};
+use crate::running::cli::{cli, expect};
+use crate::running::{Node, tell, until};
 
 const KEYS: usize = 300;
 

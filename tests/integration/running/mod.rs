@@ -1,8 +1,6 @@
 //! Real nodes as processes, for tests: started on free ports, waited for by what they say, stopped by signal. Every wait
 //! is for an event or a change, with a deadline; `until` looks again and again, for what tells nobody when it changes.
 
-#![allow(dead_code, reason = "each test program uses its part")]
-
 pub(crate) mod cli;
 
 use std::collections::BTreeMap;

@@ -1,11 +1,9 @@
 //! The memcached port of real nodes: pipelines, silence where it is asked for, what is refused, and the same keys through every door.
 
-mod running;
-
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 
-use running::{Node, connect, refused, until};
+use crate::running::{Node, connect, refused, until};
 
 fn node(args: &[&str]) -> Node {
     Node::start(&[&["0", "--memcached-port", "0"], args].concat())

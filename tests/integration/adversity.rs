@@ -1,8 +1,6 @@
 //! Nodes as processes whose surroundings are not as they should be: logs nobody reads, few descriptors, many clients, one that asks for
 //! too much. Not a test of the network between them, which the simulation has.
 
-mod running;
-
 use std::cell::RefCell;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
@@ -10,7 +8,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use running::{Node, connect, harm, parse_metrics, refused_logging_to, refused_with_files, tell, until};
+use crate::running::{Node, connect, harm, parse_metrics, refused_logging_to, refused_with_files, tell, until};
 
 /// What a supervisor grants a node to stop.
 const STOP_TIME_MAX: Duration = Duration::from_secs(10);

@@ -1,9 +1,7 @@
 //! The Rust client against real nodes: what it promises while one is killed, stopped or joins, and what it says of those who are no nodes.
 
-mod running;
-
 #[allow(dead_code, reason = "a test is no program")]
-#[path = "../examples/client.rs"]
+#[path = "../../examples/client.rs"]
 mod example;
 
 use std::collections::BTreeSet;
@@ -12,10 +10,10 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
+use crate::running::{Node, until};
 use bytes::{Bytes, BytesMut};
 use futures_util::TryStreamExt;
 use futures_util::future::join_all;
-use running::{Node, until};
 use trellis::base::op::{Act, OpRef};
 use trellis::base::reply::ReplyKind;
 use trellis::client::{Applied, Client, Error, ErrorKind, Level, Lifetime, Options, Value};
@@ -40,7 +38,7 @@ async fn connect(nodes: &[Node]) -> Client {
 /// One counter of a node's metrics.
 fn counter(node: &Node, name: &str) -> f64 {
     let (_, page) = node.http("GET", "/metrics");
-    let samples = running::parse_metrics(&page);
+    let samples = crate::running::parse_metrics(&page);
     let found = samples.iter().find(|(series, _)| series.split('{').next() == Some(name));
     found.map_or_else(|| panic!("no {name}:\n{page}"), |(_, value)| *value)
 }
@@ -210,7 +208,7 @@ fn counts_are_exact_while_a_node_is_killed_and_another_joins() {
             async move {
                 let began = Instant::now();
                 while value_of(&client).await < from + 200 {
-                    assert!(began.elapsed() < running::DEADLINE, "the counter stands still");
+                    assert!(began.elapsed() < crate::running::DEADLINE, "the counter stands still");
                 }
                 value_of(&client).await
             }
@@ -225,7 +223,7 @@ fn counts_are_exact_while_a_node_is_killed_and_another_joins() {
         let joined = nodes[2].main.clone();
         let began = Instant::now();
         while !client.members().contains(&joined) {
-            assert!(began.elapsed() < running::DEADLINE, "the client does not learn of the new node");
+            assert!(began.elapsed() < crate::running::DEADLINE, "the client does not learn of the new node");
             client.get("x").await.unwrap();
         }
         grows_from(reached).await;
@@ -294,7 +292,7 @@ struct Wire(TcpStream, BytesMut);
 
 impl Wire {
     fn to(address: &str) -> Self {
-        let mut wire = Self(running::connect(address), BytesMut::new());
+        let mut wire = Self(crate::running::connect(address), BytesMut::new());
         wire.0.write_all(&PREFACE).expect("the node reads");
         wire.say(&Message::Hello(Hello { cluster: "trellis", peer: None }));
         assert!(matches!(frame::decode(&wire.hear().expect("a welcome")), Ok(Message::Welcome(_))));
@@ -385,7 +383,7 @@ fn any_node_passes_on_what_a_client_could_not_bring_to_its_coordinator_and_count
 /// Takes a connection of a client as a node would, and answers its question for routes: all keys are served where nobody listens.
 fn greet_as_node(listener: &TcpListener) -> Wire {
     let (mut stream, _) = listener.accept().expect("a connection");
-    stream.set_read_timeout(Some(running::DEADLINE)).expect("a positive time");
+    stream.set_read_timeout(Some(crate::running::DEADLINE)).expect("a positive time");
     stream.read_exact(&mut [0; PREFACE.len()]).expect("a preface");
     let mut wire = Wire(stream, BytesMut::new());
     assert!(matches!(frame::decode(&wire.hear().expect("a hello")), Ok(Message::Hello(_))));

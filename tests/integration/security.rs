@@ -1,10 +1,7 @@
 //! Who is let in and who is not: real nodes with passwords, users and keys, asked by those who have them and attacked by those who don't. What an
 //! attack may try is in `docs/SECURITY.md`; each line of its list is a test here or beside the code that it names.
 
-#[path = "security/keys.rs"]
 mod keys;
-mod running;
-#[path = "security/users.rs"]
 mod users;
 
 use std::io::{BufRead, BufReader, Read, Write};
@@ -13,8 +10,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use running::cli::{cli, expect};
-use running::{DEADLINE, Node, connect, parse_metrics, tell, until};
+use crate::running::cli::{cli, expect};
+use crate::running::{DEADLINE, Node, connect, parse_metrics, tell, until};
 use trellis::access::greeting::{Login, Pass};
 use trellis::access::users::hash;
 use trellis::client::{Client, ErrorKind, Options};

@@ -1,9 +1,7 @@
 //! Hints between real processes: what a member misses while it stands still is noted by those who write, and is with it soon after it goes on.
 //! What becomes of hints amid faults is the simulation's to show.
 
-mod running;
-
-use running::{Node, parse_metrics, tell, until};
+use crate::running::{Node, parse_metrics, tell, until};
 
 const KEYS: usize = 300;
 

@@ -7,9 +7,9 @@ use trellis::base::op::{Act, OpRef};
 use trellis::base::reply::Wire;
 use trellis::protocol::native::{Forward, Hello, Message, Proving};
 
-use super::running::cli::cli_with;
-use super::running::{Node, connect, tell, until};
-use super::{Secrets, native, running};
+use super::{Secrets, native};
+use crate::running::cli::cli_with;
+use crate::running::{Node, connect, tell, until};
 
 #[test]
 fn users_change_while_the_node_runs_and_lose_what_they_had() {
@@ -46,7 +46,7 @@ fn users_change_while_the_node_runs_and_lose_what_they_had() {
 #[test]
 fn an_entry_for_a_user_is_made_without_a_node() {
     let made = cli_with("user", &[b"shop", b"--right", b"read", b"--keys", b"shop:"], b"secret\n");
-    let entry = running::cli::shown(&made);
+    let entry = crate::running::cli::shown(&made);
     assert!(entry.starts_with("[shop]\n") && entry.contains("$argon2id$") && !entry.contains("secret"), "{entry}");
     let secrets = Secrets::new();
     secrets.write("users", &entry);

@@ -1,7 +1,5 @@
 //! `trellis-cli` as scripts meet it: what it prints where, and its exit codes, against one node and against three.
 
-mod running;
-
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
@@ -10,8 +8,8 @@ use std::os::unix::net::UnixStream;
 use std::process::{Output, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 
-use running::cli::{cli, cli_with, expect, row, shown};
-use running::{DEADLINE, Node, program, until};
+use crate::running::cli::{cli, cli_with, expect, row, shown};
+use crate::running::{DEADLINE, Node, program, until};
 use serde_json::Value as Json;
 
 #[test]

@@ -1,12 +1,10 @@
 //! Members that leave and that take other shares, as operators do it: `trellis-cli` against nodes as processes.
 
-mod running;
-
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
-use running::cli::{cli, cli_with, expect, shown};
-use running::{Node, program, tell, until};
+use crate::running::cli::{cli, cli_with, expect, shown};
+use crate::running::{Node, program, tell, until};
 use serde_json::Value as Json;
 
 #[test]

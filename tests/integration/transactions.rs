@@ -1,14 +1,12 @@
 //! Transactions as clients meet them: through any node, by several at once. What they must hold is atomicity where all keys have one hash tag, and
 //! that a watched key that changed stops them. Replies and errors to the letter are compared with redis-server by `tests/clients`.
 
-mod running;
-
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use running::{Node, connect, until};
+use crate::running::{Node, connect, until};
 
 /// A connection that speaks RESP2.
 struct Client(BufReader<TcpStream>);

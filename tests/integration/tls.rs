@@ -1,16 +1,14 @@
 //! TLS on every port, as nodes and clients meet it: certificates by `trellis-cli certs`, and what becomes of those who have others. Published clients are asked in
 //! `tests/clients/check_security.py`.
 
-mod running;
-
 use std::io::{Read, Write};
 use std::path::PathBuf;
 use std::process::Output;
 use std::sync::Arc;
 
+use crate::running::cli::{cli_with, shown};
+use crate::running::{DEADLINE, Node, connect, until};
 use bytes::BytesMut;
-use running::cli::{cli_with, shown};
-use running::{DEADLINE, Node, connect, until};
 use trellis::access::greeting::Pass;
 use trellis::access::keys::ClusterKeys;
 use trellis::actors::clock::Clock;
@@ -133,7 +131,7 @@ fn a_certificate_that_is_not_that_nodes_does_not_let_it_in_and_the_log_says_why(
     until("the end of its time", || (Clock::os().unix_ms() > made + 2_000).then_some(()));
     // Its own certificate is looked at before anybody sees it.
     let args = ours.node("b", "a", &[]);
-    let refused = running::refused(&args.iter().map(String::as_str).collect::<Vec<_>>());
+    let refused = crate::running::refused(&args.iter().map(String::as_str).collect::<Vec<_>>());
     assert!(String::from_utf8_lossy(&refused.stderr).contains("must name `b.member.trellis`"), "{refused:?}");
     let mut a = ours.start("a", "a", &[]);
     // Of another authority, though it knows the key of the cluster; and one whose time is over.

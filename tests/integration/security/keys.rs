@@ -2,8 +2,8 @@
 
 use std::fs::{File, read_to_string};
 
-use super::running::{Node, tell, until};
 use super::{Secrets, count};
+use crate::running::{Node, tell, until};
 
 #[test]
 fn the_key_of_a_cluster_changes_and_members_never_lose_each_other() {

@@ -1,13 +1,11 @@
 //! `trellis-bench` as scripts meet it: what it counts against a node, a cluster, and servers that stall, lie or hang up.
 
-mod running;
-
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::Output;
 use std::time::Duration;
 
-use running::{Node, program};
+use crate::running::{Node, program};
 use serde_json::Value as Json;
 
 fn bench(line: &str) -> Output {
@@ -60,7 +58,7 @@ fn every_request_is_answered_and_every_value_is_the_one_stored() {
         let (successes, failures, misses) = counts(&told(&line, 0));
         assert_eq!((successes, failures, misses > 0), (3001, 0, misses_are_likely), "{line}: {misses} misses");
     }
-    let info = running::tell(&node.main, "DBSIZE\r\n", 1);
+    let info = crate::running::tell(&node.main, "DBSIZE\r\n", 1);
     assert!(info.starts_with(':'), "{info}");
 }
 
@@ -70,7 +68,7 @@ fn loading_stores_every_key_once_and_says_so() {
     let output = bench(&format!("{} --load-only -r 1234 -c 3", node.main));
     let stdout = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success() && stdout.starts_with("server: 1234 stored in "), "{stdout}");
-    assert_eq!(running::tell(&node.main, "DBSIZE\r\n", 1), ":1234\r\n");
+    assert_eq!(crate::running::tell(&node.main, "DBSIZE\r\n", 1), ":1234\r\n");
 }
 
 #[test]
@@ -163,7 +161,7 @@ fn a_connection_that_breaks_is_counted_and_made_anew() {
 fn keys_go_to_their_owners_if_so_asked() {
     let nodes = Node::cluster(2);
     let forwarded = || -> f64 {
-        let samples = nodes.iter().map(|node| running::parse_metrics(&node.http("GET", "/metrics").1));
+        let samples = nodes.iter().map(|node| crate::running::parse_metrics(&node.http("GET", "/metrics").1));
         samples.map(|samples| samples["trellis_ops_forwarded_total"]).sum()
     };
     let common = "-r 300 -n 900 --warm-up 0 -c 4 --mix get,set --verify";

@@ -1,0 +1,1 @@
+//! Eviction and expiry in a replicated cache.

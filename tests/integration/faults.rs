@@ -1,0 +1,1 @@
+//! Hanging disks and wrong clocks.

@@ -1,0 +1,1 @@
+//! Configuration and secret files as users save them.

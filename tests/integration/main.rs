@@ -1,0 +1,29 @@
+//! Integration tests, linked as one executable. Most of them start real processes through `running`.
+
+mod adversity;
+mod backup;
+mod bench;
+mod cli;
+mod cli_files;
+mod client;
+mod copies;
+mod durable;
+mod eviction;
+mod faults;
+mod gateways;
+mod hints;
+mod imports;
+mod inputs;
+mod limits;
+mod members;
+mod memcached;
+mod options;
+mod process;
+mod restarts;
+mod running;
+mod security;
+mod settle;
+mod stock_clients;
+mod tls;
+mod transactions;
+mod upgrade;

@@ -1,0 +1,1 @@
+//! Nodes that restart or resume after a pause.

@@ -1,0 +1,1 @@
+//! Behaviour that unmodified Redis clients rely on.

@@ -1,0 +1,1 @@
+//! Compatibility with data and nodes of earlier releases.
