@@ -2,6 +2,18 @@
 //!
 //! The house has floors, each importing only lower ones; `tests/tidy` enforces it and `docs/ARCHITECTURE.md` explains it.
 
+/// Returns true if the simulator has enabled this deliberate bug, a variant of `base::plant::Plant`. Without the `sim`
+/// feature it is the constant `false`.
+macro_rules! injected_bug {
+    ($bug:ident) => {{
+        #[cfg(feature = "sim")]
+        let enabled = $crate::base::plant::Plant::$bug.is_sown();
+        #[cfg(not(feature = "sim"))]
+        let enabled = false;
+        enabled
+    }};
+}
+
 pub mod access;
 pub mod actors;
 pub mod admin;

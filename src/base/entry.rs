@@ -122,8 +122,7 @@ impl EntryRef<'_> {
     /// before a value, so that the order is total and every replica ends with the same bytes: to keep the greater commutes, associates and
     /// is idempotent.
     pub fn merge_order(&self, other: &EntryRef<'_>) -> Ordering {
-        #[cfg(feature = "sim")]
-        if super::plant::Plant::OriginBlindMerge.is_sown() {
+        if injected_bug!(OriginBlindMerge) {
             return self.version.time.cmp(&other.version.time);
         }
         self.version.cmp(&other.version).then_with(|| match (&self.body, &other.body) {

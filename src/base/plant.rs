@@ -27,11 +27,21 @@ pub enum Plant {
     EarlyTombstone = 9,
     /// A clock that fell behind is left there (`actors::node`).
     StandingClock = 10,
+    /// A node without seeds bootstraps at once, and keeps its writes when it meets an older cluster.
+    EagerBootstrap = 11,
+    /// A node coordinates requests before it has received the writes that it missed.
+    StaleCoordinator = 12,
+    /// A replica keeps an overwritten value after the other replicas have evicted the key.
+    StaleAfterEviction = 13,
+    /// Tombstones accumulate without limit while a replica is down.
+    UnboundedTombstones = 14,
+    /// Replicas do not learn which keys are read.
+    UnsharedReads = 15,
 }
 
 impl Plant {
     /// All of them, by name.
-    pub const ALL: [(&'static str, Self); 10] = [
+    pub const ALL: [(&'static str, Self); 15] = [
         ("lost-acknowledgement", Self::LostAcknowledgement),
         ("origin-blind-merge", Self::OriginBlindMerge),
         ("ignored-lease", Self::IgnoredLease),
@@ -42,6 +52,11 @@ impl Plant {
         ("counted-hint", Self::CountedHint),
         ("early-tombstone", Self::EarlyTombstone),
         ("standing-clock", Self::StandingClock),
+        ("eager-bootstrap", Self::EagerBootstrap),
+        ("stale-coordinator", Self::StaleCoordinator),
+        ("stale-after-eviction", Self::StaleAfterEviction),
+        ("unbounded-tombstones", Self::UnboundedTombstones),
+        ("unshared-reads", Self::UnsharedReads),
     ];
 
     /// Plants it, for the whole process.

@@ -163,8 +163,7 @@ impl Outbox {
 
     /// Marks a partition of which the replica has missed something.
     pub fn mark_diverged(&mut self, partition: Partition) {
-        #[cfg(feature = "sim")]
-        if crate::base::plant::Plant::DroppedHint.is_sown() {
+        if injected_bug!(DroppedHint) {
             return;
         }
         self.diverged.insert(partition);

@@ -42,8 +42,7 @@ impl Tally {
 
     /// A member did not, or can't be known to have done it.
     pub fn fail(&mut self, peer: PeerIx) -> Progress {
-        #[cfg(feature = "sim")]
-        if crate::base::plant::Plant::LostAcknowledgement.is_sown() {
+        if injected_bug!(LostAcknowledgement) {
             return self.settle(peer, 1);
         }
         self.settle(peer, 0)

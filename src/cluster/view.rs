@@ -384,9 +384,7 @@ fn claims(peers: &BTreeMap<PeerIx, Peer>, superseded: &BTreeSet<&NodeId>) -> Vec
 /// Who holds the partition, owners first.
 fn holders(partition: Partition, owners: &Peers, held: &[(PeerIx, PartitionSet)]) -> Peers {
     let here: Peers = held.iter().filter(|(_, held)| held.contains(partition)).map(|(peer, _)| *peer).collect();
-    let holds = |peer: &PeerIx| here.contains(peer);
-    #[cfg(feature = "sim")]
-    let holds = |peer: &PeerIx| holds(peer) || crate::base::plant::Plant::JoiningReader.is_sown();
+    let holds = |peer: &PeerIx| here.contains(peer) || injected_bug!(JoiningReader);
     let mut holders: Peers = owners.iter().copied().filter(holds).collect();
     holders.extend(here.iter().copied().filter(|peer| !owners.contains(peer)));
     holders
@@ -407,8 +405,7 @@ fn route(owners: &Peers, holders: &Peers, peers: &BTreeMap<PeerIx, Peer>) -> Rou
 
 /// See [`Route::mark`]: over names and incarnations, since the numbers are this process's own.
 fn mark(owners: &Peers, holders: &Peers, peers: &BTreeMap<PeerIx, Peer>) -> u32 {
-    #[cfg(feature = "sim")]
-    if crate::base::plant::Plant::EqualRoutes.is_sown() {
+    if injected_bug!(EqualRoutes) {
         return 0;
     }
     let mut lives: SmallVec<[(bool, &str, u64); 6]> = SmallVec::new();

@@ -165,8 +165,7 @@ impl Leases {
 
     /// Whether what a coordinator decided on under this ballot may still be done.
     pub fn covers(&self, key: &[u8], ballot: Version, now: UnixMs) -> bool {
-        #[cfg(feature = "sim")]
-        if crate::base::plant::Plant::IgnoredLease.is_sown() {
+        if injected_bug!(IgnoredLease) {
             return true;
         }
         let lease = self.held.peek(&self.hash.hash_one(key));

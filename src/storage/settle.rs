@@ -5,8 +5,6 @@ use super::store::Store;
 use super::table::{Settled, Table};
 use crate::base::counters::Counter;
 use crate::base::hlc::{UnixMs, Version};
-#[cfg(feature = "sim")]
-use crate::base::plant::Plant::EarlyTombstone;
 use crate::base::slot::Partition;
 
 /// Tombstones a turn drops at most: some hundred microseconds.
@@ -98,9 +96,7 @@ impl Store {
     /// Drops some of the tombstones that are settled. Whether there are more.
     pub(super) fn collect(&mut self) -> bool {
         let mut room = COLLECTED_PER_TURN;
-        let due = |table: &&mut Table| table.settled.collects;
-        #[cfg(feature = "sim")]
-        let due = |table: &&mut Table| due(table) || EarlyTombstone.is_sown();
+        let due = |table: &&mut Table| table.settled.collects || injected_bug!(EarlyTombstone);
         for table in self.tables.iter_mut().filter(due) {
             let collected = table.collect(room, &mut self.tally);
             self.counters.add(Counter::TombstonesCollected, collected as u64);

@@ -268,9 +268,7 @@ impl Table {
     /// Drops up to `limit` of the tombstones that are settled; how many.
     pub(super) fn collect(&mut self, limit: usize, tally: &mut Tally) -> usize {
         let up_to = self.settled.up_to;
-        #[cfg(feature = "sim")]
-        let early = crate::base::plant::Plant::EarlyTombstone.is_sown();
-        #[cfg(feature = "sim")]
+        let early = injected_bug!(EarlyTombstone);
         let up_to = if early { Version { time: u64::MAX, origin: u32::MAX } } else { up_to };
         let mut collected = 0;
         for segment in 0..self.segments.len() {

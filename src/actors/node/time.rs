@@ -82,8 +82,7 @@ pub(super) async fn keep(identity: Identity, clock: Clock, view: SharedView, lin
         if told.len() == 2 {
             told.extend(wall_is);
         }
-        #[cfg(feature = "sim")]
-        if crate::base::plant::Plant::StandingClock.is_sown() {
+        if injected_bug!(StandingClock) {
             continue;
         }
         if let Some(behind_ms) = median(&mut told).filter(|ahead_ms| *ahead_ms > OFF_MS_MAX as i64) {

@@ -84,8 +84,7 @@ impl Replication {
     }
 
     fn note(&mut self, peer: PeerIx, record: &RecordRef<'_>) {
-        #[cfg(feature = "sim")]
-        if crate::base::plant::Plant::DroppedHint.is_sown() {
+        if injected_bug!(DroppedHint) {
             return;
         }
         // All that a flush concerns is compared.

@@ -21,8 +21,6 @@ use tokio::sync::oneshot;
 
 use crate::base::counters::{Counter, Counters};
 use crate::base::limits::REQUEST_TIMEOUT;
-#[cfg(feature = "sim")]
-use crate::base::plant::Plant;
 use crate::base::slot::Partition;
 use crate::cluster::hints::Hints;
 use crate::cluster::link::{Finding, Moment};
@@ -182,9 +180,7 @@ impl Replication {
 
     /// What a peer was not, or may not have been, sent counts towards no level, whether or not it is noted for it.
     fn lose(&mut self, peer: PeerIx, tickets: impl IntoIterator<Item = Ticket>) {
-        let verdict = Verdict::Lost;
-        #[cfg(feature = "sim")]
-        let verdict = if Plant::CountedHint.is_sown() { Verdict::Merged } else { verdict };
+        let verdict = if injected_bug!(CountedHint) { Verdict::Merged } else { Verdict::Lost };
         for ticket in tickets {
             self.settle(ticket, peer, verdict);
         }

@@ -268,10 +268,8 @@ impl Session {
         let (depth, numbers) = (ranges.depth(), ranges.numbers()[..count].to_vec());
         let sums = SumsOf { partition: partition.0, scope, depth, ranges: numbers, sums: &ours.sums };
         let (compared, apart, _) = self.ask_apart(&Ask::Sums(sums)).await?;
-        #[cfg(feature = "sim")]
         let mut apart = apart;
-        #[cfg(feature = "sim")]
-        apart.retain(|at| depth > 4 || at % 2 == 0 || !crate::base::plant::Plant::SkippedLeaves.is_sown());
+        apart.retain(|at| depth > 4 || at % 2 == 0 || !injected_bug!(SkippedLeaves));
         walk.compared(ranges, compared.min(count), &apart, ours.entries / count.max(1))?;
         Ok(())
     }
