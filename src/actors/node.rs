@@ -24,7 +24,7 @@ use tokio::sync::Notify;
 use crate::base::notify::Classes;
 use crate::base::slot::Partition;
 use crate::cluster::gossip::{BadTiming, Gossip, GossipConfig};
-use crate::cluster::membership::Membership;
+use crate::cluster::membership::{Held, Membership};
 use crate::cluster::sync::Planner;
 use crate::config::Config;
 use crate::disk::Disk;
@@ -195,11 +195,7 @@ pub async fn start(
     let disk =
         past.map(|past| past.fill(&mut cores, world.clock, config, record())).transpose().map_err(DiskError::Open)?;
     // It begins to listen for the others now: reading a disk may take long.
-    let planner = Planner::new(world.clock.unix_ms(), has_seeds).with_rounds(world.rounds);
-    let planner = match held {
-        Some(held) => planner.returning(held.partitions, held.founding),
-        None => planner,
-    };
+    let planner = planner(config, world, has_seeds, held);
     let mut arbiters: Vec<Arbiter> = Vec::new();
     let mut home = || {
         let arbiter = world.threads.then(Arbiter::new);
@@ -261,15 +257,25 @@ pub async fn start(
         connections.push(router.send(Open(handles.clone())).await.expect("it has just been started"));
     }
     handles.connections.set(connections.clone()).unwrap_or_else(|_| unreachable!("set once, here"));
-    if has_seeds {
-        hold_until_met(&handles);
-    }
+    hold_until_met(&handles);
     let (unix, file) = unix.unzip();
     let listeners = [(Some(listener), Port::Main), (unix, Port::Main), (memcached, Port::Memcached)];
     for (listener, port) in listeners.into_iter().filter_map(|(listener, port)| Some((listener?, port))) {
         actix::spawn(accept(listener, port, connections.clone(), handles.census.clone()));
     }
     Ok(Node { handles, address, arbiters, unix: file })
+}
+
+/// The repair planner of a starting node. `held` is its claim from the data directory.
+fn planner(config: &Config, world: World, has_seeds: bool, held: Option<Held>) -> Planner {
+    let now = world.clock.unix_ms();
+    let planner = match held {
+        Some(held) => Planner::new(now, has_seeds).returning(held.partitions, held.founding),
+        // No cluster looks for a member at a port that the operating system has just chosen.
+        None if has_seeds || config.port == 0 || injected_bug!(EagerBootstrap) => Planner::new(now, has_seeds),
+        None => Planner::discovering(now),
+    };
+    planner.with_rounds(world.rounds)
 }
 
 /// The main port, for connections and datagrams, and that for memcached clients.

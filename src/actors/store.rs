@@ -24,6 +24,7 @@ use super::clock::Clock;
 use super::replication::{Replicate, Replication, ViewChanged};
 use super::router::SharedView;
 
+mod bootstrap;
 mod cold;
 mod compare;
 mod counted;
@@ -61,6 +62,8 @@ pub struct StoreActor {
     replicated: bool,
     /// Whether this node was the cluster by itself.
     sovereign: bool,
+    /// [`View::lost_bootstrap`] of the last view.
+    lost_bootstrap: Option<u64>,
     counters: Counters,
     expiry_late_ms: u64,
     /// Who wants to hear what happens to keys.
@@ -106,6 +109,7 @@ impl StoreActor {
             replication,
             replicated: false,
             sovereign: false,
+            lost_bootstrap: None,
             counters: Counters::default(),
             expiry_late_ms: 0,
             audience: None,
@@ -281,6 +285,9 @@ impl Handler<Execute> for StoreActor {
             self.counters.add(Counter::Abandoned, batch.ops.len() as u64);
             return self.kept(Executed { replies, late: true, ..Executed::default() });
         }
+        if self.lost_bootstrap.is_some() {
+            return self.kept(cold::Needs::refused(&batch, bootstrap::JOINING));
+        }
         if batch.deadline <= monotonic {
             self.counters.add(Counter::Abandoned, batch.ops.len() as u64);
             for _ in 0..batch.ops.len() {
@@ -389,6 +396,7 @@ impl Handler<Flush> for StoreActor {
         let now = self.clock.unix_ms();
         let is_too_late = now > flush.begin_by;
         if is_too_late
+            || self.lost_bootstrap.is_some()
             || self.keeper.as_ref().is_some_and(Keeper::is_failed)
             || !self.core.stamps_above(flush.above, now)
         {
@@ -409,7 +417,8 @@ impl Handler<Flush> for StoreActor {
 impl Handler<ViewChanged> for StoreActor {
     type Result = ();
 
-    fn handle(&mut self, ViewChanged(view): ViewChanged, _: &mut Self::Context) {
+    fn handle(&mut self, ViewChanged(view): ViewChanged, ctx: &mut Self::Context) {
+        self.check_bootstrap(&view, ctx);
         self.follow(&view);
     }
 }

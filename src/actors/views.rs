@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use crate::base::feature::Feature;
 use crate::base::slot::{Partition, Slot};
 use crate::cluster::leave::waits_for;
 use crate::cluster::membership::MemberState;
@@ -33,6 +34,7 @@ async fn page(handles: &Handles, path: &str) -> (u16, Value) {
         "v1/status" => (200, status(handles, &handles.report().await)),
         "v1/members" => (200, json!({ "members": members(&handles.view.load()) })),
         "v1/ring" => (200, ring(&handles.view.load())),
+        "features" => (200, json!(*handles.view.load().features)),
         "health" => health(&handles.report().await),
         "health/live" => live(&handles.report().await),
         _ => match (path.strip_prefix("v1/ring/"), path.strip_prefix("v1/plan")) {
@@ -90,6 +92,8 @@ fn status(handles: &Handles, report: &Report) -> Value {
         "node_id": handles.identity.node.as_str(),
         "cluster": handles.identity.cluster.as_str(),
         "version": env!("CARGO_PKG_VERSION"),
+        "features": features(&report.view),
+        "catching_up": report.view.standby.current().is_some(),
         "uptime_ms": report.uptime_ms,
         "state": report.state(),
         "not_ready": report.not_ready(),
@@ -108,6 +112,15 @@ fn status(handles: &Handles, report: &Report) -> Value {
         "disk": disk,
         "anti_entropy": { "last_round_ms": last_round, "divergent_keys": report.sync.divergent_keys },
     })
+}
+
+/// Whether each feature of this release is enabled, and the reason if it is not.
+fn features(view: &View) -> Value {
+    let state = |feature: Feature| {
+        let reason = view.require(feature).err().map(|error| error.to_string());
+        json!({ "enabled": reason.is_none(), "reason": reason })
+    };
+    Feature::ALL.iter().map(|(feature, name)| (*name, state(*feature))).collect()
 }
 
 fn members(view: &View) -> Vec<Value> {

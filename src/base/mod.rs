@@ -6,6 +6,7 @@ pub mod channel;
 pub mod counters;
 pub mod entry;
 pub mod eviction;
+pub(crate) mod feature;
 pub mod glob;
 pub mod hlc;
 pub mod id;

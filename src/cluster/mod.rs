@@ -3,6 +3,7 @@
 
 mod assignment;
 mod balance;
+pub(crate) mod features;
 pub mod forget;
 pub mod gossip;
 pub mod hints;
@@ -20,6 +21,7 @@ pub mod settle;
 pub mod slots;
 #[cfg(test)]
 pub(crate) mod specimen;
+pub(crate) mod standby;
 pub mod survey;
 pub mod sync;
 pub mod tally;

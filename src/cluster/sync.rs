@@ -14,6 +14,7 @@ use super::partition_set::PartitionSet;
 use super::settle::{self, SETTLE_EVERY_MS};
 use super::view::{Liveness, PeerIx, Peers, View};
 
+mod catch_up;
 mod pairs;
 mod progress;
 mod release;
@@ -23,6 +24,7 @@ mod sessions;
 mod tests;
 mod turns;
 
+pub(crate) use catch_up::Backlog;
 use pairs::{Pair, Pairs};
 pub use progress::Moving;
 pub use sessions::{PARTITIONS_PER_SESSION, REST_MS_MIN, SessionEnd};
@@ -35,6 +37,9 @@ const SETTLE_MS: u64 = 1_500;
 /// Nodes that have met most of their seeds for this long, and none that holds anything, found a cluster together. A node that can't reach
 /// its seeds founds none: it may be the one that is cut off, and two clusters of one name would both acknowledge at quorum.
 const FOUND_AFTER_MS: u64 = 10_000;
+/// How long a node without seeds listens for an existing cluster before it bootstraps one. Members probe the address of
+/// a lost member three times or more within this window.
+const DISCOVERY_MS: u64 = 700;
 /// How long an owner lets a living one before it in the partition's order claim first.
 const CLAIM_TURN_MS_MAX: u64 = 60_000;
 /// What a node holds is said at most this often, but for the last of it: every node draws its routes anew then, a millisecond in which no client
@@ -108,6 +113,9 @@ pub struct Planner {
     started_ms: UnixMs,
     seeds_met_ms: Option<UnixMs>,
     founding: Option<u64>,
+    /// End of the discovery window of a node without seeds.
+    discovery_until: Option<UnixMs>,
+    catch_up: catch_up::CatchUp,
     held: PartitionSet,
     /// What it held in a former life, and still has.
     kept: PartitionSet,
@@ -153,6 +161,8 @@ impl Planner {
         Self {
             started_ms: now,
             seeds_met_ms: None,
+            discovery_until: None,
+            catch_up: catch_up::CatchUp::default(),
             founding: (!has_seeds).then_some(now),
             held: if has_seeds { PartitionSet::EMPTY } else { PartitionSet::FULL },
             kept: PartitionSet::EMPTY,
@@ -176,6 +186,23 @@ impl Planner {
             next_round_ms: now + ROUND_EVERY_MS,
             round: None,
             last_round: None,
+        }
+    }
+
+    /// For a node without seeds that may be a restarted member: it bootstraps only if no cluster finds it first.
+    pub(crate) fn discovering(now: UnixMs) -> Self {
+        Self { discovery_until: Some(now + DISCOVERY_MS), ..Self::new(now, true) }
+    }
+
+    /// Bootstraps a cluster once the discovery window has passed and no known member has data.
+    fn end_discovery(&mut self, view: &View, now: UnixMs) {
+        let is_unheld =
+            |partition| view.route(partition).holders.is_empty() && view.route(partition).returning.is_empty();
+        if self.founding.is_none()
+            && self.discovery_until.is_some_and(|until| until <= now)
+            && Partition::all().all(is_unheld)
+        {
+            (self.founding, self.held) = (Some(self.started_ms), PartitionSet::FULL);
         }
     }
 
@@ -216,6 +243,7 @@ impl Planner {
         if view.seeds_met {
             self.seeds_met_ms.get_or_insert(now);
         }
+        self.catch_up.view_changed(view);
         self.lapse(view);
         self.bow_to_other_founding(view);
         let concerned = view.owned().union(&self.held).union(&self.kept);
@@ -257,10 +285,12 @@ impl Planner {
     /// When a node that founded a cluster meets one whose claims outweigh its own, it holds nothing any more and asks that one.
     fn bow_to_other_founding(&mut self, view: &View) {
         let claimed = view.claimed();
-        let outweighed = claimed.iter().any(|p| {
-            let holders = &view.route(p).holders;
-            !holders.is_empty() && !holders.contains(&view.me)
-        });
+        let lost = view.lost_bootstrap.is_some() && view.lost_bootstrap == self.founding;
+        let outweighed = lost
+            || claimed.iter().any(|p| {
+                let holders = &view.route(p).holders;
+                !holders.is_empty() && !holders.contains(&view.me)
+            });
         let theirs = view
             .others()
             .find(|(ix, peer)| Some(peer.member.held.founding) != self.founding && !view.held_by(*ix).is_empty());
@@ -307,6 +337,9 @@ impl Planner {
             self.foreign.remove(partition);
         }
         let asked = self.asked.remove(&(partition, peer));
+        if asked.is_some_and(|asked| asked.holds) && !came_to.incomplete {
+            self.catch_up.repaired(peer, partition);
+        }
         if let Some(pair) = self.pairs.get_mut(partition, peer) {
             // What is promised to a coordinator is not here yet, and may have been acknowledged without this node.
             pair.clean = came_to.pulled_old == 0 && !came_to.incomplete;
@@ -406,6 +439,7 @@ impl Planner {
 
     /// Claims what has been compared with everybody who might have something of it.
     fn claim(&mut self, view: &View, now: UnixMs, steps: &mut Vec<Step>) {
+        self.end_discovery(view, now);
         self.reclaim(view, now);
         // With all others silent, what they hold can't be known; the last of all members has nobody left to ask.
         let is_last = self.founding.is_some() && view.others().next().is_none();

@@ -10,13 +10,16 @@ use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
+use crate::base::feature::Feature;
 use crate::base::id::NodeId;
 use crate::base::level::Level;
 use crate::base::slot::Partition;
 
+use super::features::{FeatureTable, Unsupported};
 use super::membership::{Member, MemberState, Membership};
 use super::partition_set::PartitionSet;
 use super::ring::Ring;
+use super::standby::Standby;
 
 #[cfg(test)]
 mod tests;
@@ -166,6 +169,14 @@ pub struct View {
     pub seeds_met: bool,
     /// How often this node was forgotten in its life. What it held before that counts for nothing.
     pub lapses: u32,
+    /// Whether this node is catching up. The only mutable part, shared by all views of a node.
+    pub(crate) standby: Arc<Standby>,
+    /// The features that each member supports.
+    pub(crate) features: Arc<FeatureTable>,
+    /// The ID of the bootstrap that this node's data descends from, if another bootstrap has won over it.
+    pub(crate) lost_bootstrap: Option<u64>,
+    /// Memory-only members whose address a later process has taken. They cannot return.
+    superseded: BTreeSet<PeerIx>,
     peers: BTreeMap<PeerIx, Peer>,
     /// Those that differ: of few members many partitions have the same.
     routes: Vec<Route>,
@@ -195,6 +206,38 @@ impl View {
     /// All members but this node.
     pub fn others(&self) -> impl Iterator<Item = (PeerIx, &Peer)> {
         self.peers().filter(|(ix, _)| *ix != self.me)
+    }
+
+    /// All members that are running or may return, including this node.
+    pub(crate) fn current_members(&self) -> impl Iterator<Item = (PeerIx, &Peer)> {
+        self.peers().filter(|(ix, _)| !self.superseded.contains(ix))
+    }
+
+    /// Checks that every member, alive or not, supports a feature. The error is meant for the user.
+    pub(crate) fn require(&self, feature: Feature) -> Result<(), Unsupported> {
+        self.current_members().try_for_each(|(_, peer)| self.features.check(&peer.member, feature))
+    }
+
+    /// Returns true if every member supports a feature.
+    pub(crate) fn supports(&self, feature: Feature) -> bool {
+        self.require(feature).is_ok()
+    }
+
+    /// Returns true if one member supports a feature. That is enough for a message that concerns only its receiver.
+    pub(crate) fn peer_supports(&self, peer: PeerIx, feature: Feature) -> bool {
+        self.peer(peer).is_some_and(|peer| self.features.check(&peer.member, feature).is_ok())
+    }
+
+    /// Returns true if fewer than half of the members that hold data are alive.
+    pub(crate) fn is_in_minority(&self) -> bool {
+        let holders = || self.current_members().filter(|(_, peer)| !peer.member.held_now().is_empty());
+        2 * holders().filter(|(ix, _)| self.is_alive(*ix)).count() < holders().count()
+    }
+
+    /// Makes a member the last choice as coordinator.
+    pub(crate) fn ask_last(&mut self, id: &NodeId) {
+        let last = self.find(id).map(|(ix, _)| ix);
+        self.routes.iter_mut().for_each(|route| route.serving.sort_by_key(|peer| Some(*peer) == last));
     }
 
     /// Where a partition's requests go.
@@ -290,12 +333,13 @@ impl View {
 pub struct Cartographer {
     me: NodeId,
     numbers: BTreeMap<NodeId, PeerIx>,
+    standby: Arc<Standby>,
 }
 
 impl Cartographer {
     /// For the node named `me`, which becomes number 0.
     pub fn new(me: NodeId) -> Self {
-        Self { numbers: BTreeMap::from([(me.clone(), PeerIx(0))]), me }
+        Self { numbers: BTreeMap::from([(me.clone(), PeerIx(0))]), me, standby: Arc::default() }
     }
 
     /// Draws the picture that these three give.
@@ -349,11 +393,16 @@ impl Cartographer {
             })
             .collect();
         let me = PeerIx(0);
+        let superseded = membership.superseded().into_iter().map(|id| self.numbers[id]).collect();
         let mut view = View {
             epoch: membership.epoch(),
             me,
             seeds_met: false,
             lapses: 0,
+            standby: self.standby.clone(),
+            features: Arc::default(),
+            lost_bootstrap: lost_bootstrap(&peers, &superseded, me),
+            superseded,
             peers,
             routes,
             route_of,
@@ -369,16 +418,29 @@ impl Cartographer {
 /// everything, and only one of these claims can be true: that with more claimants behind it, then the older.
 fn claims(peers: &BTreeMap<PeerIx, Peer>, superseded: &BTreeSet<&NodeId>) -> Vec<(PeerIx, PartitionSet)> {
     let counts = |peer: &Peer| !peer.member.held_now().is_empty() && !superseded.contains(&peer.member.id);
-    let mut backing: BTreeMap<u64, usize> = BTreeMap::new();
-    for peer in peers.values().filter(|peer| counts(peer)) {
-        *backing.entry(peer.member.held.founding).or_default() += 1;
-    }
-    let founding = backing.iter().max_by_key(|(founding, n)| (**n, std::cmp::Reverse(**founding))).map(|(f, _)| *f);
+    let founding = winning_bootstrap(peers.values().filter(|peer| counts(peer)));
     peers
         .iter()
         .filter(|(_, peer)| counts(peer) && Some(peer.member.held.founding) == founding)
         .map(|(ix, peer)| (*ix, peer.member.held_now()))
         .collect()
+}
+
+/// The bootstrap ID that most of these members have, or the oldest in a tie.
+fn winning_bootstrap<'a>(members: impl Iterator<Item = &'a Peer>) -> Option<u64> {
+    let mut backing: BTreeMap<u64, usize> = BTreeMap::new();
+    for peer in members {
+        *backing.entry(peer.member.held.founding).or_default() += 1;
+    }
+    backing.into_iter().max_by_key(|(id, members)| (*members, std::cmp::Reverse(*id))).map(|(id, _)| id)
+}
+
+/// See [`View::lost_bootstrap`]. Members that are restarting from disk count, although they have no claim yet.
+fn lost_bootstrap(peers: &BTreeMap<PeerIx, Peer>, superseded: &BTreeSet<PeerIx>, me: PeerIx) -> Option<u64> {
+    let has_data = |peer: &&Peer| !peer.member.held_now().union(&peer.member.held_before()).is_empty();
+    let own = peers.get(&me).filter(has_data)?.member.held.founding;
+    let current = peers.iter().filter(|(ix, _)| !superseded.contains(ix)).map(|(_, peer)| peer);
+    (winning_bootstrap(current.filter(has_data))? != own && !injected_bug!(EagerBootstrap)).then_some(own)
 }
 
 /// Who holds the partition, owners first.

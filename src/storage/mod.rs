@@ -6,6 +6,7 @@ mod bitop;
 mod bits;
 mod cold;
 mod compare;
+pub(crate) mod demote;
 mod digest;
 mod entries;
 mod eviction;

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use crate::base::counters::Counter;
 use crate::base::hlc::UnixMs;
+use crate::cluster::view::View;
 use crate::protocol::resp::control::Pause;
 
 use super::super::handles::Handles;
@@ -97,6 +98,8 @@ pub(super) async fn wait_out_until(door: &Door, writes: bool, deadline: Instant)
 
 /// How long clients of a node that starts wait for it to meet the others: many times what that takes. Without them it does what it can alone.
 const MEETING_MAX: Duration = Duration::from_secs(2);
+/// How much longer clients wait for members that may be down. Pub/sub needs all members, not just one for each key.
+const REMAINING_MEMBERS_MAX: Duration = Duration::from_millis(300);
 /// How often it looks whether it has met them.
 const MET_EVERY: Duration = Duration::from_millis(5);
 
@@ -107,12 +110,14 @@ pub fn hold_until_met(handles: &Handles) {
     let until = handles.census.pausing.begin(everything, handles.clock.unix_ms());
     let (view, census) = (handles.view.clone(), handles.census.clone());
     actix::spawn(async move {
-        let met = async {
-            while !view.load().reaches_all() {
+        let wait_for = async |condition: fn(&View) -> bool| {
+            while !condition(&view.load()) {
                 tokio::time::sleep(MET_EVERY).await;
             }
         };
-        let _ = tokio::time::timeout(MEETING_MAX, met).await;
+        let _ = tokio::time::timeout(MEETING_MAX, wait_for(View::reaches_all)).await;
+        let all_alive = wait_for(|view| view.current_members().all(|(peer, _)| view.is_alive(peer)));
+        let _ = tokio::time::timeout(REMAINING_MEMBERS_MAX, all_alive).await;
         census.pausing.end_that(until);
     });
 }

@@ -7,8 +7,10 @@ use bytes::{Buf, Bytes};
 use futures_util::future::{join_all, try_join_all};
 use tokio::task::spawn_local;
 
+use crate::actors::sync::AskBacklog;
 use crate::base::counters::Counter;
 use crate::base::entry::{Body, Entry as Stored};
+use crate::base::feature::Feature;
 use crate::base::hlc::Version;
 use crate::base::id::RequestId;
 use crate::base::level::Level;
@@ -19,7 +21,7 @@ use crate::base::slot::{PARTITIONS, Partition};
 use crate::cluster::partition_set::{PARTITION_SET_BYTES, PartitionSet};
 use crate::protocol::native::frame::{self, FrameError};
 use crate::protocol::native::{
-    Answer, Answered, Ask, Forward, Holding, Key, Message, Misdirected, Page, RecordRef, Replies, Surveyed,
+    Answer, Answered, Ask, CATCHING_UP, Forward, Holding, Key, Message, Misdirected, Page, RecordRef, Replies, Surveyed,
 };
 use crate::protocol::resp::Args;
 use crate::protocol::resp::encode::ReplyBuf;
@@ -316,6 +318,7 @@ async fn answer(door: &Rc<Door>, entry: &Rc<Entry>, id: u64, ask: Ask<'_>, paylo
             let replies = command(door, entry, level, args).await;
             reply(Answer::Reply(&replies));
         }
+        Ask::Backlog(node) => backlog(door, node, &reply).await,
         Ask::Routes(known) => direct::routes(&handles.view.load(), &handles.settings, known, &reply),
         Ask::Admin(path) => {
             let (status, body) = handles.admin(path).await;
@@ -329,6 +332,18 @@ async fn answer(door: &Rc<Door>, entry: &Rc<Entry>, id: u64, ask: Ask<'_>, paylo
             compare::answer(door, entry, ask, payload, &reply).await;
         }
         about_keys => about(door, about_keys, payload, &reply).await,
+    }
+}
+
+/// Tells a member which writes it has missed.
+async fn backlog(door: &Door, node: &str, reply: &impl Fn(Answer<'_>)) {
+    let peer = node.parse().ok().and_then(|id| door.handles.view.load().find(&id).map(|(peer, _)| peer));
+    let Some(peer) = peer else { return reply(Answer::Failed("ERR unknown member")) };
+    match door.handles.sync.send(AskBacklog(peer)).await {
+        Ok(found) => {
+            reply(Answer::Backlog { missed: &found.missed.to_bytes(), drained: found.drained, behind: found.behind })
+        }
+        Err(_) => reply(Answer::Failed(STOPPING)),
     }
 }
 
@@ -370,6 +385,11 @@ async fn about(door: &Rc<Door>, ask: Ask<'_>, payload: &Bytes, reply: &impl Fn(A
         _ => &PartitionSet::EMPTY.to_bytes(),
     };
     let Some(partitions) = partitions(bits) else { return reply(NOT_PARTITIONS) };
+    // Older releases would not turn to another replica after this refusal.
+    let reads = !matches!(ask, Ask::Flush { .. } | Ask::Wait { .. });
+    if reads && door.front.yields_any(&partitions) && door.handles.view.load().supports(Feature::Backlog) {
+        return reply(Answer::Failed(CATCHING_UP));
+    }
     let done: Result<(), Gone> = async {
         match ask {
             Ask::Count(_) => reply(Answer::Count(local.count(partitions).await?)),

@@ -145,7 +145,8 @@ impl Handler<Heed> for Hub {
     fn handle(&mut self, Heed { node, incarnation, change }: Heed, ctx: &mut Self::Context) -> bool {
         // Who is not in the view yet will be, and tells again.
         let known = self.view.find(&node).filter(|(_, peer)| peer.member.incarnation == incarnation);
-        let Some((peer, _)) = known else { return false };
+        // Nothing is published to a member that looks down, so its subscriptions must not be confirmed yet.
+        let Some((peer, _)) = known.filter(|(peer, _)| self.view.may_answer(*peer)) else { return false };
         let (life, interest) = self.interests.entry(peer).or_insert_with(|| (incarnation, Interest::default()));
         if *life != incarnation {
             (*life, *interest) = (incarnation, Interest::default());

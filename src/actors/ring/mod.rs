@@ -5,6 +5,7 @@
 //! Bound: `PULLS_MAX` exchanges at a time; the membership bounds itself.
 
 mod exchange;
+mod features;
 mod leave;
 mod memory;
 #[cfg(test)]
@@ -19,8 +20,10 @@ use actix::prelude::*;
 use tokio::sync::Notify;
 
 use crate::base::counters::{Counter, Counters};
+use crate::base::feature::Features;
 use crate::base::hlc::UnixMs;
 use crate::base::id::NodeId;
+use crate::cluster::features::FeatureTable;
 use crate::cluster::forget::{Absences, may_forget};
 use crate::cluster::membership::{Member, Membership};
 use crate::cluster::partition_set::PartitionSet;
@@ -41,6 +44,8 @@ use super::router::SharedView;
 
 /// Exchanges under way at a time; a further one is asked for again by the next datagram that differs.
 const PULLS_MAX: usize = 8;
+/// Time that a member gets, after it was down, to notice that itself before requests are forwarded to it.
+const RETURN_GRACE: Duration = Duration::from_millis(500);
 /// How often members that are long gone are looked for.
 const FORGET_EVERY: Duration = Duration::from_secs(1);
 
@@ -136,7 +141,10 @@ pub struct RingActor {
     config: RingConfig,
     membership: Membership,
     sightings: BTreeMap<NodeId, Sighting>,
+    features: Arc<FeatureTable>,
     absences: Absences,
+    /// Members within their [`RETURN_GRACE`].
+    returned: BTreeSet<NodeId>,
     cartographer: Cartographer,
     ring: Arc<Ring>,
     view: SharedView,
@@ -186,19 +194,22 @@ pub struct AnnounceThrough(pub Recipient<OwnMembership>);
 pub fn knowing(me: &Member, mut membership: Membership) -> (Membership, Cartographer, View) {
     membership.join(me.clone()).expect("a checked configuration makes a valid member");
     let mut cartographer = Cartographer::new(me.id.clone());
-    let view = cartographer.draw(&membership, Arc::new(Ring::build(&membership)), &BTreeMap::new());
+    let mut view = cartographer.draw(&membership, Arc::new(Ring::build(&membership)), &BTreeMap::new());
+    view.features = Arc::new(FeatureTable::of(me.id.clone(), me.incarnation, Features::supported()));
     (membership, cartographer, view)
 }
 
 impl RingActor {
     /// The owner of `view`, which shows what [`knowing`] gave.
     pub fn new(config: RingConfig, membership: Membership, cartographer: Cartographer, view: SharedView) -> Self {
-        let ring = view.load().ring.clone();
+        let (ring, features) = (view.load().ring.clone(), view.load().features.clone());
         Self {
             config,
             membership,
             sightings: BTreeMap::new(),
+            features,
             absences: Absences::default(),
+            returned: BTreeSet::new(),
             cartographer,
             ring,
             view,
@@ -246,6 +257,8 @@ impl RingActor {
         let mut view = self.cartographer.draw(&self.membership, self.ring.clone(), &self.sightings);
         view.seeds_met = self.seeds_met;
         view.lapses = self.lapses;
+        view.features = self.features.clone();
+        self.returned.iter().for_each(|id| view.ask_last(id));
         let view = Arc::new(view);
         self.view.store(view.clone());
         self.keep();
@@ -327,6 +340,20 @@ impl RingActor {
         clock.unix_ms().saturating_add_signed(ahead_ms)
     }
 
+    /// A member is reachable again without having restarted. The side that was in the minority has missed writes.
+    fn reconnected(&mut self, id: NodeId, was: Liveness, ctx: &mut Context<Self>) {
+        let view = self.view.load();
+        if view.is_in_minority() {
+            view.standby.begin();
+        } else if was == Liveness::Down && view.standby.current().is_none() && !injected_bug!(StaleCoordinator) {
+            self.returned.insert(id.clone());
+            ctx.run_later(RETURN_GRACE, move |ring, _| {
+                ring.returned.remove(&id);
+                ring.publish(false);
+            });
+        }
+    }
+
     fn note_sighting(&mut self, id: NodeId, sighting: Option<Sighting>) {
         let is_alive = sighting.is_some_and(|seen| seen.liveness == Liveness::Alive);
         self.absences.sighted(&id, is_alive, self.config.clock.uptime());
@@ -354,6 +381,7 @@ impl Actor for RingActor {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.set_mailbox_capacity(super::MAILBOX);
+        self.negotiate_features(0, ctx);
         if self.config.forget_after.is_some() {
             ctx.run_interval(FORGET_EVERY, Self::forget_the_dead);
         }
@@ -416,6 +444,11 @@ impl Handler<Sighted> for RingActor {
         if let Some(sighting) = seen.sighting {
             let known = self.membership.member(&seen.id).is_some_and(|m| m.incarnation == sighting.incarnation);
             log_sighting(&seen.id, &sighting);
+            if let Some(before) = before.filter(|before| before.incarnation == sighting.incarnation)
+                && sighting.liveness == Liveness::Alive
+            {
+                self.reconnected(seen.id, before.liveness, ctx);
+            }
             if sighting.liveness == Liveness::Alive && !known {
                 self.pull(sighting.address, ctx);
             }

@@ -17,6 +17,7 @@ use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
 use crate::base::slot::{PARTITIONS, Partition, Slot};
 use crate::cluster::partition_set::{PARTITION_SET_BYTES, PartitionSet};
 use crate::cluster::view::PeerIx;
+use crate::protocol::native::CATCHING_UP;
 use crate::protocol::native::frame::{self, Call};
 use crate::protocol::native::{Answer, Ask, Key, Message as Native, Page};
 use crate::protocol::request::ClusterOp;
@@ -393,7 +394,12 @@ async fn there(
     let call = CallPeer { peer, call: Call::ask(&ask) };
     let answer = tokio::time::timeout_at(terms.deadline, desk.replication.send(call)).await.ok()?.ok()?;
     match answer {
-        Ok(payload) => found_in(&payload),
+        Ok(payload) => {
+            if matches!(frame::decode(&payload), Ok(Native::Answer { answer: Answer::Failed(CATCHING_UP), .. })) {
+                desk.avoid(peer);
+            }
+            found_in(&payload)
+        }
         Err(error) => {
             // A full link is no reason to move keys to a second coordinator.
             if error != LinkError::Busy {

@@ -11,6 +11,7 @@ use crate::base::counters::Counter;
 use crate::base::level::Level;
 use crate::base::op::Op;
 use crate::base::slot::Partition;
+use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::View;
 use crate::protocol::native::Misdirected;
 use crate::protocol::request::Request;
@@ -69,6 +70,13 @@ impl Front {
             return Ok(Box::pin(forward::execute(desk, ops, terms)).await);
         }
         Ok(coordinate::all_here(desk, &view, ops, terms).await)
+    }
+
+    /// Returns true if this node is catching up and must not answer for one of these partitions.
+    pub(crate) fn yields_any(&self, partitions: &PartitionSet) -> bool {
+        let view = self.desk.view.load();
+        self.desk.wake(&view, self.desk.clock.monotonic());
+        partitions.iter().any(|partition| view.standby.yields(view.me, view.route(partition)))
     }
 
     /// Where each request goes, if all are about one key each, this node coordinates them, and nobody else's word is needed.

@@ -37,6 +37,7 @@ use crate::base::limits::{LINK_RETRY_AFTER, LINK_SILENCE_MAX};
 use crate::base::op::Op;
 use crate::base::reply::{LATE, ReplyRef, ReplySink, STOPPING, Wire};
 use crate::base::slot::Partition;
+use crate::cluster::standby::Standby;
 use crate::cluster::view::{PeerIx, Route, View};
 use crate::protocol::request::Request;
 use crate::protocol::resp::encode::ReplyBuf;
@@ -141,6 +142,8 @@ struct Desk {
     /// [`RequestId::router`] of this router, in this life.
     id: u64,
     next_sequence: Cell<u64>,
+    me: PeerIx,
+    standby: Arc<Standby>,
     /// Peers whose link broke a moment ago.
     avoided: RefCell<BTreeMap<PeerIx, Instant>>,
     counters: RefCell<Counters>,
@@ -169,6 +172,8 @@ impl Router {
         id: u64,
     ) -> Self {
         let desk = Desk {
+            me: view.load().me,
+            standby: view.load().standby.clone(),
             clock,
             view,
             local,
@@ -196,7 +201,9 @@ impl Desk {
     fn coordinator(&self, route: &Route) -> Option<PeerIx> {
         let avoided = self.avoided.borrow();
         let reachable = |peer: &&PeerIx| avoided.is_empty() || !avoided.contains_key(peer);
-        route.serving.iter().find(reachable).or_else(|| route.serving.first()).copied()
+        let yields = self.standby.yields(self.me, route);
+        let candidates = || route.serving.iter().filter(|peer| !yields || **peer != self.me);
+        candidates().find(reachable).or_else(|| candidates().next()).copied()
     }
 
     /// Passes a member over for a while.
@@ -213,12 +220,15 @@ impl Desk {
                 tracing::warn!(pauses, longest_ms = longest.as_millis() as u64, "this node did not run for a while");
             }
             self.avoided.borrow_mut().insert(view.me, now + 2 * LINK_RETRY_AFTER);
+            self.standby.begin();
         }
     }
 
     /// Whether this node stands back from coordinating a partition for another that serves it.
     fn stands_back(&self, view: &View, partition: Partition) -> bool {
-        self.coordinator(view.route(partition)) != Some(view.me) && self.avoided.borrow().contains_key(&view.me)
+        let route = view.route(partition);
+        self.standby.yields(view.me, route)
+            || self.coordinator(route) != Some(view.me) && self.avoided.borrow().contains_key(&view.me)
     }
 
     /// What to see to before anything is done: notes that this arbiter runs, and forgets whom to avoid once its time is over.

@@ -4,6 +4,7 @@
 //! Bound: one session per peer at a time.
 
 mod bring;
+mod catch_up;
 mod depart;
 mod line;
 mod session;
@@ -25,6 +26,7 @@ use crate::cluster::sync::{Compared, Moving, Planner, REST_MS_MIN, SessionEnd, S
 use crate::cluster::view::{PeerIx, View};
 use crate::disk::Disk;
 
+pub(crate) use self::catch_up::AskBacklog;
 use self::line::Line;
 use self::session::Session;
 pub use self::settle::{Settle, Settles};
@@ -111,6 +113,9 @@ pub struct SyncActor {
     filled: PartitionSet,
     unsettled: PartitionSet,
     looks: u32,
+    /// The total clock correction, and the standby, at the last tick.
+    clock_moved_ms: i64,
+    last_standby: Option<u64>,
     /// The last look before this node goes is under way.
     departing: bool,
     /// One of all sessions moves much at a time.
@@ -141,6 +146,8 @@ impl SyncActor {
             filled: PartitionSet::EMPTY,
             unsettled: PartitionSet::EMPTY,
             looks: 0,
+            clock_moved_ms: clock.moved_ms(),
+            last_standby: None,
             departing: false,
             pace: Rc::new(Semaphore::new(1)),
             counters: Rc::default(),
@@ -162,6 +169,7 @@ impl SyncActor {
                 me.do_send(all);
             });
         }
+        self.catch_up(ctx);
         self.act(ctx);
         ctx.run_later(LOOK_EVERY, Self::look);
     }
@@ -236,7 +244,7 @@ impl Handler<Diverged> for SyncActor {
     type Result = ();
 
     fn handle(&mut self, diverged: Diverged, _: &mut Self::Context) {
-        self.planner.diverged(diverged.peer, &diverged.partitions);
+        self.planner.undelivered(diverged.peer, &diverged.partitions);
     }
 }
 

@@ -20,6 +20,8 @@ pub(super) const SEARCH_MS_MIN: u64 = 250;
 pub(super) const SEARCH_MS_MAX: u64 = 2_000;
 /// Pause of a node that knows someone and looks for those who are away.
 pub(super) const ANNOUNCE_MS: u64 = 5_000;
+/// Interval between probes of lost members' addresses. A member that restarts without seeds depends on them.
+pub(super) const PROBE_LOST_MS: u64 = 200;
 /// Dead members one such round writes to.
 pub(super) const ANNOUNCE_DOWN_MAX: usize = 3;
 /// Members to which this node presents itself in one turn, since the ring names them and nobody else did. Each answers with a full datagram.

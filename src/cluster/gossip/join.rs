@@ -1,12 +1,15 @@
 //! Finding others: announces this node to seeds until someone answers, then to whoever is away, for ever, and to members that it knows from the
 //! ring alone. Never gives up, never forgets a seed. Tested by the scenarios in `tests/`.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use rand::RngExt;
 use rand::seq::{IteratorRandom, SliceRandom};
 
-use super::config::{ANNOUNCE_DOWN_MAX, ANNOUNCE_MS, INTRODUCTIONS_PER_TURN, SEARCH_MS_MAX, SEARCH_MS_MIN};
+use super::config::{
+    ANNOUNCE_DOWN_MAX, ANNOUNCE_MS, CHALLENGERS, INTRODUCTIONS_PER_TURN, PROBE_LOST_MS, SEARCH_MS_MAX, SEARCH_MS_MIN,
+};
 use super::identity::Identity;
 use super::{Alarm, Gossip, MEMBERS_MAX, MemberState};
 use crate::base::id::NodeId;
@@ -88,6 +91,32 @@ impl Gossip {
         let in_ms = pause_ms + self.rng.random_range(0..=pause_ms / 2);
         self.announcing.alarm = None;
         self.announce_soon(in_ms);
+    }
+
+    /// Schedules [`Self::probe_lost`], unless it is scheduled already.
+    pub(super) fn probe_lost_soon(&mut self) {
+        if !self.gone && !self.alarms.values().any(|alarm| matches!(alarm, Alarm::ProbeLost)) {
+            self.set_alarm(self.clock.awake_ms() + PROBE_LOST_MS, Alarm::ProbeLost);
+        }
+    }
+
+    /// Announces this node to the most recently lost member and to one other at random, so that a member that restarts
+    /// without seeds is found within its discovery window. In a large cluster about [`CHALLENGERS`] members do so per round.
+    pub(super) fn probe_lost(&mut self) {
+        let (alive, mut lost): (Vec<_>, Vec<_>) =
+            self.view.known.values().partition(|known| known.state == MemberState::Alive);
+        let taken: BTreeSet<SocketAddr> =
+            alive.iter().map(|known| known.identity.address).chain([self.address()]).collect();
+        lost.retain(|known| !taken.contains(&known.identity.address));
+        let Some(latest) = lost.iter().max_by_key(|known| known.since_ms).map(|known| known.identity.address) else {
+            return;
+        };
+        if self.rng.random_range(0..taken.len()) < CHALLENGERS {
+            let others = lost.iter().map(|known| known.identity.address).filter(|address| *address != latest);
+            let other = others.choose(&mut self.rng);
+            other.into_iter().chain([latest]).for_each(|address| self.announce_to(address));
+        }
+        self.probe_lost_soon();
     }
 
     /// Members that the ring names: who, which life, where. Once it is connected, this node presents itself to those it has not heard of,

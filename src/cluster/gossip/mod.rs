@@ -43,6 +43,8 @@ enum Alarm {
     Foca(Timer<Identity>),
     /// Announce to whom we miss.
     Announce,
+    /// Probe the addresses of lost members.
+    ProbeLost,
     /// Present this node to some that the ring names.
     Introduce,
     /// Tell suspects, and bury those who had their time.
@@ -152,6 +154,7 @@ impl Gossip {
                     self.note_fault(handled);
                 }
                 Alarm::Announce => self.announce_round(),
+                Alarm::ProbeLost => self.probe_lost(),
                 Alarm::Introduce => self.introduce_some(),
                 Alarm::Suspects => self.visit_suspects(),
                 Alarm::Doubt(doubt) => self.judge(doubt),

@@ -122,6 +122,7 @@ impl Gossip {
             }
             if changed {
                 self.evict_former_tenants();
+                self.probe_lost_soon();
             }
         }
     }

@@ -69,7 +69,7 @@ impl Planner {
         self.turns.end(peer);
         let pending = self.pending.entry(peer).or_insert(PartitionSet::EMPTY);
         *pending = pending.union(&end.put_off);
-        let cost = if self.syncing(view) > 0 { 0 } else { end.took_ms };
+        let cost = if self.syncing(view) > 0 || self.catch_up.is_behind() { 0 } else { end.took_ms };
         let rest = (REST_FACTOR.saturating_mul(cost)).clamp(REST_MS_MIN, REST_MS_MAX);
         let turn = if end.refused { TURN_MS + scatter(view, peer, now) % TURN_MS } else { 0 };
         let retry = if end.failed.is_empty() { 0 } else { RETRY_MS };

@@ -35,6 +35,9 @@ pub const VERSION: u8 = 5;
 /// How the reason of a `Refused` begins when the names of the clusters differ. For people.
 pub const OTHER_CLUSTER: &str = "another cluster name";
 
+/// The `Answer::Failed` of a node in standby to a read of whole partitions. The asker turns to the next replica.
+pub(crate) const CATCHING_UP: &str = "BUSY the node is catching up, applied: no";
+
 /// One frame. Append-only: postcard numbers the variants, and golden tests hold the numbers.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Message<'a> {
@@ -350,6 +353,8 @@ pub enum Ask<'a> {
     },
     /// Which of these sums of digests differ from yours?
     Roots(#[serde(borrow)] Roots<'a>),
+    /// Which writes has the member with this ID missed? Requires the feature `backlog`.
+    Backlog(&'a str),
 }
 
 /// A key of a survey.
@@ -435,6 +440,16 @@ pub enum Answer<'a> {
     Names(#[serde(borrow)] Vec<Key<'a>>),
     /// Partitions, a bit each.
     Partitions(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
+    /// The writes that the asker has missed.
+    Backlog {
+        /// Partitions in which writes were not delivered, a bit each.
+        #[serde(borrow, with = "serde_bytes")]
+        missed: &'a [u8],
+        /// New writes are being sent to the asker, and it has acknowledged all hints and earlier writes.
+        drained: bool,
+        /// The answering node has missed writes itself.
+        behind: bool,
+    },
 }
 
 /// Whom to ask for each partition, and what else a client has to know, as the answering node sees it.

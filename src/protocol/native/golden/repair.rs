@@ -53,6 +53,7 @@ pub(super) fn asks_of_repair() -> Vec<Pin> {
             }),
             "0f 00 00 00 07 01 16 02 01 80 00 ac 02 10 ac 02 02 01 02",
         ),
+        ask("Ask::Backlog", Ask::Backlog("a"), "05 00 00 00 07 01 17 01 61"),
     ]
 }
 
@@ -73,6 +74,11 @@ pub(super) fn answers_of_repair() -> Vec<Pin> {
             "Answer::Unmatched",
             Answer::Unmatched { versions: vec![(Key(b"k"), VERSION_OF_7)], lacking: vec![2], end: Some(300) },
             "0f 00 00 00 08 01 09 01 01 6b 80 80 1c 09 01 02 01 ac 02",
+        ),
+        answer(
+            "Answer::Backlog",
+            Answer::Backlog { missed: &[1, 0x80], drained: true, behind: false },
+            "08 00 00 00 08 01 12 02 01 80 01 00",
         ),
     ]
 }

@@ -1,0 +1,44 @@
+//! Handles the loss of this node's bootstrap to that of another cluster: demotes the local data before repair can spread it.
+
+use actix::{Addr, AsyncContext, Context};
+use tokio::sync::oneshot;
+
+use super::{Merge, Record, StoreActor};
+use crate::base::entry::Body;
+use crate::cluster::view::View;
+use crate::disk::ColdStore;
+use crate::storage::demote::Offloaded;
+
+/// The reply to requests that reach the store between the loss and the withdrawal of this node's claim.
+pub(super) const JOINING: &str = "NOQUORUM the node is joining an existing cluster, applied: no";
+
+impl StoreActor {
+    /// Demotes all data if `view` is the first to show the loss.
+    pub(super) fn check_bootstrap(&mut self, view: &View, ctx: &Context<Self>) {
+        let previous = std::mem::replace(&mut self.lost_bootstrap, view.lost_bootstrap);
+        if view.lost_bootstrap.is_none() || view.lost_bootstrap == previous {
+            return;
+        }
+        if !self.core.is_empty() {
+            tracing::warn!(keys = self.core.len(), "joined an existing cluster; its values replace local ones");
+        }
+        let now = self.clock.unix_ms();
+        let offloaded = self.core.partitions().flat_map(|partition| self.core.demote(partition, now)).collect();
+        if let Some(cold) = self.keeper.as_ref().and_then(|keeper| keeper.cold.clone()) {
+            actix::spawn(reload(offloaded, cold, ctx.address()));
+        }
+    }
+}
+
+/// Reads values from disk, one at a time, and merges them under their demoted versions.
+async fn reload(offloaded: Vec<Offloaded>, cold: ColdStore, store: Addr<StoreActor>) {
+    for Offloaded { key, stored_as, mut entry } in offloaded {
+        let (sender, fetched) = oneshot::channel();
+        cold.fetch(vec![(key.clone(), stored_as)], Box::new(move |mut values| _ = sender.send(values.pop())));
+        if let (Ok(Some(Ok(Some(stored)))), Body::Live { value, .. }) = (fetched.await, &mut entry.body) {
+            *value = stored;
+            // This fails only when the node is stopping.
+            let _ = store.send(Merge(vec![(0, Record::Known { key, entry, answered: None })])).await;
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! Both sides of the backlog poll that ends a standby (`cluster::standby`). The rules are in `cluster::sync::catch_up`.
+
+use std::time::Duration;
+
+use actix::prelude::*;
+use futures_util::future::join_all;
+
+use super::SyncActor;
+use super::line::Line;
+use crate::actors::replication::Drain;
+use crate::base::feature::Feature;
+use crate::cluster::partition_set::PartitionSet;
+use crate::cluster::sync::Backlog;
+use crate::cluster::view::{PeerIx, View};
+use crate::protocol::native::{Answer, Ask, Message as Native, frame};
+
+/// How long a reply waits for the asker to acknowledge queued writes.
+const DRAIN_MAX: Duration = Duration::from_millis(250);
+
+/// Asks which writes a peer has missed.
+#[derive(Message)]
+#[rtype(result = "Backlog")]
+pub(crate) struct AskBacklog(pub(crate) PeerIx);
+
+impl SyncActor {
+    /// Polls the other replicas if this node is in standby.
+    pub(super) fn catch_up(&mut self, ctx: &mut Context<Self>) {
+        // A suspended machine sees no gap in its monotonic clock, only the correction that follows.
+        if std::mem::replace(&mut self.clock_moved_ms, self.clock.moved_ms()) != self.clock_moved_ms {
+            self.view.standby.begin();
+        }
+        let Some(standby) = self.view.standby.current() else { return };
+        for peer in self.planner.polls(&self.view, standby) {
+            let (line, view) = (Line::new(peer, self.replication.clone(), self.counters.clone()), self.view.clone());
+            let reply = async move { poll(&line, &view).await };
+            ctx.spawn(reply.into_actor(self).map(move |backlog, sync, _| {
+                let now = sync.clock.unix_ms();
+                sync.planner.polled(standby, peer, backlog, now);
+                sync.planner.update_standby(&sync.view, now);
+            }));
+        }
+        // The ring actor starts a standby just before it publishes the view with the reconnected member, so a standby
+        // without sources must last until the next tick.
+        if self.last_standby.replace(standby) == Some(standby) {
+            self.planner.update_standby(&self.view, self.clock.unix_ms());
+        }
+    }
+}
+
+async fn poll(line: &Line, view: &View) -> Option<Backlog> {
+    if !view.peer_supports(line.peer(), Feature::Backlog) {
+        line.ask(&Ask::Ping).await.ok()?;
+        return Some(Backlog { missed: PartitionSet::FULL, drained: true, behind: false });
+    }
+    let payload = line.ask(&Ask::Backlog(view.peer(view.me)?.member.id.as_str())).await.ok()?;
+    match frame::decode(&payload).ok()? {
+        Native::Answer { answer: Answer::Backlog { missed, drained, behind }, .. } => {
+            Some(Backlog { missed: PartitionSet::from_bytes(missed.try_into().ok()?), drained, behind })
+        }
+        _ => None,
+    }
+}
+
+impl Handler<AskBacklog> for SyncActor {
+    type Result = ResponseActFuture<Self, Backlog>;
+
+    fn handle(&mut self, AskBacklog(peer): AskBacklog, _: &mut Self::Context) -> Self::Result {
+        let drain = || Drain { peers: [peer].into(), timeout: DRAIN_MAX };
+        let shards = join_all(self.local.replications.iter().map(|sender| sender.send(drain())));
+        Box::pin(shards.into_actor(self).map(move |shards, sync, _| {
+            let drained = shards.into_iter().all(|peers| peers.is_ok_and(|peers| peers.contains(&peer)));
+            sync.planner.backlog_of(&sync.view, peer, drained)
+        }))
+    }
+}

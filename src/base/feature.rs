@@ -1,0 +1,31 @@
+//! Optional wire and disk features. A node uses one only when the members concerned support it, so that a cluster can be
+//! upgraded and rolled back node by node. See "Features" in `docs/PROTOCOL.md`.
+
+use serde::{Deserialize, Serialize};
+
+/// An addition to peer protocol 5 or data directory format 3. The discriminant is its bit in [`Features`]: append only.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Feature {
+    /// `Ask::Backlog`: a node asks its peers which writes it has missed.
+    Backlog = 0,
+}
+
+impl Feature {
+    /// Every feature of this release, with its name in `/v1/status`.
+    pub(crate) const ALL: &[(Self, &str)] = &[(Self::Backlog, "backlog")];
+}
+
+/// A set of features. Bits of later releases are preserved.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Features(u64);
+
+impl Features {
+    /// The features of this release.
+    pub(crate) fn supported() -> Self {
+        Self(Feature::ALL.iter().fold(0, |bits, (feature, _)| bits | 1 << *feature as u32))
+    }
+
+    pub(crate) fn contains(self, feature: Feature) -> bool {
+        self.0 >> feature as u32 & 1 == 1
+    }
+}

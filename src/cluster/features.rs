@@ -1,0 +1,82 @@
+//! Tracks which features each member supports, and decides whether a feature may be used.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::membership::{Member, Membership};
+use crate::base::feature::{Feature, Features};
+use crate::base::id::NodeId;
+
+/// The incarnation and features of each member. An entry holds for one incarnation, because a restart may be a rollback.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FeatureTable(BTreeMap<NodeId, (u64, Features)>);
+
+/// A feature is disabled because of this member.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Unsupported {
+    #[error("member `{0}` runs an older release; upgrade it")]
+    OlderRelease(NodeId),
+    #[error("member `{0}` has not reported its features; start it or forget it")]
+    Unknown(NodeId),
+}
+
+impl FeatureTable {
+    /// A table with one entry.
+    pub(crate) fn of(id: NodeId, incarnation: u64, features: Features) -> Self {
+        Self(BTreeMap::from([(id, (incarnation, features))]))
+    }
+
+    /// The features of the member's current incarnation, if known.
+    pub(crate) fn get(&self, member: &Member) -> Option<Features> {
+        self.0.get(&member.id).filter(|(incarnation, _)| *incarnation == member.incarnation).map(|entry| entry.1)
+    }
+
+    /// The entries of both tables that describe a current member.
+    pub(crate) fn merged(&self, other: &Self, membership: &Membership) -> Self {
+        let entry = |member: &Member| {
+            let features = self.get(member).or_else(|| other.get(member))?;
+            Some((member.id.clone(), (member.incarnation, features)))
+        };
+        Self(membership.iter().filter_map(entry).collect())
+    }
+
+    /// Checks that a member supports a feature.
+    pub(crate) fn check(&self, member: &Member, feature: Feature) -> Result<(), Unsupported> {
+        match self.get(member) {
+            Some(features) if features.contains(feature) => Ok(()),
+            Some(_) => Err(Unsupported::OlderRelease(member.id.clone())),
+            None => Err(Unsupported::Unknown(member.id.clone())),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_feature_follows_upgrade_and_rollback() {
+        let id: NodeId = "a".parse().unwrap();
+        let (mut membership, mut table) = (Membership::default(), FeatureTable::default());
+        for (incarnation, upgraded) in [(1, false), (2, true), (3, false)] {
+            let member = Member { incarnation, ..Member::new(id.clone(), "a:1".into()) };
+            membership.join(member.clone()).unwrap();
+            assert_eq!(table.check(&member, Feature::Backlog), Err(Unsupported::Unknown(id.clone())));
+
+            let features = if upgraded { Features::supported() } else { Features::default() };
+            let outdated = table.clone();
+            table = table.merged(&FeatureTable::of(id.clone(), incarnation, features), &membership);
+            table = table.merged(&outdated, &membership);
+            let expected = if upgraded { Ok(()) } else { Err(Unsupported::OlderRelease(id.clone())) };
+            assert_eq!(table.check(&member, Feature::Backlog), expected);
+        }
+    }
+
+    #[test]
+    fn the_wire_format_preserves_unknown_features() {
+        let json = r#"{"a":[7,1099511627777]}"#;
+        let table: FeatureTable = serde_json::from_str(json).unwrap();
+        assert_eq!(serde_json::to_string(&table).unwrap(), json);
+    }
+}

@@ -1,0 +1,90 @@
+//! Standby: a node that may have missed writes leaves coordination to the other replicas until it has caught up.
+//!
+//! The state is shared between threads instead of sent as a message, because a router that detects a pause must stop
+//! coordinating before it handles its next request. `actors::sync::catch_up` ends the standby.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use arc_swap::ArcSwap;
+
+use super::view::{PeerIx, Route};
+
+/// The standby state of one node.
+#[derive(Debug, Default)]
+pub(crate) struct Standby {
+    /// Number of the latest call to [`Self::begin`].
+    begun: AtomicU64,
+    /// Number of the latest standby that has ended.
+    ended: AtomicU64,
+    /// Peers that have reported that they are behind too.
+    peers_behind: ArcSwap<BTreeSet<PeerIx>>,
+}
+
+impl Standby {
+    /// Starts a standby, or restarts the current one.
+    pub(crate) fn begin(&self) {
+        if !injected_bug!(StaleCoordinator) {
+            self.begun.fetch_add(1, Ordering::SeqCst);
+        }
+    }
+
+    /// The number of the current standby, if there is one.
+    pub(crate) fn current(&self) -> Option<u64> {
+        let begun = self.begun.load(Ordering::SeqCst);
+        (begun != self.ended.load(Ordering::SeqCst)).then_some(begun)
+    }
+
+    /// Ends standby `number`. A later one continues.
+    pub(crate) fn end(&self, number: u64) {
+        self.ended.store(number, Ordering::SeqCst);
+        self.set_peers_behind(BTreeSet::new());
+    }
+
+    pub(crate) fn set_peers_behind(&self, peers: BTreeSet<PeerIx>) {
+        self.peers_behind.store(Arc::new(peers));
+    }
+
+    /// Returns true if `me` must leave this route to another replica. If all of them are behind, the first one serves.
+    #[inline]
+    pub(crate) fn yields(&self, me: PeerIx, route: &Route) -> bool {
+        self.current().is_some() && !self.is_last_resort(me, route)
+    }
+
+    #[cold]
+    fn is_last_resort(&self, me: PeerIx, route: &Route) -> bool {
+        let behind = self.peers_behind.load();
+        route.serving.split_first().is_some_and(|(first, rest)| *first == me && rest.iter().all(|p| behind.contains(p)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pause_during_catch_up_prolongs_the_standby() {
+        let standby = Standby::default();
+        standby.begin();
+        let first = standby.current().unwrap();
+        standby.begin();
+        standby.end(first);
+        standby.end(standby.current().expect("the second standby continues"));
+        assert_eq!(standby.current(), None);
+    }
+
+    #[test]
+    fn only_the_first_replica_serves_when_all_are_behind() {
+        let peers = [0, 1, 2].map(PeerIx);
+        let route = Route { serving: peers.into(), ..Route::default() };
+        let standby = Standby::default();
+        let yielding = || peers.map(|me| standby.yields(me, &route));
+        assert_eq!(yielding(), [false; 3]);
+        standby.begin();
+        standby.set_peers_behind([PeerIx(1)].into());
+        assert_eq!(yielding(), [true; 3]);
+        standby.set_peers_behind(peers.into());
+        assert_eq!(yielding(), [false, true, true]);
+    }
+}

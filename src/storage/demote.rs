@@ -1,0 +1,39 @@
+//! Demotes data that was written under a losing bootstrap, so that it cannot override the winning cluster's data.
+
+use bytes::Bytes;
+
+use super::Store;
+use crate::base::entry::Entry;
+use crate::base::hlc::{UnixMs, Version};
+use crate::base::slot::Partition;
+
+/// A demoted entry whose value is only on disk, stored under the version it had before.
+pub(crate) struct Offloaded {
+    pub(crate) key: Bytes,
+    pub(crate) stored_as: Version,
+    /// Has a stub in place of its value.
+    pub(crate) entry: Entry,
+}
+
+impl Store {
+    /// Drops a partition's tombstones and flush, and gives its values versions below those of all regular writes.
+    /// Returns the entries that the caller must read from disk and merge.
+    pub(crate) fn demote(&mut self, partition: Partition, now: UnixMs) -> Vec<Offloaded> {
+        let mut keys = Vec::new();
+        self.keys(partition, b"*", now, &mut keys);
+        let entries: Vec<_> =
+            keys.into_iter().filter_map(|key| Some((self.peek_owned(&key)?, self.is_cold(&key), key))).collect();
+        self.drop_partition(partition);
+        self.free_slice(entries.len());
+        let mut offloaded = Vec::new();
+        for (mut entry, stored_as, key) in entries {
+            // A time in 1970 that keeps demoted versions in order and is the same on every replica.
+            entry.version.time = entry.version.unix_ms().max(1);
+            match stored_as {
+                Some(stored_as) => offloaded.push(Offloaded { key, stored_as, entry }),
+                None => _ = self.restore(&key, &entry, now),
+            }
+        }
+        offloaded
+    }
+}
