@@ -7,14 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use rustls::client::{ResolvesClientCert, verify_server_name};
+use rustls::client::{ResolvesClientCert, verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
 use rustls::version::TLS13;
-use rustls::{ClientConfig, RootCertStore, ServerConfig, SignatureScheme};
+use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig, SignatureScheme};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
@@ -110,6 +111,42 @@ fn roots(text: &str) -> Result<Arc<RootCertStore>, BadTls> {
     Ok(Arc::new(roots))
 }
 
+/// Verifies the node's own certificate chain as a peer would: for both ends of a connection, at the current time.
+fn verify(own: &CertifiedKey, authorities: Option<&Arc<RootCertStore>>) -> Result<(), BadTls> {
+    use CertificateError::{BadSignature, ExpiredContext, InvalidPurposeContext, NotValidYetContext, UnknownIssuer};
+    let (leaf, chain) = own.cert.split_first().ok_or(BadTls::Nothing { name: "tls-cert", what: "certificate" })?;
+    let parsed = ParsedCertificate::try_from(leaf).map_err(BadTls::Certificate)?;
+    let (now, algorithms) = (UnixTime::now(), provider().signature_verification_algorithms.all);
+    let as_server =
+        |roots: &RootCertStore| verify_server_cert_signed_by_trust_anchor(&parsed, roots, chain, now, algorithms);
+    let Some(roots) = authorities else {
+        // The clients' authorities are unknown, but dates and purpose are checked before the issuer.
+        return match as_server(&RootCertStore::empty()) {
+            Err(rustls::Error::InvalidCertificate(
+                error @ (ExpiredContext { .. } | NotValidYetContext { .. } | InvalidPurposeContext { .. }),
+            )) => Err(BadTls::Certificate(error.into())),
+            _ => Ok(()),
+        };
+    };
+    let clients = client_verifier(roots)?;
+    match as_server(roots).and_then(|()| clients.verify_client_cert(leaf, chain, now)) {
+        Ok(_) if is_for(&parsed, MEMBER) => Ok(()),
+        Ok(_) => Err(BadTls::NotOurs(MEMBER.into())),
+        Err(rustls::Error::InvalidCertificate(UnknownIssuer | BadSignature)) => {
+            let reason = "the certificate in tls-cert has an unknown issuer or lacks an intermediate certificate \
+                          (a running node keeps the tls-ca that it started with)";
+            Err(BadTls::Authority(reason.into()))
+        }
+        Err(error) => Err(BadTls::Certificate(error)),
+    }
+}
+
+fn client_verifier(roots: &Arc<RootCertStore>) -> Result<Arc<dyn ClientCertVerifier>, BadTls> {
+    // Clients need no certificate. A member's is required when it identifies itself as a member.
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider());
+    verifier.allow_unauthenticated().build().map_err(|error| BadTls::Authority(error.to_string()))
+}
+
 /// Whether a certificate is for `name`.
 pub fn is_for(certificate: &ParsedCertificate<'_>, name: &str) -> bool {
     ServerName::try_from(name).is_ok_and(|name| verify_server_name(certificate, &name).is_ok())
@@ -119,6 +156,7 @@ pub fn is_for(certificate: &ParsedCertificate<'_>, name: &str) -> bool {
 #[derive(Clone)]
 pub struct Tls {
     shown: Arc<Shown>,
+    authorities: Option<Arc<RootCertStore>>,
     accepts: Arc<ServerConfig>,
     /// Where members show certificates.
     dials: Option<Dials>,
@@ -139,23 +177,19 @@ impl Tls {
     pub fn new(texts: &TlsTexts, takes_plain: bool) -> Result<Self, BadTls> {
         let shown = Arc::new(Shown(ArcSwap::from_pointee(shown(texts)?)));
         let authorities = texts.ca.as_deref().map(roots).transpose()?;
+        verify(&shown.0.load(), authorities.as_ref())?;
         let config = ServerConfig::builder_with_provider(provider());
         let config = config.with_protocol_versions(&[&TLS13]).map_err(BadTls::Certificate)?;
         let config = match &authorities {
             None => config.with_no_client_auth(),
-            Some(roots) => {
-                // Clients may have none. Of a member it is asked for when it says that it is one.
-                let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider());
-                let verifier = verifier.allow_unauthenticated().build();
-                config.with_client_cert_verifier(verifier.map_err(|error| BadTls::Authority(error.to_string()))?)
-            }
+            Some(roots) => config.with_client_cert_verifier(client_verifier(roots)?),
         };
         let mut accepts = config.with_cert_resolver(shown.clone());
         // No short cuts for who was here before: each connection shows a certificate that is good now.
         accepts.send_tls13_tickets = 0;
         let accepts = Arc::new(accepts);
-        let dials = authorities.map(|roots| Dials::with(roots, Some(shown.clone()))).transpose()?;
-        Ok(Self { shown, accepts, dials, takes_plain })
+        let dials = authorities.clone().map(|roots| Dials::with(roots, Some(shown.clone()))).transpose()?;
+        Ok(Self { shown, authorities, accepts, dials, takes_plain })
     }
 
     /// Shows another certificate from now on. Authorities stay those of the start.
@@ -164,6 +198,7 @@ impl Tls {
     /// [`BadTls`]; nothing has changed then.
     pub fn change(&self, texts: &TlsTexts, node: &NodeId) -> Result<(), BadTls> {
         let next = shown(texts)?;
+        verify(&next, self.authorities.as_ref())?;
         self.check(&next, node)?;
         self.shown.0.store(Arc::new(next));
         Ok(())
