@@ -16,6 +16,8 @@ mod address;
 mod fsync;
 mod memcached;
 pub mod quantity;
+#[doc(hidden)]
+pub mod redact;
 pub mod secrets;
 mod settings;
 #[cfg(test)]
@@ -262,6 +264,7 @@ impl Config {
     pub fn new(settings: &Settings, cores: usize) -> Result<Self, ConfigError> {
         let s = settings;
         let port = number("port", s.port.as_deref().ok_or(ConfigError::NoPort)?, 0..=u16::MAX)?;
+        refuse_unexpanded_paths(s)?;
         let config = Self {
             host: or("host", &s.host, Ipv4Addr::LOCALHOST.into(), "an IP address", host)?,
             port,
@@ -279,7 +282,9 @@ impl Config {
             )?,
             consistency: or("consistency", &s.consistency, Level::One, "one, quorum or all", |t| t.parse().ok())?,
             memory_bytes_max: or("max-memory", &s.max_memory, 0, SIZE, parse_size).map(|n| (n > 0).then_some(n))?,
-            eviction: or("eviction", &s.eviction, Eviction::Lru, EVICTION, Eviction::named)?,
+            eviction: or("eviction", &s.eviction, Eviction::Lru, EVICTION, |t| {
+                Eviction::named(&t.to_ascii_lowercase())
+            })?,
             hints_bytes_max: or("max-hints", &s.max_hints, limits::HINTS_BYTES_DEFAULT, SIZE, parse_size)?,
             value_bytes_max: value_bytes_max(s.max_value_size.as_deref())?,
             connections_max: number_or("max-connections", &s.max_connections, CONNECTIONS_DEFAULT, 1..=1_000_000)?,
@@ -360,14 +365,14 @@ impl Config {
 }
 
 const NAME: &str = "a name: 1 to 64 of a-z A-Z 0-9 . _ -";
-const SIZE: &str = "a size: bytes, or a number with kb, mb, gb or tb (1024s), k, m or g (1000s)";
-const DURATION: &str = "a duration: 0, or a number with ms, s, m or h";
+const SIZE: &str = "a size: bytes, or a whole number with kb, mb, gb or tb (1024s), k, m or g (1000s), such as 1536mb";
+const DURATION: &str = "a duration: 0, or a whole number with ms, s, m or h";
 const EVICTION: &str = "lru, lfu, none or disk, by Redis's names allkeys-lru, allkeys-lfu or noeviction";
 const CLASSES: &str = "letters of Ag$lshzxeKEtmdn";
 const REPLICATION: &str = "a number of copies from 1 to 255, or `all`";
 
 fn bad(name: &'static str, value: &str, expected: &'static str) -> ConfigError {
-    let value = value.chars().take(80).map(|c| if c.is_control() { '?' } else { c }).collect();
+    let value = redact::address(value).chars().take(80).map(|c| if c.is_control() { '?' } else { c }).collect();
     ConfigError::BadValue { name, value, expected }
 }
 
@@ -421,7 +426,7 @@ fn milliseconds(
     default_ms: u64,
     range_ms: RangeInclusive<u64>,
 ) -> Result<Duration, ConfigError> {
-    let expected = "milliseconds, or a number with ms, s, m or h";
+    let expected = "milliseconds, or a whole number with ms, s, m or h";
     let duration = or(name, text, Duration::from_millis(default_ms), expected, parse_duration_or_ms)?;
     let value = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let (min, max) = (*range_ms.start(), *range_ms.end());
@@ -446,6 +451,15 @@ fn admin(text: Option<&str>, port: u16) -> Result<AdminPort, ConfigError> {
     })
 }
 
+/// Only a shell expands `~` and `$HOME`. Expanding them here would hide data that is stored under the literal name.
+fn refuse_unexpanded_paths(settings: &Settings) -> Result<(), ConfigError> {
+    const PATHS: [&str; 8] =
+        ["data-dir", "unix", "password-file", "users-file", "cluster-key-file", "tls-cert", "tls-key", "tls-ca"];
+    const EXPECTED: &str = "expanded: write the full path, or put ./ before a name that starts with `~` or `$`";
+    let unexpanded = settings.given().find(|(name, text)| PATHS.contains(name) && text.starts_with(['~', '$']));
+    unexpanded.map_or(Ok(()), |(name, text)| Err(bad(name, text, EXPECTED)))
+}
+
 fn unix_path(text: &str) -> Option<PathBuf> {
     ((1..=UNIX_PATH_BYTES_MAX).contains(&text.len()) && !text.contains('\0')).then(|| text.into())
 }
@@ -458,7 +472,10 @@ fn replication(text: &str) -> Option<Replication> {
 }
 
 fn log_format(text: &str) -> Option<LogFormat> {
-    [("text", LogFormat::Text), ("json", LogFormat::Json)].into_iter().find(|(name, _)| *name == text).map(|(_, f)| f)
+    [("text", LogFormat::Text), ("json", LogFormat::Json)]
+        .into_iter()
+        .find(|(name, _)| name.eq_ignore_ascii_case(text))
+        .map(|(_, f)| f)
 }
 
 fn value_bytes_max(text: Option<&str>) -> Result<usize, ConfigError> {
@@ -477,6 +494,8 @@ fn seeds(texts: &[String]) -> Result<Vec<String>, ConfigError> {
     }
     let whole = |text: &String| advertise(text).is_some_and(|seed| seed.port.is_some());
     match texts.iter().find(|text| !whole(text)) {
+        // A comma in a URL's password splits it into several seeds, which must be redacted together.
+        Some(_) if texts.iter().any(|text| text.contains('@')) => Err(bad("seed", &texts.join(","), "host:port")),
         Some(text) => Err(bad("seed", text, "host:port")),
         None => Ok(texts.to_vec()),
     }

@@ -3,13 +3,17 @@
 
 use std::ffi::OsString;
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
+use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory, Parser};
 
-use crate::config::{Config, ConfigError, Settings};
+use crate::config::{Config, ConfigError, Settings, redact};
 
 pub mod secrets;
+#[doc(hidden)]
+pub mod text;
+mod toml_file;
 
 /// A larger file is no configuration.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
@@ -22,7 +26,7 @@ struct Flags {
     #[arg(env = "TRELLIS_PORT")]
     port: Option<String>,
     /// Any members to join through; without one the node starts a cluster of its own
-    #[arg(value_name = "SEED", env = "TRELLIS_SEEDS", value_delimiter = ',')]
+    #[arg(value_name = "SEED", env = "TRELLIS_SEEDS", hide_env_values = true, value_delimiter = ',')]
     seeds: Option<Vec<String>>,
     /// File with the same settings, in TOML
     #[arg(long, value_name = "FILE", env = "TRELLIS_CONFIG")]
@@ -195,7 +199,7 @@ impl OptionsError {
                 u8::try_from(usage.exit_code()).unwrap_or(2)
             }
             other => {
-                let _ = writeln!(std::io::stderr(), "trellis: {other}");
+                let _ = writeln!(std::io::stderr(), "trellis: {}", redact::message(&other.to_string()));
                 2
             }
         }
@@ -207,10 +211,33 @@ impl OptionsError {
 /// # Errors
 /// The first thing that is wrong; [`OptionsError::report`] shows it.
 pub fn from_process() -> Result<(Config, bool), OptionsError> {
+    from_process_with_warnings(&mut Vec::new())
+}
+
+/// Like [`from_process`], but also collects warnings about settings that are valid and probably unintended.
+#[doc(hidden)]
+pub fn from_process_with_warnings(warnings: &mut Vec<String>) -> Result<(Config, bool), OptionsError> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let flags = Flags::try_parse()?;
+    let flags: Flags = parse_redacted(std::env::args_os())?;
     let only_check = flags.check_config;
-    Ok((from_flags(flags, cores)?, only_check))
+    Ok((from_flags(flags, cores, warnings)?, only_check))
+}
+
+/// Parses a command line. A usage error quotes arguments without credentials or control characters.
+#[doc(hidden)]
+pub fn parse_redacted<P: Parser>(args: impl IntoIterator<Item = OsString>) -> Result<P, clap::Error> {
+    P::try_parse_from(args).map_err(|mut error| {
+        for kind in [ContextKind::InvalidArg, ContextKind::InvalidValue, ContextKind::InvalidSubcommand] {
+            let Some(ContextValue::String(given)) = error.get(kind) else { continue };
+            let shown = redact::address(given).replace(char::is_control, "?");
+            if shown != *given {
+                error.insert(kind, ContextValue::String(shown));
+                // Suggestions repeat the argument.
+                error.remove(ContextKind::Suggested);
+            }
+        }
+        error
+    })
 }
 
 /// The same for given arguments, the program's name first.
@@ -218,15 +245,20 @@ pub fn from_process() -> Result<(Config, bool), OptionsError> {
 /// # Errors
 /// As [`from_process`].
 pub fn from_args(args: impl IntoIterator<Item = OsString>, cores: usize) -> Result<Config, OptionsError> {
-    from_flags(Flags::try_parse_from(args)?, cores)
+    from_flags(parse_redacted(args)?, cores, &mut Vec::new())
 }
 
-fn from_flags(flags: Flags, cores: usize) -> Result<Config, OptionsError> {
-    let file = flags.config.as_deref().map(read).transpose()?.unwrap_or_default();
-    let mut config = Config::new(&Settings::from(flags).over(file), cores)?;
+fn from_flags(flags: Flags, cores: usize, warnings: &mut Vec<String>) -> Result<Config, OptionsError> {
+    let file = flags.config.as_deref().map(toml_file::read).transpose()?.unwrap_or_default();
+    let settings = Settings::from(flags).over(file);
+    let mut config = Config::new(&settings, cores)?;
     config.guard.secrets = secrets::read(&config)?;
     secrets::check(&config)?;
     config.guard.tls = secrets::read_tls(&config)?;
+    if settings.fsync.is_some() && config.data_dir.is_none() {
+        warnings.push("fsync has no effect without data-dir: this node keeps nothing on disk".into());
+    }
+    warnings.extend(secrets::warnings(&config.guard.secrets));
     Ok(config)
 }
 
@@ -243,36 +275,6 @@ fn unknown_among(names: impl Iterator<Item = OsString>) -> Vec<String> {
         name.starts_with("TRELLIS_").then(|| name.escape_debug().take(UNKNOWN_CHARS_MAX).collect())
     });
     unknown.take(UNKNOWN_MAX).collect()
-}
-
-/// What is wrong with a file, in one line that offers only what works.
-fn complaint(message: &str) -> String {
-    match message.split_once(", expected one of ") {
-        Some((unknown, _)) if unknown.starts_with("unknown field ") => {
-            format!("{unknown}, there are: {}", Settings::NAMES.join(", "))
-        }
-        _ => message.lines().collect::<Vec<_>>().join(", "),
-    }
-}
-
-fn read(path: &Path) -> Result<Settings, OptionsError> {
-    let text = read_text(path)?;
-    toml::from_str(&text).map_err(|error| malformed(path, &text, &error))
-}
-
-fn read_text(path: &Path) -> Result<String, OptionsError> {
-    let unreadable = |reason| OptionsError::Unreadable { path: path.to_owned(), reason };
-    if std::fs::metadata(path).map_err(unreadable)?.len() > FILE_BYTES_MAX {
-        return Err(OptionsError::TooLarge { path: path.to_owned() });
-    }
-    std::fs::read_to_string(path).map_err(unreadable)
-}
-
-/// What is wrong with a file, and where.
-fn malformed(path: &Path, text: &str, error: &toml::de::Error) -> OptionsError {
-    let before = error.span().map_or(0, |span| span.start.min(text.len()));
-    let line = 1 + text.as_bytes()[..before].iter().filter(|byte| **byte == b'\n').count();
-    OptionsError::Malformed { path: path.to_owned(), line, reason: complaint(error.message()) }
 }
 
 impl From<Flags> for Settings {

@@ -63,8 +63,16 @@ impl ClusterKeys {
     /// # Errors
     /// [`BadKeys`].
     pub fn new(secrets: &Secrets, cluster: &ClusterName, alone: [u8; 32]) -> Result<Self, BadKeys> {
-        let made = || secrets.password.as_ref().map_or(alone, |password| of_password(password, cluster));
-        Ok(Self::given(secrets)?.unwrap_or_else(|| Self(vec![ClusterKey::new(&made())])))
+        Ok(Self::given(secrets)?.unwrap_or_else(|| match &secrets.password {
+            Some(password) => Self::derive([password], |password| ClusterKey::new(&of_password(password, cluster))),
+            None => Self(vec![ClusterKey::new(&alone)]),
+        }))
+    }
+
+    /// Derives two keys from each secret. The first matches the secret as saved, the only form that earlier releases
+    /// accept. The second admits members whose file differs only by a byte order mark.
+    fn derive<'a>(secrets: impl IntoIterator<Item = &'a Secret>, key: impl Fn(&Secret) -> ClusterKey) -> Self {
+        Self(secrets.into_iter().flat_map(|secret| [key(secret), key(&secret.toggle_bom())]).collect())
     }
 
     /// Those that were given, if any were.
@@ -76,8 +84,7 @@ impl ClusterKeys {
         if given.len() > KEYS_MAX || given.iter().any(|key| key.reveal().chars().count() < KEY_CHARS_MIN) {
             return Err(BadKeys);
         }
-        let keys = || given.iter().map(|key| ClusterKey::new(key.reveal().as_bytes())).collect();
-        Ok((!given.is_empty()).then(|| Self(keys())))
+        Ok((!given.is_empty()).then(|| Self::derive(given, |key| ClusterKey::new(key.reveal().as_bytes()))))
     }
 
     /// The one that is used.

@@ -12,7 +12,7 @@ use subtle::ConstantTimeEq;
 
 use crate::base::limits::{PASSWORD_BYTES_MAX, USERS_MAX};
 use crate::base::user::{BadUser, DEFAULT_USER, Right, User};
-use crate::config::secrets::{Secrets, UserSettings};
+use crate::config::secrets::{BOM, Secrets, UserSettings};
 
 /// Hashes of one user: while one password takes over from another there are two.
 const PASSWORDS_MAX: usize = 8;
@@ -81,7 +81,8 @@ fn token(key: &hmac::Key, name: &str, password: &[u8]) -> Token {
     let mut mac = hmac::Context::with_key(key);
     mac.update(&(name.len() as u64).to_le_bytes());
     mac.update(name.as_bytes());
-    mac.update(password);
+    // A client that reads the node's password file may send its byte order mark.
+    mac.update(password.strip_prefix(BOM.as_bytes()).filter(|_| name == DEFAULT_USER).unwrap_or(password));
     mac.sign().as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
@@ -114,7 +115,7 @@ impl Users {
             all.insert(name.clone(), known);
         }
         if let Some(password) = &secrets.password {
-            let password = password.reveal().as_bytes();
+            let password = password.without_bom().as_bytes();
             if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) {
                 return Err(BadUsers::Password);
             }
@@ -173,7 +174,8 @@ impl Users {
 }
 
 fn known(name: &str, settings: &UserSettings) -> Result<Known, String> {
-    let right = settings.right.parse().map_err(|()| "`right` is read, write or admin".to_owned())?;
+    let right =
+        settings.right.to_ascii_lowercase().parse().map_err(|()| "`right` is read, write or admin".to_owned())?;
     let keys = match &settings.keys {
         Some(keys) if keys.is_empty() => return Err(BadUser::Keys.to_string()),
         keys => keys.iter().flatten().map(|key| key.clone().into_bytes()).collect(),

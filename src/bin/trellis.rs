@@ -37,7 +37,8 @@ const LOG_FLUSH_MAX: Duration = Duration::from_millis(200);
 static FAULT: OnceLock<Notify> = OnceLock::new();
 
 fn main() -> ExitCode {
-    let (mut config, only_check) = match options::from_process() {
+    let mut warnings = Vec::new();
+    let (mut config, only_check) = match options::from_process_with_warnings(&mut warnings) {
         Ok(read) => read,
         Err(error) => return ExitCode::from(error.report()),
     };
@@ -46,6 +47,7 @@ fn main() -> ExitCode {
         let _ = writeln!(io::stderr(), "trellis: {error}");
         return ExitCode::from(BAD_SETTINGS);
     }
+    warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     let unknown = options::unknown_variables();
     if !unknown.is_empty() {
         tracing::warn!(names = unknown.join(" "), "these variables are no settings, see --help");
@@ -92,7 +94,8 @@ fn check(config: &Config) -> ExitCode {
     let certificate = config.guard.tls.as_ref().map_or(Ok(()), |texts| {
         let tls = Tls::new(texts, config.guard.insecure)?;
         // Without a name of its own the node has the one in its data directory, or draws one.
-        config.node_id.as_ref().map_or(Ok(()), |node| tls.fits(node))
+        let random = "random-node-id".parse().ok().filter(|_| config.data_dir.is_none());
+        config.node_id.clone().or(random).map_or(Ok(()), |node| tls.fits(&node))
     });
     if let Err(error) = certificate {
         telemetry::say(format_args!("trellis: {error}"));
@@ -258,7 +261,9 @@ fn reload(config: &Config, identity: &Identity) {
 /// Whether there is something that can change, and has.
 fn reload_secrets(config: &Config, identity: &Identity) -> Result<bool, Box<dyn std::error::Error>> {
     let Some(guard) = &identity.guard else { return Ok(false) };
-    guard.change(&options::secrets::read(config)?)?;
+    let secrets = options::secrets::read(config)?;
+    guard.change(&secrets)?;
+    options::secrets::warnings(&secrets).iter().for_each(|warning| tracing::warn!("{warning}"));
     Ok(true)
 }
 

@@ -109,7 +109,8 @@ impl Options {
     /// # Errors
     /// `Unreachable` or `Refused`; nothing was done.
     pub async fn connect<S: AsRef<str>>(self, seeds: impl IntoIterator<Item = S>) -> Result<Client, Error> {
-        let seeds = seeds.into_iter().map(|seed| seed.as_ref().into()).collect();
+        // A URL is not a valid seed, but its password must not reach an error or the resolver.
+        let seeds = seeds.into_iter().map(|seed| crate::config::redact::address(seed.as_ref()).into()).collect();
         Ok(Client { inner: Inner::start(self, seeds).await? })
     }
 }

@@ -5,7 +5,11 @@ use std::net::{IpAddr, Ipv4Addr};
 use super::Advertise;
 
 pub(super) fn host(text: &str) -> Option<IpAddr> {
-    if text == "localhost" { Some(Ipv4Addr::LOCALHOST.into()) } else { unbracketed(text).parse().ok() }
+    if text.eq_ignore_ascii_case("localhost") {
+        Some(Ipv4Addr::LOCALHOST.into())
+    } else {
+        unbracketed(text).parse().ok()
+    }
 }
 
 fn unbracketed(text: &str) -> &str {

@@ -32,6 +32,6 @@ impl Fsync {
 
     /// The one that is written so.
     pub(super) fn parse(text: &str) -> Option<Self> {
-        [Self::Always, Self::EverySec, Self::Os].into_iter().find(|fsync| fsync.name() == text)
+        [Self::Always, Self::EverySec, Self::Os].into_iter().find(|fsync| fsync.name().eq_ignore_ascii_case(text))
     }
 }

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 const DURATION_UNITS: [(&str, u64); 4] = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000)];
-/// As Redis has them, `k` a thousand and `kb` 1024; `tb` on top.
-const SIZE_UNITS: [(&str, u64); 9] = [
+/// As Redis has them, `k` a thousand and `kb` 1024; also `tb` and the IEC units.
+const SIZE_UNITS: [(&str, u64); 13] = [
     ("", 1),
     ("b", 1),
     ("k", 1_000),
@@ -15,6 +15,10 @@ const SIZE_UNITS: [(&str, u64); 9] = [
     ("g", 1_000_000_000),
     ("gb", 1 << 30),
     ("tb", 1 << 40),
+    ("kib", 1 << 10),
+    ("mib", 1 << 20),
+    ("gib", 1 << 30),
+    ("tib", 1 << 40),
 ];
 
 /// Reads a duration. `0` needs no unit.
@@ -96,10 +100,11 @@ mod tests {
             ("1gb", 1 << 30),
             ("1GB", 1 << 30),
             ("2tb", 2 << 40),
+            ("4GiB", 4 << 30),
         ] {
             assert_eq!(parse_size(text), Some(bytes), "{text}");
         }
-        for bad in ["", "kb", "m", "1t", "1kib", "1.5gb", "-1", "1 mb", "99999999999999999999", "99999999tb"] {
+        for bad in ["", "kb", "m", "1t", "1.5gb", "-1", "1 mb", "99999999999999999999", "99999999tb"] {
             assert_eq!(parse_size(bad), None, "{bad}");
         }
     }

@@ -9,6 +9,11 @@ use serde::Deserialize;
 
 use super::{ConfigError, Settings, or};
 
+/// The byte order mark. A password or cluster key keeps the mark of its file, because earlier releases derive keys
+/// from it. `access` accepts the secret with or without the mark.
+#[doc(hidden)]
+pub const BOM: &str = "\u{feff}";
+
 /// A text that no log and no error shows.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(transparent)]
@@ -18,6 +23,16 @@ impl Secret {
     /// The text.
     pub fn reveal(&self) -> &str {
         &self.0
+    }
+
+    /// The text without a leading byte order mark.
+    pub(crate) fn without_bom(&self) -> &str {
+        self.0.trim_start_matches(BOM)
+    }
+
+    /// The same text with its byte order mark removed, or with one added if it has none.
+    pub(crate) fn toggle_bom(&self) -> Self {
+        Self(self.0.strip_prefix(BOM).map_or_else(|| format!("{BOM}{}", self.0), str::to_owned))
     }
 }
 
@@ -137,7 +152,9 @@ impl Guarding {
             tls_files,
             tls_ca: path(&settings.tls_ca),
             tls: None,
-            insecure: or("insecure", &settings.insecure, false, "true or false", |text| text.parse().ok())?,
+            insecure: or("insecure", &settings.insecure, false, "true or false", |text| {
+                text.to_ascii_lowercase().parse().ok()
+            })?,
         })
     }
 }

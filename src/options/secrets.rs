@@ -3,12 +3,18 @@
 
 use std::path::Path;
 
-use super::{OptionsError, malformed, read_text};
+use super::{OptionsError, text, toml_file};
 use crate::access::keys::{BadKeys, ClusterKeys};
 use crate::access::users::Users;
 use crate::base::user::DEFAULT_USER;
 use crate::config::Config;
-use crate::config::secrets::{Secret, Secrets, TlsTexts};
+use crate::config::secrets::{BOM, Secret, Secrets, TlsTexts};
+
+/// Earlier releases use a comment as a key, so skipping it would separate an upgraded node from its cluster.
+const COMMENT_IN_KEY_FILE: &str = "a cluster key file cannot have comments or headers. For a new cluster, delete the \
+    line. A running cluster uses this line as a key, so rotate the key first. Do each step on every running member, \
+    followed by SIGHUP: (1) append a new key; (2) move it to the first line; (3) delete all other lines. Then start \
+    this node with the new key only";
 
 /// Reads the files that `config` names. Whether users and keys are any is found out by who makes them of it, and at the start by `check`.
 ///
@@ -16,23 +22,69 @@ use crate::config::secrets::{Secret, Secrets, TlsTexts};
 /// The first thing that is wrong.
 pub fn read(config: &Config) -> Result<Secrets, OptionsError> {
     let guard = &config.guard;
-    let password = guard.password_file.as_deref().map(read_text).transpose()?;
-    let users = guard.users_file.as_deref().map(|path| {
-        let text = read_text(path)?;
-        toml::from_str(&text).map_err(|error| malformed(path, &text, &error))
-    });
-    let keys = guard.cluster_key_file.as_deref().map(read_text).transpose()?;
-    let lines = |text: &str| text.lines().map(str::trim).filter(|line| !line.is_empty()).map(secret).collect();
-    let secrets = Secrets {
-        password: password.as_deref().map(|text| secret(line(text))),
-        users: users.transpose()?,
-        cluster_keys: keys.as_deref().map(lines).unwrap_or_default(),
-    };
-    // Else it would look like a node without such a file.
-    if keys.is_some() && secrets.cluster_keys.is_empty() {
+    Ok(Secrets {
+        password: guard.password_file.as_deref().map(read_password).transpose()?.map(Secret::from),
+        users: guard.users_file.as_deref().map(toml_file::read).transpose()?,
+        cluster_keys: guard.cluster_key_file.as_deref().map(read_keys).transpose()?.unwrap_or_default(),
+    })
+}
+
+/// Reads a password, keeping its [`BOM`].
+fn read_password(path: &Path) -> Result<String, OptionsError> {
+    let (bom, content) = text::read_with_bom(path)?;
+    let password = content.trim_end_matches(['\r', '\n']);
+    if password.contains('\n') {
+        let reason = "a password file must have one line. If a running cluster uses this file, all its lines are the \
+                      password: see \"A new password\" in docs/SECURITY.md";
+        return Err(OptionsError::Malformed { path: path.to_owned(), line: 2, reason: reason.into() });
+    }
+    Ok(format!("{bom}{password}"))
+}
+
+/// Reads cluster keys, keeping the [`BOM`] of a key on the first line.
+fn read_keys(path: &Path) -> Result<Vec<Secret>, OptionsError> {
+    let (bom, content) = text::read_with_bom(path)?;
+    if let Some(index) = content.lines().map(str::trim).position(is_comment) {
+        let reason = COMMENT_IN_KEY_FILE.into();
+        return Err(OptionsError::Malformed { path: path.to_owned(), line: index + 1, reason });
+    }
+    // An empty list would mean that no key file was given.
+    if content.trim().is_empty() {
         return Err(OptionsError::Secret { name: "cluster-key-file", reason: BadKeys.to_string() });
     }
-    Ok(secrets)
+    let content = format!("{bom}{content}");
+    let keys = content.lines().map(str::trim).filter(|line| !["", BOM].contains(line));
+    Ok(keys.map(|key| key.to_owned().into()).collect())
+}
+
+fn is_comment(line: &str) -> bool {
+    // A base64 key can start with `//` or `--`, but has no spaces.
+    let has_marker = ["//", "/*", ";", "--"].iter().any(|marker| line.starts_with(marker));
+    line.starts_with('#') || has_marker && line.contains(char::is_whitespace)
+}
+
+/// Describes secrets that are valid but probably unintended, without revealing them.
+#[doc(hidden)]
+pub fn warnings(secrets: &Secrets) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let password = secrets.password.as_ref().map_or("", Secret::without_bom);
+    if password.trim() != password {
+        warnings.push("password-file: leading or trailing whitespace is part of the password".into());
+    }
+    if secrets.cluster_keys.iter().any(|key| key.reveal().contains(char::is_whitespace)) {
+        warnings.push("cluster-key-file: a line contains spaces; every line is a key, even a title or note".into());
+    }
+    for (name, user) in secrets.users.iter().flatten() {
+        warnings.extend(user.keys.as_deref().and_then(|keys| pattern_warning(name, keys)));
+    }
+    warnings
+}
+
+/// Warns about a key prefix that looks like a Redis ACL pattern. Treating it as one would widen existing rights.
+#[doc(hidden)]
+pub fn pattern_warning(user: &str, prefixes: &[String]) -> Option<String> {
+    let prefix = prefixes.iter().find(|prefix| prefix.contains('*'))?;
+    Some(format!("user `{user}`: `keys` are prefixes, not patterns, so the `*` in {prefix:?} matches only itself"))
 }
 
 /// Reads the certificates that `config` names. Whether they are any is found out by who uses them.
@@ -50,8 +102,8 @@ pub fn read_tls(config: &Config) -> Result<Option<TlsTexts>, OptionsError> {
         let reason = "is needed to join others: members show each other certificates".into();
         return Err(OptionsError::Secret { name: "tls-ca", reason });
     }
-    let ca = guard.tls_ca.as_deref().map(read_text).transpose()?;
-    Ok(Some(TlsTexts { cert: read_text(cert)?, key: read_text(key)?.into(), ca }))
+    let ca = guard.tls_ca.as_deref().map(text::read).transpose()?;
+    Ok(Some(TlsTexts { cert: text::read(cert)?, key: text::read(key)?.into(), ca }))
 }
 
 /// The name and the password that a program logs in with: those of the default user where no other is named; `None` without a file.
@@ -60,16 +112,7 @@ pub fn read_tls(config: &Config) -> Result<Option<TlsTexts>, OptionsError> {
 /// The file can't be read.
 pub fn login(user: Option<&str>, password_file: Option<&Path>) -> Result<Option<(String, String)>, OptionsError> {
     let Some(path) = password_file else { return Ok(None) };
-    Ok(Some((user.unwrap_or(DEFAULT_USER).to_owned(), line(&read_text(path)?).to_owned())))
-}
-
-/// What a file with one line says.
-fn line(text: &str) -> &str {
-    text.trim_end_matches(['\r', '\n'])
-}
-
-fn secret(text: &str) -> Secret {
-    text.to_owned().into()
+    Ok(Some((user.unwrap_or(DEFAULT_USER).to_owned(), read_password(path)?.trim_start_matches(BOM).to_owned())))
 }
 
 /// Sees that a node can start with what was read, so that what is wrong is told with the name of its option.

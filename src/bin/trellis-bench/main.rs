@@ -24,13 +24,14 @@ mod worker;
 use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
 
-use clap::Parser;
 use serde_json::json;
 
 use arguments::Arguments;
 use command::Mix;
 use run::{Phase, Run, Server, run};
+use trellis::config::redact;
 use trellis::net::descriptors;
+use trellis::options::parse_redacted;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -65,14 +66,15 @@ impl Failure {
 fn main() -> ExitCode {
     // Each connection is an open file. What does not fit is refused when it is opened.
     let _ = descriptors::raise();
-    match measured(&Arguments::parse()) {
+    let arguments = parse_redacted(std::env::args_os()).unwrap_or_else(|error| error.exit());
+    match measured(&arguments) {
         Ok(0) => ExitCode::SUCCESS,
         Ok(_) => ExitCode::from(1),
         // Whoever read the output has seen enough of it.
         Err(Failure::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
         Err(failure) => {
             // The exit code says it as well, to whoever has no standard error.
-            let _ = writeln!(io::stderr(), "{failure}");
+            let _ = writeln!(io::stderr(), "{}", redact::message(&failure.to_string()));
             ExitCode::from(failure.exit_code())
         }
     }
@@ -119,6 +121,10 @@ fn measured(arguments: &Arguments) -> Result<u64, Failure> {
 }
 
 fn servers(arguments: &Arguments) -> Result<Vec<Server>, Failure> {
+    let mut addresses = arguments.servers.iter().chain(arguments.compare.iter().flat_map(|(_, addresses)| addresses));
+    if addresses.any(|address| address.contains(['@', '/'])) {
+        return Err(Failure::Usage(redact::NOT_A_URL.into()));
+    }
     if arguments.compare.is_empty() {
         return Ok(vec![Server::find("server", &arguments.servers, arguments.pid.first().copied())?]);
     }

@@ -1,0 +1,40 @@
+//! Reads the configuration and users files as TOML, with one-line errors that name the likely mistake.
+
+use std::path::Path;
+
+use serde::de::DeserializeOwned;
+
+use super::{OptionsError, text};
+
+/// Reads and parses a file.
+pub(super) fn read<T: DeserializeOwned>(path: &Path) -> Result<T, OptionsError> {
+    let content = text::read(path)?;
+    toml::from_str(&content).map_err(|error| {
+        let line = text::line_at(content.as_bytes(), error.span().map_or(0, |span| span.start));
+        let mut reason = one_line(error.message());
+        let is_syntax_error = content.parse::<toml::Table>().is_err();
+        if is_syntax_error && let Some(hint) = content.lines().nth(line - 1).and_then(hint) {
+            reason = format!("{reason}; {hint}");
+        }
+        OptionsError::Malformed { path: path.to_owned(), line, reason }
+    })
+}
+
+fn one_line(message: &str) -> String {
+    match message.rsplit_once(", expected ") {
+        Some((unknown, names)) if unknown.starts_with("unknown field ") => {
+            format!("{unknown}, there are: {}", names.trim_start_matches("one of ").replace('`', ""))
+        }
+        // A misplaced string may be a password.
+        Some((found, wanted)) if found.starts_with("invalid type: string") => {
+            format!("invalid type: string, expected {wanted}")
+        }
+        _ => message.lines().collect::<Vec<_>>().join(", "),
+    }
+}
+
+fn hint(line: &str) -> Option<&'static str> {
+    const NOT_TOML: &str = "the file must be TOML (name = \"value\"), not a Redis configuration, YAML or JSON";
+    let is_other_format = !line.contains('=') && !line.trim_start().starts_with(['[', ']', '"', '\'', '#']);
+    text::hint(line.as_bytes()).or(is_other_format.then_some(NOT_TOML))
+}
