@@ -11,7 +11,6 @@ use crate::running::{DEADLINE, Node, connect, until};
 use bytes::BytesMut;
 use trellis::access::greeting::Pass;
 use trellis::access::keys::ClusterKeys;
-use trellis::actors::clock::Clock;
 use trellis::base::op::{Act, OpRef};
 use trellis::base::reply::Wire;
 use trellis::client::{Level, Options};
@@ -50,6 +49,21 @@ impl Authority {
         let dir = self.text("");
         let args = [&[what, dir.as_str()], rest].concat();
         cli_with("certs", &args.iter().map(|arg| arg.as_bytes()).collect::<Vec<_>>(), b"")
+    }
+
+    /// Signs a certificate for node `a` after `change` has edited it, and saves it as `name`.
+    fn issue(&self, name: &str, change: fn(&mut rcgen::CertificateParams)) {
+        let ca_key = rcgen::KeyPair::from_pem(&self.read("ca-key.pem")).expect("a key");
+        let id = u32::from_be_bytes(ca_key.public_key_raw()[1..5].try_into().expect("four bytes"));
+        let mut ca = rcgen::CertificateParams::default();
+        ca.distinguished_name.push(rcgen::DnType::CommonName, format!("Trellis cluster authority {id:08x}"));
+        let names = ["member.trellis", "a.member.trellis"].map(String::from);
+        let mut params = rcgen::CertificateParams::new(names).expect("valid names");
+        change(&mut params);
+        let key = rcgen::KeyPair::generate().expect("a key");
+        let certificate = params.signed_by(&key, &rcgen::Issuer::new(ca, ca_key)).expect("a certificate");
+        std::fs::write(self.path(&format!("{name}.pem")), certificate.pem()).expect("the file is written");
+        std::fs::write(self.path(&format!("{name}-key.pem")), key.serialize_pem()).expect("the file is written");
     }
 
     /// The arguments of a node with the certificate of `name`.
@@ -124,26 +138,23 @@ fn members_with_certificates_form_a_cluster_and_serve_by_tls_alone() {
 fn a_certificate_that_is_not_that_nodes_does_not_let_it_in_and_the_log_says_why() {
     let (ours, other) = (Authority::new(), Authority::new());
     shown(&ours.certs("node", &["a"]));
-    shown(&ours.certs("node", &["old", "--days", "0"]));
+    ours.issue("old", |params| params.not_after = rcgen::date_time_ymd(2001, 1, 1));
     shown(&other.certs("node", &["x"]));
-    // It was good for the second in which it was made.
-    let made = Clock::os().unix_ms();
-    until("the end of its time", || (Clock::os().unix_ms() > made + 2_000).then_some(()));
     // Its own certificate is looked at before anybody sees it.
     let args = ours.node("b", "a", &[]);
     let refused = crate::running::refused(&args.iter().map(String::as_str).collect::<Vec<_>>());
     assert!(String::from_utf8_lossy(&refused.stderr).contains("must name `b.member.trellis`"), "{refused:?}");
     let mut a = ours.start("a", "a", &[]);
-    // Of another authority, though it knows the key of the cluster; and one whose time is over.
-    let strangers = [other.start("x", "x", &[&a.main]), ours.start("old", "old", &[&a.main])];
-    for stranger in &strangers {
-        until("the refusal", || {
-            let (status, page) = https(stranger, "GET /health/ready");
-            (status == 503 && page.contains("ertificate")).then_some(())
-        });
-    }
+    // Of another authority, though it knows the key of the cluster.
+    let stranger = other.start("x", "x", &[&a.main]);
+    until("the refusal", || {
+        let (status, page) = https(&stranger, "GET /health/ready");
+        (status == 503 && page.contains("ertificate")).then_some(())
+    });
+    let expired = format!("health --tls-cert {} --tls-key {}", ours.text("old.pem"), ours.text("old-key.pem"));
+    assert!(!ours.ask(&a, &expired).status.success());
     assert_eq!(ours.members(&a), 1);
-    drop(strangers);
+    drop(stranger);
     a.signal("TERM");
     a.wait();
     let log = a.log();
@@ -197,11 +208,14 @@ fn https(node: &Node, request: &str) -> (u16, String) {
 fn a_certificate_is_changed_while_the_node_runs() {
     let authority = Authority::new();
     shown(&authority.certs("node", &["a"]));
-    let a = authority.start("a", "a", &[]);
-    assert_eq!(shown(&authority.ask(&a, "put k v")), "OK\n");
     // The next one is by another authority: who trusts that alone is served after SIGHUP, and not before.
     let next = Authority::new();
     shown(&next.certs("node", &["a"]));
+    // The node trusts both, from concatenated files that each have a byte order mark.
+    let bundle = format!("\u{feff}{}\u{feff}{}", authority.read("ca.pem"), next.read("ca.pem"));
+    std::fs::write(authority.path("ca.pem"), bundle).expect("the file is written");
+    let a = authority.start("a", "a", &[]);
+    assert_eq!(shown(&authority.ask(&a, "put k v")), "OK\n");
     assert_eq!(next.ask(&a, "get k").status.code(), Some(3));
     for file in ["a.pem", "a-key.pem"] {
         std::fs::copy(next.path(file), authority.path(file)).expect("it is copied");
@@ -267,4 +281,48 @@ fn who_closes_its_writing_end_alone_still_gets_the_whole_answer() {
         told
     });
     assert!(told.len() > large.len(), "{} bytes", told.len());
+}
+
+#[test]
+fn a_certificate_that_peers_would_reject_is_refused_at_check_start_and_reload() {
+    use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+    let (ours, other) = (Authority::new(), Authority::new());
+    ours.issue("a", |_| ());
+    ours.issue("expired", |params| params.not_after = rcgen::date_time_ymd(2001, 1, 1));
+    ours.issue("early", |params| params.not_before = rcgen::date_time_ymd(3000, 1, 1));
+    ours.issue("server", |params| params.extended_key_usages = vec![ServerAuth]);
+    ours.issue("client", |params| params.extended_key_usages = vec![ClientAuth]);
+    other.issue("foreign", |_| ());
+    let args = ours.node("a", "a", &[]);
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    let node = Node::start_logging_to(std::fs::File::create(ours.path("log")).expect("a file"), &args);
+    for (issuer, name, reason, is_valid_without_ca) in [
+        (&ours, "expired", "expired", false),
+        (&ours, "early", "not valid yet", false),
+        (&ours, "server", "for client authentication", true),
+        (&ours, "client", "for server authentication", false),
+        (&other, "foreign", "unknown issuer", true),
+    ] {
+        for suffix in [".pem", "-key.pem"] {
+            std::fs::copy(issuer.path(&format!("{name}{suffix}")), ours.path(&format!("a{suffix}"))).expect("a copy");
+        }
+        let check = |args: &[&str]| crate::running::refused(&[args, &["--check-config"]].concat());
+        assert_eq!(check(&args).status.code(), Some(2), "{name}");
+        assert_eq!(check(&args[..5]).status.success(), is_valid_without_ca, "{name}");
+        let start = crate::running::refused(&args);
+        assert!(String::from_utf8_lossy(&start.stderr).contains(reason), "{start:?}");
+        node.signal("HUP");
+        until(reason, || ours.read("log").contains(reason).then_some(()));
+        assert_eq!(shown(&ours.ask(&node, "put k v")), "OK\n");
+    }
+}
+
+#[test]
+fn certs_writes_a_private_key_only_together_with_its_certificate() {
+    use std::os::unix::fs::MetadataExt;
+    let authority = Authority::new();
+    assert_eq!(authority.path("ca-key.pem").metadata().expect("a file").mode() & 0o777, 0o600);
+    std::fs::write(authority.path("a.pem"), "existing").expect("the file is written");
+    assert_eq!(authority.certs("node", &["a"]).status.code(), Some(1));
+    assert!(authority.read("a.pem") == "existing" && !authority.path("a-key.pem").exists());
 }

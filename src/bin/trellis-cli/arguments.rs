@@ -10,6 +10,8 @@ use clap::{CommandFactory, Parser, Subcommand};
 use trellis::base::id::{ClusterName, NodeId, Zone};
 use trellis::base::level::Level;
 use trellis::config::quantity::parse_duration;
+use trellis::config::redact::NOT_A_URL;
+use trellis::options::parse_redacted;
 
 /// Asks a Trellis node. Any node answers for any key.
 #[derive(Debug, Parser)]
@@ -144,7 +146,7 @@ pub(crate) enum Command {
     Import {
         /// `-` reads standard input
         file: PathBuf,
-        /// What the file holds [default: JSON if its first byte is `{`]
+        /// What the file holds [default: JSON if its first entry starts with `{`]
         #[arg(long)]
         format: Option<FileFormat>,
     },
@@ -243,13 +245,23 @@ pub(crate) enum FileFormat {
     Resp,
 }
 
+impl FileFormat {
+    /// What the positions in error messages count.
+    pub(crate) fn unit(self) -> &'static str {
+        match self {
+            Self::Json => "line",
+            Self::Resp => "command",
+        }
+    }
+}
+
 /// Reads a command line, the program's name first.
 ///
 /// # Errors
 /// clap's, which print themselves; of a command before its node, in words of our own.
 pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Arguments, clap::Error> {
     let args: Vec<OsString> = args.into_iter().collect();
-    Arguments::try_parse_from(&args).map_err(|error| {
+    parse_redacted(args.clone()).map_err(|error| {
         let swapped = match args.get(1..3) {
             Some([command, node]) if error.use_stderr() => command.to_str().zip(node.to_str()),
             _ => None,
@@ -265,7 +277,13 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Argument
 }
 
 fn server(text: &str) -> Result<String, String> {
-    let port = text.rsplit_once(':').filter(|(host, _)| !host.is_empty()).map(|(_, port)| port);
+    if text.contains(['@', '/']) {
+        return Err(NOT_A_URL.into());
+    }
+    let port = text
+        .rsplit_once(':')
+        .filter(|(host, _)| !host.is_empty() && !host.contains(char::is_control))
+        .map(|(_, port)| port);
     match port.and_then(|port| port.parse::<u16>().ok()) {
         Some(1..) => Ok(text.to_owned()),
         _ => Err("expected host:port".into()),
@@ -284,7 +302,7 @@ fn lifetime(text: &str) -> Result<Duration, String> {
     match parse_duration(text) {
         Some(Duration::ZERO) => Err("a key needs some time to live".into()),
         Some(lifetime) if i64::try_from(lifetime.as_millis()).is_ok() => Ok(lifetime),
-        _ => Err("a duration is a number and ms, s, m or h".into()),
+        _ => Err("a duration is a whole number and ms, s, m or h".into()),
     }
 }
 

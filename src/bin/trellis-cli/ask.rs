@@ -17,12 +17,12 @@ use trellis::client::{Applied, Client, Error, ErrorKind, Options, Request, TIMEO
 use trellis::config::secrets::TlsTexts;
 use trellis::net::tls::Dials;
 use trellis::net::{Net, Way};
-use trellis::options::secrets;
+use trellis::options::{secrets, text};
 use trellis::protocol::access::NOAUTH;
 use trellis::protocol::native::OTHER_CLUSTER;
 
 use super::arguments::{Arguments, Command};
-use super::{Failure, backup, export, import, lines, members, show, watch};
+use super::{Failure, backup, export, import, lines, members, show, terminal, watch};
 
 /// Carries out the command.
 pub(crate) async fn run(arguments: Arguments) -> Result<(), Failure> {
@@ -156,12 +156,7 @@ impl Cluster {
         }
         let value = self.at_level(self.client.get(key)).await.map_err(|error| self.failure(&error))?;
         let value = value.ok_or_else(not_found)?;
-        let mut out = io::stdout().lock();
-        out.write_all(&value)?;
-        if newline || out.is_terminal() {
-            out.write_all(b"\n")?;
-        }
-        Ok(out.flush()?)
+        Ok(terminal::print(&value, newline)?)
     }
 
     async fn delete(&self, key: &[u8]) -> Result<(), Failure> {
@@ -181,7 +176,9 @@ impl Cluster {
             return line(&Json::from_iter(keys.iter().map(|key| lines::json_of(key))).to_string());
         }
         let mut out = io::BufWriter::new(io::stdout().lock());
+        let is_terminal = io::stdout().is_terminal();
         for key in keys {
+            let key = if is_terminal { terminal::escape(&key).into() } else { key };
             out.write_all(&key)?;
             out.write_all(b"\n")?;
         }
@@ -279,9 +276,7 @@ impl Cluster {
 
 /// Whom to trust and what to show, by the command line.
 fn dials(arguments: &Arguments) -> Result<Option<Dials>, Failure> {
-    let read = |path: &PathBuf| {
-        std::fs::read_to_string(path).map_err(|error| Failure::Usage(format!("{}: {error}", path.display())))
-    };
+    let read = |path: &PathBuf| text::read(path).map_err(|error| Failure::Usage(error.to_string()));
     let Some(ca) = arguments.tls_ca.as_ref().map(read).transpose()? else { return Ok(None) };
     let own = match (&arguments.tls_cert, &arguments.tls_key) {
         (Some(cert), Some(key)) => Some(TlsTexts { cert: read(cert)?, key: read(key)?.into(), ca: None }),
@@ -314,7 +309,5 @@ fn not_found() -> Failure {
 }
 
 pub(crate) fn line(text: &str) -> Result<(), Failure> {
-    let mut out = io::stdout().lock();
-    writeln!(out, "{text}")?;
-    Ok(out.flush()?)
+    Ok(terminal::print(text.as_bytes(), true)?)
 }

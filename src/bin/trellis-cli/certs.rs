@@ -1,9 +1,10 @@
 //! `certs`: an authority of one's own, and certificates that it signs for nodes and clients, so that TLS works at once. For development, and for clusters whose
 //! owner has no other authority. Tested in `tests/tls.rs`.
 
-use std::io::Write;
+use std::fs::Permissions;
+use std::io::{self, Write};
 use std::net::IpAddr;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -17,9 +18,10 @@ use rcgen::{
 use trellis::actors::clock::Clock;
 use trellis::base::id::NodeId;
 use trellis::net::tls::{MEMBER, USER, name_of};
+use trellis::options::text;
 
-use super::Failure;
 use super::ask::line;
+use super::{Failure, output};
 
 /// What an authority is called, with a part of its key behind it: certificates name who signed them, and two of one name could not be told apart.
 const AUTHORITY: &str = "Trellis cluster authority";
@@ -132,9 +134,7 @@ fn init(dir: &Path) -> Result<(), Failure> {
     let mut params = authority(&key);
     live(&mut params, AUTHORITY_DAYS);
     let certificate = params.self_signed(&key).map_err(|error| failed(&error))?;
-    // The key first: without it the other is of no use, and neither ever takes the place of one that is there.
-    write(&dir.join("ca-key.pem"), &key.serialize_pem(), 0o600)?;
-    write(&dir.join("ca.pem"), &certificate.pem(), 0o644)
+    write_pair(dir, "ca", &key, &certificate.pem())
 }
 
 fn issue(
@@ -143,11 +143,8 @@ fn issue(
     purposes: &[ExtendedKeyUsagePurpose],
     life: Life,
 ) -> Result<(), Failure> {
-    let path = dir.join("ca-key.pem");
-    let text = std::fs::read_to_string(&path);
-    let text = text.map_err(|error| {
-        Failure::Usage(format!("{}: {error}; `trellis-cli certs init` makes an authority", path.display()))
-    })?;
+    let text = text::read(&dir.join("ca-key.pem"));
+    let text = text.map_err(|error| Failure::Usage(format!("{error}; `trellis-cli certs init` makes an authority")))?;
     let key = KeyPair::from_pem(&text).map_err(|error| failed(&error))?;
     let issuer = Issuer::new(authority(&key), key);
     let mut params = CertificateParams::default();
@@ -159,14 +156,26 @@ fn issue(
     params.extended_key_usages = purposes.to_vec();
     let key = KeyPair::generate().map_err(|error| failed(&error))?;
     let certificate = params.signed_by(&key, &issuer).map_err(|error| failed(&error))?;
-    write(&dir.join(format!("{file}-key.pem")), &key.serialize_pem(), 0o600)?;
-    write(&dir.join(format!("{file}.pem")), &certificate.pem(), 0o644)
+    write_pair(dir, file, &key, &certificate.pem())
 }
 
-/// Writes a file that is not there yet, and says so.
-fn write(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
-    let opened = std::fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
-    let written = opened.and_then(|mut file| file.write_all(text.as_bytes()));
-    written.map_err(|error| Failure::Told(format!("{}: {error}", path.display())))?;
-    line(&path.display().to_string())
+/// Writes both a key and its certificate or neither, and prints their paths. Never replaces a file.
+fn write_pair(dir: &Path, name: &str, key: &KeyPair, certificate: &str) -> Result<(), Failure> {
+    let (key_path, cert_path) = (dir.join(format!("{name}-key.pem")), dir.join(format!("{name}.pem")));
+    let named = |path: &Path, error| Failure::Told(format!("{}: {error}", path.display()));
+    write_new(&key_path, &key.serialize_pem(), 0o600).map_err(|error| named(&key_path, error))?;
+    if let Err(error) = write_new(&cert_path, certificate, 0o644) {
+        std::fs::remove_file(&key_path)?;
+        return Err(named(&cert_path, error));
+    }
+    line(&format!("{}\n{}", key_path.display(), cert_path.display()))
+}
+
+fn write_new(path: &Path, text: &str, mode: u32) -> io::Result<()> {
+    let mut file = output::stage(path)?;
+    file.write_all(text.as_bytes())?;
+    file.as_file().set_permissions(Permissions::from_mode(mode))?;
+    file.as_file().sync_all()?;
+    file.persist_noclobber(path)?;
+    Ok(())
 }

@@ -1,7 +1,6 @@
 //! Writes all keys with their values and the time they have left, as text. What it holds meanwhile is bounded in `items`. Tested in `tests/cli.rs`.
 
-use std::fs::File;
-use std::io::{self, BufWriter, Write};
+use std::io::{self, BufWriter, IsTerminal, Write};
 use std::path::Path;
 
 use bytes::Bytes;
@@ -12,18 +11,15 @@ use trellis::client::{Item, Value};
 
 use super::arguments::FileFormat;
 use super::ask::{Cluster, line};
+use super::output::{Output, is_stdout};
 use super::progress::Progress;
-use super::{Failure, items, lines};
+use super::{Failure, items, lines, terminal};
 
 /// Exports to a file, or to standard output if that is `-`.
 pub(crate) async fn run(cluster: &Cluster, file: &Path, format: FileFormat, pattern: &[u8]) -> Result<(), Failure> {
-    let is_standard = file.as_os_str() == "-";
-    let mut out: BufWriter<Box<dyn Write>> = BufWriter::new(if is_standard {
-        Box::new(io::stdout().lock())
-    } else {
-        let open = File::create(file);
-        Box::new(open.map_err(|error| Failure::Usage(format!("{}: {error}", file.display())))?)
-    });
+    let output = Output::open(file).map_err(|error| Failure::Usage(format!("{}: {error}", file.display())))?;
+    let is_terminal = output.file().is_terminal();
+    let mut out = BufWriter::new(output.file());
     let total = if pattern == b"*" { items::count(cluster).await } else { None };
     let mut progress = Progress::of("exported", total, false);
     let mut groups = std::pin::pin!(items::of_keys(cluster, cluster.client.scan(pattern)));
@@ -31,7 +27,10 @@ pub(crate) async fn run(cluster: &Cluster, file: &Path, format: FileFormat, patt
     while let Some(group) = groups.next().await {
         match group {
             Ok(group) => {
-                written = group.items.iter().try_for_each(|(key, item)| write(&mut out, format, key, item));
+                written = group.items.iter().try_for_each(|(key, item)| {
+                    let record = encode(format, key, item);
+                    out.write_all(&if is_terminal { terminal::escape_text(&record).into_bytes() } else { record })
+                });
                 progress.advance(group.items.len());
                 if written.is_err() {
                     break;
@@ -46,16 +45,18 @@ pub(crate) async fn run(cluster: &Cluster, file: &Path, format: FileFormat, patt
         }
     }
     written.and_then(|()| out.flush())?;
+    drop(out);
+    output.commit()?;
     let (told, json) = progress.finish();
-    match cluster.json && !is_standard {
+    match cluster.json && !is_stdout(file) {
         true => line(&json.to_string()),
         false => Ok(writeln!(io::stderr(), "{told}")?),
     }
 }
 
-fn write(out: &mut impl Write, format: FileFormat, key: &Bytes, item: &Item) -> io::Result<()> {
+fn encode(format: FileFormat, key: &Bytes, item: &Item) -> Vec<u8> {
     match format {
-        FileFormat::Json => writeln!(out, "{}", lines::of_item(key, item)),
+        FileFormat::Json => (lines::of_item(key, item) + "\n").into_bytes(),
         FileFormat::Resp => {
             // `SET`, which every server takes, knows no flags.
             let mut args = vec![Value::bulk("SET"), Value::Bulk(key.clone()), Value::Bulk(item.value.clone())];
@@ -65,7 +66,7 @@ fn write(out: &mut impl Write, format: FileFormat, key: &Bytes, item: &Item) -> 
             }
             let mut command = Vec::new();
             Value::Array(args).encode(Wire::Resp2, &mut command);
-            out.write_all(&command)
+            command
         }
     }
 }

@@ -3,25 +3,29 @@
 //! `tests/cli.rs`.
 
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, BufRead, Write};
 use std::path::Path;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::mpsc;
 
-use trellis::base::limits::VALUE_BYTES_MAX;
 use trellis::base::slot::Slot;
 use trellis::client::{Error, Value};
+use trellis::options::text::Text;
 use trellis::protocol::dump;
 use trellis::protocol::resp::command::lookup;
-use trellis::protocol::resp::decode::Decoder;
 
 use super::arguments::FileFormat;
 use super::ask::{Cluster, line};
 use super::progress::Progress;
 use super::{Failure, lines};
+use session::Session;
+use source::Source;
+
+mod session;
+mod source;
 
 /// Bytes of the file read at once.
 const PIECE_BYTES: usize = 256 * 1024;
@@ -33,110 +37,12 @@ const LANES: usize = 8;
 const BATCH_OPS: usize = 2000;
 /// Bytes of a batch, unless a single command is larger.
 const BATCH_BYTES: usize = 1024 * 1024;
-/// Commands decoded at once.
-const DECODED_MAX: usize = 1000;
-/// Longest line: the largest key and value in base64.
-const LINE_BYTES_MAX: usize = VALUE_BYTES_MAX / 3 * 4 + 1024 * 1024;
 
 /// What was found in a file, and on which line, or as the how manieth command, counted from 1.
 #[derive(Debug, PartialEq, Eq)]
 struct Found {
     number: u64,
     command: Result<Vec<Bytes>, String>,
-}
-
-/// Finds commands in the pieces of a file.
-enum Source {
-    Json { buf: BytesMut, searched: usize, lines: u64 },
-    Resp { decoder: Box<Decoder>, buf: BytesMut, commands: u64 },
-}
-
-impl Source {
-    fn new(format: FileFormat) -> Self {
-        let buf = BytesMut::new();
-        match format {
-            FileFormat::Json => Self::Json { buf, searched: 0, lines: 0 },
-            FileFormat::Resp => Self::Resp { decoder: Box::new(Decoder::new(VALUE_BYTES_MAX)), buf, commands: 0 },
-        }
-    }
-
-    /// What a number counts.
-    fn unit(&self) -> &'static str {
-        match self {
-            Self::Json { .. } => "line",
-            Self::Resp { .. } => "command",
-        }
-    }
-
-    /// Takes the next piece.
-    ///
-    /// # Errors
-    /// Why nothing can be read any more, in words. What was found before is in `found`.
-    fn take(&mut self, mut piece: &[u8], found: &mut Vec<Found>) -> Result<(), String> {
-        match self {
-            Self::Json { buf, searched, lines } => {
-                buf.extend_from_slice(piece);
-                while let Some(end) = memchr::memchr(b'\n', &buf[*searched..]) {
-                    let line = buf.split_to(*searched + end);
-                    buf.advance(1);
-                    *searched = 0;
-                    *lines += 1;
-                    found.extend(of_line(&line, *lines));
-                }
-                *searched = buf.len();
-                match buf.len() > LINE_BYTES_MAX {
-                    true => Err(format!("line {} is longer than any may be", *lines + 1)),
-                    false => Ok(()),
-                }
-            }
-            Self::Resp { decoder, buf, commands } => {
-                let mut decoded = Vec::new();
-                while !piece.is_empty() {
-                    buf.reserve(PIECE_BYTES);
-                    let target = decoder.read_target(buf);
-                    let taken = piece.len().min(target.capacity() - target.len());
-                    target.extend_from_slice(&piece[..taken]);
-                    piece = &piece[taken..];
-                    loop {
-                        let result = decoder.decode(buf, DECODED_MAX, &mut decoded);
-                        let count = decoded.len();
-                        for args in decoded.drain(..) {
-                            *commands += 1;
-                            found.push(Found { number: *commands, command: Ok(args.into_vec()) });
-                        }
-                        result.map_err(|error| format!("after command {}: {error}", *commands))?;
-                        if count < DECODED_MAX {
-                            break;
-                        }
-                    }
-                }
-                Ok(())
-            }
-        }
-    }
-
-    /// The file has ended.
-    ///
-    /// # Errors
-    /// That it ended in the middle of something.
-    fn end(&mut self, found: &mut Vec<Found>) -> Result<(), String> {
-        match self {
-            Self::Json { buf, lines, .. } => {
-                found.extend(of_line(buf, *lines + 1));
-                Ok(())
-            }
-            Self::Resp { decoder, buf, commands } if !decoder.is_idle(buf) => {
-                Err(format!("after command {commands}: the file ends in the middle of a command"))
-            }
-            Self::Resp { .. } => Ok(()),
-        }
-    }
-}
-
-/// What a line of JSON holds; nothing if it is blank.
-fn of_line(line: &[u8], number: u64) -> Option<Found> {
-    let line = line.trim_ascii();
-    (!line.is_empty()).then(|| Found { number, command: lines::read(line).map(command) })
 }
 
 /// The command that stores an entry.
@@ -261,39 +167,34 @@ impl Import<'_> {
 
 /// Imports a file, or standard input if that is `-`.
 pub(crate) async fn run(cluster: &Cluster, file: &Path, format: Option<FileFormat>) -> Result<(), Failure> {
-    let (mut pieces, total) = read(file)?;
-    let mut next = pieces.recv().await;
-    let is_json = matches!(&next, Some(Ok(piece)) if piece.trim_ascii_start().first() == Some(&b'{'));
-    let guessed = if is_json { FileFormat::Json } else { FileFormat::Resp };
-    let mut source = Source::new(format.unwrap_or(guessed));
+    // A pipe may be slow, and the client must keep serving its connections.
+    let path = file.to_owned();
+    let opened = tokio::task::spawn_blocking(move || open(&path)).await.map_err(io::Error::other)?;
+    let (text, total) = opened.map_err(|error| Failure::Usage(format!("{}: {error}", file.display())))?;
+    let detected = source::detect(text.head());
+    let detected = detected.map_err(|why| Failure::Told(format!("{}: nothing was imported: {why}", file.display())))?;
+    let format = format.unwrap_or(detected);
+    let (sender, mut pieces) = mpsc::channel(PIECES_AHEAD);
+    std::thread::spawn(move || read_ahead(Source::new(text.into_reader(), format), &sender));
     let mut import = Import {
         cluster,
         lanes: Default::default(),
         under_way: FuturesUnordered::new(),
         progress: Progress::of("imported", total, true),
-        unit: source.unit(),
+        unit: format.unit(),
     };
-    let (mut found, mut lost) = (Vec::new(), Ok(()));
+    let mut lost = Ok(());
     let broken = loop {
-        let piece = match next {
-            Some(Ok(piece)) => Some(piece),
-            Some(Err(error)) => break Some(format!("reading {}: {error}", file.display())),
-            None => None,
-        };
-        let taken = match &piece {
-            Some(piece) => source.take(piece, &mut found),
-            None => source.end(&mut found),
-        };
-        for found in found.drain(..) {
+        let Some(piece) = pieces.recv().await else { break Some("because the reader failed".into()) };
+        for found in piece.commands {
             if lost.is_ok() {
                 lost = import.take(found).await;
             }
         }
-        import.progress.step(piece.as_ref().map_or(0, Vec::len) as u64);
-        if taken.is_err() || lost.is_err() || piece.is_none() {
-            break taken.err();
+        import.progress.step(piece.bytes as u64);
+        if piece.end.is_some() || lost.is_err() {
+            break piece.end.and_then(Result::err);
         }
-        next = pieces.recv().await;
     };
     if lost.is_ok() {
         lost = import.settle_all().await;
@@ -322,40 +223,42 @@ fn conclude(
     }
 }
 
-/// Pieces of a file, read ahead on a thread of its own, and how many bytes it has, if that is known.
-type Pieces = mpsc::Receiver<io::Result<Vec<u8>>>;
+/// Opens the input and returns its size, if known.
+fn open(file: &Path) -> io::Result<(Text, Option<u64>)> {
+    if file.as_os_str() == "-" {
+        return Ok((Text::new(io::stdin())?, None));
+    }
+    let file = File::open(file)?;
+    let metadata = file.metadata()?;
+    Ok((Text::new(file)?, metadata.is_file().then_some(metadata.len())))
+}
 
-fn read(file: &Path) -> Result<(Pieces, Option<u64>), Failure> {
-    let (mut input, total): (Box<dyn Read + Send>, _) = if file.as_os_str() == "-" {
-        (Box::new(io::stdin()), None)
-    } else {
-        let unreadable = |error: io::Error| Failure::Usage(format!("{}: {error}", file.display()));
-        let open = File::open(file).map_err(unreadable)?;
-        let about = open.metadata().map_err(unreadable)?;
-        let total = about.is_file().then_some(about.len());
-        (Box::new(open), total)
-    };
-    let (to, pieces) = mpsc::channel(PIECES_AHEAD);
-    std::thread::spawn(move || {
-        loop {
-            let mut piece = vec![0; PIECE_BYTES];
-            let read = match input.read(&mut piece) {
-                Ok(0) => return,
-                Ok(bytes) => {
-                    piece.truncate(bytes);
-                    Ok(piece)
-                }
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                Err(error) => Err(error),
+/// The commands in about `PIECE_BYTES` of a file.
+#[derive(Default)]
+struct Piece {
+    commands: Vec<Found>,
+    bytes: usize,
+    /// Set in the last piece: why reading stopped.
+    end: Option<Result<(), String>>,
+}
+
+fn read_ahead(mut source: Source<impl BufRead>, pieces: &mpsc::Sender<Piece>) {
+    let mut session = Session::default();
+    loop {
+        let (mut piece, start) = (Piece::default(), source.offset);
+        while piece.end.is_none() && piece.bytes < PIECE_BYTES {
+            piece.end = match source.read() {
+                Ok(Some(found)) => session.take(found, &mut piece.commands).err().map(Err),
+                Ok(None) => Some(session.finish()),
+                Err(why) => Some(Err(why)),
             };
-            // Nobody may want more.
-            let is_last = read.is_err();
-            if to.blocking_send(read).is_err() || is_last {
-                return;
-            }
+            piece.bytes = source.offset - start;
         }
-    });
-    Ok((pieces, total))
+        let is_last = piece.end.is_some();
+        if pieces.blocking_send(piece).is_err() || is_last {
+            return;
+        }
+    }
 }
 
 #[cfg(test)]
@@ -365,14 +268,13 @@ mod tests {
 
     /// What is found in `file`, cut into pieces of so many bytes, and how it ends.
     fn found(format: FileFormat, file: &[u8], piece: usize) -> (Vec<Found>, Result<(), String>) {
-        let (mut source, mut found) = (Source::new(format), Vec::new());
-        for piece in file.chunks(piece) {
-            if let Err(why) = source.take(piece, &mut found) {
-                return (found, Err(why));
+        let (mut source, mut found) = (Source::new(io::BufReader::with_capacity(piece, file), format), Vec::new());
+        loop {
+            match source.read() {
+                Ok(Some(next)) => found.push(next),
+                end => return (found, end.map(drop)),
             }
         }
-        let end = source.end(&mut found);
-        (found, end)
     }
 
     #[test]

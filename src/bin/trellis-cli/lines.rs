@@ -8,7 +8,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
 use trellis::client::Item;
+use trellis::options::text;
 use trellis::protocol::base64;
+
+const ONE_PER_LINE: &str = "expected one JSON object per line";
 
 /// A key as a line has it.
 #[derive(Debug, PartialEq, Eq)]
@@ -19,8 +22,7 @@ pub(crate) struct Entry {
     pub(crate) flags: u32,
 }
 
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Debug, Default, Serialize)]
 struct Line<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<std::borrow::Cow<'a, str>>,
@@ -32,8 +34,20 @@ struct Line<'a> {
     value_base64: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     ttl_ms: Option<u64>,
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_zero")]
     flags: u32,
+}
+
+/// A line as read. Types are checked afterwards, so that errors can name the field.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Fields {
+    key: Json,
+    key_base64: Json,
+    value: Json,
+    value_base64: Json,
+    ttl_ms: Json,
+    flags: Json,
 }
 
 fn is_zero(flags: &u32) -> bool {
@@ -76,17 +90,12 @@ fn base64_bytes(bytes: &[u8]) -> usize {
 /// # Errors
 /// Why it is none, in words.
 pub(crate) fn read(line: &[u8]) -> Result<Entry, String> {
-    let line: Line<'_> = serde_json::from_slice(line).map_err(|error| error.to_string())?;
-    let bytes = |what: &str, text: Option<std::borrow::Cow<'_, str>>, encoded: Option<String>| match (text, encoded) {
-        (Some(text), None) => Ok(Bytes::from(text.into_owned())),
-        (None, Some(encoded)) if encoded.is_empty() => Ok(Bytes::new()),
-        (None, Some(encoded)) => {
-            base64::decode(encoded.as_bytes()).map(Bytes::from).ok_or(format!("`{what}_base64` is no base64"))
-        }
-        (None, None) => Err(format!("neither `{what}` nor `{what}_base64`")),
-        (Some(_), Some(_)) => Err(format!("both `{what}` and `{what}_base64`")),
-    };
-    let ttl = match line.ttl_ms {
+    if !line.starts_with(b"{") {
+        return Err(text::hint(line).unwrap_or(ONE_PER_LINE).into());
+    }
+    let line: Fields = serde_json::from_slice(line).map_err(|error| describe(line, &error))?;
+    let flags = whole_number("flags", &line.flags)?.unwrap_or(0);
+    let ttl = match whole_number("ttl_ms", &line.ttl_ms)? {
         Some(0) => return Err("a key needs some time to live".into()),
         Some(ms) if i64::try_from(ms).is_err() => return Err("`ttl_ms` is too large".into()),
         ttl_ms => ttl_ms.map(Duration::from_millis),
@@ -95,8 +104,38 @@ pub(crate) fn read(line: &[u8]) -> Result<Entry, String> {
         key: bytes("key", line.key, line.key_base64)?,
         value: bytes("value", line.value, line.value_base64)?,
         ttl,
-        flags: line.flags,
+        flags: flags.try_into().map_err(|_| "`flags` is too large")?,
     })
+}
+
+/// Describes a parse error without the parser's line number, which is always 1.
+fn describe(line: &[u8], error: &serde_json::Error) -> String {
+    let message = error.to_string().replace(" at line 1 column ", " at column ");
+    if error.is_data() { message } else { format!("{message}; {}", text::hint(line).unwrap_or(ONE_PER_LINE)) }
+}
+
+fn bytes(name: &str, text: Json, encoded: Json) -> Result<Bytes, String> {
+    match (text, encoded) {
+        (Json::String(text), Json::Null) => Ok(text.into()),
+        (Json::Null, Json::String(encoded)) if encoded.is_empty() => Ok(Bytes::new()),
+        (Json::Null, Json::Null) => Err(format!("neither `{name}` nor `{name}_base64`")),
+        (Json::Null, encoded) => {
+            let decoded = encoded.as_str().and_then(|encoded| base64::decode(encoded.as_bytes()));
+            decoded.map(Bytes::from).ok_or_else(|| format!("`{name}_base64` is no base64"))
+        }
+        (_, Json::Null) => Err(format!("invalid type: `{name}` must be a string in quotes")),
+        _ => Err(format!("both `{name}` and `{name}_base64`")),
+    }
+}
+
+/// Also accepts `60000.0` and `"60000"`, which data frames and spreadsheets produce.
+fn whole_number(name: &str, field: &Json) -> Result<Option<u64>, String> {
+    let number = match field {
+        Json::Null => return Ok(None),
+        Json::String(digits) => digits.parse().ok(),
+        _ => field.as_u64().or_else(|| field.as_f64().filter(|n| *n >= 0.0 && n.fract() == 0.0).map(|n| n as u64)),
+    };
+    number.map(Some).ok_or_else(|| format!("`{name}` must be a non-negative whole number"))
 }
 
 /// Bytes among other JSON: text, or `{"base64": ...}`.
@@ -155,8 +194,8 @@ mod tests {
     #[test]
     fn a_line_that_is_none_says_why() {
         for (line, why) in [
-            ("", "EOF"),
-            ("[]", "invalid"),
+            ("{", "EOF"),
+            ("[]", "one JSON object per line"),
             ("{}", "neither `key`"),
             (r#"{"key":"k"}"#, "neither `value`"),
             (r#"{"key":"k","key_base64":"aw==","value":"v"}"#, "both `key`"),

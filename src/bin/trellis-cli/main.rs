@@ -14,13 +14,14 @@ mod items;
 mod lines;
 mod members;
 mod offline;
+mod output;
 mod progress;
 mod prompt;
 mod replies;
 mod show;
+mod terminal;
 mod watch;
 
-use std::io::Write;
 use std::process::ExitCode;
 
 #[global_allocator]
@@ -68,8 +69,7 @@ fn main() -> ExitCode {
         Err(Failure::Output(error)) if error.kind() == std::io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
         Err(Failure::Shown) => ExitCode::from(Failure::Shown.exit_code()),
         Err(failure) => {
-            // The exit code says it as well, to whoever has no standard error.
-            let _ = writeln!(std::io::stderr(), "{failure}");
+            terminal::report(&failure);
             ExitCode::from(failure.exit_code())
         }
     }

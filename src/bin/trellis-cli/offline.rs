@@ -1,17 +1,19 @@
 //! Commands that need no node: `user` writes an entry for the file of users. Tested in `tests/security.rs`.
 
 use std::ffi::OsString;
-use std::io::{self, BufRead, IsTerminal, Write};
+use std::io::{self, BufRead, IsTerminal, Read, Write};
 
 use clap::{Parser, Subcommand};
 
 use trellis::access::users::hash;
 use trellis::base::limits::PASSWORD_BYTES_MAX;
 use trellis::base::user::{Right, User};
+use trellis::options::text::Text;
+use trellis::options::{parse_redacted, secrets};
 
-use super::Failure;
 use super::ask::line;
 use super::certs::Certs;
+use super::{Failure, terminal};
 
 /// Prepares files for nodes. Needs none.
 #[derive(Debug, Parser)]
@@ -42,7 +44,7 @@ enum Command {
 /// The command, if `args` name one of these before any node.
 pub(crate) fn parse(args: &[OsString]) -> Option<Result<Offline, clap::Error>> {
     let named = args.get(1).and_then(|first| first.to_str())?;
-    Command::has_subcommand(named).then(|| Offline::try_parse_from(args))
+    Command::has_subcommand(named).then(|| parse_redacted(args.to_vec()))
 }
 
 impl Offline {
@@ -50,7 +52,7 @@ impl Offline {
     pub(crate) fn run(self) -> Result<(), Failure> {
         match self.command {
             Command::Certs(certs) => certs.run(),
-            Command::User { name, right, keys } => user(&name, &right, keys),
+            Command::User { name, right, keys } => user(&name, &right.to_ascii_lowercase(), keys),
         }
     }
 }
@@ -59,6 +61,9 @@ fn user(name: &str, right: &str, keys: Vec<String>) -> Result<(), Failure> {
     let wanted = right.parse::<Right>().map_err(|()| Failure::Usage("user: --right is read, write or admin".into()))?;
     let prefixes = keys.iter().map(|key| key.clone().into_bytes()).collect();
     User::new(name, wanted, prefixes).map_err(|error| Failure::Usage(format!("user: {error}")))?;
+    if let Some(warning) = secrets::pattern_warning(name, &keys) {
+        terminal::report(warning);
+    }
     let password = password()?;
     let mut entry = toml::Table::new();
     entry.insert("password".into(), hash(password.as_bytes(), rand::random()).into());
@@ -78,7 +83,10 @@ fn password() -> Result<String, Failure> {
         Hidden::new()
     });
     let mut text = String::new();
-    let read = input.lock().read_line(&mut text);
+    let read = match hidden {
+        Some(_) => input.lock().read_line(&mut text),
+        None => read_piped_line(&mut text),
+    };
     if hidden.is_some() {
         let _ = writeln!(io::stderr());
     }
@@ -91,6 +99,18 @@ fn password() -> Result<String, Failure> {
             "user: the password is a line of 1 to {PASSWORD_BYTES_MAX} bytes on standard input"
         ))),
     }
+}
+
+/// Decodes the first line without waiting for the writer to close the pipe.
+fn read_piped_line(line: &mut String) -> io::Result<usize> {
+    let mut input = io::stdin().lock();
+    let mut bytes = Vec::new();
+    input.read_until(b'\n', &mut bytes)?;
+    if std::str::from_utf8(&bytes).is_err() {
+        // In UTF-16 that byte is only half of a character.
+        input.read_to_end(&mut bytes)?;
+    }
+    Text::new(io::Cursor::new(bytes))?.into_reader().read_line(line)
 }
 
 /// A terminal that does not show what is typed, until this is dropped.

@@ -62,7 +62,7 @@ impl Progress {
 
     /// Says something that stays.
     pub(crate) fn say(&self, text: &str) {
-        self.bar.suspend(|| eprintln!("{text}"));
+        self.bar.suspend(|| super::terminal::report(text));
     }
 
     /// Ends it: what came of it, for people and for programs.

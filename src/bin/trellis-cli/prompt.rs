@@ -19,13 +19,15 @@ use rustyline::validate::Validator;
 use rustyline::{CompletionType, Config, Editor, Helper};
 use tokio::runtime::{Handle, Runtime};
 
+use trellis::config::redact;
+use trellis::options::text::BOM;
 use trellis::protocol::resp::command::{COMMANDS, lookup};
 use trellis::protocol::resp::inline;
 
-use super::Failure;
 use super::arguments::{self, Arguments, Command};
 use super::ask::{Cluster, line};
 use super::replies::{json, quoted, show};
+use super::{Failure, terminal};
 
 /// Lines of history kept.
 const HISTORY_LINES_MAX: usize = 1000;
@@ -95,7 +97,7 @@ fn converse(prompt: &Prompt) -> Result<(), Failure> {
             Ok(false) => break,
             Err(Failure::Shown) => {}
             Err(Failure::Output(error)) => return Err(Failure::Output(error)),
-            Err(failure) => writeln!(std::io::stderr(), "(error) {failure}")?,
+            Err(failure) => terminal::report(format_args!("(error) {failure}")),
         }
     }
     if let Some(file) = &history {
@@ -130,7 +132,9 @@ fn history_file() -> Option<PathBuf> {
 impl Prompt {
     /// Runs one line. False if it is the last.
     fn take(&self, typed: &str) -> Result<bool, Failure> {
-        let args = inline::split(typed.as_bytes()).map_err(|_| Failure::Usage("unbalanced quotes".into()))?.into_vec();
+        let args = inline::split(typed.trim_start_matches(BOM).as_bytes())
+            .map_err(|_| Failure::Usage("unbalanced quotes".into()))?
+            .into_vec();
         let Some(name) = args.first().map(|name| String::from_utf8_lossy(name).to_lowercase()) else { return Ok(true) };
         match name.as_str() {
             "exit" | "quit" => return Ok(false),
@@ -169,8 +173,10 @@ impl Prompt {
             Some(Ok(reply)) if self.cluster.json => line(&json(&reply).to_string()),
             Some(Ok(reply)) => line(&show(&reply)),
             Some(Err(error)) => match self.cluster.failure(&error) {
-                Failure::Told(text) if self.cluster.json => line(&serde_json::json!({ "error": text }).to_string()),
-                Failure::Told(text) => line(&format!("(error) {text}")),
+                Failure::Told(text) if self.cluster.json => {
+                    line(&serde_json::json!({ "error": redact::message(&text) }).to_string())
+                }
+                Failure::Told(text) => line(&format!("(error) {}", redact::message(&text))),
                 failure => Err(failure),
             },
             None => Err(Failure::Told("no answer".into())),

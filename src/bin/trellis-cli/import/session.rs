@@ -1,0 +1,61 @@
+//! Handles the commands of an import that change the meaning of later ones: `SELECT` and transactions.
+//!
+//! An import uses many connections, so it cannot forward them. A transaction is held back until its `EXEC` and then
+//! imported like other commands, without isolation.
+
+use bytes::Bytes;
+
+use trellis::base::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPS_MAX};
+use trellis::protocol::resp::command::lookup;
+
+use super::Found;
+
+/// The connection state that the file has built up.
+#[derive(Default)]
+pub(super) struct Session(Option<Transaction>);
+
+struct Transaction {
+    /// The number of its `MULTI`.
+    start: u64,
+    queued: Vec<Found>,
+    bytes: usize,
+}
+
+impl Session {
+    /// Takes the next command and appends those that may be sent to `ready`. An error must stop the import.
+    pub(super) fn take(&mut self, found: Found, ready: &mut Vec<Found>) -> Result<(), String> {
+        let (number, args) = (found.number, found.command.as_deref().unwrap_or_default());
+        let is = |name: &str| args.first().is_some_and(|first| first.eq_ignore_ascii_case(name.as_bytes()));
+        let stop = |why: &str| Err(format!("at command {number}: {why}"));
+        match &mut self.0 {
+            _ if is("SELECT") && args[1..] == ["0"] => {}
+            _ if is("SELECT") || is("SWAPDB") => return stop("only database 0 can be imported (SELECT, SWAPDB)"),
+            _ if is("WATCH") => return stop("a transaction with WATCH cannot be imported"),
+            None if is("MULTI") => self.0 = Some(Transaction { start: number, queued: Vec::new(), bytes: 0 }),
+            None => ready.push(found),
+            Some(_) if is("MULTI") => return stop("MULTI cannot be nested"),
+            Some(_) if is("DISCARD") || is("RESET") => self.0 = None,
+            Some(_) if !args.first().and_then(|name| lookup(name)).is_some_and(|known| known.takes(args.len())) => {
+                return stop("unknown command or wrong number of arguments; its transaction was not imported");
+            }
+            Some(open) if is("EXEC") => {
+                ready.append(&mut open.queued);
+                self.0 = None;
+            }
+            Some(open) => {
+                open.bytes += args.iter().map(Bytes::len).sum::<usize>();
+                if open.queued.len() >= TRANSACTION_OPS_MAX || open.bytes > TRANSACTION_BYTES_MAX {
+                    return stop("the transaction is too large and was not imported");
+                }
+                open.queued.push(found);
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if the file ends inside a transaction.
+    pub(super) fn finish(&self) -> Result<(), String> {
+        let Some(Transaction { start, .. }) = &self.0 else { return Ok(()) };
+        Err(format!("at command {start}: MULTI has no EXEC; the transaction was not imported"))
+    }
+}

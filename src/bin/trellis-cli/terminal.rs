@@ -1,0 +1,54 @@
+//! Escapes control characters in output, so that keys, values and file contents cannot control the user's terminal.
+
+use std::fmt::{Display, Write as _};
+use std::io::{self, IsTerminal, Write};
+
+use trellis::config::redact;
+
+/// Escapes all control characters and invalid UTF-8. Those that JSON allows in strings become `\uXXXX`, so that JSON
+/// output stays valid.
+pub(crate) fn escape(bytes: &[u8]) -> String {
+    let mut out = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        for c in chunk.valid().chars() {
+            let _ = match c {
+                '\0'..' ' => write!(out, "{}", (c as u8).escape_ascii()),
+                // DEL, C1 controls and bidirectional overrides.
+                '\u{7f}'..='\u{9f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
+                    write!(out, "\\u{:04x}", u32::from(c))
+                }
+                _ => out.write_char(c),
+            };
+        }
+        let _ = write!(out, "{}", chunk.invalid().escape_ascii());
+    }
+    out
+}
+
+/// Like [`escape`], but keeps line ends and tabs.
+pub(crate) fn escape_text(bytes: &[u8]) -> String {
+    let parts = bytes.split_inclusive(|byte| matches!(byte, b'\n' | b'\t')).map(|part| match part {
+        [text @ .., b'\r', b'\n'] | [text @ .., b'\n'] => escape(text) + "\n",
+        [text @ .., b'\t'] => escape(text) + "\t",
+        text => escape(text),
+    });
+    parts.collect()
+}
+
+/// Writes to standard output: escaped on a terminal, otherwise byte for byte.
+pub(crate) fn print(bytes: &[u8], newline: bool) -> io::Result<()> {
+    let mut out = io::stdout().lock();
+    if out.is_terminal() {
+        writeln!(out, "{}", escape_text(bytes))?;
+    } else {
+        out.write_all(bytes)?;
+        out.write_all(if newline { b"\n" } else { b"" })?;
+    }
+    out.flush()
+}
+
+/// Writes one line to standard error. It is always escaped, because logs are read on terminals too.
+pub(crate) fn report(message: impl Display) {
+    // There is nowhere to report a failure of standard error.
+    let _ = writeln!(io::stderr(), "{}", escape(redact::message(&message.to_string()).as_bytes()));
+}
