@@ -23,6 +23,7 @@ use super::standby::Standby;
 
 #[cfg(test)]
 mod tests;
+mod transition;
 
 /// A member as this process numbers it; stable for the life of the process, meaningless outside it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -114,6 +115,9 @@ impl Route {
             let needed = if self.returns() { self.among_holders(level, 0) } else { self.holders_required(level) };
             if needed > 0 {
                 sets.push((self.holders.clone(), needed));
+            }
+            if level == Level::Quorum {
+                sets.extend(self.next_majorities());
             }
             sets.extend(self.after_losses().filter(|_| level != Level::One));
         }

@@ -248,8 +248,8 @@ fn after_a_loss_a_joiner_does_not_make_up_the_number_of_those_who_have_what_was_
         let owners: Peers = peers(0, copies - 1).into_iter().chain([PeerIx(copies)]).collect();
         let route = Route { owners, holders: peers(1, copies + 1), lost: 1, ..Route::default() };
         let sets = route.required(Level::Quorum).sets;
-        let (keepers, asked) = sets.last().expect("three sets");
-        assert_eq!((sets.len(), keepers.len() as u32), (3, copies - 1));
+        let (keepers, asked) = sets.last().expect("the surviving owners");
+        assert_eq!(keepers.len() as u32, copies - 1);
         let without_it = copies - took;
         assert!(*asked as u32 > without_it && *asked < copies as usize, "{copies} copies: {asked} asked");
     }
