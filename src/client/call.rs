@@ -48,6 +48,9 @@ struct Pending {
     sequence: u64,
     /// An attempt may have done it.
     is_unknown: bool,
+    /// The earliest start time sent with any attempt, in Unix milliseconds. A retry must not report a later one, or
+    /// the write of a coordinator with a slow clock would appear to predate the request.
+    begun_ms: u64,
     /// How often it found the cluster busy.
     busy: u32,
 }
@@ -131,7 +134,7 @@ fn begin(inner: &Inner, ops: Vec<Op>, level: Level) -> Vec<Pending> {
         // Above level one a blind write, repeated, would undo what others saw written after it.
         let repeats = if level == Level::One { op.act.repeats_safely() } else { !op.act.writes() };
         let sequence = if repeats { 0 } else { inner.next_sequence() };
-        Pending { op, place, sequence, is_unknown: false, busy: 0 }
+        Pending { op, place, sequence, is_unknown: false, begun_ms: u64::MAX, busy: 0 }
     };
     ops.into_iter().enumerate().map(number).collect()
 }
@@ -169,7 +172,7 @@ async fn send_group(
             part.push(pending);
         }
         let met = match is_answered {
-            true => send(inner, table, &node, &part, (is_relay, level, terms)).await,
+            true => send(inner, table, &node, &mut part, (is_relay, level, terms)).await,
             false => Met::Held,
         };
         is_answered = matches!(&met, Met::Replies(replies) if all_final(&part, replies));
@@ -201,7 +204,7 @@ async fn send(
     inner: &Inner,
     table: &Table,
     node: &Arc<Node>,
-    part: &[Pending],
+    part: &mut [Pending],
     (is_relay, level, terms): (bool, Level, Terms),
 ) -> Met {
     let link = match tokio::time::timeout_at(terms.deadline, node.link(&inner.options)).await {
@@ -221,6 +224,8 @@ async fn send(
         Err(_) => return Met::Held,
     };
     let left = terms.deadline.saturating_duration_since(clock::now());
+    let begun_ms = part.iter().map(|pending| pending.begun_ms).fold(link.their_ms(terms.begun), u64::min);
+    part.iter_mut().for_each(|pending| pending.begun_ms = begun_ms);
     let forward = Forward {
         epoch: table.epoch,
         timeout_ms: u32::try_from(left.as_millis()).unwrap_or(u32::MAX),
@@ -229,7 +234,7 @@ async fn send(
         router: inner.router,
         together: false,
         retry: part.iter().any(|pending| pending.is_unknown),
-        begun_ms: link.their_ms(terms.begun),
+        begun_ms,
         ops: part.iter().map(|pending| (pending.sequence, borrow(&pending.op))).collect(),
     };
     let call = if is_relay { Call::relay(&forward) } else { Call::forward(&forward) };
@@ -323,7 +328,7 @@ mod tests {
     }
 
     fn pending(act: Act, is_unknown: bool) -> Pending {
-        Pending { op: Op { act, ..op(0) }, place: 0, sequence: 1, is_unknown, busy: 0 }
+        Pending { op: Op { act, ..op(0) }, place: 0, sequence: 1, is_unknown, begun_ms: 0, busy: 0 }
     }
 
     #[test]

@@ -172,6 +172,11 @@ fn refusal(desk: &Desk, obstacle: &Obstacle) -> &'static str {
 
 /// Surveys and executes, again and again while another coordinator has a key or views differ. After an error nothing was done.
 async fn carefully(desk: &Rc<Desk>, shard: usize, ops: &Ops, terms: Terms) -> Result<(Executed, Found), &'static str> {
+    if is_behind_sender(desk, ops) {
+        desk.clock.doubt();
+        desk.count(Counter::OpsLate, ops.ops.len() as u64);
+        return Err(LATE);
+    }
     let mut above = if ops.retry { above_first_attempt(desk, ops) } else { Version::ZERO };
     // Blind writes are tried without a survey first.
     let mut all = false;
@@ -219,6 +224,12 @@ async fn carefully(desk: &Rc<Desk>, shard: usize, ops: &Ops, terms: Terms) -> Re
         }
         all = true;
     }
+}
+
+/// Returns true if this node's clock is too far behind the sender's to execute requests that may be retried. A retry
+/// assumes that a version older than the request cannot contain its effect, and would apply it a second time.
+fn is_behind_sender(desk: &Desk, ops: &Ops) -> bool {
+    ops.requests.iter().any(Option::is_some) && ops.begun_ms > desk.clock.unix_ms() + CLOCK_AHEAD_MAX.as_millis() as u64
 }
 
 /// Above whatever an earlier attempt at a blind write may have been stamped, which no survey need have seen: found later, it must lose to
