@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::time::LastRun;
 use crate::actors::clock::Clock;
 use crate::actors::ring;
 use crate::base::eviction::Eviction;
@@ -104,14 +105,9 @@ impl Past {
         self.me().map_or(0, |me| me.incarnation.max(me.held.incarnation) + 1)
     }
 
-    /// Sets a clock forward that shows a time before the last that was noted, where nobody tells a better one: what had expired stays expired, and what is written now
-    /// is newer than all there was.
-    pub(super) fn set_forward(&self, clock: Clock) {
-        let behind_ms = self.directory.last_ms.saturating_sub(clock.unix_ms());
-        if behind_ms > 0 {
-            tracing::warn!(behind_ms, "the clock was set back since the node last ran: going on from then");
-            clock.move_by(i64::try_from(behind_ms).unwrap_or(i64::MAX));
-        }
+    /// When the node last ran, and with how many members.
+    pub(super) fn last_run(&self) -> LastRun {
+        LastRun { ended_ms: self.directory.last_ms, members: self.membership.present().count() }
     }
 
     /// What the node held, and has.

@@ -29,8 +29,7 @@ pub(super) async fn of(
     let cluster = config.cluster_name.clone();
     let mut identity = Identity { net: world.net, cluster, node, incarnation: 0, guard, tls };
     // Before anything is stamped, this life of the node included.
-    let told = time::go_by_cluster(&identity, world.clock, &config.seeds, own).await;
-    past.iter().filter(|_| !told).for_each(|past| past.set_forward(world.clock));
+    time::go_by_cluster(&identity, world.clock, &config.seeds, own, past.map(Past::last_run).unwrap_or_default()).await;
     // The former life may have gone by a clock that was ahead.
     identity.incarnation = past.map_or(0, Past::next_life).max(world.clock.unix_ms());
     Ok(identity)

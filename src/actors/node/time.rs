@@ -1,12 +1,14 @@
 //! Whose time a node goes by: its own, or its cluster's if that is another. A node that stamps an hour ahead acknowledges what no other takes, one that returns with its
 //! clock set back looks older than its former life, and one whose machine was suspended takes nothing any more. Exercised by the simulation; tested below.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use actix::Addr;
 use futures_util::future::join_all;
 
+use crate::base::hlc::UnixMs;
 use crate::base::limits::CLOCK_AHEAD_MAX;
 use crate::cluster::view::Liveness;
 use crate::net::Net;
@@ -30,20 +32,52 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Where nobody answered they are asked again after this time: deadlines are set by this clock meanwhile.
 const AGAIN_AFTER: Duration = Duration::from_millis(50);
 
-/// Sets a clock that starts to the time of the seeds that answer, if it is off by more than a stamp may lie ahead. `own` is where this node itself is reached.
-/// Whether anybody answered.
-pub(super) async fn go_by_cluster(identity: &Identity, clock: Clock, seeds: &[String], own: [SocketAddr; 2]) -> bool {
+/// What the data directory recorded about the node's previous run. Zero without one.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct LastRun {
+    pub(super) ended_ms: UnixMs,
+    pub(super) members: usize,
+}
+
+/// Sets the clock of a starting node from its seeds and its data directory. `own` is where this node itself is reached.
+pub(super) async fn go_by_cluster(
+    identity: &Identity,
+    clock: Clock,
+    seeds: &[String],
+    own: [SocketAddr; 2],
+    last: LastRun,
+) {
     let asked = seeds.iter().take(ASKED_MAX).map(|seed| seed_ahead_ms(identity, clock, own, seed));
-    let mut told: Vec<i64> = join_all(asked).await.into_iter().flatten().collect();
-    let Some(ahead_ms) = median(&mut told) else { return false };
-    if ahead_ms.unsigned_abs() > OFF_MS_MAX {
+    // By node ID, because two seeds may name one node.
+    let told: BTreeMap<String, i64> = join_all(asked).await.into_iter().flatten().collect();
+    let disk_ahead_ms = i64::try_from(last.ended_ms).unwrap_or(i64::MAX).saturating_sub_unsigned(clock.unix_ms());
+    let ahead_ms = correction_ms(told.into_values().collect(), disk_ahead_ms, last.members);
+    if ahead_ms > 0 && ahead_ms == disk_ahead_ms {
+        tracing::warn!(behind_ms = ahead_ms, "the clock was set back since the node last ran: going on from then");
+    } else if ahead_ms != 0 {
         tracing::warn!(
             cluster_ahead_ms = ahead_ms,
             "the clock of this machine is off: going by the time of the cluster"
         );
-        clock.move_by(ahead_ms);
     }
-    true
+    clock.move_by(ahead_ms);
+}
+
+/// Returns how far to move a starting clock, given how far the seeds and the last time on disk are ahead of it.
+///
+/// Starting before the time on disk would undo flushes and expiry. The node does so only if a majority of the members
+/// agree on such a time, which shows that its previous run had a fast clock.
+fn correction_ms(mut seeds: Vec<i64>, disk: i64, members: usize) -> i64 {
+    let adopt = |ahead_ms: i64| if ahead_ms.unsigned_abs() > OFF_MS_MAX { ahead_ms } else { 0 };
+    let is_plausible = |ahead_ms: &i64| ahead_ms.saturating_add_unsigned(OFF_MS_MAX) >= disk;
+    if let Some(earlier) = median(&mut seeds).filter(|median| !is_plausible(median)) {
+        let votes = seeds.iter().chain(&[0]).filter(|ahead_ms| ahead_ms.abs_diff(earlier) <= OFF_MS_MAX).count();
+        if 2 * votes > members.min(ASKED_MAX) {
+            return adopt(earlier);
+        }
+    }
+    seeds.retain(is_plausible);
+    median(&mut seeds).map_or(0, adopt).max(disk)
 }
 
 /// Keeps the clock of a running node from falling behind: that of a machine which was suspended stands still meanwhile, and what others stamp looks as if from the far
@@ -71,7 +105,7 @@ pub(super) async fn keep(identity: Identity, clock: Clock, view: SharedView, lin
             (living.filter_map(|(_, peer)| peer.address).take(ASKED_MAX).collect(), view.others().next().is_none())
         };
         let asked = living.into_iter().map(|member| ahead_ms(&identity, clock, member));
-        let mut told: Vec<i64> = join_all(asked).await.into_iter().flatten().collect();
+        let mut told: Vec<i64> = join_all(asked).await.into_iter().flatten().map(|(_, ms)| ms).collect();
         // Who was cut off meanwhile takes all others for dead at first.
         doubted = told.is_empty() && !is_alone;
         if doubted {
@@ -80,7 +114,9 @@ pub(super) async fn keep(identity: Identity, clock: Clock, view: SharedView, lin
         }
         told.push(0);
         if told.len() == 2 {
-            told.extend(wall_is);
+            // A wall clock that is behind even this node's clock cannot break the tie: the later time wins.
+            let peer = told[0];
+            told.extend(wall_is.map(|wall| if wall < -(OFF_MS_MAX as i64) { peer } else { wall }));
         }
         if injected_bug!(StandingClock) {
             continue;
@@ -97,16 +133,17 @@ pub(super) async fn keep(identity: Identity, clock: Clock, view: SharedView, lin
     }
 }
 
-/// By how much a seed's clock is ahead of this one, if it is somebody else and answers.
-async fn seed_ahead_ms(identity: &Identity, clock: Clock, own: [SocketAddr; 2], seed: &str) -> Option<i64> {
+/// A seed's node ID and by how much its clock is ahead of this one, if it is somebody else and answers.
+async fn seed_ahead_ms(identity: &Identity, clock: Clock, own: [SocketAddr; 2], seed: &str) -> Option<(String, i64)> {
     let found = tokio::time::timeout(TOLD_WITHIN, identity.net.resolve_for(own[0], seed)).await.ok()?.ok()?;
     ahead_ms(identity, clock, found.into_iter().find(|address| !own.contains(address))?).await
 }
 
 /// The same of who is at an address.
-async fn ahead_ms(identity: &Identity, clock: Clock, to: SocketAddr) -> Option<i64> {
+async fn ahead_ms(identity: &Identity, clock: Clock, to: SocketAddr) -> Option<(String, i64)> {
     let member = tokio::time::timeout(TOLD_WITHIN, identity.dial(to)).await.ok()?.ok()?;
-    Some(i64::try_from(member.welcomed.now_ms).ok()?.saturating_sub_unsigned(clock.unix_ms()))
+    let theirs = i64::try_from(member.welcomed.now_ms).ok()?;
+    Some((member.welcomed.node, theirs.saturating_sub_unsigned(clock.unix_ms())))
 }
 
 /// One that as many are above as below, so that one wrong clock among several decides nothing.
@@ -125,6 +162,24 @@ mod tests {
         assert_eq!(median(&mut [7]), Some(7));
         assert_eq!(median(&mut [3_600_000, -3, 2]), Some(2));
         assert_eq!(median(&mut [-3_600_000, 5, 1]), Some(1));
+    }
+
+    #[test]
+    fn only_a_majority_takes_a_node_back_before_the_time_on_its_disk() {
+        const HOUR: i64 = 3_600_000;
+        let cases: [(&[i64], i64, i64, &str); 8] = [
+            (&[], HOUR, HOUR, "this clock was set back and no seed answers"),
+            (&[200], -9_000, 0, "the clocks agree"),
+            (&[-HOUR], -2 * HOUR, -HOUR, "this clock is fast"),
+            (&[-HOUR], -9_000, 0, "the only seed has an old clock"),
+            (&[-HOUR, 3], -9_000, 0, "one of two seeds has an old clock"),
+            (&[HOUR, 3 * HOUR], 2 * HOUR, 3 * HOUR, "this node and one seed have old clocks"),
+            (&[-HOUR, -HOUR], -9_000, -HOUR, "this clock was and is fast"),
+            (&[3], HOUR, 0, "this clock was fast and has been corrected"),
+        ];
+        for (seeds, disk, expected, case) in cases {
+            assert_eq!(correction_ms(seeds.to_vec(), disk, 3), expected, "{case}");
+        }
     }
 
     #[test]
