@@ -5,9 +5,36 @@ use std::collections::BTreeSet;
 
 use actix::prelude::*;
 
+use super::missed::LacksWrites;
 use super::outlet::{self, Outlet};
-use super::{AwaitReplicas, Diverged, Drain, Replication};
+use super::{AwaitReplicas, Diverged, Drain, Replication, WATCH_EVERY};
+use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::PeerIx;
+
+impl Replication {
+    /// Returns `peer` once it has every write to `partitions` posted so far, or `None` if its link breaks. The caller
+    /// sets the deadline.
+    fn delivered(
+        &mut self,
+        peer: PeerIx,
+        partitions: PartitionSet,
+        ctx: &mut Context<Self>,
+    ) -> impl Future<Output = Option<PeerIx>> + use<> {
+        // A peer that nothing was ever sent to has all of it.
+        let outlet = self.outlets.entry(peer).or_insert_with(|| Outlet::new(self.outbox_bytes_max));
+        let (drained, handed_over, me) = (outlet.drained(), self.handed_over(peer, ctx), ctx.address());
+        async move {
+            drained.await.ok()?;
+            if let Some(handed_over) = handed_over {
+                handed_over.await.ok()?;
+            }
+            while me.send(LacksWrites(peer, partitions)).await.ok()?? {
+                tokio::time::sleep(WATCH_EVERY).await;
+            }
+            Some(peer)
+        }
+    }
+}
 
 impl Handler<AwaitReplicas> for Replication {
     type Result = ResponseFuture<usize>;
@@ -26,17 +53,7 @@ impl Handler<AwaitReplicas> for Replication {
         routes.sort_unstable();
         routes.dedup();
         for peer in routes.iter().flatten().copied().collect::<BTreeSet<PeerIx>>() {
-            // A peer that nothing was ever sent to has all of it.
-            let outlet = self.outlets.entry(peer).or_insert_with(|| Outlet::new(self.outbox_bytes_max));
-            let (drained, handed_over) = (outlet.drained(), self.handed_over(peer, ctx));
-            // Nobody waits on for who has been answered: what came before it may take minutes to cross.
-            waits.push(async move {
-                drained.await.ok()?;
-                if let Some(handed_over) = handed_over {
-                    handed_over.await.ok()?;
-                }
-                Some(peer)
-            });
+            waits.push(self.delivered(peer, wait.partitions, ctx));
         }
         Box::pin(outlet::count_drained(routes, waits, wait.replicas, self.clock.monotonic() + wait.timeout))
     }

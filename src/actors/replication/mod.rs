@@ -8,6 +8,7 @@ mod drain;
 mod handover;
 mod link;
 mod messages;
+mod missed;
 mod outlet;
 mod push;
 
@@ -34,6 +35,7 @@ use crate::protocol::native::frame;
 pub use self::handover::HandOver;
 use self::link::{LinkDown, LinkFrames, LinkUp};
 pub use self::messages::*;
+pub(crate) use self::missed::Repair;
 use self::outlet::{Outlet, Verdict};
 use super::clock::Clock;
 use super::gossip::Doubt;

@@ -23,6 +23,7 @@ use crate::protocol::native::frame::{self, Call};
 use crate::protocol::native::{Ask, Refusal};
 
 use super::link::Pulse;
+use super::missed::Missed;
 use super::{LinkError, OpenLink};
 
 /// Calls under way per peer and data arbiter.
@@ -61,6 +62,7 @@ pub(super) struct Outlet {
     /// Bytes of frames given to the task, or to be given to it once the link opens.
     handed: u64,
     outbox: Outbox,
+    pub(super) missed: Missed,
     unacknowledged: usize,
     calls: BTreeMap<u64, Calling>,
     next_call: u64,
@@ -78,6 +80,7 @@ impl Outlet {
             pulse: Rc::default(),
             handed: 0,
             outbox: Outbox::new(outbox_bytes_max),
+            missed: Missed::default(),
             unacknowledged: 0,
             calls: BTreeMap::new(),
             next_call: 1,
@@ -184,7 +187,9 @@ impl Outlet {
         self.unacknowledged = 0;
         self.queued.clear();
         self.drained.clear();
-        self.outbox.lose_all()
+        let lost = self.outbox.lose_all();
+        self.take_diverged().iter().for_each(|partition| self.mark_diverged(partition));
+        lost
     }
 
     /// The records posted from now on belong to one batch.
@@ -207,6 +212,7 @@ impl Outlet {
 
     pub(super) fn mark_diverged(&mut self, partition: Partition) {
         self.outbox.mark_diverged(partition);
+        self.missed.insert(partition);
     }
 
     pub(super) fn take_diverged(&mut self) -> PartitionSet {
@@ -249,6 +255,9 @@ impl Outlet {
         for posted in apart.filter_map(|n| posted.get(n as usize)) {
             // The replica knows something its coordinator does not, or the reverse.
             self.outbox.mark_diverged(posted.partition);
+        }
+        for posted in refused.iter().filter_map(|(n, _)| posted.get(*n as usize)) {
+            self.missed.insert(posted.partition);
         }
         for (sequence, sender) in std::mem::take(&mut self.drained) {
             if self.outbox.is_acknowledged_to(sequence) {

@@ -33,7 +33,7 @@ pub use self::settle::{Settle, Settles};
 use super::clock::Clock;
 use super::live::Live;
 use super::local::Local;
-use super::replication::{Diverged, Replication, ViewChanged};
+use super::replication::{Diverged, Repair, Replication, ViewChanged};
 use super::ring::{Holds, RingActor};
 use super::store;
 
@@ -214,7 +214,10 @@ impl SyncActor {
                 let (me, local) = (ctx.address(), self.local.clone());
                 actix::spawn(async move {
                     local.hand_over(peer, HANDOVER_FIRST_MAX).await;
+                    let report = |repair| local.replications.iter().for_each(|sender| sender.do_send(repair));
+                    report(Repair::Started(peer));
                     let (compared, end) = session.run(partitions).await;
+                    report(Repair::Finished(peer, compared.iter().map(|(partition, _)| *partition).collect()));
                     me.do_send(SessionOver { peer, compared, end });
                 });
             }

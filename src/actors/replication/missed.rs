@@ -1,0 +1,62 @@
+//! Tracks the partitions in which a replica refused or lost writes, until repair has delivered them.
+
+use actix::prelude::*;
+
+use super::Replication;
+use crate::base::slot::Partition;
+use crate::cluster::partition_set::PartitionSet;
+use crate::cluster::view::PeerIx;
+
+/// The partitions in which one replica lacks writes of this shard.
+#[derive(Default)]
+pub(super) struct Missed {
+    unrepaired: PartitionSet,
+    /// Missed after the current repair session started, so that session may not deliver them.
+    since_repair_started: PartitionSet,
+}
+
+impl Missed {
+    pub(super) fn insert(&mut self, partition: Partition) {
+        self.unrepaired.insert(partition);
+        self.since_repair_started.insert(partition);
+    }
+}
+
+/// Progress of a repair session. A node runs one session at a time with each peer.
+#[derive(Message, Clone, Copy)]
+#[rtype(result = "()")]
+pub(crate) enum Repair {
+    Started(PeerIx),
+    /// The session completed these partitions.
+    Finished(PeerIx, PartitionSet),
+}
+
+impl Handler<Repair> for Replication {
+    type Result = ();
+
+    fn handle(&mut self, repair: Repair, _: &mut Self::Context) {
+        let (Repair::Started(peer) | Repair::Finished(peer, _)) = repair;
+        let Some(missed) = self.outlets.get_mut(&peer).map(|outlet| &mut outlet.missed) else { return };
+        match repair {
+            Repair::Started(_) => missed.since_repair_started = PartitionSet::EMPTY,
+            Repair::Finished(_, repaired) => {
+                missed.unrepaired = missed.unrepaired.difference(&repaired).union(&missed.since_repair_started);
+            }
+        }
+    }
+}
+
+/// Asks whether a peer lacks writes in any of these partitions that it replicates. `None` if the peer is down.
+#[derive(Message)]
+#[rtype(result = "Option<bool>")]
+pub(super) struct LacksWrites(pub(super) PeerIx, pub(super) PartitionSet);
+
+impl Handler<LacksWrites> for Replication {
+    type Result = Option<bool>;
+
+    fn handle(&mut self, LacksWrites(peer, partitions): LacksWrites, _: &mut Self::Context) -> Self::Result {
+        let outlet = self.outlets.get(&peer).filter(|_| self.view.may_answer(peer))?;
+        let unrepaired = outlet.missed.unrepaired.intersection(&partitions);
+        Some(unrepaired.iter().any(|partition| self.view.route(partition).replicas().any(|replica| replica == peer)))
+    }
+}
