@@ -288,10 +288,10 @@ fn those_who_are_no_nodes_of_the_cluster_are_told_apart() {
 }
 
 /// A native connection by hand: the greeting is done, frames go both ways.
-struct Wire(TcpStream, BytesMut);
+pub(crate) struct Wire(TcpStream, BytesMut);
 
 impl Wire {
-    fn to(address: &str) -> Self {
+    pub(crate) fn to(address: &str) -> Self {
         let mut wire = Self(crate::running::connect(address), BytesMut::new());
         wire.0.write_all(&PREFACE).expect("the node reads");
         wire.say(&Message::Hello(Hello { cluster: "trellis", peer: None }));
@@ -299,11 +299,11 @@ impl Wire {
         wire
     }
 
-    fn say(&mut self, message: &Message<'_>) {
+    pub(crate) fn say(&mut self, message: &Message<'_>) {
         self.0.write_all(&frame::to_bytes(message)).expect("the other side reads");
     }
 
-    fn hear(&mut self) -> Option<Bytes> {
+    pub(crate) fn hear(&mut self) -> Option<Bytes> {
         loop {
             if let Some(payload) = frame::cut(&mut self.1, 1 << 20).expect("a frame") {
                 return Some(payload);
