@@ -1,1 +1,72 @@
-//! Compatibility with data and nodes of earlier releases.
+//! Files written by version 0.1.0 are read completely. `tests/show/rolling_upgrade.py` upgrades a running cluster.
+
+use std::process::Command;
+
+use trellis::client::Client;
+
+use crate::running::cli::cli;
+use crate::running::{Node, tell};
+
+const FIXTURES: &str = "tests/data/0.1.0";
+const PARTS: [&str; 2] = ["snapshot", "log"];
+const YEAR_2100_MS: u64 = 4_102_444_800_000;
+const YEAR_MS: u64 = 365 * 24 * 3_600_000;
+
+/// The keys and values that `generate.py` leaves.
+fn contents() -> Vec<(Vec<u8>, Vec<u8>)> {
+    let mut pairs = vec![(b"counter".to_vec(), b"42".to_vec())];
+    for part in PARTS {
+        let mut add = |name: &[u8], value| pairs.push(([part.as_bytes(), b":", name].concat(), value));
+        add(b"\x00\xff\r\n", (0..=255).collect());
+        add(b"empty", Vec::new());
+        add(b"expiring", vec![b'e'; 300]);
+        add(b"flags", vec![b'f'; 100]);
+        (0..20).for_each(|n| add(n.to_string().as_bytes(), format!("{n:02}").repeat(300).into_bytes()));
+    }
+    pairs
+}
+
+fn number(node: &Node, command: &str) -> u64 {
+    let reply = tell(&node.main, &format!("{command}\r\n"), 1);
+    reply.trim_start_matches(':').trim_end().parse().unwrap_or_else(|_| panic!("{command}: {reply}"))
+}
+
+fn assert_complete(node: &Node) {
+    assert_eq!(number(node, "DBSIZE"), contents().len() as u64);
+    tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(async {
+        let client = Client::connect([&node.main]).await.expect("the node answers");
+        for (key, value) in contents() {
+            let found = client.get(key.clone()).await.expect("the node answers");
+            assert_eq!(found.as_deref(), Some(&value[..]), "{}", key.escape_ascii());
+        }
+    });
+    for part in PARTS {
+        assert_eq!(tell(&node.memcached, &format!("mg {part}:flags f t\r\n"), 1), "HD f4294967295 t-1\r\n");
+        assert!((YEAR_MS..100 * YEAR_MS).contains(&number(node, &format!("PTTL {part}:expiring"))));
+    }
+}
+
+#[test]
+fn a_data_directory_opens_with_all_its_keys() {
+    let copy = tempfile::tempdir().expect("a directory");
+    let dir = copy.path().to_str().expect("a UTF-8 path");
+    assert!(Command::new("cp").args(["-R", &format!("{FIXTURES}/data-dir/."), dir]).status().expect("cp").success());
+    // The second start reads what the first has made of the directory.
+    for options in [&["--eviction", "disk", "--max-memory", "1mb"][..], &[]] {
+        let node =
+            Node::start(&[&["0", "--memcached-port", "0", "--threads", "2", "--data-dir", dir], options].concat());
+        assert_eq!(node.json("/v1/status")["node_id"], "fixture");
+        assert_complete(&node);
+        assert_eq!(PARTS.map(|part| number(&node, &format!("PEXPIRETIME {part}:expiring"))), [YEAR_2100_MS; 2]);
+    }
+}
+
+#[test]
+fn a_backup_and_an_export_load_with_all_their_keys() {
+    for (command, file) in [("restore", "backup"), ("import", "export.jsonl")] {
+        let node = Node::start(&["0", "--memcached-port", "0"]);
+        let output = cli(&node.main, &format!("{command} {FIXTURES}/{file}"));
+        assert!(output.status.success(), "{output:?}");
+        assert_complete(&node);
+    }
+}
