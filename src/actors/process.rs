@@ -42,6 +42,11 @@ pub fn usage() -> Usage {
     }
 }
 
+/// The resident size alone, which is cheaper to read than [`usage`].
+pub(crate) fn resident_bytes() -> usize {
+    kilobytes(&fs::read_to_string("/proc/self/status").unwrap_or_default(), "VmRSS:") as usize
+}
+
 fn kilobytes(table: &str, name: &str) -> u64 {
     let line = table.lines().find_map(|line| line.strip_prefix(name));
     line.and_then(|rest| rest.split_whitespace().next()).and_then(|n| n.parse::<u64>().ok()).unwrap_or(0) * 1024

@@ -26,8 +26,10 @@ use super::router::SharedView;
 
 mod bootstrap;
 mod cold;
+mod cold_gc;
 mod compare;
 mod counted;
+mod defrag;
 mod keeper;
 mod many;
 mod messages;
@@ -37,7 +39,10 @@ mod outbound;
 mod tests;
 mod together;
 
-use cold::Tidying;
+use cold_gc::ColdGc;
+use defrag::Defrag;
+#[doc(hidden)]
+pub use defrag::enable_defrag;
 use keeper::Doubtful;
 use keeper::Keeper;
 pub use keeper::Kept;
@@ -72,7 +77,8 @@ pub struct StoreActor {
     keeper: Option<Keeper>,
     /// That disk takes nothing, and so does the store.
     read_only: bool,
-    tidying: Tidying,
+    cold_gc: ColdGc,
+    defrag: Defrag,
     /// Values were fetched for one message.
     borrows: bool,
     /// Bytes of values that are being fetched.
@@ -115,7 +121,8 @@ impl StoreActor {
             audience: None,
             keeper: None,
             read_only: false,
-            tidying: Tidying::default(),
+            cold_gc: ColdGc::default(),
+            defrag: Defrag::default(),
             borrows: false,
             fetched_bytes: 0,
         }
@@ -245,8 +252,9 @@ impl StoreActor {
         let now = self.clock.unix_ms();
         let page = self.keeper.as_mut().and_then(|keeper| keeper.turn(&mut self.core, now));
         self.cool();
-        self.tidy(ctx);
-        match turn.next.into_iter().chain(page).min() {
+        self.collect_cold_garbage(now, ctx);
+        let defrag = self.defrag.tick(&mut self.core, now);
+        match turn.next.into_iter().chain(page).chain(defrag).min() {
             Some(at) if at < now + TURN_EVERY_MS => {
                 let pause = std::time::Duration::from_millis(at.saturating_sub(now).max(1));
                 ctx.run_later(pause, |actor, ctx| actor.turn(ctx));

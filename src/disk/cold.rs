@@ -3,11 +3,13 @@
 //! A value that was kept is found from then on, written or not. It goes when its store says that nobody needs it, which rests on a log that is on disk: until then a start
 //! may need it. An error of a write leaves the tables of no use, so that they are opened anew, time and again until the disk works; nothing is lost by that.
 
+mod compactor;
+
 use std::collections::HashMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -16,12 +18,17 @@ use bytes::Bytes;
 use crate::base::hlc::Version;
 use crate::base::slot::Partition;
 
-use super::tables::{LOOK_EVERY, Mark, Tables, of_place, place};
+use super::tables::{TABLE_BYTES, Tables, directory_bytes, of_place, place};
 
 /// Its directory in a data directory.
 pub(super) const COLD: &str = "cold";
-/// Values that are written at once, if so many wait.
-const KEPT_AT_ONCE: usize = 1_024;
+/// Values are written once this many wait, or [`TABLE_BYTES`] of them. Until then the log has them.
+const KEPT_AT_ONCE: usize = 32 * 1_024;
+/// The writer slows down when it has added this share of the store during one compaction.
+const UNCOMPACTED_PERCENT: u64 = 12;
+/// It then waits at most this many pauses before each batch.
+const THROTTLE_PAUSES_MAX: usize = 200;
+const THROTTLE_PAUSE: Duration = Duration::from_millis(5);
 const READERS: usize = 4;
 /// Between two attempts of a disk that does not work.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
@@ -38,7 +45,7 @@ enum Task {
     /// Call this when all that came before was written.
     Then(Box<dyn FnOnce() + Send>),
     /// Have all that came before brought to disk.
-    Persist(Sender<Mark>),
+    Persist(Sender<()>),
 }
 
 type Fetched = Box<dyn FnOnce(Vec<io::Result<Option<Bytes>>>) + Send>;
@@ -46,20 +53,25 @@ type Paged = Box<dyn FnOnce(io::Result<Vec<(Bytes, Version)>>) + Send>;
 
 enum Question {
     Values(Vec<(Bytes, Version)>, Fetched),
-    Page(Partition, Option<(Bytes, Version)>, Paged),
+    Page(Vec<Partition>, Option<(Bytes, Version)>, Paged),
 }
 
+#[derive(Default)]
 struct Shared {
     place: PathBuf,
     tables: RwLock<Option<Tables>>,
     /// Values on their way, by place, and how often: one may be kept again while it is written.
     waiting: Mutex<HashMap<Vec<u8>, (Bytes, usize)>>,
     waiting_bytes: AtomicUsize,
-    /// Portions of values that were written.
-    portions: AtomicU64,
     failed: AtomicBool,
-    /// A disk that failed came back without some portions that it had taken. The log has their values, for the next start.
-    lacks: AtomicBool,
+    /// Size of the store's files.
+    disk_bytes: AtomicU64,
+    /// Bytes written since the store was opened.
+    written_bytes: AtomicU64,
+    /// Bytes written since the last compaction ended.
+    uncompacted_bytes: AtomicU64,
+    /// Bytes removed since space was last reclaimed.
+    removed_bytes: AtomicU64,
 }
 
 /// See the file's head. Clones are the same store.
@@ -82,16 +94,16 @@ impl ColdStore {
     /// What the operating system says, or that something in it is damaged.
     pub fn open(data_dir: &Path) -> io::Result<Self> {
         let place = data_dir.join(COLD);
-        let tables = Tables::open(&place)?;
-        let portions = AtomicU64::new(tables.portion()?);
-        let tables = RwLock::new(Some(tables));
-        let (waiting, waiting_bytes, [failed, lacks]) = (Mutex::default(), AtomicUsize::new(0), Default::default());
-        let shared = Arc::new(Shared { place, tables, waiting, waiting_bytes, portions, failed, lacks });
+        let tables = RwLock::new(Some(Tables::open(&place)?));
+        let disk_bytes = AtomicU64::new(directory_bytes(&place));
+        let shared = Arc::new(Shared { place, tables, disk_bytes, ..Shared::default() });
         let ((to, tasks), (ask, questions)) = (channel(), channel());
         let spawn = |name: &str| std::thread::Builder::new().name(name.into());
-        let writer = shared.clone();
-        spawn("cold writer")
-            .spawn(move || Writer { shared: &writer, late: Vec::new(), wrong: String::new() }.run(&tasks))?;
+        let (writer, compacted, (compactor, written)) = (shared.clone(), shared.clone(), sync_channel(1));
+        spawn("cold writer").spawn(move || {
+            Writer { shared: &writer, compactor, late: Vec::new(), late_bytes: 0, wrong: String::new() }.run(&tasks);
+        })?;
+        spawn("cold compactor").spawn(move || compactor::run(&compacted, &written))?;
         let questions = Arc::new(Mutex::new(questions));
         for _ in 0..READERS {
             let (reader, questions) = (shared.clone(), questions.clone());
@@ -151,7 +163,22 @@ impl ColdStore {
 
     /// The same for some of the keys of a partition, in order, after a certain one: what there is, for its store to say what nobody needs.
     pub fn page(&self, partition: Partition, after: Option<(Bytes, Version)>, then: Paged) {
-        let _ = self.ask.send(Question::Page(partition, after, then));
+        self.scan(vec![partition], after, then);
+    }
+
+    /// Like [`Self::page`], over several partitions in ascending order.
+    pub(crate) fn scan(&self, partitions: Vec<Partition>, after: Option<(Bytes, Version)>, then: Paged) {
+        let _ = self.ask.send(Question::Page(partitions, after, then));
+    }
+
+    /// Size of the store's files.
+    pub(crate) fn disk_bytes(&self) -> u64 {
+        self.shared.disk_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Bytes written since the store was opened.
+    pub(crate) fn written_bytes(&self) -> u64 {
+        self.shared.written_bytes.load(Ordering::Relaxed)
     }
 
     /// Nobody needs these any more, and a log says so that is on disk. Those that stay because the disk does not work are to be named again.
@@ -170,12 +197,7 @@ impl ColdStore {
         let (done, wait) = channel();
         let _ = self.to.send(Task::Persist(done));
         // The writer has logged why there is none.
-        let mark = wait.recv().map_err(|_| io::Error::other("values that left memory are not on disk"))?;
-        // The writer goes on meanwhile.
-        while !self.shared.with(|tables| tables.has_sorted(mark))? {
-            std::thread::park_timeout(LOOK_EVERY);
-        }
-        Ok(())
+        wait.recv().map_err(|_| io::Error::other("values that left memory are not on disk"))
     }
 }
 
@@ -191,11 +213,7 @@ impl Shared {
         let mut tables = self.tables.write().unwrap_or_else(PoisonError::into_inner);
         // They have a lock, which goes with them.
         *tables = None;
-        let again = Tables::open_again(&self.place)?;
-        // It may also have more than it said: an error leaves that open.
-        let found = again.portion()?;
-        self.lacks.store(found < self.portions.fetch_max(found, Ordering::Relaxed), Ordering::Relaxed);
-        *tables = Some(again);
+        *tables = Some(Tables::open(&self.place)?);
         Ok(())
     }
 
@@ -206,37 +224,35 @@ impl Shared {
         if waiting.is_some() {
             return Ok(waiting);
         }
-        match self.with(|tables| tables.get(&place))? {
-            // Were it said to be gone, the log would forget it too.
-            None => self.is_whole().map(|()| None),
-            value => Ok(value),
-        }
+        self.with(|tables| tables.get(&place))
     }
 
-    fn page(&self, partition: Partition, after: Option<(Bytes, Version)>) -> io::Result<Vec<(Bytes, Version)>> {
-        let first = after.map_or_else(|| partition.0.to_be_bytes().to_vec(), |(key, version)| place(&key, version));
-        let end = (partition.0 + 1).to_be_bytes().to_vec();
+    fn page(&self, partitions: &[Partition], after: Option<(Bytes, Version)>) -> io::Result<Vec<(Bytes, Version)>> {
+        let first = after.map_or_else(Vec::new, |(key, version)| place(&key, version));
+        let prefix = |partition: u16| partition.to_be_bytes().to_vec();
+        let ranges = partitions.iter().map(|partition| (prefix(partition.0), prefix(partition.0 + 1)));
         let key = |place: io::Result<Vec<u8>>| match place {
             Ok(place) if place == first => None,
             Ok(place) => of_place(&place).map(|(key, version)| Ok((Bytes::copy_from_slice(key), version))),
             Err(error) => Some(Err(error)),
         };
-        self.with(|tables| tables.places(first.clone(), end).filter_map(key).take(PAGE_KEYS).collect())
+        self.with(|tables| {
+            let ranges = ranges.filter(|(_, end)| *end > first);
+            let places = ranges.flat_map(|(start, end)| tables.places(start.max(first.clone()), end));
+            places.filter_map(key).take(PAGE_KEYS).collect()
+        })
     }
 
-    /// Whether the disk has all that it had taken.
-    fn is_whole(&self) -> io::Result<()> {
-        let lost = "it has lost values that it had taken; restart the node to have them again";
-        if self.lacks.load(Ordering::Relaxed) { Err(io::Error::other(lost)) } else { Ok(()) }
+    /// Waits a bounded time for compaction to catch up, so that fast writers cannot outrun it.
+    fn throttle(&self) {
+        let bytes_max = self.disk_bytes.load(Ordering::Relaxed) / 100 * UNCOMPACTED_PERCENT;
+        for _ in (0..THROTTLE_PAUSES_MAX).take_while(|_| self.uncompacted_bytes.load(Ordering::Relaxed) > bytes_max) {
+            std::thread::park_timeout(THROTTLE_PAUSE);
+        }
     }
 
-    /// Writes values that wait.
-    fn put(&self, kept: &[(Vec<u8>, Bytes)]) -> io::Result<()> {
-        // Nothing may rest on a disk that lost something: the log keeps all of it until the next start.
-        self.is_whole()?;
-        let portion = self.portions.load(Ordering::Relaxed);
-        self.with(|tables| tables.put(kept, portion + 1))?;
-        self.portions.store(portion + 1, Ordering::Relaxed);
+    /// Drops waiting values from memory, because they were written or are no longer needed.
+    fn release(&self, kept: &[(Vec<u8>, Bytes)]) {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         for (place, value) in kept {
             self.waiting_bytes.fetch_sub(value.len(), Ordering::Relaxed);
@@ -247,7 +263,6 @@ impl Shared {
                 }
             }
         }
-        Ok(())
     }
 }
 
@@ -258,7 +273,7 @@ fn read(shared: &Shared, questions: &Mutex<Receiver<Question>>) {
             Ok(Question::Values(wanted, then)) => {
                 then(wanted.iter().map(|(key, version)| shared.value(key, *version)).collect());
             }
-            Ok(Question::Page(partition, after, then)) => then(shared.page(partition, after)),
+            Ok(Question::Page(partitions, after, then)) => then(shared.page(&partitions, after)),
             Err(_) => return,
         }
     }
@@ -266,43 +281,35 @@ fn read(shared: &Shared, questions: &Mutex<Receiver<Question>>) {
 
 struct Writer<'s> {
     shared: &'s Shared,
+    compactor: SyncSender<()>,
     /// What the disk did not take yet.
     late: Vec<(Vec<u8>, Bytes)>,
+    late_bytes: u64,
     /// What was last said to be wrong; empty while nothing is.
     wrong: String,
 }
 
 impl Writer<'_> {
     fn run(mut self, tasks: &Receiver<Task>) {
-        let mut next = None;
         loop {
-            match next.take().map_or_else(|| tasks.recv_timeout(AGAIN_AFTER), Ok) {
+            match tasks.recv_timeout(AGAIN_AFTER) {
                 Ok(Task::Keep(places)) => {
+                    self.late_bytes += bytes_of(&places);
                     self.late.extend(places);
-                    while self.late.len() < KEPT_AT_ONCE && next.is_none() {
-                        match tasks.try_recv() {
-                            Ok(Task::Keep(more)) => self.late.extend(more),
-                            Ok(other) => next = Some(other),
-                            Err(_) => break,
-                        }
-                    }
-                    if !self.shared.failed.load(Ordering::Relaxed) {
+                    let is_due = self.late.len() >= KEPT_AT_ONCE || self.late_bytes >= TABLE_BYTES;
+                    if is_due && !self.shared.failed.load(Ordering::Relaxed) {
                         self.note(Self::put);
                     }
                 }
                 Ok(Task::Leave(places)) => self.note(|writer| writer.remove(&places)),
                 Ok(Task::Then(then)) => then(),
-                Ok(Task::Persist(done)) => self.note(|writer| {
-                    let _ = done.send(writer.sort()?);
-                    Ok(())
-                }),
-                Err(RecvTimeoutError::Timeout) if self.shared.failed.load(Ordering::Relaxed) => {
-                    self.note(|writer| {
-                        writer.shared.is_whole()?;
-                        writer.shared.reopen()?;
-                        writer.put()
-                    });
+                Ok(Task::Persist(done)) => {
+                    self.note(Self::put);
+                    if self.wrong.is_empty() {
+                        let _ = done.send(());
+                    }
                 }
+                Err(RecvTimeoutError::Timeout) if self.shared.failed.load(Ordering::Relaxed) => self.note(Self::put),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
             }
@@ -311,7 +318,12 @@ impl Writer<'_> {
 
     /// Does something, and says whether the disk works.
     fn note(&mut self, work: impl FnOnce(&mut Self) -> io::Result<()>) {
-        let result = work(self);
+        let opened = if self.shared.failed.load(Ordering::Relaxed) { self.shared.reopen() } else { Ok(()) };
+        let result = opened.and_then(|()| work(self));
+        if result.is_ok() {
+            // A full channel means that the compactor has a signal already.
+            let _ = self.compactor.try_send(());
+        }
         self.shared.failed.store(result.is_err(), Ordering::Relaxed);
         let wrong = result.err().map_or_else(String::new, |error| error.to_string());
         if wrong != self.wrong {
@@ -325,24 +337,34 @@ impl Writer<'_> {
     }
 
     fn put(&mut self) -> io::Result<()> {
-        self.shared.put(&self.late)?;
-        self.late.clear();
+        self.shared.throttle();
+        let bytes = self.shared.with(|tables| tables.put(&self.late))?;
+        for total in [&self.shared.disk_bytes, &self.shared.written_bytes, &self.shared.uncompacted_bytes] {
+            total.fetch_add(bytes, Ordering::Relaxed);
+        }
+        self.shared.release(&std::mem::take(&mut self.late));
+        self.late_bytes = 0;
         Ok(())
     }
 
-    fn sort(&mut self) -> io::Result<Mark> {
-        self.put()?;
-        self.shared.with(Tables::sort)
+    fn remove(&mut self, keys: &[(Bytes, Version)]) -> io::Result<()> {
+        let mut places: Vec<_> = keys.iter().map(|(key, version)| place(key, *version)).collect();
+        places.sort_unstable();
+        let unwritten: Vec<_> = self.late.extract_if(.., |(place, _)| places.binary_search(place).is_ok()).collect();
+        self.late_bytes -= bytes_of(&unwritten);
+        self.shared.release(&unwritten);
+        let bytes = self.shared.with(|tables| tables.remove(&places))?;
+        self.shared.removed_bytes.fetch_add(bytes, Ordering::Relaxed);
+        Ok(())
     }
+}
 
-    fn remove(&mut self, places: &[(Bytes, Version)]) -> io::Result<()> {
-        self.shared.with(|tables| tables.remove(places.iter().map(|(key, version)| place(key, *version))))
-    }
+fn bytes_of(values: &[(Vec<u8>, Bytes)]) -> u64 {
+    values.iter().map(|(place, value)| (place.len() + value.len()) as u64).sum()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::tables::TABLE_BYTES;
     use super::*;
 
     fn version(time: u64) -> Version {
@@ -376,7 +398,7 @@ mod tests {
             assert_eq!(store.shared.waiting_bytes.load(Ordering::Relaxed), 0);
             drop(store);
             // Its threads let go of it.
-            while round == 0 && ColdStore::open(place.path()).is_err() {
+            while round == 0 && Tables::open(&place.path().join(COLD)).is_err() {
                 std::thread::yield_now();
             }
         }
@@ -404,13 +426,7 @@ mod tests {
             store.keep([(format!("key{n}").into(), version(1), value.clone())]);
             store.catch_up();
         }
-        let in_memory = || store.shared.with(|tables| Ok(tables.unsorted_bytes())).expect("it is open");
-        // Each takes as long as the disk does.
-        let is_sorted = (0..1_000_000).any(|_| {
-            store.persist().expect("the disk works");
-            in_memory() <= 2 * TABLE_BYTES
-        });
-        assert!(is_sorted, "{} bytes stay in memory", in_memory());
+        assert!(store.shared.waiting_bytes.load(Ordering::Relaxed) <= WAITING_BYTES_MAX);
     }
 
     #[test]
@@ -432,34 +448,15 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_has_lost_what_it_had_taken_is_trusted_with_nothing_more() {
+    fn a_value_that_is_stored_already_is_not_written_again() {
         let place = tempfile::tempdir().expect("a directory");
         let store = ColdStore::open(place.path()).expect("it opens");
-        store.keep([("a".into(), version(1), "one".into())]);
-        store.persist().expect("the disk works");
-        store.keep([("b".into(), version(1), "two".into())]);
-        while store.shared.waiting_bytes.load(Ordering::Relaxed) > 0 {
-            std::thread::yield_now();
-        }
-        let mut tables = store.shared.tables.write().expect("nobody panics");
-        *tables = None;
-        // What was in no table yet is gone, as after an error some file systems leave it.
-        for file in std::fs::read_dir(place.path().join(COLD)).expect("it is there") {
-            let path = file.expect("a file").path();
-            if path.extension().is_some_and(|kind| kind == "jnl") {
-                std::fs::write(path, b"").expect("it can be written");
-            }
-        }
-        drop(tables);
-        store.keep([("c".into(), version(1), "three".into())]);
-        assert!(store.persist().is_err(), "it is closed");
-        while store.shared.with(|_| Ok(())).is_err() {
-            std::thread::yield_now();
-        }
-        assert_eq!(value_of(&store, "a", 1).as_deref(), Some(&b"one"[..]));
-        assert!(answer(&store, "b", 1).is_err(), "the log has it: it is not gone");
-        assert!(store.persist().is_err() && store.is_failed(), "the log of it would go");
-        assert_eq!(value_of(&store, "c", 1).as_deref(), Some(&b"three"[..]));
+        let [first, second] = [(); 2].map(|()| {
+            store.keep([("a".into(), version(1), "one".into())]);
+            store.persist().expect("the disk works");
+            store.written_bytes()
+        });
+        assert!(first > 0 && second == first);
     }
 
     #[test]

@@ -50,6 +50,10 @@ pub(super) struct State {
     pub(super) unsynced_since_ms: AtomicU64,
     pub(super) log_bytes: AtomicU64,
     pub(super) data_bytes: AtomicU64,
+    /// Size of the snapshot that is being written.
+    pub(super) unfinished_bytes: AtomicU64,
+    /// Memory in use by each shard; `u64::MAX` until the shard reports it.
+    pub(super) memory_bytes: Vec<AtomicU64>,
     pub(super) syncs: AtomicU64,
     pub(super) errors: AtomicU64,
 }
@@ -65,7 +69,7 @@ pub struct Status {
     pub unsynced_bytes: u64,
     /// Age of the oldest of them.
     pub lag_ms: u64,
-    /// Bytes to read at the next start.
+    /// Size of the data directory: logs, snapshots and the cold store.
     pub bytes: u64,
     /// Times that data was brought to disk.
     pub syncs: u64,
@@ -111,6 +115,13 @@ impl Disk {
         self.tell(Item::Page { picture, bytes, last, taken });
     }
 
+    /// Reports the memory that a shard uses, from which the writer estimates the size of a new snapshot.
+    pub(crate) fn report_memory(&self, shard: usize, bytes: usize) {
+        if let Some(reported) = self.state.memory_bytes.get(shard) {
+            reported.store(bytes as u64, Ordering::Relaxed);
+        }
+    }
+
     /// Whether writes are to be refused.
     pub fn is_failed(&self) -> bool {
         self.state.failed.load(Ordering::Relaxed)
@@ -132,7 +143,10 @@ impl Disk {
             on_disk: self.fsync.on_disk(),
             unsynced_bytes: count(&state.unsynced_bytes),
             lag_ms: if since == 0 { 0 } else { now.saturating_sub(since) },
-            bytes: count(&state.log_bytes) + count(&state.data_bytes),
+            bytes: count(&state.log_bytes)
+                + count(&state.data_bytes)
+                + count(&state.unfinished_bytes)
+                + self.cold.as_ref().map_or(0, ColdStore::disk_bytes),
             syncs: count(&state.syncs),
             errors: count(&state.errors),
             error: if self.is_failed() { Some(reason()) } else { cold_failed.then(|| COLD_FAILED.to_owned()) },

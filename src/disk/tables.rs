@@ -1,16 +1,19 @@
-//! Places and their values in tables on disk: the one caller of `fjall`, with what has to be known of it (3.1.13). Never decides what is kept. Blocking. Tested here
-//! and in `cold`.
+//! The cold store's tables and blob files. Blocking. Tested here and in `cold`.
+//!
+//! The directory is a `fjall` database, but `fjall` only creates and recovers it. After that its tree is used directly
+//! through `lsm-tree`: the node's log makes a second journal unnecessary, and `fjall` can neither turn its journal off
+//! nor change the blob garbage collection settings of an existing database.
 
-use std::fs::{File, Permissions, read_dir, set_permissions};
+use std::fs::{DirEntry, File, Permissions, read_dir, set_permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
-use std::time::Duration;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use fjall::{
-    AbstractTree, Database, Keyspace, KeyspaceCreateOptions, KvSeparationOptions, OwnedWriteBatch, PersistMode,
-};
+use fjall::{Database, KeyspaceCreateOptions};
+use lsm_tree::compaction::Leveled;
+use lsm_tree::{AbstractTree, AnyTree, Cache, Config, Guard, KvSeparationOptions, SeqNo, SequenceNumberCounter};
 
 use super::directory::UNFINISHED;
 use crate::base::hlc::Version;
@@ -20,14 +23,14 @@ use crate::base::slot::Partition;
 const APART_BYTES_MIN: u32 = 256;
 /// Of memory, for blocks that were read.
 const CACHE_BYTES: u64 = 16 * 1024 * 1024;
-/// The same for values that are still to be sorted: of so many a table is made, while up to four more come.
+/// Target size of a table or blob file.
 pub(super) const TABLE_BYTES: u64 = 16 * 1024 * 1024;
-/// Tables that wait to be written, at most.
-const TABLES_WAITING_MAX: usize = 4;
-/// Where the number of the last portion is. No place of a value begins like this: there are not so many partitions.
-const PORTION: &[u8] = &[0xff; 2];
-/// Between two looks at whether they are.
-pub(super) const LOOK_EVERY: Duration = Duration::from_millis(5);
+/// A blob file is stale once this share of it has been removed.
+const STALE_SHARE: f32 = 0.3;
+/// Share of the stale files that one compaction rewrites, which bounds the extra space it needs.
+const REWRITTEN_SHARE: f32 = 0.5;
+/// Reads see the latest state and use no snapshots, so replaced files can be deleted as soon as no read uses them.
+const LATEST: SeqNo = SeqNo::MAX;
 
 /// Where a value lies: partition, key and version, in this order.
 pub(super) fn place(key: &[u8], version: Version) -> Vec<u8> {
@@ -48,17 +51,57 @@ pub(super) fn of_place(place: &[u8]) -> Option<(&[u8], Version)> {
     Some((key, Version { time: u64::from_be_bytes(*time), origin: u32::from_be_bytes(origin.try_into().ok()?) }))
 }
 
-/// An open store. After an error of a write nothing works until it is opened anew, with all that was written before.
+/// An open store. A failed write or compaction leaves partial files, which reopening the store removes.
 pub(super) struct Tables {
-    database: Database,
-    values: Keyspace,
+    tree: AnyTree,
+    seqno: SequenceNumberCounter,
+    _lock: File,
 }
 
-fn told(error: fjall::Error) -> io::Error {
-    match error {
-        fjall::Error::Io(error) => error,
+fn told(error: impl Into<fjall::Error>) -> io::Error {
+    match error.into() {
+        fjall::Error::Io(error) | fjall::Error::Storage(lsm_tree::Error::Io(error)) => error,
         error => io::Error::other(error),
     }
+}
+
+fn blob_options() -> KvSeparationOptions {
+    KvSeparationOptions::default()
+        .separation_threshold(APART_BYTES_MIN)
+        .file_target_size(TABLE_BYTES)
+        .staleness_threshold(STALE_SHARE)
+        .age_cutoff(REWRITTEN_SHARE)
+}
+
+/// Creates or recovers the database and flushes its journal to tables. Returns the directory of its tree.
+fn recover(place: &Path) -> fjall::Result<PathBuf> {
+    let database = Database::builder(place).worker_threads_unchecked(0).open()?;
+    // These options are stored. Version 0.1.0 writes through `fjall` and relies on the memtable size after a rollback.
+    let options = KeyspaceCreateOptions::default().max_memtable_size(u64::MAX).with_kv_separation(Some(blob_options()));
+    let values = database.keyspace("values", || options)?;
+    values.tree.flush_active_memtable(LATEST)?;
+    Ok(values.path().to_owned())
+}
+
+/// Truncates the journals. Without a journal file `fjall` would not restore its sequence number.
+fn clear_journals(place: &Path) -> io::Result<()> {
+    for file in read_dir(place)? {
+        let path = file?.path();
+        if path.extension().is_some_and(|kind| kind == "jnl") {
+            let journal = File::options().write(true).open(path)?;
+            journal.set_len(0)?;
+            journal.sync_all()?;
+        }
+    }
+    Ok(())
+}
+
+/// Total size of the files under `path`. Files that disappear meanwhile are skipped.
+pub(super) fn directory_bytes(path: &Path) -> u64 {
+    let size = |entry: DirEntry| {
+        entry.metadata().map_or(0, |found| if found.is_dir() { directory_bytes(&entry.path()) } else { found.len() })
+    };
+    read_dir(path).map_or(0, |entries| entries.flatten().map(size).sum())
 }
 
 impl Tables {
@@ -70,132 +113,110 @@ impl Tables {
         if !place.try_exists()? {
             // It is there whole or not at all: `fjall` opens nothing that it has only begun to make.
             let begun = place.with_extension(&UNFINISHED[1..]);
-            drop(Self::open_whole(&begun).map_err(told)?);
+            recover(&begun).map_err(told)?;
             std::fs::rename(&begun, place)?;
             place.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())?;
         }
         // `fjall` leaves it to the umask who may read.
         set_permissions(place, Permissions::from_mode(0o700))?;
-        match Self::open_whole(place) {
+        let recovered = match recover(place) {
             Err(fjall::Error::JournalRecovery(error)) => {
                 tracing::warn!(%error, "the end of what had left memory is torn: it is read from the log");
-                for file in read_dir(place)? {
-                    let path = file?.path();
-                    if path.extension().is_some_and(|kind| kind == "jnl") {
-                        let journal = File::options().write(true).open(path)?;
-                        journal.set_len(0)?;
-                        journal.sync_all()?;
-                    }
-                }
-                Self::open_whole(place).map_err(told)
+                clear_journals(place)?;
+                recover(place)
             }
-            opened => opened.map_err(told),
-        }
-    }
-
-    /// Opens anew what this process had open, which must be closed.
-    ///
-    /// # Errors
-    /// As [`Self::open`].
-    pub(super) fn open_again(place: &Path) -> io::Result<Self> {
-        Self::open_whole(place).map_err(told)
-    }
-
-    fn open_whole(place: &Path) -> fjall::Result<Self> {
-        let database = Database::builder(place).cache_size(CACHE_BYTES).worker_threads(1).open()?;
-        let options = || {
-            let apart = KvSeparationOptions::default().separation_threshold(APART_BYTES_MIN);
-            // We say when a table is to be made. `fjall` would ask its worker with every write until there is one; the worker puts the next step into
-            // the same queue, and waits for ever if that is full.
-            KeyspaceCreateOptions::default().max_memtable_size(u64::MAX).with_kv_separation(Some(apart))
+            recovered => recovered,
         };
-        let values = database.keyspace("values", options)?;
-        // What was in no table was read back into memory, however much that is.
-        values.rotate_memtable()?;
-        Ok(Self { database, values })
+        let path = recovered.map_err(told)?;
+        let lock = File::options().write(true).open(place.join("lock"))?;
+        lock.try_lock()?;
+        clear_journals(place)?;
+        let seqno = SequenceNumberCounter::default();
+        let tree = Config::new(path, seqno.clone(), SequenceNumberCounter::default())
+            .use_cache(Arc::new(Cache::with_capacity_bytes(CACHE_BYTES)))
+            .with_kv_separation(Some(blob_options()))
+            .open()
+            .map_err(told)?;
+        seqno.set(tree.get_highest_seqno().map_or(0, |highest| highest + 1));
+        Ok(Self { tree, seqno, _lock: lock })
     }
 
-    /// An error if an earlier write has failed, on whatever thread.
-    fn check(&self) -> io::Result<()> {
-        self.database.persist(PersistMode::Buffer).map_err(told)
-    }
-
-    /// Writes as far as the operating system: an error of a later write takes all that `fjall` still has itself.
-    fn write(&self, fill: impl FnOnce(&mut OwnedWriteBatch)) -> io::Result<()> {
-        // `fjall` itself would wait for its worker here, even for one that has ended by an error.
-        while self.values.tree.sealed_memtable_count() >= TABLES_WAITING_MAX {
-            self.check()?;
-            std::thread::park_timeout(LOOK_EVERY);
+    /// Writes values and syncs them. Returns the bytes added.
+    pub(super) fn put(&self, values: &[(Vec<u8>, Bytes)]) -> io::Result<u64> {
+        let mut bytes = 0;
+        for (place, value) in values {
+            // A value that was read back into memory, or replayed from the log, is usually stored already.
+            if !matches!(self.tree.get(place, LATEST), Ok(Some(stored)) if stored[..] == value[..]) {
+                bytes += self.tree.insert(&place[..], &value[..], self.seqno.next()).0;
+            }
         }
-        let mut batch = self.database.batch().durability(Some(PersistMode::Buffer));
-        fill(&mut batch);
-        batch.commit().map_err(told)?;
-        if self.values.tree.active_memtable().size() >= TABLE_BYTES {
-            self.values.rotate_memtable().map_err(told)?;
+        self.tree.flush_active_memtable(LATEST).map_err(told)?;
+        Ok(bytes)
+    }
+
+    /// Removes values. Returns their size, which stays in use until [`Self::reclaim`].
+    pub(super) fn remove(&self, places: &[Vec<u8>]) -> io::Result<u64> {
+        let mut bytes = 0;
+        for place in places {
+            if let Some(size) = self.tree.size_of(place, LATEST).map_err(told)? {
+                bytes += u64::from(size) + self.tree.remove(&place[..], self.seqno.next()).0;
+            }
         }
-        Ok(())
+        self.tree.flush_active_memtable(LATEST).map_err(told)?;
+        Ok(bytes)
     }
 
-    /// Writes values, and which portion they are.
-    pub(super) fn put(&self, values: &[(Vec<u8>, Bytes)], portion: u64) -> io::Result<()> {
-        self.write(|batch| {
-            values.iter().for_each(|(place, value)| batch.insert(&self.values, &place[..], &value[..]));
-            batch.insert(&self.values, PORTION, &portion.to_le_bytes()[..]);
-        })
+    /// Runs the leveled compactions that are due, at most as many as there are levels.
+    pub(super) fn compact(&self) -> io::Result<()> {
+        (0..self.tree.tree_config().level_count)
+            .try_for_each(|_| self.tree.compact(Arc::new(Leveled::default()), LATEST).map_err(told))
     }
 
-    /// The last portion of values that is there; 0 before the first.
-    pub(super) fn portion(&self) -> io::Result<u64> {
-        let found = self.values.get(PORTION).map_err(told)?;
-        Ok(found.and_then(|number| Some(u64::from_le_bytes(*number.first_chunk()?))).unwrap_or(0))
-    }
-
-    pub(super) fn remove(&self, places: impl Iterator<Item = Vec<u8>>) -> io::Result<()> {
-        self.write(|batch| places.for_each(|place| batch.remove(&self.values, place)))
-    }
-
-    /// Has tables made of all there is, and says how to ask for them.
-    pub(super) fn sort(&self) -> io::Result<Mark> {
-        self.check()?;
-        self.values.rotate_memtable().map_err(told)?;
-        Ok(Mark(self.values.tree.get_highest_seqno()))
-    }
-
-    /// Whether all that was written before a mark is in tables, and so on disk.
-    pub(super) fn has_sorted(&self, Mark(last): Mark) -> io::Result<bool> {
-        self.check()?;
-        // The highest number in tables goes down when the last to go are removals.
-        let tree = &self.values.tree;
-        Ok(tree.sealed_memtable_count() == 0 || tree.get_highest_persisted_seqno() >= last)
+    /// Merges all tables, which finds the removed blobs, and deletes or rewrites blob files that earlier calls found
+    /// stale. Returns the bytes of removed blobs that remain.
+    ///
+    /// Leveled compaction alone rarely frees blobs: it is driven by the size of the tables, which only point to them.
+    pub(super) fn reclaim(&self) -> io::Result<u64> {
+        self.tree.major_compact(TABLE_BYTES, LATEST).map_err(told)?;
+        Ok(self.tree.stale_blob_bytes())
     }
 
     pub(super) fn get(&self, place: &[u8]) -> io::Result<Option<Bytes>> {
-        let found = self.values.get(place).map_err(told)?;
+        let found = self.tree.get(place, LATEST).map_err(told)?;
         Ok(found.map(|value| Bytes::copy_from_slice(&value)))
     }
 
     /// The places from one up to another, in order.
-    pub(super) fn places(&self, first: Vec<u8>, end: Vec<u8>) -> impl Iterator<Item = io::Result<Vec<u8>>> {
-        self.values.range(first..end).map(|found| found.key().map(|place| place.to_vec()).map_err(told))
-    }
-
-    /// Bytes that are in no table yet.
-    #[cfg(test)]
-    pub(super) fn unsorted_bytes(&self) -> u64 {
-        self.database.write_buffer_size()
+    pub(super) fn places(&self, first: Vec<u8>, end: Vec<u8>) -> impl Iterator<Item = io::Result<Vec<u8>>> + use<> {
+        self.tree.range(first..end, LATEST, None).map(|found| found.key().map(|place| place.to_vec()).map_err(told))
     }
 }
-
-/// How far something was written.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Mark(Option<u64>);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn put(tables: &Tables, place: &str, value: &[u8]) {
-        tables.put(&[(place.into(), Bytes::copy_from_slice(value))], 1).expect("the disk works");
+        tables.put(&[(place.into(), Bytes::copy_from_slice(value))]).expect("the disk works");
+    }
+
+    /// Writes through the journal, as version 0.1.0 does.
+    fn put_journaled(path: &Path, values: &[(&str, &[u8])]) {
+        let database = Database::builder(path).open().expect("it opens");
+        let keyspace = database.keyspace("values", || unreachable!("it exists")).expect("it opens");
+        values.iter().for_each(|(place, value)| keyspace.insert(*place, *value).expect("the disk works"));
+    }
+
+    #[test]
+    fn the_latest_write_wins_across_upgrades_and_rollbacks() {
+        let dir = tempfile::tempdir().expect("a directory");
+        for round in 0..3 {
+            put(&Tables::open(dir.path()).expect("it opens"), "key", b"direct");
+            put_journaled(dir.path(), &[("key", &[round; 300])]);
+            let tables = Tables::open(dir.path()).expect("it opens");
+            tables.reclaim().expect("the disk works");
+            assert_eq!(tables.get(b"key").expect("the disk works").as_deref(), Some(&[round; 300][..]));
+        }
     }
 
     #[test]
@@ -203,13 +224,8 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let tables = Tables::open(dir.path()).expect("it opens");
         put(&tables, "sorted", b"one");
-        let mark = tables.sort().expect("the disk works");
-        while !tables.has_sorted(mark).expect("the disk works") {
-            std::thread::yield_now();
-        }
-        put(&tables, "torn", &[b'T'; 9_000]);
-        put(&tables, "later", b"three");
         drop(tables);
+        put_journaled(dir.path(), &[("torn", &[b'T'; 9_000]), ("later", b"three")]);
         // One page never got there, those after it did.
         let mut torn = 0;
         for file in read_dir(dir.path()).expect("it is there") {
@@ -225,7 +241,7 @@ mod tests {
             }
         }
         assert_eq!(torn, 1);
-        assert!(Tables::open_again(dir.path()).is_err(), "`fjall` cuts torn ends off itself by now");
+        assert!(recover(dir.path()).is_err(), "`fjall` cuts torn ends off itself by now");
         let tables = Tables::open(dir.path()).expect("it opens");
         let value = |place: &str| tables.get(place.as_bytes()).expect("the disk works");
         assert_eq!((value("sorted").as_deref(), value("torn")), (Some(&b"one"[..]), None));

@@ -40,6 +40,10 @@ const TIME_EVERY_MS: u64 = 1_000;
 const AGAIN_AFTER_MS: u64 = 5_000;
 /// A log is replaced when it is larger than the last picture, and than this.
 pub(super) const LOG_BYTES_MIN: u64 = 64 * 1024 * 1024;
+/// The same with a cold store, where snapshots are small and the log duplicates the values on disk.
+const COLD_LOG_BYTES_MIN: u64 = 16 * 1024 * 1024;
+/// A snapshot is also replaced when it is this much larger than twice the data in memory, as after `FLUSHALL`.
+const SHRUNK_BYTES_MIN: u64 = 1024 * 1024;
 
 /// What a writer is told at its start.
 pub struct Terms {
@@ -102,7 +106,8 @@ impl Directory {
     /// # Errors
     /// [`OpenError::Io`].
     pub fn begin(self, terms: Terms, node: Vec<u8>) -> Result<Disk, OpenError> {
-        self.begin_with(terms, node, LOG_BYTES_MIN)
+        let log_bytes_min = if terms.cold.is_some() { COLD_LOG_BYTES_MIN } else { LOG_BYTES_MIN };
+        self.begin_with(terms, node, log_bytes_min)
     }
 
     pub(super) fn begin_with(self, terms: Terms, node: Vec<u8>, log_bytes_min: u64) -> Result<Disk, OpenError> {
@@ -110,7 +115,8 @@ impl Directory {
         write_node(&*self.medium, &node, (terms.now)(), self.last_log).map_err(refused)?;
         let (follows, length) = self.last_log;
         let log = Log::begin(&*self.medium, self.next, (follows, length, length)).map_err(refused)?;
-        let state = Arc::new(State::default());
+        let memory_bytes = (0..terms.stores).map(|_| AtomicU64::new(u64::MAX)).collect();
+        let state = Arc::new(State { memory_bytes, ..State::default() });
         state.data_bytes.store(self.data_bytes(), Ordering::Relaxed);
         state.log_bytes.store(self.bytes() - self.data_bytes(), Ordering::Relaxed);
         let (to, from) = channel();
@@ -345,7 +351,10 @@ impl Writer {
         }
         let count = |number: &AtomicU64| number.load(Ordering::Relaxed);
         let has_grown = count(&self.state.log_bytes) > self.log_bytes_min.max(count(&self.state.data_bytes));
-        if (has_grown || self.broken) && self.picture.is_none() && now >= self.picture_at_ms {
+        let memory_bytes = self.state.memory_bytes.iter().map(count).fold(0, u64::saturating_add);
+        let has_shrunk = count(&self.state.data_bytes).saturating_sub(SHRUNK_BYTES_MIN) / 2 > memory_bytes;
+        self.state.unfinished_bytes.store(self.picture.as_ref().map_or(0, |picture| picture.bytes), Ordering::Relaxed);
+        if (has_grown || has_shrunk || self.broken) && self.picture.is_none() && now >= self.picture_at_ms {
             self.picture_at_ms = now + AGAIN_AFTER_MS;
             if let Err(error) = self.begin_picture() {
                 self.give_up_picture(&error);
@@ -414,6 +423,10 @@ impl Writer {
         }
         self.state.data_bytes.store(picture.bytes, Ordering::Relaxed);
         self.state.log_bytes.store(self.log.written, Ordering::Relaxed);
+        if self.terms.cold.is_some() {
+            // During the usual pause between snapshots, the log could outgrow the whole cold store.
+            self.picture_at_ms = 0;
+        }
         // What the disk did not take of who this node is.
         if !self.broken && self.node_is_due && !self.keep_node() {
             return;

@@ -85,6 +85,12 @@ impl Store {
         self.tables[table].peek(key).filter(|live| live.is_cold()).map(PackedRef::version)
     }
 
+    /// Whether `key` has a value of this version, in memory or on disk. The tombstone of an expired value does not count.
+    pub(crate) fn holds_value(&self, key: &[u8], version: Version) -> bool {
+        let (table, key) = self.find(key);
+        self.tables[table].peek(key).is_some_and(|live| live.version() == version)
+    }
+
     /// Bytes of the value of `key`, wherever it is.
     pub fn value_bytes(&self, key: &[u8]) -> usize {
         let (table, key) = self.find(key);

@@ -10,6 +10,7 @@ use std::hash::{BuildHasher, Hasher};
 
 use foldhash::fast::FixedState;
 
+use super::defrag::PageUsage;
 use super::packed::{Packed, PackedRef, Slot, Stamp, prefetch};
 use super::size;
 
@@ -287,6 +288,26 @@ impl Entries {
         } else if self.lines.len() > 1 && self.len < self.lines.len() * LINE_SLOTS / 4 {
             self.rebuild(hash);
         }
+    }
+
+    /// Offers the entries of a line for relocation, and with line 0 the table itself. False if there is no such line.
+    pub(super) fn defragment(&mut self, line: usize, pages: &mut PageUsage) -> bool {
+        if line >= self.lines.len() {
+            return false;
+        }
+        if line == 0 {
+            pages.visit(self.lines.as_ptr().addr(), self.bytes(), || {
+                let mut lines = Vec::with_capacity(self.lines.capacity());
+                lines.append(&mut self.lines);
+                self.lines = lines;
+                self.lines.as_ptr().addr()
+            });
+        }
+        if let Some(next) = self.lines.get(line + WALK_AHEAD) {
+            next.0.iter().for_each(Slot::prefetch);
+        }
+        self.lines[line].0.iter_mut().for_each(|slot| slot.defragment(pages));
+        true
     }
 
     /// Takes any entry out of a table in which nothing is searched any more.

@@ -215,6 +215,11 @@ impl Store {
         next
     }
 
+    /// The index of this shard.
+    pub(crate) fn shard(&self) -> usize {
+        usize::from(self.config.shard)
+    }
+
     /// Where a picture begins.
     pub fn first_place(&self) -> (Partition, u64) {
         (Partition(self.config.shard), 0)

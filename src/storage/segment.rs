@@ -1,6 +1,7 @@
 //! A bounded piece of a partition: live entries, tombstones beside them. Never decides which version wins, nor what is evicted. Every walk
 //! over keys (expiry, scan page, growing a table) covers one segment at a time, which is what bounds it. Tested in `tests`.
 
+use super::defrag::PageUsage;
 use super::entries::{Entries, Key, KeyHash, LINE_BYTES};
 use super::packed::{Content, ContentBody, Packed, PackedRef, Slot, Stamp};
 use super::uses::Use;
@@ -275,6 +276,11 @@ impl Segment {
         for slot in self.live.slots_mut().filter(|slot| slot.stamp().age(now) > ticks_max) {
             slot.stamp_with(oldest);
         }
+    }
+
+    /// Offers one line of entries and one of tombstones for relocation. False if neither table has that line.
+    pub(super) fn defragment(&mut self, line: usize, pages: &mut PageUsage) -> bool {
+        self.live.defragment(line, pages) | self.buried.defragment(line, pages)
     }
 
     /// Accounts for an entry just taken out.

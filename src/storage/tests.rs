@@ -23,6 +23,7 @@ mod budget;
 mod cold;
 mod compare;
 mod conditions;
+mod defrag;
 mod describe;
 mod eviction;
 mod items;

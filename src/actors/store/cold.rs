@@ -1,5 +1,5 @@
-//! Values that are on disk alone: who needs one waits until it was fetched, and the store goes on meanwhile. Also when values leave memory, and what of them nobody
-//! needs any more. The rules are in `storage::cold`, the disk in `disk::cold`. Tested in `tests/durable.rs`.
+//! Values that are on disk alone: who needs one waits until it was fetched, and the store goes on meanwhile. Also when values leave memory.
+//! The rules are in `storage::cold`, the disk in `disk::cold`. Tested in `tests/durable.rs`.
 
 use std::io;
 
@@ -15,8 +15,7 @@ use crate::base::entry::Entry;
 use crate::base::hlc::Version;
 use crate::base::limits::BATCH_REPLY_BYTES_MAX;
 use crate::base::reply::{ReplyRef, ReplySink};
-use crate::base::slot::Partition;
-use crate::disk::{ColdStore, Unkept};
+use crate::disk::ColdStore;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::is_blind;
 
@@ -211,70 +210,6 @@ impl<M: Needs> Handler<Fetched<M>> for StoreActor {
     }
 }
 
-/// The search for values on disk that nobody needs.
-#[derive(Debug, Default)]
-pub(super) enum Tidying {
-    /// The next picture begins it.
-    #[default]
-    Idle,
-    /// Where to look next, and after which.
-    Next(Partition, Option<(Bytes, Version)>),
-    /// A page of them is being read, or the log is being brought to disk.
-    UnderWay,
-}
-
-/// Some keys of a partition of which the disk has values.
-#[derive(Message)]
-#[rtype(result = "()")]
-struct Found {
-    partition: Partition,
-    keys: io::Result<Vec<(Bytes, Version)>>,
-}
-
-impl Handler<Found> for StoreActor {
-    type Result = ();
-
-    fn handle(&mut self, Found { partition, keys }: Found, ctx: &mut Self::Context) {
-        // An error ends the round: the next comes with the next picture.
-        self.tidying = Tidying::Idle;
-        let (Some(keeper), Ok(mut keys)) = (&mut self.keeper, keys) else { return };
-        let last = keys.last().cloned();
-        keys.retain(|(key, version)| self.core.version(key) != *version);
-        if keys.is_empty() {
-            return self.look_on(partition, last);
-        }
-        self.tidying = Tidying::UnderWay;
-        let me = ctx.address();
-        keeper.post(&mut self.core);
-        keeper.sync(Box::new(move |logged| {
-            me.do_send(Logged { partition, superfluous: logged.map(|()| keys), last });
-        }));
-    }
-}
-
-/// The log on disk says that nobody needs these values. The page on which they were found ends with the last.
-#[derive(Message)]
-#[rtype(result = "()")]
-struct Logged {
-    partition: Partition,
-    superfluous: Result<Vec<(Bytes, Version)>, Unkept>,
-    last: Option<(Bytes, Version)>,
-}
-
-impl Handler<Logged> for StoreActor {
-    type Result = ();
-
-    fn handle(&mut self, Logged { partition, superfluous, last }: Logged, _: &mut Self::Context) {
-        self.tidying = Tidying::Idle;
-        let Some(from) = self.keeper.as_ref().and_then(|keeper| keeper.cold.clone()) else { return };
-        let Ok(mut places) = superfluous else { return };
-        // Another replica may have brought one back.
-        places.retain(|(key, version)| self.core.version(key) != *version);
-        from.leave(places);
-        self.look_on(partition, last);
-    }
-}
-
 impl StoreActor {
     /// The message, or what it has to wait for.
     pub(super) fn with_values<M: Needs>(&mut self, message: M, ctx: &Context<Self>) -> Result<M, Kept<M>> {
@@ -308,30 +243,5 @@ impl StoreActor {
         if !cooled.is_empty() {
             cold.keep(cooled.into_iter().map(|cooled| (cooled.key, cooled.version, cooled.value)));
         }
-    }
-
-    /// Looks at some of what the disk has for what nobody needs, once after each picture.
-    pub(super) fn tidy(&mut self, ctx: &Context<Self>) {
-        let Some(keeper) = &mut self.keeper else { return };
-        let is_due = std::mem::take(&mut keeper.has_portrayed);
-        let Some(cold) = &keeper.cold else { return };
-        if is_due && matches!(self.tidying, Tidying::Idle) {
-            self.tidying = Tidying::Next(self.core.first_place().0, None);
-        }
-        if let Tidying::Next(partition, after) = &mut self.tidying {
-            let (partition, after) = (*partition, after.take());
-            self.tidying = Tidying::UnderWay;
-            let me = ctx.address();
-            cold.page(partition, after, Box::new(move |keys| me.do_send(Found { partition, keys })));
-        }
-    }
-
-    /// Has the search go on after the `last` key of a page of a partition; an empty page is the end of one.
-    fn look_on(&mut self, partition: Partition, last: Option<(Bytes, Version)>) {
-        let next = || self.core.partitions().find(|other| *other > partition);
-        self.tidying = match last {
-            Some(last) => Tidying::Next(partition, Some(last)),
-            None => next().map_or(Tidying::Idle, |next| Tidying::Next(next, None)),
-        };
     }
 }

@@ -48,8 +48,6 @@ pub(super) struct Keeper {
     next: Option<(Partition, u64)>,
     /// The disk has taken the last page.
     taken: Arc<AtomicBool>,
-    /// The last page of a picture was given lately.
-    pub(super) has_portrayed: bool,
 }
 
 /// Answers by the portion that they wait for.
@@ -80,7 +78,6 @@ impl Keeper {
             picture: 0,
             next: None,
             taken: Arc::new(AtomicBool::new(true)),
-            has_portrayed: false,
         }
     }
 
@@ -146,6 +143,7 @@ impl Keeper {
     /// Posts what nobody waits for, and a page of a picture if one is wanted. When to be called again for the next.
     pub(super) fn turn(&mut self, core: &mut Store, now: UnixMs) -> Option<UnixMs> {
         self.post(core);
+        self.disk.report_memory(core.shard(), core.memory_bytes());
         let wanted = self.disk.picture();
         if wanted != self.picture {
             self.picture = wanted;
@@ -156,7 +154,6 @@ impl Keeper {
             let mut page = Vec::new();
             self.next = core.portray(from, &mut page);
             self.taken.store(false, Ordering::Release);
-            self.has_portrayed |= self.next.is_none();
             self.disk.portray(self.picture, page, self.next.is_none(), self.taken.clone());
         }
         self.next.map(|_| now + PAGE_PAUSE_MS)

@@ -11,10 +11,12 @@
 
 use std::ptr::{self, NonNull};
 
-use super::content::{ALIGN, Content, ContentBody, DEADLINE, FLAGS_AT, HIT, Shape};
+use super::content::{ALIGN, Content, ContentBody, DEADLINE, FLAGS_AT, HIT, Shape, Value};
 use super::prefetch::prefetch;
 use super::{Packed, PackedRef, drop_shared, write_body, write_header};
 use crate::base::hlc::{UnixMs, Version};
+use crate::storage::defrag::PageUsage;
+use crate::storage::size;
 
 const TAG_MASK: usize = 0xff;
 const DEADLINE_BIT: usize = 1 << 8;
@@ -204,6 +206,32 @@ impl Slot {
         if was_hit {
             self.note_hit();
         }
+    }
+
+    /// Offers the entry and its shared value, if any, for relocation.
+    pub(in crate::storage) fn defragment(&mut self, pages: &mut PageUsage) {
+        if let Some(value) = self.get().and_then(PackedRef::shared) {
+            let (address, bytes) = (value.as_ptr().addr(), size::allocation(value.len()));
+            pages.visit(address, bytes, || self.reallocate(true).value().as_ptr().addr());
+        }
+        if let Some(entry) = self.get() {
+            let (address, bytes) = (entry.at.addr().get(), entry.shape().memory());
+            pages.visit(address, bytes, || self.reallocate(false).at.addr().get());
+        }
+    }
+
+    /// Copies the entry to a new allocation, and with `copy_shared` also its shared value.
+    fn reallocate(&mut self, copy_shared: bool) -> PackedRef<'_> {
+        let entry = self.get().expect("the slot is full");
+        let (mut content, was_hit) = (entry.content(), entry.was_hit());
+        if copy_shared && let ContentBody::Live { value, .. } = &mut content.body {
+            *value = Value::Copied(value.bytes());
+        }
+        self.replace(Packed::new(entry.key(), &content));
+        if was_hit {
+            self.note_hit();
+        }
+        self.get().expect("the slot is full")
     }
 
     /// Puts another entry of the same key in the place of the present one, which is freed.

@@ -1,0 +1,131 @@
+//! Garbage collection of the cold store: a shard scans the keys on disk and removes the versions it no longer holds.
+
+use std::io;
+
+use actix::prelude::*;
+use bytes::Bytes;
+
+use super::StoreActor;
+use crate::base::hlc::{UnixMs, Version};
+use crate::disk::{ColdStore, Unkept};
+
+/// A scan starts at once when this share of the cold store has been written since the last one.
+const WRITTEN_PERCENT: u64 = 12;
+/// After smaller changes it waits this many times the duration of the last scan, and at least `PAUSE_MS_MIN`.
+const PAUSE_FACTOR: u64 = 20;
+const PAUSE_MS_MIN: u64 = 1_000;
+const RETRY_AFTER_MS: u64 = 5_000;
+/// Garbage is removed in batches that take about this much memory, because each batch costs a sync of the log.
+const BATCH_BYTES: usize = 2 * 1024 * 1024;
+
+type ColdKey = (Bytes, Version);
+
+/// Figures that change when values on disk may have become garbage.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Activity {
+    keys: usize,
+    /// Advances with every write.
+    newest: Version,
+    written_bytes: u64,
+}
+
+/// The garbage collection state of one shard.
+#[derive(Default)]
+pub(super) struct ColdGc {
+    /// Start time of the running scan.
+    started: Option<UnixMs>,
+    /// The activity when the last scan started; `None` if a scan is needed in any case.
+    scanned: Option<Activity>,
+    pause_until: UnixMs,
+    garbage: Vec<ColdKey>,
+    garbage_bytes: usize,
+}
+
+/// A page of keys from the cold store. An empty page ends the scan.
+#[derive(Message)]
+#[rtype(result = "()")]
+struct Scanned(io::Result<Vec<ColdKey>>);
+
+/// The changes that made the batch garbage are on disk, so a restart will not need it. The scan resumes after `last`.
+#[derive(Message)]
+#[rtype(result = "()")]
+struct LogSynced {
+    result: Result<(), Unkept>,
+    last: Option<ColdKey>,
+}
+
+impl Handler<Scanned> for StoreActor {
+    type Result = ();
+
+    fn handle(&mut self, Scanned(keys): Scanned, ctx: &mut Self::Context) {
+        let (Some(keeper), Ok(keys)) = (&mut self.keeper, keys) else { return self.abort_scan() };
+        let (gc, last) = (&mut self.cold_gc, keys.last().cloned());
+        for (key, version) in keys.into_iter().filter(|(key, version)| !self.core.holds_value(key, *version)) {
+            gc.garbage_bytes += size_of::<ColdKey>() + key.len();
+            gc.garbage.push((key, version));
+        }
+        if gc.garbage.is_empty() || (last.is_some() && gc.garbage_bytes < BATCH_BYTES) {
+            return self.resume_scan(last, ctx);
+        }
+        let me = ctx.address();
+        keeper.post(&mut self.core);
+        keeper.sync(Box::new(move |result| me.do_send(LogSynced { result, last })));
+    }
+}
+
+impl Handler<LogSynced> for StoreActor {
+    type Result = ();
+
+    fn handle(&mut self, LogSynced { result, last }: LogSynced, ctx: &mut Self::Context) {
+        let mut garbage = std::mem::take(&mut self.cold_gc.garbage);
+        self.cold_gc.garbage_bytes = 0;
+        let Some(cold) = self.cold_store().filter(|cold| result.is_ok() && !cold.is_failed()) else {
+            return self.abort_scan();
+        };
+        // Repair may have restored a version meanwhile.
+        garbage.retain(|(key, version)| !self.core.holds_value(key, *version));
+        cold.leave(garbage);
+        self.resume_scan(last, ctx);
+    }
+}
+
+impl StoreActor {
+    /// Starts a scan if one is due. An idle node scans once after its start.
+    pub(super) fn collect_cold_garbage(&mut self, now: UnixMs, ctx: &Context<Self>) {
+        let gc = &self.cold_gc;
+        let Some(cold) = self.cold_store().filter(|_| gc.started.is_none()) else { return };
+        let activity =
+            Activity { keys: self.core.len(), newest: self.core.next_stamp(0), written_bytes: cold.written_bytes() };
+        let is_urgent = gc.scanned.is_some_and(|before| {
+            let written = activity.written_bytes - before.written_bytes;
+            activity.keys < before.keys / 2 || written * 100 > cold.disk_bytes() * WRITTEN_PERCENT
+        });
+        if is_urgent || (gc.scanned != Some(activity) && now >= gc.pause_until) {
+            (self.cold_gc.started, self.cold_gc.scanned) = (Some(now), Some(activity));
+            self.request_page(None, ctx);
+        }
+    }
+
+    fn cold_store(&self) -> Option<&ColdStore> {
+        self.keeper.as_ref()?.cold.as_ref()
+    }
+
+    fn request_page(&self, after: Option<ColdKey>, ctx: &Context<Self>) {
+        let (Some(cold), me) = (self.cold_store(), ctx.address()) else { return };
+        cold.scan(self.core.partitions().collect(), after, Box::new(move |keys| me.do_send(Scanned(keys))));
+    }
+
+    fn resume_scan(&mut self, last: Option<ColdKey>, ctx: &Context<Self>) {
+        if last.is_some() {
+            return self.request_page(last, ctx);
+        }
+        let now = self.clock.unix_ms();
+        let took_ms = self.cold_gc.started.take().map_or(0, |started| now.saturating_sub(started));
+        self.cold_gc.pause_until = now + (took_ms * PAUSE_FACTOR).max(PAUSE_MS_MIN);
+    }
+
+    /// Ends the scan after a disk error, and schedules another.
+    fn abort_scan(&mut self) {
+        self.cold_gc = ColdGc { pause_until: self.clock.unix_ms() + RETRY_AFTER_MS, ..ColdGc::default() };
+    }
+}
