@@ -46,6 +46,8 @@ pub use defrag::enable_defrag;
 use keeper::Doubtful;
 use keeper::Keeper;
 pub use keeper::Kept;
+pub(crate) use keeper::stall::DiskStalled;
+use keeper::stall::OnStall;
 pub use messages::*;
 pub use notices::{Audience, Noticed, Notify};
 use outbound::Outbound;
@@ -291,7 +293,7 @@ impl Handler<Execute> for StoreActor {
         let too_late = batch.start_by.is_some_and(|start_by| start_by <= monotonic);
         if too_late || !self.stands(&batch, now) {
             self.counters.add(Counter::Abandoned, batch.ops.len() as u64);
-            return self.kept(Executed { replies, late: true, ..Executed::default() });
+            return self.kept(Executed { replies, late: true, ..Executed::default() }).on_stall(OnStall::Decline);
         }
         if self.lost_bootstrap.is_some() {
             return self.kept(cold::Needs::refused(&batch, bootstrap::JOINING));
@@ -327,7 +329,7 @@ impl Handler<Execute> for StoreActor {
         }
         self.notify();
         let executed = self.replicate(out, batch.level, replies);
-        let answer = self.kept(executed);
+        let answer = self.kept(executed).on_stall(OnStall::UseReplicas(batch.level));
         let reads = self.keeper.is_some() && batch.ops.iter().all(|op| !op.act.writes());
         if reads { answer.in_any_case() } else { answer }
     }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 
@@ -18,6 +18,8 @@ pub(crate) struct Standby {
     begun: AtomicU64,
     /// Number of the latest standby that has ended.
     ended: AtomicU64,
+    /// The disk is stalled, so the standby cannot end.
+    held: AtomicBool,
     /// Peers that have reported that they are behind too.
     peers_behind: ArcSwap<BTreeSet<PeerIx>>,
 }
@@ -28,6 +30,19 @@ impl Standby {
         if !injected_bug!(StaleCoordinator) {
             self.begun.fetch_add(1, Ordering::SeqCst);
         }
+    }
+
+    /// Holds the node in standby, or lets it start catching up. Returns true if that is a change.
+    pub(crate) fn set_held(&self, held: bool) -> bool {
+        let changed = self.held.swap(held, Ordering::SeqCst) != held;
+        if changed {
+            self.begin();
+        }
+        changed
+    }
+
+    pub(crate) fn is_held(&self) -> bool {
+        self.held.load(Ordering::SeqCst)
     }
 
     /// The number of the current standby, if there is one.

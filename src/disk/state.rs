@@ -10,6 +10,7 @@ use crate::config::Fsync;
 
 /// What is wrong where the log is written, and values that left memory are not.
 const COLD_FAILED: &str = "values can't leave memory: the log says why";
+const HUNG: &str = "the disk is not responding";
 
 /// The disk did not take what was posted: whether it is there after a restart nobody knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,6 +42,10 @@ pub(super) enum Item {
 pub(super) struct State {
     /// Writes are to be refused.
     pub(super) failed: AtomicBool,
+    /// Rises as long as the writer makes progress. The watchdog derives `stalled` and `hung` from it.
+    pub(super) heartbeats: AtomicU64,
+    pub(super) stalled: AtomicBool,
+    pub(super) hung: AtomicBool,
     pub(super) reason: Mutex<String>,
     /// The picture that stores are to give pages of; 0 before the first.
     pub(super) picture: AtomicU64,
@@ -124,7 +129,12 @@ impl Disk {
 
     /// Whether writes are to be refused.
     pub fn is_failed(&self) -> bool {
-        self.state.failed.load(Ordering::Relaxed)
+        self.state.failed.load(Ordering::Relaxed) || self.state.hung.load(Ordering::Relaxed)
+    }
+
+    /// Returns true if the writer is blocked by the disk.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.state.stalled.load(Ordering::Relaxed)
     }
 
     /// Brings all that was posted to disk, and ends.
@@ -149,7 +159,13 @@ impl Disk {
                 + self.cold.as_ref().map_or(0, ColdStore::disk_bytes),
             syncs: count(&state.syncs),
             errors: count(&state.errors),
-            error: if self.is_failed() { Some(reason()) } else { cold_failed.then(|| COLD_FAILED.to_owned()) },
+            error: if state.hung.load(Ordering::Relaxed) {
+                Some(HUNG.to_owned())
+            } else if self.is_failed() {
+                Some(reason())
+            } else {
+                cold_failed.then(|| COLD_FAILED.to_owned())
+            },
         }
     }
 

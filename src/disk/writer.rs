@@ -175,6 +175,7 @@ impl Writer {
         open_block(&mut self.block);
         loop {
             let mut next = self.put_off.pop_front().or_else(|| self.from.recv_timeout(LOOK_EVERY).ok());
+            self.state.heartbeats.fetch_add(1, Ordering::Relaxed);
             while let Some(item) = next {
                 if let Item::Close(then) = item {
                     return self.close(then);
@@ -185,6 +186,7 @@ impl Writer {
             }
             self.write();
             self.look_after();
+            self.state.heartbeats.fetch_add(1, Ordering::Relaxed);
         }
     }
 

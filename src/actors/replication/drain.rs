@@ -2,8 +2,10 @@
 //! Never sends anything by itself. Exercised by the simulation and the client tests.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use actix::prelude::*;
+use futures_util::future::join_all;
 
 use super::missed::LacksWrites;
 use super::outlet::{self, Outlet};
@@ -56,6 +58,25 @@ impl Handler<AwaitReplicas> for Replication {
             waits.push(self.delivered(peer, wait.partitions, ctx));
         }
         Box::pin(outlet::count_drained(routes, waits, wait.replicas, self.clock.monotonic() + wait.timeout))
+    }
+}
+
+/// Asks which of `peers` have every write to `partitions` posted so far, waiting up to `timeout` for them.
+#[derive(Message)]
+#[rtype(result = "Vec<PeerIx>")]
+pub(crate) struct AwaitDelivery {
+    pub(crate) peers: Vec<PeerIx>,
+    pub(crate) partitions: PartitionSet,
+    pub(crate) timeout: Duration,
+}
+
+impl Handler<AwaitDelivery> for Replication {
+    type Result = ResponseFuture<Vec<PeerIx>>;
+
+    fn handle(&mut self, wait: AwaitDelivery, ctx: &mut Self::Context) -> Self::Result {
+        let delivered = |peer| tokio::time::timeout(wait.timeout, self.delivered(peer, wait.partitions, ctx));
+        let all = join_all(wait.peers.into_iter().map(delivered));
+        Box::pin(async move { all.await.into_iter().flatten().flatten().collect() })
     }
 }
 

@@ -32,6 +32,7 @@ use crate::cluster::view::{Liveness, Peer, PeerIx, Required, View};
 use crate::protocol::native::Message as Native;
 use crate::protocol::native::frame;
 
+pub(crate) use self::drain::AwaitDelivery;
 pub use self::handover::HandOver;
 use self::link::{LinkDown, LinkFrames, LinkUp};
 pub use self::messages::*;

@@ -184,7 +184,7 @@ async fn carefully(desk: &Rc<Desk>, shard: usize, ops: &Ops, terms: Terms) -> Re
     loop {
         // What differed may have been settled meanwhile.
         let view = desk.view.load_full();
-        if ops.ops.iter().any(|op| !view.serves(Partition::of(&op.key))) {
+        if ops.ops.iter().any(|op| !view.serves(Partition::of(&op.key))) || yields_for_disk(&view, ops) {
             // Others coordinate it by now, and may have deleted what is still here.
             desk.count(Counter::OpsLate, ops.ops.len() as u64);
             return Err(LATE);
@@ -224,6 +224,11 @@ async fn carefully(desk: &Rc<Desk>, shard: usize, ops: &Ops, terms: Terms) -> Re
         }
         all = true;
     }
+}
+
+/// Returns true if the disk has stalled and another replica has taken over one of the keys.
+fn yields_for_disk(view: &View, ops: &Ops) -> bool {
+    view.standby.is_held() && ops.ops.iter().any(|op| view.standby.yields(view.me, view.route(Partition::of(&op.key))))
 }
 
 /// Returns true if this node's clock is too far behind the sender's to execute requests that may be retried. A retry
@@ -345,6 +350,7 @@ async fn confirmed(
             let inquiries = newer.iter().map(|key| ((*key).clone(), Inquiry::default())).collect();
             match survey::take(desk, &view, shard, inquiries, (terms.level, Version::ZERO)).await {
                 Ok(_) => return true,
+                Err(_) if yields_for_disk(&view, ops) => return false,
                 Err(obstacle) if patience.outlasts(desk, &obstacle).await => {}
                 Err(_) => return false,
             }

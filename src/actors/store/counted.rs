@@ -3,6 +3,7 @@
 
 use actix::prelude::*;
 
+use super::keeper::stall::OnStall;
 use super::{Ballot, Execute, Grounds, Held, Kept, Outbound, Question, Restamp, StoreActor, Survey, Surveyed, Taken};
 use crate::base::counters::Counter;
 use crate::base::entry::{Body, Entry};
@@ -136,6 +137,7 @@ impl Handler<Survey> for StoreActor {
         });
         let known = known.collect();
         self.kept(Surveyed { ballot: ballot.unwrap_or(Version::ZERO), held, answered, known })
+            .on_stall(OnStall::Decline)
     }
 }
 

@@ -3,6 +3,8 @@
 //!
 //! An answer waits for all that was posted before it, whoever wrote it: nobody is told of a value that a crash could still undo.
 
+pub(super) mod stall;
+
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -13,6 +15,7 @@ use actix::dev::{MessageResponse, OneshotSender};
 use actix::prelude::*;
 use tokio::sync::oneshot;
 
+use self::stall::OnStall;
 use super::cold::{Fetch, Needs};
 use super::{Executed, Held, Merged, StoreActor, Surveyed, Unread};
 use crate::base::hlc::UnixMs;
@@ -51,7 +54,7 @@ pub(super) struct Keeper {
 }
 
 /// Answers by the portion that they wait for.
-type Waiting = Rc<RefCell<BTreeMap<u64, Vec<Go>>>>;
+type Waiting = Rc<RefCell<BTreeMap<u64, Vec<(OnStall, Go)>>>>;
 type Go = Box<dyn FnOnce(Result<(), Unkept>)>;
 
 /// All messages that had come are handled: what they have changed goes to the disk.
@@ -110,7 +113,7 @@ impl Keeper {
     }
 
     fn gate_of(&self, portion: u64) -> Gate {
-        Gate { waiting: self.waiting.clone(), portion, in_any_case: false }
+        Gate { waiting: self.waiting.clone(), portion, in_any_case: false, on_stall: OnStall::Wait }
     }
 
     /// Posts what has changed.
@@ -166,6 +169,7 @@ pub(super) struct Gate {
     portion: u64,
     /// The answer stays the same if the disk fails.
     in_any_case: bool,
+    on_stall: OnStall,
 }
 
 impl Gate {
@@ -175,7 +179,7 @@ impl Gate {
         let then = move |result: Result<(), Unkept>| {
             go(if in_any_case || result.is_ok() { answer } else { answer.in_doubt() });
         };
-        self.waiting.borrow_mut().entry(self.portion).or_default().push(Box::new(then));
+        self.waiting.borrow_mut().entry(self.portion).or_default().push((self.on_stall, Box::new(then)));
     }
 }
 
@@ -196,7 +200,7 @@ impl Handler<IsKept> for StoreActor {
         let Some(keeper) = &mut self.keeper else { return };
         keeper.kept = keeper.kept.max(portion);
         let answers = keeper.waiting.borrow_mut().remove(&portion);
-        answers.into_iter().flatten().for_each(|go| go(result));
+        answers.into_iter().flatten().for_each(|(_, go)| go(result));
     }
 }
 

@@ -6,6 +6,7 @@
 mod bring;
 mod catch_up;
 mod depart;
+mod disk_watch;
 mod line;
 mod session;
 mod settle;
@@ -24,7 +25,7 @@ use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::sync::{Compared, Moving, Planner, REST_MS_MIN, SessionEnd, Step};
 use crate::cluster::view::{PeerIx, View};
-use crate::disk::Disk;
+use crate::disk::{Disk, Watchdog};
 
 pub(crate) use self::catch_up::AskBacklog;
 use self::line::Line;
@@ -110,6 +111,7 @@ pub struct SyncActor {
     ring: Addr<RingActor>,
     live: Arc<Live>,
     disk: Option<Disk>,
+    watchdog: Watchdog,
     filled: PartitionSet,
     unsettled: PartitionSet,
     looks: u32,
@@ -143,6 +145,7 @@ impl SyncActor {
             ring,
             live,
             disk,
+            watchdog: Watchdog::default(),
             filled: PartitionSet::EMPTY,
             unsettled: PartitionSet::EMPTY,
             looks: 0,
@@ -169,6 +172,7 @@ impl SyncActor {
                 me.do_send(all);
             });
         }
+        self.watch_disk();
         self.catch_up(ctx);
         self.act(ctx);
         ctx.run_later(LOOK_EVERY, Self::look);

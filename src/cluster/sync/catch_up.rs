@@ -90,7 +90,7 @@ impl Planner {
         Backlog {
             missed: self.catch_up.missed_by.get(&peer).copied().unwrap_or_default(),
             drained: drained && view.may_answer(peer),
-            behind: self.catch_up.is_behind(),
+            behind: view.standby.is_held() || self.catch_up.is_behind(),
         }
     }
 
@@ -136,7 +136,7 @@ impl Planner {
         }
         self.update_sources(view);
         let CatchUp { standby, sources, .. } = &mut self.catch_up;
-        if sources.values().all(|source| source.is_done(now)) {
+        if !view.standby.is_held() && sources.values().all(|source| source.is_done(now)) {
             sources.clear();
             view.standby.end(*standby);
         } else {
