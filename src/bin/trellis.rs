@@ -24,6 +24,13 @@ use trellis::{admin, options, telemetry};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+// SAFETY: this is the declaration in `mimalloc.h`, and any thread may call the function at any time.
+#[allow(unsafe_code)]
+unsafe extern "C" {
+    /// Returns the calling thread's free pages to the system.
+    safe fn mi_collect(force: bool);
+}
+
 const COULD_NOT_START: u8 = 1;
 const BAD_SETTINGS: u8 = 2;
 const INTERNAL_FAULT: u8 = 70;
@@ -62,6 +69,7 @@ fn main() -> ExitCode {
         // Huge pages round every small allocation pool up to 2 MiB: 16 MiB more for an idle node, 60 KiB more for an idle connection.
         tracing::warn!(%error, "huge pages stay on: the node will use more memory than it accounts for");
     }
+    trellis::actors::store::enable_defrag(|| mi_collect(true));
     if let Err(error) = fit_connections(&mut config) {
         telemetry::say(format_args!("trellis: {error}"));
         telemetry::flush(LOG_FLUSH_MAX);

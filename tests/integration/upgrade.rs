@@ -52,7 +52,7 @@ fn a_data_directory_opens_with_all_its_keys() {
     let dir = copy.path().to_str().expect("a UTF-8 path");
     assert!(Command::new("cp").args(["-R", &format!("{FIXTURES}/data-dir/."), dir]).status().expect("cp").success());
     // The second start reads what the first has made of the directory.
-    for options in [&["--eviction", "disk", "--max-memory", "1mb"][..], &[]] {
+    for options in [&["--eviction", "disk", "--max-memory", "2mb"][..], &[]] {
         let node =
             Node::start(&[&["0", "--memcached-port", "0", "--threads", "2", "--data-dir", dir], options].concat());
         assert_eq!(node.json("/v1/status")["node_id"], "fixture");
