@@ -47,6 +47,9 @@ scenarios! {
     a_slow_node_does_no_harm => Slow,
     troubles_that_come_together_do_no_harm => Mixed,
     all_troubles_at_once_lose_nothing_at_quorum => Combined,
+    restarts_without_seeds_lose_nothing => Seedless,
+    full_caches_never_return_overwritten_values => Cache,
+    a_node_catches_up_after_an_outage => Outage,
 }
 
 /// A quorum read was refused at once when two links of living replicas had died without a word.

@@ -39,14 +39,14 @@ pub(crate) fn now_us() -> u64 {
     turmoil::sim_elapsed().map_or(0, |elapsed| elapsed.as_micros() as u64)
 }
 
-struct Connection {
+pub(super) struct Connection {
     stream: TcpStream,
     buf: BytesMut,
     reader: ReplyReader,
 }
 
 impl Connection {
-    async fn open(to: SocketAddr, level: Level) -> io::Result<Self> {
+    pub(super) async fn open(to: SocketAddr, level: Level) -> io::Result<Self> {
         let stream = tokio::time::timeout(DIAL_PATIENCE, TcpStream::connect(to)).await.map_err(|_| timed_out())??;
         let mut connection = Self { stream, buf: BytesMut::new(), reader: ReplyReader::new(1 << 20) };
         let consistency = level.to_string();
@@ -57,7 +57,7 @@ impl Connection {
         }
     }
 
-    async fn call(&mut self, parts: &[&str]) -> io::Result<Value> {
+    pub(super) async fn call(&mut self, parts: &[&str]) -> io::Result<Value> {
         let mut command = format!("*{}\r\n", parts.len());
         for part in parts {
             command.push_str(&format!("${}\r\n{part}\r\n", part.len()));
@@ -85,6 +85,8 @@ pub(crate) struct Worker {
     level: Level,
     dice: Dice,
     connection: Option<Connection>,
+    /// The only node it connects to; any node if `None`.
+    pub(super) node: Option<SocketAddr>,
     /// Members of the set that it wrote.
     members: Vec<String>,
 }
@@ -94,7 +96,7 @@ impl Worker {
     pub(crate) fn new(load: Rc<Load>, number: usize, level: Level) -> Self {
         load.running.set(load.running.get() + 1);
         let dice = Dice::new(load.seed, &format!("client {number}"));
-        Self { load, number, level, dice, connection: None, members: Vec::new() }
+        Self { load, number, level, dice, connection: None, node: None, members: Vec::new() }
     }
 
     /// Works until told to stop.
@@ -104,7 +106,23 @@ impl Worker {
             self.act(key, action).await;
             self.rest(pace_ms.get()).await;
         }
+        self.finish();
+    }
+
+    pub(super) fn is_stopped(&self) -> bool {
+        self.load.stopped.get()
+    }
+
+    pub(super) fn finish(self) {
         self.load.running.set(self.load.running.get() - 1);
+    }
+
+    /// Sets every key to a new value.
+    pub(super) async fn write_all(mut self, keys: Vec<String>) {
+        for key in keys {
+            self.act(key, Action::Set(format!("v{}", self.load.history.fresh()))).await;
+        }
+        self.finish();
     }
 
     /// Sleeps up to `longest_ms`, in steps short enough to hear of the end.
@@ -127,7 +145,7 @@ impl Worker {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         }
-        self.load.running.set(self.load.running.get() - 1);
+        self.finish();
     }
 
     /// Keys are named by what is done to them: `r` registers, `c` counters, `d` set once and deleted, `e` set once with a deadline, `s` members of
@@ -169,7 +187,7 @@ impl Worker {
     }
 
     /// Does one thing; whether it was answered.
-    async fn act(&mut self, key: String, action: Action) -> bool {
+    pub(super) async fn act(&mut self, key: String, action: Action) -> bool {
         let asked_us = now_us();
         let told = match self.connected().await {
             Ok(()) => self.ask(&key, &action).await,
@@ -189,7 +207,7 @@ impl Worker {
         if targets.is_empty() {
             return Err(io::ErrorKind::NotFound.into());
         }
-        let to = self.dice.pick(&targets);
+        let to = self.node.unwrap_or_else(|| self.dice.pick(&targets));
         self.connection = None;
         self.connection = Some(Connection::open(to, self.level).await?);
         Ok(())

@@ -18,6 +18,7 @@ use trellis::actors::node::{self, World};
 use trellis::actors::replication;
 use trellis::actors::store::{AskStats, Peek};
 use trellis::base::entry::Entry;
+use trellis::base::eviction::Eviction;
 use trellis::base::slot::Partition;
 use trellis::cluster::view::{Liveness, PeerIx, View};
 use trellis::config::{Advertise, Config, Replication};
@@ -100,6 +101,7 @@ pub(crate) struct Host {
     pub(crate) hints_bytes_max: u64,
     /// See [`Plan::rounds`].
     pub(crate) rounds: bool,
+    memory: Option<(u64, Eviction)>,
     seed: u64,
     frozen: Cell<bool>,
     suspended_at: Cell<Option<Duration>>,
@@ -134,6 +136,7 @@ impl Host {
             outbox_bytes_max: plan.outbox_bytes_max,
             hints_bytes_max: plan.hints_bytes_max,
             rounds: plan.rounds,
+            memory: plan.memory,
             seed,
             frozen: Cell::new(false),
             suspended_at: Cell::default(),
@@ -197,6 +200,9 @@ impl Host {
         config.seeds = self.seeds.borrow().clone();
         config.forget_after = self.forget_after;
         config.threads = self.threads;
+        if let Some((bytes, eviction)) = self.memory {
+            (config.memory_bytes_max, config.eviction) = (Some(bytes), eviction);
+        }
         config.weight = self.weight.get();
         self.copies_wanted.set(self.copies.get());
         config.replication = self.copies.get();

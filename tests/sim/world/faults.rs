@@ -59,6 +59,8 @@ impl Run {
                 }
             }
             Fault::Break(per_ten_thousand) => self.fail_rate(per_ten_thousand as f64 / 10_000.0),
+            Fault::WriteColdKeys => self.write_cold_keys(),
+            Fault::ReadColdKeys(level, node) => self.read_cold_keys(level, node),
             Fault::Pace(ms) => self.pace.set(ms),
         }
     }
@@ -136,6 +138,15 @@ impl Run {
         if fresh {
             let id = format!("n{n}-{}", host.lives.get());
             self.gone.push(host.id.replace(id));
+        }
+        if self.plan.seedless && host.lives.get() > 0 && !host.is_gone.get() && self.cuts.is_empty() {
+            // A node that no member can reach during discovery cannot tell that it is not new, so the network is
+            // healthy for that second.
+            host.seeds.take();
+            self.mend();
+            self.start(n);
+            self.steps(Duration::from_secs(1));
+            return;
         }
         // It joins through any other node, whatever it was told the first time.
         let seeds = (0..NODES).filter(|other| *other != n).map(|n| cluster::address(&self.sim, n).to_string());

@@ -1,6 +1,7 @@
 //! A simulated world: five whole nodes or more and their clients on one network and one clock, all of it drawn from one seed. Shared by the tests
 //! in `tests/sim` and by the command `examples/simulate`.
 
+mod cache;
 pub(crate) mod checks;
 mod client;
 mod cluster;

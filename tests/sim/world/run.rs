@@ -257,6 +257,9 @@ impl Run {
     }
 
     fn begin_load(&mut self) {
+        if self.plan.memory.is_some() {
+            self.begin_churn();
+        }
         let levels = [Level::Quorum, Level::One].into_iter().zip([0, CLIENTS]);
         let workers: Vec<Worker> = levels
             .filter(|(level, _)| self.level.is_none_or(|only| only == *level))

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use trellis::base::eviction::Eviction;
+use trellis::base::level::Level;
 use trellis::base::limits::{HINTS_BYTES_DEFAULT, OUTBOX_BYTES_MAX};
 use trellis::config::Replication;
 
@@ -45,11 +47,17 @@ pub(crate) enum Scenario {
     Combined,
     /// A node returns with a wall clock that is an hour off.
     Clocks,
+    /// As `Combined`, and nodes restart without seeds.
+    Seedless,
+    /// As `Combined`, with memory limits, eviction and TTL churn; half of the runs restart nodes without seeds.
+    Cache,
+    /// One node of a cache is away and returns. Also checks reads at level one and the hot set.
+    Outage,
 }
 
 impl Scenario {
     /// All of them.
-    pub(crate) const ALL: [Self; 13] = [
+    pub(crate) const ALL: [Self; 16] = [
         Self::Calm,
         Self::Form,
         Self::Crash,
@@ -63,6 +71,9 @@ impl Scenario {
         Self::Mixed,
         Self::Combined,
         Self::Clocks,
+        Self::Seedless,
+        Self::Cache,
+        Self::Outage,
     ];
 
     /// Its name on the command line.
@@ -126,6 +137,10 @@ pub(crate) enum Fault {
     Break(u64),
     /// Longest pause of a client between two operations.
     Pace(u64),
+    /// A client overwrites the rarely used keys at quorum.
+    WriteColdKeys,
+    /// A client reads them several times through this node.
+    ReadColdKeys(Level, usize),
 }
 
 /// A schedule.
@@ -162,6 +177,12 @@ pub(crate) struct Plan {
     pub(crate) forget_after: Option<Duration>,
     /// Wall clocks are off by less than what is taken for true.
     pub(crate) clocks_agree: bool,
+    /// Each node's memory limit and eviction policy.
+    pub(crate) memory: Option<(u64, Eviction)>,
+    /// Nodes restart without seeds, as the first node of the quick start does.
+    pub(crate) seedless: bool,
+    /// A node that no fault affects. The cache's clients use it, and must keep their hot keys.
+    pub(crate) steady_node: Option<usize>,
 }
 
 impl Plan {
@@ -192,6 +213,12 @@ impl Plan {
             Scenario::Mixed => plan.mixed(&mut dice),
             Scenario::Combined => plan.combine(seed, &mut dice),
             Scenario::Clocks => plan.clocks(&mut dice),
+            Scenario::Seedless => {
+                plan.combine(seed, &mut dice);
+                plan.seedless = true;
+            }
+            Scenario::Cache => plan.cache(seed, &mut dice),
+            Scenario::Outage => plan.outage(&mut dice),
         }
         plan.faults.push((plan.load_ms, Fault::Mend));
         plan.faults.sort_by_key(|(at, _)| *at);
@@ -230,6 +257,9 @@ impl Plan {
             tick_ms: TICKS_MS[0],
             forget_after: Some(Duration::from_secs(600)),
             clocks_agree: true,
+            memory: None,
+            seedless: false,
+            steady_node: None,
         }
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::cache;
 use trellis::base::level::Level;
 use trellis::base::slot::Partition;
 use trellis::cluster::view::View;
@@ -122,7 +123,13 @@ impl Run {
             let (owners, others): (Vec<_>, Vec<_>) =
                 shown.iter().partition(|(view, _)| view.route(partition).owners.contains(&view.me));
             let line = |held: &[&(_, Held)]| held.iter().map(|h| format!("{:?}", h.1.entries[k])).collect::<Vec<_>>();
-            if owners.iter().any(|(_, held)| held.entries[k] != owners[0].1.entries[k]) {
+            // Replicas with a memory limit evict independently.
+            let copies: Vec<_> = owners
+                .iter()
+                .map(|(_, held)| &held.entries[k])
+                .filter(|copy| copy.is_some() || self.plan.memory.is_none())
+                .collect();
+            if copies.iter().any(|copy| *copy != copies[0]) {
                 return Some(format!("replicas of {key} differ: {:?}", line(&owners)));
             }
             if others.iter().any(|(_, held)| held.entries[k].is_some()) {
@@ -133,7 +140,7 @@ impl Run {
             return Some(format!("hints: a node of {} keeps {} for members that are there", view.epoch, held.hints));
         }
         let more = |held: &Held| held.count > held.entries.iter().flatten().count();
-        let more = shown.iter().find(|(_, held)| !keys.is_empty() && more(held));
+        let more = shown.iter().find(|(_, held)| !keys.is_empty() && self.plan.memory.is_none() && more(held));
         more.map(|(view, held)| {
             let known = held.entries.iter().flatten().count();
             format!("placement: a node of {} holds {} entries, {known} of them known", view.epoch, held.count)
@@ -150,10 +157,17 @@ impl Run {
             ("rq", &checks::one_copy),
             ("dq", &checks::deletes),
             ("sq", &checks::deletes),
+            ("pq", &cache::never_stale),
+            ("pq", &checks::deletes),
         ];
         // A deadline is what its coordinator's clock says, so one that is off by an hour makes them an hour late or over at once (ADR 0004).
         if self.plan.clocks_agree {
             checkers.push(("eq", &checks::deadlines));
+        }
+        if self.plan.memory.is_some() {
+            // Any key may have been evicted, which resets counters too.
+            checkers = ["rq", "dq", "eq", "pq"].map(|prefix| (prefix, &cache::never_stale as _)).into();
+            self.failures.extend(self.plan.steady_node.and_then(|_| cache::hot_keys_stay(&events)));
         }
         let mut failures = Vec::new();
         for (prefix, checker) in checkers {

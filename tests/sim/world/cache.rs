@@ -1,0 +1,160 @@
+//! Scenarios, clients and checks for a cluster used as a cache: memory limits, eviction, TTL churn and restarts without seeds.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+use trellis::base::eviction::Eviction;
+use trellis::base::level::Level;
+
+use super::checks::{value_read, value_set};
+use super::client::{Connection, Load, Worker};
+use super::cluster::{self, NODES};
+use super::dice::Dice;
+use super::history::{Action, Event};
+use super::run::{READER, Run};
+use super::scenario::{Fault, Plan};
+
+/// The churn replaces a node's contents in about five seconds.
+const MEMORY_BYTES: u64 = 1 << 20;
+const PAGE_BYTES: usize = 8_000;
+/// Long keys make large tombstones, so that few operations reach the limit.
+const SHORT_LIVED_KEY_BYTES: usize = 1_000;
+/// Keys that are written once and read all the time.
+const HOT_KEYS: usize = 20;
+/// Keys that are overwritten and then left alone, so that they get evicted.
+const COLD_KEYS: usize = 30;
+
+impl Plan {
+    /// The faults of `combined`, on full caches.
+    pub(super) fn cache(&mut self, seed: u64, dice: &mut Dice) {
+        self.combine(seed, dice);
+        self.seedless = dice.chance(50);
+        self.memory = Some((MEMORY_BYTES, dice.pick(&[Eviction::Lru, Eviction::Lru, Eviction::Lfu])));
+        for _ in 0..3 {
+            self.faults.push((dice.of(0..self.load_ms), Fault::WriteColdKeys));
+            self.faults.push((dice.of(0..self.load_ms), Fault::ReadColdKeys(Level::Quorum, dice.order(NODES)[0])));
+        }
+    }
+
+    /// One node is paused, cut off or restarted. With a single fault, reads at level one must be current too, and hot
+    /// keys must stay cached.
+    pub(super) fn outage(&mut self, dice: &mut Dice) {
+        let order = dice.order(NODES);
+        let (away, healthy) = (order[0], order[1]);
+        (self.tick_ms, self.pace_ms, self.seedless) = (5, 400, true);
+        self.memory = dice.chance(70).then_some((MEMORY_BYTES, Eviction::Lru));
+        let (start, end) = (10_000, 10_000 + dice.pick(&[4_000, 12_000, 60_000]));
+        let (fault, recovery, reader) = match dice.of(0..3) {
+            0 => (Fault::Freeze(away), Fault::Thaw(away), away),
+            1 => (Fault::Isolate(vec![away]), Fault::Mend, healthy),
+            _ => (Fault::Crash(away), Fault::Return(away, dice.chance(50)), away),
+        };
+        self.steady_node = Some(healthy);
+        self.faults.extend([
+            (start - 1_000, Fault::WriteColdKeys),
+            (start, fault),
+            (start + 1_000, Fault::WriteColdKeys),
+        ]);
+        for (level, node) in [(Level::One, healthy), (Level::One, reader), (Level::Quorum, reader)] {
+            self.faults.push((end + if level == Level::One { 0 } else { 2_000 }, Fault::ReadColdKeys(level, node)));
+        }
+        self.faults.push((end, recovery));
+        self.load_ms = end + 8_000;
+    }
+}
+
+impl Run {
+    fn spawn(&mut self, client: impl Future<Output = ()> + 'static) {
+        self.sim.client(format!("client-{}", self.load.history.fresh()), async move {
+            client.await;
+            Ok(())
+        });
+    }
+
+    fn worker(&self, level: Level, node: Option<usize>) -> Worker {
+        let mut worker = Worker::new(self.load.clone(), READER + 1, level);
+        worker.node = node.map(|node| cluster::address(&self.sim, node));
+        worker
+    }
+
+    /// Starts the clients that fill the cache and read its hot keys.
+    pub(super) fn begin_churn(&mut self) {
+        let (writer, mut reader) =
+            (self.worker(Level::All, self.plan.steady_node), self.worker(Level::One, self.plan.steady_node));
+        let load = self.load.clone();
+        self.spawn(churn(load.clone(), reader.node));
+        self.spawn(async move {
+            writer.write_all(keys("ho", HOT_KEYS)).await;
+            for key in keys("ho", HOT_KEYS).into_iter().cycle().take_while(|_| !load.stopped.get()) {
+                reader.act(key, Action::Get).await;
+                sleep(Duration::from_millis(5)).await;
+            }
+            reader.finish();
+        });
+    }
+
+    pub(super) fn write_cold_keys(&mut self) {
+        self.spawn(self.worker(Level::Quorum, self.plan.steady_node).write_all(keys("pq", COLD_KEYS)));
+    }
+
+    pub(super) fn read_cold_keys(&mut self, level: Level, node: usize) {
+        let mut reader = self.worker(level, Some(node));
+        self.spawn(async move {
+            for key in keys("pq", COLD_KEYS).into_iter().cycle().take(5 * COLD_KEYS) {
+                if reader.is_stopped() {
+                    break;
+                }
+                reader.act(key, Action::Get).await;
+                sleep(Duration::from_millis(5)).await;
+            }
+            reader.finish();
+        });
+    }
+}
+
+fn keys(prefix: &str, count: usize) -> Vec<String> {
+    (0..count).map(|n| format!("{prefix}{n}")).collect()
+}
+
+/// Writes large values and short-lived keys under ever new names. They are not recorded in the history.
+async fn churn(load: Rc<Load>, node: Option<std::net::SocketAddr>) {
+    let (mut dice, page) = (Dice::new(load.seed, "churn"), "x".repeat(PAGE_BYTES));
+    while !load.stopped.get() {
+        let to = node.unwrap_or_else(|| dice.pick(&load.targets.borrow()));
+        let burst = async {
+            let mut connection = Connection::open(to, Level::One).await?;
+            for _ in 0..10 {
+                connection.call(&["SET", &format!("page{}", load.history.fresh()), &page]).await?;
+                for _ in 0..2 {
+                    connection
+                        .call(&["SET", &format!("{:0SHORT_LIVED_KEY_BYTES$}", load.history.fresh()), "1", "PX", "300"])
+                        .await?;
+                }
+            }
+            std::io::Result::Ok(())
+        };
+        // Errors and timeouts are expected during faults.
+        let _ = tokio::join!(biased; tokio::time::timeout(Duration::from_secs(1), burst), sleep(Duration::from_millis(250)));
+    }
+}
+
+/// A read may miss, but never returns a value that an acknowledged write or delete had replaced before the read began.
+pub(super) fn never_stale(key: &str, events: &[&Event]) -> Vec<String> {
+    let writes = || events.iter().filter(|event| event.action != Action::Get && event.is_done());
+    let stale = |read: &&Event| {
+        let value = value_read(read)??;
+        let write = writes().find(|write| value_set(write) == Some(value))?;
+        let newer = writes().find(|newer| write.told_us < newer.asked_us && newer.told_us < read.asked_us)?;
+        Some(format!("{key}: stale read: {read:?} after {newer:?}"))
+    };
+    events.iter().filter_map(stale).take(1).collect()
+}
+
+/// At most a tenth of the hot keys ever miss. Eviction samples its candidates, so a few may.
+pub(super) fn hot_keys_stay(events: &[Event]) -> Option<String> {
+    let misses =
+        |key: &&String| events.iter().any(|e| e.key == **key && e.worker != READER && value_read(e) == Some(None));
+    let lost = keys("ho", HOT_KEYS).iter().filter(misses).count();
+    (lost > HOT_KEYS / 10).then(|| format!("hot set: {lost} of {HOT_KEYS} keys were evicted"))
+}
