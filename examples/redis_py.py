@@ -21,11 +21,6 @@ from redis.retry import Retry
 PATIENT = {"socket_connect_timeout": 1, "socket_timeout": 6, "retry": Retry(ExponentialBackoff(cap=0.5, base=0.02), 6)}
 
 
-def as_lost(refused):
-    """A node that is told to stop answers SHUTDOWN to what comes then, and does nothing: to be asked again, of another one, like a lost connection."""
-    return redis.ConnectionError(str(refused)) if str(refused).startswith("SHUTDOWN") else refused
-
-
 class AnyNode(redis.Connection):
     """A connection to one of `nodes`, drawn anew whenever it has to connect."""
 
@@ -41,12 +36,6 @@ class AnyNode(redis.Connection):
             except OSError as refused:
                 error = refused
         raise error
-
-    def read_response(self, *arguments, **options):
-        try:
-            return super().read_response(*arguments, **options)
-        except redis.ResponseError as refused:
-            raise as_lost(refused) from None
 
 
 class AsyncAnyNode(redis.asyncio.Connection):
@@ -64,12 +53,6 @@ class AsyncAnyNode(redis.asyncio.Connection):
             except (OSError, TimeoutError) as refused:
                 error = refused
         raise error
-
-    async def read_response(self, *arguments, **options):
-        try:
-            return await super().read_response(*arguments, **options)
-        except redis.ResponseError as refused:
-            raise as_lost(refused) from None
 
 
 class ConditionalLock(redis.lock.Lock):

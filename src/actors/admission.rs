@@ -55,8 +55,8 @@ impl Admission {
     }
 }
 
-/// Bytes that the connections of one data arbiter hold outside of requests in flight: what they have of unfinished commands, and the replies
-/// that nobody has read yet. Those who hold little are not counted.
+/// Bytes that the connections of one data arbiter hold of unfinished commands, queued transactions and subscriptions.
+/// Connections that hold little are not counted. Unread replies have a node-wide budget of their own.
 #[derive(Debug)]
 pub struct Budget {
     used: Cell<usize>,

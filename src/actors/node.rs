@@ -1,8 +1,8 @@
 //! A whole node: starts every actor in order, accepts connections, and stops everything in the reverse order. The only place that knows
 //! which actor lives on which arbiter. Exercised by the simulation and by every test with real processes.
 //!
-//! Start: listeners, what is on disk, the time, ring, replication and store per data arbiter, synchronisation, routers, gossip, connections, acceptance. Stop: refuse
-//! new requests and let those under way finish, say good-bye to the failure detector, let outboxes empty and clients read their replies, close the disk.
+//! Start: listeners, what is on disk, the time, ring, replication and store per data arbiter, synchronisation, routers, gossip, connections, acceptance. Stop:
+//! drain clients, say good-bye to the failure detector, let outboxes empty, close the disk.
 
 mod disk;
 mod identity;
@@ -20,6 +20,7 @@ use actix::prelude::*;
 use actix_rt::ArbiterHandle;
 use arc_swap::ArcSwap;
 use tokio::sync::Notify;
+use tokio::task::JoinHandle;
 
 use crate::base::notify::Classes;
 use crate::base::slot::Partition;
@@ -33,7 +34,7 @@ use crate::net::{self, Listener, Net, SocketFile, Stream, Udp};
 use crate::storage::{Leases, Store};
 
 use super::clock::Clock;
-use super::connection::{Accepted, Census, Connections, Port, hold_until_met};
+use super::connection::{Accepted, Census, Connections, Port, drain, hold_until_met};
 use super::gossip::{GossipActor, SayGoodbye};
 use super::guard::BadSecrets;
 use super::handles::Handles;
@@ -42,7 +43,6 @@ use super::live::Live;
 use super::local::Local;
 use super::pubsub::{Hub, Waiting};
 use super::replication::{Replication, ReportTo, ViewChanged};
-use super::report;
 use super::ring::{self, AnnounceThrough, KeepOn, RingActor, RingConfig, Subscribe};
 use super::router::{Open, Router};
 use super::store::StoreActor;
@@ -52,11 +52,8 @@ use disk::Past;
 
 /// Longest wait for outboxes to empty and for what is noted for members that are there to be handed over.
 const HAND_OFF_MAX: Duration = Duration::from_millis(750);
-/// Time after it before connections close, for clients to read their last replies.
-const GRACE: Duration = Duration::from_millis(500);
-/// Time that requests under way have to finish when the node stops; their own deadline is earlier, but for `WAIT`.
-const DRAIN_MAX: Duration = Duration::from_millis(5_500);
-const DRAIN_LOOK: Duration = Duration::from_millis(20);
+/// Time after it for the last frames and datagrams to be sent.
+const GRACE: Duration = Duration::from_millis(50);
 /// Longest wait for any one part that was told to stop. All waits together stay below the 10 s that a supervisor grants.
 const PART_STOP_MAX: Duration = Duration::from_millis(500);
 /// Free ports tried until one is free for connections and datagrams alike.
@@ -137,6 +134,8 @@ pub struct Node {
     /// Where clients and peers reach it.
     pub address: SocketAddr,
     arbiters: Vec<Arbiter>,
+    /// The tasks that own the listeners.
+    acceptors: Vec<JoinHandle<()>>,
     unix: Option<SocketFile>,
 }
 
@@ -260,10 +259,11 @@ pub async fn start(
     hold_until_met(&handles);
     let (unix, file) = unix.unzip();
     let listeners = [(Some(listener), Port::Main), (unix, Port::Main), (memcached, Port::Memcached)];
-    for (listener, port) in listeners.into_iter().filter_map(|(listener, port)| Some((listener?, port))) {
-        actix::spawn(accept(listener, port, connections.clone(), handles.census.clone()));
-    }
-    Ok(Node { handles, address, arbiters, unix: file })
+    let spawn = |(listener, port): (Option<Listener>, Port)| {
+        Some(actix::spawn(accept(listener?, port, connections.clone(), handles.census.clone())))
+    };
+    let acceptors = listeners.into_iter().filter_map(spawn).collect();
+    Ok(Node { handles, address, arbiters, acceptors, unix: file })
 }
 
 /// The repair planner of a starting node. `held` is its claim from the data directory.
@@ -466,18 +466,20 @@ async fn join(arbiters: Vec<Arbiter>) -> Vec<String> {
 }
 
 impl Node {
-    /// Stops in order: later requests are refused, those under way have `DRAIN_MAX` to finish, the other nodes are told, outboxes and hints have
-    /// `HAND_OFF_MAX` to leave, clients `GRACE` to read their replies, and connections close. Takes less than 10 s, whatever hangs.
+    /// Stops gracefully: readiness fails, client connections close between requests, the other nodes are informed, and
+    /// outboxes and hints have `HAND_OFF_MAX` to be sent. Takes less than 10 s, whatever hangs.
     ///
     /// # Errors
     /// [`Hung`] names what is still running then.
     pub async fn stop(self) -> Result<(), Hung> {
         let mut parts = Vec::new();
-        self.handles.census.stopping.store(true, Ordering::Relaxed);
-        let patience = self.handles.clock.monotonic() + DRAIN_MAX;
-        while report::inflight_ops(&self.handles).await > 0 && self.handles.clock.monotonic() < patience {
-            tokio::time::sleep(DRAIN_LOOK).await;
-        }
+        let close_listeners = || {
+            if let Some(Err(error)) = self.unix.as_ref().map(SocketFile::remove) {
+                tracing::warn!(%error, "the unix socket stays behind");
+            }
+            self.acceptors.iter().for_each(JoinHandle::abort);
+        };
+        drain(&self.handles, close_listeners).await;
         if tokio::time::timeout(PART_STOP_MAX, self.handles.gossip.send(SayGoodbye)).await.is_err() {
             parts.push("gossip".to_owned());
         }
@@ -490,11 +492,6 @@ impl Node {
         parts.extend(join(self.arbiters).await);
         if let Some(disk) = &self.handles.disk {
             disk::close(disk).await;
-        }
-        if let Some(file) = self.unix
-            && let Err(error) = file.remove()
-        {
-            tracing::warn!(%error, "the unix socket stays behind");
         }
         if parts.is_empty() { Ok(()) } else { Err(Hung { parts }) }
     }

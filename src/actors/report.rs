@@ -110,7 +110,7 @@ impl Report {
             uptime_ms: u64::try_from(handles.clock.uptime().as_millis()).unwrap_or(u64::MAX),
             alone,
             refused,
-            stopping: handles.census.stopping.load(Ordering::Relaxed),
+            stopping: handles.census.drain.has_begun(),
             silent,
         }
     }

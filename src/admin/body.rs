@@ -1,12 +1,8 @@
-//! Values on their way in and out: bounded each by itself and together, in size and in time. Tested below and in `tests.rs`.
+//! Values on their way in: bounded each by itself and together, in size and in time. Tested below and in `tests.rs`.
 
-use std::convert::Infallible;
-use std::pin::Pin;
 use std::rc::Rc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use actix_web::body::{BodySize, MessageBody};
 use actix_web::error::PayloadError;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
@@ -14,9 +10,9 @@ use tokio::time::{Instant, timeout_at};
 
 use super::refusal::Refusal;
 use crate::actors::admission::{Budget, Share};
-use crate::base::limits::{CLIENT_BYTES_PER_SEC_MIN, CLIENT_REQUEST_TIMEOUT, CONNECTIONS_BYTES_MAX, READ_CHUNK_BYTES};
+use crate::base::limits::{CLIENT_BYTES_PER_SEC_MIN, CLIENT_REQUEST_TIMEOUT, CONNECTIONS_BYTES_MAX};
 
-/// Room for what all clients of the endpoint send and have not taken yet.
+/// Room for what all clients of the endpoint send.
 pub(super) struct Room(Rc<Budget>);
 
 impl Default for Room {
@@ -59,36 +55,6 @@ impl Room {
             share.hold(value.capacity());
         }
     }
-
-    /// A body to be sent.
-    pub(super) fn body(&self, bytes: Bytes) -> Leaving {
-        let share = Share::of(self.0.clone());
-        share.hold(bytes.len());
-        Leaving { left: bytes, share }
-    }
-}
-
-/// A body on its way out, in pieces: the framework copies each when it is to be written, and must not copy all at once.
-pub(super) struct Leaving {
-    left: Bytes,
-    share: Share,
-}
-
-impl MessageBody for Leaving {
-    type Error = Infallible;
-
-    fn size(&self) -> BodySize {
-        BodySize::Sized(self.left.len() as u64)
-    }
-
-    fn poll_next(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Bytes, Infallible>>> {
-        let this = self.get_mut();
-        let piece = this.left.split_to(this.left.len().min(READ_CHUNK_BYTES));
-        if this.left.is_empty() {
-            this.share.hold(0);
-        }
-        Poll::Ready((!piece.is_empty()).then_some(Ok(piece)))
-    }
 }
 
 #[cfg(test)]
@@ -121,13 +87,14 @@ mod tests {
     #[tokio::test]
     async fn all_bodies_together_have_a_bound_and_give_it_back() {
         let room = Room(Rc::new(Budget::new(1_000)));
-        let leaving = room.body(vec![0; Share::FREE_BYTES + 1_000].into());
+        let other = Share::of(room.0.clone());
+        other.hold(Share::FREE_BYTES + 1_000);
         assert!(matches!(read(&room, chunks(&[10]), None, 1 << 20).await, Ok(10)), "little is always read");
         let much = [Share::FREE_BYTES + 1, 1];
         assert!(matches!(read(&room, chunks(&much), None, 1 << 20).await, Err(Refusal::Busy)));
-        let more = room.body(vec![0; Share::FREE_BYTES + 1_000].into());
+        other.hold(Share::FREE_BYTES + 2_000);
         assert!(matches!(read(&room, chunks(&[10]), None, 1 << 20).await, Err(Refusal::Busy)));
-        drop((leaving, more));
+        drop(other);
         assert!(read(&room, chunks(&much), None, 1 << 20).await.is_ok());
     }
 

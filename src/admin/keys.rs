@@ -13,6 +13,7 @@ use super::body::Room;
 use super::condition::{OfRead, Requires, Verdict, etag, of_change};
 use super::query::{self, Query};
 use super::refusal::Refusal;
+use super::response_body::ResponseBody;
 use crate::actors::connection::{Outside, Wanted};
 use crate::actors::handles::Handles;
 use crate::base::counters::Counter;
@@ -112,7 +113,7 @@ async fn read_item(handles: &Handles, room: &Room, request: &HttpRequest) -> Res
     let value = found.value.map(|value| value.into_bytes()).unwrap_or_default();
     // A value may be a page with a script in it, and must not become one of ours.
     response.insert_header((X_CONTENT_TYPE_OPTIONS, "nosniff")).content_type("application/octet-stream");
-    Ok(response.body(room.body(value)))
+    Ok(response.body(ResponseBody::new(handles, value)))
 }
 
 /// `PUT`.

@@ -13,6 +13,7 @@ use super::body::Room;
 use super::keys::{PREFIX, counted, level};
 use super::query::Query;
 use super::refusal::Refusal;
+use super::response_body::ResponseBody;
 use crate::actors::connection::{Outside, Wanted};
 use crate::actors::handles::Handles;
 use crate::actors::router::cursor_at;
@@ -120,7 +121,7 @@ async fn page(handles: &Handles, room: &Room, request: &HttpRequest) -> Result<H
     let cursor = (next != 0).then(|| format!("{next:x}"));
     let keys: Vec<Json> = keys.iter().map(|key| described(key)).collect();
     let body = json!({ "keys": keys, "cursor": cursor }).to_string();
-    Ok(HttpResponse::Ok().content_type(ContentType::json()).body(room.body(body.into())))
+    Ok(HttpResponse::Ok().content_type(ContentType::json()).body(ResponseBody::new(handles, body.into())))
 }
 
 /// The next keys of a walk, about as many as are `wanted`, and where it goes on; 0 is its end.

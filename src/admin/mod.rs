@@ -3,12 +3,14 @@
 
 mod body;
 mod condition;
+mod drain;
 mod keys;
 mod list;
 mod login;
 mod metrics;
 mod query;
 mod refusal;
+mod response_body;
 #[cfg(test)]
 mod tests;
 
@@ -24,7 +26,7 @@ use percent_encoding::percent_decode_str;
 use crate::actors::handles::Handles;
 use crate::actors::views;
 use crate::base::limits::CLIENT_STALL_TIMEOUT;
-use crate::net::{PlainListener, end_stalled};
+use crate::net::{PlainListener, end_stalled, set_keepalive};
 
 /// One worker is enough for people and scrapers, and fills several data arbiters with requests for keys.
 const WORKERS: usize = 1;
@@ -39,9 +41,16 @@ const OPENAPI: &str = include_str!("openapi.json");
 /// Those of taking the listener over, and of setting it up.
 pub fn serve(listener: PlainListener, handles: Handles) -> io::Result<ServerHandle> {
     end_stalled(&listener, CLIENT_STALL_TIMEOUT)?;
+    set_keepalive(&listener)?;
     let data = web::Data::new(handles);
     let tls = data.identity.tls.clone();
-    let app = move || App::new().app_data(data.clone()).wrap(from_fn(login::guarded)).configure(routes);
+    let app = move || {
+        App::new()
+            .app_data(data.clone())
+            .wrap(from_fn(login::guarded))
+            .wrap(from_fn(drain::close_when_draining))
+            .configure(routes)
+    };
     let server = HttpServer::new(app).workers(WORKERS).max_connections(CONNECTIONS_MAX).disable_signals();
     let server = match tls {
         Some(tls) => server.listen_rustls_0_23(listener, tls.for_http())?,

@@ -108,6 +108,34 @@ pub fn introduced(ranges: Vec<SlotRange>) -> Vec<SlotRange> {
     told
 }
 
+/// Completes [`introduced`] when there are too few copies for reordering to suffice: every further member that would
+/// first appear as a primary is listed as a replica in the ranges of the first primary.
+pub(crate) fn all_introduced(ranges: Vec<SlotRange>) -> Vec<SlotRange> {
+    let mut ranges = introduced(ranges);
+    let (mut known, mut primaries) = (BTreeSet::<PeerIx>::new(), Vec::<PeerIx>::new());
+    for range in &ranges {
+        primaries.extend(range.serving.first().filter(|leader| !known.contains(leader)));
+        known.extend(&range.serving);
+    }
+    for range in ranges.iter_mut().filter(|range| range.serving.first() == primaries.first()) {
+        range.serving.extend(primaries.iter().skip(1).copied());
+    }
+    ranges
+}
+
+/// Lists one coordinator, selected by `draw`, as the primary of every served range, and the others as its replicas.
+/// The primary differs from `seed` if possible, so a client that ignores replicas still knows two addresses.
+pub(crate) fn with_one_primary(mut ranges: Vec<SlotRange>, seed: PeerIx, draw: u64) -> Vec<SlotRange> {
+    let mut candidates: BTreeSet<PeerIx> = ranges.iter().filter_map(|range| range.serving.first().copied()).collect();
+    candidates.remove(&seed);
+    let primary = candidates.iter().nth(draw as usize % candidates.len().max(1)).copied().unwrap_or(seed);
+    for range in ranges.iter_mut().filter(|range| !range.serving.is_empty()) {
+        range.serving.retain(|peer| *peer != primary);
+        range.serving.insert(0, primary);
+    }
+    ranges
+}
+
 /// The slots that `peer` leads, as runs from first to last.
 pub fn led_by(ranges: &[SlotRange], peer: PeerIx) -> SmallVec<[(u16, u16); 4]> {
     let mut runs: SmallVec<[(u16, u16); 4]> = SmallVec::new();

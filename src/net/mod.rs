@@ -11,6 +11,7 @@ pub mod write;
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -27,6 +28,22 @@ pub use udp::lose_datagrams;
 
 /// Connections the kernel may hold for us until we accept them.
 const BACKLOG: u32 = 4096;
+
+/// Enables TCP keepalive on a connection, or on the connections that a listener will accept. On Linux a vanished host
+/// is detected after 90 s of silence; other systems use their own timing.
+pub(crate) fn set_keepalive(socket: &impl AsFd) -> io::Result<()> {
+    use nix::sys::socket::{setsockopt, sockopt};
+    #[cfg(target_os = "linux")]
+    {
+        const IDLE_SECS: u32 = 60;
+        const INTERVAL_SECS: u32 = 10;
+        const PROBES: u32 = 3;
+        setsockopt(socket, sockopt::TcpKeepIdle, &IDLE_SECS)?;
+        setsockopt(socket, sockopt::TcpKeepInterval, &INTERVAL_SECS)?;
+        setsockopt(socket, sockopt::TcpKeepCount, &PROBES)?;
+    }
+    Ok(setsockopt(socket, sockopt::KeepAlive, &true)?)
+}
 
 /// A bound listener outside any runtime, for the admin endpoint: it brings its own server and is never simulated.
 pub type PlainListener = std::net::TcpListener;

@@ -45,12 +45,13 @@ pub enum Handover {
 }
 
 impl Stream {
-    /// A TCP stream that sends small writes at once.
+    /// A TCP stream that sends small writes at once and has keepalive enabled.
     ///
     /// # Errors
     /// Those of `setsockopt`.
     pub(super) fn tcp(stream: TcpStream) -> io::Result<Self> {
         stream.set_nodelay(true)?;
+        super::set_keepalive(&stream)?;
         Ok(Self::Tcp(stream))
     }
 

@@ -162,25 +162,6 @@ fn told_to_read_secrets_anew_a_node_without_any_goes_on() {
 }
 
 #[test]
-fn a_stopping_node_says_so_before_it_hangs_up() {
-    let mut node = Node::start(&["0"]);
-    let mut client = BufReader::new(connect(&node.main));
-    node.signal("TERM");
-    let mut answers = BTreeSet::new();
-    loop {
-        let mut answer = String::new();
-        let heard = client.get_mut().write_all(b"SET k v\r\n").and_then(|()| client.read_line(&mut answer));
-        if !heard.is_ok_and(|bytes| bytes > 0) {
-            break;
-        }
-        answers.insert(answer.split([' ', '\r']).next().unwrap_or_default().to_owned());
-    }
-    assert!(answers.contains("-SHUTDOWN"), "{answers:?}");
-    assert!(answers.iter().all(|answer| ["+OK", "-SHUTDOWN"].contains(&answer.as_str())), "{answers:?}");
-    assert_eq!(node.wait().0, Some(0));
-}
-
-#[test]
 fn an_actor_that_panics_stops_the_node_with_exit_code_70() {
     let mut node = Node::start(&["0"]);
     harm(&node, b"POST debug/panic");
@@ -416,22 +397,4 @@ fn what_operators_are_given_names_only_what_there_is() {
     assert!(untold.is_empty() && rules.contains("- alert: "), "what to do is not told: {untold:?}");
     let sample: Settings = toml::from_str(text("trellis.toml").expect("there")).expect("settings");
     Config::new(&sample, 1).expect("good settings");
-}
-
-#[test]
-fn a_stopping_node_tells_http_clients_too() {
-    let mut node = Node::start(&["0"]);
-    assert_eq!(node.http("PUT", "/v1/kv/a").0, 201);
-    let put = "PUT /v1/kv/a HTTP/1.1\r\nHost: test\r\nContent-Length: 0\r\n\r\n";
-    let mut client = connect(&node.admin);
-    let mut answer = [0; 4096];
-    node.signal("TERM");
-    let refusal = until("a refusal", || {
-        client.write_all(put.as_bytes()).expect("the node reads");
-        let read = client.read(&mut answer).expect("the node answers");
-        let answer = String::from_utf8_lossy(&answer[..read]).into_owned();
-        (!answer.starts_with("HTTP/1.1 204")).then_some(answer)
-    });
-    assert!(refusal.starts_with("HTTP/1.1 503") && refusal.contains("\"code\":\"shutdown\""), "{refusal}");
-    assert_eq!(node.wait().0, Some(0));
 }

@@ -1,1 +1,178 @@
-//! Behaviour that unmodified Redis clients rely on.
+//! Behaviour that unmodified Redis, memcached and HTTP clients rely on. The client libraries themselves are run by
+//! `tests/clients/check_graceful_restart.py` and `tests/clients/check_cluster_totals.py`.
+
+use std::collections::BTreeSet;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+use std::thread;
+
+use nix::sys::socket::{getsockopt, sockopt};
+use trellis::net::{Net, Stream};
+
+use crate::running::{DEADLINE, Node, connect, parse_metrics, tell, until};
+
+const MIB: usize = 1024 * 1024;
+
+struct Client(BufReader<TcpStream>);
+
+impl Client {
+    /// Connects and sends `request` without reading.
+    fn sending(address: &str, request: &str) -> Self {
+        let mut stream = connect(address);
+        stream.write_all(request.as_bytes()).expect("the node reads");
+        Self(BufReader::new(stream))
+    }
+
+    /// Sends `request` and returns the next line, or `None` if the connection is closed.
+    fn ask(&mut self, request: &str) -> Option<String> {
+        self.0.get_mut().write_all(request.as_bytes()).ok()?;
+        self.0.by_ref().lines().next()?.ok()
+    }
+
+    /// Reads until the node closes the connection.
+    fn rest(mut self) -> String {
+        io::read_to_string(&mut self.0).expect("the connection is closed, not reset")
+    }
+}
+
+fn set_large(node: &Node, key: &str, bytes: usize) {
+    let command = format!("*3\r\n$3\r\nSET\r\n${}\r\n{key}\r\n${bytes}\r\n{}\r\n", key.len(), "v".repeat(bytes));
+    assert_eq!(tell(&node.main, &command, 1), "+OK\r\n");
+}
+
+#[test]
+fn a_draining_node_answers_every_request_that_it_executes() {
+    let mut nodes = Node::cluster_with(3, &["--memcached-port", "0", "--consistency", "quorum"]);
+    let cases = [("a", &nodes[1].main, "INCR a\r\n"), ("b", &nodes[1].memcached, "incr b 1\r\n")];
+    let clients = cases.map(|(key, address, request)| {
+        assert_eq!(tell(&nodes[0].main, &format!("SET {key} 0\r\n"), 1), "+OK\r\n");
+        let mut client = Client::sending(address, "");
+        assert!(client.ask(request).is_some());
+        thread::spawn(move || {
+            let mut count = 1;
+            while let Some(reply) = client.ask(request) {
+                count += 1;
+                assert_eq!(reply.trim_start_matches(':'), count.to_string());
+            }
+            (key, count)
+        })
+    });
+    nodes[1].signal("TERM");
+    assert_eq!(nodes[1].wait().0, Some(0));
+    for client in clients {
+        let (key, count) = client.join().expect("no error reply");
+        assert_eq!(tell(&nodes[0].main, &format!("INCRBY {key} 0\r\n"), 1), format!(":{count}\r\n"));
+    }
+}
+
+#[test]
+fn idle_connections_close_while_unfinished_requests_and_transactions_complete() {
+    let mut node = Node::start(&["0"]);
+    let [idle, mut partial, mut transaction] = ["PING\r\n", "PING\r\nSET k", "MULTI\r\n"].map(|request| {
+        let mut client = Client::sending(&node.main, request);
+        assert!(client.ask("").is_some());
+        client
+    });
+    node.signal("TERM");
+    assert_eq!(idle.rest(), "");
+    assert_eq!(node.http("GET", "/health/ready").0, 503);
+    assert_eq!(partial.ask(" v\r\n").as_deref(), Some("+OK"));
+    assert_eq!(transaction.ask("INCR n\r\nEXEC\r\n").as_deref(), Some("+QUEUED"));
+    assert_eq!([partial.rest(), transaction.rest()], ["", "*1\r\n:1\r\n"]);
+    assert_eq!(node.wait().0, Some(0));
+}
+
+#[test]
+fn paused_requests_are_neither_executed_nor_refused_when_the_node_stops() {
+    let mut node = Node::start(&["0", "--memcached-port", "0"]);
+    assert_eq!(tell(&node.main, "CLIENT PAUSE 60000\r\n", 1), "+OK\r\n");
+    let clients = [
+        Client::sending(&node.main, "SET k v\r\n"),
+        Client::sending(&node.memcached, "delete k\r\n"),
+        Client::sending(&node.admin, "DELETE /v1/kv/k HTTP/1.1\r\nHost: test\r\n\r\n"),
+    ];
+    node.signal("TERM");
+    assert_eq!(clients.map(Client::rest), ["", "", ""]);
+    assert_eq!(node.wait().0, Some(0));
+}
+
+#[test]
+fn a_draining_node_answers_http_requests_with_connection_close() {
+    let mut node = Node::start(&["0"]);
+    let mut client = Client::sending(&node.admin, "PUT /v1/kv/k HTTP/1.1\r\nHost: test\r\nContent-Length: 2\r\n\r\na");
+    until("the node is ready", || (node.http("GET", "/health/ready").0 == 200).then_some(()));
+    node.signal("TERM");
+    until("readiness fails", || (node.http("GET", "/health/ready").0 == 503).then_some(()));
+    assert_eq!(client.ask("b").as_deref(), Some("HTTP/1.1 201 Created"));
+    assert!(client.rest().contains("connection: close"));
+    assert_eq!(node.wait().0, Some(0));
+}
+
+/// Opens 12 connections that never read, and checks that some are closed while a reading client is served.
+fn check_reply_budget(node: &Node, address: &str, request: &str) {
+    set_large(node, "served", MIB);
+    let _stalled: Vec<Client> = (0..12).map(|_| Client::sending(address, request)).collect();
+    let mut reader = Client::sending(&node.main, "");
+    until("a stalled client is closed", || {
+        assert_eq!(reader.ask("GET served\r\n"), Some(format!("${MIB}")));
+        assert_eq!(reader.ask("").map(|value| value.len()), Some(MIB));
+        let (status, page) = node.http("GET", "/metrics");
+        (status == 200 && parse_metrics(&page)["trellis_connections_closed_output_total"] > 0.0).then_some(())
+    });
+}
+
+#[test]
+fn unread_replies_are_bounded_across_threads_on_every_protocol() {
+    for protocol in 0..3 {
+        let node = Node::start(&["0", "--threads", "4", "--memcached-port", "0"]);
+        set_large(&node, "k", 60 * MIB);
+        let http = "GET /v1/kv/k HTTP/1.1\r\nHost: test\r\n\r\n";
+        let (address, request) =
+            [(&node.main, "GET k\r\n"), (&node.memcached, "get k\r\n"), (&node.admin, http)][protocol];
+        check_reply_budget(&node, address, request);
+    }
+}
+
+#[test]
+fn forwarded_replies_count_towards_the_bound() {
+    let holder = Node::start(&["0"]);
+    set_large(&holder, "k", MIB / 4);
+    let gateway = Node::start(&["0", &holder.main, "--weight", "0"]);
+    until("the gateway has joined", || (tell(&gateway.main, "EXISTS k\r\n", 1) == ":1\r\n").then_some(()));
+    check_reply_budget(&gateway, &gateway.main, &"GET k\r\n".repeat(200));
+}
+
+/// The ports of the primaries with a host in `CLUSTER SLOTS`, for a client that first sends `handshake`.
+fn primaries(node: &Node, handshake: &str) -> BTreeSet<String> {
+    let reply = Client::sending(&node.main, &format!("{handshake}\r\nCLUSTER SLOTS\r\nQUIT\r\n")).rest();
+    let lines: Vec<&str> = reply.lines().collect();
+    let primary = |lines: &[&str]| match lines {
+        [last_slot, "*4", _, "127.0.0.1", port] if last_slot.starts_with(':') => Some((*port).to_owned()),
+        _ => None,
+    };
+    lines.windows(5).filter_map(primary).collect()
+}
+
+#[test]
+fn cluster_clients_find_one_primary_and_every_connection_sees_all_keys() {
+    let nodes = Node::cluster(3);
+    until("a plain client sees every coordinator", || (primaries(&nodes[0], "PING").len() == 3).then_some(()));
+    let writes: String = (0..100).map(|n| format!("SET k{n} v\r\n")).collect();
+    assert_eq!(tell(&nodes[0].main, &format!("TRELLIS CONSISTENCY all\r\n{writes}"), 101), "+OK\r\n".repeat(101));
+    for handshake in ["CLIENT SETINFO LIB-NAME node-redis", "CLIENT SETNAME ioredis-cluster(refresher)"] {
+        assert_eq!(primaries(&nodes[0], handshake).len(), 1, "{handshake}");
+        let commands = format!("{handshake}\r\nCLUSTER SLOTS\r\nREADONLY\r\nDBSIZE\r\nQUIT\r\n");
+        assert!(Client::sending(&nodes[0].main, &commands).rest().ends_with(":100\r\n+OK\r\n"), "{handshake}");
+    }
+}
+
+#[tokio::test]
+async fn dialled_and_accepted_sockets_have_keepalive() -> io::Result<()> {
+    let listener = Net::Os.listen(([127, 0, 0, 1], 0).into()).await?;
+    let address = listener.address()?.expect("a TCP listener");
+    for stream in [Net::Os.connect(address, DEADLINE).await?, listener.accept().await?] {
+        let Stream::Tcp(stream) = stream else { panic!("not a TCP stream") };
+        assert!(getsockopt(&stream, sockopt::KeepAlive)?);
+    }
+    Ok(())
+}

@@ -9,12 +9,16 @@ use tokio::sync::Notify;
 
 use crate::base::limits::OUTPUT_BYTES_MAX;
 
+use super::Backlog;
+
 /// Answers and work of one connection. One task reads, one writes; any number work.
 #[derive(Default)]
 pub(super) struct Answers {
     waiting: RefCell<Vec<Bytes>>,
     /// Of the answers not yet written, and of the frames being worked on.
     bytes: Cell<usize>,
+    /// A client's part of the reply budget. Peers have none: slow clients must not delay replication.
+    backlog: Option<Rc<Backlog>>,
     frames: Cell<usize>,
     is_closed: Cell<bool>,
     /// For the writer: there is an answer, or there will be no more.
@@ -30,6 +34,11 @@ pub(super) struct Work {
 }
 
 impl Answers {
+    /// Creates an empty queue whose answers count towards `backlog`, if there is one.
+    pub(super) fn new(backlog: Option<Rc<Backlog>>) -> Self {
+        Self { backlog, ..Self::default() }
+    }
+
     /// Begins to work on a frame of `bytes`.
     pub(super) fn begin(self: &Rc<Self>, bytes: usize) -> Work {
         self.frames.set(self.frames.get() + 1);
@@ -41,6 +50,7 @@ impl Answers {
     pub(super) fn send(&self, answer: Bytes) {
         if !self.is_closed.get() {
             self.bytes.set(self.bytes.get() + answer.len());
+            self.backlog.iter().for_each(|backlog| backlog.set(self.bytes.get()));
             self.waiting.borrow_mut().push(answer);
             self.came.notify_one();
         }
@@ -48,7 +58,9 @@ impl Answers {
 
     /// Whether another frame may be read, of a side that may have `frames_max` worked on at a time.
     pub(super) fn has_room(&self, frames_max: usize) -> bool {
-        self.bytes.get() < OUTPUT_BYTES_MAX && self.frames.get() < frames_max
+        self.bytes.get() < OUTPUT_BYTES_MAX
+            && self.frames.get() < frames_max
+            && self.backlog.as_deref().is_none_or(Backlog::has_room)
     }
 
     /// Whether nothing is being worked on, and every answer has left.
@@ -76,6 +88,10 @@ impl Answers {
     /// So many bytes of what was taken have left.
     pub(super) fn wrote(&self, bytes: usize) {
         self.bytes.set(self.bytes.get() - bytes);
+        if let Some(backlog) = &self.backlog {
+            backlog.set(self.bytes.get());
+            backlog.note_progress();
+        }
         self.went.notify_one();
     }
 

@@ -23,7 +23,7 @@ use crate::protocol::resp::{Args, info};
 use super::super::router::Batch;
 use super::super::topology;
 use super::transaction::{self, Incoming};
-use super::{Door, Entry, login, observe, pause, pubsub};
+use super::{Door, Entry, drain, login, observe, pause, pubsub};
 
 /// Requests waiting to go to the router together, and the commands they came from.
 #[derive(Default)]
@@ -97,13 +97,12 @@ pub(super) async fn batch(door: &Rc<Door>, entry: &Rc<Entry>, commands: &mut Vec
             unheard.clear();
         }
         let out = if heard { &mut *out } else { &mut unheard };
-        if door.handles.census.pausing.is_set()
-            && let Ok((command, _)) = &parsed
-            && let Some(writes) = writes(entry, command)
-            && pause::holds(door, writes)
-        {
+        if let Some(writes) = paused(door, entry, &parsed) {
             flush(door, entry, &mut run, out).await;
             pause::wait_out(door, writes).await;
+            if drain::must_close(door, entry) {
+                return false;
+            }
         }
         let is_open = entry.transaction.borrow().is_open();
         let at_once = if is_open { transaction::queue(door, entry, parsed, bytes, out) } else { Some(parsed) };
@@ -168,6 +167,7 @@ fn skips_next(asked: &Parsed, before: Replies) -> bool {
 /// Has the connection do what it does itself. False if it is to end.
 async fn itself(door: &Rc<Door>, entry: &Entry, command: &'static Command, asked: Parsed, out: &mut ReplyBuf) -> bool {
     match asked {
+        _ if drain::must_close(door, entry) => false,
         Parsed::Session(asked) => session(door, entry, command, asked, out).await,
         Parsed::Transaction(asked) => transaction::execute(door, entry, command, asked, out).await,
         Parsed::PubSub(asked) => {
@@ -176,6 +176,12 @@ async fn itself(door: &Rc<Door>, entry: &Entry, command: &'static Command, asked
         }
         Parsed::Request(_) => unreachable!("the router answers these"),
     }
+}
+
+/// If a pause delays this command, returns whether the command writes.
+fn paused(door: &Door, entry: &Entry, parsed: &Incoming) -> Option<bool> {
+    let (command, _) = parsed.as_ref().ok().filter(|_| door.handles.census.pausing.is_set())?;
+    writes(entry, command).filter(|writes| pause::holds(door, *writes))
 }
 
 /// Whether `CLIENT PAUSE` may hold a command up as one that writes; `None` if it never does, being the one that ends a pause.
@@ -193,7 +199,8 @@ pub(super) async fn flush(door: &Rc<Door>, entry: &Entry, run: &mut Run, out: &m
     let ops = run.ops();
     let Run { requests, commands, bytes, together, level, told, .. } = std::mem::take(run);
     let count = requests.len();
-    if door.is_stopping() {
+    // A stock client's batch began before the node stopped taking requests, and is completed.
+    if door.is_stopping() && !entry.is_stock_client() {
         return refuse(door, Counter::Shutdown, STOPPING, count, out);
     }
     let room = if door.budget.is_overdrawn() { None } else { door.admission.admit(ops, bytes) };
@@ -298,7 +305,10 @@ pub(super) async fn session(
         Outcome::ResetStatistics => out.push_value(&observe::reset_statistics(door).await),
         Outcome::SlowLog(ask) => out.push_value(&observe::slow_log(door, ask).await),
         Outcome::Histograms(names) => out.push_value(&observe::histograms(door, &names).await),
-        Outcome::Cluster(ask) => out.push_value(&topology::answer(&door.handles, ask).await),
+        Outcome::Cluster(ask) => {
+            let client = topology::Client::of(&entry.session.borrow());
+            out.push_value(&topology::answer(&door.handles, ask, client).await);
+        }
     }
     if out.kind(before) == Some(ReplyKind::Error) {
         door.count(Counter::CommandErrors);

@@ -279,7 +279,7 @@ pub(super) fn page(door: &Door, from: &str, user: &User, asked: &[u8]) -> Result
 pub(super) async fn greet_items(door: &Rc<Door>, entry: &Entry, talk: &mut Talk<memcached::decode::Decoder>) -> bool {
     talk.left = false;
     while entry.session.borrow().login().is_stranger() {
-        if !talk.has_room(door) {
+        if !talk.has_room() {
             talk.left = true;
             return true;
         }

@@ -5,7 +5,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Buf, BytesMut};
 use smallvec::SmallVec;
 
 use crate::base::counters::Counter;
@@ -23,7 +23,7 @@ use crate::protocol::resp::encode::ReplyBuf;
 use super::super::process;
 use super::super::router::Batch;
 use super::resp::{Arriving, Talk, exchange, finish};
-use super::{Door, Entry, Waits, login, pause};
+use super::{Door, Entry, Waits, drain, login, pause};
 
 impl Arriving for Decoder {
     fn held_bytes(&self) -> usize {
@@ -74,7 +74,7 @@ impl Run {
 pub(super) async fn serve(door: &Rc<Door>, entry: &Rc<Entry>, mut stream: Stream) {
     let Some(settings) = &door.handles.settings.memcached else { return };
     let decoder = Decoder::new(settings.item_bytes_max);
-    let mut talk = Talk::new(door, decoder, BytesMut::new(), ReplyBuf::new(Wire::Item));
+    let mut talk = Talk::new(door, entry, decoder, BytesMut::new(), ReplyBuf::new(Wire::Item)).await;
     while turn(door, entry, &mut talk).await {
         match exchange(door, entry, &mut stream, &mut talk).await {
             Ok(true) => {}
@@ -87,7 +87,7 @@ pub(super) async fn serve(door: &Rc<Door>, entry: &Rc<Entry>, mut stream: Stream
 
 /// Executes everything that has arrived in full. False if the connection is to end.
 async fn turn(door: &Rc<Door>, entry: &Rc<Entry>, talk: &mut Talk<Decoder>) -> bool {
-    if talk.left && !talk.has_room(door) {
+    if talk.left && !talk.has_room() {
         return true;
     }
     if entry.session.borrow().login().is_stranger() {
@@ -101,15 +101,17 @@ async fn turn(door: &Rc<Door>, entry: &Rc<Entry>, talk: &mut Talk<Decoder>) -> b
     }
     let mut commands = Vec::new();
     loop {
-        talk.left = talk.decoder.decode(&mut talk.buf, door.now(), BATCH_OPS_MAX, &mut commands);
+        talk.left = talk.decoder.decode(&mut talk.buf, door.now(), talk.batch_size.get(), &mut commands);
         if !commands.is_empty() {
             entry.waits.set(Waits::Us);
             login::restrict_items(door, entry, &mut commands);
+            let (ops, before) = (commands.iter().map(Command::ops).sum(), talk.out.remaining());
             if !execute(door, entry, &mut commands, &mut talk.out).await {
                 return false;
             }
+            talk.batch_size.adapt(ops, talk.out.remaining() - before);
         }
-        if !talk.left || !talk.has_room(door) {
+        if !talk.left || !talk.has_room() {
             return true;
         }
     }
@@ -119,6 +121,9 @@ async fn turn(door: &Rc<Door>, entry: &Rc<Entry>, talk: &mut Talk<Decoder>) -> b
 async fn execute(door: &Rc<Door>, entry: &Entry, commands: &mut Vec<Command>, out: &mut ReplyBuf) -> bool {
     if door.handles.census.pausing.is_set() {
         pause::wait_out(door, commands.iter().any(Command::writes)).await;
+    }
+    if drain::must_close(door, entry) {
+        return false;
     }
     let now = door.now();
     let mut run = Run::default();
@@ -190,9 +195,6 @@ async fn answer(door: &Rc<Door>, entry: &Entry, requests: Vec<Request>, bytes: u
     let count = requests.len();
     if count == 0 {
         return ReplyBuf::new(Wire::Item);
-    }
-    if door.is_stopping() {
-        return refusals(door, Counter::Shutdown, STOPPING, count);
     }
     let room =
         if door.budget.is_overdrawn() { None } else { door.admission.admit(count.min(OPS_UNDER_WAY_MAX), bytes) };

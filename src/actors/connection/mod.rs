@@ -7,6 +7,7 @@
 mod answers;
 mod compare;
 mod direct;
+mod drain;
 mod execute;
 mod fit;
 mod login;
@@ -17,15 +18,17 @@ mod outside;
 mod pause;
 mod peer;
 mod pubsub;
+mod reply_budget;
 mod resp;
 mod seat;
 mod transaction;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
+use std::task::Waker;
 use std::time::Duration;
 
 use actix::prelude::*;
@@ -52,9 +55,11 @@ use super::handles::Handles;
 use super::latency::Latencies;
 use super::router::Front;
 
+pub(super) use drain::drain;
 pub use outside::{Note, Outside, Wanted};
 pub use pause::hold_until_met;
 use pubsub::Listening;
+pub(crate) use reply_budget::Backlog;
 pub use seat::Census;
 use seat::{Role, Seat};
 
@@ -133,6 +138,10 @@ struct Entry {
     stalled: Cell<Option<Instant>>,
     /// Whether it holds so much that it counts towards the budget.
     is_counted: Cell<bool>,
+    backlog: Rc<Backlog>,
+    /// Wakes the task of a RESP or memcached connection. Not set for native connections.
+    waker: OnceCell<Waker>,
+    is_woken: Cell<bool>,
     seat: Seat,
     /// Where it comes from, unless through the Unix socket.
     from: Option<IpAddr>,
@@ -144,6 +153,17 @@ struct Entry {
 impl Entry {
     fn is_peer(&self) -> bool {
         self.seat.role() == Role::Peer
+    }
+
+    /// Returns true if the client speaks RESP or memcached.
+    fn is_stock_client(&self) -> bool {
+        self.waker.get().is_some()
+    }
+
+    /// Makes a RESP or memcached connection that waits for its socket check the state of the node again.
+    fn wake(&self) {
+        self.is_woken.set(true);
+        self.waker.get().into_iter().for_each(Waker::wake_by_ref);
     }
 }
 
@@ -244,6 +264,22 @@ fn look(door: &Door) {
     }
 }
 
+/// Closes stalled connections that exceed the reply budget, and resumes those that have room again.
+fn enforce_reply_budget(door: &Door) {
+    if door.handles.census.replies.is_unused() {
+        return;
+    }
+    for entry in door.clients.borrow().values().filter(|entry| entry.backlog.is_counted()) {
+        let is_stalled = matches!(entry.waits.get(), Waits::Stalled { .. }) || entry.stalled.get().is_some();
+        if is_stalled && entry.backlog.tick_stalled() {
+            door.count(Counter::ConnectionsOutput);
+            entry.task.borrow().iter().for_each(AbortHandle::abort);
+        } else if entry.backlog.has_room() {
+            entry.wake();
+        }
+    }
+}
+
 /// Serves a stream to its end, whatever ends it.
 async fn serve(door: Rc<Door>, entry: Rc<Entry>, mut stream: Stream) {
     let mut buf = BytesMut::with_capacity(READ_BYTES_FIRST);
@@ -290,6 +326,7 @@ impl Actor for Connections {
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.set_mailbox_capacity(super::MAILBOX);
         ctx.run_interval(LOOK_EVERY, |actor, _| look(&actor.door));
+        ctx.run_interval(Backlog::TICK, |actor, _| enforce_reply_budget(&actor.door));
     }
 }
 
@@ -324,6 +361,9 @@ impl Handler<Accepted> for Connections {
             waits: Cell::new(Waits::Idle),
             stalled: Cell::new(None),
             is_counted: Cell::new(false),
+            backlog: Rc::new(Backlog::new(census.replies.clone())),
+            waker: OnceCell::new(),
+            is_woken: Cell::new(false),
             seat,
             from: stream.peer_address().map(|address| address.ip()),
             is_member: Cell::new(true),

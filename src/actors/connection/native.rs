@@ -163,7 +163,7 @@ const _: () = assert!(VERSION == PREFACE[4], "the preface carries the version");
 
 async fn carry(door: &Rc<Door>, entry: &Rc<Entry>, stream: Stream, buf: BytesMut) -> Result<(), End> {
     let (from, to) = tokio::io::split(stream);
-    let answers = Rc::new(Answers::default());
+    let answers = Rc::new(Answers::new((!entry.is_peer()).then(|| entry.backlog.clone())));
     let mut writing = std::pin::pin!(write(door, entry, to, &answers));
     let read = tokio::select! {
         biased;

@@ -20,7 +20,8 @@ use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::resp::subscriptions::Pushed;
 
 use super::super::admission::Share;
-use super::{Door, Entry, READ_BYTES_FIRST, Waits, execute, login, pubsub};
+use super::reply_budget::{Backlog, BatchSize};
+use super::{Door, Entry, READ_BYTES_FIRST, Waits, drain, execute, login, pubsub};
 
 /// The refusal of a command that is too large for the moment. The connection ends, because the rest of the command is still to come.
 const TOO_MUCH: &str = "BUSY the node is receiving too much, nothing was done with this command";
@@ -63,6 +64,8 @@ pub(super) struct Talk<D> {
     /// How much is read at once.
     chunk: usize,
     share: Share,
+    backlog: Rc<Backlog>,
+    pub(super) batch_size: BatchSize,
     /// Bytes of the commands its transaction has queued, and of what it has subscribed to.
     queued: usize,
     /// Whether whole commands may be left in `buf`, for want of room for their replies.
@@ -75,7 +78,8 @@ pub(super) struct Talk<D> {
 
 impl<D: Arriving> Talk<D> {
     /// What holds what has been read of a connection that begins.
-    pub(super) fn new(door: &Door, decoder: D, buf: BytesMut, out: ReplyBuf) -> Self {
+    pub(super) async fn new(door: &Door, entry: &Entry, decoder: D, buf: BytesMut, out: ReplyBuf) -> Self {
+        let _ = entry.waker.set(poll_fn(|cx| Poll::Ready(cx.waker().clone())).await);
         door.bytes_in.set(door.bytes_in.get() + buf.len() as u64);
         let share = Share::of(door.budget.clone());
         Self {
@@ -84,6 +88,8 @@ impl<D: Arriving> Talk<D> {
             out,
             chunk: READ_BYTES_FIRST,
             share,
+            backlog: entry.backlog.clone(),
+            batch_size: BatchSize::FIRST,
             queued: 0,
             left: false,
             unread_max: OUTPUT_BYTES_MAX,
@@ -97,9 +103,20 @@ impl<D: Arriving> Talk<D> {
     }
 
     /// Counts what the connection holds, and says whether there is room for more replies. There always is once none waits.
-    pub(super) fn has_room(&self, door: &Door) -> bool {
-        self.share.hold(self.unfinished_bytes() + self.out.held_bytes() + self.queued);
-        !self.out.has_remaining() || (self.out.remaining() < self.unread_max && !door.budget.is_used_up())
+    pub(super) fn has_room(&self) -> bool {
+        self.account();
+        !self.out.has_remaining() || (self.out.remaining() < self.unread_max && self.backlog.has_room())
+    }
+
+    /// Updates the budgets. A value that is shared with the store counts too: it may be overwritten at any time.
+    fn account(&self) {
+        self.share.hold(self.unfinished_bytes() + self.queued);
+        self.backlog.set(self.out.remaining().max(self.out.held_bytes()));
+    }
+
+    /// Returns true if every request has been answered and no request or transaction has begun.
+    fn is_between_requests(&self, entry: &Entry) -> bool {
+        !self.out.has_remaining() && self.decoder.is_idle(&self.buf) && !entry.transaction.borrow().is_open()
     }
 
     /// Whether it is about to take more of a command than is free, while there is no room.
@@ -112,7 +129,8 @@ impl<D: Arriving> Talk<D> {
 pub(super) async fn serve(door: &Rc<Door>, entry: &Rc<Entry>, mut stream: Stream, buf: BytesMut) {
     entry.listening.allow();
     let decoder = Decoder::new(door.handles.settings.value_bytes_max);
-    let mut talk = Talk::new(door, decoder, buf, ReplyBuf::new(entry.session.borrow().wire()));
+    let out = ReplyBuf::new(entry.session.borrow().wire());
+    let mut talk = Talk::new(door, entry, decoder, buf, out).await;
     while turn(door, entry, &mut talk).await {
         match exchange(door, entry, &mut stream, &mut talk).await {
             Ok(true) => {}
@@ -128,7 +146,7 @@ pub(super) async fn serve(door: &Rc<Door>, entry: &Rc<Entry>, mut stream: Stream
 pub(super) async fn finish<D: Arriving>(door: &Door, entry: &Entry, mut stream: Stream, mut talk: Talk<D>) {
     talk.buf = BytesMut::new();
     while talk.out.has_remaining() {
-        talk.share.hold(talk.out.held_bytes());
+        talk.account();
         note_wait(door, entry, &mut talk);
         match stream.write_buf(&mut talk.out).await {
             Ok(written) if written > 0 => note_written(door, entry, &mut talk, written),
@@ -138,21 +156,29 @@ pub(super) async fn finish<D: Arriving>(door: &Door, entry: &Entry, mut stream: 
     // TLS may hold the end of them back until the socket takes it.
     entry.waits.set(Waits::Stalled { since: door.handles.clock.monotonic() });
     let _ = stream.shutdown().await;
+    if door.handles.census.drain.is_closing() {
+        drain::linger(&mut stream).await;
+    }
 }
 
 /// Executes everything that has arrived in full. False if the connection is to end.
 async fn turn(door: &Rc<Door>, entry: &Rc<Entry>, talk: &mut Talk<Decoder>) -> bool {
     let mut commands = Vec::new();
-    if talk.left && !talk.has_room(door) {
+    if talk.left && !talk.has_room() {
         return true;
     }
     loop {
-        let ops_max = login::ops_max(entry, &mut talk.decoder);
+        if drain::must_close(door, entry) {
+            return false;
+        }
+        let ops_max = login::ops_max(entry, &mut talk.decoder).min(talk.batch_size.get());
         let decoded = talk.decoder.decode(&mut talk.buf, ops_max, &mut commands);
         let found = commands.len();
         if found > 0 {
             entry.waits.set(Waits::Us);
+            let before = talk.out.remaining();
             let open = execute::batch(door, entry, &mut commands, &mut talk.out).await;
+            talk.batch_size.adapt(found, talk.out.remaining().saturating_sub(before));
             talk.queued = entry.transaction.borrow().held_bytes() + entry.listening.held_bytes();
             if !open {
                 return false;
@@ -165,7 +191,7 @@ async fn turn(door: &Rc<Door>, entry: &Rc<Entry>, talk: &mut Talk<Decoder>) -> b
             return false;
         }
         talk.left = found == ops_max;
-        if !talk.left || !talk.has_room(door) {
+        if !talk.left || !talk.has_room() {
             return true;
         }
     }
@@ -176,9 +202,11 @@ enum First {
     Written(usize),
     Read(usize),
     Pushed(Pushed),
+    /// The socket is not ready, but the node is draining or the reply budget has room again.
+    Woken,
 }
 
-/// Waits until something was read or written. False at the client's end.
+/// Waits until something was read or written. False at the client's end, and between requests of a draining node.
 pub(super) async fn exchange<D: Arriving>(
     door: &Door,
     entry: &Entry,
@@ -194,12 +222,13 @@ pub(super) async fn exchange<D: Arriving>(
         }
         // Makes room for a large value, which counts before it fills.
         let _ = talk.decoder.read_target(&mut talk.buf);
-        let room = talk.has_room(door) && !talk.left;
+        let room = talk.has_room() && !talk.left;
         if talk.asks_too_much(door) {
             door.count(Counter::Busy);
             D::put_error(&mut talk.out, TOO_MUCH);
             return Ok(false);
         }
+        let closes = door.handles.census.drain.is_closing() && talk.is_between_requests(entry);
         let takes = talk.out.remaining() < PUSH_BYTES_AHEAD;
         let target = talk.decoder.read_target(&mut talk.buf);
         let space = target.capacity() - target.len();
@@ -214,7 +243,10 @@ pub(super) async fn exchange<D: Arriving>(
             if room && let Poll::Ready(read) = poll_read_buf(Pin::new(&mut *stream), cx, target) {
                 return Poll::Ready(read.map(First::Read));
             }
-            if takes { pushed.as_mut().poll(cx).map(|pushed| Ok(First::Pushed(pushed))) } else { Poll::Pending }
+            if takes && let Poll::Ready(pushed) = pushed.as_mut().poll(cx) {
+                return Poll::Ready(Ok(First::Pushed(pushed)));
+            }
+            if closes || entry.is_woken.take() { Poll::Ready(Ok(First::Woken)) } else { Poll::Pending }
         });
         match first.await? {
             First::Written(0) => return Err(io::ErrorKind::WriteZero.into()),
@@ -233,6 +265,7 @@ pub(super) async fn exchange<D: Arriving>(
                 return Ok(read > 0);
             }
             First::Pushed(pushed) => pushed.put(&mut talk.out),
+            First::Woken => return Ok(!closes),
         }
     }
 }
@@ -253,6 +286,7 @@ fn note_written<D: Arriving>(door: &Door, entry: &Entry, talk: &mut Talk<D>, wri
     door.bytes_out.set(door.bytes_out.get() + written as u64);
     entry.waits.set(Waits::Us);
     talk.unread_since = None;
+    talk.backlog.note_progress();
     if !talk.out.has_remaining() {
         talk.out.clear();
     }

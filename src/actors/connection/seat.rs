@@ -5,7 +5,9 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
+use super::drain::Drain;
 use super::pause::Pausing;
+use super::reply_budget::ReplyBudget;
 use crate::base::limits::{PEER_CONNECTIONS_MAX, UNDECIDED_CONNECTIONS_MAX};
 
 /// Who is at the other end.
@@ -29,6 +31,10 @@ pub struct Census {
     pub accepts_failed: AtomicU64,
     /// Set once the node stops: requests are refused from then on.
     pub stopping: AtomicBool,
+    /// The steps of a graceful stop that precede `stopping`.
+    pub(crate) drain: Drain,
+    /// Replies that clients have not read yet.
+    pub(crate) replies: Arc<ReplyBudget>,
     /// Whether clients are held up.
     pub(super) pausing: Pausing,
 }
@@ -46,7 +52,16 @@ impl Census {
             .map(|max| Seats { taken: AtomicUsize::new(0), max });
         let (next_id, accepts_failed) = (AtomicU64::new(0), AtomicU64::new(0));
         let flushes = AtomicU64::new(0);
-        Self { seats, next_id, flushes, accepts_failed, stopping: AtomicBool::new(false), pausing: Pausing::default() }
+        Self {
+            seats,
+            next_id,
+            flushes,
+            accepts_failed,
+            stopping: AtomicBool::new(false),
+            drain: Drain::default(),
+            replies: Arc::default(),
+            pausing: Pausing::default(),
+        }
     }
 
     /// The number of a new connection.

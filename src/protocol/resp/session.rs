@@ -314,6 +314,11 @@ impl Session {
         (self.addr.clone(), self.name.clone())
     }
 
+    /// The library name from `CLIENT SETINFO`; empty if the client sent none.
+    pub(crate) fn lib_name(&self) -> &[u8] {
+        &self.lib_name
+    }
+
     /// When it last sent a command.
     pub fn last_active(&self) -> UnixMs {
         self.last_active

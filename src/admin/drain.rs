@@ -1,0 +1,33 @@
+//! Closes HTTP connections between requests while the node drains. Tested in `tests/integration/stock_clients.rs`.
+
+use std::sync::atomic::Ordering;
+
+use actix_web::body::MessageBody;
+use actix_web::dev::{ServiceRequest, ServiceResponse};
+use actix_web::http::{ConnectionType, StatusCode};
+use actix_web::middleware::Next;
+use actix_web::{Error, web};
+
+use super::keys::LIST;
+use crate::actors::handles::Handles;
+
+/// Makes a draining node wait for the request, and adds `Connection: close` to the response.
+pub(super) async fn close_when_draining<B: MessageBody>(
+    request: ServiceRequest,
+    next: Next<B>,
+) -> Result<ServiceResponse<B>, Error> {
+    let census = request.app_data::<web::Data<Handles>>().expect("registered at startup").census.clone();
+    let in_flight = census.drain.track_http_request();
+    let mut response = next.call(request).await?;
+    drop(in_flight);
+    if census.drain.has_begun() {
+        response.response_mut().head_mut().set_connection_type(ConnectionType::Close);
+    }
+    let is_refused = response.status() == StatusCode::SERVICE_UNAVAILABLE && census.stopping.load(Ordering::Relaxed);
+    if is_refused && response.request().path().starts_with(LIST) {
+        // The port stays open for health probes. A key request that comes too late gets no response, as on the other
+        // protocols: its connection closes when the endpoint stops.
+        std::future::pending::<()>().await;
+    }
+    Ok(response)
+}
