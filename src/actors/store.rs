@@ -30,6 +30,7 @@ mod cold_gc;
 mod compare;
 mod counted;
 mod defrag;
+mod eviction;
 mod keeper;
 mod many;
 mod messages;
@@ -43,6 +44,7 @@ use cold_gc::ColdGc;
 use defrag::Defrag;
 #[doc(hidden)]
 pub use defrag::enable_defrag;
+pub(crate) use eviction::{Ages, ApplyReads, Backfill, Discard, NeedingGc, RaiseHorizon, SetAges, Superseded};
 use keeper::Doubtful;
 use keeper::Keeper;
 pub use keeper::Kept;
@@ -271,6 +273,7 @@ impl Actor for StoreActor {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.set_mailbox_capacity(super::MAILBOX);
+        ctx.run_interval(eviction::TICK, Self::tick_eviction);
         crate::storage::release_large_by(super::release::release);
         if self.keeper.is_some() {
             // It has data already: no delete may pass for one that nobody else need know of.
@@ -329,6 +332,7 @@ impl Handler<Execute> for StoreActor {
         }
         self.notify();
         let executed = self.replicate(out, batch.level, replies);
+        self.share_due_reads();
         let answer = self.kept(executed).on_stall(OnStall::UseReplicas(batch.level));
         let reads = self.keeper.is_some() && batch.ops.iter().all(|op| !op.act.writes());
         if reads { answer.in_any_case() } else { answer }
@@ -374,6 +378,7 @@ impl Handler<Merge> for StoreActor {
                 }
             }
         }
+        self.share_due_reads();
         self.notify();
         self.kept(merged)
     }

@@ -8,11 +8,16 @@ use serde::{Deserialize, Serialize};
 pub(crate) enum Feature {
     /// `Ask::Backlog`: a node asks its peers which writes it has missed.
     Backlog = 0,
+    /// `Ask::Discard` and `Ask::CheckClock`, eviction tombstones, and GC watermarks set while a replica is down.
+    Horizons = 1,
+    /// `Ask::Reads` and `Ask::Ages`: replicas share their eviction order.
+    SharedReads = 2,
 }
 
 impl Feature {
     /// Every feature of this release, with its name in `/v1/status`.
-    pub(crate) const ALL: &[(Self, &str)] = &[(Self::Backlog, "backlog")];
+    pub(crate) const ALL: &[(Self, &str)] =
+        &[(Self::Backlog, "backlog"), (Self::Horizons, "horizons"), (Self::SharedReads, "shared-reads")];
 }
 
 /// A set of features. Bits of later releases are preserved.

@@ -35,6 +35,28 @@ impl Version {
         self.time.wrapping_add(u64::from(self.origin).wrapping_mul(SPREAD)) & (u64::MAX >> 1)
     }
 
+    /// The version directly below this one. A tombstone with it deletes all older versions and loses to this one.
+    pub(crate) fn predecessor(self) -> Self {
+        let (origin, borrow) = self.origin.overflowing_sub(1);
+        Self { time: self.time.saturating_sub(u64::from(borrow)), origin }
+    }
+
+    /// The version directly above this one. A tombstone with it deletes this version and loses to all later writes.
+    pub(crate) fn successor(self) -> Self {
+        let (origin, carry) = self.origin.overflowing_add(1);
+        Self { time: self.time.saturating_add(u64::from(carry)), origin }
+    }
+
+    /// The last version with this time. It denotes a horizon (`storage::horizon`), not a write.
+    pub(crate) fn to_horizon(self) -> Self {
+        Self { origin: u32::MAX, ..self }
+    }
+
+    /// Returns true for results of [`Version::to_horizon`].
+    pub(crate) fn is_horizon(self) -> bool {
+        self.origin == u32::MAX
+    }
+
     /// The wall clock part.
     pub fn unix_ms(self) -> UnixMs {
         self.time >> COUNTER_BITS

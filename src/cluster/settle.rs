@@ -5,7 +5,8 @@
 //! The proof is each replica's own: it has stopped to stamp below the version, whatever it sent has been acknowledged, and it has compared
 //! itself with every other one since the set of replicas was last another. The replicas must be all alive, and those who own the same as those
 //! who hold. Any of them may ask; who does, changes from turn to turn, so that one whose clock is wrong holds nothing up for long. It is
-//! not a matter of age: while a replica is away, nothing settles. After Garage's collection of tombstones in two phases.
+//! not a matter of age: while a replica is away, only `sync::quorum_gc` settles anything.
+//! After Garage's collection of tombstones in two phases.
 
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::slot::Partition;
@@ -100,6 +101,67 @@ impl Standing {
     pub fn vouched(&self, version: Version) -> bool {
         version <= self.theirs
     }
+}
+
+/// The rules of [`Standing`], extended by eviction tombstones and horizons (`storage::horizon`).
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct RepairRules {
+    /// The watermarks and horizons of both replicas.
+    pub standing: Standing,
+    /// The peer's horizon counts; see `is_witness`.
+    pub peer_is_witness: bool,
+    /// This cache is copying the partition from a holder, including the keys that it has evicted itself.
+    pub backfills: bool,
+}
+
+impl RepairRules {
+    /// The version below which local entries that the peer lacks are discarded.
+    pub fn peer_horizon(&self) -> Version {
+        let counts = self.standing.evicts && self.peer_is_witness && !injected_bug!(StaleAfterEviction);
+        if counts { self.standing.evicted.1 } else { Version::ZERO }
+    }
+
+    /// Returns true if the local entry must be discarded. Takes precedence over [`Self::difference`].
+    pub fn discards(&self, ours: Option<Version>, theirs: Option<Version>) -> bool {
+        theirs.is_none() && ours.is_some_and(|ours| ours < self.peer_horizon())
+    }
+
+    /// See [`Standing::difference`].
+    pub fn difference(&self, ours: Option<Version>, theirs: Option<Version>) -> Difference {
+        let standing = self.standing;
+        match (ours, theirs) {
+            (None, Some(theirs)) if standing.ours.is_horizon() && theirs <= standing.ours => Difference::Left,
+            (_, Some(_)) if self.backfills && ours < theirs && standing.ours <= standing.theirs => Difference::Wanted,
+            // One side has evicted exactly the version that the other has.
+            (Some(a), Some(b)) if standing.evicts && a.min(b) == a.max(b).predecessor() => Difference::Left,
+            _ => standing.difference(ours, theirs),
+        }
+    }
+
+    /// See [`Standing::compared_above`]. A horizon on either side can invalidate entries of any age.
+    pub fn compared_above(&self) -> Version {
+        let has_horizon = self.standing.evicted != (Version::ZERO, Version::ZERO);
+        if self.backfills || has_horizon { Version::ZERO } else { self.standing.compared_above() }
+    }
+}
+
+/// Returns true if a member's horizon invalidates the copies of other replicas. A member that is still copying the
+/// partition lacks keys that it never received, so it counts only if it restarted from disk and no majority of the
+/// replicas is available without it.
+pub(crate) fn is_witness(view: &View, partition: Partition, member: PeerIx) -> bool {
+    let route = view.route(partition);
+    let bootstrap = |peer| view.peer(peer).map(|peer| peer.member.held.founding);
+    route.holders.contains(&member)
+        || route.returning.contains(&member)
+            && 2 * route.holders.iter().filter(|holder| view.is_alive(**holder)).count() <= route.owners.len()
+            && route.holders.iter().all(|holder| bootstrap(*holder) == bootstrap(member))
+}
+
+/// The GC watermark that the live replicas may set at `now` without the others. It is rounded so that they agree.
+#[doc(hidden)]
+pub fn quorum_up_to(now: UnixMs) -> Version {
+    up_to(now - now % SETTLE_EVERY_MS).to_horizon()
 }
 
 /// Whether everybody who may have something of the partition is there, and nobody on the way in or out.

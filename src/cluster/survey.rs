@@ -32,6 +32,14 @@ fn state(entry: Option<&Entry>) -> State {
     entry.map_or((Version::ZERO, false), |entry| (entry.version, entry.body == Body::Tombstone))
 }
 
+/// Separates the tombstone that reports a replica's horizon from a real entry.
+fn split_horizon(entry: Option<Entry>) -> (Option<Entry>, Version) {
+    match entry {
+        Some(Entry { version, body: Body::Tombstone }) if version.is_horizon() => (None, version),
+        entry => (entry, Version::ZERO),
+    }
+}
+
 /// A request that was begun so long ago may have been done, and forgotten by all: the lifetime of what is remembered, less what two clocks may be off.
 const FORGOTTEN_AFTER_MS: u64 = (RECENT_REQUEST_TTL.as_millis() - 2 * CLOCK_AHEAD_MAX.as_millis()) as u64;
 
@@ -51,6 +59,8 @@ pub struct Subject {
     /// Versions that some replica has, and since when it remembers every request that led to them.
     known: Vec<(Version, Version)>,
     declined: bool,
+    /// The highest horizon of the replicas that lack the key.
+    horizon: Version,
 }
 
 impl Subject {
@@ -60,7 +70,8 @@ impl Subject {
         tally.acknowledge(me);
         let (newer, theirs) = (None, BTreeMap::new());
         let (remembered, known) = (BTreeMap::new(), Vec::new());
-        Self { now, required, tally, ours, newer, theirs, remembered, known, declined: false }
+        let (ours, horizon) = split_horizon(ours);
+        Self { now, required, tally, ours, newer, theirs, remembered, known, declined: false, horizon }
     }
 
     /// What this node holds.
@@ -90,6 +101,8 @@ impl Subject {
 
     /// A replica holds this. What has expired by this node's clock is dead, and is to be so for all.
     pub fn holds(&mut self, peer: PeerIx, entry: Option<Entry>) {
+        let (entry, horizon) = split_horizon(entry);
+        self.horizon = self.horizon.max(horizon);
         self.tally.acknowledge(peer);
         self.theirs.insert(peer, state(entry.as_ref()));
         if let Some(entry) = entry {
@@ -97,6 +110,14 @@ impl Subject {
             if best.is_none_or(|best| entry.as_ref().merge_order_at(&best, self.now).is_gt()) {
                 self.newer = Some(entry.as_of(self.now));
             }
+        }
+    }
+
+    /// Deletes the newest value if a replica may have dropped a later write. Call it after the last reply.
+    pub(crate) fn apply_horizon(&mut self) {
+        if let Some(stale) = self.newest().filter(|entry| entry.body != Body::Tombstone && entry.version < self.horizon)
+        {
+            self.newer = Some(Entry { version: stale.version.successor(), body: Body::Tombstone });
         }
     }
 

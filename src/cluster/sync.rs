@@ -17,6 +17,7 @@ use super::view::{Liveness, PeerIx, Peers, View};
 mod catch_up;
 mod pairs;
 mod progress;
+mod quorum_gc;
 mod release;
 mod returned;
 mod sessions;

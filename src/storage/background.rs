@@ -154,7 +154,7 @@ impl Store {
         self.watched.turn(now);
         let unbuilt = self.build_digests();
         let shrinks = self.shrink();
-        let collects = self.collect();
+        let collects = self.collect() || self.bound_tombstones();
         let mut turn = self.sweep(now);
         if unbuilt || shrinks || collects || !self.dying.is_empty() {
             let soon = now + TURN_PAUSE_MS;

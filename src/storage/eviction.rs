@@ -9,7 +9,7 @@ use super::packed::{Slot, Stamp};
 use super::table::Table;
 
 /// Entries this many ticks older than the youngest can be are equally old: seven turnovers by `lru`, sixty by `lfu`.
-const AGE_MAX: u16 = Stamp::COUNT / 2;
+pub(super) const AGE_MAX: u16 = Stamp::COUNT / 2;
 /// Lines looked at for each entry evicted: some 13 entries where lines are as full as they are in a large store.
 const LINES_DRAWN: usize = 2;
 /// Where they are not, more are drawn, until this many entries were seen,

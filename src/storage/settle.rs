@@ -51,6 +51,10 @@ impl Store {
 
     /// The other replicas have gone on without this node: of what it has, they know all that is still alive.
     pub fn lapse(&mut self, partition: Partition, now: UnixMs) {
+        if self.settled(partition).is_horizon() {
+            // The others may have acknowledged writes below this watermark after they removed this node.
+            self.unsettle(partition);
+        }
         self.settle(partition, Version { time: 1, origin: 0 }, now);
     }
 
@@ -72,10 +76,10 @@ impl Store {
         if settled.evicted > settled.up_to { settled.evicted } else { Version::ZERO }
     }
 
-    /// Whether a partition was written to since it was settled.
+    /// Whether a partition was written to since it was settled with all its replicas.
     pub fn is_unsettled(&self, partition: Partition) -> bool {
         let settled = self.table(partition).settled;
-        settled.newest > settled.up_to
+        settled.newest.max(settled.evicted) > settled.up_to || settled.up_to.is_horizon()
     }
 
     /// Partitions that were written to since they were settled.

@@ -10,6 +10,7 @@ use super::execute::Hand;
 use super::journal::Journal;
 use super::notice::Notices;
 use super::packed::{ContentBody, PackedRef, Value};
+use super::reads::ReadLog;
 use super::segment::{Segment, Tally};
 use super::table::Table;
 use super::uses::UseClock;
@@ -85,6 +86,11 @@ pub struct Store {
     /// What a disk is to keep.
     pub(super) journal: Journal,
     pub(super) cold: Cold,
+    /// See [`Store::set_eviction_tombstones`].
+    pub(super) eviction_tombstones: bool,
+    /// The table whose tombstones were trimmed last.
+    pub(super) trim_cursor: usize,
+    pub(super) reads: ReadLog,
 }
 
 /// A write that did not fit the memory budget. Nothing was changed.
@@ -120,6 +126,9 @@ impl Store {
             notices: Notices::default(),
             journal: Journal::default(),
             cold: Cold::default(),
+            eviction_tombstones: false,
+            trim_cursor: 0,
+            reads: ReadLog::default(),
         }
     }
 
@@ -195,6 +204,9 @@ impl Store {
             return None;
         }
         if is_use && self.evicting() {
+            if self.reads.is_open {
+                self.log_read(table, at, key.bytes);
+            }
             let news = self.tables[table].touch(at, self.uses.again());
             self.count_use(news);
         }
@@ -377,7 +389,7 @@ impl Store {
         }
         let needed = Segment::bytes_of(key.bytes, body);
         if self.config.eviction.evicts() {
-            return needed + self.tally.buried_bytes <= max;
+            return needed + self.tally.buried_bytes.min(self.tombstone_bytes_max()) <= max;
         }
         if self.config.eviction == Eviction::Disk {
             // What is too much leaves after the write, unless nothing is left that could.
@@ -416,9 +428,15 @@ impl Store {
         self.evictor.next(&self.tables, self.uses.youngest(), Place::NOWHERE)
     }
 
-    /// Evicts one entry, but not that at `spared`. False if there is none.
+    /// Drops excess tombstones, or else evicts one entry, but not that at `spared`. False if there is none.
     pub(super) fn evict_one(&mut self, spared: Place) -> bool {
+        if self.trim_tombstones(self.tombstone_bytes_max()) {
+            return true;
+        }
         let Some(oldest) = self.evictor.next(&self.tables, self.uses.youngest(), spared) else { return false };
+        if self.evict_to_tombstone(oldest) {
+            return true;
+        }
         if let Some(going) = self.tables[oldest.table].at((oldest.segment, oldest.slot)) {
             self.journal.evicted(going.key(), going.version());
         }

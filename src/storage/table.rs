@@ -270,6 +270,13 @@ impl Table {
         let up_to = self.settled.up_to;
         let early = injected_bug!(EarlyTombstone);
         let up_to = if early { Version { time: u64::MAX, origin: u32::MAX } } else { up_to };
+        let collected = self.drop_tombstones(up_to, limit, tally);
+        self.settled.collects &= collected == limit;
+        collected
+    }
+
+    /// Drops up to `limit` tombstones with versions up to `up_to`, and returns their number.
+    pub(super) fn drop_tombstones(&mut self, up_to: Version, limit: usize, tally: &mut Tally) -> usize {
         let mut collected = 0;
         for segment in 0..self.segments.len() {
             let tombstones = self.change(segment, tally, |s| s.collect(up_to, limit - collected));
@@ -281,7 +288,6 @@ impl Table {
                 return collected;
             }
         }
-        self.settled.collects = false;
         collected
     }
 

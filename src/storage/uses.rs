@@ -25,6 +25,8 @@ const LOT_STEP: u32 = 0x9E37_79B9;
 pub(super) struct UseClock {
     now: Stamp,
     uses: usize,
+    /// While set, time stands still and new entries get the present stamp.
+    pub(super) is_paused: bool,
     is_lfu: bool,
     lot: u32,
 }
@@ -39,7 +41,7 @@ pub(super) struct Use {
 
 impl UseClock {
     pub(super) fn new(eviction: Eviction) -> Self {
-        Self { now: Stamp::default(), uses: 0, is_lfu: eviction == Eviction::Lfu, lot: 0 }
+        Self { now: Stamp::default(), uses: 0, is_paused: false, is_lfu: eviction == Eviction::Lfu, lot: 0 }
     }
 
     /// Goes on in another order. Stamps of the old one stay, and are comparable.
@@ -60,11 +62,14 @@ impl UseClock {
 
     /// A use of an entry that is there.
     pub(super) fn again(&self) -> Use {
-        Use { now: self.now, is_lfu: self.is_lfu, lot: self.lot }
+        Use { now: self.now, is_lfu: self.is_lfu && !self.is_paused, lot: self.lot }
     }
 
     /// Counts a use that changed a stamp, with `live` entries in all; whether it ended the tick.
     pub(super) fn count(&mut self, live: usize) -> bool {
+        if self.is_paused {
+            return false;
+        }
         self.uses += 1;
         let ticks = if self.is_lfu { LFU_TICKS_PER_TURNOVER } else { LRU_TICKS_PER_TURNOVER };
         let over = self.uses * ticks >= live;
@@ -76,6 +81,11 @@ impl UseClock {
 }
 
 impl Use {
+    /// A use that sets exactly this stamp.
+    pub(super) fn at(now: Stamp) -> Self {
+        Self { now, is_lfu: false, lot: 0 }
+    }
+
     /// The stamp of a new entry. By `lfu` it is up to a half-life old, by lot: most of what is used once goes soon, and of a loop longer than
     /// the cache some stay until they are used again, where equal chances would let none (Qureshi et al., "Adaptive Insertion Policies for High
     /// Performance Caching", 2007).

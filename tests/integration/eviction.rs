@@ -1,1 +1,205 @@
 //! Eviction and expiry in a replicated cache.
+
+use std::io::{BufRead, BufReader, Write};
+use std::ops::Range;
+
+use tempfile::TempDir;
+
+use crate::running::{Node, connect, until};
+
+const KEYS: usize = 200;
+/// Values of 4 kB that replace the whole contents of a cache.
+const TURNOVER: usize = 600;
+/// Deletes of long keys that exceed the tombstone bound.
+const OVERFLOW: usize = 700;
+
+/// Three nodes with 2 MiB each.
+struct Cluster {
+    nodes: Vec<Node>,
+    options: String,
+    directory: Option<TempDir>,
+    written: usize,
+}
+
+impl Cluster {
+    fn new(options: &str, durable: bool) -> Self {
+        let directory = durable.then(|| TempDir::new().expect("a temporary directory"));
+        let mut cluster = Self { nodes: Vec::new(), options: options.to_owned(), directory, written: 0 };
+        for n in 0..3 {
+            cluster.nodes.push(cluster.start(n, cluster.nodes.first()));
+        }
+        cluster.await_complete();
+        cluster
+    }
+
+    fn start(&self, n: usize, seed: Option<&Node>) -> Node {
+        let seed = seed.map_or("", |seed| &seed.main);
+        let line = format!("0 {seed} --node-id n{n} --threads 1 --max-memory 2mb {}", self.options);
+        let path = self.directory.as_ref().map(|directory| format!("--data-dir={}/{n}", directory.path().display()));
+        Node::start(&line.split_whitespace().chain(path.as_deref()).collect::<Vec<_>>())
+    }
+
+    fn await_complete(&self) {
+        for node in &self.nodes {
+            until("every replica is complete", || {
+                let status = node.json("/v1/status");
+                (status["members"].as_array()?.len() == 3 && status["safe_to_stop"] == true).then_some(())
+            });
+        }
+    }
+
+    /// Sends a signal to a node and waits until the others consider it down.
+    fn take_down(&self, n: usize, signal: &str) {
+        self.nodes[n].signal(signal);
+        for other in [(n + 1) % 3, (n + 2) % 3] {
+            until("the node is down", || {
+                let status = self.nodes[other].json("/v1/status");
+                status["members"].as_array()?.iter().any(|member| member["state"] == "down").then_some(())
+            });
+        }
+    }
+
+    fn restart(&mut self, n: usize, seed: usize) {
+        self.nodes[n].wait();
+        self.nodes[n] = self.start(n, Some(&self.nodes[seed]));
+    }
+
+    /// Runs a command for each number, which replaces `#`, and returns the last line of each reply. A batch with an
+    /// error is repeated.
+    fn run(&self, n: usize, level: &str, command: &str, numbers: Range<usize>) -> Vec<String> {
+        let commands: Vec<_> = numbers.map(|number| command.replace('#', &number.to_string())).collect();
+        let send = |batch: &[String]| {
+            let mut stream = connect(&self.nodes[n].main);
+            stream.write_all(format!("TRELLIS CONSISTENCY {level}\r\n{}\r\n", batch.join("\r\n")).as_bytes()).ok()?;
+            let lines = BufReader::new(stream).lines().map(|line| line.expect("a reply")).skip(1);
+            let replies: Vec<_> =
+                lines.filter(|line| line == "$-1" || !line.starts_with('$')).take(batch.len()).collect();
+            replies.iter().all(|reply| !reply.starts_with('-')).then_some(replies)
+        };
+        commands.chunks(50).flat_map(|batch| until(format!("{command:.20} succeeds"), || send(batch))).collect()
+    }
+
+    fn count(&self, n: usize, level: &str, prefix: &str, value: &str) -> usize {
+        self.run(n, level, &format!("GET {prefix}#"), 0..KEYS).iter().filter(|reply| *reply == value).count()
+    }
+
+    fn fill(&mut self, count: usize) {
+        self.run(0, "quorum", &format!("SET page# {}", "x".repeat(4_000)), self.written..self.written + count);
+        self.written += count;
+    }
+
+    fn expire_long_keys(&self, count: usize) {
+        self.run(0, "quorum", &format!("SET {}# 1 PX 1", "k".repeat(900)), 0..count);
+    }
+
+    /// Takes node 2 down, and then overwrites half of the keys and deletes the others.
+    fn make_stale(&self, signal: &str) {
+        self.run(0, "all", "SET key# old", 0..KEYS);
+        self.take_down(2, signal);
+        self.run(0, "quorum", "SET key# new", 0..KEYS / 2);
+        self.run(0, "quorum", "DEL key#", KEYS / 2..KEYS);
+    }
+
+    fn assert_nothing_old(&self, levels: &[&str]) {
+        for (level, n) in levels.iter().flat_map(|level| [(level, 2), (level, 0)]) {
+            assert_eq!(self.count(n, level, "key", "old"), 0, "node {n} at {level}");
+        }
+    }
+}
+
+#[test]
+fn a_restarted_replica_drops_values_whose_successors_were_evicted() {
+    let mut cluster = Cluster::new("", true);
+    cluster.make_stale("TERM");
+    cluster.fill(2 * TURNOVER);
+    // Leaves room, so that the stale replica does not evict the old values by itself.
+    cluster.run(0, "quorum", "DEL page#", 0..cluster.written);
+    cluster.restart(2, 0);
+    cluster.await_complete();
+    cluster.assert_nothing_old(&["one", "quorum", "all"]);
+}
+
+#[test]
+fn a_paused_replica_drops_old_values_after_the_others_dropped_their_tombstones_and_restarted() {
+    let mut cluster = Cluster::new("--max-hints 0", true);
+    cluster.make_stale("STOP");
+    cluster.fill(2 * TURNOVER);
+    cluster.run(0, "quorum", "DEL page#", 0..cluster.written);
+    cluster.expire_long_keys(4 * OVERFLOW);
+    for n in [0, 1] {
+        cluster.nodes[n].signal("TERM");
+        cluster.restart(n, 1 - n);
+    }
+    cluster.nodes[2].signal("CONT");
+    cluster.assert_nothing_old(&["quorum"]);
+    cluster.await_complete();
+    cluster.assert_nothing_old(&["one", "all"]);
+}
+
+#[test]
+fn tombstones_do_not_displace_values_while_a_replica_is_down() {
+    let cluster = Cluster::new("", false);
+    cluster.run(0, "all", "SET live# v", 0..KEYS);
+    cluster.make_stale("STOP");
+    cluster.expire_long_keys(5 * OVERFLOW);
+    assert_eq!(cluster.count(0, "one", "live", "v"), KEYS);
+    cluster.nodes[2].signal("CONT");
+    cluster.assert_nothing_old(&["one", "quorum"]);
+    assert_eq!(cluster.count(2, "all", "live", "v"), KEYS);
+}
+
+#[test]
+fn without_eviction_a_quorum_collects_tombstones_and_loses_no_write() {
+    let cluster = Cluster::new("--eviction none --max-hints 0", false);
+    cluster.run(0, "all", "SET live# v", 0..KEYS);
+    cluster.make_stale("STOP");
+    cluster.expire_long_keys(OVERFLOW);
+    let tombstones = |n: usize| cluster.nodes[n].json("/v1/status")["tombstones"].as_u64().expect("a number");
+    until("the keys have expired", || (tombstones(0).min(tombstones(1)) >= OVERFLOW as u64).then_some(()));
+    until("tombstones are within the bound", || (tombstones(0).max(tombstones(1)) < 280).then_some(()));
+    cluster.nodes[2].signal("CONT");
+    cluster.assert_nothing_old(&["one", "quorum", "all"]);
+    assert_eq!(cluster.count(2, "quorum", "key", "new"), KEYS / 2);
+    assert_eq!(cluster.count(2, "quorum", "live", "v"), KEYS);
+}
+
+/// Checks the hot set while each node in turn is down, and after the last has restarted.
+fn hot_set_survives(policy: &str, durable: bool) {
+    let mut cluster = Cluster::new(&format!("--eviction {policy}"), durable);
+    cluster.run(0, "all", "SET hot# v", 0..KEYS);
+    for _ in 0..20 {
+        cluster.count(0, "one", "hot", "v");
+        cluster.fill(TURNOVER / 10);
+    }
+    for n in 0..3 {
+        let next = (n + 1) % 3;
+        cluster.take_down(n, "TERM");
+        let hits = cluster.count(next, "one", "hot", "v");
+        assert!(hits >= KEYS * 95 / 100, "{hits} hits without node {n}");
+        cluster.restart(n, next);
+        cluster.await_complete();
+        cluster.fill(TURNOVER / 4);
+    }
+    let hits = cluster.count(0, "one", "hot", "v");
+    assert!(hits >= KEYS * 95 / 100, "{hits} hits after the last restart");
+}
+
+#[test]
+fn lru_keeps_the_hot_set_through_restarts_in_memory() {
+    hot_set_survives("lru", false);
+}
+
+#[test]
+fn lru_keeps_the_hot_set_through_restarts_from_disk() {
+    hot_set_survives("lru", true);
+}
+
+#[test]
+fn lfu_keeps_the_hot_set_through_restarts_in_memory() {
+    hot_set_survives("lfu", false);
+}
+
+#[test]
+fn lfu_keeps_the_hot_set_through_restarts_from_disk() {
+    hot_set_survives("lfu", true);
+}

@@ -11,7 +11,7 @@ use trellis::base::hlc::{Hlc, Version};
 use trellis::base::op::{Act, Deadline, Expiry, Op, SetAnswer, When};
 use trellis::base::reply::{ReplyRef, ReplySink};
 use trellis::base::slot::Partition;
-use trellis::cluster::settle::{self, Difference, Standing};
+use trellis::cluster::settle::{self, Difference, RepairRules, Standing};
 use trellis::protocol::native::{Scope, apart};
 use trellis::storage::{Differing, Job, Store, StoreConfig, Walk, pair};
 
@@ -70,7 +70,9 @@ fn store(origin: u32, budget: usize) -> Store {
         value_bytes_max: 1 << 20,
         hash_seed: u64::from(origin),
     };
-    let mut store = Store::new(config, Hlc::new(origin, 500));
+    // Real origins are hashes, so they are not adjacent.
+    let mut store = Store::new(config, Hlc::new(origin * 16, 500));
+    store.set_eviction_tombstones(true);
     store.set_replicated(true);
     store
 }
@@ -202,8 +204,11 @@ impl World {
         if standing.theirs > standing.ours {
             self.replicas[me].store.guard(partition(), standing.theirs);
         }
-        for Differing { key, ours, theirs } in self.differing(me, peer, standing.compared_above()) {
-            match standing.difference(ours, theirs) {
+        let rules = RepairRules { standing, peer_is_witness: true, backfills: false };
+        let differing = self.differing(me, peer, rules.compared_above());
+        for Differing { key, ours, theirs } in differing.clone() {
+            match rules.difference(ours, theirs) {
+                _ if rules.discards(ours, theirs) => self.replicas[me].store.discard(&key, ours.unwrap_or_default()),
                 Difference::Wanted => {
                     let Some(entry) = self.replicas[peer].store.peek_owned(&key) else { continue };
                     brought += 1;
@@ -221,6 +226,12 @@ impl World {
                 }
                 Difference::Dead => self.replicas[me].store.outlive(&key, ours.unwrap_or_default()),
                 Difference::Left => {}
+            }
+        }
+        for Differing { key, theirs, .. } in differing {
+            if let Some(stale) = theirs.filter(|theirs| self.replicas[me].store.supersedes(&key, *theirs)) {
+                let store = &mut self.replicas[peer].store;
+                if standing.evicts { store.discard(&key, stale) } else { store.outlive(&key, stale) }
             }
         }
         if standing.theirs > standing.ours {
@@ -256,7 +267,31 @@ impl World {
             Event::Turn(n) => {
                 self.replicas[n].store.turn(self.now);
             }
+            Event::Overflow(n) if self.away.is_none() => self.overflow(n),
+            Event::Overflow(_) => {}
             Event::Pass(ms) => self.now += ms,
+        }
+    }
+
+    /// The tombstones of a replica exceed their bound.
+    fn overflow(&mut self, n: usize) {
+        if self.budget > 0 {
+            let store = &mut self.replicas[n].store;
+            for filler in 0..8 {
+                let tombstone = Entry { version: store.next_stamp(self.now), body: Body::Tombstone };
+                store.apply(format!("{{t}}{filler:2000}").as_bytes(), &tombstone, self.now);
+            }
+            store.turn(self.now);
+            return;
+        }
+        // It collects with one peer. A write that only the third replica has was not acknowledged by a quorum and may
+        // be lost, so the model leaves that case out.
+        self.compare(n, (n + 1) % REPLICAS);
+        let (up_to, store) = (settle::quorum_up_to(self.now), &self.replicas[n].store);
+        let has = |key: &str, version| version <= store.version(key.as_bytes()).max(store.settled(partition()));
+        if self.truth.iter().all(|(key, entry)| entry.version > up_to || has(key, entry.version)) {
+            self.replicas[n].store.settle(partition(), up_to, self.now);
+            self.replicas[n].level[(n + 2) % REPLICAS] = false;
         }
     }
 
@@ -308,6 +343,7 @@ enum Event {
     ComeBack,
     Turn(usize),
     Pass(u64),
+    Overflow(usize),
 }
 
 fn event() -> impl Strategy<Value = Event> {
@@ -317,13 +353,14 @@ fn event() -> impl Strategy<Value = Event> {
         2 => (replica.clone(), key.clone(), 1..30_000i64).prop_map(|(by, key, ms)| Event::SetFor(by, key, ms)),
         4 => (replica.clone(), key).prop_map(|(by, key)| Event::Delete(by, key)),
         12 => any::<usize>().prop_map(Event::Deliver),
-        1 => any::<usize>().prop_map(Event::Lose),
+        3 => any::<usize>().prop_map(Event::Lose),
         6 => (any::<usize>(), replica.clone()).prop_map(|(n, to)| Event::Double(n, to)),
         6 => (replica.clone(), replica.clone()).prop_map(|(me, peer)| Event::Compare(me, peer)),
         6 => any::<[bool; REPLICAS]>().prop_map(Event::Settle),
         1 => replica.clone().prop_map(Event::Restart),
         1 => replica.clone().prop_map(Event::Leave),
         1 => Just(Event::ComeBack),
+        2 => replica.clone().prop_map(Event::Overflow),
         6 => replica.prop_map(Event::Turn),
         4 => (1..15_000u64).prop_map(Event::Pass),
     ]
@@ -367,9 +404,7 @@ proptest! {
         for (key, newest) in &world.truth {
             let shown: Vec<_> = (0..REPLICAS).filter_map(|n| world.shown(n).remove(key)).collect();
             prop_assert!(newest.body != Body::Tombstone || shown.is_empty(), "{} is back", key);
-            // Where the newest is still, nothing older is.
-            let newest = shown.iter().any(|entry| entry.version == newest.version).then_some(newest.version);
-            prop_assert!(shown.iter().all(|entry| newest.is_none_or(|newest| entry.version == newest)), "{}", key);
+            prop_assert!(shown.iter().all(|entry| entry.version == newest.version), "{} is stale", key);
         }
     }
 }

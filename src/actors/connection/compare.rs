@@ -4,9 +4,11 @@
 use bytes::Bytes;
 
 use crate::actors::local::{Gone, Local};
-use crate::actors::store::{AskSums, Match};
+use crate::actors::router::Refill;
+use crate::actors::store::{Ages, ApplyReads, AskSums, Discard, Match};
 use crate::actors::sync::Visit;
-use crate::base::limits::SYNC_ENTRIES_PER_FRAME;
+use crate::base::hlc::Version;
+use crate::base::limits::{CLOCK_AHEAD_MAX, SYNC_ENTRIES_PER_FRAME};
 use crate::base::reply::STOPPING;
 use crate::base::slot::{PARTITIONS, Partition};
 use crate::protocol::native::{Answer, Ask, Digests, Key, PartitionDigest, PrintsOf, Roots, SUM_BYTES, SumsOf, apart};
@@ -29,6 +31,13 @@ pub(super) async fn answer(door: &Door, entry: &Entry, ask: Ask<'_>, payload: &B
         Ask::Digests(asked) => digests(door, &asked, reply).await,
         Ask::Sums(asked) => sums(local, asked, reply).await,
         Ask::Prints(asked) => prints(local, asked, payload, reply).await,
+        Ask::Discard { keys, deleted } => discard(local, &keys, deleted, payload).await.map(|()| reply(Answer::Done)),
+        Ask::CheckClock(theirs) => {
+            let is_ahead = theirs > door.now() + CLOCK_AHEAD_MAX.as_millis() as u64;
+            return reply(if is_ahead { Answer::Failed("ERR the sender's clock is ahead") } else { Answer::Done });
+        }
+        Ask::Reads(keys) => reads(door, &keys, payload).await.map(|()| reply(Answer::Done)),
+        Ask::Ages { partition, page } => ages(local, Partition(partition), page, reply).await,
         _ => unreachable!("the caller sends these here"),
     };
     if answered.is_err() {
@@ -95,5 +104,39 @@ async fn prints(local: &Local, asked: PrintsOf<'_>, payload: &Bytes, reply: &imp
     let found = local.store_of(partition).send(ask).await?;
     let versions = found.entries.iter().map(|(key, version)| (Key(key), *version)).collect();
     reply(Answer::Unmatched { versions, lacking: found.lacking, end: found.end });
+    Ok(())
+}
+
+async fn discard(local: &Local, keys: &[(Key<'_>, Version)], deleted: bool, payload: &Bytes) -> Result<(), Gone> {
+    let mut shards = vec![Vec::new(); local.stores.len()];
+    for (Key(key), version) in keys {
+        shards[local.shard_of(Partition::of(key))].push((payload.slice_ref(key), *version));
+    }
+    for (store, keys) in local.stores.iter().zip(shards).filter(|(_, keys)| !keys.is_empty()) {
+        store.send(Discard { keys, deleted }).await?;
+    }
+    Ok(())
+}
+
+async fn reads(door: &Door, keys: &[Key<'_>], payload: &Bytes) -> Result<(), Gone> {
+    let local = &door.handles.local;
+    let mut shards = vec![Vec::new(); local.stores.len()];
+    for Key(key) in keys {
+        shards[local.shard_of(Partition::of(key))].push(payload.slice_ref(key));
+    }
+    for (shard, keys) in shards.into_iter().enumerate().filter(|(_, keys)| !keys.is_empty()) {
+        let keys = local.stores[shard].send(ApplyReads(keys)).await?;
+        if !keys.is_empty() {
+            door.handles.routers[shard].do_send(Refill { shard, keys });
+        }
+    }
+    Ok(())
+}
+
+async fn ages(local: &Local, partition: Partition, page: u16, reply: &impl Fn(Answer<'_>)) -> Result<(), Gone> {
+    if partition.0 >= PARTITIONS {
+        return refused(reply, NOT_PARTITIONS);
+    }
+    reply(Answer::Counts(local.store_of(partition).send(Ages(partition, page)).await?));
     Ok(())
 }

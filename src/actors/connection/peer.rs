@@ -328,7 +328,14 @@ async fn answer(door: &Rc<Door>, entry: &Rc<Entry>, id: u64, ask: Ask<'_>, paylo
             pubsub::answer(door, entry, ask, payload, &reply).await;
         }
         Ask::Settles { .. } | Ask::Settle { .. } => settle(door, ask, &reply).await,
-        Ask::Roots(_) | Ask::Digests(_) | Ask::Sums(_) | Ask::Prints(_) => {
+        Ask::Roots(_)
+        | Ask::Digests(_)
+        | Ask::Sums(_)
+        | Ask::Prints(_)
+        | Ask::Discard { .. }
+        | Ask::CheckClock(_)
+        | Ask::Reads(_)
+        | Ask::Ages { .. } => {
             compare::answer(door, entry, ask, payload, &reply).await;
         }
         about_keys => about(door, about_keys, payload, &reply).await,

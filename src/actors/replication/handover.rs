@@ -204,7 +204,8 @@ async fn run(page: Page, peer: PeerIx, (store, me): (Recipient<Peek>, Addr<Repli
         // What can't be read now is left to a comparison.
         let held = held.unwrap_or_else(|Unread| vec![None; hints.len()]);
         for (hint, entry) in hints.drain(..held.len()).zip(held) {
-            let Some(entry) = entry.filter(|entry| entry.version >= hint.version) else {
+            // An evicted value leaves a tombstone just below its version.
+            let Some(entry) = entry.filter(|entry| entry.version >= hint.version.predecessor()) else {
                 over.gone.push(hint);
                 continue;
             };

@@ -17,6 +17,7 @@ mod survey;
 
 pub use cluster_wide::cursor_at;
 pub use front::{Front, Open};
+pub(crate) use survey::Refill;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

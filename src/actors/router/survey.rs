@@ -16,6 +16,7 @@ use crate::base::entry::{Body, Entry};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::id::RequestId;
 use crate::base::level::Level;
+use crate::base::limits::REQUEST_TIMEOUT;
 use crate::base::outcome::Outcome;
 use crate::base::reply::{BUSY, ReplyKind};
 use crate::base::slot::Partition;
@@ -29,8 +30,10 @@ use crate::protocol::native::{
 
 use super::super::replication::{CallPeer, LinkError, Outgoing, Push};
 use super::super::store::{Ballot, Held, Merge, Question, Record, Survey};
-use super::{Desk, NO_QUORUM_BEFORE, STOPPING};
+use super::{Desk, NO_QUORUM_BEFORE, Router, STOPPING};
 
+/// Keys that one [`Refill`] fetches.
+const REFILL_KEYS_MAX: usize = 256;
 const NO_DISK: &str = "NOQUORUM the disk of this node has failed: it takes nothing from other replicas, applied: no";
 const FAR_FUTURE: &str = "NOQUORUM a replica holds a version from the far future, applied: no";
 const IN_DOUBT: &[u8] = b"-TIMEOUT an earlier attempt was begun and may have been overruled, applied: unknown\r\n";
@@ -154,6 +157,34 @@ pub(super) async fn take(
     Ok(found)
 }
 
+/// Fetches keys of one shard that this replica has evicted and that clients still read on another.
+#[derive(actix::Message)]
+#[rtype(result = "()")]
+pub(crate) struct Refill {
+    pub(crate) shard: usize,
+    pub(crate) keys: Vec<Bytes>,
+}
+
+impl actix::Handler<Refill> for Router {
+    type Result = actix::ResponseFuture<()>;
+
+    fn handle(&mut self, Refill { shard, keys }: Refill, _: &mut Self::Context) -> Self::Result {
+        let (desk, view) = (self.desk.clone(), self.desk.view.load_full());
+        let held = keys.into_iter().filter(|key| view.route(Partition::of(key)).holders.contains(&view.me));
+        let inquiries = held.take(REFILL_KEYS_MAX).map(|key| (key, Inquiry::default())).collect();
+        // The first replica to reply may have evicted the key too.
+        let level = if view.others().all(|(peer, _)| view.is_alive(peer)) { Level::All } else { Level::Quorum };
+        let refill = async move {
+            let (ballot, mut keys) = begin(&desk, &view, shard, inquiries, (level, Version::ZERO)).await?;
+            let _ = hear(&desk, &view, &mut keys, (ballot, Version::ZERO)).await;
+            keys.retain(|key| key.subject.progress() == Progress::Met);
+            merge(&desk, &view, shard, &keys, ballot).await
+        };
+        // After a failure, the next reported read of the key tries again.
+        Box::pin(async move { _ = tokio::time::timeout(REQUEST_TIMEOUT, refill).await })
+    }
+}
+
 /// Looks at what this node itself holds, and draws the ballot.
 async fn begin(
     desk: &Desk,
@@ -250,6 +281,7 @@ async fn hear(
             }
         }
     }
+    keys.iter_mut().for_each(|key| key.subject.apply_horizon());
     conclude(view, keys, busy, above)
 }
 

@@ -6,7 +6,6 @@ use actix::prelude::*;
 use super::keeper::stall::OnStall;
 use super::{Ballot, Execute, Grounds, Held, Kept, Outbound, Question, Restamp, StoreActor, Survey, Surveyed, Taken};
 use crate::base::counters::Counter;
-use crate::base::entry::{Body, Entry};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::id::RequestId;
 use crate::base::limits::CLOCK_AHEAD_MAX;
@@ -93,13 +92,10 @@ impl StoreActor {
             }
         }
         // A flush is one version for many keys: whoever missed it must hear of it with each of them.
-        let flushed = || {
-            let version = self.core.floor(Partition::of(&question.key));
-            (version > Version::ZERO).then_some(Entry { version, body: Body::Tombstone })
-        };
+        let absent = || self.absent(Partition::of(&question.key));
         let settled = self.core.settled(Partition::of(&question.key));
         // Another's clock may be behind: whoever has been told that it expired is not to see it again.
-        Held::Entry(self.core.entry_at(&question.key, now).or_else(flushed), settled)
+        Held::Entry(self.core.entry_at(&question.key, now).or_else(absent), settled)
     }
 }
 

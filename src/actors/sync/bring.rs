@@ -18,7 +18,7 @@ use crate::base::entry::Entry;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::limits::{SYNC_BYTES_PER_FRAME, SYNC_ENTRIES_PER_FRAME};
 use crate::base::slot::Partition;
-use crate::cluster::settle::{Difference, News, Standing};
+use crate::cluster::settle::{Difference, News, RepairRules};
 use crate::cluster::sync::Compared;
 use crate::protocol::native::frame;
 use crate::protocol::native::{Answer, Ask, Holding, Key, Message as Native, RecordRef, Refusal};
@@ -42,14 +42,16 @@ struct Plan {
     wanted: Vec<(Bytes, Version)>,
     offered: Vec<(Bytes, Version)>,
     dead: Vec<(Bytes, Version)>,
+    discarded: Vec<(Bytes, Version)>,
 }
 
 impl Plan {
-    fn of(differing: Vec<Differing>, standing: Standing) -> Self {
+    fn of(differing: Vec<Differing>, rules: RepairRules) -> Self {
         let mut plan = Self::default();
         for Differing { key, ours, theirs } in differing {
             let own = ours.unwrap_or(Version::ZERO);
-            match standing.difference(ours, theirs) {
+            match rules.difference(ours, theirs) {
+                _ if rules.discards(ours, theirs) => plan.discarded.push((key, own)),
                 Difference::Wanted => plan.wanted.push((key, own)),
                 Difference::Offered => plan.offered.push((key, own)),
                 Difference::Dead => plan.dead.push((key, own)),
@@ -66,7 +68,7 @@ pub(super) struct Bring<'s> {
     pub(super) clock: Clock,
     pub(super) local: &'s Local,
     pub(super) partition: Partition,
-    pub(super) standing: Standing,
+    pub(super) rules: RepairRules,
     /// What is here descends from another founding.
     pub(super) is_foreign: bool,
     /// Whose turn it is to move much.
@@ -76,19 +78,22 @@ pub(super) struct Bring<'s> {
 impl Bring<'_> {
     /// Makes both sides equal in these keys.
     pub(super) async fn together(&self, differing: Vec<Differing>) -> Result<Compared, Ended> {
-        let plan = Plan::of(differing, self.standing);
+        let plan = Plan::of(differing, self.rules);
         let now = self.clock.unix_ms();
         let is_old = |version: Version| version.unix_ms() + IN_FLIGHT_MS < now;
         let mut came_to = Compared {
-            differing: plan.wanted.len() + plan.offered.len() + plan.dead.len(),
+            differing: plan.wanted.len() + plan.offered.len() + plan.dead.len() + plan.discarded.len(),
             pushed_old: plan.offered.iter().filter(|(_, version)| is_old(*version)).count(),
             ..Compared::default()
         };
+        if !plan.discarded.is_empty() {
+            self.local.store_of(self.partition).send(store::Discard { keys: plan.discarded, deleted: false }).await?;
+        }
         if !plan.dead.is_empty() {
             // Whoever has compared itself knows what it had; before that, what it wrote itself nobody can have deleted.
-            let news = match self.standing.ours {
+            let news = match self.rules.standing.ours {
                 _ if self.is_foreign => News::Everything,
-                Version::ZERO => News::Own,
+                Version::ZERO if !self.rules.standing.theirs.is_horizon() => News::Own,
                 _ => News::Nothing,
             };
             for page in plan.dead.chunks(SYNC_ENTRIES_PER_FRAME) {
@@ -141,7 +146,7 @@ impl Bring<'_> {
                 pulled.pulled_old += usize::from(entry.version.unix_ms() + IN_FLIGHT_MS < now);
                 let entry = entry.to_entry_with(|value| frame::share(&payload, value));
                 let key = key.clone();
-                let record = if self.standing.vouched(entry.version) {
+                let record = if self.rules.backfills || self.rules.standing.vouched(entry.version) {
                     Record::Known { key, entry, answered: None }
                 } else {
                     Record::Entry { key, entry, answered: None, counted: None }
@@ -150,7 +155,11 @@ impl Bring<'_> {
             }
         }
         self.line.count(Counter::SyncEntries, records.len());
-        let merged = self.local.store_of(self.partition).send(Merge(records)).await?;
+        let store = self.local.store_of(self.partition);
+        let merged = match self.rules.backfills {
+            true => store.send(store::Backfill(Merge(records))).await?.ok_or(Ended)?,
+            false => store.send(Merge(records)).await?,
+        };
         // Who can't take what the other has must not count as having compared itself with it. What is promised to a coordinator comes later.
         match merged.refused.iter().any(|(_, refusal)| *refusal == Refusal::FarFuture) {
             true => Err(Ended),

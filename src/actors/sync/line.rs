@@ -10,8 +10,8 @@ use crate::actors::replication::{CallPeer, Outgoing, Push, Replication};
 use crate::base::counters::{Counter, Counters};
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::cluster::view::PeerIx;
-use crate::protocol::native::Ask;
-use crate::protocol::native::frame::{Call, LENGTH_BYTES};
+use crate::protocol::native::frame::{self, Call, LENGTH_BYTES};
+use crate::protocol::native::{Answer, Ask, Message as Native};
 
 /// The peer did not answer, or not as agreed; or this node is stopping. What was brought over stays.
 #[derive(Debug)]
@@ -52,6 +52,14 @@ impl Line {
         let payload = tokio::time::timeout(REQUEST_TIMEOUT, answer).await???;
         self.count(Counter::SyncBytes, LENGTH_BYTES + payload.len());
         Ok(payload)
+    }
+
+    /// Sends a request that must be answered with `Done`.
+    pub(super) async fn confirm(&self, ask: &Ask<'_>) -> Result<(), Ended> {
+        match frame::decode(&self.ask(ask).await?)? {
+            Native::Answer { answer: Answer::Done, .. } => Ok(()),
+            _ => Err(Ended),
+        }
     }
 
     /// Sends records; they have arrived when it is over.

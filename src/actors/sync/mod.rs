@@ -7,7 +7,9 @@ mod bring;
 mod catch_up;
 mod depart;
 mod disk_watch;
+mod eviction;
 mod line;
+mod quorum_gc;
 mod session;
 mod settle;
 
@@ -122,6 +124,9 @@ pub struct SyncActor {
     departing: bool,
     /// One of all sessions moves much at a time.
     pace: Rc<Semaphore>,
+    /// See [`Session::copied`].
+    copied: Rc<RefCell<PartitionSet>>,
+    gc: quorum_gc::QuorumGc,
     counters: Rc<RefCell<Counters>>,
 }
 
@@ -153,6 +158,8 @@ impl SyncActor {
             last_standby: None,
             departing: false,
             pace: Rc::new(Semaphore::new(1)),
+            copied: Rc::default(),
+            gc: quorum_gc::QuorumGc::default(),
             counters: Rc::default(),
         }
     }
@@ -214,6 +221,8 @@ impl SyncActor {
                     holds: self.view.held_by(peer),
                     marks: self.view.marks(&partitions),
                     pace: self.pace.clone(),
+                    view: self.view.clone(),
+                    copied: self.copied.clone(),
                 };
                 let (me, local) = (ctx.address(), self.local.clone());
                 actix::spawn(async move {
@@ -234,6 +243,7 @@ impl Actor for SyncActor {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.set_mailbox_capacity(super::MAILBOX);
+        ctx.run_interval(quorum_gc::TICK, Self::tick_gc);
         self.look(ctx);
     }
 }
@@ -243,6 +253,9 @@ impl Handler<ViewChanged> for SyncActor {
 
     fn handle(&mut self, ViewChanged(view): ViewChanged, _: &mut Self::Context) {
         self.planner.view_changed(&view, self.clock.unix_ms());
+        // A partition that this node no longer owns, or no longer holds, has to be copied again.
+        let lost = self.view.claimed().difference(&view.claimed());
+        self.copied.replace_with(|copied| copied.intersection(&view.owned()).difference(&lost));
         self.view = view;
     }
 }

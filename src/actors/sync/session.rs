@@ -6,10 +6,12 @@
 //! Bound: `PARTITIONS_PER_SESSION` that differ, `PARTITIONS_AT_ONCE`; of each a question at a time, of `RANGES_MAX` sums or a page of
 //! `SYNC_ENTRIES_PER_FRAME` entries.
 
+use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use actix::prelude::*;
-use futures_util::StreamExt;
+use futures_util::{StreamExt, TryStreamExt};
 use tokio::sync::Semaphore;
 
 use super::bring::Bring;
@@ -19,16 +21,18 @@ use crate::actors::clock::Clock;
 use crate::actors::local::{Local, remix};
 use crate::actors::store::{self, AskPrints, AskSums};
 use crate::base::counters::Counter;
+use crate::base::hlc::Version;
 use crate::base::id::NodeId;
 use crate::base::slot::{PARTITIONS, Partition};
 use crate::cluster::partition_set::PartitionSet;
-use crate::cluster::settle::Standing;
+use crate::cluster::settle::{RepairRules, Standing, is_witness};
 use crate::cluster::sync::{Compared, SessionEnd};
+use crate::cluster::view::View;
 use crate::protocol::native::frame;
 use crate::protocol::native::{
     Answer, Ask, Digests, Key, Message as Native, PartitionDigest, PrintsOf, Roots, SUM_BYTES, Scope, SumsOf,
 };
-use crate::storage::{Job, Ranges, Unmatched, Walk, pair};
+use crate::storage::{Differing, Job, Ranges, Unmatched, Walk, pair};
 
 /// Partitions of one session that are worked on at a time: enough to hide the round trips, few enough to leave room for clients.
 const PARTITIONS_AT_ONCE: usize = 8;
@@ -52,6 +56,10 @@ pub(super) struct Session {
     pub(super) marks: u32,
     /// Whose turn it is to move much, of all sessions of the node.
     pub(super) pace: Rc<Semaphore>,
+    /// The cluster view when the session began.
+    pub(super) view: Arc<View>,
+    /// Partitions that this node does not hold yet and has copied from one holder. Shared by all sessions.
+    pub(super) copied: Rc<RefCell<PartitionSet>>,
 }
 
 /// What the digests of one partition said.
@@ -60,6 +68,8 @@ struct Pair {
     partition: Partition,
     ours: PartitionDigest,
     theirs: PartitionDigest,
+    /// The peer counts by the same routes.
+    agreed: bool,
 }
 
 impl Pair {
@@ -97,6 +107,10 @@ impl Session {
         let mut found = Found { end: SessionEnd { failed: partitions, ..SessionEnd::default() }, ..Found::default() };
         // Who ends early has not compared what is left in `failed`.
         let _ = self.bring_together(partitions, &mut found).await;
+        let equal = found.compared.iter().filter(|(_, came_to)| !came_to.incomplete);
+        let copies = equal.map(|(partition, _)| self.finish_copy(*partition));
+        // Without the ages a partition is complete all the same.
+        let _ = futures_util::stream::iter(copies).buffer_unordered(PARTITIONS_AT_ONCE).try_collect::<()>().await;
         let took = self.clock.uptime().saturating_sub(begun);
         found.end.took_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
         found.end.refused |= !found.agreed;
@@ -205,21 +219,28 @@ impl Session {
         }
         let pair = |((partition, ours), theirs): ((Partition, PartitionDigest), Option<PartitionDigest>)| {
             let mut theirs = theirs?;
-            if !agreed || !self.holds.contains(partition) {
+            // A watermark that was set without this node is the only record of the deletes that it missed.
+            let is_binding = theirs.settled.is_horizon() && is_witness(&self.view, partition, self.line.peer());
+            if !(is_binding || agreed && self.holds.contains(partition)) {
                 theirs.settled = theirs.settled.min(ours.settled);
             }
-            Some(Pair { partition, ours, theirs })
+            Some(Pair { partition, ours, theirs, agreed })
         };
         Ok(ours.into_iter().zip(theirs).filter_map(pair).collect())
     }
 
-    async fn compare(&self, Pair { partition, ours, theirs }: Pair) -> Result<Compared, Ended> {
+    async fn compare(&self, Pair { partition, ours, theirs, agreed }: Pair) -> Result<Compared, Ended> {
         let store = self.local.store_of(partition);
         let standing = Standing {
             ours: ours.settled,
             theirs: theirs.settled,
             evicts: self.evicts,
             evicted: (ours.evicted, theirs.evicted),
+        };
+        let rules = RepairRules {
+            standing,
+            peer_is_witness: is_witness(&self.view, partition, self.line.peer()),
+            backfills: self.is_first_copy(partition) && !is_witness(&self.view, partition, self.view.me),
         };
         let takes_over = theirs.settled > ours.settled;
         if takes_over {
@@ -230,21 +251,34 @@ impl Session {
             clock: self.clock,
             local: &self.local,
             partition,
-            standing,
+            rules,
             is_foreign: self.foreign.contains(partition),
             pace: &self.pace,
         };
         bring.level_floors(ours.floor, theirs.floor).await?;
-        let scope = Scope { salt: self.salt(), above: standing.compared_above() };
+        let scope = Scope { salt: self.salt(), above: rules.compared_above() };
         let mut walk = Walk::new(scope);
         let mut came_to = Compared::default();
         while let Some(job) = walk.next_job() {
             match job {
                 Job::Sums(ranges) => self.compare_sums(partition, scope, &ranges, &mut walk).await?,
                 Job::List(ranges, from) => {
-                    came_to.add(self.compare_page((&bring, scope), ranges, from, &mut walk).await?);
+                    let differing = self.compare_page((partition, scope), ranges, from, &mut walk).await?;
+                    let copies = differing.iter().filter_map(|key| Some((key.key.clone(), key.theirs?))).collect();
+                    came_to.add(bring.together(differing).await?);
+                    came_to.incomplete |= !self.discard_at_peer(partition, copies, agreed).await?;
                 }
             }
+        }
+        if scope.above > Version::ZERO {
+            // A horizon that appeared during the walk applies to the older entries that the walk has skipped.
+            let digests =
+                store.send(store::Digests { partitions: [partition].into_iter().collect(), recent: true }).await?;
+            came_to.incomplete |= digests.iter().any(|(_, digest)| digest.evicted > Version::ZERO);
+        }
+        if !came_to.incomplete && self.is_first_copy(partition) {
+            store.send(store::RaiseHorizon(partition, rules.peer_horizon())).await?;
+            self.finish_copy(partition).await?;
         }
         // What is promised to a coordinator is not here yet. It would pass for deleted.
         if takes_over && !came_to.incomplete {
@@ -276,12 +310,11 @@ impl Session {
 
     async fn compare_page(
         &self,
-        (bring, scope): (&Bring<'_>, Scope),
+        (partition, scope): (Partition, Scope),
         ranges: Ranges,
         from: u64,
         walk: &mut Walk,
-    ) -> Result<Compared, Ended> {
-        let partition = bring.partition;
+    ) -> Result<Vec<Differing>, Ended> {
         let ask = AskPrints { partition, scope, ranges: ranges.clone(), from };
         let ours = self.local.store_of(partition).send(ask).await?;
         let payload = self
@@ -304,6 +337,6 @@ impl Session {
         let entries = versions.into_iter().map(|(Key(key), version)| (bytes::Bytes::copy_from_slice(key), version));
         let differing = pair(&ours, Unmatched { entries: entries.collect(), lacking, end });
         walk.listed(ranges, from, end)?;
-        bring.together(differing).await
+        Ok(differing)
     }
 }

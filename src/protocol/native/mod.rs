@@ -355,6 +355,25 @@ pub enum Ask<'a> {
     Roots(#[serde(borrow)] Roots<'a>),
     /// Which writes has the member with this ID missed? Requires the feature `backlog`.
     Backlog(&'a str),
+    /// Drop these entries, which are below the sender's horizon. Requires the feature `horizons`.
+    Discard {
+        /// Keys, and the versions to drop.
+        #[serde(borrow)]
+        keys: Vec<(Key<'a>, Version)>,
+        /// The sender does not evict, so the keys were deleted. If false, only a receiver that evicts drops them.
+        deleted: bool,
+    },
+    /// Fails if these Unix milliseconds are too far ahead of the receiver's clock. Requires the feature `horizons`.
+    CheckClock(u64),
+    /// Clients have read these keys on the sender. Requires the feature `shared-reads`.
+    Reads(#[serde(borrow)] Vec<Key<'a>>),
+    /// Asks for the ages of a partition's values in the eviction order. Requires the feature `shared-reads`.
+    Ages {
+        /// Partition number.
+        partition: u16,
+        /// Counts from 0 until a reply is empty.
+        page: u16,
+    },
 }
 
 /// A key of a survey.

@@ -54,6 +54,14 @@ pub(super) fn asks_of_repair() -> Vec<Pin> {
             "0f 00 00 00 07 01 16 02 01 80 00 ac 02 10 ac 02 02 01 02",
         ),
         ask("Ask::Backlog", Ask::Backlog("a"), "05 00 00 00 07 01 17 01 61"),
+        ask(
+            "Ask::Discard",
+            Ask::Discard { keys: vec![(Key(b"k"), VERSION_OF_7)], deleted: true },
+            "0b 00 00 00 07 01 18 01 01 6b 80 80 1c 09 01",
+        ),
+        ask("Ask::CheckClock", Ask::CheckClock(300), "05 00 00 00 07 01 19 ac 02"),
+        ask("Ask::Reads", Ask::Reads(vec![Key(b"k")]), "06 00 00 00 07 01 1a 01 01 6b"),
+        ask("Ask::Ages", Ask::Ages { partition: 3, page: 1 }, "05 00 00 00 07 01 1b 03 01"),
     ]
 }
 

@@ -1,0 +1,177 @@
+//! The store actor's messages for horizons and shared reads. The rules are in `storage::horizon` and `storage::reads`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use actix::prelude::*;
+use bytes::Bytes;
+
+use super::{Merge, Merged, StoreActor};
+use crate::actors::replication::CallPeer;
+use crate::base::entry::{Body, Entry};
+use crate::base::feature::Feature;
+use crate::base::hlc::Version;
+use crate::base::slot::Partition;
+use crate::cluster::settle::is_witness;
+use crate::cluster::view::PeerIx;
+use crate::protocol::native::frame::Call;
+use crate::protocol::native::{Ask, Key};
+
+/// How often reads are reported, and the allowance of the read log is renewed.
+pub(super) const TICK: Duration = Duration::from_millis(100);
+
+/// Selects the copies of a peer that this store's horizon invalidates.
+#[derive(Message)]
+#[rtype(result = "Vec<(Bytes, Version)>")]
+pub(crate) struct Superseded(pub(crate) Vec<(Bytes, Version)>);
+
+/// Drops entries that a peer's horizon invalidates.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct Discard {
+    pub(crate) keys: Vec<(Bytes, Version)>,
+    /// The peer does not evict, so the keys were deleted.
+    pub(crate) deleted: bool,
+}
+
+/// Adopts the horizon of the replica from which a partition was copied.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct RaiseHorizon(pub(crate) Partition, pub(crate) Version);
+
+/// Asks which partitions need a later GC watermark to stay within the tombstone bound.
+#[derive(Message)]
+#[rtype(result = "Vec<Partition>")]
+pub(crate) struct NeedingGc;
+
+/// Keys that were read on another replica. Returns those that should be fetched.
+#[derive(Message)]
+#[rtype(result = "Vec<Bytes>")]
+pub(crate) struct ApplyReads(pub(crate) Vec<Bytes>);
+
+/// Asks for one page of the ages of a partition's entries.
+#[derive(Message)]
+#[rtype(result = "Vec<u64>")]
+pub(crate) struct Ages(pub(crate) Partition, pub(crate) u16);
+
+/// Applies a peer's reply to [`Ages`].
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct SetAges(pub(crate) Partition, pub(crate) Vec<u64>);
+
+/// A merge that does not age the other entries. Returns `None` if the node is stopping.
+#[derive(Message)]
+#[rtype(result = "Option<Merged>")]
+pub(crate) struct Backfill(pub(crate) Merge);
+
+impl StoreActor {
+    /// Reports logged reads, and follows the features of the cluster.
+    pub(super) fn tick_eviction(&mut self, _: &mut Context<Self>) {
+        self.share_reads();
+        self.core.open_read_log(self.replicated && !injected_bug!(UnsharedReads));
+        self.core.set_eviction_tombstones(self.replicated && self.view.load().supports(Feature::Horizons));
+    }
+
+    /// Reports logged reads now if the replicas could evict their keys before the next tick.
+    pub(super) fn share_due_reads(&mut self) {
+        if self.core.reads_are_due() {
+            self.share_reads();
+        }
+    }
+
+    /// Sends each live replica one message with its keys. A lost message is not repeated.
+    fn share_reads(&mut self) {
+        let (keys, view) = (self.core.take_reads(), self.view.load());
+        let mut by_peer: BTreeMap<PeerIx, Vec<Key<'_>>> = BTreeMap::new();
+        for key in &keys {
+            for peer in view.route(Partition::of(key)).replicas().filter(|peer| *peer != view.me) {
+                by_peer.entry(peer).or_default().push(Key(key));
+            }
+        }
+        for (peer, keys) in by_peer {
+            if view.may_answer(peer) && view.peer_supports(peer, Feature::SharedReads) {
+                self.replication.do_send(CallPeer { peer, call: Call::ask(&Ask::Reads(keys)) });
+            }
+        }
+    }
+
+    /// The reply to a quorum read of an absent key: a tombstone at the flush version or the horizon, if there is one.
+    pub(super) fn absent(&self, partition: Partition) -> Option<Entry> {
+        let (floor, horizon, view) = (self.core.floor(partition), self.core.horizon(partition), self.view.load());
+        let version =
+            if horizon > floor && is_witness(&view, partition, view.me) { horizon.to_horizon() } else { floor };
+        (version > Version::ZERO).then_some(Entry { version, body: Body::Tombstone })
+    }
+}
+
+impl Handler<Superseded> for StoreActor {
+    type Result = Vec<(Bytes, Version)>;
+
+    fn handle(&mut self, Superseded(mut keys): Superseded, _: &mut Self::Context) -> Self::Result {
+        keys.retain(|(key, version)| self.core.supersedes(key, *version));
+        keys
+    }
+}
+
+impl Handler<Discard> for StoreActor {
+    type Result = ();
+
+    fn handle(&mut self, Discard { keys, deleted }: Discard, _: &mut Self::Context) {
+        for (key, version) in keys {
+            if deleted { self.core.outlive(&key, version) } else { self.core.discard(&key, version) }
+        }
+    }
+}
+
+impl Handler<RaiseHorizon> for StoreActor {
+    type Result = ();
+
+    fn handle(&mut self, RaiseHorizon(partition, version): RaiseHorizon, _: &mut Self::Context) {
+        self.core.raise_horizon(partition, version);
+    }
+}
+
+impl Handler<NeedingGc> for StoreActor {
+    type Result = Vec<Partition>;
+
+    fn handle(&mut self, _: NeedingGc, _: &mut Self::Context) -> Self::Result {
+        self.core.needing_gc().collect()
+    }
+}
+
+impl Handler<ApplyReads> for StoreActor {
+    type Result = Vec<Bytes>;
+
+    fn handle(&mut self, ApplyReads(mut keys): ApplyReads, _: &mut Self::Context) -> Self::Result {
+        keys.retain(|key| self.core.apply_read(key));
+        keys
+    }
+}
+
+impl Handler<Ages> for StoreActor {
+    type Result = Vec<u64>;
+
+    fn handle(&mut self, Ages(partition, page): Ages, _: &mut Self::Context) -> Self::Result {
+        self.core.ages(partition, usize::from(page))
+    }
+}
+
+impl Handler<SetAges> for StoreActor {
+    type Result = ();
+
+    fn handle(&mut self, SetAges(partition, ages): SetAges, _: &mut Self::Context) {
+        self.core.set_ages(partition, ages);
+    }
+}
+
+impl Handler<Backfill> for StoreActor {
+    type Result = ResponseFuture<Option<Merged>>;
+
+    fn handle(&mut self, Backfill(merge): Backfill, ctx: &mut Self::Context) -> Self::Result {
+        let (reply, merged) = tokio::sync::oneshot::channel();
+        self.core.pause_use_clock(true);
+        Handler::<Merge>::handle(self, merge, ctx).give(move |merged| drop(reply.send(merged)));
+        self.core.pause_use_clock(false);
+        Box::pin(async move { merged.await.ok() })
+    }
+}

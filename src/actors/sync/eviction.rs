@@ -1,0 +1,70 @@
+//! The steps of a repair session that carry horizons and the eviction order to another replica.
+
+use bytes::Bytes;
+
+use super::line::Ended;
+use super::session::Session;
+use crate::actors::store::{SetAges, Superseded};
+use crate::base::feature::Feature;
+use crate::base::hlc::Version;
+use crate::base::slot::Partition;
+use crate::cluster::settle::is_witness;
+use crate::protocol::native::{Answer, Ask, Key, Message, frame};
+
+impl Session {
+    /// Makes the peer drop those of its `copies` that the local horizon invalidates. Returns false if the partition
+    /// must be repaired again. A peer that is not a holder applies the horizon in its own session.
+    pub(super) async fn discard_at_peer(
+        &self,
+        partition: Partition,
+        copies: Vec<(Bytes, Version)>,
+        agreed: bool,
+    ) -> Result<bool, Ended> {
+        if copies.is_empty() || !self.holds.contains(partition) || !is_witness(&self.view, partition, self.view.me) {
+            return Ok(true);
+        }
+        let stale = self.local.store_of(partition).send(Superseded(copies)).await?;
+        let is_supported = self.view.peer_supports(self.line.peer(), Feature::Horizons);
+        // An older release adopts a GC watermark by itself, but never applies the horizon of a cache.
+        if stale.is_empty() || self.evicts && !is_supported {
+            return Ok(true);
+        }
+        if !agreed || !is_supported {
+            return Ok(false);
+        }
+        let keys = stale.iter().map(|(key, version)| (Key(key), *version)).collect();
+        self.line.confirm(&Ask::Discard { keys, deleted: !self.evicts }).await?;
+        Ok(true)
+    }
+
+    /// Returns true if this cache has yet to copy the partition from a holder, and the peer is one.
+    pub(super) fn is_first_copy(&self, partition: Partition) -> bool {
+        self.evicts
+            && self.holds.contains(partition)
+            && self.view.owned().contains(partition)
+            && !self.view.route(partition).holders.contains(&self.view.me)
+            && !self.copied.borrow().contains(partition)
+    }
+
+    /// Ends the first copy of a partition by adopting the peer's eviction order.
+    pub(super) async fn finish_copy(&self, partition: Partition) -> Result<(), Ended> {
+        if !self.is_first_copy(partition) {
+            return Ok(());
+        }
+        self.copied.borrow_mut().insert(partition);
+        if !self.view.peer_supports(self.line.peer(), Feature::SharedReads) || injected_bug!(UnsharedReads) {
+            return Ok(());
+        }
+        for page in 0..=u16::MAX {
+            let payload = self.line.ask(&Ask::Ages { partition: partition.0, page }).await?;
+            let Message::Answer { answer: Answer::Counts(ages), .. } = frame::decode(&payload)? else {
+                return Err(Ended);
+            };
+            if ages.is_empty() {
+                break;
+            }
+            self.local.store_of(partition).send(SetAges(partition, ages)).await?;
+        }
+        Ok(())
+    }
+}
