@@ -90,6 +90,17 @@ fn a_password_works_in_every_saved_form() {
 }
 
 #[test]
+fn a_refused_login_names_a_likely_mistake_in_the_password_file() {
+    let (_file, password) = save("password-file", "secret\n");
+    let node = Node::start(&["0", &password]);
+    for (content, reason) in [("secret \n", "trailing whitespace"), ("", "is empty")] {
+        let (_file, password) = save("password-file", content);
+        let output = cli(&node.main, &format!("health {password}"));
+        assert!(String::from_utf8_lossy(&output.stderr).contains(reason), "{output:?}");
+    }
+}
+
+#[test]
 fn members_join_when_only_one_secret_has_a_byte_order_mark() {
     for option in ["cluster-key-file", "password-file"] {
         let [(_a, plain), (_b, marked)] = ["", "\u{feff}"].map(|bom| save(option, format!("{bom}{KEY}")));

@@ -85,7 +85,8 @@ impl Cluster {
         if let Some(tls) = &tls {
             options = options.tls(tls.clone());
         }
-        let client = options.connect([&server]).await.map_err(|error| not_connected(&server, &error))?;
+        let password = login.as_ref().map(|(_, password)| password.as_str());
+        let client = options.connect([&server]).await.map_err(|error| not_connected(&server, &error, password))?;
         Ok(Self {
             client,
             server,
@@ -285,7 +286,7 @@ fn dials(arguments: &Arguments) -> Result<Option<Dials>, Failure> {
     Dials::new(&ca, own.as_ref()).map(Some).map_err(|error| Failure::Usage(error.to_string()))
 }
 
-fn not_connected(server: &str, error: &Error) -> Failure {
+fn not_connected(server: &str, error: &Error, password: Option<&str>) -> Failure {
     let text = error.to_string();
     let reason = text.strip_prefix(server).map_or(text.as_str(), |rest| rest.trim_start_matches([':', ' ']));
     match error.kind() {
@@ -294,6 +295,10 @@ fn not_connected(server: &str, error: &Error) -> Failure {
                 let hint = match reason {
                     _ if reason.starts_with(OTHER_CLUSTER) => "; try --cluster-name",
                     NOAUTH => " Try --password-file, and --user",
+                    _ if password == Some("") => " The password file is empty.",
+                    _ if password.is_some_and(|text| text.trim() != text) => {
+                        " The password file has leading or trailing whitespace."
+                    }
                     _ => "",
                 };
                 Failure::Told(format!("{server} refused: {reason}{hint}"))
