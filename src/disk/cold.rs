@@ -210,6 +210,8 @@ impl Shared {
 
     /// Opens it anew, after an error that leaves it of no use.
     fn reopen(&self) -> io::Result<()> {
+        // If the directory is gone, an empty store in its place would report every value as lost.
+        std::fs::metadata(&self.place)?;
         let mut tables = self.tables.write().unwrap_or_else(PoisonError::into_inner);
         // They have a lock, which goes with them.
         *tables = None;

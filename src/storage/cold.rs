@@ -22,6 +22,8 @@ const COLD_BYTES_MIN: usize = 64;
 const ADMITTED_ONE_IN: u64 = 4;
 /// Old entries that are looked at for one whose value can leave: many are cold already, or short.
 const LOOKED_MAX: usize = 256;
+/// Further searches of that length before writes are first refused: long runs of stubs occur by chance.
+const SEARCHES_MAX: usize = 32;
 /// Values that leave at once, and their bytes unless one alone has more: some hundred microseconds. What is still too much leaves next time.
 const COOLED_MAX: usize = 200;
 const COOLED_BYTES_MAX: usize = 1024 * 1024;
@@ -85,7 +87,7 @@ impl Store {
         self.tables[table].peek(key).filter(|live| live.is_cold()).map(PackedRef::version)
     }
 
-    /// Whether `key` has a value of this version, in memory or on disk. The tombstone of an expired value does not count.
+    /// Whether `key` has a value of this version, in memory or on disk. A tombstone does not count.
     pub(crate) fn holds_value(&self, key: &[u8], version: Version) -> bool {
         let (table, key) = self.find(key);
         self.tables[table].peek(key).is_some_and(|live| live.version() == version)
@@ -114,7 +116,8 @@ impl Store {
     pub fn cool(&mut self, may_leave: bool) -> Vec<Cooled> {
         debug_assert!(!self.owes_values(), "values that are to be noted leave after that");
         let (max, mut cooled, mut bytes) = (self.config.memory_bytes_max, Vec::new(), 0);
-        self.cold.is_full = false;
+        let was_full = std::mem::take(&mut self.cold.is_full);
+        let mut searches = if may_leave && !was_full { SEARCHES_MAX } else { 0 };
         if self.config.eviction != Eviction::Disk || max == 0 || self.memory_bytes() <= max {
             return cooled;
         }
@@ -122,6 +125,9 @@ impl Store {
         let is_far_above = |store: &Self| store.memory_bytes() > max + max / ABOVE_PART;
         let mut looked = if may_leave && (!self.cold.rests || is_far_above(self)) { 0 } else { LOOKED_MAX };
         while self.memory_bytes() > max && cooled.len() < COOLED_MAX && bytes < COOLED_BYTES_MAX {
+            if looked == LOOKED_MAX && searches > 0 && is_far_above(self) {
+                (looked, searches) = (0, searches - 1);
+            }
             let Some(oldest) = self.oldest().filter(|_| looked < LOOKED_MAX) else {
                 self.cold.rests = true;
                 self.cold.is_full = is_far_above(self);

@@ -117,3 +117,14 @@ fn a_write_is_refused_when_nothing_is_left_that_could_leave() {
     }
     assert!(tiered.store.len() < 40 && tiered.store.memory_bytes() < BUDGET + 4 * 1024);
 }
+
+#[test]
+fn writes_are_accepted_while_stubs_far_outnumber_values() {
+    let (mut store, value) = (store_with(1, 1 << 20, Eviction::Disk), "v".repeat(10_000));
+    for n in 0..5_000 {
+        assert_eq!(run(&mut store, &op(&format!("{n}"), plain_set(), &value), T0).0, "+OK", "{n}");
+        if n % 20 == 0 {
+            store.cool(true);
+        }
+    }
+}
