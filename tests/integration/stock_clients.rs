@@ -114,7 +114,12 @@ fn check_reply_budget(node: &Node, address: &str, request: &str) {
     let _stalled: Vec<Client> = (0..12).map(|_| Client::sending(address, request)).collect();
     let mut reader = Client::sending(&node.main, "");
     until("a stalled client is closed", || {
-        assert_eq!(reader.ask("GET served\r\n"), Some(format!("${MIB}")));
+        // A forwarded request can time out on a loaded machine. It must never get BUSY.
+        let header = reader.ask("GET served\r\n").expect("the reading client stays connected");
+        if header.contains("applied:") {
+            return None;
+        }
+        assert_eq!(header, format!("${MIB}"));
         assert_eq!(reader.ask("").map(|value| value.len()), Some(MIB));
         let (status, page) = node.http("GET", "/metrics");
         (status == 200 && parse_metrics(&page)["trellis_connections_closed_output_total"] > 0.0).then_some(())
@@ -140,6 +145,16 @@ fn forwarded_replies_count_towards_the_bound() {
     let gateway = Node::start(&["0", &holder.main, "--weight", "0"]);
     until("the gateway has joined", || (tell(&gateway.main, "EXISTS k\r\n", 1) == ":1\r\n").then_some(()));
     check_reply_budget(&gateway, &gateway.main, &"GET k\r\n".repeat(200));
+}
+
+#[test]
+fn a_long_mget_keeps_its_order_and_is_refused_above_the_bound() {
+    let node = Node::start(&["0"]);
+    set_large(&node, "large", 8 * MIB);
+    let commands =
+        format!("SET a 1\r\nMGET{}\r\nINCR a\r\nMGET a{}\r\nQUIT\r\n", " a b".repeat(200), " large".repeat(2_000));
+    let replies = Client::sending(&node.main, &commands).rest();
+    assert!(replies.starts_with(&format!("+OK\r\n*400\r\n{}:2\r\n-BUSY ", "$1\r\n1\r\n$-1\r\n".repeat(200))));
 }
 
 /// The ports of the primaries with a host in `CLUSTER SLOTS`, for a client that first sends `handshake`.

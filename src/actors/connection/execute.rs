@@ -23,7 +23,7 @@ use crate::protocol::resp::{Args, info};
 use super::super::router::Batch;
 use super::super::topology;
 use super::transaction::{self, Incoming};
-use super::{Door, Entry, drain, login, observe, pause, pubsub};
+use super::{Door, Entry, drain, login, multi_get, observe, pause, pubsub};
 
 /// Requests waiting to go to the router together, and the commands they came from.
 #[derive(Default)]
@@ -213,7 +213,12 @@ pub(super) async fn flush(door: &Rc<Door>, entry: &Entry, run: &mut Run, out: &m
     };
     let started = now.unwrap_or_else(|| door.handles.clock.monotonic());
     let batch = Batch { requests, together, wire, level, now: started, deadline: started + REQUEST_TIMEOUT };
-    match door.front.answer(batch).await {
+    let answered = if !together && batch.requests.iter().any(|request| multi_get::needs_parts(entry, request)) {
+        Box::pin(multi_get::answer(door, entry, batch)).await
+    } else {
+        door.front.answer(batch).await
+    };
+    match answered {
         Ok(replies) => out.append_all(replies),
         Err(_) => refuse(door, Counter::Shutdown, STOPPING, count, out),
     }

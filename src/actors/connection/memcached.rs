@@ -9,7 +9,7 @@ use bytes::{Buf, BytesMut};
 use smallvec::SmallVec;
 
 use crate::base::counters::Counter;
-use crate::base::limits::{BATCH_OPS_MAX, BATCH_REPLY_BYTES_MAX, OPS_UNDER_WAY_MAX, OUTPUT_BYTES_CUT, REQUEST_TIMEOUT};
+use crate::base::limits::{OPS_UNDER_WAY_MAX, OUTPUT_BYTES_CUT, REQUEST_TIMEOUT};
 use crate::base::op::Op;
 use crate::base::reply::{BUSY, ReplyKind, ReplyRef, ReplySink, STOPPING, Wire};
 use crate::net::Stream;
@@ -23,7 +23,7 @@ use crate::protocol::resp::encode::ReplyBuf;
 use super::super::process;
 use super::super::router::Batch;
 use super::resp::{Arriving, Talk, exchange, finish};
-use super::{Door, Entry, Waits, drain, login, pause};
+use super::{Door, Entry, Waits, drain, login, multi_get, pause};
 
 impl Arriving for Decoder {
     fn held_bytes(&self) -> usize {
@@ -200,29 +200,12 @@ async fn answer(door: &Rc<Door>, entry: &Entry, requests: Vec<Request>, bytes: u
         if door.budget.is_overdrawn() { None } else { door.admission.admit(count.min(OPS_UNDER_WAY_MAX), bytes) };
     let Some(_permit) = room else { return refusals(door, Counter::Busy, BUSY, count) };
     let level = entry.session.borrow().level();
-    let clock = door.handles.clock;
-    let begun = clock.monotonic();
-    let ask = async |requests: Vec<Request>, now| {
-        let deadline = begun + REQUEST_TIMEOUT;
-        door.front.answer(Batch { requests, together: false, wire: Wire::Item, level, now, deadline }).await
-    };
-    if count <= BATCH_OPS_MAX {
-        return ask(requests, begun).await.unwrap_or_else(|_| refusals(door, Counter::Shutdown, STOPPING, count));
+    let now = door.handles.clock.monotonic();
+    let batch = Batch { requests, together: false, wire: Wire::Item, level, now, deadline: now + REQUEST_TIMEOUT };
+    if count > entry.part_size.borrow().get() {
+        return Box::pin(multi_get::in_parts(door, entry, batch, 0)).await;
     }
-    // Many keys: so many at a time that a store gets to others in between.
-    let mut answers = ReplyBuf::new(Wire::Item);
-    let mut left = requests.into_iter();
-    while left.len() > 0 {
-        if answers.copied_bytes() > BATCH_REPLY_BYTES_MAX {
-            answers.append_all(refusals(door, Counter::Busy, BUSY, left.len()));
-            break;
-        }
-        let part: Vec<Request> = left.by_ref().take(BATCH_OPS_MAX).collect();
-        let count = part.len();
-        let answered = ask(part, clock.monotonic()).await;
-        answers.append_all(answered.unwrap_or_else(|_| refusals(door, Counter::Shutdown, STOPPING, count)));
-    }
-    answers
+    door.front.answer(batch).await.unwrap_or_else(|_| refusals(door, Counter::Shutdown, STOPPING, count))
 }
 
 fn refusals(door: &Door, counter: Counter, text: &'static str, count: usize) -> ReplyBuf {

@@ -12,6 +12,7 @@ mod execute;
 mod fit;
 mod login;
 mod memcached;
+mod multi_get;
 mod native;
 mod observe;
 mod outside;
@@ -60,6 +61,7 @@ pub use outside::{Note, Outside, Wanted};
 pub use pause::hold_until_met;
 use pubsub::Listening;
 pub(crate) use reply_budget::Backlog;
+use reply_budget::BatchSize;
 pub use seat::Census;
 use seat::{Role, Seat};
 
@@ -139,6 +141,8 @@ struct Entry {
     /// Whether it holds so much that it counts towards the budget.
     is_counted: Cell<bool>,
     backlog: Rc<Backlog>,
+    /// How many keys of a multi-key read are fetched at once.
+    part_size: RefCell<BatchSize>,
     /// Wakes the task of a RESP or memcached connection. Not set for native connections.
     waker: OnceCell<Waker>,
     is_woken: Cell<bool>,
@@ -362,6 +366,7 @@ impl Handler<Accepted> for Connections {
             stalled: Cell::new(None),
             is_counted: Cell::new(false),
             backlog: Rc::new(Backlog::new(census.replies.clone())),
+            part_size: RefCell::new(BatchSize::FIRST),
             waker: OnceCell::new(),
             is_woken: Cell::new(false),
             seat,

@@ -39,7 +39,6 @@ impl ReplyBudget {
 }
 
 /// One connection's unread replies. Released when dropped.
-#[derive(Debug, Default)]
 pub(crate) struct Backlog {
     budget: Arc<ReplyBudget>,
     bytes: Cell<usize>,
@@ -99,6 +98,11 @@ impl Backlog {
             self.set(0);
         }
         must_close
+    }
+
+    /// Returns true if the node is above the hard limit and this is one of the large backlogs.
+    pub(super) fn exceeds_hard_limit(&self) -> bool {
+        self.is_counted() && self.budget.bytes.load(Relaxed) >= HARD_BYTES_MAX && self.exceeds_equal_share()
     }
 
     fn exceeds_equal_share(&self) -> bool {

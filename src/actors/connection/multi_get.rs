@@ -1,0 +1,84 @@
+//! Executes reads of many keys in parts, so that a reply counts towards the reply budget while it is being collected.
+//! Tested in `tests/integration/stock_clients.rs`.
+
+use actix::MailboxError;
+use bytes::Buf;
+
+use crate::base::counters::Counter;
+use crate::base::limits::{BATCH_REPLY_BYTES_MAX, REQUEST_TIMEOUT};
+use crate::base::reply::{ReplyKind, STOPPING};
+use crate::protocol::request::{Gather, Request};
+use crate::protocol::resp::encode::ReplyBuf;
+
+use super::super::router::Batch;
+use super::execute::refuse;
+use super::{Backlog, Door, Entry};
+
+const TOO_LARGE: &str = "BUSY the replies are too large, ask for fewer keys at a time, nothing was done";
+/// Array elements copied before other tasks get to run: at most 4 MiB, because large values are shared.
+const ELEMENTS_PER_YIELD: usize = 128;
+
+/// Returns true for an `MGET` that is too long for one part. Keys of a single partition are still read together.
+pub(super) fn needs_parts(entry: &Entry, request: &Request) -> bool {
+    matches!(request, Request::Many(Gather::Array, ops) if ops.len() > entry.part_size.borrow().get())
+        && request.partition().is_none()
+}
+
+/// Answers a RESP batch in order, executing each long `MGET` in parts.
+pub(super) async fn answer(door: &Door, entry: &Entry, batch: Batch) -> Result<ReplyBuf, MailboxError> {
+    let Batch { requests, wire, level, .. } = batch;
+    let batch_of = |requests| {
+        let now = door.handles.clock.monotonic();
+        Batch { requests, together: false, wire, level, now, deadline: now + REQUEST_TIMEOUT }
+    };
+    let mut out = ReplyBuf::new(wire);
+    let mut requests = requests.into_iter().peekable();
+    loop {
+        let short: Vec<Request> = std::iter::from_fn(|| requests.next_if(|next| !needs_parts(entry, next))).collect();
+        if !short.is_empty() {
+            out.append_all(door.front.answer(batch_of(short)).await?);
+        }
+        let Some(Request::Many(_, ops)) = requests.next() else { return Ok(out) };
+        let reads = batch_of(ops.into_iter().map(Request::One).collect());
+        push_array(&in_parts(door, entry, reads, out.remaining()).await, &mut out).await;
+    }
+}
+
+/// Appends `values` as one array, or the first error among them.
+async fn push_array(values: &ReplyBuf, out: &mut ReplyBuf) {
+    let count = values.replies();
+    if let Some(failed) = (0..count).find(|n| values.kind(*n) == Some(ReplyKind::Error)) {
+        return out.append(values, failed..failed + 1);
+    }
+    out.open_array(count);
+    for start in (0..count).step_by(ELEMENTS_PER_YIELD) {
+        out.elements(values, start..count.min(start + ELEMENTS_PER_YIELD));
+        tokio::task::yield_now().await;
+    }
+    out.close(ReplyKind::Value);
+}
+
+/// Returns one reply per request. Once the replies and the caller's `held_bytes` exceed the budget, the remaining
+/// requests get `BUSY`.
+pub(super) async fn in_parts(door: &Door, entry: &Entry, batch: Batch, held_bytes: usize) -> ReplyBuf {
+    let backlog = Backlog::new(door.handles.census.replies.clone());
+    let mut replies = ReplyBuf::new(batch.wire);
+    let mut left = batch.requests.into_iter();
+    while left.len() > 0 {
+        backlog.set(held_bytes + replies.remaining());
+        if backlog.exceeds_hard_limit() || replies.copied_bytes() > BATCH_REPLY_BYTES_MAX {
+            refuse(door, Counter::Busy, TOO_LARGE, left.len(), &mut replies);
+            break;
+        }
+        let requests: Vec<Request> = left.by_ref().take(entry.part_size.borrow().get()).collect();
+        let count = requests.len();
+        match door.front.answer(Batch { requests, now: door.handles.clock.monotonic(), ..batch }).await {
+            Ok(part) => {
+                entry.part_size.borrow_mut().adapt(count, part.remaining());
+                replies.append_all(part);
+            }
+            Err(_) => refuse(door, Counter::Shutdown, STOPPING, count, &mut replies),
+        }
+    }
+    replies
+}
