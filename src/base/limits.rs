@@ -108,8 +108,8 @@ pub const STRANGER_OUTPUT_BYTES_MAX: usize = 64 * 1024;
 /// one, each of which waits for other nodes. A client stays below it, so that its question whether the node is there is still read.
 pub const CLIENT_FRAMES_UNDER_WAY_MAX: usize = 256;
 
-/// What the connections of one data arbiter hold together, of unfinished commands and of unread replies. When it is used up, commands are
-/// refused with `BUSY` and connections with unread replies stop reading: room for 16 clients with the largest values by default.
+/// Bytes of unfinished commands on the connections of one data arbiter. When it is used up, large commands are refused
+/// with `BUSY`: room for 16 clients with the largest values by default.
 pub const CONNECTIONS_BYTES_MAX: usize = 1024 * 1024 * 1024;
 /// Replies of one client's batch beyond which the rest of it is refused.
 pub const BATCH_REPLY_BYTES_MAX: usize = OUTPUT_BYTES_MAX;
@@ -177,7 +177,7 @@ pub const CLIENT_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 pub const CLIENT_BYTES_PER_SEC_MIN: usize = 64 * 1024;
 /// A client that has replies waiting and takes none of them for this long is disconnected.
 pub const CLIENT_STALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// The same while [`CONNECTIONS_BYTES_MAX`] is used up, so that those who don't read can't keep the others out for long.
+/// The same while [`CONNECTIONS_BYTES_MAX`] or the reply budget is used up, so that those who don't read can't keep the others out for long.
 pub const CLIENT_STALL_PRESSED: Duration = Duration::from_secs(5);
 
 /// Keys one expiry turn looks at, per store.

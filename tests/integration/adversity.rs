@@ -140,6 +140,8 @@ fn the_replies_to_one_batch_are_bounded_and_the_rest_of_it_is_refused() {
     }
     sets.extend_from_slice(b"ECHO done\r\n");
     answered(&sets, b"done\r\n");
+    // Small replies let the batch size grow, so that the next commands form one batch.
+    answered(&[&b"PING\r\n".repeat(100)[..], b"ECHO done\r\n"].concat(), b"done\r\n");
     let (bytes, tail) = answered(&[&b"KEYS *\r\n".repeat(12)[..], b"ECHO done\r\n"].concat(), b"done\r\n");
     let one = 500 * KEY_BYTES;
     assert!(bytes > REPLIES_BYTES_MAX && bytes < REPLIES_BYTES_MAX + 2 * one, "{bytes} bytes");
