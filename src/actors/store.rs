@@ -73,6 +73,8 @@ pub struct StoreActor {
     sovereign: bool,
     /// [`View::lost_bootstrap`] of the last view.
     lost_bootstrap: Option<u64>,
+    /// The task that reads demoted values from the cold store. They look like garbage until it ends.
+    reloading: Option<tokio::task::JoinHandle<()>>,
     counters: Counters,
     expiry_late_ms: u64,
     /// Who wants to hear what happens to keys.
@@ -120,6 +122,7 @@ impl StoreActor {
             replicated: false,
             sovereign: false,
             lost_bootstrap: None,
+            reloading: None,
             counters: Counters::default(),
             expiry_late_ms: 0,
             audience: None,

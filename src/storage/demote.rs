@@ -36,4 +36,17 @@ impl Store {
         }
         offloaded
     }
+
+    /// Handles a demoted key that the winning cluster lacks. Returns the entry to replicate, versioned just above the
+    /// cluster's GC watermark so that any later write wins. A cache drops the key, since the peer may have evicted it.
+    pub(crate) fn adopt_demoted(&mut self, key: &[u8], version: Version, now: UnixMs) -> Option<Entry> {
+        let mut entry = self.peek_owned(key).filter(|entry| entry.version == version)?;
+        if self.evicting() && self.config.eviction.evicts() {
+            self.outlive(key, version);
+            return None;
+        }
+        entry.version.time = self.table(Partition::of(key)).settled.guard.time + 1;
+        self.restore(key, &entry, now);
+        Some(entry)
+    }
 }

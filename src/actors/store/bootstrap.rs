@@ -25,7 +25,7 @@ impl StoreActor {
         let now = self.clock.unix_ms();
         let offloaded = self.core.partitions().flat_map(|partition| self.core.demote(partition, now)).collect();
         if let Some(cold) = self.keeper.as_ref().and_then(|keeper| keeper.cold.clone()) {
-            actix::spawn(reload(offloaded, cold, ctx.address()));
+            self.reloading = Some(actix::spawn(reload(offloaded, cold, ctx.address())));
         }
     }
 }
@@ -39,6 +39,8 @@ async fn reload(offloaded: Vec<Offloaded>, cold: ColdStore, store: Addr<StoreAct
             *value = stored;
             // This fails only when the node is stopping.
             let _ = store.send(Merge(vec![(0, Record::Known { key, entry, answered: None })])).await;
+        } else {
+            tracing::error!("cannot read an offloaded value; its key is dropped");
         }
     }
 }

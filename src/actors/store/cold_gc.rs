@@ -79,7 +79,8 @@ impl Handler<LogSynced> for StoreActor {
     fn handle(&mut self, LogSynced { result, last }: LogSynced, ctx: &mut Self::Context) {
         let mut garbage = std::mem::take(&mut self.cold_gc.garbage);
         self.cold_gc.garbage_bytes = 0;
-        let Some(cold) = self.cold_store().filter(|cold| result.is_ok() && !cold.is_failed()) else {
+        let is_reloading = self.reloading.as_ref().is_some_and(|task| !task.is_finished());
+        let Some(cold) = self.cold_store().filter(|cold| result.is_ok() && !is_reloading && !cold.is_failed()) else {
             return self.abort_scan();
         };
         // Repair may have restored a version meanwhile.

@@ -10,6 +10,7 @@ use super::{
 use crate::base::entry::BodyRef;
 use crate::base::level::Level;
 use crate::base::slot::Partition;
+use crate::cluster::settle::News;
 use crate::protocol::native::PartitionDigest;
 use crate::protocol::resp::encode::ReplyBuf;
 
@@ -124,7 +125,11 @@ impl Handler<Outlive> for StoreActor {
         for (key, version) in &keys {
             // What is deleted here they lack already; stamped anew, it would go before what has been written meanwhile.
             let lives = self.core.peek(key).is_some_and(|entry| entry.as_of(now).body != BodyRef::Tombstone);
-            if lives && news.contains(*version, self.core.origin()) {
+            if lives && news == News::Everything {
+                if let Some(entry) = self.core.adopt_demoted(key, *version, now) {
+                    out.entry(0, key, entry.as_ref(), None, None);
+                }
+            } else if lives && news.contains(*version, self.core.origin()) {
                 self.core.restamp(key, *version, now, &mut |key, entry| out.entry(0, key, entry, None, None));
             } else {
                 self.core.outlive(key, *version);

@@ -88,9 +88,10 @@ impl Planner {
     /// The reply to a peer's poll. `drained` says whether the peer has acknowledged everything queued for it.
     pub(crate) fn backlog_of(&self, view: &View, peer: PeerIx, drained: bool) -> Backlog {
         Backlog {
-            missed: self.catch_up.missed_by.get(&peer).copied().unwrap_or_default(),
+            // A repair cannot complete while the disk here refuses writes, so the peer must not wait for one.
+            missed: self.catch_up.missed_by.get(&peer).filter(|_| self.keeps).copied().unwrap_or_default(),
             drained: drained && view.may_answer(peer),
-            behind: view.standby.is_held() || self.catch_up.is_behind(),
+            behind: view.standby.is_held() || !self.keeps || self.catch_up.is_behind(),
         }
     }
 

@@ -1,7 +1,8 @@
 //! Decides when a store that may not evict can advance its GC watermark although a replica is down.
 //!
-//! The live holders must intersect every write quorum. After a fresh repair with each of them, this node has every
-//! write that a quorum acknowledged up to the watermark, so a key that it lacks was deleted or never acknowledged.
+//! The live holders must be a majority, so that only one side of a partition collects. After a fresh repair with each
+//! of them, this node has every write
+//! that a quorum acknowledged up to the watermark, so a key that it lacks was deleted or never acknowledged.
 
 use super::Planner;
 use crate::base::feature::Feature;
@@ -16,7 +17,7 @@ impl Planner {
         let is_allowed = self.keeps
             && route.holders.contains(&view.me)
             && route.replicas().any(|peer| !view.may_answer(peer))
-            && 2 * live_holders().filter(|peer| route.owners.contains(peer)).count() >= route.owners.len()
+            && 2 * live_holders().filter(|peer| route.owners.contains(peer)).count() > route.owners.len()
             && 2 * live_holders().count() >= route.holders.len() + route.returning.len()
             && !view.is_in_minority()
             && view.supports(Feature::Horizons);
