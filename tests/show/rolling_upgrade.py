@@ -4,6 +4,9 @@
 Each node restarts by its original command, so the first has no seed. Two nodes are upgraded and rolled back, then all
 three are upgraded. After each restart both versions of trellis-cli are run against every node. Any lost acknowledged
 write or increment fails the run.
+
+The first node is upgraded last by default. With `--order 0 1 2` the memory-only run can fail: members of version 0.1.0
+probe its address too rarely to find it before it bootstraps an empty cluster.
 """
 
 import argparse
@@ -27,7 +30,7 @@ from cluster import Node, eventually, free_port, met
 
 COUNTERS = 20
 # The first node is not rolled back: without a seed or a data directory, version 0.1.0 serves before it has caught up.
-STEPS = [(1, "new"), (2, "new"), (2, "old"), (1, "old"), (0, "new"), (1, "new"), (2, "new")]
+ROLLBACK = [(1, "new"), (2, "new"), (2, "old"), (1, "old")]
 
 
 @contextlib.contextmanager
@@ -94,8 +97,8 @@ def wait_until_safe(nodes):
     eventually(lambda: all(met(n, nodes) and n.status(10)["safe_to_stop"] for n in nodes), "safe to stop", 90, 0.1)
 
 
-def restart_all(nodes, writers, binaries):
-    for index, version in STEPS:
+def restart_all(nodes, writers, binaries, order):
+    for index, version in ROLLBACK + [(index, "new") for index in order]:
         goals = [(writer, writer.increments + 5 * COUNTERS) for writer in writers]
         eventually(lambda goals=goals: all(w.increments >= goal for w, goal in goals), "writes on every node", 60)
         wait_until_safe(nodes)
@@ -110,7 +113,7 @@ def restart_all(nodes, writers, binaries):
                 check_cli(binary, node)
 
 
-def upgrade(binaries, on_disk):
+def upgrade(binaries, order, on_disk):
     say("with data directories" if on_disk else "memory only")
     nodes, stopped = [], threading.Event()
     os.environ["TRELLIS_BIN"] = binaries["old"]
@@ -122,7 +125,7 @@ def upgrade(binaries, on_disk):
             wait_until_safe(nodes)
             writers = [Writer(node) for node in nodes]
             running = [pool.submit(writer.run, stopped) for writer in writers]
-            restart_all(nodes, writers, binaries)
+            restart_all(nodes, writers, binaries, order)
             stopped.set()
             for writer, task in zip(writers, running):
                 task.result()
@@ -142,10 +145,12 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     for version in ("old", "new"):
         parser.add_argument(f"--{version}", required=True, help=f"the {version} trellis, with trellis-cli beside it")
-    binaries = vars(parser.parse_args())
+    parser.add_argument("--order", type=int, nargs=3, choices=range(3), default=[1, 2, 0], help="order of the upgrade")
+    options = parser.parse_args()
+    binaries, order = {"old": options.old, "new": options.new}, options.order
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     for on_disk in (False, True):
-        stage.part(upgrade, binaries, on_disk)
+        stage.part(upgrade, binaries, order, on_disk)
     stage.finish()
 
 
