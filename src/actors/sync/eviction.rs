@@ -8,6 +8,7 @@ use crate::actors::store::{SetAges, Superseded};
 use crate::base::feature::Feature;
 use crate::base::hlc::Version;
 use crate::base::slot::Partition;
+use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::settle::is_witness;
 use crate::protocol::native::{Answer, Ask, Key, Message, frame};
 
@@ -46,12 +47,17 @@ impl Session {
             && !self.copied.borrow().contains(partition)
     }
 
-    /// Ends the first copy of a partition by adopting the peer's eviction order.
-    pub(super) async fn finish_copy(&self, partition: Partition) -> Result<(), Ended> {
-        if !self.is_first_copy(partition) {
-            return Ok(());
-        }
-        self.copied.borrow_mut().insert(partition);
+    /// The partitions for which [`Self::is_first_copy`] holds. They are repaired even if their digests are equal, because
+    /// entries loaded from disk are evicted in the wrong order until they have their ages. Fails while it is unknown
+    /// whether the peer can send those.
+    pub(super) fn first_copies(&self, among: PartitionSet) -> Result<PartitionSet, Ended> {
+        let partitions: PartitionSet = among.iter().filter(|partition| self.is_first_copy(*partition)).collect();
+        let features = self.view.peer(self.line.peer()).and_then(|peer| self.view.features.get(&peer.member));
+        if partitions.is_empty() || features.is_some() { Ok(partitions) } else { Err(Ended) }
+    }
+
+    /// Adopts the peer's eviction order of a partition.
+    pub(super) async fn copy_ages(&self, partition: Partition) -> Result<(), Ended> {
         if !self.view.peer_supports(self.line.peer(), Feature::SharedReads) || injected_bug!(UnsharedReads) {
             return Ok(());
         }

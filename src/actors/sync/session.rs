@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use actix::prelude::*;
-use futures_util::{StreamExt, TryStreamExt};
+use futures_util::StreamExt;
 use tokio::sync::Semaphore;
 
 use super::bring::Bring;
@@ -107,10 +107,6 @@ impl Session {
         let mut found = Found { end: SessionEnd { failed: partitions, ..SessionEnd::default() }, ..Found::default() };
         // Who ends early has not compared what is left in `failed`.
         let _ = self.bring_together(partitions, &mut found).await;
-        let equal = found.compared.iter().filter(|(_, came_to)| !came_to.incomplete);
-        let copies = equal.map(|(partition, _)| self.finish_copy(*partition));
-        // Without the ages a partition is complete all the same.
-        let _ = futures_util::stream::iter(copies).buffer_unordered(PARTITIONS_AT_ONCE).try_collect::<()>().await;
         let took = self.clock.uptime().saturating_sub(begun);
         found.end.took_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
         found.end.refused |= !found.agreed;
@@ -119,6 +115,7 @@ impl Session {
     }
 
     async fn bring_together(&self, partitions: PartitionSet, found: &mut Found) -> Result<(), Ended> {
+        let first_copies = self.first_copies(partitions)?;
         let mut apart = partitions;
         for width in WIDTHS {
             if !apart.is_empty() && (width == WIDTHS[0] || apart.count() > 1) {
@@ -127,6 +124,7 @@ impl Session {
                 found.agreed |= agreed;
             }
         }
+        apart = apart.union(&first_copies);
         for partition in partitions.difference(&apart).iter() {
             self.line.count(Counter::SyncsEqual, 1);
             found.equal(partition);
@@ -154,7 +152,8 @@ impl Session {
         found.end.failed = answered;
         found.end.put_off = found.end.put_off.union(&refused);
         found.end.refused = !refused.is_empty();
-        let (equal, differ): (Vec<Pair>, Vec<Pair>) = pairs.into_iter().partition(Pair::is_equal);
+        let (equal, differ): (Vec<Pair>, Vec<Pair>) =
+            pairs.into_iter().partition(|pair| pair.is_equal() && !self.is_first_copy(pair.partition));
         self.line.count(Counter::SyncsEqual, equal.len());
         equal.iter().for_each(|pair| found.equal(pair.partition));
         let sessions = differ.into_iter().map(async |pair| {
@@ -237,10 +236,15 @@ impl Session {
             evicts: self.evicts,
             evicted: (ours.evicted, theirs.evicted),
         };
+        let is_first_copy = self.is_first_copy(partition);
+        if is_first_copy {
+            self.copy_ages(partition).await?;
+        }
+        let has_horizon = ours.evicted > Version::ZERO && is_witness(&self.view, partition, self.view.me);
         let rules = RepairRules {
             standing,
             peer_is_witness: is_witness(&self.view, partition, self.line.peer()),
-            backfills: self.is_first_copy(partition) && !is_witness(&self.view, partition, self.view.me),
+            backfills: is_first_copy && !has_horizon,
         };
         let takes_over = theirs.settled > ours.settled;
         if takes_over {
@@ -256,7 +260,27 @@ impl Session {
             pace: &self.pace,
         };
         bring.level_floors(ours.floor, theirs.floor).await?;
-        let scope = Scope { salt: self.salt(), above: rules.compared_above() };
+        let mut came_to = self.walk(&bring, agreed).await?;
+        if !came_to.incomplete && is_first_copy {
+            store.send(store::RaiseHorizon(partition, rules.peer_horizon())).await?;
+            if came_to.differing > 0 {
+                self.copy_ages(partition).await?;
+            }
+            self.copied.borrow_mut().insert(partition);
+        }
+        // What is promised to a coordinator is not here yet. It would pass for deleted.
+        if takes_over && !came_to.incomplete {
+            came_to.adopted = true;
+            let partitions = [partition].into_iter().collect();
+            store.send(store::Settle { partitions, up_to: theirs.settled }).await?;
+        }
+        Ok(came_to)
+    }
+
+    /// Finds and repairs the keys that differ.
+    async fn walk(&self, bring: &Bring<'_>, agreed: bool) -> Result<Compared, Ended> {
+        let (partition, store) = (bring.partition, self.local.store_of(bring.partition));
+        let scope = Scope { salt: self.salt(), above: bring.rules.compared_above() };
         let mut walk = Walk::new(scope);
         let mut came_to = Compared::default();
         while let Some(job) = walk.next_job() {
@@ -275,16 +299,6 @@ impl Session {
             let digests =
                 store.send(store::Digests { partitions: [partition].into_iter().collect(), recent: true }).await?;
             came_to.incomplete |= digests.iter().any(|(_, digest)| digest.evicted > Version::ZERO);
-        }
-        if !came_to.incomplete && self.is_first_copy(partition) {
-            store.send(store::RaiseHorizon(partition, rules.peer_horizon())).await?;
-            self.finish_copy(partition).await?;
-        }
-        // What is promised to a coordinator is not here yet. It would pass for deleted.
-        if takes_over && !came_to.incomplete {
-            came_to.adopted = true;
-            let partitions = [partition].into_iter().collect();
-            store.send(store::Settle { partitions, up_to: theirs.settled }).await?;
         }
         Ok(came_to)
     }
