@@ -33,9 +33,13 @@ impl SyncActor {
         for peer in self.planner.polls(&self.view, standby) {
             let (line, view) = (Line::new(peer, self.replication.clone(), self.counters.clone()), self.view.clone());
             let reply = async move { poll(&line, &view).await };
-            ctx.spawn(reply.into_actor(self).map(move |backlog, sync, _| {
+            ctx.spawn(reply.into_actor(self).map(move |backlog, sync, ctx| {
                 let now = sync.clock.unix_ms();
                 sync.planner.polled(standby, peer, backlog, now);
+                if sync.live.memory_bytes_max() > 0 && sync.live.evicts() {
+                    sync.planner.resynchronise_missed(&sync.view);
+                    sync.act(ctx);
+                }
                 sync.planner.update_standby(&sync.view, now);
             }));
         }

@@ -122,10 +122,32 @@ impl Planner {
         };
         (source.failing_since, source.behind) = (None, backlog.behind);
         if source.drained != Some(true) {
-            let missed = source.missed.union(&backlog.missed).intersection(&self.held);
+            let missed = source.missed.union(&backlog.missed).intersection(&self.held.union(&self.kept));
             (source.missed, source.drained) = (missed, Some(backlog.drained));
             if backlog.drained {
                 self.diverged(peer, &missed);
+            }
+        }
+    }
+
+    /// For a cache: withdraws the claim on partitions in which all other holders, a majority, report missed writes, and
+    /// copies them again as after a restart. The cache has missed reads too, so it would evict hot keys to make room
+    /// for the writes, and its horizon would then invalidate those keys on the other replicas.
+    pub(crate) fn resynchronise_missed(&mut self, view: &View) {
+        let held = self.held;
+        for partition in held.intersection(&view.owned()).iter() {
+            let route = view.route(partition);
+            let others = || route.holders.iter().filter(|peer| **peer != view.me);
+            let is_ahead = |peer| {
+                self.catch_up
+                    .sources
+                    .get(peer)
+                    .is_some_and(|source| !source.behind && source.missed.contains(partition))
+            };
+            if 2 * others().count() > route.owners.len() && others().all(is_ahead) {
+                self.held.remove(partition);
+                self.kept.insert(partition);
+                self.pairs.forget(partition);
             }
         }
     }
@@ -151,7 +173,7 @@ impl Planner {
     fn update_sources(&mut self, view: &View) {
         let mut previous = std::mem::take(&mut self.catch_up.sources);
         for (peer, details) in view.others().filter(|(peer, _)| view.may_answer(*peer)) {
-            let shared = details.member.held_now().intersection(&self.held);
+            let shared = details.member.held_now().intersection(&view.claimed());
             if !shared.is_empty() {
                 let source = previous.remove(&peer).unwrap_or_default();
                 self.catch_up.sources.insert(peer, Source { missed: source.missed.intersection(&shared), ..source });
