@@ -1,5 +1,5 @@
 //! Prints the figures of `docs/adr/0002-placement.md`: balance, moves on a join and a leave, build times.
-//! `cargo run --release --example ring_figures`. Deterministic but for the times. Asserts nothing; `src/cluster/ring/tests.rs` does.
+//! `cargo run --release --features experiments --example ring_figures`. Deterministic but for the times. Asserts nothing; `src/cluster/ring/tests.rs` does.
 
 use std::time::Instant;
 

@@ -1,5 +1,5 @@
 //! What a cluster of 10, 100 and 1000 members costs each of them: the figures of the section on scale in `docs/BENCHMARKS.md`.
-//! `cargo run --release --example scale`. Rings and memberships are the real ones; gossip runs on a simulated network without loss. Deterministic but for
+//! `cargo run --release --features experiments --example scale`. Rings and memberships are the real ones; gossip runs on a simulated network without loss. Deterministic but for
 //! the times. Asserts nothing.
 
 use std::cmp::Reverse;

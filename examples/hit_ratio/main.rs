@@ -1,5 +1,5 @@
 //! Prints how often the store finds what it is asked for by each eviction policy, next to exact LRU, S3-FIFO and W-TinyLFU: the table of
-//! `docs/adr/0021-lfu.md`. `cargo run --release --example hit_ratio`, some minutes. Deterministic; `src/storage/tests/eviction.rs` asserts the gist.
+//! `docs/adr/0021-lfu.md`. `cargo run --release --features experiments --example hit_ratio`, some minutes. Deterministic; `src/storage/tests/eviction.rs` asserts the gist.
 //!
 //! As a check on all of them, for loads by Zipf's law it says what theory does: hits of LRU by Che's approximation ("Hierarchical Web Caching
 //! Systems", 2002), and the most that is possible without knowing the future, which is to keep the most popular keys.
