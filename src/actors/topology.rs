@@ -23,8 +23,6 @@ pub(super) enum Client {
     NodeRedis {
         connection_id: u64,
     },
-    /// Takes a node's role from its position in a range, but routes to the first node that has a host.
-    Ioredis,
     /// Keeps the first role that it sees for each node.
     RedisPy,
     Other,
@@ -33,9 +31,7 @@ pub(super) enum Client {
 impl Client {
     /// Identifies the library by the names that it sets when it connects.
     pub(super) fn of(session: &Session) -> Self {
-        let (_, name) = session.client();
         match session.lib_name() {
-            _ if name.starts_with(b"ioredis-cluster(") => Self::Ioredis,
             library if library.starts_with(b"node-redis") => Self::NodeRedis { connection_id: session.id() },
             library if library.starts_with(b"redis-py") => Self::RedisPy,
             _ => Self::Other,
@@ -48,26 +44,10 @@ impl Client {
             Self::NodeRedis { connection_id } => {
                 topology(view, slots::with_one_primary(ranges, view.me, remix(connection_id)))
             }
-            Self::Ioredis => with_hostless_primaries(topology(view, ranges)),
             Self::RedisPy => topology(view, slots::all_introduced(slots::evened(ranges))),
             Self::Other => topology(view, slots::introduced(slots::evened(ranges))),
         }
     }
-}
-
-/// Puts an entry without a host before every coordinator but one. ioredis skips that entry, so it counts the coordinator
-/// as a replica and still routes to it. In Redis an empty host means the host that was asked, so the entry is this node.
-fn with_hostless_primaries(mut topology: Topology) -> Topology {
-    let Some(me) = topology.nodes.get(topology.me).cloned() else { return topology };
-    let hostless = topology.nodes.len();
-    topology.nodes.push(Node { host: String::new(), ..me });
-    let primary = topology.ranges.iter().find_map(|range| range.serving.first().copied());
-    for range in &mut topology.ranges {
-        if range.serving.first().is_some_and(|coordinator| Some(*coordinator) != primary) {
-            range.serving.insert(0, hostless);
-        }
-    }
-    topology
 }
 
 /// The answer.

@@ -48,14 +48,13 @@ async function nodeRedisTotals(client) {
   return counts;
 }
 
-// ioredis leaves it to the application to ask every primary.
+// ioredis sends commands without keys to one node.
 async function ioredisTotals(scaleReads) {
   const client = new Redis.Cluster([address], { scaleReads });
   const readable = await countReadable(client, await client.keys("*"));
-  const sum = async (count) => (await Promise.all(client.nodes("master").map(count))).reduce((a, b) => a + b, 0);
-  const size = await sum((node) => node.dbsize());
-  const listed = await sum(async (node) => (await node.keys("*")).length);
-  const scanned = await sum((node) => countScanned(node.scanStream()));
+  const size = await client.dbsize();
+  const listed = (await client.keys("*")).length;
+  const scanned = await countScanned(client.nodes()[0].scanStream());
   client.disconnect();
   return [size, listed, scanned, readable];
 }

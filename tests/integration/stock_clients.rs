@@ -174,11 +174,10 @@ fn cluster_clients_find_one_primary_and_every_connection_sees_all_keys() {
     until("a plain client sees every coordinator", || (primaries(&nodes[0], "PING").len() == 3).then_some(()));
     let writes: String = (0..100).map(|n| format!("SET k{n} v\r\n")).collect();
     assert_eq!(tell(&nodes[0].main, &format!("TRELLIS CONSISTENCY all\r\n{writes}"), 101), "+OK\r\n".repeat(101));
-    for handshake in ["CLIENT SETINFO LIB-NAME node-redis", "CLIENT SETNAME ioredis-cluster(refresher)"] {
-        assert_eq!(primaries(&nodes[0], handshake).len(), 1, "{handshake}");
-        let commands = format!("{handshake}\r\nCLUSTER SLOTS\r\nREADONLY\r\nDBSIZE\r\nQUIT\r\n");
-        assert!(Client::sending(&nodes[0].main, &commands).rest().ends_with(":100\r\n+OK\r\n"), "{handshake}");
-    }
+    let handshake = "CLIENT SETINFO LIB-NAME node-redis";
+    assert_eq!(primaries(&nodes[0], handshake).len(), 1, "{handshake}");
+    let commands = format!("{handshake}\r\nCLUSTER SLOTS\r\nREADONLY\r\nDBSIZE\r\nQUIT\r\n");
+    assert!(Client::sending(&nodes[0].main, &commands).rest().ends_with(":100\r\n+OK\r\n"));
 }
 
 #[tokio::test]

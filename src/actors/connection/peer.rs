@@ -278,19 +278,7 @@ async fn answer(door: &Rc<Door>, entry: &Rc<Entry>, id: u64, ask: Ask<'_>, paylo
             Ok(ours) => reply(Answer::Membership(&ours)),
             Err(_) => reply(Answer::Failed(STOPPING)),
         },
-        Ask::Entries(keys) => {
-            let have: Vec<Version> = keys.iter().map(|(_, have)| *have).collect();
-            let key = |(Key(key), _): &(Key<'_>, Version)| frame::share(payload, key);
-            match handles.local.peek(keys.iter().map(key).collect()).await {
-                Ok(Ok(held)) => {
-                    let mut holdings: Vec<_> = have.iter().zip(&held).map(holding).collect();
-                    holdings.truncate(fit::page(&holdings, fit::ENTRIES_BYTES_TARGET));
-                    reply(Answer::Entries(holdings));
-                }
-                Ok(Err(store::Unread)) => reply(Answer::Failed("ERR values can't be fetched from disk now")),
-                Err(Gone) => reply(Answer::Failed(STOPPING)),
-            }
-        }
+        Ask::Entries(keys) => entries(door, &keys, payload, &reply).await,
         Ask::Survey { ballot, keys, requests } => match survey(door, payload, (ballot, &keys), &requests).await {
             Ok(store::Surveyed { held, answered, known, .. }) => {
                 let answered = answered.iter().map(|(request, outcome)| {
@@ -339,6 +327,21 @@ async fn answer(door: &Rc<Door>, entry: &Rc<Entry>, id: u64, ask: Ask<'_>, paylo
             compare::answer(door, entry, ask, payload, &reply).await;
         }
         about_keys => about(door, about_keys, payload, &reply).await,
+    }
+}
+
+/// Replies with the entries that differ from the asker's versions.
+async fn entries(door: &Door, keys: &[(Key<'_>, Version)], payload: &Bytes, reply: &impl Fn(Answer<'_>)) {
+    let have: Vec<Version> = keys.iter().map(|(_, have)| *have).collect();
+    let key = |(Key(key), _): &(Key<'_>, Version)| frame::share(payload, key);
+    match door.handles.local.peek(keys.iter().map(key).collect()).await {
+        Ok(Ok(held)) => {
+            let mut holdings: Vec<_> = have.iter().zip(&held).map(holding).collect();
+            holdings.truncate(fit::page(&holdings, fit::ENTRIES_BYTES_TARGET));
+            reply(Answer::Entries(holdings));
+        }
+        Ok(Err(store::Unread)) => reply(Answer::Failed("ERR values can't be fetched from disk now")),
+        Err(Gone) => reply(Answer::Failed(STOPPING)),
     }
 }
 

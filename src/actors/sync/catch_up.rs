@@ -17,26 +17,40 @@ use crate::protocol::native::{Answer, Ask, Message as Native, frame};
 /// How long a reply waits for the asker to acknowledge queued writes.
 const DRAIN_MAX: Duration = Duration::from_millis(250);
 
+/// Time for a cache in standby to hear from all replicas and decide what to resynchronise.
+const REPAIR_DELAY: Duration = Duration::from_secs(1);
+
 /// Asks which writes a peer has missed.
 #[derive(Message)]
 #[rtype(result = "Backlog")]
 pub(crate) struct AskBacklog(pub(crate) PeerIx);
 
 impl SyncActor {
+    /// How long repair must still wait. Before [`REPAIR_DELAY`] is over it could apply this cache's horizon to hot keys.
+    pub(super) fn repair_delay(&self) -> Option<Duration> {
+        self.view.standby.current().filter(|_| self.is_cache())?;
+        REPAIR_DELAY
+            .checked_sub(self.standby_since.map_or(Duration::ZERO, |since| self.clock.uptime().saturating_sub(since)))
+    }
+
     /// Polls the other replicas if this node is in standby.
     pub(super) fn catch_up(&mut self, ctx: &mut Context<Self>) {
         // A suspended machine sees no gap in its monotonic clock, only the correction that follows.
         if std::mem::replace(&mut self.clock_moved_ms, self.clock.moved_ms()) != self.clock_moved_ms {
             self.view.standby.begin();
         }
-        let Some(standby) = self.view.standby.current() else { return };
+        let Some(standby) = self.view.standby.current() else {
+            self.standby_since = None;
+            return;
+        };
+        self.standby_since.get_or_insert(self.clock.uptime());
         for peer in self.planner.polls(&self.view, standby) {
             let (line, view) = (Line::new(peer, self.replication.clone(), self.counters.clone()), self.view.clone());
             let reply = async move { poll(&line, &view).await };
             ctx.spawn(reply.into_actor(self).map(move |backlog, sync, ctx| {
                 let now = sync.clock.unix_ms();
                 sync.planner.polled(standby, peer, backlog, now);
-                if sync.live.memory_bytes_max() > 0 && sync.live.evicts() {
+                if sync.is_cache() {
                     sync.planner.resynchronise_missed(&sync.view);
                     sync.act(ctx);
                 }

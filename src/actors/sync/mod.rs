@@ -120,6 +120,8 @@ pub struct SyncActor {
     /// The total clock correction, and the standby, at the last tick.
     clock_moved_ms: i64,
     last_standby: Option<u64>,
+    /// The uptime at which the node entered standby.
+    standby_since: Option<Duration>,
     /// The last look before this node goes is under way.
     departing: bool,
     /// One of all sessions moves much at a time.
@@ -156,12 +158,17 @@ impl SyncActor {
             looks: 0,
             clock_moved_ms: clock.moved_ms(),
             last_standby: None,
+            standby_since: None,
             departing: false,
             pace: Rc::new(Semaphore::new(1)),
             copied: Rc::default(),
             gc: quorum_gc::QuorumGc::default(),
             counters: Rc::default(),
         }
+    }
+
+    fn is_cache(&self) -> bool {
+        self.live.memory_bytes_max() > 0 && self.live.evicts()
     }
 
     fn look(&mut self, ctx: &mut Context<Self>) {
@@ -216,7 +223,7 @@ impl SyncActor {
                     line: Line::new(peer, self.replication.clone(), self.counters.clone()),
                     clock: self.clock,
                     local: self.local.clone(),
-                    evicts: self.live.memory_bytes_max() > 0 && self.live.evicts(),
+                    evicts: self.is_cache(),
                     foreign: self.planner.foreign(),
                     holds: self.view.held_by(peer),
                     marks: self.view.marks(&partitions),
@@ -224,13 +231,17 @@ impl SyncActor {
                     view: self.view.clone(),
                     copied: self.copied.clone(),
                 };
-                let (me, local) = (ctx.address(), self.local.clone());
+                let (me, local, delay) = (ctx.address(), self.local.clone(), self.repair_delay());
                 actix::spawn(async move {
+                    if let Some(delay) = delay {
+                        tokio::time::sleep(delay).await;
+                    }
                     local.hand_over(peer, HANDOVER_FIRST_MAX).await;
                     let report = |repair| local.replications.iter().for_each(|sender| sender.do_send(repair));
                     report(Repair::Started(peer));
                     let (compared, end) = session.run(partitions).await;
-                    report(Repair::Finished(peer, compared.iter().map(|(partition, _)| *partition).collect()));
+                    let complete = compared.iter().filter(|(_, outcome)| !outcome.incomplete);
+                    report(Repair::Finished(peer, complete.map(|(partition, _)| *partition).collect()));
                     me.do_send(SessionOver { peer, compared, end });
                 });
             }
@@ -293,7 +304,8 @@ impl Handler<Visit> for SyncActor {
     type Result = MessageResult<Visit>;
 
     fn handle(&mut self, visit: Visit, _: &mut Self::Context) -> Self::Result {
-        MessageResult(self.planner.visited(&self.view, &visit.node, visit.partitions, self.clock.unix_ms()))
+        let partitions = if self.repair_delay().is_some() { PartitionSet::EMPTY } else { visit.partitions };
+        MessageResult(self.planner.visited(&self.view, &visit.node, partitions, self.clock.unix_ms()))
     }
 }
 

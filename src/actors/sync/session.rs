@@ -219,7 +219,8 @@ impl Session {
         let pair = |((partition, ours), theirs): ((Partition, PartitionDigest), Option<PartitionDigest>)| {
             let mut theirs = theirs?;
             // A watermark that was set without this node is the only record of the deletes that it missed.
-            let is_binding = theirs.settled.is_horizon() && is_witness(&self.view, partition, self.line.peer());
+            let is_binding = theirs.settled.is_horizon()
+                && (self.holds.contains(partition) || is_witness(&self.view, partition, self.line.peer()));
             if !(is_binding || agreed && self.holds.contains(partition)) {
                 theirs.settled = theirs.settled.min(ours.settled);
             }
@@ -243,7 +244,7 @@ impl Session {
         let has_horizon = ours.evicted > Version::ZERO && is_witness(&self.view, partition, self.view.me);
         let rules = RepairRules {
             standing,
-            peer_is_witness: is_witness(&self.view, partition, self.line.peer()),
+            peer_is_witness: agreed && is_witness(&self.view, partition, self.line.peer()),
             backfills: is_first_copy && !has_horizon,
         };
         let takes_over = theirs.settled > ours.settled;
@@ -282,7 +283,11 @@ impl Session {
         let (partition, store) = (bring.partition, self.local.store_of(bring.partition));
         let scope = Scope { salt: self.salt(), above: bring.rules.compared_above() };
         let mut walk = Walk::new(scope);
-        let mut came_to = Compared::default();
+        // With different routes the peer may no longer be a holder, so its horizon waits for the next session.
+        let mut came_to = Compared {
+            incomplete: self.evicts && !agreed && bring.rules.standing.evicted.1 > Version::ZERO,
+            ..Compared::default()
+        };
         while let Some(job) = walk.next_job() {
             match job {
                 Job::Sums(ranges) => self.compare_sums(partition, scope, &ranges, &mut walk).await?,
