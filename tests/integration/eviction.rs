@@ -203,3 +203,24 @@ fn lfu_keeps_the_hot_set_through_restarts_in_memory() {
 fn lfu_keeps_the_hot_set_through_restarts_from_disk() {
     hot_set_survives("lfu", true);
 }
+
+#[test]
+fn invalidating_an_evicted_key_removes_the_copy_of_an_absent_replica() {
+    let mut cluster = Cluster::new("", false);
+    let commands = [("a", "DEL a#"), ("b", "GETDEL b#"), ("c", "EXPIRE c# 0"), ("d", "SET d# new XX")];
+    for (prefix, _) in commands {
+        cluster.run(0, "all", &format!("SET {prefix}# old"), 0..KEYS);
+    }
+    cluster.take_down(2, "STOP");
+    cluster.fill(TURNOVER);
+    for (_, command) in commands {
+        cluster.run(0, "quorum", command, 0..KEYS);
+    }
+    // Leaves room, so that the returning node does not evict its old values.
+    cluster.run(0, "quorum", "DEL page#", 0..TURNOVER);
+    cluster.nodes[2].signal("CONT");
+    cluster.await_complete();
+    for (prefix, command) in commands {
+        assert_eq!(cluster.count(2, "all", prefix, "old"), 0, "{command}");
+    }
+}

@@ -16,8 +16,9 @@ use std::borrow::Cow;
 use crate::base::counters::Counter;
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
+use crate::base::item::ItemAct;
 use crate::base::marks::Marks;
-use crate::base::op::{Act, Op, Renaming};
+use crate::base::op::{Act, Op, Renaming, When};
 use crate::base::reply::{ReplyRef, ReplySink};
 
 use super::ahead::Aim;
@@ -87,6 +88,17 @@ impl Store {
         mutated: &mut impl FnMut(&[u8], EntryRef<'_>),
     ) {
         let to = Target { table: aim.table as usize, key: Key { bytes: &op.key, hash: aim.hash }, now };
+        // Another replica may still have a key that this cache has evicted. Its copy must not survive the invalidation.
+        let may_be_evicted = (self.replicated && self.is_cache() && invalidates(op.act) && self.glance(to).is_none())
+            .then(|| self.tables[to.table].version(to.key));
+        self.dispatch(to, op, sink, mutated);
+        if may_be_evicted.is_some_and(|version| version == self.tables[to.table].version(to.key)) {
+            self.remove(to, mutated);
+        }
+    }
+
+    #[inline]
+    fn dispatch(&mut self, to: Target<'_>, op: &Op, sink: &mut impl ReplySink, mutated: &mut impl Mutated) {
         match op.act {
             Act::Get => self.get(to, sink),
             Act::Exists => self.presence(to, false, sink),
@@ -192,6 +204,16 @@ impl Store {
             self.journal.entry(to.key.bytes, live.entry());
             mutated(to.key.bytes, live.entry());
         }
+    }
+}
+
+/// Returns true for operations that delete or replace an existing value but may do nothing if the key is absent.
+fn invalidates(act: Act) -> bool {
+    match act {
+        Act::Delete | Act::GetDel | Act::DeleteIf { .. } | Act::Expire { .. } | Act::SetIf { .. } => true,
+        Act::Set { when, .. } => when == When::Present,
+        Act::Item(act) => matches!(act, ItemAct::Remove | ItemAct::Store | ItemAct::Count),
+        _ => false,
     }
 }
 
