@@ -137,6 +137,8 @@ impl RepairRules {
             (_, Some(_)) if self.backfills && ours < theirs && standing.ours <= standing.theirs => Difference::Wanted,
             // One side has evicted exactly the version that the other has.
             (Some(a), Some(b)) if standing.evicts && a.min(b) == a.max(b).predecessor() => Difference::Left,
+            (None, Some(theirs)) if theirs.predecessor() == standing.evicted.0 => Difference::Left,
+            (Some(ours), None) if ours.predecessor() == standing.evicted.1 => Difference::Left,
             _ => standing.difference(ours, theirs),
         }
     }

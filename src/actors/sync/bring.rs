@@ -78,6 +78,13 @@ pub(super) struct Bring<'s> {
 impl Bring<'_> {
     /// Makes both sides equal in these keys.
     pub(super) async fn together(&self, differing: Vec<Differing>) -> Result<Compared, Ended> {
+        // Full caches keep evicting different keys. Counting those would prevent them from ever being in sync.
+        let is_conflict = |key: &Differing| {
+            key.ours.is_some()
+                && key.theirs.is_some()
+                && self.rules.difference(key.ours, key.theirs) != Difference::Left
+        };
+        let only_evictions = self.rules.standing.evicts && !self.rules.backfills && !differing.iter().any(is_conflict);
         let plan = Plan::of(differing, self.rules);
         let now = self.clock.unix_ms();
         let is_old = |version: Version| version.unix_ms() + IN_FLIGHT_MS < now;
@@ -111,7 +118,7 @@ impl Bring<'_> {
         for page in plan.offered.chunks(ENTRIES_AT_ONCE) {
             self.paced(is_much, self.offer(page)).await?;
         }
-        Ok(came_to)
+        Ok(if only_evictions { Compared { pulled_old: 0, pushed_old: 0, ..came_to } } else { came_to })
     }
 
     /// Moves a page. Where there are many more, as when a partition gets another owner, this is the only one that the node moves, and after it
