@@ -4,7 +4,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tokio::time::sleep;
+use trellis::base::entry::{Body, Entry};
 use trellis::base::eviction::Eviction;
+use trellis::base::hlc::Version;
 use trellis::base::level::Level;
 
 use super::checks::{value_read, value_set};
@@ -137,6 +139,13 @@ async fn churn(load: Rc<Load>, node: Option<std::net::SocketAddr>) {
         // Errors and timeouts are expected during faults.
         let _ = tokio::join!(biased; tokio::time::timeout(Duration::from_secs(1), burst), sleep(Duration::from_millis(250)));
     }
+}
+
+/// Eviction leaves nothing, or a tombstone directly below the version that another replica has.
+pub(super) fn is_evicted(copy: &Option<Entry>, all: &[&Option<Entry>]) -> bool {
+    let Some(copy) = copy else { return true };
+    let evicted = Version { origin: copy.version.origin.wrapping_add(1), ..copy.version };
+    copy.body == Body::Tombstone && all.iter().copied().flatten().any(|other| other.version == evicted)
 }
 
 /// A read may miss, but never returns a value that an acknowledged write or delete had replaced before the read began.

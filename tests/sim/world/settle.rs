@@ -124,11 +124,9 @@ impl Run {
                 shown.iter().partition(|(view, _)| view.route(partition).owners.contains(&view.me));
             let line = |held: &[&(_, Held)]| held.iter().map(|h| format!("{:?}", h.1.entries[k])).collect::<Vec<_>>();
             // Replicas with a memory limit evict independently.
-            let copies: Vec<_> = owners
-                .iter()
-                .map(|(_, held)| &held.entries[k])
-                .filter(|copy| copy.is_some() || self.plan.memory.is_none())
-                .collect();
+            let all: Vec<_> = owners.iter().map(|(_, held)| &held.entries[k]).collect();
+            let copies: Vec<_> =
+                all.iter().filter(|copy| self.plan.memory.is_none() || !cache::is_evicted(copy, &all)).collect();
             if copies.iter().any(|copy| *copy != copies[0]) {
                 return Some(format!("replicas of {key} differ: {:?}", line(&owners)));
             }
