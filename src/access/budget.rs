@@ -1,21 +1,20 @@
-//! How many lines may be written about something that strangers can cause at will: some at once, then a few a second. Those left out are counted.
-//! Takes time as an argument. Tested below.
+//! Rate limit for log lines that unauthenticated clients can trigger. Suppressed lines are counted.
 
-/// Lines at once.
+/// Maximum burst.
 const LINES_MAX: u64 = 100;
-/// Time after which there is room for another.
+/// Refill interval for one line.
 const LINE_EVERY_MS: u64 = 100;
 
-/// See the file's head.
+/// A token bucket for log lines.
 #[derive(Debug, Default)]
 pub struct Budget {
-    /// When there will be room for all again.
+    /// When the bucket will be full again.
     full_ms: u64,
     left_out: u64,
 }
 
 impl Budget {
-    /// Whether a line may be written now: how many were not since the last.
+    /// If a line may be logged now, returns the number suppressed since the previous one.
     pub fn take(&mut self, now_ms: u64) -> Option<u64> {
         let full_ms = self.full_ms.max(now_ms) + LINE_EVERY_MS;
         if full_ms - now_ms > LINES_MAX * LINE_EVERY_MS {
@@ -32,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn noise_gets_ten_lines_a_second_and_none_is_lost_count_of() {
+    fn limits_rate_and_counts_suppressed_lines() {
         let mut budget = Budget::default();
         let (mut written, mut left_out) = (0u64, 0);
         for ms in 0..60_000 {

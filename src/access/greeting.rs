@@ -1,5 +1,5 @@
-//! How the side that dials a node gets in: it says hello, is asked who it is where the node wants to know, and is welcomed. Members prove to each
-//! other that they have a key of the cluster; clients say name and password. Never touches a socket. Tested below.
+//! The native protocol handshake: hello, optional authentication, welcome. Members prove to each other that they have a
+//! cluster key. Clients send a user name and password.
 
 use std::sync::Arc;
 
@@ -10,10 +10,10 @@ use crate::config::secrets::Secret;
 use crate::protocol::native::frame::{self, FrameError};
 use crate::protocol::native::{Hello, Message, Nonce, PREFACE, PeerHello, Proof, Proving, Welcome};
 
-/// As whom to dial.
+/// How the dialling side authenticates.
 #[derive(Clone, Debug, Default)]
 pub enum Pass {
-    /// Nobody in particular.
+    /// No credentials.
     #[default]
     None,
     /// A client with a name and a password.
@@ -25,64 +25,64 @@ pub enum Pass {
 /// A name and a password.
 #[derive(Clone, Debug)]
 pub struct Login {
-    /// The name.
+    /// The user name.
     pub user: String,
     /// The password.
     pub password: Secret,
 }
 
-/// Why there is no welcome. Nothing was asked.
+/// A failed handshake. No request was sent.
 #[derive(Debug, thiserror::Error)]
 pub enum Unwelcome {
-    /// The node says no.
+    /// The node refused the connection.
     #[error("refused: {0}")]
     Refused(String),
-    /// What answers has no key of the cluster that this node knows.
+    /// The peer did not prove that it has the cluster key.
     #[error("it does not prove that it is a member: has it the same --cluster-key-file?")]
     Unproven,
-    /// Something else than a greeting.
+    /// An unexpected message arrived.
     #[error("no welcome")]
     Strange,
-    /// An error as clients of Redis get it.
+    /// The peer replied with a RESP error.
     #[error("it answers in text: a port that speaks TLS alone (--tls-ca), or another server")]
     Text,
-    /// No frame.
+    /// An invalid frame arrived.
     #[error(transparent)]
     Frame(#[from] FrameError),
 }
 
-/// A node's welcome.
+/// The result of a successful handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Welcomed {
-    /// The node.
+    /// The node's ID.
     pub node: String,
-    /// Which life of it.
+    /// The node's incarnation.
     pub incarnation: u64,
     /// Its clock, in Unix milliseconds.
     pub now_ms: u64,
-    /// Whether it wanted to know who dials.
+    /// Whether the node required authentication.
     pub was_challenged: bool,
 }
 
-/// What comes of a frame.
+/// The action to take after a frame.
 #[derive(Debug)]
 pub enum Step {
-    /// Send this, and wait for the next.
+    /// Send these bytes and wait for the next frame.
     Send(Bytes),
-    /// Wait for the next.
+    /// Wait for the next frame.
     Wait,
-    /// It is done.
+    /// The handshake is complete.
     Done(Welcomed),
 }
 
-/// The proof of the node that accepted, until its welcome shows what it is about.
+/// The accepting node's proof, stored until the welcome that it covers arrives.
 #[derive(Debug)]
 struct Proven {
     nonces: [Nonce; 2],
     proof: Option<Proof>,
 }
 
-/// See the file's head.
+/// Handshake state of the dialling side.
 #[derive(Debug)]
 pub struct Greeting {
     pass: Pass,
@@ -91,7 +91,7 @@ pub struct Greeting {
 }
 
 impl Greeting {
-    /// Begins to greet a node of `cluster`. The bytes are to be sent first.
+    /// Starts a handshake with a node of `cluster`. Also returns the first bytes to send.
     pub fn new(pass: Pass, cluster: &str, peer: Option<PeerHello<'_>>) -> (Self, Vec<u8>) {
         let mut bytes = PREFACE.to_vec();
         frame::encode(&Message::Hello(Hello { cluster, peer }), &mut bytes);
@@ -99,10 +99,10 @@ impl Greeting {
         (Self { pass, hello, proven: None }, bytes)
     }
 
-    /// Takes a frame's payload. `nonce` draws a random number, if one is needed.
+    /// Processes a frame's payload. `nonce` must return a random value.
     ///
     /// # Errors
-    /// [`Unwelcome`]; the connection is of no use any more.
+    /// [`Unwelcome`]; the connection must be closed.
     pub fn take(&mut self, payload: &[u8], nonce: impl FnOnce() -> Nonce) -> Result<Step, Unwelcome> {
         match (frame::decode(payload)?, &self.pass) {
             (Message::Refused { reason }, _) => Err(Unwelcome::Refused(reason.to_owned())),
@@ -142,7 +142,7 @@ impl Greeting {
     }
 }
 
-/// Whether `proof` shows that who said `hello` has the key `key`; then the frames to answer with: this node's own proof, and the welcome.
+/// Verifies that the sender of `hello` has `key`. If so, returns this node's proof and welcome frames.
 pub fn welcome_member(
     keys: &ClusterKeys,
     (hello, ours): (&[u8], &Nonce),
@@ -178,7 +178,7 @@ mod tests {
         frame::cut(&mut BytesMut::from(bytes.as_ref()), 1024).unwrap().unwrap()
     }
 
-    /// A member with the first key meets one with the second; `harm` may change what the latter answers with.
+    /// Runs a handshake between two members. The closure may tamper with the reply.
     fn meet(dials: &Arc<ClusterKeys>, accepts: &ClusterKeys, harm: impl Fn(&mut Vec<u8>)) -> Result<Step, Unwelcome> {
         let (mut greeting, hello) = Greeting::new(Pass::Member(dials.clone()), "a", None);
         let asked = frame::to_bytes(&Message::Proving(Proving::Challenge([1; 16])));
@@ -198,18 +198,18 @@ mod tests {
     }
 
     #[test]
-    fn members_of_one_key_meet_and_others_do_not() {
+    fn members_must_share_a_key() {
         let (one, two) = (keys("one"), keys("two"));
         let welcomed = Welcomed { node: "b".into(), incarnation: 2, now_ms: 3, was_challenged: true };
         assert!(matches!(meet(&one, &one, |_| {}), Ok(Step::Done(found)) if found == welcomed));
         assert!(matches!(meet(&one, &two, |_| {}), Err(Unwelcome::Refused(_))));
-        // Who passes greetings on can't change whom they name.
+        // A relay cannot alter the welcome.
         let last = |answer: &mut Vec<u8>| *answer.last_mut().unwrap() += 1;
         assert!(matches!(meet(&one, &one, last), Err(Unwelcome::Unproven)));
     }
 
     #[test]
-    fn a_member_talks_to_nobody_who_proves_nothing() {
+    fn member_rejects_welcome_without_proof() {
         let (mut greeting, _) = Greeting::new(Pass::Member(keys("one")), "a", None);
         let welcome = payload(frame::to_bytes(&Message::Welcome(WELCOME)));
         assert!(matches!(greeting.take(&welcome, || [0; 16]), Err(Unwelcome::Unproven)));
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_says_who_it_is_only_when_it_is_asked() {
+    fn client_sends_credentials_only_when_challenged() {
         let login = Login { user: "ada".into(), password: "pw".to_owned().into() };
         for (pass, said) in [
             (Pass::None, Proving::Login { user: "", password: b"" }),

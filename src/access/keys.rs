@@ -1,5 +1,5 @@
-//! Keys that all members of a cluster have and nobody else: what proves a member to another, and what seals gossip. Several at a time while one
-//! takes over from another: the first is used, any is taken. Tested below.
+//! Cluster keys, which authenticate members and encrypt gossip. During rotation a node has several: it sends with the
+//! first and accepts any.
 
 use std::fmt;
 
@@ -10,17 +10,17 @@ use crate::base::id::ClusterName;
 use crate::config::secrets::{Secret, Secrets};
 use crate::protocol::native::{Nonce, Proof};
 
-/// Least length of a key as it is written: it is used without anything that would make guessing slow.
+/// Minimum key length. Keys are not stretched, so they must be too long to guess.
 const KEY_CHARS_MIN: usize = 32;
-/// Keys there may be at a time.
+/// Maximum number of configured keys.
 const KEYS_MAX: usize = 8;
 
-/// Why keys of a cluster are refused.
+/// A cluster key is too short, or there are too many.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("a key of the cluster is a line of at least {KEY_CHARS_MIN} random characters, and there are 1 to {KEYS_MAX}")]
 pub struct BadKeys;
 
-/// One key, and what is made of it.
+/// The ID and subkeys derived from one cluster key.
 pub struct ClusterKey {
     id: u32,
     links: hmac::Key,
@@ -36,18 +36,18 @@ impl ClusterKey {
         Self { id: u32::from_le_bytes(id), links: key("trellis links"), gossip: key("trellis gossip") }
     }
 
-    /// Names it without giving it away.
+    /// A public identifier for the key.
     pub fn id(&self) -> u32 {
         self.id
     }
 
-    /// What keys of datagrams are made of.
+    /// The subkey from which datagram keys are derived.
     pub fn gossip(&self) -> &hmac::Key {
         &self.gossip
     }
 }
 
-/// See the file's head.
+/// The cluster keys that a node accepts.
 pub struct ClusterKeys(Vec<ClusterKey>);
 
 impl fmt::Debug for ClusterKeys {
@@ -57,8 +57,8 @@ impl fmt::Debug for ClusterKeys {
 }
 
 impl ClusterKeys {
-    /// Those that were given; else one made of the default user's password, who may do everything anyway; else `alone`, which is random: then
-    /// nobody can join. Takes some hundredths of a second.
+    /// Uses the configured keys, or else derives one from the password of the default user, who already has full
+    /// access. That takes tens of milliseconds. With neither, uses the random key `alone`, so no node can join.
     ///
     /// # Errors
     /// [`BadKeys`].
@@ -75,7 +75,7 @@ impl ClusterKeys {
         Self(secrets.into_iter().flat_map(|secret| [key(secret), key(&secret.toggle_bom())]).collect())
     }
 
-    /// Those that were given, if any were.
+    /// Returns the configured keys, if any.
     ///
     /// # Errors
     /// [`BadKeys`].
@@ -87,23 +87,23 @@ impl ClusterKeys {
         Ok((!given.is_empty()).then(|| Self::derive(given, |key| ClusterKey::new(key.reveal().as_bytes()))))
     }
 
-    /// The one that is used.
+    /// The key used for sending.
     pub fn first(&self) -> &ClusterKey {
         &self.0[0]
     }
 
-    /// The one of this id.
+    /// Looks up a key by ID.
     pub fn find(&self, id: u32) -> Option<&ClusterKey> {
         self.0.iter().find(|key| key.id == id)
     }
 
-    /// Whether any of theirs is used here.
+    /// Returns true if this set accepts the sending key of `other`.
     pub fn knows(&self, other: &Self) -> bool {
         self.find(other.first().id).is_some()
     }
 }
 
-/// Slow to make, because a password may be guessed.
+/// Derives a key with Argon2 to slow down password guessing.
 fn of_password(password: &Secret, cluster: &ClusterName) -> [u8; 32] {
     let mut key = [0; 32];
     let salt = format!("trellis cluster {cluster}");
@@ -113,12 +113,12 @@ fn of_password(password: &Secret, cluster: &ClusterName) -> [u8; 32] {
     key
 }
 
-/// Which side of a connection proves itself: a proof of one is none of the other.
+/// The side that makes a proof. A proof is not valid for the other side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
-    /// Who dialled.
+    /// The dialling side.
     Dials,
-    /// Who accepted.
+    /// The accepting side.
     Accepts,
 }
 
@@ -134,13 +134,13 @@ impl ClusterKey {
         mac
     }
 
-    /// Proves that a side has the key. `nonces` are those of who accepts and who dials, `said` is that side's greeting, which nobody can change
-    /// then.
+    /// Proves that `side` has the key, and authenticates its handshake message `said`. The accepting side's nonce comes
+    /// first.
     pub fn prove(&self, side: Side, nonces: [&Nonce; 2], said: &[u8]) -> Proof {
         self.proof_of(side, nonces, said).sign().as_ref().try_into().expect("SHA-256 has 32 bytes")
     }
 
-    /// Whether this is that proof.
+    /// Verifies a proof in constant time.
     pub fn is_proven(&self, side: Side, nonces: [&Nonce; 2], said: &[u8], proof: &Proof) -> bool {
         use subtle::ConstantTimeEq;
         self.prove(side, nonces, said).ct_eq(proof).into()
@@ -168,7 +168,7 @@ mod tests {
     const TWO: &str = "two of at least thirty-two chars";
 
     #[test]
-    fn members_share_a_key_by_file_or_by_password_and_else_nobody_does() {
+    fn key_comes_from_file_or_password_or_is_random() {
         let of = |password, given: &[&str], cluster, alone| keys(password, given, cluster, alone).first().id();
         assert_eq!(of(None, &[ONE], "a", 1), of(Some("p"), &[ONE, TWO], "b", 2));
         assert_eq!(of(Some("p"), &[], "a", 1), of(Some("p"), &[], "a", 2));
@@ -179,8 +179,8 @@ mod tests {
     }
 
     #[test]
-    fn one_key_takes_over_from_another_while_members_go_on_talking() {
-        // Each step on one member at a time; all that are between two steps know each other.
+    fn rotation_steps_are_compatible() {
+        // Members are updated one at a time, so adjacent steps must be compatible.
         let steps: [&[&str]; 4] = [&[ONE], &[ONE, TWO], &[TWO, ONE], &[TWO]];
         for pair in steps.windows(2) {
             let [before, after] = [pair[0], pair[1]].map(|given| keys(None, given, "a", 0));
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proof_is_good_for_one_side_of_one_connection_and_what_it_said() {
+    fn proof_covers_side_nonces_and_message() {
         let (one, two) = (keys(None, &[ONE], "a", 0), keys(None, &[TWO], "a", 0));
         let (a, b) = ([1; 16], [2; 16]);
         let proof = one.first().prove(Side::Dials, [&a, &b], b"hello");

@@ -1,5 +1,5 @@
-//! Floor 2, decisions: who is let in. Passwords and users, how often somebody may try, and how members prove to each other that they are of one
-//! cluster. Takes time and randomness as arguments; never does I/O. Tested beside each file.
+//! Authentication of users and cluster members, and login throttling. Takes time and randomness as arguments and does
+//! no I/O.
 
 pub mod budget;
 pub mod greeting;

@@ -1,21 +1,20 @@
-//! Seals gossip with a key of the cluster and opens it: nobody else can read a datagram, make one, or send an old one again. Takes time and randomness
-//! as arguments. Tested below; drawn byte by byte in `docs/PROTOCOL.md`.
+//! Encrypts and authenticates gossip datagrams, and rejects replays. See also `docs/PROTOCOL.md`.
 //!
 //! ```text
 //! offset  bytes  field
 //!      0      3  magic "TRG"
 //!      3      1  version, 2: sealed
 //!      4      8  cluster fingerprint, little endian
-//!     12      4  id of the key, little endian
-//!     16      8  life of the sender, random
-//!     24      8  number of the datagram in this life, little endian, from 1 on
+//!     12      4  key ID, little endian
+//!     16      8  session ID, random for each run of the sender
+//!     24      8  sequence number in the session, little endian, from 1
 //!     32      8  the sender's clock, Unix milliseconds, little endian
-//!     40      n  what follows the fingerprint in an open envelope, enciphered
+//!     40      n  the plain envelope after its fingerprint, encrypted
 //!   40+n     16  tag
 //! ```
 //!
-//! ChaCha20-Poly1305 (RFC 8439) with the first 40 bytes as associated data. Each life has a key of its own, HMAC-SHA-256 of its number under the
-//! gossip key, so that numbers from 1 on are nonces that no other datagram has.
+//! The cipher is ChaCha20-Poly1305 (RFC 8439) with the first 40 bytes as associated data. Each session has its own key,
+//! the HMAC-SHA-256 of its ID under the gossip key, so sequence numbers are unique nonces.
 
 use std::num::NonZeroUsize;
 
@@ -26,44 +25,44 @@ use ring::hmac;
 use super::keys::{ClusterKey, ClusterKeys};
 use crate::protocol::datagram::{OPEN_BYTES, SEAL_BYTES, VERSION, VERSION_SEALED};
 
-/// What precedes the enciphered bytes.
+/// Length of the unencrypted header.
 const HEAD_BYTES: usize = 40;
 const TAG_BYTES: usize = 16;
 const _: () = assert!(HEAD_BYTES - OPEN_BYTES + TAG_BYTES <= SEAL_BYTES, "sealing must not shrink what fits");
-/// Of a life that is not known here yet, datagrams older than this are not taken: somebody may have kept them. Longer than clocks in a cluster are apart.
+/// Older datagrams from an unknown session are rejected as possible replays. Must exceed the clock skew.
 const AGE_MS_MAX: u64 = 60_000;
-/// Datagrams of one life that may come in any order.
+/// Size of the replay window, in datagrams.
 const WINDOW: u64 = 128;
-/// Lives that are remembered: twice the members there may be.
+/// Maximum number of tracked sessions.
 const LIVES_MAX: usize = 8 * 1024;
 
-/// Why a datagram is not taken. Nothing was changed.
+/// Why a datagram was rejected. No state was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// It is open, where members seal theirs.
+    /// The datagram is not sealed.
     #[error("it is not sealed: its sender has no key of a cluster")]
     Open,
-    /// Its key is none of ours.
+    /// The key is unknown.
     #[error("it is sealed with a key that is not known here")]
     Key,
-    /// It was not made with the key that it names, or changed on its way.
+    /// Authentication failed.
     #[error("it is forged, or damaged")]
     Forged,
-    /// It came before, or is too old to tell.
+    /// The datagram is a duplicate or too old to check.
     #[error("it came before, or is too old to tell")]
     Replayed,
 }
 
-/// One sender in one life.
+/// Cipher and replay window for one sender's session.
 struct Life {
     cipher: LessSafeKey,
     newest: u64,
-    /// Which of the last [`WINDOW`] came, the newest lowest.
+    /// Bitmap of the last [`WINDOW`] sequence numbers. Bit 0 is the newest.
     seen: u128,
 }
 
 impl Life {
-    /// Whether a number has not come yet.
+    /// Returns true if `number` is neither a duplicate nor older than the window.
     fn is_new(&self, number: u64) -> bool {
         match self.newest.checked_sub(number) {
             None => true,
@@ -80,11 +79,11 @@ impl Life {
     }
 }
 
-/// See the file's head.
+/// Gossip encryption state of one node.
 pub struct Seals {
     life: [u8; 8],
     sent: u64,
-    /// Of the key that is used now, by its id.
+    /// The current key ID and sending cipher.
     own: Option<(u32, LessSafeKey)>,
     lives: LruCache<(u32, [u8; 8]), Life>,
 }
@@ -105,13 +104,13 @@ fn number_at(bytes: &[u8], at: usize) -> u64 {
 }
 
 impl Seals {
-    /// Those of a life that begins; `life` is random.
+    /// Starts a session. `life` must be random.
     pub fn new(life: u64) -> Self {
         let lives = LruCache::new(NonZeroUsize::new(LIVES_MAX).expect("it is not zero"));
         Self { life: life.to_le_bytes(), sent: 0, own: None, lives }
     }
 
-    /// Seals an open envelope.
+    /// Seals a plain envelope.
     pub fn seal(&mut self, keys: &ClusterKeys, now_ms: u64, open: &[u8]) -> Vec<u8> {
         let key = keys.first();
         if self.own.as_ref().is_none_or(|(id, _)| *id != key.id()) {
@@ -133,10 +132,10 @@ impl Seals {
         sealed
     }
 
-    /// Opens what `seal` made elsewhere, once.
+    /// Decrypts a datagram. Unrecognised input is returned unchanged for the decoder to reject.
     ///
     /// # Errors
-    /// [`Refused`]. What is no envelope of ours comes out as it is: whoever reads it says so.
+    /// [`Refused`].
     pub fn open(&mut self, keys: &ClusterKeys, now_ms: u64, sealed: &[u8]) -> Result<Vec<u8>, Refused> {
         match sealed.get(3) {
             Some(&VERSION) => return Err(Refused::Open),
@@ -159,7 +158,7 @@ impl Seals {
         let mut open = head[..OPEN_BYTES].to_vec();
         open[3] = VERSION;
         open.extend_from_slice(opened);
-        // Only now is anything believed, the time included.
+        // The timestamp can be trusted only after authentication.
         if let Some(cipher) = made {
             if at_ms.saturating_add(AGE_MS_MAX) < now_ms {
                 return Err(Refused::Replayed);
@@ -188,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_datagram_is_opened_once_by_who_has_its_key() {
+    fn datagram_opens_once_with_the_right_key() {
         let (ours, others) = (keys(&["one"]), keys(&["two"]));
         let (mut from, mut to) = (Seals::new(1), Seals::new(2));
         let sealed = from.seal(&ours, 1_000, &envelope(b"secret"));
@@ -197,12 +196,12 @@ mod tests {
         assert_eq!(to.open(&ours, 1_000, &sealed), Ok(envelope(b"secret")));
         assert_eq!(to.open(&ours, 1_000, &sealed), Err(Refused::Replayed));
         assert_eq!(to.open(&ours, 1_000, &envelope(b"secret")), Err(Refused::Open));
-        // What is nothing of ours is left to whoever reads it.
+        // Unrecognised input is left to the decoder.
         assert_eq!(to.open(&ours, 1_000, b"hello"), Ok(b"hello".to_vec()));
     }
 
     #[test]
-    fn every_changed_byte_is_found_and_leaves_no_trace() {
+    fn tampering_is_detected() {
         let ours = keys(&["one"]);
         let (mut from, mut to) = (Seals::new(1), Seals::new(2));
         let sealed = from.seal(&ours, 1_000, &envelope(b"hi"));
@@ -217,20 +216,20 @@ mod tests {
     }
 
     #[test]
-    fn what_was_kept_for_a_while_is_not_taken_by_who_has_forgotten_or_is_new() {
+    fn old_datagram_from_unknown_session_is_rejected() {
         let ours = keys(&["one"]);
         let mut from = Seals::new(1);
         let [early, late] = [1_000, 2_000].map(|at| from.seal(&ours, at, &envelope(b"hi")));
         assert_eq!(Seals::new(2).open(&ours, 1_001 + AGE_MS_MAX, &early), Err(Refused::Replayed));
-        // A sender that is known may have a slow clock, or have stood still.
+        // A known sender may have a slow clock or have been paused.
         let mut to = Seals::new(2);
         assert!(to.open(&ours, 1_000, &early).is_ok() && to.open(&ours, u64::MAX, &late).is_ok());
-        // One that is ahead can't have been recorded.
+        // A future timestamp is accepted.
         assert!(Seals::new(3).open(&ours, 0, &late).is_ok());
     }
 
     #[test]
-    fn keys_change_without_a_datagram_lost() {
+    fn rotation_loses_no_datagram() {
         let steps = [keys(&["one"]), keys(&["one", "two"]), keys(&["two", "one"]), keys(&["two"])];
         let (mut a, mut b) = (Seals::new(1), Seals::new(2));
         for pair in steps.windows(2) {
@@ -243,7 +242,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_order_is_taken_once_each_as_long_as_none_is_far_behind(order in prop::collection::vec(0usize..200, 1..400)) {
+        fn reordering_within_window_is_accepted(order in prop::collection::vec(0usize..200, 1..400)) {
             let ours = keys(&["one"]);
             let (mut from, mut to) = (Seals::new(1), Seals::new(2));
             let sent: Vec<Vec<u8>> = (0..200).map(|_| from.seal(&ours, 0, &envelope(b""))).collect();
@@ -257,7 +256,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_refused_or_left_alone(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn random_bytes_never_authenticate(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             let ours = keys(&["one"]);
             let sealed = [b"TRG\x02", &bytes[..]].concat();
             let mut to = Seals::new(2);

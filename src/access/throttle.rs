@@ -1,21 +1,21 @@
-//! How often somebody may try who was wrong before: the first mistakes cost nothing, later attempts from that address take turns, a second
-//! apart. Whoever guesses gets a guess a second, however many connections guess; others don't notice. Takes time as an argument. Tested below.
+//! Throttles failed logins by address. After a few failures, an address gets one attempt per second across all of its
+//! connections.
 
 use std::net::IpAddr;
 use std::num::NonZeroUsize;
 
 use lru::LruCache;
 
-/// Mistakes that cost nothing: several clients of one machine may have an old password.
+/// Failures allowed before throttling. Several clients on one host may have an outdated password.
 pub const MISTAKES_FREE: u64 = 10;
-/// Time between attempts after them, in which one mistake is forgotten as well.
+/// Interval between throttled attempts. One failure also expires per interval.
 pub const ATTEMPT_EVERY_MS: u64 = 1_000;
-/// Longest wait for a turn. Who would have to wait longer is refused unseen.
+/// Maximum delay. An attempt that would wait longer is rejected without verification.
 pub const TURN_MS_MAX: u64 = 4_000;
-/// Addresses remembered, those that failed last.
+/// Capacity of the LRU cache of addresses.
 const ADDRESSES_MAX: usize = 16 * 1024;
 
-/// Where attempts come from: an address, of IPv6 the network that one customer has, or this machine's Unix socket.
+/// The source of an attempt: an IPv4 address, an IPv6 /64 or the Unix socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Origin(Option<IpAddr>);
 
@@ -28,13 +28,13 @@ impl From<Option<IpAddr>> for Origin {
     }
 }
 
-/// Too many attempts wait already.
+/// Too many attempts are already waiting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TooMany;
 
 #[derive(Debug)]
 struct Failures {
-    /// When all mistakes will be forgotten.
+    /// When all failures will have expired.
     forgotten_ms: u64,
     /// When the next attempt may be made.
     next_ms: u64,
@@ -46,7 +46,7 @@ impl Failures {
     }
 }
 
-/// See the file's head.
+/// Recent login failures by origin.
 #[derive(Debug)]
 pub struct Throttle(LruCache<Origin, Failures>);
 
@@ -57,16 +57,16 @@ impl Default for Throttle {
 }
 
 impl Throttle {
-    /// Whether another mistake from there costs nothing.
+    /// Returns true if the origin is not throttled.
     pub fn is_free(&self, from: Origin, now_ms: u64) -> bool {
         self.0.peek(&from).is_none_or(|failures| failures.leave_free(now_ms))
     }
 
-    /// How many milliseconds an attempt from there has to wait for its turn, which counts as taken; `None` if it needs none, being free. `now_ms`
-    /// never goes back.
+    /// Reserves an attempt and returns its delay in milliseconds, or `None` if the origin is not throttled. `now_ms`
+    /// must be monotonic.
     ///
     /// # Errors
-    /// [`TooMany`]; it does not count.
+    /// [`TooMany`]; nothing is reserved.
     pub fn turn(&mut self, from: Origin, now_ms: u64) -> Result<Option<u64>, TooMany> {
         let Some(failures) = self.0.get_mut(&from).filter(|failures| !failures.leave_free(now_ms)) else {
             return Ok(None);
@@ -79,10 +79,10 @@ impl Throttle {
         Ok(Some(wait_ms))
     }
 
-    /// An attempt was wrong.
+    /// Records a failed attempt.
     pub fn failed(&mut self, from: Origin, now_ms: u64) {
         let failures = self.0.get_or_insert_mut(from, || Failures { forgotten_ms: now_ms, next_ms: now_ms });
-        // Twice as many are remembered as are free, so that a pause does not buy as many guesses as it has seconds.
+        // Track twice the allowance, so that a short pause does not restore free attempts.
         let most_ms = now_ms + 2 * MISTAKES_FREE * ATTEMPT_EVERY_MS;
         failures.forgotten_ms = (failures.forgotten_ms.max(now_ms) + ATTEMPT_EVERY_MS).min(most_ms);
     }
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_gets_its_guess_a_second_and_others_notice_nothing() {
+    fn flood_is_throttled_per_origin() {
         let mut throttle = Throttle::default();
         let (mut tried, mut refused) = (0, 0);
         // Ten thousand guesses a second from one address, for a minute.
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn one_customer_of_ipv6_is_one_origin() {
+    fn ipv6_prefix_is_one_origin() {
         let of = |text: &str| Origin::from(Some(text.parse().unwrap()));
         assert_eq!(of("2001:db8::1"), of("2001:db8::ffff:1"));
         assert_ne!(of("2001:db8::1"), of("2001:db8:0:1::1"));
@@ -136,7 +136,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn nobody_waits_longer_than_a_turn_may_take(steps in prop::collection::vec((0u64..1500, any::<bool>()), 1..200)) {
+        fn delay_is_bounded(steps in prop::collection::vec((0u64..1500, any::<bool>()), 1..200)) {
             let (mut throttle, mut now) = (Throttle::default(), 0);
             for (ms, fails) in steps {
                 now += ms;

@@ -1,5 +1,4 @@
-//! The users of a node and their passwords: finds out who somebody is. What it takes long for (argon2) it leaves to the caller to run where
-//! nobody waits. Never logs. Tested below.
+//! The user table and password verification. Argon2 is slow, so callers must verify on a thread that may block.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,64 +13,64 @@ use crate::base::limits::{PASSWORD_BYTES_MAX, USERS_MAX};
 use crate::base::user::{BadUser, DEFAULT_USER, Right, User};
 use crate::config::secrets::{BOM, Secrets, UserSettings};
 
-/// Hashes of one user: while one password takes over from another there are two.
+/// Maximum hashes per user. Rotating a password needs two.
 const PASSWORDS_MAX: usize = 8;
-/// Most memory and time a hash may ask for at each attempt, in KiB and passes.
+/// Maximum cost of a hash, in KiB and passes.
 const HASH_KIB_MAX: u32 = 256 * 1024;
 const HASH_PASSES_MAX: u32 = 16;
-/// Tried for names that nobody has, so that they take as long as those that somebody has. Its password is not known to anybody.
+/// Checked for unknown users so that timing does not reveal which names exist. Its password is unknown.
 const NOBODYS_HASH: &str =
     "$argon2id$v=19$m=19456,t=2,p=1$dHJlbGxpcy1ub2JvZHk$WpXKBR1zYkQeUNUmVjZgmVY0cCLsvFvGvZlxUUZ4n6k";
 
-/// Why a file of users is refused.
+/// An invalid user configuration.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum BadUsers {
-    /// More than anybody has.
+    /// There are too many users.
     #[error("more than {USERS_MAX} users")]
     TooMany,
-    /// Two files speak of one user.
+    /// Both the password file and the users file define the default user.
     #[error("`{DEFAULT_USER}` has its password in password-file: it can't be among the users as well")]
     DefaultTwice,
-    /// A certificate for one would be as good for the other: names in certificates ignore case.
+    /// Two names differ only by case, which certificates ignore.
     #[error("users `{0}` and `{1}` differ only by case")]
     Alike(String, String),
-    /// The password of the default user is none.
+    /// The default user's password is empty or too long.
     #[error("the password has 1 to {PASSWORD_BYTES_MAX} bytes")]
     Password,
-    /// Something about one user.
+    /// One user's settings are invalid.
     #[error("user `{name}`: {reason}")]
     User {
-        /// Whom.
+        /// The user name.
         name: String,
-        /// What.
+        /// A description of the problem.
         reason: String,
     },
 }
 
-/// A name and a password, and what stands for both where they are compared or remembered: without this node's random key it tells nothing.
+/// A user name and password, with a token for comparing and caching them.
 pub struct Credentials {
     name: String,
     password: Vec<u8>,
     token: Token,
 }
 
-/// Stands for a name and a password.
+/// HMAC of a user name and password under the node's random key.
 pub type Token = [u8; 32];
 
 impl Credentials {
-    /// What a client says of itself; `None` if nobody can be called so or have such a password.
+    /// Returns `None` if the name is not UTF-8 or either value is too long.
     pub fn new(key: &hmac::Key, name: &[u8], password: &[u8]) -> Option<Self> {
         let name = std::str::from_utf8(name).ok()?;
         let fits = password.len() <= PASSWORD_BYTES_MAX && name.len() <= PASSWORD_BYTES_MAX;
         fits.then(|| Self { name: name.to_owned(), password: password.to_vec(), token: token(key, name, password) })
     }
 
-    /// As which user.
+    /// The user name.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// What stands for both.
+    /// The token for these credentials.
     pub fn token(&self) -> Token {
         self.token
     }
@@ -86,24 +85,24 @@ fn token(key: &hmac::Key, name: &str, password: &[u8]) -> Token {
     mac.sign().as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
-/// One user and how it is known.
+/// A user and its password verifiers.
 #[derive(Debug)]
 struct Known {
     user: Arc<User>,
-    /// Of the default user, whose password is in a file as it is.
+    /// Set for the default user, whose password is configured in plain text.
     token: Option<Token>,
     hashes: Vec<String>,
 }
 
-/// See the file's head.
+/// The users of a node, by name.
 #[derive(Debug, Default)]
 pub struct Users(BTreeMap<String, Known>);
 
 impl Users {
-    /// Those that `secrets` tell of. `key` is what credentials will be made with.
+    /// Loads the users in `secrets`. Credentials must be created with the same `key`.
     ///
     /// # Errors
-    /// [`BadUsers`], the first that is wrong.
+    /// The first [`BadUsers`] found.
     pub fn new(secrets: &Secrets, key: &hmac::Key) -> Result<Self, BadUsers> {
         let mut all = BTreeMap::new();
         let written = secrets.users.iter().flatten();
@@ -134,12 +133,12 @@ impl Users {
         Ok(Self(all))
     }
 
-    /// All of them, by name.
+    /// All users, sorted by name.
     pub fn all(&self) -> impl Iterator<Item = &Arc<User>> {
         self.0.values().map(|known| &known.user)
     }
 
-    /// Who this is, or `None`. May take tenths of a second.
+    /// Returns the user if the credentials are valid. May take hundreds of milliseconds.
     pub fn verify(&self, credentials: &Credentials) -> Option<Arc<User>> {
         let known = self.0.get(&credentials.name);
         let by_token = known.and_then(|known| known.token);
@@ -149,7 +148,7 @@ impl Users {
         }
         let hashes = known.map_or(&[][..], |known| &known.hashes);
         let matches = |hash: &str| {
-            let hash = PasswordHash::new(hash).expect("it was read once");
+            let hash = PasswordHash::new(hash).expect("hash was validated on load");
             Argon2::default().verify_password(&credentials.password, &hash).is_ok()
         };
         if hashes.is_empty() {
@@ -158,7 +157,7 @@ impl Users {
         known.filter(|_| hashes.iter().any(|hash| matches(hash))).map(|known| known.user.clone())
     }
 
-    /// Takes the place of `before`: users that are the same with the same passwords stay who they are, all others are revoked.
+    /// Replaces `before`. Users that were changed or removed are revoked; the others stay logged in.
     #[must_use]
     pub fn succeed(mut self, before: &Self) -> Self {
         for (name, old) in &before.0 {
@@ -189,7 +188,7 @@ fn known(name: &str, settings: &UserSettings) -> Result<Known, String> {
     Ok(Known { user: Arc::new(user), token: None, hashes })
 }
 
-/// Whether it is a hash that can be compared with, at a bearable cost.
+/// Returns true if `text` is an Argon2id hash within the cost limits.
 fn is_hash(text: &str) -> bool {
     let Ok(hash) = PasswordHash::new(text) else { return false };
     let bearable = |params: Params| params.m_cost() <= HASH_KIB_MAX && params.t_cost() <= HASH_PASSES_MAX;
@@ -199,10 +198,10 @@ fn is_hash(text: &str) -> bool {
         && Params::try_from(&hash).is_ok_and(bearable)
 }
 
-/// The hash to keep in place of a password. `salt` is random.
+/// Hashes a password for storage. `salt` must be random.
 ///
 /// # Panics
-/// Never: argon2 takes any password that fits, and this salt.
+/// If the password exceeds Argon2's length limit.
 pub fn hash(password: &[u8], salt: [u8; 16]) -> String {
     use argon2::password_hash::CustomizedPasswordHasher;
     let hashed: argon2::password_hash::phc::PasswordHash = Argon2::default()
@@ -239,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn everybody_is_known_by_an_own_password_alone() {
+    fn users_need_their_own_password() {
         let shop = written(&hash(b"one", [1; 16]), "write", Some(&["shop:"]));
         let users = Users::new(&secrets(Some("two"), &[("shop", shop)]), &key()).unwrap();
         assert_eq!(verify(&users, "shop", "one").as_deref(), Some("shop"));
@@ -253,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_not_be_meant_is_refused_with_its_user() {
+    fn invalid_settings_name_the_user() {
         let good = hash(b"one", [1; 16]);
         for (settings, reason) in [
             (written("plain", "read", None), "argon2id"),
@@ -277,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn who_changes_must_say_again_who_it_is_and_nobody_else() {
+    fn reload_revokes_only_changed_users() {
         let (one, two) = (hash(b"one", [1; 16]), hash(b"two", [2; 16]));
         let read = |hash: &str| written(hash, "read", None);
         let before = secrets(Some("x"), &[("same", read(&one)), ("moved", read(&one)), ("gone", read(&one))]);
@@ -291,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hash_for_nobody_can_be_compared_with() {
+    fn dummy_hash_is_valid() {
         assert!(is_hash(NOBODYS_HASH));
     }
 }

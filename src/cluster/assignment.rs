@@ -1,5 +1,5 @@
-//! Gives every partition its owners: the nearest tokens clockwise, other zones first, within bounds. Knows members as numbers and
-//! never looks at ids or states. Tested in `ring/tests.rs`.
+//! Assigns each partition to the members with the nearest tokens clockwise, preferring distinct zones and respecting
+//! load bounds.
 
 use super::balance::{self, Board, Bounds, Pass};
 use super::placement::{ONE_COPY, bounds, fair_shares, split};
@@ -7,7 +7,7 @@ use crate::base::slot::PARTITIONS;
 
 const P: usize = PARTITIONS as usize;
 
-/// What an assignment is made from. Members are those with a weight, in order of id.
+/// Placement input. Covers the members with a nonzero weight, indexed in ID order.
 pub(super) struct Input {
     /// Virtual nodes times weight of each member, none zero.
     pub(super) weights: Vec<u64>,
@@ -16,7 +16,7 @@ pub(super) struct Input {
     pub(super) zone_count: usize,
     /// Copies of each partition, from 1 to the number of members.
     pub(super) copies: usize,
-    /// How far each member is from each partition, by partition and member; the nearest claims strongest.
+    /// Token distance by partition and member. Nearer members are preferred.
     pub(super) distances: Vec<u64>,
 }
 
@@ -67,7 +67,7 @@ struct Places<'a> {
 }
 
 impl<'a> Places<'a> {
-    /// Every partition at its nearest members: first one in each zone, in the order their tokens are met, then whoever is met.
+    /// Assigns each partition to its nearest members: first one per zone, then regardless of zone.
     fn nearest(input: &'a Input) -> Self {
         let members = input.members();
         let mut places = Self {
@@ -109,7 +109,7 @@ impl<'a> Places<'a> {
         self.loads[member] += 1;
     }
 
-    /// Whether `to` may have the copy `from` has: no second copy on one member, and no zone lost.
+    /// Returns true if the move neither puts two replicas on one member nor reduces the number of zones.
     fn may(&self, partition: usize, from: usize, to: usize) -> bool {
         let zones = &self.input.zones;
         let loses_zone = zones[from] != zones[to] && self.in_zone(partition, from) == 1;
@@ -145,7 +145,7 @@ impl Board for Places<'_> {
     fn pass(&mut self, Pass { partition, from, to, .. }: Pass) {
         let start = partition * self.input.copies;
         let row = &mut self.owners[start..start + self.input.copies];
-        let at = row.iter().position(|&member| member == from).expect("who passes a place on has it");
+        let at = row.iter().position(|&member| member == from).expect("the source owns the replica");
         row[at] = to;
         self.has[partition * self.input.members() + from] = false;
         self.in_zone[partition * self.input.zone_count + self.input.zones[from]] -= 1;
@@ -154,16 +154,16 @@ impl Board for Places<'_> {
     }
 }
 
-/// Which owner of each partition comes first and so coordinates. Moving that moves no data.
+/// The coordinator of each partition. Changing it moves no data.
 struct Firsts<'a> {
     input: &'a Input,
-    /// `copies` members a partition, the first of them first.
+    /// `copies` members per partition, coordinator first.
     owners: Vec<usize>,
     loads: Vec<u32>,
 }
 
 impl<'a> Firsts<'a> {
-    /// Every partition led by its nearest owner.
+    /// Makes the nearest owner of each partition its coordinator.
     fn nearest(input: &'a Input, mut owners: Vec<usize>) -> Self {
         let mut loads = vec![0; input.members()];
         for (partition, row) in owners.chunks_exact_mut(input.copies).enumerate() {

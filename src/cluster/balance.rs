@@ -1,39 +1,38 @@
-//! Bounded load: passes places from members above their bound to members with room, then to members below theirs, each time the
-//! way that is regretted least. Never looks at ids or at the circle. Tested in `ring/tests.rs`.
+//! Enforces load bounds by moving assignments between members, cheapest move first.
 //!
-//! The idea is that of "Consistent Hashing with Bounded Loads" (Mirrokni, Thorup, Zadimoghaddam, 2017), but instead of letting a full
-//! member send each late comer on, it gives up those places that another member claims nearly as strongly. These are the same few
-//! before and after a small change of the membership, so corrections do not cascade. Where no single pass helps (few members, tight
-//! zones) a chain of passes does, found breadth first as in augmenting a flow.
+//! Based on "Consistent Hashing with Bounded Loads" (Mirrokni, Thorup, Zadimoghaddam, 2017). Instead of forwarding late
+//! arrivals, an overloaded member gives up the partitions for which another member is almost as near. That set is
+//! stable across small membership changes, so corrections do not cascade. If no single move helps (few members, tight
+//! zones), a breadth-first search finds a chain of moves, like an augmenting path.
 
 use std::collections::VecDeque;
 
-/// The least and the most places a member may have.
+/// Minimum and maximum assignments of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Bounds {
     pub(super) least: u32,
     pub(super) most: u32,
 }
 
-/// A place passing from one member to another.
+/// A move of one assignment between members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Pass {
     pub(super) partition: usize,
     pub(super) from: usize,
     pub(super) to: usize,
-    /// How much weaker the new claim is than the old one; negative when it is stronger. Smaller is better.
+    /// The increase in token distance. Smaller is better.
     pub(super) regret: i128,
 }
 
-/// Places and who has them.
+/// Assignments that can be rebalanced.
 pub(super) trait Board {
-    /// How many places each member has.
+    /// The number of assignments per member.
     fn loads(&self) -> &[u32];
-    /// Every pass there is of a place of `from`.
+    /// Visits every legal move from `from`.
     fn each_from(&self, from: usize, visit: impl FnMut(Pass));
-    /// Every pass there is of a place to `to`.
+    /// Visits every legal move to `to`.
     fn each_to(&self, to: usize, visit: impl FnMut(Pass));
-    /// Does it.
+    /// Applies a move.
     fn pass(&mut self, pass: Pass);
 }
 
@@ -43,8 +42,7 @@ enum Way {
     Towards,
 }
 
-/// Brings every load within its bounds, as far as any chain of passes can: first no member above its most, which is the promise;
-/// then none below its least, never breaking the first.
+/// Brings loads within bounds where possible. Upper bounds take priority over lower bounds.
 pub(super) fn settle(board: &mut impl Board, bounds: &[Bounds]) {
     for (member, bound) in bounds.iter().enumerate() {
         while board.loads()[member] > bound.most && shift(board, member, Way::Away, |to, load| load < bounds[to].most) {
@@ -57,8 +55,8 @@ pub(super) fn settle(board: &mut impl Board, bounds: &[Bounds]) {
     }
 }
 
-/// Passes one place between `start` and a member that `fits`, the members between them keeping their loads. False when no
-/// chain leads to one.
+/// Moves one assignment between `start` and a member that `fits`, leaving intermediate loads unchanged. Returns false
+/// if no chain exists.
 fn shift<B: Board>(board: &mut B, start: usize, way: Way, fits: impl Fn(usize, u32) -> bool) -> bool {
     let mut reached_by: Vec<Option<Pass>> = vec![None; board.loads().len()];
     let mut queue = VecDeque::from([start]);
@@ -67,7 +65,7 @@ fn shift<B: Board>(board: &mut B, start: usize, way: Way, fits: impl Fn(usize, u
         let mut next: Vec<Option<Pass>> = vec![None; reached_by.len()];
         let mut note = |pass: Pass| {
             let other = far_end(pass, way);
-            // No partition twice in a chain: each pass was judged as if it were the only one of its partition.
+            // A partition may appear only once in a chain, because each move is validated in isolation.
             let new = other != start && reached_by[other].is_none();
             let best = next[other].is_none_or(|best| (pass.regret, pass.partition) < (best.regret, best.partition));
             if new && best && chain.iter().all(|step| step.partition != pass.partition) {
@@ -100,7 +98,7 @@ fn far_end(pass: Pass, way: Way) -> usize {
     }
 }
 
-/// The passes between `start` and `at`, the latest first.
+/// The moves between `start` and `at`, in reverse order.
 fn chain_to(at: usize, start: usize, way: Way, reached_by: &[Option<Pass>]) -> Vec<Pass> {
     let mut chain = Vec::new();
     let mut member = at;

@@ -1,5 +1,5 @@
-//! For how long members have been away, and whether one may be taken out of the ring: not while it may be among the only ones to have a write that
-//! was acknowledged at quorum. Decides; never asks anybody. Tested below.
+//! Tracks how long members have been down and decides whether one may be forgotten without losing a write acknowledged
+//! at quorum.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,19 +11,19 @@ use crate::base::slot::Partition;
 use super::partition_set::PartitionSet;
 use super::view::{Liveness, PeerIx, Peers, View};
 
-/// Who did not look for so long was not there: twice the time between two looks.
+/// A longer gap between ticks means that this node was paused. Twice the tick interval.
 const ABSENT_MS: u64 = 2_000;
 
-/// Since when members are not alive, as far as this node was there to see it.
+/// Member downtime as observed by this node.
 #[derive(Debug, Default)]
 pub struct Absences {
-    /// In time since this node started.
+    /// This node's uptime when each member went down.
     since: BTreeMap<NodeId, Duration>,
     looked_ms: UnixMs,
 }
 
 impl Absences {
-    /// The failure detector has changed its mind about a member.
+    /// Records a liveness change.
     pub fn sighted(&mut self, id: &NodeId, is_alive: bool, uptime: Duration) {
         if is_alive {
             self.since.remove(id);
@@ -32,42 +32,41 @@ impl Absences {
         }
     }
 
-    /// To be called once a second. `wall_ms` is of a clock that goes on while the machine is suspended; it may be wrong.
+    /// Call once per second. `wall_ms` need not be accurate, but must advance while the machine is suspended.
     pub fn look(&mut self, view: &View, uptime: Duration, wall_ms: UnixMs) {
         let looked_ms = std::mem::replace(&mut self.looked_ms, wall_ms);
         if wall_ms.abs_diff(looked_ms) > ABSENT_MS || !sees_most(view) {
-            // Who was paused or cut off knows neither who else has died since nor what was acknowledged without it.
+            // A paused or isolated node has missed failures and writes, so restart the timers.
             self.since.values_mut().for_each(|since| *since = uptime);
         }
         for (_, peer) in view.others() {
             match peer.liveness {
-                // It was taken for dead until its new life was heard of.
+                // A restarted member appears down until its new incarnation is known.
                 Liveness::Alive => drop(self.since.remove(&peer.member.id)),
                 Liveness::Suspect => {}
-                // One that died before this node came was never seen to go down.
+                // There is no event for a member that failed before this node started.
                 Liveness::Down => drop(self.since.entry(peer.member.id.clone()).or_insert(uptime)),
             }
         }
     }
 
-    /// Whether a member has been away for that long.
+    /// Returns true if the member has been down for at least `after`.
     pub fn is_long(&self, id: &NodeId, uptime: Duration, after: Duration) -> bool {
         self.since.get(id).is_some_and(|since| uptime.saturating_sub(*since) >= after)
     }
 
-    /// It was forgotten.
+    /// Stops tracking a member.
     pub fn forget(&mut self, id: &NodeId) {
         self.since.remove(id);
     }
 }
 
-/// Whether the living hold every acknowledged write of `peer`'s partitions without it.
+/// Returns true if the live members have every acknowledged write to `peer`'s partitions.
 ///
-/// Of the holders of a partition some live, some are away. Those who are away may have acknowledged writes among themselves only if they are
-/// as many as the living; then they are waited for. That nobody listens where they were says nothing: they may have a disk, or be behind a
-/// firewall that rejects, on the side of the majority.
+/// Unless most holders are alive, the absent ones may have acknowledged writes among themselves. A refused connection
+/// proves nothing: the member may have a disk, or be with the majority behind a firewall.
 pub fn may_forget(view: &View, peer: PeerIx) -> bool {
-    // Who died before it could say what it still has counts with all that it may have.
+    // A member that failed again before renewing its claim counts with its previous claim.
     let kept: Vec<(PeerIx, PartitionSet)> =
         view.peers().map(|(ix, peer)| (ix, peer.member.held_before())).filter(|(_, kept)| !kept.is_empty()).collect();
     Partition::all().all(|partition| {
@@ -75,14 +74,14 @@ pub fn may_forget(view: &View, peer: PeerIx) -> bool {
         let kept = kept.iter().filter(|(ix, kept)| kept.contains(partition) && !route.holders.contains(ix));
         let holders: Peers = route.holders.iter().copied().chain(kept.map(|(ix, _)| *ix)).collect();
         let alive = |of: &Peers| of.iter().filter(|holder| view.is_alive(**holder)).count();
-        // What others have lost may be with this one alone.
+        // This member may have the only copy of data that others lost.
         let left = |(keepers, needed): (Peers, usize)| !keepers.contains(&peer) || alive(&keepers) >= needed;
         !holders.contains(&peer) || 2 * alive(&holders) > holders.len() && route.after_losses().is_none_or(left)
     })
 }
 
-/// Whether more than half of the members that own anything are alive for this node. One that was cut off can't tell since when others are away.
-/// Those who own nothing do not count: of nodes without names every former life stays in the list until it is forgotten.
+/// Returns true if most owners are alive. An isolated node cannot measure downtime. Members without partitions are
+/// ignored, because each restart of an unnamed node leaves such a record.
 fn sees_most(view: &View) -> bool {
     let owners = view.peers().filter(|(_, peer)| peer.partitions > 0);
     let (here, away): (Vec<PeerIx>, Vec<PeerIx>) = owners.map(|(ix, _)| ix).partition(|ix| view.is_alive(*ix));
@@ -100,11 +99,11 @@ mod tests {
     use crate::cluster::specimen::{id, member};
     use crate::cluster::view::{Cartographer, Sighting};
 
-    /// Members that hold everything; of the others than `a` those named are alive.
+    /// The view of `a`, with every member holding all partitions.
     fn view(members: &[&str], alive: &[&str]) -> View {
         let mut membership = Membership::default();
         for name in members {
-            // Who is called so owns nothing.
+            // Members named `former*` own nothing.
             let weight = u16::from(!name.starts_with("former"));
             membership.join(Member { weight, ..member(name) }).unwrap();
             membership.set_held(&id(name), 10, PartitionSet::FULL, 1, &PartitionSet::FULL).unwrap();
@@ -121,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn who_sees_half_of_the_owners_was_cut_off_and_former_lives_are_none() {
+    fn majority_counts_only_owners() {
         for (alive, most) in [(&["b", "c"][..], true), (&["b"], true), (&[], false)] {
             assert_eq!(sees_most(&view(&["a", "b", "c"], alive)), most, "{alive:?}");
         }
@@ -129,7 +128,7 @@ mod tests {
         assert!(sees_most(&view(&["a", "b", "c", "former-a", "former-b", "former-c"], &["b", "c"])));
     }
 
-    /// `b` is dead for good, and looked at every second after `before`; how often until it is away for ten seconds.
+    /// Counts the ticks after `before` until `b` has been down for ten seconds.
     fn looks_until_long(mut absences: Absences, before: u64, wall_ms: impl Fn(u64) -> UnixMs) -> u64 {
         let view = view(&["a", "b", "c"], &["c"]);
         let looks = (before + 1..before + 60).take_while(|second| {
@@ -141,16 +140,16 @@ mod tests {
     }
 
     #[test]
-    fn time_in_which_a_node_was_not_there_does_not_count() {
+    fn local_pause_is_not_downtime() {
         assert_eq!(looks_until_long(Absences::default(), 0, |second| second * 1_000), 10);
-        // Suspended after five seconds for an hour, of which its own clock knows nothing.
+        // A one-hour suspend after five seconds, invisible to the monotonic clock.
         let suspended = |second| second * 1_000 + if second > 5 { 3_600_000 } else { 0 };
         assert_eq!(looks_until_long(Absences::default(), 0, suspended), 15);
     }
 
-    /// Ten minutes after a restart that fell between two looks the member was forgotten, though it lived.
+    /// A restart between two ticks must not cause a live member to be forgotten.
     #[test]
-    fn who_was_taken_for_dead_until_its_new_life_was_heard_of_is_not_away() {
+    fn restarted_member_is_not_absent() {
         let (mut absences, wall_ms) = (Absences::default(), |second| second * 1_000);
         absences.sighted(&id("b"), true, Duration::from_secs(1));
         absences.look(&view(&["a", "b", "c"], &["c"]), Duration::from_secs(1), wall_ms(1));
@@ -162,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_minority_of_the_holders_is_forgotten_and_half_of_them_is_waited_for() {
+    fn forgetting_requires_a_live_majority() {
         assert!(may(&["a", "b", "c"], &["b"]));
         assert!(!may(&["a", "b", "c"], &[]), "b and c may have acknowledged what a never saw");
         assert!(!may(&["a", "c"], &[]));

@@ -1,16 +1,16 @@
-//! Who is in the ring: a register per member that merges the same in any order. Never decides who is alive (gossip does) nor
-//! who owns what (the ring does). Tested in `membership/tests.rs`.
+//! Ring membership as a state-based CRDT (Shapiro et al., "Conflict-free Replicated Data Types", 2011).
 //!
-//! A state-based CRDT (Shapiro et al., "Conflict-free Replicated Data Types", 2011): two registers per member, each merged by
-//! the maximum of a total order, so merging is commutative, associative and idempotent.
+//! Each member has two registers. Both merge by taking the maximum of a total order, so merging is commutative,
+//! associative and idempotent.
 //!
-//! - The *record*: who it is, where, how much it takes. Changed by the member itself, or by others when they forget it;
-//!   each change raises its `revision`. The higher revision wins; of two changes made at once the more final state wins.
-//! - *held*: the partitions the member says it holds complete data for. The member alone writes it; the later life wins, then the later revision.
+//! - The *record* has its identity, address and weight. The member writes it, as does a node that forgets the member.
+//!   The higher revision wins, then the more final state.
+//! - *held* lists the partitions for which it claims complete data. Only the member writes it. The later incarnation
+//!   wins, then the higher revision.
 //!
-//! Records of members that left stay as tombstones, else an old copy of the membership would bring them back. At most
-//! [`TOMBSTONES_MAX`] stay: beyond that `floor` rises over the oldest, and every tombstone at or below it is dropped, everywhere.
-//! A peer that slept through that many departures can bring such a record back; failure detection then forgets it again.
+//! Departed members leave tombstones so that old state cannot restore them. Beyond [`TOMBSTONES_MAX`], `floor` rises
+//! and all nodes drop the tombstones at or below it. A peer that missed that many departures can restore a record,
+//! which failure detection then removes again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,61 +23,61 @@ use crate::base::id::{NAME_BYTES_MAX, NodeId};
 #[cfg(test)]
 mod tests;
 
-/// Members in the ring or leaving it.
+/// Maximum number of joined or leaving members.
 pub const MEMBERS_MAX: usize = 1024;
-/// Records kept of members that left or were forgotten.
+/// Maximum number of records of departed members.
 pub const TOMBSTONES_MAX: usize = 1024;
 /// Longest `host:port`: a DNS name of 253 bytes, a colon and a port.
 pub const ADDRESS_BYTES_MAX: usize = 260;
 /// Longest zone name, in bytes.
 pub const ZONE_BYTES_MAX: usize = NAME_BYTES_MAX;
-/// Highest revision a record may claim. No honest one gets near; the sum over all members stays far from overflow.
+/// Maximum revision. Keeps the sum over all members from overflowing.
 pub const REVISION_MAX: u64 = 1 << 48;
 /// Highest epoch a record or floor may claim; epochs built on it do not overflow.
 pub const EPOCH_MAX: u64 = 1 << 62;
-/// By how much a revision rises when others forget a member. It changes its own record by one at each start and wish, which must not outrank
-/// what it has not heard.
+/// Revision increment when a member is forgotten. It must outrank the member's own concurrent changes, which add one
+/// each.
 const FORGOTTEN_STEP: u64 = 1 << 20;
 /// `replication` of a member that wants a copy on every member.
 pub const REPLICATE_TO_ALL: u16 = u16::MAX;
 
-/// Where a member stands. The order is that of finality, which decides between changes made at once.
+/// A member's lifecycle state. Later variants win between concurrent changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum MemberState {
     /// In the ring.
     Joined,
-    /// Out of the ring by its own wish; still serves what the new owners have not got yet.
+    /// Out of the ring, but serving until the new owners have its data.
     Leaving,
-    /// Gone by its own wish.
+    /// Left voluntarily.
     Left,
-    /// Declared gone by others.
+    /// Removed by another member.
     Forgotten,
 }
 
-/// Which partitions a member holds complete data for, as it says itself.
+/// A member's claim to have complete data for a set of partitions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Held {
-    /// The life of the process that said so. The field order is the merge order.
+    /// The incarnation that made the claim. The field order is the merge order.
     pub incarnation: u64,
-    /// Counts up within that life.
+    /// Increases within an incarnation.
     pub held_revision: u64,
-    /// What it holds.
+    /// The claimed partitions.
     pub partitions: PartitionSet,
-    /// Names the cluster founding its data descends from: Unix milliseconds at which a node without seeds began to serve. A claim to
-    /// hold a partition is worth nothing to those whose data has another origin.
+    /// The bootstrap ID: the Unix time in milliseconds at which the cluster was started. Claims with another ID are
+    /// ignored.
     pub founding: u64,
-    /// What it held in a former life, lost with its memory, and has not held since.
+    /// Partitions lost in a restart and not yet recovered.
     pub lost: Option<PartitionSet>,
 }
 
-/// One member's record: a wire format, and part of a data directory. From the first release on fields are appended, never moved.
+/// One member's record. This is a wire and disk format: append fields, never reorder them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     /// Its identity.
     pub id: NodeId,
     /// Counts the changes of this record.
     pub revision: u64,
-    /// Where it stands.
+    /// Its lifecycle state.
     pub state: MemberState,
     /// `host:port` for clients, peers and gossip.
     pub address: String,
@@ -85,30 +85,30 @@ pub struct Member {
     pub admin: Option<String>,
     /// Share of the ring relative to others; 0 is a gateway that holds nothing.
     pub weight: u16,
-    /// Failure domain; copies go to different ones first. `None` is a zone of its own kind, shared by all that name none.
+    /// Failure domain. Replicas prefer distinct zones. All members with `None` share one zone.
     pub zone: Option<String>,
     /// Virtual nodes per unit of weight.
     pub vnodes: u16,
     /// Copies it wants of each partition; [`REPLICATE_TO_ALL`] for one on every member.
     pub replication: u16,
-    /// The life of the process. Must rise from life to life of one id (wall-clock milliseconds at the start do).
+    /// Identifies one run of the node. Must increase on each restart, like the start time in milliseconds.
     pub incarnation: u64,
-    /// What it holds, or held in the life before and may have kept; merges apart from the rest.
+    /// Its latest claim, possibly from a previous incarnation. Merged separately.
     pub held: Held,
     /// The epoch at which it left or was forgotten, 0 before that: the age of a tombstone.
     pub ended_epoch: u64,
-    /// Whether what it holds is on a disk as well, and outlives its process.
+    /// Whether its data is persisted to disk.
     pub durable: bool,
 }
 
-/// What merging changed, in order of id.
+/// The changes made by a merge, in ID order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Changes {
-    /// Members whose record is new or changed. The ring must be built anew.
+    /// Members whose record is new or changed. The ring must be rebuilt.
     pub records: Vec<NodeId>,
     /// Members whose `held` changed.
     pub held: Vec<NodeId>,
-    /// Whether old tombstones were given up.
+    /// Whether the tombstone floor rose.
     pub floor: bool,
 }
 
@@ -119,13 +119,13 @@ impl Changes {
     }
 }
 
-/// Why a membership or a change was refused. The membership asked is as it was.
+/// Why a merge or change was rejected. The membership is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     /// More members than [`MEMBERS_MAX`]. Retry when some have left.
     #[error("more than {MEMBERS_MAX} members")]
     TooManyMembers,
-    /// More tombstones than an honest peer keeps.
+    /// More tombstones than [`TOMBSTONES_MAX`].
     #[error("more than {TOMBSTONES_MAX} records of former members")]
     TooManyTombstones,
     /// A record is filed under another id.
@@ -144,18 +144,18 @@ pub enum Refused {
     #[error("the record of `{0}` has zero virtual nodes or copies")]
     BadShare(NodeId),
     /// `ended_epoch` does not fit the state.
-    #[error("the record of `{0}` does not know whether it ended")]
+    #[error("the record of `{0}` has an end epoch that contradicts its state")]
     BadEnd(NodeId),
     /// The change names a member that is not known.
     #[error("`{0}` is not a member")]
     Unknown(NodeId),
-    /// A later life of the same id has spoken: two processes share it, or the clock went back. Start with a later incarnation.
+    /// A later incarnation is known: two processes share the ID, or the clock went back. Restart with a higher one.
     #[error("a later life of `{0}` is known")]
     LaterLife(NodeId),
 }
 
 impl Member {
-    /// A record as a member would first write it: of weight 1 with 128 virtual nodes, wanting three copies, in life 1, holding nothing.
+    /// Creates a record with weight 1, 128 virtual nodes, three replicas, incarnation 1 and no claim.
     pub fn new(id: NodeId, address: String) -> Self {
         Self {
             id,
@@ -179,17 +179,17 @@ impl Member {
         matches!(self.state, MemberState::Left | MemberState::Forgotten)
     }
 
-    /// What it holds in its current life: a process that restarted holds nothing until it says so anew.
+    /// The partitions claimed by the current incarnation.
     pub fn held_now(&self) -> PartitionSet {
         if self.held.incarnation == self.incarnation { self.held.partitions } else { PartitionSet::EMPTY }
     }
 
-    /// What it held in its former life and has on disk, while it has not said yet whether it still does.
+    /// The previous incarnation's claim, if the member is durable and has not yet replaced it.
     pub fn held_before(&self) -> PartitionSet {
         if self.durable { self.held_in_former_life() } else { PartitionSet::EMPTY }
     }
 
-    /// What it held in a former life, lost with its memory, and has not held since.
+    /// Partitions lost in a restart and not yet recovered.
     pub fn lost(&self) -> PartitionSet {
         let lost = self.held.lost.unwrap_or_default();
         if self.durable { lost } else { lost.union(&self.held_in_former_life()) }
@@ -270,7 +270,7 @@ fn change(member: &mut Member, by: u64, how: impl FnOnce(&mut Member)) -> Result
     Ok(())
 }
 
-/// `host:port` with a port that is one.
+/// Returns true if `address` is a valid `host:port`.
 fn is_address(address: &str) -> bool {
     let fits = address.len() <= ADDRESS_BYTES_MAX && address.bytes().all(|b| b.is_ascii_graphic());
     let parts = address.rsplit_once(':');
@@ -301,15 +301,16 @@ impl Membership {
         self.iter().filter(|member| member.state == MemberState::Joined)
     }
 
-    /// Members in the ring or leaving it, in order of id: those worth talking to.
+    /// Joined and leaving members, in ID order.
     pub fn present(&self) -> impl Iterator<Item = &Member> {
         self.iter().filter(|member| !member.is_tombstone())
     }
 
-    /// Members in the ring, or leaving it, whose address a later process has taken, and that have no disk: what they held in memory is gone, and they can't return
-    /// where they were. They stay in the lists until they are forgotten, the one that took the address goes, or they come back elsewhere, and own and hold nothing
-    /// meanwhile. Of two at one address the one with the greater incarnation, then id, stays; so a clock that went back between the two leaves the newer one without
-    /// a share until the older is forgotten.
+    /// Memory-only members whose address a later process has taken. They own and hold nothing, but stay listed until
+    /// they are forgotten, the successor departs or they return elsewhere.
+    ///
+    /// The higher incarnation wins, then the higher ID. If the clock went back, the newer process therefore owns
+    /// nothing until the older is forgotten.
     pub fn superseded(&self) -> BTreeSet<&NodeId> {
         let mut latest: BTreeMap<&str, (u64, &NodeId)> = BTreeMap::new();
         let mut superseded = BTreeSet::new();
@@ -329,7 +330,7 @@ impl Membership {
         self.floor + self.iter().map(|member| member.revision).sum::<u64>()
     }
 
-    /// A fingerprint of everything in it. Differs from a peer's: pull and merge.
+    /// A hash of the whole membership. A node pulls and merges when a peer's digest differs.
     pub fn digest(&self) -> u64 {
         let mut bytes = self.floor.to_le_bytes().to_vec();
         for member in self.iter() {
@@ -338,7 +339,7 @@ impl Membership {
         xxh3_64(&bytes)
     }
 
-    /// Checks every bound. What comes from outside is validated before anything else looks at it; [`merge`](Self::merge) does.
+    /// Checks every bound. Required for untrusted input; [`merge`](Self::merge) calls it.
     pub fn validate(&self) -> Result<(), Refused> {
         let tombstones = self.iter().filter(|member| member.is_tombstone()).count();
         if tombstones > TOMBSTONES_MAX {
@@ -354,7 +355,7 @@ impl Membership {
         }
     }
 
-    /// Takes over what `other` knows better. All or nothing: after an error this membership is as it was.
+    /// Merges `other` atomically. An error leaves this membership unchanged.
     pub fn merge(&mut self, other: &Self) -> Result<Changes, Refused> {
         other.validate()?;
         let mut merged = self.clone();
@@ -388,11 +389,11 @@ impl Membership {
         Ok(changes)
     }
 
-    /// Puts `me` into the ring, or changes what it says of itself; to be called by the member alone. `revision`, `state` and
-    /// `ended_epoch` of `me` are ignored, and so is `held`, if something later is known. Also how a member that finds itself forgotten comes back. True when that changed anything.
+    /// Adds, updates or rejoins the calling member. Ignores `revision`, `state`, `ended_epoch` and an outdated `held`.
+    /// Returns true if anything changed.
     ///
     /// # Errors
-    /// [`Refused::LaterLife`] when the membership knows a later incarnation, which it would not give way to.
+    /// [`Refused::LaterLife`] if a later incarnation is known.
     pub fn join(&mut self, mut me: Member) -> Result<bool, Refused> {
         let known = self.members.get(&me.id);
         if known.is_some_and(|known| known.incarnation.max(known.held.incarnation) > me.incarnation) {
@@ -402,7 +403,7 @@ impl Membership {
         me.ended_epoch = 0;
         me.held = known.map_or(me.held, |known| known.held.max(me.held));
         if known.is_some_and(Member::is_tombstone) {
-            // The others have gone on without it: what it held before, in this life or another, is not all there is any more.
+            // The member missed writes while it was removed, so its old claim is invalid.
             let same_life = me.held.incarnation == me.incarnation;
             let held_revision = if same_life { me.held.held_revision + 1 } else { 0 };
             me.held = Held { incarnation: me.incarnation, held_revision, ..Held::default() };
@@ -425,20 +426,20 @@ impl Membership {
         self.advance(id, MemberState::Leaving)
     }
 
-    /// Marks `id` as gone by its own wish. True when that changed anything.
+    /// Marks `id` as having left. Returns true if anything changed.
     pub fn left(&mut self, id: &NodeId) -> Result<bool, Refused> {
         self.advance(id, MemberState::Left)
     }
 
-    /// Marks `id` as gone because others say so. True when that changed anything.
+    /// Marks `id` as forgotten. Returns true if anything changed.
     pub fn forget(&mut self, id: &NodeId) -> Result<bool, Refused> {
         self.advance(id, MemberState::Forgotten)
     }
 
-    /// Says which partitions `id` holds in its life `incarnation`, and which it owns (`owned`); to be called by the member alone. True when that changed anything.
+    /// Sets the calling member's claim. Returns true if anything changed.
     ///
     /// # Errors
-    /// [`Refused::LaterLife`] when a later incarnation has spoken, [`Refused::Unknown`] before it has joined.
+    /// [`Refused::LaterLife`] if a later incarnation has a claim, [`Refused::Unknown`] if the member has not joined.
     pub fn set_held(
         &mut self,
         id: &NodeId,
@@ -459,7 +460,7 @@ impl Membership {
         if held_revision > REVISION_MAX {
             return Err(Refused::BadRevision(id.clone()));
         }
-        // What it is not to hold again is others' to have.
+        // Only partitions that the member still owns count as lost.
         let lost = Some(member.lost().intersection(owned).difference(&partitions)).filter(|lost| !lost.is_empty());
         member.held = Held { incarnation, held_revision, partitions, founding, lost };
         Ok(true)
@@ -478,7 +479,7 @@ impl Membership {
             }
             member.state = to;
         })?;
-        // Whoever was at its address before would take its share back.
+        // Forget superseded members at this address, which would otherwise regain their partitions.
         let (mut formers, there) = (superseded, self.members[id].address.clone());
         formers.retain(|other| to > MemberState::Leaving && self.members[other].address == there);
         formers.iter().try_for_each(|former| self.advance(former, MemberState::Forgotten).map(drop))?;
@@ -486,7 +487,7 @@ impl Membership {
         Ok(true)
     }
 
-    /// The rule on tombstones. The epoch does not fall: `floor` takes the epoch of the newest dropped, which counted all of their revisions.
+    /// Enforces [`TOMBSTONES_MAX`]. The epoch never decreases, because the new `floor` includes the dropped revisions.
     fn drop_old_tombstones(&mut self) {
         let mut ended: Vec<u64> = self.iter().map(|member| member.ended_epoch).filter(|&epoch| epoch > 0).collect();
         if ended.len() > TOMBSTONES_MAX {

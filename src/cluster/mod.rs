@@ -1,5 +1,5 @@
-//! Floor 2, decisions about the cluster: who is a member, who is alive, who owns what. Pure: no actors, no clock, no randomness, and no
-//! order of a hash map reaches a decision. Tested beside each file.
+//! Cluster logic: membership, failure detection, placement and repair. Deterministic: time and randomness are
+//! arguments, and no decision depends on hash map order.
 
 mod assignment;
 mod balance;

@@ -1,12 +1,10 @@
-//! When the past of a partition is closed: every replica has all that was written up to a version, and stamps nothing below it any more. Then
-//! what is dead up to there may be forgotten by all, and what turns up later from before is known to be dead. Never asks anybody; `actors::sync`
-//! does. Tested below and in `sync/tests.rs`.
+//! Rules for the GC watermark: the version up to which every replica has all writes. Older tombstones can be dropped,
+//! and older entries that appear later are known to be deleted.
 //!
-//! The proof is each replica's own: it has stopped to stamp below the version, whatever it sent has been acknowledged, and it has compared
-//! itself with every other one since the set of replicas was last another. The replicas must be all alive, and those who own the same as those
-//! who hold. Any of them may ask; who does, changes from turn to turn, so that one whose clock is wrong holds nothing up for long. It is
-//! not a matter of age: while a replica is away, only `sync::quorum_gc` settles anything.
-//! After Garage's collection of tombstones in two phases.
+//! Each replica confirms that it issues no lower versions, that its writes are acknowledged, and that it has repaired
+//! with every other replica since the route changed. All replicas must be alive, and the owners must equal the holders.
+//! The proposer rotates, so one wrong clock cannot block progress. While a replica is down, only `sync::quorum_gc`
+//! advances the watermark. Based on Garage's two-phase tombstone collection.
 
 use crate::base::feature::Feature;
 use crate::base::hlc::{UnixMs, Version};
@@ -16,30 +14,29 @@ use crate::cluster::features::Unsupported;
 use super::partition_set::PartitionSet;
 use super::view::{PeerIx, Route, View};
 
-/// How often what was written since is to be settled.
+/// Interval between attempts to advance the watermark.
 pub const SETTLE_EVERY_MS: u64 = 5_000;
-/// What is settled is at least so old: a coordinator that has not heard that it is none any more, and does not ask for acknowledgements, has
-/// time for its last writes to arrive.
+/// Minimum watermark age, so that unacknowledged writes from a former coordinator have time to arrive.
 const SETTLE_AGE_MS: u64 = 10_000;
 
-/// Up to where partitions may be settled at `now`.
+/// The highest watermark allowed at `now`.
 pub fn up_to(now: UnixMs) -> Version {
     Version::earliest_at(now.saturating_sub(SETTLE_AGE_MS))
 }
 
-/// Which keys the replicas that have all there is cannot have had, though they have older versions than those are settled up to.
+/// The local entries that other replicas never saw, although they are below those replicas' watermark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum News {
-    /// None: whatever they lack was deleted.
+    /// None: any entry that they lack was deleted.
     Nothing,
-    /// What this node wrote by itself before it had ever compared itself with anybody.
+    /// Entries that this node wrote before its first repair.
     Own,
-    /// All: it descends from another founding.
+    /// All entries, because the bootstrap IDs differ.
     Everything,
 }
 
 impl News {
-    /// Whether a key of this version is among them, where this node's store stamps as `origin`.
+    /// Returns true if `version` is included. `origin` identifies the local store.
     pub fn contains(self, version: Version, origin: u32) -> bool {
         match self {
             Self::Nothing => false,
@@ -49,40 +46,40 @@ impl News {
     }
 }
 
-/// What follows for a key of which two replicas that compare themselves have different versions.
+/// The repair action for a divergent key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Difference {
-    /// They have something newer.
+    /// Pull the peer's entry.
     Wanted,
-    /// This node has something newer.
+    /// Push the local entry.
     Offered,
-    /// It was deleted, and they know while this node does not.
+    /// Purge the local entry; the peer has collected its tombstone.
     Dead,
-    /// It is not to be moved: they will see themselves what is to be done, or it was evicted on one side.
+    /// Do nothing: the peer will resolve it, or one side evicted the key.
     Left,
 }
 
-/// Two replicas that compare themselves.
+/// The watermarks of two replicas in a repair.
 #[derive(Clone, Copy, Debug)]
 pub struct Standing {
-    /// Up to where the partition is settled here.
+    /// The local GC watermark.
     pub ours: Version,
-    /// Up to where there.
+    /// The peer's GC watermark.
     pub theirs: Version,
-    /// Whether this node drops keys for want of memory: then what is missing of what is settled is not missed.
+    /// Whether this node evicts. If so, it does not pull missing keys below its watermark.
     pub evicts: bool,
-    /// Up to where what is missing here, and what is missing there, may have been evicted though it is not settled.
+    /// The local and remote versions up to which a missing key may have been evicted.
     pub evicted: (Version, Version),
 }
 
 impl Standing {
-    /// What follows from the versions of a key, `None` where it is not there (or settled and dead, which is the same). Not both are equal.
+    /// Chooses the action for two different versions. `None` is an absent key or a tombstone below the watermark.
     pub fn difference(&self, ours: Option<Version>, theirs: Option<Version>) -> Difference {
         match (ours, theirs) {
             (Some(ours), Some(theirs)) if ours > theirs => Difference::Offered,
             (Some(ours), None) if ours > self.theirs && ours <= self.evicted.1 => Difference::Left,
             (Some(ours), None) if ours > self.theirs => Difference::Offered,
-            // They have all there was. So have we, if we are settled as far: they have evicted it.
+            // The peer saw this write. The key was deleted if the peer's watermark is ahead, and evicted otherwise.
             (Some(_), None) if self.ours < self.theirs => Difference::Dead,
             (Some(_), None) => Difference::Left,
             (None, Some(theirs)) if theirs <= self.ours && (self.theirs < self.ours || self.evicts) => Difference::Left,
@@ -92,14 +89,13 @@ impl Standing {
         }
     }
 
-    /// Differences up to this version are to be left, whatever they are: they come of eviction. Everything counts, if it is
-    /// [`Version::ZERO`].
+    /// Differences up to this version are due to eviction and ignored. [`Version::ZERO`] compares everything.
     pub fn compared_above(&self) -> Version {
-        // Whoever takes over what is settled must find what is dead by then.
+        // A node that adopts a higher watermark must first find the deletions below it.
         if self.evicts && self.ours >= self.theirs { self.theirs } else { Version::ZERO }
     }
 
-    /// Whether what they hold in this version is known to be alive, however old.
+    /// Returns true if the peer's watermark covers this version, so its entry is valid regardless of age.
     pub fn vouched(&self, version: Version) -> bool {
         version <= self.theirs
     }
@@ -172,20 +168,20 @@ pub fn quorum_up_to(now: UnixMs) -> Version {
     up_to(now - now % SETTLE_EVERY_MS).to_horizon()
 }
 
-/// Whether everybody who may have something of the partition is there, and nobody on the way in or out.
+/// Returns true if all replicas are alive and the partition is not moving.
 fn is_quiet(view: &View, route: &Route) -> bool {
     !route.owners.is_empty()
         && route.owners.len() == route.holders.len()
         && route.owners.iter().all(|owner| view.is_alive(*owner) && route.holders.contains(owner))
 }
 
-/// The route of a partition that can be settled.
+/// Returns the route if the partition's watermark can advance.
 pub fn route(view: &View, partition: Partition) -> Option<&Route> {
     let route = view.route(partition);
     (is_quiet(view, route) && route.owners.contains(&view.me)).then_some(route)
 }
 
-/// Those of `unsettled` for which it is this node's turn to ask.
+/// The partitions in `unsettled` for which this node is the current proposer.
 pub fn mine(view: &View, unsettled: &PartitionSet, now: UnixMs) -> PartitionSet {
     let turn = now / SETTLE_EVERY_MS;
     let is_mine = |partition: &Partition| {
@@ -211,25 +207,25 @@ mod tests {
     }
 
     #[test]
-    fn what_one_side_lacks_is_sent_dropped_or_left_by_what_both_have_settled() {
+    fn watermarks_determine_repair_action() {
         use Difference::{Dead, Left, Offered, Wanted};
         let settled = |time: u64| at(time).filter(|v| v.time > 0).unwrap_or(Version::ZERO);
         for (settled_here, settled_there, evicts, ours, theirs, follows) in [
-            // Nothing is settled: whoever lacks it gets it.
+            // No watermark: copy the missing entry.
             (0, 0, false, at(5), None, Offered),
             (0, 0, false, None, at(5), Wanted),
             (0, 0, true, None, at(5), Wanted),
-            // Both there: the newer one, whatever is settled.
+            // Present on both sides: the newer wins.
             (9, 9, false, at(5), at(6), Wanted),
             (9, 9, true, at(6), at(5), Offered),
-            // Settled there, and not there: it was deleted.
+            // Missing below the peer's watermark: deleted.
             (0, 9, false, at(9), None, Dead),
             (8, 9, false, at(5), None, Dead),
             (0, 9, false, at(10), None, Offered),
-            // Settled here, and not here: they will find out.
+            // Missing below the local watermark: left to the peer.
             (9, 0, false, None, at(9), Left),
             (9, 0, false, None, at(10), Wanted),
-            // Settled on both sides: only eviction, or a write that came late, makes a difference. Who lacks it gets it, unless it evicts.
+            // Below both watermarks: evicted or late. Pull it unless this node evicts.
             (9, 9, false, at(5), None, Left),
             (9, 9, false, None, at(5), Wanted),
             (9, 9, true, None, at(5), Left),
@@ -243,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_have_been_evicted_is_not_missed() {
+    fn evicted_keys_are_not_repaired() {
         use Difference::{Dead, Left, Offered, Wanted};
         let [three, six] = [3, 6].map(|time| Version { time, origin: 1 });
         let standing = Standing { ours: three, theirs: three, evicts: true, evicted: (six, Version::ZERO) };
@@ -254,7 +250,7 @@ mod tests {
         assert_eq!(standing.difference(at(6), None), Left);
         assert_eq!(standing.difference(at(7), None), Offered);
         assert_eq!(standing.difference(None, at(6)), Wanted);
-        // What is on both sides is made equal, and what is dead dropped, all the same.
+        // Updates and deletions are still repaired.
         let standing = Standing { evicted: (six, six), ..standing };
         assert_eq!(standing.difference(at(4), at(5)), Wanted);
         assert_eq!(standing.difference(at(5), at(4)), Offered);
@@ -262,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_node_wrote_alone_is_news_to_those_who_never_met_it() {
+    fn unshared_writes_are_identified_by_origin() {
         let version = Version { time: 5, origin: 7 };
         assert!(!News::Nothing.contains(version, 7));
         assert!(News::Own.contains(version, 7) && !News::Own.contains(version, 8));

@@ -1,6 +1,5 @@
-//! One key under survey: what the answers of its replicas amount to. The newest version, who lacks it, and what has become of requests that
-//! may have been done before. Asks nobody and executes nothing; who asks is `router::survey`. Tested beside this file, and with whole
-//! coordinators in the simulation.
+//! Evaluates the replies to a quorum read of one key: the newest version, the stale replicas and the outcome of retried
+//! requests.
 
 use std::collections::BTreeMap;
 
@@ -16,16 +15,16 @@ use super::view::{PeerIx, Required};
 #[cfg(test)]
 mod tests;
 
-/// What is to be answered to a request that is not to be done again.
+/// The reply to a request that must not be executed again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It was done, with this outcome, which is part of what the key holds.
+    /// The request was applied with this outcome.
     Done(Outcome),
-    /// It may be part of what the key holds, or have been overruled, and nobody can tell.
+    /// Whether the request was applied is unknown.
     InDoubt,
 }
 
-/// A version, and whether it is dead: what has expired is so by some clocks and not yet by others.
+/// A version and whether it is a tombstone. Clock skew can make replicas disagree on expiry.
 type State = (Version, bool);
 
 fn state(entry: Option<&Entry>) -> State {
@@ -40,23 +39,23 @@ fn split_horizon(entry: Option<Entry>) -> (Option<Entry>, Version) {
     }
 }
 
-/// A request that was begun so long ago may have been done, and forgotten by all: the lifetime of what is remembered, less what two clocks may be off.
+/// Age at which a request may have left every retry cache: the cache lifetime minus the skew of two clocks.
 const FORGOTTEN_AFTER_MS: u64 = (RECENT_REQUEST_TTL.as_millis() - 2 * CLOCK_AHEAD_MAX.as_millis()) as u64;
 
-/// The key, while the answers come in.
+/// The state of a quorum read of one key.
 #[derive(Debug)]
 pub struct Subject {
     now: UnixMs,
     required: Required,
     tally: Tally,
     ours: Option<Entry>,
-    /// The newest that is not ours.
+    /// The newest entry, if newer than the local one.
     newer: Option<Entry>,
-    /// What each other replica that answered has.
+    /// The state reported by each other replica.
     theirs: BTreeMap<PeerIx, State>,
-    /// Which replicas remember each request, and with what outcome. One that was begun twice may have left two.
+    /// Each cached outcome and the replicas that have it. A request started twice may have two.
     remembered: BTreeMap<(RequestId, Version), (Outcome, Vec<PeerIx>)>,
-    /// Versions that some replica has, and since when it remembers every request that led to them.
+    /// Each replica's version, and the version since which its request history is complete.
     known: Vec<(Version, Version)>,
     declined: bool,
     /// The highest horizon of the replicas that lack the key.
@@ -64,7 +63,7 @@ pub struct Subject {
 }
 
 impl Subject {
-    /// A key of which `me` holds `ours`, and of which `required` must be heard, at `now`.
+    /// Starts a read with the local entry `ours`.
     pub fn new(required: Required, me: PeerIx, ours: Option<Entry>, now: UnixMs) -> Self {
         let mut tally = Tally::new(required.clone());
         tally.acknowledge(me);
@@ -74,22 +73,22 @@ impl Subject {
         Self { now, required, tally, ours, newer, theirs, remembered, known, declined: false, horizon }
     }
 
-    /// What this node holds.
+    /// The local entry.
     pub fn ours(&self) -> Option<&Entry> {
         self.ours.as_ref()
     }
 
-    /// The newest, if this node does not hold it.
+    /// The newest entry, if this node lacks it.
     pub fn newer(&self) -> Option<&Entry> {
         self.newer.as_ref()
     }
 
-    /// The newest of all.
+    /// The newest entry.
     pub fn newest(&self) -> Option<&Entry> {
         self.newer.as_ref().or(self.ours.as_ref())
     }
 
-    /// Its version; [`Version::ZERO`] where nobody has anything.
+    /// The newest version, or [`Version::ZERO`] if there is no entry.
     pub fn newest_version(&self) -> Version {
         self.newest().map_or(Version::ZERO, |entry| entry.version)
     }
@@ -99,7 +98,7 @@ impl Subject {
         self.theirs.keys().copied()
     }
 
-    /// A replica holds this. What has expired by this node's clock is dead, and is to be so for all.
+    /// Records a replica's entry. An entry expired by the local clock becomes a tombstone.
     pub fn holds(&mut self, peer: PeerIx, entry: Option<Entry>) {
         let (entry, horizon) = split_horizon(entry);
         self.horizon = self.horizon.max(horizon);
@@ -121,23 +120,23 @@ impl Subject {
         }
     }
 
-    /// A replica does not answer now, for a reason that will pass.
+    /// Records a temporary refusal.
     pub fn declines(&mut self, peer: PeerIx) {
         self.declined = true;
         self.tally.fail(peer);
     }
 
-    /// A replica does not answer.
+    /// Records that a replica did not answer.
     pub fn is_lost(&mut self, peer: PeerIx) {
         self.tally.fail(peer);
     }
 
-    /// A replica remembers a request.
+    /// Records an outcome from a replica's retry cache.
     pub fn remembers(&mut self, peer: PeerIx, request: RequestId, outcome: Outcome) {
         self.remembered.entry((request, outcome.version)).or_insert_with(|| (outcome, Vec::new())).1.push(peer);
     }
 
-    /// A replica that holds `version` remembers every request that led there since this one.
+    /// Records that a replica has the complete request history from `since` to `version`.
     pub fn knows_since(&mut self, version: Version, since: Version) {
         self.known.push((version, since));
     }
@@ -152,18 +151,18 @@ impl Subject {
         self.tally.progress()
     }
 
-    /// Whether enough replicas could answer, going by who is known to be down.
+    /// Returns true if enough replicas are not known to be down.
     pub fn may_be_met(&self, is_down: impl Fn(PeerIx) -> bool) -> bool {
         let up = |set: &[PeerIx]| set.iter().filter(|peer| !is_down(**peer)).count();
         self.required.sets.iter().all(|(set, needed)| up(set) >= *needed)
     }
 
-    /// Whether another look may find more.
+    /// Returns true if a retry may get more answers.
     pub fn may_pass(&self) -> bool {
         self.declined
     }
 
-    /// The request that wrote the newest version, which travels with it so that a retry elsewhere finds both.
+    /// The request that wrote the newest version. It is replicated with the entry so that retries find it.
     pub fn behind_newest(&self) -> Option<(RequestId, &Outcome)> {
         let newest = self.newest_version();
         let mut behind =
@@ -179,7 +178,7 @@ impl Subject {
             || newest > Version::ZERO && !self.behind_newest().is_none_or(knows)
     }
 
-    /// Whether enough replicas hold the newest version, once those in `taken` have taken it as well.
+    /// Returns true if enough replicas have the newest version, given the repair results in `taken`.
     pub fn is_settled(&self, me: PeerIx, taken: impl Fn(PeerIx) -> Option<bool>) -> bool {
         let mut tally = Tally::new(self.required.clone());
         tally.acknowledge(me);
@@ -191,10 +190,11 @@ impl Subject {
         tally.progress() == Progress::Met
     }
 
-    /// What becomes of the `requests` asked about, other than being done now. One whose effect is the newest version, or that a majority
-    /// took, is part of what the key holds. Of any other that is remembered it can't be said: it may have been built upon, or overruled by
-    /// somebody who never saw it. Nor of one that was begun before, at `begun_ms`, and is not remembered, unless that was a short time ago, and the newest version is
-    /// older than it or somebody remembers all that led there since.
+    /// Returns verdicts for the requests that must not be executed now.
+    ///
+    /// A cached request was applied if it wrote the newest version or reached a majority. Otherwise it is in doubt: a
+    /// later write may or may not have seen it. An uncached retry first attempted at `begun_ms` is also in doubt,
+    /// unless it is recent and either the newest version predates it or a replica has the complete history since then.
     pub fn verdicts(
         &self,
         majority: &Required,
@@ -215,7 +215,7 @@ impl Subject {
             }
         }
         let Some(begun_ms) = begun_ms else { return verdicts };
-        // Clocks differ, but not by more than this: stamps from further ahead are refused.
+        // Clock skew is bounded, because versions further ahead are rejected.
         let begun = Version::earliest_at(begun_ms.saturating_sub(CLOCK_AHEAD_MAX.as_millis() as u64));
         let known = self.known.iter().any(|(version, since)| *version == newest && *since < begun);
         let is_forgotten = begun_ms.saturating_add(FORGOTTEN_AFTER_MS) < self.now;

@@ -1,8 +1,8 @@
-//! Decides what to compare with whom, so that replicas become equal: after a link was lost, a member came (back), or ownership moved; what
-//! this node may claim to hold; and what it may drop. Never compares or sends anything itself. Tested in `sync/tests.rs`.
+//! Plans anti-entropy repair and rebalancing: which partitions to compare with each peer, to claim and to drop.
 //!
-//! Ownership moves without a cut-over: a new owner claims a partition when it has compared it with everybody who might have something of it,
-//! an old one keeps it until every owner has claimed it (after Garage's layout transitions).
+//! Ownership moves without a cut-over, as in Garage's layout transitions. A new owner claims a partition, and so
+//! becomes a holder, after repairing it with every live replica. A former owner keeps it until all owners have claimed
+//! it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,40 +31,40 @@ pub use progress::Moving;
 pub use sessions::{PARTITIONS_PER_SESSION, REST_MS_MIN, SessionEnd};
 use turns::Turns;
 
-/// Every shared partition is compared this often, whatever happened.
+/// Interval between full repair rounds.
 const ROUND_EVERY_MS: u64 = 10_000;
-/// After a change of ownership, coordinators may for this long not know of it and write to the old owners alone.
+/// Grace period after an ownership change, in which coordinators may still write only to the old owners.
 const SETTLE_MS: u64 = 1_500;
-/// Nodes that have met most of their seeds for this long, and none that holds anything, found a cluster together. A node that can't reach
-/// its seeds founds none: it may be the one that is cut off, and two clusters of one name would both acknowledge at quorum.
+/// Nodes bootstrap together if they find no holder for this long after reaching most seeds. A node that cannot reach
+/// its seeds never bootstraps, because two clusters would then both acknowledge at quorum.
 const FOUND_AFTER_MS: u64 = 10_000;
 /// How long a node without seeds listens for an existing cluster before it bootstraps one. Members probe the address of
 /// a lost member three times or more within this window.
 const DISCOVERY_MS: u64 = 700;
-/// How long an owner lets a living one before it in the partition's order claim first.
+/// Maximum wait for a preceding live owner to claim first.
 const CLAIM_TURN_MS_MAX: u64 = 60_000;
-/// What a node holds is said at most this often, but for the last of it: every node draws its routes anew then, a millisecond in which no client
-/// is served.
+/// Minimum interval between claims, except the final one. Each claim blocks clients for about a millisecond while every
+/// node rebuilds its routes.
 const CLAIM_EVERY_MS: u64 = 1_000;
-/// What comparing one partition with one peer came to.
+/// The result of repairing one partition with one peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Compared {
     /// Keys that differed, in either direction.
     pub differing: usize,
-    /// Keys brought here that had been written longer ago than a replica may lag behind in ordinary life.
+    /// Keys pulled that were older than normal replication lag.
     pub pulled_old: usize,
-    /// Such keys that were brought there.
+    /// Keys pushed that were older than normal replication lag.
     pub pushed_old: usize,
-    /// Something that the peer has could not be taken yet.
+    /// Some of the peer's entries could not be applied yet.
     pub incomplete: bool,
-    /// What is settled there is settled here now.
+    /// This node adopted the peer's GC watermark.
     pub adopted: bool,
-    /// The peer counts acknowledgements by the same routes as this node did when it was asked.
+    /// The route fingerprints matched.
     pub agreed: bool,
 }
 
 impl Compared {
-    /// Adds what a part came to.
+    /// Adds a partial result.
     pub fn add(&mut self, part: Self) {
         self.differing += part.differing;
         self.pulled_old += part.pulled_old;
@@ -75,40 +75,40 @@ impl Compared {
     }
 }
 
-/// Something to do.
+/// An action for the repair actor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Compare these partitions with that peer, both ways. Of those that differ, as many as [`Planner::choose`] says.
+    /// Compare these partitions with the peer. [`Planner::choose`] selects which divergent ones to repair.
     Compare(PeerIx, PartitionSet),
     /// Publish that this node holds these partitions.
     Claim {
-        /// All it holds.
+        /// All held partitions.
         partitions: PartitionSet,
-        /// Where its data descends from.
+        /// The bootstrap ID of the data.
         founding: u64,
     },
     /// Drop the data of these partitions.
     Drop(PartitionSet),
-    /// Ask the other replicas of these partitions whether they may be settled.
+    /// Ask the other replicas to advance the GC watermark of these partitions.
     Settle(PartitionSet),
-    /// What is here descends from another founding than what the others have.
+    /// Reset the GC watermarks, because the local data has a different bootstrap ID than the cluster.
     Unsettle,
-    /// The others go on without this node in these partitions: what it has and they lack has been deleted.
+    /// Mark these partitions stale: local entries that the other replicas lack have been deleted.
     Lapse(PartitionSet),
-    /// This node leaves, and by what is known here nothing keeps it any more.
+    /// Handoff is complete, so this leaving node may exit.
     Depart,
 }
 
-/// A comparison under way.
+/// A repair in flight.
 #[derive(Clone, Copy, Debug)]
 struct Asked {
-    /// The mark of the route when it began.
+    /// The route fingerprint at its start.
     mark: u32,
-    /// Nothing is known to have been missed since it began.
+    /// No missed write has been reported since its start.
     holds: bool,
 }
 
-/// The plan.
+/// Repair and rebalancing state of one node.
 #[derive(Debug)]
 pub struct Planner {
     started_ms: UnixMs,
@@ -118,11 +118,11 @@ pub struct Planner {
     discovery_until: Option<UnixMs>,
     catch_up: catch_up::CatchUp,
     held: PartitionSet,
-    /// What it held in a former life, and still has.
+    /// Partitions with data from an earlier claim that has not been renewed.
     kept: PartitionSet,
     /// See [`Self::set_keeps`].
     keeps: bool,
-    /// When some of what is held may be claimed or given back again, though more is to follow.
+    /// Earliest time of the next partial claim or release.
     next_claim_ms: UnixMs,
     pending: BTreeMap<PeerIx, PartitionSet>,
     pairs: Pairs,
@@ -131,25 +131,25 @@ pub struct Planner {
     busy: BTreeSet<PeerIx>,
     asked: BTreeMap<(Partition, PeerIx), Asked>,
     turns: Turns,
-    /// Where among the partitions the next session with a peer begins to choose.
+    /// The starting partition of each peer's next session.
     next_choice: BTreeMap<PeerIx, Partition>,
     next_settle_ms: UnixMs,
-    /// What is here of these partitions descends from another founding than what their holders have.
+    /// See [`Self::foreign`].
     foreign: PartitionSet,
     bowed: bool,
-    /// How often this node was forgotten in its life.
+    /// How many times this incarnation was forgotten.
     lapses: u32,
     lapsed: bool,
     /// When copies began to move to or from this node.
     begun: Option<progress::Begun>,
-    /// Since when this node leaves.
+    /// When this node started leaving.
     leaving_since_ms: Option<UnixMs>,
     next_round_ms: UnixMs,
     round: Option<Round>,
     last_round: Option<(UnixMs, usize)>,
 }
 
-/// A round under way: what of it is still to be compared, and how many keys differed.
+/// Progress of a full repair round.
 #[derive(Debug, Default)]
 struct Round {
     left: BTreeMap<PeerIx, PartitionSet>,
@@ -157,7 +157,7 @@ struct Round {
 }
 
 impl Planner {
-    /// For a node started at `now`. Without seeds it founds a cluster: it holds everything there is, which is nothing.
+    /// Creates a planner. A node without seeds bootstraps an empty cluster and holds every partition.
     pub fn new(now: UnixMs, has_seeds: bool) -> Self {
         Self {
             started_ms: now,
@@ -207,24 +207,24 @@ impl Planner {
         }
     }
 
-    /// With the rounds in which everything is compared, whatever happened, or without: then whatever is missed has to be known.
+    /// Enables or disables periodic full rounds. Without them, only reported divergence is repaired.
     #[must_use]
     pub fn with_rounds(self, rounds: bool) -> Self {
         Self { next_round_ms: if rounds { self.next_round_ms } else { UnixMs::MAX }, ..self }
     }
 
-    /// Whether what this node takes is kept as it should be. With a disk that has failed it claims nothing more, and vouches for nothing: the others may
-    /// give up their copies then.
+    /// Sets whether writes can be persisted. A node with a failed disk makes no new claims and never reports being in
+    /// sync, because others might then drop their copies.
     pub fn set_keeps(&mut self, keeps: bool) {
         self.keeps = keeps;
     }
 
-    /// What this node holds, by its own knowledge.
+    /// The partitions that this node holds, including unpublished claims.
     pub fn held(&self) -> PartitionSet {
         self.held
     }
 
-    /// How often this node was forgotten, as far as the plan knows.
+    /// How many times this node is known to have been forgotten.
     pub fn lapses(&self) -> u32 {
         self.lapses
     }
@@ -239,7 +239,7 @@ impl Planner {
         usize::from(view.owned().difference(&self.held).count())
     }
 
-    /// The cluster looks different: new pairs must be compared.
+    /// Applies a new view and schedules repair for changed routes.
     pub fn view_changed(&mut self, view: &View, now: UnixMs) {
         if view.seeds_met {
             self.seeds_met_ms.get_or_insert(now);
@@ -261,7 +261,7 @@ impl Planner {
                 if known.is_none() {
                     self.changed_ms.insert(partition, now);
                 }
-                // Another set of replicas: who was among them may have told some and not others of what it wrote.
+                // A former replica may have sent its writes to only some of the others.
                 if known.is_none_or(|pair| pair.mark != route.mark) {
                     self.pending.entry(peer).or_insert(PartitionSet::EMPTY).insert(partition);
                 }
@@ -283,7 +283,7 @@ impl Planner {
         }
     }
 
-    /// When a node that founded a cluster meets one whose claims outweigh its own, it holds nothing any more and asks that one.
+    /// Adopts the cluster's bootstrap ID, and withdraws all claims if this node's own bootstrap lost.
     fn bow_to_other_founding(&mut self, view: &View) {
         let claimed = view.claimed();
         let lost = view.lost_bootstrap.is_some() && view.lost_bootstrap == self.founding;
@@ -307,7 +307,7 @@ impl Planner {
         }
     }
 
-    /// A node that was forgotten holds nothing any more, as if it had started anew.
+    /// Withdraws all claims if this node was forgotten.
     fn lapse(&mut self, view: &View) {
         if view.lapses > self.lapses {
             self.lapses = view.lapses;
@@ -318,7 +318,7 @@ impl Planner {
         }
     }
 
-    /// A peer may have missed writes to these partitions.
+    /// Records that a peer may have missed writes to these partitions.
     pub fn diverged(&mut self, peer: PeerIx, partitions: &PartitionSet) {
         let pending = self.pending.entry(peer).or_insert(PartitionSet::EMPTY);
         *pending = pending.union(partitions);
@@ -332,7 +332,7 @@ impl Planner {
         }
     }
 
-    /// One partition has been compared.
+    /// Records the result of repairing one partition.
     pub fn compared(&mut self, peer: PeerIx, partition: Partition, came_to: Compared) {
         if came_to.adopted {
             self.foreign.remove(partition);
@@ -342,13 +342,12 @@ impl Planner {
             self.catch_up.repaired(peer, partition);
         }
         if let Some(pair) = self.pairs.get_mut(partition, peer) {
-            // What is promised to a coordinator is not here yet, and may have been acknowledged without this node.
+            // Leased keys were skipped and may have writes acknowledged without this node.
             pair.clean = came_to.pulled_old == 0 && !came_to.incomplete;
             pair.agreed = asked.filter(|_| came_to.agreed).map(|asked| asked.mark);
             let holds = asked.filter(|asked| asked.holds);
             pair.level = holds.filter(|_| pair.clean && came_to.pushed_old == 0).map(|asked| asked.mark);
-            // Something old was brought here or there: whether they have the same now, another comparison tells. So it does whether the peer
-            // has heard of who owns what, where this node waits for that.
+            // Compare again to confirm convergence, or because a claim is waiting for the peer to learn the new route.
             if pair.level.is_none() || pair.agreed.is_none() && !self.held.contains(partition) {
                 self.pending.entry(peer).or_insert(PartitionSet::EMPTY).insert(partition);
             }
@@ -361,12 +360,13 @@ impl Planner {
         }
     }
 
-    /// Partitions of which what is here descends from another founding than what their holders have, who may never have had it.
+    /// Partitions whose local data has a different bootstrap ID, so their holders may never have seen it.
     pub fn foreign(&self) -> PartitionSet {
         self.foreign
     }
 
-    /// Whether all that this node has of a partition is, or is on its way, to every other replica by the route of this mark.
+    /// Returns true if all local writes to the partition have been sent to every replica of the route with this
+    /// fingerprint.
     pub fn is_level(&self, view: &View, partition: Partition, mark: u32) -> bool {
         if !self.keeps {
             return false;
@@ -379,8 +379,8 @@ impl Planner {
         route.is_some_and(|route| settle::others(view, route).all(level))
     }
 
-    /// What to do now, at most one thing per peer at a time; `filled` are the partitions that hold any data here, `unsettled` those that were
-    /// written to since they were settled.
+    /// Returns the next actions, with at most one session per peer. `filled` are the partitions with local data;
+    /// `unsettled` have writes above their GC watermark.
     pub fn steps(
         &mut self,
         view: &View,
@@ -424,12 +424,12 @@ impl Planner {
         steps
     }
 
-    /// Asks, when it is time, about what this node can vouch for itself.
+    /// Periodically proposes advancing the GC watermark of partitions that are in sync.
     fn settle(&mut self, view: &View, unsettled: &PartitionSet, now: UnixMs, steps: &mut Vec<Step>) {
         if now < self.next_settle_ms {
             return;
         }
-        // All by their own clocks in the same turn, or nearly: whose turn it is should be one's.
+        // Align to the interval so that replicas agree on the proposer.
         self.next_settle_ms = (now / SETTLE_EVERY_MS + 1) * SETTLE_EVERY_MS;
         let mine = settle::mine(view, unsettled, now);
         let level: PartitionSet = mine.iter().filter(|p| self.is_level(view, *p, view.route(*p).mark)).collect();
@@ -438,14 +438,14 @@ impl Planner {
         }
     }
 
-    /// Claims what has been compared with everybody who might have something of it.
+    /// Claims the partitions that have been repaired with every live replica.
     fn claim(&mut self, view: &View, now: UnixMs, steps: &mut Vec<Step>) {
         self.end_discovery(view, now);
         self.reclaim(view, now);
-        // With all others silent, what they hold can't be known; the last of all members has nobody left to ask.
+        // An isolated node must not claim, unless it is the only member left.
         let is_last = self.founding.is_some() && view.others().next().is_none();
         let alone = !is_last && view.others().all(|(_, peer)| peer.liveness != Liveness::Alive);
-        // Where nobody holds anything yet, somebody who founded a cluster may be on the way.
+        // If no holder is known, a bootstrap node may still appear.
         let founded = self.founding.is_some() || Partition::all().any(|p| !view.route(p).holders.is_empty());
         if !founded && self.seeds_met_ms.is_none_or(|at| now < at + FOUND_AFTER_MS) {
             return;
@@ -456,13 +456,14 @@ impl Planner {
             let settled = self.changed_ms.get(&partition).is_none_or(|at| *at + SETTLE_MS <= now);
             let compared = |peer: &PeerIx| self.pairs.get(partition, *peer).filter(|pair| pair.clean);
             let living = route.replicas().filter(|peer| *peer != view.me && view.is_alive(*peer));
-            // By the routes before this ring no majority can be had any more, once a majority of those who hold counts by these.
+            // Once most holders use the new route, the old route cannot form a quorum.
             let agrees = |peer: &&PeerIx| compared(peer).is_some_and(|pair| pair.agreed == Some(route.mark));
             let heard = route.holders.iter().filter(agrees).count() + usize::from(self.kept.contains(partition));
             let heard_keepers = |(keepers, needed): (Peers, usize)| keepers.iter().filter(agrees).count() >= needed;
             let enough =
                 heard >= route.holders_required(Level::Quorum) && route.after_losses().is_none_or(heard_keepers);
-            // Two that claim unheard of each other could be a majority together while others still count without either.
+            // Owners claim in order. Two concurrent claimants could form a majority that other members do not know
+            // about.
             let is_late = self.changed_ms.get(&partition).is_some_and(|at| *at + CLAIM_TURN_MS_MAX <= now);
             let before = || route.owners.iter().take_while(|owner| **owner != view.me);
             let is_next = is_late
@@ -474,17 +475,17 @@ impl Planner {
         if complete == lacking || now >= self.next_claim_ms {
             self.held = self.held.union(&complete);
         }
-        // What is claimed was compared with everybody, and descends from where theirs does.
+        // A claimed partition has been repaired and shares the cluster's lineage.
         self.foreign = self.foreign.difference(&self.held);
         let kept_nothing = self.kept.is_empty() && view.claims_of_before();
         if (self.held != view.claimed() || kept_nothing) && !self.is_awaited(view, now) {
-            // The first claim of all settles where the data descends from.
+            // The first claim fixes the bootstrap ID.
             let founding = *self.founding.get_or_insert(self.started_ms);
             steps.push(Step::Claim { partitions: self.held, founding });
         }
     }
 
-    /// Starts comparing everything with everybody when it is time, and notes the end of the round before.
+    /// Records a completed round and starts the next when it is due.
     fn begin_round(&mut self, view: &View, now: UnixMs) {
         if let Some(round) = self.round.take_if(|round| round.left.values().all(PartitionSet::is_empty)) {
             self.last_round = Some((now, round.differing));
@@ -507,12 +508,12 @@ impl Planner {
     }
 }
 
-/// Those that a peer owns or holds: it is to have no others.
+/// The subset of `partitions` that the peer owns or holds.
 fn shared_with(view: &View, peer: PeerIx, partitions: &PartitionSet) -> PartitionSet {
     partitions.iter().filter(|partition| view.route(*partition).replicas().any(|replica| replica == peer)).collect()
 }
 
-/// The life of a living peer.
+/// The peer's incarnation, if it is alive.
 fn alive(view: &View, peer: PeerIx) -> Option<u64> {
     view.peer(peer).filter(|peer| peer.liveness == Liveness::Alive).map(|peer| peer.member.incarnation)
 }

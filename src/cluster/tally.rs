@@ -1,17 +1,17 @@
-//! Counts acknowledgements against what a level requires. Never waits; tested below.
+//! Counts acknowledgements against the requirements of a consistency level.
 
 use super::view::{PeerIx, Peers, Required};
 
 use smallvec::SmallVec;
 
-/// Where a count stands.
+/// Whether the requirement is met.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
     /// More answers are needed and possible.
     Pending,
-    /// Every set has its number.
+    /// Every set has enough acknowledgements.
     Met,
-    /// Some set can't reach its number any more.
+    /// A set can no longer get enough acknowledgements.
     Unmeetable,
 }
 
@@ -35,12 +35,12 @@ impl Tally {
         Self { sets }
     }
 
-    /// A member did what was asked.
+    /// Records an acknowledgement.
     pub fn acknowledge(&mut self, peer: PeerIx) -> Progress {
         self.settle(peer, 1)
     }
 
-    /// A member did not, or can't be known to have done it.
+    /// Records a failure or an unknown outcome.
     pub fn fail(&mut self, peer: PeerIx) -> Progress {
         if injected_bug!(LostAcknowledgement) {
             return self.settle(peer, 1);
@@ -58,7 +58,7 @@ impl Tally {
         self.progress()
     }
 
-    /// Where it stands.
+    /// The current state.
     pub fn progress(&self) -> Progress {
         if self.sets.iter().all(|set| set.missing == 0) {
             Progress::Met
@@ -82,8 +82,8 @@ mod tests {
     }
 
     #[test]
-    fn a_moving_partition_needs_its_number_among_owners_and_holders() {
-        // Owners 1 2 3, of which 3 is new; 0 holds it still.
+    fn moving_partition_needs_owner_and_holder_quorums() {
+        // Member 3 is a new owner; member 0 is still a holder.
         let route = Route { owners: peers(&[1, 2, 3]), holders: peers(&[1, 2, 0]), ..Route::default() };
         let mut tally = Tally::new(route.required(Level::Quorum));
         assert_eq!(tally.acknowledge(PeerIx(1)), Progress::Pending);
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_level_out_of_reach_is_said_at_once() {
+    fn unreachable_level_fails_early() {
         let route = Route { owners: peers(&[0, 1, 2]), holders: peers(&[0, 1, 2]), ..Route::default() };
         let mut tally = Tally::new(route.required(Level::Quorum));
         assert_eq!(tally.fail(PeerIx(1)), Progress::Pending);
@@ -101,7 +101,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn met_means_the_number_in_each_set(
+        fn every_set_must_be_met(
             owners in prop::collection::btree_set(0u32..6, 1..5),
             holders in prop::collection::btree_set(0u32..6, 0..5),
             answers in prop::collection::vec((0u32..6, any::<bool>()), 0..12),

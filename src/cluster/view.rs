@@ -1,5 +1,7 @@
-//! The published picture of the cluster: who is there, who is alive, and for every partition who owns it, who holds it and who is to be
-//! asked, in order. Immutable; a pure function of membership, ring and liveness. Never sends anything. Tested in `view/tests.rs`.
+//! The cluster view: members, their liveness and a route per partition. It is an immutable function of the membership,
+//! the ring and liveness.
+//!
+//! An *owner* is assigned a partition by the ring. A *holder* has the partition's complete data.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap}; // looked up, never walked
 use std::net::SocketAddr;
@@ -25,41 +27,41 @@ use super::standby::Standby;
 mod tests;
 mod transition;
 
-/// A member as this process numbers it; stable for the life of the process, meaningless outside it.
+/// A process-local member index, stable until the process exits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PeerIx(pub u32);
 
-/// What the failure detector says of a member.
+/// A member's state according to the failure detector.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Liveness {
-    /// Answers.
+    /// The member responds.
     Alive,
-    /// Has not answered yet; counts as not alive.
+    /// The member missed a probe and is not considered alive.
     Suspect,
-    /// Does not answer.
+    /// The member has failed.
     Down,
 }
 
 /// The failure detector's knowledge of one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sighting {
-    /// Its verdict.
+    /// The reported state.
     pub liveness: Liveness,
-    /// The life it speaks of.
+    /// The incarnation that the report refers to.
     pub incarnation: u64,
-    /// Where that life is reached.
+    /// The address of that incarnation.
     pub address: SocketAddr,
 }
 
-/// A member as others see it.
+/// A member in the view.
 #[derive(Clone, Debug)]
 pub struct Peer {
     /// Its record in the membership.
     pub member: Member,
-    /// Whether it is alive. This node is always alive to itself.
+    /// Its liveness. Always alive for this node.
     pub liveness: Liveness,
-    /// Where it is reached, once known.
+    /// Its address, if known.
     pub address: Option<SocketAddr>,
     /// Partitions it owns.
     pub partitions: u16,
@@ -73,28 +75,28 @@ pub type Peers = SmallVec<[PeerIx; 3]>;
 pub struct Route {
     /// Its owners by the ring, in order of preference.
     pub owners: Peers,
-    /// Members that say they hold all of it, owners first. Equal to `owners` unless ownership is on the move.
+    /// Members that claim the complete partition, owners first. Equals `owners` except during rebalancing.
     pub holders: Peers,
-    /// Whom to ask, in order: living holders; if there is none, holders under suspicion; if none of these, living owners.
+    /// Coordinator candidates in order: live holders, or else suspect holders, or else live owners.
     pub serving: Peers,
-    /// Members that held it in a former life and have not said yet whether they still do.
+    /// Members that held the partition before a restart and have not yet renewed their claim.
     pub returning: Peers,
-    /// How many of the owners held it, have lost it with their memory, and do not hold it again yet.
+    /// Number of owners that lost the partition in a restart and have not yet recovered it.
     pub lost: usize,
-    /// A hash of the lives of owners and holders, the same on every member that counts by the same two sets. Members whose marks of a
-    /// partition differ do not count each other's acknowledgements: only so do two majorities always have a member in common.
+    /// The route fingerprint: a hash of the IDs and incarnations of the owners and holders. Acknowledgements count only
+    /// between members with equal fingerprints, so that majorities always intersect.
     pub mark: u32,
 }
 
-/// Sets of members of which each must give its own required number of acknowledgements.
+/// The acknowledgements that an operation needs. Every set must be satisfied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Required {
-    /// Members and how many of them.
+    /// Each set of members with its required count.
     pub sets: SmallVec<[(Peers, usize); 2]>,
 }
 
 impl Required {
-    /// That one member.
+    /// Requires only `peer`.
     pub fn one_of(peer: PeerIx) -> Self {
         let mut sets = SmallVec::new();
         sets.push((Peers::from_slice(&[peer]), 1));
@@ -103,9 +105,9 @@ impl Required {
 }
 
 impl Route {
-    /// What an operation needs: the level's number among the owners and, while ownership moves, among the holders as well. Where no member takes
-    /// a share, those who hold are all there is. Reads too need the owners, who need not have anything yet: members that hold come and go while
-    /// ownership moves, and two majorities of holders of two moments need not meet.
+    /// The acknowledgements that `level` requires from the owners, if any, and during rebalancing also from the
+    /// holders. Reads need the owners too, even empty ones: the holder set changes, so its majorities at different
+    /// times may not intersect.
     pub fn required(&self, level: Level) -> Required {
         let mut sets = SmallVec::new();
         if !self.owners.is_empty() || self.holders.is_empty() {
@@ -124,15 +126,18 @@ impl Route {
         Required { sets }
     }
 
-    /// Whether the owners are those who hold it or did. Their majorities meet all that there were, for those who return answer with what they have on disk.
+    /// Returns true if the owners are exactly the holders plus the returning members. Their majorities intersect all
+    /// earlier ones, because returning members answer from disk.
     fn returns(&self) -> bool {
         let mut before = self.holders.iter().chain(&self.returning);
         self.holders.len() + self.returning.len() == self.owners.len() && before.all(|peer| self.owners.contains(peer))
     }
 
-    /// How many of the holders must be heard where somebody joins. At quorum that is not only most of them: those who lost their memory hold nothing any more,
-    /// and what was acknowledged by a majority of `n` before is still with one of any `n / 2`, rounded up, of the rest. Those who return count as if they were
-    /// away: if they are the majority, there is no quorum until they have said what they still have. None where nobody ever held it.
+    /// The number of holders that must answer while a member joins; 0 if the partition was never held.
+    ///
+    /// A majority may be too few after data loss: finding a write acknowledged by a majority of `n` takes `ceil(n / 2)`
+    /// survivors. Returning members count as down, so if they are the majority there is no quorum until they renew
+    /// their claims.
     pub fn holders_required(&self, level: Level) -> usize {
         self.among_holders(level, self.returning.len())
     }
@@ -147,8 +152,8 @@ impl Route {
         if level == Level::All { most.max(self.holders.len()) } else { most }
     }
 
-    /// Of the owners that hold it, those that must be heard besides where others have lost it. One that joined them shortly before may lack what these had
-    /// acknowledged, and its word would stand for theirs; so many are asked that not all lack it. `None` where the number of holders says as much.
+    /// The surviving owners and how many must answer after another owner lost its data. A recent joiner may lack
+    /// acknowledged writes, so the count ensures that one respondent has them. `None` if the holder quorum suffices.
     pub fn after_losses(&self) -> Option<(Peers, usize)> {
         let keepers: Peers = self.owners.iter().copied().filter(|owner| self.holders.contains(owner)).collect();
         let needed = (keepers.len() + self.lost + 1).saturating_sub(Level::Quorum.required(self.owners.len()));
@@ -156,22 +161,22 @@ impl Route {
         (self.lost > 0 && keepers.len() < self.holders.len() && needed > 0).then_some((keepers, needed))
     }
 
-    /// Everybody a write goes to.
+    /// All recipients of a write.
     pub fn replicas(&self) -> impl Iterator<Item = PeerIx> + '_ {
         self.owners.iter().copied().chain(self.holders.iter().copied().filter(|peer| !self.owners.contains(peer)))
     }
 }
 
-/// The picture.
+/// The published routing state of a node.
 #[derive(Debug)]
 pub struct View {
     /// Rises with every change of the ring.
     pub epoch: u64,
     /// This node.
     pub me: PeerIx,
-    /// Whether this node has heard most of the seeds it was given.
+    /// Whether this node has contacted most of its seeds.
     pub seeds_met: bool,
-    /// How often this node was forgotten in its life. What it held before that counts for nothing.
+    /// How many times this incarnation was forgotten. Each time invalidates its claims.
     pub lapses: u32,
     /// Whether this node is catching up. The only mutable part, shared by all views of a node.
     pub(crate) standby: Arc<Standby>,
@@ -182,12 +187,12 @@ pub struct View {
     /// Memory-only members whose address a later process has taken. They cannot return.
     superseded: BTreeSet<PeerIx>,
     peers: BTreeMap<PeerIx, Peer>,
-    /// Those that differ: of few members many partitions have the same.
+    /// The distinct routes. In a small cluster many partitions share one.
     routes: Vec<Route>,
-    /// Which of them each partition has.
+    /// Each partition's index into `routes`.
     route_of: Box<[u16]>,
     owned: PartitionSet,
-    /// The ring behind it.
+    /// The ring from which the view was built.
     pub ring: Arc<Ring>,
 }
 
@@ -197,7 +202,7 @@ impl View {
         self.peers.get(&peer)
     }
 
-    /// The member of that name.
+    /// Looks up a member by ID.
     pub fn find(&self, id: &NodeId) -> Option<(PeerIx, &Peer)> {
         self.peers().find(|(_, peer)| peer.member.id == *id)
     }
@@ -254,12 +259,12 @@ impl View {
         self.peer(peer).is_some_and(|peer| peer.liveness == Liveness::Alive)
     }
 
-    /// Whether a member may answer: one that is suspected has merely been late once.
+    /// Returns true if the member is alive or suspect.
     pub fn may_answer(&self, peer: PeerIx) -> bool {
         self.peer(peer).is_some_and(|peer| peer.liveness != Liveness::Down)
     }
 
-    /// Whether this node may coordinate the partition: it is among those to ask.
+    /// Returns true if this node may coordinate the partition.
     pub fn serves(&self, partition: Partition) -> bool {
         self.route(partition).serving.contains(&self.me)
     }
@@ -269,7 +274,7 @@ impl View {
         self.owned
     }
 
-    /// A hash of the marks of these partitions, for nodes to see whether they count by the same routes.
+    /// The combined route fingerprint of these partitions.
     pub fn marks(&self, partitions: &PartitionSet) -> u32 {
         let mut hash = Xxh3Default::new();
         for partition in partitions.iter() {
@@ -283,7 +288,7 @@ impl View {
         self.routed(|route| route.holders.contains(&peer))
     }
 
-    /// Partitions whose route is like that.
+    /// Partitions whose route matches a predicate.
     fn routed(&self, is_like_that: impl Fn(&Route) -> bool) -> PartitionSet {
         let like_that: Vec<bool> = self.routes.iter().map(is_like_that).collect();
         Partition::all().filter(|partition| like_that[usize::from(self.route_of[partition.index()])]).collect()
@@ -294,45 +299,45 @@ impl View {
         self.peer(self.me).map_or(PartitionSet::EMPTY, |peer| peer.member.held_now())
     }
 
-    /// Whether this node's record still says what it held in its former life.
+    /// Returns true if this node's record still has the claim of a previous incarnation.
     pub fn claims_of_before(&self) -> bool {
         self.peer(self.me).is_some_and(|peer| !peer.member.held_before().is_empty())
     }
 
-    /// Whether any other member shares a partition with this node, so that writes must travel. One that leaves does, until it is gone.
+    /// Returns true if there are other members, including leaving ones, so writes may need replication.
     pub fn is_replicated(&self) -> bool {
         self.peers.values().filter(|peer| !peer.member.is_tombstone()).count() > 1
     }
 
-    /// Where this node stands.
+    /// This node's membership state.
     pub fn my_state(&self) -> Option<MemberState> {
         self.peer(self.me).map(|peer| peer.member.state)
     }
 
-    /// Whether this node's word alone is that of the cluster: it founded one and has no company. A node that is still to hear from its seeds
-    /// holds nothing, and its majority of one says nothing.
+    /// Returns true if this node bootstrapped the cluster and is its only member. A node waiting for its seeds holds
+    /// nothing and does not qualify.
     pub fn is_sovereign(&self) -> bool {
         !self.is_replicated() && !self.claimed().is_empty()
     }
 
-    /// Whether every key can be asked of a living member that holds it. One that starts has yet to meet them, and lacks what they have.
+    /// Returns true if every partition has a live holder.
     pub fn reaches_all(&self) -> bool {
         self.routes.iter().all(|route| route.holders.iter().any(|peer| self.is_alive(*peer)))
     }
 
-    /// Whether no other member holds anything, or did.
+    /// Returns true if no other member has a current or previous claim.
     pub fn is_first(&self) -> bool {
         self.others().all(|(_, peer)| peer.member.held.partitions.is_empty())
     }
 
-    /// Partitions with fewer living holders among their owners than owners.
+    /// The number of partitions with an owner that is not a live holder.
     pub fn under_replicated(&self) -> usize {
         let held_by = |route: &Route, owner: &PeerIx| self.is_alive(*owner) && route.holders.contains(owner);
         self.routed(|route| route.owners.iter().any(|owner| !held_by(route, owner))).count().into()
     }
 }
 
-/// Numbers members and draws views. One per node.
+/// Assigns member indices and builds views. One per node.
 #[derive(Debug)]
 pub struct Cartographer {
     me: NodeId,
@@ -341,15 +346,15 @@ pub struct Cartographer {
 }
 
 impl Cartographer {
-    /// For the node named `me`, which becomes number 0.
+    /// Creates a builder in which `me` has index 0.
     pub fn new(me: NodeId) -> Self {
         Self { numbers: BTreeMap::from([(me.clone(), PeerIx(0))]), me, standby: Arc::default() }
     }
 
-    /// Draws the picture that these three give.
+    /// Builds a view.
     pub fn draw(&mut self, membership: &Membership, ring: Arc<Ring>, sightings: &BTreeMap<NodeId, Sighting>) -> View {
         let mut peers = BTreeMap::new();
-        // A node that has left sees itself until it ends.
+        // A node that has left stays in its own view until it exits.
         for member in membership.iter().filter(|member| !member.is_tombstone() || member.id == self.me) {
             let next = PeerIx(u32::try_from(self.numbers.len()).expect("fewer than 2^32 members in one life"));
             let ix = *self.numbers.entry(member.id.clone()).or_insert(next);
@@ -357,7 +362,7 @@ impl Cartographer {
                 (Liveness::Alive, member.address.parse().ok())
             } else {
                 match sightings.get(&member.id) {
-                    // What is known of another life says nothing about this one.
+                    // Ignore reports about other incarnations.
                     Some(seen) if seen.incarnation == member.incarnation => (seen.liveness, Some(seen.address)),
                     _ => (Liveness::Down, member.address.parse().ok()),
                 }
@@ -375,7 +380,7 @@ impl Cartographer {
         };
         let (kept, lost) = (sets(Member::held_before), sets(Member::lost));
         let held = claims(&peers, &membership.superseded());
-        // Partitions with the same owners that are in the same of all these sets have the same route: a thousand look-ups and some dozen routes.
+        // Partitions with the same owners and claims share a route, so only a few dozen routes are built.
         let told: Vec<&PartitionSet> = held.iter().chain(&kept).chain(&lost).map(|(_, set)| set).collect();
         let (mut routes, mut numbers) =
             (Vec::new(), HashMap::<(&[u16], SmallVec<[u64; 2]>), u16, FixedState>::default());
@@ -418,8 +423,7 @@ impl Cartographer {
     }
 }
 
-/// The claims to hold partitions that count. Members that founded a cluster on their own and then met another one each claim to hold
-/// everything, and only one of these claims can be true: that with more claimants behind it, then the older.
+/// The valid claims. When separately bootstrapped clusters meet, the one with more claimants wins, then the older.
 fn claims(peers: &BTreeMap<PeerIx, Peer>, superseded: &BTreeSet<&NodeId>) -> Vec<(PeerIx, PartitionSet)> {
     let counts = |peer: &Peer| !peer.member.held_now().is_empty() && !superseded.contains(&peer.member.id);
     let founding = winning_bootstrap(peers.values().filter(|peer| counts(peer)));
@@ -447,7 +451,7 @@ fn lost_bootstrap(peers: &BTreeMap<PeerIx, Peer>, superseded: &BTreeSet<PeerIx>,
     (winning_bootstrap(current.filter(has_data))? != own && !injected_bug!(EagerBootstrap)).then_some(own)
 }
 
-/// Who holds the partition, owners first.
+/// The partition's holders, owners first.
 fn holders(partition: Partition, owners: &Peers, held: &[(PeerIx, PartitionSet)]) -> Peers {
     let here: Peers = held.iter().filter(|(_, held)| held.contains(partition)).map(|(peer, _)| *peer).collect();
     let holds = |peer: &PeerIx| here.contains(peer) || injected_bug!(JoiningReader);
@@ -469,7 +473,7 @@ fn route(owners: &Peers, holders: &Peers, peers: &BTreeMap<PeerIx, Peer>) -> Rou
     Route { owners: owners.clone(), holders: holders.clone(), serving, mark, ..Route::default() }
 }
 
-/// See [`Route::mark`]: over names and incarnations, since the numbers are this process's own.
+/// Computes [`Route::mark`] from IDs, because indices are process-local.
 fn mark(owners: &Peers, holders: &Peers, peers: &BTreeMap<PeerIx, Peer>) -> u32 {
     if injected_bug!(EqualRoutes) {
         return 0;
@@ -484,7 +488,7 @@ fn mark(owners: &Peers, holders: &Peers, peers: &BTreeMap<PeerIx, Peer>) -> u32 
     for (holds, id, incarnation) in lives {
         bytes.push(u8::from(holds));
         bytes.extend_from_slice(id.as_bytes());
-        // No name has this byte, so the end of one is not the start of a number.
+        // A separator that cannot occur in an ID.
         bytes.push(0);
         bytes.extend_from_slice(&incarnation.to_le_bytes());
     }

@@ -1,45 +1,42 @@
-//! What a node knows of each partition and each peer that shares it with it. Decides nothing. Tested in `sync/tests.rs`.
+//! Repair state by partition and peer.
 
 use smallvec::SmallVec;
 
 use crate::base::slot::{PARTITIONS, Partition};
 use crate::cluster::view::PeerIx;
 
-/// What is known of one pair of partition and peer since the pair came to be.
+/// Repair state of one partition with one peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Pair {
-    /// The life of the peer.
+    /// The peer's incarnation.
     pub(super) incarnation: u64,
-    /// The mark of the route when the view was last looked at.
+    /// The route fingerprint in the latest view.
     pub(super) mark: u32,
-    /// Compared, with nothing old missing here.
+    /// The last repair found no old entry missing locally.
     pub(super) clean: bool,
-    /// The mark of the route under which they were last found to have the same, but for what was under way; `None` if either may have missed
-    /// something since.
+    /// The fingerprint under which both were last in sync, apart from writes in flight. `None` after a possible missed
+    /// write.
     pub(super) level: Option<u32>,
-    /// The mark of the route that the peer counted by as well when they were last compared; `None` if it counted by another.
+    /// The fingerprint at the last repair, if the peer had the same one.
     pub(super) agreed: Option<u32>,
 }
 
-/// Those of one partition: with three copies it has two.
+/// One partition's pairs. Three replicas need two.
 type OfOne = SmallVec<[(PeerIx, Pair); 2]>;
 
-/// All pairs, by partition: they are looked up for each partition whenever the view changes, on an arbiter that serves clients.
+/// Indexed by partition for speed: every view change reads all pairs on a thread that serves clients.
 #[derive(Debug)]
 pub(super) struct Pairs(Box<[OfOne]>);
 
 impl Pairs {
-    /// None.
     pub(super) fn new() -> Self {
         Self(vec![OfOne::new(); usize::from(PARTITIONS)].into_boxed_slice())
     }
 
-    /// What is known of a pair.
     pub(super) fn get(&self, partition: Partition, peer: PeerIx) -> Option<&Pair> {
         find(&self.0[partition.index()], peer)
     }
 
-    /// As [`Self::get`], to be changed.
     pub(super) fn get_mut(&mut self, partition: Partition, peer: PeerIx) -> Option<&mut Pair> {
         self.0[partition.index()].iter_mut().find(|(known, _)| *known == peer).map(|(_, pair)| pair)
     }
@@ -50,7 +47,7 @@ impl Pairs {
         self.0[partition.index()].push((peer, pair));
     }
 
-    /// Forgets the pairs of a partition, and puts those in their place that `renewed` makes of what was known of each of these peers.
+    /// Rebuilds a partition's pairs by calling `renewed` with each peer's previous state.
     pub(super) fn renew(
         &mut self,
         partition: Partition,
@@ -67,7 +64,6 @@ impl Pairs {
         self.0[partition.index()].clear();
     }
 
-    /// Forgets all.
     pub(super) fn clear(&mut self) {
         self.0.iter_mut().for_each(OfOne::clear);
     }

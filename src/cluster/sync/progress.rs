@@ -1,25 +1,24 @@
-//! How far copies have moved to and from this node, and how long the rest may take, by the time that it took so far. Never moves anything. Tested
-//! in `sync/tests/share.rs`.
+//! Rebalancing progress and estimated time remaining.
 
 use super::Planner;
 use crate::base::hlc::UnixMs;
 use crate::cluster::settle;
 use crate::cluster::view::View;
 
-/// What moves.
+/// Rebalancing progress of one node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Moving {
-    /// Partitions that this node is still to get or to give.
+    /// Partitions still to be received or released.
     pub left: usize,
-    /// Partitions that it got or gave since.
+    /// Partitions received or released so far.
     pub moved: usize,
-    /// For how long it has been going on.
+    /// Time since rebalancing started.
     pub elapsed_ms: u64,
-    /// How long the rest takes if it goes on as before; `None` while nothing has moved.
+    /// Estimated time remaining; `None` until a partition has moved.
     pub left_ms: Option<u64>,
 }
 
-/// Since when, and of how many.
+/// Start time and total partitions of a rebalance.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Begun {
     at_ms: UnixMs,
@@ -27,7 +26,7 @@ pub(super) struct Begun {
 }
 
 impl Planner {
-    /// What is moving; `None` when all is where it belongs.
+    /// Returns the progress, or `None` if the node is not rebalancing.
     pub fn moving(&self, view: &View, now: UnixMs) -> Option<Moving> {
         let (begun, left) = (self.begun?, self.displaced(view));
         let (moved, elapsed_ms) = (begun.all.saturating_sub(left), now.saturating_sub(begun.at_ms));
@@ -35,7 +34,7 @@ impl Planner {
         Some(Moving { left, moved, elapsed_ms, left_ms })
     }
 
-    /// Takes note of how it stands.
+    /// Updates the progress.
     pub(super) fn note_progress(&mut self, view: &View, now: UnixMs) {
         let left = self.displaced(view);
         self.begun = match self.begun {
@@ -51,8 +50,7 @@ impl Planner {
         usize::from(owned.difference(&self.held).count() + self.held.difference(&owned).count())
     }
 
-    /// Partitions that another replica may lack something of, as far as this node knows: not found to be the same since they last may have
-    /// differed.
+    /// The number of owned partitions not known to be in sync with all other owners.
     pub fn uneven(&self, view: &View) -> usize {
         let owned = view.owned();
         let uneven = owned.iter().filter(|partition| {

@@ -1,5 +1,4 @@
-//! What this node lets go of: copies that others own and have, and in the end its place among the members. Never drops anything itself. Tested in
-//! `sync/tests.rs`.
+//! Decides when to release partitions that this node no longer owns, and when a leaving node may exit.
 
 use super::{Pair, Planner, SETTLE_MS, Step, alive};
 use crate::base::hlc::UnixMs;
@@ -9,7 +8,7 @@ use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::{PeerIx, View};
 
 impl Planner {
-    /// Gives back what others own and hold: the claim first, the data once nobody counts on it.
+    /// Releases partitions that all their owners hold: first the claim, then the data after a grace period.
     pub(super) fn give_back(&mut self, view: &View, filled: &PartitionSet, now: UnixMs, steps: &mut Vec<Step>) {
         let owned = view.owned();
         let (mut given, mut drop) = (PartitionSet::EMPTY, PartitionSet::EMPTY);
@@ -30,7 +29,8 @@ impl Planner {
                 if is_safe {
                     drop.insert(partition);
                 }
-                // A stray: written here by someone who did not know better. Its owners get it before it goes.
+                // A coordinator with an outdated route may have written here. Repair the owners before dropping the
+                // data.
                 let lacks = |owner: &PeerIx| !self.is_clean(partition, owner) && !self.is_due(partition, owner);
                 let lacking: Vec<PeerIx> = route.owners.iter().copied().filter(lacks).collect();
                 for owner in lacking {
@@ -56,19 +56,18 @@ impl Planner {
         }
     }
 
-    /// Whether a peer had nothing old of a partition that is missing here when they were last compared.
+    /// Returns true if the last repair with the peer found no old entry missing locally.
     fn is_clean(&self, partition: Partition, peer: &PeerIx) -> bool {
         self.pairs.get(partition, *peer).is_some_and(|pair| pair.clean)
     }
 
-    /// Whether a peer may have missed something of a partition since, or is being compared: it is not to be relied on yet.
+    /// Returns true if a repair with the peer is pending or in flight.
     fn is_due(&self, partition: Partition, peer: &PeerIx) -> bool {
         self.asked.contains_key(&(partition, *peer))
             || self.pending.get(peer).is_some_and(|pending| pending.contains(partition))
     }
 
-    /// Whether a node that leaves has nothing left: no claim, here or in the eyes of others, no data, nothing being compared; and has given
-    /// nothing back for so long that nobody counts on it any more.
+    /// Returns true if a leaving node has no claims, data or sessions left and the grace period has passed.
     pub(super) fn may_depart(&mut self, view: &View, filled: &PartitionSet, now: UnixMs) -> bool {
         if view.my_state() != Some(MemberState::Leaving) {
             self.leaving_since_ms = None;

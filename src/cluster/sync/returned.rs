@@ -1,8 +1,9 @@
-//! What a node held in its former life and has kept on disk: when it may say again that it holds it. Never reads a disk. Tested in `sync/tests/returned.rs`.
+//! Decides when a restarted node may claim the partitions that it recovered from disk.
 //!
-//! Whoever comes back alone has missed writes, and compares itself first, as a joiner does. If too few others hold a partition for that to lead to a claim (all
-//! members were away at once, or most), what they acknowledged together is still among them: then each holds what it held, as one that was
-//! cut off does, and majorities meet as before. With those who are there it compares itself first: the end of its own log may be lost.
+//! A node that restarts alone has missed writes and repairs first, like a joiner. If most replicas were down together,
+//! too few holders remain for that. Their acknowledged writes are still on their disks, so each renews its claim and
+//! majorities intersect as before. It still repairs with the live holders first, because the tail of its log may be
+//! lost.
 
 use super::Planner;
 use crate::base::hlc::UnixMs;
@@ -10,19 +11,19 @@ use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::View;
 
-/// A node that returns hears within this time of those who are there.
+/// Time allowed for discovering live members after a restart.
 const HEARD_AFTER_MS: u64 = 1_500;
-/// A node that returns together with others says after this time at the latest what it holds, compared or not: as one that was cut off.
+/// A node that restarts together with others claims after this time even without repair.
 const AWAITED_MS_MAX: u64 = 30_000;
 
 impl Planner {
-    /// For a node that returns with what it held, as data of this founding.
+    /// Sets the partitions and bootstrap ID recovered from disk.
     #[must_use]
     pub fn returning(self, held: PartitionSet, founding: u64) -> Self {
         Self { founding: Some(founding), held: PartitionSet::EMPTY, kept: held, ..self }
     }
 
-    /// Holds again what can't be compared with enough of those who hold it, once it has been with the others.
+    /// Renews the claim on partitions without a live majority of holders, after repair with the live ones.
     pub(super) fn reclaim(&mut self, view: &View, now: UnixMs) {
         self.kept = self.kept.difference(&self.held);
         let is_alone = view.others().next().is_none();
@@ -40,14 +41,14 @@ impl Planner {
                     self.held.insert(partition);
                 }
             } else if !owned.contains(partition) {
-                // Writes do not come here any more.
+                // This node no longer receives the partition's writes.
                 self.kept.remove(partition);
             }
         }
     }
 
-    /// Whether the others are to go on counting with all that this node held in its former life. What it says first replaces that, and where others return
-    /// too, a joiner could take what a single one has for everything.
+    /// Returns true if the first claim must be delayed. It replaces the previous incarnation's claim, so while other
+    /// members are also restarting a joiner could mistake a single replica for complete.
     pub(super) fn is_awaited(&self, view: &View, now: UnixMs) -> bool {
         let left = self.kept.difference(&self.held);
         view.claims_of_before()
@@ -56,7 +57,7 @@ impl Planner {
     }
 }
 
-/// How many other members return that held the partition.
+/// The number of other restarting members that held the partition.
 fn returning_with(view: &View, partition: Partition) -> usize {
     view.route(partition).returning.iter().filter(|peer| **peer != view.me).count()
 }

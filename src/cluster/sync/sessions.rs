@@ -1,5 +1,4 @@
-//! The part of the plan that sessions have to do with: which partitions each brings together, what peers may compare with this node meanwhile,
-//! and when the next begins. Never decides what has to be compared. Tested in `sync/tests.rs`.
+//! Selects and locks the partitions of a repair session, and schedules the next session.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -10,19 +9,18 @@ use crate::base::slot::{PARTITIONS, Partition};
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::{PeerIx, View};
 
-/// Partitions that differ and are brought together in one session.
+/// Maximum partitions repaired per session.
 pub const PARTITIONS_PER_SESSION: usize = 64;
-/// A pair that could not be compared is tried again after this time.
+/// Retry delay after a failure.
 pub(super) const RETRY_MS: u64 = 500;
-/// Partitions that were under another comparison are tried again after this time, or up to twice as much, so that nodes that stood in each
-/// other's way do not do so again.
+/// Retry delay after a lock conflict. Jitter of up to the same amount avoids repeated conflicts.
 pub(super) const TURN_MS: u64 = 100;
-/// After a session its node rests for so many times as long as the session took, which is longer the more else there is to do: at most a third
-/// of the time goes into comparing with one peer. After Garage's tranquility. Who waits for its copies rests as short as may be.
+/// The pause after a session, as a multiple of its duration (Garage's "tranquility"). Limits repair with one peer to a
+/// third of the time. A node that lacks data uses the minimum pause.
 const REST_FACTOR: u64 = 2;
-/// The shortest rest, so that what can't be mended keeps nobody busy.
+/// Minimum pause, so that an unrepairable difference causes no busy loop.
 pub const REST_MS_MIN: u64 = 10;
-/// The longest.
+/// Maximum pause.
 const REST_MS_MAX: u64 = 2_000;
 
 /// How a session ended.
@@ -30,19 +28,19 @@ const REST_MS_MAX: u64 = 2_000;
 pub struct SessionEnd {
     /// Partitions that could not be compared: the peer did not answer.
     pub failed: PartitionSet,
-    /// Partitions that are left for another session.
+    /// Partitions deferred to a later session.
     pub put_off: PartitionSet,
-    /// Some of these were under another comparison, or the peer counts by other routes, as it does for a moment after each change.
+    /// Some were deferred because of a lock conflict or a route mismatch.
     pub refused: bool,
-    /// How long it took.
+    /// The session's duration.
     pub took_ms: u64,
 }
 
 impl Planner {
-    /// Which of the partitions that differ from a peer's are to be brought together now. They are under comparison until the session is over.
+    /// Selects divergent partitions to repair and locks them until the session ends.
     pub fn choose(&mut self, view: &View, peer: PeerIx, apart: &PartitionSet, now: UnixMs) -> PartitionSet {
         let free = apart.difference(&self.turns.taken(now));
-        // Sessions of different pairs begin in different places, so that they seldom want the same.
+        // Different pairs start at different partitions to reduce conflicts.
         let first =
             *self.next_choice.entry(peer).or_insert_with(|| Partition(scatter(view, peer, 0) as u16 % PARTITIONS));
         let around = free.iter().filter(|p| *p >= first).chain(free.iter().filter(|p| *p < first));
@@ -55,14 +53,14 @@ impl Planner {
         chosen
     }
 
-    /// A peer is about to compare these with this node: those it may.
+    /// Handles a peer's request for repair locks. Returns the partitions granted.
     pub fn visited(&mut self, view: &View, by: &NodeId, asked: PartitionSet, now: UnixMs) -> PartitionSet {
         let Some((peer, _)) = view.find(by).filter(|(peer, _)| *peer != view.me) else { return PartitionSet::EMPTY };
         let goes_first = view.peer(view.me).is_some_and(|me| *by < me.member.id);
         self.turns.visit(peer, asked, goes_first, now)
     }
 
-    /// A session is over.
+    /// Ends a session and schedules the next.
     pub fn session_over(&mut self, view: &View, peer: PeerIx, end: &SessionEnd, now: UnixMs) {
         self.busy.remove(&peer);
         self.asked.retain(|(_, asked), _| *asked != peer);
@@ -78,7 +76,7 @@ impl Planner {
     }
 }
 
-/// A number that differs from pair to pair, and from moment to moment.
+/// Deterministic jitter from the two node IDs and the time.
 fn scatter(view: &View, peer: PeerIx, now: UnixMs) -> u64 {
     let id = |peer| view.peer(peer).map_or("", |peer| peer.member.id.as_str());
     xxh3_64_with_seed(format!("{} {}", id(view.me), id(peer)).as_bytes(), now)

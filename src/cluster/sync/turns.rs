@@ -1,9 +1,7 @@
-//! Whose turn it is to compare a partition: two nodes at a time, begun by one of them, so that what differs crosses once. Never decides what
-//! has to be compared. Tested in `sync/tests.rs`
-//! and below.
+//! Repair locks. A node repairs a partition with one peer at a time, so each difference is transferred once.
 //!
-//! A node takes a partition before it asks a peer about it, and is refused if that one has it under comparison already. Who is refused gives it
-//! back at once and tries again later: nobody waits for anybody, so nobody waits for ever.
+//! The initiator locks locally, then asks the peer. If refused, it unlocks and retries later, so deadlock is
+//! impossible.
 
 use std::collections::BTreeMap;
 
@@ -11,17 +9,17 @@ use crate::base::hlc::UnixMs;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::PeerIx;
 
-/// A peer that has not said for this long that it is done, or what it compares next, is taken to be done.
+/// A peer's locks expire after this time.
 const VISIT_MS_MAX: u64 = 5_000;
 
-/// What a peer compares with this node.
+/// Locks granted to a peer.
 #[derive(Clone, Copy, Debug)]
 struct Visit {
     partitions: PartitionSet,
     until_ms: UnixMs,
 }
 
-/// What is under comparison on one node.
+/// The repair locks of one node.
 #[derive(Debug, Default)]
 pub(super) struct Turns {
     own: BTreeMap<PeerIx, PartitionSet>,
@@ -29,7 +27,7 @@ pub(super) struct Turns {
 }
 
 impl Turns {
-    /// Those partitions that are under comparison.
+    /// All locked partitions.
     pub(super) fn taken(&self, now: UnixMs) -> PartitionSet {
         let own = self.own.values().fold(PartitionSet::EMPTY, |all, own| all.union(own));
         own.union(&self.visited(now, None))
@@ -40,18 +38,17 @@ impl Turns {
         current.fold(PartitionSet::EMPTY, |all, (_, visit)| all.union(&visit.partitions))
     }
 
-    /// This node compares these with a peer, and none else with it.
+    /// Replaces the locks of this node's session with `peer`.
     pub(super) fn begin(&mut self, peer: PeerIx, partitions: PartitionSet) {
         self.own.insert(peer, partitions);
     }
 
-    /// It is done with what it compared with a peer.
+    /// Releases the locks of this node's session with `peer`.
     pub(super) fn end(&mut self, peer: PeerIx) {
         self.own.remove(&peer);
     }
 
-    /// A peer begins to compare these with this node, and is done with what it compared before: those it may. If both ask each other,
-    /// the one that `goes_first` does.
+    /// Replaces a peer's locks and returns those granted. If both nodes ask each other, `goes_first` lets the peer win.
     pub(super) fn visit(&mut self, peer: PeerIx, asked: PartitionSet, goes_first: bool, now: UnixMs) -> PartitionSet {
         let own = self.own.iter().filter(|(with, _)| !(goes_first && **with == peer));
         let own = own.fold(PartitionSet::EMPTY, |all, (_, own)| all.union(own));
@@ -64,7 +61,7 @@ impl Turns {
         free
     }
 
-    /// Peers that are gone compare nothing.
+    /// Releases the locks of peers that are not alive.
     pub(super) fn retain(&mut self, lives: impl Fn(PeerIx) -> bool) {
         self.visits.retain(|peer, _| lives(*peer));
     }
@@ -82,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_under_comparison_is_refused_until_it_is_over() {
+    fn locked_partitions_are_refused() {
         let (mut turns, [a, b]) = (Turns::default(), [1, 2].map(PeerIx));
         turns.begin(a, set(&[1, 2]));
         assert_eq!(turns.visit(b, set(&[2, 3]), true, 0), set(&[3]));
@@ -99,21 +96,21 @@ mod tests {
         assert_eq!(turns.taken(9), set(&[]));
     }
 
-    /// Nodes that compare few partitions, all with each other, over a network that takes its time.
+    /// Nodes that compete for a few partitions over a slow network.
     struct World {
         nodes: Vec<Node>,
         now: UnixMs,
-        /// When it arrives, from whom, to whom, what.
+        /// Arrival time, sender, receiver and message.
         under_way: Vec<(UnixMs, usize, usize, Message)>,
     }
 
     struct Node {
         turns: Turns,
-        /// With whom and what is to be compared yet.
+        /// Outstanding repairs.
         pending: Vec<(usize, Partition)>,
         not_before: Vec<UnixMs>,
         asking: Vec<Option<Partition>>,
-        /// Comparisons that go on, as this node knows: who began it, with whom.
+        /// Active repairs: initiator, peer and partition.
         comparing: Vec<(usize, usize, Partition)>,
     }
 
@@ -121,7 +118,7 @@ mod tests {
     enum Message {
         May(Partition),
         Allowed(Partition, bool),
-        /// To oneself: the comparison has taken its time.
+        /// A local timer that ends the repair.
         Worked(Partition),
         Done(Partition),
         Heard,
@@ -194,7 +191,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
         #[test]
-        fn no_partition_is_compared_twice_at_once_and_everybody_gets_a_turn(
+        fn locks_are_exclusive_without_starvation(
             count in 2..5usize, partitions in 1..4u16, mut draw: u64,
         ) {
             let node = |n: usize| Node {
