@@ -1,15 +1,15 @@
-//! Fetching what a batch of operations is about to need: hashes once, then all lines of the tables, then all entries, so that their waits
-//! for memory overlap. Never reads a value and never changes anything. Tested with the operations, `benches/store.rs` shows what it is for.
+//! Prefetching for a batch of operations. Hashes each key once, then prefetches all table lines and then all entries,
+//! so that the cache misses overlap. `benches/store.rs` measures the effect.
 
 use bytes::Bytes;
 
 use super::entries::Key;
 use super::store::Store;
 
-/// Operations fetched for at once: more than a core waits for at the same time, few enough to stay in its nearest cache.
+/// Prefetch batch size: more than a core's outstanding cache misses, but small enough to fit in L1.
 pub const OPS_AHEAD: usize = 16;
 
-/// Where an operation's key is to be looked for: its table and its hash. Good for as long as the store lives.
+/// A key's precomputed table index and hash. Valid for the lifetime of the store.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Aim {
     pub(super) table: u32,
@@ -17,10 +17,10 @@ pub struct Aim {
 }
 
 impl Store {
-    /// Aims at up to [`OPS_AHEAD`] keys, and asks for the memory that will be needed there. The aims are written to `room`, which saves copying them.
+    /// Locates and prefetches up to [`OPS_AHEAD`] keys. Writes the locations to the caller's buffer to avoid a copy.
     ///
     /// # Panics
-    /// If there are more, or a key belongs to another shard.
+    /// If there are more keys, or a key belongs to another shard.
     pub fn aim<'a, 'k>(
         &self,
         keys: impl Iterator<Item = &'k Bytes> + Clone,

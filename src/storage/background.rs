@@ -1,5 +1,5 @@
-//! Work on whole partitions and between requests: flushing, dropping, collecting tombstones, sweeping what has expired, freeing what was
-//! dropped. A turn is bounded; what it leaves is for the next. Never changes what a key's value is. Tested in `tests`.
+//! Partition-wide operations and background work: flushing, dropping, tombstone collection, active expiry and lazy
+//! freeing. Each tick does a bounded amount of work.
 
 use super::entries::Key;
 use super::eviction::Place;
@@ -12,33 +12,33 @@ use crate::base::limits::EXPIRY_KEYS_PER_TURN;
 use crate::base::notify::Classes;
 use crate::base::slot::Partition;
 
-/// Entries of dropped segments freed in one turn: some 100 microseconds.
+/// Entries of dropped segments freed per tick, in about 100 microseconds.
 const FREE_ENTRIES_PER_TURN: usize = 1_000;
-/// Partitions whose missing digest a turn builds.
+/// Partition digests built per tick.
 const DIGESTS_PER_TURN: usize = 2;
-/// Between turns while work is left, which bounds what background work takes of a core.
+/// Pause between ticks while work remains. Limits the CPU share of background work.
 const TURN_PAUSE_MS: u64 = 1;
-/// Values a turn removes at most: with the cache misses of each, half a millisecond.
+/// Maximum values expired per tick, in about half a millisecond.
 const EXPIRED_PER_TURN: usize = 500;
-/// Entries a turn evicts for a smaller budget, or for a large value that came: some hundred microseconds.
+/// Entries evicted per tick after a lowered limit or a large write, in a few hundred microseconds.
 const EVICTED_PER_TURN: usize = 200;
-/// A sweep looks at every key of a segment, so it waits until that pays: a millisecond for every two keys, up to this.
+/// A sweep visits every key of a segment, so it is delayed by 1 ms per two keys, up to this limit.
 const SWEEP_DELAY_MS_MAX: u64 = 500;
 
-/// What a turn did, and when the next is due.
+/// The result of a background tick.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Turn {
-    /// When to call again at the latest; a new deadline may ask for an earlier call. `None` when nothing is planned.
+    /// When the next tick is due, or `None` if no work is scheduled. A new expiry time may require an earlier tick.
     pub next: Option<UnixMs>,
-    /// Values swept.
+    /// Number of expired values removed.
     pub expired: usize,
-    /// The longest any of them stayed past its deadline, in milliseconds.
+    /// Longest delay between a value's expiry and its removal, in milliseconds.
     pub late_ms_max: u64,
 }
 
 impl Store {
-    /// Whether other nodes may hold copies of what is here. Only then do deletes and expiries leave tombstones and is a digest kept; a store
-    /// starts without. Switched on, digests are built when first asked for, or by turns.
+    /// Sets whether other nodes may hold replicas; false initially. Only a replicated store creates tombstones and
+    /// maintains digests. Digests are built on first use or in the background.
     pub fn set_replicated(&mut self, replicated: bool) {
         self.replicated = replicated;
         if !replicated {
@@ -46,7 +46,7 @@ impl Store {
         }
     }
 
-    /// Deletes everything in a partition: what is there at the moment or comes later with a version up to the floor this sets and answers.
+    /// Deletes all entries of a partition and returns the flush version. Late writes up to that version are ignored.
     pub fn flush(&mut self, partition: Partition, now: UnixMs) -> Version {
         let floor = self.hlc.stamp(now, self.floor(partition));
         self.table_mut(partition).floor = floor;
@@ -55,13 +55,13 @@ impl Store {
         floor
     }
 
-    /// The version at or below which everything in the partition is dead.
+    /// The partition's flush version. All entries at or below it are deleted.
     pub fn floor(&self, partition: Partition) -> Version {
         self.tables[self.index(partition)].floor
     }
 
-    /// Takes over a floor from a replica. Entries above it stay, at the cost of a walk over the partition; it answers that there are newer ones then, though all
-    /// below is gone: whoever flushed may not have known of them.
+    /// Applies another replica's flush. If newer entries exist, scans the partition to delete only the older ones and
+    /// returns [`Applied::Stale`], because the flushing node may not have seen the newer entries.
     pub fn apply_floor(&mut self, partition: Partition, floor: Version, now: UnixMs) -> Applied {
         if self.hlc.observe(now, floor).is_err() {
             self.counters.inc(Counter::EntriesFarFuture);
@@ -76,7 +76,7 @@ impl Store {
         let table = &mut self.tables[index];
         table.floor = floor;
         if table.settled.newest <= floor {
-            // Nothing came since: no need to look.
+            // No write is newer than the flush, so no scan is needed.
             self.give_up(partition);
             return Applied::Newer;
         }
@@ -99,7 +99,7 @@ impl Store {
         Applied::Stale(newest)
     }
 
-    /// Gives a partition up: it belongs to others now. Nothing is remembered of it, the floor included.
+    /// Drops a partition that moved to other nodes, including its flush version.
     pub fn drop_partition(&mut self, partition: Partition) {
         self.table_mut(partition).floor = Version::ZERO;
         self.unsettle(partition);
@@ -119,8 +119,8 @@ impl Store {
         }
     }
 
-    /// Changes the budget (0 for no limit) and what happens at it. A smaller one is come down to by turns: no write has to wait for all
-    /// that must go.
+    /// Sets the memory limit (0 for none) and eviction policy. Eviction down to a lower limit runs in the background,
+    /// so that it does not block a write.
     pub fn set_budget(&mut self, bytes_max: usize, eviction: Eviction) {
         self.config.eviction = self.config.eviction.changed_to(eviction);
         self.uses.set_order(self.config.eviction);
@@ -132,7 +132,7 @@ impl Store {
         self.config.eviction.evicts() && budget > 0 && self.memory_bytes() > budget
     }
 
-    /// Evicts some of what is above the budget. Whether there is more.
+    /// Evicts a batch of entries if above the limit. Returns true if work remains.
     fn shrink(&mut self) -> bool {
         if self.config.memory_bytes_max == self.budget {
             return false;
@@ -163,7 +163,7 @@ impl Store {
         turn
     }
 
-    /// Builds a few digests that are missing; whether any still are.
+    /// Builds a few missing digests. Returns true if work remains.
     fn build_digests(&mut self) -> bool {
         if !self.replicated {
             return false;
@@ -175,7 +175,7 @@ impl Store {
         missing.next().is_some()
     }
 
-    /// Frees up to `count` entries of dropped segments; how many.
+    /// Frees up to `count` entries of dropped segments and returns the number freed.
     pub(super) fn free_slice(&mut self, count: usize) -> usize {
         let mut freed = 0;
         while freed < count {
@@ -183,7 +183,7 @@ impl Store {
             let before = segment.tally();
             freed += segment.dismantle(count - freed);
             let is_empty = segment.len() + segment.buried_len() == 0;
-            // Its tables go with it.
+            // Dropping an empty segment also frees its hash tables.
             self.dying_tally.update(before, if is_empty { Tally::default() } else { segment.tally() });
             if is_empty {
                 self.dying.pop();
@@ -192,7 +192,7 @@ impl Store {
         freed
     }
 
-    /// Turns an expired value into what an expired value becomes.
+    /// Removes an expired value, leaving a tombstone if needed.
     pub(super) fn expire(&mut self, table: usize, key: Key<'_>) {
         self.counters.inc(Counter::Expired);
         self.notices.note(Classes::EXPIRED, "expired", key.bytes);
@@ -200,7 +200,7 @@ impl Store {
         self.end(table, key, version);
     }
 
-    /// Sweeps the segments that are due, in turn, until enough keys were looked at.
+    /// Sweeps due segments round-robin, up to the work limit of one tick.
     fn sweep(&mut self, now: UnixMs) -> Turn {
         let mut turn = Turn::default();
         let mut looked_at = 0;
@@ -209,7 +209,7 @@ impl Store {
         for step in 0..tables {
             let index = (self.expiry_cursor + step) % tables;
             if self.tables[index].is_empty() {
-                // Its segments are somewhere else in memory, and a thousand such looks ten times a second are not nothing.
+                // Avoid a cache miss on the segments: a thousand tables are checked ten times a second.
                 continue;
             }
             for segment in 0..self.tables[index].segments().len() {
@@ -247,7 +247,7 @@ impl Store {
     }
 }
 
-/// When a segment is worth a sweep.
+/// When the segment's next expiry sweep is due.
 fn sweep_due(segment: &Segment) -> Option<UnixMs> {
     let delay_ms = (segment.len() as u64 / 2).min(SWEEP_DELAY_MS_MAX);
     (segment.tally().with_deadline > 0 && segment.earliest < UnixMs::MAX).then(|| segment.earliest + delay_ms)

@@ -1,8 +1,8 @@
-//! `BITOP` on bytes. Values may be of different lengths: what is missing counts as zero. Never looks a value up. Tested below.
+//! `BITOP` on byte strings. Shorter values are padded with zeros.
 
 use crate::base::op::BitOp;
 
-/// Combines what is at hand with another value. The first value of all begins: `None` is at hand.
+/// Folds `value` into the accumulated result, which is `None` for the first value.
 pub fn combine(how: BitOp, at_hand: Option<Vec<u8>>, value: &[u8]) -> Vec<u8> {
     let Some(mut bytes) = at_hand else {
         return if how == BitOp::Not { value.iter().map(|byte| !byte).collect() } else { value.to_vec() };
@@ -19,7 +19,7 @@ pub fn combine(how: BitOp, at_hand: Option<Vec<u8>>, value: &[u8]) -> Vec<u8> {
         }
         BitOp::Or => pairs.for_each(|(byte, other)| *byte |= other),
         BitOp::Xor => pairs.for_each(|(byte, other)| *byte ^= other),
-        // It takes one value, so nothing is at hand; of more the last counts.
+        // `NOT` is unary. Given several values, it uses the last.
         BitOp::Not => return combine(how, None, value),
     }
     bytes

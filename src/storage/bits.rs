@@ -1,5 +1,4 @@
-//! Bits of strings as Redis counts them: bit 0 is the highest of the first byte. Finds, counts, and reads and writes integers of any width at any
-//! offset. Knows nothing of keys. Tested below.
+//! Bit search, bit counting and bit fields on strings. As in Redis, bit 0 is the highest bit of the first byte.
 
 use std::ops::Range;
 
@@ -37,8 +36,8 @@ pub(super) fn span(len: usize, start: i64, end: i64, unit: BitUnit) -> Option<Ra
     (start <= end).then(|| (start * width) as u64..((end + 1) * width) as u64)
 }
 
-/// The bytes that a span touches: the first, those between, and the last, with the bits outside the span cleared in the first and the last.
-/// Where it touches one byte only, that is the first.
+/// Splits a span into its first, middle and last bytes, masking bits outside the span. A span within one byte is
+/// returned as the first byte.
 fn parts<'v>(value: &'v [u8], span: &Range<u64>) -> (u8, &'v [u8], u8) {
     let (first, last) = ((span.start / 8) as usize, ((span.end - 1) / 8) as usize);
     let (head, tail) = (0xff >> (span.start % 8), 0xff << (7 - (span.end - 1) % 8));
@@ -48,7 +47,7 @@ fn parts<'v>(value: &'v [u8], span: &Range<u64>) -> (u8, &'v [u8], u8) {
     (value[first] & head, &value[first + 1..last], value[last] & tail)
 }
 
-/// How many bits of a span, which is not empty and within the string, are 1.
+/// Counts the set bits in a span, which must be non-empty and in bounds.
 pub(super) fn count(value: &[u8], span: &Range<u64>) -> u64 {
     let (first, between, last) = parts(value, span);
     let (words, rest) = between.as_chunks::<8>();
@@ -56,9 +55,9 @@ pub(super) fn count(value: &[u8], span: &Range<u64>) -> u64 {
     words + rest.iter().chain([&first, &last]).map(|byte| u64::from(byte.count_ones())).sum::<u64>()
 }
 
-/// The first bit in a span, which is not empty and within the string, that is `on`.
+/// Finds the first bit equal to `on` in a span, which must be non-empty and in bounds.
 pub(super) fn position(value: &[u8], on: bool, span: &Range<u64>) -> Option<u64> {
-    // In whole bytes that are all the other, there is none.
+    // Bytes with this value contain no match and can be skipped.
     let other = if on { 0x00 } else { 0xff };
     let in_byte = |at: u64| (at..span.end.min((at / 8 + 1) * 8)).find(|at| bit(value, *at) == on);
     if let Some(found) = in_byte(span.start) {
@@ -96,7 +95,8 @@ fn low_bits(bits: u8) -> u128 {
     (1 << bits) - 1
 }
 
-/// What one operation of a `BITFIELD` answers, and whether the string has changed, which reaches as far as the operation if it may write.
+/// Runs one `BITFIELD` operation. Returns its reply and whether the string changed. For a write, `value` must already
+/// cover the field.
 pub(super) fn apply(field: &Field, value: &mut [u8]) -> (Option<i64>, bool) {
     let old = read(field, value);
     let (new, answers_new) = match field.verb {
@@ -114,15 +114,15 @@ pub(super) fn read(field: &Field, value: &[u8]) -> i64 {
     extended(number(value, field.offset, field.bits), field)
 }
 
-/// A field's bits as the number they stand for.
+/// Converts a field's bits to an integer, with sign extension if it is signed.
 fn extended(bits: u64, field: &Field) -> i64 {
     let unused = 64 - u32::from(field.bits);
     if field.signed { (bits << unused).cast_signed() >> unused } else { bits.cast_signed() }
 }
 
-/// `number + by` as the field can hold it; `None` where that fails. The bounds are Redis's `checkSignedBitfieldOverflow` and
-/// `checkUnsignedBitfieldOverflow`, which compute the room above and below a number in 64 bits: of a number that is out of range by nearly
-/// that much it wraps, and saturates to the other end.
+/// Computes `number + by` under the field's overflow policy, or `None` on failure. Matches Redis's
+/// `checkSignedBitfieldOverflow` and `checkUnsignedBitfieldOverflow`, whose 64-bit headroom calculation can wrap for
+/// numbers far out of range and then saturates at the opposite bound.
 fn fitted(field: &Field, number: i64, by: i64) -> Option<i64> {
     let wrapped = extended(number.wrapping_add(by).cast_unsigned() & low_bits(field.bits) as u64, field);
     let max = (low_bits(field.bits - u8::from(field.signed)) as u64).cast_signed();
@@ -135,7 +135,7 @@ fn fitted(field: &Field, number: i64, by: i64) -> Option<i64> {
             number < min || by < room_below && (narrow || number < 0 && by < 0),
         )
     } else {
-        // A negative number to be set is one above all, as the bits of it are.
+        // Interpreted as unsigned, a negative number exceeds the maximum.
         let over = number < 0 || number > max;
         (over || by > 0 && by > max - number, by < 0 && by < number.wrapping_neg())
     };
@@ -192,7 +192,7 @@ mod tests {
             (true, 8, -128, -1, [127, -128], true),
             (true, 8, 128, 0, [-128, 127], true),
             (true, 8, -129, 0, [127, -128], true),
-            // Redis's room above such a number wraps.
+            // Redis's headroom calculation wraps for this number.
             (true, 8, i64::MIN, 0, [0, 127], true),
             (true, 64, i64::MAX, 1, [i64::MIN, i64::MAX], true),
             (true, 64, i64::MIN, -1, [i64::MAX, i64::MIN], true),
@@ -205,7 +205,7 @@ mod tests {
         }
     }
 
-    /// The plainest way to have bits.
+    /// Reference model with one `bool` per bit.
     fn bits_of(value: &[u8]) -> Vec<bool> {
         value.iter().flat_map(|byte| (0..8).map(move |n| byte & (0x80 >> n) != 0)).collect()
     }
@@ -221,7 +221,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn counts_and_positions_are_those_of_single_bits(value in value(), start in -330i64..330, end in -330i64..330, is_bit: bool, on: bool) {
+        fn count_and_position_match_model(value in value(), start in -330i64..330, end in -330i64..330, is_bit: bool, on: bool) {
             let unit = if is_bit { BitUnit::Bit } else { BitUnit::Byte };
             if let Some(span) = span(value.len(), start, end, unit) {
                 let bits = bits_of(&value);
@@ -271,7 +271,7 @@ mod tests {
         }
 
         #[test]
-        fn sums_in_range_are_exact_and_others_as_the_overflow_says(bits in 1u8..=63, signed: bool, number: i64, by: i64) {
+        fn addition_follows_overflow_policy(bits in 1u8..=63, signed: bool, number: i64, by: i64) {
             let bits = bits + u8::from(signed);
             let held = extended(number.cast_unsigned() & low_bits(bits) as u64, &field(signed, bits, Verb::Get, Overflow::Wrap));
             let max = if signed { (1i128 << (bits - 1)) - 1 } else { (1i128 << bits) - 1 };

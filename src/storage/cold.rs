@@ -1,8 +1,7 @@
-//! Values that leave memory and stay on disk: their keys, versions and deadlines stay, with a stub in the place of the value. Never touches a file. Tested in
-//! `tests/cold.rs`.
+//! Selects values to offload to disk. Key, version and expiry time stay in memory, with a stub in place of the value.
 //!
-//! Whoever needs the value of such a key has it fetched first ([`Store::is_cold`], [`Store::warm`]). Most are let go again after that: one read in
-//! [`ADMITTED_ONE_IN`] brings a value back to stay, so that what is read often stays, what is read once does not, and little is written anew ("q-LRU":
+//! The caller must fetch a cold value before using it ([`Store::is_cold`], [`Store::warm`]). Only one fetch in
+//! [`ADMITTED_ONE_IN`] keeps the value in memory, which favours frequently read values and limits rewrites ("q-LRU":
 //! Garetto, Leonardi and Martina, "A Unified Approach to the Performance Analysis of Caching Systems", 2016).
 
 use bytes::Bytes;
@@ -16,56 +15,56 @@ use crate::base::hlc::Version;
 use crate::base::item::{ItemAct, ItemTerms};
 use crate::base::op::{Act, Op, SetAnswer};
 
-/// Shorter values stay: their stubs would free too little.
+/// Smallest value worth offloading.
 const COLD_BYTES_MIN: usize = 64;
-/// See the file's head.
+/// One in this many fetched values stays in memory.
 const ADMITTED_ONE_IN: u64 = 4;
-/// Old entries that are looked at for one whose value can leave: many are cold already, or short.
+/// Candidates examined per search. Many old entries are already cold or too small.
 const LOOKED_MAX: usize = 256;
 /// Further searches of that length before writes are first refused: long runs of stubs occur by chance.
 const SEARCHES_MAX: usize = 32;
-/// Values that leave at once, and their bytes unless one alone has more: some hundred microseconds. What is still too much leaves next time.
+/// Limits per offload batch, which takes a few hundred microseconds. The last value may exceed the byte limit.
 const COOLED_MAX: usize = 200;
 const COOLED_BYTES_MAX: usize = 1024 * 1024;
-/// Writes are refused when this part of the budget is used above it and nothing was found that could leave.
+/// Writes are refused if memory exceeds the limit by `1 / ABOVE_PART` and no value can be offloaded.
 const ABOVE_PART: usize = 16;
-/// Longer keys keep their values in memory: the disk's store takes no longer ones.
+/// Longest key that the cold store accepts. Values of longer keys stay in memory.
 const COLD_KEY_BYTES_MAX: usize = 32 * 1024;
 
-/// A value on its way to the disk.
+/// An offloaded value that must be written to disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cooled {
     /// Its key.
     pub key: Bytes,
-    /// The version it belongs to: there it is found by both.
+    /// The version. The cold store is indexed by key and version.
     pub version: Version,
     /// The value.
     pub value: Bytes,
 }
 
-/// What a store knows of its cold values besides their stubs.
+/// The offloading state of a store.
 #[derive(Debug, Default)]
 pub(super) struct Cold {
-    /// There may be some.
+    /// Cold values may exist.
     pub(super) any: bool,
-    /// It is too much, and nothing was found that could leave.
+    /// Memory is well above the limit and no value can be offloaded.
     pub(super) is_full: bool,
-    /// Nothing was found lately: the next turn looks again.
+    /// The last search failed, so searching is paused until the next tick.
     pub(super) rests: bool,
     lot: u64,
 }
 
-/// What stands for a value of so many bytes.
+/// Encodes a value's length as its stub.
 pub(super) fn stub(bytes: usize) -> [u8; 4] {
     u32::try_from(bytes).expect("values are bounded").to_le_bytes()
 }
 
-/// Bytes of the value that a stub stands for.
+/// Decodes the value length from a stub.
 pub(super) fn stubbed(stub: &[u8]) -> u32 {
     stub.first_chunk().map_or(0, |bytes| u32::from_le_bytes(*bytes))
 }
 
-/// Whether an operation gets on without the value that its key holds.
+/// Returns true if the operation does not need the key's current value.
 pub fn is_blind(op: &Op) -> bool {
     match op.act {
         Act::Set { answer, .. } => answer != SetAnswer::Old,
@@ -76,12 +75,12 @@ pub fn is_blind(op: &Op) -> bool {
 }
 
 impl Store {
-    /// Whether any value may be on disk alone: without that there is nothing to fetch.
+    /// Returns true if any value may be offloaded.
     pub fn has_cold(&self) -> bool {
         self.cold.any
     }
 
-    /// The version of the value that has to be fetched before anybody reads what `key` holds; `None` if it is here, or there is none.
+    /// The version to fetch before reading `key`, or `None` if the value is in memory or absent.
     pub fn is_cold(&self, key: &[u8]) -> Option<Version> {
         let (table, key) = self.find(key);
         self.tables[table].peek(key).filter(|live| live.is_cold()).map(PackedRef::version)
@@ -93,13 +92,13 @@ impl Store {
         self.tables[table].peek(key).is_some_and(|live| live.version() == version)
     }
 
-    /// Bytes of the value of `key`, wherever it is.
+    /// Length of the value of `key`, whether in memory or on disk.
     pub fn value_bytes(&self, key: &[u8]) -> usize {
         let (table, key) = self.find(key);
         self.tables[table].peek(key).map_or(0, PackedRef::value_bytes)
     }
 
-    /// How many of these keys, in their order, it takes for values of `bytes` together: one at least.
+    /// Length of the shortest prefix of `keys` whose values total at least `bytes`, or else the number of keys.
     pub fn fitting(&self, keys: &[Bytes], bytes: usize) -> usize {
         let mut before = 0;
         let fits = |key: &&Bytes| {
@@ -111,10 +110,10 @@ impl Store {
         keys.iter().take_while(fits).count()
     }
 
-    /// Takes values out of memory until the budget holds, or enough for once, those used least recently first. They are the caller's to keep. If they may not leave, or
-    /// none is found that could, writes are refused.
+    /// Offloads one batch of least recently used values, stopping at the memory limit. The caller must store them on
+    /// disk. If offloading is disallowed or finds no candidate while well above the limit, later writes are refused.
     pub fn cool(&mut self, may_leave: bool) -> Vec<Cooled> {
-        debug_assert!(!self.owes_values(), "values that are to be noted leave after that");
+        debug_assert!(!self.owes_values(), "the journal must be drained before offloading");
         let (max, mut cooled, mut bytes) = (self.config.memory_bytes_max, Vec::new(), 0);
         let was_full = std::mem::take(&mut self.cold.is_full);
         let mut searches = if may_leave && !was_full { SEARCHES_MAX } else { 0 };
@@ -144,7 +143,8 @@ impl Store {
         cooled
     }
 
-    /// Puts a stub in the place of one value. `None` if it can't leave: it counts as used then, so that others are looked at before it comes up again.
+    /// Replaces one value with a stub. An ineligible entry returns `None` and is touched, so that other entries are
+    /// sampled first.
     fn cool_one(&mut self, Place { table, segment, slot }: Place) -> Option<Cooled> {
         let live = self.tables[table].at((segment, slot))?;
         if live.is_cold() || live.value().len() < COLD_BYTES_MIN || live.key().len() > COLD_KEY_BYTES_MAX {
@@ -159,14 +159,15 @@ impl Store {
         Some(cooled)
     }
 
-    /// Puts a value back that was fetched. False if the key has changed meanwhile, which does no harm.
+    /// Restores a fetched value. Returns false and does nothing if the key has changed.
     pub fn warm(&mut self, key: &[u8], version: Version, value: &Bytes) -> bool {
         self.is_cold(key) == Some(version) && self.replace_value(key, version, Value::Owned(value))
     }
 
-    /// Lets a value go again that was fetched, unless it `may_stay` and is drawn to, or has changed. The disk still has it.
+    /// Drops a fetched value from memory again, unless it has changed, or `may_stay` is set and it is randomly
+    /// admitted. The copy on disk remains.
     pub fn chill(&mut self, key: &[u8], version: Version, may_stay: bool) {
-        // Steps of the golden ratio: no pattern of reads keeps one key out for good.
+        // Golden-ratio steps ensure that no read pattern excludes a key permanently.
         self.cold.lot = self.cold.lot.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let (table, found) = self.find(key);
         let stays = may_stay && self.config.eviction == Eviction::Disk;
@@ -180,7 +181,7 @@ impl Store {
         }
     }
 
-    /// The disk does not have a value that it should: here the key holds nothing then, as if it had been evicted, and other replicas may bring it back.
+    /// Evicts a key whose value is missing from disk. Other replicas may restore it.
     pub fn lose(&mut self, key: &[u8], version: Version) {
         let (table, found) = self.find(key);
         if self.is_cold(key) == Some(version)
@@ -191,7 +192,7 @@ impl Store {
         }
     }
 
-    /// Changes how the value of a version is held, and nothing else.
+    /// Swaps a value and its stub, preserving the entry's metadata.
     fn replace_value(&mut self, key: &[u8], version: Version, value: Value<'_>) -> bool {
         let (table, key) = self.find(key);
         let Some(live) = self.tables[table].peek(key) else { return false };

@@ -1,8 +1,8 @@
-//! What a store says of a partition to a replica that compares itself with it: sums over ranges of places, then, where they differ, a short
-//! print of each entry. Never decides what to look at, which `walk` does. Tested in `tests/compare.rs`.
+//! Answers anti-entropy queries: digests of key hash ranges, then entry fingerprints for the ranges that differ. `walk`
+//! chooses the ranges.
 //!
-//! Sums and prints are shortened under a salt that is another one in each comparison: what looks equal by accident, once in 2^48 times, does
-//! not the next time.
+//! Digests and fingerprints are truncated hashes with a new salt for each comparison, so a collision (probability
+//! 2^-48) does not persist.
 
 use std::collections::BTreeMap;
 
@@ -18,60 +18,60 @@ use crate::base::limits::SYNC_ENTRIES_PER_FRAME;
 use crate::base::slot::Partition;
 use crate::protocol::native::{SUM_BYTES, Scope};
 
-/// Entries that answering one question looks at, or one segment more: a millisecond or two.
+/// Entries scanned per query, rounded up to whole segments. Takes 1 to 2 ms.
 const LOOKED_MAX: usize = 8_000;
 
-/// Sums of ranges.
+/// Digests of key hash ranges.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sums {
-    /// [`SUM_BYTES`] for each of the ranges, from the first on: at least one, and as many as are summed up in one go.
+    /// [`SUM_BYTES`] per range, for as many leading ranges as the scan limit allows, and at least one.
     pub sums: Vec<u8>,
-    /// About how many entries are in these.
+    /// Approximate number of entries in those ranges.
     pub entries: usize,
 }
 
-/// A page of what one side has in some ranges.
+/// A page of one replica's entries and their fingerprints.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Printed {
     /// Keys (live, expired or deleted) and their versions, in an order all nodes share.
     pub entries: Vec<(Bytes, Version)>,
-    /// [`SUM_BYTES`] for each.
+    /// Fingerprints, [`SUM_BYTES`] per entry.
     pub prints: Vec<u8>,
-    /// The first place that is not on this page; `None` when this was the last.
+    /// The key hash at which the next page starts, or `None` on the last page.
     pub end: Option<u64>,
 }
 
-/// How one side differs from a page of the other.
+/// Differences between the local entries and a peer's page.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Unmatched {
     /// Keys and versions that the page does not have.
     pub entries: Vec<(Bytes, Version)>,
-    /// Numbers of prints on the page that are not here.
+    /// Indices of the page's fingerprints that have no local match.
     pub lacking: Vec<u32>,
-    /// The first place that was not looked at any more; `None` when there is nothing beyond.
+    /// Exclusive upper bound of the key hashes compared, or `None` if unbounded.
     pub end: Option<u64>,
 }
 
-/// A key of which two sides have different versions, `None` where it is absent.
+/// A key whose version differs between two replicas. `None` means absent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Differing {
     /// The key.
     pub key: Bytes,
-    /// On the side that asked.
+    /// The version on the requesting replica.
     pub ours: Option<Version>,
-    /// On the other.
+    /// The version on the peer.
     pub theirs: Option<Version>,
 }
 
-/// Entries in some ranges, by place.
+/// Entries sorted by key hash.
 struct Listed<'t> {
     entries: Vec<(u64, PackedRef<'t>)>,
     end: Option<u64>,
 }
 
 impl Store {
-    /// Sums over what is in these ranges. Where it takes no look at the entries, because the digest is kept that far, tombstones and expired
-    /// values that are settled count until they are dropped.
+    /// Computes range digests. Those taken from precomputed leaves include tombstones and expired values below the GC
+    /// watermark until they are collected.
     pub fn sums(&mut self, partition: Partition, scope: Scope, ranges: &Ranges, now: UnixMs) -> Sums {
         if scope.above == Version::ZERO && u32::from(ranges.depth()) <= LEAF_BITS {
             return self.sums_of_leaves(partition, scope, ranges);
@@ -110,7 +110,7 @@ impl Store {
         Sums { sums: sums.collect(), entries: (all * ranges.count()) >> ranges.depth() }
     }
 
-    /// A page of what is in these ranges from place `from` on.
+    /// Returns a page of fingerprints in `ranges`, starting at key hash `from`.
     pub fn prints(&self, partition: Partition, scope: Scope, ranges: &Ranges, from: u64, now: UnixMs) -> Printed {
         let Listed { entries, end } = self.listed(partition, scope, ranges, (from, None), now);
         let prints = entries.iter().flat_map(|(place, entry)| digest::print(*place, entry.version(), scope.salt));
@@ -121,7 +121,7 @@ impl Store {
         }
     }
 
-    /// How what is here in these ranges, from place `from` to before `to`, differs from a page of these prints.
+    /// Compares a peer's fingerprints with the local entries in `ranges` and the half-open hash interval `within`.
     pub fn unmatched(
         &self,
         partition: Partition,
@@ -147,7 +147,7 @@ impl Store {
         Unmatched { entries: unmatched, lacking, end }
     }
 
-    /// What of a segment counts: all but what is settled and dead, for that comes and goes by itself.
+    /// The entries to compare. Skips dead entries up to the GC watermark, which replicas collect independently.
     fn counting<'s>(
         &'s self,
         partition: Partition,
@@ -185,7 +185,7 @@ impl Store {
                 let found = self.counting(partition, segment, scope, now);
                 entries.extend(found.filter(|(place, _)| within(*place)));
                 if entries.len() > SYNC_ENTRIES_PER_FRAME {
-                    // Only what fits is put in order: the rest of a large segment is for other pages.
+                    // Sort only the entries that fit on this page.
                     entries[start..].select_nth_unstable_by_key(SYNC_ENTRIES_PER_FRAME - start, |(place, _)| *place);
                 }
                 let fits = entries.len().min(SYNC_ENTRIES_PER_FRAME);
@@ -204,7 +204,8 @@ impl Store {
     }
 }
 
-/// Ends a page that is too long, what fits of which is in order; the place where the next begins. Keys of one place stay together.
+/// Truncates an overfull page whose retained part is sorted. Returns the first hash of the next page. Keys with equal
+/// hashes stay together.
 fn cut(entries: &mut Vec<(u64, PackedRef<'_>)>) -> u64 {
     let place = entries[SYNC_ENTRIES_PER_FRAME].0;
     let before = entries.partition_point(|(at, _)| *at < place);
@@ -212,12 +213,12 @@ fn cut(entries: &mut Vec<(u64, PackedRef<'_>)>) -> u64 {
         entries.truncate(before);
         return place;
     }
-    // Only keys made to collide come here; after the last place there is none.
+    // Only crafted collisions reach this point. Saturate, since no hash follows `u64::MAX`.
     entries.retain(|(at, _)| *at <= place);
     place.saturating_add(1)
 }
 
-/// The keys that differ between a page and what the other side found about it.
+/// Combines a local page and the peer's response into a list of divergent keys.
 pub fn pair(page: &Printed, found: Unmatched) -> Vec<Differing> {
     let mut all: BTreeMap<Bytes, (Option<Version>, Option<Version>)> = BTreeMap::new();
     let answered = |key: &[u8]| found.end.is_none_or(|end| place(key) < end);

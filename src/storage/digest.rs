@@ -1,6 +1,6 @@
-//! A digest of one partition: which versions of which keys it holds, kept up to date in constant time per change. Equal digests mean equal
-//! contents (up to a 64-bit collision). Live, expired and deleted keys count alike, by key and version alone, so that it does not matter
-//! which replica has swept what. Never looks at a table. Tested below.
+//! An incremental digest of a partition's keys and versions, updated in constant time. Equal digests imply equal
+//! contents, barring a 64-bit collision. Live, expired and deleted keys hash alike, so the timing of expiry sweeps does
+//! not affect the digest.
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -8,17 +8,17 @@ use super::packed::prefetch;
 use crate::base::hlc::Version;
 use crate::protocol::native::{SUM_BYTES, shortened};
 
-/// Leaves of a partition's digest: a difference is narrowed down to this part of a partition before keys are compared.
+/// Leaves per digest. Each covers an equal range of key hashes.
 pub(super) const LEAVES: usize = 64;
 /// Bits of a [`place`] that choose the leaf.
 pub(super) const LEAF_BITS: u32 = LEAVES.trailing_zeros();
 
-/// Where a key stands in the stable order of its partition, equal on every node: segments, pages of a scan and leaves are ranges of it.
+/// A key's stable hash, identical on every node. Segments, scan pages and digest leaves are ranges of this hash.
 pub(super) fn place(key: &[u8]) -> u64 {
     xxh3_64(key)
 }
 
-/// The leaf a key at `place` counts towards.
+/// The leaf that covers a key hash.
 pub(super) fn leaf_of(place: u64) -> usize {
     (place >> (u64::BITS - LEAF_BITS)) as usize
 }
@@ -28,11 +28,11 @@ pub(super) fn leaf_of(place: u64) -> usize {
 pub struct PartitionDigest {
     /// Sum over all keys, tombstones included.
     pub sum: u64,
-    /// Everything at or below this version is dead.
+    /// The partition's flush version.
     pub floor: Version,
 }
 
-/// A partition's leaves: of each the wrapping sum of a hash of every key and its version.
+/// A partition's digest. Each leaf is the wrapping sum of its entry hashes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Digest {
     leaves: [u64; LEAVES],
@@ -45,7 +45,7 @@ impl Default for Digest {
 }
 
 impl Digest {
-    /// Notes that the key at `place` went from one version to another; `None` is absence.
+    /// Records a version change of one key. `None` means absent.
     pub(super) fn change(&mut self, place: u64, from: Option<Version>, to: Option<Version>) {
         let term = |version: Option<Version>| version.map_or(0, |version| term(place, version));
         let change = term(to).wrapping_sub(term(from));
@@ -53,7 +53,7 @@ impl Digest {
         *leaf = leaf.wrapping_add(change);
     }
 
-    /// Asks for the memory that a change of the key at `place` will need.
+    /// Prefetches the leaf for a key hash.
     pub(super) fn prefetch(&self, place: u64) {
         prefetch(&raw const self.leaves[leaf_of(place)]);
     }
@@ -63,7 +63,7 @@ impl Digest {
         &self.leaves
     }
 
-    /// All leaves in one.
+    /// Sums all leaves.
     pub(super) fn root(&self, floor: Version) -> PartitionDigest {
         PartitionDigest { sum: self.leaves.iter().fold(0, |sum, leaf| sum.wrapping_add(*leaf)), floor }
     }
@@ -77,17 +77,17 @@ fn bytes_of(place: u64, version: Version) -> [u8; 20] {
     bytes
 }
 
-/// One key's part in the sum. The key enters by its 64-bit hash, which the caller has anyway.
+/// Hashes a key hash and a version into the entry's contribution to the digest.
 pub(super) fn term(place: u64, version: Version) -> u64 {
     xxh3_64(&bytes_of(place, version))
 }
 
-/// The key at `place` and its version, in a few bytes.
+/// A short salted fingerprint of a key hash and version.
 pub(super) fn print(place: u64, version: Version, salt: u32) -> [u8; SUM_BYTES] {
     shortened(xxh3_64_with_seed(&bytes_of(place, version), u64::from(salt)))
 }
 
-/// A sum of terms in as many bytes.
+/// Reduces a range digest to a short salted hash.
 pub(super) fn short(sum: u64, salt: u32) -> [u8; SUM_BYTES] {
     shortened(xxh3_64_with_seed(&sum.to_le_bytes(), u64::from(salt)))
 }
@@ -112,12 +112,12 @@ mod tests {
     }
 
     #[test]
-    fn leaves_are_the_first_bits_of_places() {
+    fn leaf_is_selected_by_hash_prefix() {
         assert_eq!([0, 1 << 58, u64::MAX].map(leaf_of), [0, 1, LEAVES - 1]);
     }
 
     #[test]
-    fn places_and_terms_never_change() {
+    fn hashes_are_stable() {
         // Replicas of different builds compare these.
         assert_eq!(place(b"key"), 13_540_649_951_185_429_987);
         let version = Version { time: 2, origin: 3 };

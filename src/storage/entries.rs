@@ -1,10 +1,10 @@
-//! A table of entries by key: open addressing over cache lines of eight slots, so that a search waits for memory twice, for the line and for
-//! the entry, and both can be asked for ahead. Never decides what stays. Tested below.
+//! An open-addressing hash table with eight slots per cache line. A lookup typically costs two cache misses, one for
+//! the line and one for the entry, and both can be prefetched.
 //!
-//! A search begins at the line its hash names and goes on, line by line, until it meets an empty slot. What is erased becomes empty where
-//! the line has an empty slot already, for then no search goes on past it, else a mark, which the next building of the table removes (as in
-//! Swiss tables: Kulukundis, "Designing a Fast, Efficient, Cache-friendly Hash Table, Step by Step", CppCon 2017). Lines need not be a power of two
-//! (Lemire, "Fast Random Integer Generation in an Interval", 2019): a table grows by a size class of the allocator, not by doubling.
+//! Lookups probe line by line until they reach an empty slot. A removed slot becomes empty if its line already has an
+//! empty slot. Otherwise it holds a deletion marker until the next rebuild, as in Swiss tables (Kulukundis, "Designing
+//! a Fast, Efficient, Cache-friendly Hash Table, Step by Step", CppCon 2017). The line count need not be a power of two
+//! (Lemire, "Fast Random Integer Generation in an Interval", 2019), so the table grows by allocator size classes.
 
 use std::hash::{BuildHasher, Hasher};
 
@@ -16,9 +16,9 @@ use super::size;
 
 /// Slots in a line.
 const LINE_SLOTS: usize = 8;
-/// Bytes of a line; the fewest a table takes that holds anything.
+/// Size of a line, and so the minimum size of a non-empty table.
 pub(super) const LINE_BYTES: usize = LINE_SLOTS * size_of::<Slot>();
-/// Lines whose entries are asked for ahead of a walk.
+/// Prefetch distance during iteration, in lines.
 const WALK_AHEAD: usize = 2;
 
 /// Hashes keys, with a seed that clients do not know.
@@ -61,7 +61,7 @@ impl Line {
         Self([const { Slot::EMPTY }; LINE_SLOTS])
     }
 
-    /// Which slots may hold an entry with this tag, a bit each.
+    /// A bitmask of the slots that may hold an entry with this tag.
     fn tagged(&self, tag: u8) -> u8 {
         (0..LINE_SLOTS).fold(0, |bits, n| bits | u8::from(self.0[n].has_tag(tag)) << n)
     }
@@ -71,7 +71,7 @@ impl Line {
     }
 }
 
-/// See the file's head. A place in it is a number, good until the table changes.
+/// The hash table. Slot indices are valid until the table changes.
 #[derive(Default)]
 pub(super) struct Entries {
     lines: Vec<Line>,
@@ -88,7 +88,7 @@ impl Entries {
         self.len == 0
     }
 
-    /// Bytes of memory the table takes, entries apart.
+    /// Memory used by the table, excluding its entries.
     pub(super) fn bytes(&self) -> usize {
         size::allocation(self.lines.capacity() * LINE_BYTES)
     }
@@ -101,7 +101,7 @@ impl Entries {
         if line + 1 == self.lines.len() { 0 } else { line + 1 }
     }
 
-    /// The place of `key`.
+    /// Returns the slot index of `key`.
     pub(super) fn find(&self, key: Key<'_>) -> Option<usize> {
         let mut at = self.home(key.hash);
         loop {
@@ -121,12 +121,12 @@ impl Entries {
         }
     }
 
-    /// Asks for the line where the search for a key with this hash begins.
+    /// Prefetches the first line probed for this hash.
     pub(super) fn prefetch_line(&self, hash: u64) {
         self.prefetch_slots(self.home(hash));
     }
 
-    /// Asks for the entries the search for `key` would look at in its first line.
+    /// Prefetches the entries with a matching tag in the first line probed for `key`.
     pub(super) fn prefetch_entry(&self, key: Key<'_>) {
         let Some(line) = self.lines.get(self.home(key.hash)) else { return };
         let mut tagged = line.tagged(key.tag());
@@ -136,46 +136,45 @@ impl Entries {
         }
     }
 
-    /// The slot at a place, if the table reaches that far.
+    /// The slot at an index, or `None` if out of bounds.
     pub(super) fn slot(&self, place: usize) -> Option<&Slot> {
         Some(&self.lines.get(place / LINE_SLOTS)?.0[place % LINE_SLOTS])
     }
 
-    /// As `slot`, to be changed.
     pub(super) fn slot_mut(&mut self, place: usize) -> Option<&mut Slot> {
         Some(&mut self.lines.get_mut(place / LINE_SLOTS)?.0[place % LINE_SLOTS])
     }
 
-    /// The entry at a place, if there is one.
+    /// The entry at a slot index.
     pub(super) fn get(&self, place: usize) -> Option<PackedRef<'_>> {
         self.slot(place)?.get()
     }
 
-    /// Lines there are.
+    /// Number of lines.
     pub(super) fn lines(&self) -> usize {
         self.lines.len()
     }
 
-    /// The full slots of a line, with their places; none past the last line.
+    /// The occupied slots of a line, with their indices. Empty if the line is out of bounds.
     pub(super) fn line(&self, line: usize) -> impl Iterator<Item = (usize, &Slot)> {
         let slots = self.lines.get(line).into_iter().flat_map(|line| &line.0).enumerate();
         slots.filter(|(_, slot)| slot.is_full()).map(move |(n, slot)| (line * LINE_SLOTS + n, slot))
     }
 
-    /// Asks for a line.
+    /// Prefetches a line.
     pub(super) fn prefetch_slots(&self, line: usize) {
         prefetch(self.lines.as_ptr().wrapping_add(line));
     }
 
-    /// The places that hold something.
+    /// Indices of the occupied slots.
     pub(super) fn places(&self) -> impl Iterator<Item = usize> {
         (0..self.lines.len()).flat_map(|line| self.line(line)).map(|(place, _)| place)
     }
 
-    /// The slots that hold something, in no order that means anything, but in the same one in each run.
+    /// The occupied slots, in arbitrary but deterministic order.
     pub(super) fn slots(&self) -> impl Iterator<Item = &Slot> {
         self.lines.iter().enumerate().flat_map(|(n, line)| {
-            // Whoever walks reads the entries; the next lines' are on their way meanwhile.
+            // Callers usually read the entries, so prefetch them.
             if let Some(next) = self.lines.get(n + WALK_AHEAD) {
                 next.0.iter().for_each(Slot::prefetch);
             }
@@ -183,7 +182,7 @@ impl Entries {
         })
     }
 
-    /// The slots that hold something, to be changed.
+    /// Iterates mutably over the occupied slots.
     pub(super) fn slots_mut(&mut self) -> impl Iterator<Item = &mut Slot> {
         self.lines.iter_mut().flat_map(|line| &mut line.0).filter(|slot| slot.is_full())
     }
@@ -193,19 +192,19 @@ impl Entries {
         self.slots().filter_map(Slot::get)
     }
 
-    /// An empty table with room for `len` entries, which need not be built anew on the way there.
+    /// Creates a table that can take `len` entries without a rebuild.
     pub(super) fn with_room(len: usize) -> Self {
         let mut lines = Vec::with_capacity(lines_for(len));
         lines.resize_with(lines_for(len), Line::new);
         Self { lines, ..Self::default() }
     }
 
-    /// Adds an entry under its key, which is not here.
+    /// Inserts an entry. The key must be absent.
     pub(super) fn insert(&mut self, hash: &KeyHash, key: Key<'_>, entry: Packed, stamp: Stamp) {
         self.adopt(hash, key.hash, Slot::holding(entry, key.tag(), stamp));
     }
 
-    /// Adds a slot of another table, whose key is not here.
+    /// Inserts a slot moved from another table. The key must be absent.
     pub(super) fn adopt(&mut self, hash: &KeyHash, key_hash: u64, full: Slot) {
         if self.len + self.erased >= capacity(self.lines.len()) {
             self.rebuild(hash);
@@ -213,7 +212,7 @@ impl Entries {
         self.place(key_hash, full);
     }
 
-    /// Puts a full slot where its search looks first.
+    /// Stores a slot at the first free position in its probe sequence.
     fn place(&mut self, hash: u64, full: Slot) {
         let mut at = self.home(hash);
         loop {
@@ -227,7 +226,7 @@ impl Entries {
         }
     }
 
-    /// Builds the table anew, without marks, with room for a few more entries than it has.
+    /// Rehashes into a table with some spare capacity, dropping deletion markers.
     fn rebuild(&mut self, hash: &KeyHash) {
         let room = Self::with_room(self.len + 1);
         let old = std::mem::replace(self, room);
@@ -237,7 +236,7 @@ impl Entries {
         }
     }
 
-    /// The slots that hold something, taken out.
+    /// Consumes the table and yields its occupied slots.
     pub(super) fn into_slots(self) -> impl Iterator<Item = Slot> {
         let mut lines = self.lines;
         (0..lines.len()).flat_map(move |n| {
@@ -248,7 +247,7 @@ impl Entries {
         })
     }
 
-    /// Takes out the entry at a place. Places stay good; `fit` is due when nobody needs them any more.
+    /// Removes the entry at an index. Other indices stay valid; call `fit` once they are no longer needed.
     pub(super) fn take(&mut self, place: usize) -> Option<Packed> {
         let line = self.lines.get_mut(place / LINE_SLOTS)?;
         let empty = line.has_empty();
@@ -259,7 +258,7 @@ impl Entries {
         Some(entry)
     }
 
-    /// Takes out up to `limit` of the entries whose slot is `wanted` and that are to leave.
+    /// Removes up to `limit` entries that satisfy both the slot predicate and the entry predicate.
     pub(super) fn extract(
         &mut self,
         limit: usize,
@@ -281,7 +280,7 @@ impl Entries {
         taken
     }
 
-    /// Gives memory back that is not needed any more.
+    /// Shrinks the table if it is less than a quarter full.
     pub(super) fn fit(&mut self, hash: &KeyHash) {
         if self.len == 0 {
             *self = Self::default();
@@ -310,7 +309,7 @@ impl Entries {
         true
     }
 
-    /// Takes any entry out of a table in which nothing is searched any more.
+    /// Removes an arbitrary entry. Only for teardown, since it breaks lookups.
     pub(super) fn pop(&mut self) -> Option<Packed> {
         while let Some(line) = self.lines.last_mut() {
             if let Some(entry) = line.0.iter_mut().find_map(Slot::clear) {
@@ -324,7 +323,7 @@ impl Entries {
     }
 }
 
-/// Entries and marks that a table of this many lines may hold: seven of eight, so that lines with an empty slot are never far.
+/// Maximum number of entries and deletion markers. A load factor of 7/8 keeps probe sequences short.
 fn capacity(lines: usize) -> usize {
     lines * (LINE_SLOTS - 1)
 }
@@ -357,7 +356,7 @@ mod tests {
     fn check(table: &Entries, hash: &KeyHash, model: &BTreeMap<Vec<u8>, u64>) {
         assert_eq!(table.len(), model.len());
         for (key, time) in model {
-            let found = table.find(hash.of(key)).and_then(|place| table.get(place)).expect("what is in is found");
+            let found = table.find(hash.of(key)).and_then(|place| table.get(place)).expect("inserted key is present");
             assert_eq!((found.key(), found.version().time), (&key[..], *time));
         }
         let mut listed: Vec<&[u8]> = table.iter().map(PackedRef::key).collect();
@@ -372,7 +371,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(60))]
 
         #[test]
-        fn whatever_comes_and_goes_the_table_holds_what_the_model_holds(
+        fn table_matches_model(
             steps in prop::collection::vec((0u16..600, 0u8..100), 1..1_500),
             removed_of_100 in 5u8..95,
             seed: u64,
@@ -389,7 +388,7 @@ mod tests {
                 prop_assert_eq!(place.is_some(), model.contains_key(&bytes));
                 if what < removed_of_100 {
                     prop_assert_eq!(place.and_then(|place| table.take(place)).is_some(), model.remove(&bytes).is_some());
-                    // Building anew takes the table's own hash.
+                    // A rebuild would use the real hash, not the colliding one.
                     if !collide {
                         table.fit(&hash);
                     }

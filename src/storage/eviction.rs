@@ -1,43 +1,42 @@
-//! Which entry of a shard to evict: nearly that with the oldest stamp, whose meaning is in `uses`, from a pool of the oldest seen in lines
-//! drawn by lot. Removes nothing itself. Tested in `tests::eviction`.
+//! Selects eviction victims by random sampling, preferring the oldest access stamp (see `uses`).
 //!
-//! As in Redis, a few entries are looked at for each one evicted, and the best of the others are kept for the next time. Unlike there, they
-//! are drawn from all partitions alike, each as often as it has lines, and a stamp lies in the slot: eight are looked at in one cache line,
-//! fetched while the one before it was evicted, and no entry is touched but the one that goes.
+//! As in Redis, each eviction samples a few entries and keeps the best candidates in a pool. Here the unit of sampling
+//! is a cache line of eight slots, chosen uniformly across all partitions and prefetched during the previous eviction.
+//! Stamps are stored in the slots, so only the victim's entry is dereferenced.
 
 use super::packed::{Slot, Stamp};
 use super::table::Table;
 
-/// Entries this many ticks older than the youngest can be are equally old: seven turnovers by `lru`, sixty by `lfu`.
+/// Ages are clamped to this many ticks: about seven cache turnovers with `lru` and sixty with `lfu`.
 pub(super) const AGE_MAX: u16 = Stamp::COUNT / 2;
-/// Lines looked at for each entry evicted: some 13 entries where lines are as full as they are in a large store.
+/// Minimum lines sampled per eviction, about 13 entries in a large store.
 const LINES_DRAWN: usize = 2;
-/// Where they are not, more are drawn, until this many entries were seen,
+/// With sparse lines, sampling continues until it has seen this many entries.
 const SAMPLE: usize = 12;
-/// but no more than this.
+/// Maximum lines sampled per eviction.
 const LINES_MAX: usize = 24;
-/// Draws before the list of segments is made anew, at least.
+/// Minimum sampling rounds between rebuilds of the segment list.
 const DRAWS_MIN: usize = 16;
-/// Old entries kept for the next evictions.
+/// Size of the candidate pool.
 const POOL: usize = 32;
 
-/// Where an entry lies, until its segment changes.
+/// An entry's location, valid until its segment changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Place {
     /// Index of its table in the shard.
     pub(super) table: usize,
     /// Index of its segment in the table.
     pub(super) segment: usize,
-    /// Among the segment's live entries.
+    /// Slot index in the segment's table of live entries.
     pub(super) slot: usize,
 }
 
 impl Place {
-    /// Where nothing lies.
+    /// A location that matches no entry.
     pub(super) const NOWHERE: Self = Self { table: usize::MAX, segment: 0, slot: 0 };
 }
 
-/// A place, and the stamp by which to know later whether what lies there is still as old.
+/// An eviction candidate. The stamp detects whether the slot was used after it was sampled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Candidate {
     place: Place,
@@ -52,16 +51,16 @@ impl Candidate {
     }
 }
 
-/// A segment in the list to draw from.
+/// A segment in the sampling list.
 #[derive(Clone, Copy, Debug)]
 struct Listed {
-    /// Lines of all segments up to this one.
+    /// Cumulative line count, including this segment.
     up_to: u64,
     table: usize,
     segment: usize,
 }
 
-/// A line to look at.
+/// A line selected for sampling.
 #[derive(Clone, Copy, Debug, Default)]
 struct Drawn {
     table: usize,
@@ -69,21 +68,21 @@ struct Drawn {
     line: usize,
 }
 
-/// See the file's head.
+/// The eviction sampler of one shard.
 #[derive(Debug)]
 pub(super) struct Evictor {
-    /// State of Marsaglia's xorshift ("Xorshift RNGs", 2003): the same seed draws the same.
+    /// State of Marsaglia's xorshift generator ("Xorshift RNGs", 2003).
     lot: u64,
-    /// Segments that had anything when the list was made.
+    /// Segments that were non-empty when the list was built.
     list: Vec<Listed>,
     draws_left: usize,
-    /// What is looked at next.
+    /// Prefetched lines for the next sample.
     drawn: [Drawn; LINES_DRAWN],
     /// From the youngest to the oldest.
     pool: Vec<Candidate>,
-    /// The segment whose ages are bounded next: table and segment.
+    /// Table and segment whose ages are clamped next.
     aging: (usize, usize),
-    /// Segments this round of that had so far, and the last in all.
+    /// Segments clamped in this pass. The next field is the total of the previous pass.
     passed: usize,
     round: usize,
 }
@@ -102,14 +101,14 @@ impl Evictor {
         }
     }
 
-    /// An entry to evict, old among those at hand, and not the one at `spared`; `None` if there is no other.
+    /// Picks a victim other than `spared`, or `None` if there is no other entry.
     pub(super) fn next(&mut self, tables: &[Table], now: Stamp, spared: Place) -> Option<Place> {
         for _ in 0..2 {
             self.look(tables, now);
             if let Some(oldest) = self.take_oldest(tables, spared) {
                 return Some(oldest);
             }
-            // What was listed is gone.
+            // The segment list is stale. Force a rebuild.
             self.draws_left = 0;
         }
         any_entry(tables, spared)
@@ -118,7 +117,7 @@ impl Evictor {
     fn take_oldest(&mut self, tables: &[Table], spared: Place) -> Option<Place> {
         while let Some(oldest) = self.pool.pop() {
             if oldest.slot(tables).is_some() && oldest.place != spared {
-                // The next to go is read then, so it may be fetched now.
+                // Prefetch the likely next victim.
                 if let Some(slot) = self.pool.last().and_then(|next| next.slot(tables)) {
                     slot.prefetch();
                 }
@@ -128,7 +127,7 @@ impl Evictor {
         None
     }
 
-    /// Looks at the lines drawn before, and draws those for the next time.
+    /// Samples the prefetched lines and selects their replacements.
     fn look(&mut self, tables: &[Table], now: Stamp) {
         if self.draws_left == 0 {
             self.list_segments(tables);
@@ -150,7 +149,7 @@ impl Evictor {
         }
     }
 
-    /// Draws a line and asks for it.
+    /// Selects a random line and prefetches it.
     fn draw(&mut self, tables: &[Table]) -> Option<Drawn> {
         let lines = self.list.last()?.up_to;
         self.lot ^= self.lot << 13;
@@ -163,7 +162,7 @@ impl Evictor {
         Some(Drawn { table, segment, line })
     }
 
-    /// Lists the segments that have anything: one pass over all for a quarter as many evictions.
+    /// Lists the non-empty segments. The cost is amortised to four segments per eviction.
     fn list_segments(&mut self, tables: &[Table]) {
         self.list.clear();
         let mut up_to = 0;
@@ -191,9 +190,9 @@ impl Evictor {
         self.pool.insert(at, candidate);
     }
 
-    /// Bounds the age of some entries, so that within `AGE_MAX` ticks all have been seen to. Due at the end of each tick.
+    /// Clamps the ages in a few segments, covering all of them within `AGE_MAX` ticks. Call after each clock tick.
     pub(super) fn bound_ages(&mut self, tables: &mut [Table], now: Stamp) {
-        // Twice as fast as needed, for the number of segments may grow meanwhile.
+        // Run twice as fast as needed, because the number of segments may grow.
         for _ in 0..=self.round * 2 / usize::from(AGE_MAX) {
             let (table, segment) = self.aging;
             if let Some(segment) = tables[table].segment_mut(segment) {
@@ -212,7 +211,7 @@ impl Evictor {
     }
 }
 
-/// Any entry but the one at `spared`, where so few are left that none was drawn.
+/// Returns any entry other than `spared`. The fallback when sampling finds none.
 fn any_entry(tables: &[Table], spared: Place) -> Option<Place> {
     let filled = tables.iter().enumerate().filter(|(_, table)| !table.is_empty());
     let mut places = filled.flat_map(|(n, table)| {

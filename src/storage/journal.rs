@@ -1,8 +1,7 @@
-//! What a store has changed, for a disk to keep, and the way back: a store that replays what another has noted holds the same. Never writes a file. Tested in
-//! `tests/journal.rs`.
+//! Records a store's changes for the log, replays them, and encodes snapshot pages.
 //!
-//! Noted is whatever a later look at the tables could not tell by itself. Not so what has expired, since the deadline is there, nor tombstones that
-//! were settled and dropped. Changes of one partition count in their order, whatever their versions; to replay them again from any one on does no harm.
+//! Expiry and tombstone collection are not recorded, since they follow from expiry times and the GC watermark. A
+//! partition's changes apply in log order, regardless of version. Replaying any suffix again is harmless.
 
 use std::collections::BTreeMap;
 
@@ -16,30 +15,30 @@ use crate::base::limits::LARGE_VALUE_BYTES;
 use crate::base::slot::Partition;
 use crate::protocol::journal::Change;
 
-/// Keys of a page of [`Store::portray`]: some hundred microseconds.
+/// Keys per page of [`Store::portray`], encoded in a few hundred microseconds.
 const PAGE_KEYS: usize = 1_024;
-/// Bytes after which such a page takes up no further key.
+/// Soft size limit of a snapshot page.
 pub(super) const PAGE_BYTES: usize = 128 * 1024;
 
-/// Whether changes are noted.
+/// Whether changes are recorded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Mode {
-    /// There is no disk.
+    /// Persistence is disabled.
     #[default]
     Off,
-    /// They come from there: none is news. Nothing is evicted, since deleted keys take memory until the end.
+    /// The log is being replayed. Recording is off, and so is eviction, since tombstones use memory until replay ends.
     Replaying,
-    /// All are.
+    /// All changes are recorded.
     On,
 }
 
-/// The changes noted since they were last taken.
+/// Changes recorded since the last drain.
 #[derive(Debug, Default)]
 pub(super) struct Journal {
     mode: Mode,
     bytes: Vec<u8>,
-    /// Keys that were given large values, and the last version of each. They are noted as they are in the end: of such a value, several versions would be as many
-    /// copies.
+    /// Keys with large values, and their latest versions. These are encoded when the journal is drained, to avoid
+    /// copying intermediate versions.
     large: BTreeMap<Box<[u8]>, Version>,
 }
 
@@ -51,7 +50,7 @@ impl Journal {
         }
     }
 
-    /// What a key holds now.
+    /// Records a key's new entry.
     #[inline]
     pub(super) fn entry(&mut self, key: &[u8], entry: EntryRef<'_>) {
         if self.mode != Mode::On {
@@ -70,7 +69,7 @@ impl Journal {
         }
     }
 
-    /// The same of a value that is on its way into a table.
+    /// Records a key's new entry from its table representation.
     #[inline]
     pub(super) fn written(&mut self, key: &[u8], version: Version, body: ContentBody<'_>) {
         if self.mode == Mode::On {
@@ -82,7 +81,7 @@ impl Journal {
         }
     }
 
-    /// A key that held `version` holds nothing.
+    /// Records that a stale entry was purged.
     pub(super) fn outlived(&mut self, key: &[u8], version: Version) {
         if self.mode == Mode::On {
             Change::Gone { key, version, evicted: false }.encode(&mut self.bytes);
@@ -93,7 +92,7 @@ impl Journal {
         self.mode == Mode::Replaying
     }
 
-    /// The same for want of memory.
+    /// Records an eviction.
     pub(super) fn evicted(&mut self, key: &[u8], version: Version) {
         if self.mode == Mode::On {
             Change::Gone { key, version, evicted: true }.encode(&mut self.bytes);
@@ -119,22 +118,23 @@ fn past(partition: Partition, settled: Settled) -> Change<'static> {
 }
 
 impl Store {
-    /// From now on changes come from a disk, by [`Store::replay`].
+    /// Prepares the store for [`Store::replay`].
     pub fn begin_replay(&mut self) {
         self.journal.mode = Mode::Replaying;
     }
 
-    /// From now on changes are noted, for [`Store::take_journal`]. What came from the disk and does not fit goes by turns.
+    /// Starts recording changes for [`Store::take_journal`]. Replayed data above the memory limit is evicted in the
+    /// background.
     pub fn keep_journal(&mut self) {
         self.journal.mode = Mode::On;
         while self.collect() {}
         self.set_budget(self.budget, self.config.eviction);
     }
 
-    /// What has changed since the last call, as [`Change`]s one after another.
+    /// Returns the encoded [`Change`]s since the last call.
     pub fn take_journal(&mut self) -> Vec<u8> {
         for (key, version) in std::mem::take(&mut self.journal.large) {
-            // What has expired since, or went with its partition, may still be there by what was taken before.
+            // If the key has since expired or been dropped, record its removal: the log may hold an older value.
             let gone = Change::Gone { key: &key, version, evicted: false };
             let (table, found) = self.find(&key);
             let change = self.tables[table].entry(found).map_or(gone, |entry| Change::Entry { key: &key, entry });
@@ -148,7 +148,8 @@ impl Store {
         !self.journal.large.is_empty()
     }
 
-    /// Makes a change that was noted before, here or by a store of another number of shards, if it is of this one's partitions.
+    /// Applies a logged change if its partition belongs to this shard. The log may have been written with a different
+    /// shard count.
     pub fn replay(&mut self, change: &Change<'_>, now: UnixMs) {
         let ours = |partition: &Partition| partition.0 % self.config.shards == self.config.shard;
         let Some(partition) = change.partition().filter(ours) else { return };
@@ -184,7 +185,7 @@ impl Store {
     }
 
     fn replay_entry(&mut self, key: &[u8], entry: EntryRef<'_>, (stub, now): (Option<&[u8]>, UnixMs)) {
-        // One from a clock that was ahead is here all the same; this store's own clock does not follow it.
+        // An entry with a far-future version is restored, but does not advance the clock.
         let _ = self.hlc.observe(now, entry.version);
         let (table, key) = self.find(key);
         if entry.version <= self.tables[table].floor {
@@ -202,8 +203,8 @@ impl Store {
         }
     }
 
-    /// Appends a page of everything there is, as changes that lead there, from one place on; where to go on, if there is more. It begins at
-    /// [`Store::first_place`].
+    /// Appends one snapshot page, encoded as changes. Start at [`Store::first_place`]. Returns the next cursor, or
+    /// `None` at the end.
     pub fn portray(&self, from: (Partition, u64), out: &mut Vec<u8>) -> Option<(Partition, u64)> {
         let mut next = Some(from);
         while let Some((partition, from)) = next.filter(|_| out.len() < PAGE_BYTES) {
@@ -220,7 +221,7 @@ impl Store {
         usize::from(self.config.shard)
     }
 
-    /// Where a picture begins.
+    /// The initial snapshot cursor.
     pub fn first_place(&self) -> (Partition, u64) {
         (Partition(self.config.shard), 0)
     }
@@ -237,7 +238,7 @@ impl Store {
         }
         let page = table.page(from, u64::MAX, PAGE_KEYS);
         for held in &page.held {
-            // Keys of one place stay together.
+            // Keys with equal hashes stay on one page.
             if out.len() >= PAGE_BYTES && held.place > from {
                 return Some(held.place);
             }

@@ -1,52 +1,51 @@
-//! The longest common subsequence of two values, as Redis's `LCS` finds it: of several the same one, in the same pieces. A bit for each pair
-//! of bytes, filled in as many rows at a time as the caller says. Never answers in any protocol. Tested below, and against redis-server by
-//! the client tests.
+//! Longest common subsequence, with the same tie-breaking and match ranges as Redis's `LCS`. The table uses one bit per
+//! pair of bytes and is filled incrementally.
 
-/// A piece that both values have, by first and last byte.
+/// A matching substring, as inclusive byte ranges.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Match {
-    /// In the first value.
+    /// The range in the first value.
     pub a: (usize, usize),
-    /// In the second.
+    /// The range in the second value.
     pub b: (usize, usize),
 }
 
 impl Match {
-    /// Bytes of it.
+    /// Length of the match.
     pub fn bytes(&self) -> usize {
         self.a.1 - self.a.0 + 1
     }
 }
 
-/// The table under way.
+/// An incremental LCS computation.
 pub struct Lcs<'a> {
     a: &'a [u8],
     b: &'a [u8],
     /// Lengths for the last row filled.
     row: Vec<u32>,
-    /// A bit for each pair: whether the way back leads up rather than left.
+    /// One bit per cell, set if backtracking moves up rather than left.
     up: Vec<u64>,
     /// Rows filled.
     filled: usize,
 }
 
 impl<'a> Lcs<'a> {
-    /// A table for two values, nothing of it filled.
+    /// Creates an unfilled table.
     ///
     /// # Panics
-    /// When the values are so long that [`Self::table_bytes`] has no number.
+    /// If [`Self::table_bytes`] returns `None` for these lengths.
     pub fn new(a: &'a [u8], b: &'a [u8]) -> Self {
-        assert!(Self::table_bytes(a.len(), b.len()).is_some(), "the caller has looked");
+        assert!(Self::table_bytes(a.len(), b.len()).is_some(), "LCS table size overflows");
         Self { a, b, row: vec![0; b.len() + 1], up: vec![0; a.len() * words(b.len())], filled: 0 }
     }
 
-    /// What Redis's table for values of these lengths takes, which is 32 times as much as this one; `None` beyond all numbers.
+    /// Size of the table that Redis would allocate, 32 times the size of this one. `None` on overflow.
     pub fn table_bytes(a: usize, b: usize) -> Option<usize> {
         let bytes = (a + 1).checked_mul(b + 1)?.checked_mul(size_of::<u32>())?;
         (a.max(b) < u32::MAX as usize).then_some(bytes)
     }
 
-    /// Fills rows of about so many pairs of bytes, at least one row. False when there was nothing left to fill.
+    /// Fills about `pairs` cells, and at least one row. Returns false if the table was already complete.
     pub fn fill(&mut self, pairs: usize) -> bool {
         let rows = (pairs / (self.b.len() + 1)).max(1);
         let last = self.a.len().min(self.filled + rows);
@@ -74,12 +73,12 @@ impl<'a> Lcs<'a> {
         }
     }
 
-    /// Its length, once everything is filled.
+    /// Length of the subsequence. The table must be complete.
     pub fn bytes(&self) -> usize {
         self.row.last().map_or(0, |length| *length as usize)
     }
 
-    /// The subsequence, and its pieces from the last to the first, once everything is filled. Redis's walk back through the table.
+    /// Returns the subsequence and its matches, last match first, as Redis does. The table must be complete.
     pub fn trace(&self) -> (Vec<u8>, Vec<Match>) {
         let (mut i, mut j) = (self.a.len(), self.b.len());
         let (mut text, mut matches) = (Vec::with_capacity(self.bytes()), Vec::new());
@@ -139,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn the_size_of_a_table_is_redis_own() {
+    fn table_size_matches_redis() {
         assert_eq!(Lcs::table_bytes(0, 0), Some(4));
         assert_eq!(Lcs::table_bytes(9, 19), Some(10 * 20 * 4));
         assert_eq!(Lcs::table_bytes(u32::MAX as usize, 1), None);
@@ -147,7 +146,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_a_subsequence_of_both_in_pieces_and_no_longer_one_is_told(
+        fn result_is_a_longest_common_subsequence(
             a in prop::collection::vec(0u8..4, 0..90),
             b in prop::collection::vec(0u8..4, 0..90),
             pairs in 1usize..500,

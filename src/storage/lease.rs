@@ -1,17 +1,18 @@
-//! Whose turn it is to change a key above level one: the acceptor's side of single-decree Paxos, per key and in memory. Never decides
-//! who should coordinate, and never waits. Tested beside this file, and with whole coordinators in the simulation.
+//! Per-key leases for writes at `quorum` or `all`: an in-memory acceptor of single-decree Paxos.
 //!
-//! A coordinator whose operation reads what it changes first surveys a majority. Each replica that answers promises it the key for
-//! [`LEASE_MAX`]: until then it takes changes from nobody else, and changes under the lease only while the lease is the coordinator's.
-//! Two coordinators that take turns, each believing itself alone, so never both change what the other has read. After "CASPaxos"
-//! (Rystsov, 2018), except that versions order by time, not by ballot, so that the last writer wins everywhere else. Hence a
-//! holder stamps within [`LEASE_STAMPS_MAX`] of its ballot, and the next one's ballot lies above that: what a holder left on a minority
-//! loses to what its successor writes.
+//! Before a read-modify-write, the coordinator reads a quorum. Each responding replica leases it the key for
+//! [`LEASE_MAX`]. The replica rejects other coordinators' writes during that time, and accepts leased writes only while
+//! the lease is valid. Competing coordinators therefore cannot overwrite each other's reads.
 //!
-//! A request is not done again where its effect may be in the value already. A replica therefore notes since when it has taken every write
-//! to a key, one upon the other: what it does not remember of that time has not happened.
+//! This follows "CASPaxos" (Rystsov, 2018), except that versions are ordered by time instead of ballot, to preserve
+//! last-writer-wins elsewhere. A holder's versions must be within [`LEASE_STAMPS_MAX`] of its ballot, and the next
+//! ballot must be above that window. A write left on a minority thus loses to the next holder's writes.
 //!
-//! Forgetting is safe: a change under a lease that is not known here is refused, and ballots below what was forgotten are.
+//! A retry must not run if its effect may already be in the value. Each replica therefore tracks the unbroken chain of
+//! writes that it accepted for a key. A request of that period that it has no record of was not applied.
+//!
+//! Discarding a lease is safe: writes under unknown leases are rejected, as are ballots below those of discarded
+//! leases.
 
 use foldhash::fast::FixedState;
 use lru::LruCache;
@@ -25,17 +26,17 @@ mod tests;
 
 const LEASE_MS: u64 = LEASE_MAX.as_millis() as u64;
 const STAMPS_MS: u64 = LEASE_STAMPS_MAX.as_millis() as u64;
-/// A holder stands back for one who asked this short a time ago.
+/// A holder cannot renew its lease for this long after another coordinator requested it.
 const WANTED_MS: u64 = 100;
-/// A lease that ended this long ago is forgotten when there is a new one to remember.
+/// How long an expired lease is retained before an insert may purge it.
 const KEPT_MS: u64 = 5_000;
-/// Forgotten at most per new lease, so that a lull does not make one request pay for all before it.
+/// Maximum leases purged per insert, which bounds latency after an idle period.
 const PURGED_PER_LEASE: usize = 2;
 
-/// The key is another coordinator's for now. Nothing was promised or changed.
+/// The key is leased to another coordinator. No lease was granted and no write applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Leased {
-    /// Whoever is next must stamp above this.
+    /// The next ballot or version must be above this.
     pub above: Version,
 }
 
@@ -43,15 +44,15 @@ pub struct Leased {
 struct Lease {
     /// [`Version::origin`] of the coordinator.
     holder: u32,
-    /// Its first ballot after another's lease.
+    /// The holder's first ballot in this lease.
     since: Version,
-    /// All its stamps lie below.
+    /// Exclusive upper bound of the holder's versions.
     stamps_below: Version,
     until: UnixMs,
-    /// When another last asked.
+    /// When another coordinator last requested the lease.
     wanted: Option<UnixMs>,
-    /// The last of the writes that came here one upon the other, none left out, and what the first of them was written upon, or itself if
-    /// that is not known.
+    /// Start and end of the unbroken chain of accepted writes. The start is the first write's base version, or its own
+    /// version if the base is unknown.
     chain: (Version, Version),
 }
 
@@ -67,7 +68,7 @@ impl Lease {
         }
     }
 
-    /// A lease that ends later than any given now is one from before the clock went back.
+    /// A lease that would outlast a new one predates a backward clock jump and counts as expired.
     fn is_active(&self, now: UnixMs) -> bool {
         now < self.until && self.until <= now + LEASE_MS
     }
@@ -77,23 +78,23 @@ impl Lease {
     }
 }
 
-/// Everything stamped under this ballot is older than this.
+/// Exclusive upper bound of the versions written under a ballot.
 pub fn stamps_below(ballot: Version) -> Version {
     Version::earliest_at(ballot.unix_ms() + STAMPS_MS)
 }
 
-/// The leases one store has given, at most [`LEASES_MAX`].
+/// The leases granted by one store, at most [`LEASES_MAX`].
 #[derive(Debug)]
 pub struct Leases {
-    /// By the hash of the key: two keys that share one share their leases, which costs a wait and nothing else.
+    /// Indexed by key hash. Colliding keys share a lease, which only causes a delay.
     held: LruCache<u64, Lease, FixedState>,
     hash: FixedState,
-    /// All stamps under forgotten leases lie below.
+    /// Exclusive upper bound of the versions written under discarded leases.
     forgotten: Version,
 }
 
 impl Leases {
-    /// No leases. `seed` is unknown to clients, so that they cannot make keys share.
+    /// Creates an empty table. `seed` must be secret, so that clients cannot craft collisions.
     pub fn new(seed: u64) -> Self {
         let hash = FixedState::with_seed(seed);
         Self {
@@ -103,10 +104,10 @@ impl Leases {
         }
     }
 
-    /// Promises `key` to the coordinator with this ballot. One that has it keeps it, unless another has asked for it meanwhile.
+    /// Grants the lease on `key` to the ballot's coordinator, or renews it if uncontended.
     ///
     /// # Errors
-    /// [`Leased`] if it is another's, or if `ballot` is not above all that was stamped under the lease before it.
+    /// [`Leased`] if another coordinator holds or awaits it, or `ballot` is below the previous lease's version bound.
     pub fn ask(&mut self, key: &[u8], ballot: Version, now: UnixMs) -> Result<(), Leased> {
         let id = self.hash.hash_one(key);
         let Some(lease) = self.held.get_mut(&id) else {
@@ -139,15 +140,15 @@ impl Leases {
         Ok(())
     }
 
-    /// Notes a write that was taken, and what it was written upon under a lease, [`Version::ZERO`] if that is not known. Of keys that were
-    /// never leased nothing is noted.
+    /// Records an accepted write and its base version ([`Version::ZERO`] if unknown). Ignores keys without a lease
+    /// record.
     pub fn taken(&mut self, key: &[u8], base: Version, version: Version) {
         if self.held.is_empty() {
             return;
         }
         if let Some(lease) = self.held.peek_mut(&self.hash.hash_one(key)) {
             let follows = base > Version::ZERO && lease.chain.1 == base;
-            // Whoever had the lease had asked a majority: nothing but this write came after what it was written upon.
+            // The lease holder read a quorum, so no other write lies between the base and this one.
             let first = match base {
                 _ if follows => lease.chain.0,
                 Version::ZERO => version,
@@ -157,13 +158,13 @@ impl Leases {
         }
     }
 
-    /// After which version every write that led to `held` was taken here.
+    /// The version after which this replica accepted every write leading to `held`.
     pub fn known_since(&self, key: &[u8], held: Version) -> Option<Version> {
         let lease = self.held.peek(&self.hash.hash_one(key))?;
         (lease.chain.1 == held && held > Version::ZERO).then_some(lease.chain.0)
     }
 
-    /// Whether what a coordinator decided on under this ballot may still be done.
+    /// Returns true if the lease for this ballot is still valid.
     pub fn covers(&self, key: &[u8], ballot: Version, now: UnixMs) -> bool {
         if injected_bug!(IgnoredLease) {
             return true;
@@ -172,17 +173,17 @@ impl Leases {
         lease.is_some_and(|l| l.holder == ballot.origin && l.since <= ballot && l.is_active(now))
     }
 
-    /// Whether a new write that rests on no lease may be taken, stamped `version`.
+    /// Checks whether a write without a lease may be accepted.
     ///
     /// # Errors
-    /// [`Leased`] if the key is promised to another than who stamped it, or was, and the stamp is not above what that one may have stamped.
+    /// [`Leased`] if another coordinator holds the lease, or `version` is below a previous lease's version bound.
     pub fn admits(&self, key: &[u8], version: Version, now: UnixMs) -> Result<(), Leased> {
-        // Nearly always: no operation that reads what it changes is under way.
+        // Fast path: no read-modify-write is in flight.
         if self.held.is_empty() && version >= self.forgotten {
             return Ok(());
         }
         match self.held.peek(&self.hash.hash_one(key)) {
-            // What the holder stamped before is as old as any other's.
+            // The holder's writes from before the lease get no special treatment.
             Some(lease) if lease.holder == version.origin && version >= lease.since => Ok(()),
             Some(lease) if lease.is_active(now) || version < lease.stamps_below => {
                 Err(Leased { above: lease.stamps_below })
@@ -192,7 +193,7 @@ impl Leases {
         }
     }
 
-    /// Whether the key is promised to another coordinator than `origin`.
+    /// Returns true if the key is leased to a coordinator other than `origin`.
     pub fn is_anothers(&self, key: &[u8], origin: u32, now: UnixMs) -> bool {
         let lease = self.held.peek(&self.hash.hash_one(key));
         lease.is_some_and(|lease| lease.holder != origin && lease.is_active(now))

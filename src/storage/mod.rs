@@ -1,4 +1,4 @@
-//! Floor 2, the store: what one data shard holds, and every rule about it. No actix, no tokio, no clock: `now` comes in.
+//! The in-memory storage engine of one shard. It performs no I/O and takes the current time as an argument.
 
 mod ahead;
 mod background;

@@ -1,4 +1,4 @@
-//! Keys of a partition by pages, for scans, and its digest. Never changes anything. Tested in `tests/replicas.rs`.
+//! Partition-wide reads: scans, key listing, random keys and digests.
 
 use bytes::Bytes;
 
@@ -14,22 +14,22 @@ use crate::base::slot::Partition;
 /// A page of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyPage {
-    /// Those that match.
+    /// The matching keys.
     pub keys: Vec<Bytes>,
     /// Where the next page starts, below 2^48; `None` when this was the last.
     pub next: Option<u64>,
-    /// How many there were that match or not.
+    /// Number of keys examined, matching or not.
     pub looked: usize,
 }
 
-/// Fewest keys a scan page looks at: a page costs a walk over a segment, whatever it returns.
+/// Minimum keys examined per page, since every page costs a full segment scan.
 const SCAN_KEYS_MIN: usize = 128;
 
 impl Store {
     // ---- pages of keys ----
 
-    /// Keys of a partition from `position` on (0 starts) that match `pattern`, about `count` looked at. A key that is there from the first page
-    /// to the last is returned, whatever else comes and goes.
+    /// Examines about `count` keys from `position` (initially 0) and returns those matching `pattern`. A full scan
+    /// returns every key that exists throughout it.
     pub fn scan(
         &self,
         partition: Partition,
@@ -53,7 +53,7 @@ impl Store {
         }
     }
 
-    /// The live key of `among` that a random `draw` chooses, each with about the same chance; `None` when there is none.
+    /// Picks a live key, about uniformly, from the partitions selected by `among`. `draw` is a random number.
     pub fn random_key(&self, among: impl Fn(Partition) -> bool, draw: u64, now: UnixMs) -> Option<Bytes> {
         let tables = self.partitions().filter(|p| among(*p)).map(|p| self.table(p));
         let segments: Vec<&Segment> = tables.flat_map(Table::segments).filter(|s| s.len() > 0).collect();
@@ -64,7 +64,7 @@ impl Store {
             nth -= if here { 0 } else { segment.len() };
             here
         })?;
-        // On from there past what has expired, once around.
+        // Skip expired keys, wrapping around once.
         let around = segments[start..].iter().chain(&segments[..=start]);
         let mut keys = around.flat_map(|segment| segment.iter()).skip(nth).filter(|live| !live.expired(now));
         keys.next().map(|live| Bytes::copy_from_slice(live.key()))

@@ -1,85 +1,85 @@
-//! Ranges of places that replicas compare: of all places the first bits of which are one of some numbers. Never looks at a table. Tested
-//! below.
+//! Sets of key hash ranges for anti-entropy repair. Each range is identified by a hash prefix.
 
-/// Deepest division of a partition: a range of one with a hundred million keys has some six.
+/// Maximum prefix length in bits. A partition of 100 million keys then has about six keys per range.
 pub const DEPTH_MAX: u8 = 24;
-/// Ranges of one question.
+/// Maximum ranges per query.
 pub const RANGES_MAX: usize = 1_024;
 
-/// Those places whose first `depth` bits are one of `numbers`.
+/// The key hashes whose first `depth` bits equal one of `numbers`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ranges {
     depth: u8,
-    /// Rising.
+    /// Prefixes in ascending order.
     numbers: Vec<u32>,
 }
 
 fn prefix(place: u64, depth: u8) -> u32 {
-    // Shifting by all bits is no shift.
+    // At depth 0 the shift would overflow.
     place.checked_shr(u64::BITS - u32::from(depth)).unwrap_or(0) as u32
 }
 
 impl Ranges {
-    /// `None` unless there are one to [`RANGES_MAX`] of them, their numbers rise, and all exist at a depth of at most [`DEPTH_MAX`].
+    /// Returns `None` unless there are 1 to [`RANGES_MAX`] strictly ascending prefixes that fit in `depth` bits, and
+    /// `depth` is at most [`DEPTH_MAX`].
     pub fn new(depth: u8, numbers: Vec<u32>) -> Option<Self> {
         let bounded = depth <= DEPTH_MAX && (1..=RANGES_MAX).contains(&numbers.len());
         let exist = bounded && numbers.last().is_some_and(|last| u64::from(*last) >> depth == 0);
         (exist && numbers.is_sorted_by(|a, b| a < b)).then_some(Self { depth, numbers })
     }
 
-    /// All there are at `depth`.
+    /// All ranges at `depth`.
     ///
     /// # Panics
-    /// If these are more than [`RANGES_MAX`].
+    /// If there are more than [`RANGES_MAX`].
     pub(super) fn all(depth: u8) -> Self {
-        Self::new(depth, (0..1 << depth).collect()).expect("the caller knows how many there are")
+        Self::new(depth, (0..1 << depth).collect()).expect("at most RANGES_MAX ranges")
     }
 
-    /// Bits of a place that choose a range.
+    /// Prefix length in bits.
     pub fn depth(&self) -> u8 {
         self.depth
     }
 
-    /// Which.
+    /// The prefixes, in ascending order.
     pub fn numbers(&self) -> &[u32] {
         &self.numbers
     }
 
-    /// How many.
+    /// Number of ranges.
     pub(super) fn count(&self) -> usize {
         self.numbers.len()
     }
 
-    /// Which of them `place` is in.
+    /// Index of the range containing a key hash.
     pub(super) fn find(&self, place: u64) -> Option<usize> {
         self.numbers.binary_search(&prefix(place, self.depth)).ok()
     }
 
-    /// How many of them end at `last` or before.
+    /// Number of ranges that end at or before `last`.
     pub(super) fn ended_by(&self, last: u64) -> usize {
         let open = prefix(last, self.depth);
         let is_end = last == u64::MAX || prefix(last + 1, self.depth) != open;
         self.numbers.partition_point(|number| *number < open || is_end && *number == open)
     }
 
-    /// Whether any of them has a place from `first` to `last`.
+    /// Returns true if any range overlaps `first..=last`.
     pub(super) fn touch(&self, first: u64, last: u64) -> bool {
         let at = self.numbers.partition_point(|number| *number < prefix(first, self.depth));
         self.numbers.get(at).is_some_and(|number| *number <= prefix(last, self.depth))
     }
 
-    /// Those at these places among them, in order.
+    /// Selects the ranges at the given ascending indices.
     pub(super) fn pick(&self, chosen: &[u32]) -> Option<Self> {
         let picked = chosen.iter().filter_map(|at| self.numbers.get(*at as usize)).copied();
         Self::new(self.depth, picked.collect())
     }
 
-    /// All but the first so many.
+    /// Skips the first `count` ranges.
     pub(super) fn after(&self, count: usize) -> Option<Self> {
         Self::new(self.depth, self.numbers.get(count..)?.to_vec())
     }
 
-    /// Each of them in 2^`bits` parts; as many of these in one as may be.
+    /// Splits each range into 2^`bits` parts, in batches of up to [`RANGES_MAX`].
     pub(super) fn divide(&self, bits: u8) -> impl Iterator<Item = Self> + '_ {
         let depth = self.depth + bits;
         let group = (RANGES_MAX >> bits).max(1);
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_set_of_ranges_is_refused() {
+    fn invalid_ranges_are_rejected() {
         assert!(Ranges::new(6, vec![0, 3, 63]).is_some() && Ranges::new(0, vec![0]).is_some());
         for (depth, numbers) in
             [(6, vec![]), (6, vec![64]), (0, vec![1]), (6, vec![3, 3]), (6, vec![4, 3]), (25, vec![0])]
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn places_are_found_in_ranges_and_ranges_end_at_places() {
+    fn lookups_respect_range_bounds() {
         let whole = Ranges::all(0);
         assert_eq!((whole.find(0), whole.find(u64::MAX)), (Some(0), Some(0)));
         assert_eq!((whole.ended_by(u64::MAX - 1), whole.ended_by(u64::MAX)), (0, 1));
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_cover_what_is_divided() {
+    fn subranges_cover_their_parents() {
         let some = Ranges::new(6, (0..64).collect()).unwrap();
         let parts: Vec<Ranges> = some.divide(6).collect();
         assert_eq!(parts.len(), 4);

@@ -1,8 +1,7 @@
-//! What was answered to recent requests, so that a retry is answered again instead of done twice. Never executes anything. Tested below.
+//! Caches recent replies, so that a retried request is not executed twice.
 //!
-//! All live equally long, so that they go in the order in which they came: a queue, and the last place of each request in it. Both have their full
-//! size from the beginning, because growing would hold up whoever comes then. The queue walks through its memory: after as many requests as there is room
-//! for, all of its 9 MB are taken for good.
+//! All replies have the same lifetime, so the cache is a FIFO queue with an index by request ID. Both are preallocated
+//! to avoid resize pauses. Once the queue has wrapped around, all of its 9 MB stay resident.
 
 use std::collections::{HashMap, VecDeque}; // the map is looked up, never walked
 
@@ -13,9 +12,9 @@ use crate::base::id::RequestId;
 use crate::base::limits::{RECENT_REPLIES_BYTES_MAX, RECENT_REQUEST_TTL, RECENT_REQUESTS_MAX};
 use crate::base::outcome::Outcome;
 
-/// Forgotten at most per insert, so that a lull does not make one request pay for all before it.
+/// Maximum replies purged per insert, which bounds latency after an idle period.
 const PURGED_PER_INSERT: usize = 4;
-/// Forgotten at most per turn: some 100 microseconds.
+/// Maximum replies purged per tick, in about 100 microseconds.
 const PURGED_PER_TURN: usize = 1_000;
 
 struct Remembered {
@@ -24,16 +23,17 @@ struct Remembered {
     outcome: Outcome,
 }
 
-/// Answers by request id, for [`RECENT_REQUEST_TTL`], up to [`RECENT_REQUESTS_MAX`] of them and [`RECENT_REPLIES_BYTES_MAX`] bytes.
+/// Replies by request ID, retained for [`RECENT_REQUEST_TTL`] within the limits [`RECENT_REQUESTS_MAX`] and
+/// [`RECENT_REPLIES_BYTES_MAX`].
 pub struct RecentRequests {
     queue: VecDeque<Remembered>,
-    /// How many have left the queue.
+    /// Total replies removed from the queue.
     gone: u64,
-    /// How many came before the last answer to each request.
+    /// Absolute queue position of each request's latest reply.
     places: HashMap<RequestId, u64, FixedState>,
     /// Bytes of all replies in the queue.
     bytes: usize,
-    /// The newest version among those forgotten.
+    /// The newest version among removed replies.
     forgotten: Version,
 }
 
@@ -50,13 +50,13 @@ impl Default for RecentRequests {
 }
 
 impl RecentRequests {
-    /// What `id` was answered, if it was within the lifetime.
+    /// Returns the outcome of `id`, unless it has expired.
     pub fn recall(&self, id: RequestId, now: UnixMs) -> Option<&Outcome> {
         let place = usize::try_from(self.places.get(&id)? - self.gone).ok()?;
         self.queue.get(place).filter(|remembered| !over(remembered, now)).map(|remembered| &remembered.outcome)
     }
 
-    /// Remembers the answer to `id`. At the limits the oldest are forgotten.
+    /// Stores the outcome of `id`, evicting the oldest replies if full.
     pub fn remember(&mut self, id: RequestId, outcome: Outcome, now: UnixMs) {
         self.purge(PURGED_PER_INSERT, now);
         while self.queue.len() >= RECENT_REQUESTS_MAX || self.bytes + outcome.reply.len() > RECENT_REPLIES_BYTES_MAX {
@@ -67,17 +67,17 @@ impl RecentRequests {
         self.queue.push_back(Remembered { id, at: now, outcome });
     }
 
-    /// Forgets some of what is past its lifetime.
+    /// Purges a batch of expired replies.
     pub fn turn(&mut self, now: UnixMs) {
         self.purge(PURGED_PER_TURN, now);
     }
 
-    /// Bytes of the replies remembered.
+    /// Total size of the cached replies.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Every request of the lifetime that wrote a newer version than this is remembered, of those there ever were.
+    /// The newest version among removed replies. All recorded requests with newer versions are still cached.
     pub fn forgotten(&self) -> Version {
         self.forgotten
     }
@@ -93,7 +93,7 @@ impl RecentRequests {
 
     fn forget_oldest(&mut self) {
         let Some(oldest) = self.queue.pop_front() else { return };
-        // It may have been answered again since.
+        // The index may point to a later reply to the same request.
         if self.places.get(&oldest.id) == Some(&self.gone) {
             self.places.remove(&oldest.id);
         }
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_over_makes_room_and_the_limit_holds() {
+    fn expired_replies_are_purged_and_count_is_bounded() {
         let mut recent = RecentRequests::default();
         for sequence in 0..10 {
             recent.remember(id(sequence), one(0), 0);
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_are_bounded_in_bytes_and_what_is_forgotten_says_so() {
+    fn byte_limit_evicts_and_tracks_version() {
         let mut recent = RecentRequests::default();
         let reply = vec![b'x'; RECENT_REPLY_BYTES_MAX];
         let fit = (RECENT_REPLIES_BYTES_MAX / RECENT_REPLY_BYTES_MAX) as u64;
@@ -163,7 +163,7 @@ mod tests {
         recent.remember(id(fit + 1), one(1), 0);
         assert_eq!((recent.recall(id(1), 0), recent.forgotten()), (None, version(1)));
         assert!(recent.recall(id(2), 0).is_some());
-        // Answered again, it outlives its first answer.
+        // A second reply survives removal of the first.
         recent.remember(id(2), one(2), 0);
         recent.forget_oldest();
         assert_eq!(recent.recall(id(2), 0), Some(&one(2)));
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_long_reply_it_is_remembered_that_there_was_one() {
+    fn oversized_reply_is_cached_as_applied_error() {
         let version = Version { time: 5, origin: 1 };
         let half = vec![b'x'; RECENT_REPLY_BYTES_MAX / 2 + 1];
         let outcome = Outcome::new(ReplyKind::Value, &[&half, &half], version);

@@ -1,22 +1,22 @@
-//! Giving back the memory of large values, which takes long: a tenth of a millisecond for each MiB, the kernel's work on its pages. Who has a
-//! thread to spare for that says so. Knows nothing of entries. Tested below.
+//! A hook for freeing large values on another thread. Freeing costs about 0.1 ms of kernel time per MiB.
 
 use std::sync::OnceLock;
 
 use bytes::Bytes;
 
-/// From this size on.
+/// Smallest value passed to the hook.
 const LARGE_BYTES_MIN: usize = 1 << 20;
 
 static RELEASE: OnceLock<fn(Bytes)> = OnceLock::new();
 
-/// From now on large values that a store lets go are given to `release`; without it they are freed at once. Who says so first is heard.
+/// Sets the process-wide hook that frees large values; by default they are freed inline. Only the first call has an
+/// effect.
 pub fn release_large_by(release: fn(Bytes)) {
-    // All nodes of a process say the same.
+    // All nodes in a process install the same hook.
     let _ = RELEASE.set(release);
 }
 
-/// Lets a value go. Others may still have it.
+/// Drops the store's reference to a value.
 pub(super) fn let_go(value: Bytes) {
     give(value, RELEASE.get().copied());
 }
@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn large_values_are_given_to_who_asked_for_them_and_others_are_freed() {
+    fn only_large_values_reach_the_hook() {
         static GIVEN: AtomicUsize = AtomicUsize::new(0);
         let release = |value: Bytes| {
             GIVEN.fetch_add(value.len(), Ordering::Relaxed);

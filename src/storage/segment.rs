@@ -1,5 +1,5 @@
-//! A bounded piece of a partition: live entries, tombstones beside them. Never decides which version wins, nor what is evicted. Every walk
-//! over keys (expiry, scan page, growing a table) covers one segment at a time, which is what bounds it. Tested in `tests`.
+//! A size-limited part of a partition. Expiry, scans and rehashing process one segment at a time, which bounds their
+//! latency.
 
 use super::defrag::PageUsage;
 use super::entries::{Entries, Key, KeyHash, LINE_BYTES};
@@ -7,12 +7,12 @@ use super::packed::{Content, ContentBody, Packed, PackedRef, Slot, Stamp};
 use super::uses::Use;
 use crate::base::hlc::{UnixMs, Version};
 
-/// What a shard holds, added up over its segments.
+/// Entry counts and memory usage of a segment or shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Tally {
     /// Live entries, expired ones included until they are swept.
     pub(super) live: usize,
-    /// Of these, how many have a deadline.
+    /// Live entries with an expiry time.
     pub(super) with_deadline: usize,
     /// Tombstones.
     pub(super) buried: usize,
@@ -23,7 +23,7 @@ pub(super) struct Tally {
 }
 
 impl Tally {
-    /// Replaces what a part contributed before by what it does now.
+    /// Adjusts the totals for a part that changed from `before` to `now`.
     pub(super) fn update(&mut self, before: Self, now: Self) {
         let change = |total: &mut usize, before: usize, now: usize| *total = *total + now - before;
         change(&mut self.live, before.live, now.live);
@@ -33,33 +33,33 @@ impl Tally {
         change(&mut self.buried_bytes, before.buried_bytes, now.buried_bytes);
     }
 
-    /// Memory of everything.
+    /// Total memory used.
     pub(super) fn bytes(&self) -> usize {
         self.live_bytes + self.buried_bytes
     }
 }
 
-/// What a [`Segment::put`] did.
+/// The result of [`Segment::put`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Put {
-    /// The version before, a tombstone's included.
+    /// The version of the previous value or tombstone.
     pub(super) old: Option<Version>,
-    /// The version now.
+    /// The new version.
     pub(super) version: Version,
-    /// Whether the entry had not been used yet in this tick.
+    /// True if the entry is new or its access stamp changed.
     pub(super) news: bool,
 }
 
-/// See the file's head.
+/// The live entries and tombstones of one key hash range, in separate hash tables.
 pub(super) struct Segment {
     live: Entries,
     buried: Entries,
     hash: KeyHash,
-    /// What is here, memory of the two tables apart.
+    /// Usage, excluding the two hash tables themselves.
     tally: Tally,
-    /// No entry's deadline is before this.
+    /// Lower bound of the entries' expiry times.
     pub(super) earliest: UnixMs,
-    /// Leading bits of a place that all keys here share.
+    /// Length in bits of the hash prefix shared by all keys.
     pub(super) depth: u8,
 }
 
@@ -75,7 +75,7 @@ impl Segment {
         }
     }
 
-    /// Bytes that storing `body` under `key` adds to a segment that has neither and is empty.
+    /// Memory needed to store this entry in an empty segment.
     pub(super) fn bytes_of(key: &[u8], body: ContentBody<'_>) -> usize {
         Content { version: Version::ZERO, body }.memory(key.len()) + LINE_BYTES
     }
@@ -88,7 +88,7 @@ impl Segment {
         self.buried.len()
     }
 
-    /// What is here, added up.
+    /// Entry counts and total memory usage.
     pub(super) fn tally(&self) -> Tally {
         Tally {
             live: self.live.len(),
@@ -99,7 +99,7 @@ impl Segment {
         }
     }
 
-    /// The live entries as they lie.
+    /// The table of live entries.
     pub(super) fn live(&self) -> &Entries {
         &self.live
     }
@@ -109,12 +109,12 @@ impl Segment {
         self.live.get(self.live.find(key)?)
     }
 
-    /// Notes that the entry at a place of `live` was used; whether that is news.
+    /// Records an access to a slot. Returns true if its stamp changed.
     pub(super) fn touch(&mut self, place: usize, used: Use) -> bool {
         self.live.slot_mut(place).is_some_and(|slot| slot.stamp_with(used.again(slot.stamp())))
     }
 
-    /// Notes that the entry at a place of `live` was read as an item; whether it had been before.
+    /// Sets an entry's memcached hit flag and returns its previous value.
     pub(super) fn note_hit(&mut self, place: usize) -> bool {
         self.live.slot_mut(place).is_some_and(Slot::note_hit)
     }
@@ -134,7 +134,7 @@ impl Segment {
         self.buried.iter()
     }
 
-    /// Stores a value under the version that `stamp` makes of the present one (a tombstone's included).
+    /// Stores a value. `stamp` derives its version from that of the previous value or tombstone.
     pub(super) fn put(
         &mut self,
         key: Key<'_>,
@@ -160,14 +160,14 @@ impl Segment {
         Put { old, version, news: true }
     }
 
-    /// Changes version and deadline of a live entry.
+    /// Sets the version and expiry time of a live entry.
     pub(super) fn restamp(&mut self, key: Key<'_>, version: Version, deadline: Option<UnixMs>) {
         let Some(slot) = self.live.find(key).and_then(|place| self.live.slot_mut(place)) else { return };
         changing(&mut self.tally, slot, |slot| slot.restamp(version, deadline));
         self.earliest = self.earliest.min(deadline.unwrap_or(UnixMs::MAX));
     }
 
-    /// Puts a tombstone in the place of whatever `key` held; the version of that.
+    /// Inserts a tombstone and returns the version that it replaces.
     pub(super) fn bury(&mut self, key: Key<'_>, version: Version) -> Option<Version> {
         let old = self.forget(key);
         let tombstone = Packed::new(key.bytes, &Content { version, body: ContentBody::Tombstone });
@@ -176,13 +176,13 @@ impl Segment {
         old
     }
 
-    /// Drops whatever `key` held, tombstone or value; its version.
+    /// Removes the value or tombstone of `key` and returns its version.
     pub(super) fn forget(&mut self, key: Key<'_>) -> Option<Version> {
         let Some(place) = self.live.find(key) else { return self.exhume(key) };
         Some(self.remove(place)?.get().version())
     }
 
-    /// Removes the tombstone of `key`; its version.
+    /// Removes the tombstone of `key` and returns its version.
     fn exhume(&mut self, key: Key<'_>) -> Option<Version> {
         let tombstone = self.buried.take(self.buried.find(key)?)?;
         self.tally.buried_bytes -= tombstone.get().memory();
@@ -190,7 +190,7 @@ impl Segment {
         Some(tombstone.get().version())
     }
 
-    /// Takes out the entry at a place of `live`.
+    /// Removes the live entry at a slot index.
     pub(super) fn remove(&mut self, place: usize) -> Option<Packed> {
         let packed = self.live.take(place)?;
         self.dismiss(packed.get());
@@ -198,7 +198,7 @@ impl Segment {
         Some(packed)
     }
 
-    /// Removes up to `count` entries and tombstones, of a segment that nobody reads any more; how many.
+    /// Frees up to `count` entries and tombstones of a dropped segment. Returns the number freed.
     pub(super) fn dismantle(&mut self, count: usize) -> usize {
         for freed in 0..count {
             if let Some(packed) = self.live.pop() {
@@ -212,7 +212,7 @@ impl Segment {
         count
     }
 
-    /// Moves the entries whose place has the next bit set into a new segment.
+    /// Moves the entries whose key hash has the next bit set into a new segment.
     pub(super) fn split(&mut self, place: impl Fn(&[u8]) -> u64) -> Self {
         let bit = 1u64 << (u64::BITS - 1 - u32::from(self.depth));
         let mut low = Self::new(&self.hash, self.depth + 1);
@@ -242,8 +242,7 @@ impl Segment {
         high
     }
 
-    /// Removes the expired, up to `limit`, and hands them over. Unless the limit cut it short, the others' earliest deadline is exact
-    /// afterwards.
+    /// Removes and returns up to `limit` expired entries. Recomputes `earliest` unless the limit is reached.
     pub(super) fn sweep(&mut self, now: UnixMs, limit: usize) -> Vec<Packed> {
         let mut earliest = UnixMs::MAX;
         let expired = self.live.extract(limit, Slot::has_deadline, |entry| {
@@ -259,7 +258,7 @@ impl Segment {
         expired
     }
 
-    /// Removes up to `limit` tombstones of versions up to `up_to`, and hands them over.
+    /// Removes and returns up to `limit` tombstones with versions up to `up_to`.
     pub(super) fn collect(&mut self, up_to: Version, limit: usize) -> Vec<Packed> {
         if self.buried.is_empty() {
             return Vec::new();
@@ -270,7 +269,7 @@ impl Segment {
         collected
     }
 
-    /// Makes entries that were not used for `ticks_max` look as if they had been used just then, so that no stamp goes round.
+    /// Clamps ages to `ticks_max`, so that stamps do not wrap around.
     pub(super) fn bound_age(&mut self, now: Stamp, ticks_max: u16) {
         let oldest = now.after(Stamp::COUNT - ticks_max);
         for slot in self.live.slots_mut().filter(|slot| slot.stamp().age(now) > ticks_max) {
@@ -289,7 +288,7 @@ impl Segment {
         self.tally.with_deadline -= usize::from(entry.deadline().is_some());
     }
 
-    /// Gives back what the live entries' table does not need any more.
+    /// Shrinks the table of live entries if it is sparse.
     fn fit(&mut self) {
         self.live.fit(&self.hash);
         if self.live.is_empty() {
@@ -297,7 +296,7 @@ impl Segment {
         }
     }
 
-    /// The account of this segment from scratch.
+    /// Recomputes usage from scratch.
     #[cfg(test)]
     pub(super) fn recount(&self) -> Tally {
         Tally {

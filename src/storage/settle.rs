@@ -1,5 +1,5 @@
-//! The past of a partition that is closed: what every replica has up to some version, so that what is dead up to there can be forgotten, and
-//! what comes later from before is refused. Never decides that it is so: `cluster::settle` does, by proof. Tested in `tests/settle.rs`.
+//! The per-partition GC watermark: the version up to which every replica has all writes. Tombstones up to it can be
+//! dropped, and late writes up to it are rejected. `cluster::settle` decides when it advances.
 
 use super::store::Store;
 use super::table::{Settled, Table};
@@ -7,11 +7,11 @@ use crate::base::counters::Counter;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::slot::Partition;
 
-/// Tombstones a turn drops at most: some hundred microseconds.
+/// Maximum tombstones dropped per tick, in a few hundred microseconds.
 const COLLECTED_PER_TURN: usize = 1_000;
 
 impl Store {
-    /// Stamps nothing at or below `version` from now on. False, and nothing changed, if that lies too far ahead of this node's clock.
+    /// Advances the clock past `version`. Returns false and leaves the clock unchanged if `version` is too far ahead.
     pub fn stamps_above(&mut self, version: Version, now: UnixMs) -> bool {
         let near = self.hlc.observe(now, version).is_ok();
         if !near {
@@ -20,8 +20,8 @@ impl Store {
         near
     }
 
-    /// Every replica of the partition has all that was written up to `up_to`, and none stamps anything below it any more. Tombstones up to
-    /// there are dropped, by turns; of what is not here, writes up to there are refused as stale. Never goes back.
+    /// Advances the GC watermark. Every replica must have all writes up to `up_to` and issue no older versions.
+    /// Tombstones up to it are dropped in the background, and such writes to absent keys are rejected as stale.
     pub fn settle(&mut self, partition: Partition, up_to: Version, now: UnixMs) {
         if !self.stamps_above(up_to, now) {
             return;
@@ -33,7 +33,7 @@ impl Store {
         }
     }
 
-    /// As [`Store::settle`] of all partitions up to now, by the only node there is.
+    /// Advances the GC watermark of all partitions to the present. Only for a standalone node.
     pub fn settle_all(&mut self, now: UnixMs) {
         let up_to = self.hlc.stamp(now, Version::ZERO);
         for partition in self.partitions() {
@@ -41,15 +41,16 @@ impl Store {
         }
     }
 
-    /// The partition is about to become settled up to `up_to` by taking over what a replica that is has: nothing from before may come in by
-    /// other ways meanwhile.
+    /// Raises the write fence to `up_to`, so that late writes are rejected while the partition is copied from a replica
+    /// with that GC watermark.
     pub fn guard(&mut self, partition: Partition, up_to: Version) {
         let settled = &mut self.table_mut(partition).settled;
         settled.guard = settled.guard.max(up_to);
         self.journal.past(partition, self.table(partition).settled);
     }
 
-    /// The other replicas have gone on without this node: of what it has, they know all that is still alive.
+    /// Marks the partition stale: the other replicas continued without this node and have all of its entries that are
+    /// still live.
     pub fn lapse(&mut self, partition: Partition, now: UnixMs) {
         if self.settled(partition).is_horizon() {
             // The others may have acknowledged writes below this watermark after they removed this node.
@@ -58,36 +59,36 @@ impl Store {
         self.settle(partition, Version { time: 1, origin: 0 }, now);
     }
 
-    /// What is here has nothing to do with what others have: nothing is settled.
+    /// Resets the GC watermark, because the local data shares no history with the other replicas.
     pub fn unsettle(&mut self, partition: Partition) {
         let settled = &mut self.table_mut(partition).settled;
         *settled = Settled { newest: settled.newest, ..Settled::default() };
         self.journal.past(partition, self.table(partition).settled);
     }
 
-    /// Up to where the partition is settled.
+    /// The partition's GC watermark.
     pub fn settled(&self, partition: Partition) -> Version {
         self.table(partition).settled.up_to
     }
 
-    /// Up to where what is missing may have been evicted; [`Version::ZERO`] if that is no further than it is settled, where it is not missed anyway.
+    /// The newest evicted version, or [`Version::ZERO`] if the GC watermark covers it.
     pub fn evicted(&self, partition: Partition) -> Version {
         let settled = self.table(partition).settled;
         if settled.evicted > settled.up_to { settled.evicted } else { Version::ZERO }
     }
 
-    /// Whether a partition was written to since it was settled with all its replicas.
+    /// Returns true if the partition has writes that no GC watermark agreed by all replicas covers.
     pub fn is_unsettled(&self, partition: Partition) -> bool {
         let settled = self.table(partition).settled;
         settled.newest.max(settled.evicted) > settled.up_to || settled.up_to.is_horizon()
     }
 
-    /// Partitions that were written to since they were settled.
+    /// The partitions for which [`Store::is_unsettled`] is true.
     pub fn unsettled(&self) -> impl Iterator<Item = Partition> + '_ {
         self.partitions().filter(|partition| self.is_unsettled(*partition))
     }
 
-    /// Forgets what is under `key` if it still has version `ours`: it was deleted long ago, and this node was not there.
+    /// Purges `key` if it still has version `ours`. Used when this node missed a delete whose tombstone was collected.
     pub fn outlive(&mut self, key: &[u8], ours: Version) {
         let (table, key) = self.find(key);
         if self.tables[table].version(key) == Some(ours) {
@@ -97,7 +98,7 @@ impl Store {
         }
     }
 
-    /// Drops some of the tombstones that are settled. Whether there are more.
+    /// Drops a batch of tombstones up to the GC watermark. Returns true if more may remain.
     pub(super) fn collect(&mut self) -> bool {
         let mut room = COLLECTED_PER_TURN;
         let due = |table: &&mut Table| table.settled.collects || injected_bug!(EarlyTombstone);

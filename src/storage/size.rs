@@ -1,7 +1,7 @@
-//! What an allocation really takes, so that memory is accounted as it is used. Never allocates. Tested below.
+//! Rounds allocation sizes for memory accounting.
 //!
-//! The classes are mimalloc's (`mi_bin` in its `page-queue.c`): 16-byte steps up to 64 bytes, then four classes to each doubling. Another
-//! allocator rounds a little differently; the account stays within a few percent of it.
+//! The size classes are mimalloc's (`mi_bin` in `page-queue.c`): 16-byte steps up to 64 bytes, then four classes per
+//! doubling. With other allocators the result is accurate to a few percent.
 
 /// Above this mimalloc rounds to pages instead of classes.
 const CLASS_BYTES_MAX: usize = 128 * 1024;

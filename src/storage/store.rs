@@ -1,5 +1,4 @@
-//! The store of one data shard: its partitions' tables, their memory, their clock. Where versions are compared and values come and go;
-//! commands are in `execute`, background work in `background`. Never reads a clock, never sends anything. Tested in `tests`.
+//! The core of a shard's store: reads, writes, merging of replicated entries and enforcement of the memory limit.
 
 use bytes::Bytes;
 
@@ -23,20 +22,20 @@ use crate::base::limits::CLOCK_AHEAD_MAX;
 use crate::base::notify::Classes;
 use crate::base::slot::{PARTITIONS, Partition};
 
-/// Entries that a write evicts before it leaves the rest to turns: some hundred microseconds.
+/// Entries that a write evicts, in a few hundred microseconds, before deferring to background eviction.
 const EVICTED_PER_WRITE: usize = 200;
 
-/// What a store is told at its start.
+/// Configuration of a [`Store`].
 #[derive(Clone, Copy, Debug)]
 pub struct StoreConfig {
-    /// Which shard this is, below `shards`.
+    /// Index of this shard, below `shards`.
     pub shard: u16,
-    /// How many shards share the node's partitions; this one holds every partition `p` with `p % shards == shard`.
+    /// Number of shards on the node. This shard holds each partition `p` with `p % shards == shard`.
     pub shards: u16,
-    /// Bytes this shard may take for entries, tombstones and their tables; 0 for no limit. The empty store (about 300 bytes a partition, and
-    /// 512 bytes more for each that keeps a digest) comes on top.
+    /// Memory limit for entries, tombstones and hash tables; 0 for none. Excludes a fixed overhead of about 300 bytes
+    /// per partition and 512 bytes per digest.
     pub memory_bytes_max: usize,
-    /// What happens at the limit.
+    /// The policy at the memory limit.
     pub eviction: Eviction,
     /// Longest value `APPEND` and `SETRANGE` may make.
     pub value_bytes_max: usize,
@@ -44,20 +43,20 @@ pub struct StoreConfig {
     pub hash_seed: u64,
 }
 
-/// What became of an entry from a replica.
+/// The result of merging a replicated entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Applied {
-    /// It was newer and is stored now.
+    /// The entry was newer and has been stored.
     Newer,
-    /// It was here already.
+    /// The store already had the entry.
     Same,
-    /// Something newer stays, of this version.
+    /// The entry is superseded by this version.
     Stale(Version),
-    /// Its version lies too far ahead of this node's clock. Nothing was changed.
+    /// The entry was rejected because its version is too far ahead of the local clock.
     FarFuture,
 }
 
-/// See the file's head.
+/// One shard's partitions, with their memory accounting and version clock.
 pub struct Store {
     pub(super) config: StoreConfig,
     pub(super) hlc: Hlc,
@@ -67,23 +66,23 @@ pub struct Store {
     pub(super) hash: KeyHash,
     pub(super) uses: UseClock,
     evictor: Evictor,
-    /// What `config.memory_bytes_max` is to become; above that while entries are evicted for it by turns.
+    /// The target memory limit. `config.memory_bytes_max` exceeds it until background eviction catches up.
     pub(super) budget: usize,
-    /// Segments given up, to be freed in slices, and what they take.
+    /// Dropped segments waiting to be freed incrementally.
     pub(super) dying: Vec<Segment>,
     pub(super) dying_tally: Tally,
     /// Whether other nodes may hold copies: then deletes leave tombstones, and digests are kept.
     pub(super) replicated: bool,
-    /// Table at which the next expiry turn begins.
+    /// The table at which the next expiry sweep starts.
     pub(super) expiry_cursor: usize,
-    /// Operations after the last one that are to be passed over.
+    /// Number of following operations to skip.
     pub(super) skip: usize,
     pub(super) watched: Watched,
-    /// What a command on several keys carries from one to the next.
+    /// Intermediate state of a multi-key command.
     pub(super) hand: Hand,
-    /// What somebody wants to hear of keys.
+    /// Pending keyspace events.
     pub(super) notices: Notices,
-    /// What a disk is to keep.
+    /// Changes waiting to be logged.
     pub(super) journal: Journal,
     pub(super) cold: Cold,
     /// See [`Store::set_eviction_tombstones`].
@@ -156,20 +155,20 @@ impl Store {
         &mut self.tables[index]
     }
 
-    /// Whether the order of use matters.
+    /// Returns true if accesses must be tracked for eviction or offloading.
     pub(super) fn evicting(&self) -> bool {
         self.config.memory_bytes_max > 0 && self.config.eviction.has_order()
     }
 
     // ---- single keys ----
 
-    /// Whatever is under `key`: tombstones and expired values included, its place in the order of use unchanged.
+    /// Returns the entry of `key`, even a tombstone or expired value, without recording an access.
     pub fn peek(&self, key: &[u8]) -> Option<EntryRef<'_>> {
         let (table, key) = self.find(key);
         self.tables[table].entry(key)
     }
 
-    /// What a key holds at `now`: of a value that has expired, that it is dead.
+    /// Returns the entry of `key` as of `now`. An expired value is returned as a tombstone.
     pub fn entry_at(&self, key: &[u8], now: UnixMs) -> Option<Entry> {
         Some(self.peek_owned(key)?.as_of(now))
     }
@@ -188,14 +187,14 @@ impl Store {
         Some(Entry { version: content.version, body: Body::Live { value, deadline, marks } })
     }
 
-    /// The value under `key` to be read now. An expired one is swept and not returned.
+    /// Looks up a live value, removing it if it has expired.
     #[inline]
     pub(super) fn read(&mut self, table: usize, key: Key<'_>, now: UnixMs, is_use: bool) -> Option<PackedRef<'_>> {
         let at = self.locate(table, key, now, is_use)?;
         self.tables[table].at(at)
     }
 
-    /// As [`Store::read`], where it lies.
+    /// Like [`Store::read`], but returns the segment and slot index.
     #[inline]
     pub(super) fn locate(&mut self, table: usize, key: Key<'_>, now: UnixMs, is_use: bool) -> Option<(usize, usize)> {
         let at = self.tables[table].locate(key)?;
@@ -213,14 +212,14 @@ impl Store {
         Some(at)
     }
 
-    /// Counts a use for the order of eviction.
+    /// Advances the access clock if a stamp changed.
     pub(super) fn count_use(&mut self, news: bool) {
         if news && self.evicting() && self.uses.count(self.tally.live) {
             self.evictor.bound_ages(&mut self.tables, self.uses.youngest());
         }
     }
 
-    /// What `key` held is dead by `version`, which is remembered for as long as somebody may not know.
+    /// Removes a value, leaving a tombstone if another replica may still need it.
     pub(super) fn end(&mut self, table: usize, key: Key<'_>, version: Version) {
         if self.replicated && version > self.tables[table].settled.up_to {
             self.tables[table].bury(key, version, &mut self.tally);
@@ -265,13 +264,14 @@ impl Store {
         version
     }
 
-    /// Merges an entry from a replica; a large value is shared, not copied. Never refused for memory: with eviction something else goes, without
-    /// it the caller minds the budget. What comes so late that it must have been deleted meanwhile is refused as stale ([`Store::settle`]).
+    /// Merges a replicated entry, sharing a large value instead of copying it. Never fails for lack of memory: without
+    /// eviction, the caller must enforce the limit. A write to an absent key at or below the write fence is rejected as
+    /// stale (see [`Store::settle`]).
     pub fn apply(&mut self, key: &[u8], entry: &Entry, now: UnixMs) -> Applied {
         self.merge(key, entry, true, now)
     }
 
-    /// As [`Store::apply`], of what is known to be what the key holds, however old.
+    /// Like [`Store::apply`], but bypasses the write fence. The entry must be known to be current.
     pub fn restore(&mut self, key: &[u8], entry: &Entry, now: UnixMs) -> Applied {
         self.merge(key, entry, false, now)
     }
@@ -290,7 +290,7 @@ impl Store {
         if self.cold.any
             && self.tables[table].peek(key).is_some_and(|live| live.is_cold() && live.version() == entry.version)
         {
-            // One version has one value, and that one is not here to be compared.
+            // Equal versions have equal values, so the offloaded value need not be compared.
             return Applied::Same;
         }
         if let Some(present) = self.tables[table].entry(key) {
@@ -303,7 +303,7 @@ impl Store {
                 }
             }
         } else if effective.body == BodyRef::Tombstone && entry.version <= self.tables[table].settled.up_to {
-            // Dead here as well, and nobody needs to be told.
+            // The key is already absent, and no replica needs the tombstone.
             return Applied::Same;
         } else if guarded && entry.version <= self.tables[table].settled.guard {
             self.counters.inc(Counter::EntriesOutlived);
@@ -316,7 +316,7 @@ impl Store {
                 let body = ContentBody::Live { value: Value::Owned(value), deadline: *deadline, marks: *marks };
                 self.take_in(table, key, body, entry.version);
             }
-            // Also while nobody else is known: whoever sent it is there.
+            // Keep the tombstone even if no peer is known yet: the sender is one.
             Body::Live { .. } | Body::Tombstone if entry.version > self.tables[table].settled.up_to => {
                 self.tables[table].bury(key, entry.version, &mut self.tally);
             }
@@ -325,15 +325,15 @@ impl Store {
         Applied::Newer
     }
 
-    /// Stores a value that was stamped before.
+    /// Stores a value that already has a version.
     pub(super) fn take_in(&mut self, table: usize, key: Key<'_>, body: ContentBody<'_>, version: Version) {
         let put = self.tables[table].put(key, self.uses.first(), body, |_| version, &mut self.tally);
         self.count_use(put.news);
         self.stay_within_budget(table, key);
     }
 
-    /// Stamps what is under `key` again if it still has version `ours`, and gives `mutated` the entry under its new version. False if the key
-    /// has changed meanwhile; nothing was done then.
+    /// Assigns `key` a new version and passes the entry to `mutated`. Returns false and does nothing if the current
+    /// version is not `ours`.
     pub fn restamp(
         &mut self,
         key: &[u8],
@@ -355,33 +355,33 @@ impl Store {
         true
     }
 
-    /// The version of whatever is under `key`, or [`Version::ZERO`].
+    /// The version of the key's value or tombstone, or [`Version::ZERO`].
     pub fn version(&self, key: &[u8]) -> Version {
         let (table, key) = self.find(key);
         self.tables[table].version(key).unwrap_or(Version::ZERO)
     }
 
-    /// A version above everything stamped and seen here and above `above`: what this node writes on the strength of it is written later.
-    /// `None` if `above` lies so far ahead of this node's clock that others, behind it, might refuse what is stamped from now on.
+    /// Issues a ballot greater than `above` and every version seen here. Later local writes have higher versions.
+    /// Returns `None` if `above` is so far ahead that peers with slower clocks might reject those writes.
     pub fn ballot(&mut self, above: Version, now: UnixMs) -> Option<Version> {
         let allowed = above.unix_ms() <= now + CLOCK_AHEAD_MAX.as_millis() as u64 / 2;
         allowed.then(|| self.hlc.observe(now, above).ok())??;
         Some(self.hlc.stamp(now, above))
     }
 
-    /// The least that what is written now can be stamped.
+    /// Lower bound of the next write's version.
     pub fn next_stamp(&self, now: UnixMs) -> Version {
         self.hlc.next(now)
     }
 
-    /// What this store stamps with, [`Version::origin`].
+    /// The [`Version::origin`] of this store's writes.
     pub fn origin(&self) -> u32 {
         self.hlc.origin()
     }
 
     // ---- memory ----
 
-    /// Whether a value may be stored, something else evicted if need be.
+    /// Returns true if the value fits, possibly after eviction.
     fn has_room(&self, table: usize, key: Key<'_>, body: ContentBody<'_>) -> bool {
         let max = self.config.memory_bytes_max;
         if max == 0 {
@@ -392,7 +392,7 @@ impl Store {
             return needed + self.tally.buried_bytes.min(self.tombstone_bytes_max()) <= max;
         }
         if self.config.eviction == Eviction::Disk {
-            // What is too much leaves after the write, unless nothing is left that could.
+            // Offloading runs after the write, so refuse only if no value can be offloaded.
             return !self.cold.is_full;
         }
         let present = self.tables[table].peek(key);
@@ -400,8 +400,8 @@ impl Store {
         needed <= present || self.memory_bytes() + needed - present <= max
     }
 
-    /// Evicts until the budget holds, but not the key just written. What a large value needs beyond [`EVICTED_PER_WRITE`] entries goes by turns, as
-    /// for a smaller budget, and nobody waits for it: until then the store is up to one value above its budget.
+    /// Evicts down to the memory limit, sparing the key just written. Work beyond [`EVICTED_PER_WRITE`] entries is left
+    /// to background ticks, so the store may temporarily exceed the limit by one value.
     fn stay_within_budget(&mut self, table: usize, key: Key<'_>) {
         let mut gone = 0;
         if self.journal.is_replaying() {
@@ -423,7 +423,7 @@ impl Store {
         }
     }
 
-    /// An entry that is old among all.
+    /// Returns approximately the oldest entry.
     pub(super) fn oldest(&mut self) -> Option<Place> {
         self.evictor.next(&self.tables, self.uses.youngest(), Place::NOWHERE)
     }
@@ -448,7 +448,7 @@ impl Store {
         true
     }
 
-    /// Bytes taken by entries, tombstones, their tables, and what is being freed.
+    /// Memory used by entries, tombstones, hash tables and segments waiting to be freed.
     pub fn memory_bytes(&self) -> usize {
         self.tally.bytes() + self.dying_tally.bytes()
     }
@@ -468,28 +468,28 @@ impl Store {
         self.table(partition).len()
     }
 
-    /// Keys of a partition and the bytes they take, tombstones included.
+    /// A partition's number of live keys, and its memory usage including tombstones.
     pub fn size_of(&self, partition: Partition) -> (usize, usize) {
         let tallies = self.table(partition).segments().iter().map(Segment::tally);
         tallies.fold((0, 0), |(keys, bytes), tally| (keys + tally.live, bytes + tally.bytes()))
     }
 
-    /// Whether anything is in a partition, if only tombstones.
+    /// Returns true if the partition has any value or tombstone.
     pub fn is_filled(&self, partition: Partition) -> bool {
         self.table(partition).segments().iter().map(Segment::tally).any(|tally| tally.live + tally.buried > 0)
     }
 
-    /// Tombstones.
+    /// Number of tombstones.
     pub fn tombstones(&self) -> usize {
         self.tally.buried
     }
 
-    /// Live keys with a deadline.
+    /// Number of live keys with an expiry time.
     pub fn with_deadline(&self) -> usize {
         self.tally.with_deadline
     }
 
-    /// What was counted so far.
+    /// The store's event counters.
     pub fn counters(&self) -> &Counters {
         &self.counters
     }

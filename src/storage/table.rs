@@ -1,8 +1,8 @@
-//! One partition: segments found by extendible hashing on a key's place, its digest, and the floor below which everything is dead. Never
-//! decides which version wins. Tested below and in `tests`.
+//! The storage of one partition: a directory of segments, indexed by key hash.
 //!
-//! Segments split in two before they grow past [`SEGMENT_KEYS_MAX`] (Fagin et al., "Extendible Hashing", 1979), so that no walk and no
-//! rehash covers more, however many keys share a hash tag. A partition of usual size has one segment, and finding it costs nothing.
+//! A segment splits when it exceeds [`SEGMENT_KEYS_MAX`] (Fagin et al., "Extendible Hashing", 1979). This bounds every
+//! scan step and rehash, however many keys share a hash tag. A typical partition has one segment and needs no directory
+//! lookup.
 
 use super::digest::{Digest, place};
 use super::entries::{Key, KeyHash};
@@ -14,42 +14,42 @@ use crate::base::hlc::{UnixMs, Version};
 
 /// A segment with more keys than this splits, which takes well under a millisecond.
 const SEGMENT_KEYS_MAX: usize = 3_584;
-/// Leading bits of a place a directory may use; beyond it (keys made to collide) segments grow instead.
+/// Maximum directory depth in bits. Beyond it, as with crafted collisions, segments grow instead of splitting.
 const DEPTH_MAX: u8 = 16;
 
-/// See the file's head.
+/// One partition's segments, digest, flush version and GC state.
 pub(super) struct Table {
-    /// Segment by the first `depth` bits of a place.
+    /// Maps the first `depth` bits of a key hash to a segment index.
     directory: Vec<u16>,
     depth: u8,
     segments: Vec<Segment>,
     /// Live entries in all segments.
     live: usize,
     hash: KeyHash,
-    /// Kept only while others hold copies, and built when first asked for.
+    /// Built on demand, and maintained only while the store is replicated.
     digest: Option<Box<Digest>>,
-    /// Everything at or below is dead, and ignored when it comes late.
+    /// The flush version. Entries at or below it are deleted, and ignored if they arrive late.
     pub(super) floor: Version,
-    /// See [`Settled`].
     pub(super) settled: Settled,
 }
 
-/// How far a partition's past is closed: what all its replicas have, and what they may forget of it.
+/// A partition's garbage collection state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Settled {
-    /// Every replica has all that was written up to here. What is dead up to here need not be remembered.
+    /// The GC watermark. Every replica has all writes up to it, so those tombstones can be dropped.
     pub(super) up_to: Version,
-    /// What is not here up to here is dead or was evicted, and refused when it comes late: `up_to`, or what it is about to become, or `evicted`.
+    /// The write fence: writes to absent keys are rejected up to this version. It covers `up_to`, any pending
+    /// watermark, and `evicted`.
     pub(super) guard: Version,
-    /// The newest version that was evicted. What is not here up to here may have been.
+    /// The newest evicted version.
     pub(super) evicted: Version,
-    /// The newest that was ever written here.
+    /// The newest version ever written here.
     pub(super) newest: Version,
     /// Tombstones up to `up_to` wait to be dropped.
     pub(super) collects: bool,
 }
 
-/// A key of a page and what is under it.
+/// An entry in a page.
 pub(super) struct Held<'t> {
     pub(super) place: u64,
     pub(super) packed: PackedRef<'t>,
@@ -57,23 +57,23 @@ pub(super) struct Held<'t> {
     pub(super) live: bool,
 }
 
-/// Keys in the order of their places, and the place where the next page starts.
+/// Entries in key hash order, and the hash at which the next page starts.
 pub(super) struct Page<'t> {
     pub(super) held: Vec<Held<'t>>,
     pub(super) next: Option<u64>,
 }
 
-/// A place as cursors carry it: its upper 48 bits.
+/// Converts a key hash to a cursor position, its upper 48 bits.
 pub(super) fn position_of(place: u64) -> u64 {
     place >> 16
 }
 
-/// The position of a key: pages of a scan have keys in this order.
+/// A key's cursor position. Scans return keys in this order.
 pub fn position(key: &[u8]) -> u64 {
     position_of(place(key))
 }
 
-/// The first place of a position.
+/// The lowest key hash at a cursor position.
 pub(super) fn place_of(position: u64) -> u64 {
     position << 16
 }
@@ -96,7 +96,7 @@ impl Table {
         if self.depth == 0 { 0 } else { (place >> (u64::BITS - u32::from(self.depth))) as usize }
     }
 
-    /// The segment of `key`, and its place where something needs that.
+    /// The segment of `key`, and its stable hash if the directory or digest needs it.
     fn find(&self, key: Key<'_>) -> (usize, Option<u64>) {
         if self.depth == 0 && self.digest.is_none() {
             return (0, None);
@@ -129,7 +129,7 @@ impl Table {
         self.live == 0
     }
 
-    /// Asks for the memory where the search for `key` begins, and for what a change of it is noted in.
+    /// Prefetches the key's first table line and its digest leaf.
     pub(super) fn prefetch_line(&self, key: Key<'_>) {
         let (segment, place) = self.find(key);
         self.segments[segment].live().prefetch_line(key.hash);
@@ -138,12 +138,12 @@ impl Table {
         }
     }
 
-    /// Asks for the entry under `key`, if the search would find it where it begins.
+    /// Prefetches the key's entry if it is in the first line probed.
     pub(super) fn prefetch_entry(&self, key: Key<'_>) {
         self.segments[self.segment_of(key)].live().prefetch_entry(key);
     }
 
-    /// Where the live entry under `key` lies, expired or not: its segment, and its place there.
+    /// The segment and slot index of the key's value, expired or not.
     pub(super) fn locate(&self, key: Key<'_>) -> Option<(usize, usize)> {
         let segment = self.segment_of(key);
         Some((segment, self.segments[segment].live().find(key)?))
@@ -154,12 +154,12 @@ impl Table {
         self.segments.get(segment)?.live().get(place)
     }
 
-    /// Notes a use of the entry at a location; whether that is news.
+    /// Records an access. Returns true if the entry's stamp changed.
     pub(super) fn touch(&mut self, (segment, place): (usize, usize), used: Use) -> bool {
         self.segments[segment].touch(place, used)
     }
 
-    /// Notes that the entry at a location was read as an item; whether it had been before.
+    /// Sets an entry's memcached hit flag and returns its previous value.
     pub(super) fn note_hit(&mut self, (segment, place): (usize, usize)) -> bool {
         self.segments[segment].note_hit(place)
     }
@@ -169,7 +169,7 @@ impl Table {
         self.segments[self.segment_of(key)].peek(key)
     }
 
-    /// Whatever is under `key`, tombstones included.
+    /// The value or tombstone of `key`.
     pub(super) fn entry(&self, key: Key<'_>) -> Option<EntryRef<'_>> {
         let segment = &self.segments[self.segment_of(key)];
         match segment.peek(key) {
@@ -178,13 +178,13 @@ impl Table {
         }
     }
 
-    /// The version of whatever is under `key`.
+    /// The version of the key's value or tombstone.
     pub(super) fn version(&self, key: Key<'_>) -> Option<Version> {
         let segment = &self.segments[self.segment_of(key)];
         segment.peek(key).map(PackedRef::version).or_else(|| segment.buried(key))
     }
 
-    /// Stores a value under the version `stamp` makes of the present one.
+    /// Stores a value. `stamp` derives its version from the previous one.
     pub(super) fn put(
         &mut self,
         key: Key<'_>,
@@ -201,7 +201,7 @@ impl Table {
         put
     }
 
-    /// Changes version and deadline of a live entry.
+    /// Sets the version and expiry time of a live entry.
     pub(super) fn restamp(&mut self, key: Key<'_>, version: Version, deadline: Option<UnixMs>, tally: &mut Tally) {
         let (segment, place) = self.find(key);
         let Some(old) = self.segments[segment].peek(key).map(PackedRef::version) else { return };
@@ -210,7 +210,7 @@ impl Table {
         self.written(version);
     }
 
-    /// Puts a tombstone in the place of whatever `key` held.
+    /// Inserts a tombstone, replacing any entry.
     pub(super) fn bury(&mut self, key: Key<'_>, version: Version, tally: &mut Tally) {
         let (segment, place) = self.find(key);
         let old = self.change(segment, tally, |s| s.bury(key, version));
@@ -223,7 +223,7 @@ impl Table {
         self.settled.newest = self.settled.newest.max(version);
     }
 
-    /// Drops whatever `key` held.
+    /// Removes the value or tombstone of `key`.
     pub(super) fn forget(&mut self, key: Key<'_>, tally: &mut Tally) {
         let (segment, place) = self.find(key);
         let old = self.change(segment, tally, |s| s.forget(key));
@@ -242,8 +242,8 @@ impl Table {
         }
     }
 
-    /// Removes up to `limit` of what has expired in a segment; `late` is told which, and by how many ms. If `keep`, what others may not have
-    /// yet leaves a tombstone. How many.
+    /// Removes up to `limit` expired values from a segment and returns their number. The callback receives each key and
+    /// the milliseconds since it expired. With `keep`, values above the GC watermark leave tombstones.
     pub(super) fn sweep(
         &mut self,
         segment: usize,
@@ -265,7 +265,7 @@ impl Table {
         expired.len()
     }
 
-    /// Drops up to `limit` of the tombstones that are settled; how many.
+    /// Drops up to `limit` tombstones covered by the GC watermark and returns their number.
     pub(super) fn collect(&mut self, limit: usize, tally: &mut Tally) -> usize {
         let up_to = self.settled.up_to;
         let early = injected_bug!(EarlyTombstone);
@@ -291,7 +291,7 @@ impl Table {
         collected
     }
 
-    /// Up to `limit` keys (more when several share a place) from place `from` to `last`.
+    /// Up to `limit` entries with hashes in `from..=last`, or more if they share a cursor position.
     pub(super) fn page(&self, from: u64, last: u64, limit: usize) -> Page<'_> {
         let mut held: Vec<Held<'_>> = Vec::new();
         let mut at = self.slot_of(from);
@@ -308,7 +308,7 @@ impl Table {
             held[start..].sort_unstable_by_key(|held| held.place);
             at = ((at >> (self.depth - segment.depth)) + 1) << (self.depth - segment.depth);
             if held.len() > limit {
-                // Keys of one position stay together: on the next page, or on this one when they are all of it.
+                // Keys with the same position move to the next page together, unless they fill this one.
                 let position = position_of(held[limit].place);
                 let cut = held.partition_point(|held| position_of(held.place) < position);
                 let cut = if cut == 0 { held.partition_point(|held| position_of(held.place) <= position) } else { cut };
@@ -324,7 +324,7 @@ impl Table {
         Page { held, next: None }
     }
 
-    /// The segments that hold places from `from` on, in order, each with the first and the last place that it holds.
+    /// The segments covering hashes from `from` upwards, in order, each with its inclusive hash range.
     pub(super) fn segments_from(&self, from: u64) -> impl Iterator<Item = (&Segment, u64, u64)> {
         let end = self.directory.len() - 1;
         let mut at = self.slot_of(from);
@@ -337,12 +337,12 @@ impl Table {
         })
     }
 
-    /// The first place of a directory entry, if it is not past `end`.
+    /// The lowest hash of a directory entry, or `None` past `end`.
     fn first_of(&self, at: usize, end: usize) -> Option<u64> {
         (at <= end).then(|| (at as u64).checked_shl(u64::BITS - u32::from(self.depth)).unwrap_or(0))
     }
 
-    /// The digest, built now if it is not kept yet.
+    /// Returns the digest, building it if needed.
     pub(super) fn digest(&mut self) -> &Digest {
         if self.digest.is_none() {
             self.digest = Some(Box::new(self.digest_from_scratch()));
@@ -358,7 +358,7 @@ impl Table {
         self.digest = None;
     }
 
-    /// The digest as the contents have it.
+    /// Computes the digest from all entries.
     pub(super) fn digest_from_scratch(&self) -> Digest {
         let mut digest = Digest::default();
         for segment in &self.segments {
@@ -369,7 +369,7 @@ impl Table {
         digest
     }
 
-    /// Empties the table; its segments are the caller's to take apart.
+    /// Empties the table and returns its segments for the caller to free.
     pub(super) fn take_segments(&mut self) -> Vec<Segment> {
         self.directory = vec![0];
         self.depth = 0;

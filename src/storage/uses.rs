@@ -1,26 +1,29 @@
-//! How uses are remembered in the few bits of a stamp: a clock that counts them, and what one does to the stamp of its entry. The entry with
-//! the oldest stamp is the one to evict, whichever policy wrote it. Never evicts. Tested below and in `tests::eviction`.
+//! Access tracking for eviction: a logical clock, and the rules that update an entry's stamp. Both policies evict the
+//! entry with the oldest stamp.
 //!
-//! `lru` stamps with the present. `lfu` is the LRFU of Lee et al. ("LRFU: A Spectrum of Policies that Subsumes the Least Recently Used and
-//! Least Frequently Used Policies", 2001): an entry is worth the sum of its uses, each worth half as much after every half-life. The moment at which
-//! one use alone would be worth the same now is a stamp like any other, in no need of upkeep, and lies in the future for what is used often.
+//! `lru` stores the current tick. `lfu` implements LRFU (Lee et al., "LRFU: A Spectrum of Policies that Subsumes the
+//! Least Recently Used and Least Frequently Used Policies", 2001): an entry's score is the sum of its accesses, each
+//! decaying exponentially. The stamp is the time at which a single access would give the same score. It needs no
+//! periodic decay, and is in the future for frequently used entries.
 
 use super::packed::Stamp;
 use crate::base::eviction::Eviction;
 
-/// Ticks in which as many different entries are used as there are. An entry's age in ticks is then a measure of how many others were used since,
-/// which is what both orders are about, whatever the pace.
+/// Ticks per turnover, the period with as many distinct accesses as there are entries. Age thus measures how many other
+/// entries were accessed, independent of the request rate.
 const LRU_TICKS_PER_TURNOVER: usize = 128;
-/// Fewer, so that stamps reach back far enough for what is used seldom but again and again.
+/// `lfu` uses a slower clock, so that stamps cover rare but recurring accesses.
 const LFU_TICKS_PER_TURNOVER: usize = 16;
-/// Ticks, six turnovers: measured (`examples/hit_ratio/main.rs`) as a compromise between popularity that stays and popularity that moves.
+/// The half-life in ticks, six turnovers. Tuned with `examples/hit_ratio/main.rs` to balance stable and shifting
+/// popularity.
 const HALF_LIFE: u16 = 96;
-/// The farthest a stamp lies in the future. Worth two uses: more would tell favourites from each other, which all stay anyway, and keep old ones.
+/// Maximum lead of a stamp over the clock, equal to two accesses. A higher cap would only rank hot entries, which stay
+/// anyway, and retain formerly hot ones.
 const AHEAD_MAX: u16 = HALF_LIFE;
-/// Steps of a lot: the golden ratio of 2^32, whose multiples are spread evenly (Weyl).
+/// Increment of an evenly distributed Weyl sequence: 2^32 divided by the golden ratio.
 const LOT_STEP: u32 = 0x9E37_79B9;
 
-/// Counts uses. Stamps of equal value are of the same tick.
+/// A logical clock driven by accesses.
 #[derive(Debug)]
 pub(super) struct UseClock {
     now: Stamp,
@@ -31,7 +34,7 @@ pub(super) struct UseClock {
     lot: u32,
 }
 
-/// A use about to be noted.
+/// An access to record.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Use {
     now: Stamp,
@@ -44,7 +47,7 @@ impl UseClock {
         Self { now: Stamp::default(), uses: 0, is_paused: false, is_lfu: eviction == Eviction::Lfu, lot: 0 }
     }
 
-    /// Goes on in another order. Stamps of the old one stay, and are comparable.
+    /// Switches the policy. Existing stamps remain comparable.
     pub(super) fn set_order(&mut self, eviction: Eviction) {
         self.is_lfu = eviction == Eviction::Lfu;
     }
@@ -54,18 +57,18 @@ impl UseClock {
         self.now.after(AHEAD_MAX)
     }
 
-    /// A use that may be the first of its entry.
+    /// An access that may create an entry.
     pub(super) fn first(&mut self) -> Use {
         self.lot = self.lot.wrapping_add(LOT_STEP);
         self.again()
     }
 
-    /// A use of an entry that is there.
+    /// An access to an existing entry.
     pub(super) fn again(&self) -> Use {
         Use { now: self.now, is_lfu: self.is_lfu && !self.is_paused, lot: self.lot }
     }
 
-    /// Counts a use that changed a stamp, with `live` entries in all; whether it ended the tick.
+    /// Counts an access that changed a stamp, in a store of `live` entries. Returns true if the clock advanced.
     pub(super) fn count(&mut self, live: usize) -> bool {
         if self.is_paused {
             return false;
@@ -86,25 +89,26 @@ impl Use {
         Self { now, is_lfu: false, lot: 0 }
     }
 
-    /// The stamp of a new entry. By `lfu` it is up to a half-life old, by lot: most of what is used once goes soon, and of a loop longer than
-    /// the cache some stay until they are used again, where equal chances would let none (Qureshi et al., "Adaptive Insertion Policies for High
-    /// Performance Caching", 2007).
+    /// The stamp of a new entry. `lfu` backdates it randomly by up to a half-life. Most entries used once are then
+    /// evicted early, and part of a loop larger than the cache survives until reuse (Qureshi et al., "Adaptive
+    /// Insertion Policies for High Performance Caching", 2007).
     pub(super) fn first(self) -> Stamp {
         let behind = if self.is_lfu { (u64::from(self.lot) * u64::from(HALF_LIFE)) >> u32::BITS } else { 0 };
         self.now.after(Stamp::COUNT - behind as u16)
     }
 
-    /// The stamp of an entry that had another one.
+    /// The updated stamp of an existing entry.
     pub(super) fn again(self, before: Stamp) -> Stamp {
         if self.is_lfu { self.now.after(ahead(before.age(self.now))) } else { self.now }
     }
 }
 
-/// How far in the future an entry lies that was `behind` ticks old and is used now: `HALF_LIFE * log2(1 + 2^(-behind / HALF_LIFE))`, with `x` for `log2(1 + x)`
-/// and a straight line between whole half-lives, which is off by less than a tenth of one.
+/// The lead over the clock after accessing an entry `behind` ticks old:
+/// `HALF_LIFE * log2(1 + 2^(-behind / HALF_LIFE))`. Approximates `log2(1 + x)` by `x` and interpolates between
+/// half-lives, with an error below a tenth of a half-life.
 fn ahead(behind: u16) -> u16 {
     if behind >= Stamp::COUNT - AHEAD_MAX {
-        // It lies in the future already.
+        // The stamp is already in the future.
         return AHEAD_MAX;
     }
     let (halvings, rest) = (behind / HALF_LIFE, behind % HALF_LIFE);
@@ -118,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_use_is_worth_is_near_the_formula() {
+    fn lrfu_approximation_is_close() {
         let half_life = f64::from(HALF_LIFE);
         for behind in 0..Stamp::COUNT - AHEAD_MAX {
             let exact = half_life * (1.0 + (-f64::from(behind) / half_life).exp2()).log2();
@@ -128,7 +132,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_use_never_makes_an_entry_older_and_one_used_more_is_never_worth_less(
+        fn stamp_updates_are_monotonic(
             ages in (0u16..1_000, 0u16..1_000),
             now in 0u16..Stamp::COUNT,
             lfu: bool,

@@ -1,61 +1,60 @@
-//! How a replica finds out in what a partition differs from another's: which sums to compare next, and when to list entries instead, so that
-//! what is said is in proportion to the difference. Never asks anybody and looks at no store. Tested in `tests/compare.rs`.
+//! Plans the comparison of a partition with another replica, so that traffic is proportional to the difference.
 //!
-//! The walk goes down from leaves, whose sums are kept, into parts of them, whose sums are made when they are asked for, as in the
-//! range-based reconciliation of sets (Meyer, 2023).
+//! Starts with precomputed digests, subdivides the ranges that differ, and lists entries once the ranges are small, as
+//! in range-based set reconciliation (Meyer, 2023).
 
 use super::digest::LEAF_BITS;
 use super::ranges::{DEPTH_MAX, Ranges};
 use crate::base::hlc::Version;
 use crate::protocol::native::Scope;
 
-/// Ranges with no more entries than this are listed: another look would cost about as much as it saves.
+/// Ranges with at most this many entries are listed, since subdividing would cost as much as it saves.
 const LISTED_MAX: usize = 8;
-/// Ranges with more than this are divided into sixteen parts, others into four.
+/// Ranges with more entries are split into sixteen parts, others into four.
 const MANY: usize = 64;
-/// Where the walk begins, in bits of a place: with a few sums, for most often little differs.
+/// Initial prefix length in bits. It is small because replicas usually differ little.
 const FIRST_DEPTH: u8 = 4;
-/// As far as sums are kept.
+/// Depth of the precomputed digest leaves.
 const KEPT_DEPTH: u8 = LEAF_BITS as u8;
 
-/// What to do next.
+/// A step of the comparison.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Job {
-    /// Compare the sums of these.
+    /// Compare the digests of these ranges.
     Sums(Ranges),
-    /// Compare the entries of these from this place on.
+    /// Compare the entries in these ranges, starting at this key hash.
     List(Ranges, u64),
 }
 
-/// The answer leads nowhere: the other side does not do as agreed.
+/// The peer's response made no progress, which violates the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a comparison does not get on")]
+#[error("replica comparison made no progress")]
 pub struct Stuck;
 
-/// One partition's comparison. Bound: a job has at most `RANGES_MAX` ranges, and each division leaves at most 16 jobs behind.
+/// One partition's comparison. A job has at most `RANGES_MAX` ranges, and each subdivision queues at most 16 jobs.
 #[derive(Clone, Debug)]
 pub struct Walk {
     todo: Vec<Job>,
 }
 
 impl Walk {
-    /// All of a partition that is in `scope`.
+    /// Starts comparing the entries in `scope`.
     pub fn new(scope: Scope) -> Self {
-        // No sums are kept of a part of the past.
+        // Precomputed digests cannot be filtered by version.
         let depth = if scope.above == Version::ZERO { FIRST_DEPTH } else { 0 };
         Self { todo: vec![Job::Sums(Ranges::all(depth))] }
     }
 
-    /// What to do next; `None` when all is compared.
+    /// The next step, or `None` when the comparison is complete.
     pub fn next_job(&mut self) -> Option<Job> {
         self.todo.pop()
     }
 
-    /// The sums of the first `compared` of `ranges` were compared; those at the places `apart` differ. On the own side some `entries_each` are
-    /// in a range.
+    /// Records that the first `compared` ranges were compared and those at the indices in `apart` differ.
+    /// `entries_each` estimates the local entries per range.
     ///
     /// # Errors
-    /// None was compared.
+    /// [`Stuck`] if no range was compared.
     pub fn compared(
         &mut self,
         ranges: &Ranges,
@@ -79,10 +78,10 @@ impl Walk {
         Ok(())
     }
 
-    /// The entries of `ranges` from place `from` to before `end` were compared, all of them if there is no end.
+    /// Records that entries with hashes in `from..end` were compared. `None` means all remaining entries.
     ///
     /// # Errors
-    /// The end is no further than the beginning.
+    /// [`Stuck`] if `end` is not above `from`.
     pub fn listed(&mut self, ranges: Ranges, from: u64, end: Option<u64>) -> Result<(), Stuck> {
         match end {
             Some(end) if end <= from => return Err(Stuck),
@@ -93,7 +92,7 @@ impl Walk {
     }
 }
 
-/// How many bits further down to go; 0 to list.
+/// Number of bits to extend the prefixes by, or 0 to list entries.
 fn finer(depth: u8, entries_each: usize, nearly_all_differ: bool) -> u8 {
     if entries_each <= LISTED_MAX {
         0

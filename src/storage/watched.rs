@@ -1,19 +1,19 @@
-//! Keys that were looked at while they were absent, and what was written to them since: what came and went leaves no trace where there are no
-//! tombstones, or after a flush. Forgetting is harmless: the key is absent again. Never reads a clock. Tested below.
+//! Tracks writes to keys that were absent when watched. Without tombstones, or after a flush, `WATCH` would otherwise
+//! miss a key that was created and deleted. Losing a record is harmless, since the key is absent again.
 
 use foldhash::fast::FixedState;
 use lru::LruCache;
 
 use crate::base::hlc::{UnixMs, Version};
 
-/// Keys of one store; the one looked at the longest time ago is forgotten first.
+/// Maximum keys per store. The least recently watched is dropped first.
 const KEYS_MAX: usize = 16 * 1024;
-/// So long is a key remembered after it was last looked at: longer than anybody watches one.
+/// Retention after the last `WATCH`, longer than a typical transaction.
 const KEPT_MS: u64 = 60_000;
 
-/// See the file's head.
+/// The latest writes to watched absent keys.
 pub(super) struct Watched {
-    /// By the hash of the key: of two that share one, a write to one counts for both, which makes a client try again.
+    /// Indexed by key hash. A collision only makes a client retry.
     held: LruCache<u64, (Version, UnixMs), FixedState>,
 }
 
@@ -22,7 +22,7 @@ impl Watched {
         Self { held: LruCache::unbounded_with_hasher(FixedState::default()) }
     }
 
-    /// What an absent key of this version is to be told from later, which is remembered.
+    /// Starts tracking an absent key and returns the version to compare against later.
     pub(super) fn look(&mut self, hash: u64, version: Version, now: UnixMs) -> Version {
         let seen = self.newest(hash, version);
         self.held.put(hash, (seen, now));
@@ -32,12 +32,12 @@ impl Watched {
         seen
     }
 
-    /// The newest that is known to have been written to an absent key of this version.
+    /// The greater of `version` and the key's last recorded write.
     pub(super) fn newest(&self, hash: u64, version: Version) -> Version {
         self.held.peek(&hash).map_or(version, |(written, _)| version.max(*written))
     }
 
-    /// Notes a write.
+    /// Records a write if the key is tracked.
     pub(super) fn written(&mut self, hash: u64, version: Version) {
         if !self.held.is_empty()
             && let Some((written, _)) = self.held.peek_mut(&hash)
@@ -46,7 +46,7 @@ impl Watched {
         }
     }
 
-    /// Forgets what nobody watches any more.
+    /// Drops expired records.
     pub(super) fn turn(&mut self, now: UnixMs) {
         while self.held.peek_lru().is_some_and(|(_, (_, at))| now.saturating_sub(*at) >= KEPT_MS) {
             self.held.pop_lru();

@@ -1,4 +1,4 @@
-//! What an entry holds and how that is laid out in its allocation. Never touches memory. Tested in `tests`.
+//! The contents and memory layout of an entry.
 //!
 //! ```text
 //! 0   time             8
@@ -6,15 +6,15 @@
 //! 12  flags            1
 //! 13  key length       1   (3 with WIDE_KEY)
 //!     key              n
-//!     deadline         8   only with DEADLINE
+//!     expiry time      8   only with DEADLINE
 //!     client flags     4   only with CLIENT_FLAGS
 //!     state            1   only with MARKED
-//!     CAS unique       8   only with MARKED, 0 for that of the version
+//!     CAS unique       8   only with MARKED, 0 if derived from the version
 //!     value length     2   unless TOMBSTONE or SHARED
-//!     value            n   or, with SHARED, a `Bytes` at the next multiple of 8, or, with COLD, what stands for it
+//!     value            n   or, with SHARED, a `Bytes` at the next multiple of 8, or, with COLD, a stub
 //! ```
 //!
-//! A key of 16 and a value of 64 bytes make 96 bytes, 112 with a deadline.
+//! A 16-byte key with a 64-byte value takes 96 bytes, or 112 with an expiry time.
 #![deny(unsafe_code)]
 
 use bytes::Bytes;
@@ -30,33 +30,33 @@ pub(super) const DEADLINE: u8 = 2;
 pub(super) const CLIENT_FLAGS: u8 = 4;
 pub(super) const SHARED: u8 = 8;
 pub(super) const TOMBSTONE: u8 = 16;
-/// There are marks besides client flags, which is rare.
+/// The entry has memcached metadata other than client flags, which is rare.
 pub(super) const MARKED: u8 = 32;
-/// It was read as an item. Of this copy alone, and no part of its shape.
+/// A memcached client has read the entry. Local to this replica; does not affect the layout.
 pub(super) const HIT: u8 = 64;
-/// The value is on disk; here is a stub in its place.
+/// The value is on disk and the entry holds a stub.
 pub(super) const COLD: u8 = 128;
-/// What MARKED adds.
+/// Size of the fields present with `MARKED`.
 pub(super) const MARKED_BYTES: usize = 9;
 
 pub(super) const FLAGS_AT: usize = 12;
 pub(super) const KEY_LEN_AT: usize = 13;
-/// Of an allocation, so that a [`Slot`](super::Slot) has four bits of the address to itself. Allocators give it anyway.
+/// Entry alignment, which frees four address bits for [`Slot`](super::Slot). Allocators provide it at no cost.
 pub(super) const ALIGN: usize = 16;
 const BYTES_ALIGN: usize = align_of::<Bytes>();
 
-// Lengths below are written in 2 bytes.
+// Inline value lengths must fit in 2 bytes and key lengths in 3.
 const _: () = assert!(LARGE_VALUE_BYTES <= 1 << 16 && KEY_BYTES_MAX < 1 << 24);
 const _: () = assert!(BYTES_ALIGN <= ALIGN);
 
-/// A value on its way into the store.
+/// A value to store.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::storage) enum Value<'a> {
-    /// Copied in.
+    /// Always copied.
     Copied(&'a [u8]),
-    /// Kept as it is when large, else copied in.
+    /// Shared if large, otherwise copied.
     Owned(&'a Bytes),
-    /// On disk. These bytes stand for it, fewer than make a large value.
+    /// The stub of an offloaded value. Must be small enough to store inline.
     Cold(&'a [u8]),
 }
 
@@ -70,7 +70,7 @@ impl<'a> Value<'a> {
     }
 }
 
-/// What an entry is to hold.
+/// An entry's version and body.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::storage) struct Content<'a> {
     pub(in crate::storage) version: Version,
@@ -85,7 +85,7 @@ pub(in crate::storage) enum ContentBody<'a> {
 }
 
 impl<'a> Content<'a> {
-    /// The same as messages carry it.
+    /// Converts to the representation used in messages.
     pub(in crate::storage) fn entry(&self) -> EntryRef<'a> {
         let body = match self.body {
             ContentBody::Tombstone => BodyRef::Tombstone,
@@ -94,7 +94,7 @@ impl<'a> Content<'a> {
         EntryRef { version: self.version, body }
     }
 
-    /// Whether it has a deadline.
+    /// Returns true if the entry has an expiry time.
     pub(super) fn has_deadline(&self) -> bool {
         matches!(self.body, ContentBody::Live { deadline: Some(_), .. })
     }
@@ -114,13 +114,13 @@ impl<'a> Content<'a> {
     }
 }
 
-/// Where everything lies in an allocation.
+/// Field offsets and sizes within an allocation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Shape {
     pub(super) flags: u8,
     pub(super) key_at: usize,
     pub(super) key_len: usize,
-    /// Of the value, or of the `Bytes` that holds it.
+    /// Offset of the value, or of the `Bytes` that holds it.
     pub(super) value_at: usize,
     /// 0 when SHARED or TOMBSTONE.
     pub(super) value_len: usize,
@@ -129,7 +129,7 @@ pub(super) struct Shape {
 
 impl Shape {
     pub(super) fn of(key_len: usize, content: &Content<'_>) -> Self {
-        assert!(key_len <= KEY_BYTES_MAX, "keys are bounded at the door");
+        assert!(key_len <= KEY_BYTES_MAX, "key length is checked during parsing");
         let mut flags = if key_len > usize::from(u8::MAX) { WIDE_KEY } else { 0 };
         let mut value_len = 0;
         match content.body {
@@ -163,7 +163,7 @@ impl Shape {
         Self { flags, key_at, key_len, value_at, value_len, total }
     }
 
-    /// Bytes of its allocation: a whole size class, so that a new value of about the old size needs no other.
+    /// Allocation size, rounded up to a size class so that a similar value can be written in place.
     pub(in crate::storage) fn memory(&self) -> usize {
         size::allocation(self.total)
     }

@@ -1,5 +1,5 @@
-//! One entry in one allocation, header, key and value, and the eight bytes by which a table holds it. Knows nothing of tables, and never
-//! decides what to store. The layout is in `content`. The only room with `unsafe`. Tested in `tests`.
+//! Entries packed into one allocation (header, key and value), and the 8-byte slots that own them. `content` defines
+//! the layout. All of the storage engine's `unsafe` code is in this module.
 #![allow(unsafe_code)]
 
 mod content;
@@ -27,7 +27,7 @@ pub(super) use content::{Content, ContentBody, Value};
 pub(super) use prefetch::prefetch;
 pub(super) use slot::{Slot, Stamp};
 
-/// Bits of the state of marks.
+/// Bits of the memcached state byte.
 const STATE_STALE: u8 = 1;
 const STATE_PROMISED: u8 = 2;
 
@@ -53,19 +53,19 @@ impl Packed {
         Self(at)
     }
 
-    /// The entry, to be read.
+    /// Borrows the entry.
     pub(super) fn get(&self) -> PackedRef<'_> {
-        // SAFETY: the entry is there as long as its owner is.
+        // SAFETY: the entry lives as long as `self`.
         unsafe { PackedRef::new(self.0) }
     }
 
-    /// Its address; whoever has that owns the entry now.
+    /// Returns the address and transfers ownership to the caller.
     fn into_raw(self) -> NonNull<u8> {
         ManuallyDrop::new(self).0
     }
 
     /// # Safety
-    /// `at` came from `into_raw`, and nobody else owns it.
+    /// `at` must come from `into_raw` and have no other owner.
     unsafe fn from_raw(at: NonNull<u8>) -> Self {
         Self(at)
     }
@@ -80,7 +80,7 @@ pub(super) struct PackedRef<'t> {
 
 impl<'t> PackedRef<'t> {
     /// # Safety
-    /// `at` is the address of an entry that stays and does not change for 't.
+    /// `at` must point to an entry that is valid and unmodified for `'t`.
     unsafe fn new(at: NonNull<u8>) -> Self {
         Self { at, owner: PhantomData }
     }
@@ -90,7 +90,7 @@ impl<'t> PackedRef<'t> {
     /// # Safety
     /// They must lie within the allocation and be written.
     unsafe fn read<const N: usize>(self, offset: usize) -> [u8; N] {
-        // SAFETY: the caller's promise; byte arrays have no alignment.
+        // SAFETY: guaranteed by the caller; byte arrays need no alignment.
         unsafe { self.at.add(offset).cast().read() }
     }
 
@@ -126,7 +126,7 @@ impl<'t> PackedRef<'t> {
     /// The key.
     pub(super) fn key(self) -> &'t [u8] {
         let (at, len) = self.key_span();
-        // SAFETY: the span lies within the allocation, and nobody changes that for 't.
+        // SAFETY: the span is within the allocation, which is immutable for `'t`.
         unsafe { std::slice::from_raw_parts(self.at.add(at).as_ptr(), len) }
     }
 
@@ -143,7 +143,7 @@ impl<'t> PackedRef<'t> {
             return None;
         }
         let shape = self.shape();
-        // SAFETY: with SHARED an initialised `Bytes` lies here, aligned as `lay_out` sees to, and stays for 't.
+        // SAFETY: with SHARED this offset holds an initialised `Bytes`, aligned by `lay_out` and valid for `'t`.
         Some(unsafe { self.at.add(shape.value_at).cast::<Bytes>().as_ref() })
     }
 
@@ -166,12 +166,12 @@ impl<'t> PackedRef<'t> {
         }
     }
 
-    /// Whether the value is on disk: what is here stands for it, and must be told to nobody.
+    /// Returns true if the value is on disk. The stub must never be sent to a client or peer.
     pub(super) fn is_cold(self) -> bool {
         self.flags() & COLD != 0
     }
 
-    /// Bytes of the value, wherever it is.
+    /// Length of the value, whether in memory or on disk.
     pub(super) fn value_bytes(self) -> usize {
         let value = self.value();
         if self.is_cold() { stubbed(value) as usize } else { value.len() }
@@ -189,7 +189,7 @@ impl<'t> PackedRef<'t> {
         u32::from_le_bytes(unsafe { self.read(at) })
     }
 
-    /// All marks of memcached clients.
+    /// The memcached item metadata.
     pub(super) fn marks(self) -> Marks {
         let flags = Marks::of(self.client_flags());
         if self.flags() & MARKED == 0 {
@@ -210,12 +210,12 @@ impl<'t> PackedRef<'t> {
         }
     }
 
-    /// Whether it was read as an item.
+    /// Returns true if a memcached client has read the entry.
     pub(super) fn was_hit(self) -> bool {
         self.flags() & HIT != 0
     }
 
-    /// The deadline.
+    /// The expiry time.
     pub(super) fn deadline(self) -> Option<UnixMs> {
         if self.flags() & DEADLINE == 0 {
             return None;
@@ -225,12 +225,12 @@ impl<'t> PackedRef<'t> {
         Some(u64::from_le_bytes(unsafe { self.read(key_at + key_len) }))
     }
 
-    /// A value is gone from its deadline on.
+    /// Returns true at or after the expiry time.
     pub(super) fn expired(self, now: UnixMs) -> bool {
         self.deadline().is_some_and(|deadline| deadline <= now)
     }
 
-    /// What it holds.
+    /// The version and body.
     pub(super) fn content(self) -> Content<'t> {
         let body = if self.flags() & TOMBSTONE != 0 {
             ContentBody::Tombstone
@@ -240,12 +240,12 @@ impl<'t> PackedRef<'t> {
         Content { version: self.version(), body }
     }
 
-    /// The same as messages carry it.
+    /// Converts to the representation used in messages.
     pub(super) fn entry(self) -> EntryRef<'t> {
         self.content().entry()
     }
 
-    /// Bytes of memory it takes.
+    /// Memory used, including a shared value.
     pub(super) fn memory(self) -> usize {
         self.shape().memory() + size::allocation(self.shared().map_or(0, Bytes::len))
     }
@@ -254,7 +254,8 @@ impl<'t> PackedRef<'t> {
 impl Drop for Packed {
     fn drop(&mut self) {
         let shape = self.get().shape();
-        // SAFETY: nothing borrows from an entry being dropped; it was allocated with the layout of its shape, as `Slot::overwrite` keeps it.
+        // SAFETY: the entry is not borrowed. Its shape gives the allocation's layout, which `Slot::overwrite`
+        // preserves.
         unsafe {
             drop_shared(self.0, &shape);
             dealloc(self.0.as_ptr(), layout_of(&shape));
@@ -266,7 +267,7 @@ impl Drop for Packed {
 /// `at` is an allocation of this shape whose body is initialised and unborrowed, and will be overwritten or freed.
 unsafe fn drop_shared(at: NonNull<u8>, shape: &Shape) {
     if shape.flags & SHARED != 0 {
-        // SAFETY: with SHARED an initialised, aligned `Bytes` lies there, and by the caller's promise nobody reads it again.
+        // SAFETY: with SHARED this is an initialised, aligned `Bytes`. The caller guarantees it is not read again.
         release::let_go(unsafe { at.add(shape.value_at).cast::<Bytes>().read() });
     }
 }
@@ -298,7 +299,7 @@ unsafe fn write_body(at: NonNull<u8>, shape: &Shape, content: &Content<'_>) {
     unsafe {
         let mut next = at.add(shape.key_at + shape.key_len);
         if shape.flags & DEADLINE != 0 {
-            next.cast().write(deadline.expect("the shape has a deadline because there is one").to_le_bytes());
+            next.cast().write(deadline.expect("the flag implies an expiry time").to_le_bytes());
             next = next.add(8);
         }
         if shape.flags & CLIENT_FLAGS != 0 {

@@ -1,6 +1,6 @@
-//! Asking the processor for memory before it is needed. Never reads it. Tested with whatever uses it: it changes nothing that can be seen.
+//! CPU prefetch hints.
 
-/// Asks for the cache line at `at`, which may be any address.
+/// Prefetches the cache line at `at`, which need not be a valid address.
 #[inline]
 pub(in crate::storage) fn prefetch<T>(at: *const T) {
     // SAFETY: a prefetch reads nothing into the program, and does not fault on any address.

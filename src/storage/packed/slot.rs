@@ -1,13 +1,13 @@
-//! Eight bytes of a table: nothing, the mark of something erased, or an entry with all that a search, an eviction and a sweep want to know
-//! before they touch it. Owns its entry. Never decides where an entry goes. Tested in `tests`.
+//! An 8-byte hash table slot: empty, a deletion marker, or an owning pointer to an entry. Spare bits let lookups,
+//! eviction and expiry filter entries without dereferencing them.
 //!
 //! ```text
 //! 63          20 19      9 8        7   0
-//! address / 16   stamp     deadline tag
+//! address / 16   stamp     expires  tag
 //! ```
 //!
-//! An address has 48 bits (what x86-64 gives to processes with 4-level page tables, and aarch64 with 48-bit addresses) and is a multiple of
-//! 16, which leaves 20 bits.
+//! Addresses have 48 bits (x86-64 with 4-level page tables, and aarch64 with 48-bit addresses) and are multiples of 16,
+//! which leaves 20 spare bits.
 
 use std::ptr::{self, NonNull};
 
@@ -23,21 +23,21 @@ const DEADLINE_BIT: usize = 1 << 8;
 const STAMP_AT: u32 = 9;
 const STAMP_MASK: usize = (Stamp::COUNT as usize - 1) << STAMP_AT;
 const ADDRESS_AT: u32 = 20;
-/// A deadline of no entry: something has been here, and a search goes on.
+/// The deletion marker: the expiry bit with a null address. Probing continues past it.
 const ERASED: usize = DEADLINE_BIT;
 const ADDRESS_BITS: u32 = 48;
 /// Bytes of a cache line.
 const CACHE_LINE: usize = 64;
 
-const _: () = assert!(usize::BITS == 64, "slots are for machines of 64 bits");
+const _: () = assert!(usize::BITS == 64, "a 64-bit target is required");
 const _: () = assert!(STAMP_MASK < 1 << ADDRESS_AT && ADDRESS_BITS - ALIGN.trailing_zeros() + ADDRESS_AT == 64);
 
-/// A moment of use on a clock that goes round; what a tick is, `eviction` says.
+/// An access time on the wrapping logical clock defined in `uses`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::storage) struct Stamp(u16);
 
 impl Stamp {
-    /// Ticks in a round.
+    /// Ticks until the clock wraps.
     pub(in crate::storage) const COUNT: u16 = 1 << 11;
 
     /// The moment `ticks` later.
@@ -45,20 +45,20 @@ impl Stamp {
         Self(self.0.wrapping_add(ticks) % Self::COUNT)
     }
 
-    /// Ticks from here to `now`, up to the length of a round.
+    /// Ticks from this stamp to `now`, modulo [`Self::COUNT`].
     pub(in crate::storage) fn age(self, now: Self) -> u16 {
         now.0.wrapping_sub(self.0) % Self::COUNT
     }
 }
 
-/// See the file's head. A pointer rather than a number, for what it points to must stay reachable through it.
+/// A tagged owning pointer. Stored as a pointer rather than an integer to preserve provenance.
 pub(in crate::storage) struct Slot(*mut u8);
 
 // SAFETY: a slot owns its entry alone, as `Packed` does.
 unsafe impl Send for Slot {}
 
 impl Slot {
-    /// Nothing, and nothing has been here since the table was built.
+    /// An empty slot, which ends a probe sequence.
     pub(in crate::storage) const EMPTY: Self = Self(ptr::null_mut());
 
     /// An entry in a slot.
@@ -86,27 +86,27 @@ impl Slot {
         self.0.addr() >> ADDRESS_AT != 0
     }
 
-    /// Whether nothing has been here since the table was built.
+    /// Returns true if the slot holds neither an entry nor a deletion marker.
     pub(in crate::storage) fn is_empty(&self) -> bool {
         self.0.is_null()
     }
 
-    /// Whether an entry here has this tag; one without an entry may say yes.
+    /// Returns true if the tag matches. May also be true for an unoccupied slot.
     pub(in crate::storage) fn has_tag(&self, tag: u8) -> bool {
         self.0.addr() & TAG_MASK == usize::from(tag)
     }
 
-    /// Whether the entry here has a deadline.
+    /// Returns true if the entry has an expiry time.
     pub(in crate::storage) fn has_deadline(&self) -> bool {
         self.is_full() && self.0.addr() & DEADLINE_BIT != 0
     }
 
-    /// When the entry here was used last.
+    /// The entry's access stamp.
     pub(in crate::storage) fn stamp(&self) -> Stamp {
         Stamp(((self.0.addr() & STAMP_MASK) >> STAMP_AT) as u16)
     }
 
-    /// Notes a use; whether that is news. What is not news is not written, so that reading a hot key writes nothing.
+    /// Sets the stamp and returns true if it changed. Skips redundant writes, so hot keys do not dirty the cache line.
     pub(in crate::storage) fn stamp_with(&mut self, stamp: Stamp) -> bool {
         let news = self.stamp() != stamp;
         if news {
@@ -115,12 +115,12 @@ impl Slot {
         news
     }
 
-    /// Takes the entry out, as if nothing had ever been here.
+    /// Removes the entry and leaves the slot empty.
     pub(in crate::storage) fn clear(&mut self) -> Option<Packed> {
         self.leave(ptr::null_mut())
     }
 
-    /// Takes the entry out and leaves a mark.
+    /// Removes the entry and leaves a deletion marker.
     pub(in crate::storage) fn erase(&mut self) -> Option<Packed> {
         self.leave(ptr::without_provenance_mut(ERASED))
     }
@@ -129,11 +129,11 @@ impl Slot {
     fn leave(&mut self, word: *mut u8) -> Option<Packed> {
         let at = self.entry_at();
         self.0 = word;
-        // SAFETY: the slot owned the entry and has just forgotten it.
+        // SAFETY: the slot owned the entry and no longer points to it.
         at.map(|at| unsafe { Packed::from_raw(at) })
     }
 
-    /// Asks the processor to fetch the entry: header, key and the beginning of its value.
+    /// Prefetches the entry's header, key and the start of its value.
     pub(in crate::storage) fn prefetch(&self) {
         if let Some(at) = self.entry_at() {
             prefetch(at.as_ptr());
@@ -146,13 +146,13 @@ impl Slot {
     /// # Panics
     /// If there is no entry.
     pub(in crate::storage) fn overwrite(&mut self, content: &Content<'_>) {
-        let entry = self.get().expect("what is overwritten is there");
+        let entry = self.get().expect("the slot is full");
         let old = entry.shape();
         let new = Shape::of(old.key_len, content);
         if old.key_at == new.key_at && old.memory() == new.memory() {
             let at = entry.at;
-            // SAFETY: `&mut self` ends every borrow from the entry, `content`'s included, so nothing reads it; the layout fits both shapes,
-            // and the key stays where it is.
+            // SAFETY: `&mut self` excludes all borrows of the entry, including by `content`. The allocation fits both
+            // shapes, and the key does not move.
             unsafe {
                 drop_shared(at, &old);
                 write_header(at, &new, content);
@@ -165,7 +165,7 @@ impl Slot {
         self.note_deadline(content.has_deadline());
     }
 
-    /// Notes that the entry here was read as an item; whether it had been before. What is no news is not written.
+    /// Sets the memcached hit flag, if not yet set, and returns its previous value.
     pub(in crate::storage) fn note_hit(&mut self) -> bool {
         let Some(at) = self.entry_at() else { return false };
         // SAFETY: the slot owns the entry, which has a whole header, and `&mut self` ends every borrow from it.
@@ -183,7 +183,7 @@ impl Slot {
     /// # Panics
     /// If there is no entry, or it is a tombstone.
     pub(in crate::storage) fn restamp(&mut self, version: Version, deadline: Option<UnixMs>) {
-        let entry = self.get().expect("what is restamped is there");
+        let entry = self.get().expect("the slot is full");
         let ContentBody::Live { value, marks, .. } = entry.content().body else {
             unreachable!("tombstones have no deadline")
         };
@@ -248,7 +248,7 @@ impl Slot {
     }
 }
 
-/// An address moved to the place it has in a slot.
+/// Shifts an address to its bit position in a slot.
 fn packed_address(at: NonNull<u8>) -> *mut u8 {
     let address = at.addr().get();
     assert!(address >> ADDRESS_BITS == 0 && address.is_multiple_of(ALIGN), "the allocator gives addresses of 48 bits");
