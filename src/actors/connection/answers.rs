@@ -1,5 +1,5 @@
-//! What one native connection owes: answers on their way out, and frames being worked on. Counts the bytes of both, so that its reader
-//! knows when to stop. Never touches a socket. Tested below.
+//! The response queue of a native connection. Counts the bytes of queued responses and of frames in flight, so that the
+//! reader can apply backpressure.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -11,23 +11,23 @@ use crate::base::limits::OUTPUT_BYTES_MAX;
 
 use super::Backlog;
 
-/// Answers and work of one connection. One task reads, one writes; any number work.
+/// State shared by a connection's reader, writer and request tasks.
 #[derive(Default)]
 pub(super) struct Answers {
     waiting: RefCell<Vec<Bytes>>,
-    /// Of the answers not yet written, and of the frames being worked on.
+    /// Total size of unwritten responses and frames in flight.
     bytes: Cell<usize>,
     /// A client's part of the reply budget. Peers have none: slow clients must not delay replication.
     backlog: Option<Rc<Backlog>>,
     frames: Cell<usize>,
     is_closed: Cell<bool>,
-    /// For the writer: there is an answer, or there will be no more.
+    /// Wakes the writer when a response is queued or the queue closes.
     came: Notify,
-    /// For the reader: an answer was written, or the work on a frame is over.
+    /// Wakes the reader when a response is written or a frame completes.
     went: Notify,
 }
 
-/// A frame being worked on, until dropped.
+/// Counts a frame as in flight until dropped.
 pub(super) struct Work {
     answers: Rc<Answers>,
     bytes: usize,
@@ -39,7 +39,7 @@ impl Answers {
         Self { backlog, ..Self::default() }
     }
 
-    /// Begins to work on a frame of `bytes`.
+    /// Registers a frame of `bytes` bytes as in flight.
     pub(super) fn begin(self: &Rc<Self>, bytes: usize) -> Work {
         self.frames.set(self.frames.get() + 1);
         self.bytes.set(self.bytes.get() + bytes);
@@ -56,24 +56,24 @@ impl Answers {
         }
     }
 
-    /// Whether another frame may be read, of a side that may have `frames_max` worked on at a time.
+    /// Returns true if another frame may be read, given a limit of `frames_max` frames in flight.
     pub(super) fn has_room(&self, frames_max: usize) -> bool {
         self.bytes.get() < OUTPUT_BYTES_MAX
             && self.frames.get() < frames_max
             && self.backlog.as_deref().is_none_or(Backlog::has_room)
     }
 
-    /// Whether nothing is being worked on, and every answer has left.
+    /// Returns true if no frame is in flight and all responses are written.
     pub(super) fn is_idle(&self) -> bool {
         self.frames.get() == 0 && self.bytes.get() == 0
     }
 
-    /// Waits until less is owed than before.
+    /// Waits until a response is written or a frame completes.
     pub(super) async fn went(&self) {
         self.went.notified().await;
     }
 
-    /// Moves all waiting answers into `chunks`, which is empty. False when there will be none.
+    /// Waits for responses and moves them into the empty `chunks`. Returns false once the queue is closed and empty.
     pub(super) async fn take(&self, chunks: &mut Vec<Bytes>) -> bool {
         while self.waiting.borrow().is_empty() {
             if self.is_closed.get() {
@@ -85,7 +85,7 @@ impl Answers {
         true
     }
 
-    /// So many bytes of what was taken have left.
+    /// Records that `bytes` bytes were written to the socket.
     pub(super) fn wrote(&self, bytes: usize) {
         self.bytes.set(self.bytes.get() - bytes);
         if let Some(backlog) = &self.backlog {
@@ -95,7 +95,7 @@ impl Answers {
         self.went.notify_one();
     }
 
-    /// Takes no further answers. Those waiting still go out.
+    /// Closes the queue. Responses already queued are still written.
     pub(super) fn close(&self) {
         self.is_closed.set(true);
         self.came.notify_one();
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn work_and_answers_take_room_until_they_are_done() {
+    fn frames_and_responses_count_until_complete() {
         let answers = Rc::new(Answers::default());
         let work = (answers.begin(1), answers.begin(1));
         assert!(answers.has_room(3) && !answers.has_room(2) && !answers.is_idle());
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_takes_room_by_its_length() {
+    fn frame_length_counts_towards_the_limit() {
         let answers = Rc::new(Answers::default());
         let work = answers.begin(OUTPUT_BYTES_MAX);
         assert!(!answers.has_room(2));
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_sent_before_the_end_goes_out_and_nothing_after() {
+    async fn close_keeps_queued_responses_and_drops_later_ones() {
         let answers = Rc::new(Answers::default());
         answers.send(Bytes::from_static(b"a"));
         answers.close();

@@ -1,5 +1,5 @@
-//! What members ask of each other when they compare themselves. What the answers are is the stores' to say, and whether a partition may be
-//! compared now the sync actor's. Exercised by the simulation.
+//! Serves anti-entropy requests from peers. The stores compute the responses, and the repair actor decides whether a
+//! partition may be compared now.
 
 use bytes::Bytes;
 
@@ -20,7 +20,7 @@ use super::{Door, Entry};
 
 const NOT_RANGES: Answer<'static> = Answer::Failed("ERR not ranges of a partition");
 
-/// Answers one of these questions.
+/// Handles one anti-entropy request.
 pub(super) async fn answer(door: &Door, entry: &Entry, ask: Ask<'_>, payload: &Bytes, reply: &impl Fn(Answer<'_>)) {
     if !entry.is_peer() {
         return reply(MEMBERS_ONLY);
@@ -38,7 +38,7 @@ pub(super) async fn answer(door: &Door, entry: &Entry, ask: Ask<'_>, payload: &B
         }
         Ask::Reads(keys) => reads(door, &keys, payload).await.map(|()| reply(Answer::Done)),
         Ask::Ages { partition, page } => ages(local, Partition(partition), page, reply).await,
-        _ => unreachable!("the caller sends these here"),
+        _ => unreachable!("not an anti-entropy request"),
     };
     if answered.is_err() {
         reply(Answer::Failed(STOPPING));
@@ -48,7 +48,7 @@ pub(super) async fn answer(door: &Door, entry: &Entry, ask: Ask<'_>, payload: &B
 async fn compare_roots(door: &Door, asked: &Roots<'_>, reply: &impl Fn(Answer<'_>)) -> Result<(), Gone> {
     let Some(partitions) = partitions(asked.partitions) else { return refused(reply, NOT_PARTITIONS) };
     let width = (usize::from(asked.width), asked.salt);
-    // Before the sums: then these have all that was taken by earlier routes.
+    // Check the routes first, so that the digests include every write accepted under earlier routes.
     let agreed = door.handles.view.load().marks(&partitions) == asked.marks;
     let ours = door.handles.local.roots(partitions, asked.recent, width).await?;
     reply_apart(&ours, asked.sums, agreed, reply);
@@ -95,7 +95,7 @@ async fn sums(local: &Local, asked: SumsOf<'_>, reply: &impl Fn(Answer<'_>)) -> 
 
 async fn prints(local: &Local, asked: PrintsOf<'_>, payload: &Bytes, reply: &impl Fn(Answer<'_>)) -> Result<(), Gone> {
     let ranges = ranges(asked.partition, asked.depth, asked.ranges);
-    // More than a page has: keys of one place stay together, which nobody meets by chance.
+    // A page may exceed its nominal size, because keys with the same hash are never split across pages.
     let fits = asked.prints.len() <= 2 * SYNC_ENTRIES_PER_FRAME * SUM_BYTES;
     let Some((partition, ranges)) = ranges.filter(|_| fits) else { return refused(reply, NOT_RANGES) };
     let within = (asked.from, asked.to);

@@ -1,5 +1,5 @@
-//! What a client that knows the ring does directly: it learns who serves what, and sends operations to their coordinator itself. Here is
-//! what such a node tells it, and what it is held to that peers are trusted with. Never executes anything. Tested below.
+//! Support for ring-aware clients, which send operations directly to the coordinator. Serves their routing table and
+//! applies the client limits from which peers are exempt.
 
 use std::collections::BTreeMap;
 
@@ -16,13 +16,13 @@ use crate::protocol::native::{Answer, Routes, encode_payload};
 use super::super::handles::Settings;
 use super::{Door, pause};
 
-/// Members told of for each partition: who finds none of these has other troubles.
+/// Maximum members listed per partition. More would not help a client that can reach none of these.
 const SERVING_TOLD_MAX: usize = 8;
 
-/// Holds operations of a client to what the protocols of clients hold theirs to: the longest value, and pauses.
+/// Applies the value size limit and `CLIENT PAUSE` to a native client's operations.
 ///
 /// # Errors
-/// The error line; nothing was done.
+/// Returns the error reply. Nothing is applied.
 pub(super) async fn admit(door: &Door, ops: &[Op], deadline: Instant) -> Result<(), String> {
     door.counters.borrow_mut().add(Counter::Commands, ops.len() as u64);
     too_long(ops, door.handles.settings.value_bytes_max)?;
@@ -38,7 +38,7 @@ fn too_long(ops: &[Op], value_bytes_max: usize) -> Result<(), String> {
     }
 }
 
-/// Answers whom to ask for each partition, unless that is `known`.
+/// Replies with the routing table, unless its fingerprint equals `known`.
 pub(super) fn routes(view: &View, settings: &Settings, known: u64, reply: &impl Fn(Answer<'_>)) {
     let mut places: BTreeMap<PeerIx, u16> = BTreeMap::new();
     let mut routes = Routes {
@@ -58,7 +58,7 @@ pub(super) fn routes(view: &View, settings: &Settings, known: u64, reply: &impl 
         serving.filter_map(|peer| places.get(peer).copied()).collect()
     };
     routes.serving = Partition::all().map(told).collect();
-    // 0 is the mark of nothing.
+    // Fingerprint 0 means that the client has no table.
     routes.mark = xxh3_64(&encode_payload(&routes)).max(1);
     if routes.mark == known { reply(Answer::Done) } else { reply(Answer::Routes(routes)) }
 }
@@ -70,7 +70,7 @@ mod tests {
     use bytes::Bytes;
 
     #[test]
-    fn the_longest_value_is_that_without_the_terms_of_an_item() {
+    fn value_limit_excludes_item_options() {
         let op = |act, bytes| Op { key: Bytes::new(), act, value: vec![0; bytes].into() };
         assert!(too_long(&[op(Act::Get, 0), op(Act::Append, 10)], 10).is_ok());
         assert!(too_long(&[op(Act::Get, 0), op(Act::Append, 11)], 10).unwrap_err().starts_with("ERR "));

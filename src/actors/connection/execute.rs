@@ -1,5 +1,5 @@
-//! From decoded commands to encoded replies: parses each, answers what concerns the connection itself, and hands runs of requests to the
-//! router's front, in order. Never reads or writes a socket.
+//! Executes decoded RESP commands in order. Connection-level commands run here; consecutive data requests go to the
+//! router as a batch.
 
 use std::rc::Rc;
 
@@ -30,30 +30,30 @@ use super::{Door, Entry, drain, login, multi_get, observe, pause, pubsub};
 pub(super) struct Run {
     pub(super) requests: Vec<Request>,
     pub(super) commands: SmallVec<[&'static Command; 4]>,
-    /// Of their arguments, wherever those were read to.
+    /// Total size of the arguments.
     pub(super) bytes: usize,
-    /// They are a transaction on keys of one partition.
+    /// Whether the requests form a single-partition transaction.
     pub(super) together: bool,
-    /// The level they were sent with; `None` takes the session's. A native connection's session is spoken to by the next command while
-    /// this one is held up.
+    /// The consistency level at arrival, or `None` for the session's level. On a native connection, a later command can
+    /// change the session while this one waits.
     pub(super) level: Option<Level>,
-    /// What the slow log tells of them, should they be slow.
+    /// Command summaries for the slow log.
     pub(super) told: SmallVec<[Told; 1]>,
-    /// Now, unless something was waited for since the clock was read.
+    /// The cached current time. Cleared before waiting.
     pub(super) now: Option<Instant>,
 }
 
-/// Commands of a batch that the slow log tells of, for all of them took as long. What is not told need not be kept.
+/// Maximum slow log entries per batch. All its commands have the same latency, so a sample is enough.
 const TOLD_MAX: usize = 8;
 
 impl Run {
-    /// For so many requests.
+    /// Creates an empty batch with capacity for `requests` requests.
     fn with_room(requests: usize) -> Self {
         Self { requests: Vec::with_capacity(requests), commands: SmallVec::with_capacity(requests), ..Self::default() }
     }
 
-    /// The beginning of a command that may follow, to be kept. Of those that make up most traffic, and are never slow by themselves, one
-    /// stands for all.
+    /// Returns a slow log summary if one should be kept. Simple commands such as `GET` and `SET` are common and never
+    /// slow on their own, so they are recorded only at the start of a batch.
     fn tell(&self, args: &Args) -> Option<Told> {
         let plain = args[0].len() == 3 && args.len() <= 3;
         (self.told.is_empty() || !plain && self.told.len() < TOLD_MAX).then(|| Told::of(args))
@@ -68,22 +68,23 @@ impl Run {
         }
     }
 
-    /// How many of their operations are under way at a time.
+    /// Returns the number of operations that will be in flight at once.
     fn ops(&self) -> usize {
         self.requests.iter().map(Request::ops).sum::<usize>().min(OPS_UNDER_WAY_MAX)
     }
 }
 
-/// Executes `commands` and appends their replies. False if the connection is to end.
+/// Executes `commands` and appends their replies. Returns false if the connection must close.
 pub(super) async fn batch(door: &Rc<Door>, entry: &Rc<Entry>, commands: &mut Vec<Args>, out: &mut ReplyBuf) -> bool {
     let (begun, now) = door.handles.clock.both();
     let context = Context { now, value_bytes_max: door.handles.settings.value_bytes_max };
-    // Parsing many takes a while, in which the node may have been stopped and others have taken its keys over.
+    // Reuse the time only for a single command. While parsing many, the process may be suspended and its keys fail
+    // over.
     let fresh = (commands.len() == 1).then_some(begun);
     let mut run = Run { level: Some(entry.session.borrow().level()), now: fresh, ..Run::with_room(commands.len()) };
     let tells = door.handles.live.slower_than().is_some();
     let mut replies = entry.session.borrow().replies();
-    // Takes what the client has said it does not want to hear.
+    // Collects the replies suppressed by `CLIENT REPLY`.
     let mut unheard = ReplyBuf::new(out.wire());
     let mut hears = replies == Replies::On;
     door.counters.borrow_mut().add(Counter::Commands, commands.len() as u64);
@@ -121,7 +122,7 @@ pub(super) async fn batch(door: &Rc<Door>, entry: &Rc<Entry>, commands: &mut Vec
                     return false;
                 }
                 observe::note_slow(door, entry, told.as_slice(), started.elapsed());
-                // It may have changed the level of what follows.
+                // The command may have changed the session's consistency level.
                 run.level = None;
                 replies = entry.session.borrow().replies();
                 if skips && replies == Replies::SkipNext {
@@ -145,7 +146,7 @@ pub(super) async fn batch(door: &Rc<Door>, entry: &Rc<Entry>, commands: &mut Vec
     true
 }
 
-/// Whether the reply to this is heard by a client that has said it wants none. What is queued changes nothing yet.
+/// Returns true if the command replies even when replies are off. A command queued in a transaction has no effect yet.
 fn unmutes(entry: &Entry, parsed: &Incoming) -> bool {
     match parsed {
         Ok((_, Parsed::Session(SessionCommand::Reset))) => true,
@@ -155,7 +156,8 @@ fn unmutes(entry: &Entry, parsed: &Incoming) -> bool {
     }
 }
 
-/// Whether what may say that a reply is to be skipped means the one after its own. In a transaction that is the one after `EXEC`'s.
+/// Returns true if a `CLIENT REPLY SKIP` executed by this command applies to the next reply. Within a transaction, it
+/// applies to the reply after `EXEC`.
 fn skips_next(asked: &Parsed, before: Replies) -> bool {
     match asked {
         Parsed::Session(asked) => *asked == SessionCommand::ClientReply(Replies::SkipNext),
@@ -164,7 +166,7 @@ fn skips_next(asked: &Parsed, before: Replies) -> bool {
     }
 }
 
-/// Has the connection do what it does itself. False if it is to end.
+/// Executes a session, transaction or pub/sub command. Returns false if the connection must close.
 async fn itself(door: &Rc<Door>, entry: &Entry, command: &'static Command, asked: Parsed, out: &mut ReplyBuf) -> bool {
     match asked {
         _ if drain::must_close(door, entry) => false,
@@ -184,13 +186,13 @@ fn paused(door: &Door, entry: &Entry, parsed: &Incoming) -> Option<bool> {
     writes(entry, command).filter(|writes| pause::holds(door, *writes))
 }
 
-/// Whether `CLIENT PAUSE` may hold a command up as one that writes; `None` if it never does, being the one that ends a pause.
+/// Returns whether `CLIENT PAUSE` treats the command as a write, or `None` for `CLIENT UNPAUSE`, which is never paused.
 fn writes(entry: &Entry, command: &Command) -> Option<bool> {
     let writes = command.writes() || command.name == "exec" && entry.transaction.borrow().writes();
     (command.name != "client|unpause").then_some(writes)
 }
 
-/// Has the router answer the requests gathered so far.
+/// Sends the pending requests to the router and appends their replies.
 pub(super) async fn flush(door: &Rc<Door>, entry: &Entry, run: &mut Run, out: &mut ReplyBuf) {
     let now = run.now.take();
     if run.requests.is_empty() {
@@ -227,13 +229,17 @@ pub(super) async fn flush(door: &Rc<Door>, entry: &Entry, run: &mut Run, out: &m
     observe::note_slow(door, entry, &told, took);
 }
 
-/// Gives a client up whose replies take too much memory, and the replies with it.
+/// Discards the output and returns true if it exceeds the memory limit. The caller must then close the connection.
 fn is_cut(door: &Door, entry: &Entry, out: &mut ReplyBuf) -> bool {
     let bytes = out.copied_bytes();
     let cut = bytes > OUTPUT_BYTES_CUT;
     if cut {
         door.count(Counter::ConnectionsOutput);
-        tracing::warn!(client = entry.session.borrow().id(), bytes, "client cut off: its replies take too much memory");
+        tracing::warn!(
+            client = entry.session.borrow().id(),
+            bytes,
+            "client disconnected: output buffer limit exceeded"
+        );
         out.clear();
     }
     cut
@@ -246,7 +252,7 @@ pub(super) fn refuse(door: &Door, counter: Counter, text: &'static str, count: u
     }
 }
 
-/// Notes the latency of each command: that of the batch it travelled in, which is what its client saw.
+/// Records the batch latency for each command, since that is the latency the client observed.
 pub(super) fn record(door: &Door, commands: &[&'static Command], latency: std::time::Duration) {
     let mut latencies = door.latencies.borrow_mut();
     for same in commands.chunk_by(|a, b| std::ptr::eq(*a, *b)) {
@@ -254,7 +260,7 @@ pub(super) fn record(door: &Door, commands: &[&'static Command], latency: std::t
     }
 }
 
-/// Answers a command that concerns the connection itself. False if the connection is to end.
+/// Executes a session command. Returns false if the connection must close.
 pub(super) async fn session(
     door: &Rc<Door>,
     entry: &Entry,
@@ -322,7 +328,7 @@ pub(super) async fn session(
     open
 }
 
-/// Answers `CLIENT KILL`. False if the connection that asks is among those to end.
+/// Executes `CLIENT KILL`. Returns false if the calling connection is among those killed.
 async fn kill(door: &Door, entry: &Entry, filter: &KillFilter, out: &mut ReplyBuf) -> bool {
     let (me, suicide) = {
         let session = entry.session.borrow();
@@ -352,7 +358,7 @@ async fn clients(door: &Door, filter: &ClientFilter) -> Bytes {
     chosen.iter().flat_map(|(_, line)| [line.trim_end(), "\n"]).collect::<String>().into()
 }
 
-/// Those of `lines`, which are in the order of their ids, that `ids` name: in that order, each once, however often it is named.
+/// Selects lines in the order of `ids`, without duplicates. `lines` must be sorted by ID.
 fn named<'a>(lines: &'a [(u64, String)], ids: &[u64]) -> Vec<&'a (u64, String)> {
     let mut left: Vec<Option<&(u64, String)>> = lines.iter().map(Some).collect();
     let place = |id: &u64| lines.binary_search_by_key(id, |(known, _)| *known).ok();
@@ -374,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_are_counted_not_commands_and_only_those_under_way() {
+    fn admission_counts_operations_in_flight() {
         let op = || Op::new(Bytes::from_static(b"k"), Act::Exists);
         let run = |ops: usize| Run {
             requests: vec![Request::One(op()), Request::Many(Gather::Sum, (0..ops).map(|_| op()).collect())],

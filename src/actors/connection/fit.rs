@@ -1,5 +1,4 @@
-//! What of an answer fits one frame: replies beyond are replaced by errors, entries beyond are left for the next question. Never encodes
-//! frames. Tested below.
+//! Limits a response to one frame. Excess replies become errors, and excess entries are left for the next query.
 
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::limits::FRAME_BYTES_MAX;
@@ -7,26 +6,27 @@ use crate::base::reply::{ReplyRef, ReplySink};
 use crate::protocol::native::Holding;
 use crate::protocol::resp::encode::ReplyBuf;
 
-/// What each reply may take besides its share of the room: its mark, and an error in its place.
+/// Bytes reserved per reply for its metadata and a possible replacement error.
 const REPLY_BYTES: usize = 128;
-/// For all other fields of an answer.
+/// Bytes reserved for the other fields of a response.
 const HEAD_BYTES: usize = 1024;
-/// Room for the replies of one `Forward`.
+/// Maximum total size of the replies to one `Forward`.
 pub(super) const REPLIES_BYTES_MAX: usize = FRAME_BYTES_MAX - HEAD_BYTES;
-/// Operations of one `Forward`: so many that an error for each fits a frame.
+/// Maximum operations in one `Forward`, chosen so that an error for each fits in a frame.
 pub(super) const FORWARD_OPS_MAX: usize = REPLIES_BYTES_MAX / REPLY_BYTES;
-/// Entries of one answer take about this, unless the first alone is larger: a few milliseconds of a link, which must not fall silent.
+/// Target size of a page of entries; a single entry may exceed it. A page takes a few milliseconds to send, so the link
+/// does not appear silent.
 pub(super) const ENTRIES_BYTES_TARGET: usize = 8 * 1024 * 1024;
-/// The same of a survey, which is not asked again for the rest.
+/// Target size of a quorum read response. It is larger because quorum reads are not paginated.
 pub(super) const SURVEY_BYTES_TARGET: usize = FRAME_BYTES_MAX / 2;
 
 const UNREAD: &str = "ERR the replies are too large for one answer, applied: no";
 const UNTOLD: &str = "ERR the replies are too large for one answer, applied: unknown";
 
-/// The replies, those that have no room within `bytes_max` as errors. `writes` tells which of the operations can change a key.
+/// Replaces replies that do not fit in `bytes_max` with errors. `writes` marks the operations that can modify a key.
 ///
 /// # Panics
-/// When an error for each has no room.
+/// Panics if `bytes_max` is too small for one error per reply.
 pub(super) fn replies(all: ReplyBuf, writes: &[bool], bytes_max: usize) -> ReplyBuf {
     let count = all.replies();
     let mut left = bytes_max.checked_sub(count * REPLY_BYTES).expect("operations are bounded where they arrive");
@@ -47,7 +47,7 @@ pub(super) fn replies(all: ReplyBuf, writes: &[bool], bytes_max: usize) -> Reply
     fitting
 }
 
-/// How many of these, from the first on, take about `bytes_target` together: at least one if there is any.
+/// Returns how many leading entries fit in `bytes_target`: at least one, unless `holdings` is empty.
 pub(super) fn page(holdings: &[Holding<'_>], bytes_target: usize) -> usize {
     let mut bytes = 0;
     let fits = holdings.iter().take_while(|holding| {
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_that_have_no_room_become_errors_that_say_what_was_done() {
+    fn oversized_replies_become_errors_with_applied_status() {
         let after = replies(of(&[600, 600, 600, 10]), &[false, false, true, false], 4 * REPLY_BYTES + 700);
         let kinds: Vec<_> = (0..4).map(|n| after.kind(n).unwrap()).collect();
         assert_eq!(kinds, [ReplyKind::Value, ReplyKind::Error, ReplyKind::Error, ReplyKind::Value]);
@@ -96,8 +96,8 @@ mod tests {
     }
 
     #[test]
-    fn as_many_errors_as_operations_may_come_fit_a_frame() {
-        // A mark: where the reply ends, its kind, an integer.
+    fn one_error_per_operation_fits_in_a_frame() {
+        // Reply metadata consists of the end offset, the kind and an integer.
         assert!(UNTOLD.len().max(UNREAD.len()) + "-\r\n".len() + 5 + 1 + 10 <= REPLY_BYTES);
         const { assert!(FORWARD_OPS_MAX * REPLY_BYTES <= REPLIES_BYTES_MAX) };
     }

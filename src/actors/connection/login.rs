@@ -1,5 +1,5 @@
-//! Who is at the other end of a connection, and whether what it asks for is refused for that. Strangers of every protocol can do nothing but log in.
-//! Who may what stands in `protocol::access`, who is who in `guard`. Exercised by `tests/security.rs`.
+//! Authenticates connections and authorizes their requests. In every protocol, an unauthenticated client can only log
+//! in. The permission rules are in `protocol::access`.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ use super::resp::Talk;
 use super::transaction::Incoming;
 use super::{Door, Entry, pubsub};
 
-/// Has a new connection say who it is, if anybody asks.
+/// Marks a new connection as unauthenticated if authentication is required.
 pub(super) fn meet(door: &Door, entry: &Entry) {
     if let Some(guard) = &door.handles.identity.guard {
         entry.is_member.set(false);
@@ -38,12 +38,12 @@ pub(super) fn meet(door: &Door, entry: &Entry) {
     }
 }
 
-/// Has a new connection speak TLS, where that is spoken. Who shows the certificate of a user has logged in by it.
+/// Performs the TLS handshake if TLS is enabled. A user's client certificate logs that user in.
 pub(super) async fn secure(door: &Door, entry: &Entry, stream: Stream) -> Option<Stream> {
     let Some(tls) = &door.handles.identity.tls else { return Some(stream) };
     match tls.accept(stream).await {
         Ok(stream) => {
-            // Most show none, and need no list of all users.
+            // List the users only if there is a certificate; most clients present none.
             if let Some(guard) = door.handles.identity.client_guard()
                 && let Some(shown) = stream.shown()
             {
@@ -57,14 +57,15 @@ pub(super) async fn secure(door: &Door, entry: &Entry, stream: Stream) -> Option
             door.count(Counter::TlsRefused);
             match &door.handles.identity.guard {
                 Some(_) => note(door, entry, Some(b""), &reason),
-                None => tracing::debug!(from = entry.session.borrow().address(), reason, "no TLS"),
+                None => tracing::debug!(from = entry.session.borrow().address(), reason, "TLS handshake failed"),
             }
             None
         }
     }
 }
 
-/// How many commands may be decoded at once. A stranger sends little, one command after another: the first may be its password.
+/// Returns how many commands may be decoded at once. Unauthenticated clients are limited to one small command at a
+/// time, because each may change the login state.
 pub(super) fn ops_max(entry: &Entry, decoder: &mut Decoder) -> usize {
     let is_stranger = entry.session.borrow().login().is_stranger();
     decoder.distrust(is_stranger);
@@ -78,7 +79,7 @@ fn count(door: &Door, barred: Barred) {
     });
 }
 
-/// Writes down that a connection was refused something.
+/// Records a rejection in the audit log.
 fn note(door: &Door, entry: &Entry, user: Option<&[u8]>, reason: &str) {
     let Some(guard) = &door.handles.identity.guard else { return };
     let session = entry.session.borrow();
@@ -86,7 +87,7 @@ fn note(door: &Door, entry: &Entry, user: Option<&[u8]>, reason: &str) {
     guard.note_refusal(&door.handles.clock, session.address(), user, reason);
 }
 
-/// A command, or its refusal for who gives it, or for what else its connection does.
+/// Replaces a command with an error if the user's permissions or subscriber mode forbid it.
 pub(super) fn permitted(door: &Door, entry: &Entry, parsed: Incoming) -> Incoming {
     if !entry.session.borrow().is_restricted() {
         return parsed;
@@ -113,17 +114,17 @@ pub(super) fn permitted(door: &Door, entry: &Entry, parsed: Incoming) -> Incomin
     pubsub::restricted(entry, parsed)
 }
 
-/// Looks at the name and the password that a command brings, if users are asked for.
+/// Verifies any credentials in the command, if client authentication is enabled.
 ///
 /// # Errors
-/// What to answer; the command has nothing more to do.
+/// Returns the error reply. The command must not be executed.
 pub(super) async fn look(door: &Door, entry: &Entry, asked: &SessionCommand) -> Result<(), Value> {
     let Some(guard) = door.handles.identity.client_guard() else { return Ok(()) };
     let Some(credentials) = asked.credentials() else { return Ok(()) };
     log_in(door, entry, guard, credentials).await.map_err(Value::error)
 }
 
-/// Has who brings the right name and password be that user; else says what it is told.
+/// Verifies the credentials and logs the user in, or returns the error reply.
 async fn log_in(
     door: &Door,
     entry: &Entry,
@@ -143,7 +144,7 @@ async fn log_in(
     Ok(())
 }
 
-/// The answer to `ACL LIST` or, names alone, `ACL USERS`.
+/// Builds the reply to `ACL LIST`, or to `ACL USERS` if `names` is set.
 pub(super) fn users(door: &Door, names: bool) -> Value {
     let Some(guard) = door.handles.identity.client_guard() else {
         return Value::Array(vec![Value::bulk(if names {
@@ -156,8 +157,8 @@ pub(super) fn users(door: &Door, names: bool) -> Value {
     Value::Array(guard.users().iter().map(|user| Value::Bulk(line(user).into())).collect())
 }
 
-/// Who is at the other end of a native connection that said `hello`: proves who answers to a member, takes the password of a client. Returns what
-/// to send then, or the reason to hang up.
+/// Authenticates a native connection, by mutual proof for a member or by password for a client. Returns the bytes to
+/// send, or the reason for closing the connection.
 pub(super) async fn prove<'a>(
     door: &Door,
     entry: &Entry,
@@ -165,7 +166,7 @@ pub(super) async fn prove<'a>(
     (answer, stream): (&[u8], &Stream),
     welcome: impl Fn() -> Welcome<'a>,
 ) -> Result<Vec<u8>, &'static str> {
-    let guard = door.handles.identity.guard.as_ref().expect("who has none asks nobody");
+    let guard = door.handles.identity.guard.as_ref().expect("authentication is enabled");
     let peer = match frame::decode(hello) {
         Ok(Message::Hello(hello)) => hello.peer,
         _ => None,
@@ -191,7 +192,7 @@ pub(super) async fn prove<'a>(
             Ok(welcome)
         }
         Ok(Message::Proving(Proving::Login { user, password })) if !is_peer => {
-            // Its certificate may have said who it is.
+            // The client may already have logged in with its certificate.
             if guard.asks_clients() && !(user.is_empty() && entry.session.borrow().login().user().is_some()) {
                 if user.is_empty() {
                     door.count(Counter::Unauthenticated);
@@ -210,10 +211,10 @@ pub(super) async fn prove<'a>(
     }
 }
 
-/// Why a frame is refused for who sent it, if it is no member.
+/// Authorizes a frame from a non-member. Returns the error reply if it is denied.
 ///
 /// # Errors
-/// [`FrameError::PeersOnly`] where there is no answer to it.
+/// Returns [`FrameError::PeersOnly`] if the frame type has no error response.
 pub(super) fn frame_is_denied(door: &Door, entry: &Entry, message: &Message<'_>) -> Result<Option<String>, FrameError> {
     let session = entry.session.borrow();
     let login = session.login();
@@ -224,7 +225,7 @@ pub(super) fn frame_is_denied(door: &Door, entry: &Entry, message: &Message<'_>)
     };
     let judged = match (message, login.user()) {
         (Message::Ask { ask: Ask::Ping | Ask::Command { .. }, .. }, _) => return Ok(None),
-        // One that was known, and said RESET or is another user now.
+        // The client logged in during the handshake but is no longer authenticated, for example after `RESET`.
         (Message::Forward { .. } | Message::Relay { .. } | Message::Ask { .. }, _) if login.is_stranger() => {
             Err(Barred::Stranger)
         }
@@ -250,8 +251,8 @@ pub(super) fn frame_is_denied(door: &Door, entry: &Entry, message: &Message<'_>)
     }))
 }
 
-/// By which router's number the requests of a client are remembered. A user has numbers of its own: by those of members, or of other users, it could
-/// be answered what they were answered, and have their next requests taken for repetitions.
+/// Returns the router ID used to deduplicate a client's requests. IDs are scoped by user. Otherwise a client could read
+/// the cached replies of members or other users, or make their next requests look like retries.
 pub(super) fn router_of(entry: &Entry, router: u64) -> u64 {
     let session = entry.session.borrow();
     let Some(user) = session.login().user() else { return router };
@@ -265,7 +266,7 @@ fn forwarded(user: &User, forward: &Forward<'_>) -> Result<(), Denied> {
     forward.ops.iter().try_for_each(|(_, op)| access::key(user, op.key, op.act.writes()))
 }
 
-/// Whether a user may see a page of the admin endpoint, or change what it is about. What administrators change is written down.
+/// Authorizes an admin request and records changes in the audit log.
 pub(super) fn page(door: &Door, from: &str, user: &User, asked: &[u8]) -> Result<(), Denied> {
     let changes = asked.starts_with(b"POST ");
     user.needs(if changes { Right::Admin } else { Right::Read })?;
@@ -275,7 +276,8 @@ pub(super) fn page(door: &Door, from: &str, user: &User, asked: &[u8]) -> Result
     Ok(())
 }
 
-/// Has a memcached client log in by the first thing that it stores. False if the connection is to end; else it is known, or more has to come.
+/// Authenticates a memcached client from its first storage command. Returns false if the connection must close;
+/// otherwise the client has logged in or more input is needed.
 pub(super) async fn greet_items(door: &Rc<Door>, entry: &Entry, talk: &mut Talk<memcached::decode::Decoder>) -> bool {
     talk.left = false;
     while entry.session.borrow().login().is_stranger() {
@@ -292,7 +294,7 @@ pub(super) async fn greet_items(door: &Rc<Door>, entry: &Entry, talk: &mut Talk<
                 line
             }
             Said::Login(user, password) => {
-                let guard = door.handles.identity.guard.as_ref().expect("there is no stranger without one");
+                let guard = door.handles.identity.guard.as_ref().expect("authentication is enabled");
                 match log_in(door, entry, guard, (&user, &password)).await {
                     Ok(()) => "STORED",
                     Err(_) => "CLIENT_ERROR authentication failure",
@@ -305,7 +307,7 @@ pub(super) async fn greet_items(door: &Rc<Door>, entry: &Entry, talk: &mut Talk<
     true
 }
 
-/// Refuses those of a memcached client's commands that its user may not give.
+/// Replaces memcached commands that the user may not run with errors.
 pub(super) fn restrict_items(door: &Door, entry: &Entry, commands: &mut [memcached::Command]) {
     let session = entry.session.borrow();
     let Some(user) = session.login().user() else { return };

@@ -1,6 +1,5 @@
-//! The life of a memcached client's connection: what one read brought goes to the router's front as one batch, in order, and the answers are
-//! dressed for the client. What commands mean is in `protocol::memcached`; reading and writing is what Redis connections do. Exercised by
-//! `tests/memcached.rs` and the client checks.
+//! The memcached connection loop. Sends the commands from each read to the router as one ordered batch and encodes the
+//! replies. Commands are defined in `protocol::memcached`; socket I/O is shared with RESP connections.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -44,11 +43,11 @@ impl Arriving for Decoder {
     }
 }
 
-/// What is to be answered, in order.
+/// A pending reply.
 enum Due {
-    /// The answers to so many requests, dressed.
+    /// The reply format and the number of router results that it covers.
     Answers(Dress, usize),
-    /// This line, or nothing.
+    /// A literal line. An empty line produces no output.
     Line(std::borrow::Cow<'static, str>),
 }
 
@@ -70,7 +69,7 @@ impl Run {
     }
 }
 
-/// Serves the connection until the client hangs up, says `quit`, or speaks something else.
+/// Serves the connection until the client disconnects, sends `quit` or violates the protocol.
 pub(super) async fn serve(door: &Rc<Door>, entry: &Rc<Entry>, mut stream: Stream) {
     let Some(settings) = &door.handles.settings.memcached else { return };
     let decoder = Decoder::new(settings.item_bytes_max);
@@ -85,13 +84,13 @@ pub(super) async fn serve(door: &Rc<Door>, entry: &Rc<Entry>, mut stream: Stream
     finish(door, entry, stream, talk).await;
 }
 
-/// Executes everything that has arrived in full. False if the connection is to end.
+/// Executes the complete commands in the buffer. Returns false if the connection must close.
 async fn turn(door: &Rc<Door>, entry: &Rc<Entry>, talk: &mut Talk<Decoder>) -> bool {
     if talk.left && !talk.has_room() {
         return true;
     }
     if entry.session.borrow().login().is_stranger() {
-        // Who was known when it began a command, and is not now, can't be told the rest of that from a password.
+        // Close if the login was revoked in mid-command: the remaining bytes could be mistaken for credentials.
         if !talk.decoder.is_between_commands() || !login::greet_items(door, entry, talk).await {
             return false;
         }
@@ -117,7 +116,7 @@ async fn turn(door: &Rc<Door>, entry: &Rc<Entry>, talk: &mut Talk<Decoder>) -> b
     }
 }
 
-/// Executes `commands` and appends what they are answered. False if the connection is to end.
+/// Executes `commands` and appends their replies. Returns false if the connection must close.
 async fn execute(door: &Rc<Door>, entry: &Entry, commands: &mut Vec<Command>, out: &mut ReplyBuf) -> bool {
     if door.handles.census.pausing.is_set() {
         pause::wait_out(door, commands.iter().any(Command::writes)).await;
@@ -168,7 +167,7 @@ async fn execute(door: &Rc<Door>, entry: &Entry, commands: &mut Vec<Command>, ou
     !is_cut(door, out)
 }
 
-/// Has the router answer the requests gathered so far, and appends what is due.
+/// Executes the pending requests and appends their replies.
 async fn flush(door: &Rc<Door>, entry: &Entry, run: &mut Run, out: &mut ReplyBuf) {
     let Run { requests, due, names, bytes } = std::mem::take(run);
     let started = door.handles.clock.monotonic();
@@ -190,7 +189,7 @@ async fn flush(door: &Rc<Door>, entry: &Entry, run: &mut Run, out: &mut ReplyBuf
     }
 }
 
-/// The router's answers, or refusals: one for each request.
+/// Returns one result or error per request.
 async fn answer(door: &Rc<Door>, entry: &Entry, requests: Vec<Request>, bytes: usize) -> ReplyBuf {
     let count = requests.len();
     if count == 0 {
@@ -224,19 +223,20 @@ fn put_text(text: &str, out: &mut ReplyBuf) {
     out.close(ReplyKind::Value);
 }
 
-/// Gives a client up whose replies take too much memory, and the replies with it.
+/// Discards the output and returns true if it exceeds the memory limit. The caller must then close the connection.
 fn is_cut(door: &Door, out: &mut ReplyBuf) -> bool {
     let bytes = out.copied_bytes();
     let cut = bytes > OUTPUT_BYTES_CUT;
     if cut {
         door.count(Counter::ConnectionsOutput);
-        tracing::warn!(bytes, "memcached client cut off: its replies take too much memory");
+        tracing::warn!(bytes, "memcached client disconnected: output buffer limit exceeded");
         out.clear();
     }
     cut
 }
 
-/// Takes note of a flush. As in memcached there is one: it replaces any that was put off before, on this node. Whether it is due at once.
+/// Schedules a `flush_all`, replacing any delayed one on this node, as memcached does. Returns true if the caller must
+/// flush immediately.
 fn put_off(door: &Rc<Door>, entry: &Entry, after_s: u64) -> bool {
     let turn = door.handles.census.next_flush();
     if let Some(before) = door.flush.borrow_mut().take() {
@@ -257,14 +257,14 @@ fn put_off(door: &Rc<Door>, entry: &Entry, after_s: u64) -> bool {
         let batch = Batch { requests, together: false, wire: Wire::Item, level, now, deadline: now + REQUEST_TIMEOUT };
         let done = begun.front.answer(batch).await;
         if !done.is_ok_and(|replies| replies.kind(0) == Some(ReplyKind::Value)) {
-            tracing::warn!("a flush_all that a client had put off could not be done everywhere");
+            tracing::warn!("delayed flush_all did not complete on all nodes");
         }
     });
     door.flush.replace(Some(task.abort_handle()));
     false
 }
 
-/// What `stats` tells.
+/// Collects the values reported by `stats`.
 async fn facts(door: &Door) -> StatsFacts {
     let handles = &door.handles;
     let report = handles.report().await;

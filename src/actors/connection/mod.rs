@@ -1,8 +1,8 @@
-//! Connections, by data arbiter: an actor that takes streams over and keeps the list of clients, and one task per connection that decodes
-//! what a read brought, hands it to the router's front as one batch, and writes the replies. Never executes an operation.
+//! Incoming connections. Each data arbiter has an actor that tracks its connections, and one task per connection. The
+//! task decodes the commands from each read, sends them to the router as a batch and writes the replies.
 //!
-//! Bound: `Admission` for what is in flight, `connections_max` clients over the whole node, peers in a pool of their own (`seat`), limits
-//! per phase in `base::limits`.
+//! `Admission` bounds requests in flight. `connections_max` bounds clients across the node; peers have a separate pool.
+//! The limits for each phase of a connection are in `base::limits`.
 
 mod answers;
 mod compare;
@@ -65,10 +65,10 @@ use reply_budget::BatchSize;
 pub use seat::Census;
 use seat::{Role, Seat};
 
-/// How often clients are looked at for being slow or idle.
+/// Interval between checks for slow or idle clients.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// What a connection reads at first; the buffer grows with what the client sends, because most clients are idle most of the time.
+/// Initial read buffer size. It starts small and grows on demand, because most clients are usually idle.
 const READ_BYTES_FIRST: usize = 1024;
 
 /// A connection to serve.
@@ -76,7 +76,7 @@ const READ_BYTES_FIRST: usize = 1024;
 #[rtype(result = "()")]
 pub struct Accepted(pub Handover, pub Port);
 
-/// Which listener a connection came through.
+/// The listener that accepted a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Port {
     /// Redis clients and peers.
@@ -85,17 +85,17 @@ pub enum Port {
     Memcached,
 }
 
-/// One line per client of a kind, or of any, as `CLIENT LIST` has them, by id.
+/// Requests client IDs and their `CLIENT LIST` lines, optionally for one kind of client.
 #[derive(Message)]
 #[rtype(result = "Vec<(u64, String)>")]
 pub struct ListClients(pub Option<ClientKind>);
 
-/// End these clients' connections, but not that of the client with this id; answered with how many there were.
+/// Closes matching clients, except the one with the given ID. Returns the number closed.
 #[derive(Message)]
 #[rtype(result = "u64")]
 pub struct KillClients(pub KillFilter, pub u64);
 
-/// What this actor counted.
+/// Requests this actor's statistics.
 #[derive(Message)]
 #[rtype(result = "ConnectionStats")]
 pub struct AskStats;
@@ -103,42 +103,42 @@ pub struct AskStats;
 /// The answer to [`AskStats`].
 #[derive(Debug, Default, Clone)]
 pub struct ConnectionStats {
-    /// Counts.
+    /// Event counters.
     pub counters: Counters,
     /// Latencies by command.
     pub latencies: Latencies,
     /// Clients connected.
     pub clients: usize,
-    /// Operations in flight, those that peers pass on included.
+    /// Operations in flight, including those forwarded by peers.
     pub inflight_ops: usize,
     /// Bytes read from clients.
     pub bytes_in: u64,
-    /// Bytes written to them.
+    /// Bytes written to clients.
     pub bytes_out: u64,
 }
 
-/// What a connection waits for, which decides how long it may.
+/// A connection's wait state, which selects its timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Waits {
-    /// For the client to say something.
+    /// Waiting for the next request.
     Idle,
-    /// For the rest of a request.
+    /// Waiting for the rest of a request.
     Request { since: Instant, bytes: usize },
-    /// For the client to take its replies.
+    /// Waiting for the client to read its replies.
     Stalled { since: Instant },
-    /// For this node.
+    /// This node is processing a request.
     Us,
 }
 
-/// One connection, as the arbiter's list has it.
+/// The state of one connection.
 struct Entry {
     session: RefCell<Session>,
     transaction: RefCell<Transaction>,
     listening: Listening,
     waits: Cell<Waits>,
-    /// Of a native connection, which reads and writes at the same time: since when the other side has taken none of its answers.
+    /// When a pending write last made progress. Used by native connections, which read and write concurrently.
     stalled: Cell<Option<Instant>>,
-    /// Whether it holds so much that it counts towards the budget.
+    /// Whether buffered input is large enough to count towards the budget.
     is_counted: Cell<bool>,
     backlog: Rc<Backlog>,
     /// How many keys of a multi-key read are fetched at once.
@@ -147,9 +147,9 @@ struct Entry {
     waker: OnceCell<Waker>,
     is_woken: Cell<bool>,
     seat: Seat,
-    /// Where it comes from, unless through the Unix socket.
+    /// The remote address, or `None` for the Unix socket.
     from: Option<IpAddr>,
-    /// Whether it may ask what only members may. Everybody may where nobody is asked who he is.
+    /// Whether member-only requests are allowed. Always true if authentication is disabled.
     is_member: Cell<bool>,
     task: RefCell<Option<AbortHandle>>,
 }
@@ -171,7 +171,7 @@ impl Entry {
     }
 }
 
-/// What all connections of one arbiter share.
+/// State shared by all connections of one arbiter.
 struct Door {
     handles: Handles,
     front: Front,
@@ -185,9 +185,9 @@ struct Door {
     clients: RefCell<BTreeMap<u64, Rc<Entry>>>,
     bytes_in: Cell<u64>,
     bytes_out: Cell<u64>,
-    /// The flush that a memcached client has put off. One: a later one takes its place.
+    /// The pending delayed memcached `flush_all`. A later one replaces it.
     flush: RefCell<Option<AbortHandle>>,
-    /// When a native connection refused or closed was last worth a line.
+    /// When a failed native connection was last logged.
     refusal_logged: Cell<Option<Instant>>,
 }
 
@@ -205,13 +205,13 @@ impl Door {
     }
 }
 
-/// The actor.
+/// The actor that owns the connections of one data arbiter.
 pub struct Connections {
     door: Rc<Door>,
 }
 
 impl Connections {
-    /// The connections of the arbiter whose router this is.
+    /// Creates the actor. It must run on the same arbiter as the given router.
     pub fn new(handles: Handles, front: Front) -> Self {
         let door = Door {
             handles,
@@ -233,7 +233,7 @@ impl Connections {
     }
 }
 
-/// Ends connections whose clients let them wait for too long.
+/// Closes connections that have exceeded a login, idle, read or write timeout.
 fn look(door: &Door) {
     let now = door.handles.clock.monotonic();
     let pressed = door.budget.is_used_up();
@@ -248,7 +248,7 @@ fn look(door: &Door) {
             _ if is_late => Some(Counter::LoginsLate),
             Waits::Us => None,
             Waits::Idle => {
-                // Who listens may say nothing for ever, as in Redis.
+                // Peers have no idle timeout. Neither do subscribers, as in Redis.
                 let may_be = entry.is_peer() || entry.session.borrow().listens();
                 let idle = idle_max.is_some_and(|max| idle_ms > max) && !may_be;
                 idle.then_some(Counter::ConnectionsIdle)
@@ -284,10 +284,10 @@ fn enforce_reply_budget(door: &Door) {
     }
 }
 
-/// Serves a stream to its end, whatever ends it.
+/// Detects the protocol and serves the connection until it closes.
 async fn serve(door: Rc<Door>, entry: Rc<Entry>, mut stream: Stream) {
     let mut buf = BytesMut::with_capacity(READ_BYTES_FIRST);
-    // The first byte tells the protocols apart. Peers have it ready; who is silent is a client, and may stay so.
+    // The first byte identifies the protocol. Peers send it immediately, so a silent connection counts as a client.
     let first = match tokio::time::timeout(FIRST_BYTE_MAX, stream.read_buf(&mut buf)).await {
         Ok(read) => read,
         Err(_) if entry.seat.settle(Role::Client) => stream.read_buf(&mut buf).await,
@@ -301,7 +301,7 @@ async fn serve(door: Rc<Door>, entry: Rc<Entry>, mut stream: Stream) {
     }
 }
 
-/// Tells a client that there is no room for it.
+/// Replies that the connection limit has been reached.
 async fn refuse(door: &Door, mut stream: Stream, port: Port) {
     door.count(Counter::ConnectionsRefused);
     let refusal = stream.write_all(match port {
@@ -311,7 +311,7 @@ async fn refuse(door: &Door, mut stream: Stream, port: Port) {
     let _ = tokio::time::timeout(LOOK_EVERY, refusal).await;
 }
 
-/// Takes the connection off the list however its task ends.
+/// Unregisters the connection when its task finishes or is aborted.
 struct Listed {
     door: Rc<Door>,
     id: u64,

@@ -1,5 +1,4 @@
 //! Executes reads of many keys in parts, so that a reply counts towards the reply budget while it is being collected.
-//! Tested in `tests/integration/stock_clients.rs`.
 
 use actix::MailboxError;
 use bytes::Buf;

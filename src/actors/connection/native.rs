@@ -1,6 +1,8 @@
-//! The life of a native connection, of a peer or of `trellis-cli`: the greeting, then frames in and answers out. Each frame is worked on by
-//! itself, because a request that waits for a quorum must not hold up the acknowledgements behind it. What a frame asks for is in `peer`.
-//! Reading stops while too much is owed; what the other side is late with, reading and writing each, the actor looks at. Tested below.
+//! Handshake and I/O loops for native connections from peers and clients.
+//!
+//! Frames are handled concurrently (see `peer`), so that a request waiting for a quorum does not delay later
+//! acknowledgements. Reading stops while too much work or output is pending. The connections actor enforces read and
+//! write timeouts.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -23,14 +25,14 @@ use crate::protocol::native::{Message, OTHER_CLUSTER, PREFACE, Proving, VERSION,
 use super::answers::Answers;
 use super::{Door, Entry, Role, Waits, login, peer};
 
-/// The longest greeting, a password among them.
+/// Maximum size of a handshake frame, including a password.
 const HELLO_BYTES_MAX: usize = 1024 + PASSWORD_BYTES_MAX;
-/// At most one log line for refused or broken connections in this time, on each arbiter: who makes noise must not fill a disk.
+/// Minimum interval per arbiter between log lines about failed connections, so that a client cannot fill the disk.
 const REFUSAL_LOG_EVERY: Duration = Duration::from_secs(10);
-/// Frames of a peer that may be worked on before no more are read.
+/// Maximum frames in flight from one peer. Reading stops at this limit.
 const PEER_FRAMES_UNDER_WAY_MAX: usize = 64 * 1024;
 
-/// Why the connection ends before its time.
+/// The reason for closing a connection early.
 enum End {
     Hangup,
     Broken(FrameError),
@@ -49,12 +51,12 @@ impl From<FrameError> for End {
     }
 }
 
-/// Serves the connection to its end.
+/// Serves the connection until it closes.
 pub(super) async fn serve(door: &Rc<Door>, entry: &Rc<Entry>, mut stream: Stream, mut buf: BytesMut) {
     entry.waits.set(Waits::Request { since: door.handles.clock.monotonic(), bytes: 0 });
     let patience = if entry.is_member.get() { HELLO_MAX } else { LOGIN_MAX };
     let greeted = tokio::time::timeout(patience, greet(door, entry, &mut stream, &mut buf)).await;
-    let greeted = greeted.unwrap_or(Err(End::Stranger("no greeting in time".into())));
+    let greeted = greeted.unwrap_or(Err(End::Stranger("handshake timed out".into())));
     let reason = match greeted {
         Ok(()) => match carry(door, entry, stream, buf).await {
             Err(End::Broken(error)) => {
@@ -83,7 +85,7 @@ pub(super) async fn serve(door: &Rc<Door>, entry: &Rc<Entry>, mut stream: Stream
     let _ = stream.shutdown().await;
 }
 
-/// Whether a line may be written now; notes that it was.
+/// Returns true, and records the time, if the rate limit allows a log line.
 fn log_due(last: &Cell<Option<Instant>>, now: Instant) -> bool {
     let due = last.get().is_none_or(|at| now - at >= REFUSAL_LOG_EVERY);
     if due {
@@ -127,18 +129,18 @@ async fn greet(door: &Rc<Door>, entry: &Entry, stream: &mut Stream, buf: &mut By
             .await
             .map_err(|why| End::Stranger(why.into()))?
     };
-    // Not before it is known: strangers must not take the room of members.
+    // Assign the role after authentication, so that unauthenticated connections cannot use up peer permits.
     let role = if hello.peer.is_some() { Role::Peer } else { Role::Client };
     if !entry.seat.settle(role) {
         door.count(Counter::ConnectionsRefused);
-        return Err(End::Stranger("no room for one more connection".into()));
+        return Err(End::Stranger("connection limit reached".into()));
     }
     stream.write_all(&bytes).await?;
     entry.waits.set(Waits::Us);
     Ok(())
 }
 
-/// A frame of somebody who is not known yet.
+/// Reads one handshake frame.
 async fn first_frame(stream: &mut Stream, buf: &mut BytesMut) -> Result<Bytes, End> {
     loop {
         if let Some(payload) = frame::cut(buf, HELLO_BYTES_MAX)? {
@@ -150,7 +152,7 @@ async fn first_frame(stream: &mut Stream, buf: &mut BytesMut) -> Result<Bytes, E
     }
 }
 
-/// Tells both names to both sides: whoever got one of them wrong must see it. What is no name is not repeated.
+/// Describes a cluster name mismatch with both names. An invalid name is not echoed.
 fn other_cluster(theirs: &str, ours: &ClusterName) -> String {
     match theirs.parse::<ClusterName>() {
         Ok(theirs) => format!("{OTHER_CLUSTER}: `{theirs}` where this is `{ours}`"),
@@ -175,7 +177,7 @@ async fn carry(door: &Rc<Door>, entry: &Rc<Entry>, stream: Stream, buf: BytesMut
         Err(End::Broken(error)) => answers.send(frame::to_bytes(&Message::Refused { reason: &error.to_string() })),
         Err(_) => return read,
     }
-    // Answers still go out: the other side may have closed only its writing end.
+    // Write the remaining responses: the connection may be only half-closed.
     answers.close();
     let written = writing.await;
     read.and(written)
@@ -196,7 +198,7 @@ async fn read(
         while answers.has_room(frames_max)
             && let Some(payload) = frames.cut(FRAME_BYTES_MAX)?
         {
-            // By when a request is to begin is said in this node's time, as it was told at the greeting.
+            // Senders derive start deadlines from the time reported in the handshake. A clock step invalidates it.
             if door.handles.clock.moved_ms() != moved_ms {
                 return Err(End::Hangup);
             }
@@ -213,7 +215,7 @@ async fn read(
         let read = tokio::select! {
             biased;
             read = from.read_buf(frames.read_target()) => read?,
-            // A client is idle from its last answer on.
+            // A client's idle time starts at its last response.
             () = answers.went(), if !is_peer => continue,
         };
         if read == 0 {
@@ -227,7 +229,7 @@ async fn read(
     }
 }
 
-/// What the reader waits for next, with so many bytes of a frame in hand. A frame that goes on arriving keeps its beginning.
+/// Returns the reader's next wait state, given `bytes` of a partial frame. A frame is timed from its first byte.
 fn next_wait(before: Waits, bytes: usize, is_idle: bool, now: impl FnOnce() -> Instant) -> Waits {
     match before {
         _ if bytes == 0 && is_idle => Waits::Idle,
@@ -254,7 +256,7 @@ async fn write(
         write_chunks_noting(&mut to, &mut chunks, wrote).await?;
         entry.stalled.set(None);
     }
-    // TLS may hold the end of the last answer back until the socket takes it.
+    // Shutdown can block, because TLS may still buffer the last response.
     entry.stalled.set(Some(door.handles.clock.monotonic()));
     to.shutdown().await?;
     Ok(())
@@ -265,14 +267,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusals_are_logged_once_in_a_while() {
+    fn rejection_logging_is_rate_limited() {
         let (last, start) = (Cell::new(None), Instant::now());
         let at = |ms| log_due(&last, start + Duration::from_millis(ms));
         assert_eq!([at(0), at(1), at(9_999), at(10_000), at(10_001)], [true, false, false, true, false]);
     }
 
     #[test]
-    fn the_name_of_another_cluster_is_told_and_nothing_that_is_no_name() {
+    fn cluster_mismatch_echoes_only_valid_names() {
         let ours = "a".parse().unwrap();
         assert_eq!(other_cluster("b", &ours), "another cluster name: `b` where this is `a`");
         assert_eq!(other_cluster("b\n\u{1b}[2J", &ours), "another cluster name: none where this is `a`");
@@ -285,13 +287,13 @@ mod tests {
         let first = next_wait(Waits::Idle, 4, true, || began);
         assert_eq!(first, Waits::Request { since: began, bytes: 4 });
         assert_eq!(next_wait(first, 5, true, later), Waits::Request { since: began, bytes: 5 });
-        // A complete frame leaves `Us`; what follows it begins anew.
+        // A complete frame resets the state, so the next frame gets a new start time.
         assert_eq!(next_wait(Waits::Us, 5, false, later), Waits::Request { since: later(), bytes: 5 });
     }
 
     #[test]
     fn between_frames_a_client_waits_for_its_answers_or_is_idle() {
-        let never = || unreachable!("nothing begins");
+        let never = || unreachable!("no frame has started");
         assert_eq!(next_wait(Waits::Us, 0, false, never), Waits::Us);
         assert_eq!(next_wait(Waits::Us, 0, true, never), Waits::Idle);
     }

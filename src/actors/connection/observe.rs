@@ -1,6 +1,5 @@
-//! What connections tell of the commands that went through them, and the settings changed by them: `SLOWLOG`, `LATENCY HISTOGRAM`,
-//! `CONFIG SET`, `CONFIG RESETSTAT`. What is slow, and what an entry shows, stands in `protocol::resp::slowlog`. Exercised by
-//! `tests/clients/check_control.py`.
+//! Implements `SLOWLOG`, `LATENCY HISTOGRAM`, `CONFIG SET` and `CONFIG RESETSTAT`. The slow log format is in
+//! `protocol::resp::slowlog`.
 
 use std::time::Duration;
 
@@ -18,12 +17,12 @@ use super::super::report::ask;
 use super::super::store::SetBudget;
 use super::{Connections, Door, Entry};
 
-/// The slow log of one arbiter.
+/// Requests the slow log of one arbiter.
 #[derive(Message)]
 #[rtype(result = "Vec<SlowEntry>")]
 struct AskSlow;
 
-/// Forget it.
+/// Clears the slow log of one arbiter.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct ForgetSlow;
@@ -44,7 +43,7 @@ impl Handler<ForgetSlow> for Connections {
     }
 }
 
-/// Notes the commands of a batch that took `took`, if that was long.
+/// Adds a batch's commands to the slow log if its duration reaches the threshold.
 pub(super) fn note_slow(door: &Door, entry: &Entry, told: &[Told], took: Duration) {
     let live = &door.handles.live;
     if live.slower_than().is_none_or(|limit| took < limit) || live.slowlog_len() == 0 {
@@ -87,7 +86,7 @@ pub(super) async fn histograms(door: &Door, names: &[Bytes]) -> Value {
         histogram.since(&baseline.latencies.get(name).copied().unwrap_or_default())
     };
     let latencies: Latencies = report.connections.latencies.iter().map(|(name, h)| (*name, since(name, h))).collect();
-    // A container stands for its subcommands.
+    // A container command matches all its subcommands.
     let is = |name: &str, wanted: &Bytes| {
         let lower = wanted.to_ascii_lowercase();
         name.as_bytes() == lower || name.split_once('|').is_some_and(|(container, _)| container.as_bytes() == lower)
@@ -98,7 +97,7 @@ pub(super) async fn histograms(door: &Door, names: &[Bytes]) -> Value {
     Value::Map(chosen.map(|(name, histogram)| (Value::bulk(name), distribution(histogram))).collect())
 }
 
-/// Calls up to each bucket's end, where there are any in it.
+/// Returns the cumulative call count at the upper bound of each non-empty bucket.
 fn distribution(histogram: &Histogram) -> Value {
     let int = |n: u64| Value::Int(i64::try_from(n).unwrap_or(i64::MAX));
     let mut calls = 0;
@@ -110,7 +109,7 @@ fn distribution(histogram: &Histogram) -> Value {
     Value::Map(vec![(Value::bulk("calls"), int(calls)), (Value::bulk("histogram_usec"), Value::Map(buckets))])
 }
 
-/// Makes changes to the settings.
+/// Applies `CONFIG SET` changes.
 pub(super) async fn change(door: &Door, changes: &[Change]) -> Value {
     let (handles, live) = (&door.handles, &door.handles.live);
     changes.iter().for_each(|change| live.apply(*change));
@@ -124,7 +123,7 @@ pub(super) async fn change(door: &Door, changes: &[Change]) -> Value {
     }
     for change in changes {
         if let Change::Notify(classes) = change {
-            // A hub that is gone ends the node.
+            // Sending fails only if the node is shutting down.
             let _ = handles.hub.send(SetClasses(*classes)).await;
         }
     }
@@ -134,7 +133,7 @@ pub(super) async fn change(door: &Door, changes: &[Change]) -> Value {
     Value::OK
 }
 
-/// Has `INFO` count from now on.
+/// Resets the statistics reported by `INFO`.
 pub(super) async fn reset_statistics(door: &Door) -> Value {
     let report = door.handles.report().await;
     door.handles.live.reset_statistics(Baseline {

@@ -1,5 +1,4 @@
-//! Requests of clients whose connections are kept elsewhere: those of HTTP. They pass the same door as all others, are refused with the same
-//! words, and go to the same front of the router. Exercised by `admin/tests.rs` and `tests/clients/check_http.py`.
+//! Key requests from the HTTP API. They use the same admission control, errors and router as other client requests.
 
 use std::rc::Rc;
 
@@ -16,30 +15,30 @@ use crate::protocol::resp::encode::ReplyBuf;
 use super::super::router::Batch;
 use super::{Connections, Door, pause};
 
-/// A request, to be answered by one reply.
+/// An HTTP API request that produces one reply.
 #[derive(Message, Debug)]
 #[rtype(result = "ReplyBuf")]
 pub struct Outside {
-    /// What is asked for.
+    /// The operation to execute.
     pub wanted: Wanted,
-    /// Under which name its latency is recorded.
+    /// The command name under which latency is recorded.
     pub name: &'static str,
     /// How to encode the reply.
     pub wire: Wire,
-    /// Wanted acknowledgements.
+    /// The consistency level.
     pub level: Level,
 }
 
-/// What such clients can ask for.
+/// An operation available through the HTTP API.
 #[derive(Debug)]
 pub enum Wanted {
     /// One operation on one key.
     Key(Op),
-    /// Keys of the whole cluster, page by page.
+    /// One page of a cluster-wide key scan.
     Scan(ClusterOp),
 }
 
-/// Something that was refused before it became a request.
+/// Increments a counter for a request that the HTTP layer rejected.
 #[derive(Message, Debug)]
 #[rtype(result = "()")]
 pub struct Note(pub Counter);

@@ -1,5 +1,5 @@
-//! Whether this node's clients are held up, and for how long: by `CLIENT PAUSE`, and while the node starts. One for the node: a pause set through one
-//! connection holds all. Peers are never held up. Tested below, the start in `tests/members.rs`.
+//! Delays client commands during `CLIENT PAUSE` and at startup. A pause applies to all clients of the node, but not to
+//! peers.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -14,19 +14,20 @@ use crate::protocol::resp::control::Pause;
 use super::super::handles::Handles;
 use super::Door;
 
-/// The longest pause; a longer one ends then. Nobody means to hold an application up for longer, and a forgotten one must end.
+/// Maximum pause in milliseconds, so that a forgotten pause eventually ends.
 pub(super) const PAUSE_MS_MAX: u64 = 60 * 60 * 1000;
 
-/// What all connections of a node look at before they execute.
+/// Node-wide pause state, checked before commands are executed.
 #[derive(Debug, Default)]
 pub(super) struct Pausing {
-    /// When it ends; 0 without a pause. Nothing depends on seeing both fields change at once: a command is held a moment too long or not.
+    /// End of the pause in Unix milliseconds, or 0. The two fields need not change atomically: a race only shifts the
+    /// pause slightly for one command.
     until: AtomicU64,
     everything: AtomicBool,
 }
 
 impl Pausing {
-    /// Begins a pause, or makes the present one longer and stricter, as in Redis. Answers when it would end by itself.
+    /// Starts a pause. As in Redis, an existing pause can only get longer or stricter. Returns the requested end time.
     pub(super) fn begin(&self, pause: Pause, now: UnixMs) -> UnixMs {
         if !pause.writes_only {
             self.everything.store(true, Ordering::Relaxed);
@@ -36,25 +37,25 @@ impl Pausing {
         until
     }
 
-    /// Ends the pause that ends then; one that somebody has made longer goes on.
+    /// Ends the pause if its end time is still `until`. An extended pause continues.
     fn end_that(&self, until: UnixMs) {
         if self.until.compare_exchange(until, 0, Ordering::Relaxed, Ordering::Relaxed).is_ok() {
             self.everything.store(false, Ordering::Relaxed);
         }
     }
 
-    /// Ends it.
+    /// Ends any pause.
     pub(super) fn end(&self) {
         self.until.store(0, Ordering::Relaxed);
         self.everything.store(false, Ordering::Relaxed);
     }
 
-    /// Whether there may be one: what the common case costs.
+    /// Returns true if a pause may be active. This fast path avoids reading the clock.
     pub(super) fn is_set(&self) -> bool {
         self.until.load(Ordering::Relaxed) != 0
     }
 
-    /// Whether a command is held up now, given whether it writes.
+    /// Returns true if a command must wait. `writes` says whether it is a write.
     pub(super) fn holds(&self, writes: bool, now: UnixMs) -> bool {
         let until = self.until.load(Ordering::Relaxed);
         if until != 0 && until <= now {
@@ -64,29 +65,29 @@ impl Pausing {
     }
 }
 
-/// What is answered to whoever can't wait for the end of a pause.
-const HELD_UP: &str = "TIMEOUT the node holds its clients up (CLIENT PAUSE), applied: no";
-/// How often a command that is held up looks whether it still is.
+/// The error for a request whose deadline passes during a pause.
+const HELD_UP: &str = "TIMEOUT clients are paused (CLIENT PAUSE), applied: no";
+/// Interval at which a delayed command rechecks the pause.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// Whether a command is held up now, given whether it writes.
+/// Returns true if a command must wait. `writes` says whether it is a write.
 pub(super) fn holds(door: &Door, writes: bool) -> bool {
     door.handles.census.pausing.holds(writes, door.now())
 }
 
-/// Waits until such a command is no longer held up, or the node stops.
+/// Waits until the pause no longer applies or the node stops.
 pub(super) async fn wait_out(door: &Door, writes: bool) {
     while holds(door, writes) && !door.is_stopping() {
         tokio::time::sleep(LOOK_EVERY).await;
     }
 }
 
-/// The same for who has a deadline.
+/// Like [`wait_out`], with a deadline.
 ///
 /// # Errors
-/// [`HELD_UP`] when it is over; nothing was done.
+/// Returns [`HELD_UP`] if the deadline passes. Nothing is applied.
 pub(super) async fn wait_out_until(door: &Door, writes: bool, deadline: Instant) -> Result<(), &'static str> {
-    // What the common case costs.
+    // Avoid creating a timer when there is no pause.
     if !door.handles.census.pausing.is_set() {
         return Ok(());
     }
@@ -96,15 +97,15 @@ pub(super) async fn wait_out_until(door: &Door, writes: bool, deadline: Instant)
     })
 }
 
-/// How long clients of a node that starts wait for it to meet the others: many times what that takes. Without them it does what it can alone.
+/// Maximum startup delay for clients, many times the usual time to contact peers. The node then serves without them.
 const MEETING_MAX: Duration = Duration::from_secs(2);
 /// How much longer clients wait for members that may be down. Pub/sub needs all members, not just one for each key.
 const REMAINING_MEMBERS_MAX: Duration = Duration::from_millis(300);
-/// How often it looks whether it has met them.
+/// Interval between checks for reachable peers at startup.
 const MET_EVERY: Duration = Duration::from_millis(5);
 
-/// Holds up the clients of a node that starts until it reaches those who have their keys. Before that it would tell them that there is nothing, and keep what they
-/// write where nobody looks for it.
+/// Pauses clients at startup until the node reaches a replica of every partition. Otherwise reads would miss existing
+/// keys and writes would go to the wrong node.
 pub fn hold_until_met(handles: &Handles) {
     let everything = Pause { timeout_ms: MEETING_MAX.as_millis() as u64, writes_only: false };
     let until = handles.census.pausing.begin(everything, handles.clock.unix_ms());
@@ -127,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pause_of_writes_lets_reads_go_on_and_ends_by_itself() {
+    fn write_pause_allows_reads_and_expires() {
         let pausing = Pausing::default();
         assert!(!pausing.is_set() && !pausing.holds(true, 0));
         pausing.begin(Pause { timeout_ms: 10, writes_only: true }, 100);
@@ -146,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_that_was_made_longer_outlives_whoever_began_it() {
+    fn ending_the_original_pause_keeps_its_extension() {
         let pausing = Pausing::default();
         let until = pausing.begin(Pause { timeout_ms: 10, writes_only: false }, 100);
         pausing.begin(Pause { timeout_ms: 50, writes_only: true }, 100);

@@ -1,4 +1,4 @@
-//! What a native frame asks for, and its answer. Each works on its own; none touches a socket.
+//! Dispatches native protocol frames to their handlers and queues the responses.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -35,10 +35,10 @@ use super::super::sync::{Settle, Settles};
 use super::answers::{Answers, Work};
 use super::{Door, Entry, compare, direct, execute, fit, login, pubsub};
 
-/// Begins to work on a frame.
+/// Decodes a frame and starts handling it.
 ///
 /// # Errors
-/// [`FrameError`] when it is no frame a client or peer may send; nothing was done.
+/// Returns [`FrameError`] if the frame is malformed or not allowed from this sender. Nothing is applied.
 pub(super) fn take(
     door: &Rc<Door>,
     entry: &Rc<Entry>,
@@ -47,7 +47,8 @@ pub(super) fn take(
 ) -> Result<(), FrameError> {
     let door = door.clone();
     let message = frame::decode(&payload)?;
-    // Whatever waits for other nodes is bounded by permits: it must not keep their frames from being read.
+    // Requests that wait for other nodes are bounded by permits instead. They must not block reading those nodes'
+    // frames.
     let work = answers.begin(if matches!(message, Message::Replicate { .. }) { payload.len() } else { 0 });
     if !entry.is_member.get()
         && let Some(text) = login::frame_is_denied(&door, entry, &message)?
@@ -81,7 +82,7 @@ pub(super) fn take(
             spawn_local(async move {
                 let merges = shards.into_iter().enumerate().filter(|(_, records)| !records.is_empty());
                 let merges = merges.map(|(shard, records)| door.handles.local.stores[shard].send(Merge(records)));
-                // A store that is gone ends the node; then nothing is acknowledged.
+                // If a store has stopped, the node is shutting down and must not acknowledge.
                 if let Ok(merged) = try_join_all(merges).await {
                     send(&work, &acknowledge(sequence, merged));
                 }
@@ -105,12 +106,12 @@ pub(super) fn take(
                 answer(&door, &entry, id, ask, &payload, &work).await;
             });
         }
-        _ => return Err(FrameError::Malformed("a frame of the other side's".into())),
+        _ => return Err(FrameError::Malformed("unexpected frame type".into())),
     }
     Ok(())
 }
 
-/// Answers what is not done with an error.
+/// Rejects a request with the error `text`.
 fn refuse(work: &Work, message: &Message<'_>, text: &str) -> Result<(), FrameError> {
     match message {
         Message::Forward { id, forward, .. } | Message::Relay { id, forward, .. } => {
@@ -128,13 +129,13 @@ fn errors(text: &str, count: usize, wire: Wire) -> ReplyBuf {
     errors
 }
 
-/// There is no room for a question.
+/// Admission control rejected a query.
 struct Busy;
 
-/// A question's share of the room, if it is one that takes any.
+/// Acquires an admission permit if the query needs one.
 fn admit(door: &Door, entry: &Entry, ask: &Ask<'_>, bytes: usize) -> Result<Option<Permit>, Busy> {
     let keys = match ask {
-        // Who lives and who belongs must be found out under any load, and what an operator wants to know. A command takes a permit itself.
+        // Liveness, membership and admin queries must work under any load. A command acquires its own permit.
         Ask::Ping | Ask::Membership(_) | Ask::Routes(_) | Ask::Interest(_) | Ask::Admin(_) | Ask::Command { .. } => {
             return Ok(None);
         }
@@ -152,12 +153,12 @@ fn send(work: &Work, message: &Message<'_>) {
         (Err(_), Message::Answer { id, .. }) => {
             work.send(frame::to_bytes(&Message::Answer { id: *id, answer: TOO_LARGE }));
         }
-        // Replies are made to fit; acknowledgements of more than a frame of records wait for ever, as if they were lost.
+        // Forwarded replies are already limited to one frame. An oversized acknowledgement is dropped as if lost.
         (Err(_), _) => {}
     }
 }
 
-/// How long forwarded operations may take, and keep their permit: no client is answered later, whatever a peer says.
+/// Caps the sender's timeout at the client request timeout, which bounds how long the permit is held.
 fn patience(timeout_ms: u32) -> Duration {
     Duration::from_millis(u64::from(timeout_ms)).min(REQUEST_TIMEOUT)
 }
@@ -193,12 +194,12 @@ async fn coordinate(door: &Rc<Door>, is_peer: bool, batch: PeerBatch, bytes: usi
     if count == 0 {
         return Ok(ReplyBuf::new(wire));
     }
-    // Before it has a permit: who is held up keeps nobody else out.
+    // Wait for a pause to end before acquiring a permit, so that paused clients do not block others.
     if !is_peer && let Err(text) = direct::admit(door, &batch.ops, batch.deadline).await {
         return refused(&text);
     }
     if door.is_stopping() {
-        // Whoever sent this will find another replica; a stopping node is one that nobody should wait for.
+        // Make the sender try another replica instead of waiting for this node.
         return Err(Misdirected { epoch: 0 });
     }
     let room = if is_peer { &door.peer_admission } else { &door.admission };
@@ -218,7 +219,7 @@ fn send_forwarded(work: &Work, id: u64, result: Result<ReplyBuf, Misdirected>) {
     let marks = (0..replies.replies())
         .map(|n| {
             end += u32::try_from(replies.slices_len(n..n + 1)).expect("frames are bounded below 4 GiB");
-            (end, replies.kind(n).expect("counted a moment ago"))
+            (end, replies.kind(n).expect("reply index is in range"))
         })
         .collect();
     let bytes = replies.copy_to_bytes(replies.remaining());
@@ -291,10 +292,10 @@ async fn answer(door: &Rc<Door>, entry: &Rc<Entry>, id: u64, ask: Ask<'_>, paylo
                     Held::OtherRoute => Holding::OtherRoute,
                 });
                 let mut holdings: Vec<_> = holdings.collect();
-                // The others are not answered: who surveys counts on none of them.
+                // Decline the keys that do not fit, so that they do not count towards the quorum.
                 let fitting = fit::page(&holdings, fit::SURVEY_BYTES_TARGET);
                 holdings[fitting..].fill(Holding::OtherRoute);
-                // Only a retry asks.
+                // Only retried requests need this history.
                 let asked = |n: u32| requests.iter().any(|(about, _)| *about == n);
                 let known = (0u32..).zip(known).filter_map(|(n, since)| Some((n, since?))).filter(|(n, _)| asked(*n));
                 reply(Answer::Survey { holdings, answered: answered.collect(), known: known.collect() });
@@ -357,7 +358,7 @@ async fn backlog(door: &Door, node: &str, reply: &impl Fn(Answer<'_>)) {
     }
 }
 
-/// Questions and notices about partitions whose past is to be closed.
+/// Handles queries and updates of the GC watermark.
 async fn settle(door: &Door, ask: Ask<'_>, reply: &impl Fn(Answer<'_>)) {
     let sync = &door.handles.sync;
     match ask {
@@ -373,17 +374,17 @@ async fn settle(door: &Door, ask: Ask<'_>, reply: &impl Fn(Answer<'_>)) {
             sync.do_send(Settle { partitions, up_to });
             reply(Answer::Done);
         }
-        _ => unreachable!("the caller sends these two here"),
+        _ => unreachable!("not a GC watermark request"),
     }
 }
 
-/// Partitions with the marks of the routes to them; `None` if these are not as many.
+/// Pairs partitions with their route fingerprints. Returns `None` if the set is malformed or the counts differ.
 fn marked(bits: &[u8], routes: &[u32]) -> Option<Vec<(Partition, u32)>> {
     let partitions = partitions(bits)?;
     (usize::from(partitions.count()) == routes.len()).then(|| partitions.iter().zip(routes.iter().copied()).collect())
 }
 
-/// Questions about many keys at once.
+/// Handles queries over a set of partitions.
 async fn about(door: &Rc<Door>, ask: Ask<'_>, payload: &Bytes, reply: &impl Fn(Answer<'_>)) {
     let local = &door.handles.local;
     let bits = match ask {
@@ -444,8 +445,8 @@ async fn about(door: &Rc<Door>, ask: Ask<'_>, payload: &Bytes, reply: &impl Fn(A
     }
 }
 
-/// What this node holds for each key and promises of it, and the requests it knows to be done; each of these comes with the number of its
-/// key.
+/// Serves the replica side of a quorum read: returns each key's entry or lease conflict, and the known results of
+/// `requests`. Each request is paired with the index of its key.
 async fn survey(
     door: &Door,
     payload: &Bytes,
@@ -486,7 +487,7 @@ async fn survey(
     Ok(all)
 }
 
-/// What to say of an entry to somebody who has this version, alive.
+/// Describes the local entry to a peer that has the live version `have`.
 fn holding<'a>((have, held): (&Version, &'a Option<Stored>)) -> Holding<'a> {
     match held {
         Some(entry) if entry.version == *have && entry.body != Body::Tombstone => Holding::Same,
@@ -495,7 +496,7 @@ fn holding<'a>((have, held): (&Version, &'a Option<Stored>)) -> Holding<'a> {
     }
 }
 
-/// A command of `trellis-cli`, answered in RESP3.
+/// Executes a `trellis-cli` command and returns its RESP3 reply.
 async fn command(door: &Rc<Door>, entry: &Rc<Entry>, level: Option<Level>, args: Args) -> Bytes {
     let mut out = ReplyBuf::new(Wire::Resp3);
     entry.session.borrow_mut().speak(Wire::Resp3, level.unwrap_or(door.handles.settings.consistency));
@@ -503,7 +504,7 @@ async fn command(door: &Rc<Door>, entry: &Rc<Entry>, level: Option<Level>, args:
     if args.is_empty() {
         out.push_error(b"ERR an empty command");
     } else if args.iter().any(|arg| arg.len() > value_bytes_max) {
-        // What the RESP decoder refuses before it reads it.
+        // Apply the same size limit as the RESP decoder.
         out.push_error(format!("ERR a value may have at most {value_bytes_max} bytes, nothing was done").as_bytes());
     } else {
         execute::batch(door, entry, &mut vec![args], &mut out).await;

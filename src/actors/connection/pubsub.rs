@@ -1,6 +1,4 @@
-//! What a connection has to do with published messages: it subscribes through this node's hub, publishes there, and takes what comes for it.
-//! And what members ask of each other about that. Who gets what is the hub's to say. Exercised by `tests/clients/check_pubsub.py` and
-//! `tests/clients/differential_pubsub.py`.
+//! Handles pub/sub commands from clients and pub/sub requests from peers. The node's broker routes the messages.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
@@ -27,7 +25,7 @@ use super::{Door, Entry, execute as commands};
 const NO_MESSAGES: &str = "ERR this connection can't be sent messages, nothing was done";
 pub(super) const MEMBERS_ONLY: Answer<'static> = Answer::Failed("ERR only members ask this");
 
-/// What a connection has subscribed to, and what comes of that.
+/// A connection's subscriptions and incoming messages.
 #[derive(Default)]
 pub(super) struct Listening {
     is_allowed: Cell<bool>,
@@ -37,17 +35,17 @@ pub(super) struct Listening {
 }
 
 impl Listening {
-    /// From now on it may subscribe: messages are written to it.
+    /// Allows subscriptions on a connection that can receive pushed messages.
     pub(super) fn allow(&self) {
         self.is_allowed.set(true);
     }
 
-    /// Bytes of the names it has subscribed to.
+    /// Returns the total size of the subscribed names in bytes.
     pub(super) fn held_bytes(&self) -> usize {
         self.own.borrow().held_bytes()
     }
 
-    /// The next message; never, if it has not subscribed to anything.
+    /// Waits for the next message. Never completes without a subscription.
     pub(super) async fn next(&self) -> Pushed {
         match self.feed.get() {
             Some(feed) => feed.next().await,
@@ -56,7 +54,7 @@ impl Listening {
     }
 }
 
-/// Appends messages that wait, as long as not much does.
+/// Appends pending messages until the output reaches `PUSH_BYTES_AHEAD`.
 pub(super) fn take(entry: &Entry, out: &mut ReplyBuf) {
     let Some(feed) = entry.listening.feed.get() else { return };
     while out.copied_bytes() < PUSH_BYTES_AHEAD
@@ -66,14 +64,14 @@ pub(super) fn take(entry: &Entry, out: &mut ReplyBuf) {
     }
 }
 
-/// Appends all messages that wait: what follows them must not come first.
+/// Appends all pending messages, so that they precede the next reply.
 fn take_all(entry: &Entry, out: &mut ReplyBuf) {
     while let Some(pushed) = entry.listening.feed.get().and_then(Feed::try_next) {
         pushed.put(out);
     }
 }
 
-/// What ends all subscriptions, if there are any. They are forgotten here.
+/// Clears the connection's subscriptions, if any, and returns the message that removes them from the broker.
 fn ending(entry: &Entry) -> Option<Unsubscribe> {
     let own = std::mem::take(&mut *entry.listening.own.borrow_mut());
     let mut session = entry.session.borrow_mut();
@@ -82,21 +80,21 @@ fn ending(entry: &Entry) -> Option<Unsubscribe> {
     (own.counts() != [0; 3]).then(|| Unsubscribe { id: session.id(), names })
 }
 
-/// Ends all subscriptions of a connection that is over.
+/// Removes all subscriptions of a closed connection.
 pub(super) fn end(door: &Door, entry: &Entry) {
     ending(entry).into_iter().for_each(|ending| door.handles.hub.do_send(ending));
 }
 
-/// Ends all subscriptions without a word, after what has come for them.
+/// Removes all subscriptions without confirmations, and appends the messages already received.
 pub(super) async fn reset(door: &Door, entry: &Entry, out: &mut ReplyBuf) {
     if let Some(ending) = ending(entry) {
-        // A hub that is gone sends nothing any more.
+        // A stopped broker delivers no more messages, so the error can be ignored.
         let _ = door.handles.hub.send(ending).await;
         take_all(entry, out);
     }
 }
 
-/// A command, or its refusal by a connection that is to ask for nothing but messages.
+/// Replaces a command with an error if it is not allowed in subscriber mode.
 pub(super) fn restricted(entry: &Entry, parsed: Incoming) -> Incoming {
     let command = match &parsed {
         Ok((command, _)) => Some(*command),
@@ -108,7 +106,7 @@ pub(super) fn restricted(entry: &Entry, parsed: Incoming) -> Incoming {
     }
 }
 
-/// Does what a command about channels asks, and answers it.
+/// Executes a pub/sub command and appends its reply.
 pub(super) async fn execute(
     door: &Rc<Door>,
     entry: &Entry,
@@ -145,7 +143,7 @@ fn number(count: u64) -> Value {
     Value::Int(i64::try_from(count).unwrap_or(i64::MAX))
 }
 
-/// What the cluster knows of subscriptions.
+/// Executes a cluster-wide `PUBSUB` query.
 async fn ask(door: &Door, asked: PubSubCommand) -> Result<Value, Unasked> {
     let handles = &door.handles;
     match asked {
@@ -163,7 +161,7 @@ async fn ask(door: &Door, asked: PubSubCommand) -> Result<Value, Unasked> {
             Ok(Value::Array(names.into_iter().zip(counts).flat_map(pair).collect()))
         }
         PubSubCommand::Subscribe(..) | PubSubCommand::Unsubscribe(..) | PubSubCommand::Publish { .. } => {
-            unreachable!("nothing is asked by these")
+            unreachable!("not a PUBSUB query")
         }
     }
 }
@@ -188,7 +186,7 @@ async fn subscribe(door: &Rc<Door>, entry: &Entry, (kind, names): (Kind, &[Bytes
         });
         let id = entry.session.borrow().id();
         let asked = Subscribe { id, inbox: feed.inbox(), kind, names: news.clone() };
-        // Known here before it is done there: whenever this connection ends, it ends what it may have subscribed to.
+        // Record the subscriptions locally first, so that they are removed even if the task is aborted while waiting.
         let mut told = ReplyBuf::new(out.wire());
         listening.own.borrow_mut().subscribe(kind, names, news.clone(), &mut told);
         let refused = match door.handles.hub.send(asked).await {
@@ -213,9 +211,9 @@ async fn unsubscribe(door: &Rc<Door>, entry: &Entry, (kind, names): (Kind, &[Byt
         let mut ended: [Vec<Bytes>; 3] = Default::default();
         ended[kind as usize] = known;
         let id = entry.session.borrow().id();
-        // A hub that is gone sends nothing any more.
+        // A stopped broker delivers no more messages, so the error can be ignored.
         let _ = door.handles.hub.send(Unsubscribe { id, names: ended }).await;
-        // What was published before comes before the confirmation.
+        // Earlier messages must precede the confirmation.
         take_all(entry, out);
     }
     own.borrow_mut().unsubscribe(kind, names, out);
@@ -233,14 +231,15 @@ async fn publish(door: &Rc<Door>, entry: &Entry, publish: Publish, out: &mut Rep
     let Ok(count) = door.handles.hub.send(publish).await else {
         return commands::refuse(door, Counter::Shutdown, STOPPING, 1, out);
     };
-    // Who publishes to itself gets the message first, as in Redis; one that wants no replies gets it with the next.
+    // As in Redis, a subscribed publisher receives its message before the reply. With replies off, `out` is discarded,
+    // so the message stays queued.
     if entry.session.borrow().replies() == Replies::On {
         take_all(entry, out);
     }
     out.push_value(&number(count));
 }
 
-/// Answers what another member asks about subscriptions.
+/// Handles a pub/sub request from a peer.
 pub(super) async fn answer(door: &Rc<Door>, entry: &Entry, ask: Ask<'_>, payload: &Bytes, reply: &impl Fn(Answer<'_>)) {
     if !entry.is_peer() {
         return reply(MEMBERS_ONLY);
@@ -249,11 +248,11 @@ pub(super) async fn answer(door: &Rc<Door>, entry: &Entry, ask: Ask<'_>, payload
     let hub = &door.handles.hub;
     match ask {
         Ask::Interest(wanted) => {
-            let Ok(node) = wanted.node.parse() else { return reply(Answer::Failed("ERR not a name of a node")) };
+            let Ok(node) = wanted.node.parse() else { return reply(Answer::Failed("ERR invalid node ID")) };
             let asked = Heed { node, incarnation: wanted.incarnation, change: hub::change(&wanted) };
             match hub.send(asked).await {
                 Ok(true) => reply(Answer::Done),
-                Ok(false) => reply(Answer::Failed("ERR tell all of it")),
+                Ok(false) => reply(Answer::Failed("ERR full subscription state required")),
                 Err(_) => gone(),
             }
         }

@@ -1,4 +1,4 @@
-//! The life of a Redis client's connection: read, decode, execute, write. Reading goes on while replies wait to be taken, up to a bound,
+//! The RESP connection loop: read, decode, execute, write. Reading continues while replies are pending, up to a limit,
 //! because clients may write a whole pipeline before they read.
 
 use std::future::poll_fn;
@@ -23,18 +23,19 @@ use super::super::admission::Share;
 use super::reply_budget::{Backlog, BatchSize};
 use super::{Door, Entry, READ_BYTES_FIRST, Waits, drain, execute, login, pubsub};
 
-/// The refusal of a command that is too large for the moment. The connection ends, because the rest of the command is still to come.
+/// The error for a command that exceeds the remaining input budget. The connection closes, because the rest of the
+/// command is still unread.
 const TOO_MUCH: &str = "BUSY the node is receiving too much, nothing was done with this command";
 
-/// What a connection has to know of the commands that its protocol's decoder has begun.
+/// The decoder interface that the I/O loop needs to handle partial commands.
 pub(super) trait Arriving {
     /// Bytes held outside the read buffer.
     fn held_bytes(&self) -> usize;
-    /// Whether nothing of a command has arrived.
+    /// Returns true if no partial command is buffered.
     fn is_idle(&self, buf: &BytesMut) -> bool;
-    /// Where the next bytes belong.
+    /// Returns the buffer for the next read.
     fn read_target<'a>(&'a mut self, buf: &'a mut BytesMut) -> &'a mut BytesMut;
-    /// Appends an error of the connection itself.
+    /// Appends a connection-level error.
     fn put_error(out: &mut ReplyBuf, text: &str);
 }
 
@@ -56,28 +57,28 @@ impl Arriving for Decoder {
     }
 }
 
-/// What the connection holds, of a protocol that `D` decodes.
+/// The buffers and flow control state of a connection with decoder `D`.
 pub(super) struct Talk<D> {
     pub(super) decoder: D,
     pub(super) buf: BytesMut,
     pub(super) out: ReplyBuf,
-    /// How much is read at once.
+    /// The current read size in bytes.
     chunk: usize,
     share: Share,
     backlog: Rc<Backlog>,
     pub(super) batch_size: BatchSize,
-    /// Bytes of the commands its transaction has queued, and of what it has subscribed to.
+    /// Bytes of queued transaction commands and subscription names.
     queued: usize,
-    /// Whether whole commands may be left in `buf`, for want of room for their replies.
+    /// Whether `buf` may hold complete commands that were deferred because the output is full.
     pub(super) left: bool,
-    /// How much of its replies the client may leave unread.
+    /// Maximum bytes of unread replies.
     unread_max: usize,
-    /// Since when the client has taken none of the replies that wait for it.
+    /// When the client stopped reading pending replies.
     unread_since: Option<Instant>,
 }
 
 impl<D: Arriving> Talk<D> {
-    /// What holds what has been read of a connection that begins.
+    /// Creates the state for a new connection. `buf` holds any bytes already read.
     pub(super) async fn new(door: &Door, entry: &Entry, decoder: D, buf: BytesMut, out: ReplyBuf) -> Self {
         let _ = entry.waker.set(poll_fn(|cx| Poll::Ready(cx.waker().clone())).await);
         door.bytes_in.set(door.bytes_in.get() + buf.len() as u64);
@@ -102,7 +103,7 @@ impl<D: Arriving> Talk<D> {
         self.buf.len() + self.decoder.held_bytes()
     }
 
-    /// Counts what the connection holds, and says whether there is room for more replies. There always is once none waits.
+    /// Updates the budgets and returns true if more replies may be buffered. Always true if the output is empty.
     pub(super) fn has_room(&self) -> bool {
         self.account();
         !self.out.has_remaining() || (self.out.remaining() < self.unread_max && self.backlog.has_room())
@@ -119,13 +120,13 @@ impl<D: Arriving> Talk<D> {
         !self.out.has_remaining() && self.decoder.is_idle(&self.buf) && !entry.transaction.borrow().is_open()
     }
 
-    /// Whether it is about to take more of a command than is free, while there is no room.
+    /// Returns true if a partial command exceeds the free allowance while the input budget is exhausted.
     fn asks_too_much(&self, door: &Door) -> bool {
         !self.left && self.unfinished_bytes() > Share::FREE_BYTES && door.budget.is_used_up()
     }
 }
 
-/// Serves the connection until the client hangs up, breaks the protocol, or says `QUIT`.
+/// Serves the connection until the client disconnects, violates the protocol or sends `QUIT`.
 pub(super) async fn serve(door: &Rc<Door>, entry: &Rc<Entry>, mut stream: Stream, buf: BytesMut) {
     entry.listening.allow();
     let decoder = Decoder::new(door.handles.settings.value_bytes_max);
@@ -142,7 +143,7 @@ pub(super) async fn serve(door: &Rc<Door>, entry: &Rc<Entry>, mut stream: Stream
     finish(door, entry, stream, talk).await;
 }
 
-/// Writes the last replies: the end of a pipeline, an error in the protocol, the answer to QUIT. What else arrived is given up.
+/// Writes the remaining replies, discards remaining input and closes the connection.
 pub(super) async fn finish<D: Arriving>(door: &Door, entry: &Entry, mut stream: Stream, mut talk: Talk<D>) {
     talk.buf = BytesMut::new();
     while talk.out.has_remaining() {
@@ -153,7 +154,7 @@ pub(super) async fn finish<D: Arriving>(door: &Door, entry: &Entry, mut stream: 
             _ => return,
         }
     }
-    // TLS may hold the end of them back until the socket takes it.
+    // Shutdown can block, because TLS may still buffer the last replies.
     entry.waits.set(Waits::Stalled { since: door.handles.clock.monotonic() });
     let _ = stream.shutdown().await;
     if door.handles.census.drain.is_closing() {
@@ -161,7 +162,7 @@ pub(super) async fn finish<D: Arriving>(door: &Door, entry: &Entry, mut stream: 
     }
 }
 
-/// Executes everything that has arrived in full. False if the connection is to end.
+/// Executes the complete commands in the buffer. Returns false if the connection must close.
 async fn turn(door: &Rc<Door>, entry: &Rc<Entry>, talk: &mut Talk<Decoder>) -> bool {
     let mut commands = Vec::new();
     if talk.left && !talk.has_room() {
@@ -197,7 +198,7 @@ async fn turn(door: &Rc<Door>, entry: &Rc<Entry>, talk: &mut Talk<Decoder>) -> b
     }
 }
 
-/// What came first.
+/// The event that ended a wait for I/O.
 enum First {
     Written(usize),
     Read(usize),
@@ -206,7 +207,8 @@ enum First {
     Woken,
 }
 
-/// Waits until something was read or written. False at the client's end, and between requests of a draining node.
+/// Waits for I/O progress. Returns false if the connection must close: at end of input, when the input budget is
+/// exceeded, or between requests on a draining node.
 pub(super) async fn exchange<D: Arriving>(
     door: &Door,
     entry: &Entry,
@@ -220,7 +222,7 @@ pub(super) async fn exchange<D: Arriving>(
         if talk.buf.capacity() - talk.buf.len() < talk.chunk / 4 {
             talk.buf.reserve(talk.chunk);
         }
-        // Makes room for a large value, which counts before it fills.
+        // Allocate the buffer for a large value now, so that it counts towards the budget before it fills.
         let _ = talk.decoder.read_target(&mut talk.buf);
         let room = talk.has_room() && !talk.left;
         if talk.asks_too_much(door) {
@@ -233,7 +235,7 @@ pub(super) async fn exchange<D: Arriving>(
         let target = talk.decoder.read_target(&mut talk.buf);
         let space = target.capacity() - target.len();
         let mut pushed = pin!(entry.listening.next());
-        // By hand, because halves of a stream would lock it for each call.
+        // Poll manually, because a split stream takes a lock on every call.
         let first = poll_fn(|cx| {
             if talk.out.has_remaining()
                 && let Poll::Ready(written) = poll_write(stream, cx, &mut talk.out)
@@ -252,7 +254,7 @@ pub(super) async fn exchange<D: Arriving>(
             First::Written(0) => return Err(io::ErrorKind::WriteZero.into()),
             First::Written(written) => {
                 note_written(door, entry, talk, written);
-                // There may be whole commands left that had no room for their replies.
+                // Commands that were deferred while the output was full may now run.
                 if !room {
                     return Ok(true);
                 }
@@ -270,7 +272,7 @@ pub(super) async fn exchange<D: Arriving>(
     }
 }
 
-/// Writes what the stream takes. Most replies are one piece, which is spared the room for many.
+/// Writes as much as the stream accepts. Contiguous output, the common case, avoids setting up a vectored write.
 fn poll_write(stream: &mut Stream, cx: &mut Context<'_>, out: &mut ReplyBuf) -> Poll<io::Result<usize>> {
     let mut stream = Pin::new(stream);
     if !out.is_one_piece() {
@@ -281,7 +283,7 @@ fn poll_write(stream: &mut Stream, cx: &mut Context<'_>, out: &mut ReplyBuf) -> 
     Poll::Ready(Ok(written))
 }
 
-/// Notes that the client has taken replies: whatever else it does meanwhile, this alone shows that it goes on taking them.
+/// Records write progress, the only event that resets the stall timer.
 fn note_written<D: Arriving>(door: &Door, entry: &Entry, talk: &mut Talk<D>, written: usize) {
     door.bytes_out.set(door.bytes_out.get() + written as u64);
     entry.waits.set(Waits::Us);
@@ -292,7 +294,7 @@ fn note_written<D: Arriving>(door: &Door, entry: &Entry, talk: &mut Talk<D>, wri
     }
 }
 
-/// Notes what the connection is about to wait for. A wait that goes on keeps its beginning.
+/// Updates the wait state. A continuing wait keeps its start time.
 fn note_wait<D: Arriving>(door: &Door, entry: &Entry, talk: &mut Talk<D>) {
     let now = || door.handles.clock.monotonic();
     let bytes = talk.unfinished_bytes();

@@ -1,5 +1,4 @@
-//! Who the connections of a node are, and how many of each kind there may be: clients and peers must not take each other's room. Knows no
-//! socket. Tested below.
+//! Node-wide connection counts and limits. Clients and peers have separate pools, so neither can exhaust the other's.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -10,10 +9,10 @@ use super::pause::Pausing;
 use super::reply_budget::ReplyBudget;
 use crate::base::limits::{PEER_CONNECTIONS_MAX, UNDECIDED_CONNECTIONS_MAX};
 
-/// Who is at the other end.
+/// The role of the remote end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
-    /// Has said nothing yet, or not enough.
+    /// Not identified yet.
     Undecided,
     /// A client.
     Client,
@@ -21,13 +20,13 @@ pub(super) enum Role {
     Peer,
 }
 
-/// What the connections of all arbiters share. Touched when a connection opens, says who it is, or closes, not by requests.
+/// Connection state shared by all arbiters. The counts change only when a connection opens, is identified or closes.
 #[derive(Debug)]
 pub struct Census {
     seats: [Seats; 3],
     next_id: AtomicU64,
     flushes: AtomicU64,
-    /// Connections that `accept` failed to bring.
+    /// Number of failed `accept` calls.
     pub accepts_failed: AtomicU64,
     /// Set once the node stops: requests are refused from then on.
     pub stopping: AtomicBool,
@@ -35,7 +34,7 @@ pub struct Census {
     pub(crate) drain: Drain,
     /// Replies that clients have not read yet.
     pub(crate) replies: Arc<ReplyBudget>,
-    /// Whether clients are held up.
+    /// The client pause state.
     pub(super) pausing: Pausing,
 }
 
@@ -46,7 +45,7 @@ struct Seats {
 }
 
 impl Census {
-    /// Nobody, and room for `clients_max` clients.
+    /// Creates a tracker that allows up to `clients_max` clients.
     pub fn new(clients_max: usize) -> Self {
         let seats = [UNDECIDED_CONNECTIONS_MAX, clients_max, PEER_CONNECTIONS_MAX]
             .map(|max| Seats { taken: AtomicUsize::new(0), max });
@@ -64,17 +63,17 @@ impl Census {
         }
     }
 
-    /// The number of a new connection.
+    /// Allocates a connection ID.
     pub(super) fn next_id(&self) -> u64 {
         self.next_id.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// The number of a flush that a memcached client asks for.
+    /// Allocates a sequence number for a memcached `flush_all`.
     pub(super) fn next_flush(&self) -> u64 {
         self.flushes.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// Whether none was asked for since.
+    /// Returns true if `number` identifies the most recent `flush_all`.
     pub(super) fn is_last_flush(&self, number: u64) -> bool {
         self.flushes.load(Ordering::Relaxed) == number
     }
@@ -93,7 +92,7 @@ impl Census {
     }
 }
 
-/// One connection's place; given back when dropped.
+/// A permit for one connection. Released when dropped.
 #[derive(Debug)]
 pub(super) struct Seat {
     census: Arc<Census>,
@@ -101,18 +100,19 @@ pub(super) struct Seat {
 }
 
 impl Seat {
-    /// A place for a connection that has said nothing yet. Where too many are such, it counts as a client at once. `None` without room.
+    /// Acquires a permit from the pool of unidentified connections, or else from the client pool. Returns `None` if
+    /// both are full.
     pub(super) fn take(census: Arc<Census>) -> Option<Self> {
         let role = [Role::Undecided, Role::Client].into_iter().find(|role| census.take(*role))?;
         Some(Self { census, role: Cell::new(role) })
     }
 
-    /// Who sits there.
+    /// Returns the connection's current role.
     pub(super) fn role(&self) -> Role {
         self.role.get()
     }
 
-    /// Notes who it is. False where there is no room for one more; nothing changes then.
+    /// Moves the permit to the pool for `role`. Returns false and changes nothing if that pool is full.
     pub(super) fn settle(&self, role: Role) -> bool {
         if self.role.get() == role {
             return true;
@@ -140,13 +140,13 @@ mod tests {
     }
 
     #[test]
-    fn clients_leave_the_room_of_peers_alone_and_peers_that_of_clients() {
+    fn clients_and_peers_have_separate_limits() {
         let census = Arc::new(Census::new(1));
         let peers: Vec<Seat> = (0..3).map(|_| arrive(&census)).collect();
         assert!(peers.iter().all(|peer| peer.settle(Role::Peer)));
         let (client, late) = (arrive(&census), arrive(&census));
         assert!(client.settle(Role::Client) && !late.settle(Role::Client));
-        assert!(late.settle(Role::Peer), "a peer is let in among clients without room");
+        assert!(late.settle(Role::Peer), "a peer is accepted when the client pool is full");
         drop(client);
         let next = arrive(&census);
         assert!(next.settle(Role::Client) && next.settle(Role::Client));
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn those_who_say_nothing_are_bounded_and_then_count_as_clients() {
+    fn excess_unidentified_connections_count_as_clients() {
         let census = Arc::new(Census::new(1));
         let silent: Vec<Seat> = (0..UNDECIDED_CONNECTIONS_MAX).map(|_| arrive(&census)).collect();
         assert!(silent.iter().all(|seat| seat.role() == Role::Undecided));

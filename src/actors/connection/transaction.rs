@@ -1,5 +1,5 @@
-//! `MULTI` to `EXEC` on one connection: queues commands, watches keys, and has the router execute the whole, in one go where all keys are of
-//! one partition. What is queued and when it is refused stands in `resp::transaction`. Tested by the process tests and by clients.
+//! Executes `MULTI`, `EXEC` and `WATCH` for one connection. A transaction runs as an atomic batch if all its keys are
+//! in one partition. The queueing rules are in `resp::transaction`.
 
 use std::rc::Rc;
 
@@ -23,10 +23,10 @@ use super::{Door, Entry, pubsub};
 const UNSEEN: &str = "ERR a key could not be watched";
 const TOO_LARGE: &str = "BUSY the replies to the transaction are too large, nothing was done with this command";
 
-/// What a command is that came in: what [`parse`](crate::protocol::resp::command::parse) makes of it.
+/// The result of [`parse`](crate::protocol::resp::command::parse).
 pub(super) type Incoming = Result<(&'static Command, Parsed), ParseError>;
 
-/// Takes a command into the open transaction and says so, or gives it back if it is one to be executed at once.
+/// Queues a command in the open transaction and replies, or returns the command if it must run immediately.
 pub(super) fn queue(
     door: &Door,
     entry: &Entry,
@@ -45,7 +45,7 @@ pub(super) fn queue(
             None => return Some(parsed),
         },
     };
-    // Small transactions go on whatever others hold.
+    // Small transactions are exempt from the shared budget.
     let has_room = transaction.held_bytes() <= Share::FREE_BYTES || !door.budget.is_used_up();
     let mut session = entry.session.borrow_mut();
     session.note(queued.command.name, door.now());
@@ -75,7 +75,7 @@ pub(super) fn refused(entry: &Entry, error: &ParseError) {
     }
 }
 
-/// Does what a command about the transaction asks. False if the connection is to end.
+/// Executes a transaction command. Returns false if the connection must close.
 pub(super) async fn execute(
     door: &Rc<Door>,
     entry: &Entry,
@@ -94,7 +94,7 @@ pub(super) async fn execute(
     open
 }
 
-/// Does it, or says why not.
+/// Dispatches a transaction command. On failure, returns the error reply.
 async fn obey(
     door: &Rc<Door>,
     entry: &Entry,
@@ -126,7 +126,7 @@ async fn obey(
     Ok(true)
 }
 
-/// Remembers what these keys hold. If that can't be found out, none is watched, and the error says so.
+/// Records the current versions of `keys`. If any read fails, replies with an error and watches none of them.
 async fn watch(door: &Rc<Door>, entry: &Entry, keys: Vec<Bytes>, out: &mut ReplyBuf) {
     let looks = keys.iter().map(|key| Op::new(key.clone(), Act::Look)).collect();
     let replies = look(door, entry, looks).await;
@@ -142,14 +142,14 @@ async fn watch(door: &Rc<Door>, entry: &Entry, keys: Vec<Bytes>, out: &mut Reply
     out.reply(ReplyRef::Ok);
 }
 
-/// Takes what was seen out of a bulk reply.
+/// Parses the watched version from bulk reply `n`.
 fn seen(replies: &ReplyBuf, n: usize) -> Option<Seen> {
     let reply = replies.slices(n..n + 1).collect::<Vec<_>>().concat();
     let (_, text) = reply.strip_suffix(b"\r\n")?.split_at_checked(reply.iter().position(|byte| *byte == b'\n')? + 1)?;
     Seen::from_text(text)
 }
 
-/// Executes operations on watched keys, each by itself.
+/// Executes independent operations on watched keys.
 async fn look(door: &Rc<Door>, entry: &Entry, ops: Vec<Op>) -> ReplyBuf {
     let mut replies = ReplyBuf::new(entry.session.borrow().wire());
     let bytes = ops.iter().map(|op| op.key.len()).sum();
@@ -158,11 +158,11 @@ async fn look(door: &Rc<Door>, entry: &Entry, ops: Vec<Op>) -> ReplyBuf {
     replies
 }
 
-/// What comparisons say together.
+/// The combined result of checking watched keys.
 enum Verdict {
     Unchanged,
     Changed,
-    /// This one could not be made.
+    /// The check at this index returned an error.
     Unsure(usize),
 }
 
@@ -175,7 +175,7 @@ fn verdict(replies: &ReplyBuf, count: usize) -> Verdict {
     }
 }
 
-/// `EXEC`. False if the connection is to end.
+/// Executes `EXEC`. Returns false if the connection must close.
 async fn exec(door: &Rc<Door>, entry: &Entry, taken: Taken, out: &mut ReplyBuf) -> bool {
     let partition = taken.partition();
     if let Err(text) = taken.fits_one_go()
@@ -202,7 +202,7 @@ async fn exec(door: &Rc<Door>, entry: &Entry, taken: Taken, out: &mut ReplyBuf) 
         let done = |n| replies.is_in_doubt(n) || !matches!(replies.kind(n), Some(ReplyKind::Error | ReplyKind::Null));
         match verdict(&replies, conditions) {
             Verdict::Changed => return failed(door, out),
-            // Where something was done, each command has its own answer.
+            // Reply with a single error only if no command can have been applied.
             Verdict::Unsure(n) if !(conditions..replies.replies()).any(done) => {
                 out.append(&replies, n..n + 1);
                 return true;
@@ -220,15 +220,15 @@ async fn exec(door: &Rc<Door>, entry: &Entry, taken: Taken, out: &mut ReplyBuf) 
     open
 }
 
-/// The answer of a transaction of which a watched key has changed.
+/// Replies to a transaction that was aborted because a watched key changed.
 fn failed(door: &Door, out: &mut ReplyBuf) -> bool {
     door.count(Counter::TransactionsFailed);
     out.push_null_array();
     true
 }
 
-/// Has the router execute conditions and commands together. Also returns the commands that the connection itself answers, each with the
-/// number of the reply before which it stands.
+/// Executes the conditions and commands as one atomic batch. Also returns the connection-level commands, each with the
+/// index of the reply that it precedes.
 async fn in_one_go(
     door: &Rc<Door>,
     entry: &Entry,
@@ -251,7 +251,8 @@ async fn in_one_go(
     (replies, between)
 }
 
-/// Puts the router's replies from `first` on and those of the connection together. Also returns where among the answers the first stands.
+/// Merges the router's replies, starting at `first`, with those of connection-level commands. Returns whether the
+/// connection stays open and the index of the first reply in `answers`.
 async fn interleave(
     door: &Rc<Door>,
     entry: &Entry,
@@ -273,7 +274,7 @@ async fn interleave(
     (open, 0)
 }
 
-/// Executes commands one after another, those between two that the connection answers as a pipeline. False if the connection is to end.
+/// Executes commands in order, pipelining consecutive router requests. Returns false if the connection must close.
 async fn in_order(door: &Rc<Door>, entry: &Entry, taken: Taken, answers: &mut ReplyBuf) -> bool {
     let mut open = true;
     let mut run = Run::default();
@@ -306,7 +307,7 @@ async fn flush(door: &Rc<Door>, entry: &Entry, run: &mut Run, answers: &mut Repl
     }
 }
 
-/// In a transaction nothing waits, as in Redis: `WAIT` tells what is so.
+/// Makes `WAIT` return the current count without blocking, as it does in a Redis transaction.
 fn unhurried(request: Request) -> Request {
     match request {
         Request::Cluster(ClusterOp::Wait { replicas, .. }) => {
@@ -316,12 +317,12 @@ fn unhurried(request: Request) -> Request {
     }
 }
 
-/// Answers a command that the router has no part in. False if the connection is to end.
+/// Executes a queued connection-level command. Returns false if the connection must close.
 async fn answer(door: &Rc<Door>, entry: &Entry, queued: Queued, answers: &mut ReplyBuf) -> bool {
     match queued.parsed {
         Ok(Parsed::Session(asked)) => return execute::session(door, entry, queued.command, asked, answers).await,
         Ok(Parsed::PubSub(asked)) => pubsub::execute(door, entry, queued.command, asked, answers).await,
-        // Nothing is watched any more.
+        // A queued `UNWATCH` has no effect: `EXEC` has already cleared the watched keys.
         Ok(Parsed::Transaction(_)) => answers.reply(ReplyRef::Ok),
         Ok(Parsed::Request(_)) => unreachable!("the router answers these"),
         Err(error) => {
