@@ -1,5 +1,5 @@
-//! What concerns all keys: asks every partition's coordinator, here or elsewhere, and adds the answers up. A coordinator that can't be reached
-//! is replaced by the next replica. Never changes a single key. Tested below and by the client tests.
+//! Cluster-wide commands such as `SCAN`, `DBSIZE` and `FLUSHALL`. Queries each partition's coordinator and combines the
+//! results, failing over to the next replica if a coordinator is unreachable.
 
 mod replicas;
 
@@ -31,23 +31,24 @@ use super::{Desk, Terms};
 
 const ATTEMPTS_MAX: u32 = 8;
 const PAUSE: Duration = Duration::from_millis(20);
-/// A flush that begins later on than this after it was asked for does nothing: who asked has been told that nobody knows, and may have written since.
-/// Clocks may differ by the first part.
+/// A flush that cannot start within this time is dropped, because the client may have received `applied: unknown` and
+/// written new data. Includes the allowed clock skew.
 const FLUSH_BEGINS_WITHIN: Duration = CLOCK_AHEAD_MAX.saturating_add(Duration::from_millis(200));
-/// Bits of a cursor below the partition number; a store's positions fit.
+/// The low bits of a cursor, which hold the position within a partition.
 const POSITION_BITS: u32 = 48;
-/// A `SCAN` of which few keys match looks on for so long, and then gives what it has found.
+/// Time after which a `SCAN` with few matches returns its results so far.
 const SCAN_MAX: Duration = Duration::from_millis(100);
-/// The longest `WAIT` waits. In Redis 0 waits for ever; here a connection that waits for ever would keep its permit for ever.
+/// Maximum duration of `WAIT`. Unlike in Redis, a timeout of 0 is also capped, because the command holds an admission
+/// permit.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// Keys one `SCAN` returns at the most, about.
+/// Approximate maximum number of keys returned by one `SCAN`.
 const SCAN_COUNT_MAX: usize = 100_000;
 
 const READ_UNREACHABLE: &str = "NOQUORUM some keys have no replica that could be reached, applied: no";
 const FLUSH_UNREACHABLE: &str = "NOQUORUM some keys have no replica that could be reached, applied: unknown";
 const FLUSH_SHORT: &str = "NOQUORUM too few replicas took the flush, applied: unknown";
 
-/// A question all coordinators understand.
+/// A request sent to each coordinator.
 #[derive(Clone, Debug)]
 enum Question {
     Count,
@@ -59,7 +60,7 @@ enum Question {
 }
 
 impl Question {
-    /// As it is put about some of the partitions: only the page of the first of all starts in the middle.
+    /// Adapts the request to a subset of partitions. Only the first partition of a scan starts at the cursor position.
     fn about(&self, group: &PartitionSet, first: Option<Partition>) -> Self {
         match self {
             Self::Scan { count, pattern, .. } if group.iter().next() != first => {
@@ -70,14 +71,14 @@ impl Question {
     }
 }
 
-/// What one coordinator answers.
+/// One coordinator's result.
 #[derive(Debug)]
 enum Found {
     Count(u64),
     Keys(Vec<Bytes>),
     Pages(Vec<ScannedPage>),
     Flushed,
-    /// Flushed by the coordinator and on its way to the others, of which too few have said in time that they have it.
+    /// The flush may have been applied, but too few replicas acknowledged it in time.
     Short,
 }
 
@@ -87,7 +88,7 @@ impl Found {
     }
 }
 
-/// Some coordinator could not be reached, nor any that would stand in for it.
+/// A partition has no reachable coordinator.
 #[derive(Debug)]
 struct Unreachable;
 
@@ -177,13 +178,13 @@ fn page(cursor: u64, keys: &[Bytes], out: &mut ReplyBuf) {
     out.close(ReplyKind::Value);
 }
 
-/// The cursor of a walk that goes on with this key. Walks return keys in the order of their cursors.
+/// Returns the cursor that resumes a scan at `key`. Scans return keys in cursor order.
 pub fn cursor_at(key: &[u8]) -> u64 {
     (u64::from(Partition::of(key).0) << POSITION_BITS) | position(key)
 }
 
-/// Walks on from `cursor` (0 starts) until about `count` keys, or enough bytes of them, are found, or `SCAN_MAX` has passed: partition by partition, several at a time
-/// where they hold few. Coordinators tell what they have, or enough replicas.
+/// Scans from `cursor` (0 to start) until it reaches about `count` keys, the byte limit or `SCAN_MAX`. Reads a quorum
+/// of replicas if `of_replicas` is set, and only the coordinators otherwise.
 async fn scan(
     desk: &Rc<Desk>,
     (cursor, of_replicas): (u64, bool),
@@ -208,7 +209,7 @@ async fn scan(
         };
         pages.sort_by_key(|page: &ScannedPage| page.partition);
         for page in pages {
-            // An answer that would have been too long ends early; the next question begins there.
+            // A response was truncated. The next query resumes at the missing partition.
             if page.partition.0 != next {
                 break;
             }
@@ -227,13 +228,13 @@ async fn scan(
         if keys.len() >= count || bytes >= SCAN_BYTES_MAX || is_long {
             break;
         }
-        // Few keys a partition: look at more of them at a time.
+        // The partitions are sparse, so query more of them at once.
         window = window.saturating_mul(8).min(PARTITIONS);
     }
     Ok((if next < PARTITIONS { u64::from(next) << POSITION_BITS } else { 0 }, keys))
 }
 
-/// Walks over the keys of a slot where its partition is coordinated, a page of the partition at a time, while `more` wants to go on.
+/// Passes a slot's keys to `more`, one page of its partition at a time, until `more` returns false.
 async fn of_slot(
     desk: &Rc<Desk>,
     slot: Slot,
@@ -256,14 +257,14 @@ async fn of_slot(
     Ok(())
 }
 
-/// Up to `count` keys of a slot, fewer where that many would be much.
+/// Returns up to `count` keys of a slot, subject to the scan size limits.
 async fn keys_of_slot(desk: &Rc<Desk>, slot: Slot, count: u64, terms: Terms) -> Result<Vec<Bytes>, Unreachable> {
     let count = usize::try_from(count).unwrap_or(usize::MAX).min(SCAN_COUNT_MAX);
     let (mut keys, mut bytes) = (Vec::new(), 0);
     of_slot(desk, slot, terms, |found| {
         for key in found.take(count - keys.len()) {
             bytes += key.len();
-            // A copy: one key must not keep the page it came in.
+            // Copy the key, so that it does not keep the whole page in memory.
             keys.push(Bytes::copy_from_slice(key));
         }
         keys.len() < count && bytes < SCAN_BYTES_MAX
@@ -272,14 +273,14 @@ async fn keys_of_slot(desk: &Rc<Desk>, slot: Slot, count: u64, terms: Terms) -> 
     Ok(keys)
 }
 
-/// A key, each with about the same chance: first how many there are where, then one of those. `None` when there is none.
+/// Returns an approximately uniform random key, or `None` if there are no keys. Coordinators are weighted by key count.
 async fn random_key(desk: &Rc<Desk>, terms: Terms) -> Result<Option<Bytes>, Unreachable> {
     let id = desk.request_id();
     let draw = xxhash_rust::xxh3::xxh3_64_with_seed(&id.sequence.to_le_bytes(), id.router);
     let counted = by_coordinator(desk, PartitionSet::FULL, &Question::Count, terms).await?;
     let counts: Vec<u64> = counted.iter().map(|(_, found)| if let Found::Count(n) = found { *n } else { 0 }).collect();
     let Some((drawn, _)) = counted.get(weighted(&counts, draw)) else { return Ok(None) };
-    // If all those have expired meanwhile, any other will do.
+    // Fall back to all partitions if the chosen coordinator's keys have expired.
     for partitions in [*drawn, PartitionSet::FULL] {
         let keys = keys_of(among(desk, partitions, &Question::RandomKey(remix(draw)), terms).await?);
         if !keys.is_empty() {
@@ -304,7 +305,7 @@ async fn among(
     Ok(found.into_iter().map(|(_, found)| found).collect())
 }
 
-/// Asks the coordinators of `partitions`, and tells which of them each answers for.
+/// Queries the coordinators of `partitions`. Returns each result with the partitions that it covers.
 async fn by_coordinator(
     desk: &Rc<Desk>,
     mut partitions: PartitionSet,
@@ -401,7 +402,7 @@ async fn there(
             found_in(&payload)
         }
         Err(error) => {
-            // A full link is no reason to move keys to a second coordinator.
+            // Congestion does not justify failing over to a second coordinator.
             if error != LinkError::Busy {
                 desk.avoid(peer);
             }
@@ -410,12 +411,13 @@ async fn there(
     }
 }
 
-/// What is known of a question whose answer was lost. A flush may have been done, and to ask another for it would take what was written since.
+/// Returns the result to assume after a link error, or `None` to retry. A flush that may have been applied is not
+/// retried, because that would delete later writes.
 fn unanswered(question: &Question, error: &LinkError) -> Option<Found> {
     (matches!(question, Question::Flush) && matches!(error, LinkError::Broken { .. })).then_some(Found::Short)
 }
 
-/// What a peer's answer says; `None` when it answered nothing, and somebody else has to be asked.
+/// Decodes a peer's response. Returns `None` if the request must be retried.
 fn found_in(payload: &Bytes) -> Option<Found> {
     let own = |keys: Vec<Key<'_>>| keys.into_iter().map(|key| payload.slice_ref(key.0)).collect();
     let Ok(Native::Answer { answer, .. }) = frame::decode(payload) else { return None };
@@ -431,7 +433,7 @@ fn found_in(payload: &Bytes) -> Option<Found> {
             Some(Found::Pages(pages.into_iter().map(page).collect()))
         }
         Answer::Done => Some(Found::Flushed),
-        // Done there all the same: to ask again would flush what was written since.
+        // The coordinator may have applied the flush, so a retry could delete later writes.
         Answer::Failed(error) if error.starts_with("NOQUORUM") => Some(Found::Short),
         _ => None,
     }
@@ -443,7 +445,7 @@ mod tests {
     use crate::base::reply::STOPPING;
 
     #[test]
-    fn a_flush_short_of_its_level_is_an_answer_and_a_stopping_node_gives_none() {
+    fn flush_is_retried_only_if_not_applied() {
         let heard = |answer| found_in(&frame::to_bytes(&Native::Answer { id: 1, answer }).slice(frame::LENGTH_BYTES..));
         assert!(matches!(heard(Answer::Done), Some(Found::Flushed)));
         assert!(matches!(heard(Answer::Failed("NOQUORUM too few, applied: unknown")), Some(Found::Short)));

@@ -1,6 +1,8 @@
-//! Executes operations this node coordinates, at any level. At level one that is one message to the store. Above it: survey what an
-//! operation depends on, execute, and wait until enough replicas have the outcome. What is enough stands in `cluster::tally`; why two
-//! coordinators do not undo each other's work, in `storage::lease`. Never decides who coordinates. Exercised by the simulation.
+//! Executes the operations that this node coordinates.
+//!
+//! At `one`, this takes a single message to the store. At `quorum` or `all`, the coordinator performs a quorum read if
+//! needed, executes the operations and waits for acknowledgements. See `cluster::tally` for the quorum rules and
+//! `storage::lease` for conflicts between coordinators.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -26,12 +28,12 @@ use super::super::store::{Execute, Executed, Grounds, Restamp};
 use super::survey::{self, Found, Inquiry, Obstacle};
 use super::{Desk, LATE, NO_QUORUM_BEFORE, Ops, STOPPING, Terms, errors, forward, spot};
 
-/// Rounds of proposing a write again before the client is told that the outcome is unknown.
+/// Maximum proposals of a write before its outcome is reported as unknown.
 const PROPOSALS_MAX: usize = 3;
-/// First and longest wait before another look at replicas; each is twice the one before.
+/// Initial and maximum delay between quorum read attempts. The delay doubles each time.
 const PAUSE: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(40)];
-/// For so long replicas that do not answer, and are not known to be down, are asked again: a link that died without a word is found lost,
-/// closed and replaced within this time, or its peer is found dead.
+/// How long to retry unresponsive replicas that are not marked down. This is enough to detect and replace a silently
+/// failed link, or to mark the peer down.
 const UNHEARD_MAX: Duration = LINK_STALL_MAX
     .saturating_add(WATCH_EVERY)
     .saturating_add(LINK_RETRY_AFTER)
@@ -80,12 +82,12 @@ async fn on_shard(desk: &Rc<Desk>, view: &Arc<View>, shard: usize, ops: Ops, ter
             Err(_) => errors(terms.wire, count, STOPPING),
         };
     }
-    // Apart, lest all that needs no survey be as large.
+    // Box the large quorum future to keep this one small.
     Box::pin(above_one(desk, shard, ops, terms)).await
 }
 
 async fn above_one(desk: &Rc<Desk>, shard: usize, ops: Ops, terms: Terms) -> ReplyBuf {
-    // So few at a time that their leases do not drive each other out, and that an outbox takes them.
+    // Limit the chunk size, so that the leases do not evict each other and the writes fit in an outbox.
     let lengths = forward::call_lengths(&ops.ops);
     if ops.together || lengths.len() == 1 {
         return surveyed(desk, shard, &ops, terms).await;
@@ -108,7 +110,7 @@ async fn surveyed(desk: &Rc<Desk>, shard: usize, ops: &Ops, terms: Terms) -> Rep
     }
 }
 
-/// Whoever sent them asks again, while there is time.
+/// Rejects operations that missed their start deadline. The sender retries if time remains.
 fn late(desk: &Desk, count: usize, terms: Terms) -> ReplyBuf {
     desk.count(Counter::OpsLate, count as u64);
     errors(terms.wire, count, LATE)
@@ -127,7 +129,7 @@ fn execute(ops: Ops, terms: Terms, grounds: Option<Grounds>) -> Execute {
     }
 }
 
-/// How long one request goes on looking.
+/// The retry delay and deadlines of one request.
 struct Patience {
     pause: Duration,
     unheard_until: Instant,
@@ -140,7 +142,7 @@ impl Patience {
         Self { pause: PAUSE[0], unheard_until, deadline }
     }
 
-    /// Waits before another look. False if the obstacle is there to stay, or its time is over.
+    /// Sleeps before the next attempt. Returns false if the error is permanent or no time remains.
     async fn outlasts(&mut self, desk: &Desk, obstacle: &Obstacle) -> bool {
         let until = match obstacle {
             Obstacle::Passing(_) => self.deadline,
@@ -157,7 +159,7 @@ impl Patience {
     }
 }
 
-/// What a client is told of an obstacle that stayed.
+/// Counts a final quorum read failure and returns its error reply.
 fn refusal(desk: &Desk, obstacle: &Obstacle) -> &'static str {
     let (counter, refusal) = match obstacle {
         Obstacle::Passing(_) => (Counter::Timeout, TIMEOUT_BEFORE),
@@ -170,7 +172,8 @@ fn refusal(desk: &Desk, obstacle: &Obstacle) -> &'static str {
     refusal
 }
 
-/// Surveys and executes, again and again while another coordinator has a key or views differ. After an error nothing was done.
+/// Performs the quorum read and executes the operations, retrying on lease conflicts and view mismatches. On error,
+/// nothing was applied.
 async fn carefully(desk: &Rc<Desk>, shard: usize, ops: &Ops, terms: Terms) -> Result<(Executed, Found), &'static str> {
     if is_behind_sender(desk, ops) {
         desk.clock.doubt();
@@ -178,19 +181,19 @@ async fn carefully(desk: &Rc<Desk>, shard: usize, ops: &Ops, terms: Terms) -> Re
         return Err(LATE);
     }
     let mut above = if ops.retry { above_first_attempt(desk, ops) } else { Version::ZERO };
-    // Blind writes are tried without a survey first.
+    // Blind writes skip the quorum read on the first attempt.
     let mut all = false;
     let mut patience = Patience::new(desk, terms.deadline);
     loop {
-        // What differed may have been settled meanwhile.
+        // Reload the view, since a mismatch may have been resolved.
         let view = desk.view.load_full();
         if ops.ops.iter().any(|op| !view.serves(Partition::of(&op.key))) || yields_for_disk(&view, ops) {
-            // Others coordinate it by now, and may have deleted what is still here.
+            // Another node now coordinates the key, and the local copy may be stale.
             desk.count(Counter::OpsLate, ops.ops.len() as u64);
             return Err(LATE);
         }
         let begun = desk.clock.monotonic();
-        // After that moment the sender may have gone to another coordinator.
+        // After the start deadline, the sender may have failed over to another coordinator.
         let retry = ops.retry || terms.start_by.is_some_and(|start_by| start_by <= begun);
         all |= retry;
         let inquiries = inquiries(desk, &view, ops, (terms.level, all, retry))?;
@@ -202,7 +205,8 @@ async fn carefully(desk: &Rc<Desk>, shard: usize, ops: &Ops, terms: Terms) -> Re
                 if !patience.outlasts(desk, &obstacle).await {
                     return Err(refusal(desk, &obstacle));
                 }
-                // Asked again, this is a first attempt still; begun from now on, it would be one of two that nobody can tell apart.
+                // Let the sender resend this as a first attempt. Starting now could create two indistinguishable
+                // attempts.
                 if !ops.retry && terms.start_by.is_some_and(|start_by| start_by <= desk.clock.monotonic()) {
                     desk.count(Counter::OpsLate, ops.ops.len() as u64);
                     return Err(LATE);
@@ -212,7 +216,7 @@ async fn carefully(desk: &Rc<Desk>, shard: usize, ops: &Ops, terms: Terms) -> Re
             }
             Err(_) => return Err(refusal(desk, &Obstacle::Passing(above))),
         };
-        // What was surveyed holds for a while.
+        // A quorum read is valid only for a limited time.
         let fresh = surveyed.then(|| begun + SURVEY_FRESH_MAX);
         let terms =
             Terms { start_by: if all { fresh } else { terms.start_by.into_iter().chain(fresh).min() }, ..terms };
@@ -237,16 +241,19 @@ fn is_behind_sender(desk: &Desk, ops: &Ops) -> bool {
     ops.requests.iter().any(Option::is_some) && ops.begun_ms > desk.clock.unix_ms() + CLOCK_AHEAD_MAX.as_millis() as u64
 }
 
-/// Above whatever an earlier attempt at a blind write may have been stamped, which no survey need have seen: found later, it must lose to
-/// what was acknowledged after this one. A retry is sent once the first may not be begun any more, so that was stamped before now, by a
-/// clock ahead of this one and by stamps ahead of that clock. Other operations are promised their keys, which bounds their stamps.
+/// Returns an upper bound on the version of an earlier attempt at a blind write.
+///
+/// A quorum read may miss that attempt. If it surfaces later, it must lose to writes acknowledged after this retry. A
+/// retry is sent only after the first attempt's start deadline, so that version was assigned in the past. The bound
+/// allows for skew twice: the other clock may be ahead of this one, and its versions ahead of that clock. For other
+/// operations, leases bound the version.
 fn above_first_attempt(desk: &Desk, ops: &Ops) -> Version {
     let blind = ops.ops.iter().any(|op| op.act.writes() && !op.act.reads());
     let latest_ms = desk.clock.unix_ms().saturating_add(2 * CLOCK_AHEAD_MAX.as_millis() as u64);
     if blind { Version::earliest_at(latest_ms) } else { Version::ZERO }
 }
 
-/// What has to be known before these operations are executed. An error means that their level can't be met.
+/// Returns the keys that need a quorum read before execution. Fails if the consistency level cannot be met.
 fn inquiries(
     desk: &Desk,
     view: &View,
@@ -257,7 +264,8 @@ fn inquiries(
     let rests_on_reads = ops.rests_on_reads();
     for (n, op) in ops.ops.iter().enumerate() {
         let route = view.route(Partition::of(&op.key));
-        // Only a holder's word counts. A node that has heard of no cluster knows none; one that was forgotten or away is asked only because no holder lives.
+        // The coordinator must hold the complete partition. A node that has not joined, was forgotten or is stale does
+        // not, and receives requests only when it knows no live holder.
         let holds = route.holders.contains(&view.me);
         if !holds || op.act.writes() && !reachable(view, route.required(level)) {
             desk.count(Counter::NoQuorum, 1);
@@ -290,7 +298,7 @@ fn grounds(view: &View, ops: &Ops, found: &Found, all: bool) -> Grounds {
     }
 }
 
-/// Waits for the acknowledgements, confirms what was read, and puts errors where that did not succeed.
+/// Confirms reads and waits for write acknowledgements. Replaces the replies of failed operations with errors.
 async fn acknowledged(
     desk: &Rc<Desk>,
     shard: usize,
@@ -327,7 +335,8 @@ async fn acknowledged(
     if failed.is_empty() { replies } else { with_errors(desk, replies, &failed, terms) }
 }
 
-/// What an operation read may be newer than what was surveyed: written here, and not yet held by enough others. Then they are asked again.
+/// Returns true once enough replicas have every version that was read. An operation may have seen a local write newer
+/// than the quorum read, in which case the read is repeated.
 async fn confirmed(
     desk: &Rc<Desk>,
     shard: usize,
@@ -359,8 +368,8 @@ async fn confirmed(
     tokio::time::timeout_at(terms.deadline, look).await.unwrap_or(false)
 }
 
-/// Proposes writes again that were stamped too low, or counted by a route that has changed: under a lease, and only those that are still
-/// the newest there is. What another has come to stand upon, or to overrule, is not ours to lift.
+/// Proposes writes again, under a lease, if their version was too low or their route changed. Only writes that are
+/// still the newest qualify: raising the version of a superseded write would undo its successor.
 async fn propose_again(
     desk: &Rc<Desk>,
     shard: usize,

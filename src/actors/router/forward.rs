@@ -1,5 +1,5 @@
-//! Sends each operation to its coordinator, here or one hop away, and on to the next replica when that one can't be reached. A repeated
-//! operation keeps its request id, so that it counts once. Never executes anything. How a group is parted into calls is tested below.
+//! Sends each operation to its local or remote coordinator, and fails over to the next replica if that one is
+//! unreachable. A retry keeps its request ID, so that the operation is applied only once.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -25,46 +25,47 @@ use crate::protocol::resp::encode::ReplyBuf;
 use super::super::replication::{CallPeer, LinkError, Mistimed};
 use super::{Desk, LATE, Ops, Terms, coordinate, errors};
 
-/// Rounds of finding somebody else, each a little later than the one before. Together with the waits between them they outlast the
-/// failure of one replica and a change of the ring.
+/// Maximum routing attempts. With their increasing delays, they outlast a replica failure and a ring change.
 const ATTEMPTS_MAX: u32 = 12;
-/// Wait before a member is asked again that was asked before.
+/// The retry delay, multiplied by the attempt number.
 const PAUSE: Duration = Duration::from_millis(15);
 
 /// Bytes of one call, unless a single operation is larger.
 const CALL_BYTES_TARGET: usize = 16 * 1024 * 1024;
-/// Operations of one call. It bounds an answer of small values; what larger ones come to only the answering side knows.
+/// Maximum operations per call. This bounds the response for small values; only the receiver can bound it for large
+/// ones.
 const CALL_OPS_MAX: usize = 4 * BATCH_OPS_MAX;
-/// Room for the operations of a group, which may need more.
+/// Initial capacity of a group of operations.
 const GROUP_OPS_USUAL: usize = 16;
-/// Bytes of operations that can't be parted: what a frame takes, with room for its head.
+/// Maximum size of an atomic batch: one frame, less space for its header.
 const TOGETHER_BYTES_MAX: usize = FRAME_BYTES_MAX - 4 * 1024;
 const TOO_LARGE_TOGETHER: &str =
     "ERR the keys and values together exceed what one member can be asked to do at once, nothing was done";
 
-/// First words of replies that say nothing was done, for reasons of the moment or of the member.
+/// Prefixes of errors caused by a transient or node-specific condition.
 const REFUSALS: [&str; 6] = ["-NOQUORUM", "-TIMEOUT", "-BUSY", "-SHUTDOWN", "-OOM", "-MISCONF"];
 const IN_DOUBT: &str = "NOQUORUM the link broke, and too few replicas answered a second attempt, applied: unknown";
 
-/// What a group of operations met with.
+/// The outcome of one attempt for a group of operations.
 enum Met {
     /// Replies, one per operation.
     Replies(ReplyBuf),
-    /// Nothing was done: ask somebody else.
+    /// Nothing was applied. Try another replica.
     Elsewhere,
-    /// Something may have been done, or begun with until then, and there is no answer: ask somebody else, with the same ids.
+    /// No response arrived. The operations may have been applied, or may still start before `until`. Retry on another
+    /// replica with the same request IDs.
     Unknown { until: Instant },
 }
 
-/// Executes all operations. One reply each.
+/// Executes the operations and returns one reply for each.
 pub(super) async fn execute(desk: &Rc<Desk>, mut ops: Ops, terms: Terms) -> ReplyBuf {
     let total = ops.ops.len();
     let together = ops.together;
-    // What is passed on for a client was begun, and perhaps done, before it came here; that it may have been, the client knows.
+    // A relayed request may have been attempted elsewhere. The client tracks that uncertainty itself.
     let passed_on_retry = ops.retry;
     let begun_ms = if terms.start_by.is_some() { ops.begun_ms } else { desk.clock.unix_ms() };
     ops.begun_ms = begun_ms;
-    // Where the operations still to be done stand in the whole, and whether they may have been done.
+    // The original index of each pending operation, and whether it may already have been applied.
     let mut places: Vec<usize> = (0..total).collect();
     let mut unknown = vec![false; total];
     let mut done: Vec<(ReplyBuf, Vec<usize>)> = Vec::new();
@@ -81,7 +82,8 @@ pub(super) async fn execute(desk: &Rc<Desk>, mut ops: Ops, terms: Terms) -> Repl
         for (met, mut group, mut group_places) in results.into_iter().flatten() {
             match met {
                 Met::Replies(replies) => {
-                    // Who was late is asked again: nothing was done, and load is no reason to ask somebody else.
+                    // Retry late operations on the same coordinator: they were not applied, and load does not justify a
+                    // failover.
                     let late = if is_last { Vec::new() } else { late_ones(&replies) };
                     let doubtful = |n: usize| unknown.get(group_places[n]).is_some_and(|unknown| *unknown);
                     let replies = with_doubt(replies, doubtful, terms);
@@ -114,7 +116,8 @@ pub(super) async fn execute(desk: &Rc<Desk>, mut ops: Ops, terms: Terms) -> Repl
             tokio::time::sleep(PAUSE * attempt).await;
         }
         if ops.retry && terms.level != Level::One {
-            // A link may break before the moment after which the other side must not begin. From then on it asks who else was.
+            // The link may have broken before the first attempt's start deadline. Wait for that deadline, after which
+            // the first coordinator must check for other attempts.
             tokio::time::sleep_until(begins_until.min(terms.deadline)).await;
         }
     }
@@ -124,7 +127,7 @@ pub(super) async fn execute(desk: &Rc<Desk>, mut ops: Ops, terms: Terms) -> Repl
     in_order(done, total, terms)
 }
 
-/// Has a group executed, here or there.
+/// Executes a group on its local or remote coordinator.
 async fn ask(
     desk: &Rc<Desk>,
     view: &Arc<View>,
@@ -151,8 +154,8 @@ fn split(
     level: Level,
 ) -> Vec<(Option<PeerIx>, Ops, Vec<usize>)> {
     let mut groups: BTreeMap<(Option<PeerIx>, usize), (Ops, Vec<usize>)> = BTreeMap::new();
-    // What a transaction read can't be read again. Above level one a blind write needs an id as well: repeated, it would undo what others
-    // saw written after it.
+    // A transaction's reads cannot be repeated. At `quorum` or `all`, a blind write needs an ID too, because repeating
+    // it could overwrite a later write that clients have seen.
     let all_writes = level != Level::One || ops.rests_on_reads();
     let (total, mut requests) = (ops.ops.len(), ops.requests.into_iter());
     for (op, place) in ops.ops.into_iter().zip(places) {
@@ -160,7 +163,7 @@ fn split(
         let to = desk.coordinator(view.route(partition));
         let here = to == Some(view.me);
         let shard = if here { desk.local.shard_of(partition) } else { 0 };
-        // Work that stays here is never repeated; it needs no id until it leaves.
+        // Local operations need no ID until they are forwarded.
         let repeats = if all_writes { !op.act.writes() } else { op.act.repeats_safely() };
         let request = requests.next().flatten().or_else(|| (!here && !repeats).then(|| desk.request_id()));
         let (group, group_places) = groups.entry((to, shard)).or_insert_with(|| {
@@ -178,8 +181,8 @@ fn split(
     groups.into_iter().map(|((to, _), (group, places))| (to, group, places)).collect()
 }
 
-/// Sends a group in calls of bounded size, one after another: the receiver works on calls at the same time, and the operations on one key
-/// must keep their order. For the same reason nothing is sent after a call that has no answer.
+/// Sends a group as sequential calls of bounded size. The receiver handles calls concurrently, so each must be answered
+/// before the next is sent to keep operations on a key in order.
 async fn in_calls(
     desk: &Desk,
     view: &View,
@@ -222,7 +225,7 @@ pub(super) fn call_lengths(ops: &[Op]) -> Vec<usize> {
     lengths
 }
 
-/// What an operation takes in a call, or a little less than this.
+/// Returns an upper bound on an operation's encoded size.
 fn op_bytes(op: &Op) -> usize {
     op.key.len() + op.value.len() + OP_BYTES_BESIDES
 }
@@ -243,7 +246,7 @@ async fn send(desk: &Desk, view: &View, peer: PeerIx, group: &Ops, terms: Terms)
     };
     desk.count(Counter::OpsForwarded, group.ops.len() as u64);
     let sent = desk.clock.monotonic();
-    // Whoever waits for what is passed on may ask somebody else from then on.
+    // Preserve a relayed request's start deadline, after which its sender may try another node.
     let wait = |start_by: Instant| start_by.saturating_duration_since(desk.clock.monotonic());
     let begun_before = terms.start_by.map(|start_by| desk.clock.uptime() + wait(start_by));
     let call = CallPeer { peer, call: Call::forward(&forward).begun_before(begun_before) };
@@ -254,7 +257,7 @@ async fn send(desk: &Desk, view: &View, peer: PeerIx, group: &Ops, terms: Terms)
             let is_late = matches!(&met, Met::Replies(replies) if !late_ones(replies).is_empty());
             let had_time = terms.start_by.is_none() && desk.clock.monotonic() < sent + CALL_BEGINS_MAX;
             if is_late && had_time && terms.level == Level::One {
-                // It had come in time: by when it was to begin was told in the peer's time as it was reckoned here.
+                // The call arrived in time, so the estimate of the peer's clock used for its start deadline is wrong.
                 desk.replication.do_send(Mistimed(Some(peer)));
             }
             met
@@ -267,7 +270,7 @@ async fn send(desk: &Desk, view: &View, peer: PeerIx, group: &Ops, terms: Terms)
             desk.avoid(peer);
             Met::Elsewhere
         }
-        // A full link is no reason to move keys to a second coordinator.
+        // Congestion does not justify failing over to a second coordinator.
         Ok(Ok(Err(LinkError::Busy))) => {
             desk.count(Counter::Busy, group.ops.len() as u64);
             Met::Replies(errors(terms.wire, group.ops.len(), BUSY))
@@ -281,9 +284,9 @@ fn borrow(op: &Op) -> OpRef<'_> {
     OpRef { key: &op.key, act: op.act, value: &op.value }
 }
 
-/// Takes the replies out of the frame that answered.
+/// Decodes the replies from a response frame.
 fn read(desk: &Desk, view: &View, peer: PeerIx, payload: &Bytes, (wanted, terms): (usize, Terms)) -> Met {
-    // It is over, whatever it came to.
+    // The attempt has finished, but its outcome is unknown.
     let unreadable = || Met::Unknown { until: desk.clock.monotonic() };
     match frame::decode(payload) {
         Ok(Native::Forwarded { result: Ok(Replies { marks, bytes }), .. }) if marks.len() == wanted => {
@@ -300,7 +303,8 @@ fn read(desk: &Desk, view: &View, peer: PeerIx, payload: &Bytes, (wanted, terms)
             if misdirected.epoch >= view.epoch {
                 desk.pull_from(peer);
             }
-            // Who knows a newer ring tells whom to ask; of the same ring it sees others alive.
+            // A newer ring will correct the route. Otherwise the peer disagrees about liveness or is behind, so avoid
+            // it.
             if misdirected.epoch <= view.epoch {
                 desk.avoid(peer);
             }
@@ -310,7 +314,7 @@ fn read(desk: &Desk, view: &View, peer: PeerIx, payload: &Bytes, (wanted, terms)
     }
 }
 
-/// Errors for what nobody could be found for.
+/// Builds errors for operations that no coordinator answered.
 fn give_up(desk: &Desk, ops: &Ops, places: Vec<usize>, unknown: &[bool], terms: Terms) -> (ReplyBuf, Vec<usize>) {
     let mut replies = ReplyBuf::new(terms.wire);
     let late = desk.clock.monotonic() + PAUSE >= terms.deadline;
@@ -324,25 +328,25 @@ fn give_up(desk: &Desk, ops: &Ops, places: Vec<usize>, unknown: &[bool], terms: 
     (replies, places)
 }
 
-/// Whether reply `n` is the refusal of a coordinator that came too late to begin.
+/// Returns true if reply `n` reports a missed start deadline.
 fn is_late(replies: &ReplyBuf, n: usize) -> bool {
     let reply = || replies.slices(n..n + 1).next().and_then(|reply| reply.strip_prefix(b"-"));
     replies.kind(n) == Some(ReplyKind::Error) && reply().is_some_and(|reply| reply.starts_with(LATE.as_bytes()))
 }
 
-/// Which operations were late, if any were: of a transaction all or none.
+/// Marks the operations that missed their start deadline; empty if none did. A transaction is late as a whole.
 fn late_ones(replies: &ReplyBuf) -> Vec<bool> {
     let late: Vec<bool> = (0..replies.replies()).map(|n| is_late(replies, n)).collect();
     if late.contains(&true) { late } else { Vec::new() }
 }
 
-/// Keeps what belongs to operations that were late.
+/// Retains the elements that correspond to late operations.
 fn keep<T>(late: &[bool], of: &mut Vec<T>) {
     let mut late = late.iter();
     of.retain(|_| late.next() == Some(&true));
 }
 
-/// The replies to the others, each with its place.
+/// Returns the replies to operations that were not late, with their original indexes.
 fn without(late: &[bool], replies: &ReplyBuf, places: &[usize]) -> Vec<(ReplyBuf, Vec<usize>)> {
     let others = (0..replies.replies()).filter(|n| !late[*n]);
     let reply = |n: usize| {
@@ -353,7 +357,7 @@ fn without(late: &[bool], replies: &ReplyBuf, places: &[usize]) -> Vec<(ReplyBuf
     others.map(reply).collect()
 }
 
-/// A refusal says that nothing was done, which only the attempt it answers can vouch for: an earlier one may have been.
+/// Changes a rejection to `applied: unknown` if an earlier attempt may have been applied.
 fn with_doubt(replies: ReplyBuf, doubtful: impl Fn(usize) -> bool, terms: Terms) -> ReplyBuf {
     let refused = |n: usize| {
         let reply = replies.slices(n..n + 1).next().unwrap_or_default();
@@ -434,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn an_operation_takes_no_more_than_is_reckoned() {
+    fn op_bytes_is_an_upper_bound() {
         let at = Deadline::At(i64::MIN);
         let until =
             Act::Set { expiry: Expiry::Until(at), when: When::Present, answer: SetAnswer::Old, flags: u32::MAX };
@@ -452,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_late_is_done_again_and_the_others_keep_their_replies() {
+    fn only_late_operations_are_retried() {
         let replies = |of: &[ReplyRef<'_>]| {
             let mut replies = ReplyBuf::new(Wire::Resp2);
             of.iter().for_each(|reply| replies.reply(reply.clone()));
@@ -468,7 +472,10 @@ mod tests {
         keep(&which, &mut places);
         assert_eq!(places, [5]);
         let value = format!("-{LATE}");
-        assert!(late_ones(&replies(&[ReplyRef::Bulk(value.as_bytes())])).is_empty(), "a value may read so");
+        assert!(
+            late_ones(&replies(&[ReplyRef::Bulk(value.as_bytes())])).is_empty(),
+            "a value is not mistaken for an error"
+        );
     }
 
     proptest! {

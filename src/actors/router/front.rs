@@ -1,5 +1,5 @@
-//! What connections see of the router of their arbiter. A batch that stores of this node can answer by themselves, which is the common case, goes to them from here: one message
-//! instead of two. All else is the router's, and goes on when its client hangs up. Never decides who coordinates a key: the view does. Exercised by the simulation and the client tests.
+//! A connection's handle to its router. In the common case, a batch needs only local stores and goes directly to them,
+//! which saves a message. Other batches go to the router actor and complete even if the client disconnects.
 
 use std::rc::Rc;
 
@@ -25,17 +25,17 @@ use super::{Batch, Desk, Ops, PeerBatch, Router, STOPPING, Terms, coordinate, er
 /// The local shard of each request of a batch.
 type Shards = SmallVec<[u16; 32]>;
 
-/// A router, for connections of its arbiter.
+/// A handle to the router on the same arbiter.
 pub struct Front {
     desk: Rc<Desk>,
     router: Addr<Router>,
 }
 
 impl Front {
-    /// Has a batch answered, each request in order.
+    /// Executes a batch and returns its replies in order.
     ///
     /// # Errors
-    /// The node is stopping.
+    /// Fails if the node is stopping.
     pub async fn answer(&self, batch: Batch) -> Result<ReplyBuf, MailboxError> {
         match self.shards(&batch) {
             Some(shards) => self.by_stores(batch, shards).await,
@@ -43,10 +43,11 @@ impl Front {
         }
     }
 
-    /// Executes operations that another node sends here because this one serves their keys. To be run to its end.
+    /// Executes operations forwarded to this node. The future must be polled to completion.
     ///
     /// # Errors
-    /// It does not, or stands back; nothing was done.
+    /// Returns [`Misdirected`] if this node does not currently coordinate the keys and may not relay them. Nothing is
+    /// applied.
     pub async fn coordinate(&self, batch: PeerBatch) -> Result<ReplyBuf, Misdirected> {
         let desk = &self.desk;
         let view = desk.view.load_full();
@@ -79,7 +80,8 @@ impl Front {
         partitions.iter().any(|partition| view.standby.yields(view.me, view.route(partition)))
     }
 
-    /// Where each request goes, if all are about one key each, this node coordinates them, and nobody else's word is needed.
+    /// Returns each request's shard if the fast path applies: all requests are single-key, are coordinated locally and
+    /// need no other replica.
     fn shards(&self, batch: &Batch) -> Option<Shards> {
         let desk = &self.desk;
         let view = desk.view.load();
@@ -97,7 +99,8 @@ impl Front {
         ours.then(|| u16::try_from(self.desk.local.shard_of(partition)).expect("fewer shards than partitions"))
     }
 
-    /// Everything is on its way to the stores when this first waits: it is done even if nobody waits for it any more.
+    /// Executes a batch on the local stores. All operations are sent before the first await, so they complete even if
+    /// the future is dropped.
     async fn by_stores(&self, batch: Batch, shards: Shards) -> Result<ReplyBuf, MailboxError> {
         let Batch { requests, together, wire, deadline, .. } = batch;
         let desk = &self.desk;
@@ -117,7 +120,7 @@ impl Front {
                 start_by: None,
                 grounds: None,
             };
-            // What is in flight is bounded at the door. A store that is gone drops `to`, which tells us.
+            // Admission control bounds these messages. A stopped store drops `to`, which fails the receiver.
             desk.local.stores[shard].do_send(Answer { batch, to });
             replies
         };
@@ -150,7 +153,7 @@ impl Front {
     }
 }
 
-/// Asks for the connections of this router's arbiter.
+/// Starts the connections actor on this router's arbiter.
 #[derive(Message)]
 #[rtype(result = "Addr<Connections>")]
 pub struct Open(pub Handles);

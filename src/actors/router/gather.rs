@@ -1,5 +1,4 @@
-//! Takes a batch apart into operations and puts their replies together again, in order. Decides nothing about replicas.
-//! Tested below and by the client tests.
+//! Splits a batch of requests into single-key operations and assembles their replies in order.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -18,12 +17,12 @@ use super::{Desk, Ops, Terms, cluster_wide, errors, forward, lcs, several};
 const TOO_LARGE: &str = "BUSY the replies to one batch are too large, ask for fewer keys at a time, nothing was done";
 const TOO_LATE: &str = "TIMEOUT what came before it in the batch took too long, applied: no";
 
-/// Bytes of replies that are made or moved in one go; then others have their turn.
+/// Reply bytes produced or copied before yielding to other tasks.
 const TURN_BYTES: usize = 4 * 1024 * 1024;
-/// Fewest operations executed at a time: a large value is shared, not copied, and takes no time.
+/// Minimum operations per chunk. Large values are shared rather than copied, so they are cheap.
 const TURN_OPS_MIN: usize = 16;
 
-/// Answers every request, in order; a transaction has them executed in one go.
+/// Executes the requests in order, as an atomic batch if they form a transaction.
 pub(super) async fn answer(desk: Rc<Desk>, requests: Vec<Request>, together: bool, terms: Terms) -> ReplyBuf {
     if !together {
         return one_by_one(desk, requests, terms).await;
@@ -41,7 +40,7 @@ async fn one_by_one(desk: Rc<Desk>, requests: Vec<Request>, mut terms: Terms) ->
             run.push(request);
             continue;
         };
-        // What concerns all keys sees everything before it, and nothing after.
+        // A cluster-wide command must observe all earlier requests and no later ones.
         answer_run(&desk, std::mem::take(&mut run), terms, &mut out).await;
         if is_over(&desk, terms, &mut out) {
             continue;
@@ -50,7 +49,7 @@ async fn one_by_one(desk: Rc<Desk>, requests: Vec<Request>, mut terms: Terms) ->
         let waits = matches!(op, ClusterOp::Wait { .. });
         cluster_wide::answer(&desk, op, terms, &mut out).await;
         if waits {
-            // Its time is its own.
+            // Time spent in `WAIT` does not count against the batch deadline.
             terms.deadline += desk.clock.monotonic() - begun;
         }
     }
@@ -58,7 +57,7 @@ async fn one_by_one(desk: Rc<Desk>, requests: Vec<Request>, mut terms: Terms) ->
     out
 }
 
-/// Whether the batch has had all the bytes or all the time it may have. If so, the next request is told.
+/// If the batch has exceeded its reply size limit or deadline, appends an error for the next request and returns true.
 fn is_over(desk: &Desk, terms: Terms, out: &mut ReplyBuf) -> bool {
     let (counter, text) = if out.remaining() > BATCH_REPLY_BYTES_MAX {
         (Counter::Busy, TOO_LARGE)
@@ -72,7 +71,7 @@ fn is_over(desk: &Desk, terms: Terms, out: &mut ReplyBuf) -> bool {
     true
 }
 
-/// Answers requests about keys: executes their operations, then dresses the replies.
+/// Executes key requests and assembles their replies.
 async fn answer_run(desk: &Rc<Desk>, requests: Vec<Request>, terms: Terms, out: &mut ReplyBuf) {
     let mut work = Work { ops: Vec::with_capacity(requests.len()), shapes: Vec::with_capacity(requests.len()) };
     for request in requests {
@@ -80,7 +79,7 @@ async fn answer_run(desk: &Rc<Desk>, requests: Vec<Request>, terms: Terms, out: 
             work.add(request);
             continue;
         }
-        // Rare, and its own round: whatever came before it must be done when it looks.
+        // These rare commands run separately, because their reads must observe all earlier requests.
         answer_work(desk, std::mem::take(&mut work), terms, out).await;
         if is_over(desk, terms, out) {
             continue;
@@ -89,7 +88,7 @@ async fn answer_run(desk: &Rc<Desk>, requests: Vec<Request>, terms: Terms, out: 
             request if request.partition().is_some() => transaction(desk, vec![request], terms, out).await,
             Request::Many(_, sets) => several::set_all_apart(desk, sets, terms, out).await,
             Request::Several(command) => several::apart(desk, *command, terms, out).await,
-            Request::One(_) | Request::Cluster(_) => unreachable!("told apart above"),
+            Request::One(_) | Request::Cluster(_) => unreachable!("handled above"),
         }
     }
     answer_work(desk, work, terms, out).await;
@@ -98,7 +97,7 @@ async fn answer_run(desk: &Rc<Desk>, requests: Vec<Request>, terms: Terms, out: 
 async fn answer_work(desk: &Rc<Desk>, work: Work, terms: Terms, out: &mut ReplyBuf) {
     let replies = execute(desk, work.ops, terms, out.remaining()).await;
     if out.replies() == 0 && work.shapes.iter().all(|shape| matches!(shape.made, Made::Plain)) {
-        // Nearly always: they are what they should be.
+        // Fast path: single-key replies need no assembly.
         return out.append_all(replies);
     }
     dress(desk, &replies, &work.shapes, terms, out).await;
@@ -112,8 +111,8 @@ async fn transaction(desk: &Rc<Desk>, requests: Vec<Request>, terms: Terms, out:
     dress(desk, &forward::execute(desk, ops, terms).await, &work.shapes, terms, out).await;
 }
 
-/// Executes operations in order, so many at a time that a store gets to others in between: as many as the replies before them let expect
-/// to take [`TURN_BYTES`]. `replied_bytes` are those that the batch has taken already.
+/// Executes operations in order, in chunks so that the store can serve other clients in between. Each chunk is sized
+/// from the previous one to produce about [`TURN_BYTES`]. `replied_bytes` is the size of the batch's earlier replies.
 pub(super) async fn execute(desk: &Rc<Desk>, ops: Vec<Op>, terms: Terms, replied_bytes: usize) -> ReplyBuf {
     let mut replies = ReplyBuf::new(terms.wire);
     let mut left = ops.into_iter();
@@ -132,13 +131,13 @@ pub(super) async fn execute(desk: &Rc<Desk>, ops: Vec<Op>, terms: Terms, replied
     replies
 }
 
-/// How many operations come next when `ops` took `bytes` of replies.
+/// Returns the next chunk size, given that `ops` operations produced `bytes` of replies.
 fn next_turn(ops: usize, bytes: usize) -> usize {
     let expected = ops * TURN_BYTES / bytes.max(1);
     expected.clamp(TURN_OPS_MIN, (2 * ops).min(OPS_UNDER_WAY_MAX))
 }
 
-/// The operations of requests, and what is to be made of their replies.
+/// The operations of a list of requests, and how to assemble their replies.
 #[derive(Default)]
 struct Work {
     ops: Vec<Op>,
@@ -167,26 +166,26 @@ impl Work {
     }
 }
 
-/// What a request made of its operations.
+/// Describes how one request's reply is assembled.
 struct Shape {
     made: Made,
-    /// How many there are.
+    /// The number of operations.
     count: usize,
 }
 
 enum Made {
-    /// The only one there is.
+    /// A single operation whose reply is used unchanged.
     Plain,
     Gathered {
         gather: Gather,
-        /// Whether any changes its key.
+        /// Whether any operation is a write.
         writes: bool,
     },
-    /// Steps.
+    /// The steps of a multi-key command.
     Several(Box<Several>),
 }
 
-/// Makes each request's one reply out of those of its operations.
+/// Assembles one reply per request from the replies to its operations.
 async fn dress(desk: &Desk, replies: &ReplyBuf, shapes: &[Shape], terms: Terms, out: &mut ReplyBuf) {
     let (mut at, mut rested_at) = (0, out.remaining());
     for Shape { made, count } in shapes {
@@ -206,7 +205,7 @@ async fn dress(desk: &Desk, replies: &ReplyBuf, shapes: &[Shape], terms: Terms, 
     }
 }
 
-/// Lets others have their turn once enough bytes have been moved since the last time.
+/// Yields if enough bytes have been copied since the last yield.
 async fn rest(out: &ReplyBuf, rested_at: &mut usize) {
     if out.remaining() > *rested_at + TURN_BYTES {
         tokio::task::yield_now().await;
@@ -223,11 +222,11 @@ async fn gathered(
 ) {
     match (gather, failed(replies, range.clone())) {
         (Gather::SetAllIfAbsent, _) => several::set_all_reply(replies, range, out),
-        // An error says that nothing was done, or does not know; where another part was done, the first is no longer true.
+        // Another write succeeded, so the reply must not claim that nothing was applied.
         (_, Some(failed)) if writes && range.clone().any(|n| replies.kind(n) != Some(ReplyKind::Error)) => {
             in_part(replies, failed, out);
         }
-        // One error stands for the whole: the client can't tell which part failed, as with Redis.
+        // As in Redis, a single error replaces the whole reply.
         (_, Some(failed)) => out.append(replies, failed..failed + 1),
         (Gather::Sum, None) => {
             let int = |n| if let Some(ReplyKind::Int(int)) = replies.kind(n) { int } else { 0 };
@@ -245,13 +244,13 @@ async fn gathered(
     }
 }
 
-/// The error that stands for all of these replies, if there is one: that nothing was done must be true of each.
+/// Returns the index of the error to report, if any. An error with an unknown outcome takes precedence.
 pub(super) fn failed(replies: &ReplyBuf, mut range: Range<usize>) -> Option<usize> {
     let first = range.clone().find(|n| replies.kind(*n) == Some(ReplyKind::Error))?;
     Some(range.find(|n| replies.is_in_doubt(*n)).unwrap_or(first))
 }
 
-/// The reply to a request of which one part met the error at `failed` and another was done.
+/// Appends the error for a partially applied request. `failed` is the index of the failed operation.
 pub(super) fn in_part(replies: &ReplyBuf, failed: usize, out: &mut ReplyBuf) {
     let error =
         replies.slices(failed..failed + 1).flatten().skip(1).copied().take_while(u8::is_ascii_uppercase).collect();
@@ -267,7 +266,7 @@ mod tests {
     use futures_util::FutureExt;
 
     #[test]
-    fn large_replies_make_turns_shorter_and_small_ones_longer() {
+    fn chunk_size_adapts_to_reply_size() {
         assert_eq!(next_turn(1_024, 1_024 * 5), 2_048);
         assert_eq!(next_turn(OPS_UNDER_WAY_MAX, 1), OPS_UNDER_WAY_MAX);
         assert_eq!(next_turn(1_024, 1_024 * 30_000), 139, "4 MiB of 30 kB each");
@@ -279,12 +278,12 @@ mod tests {
         parts.iter().for_each(|part| replies.reply(part.clone()));
         let mut rested_at = 0;
         let dressed = gathered(&replies, 0..parts.len(), (gather, writes), &mut out, &mut rested_at);
-        dressed.now_or_never().expect("so little is done in one go");
+        dressed.now_or_never().expect("small replies do not yield");
         String::from_utf8(out.copy_to_bytes(out.remaining()).to_vec()).unwrap()
     }
 
     #[test]
-    fn an_error_that_says_nothing_was_done_is_not_passed_on_where_a_part_was_done() {
+    fn partial_writes_report_an_unknown_outcome() {
         let busy = ReplyRef::Error(BUSY.into());
         let in_part = "-NOQUORUM done for some of the keys, for another there was BUSY, applied: unknown\r\n";
         assert_eq!(dressed(Gather::AllOk, true, &[ReplyRef::Ok, busy.clone()]), in_part);

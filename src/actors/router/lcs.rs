@@ -1,5 +1,5 @@
-//! `LCS`: compares two values and answers as Redis does. The table is filled piece by piece, so that others get their turn. Never reads a
-//! key. What is compared is in `storage::lcs`; tested by the client tests.
+//! Computes the reply to `LCS` with the algorithm in `storage::lcs`. Fills the table in steps, so that other tasks can
+//! run.
 
 use std::ops::Range;
 
@@ -14,13 +14,13 @@ use crate::storage::{Lcs, Match};
 
 use super::{Desk, Terms};
 
-/// Pairs of bytes compared before others get their turn: half a millisecond.
+/// Byte pairs compared between yields, about half a millisecond of work.
 const PAIRS_AT_ONCE: usize = 512 * 1024;
 
 const TABLE_TOO_LARGE: &str = "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len";
 const LATE: &str = "TIMEOUT other comparisons took too long, applied: no";
 
-/// Answers with what the two values have in common that these replies carry.
+/// Appends the `LCS` reply for the two values in `range`.
 pub(super) async fn reply(
     desk: &Desk,
     replies: &ReplyBuf,

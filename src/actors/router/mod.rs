@@ -1,8 +1,8 @@
-//! The request router, one per data arbiter: takes a batch of requests, has each operation executed by the first living replica of its
-//! key, here or elsewhere, and answers in order. Never holds a value. Which replica that is stands in the view; what a level requires in
-//! `cluster::tally`. Exercised by the simulation and the client tests.
+//! The request router, one per data arbiter. Sends each operation of a batch to its coordinator, the first live replica
+//! of the key, and returns the replies in order.
 //!
-//! Bound: what is in flight is bounded at the door, see `admission`.
+//! Routes come from the cluster view, and quorum rules from `cluster::tally`. Admission control in the connections
+//! bounds the requests in flight.
 
 mod cluster_wide;
 mod coordinate;
@@ -50,7 +50,7 @@ use super::ring::{PullFrom, RingActor};
 
 const NO_QUORUM_BEFORE: &str = "NOQUORUM too few replicas of the key can be reached, applied: no";
 
-/// The picture of the cluster that everybody reads and the ring actor alone replaces.
+/// The shared cluster view. Only the ring actor replaces it.
 pub type SharedView = Arc<ArcSwap<View>>;
 
 /// Requests of one connection, to be answered in order.
@@ -59,44 +59,46 @@ pub type SharedView = Arc<ArcSwap<View>>;
 pub struct Batch {
     /// The requests.
     pub requests: Vec<Request>,
-    /// They are a transaction, to be executed in one go: all of their keys are of one partition, and none is about all keys.
+    /// Whether to execute the requests atomically. All keys must be in one partition, and no request may be
+    /// cluster-wide.
     pub together: bool,
     /// How to encode the replies.
     pub wire: Wire,
-    /// Wanted acknowledgements.
+    /// The consistency level.
     pub level: Level,
-    /// Now, as far as its sender knows.
+    /// The sender's latest clock reading.
     pub now: Instant,
-    /// When nobody waits any more.
+    /// The time at which the requests time out.
     pub deadline: Instant,
 }
 
-/// Operations that another node sends here because this one serves their keys.
+/// Operations forwarded to this node as their coordinator.
 #[derive(Debug)]
 pub struct PeerBatch {
     /// The operations.
     pub ops: Vec<Op>,
-    /// The id of each that must not happen twice; empty if there is none.
+    /// The request ID of each operation that needs deduplication. Empty if none does.
     pub requests: Vec<Option<RequestId>>,
-    /// They are a transaction.
+    /// Whether to execute the operations atomically.
     pub together: bool,
-    /// An earlier attempt may have been done by another coordinator.
+    /// Whether another coordinator may have executed an earlier attempt.
     pub retry: bool,
-    /// When the sender first began with them, in Unix milliseconds.
+    /// The start of the first attempt, in Unix milliseconds.
     pub begun_ms: UnixMs,
     /// How to encode the replies.
     pub wire: Wire,
-    /// Wanted acknowledgements.
+    /// The consistency level.
     pub level: Level,
-    /// When nobody waits any more.
+    /// The time at which the operations time out.
     pub deadline: Instant,
-    /// After this the sender may have asked somebody else, and nothing may begin here without asking the other replicas.
+    /// The start deadline. After it, the sender may have failed over, so execution requires consulting the other
+    /// replicas.
     pub start_by: Option<Instant>,
-    /// Who sent them could not reach those who serve their keys: they are to be found.
+    /// Whether this node may relay the operations, because the sender could not reach their coordinators.
     pub anywhere: bool,
 }
 
-/// What this actor has counted.
+/// Requests the router's counters.
 #[derive(Message, Debug)]
 #[rtype(result = "RouterStats")]
 pub struct AskStats;
@@ -105,26 +107,26 @@ pub struct AskStats;
 #[derive(Debug, Default, Clone)]
 pub struct RouterStats(pub Counters);
 
-/// Operations on their way, with what a retry needs to know of each.
+/// Operations in flight, with their retry state.
 #[derive(Debug, Clone, Default)]
 struct Ops {
     ops: Vec<Op>,
     requests: Vec<Option<RequestId>>,
-    /// They are a transaction, on keys of one partition.
+    /// Whether the operations form a single-partition transaction.
     together: bool,
     retry: bool,
-    /// When the router that took them from a client first began, in Unix milliseconds.
+    /// The start of the first attempt on the originating router, in Unix milliseconds.
     begun_ms: UnixMs,
 }
 
 impl Ops {
-    /// Whether what a transaction writes may depend on what it reads under any of its keys.
+    /// Returns true for a transaction whose writes may depend on its reads.
     fn rests_on_reads(&self) -> bool {
         self.together && self.ops.iter().any(|op| op.act.reads()) && self.ops.iter().any(|op| op.act.writes())
     }
 }
 
-/// What an answer needs.
+/// The reply format, consistency level and deadlines of a request.
 #[derive(Clone, Copy, Debug)]
 struct Terms {
     wire: Wire,
@@ -133,37 +135,37 @@ struct Terms {
     start_by: Option<Instant>,
 }
 
-/// What every request in flight on this arbiter shares.
+/// State shared by all requests of one router.
 struct Desk {
     clock: Clock,
     view: SharedView,
     local: Local,
     replication: Addr<Replication>,
     ring: Addr<RingActor>,
-    /// [`RequestId::router`] of this router, in this life.
+    /// This router's [`RequestId::router`] for the current incarnation.
     id: u64,
     next_sequence: Cell<u64>,
     me: PeerIx,
     standby: Arc<Standby>,
-    /// Peers whose link broke a moment ago.
+    /// Members to skip as coordinators, each until the given time.
     avoided: RefCell<BTreeMap<PeerIx, Instant>>,
     counters: RefCell<Counters>,
-    /// Who computes an `LCS`: one at a time, because of its table.
+    /// Allows one `LCS` at a time, to bound the memory used by its table.
     comparing: Semaphore,
     /// When this arbiter last ran.
     ran: Cell<Instant>,
     pauses: RefCell<pauses::Pauses>,
-    /// Which reads at level one are checked.
+    /// Samples reads at `one` for read repair.
     spots: spot::Spots,
 }
 
-/// The actor.
+/// The request router actor.
 pub struct Router {
     desk: Rc<Desk>,
 }
 
 impl Router {
-    /// A router whose requests carry `id`, unlike any other router's.
+    /// Creates a router. `id` is part of its request IDs and must be unique among all routers.
     pub fn new(
         clock: Clock,
         view: SharedView,
@@ -198,7 +200,8 @@ impl Desk {
         self.counters.borrow_mut().add(counter, n);
     }
 
-    /// Whom to ask for a partition: the first member in line that was not found unreachable a moment ago, else the first.
+    /// Returns the first serving member that was not recently unreachable, or else the first. Skips this node while it
+    /// defers to another replica.
     fn coordinator(&self, route: &Route) -> Option<PeerIx> {
         let avoided = self.avoided.borrow();
         let reachable = |peer: &&PeerIx| avoided.is_empty() || !avoided.contains_key(peer);
@@ -207,13 +210,13 @@ impl Desk {
         candidates().find(reachable).or_else(|| candidates().next()).copied()
     }
 
-    /// Passes a member over for a while.
+    /// Temporarily skips a member when choosing coordinators.
     fn avoid(&self, peer: PeerIx) {
         self.avoided.borrow_mut().insert(peer, self.clock.monotonic() + LINK_RETRY_AFTER);
     }
 
-    /// Notes that this arbiter runs. After a pause as long as the others' patience with a silent link, they have asked somebody else:
-    /// until they try this node again, it does so too, lest two members coordinate the same keys.
+    /// Detects that this arbiter was suspended. After a pause longer than the link timeout, peers have failed over.
+    /// This node then avoids itself too until they retry it, so that two members do not coordinate the same keys.
     fn notice_pause(&self, view: &View, now: Instant) {
         let paused = now.saturating_duration_since(self.ran.replace(now));
         if paused > LINK_SILENCE_MAX && view.is_replicated() {
@@ -225,14 +228,14 @@ impl Desk {
         }
     }
 
-    /// Whether this node stands back from coordinating a partition for another that serves it.
+    /// Returns true if this node currently leaves coordination of the partition to another replica.
     fn stands_back(&self, view: &View, partition: Partition) -> bool {
         let route = view.route(partition);
         self.standby.yields(view.me, route)
             || self.coordinator(route) != Some(view.me) && self.avoided.borrow().contains_key(&view.me)
     }
 
-    /// What to see to before anything is done: notes that this arbiter runs, and forgets whom to avoid once its time is over.
+    /// Checks for a pause and expires avoided members. Call this before routing.
     fn wake(&self, view: &View, now: Instant) {
         self.notice_pause(view, now);
         let mut avoided = self.avoided.borrow_mut();
@@ -247,7 +250,7 @@ impl Desk {
         RequestId { router: self.id, sequence }
     }
 
-    /// Learns a newer membership from a peer that has one.
+    /// Requests newer membership state from a peer.
     fn pull_from(&self, peer: PeerIx) {
         self.ring.do_send(PullFrom::Peer(peer));
     }
@@ -262,7 +265,7 @@ fn errors(wire: Wire, count: usize, text: &'static str) -> ReplyBuf {
     replies
 }
 
-/// How often a router notes that it runs.
+/// Interval between checks for a pause of this arbiter.
 const TICK: Duration = Duration::from_millis(50);
 
 impl Actor for Router {

@@ -1,13 +1,13 @@
-//! Which pauses of an arbiter are worth a log line: a machine that is out of breath has thousands. Never reads a clock. Tested below.
+//! Rate-limits log lines about arbiter pauses, of which an overloaded machine can have thousands.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// At most one line in this time.
+/// Minimum interval between log lines.
 const TELL_EVERY: Duration = Duration::from_secs(1);
 
-/// Pauses since the last line.
+/// Pauses since the last log line.
 #[derive(Debug, Default)]
 pub(super) struct Pauses {
     told: Option<Instant>,
@@ -16,7 +16,8 @@ pub(super) struct Pauses {
 }
 
 impl Pauses {
-    /// Notes a pause that ended now. Gives what to tell, if a line is due: how many there were since the last line, and the longest.
+    /// Records a pause that ended at `now`. If a log line is due, returns the number of pauses since the last one and
+    /// the longest duration.
     pub(super) fn note(&mut self, now: Instant, paused: Duration) -> Option<(u64, Duration)> {
         self.count += 1;
         self.longest = self.longest.max(paused);
@@ -34,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn many_pauses_are_one_line_a_second_with_their_number_and_the_longest() {
+    fn pauses_are_summarized_once_per_second() {
         let (start, ms) = (Instant::now(), Duration::from_millis);
         let mut pauses = Pauses::default();
         let mut note = |at, paused| pauses.note(start + ms(at), ms(paused));

@@ -1,5 +1,5 @@
-//! Commands on several keys that are more than their parts: as steps of one transaction where the keys are of one partition, else one
-//! operation after another, without isolation. Never finds coordinators. Tested below and by the client tests.
+//! Commands whose result depends on multiple keys. If all keys are in one partition, the command runs as one atomic
+//! batch. Otherwise its operations run in sequence, without isolation.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -17,13 +17,13 @@ use super::gather::{execute, failed, in_part};
 use super::{Desk, Ops, Terms, forward, lcs};
 
 const NO_SUCH_KEY: &str = "ERR no such key";
-/// Copies of a value that goes on changing while it is moved.
+/// Maximum attempts to rename a key that is being modified concurrently.
 const RENAMES_MAX: usize = 8;
 const STILL_CHANGING: &str =
     "NOQUORUM the key went on changing while it was moved and is under both names, applied: unknown";
 const OVERTAKEN: &str = "NOQUORUM another client set some of the keys meanwhile, the others are set, applied: unknown";
 
-/// `MSETNX` over several partitions: looks first, then sets.
+/// Executes `MSETNX` across partitions: checks that all keys are absent, then sets them.
 pub(super) async fn set_all_apart(desk: &Rc<Desk>, sets: Vec<Op>, terms: Terms, out: &mut ReplyBuf) {
     let looks = sets.iter().map(|op| Op::new(op.key.clone(), Act::Absent { skip: 0 })).collect();
     let found = execute(desk, looks, terms, 0).await;
@@ -39,13 +39,14 @@ pub(super) async fn set_all_apart(desk: &Rc<Desk>, sets: Vec<Op>, terms: Terms, 
     match failed(&done, 0..count) {
         Some(n) if set > 0 => in_part(&done, n, out),
         Some(n) => out.append(&done, n..n + 1),
-        // Somebody else was faster with some of the keys, or with all.
+        // Another client set some of the keys after the check.
         None if set > 0 && set < count => out.reply(ReplyRef::Error(OVERTAKEN.into())),
         None => out.reply(ReplyRef::Int(i64::from(set == count))),
     }
 }
 
-/// `MSETNX` as steps: as many conditions as keys, each of which passes over all the rest, then the sets.
+/// Returns the transaction steps for `MSETNX`: one absence check per key, then the writes. A failed check skips all
+/// remaining steps.
 pub(super) fn set_all_steps(sets: Vec<Op>) -> Vec<Op> {
     let rest = |n: usize| u32::try_from(2 * sets.len() - n - 1).expect("arguments are bounded");
     let conditions = sets.iter().enumerate().map(|(n, set)| Op::new(set.key.clone(), Act::Absent { skip: rest(n) }));
@@ -55,7 +56,7 @@ pub(super) fn set_all_steps(sets: Vec<Op>) -> Vec<Op> {
     steps
 }
 
-/// The reply to [`set_all_steps`], whose replies are those of this range.
+/// Builds the `MSETNX` reply from the results of [`set_all_steps`] in `range`.
 pub(super) fn set_all_reply(replies: &ReplyBuf, mut range: Range<usize>, out: &mut ReplyBuf) {
     let sets = range.start + range.len() / 2..range.end;
     if !refused(replies, range.clone(), sets, out) {
@@ -64,12 +65,13 @@ pub(super) fn set_all_reply(replies: &ReplyBuf, mut range: Range<usize>, out: &m
     }
 }
 
-/// Executes operations on keys of one partition in one go.
+/// Executes operations on one partition as an atomic batch.
 async fn together(desk: &Rc<Desk>, ops: Vec<Op>, terms: Terms) -> ReplyBuf {
     forward::execute(desk, Ops { ops, together: true, ..Ops::default() }, terms).await
 }
 
-/// A command on keys of one partition as steps of a transaction. One that finds that there is nothing to do passes over those after it.
+/// Returns the transaction steps for a single-partition command. A step whose condition fails skips the remaining
+/// steps.
 pub(super) fn steps(command: &Several) -> Vec<Op> {
     let op = |key: &Bytes, act| Op::new(key.clone(), act);
     let load = |skip| Act::Renaming(Renaming::Load { skip });
@@ -99,7 +101,7 @@ pub(super) fn steps(command: &Several) -> Vec<Op> {
     }
 }
 
-/// The reply to the [`steps`] of a command, whose replies are those of this range.
+/// Builds a command's reply from the results of its [`steps`] in `range`.
 pub(super) fn reply(replies: &ReplyBuf, range: Range<usize>, command: &Several, out: &mut ReplyBuf) {
     let is = |n: usize, int| replies.kind(range.start + n) == Some(ReplyKind::Int(int));
     // The steps that write come last.
@@ -123,7 +125,7 @@ pub(super) fn reply(replies: &ReplyBuf, range: Range<usize>, command: &Several, 
     out.reply(answer);
 }
 
-/// A command on keys of several partitions: one operation after another.
+/// Executes a cross-partition command as a sequence of operations.
 pub(super) async fn apart(desk: &Rc<Desk>, command: Several, terms: Terms, out: &mut ReplyBuf) {
     let done = match command {
         Several::Copy { from, to, replace } => copy(desk, from, (to, replace), terms).await,
@@ -141,7 +143,7 @@ pub(super) async fn apart(desk: &Rc<Desk>, command: Several, terms: Terms, out: 
     }
 }
 
-/// What came of a command: its reply, or the reply that is an error of one of its operations.
+/// A command's reply, or the encoded error of one of its operations.
 type Done = Result<ReplyRef<'static>, ReplyBuf>;
 
 async fn copy(desk: &Rc<Desk>, from: Bytes, (to, replace): (Bytes, bool), terms: Terms) -> Done {
@@ -150,8 +152,8 @@ async fn copy(desk: &Rc<Desk>, from: Bytes, (to, replace): (Bytes, bool), terms:
     Ok(ReplyRef::Int(i64::from(put(desk, to, whole, (when, SetAnswer::Copied), terms).await?)))
 }
 
-/// Stores a copy, then deletes the original if that has not changed meanwhile, else copies it again: whatever happens, the value is in one of
-/// the two places.
+/// Copies the value, then deletes the source if it is unchanged, and retries otherwise. The value always exists under
+/// at least one of the two keys.
 async fn rename(desk: &Rc<Desk>, from: Bytes, (to, if_absent): (Bytes, bool), terms: Terms) -> Done {
     let mut when = if if_absent { When::Absent } else { When::Always };
     let done = if if_absent { ReplyRef::Int(1) } else { ReplyRef::Ok };
@@ -159,7 +161,7 @@ async fn rename(desk: &Rc<Desk>, from: Bytes, (to, if_absent): (Bytes, bool), te
         let whole = match fetch(desk, from.clone(), terms).await {
             Ok(Some(whole)) => whole,
             Ok(None) if attempt == 0 => return Ok(ReplyRef::Error(NO_SUCH_KEY.into())),
-            // Somebody deleted it after it was copied.
+            // The source was deleted after it was copied.
             Ok(None) => return Ok(done),
             Err(error) if attempt == 0 => return Err(error),
             Err(error) => return Err(partly(&error, terms)),
@@ -186,7 +188,7 @@ async fn rename(desk: &Rc<Desk>, from: Bytes, (to, if_absent): (Bytes, bool), te
 
 async fn bit_op(desk: &Rc<Desk>, how: BitOp, (to, from): (Bytes, Vec<Bytes>), terms: Terms) -> Done {
     let mut at_hand = None;
-    // One after another: so there are two values at a time, however many there are.
+    // Read the keys in sequence, so that only two values are in memory at a time.
     for key in from {
         let replies = execute(desk, vec![Op::new(key, Act::Get)], terms, 0).await;
         if replies.kind(0) == Some(ReplyKind::Error) {
@@ -202,7 +204,7 @@ async fn bit_op(desk: &Rc<Desk>, how: BitOp, (to, from): (Bytes, Vec<Bytes>), te
     if replies.kind(0) == Some(ReplyKind::Error) { Err(replies) } else { Ok(ReplyRef::Int(len)) }
 }
 
-/// Reads a value with all that belongs to it.
+/// Reads a value with its metadata.
 async fn fetch(desk: &Rc<Desk>, key: Bytes, terms: Terms) -> Result<Option<Whole>, ReplyBuf> {
     let replies = execute(desk, vec![Op::new(key, Act::Whole)], terms, 0).await;
     if replies.kind(0) == Some(ReplyKind::Error) {
@@ -211,7 +213,7 @@ async fn fetch(desk: &Rc<Desk>, key: Bytes, terms: Terms) -> Result<Option<Whole
     Ok(lcs::bulk(&replies, 0).and_then(|bytes| Whole::from_bytes(&bytes)))
 }
 
-/// Stores a value with all that belongs to it; whether it was stored.
+/// Writes a value with its metadata. Returns true if it was stored.
 async fn put(
     desk: &Rc<Desk>,
     key: Bytes,
@@ -229,17 +231,17 @@ async fn put(
     Ok(replies.kind(0) == Some(ReplyKind::Int(1)))
 }
 
-/// The reply where an error came after something was done.
+/// Builds the error reply for a partially applied command.
 fn partly(replies: &ReplyBuf, terms: Terms) -> ReplyBuf {
     let mut out = ReplyBuf::new(terms.wire);
     in_part(replies, failed(replies, 0..replies.replies()).unwrap_or(0), &mut out);
     out
 }
 
-/// Replies with the error among these replies, if there is one: as it is if none of those that write was done, else as one in part.
+/// If a step failed, appends an error and returns true. The error reports partial application if any write succeeded.
 fn refused(replies: &ReplyBuf, range: Range<usize>, mut writes: Range<usize>, out: &mut ReplyBuf) -> bool {
     let Some(n) = failed(replies, range) else { return false };
-    // What was passed over answers null.
+    // Skipped steps return null.
     if writes.any(|n| matches!(replies.kind(n), Some(ReplyKind::Value | ReplyKind::Int(_)))) {
         in_part(replies, n, out);
     } else {
@@ -272,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_passed_over_and_what_fails_is_told() {
+    fn replies_reflect_skipped_and_failed_steps() {
         let (go, stop, over, done) = (ReplyRef::Int(1), ReplyRef::Int(0), ReplyRef::Null, ReplyRef::Int(5));
         let full = || ReplyRef::Error("OOM full".into());
         let copy = |replace| Several::Copy { from: "a".into(), to: "b".into(), replace };
@@ -301,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn sets_of_which_some_find_no_room_are_not_called_done() {
+    fn msetnx_reports_partial_oom_as_unknown() {
         let (absent, present, set) = (ReplyRef::Int(1), ReplyRef::Int(0), ReplyRef::Ok);
         let full = || ReplyRef::Error("OOM full".into());
         let answer = |parts: [ReplyRef<'_>; 4]| {

@@ -1,8 +1,7 @@
-//! Spot checks: after a few reads at level one the replicas of the key are asked what they hold, and brought together if they are apart. Never
-//! holds up the read, and costs the others nothing but a count. What a survey finds and repairs is `survey`'s. Tested below and exercised by
-//! the simulation.
+//! Sampled read repair. For a sample of reads at `one`, a background quorum read finds and repairs stale replicas. The
+//! client's read is not delayed, and unsampled reads only update a counter.
 //!
-//! Bound: one check at a time and [`CHECK_EVERY`] of each router.
+//! Each router runs one check at a time, at least [`CHECK_EVERY`] apart.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -23,17 +22,17 @@ use crate::base::slot::Partition;
 use super::Desk;
 use super::survey::{self, Inquiry};
 
-/// One operation in so many is looked at, on average.
+/// Average number of operations per sample.
 const OPS_PER_CHECK: u64 = 100;
-/// Least time between two checks: with some 50 us of work for each, half a per cent of a processor at the most.
+/// Minimum interval between checks. At about 50 us each, they use at most 0.5% of a CPU.
 const CHECK_EVERY: Duration = Duration::from_millis(10);
 
-/// Chooses what is checked.
+/// Selects operations for read repair.
 pub(super) struct Spots {
     dice: RefCell<SmallRng>,
-    /// Operations until the next that is looked at.
+    /// Operations remaining until the next sample.
     left: Cell<u64>,
-    /// When the next check may begin; `None` while one is under way.
+    /// The earliest start of the next check, or `None` while one is in flight.
     rested: Cell<Option<Instant>>,
 }
 
@@ -43,7 +42,7 @@ impl Spots {
         Self { dice, left: Cell::new(OPS_PER_CHECK), rested: Cell::new(Some(now)) }
     }
 
-    /// Which of a batch of `ops` operations is to be looked at, if any is.
+    /// Returns the index of the sampled operation, if any, in a batch of `ops` operations.
     pub(super) fn choose(&self, ops: usize) -> Option<usize> {
         let (left, ops) = (self.left.get(), ops as u64);
         if left > ops {
@@ -55,7 +54,7 @@ impl Spots {
     }
 }
 
-/// Begins to check what `op`, which this node coordinates at level one, has read or will read.
+/// Starts background read repair for `op`, which this node coordinates at `one`.
 pub(super) fn check(desk: &Rc<Desk>, op: &Op) {
     let (view, partition) = (desk.view.load_full(), Partition::of(&op.key));
     let route = view.route(partition);
@@ -65,7 +64,7 @@ pub(super) fn check(desk: &Rc<Desk>, op: &Op) {
     if !op.act.reads() || op.act.writes() || others().next().is_none() || !is_rested {
         return;
     }
-    // Of all that are there. While one is away a majority is what there is to be asked.
+    // Read all replicas if they are up, and a quorum otherwise.
     let level = if others().all(|peer| view.is_alive(*peer)) { Level::All } else { Level::Quorum };
     let (shard, inquiries) = (desk.local.shard_of(partition), BTreeMap::from([(op.key.clone(), Inquiry::default())]));
     desk.spots.rested.set(None);
@@ -73,7 +72,7 @@ pub(super) fn check(desk: &Rc<Desk>, op: &Op) {
     let desk = desk.clone();
     actix::spawn(async move {
         let survey = survey::take(&desk, &view, shard, inquiries, (level, Version::ZERO));
-        // Whoever did not answer, or could not be brought up to date, is compared in time.
+        // Anti-entropy eventually repairs any replica that this check misses.
         let _ = tokio::time::timeout(REQUEST_TIMEOUT, survey).await;
         desk.spots.rested.set(Some(desk.clock.monotonic() + CHECK_EVERY));
     });

@@ -1,7 +1,8 @@
-//! Finds out what enough replicas hold for some keys, and has them promise the keys that are to be changed: the first half of every
-//! operation above level one that depends on what is there. Merges what is newer than ours, brings those that are behind up to it, and tells
-//! which requests were done before. Never executes anything, and decides nothing: the rules are in `storage::lease` and `cluster::survey`.
-//! Exercised by the simulation.
+//! Quorum reads: the first phase of every operation at `quorum` or `all` that depends on the current value.
+//!
+//! The coordinator reads each key from enough replicas and acquires leases on the keys that it will modify. It then
+//! merges newer entries, repairs stale replicas and identifies requests that were already executed. The rules are in
+//! `storage::lease` and `cluster::survey`.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -38,41 +39,41 @@ const NO_DISK: &str = "NOQUORUM the disk of this node has failed: it takes nothi
 const FAR_FUTURE: &str = "NOQUORUM a replica holds a version from the far future, applied: no";
 const IN_DOUBT: &[u8] = b"-TIMEOUT an earlier attempt was begun and may have been overruled, applied: unknown\r\n";
 
-/// A key to ask about.
+/// The parameters of a quorum read for one key.
 #[derive(Debug, Default)]
 pub(super) struct Inquiry {
-    /// Whether it is to be changed on the strength of the answer.
+    /// Whether to acquire a lease, because a write will depend on the result.
     pub(super) lease: bool,
-    /// Requests about it that may have been done before.
+    /// Requests on this key that may already have been executed.
     pub(super) requests: Vec<RequestId>,
-    /// When the first of them began, in Unix milliseconds, if any has been tried before.
+    /// For a retry, the start of the first attempt in Unix milliseconds.
     pub(super) begun_ms: Option<UnixMs>,
 }
 
-/// What was found.
+/// The result of a quorum read.
 #[derive(Debug, Default)]
 pub(super) struct Found {
-    /// Under which the leases were given.
+    /// The ballot under which the leases were granted.
     pub(super) ballot: Version,
     /// Per key, the newest version; enough replicas hold it now.
     pub(super) newest: BTreeMap<Bytes, Version>,
-    /// Requests that were done, or can't be known not to be, and what to answer.
+    /// Replies for requests that were, or may have been, executed already.
     pub(super) settled: BTreeMap<RequestId, Outcome>,
 }
 
-/// Why nothing may be executed.
+/// The reason a quorum read failed.
 #[derive(Debug)]
 pub(super) enum Obstacle {
-    /// Another coordinator has a key with this ballot, or views differ for the moment.
+    /// A transient conflict: another coordinator holds a lease with this ballot, or cluster views differ.
     Passing(Version),
-    /// Too few replicas answered, although enough are not known to be down.
+    /// Too few replicas responded, although enough appear to be up.
     Unheard,
     /// An error for the client.
     Refusal(&'static str),
 }
 
 impl Obstacle {
-    /// What a next ballot must lie above.
+    /// Returns the version that the next ballot must exceed.
     pub(super) fn above(&self) -> Version {
         if let Self::Passing(theirs) = self { *theirs } else { Version::ZERO }
     }
@@ -84,12 +85,12 @@ impl From<actix::MailboxError> for Obstacle {
     }
 }
 
-/// A key that is asked about, and what was heard of it.
+/// One key and the responses received for it.
 struct Asked {
     key: Bytes,
     inquiry: Inquiry,
     subject: Subject,
-    /// Up to where the past of its partition is settled.
+    /// The GC watermark of the key's partition.
     settled: Version,
 }
 
@@ -100,12 +101,12 @@ impl Asked {
 
     fn counted(&self, view: &View, ballot: Version) -> Option<Counted> {
         let route = self.route(view).mark;
-        // What led to the newest version is not told with it.
+        // Responses do not include the base version of the newest entry.
         self.inquiry.lease.then_some(Counted { route, base: Version::ZERO, lease: Some(ballot) })
     }
 
-    /// Takes what one replica says it holds. An owner that does not hold the partition yet may still have what was deleted while it was away. All
-    /// that is settled those who hold it have, or had.
+    /// Records one replica's response. Entries at or below the GC watermark count only from holders, which have the
+    /// complete partition. Another replica may still have keys that were deleted while it was offline.
     fn hear(&mut self, view: &View, peer: PeerIx, holding: &Holding<'_>) {
         match holding {
             Holding::Nothing => self.subject.holds(peer, None),
@@ -128,10 +129,10 @@ impl Asked {
     }
 }
 
-/// Asks about these keys of one shard, as the coordinator, until enough replicas have answered for each.
+/// Performs a quorum read of keys in one shard, with this node as coordinator.
 ///
 /// # Errors
-/// [`Obstacle`]; nothing was executed.
+/// Returns [`Obstacle`] if the read or its repair fails. No operation has been executed.
 pub(super) async fn take(
     desk: &Rc<Desk>,
     view: &View,
@@ -144,7 +145,7 @@ pub(super) async fn take(
     }
     let (ballot, mut keys) = begin(desk, view, shard, inquiries, (level, above)).await?;
     let heard = hear(desk, view, &mut keys, (ballot, above)).await;
-    // What was told of some keys need not be told again in the next round, which an answer may have no room for.
+    // Merge even after a failure, so that the next round need not resend these entries and has space for the others.
     merge(desk, view, shard, &keys, ballot).await?;
     heard?;
     let mut found = Found { ballot, ..Found::default() };
@@ -185,7 +186,7 @@ impl actix::Handler<Refill> for Router {
     }
 }
 
-/// Looks at what this node itself holds, and draws the ballot.
+/// Reads the local entries and chooses the ballot.
 async fn begin(
     desk: &Desk,
     view: &View,
@@ -223,7 +224,7 @@ async fn begin(
     Ok((surveyed.ballot, keys))
 }
 
-/// Asks the replicas, and hears them until each tally is met or can't be.
+/// Queries the replicas and collects responses until each key's quorum is met or impossible.
 async fn hear(
     desk: &Desk,
     view: &View,
@@ -285,7 +286,7 @@ async fn hear(
     conclude(view, keys, busy, above)
 }
 
-/// Why not enough has been heard, if so.
+/// Returns an error with the cause if any key lacks a quorum.
 fn conclude(view: &View, keys: &[Asked], busy: bool, above: Version) -> Result<(), Obstacle> {
     let unmet: Vec<&Asked> = keys.iter().filter(|key| key.subject.progress() != Progress::Met).collect();
     let is_down = |peer| !view.may_answer(peer);
@@ -302,7 +303,7 @@ fn conclude(view: &View, keys: &[Asked], busy: bool, above: Version) -> Result<(
     }
 }
 
-/// Asks one replica. What it is asked is encoded at once; the future borrows nothing of the keys.
+/// Queries one replica. The request is encoded immediately, so the future does not borrow `keys`.
 fn ask<'d>(
     desk: &'d Desk,
     view: &View,
@@ -324,7 +325,7 @@ fn ask<'d>(
     async move { (peer, asked, answer.await.unwrap_or(Err(LinkError::Unreachable))) }
 }
 
-/// Takes over what is newer than ours.
+/// Merges newer entries into the local store.
 async fn merge(desk: &Desk, view: &View, shard: usize, keys: &[Asked], ballot: Version) -> Result<(), Obstacle> {
     let record = |(n, asked): (u32, &Asked)| {
         let entry = asked.subject.newer()?.clone();
@@ -332,7 +333,7 @@ async fn merge(desk: &Desk, view: &View, shard: usize, keys: &[Asked], ballot: V
         let answered = behind.map(|(request, outcome)| Box::new((request, outcome.kind, outcome.reply.clone())));
         let key = asked.key.clone();
         let record = match asked.counted(view, ballot) {
-            // Even if it was evicted here: a read shows what the others hold.
+            // Merge even if the key was evicted locally: the read must reflect the other replicas.
             None => Record::Known { key, entry, answered },
             counted => Record::Entry { key, entry, answered, counted },
         };
@@ -351,7 +352,7 @@ async fn merge(desk: &Desk, view: &View, shard: usize, keys: &[Asked], ballot: V
     }
 }
 
-/// Entries for one replica, and the numbers of the keys they are of.
+/// Repair records for one replica, with the indexes of their keys.
 #[derive(Default)]
 struct Parcel {
     bytes: Vec<u8>,
@@ -359,9 +360,11 @@ struct Parcel {
     about: Vec<usize>,
 }
 
-/// Sends the newest version to every replica that answered with an older one, and sees that enough hold it then, so that no later read
-/// of as many replicas can go backwards. It takes the way of the shard's own writes, behind them: before them, it would make each look as
-/// if something newer had been written by somebody else.
+/// Sends the newest version to stale replicas and checks that a quorum has it, so that later quorum reads cannot return
+/// an older one.
+///
+/// Repairs queue behind the shard's own writes. If they arrived first, those writes would appear to conflict with a
+/// newer write from another coordinator.
 async fn repair(desk: &Rc<Desk>, view: &View, shard: usize, keys: &[Asked], ballot: Version) -> Result<(), Obstacle> {
     let mut parcels: BTreeMap<PeerIx, Parcel> = BTreeMap::new();
     for (n, asked) in keys.iter().enumerate() {
@@ -390,7 +393,7 @@ async fn repair(desk: &Rc<Desk>, view: &View, shard: usize, keys: &[Asked], ball
     for (n, asked) in keys.iter().enumerate() {
         let took = |peer| pushed.iter().find(|(to, about, _)| *to == peer && about.contains(&n)).map(|push| push.2);
         if !asked.subject.is_settled(view.me, took) {
-            // The replica that did not take it has promised the key to another, or is lost: another look will tell.
+            // A replica has granted another lease or is unreachable. The next round will determine which.
             return Err(Obstacle::Passing(ballot));
         }
     }

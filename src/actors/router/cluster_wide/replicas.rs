@@ -1,5 +1,5 @@
-//! Pages of keys as enough replicas have them: whoever came to coordinate a partition a moment ago may lack what only the others have taken. Who is
-//! enough stands in the route. Never looks whether a key is deleted by what another replica has. Tested below, and by `tests/backup.rs`.
+//! Scans keys across a quorum of replicas, because a new coordinator may lack writes that only other replicas received.
+//! The result is the union of their keys, so it can include a key that one of them has deleted.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -16,7 +16,8 @@ use crate::storage::position;
 use super::super::super::store::ScannedPage;
 use super::{ATTEMPTS_MAX, Desk, Found, PAUSE, Question, Terms, Unreachable, here, there};
 
-/// Asks all living replicas of `partitions`. Pages of the first and of those after it, up to one of which too few have told.
+/// Queries all live replicas of `partitions`. Returns pages in order, stopping before the first partition without a
+/// quorum.
 pub(super) async fn pages(
     desk: &Rc<Desk>,
     partitions: PartitionSet,
@@ -64,7 +65,8 @@ pub(super) async fn pages(
     Err(Unreachable)
 }
 
-/// One page of several of a partition that begin at one place. It ends where the first of them does: beyond that not all have told.
+/// Merges pages that start at the same position. The result ends with the page that ends first, because later keys have
+/// not been reported by every replica.
 fn merged(partition: Partition, pages: impl Iterator<Item = ScannedPage>) -> ScannedPage {
     let pages: Vec<ScannedPage> = pages.collect();
     let next = pages.iter().filter_map(|page| page.next).min();
@@ -80,7 +82,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// A page as a store makes it: in the order of positions, from one of them on.
+    /// Builds a page as a store does: in position order, starting at `from`.
     fn page(held: &[Bytes], from: u64, count: usize) -> ScannedPage {
         let mut keys: Vec<Bytes> = held.iter().filter(|key| position(key) >= from).cloned().collect();
         keys.sort_unstable_by_key(|key| position(key));
@@ -91,7 +93,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_walk_over_several_replicas_finds_once_what_any_has(
+        fn scan_returns_each_key_of_any_replica_once(
             held in prop::collection::vec(prop::collection::btree_set(0u8..60, 0..50), 1..4),
             count in 1usize..9,
         ) {
