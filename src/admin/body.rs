@@ -1,4 +1,4 @@
-//! Values on their way in: bounded each by itself and together, in size and in time. Tested below and in `tests.rs`.
+//! Reads request bodies, with limits on their size, their total memory and their transfer time.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use super::refusal::Refusal;
 use crate::actors::admission::{Budget, Share};
 use crate::base::limits::{CLIENT_BYTES_PER_SEC_MIN, CLIENT_REQUEST_TIMEOUT, CONNECTIONS_BYTES_MAX};
 
-/// Room for what all clients of the endpoint send.
+/// The memory budget shared by all request bodies.
 pub(super) struct Room(Rc<Budget>);
 
 impl Default for Room {
@@ -22,12 +22,13 @@ impl Default for Room {
 }
 
 impl Room {
-    /// Refuses everything while there is no room for anybody.
+    /// Fails with `Busy` while the budget is overdrawn.
     pub(super) fn check(&self) -> Result<(), Refusal> {
         if self.0.is_overdrawn() { Err(Refusal::Busy) } else { Ok(()) }
     }
 
-    /// All of a body that is to have at most `bytes_max`, and the room it takes. One that comes slower than clients may send is given up.
+    /// Reads a body of at most `bytes_max` bytes and returns it with its share of the budget. Fails if the body arrives
+    /// below the minimum transfer rate.
     pub(super) async fn read(
         &self,
         mut body: impl Stream<Item = Result<Bytes, PayloadError>> + Unpin,
@@ -44,7 +45,7 @@ impl Room {
             let allowed = Duration::from_secs((value.len() / CLIENT_BYTES_PER_SEC_MIN) as u64);
             let next = timeout_at(since + CLIENT_REQUEST_TIMEOUT + allowed, body.next()).await;
             let Some(chunk) = next.map_err(|_| Refusal::Slow)? else { return Ok((value, share)) };
-            let chunk = chunk.map_err(|error| Refusal::Malformed(format!("the body broke off: {error}")))?;
+            let chunk = chunk.map_err(|error| Refusal::Malformed(format!("incomplete request body: {error}")))?;
             if value.len() + chunk.len() > bytes_max {
                 return Err(Refusal::LargeValue(bytes_max));
             }
@@ -85,11 +86,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn all_bodies_together_have_a_bound_and_give_it_back() {
+    async fn bodies_share_and_release_one_budget() {
         let room = Room(Rc::new(Budget::new(1_000)));
         let other = Share::of(room.0.clone());
         other.hold(Share::FREE_BYTES + 1_000);
-        assert!(matches!(read(&room, chunks(&[10]), None, 1 << 20).await, Ok(10)), "little is always read");
+        assert!(matches!(read(&room, chunks(&[10]), None, 1 << 20).await, Ok(10)), "small bodies are exempt");
         let much = [Share::FREE_BYTES + 1, 1];
         assert!(matches!(read(&room, chunks(&much), None, 1 << 20).await, Err(Refusal::Busy)));
         other.hold(Share::FREE_BYTES + 2_000);
@@ -99,7 +100,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_body_that_comes_too_slowly_is_given_up() {
+    async fn a_slow_body_times_out() {
         let began = Instant::now();
         let silent = stream::iter(chunks(&[1])).chain(stream::pending());
         let read = Room::default().read(silent, None, 10, began).await;

@@ -1,4 +1,4 @@
-//! Closes HTTP connections between requests while the node drains. Tested in `tests/integration/stock_clients.rs`.
+//! Closes HTTP connections between requests while the node drains.
 
 use std::sync::atomic::Ordering;
 

@@ -1,5 +1,5 @@
-//! `/v1/kv/{key}`: a key read, stored and deleted over HTTP, on conditions if the client wants. What conditions mean for a change is compared
-//! in the store, in the same step as the change, so they hold as `SET IFEQ` does. Never holds a connection. Tested in `tests.rs`.
+//! `/v1/kv/{key}`: reads, writes and deletes a key over HTTP. The store checks preconditions atomically with the write,
+//! so they give the same guarantee as `SET IFEQ`.
 
 use std::time::Duration;
 
@@ -28,12 +28,12 @@ use crate::protocol::resp::encode::ReplyBuf;
 
 /// Path of the list of keys.
 pub(super) const LIST: &str = "/v1/kv";
-/// What paths of keys begin with.
+/// Path prefix of individual keys.
 pub(super) const PREFIX: &str = "/v1/kv/";
-/// Milliseconds that a value is kept.
+/// Response header with the remaining time to live, in milliseconds.
 const TTL_HEADER: &str = "trellis-ttl-ms";
 
-/// The level that a request names, or the node's.
+/// Returns the requested consistency level, or the node's default.
 pub(super) fn level(query: &Query, handles: &Handles) -> Result<Level, Refusal> {
     let named = query.read("consistency", "one, quorum or all", |text| text.parse().ok())?;
     Ok(named.unwrap_or(handles.settings.consistency))
@@ -43,7 +43,7 @@ fn key(request: &HttpRequest) -> Result<Bytes, Refusal> {
     query::key(request.uri().path().strip_prefix(PREFIX).unwrap_or_default())
 }
 
-/// Counts what is refused before any actor hears of it.
+/// Counts requests that were rejected before they reached an actor.
 pub(super) fn counted<T>(handles: &Handles, done: Result<T, Refusal>) -> Result<T, Refusal> {
     if let Err(refusal) = &done {
         match refusal {
@@ -55,7 +55,7 @@ pub(super) fn counted<T>(handles: &Handles, done: Result<T, Refusal>) -> Result<
     done
 }
 
-/// One operation on an item, under a level.
+/// An item operation with its consistency level.
 struct Asked {
     name: &'static str,
     op: Op,
@@ -70,13 +70,13 @@ impl Asked {
     }
 }
 
-/// The item of a reply; `None` where there is none.
+/// Extracts the item from a reply. Returns `None` if the key does not exist.
 fn item(reply: &ReplyBuf) -> Result<Option<Item<'_>>, Refusal> {
     match reply.answer(0) {
         Answer::Item(item) => Ok(Some(item)),
         Answer::Null => Ok(None),
         Answer::Error(text) => Err(Refusal::Node(String::from_utf8_lossy(text).into_owned())),
-        Answer::Ok | Answer::Int(_) | Answer::Strange => Err(Refusal::Node("ERR a reply of another kind".into())),
+        Answer::Ok | Answer::Int(_) | Answer::Strange => Err(Refusal::Node("ERR unexpected reply type".into())),
     }
 }
 
@@ -111,7 +111,7 @@ async fn read_item(handles: &Handles, room: &Room, request: &HttpRequest) -> Res
         return Ok(response.finish());
     }
     let value = found.value.map(|value| value.into_bytes()).unwrap_or_default();
-    // A value may be a page with a script in it, and must not become one of ours.
+    // A value may contain HTML with scripts, which a browser must not run under this origin.
     response.insert_header((X_CONTENT_TYPE_OPTIONS, "nosniff")).content_type("application/octet-stream");
     Ok(response.body(ResponseBody::new(handles, value)))
 }
@@ -137,9 +137,9 @@ async fn store_item(
     let key = key(request)?;
     let query = Query::parse(request.query_string(), &["ttl", "consistency"])?;
     let level = level(&query, handles)?;
-    let ttl = query.read("ttl", "a time above 0 such as 500ms, 60s, 10m or 2h", |text| {
+    let ttl = query.read("ttl", "a positive duration such as 500ms, 60s, 10m or 2h", |text| {
         let ms = parse_duration(text).filter(|ttl| *ttl > Duration::ZERO)?.as_millis();
-        // As far as Redis's deadlines go.
+        // As in Redis, the expiry time must fit in an `i64`.
         let ms = i64::try_from(ms).ok()?;
         ms.checked_add(i64::try_from(handles.clock.unix_ms()).ok()?).and(Some(ms))
     })?;
@@ -158,10 +158,10 @@ async fn store_item(
     }
 }
 
-/// The length of a body as it was announced, if it is a whole value as it is.
+/// Returns the `Content-Length`, if present. Rejects partial and encoded bodies.
 fn plain_length(headers: &HeaderMap) -> Result<Option<u64>, Refusal> {
     if headers.contains_key(CONTENT_RANGE) {
-        return Err(Refusal::malformed("a value is stored whole: send no Content-Range"));
+        return Err(Refusal::malformed("Content-Range is not supported: send the whole value"));
     }
     if headers.get_all(CONTENT_ENCODING).any(|coding| !coding.as_bytes().eq_ignore_ascii_case(b"identity")) {
         return Err(Refusal::Encoded);
@@ -180,9 +180,9 @@ async fn delete_item(handles: &Handles, request: &HttpRequest) -> Result<HttpRes
     let query = Query::parse(request.query_string(), &["consistency"])?;
     let level = level(&query, handles)?;
     let requires = match of_change(request.headers())? {
-        // Who deletes wants something to be there: nothing less is said by `*`.
+        // `If-Match: *` adds nothing, because a delete already requires the key to exist.
         Requires::Mode(Mode::Replace) => Requires::Nothing,
-        Requires::Mode(_) => return Err(Refusal::malformed("nothing can be deleted where nothing is")),
+        Requires::Mode(_) => return Err(Refusal::malformed("`if-none-match` is not valid on DELETE")),
         requires => requires,
     };
     let (act, terms) = (ItemAct::Remove, ItemTerms::default());
@@ -194,7 +194,7 @@ async fn delete_item(handles: &Handles, request: &HttpRequest) -> Result<HttpRes
     }
 }
 
-/// A change of one key.
+/// A write or delete of one key.
 struct Change {
     name: &'static str,
     act: ItemAct,
@@ -205,10 +205,10 @@ struct Change {
 }
 
 impl Change {
-    /// Has it made if the key is as required. What came of it, and the version of the key afterwards.
+    /// Applies the change if the precondition holds. Returns the outcome and the key's resulting version.
     ///
-    /// Where one of several versions is required, they are tried one after the other: who is refused is told which it is. A key never
-    /// has a version twice, so there are no more tries than versions.
+    /// If several versions are acceptable, a failed attempt reports the current version, which is tried next if it is
+    /// listed. A key never repeats a version, so there is at most one attempt per version.
     async fn send(mut self, requires: Requires, handles: &Handles) -> Result<(ItemOutcome, Version), Refusal> {
         let mut versions = match requires {
             Requires::Nothing => Vec::new(),
@@ -216,7 +216,7 @@ impl Change {
                 self.terms.mode = mode;
                 Vec::new()
             }
-            // Nothing has no version. A version that nobody stamps has the store tell whether the key is missing.
+            // No version can match. Sending one that no write uses makes the store report whether the key exists.
             Requires::OneOf(versions) if versions.is_empty() => vec![Version::ZERO],
             Requires::OneOf(versions) => versions,
         };
@@ -225,7 +225,7 @@ impl Change {
         let mut value = std::mem::take(&mut self.data);
         loop {
             self.terms.append_to(&mut value);
-            // What it grew by while it arrived is not to be kept with it.
+            // Avoid storing the spare capacity left over from reading the body.
             value.shrink_to_fit();
             let value_sent = Bytes::from(value);
             let op = Op { key: self.key.clone(), act: Act::Item(self.act), value: value_sent.clone() };

@@ -1,5 +1,5 @@
-//! `GET /v1/kv`: keys, page by page, in the order in which `SCAN` walks. A page ends exactly at its limit, because a walk may go on at any
-//! key. Tested below and in `tests.rs`.
+//! `GET /v1/kv`: lists keys in pages, in `SCAN` order. A scan can resume at any key, so a page can end exactly at its
+//! limit.
 
 use std::time::Duration;
 
@@ -24,23 +24,23 @@ use crate::protocol::request::ClusterOp;
 use crate::protocol::resp::read::ReplyReader;
 use crate::protocol::resp::value::Value;
 
-/// Keys of a page unless the client says otherwise.
+/// Default number of keys per page.
 const LIMIT_DEFAULT: usize = 1_000;
-/// Most keys of a page.
+/// Maximum number of keys per page.
 const LIMIT_MAX: usize = 10_000;
-/// Bytes of keys after which a page ends, unless the first key has more.
+/// Maximum total size of the keys in a page, unless the first key alone is larger.
 const PAGE_BYTES_MAX: usize = 1024 * 1024;
-/// Keys that one step of a search for a prefix looks at, about.
+/// Approximate number of keys examined per step of a prefix search.
 const LOOKED_AT: usize = 4_096;
-/// A search that has found too few gives them after this time, so that a client sees it go on.
+/// A search returns a partial page after this time, so that the client sees progress.
 const SEARCH_MAX: Duration = Duration::from_secs(1);
 
-/// What paths of keys do not encode.
+/// The bytes that are percent-encoded in key paths.
 const PLAIN: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
-/// What a client asks.
+/// The parameters of a list request.
 struct Asked {
-    /// A glob that the prefix matches, if there is one.
+    /// The requested prefix as a glob pattern.
     pattern: Option<Bytes>,
     cursor: u64,
     limit: usize,
@@ -59,7 +59,7 @@ impl Asked {
             "" => Some(LIMIT_DEFAULT),
             text => number(text, 10).and_then(|n| usize::try_from(n).ok()).filter(|n| (1..=LIMIT_MAX).contains(n)),
         })?;
-        let cursor = query.read("cursor", "what the page before said, or empty", |text| match text {
+        let cursor = query.read("cursor", "the cursor of the previous page, or empty", |text| match text {
             "" => Some(0),
             text => number(text, 16),
         })?;
@@ -72,14 +72,14 @@ impl Asked {
     }
 }
 
-/// A number of digits alone, in lower case.
+/// Parses a number that has only lowercase digits and no sign.
 fn number(text: &str, radix: u32) -> Option<u64> {
     text.chars()
         .all(|digit| digit.is_digit(radix) && !digit.is_ascii_uppercase())
         .then(|| u64::from_str_radix(text, radix).ok())?
 }
 
-/// The pattern that matches what begins with `prefix`.
+/// Returns a glob pattern that matches keys starting with `prefix`.
 fn glob(prefix: &[u8]) -> Bytes {
     let mut glob = Vec::with_capacity(prefix.len() + 1);
     for byte in prefix {
@@ -124,7 +124,7 @@ async fn page(handles: &Handles, room: &Room, request: &HttpRequest) -> Result<H
     Ok(HttpResponse::Ok().content_type(ContentType::json()).body(ResponseBody::new(handles, body.into())))
 }
 
-/// The next keys of a walk, about as many as are `wanted`, and where it goes on; 0 is its end.
+/// Scans about `wanted` keys and returns them with the next cursor, which is 0 at the end.
 async fn step(handles: &Handles, asked: &Asked, cursor: u64, wanted: usize) -> Result<(u64, Vec<Bytes>), Refusal> {
     let count = if asked.pattern.is_some() { LOOKED_AT.max(wanted) } else { wanted };
     let scan = ClusterOp::Scan {
@@ -138,7 +138,7 @@ async fn step(handles: &Handles, asked: &Asked, cursor: u64, wanted: usize) -> R
     let reply = handles.ask(b"", request).await.map_err(|_| Refusal::Gone)?;
     let mut encoded = BytesMut::new();
     reply.slices(0..reply.replies()).for_each(|piece| encoded.extend_from_slice(piece));
-    let strange = || Refusal::Node("ERR a reply of another kind".into());
+    let strange = || Refusal::Node("ERR unexpected reply type".into());
     let mut reader = ReplyReader::new(COMMAND_BYTES_MAX);
     match reader.next(&mut encoded).ok().flatten().ok_or_else(strange)? {
         Value::Error(text) => Err(Refusal::Node(String::from_utf8_lossy(&text).into_owned())),
@@ -146,7 +146,7 @@ async fn step(handles: &Handles, asked: &Asked, cursor: u64, wanted: usize) -> R
     }
 }
 
-/// The reply to a scan.
+/// Decodes a `SCAN` reply into its cursor and keys.
 fn scanned(reply: Value) -> Option<(u64, Vec<Bytes>)> {
     let bulk = |value| if let Value::Bulk(bytes) = value { Some(bytes) } else { None };
     let Value::Array(parts) = reply else { return None };
@@ -155,8 +155,8 @@ fn scanned(reply: Value) -> Option<(u64, Vec<Bytes>)> {
     Some((cursor, keys.into_iter().map(bulk).collect::<Option<_>>()?))
 }
 
-/// Cuts a page at `limit` keys and at `bytes_max`, and says where the walk goes on then. Keys that a cursor can't tell apart stay together;
-/// those are more than the limit only if somebody chose them so.
+/// Truncates a page to `limit` keys and `bytes_max` bytes, and returns the cursor of the first key removed. Keys with
+/// the same cursor stay together, so deliberately colliding keys can exceed the limit.
 fn cut(keys: &mut Vec<Bytes>, limit: usize, bytes_max: usize, at: impl Fn(&[u8]) -> u64) -> Option<u64> {
     let mut bytes = 0;
     let fit = keys.iter().take(limit).take_while(|key| {
@@ -172,7 +172,7 @@ fn cut(keys: &mut Vec<Bytes>, limit: usize, bytes_max: usize, at: impl Fn(&[u8])
     next
 }
 
-/// A key as JSON: as text if it is any, and as the path that it has, which is unambiguous.
+/// Describes a key in JSON: its text if it is UTF-8, and its unambiguous percent-encoded path.
 fn described(key: &[u8]) -> Json {
     let path = (!key.is_empty()).then(|| format!("{PREFIX}{}", percent_encode(key, PLAIN)));
     json!({ "key": std::str::from_utf8(key).ok(), "path": path })
@@ -185,7 +185,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn a_page_is_cut_where_a_cursor_can_go_on() {
+    fn pages_end_at_a_cursor_boundary() {
         let at = |key: &[u8]| u64::from(key[0]);
         let cut = |keys: &str, limit, bytes| {
             let mut keys: Vec<Bytes> = keys.split(' ').map(|key| Bytes::copy_from_slice(key.as_bytes())).collect();
@@ -194,8 +194,8 @@ mod tests {
         };
         assert_eq!(cut("a b c", 3, 9), (3, None));
         assert_eq!(cut("a b c", 2, 9), (2, Some('c')));
-        assert_eq!(cut("a b1 b2 c", 2, 99), (1, Some('b')), "those of one place stay together");
-        assert_eq!(cut("a1 a2 a3 b", 2, 99), (3, Some('b')), "and are given when nothing else is");
+        assert_eq!(cut("a b1 b2 c", 2, 99), (1, Some('b')), "keys with one cursor stay together");
+        assert_eq!(cut("a1 a2 a3 b", 2, 99), (3, Some('b')), "even if they exceed the limit");
         assert_eq!(cut("a1 a2 a3", 2, 99), (3, None));
         assert_eq!(cut("aaa bbb ccc", 3, 7), (2, Some('c')));
         assert_eq!(cut("aaa bbb ccc", 3, 1), (1, Some('b')), "one key is always given");
@@ -218,7 +218,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_glob_of_a_prefix_matches_what_begins_with_it_and_nothing_else(
+        fn a_prefix_glob_matches_only_that_prefix(
             prefix in "[ab*?\\[\\]\\\\^-]{0,6}", text in "[ab*?\\[\\]\\\\^-]{0,8}", rest in ".{0,3}",
         ) {
             let glob = glob(prefix.as_bytes());
@@ -228,7 +228,7 @@ mod tests {
         }
 
         #[test]
-        fn paths_name_their_keys(key in prop::collection::vec(any::<u8>(), 1..40)) {
+        fn key_paths_round_trip(key in prop::collection::vec(any::<u8>(), 1..40)) {
             let described = described(&key);
             let path = described["path"].as_str().and_then(|path| path.strip_prefix(PREFIX)).expect("a path");
             prop_assert_eq!(super::super::query::key(path).expect("a key"), key);

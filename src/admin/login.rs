@@ -1,5 +1,5 @@
-//! Who asks over HTTP: a name and a password as `Basic`, or as a token (`Bearer`), looked at before anything else of a request. Health is told to
-//! anybody: what probes a node has no password. What a page of another site asks for is refused before that. Tested by `tests/security.rs`.
+//! HTTP authentication and authorization with `Basic` or `Bearer` credentials, checked before a request is handled.
+//! Cross-origin browser requests are rejected first. Health checks are public, because probes have no password.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -21,19 +21,19 @@ use crate::base::user::{DEFAULT_USER, Denied, Right, User};
 use crate::protocol::access;
 use crate::protocol::base64;
 
-/// What is told to anybody.
+/// Paths that need no authentication.
 const OPEN: [&str; 3] = ["/health/live", "/health/ready", "/openapi.json"];
-/// How a client is told to log in.
+/// The `WWW-Authenticate` challenge.
 const HOW: HeaderValue = HeaderValue::from_static("Basic realm=\"trellis\", charset=\"UTF-8\"");
 
-/// Lets a request through if nobody asks who sends it, or if that is a user who may.
+/// Passes a request on if authentication is disabled or the user has the required permission.
 pub(super) async fn guarded<B: MessageBody + 'static>(
     request: ServiceRequest,
     next: Next<B>,
 ) -> Result<ServiceResponse<EitherBody<B>>, Error> {
-    let handles = request.app_data::<web::Data<Handles>>().expect("the endpoint has them").clone();
+    let handles = request.app_data::<web::Data<Handles>>().expect("registered at startup").clone();
     if is_foreign(&request, handles.identity.client_guard().is_some()) {
-        let why = "a browser asks for the page of another site; name this node by its address or as localhost";
+        let why = "cross-origin request rejected; use this node's IP address or localhost";
         let refusal = refuse(StatusCode::FORBIDDEN, "foreign_origin", why, "no");
         return Ok(request.into_response(refusal).map_into_right_body());
     }
@@ -46,8 +46,8 @@ pub(super) async fn guarded<B: MessageBody + 'static>(
     }
 }
 
-/// Whether a browser sends this for a page that this node has not served: its origin is another, or it took a name that somebody else has pointed at this machine (DNS
-/// rebinding), which matters where only those on the machine are let in, and without a password.
+/// Returns true for a cross-origin request or possible DNS rebinding. Rebinding matters only when the endpoint listens
+/// on loopback without a password.
 fn is_foreign(request: &ServiceRequest, has_users: bool) -> bool {
     let header = |name| request.headers().get(name).and_then(|value| value.to_str().ok());
     let host = header(HOST).unwrap_or_default();
@@ -55,7 +55,7 @@ fn is_foreign(request: &ServiceRequest, has_users: bool) -> bool {
     let name = host.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok()).map_or(host, |(name, _)| name);
     let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
     let is_local = request.app_config().local_addr().ip().is_loopback();
-    // What has no dot is a name of the machine or its network.
+    // A host name without a dot belongs to this machine or its local network.
     let is_lured = !has_users && is_local && name.contains('.') && !is_address;
     header(ORIGIN).is_some_and(is_other) || is_lured
 }
@@ -66,8 +66,8 @@ async fn admit(handles: &Handles, guard: &Arc<Guard>, request: &ServiceRequest) 
     let note = |user: &[u8], reason: &str| guard.note_refusal(&handles.clock, &from, user, reason);
     let Some((name, password)) = request.headers().get(AUTHORIZATION).and_then(credentials) else {
         handles.note(Counter::Unauthenticated);
-        note(b"", "an HTTP request without a name and a password");
-        return Err(unauthorized("log in: a name and a password, or a token, are needed"));
+        note(b"", "HTTP request without credentials");
+        return Err(unauthorized("authentication required: send a user name and password, or a token"));
     };
     let found = guard.log_in(&handles.clock, peer.map(|peer| peer.ip()), (&name, &password)).await;
     let user = found.map_err(|refused| {
@@ -84,7 +84,7 @@ async fn admit(handles: &Handles, guard: &Arc<Guard>, request: &ServiceRequest) 
     may(&user, request).map_err(|_| {
         handles.note(Counter::Denied);
         note(user.name().as_bytes(), &format!("{} {}", request.method(), request.path()));
-        refuse(StatusCode::FORBIDDEN, "forbidden", "this user may not do that", "no")
+        refuse(StatusCode::FORBIDDEN, "forbidden", "permission denied", "no")
     })?;
     if !request.method().is_safe() && !request.path().starts_with(PREFIX) {
         guard.note_action(&from, user.name(), &format!("{} {}", request.method(), request.path()));
@@ -98,22 +98,24 @@ fn unauthorized(message: &str) -> HttpResponse {
     refusal
 }
 
-/// Whether the user may do this. Keys are read from the path as `keys` reads them; what is no key over there needs more than any key does.
+/// Checks the user's permissions. Keys are decoded as in the `keys` module. A write to any other path needs admin
+/// rights.
 fn may(user: &User, request: &ServiceRequest) -> Result<(), Denied> {
     let (path, reads) = (request.uri().path(), [Method::GET, Method::HEAD].contains(request.method()));
     if let Some(text) = path.strip_prefix(PREFIX) {
-        // What is malformed is refused as such.
+        // The handler rejects a malformed key with a more specific error.
         return query::key(text).map_or(Ok(()), |key| access::key(user, &key, !reads));
     }
     user.needs(if reads { Right::Read } else { Right::Admin })?;
-    // The list of keys, however its path is written.
+    // Compare the decoded path, so that percent-encoding cannot bypass the prefix check on key listings.
     let asked = Query::parse(request.query_string(), &["prefix", "cursor", "limit", "consistency"]);
     let prefix = asked.as_ref().ok().and_then(|asked| asked.value("prefix")).unwrap_or_default();
     let lists = query::decoded(path).is_ok_and(|path| path == LIST.as_bytes());
     if lists && !user.has(prefix) { Err(Denied::Key) } else { Ok(()) }
 }
 
-/// Name and password of a header. A token is `name:password`, or the password of the default user alone.
+/// Extracts the user name and password from a header. A bearer token is `name:password`, or just the default user's
+/// password.
 fn credentials(header: &HeaderValue) -> Option<(Vec<u8>, Vec<u8>)> {
     let (scheme, text) =
         header.as_bytes().split_at_checked(header.as_bytes().iter().position(|byte| *byte == b' ')?)?;

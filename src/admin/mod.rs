@@ -1,5 +1,6 @@
-//! Floor 5, HTTP: actix-web over the same answers that `trellis-cli` gets, the metrics page, and keys for clients that speak nothing else. Never
-//! touches an actor but through `Handles`. What is served stands in `openapi.json`, which `tests.rs` compares with the routes here.
+//! The HTTP endpoint (layer 5): the admin API that `trellis-cli` also uses, Prometheus metrics and the key API.
+//!
+//! Handlers reach actors only through `Handles`. `openapi.json` documents the routes, and a test keeps the two in step.
 
 mod body;
 mod condition;
@@ -28,17 +29,17 @@ use crate::actors::views;
 use crate::base::limits::CLIENT_STALL_TIMEOUT;
 use crate::net::{PlainListener, end_stalled, set_keepalive};
 
-/// One worker is enough for people and scrapers, and fills several data arbiters with requests for keys.
+/// One worker is enough for operators and scrapers, and can saturate several data arbiters with key requests.
 const WORKERS: usize = 1;
-/// Connections it takes at a time.
+/// Maximum number of concurrent connections.
 const CONNECTIONS_MAX: usize = 256;
-/// Everything below, for programs.
+/// The OpenAPI description of the routes.
 const OPENAPI: &str = include_str!("openapi.json");
 
 /// Serves the admin endpoint on `listener` until the handle stops it.
 ///
 /// # Errors
-/// Those of taking the listener over, and of setting it up.
+/// Returns an error if the listener cannot be configured or registered.
 pub fn serve(listener: PlainListener, handles: Handles) -> io::Result<ServerHandle> {
     end_stalled(&listener, CLIENT_STALL_TIMEOUT)?;
     set_keepalive(&listener)?;
@@ -62,7 +63,7 @@ pub fn serve(listener: PlainListener, handles: Handles) -> io::Result<ServerHand
     Ok(handle)
 }
 
-/// What is served under one path.
+/// A path and its handlers.
 struct Page {
     path: &'static str,
     routes: Vec<(Method, Route)>,
@@ -76,7 +77,7 @@ fn post(path: &'static str, route: Route) -> Page {
     Page { path, routes: vec![(Method::POST, route)] }
 }
 
-/// Everything that is served.
+/// Returns every path of the endpoint.
 fn pages() -> Vec<Page> {
     let json_of =
         |path: &'static str| web::to(async move |handles: web::Data<Handles>| page(&handles, path.as_bytes()).await);
@@ -110,9 +111,9 @@ fn pages() -> Vec<Page> {
     ]
 }
 
-/// The routes of the endpoint.
+/// Registers the routes.
 fn routes(app: &mut web::ServiceConfig) {
-    // One worker makes one.
+    // Each worker has its own budget, and there is one worker.
     app.app_data(web::Data::new(body::Room::default()));
     for Page { path, routes } in pages() {
         let allowed: Vec<&str> = routes.iter().map(|(method, _)| method.as_str()).collect();
@@ -127,11 +128,11 @@ fn routes(app: &mut web::ServiceConfig) {
     app.default_service(web::to(async || refuse(StatusCode::NOT_FOUND, "not_found", "no such page", "no")));
 }
 
-/// A page with other methods than the one asked for.
+/// Builds a 405 response that lists the allowed methods.
 fn not_allowed(allowed: &str) -> HttpResponse {
-    let message = format!("allowed here: {allowed}");
+    let message = format!("allowed methods: {allowed}");
     let mut refusal = refuse(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", &message, "no");
-    let allowed = HeaderValue::from_str(allowed).expect("names of methods are plain");
+    let allowed = HeaderValue::from_str(allowed).expect("method names are ASCII");
     refusal.headers_mut().insert(ALLOW, allowed);
     refusal
 }
@@ -141,7 +142,7 @@ fn json(status: u16, body: String) -> HttpResponse {
     HttpResponse::build(status).content_type(ContentType::json()).body(body)
 }
 
-/// An error in the form that all pages share.
+/// Builds an error response with the common JSON body.
 fn refuse(status: StatusCode, code: &str, message: &str, applied: &str) -> HttpResponse {
     let mut body = views::error(code, message);
     body["error"]["applied"] = applied.into();
@@ -153,7 +154,7 @@ async fn page(handles: &Handles, path: &[u8]) -> HttpResponse {
     json(status, body)
 }
 
-/// Takes the key from the path as it came, because one that is not text would not survive the framework's own decoding.
+/// Reads the key from the raw path, because actix-web's decoding would corrupt a key that is not UTF-8.
 async fn ring_of(handles: web::Data<Handles>, request: HttpRequest) -> HttpResponse {
     page(&handles, &percent_decode_str(request.uri().path().trim_start_matches('/')).collect::<Vec<u8>>()).await
 }
@@ -174,7 +175,7 @@ async fn share(handles: web::Data<Handles>, id: web::Path<String>, request: Http
     page(&handles, format!("POST v1/members/{id}/share?{}", request.query_string()).as_bytes()).await
 }
 
-/// A page that is named by path and parameters.
+/// Passes the raw path and query to the admin handler.
 async fn as_it_came(handles: web::Data<Handles>, request: HttpRequest) -> HttpResponse {
     let asked = request.uri().path_and_query().map_or("", |asked| asked.as_str());
     page(&handles, asked.trim_start_matches('/').as_bytes()).await
@@ -187,7 +188,7 @@ async fn metrics_page(handles: web::Data<Handles>) -> HttpResponse {
             let page = metrics::render(&report, handles.live.memory_bytes_max());
             HttpResponse::Ok().content_type("text/plain; version=0.0.4; charset=utf-8").body(page)
         }
-        // Sums that lack a part would read as counters that were reset.
+        // Totals that omit an unresponsive actor would look like counter resets.
         Some(reason) => json(503, views::error("unavailable", &reason).to_string()),
     }
 }

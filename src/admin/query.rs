@@ -1,11 +1,11 @@
-//! What stands in a URL: keys of any bytes, and parameters. Strict, so that a text has one meaning. Tested below.
+//! Parses binary keys and query parameters from URLs. Parsing is strict, so that a URL is never ambiguous.
 
 use bytes::Bytes;
 
 use super::refusal::Refusal;
 use crate::base::limits::KEY_BYTES_MAX;
 
-/// The bytes that `text` stands for; a `%` without two hexadecimal digits behind it stands for nothing.
+/// Percent-decodes `text`. A `%` that is not followed by two hexadecimal digits is an error.
 pub(super) fn decoded(text: &str) -> Result<Vec<u8>, Refusal> {
     let lone =
         |at: usize| !text.as_bytes().get(at + 1..at + 3).is_some_and(|hex| hex.iter().all(u8::is_ascii_hexdigit));
@@ -15,11 +15,11 @@ pub(super) fn decoded(text: &str) -> Result<Vec<u8>, Refusal> {
     Ok(percent_encoding::percent_decode_str(text).collect())
 }
 
-/// The key that the rest of a path names, slashes and all.
+/// Decodes the rest of a path, including slashes, as a key.
 pub(super) fn key(text: &str) -> Result<Bytes, Refusal> {
     let key = decoded(text)?;
     if key.is_empty() {
-        return Err(Refusal::malformed("a key over HTTP has at least one byte"));
+        return Err(Refusal::malformed("the key must not be empty"));
     }
     if key.len() > KEY_BYTES_MAX {
         return Err(Refusal::LongKey);
@@ -27,19 +27,19 @@ pub(super) fn key(text: &str) -> Result<Bytes, Refusal> {
     Ok(key.into())
 }
 
-/// The parameters of a request, as browsers encode forms.
+/// The form-encoded query parameters of a request.
 #[derive(Debug)]
 pub(super) struct Query(Vec<(&'static str, Vec<u8>)>);
 
 impl Query {
-    /// Reads parameters of these names, each given once at the most.
+    /// Parses a query string. Each parameter must be in `names` and appear at most once.
     pub(super) fn parse(text: &str, names: &[&'static str]) -> Result<Self, Refusal> {
         let mut query = Self(Vec::new());
         for part in text.split('&').filter(|part| !part.is_empty()) {
             let (name, value) = part.split_once('=').unwrap_or((part, ""));
             let Some(name) = names.iter().find(|known| **known == name) else {
                 let known = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-                return Err(Refusal::Malformed(format!("an unknown parameter; known are: {known}")));
+                return Err(Refusal::Malformed(format!("unknown parameter; supported parameters: {known}")));
             };
             if query.0.iter().any(|(known, _)| known == name) {
                 return Err(Refusal::Malformed(format!("`{name}` is given twice")));
@@ -49,13 +49,13 @@ impl Query {
         Ok(query)
     }
 
-    /// The value of a parameter. An empty one counts as not given.
+    /// Returns the value of a parameter, or `None` if it is absent or empty.
     pub(super) fn value(&self, name: &str) -> Option<&[u8]> {
         let found = self.0.iter().find(|(known, value)| *known == name && !value.is_empty());
         found.map(|(_, value)| value.as_slice())
     }
 
-    /// What `read` makes of a parameter, which it must make something of. An empty one is given.
+    /// Parses a parameter with `read`, even if its value is empty. Fails if `read` returns `None`.
     pub(super) fn read<T>(
         &self,
         name: &str,
@@ -64,7 +64,7 @@ impl Query {
     ) -> Result<Option<T>, Refusal> {
         let Some((_, value)) = self.0.iter().find(|(known, _)| *known == name) else { return Ok(None) };
         let read = std::str::from_utf8(value).ok().and_then(read);
-        read.map(Some).ok_or_else(|| Refusal::Malformed(format!("`{name}` is {wanted}")))
+        read.map(Some).ok_or_else(|| Refusal::Malformed(format!("`{name}` must be {wanted}")))
     }
 }
 
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_any_bytes_but_none_and_not_too_many() {
+    fn keys_are_binary_non_empty_and_bounded() {
         for (text, bytes) in
             [("a", &b"a"[..]), ("a/b", b"a/b"), ("a%2Fb", b"a/b"), ("%00%ff%FF", b"\0\xff\xff"), ("a+b", b"a+b")]
         {
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn parameters_are_known_given_once_and_any_bytes() {
+    fn parameters_are_parsed_strictly() {
         let query = Query::parse("a=x+y%ff&&b=&", &["a", "b", "c"]).expect("a query");
         assert_eq!((query.value("a"), query.value("b"), query.value("c")), (Some(&b"x y\xff"[..]), None, None));
         for bad in ["d=1", "a=1&a=2", "a=%", "A=1", "=1"] {

@@ -1,52 +1,52 @@
-//! Why a request was not done, as HTTP tells it: a status, and the error body that all pages share. Tested below.
+//! Errors of the HTTP key API, with their status codes and JSON bodies.
 
 use actix_web::http::StatusCode;
 use actix_web::{HttpResponse, ResponseError};
 
 use crate::base::limits::KEY_BYTES_MAX;
 
-/// Nothing was done, but for [`Refusal::Node`], whose text tells, and [`Refusal::Gone`].
+/// A failed request. Only [`Refusal::Node`] and [`Refusal::Gone`] can follow a write that was applied.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Refusal {
-    /// The request makes no sense.
+    /// The request is invalid.
     #[error("{0}")]
     Malformed(String),
-    /// Nothing is under the key.
+    /// The key does not exist.
     #[error("no such key")]
     NoKey,
-    /// What the request made a condition does not hold.
-    #[error("the key is not as the request wants it")]
+    /// A precondition failed.
+    #[error("precondition failed")]
     Condition,
-    /// A key beyond the limit.
-    #[error("a key has at most {KEY_BYTES_MAX} bytes")]
+    /// The key exceeds the size limit.
+    #[error("key exceeds the limit of {KEY_BYTES_MAX} bytes")]
     LongKey,
-    /// A value beyond the limit.
-    #[error("a value has at most {0} bytes")]
+    /// The value exceeds this limit, in bytes.
+    #[error("value exceeds the limit of {0} bytes")]
     LargeValue(usize),
-    /// A value in an encoding that would be forgotten.
-    #[error("values are stored as they come: send no Content-Encoding")]
+    /// The body has a content encoding, which would not be stored with the value.
+    #[error("Content-Encoding is not supported: values are stored as sent")]
     Encoded,
     /// The value did not arrive in time.
     #[error("the value did not arrive in time")]
     Slow,
-    /// No room for the values of clients.
+    /// The memory budget for request bodies is exhausted.
     #[error("the node is overloaded, nothing was done")]
     Busy,
-    /// What the node said, in the words that all protocols share.
+    /// An error reply from the router or the store.
     #[error("{0}")]
     Node(String),
-    /// The node stopped meanwhile.
-    #[error("the node stopped meanwhile")]
+    /// The node stopped during the request.
+    #[error("the node stopped during the request")]
     Gone,
 }
 
 impl Refusal {
-    /// A request that makes no sense, because of this.
+    /// Creates an error for an invalid request.
     pub(super) fn malformed(why: impl Into<String>) -> Self {
         Self::Malformed(why.into())
     }
 
-    /// Whether the client made a mistake with the request itself.
+    /// Returns true if the request was malformed, too large or too slow.
     pub(super) fn is_refused_at_the_door(&self) -> bool {
         matches!(self, Self::Malformed(_) | Self::LongKey | Self::LargeValue(_) | Self::Encoded | Self::Slow)
     }
@@ -74,7 +74,7 @@ impl Refusal {
         }
     }
 
-    /// Every error word but two means that nothing was done; those two say it themselves.
+    /// Returns whether the request was applied.
     fn applied(&self) -> &'static str {
         match self {
             Self::Node(text) if text.starts_with("NOQUORUM") || text.starts_with("TIMEOUT") => {
@@ -103,7 +103,7 @@ mod tests {
     use crate::base::reply::{BUSY, STOPPING};
 
     #[test]
-    fn each_word_of_the_node_has_a_status_and_says_what_was_applied() {
+    fn node_errors_map_to_status_and_outcome() {
         for (text, status, code, applied) in [
             (BUSY, 503, "busy", "no"),
             (STOPPING, 503, "shutdown", "no"),
@@ -113,7 +113,7 @@ mod tests {
             ("TIMEOUT too late, applied: unknown", 504, "timeout", "unknown"),
             ("OOM command not allowed", 507, "out_of_memory", "no"),
             ("MISCONF the disk of this node has failed", 503, "disk_failed", "no"),
-            ("ERR what nobody expects", 500, "internal", "no"),
+            ("ERR unexpected", 500, "internal", "no"),
         ] {
             let refusal = Refusal::Node(text.into());
             let (found, name) = refusal.status_and_code();

@@ -1,5 +1,4 @@
-//! Response bodies that count towards the node's bound on unread replies. Tested in
-//! `tests/integration/stock_clients.rs`.
+//! Response bodies that count towards the node's bound on unread replies.
 
 use std::cell::RefCell;
 use std::io;

@@ -1,4 +1,4 @@
-//! The routes over a node in this process, and `openapi.json` against them, in both directions.
+//! Tests the HTTP routes on an in-process node and checks that they match `openapi.json`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ use crate::base::limits::OUTBOX_BYTES_MAX;
 use crate::config::{Config, Settings};
 use crate::net::Net;
 
-/// An answer, as far as tests look at it.
+/// A buffered HTTP response.
 #[derive(Debug, Clone)]
 struct Answer {
     status: u16,
@@ -33,7 +33,7 @@ impl Answer {
         serde_json::from_slice(&self.body).expect("JSON")
     }
 
-    /// Status and code of an error of which nothing was done.
+    /// Returns the status and code of an error, asserting that the request was not applied.
     fn refused(&self) -> (u16, String) {
         let error = &self.json()["error"];
         assert!(error["applied"] == "no" && error["message"].as_str().is_some_and(|text| !text.is_empty()), "{error}");
@@ -41,7 +41,7 @@ impl Answer {
     }
 }
 
-/// Asks a service for `line`, a method and a URL, with these headers.
+/// Sends a request. `line` is a method and a URL.
 async fn ask<F, A, B>(service: &F, line: &str, headers: &[(&str, &str)], body: &[u8]) -> Answer
 where
     F: Fn(TestRequest) -> A,
@@ -61,7 +61,7 @@ where
     Answer { status, headers, body }
 }
 
-/// Runs `$test` with `$service`, the routes of a node of these settings.
+/// Starts a node with `$settings` and runs `$test` with its routes bound to `$service`.
 macro_rules! with_node {
     ($settings:expr, $service:ident, $test:block) => {
         node::block_on(async {
@@ -122,7 +122,7 @@ fn keys_are_any_bytes() {
 }
 
 #[test]
-fn what_makes_no_sense_is_refused_and_counted() {
+fn invalid_requests_are_rejected_and_counted() {
     with_node!(Settings { max_value_size: Some("64kb".into()), ..Settings::default() }, node, {
         let lines = [
             "GET /v1/kv/a?ttl=1s",
@@ -168,7 +168,7 @@ fn what_makes_no_sense_is_refused_and_counted() {
 }
 
 #[test]
-fn conditions_hold_or_nothing_is_done() {
+fn failed_preconditions_change_nothing() {
     with_node!(Settings::default(), node, {
         let put = async |name: &str, tag: &str, value: &str| {
             let headers: &[(&str, &str)] = if name.is_empty() { &[] } else { &[(name, tag)] };
@@ -204,7 +204,7 @@ fn conditions_hold_or_nothing_is_done() {
     });
 }
 
-/// All keys as `query` lists them, page by page, and the largest page.
+/// Pages through `query` and returns all keys and the size of the largest page.
 async fn listed<F, A, B>(service: &F, query: &str) -> (Vec<Json>, usize)
 where
     F: Fn(TestRequest) -> A,
@@ -231,7 +231,7 @@ fn keys_are_listed_once_each_in_pages_of_the_limit() {
     with_node!(Settings::default(), node, {
         let empty = ask(&node, "GET /v1/kv?prefix=&cursor=&limit=", &[], b"").await.json();
         assert_eq!(empty, serde_json::json!({ "keys": [], "cursor": null }));
-        // Keys of one hash tag are of one partition, whose order is finer.
+        // Keys with the same hash tag share a partition, which exercises cursors within a partition.
         let names = (0..150).map(|n| format!("k{n}")).chain((0..150).map(|n| format!("%7Bt%7D{n}")));
         for name in names {
             assert_eq!(ask(&node, &format!("PUT /v1/kv/{name}"), &[], b"").await.status, 201);
@@ -252,14 +252,14 @@ fn keys_are_listed_once_each_in_pages_of_the_limit() {
 }
 
 #[test]
-fn a_full_node_and_one_without_a_majority_say_what_was_done() {
+fn memory_and_quorum_errors_report_not_applied() {
     let small = Settings { max_memory: Some("1mb".into()), eviction: Some("none".into()), ..Settings::default() };
     with_node!(small, node, {
         let large = vec![0; 2 << 20];
         assert_eq!(ask(&node, "PUT /v1/kv/a", &[], &large).await.refused(), (507, "out_of_memory".into()));
         assert_eq!(ask(&node, "PUT /v1/kv/a", &[], b"x").await.status, 201);
     });
-    // Nobody answers there: the node knows that it is not the whole cluster.
+    // With an unreachable seed, the node knows that it is not the whole cluster.
     let alone = Settings { seeds: Some(vec!["127.0.0.1:1".into()]), ..Settings::default() };
     with_node!(alone, node, {
         for line in
@@ -272,7 +272,7 @@ fn a_full_node_and_one_without_a_majority_say_what_was_done() {
 }
 
 #[test]
-fn pages_say_which_methods_they_have() {
+fn a_wrong_method_gets_an_allow_header() {
     with_node!(Settings::default(), node, {
         let wrong = ask(&node, "PATCH /v1/kv/a", &[], b"").await;
         assert_eq!((wrong.refused().0, wrong.header("allow")), (405, "GET, HEAD, PUT, DELETE"));
@@ -282,7 +282,7 @@ fn pages_say_which_methods_they_have() {
     });
 }
 
-/// The paths of a served page, as OpenAPI has them.
+/// Converts a route pattern to an OpenAPI path template.
 fn template(path: &str) -> String {
     path.replace(":.*}", "}")
 }
@@ -316,7 +316,7 @@ fn every_route_is_in_the_document_and_every_route_of_the_document_is_served() {
 }
 
 #[test]
-fn the_document_refers_to_what_it_has() {
+fn openapi_references_match_its_components() {
     let document: Json = serde_json::from_str(OPENAPI).expect("JSON");
     let mut left = vec![&document];
     let mut named = BTreeSet::new();
@@ -325,7 +325,7 @@ fn the_document_refers_to_what_it_has() {
             assert!(document.pointer(to.trim_start_matches('#')).is_some(), "{to}");
             named.insert(to.to_owned());
         }
-        // Ways to log in are named without their place.
+        // Security schemes are referenced by name instead of `$ref`.
         for way in value.get("security").and_then(Json::as_array).into_iter().flatten().filter_map(Json::as_object) {
             named.extend(way.keys().map(|name| format!("#/components/securitySchemes/{name}")));
         }

@@ -1,6 +1,5 @@
-//! One call from begin to end: groups operations by the node that coordinates them, sends them there, and tries those again that met with
-//! nobody, under the same request ids, until the deadline. Which are tried again, and where, stands in `retry` and `routes`. Exercised by
-//! `tests/client.rs`; how a group is parted into requests is tested below.
+//! Executes one call: groups operations by coordinator, sends them, and retries unanswered ones with the same request
+//! IDs until the deadline. The retry policy is in `retry` and the choice of node in `routes`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,12 +24,12 @@ use super::reply::Reply;
 use super::retry::{self, Verdict};
 use super::routes::{Address, Table};
 
-/// Bytes of one request, unless a single operation is larger.
+/// Maximum size of one request, unless a single operation is larger.
 const REQUEST_BYTES_TARGET: usize = 1024 * 1024;
-/// Operations of one request.
+/// Maximum number of operations in one request.
 const REQUEST_OPS_MAX: usize = 1024;
 
-/// What holds for all operations of a call.
+/// Options shared by all operations of a call.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Terms {
     /// `None` takes the cluster's default.
@@ -44,33 +43,33 @@ pub(super) struct Terms {
 struct Pending {
     op: Op,
     place: usize,
-    /// Its number among this client's requests; 0 where to repeat it does no harm.
+    /// The sequence number of the request ID, or 0 if the operation is safe to repeat.
     sequence: u64,
-    /// An attempt may have done it.
+    /// An earlier attempt may have applied the operation.
     is_unknown: bool,
     /// The earliest start time sent with any attempt, in Unix milliseconds. A retry must not report a later one, or
     /// the write of a coordinator with a slow clock would appear to predate the request.
     begun_ms: u64,
-    /// How often it found the cluster busy.
+    /// The number of `BUSY` replies so far.
     busy: u32,
 }
 
-/// What a request met with.
+/// The outcome of one attempt to send a request.
 enum Met {
     /// Replies, one per operation.
     Replies(Vec<Result<Reply, Error>>),
-    /// Nothing was done: ask somebody else.
+    /// Not applied. Retry on another node.
     Elsewhere,
-    /// Nothing was done, and not because of the node: what precedes it has no answer yet, or there was no room in time.
+    /// Not sent, although the node is healthy: an earlier request needs a retry, or no permit became free in time.
     Held,
-    /// Something may have been done, or begun with until then.
+    /// Possibly applied. The node may still start the request up to `until`.
     Unknown { until: Instant },
 }
 
-/// Whom a group is for: a node that serves its keys, or anybody.
+/// The destination of a group: a node that serves its keys, or `None` to relay through any node.
 type Target = Option<Address>;
 
-/// Executes operations. One result each, in their order.
+/// Executes operations and returns one result for each, in order.
 pub(super) async fn execute(inner: &Inner, ops: Vec<Op>, terms: Terms) -> Vec<Result<Reply, Error>> {
     let mut results: Vec<Option<Result<Reply, Error>>> = ops.iter().map(|_| None).collect();
     let level = terms.level.unwrap_or(inner.table().level);
@@ -110,7 +109,8 @@ pub(super) async fn execute(inner: &Inner, ops: Vec<Op>, terms: Terms) -> Vec<Re
         let in_doubt = left.iter().any(|pending| pending.is_unknown);
         let mut next = clock::now() + retry::pause(attempt, is_elsewhere, rand::random());
         if in_doubt && level != Level::One {
-            // From then on whoever is asked next asks the others what became of it.
+            // Wait until the first attempt can no longer start, so that the next coordinator can learn its outcome from
+            // the replicas.
             next = next.max(begins_until);
         }
         if left.is_empty() || next >= terms.deadline {
@@ -125,13 +125,13 @@ pub(super) async fn execute(inner: &Inner, ops: Vec<Op>, terms: Terms) -> Vec<Re
     for pending in left {
         results[pending.place] = Some(Err(give_up(inner, &pending, terms)));
     }
-    results.into_iter().map(|result| result.expect("each operation was settled or is left")).collect()
+    results.into_iter().map(|result| result.expect("every operation has a result")).collect()
 }
 
-/// Gives those an id that must not happen twice: as a router does for what it forwards.
+/// Assigns request IDs to operations that must not be applied twice, as a router does when it forwards.
 fn begin(inner: &Inner, ops: Vec<Op>, level: Level) -> Vec<Pending> {
     let number = |(place, op): (usize, Op)| {
-        // Above level one a blind write, repeated, would undo what others saw written after it.
+        // At `quorum` or `all`, repeating a blind write could undo a later write that other clients have already read.
         let repeats = if level == Level::One { op.act.repeats_safely() } else { !op.act.writes() };
         let sequence = if repeats { 0 } else { inner.next_sequence() };
         Pending { op, place, sequence, is_unknown: false, begun_ms: u64::MAX, busy: 0 }
@@ -139,7 +139,7 @@ fn begin(inner: &Inner, ops: Vec<Op>, level: Level) -> Vec<Pending> {
     ops.into_iter().enumerate().map(number).collect()
 }
 
-/// Groups operations by whom to ask; their order is kept within each group.
+/// Groups operations by destination, keeping their order within each group.
 fn split(inner: &Inner, table: &Table, ops: Vec<Pending>) -> BTreeMap<Target, Vec<Pending>> {
     let mut groups: BTreeMap<Target, Vec<Pending>> = BTreeMap::new();
     for pending in ops {
@@ -150,8 +150,8 @@ fn split(inner: &Inner, table: &Table, ops: Vec<Pending>) -> BTreeMap<Target, Ve
     groups
 }
 
-/// Sends a group in requests of bounded size, one after another, so that the operations on one key keep their order. For the same reason
-/// nothing is sent after a request of which anything is to be tried again.
+/// Sends a group as sequential requests of bounded size, so that operations on one key keep their order. For the same
+/// reason, sending stops once any operation needs a retry.
 async fn send_group(
     inner: &Inner,
     table: &Table,
@@ -181,7 +181,7 @@ async fn send_group(
     done
 }
 
-/// Whether none of the operations is to be tried again.
+/// Returns true if no operation needs a retry.
 fn all_final(part: &[Pending], replies: &[Result<Reply, Error>]) -> bool {
     let verdict = |(pending, reply): (&Pending, &Result<Reply, Error>)| match reply {
         Ok(_) => Verdict::Final,
@@ -190,12 +190,12 @@ fn all_final(part: &[Pending], replies: &[Result<Reply, Error>]) -> bool {
     part.iter().zip(replies).map(verdict).all(|verdict| verdict == Verdict::Final)
 }
 
-/// What an operation takes in a request, or a little less than this.
+/// Returns an upper bound on the encoded size of an operation.
 pub(super) fn op_bytes(op: &Op) -> usize {
     op.key.len() + op.value.len() + OP_BYTES_BESIDES
 }
 
-/// Whether a request of so many operations and bytes takes one more.
+/// Returns true if `op` fits in a request that already holds `count` operations and `bytes` bytes.
 fn has_room(count: usize, bytes: usize, op: &Op) -> bool {
     count == 0 || count < REQUEST_OPS_MAX && bytes + op_bytes(op) <= REQUEST_BYTES_TARGET
 }
@@ -220,7 +220,7 @@ async fn send(
             node.avoid();
             return Met::Elsewhere;
         }
-        // The node has much to do, which is no reason to leave it.
+        // The node is busy but healthy, so it is not avoided.
         Err(_) => return Met::Held,
     };
     let left = terms.deadline.saturating_duration_since(clock::now());
@@ -264,20 +264,21 @@ fn borrow(op: &Op) -> OpRef<'_> {
     OpRef { key: &op.key, act: op.act, value: &op.value }
 }
 
-/// Takes the replies out of the frame that answered.
+/// Decodes the replies in a response frame.
 fn read(inner: &Inner, table: &Table, node: &Node, payload: &Bytes, wanted: usize) -> Met {
     match frame::decode(payload) {
         Ok(Message::Forwarded { result: Ok(Replies { marks, bytes }), .. }) if marks.len() == wanted => {
             let (mut replies, mut start) = (Vec::with_capacity(wanted), 0);
             for (end, _) in marks {
                 let reply = bytes.get(start..end as usize).map(|reply| Reply::read(&payload.slice_ref(reply)));
-                replies.push(reply.unwrap_or_else(|| Err(Error::strange("replies cut short"))));
+                replies.push(reply.unwrap_or_else(|| Err(Error::strange("truncated replies"))));
                 start = end as usize;
             }
             Met::Replies(replies)
         }
         Ok(Message::Forwarded { result: Err(Misdirected { epoch }), .. }) => {
-            // Who knows a newer ring tells whom to ask; of the same ring it sees others alive.
+            // If the node has a newer ring, a refresh finds the coordinator. Otherwise it disagrees about which members
+            // are alive, so try another node.
             if epoch <= table.epoch {
                 node.avoid();
             }
@@ -285,13 +286,13 @@ fn read(inner: &Inner, table: &Table, node: &Node, payload: &Bytes, wanted: usiz
             Met::Elsewhere
         }
         _ => {
-            let strange = || Error::new(ErrorKind::Protocol, Applied::Unknown, "an answer to another question");
+            let strange = || Error::new(ErrorKind::Protocol, Applied::Unknown, "unexpected response type");
             Met::Replies((0..wanted).map(|_| Err(strange())).collect())
         }
     }
 }
 
-/// The result of an operation, or why it is to be tried again.
+/// Returns the final result of an operation, or how to retry it.
 fn settle(pending: &mut Pending, reply: Result<Reply, Error>) -> Result<Result<Reply, Error>, Verdict> {
     let error = match reply {
         Ok(reply) => return Ok(Ok(reply)),
@@ -306,7 +307,7 @@ fn settle(pending: &mut Pending, reply: Result<Reply, Error>) -> Result<Result<R
     Ok(Err(if in_doubt { error.in_doubt() } else { error }))
 }
 
-/// The error for what nobody could be found for.
+/// Returns the error for an operation that ran out of time or attempts.
 fn give_up(inner: &Inner, pending: &Pending, terms: Terms) -> Error {
     let applied = if pending.is_unknown && pending.op.act.writes() { Applied::Unknown } else { Applied::No };
     let told = if applied == Applied::No { "no" } else { "unknown" };
@@ -332,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_of_a_retry_leaves_doubt_of_writes_only() {
+    fn a_rejected_retry_is_unknown_only_for_writes() {
         let told = |act, is_unknown| {
             let refused = Err(Error::of_line(b"NOQUORUM too few, applied: no"));
             settle(&mut pending(act, is_unknown), refused).unwrap().unwrap_err().applied()
@@ -343,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn busy_and_late_operations_are_tried_again_and_others_told() {
+    fn busy_and_shutdown_errors_are_retried() {
         let mut of = pending(Act::Get, false);
         let mut told = |line: &str| settle(&mut of, Err(Error::of_line(line.as_bytes())));
         assert_eq!(told("BUSY nothing was done").unwrap_err(), Verdict::Again);

@@ -1,4 +1,4 @@
-//! The client's only reader of clocks: everything else here takes `now` from it.
+//! The client's only access to the system clocks.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -11,7 +11,7 @@ pub(super) fn now() -> Instant {
     Instant::now()
 }
 
-/// The wall clock, by which a command's deadline is found to be too far away. When something happens is never decided by it.
+/// The wall-clock time. Used only to check that a command's expiry time is in range, never for scheduling.
 pub(super) fn unix_ms() -> UnixMs {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(now.as_millis()).unwrap_or(UnixMs::MAX)

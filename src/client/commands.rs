@@ -1,5 +1,7 @@
-//! Any command by its arguments, as Redis clients send it. One on a single key goes to the key's coordinator under a request id, like every
-//! other call; the rest is put to any node. What changes the connection it is sent on is refused, for many callers share one. Tested below.
+//! Runs arbitrary Redis commands given as argument lists.
+//!
+//! A single-key command goes to the key's coordinator with a request ID, like the typed calls. Other commands go to any
+//! node. Commands that change connection state are rejected, because callers share connections.
 
 use bytes::Bytes;
 
@@ -22,33 +24,33 @@ use super::reply::{self, Reply};
 use super::requests::Asked;
 use super::{Client, Result, check};
 
-/// Commands of Redis that take over their connection, and are none of ours.
+/// Redis commands that take over their connection and are not in the command table.
 const OF_CONNECTIONS: [&str; 2] = ["monitor", "sync"];
-/// What a frame takes besides the arguments of a command, and besides the bytes of each of them, at the most.
+/// Upper bounds on the encoding overhead of a frame and of each argument.
 const HEAD_BYTES: usize = 64;
 const ARG_BYTES_BESIDES: usize = 8;
 
-/// What becomes of a command.
+/// Where a command is sent.
 #[derive(Debug)]
 enum Way {
     /// To the coordinator of its key.
     Direct(Op),
-    /// To any node. It may be asked again after a connection broke if it `repeats`.
+    /// To any node. If `repeats` is set, the command is safe to retry after a connection failure.
     Any { repeats: bool },
-    /// Nowhere.
+    /// The client rejects the command without sending it.
     Refused(Error),
 }
 
 fn way(args: &[Bytes], value_bytes_max: usize) -> Way {
-    let Some(name) = args.first() else { return Way::Refused(refused("ERR an empty command")) };
+    let Some(name) = args.first() else { return Way::Refused(refused("ERR empty command")) };
     let is_of_connection = OF_CONNECTIONS.iter().any(|of| name.eq_ignore_ascii_case(of.as_bytes()));
-    // A newer node may know what this client does not.
+    // A newer node may support a command that this client does not know.
     let Some(command) = lookup(name).filter(|_| !is_of_connection) else {
         return if is_of_connection { Way::Refused(of_connection(name)) } else { Way::Any { repeats: false } };
     };
     let mut parsed: Args = args.iter().cloned().collect();
     match parse(&mut parsed, &Context { now: clock::unix_ms(), value_bytes_max }) {
-        // Each by itself: what is wrong with one command is no fault of those that travel with it.
+        // Validate each command separately, so that an invalid one does not fail the rest of its batch.
         Ok((_, Parsed::Request(Request::One(op)))) => match check(&op, value_bytes_max) {
             Ok(()) => Way::Direct(op),
             Err(error) => Way::Refused(error),
@@ -58,7 +60,7 @@ fn way(args: &[Bytes], value_bytes_max: usize) -> Way {
         Ok((_, Parsed::Session(asked))) if changes_connection(&asked) => Way::Refused(of_connection(name)),
         Ok((_, Parsed::Session(_))) => Way::Any { repeats: !command.writes() },
         Ok((_, Parsed::PubSub(asked))) if asked.is_heard() => Way::Refused(of_connection(name)),
-        // A message that is published again is heard again.
+        // Retrying PUBLISH would deliver the message twice.
         Ok((_, Parsed::PubSub(asked))) => Way::Any { repeats: !matches!(asked, PubSubCommand::Publish { .. }) },
         Err(error) => Way::Refused(Error::of_line(&error.text)),
     }
@@ -85,23 +87,23 @@ fn refused(line: impl Into<String>) -> Error {
 
 fn of_connection(name: &[u8]) -> Error {
     let name = String::from_utf8_lossy(name).to_uppercase();
-    refused(format!("ERR {name} is about one connection, and this client shares its connections"))
+    refused(format!("ERR {name} needs a dedicated connection, but this client shares its connections"))
 }
 
 impl Client {
-    /// Runs any command by its arguments, the way Redis clients send it. Commands about one connection (transactions, `SELECT`-like state,
-    /// subscriptions) are refused.
+    /// Runs a Redis command given as a list of arguments. Commands that depend on connection state, such as
+    /// transactions and subscriptions, are rejected.
     ///
     /// # Errors
-    /// [`Error`]; the error replies of nodes are errors too.
+    /// Returns an [`Error`] if the request fails or the node replies with an error.
     pub async fn command<A: AsRef<[u8]>>(&self, args: impl IntoIterator<Item = A>) -> Result<Value> {
         let args = args.into_iter().map(|arg| Bytes::copy_from_slice(arg.as_ref())).collect();
         let replies = self.pipeline(vec![args], None).await;
         replies.into_iter().next().unwrap_or_else(|| Err(Error::strange("nothing")))
     }
 
-    /// Runs commands, one result each. Those on single keys travel together, each node's share at once, and keep their order on each key;
-    /// the others wait for what precedes them.
+    /// Runs commands and returns one result for each. Consecutive single-key commands are batched per node and keep
+    /// their order per key. Any other command waits for the commands before it.
     pub async fn pipeline(&self, commands: Vec<Vec<Bytes>>, level: Option<Level>) -> Vec<Result<Value>> {
         let asked = Asked { level, timeout: None };
         let value_bytes_max = self.inner.table().value_bytes_max;
@@ -127,7 +129,7 @@ impl Client {
         results
     }
 
-    /// Executes operations and puts their results where they belong.
+    /// Executes operations and stores each result at its index in `results`.
     async fn run(&self, ops: Vec<Op>, places: &[usize], asked: Asked, results: &mut [Result<Value>]) {
         if ops.is_empty() {
             return;
@@ -146,10 +148,10 @@ impl Client {
         }
     }
 
-    /// The time by the clock of any node, in Unix milliseconds: what deadlines go by.
+    /// Returns the time on an arbitrary node, in Unix milliseconds. Keys expire by the nodes' clocks.
     ///
     /// # Errors
-    /// [`Error`]; nothing is changed by asking.
+    /// Returns an [`Error`] if the request fails. The request has no side effects.
     pub async fn time(&self) -> Result<UnixMs> {
         let told = self.command(["TIME"]).await?;
         let number = |part: &Value| if let Value::Bulk(digits) = part { integer(digits) } else { None };
@@ -164,7 +166,7 @@ impl Client {
         let deadline = self.deadline(asked);
         let bytes = args.iter().map(Bytes::len).sum();
         if bytes + args.len() * ARG_BYTES_BESIDES + HEAD_BYTES > FRAME_BYTES_MAX {
-            // A node would hang up, on everybody who shares the connection.
+            // The node would close the connection, failing every request that shares it.
             return Err(refused(format!("ERR a command may have at most {FRAME_BYTES_MAX} bytes, nothing was done")));
         }
         let _room = self.inner.room(1, bytes, deadline).await?;
@@ -176,7 +178,7 @@ impl Client {
         };
         let told = self.inner.ask(&ask, (None, repeats), deadline, read).await;
         told.map_err(|error| match error.applied() {
-            // A question has no effect that could be in doubt.
+            // A read-only command has no effect, so its outcome is never unknown.
             Applied::Unknown if repeats => Error::before(error.kind(), error.to_string()),
             _ => error,
         })
@@ -205,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn others_go_to_any_node_and_again_only_if_they_read() {
+    fn other_commands_go_to_any_node_and_only_reads_are_retried() {
         for line in ["MGET a b", "DBSIZE", "SCAN 0", "PING", "INFO", "CLUSTER INFO", "CONFIG GET *"] {
             assert!(matches!(way_of(line), Way::Any { repeats: true }), "{line}");
         }
@@ -215,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_or_about_a_connection_goes_nowhere() {
+    fn invalid_and_connection_commands_are_rejected() {
         for line in [
             "MULTI",
             "EXEC",

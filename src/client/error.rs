@@ -1,43 +1,43 @@
-//! Why a call failed, and whether it did anything. Reads the error lines of nodes; never decides whether to try again (`retry` does). Tested
-//! below.
+//! Client errors: why a call failed and whether it was applied.
 
 use std::fmt;
 
-/// Whether what was asked has been done, when the call ends in an error.
+/// Whether a failed request was applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Applied {
-    /// Nothing was done.
+    /// The request was not applied.
     No,
-    /// It may have been done, in part or as a whole.
+    /// The request may have been applied, in whole or in part.
     Unknown,
-    /// It was done; only the answer is of no use.
+    /// The request was applied, but its reply was lost or invalid.
     Yes,
 }
 
-/// What kind of error it is.
+/// The category of an [`Error`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorKind {
     /// No node could be reached.
     Unreachable,
-    /// What answers does not talk to this client: it has another cluster name or protocol, or is no node.
+    /// The handshake failed, for example because the peer has a different cluster name or protocol, or is not a Trellis
+    /// node.
     Refused,
-    /// No answer before the deadline, the client's or the node's.
+    /// The request timed out on the client or on the node.
     Timeout,
-    /// Too few replicas took part for the consistency asked for.
+    /// Too few replicas responded for the requested consistency level.
     NoQuorum,
-    /// The cluster has no room for one more request at the moment, and had none when it was tried again.
+    /// The cluster is overloaded and also rejected the retries.
     Busy,
-    /// The memory budget of a node is used up, and it does not evict.
+    /// A node has reached its memory limit and eviction is disabled.
     OutOfMemory,
     /// The disk of the node that has the key has failed.
     DiskFailed,
-    /// The node is stopping, and no other answered.
+    /// The node is shutting down and no other node responded.
     Shutdown,
-    /// The user may not do that, or has not said who it is.
+    /// The client is not authenticated, or the user lacks permission.
     Denied,
-    /// The command is wrong, or can't be done to what is there.
+    /// The command is invalid or does not apply to the stored value.
     Command,
-    /// A node answered what is no answer to the question.
+    /// A node sent a malformed or unexpected reply.
     Protocol,
     /// The client was closed.
     Closed,
@@ -57,13 +57,12 @@ impl Error {
         Self { kind, applied, message: message.into() }
     }
 
-    /// Nothing was done.
+    /// Creates an error for a request that was not applied.
     pub(super) fn before(kind: ErrorKind, message: impl Into<String>) -> Self {
         Self::new(kind, Applied::No, message)
     }
 
-    /// That of an error line, its first word included. Every word but `NOQUORUM` and `TIMEOUT` means that nothing was done, unless the line
-    /// says otherwise at its end.
+    /// Converts an error line from a node.
     pub(super) fn of_line(line: &[u8]) -> Self {
         let line = String::from_utf8_lossy(line).into_owned();
         let kind = match line.split(' ').next().unwrap_or_default() {
@@ -81,30 +80,30 @@ impl Error {
         Self::new(kind, applied, line)
     }
 
-    /// A reply that is none to what was asked, which was done all the same.
+    /// Creates an error for an unexpected reply to a request that was applied.
     pub(super) fn strange(what: impl fmt::Debug) -> Self {
-        Self::new(ErrorKind::Protocol, Applied::Yes, format!("a node answered {what:.80?}, applied: yes"))
+        Self::new(ErrorKind::Protocol, Applied::Yes, format!("unexpected reply: {what:.80?}, applied: yes"))
     }
 
-    /// The same error after an earlier attempt that may have done something. A refusal says that nothing was done, which only the attempt it
-    /// answers can vouch for.
+    /// Marks the outcome as unknown because an earlier attempt may have been applied. A node's rejection covers only
+    /// the attempt that it answers.
     pub(super) fn in_doubt(mut self) -> Self {
         if self.applied == Applied::No && self.kind != ErrorKind::Command {
             self.applied = Applied::Unknown;
             self.message = match self.message.strip_suffix("applied: no") {
                 Some(reason) => format!("{reason}applied: unknown"),
-                None => format!("{}; an earlier attempt broke off, applied: unknown", self.message),
+                None => format!("{}; an earlier attempt was interrupted, applied: unknown", self.message),
             };
         }
         self
     }
 
-    /// What kind of error it is.
+    /// Returns the category of the error.
     pub fn kind(&self) -> ErrorKind {
         self.kind
     }
 
-    /// Whether what was asked has been done.
+    /// Returns whether the request was applied.
     pub fn applied(&self) -> Applied {
         self.applied
     }
@@ -115,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn error_lines_say_what_kind_they_are_and_what_was_done() {
+    fn error_lines_map_to_kind_and_outcome() {
         use Applied::{No, Unknown};
         for (line, kind, applied) in [
             ("NOQUORUM too few replicas took the write, applied: unknown", ErrorKind::NoQuorum, Unknown),
@@ -136,11 +135,11 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_vouches_for_its_own_attempt_only() {
+    fn a_rejection_covers_only_its_own_attempt() {
         let told = |line: &str| Error::of_line(line.as_bytes()).in_doubt().to_string();
         assert_eq!(told("NOQUORUM too few, applied: no"), "NOQUORUM too few, applied: unknown");
         assert!(told("BUSY nothing was done").ends_with("applied: unknown"));
-        // Who executes it finds it wrong whether or not it was tried before.
+        // An invalid command fails on every attempt.
         let wrong = Error::of_line(b"ERR value is not an integer or out of range").in_doubt();
         assert_eq!(wrong.applied(), Applied::No);
     }

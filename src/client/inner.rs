@@ -1,5 +1,5 @@
-//! What all clones of a client share: the nodes it knows, the routing table and who keeps it fresh, room for what is under way. Exercised
-//! by `tests/client.rs`.
+//! State shared by all clones of a client: known nodes, the routing table and its refresh task, and the limits on
+//! requests in flight.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -24,15 +24,16 @@ use super::options::Options;
 use super::retry::{self, Verdict};
 use super::routes::{Address, Table};
 
-/// How often a client that is in use asks for the routing table. What it does not hear by itself, that a member is back, it hears so.
+/// Refresh interval of the routing table while the client is in use. Polling is how the client learns that a member has
+/// recovered.
 const ROUTES_EVERY: Duration = Duration::from_secs(1);
-/// Between two looks at the table, however many calls want one.
+/// Minimum interval between refreshes.
 const ROUTES_PAUSE: Duration = Duration::from_millis(20);
-/// Time for the answer of one node.
+/// Timeout for fetching the table from one node.
 const ROUTES_ANSWER_MAX: Duration = Duration::from_secs(1);
-/// Nodes asked in one turn, the first with a table ends it.
+/// Nodes tried per refresh, unless there are more seeds. The first valid table ends the refresh.
 const ROUTES_NODES_MAX: usize = 8;
-/// Bytes that one permit stands for.
+/// Bytes per semaphore permit.
 const ROOM_BYTES: usize = 1024;
 
 /// The shared part of a client.
@@ -48,11 +49,11 @@ pub(super) struct Inner {
     ops_room: Semaphore,
     bytes_room: Semaphore,
     is_used: AtomicBool,
-    /// The table is wanted now, or never again.
+    /// Wakes the refresh task to fetch the table or to exit.
     refresh: Arc<Notify>,
 }
 
-/// Room for a call, until dropped.
+/// The in-flight capacity reserved for a call, released on drop.
 pub(super) struct Room<'a> {
     _ops: SemaphorePermit<'a>,
     _bytes: SemaphorePermit<'a>,
@@ -65,11 +66,11 @@ impl Drop for Inner {
 }
 
 impl Inner {
-    /// Connects to one of the seeds and learns from it who else is there.
+    /// Fetches the routing table from a seed and starts the refresh task.
     pub(super) async fn start(options: Options, seeds: Vec<Address>) -> Result<Arc<Self>, Error> {
         let refresh = Arc::new(Notify::new());
         let inner = Arc::new(Self {
-            // Not zero, which a request without an id has.
+            // Zero is reserved for requests without an ID.
             router: rand::random_range(1..=u64::MAX),
             sequence: AtomicU64::new(1),
             table: ArcSwap::default(),
@@ -98,7 +99,7 @@ impl Inner {
         self.sequence.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// The node of that address.
+    /// Returns the state for `address`, creating it if necessary.
     pub(super) fn node(&self, address: &Address) -> Arc<Node> {
         let mut nodes = self.nodes();
         nodes.entry(address.clone()).or_insert_with(|| Arc::new(Node::new(address.clone()))).clone()
@@ -108,12 +109,13 @@ impl Inner {
         self.nodes().get(address).is_some_and(|node| node.is_avoided())
     }
 
-    /// Whether a link to any node is open.
+    /// Returns true if a connection to any node is open.
     pub(super) fn is_linked(&self) -> bool {
         self.nodes().values().any(|node| node.is_linked())
     }
 
-    /// All nodes there may be, those first that are likely to answer, and in no order besides: a stranger's clients spread.
+    /// Returns all members and seeds, those most likely to respond first. Ties are shuffled to spread clients over the
+    /// nodes.
     fn candidates(&self) -> Vec<Arc<Node>> {
         let table = self.table();
         let mut addresses: Vec<&Address> = table.members().iter().chain(&self.seeds).collect();
@@ -125,12 +127,12 @@ impl Inner {
         nodes
     }
 
-    /// A node to ask what any can answer, unless all are passed over.
+    /// Returns the node most likely to respond, or `None` if all are avoided.
     pub(super) fn any_node(&self) -> Option<Arc<Node>> {
         self.candidates().into_iter().next().filter(|node| !node.is_avoided())
     }
 
-    /// Has the table looked at soon.
+    /// Schedules a refresh of the routing table.
     pub(super) fn refresh_soon(&self) {
         self.refresh.notify_one();
     }
@@ -159,14 +161,14 @@ impl Inner {
         Err(self.unreachable(Applied::No))
     }
 
-    /// Takes a table over, and forgets nodes that are no members any more.
+    /// Installs a table and drops nodes that are neither members nor seeds.
     fn adopt(&self, table: Table) {
         let stays = |address: &Address| table.members().contains(address) || self.seeds.contains(address);
         self.nodes().retain(|address, _| stays(address));
         self.table.store(Arc::new(table));
     }
 
-    /// Why no node answers.
+    /// Builds an error from the nodes' most recent dial failures.
     pub(super) fn unreachable(&self, applied: Applied) -> Error {
         let nodes: Vec<Arc<Node>> = self.candidates();
         let refusal = |node: &Arc<Node>| match &*node.failure()? {
@@ -183,7 +185,7 @@ impl Inner {
         Error::new(ErrorKind::Unreachable, applied, format!("{reasons}{told}"))
     }
 
-    /// Waits for room for a call.
+    /// Waits for in-flight capacity for a call.
     pub(super) async fn room(&self, ops: usize, bytes: usize, deadline: Instant) -> Result<Room<'_>, Error> {
         self.is_used.store(true, Ordering::Relaxed);
         let permits = |wanted: usize, all: usize| u32::try_from(wanted.min(all)).expect("the options bound it");
@@ -196,22 +198,22 @@ impl Inner {
         match tokio::time::timeout_at(deadline, room).await {
             Ok(Ok(room)) => Ok(room),
             Ok(Err(AcquireError { .. })) => Err(closed()),
-            Err(_) => Err(Error::before(ErrorKind::Timeout, "too much is under way already, applied: no")),
+            Err(_) => Err(Error::before(ErrorKind::Timeout, "too many requests in flight, applied: no")),
         }
     }
 
-    /// Takes no more calls, and waits until those under way are over.
+    /// Stops accepting calls and waits for those in flight.
     pub(super) async fn close(&self) {
         let all = u32::try_from(self.options.in_flight_max).expect("the options bound it");
-        // Nobody gets a permit after this; who has one ends within `TIMEOUT_MAX`.
+        // The semaphore is fair, so later calls get no permit. Calls that hold one end within `TIMEOUT_MAX`.
         let _all = self.ops_room.acquire_many(all).await;
         self.ops_room.close();
         self.nodes().clear();
         self.refresh.notify_one();
     }
 
-    /// Asks one node after another until one answers: `only` that one if given. Whether the question may be asked again after a connection
-    /// broke is `repeats`.
+    /// Tries nodes in turn until one responds, or just `only` if it is given. `repeats` allows a retry after a
+    /// connection failure.
     pub(super) async fn ask<T>(
         &self,
         ask: &Ask<'_>,
@@ -234,9 +236,9 @@ impl Inner {
                         Ok(Message::Answer { answer, .. }) => match read(answer) {
                             Some(Ok(told)) => return Ok(told),
                             Some(Err(error)) => error,
-                            None => return Err(Error::strange("an answer to another question")),
+                            None => return Err(Error::strange("wrong response type")),
                         },
-                        _ => return Err(Error::strange("an answer to another question")),
+                        _ => return Err(Error::strange("wrong response type")),
                     };
                     match (retry::judge(&error, busy), &node) {
                         (Verdict::Final, _) => return Err(error),
@@ -282,7 +284,7 @@ fn closed() -> Error {
     Error::before(ErrorKind::Closed, "the client was closed, applied: no")
 }
 
-/// Keeps the table of a client fresh while it is in use. Ends with it.
+/// Refreshes the routing table while the client is in use. Exits when the client is closed or dropped.
 async fn keep_fresh(client: Weak<Inner>, refresh: Arc<Notify>) {
     loop {
         let wanted = tokio::time::timeout(ROUTES_EVERY, refresh.notified()).await.is_ok();
@@ -291,7 +293,7 @@ async fn keep_fresh(client: Weak<Inner>, refresh: Arc<Notify>) {
             return;
         }
         if inner.is_used.swap(false, Ordering::Relaxed) || wanted {
-            // Whoever calls finds out as well that no node answers.
+            // The error can be ignored, because calls report unreachable nodes themselves.
             let _ = inner.refresh().await;
         }
         drop(inner);

@@ -1,5 +1,5 @@
-//! One connection to one node: dials and greets, then carries requests and answers by their ids, any number at a time, until either side
-//! ends or the node falls silent. Never retries. Exercised by `tests/client.rs`; tested below against scripted nodes.
+//! One multiplexed connection to a node. After the handshake, it matches responses to requests by ID until either side
+//! closes or the node stops responding. Callers handle retries.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -23,40 +23,41 @@ use crate::protocol::native::{Ask, Message};
 
 use super::clock;
 
-/// Time for a connection to come about.
+/// Timeout for establishing a connection.
 const CONNECT_MAX: Duration = Duration::from_secs(1);
-/// Time for a node to greet back.
+/// Timeout for the handshake.
 const WELCOME_MAX: Duration = Duration::from_secs(2);
-/// A node that owes answers and says nothing for this long is asked whether it is there.
+/// The client pings a node that has requests in flight and sends nothing for this long.
 const SILENCE_ASKED: Duration = Duration::from_millis(500);
-/// Such pauses in a row, the first of which it was asked after, until the connection is given up.
+/// The connection closes after this many consecutive silent intervals. The ping follows the first.
 const SILENCES_MAX: u32 = 2;
-/// What the kernels of both sides may take of what is written without the node having read any. Bytes beyond it are a sign of life.
+/// Upper bound on the socket buffers of both sides. Writing more than this proves that the node is reading.
 const KERNEL_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// A request may be begun within this time of its sending, and two round trips. Then, if the connection is lost, it is tried elsewhere.
+/// A node must start a request within this time plus two round trips. After that, a request on a lost connection can be
+/// retried elsewhere.
 const BEGINS_WITHIN: Duration = Duration::from_millis(500);
-/// Requests of a connection that have no answer yet: a node with more to do reads no more, and would not find the question whether it is there.
+/// Maximum requests in flight. A node stops reading at its own limit, so one slot stays free for the ping.
 const REQUESTS_MAX: usize = CLIENT_FRAMES_UNDER_WAY_MAX - 1;
-/// Slowest way to a node that large requests are not late on.
+/// Assumed minimum bandwidth, used to extend the start deadline of large requests.
 const BYTES_PER_SEC_MIN: u64 = 8 * 1024 * 1024;
 
 /// Why a request has no answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lost {
-    /// It was not sent.
+    /// The request was not sent.
     Unsent,
-    /// It may have been done, or begun with until then.
+    /// The connection failed after the request was sent, so it may have been applied.
     Broken {
-        /// The node refuses to begin with it after this moment without asking others.
+        /// After this time, the node does not start the request without consulting the other replicas.
         begins_until: Instant,
     },
 }
 
-/// An open connection. Who asks holds it: dropped, it closes.
+/// An open connection, held by each caller that uses it. Dropping it closes the connection.
 #[derive(Debug)]
 pub(super) struct Link {
     shared: Arc<Shared>,
-    /// The node's clock, Unix milliseconds, as it was at the latest at that moment.
+    /// A lower bound on the node's clock, in Unix milliseconds, at the given local instant.
     their_ms: (u64, Instant),
     begins_within: Duration,
 }
@@ -64,18 +65,18 @@ pub(super) struct Link {
 #[derive(Debug)]
 struct Shared {
     state: Mutex<State>,
-    /// There is something to write, or nothing will be any more.
+    /// Wakes the writer when a frame is queued or the connection is closing.
     wake: Notify,
     room: Arc<Semaphore>,
 }
 
-/// Room for one request, until it is answered.
+/// A permit for one request, held until the response arrives.
 #[derive(Debug)]
 pub(super) struct Room {
     _permit: OwnedSemaphorePermit,
 }
 
-/// A request without an answer. Its caller may have gone; the node works on it all the same.
+/// A request in flight. It keeps its permit if the caller cancels, because the node is still processing it.
 #[derive(Debug)]
 struct Waiting {
     answer: oneshot::Sender<Result<Bytes, ()>>,
@@ -88,7 +89,7 @@ struct State {
     queued_bytes: usize,
     waiting: HashMap<u64, Waiting>,
     last_id: u64,
-    /// Nobody asks or waits any more.
+    /// The `Link` was dropped, so no callers remain.
     is_leaving: bool,
     is_closed: bool,
 }
@@ -98,7 +99,7 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Nothing comes over this connection any more. What was not sent can be told from what may have arrived.
+    /// Closes the connection and fails all requests: queued ones as unsent, the others as possibly applied.
     fn close(&self) {
         self.room.close();
         let mut state = self.state();
@@ -122,7 +123,7 @@ impl Drop for Link {
 }
 
 impl Link {
-    /// Connects to a node of `cluster` at `address`, a `host:port`, and greets it as `pass`.
+    /// Connects to a node of `cluster` at `address` (`host:port`) and authenticates with `pass`.
     pub(super) async fn dial(way: &Way, address: &str, (pass, cluster): (&Pass, &str)) -> Result<Self, ClientError> {
         let stream = way.connect_by_name(address, CONNECT_MAX).await.map_err(ClientError::Unreachable)?;
         tokio::time::timeout(WELCOME_MAX, Self::greet(stream, (pass.clone(), cluster))).await?
@@ -146,25 +147,25 @@ impl Link {
         !self.shared.state().is_closed
     }
 
-    /// How many requests are under way.
+    /// Returns the number of requests in flight.
     pub(super) fn under_way(&self) -> usize {
         self.shared.state().waiting.len()
     }
 
-    /// What the node's clock showed at `moment`, or less: it is not known how long its greeting took.
+    /// Returns a lower bound on the node's clock at `moment`. The transit time of the handshake reply is unknown.
     pub(super) fn their_ms(&self, moment: Instant) -> u64 {
         let (ms, at) = self.their_ms;
         let apart = |later: Instant, sooner: Instant| later.saturating_duration_since(sooner).as_millis() as u64;
         ms.saturating_add(apart(moment, at)).saturating_sub(apart(at, moment))
     }
 
-    /// Waits until the node has room for one more request. An error says that the connection is lost.
+    /// Waits for a request permit. Fails if the connection is closed.
     pub(super) async fn room(&self) -> Result<Room, Lost> {
         let permit = self.shared.room.clone().acquire_owned().await;
         permit.map(|permit| Room { _permit: permit }).map_err(|_| Lost::Unsent)
     }
 
-    /// Sends a request and awaits its answer, a frame's payload.
+    /// Sends a request and returns the payload of the response frame.
     pub(super) async fn ask(&self, room: Room, call: &Call) -> Result<Bytes, Lost> {
         let (begins_until, answer) = {
             let mut state = self.shared.state();
@@ -191,7 +192,7 @@ impl Link {
     }
 }
 
-/// Ends a connection whose task ends, even with its runtime.
+/// Closes the connection when its task ends, including at runtime shutdown.
 struct Ending(Arc<Shared>);
 
 impl Drop for Ending {
@@ -200,7 +201,7 @@ impl Drop for Ending {
     }
 }
 
-/// Carries frames both ways to the end of the connection.
+/// Reads and writes frames until the connection ends.
 async fn carry(stream: Stream, buf: BytesMut, shared: Arc<Shared>) {
     let _ending = Ending(shared.clone());
     let (from, to) = tokio::io::split(stream);
@@ -218,7 +219,7 @@ async fn write(mut to: impl AsyncWriteExt + Unpin, shared: &Shared, life: &Notif
             let mut state = shared.state();
             state.queued_bytes = 0;
             for (id, frame) in std::mem::take(&mut state.queue) {
-                // A ping is not in the list. What nobody waits for any more is not sent.
+                // Skip cancelled requests. Pings have no entry in `waiting` and are always sent.
                 let is_wanted = state.waiting.get(&id).is_some_and(|waiting| !waiting.answer.is_closed());
                 if is_wanted || id == PING_ID {
                     chunks.push(frame);
@@ -246,7 +247,7 @@ async fn write(mut to: impl AsyncWriteExt + Unpin, shared: &Shared, life: &Notif
     }
 }
 
-/// The id of pings, whose answers nobody waits for.
+/// The request ID of pings. Their responses are discarded.
 const PING_ID: u64 = 0;
 
 async fn read(mut from: impl AsyncReadExt + Unpin, buf: BytesMut, shared: &Shared, life: &Notify) {
@@ -256,7 +257,7 @@ async fn read(mut from: impl AsyncReadExt + Unpin, buf: BytesMut, shared: &Share
             match frames.cut(FRAME_BYTES_MAX) {
                 Ok(Some(payload)) => match answered(shared, payload) {
                     true => {}
-                    // A node's last word, or what is no word of the protocol.
+                    // The frame is either the node's closing message or a protocol violation.
                     false => return,
                 },
                 Ok(None) => break,
@@ -284,7 +285,7 @@ async fn read(mut from: impl AsyncReadExt + Unpin, buf: BytesMut, shared: &Share
     }
 }
 
-/// Hands an answer to whoever waits for it. False if it is none.
+/// Delivers a response to its caller. Returns false if the frame is not a response.
 fn answered(shared: &Shared, payload: Bytes) -> bool {
     let Some(id) = frame::answered_id(&payload) else { return false };
     let waiting = shared.state().waiting.remove(&id);
@@ -303,7 +304,7 @@ mod tests {
 
     const WELCOME: Message<'static> = Message::Welcome(Welcome { node: "a", incarnation: 1, now_ms: 70_000 });
 
-    /// A node that says `script`, one part for each request after the greeting, and what it heard.
+    /// Starts a node that writes `script` after its first read. Returns its address and task.
     async fn node(script: Vec<Vec<u8>>) -> (String, tokio::task::JoinHandle<()>) {
         let listener = Net::Os.listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
         let address = listener.address().unwrap().unwrap().to_string();
@@ -332,20 +333,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn answers_find_who_asked_in_any_order_and_others_are_dropped() {
+    async fn responses_are_matched_by_id() {
         let (address, serve) = node(vec![bytes(&WELCOME), pong(9), pong(2), pong(1)]).await;
         let link = Link::dial(&Net::Os.into(), &address, (&Pass::None, "trellis")).await.unwrap();
         let (one, two) = tokio::join!(ask(&link), ask(&link));
         let id = |answer: Result<Bytes, Lost>| frame::answered_id(&answer.unwrap());
         assert_eq!((id(one), id(two)), (Some(1), Some(2)));
         assert_eq!(link.under_way(), 0);
-        // Dropped, the connection ends, and with it the node's script.
+        // Dropping the link closes the connection, which ends the node's task.
         drop(link);
         serve.await.unwrap();
     }
 
     #[tokio::test]
-    async fn each_way_not_to_be_greeted_has_its_error() {
+    async fn each_handshake_failure_has_its_own_error() {
         async fn dial(first: Vec<u8>) -> ClientError {
             let (address, _serve) = node(vec![first]).await;
             Link::dial(&Net::Os.into(), &address, (&Pass::None, "trellis")).await.unwrap_err()
@@ -363,8 +364,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_broken_connection_leaves_doubt_and_takes_no_more() {
-        // What is no answer ends it.
+    async fn a_broken_connection_fails_pending_and_new_requests() {
+        // A frame that is not a response closes the connection.
         let (address, _serve) = node(vec![bytes(&WELCOME), bytes(&WELCOME)]).await;
         let link = Link::dial(&Net::Os.into(), &address, (&Pass::None, "trellis")).await.unwrap();
         let lost = ask(&link).await;
@@ -376,7 +377,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_silent_node_is_given_up_after_a_while() {
+    async fn an_unresponsive_node_is_disconnected() {
         let (address, _serve) = node(vec![bytes(&WELCOME)]).await;
         let link = Link::dial(&Net::Os.into(), &address, (&Pass::None, "trellis")).await.unwrap();
         let asked = clock::now();
@@ -385,7 +386,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_moment_on_the_nodes_clock_is_never_reckoned_too_late() {
+    async fn the_node_clock_estimate_is_a_lower_bound() {
         let (address, _serve) = node(vec![bytes(&WELCOME)]).await;
         let link = Link::dial(&Net::Os.into(), &address, (&Pass::None, "trellis")).await.unwrap();
         let at = link.their_ms.1;
@@ -397,8 +398,8 @@ mod tests {
         link.ask(link.room().await?, &ping()).await
     }
 
-    /// A node that holds its answers back until it is asked whether it is there. It works on as many frames of a connection as nodes do: with
-    /// so many it would not hear that question any more, and hangs up.
+    /// Starts a node that withholds responses until it is pinged. It disconnects at the frame limit, where a real node
+    /// would stop reading and miss the ping.
     async fn busy_node() -> String {
         let listener = Net::Os.listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
         let address = listener.address().unwrap().unwrap().to_string();
@@ -430,14 +431,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_with_as_much_to_do_as_it_takes_is_not_taken_for_dead() {
+    async fn a_saturated_node_stays_connected() {
         let link = Link::dial(&Net::Os.into(), &busy_node().await, (&Pass::None, "trellis")).await.unwrap();
         let told = join_all((0..2 * CLIENT_FRAMES_UNDER_WAY_MAX).map(|_| ask(&link))).await;
         assert!(told.iter().all(Result::is_ok), "{:?}", told.iter().find(|told| told.is_err()));
     }
 
     #[tokio::test]
-    async fn what_nobody_waits_for_any_more_takes_its_room_until_it_is_answered() {
+    async fn a_cancelled_request_holds_its_permit_until_answered() {
         let link = Link::dial(&Net::Os.into(), &busy_node().await, (&Pass::None, "trellis")).await.unwrap();
         let sent = async {
             while link.under_way() < REQUESTS_MAX || !link.shared.state().queue.is_empty() {

@@ -1,7 +1,7 @@
-//! The client for Rust programs: knows who coordinates which key and asks there, over few connections, any number of requests at a time.
+//! The Rust client. It sends each request directly to the key's coordinator over multiplexed connections.
 //!
-//! A [`Client`] is cheap to clone; all clones share what they know and their connections. It is given some nodes to begin with, learns from
-//! them who else is there, and follows joins and failures by itself.
+//! A [`Client`] is cheap to clone, and clones share their connections and routing table. The client discovers the
+//! cluster from a list of seed nodes and follows joins and failures automatically.
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -13,17 +13,17 @@
 //! client.set("greeting", "hello").ttl(Duration::from_secs(60)).await?;
 //! assert_eq!(client.get("greeting").await?.as_deref(), Some(&b"hello"[..]));
 //!
-//! // A majority of the key's replicas takes part. However often it must be sent, it counts once.
+//! // A majority of the key's replicas must acknowledge the increment. Retries are deduplicated.
 //! let visits = client.incr("visits", 1).consistency(Level::Quorum).await?;
 //!
-//! // Only one of several clients gets this.
+//! // Only one client acquires the lock.
 //! let is_mine = client.set("lock", "me").ttl(Duration::from_secs(10)).if_absent().await?;
 //! # let _ = (visits, is_mine);
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! Change a value on the condition that nobody else has since:
+//! Update a value only if no other client has changed it:
 //!
 //! ```no_run
 //! # async fn example(client: trellis::client::Client) -> Result<(), trellis::client::Error> {
@@ -37,7 +37,7 @@
 //! # }
 //! ```
 //!
-//! Many keys at once, all keys, and any command there is:
+//! Batches, scans and arbitrary commands:
 //!
 //! ```no_run
 //! # async fn example(client: trellis::client::Client) -> Result<(), trellis::client::Error> {
@@ -54,17 +54,18 @@
 //!
 //! # Errors
 //!
-//! Each [`Error`] says of what kind it is and whether the request was applied: no, yes, or that it can't be known. What met with nobody, or
-//! with a node that had no room, is tried again until the call's deadline, elsewhere if need be. A request that changes something carries an
-//! id, under which replicas remember it: tried again, it is answered and not done twice. At level one that holds while its coordinator
-//! lives. A command on several keys ([`Client::command`]) has no such id and is not tried again once it may have arrived.
+//! Each [`Error`] has a kind and reports whether the request was [`Applied`]. If a node is unreachable or overloaded,
+//! the client retries within the call's timeout, on another node if necessary. Writes carry a request ID that replicas
+//! remember, so a retry is not applied twice. At level `one`, this holds only while the coordinator is alive. A multi-
+//! key write sent with [`Client::command`] has no request ID and is not retried once it may have reached a node.
 //!
 //! # Bounds
 //!
-//! Operations and bytes under way, connections to each node and the time of each call are bounded by [`Options`]; a call beyond them waits
-//! for room. A node that owes an answer and says nothing for a second is given up, and its requests are tried elsewhere.
+//! [`Options`] limits the operations and bytes in flight, the connections per node and the duration of each call. A
+//! call waits while a limit is reached. If a node with requests in flight sends nothing for a second, the client
+//! disconnects and retries them elsewhere.
 //!
-//! Where nodes ask who calls, [`Options::user`] answers; [`Options::tls`] speaks TLS.
+//! Use [`Options::user`] to authenticate and [`Options::tls`] to enable TLS.
 
 mod call;
 mod clock;
@@ -106,7 +107,7 @@ use reply::Reply;
 use requests::Asked;
 use routes::Address;
 
-/// What a call comes to.
+/// The result of a client call.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// A client of one cluster.
@@ -116,36 +117,38 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects with the default [`Options`] to the first of these `host:port` that answers, and learns from it who else is there.
+    /// Connects with the default [`Options`] to the first seed (`host:port`) that responds, and discovers the other
+    /// members from it.
     ///
     /// # Errors
-    /// `Unreachable` or `Refused`; nothing was done.
+    /// Returns `Unreachable` if no seed responds, or `Refused` if the handshake fails.
     pub async fn connect<S: AsRef<str>>(seeds: impl IntoIterator<Item = S>) -> Result<Self> {
         Options::default().connect(seeds).await
     }
 
-    /// Takes no more calls of any clone, waits for those under way, and closes the connections. To drop all clones closes them as well.
+    /// Stops accepting calls on all clones, waits for calls in flight and closes the connections. Dropping the last
+    /// clone also closes the connections.
     pub async fn close(self) {
         self.inner.close().await;
     }
 
-    /// `host:port` of the members, as they are known at the moment.
+    /// Returns the `host:port` of each currently known member.
     pub fn members(&self) -> Vec<String> {
         self.inner.table().members().iter().map(|member| member.to_string()).collect()
     }
 
-    /// The state of the cluster as one node sees it: the page that the admin endpoint has at `/v1/status`.
+    /// Returns the cluster status as seen by one node, in the format of `/v1/status`.
     ///
     /// # Errors
-    /// [`Error`]; nothing is changed by asking.
+    /// Returns an [`Error`] if the request fails. The request has no side effects.
     pub async fn status(&self) -> Result<Json> {
         self.good_page("v1/status".into()).await
     }
 
-    /// Who holds a key: slot, partition and replicas, as at `/v1/ring/{key}`.
+    /// Returns the slot, partition and replicas of a key, in the format of `/v1/ring/{key}`.
     ///
     /// # Errors
-    /// [`Error`]; nothing is changed by asking.
+    /// Returns an [`Error`] if the request fails. The request has no side effects.
     pub async fn ring(&self, key: impl AsRef<[u8]>) -> Result<Json> {
         self.good_page([b"v1/ring/", key.as_ref()].concat()).await
     }
@@ -160,11 +163,11 @@ impl Client {
         }
     }
 
-    /// A page of the admin endpoint by its path without the first slash, or a change, `POST ` and a path: of the node at this `host:port`,
-    /// or of any. HTTP status and body.
+    /// Sends an admin request to `node` (`host:port`), or to any node, and returns the HTTP status and body. `path` has
+    /// no leading slash. Prefix it with `POST ` to make a change.
     ///
     /// # Errors
-    /// [`Error`]. A change may have been made if it says so.
+    /// Returns an [`Error`] if the request fails. [`Error::applied`] reports whether the change may have been made.
     pub async fn admin(&self, node: Option<&str>, path: impl AsRef<[u8]>) -> Result<(u16, Json)> {
         let deadline = self.deadline(Asked::default());
         let _room = self.inner.room(1, path.as_ref().len(), deadline).await?;
@@ -180,7 +183,7 @@ impl Client {
         clock::now() + asked.timeout.unwrap_or(self.inner.options.timeout).min(TIMEOUT_MAX)
     }
 
-    /// Executes operations, one result each. An error is about all of them.
+    /// Executes operations and returns one result for each. The outer error applies to all of them.
     async fn execute(&self, ops: Vec<Op>, asked: Asked) -> Result<Vec<Result<Reply>>> {
         if ops.is_empty() {
             return Ok(Vec::new());
@@ -195,7 +198,7 @@ impl Client {
     }
 }
 
-/// Refuses what no node would take, and what would cost the connection that others share.
+/// Rejects an oversized key or value, which could make the node close a shared connection.
 fn check(Op { key, act, value }: &Op, value_bytes_max: usize) -> Result<()> {
     let besides = if matches!(act, Act::Item(_)) { crate::base::item::TERMS_BYTES_MAX } else { 0 };
     let told = match () {

@@ -1,5 +1,4 @@
-//! One node as the client knows it: its few open links, and whether it is worth dialling. Which link takes a request stands in `pool`.
-//! Exercised by `tests/client.rs`.
+//! The client's state for one node: its open connections and its dial backoff. The policy is in `pool`.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -14,15 +13,15 @@ use super::options::Options;
 use super::pool::{self, Backoff, Choice};
 use super::routes::Address;
 
-/// A node that could not be reached is passed over for this long, as routers do.
+/// How long an unreachable node is avoided. Routers use the same interval.
 const PASSED_OVER: Duration = Duration::from_millis(250);
 
-/// A node.
+/// The connection pool for one node.
 #[derive(Debug)]
 pub(super) struct Node {
     pub(super) address: Address,
     state: Mutex<State>,
-    /// One dial at a time.
+    /// Allows one dial at a time.
     dialling: tokio::sync::Mutex<()>,
 }
 
@@ -31,7 +30,7 @@ struct State {
     links: Vec<Arc<Link>>,
     backoff: Backoff,
     avoided_until: Option<Instant>,
-    /// Why the last dial failed, if no other has since.
+    /// The error of the last dial, cleared by a successful one.
     failure: Option<Arc<ClientError>>,
 }
 
@@ -44,12 +43,12 @@ impl Node {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Passes it over for a while.
+    /// Avoids this node for `PASSED_OVER`.
     pub(super) fn avoid(&self) {
         self.state().avoided_until = Some(clock::now() + PASSED_OVER);
     }
 
-    /// Whether it is passed over, or not worth a dial.
+    /// Returns true if the node failed recently, or is disconnected and in backoff.
     pub(super) fn is_avoided(&self) -> bool {
         let now = clock::now();
         let state = self.state();
@@ -57,24 +56,24 @@ impl Node {
         state.avoided_until.is_some_and(|until| until > now) || !has_link && !state.backoff.is_over(now)
     }
 
-    /// Whether a link to it is open.
+    /// Returns true if a connection to the node is open.
     pub(super) fn is_linked(&self) -> bool {
         self.state().links.iter().any(|link| link.is_open())
     }
 
-    /// Why it can't be reached, if that is known.
+    /// Returns the error of the last dial, if it failed.
     pub(super) fn failure(&self) -> Option<Arc<ClientError>> {
         self.state().failure.clone()
     }
 
-    /// A link for one more request, dialled if need be.
+    /// Returns a connection for one request, dialling if necessary.
     ///
     /// # Errors
-    /// Why there is none. Nothing was sent.
+    /// Returns the dial error. The request was not sent.
     pub(super) async fn link(&self, options: &Options) -> Result<Arc<Link>, Arc<ClientError>> {
         match self.choose(options.connections_per_node) {
             (Choice::Use(_), Some(link)) => return Ok(link),
-            // Whoever finds all links busy has the time to dial: it would wait for its turn anyway.
+            // All connections are busy, so this request would wait anyway and can afford to dial.
             (Choice::UseAndDial(_), Some(link)) => match self.dialling.try_lock() {
                 Ok(_dialling) if self.state().backoff.is_over(clock::now()) => return self.dial(options).await,
                 _ => return Ok(link),
@@ -82,7 +81,7 @@ impl Node {
             _ => {}
         }
         let _dialling = self.dialling.lock().await;
-        // Whoever dialled meanwhile has found out as much.
+        // Another task may have dialled while this one waited for the lock.
         match self.choose(options.connections_per_node) {
             (_, Some(link)) => Ok(link),
             (_, None) => {
@@ -92,7 +91,7 @@ impl Node {
         }
     }
 
-    /// What is best done for one more request, and the link that would take it.
+    /// Drops closed connections, then returns the pool's choice and the chosen connection.
     fn choose(&self, links_max: usize) -> (Choice, Option<Arc<Link>>) {
         let mut state = self.state();
         state.links.retain(|link| link.is_open());
@@ -129,7 +128,7 @@ impl Node {
                 state.backoff.failed(clock::now(), rand::random());
                 state.failure = Some(error.clone());
                 match state.links.first() {
-                    // Another link would have helped; this one does.
+                    // The additional connection failed, so use an existing one.
                     Some(link) => Ok(link.clone()),
                     None => Err(error),
                 }

@@ -1,4 +1,4 @@
-//! What a client can be told before it connects. Each knob says what it trades.
+//! Client configuration.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,16 +13,15 @@ use super::Client;
 use super::error::Error;
 use super::inner::Inner;
 
-/// The longest time a call may take. A node remembers for 30 s what it has done under a request's id; who tried again after that might do it
-/// twice.
+/// The maximum timeout of a call. Nodes remember request IDs for 30 s, so a later retry could be applied twice.
 pub const TIMEOUT_MAX: Duration = Duration::from_secs(20);
-/// A little more than a node takes before it gives up itself and says why.
+/// Slightly longer than the node's own timeout, so that the caller gets the node's more specific error.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(6);
-/// Two connections let a large answer pass beside small ones; a node has few cores to serve more.
+/// A second connection lets small replies bypass a large one. Nodes have too few cores to benefit from more.
 const CONNECTIONS_PER_NODE: usize = 2;
-/// Half of what one arbiter of a node lets in by default.
+/// Half of the default admission limit of one arbiter on a node.
 const IN_FLIGHT_MAX: usize = 16 * 1024;
-/// What the client holds of requests not yet answered.
+/// Default limit on the memory held by requests in flight.
 const IN_FLIGHT_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Settings of a [`Client`].
@@ -41,7 +40,7 @@ pub struct Options {
 impl Default for Options {
     fn default() -> Self {
         Self {
-            cluster: "trellis".parse().expect("it is a name"),
+            cluster: "trellis".parse().expect("the default cluster name is valid"),
             consistency: None,
             timeout: TIMEOUT_DEFAULT,
             connections_per_node: CONNECTIONS_PER_NODE,
@@ -54,60 +53,63 @@ impl Default for Options {
 }
 
 impl Options {
-    /// The name all nodes of the cluster share; `trellis` by default. A node of another name refuses the client.
+    /// Sets the cluster name. The default is `trellis`. A node with a different cluster name rejects the client.
     #[must_use]
     pub fn cluster_name(self, cluster: ClusterName) -> Self {
         Self { cluster, ..self }
     }
 
-    /// Who this client is, where nodes want to know: a user of `--users-file`, or `default` with the password of `--password-file`. They are
-    /// sent as they are.
+    /// Sets the credentials: a user from `--users-file`, or `default` with the password from `--password-file`. They
+    /// are sent in plain text unless TLS is enabled.
     #[must_use]
     pub fn user(self, name: impl Into<String>, password: impl Into<String>) -> Self {
         let login = Login { user: name.into(), password: password.into().into() };
         Self { pass: Pass::Login(Arc::new(login)), ..self }
     }
 
-    /// Speaks TLS with the nodes, which must show a certificate of a member by an authority that `tls` trusts.
+    /// Enables TLS. Each node must present a member certificate issued by an authority that `tls` trusts.
     #[must_use]
     pub fn tls(self, tls: Dials) -> Self {
         Self { way: Way { tls: Some(tls), ..self.way }, ..self }
     }
 
-    /// How many replicas take part where a call does not say; by default the nodes' own setting.
+    /// Sets the default consistency level. If unset, the nodes' setting applies.
     #[must_use]
     pub fn consistency(self, level: Level) -> Self {
         Self { consistency: Some(level), ..self }
     }
 
-    /// How long a call may take where it does not say, retries included: 6 s by default, at most [`TIMEOUT_MAX`].
+    /// Sets the default timeout of a call, including retries. The default is 6 s and the maximum is [`TIMEOUT_MAX`].
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
         Self { timeout: timeout.min(TIMEOUT_MAX), ..self }
     }
 
-    /// Connections to each node, at least one; 2 by default. A second one is opened only when many requests are under way on the first.
+    /// Sets the maximum number of connections per node. The default is 2 and the minimum is 1. Additional connections
+    /// are opened only when the existing ones are busy.
     #[must_use]
     pub fn connections_per_node(self, connections: usize) -> Self {
         Self { connections_per_node: connections.max(1), ..self }
     }
 
-    /// Operations under way at a time, at least one; 16,384 by default. Further calls wait for room, within their own deadline.
+    /// Sets the maximum number of operations in flight. The default is 16,384 and the minimum is 1. Further calls wait,
+    /// up to their timeout.
     #[must_use]
     pub fn in_flight_max(self, operations: usize) -> Self {
         Self { in_flight_max: operations.clamp(1, u32::MAX as usize), ..self }
     }
 
-    /// Bytes of their keys and values, 64 MiB by default. A call that is larger alone waits until nothing else is under way.
+    /// Sets the maximum size of the keys and values in flight. The default is 64 MiB. A call that exceeds the limit by
+    /// itself waits until no other call is in flight.
     #[must_use]
     pub fn in_flight_bytes_max(self, bytes: usize) -> Self {
         Self { in_flight_bytes_max: bytes.clamp(1024, u32::MAX as usize), ..self }
     }
 
-    /// Connects to the first of the seeds that answers, and learns from it who else is there.
+    /// Connects to the first seed that responds and discovers the other members from it.
     ///
     /// # Errors
-    /// `Unreachable` or `Refused`; nothing was done.
+    /// Returns `Unreachable` if no seed responds, or `Refused` if the handshake fails.
     pub async fn connect<S: AsRef<str>>(self, seeds: impl IntoIterator<Item = S>) -> Result<Client, Error> {
         // A URL is not a valid seed, but its password must not reach an error or the resolver.
         let seeds = seeds.into_iter().map(|seed| crate::config::redact::address(seed.as_ref()).into()).collect();

@@ -1,27 +1,27 @@
-//! The arithmetic of a pool: which link of a node takes the next request, when to dial another, and how long to leave a node alone that
-//! could not be dialled. Never dials. Takes time and dice as arguments. Tested below.
+//! Connection pool policy: which connection takes the next request, when to open another, and how long to back off
+//! after a failed dial. Time and randomness are passed in.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Requests under way on each link of a node before another one is dialled, while there may be one more.
+/// Another connection is opened, up to the limit, once every existing one has this many requests in flight.
 pub(super) const LINK_BUSY_CALLS: usize = 64;
-/// First and longest time after a failed dial in which the node is not dialled again; each is twice the one before.
+/// Initial and maximum backoff after a failed dial. The backoff doubles with each failure.
 const BACKOFF: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(2)];
 
-/// What to do with the next request.
+/// The connection to use for the next request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Choice {
-    /// The link of this number takes it.
+    /// Use the connection at this index.
     Use(usize),
-    /// This one takes it, and another link would help.
+    /// The connection at this index is usable but busy, so open another if possible.
     UseAndDial(usize),
-    /// There is no link.
+    /// No connection is open.
     Dial,
 }
 
-/// Chooses among the open links of a node, given how many requests are under way on each.
+/// Chooses among a node's open connections, given the number of requests in flight on each.
 pub(super) fn choose(under_way: &[usize], links_max: usize) -> Choice {
     let least = (0..under_way.len()).min_by_key(|n| under_way[*n]);
     match least {
@@ -31,7 +31,7 @@ pub(super) fn choose(under_way: &[usize], links_max: usize) -> Choice {
     }
 }
 
-/// How a node that can't be dialled is left alone.
+/// Exponential backoff for dialling one node.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Backoff {
     failures: u32,
@@ -39,19 +39,19 @@ pub(super) struct Backoff {
 }
 
 impl Backoff {
-    /// Whether it may be dialled.
+    /// Returns true if the node may be dialled again.
     pub(super) fn is_over(&self, now: Instant) -> bool {
         self.until.is_none_or(|until| until <= now)
     }
 
-    /// A dial failed. `dice` is from 0 to 1: clients that lost a node at the same moment must not come back at the same moment.
+    /// Records a failed dial. `dice` is a random number from 0 to 1, so that clients do not all reconnect at once.
     pub(super) fn failed(&mut self, now: Instant, dice: f64) {
         let most = BACKOFF[0].saturating_mul(1 << self.failures.min(16)).min(BACKOFF[1]);
         self.failures += 1;
         self.until = Some(now + most.mul_f64(0.5 + dice.clamp(0.0, 1.0) / 2.0));
     }
 
-    /// A dial went well.
+    /// Resets the backoff after a successful dial.
     pub(super) fn succeeded(&mut self) {
         *self = Self::default();
     }
@@ -87,7 +87,7 @@ mod tests {
         }
 
         #[test]
-        fn a_node_is_left_alone_for_longer_each_time_within_bounds(dice in prop::collection::vec(0f64..1.0, 1..40)) {
+        fn backoff_grows_up_to_its_limit(dice in prop::collection::vec(0f64..1.0, 1..40)) {
             let (mut backoff, now) = (Backoff::default(), Instant::now());
             prop_assert!(backoff.is_over(now));
             for (n, dice) in dice.into_iter().enumerate() {

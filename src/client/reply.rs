@@ -1,4 +1,4 @@
-//! Answers as callers get them: from the bytes of a reply to a value, an item or an error. Never asks. Tested below.
+//! Decodes replies into values, items and errors.
 
 use std::time::Duration;
 
@@ -14,37 +14,37 @@ use crate::protocol::resp::value::Value;
 
 use super::error::Error;
 
-/// A value with what is known of it.
+/// A value with its metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Item {
-    /// The bytes.
+    /// The stored value.
     pub value: Bytes,
-    /// Names this state of the key. [`Client::set`](super::Client::set) can be made to depend on it.
+    /// The version of the key, for use with [`Set::if_version`](super::Set::if_version).
     pub version: Version,
-    /// Time left to live, unless it has no deadline.
+    /// The remaining time to live, or `None` if the key does not expire.
     pub ttl: Option<Duration>,
-    /// Flags of memcached clients; 0 of what others have stored.
+    /// The memcached client flags. They are 0 for values stored through other protocols.
     pub flags: u32,
-    /// A memcached client has invalidated it: it is to be fetched anew.
+    /// The item was invalidated and should be recomputed.
     pub is_stale: bool,
-    /// A memcached client was told to fetch it anew. Without a value it is but the place kept for one.
+    /// A memcached client has won the right to recompute the item. If the value is empty, the item is a placeholder.
     pub is_promised: bool,
 }
 
-/// What an operation was answered, errors aside.
+/// A successful reply to an operation.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Reply {
-    /// Anything but an item.
+    /// A RESP value.
     Value(Value),
-    /// What came of an operation on an item, the length of its value, and the item itself, if it was told.
+    /// The outcome of an item operation, the length of the value, and the item if the reply includes it.
     Item(ItemOutcome, u32, Option<Item>),
 }
 
 impl Reply {
-    /// Reads one.
+    /// Decodes one reply.
     ///
     /// # Errors
-    /// Of the node, in its words; or that it is no reply.
+    /// Returns the node's error, or a protocol error if the reply is malformed.
     pub(super) fn read(encoded: &Bytes) -> Result<Self, Error> {
         match item::read_shared(encoded) {
             Answer::Item(ItemReply { outcome, version, marks, ttl_ms, len, value, .. }) => {
@@ -65,10 +65,10 @@ impl Reply {
     }
 }
 
-/// Reads a reply in RESP3.
+/// Decodes a RESP3 reply.
 ///
 /// # Errors
-/// Of the node, in its words; or that it is no reply.
+/// Returns the node's error, or a protocol error if the reply is malformed.
 pub(super) fn value(encoded: &Bytes) -> Result<Value, Error> {
     if let Some(value) = plain_bulk(encoded) {
         return Ok(Value::Bulk(value));
@@ -76,12 +76,12 @@ pub(super) fn value(encoded: &Bytes) -> Result<Value, Error> {
     match ReplyReader::new(2 * FRAME_BYTES_MAX).next(&mut BytesMut::from(&encoded[..])) {
         Ok(Some(Value::Error(line))) => Err(Error::of_line(&line)),
         Ok(Some(value)) => Ok(value),
-        Ok(None) => Err(Error::strange("half a reply")),
+        Ok(None) => Err(Error::strange("truncated reply")),
         Err(error) => Err(Error::strange(error)),
     }
 }
 
-/// The bytes of a reply that is nothing but a bulk string, which most are, without reading it piece by piece.
+/// Decodes a single bulk string, the most common reply, without the incremental parser.
 fn plain_bulk(encoded: &Bytes) -> Option<Bytes> {
     let rest = encoded.strip_prefix(b"$")?;
     let digits = memchr::memchr(b'\r', rest)?;
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_are_read_as_what_they_are() {
+    fn each_reply_type_is_decoded() {
         assert_eq!(read(b"+OK\r\n"), Ok(Value::OK));
         assert_eq!(read(b":-7\r\n"), Ok(Value::Int(-7)));
         assert_eq!(read(b"_\r\n"), Ok(Value::Null));
@@ -121,7 +121,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_come_back_as_they_were(bytes in prop_oneof![
+        fn bulk_strings_round_trip(bytes in prop_oneof![
             prop::collection::vec(any::<u8>(), 0..40),
             any::<u8>().prop_map(|byte| vec![byte; LARGE_VALUE_BYTES + 1]),
         ]) {
@@ -131,7 +131,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_a_reply_or_refused(bytes: Vec<u8>) {
+        fn arbitrary_input_does_not_panic(bytes: Vec<u8>) {
             let _ = Reply::read(&bytes.into());
         }
     }

@@ -1,5 +1,4 @@
-//! What a client can be asked, as futures with options: each is awaited as it is, or told more first. Makes operations of arguments and
-//! results of replies; never sends. Exercised by `tests/client.rs` and the examples.
+//! The typed key commands. Each returns a builder that accepts options and sends its request when awaited.
 
 use std::future::IntoFuture;
 use std::pin::Pin;
@@ -17,17 +16,17 @@ use super::error::{Applied, Error, ErrorKind};
 use super::reply::{Item, Reply};
 use super::{Client, Result};
 
-/// A future that is already under way.
+/// The boxed future of a request.
 type Running<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// How long a key lives.
+/// The remaining time to live of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lifetime {
-    /// There is no such key.
+    /// The key does not exist.
     Missing,
-    /// It has no deadline.
+    /// The key does not expire.
     Unlimited,
-    /// It goes after this time.
+    /// The key expires after this duration.
     Left(Duration),
 }
 
@@ -40,7 +39,7 @@ pub struct Request<T> {
     read: fn(Vec<Result<Reply>>) -> Result<T>,
 }
 
-/// What a request asks for besides.
+/// Per-request overrides of the client's options.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Asked {
     pub(super) level: Option<Level>,
@@ -52,13 +51,13 @@ impl<T> Request<T> {
         Self { client: client.clone(), ops, terms: Asked::default(), read }
     }
 
-    /// How many replicas take part.
+    /// Sets the consistency level of this request.
     pub fn consistency(mut self, level: Level) -> Self {
         self.terms.level = Some(level);
         self
     }
 
-    /// How long it may take, retries included; at most [`TIMEOUT_MAX`](super::TIMEOUT_MAX).
+    /// Sets the timeout, including retries. It is capped at [`TIMEOUT_MAX`](super::TIMEOUT_MAX).
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.terms.timeout = Some(timeout);
         self
@@ -75,7 +74,7 @@ impl<T: 'static> IntoFuture for Request<T> {
     }
 }
 
-/// A `set` that is sent when it is awaited. The result is whether the value was stored: false if a condition did not hold.
+/// A write that is sent when it is awaited. Resolves to true if the value was stored, or false if a condition failed.
 #[must_use = "a request is sent when it is awaited"]
 pub struct Set {
     client: Client,
@@ -88,43 +87,43 @@ pub struct Set {
 }
 
 impl Set {
-    /// The key goes after this time, which is kept to the millisecond. Without it the key stays, whatever deadline it had.
+    /// Sets the time to live, with millisecond precision. By default, the write clears any existing expiry time.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.expiry = until(ttl);
         self
     }
 
-    /// The key keeps the deadline that it has.
+    /// Keeps the key's current expiry time.
     pub fn keep_ttl(mut self) -> Self {
         self.expiry = Expiry::Keep;
         self
     }
 
-    /// Only if there is no such key.
+    /// Writes only if the key does not exist.
     pub fn if_absent(mut self) -> Self {
         self.when = When::Absent;
         self
     }
 
-    /// Only if there is such a key.
+    /// Writes only if the key exists.
     pub fn if_present(mut self) -> Self {
         self.when = When::Present;
         self
     }
 
-    /// Only if the key is as [`Client::get_item`] has read it. Takes the place of the other conditions.
+    /// Writes only if the key still has the version returned by [`Client::get_item`]. Overrides the other conditions.
     pub fn if_version(mut self, version: Version) -> Self {
         self.version = Some(version);
         self
     }
 
-    /// How many replicas take part.
+    /// Sets the consistency level of this request.
     pub fn consistency(mut self, level: Level) -> Self {
         self.terms.level = Some(level);
         self
     }
 
-    /// How long it may take, retries included; at most [`TIMEOUT_MAX`](super::TIMEOUT_MAX).
+    /// Sets the timeout, including retries. It is capped at [`TIMEOUT_MAX`](super::TIMEOUT_MAX).
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.terms.timeout = Some(timeout);
         self
@@ -154,7 +153,7 @@ impl IntoFuture for Set {
     }
 }
 
-/// A key of its own; keys are short.
+/// Copies a key. Keys are short, so the copy is cheap.
 fn bytes(key: impl AsRef<[u8]>) -> Bytes {
     Bytes::copy_from_slice(key.as_ref())
 }
@@ -168,37 +167,38 @@ fn set(key: Bytes, value: Bytes, expiry: Expiry, when: When) -> Op {
 }
 
 impl Client {
-    /// The value of a key.
+    /// Returns the value of a key.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Request<Option<Bytes>> {
         Request::new(self, vec![Op::new(bytes(key), Act::Get)], |replies| bulk(one(replies)?))
     }
 
-    /// The value of a key with its version and the time it has left.
+    /// Returns the value of a key with its version and remaining time to live.
     pub fn get_item(&self, key: impl AsRef<[u8]>) -> Request<Option<Item>> {
         Request::new(self, vec![Op::new(bytes(key), Act::Item(ItemAct::Read))], |replies| item(one(replies)?))
     }
 
-    /// Stores a value. Without further conditions any value and deadline that the key has are replaced.
+    /// Stores a value. By default, this replaces any existing value and clears its expiry time.
     pub fn set(&self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Set {
         let (key, value) = (bytes(key), value.into());
         let client = self.clone();
         Set { client, key, value, expiry: Expiry::Clear, when: When::Always, version: None, terms: Asked::default() }
     }
 
-    /// Deletes a key. Whether there was one.
+    /// Deletes a key. Returns true if it existed.
     pub fn delete(&self, key: impl AsRef<[u8]>) -> Request<bool> {
         Request::new(self, vec![Op::new(bytes(key), Act::Delete)], flag)
     }
 
-    /// Deletes a key if it is as [`get_item`](Self::get_item) has read it. Whether it was.
+    /// Deletes a key if it still has the version returned by [`get_item`](Self::get_item). Returns true if it was
+    /// deleted.
     pub fn delete_version(&self, key: impl AsRef<[u8]>, version: Version) -> Request<bool> {
         let terms = ItemTerms { only: Some(Only::Version(version)), bare: true, ..Default::default() };
         let op = Op { key: bytes(key), act: Act::Item(ItemAct::Remove), value: terms.alone() };
         Request::new(self, vec![op], done)
     }
 
-    /// Marks a key as stale, as a memcached client does that has others fetch it anew, and has it go at this moment, in Unix milliseconds. Whether there
-    /// is one.
+    /// Marks a key as stale, so that memcached clients recompute it, and sets its expiry time in Unix milliseconds.
+    /// `None` clears the expiry time. Returns true if the key exists.
     pub fn invalidate(&self, key: impl AsRef<[u8]>, deadline: Option<UnixMs>) -> Request<bool> {
         let at = |ms| Expiry::Until(Deadline::At(i64::try_from(ms).unwrap_or(i64::MAX)));
         let expiry = deadline.map_or(Expiry::Clear, at);
@@ -207,12 +207,13 @@ impl Client {
         Request::new(self, vec![op], done)
     }
 
-    /// Adds to the decimal integer at a key, 0 where there is none. The sum. Applied once however often it has to be sent.
+    /// Adds `by` to the decimal integer at a key and returns the result. A missing key counts as 0. Retries are
+    /// deduplicated.
     pub fn incr(&self, key: impl AsRef<[u8]>, by: i64) -> Request<i64> {
         Request::new(self, vec![Op::new(bytes(key), Act::Incr { by })], |replies| int(one(replies)?))
     }
 
-    /// How long a key lives.
+    /// Returns the remaining time to live of a key.
     pub fn ttl(&self, key: impl AsRef<[u8]>) -> Request<Lifetime> {
         let op = Op::new(bytes(key), Act::Ttl { ms: true, absolute: false });
         Request::new(self, vec![op], |replies| {
@@ -223,35 +224,35 @@ impl Client {
         })
     }
 
-    /// Has a key go after this time. Whether there is one.
+    /// Sets the time to live of a key. Returns true if the key exists.
     pub fn expire(&self, key: impl AsRef<[u8]>, ttl: Duration) -> Request<bool> {
         let at = Deadline::In(i64::try_from(ttl.as_millis()).unwrap_or(i64::MAX));
         Request::new(self, vec![Op::new(bytes(key), Act::Expire { at, when: Default::default() })], flag)
     }
 
-    /// Has a key stay. Whether it had a deadline.
+    /// Removes the expiry time of a key. Returns true if it had one.
     pub fn persist(&self, key: impl AsRef<[u8]>) -> Request<bool> {
         Request::new(self, vec![Op::new(bytes(key), Act::Persist)], flag)
     }
 
-    /// Whether there is such a key.
+    /// Returns true if the key exists.
     pub fn exists(&self, key: impl AsRef<[u8]>) -> Request<bool> {
         Request::new(self, vec![Op::new(bytes(key), Act::Exists)], flag)
     }
 
-    /// The values of several keys, in their order. Each node is asked once for all it coordinates.
+    /// Returns the values of several keys, in order. Keys are batched per coordinator.
     pub fn get_many<K: AsRef<[u8]>>(&self, keys: impl IntoIterator<Item = K>) -> Request<Vec<Option<Bytes>>> {
         let ops = keys.into_iter().map(|key| Op::new(bytes(key), Act::Get)).collect();
         Request::new(self, ops, |replies| replies.into_iter().map(|reply| bulk(reply?)).collect())
     }
 
-    /// The same with versions and the time left. Not counted as a use of the keys.
+    /// Like [`get_many`](Self::get_many), with versions and times to live. Does not count as an access for eviction.
     pub fn get_items<K: AsRef<[u8]>>(&self, keys: impl IntoIterator<Item = K>) -> Request<Vec<Option<Item>>> {
         let ops = keys.into_iter().map(|key| Op::new(bytes(key), Act::Item(ItemAct::Peek))).collect();
         Request::new(self, ops, |replies| replies.into_iter().map(|reply| item(reply?)).collect())
     }
 
-    /// The lengths of the values of several keys. Not counted as a use of them.
+    /// Returns the value lengths of several keys. Does not count as an access for eviction.
     pub fn lengths<K: AsRef<[u8]>>(&self, keys: impl IntoIterator<Item = K>) -> Request<Vec<Option<usize>>> {
         let value = ItemTerms { bare: true, ..Default::default() }.alone();
         let peek = |key: K| Op { key: bytes(key), act: Act::Item(ItemAct::Peek), value: value.clone() };
@@ -260,13 +261,15 @@ impl Client {
         })
     }
 
-    /// Stores several values, each node's share at once. Of an error others may have been stored: it then says `Unknown`.
+    /// Stores several values, batched per coordinator. This is not atomic: a partial failure reports
+    /// [`Applied::Unknown`].
     pub fn set_many<K: AsRef<[u8]>, V: Into<Bytes>>(&self, pairs: impl IntoIterator<Item = (K, V)>) -> Request<()> {
         let store = |(key, value): (K, V)| set(bytes(key), value.into(), Expiry::Clear, When::Always);
         Request::new(self, pairs.into_iter().map(store).collect(), |replies| all(&replies))
     }
 
-    /// Deletes several keys, each node's share at once. Of an error others may have been deleted: it then says `Unknown`.
+    /// Deletes several keys, batched per coordinator, and returns how many existed. This is not atomic: a partial
+    /// failure reports [`Applied::Unknown`].
     pub fn delete_many<K: AsRef<[u8]>>(&self, keys: impl IntoIterator<Item = K>) -> Request<u64> {
         let ops = keys.into_iter().map(|key| Op::new(bytes(key), Act::Delete)).collect();
         Request::new(self, ops, |replies| {
@@ -281,7 +284,7 @@ fn one(replies: Vec<Result<Reply>>) -> Result<Reply> {
     replies.into_iter().next().unwrap_or_else(|| Err(Error::strange("nothing")))
 }
 
-/// The error that leaves most in doubt, which speaks for all. That some were refused and others were not is doubt as well.
+/// Returns the error of a batch whose outcome is least certain. A partly applied batch counts as unknown.
 fn all(replies: &[Result<Reply>]) -> Result<()> {
     let first =
         |applied| replies.iter().filter_map(|reply| reply.as_ref().err()).find(|error| error.applied() == applied);
@@ -331,7 +334,7 @@ fn flag(replies: Vec<Result<Reply>>) -> Result<bool> {
     int(one(replies)?).map(|n| n != 0)
 }
 
-/// Whether a write under a condition was done.
+/// Returns true if a conditional write was applied.
 fn done(replies: Vec<Result<Reply>>) -> Result<bool> {
     match one(replies)? {
         Reply::Value(Value::Simple(_)) => Ok(true),
@@ -347,7 +350,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_several_the_reply_that_leaves_most_in_doubt_speaks_for_all() {
+    fn a_batch_reports_its_least_certain_outcome() {
         let ok = || Ok(Reply::Value(Value::OK));
         let refused = || Err(Error::of_line(b"BUSY nothing was done"));
         let doubtful = || Err(Error::of_line(b"NOQUORUM too few took it, applied: unknown"));

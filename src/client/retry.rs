@@ -1,5 +1,4 @@
-//! When an operation is tried again, and where. Decides from what an attempt met with; never asks anybody. Takes dice as an argument. Tested
-//! below.
+//! The retry policy: which errors are retried, on which node and after what delay.
 
 use std::time::Duration;
 
@@ -7,25 +6,25 @@ use crate::base::reply::LATE;
 
 use super::error::{Error, ErrorKind};
 
-/// Rounds of trying, at the most; the deadline usually ends it earlier.
+/// Maximum number of attempts. The deadline usually ends a call first.
 pub(super) const ATTEMPTS_MAX: u32 = 64;
-/// How often an operation that found the cluster busy is tried again: clients that never give way keep it busy.
+/// Maximum number of retries after `BUSY`. Unlimited retries would keep the cluster overloaded.
 const BUSY_MAX: u32 = 5;
-/// First and longest wait before another round.
+/// Initial and maximum delay between attempts.
 const PAUSE: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(250)];
 
-/// What becomes of an operation that was answered with an error.
+/// How to handle an error reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// Its caller is told.
+    /// Return the error to the caller.
     Final,
-    /// Nothing was done, for a reason of the moment: it is tried again.
+    /// Retry: the operation was not applied and the cause is transient.
     Again,
-    /// Nothing was done, for a reason of that node.
+    /// Retry on another node: the operation was not applied and the cause is specific to this node.
     Elsewhere,
 }
 
-/// Decides, given how often it was tried again because of this already.
+/// Decides how to handle `error`. `busy` is the number of earlier `BUSY` replies.
 pub(super) fn judge(error: &Error, busy: u32) -> Verdict {
     match error.kind() {
         ErrorKind::Shutdown => Verdict::Elsewhere,
@@ -35,7 +34,7 @@ pub(super) fn judge(error: &Error, busy: u32) -> Verdict {
     }
 }
 
-/// The wait after round `attempt`, counted from 0. The first costs nothing where another replica can be asked at once.
+/// Returns the delay after `attempt`, counted from 0. The first retry is immediate if it can go to another replica.
 pub(super) fn pause(attempt: u32, may_go_elsewhere: bool, dice: f64) -> Duration {
     if attempt == 0 && may_go_elsewhere {
         return Duration::ZERO;
@@ -50,7 +49,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn what_was_done_or_may_have_been_is_never_tried_again_by_its_reply() {
+    fn only_transient_rejections_are_retried() {
         for (line, verdict) in [
             ("BUSY the node is overloaded, nothing was done", Verdict::Again),
             ("SHUTDOWN the node is stopping, nothing was done", Verdict::Elsewhere),
@@ -67,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn who_finds_the_cluster_busy_gives_way_in_the_end() {
+    fn busy_retries_are_bounded() {
         let busy = Error::of_line(b"BUSY");
         let tried = (0..100).take_while(|n| judge(&busy, *n) == Verdict::Again).count();
         assert_eq!(tried, BUSY_MAX as usize);

@@ -1,4 +1,4 @@
-//! The routing table: which members serve a key, in order. Made of what a node tells, which may be anything. Never asks. Tested below.
+//! The client's routing table: the members that serve each partition, in order of preference.
 
 use std::sync::Arc;
 
@@ -9,10 +9,10 @@ use crate::base::slot::{PARTITIONS, Partition};
 use crate::cluster::membership::{ADDRESS_BYTES_MAX, MEMBERS_MAX, TOMBSTONES_MAX};
 use crate::protocol::native::Routes;
 
-/// A node by its address: what it was given as, or advertises.
+/// The `host:port` of a node, as given in the seeds or advertised by the node.
 pub(super) type Address = Arc<str>;
 
-/// Whom to ask.
+/// A validated routing table.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Table {
     pub(super) mark: u64,
@@ -24,7 +24,7 @@ pub(super) struct Table {
 }
 
 impl Table {
-    /// What a node told, if it makes a table.
+    /// Builds a table from a node's untrusted response. Returns `None` if the response is invalid.
     pub(super) fn of(told: &Routes<'_>) -> Option<Self> {
         let is_address = |member: &&str| {
             let port = member.rsplit_once(':').map(|(_, port)| port.parse::<u16>());
@@ -50,13 +50,13 @@ impl Table {
         &self.members
     }
 
-    /// Who serves a partition, its coordinator first.
+    /// Returns the members that serve a partition, coordinator first.
     pub(super) fn serving(&self, partition: Partition) -> impl Iterator<Item = &Address> {
         let places = self.serving.get(partition.index()).into_iter().flatten();
         places.filter_map(|place| self.members.get(usize::from(*place)))
     }
 
-    /// Whom to ask for a partition: the first who serves it and is not passed over.
+    /// Returns the first member that serves a partition and is not avoided.
     pub(super) fn choose(&self, partition: Partition, is_avoided: impl Fn(&str) -> bool) -> Option<&Address> {
         self.serving(partition).find(|member| !is_avoided(member))
     }
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_who_serves_and_is_not_passed_over_is_asked() {
+    fn avoided_members_are_skipped() {
         let table = Table::of(&told(everywhere(&[2, 0]))).unwrap();
         let choose = |avoided: &[&str]| table.choose(Partition(7), |member| avoided.contains(&member)).map(|a| &**a);
         assert_eq!(choose(&[]), Some("c:3"));
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_table_is_refused() {
+    fn invalid_routes_are_rejected() {
         assert!(Table::of(&told(everywhere(&[0, 1, 2]))).is_some());
         assert!(Table::of(&told(everywhere(&[]))).is_some());
         assert_eq!(Table::of(&told(everywhere(&[3]))), None);
@@ -98,7 +98,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whoever_is_chosen_serves_and_nobody_before_was_free(
+        fn the_first_available_replica_is_chosen(
             serving in prop::collection::vec(prop::collection::vec(0u16..3, 0..4), usize::from(PARTITIONS)),
             partition in 0..PARTITIONS,
             avoided in any::<[bool; 3]>(),

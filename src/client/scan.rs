@@ -1,4 +1,4 @@
-//! All keys of the cluster, page by page. Never keeps more than a page. Exercised by `tests/client.rs`.
+//! Streams the keys of the cluster, holding one page in memory at a time.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -14,28 +14,28 @@ use super::error::{Error, ErrorKind};
 use super::requests::Asked;
 use super::{Client, Result};
 
-/// About how many keys a page has.
+/// Approximate number of keys per page.
 const PAGE_KEYS: &str = "1000";
 
-/// Before replicas are asked again of which there were too few.
+/// Delay before retrying a page that failed with `NOQUORUM`.
 const QUORUM_PAUSE: Duration = Duration::from_millis(250);
 
-/// Where a scan is.
+/// The position of a scan.
 struct Place {
-    /// What to ask next; `None` when there is no more.
+    /// The cursor of the next page, or `None` after the last page.
     cursor: Option<Bytes>,
     page: VecDeque<Bytes>,
 }
 
 impl Client {
-    /// The keys that match a Redis glob, `*` for all, in no order. A key that is there throughout comes at least once, and more than once
-    /// if the cluster changes meanwhile.
+    /// Streams the keys that match a Redis glob pattern, in no particular order. A key that exists throughout the scan
+    /// is returned at least once, and may be repeated if the cluster changes.
     pub fn scan<P: AsRef<[u8]>>(&self, pattern: P) -> impl Stream<Item = Result<Bytes>> + Send + use<P> {
         self.walk(Bytes::copy_from_slice(pattern.as_ref()), None)
     }
 
-    /// All keys, as so many replicas of each have them: those that are written at this level are never missing, even if their coordinator has just died.
-    /// Some may be deleted.
+    /// Streams all keys, reading as many replicas as `level` requires. A key written at that level is never missed,
+    /// even if its coordinator has just failed. The result may include deleted keys.
     pub fn scan_replicas(&self, level: Level) -> impl Stream<Item = Result<Bytes>> + Send + use<> {
         // At level one a coordinator is enough.
         self.walk(Bytes::from_static(b"*"), Some(level).filter(|level| *level != Level::One))
@@ -65,7 +65,7 @@ impl Client {
         let deadline = self.deadline(asked);
         let page = loop {
             match self.put_to_any(&args, true, asked).await {
-                // A walk that takes long meets with moments in which members come and go.
+                // A long scan can briefly lose its quorum while members join or leave.
                 Err(error)
                     if error.kind() == ErrorKind::NoQuorum && of_replicas.is_some() && clock::now() < deadline =>
                 {

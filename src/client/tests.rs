@@ -1,5 +1,4 @@
-//! The client against a node whose answers are scripted: in which order operations reach it, and what is refused before it is asked. Never
-//! talks to a real node; `tests/client.rs` does.
+//! Tests operation ordering and client-side validation against a scripted node.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -16,10 +15,10 @@ use crate::protocol::native::{Forward, Message, PREFACE, Replies, Routes, Welcom
 
 use super::*;
 
-/// What a node is asked and answers.
+/// Maps a forwarded batch to its encoded replies.
 type Script = dyn FnMut(&Forward<'_>) -> Vec<String> + Send;
 
-/// A node that serves every key and answers operations as the script has it; whatever else it is asked, it was there.
+/// Starts a node that serves every key, answers operations from `script` and other requests with a pong.
 async fn node(script: Box<Script>) -> String {
     let listener = Net::Os.listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
     let address = listener.address().unwrap().unwrap().to_string();
@@ -80,7 +79,7 @@ fn words(line: &str) -> Vec<Bytes> {
 }
 
 #[tokio::test]
-async fn nothing_overtakes_operations_that_are_to_be_tried_again() {
+async fn retried_operations_keep_their_order() {
     for refusal in [BUSY, LATE] {
         let kept: Arc<Mutex<HashMap<Vec<u8>, Vec<u8>>>> = Arc::default();
         let (store, mut is_first) = (kept.clone(), true);
@@ -107,7 +106,7 @@ async fn nothing_overtakes_operations_that_are_to_be_tried_again() {
 }
 
 #[tokio::test]
-async fn a_command_that_no_node_would_take_is_refused_alone() {
+async fn an_oversized_command_does_not_fail_its_pipeline() {
     let ok = |forward: &Forward<'_>| vec!["+OK\r\n".to_owned(); forward.ops.len()];
     let client = Client::connect([&node(Box::new(ok)).await]).await.unwrap();
     let long = "x".repeat(1025);
@@ -116,13 +115,13 @@ async fn a_command_that_no_node_would_take_is_refused_alone() {
     let results = client.pipeline(lines.iter().map(|line| words(line)).collect(), None).await;
     let told = |result: &Result<Value>| result.as_ref().map_or_else(|error| error.applied() == Applied::No, |_| false);
     assert_eq!(results.iter().map(told).collect::<Vec<_>>(), [false, true, true, false], "{results:?}");
-    // What is stored together is refused together.
+    // One oversized value rejects the whole `set_many`.
     let refused = client.set_many([("a", "1".to_owned()), ("b", long)]).await.unwrap_err();
     assert_eq!((refused.kind(), refused.applied()), (ErrorKind::Command, Applied::No));
 }
 
 #[tokio::test]
-async fn a_command_that_fills_no_frame_costs_nobody_the_connection() {
+async fn a_command_larger_than_a_frame_is_not_sent() {
     let client = Client::connect([&node(Box::new(|_| panic!("no operation is asked for"))).await]).await.unwrap();
     let large = Bytes::from(vec![0; FRAME_BYTES_MAX / 2]);
     let command = vec!["MSET".into(), "a".into(), large.clone(), "b".into(), large];
