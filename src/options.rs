@@ -1,5 +1,5 @@
-//! Where settings come from: the command line, then `TRELLIS_*` in the environment, then the file of `--config`. The first that names a
-//! setting decides it. Never judges a value: `config` does. Tested below and, as a process, in `tests/options.rs`.
+//! Loads settings. The command line takes precedence over `TRELLIS_*` variables, which take precedence over the
+//! `--config` file. `config` validates the values.
 
 use std::ffi::OsString;
 use std::io::Write;
@@ -15,38 +15,38 @@ pub mod secrets;
 pub mod text;
 mod toml_file;
 
-/// A larger file is no configuration.
+/// Maximum size of a configuration or secret file.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
-/// A replicated cache and key-value store. Any node answers for any key; a node can die at any time.
+/// A replicated, fault-tolerant cache and key-value store. Any node serves any key.
 #[derive(Debug, Parser)]
 #[command(name = "trellis", version, max_term_width = 110, after_help = AFTER_HELP)]
 struct Flags {
-    /// Main port for clients and members: RESP, native, and UDP for gossip; 0 takes a free one
+    /// Main port for clients and members (RESP, native protocol, UDP gossip); 0 picks a free port
     #[arg(env = "TRELLIS_PORT")]
     port: Option<String>,
-    /// Any members to join through; without one the node starts a cluster of its own
+    /// Addresses of existing members; without any, the node starts a new cluster
     #[arg(value_name = "SEED", env = "TRELLIS_SEEDS", hide_env_values = true, value_delimiter = ',')]
     seeds: Option<Vec<String>>,
-    /// File with the same settings, in TOML
+    /// Configuration file in TOML
     #[arg(long, value_name = "FILE", env = "TRELLIS_CONFIG")]
     config: Option<PathBuf>,
     /// Address to bind [default: 127.0.0.1]
     #[arg(long, value_name = "ADDR", env = "TRELLIS_HOST")]
     host: Option<String>,
-    /// What others are told [default: the bound address]
+    /// Address advertised to members and clients [default: the bound address]
     #[arg(long, value_name = "HOST[:PORT]", env = "TRELLIS_ADVERTISE")]
     advertise: Option<String>,
-    /// Admin endpoint on the same host; 0 is off [default: port + 10000, or a free one where that is no port]
+    /// HTTP admin port; 0 disables it [default: port + 10000, or a free port if that is out of range]
     #[arg(long, value_name = "PORT", env = "TRELLIS_ADMIN_PORT")]
     admin_port: Option<String>,
-    /// Serve memcached clients on this port of the same host; 0 takes a free one [default: none]
+    /// Port for memcached clients; 0 picks a free port [default: none]
     #[arg(long, value_name = "PORT", env = "TRELLIS_MEMCACHED_PORT")]
     memcached_port: Option<String>,
-    /// Longest item of memcached clients, key and its overhead included, as their `-I` [default: 1mb]
+    /// Maximum memcached item size, including key and overhead, like `memcached -I` [default: 1mb]
     #[arg(long, value_name = "SIZE", env = "TRELLIS_MEMCACHED_MAX_ITEM_SIZE")]
     memcached_max_item_size: Option<String>,
-    /// Nodes of another name are refused [default: trellis]
+    /// Cluster name; must match on all members [default: trellis]
     #[arg(long, value_name = "NAME", env = "TRELLIS_CLUSTER_NAME")]
     cluster_name: Option<String>,
     /// Serve the main port's protocols on a Unix socket as well
@@ -55,86 +55,88 @@ struct Flags {
     /// Copies of each key, a number or `all` [default: 3]
     #[arg(long, value_name = "N", env = "TRELLIS_REPLICATION_FACTOR")]
     replication_factor: Option<String>,
-    /// What a request waits for unless it says: one, quorum or all [default: one]
+    /// Default consistency level: one, quorum or all [default: one]
     #[arg(long, value_name = "LEVEL", env = "TRELLIS_CONSISTENCY")]
     consistency: Option<String>,
-    /// Byte budget of the store, in equal parts of at least 1mb for the threads; 0 is none [default: 0]
+    /// Memory limit for data, split evenly among threads (at least 1mb each); 0 is unlimited [default: 0]
     #[arg(long, value_name = "SIZE", env = "TRELLIS_MAX_MEMORY")]
     max_memory: Option<String>,
-    /// At the budget: `lru` evicts what was used least recently, `lfu` what is used least often, `none` refuses writes, `disk` leaves values that are not asked for on disk alone [default: lru]
+    /// Policy at the memory limit: `lru` or `lfu` evicts the least recently or least frequently used keys, `none`
+    /// rejects writes, `disk` offloads cold values to disk [default: lru]
     #[arg(long, value_name = "POLICY", env = "TRELLIS_EVICTION")]
     eviction: Option<String>,
-    /// Room for the names of keys that a member missed while it was away, in equal parts for the threads; 0 keeps none [default: 64mb]
+    /// Memory limit for hinted handoff, split evenly among threads; 0 disables hints [default: 64mb]
     #[arg(long, value_name = "SIZE", env = "TRELLIS_MAX_HINTS")]
     max_hints: Option<String>,
-    /// Longest value, 64kb to 512mb [default: 64mb]
+    /// Maximum value size, 64kb to 512mb [default: 64mb]
     #[arg(long, value_name = "SIZE", env = "TRELLIS_MAX_VALUE_SIZE")]
     max_value_size: Option<String>,
-    /// Client connections at once [default: 20000]
+    /// Maximum client connections [default: 20000]
     #[arg(long, value_name = "N", env = "TRELLIS_MAX_CONNECTIONS")]
     max_connections: Option<String>,
     /// Disconnect clients idle for this long; 0 is never [default: 0]
     #[arg(long, value_name = "DURATION", env = "TRELLIS_CLIENT_TIMEOUT")]
     client_timeout: Option<String>,
-    /// Events of keys that subscribers at this node are told of, in Redis's letters, as KEA [default: none]
+    /// Keyspace events sent to this node's subscribers, as Redis flags such as KEA [default: none]
     #[arg(long, value_name = "LETTERS", env = "TRELLIS_NOTIFY_KEYSPACE_EVENTS")]
     notify_keyspace_events: Option<String>,
     /// Keep data and identity on disk [default: none, in memory only]
     #[arg(long, value_name = "DIR", env = "TRELLIS_DATA_DIR")]
     data_dir: Option<String>,
-    /// When data reaches the disk: always (before it is acknowledged), everysec or os [default: everysec]
+    /// When to sync writes to disk: always (before replying), everysec or os [default: everysec]
     #[arg(long, value_name = "WHEN", env = "TRELLIS_FSYNC")]
     fsync: Option<String>,
-    /// Data threads, each with its own part of the store [default: cores]
+    /// Data threads, each with one shard of the store [default: cores]
     #[arg(long, value_name = "N", env = "TRELLIS_THREADS")]
     threads: Option<String>,
     /// Virtual nodes per unit of weight [default: 128]
     #[arg(long, value_name = "N", env = "TRELLIS_VNODES")]
     vnodes: Option<String>,
-    /// Share of the ring; 0 is a gateway that holds nothing [default: 1]
+    /// Relative share of the ring; 0 makes the node a gateway without data [default: 1]
     #[arg(long, value_name = "W", env = "TRELLIS_WEIGHT")]
     weight: Option<String>,
-    /// Replicas go to different zones first
+    /// Failure domain; replicas are spread across zones
     #[arg(long, value_name = "ZONE", env = "TRELLIS_ZONE")]
     zone: Option<String>,
     /// Gossip probe period [default: 1000]
     #[arg(long, value_name = "MS", env = "TRELLIS_HEARTBEAT_INTERVAL")]
     heartbeat_interval: Option<String>,
-    /// At the latest then a silent member is treated as down [default: 5000]
+    /// Maximum time before an unresponsive member is marked down [default: 5000]
     #[arg(long, value_name = "MS", env = "TRELLIS_FAILURE_TIMEOUT")]
     failure_timeout: Option<String>,
     /// A member down for this long is taken out of the ring; 0 is never [default: 10m]
     #[arg(long, value_name = "DURATION", env = "TRELLIS_FORGET_AFTER")]
     forget_after: Option<String>,
-    /// Identity; addresses may change, this does not [default: random]
+    /// Stable node identity, independent of its address [default: random]
     #[arg(long, value_name = "ID", env = "TRELLIS_NODE_ID")]
     node_id: Option<String>,
     /// text or json; RUST_LOG sets levels [default: text]
     #[arg(long, value_name = "FORMAT", env = "TRELLIS_LOG_FORMAT")]
     log_format: Option<String>,
-    /// File with the password of the user `default`, who may do everything; clients must log in then
+    /// File with the password of the admin user `default`; enables authentication
     #[arg(long, value_name = "FILE", env = "TRELLIS_PASSWORD_FILE")]
     password_file: Option<String>,
-    /// File of users, hashes of their passwords (`trellis-cli user`), and what they may do; clients must log in then
+    /// File of users, password hashes and permissions (see `trellis-cli user`); enables authentication
     #[arg(long, value_name = "FILE", env = "TRELLIS_USERS_FILE")]
     users_file: Option<String>,
-    /// Certificate in PEM: all ports speak TLS 1.3 then
+    /// Certificate in PEM; enables TLS 1.3 on all ports
     #[arg(long, value_name = "FILE", env = "TRELLIS_TLS_CERT")]
     tls_cert: Option<String>,
-    /// Its key
+    /// Private key for --tls-cert, in PEM
     #[arg(long, value_name = "FILE", env = "TRELLIS_TLS_KEY")]
     tls_key: Option<String>,
-    /// Authority that vouches for members, which show each other certificates then, and for clients that have one
+    /// CA certificate in PEM, for mutual TLS between members and for client certificates
     #[arg(long, value_name = "FILE", env = "TRELLIS_TLS_CA")]
     tls_ca: Option<String>,
-    /// File with a key that all members have: a line of 32 random characters or more [default: made of the password, if there is one]
+    /// File with the key shared by all members: a line of at least 32 random characters [default: derived from the
+    /// password, if set]
     #[arg(long, value_name = "FILE", env = "TRELLIS_CLUSTER_KEY_FILE")]
     cluster_key_file: Option<String>,
-    /// Take plain text from other machines, beside TLS too; without it they need TLS
+    /// Accept unencrypted connections from other machines, even if TLS is configured
     #[arg(long, value_name = "BOOL", env = "TRELLIS_INSECURE", num_args = 0..=1, require_equals = true,
           default_missing_value = "true")]
     insecure: Option<String>,
-    /// Only say whether a node could start with these settings and files, and exit with 0 or 2; a flag and nothing else
+    /// Validate the settings and files, then exit with 0 (valid) or 2; command line only
     #[arg(long)]
     check_config: bool,
 }
@@ -142,14 +144,14 @@ struct Flags {
 const AFTER_HELP: &str = "Each option is also an environment variable (--node-id: TRELLIS_NODE_ID) and a key of the --config file \
 (node-id = \"a\");\nflags come first, then the environment, then the file. Durations: 500ms 60s 10m 2h. Sizes: bytes, 512kb 64mb 1gb.";
 
-/// Variables told of that nobody knows, and characters of each: they may be anything.
+/// Limits on the number and length of unknown variable names that are reported.
 const UNKNOWN_MAX: usize = 8;
 const UNKNOWN_CHARS_MAX: usize = 64;
 
-/// Why there is no [`Config`]. The text is what the user is shown.
+/// A failure to load a [`Config`], displayed to the user.
 #[derive(Debug, thiserror::Error)]
 pub enum OptionsError {
-    /// `clap` has an answer of its own: a usage error, or the text of `--help` or `--version`.
+    /// A usage error, or the output of `--help` or `--version`.
     #[error(transparent)]
     Usage(#[from] clap::Error),
     /// The file could not be read.
@@ -157,42 +159,42 @@ pub enum OptionsError {
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         reason: std::io::Error,
     },
-    /// The file is too large to be meant.
+    /// The file exceeds 1 MiB.
     #[error("{}: larger than {FILE_BYTES_MAX} bytes", path.display())]
     TooLarge {
         /// The file.
         path: PathBuf,
     },
-    /// The file is not TOML, or says something nobody knows.
+    /// The file has a syntax error or an unknown setting.
     #[error("{}: line {line}: {reason}", path.display())]
     Malformed {
         /// The file.
         path: PathBuf,
-        /// Where, counted from 1.
+        /// The line number, counted from 1.
         line: usize,
-        /// What is wrong with it.
+        /// A description of the error.
         reason: String,
     },
     /// A value is wrong, or two contradict each other.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// A secret is of no use.
+    /// A secret is invalid or missing.
     #[error("{name}: {reason}")]
     Secret {
         /// The option that names its file.
         name: &'static str,
-        /// Why.
+        /// A description of the error.
         reason: String,
     },
 }
 
 impl OptionsError {
-    /// Tells the user and names the exit code: 0 after `--help` and `--version`, else 2.
+    /// Prints the error and returns the exit code: 0 for `--help` and `--version`, otherwise 2.
     pub fn report(&self) -> u8 {
-        // Nothing is left to do when standard error is gone.
+        // A failure to print cannot be reported.
         match self {
             Self::Usage(usage) => {
                 let _ = usage.print();
@@ -206,10 +208,10 @@ impl OptionsError {
     }
 }
 
-/// Reads this process's arguments, environment and file, and whether it was started only to have them checked.
+/// Loads the configuration of this process. The flag is true if `--check-config` was given.
 ///
 /// # Errors
-/// The first thing that is wrong; [`OptionsError::report`] shows it.
+/// Returns the first invalid setting or file. [`OptionsError::report`] prints it.
 pub fn from_process() -> Result<(Config, bool), OptionsError> {
     from_process_with_warnings(&mut Vec::new())
 }
@@ -240,10 +242,10 @@ pub fn parse_redacted<P: Parser>(args: impl IntoIterator<Item = OsString>) -> Re
     })
 }
 
-/// The same for given arguments, the program's name first.
+/// Loads a configuration from the given arguments, which start with the program name.
 ///
 /// # Errors
-/// As [`from_process`].
+/// See [`from_process`].
 pub fn from_args(args: impl IntoIterator<Item = OsString>, cores: usize) -> Result<Config, OptionsError> {
     from_flags(parse_redacted(args)?, cores, &mut Vec::new())
 }
@@ -262,7 +264,7 @@ fn from_flags(flags: Flags, cores: usize, warnings: &mut Vec<String>) -> Result<
     Ok(config)
 }
 
-/// Variables of this process that look like settings and are none, a few of them: most likely a slip of the pen.
+/// Returns up to eight `TRELLIS_*` variables that match no setting and are probably typos.
 pub fn unknown_variables() -> Vec<String> {
     unknown_among(std::env::vars_os().map(|(name, _)| name))
 }
@@ -339,7 +341,7 @@ mod tests {
     #[test]
     fn the_command_is_well_formed_and_every_option_has_its_variable() {
         Flags::command().debug_assert();
-        // A variable that is left behind would keep every node from starting.
+        // `--check-config` has no variable, because leaving it set would prevent nodes from starting.
         for arg in Flags::command().get_arguments().filter(|arg| arg.get_id() != "check_config") {
             let variable = format!("TRELLIS_{}", arg.get_id().as_str().to_uppercase());
             assert_eq!(arg.get_env().and_then(|name| name.to_str()), Some(variable.as_str()));
@@ -356,12 +358,12 @@ mod tests {
     fn every_setting_of_the_file_has_the_name_of_its_flag() {
         let all: Vec<String> =
             Flags::command().get_arguments().map(|arg| arg.get_id().as_str().replace('_', "-")).collect();
-        // Of the last no letters are some, too.
+        // An empty `notify-keyspace-events` is valid.
         let others = ["config", "check-config", "seeds", "port", "notify-keyspace-events"];
         for name in all.iter().filter(|name| !others.contains(&name.as_str())) {
             match with_file(&format!("{name} = \"\""), &["1"]) {
                 Err(OptionsError::Config(_)) => {}
-                // The name of a file, which is looked for.
+                // The empty string was opened as a path.
                 Err(OptionsError::Unreadable { .. }) if name.ends_with("-file") => {}
                 other => panic!("{name} is not a setting of the file: {other:?}"),
             }
@@ -406,14 +408,14 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_setting_of_the_file_is_told_those_that_work() {
+    fn unknown_setting_error_lists_valid_names() {
         let error = with_file("maxmemory = 1", &["5000"]).unwrap_err().to_string();
         assert!(error.contains("unknown field `maxmemory`, there are: port, host, "), "{error}");
         assert!(error.contains("max-memory") && error.contains("seeds"), "{error}");
     }
 
     #[test]
-    fn variables_that_are_no_setting_are_found() {
+    fn detects_unknown_variables() {
         let among = |names: &[&str]| unknown_among(names.iter().map(OsString::from));
         assert_eq!(among(&["PATH", "TRELLIS_MAX_MEMORY", "TRELLIS_PORT", "TRELLIS_SEEDS", "TRELLIS_CONFIG"]), [""; 0]);
         assert_eq!(among(&["TRELLIS_MAXMEMORY", "HOME"]), ["TRELLIS_MAXMEMORY"]);

@@ -1,5 +1,4 @@
-//! The node's process: settings, logging, then the node until it stops. Decides nothing but the exit code. Tested in `tests/options.rs`
-//! and `tests/process.rs`.
+//! The server binary: loads settings, sets up logging, runs the node and handles signals.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, Write};
@@ -37,10 +36,10 @@ const INTERNAL_FAULT: u8 = 70;
 /// Longest wait for the admin endpoint to close.
 const ADMIN_STOP_MAX: Duration = Duration::from_millis(500);
 
-/// Longest wait at the end for the log to be written: whoever should read it may do so no more.
+/// Maximum wait for the log at exit, in case its reader has stalled.
 const LOG_FLUSH_MAX: Duration = Duration::from_millis(200);
 
-/// Woken by a panic anywhere: an actor that is gone can't be replaced, so the node stops.
+/// Notified by any panic. A failed actor cannot be replaced, so the node stops.
 static FAULT: OnceLock<Notify> = OnceLock::new();
 
 fn main() -> ExitCode {
@@ -50,14 +49,14 @@ fn main() -> ExitCode {
         Err(error) => return ExitCode::from(error.report()),
     };
     if let Err(error) = telemetry::init(config.log_format) {
-        // Nothing is left to do when standard error is gone.
+        // A failure of standard error cannot be reported.
         let _ = writeln!(io::stderr(), "trellis: {error}");
         return ExitCode::from(BAD_SETTINGS);
     }
     warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     let unknown = options::unknown_variables();
     if !unknown.is_empty() {
-        tracing::warn!(names = unknown.join(" "), "these variables are no settings, see --help");
+        tracing::warn!(names = unknown.join(" "), "unknown environment variables, see --help");
     }
     if only_check {
         let code = check(&config);
@@ -66,8 +65,9 @@ fn main() -> ExitCode {
     }
     #[cfg(target_os = "linux")]
     if let Err(error) = nix::sys::prctl::set_thp_disable(true) {
-        // Huge pages round every small allocation pool up to 2 MiB: 16 MiB more for an idle node, 60 KiB more for an idle connection.
-        tracing::warn!(%error, "huge pages stay on: the node will use more memory than it accounts for");
+        // Huge pages round every small allocation pool up to 2 MiB: 16 MiB more for an idle node, 60 KiB more for an
+        // idle connection.
+        tracing::warn!(%error, "cannot disable huge pages: the node will use more memory than it accounts for");
     }
     trellis::actors::store::enable_defrag(|| mi_collect(true));
     if let Err(error) = fit_connections(&mut config) {
@@ -89,7 +89,7 @@ fn main() -> ExitCode {
         if trace.status() == BacktraceStatus::Captured {
             telemetry::say(trace);
         }
-        // A panic of the main thread is its end.
+        // Flush now, because a panic on the main thread ends the process.
         telemetry::flush(LOG_FLUSH_MAX);
     }));
     let code = node::block_on(run(config, fault));
@@ -97,11 +97,11 @@ fn main() -> ExitCode {
     code
 }
 
-/// Looks at what else a start would refuse in the files that were read, and says that all is good.
+/// Completes `--check-config` by validating the certificate and printing the result.
 fn check(config: &Config) -> ExitCode {
     let certificate = config.guard.tls.as_ref().map_or(Ok(()), |texts| {
         let tls = Tls::new(texts, config.guard.insecure)?;
-        // Without a name of its own the node has the one in its data directory, or draws one.
+        // Without `--node-id`, the ID comes from the data directory or is random.
         let random = "random-node-id".parse().ok().filter(|_| config.data_dir.is_none());
         config.node_id.clone().or(random).map_or(Ok(()), |node| tls.fits(&node))
     });
@@ -109,24 +109,24 @@ fn check(config: &Config) -> ExitCode {
         telemetry::say(format_args!("trellis: {error}"));
         return ExitCode::from(BAD_SETTINGS);
     }
-    // The exit code says it as well.
+    // The exit code also reports the result.
     let _ = writeln!(io::stdout(), "trellis: the settings are good");
     ExitCode::SUCCESS
 }
 
-/// Makes room for the clients that may connect, or takes fewer: out of descriptors, a node reaches its peers no more.
+/// Raises the open file limit and caps client connections to fit, reserving descriptors for peers.
 fn fit_connections(config: &mut Config) -> Result<(), TooFew> {
     let fit = match descriptors::raise() {
         Ok(limit) => descriptors::clients(limit, config.threads)?,
         Err(error) => {
-            tracing::warn!(%error, "the limit on open files is as it was");
+            tracing::warn!(%error, "cannot raise the limit on open files");
             return Ok(());
         }
     };
     if fit < config.connections_max {
         let wanted = std::mem::replace(&mut config.connections_max, fit);
         if wanted == CONNECTIONS_DEFAULT {
-            // Nobody asked for so many.
+            // Lowering the default needs no warning.
             tracing::info!(max_connections = fit, "the hard limit on open files allows this many clients");
         } else {
             tracing::warn!(
@@ -140,7 +140,7 @@ fn fit_connections(config: &mut Config) -> Result<(), TooFew> {
 }
 
 async fn run(config: Config, fault: &Notify) -> ExitCode {
-    // From here on, whatever there is to read anew: unheard, the signal would end the process.
+    // Always handle SIGHUP, because its default action terminates the process.
     let hangup = signal(SignalKind::hangup());
     let started = async {
         let bound = node::bind(&config, Net::Os).await.map_err(io::Error::other)?;
@@ -169,7 +169,7 @@ async fn run(config: Config, fault: &Notify) -> ExitCode {
     tokio::task::spawn_local(reload_when_told(hangup, config.clone(), node.handles.identity.clone()));
     let code = wait(fault, &node.handles.departed).await;
     let stopped = node.stop().await;
-    // Last, so that its clients have their answers, and readiness says no meanwhile.
+    // Stop the admin endpoint last, so that it completes requests and reports "not ready" during shutdown.
     if let Some(admin) = admin
         && tokio::time::timeout(ADMIN_STOP_MAX, admin.stop(false)).await.is_err()
     {
@@ -181,7 +181,7 @@ async fn run(config: Config, fault: &Notify) -> ExitCode {
             code
         }
         Err(hung) => {
-            tracing::error!(%hung, "internal fault: stopped out of order");
+            tracing::error!(%hung, "internal fault: unclean shutdown");
             ExitCode::from(INTERNAL_FAULT)
         }
     }
@@ -195,26 +195,26 @@ fn admin_listener(config: &Config) -> io::Result<Option<PlainListener>> {
     };
     let address = SocketAddr::new(config.host, port);
     let bound = PlainListener::bind(address);
-    let reason = |error| format!("cannot listen on admin {address}: {error}; --admin-port takes another, 0 is none");
+    let reason = |error| format!("cannot listen on admin {address}: {error}; set --admin-port (0 disables it)");
     bound.map(Some).map_err(|error| io::Error::other(reason(error)))
 }
 
-/// The ready line, the only thing on standard output.
+/// Logs security warnings and prints the ready line to standard output.
 fn announce(config: &Config, node: &Node, admin_port: Option<u16>) -> io::Result<()> {
     if config.is_exposed() && config.guard.insecure {
         if config.guard.tls.is_some() {
-            tracing::warn!(host = %config.host, "this node takes plain text beside TLS (--insecure): what comes that way can be read");
+            tracing::warn!(host = %config.host, "this node accepts plain text as well as TLS (--insecure): that traffic can be intercepted");
         } else if config.guard.secrets.ask_clients() {
-            tracing::warn!(host = %config.host, "this node listens beyond loopback without TLS: passwords and values can be read on the way");
+            tracing::warn!(host = %config.host, "this node listens beyond loopback without TLS: passwords and values can be intercepted");
         }
     }
     if config.is_exposed() && !config.guard.secrets.ask_clients() {
-        tracing::warn!(host = %config.host, "this node listens beyond loopback without a password: whoever reaches it owns it");
+        tracing::warn!(host = %config.host, "this node listens beyond loopback without a password: every client has full access");
     }
     for path in options::secrets::readable_by_all(config) {
-        tracing::warn!(path = %path.display(), "anybody on this machine can read this file: chmod 600");
+        tracing::warn!(path = %path.display(), "secret file is world-readable: chmod 600");
     }
-    // Always HOST:PORT, for scripts; no admin endpoint is port 0, as in `--admin-port 0`.
+    // Scripts expect HOST:PORT, so a disabled admin endpoint is shown as port 0.
     let admin = SocketAddr::new(config.host, admin_port.unwrap_or(0));
     let mut line = format!("trellis ready main={} admin={admin}", node.address);
     if let Some(memcached) = &node.handles.settings.memcached {
@@ -225,14 +225,14 @@ fn announce(config: &Config, node: &Node, admin_port: Option<u16>) -> io::Result
     }
     let tell = move || {
         let mut out = io::stdout().lock();
-        // Whoever started the node may not listen; that is no reason to stop.
+        // A closed standard output must not stop the node.
         let _ = writeln!(out, "{line}").and_then(|()| out.flush());
     };
-    // Nor is it one to wait.
+    // A blocked standard output must not stall the node.
     std::thread::Builder::new().name("ready line".into()).spawn(tell).map(drop)
 }
 
-/// Reads passwords, users, keys of the cluster and certificates anew whenever the node gets SIGHUP.
+/// Reloads passwords, users, cluster keys and certificates on SIGHUP.
 async fn reload_when_told(hangup: io::Result<Signal>, config: Config, identity: Identity) {
     let Ok(mut hangup) = hangup else {
         tracing::error!("cannot listen for SIGHUP: users and keys change with a restart only");
@@ -240,33 +240,33 @@ async fn reload_when_told(hangup: io::Result<Signal>, config: Config, identity: 
     };
     while hangup.recv().await.is_some() {
         let (config, identity) = (config.clone(), identity.clone());
-        // Files may be slow and users many, and this thread accepts connections. A thread of the runtime would keep the process from ending for as long as a file can't be
-        // read. A panic there ends the node as any does.
+        // Reloading can be slow, and this thread accepts connections. Avoid the runtime's blocking pool, where a hung
+        // read would prevent exit. A panic on the new thread still stops the node.
         let (done, is_done) = tokio::sync::oneshot::channel::<()>();
         let read = move || {
             reload(&config, &identity);
             drop(done);
         };
         if let Err(error) = std::thread::Builder::new().name("reload".into()).spawn(read) {
-            tracing::error!(%error, "users, keys and certificate stay as they were");
+            tracing::error!(%error, "cannot start the reload thread");
         }
         let _ = is_done.await;
     }
 }
 
 fn reload(config: &Config, identity: &Identity) {
-    // Each for itself: a certificate that is no good keeps no user out.
+    // Reload independently, so that an invalid certificate does not block changes to users.
     let (secrets, certificate) = (reload_secrets(config, identity), reload_certificate(config, identity));
     for (what, outcome) in [("users and keys", secrets), ("certificate", certificate)] {
         match outcome {
-            Ok(true) => tracing::info!(what, "read anew (SIGHUP)"),
+            Ok(true) => tracing::info!(what, "reloaded (SIGHUP)"),
             Ok(false) => {}
-            Err(error) => tracing::error!(what, %error, "stays as it was: what was read makes no sense"),
+            Err(error) => tracing::error!(what, %error, "reload failed; keeping the previous settings"),
         }
     }
 }
 
-/// Whether there is something that can change, and has.
+/// Reloads users and keys. Returns false if authentication is not configured.
 fn reload_secrets(config: &Config, identity: &Identity) -> Result<bool, Box<dyn std::error::Error>> {
     let Some(guard) = &identity.guard else { return Ok(false) };
     let secrets = options::secrets::read(config)?;
@@ -281,7 +281,7 @@ fn reload_certificate(config: &Config, identity: &Identity) -> Result<bool, Box<
     Ok(true)
 }
 
-/// Waits for a reason to stop, and says with which code.
+/// Waits for a signal, a completed leave or a panic, and returns the exit code.
 async fn wait(fault: &Notify, departed: &Notify) -> ExitCode {
     let (Ok(mut interrupt), Ok(mut terminate)) = (signal(SignalKind::interrupt()), signal(SignalKind::terminate()))
     else {

@@ -1,5 +1,4 @@
-//! Reads what nobody else may read: the password, users, keys of the cluster. At the start, and again when the node is told to (SIGHUP). Never shows
-//! what it read. Tested below.
+//! Reads the password, users, cluster key and TLS files at startup and on SIGHUP. Errors never include secrets.
 
 use std::path::Path;
 
@@ -16,10 +15,10 @@ const COMMENT_IN_KEY_FILE: &str = "a cluster key file cannot have comments or he
     followed by SIGHUP: (1) append a new key; (2) move it to the first line; (3) delete all other lines. Then start \
     this node with the new key only";
 
-/// Reads the files that `config` names. Whether users and keys are any is found out by who makes them of it, and at the start by `check`.
+/// Reads the secret files of `config`. Users and keys are validated separately.
 ///
 /// # Errors
-/// The first thing that is wrong.
+/// A file is unreadable or malformed.
 pub fn read(config: &Config) -> Result<Secrets, OptionsError> {
     let guard = &config.guard;
     Ok(Secrets {
@@ -87,10 +86,10 @@ pub fn pattern_warning(user: &str, prefixes: &[String]) -> Option<String> {
     Some(format!("user `{user}`: `keys` are prefixes, not patterns, so the `*` in {prefix:?} matches only itself"))
 }
 
-/// Reads the certificates that `config` names. Whether they are any is found out by who uses them.
+/// Reads the TLS files of `config` without parsing them.
 ///
 /// # Errors
-/// The first thing that is wrong.
+/// A file is unreadable, or a required CA or cluster key is not configured.
 pub fn read_tls(config: &Config) -> Result<Option<TlsTexts>, OptionsError> {
     let guard = &config.guard;
     let Some([cert, key]) = &guard.tls_files else { return Ok(None) };
@@ -99,30 +98,27 @@ pub fn read_tls(config: &Config) -> Result<Option<TlsTexts>, OptionsError> {
         return Err(OptionsError::Secret { name: "tls-ca", reason });
     }
     if guard.tls_ca.is_none() && !config.seeds.is_empty() {
-        let reason = "is needed to join others: members show each other certificates".into();
+        let reason = "is needed to join others: members use mutual TLS".into();
         return Err(OptionsError::Secret { name: "tls-ca", reason });
     }
     let ca = guard.tls_ca.as_deref().map(text::read).transpose()?;
     Ok(Some(TlsTexts { cert: text::read(cert)?, key: text::read(key)?.into(), ca }))
 }
 
-/// The name and the password that a program logs in with: those of the default user where no other is named; `None` without a file.
+/// Returns a client's user name (`default` if omitted) and password, or `None` without a password file.
 ///
 /// # Errors
-/// The file can't be read.
+/// The file is unreadable or malformed.
 pub fn login(user: Option<&str>, password_file: Option<&Path>) -> Result<Option<(String, String)>, OptionsError> {
     let Some(path) = password_file else { return Ok(None) };
     Ok(Some((user.unwrap_or(DEFAULT_USER).to_owned(), read_password(path)?.trim_start_matches(BOM).to_owned())))
 }
 
-/// Sees that a node can start with what was read, so that what is wrong is told with the name of its option.
-///
-/// # Errors
-/// The first thing that is wrong.
+/// Validates secrets before startup, so that errors can name the option.
 pub(super) fn check(config: &Config) -> Result<(), OptionsError> {
     let secrets = &config.guard.secrets;
     let refuse = |name, reason: String| Err(OptionsError::Secret { name, reason });
-    // For nothing but to see whether they are any: the node makes its own.
+    // This key is only used for validation. The node generates its own.
     let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, b"");
     if let Err(error) = Users::new(secrets, &key) {
         return refuse(if secrets.users.is_some() { "users-file" } else { "password-file" }, error.to_string());
@@ -137,7 +133,7 @@ pub(super) fn check(config: &Config) -> Result<(), OptionsError> {
     Ok(())
 }
 
-/// Those of the files that anybody on this machine can read.
+/// Returns the secret files that are world-readable.
 pub fn readable_by_all(config: &Config) -> Vec<&Path> {
     use std::os::unix::fs::PermissionsExt;
     let guard = &config.guard;
@@ -166,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_a_secret_but_for_the_end_of_its_line() {
+    fn strips_only_the_line_ending() {
         let secrets = with(
             &[("password-file", " two words \r\n"), ("cluster-key-file", &format!("{}\n\n", "k".repeat(32)))],
             &[],
@@ -191,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_told_without_the_secret() {
+    fn errors_omit_secrets() {
         for (name, text, reason) in [
             ("password-file", "\n", "password-file: the password has"),
             ("cluster-key-file", "hunter2", "cluster-key-file: a key of the cluster is a line"),

@@ -123,7 +123,7 @@ fn a_watch_ends_when_the_node_tells_of_no_keys_any_more() {
     line.clear();
     says.read_to_string(&mut line).expect("text");
     assert_eq!(child.wait().expect("it ends").code(), Some(1));
-    assert!(line.contains("tells of no keys") && line.lines().count() == 1, "{line}");
+    assert!(line.contains("keyspace events disabled") && line.lines().count() == 1, "{line}");
 }
 
 #[test]
@@ -139,7 +139,7 @@ fn a_watch_ends_with_its_connection() {
     line.clear();
     says.read_to_string(&mut line).expect("text");
     assert_eq!(child.wait().expect("it ends").code(), Some(3));
-    assert!(line.contains("is not seen") && line.lines().count() == 1, "{line}");
+    assert!(line.contains("stopped watching") && line.lines().count() == 1, "{line}");
 }
 
 #[test]

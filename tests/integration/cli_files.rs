@@ -57,5 +57,5 @@ fn a_value_from_standard_input_is_not_to_be_had_at_the_prompt() {
     let node = Node::start(&["0"]);
     let output = cli_with(&node.main, &[], b"put k -\nget k\nset k -\nget k\n");
     assert_eq!(text(&output.stdout), "(nil)\nOK\n\"-\"\n");
-    assert!(text(&output.stderr).contains("the prompt has standard input for itself"), "{output:?}");
+    assert!(text(&output.stderr).contains("cannot read a value from standard input"), "{output:?}");
 }

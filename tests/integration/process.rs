@@ -211,7 +211,7 @@ fn a_port_in_use_is_named_and_exits_with_1() {
     assert!(reason.contains(&format!("cannot listen on tcp {address}")), "{reason}");
     let output = refused(&["0", "--admin-port", &port]);
     let reason = String::from_utf8(output.stderr).expect("text");
-    assert!(reason.contains("--admin-port takes another"), "{reason}");
+    assert!(reason.contains("set --admin-port"), "{reason}");
     let taken = until("a port is free for connections", || {
         let taken = UdpSocket::bind("127.0.0.1:0").expect("a free port");
         let address = taken.local_addr().expect("bound");

@@ -1,11 +1,11 @@
-//! The files of a backup, as bytes on disk. Writes them and reads them back, never asks a node. Tested below.
+//! Reads and writes the files of a backup.
 //!
 //! ```text
-//! entries   all keys with what they held, in blocks under checksums
-//! manifest  written last: how much there is in the other
+//! entries   all keys and values, in checksummed blocks
+//! manifest  written last: the size and entry count of `entries`
 //! ```
 //!
-//! Both have the format of a node's data directory, `protocol::journal`. Keys stand in them as data and never become names of files.
+//! Both use the data directory's format, `protocol::journal`. Keys are never used as file names.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Read, Write};
@@ -25,33 +25,30 @@ use trellis::protocol::journal::{
 const ENTRIES: &str = "entries";
 const MANIFEST: &str = "manifest";
 const UNFINISHED: &str = "manifest.new";
-/// What an entry takes besides its key and value, at the most.
+/// Maximum size of an entry, excluding its key and value.
 const ENTRY_BYTES_BESIDES: usize = 96;
 
-/// An error with the file it is about.
+/// Prefixes an error with a path.
 fn about(path: &Path, why: impl std::fmt::Display) -> io::Error {
     io::Error::other(format!("{}: {why}", path.display()))
 }
 
-/// A file that only its owner may read, and that was not there.
+/// Creates a new file with mode 0600.
 fn create(path: &Path) -> io::Result<File> {
     let open = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     open.map_err(|error| about(path, error))
 }
 
-/// A backup that is being written. Dropped unfinished, it leaves an empty directory.
+/// Writes a backup. Dropping it unfinished leaves an empty directory. Errors include the path.
 pub(crate) struct Writer {
     dir: PathBuf,
     entries: File,
-    /// What is in the file of entries, as the manifest will say it.
+    /// The manifest so far: `before` counts bytes and `follows` counts entries.
     told: FileHead,
 }
 
 impl Writer {
-    /// Begins one in a directory that is not there yet, or is empty.
-    ///
-    /// # Errors
-    /// In words, with the path.
+    /// Starts a backup in a new or empty directory.
     pub(crate) fn create(dir: &Path) -> io::Result<Self> {
         let named = |error: io::Error| about(dir, error);
         match DirBuilder::new().mode(0o700).create(dir) {
@@ -79,10 +76,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Appends what was read at this time, as a block.
-    ///
-    /// # Errors
-    /// In words, with the path. The backup is lost then.
+    /// Appends a block of items that were read at time `at`. An error discards the backup.
     pub(crate) fn add(mut self, items: &[(Bytes, Item)], at: UnixMs) -> io::Result<Self> {
         let bytes = items.iter().map(|(key, item)| key.len() + item.value.len() + ENTRY_BYTES_BESIDES).sum::<usize>();
         let mut block = Vec::with_capacity(BLOCK_HEAD_BYTES + bytes);
@@ -101,10 +95,7 @@ impl Writer {
         Ok(self)
     }
 
-    /// Says that this is all, once it is on disk.
-    ///
-    /// # Errors
-    /// In words, with the path. The backup is lost then.
+    /// Syncs the entries, then completes the backup by writing the manifest.
     pub(crate) fn finish(self) -> io::Result<()> {
         let (unfinished, manifest) = (self.dir.join(UNFINISHED), self.dir.join(MANIFEST));
         self.entries.sync_all().map_err(|error| about(&self.dir.join(ENTRIES), error))?;
@@ -118,14 +109,14 @@ impl Writer {
 impl Drop for Writer {
     fn drop(&mut self) {
         if !self.dir.join(MANIFEST).exists() {
-            // Whoever tries again finds room; what can't be removed is refused as unfinished.
+            // Empty the directory for a retry. If this fails, a restore still rejects the unfinished backup.
             let _ = fs::remove_file(self.dir.join(UNFINISHED));
             let _ = fs::remove_file(self.dir.join(ENTRIES));
         }
     }
 }
 
-/// A key as a backup has it.
+/// One key in a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
     pub(crate) key: Bytes,
@@ -134,7 +125,7 @@ pub(crate) struct Entry {
     pub(crate) marks: Marks,
 }
 
-/// A backup that is whole.
+/// Reads a verified backup.
 pub(crate) struct Reader {
     path: PathBuf,
     entries: File,
@@ -143,14 +134,11 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
-    /// Opens one after a look at every byte of it.
-    ///
-    /// # Errors
-    /// Why it can't be restored, with the file.
+    /// Opens a backup and verifies all of it. An error names the missing or damaged file.
     pub(crate) fn open(dir: &Path) -> io::Result<Self> {
         let manifest = dir.join(MANIFEST);
         if !manifest.exists() {
-            return Err(about(&manifest, "is not there: this is no backup, or one that was never finished"));
+            return Err(about(&manifest, "not found: this is not a backup, or it was never finished"));
         }
         let (told, _, bytes) = begin(&manifest, Kind::Finished)?;
         if bytes != FILE_HEAD_BYTES as u64 {
@@ -168,13 +156,13 @@ impl Reader {
         let path = dir.join(ENTRIES);
         let (head, entries, bytes) = begin(&path, Kind::Backup)?;
         if head.nonce != told.nonce || bytes != told.before {
-            let why = format!("is damaged: it is not the file of {} bytes that the manifest tells of", told.before);
+            let why = format!("is damaged: it is not the file of {} bytes that the manifest describes", told.before);
             return Err(about(&path, why));
         }
         Ok(Self { path, entries, told, at: FILE_HEAD_BYTES as u64 })
     }
 
-    /// How many entries there are.
+    /// Returns the number of entries.
     pub(crate) fn count(&self) -> u64 {
         self.told.follows
     }
@@ -183,10 +171,7 @@ impl Reader {
         about(&self.path, format!("is damaged at byte {}", self.at))
     }
 
-    /// The next block, to be read with [`read`](Self::read); `None` after the last.
-    ///
-    /// # Errors
-    /// That there is none where one should be.
+    /// Returns the next block header, to be passed to [`read`](Self::read), or `None` at the end.
     pub(crate) fn next_block(&mut self) -> io::Result<Option<BlockHead>> {
         let left = self.told.before - self.at;
         if left == 0 {
@@ -195,15 +180,12 @@ impl Reader {
         let mut bytes = [0; BLOCK_HEAD_BYTES];
         self.entries.read_exact(&mut bytes).map_err(|_| self.damaged())?;
         let block = BlockHead::decode(&bytes, self.told.nonce);
-        // Its length is believed no further than the file goes.
+        // Reject a length that extends past the end of the file.
         let block = block.filter(|block| block.length.saturating_add(BLOCK_HEAD_BYTES as u64) <= left);
         block.map(Some).ok_or_else(|| self.damaged())
     }
 
-    /// The entries of that block.
-    ///
-    /// # Errors
-    /// That it is damaged.
+    /// Reads and verifies the entries of `block`.
     pub(crate) fn read(&mut self, block: &BlockHead) -> io::Result<Vec<Entry>> {
         let mut content = vec![0; usize::try_from(block.length).map_err(|_| self.damaged())?];
         self.entries.read_exact(&mut content).map_err(|_| self.damaged())?;
@@ -215,7 +197,7 @@ impl Reader {
     }
 }
 
-/// A file behind its header, which must be of this kind, and how long it is.
+/// Opens a file of the given kind. Returns its header, the file positioned after the header, and its size.
 fn begin(path: &Path, kind: Kind) -> io::Result<(FileHead, File, u64)> {
     let named = |error: io::Error| about(path, error);
     let mut file = File::open(path).map_err(named)?;
@@ -223,10 +205,10 @@ fn begin(path: &Path, kind: Kind) -> io::Result<(FileHead, File, u64)> {
     Read::by_ref(&mut file).take(FILE_HEAD_BYTES as u64).read_to_end(&mut head).map_err(named)?;
     let head = FileHead::decode(&head).map_err(|why| about(path, why))?;
     let bytes = file.metadata().map_err(named)?.len();
-    if head.kind == kind { Ok((head, file, bytes)) } else { Err(about(path, "is another file of Trellis")) }
+    if head.kind == kind { Ok((head, file, bytes)) } else { Err(about(path, "is a Trellis file of the wrong type")) }
 }
 
-/// The entries in the content of a block, whose memory they share.
+/// Decodes a block's entries without copying keys or values.
 fn entries(content: &Bytes) -> Option<Vec<Entry>> {
     let (mut rest, mut entries) = (&content[..], Vec::new());
     while !rest.is_empty() {
@@ -276,7 +258,7 @@ mod tests {
         Ok(entries)
     }
 
-    /// The one line that refuses a backup. It names the file.
+    /// Returns the error for a backup, and asserts that it is one line and names the file.
     fn refusal(dir: &Path, file: &str) -> String {
         let told = read(dir).unwrap_err().to_string();
         assert!(told.starts_with(dir.join(file).to_str().unwrap()) && !told.contains('\n'), "{told}");
@@ -290,7 +272,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(32))]
         #[test]
-        fn what_was_written_is_read_and_damage_anywhere_is_found(
+        fn round_trips_and_detects_corruption(
             blocks in blocks(),
             (at, bit) in (any::<prop::sample::Index>(), 0u8..8),
             more: u8,
@@ -316,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn every_bit_counts() {
+    fn detects_every_bit_flip() {
         let place = tempfile::tempdir().unwrap();
         let dir = place.path().join("backup");
         write(&dir, &[vec![(b"key".to_vec(), b"value".to_vec(), Some(5), (7, true, false))]]);
@@ -333,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn only_its_owner_reads_it_and_nothing_is_written_over() {
+    fn backup_is_private_and_never_overwritten() {
         let place = tempfile::tempdir().unwrap();
         let dir = place.path().join("backup");
         fs::create_dir(&dir).unwrap();
@@ -346,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_never_finished_is_refused_and_makes_room() {
+    fn unfinished_backup_is_rejected_and_removed() {
         let place = tempfile::tempdir().unwrap();
         let writer = Writer::create(place.path()).unwrap();
         assert!(refusal(place.path(), MANIFEST).contains("never finished"));

@@ -1,4 +1,4 @@
-//! What `trellis-cli` can be told on its command line. Never talks to a node. Tested below and, as a process, in `tests/cli.rs`.
+//! Command-line arguments of `trellis-cli`.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -13,45 +13,45 @@ use trellis::config::quantity::parse_duration;
 use trellis::config::redact::NOT_A_URL;
 use trellis::options::parse_redacted;
 
-/// Asks a Trellis node. Any node answers for any key.
+/// Command-line client for Trellis. Any node serves any key.
 #[derive(Debug, Parser)]
 #[command(name = "trellis-cli", version, max_term_width = 110, arg_required_else_help = true, after_help = AFTER_HELP)]
 pub(crate) struct Arguments {
     /// Any node of the cluster
     #[arg(value_name = "HOST:PORT", value_parser = server)]
     pub(crate) server: String,
-    /// Replicas that take part: one, quorum or all [default: the node's]
+    /// Consistency level: one, quorum or all [default: the node's]
     #[arg(long, global = true, value_name = "LEVEL")]
     pub(crate) consistency: Option<Level>,
     /// Name of the cluster
     #[arg(long, global = true, value_name = "NAME", default_value = "trellis")]
     pub(crate) cluster_name: ClusterName,
-    /// Who asks, where the node wants to know [default: default]
+    /// User to log in as [default: default]
     #[arg(long, global = true, value_name = "NAME", requires = "password_file")]
     pub(crate) user: Option<String>,
     /// File with the password
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) password_file: Option<PathBuf>,
-    /// Authority that vouches for the nodes, in PEM: speak TLS
+    /// CA certificate in PEM; enables TLS
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) tls_ca: Option<PathBuf>,
     /// Certificate of this client, in PEM
     #[arg(long, global = true, value_name = "FILE", requires_all = ["tls_ca", "tls_key"])]
     pub(crate) tls_cert: Option<PathBuf>,
-    /// Its key
+    /// Private key for --tls-cert, in PEM
     #[arg(long, global = true, value_name = "FILE", requires = "tls_cert")]
     pub(crate) tls_key: Option<PathBuf>,
-    /// Answer in JSON
+    /// Print results as JSON
     #[arg(long, global = true)]
     pub(crate) json: bool,
     #[command(subcommand)]
     pub(crate) command: Option<Command>,
 }
 
-const AFTER_HELP: &str = "Without a command: a prompt, which takes any Redis command as well.\n\
+const AFTER_HELP: &str = "Without a command, starts an interactive prompt that also accepts Redis commands.\n\
 Durations: 500ms 60s 10m 2h.\n\
-Without a node: `trellis-cli user --help` for users and their passwords, `trellis-cli certs --help` for TLS.\n\
-Exit codes: 0 done, 1 the node said no or there is no such key, 2 bad usage, 3 no node reached.";
+Offline commands: `trellis-cli user --help` for users and their passwords, `trellis-cli certs --help` for TLS.\n\
+Exit codes: 0 success, 1 request failed or key not found, 2 usage error, 3 node unreachable.";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -63,14 +63,14 @@ pub(crate) enum Command {
         /// Any bytes; `-` reads them from standard input
         #[arg(allow_negative_numbers = true)]
         value: OsString,
-        /// The key goes after this time
+        /// Expire the key after this time
         #[arg(long, value_name = "DURATION", value_parser = lifetime)]
         ttl: Option<Duration>,
-        /// Only if the key is not there; exits 1 when it is
+        /// Store only if the key does not exist; exits 1 if it does
         #[arg(long)]
         if_absent: bool,
     },
-    /// Show the value of a key; exits 1 when there is none
+    /// Print the value of a key; exits 1 if the key does not exist
     Get {
         /// Any bytes
         #[arg(allow_negative_numbers = true)]
@@ -79,104 +79,104 @@ pub(crate) enum Command {
         #[arg(long)]
         newline: bool,
     },
-    /// Delete a key; exits 1 when there is none
+    /// Delete a key; exits 1 if it does not exist
     Delete {
         /// Any bytes
         #[arg(allow_negative_numbers = true)]
         key: OsString,
     },
-    /// List keys, one a line
+    /// List keys, one per line
     Keys {
         /// Glob: `*` `?` `[a-z]` `\`
         #[arg(default_value = "*", allow_negative_numbers = true)]
         pattern: OsString,
     },
-    /// Show what happens to keys, as it happens: a line for each event, until the connection is lost
+    /// Print keyspace events, one per line, until the connection is lost
     ///
-    /// The node must tell of keys: --notify-keyspace-events KA. It tells of all that happen in the cluster.
+    /// The node must run with --notify-keyspace-events KA. It reports events from the whole cluster.
     Watch {
         /// Glob: `*` `?` `[a-z]` `\`
         #[arg(default_value = "*", allow_hyphen_values = true)]
         pattern: OsString,
     },
-    /// Whether the node is ready; exits 1 when it is not
+    /// Check whether the node is ready; exits 1 if it is not
     Health,
-    /// Members, their state and share, keys, version
+    /// Show the node's status and the cluster's members
     Status,
-    /// Who holds what: shares of all members, or the replicas of one key
+    /// Show each member's share of the ring, or the replicas of one key
     Ring {
         /// Any bytes
         #[arg(allow_negative_numbers = true)]
         key: Option<OsString>,
     },
-    /// Hand all data over and leave the cluster; returns when it has moved, after which the node's process ends
+    /// Move a member's data to other members, then remove and stop it
     ///
-    /// Refused where nobody else could take the data over. Says for whom it waits, if that takes long. A node that has left and is started again joins
-    /// anew.
+    /// Waits until the data has moved, and reports unavailable members that delay the move. Fails if no other member
+    /// can take the data. A node that is started after leaving joins again.
     Leave {
         /// Id of the member, as `status` shows it [default: the node addressed]
         node: Option<NodeId>,
-        /// Take a leave back that is under way: the member stays
+        /// Cancel a leave that is in progress
         #[arg(long)]
         cancel: bool,
     },
-    /// What is still moving between members, or what a change would move
+    /// Show pending data movement, or preview a membership change
     Plan {
         #[command(subcommand)]
         change: Option<Planned>,
     },
-    /// Give a member another share of the ring while it runs; its next start has what its settings say
+    /// Change a running member's weight or zone until its next restart
     Share {
         /// Id of the member, as `status` shows it
         node: NodeId,
         #[command(flatten)]
         share: Share,
     },
-    /// Take a dead member out of the ring, for good
+    /// Permanently remove a dead member from the ring
     Forget {
         /// Id of the member, as `status` shows it
         node: NodeId,
     },
-    /// Store what a file holds: JSON lines, as `export` writes them, or Redis commands, as `redis-cli --pipe` takes them
+    /// Import JSON lines (as written by `export`) or Redis commands (as read by `redis-cli --pipe`)
     ///
-    /// The time to live of a key (`ttl_ms`, `PX`) begins anew with its import, whenever the file was written.
+    /// A key's time to live (`ttl_ms`, `PX`) counts from the time of the import.
     ///
-    /// A line of JSON that is wrong, or a key that is refused, is told by its number and the rest goes on; of commands that break the
-    /// protocol nothing can be read after the break. Exits 1 if anything was not stored.
+    /// Invalid JSON lines and rejected commands are reported by number and skipped. A protocol error stops the import.
+    /// Exits 1 if anything was not stored.
     Import {
         /// `-` reads standard input
         file: PathBuf,
-        /// What the file holds [default: JSON if its first entry starts with `{`]
+        /// Input format [default: JSON if the first entry starts with `{`]
         #[arg(long)]
         format: Option<FileFormat>,
     },
-    /// Copy the whole cluster into a new directory while it serves
+    /// Back up a running cluster to a new directory
     ///
-    /// Has every key that a quorum had taken before and that nobody changes meanwhile, with its deadline and flags; others as they were at some moment. Reads
-    /// at quorum unless --consistency says otherwise.
+    /// Includes every key that a quorum acknowledged before the backup, with its expiry time and flags. A key that
+    /// changes during the backup is saved in one of its states. Reads at quorum unless --consistency is given.
     Backup {
-        /// Made if it is not there; else it must be empty
+        /// A new or empty directory
         dir: PathBuf,
     },
-    /// Write what a backup has into this cluster, whatever its size
+    /// Restore a backup into a cluster of any size
     ///
-    /// Nothing is written if any byte of the backup is damaged. Keys that have expired are left out. Broken off, it can be run again. Writes at quorum unless
-    /// --consistency says otherwise.
+    /// Writes nothing if the backup is damaged. Skips expired keys. An interrupted restore can be run again. Writes at
+    /// quorum unless --consistency is given.
     Restore {
-        /// Where `backup` wrote it
+        /// Directory written by `backup`
         dir: PathBuf,
-        /// Overwrite keys that are there already, which else stay as they are
+        /// Overwrite existing keys instead of skipping them
         #[arg(long)]
         replace: bool,
     },
-    /// Write all keys with their values and the time they have left to a file
+    /// Export keys, values and remaining times to live to a file
     ///
-    /// Flags of memcached clients are in JSON alone: the `SET` that any Redis server takes has none. That an item is stale, or a place kept for a
-    /// value that is being made, is in neither.
+    /// Only JSON preserves memcached flags, because `SET` cannot carry them. Neither format records that a memcached
+    /// item is stale or a placeholder.
     Export {
         /// `-` writes standard output
         file: PathBuf,
-        /// What to write
+        /// Output format
         #[arg(long, default_value = "json")]
         format: FileFormat,
         /// Only keys that match this glob
@@ -185,28 +185,28 @@ pub(crate) enum Command {
     },
 }
 
-/// A change that is planned, not made.
+/// A membership change to preview.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Planned {
-    /// A new member comes
+    /// Preview adding a member
     Join {
-        /// Its id, if it will have one of its own
+        /// Id of the new member, if known
         #[arg(long)]
         id: Option<NodeId>,
         #[command(flatten)]
         share: Share,
     },
-    /// A member leaves in order
+    /// Preview a member's graceful leave
     Leave {
         /// Id of the member
         node: NodeId,
     },
-    /// A dead member is forgotten
+    /// Preview removing a dead member
     Forget {
         /// Id of the member
         node: NodeId,
     },
-    /// A member takes another share
+    /// Preview changing a member's weight or zone
     Share {
         /// Id of the member
         node: NodeId,
@@ -219,16 +219,16 @@ pub(crate) enum Planned {
 #[derive(Debug, clap::Args)]
 #[group(skip)]
 pub(crate) struct Share {
-    /// Relative to others; 0 holds nothing
+    /// Weight relative to other members; 0 stores no data
     #[arg(long, value_name = "W")]
     pub(crate) weight: Option<u16>,
-    /// Copies go to different zones first; `-` is none
+    /// Failure domain; replicas are spread across zones. `-` clears it
     #[arg(long, value_name = "ZONE", allow_hyphen_values = true, value_parser = zone)]
     pub(crate) zone: Option<String>,
 }
 
 impl Share {
-    /// As the parameters of a page.
+    /// Formats the share as a URL query string.
     pub(crate) fn query(&self) -> String {
         let weight = self.weight.map(|weight| format!("weight={weight}"));
         let zone = self.zone.as_ref().map(|zone| format!("zone={zone}"));
@@ -236,7 +236,7 @@ impl Share {
     }
 }
 
-/// What a file of keys holds.
+/// The format of an import or export file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum FileFormat {
     /// A line of JSON for each key
@@ -246,7 +246,7 @@ pub(crate) enum FileFormat {
 }
 
 impl FileFormat {
-    /// What the positions in error messages count.
+    /// Returns the unit of positions in error messages.
     pub(crate) fn unit(self) -> &'static str {
         match self {
             Self::Json => "line",
@@ -255,10 +255,8 @@ impl FileFormat {
     }
 }
 
-/// Reads a command line, the program's name first.
-///
-/// # Errors
-/// clap's, which print themselves; of a command before its node, in words of our own.
+/// Parses a command line, including the program name. If the command precedes the address, the error shows the correct
+/// order.
 pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Arguments, clap::Error> {
     let args: Vec<OsString> = args.into_iter().collect();
     parse_redacted(args.clone()).map_err(|error| {
@@ -290,7 +288,7 @@ fn server(text: &str) -> Result<String, String> {
     }
 }
 
-/// Nothing where there is to be none.
+/// Parses a zone. `-` becomes the empty string, which means no zone.
 fn zone(text: &str) -> Result<String, String> {
     match text {
         "-" => Ok(String::new()),
@@ -300,7 +298,7 @@ fn zone(text: &str) -> Result<String, String> {
 
 fn lifetime(text: &str) -> Result<Duration, String> {
     match parse_duration(text) {
-        Some(Duration::ZERO) => Err("a key needs some time to live".into()),
+        Some(Duration::ZERO) => Err("the time to live must be positive".into()),
         Some(lifetime) if i64::try_from(lifetime.as_millis()).is_ok() => Ok(lifetime),
         _ => Err("a duration is a whole number and ms, s, m or h".into()),
     }
@@ -320,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn options_stand_before_and_after_what_they_belong_to() {
+    fn options_are_accepted_in_any_position() {
         for line in [
             "h:1 --consistency quorum put k v --ttl 5s --if-absent",
             "h:1 put --ttl 5s k --if-absent v --consistency QUORUM",
@@ -334,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn values_may_look_like_options_where_that_is_plain() {
+    fn values_may_start_with_a_hyphen() {
         for (line, expected) in [("h:1 put k -5", "-5"), ("h:1 put k -", "-"), ("h:1 put k -- --ttl", "--ttl")] {
             let Some(Command::Put { value, .. }) = parse(line).unwrap().command else { panic!("{line}") };
             assert_eq!(value, expected);
@@ -342,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_before_the_node_is_told_the_order() {
+    fn command_before_address_suggests_correct_order() {
         for (line, right) in [("status h:1", "h:1 status"), ("get h:1 k", "h:1 get"), ("put h:1 k v", "h:1 put")] {
             let told = parse(line).unwrap_err();
             assert_eq!(told.exit_code(), 2);
@@ -354,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_command_there_is_a_prompt_and_json_goes_with_everything() {
+    fn command_is_optional_and_json_is_global() {
         assert!(parse("h:1").unwrap().command.is_none());
         for line in ["h:1 get k --json", "h:1 --json status", "--json h:1", "h:1 keys a* --json", "h:1 import - --json"]
         {
@@ -363,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused() {
+    fn rejects_invalid_arguments() {
         for line in [
             "h put k v",
             "h:0 health",

@@ -1,5 +1,4 @@
-//! Carries one command to the cluster and its answer to the user: connecting, asking, exit codes. How tables look is in `show`, how values
-//! do in `lines`.
+//! Connects to the cluster, runs one command and prints its result.
 
 use std::ffi::OsStr;
 use std::io::{self, IsTerminal, Read, Write};
@@ -24,9 +23,9 @@ use trellis::protocol::native::OTHER_CLUSTER;
 use super::arguments::{Arguments, Command};
 use super::{Failure, backup, export, import, lines, members, show, terminal, watch};
 
-/// Carries out the command.
+/// Runs the command in `arguments`.
 pub(crate) async fn run(arguments: Arguments) -> Result<(), Failure> {
-    // What can be found wrong without the cluster is found first.
+    // Validate local input before connecting.
     let input = match &arguments.command {
         Some(Command::Put { value, .. }) if value == "-" => Some(standard_input()?),
         Some(Command::Import { file, .. }) if file.as_os_str() != "-" => {
@@ -51,21 +50,21 @@ fn standard_input() -> Result<Vec<u8>, Failure> {
     let read = io::stdin().lock().take(most).read_to_end(&mut value);
     read.map_err(|error| Failure::Usage(format!("standard input: {error}")))?;
     if value.len() > VALUE_BYTES_MAX {
-        return Err(Failure::Usage("standard input: longer than any value may be".into()));
+        return Err(Failure::Usage("standard input: exceeds the maximum value size".into()));
     }
     Ok(value)
 }
 
-/// The cluster of the node that was named.
+/// A connected client and the global options.
 #[derive(Clone)]
 pub(crate) struct Cluster {
     pub(crate) client: Client,
     pub(crate) server: String,
     pub(crate) level: Option<Level>,
     pub(crate) json: bool,
-    /// Name and password, where they were given.
+    /// User name and password, if given.
     pub(crate) login: Option<(String, String)>,
-    /// How to get to nodes.
+    /// Network and TLS settings for additional connections.
     pub(crate) way: Way,
 }
 
@@ -97,7 +96,7 @@ impl Cluster {
         })
     }
 
-    /// Carries out a command; `input` is the value of a `put` that has it from elsewhere.
+    /// Runs a command. `input` is the value of a `put` that reads standard input.
     pub(crate) async fn carry_out(&self, command: Command, input: Option<Vec<u8>>) -> Result<(), Failure> {
         match command {
             Command::Put { key, value, ttl, if_absent } => {
@@ -123,7 +122,7 @@ impl Cluster {
         }
     }
 
-    /// A request at the level that was asked for, which at the prompt may be another for each line.
+    /// Applies the selected consistency level, which can differ for each line at the prompt.
     pub(crate) fn at_level<T>(&self, request: Request<T>) -> Request<T> {
         match self.level {
             Some(level) => request.consistency(level),
@@ -203,7 +202,7 @@ impl Cluster {
         if self.json {
             return line(&page.to_string());
         }
-        // A node of a cluster in distress can't count all keys; the rest is worth showing all the more then.
+        // `DBSIZE` can fail in a degraded cluster, where the rest of the status is most needed.
         let keys = match self.client.command(["DBSIZE"]).await {
             Ok(Value::Int(keys)) => Some(keys),
             Ok(_) => None,
@@ -227,7 +226,7 @@ impl Cluster {
         })
     }
 
-    /// Shows an answer in JSON; the exit code says it too.
+    /// Prints a JSON result. A negative result also sets the exit code.
     fn answer(&self, answer: &Json, is_yes: bool) -> Result<(), Failure> {
         line(&answer.to_string())?;
         if is_yes { Ok(()) } else { Err(Failure::Shown) }
@@ -245,17 +244,17 @@ impl Cluster {
         }
     }
 
-    /// A page of the node that was named, not of any.
+    /// Sends an admin request to the node given on the command line.
     async fn page(&self, path: &[u8]) -> Result<(u16, Json), Failure> {
         self.page_of(&self.server, path).await
     }
 
-    /// A page of a node by its address.
+    /// Sends an admin request to the given address.
     pub(crate) async fn page_of(&self, node: &str, path: &[u8]) -> Result<(u16, Json), Failure> {
         self.client.admin(Some(node), path).await.map_err(|error| self.failure(&error))
     }
 
-    /// What a user is told of an error. A node that answers and refuses is told in its words; that no answer came is another matter.
+    /// Classifies a client error as an error reply from the node or a failure to get a reply.
     pub(crate) fn failure(&self, error: &Error) -> Failure {
         let text = error.to_string();
         match error.kind() {
@@ -275,7 +274,7 @@ impl Cluster {
     }
 }
 
-/// Whom to trust and what to show, by the command line.
+/// Builds the client TLS configuration from the command line.
 fn dials(arguments: &Arguments) -> Result<Option<Dials>, Failure> {
     let read = |path: &PathBuf| text::read(path).map_err(|error| Failure::Usage(error.to_string()));
     let Some(ca) = arguments.tls_ca.as_ref().map(read).transpose()? else { return Ok(None) };

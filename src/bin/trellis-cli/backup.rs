@@ -1,5 +1,4 @@
-//! A copy of the whole cluster while it serves, and the way back into any cluster. What files look like is in `archive`. Everything goes through ordinary
-//! reads and writes, at quorum unless told otherwise. Tested in `tests/backup.rs`.
+//! Online backup and restore through ordinary reads and writes, at quorum by default. `archive` has the file format.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -19,19 +18,20 @@ use super::items::{self, ATTEMPTS_MAX, GROUPS_AT_ONCE, PAUSE, Room, passes};
 use super::progress::Progress;
 use super::replies::quoted;
 
-/// How the refusal of a key begins that is there already.
+/// Error prefix of `RESTORE` for an existing key.
 const THERE: &str = "BUSYKEY";
 
-/// How long a stale value stays that was stored and not marked as stale yet: if that fails, nobody is to take it for a fresh one for long.
+/// Temporary TTL of a stale item between storing it and marking it stale. Limits how long it appears fresh if marking
+/// fails.
 const UNMARKED_MS: UnixMs = 30_000;
 
-/// What a backup or a restore asks for by default.
+/// Defaults the consistency level to quorum.
 fn at_quorum(cluster: &Cluster) -> (Cluster, Level) {
     let level = cluster.level.unwrap_or(Level::Quorum);
     (Cluster { level: Some(level), ..cluster.clone() }, level)
 }
 
-/// A directory that is not fit for what it is to be used for.
+/// Reports an unusable backup directory as a usage error.
 fn unfit(error: io::Error) -> Failure {
     Failure::Usage(error.to_string())
 }
@@ -40,7 +40,7 @@ fn tell(cluster: &Cluster, told: &str, json: &Json) -> Result<(), Failure> {
     if cluster.json { line(&json.to_string()) } else { Ok(writeln!(io::stderr(), "{told}")?) }
 }
 
-/// Does what waits for a disk where it keeps no connection from being served.
+/// Runs disk I/O on a blocking thread, so that it does not stall connections.
 async fn aside<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
@@ -60,7 +60,7 @@ async fn copy(cluster: &Cluster, level: Level, mut to: Writer, progress: &mut Pr
     let mut groups = std::pin::pin!(items::of_keys(cluster, cluster.client.scan_replicas(level)));
     while let Some(group) = groups.next().await {
         let mut group = group.map_err(|error| cluster.failure(&error))?;
-        // Who was to make a value for such a place will not come back to it: the next who asks is told to.
+        // Skip memcached placeholders: the client that was to fill one will not do so after a restore.
         group.items.retain(|(_, item)| !(item.is_promised && item.value.is_empty()));
         let count = group.items.len();
         to = aside(move || to.add(&group.items, group.at)).await?;
@@ -69,7 +69,7 @@ async fn copy(cluster: &Cluster, level: Level, mut to: Writer, progress: &mut Pr
     Ok(to)
 }
 
-/// What became of some entries.
+/// The result of restoring one block.
 #[derive(Default)]
 struct Stored {
     stored: usize,
@@ -78,11 +78,11 @@ struct Stored {
     failed: Vec<(Bytes, Error)>,
 }
 
-/// Writes all keys of a backup that have not expired, those that are there already only if it `replaces` them.
+/// Restores all unexpired keys. Overwrites existing keys only if `replaces` is set.
 pub(crate) async fn restore(cluster: &Cluster, dir: &Path, replaces: bool) -> Result<(), Failure> {
     let (cluster, _) = at_quorum(cluster);
     let from = dir.to_owned();
-    // Every byte is looked at before the first key is written.
+    // Verify the whole backup before writing any key.
     let reader = aside(move || Reader::open(&from)).await.map_err(unfit)?;
     let now = cluster.client.time().await.map_err(|error| cluster.failure(&error))?;
     let mut progress = Progress::of("restored", Some(reader.count()), false);
@@ -117,14 +117,14 @@ pub(crate) async fn restore(cluster: &Cluster, dir: &Path, replaces: bool) -> Re
     let has_failed = progress.failed > 0;
     let (told, mut json) = progress.finish();
     (json["kept"], json["expired"]) = (kept.into(), expired.into());
-    tell(&cluster, &format!("{told}, {kept} were there already, {expired} had expired"), &json)?;
+    tell(&cluster, &format!("{told}, {kept} already existed, {expired} had expired"), &json)?;
     ended.and(if has_failed { Err(Failure::Shown) } else { Ok(()) })
 }
 
 async fn store(cluster: &Cluster, entries: Vec<Entry>, now: UnixMs, replaces: bool) -> Stored {
     let all = entries.len();
     let lives = |entry: &Entry| entry.deadline.is_none_or(|deadline| deadline > now);
-    // Each with whether an attempt may have stored it.
+    // The flag records whether an earlier attempt may have stored the entry.
     let mut left: Vec<(Entry, bool)> = entries.into_iter().filter(lives).map(|entry| (entry, false)).collect();
     let mut told = Stored { expired: all - left.len(), ..Stored::default() };
     let mut stored = Vec::new();
@@ -157,7 +157,7 @@ async fn store(cluster: &Cluster, entries: Vec<Entry>, now: UnixMs, replaces: bo
     told
 }
 
-/// The command that takes flags and a moment as deadline; 0 is none.
+/// Builds a `RESTORE`, which can carry flags and an absolute expiry time (0 for none).
 fn command(entry: &Entry, replaces: bool) -> Vec<Bytes> {
     let fixed = |text: &'static str| Bytes::from_static(text.as_bytes());
     let (deadline, form) = match entry.marks.is_stale {

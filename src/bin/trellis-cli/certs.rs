@@ -1,5 +1,5 @@
-//! `certs`: an authority of one's own, and certificates that it signs for nodes and clients, so that TLS works at once. For development, and for clusters whose
-//! owner has no other authority. Tested in `tests/tls.rs`.
+//! The `certs` command: creates a private CA and issues node and client certificates, for development and for clusters
+//! without an existing CA.
 
 use std::fs::Permissions;
 use std::io::{self, Write};
@@ -23,30 +23,30 @@ use trellis::options::text;
 use super::ask::line;
 use super::{Failure, output};
 
-/// What an authority is called, with a part of its key behind it: certificates name who signed them, and two of one name could not be told apart.
+/// Prefix of the CA's name. Part of its public key is appended, because certificates identify their issuer by name.
 const AUTHORITY: &str = "Trellis cluster authority";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Certs {
-    /// Make an authority: ca.pem, which everybody gets, and ca-key.pem, which stays where it is
+    /// Create a CA: ca.pem, for all nodes and clients, and ca-key.pem, which must stay private
     Init {
-        /// Where; made if it is not there
+        /// Output directory; created if missing
         dir: PathBuf,
     },
-    /// Make the certificate of a node, ID.pem and ID-key.pem
+    /// Issue a node certificate: ID.pem and ID-key.pem
     Node {
-        /// Where the authority is
+        /// Directory of the CA
         dir: PathBuf,
         /// The node's --node-id
         id: NodeId,
-        /// Names and addresses by which clients reach it [besides localhost, 127.0.0.1 and ::1]
+        /// Host names and addresses that clients connect to, in addition to localhost, 127.0.0.1 and ::1
         hosts: Vec<String>,
         #[command(flatten)]
         life: Life,
     },
-    /// Make the certificate of a client, NAME.pem and NAME-key.pem: a node that knows a user of that name takes it in place of a password
+    /// Issue a client certificate that logs in as user NAME without a password: NAME.pem and NAME-key.pem
     Client {
-        /// Where the authority is
+        /// Directory of the CA
         dir: PathBuf,
         /// The user's name
         name: String,
@@ -55,21 +55,21 @@ pub(crate) enum Certs {
     },
 }
 
-/// How long a certificate is good.
+/// A certificate's validity period.
 #[derive(Clone, Copy, Debug, clap::Args)]
 #[group(skip)]
 pub(crate) struct Life {
-    /// Days for which it is good
+    /// Validity period in days
     #[arg(long, default_value_t = 365)]
     days: u16,
 }
 
-/// Days for which the authority is good.
+/// Validity period of the CA.
 const AUTHORITY_DAYS: u16 = 3_650;
-/// Clocks may be so far apart.
+/// Certificates are backdated by this much to allow for clock skew.
 const EARLY: Duration = Duration::from_secs(3_600);
 
-/// Sets from when until when a certificate is good.
+/// Sets the validity period.
 fn live(params: &mut CertificateParams, days: u16) {
     let now = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_millis(Clock::os().unix_ms());
     params.not_before = now - EARLY;
@@ -103,9 +103,8 @@ fn name(text: &str) -> Result<SanType, Failure> {
         (1..=63).contains(&part.len()) && inside && !part.starts_with('-') && !part.ends_with('-')
     });
     let name = Ia5String::try_from(text).ok().filter(|_| plain);
-    name.map(SanType::DnsName).ok_or_else(|| {
-        Failure::Usage(format!("certs: `{text}` can't stand in a certificate: it is no name of the DNS"))
-    })
+    name.map(SanType::DnsName)
+        .ok_or_else(|| Failure::Usage(format!("certs: `{text}` is not a valid DNS name for a certificate")))
 }
 
 fn failed(error: &rcgen::Error) -> Failure {
@@ -114,7 +113,7 @@ fn failed(error: &rcgen::Error) -> Failure {
 
 fn authority(key: &KeyPair) -> CertificateParams {
     let mut params = CertificateParams::default();
-    // Behind the first byte, which says how the key is written.
+    // Skip the first byte, which identifies the key's encoding.
     let part: String = key.public_key_raw().iter().skip(1).take(4).map(|byte| format!("{byte:02x}")).collect();
     params.distinguished_name = called(&format!("{AUTHORITY} {part}"));
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -144,7 +143,7 @@ fn issue(
     life: Life,
 ) -> Result<(), Failure> {
     let text = text::read(&dir.join("ca-key.pem"));
-    let text = text.map_err(|error| Failure::Usage(format!("{error}; `trellis-cli certs init` makes an authority")))?;
+    let text = text.map_err(|error| Failure::Usage(format!("{error}; `trellis-cli certs init` creates a CA")))?;
     let key = KeyPair::from_pem(&text).map_err(|error| failed(&error))?;
     let issuer = Issuer::new(authority(&key), key);
     let mut params = CertificateParams::default();

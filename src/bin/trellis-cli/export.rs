@@ -1,4 +1,4 @@
-//! Writes all keys with their values and the time they have left, as text. What it holds meanwhile is bounded in `items`. Tested in `tests/cli.rs`.
+//! The `export` command: writes keys, values and remaining TTLs to a file. `items` bounds its memory use.
 
 use std::io::{self, BufWriter, IsTerminal, Write};
 use std::path::Path;
@@ -39,7 +39,7 @@ pub(crate) async fn run(cluster: &Cluster, file: &Path, format: FileFormat, patt
             Err(error) => {
                 let (told, _) = progress.finish();
                 out.flush()?;
-                eprintln!("{told}, broken off");
+                eprintln!("{told}, aborted");
                 return Err(cluster.failure(&error));
             }
         }
@@ -58,7 +58,7 @@ fn encode(format: FileFormat, key: &Bytes, item: &Item) -> Vec<u8> {
     match format {
         FileFormat::Json => (lines::of_item(key, item) + "\n").into_bytes(),
         FileFormat::Resp => {
-            // `SET`, which every server takes, knows no flags.
+            // `SET` works on any Redis server, but cannot carry flags.
             let mut args = vec![Value::bulk("SET"), Value::Bulk(key.clone()), Value::Bulk(item.value.clone())];
             if let Some(ttl) = item.ttl {
                 let ms = ttl.as_millis().max(1).to_string();

@@ -1,6 +1,5 @@
-//! Stores what a file holds. Commands on one key keep their order, others are stored many at a time, so that the cluster and not the way to
-//! it bounds the speed. Holds `LANES` batches and a few pieces of the file, unless a single value is larger. Tested below and in
-//! `tests/cli.rs`.
+//! The `import` command. Preserves the order of commands on each key and pipelines the rest, so that network latency
+//! does not limit throughput. Buffers `LANES` batches and a few chunks of the file, unless a single value is larger.
 
 use std::fs::File;
 use std::io::{self, BufRead, Write};
@@ -31,14 +30,14 @@ mod source;
 const PIECE_BYTES: usize = 256 * 1024;
 /// Pieces read ahead.
 const PIECES_AHEAD: usize = 4;
-/// Keys are parted by their slots into so many lanes, each of which has one batch under way.
+/// Keys are divided by slot into this many lanes, each with at most one batch in flight.
 const LANES: usize = 8;
-/// Commands of a batch.
+/// Maximum commands per batch.
 const BATCH_OPS: usize = 2000;
-/// Bytes of a batch, unless a single command is larger.
+/// A batch is sent when it reaches this size.
 const BATCH_BYTES: usize = 1024 * 1024;
 
-/// What was found in a file, and on which line, or as the how manieth command, counted from 1.
+/// A command or parse error, with its line or command number, counted from 1.
 #[derive(Debug, PartialEq, Eq)]
 struct Found {
     number: u64,
@@ -52,12 +51,12 @@ fn command(lines::Entry { key, value, ttl, flags }: lines::Entry) -> Vec<Bytes> 
         let set = [Bytes::from_static(b"SET"), key, value].into_iter();
         return set.chain(ttl_ms.into_iter().flat_map(|ms| [Bytes::from_static(b"PX"), ms])).collect();
     }
-    // The one command that takes flags; 0 is no deadline.
+    // Only `RESTORE` can carry flags. A TTL of 0 means no expiry.
     let ttl_ms = ttl_ms.unwrap_or(Bytes::from_static(b"0"));
     vec![Bytes::from_static(b"RESTORE"), key, ttl_ms, dump::pack(&value, flags), Bytes::from_static(b"REPLACE")]
 }
 
-/// The lane of a command on one key; `None` for those that must wait for all before them.
+/// Returns the lane of a single-key command. Other commands return `None` and must wait for all earlier ones.
 fn lane(command: &[Bytes]) -> Option<usize> {
     let mut keys = lookup(command.first()?)?.key_indices(command.len());
     let key = command.get(keys.next()?)?;
@@ -72,10 +71,10 @@ struct Lane {
     is_under_way: bool,
 }
 
-/// Results of a batch: of which lane, the number of each command.
+/// A completed batch: its lane, command numbers and results.
 type Batch = (Option<usize>, Vec<u64>, Vec<Result<Value, Error>>);
 
-/// An import under way.
+/// The state of a running import.
 struct Import<'a> {
     cluster: &'a Cluster,
     lanes: [Lane; LANES],
@@ -85,10 +84,7 @@ struct Import<'a> {
 }
 
 impl Import<'_> {
-    /// Takes what was found.
-    ///
-    /// # Errors
-    /// That the cluster can't be reached.
+    /// Queues a command or reports its parse error. Fails only if the cluster is unreachable.
     async fn take(&mut self, Found { number, command }: Found) -> Result<(), Failure> {
         let command = match command {
             Ok(command) => command,
@@ -266,7 +262,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// What is found in `file`, cut into pieces of so many bytes, and how it ends.
+    /// Parses `file` in chunks of `piece` bytes. Returns the commands and the final result.
     fn found(format: FileFormat, file: &[u8], piece: usize) -> (Vec<Found>, Result<(), String>) {
         let (mut source, mut found) = (Source::new(io::BufReader::with_capacity(piece, file), format), Vec::new());
         loop {
@@ -278,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_counted_whatever_they_hold() {
+    fn line_numbers_include_blank_and_invalid_lines() {
         let file = b"{\"key\":\"a\",\"value\":\"1\"}\n\nnonsense\r\n{\"key\":\"b\",\"value\":\"2\",\"ttl_ms\":5}";
         for piece in [1, 7, 1000] {
             let (found, end) = found(FileFormat::Json, file, piece);
@@ -291,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_flags_is_restored_and_the_rest_is_set() {
+    fn uses_restore_only_for_entries_with_flags() {
         let of = |ttl_ms: Option<u64>, flags| {
             let ttl = ttl_ms.map(std::time::Duration::from_millis);
             command(lines::Entry { key: "k".into(), value: "v".into(), ttl, flags })
@@ -308,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_after_a_break_are_lost_and_those_before_it_are_not() {
+    fn parsing_stops_at_a_protocol_error() {
         let file = b"*2\r\n$3\r\nDEL\r\n$1\r\na\r\nSET b 1\r\n*1\r\n+OK\r\n*2\r\n$3\r\nDEL\r\n$1\r\nc\r\n";
         for piece in [1, 5, 1000] {
             let (found, end) = found(FileFormat::Resp, file, piece);
@@ -329,7 +325,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn commands_come_out_as_they_went_in(
+        fn commands_round_trip(
             commands in prop::collection::vec(prop::collection::vec(prop::collection::vec(any::<u8>(), 0..50), 1..4), 0..20),
             large in prop::option::of(40_000usize..90_000),
             piece in 1usize..5000,

@@ -1,5 +1,5 @@
-//! Keys with all that is kept about them, group by group, for whoever writes them to a file. Holds some pages of keys and `ROOM_BYTES` of values,
-//! unless a single value is larger: then that value alone. Exercised by `tests/cli.rs` and `tests/backup.rs`.
+//! Streams items in groups for export and backup. Buffers a few pages of keys and `ROOM_BYTES` of values, or one value
+//! if it is larger.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,28 +13,28 @@ use trellis::client::{Error, ErrorKind, Item, Level, Value};
 
 use super::ask::Cluster;
 
-/// Keys of a page, and of a group at the most.
+/// Maximum keys per page, and therefore per group.
 const PAGE_KEYS: usize = 1000;
-/// Pages whose lengths are asked for at a time.
+/// Pages whose value lengths are fetched concurrently.
 const PAGES_AT_ONCE: usize = 4;
-/// Bytes of a group, unless a single value is larger.
+/// Maximum size of a group, unless a single value is larger.
 const GROUP_BYTES: usize = 8 * 1024 * 1024;
-/// Groups on their way at a time.
+/// Maximum groups in flight.
 pub(crate) const GROUPS_AT_ONCE: usize = 4;
-/// Bytes of all of them.
+/// Maximum bytes in flight.
 const ROOM_BYTES: usize = GROUPS_AT_ONCE * GROUP_BYTES;
 
-/// How often the same is asked for while members come and go, or are busy.
+/// Maximum attempts for a request that fails with a transient error.
 pub(crate) const ATTEMPTS_MAX: u32 = 8;
-/// Before it is asked for again.
+/// Delay between attempts.
 pub(crate) const PAUSE: Duration = Duration::from_secs(1);
 
-/// Whether an error is one of the moment.
+/// Returns true if the error is transient.
 pub(crate) fn passes(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::NoQuorum | ErrorKind::Busy | ErrorKind::Shutdown | ErrorKind::Timeout)
 }
 
-/// Room for what is on its way between a file and the cluster.
+/// Limits the bytes in flight between a file and the cluster.
 #[derive(Clone)]
 pub(crate) struct Room(Arc<Semaphore>);
 
@@ -43,22 +43,22 @@ impl Room {
         Self(Arc::new(Semaphore::new(ROOM_BYTES)))
     }
 
-    /// Waits for so much of it, or for all if that is not enough.
+    /// Waits to reserve `bytes`, or the whole budget if `bytes` exceeds it.
     pub(crate) async fn take(&self, bytes: usize) -> OwnedSemaphorePermit {
         let bytes = u32::try_from(bytes.min(ROOM_BYTES)).expect("ROOM_BYTES is less than 4 GiB");
-        self.0.clone().acquire_many_owned(bytes).await.expect("it is never closed")
+        self.0.clone().acquire_many_owned(bytes).await.expect("the semaphore is never closed")
     }
 }
 
-/// Some keys and what they held at one moment.
+/// Items fetched together.
 pub(crate) struct Group {
-    /// When, by a node's clock, or a little before.
+    /// A node's time just before the read.
     pub(crate) at: UnixMs,
     pub(crate) items: Vec<(Bytes, Item)>,
     _room: OwnedSemaphorePermit,
 }
 
-/// What these keys hold, in no order. Those that are gone meanwhile are left out.
+/// Fetches the items of `keys` in any order, skipping keys that no longer exist.
 pub(crate) fn of_keys(
     cluster: &Cluster,
     keys: impl Stream<Item = Result<Bytes, Error>>,
@@ -70,9 +70,9 @@ pub(crate) fn of_keys(
     groups.map_ok(move |(keys, bytes)| read(cluster, room.clone(), keys, bytes)).try_buffer_unordered(GROUPS_AT_ONCE)
 }
 
-/// Parts keys into groups, each with its bytes.
+/// Splits keys into groups and estimates the size of each.
 async fn part(cluster: &Cluster, keys: Vec<Bytes>) -> Result<Vec<(Vec<Bytes>, usize)>, Error> {
-    // For an estimate one replica is enough. What it does not have others may.
+    // One replica is enough for an estimate. Keep keys that it lacks, because other replicas may have them.
     let lengths = cluster.client.lengths(&keys).consistency(Level::One).await?;
     let mut groups: Vec<(Vec<Bytes>, usize)> = Vec::new();
     for (key, length) in keys.into_iter().zip(lengths) {
@@ -104,7 +104,7 @@ async fn read(cluster: &Cluster, room: Room, keys: Vec<Bytes>, bytes: usize) -> 
     Ok(Group { at, items, _room: room })
 }
 
-/// How many keys there are, if that can be known.
+/// Returns the cluster's key count, if available.
 pub(crate) async fn count(cluster: &Cluster) -> Option<u64> {
     match cluster.client.command(["DBSIZE"]).await {
         Ok(Value::Int(keys)) => u64::try_from(keys).ok(),

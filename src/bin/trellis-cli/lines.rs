@@ -1,5 +1,5 @@
-//! Keys and values as lines of JSON: `{"key":"k","value":"v","ttl_ms":1000,"flags":1}`. What is no text, or shorter so, is `key_base64`,
-//! `value_base64`. Reads and writes them; never opens a file. Tested below.
+//! The JSON lines format: `{"key":"k","value":"v","ttl_ms":1000,"flags":1}`. Data that is not UTF-8, or is shorter in
+//! base64, uses `key_base64` or `value_base64`.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use trellis::protocol::base64;
 
 const ONE_PER_LINE: &str = "expected one JSON object per line";
 
-/// A key as a line has it.
+/// A decoded line.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
     pub(crate) key: Bytes,
@@ -54,7 +54,7 @@ fn is_zero(flags: &u32) -> bool {
     *flags == 0
 }
 
-/// The line of an item, without its end.
+/// Encodes an item as a line, without the newline.
 pub(crate) fn of_item(key: &[u8], item: &Item) -> String {
     let (key, key_base64) = text_or_base64(key);
     let (value, value_base64) = text_or_base64(&item.value);
@@ -70,7 +70,7 @@ fn text_or_base64(bytes: &[u8]) -> (Option<std::borrow::Cow<'_, str>>, Option<St
     }
 }
 
-/// Bytes of a text in JSON, without its quotes: RFC 8259, section 7.
+/// Returns the length of `text` as a JSON string, without quotes (RFC 8259, section 7).
 fn json_bytes(text: &[u8]) -> usize {
     let escaped = |byte: &u8| match byte {
         b'"' | b'\\' | b'\n' | b'\r' | b'\t' | 0x08 | 0x0C => 2,
@@ -80,15 +80,12 @@ fn json_bytes(text: &[u8]) -> usize {
     text.iter().map(escaped).sum()
 }
 
-/// The same in base64, with what its name is longer.
+/// Returns the length in base64, including the suffix of the field name.
 fn base64_bytes(bytes: &[u8]) -> usize {
     "_base64".len() + bytes.len().div_ceil(3) * 4
 }
 
-/// Reads a line.
-///
-/// # Errors
-/// Why it is none, in words.
+/// Parses a line. The error is a message for the user.
 pub(crate) fn read(line: &[u8]) -> Result<Entry, String> {
     if !line.starts_with(b"{") {
         return Err(text::hint(line).unwrap_or(ONE_PER_LINE).into());
@@ -96,7 +93,7 @@ pub(crate) fn read(line: &[u8]) -> Result<Entry, String> {
     let line: Fields = serde_json::from_slice(line).map_err(|error| describe(line, &error))?;
     let flags = whole_number("flags", &line.flags)?.unwrap_or(0);
     let ttl = match whole_number("ttl_ms", &line.ttl_ms)? {
-        Some(0) => return Err("a key needs some time to live".into()),
+        Some(0) => return Err("`ttl_ms` must be positive".into()),
         Some(ms) if i64::try_from(ms).is_err() => return Err("`ttl_ms` is too large".into()),
         ttl_ms => ttl_ms.map(Duration::from_millis),
     };
@@ -121,7 +118,7 @@ fn bytes(name: &str, text: Json, encoded: Json) -> Result<Bytes, String> {
         (Json::Null, Json::Null) => Err(format!("neither `{name}` nor `{name}_base64`")),
         (Json::Null, encoded) => {
             let decoded = encoded.as_str().and_then(|encoded| base64::decode(encoded.as_bytes()));
-            decoded.map(Bytes::from).ok_or_else(|| format!("`{name}_base64` is no base64"))
+            decoded.map(Bytes::from).ok_or_else(|| format!("`{name}_base64` is not valid base64"))
         }
         (_, Json::Null) => Err(format!("invalid type: `{name}` must be a string in quotes")),
         _ => Err(format!("both `{name}` and `{name}_base64`")),
@@ -138,7 +135,7 @@ fn whole_number(name: &str, field: &Json) -> Result<Option<u64>, String> {
     number.map(Some).ok_or_else(|| format!("`{name}` must be a non-negative whole number"))
 }
 
-/// Bytes among other JSON: text, or `{"base64": ...}`.
+/// Converts bytes to a JSON string, or to `{"base64": ...}` if they are not UTF-8.
 pub(crate) fn json_of(bytes: &[u8]) -> Json {
     std::str::from_utf8(bytes).map_or_else(|_| json!({ "base64": base64::encode(bytes) }), Json::from)
 }
@@ -161,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_reads_back() {
+    fn lines_round_trip() {
         let values: [&[u8]; 6] = [b"", b"v", "\u{1F600}\n\"".as_bytes(), b"\xff\0", b"\r\n", &[0; 99]];
         for key in values {
             for value in values {
@@ -177,7 +174,7 @@ mod tests {
         }
         assert_eq!(of_item(b"k", &item(b"v", Some(5))), r#"{"key":"k","value":"v","ttl_ms":5}"#);
         assert_eq!(of_item(b"k", &item(b"\xff", None)), r#"{"key":"k","value_base64":"/w=="}"#);
-        // What has less than a millisecond left still goes.
+        // A key with less than a millisecond left must still expire.
         assert!(of_item(b"k", &item(b"", Some(0))).contains("\"ttl_ms\":1"));
     }
 
@@ -192,16 +189,16 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_is_none_says_why() {
+    fn invalid_lines_report_the_cause() {
         for (line, why) in [
             ("{", "EOF"),
             ("[]", "one JSON object per line"),
             ("{}", "neither `key`"),
             (r#"{"key":"k"}"#, "neither `value`"),
             (r#"{"key":"k","key_base64":"aw==","value":"v"}"#, "both `key`"),
-            (r#"{"key":"k","value_base64":"x"}"#, "no base64"),
+            (r#"{"key":"k","value_base64":"x"}"#, "not valid base64"),
             (r#"{"key":"k","value":1}"#, "invalid type"),
-            (r#"{"key":"k","value":"v","ttl_ms":0}"#, "some time"),
+            (r#"{"key":"k","value":"v","ttl_ms":0}"#, "must be positive"),
             (r#"{"key":"k","value":"v","ttl":"5s"}"#, "unknown field `ttl`"),
             (r#"{"key":"k","value":"v"} x"#, "trailing"),
         ] {

@@ -1,7 +1,6 @@
-//! The client for people and scripts: one command, one exit code. Never decides what a command means: it asks a node and shows the answer.
-//! Tested in `tests/cli.rs`.
+//! The command-line client.
 //!
-//! Exit codes: 0 done, 1 the node said no or there is no such key, 2 bad usage, 3 no node reached.
+//! Exit codes: 0 success, 1 request failed or key not found, 2 usage error, 3 node unreachable.
 
 mod archive;
 mod arguments;
@@ -27,22 +26,22 @@ use std::process::ExitCode;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Why a command failed. The text is what the user is shown.
+/// A command failure, displayed to the user.
 #[derive(Debug, thiserror::Error)]
 enum Failure {
-    /// The node said no, or what was asked for is not there.
+    /// The request failed or the key does not exist.
     #[error("{0}")]
     Told(String),
-    /// What was asked was answered and shown, and the answer is no.
+    /// A negative result that has already been printed.
     #[error("")]
     Shown,
-    /// The command makes no sense.
+    /// Invalid arguments or input.
     #[error("trellis-cli: {0}")]
     Usage(String),
     /// No node was reached, or the connection broke before the answer.
     #[error("trellis-cli: {0}")]
     Unreachable(String),
-    /// The answer could not be written where it should go.
+    /// Local I/O failed.
     #[error("trellis-cli: {0}")]
     Output(#[from] std::io::Error),
 }
@@ -65,7 +64,7 @@ fn main() -> ExitCode {
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,
-        // Whoever read the output has seen enough of it.
+        // The reader closed the pipe, as `head` does.
         Err(Failure::Output(error)) if error.kind() == std::io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
         Err(Failure::Shown) => ExitCode::from(Failure::Shown.exit_code()),
         Err(failure) => {

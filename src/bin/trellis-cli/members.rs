@@ -1,4 +1,4 @@
-//! Commands about members: one is forgotten, one leaves or stays after all, one takes another share, and what such changes would move. Waits for what takes its time. How tables look is in `show`. Tested in `tests/cli.rs`.
+//! Membership commands: `forget`, `leave`, `share` and `plan`.
 
 use std::time::Duration;
 
@@ -11,12 +11,12 @@ use super::ask::{Cluster, line};
 use super::progress::Progress;
 use super::{Failure, show};
 
-/// Between two looks at a member that leaves: each asks all members, which serve clients meanwhile.
+/// Polling interval during a leave. Each poll queries all members, so it must not be too short.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// After so many looks whoever is asked knows that the member leaves.
+/// Polls after which the polled node should have learned of the leave.
 const LOOKS_UNKNOWN_MAX: u32 = 40;
 
-/// A member that waits for others is said to do so after so many looks: most that are not alive are back within a moment.
+/// Polls before a blocked leave is reported. Most unavailable members return sooner.
 const LOOKS_WAITING_MIN: u32 = 8;
 
 /// Takes a dead member out of the ring.
@@ -25,7 +25,7 @@ pub(crate) async fn forget(cluster: &Cluster, id: &NodeId) -> Result<(), Failure
     line(&if cluster.json { page.to_string() } else { "forgotten".into() })
 }
 
-/// Gives a member another share.
+/// Changes a member's weight or zone.
 pub(crate) async fn share(cluster: &Cluster, id: &NodeId, share: &Share) -> Result<(), Failure> {
     let page = cluster.good_page(format!("POST v1/members/{id}/share?{}", share.query()).as_bytes()).await?;
     line(&if cluster.json { page.to_string() } else { "changed".into() })
@@ -47,7 +47,7 @@ pub(crate) async fn plan(cluster: &Cluster, change: Option<&Planned>) -> Result<
     line(&if cluster.json { page.to_string() } else { show::plan(&page) })
 }
 
-/// Has a member leave, by default the one that was addressed, and returns when its data has moved and it is gone.
+/// Starts a leave and waits until the member's data has moved and it has left.
 pub(crate) async fn leave(cluster: &Cluster, id: Option<&NodeId>) -> Result<(), Failure> {
     let id = named_or_own(cluster, id).await?;
     let members = cluster.good_page(b"v1/members").await?;
@@ -67,7 +67,7 @@ pub(crate) async fn leave(cluster: &Cluster, id: Option<&NodeId>) -> Result<(), 
         };
         let is_leaving = member["leaving"] == true;
         if member["state"] == "down" && is_leaving {
-            return Err(Failure::Told(format!("`{id}` went down before all that it holds had moved")));
+            return Err(Failure::Told(format!("`{id}` went down before all its data had moved")));
         }
         if !is_leaving && (is_known || looks > LOOKS_UNKNOWN_MAX) {
             return Err(Failure::Told(format!("`{id}` stays a member: see its log")));
@@ -88,37 +88,34 @@ pub(crate) async fn leave(cluster: &Cluster, id: Option<&NodeId>) -> Result<(), 
     line(&if cluster.json { json!({ "left": true }).to_string() } else { "left".into() })
 }
 
-/// Takes back that a member leaves.
+/// Cancels a leave.
 pub(crate) async fn stay(cluster: &Cluster, id: Option<&NodeId>) -> Result<(), Failure> {
     let id = named_or_own(cluster, id).await?;
     let page = cluster.good_page(format!("POST v1/members/{id}/stay").as_bytes()).await?;
     line(&if cluster.json { page.to_string() } else { "stays".into() })
 }
 
-/// The member that was named, or the one that was addressed.
+/// Returns `id`, or by default the ID of the node given on the command line.
 async fn named_or_own(cluster: &Cluster, id: Option<&NodeId>) -> Result<String, Failure> {
     if let Some(id) = id {
         return Ok(id.to_string());
     }
     let status = cluster.good_page(b"v1/status").await?;
-    let own = status["node_id"].as_str().ok_or_else(|| Failure::Told("the node does not tell its id".into()))?;
+    let own = status["node_id"].as_str().ok_or_else(|| Failure::Told("the node did not report its id".into()))?;
     Ok(own.to_owned())
 }
 
-/// For whom a member waits before it can give away what it holds, in words.
+/// Describes the unavailable members that block a leave, if any.
 fn waits_for(member: &Json) -> Option<String> {
     let of = member["waits_for"].as_array()?.iter();
     let of: Vec<String> = of.map(|one| format!("{} ({} partitions)", one["id"], one["partitions"])).collect();
     (!of.is_empty()).then(|| {
-        format!(
-            "waits for members that are to take over and are not alive: {}; `leave --cancel` takes the leave back",
-            of.join(", ")
-        )
+        format!("waiting for unavailable members to receive data: {}; use `leave --cancel` to cancel", of.join(", "))
     })
 }
 
-/// The members as the first of the witnesses sees them that can be reached; those before it are not asked again. The node that was addressed
-/// may be the one that goes.
+/// Fetches the member list from the first reachable address and removes unreachable ones. The node given on the command
+/// line may be the one that leaves.
 async fn look(cluster: &Cluster, witnesses: &mut Vec<String>) -> Result<Json, Failure> {
     loop {
         let Some(witness) = witnesses.first() else {

@@ -1,4 +1,4 @@
-//! Commands that need no node: `user` writes an entry for the file of users. Tested in `tests/security.rs`.
+//! Commands that need no node: `user` and `certs`.
 
 use std::ffi::OsString;
 use std::io::{self, BufRead, IsTerminal, Read, Write};
@@ -15,7 +15,7 @@ use super::ask::line;
 use super::certs::Certs;
 use super::{Failure, terminal};
 
-/// Prepares files for nodes. Needs none.
+/// Generates files for nodes without connecting to one.
 #[derive(Debug, Parser)]
 #[command(name = "trellis-cli", version, max_term_width = 110)]
 pub(crate) struct Offline {
@@ -25,30 +25,30 @@ pub(crate) struct Offline {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Make an authority and certificates, so that nodes and clients can speak TLS
+    /// Create a CA and TLS certificates for nodes and clients
     #[command(subcommand)]
     Certs(Certs),
-    /// Print an entry for the file that a node's --users-file names; the password is read from standard input
+    /// Print an entry for --users-file; reads the password from standard input
     User {
-        /// How the user is called
+        /// User name
         name: String,
-        /// What it may do: read, write or admin; each right has those before it
+        /// Permission level: read, write or admin; each includes the previous ones
         #[arg(long, default_value = "write", value_name = "RIGHT")]
         right: String,
-        /// What its keys begin with; may be given several times [default: all keys]
+        /// Allowed key prefix; may be repeated [default: all keys]
         #[arg(long, value_name = "PREFIX")]
         keys: Vec<String>,
     },
 }
 
-/// The command, if `args` name one of these before any node.
+/// Parses `args` if the first argument is an offline command.
 pub(crate) fn parse(args: &[OsString]) -> Option<Result<Offline, clap::Error>> {
     let named = args.get(1).and_then(|first| first.to_str())?;
     Command::has_subcommand(named).then(|| parse_redacted(args.to_vec()))
 }
 
 impl Offline {
-    /// Carries it out.
+    /// Runs the command.
     pub(crate) fn run(self) -> Result<(), Failure> {
         match self.command {
             Command::Certs(certs) => certs.run(),
@@ -75,7 +75,7 @@ fn user(name: &str, right: &str, keys: Vec<String>) -> Result<(), Failure> {
     line(toml::to_string(&file).expect("a table of texts").trim_end())
 }
 
-/// A line of standard input; what is typed is not shown.
+/// Reads a password from standard input without echo.
 fn password() -> Result<String, Failure> {
     let input = io::stdin();
     let hidden = input.is_terminal().then(|| {
@@ -113,7 +113,7 @@ fn read_piped_line(line: &mut String) -> io::Result<usize> {
     Text::new(io::Cursor::new(bytes))?.into_reader().read_line(line)
 }
 
-/// A terminal that does not show what is typed, until this is dropped.
+/// Disables terminal echo until dropped.
 struct Hidden(Option<nix::sys::termios::Termios>);
 
 impl Hidden {

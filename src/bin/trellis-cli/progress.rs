@@ -1,14 +1,14 @@
-//! How far an import, an export, a backup or its way back has come: a bar on a terminal, nothing elsewhere, and a summary at the end. Never decides anything.
+//! Progress reporting for long operations: a bar on terminals and a final summary.
 
 use std::io::IsTerminal;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::{Value as Json, json};
 
-/// Failures that are told; further ones are only counted.
+/// Maximum failures printed. Further ones are only counted.
 const FAILURES_TOLD_MAX: u64 = 20;
 
-/// Something under way.
+/// The progress of one operation.
 pub(crate) struct Progress {
     bar: ProgressBar,
     verb: &'static str,
@@ -17,7 +17,7 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// Of so many steps, if that is known. A step is a byte or a key, as `style` shows it.
+    /// Creates a bar with a total of `steps`, if known. Steps are displayed as bytes if `in_bytes` is set.
     pub(crate) fn of(verb: &'static str, steps: Option<u64>, in_bytes: bool) -> Self {
         let is_seen = std::io::stderr().is_terminal();
         let target = if is_seen { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
@@ -29,28 +29,28 @@ impl Progress {
             ),
             None => (ProgressBar::with_draw_target(None, target), format!("{{spinner}} {position}, {{msg}}")),
         };
-        bar.set_style(ProgressStyle::with_template(&template).expect("it was read by a person").progress_chars("=> "));
+        bar.set_style(ProgressStyle::with_template(&template).expect("the template is valid").progress_chars("=> "));
         Self { bar, verb, done: 0, failed: 0 }
     }
 
-    /// So many steps more.
+    /// Advances the bar.
     pub(crate) fn step(&self, steps: u64) {
         self.bar.inc(steps);
     }
 
-    /// Shows what has been done.
+    /// Updates the displayed key count.
     pub(crate) fn show(&self) {
         self.bar.set_message(format!("{} keys", self.done));
     }
 
-    /// So many keys are done, each a step.
+    /// Counts completed keys and advances the bar by one step for each.
     pub(crate) fn advance(&mut self, keys: usize) {
         self.done += keys as u64;
         self.step(keys as u64);
         self.show();
     }
 
-    /// Counts a failure and says what it was.
+    /// Counts and reports a failure.
     pub(crate) fn fail(&mut self, told: &str) {
         self.failed += 1;
         if self.failed <= FAILURES_TOLD_MAX {
@@ -60,12 +60,12 @@ impl Progress {
         }
     }
 
-    /// Says something that stays.
+    /// Prints a message above the bar.
     pub(crate) fn say(&self, text: &str) {
         self.bar.suspend(|| super::terminal::report(text));
     }
 
-    /// Ends it: what came of it, for people and for programs.
+    /// Clears the bar and returns the summary as text and JSON.
     pub(crate) fn finish(self) -> (String, Json) {
         let took = self.bar.elapsed();
         self.bar.finish_and_clear();

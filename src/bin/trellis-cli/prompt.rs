@@ -1,5 +1,6 @@
-//! The prompt: reads lines with history and completion, runs each, shows typed replies. Takes trellis-cli's own commands and any Redis command.
-//! The client runs on a thread of its own, so that it keeps up with the cluster while somebody thinks. Tested in `tests/cli.rs`.
+//! The interactive prompt, with history and completion. Accepts built-in and Redis commands.
+//!
+//! The client runs on a separate thread, so that it tracks the cluster while the prompt waits for input.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -31,30 +32,30 @@ use super::{Failure, terminal};
 
 /// Lines of history kept.
 const HISTORY_LINES_MAX: usize = 1000;
-/// Keys offered for one completion, and how long they are looked for.
+/// Count and time limits for key completion.
 const KEYS_OFFERED_MAX: usize = 100;
 const KEYS_LOOK_MAX: Duration = Duration::from_millis(300);
-/// Own commands that read files or are clearer as Redis has them; the rest is taken before Redis's of the same name.
+/// Built-in commands available at the prompt. Others, such as `get` and `keys`, are sent as Redis commands.
 const OWN: [&str; 11] =
     ["put", "delete", "health", "status", "ring", "plan", "leave", "share", "forget", "import", "export"];
 
-/// Reads and runs lines until there are no more.
+/// Runs commands until the end of input. Command errors are printed and do not end the session.
 ///
 /// # Errors
-/// When no node is reached at first, or the terminal fails. What fails later is shown, and the prompt goes on.
+/// The initial connection or terminal I/O fails.
 pub(crate) fn run(runtime: Runtime, arguments: &Arguments) -> Result<(), Failure> {
     let cluster = runtime.block_on(Cluster::connect(arguments))?;
     let handle = runtime.handle().clone();
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let driver = std::thread::spawn(move || runtime.block_on(async { stopped.await.is_ok() }));
     let result = converse(&Prompt { cluster, handle });
-    // Nobody listens any more if the driver has come to grief, which its end tells.
+    // These fail only if the driver panicked, which has already been reported.
     let _ = stop.send(());
     let _ = driver.join();
     result
 }
 
-/// The cluster, asked from outside its runtime.
+/// Blocking access to the client from outside its runtime.
 #[derive(Clone)]
 struct Prompt {
     cluster: Cluster,
@@ -72,11 +73,11 @@ fn converse(prompt: &Prompt) -> Result<(), Failure> {
     editor.set_helper(Some(prompt.clone()));
     let history = history_file().filter(|_| std::io::stdin().is_terminal());
     if let Some(file) = &history {
-        // There is none the first time.
+        // The file does not exist on first use.
         let _ = editor.load_history(file);
     }
     if std::io::stdin().is_terminal() {
-        line("`help` tells what there is; Ctrl-D ends.")?;
+        line("Type `help` for commands, Ctrl-D to exit.")?;
     }
     let sign = format!("{}> ", prompt.cluster.server);
     loop {
@@ -103,7 +104,7 @@ fn converse(prompt: &Prompt) -> Result<(), Failure> {
     if let Some(file) = &history {
         let kept = file.parent().map_or(Ok(()), std::fs::create_dir_all).map_err(ReadlineError::from);
         if let Err(error) = kept.and_then(|()| editor.save_history(file)) {
-            writeln!(std::io::stderr(), "trellis-cli: the history could not be kept: {error}")?;
+            writeln!(std::io::stderr(), "trellis-cli: cannot save the history: {error}")?;
         }
     }
     Ok(())
@@ -116,13 +117,13 @@ fn broken(error: ReadlineError) -> Failure {
     }
 }
 
-/// Whether a line logs in, or was meant to: those are not kept, in whatever case and quotes they are.
+/// Returns true if a line looks like a login, ignoring case and quotes. Such lines are excluded from the history.
 fn may_hold_password(typed: &str) -> bool {
     let typed = typed.trim_start_matches(|c: char| c.is_whitespace() || c == '"' || c == '\'').to_ascii_lowercase();
     ["auth", "hello"].iter().any(|name| typed.starts_with(name))
 }
 
-/// Where lines are kept: in the state folder of the XDG base directory specification, if the user has one.
+/// Returns the history path in the XDG state directory, if there is one.
 fn history_file() -> Option<PathBuf> {
     let absolute = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     let state = absolute("XDG_STATE_HOME").or_else(|| Some(absolute("HOME")?.join(".local/state")));
@@ -130,7 +131,7 @@ fn history_file() -> Option<PathBuf> {
 }
 
 impl Prompt {
-    /// Runs one line. False if it is the last.
+    /// Runs one line. Returns false to exit.
     fn take(&self, typed: &str) -> Result<bool, Failure> {
         let args = inline::split(typed.trim_start_matches(BOM).as_bytes())
             .map_err(|_| Failure::Usage("unbalanced quotes".into()))?
@@ -145,7 +146,7 @@ impl Prompt {
         Ok(true)
     }
 
-    /// One of trellis-cli's own commands, parsed as its command line is.
+    /// Runs a built-in command with the command-line parser.
     fn own(&self, args: Vec<Bytes>) -> Result<(), Failure> {
         let before = [OsString::from("trellis-cli"), self.cluster.server.clone().into()];
         let words = before.into_iter().chain(args.into_iter().map(|arg| OsString::from_vec(arg.to_vec())));
@@ -160,13 +161,13 @@ impl Prompt {
         }
         let Some(command) = parsed.command else { return Ok(()) };
         if matches!(&command, Command::Put { value, .. } if value == "-") {
-            let told = "the prompt has standard input for itself; `set KEY -` stores a `-`";
+            let told = "cannot read a value from standard input at the prompt; `set KEY -` stores a `-`";
             return Err(Failure::Usage(told.into()));
         }
         self.handle.block_on(cluster.carry_out(command, None))
     }
 
-    /// A Redis command, by its arguments.
+    /// Runs a Redis command.
     fn redis(&self, args: Vec<Bytes>) -> Result<(), Failure> {
         let (client, level) = (&self.cluster.client, self.cluster.level);
         match self.handle.block_on(client.pipeline(vec![args], level)).pop() {
@@ -183,7 +184,7 @@ impl Prompt {
         }
     }
 
-    /// Some keys that begin with this.
+    /// Returns completion candidates for a key prefix.
     fn keys(&self, beginning: &str) -> Vec<String> {
         let escaped: String =
             beginning.chars().flat_map(|c| "*?[]\\".contains(c).then_some('\\').into_iter().chain([c])).collect();
@@ -204,7 +205,7 @@ impl Prompt {
     }
 }
 
-/// A key as it is typed: as it is, or in quotes.
+/// Formats a key for input, quoting it if necessary.
 fn as_word(key: &Bytes) -> String {
     let is_plain = |byte: &u8| byte.is_ascii_graphic() && !b"\"'\\".contains(byte);
     let text = std::str::from_utf8(key).ok().filter(|key| !key.is_empty() && key.bytes().all(|byte| is_plain(&byte)));
@@ -215,9 +216,9 @@ fn help(about: Option<&Bytes>) -> String {
     let Some(name) = about else {
         let own = OWN.join(", ");
         return format!(
-            "Own commands: {own}, help [COMMAND], quit.\n\
-             Everything else is taken as a Redis command: GET, SET, KEYS, SCAN, INFO ...; `help COMMAND` tells what one does.\n\
-             \"double\" and 'single' quotes are those of redis-cli. Tab completes commands and keys."
+            "Built-in commands: {own}, help [COMMAND], quit.\n\
+             Other input is sent as a Redis command: GET, SET, KEYS, SCAN, INFO ...; `help COMMAND` describes one.\n\
+             \"double\" and 'single' quotes work as in redis-cli. Tab completes commands and keys."
         );
     };
     let text = String::from_utf8_lossy(name).to_lowercase();
@@ -257,7 +258,7 @@ impl Completer for Prompt {
             _ if word.starts_with(['"', '\'']) => Vec::new(),
             _ => self.keys(word),
         };
-        // What can't go on otherwise is a whole word.
+        // A unique match completes the word.
         if let [only] = &mut found[..] {
             only.push(' ');
         }
@@ -265,7 +266,7 @@ impl Completer for Prompt {
     }
 }
 
-/// The commands that begin with this, in the case it has.
+/// Returns the commands that start with a prefix, matching its case.
 fn commands(beginning: &str) -> Vec<String> {
     let lower = beginning.to_lowercase();
     let is_upper = beginning.chars().any(char::is_uppercase);
@@ -290,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_offered_as_they_have_to_be_typed() {
+    fn key_completions_are_quoted() {
         for key in ["user:1", "a b", "", "\"", "\u{1F600}", "x\n"] {
             let key = Bytes::from(key);
             assert_eq!(&inline::split(as_word(&key).as_bytes()).unwrap()[..], &[key][..]);
@@ -299,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn every_own_command_is_one() {
+    fn built_in_commands_are_subcommands() {
         assert!(OWN.iter().all(|name| Command::has_subcommand(name)));
     }
 }

@@ -1,4 +1,4 @@
-//! Replies as people read them, by type, the way `redis-cli` shows them on a terminal; and the same as JSON. Tested below.
+//! Formats replies in the style of `redis-cli`, or as JSON.
 
 use std::fmt::Write;
 
@@ -8,14 +8,14 @@ use trellis::client::Value;
 
 use super::lines::json_of;
 
-/// A reply in lines for people, without the last line end.
+/// Formats a reply as text, without a final newline.
 pub(crate) fn show(reply: &Value) -> String {
     let mut out = String::new();
     typed(reply, 0, &mut out);
     out
 }
 
-/// Replies nest as deep as they were read, which is bounded.
+/// Appends a reply. The reply parser's nesting limit bounds the recursion.
 fn typed(reply: &Value, indent: usize, out: &mut String) {
     let _ = match reply {
         Value::Null => write!(out, "(nil)"),
@@ -62,7 +62,7 @@ fn numbered(values: &[Value], mark: char, indent: usize, out: &mut String) {
     }
 }
 
-/// Bytes in double quotes, in the escapes that the prompt takes back.
+/// Quotes and escapes bytes in the syntax that the prompt accepts.
 pub(crate) fn quoted(bytes: &[u8]) -> String {
     let mut out = String::from("\"");
     for byte in bytes {
@@ -81,7 +81,7 @@ pub(crate) fn quoted(bytes: &[u8]) -> String {
     out
 }
 
-/// A reply as JSON. A map whose keys are no text becomes a list of pairs.
+/// Converts a reply to JSON. A map with non-string keys becomes a list of pairs.
 pub(crate) fn json(reply: &Value) -> Json {
     match reply {
         Value::Null => Json::Null,
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_are_json_of_their_types() {
+    fn json_preserves_reply_types() {
         let text = |reply: Value| json(&reply).to_string();
         assert_eq!(text(Value::Array(vec![Value::Null, Value::Int(1), Value::bulk("a")])), r#"[null,1,"a"]"#);
         assert_eq!(text(Value::Bulk(Bytes::from_static(b"\xff"))), r#"{"base64":"/w=="}"#);
@@ -147,7 +147,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_shown_in_quotes_can_be_typed(bytes: Vec<u8>) {
+        fn quoting_round_trips(bytes: Vec<u8>) {
             let args = inline::split(quoted(&bytes).as_bytes()).unwrap();
             prop_assert_eq!(&args[..], &[Bytes::from(bytes)][..]);
         }

@@ -1,4 +1,4 @@
-//! Pages of a node as tables for people. Never asks a node; a field that is missing shows as `-`. Tested below.
+//! Formats admin API responses as tables. Missing fields appear as `-`.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -9,7 +9,7 @@ use serde_json::Value as Json;
 
 use trellis::base::slot::PARTITIONS;
 
-/// `/v1/status`, and how many keys the cluster has.
+/// Formats `/v1/status` and the cluster's key count.
 pub(crate) fn status(page: &Json, keys: Option<i64>) -> String {
     let mut out = String::new();
     let mut fact = |name: &str, value: String| {
@@ -58,7 +58,7 @@ pub(crate) fn status(page: &Json, keys: Option<i64>) -> String {
     format!("{out}\n{}", lines(&table))
 }
 
-/// `/v1/ring`: each member's share of all copies, and of the partitions that some member coordinates.
+/// Formats `/v1/ring`: each member's share of all replicas, and how often it is the first replica.
 pub(crate) fn shares(page: &Json) -> String {
     let mut held: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
     for run in list(&page["partitions"]) {
@@ -90,7 +90,7 @@ pub(crate) fn shares(page: &Json) -> String {
     format!("ring epoch {}\n\n{}", text(&page["epoch"]), lines(&table))
 }
 
-/// `/v1/ring/{key}`.
+/// Formats `/v1/ring/{key}`.
 pub(crate) fn replicas(page: &Json) -> String {
     let mut table = table(&["REPLICA", "ADDRESS", "STATE", "HOLDS"], 4);
     for replica in list(&page["replicas"]) {
@@ -104,7 +104,7 @@ pub(crate) fn replicas(page: &Json) -> String {
     format!("slot {}, partition {}\n\n{}", text(&page["slot"]), text(&page["partition"]), lines(&table))
 }
 
-/// `/v1/plan`.
+/// Formats `/v1/plan`.
 pub(crate) fn plan(page: &Json) -> String {
     let (before, after) = (&page["copies_before"], &page["copies_after"]);
     let copies = if before == after { text(after) } else { format!("{} now, then {}", text(before), text(after)) };
@@ -130,7 +130,7 @@ pub(crate) fn plan(page: &Json) -> String {
     format!("copies {copies}\nmoves  {all}\n\n{}", lines(&table))
 }
 
-/// A table whose columns from `numbers` on hold numbers.
+/// Creates a table that right-aligns the columns from index `numbers` on.
 fn table(header: &[&str], numbers: usize) -> Table {
     let mut table = Table::new();
     table.load_style(NOTHING).set_header(header.to_vec());
@@ -147,7 +147,7 @@ fn lines(table: &Table) -> String {
     table.to_string().lines().map(str::trim_end).collect::<Vec<_>>().join("\n")
 }
 
-/// What the failure detector says of a member, unless there is more to say.
+/// Returns a member's liveness, or `leaving` if it is alive and leaving.
 fn state(member: &Json) -> String {
     if member["leaving"] == true && member["state"] == "alive" { "leaving".into() } else { text(&member["state"]) }
 }
@@ -164,7 +164,7 @@ fn text(value: &Json) -> String {
     }
 }
 
-/// Bytes in the largest unit that leaves a number above one.
+/// Formats a size in the largest binary unit that fits.
 fn size(bytes: &Json) -> String {
     let Some(bytes) = bytes.as_u64() else { return "-".into() };
     let unit = (1..=4).rev().find(|unit| bytes >> (10 * unit) > 0);
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_without_anything_is_still_shown() {
+    fn formats_empty_responses() {
         let words = |shown: String| shown.split_whitespace().collect::<Vec<_>>().join(" ");
         let shown = words(status(&json!({}), None));
         assert!(
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn only_of_the_living_is_it_said_what_they_hold() {
+    fn down_replica_shows_unknown() {
         let replica =
             |id: &str, state: &str, holds: Json| json!({ "id": id, "address": "h:1", "state": state, "holds": holds });
         let list =
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_shows_who_gets_and_who_gives() {
+    fn plan_shows_transfers_per_member() {
         let load = |n: u64| json!({ "partitions": n, "keys": 10 * n, "bytes": 2048 * n });
         let member = |id: &str, gets: u64, gives: u64| json!({ "id": id, "partitions_before": 9, "partitions_after": 9 + gets - gives, "gets": load(gets), "gives": load(gives) });
         let shown = plan(&json!({

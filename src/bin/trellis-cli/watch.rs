@@ -1,5 +1,5 @@
-//! `watch`: what happens to keys, as it happens, by the keyspace notifications of the node that was named. It subscribes like any Redis
-//! client. What is published while there is no connection is missed, so a lost connection ends it. Tested in `tests/cli.rs`.
+//! The `watch` command: subscribes to keyspace notifications and prints them. It exits when the connection is lost,
+//! because reconnecting would silently miss events.
 
 use std::io::Write;
 use std::time::Duration;
@@ -20,21 +20,21 @@ use super::ask::{Cluster, line};
 use super::lines::json_of;
 use super::replies::quoted;
 
-/// Time for a connection to come about.
+/// Connection timeout.
 const CONNECT_MAX: Duration = Duration::from_secs(1);
-/// A node that says nothing for this long is asked whether it is there, and given up if it still says nothing for as long again.
+/// Idle time before the node is probed, and the timeout of that probe.
 const SILENCE_ASKED: Duration = Duration::from_secs(2);
 /// A reply is a key, a pattern and a few words.
 const REPLY_BYTES_MAX: usize = 2 * KEY_BYTES_MAX + 1024;
-/// What it tells of; asked again in a lull, which also shows whether it is there.
+/// Queries the enabled event classes. Also serves as the liveness probe.
 const WHICH: [&[u8]; 3] = [b"CONFIG", b"GET", b"notify-keyspace-events"];
-/// What happened is one of a few words.
+/// Width of the event name column.
 const WORD_WIDTH: usize = 8;
 
-/// Shows events of the keys that match `pattern` until the connection is lost or the user has seen enough.
+/// Prints events for keys that match `pattern` until the connection or standard output closes.
 pub(crate) async fn run(cluster: &Cluster, pattern: &[u8]) -> Result<(), Failure> {
     let mut node = Subscriber::connect(&cluster.server, &cluster.way).await?;
-    // So that it can be asked other things while it tells.
+    // RESP3 allows other commands while subscribed.
     let mut hello: Vec<&[u8]> = vec![b"HELLO", b"3"];
     if let Some((user, password)) = &cluster.login {
         hello.extend([b"AUTH", user.as_bytes(), password.as_bytes()]);
@@ -50,7 +50,7 @@ pub(crate) async fn run(cluster: &Cluster, pattern: &[u8]) -> Result<(), Failure
     if !matches!(&confirmed, Value::Push(parts) if parts.len() == 3) {
         return Err(node.told(&confirmed));
     }
-    // Only now is everything that happens shown; a script that waits for this line misses nothing.
+    // The subscription is now active, so a script that waits for this line misses no events.
     writeln!(std::io::stderr(), "watching {} through {}: {wanted}", quoted(pattern), cluster.server)?;
     loop {
         match node.next().await? {
@@ -59,13 +59,13 @@ pub(crate) async fn run(cluster: &Cluster, pattern: &[u8]) -> Result<(), Failure
                     show(&key, &event, cluster.json)?;
                 }
             }
-            // What it was asked in a lull.
+            // The reply to a liveness probe.
             said => _ = node.wanted(&said)?,
         }
     }
 }
 
-/// Key and event of a message.
+/// Extracts the key and event from a `pmessage`.
 fn told_of(parts: &[Value]) -> Option<(Bytes, Bytes)> {
     match parts {
         [Value::Bulk(kind), _, Value::Bulk(channel), Value::Bulk(event)] if kind == "pmessage" => {
@@ -84,7 +84,7 @@ fn show(key: &Bytes, event: &Bytes, as_json: bool) -> Result<(), Failure> {
     line(&format!("{event:WORD_WIDTH$} {}", quoted(key)))
 }
 
-/// A connection of the Redis protocol.
+/// A RESP connection.
 struct Subscriber {
     server: String,
     stream: Stream,
@@ -112,7 +112,7 @@ impl Subscriber {
         self.stream.write_all(&bytes).await.map_err(|error| self.lost(&error.to_string()))
     }
 
-    /// What the node says next, however long that takes, unless it seems to be gone.
+    /// Waits for the next message, probing the node while the connection is idle.
     async fn next(&mut self) -> Result<Value, Failure> {
         let mut is_asked = false;
         loop {
@@ -122,11 +122,11 @@ impl Subscriber {
                 Err(error) => return Err(self.lost(&error.to_string())),
             }
             match tokio::time::timeout(SILENCE_ASKED, self.stream.read_buf(&mut self.buf)).await {
-                Ok(Ok(0)) => return Err(self.lost("the node hung up")),
+                Ok(Ok(0)) => return Err(self.lost("the node closed the connection")),
                 Ok(Ok(_)) => is_asked = false,
                 Ok(Err(error)) => return Err(self.lost(&error.to_string())),
                 Err(_) if is_asked => {
-                    return Err(self.lost("the node does not answer, or holds its clients up (CLIENT PAUSE)"));
+                    return Err(self.lost("the node does not answer, or has paused clients (CLIENT PAUSE)"));
                 }
                 Err(_) => {
                     self.send(&WHICH).await?;
@@ -136,7 +136,7 @@ impl Subscriber {
         }
     }
 
-    /// The classes of events that the node tells its subscribers of, by its answer.
+    /// Parses the event classes in a `CONFIG GET` reply. Fails if keyspace events are disabled.
     fn wanted(&self, set: &Value) -> Result<Classes, Failure> {
         let letters = match set {
             Value::Map(pairs) => match &pairs[..] {
@@ -148,7 +148,7 @@ impl Subscriber {
         let wanted = letters.ok_or_else(|| self.told(set))?;
         if !wanted.has(Classes::BY_KEY) || wanted.effective() == Classes::NONE {
             return Err(Failure::Told(format!(
-                "{} tells of no keys: start it with --notify-keyspace-events KA, or send it CONFIG SET notify-keyspace-events KA",
+                "{} has keyspace events disabled: start it with --notify-keyspace-events KA, or send it CONFIG SET notify-keyspace-events KA",
                 self.server
             )));
         }
@@ -156,13 +156,13 @@ impl Subscriber {
     }
 
     fn lost(&self, why: &str) -> Failure {
-        Failure::Unreachable(format!("{}: {why}; what happens to keys from now on is not seen", self.server))
+        Failure::Unreachable(format!("{}: {why}; stopped watching", self.server))
     }
 
     fn told(&self, said: &Value) -> Failure {
         match said {
             Value::Error(text) => Failure::Told(String::from_utf8_lossy(text).into_owned()),
-            _ => self.lost("it answers otherwise than a Trellis node"),
+            _ => self.lost("unexpected reply for a Trellis node"),
         }
     }
 }

@@ -30,7 +30,7 @@ fn the_key_of_a_cluster_changes_and_members_never_lose_each_other() {
             node.signal("HUP");
             until("the file is read", || {
                 let log = read_to_string(secrets.path(&format!("{file}.log"))).expect("text");
-                (log.matches("read anew").count() > turn).then_some(())
+                (log.matches("reloaded (SIGHUP)").count() > turn).then_some(())
             });
             let written = tell(&node.main, "TRELLIS CONSISTENCY quorum\r\nSET k v\r\n", 2);
             assert_eq!(written, "+OK\r\n+OK\r\n");

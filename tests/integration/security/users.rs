@@ -35,7 +35,7 @@ fn users_change_while_the_node_runs_and_lose_what_they_had() {
     node.signal("TERM");
     node.wait();
     let log = node.log();
-    for line in ["stays as it was", "read anew", "audit: refused"] {
+    for line in ["reload failed", "reloaded (SIGHUP)", "audit: refused"] {
         assert!(log.contains(line), "{line}: {log}");
     }
     for secret in ["hunter2", "shop-pw", "$argon2"] {
