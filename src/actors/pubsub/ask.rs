@@ -1,5 +1,4 @@
-//! Who subscribed to what over the whole cluster: asks this node's hub and those of all members that are alive, and adds up. Never changes
-//! anything.
+//! Cluster-wide subscription queries. Combines the results from the local broker and all live peers.
 
 use std::collections::BTreeSet;
 
@@ -16,15 +15,15 @@ use super::{Counts, Names};
 use crate::actors::handles::Handles;
 use crate::actors::replication::CallPeer;
 
-/// A member that is alive did not answer.
+/// A live member did not respond.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("NOQUORUM some members could not be asked, applied: no")]
 pub struct Unasked;
 
-/// Names that clients of any member subscribed to, of those that match, in order.
+/// Returns the subscribed names in the cluster that match `pattern`, sorted.
 ///
 /// # Errors
-/// [`Unasked`].
+/// Returns [`Unasked`] if a live member does not respond.
 pub async fn names(handles: &Handles, kind: Kind, pattern: Bytes) -> Result<BTreeSet<Bytes>, Unasked> {
     let ask = Ask::Channels { kind, pattern: &pattern };
     let read = |answer: Answer<'_>| match answer {
@@ -36,10 +35,10 @@ pub async fn names(handles: &Handles, kind: Kind, pattern: Bytes) -> Result<BTre
     Ok(there.into_iter().flatten().chain(here).collect())
 }
 
-/// How many clients of all members subscribed to each of these names.
+/// Returns the cluster-wide number of subscribers for each name.
 ///
 /// # Errors
-/// [`Unasked`].
+/// Returns [`Unasked`] if a live member does not respond.
 pub async fn subscribers(handles: &Handles, kind: Kind, names: &[Bytes]) -> Result<Vec<u64>, Unasked> {
     let ask = Ask::Subscribers { kind, names: names.iter().map(|name| Key(name)).collect() };
     let read = |answer: Answer<'_>| match answer {

@@ -1,4 +1,4 @@
-//! The way of messages from the hub to one subscriber's connection, wherever that lives, and what bounds it. Tested below.
+//! The bounded message queue from the broker to a subscriber's connection, which may run on another thread.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -12,10 +12,10 @@ use tokio::task::AbortHandle;
 use crate::base::limits::{PUSH_BYTES_KEPT, PUSH_BYTES_MAX, PUSHES_BYTES_MAX};
 use crate::protocol::resp::subscriptions::Pushed;
 
-/// Bytes of messages that wait for all subscribers of a node.
+/// Total bytes queued for all subscribers of a node.
 pub type Waiting = Arc<AtomicUsize>;
 
-/// The hub's end. Bounded by the bytes that wait, which are counted before anything is sent.
+/// The sending half, held by the broker. Bounds the queue by counting bytes before each send.
 pub struct Inbox {
     sender: UnboundedSender<Pushed>,
     own: AtomicUsize,
@@ -24,13 +24,13 @@ pub struct Inbox {
     connection: AbortHandle,
 }
 
-/// The connection's end.
+/// The receiving half, held by the connection.
 pub struct Feed {
     receiver: RefCell<UnboundedReceiver<Pushed>>,
     inbox: Arc<Inbox>,
 }
 
-/// The subscriber takes too little of what it asked for, and is cut off.
+/// The subscriber exceeded its queue limit and was disconnected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct TooSlow;
 
@@ -41,10 +41,10 @@ impl fmt::Debug for Inbox {
 }
 
 impl Inbox {
-    /// Sends a message, or ends the connection for which too much waits. A single message may be as large as it is. How many arrive.
+    /// Queues a message and returns the number queued (0 or 1). An empty queue accepts a message of any size.
     ///
     /// # Errors
-    /// [`TooSlow`], once: until the hub has heard of its end, nothing more is sent there.
+    /// Closes the connection and returns [`TooSlow`] if the queue limit is exceeded. Later calls return `Ok(0)`.
     pub(super) fn push(&self, pushed: Pushed) -> Result<u64, TooSlow> {
         if self.is_cut.load(Ordering::Relaxed) {
             return Ok(0);
@@ -59,7 +59,7 @@ impl Inbox {
         }
         self.own.fetch_add(bytes, Ordering::Relaxed);
         self.all.fetch_add(bytes, Ordering::Relaxed);
-        // A connection that is gone is about to say so.
+        // A closed connection is about to unsubscribe, so the error can be ignored.
         let _ = self.sender.send(pushed);
         Ok(1)
     }
@@ -77,28 +77,28 @@ impl Drop for Inbox {
 }
 
 impl Feed {
-    /// For the connection that this handle ends.
+    /// Creates a queue. `connection` is aborted if the queue overflows.
     pub fn new(all: Waiting, connection: AbortHandle) -> Self {
         let (sender, receiver) = unbounded_channel();
         let inbox = Inbox { sender, own: AtomicUsize::new(0), all, is_cut: AtomicBool::new(false), connection };
         Self { receiver: RefCell::new(receiver), inbox: Arc::new(inbox) }
     }
 
-    /// The hub's end.
+    /// Returns the sending half.
     pub fn inbox(&self) -> Arc<Inbox> {
         self.inbox.clone()
     }
 
-    /// The next message, if one waits.
+    /// Returns the next message without waiting.
     pub fn try_next(&self) -> Option<Pushed> {
         let pushed = self.receiver.borrow_mut().try_recv().ok()?;
         self.inbox.took(&pushed);
         Some(pushed)
     }
 
-    /// The next message. There is no end: this end keeps the other.
+    /// Waits for the next message. The queue never closes, because this half also owns the sender.
     pub async fn next(&self) -> Pushed {
-        let pushed = poll_fn(|cx| self.receiver.borrow_mut().poll_recv(cx)).await.expect("the sender lives beside it");
+        let pushed = poll_fn(|cx| self.receiver.borrow_mut().poll_recv(cx)).await.expect("self owns the sender");
         self.inbox.took(&pushed);
         pushed
     }
@@ -114,24 +114,24 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_waits_is_bounded_and_counted() {
+    async fn queued_bytes_are_bounded_and_counted() {
         let all = Waiting::default();
         let task = tokio::spawn(std::future::pending::<()>());
         let feed = Feed::new(all.clone(), task.abort_handle());
         let inbox = feed.inbox();
-        assert_eq!(inbox.push(message(PUSH_BYTES_MAX + 1)), Ok(1), "one message may be as large as it is");
+        assert_eq!(inbox.push(message(PUSH_BYTES_MAX + 1)), Ok(1), "an empty queue accepts any size");
         assert!(all.load(Ordering::Relaxed) > PUSH_BYTES_MAX);
         assert_eq!(feed.next().await, message(PUSH_BYTES_MAX + 1));
         assert_eq!((all.load(Ordering::Relaxed), feed.try_next()), (0, None));
         assert_eq!(inbox.push(message(10)), Ok(1));
         assert_eq!(inbox.push(message(PUSH_BYTES_MAX)), Err(TooSlow));
-        assert_eq!(inbox.push(message(PUSH_BYTES_MAX)), Ok(0), "it is cut off once");
+        assert_eq!(inbox.push(message(PUSH_BYTES_MAX)), Ok(0), "overflow is reported once");
         assert!(task.await.unwrap_err().is_cancelled());
         assert_eq!(feed.try_next(), Some(message(10)));
     }
 
     #[tokio::test]
-    async fn where_all_wait_for_much_none_may_for_more_than_its_part() {
+    async fn node_wide_pressure_lowers_the_subscriber_limit() {
         let all = Waiting::new(AtomicUsize::new(PUSHES_BYTES_MAX + 1));
         let task = tokio::spawn(std::future::pending::<()>());
         let feed = Feed::new(all.clone(), task.abort_handle());

@@ -1,4 +1,4 @@
-//! What the hub can be told and asked, and its answers. Plain data.
+//! Messages accepted by the pub/sub broker, and their results.
 
 use std::sync::Arc;
 
@@ -13,81 +13,80 @@ use crate::cluster::pubsub::{Change, Parcel};
 
 use super::inbox::Inbox;
 
-/// This node's clients have subscribed to more than it can hold. Nothing was added.
+/// The node's subscription limit was reached. No subscription was added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("ERR the clients of this node have subscribed to too much, nothing was added")]
 pub struct Full;
 
-/// A client subscribes to names that it has not subscribed to. Answered once what is published through any member that can be reached gets to
-/// it, or after a while.
+/// Adds new subscriptions for a client. Completes once all reachable members know about them, or after a timeout.
 #[derive(Message)]
 #[rtype(result = "Result<(), Full>")]
 pub struct Subscribe {
-    /// The client's number.
+    /// The client ID.
     pub id: u64,
-    /// How messages get to it.
+    /// The client's message queue.
     pub inbox: Arc<Inbox>,
-    /// Of the names.
+    /// The subscription kind.
     pub kind: Kind,
-    /// Names, each once.
+    /// Channel names or patterns, without duplicates.
     pub names: Vec<Bytes>,
 }
 
-/// A client ends subscriptions. Once answered, no message on these names is on its way to it that is not in its inbox.
+/// Removes a client's subscriptions. After completion, no more messages for them are added to its inbox.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct Unsubscribe {
-    /// The client's number.
+    /// The client ID.
     pub id: u64,
-    /// Names it had subscribed to.
+    /// The names to remove, indexed by subscription kind.
     pub names: [Vec<Bytes>; 3],
 }
 
-/// A client publishes. Answered with how many subscribers have been sent the message.
+/// Publishes a message. Returns the number of subscribers that it was sent to.
 #[derive(Message)]
 #[rtype(result = "u64")]
 pub struct Publish {
-    /// Of the channel.
+    /// The channel kind.
     pub kind: Kind,
-    /// Where.
+    /// The channel name.
     pub channel: Bytes,
-    /// What.
+    /// The message body.
     pub payload: Bytes,
 }
 
-/// Another member's clients published these. Answered with how many subscribers here have been sent each.
+/// Delivers messages published on a peer. Returns the number of local recipients of each.
 #[derive(Message)]
 #[rtype(result = "Vec<u64>")]
 pub struct Deliver(pub Vec<Parcel>);
 
-/// What another member's clients want to hear has changed. Whether this is heeded from now on; if not, it has to be told all anew.
+/// Updates a peer's subscriptions. Returns false if the update is rejected and the peer must resend its full state.
 #[derive(Message)]
 #[rtype(result = "bool")]
 pub struct Heed {
     /// The member.
     pub node: NodeId,
-    /// Which life of it.
+    /// The member's incarnation.
     pub incarnation: u64,
-    /// How.
+    /// The subscription changes.
     pub change: Change,
 }
 
-/// Which events of keys this node's subscribers are told of. Answered as [`Subscribe`] is.
+/// Sets the keyspace event classes for this node's subscribers. Completes like [`Subscribe`].
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct SetClasses(pub Classes);
 
-/// Names that clients of this node subscribed to, of those that match the glob.
+/// Requests the locally subscribed names that match a glob pattern.
 #[derive(Message, Clone)]
 #[rtype(result = "Vec<Bytes>")]
 pub struct Names(pub Kind, pub Bytes);
 
-/// How many clients of this node subscribed to each of these names.
+/// Requests the number of local subscribers for each name.
 #[derive(Message, Clone)]
 #[rtype(result = "Vec<u64>")]
 pub struct Counts(pub Kind, pub Vec<Bytes>);
 
-/// What this actor can tell of itself.
+/// Requests the broker's statistics.
 #[derive(Message)]
 #[rtype(result = "HubStats")]
 pub struct AskStats;
@@ -95,7 +94,7 @@ pub struct AskStats;
 /// The answer to [`AskStats`].
 #[derive(Debug, Default, Clone)]
 pub struct HubStats {
-    /// Counts.
+    /// Event counters.
     pub counters: Counters,
     /// Subscriptions of all clients.
     pub subscriptions: usize,
@@ -103,6 +102,6 @@ pub struct HubStats {
     pub channels: usize,
     /// Patterns subscribed to.
     pub patterns: usize,
-    /// Channels of `SSUBSCRIBE` subscribed to.
+    /// Shard channels (`SSUBSCRIBE`) with subscribers.
     pub shard_channels: usize,
 }

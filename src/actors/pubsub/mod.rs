@@ -1,9 +1,8 @@
-//! The hub of published messages, one a node: from whoever publishes to this node's subscribers and to the members whose clients want to hear
-//! it. It tells the others what its own clients want to hear. Who gets what is decided by `cluster::pubsub`. Exercised by
-//! `tests/clients/check_pubsub.py` and `tests/clients/differential_pubsub.py`.
+//! The pub/sub broker, one per node. Delivers messages to local subscribers, forwards them to interested peers and
+//! advertises local subscriptions. The routing logic is in `cluster::pubsub`.
 //!
-//! Bounds: `NODE_SUBSCRIPTIONS_MAX`; of each subscriber `PUSH_BYTES_MAX`; of each member one change and one batch under way, and
-//! `PUBLISH_BYTES_MAX` waiting.
+//! A node holds at most `NODE_SUBSCRIPTIONS_MAX` subscriptions, and queues up to `PUSH_BYTES_MAX` per subscriber and
+//! `PUBLISH_BYTES_MAX` per peer. One subscription update and one message batch may be in flight to each peer.
 
 mod ask;
 mod inbox;
@@ -43,18 +42,17 @@ pub use inbox::{Feed, Inbox, Waiting};
 pub use messages::*;
 pub use peers::change;
 
-/// A subscription is confirmed at the latest after this time, whether or not all members know of it: longer than it takes to find out that one
-/// can't be reached.
+/// Maximum wait for peers to acknowledge a subscription. It exceeds the time needed to detect an unreachable peer.
 const CONFIRM_MAX: Duration = Duration::from_secs(1);
 
-/// A client whose subscription waits until the members know of it.
+/// A subscription that is waiting for acknowledgements from peers.
 struct Confirmation {
     version: u64,
     by: Instant,
     to: oneshot::Sender<()>,
 }
 
-/// The actor.
+/// The pub/sub broker actor.
 pub struct Hub {
     identity: Identity,
     clock: Clock,
@@ -62,22 +60,22 @@ pub struct Hub {
     local: Local,
     roster: Roster<Arc<Inbox>>,
     ledger: Ledger,
-    /// What other members' clients want to hear, and of which life of them.
+    /// Each peer's incarnation and advertised subscriptions.
     interests: BTreeMap<PeerIx, (u64, Interest)>,
     bags: BTreeMap<PeerIx, Mailbag>,
     publications: Publications<oneshot::Sender<u64>>,
     confirmations: Vec<Confirmation>,
-    /// Events of keys that subscribers here are to be told of.
+    /// Keyspace event classes enabled for local subscribers.
     classes: Classes,
-    /// What the stores have been asked for.
+    /// Event classes currently requested from the stores.
     noticed: Classes,
-    /// Events of keys that they have sent and that are not published yet.
+    /// Number of events sent by the stores and not yet published.
     under_way: Arc<AtomicUsize>,
     counters: Counters,
 }
 
 impl Hub {
-    /// A hub without subscribers, beside these stores and replication senders, whose subscribers are told of events of keys of `classes`.
+    /// Creates a broker with no subscribers and with keyspace notifications enabled for `classes`.
     pub fn new(identity: Identity, clock: Clock, view: Arc<View>, local: Local, classes: Classes) -> Self {
         let mut hub = Self {
             identity,
@@ -99,7 +97,7 @@ impl Hub {
         hub
     }
 
-    /// Sends a message to this node's subscribers; how many.
+    /// Delivers a message to local subscribers and returns their number.
     fn deliver(&mut self, kind: Kind, channel: &Bytes, payload: &Bytes) -> u64 {
         let (mut sent, mut cut) = (0, 0);
         for (pattern, inbox) in self.roster.matching(kind, channel) {
@@ -112,12 +110,12 @@ impl Hub {
         self.counters.add(Counter::MessagesDelivered, sent);
         if cut > 0 {
             self.counters.add(Counter::SubscribersSlow, cut);
-            tracing::warn!(subscribers = cut, "subscribers cut off: they take too little of what is published");
+            tracing::warn!(subscribers = cut, "slow subscribers disconnected: message queue limit exceeded");
         }
         sent
     }
 
-    /// Members whose clients want to hear a message. Of those that have not said, nobody knows that they do not.
+    /// Returns the reachable peers whose subscriptions match or are unknown.
     fn interested(&self, kind: Kind, channel: &[u8]) -> Vec<PeerIx> {
         let wants = |peer: &PeerIx, incarnation| match self.interests.get(peer) {
             Some((life, interest)) if *life == incarnation => interest.wants(kind, channel),
@@ -127,7 +125,7 @@ impl Hub {
         reachable.filter(|(peer, life, _)| wants(peer, *life)).map(|(peer, ..)| peer).collect()
     }
 
-    /// Posts a message to a member, or counts it as lost.
+    /// Queues a message for a peer, or counts it as lost if the queue is full.
     fn post(&mut self, peer: PeerIx, parcel: Parcel, ctx: &mut Context<Self>) {
         match self.bags.entry(peer).or_default().post(parcel, PUBLISH_BYTES_MAX) {
             Ok(()) => self.send(peer, ctx),
@@ -135,7 +133,7 @@ impl Hub {
         }
     }
 
-    /// Messages that did not arrive, or of which nobody knows.
+    /// Counts messages with failed or unknown delivery as lost.
     fn lose(&mut self, tickets: Vec<Option<u64>>) {
         self.counters.add(Counter::MessagesLost, tickets.len() as u64);
         tickets.into_iter().flatten().for_each(|ticket| self.settle(ticket, 0));
@@ -143,12 +141,12 @@ impl Hub {
 
     fn settle(&mut self, ticket: u64, count: u64) {
         if let Some((sum, to)) = self.publications.settle(ticket, count) {
-            // The publisher may have gone.
+            // The publisher may have disconnected.
             let _ = to.send(sum);
         }
     }
 
-    /// What comes of names that came or went: members are told. The version that all have to know.
+    /// Advertises added or removed names to peers. Returns the version that they must acknowledge.
     fn changed(&mut self, names: &[Name], ctx: &mut Context<Self>) -> u64 {
         let version = self.ledger.changed(names, &self.roster, self.classes);
         self.attend(ctx);
@@ -158,7 +156,8 @@ impl Hub {
         version
     }
 
-    /// Asks the stores for the events of keys that anybody wants to hear of, here or elsewhere. What is written from now on finds them asked.
+    /// Enables the event classes that any local or remote subscriber needs. The stores apply this before any later
+    /// write.
     fn attend(&mut self, ctx: &mut Context<Self>) {
         let reachable = peers::members(&self.view).filter(|(.., alive)| *alive);
         let theirs = reachable.filter_map(|(peer, life, _)| self.interests.get(&peer).filter(|(of, _)| *of == life));
@@ -171,11 +170,11 @@ impl Hub {
         }
     }
 
-    /// Resolves once all members that can be reached know a version, or after a while.
+    /// Resolves once all reachable peers have acknowledged `version`, or after `CONFIRM_MAX`.
     fn confirmed(&mut self, version: u64, ctx: &mut Context<Self>) -> oneshot::Receiver<()> {
         let (to, confirmed) = oneshot::channel();
         if self.ledger.known() >= version {
-            // The other end is in this very function.
+            // This cannot fail: the receiver is still in scope.
             let _ = to.send(());
         } else {
             self.confirmations.push(Confirmation { version, by: self.clock.monotonic() + CONFIRM_MAX, to });
@@ -184,7 +183,7 @@ impl Hub {
         confirmed
     }
 
-    /// Confirms what can be, and what waits for too long.
+    /// Completes the confirmations that are acknowledged or have timed out.
     fn confirm(&mut self) {
         let (known, now) = (self.ledger.known(), self.clock.monotonic());
         for done in self.confirmations.extract_if(.., |waits| waits.version <= known || waits.by <= now) {
@@ -221,11 +220,11 @@ impl Handler<Subscribe> for Hub {
                 news.push((asked.kind, name));
             }
         }
-        // Without news it waits all the same: whoever subscribed first may still do so.
+        // Wait even if no name is new: an earlier subscription to it may still be unconfirmed.
         let version = self.changed(&news, ctx);
         let confirmed = self.confirmed(version, ctx);
         Box::pin(async move {
-            // A hub that stops confirms nothing, and ends the node.
+            // This fails only if the node is shutting down.
             let _ = confirmed.await;
             Ok(())
         })
@@ -264,7 +263,7 @@ impl Handler<Publish> for Hub {
 
     fn handle(&mut self, Publish { kind, channel, payload }: Publish, ctx: &mut Self::Context) -> Self::Result {
         self.counters.inc(Counter::MessagesPublished);
-        // Copies: a message must not keep the buffer it was read into for as long as a subscriber is slow.
+        // Copy small values, so that a slow subscriber does not keep the whole read buffer in memory.
         let own = |bytes: Bytes| if bytes.len() < LARGE_VALUE_BYTES { Bytes::copy_from_slice(&bytes) } else { bytes };
         let (channel, payload) = (own(channel), own(payload));
         let here = self.deliver(kind, &channel, &payload);
@@ -280,7 +279,7 @@ impl Handler<Publish> for Hub {
         Box::pin(async move {
             match tokio::time::timeout(REQUEST_TIMEOUT, counted).await {
                 Ok(Ok(count)) => count,
-                // What others do with it will not be known in time.
+                // The peers did not report in time, so return the local count.
                 Ok(Err(_)) | Err(_) => here,
             }
         })

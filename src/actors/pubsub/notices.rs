@@ -1,5 +1,5 @@
-//! Events of keys as messages: on the channel of the key and on that of the event, to those who asked for its class. Each subscriber's own node
-//! says which classes it hears of.
+//! Publishes keyspace notifications on the keyspace and keyevent channels. The configuration of a subscriber's own node
+//! determines which event classes it receives.
 
 use std::sync::atomic::Ordering;
 
@@ -29,7 +29,7 @@ impl Handler<Noticed> for Hub {
 }
 
 impl Hub {
-    /// Publishes an event to those who hear of all of these classes. Of members that have not said, nobody knows that they do.
+    /// Publishes an event to nodes that have enabled all of `classes`. Skips peers whose subscriptions are unknown.
     fn tell_of(&mut self, classes: Classes, channel: Bytes, payload: Bytes, ctx: &mut Context<Self>) {
         let kind = Kind::Channel;
         if self.classes.has(classes) {

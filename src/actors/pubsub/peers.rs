@@ -1,5 +1,5 @@
-//! The hub's talk with other members: what this node's clients want to hear, messages on their way, and what comes back. One change and one
-//! batch at a time are under way to each.
+//! Exchanges subscription updates and published messages with peers. At most one update and one batch are in flight to
+//! each peer.
 
 use std::time::Duration;
 
@@ -17,10 +17,10 @@ use crate::protocol::native::{Answer, Ask, Key, Message as Native, Published, Wa
 use super::{Heed, Hub};
 use crate::actors::replication::{CallPeer, LinkError};
 
-/// A member that did not take what it was told is told again after this time.
+/// Delay before retrying a failed subscription update.
 const TELL_AGAIN_AFTER: Duration = Duration::from_millis(100);
 
-/// Whether a life of a member has taken what it was told.
+/// Reports whether an incarnation of a peer accepted a subscription update.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct Told {
@@ -29,19 +29,19 @@ struct Told {
     taken: bool,
 }
 
-/// How many subscribers of a member have been sent each message of the batch under way; `None` if nobody knows.
+/// A peer's recipient count for each message of the batch in flight, or `None` if delivery is unknown.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct Delivered(PeerIx, Option<Vec<u64>>);
 
-/// Every other member: which life, and whether it may be reached. One under suspicion may.
+/// Returns each peer, its incarnation and whether it may be reachable. Suspected peers count as reachable.
 pub(super) fn members(view: &View) -> impl Iterator<Item = (PeerIx, u64, bool)> {
     view.others().map(|(ix, peer)| (ix, peer.member.incarnation, peer.liveness != Liveness::Down))
 }
 
 impl Hub {
-    /// Takes the members over that the view shows. What is known of other lives of them is forgotten, and what is on its way to those that are
-    /// down is lost.
+    /// Applies the current view: drops subscriptions of previous incarnations and messages queued for peers that are
+    /// down.
     pub(super) fn follow_members(&mut self) {
         let view = self.view.clone();
         self.ledger.follow(members(&view));
@@ -53,7 +53,7 @@ impl Hub {
         self.lose(lost);
     }
 
-    /// Tells a member what has changed, unless it is being told something.
+    /// Sends a peer the next subscription update, unless one is in flight.
     pub(super) fn tell(&mut self, peer: PeerIx, ctx: &mut Context<Self>) {
         let Some((incarnation, change)) = self.ledger.next(peer, &self.roster) else { return };
         let ask = Ask::Interest(Wanted {
@@ -73,7 +73,7 @@ impl Hub {
         });
     }
 
-    /// Sends a member the next batch, unless one is under way.
+    /// Sends a peer the next message batch, unless one is in flight.
     pub(super) fn send(&mut self, peer: PeerIx, ctx: &mut Context<Self>) {
         let Some(batch) = self.bags.get_mut(&peer).and_then(|bag| bag.next(FRAME_BYTES_TARGET)) else { return };
         self.counters.add(Counter::MessagesForwarded, batch.len() as u64);
@@ -94,7 +94,7 @@ impl Hub {
     }
 }
 
-/// What a peer's answer says, if it came and says it.
+/// Decodes a peer's response with `read`. Returns `None` if the call failed or the response is unexpected.
 pub(super) fn answered<T>(
     answer: Result<Result<Bytes, LinkError>, MailboxError>,
     read: impl FnOnce(Answer<'_>) -> Option<T>,
@@ -143,7 +143,7 @@ impl Handler<Heed> for Hub {
     type Result = bool;
 
     fn handle(&mut self, Heed { node, incarnation, change }: Heed, ctx: &mut Self::Context) -> bool {
-        // Who is not in the view yet will be, and tells again.
+        // A peer that is not in the view yet will retry.
         let known = self.view.find(&node).filter(|(_, peer)| peer.member.incarnation == incarnation);
         // Nothing is published to a member that looks down, so its subscriptions must not be confirmed yet.
         let Some((peer, _)) = known.filter(|(peer, _)| self.view.may_answer(*peer)) else { return false };
@@ -153,7 +153,7 @@ impl Handler<Heed> for Hub {
         }
         let taken = interest.take(change).is_ok();
         if !taken {
-            // Until all is told anew it is as if nothing had been: it is sent everything.
+            // The peer receives all published messages until it resends its full state.
             self.interests.remove(&peer);
         }
         self.attend(ctx);
@@ -161,7 +161,7 @@ impl Handler<Heed> for Hub {
     }
 }
 
-/// What a member says of its clients' wishes, as the core takes it.
+/// Converts a subscription update from its wire format.
 pub fn change(wanted: &Wanted<'_>) -> Change {
     let own = Bytes::copy_from_slice;
     let names =
