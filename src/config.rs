@@ -1,5 +1,5 @@
-//! The settings of a node, checked. A `Config` cannot be wrong: every value is in its range and fits the others, so the rest of the house
-//! trusts it. Never reads a file, an argument, the environment or the machine (`options` does). Tested in `config/tests.rs`.
+//! Validated node configuration. [`Config::new`] checks ranges and dependencies between settings, so other modules can
+//! rely on them. `options` does all I/O.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
@@ -31,36 +31,36 @@ use address::{advertise, host};
 use quantity::{parse_duration, parse_duration_or_ms, parse_size};
 use secrets::Guarding;
 
-/// The admin port is this far above the main port unless named.
+/// Offset of the default admin port from the main port.
 pub const ADMIN_PORT_OFFSET: u16 = 10_000;
-/// Tokens one member may put on the circle: `vnodes` times `weight`.
+/// Maximum ring tokens per member: `vnodes` times `weight`.
 pub const TOKENS_PER_MEMBER_MAX: u64 = 65_536;
-/// Heartbeat intervals there may be, in milliseconds. Probes any denser are noise.
+/// Valid heartbeat intervals in milliseconds. More frequent probes would only add noise.
 pub const HEARTBEAT_MS: RangeInclusive<u64> = 40..=600_000;
-/// Failure timeouts there may be, in milliseconds: longer than the jitter of a busy machine, shorter than anyone's patience.
+/// Valid failure timeouts in milliseconds. The minimum exceeds the scheduling jitter of a busy machine.
 pub const FAILURE_MS: RangeInclusive<u64> = 200..=3_600_000;
-/// Clients at once unless told otherwise.
+/// Default limit on client connections.
 pub const CONNECTIONS_DEFAULT: usize = 20_000;
-/// Seeds that may be named. One that answers is enough.
+/// Maximum number of seeds. One reachable seed is enough to join.
 pub const SEEDS_MAX: usize = 128;
-/// Least there may be as the longest value. The limit is one on every argument of a command, and keys are that long.
+/// Minimum of `max-value-size`. That limit applies to every command argument, so it must allow the longest key.
 pub const VALUE_BYTES_LEAST: u64 = limits::KEY_BYTES_MAX as u64;
-/// Least memory budget of a thread: below it a few long keys, or the traces of deleted ones, leave no room for anything.
+/// Minimum memory budget per thread. A few long keys or tombstones could fill a smaller one.
 pub const MEMORY_BYTES_PER_THREAD_MIN: u64 = 1024 * 1024;
-/// `sun_path` of Linux without its closing zero.
+/// Size of Linux's `sun_path`, excluding the terminating NUL.
 const UNIX_PATH_BYTES_MAX: usize = 107;
 
 /// How many members hold each key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Replication {
-    /// This many, or every member where there are fewer. Never 0.
+    /// A fixed, nonzero number of replicas, capped by the number of members.
     Copies(u8),
-    /// Every member with weight: clone mode.
+    /// Every member with nonzero weight (clone mode).
     All,
 }
 
 impl Replication {
-    /// Replicas of each key where `members` have weight.
+    /// Returns the replica count in a cluster of `members` nodes with nonzero weight.
     pub fn copies(self, members: usize) -> usize {
         match self {
             Self::Copies(n) => members.min(usize::from(n)),
@@ -72,111 +72,111 @@ impl Replication {
 /// Where the admin endpoint listens, on the node's host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AdminPort {
-    /// Nowhere.
+    /// Disabled.
     Off,
-    /// On any free port; the ready line and the member list say which.
+    /// Any free port, reported in the ready line and the member list.
     Free,
-    /// Here.
+    /// A fixed port.
     At(u16),
 }
 
-/// What other members and cluster-aware clients are told.
+/// The address advertised to members and cluster-aware clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Advertise {
     /// A name or an address; IPv6 without brackets.
     pub host: String,
-    /// `None` is the port that was bound.
+    /// The port, or `None` for the bound port.
     pub port: Option<u16>,
 }
 
-/// How log lines look.
+/// The log output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
-/// Everything a node is told before it starts.
+/// A node's startup configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Bound for clients, peers and gossip. Default: 127.0.0.1, because there is no password unless one is given.
+    /// Bind address. Default: 127.0.0.1, because authentication is off by default.
     pub host: IpAddr,
-    /// Main port (TCP, and UDP for gossip); 0 takes a free one.
+    /// Main port (TCP, and UDP for gossip); 0 picks a free port.
     pub port: u16,
-    /// Given whenever `host` is unspecified; else `None` is the bound address.
+    /// Advertised address. Defaults to the bound address; required if `host` is a wildcard.
     pub advertise: Option<Advertise>,
-    /// Default: `port` + 10000; a free one where `port` is 0 or the sum is no port.
+    /// Admin port. Default: `port` + 10000, or a free port if `port` is 0 or the sum is out of range.
     pub admin: AdminPort,
-    /// For memcached clients. Default: none, there is no such listener.
+    /// The memcached listener. Disabled by default.
     pub memcached: Option<Memcached>,
-    /// Nodes of another name are refused. Default: `trellis`.
+    /// Cluster name, which must match on all members. Default: `trellis`.
     pub cluster_name: ClusterName,
-    /// The main port's protocols on a Unix socket as well. At most 107 bytes.
+    /// Path of a Unix socket that serves the main port's protocols. At most 107 bytes.
     pub unix: Option<PathBuf>,
-    /// Default: 3, the least at which a quorum survives one crash. Must be equal on all members.
+    /// Replication factor, equal on all members. Default: 3, the minimum for a quorum to survive one crash.
     pub replication: Replication,
-    /// What a request that names no level gets. Default: one, as people who come from Redis expect.
+    /// Consistency level of requests that specify none. Default: `one`, as Redis users expect.
     pub consistency: Level,
-    /// Byte budget of the store over all threads, in equal parts of at least 1 MiB; `None` is no limit, the default.
+    /// Memory limit of the store, split evenly among threads (at least 1 MiB each). Default: `None`, unlimited.
     pub memory_bytes_max: Option<u64>,
-    /// Default: lru.
+    /// Policy at the memory limit. Default: LRU.
     pub eviction: Eviction,
-    /// Bytes for hints over all threads, in equal parts; 0 is none at all. Default 64 MiB: half a million keys that members missed.
+    /// Memory limit for hints, split evenly among threads; 0 disables them. Default: 64 MiB, about 500,000 keys.
     pub hints_bytes_max: u64,
-    /// Longest value. Default 64 MiB, at least 64 KiB, at most 512 MiB.
+    /// Maximum value size, from 64 KiB to 512 MiB. Default: 64 MiB.
     pub value_bytes_max: usize,
-    /// Client connections at once; more are refused. Default 20,000: about 1 GiB of socket buffers at worst. Peers have their own pool.
+    /// Maximum client connections, excluding peers. Default: 20,000, which needs up to 1 GiB of socket buffers.
     pub connections_max: usize,
-    /// A client that has nothing outstanding and sends nothing for this long is disconnected. Default `None`, never, because connection pools
-    /// keep idle connections and Redis does. A client in the middle of a request or of its replies is under the fixed limits
-    /// `CLIENT_REQUEST_TIMEOUT` and `CLIENT_STALL_TIMEOUT` whatever is set here.
+    /// Idle timeout for clients. Default: `None`, as in Redis, because pools keep idle connections.
+    /// `CLIENT_REQUEST_TIMEOUT` and `CLIENT_STALL_TIMEOUT` always apply to partial requests and unread replies.
     pub client_timeout: Option<Duration>,
-    /// Classes of events of keys that subscribers at this node are told of. Default: none, as in Redis, because they cost each write.
+    /// Keyspace events sent to this node's subscribers. Default: none, as in Redis, because they slow down writes.
     pub notify: Classes,
-    /// Data arbiters, each with its router and its store shard. Default: the cores of the machine.
+    /// Data threads, each with a router and a store shard. Default: the number of cores.
     pub threads: usize,
-    /// Virtual nodes per unit of weight. Default 128: more spread shares more evenly and make the ring dearer to build.
+    /// Virtual nodes per unit of weight. Default: 128. More improve balance but make the ring slower to build.
     pub vnodes: u16,
     /// Share of the ring. Default 1; 0 is a gateway that holds nothing.
     pub weight: u16,
-    /// Replicas go to different zones first.
+    /// Failure domain. Replicas are spread across zones.
     pub zone: Option<Zone>,
-    /// Gossip probe period. Default 1 s. Shorter sees a crash sooner and costs packets.
+    /// Gossip probe period. Default: 1 s. A shorter period detects crashes sooner but sends more packets.
     pub heartbeat_interval: Duration,
-    /// A member silent for this long is down, at the latest. Default 5 s, always above `heartbeat_interval`.
+    /// Maximum time before an unresponsive member is marked down. Default: 5 s. Must exceed `heartbeat_interval`.
     pub failure_timeout: Duration,
-    /// A member down for this long loses its place in the ring; `None` never. Default 10 min, always above `failure_timeout`.
+    /// Time before a down member is removed from the ring, or `None` for never. Default: 10 min. Must exceed
+    /// `failure_timeout`.
     pub forget_after: Option<Duration>,
-    /// Where data and identity are kept. Default `None`: in memory only.
+    /// Directory for data and node identity. Default: `None`, in memory only.
     pub data_dir: Option<PathBuf>,
-    /// Default: everysec. Says nothing without `data_dir`.
+    /// Sync policy. Default: `everysec`. Has no effect without `data_dir`.
     pub fsync: Fsync,
-    /// `None` draws a random one, or takes that of `data_dir`.
+    /// Node ID. `None` uses the ID in `data_dir`, or a random one.
     pub node_id: Option<NodeId>,
-    /// Default: text.
+    /// Log format. Default: text.
     pub log_format: LogFormat,
-    /// Who is let in. Default: everybody.
+    /// Authentication and TLS settings. Both are off by default.
     pub guard: Guarding,
-    /// Members to join through, `host:port`. The node's own address among them does no harm.
+    /// Members to join through, as `host:port`. May include the node's own address.
     pub seeds: Vec<String>,
 }
 
-/// Why settings were refused. Every text is one line and names the option.
+/// An invalid configuration. Each message is one line and names the option.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum ConfigError {
-    /// There is no default for the port.
+    /// The required port is missing.
     #[error("a port is needed: trellis <port> [seed ...]")]
     NoPort,
-    /// The text is not a value of its option.
+    /// A value cannot be parsed.
     #[error("{name}: `{value}` is not {expected}")]
     BadValue {
         /// The option.
         name: &'static str,
-        /// What was given, shortened and without control characters.
+        /// The given value, truncated and without control characters.
         value: String,
-        /// What would do.
+        /// A description of valid values.
         expected: &'static str,
     },
     /// The number is out of range.
@@ -184,66 +184,66 @@ pub enum ConfigError {
     OutOfRange {
         /// The option.
         name: &'static str,
-        /// What was given.
+        /// The given value.
         value: u64,
-        /// Least.
+        /// The inclusive minimum.
         min: u64,
-        /// Most.
+        /// The inclusive maximum.
         max: u64,
     },
-    /// A certificate is of no use without its key, nor the other way round.
+    /// The TLS certificate or its key is missing.
     #[error("{name} is needed as well: tls-cert and tls-key belong together, and tls-ca goes with them")]
     TlsIncomplete {
         /// The option.
         name: &'static str,
     },
-    /// Nobody can connect to an unspecified address.
-    #[error("host {host} needs advertise: others must be told an address they can reach")]
+    /// A wildcard bind address requires `advertise`.
+    #[error("host {host} needs advertise: set an address that members and clients can reach")]
     AdvertiseNeeded {
         /// The address to bind.
         host: IpAddr,
     },
-    /// What goes beyond this machine could be read on the way.
-    #[error("others than this machine reach {host}: it needs tls-cert and tls-key, or `insecure` for plain text")]
+    /// A non-loopback address requires TLS or `insecure`.
+    #[error("{host} is not a loopback address: it needs tls-cert and tls-key, or `insecure` for plain text")]
     PlainText {
         /// The address to bind.
         host: IpAddr,
     },
     /// Two listeners on one port.
-    #[error("{name} {port} is another listener's: give it another")]
+    #[error("{name} {port} is already used by another listener")]
     SamePort {
         /// The option.
         name: &'static str,
         /// The port.
         port: u16,
     },
-    /// A live member would be called down between two probes.
+    /// A live member would be marked down between two probes.
     #[error("heartbeat-interval ({heartbeat:?}) must be below failure-timeout ({failure:?})")]
     HeartbeatTooLong {
         /// The probe period.
         heartbeat: Duration,
-        /// The time a silent member has.
+        /// The failure timeout.
         failure: Duration,
     },
-    /// A member would be forgotten before it is called down.
+    /// A member would be forgotten before it is marked down.
     #[error("forget-after ({forget:?}) must be above failure-timeout ({failure:?}), or 0 for never")]
     ForgetTooSoon {
-        /// The time a member that is down has.
+        /// The value of `forget-after`.
         forget: Duration,
-        /// The time a silent member has.
+        /// The failure timeout.
         failure: Duration,
     },
-    /// Values have nowhere to go.
+    /// Eviction to disk requires a data directory.
     #[error("--eviction disk needs a --data-dir")]
     NoDisk,
-    /// Hardly anything could be stored.
+    /// The memory budget per thread is below the minimum.
     #[error(
-        "max-memory ({memory_bytes} bytes) is less than 1mb for each of the threads ({threads}): give more, fewer threads, or 0 for no limit"
+        "max-memory ({memory_bytes} bytes) is less than 1mb for each of the threads ({threads}): raise it, use fewer threads, or set 0 for no limit"
     )]
     MemoryTooSmall {
         /// The budget.
         memory_bytes: u64,
-        /// Those who share it.
+        /// The number of threads.
         threads: usize,
     },
     /// The ring would be too large.
@@ -257,10 +257,10 @@ pub enum ConfigError {
 }
 
 impl Config {
-    /// Checks `settings` and fills in the defaults. `cores` is what the machine has, for `threads`.
+    /// Validates `settings` and applies defaults. `cores` is the default for `threads`.
     ///
     /// # Errors
-    /// The first thing that is wrong, in one line.
+    /// Returns the first invalid setting.
     pub fn new(settings: &Settings, cores: usize) -> Result<Self, ConfigError> {
         let s = settings;
         let port = number("port", s.port.as_deref().ok_or(ConfigError::NoPort)?, 0..=u16::MAX)?;
@@ -311,23 +311,23 @@ impl Config {
         config.relations().map(|()| config)
     }
 
-    /// Every setting at its default, with one thread: where a test or a simulation starts from.
+    /// Returns the default configuration with one thread, for tests and simulations.
     pub fn on_port(port: u16) -> Self {
         let settings = Settings { port: Some(port.to_string()), ..Settings::default() };
         Self::new(&settings, 1).expect("every default is within its range")
     }
 
-    /// Whether anyone but this machine can reach the node, which takes TLS or the word that plain text will do.
+    /// Returns true if the node binds a non-loopback address, which requires TLS or `insecure`.
     pub fn is_exposed(&self) -> bool {
         !self.host.is_loopback()
     }
 
-    /// Whether a value that `value_bytes_max` allows never fits the part of `memory_bytes_max` that one thread has.
+    /// Returns true if `value_bytes_max` exceeds one thread's share of `memory_bytes_max`.
     pub fn refuses_large_values(&self) -> bool {
         self.memory_bytes_max.is_some_and(|bytes| bytes / (self.threads as u64) < self.value_bytes_max as u64)
     }
 
-    /// What must hold between settings.
+    /// Checks constraints between settings.
     fn relations(&self) -> Result<(), ConfigError> {
         let (heartbeat, failure) = (self.heartbeat_interval, self.failure_timeout);
         if self.host.is_unspecified() && self.advertise.is_none() {
@@ -376,7 +376,7 @@ fn bad(name: &'static str, value: &str, expected: &'static str) -> ConfigError {
     ConfigError::BadValue { name, value, expected }
 }
 
-/// A setting without a default.
+/// Parses a setting that has no default.
 fn option<T>(
     name: &'static str,
     text: &Option<String>,
@@ -386,7 +386,7 @@ fn option<T>(
     text.as_deref().map(|text| parse(text).ok_or_else(|| bad(name, text, expected))).transpose()
 }
 
-/// A setting with one.
+/// Parses a setting that has a default.
 fn or<T>(
     name: &'static str,
     text: &Option<String>,

@@ -1,8 +1,7 @@
-//! Sets up logging: lines for people or JSON objects, on standard error, at the levels `RUST_LOG` asks for. Whoever logs never waits for
-//! whoever reads: a thread of its own writes, and what does not fit is dropped and counted. Never writes to standard output, which belongs to
-//! the ready line. Tested below, in `tests/options.rs` and in `tests/process.rs`.
+//! Non-blocking logging to standard error, as text or JSON, filtered by `RUST_LOG`. A dedicated thread writes the log.
+//! Lines that overflow its buffer are dropped and counted. Standard output is reserved for the ready line.
 //!
-//! `tracing-appender` has such a writer, but its guard reports on the same standard error, and so waits for ever when that is what hangs.
+//! `tracing-appender` is not used because its guard reports to standard error and hangs if that is blocked.
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
@@ -17,33 +16,33 @@ use tracing_subscriber::filter::LevelFilter;
 use crate::actors::process::LOG_LINES_DROPPED;
 use crate::config::LogFormat;
 
-/// Text that may wait for the log's reader. As much again may be on its way.
+/// Maximum buffered log text. The writer thread can hold the same amount again.
 const PENDING_BYTES_MAX: usize = 1024 * 1024;
 
-/// A `RUST_LOG` that cannot be read, a second set-up in one process, or no thread to write. Nothing is logged.
+/// A failure to set up logging.
 #[derive(Debug, thiserror::Error)]
 pub enum TelemetryError {
-    /// Names the directive that is wrong.
+    /// `RUST_LOG` has an invalid directive.
     #[error("RUST_LOG: {0}")]
     Filter(#[from] tracing_subscriber::filter::ParseError),
-    /// It is not UTF-8.
+    /// `RUST_LOG` is not UTF-8.
     #[error("RUST_LOG: {0}")]
     NotText(std::env::VarError),
-    /// There is no thread for the log.
-    #[error("no thread for the log: {0}")]
+    /// The writer thread could not be started.
+    #[error("cannot start the log thread: {0}")]
     Thread(io::Error),
-    /// Logging had been set up before.
+    /// Logging is already initialized.
     #[error("logging is set up already")]
     Twice(#[from] Box<dyn std::error::Error + Send + Sync>),
 }
 
-/// Without `RUST_LOG`: what this package says of itself, and of the frameworks what is wrong.
+/// The filter without `RUST_LOG`: `info` for Trellis and `warn` for dependencies.
 const DEFAULT_FILTER: &str = "warn,trellis=info";
 
-/// Turns logging on for the whole process, by `RUST_LOG`; `info` where that is set and says nothing.
+/// Initializes logging for the process from `RUST_LOG`.
 ///
 /// # Errors
-/// [`TelemetryError`]; the process then has no logging and should not go on.
+/// After a [`TelemetryError`], the process has no logging and should exit.
 pub fn init(format: LogFormat) -> Result<(), TelemetryError> {
     // Unset or empty RUST_LOG leaves the default; only a malformed one is an error.
     let filter = match std::env::var(EnvFilter::DEFAULT_ENV) {
@@ -52,10 +51,10 @@ pub fn init(format: LogFormat) -> Result<(), TelemetryError> {
         Err(std::env::VarError::NotPresent) => EnvFilter::new(DEFAULT_FILTER),
         Err(error @ std::env::VarError::NotUnicode(_)) => return Err(TelemetryError::NotText(error)),
     };
-    // What can't be written is not worth a panic, which is what the report of the failure on the same standard error would be.
+    // Reporting a write failure on the same standard error would panic.
     let lines = tracing_subscriber::fmt().log_internal_errors(false);
     let lines = lines.with_env_filter(filter).with_writer(|| Line);
-    // Colours are for people: in a file they are noise.
+    // Use colours only on a terminal.
     let lines = lines.with_ansi(std::io::stderr().is_terminal());
     match format {
         LogFormat::Text => lines.with_target(false).try_init()?,
@@ -70,19 +69,19 @@ fn write_for_ever() {
     }
 }
 
-/// Puts text into the log as it is, for what must be said at whatever level and is no event.
+/// Writes a raw line to the log, bypassing the filter and formatter.
 pub fn say(text: impl Display) {
     LOG.push(format!("{text}\n").as_bytes());
 }
 
-/// Waits until all that was logged before is written, but not longer than `patience`: nobody need read.
+/// Waits at most `patience` for buffered lines to be written. The log's reader may have stalled.
 pub fn flush(patience: Duration) {
     LOG.flush(patience);
 }
 
 static LOG: Log = Log { pending: Mutex::new(Pending { text: Vec::new(), writing: false }), changed: Condvar::new() };
 
-/// Between those who log and the one thread that writes.
+/// The buffer between logging threads and the writer thread.
 struct Log {
     pending: Mutex<Pending>,
     changed: Condvar,
@@ -91,17 +90,17 @@ struct Log {
 struct Pending {
     /// Whole lines.
     text: Vec<u8>,
-    /// Whether text that was here is being written.
+    /// True while the writer thread is writing a batch.
     writing: bool,
 }
 
 impl Log {
     fn lock(&self) -> MutexGuard<'_, Pending> {
-        // No step under the lock leaves it half done.
+        // A panic under the lock cannot leave the state inconsistent.
         self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes lines, or drops them where too many wait.
+    /// Buffers lines, or drops them if the buffer is full.
     fn push(&self, lines: &[u8]) {
         let mut pending = self.lock();
         if pending.text.len() + lines.len() > PENDING_BYTES_MAX {
@@ -135,7 +134,7 @@ fn count(lines: &[u8]) -> u64 {
     memchr::memchr_iter(b'\n', lines).count() as u64
 }
 
-/// Writes what can be written and returns the rest.
+/// Writes as much as possible and returns the rest.
 fn write<'a>(to: &mut impl Write, mut text: &'a [u8]) -> &'a [u8] {
     while !text.is_empty() {
         match to.write(text) {
@@ -148,7 +147,7 @@ fn write<'a>(to: &mut impl Write, mut text: &'a [u8]) -> &'a [u8] {
     text
 }
 
-/// Where one event's line goes.
+/// A writer that appends to the log buffer.
 struct Line;
 
 impl Write for Line {
@@ -186,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_reads_is_bounded_and_nobody_waits_for_it() {
+    fn full_buffer_drops_lines_without_blocking() {
         let (log, before) = (log(), LOG_LINES_DROPPED.load(Ordering::Relaxed));
         let line = [[b'x'; 1023].as_slice(), b"\n"].concat();
         for _ in 0..PENDING_BYTES_MAX / line.len() + 3 {

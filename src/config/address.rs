@@ -1,4 +1,4 @@
-//! Hosts and ports as people write them. Resolves nothing. Tested in `config/tests.rs`.
+//! Parses hosts and ports without resolving names.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -22,12 +22,12 @@ pub(super) fn advertise(text: &str) -> Option<Advertise> {
         return Some(Advertise { host, port: None });
     }
     let (host, port) = text.rsplit_once(':')?;
-    // A bare IPv6 address cannot be told from one with a port: brackets are needed there.
+    // An IPv6 address with a port is ambiguous without brackets.
     let host = reachable_host(host).filter(|_| host.starts_with('[') || !host.contains(':'))?;
     Some(Advertise { host, port: Some(parse_port(port)?) })
 }
 
-/// A host someone else can connect to: an address that is not unspecified, or a name as DNS has them.
+/// Parses a DNS name or a non-wildcard IP address.
 fn reachable_host(text: &str) -> Option<String> {
     let bare = unbracketed(text);
     if let Ok(address) = bare.parse::<IpAddr>() {
@@ -40,7 +40,7 @@ fn reachable_host(text: &str) -> Option<String> {
     (text.len() <= 253 && text.trim_end_matches('.').split('.').all(label)).then(|| text.to_owned())
 }
 
-/// A port one can connect to: digits, not 0.
+/// Parses a nonzero decimal port.
 pub(super) fn parse_port(text: &str) -> Option<u16> {
     text.parse().ok().filter(|port| *port != 0 && text.bytes().all(|b| b.is_ascii_digit()))
 }

@@ -1,18 +1,18 @@
-//! When data reaches the disk. Never touches one. Tested in `config/tests.rs`.
+//! The `--fsync` policy.
 
-/// When what is acknowledged is on disk. Whatever it is, it survives the end of the process.
+/// When writes are synced to disk. Acknowledged writes survive a process crash under every policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fsync {
-    /// Before it is acknowledged.
+    /// Before the write is acknowledged.
     Always,
-    /// About a second later.
+    /// About once per second.
     EverySec,
-    /// When the operating system thinks fit: with Linux some 30 s later.
+    /// Left to the operating system; about 30 s on Linux.
     Os,
 }
 
 impl Fsync {
-    /// As it is written.
+    /// Returns the policy's name in the configuration.
     pub fn name(self) -> &'static str {
         match self {
             Self::Always => "always",
@@ -21,16 +21,16 @@ impl Fsync {
         }
     }
 
-    /// When what was written is on disk, as a sentence about it ends.
+    /// Returns a phrase that completes "a write is on disk ...".
     pub fn on_disk(self) -> &'static str {
         match self {
             Self::Always => "before it is acknowledged",
             Self::EverySec => "about a second after it is acknowledged",
-            Self::Os => "when the operating system thinks fit, some 30 s after it is acknowledged",
+            Self::Os => "when the operating system flushes it, about 30 s after it is acknowledged",
         }
     }
 
-    /// The one that is written so.
+    /// Parses a name, ignoring case.
     pub(super) fn parse(text: &str) -> Option<Self> {
         [Self::Always, Self::EverySec, Self::Os].into_iter().find(|fsync| fsync.name().eq_ignore_ascii_case(text))
     }

@@ -1,27 +1,26 @@
-//! The settings of the memcached port, checked. Never reads anything else. Tested in `config/tests.rs`.
+//! Validated settings of the memcached listener.
 
 use super::quantity::parse_size;
 use super::{AdminPort, Config, ConfigError, SIZE, Settings, bad, number};
 
-/// Longest item unless configured, memcached's own.
+/// Default item size limit, as in memcached.
 const ITEM_BYTES_DEFAULT: usize = 1024 * 1024;
-/// Shortest and longest that can be configured, memcached's own.
+/// Valid range of the item size limit, as in memcached.
 const ITEM_BYTES: [u64; 2] = [1024, 1024 * 1024 * 1024];
 const PORT: &str = "memcached-port";
 const ITEM_SIZE: &str = "memcached-max-item-size";
 
-/// What memcached clients are told and allowed.
+/// Configuration of the memcached listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Memcached {
-    /// On the node's host; 0 takes a free one.
+    /// Port on the node's host; 0 picks a free port.
     pub port: u16,
-    /// Longest item as memcached counts it: key, value and its own header together. Default 1 MiB, as there, or `value_bytes_max` where that is
-    /// less.
+    /// Maximum item size, including the key and memcached's header. Default: 1 MiB, capped by `value_bytes_max`.
     pub item_bytes_max: usize,
 }
 
 impl Memcached {
-    /// What `settings` say; `None` where they name no port.
+    /// Parses the settings. Returns `None` if no memcached port is set.
     pub(super) fn new(settings: &Settings) -> Result<Option<Self>, ConfigError> {
         let largest = super::value_bytes_max(settings.max_value_size.as_deref())?;
         let item_bytes_max = match settings.memcached_max_item_size.as_deref() {
@@ -37,7 +36,7 @@ impl Memcached {
         Ok(port.map(|port| Self { port, item_bytes_max }))
     }
 
-    /// What must hold between these and other settings.
+    /// Checks that no other listener uses the port.
     pub(super) fn fits(&self, config: &Config) -> Result<(), ConfigError> {
         let taken = self.port != 0 && (self.port == config.port || config.admin == AdminPort::At(self.port));
         if taken { Err(ConfigError::SamePort { name: PORT, port: self.port }) } else { Ok(()) }

@@ -1,10 +1,10 @@
-//! Durations and sizes as people write them: `500ms`, `60s`, `10m`, `2h`; `512kb`, `64mb`, `1gb`, or plain bytes. Sizes mean what they mean
-//! in a `redis.conf`. Whole numbers only, so that a text has one meaning. Never guesses a unit. Tested below.
+//! Parses durations (`500ms`, `60s`, `10m`, `2h`) and sizes (`512kb`, `64mb`, `1gb` or bytes). Size units match
+//! `redis.conf`. Only whole numbers are accepted, to avoid ambiguity.
 
 use std::time::Duration;
 
 const DURATION_UNITS: [(&str, u64); 4] = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000)];
-/// As Redis has them, `k` a thousand and `kb` 1024; also `tb` and the IEC units.
+/// Redis's units (`k` is 1000, `kb` is 1024), plus `tb` and the IEC units.
 const SIZE_UNITS: [(&str, u64); 13] = [
     ("", 1),
     ("b", 1),
@@ -39,7 +39,7 @@ pub fn parse_size(text: &str) -> Option<u64> {
     scaled(text, &SIZE_UNITS)
 }
 
-/// Digits, then exactly one of `units`; `None` also when the product does not fit.
+/// Parses digits followed by one of `units`. Returns `None` on invalid input or overflow.
 fn scaled(text: &str, units: &[(&str, u64)]) -> Option<u64> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = text.split_at(digits);
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn milliseconds_may_go_without_a_unit_where_the_option_says_so() {
+    fn bare_numbers_can_mean_milliseconds() {
         assert_eq!(parse_duration_or_ms("1000"), Some(Duration::from_secs(1)));
         assert_eq!(parse_duration_or_ms("2s"), Some(Duration::from_secs(2)));
         assert_eq!(parse_duration_or_ms("two"), None);
@@ -116,7 +116,7 @@ mod tests {
         }
 
         #[test]
-        fn what_is_written_is_read(number in 0u64..1 << 20) {
+        fn quantities_round_trip(number in 0u64..1 << 20) {
             prop_assert_eq!(parse_size(&format!("{number}mb")), Some(number << 20));
             prop_assert_eq!(parse_duration(&format!("{number}s")), Some(Duration::from_secs(number)));
         }

@@ -1,5 +1,4 @@
-//! What a node is told by files that others must not read: the password, users, keys of the cluster. Texts as they were written; `access` finds
-//! out what they are worth. Never shows one. Tested in `options/secrets.rs`.
+//! Security settings and the raw contents of secret files. `access` validates and interprets the secrets.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,13 +13,13 @@ use super::{ConfigError, Settings, or};
 #[doc(hidden)]
 pub const BOM: &str = "\u{feff}";
 
-/// A text that no log and no error shows.
+/// A string that is redacted in `Debug` output.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(transparent)]
 pub struct Secret(String);
 
 impl Secret {
-    /// The text.
+    /// Returns the unredacted text.
     pub fn reveal(&self) -> &str {
         &self.0
     }
@@ -48,30 +47,30 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// A user as the file has it, under its name.
+/// An entry of the users file.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct UserSettings {
-    /// Hash of its password, or of several while one takes over from another.
+    /// The password hash, or several during a rotation.
     pub password: Passwords,
     /// `read`, `write` or `admin`.
     pub right: String,
-    /// What its keys begin with; without it, all keys.
+    /// Allowed key prefixes. `None` allows all keys.
     pub keys: Option<Vec<String>>,
 }
 
-/// One hash or more.
+/// One or more password hashes.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(untagged)]
 pub enum Passwords {
-    /// One.
+    /// A single hash.
     One(Secret),
-    /// Any of these will do.
+    /// Several hashes, any of which is accepted.
     Any(Vec<Secret>),
 }
 
 impl Passwords {
-    /// All of them.
+    /// Returns all hashes.
     pub fn all(&self) -> &[Secret] {
         match self {
             Self::One(one) => std::slice::from_ref(one),
@@ -80,24 +79,24 @@ impl Passwords {
     }
 }
 
-/// Everything that was read from such files. The default is an open house.
+/// The contents of all secret files. The default disables authentication.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Secrets {
-    /// Password of the default user, who may do everything.
+    /// Password of the default user, which has all permissions.
     pub password: Option<Secret>,
-    /// Users by name; `None` without a file of them.
+    /// Users by name, or `None` without a users file.
     pub users: Option<BTreeMap<String, UserSettings>>,
-    /// Keys of the cluster: the first is used, any is taken.
+    /// Cluster keys. The first is used for sending and all are accepted.
     pub cluster_keys: Vec<Secret>,
 }
 
 impl Secrets {
-    /// Whether anybody is asked who he is, members or clients.
+    /// Returns true if members or clients must authenticate.
     pub fn are_any(&self) -> bool {
         self.ask_clients() || !self.cluster_keys.is_empty()
     }
 
-    /// Whether clients must say who they are.
+    /// Returns true if clients must authenticate.
     pub fn ask_clients(&self) -> bool {
         self.password.is_some() || self.users.is_some()
     }
@@ -106,32 +105,32 @@ impl Secrets {
 /// Certificates and their key, in PEM.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsTexts {
-    /// What is shown, those that vouch for it behind it.
+    /// The certificate chain, leaf first.
     pub cert: String,
-    /// Its key.
+    /// The private key.
     pub key: Secret,
-    /// Authorities of members and clients.
+    /// CA certificates for verifying members and clients.
     pub ca: Option<String>,
 }
 
-/// Who is let in: files with what nobody else may read, and what is in them.
+/// Authentication and TLS settings: file paths and their contents.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Guarding {
-    /// The password of the default user, alone.
+    /// File with the default user's password.
     pub password_file: Option<PathBuf>,
-    /// Users, in TOML.
+    /// The users file, in TOML.
     pub users_file: Option<PathBuf>,
-    /// Keys of the cluster, one a line.
+    /// File with one cluster key per line.
     pub cluster_key_file: Option<PathBuf>,
-    /// What is in them, which `options` reads.
+    /// The contents of those three files, loaded by `options`.
     pub secrets: Secrets,
-    /// A certificate and its key.
+    /// Paths of the certificate and its private key.
     pub tls_files: Option<[PathBuf; 2]>,
-    /// Authorities that vouch for members and clients.
+    /// Path of the CA certificates for verifying members and clients.
     pub tls_ca: Option<PathBuf>,
-    /// What is in these, read by `options` too.
+    /// The contents of the TLS files, loaded by `options`.
     pub tls: Option<TlsTexts>,
-    /// Take plain text from others than this machine, and where there is TLS as well.
+    /// Accept unencrypted connections from other machines, even if TLS is configured.
     pub insecure: bool,
 }
 

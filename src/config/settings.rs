@@ -1,6 +1,5 @@
-//! The settings as they were written, text for text, before anyone looked at their meaning. One field per option, under the option's name, so
-//! that command line, environment and file meet in one type. Never validates: [`Config::new`](super::Config::new) does. Tested in
-//! `config/tests.rs`.
+//! Unparsed settings, with one field per option. The command line, environment and file are merged in this form, then
+//! validated by [`Config::new`](super::Config::new).
 
 use std::fmt;
 
@@ -9,7 +8,7 @@ use serde::de::{Deserializer, Error, Visitor};
 
 macro_rules! settings {
     ($($(#[$doc:meta])* $field:ident => $name:literal,)*) => {
-        /// What was asked for. A field that is `None` takes its default.
+        /// Unparsed settings. A field that is `None` takes its default.
         #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
         #[serde(deny_unknown_fields, rename_all = "kebab-case")]
         pub struct Settings {
@@ -24,15 +23,15 @@ macro_rules! settings {
         }
 
         impl Settings {
-            /// Every setting by its name, in the order of declaration.
+            /// The names of all settings, in declaration order.
             pub const NAMES: &[&str] = &[$($name,)* "seeds"];
 
-            /// These, and `lower`'s where these say nothing.
+            /// Fills unset fields from `lower`.
             pub fn over(self, lower: Self) -> Self {
                 Self { $($field: self.$field.or(lower.$field),)* seeds: self.seeds.or(lower.seeds) }
             }
 
-            /// Name and text of everything that was asked for, in the order of declaration.
+            /// Returns the name and value of each field that is set, except `seeds`, in declaration order.
             pub fn given(&self) -> impl Iterator<Item = (&'static str, &str)> {
                 [$(($name, self.$field.as_deref()),)*].into_iter().filter_map(|(name, text)| Some((name, text?)))
             }
@@ -45,13 +44,13 @@ settings! {
     port => "port",
     /// Address to bind.
     host => "host",
-    /// What others are told, `host[:port]`.
+    /// Advertised address, `host[:port]`.
     advertise => "advertise",
     /// Admin port; 0 is off.
     admin_port => "admin-port",
     /// Memcached port.
     memcached_port => "memcached-port",
-    /// Longest item of memcached clients.
+    /// Maximum memcached item size.
     memcached_max_item_size => "memcached-max-item-size",
     /// Cluster name.
     cluster_name => "cluster-name",
@@ -59,27 +58,27 @@ settings! {
     unix => "unix",
     /// Copies, or `all`.
     replication_factor => "replication-factor",
-    /// Default level.
+    /// Default consistency level.
     consistency => "consistency",
-    /// Budget of the store.
+    /// Memory limit of the store.
     max_memory => "max-memory",
     /// `lru`, `lfu`, `none` or `disk`.
     eviction => "eviction",
-    /// Room for hints.
+    /// Memory limit for hints.
     max_hints => "max-hints",
-    /// Longest value.
+    /// Maximum value size.
     max_value_size => "max-value-size",
-    /// Client connections.
+    /// Maximum client connections.
     max_connections => "max-connections",
-    /// Idle time of clients.
+    /// Client idle timeout.
     client_timeout => "client-timeout",
-    /// Events of keys that subscribers are told of.
+    /// Enabled keyspace event classes.
     notify_keyspace_events => "notify-keyspace-events",
     /// Data directory.
     data_dir => "data-dir",
     /// When data reaches the disk.
     fsync => "fsync",
-    /// Data arbiters.
+    /// Data threads.
     threads => "threads",
     /// Virtual nodes per unit of weight.
     vnodes => "vnodes",
@@ -89,31 +88,31 @@ settings! {
     zone => "zone",
     /// Gossip probe period.
     heartbeat_interval => "heartbeat-interval",
-    /// Longest silence of a live member.
+    /// Time before an unresponsive member is marked down.
     failure_timeout => "failure-timeout",
-    /// Longest absence of a member that keeps its place.
+    /// Time before a down member is removed from the ring.
     forget_after => "forget-after",
     /// Identity.
     node_id => "node-id",
     /// `text` or `json`.
     log_format => "log-format",
-    /// Password of the default user.
+    /// Path of the default user's password file.
     password_file => "password-file",
-    /// Users and their rights.
+    /// Path of the users file.
     users_file => "users-file",
-    /// Certificate.
+    /// Path of the certificate.
     tls_cert => "tls-cert",
-    /// Its key.
+    /// Path of the private key.
     tls_key => "tls-key",
-    /// Authority that signs the others'.
+    /// Path of the CA certificates.
     tls_ca => "tls-ca",
-    /// Key of the gossip envelope.
+    /// Path of the cluster key file.
     cluster_key_file => "cluster-key-file",
-    /// Plain text on the open network.
+    /// Accept unencrypted connections from other machines.
     insecure => "insecure",
 }
 
-/// Takes `5000`, `"5000"` and `true` alike, so that a file may write numbers as numbers.
+/// Deserializes a string, integer or boolean as text, so that TOML values need no quotes.
 fn scalar<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
     struct Scalar;
     impl Visitor<'_> for Scalar {

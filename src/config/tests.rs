@@ -1,10 +1,10 @@
-//! Tests of `config`: every option's default, range and text, and what must hold between them.
+//! Tests of defaults, ranges, syntax and constraints between settings.
 
 use proptest::prelude::*;
 
 use super::*;
 
-/// Settings for port 5000 with one more of them.
+/// Builds a configuration for port 5000 with `change` applied.
 fn with(change: impl FnOnce(&mut Settings)) -> Result<Config, ConfigError> {
     let mut settings = Settings { port: Some("5000".into()), ..Settings::default() };
     change(&mut settings);
@@ -16,7 +16,7 @@ fn text(text: &str) -> Option<String> {
 }
 
 #[test]
-fn the_defaults_are_those_of_the_interface() {
+fn defaults_match_the_documentation() {
     let config = with(|_| ()).unwrap();
     assert_eq!(config.host.to_string(), "127.0.0.1");
     assert_eq!((config.port, config.admin), (5000, AdminPort::At(15_000)));
@@ -59,21 +59,21 @@ fn the_admin_port_follows_the_main_port_unless_named() {
         assert_eq!(config.admin, expected, "{port} {admin:?}");
     }
     let error = with(|s| s.admin_port = text("5000")).unwrap_err();
-    assert_eq!(error.to_string(), "admin-port 5000 is another listener's: give it another");
+    assert_eq!(error.to_string(), "admin-port 5000 is already used by another listener");
 }
 
 #[test]
-fn an_unspecified_host_needs_an_address_to_tell_others() {
+fn wildcard_host_requires_advertise() {
     for host in ["0.0.0.0", "::", "[::]"] {
         let error = with(|s| s.host = text(host)).unwrap_err();
         assert!(matches!(error, ConfigError::AdvertiseNeeded { .. }), "{error}");
         assert!(with(|s| (s.host, s.advertise, s.insecure) = (text(host), text("10.0.0.1"), text("true"))).is_ok());
-        assert!(with(|s| (s.host, s.advertise) = (text(host), text(host))).is_err(), "nobody can connect to {host}");
+        assert!(with(|s| (s.host, s.advertise) = (text(host), text(host))).is_err(), "{host} is a wildcard");
     }
 }
 
 #[test]
-fn who_is_reached_from_elsewhere_has_tls_or_is_told_that_plain_text_will_do() {
+fn non_loopback_host_requires_tls_or_insecure() {
     for (host, exposed) in
         [("127.0.0.1", false), ("localhost", false), ("::1", false), ("127.9.9.9", false), ("10.0.0.1", true)]
     {
@@ -167,7 +167,7 @@ fn memory_and_values_are_sizes() {
 }
 
 #[test]
-fn words_are_exact() {
+fn parses_enumerated_values() {
     assert_eq!(with(|s| s.eviction = text("none")).unwrap().eviction, Eviction::Refuse);
     assert_eq!(with(|s| s.log_format = text("json")).unwrap().log_format, LogFormat::Json);
     assert_eq!(with(|s| s.consistency = text("quorum")).unwrap().consistency, Level::Quorum);
@@ -204,7 +204,7 @@ fn failure_detection_times_fit_each_other() {
         assert!(with(|s| s.heartbeat_interval = text(bad)).is_err(), "{bad}");
     }
     assert!(with(|s| (s.heartbeat_interval, s.failure_timeout) = (text("40"), text("199"))).is_err());
-    // What is accepted here is accepted by the failure detector.
+    // These bounds match those of the failure detector.
     assert!(with(|s| (s.heartbeat_interval, s.failure_timeout) = (text("40"), text("200"))).is_ok());
     let longest = |s: &mut Settings| (s.heartbeat_interval, s.failure_timeout) = (text("10m"), text("1h"));
     assert!(with(|s| (longest(s), s.forget_after = text("0")).1).is_ok());
@@ -230,7 +230,7 @@ fn names_are_plain() {
 }
 
 #[test]
-fn data_reaches_the_disk_within_a_second_unless_told_otherwise() {
+fn fsync_defaults_to_everysec() {
     let config = with(|s| s.data_dir = text("/var/lib/trellis")).unwrap();
     assert_eq!((config.data_dir, config.fsync), (Some("/var/lib/trellis".into()), Fsync::EverySec));
     for fsync in [Fsync::Always, Fsync::EverySec, Fsync::Os] {
@@ -240,7 +240,7 @@ fn data_reaches_the_disk_within_a_second_unless_told_otherwise() {
 }
 
 #[test]
-fn a_certificate_needs_its_key_and_an_authority_both() {
+fn tls_requires_certificate_and_key() {
     let tls = |cert: bool, key: bool, ca: bool| {
         let text = |is_given: bool| is_given.then(|| "x".to_owned());
         with(move |s| (s.tls_cert, s.tls_key, s.tls_ca) = (text(cert), text(key), text(ca))).is_ok()
@@ -251,7 +251,7 @@ fn a_certificate_needs_its_key_and_an_authority_both() {
 }
 
 #[test]
-fn the_memcached_port_is_its_own_and_its_items_are_values() {
+fn validates_memcached_port_and_item_size() {
     let port = |port: &'static str| with(move |s| s.memcached_port = text(port)).map(|config| config.memcached);
     assert_eq!(with(|_| {}).unwrap().memcached, None);
     assert_eq!(port("11211"), Ok(Some(Memcached { port: 11_211, item_bytes_max: 1 << 20 })));
@@ -275,7 +275,7 @@ fn the_memcached_port_is_its_own_and_its_items_are_values() {
 }
 
 #[test]
-fn settings_above_hide_those_below() {
+fn higher_precedence_settings_win() {
     let above = Settings { port: text("1"), seeds: Some(vec!["a:1".into()]), ..Settings::default() };
     let below = Settings { port: text("2"), zone: text("z"), seeds: Some(vec!["b:1".into()]), ..Settings::default() };
     let both = above.over(below);

@@ -91,7 +91,7 @@ fn it_logs_in_where_that_is_asked_for() {
         assert_eq!(counts(&told(&format!("{line} {right}"), 0)), (300, 0, 0), "{line}");
         let refused = bench(&format!("{line} {wrong}"));
         let why = String::from_utf8_lossy(&refused.stderr).into_owned();
-        assert!(refused.status.code() == Some(3) && why.contains("does not let us in"), "{line}: {why}");
+        assert!(refused.status.code() == Some(3) && why.contains("rejected the login"), "{line}: {why}");
     }
 }
 

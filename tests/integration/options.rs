@@ -43,7 +43,8 @@ fn a_bad_value_is_named_in_one_line() {
     );
     let message = refusal(&["5000", "--host", "0.0.0.0"], &[]);
     assert!(message.contains("needs advertise"), "{message}");
-    let plain = "trellis: others than this machine reach 10.0.0.1: it needs tls-cert and tls-key, or `insecure` for plain text\n";
+    let plain =
+        "trellis: 10.0.0.1 is not a loopback address: it needs tls-cert and tls-key, or `insecure` for plain text\n";
     assert_eq!(refusal(&["5000", "--host", "10.0.0.1"], &[]), plain);
 }
 

@@ -1,5 +1,4 @@
-//! What `trellis-bench` can be told on its command line, and whether it makes sense. Never talks to a server. Tested below and, as a
-//! process, in `tests/bench.rs`.
+//! Command-line arguments of `trellis-bench`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,89 +11,89 @@ use super::command::{MixText, Protocol};
 use super::keys::{Distribution, KEYS_MAX};
 use super::sizes::Sizes;
 
-/// Loads Redis and memcached servers, one or several in turn, and says how they did.
+/// Benchmarks and compares Redis and memcached servers.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "trellis-bench", version, max_term_width = 110, arg_required_else_help = true, after_help = AFTER_HELP)]
 pub(crate) struct Arguments {
-    /// The server; several are nodes of one cluster, any of which is asked for any key
+    /// Server address; several addresses are nodes of one cluster, each of which serves any key
     #[arg(value_name = "HOST:PORT", required_unless_present = "compare")]
     pub(crate) servers: Vec<String>,
-    /// Servers to take turns, `name=host:port[,host:port...]`; the first is what the others are compared with
+    /// Servers to compare, as `name=host:port[,host:port...]`; the first is the baseline
     #[arg(long, value_name = "NAME=ADDRESS", num_args = 2.., value_parser = named, conflicts_with = "servers")]
     pub(crate) compare: Vec<(String, Vec<String>)>,
-    /// Turns of each server that is compared
+    /// Runs per server with --compare
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) rounds: u32,
-    /// What the servers speak
+    /// Wire protocol
     #[arg(long, value_enum, default_value_t = Protocol::Resp)]
     pub(crate) protocol: Protocol,
     /// Commands and weights: `get:90,set:10`
     #[arg(short, long, value_name = "MIX", default_value = "get")]
     pub(crate) mix: MixText,
-    /// Connections, in all
+    /// Total connections
     #[arg(short, long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub(crate) connections: u32,
-    /// Threads of the generator
+    /// Load generator threads
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
     pub(crate) threads: u32,
-    /// Requests outstanding on a connection: sent together, and after the last reply the next
+    /// Pipeline depth: requests per batch on each connection
     #[arg(short = 'P', long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub(crate) pipeline: u32,
-    /// Requests a second, evenly, whether or not replies come (open loop); each is timed from when it was due
+    /// Fixed rate in requests per second (open loop); latency counts from each request's scheduled time
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     pub(crate) rate: Option<u64>,
     /// Sizes of values: `64`, `16-1kb` or `64:90,4kb:10`
     #[arg(short = 'd', long, value_name = "SIZES", default_value = "64")]
     pub(crate) value_size: Sizes,
-    /// How long a value that is stored lives [default: for ever]
+    /// Time to live of stored values [default: no expiry]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) ttl: Option<Duration>,
-    /// Keys there are
+    /// Number of distinct keys
     #[arg(short = 'r', long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..=KEYS_MAX))]
     pub(crate) keys: u64,
-    /// Before the twelve digits of a key
+    /// Key prefix, followed by twelve digits
     #[arg(long, value_name = "TEXT", default_value = "key:", value_parser = prefix)]
     pub(crate) prefix: String,
-    /// How often which key
+    /// Key distribution
     #[arg(long, value_enum, default_value_t = Distribution::Uniform)]
     pub(crate) distribution: Distribution,
-    /// Of the zipfian distribution
+    /// Exponent of the zipfian distribution
     #[arg(long, value_name = "S", default_value_t = 0.99, value_parser = exponent)]
     pub(crate) exponent: f64,
-    /// Requests that count, instead of a duration
+    /// Number of requests to measure, instead of a duration
     #[arg(short = 'n', long, value_name = "N", conflicts_with = "duration", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) requests: Option<u64>,
-    /// How long to count
+    /// Measurement time
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
     pub(crate) duration: Duration,
-    /// Before counting begins
+    /// Warm-up time before measuring
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = duration)]
     pub(crate) warm_up: Duration,
-    /// First store every key once
+    /// Store every key before the run
     #[arg(long)]
     pub(crate) load: bool,
-    /// Do nothing but that
+    /// Store every key and exit
     #[arg(long, conflicts_with = "rate")]
     pub(crate) load_only: bool,
-    /// Compare values that are read with what this program stores; without it only the form of a reply is checked
+    /// Verify the contents of values, not only the reply format
     #[arg(long)]
     pub(crate) verify: bool,
-    /// Ask the owner of a key, as CLUSTER SLOTS names it before the run
+    /// Send each request to the key's owner, using CLUSTER SLOTS from before the run
     #[arg(long)]
     pub(crate) cluster: bool,
-    /// Who logs in, where a server asks for a name [default: its default user]
+    /// User to log in as [default: default]
     #[arg(long, value_name = "NAME", requires = "password_file")]
     pub(crate) user: Option<String>,
     /// File with the password
     #[arg(long, value_name = "FILE")]
     pub(crate) password_file: Option<PathBuf>,
-    /// The server's process, one for each server compared [default: who listens there, on this machine]
+    /// Process ID of each server, for CPU time [default: the local process that listens on its port]
     #[arg(long, value_name = "PID")]
     pub(crate) pid: Vec<u32>,
-    /// Seed of all draws
+    /// Random seed
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub(crate) seed: u64,
-    /// One JSON document instead of a table
+    /// Print JSON instead of a table
     #[arg(long)]
     pub(crate) json: bool,
 }
@@ -104,13 +103,10 @@ Durations: 500ms 60s 10m 2h. Sizes: 64 4kb 1mb.\n\
 Exit codes: 0 done, 1 some requests failed, 2 bad usage, 3 no server reached.";
 
 impl Arguments {
-    /// What no single option can know.
-    ///
-    /// # Errors
-    /// What does not go together, in words for the user.
+    /// Checks constraints that clap does not. The error is a message for the user.
     pub(crate) fn check(&self) -> Result<(), String> {
         if self.cluster && self.protocol != Protocol::Resp {
-            return Err("--cluster is for Redis's protocol".into());
+            return Err("--cluster requires --protocol resp".into());
         }
         if self.duration.is_zero() {
             return Err("--duration 0 measures nothing".into());
@@ -140,7 +136,7 @@ fn named(text: &str) -> Result<(String, Vec<String>), String> {
     }
 }
 
-/// What both protocols take as a key.
+/// Parses a key prefix that is valid in both protocols.
 fn prefix(text: &str) -> Result<String, String> {
     const BYTES_MAX: usize = 200;
     let fits = text.len() <= BYTES_MAX && text.bytes().all(|byte| byte.is_ascii_graphic());
@@ -189,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused() {
+    fn rejects_invalid_arguments() {
         for line in [
             "--rounds 3",
             "h:1 --compare a=h:1 b=h:2",

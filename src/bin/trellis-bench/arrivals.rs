@@ -1,9 +1,9 @@
-//! When requests of an open loop are due: at a fixed rate, whatever becomes of those before. Latencies count from here, so that a server
-//! that stands still is seen to keep everybody waiting (Tene's "coordinated omission"). Tested below.
+//! The fixed-rate schedule of an open loop. Latency counts from the scheduled time, so that a server stall shows in
+//! every delayed request. This avoids Tene's "coordinated omission".
 
 const NANOS: u128 = 1_000_000_000;
 
-/// One thread's share of a fixed rate: each `of`th request, beginning with `n`.
+/// One thread's share of the schedule: every `of`th request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Arrivals {
     rate: u64,
@@ -12,23 +12,23 @@ pub(crate) struct Arrivals {
 }
 
 impl Arrivals {
-    /// The share of thread `n` of `of` in `rate` requests a second, which is not 0.
+    /// Creates the schedule for thread `n` of `of`. `rate` is the nonzero total of requests per second.
     pub(crate) fn new(rate: u64, (n, of): (u64, u64)) -> Self {
         assert!(rate > 0 && n < of, "thread {n} of {of}, {rate} a second");
         Self { rate, next: n, of }
     }
 
-    /// When the next request is due, in nanoseconds since the start.
+    /// Returns the next request's scheduled time, in nanoseconds since the start.
     pub(crate) fn due(&self) -> u64 {
         u64::try_from(u128::from(self.next) * NANOS / u128::from(self.rate)).unwrap_or(u64::MAX)
     }
 
-    /// Goes on to the one after it.
+    /// Advances to the next request.
     pub(crate) fn advance(&mut self) {
         self.next += self.of;
     }
 
-    /// How many are due before `end`, from here on.
+    /// Returns the number of remaining requests scheduled before `end`.
     pub(crate) fn left(&self, end: u64) -> u64 {
         let before = (u128::from(end) * u128::from(self.rate)).div_ceil(NANOS);
         u64::try_from(before).unwrap_or(u64::MAX).saturating_sub(self.next).div_ceil(self.of)

@@ -1,5 +1,5 @@
-//! Who owns which slot, as `CLUSTER SLOTS` of any node says once, before a run. Never follows changes: a member that goes during a run is
-//! seen as broken connections. Tested below.
+//! Fetches slot ownership with `CLUSTER SLOTS` once before a run. A member that leaves during the run shows as broken
+//! connections.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -12,9 +12,9 @@ use trellis::base::slot::Slot;
 use trellis::protocol::resp::read::ReplyReader;
 use trellis::protocol::resp::value::Value;
 
-/// Longest wait for a connection, and for the topology.
+/// Timeout for connecting and for reading the topology.
 pub(crate) const CONNECT_MAX: Duration = Duration::from_secs(5);
-/// A topology of 16384 ranges with replicas is smaller.
+/// Enough for 16384 ranges with replicas.
 const TOPOLOGY_BYTES_MAX: usize = 16 << 20;
 const SLOTS: usize = 16384;
 
@@ -23,7 +23,7 @@ const SLOTS: usize = 16384;
 pub(crate) struct Slots([u64; SLOTS / 64]);
 
 impl Slots {
-    /// Of ranges, both ends included.
+    /// Builds a set from inclusive ranges.
     pub(crate) fn of(ranges: impl IntoIterator<Item = (u16, u16)>) -> Self {
         let mut words = [0; SLOTS / 64];
         for slot in ranges.into_iter().flat_map(|(from, to)| from..=to.min(SLOTS as u16 - 1)) {
@@ -32,20 +32,19 @@ impl Slots {
         Self(words)
     }
 
-    /// Whether it is one of them.
     pub(crate) fn contains(&self, slot: Slot) -> bool {
         self.0[usize::from(slot.0) / 64] >> (slot.0 % 64) & 1 == 1
     }
 }
 
-/// Asks a node who owns what, after a `login` if that is not empty: addresses and their slots.
+/// Returns each owner's address and slots. Sends `login` first unless it is empty.
 ///
 /// # Errors
-/// The node can't be reached, or has no such command, in words for the user.
+/// The node is unreachable or returns no valid topology.
 pub(crate) fn owners(node: SocketAddr, login: &[u8]) -> Result<Vec<(SocketAddr, Slots)>, String> {
     let told = ask(node, login).map_err(|error| format!("CLUSTER SLOTS of {node}: {error}"))?;
     let owners = read(&told, node)?;
-    if owners.is_empty() { Err(format!("CLUSTER SLOTS of {node}: nobody owns a slot")) } else { Ok(owners) }
+    if owners.is_empty() { Err(format!("CLUSTER SLOTS of {node}: no slots are assigned")) } else { Ok(owners) }
 }
 
 fn ask(node: SocketAddr, login: &[u8]) -> io::Result<Value> {
@@ -72,9 +71,9 @@ fn read(told: &Value, node: SocketAddr) -> Result<Vec<(SocketAddr, Slots)>, Stri
     let ranges = match told {
         Value::Array(ranges) => ranges,
         Value::Error(error) => {
-            return Err(format!("{node} is no cluster: {}", String::from_utf8_lossy(error.as_ref())));
+            return Err(format!("{node} is not a cluster: {}", String::from_utf8_lossy(error.as_ref())));
         }
-        _ => return Err(format!("CLUSTER SLOTS of {node}: an answer of another form")),
+        _ => return Err(format!("CLUSTER SLOTS of {node}: unexpected reply")),
     };
     let mut owners: BTreeMap<SocketAddr, Vec<(u16, u16)>> = BTreeMap::new();
     for range in ranges {
@@ -85,12 +84,12 @@ fn read(told: &Value, node: SocketAddr) -> Result<Vec<(SocketAddr, Slots)>, Stri
     Ok(owners.into_iter().map(|(owner, ranges)| (owner, Slots::of(ranges))).collect())
 }
 
-/// First slot, last slot, owner, replicas.
+/// Parses one range: first slot, last slot, owner, replicas.
 fn one(range: &Value, node: SocketAddr) -> Option<((u16, u16), SocketAddr)> {
     let Value::Array(fields) = range else { return None };
     let [Value::Int(from), Value::Int(to), Value::Array(owner), ..] = fields.as_slice() else { return None };
     let [host, Value::Int(port), ..] = owner.as_slice() else { return None };
-    // No name means the node that was asked.
+    // An empty host means the queried node.
     let host = match host {
         Value::Bulk(host) if !host.is_empty() => String::from_utf8_lossy(host).into_owned(),
         _ => node.ip().to_string(),
@@ -129,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_topology_is_refused() {
+    fn rejects_invalid_topologies() {
         for told in [
             Value::error("ERR This instance has cluster support disabled"),
             Value::OK,

@@ -1,16 +1,16 @@
-//! What can be asked, of whom, and in what mixture. Never encodes anything. Tested below.
+//! Protocols, commands and weighted command mixes.
 
 use std::str::FromStr;
 
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
-/// What a server speaks.
+/// A wire protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Protocol {
-    /// Redis's, version 2
+    /// Redis protocol (RESP2)
     Resp,
-    /// memcached's, text and meta
+    /// Memcached text and meta protocols
     Memcached,
 }
 
@@ -55,7 +55,7 @@ const MEMCACHED: [(&str, Command); 12] = [
 ];
 
 impl Protocol {
-    /// Its commands by the names that it has for them.
+    /// Returns the protocol's commands and their names.
     fn commands(self) -> &'static [(&'static str, Command)] {
         match self {
             Self::Resp => &RESP,
@@ -63,25 +63,25 @@ impl Protocol {
         }
     }
 
-    /// What it calls a command, which is one of its own.
+    /// Returns the protocol's name for a command.
     pub(crate) fn name(self, command: Command) -> &'static str {
         self.commands().iter().find(|(_, known)| *known == command).map_or("?", |(name, _)| name)
     }
 }
 
 impl Command {
-    /// Whether it carries a value.
+    /// Returns true if the command carries a value.
     pub(crate) fn stores(self) -> bool {
         matches!(self, Self::Set | Self::Add | Self::MetaSet)
     }
 
-    /// Whether it works on a number, whose keys are apart from those of values.
+    /// Returns true for counter commands, which use separate keys.
     pub(crate) fn counts(self) -> bool {
         matches!(self, Self::Incr | Self::MetaArithmetic)
     }
 }
 
-/// Names and weights as they were given: `get:90,set:10`.
+/// Unresolved command names and weights, such as `get:90,set:10`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MixText(Vec<(String, u32)>);
 
@@ -103,26 +103,23 @@ impl FromStr for MixText {
 /// Keeps sums of weights small.
 const WEIGHT_MAX: u32 = 1_000_000;
 
-/// Commands, each as often as its weight says.
+/// A weighted set of commands.
 #[derive(Clone, Debug)]
 pub(crate) struct Mix {
     commands: Vec<Command>,
-    /// Upper end of each one's part of the sum, exclusive.
+    /// Cumulative weights.
     ends: Vec<u64>,
 }
 
 impl Mix {
-    /// What `text` means to servers of this protocol.
-    ///
-    /// # Errors
-    /// A name that is no command of the protocol's, in words for the user.
+    /// Resolves command names for a protocol. Fails on an unknown or repeated name.
     pub(crate) fn new(text: &MixText, protocol: Protocol) -> Result<Self, String> {
         let (mut commands, mut ends, mut sum) = (Vec::new(), Vec::new(), 0);
         for (name, weight) in &text.0 {
             let known = protocol.commands();
             let Some((_, command)) = known.iter().find(|(known, _)| known == name) else {
                 let names: Vec<&str> = known.iter().map(|(name, _)| *name).collect();
-                return Err(format!("no command `{name}` there; known: {}", names.join(" ")));
+                return Err(format!("no command `{name}` in this protocol; known: {}", names.join(" ")));
             };
             if commands.contains(command) {
                 return Err(format!("`{name}` is named twice"));
@@ -134,17 +131,17 @@ impl Mix {
         Ok(Self { commands, ends })
     }
 
-    /// Nothing but one command.
+    /// Creates a mix of one command.
     pub(crate) fn only(command: Command) -> Self {
         Self { commands: vec![command], ends: vec![1] }
     }
 
-    /// All of them, in the order they were named in.
+    /// Returns the commands in the given order.
     pub(crate) fn commands(&self) -> &[Command] {
         &self.commands
     }
 
-    /// The index of the next one.
+    /// Returns the index of a command chosen at random by weight.
     pub(crate) fn draw(&self, random: &mut SmallRng) -> usize {
         match self.ends.as_slice() {
             [_] => 0,
@@ -162,7 +159,7 @@ mod tests {
     use rand::SeedableRng;
 
     #[test]
-    fn each_command_comes_as_often_as_its_weight_says() {
+    fn command_frequencies_match_weights() {
         let mix = Mix::new(&"get:90,set:9,incr".parse().unwrap(), Protocol::Resp).unwrap();
         let (mut random, mut seen) = (SmallRng::seed_from_u64(1), [0u32; 3]);
         for _ in 0..100_000 {
@@ -187,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn weights_that_are_none_are_refused() {
+    fn rejects_invalid_weights() {
         for text in ["get:0", "get:", "get:x", "get:-1", "get:1000001"] {
             assert!(text.parse::<MixText>().is_err(), "{text}");
         }

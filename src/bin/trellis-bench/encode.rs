@@ -1,22 +1,22 @@
-//! Requests to bytes, appended to one buffer. A key is a prefix and twelve digits, as `redis-benchmark` spells them; a value begins with
-//! its key, as much of it as has room. Never allocates for a request. Tested below.
+//! Encodes requests into a buffer without per-request allocation. A key is a prefix and twelve digits, as in
+//! `redis-benchmark`. A value is its key, truncated or padded to size.
 
 use std::time::Duration;
 
 use super::command::{Command, Protocol};
 
-/// Of a key's number.
+/// Digits in a key's number.
 const DIGITS: usize = 12;
-/// Between the prefix and the digits of a key that holds a number.
+/// Appended to the prefix of counter keys.
 const COUNTER: &[u8] = b"counter:";
 
-/// What logs a connection in, before anything else is asked on it. The answer is one line.
+/// Encodes the login request, which is sent first and has a one-line reply.
 pub(crate) fn login(protocol: Protocol, user: &str, password: &str) -> Vec<u8> {
     let said = match protocol {
         Protocol::Resp => {
             format!("*3\r\n$4\r\nAUTH\r\n${}\r\n{user}\r\n${}\r\n{password}\r\n", user.len(), password.len())
         }
-        // As `memcached --auth-file` has it: the first `set`, of whatever key.
+        // With `memcached --auth-file`, the first `set` of any key carries the credentials.
         Protocol::Memcached => format!("set login 0 0 {}\r\n{user} {password}\r\n", user.len() + 1 + password.len()),
     };
     said.into_bytes()
@@ -26,19 +26,19 @@ pub(crate) fn login(protocol: Protocol, user: &str, password: &str) -> Vec<u8> {
 #[derive(Debug)]
 pub(crate) struct Encoder {
     protocol: Protocol,
-    /// Of keys that hold values, and of keys that hold numbers.
+    /// Prefixes of value keys and counter keys.
     prefixes: [Vec<u8>; 2],
-    /// What a value is made of after its key.
+    /// Padding for values.
     filler: Vec<u8>,
     lifetime: Lifetime,
 }
 
-/// How commands that store say for how long: nothing where values stay.
+/// The pre-encoded TTL of write commands. The default means no expiry.
 #[derive(Debug, Default)]
 struct Lifetime {
-    /// After the value of a `SET`.
+    /// The arguments after the value of a `SET`.
     set: Vec<u8>,
-    /// memcached's seconds, rounded up; 0 for ever.
+    /// The memcached TTL in seconds, rounded up; 0 means no expiry.
     seconds: usize,
 }
 
@@ -52,7 +52,7 @@ impl Lifetime {
 }
 
 impl Encoder {
-    /// An encoder for keys with this prefix and values of up to `value_bytes_max` that live for `lifetime`, or for ever.
+    /// Creates an encoder for values of up to `value_bytes_max` with an optional TTL.
     pub(crate) fn new(protocol: Protocol, prefix: &str, value_bytes_max: usize, lifetime: Option<Duration>) -> Self {
         let prefixes = [prefix.as_bytes().to_vec(), [prefix.as_bytes(), COUNTER].concat()];
         Self { protocol, prefixes, filler: vec![b'x'; value_bytes_max], lifetime: Lifetime::of(lifetime) }
@@ -64,7 +64,7 @@ impl Encoder {
         out.extend_from_slice(&digits(key));
     }
 
-    /// Appends a request; `value_bytes` counts for those that store.
+    /// Appends a request. `value_bytes` applies only to commands that carry a value.
     pub(crate) fn request(&self, out: &mut Vec<u8>, command: Command, key: u64, value_bytes: usize) {
         match self.protocol {
             Protocol::Resp => self.resp(out, command, key, value_bytes),
@@ -80,7 +80,7 @@ impl Encoder {
             Command::Incr => b"*2\r\n$4\r\nINCR\r\n$",
             Command::Delete => b"*2\r\n$3\r\nDEL\r\n$",
             Command::Ping => return out.extend_from_slice(b"*1\r\n$4\r\nPING\r\n"),
-            other => unreachable!("{other:?} is memcached's"),
+            other => unreachable!("{other:?} is a memcached command"),
         });
         number(out, self.prefixes[usize::from(command.counts())].len() + DIGITS);
         out.extend_from_slice(b"\r\n");
@@ -107,10 +107,10 @@ impl Encoder {
             Command::MetaGet => (b"mg ", b" v\r\n"),
             Command::MetaSet => (b"ms ", b" "),
             Command::MetaDelete => (b"md ", b"\r\n"),
-            // A counter that is not there begins with 0 and lives on.
+            // `N0` creates a missing counter at 0 without expiry.
             Command::MetaArithmetic => (b"ma ", b" N0\r\n"),
             Command::MetaNoop => return out.extend_from_slice(b"mn\r\n"),
-            Command::Ping => unreachable!("it is Redis's"),
+            Command::Ping => unreachable!("PING is a Redis command"),
         };
         out.extend_from_slice(before);
         self.key(out, command, key);
@@ -140,7 +140,7 @@ impl Encoder {
         }
     }
 
-    /// Whether `chunk`, which stands at `at` in the value of a key, is what was stored there.
+    /// Returns true if `chunk` matches the key's expected value at offset `at`.
     pub(crate) fn is_value(&self, key: u64, at: usize, chunk: &[u8]) -> bool {
         let (prefix, digits) = (&self.prefixes[0], digits(key));
         let own = prefix.iter().chain(&digits).skip(at);
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn values_that_do_not_stay_say_so() {
+    fn encodes_ttls() {
         let encoded = |protocol, command| {
             let mut out = Vec::new();
             Encoder::new(protocol, "k:", 64, Some(Duration::from_millis(1_500))).request(&mut out, command, 42, 1);
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_spelled_as_their_servers_read_them() {
+    fn encodes_requests() {
         for (command, expected) in [
             (Command::Get, "*2\r\n$3\r\nGET\r\n$14\r\nk:000000000042\r\n"),
             (Command::Set, "*3\r\n$3\r\nSET\r\n$14\r\nk:000000000042\r\n$16\r\nk:000000000042xx\r\n"),
@@ -224,7 +224,7 @@ mod tests {
         }
 
         #[test]
-        fn a_value_is_recognised_in_any_pieces_and_no_other_is(key in 0u64..1_000_000, bytes in 0usize..64, at in 0usize..64, broken in 0usize..64) {
+        fn verifies_values_in_chunks(key in 0u64..1_000_000, bytes in 0usize..64, at in 0usize..64, broken in 0usize..64) {
             let (encoder, mut value) = (Encoder::new(Protocol::Resp, "k:", 64, None), Vec::new());
             encoder.value(&mut value, Command::Set, key, bytes);
             prop_assert_eq!(value.len(), bytes);

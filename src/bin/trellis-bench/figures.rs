@@ -1,6 +1,6 @@
-//! Medians and ratios of several rounds. Tested below.
+//! Medians and ratios over several rounds.
 
-/// The middle one, or the mean of the two in the middle; none of nothing.
+/// Returns the median, or `None` for an empty slice.
 pub(crate) fn median(values: &[f64]) -> Option<f64> {
     let mut sorted = values.to_vec();
     sorted.sort_unstable_by(f64::total_cmp);
@@ -9,22 +9,22 @@ pub(crate) fn median(values: &[f64]) -> Option<f64> {
     Some(if sorted.len() % 2 == 1 { upper } else { (sorted[middle - 1] + upper) / 2.0 })
 }
 
-/// The least and the greatest; none of nothing.
+/// Returns the minimum and maximum, or `None` for an empty slice.
 pub(crate) fn spread(values: &[f64]) -> Option<(f64, f64)> {
     let least = values.iter().copied().min_by(f64::total_cmp)?;
     Some((least, values.iter().copied().max_by(f64::total_cmp)?))
 }
 
-/// One server's figure beside another's, over rounds in which both took their turn.
+/// One server's measurement relative to a baseline.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Ratio {
-    /// Of the medians.
+    /// The ratio of the medians.
     pub(crate) medians: f64,
-    /// The least and the greatest of a round.
+    /// The minimum and maximum per-round ratio.
     pub(crate) spread: (f64, f64),
 }
 
-/// How `mine` stands to `other`, round by round; none where there is nothing, or zero, to compare with.
+/// Compares two series. Returns `None` if either is empty or the baseline's median is zero.
 pub(crate) fn ratio(mine: &[f64], other: &[f64]) -> Option<Ratio> {
     let rounds: Vec<f64> = mine.iter().zip(other).map(|(mine, other)| mine / other).collect();
     let medians = median(mine)? / median(other)?;

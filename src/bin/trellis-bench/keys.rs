@@ -1,22 +1,21 @@
-//! Which key comes next: evenly, by Zipf's law, or one after another. A key is a number below the size of the key space. Never spells a
-//! key. Tested below.
+//! Generates key numbers with a uniform, Zipfian or sequential distribution.
 
 use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand_distr::{Distribution as _, Zipf};
 
-/// How often which key is asked for.
+/// The distribution of key accesses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Distribution {
-    /// Each as often as any other
+    /// All keys are equally likely
     Uniform,
-    /// Few very often, most hardly ever
+    /// A few hot keys get most requests
     Zipfian,
-    /// One after another, again and again
+    /// Keys in order, wrapping around
     Sequential,
 }
 
-/// Where one connection's keys come from.
+/// One connection's key generator.
 #[derive(Clone, Debug)]
 pub(crate) enum Keys {
     Uniform { space: u64 },
@@ -24,17 +23,17 @@ pub(crate) enum Keys {
     Walk { space: u64, next: u64, step: u64, rounds: Rounds },
 }
 
-/// What a walk does at the end of the key space.
+/// The behaviour of a sequential generator at the end of the key space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rounds {
-    /// Ends: each key once.
+    /// Stop after one pass.
     One,
-    /// Begins again.
+    /// Wrap around.
     Endless,
 }
 
 impl Keys {
-    /// Keys for connection `n` of `of` that share a key space, which is not empty.
+    /// Creates the generator for connection `n` of `of`. The key space must not be empty.
     pub(crate) fn new(distribution: Distribution, space: u64, exponent: f64, (n, of): (u64, u64)) -> Self {
         match distribution {
             Distribution::Uniform => Self::Uniform { space },
@@ -46,13 +45,13 @@ impl Keys {
         }
     }
 
-    /// The keys `n`, `n + of` and so on: all connections together walk over each key once a round.
+    /// Generates `n`, `n + of` and so on, so that the connections together visit each key once per pass.
     pub(crate) fn walk(space: u64, (n, of): (u64, u64), rounds: Rounds) -> Self {
         assert!(n < of && space > 0, "connection {n} of {of} over {space} keys");
         Self::Walk { space, next: n, step: of, rounds }
     }
 
-    /// The next key; none when a walk is over.
+    /// Returns the next key, or `None` after a single pass.
     pub(crate) fn next(&mut self, random: &mut SmallRng) -> Option<u64> {
         match self {
             Self::Uniform { space } => Some(random.random_range(0..*space)),
@@ -62,7 +61,7 @@ impl Keys {
                     if *rounds == Rounds::One {
                         return None;
                     }
-                    // Back to where it began, or inside if there are more connections than keys.
+                    // Restart, staying in range even if there are more connections than keys.
                     *next = *next % *step % *space;
                 }
                 let key = *next;
@@ -73,15 +72,15 @@ impl Keys {
     }
 }
 
-/// Spreads popular ranks over the key space, each to a key of its own, so that neighbours in number are not neighbours in use.
+/// Maps ranks one-to-one to keys, so that hot keys are not adjacent.
 fn scattered(rank: u64, space: u64) -> u64 {
-    // A prime above any key space has no divisor with it in common, so this is a permutation. It is xxHash's first.
+    // xxHash's first prime exceeds any key space and is therefore coprime with it, which makes this a permutation.
     const PRIME: u64 = 11_400_714_785_074_694_791;
     const { assert!(PRIME > KEYS_MAX) };
     (u128::from(rank) * u128::from(PRIME) % u128::from(space)) as u64
 }
 
-/// The largest key space: what twelve digits can name.
+/// The largest key space that fits twelve digits.
 pub(crate) const KEYS_MAX: u64 = 1_000_000_000_000;
 
 #[cfg(test)]
@@ -96,7 +95,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn connections_that_walk_once_meet_each_key_once(space in 1u64..300, of in 1u64..40) {
+        fn single_pass_visits_each_key_once(space in 1u64..300, of in 1u64..40) {
             let mut met = Vec::new();
             for n in 0..of {
                 let (mut keys, mut random) = (Keys::walk(space, (n, of), Rounds::One), random());
@@ -107,7 +106,7 @@ mod tests {
         }
 
         #[test]
-        fn whatever_comes_next_is_a_key(space in 1u64..300, n in 0u64..40, more in 1u64..40) {
+        fn keys_are_in_range(space in 1u64..300, n in 0u64..40, more in 1u64..40) {
             for distribution in [Distribution::Uniform, Distribution::Zipfian, Distribution::Sequential] {
                 let (mut keys, mut random) = (Keys::new(distribution, space, 0.99, (n, n + more)), random());
                 for _ in 0..500 {
@@ -125,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn the_most_popular_key_of_a_zipfian_draw_has_the_share_of_its_law() {
+    fn frequencies_follow_zipfs_law() {
         let (space, draws) = (1000, 200_000);
         let (mut keys, mut random) = (Keys::new(Distribution::Zipfian, space, 0.99, (0, 1)), random());
         let mut seen = vec![0u32; space as usize];

@@ -1,7 +1,6 @@
-//! The load generator: asks Redis and memcached servers for more than they like, and says how they took it. Never part of a node. Tested
-//! part by part here, and as a process in `tests/bench.rs`.
+//! A load generator that measures the throughput, latency and CPU time of Redis and memcached servers.
 //!
-//! Exit codes: 0 done, 1 some requests failed, 2 bad usage, 3 no server reached.
+//! Exit codes: 0 success, 1 some requests failed, 2 usage error, 3 server unreachable.
 
 mod arguments;
 mod arrivals;
@@ -36,19 +35,19 @@ use trellis::options::parse_redacted;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Why nothing was measured. The text is what the user is shown.
+/// A fatal error, displayed to the user.
 #[derive(Debug, thiserror::Error)]
 enum Failure {
-    /// What was asked for makes no sense.
+    /// Invalid arguments.
     #[error("trellis-bench: {0}")]
     Usage(String),
-    /// No connection, or no answer on it.
+    /// Connecting or logging in failed.
     #[error("trellis-bench: {0}")]
     Unreachable(String),
-    /// The system had too little of something.
+    /// A worker thread or the load phase failed.
     #[error("trellis-bench: {0}")]
     System(String),
-    /// The figures could not be written where they should go.
+    /// The report could not be written.
     #[error("trellis-bench: {0}")]
     Output(#[from] io::Error),
 }
@@ -64,23 +63,23 @@ impl Failure {
 }
 
 fn main() -> ExitCode {
-    // Each connection is an open file. What does not fit is refused when it is opened.
+    // Each connection needs a descriptor. If the limit stays too low, connecting reports the error.
     let _ = descriptors::raise();
     let arguments = parse_redacted(std::env::args_os()).unwrap_or_else(|error| error.exit());
     match measured(&arguments) {
         Ok(0) => ExitCode::SUCCESS,
         Ok(_) => ExitCode::from(1),
-        // Whoever read the output has seen enough of it.
+        // The reader closed the pipe.
         Err(Failure::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
         Err(failure) => {
-            // The exit code says it as well, to whoever has no standard error.
+            // The exit code reports the failure even if standard error is closed.
             let _ = writeln!(io::stderr(), "{}", redact::message(&failure.to_string()));
             ExitCode::from(failure.exit_code())
         }
     }
 }
 
-/// Measures and prints what was asked for. Says how many requests failed.
+/// Runs the benchmark, prints the report and returns the number of failed requests.
 fn measured(arguments: &Arguments) -> Result<u64, Failure> {
     arguments.check().map_err(Failure::Usage)?;
     let mix = Mix::new(&arguments.mix, arguments.protocol).map_err(Failure::Usage)?;
@@ -108,7 +107,7 @@ fn measured(arguments: &Arguments) -> Result<u64, Failure> {
     let turns = if arguments.compare.is_empty() { 1 } else { arguments.rounds as usize };
     for turn in 0..turns {
         for n in 0..rounds.len() {
-            // Each round begins with another server, so that nobody always follows the same.
+            // Rotate the first server of each round to reduce ordering bias.
             let n = (n + turn) % rounds.len();
             let what = format!("round {} of {turns}", turn + 1);
             let done = watched(arguments, &rounds[n].0, Phase::Measure, &what)?;
@@ -134,12 +133,12 @@ fn servers(arguments: &Arguments) -> Result<Vec<Server>, Failure> {
     arguments.compare.iter().enumerate().map(find).collect()
 }
 
-/// Runs while whoever sits at the terminal sees how it goes.
+/// Runs a phase, showing progress on a terminal.
 fn watched(arguments: &Arguments, server: &Server, phase: Phase, what: &str) -> Result<Run, Failure> {
     let (mut last, is_seen) = (0, io::stderr().is_terminal());
     let done = run(arguments, server, phase, &mut |replies, errors| {
         if is_seen {
-            // A line over the last one; who can't see it misses nothing.
+            // Overwrite the previous progress line. Write errors are harmless.
             let _ =
                 write!(io::stderr(), "\r\x1b[K{} {what}: {} replies/s, {errors} errors", server.name, replies - last);
             last = replies;

@@ -1,5 +1,4 @@
-//! One connection without its socket: bytes to send, requests that wait for replies, and what the replies that arrive come to. Tested
-//! below against a server made of the same protocol.
+//! The I/O-free state of one connection: its output buffer, pending requests and reply parser.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,23 +15,23 @@ use super::replies::{Expected, ReplyCounter, Step, Unreadable};
 use super::sizes::Sizes;
 use super::tally::Tally;
 
-/// What is asked for; the same for all connections.
+/// The workload shared by all connections.
 #[derive(Debug)]
 pub(crate) struct Workload {
     pub(crate) protocol: Protocol,
     pub(crate) mix: Mix,
     pub(crate) sizes: Sizes,
     pub(crate) encoder: Encoder,
-    /// What is said first on each connection, and answered by a line; empty where nobody logs in.
+    /// The encoded login request, or empty without authentication.
     pub(crate) login: Vec<u8>,
     /// Values that are read are compared with what was stored.
     pub(crate) verifies: bool,
 }
 
-/// Draws for a key in the slots of a connection's server. One that owns next to nothing is asked for something of others then.
+/// Maximum attempts to sample a key in the server's slots. After that, any key is used.
 const DRAWS_MAX: usize = 10_000;
 
-/// Whether a line says that somebody is logged in.
+/// Returns true if the line reports a successful login.
 pub(crate) fn is_welcome(line: &[u8]) -> bool {
     line.starts_with(b"+") || line.starts_with(b"STORED")
 }
@@ -48,20 +47,20 @@ struct Pending {
 pub(crate) struct Pipe {
     out: Vec<u8>,
     sent: usize,
-    /// The answer to the login is still to come.
+    /// True until the login reply arrives.
     logs_in: bool,
     pending: VecDeque<Pending>,
-    /// What has arrived of a line that is not whole.
+    /// An incomplete line from the previous read.
     tail: Vec<u8>,
     counter: ReplyCounter,
     keys: Keys,
     slots: Option<Arc<Slots>>,
-    /// The key under consideration, spelled.
+    /// Scratch buffer for encoding a candidate key.
     spelled: Vec<u8>,
 }
 
 impl Pipe {
-    /// A pipe that asks for `keys`, of these slots only.
+    /// Creates the state for a connection that requests `keys`, restricted to `slots` if given.
     pub(crate) fn new(workload: &Workload, keys: Keys, slots: Option<Arc<Slots>>, depth: usize) -> Self {
         Self {
             out: workload.login.clone(),
@@ -76,7 +75,7 @@ impl Pipe {
         }
     }
 
-    /// Appends one request that starts now, or should have started then. False if there are no more keys to ask for.
+    /// Queues a request whose latency counts from `start`. Returns false if the keys are exhausted.
     pub(crate) fn ask(&mut self, workload: &Workload, random: &mut SmallRng, start: u64) -> bool {
         let index = workload.mix.draw(random);
         let command = workload.mix.commands()[index];
@@ -89,7 +88,7 @@ impl Pipe {
 
     fn key(&mut self, workload: &Workload, random: &mut SmallRng, command: Command) -> Option<u64> {
         let Some(slots) = &self.slots else { return self.keys.next(random) };
-        // A walk that ends does so by itself, and leaves nothing out.
+        // Sequential generators are exempt from the attempt limit, so that each key goes only to its owner.
         let is_walk = matches!(self.keys, Keys::Walk { .. });
         let mut draws = 0;
         loop {
@@ -103,12 +102,12 @@ impl Pipe {
         }
     }
 
-    /// What is to be sent.
+    /// Returns the unsent bytes.
     pub(crate) fn unsent(&self) -> &[u8] {
         &self.out[self.sent..]
     }
 
-    /// So much of it was.
+    /// Marks `bytes` as sent.
     pub(crate) fn sent(&mut self, bytes: usize) {
         self.sent += bytes;
         if self.sent == self.out.len() {
@@ -122,7 +121,7 @@ impl Pipe {
         self.pending.len()
     }
 
-    /// Moves what was left of the last look to the front of `buffer`, where the next bytes are to follow. Says how much it is.
+    /// Moves leftover input to the front of `buffer` and returns its length.
     pub(crate) fn restore(&mut self, buffer: &mut [u8]) -> usize {
         let kept = self.tail.len();
         buffer[..kept].copy_from_slice(&self.tail);
@@ -130,10 +129,10 @@ impl Pipe {
         kept
     }
 
-    /// Takes what arrived. Says how many replies it made whole.
+    /// Processes received bytes and returns the number of complete replies.
     ///
     /// # Errors
-    /// [`Unreadable`]: what was pending is lost, see [`Self::lose`].
+    /// After [`Unreadable`], the caller must fail pending requests with [`Self::lose`].
     pub(crate) fn arrived(
         &mut self,
         mut bytes: &[u8],
@@ -153,7 +152,7 @@ impl Pipe {
         }
         let mut replies = 0;
         while !bytes.is_empty() {
-            // A server that says something unasked is none of ours.
+            // An unsolicited reply is a protocol error.
             let Pending { start, key, command } = self.pending.front().ok_or(Unreadable)?;
             let expected = Expected { command: workload.mix.commands()[*command], key: *key };
             match self.counter.step(bytes, expected, &workload.encoder)? {
@@ -172,7 +171,7 @@ impl Pipe {
         Ok(replies)
     }
 
-    /// Gives up what is pending, and begins anew for another connection.
+    /// Fails all pending requests and resets the state for a new connection.
     pub(crate) fn lose(&mut self, why: &str, workload: &Workload, tally: &mut Tally) {
         for Pending { start, .. } in self.pending.drain(..) {
             tally.lost(start, why);
@@ -203,7 +202,7 @@ mod tests {
         }
     }
 
-    /// Replies of a memcached that has what it is asked for.
+    /// Simulates a memcached server on which every read is a hit.
     fn replies(asked: &[u8]) -> Vec<u8> {
         let (text, mut out) = (String::from_utf8(asked.to_vec()).unwrap(), String::new());
         let mut lines = text.split("\r\n").filter(|line| !line.is_empty());
@@ -246,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_that_broke_begins_anew() {
+    fn resets_after_a_broken_connection() {
         let workload = workload(Protocol::Resp, "get");
         let keys = Keys::walk(10, (0, 1), Rounds::Endless);
         let (mut pipe, mut tally) = (Pipe::new(&workload, keys, None, 2), Tally::new(1, 0));
@@ -259,7 +258,7 @@ mod tests {
         assert_eq!((tally.errors["(gone)"], pipe.pending(), pipe.unsent().len()), (2, 0, 0));
         assert!(pipe.ask(&workload, &mut random, 3));
         assert_eq!(pipe.arrived(b"$-1\r\n", 4, &workload, &mut tally), Ok(1));
-        assert_eq!(pipe.arrived(b"+OK\r\n", 4, &workload, &mut tally), Err(Unreadable), "nobody asked");
+        assert_eq!(pipe.arrived(b"+OK\r\n", 4, &workload, &mut tally), Err(Unreadable), "unsolicited reply");
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! Processor time: what the generator took, and what a server on this machine took, as the kernel counts it under `/proc`. A client that
-//! is slow or noisy hides a server's rate, never this. Where there is no `/proc` there is no figure. Tested below.
+//! Measures the CPU time of the generator and of local servers. Unlike throughput, it stays meaningful when the client
+//! is the bottleneck. Server measurements require `/proc`.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -9,21 +9,21 @@ use std::time::Duration;
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::unistd::{SysconfVar, sysconf};
 
-/// Processor time of this process.
+/// Returns the CPU time of this process.
 pub(crate) fn own() -> Option<Duration> {
     let usage = getrusage(UsageWho::RUSAGE_SELF).ok()?;
     let micros = |time: nix::sys::time::TimeVal| u64::try_from(time.tv_sec() * 1_000_000 + time.tv_usec()).ok();
     Some(Duration::from_micros(micros(usage.user_time())? + micros(usage.system_time())?))
 }
 
-/// Processor time of a process, its threads' together.
+/// Returns the CPU time of all threads of a process.
 pub(crate) fn of(pid: u32) -> Option<Duration> {
     let ticks = ticks(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)?;
     let a_second = u64::try_from(sysconf(SysconfVar::CLK_TCK).ok()??).ok()?;
     Some(Duration::from_nanos(ticks.checked_mul(1_000_000_000 / a_second)?))
 }
 
-/// User and system time in a line of `stat`. The name in it may be anything.
+/// Sums user and system ticks in a `stat` line. The process name can contain any character.
 fn ticks(stat: &str) -> Option<u64> {
     let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace().skip(11);
     Some(fields.next()?.parse::<u64>().ok()? + fields.next()?.parse::<u64>().ok()?)
@@ -43,12 +43,12 @@ pub(crate) fn listener(address: SocketAddr) -> Option<u32> {
     })
 }
 
-/// The socket that listens on a port, in a table of the kernel's.
+/// Finds the inode of the socket that listens on `port` in a `/proc/net/tcp` table.
 fn inode(table: &str, port: u16) -> Option<u64> {
     table.lines().skip(1).find_map(|line| {
         let fields: Vec<&str> = line.split_ascii_whitespace().collect();
         let local = u16::from_str_radix(fields.get(1)?.rsplit_once(':')?.1, 16).ok()?;
-        // 0A: it listens.
+        // State 0A is LISTEN.
         (local == port && *fields.get(3)? == "0A").then(|| fields.get(9)?.parse().ok())?
     })
 }
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn listening_sockets_are_told_from_others() {
+    fn finds_only_listening_sockets() {
         let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n\
             0: 0100007F:1770 0100007F:9C40 01 00000000:00000000 00:00000000 00000000     0        0 111 1 0 20 4 1 21 -1\n\
             1: 0100007F:1770 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 222 1 0 100 0 0 10 0\n";

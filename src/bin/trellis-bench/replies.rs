@@ -1,51 +1,50 @@
-//! Replies, counted as they go by: what each came to, without a copy of it and across any cuts that the network makes. A reply that does
-//! not belong to its request is never taken for a success. Never reads a socket. Tested below.
+//! An incremental, zero-copy parser that classifies replies and checks that they match their requests.
 
 use memchr::memchr;
 
 use super::command::{Command, Protocol};
 use super::encode::Encoder;
 
-/// What a request came to.
+/// The outcome of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// Done, or found.
+    /// A success or a hit.
     Done,
-    /// There was no such key, or (`add`) there was.
+    /// The key was missing or, for `add`, already existed.
     Miss,
-    /// The server said no; its first word.
+    /// An error reply, identified by its first word.
     Refused(String),
-    /// A whole reply, but none to this request.
+    /// A complete reply that does not match the request.
     Wrong,
 }
 
-/// Why nothing that follows can be read. The connection is of no more use.
+/// A protocol error. The connection must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Unreadable;
 
-/// How far a look into the bytes went.
+/// The result of one parsing step, with the number of bytes consumed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// So many bytes are read; the rest of the reply has not come.
+    /// The reply is incomplete.
     More(usize),
-    /// So many bytes are read, and with them the reply.
+    /// The reply is complete.
     Whole(usize, Outcome),
 }
 
-/// A reply that is expected.
+/// The request that the next reply must match.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Expected {
     pub(crate) command: Command,
     pub(crate) key: u64,
 }
 
-/// The most bytes of a line; longer than any error of the servers that we know.
+/// Maximum line length, longer than any known server error.
 pub(crate) const LINE_BYTES_MAX: usize = 2048;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Awaited {
     Line,
-    /// Of a value: its length, what is left of it and its line end, and whether all was right so far.
+    /// A value: its length, the bytes left including CR LF, and whether it has matched so far.
     Value {
         bytes: usize,
         left: usize,
@@ -57,7 +56,7 @@ enum Awaited {
     },
 }
 
-/// What the first line of a reply says.
+/// The parsed first line of a reply.
 enum Said {
     All(Outcome),
     Value(usize),
@@ -72,15 +71,15 @@ pub(crate) struct ReplyCounter {
 }
 
 impl ReplyCounter {
-    /// A counter that, if it `verifies`, compares values with what is stored under their keys.
+    /// Creates a parser. If `verifies` is set, it also checks the contents of values.
     pub(crate) fn new(protocol: Protocol, verifies: bool) -> Self {
         Self { protocol, verifies, awaited: Awaited::Line }
     }
 
-    /// Reads on in the reply to `expected`, of which `bytes` are those that were not read yet.
+    /// Continues parsing the reply to `expected` from the unconsumed `bytes`.
     ///
     /// # Errors
-    /// [`Unreadable`]; this must not be used any more.
+    /// After [`Unreadable`], the parser must not be reused.
     pub(crate) fn step(&mut self, bytes: &[u8], expected: Expected, encoder: &Encoder) -> Result<Step, Unreadable> {
         let mut at = 0;
         loop {
@@ -119,7 +118,7 @@ impl ReplyCounter {
         }
     }
 
-    /// Whether a chunk of a value and its line end is as it should be.
+    /// Verifies a chunk of a value and its CR LF.
     fn is_right(
         &self,
         chunk: &[u8],
@@ -147,7 +146,7 @@ fn found(is_right: bool) -> Outcome {
     if is_right { Outcome::Done } else { Outcome::Wrong }
 }
 
-/// The line that `bytes` begin with, without its end, once it is whole.
+/// Returns the first line without CR LF, or `None` if it is incomplete.
 fn line(bytes: &[u8]) -> Result<Option<&[u8]>, Unreadable> {
     match memchr(b'\n', &bytes[..bytes.len().min(LINE_BYTES_MAX)]) {
         Some(end) if end > 0 && bytes[end - 1] == b'\r' => Ok(Some(&bytes[..end - 1])),
@@ -161,7 +160,7 @@ fn resp(line: &[u8], command: Command) -> Result<Said, Unreadable> {
     let right = match (kind, command) {
         (b'-', _) => return Ok(Said::All(refused(rest))),
         (b'$', Command::Get) if rest != b"-1" => return decimal(rest).map(Said::Value).ok_or(Unreadable),
-        // A value that nobody asked for can't be told from what follows it.
+        // The body of an unexpected value would be parsed as further replies.
         (b'$', _) if rest != b"-1" => return Err(Unreadable),
         (b'$', Command::Get) => return Ok(Said::All(Outcome::Miss)),
         (b':', Command::Delete) if rest == b"0" => return Ok(Said::All(Outcome::Miss)),
@@ -207,7 +206,7 @@ fn refused(line: &[u8]) -> Outcome {
     Outcome::Refused(String::from_utf8_lossy(word).into_owned())
 }
 
-/// Up to 20 digits. A value's length may say anything; nothing is reserved for it.
+/// Parses up to 20 digits. Large lengths are safe because nothing is allocated for them.
 fn decimal(text: &[u8]) -> Option<usize> {
     let digits = !text.is_empty() && text.len() <= 20 && text.iter().all(u8::is_ascii_digit);
     let number = std::str::from_utf8(text).ok().filter(|_| digits)?.parse::<u64>().ok()?;
@@ -223,7 +222,7 @@ mod tests {
         Encoder::new(Protocol::Resp, "k:", 64, None)
     }
 
-    /// Outcomes of replies that arrive in these pieces, and what is left over.
+    /// Parses replies that arrive in the given chunks.
     fn counted(protocol: Protocol, commands: &[Command], pieces: &[&[u8]]) -> Result<Vec<Outcome>, Unreadable> {
         let (encoder, mut counter, mut rest) = (encoder(), ReplyCounter::new(protocol, true), Vec::new());
         let (mut outcomes, mut commands) = (Vec::new(), commands.iter().peekable());
@@ -272,7 +271,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn cuts_between_packets_change_nothing(picks in prop::collection::vec(0usize..80, 1..12), cuts in prop::collection::vec(0usize..400, 0..12)) {
+        fn packet_boundaries_do_not_affect_parsing(picks in prop::collection::vec(0usize..80, 1..12), cuts in prop::collection::vec(0usize..400, 0..12)) {
             let tables = [(Protocol::Resp, &RESP[..]), (Protocol::Memcached, &MEMCACHED[..])];
             for (protocol, table) in tables {
                 let picked: Vec<_> = picks.iter().map(|pick| &table[pick % table.len()]).collect();
@@ -288,7 +287,7 @@ mod tests {
         }
 
         #[test]
-        fn noise_neither_stops_the_reader_nor_is_a_loop(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn random_input_does_not_panic_or_hang(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             for protocol in [Protocol::Resp, Protocol::Memcached] {
                 let _ = counted(protocol, &[Command::Get; 200], &[&bytes]);
             }
@@ -296,13 +295,13 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_to_another_question_is_no_success() {
+    fn mismatched_replies_fail() {
         for (protocol, table) in [(Protocol::Resp, &RESP[..]), (Protocol::Memcached, &MEMCACHED[..])] {
             for (asked, ..) in table {
                 for (command, text, _) in table.iter().filter(|(command, ..)| command != asked) {
                     let told = counted(protocol, &[*asked], &[text.as_bytes()]);
                     let is_success = |outcome: &Outcome| matches!(outcome, Outcome::Done | Outcome::Miss);
-                    // `get` and `gets` are answered alike, and so are commands that only say whether there was a key.
+                    // Replies to `get` and `gets` are interchangeable, as are integer replies.
                     let alike = (matches!(asked, Command::Get | Command::Gets)
                         && matches!(command, Command::Get | Command::Gets))
                         || text.starts_with(':');
@@ -313,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_are_told_by_their_first_word() {
+    fn errors_are_classified_by_first_word() {
         for (protocol, command, text, word) in [
             (Protocol::Resp, Command::Set, "-BUSY too much, applied: no\r\n", "BUSY"),
             (Protocol::Memcached, Command::Set, "SERVER_ERROR out of memory\r\n", "SERVER_ERROR"),
@@ -325,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_not_be_read_ends_the_connection() {
+    fn malformed_replies_are_fatal() {
         for (protocol, command, text) in [
             (Protocol::Resp, Command::Get, "HTTP/1.1 400 Bad Request\r\n"),
             (Protocol::Resp, Command::Get, "$3\r\nabcd\r\n"),

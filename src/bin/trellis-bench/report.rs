@@ -1,4 +1,4 @@
-//! What runs came to, as a table for people and as JSON for programs. Never measures. Tested, as a process, in `tests/bench.rs`.
+//! Formats benchmark results as tables or JSON.
 
 use comfy_table::presets::ASCII_MARKDOWN;
 use comfy_table::{CellAlignment, Table};
@@ -10,17 +10,17 @@ use super::command::Mix;
 use super::figures::{Ratio, median, ratio, spread};
 use super::run::{Run, Server};
 
-/// Shares of requests whose latencies are told, and their names.
+/// The reported latency percentiles.
 const PERCENTILES: [(&str, f64); 4] = [("p50", 0.5), ("p90", 0.9), ("p99", 0.99), ("p99_9", 0.999)];
 
 impl Run {
-    /// Successes a second.
+    /// Returns successful requests per second.
     fn rate(&self) -> f64 {
         let seconds = self.tally.seconds();
         if seconds > 0.0 { self.tally.successes() as f64 / seconds } else { 0.0 }
     }
 
-    /// Processor microseconds for each request, whatever became of it.
+    /// Returns CPU microseconds per request, including failed requests.
     fn micros(&self, used: Option<std::time::Duration>) -> Option<f64> {
         let requests = self.tally.successes() + self.tally.failures();
         used.map(|used| used.as_secs_f64() * 1e6 / requests as f64).filter(|micros| micros.is_finite())
@@ -35,7 +35,7 @@ impl Run {
     }
 }
 
-/// A latency in microseconds, of which nothing is none.
+/// Returns a latency quantile in microseconds, or `None` without samples.
 fn micros(latencies: &Histogram<u64>, share: f64) -> Option<f64> {
     (!latencies.is_empty()).then(|| latencies.value_at_quantile(share) as f64 / 1e3)
 }
@@ -49,7 +49,7 @@ fn latencies(latencies: &Histogram<u64>) -> Json {
     Json::Object(told)
 }
 
-/// All that a run came to.
+/// Formats one run as JSON.
 pub(crate) fn json_of(run: &Run, server: &Server, arguments: &Arguments, mix: &Mix) -> Json {
     let tally = &run.tally;
     let commands = mix.commands().iter().zip(&tally.commands).map(|(command, counted)| {
@@ -77,7 +77,7 @@ fn number(value: Option<f64>, decimals: usize) -> String {
     value.map_or_else(|| "-".to_owned(), |value| format!("{value:.decimals$}"))
 }
 
-/// A whole number with its thousands apart.
+/// Formats a whole number with thousands separators.
 fn thousands(value: f64) -> String {
     let digits = format!("{value:.0}");
     let mut out = String::new();
@@ -100,7 +100,7 @@ fn table(header: &[&str]) -> Table {
     table
 }
 
-/// One run: a row a command, and what else there is to say.
+/// Formats one run: a row per command, then CPU time and errors.
 pub(crate) fn shown(run: &Run, arguments: &Arguments, mix: &Mix) -> String {
     let mut table = table(&["command", "/s", "p50 us", "p90 us", "p99 us", "p99.9 us", "max us", "misses"]);
     let seconds = run.tally.seconds();
@@ -128,7 +128,7 @@ pub(crate) fn shown(run: &Run, arguments: &Arguments, mix: &Mix) -> String {
     told
 }
 
-/// One server's rounds, figure by figure.
+/// One server's results over all rounds.
 struct Rounds<'a>(&'a [Run]);
 
 impl Rounds<'_> {
@@ -156,7 +156,7 @@ fn both(ratio: Option<Ratio>) -> String {
     )
 }
 
-/// Servers beside the first of them: ratios of medians, in brackets the least and the greatest of a round.
+/// Formats a comparison with the first server: ratios of medians, with the per-round range in parentheses.
 pub(crate) fn compared(rounds: &[(Server, Vec<Run>)]) -> String {
     let header = [
         "server",
@@ -194,7 +194,7 @@ pub(crate) fn compared(rounds: &[(Server, Vec<Run>)]) -> String {
     format!("{table}\n")
 }
 
-/// The same for programs.
+/// Formats the comparison as JSON.
 pub(crate) fn json_compared(rounds: &[(Server, Vec<Run>)]) -> Json {
     let first = Rounds(&rounds[0].1);
     let told = |ratio: Option<Ratio>| {
@@ -233,7 +233,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn thousands_are_apart() {
+    fn separates_thousands() {
         for (value, expected) in [(0.0, "0"), (999.4, "999"), (1000.0, "1,000"), (1234567.8, "1,234,568")] {
             assert_eq!(thousands(value), expected);
         }

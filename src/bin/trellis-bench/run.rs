@@ -1,5 +1,5 @@
-//! One run against one server: connects, starts the threads, looks at the clocks of processors when what counts begins and ends, and puts
-//! together what the threads counted. Tested, as a process, in `tests/bench.rs`.
+//! One run against one server: connects, starts workers, samples CPU time around the measurement and merges the
+//! results.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
@@ -23,11 +23,11 @@ use super::tally::Tally;
 use super::worker::{Connection, Progress, Task, Worker};
 use super::{Failure, arguments::Arguments};
 
-/// Requests outstanding on a connection while keys are stored.
+/// Minimum pipeline depth of the load phase.
 const LOAD_DEPTH: usize = 64;
-/// The longest answer to a login that is read.
+/// Maximum length of a login reply.
 const LINE_BYTES_MAX: u64 = 4096;
-/// Between two looks at how it goes.
+/// Interval between progress updates.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// One server, or the nodes of one cluster.
@@ -35,46 +35,43 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 pub(crate) struct Server {
     pub(crate) name: String,
     pub(crate) addresses: Vec<SocketAddr>,
-    /// Its process, if it was named.
+    /// The process ID from `--pid`.
     pid: Option<u32>,
 }
 
-/// Where to connect to, each with the slots to ask it for.
+/// Addresses to connect to, with their slots in cluster mode.
 type Ends = Vec<(SocketAddr, Option<Arc<Slots>>)>;
 
-/// What a run came to.
+/// The results of a run.
 #[derive(Clone, Debug)]
 pub(crate) struct Run {
     pub(crate) tally: Tally,
-    /// Processor time while it counted.
+    /// CPU time during the measurement.
     pub(crate) server: Option<Duration>,
     pub(crate) own: Option<Duration>,
 }
 
-/// What a run does.
+/// The phase of a benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
     /// Stores every key, and counters where the mix has commands that need them.
     Load(Command),
-    /// What was asked for.
+    /// Measures the requested workload.
     Measure,
 }
 
 impl Server {
-    /// Finds a server by the names of its addresses.
-    ///
-    /// # Errors
-    /// An address that is none.
+    /// Resolves a server's addresses. An invalid address is a usage error.
     pub(crate) fn find(name: &str, addresses: &[String], pid: Option<u32>) -> Result<Self, Failure> {
         let resolved = addresses.iter().map(|address| {
             let found = address.to_socket_addrs().ok().and_then(|mut found| found.next());
-            found.ok_or_else(|| Failure::Usage(format!("`{address}` is no address: expected host:port")))
+            found.ok_or_else(|| Failure::Usage(format!("`{address}` is not a valid address: expected host:port")))
         });
         let addresses = resolved.collect::<Result<Vec<_>, _>>()?;
         Ok(Self { name: name.to_owned(), addresses, pid })
     }
 
-    /// The processes at these ends. Half of the nodes would make half of a figure: all of them, or none.
+    /// Returns the PIDs of all endpoints, or none if any is unknown, because a partial CPU total would mislead.
     fn processes(&self, ends: &Ends) -> Vec<u32> {
         if let Some(pid) = self.pid {
             return vec![pid];
@@ -98,14 +95,14 @@ impl Server {
     }
 }
 
-/// Processor time of all of these, if there are any.
+/// Returns the total CPU time of the processes, or `None` if it is unknown.
 fn processor(pids: &[u32]) -> Option<Duration> {
     let used = pids.iter().map(|pid| processor::of(*pid)).sum::<Option<Duration>>();
     used.filter(|_| !pids.is_empty())
 }
 
 impl Phase {
-    /// What has to be stored first for `mix`.
+    /// Returns the load phases that `mix` needs.
     pub(crate) fn loads(protocol: Protocol, mix: &Mix) -> Vec<Self> {
         let counts = protocol == Protocol::Memcached && mix.commands().contains(&Command::Incr);
         let counters = counts.then_some(Self::Load(Command::MetaArithmetic));
@@ -113,10 +110,10 @@ impl Phase {
     }
 }
 
-/// Runs `phase`, and tells `watch` once a second how many replies and errors there were.
+/// Runs `phase` and passes the reply and error totals to `watch` once per second.
 ///
 /// # Errors
-/// No connection, or too few of what the system has.
+/// Connecting fails or a system resource is exhausted.
 pub(crate) fn run(
     arguments: &Arguments,
     server: &Server,
@@ -133,7 +130,7 @@ pub(crate) fn run(
     let mut groups: Vec<Vec<Connection>> = (0..threads).map(|_| Vec::new()).collect();
     for n in 0..count {
         let (address, slots) = &ends[n % ends.len()];
-        // Those with the same slots share a walk over the keys. Of others each has its part of all keys.
+        // In cluster mode, the connections to each owner divide the key space. Otherwise all connections do.
         let share =
             if slots.is_some() { (n / ends.len(), (count - 1 - n % ends.len()) / ends.len() + 1) } else { (n, count) };
         let pipe = Pipe::new(&workload, keys(arguments, phase, share), slots.clone(), depth);
@@ -160,7 +157,9 @@ pub(crate) fn run(
                     tally.merge(&counted?);
                     left -= 1;
                 }
-                Err(RecvTimeoutError::Disconnected) => return Err(Failure::System("a thread was lost".into())),
+                Err(RecvTimeoutError::Disconnected) => {
+                    return Err(Failure::System("a worker thread exited unexpectedly".into()));
+                }
                 Err(RecvTimeoutError::Timeout) if before.is_none() && clock.now() >= from => {
                     before = Some((processor(&pids), processor::own()));
                 }
@@ -189,7 +188,7 @@ fn work(
 ) {
     let worker = Worker::new(workload, task, clock, progress, connections);
     let counted = worker.and_then(Worker::run).map_err(|error| Failure::System(error.to_string()));
-    // Nobody listens any more if another thread has failed.
+    // The result is not needed if another worker has failed.
     let _ = sender.send(counted);
 }
 
@@ -208,14 +207,14 @@ fn workload(arguments: &Arguments, phase: Phase) -> Result<Workload, Failure> {
     })
 }
 
-/// What is said first on each connection.
+/// Encodes the login request, if any.
 fn login(arguments: &Arguments) -> Result<Vec<u8>, Failure> {
     let login = secrets::login(arguments.user.as_deref(), arguments.password_file.as_deref());
     let login = login.map_err(|error| Failure::Usage(error.to_string()))?;
     Ok(login.map_or_else(Vec::new, |(user, password)| encode::login(arguments.protocol, &user, &password)))
 }
 
-/// Logs in once, for the reason if that is refused.
+/// Tests the credentials, so that a rejection is reported with its reason.
 fn try_login(address: SocketAddr, login: &[u8]) -> Result<(), Failure> {
     let line = (|| {
         let mut stream = TcpStream::connect_timeout(&address, CONNECT_MAX)?;
@@ -227,7 +226,7 @@ fn try_login(address: SocketAddr, login: &[u8]) -> Result<(), Failure> {
     })();
     match line.map_err(|error: std::io::Error| Failure::Unreachable(format!("{address}: {error}")))? {
         line if is_welcome(line.as_bytes()) => Ok(()),
-        line => Err(Failure::Unreachable(format!("{address} does not let us in: {}", line.trim_end()))),
+        line => Err(Failure::Unreachable(format!("{address} rejected the login: {}", line.trim_end()))),
     }
 }
 
@@ -247,7 +246,7 @@ fn task(arguments: &Arguments, phase: Phase, depth: usize, (n, threads): (usize,
     }
     let from = nanos(arguments.warm_up);
     let (end, quota) = match arguments.requests {
-        // The first threads take what can't be divided.
+        // The first threads take the remainder.
         Some(requests) => (u64::MAX, requests / share.1 + u64::from(share.0 < requests % share.1)),
         None => (from + nanos(arguments.duration), u64::MAX),
     };
@@ -279,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn counters_of_memcached_are_stored_before_they_are_counted_with() {
+    fn memcached_counters_are_preloaded() {
         let loads = |protocol, mix: &str| Phase::loads(protocol, &Mix::new(&mix.parse().unwrap(), protocol).unwrap());
         assert_eq!(loads(Protocol::Resp, "incr"), [Phase::Load(Command::Set)]);
         let both = [Phase::Load(Command::Set), Phase::Load(Command::MetaArithmetic)];

@@ -1,4 +1,4 @@
-//! How long values are: always the same, evenly from a range, or by weights. Tested below.
+//! Value size distributions: fixed, uniform or weighted.
 
 use std::str::FromStr;
 
@@ -11,16 +11,16 @@ use trellis::config::quantity::parse_size;
 /// Lengths of values: `64`, `16-1kb`, or `64:90,4kb:10`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Sizes {
-    /// All the same.
+    /// A single size.
     Fixed(usize),
-    /// Evenly, both ends included.
+    /// Uniform over an inclusive range.
     Range(usize, usize),
-    /// Each with the upper end of its part of the sum of weights, exclusive.
+    /// Sizes with cumulative weights.
     Weighted(Vec<(usize, u64)>),
 }
 
 impl Sizes {
-    /// One of them.
+    /// Samples a size.
     pub(crate) fn draw(&self, random: &mut SmallRng) -> usize {
         match self {
             Self::Fixed(bytes) => *bytes,
@@ -32,7 +32,7 @@ impl Sizes {
         }
     }
 
-    /// The longest.
+    /// Returns the largest size.
     pub(crate) fn max(&self) -> usize {
         match self {
             Self::Fixed(bytes) | Self::Range(_, bytes) => *bytes,
@@ -43,7 +43,7 @@ impl Sizes {
 
 fn size(text: &str) -> Result<usize, String> {
     let bytes = parse_size(text).and_then(|bytes| usize::try_from(bytes).ok());
-    bytes.filter(|bytes| *bytes <= VALUE_BYTES_MAX).ok_or_else(|| format!("`{text}` is no size of a value"))
+    bytes.filter(|bytes| *bytes <= VALUE_BYTES_MAX).ok_or_else(|| format!("`{text}` is not a valid value size"))
 }
 
 impl FromStr for Sizes {
@@ -52,7 +52,7 @@ impl FromStr for Sizes {
     fn from_str(text: &str) -> Result<Self, String> {
         if let Some((from, to)) = text.split_once('-') {
             let (from, to) = (size(from)?, size(to)?);
-            return if from <= to { Ok(Self::Range(from, to)) } else { Err("the range is upside down".into()) };
+            return if from <= to { Ok(Self::Range(from, to)) } else { Err("the minimum exceeds the maximum".into()) };
         }
         if !text.contains(':') {
             return size(text).map(Self::Fixed);
@@ -75,7 +75,7 @@ mod tests {
     use rand::SeedableRng;
 
     #[test]
-    fn sizes_are_read_as_people_write_them() {
+    fn parses_sizes() {
         for (text, expected) in [
             ("64", Sizes::Fixed(64)),
             ("0", Sizes::Fixed(0)),
@@ -91,7 +91,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_size_is_outside_of_what_was_asked_for(from in 0usize..2000, more in 0usize..2000, seed: u64) {
+        fn sizes_are_in_range(from in 0usize..2000, more in 0usize..2000, seed: u64) {
             let sizes = Sizes::Range(from, from + more);
             let drawn = sizes.draw(&mut SmallRng::seed_from_u64(seed));
             prop_assert!((from..=from + more).contains(&drawn) && drawn <= sizes.max());
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn weighted_sizes_come_as_often_as_they_should() {
+    fn size_frequencies_match_weights() {
         let (sizes, mut random): (Sizes, _) = ("64:90,4kb:10".parse().unwrap(), SmallRng::seed_from_u64(1));
         let large = (0..100_000).filter(|_| sizes.draw(&mut random) == 4096).count();
         assert!(large.abs_diff(10_000) < 500, "{large}");

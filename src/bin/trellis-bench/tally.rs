@@ -1,5 +1,4 @@
-//! What a run came to: how many of which request succeeded and how long they took, and what went wrong by name. Percentiles come from
-//! merged histograms, never from averages of percentiles. Tested below.
+//! Counts, latencies and errors of a run. Percentiles come from merged histograms, not from averaged percentiles.
 
 use std::collections::BTreeMap;
 
@@ -7,11 +6,11 @@ use hdrhistogram::Histogram;
 
 use super::replies::Outcome;
 
-/// Latencies above this are counted as this long.
+/// Longer latencies are clamped to this value.
 const LATENCY_NS_MAX: u64 = 600_000_000_000;
 /// Significant decimal digits of latencies.
 const DIGITS: u8 = 3;
-/// Kinds of errors that are told apart; a server that makes up ever new ones fills no memory.
+/// Maximum distinct error names, to bound memory use.
 const ERROR_KINDS_MAX: usize = 32;
 
 /// Latencies and outcomes of one command.
@@ -22,37 +21,37 @@ pub(crate) struct Successes {
     pub(crate) latencies: Histogram<u64>,
 }
 
-/// Counts what was begun within the time that counts.
+/// Statistics of the requests that started after the warm-up.
 #[derive(Clone, Debug)]
 pub(crate) struct Tally {
-    /// What began before, in nanoseconds since the start, was warming up.
+    /// End of the warm-up, in nanoseconds since the start.
     from: u64,
     /// In the order of the mix.
     pub(crate) commands: Vec<Successes>,
-    /// By name: the first word of the server's refusal, or ours in brackets.
+    /// Counts by the first word of the server's error, or by a client-side name in parentheses.
     pub(crate) errors: BTreeMap<String, u64>,
-    /// When the last reply that counts came.
+    /// Arrival time of the last measured reply.
     pub(crate) last: u64,
     /// Requests of an open loop that were due and never sent.
     pub(crate) unsent: u64,
 }
 
-/// A reply that belongs to another question.
+/// The reply did not match the request.
 pub(crate) const WRONG: &str = "(wrong reply)";
-/// The connection broke, or what came was no protocol; what was asked for on it is not known.
+/// A connection or protocol error left the outcome unknown.
 pub(crate) const BROKEN: &str = "(connection broken)";
-/// No reply until long after the end.
+/// No reply arrived before the final timeout.
 pub(crate) const UNANSWERED: &str = "(unanswered)";
 
 impl Tally {
-    /// Nothing yet, of so many commands.
+    /// Creates empty statistics for `commands` commands.
     pub(crate) fn new(commands: usize, from: u64) -> Self {
         let latencies = Histogram::new_with_bounds(1, LATENCY_NS_MAX, DIGITS).expect("the bounds are in order");
         let commands = vec![Successes { misses: 0, latencies }; commands];
         Self { from, commands, errors: BTreeMap::new(), last: from, unsent: 0 }
     }
 
-    /// A reply that came now.
+    /// Records a reply.
     pub(crate) fn answered(&mut self, command: usize, start: u64, now: u64, outcome: Outcome) {
         if start < self.from {
             return;
@@ -69,7 +68,7 @@ impl Tally {
         }
     }
 
-    /// A request that has no reply.
+    /// Records a request that got no reply.
     pub(crate) fn lost(&mut self, start: u64, why: &str) {
         if start >= self.from {
             self.note(why, 1);
@@ -82,7 +81,7 @@ impl Tally {
         *self.errors.entry(name.to_owned()).or_default() += count;
     }
 
-    /// Adds what another thread counted in the same run.
+    /// Merges another thread's statistics.
     pub(crate) fn merge(&mut self, other: &Self) {
         for (mine, theirs) in self.commands.iter_mut().zip(&other.commands) {
             mine.misses += theirs.misses;
@@ -100,7 +99,7 @@ impl Tally {
         self.commands.iter().map(|command| command.latencies.len()).sum()
     }
 
-    /// Requests that failed, in whatever way.
+    /// Requests that failed.
     pub(crate) fn failures(&self) -> u64 {
         self.errors.values().sum()
     }
@@ -114,7 +113,7 @@ impl Tally {
         all
     }
 
-    /// Seconds from the beginning of what counts to its last reply.
+    /// Seconds from the end of the warm-up to the last reply.
     pub(crate) fn seconds(&self) -> f64 {
         (self.last - self.from) as f64 / 1e9
     }
@@ -127,7 +126,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn threads_merged_are_one_thread(latencies in prop::collection::vec((0usize..2, 1u64..1_000_000, any::<bool>()), 1..200), split in 0usize..200) {
+        fn merging_preserves_totals(latencies in prop::collection::vec((0usize..2, 1u64..1_000_000, any::<bool>()), 1..200), split in 0usize..200) {
             let count = |answers: &[(usize, u64, bool)]| {
                 let mut tally = Tally::new(2, 100);
                 for (command, latency, done) in answers {
@@ -146,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn what_began_while_warming_up_does_not_count() {
+    fn ignores_warm_up_requests() {
         let mut tally = Tally::new(1, 100);
         tally.answered(0, 99, 200, Outcome::Done);
         tally.lost(99, BROKEN);
@@ -154,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_reply_and_a_refusal_are_no_successes() {
+    fn wrong_replies_and_errors_are_failures() {
         let mut tally = Tally::new(1, 0);
         for outcome in [Outcome::Done, Outcome::Miss, Outcome::Wrong, Outcome::Refused("BUSY".into())] {
             tally.answered(0, 0, 10, outcome);
@@ -165,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_of_ever_new_names_fill_no_memory() {
+    fn error_names_are_bounded() {
         let mut tally = Tally::new(1, 0);
         for n in 0..1000 {
             tally.answered(0, 0, 1, Outcome::Refused(format!("E{n}")));

@@ -1,5 +1,4 @@
-//! One thread of the generator: its connections, and one loop over what happens on them. A read, a write and no allocation a turn of a
-//! connection. Never waits for one connection alone. Tested, as a process, in `tests/bench.rs`.
+//! One worker thread's non-blocking event loop. An event normally costs one read, one write and no allocation.
 
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
@@ -17,61 +16,61 @@ use super::pipe::{Pipe, Workload};
 use super::tally::{BROKEN, Tally, UNANSWERED};
 use super::timer::Timer;
 
-/// What is read at a time; a whole reply line fits behind what was kept of the last.
+/// Size of the read buffer. It fits leftover input plus a complete reply line.
 const READ_BYTES: usize = 64 << 10;
-/// Events taken at a time.
+/// Maximum events per poll.
 const EVENTS: usize = 256;
-/// The loop looks at the clock at least this often.
+/// Poll timeout.
 const TURN_MAX: Duration = Duration::from_millis(50);
-/// Between two attempts to connect again.
+/// Nanoseconds between reconnection attempts.
 const RECONNECT_EVERY: u64 = 100_000_000;
-/// After the end, for replies that are owed.
+/// Nanoseconds to wait for pending replies after the run.
 const DRAIN_MAX: u64 = 5_000_000_000;
 
-/// Without a single reply; then the server is taken for gone.
+/// Nanoseconds without any reply after which the run is abandoned.
 const SILENCE_MAX: u64 = 30_000_000_000;
 
-/// What a thread is to do.
+/// One worker's parameters.
 #[derive(Clone, Debug)]
 pub(crate) struct Task {
     pub(crate) depth: usize,
-    /// Nanoseconds since the start: from when on it counts, and until when it goes on.
+    /// `from..end` is the measurement period, in nanoseconds since the start.
     pub(crate) from: u64,
     pub(crate) end: u64,
-    /// Requests that count, at most.
+    /// Maximum measured requests.
     pub(crate) quota: u64,
-    /// Without one the loop is closed: who is answered asks again.
+    /// The open-loop schedule. In a closed loop (`None`), a completed batch triggers the next.
     pub(crate) arrivals: Option<Arrivals>,
     pub(crate) seed: u64,
 }
 
-/// How far a thread has come, for whoever watches.
+/// Live counters for the progress display.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
     pub(crate) replies: AtomicU64,
     pub(crate) errors: AtomicU64,
 }
 
-/// A socket and its pipe.
+/// A socket and its protocol state.
 pub(crate) struct Connection {
     address: SocketAddr,
     stream: Option<TcpStream>,
     is_up: bool,
-    /// When to connect again, if it is not.
+    /// Time of the next reconnection attempt.
     retry_at: u64,
-    /// Has nothing more to ask for.
+    /// True once its keys are exhausted.
     is_done: bool,
     pipe: Pipe,
 }
 
 impl Connection {
-    /// One that is connected.
+    /// Wraps a connected socket.
     pub(crate) fn new(address: SocketAddr, stream: TcpStream, pipe: Pipe) -> Self {
         Self { address, stream: Some(stream), is_up: true, retry_at: 0, is_done: false, pipe }
     }
 }
 
-/// A thread's whole state.
+/// The state of one worker thread.
 pub(crate) struct Worker<'a> {
     workload: &'a Workload,
     task: Task,
@@ -82,21 +81,18 @@ pub(crate) struct Worker<'a> {
     connections: Vec<Connection>,
     random: SmallRng,
     tally: Tally,
-    /// Of the quota, those begun.
+    /// Measured requests started so far.
     begun: u64,
-    /// When the last reply came.
+    /// Arrival time of the last reply.
     heard: u64,
-    /// Whose turn it is in an open loop.
+    /// The next connection in the open loop's round robin.
     turn: usize,
-    /// Connections that were given requests and have not written them.
+    /// Connections with newly queued requests.
     filled: Vec<usize>,
 }
 
 impl<'a> Worker<'a> {
-    /// A thread's work, about to begin.
-    ///
-    /// # Errors
-    /// Those of the system, out of descriptors for one.
+    /// Creates a worker and registers its connections for polling.
     pub(crate) fn new(
         workload: &'a Workload,
         task: Task,
@@ -131,10 +127,8 @@ impl<'a> Worker<'a> {
         })
     }
 
-    /// Works until all is done, or for as long as it may.
-    ///
-    /// # Errors
-    /// Those of polling. Connections that break are counted instead.
+    /// Runs until the task completes or times out. Only poll and timer errors are returned; connection errors are
+    /// counted.
     pub(crate) fn run(mut self) -> io::Result<Tally> {
         let (mut events, mut buffer) = (Events::with_capacity(EVENTS), vec![0; READ_BYTES]);
         for n in 0..self.connections.len() {
@@ -146,7 +140,7 @@ impl<'a> Worker<'a> {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 polled => polled?,
             }
-            // The timer is no connection; it has done its work by waking the poll.
+            // Skip the timer's event, which only wakes the poll.
             let count = self.connections.len();
             for event in events.iter().filter(|event| event.token().0 < count) {
                 self.turn(event.token().0, &mut buffer);
@@ -160,7 +154,7 @@ impl<'a> Worker<'a> {
         Ok(self.tally)
     }
 
-    /// What was due, or asked for by number, and never begun.
+    /// Returns the number of scheduled or requested operations that never started.
     fn unsent(&self) -> u64 {
         let of_quota = self.task.quota - self.begun;
         match self.task.arrivals {
@@ -170,7 +164,7 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// Whether nothing more is to be begun at `now`.
+    /// Returns true if the time or request quota is used up.
     fn is_spent(&self, now: u64) -> bool {
         now >= self.task.end || self.begun >= self.task.quota
     }
@@ -186,19 +180,19 @@ impl<'a> Worker<'a> {
         !owed && !pending || is_late
     }
 
-    /// What happened on a connection: replies, room to write, its end, or its beginning.
+    /// Handles a readiness event on connection `n`.
     fn turn(&mut self, n: usize, buffer: &mut [u8]) {
         let connection = &mut self.connections[n];
         let Some(stream) = &mut connection.stream else { return };
         if !connection.is_up {
             match (stream.take_error(), stream.peer_addr()) {
                 (Ok(None), Ok(_)) => connection.is_up = stream.set_nodelay(true).is_ok(),
-                // Not there yet.
+                // Still connecting.
                 (Ok(None), Err(error)) if error.kind() == io::ErrorKind::NotConnected => return,
                 _ => return self.give_up(n),
             }
             self.refill(n);
-            // In an open loop a login waits to be sent.
+            // Send the login, which `refill` does not do in an open loop.
             return self.write(n);
         }
         loop {
@@ -220,7 +214,7 @@ impl<'a> Worker<'a> {
             }
             self.progress.replies.fetch_add(replies, Ordering::Relaxed);
             self.progress.errors.fetch_add(self.tally.failures() - before, Ordering::Relaxed);
-            // A read that did not fill the buffer has emptied the socket; what comes later is an event of its own.
+            // A short read has drained the socket. More data raises a new event.
             if kept + read < buffer.len() {
                 break;
             }
@@ -232,7 +226,7 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// Asks for as many replies as may be outstanding, in a closed loop.
+    /// Sends a full pipeline of requests in a closed loop.
     fn refill(&mut self, n: usize) {
         let now = self.clock.now();
         if self.task.arrivals.is_some() || self.is_spent(now) {
@@ -252,7 +246,7 @@ impl<'a> Worker<'a> {
         self.write(n);
     }
 
-    /// Asks for what is due, in an open loop. Says how long there is nothing to do but to read.
+    /// Sends the requests that are due in an open loop. Returns the poll timeout.
     fn arrive(&mut self) -> io::Result<Duration> {
         let Some(mut arrivals) = self.task.arrivals else { return Ok(TURN_MAX) };
         let now = self.clock.now();
@@ -293,7 +287,7 @@ impl<'a> Worker<'a> {
         Some(n)
     }
 
-    /// Writes what the socket takes. The rest follows when it has room.
+    /// Writes until the buffer is empty or the socket would block.
     fn write(&mut self, n: usize) {
         let connection = &mut self.connections[n];
         let Some(stream) = connection.stream.as_mut().filter(|_| connection.is_up) else { return };
@@ -307,7 +301,7 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// A connection is of no more use: what was asked on it is lost, and it is made anew later.
+    /// Closes a connection, fails its pending requests and schedules a reconnection.
     fn give_up(&mut self, n: usize) {
         let (connection, before) = (&mut self.connections[n], self.tally.failures());
         connection.pipe.lose(BROKEN, self.workload, &mut self.tally);
@@ -316,7 +310,7 @@ impl<'a> Worker<'a> {
         self.progress.errors.fetch_add(self.tally.failures() - before, Ordering::Relaxed);
     }
 
-    /// Begins to connect again where it is time.
+    /// Starts reconnections that are due.
     fn reconnect(&mut self) {
         if self.connections.iter().all(|connection| connection.stream.is_some()) {
             return;
