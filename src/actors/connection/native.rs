@@ -109,14 +109,14 @@ async fn greet(door: &Rc<Door>, entry: &Entry, stream: &mut Stream, buf: &mut By
     buf.advance(PREFACE.len());
     let payload = first_frame(stream, buf).await?;
     let Message::Hello(hello) = frame::decode(&payload)? else {
-        return Err(End::Stranger("a hello must come first".into()));
+        return Err(End::Stranger("expected a hello frame".into()));
     };
     let identity = &door.handles.identity;
     if hello.cluster != identity.cluster.as_str() {
         return Err(End::Stranger(other_cluster(hello.cluster, &identity.cluster).into()));
     }
     if hello.peer.as_ref().and_then(|peer| peer.expects).is_some_and(|expected| expected != identity.node.as_str()) {
-        return Err(End::Stranger("another node answers here".into()));
+        return Err(End::Stranger("unexpected node ID".into()));
     }
     let welcome = || Welcome { node: identity.node.as_str(), incarnation: identity.incarnation, now_ms: door.now() };
     let bytes = if entry.is_member.get() {

@@ -435,7 +435,7 @@ async fn about(door: &Rc<Door>, ask: Ask<'_>, payload: &Bytes, reply: &impl Fn(A
                 let timeout = Duration::from_millis(u64::from(timeout_ms));
                 reply(Answer::Count(local.await_replicas(partitions, replicas as usize, timeout).await? as u64));
             }
-            _ => reply(Answer::Failed("ERR unknown question")),
+            _ => reply(Answer::Failed("ERR unknown request")),
         }
         Ok(())
     }

@@ -22,8 +22,8 @@ use super::super::pubsub::{self as hub, Counts, Deliver, Feed, Heed, Names, Publ
 use super::transaction::Incoming;
 use super::{Door, Entry, execute as commands};
 
-const NO_MESSAGES: &str = "ERR this connection can't be sent messages, nothing was done";
-pub(super) const MEMBERS_ONLY: Answer<'static> = Answer::Failed("ERR only members ask this");
+const NO_MESSAGES: &str = "ERR this connection does not support subscriptions, nothing was done";
+pub(super) const MEMBERS_ONLY: Answer<'static> = Answer::Failed("ERR request restricted to cluster members");
 
 /// A connection's subscriptions and incoming messages.
 #[derive(Default)]

@@ -25,7 +25,7 @@ use super::{Door, Entry, READ_BYTES_FIRST, Waits, drain, execute, login, pubsub}
 
 /// The error for a command that exceeds the remaining input budget. The connection closes, because the rest of the
 /// command is still unread.
-const TOO_MUCH: &str = "BUSY the node is receiving too much, nothing was done with this command";
+const TOO_MUCH: &str = "BUSY input buffer limit reached, nothing was done with this command";
 
 /// The decoder interface that the I/O loop needs to handle partial commands.
 pub(super) trait Arriving {

@@ -15,7 +15,7 @@ use super::inbox::Inbox;
 
 /// The node's subscription limit was reached. No subscription was added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("ERR the clients of this node have subscribed to too much, nothing was added")]
+#[error("ERR node subscription limit reached, nothing was added")]
 pub struct Full;
 
 /// Adds new subscriptions for a client. Completes once all reachable members know about them, or after a timeout.

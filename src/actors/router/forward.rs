@@ -39,8 +39,7 @@ const CALL_OPS_MAX: usize = 4 * BATCH_OPS_MAX;
 const GROUP_OPS_USUAL: usize = 16;
 /// Maximum size of an atomic batch: one frame, less space for its header.
 const TOGETHER_BYTES_MAX: usize = FRAME_BYTES_MAX - 4 * 1024;
-const TOO_LARGE_TOGETHER: &str =
-    "ERR the keys and values together exceed what one member can be asked to do at once, nothing was done";
+const TOO_LARGE_TOGETHER: &str = "ERR the keys and values exceed the size limit of an atomic batch, nothing was done";
 
 /// Prefixes of errors caused by a transient or node-specific condition.
 const REFUSALS: [&str; 6] = ["-NOQUORUM", "-TIMEOUT", "-BUSY", "-SHUTDOWN", "-OOM", "-MISCONF"];
@@ -145,7 +144,7 @@ async fn ask(
     }
 }
 
-/// Groups operations by the member that coordinates them and, if that is this node, by shard; the order within each group is kept.
+/// Groups operations by coordinator, and local ones also by shard. Keeps the order within each group.
 fn split(
     desk: &Desk,
     view: &View,

@@ -15,7 +15,7 @@ use crate::protocol::resp::encode::ReplyBuf;
 use super::{Desk, Ops, Terms, cluster_wide, errors, forward, lcs, several};
 
 const TOO_LARGE: &str = "BUSY the replies to one batch are too large, ask for fewer keys at a time, nothing was done";
-const TOO_LATE: &str = "TIMEOUT what came before it in the batch took too long, applied: no";
+const TOO_LATE: &str = "TIMEOUT earlier requests in the batch took too long, applied: no";
 
 /// Reply bytes produced or copied before yielding to other tasks.
 const TURN_BYTES: usize = 4 * 1024 * 1024;
@@ -255,7 +255,7 @@ pub(super) fn in_part(replies: &ReplyBuf, failed: usize, out: &mut ReplyBuf) {
     let error =
         replies.slices(failed..failed + 1).flatten().skip(1).copied().take_while(u8::is_ascii_uppercase).collect();
     let word = String::from_utf8(error).unwrap_or_default();
-    let text = format!("NOQUORUM done for some of the keys, for another there was {word}, applied: unknown");
+    let text = format!("NOQUORUM done for some of the keys, another failed with {word}, applied: unknown");
     out.reply(ReplyRef::Error(text.into()));
 }
 
@@ -285,7 +285,7 @@ mod tests {
     #[test]
     fn partial_writes_report_an_unknown_outcome() {
         let busy = ReplyRef::Error(BUSY.into());
-        let in_part = "-NOQUORUM done for some of the keys, for another there was BUSY, applied: unknown\r\n";
+        let in_part = "-NOQUORUM done for some of the keys, another failed with BUSY, applied: unknown\r\n";
         assert_eq!(dressed(Gather::AllOk, true, &[ReplyRef::Ok, busy.clone()]), in_part);
         assert_eq!(dressed(Gather::Sum, true, &[busy.clone(), ReplyRef::Int(1)]), in_part);
         assert_eq!(dressed(Gather::AllOk, true, &[busy.clone(), busy.clone()]), format!("-{BUSY}\r\n"));

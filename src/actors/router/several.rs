@@ -20,7 +20,7 @@ const NO_SUCH_KEY: &str = "ERR no such key";
 /// Maximum attempts to rename a key that is being modified concurrently.
 const RENAMES_MAX: usize = 8;
 const STILL_CHANGING: &str =
-    "NOQUORUM the key went on changing while it was moved and is under both names, applied: unknown";
+    "NOQUORUM the key kept changing during the rename and exists under both names, applied: unknown";
 const OVERTAKEN: &str = "NOQUORUM another client set some of the keys meanwhile, the others are set, applied: unknown";
 
 /// Executes `MSETNX` across partitions: checks that all keys are absent, then sets them.

@@ -35,9 +35,9 @@ use super::{Desk, NO_QUORUM_BEFORE, Router, STOPPING};
 
 /// Keys that one [`Refill`] fetches.
 const REFILL_KEYS_MAX: usize = 256;
-const NO_DISK: &str = "NOQUORUM the disk of this node has failed: it takes nothing from other replicas, applied: no";
+const NO_DISK: &str = "NOQUORUM the disk of this node has failed: cannot store replicated entries, applied: no";
 const FAR_FUTURE: &str = "NOQUORUM a replica holds a version from the far future, applied: no";
-const IN_DOUBT: &[u8] = b"-TIMEOUT an earlier attempt was begun and may have been overruled, applied: unknown\r\n";
+const IN_DOUBT: &[u8] = b"-TIMEOUT an earlier attempt started and may have been superseded, applied: unknown\r\n";
 
 /// The parameters of a quorum read for one key.
 #[derive(Debug, Default)]
