@@ -1,12 +1,12 @@
-//! The door of a data arbiter: what may be in flight on it at a time. The only bound there is, because an actor's mailbox is none. One
-//! arbiter, one owner: plain cells, no atomics. Tested below.
+//! Admission control: limits the requests in flight on one data arbiter, because actor mailboxes are unbounded. The
+//! state belongs to one thread and needs no atomics.
 
 use std::cell::Cell;
 use std::rc::Rc;
 
 use crate::base::limits::READ_CHUNK_BYTES;
 
-/// Room for requests and their bytes.
+/// Limits the number and total size of operations in flight.
 #[derive(Debug)]
 pub struct Admission {
     ops: Cell<usize>,
@@ -15,7 +15,7 @@ pub struct Admission {
     bytes_max: usize,
 }
 
-/// A batch's share of the room; given back when dropped.
+/// Capacity reserved for one batch, released on drop.
 #[derive(Debug)]
 pub struct Permit {
     door: Rc<Admission>,
@@ -24,13 +24,13 @@ pub struct Permit {
 }
 
 impl Admission {
-    /// Room for `ops_max` operations that carry `bytes_max` bytes together.
+    /// Creates a limit of `ops_max` operations and `bytes_max` bytes in total.
     pub fn new(ops_max: usize, bytes_max: usize) -> Self {
         Self { ops: Cell::new(0), bytes: Cell::new(0), ops_max, bytes_max }
     }
 
-    /// Lets a batch in, or not. One that is larger than all the room may pass alone, and a large one while half of the bytes are free, else
-    /// they could never pass.
+    /// Admits a batch if it fits. To avoid starvation, any batch is admitted when nothing is in flight, and a large
+    /// batch may exceed the byte limit while half of it is free.
     pub fn admit(self: &Rc<Self>, ops: usize, bytes: usize) -> Option<Permit> {
         let (in_flight, in_flight_bytes) = (self.ops.get(), self.bytes.get());
         let half = self.bytes_max / 2;
@@ -49,7 +49,7 @@ impl Admission {
         self.ops.get()
     }
 
-    /// Their bytes.
+    /// Bytes in flight.
     pub fn bytes(&self) -> usize {
         self.bytes.get()
     }
@@ -64,23 +64,23 @@ pub struct Budget {
 }
 
 impl Budget {
-    /// Room for `max` bytes.
+    /// Creates a budget of `max` bytes.
     pub fn new(max: usize) -> Self {
         Self { used: Cell::new(0), max }
     }
 
-    /// Whether there is no room left for those who hold a part already.
+    /// Returns true if connections that already use the budget must not grow.
     pub fn is_used_up(&self) -> bool {
         self.used.get() >= self.max
     }
 
-    /// Whether there is no room left for anybody: twice as much is held as should be.
+    /// Returns true if usage is at least twice the budget, so no connection may grow.
     pub fn is_overdrawn(&self) -> bool {
         self.used.get() >= self.max.saturating_mul(2)
     }
 }
 
-/// One connection's part of a [`Budget`]; given back when dropped.
+/// One connection's part of a [`Budget`], released on drop.
 #[derive(Debug)]
 pub struct Share {
     budget: Rc<Budget>,
@@ -88,20 +88,20 @@ pub struct Share {
 }
 
 impl Share {
-    /// What a connection may hold uncounted, so that small commands and their replies go on whatever others do.
+    /// Bytes per connection that are not counted, so that small commands proceed when the budget is exhausted.
     pub const FREE_BYTES: usize = READ_CHUNK_BYTES;
 
-    /// A share that holds nothing.
+    /// Creates an empty share.
     pub fn of(budget: Rc<Budget>) -> Self {
         Self { budget, held: Cell::new(0) }
     }
 
-    /// Whether any of it counts.
+    /// Returns true if the connection holds more than [`Self::FREE_BYTES`].
     pub fn is_counted(&self) -> bool {
         self.held.get() > 0
     }
 
-    /// Notes what the connection holds now. Never refuses: who asks for more looks at [`Budget::is_used_up`] first.
+    /// Records the connection's current usage. Callers must check [`Budget::is_used_up`] before they grow.
     pub fn hold(&self, bytes: usize) {
         let bytes = bytes.saturating_sub(Self::FREE_BYTES);
         self.budget.used.set(self.budget.used.get() + bytes - self.held.replace(bytes));
@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn room_is_given_back() {
+    fn dropped_permit_releases_capacity() {
         let door = Rc::new(Admission::new(10, 100));
         let first = door.admit(8, 10);
         assert!(first.is_some() && door.admit(3, 1).is_none());
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_share_counts_what_is_beyond_the_free_part_and_is_given_back() {
+    fn share_counts_excess_bytes_until_dropped() {
         let budget = Rc::new(Budget::new(100));
         let (one, other) = (Share::of(budget.clone()), Share::of(budget.clone()));
         one.hold(Share::FREE_BYTES);
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_batch_passes_while_half_of_the_room_is_free() {
+    fn large_batch_is_admitted_while_half_is_free() {
         let door = Rc::new(Admission::new(10, 100));
         let half = door.admit(1, 50);
         assert!(half.is_some() && door.admit(1, 500).is_some() && door.admit(1, 51).is_some());
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_larger_than_all_the_room_passes_alone() {
+    fn oversized_batch_is_admitted_alone() {
         let door = Rc::new(Admission::new(10, 100));
         let large = door.admit(1, 1_000);
         assert!(large.is_some() && door.admit(1, 1).is_none());

@@ -1,5 +1,5 @@
-//! What an operator changes about the cluster: members that leave, are forgotten, or take another share. A member's own wishes are told to that member, through
-//! whichever node they come. Answers are JSON, whoever carries them. Decides nothing.
+//! Admin actions that change the membership: leave, stay, forget and share. All except forget are forwarded to the
+//! affected member. Replies are JSON on every transport.
 
 use serde_json::{Value, json};
 
@@ -21,7 +21,7 @@ use super::views::error;
 pub(super) async fn change(handles: &Handles, path: &str) -> (u16, Value) {
     #[cfg(feature = "sim")]
     match path {
-        // For the tests that an actor's panic stops the node in order, and that one that hangs keeps nobody; releases do not have them.
+        // Test hooks for shutdown after an actor panics or hangs. Release builds omit them.
         "debug/panic" => {
             handles.local.stores[0].do_send(super::store::Panic);
             return (200, json!({ "panicked": true }));
@@ -60,7 +60,7 @@ async fn forget(handles: &Handles, id: NodeId) -> (u16, Value) {
     }
 }
 
-/// Accepted, not done: what this node holds moves first.
+/// Starts leaving. Returns 202, because the node's data has yet to move.
 async fn leave(handles: &Handles) -> (u16, Value) {
     match report::ask(std::slice::from_ref(&handles.ring), || Leave).await.pop() {
         Some(Ok(())) => (202, json!({ "leaving": true })),
@@ -69,7 +69,7 @@ async fn leave(handles: &Handles) -> (u16, Value) {
     }
 }
 
-/// This node takes back that it leaves.
+/// Cancels a leave in progress.
 async fn stay(handles: &Handles) -> (u16, Value) {
     match report::ask(std::slice::from_ref(&handles.ring), || Stay).await.pop() {
         Some(Ok(())) => (200, json!({ "leaving": false })),
@@ -78,7 +78,7 @@ async fn stay(handles: &Handles) -> (u16, Value) {
     }
 }
 
-/// This node takes another share from now on. Others see it at once, and data moves.
+/// Changes this node's weight or zone, which starts a rebalance.
 async fn reshare(handles: &Handles, query: &str) -> (u16, Value) {
     let share = match plan::parameters(query, &["weight", "zone"]).and_then(|given| plan::share_of(&given)) {
         Ok(share) if share == Share::default() => return (400, error("bad_request", "`weight` or `zone` is missing")),
@@ -96,14 +96,14 @@ fn ring_silent() -> (u16, Value) {
     (503, unknown("no answer from: ring"))
 }
 
-/// An error after which nobody knows whether anything was done.
+/// Builds an error body for an action whose outcome is unknown.
 fn unknown(message: &str) -> Value {
     let mut body = error("unavailable", message);
     body["error"]["applied"] = "unknown".into();
     body
 }
 
-/// Has another member answer a request, such as the one that a change is about.
+/// Forwards an admin request to `peer` and returns its reply.
 pub(super) async fn pass_on(handles: &Handles, peer: PeerIx, request: &str) -> (u16, Value) {
     let call = Call::ask(&Ask::Admin(request.as_bytes()));
     let asked = handles.local.replications[0].send(CallPeer { peer, call });
@@ -120,6 +120,6 @@ pub(super) async fn pass_on(handles: &Handles, peer: PeerIx, request: &str) -> (
             Ok(body) => (status, body),
             Err(_) => (503, unknown("the member's answer can't be read")),
         },
-        _ => (503, unknown("the member does not answer as agreed")),
+        _ => (503, unknown("unexpected reply from the member")),
     }
 }

@@ -1,4 +1,4 @@
-//! The node's only reader of clocks. Everything above and below takes `now` from here. Who sets it right is `node::time`.
+//! The node's only source of time. `node::time` corrects it against the cluster.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -8,13 +8,13 @@ use tokio::time::Instant;
 
 use crate::base::hlc::UnixMs;
 
-/// Unix time that a step of the wall clock cannot move: the wall clock as it was at the start, plus the monotonic time since, plus what the cluster says that this is off.
-/// Deadlines hold, whatever an operator or a time daemon does to the wall clock of a running node.
+/// Unix time, computed as the wall clock at startup plus elapsed monotonic time plus a correction from the cluster.
+/// Steps of the system clock therefore do not affect expiry times.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     started: Instant,
     started_unix: Duration,
-    /// One for all copies, for as long as the process lives: a node has one clock.
+    /// Shared by all copies for the lifetime of the process.
     correction: &'static Correction,
 }
 
@@ -24,7 +24,7 @@ struct Correction {
     doubted: Notify,
 }
 
-/// The wall clock. One before 1970 is a broken one; counting from the epoch then keeps the node running.
+/// Reads the wall clock. A time before 1970 is treated as the epoch, so that the node keeps running.
 fn wall() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
@@ -49,7 +49,7 @@ impl Clock {
         self.correction.ms.fetch_add(ms, Ordering::Relaxed);
     }
 
-    /// By how much it was moved so far. What others were told of this clock before it was moved does not hold any more.
+    /// The total correction so far. A change invalidates the clock offsets that peers have measured.
     pub fn moved_ms(&self) -> i64 {
         self.correction.ms.load(Ordering::Relaxed)
     }
@@ -59,12 +59,12 @@ impl Clock {
         i64::try_from(wall().as_millis()).unwrap_or(i64::MAX).saturating_sub_unsigned(self.unix_ms())
     }
 
-    /// Somebody stamps far ahead of this clock: one of the two is wrong.
+    /// Requests a clock check after a peer's timestamp was found to be far ahead.
     pub fn doubt(&self) {
         self.correction.doubted.notify_one();
     }
 
-    /// Waits for the next doubt.
+    /// Waits for the next call to [`Self::doubt`].
     pub async fn doubted(&self) {
         self.correction.doubted.notified().await;
     }
@@ -74,7 +74,7 @@ impl Clock {
         self.both().1
     }
 
-    /// Both clocks, at the price of one.
+    /// Returns monotonic and Unix time from a single clock read.
     pub fn both(&self) -> (Instant, UnixMs) {
         let now = Instant::now();
         let unix = self.started_unix + now.saturating_duration_since(self.started);

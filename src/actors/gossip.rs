@@ -1,7 +1,7 @@
-//! The gossip actor: runs the failure detector on an arbiter of its own, carries its datagrams, and tells the ring owner what it saw.
-//! Never decides who is alive; `cluster::gossip` does. Exercised by the simulation.
+//! The gossip actor: drives the failure detector in `cluster::gossip`, carries its datagrams and reports liveness to
+//! the ring actor. It runs outside the data arbiters.
 //!
-//! Bound: datagrams are read as fast as they are judged, and what the kernel can't hold it drops; the detector bounds its members.
+//! Datagrams are read only as fast as they are processed; the kernel drops the excess.
 
 mod probe;
 
@@ -27,31 +27,31 @@ use super::clock::Clock;
 use super::identity::Identity;
 use super::ring::{OwnMembership, PullFrom, RingActor, SeedsMet, Sighted};
 
-/// Datagrams judged between two looks at the timers: the timers must not starve under a flood.
+/// Maximum datagrams per batch, so that a flood cannot starve the timers.
 const DATAGRAMS_PER_TURN: usize = 64;
-/// Seeds are looked up anew this often, as names move, and more often while nobody was found.
+/// Interval between DNS lookups of the seeds. A shorter one applies while the node has no peers.
 const RESOLVE_EVERY: Duration = Duration::from_secs(10);
 const RESOLVE_EVERY_ALONE: Duration = Duration::from_secs(1);
-/// Another process under this node's id is reported about every ten seconds while it lives; after thrice that it is gone.
+/// A duplicate node ID is reported about every ten seconds, and is considered gone after three missed reports.
 const TWIN_GONE_AFTER: Duration = Duration::from_secs(30);
 
-/// A link to that member broke: look at it now.
+/// Probes a member now, because a link to it failed.
 #[derive(Message, Debug)]
 #[rtype(result = "()")]
 pub struct Doubt(pub NodeId);
 
-/// Say good-bye and stop.
+/// Announces the shutdown to other members and stops gossiping.
 #[derive(Message, Debug)]
 #[rtype(result = "()")]
 pub struct SayGoodbye;
 
-/// Never return, and hold the arbiter. For the tests of a node with a part that hangs.
+/// Blocks the arbiter forever, to test a node with a hung actor.
 #[cfg(feature = "sim")]
 #[derive(Message, Debug)]
 #[rtype(result = "()")]
 pub struct Hang;
 
-/// What was counted.
+/// Requests the actor's statistics.
 #[derive(Message, Debug)]
 #[rtype(result = "GossipStats")]
 pub struct AskStats;
@@ -59,9 +59,9 @@ pub struct AskStats;
 /// The answer to [`AskStats`].
 #[derive(Debug, Clone)]
 pub struct GossipStats {
-    /// Counts.
+    /// Event counters.
     pub counters: Counters,
-    /// Why this node knows nobody, where it should.
+    /// The reason why this node is unexpectedly isolated, if it is.
     pub alone: Option<String>,
 }
 
@@ -73,12 +73,12 @@ struct Datagrams(Vec<(SocketAddr, Vec<u8>)>, tokio::sync::oneshot::Sender<()>);
 #[rtype(result = "()")]
 struct Resolved(Vec<NamedSeed>);
 
-/// What silent seeds said when they were asked why.
+/// Results of probing unresponsive seeds over TCP.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct Asked(Vec<(SocketAddr, String)>);
 
-/// The actor.
+/// Connects the failure detector to the UDP socket and timers.
 pub struct GossipActor {
     core: Gossip,
     clock: Clock,
@@ -90,13 +90,13 @@ pub struct GossipActor {
     ring: Addr<RingActor>,
     seeds: Vec<String>,
     watch: SeedWatch,
-    /// Another process under this node's id, and when it was heard.
+    /// The address of another process with this node's ID, and when it was last seen.
     twin: Option<(SocketAddr, Instant)>,
     timer: Option<(Instant, SpawnHandle)>,
     counters: Counters,
     /// Datagrams that the writer task could not send.
     unsent: Rc<Cell<u64>>,
-    /// Where members have a key.
+    /// Seals datagrams, if the cluster has a key.
     seals: Option<Seals>,
 }
 
@@ -110,7 +110,7 @@ impl GossipActor {
         ring: Addr<RingActor>,
         seeds: Vec<String>,
     ) -> Self {
-        // Unbounded, but what enters it in one turn is bounded by the core, and the writer task takes it at once.
+        // The channel needs no bound: the core limits its output per tick, and the writer task drains it at once.
         let (outgoing, to_send) = tokio::sync::mpsc::unbounded_channel();
         let seals = identity.guard.is_some().then(|| Seals::new(rand::random()));
         Self {
@@ -137,7 +137,7 @@ impl GossipActor {
         u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Carries out what the core wants and sets the timer for when it wants to be called again.
+    /// Performs the core's effects and sets the timer for its next deadline.
     fn settle(&mut self, ctx: &mut Context<Self>) {
         while let Some(effect) = self.core.next_effect() {
             self.perform(effect);
@@ -145,7 +145,7 @@ impl GossipActor {
         let faults = self.core.faults() - self.counters.count(Counter::GossipFaults);
         if faults > 0 {
             self.counters.add(Counter::GossipFaults, faults);
-            tracing::error!(faults, "the failure detector made a mistake of its own");
+            tracing::error!(faults, "internal error in the failure detector");
         }
         let wanted = self.core.next_deadline().map(|at| self.started + Duration::from_millis(at));
         if self.timer.as_ref().map(|(at, _)| *at) == wanted {
@@ -186,7 +186,7 @@ impl GossipActor {
                     Refusal::Full => Counter::MembersRefused,
                 });
                 if log && refusal == Refusal::Cluster {
-                    // A datagram has but the fingerprint of its cluster's name; the names meet when that node asks over TCP why.
+                    // Datagrams carry only a hash of the cluster name. The sender's TCP probe reveals the name itself.
                     tracing::warn!(%from, ours = %self.identity.cluster, "datagram refused: from another cluster name");
                 } else if log && refusal == Refusal::Version(VERSION_SEALED) {
                     tracing::warn!(%from, "datagram refused: it is sealed, and this node has no --cluster-key-file or password");
@@ -201,7 +201,7 @@ impl GossipActor {
         }
     }
 
-    /// A datagram without its seal, unless it is refused.
+    /// Authenticates and unseals a datagram. Returns `None` if it is rejected.
     fn opened(&mut self, from: SocketAddr, bytes: Vec<u8>) -> Option<Vec<u8>> {
         let (Some(seals), Some(guard)) = (&mut self.seals, &self.identity.guard) else { return Some(bytes) };
         let opened = seals.open(&guard.keys(), self.clock.unix_ms(), &bytes);
@@ -218,7 +218,7 @@ impl GossipActor {
         None
     }
 
-    /// Why this node knows no other, where it should.
+    /// Returns the reason why this node is unexpectedly isolated, if it is.
     fn alone(&self) -> Option<String> {
         let now = self.clock.monotonic();
         let twin = self.twin.filter(|(_, heard)| now.saturating_duration_since(*heard) < TWIN_GONE_AFTER);
@@ -234,7 +234,7 @@ impl GossipActor {
             return;
         }
         actix::spawn(async move {
-            // At the same time: a name server that is dead takes its time for each.
+            // Resolve concurrently, because each lookup may have to time out.
             let found = join_all(seeds.into_iter().map(async |name| {
                 let found = net.resolve_for(own, &name).await.map_err(|error| error.to_string());
                 NamedSeed { name, found }
@@ -254,14 +254,14 @@ fn sighted(member: Member) -> Sighted {
     Sighted { id: member.id, sighting: Some(sighting) }
 }
 
-/// Reads datagrams and hands them over a few at a time, waiting for each handful to be judged.
+/// Sends received datagrams to the actor in batches, waiting until each batch is processed.
 async fn receive(socket: Rc<Udp>, to: Addr<GossipActor>) {
     let mut buf = [0; DATAGRAM_BYTES_MAX + 1];
     loop {
         let mut taken = Vec::new();
         match socket.receive(&mut buf).await {
             Ok((bytes, from)) => taken.push((from, buf[..bytes].to_vec())),
-            // An earlier send met a closed port; it says nothing about this socket.
+            // An earlier send reached a closed port. This socket is still usable.
             Err(_) => {
                 tokio::task::yield_now().await;
                 continue;
@@ -289,7 +289,7 @@ impl Actor for GossipActor {
         let (socket, unsent) = (self.socket.clone(), self.unsent.clone());
         actix::spawn(async move {
             while let Some((to, bytes)) = to_send.recv().await {
-                // A datagram may be lost anywhere; the protocol lives with it.
+                // The protocol tolerates lost datagrams.
                 if let Err(error) = socket.send(&bytes, to).await {
                     unsent.set(unsent.get() + 1);
                     tracing::debug!(%to, %error, "datagram not sent");
@@ -307,7 +307,7 @@ impl Handler<Datagrams> for GossipActor {
 
     fn handle(&mut self, Datagrams(taken, judged): Datagrams, ctx: &mut Self::Context) {
         self.counters.add(Counter::Datagrams, taken.len() as u64);
-        // First what is overdue: an answer that waited while this node did not run must not be judged late.
+        // Tick first, so that a reply that was queued while this node was paused does not count as late.
         self.core.tick(self.now_ms());
         for (from, bytes) in taken {
             if let Some(bytes) = self.opened(from, bytes) {

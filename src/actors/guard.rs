@@ -1,5 +1,5 @@
-//! Who may come in, for all connections of a node: passwords are looked at where nobody waits, and remembered; who is wrong often waits; what was
-//! refused and what administrators did is written down. Decides little: `access` does. Exercised by `tests/security.rs`.
+//! Node-wide authentication: verifies passwords on blocking threads, caches successes, throttles failures and writes
+//! the audit log. The rules are in `access`.
 
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -21,28 +21,28 @@ use crate::config::secrets::Secrets;
 
 use super::clock::Clock;
 
-/// How long a password that was right is taken without another look.
+/// How long a verified password is cached.
 const REMEMBERED: Duration = Duration::from_secs(300);
-/// Passwords remembered.
+/// Capacity of the password cache.
 const REMEMBERED_MAX: usize = 4096;
-/// Passwords looked at at a time: each takes 19 MiB and some hundredths of a second of a processor.
+/// Maximum concurrent verifications. Each takes 19 MiB and tens of milliseconds of CPU time.
 const LOOKED_AT_MAX: usize = 2;
-/// Longest name from outside that a line of the log repeats.
+/// Maximum length of a client-supplied name in the log.
 const SHOWN_CHARS_MAX: usize = 64;
 
-/// Why somebody is not let in.
+/// The reason why a login failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoEntry {
     /// The name or the password is wrong.
     #[error("wrong name or password")]
     Wrong,
-    /// Nobody looked: too many were wrong before from there.
+    /// The password was not checked, because the address has too many recent failures.
     #[error("too many wrong passwords")]
     TooMany,
 }
 
 impl NoEntry {
-    /// What counts it.
+    /// Returns the counter for this failure.
     pub fn counter(self) -> Counter {
         match self {
             Self::Wrong => Counter::LoginsFailed,
@@ -51,28 +51,28 @@ impl NoEntry {
     }
 }
 
-/// Why secrets were refused. Those before hold on.
+/// The reason why secrets were rejected. The previous secrets stay in effect.
 #[derive(Debug, thiserror::Error)]
 pub enum BadSecrets {
-    /// Of users.
+    /// The user list is invalid.
     #[error(transparent)]
     Users(#[from] BadUsers),
-    /// Of the cluster.
+    /// The cluster keys are invalid.
     #[error(transparent)]
     Keys(#[from] BadKeys),
-    /// A node that asks nobody can't begin to, nor the other way round.
+    /// Authentication cannot be enabled or disabled at runtime.
     #[error("whether passwords are asked for can't change while the node runs")]
     Mode,
 }
 
-/// See the file's head. There is none where nobody is asked who he is.
+/// Authenticates clients and holds the cluster keys. Exists only if secrets are configured.
 pub struct Guard {
-    /// Random, so that what is remembered of passwords tells nothing.
+    /// Random, so that cached tokens reveal nothing about passwords.
     token_key: hmac::Key,
     asks_clients: bool,
     users: ArcSwap<Users>,
     keys: ArcSwap<ClusterKeys>,
-    /// By whence it came too: who guesses elsewhere must not learn from it, unseen by the throttle, that he is right.
+    /// Also keyed by origin, so that a cache hit cannot confirm a guess from another address without throttling.
     remembered: Mutex<TtlCache<(Origin, Token), Arc<User>>>,
     throttle: Mutex<Throttle>,
     refusals: Mutex<Budget>,
@@ -97,10 +97,10 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Guard {
-    /// A guard, or none if no secrets were given.
+    /// Creates an authenticator, or returns `None` if no secrets are configured.
     ///
     /// # Errors
-    /// [`BadSecrets`].
+    /// Returns [`BadSecrets`] if the users or keys are invalid.
     pub fn new(secrets: &Secrets, cluster: &ClusterName) -> Result<Option<Arc<Self>>, BadSecrets> {
         if !secrets.are_any() {
             return Ok(None);
@@ -119,11 +119,11 @@ impl Guard {
         Ok(Some(Arc::new(guard)))
     }
 
-    /// Takes new secrets over. Users that are others now, or gone, have to log in again. A key of the cluster that was not given stays what it was
-    /// at the start: members that heard of a new password one after another would not know each other meanwhile.
+    /// Reloads the secrets. Changed or removed users must log in again. A cluster key derived from the password is not
+    /// updated, because members that reload at different times would reject each other.
     ///
     /// # Errors
-    /// [`BadSecrets`]; nothing has changed then.
+    /// Returns [`BadSecrets`] and changes nothing.
     pub fn change(&self, secrets: &Secrets) -> Result<(), BadSecrets> {
         if !secrets.are_any() || secrets.ask_clients() != self.asks_clients {
             return Err(BadSecrets::Mode);
@@ -137,19 +137,19 @@ impl Guard {
             self.keys.store(Arc::new(keys));
         } else if secrets.password.is_some() && before.all().find(is_default).is_some_and(|user| user.is_revoked()) {
             tracing::warn!(
-                "the password is another, the key of the cluster still that of the password at the start: members that start with the new one \
+                "password changed, but the cluster key still derives from the old one: members started with the new one \
                  are refused, unless all have a --cluster-key-file"
             );
         }
         Ok(())
     }
 
-    /// Whether clients must say who they are.
+    /// Returns true if clients must authenticate.
     pub fn asks_clients(&self) -> bool {
         self.asks_clients
     }
 
-    /// The keys that members have.
+    /// The current cluster keys.
     pub fn keys(&self) -> Arc<ClusterKeys> {
         self.keys.load_full()
     }
@@ -159,10 +159,10 @@ impl Guard {
         self.users.load().all().cloned().collect()
     }
 
-    /// Finds out who somebody is that came from there.
+    /// Authenticates a client that connected from `from`.
     ///
     /// # Errors
-    /// [`NoEntry`].
+    /// Returns [`NoEntry`] if the credentials are wrong or the address is throttled.
     pub async fn log_in(
         self: &Arc<Self>,
         clock: &Clock,
@@ -178,8 +178,8 @@ impl Guard {
         if let Some(wait_ms) = turn {
             tokio::time::sleep(Duration::from_millis(wait_ms)).await;
         }
-        let permit = self.looking.clone().acquire_owned().await.expect("nobody closes it");
-        // Of many that come together the first may have settled it for the others: by the same password, or by using up what was free.
+        let permit = self.looking.clone().acquire_owned().await.expect("the semaphore is never closed");
+        // While this attempt was queued, another may have cached the password or used up the unthrottled attempts.
         if let Some(user) = remembered() {
             return Ok(user);
         }
@@ -187,7 +187,8 @@ impl Guard {
             return Err(NoEntry::TooMany);
         }
         let (guard, clock) = (self.clone(), *clock);
-        // Who hangs up drops this future, but can't stop a thread: so that has the permit until it is done, and counts the mistake.
+        // A disconnect drops this future but not the blocking task, so the task holds the permit and records the
+        // failure.
         let looked = tokio::task::spawn_blocking(move || {
             let answer = guard.look(credentials.as_ref(), from, &clock);
             drop(permit);
@@ -200,7 +201,7 @@ impl Guard {
         locked(&self.remembered).get(&(from.into(), credentials.token())).filter(|user| !user.is_revoked()).cloned()
     }
 
-    /// Looks at a password, which takes long, and keeps in mind what came of it.
+    /// Verifies a password, which is slow, and updates the cache or the throttle.
     fn look(
         &self,
         credentials: Option<&Credentials>,
@@ -217,15 +218,14 @@ impl Guard {
         Ok(user)
     }
 
-    /// Writes down that somebody was refused something. Who makes noise does not fill a disk: of many refusals some are left out, and counted in
-    /// the next line.
+    /// Writes a refusal to the audit log. Lines are rate-limited, and each reports how many were omitted before it.
     pub fn note_refusal(&self, clock: &Clock, from: &str, user: &[u8], reason: &str) {
         let Some(left_out) = locked(&self.refusals).take(uptime_ms(clock)) else { return };
         let user: String = String::from_utf8_lossy(user).chars().take(SHOWN_CHARS_MAX).collect();
         tracing::warn!(target: "trellis::audit", from, ?user, reason, left_out, "audit: refused");
     }
 
-    /// Writes down what an administrator does.
+    /// Writes an administrative action to the audit log.
     pub fn note_action(&self, from: &str, user: &str, action: &str) {
         let action: String = action.chars().take(2 * SHOWN_CHARS_MAX).collect();
         tracing::info!(target: "trellis::audit", from, user, ?action, "audit: administration");
@@ -254,10 +254,10 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_hangs_up_before_the_answer_has_made_a_mistake_all_the_same() {
+    async fn abandoned_login_counts_as_failure() {
         let (guard, clock) = (guard(&secrets("right", &[])), Clock::os());
         for _ in 0..MISTAKES_FREE + 2 + TURN_MS_MAX / 1_000 {
-            // Looked at once and dropped, as an HTTP request is whose connection ends.
+            // Poll once and drop, like an HTTP request whose connection closes.
             let _ = guard.log_in(&clock, FROM, WRONG).now_or_never();
             let _nobody_is_looked_at = guard.looking.acquire_many(LOOKED_AT_MAX as u32).await.unwrap();
         }
@@ -265,9 +265,9 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_comes_together_with_others_gains_nothing_by_it_and_loses_nothing() {
+    async fn concurrent_logins_do_not_bypass_throttle() {
         let (guard, clock) = (guard(&secrets("right", &[])), Clock::os());
-        // All are in the queue before the first is looked at, then one after another.
+        // Queue all attempts first, then verify them one at a time.
         let _other = guard.looking.acquire().await.unwrap();
         let turn = guard.looking.acquire().await.unwrap();
         let wrong = std::iter::repeat_n(WRONG, 2 * MISTAKES_FREE as usize);
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_guesses_learns_nothing_from_another_address_that_was_right() {
+    async fn password_cache_is_per_address() {
         let (guard, clock) = (guard(&secrets("right", &[])), Clock::os());
         assert!(guard.log_in(&clock, Some([127, 0, 0, 2].into()), RIGHT).await.is_ok());
         for _ in 0..MISTAKES_FREE {
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_password_parts_no_member_from_the_others() {
+    fn password_change_keeps_cluster_key() {
         let changed = |before: &Secrets, after: &Secrets| {
             let guard = guard(before);
             let keys = guard.keys();

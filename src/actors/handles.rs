@@ -1,4 +1,4 @@
-//! Addresses and facts that connections, the admin endpoint and the node share: how to reach every actor of this node. Holds no state.
+//! Actor addresses and settings shared by connections, the admin endpoint and the node.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -30,41 +30,41 @@ use super::views;
 /// Settings that connections need.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// Longest value.
+    /// Maximum value size in bytes.
     pub value_bytes_max: usize,
-    /// Most clients.
+    /// Maximum number of client connections.
     pub connections_max: usize,
-    /// Level of a new connection.
+    /// Default consistency level.
     pub consistency: Level,
     /// The Unix socket, if there is one.
     pub unix: Option<PathBuf>,
     /// The port clients use.
     pub port: u16,
-    /// For memcached clients, if there is such a port.
+    /// Memcached settings, if that port is enabled.
     pub memcached: Option<MemcachedSettings>,
 }
 
-/// What connections of memcached clients need.
+/// Settings for memcached connections.
 #[derive(Debug, Clone, Copy)]
 pub struct MemcachedSettings {
-    /// Where they connect.
+    /// The listening address.
     pub address: SocketAddr,
-    /// Longest item, as memcached counts.
+    /// Maximum item size in bytes, as memcached measures it.
     pub item_bytes_max: usize,
 }
 
-/// How to reach everything.
+/// Handles to all actors and shared state of a node.
 #[derive(Clone)]
 pub struct Handles {
-    /// Who this node is.
+    /// The node's identity and credentials.
     pub identity: Identity,
-    /// What it was told.
+    /// Settings fixed at startup.
     pub settings: Arc<Settings>,
-    /// What of that can change.
+    /// Settings that can change at runtime.
     pub live: Arc<Live>,
-    /// Its clock.
+    /// The node's clock.
     pub clock: Clock,
-    /// The picture of the cluster.
+    /// The current cluster view.
     pub view: SharedView,
     /// Stores and replication senders.
     pub local: Local,
@@ -72,59 +72,59 @@ pub struct Handles {
     pub routers: Vec<Addr<Router>>,
     /// Connections, by data arbiter; set once, when they have started.
     pub connections: Arc<OnceLock<Vec<Addr<Connections>>>>,
-    /// The ring owner.
+    /// The ring actor.
     pub ring: Addr<RingActor>,
     /// The failure detector.
     pub gossip: Addr<GossipActor>,
-    /// Who brings replicas together.
+    /// The anti-entropy repair actor.
     pub sync: Addr<SyncActor>,
-    /// Where messages are published.
+    /// The pub/sub broker.
     pub hub: Addr<Hub>,
     /// Bytes of messages that wait for subscribers.
     pub waiting: Waiting,
-    /// Told when this node has left the cluster, and has nothing to run for any more.
+    /// Notified when this node has left the cluster and can exit.
     pub departed: Arc<Notify>,
-    /// Who is connected.
+    /// Node-wide connection counts and limits.
     pub census: Arc<Census>,
-    /// Where data is kept, if it is.
+    /// The log writer, if persistence is enabled.
     pub disk: Option<Disk>,
 }
 
 impl Handles {
-    /// What the whole node can tell of itself, within a second or so.
+    /// Collects statistics from all actors, waiting about a second at most.
     pub async fn report(&self) -> Report {
         Report::gather(self).await
     }
 
-    /// The line of every client of a kind, or of any, over all arbiters that answer in time.
+    /// Returns the ID and `CLIENT LIST` line of each client, optionally of one kind. Skips arbiters that time out.
     pub async fn clients(&self, kind: Option<ClientKind>) -> Vec<(u64, String)> {
         let connections = self.connections.get().map_or(&[][..], Vec::as_slice);
         report::ask(connections, || ListClients(kind)).await.into_iter().flatten().collect()
     }
 
-    /// Ends the connections of clients that fit, but not that of the client with the id `but`; how many there were.
+    /// Disconnects the matching clients, except the one with ID `but`. Returns their number.
     pub async fn kill_clients(&self, filter: &KillFilter, but: u64) -> u64 {
         let connections = self.connections.get().map_or(&[][..], Vec::as_slice);
         report::ask(connections, || KillClients(filter.clone(), but)).await.into_iter().sum()
     }
 
-    /// Has a client's request answered by the data arbiter that has `key` if this node has it, as one reply.
+    /// Runs an HTTP key request on the data arbiter for `key` and returns its single reply.
     ///
     /// # Errors
-    /// [`Gone`]: the arbiter stopped meanwhile, and nobody knows what became of the request.
+    /// Returns [`Gone`] if the arbiter has stopped. The outcome is then unknown.
     pub async fn ask(&self, key: &[u8], request: Outside) -> Result<ReplyBuf, Gone> {
         let door = self.connections.get().and_then(|doors| doors.get(self.local.shard_of(Partition::of(key))));
         Ok(door.ok_or(Gone)?.send(request).await?)
     }
 
-    /// Counts what was refused outside of all actors.
+    /// Increments a counter from outside the actors.
     pub fn note(&self, counter: Counter) {
         if let Some(door) = self.connections.get().and_then(|doors| doors.first()) {
             door.do_send(Note(counter));
         }
     }
 
-    /// A page of the admin endpoint, or a change (`POST` and a path): HTTP status and JSON.
+    /// Serves an admin page (a path) or action (`POST` and a path). Returns the HTTP status and JSON body.
     pub async fn admin(&self, request: &[u8]) -> (u16, String) {
         views::answer(self, request).await
     }

@@ -1,5 +1,4 @@
-//! Who a node is to others: what its actors say, show and prove when they dial, and who lets others in. Made in `node/identity`. Exercised by every
-//! test that runs a node.
+//! The identity and credentials that a node presents to peers. Built in `node::identity`.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,43 +12,43 @@ use crate::net::{Net, Way};
 
 use super::guard::Guard;
 
-/// See the file's head.
+/// A node's names, credentials and transport settings.
 #[derive(Clone, Debug)]
 pub struct Identity {
     /// The network.
     pub net: Net,
-    /// The cluster.
+    /// The cluster name.
     pub cluster: ClusterName,
-    /// This node.
+    /// The node ID.
     pub node: NodeId,
-    /// This life of it.
+    /// Identifies this run of the node.
     pub incarnation: u64,
-    /// Who lets others in, and has what lets this node in there.
+    /// The authenticator and cluster keys, if secrets are configured.
     pub guard: Option<Arc<Guard>>,
-    /// What it shows, where TLS is spoken.
+    /// The TLS configuration, if enabled.
     pub tls: Option<Arc<Tls>>,
 }
 
 impl Identity {
-    /// Who lets clients in, where they must say who they are.
+    /// Returns the authenticator if clients must log in.
     pub fn client_guard(&self) -> Option<&Arc<Guard>> {
         self.guard.as_ref().filter(|guard| guard.asks_clients())
     }
 
-    /// As whom this node dials others.
+    /// Returns the credentials for outgoing connections.
     pub fn pass(&self) -> Pass {
         self.guard.as_ref().map_or(Pass::None, |guard| Pass::Member(guard.keys()))
     }
 
-    /// How it gets to them.
+    /// Returns the network and TLS settings for outgoing connections.
     pub fn way(&self) -> Way {
         Way { net: self.net, tls: self.tls.as_deref().and_then(Tls::dials).cloned() }
     }
 
-    /// Dials whoever is at an address, for a single exchange.
+    /// Opens a connection for a single exchange, without requiring a particular node ID.
     ///
     /// # Errors
-    /// Any but `Failed` and `Timeout`. Nothing was asked.
+    /// Any [`ClientError`] except `Failed` and `Timeout`. No request has been sent.
     pub async fn dial(&self, to: SocketAddr) -> Result<Client, ClientError> {
         Client::connect(self.way(), to, (self.pass(), self.cluster.as_str()), DIAL_TIMEOUT).await
     }

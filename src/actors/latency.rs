@@ -1,22 +1,22 @@
-//! Latency histograms by command, with buckets of powers of two. Tested below.
+//! Per-command latency histograms with power-of-two buckets.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Buckets: the first takes what is below 2 microseconds, each further one twice as much, the last all above 8 seconds.
+/// Number of buckets. The first ends at 2 microseconds, each bound doubles, and the last starts at about 8 seconds.
 pub const BUCKETS: usize = 24;
 
 /// One command's latencies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Histogram {
-    /// How many fell into each bucket.
+    /// Samples per bucket.
     pub buckets: [u64; BUCKETS],
-    /// All of them together, in microseconds.
+    /// Sum of all samples, in microseconds.
     pub sum_us: u64,
 }
 
 impl Histogram {
-    /// Notes `count` commands that took `latency` each.
+    /// Records `count` commands that took `latency` each.
     pub fn record(&mut self, latency: Duration, count: u64) {
         let us = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
         let bucket = (us.max(1).ilog2() as usize).min(BUCKETS - 1);
@@ -24,7 +24,7 @@ impl Histogram {
         self.sum_us += us.saturating_mul(count);
     }
 
-    /// Adds another's counts.
+    /// Adds the samples of `other`.
     pub fn merge(&mut self, other: &Self) {
         for (mine, theirs) in self.buckets.iter_mut().zip(other.buckets) {
             *mine += theirs;
@@ -32,7 +32,7 @@ impl Histogram {
         self.sum_us += other.sum_us;
     }
 
-    /// What came after `before`, an earlier state of these counts.
+    /// Returns the samples recorded since the earlier copy `before`.
     pub fn since(&self, before: &Self) -> Self {
         let mut since = *self;
         for (mine, theirs) in since.buckets.iter_mut().zip(before.buckets) {
@@ -42,7 +42,7 @@ impl Histogram {
         since
     }
 
-    /// How many there are.
+    /// The total number of samples.
     pub fn count(&self) -> u64 {
         self.buckets.iter().sum()
     }
@@ -53,7 +53,7 @@ impl Histogram {
     }
 }
 
-/// By command name.
+/// Histograms by command name.
 pub type Latencies = BTreeMap<&'static str, Histogram>;
 
 #[cfg(test)]

@@ -1,5 +1,4 @@
-//! Settings that change while the node runs (`CONFIG SET`), and since when `INFO` counts (`CONFIG RESETSTAT`). Readers never wait; who
-//! changes them says so to the stores. Tested below.
+//! Runtime settings (`CONFIG SET`) and the baseline for `INFO` (`CONFIG RESETSTAT`). Reads are lock-free.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
@@ -12,28 +11,28 @@ use crate::protocol::resp::settings::Change;
 
 use super::latency::Latencies;
 
-/// Microseconds from which on a command is slow, as in Redis.
+/// Default slow log threshold in microseconds, as in Redis.
 const SLOWER_THAN_US: i64 = 10_000;
 /// Entries the slow log keeps, as in Redis.
 const SLOWLOG_LEN: u64 = 128;
 
-/// What was counted when the statistics were last reset.
+/// Statistics at the time of the last reset.
 #[derive(Debug, Clone, Default)]
 pub struct Baseline {
-    /// Everything.
+    /// Event counters.
     pub counters: Counters,
-    /// By command.
+    /// Latencies by command.
     pub latencies: Latencies,
     /// Bytes from clients.
     pub bytes_in: u64,
-    /// Bytes to them.
+    /// Bytes to clients.
     pub bytes_out: u64,
 }
 
-/// The settings. Each is read by itself; nothing depends on two of them changing at once.
+/// Settings that can change at runtime. Each is updated independently.
 #[derive(Debug)]
 pub struct Live {
-    /// All settings as `CONFIG GET` shows them, those that never change among them.
+    /// All settings for `CONFIG GET`, including the fixed ones.
     shown: ArcSwap<Vec<(String, String)>>,
     client_timeout_ms: AtomicU64,
     memory_bytes_max: AtomicU64,
@@ -45,7 +44,7 @@ pub struct Live {
 }
 
 impl Live {
-    /// As configured; `shown` are the settings that do not change.
+    /// Creates the initial settings. `shown` lists the fixed ones, sorted by name.
     pub fn new(
         client_timeout: Option<Duration>,
         memory_bytes_max: u64,
@@ -87,7 +86,7 @@ impl Live {
         });
     }
 
-    /// Takes a change over. Whoever else it concerns is the caller's to tell.
+    /// Applies a change. The caller must notify the affected actors.
     pub(super) fn apply(&self, change: Change) {
         match change {
             Change::MaxMemory(bytes) => {
@@ -120,27 +119,27 @@ impl Live {
         self.shown.load()
     }
 
-    /// Clients that say nothing for so many milliseconds are closed; `None` never.
+    /// The idle timeout for clients, if any.
     pub fn client_timeout_ms(&self) -> Option<u64> {
         Some(self.client_timeout_ms.load(Ordering::Relaxed)).filter(|ms| *ms > 0)
     }
 
-    /// Budget of the store; 0 is none.
+    /// The memory limit; 0 means unlimited.
     pub fn memory_bytes_max(&self) -> u64 {
         self.memory_bytes_max.load(Ordering::Relaxed)
     }
 
-    /// What happens at the budget.
+    /// The eviction policy.
     pub fn eviction(&self) -> Eviction {
         **self.eviction.load()
     }
 
-    /// Whether anything goes there.
+    /// Returns true if the policy evicts keys at the memory limit.
     pub fn evicts(&self) -> bool {
         self.eviction().evicts()
     }
 
-    /// From how long on a command is slow; `None` if none ever is.
+    /// The slow log threshold, or `None` if the slow log is disabled.
     pub fn slower_than(&self) -> Option<Duration> {
         u64::try_from(self.slower_than_us.load(Ordering::Relaxed)).ok().map(Duration::from_micros)
     }
@@ -150,17 +149,17 @@ impl Live {
         usize::try_from(self.slowlog_len.load(Ordering::Relaxed)).unwrap_or(usize::MAX)
     }
 
-    /// The number of the next slow command.
+    /// Allocates the next slow log ID.
     pub(super) fn next_slow_command(&self) -> u64 {
         self.slow_commands.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// What had been counted when the statistics were last reset.
+    /// The statistics at the last reset.
     pub fn baseline(&self) -> std::sync::Arc<Baseline> {
         self.baseline.load_full()
     }
 
-    /// Counts anew from here.
+    /// Replaces the baseline.
     pub(super) fn reset_statistics(&self, baseline: Baseline) {
         self.baseline.store(baseline.into());
     }
@@ -171,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_changes_is_shown_in_its_place() {
+    fn changed_settings_are_listed_in_order() {
         let fixed =
             [("bind", "::1"), ("port", "5"), ("save", "")].map(|(name, value)| (name.to_owned(), value.to_owned()));
         let live = Live::new(Some(Duration::from_secs(9)), 0, Eviction::Lru, fixed.to_vec());

@@ -1,4 +1,4 @@
-//! This node's own data as one: fans questions out to the stores and adds their answers up. Never leaves the node.
+//! Fans requests out to all shards of this node and combines their replies.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use super::clock::Clock;
 use super::replication::{AwaitReplicas, HandOver, Replication};
 use super::store::{self, ScannedPage, StoreActor, within_scan_bytes};
 
-/// An actor of this node is gone: it is stopping. Nothing can be said of what was asked.
+/// An actor has stopped because the node is shutting down. The request's outcome is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the node is stopping")]
 pub struct Gone;
@@ -30,7 +30,8 @@ impl From<actix::MailboxError> for Gone {
     }
 }
 
-/// The place in `weights` that a random `draw` chooses, each with a chance in proportion to its weight; 0 when there is no weight.
+/// Maps the random number `draw` to an index, with probability proportional to its weight. Returns 0 if all weights are
+/// 0.
 pub(super) fn weighted(weights: &[u64], draw: u64) -> usize {
     let mut left = draw % weights.iter().sum::<u64>().max(1);
     let found = weights.iter().position(|weight| {
@@ -41,7 +42,7 @@ pub(super) fn weighted(weights: &[u64], draw: u64) -> usize {
     found.unwrap_or(0)
 }
 
-/// Another draw that follows from this one.
+/// Derives another pseudo-random number from `draw`.
 pub(super) fn remix(draw: u64) -> u64 {
     xxhash_rust::xxh3::xxh3_64(&draw.to_le_bytes())
 }
@@ -85,7 +86,8 @@ impl Local {
         Ok(self.ask_all(|| store::Sizes(partitions)).await?.into_iter().flatten().collect())
     }
 
-    /// What is under these keys, tombstones and expired values included: of the first of them, as many as [`store::Peek`] answers.
+    /// Returns the entries of `keys`, including tombstones and expired values. Like [`store::Peek`], it may cover only
+    /// a prefix of `keys`.
     pub async fn peek(&self, keys: Vec<Bytes>) -> Result<Result<Vec<Option<Entry>>, store::Unread>, Gone> {
         let mut shards: Vec<(Vec<Bytes>, Vec<usize>)> = vec![Default::default(); self.stores.len()];
         let mut found = vec![None; keys.len()];
@@ -115,8 +117,8 @@ impl Local {
         Ok(self.ask_all(ask).await?.into_iter().flatten().collect())
     }
 
-    /// A page of keys of each of these partitions, in their order; `from` applies to the first. The first always comes; others are left
-    /// out where there is too much for one frame.
+    /// Returns one page of keys per partition, in order. `from` applies to the first page, which is always returned.
+    /// Later pages are omitted if they do not fit a frame.
     pub async fn scan(
         &self,
         partitions: PartitionSet,
@@ -139,7 +141,7 @@ impl Local {
     pub async fn random_key(&self, partitions: PartitionSet, draw: u64) -> Result<Option<Bytes>, Gone> {
         let counts = self.ask_all(|| store::Count(partitions)).await?;
         let first = weighted(&counts, draw);
-        // The others too: all that one holds may have expired.
+        // Fall back to other shards, because all keys of the chosen one may have expired.
         for store in self.stores[first..].iter().chain(&self.stores[..first]) {
             if let Some(key) = store.send(store::RandomKey(partitions, remix(draw))).await? {
                 return Ok(Some(key));
@@ -148,12 +150,12 @@ impl Local {
         Ok(None)
     }
 
-    /// Deletes everything in these partitions; false if the level was missed somewhere, or it was too late to begin.
+    /// Deletes all keys in `partitions`. Returns false if the consistency level was not met or `begin_by` had passed.
     pub async fn flush(&self, partitions: PartitionSet, level: Level, begin_by: UnixMs) -> Result<bool, Gone> {
         let flush = |above| store::Flush { partitions, level, begin_by, above };
         match self.flush_once(flush(Version::ZERO)).await? {
-            // Written through another coordinator, whose clock may be ahead: it may have been acknowledged before this was asked for. What is newer
-            // than that came since.
+            // A coordinator with a faster clock may have acknowledged this write before the flush was requested, so
+            // flush again above it. Any still newer write came after the request.
             (true, newest) if newest > Version::ZERO => Ok(self.flush_once(flush(newest)).await?.0),
             (met, _) => Ok(met),
         }
@@ -173,7 +175,7 @@ impl Local {
         Ok((met, newest))
     }
 
-    /// The least number of other members that hold everything these partitions took so far.
+    /// Waits for `replicas` peers to have all writes so far. Returns the lowest count reached across `partitions`.
     pub async fn await_replicas(
         &self,
         partitions: PartitionSet,
@@ -190,23 +192,24 @@ impl Local {
         Ok(try_join_all(asks).await?.into_iter().min().unwrap_or(0))
     }
 
-    /// Waits until the other replicas have all that was written here, at the most for so long.
+    /// Waits up to `timeout` for the other replicas to receive all local writes.
     pub async fn hand_off(&self, clock: Clock, timeout: Duration) {
         let until = clock.monotonic() + timeout;
-        // Twice: what a link that broke meanwhile had not delivered was noted for the next one.
+        // The second pass covers writes that became hints because a link broke during the first.
         for _ in 0..2 {
             let left = until.saturating_duration_since(clock.monotonic());
             let _ = self.await_replicas(PartitionSet::FULL, usize::MAX, left).await;
         }
     }
 
-    /// Waits until a peer has been handed over all that is noted for it, at the most for so long.
+    /// Waits up to `timeout` for all hints for `peer` to be delivered.
     pub async fn hand_over(&self, peer: PeerIx, timeout: Duration) {
-        // A sender that is gone has nothing to hand over.
+        // A stopped sender has no hints to deliver.
         let _ = try_join_all(self.replications.iter().map(|sender| sender.send(HandOver { peer, timeout }))).await;
     }
 
-    /// Digests of these partitions, in order; if only what is `recent` counts, 0 of those that hold nothing newer than they are settled up to.
+    /// Returns the digests of `partitions`, in order. With `recent`, a partition with no entry above its GC watermark
+    /// has digest 0.
     pub async fn digests(
         &self,
         partitions: PartitionSet,
@@ -218,7 +221,7 @@ impl Local {
         Ok(all)
     }
 
-    /// As [`Self::digests`], `width` of them in one sum.
+    /// Like [`Self::digests`], but combines each group of `width` digests into one.
     pub async fn roots(
         &self,
         partitions: PartitionSet,
@@ -236,7 +239,7 @@ mod tests {
     use super::weighted;
 
     #[test]
-    fn a_draw_falls_by_weight() {
+    fn choice_is_proportional_to_weight() {
         let drawn: Vec<usize> = (0..6).map(|draw| weighted(&[1, 0, 3], draw)).collect();
         assert_eq!(drawn, [0, 2, 2, 2, 0, 2]);
         assert_eq!((weighted(&[0, 0], 5), weighted(&[], 5)), (0, 0));

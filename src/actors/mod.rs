@@ -1,5 +1,5 @@
-//! Floor 4, actors: each concern of a node is one, and each translates: a message in, a core call, effects carried out, a timer re-armed.
-//! The only room that names actix.
+//! The actors of a node. Each passes messages to an I/O-free core, performs the resulting effects and sets timers. Only
+//! this layer uses actix.
 
 pub mod admission;
 mod changes;
@@ -26,5 +26,5 @@ pub mod sync;
 pub mod topology;
 pub mod views;
 
-/// Messages an actor's mailbox takes before its senders are parked. It is no bound (see ADR 1); what is in flight is bounded at the door.
+/// Mailbox size at which senders are parked. It does not bound memory (see ADR 1); admission control does.
 const MAILBOX: usize = 1024;

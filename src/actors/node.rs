@@ -1,8 +1,8 @@
-//! A whole node: starts every actor in order, accepts connections, and stops everything in the reverse order. The only place that knows
-//! which actor lives on which arbiter. Exercised by the simulation and by every test with real processes.
+//! Node startup and shutdown, and the placement of actors on arbiters.
 //!
-//! Start: listeners, what is on disk, the time, ring, replication and store per data arbiter, synchronisation, routers, gossip, connections, acceptance. Stop:
-//! drain clients, say good-bye to the failure detector, let outboxes empty, close the disk.
+//! Startup order: listeners, data directory, clock, ring, replication and store per data arbiter, repair, routers,
+//! gossip, connections, accept loops. Shutdown drains clients, announces itself over gossip, drains the outboxes and
+//! closes the log.
 
 mod disk;
 mod identity;
@@ -50,15 +50,15 @@ use super::sync::SyncActor;
 pub use disk::DiskError;
 use disk::Past;
 
-/// Longest wait for outboxes to empty and for what is noted for members that are there to be handed over.
+/// Maximum wait at shutdown for outboxes and hints to reach live members.
 const HAND_OFF_MAX: Duration = Duration::from_millis(750);
-/// Time after it for the last frames and datagrams to be sent.
+/// Additional time for the last frames and datagrams to be sent.
 const GRACE: Duration = Duration::from_millis(50);
-/// Longest wait for any one part that was told to stop. All waits together stay below the 10 s that a supervisor grants.
+/// Maximum wait for one component to stop. All waits together stay below a supervisor's 10 s grace period.
 const PART_STOP_MAX: Duration = Duration::from_millis(500);
-/// Free ports tried until one is free for connections and datagrams alike.
+/// Attempts to find an ephemeral port that is free for both TCP and UDP.
 const PORT_DRAWS_MAX: usize = 16;
-/// Pause after `accept` failed: most often too many files are open, which passes.
+/// Pause after a failed `accept`, usually caused by a temporary lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Why a node did not start. Nothing is left running.
@@ -67,71 +67,71 @@ pub enum StartError {
     /// A listener could not be bound.
     #[error("cannot listen on {what}: {error}")]
     Listen {
-        /// Which.
+        /// The protocol and address.
         what: String,
-        /// Why.
+        /// The cause.
         error: io::Error,
     },
     /// The listener for memcached clients could not be bound.
     #[error("cannot listen on memcached {address}: {error}; --memcached-port takes another, 0 takes a free one")]
     ListenMemcached {
-        /// Where.
+        /// The requested address.
         address: SocketAddr,
-        /// Why.
+        /// The cause.
         error: io::Error,
     },
     /// The advertised host has no address.
     #[error("cannot resolve the advertised address `{name}`: {error}")]
     Advertise {
-        /// It.
+        /// The advertised host and port.
         name: String,
-        /// Why.
+        /// The cause.
         error: io::Error,
     },
-    /// The failure detector cannot keep such times.
+    /// The failure detector's timing settings are invalid.
     #[error(transparent)]
     Timing(#[from] BadTiming),
-    /// The data directory is not to be used.
+    /// The data directory is unusable.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// A password or a key is of no use.
+    /// A password or cluster key is invalid.
     #[error(transparent)]
     Secrets(#[from] BadSecrets),
-    /// A certificate is of no use.
+    /// A certificate is invalid.
     #[error(transparent)]
     Tls(#[from] BadTls),
 }
 
-/// The node did not stop in order: parts of it hang, and only the end of the process ends them.
+/// Shutdown timed out. The hung components run until the process exits.
 #[derive(Debug, thiserror::Error)]
 #[error("these did not stop in time: {}", parts.join(", "))]
 pub struct Hung {
-    /// Which.
+    /// Names of the hung components.
     pub parts: Vec<String>,
 }
 
-/// Where a node runs.
+/// The environment of a node, real or simulated.
 #[derive(Clone, Copy, Debug)]
 pub struct World {
     /// The network.
     pub net: Net,
     /// The clock.
     pub clock: Clock,
-    /// Whatever is drawn at random follows from it.
+    /// The seed for random choices.
     pub seed: u64,
-    /// Bytes that an outbox takes; `OUTBOX_BYTES_MAX`, or little to see it overflow.
+    /// Outbox capacity: `OUTBOX_BYTES_MAX`, or less to test overflow.
     pub outbox_bytes_max: usize,
-    /// Whether replicas are compared time and again, whatever happened; not so to see that nothing is missed without being known.
+    /// Enables periodic anti-entropy rounds. Tests disable them to check that every missed write is tracked.
     pub rounds: bool,
-    /// Whether every data arbiter and the gossip get a thread of their own; a simulated host has but one.
+    /// Gives each data arbiter and gossip its own thread. A simulated host has only one thread.
     pub threads: bool,
 }
 
 /// A running node.
 pub struct Node {
-    /// How to reach its actors.
+    /// Handles to the node's actors.
     pub handles: Handles,
-    /// Where clients and peers reach it.
+    /// The listening address for clients and peers.
     pub address: SocketAddr,
     arbiters: Vec<Arbiter>,
     /// The tasks that own the listeners.
@@ -139,7 +139,7 @@ pub struct Node {
     unix: Option<SocketFile>,
 }
 
-/// One place where actors live.
+/// The arbiter on which to start actors; `None` means the current thread.
 struct Home {
     arbiter: Option<ArbiterHandle>,
 }
@@ -156,15 +156,15 @@ impl Home {
     }
 }
 
-/// Runs a program that starts a node, on this thread: actors live only inside a system.
+/// Runs `program` on this thread inside an actix system, which a node requires.
 pub fn block_on<F: Future>(program: F) -> F::Output {
     actix_rt::System::new().block_on(program)
 }
 
-/// Starts a node on what was bound for it. `admin_port` is that of its admin endpoint, if it has one, for others to be told.
+/// Starts a node on bound sockets. `admin_port`, if any, is advertised to other members.
 ///
 /// # Errors
-/// [`StartError`], with nothing left running.
+/// Returns [`StartError`] and leaves nothing running.
 pub async fn start(
     Bound { listener, udp, memcached, address }: Bound,
     config: &Config,
@@ -183,7 +183,8 @@ pub async fn start(
     let mut me = settings::member(config, &identity, &advertised, admin_port);
     let held = past.as_ref().and_then(Past::held);
     if held.is_none() && me.durable {
-        // What others remember of a former life is not on this disk. Of a node without one they know that.
+        // Override the previous incarnation's claim, whose data is not on this disk. Peers already assume this for
+        // nodes without persistence.
         me.held.incarnation = incarnation;
     }
     let known = past.as_ref().map_or_else(Membership::default, |past| past.membership.clone());
@@ -193,7 +194,7 @@ pub async fn start(
     let record = || ring::record(&identity, &membership);
     let disk =
         past.map(|past| past.fill(&mut cores, world.clock, config, record())).transpose().map_err(DiskError::Open)?;
-    // It begins to listen for the others now: reading a disk may take long.
+    // Start the discovery period only now, because loading the data may have taken long.
     let planner = planner(config, world, has_seeds, held);
     let mut arbiters: Vec<Arbiter> = Vec::new();
     let mut home = || {
@@ -278,7 +279,7 @@ fn planner(config: &Config, world: World, has_seeds: bool, held: Option<Held>) -
     planner.with_rounds(world.rounds)
 }
 
-/// The main port, for connections and datagrams, and that for memcached clients.
+/// The bound sockets: TCP and UDP on the main port, and the optional memcached listener.
 pub struct Bound {
     listener: Listener,
     udp: Udp,
@@ -286,10 +287,11 @@ pub struct Bound {
     address: SocketAddr,
 }
 
-/// Takes the main port, then that for memcached clients. The first thing to do: of all ports in use the main port is the one to tell of.
+/// Binds the main port, then the memcached port. Call this before binding any other port, so that a conflict on the
+/// main port is reported first.
 ///
 /// # Errors
-/// [`StartError::Listen`], [`StartError::ListenMemcached`].
+/// [`StartError::Listen`] or [`StartError::ListenMemcached`].
 pub async fn bind(config: &Config, net: Net) -> Result<Bound, StartError> {
     let listen = |what: String| move |error| StartError::Listen { what, error };
     let wanted = SocketAddr::new(config.host, config.port);
@@ -300,7 +302,7 @@ pub async fn bind(config: &Config, net: Net) -> Result<Bound, StartError> {
         draws -= 1;
         match net.udp(address).await {
             Ok(udp) => break (listener, udp, address),
-            // A port that is free for connections need not be free for datagrams.
+            // A free TCP port may be in use for UDP.
             Err(error) if draws > 0 && error.kind() == io::ErrorKind::AddrInUse => {}
             Err(error) => return Err(listen(format!("udp {address}"))(error)),
         }
@@ -338,7 +340,7 @@ fn detector(config: &Config, identity: &Identity, address: SocketAddr, seed: u64
 /// Shards of a simulated node: enough for messages to cross between them.
 const SIMULATED_SHARDS_MAX: usize = 4;
 
-/// What others are told, and the address that gossip carries.
+/// Returns the advertised name and its resolved address for gossip.
 async fn advertised(config: &Config, net: Net, bound: SocketAddr) -> Result<(String, SocketAddr), StartError> {
     let Some(advertise) = &config.advertise else { return Ok((bound.to_string(), bound)) };
     let name = format!("{}:{}", advertise.host, advertise.port.unwrap_or(bound.port()));
@@ -351,7 +353,7 @@ async fn advertised(config: &Config, net: Net, bound: SocketAddr) -> Result<(Str
     }
 }
 
-/// Tells an actor of every new view.
+/// Subscribes an actor to view changes.
 fn subscribe<A>(ring: &Addr<RingActor>, actor: &Addr<A>)
 where
     A: Actor + Handler<ViewChanged>,
@@ -360,7 +362,7 @@ where
     ring.do_send(Subscribe(actor.clone().recipient()));
 }
 
-/// Starts replication senders, stores and the synchronisation.
+/// Starts the replication senders, stores and repair actor.
 fn start_data(
     config: &Config,
     (world, live): (World, &Arc<Live>),
@@ -414,7 +416,7 @@ fn start_routers(
     homes.iter().enumerate().map(start).collect()
 }
 
-/// Starts the hub of published messages.
+/// Starts the pub/sub broker.
 fn start_hub(
     (clock, classes): (Clock, Classes),
     homes: &[Home],
@@ -443,7 +445,7 @@ async fn accept(listener: Listener, port: Port, connections: Vec<Addr<Connection
     }
 }
 
-/// Stops arbiters, the data arbiters first and that of liveness last among them, and names those that do not end.
+/// Stops the arbiters and returns the names of those that hang. The liveness arbiter must be last.
 async fn join(arbiters: Vec<Arbiter>) -> Vec<String> {
     for arbiter in &arbiters {
         arbiter.stop();
@@ -451,7 +453,7 @@ async fn join(arbiters: Vec<Arbiter>) -> Vec<String> {
     let liveness = arbiters.len().saturating_sub(1);
     let joined = arbiters.into_iter().enumerate().map(async |(n, arbiter)| {
         let (ended, wait) = tokio::sync::oneshot::channel();
-        // To join blocks, and one that hangs is never joined: a thread that nobody waits for.
+        // `join` may block forever, so run it on a detached thread.
         std::thread::spawn(move || ended.send(arbiter.join()));
         match tokio::time::timeout(PART_STOP_MAX, wait).await {
             Ok(Ok(Ok(()))) => None,
@@ -475,7 +477,7 @@ impl Node {
         let mut parts = Vec::new();
         let close_listeners = || {
             if let Some(Err(error)) = self.unix.as_ref().map(SocketFile::remove) {
-                tracing::warn!(%error, "the unix socket stays behind");
+                tracing::warn!(%error, "cannot remove the unix socket");
             }
             self.acceptors.iter().for_each(JoinHandle::abort);
         };
@@ -483,7 +485,7 @@ impl Node {
         if tokio::time::timeout(PART_STOP_MAX, self.handles.gossip.send(SayGoodbye)).await.is_err() {
             parts.push("gossip".to_owned());
         }
-        // What was acknowledged at level one leaves for the other replicas before the node does.
+        // Deliver the writes acknowledged at `one` to the other replicas before exiting.
         let leaving = self.handles.local.hand_off(self.handles.clock, HAND_OFF_MAX);
         if tokio::time::timeout(HAND_OFF_MAX + PART_STOP_MAX, leaving).await.is_err() {
             parts.push("replication".to_owned());

@@ -1,4 +1,4 @@
-//! What changes would move, as JSON, and what the parameters of changes mean. Decides nothing: `cluster::plan` does. Exercised by `tests/cli.rs`.
+//! Serves `v1/plan`: parses a proposed membership change and renders the data movement from `cluster::plan` as JSON.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,12 +13,12 @@ use super::changes;
 use super::handles::Handles;
 use super::views::error;
 
-/// Whom a planned join is named after, unless it says otherwise.
+/// Default node ID for a planned join.
 const JOINER: &str = "joiner";
 /// Largest weight, as for `--weight`.
 const WEIGHT_MAX: u16 = 1024;
 
-/// Answers `v1/plan`, with what stands behind it: nothing, or a change such as `/leave/ID`.
+/// Serves `v1/plan`. `rest` is the remaining path: empty, or a change such as `/leave/ID`.
 pub(super) async fn plan(handles: &Handles, rest: &str) -> (u16, Value) {
     let view = handles.view.load_full();
     let held = view.claimed();
@@ -26,7 +26,7 @@ pub(super) async fn plan(handles: &Handles, rest: &str) -> (u16, Value) {
     if held.is_empty()
         && let Some((other, _)) = view.others().find(|(ix, peer)| view.is_alive(*ix) && knows_more(peer))
     {
-        // A gateway has no idea of sizes.
+        // A gateway holds no data from which to estimate sizes.
         return changes::pass_on(handles, other, &format!("v1/plan{rest}")).await;
     }
     let change = match change_of(rest) {
@@ -43,7 +43,7 @@ pub(super) async fn plan(handles: &Handles, rest: &str) -> (u16, Value) {
     }
 }
 
-/// Who gets and gives what, where `after` is the ring to be.
+/// Renders the data that each member receives and sends to reach the ring `after`.
 fn page(view: &View, after: &Ring, plan: Plan) -> Value {
     let places = |ring: &Ring| ring.members().iter().map(|m| (m.id.clone(), m.places)).collect::<BTreeMap<_, _>>();
     let (before, then) = (places(&view.ring), places(after));
@@ -69,7 +69,7 @@ fn page(view: &View, after: &Ring, plan: Plan) -> Value {
     })
 }
 
-/// `a=b&c=d` with these names, each at most once. Values are names and numbers, which need no escapes.
+/// Parses a query string that may contain each of `names` once. Values are names or numbers, so they are not unescaped.
 pub(super) fn parameters<'a>(query: &'a str, names: &[&str]) -> Result<BTreeMap<&'a str, &'a str>, String> {
     let mut given = BTreeMap::new();
     for part in query.split('&').filter(|part| !part.is_empty()) {
@@ -84,7 +84,7 @@ pub(super) fn parameters<'a>(query: &'a str, names: &[&str]) -> Result<BTreeMap<
     Ok(given)
 }
 
-/// What `weight` and `zone` say of a share. An empty zone is none.
+/// Parses `weight` and `zone`. An empty zone clears the zone.
 pub(super) fn share_of(given: &BTreeMap<&str, &str>) -> Result<Share, String> {
     let weight = given.get("weight").map(|text| match text.parse() {
         Ok(weight @ 0..=WEIGHT_MAX) => Ok(weight),
@@ -92,12 +92,12 @@ pub(super) fn share_of(given: &BTreeMap<&str, &str>) -> Result<Share, String> {
     });
     let zone = given.get("zone").map(|text| match *text {
         "" => Ok(None),
-        text => text.parse().map(Some).map_err(|_| "not a name of a zone".to_owned()),
+        text => text.parse().map(Some).map_err(|_| "invalid zone name".to_owned()),
     });
     Ok(Share { weight: weight.transpose()?, zone: zone.transpose()? })
 }
 
-/// The change that is named by what stands behind `v1/plan`.
+/// Parses the path after `v1/plan`.
 fn change_of(rest: &str) -> Result<Option<Change>, String> {
     let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
     let parts: Vec<&str> = path.split('/').collect();
@@ -109,7 +109,7 @@ fn change_of(rest: &str) -> Result<Option<Change>, String> {
         ["", "join"] => Change::Join { id: id(given.get("id").copied().unwrap_or(JOINER))?, share },
         ["", "leave" | "forget", who] if given.is_empty() => Change::Go(id(who)?),
         ["", "share", who] => Change::Share(id(who)?, share),
-        _ => return Err("a plan is of join, leave/ID, forget/ID or share/ID".into()),
+        _ => return Err("expected join, leave/ID, forget/ID or share/ID".into()),
     }))
 }
 
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused() {
+    fn invalid_paths_are_rejected() {
         for rest in [
             "?id=a",
             "/explode",

@@ -1,31 +1,30 @@
-//! What is true of the whole process, whichever of its parts asks: memory and processor time as the operating system says in `/proc`, zeros
-//! where there is no `/proc`; and what became of its log.
+//! Process-wide statistics: dropped log lines, and memory and CPU time from `/proc` (zero if unavailable).
 
 use std::fs;
 use std::sync::atomic::AtomicU64;
 
-/// Log lines that were dropped because nobody read them or they could not be written.
+/// Log lines dropped because the output was blocked or failed.
 pub static LOG_LINES_DROPPED: AtomicU64 = AtomicU64::new(0);
 
-/// Memory and processor time.
+/// Memory usage and CPU time.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Usage {
-    /// Resident now.
+    /// Current resident size.
     pub resident_bytes: u64,
-    /// Resident at the most so far.
+    /// Peak resident size.
     pub resident_bytes_max: u64,
     /// The machine's memory.
     pub system_bytes: u64,
-    /// Processor time in the system.
+    /// System CPU time in seconds.
     pub cpu_system_s: f64,
-    /// Processor time in the process itself.
+    /// User CPU time in seconds.
     pub cpu_user_s: f64,
 }
 
-/// Linux counts processor time in hundredths of a second on every architecture it shows to programs.
+/// Linux reports CPU time in hundredths of a second.
 const TICKS_PER_S: f64 = 100.0;
 
-/// Reads it.
+/// Reads the current usage.
 pub fn usage() -> Usage {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let machine = fs::read_to_string("/proc/meminfo").unwrap_or_default();

@@ -1,25 +1,25 @@
-//! Frees large values on a thread of its own, so that no request waits for the kernel to take their pages back. Knows nothing of who had them.
-//! `benches/pauses.rs` shows what that is worth.
+//! Frees large values on a background thread, so that requests do not wait for the kernel to reclaim pages.
+//! `benches/pauses.rs` measures the effect.
 
 use std::sync::LazyLock;
 use std::sync::mpsc::{SyncSender, sync_channel};
 
 use bytes::Bytes;
 
-/// Values that wait to be freed; what comes while there are so many is freed by whoever brings it.
+/// Queue capacity. When the queue is full, the caller frees the value.
 const WAITING_MAX: usize = 64;
 
-/// The way to the thread, which starts with the first value.
+/// The queue to the thread, which starts on first use.
 static THREAD: LazyLock<Option<SyncSender<Bytes>>> = LazyLock::new(|| {
     let (sender, values) = sync_channel(WAITING_MAX);
     let thread = std::thread::Builder::new().name("release".into()).spawn(move || values.into_iter().for_each(drop));
     thread.is_ok().then_some(sender)
 });
 
-/// Frees a value soon.
+/// Frees a value in the background.
 pub fn release(value: Bytes) {
     if let Some(thread) = &*THREAD {
-        // One that is refused comes back in the error, and goes with it.
+        // A rejected value is dropped with the error.
         let _ = thread.try_send(value);
     }
 }

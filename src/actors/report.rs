@@ -1,4 +1,4 @@
-//! What a node can tell of itself, gathered from its actors when somebody asks. Decides nothing.
+//! Collects node statistics and health from the actors on demand.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,38 +24,38 @@ use super::store::{self, StoreStats};
 use super::sync::SyncStats;
 use super::{gossip, ring, router, sync};
 
-/// Patience with an actor that is asked for its part: what others wait for when they ask whether a node is well, as Kubernetes' probes do.
-/// An arbiter that turns to nothing else for that long serves nobody.
+/// Timeout for each actor's reply, equal to that of a Kubernetes probe. An arbiter blocked this long is not serving
+/// clients.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// A node's own account.
+/// The statistics and health of a node.
 #[derive(Debug, Clone)]
 pub struct Report {
-    /// The cluster as it sees it.
+    /// The cluster view.
     pub view: Arc<View>,
-    /// All its counters, added up.
+    /// Counters summed over all actors.
     pub counters: Counters,
-    /// Its stores, added up.
+    /// Store totals.
     pub store: StoreStats,
-    /// Its replication senders, added up.
+    /// Replication totals.
     pub replication: ReplicationStats,
-    /// Its connections, added up.
+    /// Connection totals.
     pub connections: ConnectionStats,
-    /// How repair stands.
+    /// Repair progress.
     pub sync: SyncStats,
-    /// What this node's clients have subscribed to.
+    /// Pub/sub statistics.
     pub hub: HubStats,
-    /// How its disk stands, if it has one.
+    /// Disk status, if persistence is enabled.
     pub disk: Option<Status>,
-    /// Milliseconds since it started.
+    /// Milliseconds since startup.
     pub uptime_ms: u64,
-    /// Why it knows no other node, where it should.
+    /// The reason why the node is unexpectedly isolated, if it is.
     pub alone: Option<String>,
-    /// Why a member does not tell it of the others.
+    /// The last unresolved refusal of a membership exchange.
     pub refused: Option<String>,
-    /// Whether it is stopping.
+    /// Whether shutdown has begun.
     pub stopping: bool,
-    /// Kinds of actors of which one did not answer in time or is gone; what they would have told is not in the sums.
+    /// Actor types that timed out or have stopped. The totals omit those actors.
     pub silent: Vec<&'static str>,
 }
 
@@ -115,7 +115,7 @@ impl Report {
         }
     }
 
-    /// Which actors do not answer, in words; `None` when all do.
+    /// Describes the unresponsive actors, or returns `None` if all answered.
     pub fn not_live(&self) -> Option<String> {
         (!self.silent.is_empty()).then(|| format!("no answer from: {}", self.silent.join(", ")))
     }
@@ -135,7 +135,7 @@ impl Report {
     pub fn not_ready(&self) -> Option<String> {
         match self.state() {
             "active" => self.not_live().or_else(|| {
-                // A gateway owns nothing that it could lack.
+                // A gateway has no partitions to synchronise, so check that it can reach data.
                 let is_cut_off = Partition::all().all(|partition| self.view.route(partition).serving.is_empty());
                 is_cut_off.then(|| "no member that holds keys can be reached".into())
             }),
@@ -154,7 +154,7 @@ impl Report {
         self.not_live().or_else(|| self.alone.clone()).or_else(|| not_safe_to_stop(&self.view, own))
     }
 
-    /// What `INFO` shows of it.
+    /// Returns the values for `INFO`.
     pub fn info(&self, handles: &Handles) -> InfoFacts {
         let (live, baseline) = (&handles.live, handles.live.baseline());
         let counters = self.counters.since(&baseline.counters);
@@ -204,13 +204,13 @@ impl Report {
     }
 }
 
-/// Operations that connections have under way.
+/// Returns the number of client operations in flight.
 pub(super) async fn inflight_ops(handles: &Handles) -> usize {
     let doors = handles.connections.get().map_or(&[][..], Vec::as_slice);
     ask(doors, || connection::AskStats).await.iter().map(|stats| stats.inflight_ops).sum()
 }
 
-/// What those of these actors tell that answer in time.
+/// Sends a message to each actor and returns the replies that arrive in time.
 pub(super) async fn ask<A, M>(actors: &[Addr<A>], message: impl Fn() -> M) -> Vec<M::Result>
 where
     A: Actor + Handler<M>,

@@ -1,7 +1,5 @@
-//! The store actor, one per data arbiter: the only owner of the values of its partitions, and the place where the last writer wins.
-//! Never decides who owns a key; never waits for anybody. The rules live in `storage`. Exercised by the simulation and the client tests.
-//!
-//! Bound: what is in flight is bounded at the door, see `admission`.
+//! The store actor, one per data arbiter. It owns the data of its partitions, resolves conflicts by last writer wins
+//! and never blocks. The rules are in `storage`; `admission` bounds the requests in flight.
 
 use actix::prelude::*;
 use tokio::sync::oneshot;
@@ -54,13 +52,13 @@ pub use messages::*;
 pub use notices::{Audience, Noticed, Notify};
 use outbound::Outbound;
 
-/// The store looks after itself at least this often.
+/// Maximum interval between background ticks.
 const TURN_EVERY_MS: u64 = 100;
 
-/// A promise may be relied on for so long after it was asked for, by clocks that differ.
+/// How long a lease counts as recent, allowing for clock skew.
 const LEASED_LATELY_MS: u64 = LEASE_MAX.saturating_add(CLOCK_AHEAD_MAX).as_millis() as u64;
 
-/// The actor.
+/// Executes operations and merges replicated entries for one shard.
 pub struct StoreActor {
     core: Store,
     recent: RecentRequests,
@@ -69,7 +67,7 @@ pub struct StoreActor {
     view: SharedView,
     replication: Addr<Replication>,
     replicated: bool,
-    /// Whether this node was the cluster by itself.
+    /// Whether the node was standalone in the last view.
     sovereign: bool,
     /// [`View::lost_bootstrap`] of the last view.
     lost_bootstrap: Option<u64>,
@@ -77,24 +75,24 @@ pub struct StoreActor {
     reloading: Option<tokio::task::JoinHandle<()>>,
     counters: Counters,
     expiry_late_ms: u64,
-    /// Who wants to hear what happens to keys.
+    /// The recipient of keyspace events.
     audience: Option<Audience>,
-    /// The way to the disk, if there is one.
+    /// Persistence state, if there is a data directory.
     keeper: Option<Keeper>,
-    /// That disk takes nothing, and so does the store.
+    /// The disk has failed, so writes are rejected.
     read_only: bool,
     cold_gc: ColdGc,
     defrag: Defrag,
-    /// Values were fetched for one message.
+    /// Offloaded values are temporarily in memory for the current message.
     borrows: bool,
     /// Bytes of values that are being fetched.
     fetched_bytes: usize,
 }
 
-/// What became of one record.
+/// The result of merging one record.
 enum Taken {
     Yes,
-    /// Something newer stays.
+    /// The store keeps this newer version.
     Newer(Version),
     Refused(Refusal),
 }
@@ -135,10 +133,10 @@ impl StoreActor {
         }
     }
 
-    /// Sends what was written on its way, and says how to hear of its arrival.
+    /// Sends the batch's writes to the replicas. At `quorum` or `all`, the result has a receiver for the outcome.
     fn replicate(&self, mut out: Outbound, level: Level, replies: ReplyBuf) -> Executed {
         while let Some((key, op)) = out.later.pop_first() {
-            // What was evicted meanwhile is not sent.
+            // Skip keys that have been evicted since.
             if let Some(entry) = self.core.peek(&key) {
                 out.entry(op, &key, entry, None, None);
             }
@@ -184,19 +182,19 @@ impl StoreActor {
         self.core.execute_at(aim, op, now, replies, &mut |key, entry| {
             mutated = true;
             let sent = replicated && request.is_none();
-            // Counted writes are acknowledged each by itself.
+            // Quorum writes are acknowledged individually, so they cannot be coalesced.
             if sent && (counted.is_some() || !out.puts_off(number, &op.key, entry)) {
                 out.entry(number, key, entry, None, counted);
             }
         });
-        // What changed nothing may be done again.
+        // An operation that changed nothing is safe to repeat.
         if let Some(request) = request.filter(|_| mutated) {
             let kind = replies.kind(reply_at).expect("every operation has one reply");
             let reply: Vec<&[u8]> = replies.slices(reply_at..reply_at + 1).collect();
             let mut outcome = Outcome::new(kind, &reply, Version::ZERO);
             if replicated {
-                // The reply travels with the entry: whoever coordinates after this node can answer a retry with it.
-                let entry = self.core.peek(&op.key).expect("what was just written leaves a value or a tombstone");
+                // Replicate the reply with the entry, so that the next coordinator can answer a retry.
+                let entry = self.core.peek(&op.key).expect("a write leaves a value or a tombstone");
                 outcome.version = entry.version;
                 let answered = Answered { request, kind: outcome.kind, reply: &outcome.reply };
                 out.entry(number, &op.key, entry, Some(answered), counted);
@@ -208,7 +206,7 @@ impl StoreActor {
         }
     }
 
-    /// What an operation above level one came to: a link in the key's chain of writes, or something read.
+    /// Records an operation at `quorum` or `all`: extends the key's write chain, or saves the version read.
     fn note_counted(&mut self, n: u32, op: &Op, counted: Counted, mutated: bool, out: &mut Outbound) {
         let version = self.core.version(&op.key);
         if mutated {
@@ -227,7 +225,8 @@ impl StoreActor {
         if let Err(taken) = self.may_take(key, entry.version, counted, now) {
             return taken;
         }
-        // Whoever was promised the key lately has looked at what the others have. Anything else may come late, and have been deleted since.
+        // A coordinator with a recent lease has just read a quorum, so its write may bypass the GC watermark. Other
+        // writes may be delayed and could resurrect a deleted key.
         let lately = |ballot: Version| ballot.unix_ms() + LEASED_LATELY_MS > now;
         let applied = if known || counted.and_then(|counted| counted.lease).is_some_and(lately) {
             self.core.restore(key, entry, now)
@@ -239,7 +238,7 @@ impl StoreActor {
         }
         let taken = Taken::of(applied);
         if let (Taken::Yes, Some((request, kind, reply))) = (&taken, answered.as_deref()) {
-            // A peer's may be longer than what is kept here.
+            // The peer's reply may exceed the local size limit for cached replies.
             let outcome = Outcome::new(*kind, &[reply], entry.version);
             self.recent.remember(*request, outcome, now);
         }
@@ -279,7 +278,7 @@ impl Actor for StoreActor {
         ctx.run_interval(eviction::TICK, Self::tick_eviction);
         crate::storage::release_large_by(super::release::release);
         if self.keeper.is_some() {
-            // It has data already: no delete may pass for one that nobody else need know of.
+            // Recovered data may have other replicas, so deletes must leave tombstones from the start.
             self.follow(&self.view.load_full());
         }
         self.rest(ctx);
@@ -312,7 +311,7 @@ impl Handler<Execute> for StoreActor {
             return self.kept(Executed { replies, ..Executed::default() });
         }
         if batch.grounds.is_some() {
-            // It was surveyed by the published view, whose message may still be on its way.
+            // The quorum read used the published view, whose `ViewChanged` may still be queued.
             self.follow(&self.view.load_full());
         }
         self.read_only = self.keeper.as_ref().is_some_and(Keeper::is_failed);
@@ -325,7 +324,7 @@ impl Handler<Execute> for StoreActor {
                 let aims = self.core.aim(ops.iter().map(|op| &op.key), &mut room);
                 for (aimed, aim) in (n * OPS_AHEAD..).zip(aims) {
                     if batch.grounds.is_some() && out.is_full() {
-                        // Its replicas could not be sent it now. Whoever sent it asks again.
+                        // The outbox cannot take this write. The sender retries it.
                         replies.reply(ReplyRef::Error(LATE.into()));
                     } else {
                         self.execute_one((aimed, *aim), &batch, now, &mut replies, &mut out);
@@ -347,7 +346,7 @@ impl Handler<Answer> for StoreActor {
 
     fn handle(&mut self, Answer { batch, to }: Answer, ctx: &mut Self::Context) {
         let executed: Kept<Execute> = self.handle(batch, ctx);
-        // Whoever has gone needs no answer.
+        // The caller may have disconnected.
         executed.give(move |executed| drop(to.send(executed.replies)));
     }
 }
@@ -442,29 +441,29 @@ impl Handler<ViewChanged> for StoreActor {
 }
 
 impl StoreActor {
-    /// Replicates if there is anybody to replicate to.
+    /// Updates the replication mode and GC watermarks for a new view.
     fn follow(&mut self, view: &View) {
         if self.replicated != view.is_replicated() {
             self.replicated = view.is_replicated();
             self.core.set_replicated(self.replicated);
             if (self.sovereign || view.is_sovereign()) && view.is_first() {
-                // Nobody else has, or had, anything of what is here: what was deleted so far needs no remembering.
+                // No other node has ever had this data, so earlier deletes need no tombstones.
                 self.core.settle_all(self.clock.unix_ms());
             }
         }
         if view.is_sovereign() && !self.sovereign && self.core.tombstones() > 0 {
-            // Read from the disk, where each delete leaves its trace.
+            // Replaying the log leaves a tombstone for every delete.
             self.core.settle_all(self.clock.unix_ms());
         }
         if self.sovereign && !view.is_sovereign() && !view.is_first() {
-            // It took itself for the whole cluster: what it lacks was not deleted but written without it.
+            // The node wrongly assumed it was standalone. Keys that it lacks were written elsewhere, not deleted.
             self.core.partitions().for_each(|partition| self.core.unsettle(partition));
         }
         self.sovereign = view.is_sovereign();
     }
 }
 
-/// Panic, for the test of what follows. Releases do not have it.
+/// Makes the actor panic, for tests. Release builds omit it.
 #[cfg(feature = "sim")]
 #[derive(Message, Debug)]
 #[rtype(result = "()")]

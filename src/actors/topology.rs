@@ -1,5 +1,4 @@
-//! What a node answers to `CLUSTER`: turns the view into the plain facts that `protocol::resp::topology` shows. Decides nothing: who is
-//! asked for a slot stands in `cluster::slots`. Exercised by `tests/process.rs` and `tests/clients/check_cluster_clients.py`.
+//! Serves `CLUSTER` commands by converting the view for `protocol::resp::topology`. `cluster::slots` assigns the slots.
 
 use crate::base::counters::Counter;
 use crate::base::id::NodeId;
@@ -50,7 +49,7 @@ impl Client {
     }
 }
 
-/// The answer.
+/// Builds the reply to a `CLUSTER` subcommand.
 pub(super) async fn answer(handles: &Handles, ask: ClusterAsk, client: Client) -> Value {
     let view = handles.view.load_full();
     match ask {
@@ -69,7 +68,7 @@ pub(super) async fn answer(handles: &Handles, ask: ClusterAsk, client: Client) -
     }
 }
 
-/// Each member is a shard of its own: no two lead and follow in the same slots.
+/// Each member is its own shard, because no two members have the same roles for all slots.
 fn shard_id(node: &NodeId) -> String {
     let mut id = node.cluster_id().into_bytes();
     id.reverse();
@@ -95,7 +94,7 @@ fn topology(view: &View, ranges: Vec<SlotRange>) -> Topology {
 }
 
 fn node(peer: &Peer, leads: Vec<(u16, u16)>) -> Node {
-    // Membership takes no address without a port.
+    // Member addresses are validated to have a port.
     let (host, port) = peer.member.address.rsplit_once(':').unwrap_or((&peer.member.address, ""));
     let health = match peer.liveness {
         Liveness::Alive => Health::Online,
@@ -111,7 +110,7 @@ fn node(peer: &Peer, leads: Vec<(u16, u16)>) -> Node {
     }
 }
 
-/// Links that this node opened, by its data arbiters.
+/// Lists the outgoing links of all data arbiters.
 async fn open_links(handles: &Handles, view: &View) -> Vec<Link> {
     let now_ms = handles.clock.unix_ms();
     let report = handles.report().await;

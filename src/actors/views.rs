@@ -1,4 +1,4 @@
-//! The admin endpoint's answers as JSON, whoever carries them: HTTP or the native protocol of `trellis-cli`. Never opens a socket.
+//! Renders admin pages as JSON, for both HTTP and the native protocol.
 
 use serde_json::{Value, json};
 
@@ -45,7 +45,7 @@ async fn page(handles: &Handles, path: &str) -> (u16, Value) {
     }
 }
 
-/// An error body. Nothing was done.
+/// Builds an error body for a request that was not applied.
 pub fn error(code: &str, message: &str) -> Value {
     json!({ "error": { "code": code, "message": message, "applied": "no" } })
 }
@@ -171,7 +171,7 @@ fn ring(view: &View) -> Value {
     json!({ "epoch": view.epoch, "partitions": runs, "members": members(view) })
 }
 
-/// `/v1/ring/{key}`. Of a replica that is not alive nobody knows what it holds: its last claim says nothing of a process that is gone.
+/// `/v1/ring/{key}`. `holds` is null for a replica that is not alive, because its last claim may be stale.
 fn ring_of(view: &View, key: &[u8]) -> Value {
     let slot = Slot::of(key);
     let route = view.route(slot.partition());

@@ -1,5 +1,4 @@
-//! Asks a seed that does not answer to gossip why, over TCP: for the log and for whoever asks about readiness. Decides nothing. Exercised by
-//! `tests/process.rs`.
+//! Probes a seed over TCP to find out why it does not answer gossip. The result appears in logs and readiness checks.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -7,10 +6,10 @@ use std::time::Duration;
 use crate::actors::identity::Identity;
 use crate::net::client::ClientError;
 
-/// Time for a greeting.
+/// Timeout for the handshake.
 const WELCOME_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What whoever is at `address` has to say, in words.
+/// Connects to `address` and returns a human-readable diagnosis.
 pub(super) async fn ask(identity: &Identity, address: SocketAddr) -> String {
     let greeted =
         tokio::time::timeout(WELCOME_TIMEOUT, identity.dial(address)).await.unwrap_or_else(|late| Err(late.into()));

@@ -1,5 +1,4 @@
-//! A node's data directory at its start: who the node was and whom it knew, what its stores held, and the time before which it can't be. Never decides what may be
-//! read. Exercised by `tests/durable.rs`.
+//! Recovers a node's identity, membership, data and last known time from its data directory.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,48 +15,48 @@ use crate::disk::{ColdStore, Directory, Disk, OpenError, OsMedium, Terms};
 use crate::protocol::journal::Change;
 use crate::storage::Store;
 
-/// Longest wait at the end for the disk to have everything. What is acknowledged as `--fsync` says has not to wait.
+/// Maximum wait for the final sync. Acknowledged writes are already as durable as `--fsync` requires.
 const CLOSE_MAX: Duration = Duration::from_millis(700);
 
-/// Why a node can't go on from a data directory.
+/// The reason why a data directory is unusable.
 #[derive(Debug, thiserror::Error)]
 pub enum DiskError {
-    /// It can't be read or written.
+    /// The directory cannot be read or written.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// It is another node's.
+    /// The directory belongs to another node or cluster.
     #[error("data-dir {place} belongs to {what} `{there}`, not `{asked}`")]
     Another {
         /// The directory.
         place: String,
         /// Node or cluster.
         what: &'static str,
-        /// Whose it is.
+        /// The stored name.
         there: String,
-        /// Who asked.
+        /// The configured name.
         asked: String,
     },
-    /// What it says of the members can't be read.
+    /// The stored membership is invalid.
     #[error("data-dir {place}: node: {why}")]
     Members {
         /// The directory.
         place: String,
-        /// What is wrong.
+        /// The cause.
         why: String,
     },
 }
 
-/// A node's former life.
+/// State recovered from the node's previous incarnation.
 pub(super) struct Past {
     directory: Directory,
-    /// Who it was.
+    /// The stored node ID.
     pub(super) id: Option<NodeId>,
-    /// Whom it knew, itself included.
+    /// The stored membership, including this node.
     pub(super) membership: Membership,
 }
 
 impl Past {
-    /// That of the node that is to have this configuration, if it has a data directory.
+    /// Opens the configured data directory, if any.
     pub(super) fn open(config: &Config) -> Result<Option<Self>, DiskError> {
         config.data_dir.as_deref().map(|path| Self::of(path, config)).transpose()
     }
@@ -80,17 +79,17 @@ impl Past {
             return another("node", &record.id, asked.as_str());
         }
         let wrong = |why: String| DiskError::Members { place: place.clone(), why };
-        let id = record.id.parse().map_err(|_| wrong(format!("`{}` is no node id", record.id)))?;
+        let id = record.id.parse().map_err(|_| wrong(format!("`{}` is not a node id", record.id)))?;
         let membership = ring::read_membership(&record.membership).map_err(wrong)?;
         Ok(Self { directory, id: Some(id), membership })
     }
 
-    /// What it said of itself.
+    /// This node's stored member record.
     fn me(&self) -> Option<&Member> {
         self.id.as_ref().and_then(|id| self.membership.member(id))
     }
 
-    /// The same configuration with whom it knew among the seeds, so that it finds them when no seed is there.
+    /// Adds the stored members to the seeds, so that the node can rejoin when the configured seeds are down.
     pub(super) fn seeded(&self, config: &Config) -> Config {
         let mut config = config.clone();
         let others = self.membership.present().filter(|member| Some(&member.id) != self.id.as_ref());
@@ -100,7 +99,7 @@ impl Past {
         config
     }
 
-    /// The least incarnation that is above all of the node's former lives.
+    /// The lowest incarnation above all previous ones.
     pub(super) fn next_life(&self) -> u64 {
         self.me().map_or(0, |me| me.incarnation.max(me.held.incarnation) + 1)
     }
@@ -110,13 +109,13 @@ impl Past {
         LastRun { ended_ms: self.directory.last_ms, members: self.membership.present().count() }
     }
 
-    /// What the node held, and has.
+    /// The partitions that the node held when it last ran, if any.
     pub(super) fn held(&self) -> Option<Held> {
         let held = self.me().filter(|me| !me.is_tombstone()).map(|me| me.held);
         held.filter(|held| !held.partitions.is_empty())
     }
 
-    /// Where values are that left memory, if any may or did.
+    /// Opens the cold store if it exists or the eviction policy needs it.
     fn cold(config: &Config) -> Result<Option<ColdStore>, OpenError> {
         let Some(place) = config.data_dir.as_deref() else { return Ok(None) };
         if config.eviction != Eviction::Disk && !ColdStore::is_in(place) {
@@ -126,7 +125,7 @@ impl Past {
         ColdStore::open(place).map(Some).map_err(refused)
     }
 
-    /// Has every store read what is its own, each on a thread, and begins to keep what changes.
+    /// Replays the data into each store on its own thread, then starts the log writer.
     pub(super) fn fill(
         self,
         stores: &mut [Store],
@@ -157,7 +156,7 @@ impl Past {
         };
         std::thread::scope(|scope| {
             let reading: Vec<_> = stores.iter_mut().map(|store| scope.spawn(|| read(store))).collect();
-            reading.into_iter().try_for_each(|thread| thread.join().expect("what was checked is read without a panic"))
+            reading.into_iter().try_for_each(|thread| thread.join().expect("replay of validated data does not panic"))
         })?;
         let keys: usize = stores.iter().map(Store::len).sum();
         let took_ms = clock.unix_ms() - now;
@@ -167,13 +166,13 @@ impl Past {
     }
 }
 
-/// Has the disk take everything, and waits for it.
+/// Syncs and closes the log, waiting up to `CLOSE_MAX`.
 pub(super) async fn close(disk: &Disk) {
     let (done, wait) = tokio::sync::oneshot::channel();
     disk.close(Box::new(move |result| {
         let _ = done.send(result);
     }));
     if !matches!(tokio::time::timeout(CLOSE_MAX, wait).await, Ok(Ok(Ok(())))) {
-        tracing::warn!("not everything is known to be on disk");
+        tracing::warn!("final disk sync failed or timed out");
     }
 }

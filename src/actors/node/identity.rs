@@ -1,4 +1,4 @@
-//! Who a node is when it starts: its id, its life, whose time it goes by, and what it proves itself with. Exercised by every test that runs a node.
+//! Determines a starting node's ID, incarnation and credentials.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,7 +13,8 @@ use super::super::identity::Identity;
 use super::disk::Past;
 use super::{StartError, World, settings, time};
 
-/// The node that `config` tells of, reached at one of these; who it was in its `past`, if it has one. From then on the world's clock shows its cluster's time.
+/// Builds the identity from `config` and any recovered state, and sets the clock to cluster time. `own` lists this
+/// node's addresses.
 pub(super) async fn of(
     config: &Config,
     world: World,
@@ -28,14 +29,15 @@ pub(super) async fn of(
     tls.as_ref().map_or(Ok(()), |tls| tls.fits(&node))?;
     let cluster = config.cluster_name.clone();
     let mut identity = Identity { net: world.net, cluster, node, incarnation: 0, guard, tls };
-    // Before anything is stamped, this life of the node included.
+    // Correct the clock before any timestamp is taken, including the incarnation.
     time::go_by_cluster(&identity, world.clock, &config.seeds, own, past.map(Past::last_run).unwrap_or_default()).await;
-    // The former life may have gone by a clock that was ahead.
+    // The previous incarnation's clock may have been ahead.
     identity.incarnation = past.map_or(0, Past::next_life).max(world.clock.unix_ms());
     Ok(identity)
 }
 
-/// A number that follows from the world's seed, and tells neither it nor others: a node's id is public, what its store hashes with is not.
+/// Derives a number that reveals neither the seed nor other derived numbers. The node ID is public, but hash seeds must
+/// stay secret.
 pub(super) fn draw(world: World, salt: u64) -> u64 {
     let key = hmac::Key::new(hmac::HMAC_SHA256, &world.seed.to_le_bytes());
     let drawn = hmac::sign(&key, &salt.to_le_bytes());

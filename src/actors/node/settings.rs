@@ -1,5 +1,4 @@
-//! What a node was told, in the words of those who need it: what never changes, and what `CONFIG SET` can change. Decides nothing. Exercised by
-//! every test with real processes.
+//! Converts the node's configuration into the settings of each component.
 
 use std::net::SocketAddr;
 
@@ -30,12 +29,12 @@ pub(super) fn settings(config: &Config, address: SocketAddr, memcached: Option<&
     }
 }
 
-/// The hints of one of so many data arbiters.
+/// Creates one shard's hint store with an equal part of the budget.
 pub(super) fn hints(config: &Config, shards: u16, hash_seed: u64) -> Hints {
     Hints::new((config.hints_bytes_max / u64::from(shards)) as usize, hash_seed)
 }
 
-/// What can change, and everything as `CONFIG GET` shows it.
+/// Builds the runtime settings, including the fixed values for `CONFIG GET`.
 pub(super) fn live(config: &Config, address: SocketAddr) -> Live {
     let fixed = [
         ("appendfsync", if config.fsync == Fsync::Os { "no" } else { config.fsync.name() }.to_owned()),
@@ -55,7 +54,7 @@ pub(super) fn live(config: &Config, address: SocketAddr) -> Live {
     live
 }
 
-/// Whether any seed is, or may come to be, somebody else. A node that is told of itself alone founds a cluster at once.
+/// Returns true if any seed is another node or does not resolve yet.
 pub(super) async fn seeds_name_others(config: &Config, net: Net, own: [SocketAddr; 2]) -> bool {
     for seed in &config.seeds {
         match net.resolve_for(own[0], seed).await {
@@ -66,13 +65,13 @@ pub(super) async fn seeds_name_others(config: &Config, net: Net, own: [SocketAdd
     false
 }
 
-/// An id that nobody else draws.
+/// Builds a UUID node ID from random bits.
 pub(super) fn random_id(high: u64, low: u64) -> NodeId {
     let id = uuid::Builder::from_random_bytes(((u128::from(high) << 64) | u128::from(low)).to_be_bytes()).into_uuid();
     id.to_string().parse().expect("a UUID is a name")
 }
 
-/// What the node says of itself.
+/// Builds this node's member record.
 pub(super) fn member(config: &Config, identity: &Identity, advertised: &str, admin_port: Option<u16>) -> Member {
     let host = advertised.rsplit_once(':').map_or(advertised, |(host, _)| host);
     Member {

@@ -1,5 +1,7 @@
-//! Whose time a node goes by: its own, or its cluster's if that is another. A node that stamps an hour ahead acknowledges what no other takes, one that returns with its
-//! clock set back looks older than its former life, and one whose machine was suspended takes nothing any more. Exercised by the simulation; tested below.
+//! Keeps the node's clock close to cluster time.
+//!
+//! Replicas reject the writes of a node whose clock is far ahead. A node that restarts with an earlier clock looks
+//! older than its previous incarnation. A node whose machine was suspended rejects all new writes.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -18,18 +20,18 @@ use super::super::identity::Identity;
 use super::super::replication::{Mistimed, Replication};
 use super::super::router::SharedView;
 
-/// Time to find out where a seed is, and as much again for whoever is there to tell its own time. A start waits no longer for those that do not answer.
+/// Timeout for resolving a seed, and again for reading its time.
 const TOLD_WITHIN: Duration = Duration::from_millis(400);
-/// Members that are asked at a time.
+/// Maximum members queried per round.
 const ASKED_MAX: usize = 16;
-/// How far apart two clocks may be.
+/// Maximum tolerated clock skew.
 const OFF_MS_MAX: u64 = CLOCK_AHEAD_MAX.as_millis() as u64;
-/// By when a request is to begin is told in the peer's time, reckoned since the greeting by a clock that stands still while the machine is suspended. Links that are
-/// off by more than this are closed; their next greeting sets it right.
+/// Drift at which links are reopened. Start deadlines are sent in the peer's time, using an offset measured at the
+/// handshake, which a suspension of the machine invalidates.
 const GREETED_OFF_MS_MAX: u64 = 100;
-/// How often the wall clock is looked at, and between two rounds of questions.
+/// Interval between wall clock checks, and minimum interval between query rounds.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Where nobody answered they are asked again after this time: deadlines are set by this clock meanwhile.
+/// Retry delay when no member answers. It is short because expiry times use the unverified clock meanwhile.
 const AGAIN_AFTER: Duration = Duration::from_millis(50);
 
 /// What the data directory recorded about the node's previous run. Zero without one.
@@ -53,12 +55,12 @@ pub(super) async fn go_by_cluster(
     let disk_ahead_ms = i64::try_from(last.ended_ms).unwrap_or(i64::MAX).saturating_sub_unsigned(clock.unix_ms());
     let ahead_ms = correction_ms(told.into_values().collect(), disk_ahead_ms, last.members);
     if ahead_ms > 0 && ahead_ms == disk_ahead_ms {
-        tracing::warn!(behind_ms = ahead_ms, "the clock was set back since the node last ran: going on from then");
-    } else if ahead_ms != 0 {
         tracing::warn!(
-            cluster_ahead_ms = ahead_ms,
-            "the clock of this machine is off: going by the time of the cluster"
+            behind_ms = ahead_ms,
+            "the clock was set back since the node last ran: resuming from the stored time"
         );
+    } else if ahead_ms != 0 {
+        tracing::warn!(cluster_ahead_ms = ahead_ms, "the clock of this machine is off: using cluster time");
     }
     clock.move_by(ahead_ms);
 }
@@ -80,9 +82,10 @@ fn correction_ms(mut seeds: Vec<i64>, disk: i64, members: usize) -> i64 {
     median(&mut seeds).map_or(0, adopt).max(disk)
 }
 
-/// Keeps the clock of a running node from falling behind: that of a machine which was suspended stands still meanwhile, and what others stamp looks as if from the far
-/// future to it. The median of what members say decides, this one's word included; of two the machine's wall clock, which a time daemon may have set. Never
-/// moves back: what is stamped is stamped.
+/// Advances the clock when it falls behind the cluster, for example after a suspension.
+///
+/// Uses the median of the members' clocks, including this one. The wall clock breaks a tie between two. The clock never
+/// moves back, because versions have already been issued.
 pub(super) async fn keep(identity: Identity, clock: Clock, view: SharedView, links: Vec<Addr<Replication>>) {
     let wall_ahead_ms = || matches!(identity.net, Net::Os).then(|| clock.wall_ahead_ms());
     let (mut wall_was, mut doubted) = (wall_ahead_ms(), false);
@@ -106,7 +109,7 @@ pub(super) async fn keep(identity: Identity, clock: Clock, view: SharedView, lin
         };
         let asked = living.into_iter().map(|member| ahead_ms(&identity, clock, member));
         let mut told: Vec<i64> = join_all(asked).await.into_iter().flatten().map(|(_, ms)| ms).collect();
-        // Who was cut off meanwhile takes all others for dead at first.
+        // A node that was disconnected sees all peers as down at first.
         doubted = told.is_empty() && !is_alone;
         if doubted {
             tokio::time::sleep(AGAIN_AFTER).await;
@@ -133,20 +136,20 @@ pub(super) async fn keep(identity: Identity, clock: Clock, view: SharedView, lin
     }
 }
 
-/// A seed's node ID and by how much its clock is ahead of this one, if it is somebody else and answers.
+/// Returns a seed's node ID and clock offset, or `None` if it is this node or does not answer.
 async fn seed_ahead_ms(identity: &Identity, clock: Clock, own: [SocketAddr; 2], seed: &str) -> Option<(String, i64)> {
     let found = tokio::time::timeout(TOLD_WITHIN, identity.net.resolve_for(own[0], seed)).await.ok()?.ok()?;
     ahead_ms(identity, clock, found.into_iter().find(|address| !own.contains(address))?).await
 }
 
-/// The same of who is at an address.
+/// Returns the ID of the node at `to` and how far its clock is ahead.
 async fn ahead_ms(identity: &Identity, clock: Clock, to: SocketAddr) -> Option<(String, i64)> {
     let member = tokio::time::timeout(TOLD_WITHIN, identity.dial(to)).await.ok()?.ok()?;
     let theirs = i64::try_from(member.welcomed.now_ms).ok()?;
     Some((member.welcomed.node, theirs.saturating_sub_unsigned(clock.unix_ms())))
 }
 
-/// One that as many are above as below, so that one wrong clock among several decides nothing.
+/// Returns the lower median, which ignores a single wrong clock among three or more.
 fn median(values: &mut [i64]) -> Option<i64> {
     values.sort_unstable();
     values.get(values.len().checked_sub(1)? / 2).copied()
@@ -157,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_wrong_clock_among_three_decides_nothing() {
+    fn median_ignores_one_wrong_clock() {
         assert_eq!(median(&mut []), None);
         assert_eq!(median(&mut [7]), Some(7));
         assert_eq!(median(&mut [3_600_000, -3, 2]), Some(2));
@@ -183,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn all_copies_of_a_clock_that_was_moved_go_on_from_there() {
+    fn correction_applies_to_all_clock_copies() {
         let clock = Clock::starting_at(10_000);
         let copy = clock;
         clock.move_by(3_600_000);

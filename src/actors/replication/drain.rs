@@ -1,5 +1,4 @@
-//! Waiting until peers have acknowledged what was posted to them: for `WAIT`, and for those who want to know that nothing is under way.
-//! Never sends anything by itself. Exercised by the simulation and the client tests.
+//! Waits for peers to acknowledge queued writes, for `WAIT`, shutdown and repair.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,7 +21,7 @@ impl Replication {
         partitions: PartitionSet,
         ctx: &mut Context<Self>,
     ) -> impl Future<Output = Option<PeerIx>> + use<> {
-        // A peer that nothing was ever sent to has all of it.
+        // A peer without a channel has no outstanding writes.
         let outlet = self.outlets.entry(peer).or_insert_with(|| Outlet::new(self.outbox_bytes_max));
         let (drained, handed_over, me) = (outlet.drained(), self.handed_over(peer, ctx), ctx.address());
         async move {
@@ -42,7 +41,7 @@ impl Handler<AwaitReplicas> for Replication {
     type Result = ResponseFuture<usize>;
 
     fn handle(&mut self, wait: AwaitReplicas, ctx: &mut Self::Context) -> Self::Result {
-        // Per partition, whose acknowledgement of all that was posted so far would count.
+        // Collect the peers whose acknowledgements count for each partition.
         let mut waits = Vec::new();
         let mut routes: Vec<Vec<PeerIx>> = wait
             .partitions
@@ -86,13 +85,13 @@ impl Handler<Drain> for Replication {
     fn handle(&mut self, drain: Drain, _: &mut Self::Context) -> Self::Result {
         let mut waits = Vec::new();
         for peer in drain.peers {
-            // A peer that nothing was ever sent to has all of it.
+            // A peer without a channel has no outstanding writes.
             let outlet = self.outlets.entry(peer).or_insert_with(|| Outlet::new(self.outbox_bytes_max));
             let partitions = outlet.take_diverged();
             if let Some(recipient) = self.diverged.as_ref().filter(|_| !partitions.is_empty()) {
                 recipient.do_send(Diverged { peer, partitions });
             }
-            // What it was not sent is not under way, but it lacks it.
+            // A peer with pending hints lacks writes even if its outbox is empty.
             if self.hints.pending_for(peer) == 0 {
                 waits.push((peer, outlet.drained()));
             }

@@ -1,8 +1,7 @@
-//! Notes for replicas what they can't be sent, and hands it over once they are back. Never decides what is noted or given up: the rules are in
-//! `cluster::hints`; never keeps a value: what is handed over is what the store has then. Exercised by the simulation.
+//! Hinted handoff: records the keys that a replica missed and sends their current entries when it returns. The rules
+//! and memory limits are in `cluster::hints`.
 //!
-//! Bounds: those of `cluster::hints`; a page a replica at a time, `PAGE_KEYS` and `PAGE_BYTES`, and one in [`WATCH_EVERY`] at the most; of
-//! what is lost with a link, `LOST_HINTS_MAX` records.
+//! Each replica has one page in flight, and gets at most one per [`WATCH_EVERY`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,32 +19,33 @@ use crate::cluster::view::{PeerIx, View};
 use crate::protocol::native::RecordRef;
 use crate::protocol::native::frame;
 
-/// Keys of one page: with one in 40 ms, 25,000 a second for each member and data arbiter, which leaves clients their share.
+/// Keys per page. One page per 40 ms is 25,000 keys/s per member and shard, which leaves capacity for clients.
 const PAGE_KEYS: usize = 1_024;
-/// Bytes from which on a part of a page is sent, and the next has to wait: some 13 MB a second, but for values that are larger by themselves.
+/// Size at which a partial page is sent, followed by a pause. This allows about 13 MB/s, unless single values are
+/// larger.
 const PAGE_BYTES: usize = 512 * 1024;
-/// Records that were under way on a link that was lost and are noted: some ten milliseconds of work. Those beyond are compared.
+/// Maximum in-flight records turned into hints when a link breaks, about 10 ms of work. Repair covers the rest.
 const LOST_HINTS_MAX: usize = 64 * 1024;
 
-/// Wait until a peer has been handed over all that is noted for it, at the most for so long.
+/// Waits until all hints for a peer are delivered.
 #[derive(Message, Clone, Copy, Debug)]
 #[rtype(result = "()")]
 pub struct HandOver {
-    /// Whom.
+    /// The target replica.
     pub peer: PeerIx,
     /// Longest wait.
     pub timeout: Duration,
 }
 
-/// Somebody who waits until nothing is noted for a peer.
+/// A caller waiting for a peer's hints to be delivered.
 pub(super) type Waiter = (PeerIx, oneshot::Sender<()>);
 
-/// Which of these entries, by their numbers, did the peer not take?
+/// Sends part of a page. Returns the indexes of the entries that the peer did not accept.
 #[derive(Message)]
 #[rtype(result = "Vec<u32>")]
 struct Part(Push);
 
-/// A page is over.
+/// The result of sending a page.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct PageOver {
@@ -54,14 +54,14 @@ struct PageOver {
     handed_over: Vec<Hint>,
     /// Refused, or lost on the way.
     not_taken: Vec<Hint>,
-    /// What this node does not have any more.
+    /// Keys that this node no longer has or the peer no longer replicates.
     gone: Vec<Hint>,
 }
 
 impl Replication {
-    /// Notes a record that a replica could not be sent.
+    /// Stores a hint for a record that could not be sent.
     pub(super) fn note_missed(&mut self, peer: PeerIx, record: &[u8]) {
-        // A record without bytes is known by its partition alone.
+        // An empty record has no key, so only its partition is tracked.
         if self.hints.are_kept()
             && let Ok((record, _)) = frame::decode_record(record)
         {
@@ -69,7 +69,7 @@ impl Replication {
         }
     }
 
-    /// Notes records that were under way on a link that was lost.
+    /// Stores hints for the records in flight on a broken link.
     pub(super) fn note_lost(&mut self, peer: PeerIx, encoded: &[Bytes]) {
         let mut room = if self.hints.are_kept() { LOST_HINTS_MAX } else { 0 };
         for records in encoded {
@@ -87,7 +87,7 @@ impl Replication {
         if injected_bug!(DroppedHint) {
             return;
         }
-        // All that a flush concerns is compared.
+        // Flush records are left to repair.
         if let RecordRef::Entry { key, entry, .. } = record
             && self.store.as_ref().is_some_and(|(_, partitions)| partitions.contains(Partition::of(key)))
         {
@@ -104,12 +104,12 @@ impl Replication {
         }
     }
 
-    /// Members that are there and for which something is noted.
+    /// Live members with pending hints.
     pub(super) fn living_targets(&self) -> impl Iterator<Item = PeerIx> {
         self.hints.targets().filter(|peer| self.view.is_alive(*peer))
     }
 
-    /// Begins to hand over what is noted for members that are there. Whether there is any.
+    /// Starts handoff to live members. Returns true if any has pending hints.
     pub(super) fn hand_over(&mut self, ctx: &mut Context<Self>) -> bool {
         let living: Vec<PeerIx> = self.living_targets().collect();
         for peer in &living {
@@ -132,7 +132,7 @@ impl Replication {
         }
     }
 
-    /// Tells who waits for peers for which nothing is noted any more, or that are not there.
+    /// Completes the waiters of peers without hints, and drops those of peers that are not alive.
     fn tell_waiters(&mut self) {
         for (peer, waiter) in std::mem::take(&mut self.hint_waiters) {
             if self.hints.pending_for(peer) == 0 {
@@ -143,7 +143,8 @@ impl Replication {
         }
     }
 
-    /// Completes once nothing is noted for a peer; fails if it goes away before. `None` if nothing is.
+    /// Returns a receiver that completes when the peer's hints are delivered and fails if the peer goes down. Returns
+    /// `None` if there are no hints.
     pub(super) fn handed_over(&mut self, peer: PeerIx, ctx: &mut Context<Self>) -> Option<oneshot::Receiver<()>> {
         if self.hints.pending_for(peer) == 0 {
             return None;
@@ -155,12 +156,12 @@ impl Replication {
     }
 }
 
-/// Whether a member is to have a partition.
+/// Returns true if `peer` is a replica of `partition`.
 fn belongs(view: &View, peer: PeerIx, partition: Partition) -> bool {
     view.route(partition).replicas().any(|replica| replica == peer)
 }
 
-/// Entries to be sent at once, and what they were noted as.
+/// A batch of encoded entries and their hints.
 #[derive(Default)]
 struct Parcel {
     bytes: Vec<u8>,
@@ -178,7 +179,7 @@ impl Parcel {
         self.hints.push(hint);
     }
 
-    /// Sends them; false if not all were taken.
+    /// Sends the batch. Returns true if the peer accepted every entry.
     async fn send(self, to: &Addr<Replication>, over: &mut PageOver) -> bool {
         let push = Push { peer: over.peer, bytes: self.bytes, records: self.records };
         let Ok(failed) = to.send(Part(push)).await else { return false };
@@ -190,7 +191,7 @@ impl Parcel {
     }
 }
 
-/// Hands a page over, in parts if its values are large.
+/// Delivers one page, in several parts if its values are large.
 async fn run(page: Page, peer: PeerIx, (store, me): (Recipient<Peek>, Addr<Replication>), view: Arc<View>) {
     let number = page.number;
     let (handed_over, not_taken) = (Vec::new(), Vec::new());
@@ -199,9 +200,9 @@ async fn run(page: Page, peer: PeerIx, (store, me): (Recipient<Peek>, Addr<Repli
     let mut over = PageOver { peer, number, handed_over, not_taken, gone };
     let mut parcel = Parcel::default();
     'page: while !hints.is_empty() {
-        // A store that is gone ends the node.
+        // This fails only when the node is stopping.
         let Ok(held) = store.send(Peek(hints.iter().map(|hint| hint.key.clone()).collect())).await else { return };
-        // What can't be read now is left to a comparison.
+        // Unreadable values are left to repair.
         let held = held.unwrap_or_else(|Unread| vec![None; hints.len()]);
         for (hint, entry) in hints.drain(..held.len()).zip(held) {
             // An evicted value leaves a tombstone just below its version.
@@ -239,7 +240,7 @@ impl Handler<PageOver> for Replication {
 
     fn handle(&mut self, over: PageOver, ctx: &mut Self::Context) {
         let PageOver { peer, number, handed_over, not_taken, gone } = over;
-        // What was lost with a link is sent again over the next one; what was refused will be refused again.
+        // Retry entries lost with a link. Rejected entries would be rejected again.
         let is_open = self.outlets.get(&peer).is_some_and(|outlet| outlet.is_open());
         let given_up: Vec<Hint> = gone.into_iter().chain(not_taken.into_iter().filter(|_| is_open)).collect();
         self.hints.page_over(peer, number, &handed_over, &given_up);
@@ -257,7 +258,7 @@ impl Handler<HandOver> for Replication {
         let deadline = self.clock.monotonic() + timeout;
         Box::pin(async move {
             if let Some(told) = handed_over {
-                // Whether or not: what is missing then is for the comparison to find.
+                // After a timeout, repair finds the remaining keys.
                 let _ = tokio::time::timeout_at(deadline, told).await;
             }
         })

@@ -1,5 +1,5 @@
-//! The I/O of one link: dials a peer, shakes hands, then carries frames both ways until either side ends. Decides nothing; what happens
-//! is told to the replication actor. What counts as a sign of life is tested below, the rest by the simulation.
+//! The I/O task of one peer link: dials, performs the handshake, carries frames and reports events to the replication
+//! actor.
 
 use std::cell::Cell;
 use std::io::{self, IoSlice};
@@ -31,7 +31,7 @@ use super::{Identity, Replication};
 /// Frames handed to the actor at once, and joined into one write.
 const FRAMES_PER_TURN: usize = 256;
 
-/// Whom to dial and as whom.
+/// The target and credentials of a link.
 #[derive(Clone, Debug)]
 pub(super) struct Dial {
     pub(super) identity: Identity,
@@ -43,13 +43,13 @@ pub(super) struct Dial {
     pub(super) generation: u64,
 }
 
-/// The peer has greeted.
+/// The handshake has completed.
 #[derive(ActixMessage)]
 #[rtype(result = "()")]
 pub(super) struct LinkUp {
     pub(super) peer: PeerIx,
     pub(super) generation: u64,
-    /// What the peer's clock showed before `at`.
+    /// The peer's Unix time, read before `at`.
     pub(super) their_ms: u64,
     pub(super) at: Moment,
 }
@@ -73,7 +73,7 @@ pub(super) struct LinkFrames {
     pub(super) frames: Vec<Bytes>,
 }
 
-/// What the link's owner sees of its I/O without being told.
+/// I/O progress shared with the replication actor.
 #[derive(Debug, Default)]
 pub(super) struct Pulse {
     /// The last sign of life of the peer.
@@ -92,7 +92,7 @@ impl Pulse {
     }
 }
 
-/// Why a link is no more. Whatever was under way on it may or may not have been done.
+/// The reason why a link closed. The outcome of requests in flight is unknown.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LinkEnd {
     #[error(transparent)]
@@ -101,9 +101,9 @@ pub(super) enum LinkEnd {
     Frame(#[from] FrameError),
     #[error(transparent)]
     Unwelcome(#[from] Unwelcome),
-    #[error("the peer did not speak as agreed")]
+    #[error("peer violated the protocol")]
     Protocol,
-    #[error("another node or another life of it answers there")]
+    #[error("peer identity mismatch: unexpected node ID or incarnation")]
     Stranger,
 }
 
@@ -183,7 +183,7 @@ async fn read(
         if from.read_buf(frames.read_target()).await? == 0 {
             return Ok(());
         }
-        // Any byte will do: a large frame may take longer to cross than a peer may be silent.
+        // Any byte counts as activity, because a large frame may take longer than the silence timeout.
         pulse.alive_at.set(dial.clock.uptime());
     }
 }
@@ -196,8 +196,8 @@ async fn write(mut to: impl AsyncWrite + Unpin, mut frames: UnboundedReceiver<By
     Ok(())
 }
 
-/// Notes what is written, and when the peer made room for it. What the kernel takes at once says nothing of the peer; what had to wait
-/// goes on only because the peer's side took something.
+/// Tracks write progress. Only a write that had to wait shows that the peer is reading; any other merely filled the
+/// kernel's buffer.
 struct Paced<W> {
     to: W,
     pulse: Rc<Pulse>,

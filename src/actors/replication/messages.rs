@@ -1,4 +1,4 @@
-//! What a replication sender can be told and asked, and its answers. Plain data; what they do is in `replication`.
+//! Messages and replies of the replication actor.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,16 +21,16 @@ use crate::protocol::native::frame::Call;
 /// Why a call to a peer has no answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LinkError {
-    /// It was never sent: nothing was done.
+    /// The call was not sent, so it was not applied.
     #[error("the member can't be reached")]
     Unreachable,
-    /// It was sent, and the link broke or fell silent: it may have been done.
+    /// The link broke or timed out after the call was sent. The outcome is unknown.
     #[error("the link to the member broke")]
     Broken {
-        /// The peer may still begin with it for this long.
+        /// How much longer the peer may still start the call.
         within: Duration,
     },
-    /// Too many calls to this peer are under way: nothing was done.
+    /// Too many calls to the peer are in flight. The call was not sent.
     #[error("too many requests are under way to the member")]
     Busy,
 }
@@ -41,96 +41,96 @@ pub enum LinkError {
 pub struct Replicate {
     /// Encoded records, one after another.
     pub bytes: Vec<u8>,
-    /// Where each ends and belongs.
+    /// The end offset and partition of each record.
     pub records: Vec<Outgoing>,
-    /// What to count.
+    /// The consistency level.
     pub level: Level,
-    /// Told once the level is met or out of reach for each record; not asked for at level one.
+    /// Notified when every record has met or failed the level. `None` at `one`.
     pub commit: Option<oneshot::Sender<Committed>>,
 }
 
 /// One record of a [`Replicate`].
 #[derive(Clone, Copy, Debug)]
 pub struct Outgoing {
-    /// End in the bytes. One that ends where it begins was left out: its partition diverges.
+    /// End offset in the buffer. An empty record was omitted, and its partition needs repair.
     pub end: usize,
-    /// Its partition.
+    /// The record's partition.
     pub partition: Partition,
-    /// The sender's number for the operation behind it.
+    /// The sender's index of the operation.
     pub op: u32,
-    /// The mark of the route by which it counts; `None` if it does not, or by any.
+    /// The route fingerprint that the quorum must match, if any.
     pub route: Option<u32>,
 }
 
-/// The outcome of a [`Replicate`] above level one.
+/// The outcome of a [`Replicate`] at `quorum` or `all`.
 #[derive(Debug, Default)]
 pub struct Committed {
-    /// Operations whose level is out of reach.
+    /// Operations that cannot meet the consistency level.
     pub short: Vec<u32>,
-    /// Operations that lost to something newer on a replica, or had to be above it, and its version.
+    /// Operations superseded by a replica's entry or lease, with the version to exceed.
     pub newer: Vec<(u32, Version)>,
-    /// Operations that were counted by a route which is not, or no longer, that of enough replicas.
+    /// Operations whose route fingerprint did not match on enough replicas.
     pub astray: Vec<u32>,
 }
 
 impl Committed {
-    /// Whether every record was acknowledged by as many as its level wants: taken, or found older than what is there.
+    /// Returns true if enough replicas acknowledged every record, by merging it or having a newer version.
     pub fn is_met(&self) -> bool {
         self.short.is_empty() && self.astray.is_empty()
     }
 }
 
-/// Entries for one peer, whatever the ring says; true once it has them all, or newer ones.
+/// Sends entries to one peer, regardless of the ring. Returns true once the peer has them all, or newer versions.
 #[derive(Message, Debug)]
 #[rtype(result = "bool")]
 pub struct Push {
-    /// Whom.
+    /// The recipient.
     pub peer: PeerIx,
     /// Encoded records.
     pub bytes: Vec<u8>,
-    /// Where each ends and belongs.
+    /// The end offset and partition of each record.
     pub records: Vec<Outgoing>,
 }
 
-/// A request to a peer; the payload of the answering frame.
+/// Sends a request to a peer. Returns the payload of the reply frame.
 #[derive(Message, Debug)]
 #[rtype(result = "Result<Bytes, LinkError>")]
 pub struct CallPeer {
-    /// Whom.
+    /// The recipient.
     pub peer: PeerIx,
-    /// What.
+    /// The encoded request.
     pub call: Call,
 }
 
-/// The clocks of this node and of a peer, or of all peers, went apart since they greeted.
+/// Reports that the clock offset to a peer, or to all peers if `None`, has changed since the handshake.
 #[derive(Message, Clone, Copy, Debug)]
 #[rtype(result = "()")]
 pub struct Mistimed(pub Option<PeerIx>);
 
-/// How many other members hold everything that was posted so far for these partitions?
+/// Waits for peers to acknowledge all writes queued so far. Returns the lowest count across the partitions.
 #[derive(Message, Debug)]
 #[rtype(result = "usize")]
 pub struct AwaitReplicas {
-    /// Partitions meant.
+    /// The partitions to wait for.
     pub partitions: PartitionSet,
-    /// Enough.
+    /// The number of peers required.
     pub replicas: usize,
     /// Longest wait.
     pub timeout: Duration,
 }
 
-/// Which of these peers have acknowledged all that was posted to them so far, once they have or it has taken too long? Not those for whom
-/// something is noted that they were not sent. What others may have missed has been reported before the answer comes.
+/// Returns the peers that acknowledge all queued writes within the timeout and have no pending hints. Known divergence
+/// is reported before the reply.
 #[derive(Message, Debug)]
 #[rtype(result = "BTreeSet<PeerIx>")]
 pub struct Drain {
-    /// Whom.
+    /// The peers to wait for.
     pub peers: BTreeSet<PeerIx>,
     /// Longest wait.
     pub timeout: Duration,
 }
 
-/// The cluster looks different now.
+/// A new cluster view has been published.
 #[derive(Message, Clone, Debug)]
 #[rtype(result = "()")]
 pub struct ViewChanged(pub Arc<View>);
@@ -139,27 +139,28 @@ pub struct ViewChanged(pub Arc<View>);
 #[derive(Message, Debug)]
 #[rtype(result = "()")]
 pub struct Diverged {
-    /// Who.
+    /// The affected replica.
     pub peer: PeerIx,
-    /// Where.
+    /// The partitions to repair.
     pub partitions: PartitionSet,
 }
 
-/// Who wants to know of divergence, and of links that broke; and where the entries are.
+/// Connects the replication actor to repair, gossip and its store.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct ReportTo {
-    /// Told of partitions in which a peer may have missed entries.
+    /// Notified of partitions in which a peer may have missed entries.
     pub diverged: Recipient<Diverged>,
-    /// Told of members whose link broke or fell silent.
+    /// Notified of members whose link broke or timed out.
     pub doubts: Recipient<Doubt>,
-    /// Asked for what is to be handed over.
+    /// Supplies entries for hinted handoff.
     pub store: Recipient<Peek>,
-    /// What that store has. Comparison sends entries of others as well, of which no hints are kept: it knows by itself what is to be compared again.
+    /// The store's partitions. Repair also sends entries of other shards; those get no hints, because repair retries by
+    /// itself.
     pub partitions: PartitionSet,
 }
 
-/// What this actor can tell of itself.
+/// Requests the actor's statistics.
 #[derive(Message, Debug)]
 #[rtype(result = "ReplicationStats")]
 pub struct AskStats;
@@ -167,15 +168,15 @@ pub struct AskStats;
 /// The answer to [`AskStats`].
 #[derive(Debug, Default, Clone)]
 pub struct ReplicationStats {
-    /// Counts.
+    /// Event counters.
     pub counters: Counters,
     /// Bytes in all outboxes.
     pub outbox_bytes: usize,
-    /// Keys noted for replicas that could not be sent them.
+    /// The number of stored hints.
     pub hints_pending: usize,
-    /// Those of them whose replica is there to get them.
+    /// The number of hints whose replica is alive.
     pub hints_due: usize,
-    /// What these take.
+    /// Memory used by hints.
     pub hints_bytes: usize,
     /// Open links.
     pub links: Vec<OpenLink>,
@@ -186,9 +187,9 @@ pub struct ReplicationStats {
 /// A link that is open.
 #[derive(Debug, Clone, Copy)]
 pub struct OpenLink {
-    /// To whom.
+    /// The remote member.
     pub peer: PeerIx,
-    /// How long it has been.
+    /// Time since the link opened.
     pub age: Duration,
     /// Bytes that wait to be sent or acknowledged.
     pub queued_bytes: usize,

@@ -1,8 +1,8 @@
-//! The replication sender, one per data arbiter: an outbox and a link per peer, acknowledgements counted against levels, hints for those who
-//! can't be sent what they should have, and the calls other actors make to peers. Never decides who owns a key or what a key holds. The rules
-//! live in `cluster::outbox`, `cluster::hints` and `cluster::tally`; the bytes in `link`. Exercised by the simulation.
+//! The replication sender, one per data arbiter. It keeps an outbox and a link per peer, counts acknowledgements,
+//! stores hints and carries other actors' calls. The rules are in `cluster::outbox`, `cluster::hints` and
+//! `cluster::tally`.
 //!
-//! Bounds: `OUTBOX_BYTES_MAX` and one batch per peer for entries, `CALLS_MAX` calls per peer, the setting `max-hints`.
+//! Each peer is limited to `OUTBOX_BYTES_MAX` plus one batch, and `CALLS_MAX` calls. `max-hints` limits the hints.
 
 mod drain;
 mod handover;
@@ -43,9 +43,9 @@ use super::gossip::Doubt;
 use super::identity::Identity;
 use super::store::Peek;
 
-/// A link is not closed for its peer's clock within this time after they greeted.
+/// Minimum age of a link before clock drift may close it.
 const GREETED_LATELY: Duration = Duration::from_secs(1);
-/// How often silent links are looked at, while anything is outstanding.
+/// Interval between link checks while work is outstanding.
 pub(super) const WATCH_EVERY: Duration = Duration::from_millis(40);
 
 /// One [`Replicate`] or [`Push`] whose acknowledgements are counted.
@@ -56,7 +56,7 @@ struct Pending {
     commit: Option<oneshot::Sender<Committed>>,
 }
 
-/// The actor.
+/// Sends one shard's writes and calls to peers.
 pub struct Replication {
     identity: Identity,
     outbox_bytes_max: usize,
@@ -97,7 +97,7 @@ impl Replication {
         }
     }
 
-    /// The outlet to a peer, with a link opened or being opened; `None` if it can't be reached at the moment.
+    /// Returns the channel to a peer, dialling if necessary, or `None` if the peer is unreachable.
     fn outlet(&mut self, peer: PeerIx, ctx: &mut Context<Self>) -> Option<&mut Outlet> {
         let known = self.view.peer(peer)?;
         let address = known.address?;
@@ -124,7 +124,7 @@ impl Replication {
     }
 
     fn post(&mut self, peer: PeerIx, record: &[u8], posted: Posted, now: Moment, ctx: &mut Context<Self>) -> bool {
-        // A record without bytes was too much for any outbox.
+        // An empty record was omitted because its batch exceeded the outbox size.
         let takes = self.view.may_answer(peer) && !record.is_empty();
         let taken = takes && self.outlet(peer, ctx).is_some_and(|outlet| outlet.post(record, posted, now));
         if taken {
@@ -142,7 +142,7 @@ impl Replication {
         self.outlets.entry(peer).or_insert_with(|| Outlet::new(self.outbox_bytes_max)).mark_diverged(partition);
     }
 
-    /// Settles one acknowledgement, or its absence, and tells the waiter once all of its records are settled.
+    /// Records one replica's result, and notifies the waiter once all records are decided.
     fn settle(&mut self, ticket: Ticket, peer: PeerIx, verdict: Verdict) {
         let Some(pending) = self.pending.get_mut(&ticket.tally) else { return };
         let Some((tally, op)) = pending.tallies.get_mut(ticket.op as usize) else { return };
@@ -164,7 +164,7 @@ impl Replication {
         pending.open -= usize::from(progress != Progress::Pending);
         match progress {
             Progress::Unmeetable if !pending.outcome.astray.contains(op) => pending.outcome.short.push(*op),
-            // The others are enough.
+            // The other replicas satisfied the level.
             Progress::Met => pending.outcome.astray.retain(|astray| astray != op),
             Progress::Unmeetable | Progress::Pending => {}
         }
@@ -181,7 +181,7 @@ impl Replication {
         }
     }
 
-    /// What a peer was not, or may not have been, sent counts towards no level, whether or not it is noted for it.
+    /// Fails records that may not have reached `peer`. Hints never count towards a consistency level.
     fn lose(&mut self, peer: PeerIx, tickets: impl IntoIterator<Item = Ticket>) {
         let verdict = if injected_bug!(CountedHint) { Verdict::Merged } else { Verdict::Lost };
         for ticket in tickets {
@@ -189,7 +189,7 @@ impl Replication {
         }
     }
 
-    /// Starts counting `tallies`, one per record with the sender's number for it; those in `astray` can't be counted any more.
+    /// Starts tracking one tally and operation index per record. `astray` lists operations whose route has changed.
     fn count(&mut self, tallies: Vec<(Tally, u32)>, astray: Vec<u32>, commit: oneshot::Sender<Committed>) -> u64 {
         let id = self.next_pending;
         self.next_pending += 1;
@@ -210,11 +210,10 @@ impl Replication {
         }
     }
 
-    /// The same once everybody else has had a turn: whoever was answered without waiting for replicas has the answer before they are written to, which takes
-    /// longer than all the rest.
+    /// Flushes after other tasks have run, so that replies at `one` precede the expensive socket writes to replicas.
     fn flush_soon(&mut self, ctx: &mut Context<Self>) {
         if !std::mem::replace(&mut self.flushes_soon, true) {
-            // A task of its own, for this one may be polled again at once.
+            // Yield in a separate task, because the actor's task may be polled again immediately.
             ctx.spawn(actix::spawn(tokio::task::yield_now()).into_actor(self).map(|_, actor, _| {
                 actor.flushes_soon = false;
                 actor.flush();
@@ -222,7 +221,7 @@ impl Replication {
         }
     }
 
-    /// Keeps an eye on links for as long as something is outstanding, and reports what diverged.
+    /// Schedules link checks and divergence reports while work is outstanding.
     fn watch(&mut self, ctx: &mut Context<Self>) {
         if !self.watching {
             self.watching = true;
@@ -262,7 +261,7 @@ impl Replication {
         }
         for peer in lost {
             self.break_link(peer, "silent for too long");
-            // What it may have missed is reported at the next look.
+            // The next check reports the writes that the peer may have missed.
             outstanding = true;
         }
         if self.hand_over(ctx) || outstanding {
@@ -287,7 +286,7 @@ impl Replication {
         self.note_lost(peer, &lost.encoded);
     }
 
-    /// Has the failure detector look at a peer now.
+    /// Asks the failure detector to probe `peer` now.
     fn doubt(&self, peer: PeerIx) {
         if let (Some(detector), Some(peer)) = (&self.doubts, self.view.peer(peer)) {
             detector.do_send(Doubt(peer.member.id.clone()));
@@ -309,7 +308,7 @@ impl Replication {
             }
             Ok(_) | Err(_) => {
                 self.counters.inc(Counter::NativeErrors);
-                self.break_link(peer, "the peer did not speak as agreed");
+                self.break_link(peer, "peer violated the protocol");
             }
         }
     }
@@ -336,7 +335,7 @@ impl Handler<Replicate> for Replication {
                 tally.acknowledge(view.me);
                 (tally, record.op)
             };
-            // Counted by a route that has changed since; it goes to the replicas by the new one all the same.
+            // Records whose route has changed cannot meet their level, but are still sent to the new replicas.
             let astray = sent.records.iter().filter(|record| !current(record)).map(|record| record.op).collect();
             self.count(sent.records.iter().map(tally).collect(), astray, commit)
         });
@@ -387,13 +386,13 @@ impl Handler<CallPeer> for Replication {
 impl Handler<Mistimed> for Replication {
     type Result = ();
 
-    /// Machines that were suspended, or whose clocks are slewed, differ by more each time.
+    /// Closes links so that a new handshake measures the clock offset, which suspensions and slewing change.
     fn handle(&mut self, Mistimed(peer): Mistimed, _: &mut Self::Context) {
         let now = self.clock.uptime();
         let links = self.outlets.iter().filter(|(to, _)| peer.is_none_or(|peer| peer == **to));
         let links = links.filter_map(|(to, outlet)| outlet.open_link(*to, now));
         for link in links.filter(|link| link.age > GREETED_LATELY).collect::<Vec<_>>() {
-            self.break_link(link.peer, "the clocks went apart: the next greeting tells by how much");
+            self.break_link(link.peer, "clock drift; reconnecting to measure the offset");
         }
     }
 }
@@ -408,13 +407,13 @@ impl Handler<ViewChanged> for Replication {
         let gone: Vec<PeerIx> = self.outlets.keys().copied().filter(is_gone).collect();
         self.view = view;
         for peer in gone {
-            self.break_link(peer, "the member is down, gone or started anew");
+            self.break_link(peer, "the member is down, removed or restarted");
             if self.view.peer(peer).is_none() {
                 self.outlets.remove(&peer);
                 self.hints.forget(peer);
             }
         }
-        // Whoever is back gets what it missed before anything else.
+        // Start handoff at once for members that have returned.
         if self.hand_over(ctx) {
             self.watch(ctx);
         }
@@ -486,7 +485,7 @@ impl Handler<LinkFrames> for Replication {
         for payload in sent.frames {
             self.frame(sent.peer, payload);
         }
-        // Acknowledgements make room and close gaps in which records gathered.
+        // Acknowledgements may allow buffered records to be sent.
         self.flush();
     }
 }

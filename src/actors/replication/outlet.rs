@@ -1,6 +1,5 @@
-//! One peer as the replication sender sees it: outbox, calls without an answer, and the frames of both. Never touches a socket, which
-//! `link` does, and never decides when the peer is silent: the rules are in `cluster::link`, tested there. When callers are told is tested
-//! below.
+//! The send state of one peer: its outbox and pending calls. `link` performs the I/O, and `cluster::link` decides on
+//! timeouts.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -26,37 +25,37 @@ use super::link::Pulse;
 use super::missed::Missed;
 use super::{LinkError, OpenLink};
 
-/// Calls under way per peer and data arbiter.
+/// Maximum calls in flight per peer and data arbiter.
 pub(super) const CALLS_MAX: usize = 16 * 1024;
-/// From so many unacknowledged frames on, records that nobody waits for gather in the outbox, until one is acknowledged or links are looked at: they leave
-/// as fewer, larger frames, which saves a seventh of the processor time of a write at level one.
+/// With this many unacknowledged frames, records without a waiter are buffered until the next acknowledgement or link
+/// check. Larger frames save a seventh of the CPU time of a write at `one`.
 const FRAMES_MAX: usize = 1;
-/// The same where somebody waits for one of the records.
+/// Replaces `FRAMES_MAX` when a buffered record has a waiter.
 const AWAITED_FRAMES_MAX: usize = 64;
 
-/// What became of a record at a replica.
+/// A replica's result for one record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// The replica has it.
+    /// The replica has the record.
     Merged,
-    /// The replica has something newer.
+    /// The replica has a newer version.
     Newer(Version),
-    /// It counts by another route.
+    /// The replica has a different route fingerprint.
     Astray,
-    /// It may or may not have it, or refused it.
+    /// The record was rejected, or its delivery is unknown.
     Lost,
 }
 
 struct Calling {
     answer: oneshot::Sender<Result<Bytes, LinkError>>,
-    /// Until when the peer may begin with it; zero while it waits for the link to open.
+    /// The deadline for the peer to start the call; zero until the link opens.
     begins_until: Moment,
 }
 
-/// One peer.
+/// The send queue and pending calls of one peer.
 pub(super) struct Outlet {
     link: Link,
-    /// To the task that dials or carries. Unbounded, because what may enter it is bounded: by `CALLS_MAX`, `LINK_BYTES_MAX` and the outbox.
+    /// Frames for the link task. `CALLS_MAX`, `LINK_BYTES_MAX` and the outbox bound this channel.
     frames: Option<mpsc::UnboundedSender<Bytes>>,
     pulse: Rc<Pulse>,
     /// Bytes of frames given to the task, or to be given to it once the link opens.
@@ -72,7 +71,7 @@ pub(super) struct Outlet {
 }
 
 impl Outlet {
-    /// One whose outbox takes no batch while it holds `outbox_bytes_max`.
+    /// Creates a channel whose outbox rejects new batches at `outbox_bytes_max`.
     pub(super) fn new(outbox_bytes_max: usize) -> Self {
         Self {
             link: Link::default(),
@@ -97,7 +96,7 @@ impl Outlet {
         self.link.is_open()
     }
 
-    /// What is told of it while it is open.
+    /// Returns the link's statistics if it is open.
     pub(super) fn open_link(&self, peer: PeerIx, now: Moment) -> Option<OpenLink> {
         let age = now.saturating_sub(self.link.opened_at()?);
         Some(OpenLink { peer, age, queued_bytes: self.outbox_bytes() })
@@ -112,7 +111,7 @@ impl Outlet {
         self.link.is_current(generation)
     }
 
-    /// A link task is to start: the generation of its link, what it tells of its I/O, and where it takes its frames from.
+    /// Prepares a new link. Returns the generation, progress state and frame receiver for its task.
     pub(super) fn dial(&mut self, now: Moment) -> (u64, Rc<Pulse>, mpsc::UnboundedReceiver<Bytes>) {
         let (frames, receiver) = mpsc::unbounded_channel();
         self.frames = Some(frames);
@@ -121,7 +120,7 @@ impl Outlet {
         (self.link.dial(now), self.pulse.clone(), receiver)
     }
 
-    /// The link works. False if it is not the current one.
+    /// Marks the link as open and sends queued calls. Returns false if `generation` is stale.
     pub(super) fn opened(&mut self, generation: u64, clock: (u64, Moment), now: Moment) -> bool {
         let current = self.is_generation(generation);
         if current {
@@ -137,7 +136,7 @@ impl Outlet {
         current
     }
 
-    /// Something arrived. False if it came over a link that has been given up.
+    /// Records incoming traffic. Returns false if `generation` is stale.
     pub(super) fn heard(&mut self, generation: u64) -> bool {
         self.feel_pulse();
         self.is_generation(generation)
@@ -150,12 +149,12 @@ impl Outlet {
     fn send(&mut self, frame: Bytes) {
         if let Some(frames) = &self.frames {
             self.handed += frame.len() as u64;
-            // The task ends before its sender only with a `LinkDown` under way, which settles what was outstanding.
+            // If the task has ended, its `LinkDown` will fail the outstanding work.
             let _ = frames.send(frame);
         }
     }
 
-    /// Sends a call, and returns until when the peer may begin with it.
+    /// Sends a call and returns the deadline for the peer to start it.
     fn send_call(&mut self, id: u64, call: &Call, now: Moment) -> Moment {
         let begins_until = call.begins_until(begins_until(now, self.unwritten_bytes() + call.bytes() as u64));
         self.send(call.frame(id, self.link.their_ms(begins_until)));
@@ -166,21 +165,21 @@ impl Outlet {
         self.handed.saturating_sub(self.pulse.written())
     }
 
-    /// The peer is silent: callers are told to go elsewhere as soon as it may not begin with their calls any more. Further calls are refused
-    /// until it is heard again. Entries keep waiting for it; a peer that was only slow loses none.
+    /// Fails the calls that an unresponsive peer may no longer start, so that callers can retry elsewhere. New calls
+    /// are refused until it responds. Entries stay queued, so a slow peer loses none.
     fn give_up_calls(&mut self, now: Moment) {
         for (_, calling) in self.calls.extract_if(.., |_, calling| calling.begins_until <= now) {
             let _ = calling.answer.send(Err(LinkError::Broken { within: Duration::ZERO }));
         }
     }
 
-    /// Gives the link up. Returns what had not been acknowledged; callers are told here.
+    /// Closes the link, fails pending calls and returns the unacknowledged records.
     pub(super) fn close(&mut self, now: Moment) -> Lost {
         let was_open = self.is_open();
         self.link.close(now);
         self.frames = None;
         for calling in std::mem::take(&mut self.calls).into_values() {
-            // What waited for a link that never opened was never sent.
+            // If the link never opened, the call was not sent.
             let broken = LinkError::Broken { within: calling.begins_until.saturating_sub(now) };
             let _ = calling.answer.send(Err(if was_open { broken } else { LinkError::Unreachable }));
         }
@@ -204,7 +203,7 @@ impl Outlet {
         }
         let taken = self.outbox.post(record, posted);
         if self.outbox.is_ripe() {
-            // However large the batch, its frames are not.
+            // Split large batches to bound the frame size.
             self.flush_now();
         }
         taken
@@ -219,14 +218,14 @@ impl Outlet {
         self.outbox.take_diverged()
     }
 
-    /// Silence counts from the moment there is something to answer.
+    /// Starts the silence timer if the link was idle.
     fn note_start(&mut self, now: Moment) {
         if !self.is_waiting() {
             self.link.awaits(now);
         }
     }
 
-    /// Sends the open frame, unless enough frames are on their way that it may as well grow.
+    /// Sends the open frame, unless enough frames are in flight to keep buffering.
     pub(super) fn flush(&mut self) {
         let frames_max = if self.outbox.is_awaited() { AWAITED_FRAMES_MAX } else { FRAMES_MAX };
         if self.unacknowledged < frames_max || self.outbox.is_ripe() {
@@ -253,7 +252,7 @@ impl Outlet {
         self.unacknowledged = self.unacknowledged.saturating_sub(usize::from(!posted.is_empty()));
         let apart = newer.iter().map(|(n, _)| *n).chain(refused.iter().map(|(n, _)| *n));
         for posted in apart.filter_map(|n| posted.get(n as usize)) {
-            // The replica knows something its coordinator does not, or the reverse.
+            // The replica and the coordinator disagree on this key.
             self.outbox.mark_diverged(posted.partition);
         }
         for posted in refused.iter().filter_map(|(n, _)| posted.get(*n as usize)) {
@@ -320,20 +319,20 @@ impl Outlet {
             || self.is_linked() && !self.is_open()
     }
 
-    /// This node did not run for a while.
+    /// Discounts a local pause from the peer's silence.
     pub(super) fn excuse(&mut self, now: Moment) {
         self.feel_pulse();
         self.link.excuse(now);
     }
 
-    /// Looks whether the peer has been silent for too long while something is outstanding, and does what follows for the calls.
+    /// Checks for an unresponsive peer, and sends a ping or fails calls as needed.
     pub(super) fn look(&mut self, now: Moment) -> Finding {
-        // A peer whose disk is slow acknowledges late, and nothing should be in one place alone for so long.
+        // A peer with a slow disk acknowledges late. Buffered writes must not stay unreplicated that long.
         self.flush_now();
         self.feel_pulse();
         let finding = self.link.look(self.is_waiting(), now);
         match finding {
-            // Nobody waits for the answer to id 0; hearing it is enough.
+            // ID 0 has no waiter. The reply only shows that the peer is alive.
             Finding::Quiet => self.send(Call::ask(&Ask::Ping).frame(0, 0)),
             Finding::Silent | Finding::Stalled => self.give_up_calls(now),
             Finding::Fine | Finding::Lost => {}
@@ -363,8 +362,8 @@ impl Outlet {
     }
 }
 
-/// Waits until, for every one of `routes`, `enough` of its members have drained, each of which one of `waits` tells, and answers how many have by `deadline`: the least over
-/// all routes.
+/// Waits until `enough` members of every route have drained, or until `deadline`. Each of `waits` yields one drained
+/// peer. Returns the lowest count across `routes`.
 pub(super) async fn count_drained(
     routes: Vec<Vec<PeerIx>>,
     waits: Vec<impl Future<Output = Option<PeerIx>>>,
@@ -403,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_is_told_of_a_silence_once_the_peer_may_not_begin_any_more() {
+    fn call_to_silent_peer_fails_after_start_deadline() {
         let mut outlet = open();
         let (begun, tick) = (Moment::from_millis(50), Duration::from_millis(1));
         let mut early = call(&mut outlet, Moment::ZERO);
@@ -418,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn records_that_nobody_waits_for_travel_together() {
+    fn records_without_waiters_are_batched() {
         let mut outlet = open();
         let post = |outlet: &mut Outlet, ticket| {
             outlet.begin_batch();
@@ -438,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_that_closes_tells_how_long_a_call_may_be_begun() {
+    fn closed_link_reports_remaining_start_time() {
         let mut outlet = open();
         let mut answer = call(&mut outlet, Moment::ZERO);
         outlet.close(Moment::from_millis(30));

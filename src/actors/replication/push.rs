@@ -1,5 +1,5 @@
-//! Sends entries to one peer, whatever the ring says, and tells what came of them: what repair brings and what is handed over. Nothing of them is
-//! noted as a hint when it can't be sent; whoever sends them will see. Exercised by the simulation.
+//! Sends entries to one peer for repair and hinted handoff. Entries that cannot be queued get no hints; the caller
+//! handles the failure.
 
 use actix::prelude::*;
 use tokio::sync::oneshot;
@@ -11,7 +11,7 @@ use crate::cluster::tally::Tally;
 use crate::cluster::view::Required;
 
 impl Replication {
-    /// Sends entries to one peer. Completes with what came of them.
+    /// Sends entries to one peer and returns a receiver for the outcome.
     pub(super) fn push(&mut self, push: &Push, ctx: &mut Context<Self>) -> oneshot::Receiver<Committed> {
         let (commit, committed) = oneshot::channel();
         let alone = || Tally::new(Required::one_of(push.peer));

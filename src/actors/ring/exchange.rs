@@ -1,4 +1,4 @@
-//! One exchange of memberships over a connection of its own: it must work with nodes the ring does not know yet. Decides nothing.
+//! Exchanges memberships over a dedicated connection, which also works with nodes that are not yet in the ring.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -13,12 +13,12 @@ use crate::protocol::native::{Answer, Ask, decode_payload, encode_payload};
 
 use super::Identity;
 
-/// Between two lines of the log about refusals: who is refused tries again and again.
+/// Minimum interval between log lines about refusals, because exchanges are retried continually.
 const REFUSALS_EVERY: Duration = Duration::from_secs(60);
-/// Time for all of it.
+/// Timeout for the whole exchange.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What members had against an exchange, other than silence: that passes when somebody changes something, and not before.
+/// Tracks refused exchanges. Unlike timeouts, these persist until the configuration changes.
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
     last: Option<(SocketAddr, String)>,
@@ -33,9 +33,9 @@ impl Refusals {
             return;
         };
         let is_refusal = match error {
-            // What speaks TLS is another protocol to who does not.
+            // A TLS peer causes a protocol error on a plain-text connection.
             ClientError::Refused(_) | ClientError::Protocol(_) => true,
-            // Certificates that one side does not take.
+            // One side rejected a certificate.
             ClientError::Unreachable(error) | ClientError::Lost(error) => error.kind() == ErrorKind::InvalidData,
             _ => false,
         };
@@ -50,23 +50,23 @@ impl Refusals {
         self.last = Some((from, error.to_string()));
     }
 
-    /// The last that still holds.
+    /// Describes the last unresolved refusal.
     pub(super) fn last(&self) -> Option<String> {
         self.last.as_ref().map(|(from, why)| format!("{from}: {why}"))
     }
 }
 
-/// A membership as frames carry it.
+/// Encodes a membership for the wire.
 pub(super) fn encode(membership: &Membership) -> Vec<u8> {
     encode_payload(membership)
 }
 
-/// Reads a membership; whether it is sound is its merge's to say.
+/// Decodes a membership. It is validated when merged.
 pub(super) fn decode(bytes: &[u8]) -> Result<Membership, String> {
     decode_payload(bytes).map_err(|error| error.to_string())
 }
 
-/// Sends `ours` to whoever is at `to`, and returns theirs. After an error the other side may have merged ours all the same.
+/// Sends `ours` to `to` and returns the peer's membership. The peer may have merged `ours` even on error.
 pub(super) async fn exchange(identity: &Identity, to: SocketAddr, ours: &[u8]) -> Result<Vec<u8>, ClientError> {
     let theirs = |answer: Answer<'_>| match answer {
         Answer::Membership(theirs) => Some(theirs.to_vec()),

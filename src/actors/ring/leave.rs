@@ -1,8 +1,7 @@
-//! This node's own place among the members, and its share: it stays one whatever others believed meanwhile, until it wishes to leave, has handed everything
-//! over and tells everybody that it is gone. Who may leave is decided in `cluster::leave`, when nothing is left here in `cluster::sync`.
-//! Exercised by the simulation.
+//! Maintains this node's member record: rejoining, changing weight or zone, and leaving. `cluster::leave` decides
+//! whether the node may leave, and `cluster::sync` when its data has moved.
 //!
-//! Bound: `PULLS_MAX` farewells at a time, all of them within `FAREWELL_MAX`.
+//! A departure is announced to `PULLS_MAX` members at a time, within `FAREWELL_MAX`.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -16,53 +15,53 @@ use crate::cluster::membership::{Member, MemberState};
 use crate::cluster::plan::Share;
 use crate::config::{ConfigError, TOKENS_PER_MEMBER_MAX};
 
-/// Longest wait for the others to hear that this node is gone. Whom it does not reach hears of it from them.
+/// Timeout for announcing the departure. Members that miss it learn of it from the others.
 const FAREWELL_MAX: Duration = Duration::from_secs(2);
-/// Where nobody heard it, it is said again after this time: a node that nobody knows to be gone would be waited for.
+/// Retry delay if the announcement reached no member. The cluster would otherwise wait for this node.
 const FAREWELL_AGAIN: Duration = Duration::from_millis(500);
 
-/// Leave the cluster: hand everything over, then go.
+/// Transfers this node's data and then leaves the cluster.
 #[derive(Message, Debug)]
 #[rtype(result = "Result<(), String>")]
 pub struct Leave;
 
-/// Leave no more: stay a member, and take one's share again.
+/// Cancels a leave in progress.
 #[derive(Message, Debug)]
 #[rtype(result = "Result<(), String>")]
 pub struct Stay;
 
-/// There is nothing here any more that others lack.
+/// Completes a leave after all data has been transferred.
 #[derive(Message, Debug)]
 #[rtype(result = "()")]
 pub struct Depart;
 
-/// So many others have heard that this node is gone.
+/// The number of members that received the departure announcement.
 #[derive(Message, Debug)]
 #[rtype(result = "()")]
 struct Told(usize);
 
-/// Take another share of the ring from now on, until the process ends.
+/// Changes this node's weight or zone until the process exits.
 #[derive(Message, Debug, Clone)]
 #[rtype(result = "Result<(), String>")]
 pub struct Reshare(pub Share);
 
-/// How far this node is with leaving.
+/// The progress of a leave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wish {
-    /// It stays.
+    /// No leave is requested.
     Stay,
-    /// It leaves.
+    /// Data is being transferred.
     Leave,
-    /// It has left: nobody is to make a member of it again.
+    /// The node has left and must not rejoin.
     Gone,
 }
 
 impl RingActor {
-    /// A node that runs is a member, whatever others believed meanwhile, and one that leaves does so still.
+    /// Restores this node's joined or leaving state if a merge overwrote it.
     pub(super) fn stay(&mut self) {
         if self.wish == Wish::Leave && !has_heir(&self.membership, &self.config.me.id) {
             self.wish = Wish::Stay;
-            tracing::warn!("does not leave: nobody else is left to take over what this node holds");
+            tracing::warn!("leave cancelled: no other member can take over this node's data");
         }
         let state = match self.wish {
             Wish::Stay => MemberState::Joined,
@@ -77,10 +76,10 @@ impl RingActor {
         match self.membership.join(self.config.me.clone()) {
             Ok(true) => tracing::info!("joined the ring again"),
             Ok(false) => {}
-            Err(error) => return tracing::error!(%error, "cannot be a member"),
+            Err(error) => return tracing::error!(%error, "cannot rejoin the ring"),
         }
         if self.wish == Wish::Leave {
-            // To be known as one that leaves is a change like any other.
+            // Joining reset the state, so mark the node as leaving again.
             let _ = self.membership.leave(&self.config.me.id);
         }
     }
@@ -117,7 +116,7 @@ impl Handler<Leave> for RingActor {
         may_leave(&self.view.load(), &self.membership, id).map_err(|stays| stays.to_string())?;
         self.membership.leave(id).map_err(|refused| refused.to_string())?;
         self.wish = Wish::Leave;
-        tracing::info!("leaving: others take over what this node holds");
+        tracing::info!("leaving: transferring data to other members");
         self.publish(true);
         Ok(())
     }
@@ -132,7 +131,7 @@ impl Handler<Stay> for RingActor {
             Wish::Leave => self.wish = Wish::Stay,
             Wish::Gone => return Err("the node has left".into()),
         }
-        tracing::info!("does not leave: that was taken back");
+        tracing::info!("leave cancelled on request");
         self.stay();
         self.publish(true);
         Ok(())
@@ -158,7 +157,7 @@ impl Handler<Reshare> for RingActor {
         self.config.me = me;
         if changed {
             let Member { weight, zone, .. } = &self.config.me;
-            tracing::info!(weight, zone, "takes another share");
+            tracing::info!(weight, zone, "weight or zone changed");
             self.publish(true);
         }
         Ok(())
@@ -172,7 +171,7 @@ impl Handler<Depart> for RingActor {
         let id = &self.config.me.id;
         let holds = self.membership.member(id).is_some_and(|me| !me.held_now().is_empty());
         if self.wish != Wish::Leave || holds {
-            // It stays, or has been asked to hold something since.
+            // The leave was cancelled, or the node holds a partition again.
             return;
         }
         if let Err(error) = self.membership.left(id) {

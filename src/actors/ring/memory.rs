@@ -1,5 +1,4 @@
-//! The membership on disk: what a node that returns without its seeds knows of the others and of itself. Never decides what it may be trusted for. Exercised by
-//! `tests/durable.rs`.
+//! Persists the membership, so that a restarted node can rejoin without its seeds.
 
 use actix::prelude::*;
 
@@ -10,12 +9,12 @@ use crate::disk::Disk;
 use crate::protocol::journal::NodeRecord;
 use crate::protocol::native::encode_payload;
 
-/// Keep every new membership there.
+/// Persists the current and all later memberships to this disk.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct KeepOn(pub Disk);
 
-/// What a data directory says of a node.
+/// Encodes the node record of a data directory.
 pub fn record(identity: &Identity, membership: &Membership) -> Vec<u8> {
     encode_payload(&NodeRecord {
         id: identity.node.to_string(),
@@ -24,10 +23,10 @@ pub fn record(identity: &Identity, membership: &Membership) -> Vec<u8> {
     })
 }
 
-/// Reads the membership of a [`record`].
+/// Decodes and validates the membership of a [`record`].
 ///
 /// # Errors
-/// What is wrong with it.
+/// Returns the reason why it is invalid.
 pub fn read_membership(bytes: &[u8]) -> Result<Membership, String> {
     let membership = exchange::decode(bytes)?;
     membership.validate().map(|()| membership).map_err(|refused| refused.to_string())

@@ -1,8 +1,6 @@
-//! The ring owner, one per node: the only writer of the membership and of the published view. Merges what others say, draws the ring
-//! anew when it changed, and tells those who asked to know. The rules live in `cluster::membership`, `cluster::ring` and `cluster::view`.
-//! Never touches a value. Tested in `ring/tests.rs` and exercised by the simulation.
-//!
-//! Bound: `PULLS_MAX` exchanges at a time; the membership bounds itself.
+//! The ring actor, one per node: the only writer of the membership and the cluster view. It merges peers' memberships,
+//! rebuilds the ring and notifies subscribers. The rules are in `cluster::membership`, `cluster::ring` and
+//! `cluster::view`.
 
 mod exchange;
 mod features;
@@ -42,11 +40,11 @@ use super::identity::Identity;
 use super::replication::ViewChanged;
 use super::router::SharedView;
 
-/// Exchanges under way at a time; a further one is asked for again by the next datagram that differs.
+/// Maximum concurrent exchanges. A skipped one is triggered again by the next datagram with a different digest.
 const PULLS_MAX: usize = 8;
 /// Time that a member gets, after it was down, to notice that itself before requests are forwarded to it.
 const RETURN_GRACE: Duration = Duration::from_millis(500);
-/// How often members that are long gone are looked for.
+/// Interval between checks for members to forget.
 const FORGET_EVERY: Duration = Duration::from_secs(1);
 
 /// Exchange memberships with a node.
@@ -55,7 +53,7 @@ const FORGET_EVERY: Duration = Duration::from_secs(1);
 pub enum PullFrom {
     /// A member.
     Peer(PeerIx),
-    /// Whoever is there.
+    /// The node at this address, which need not be a member.
     Address(SocketAddr),
 }
 
@@ -64,30 +62,30 @@ pub enum PullFrom {
 #[rtype(result = "Vec<u8>")]
 pub struct Exchange(pub Vec<u8>);
 
-/// The failure detector's news.
+/// A liveness update from the failure detector.
 #[derive(Message, Debug)]
 #[rtype(result = "()")]
 pub struct Sighted {
-    /// Who.
+    /// The member's ID.
     pub id: NodeId,
-    /// What is known; `None` when the detector has forgotten the member.
+    /// The member's state, or `None` if the detector has forgotten it.
     pub sighting: Option<Sighting>,
 }
 
-/// Most of this node's seeds have been heard.
+/// Most of this node's seeds have responded.
 #[derive(Message, Debug)]
 #[rtype(result = "()")]
 pub struct SeedsMet;
 
-/// This node holds all of these partitions, as data of this founding.
+/// Claims that this node has complete copies of these partitions.
 #[derive(Message, Debug)]
 #[rtype(result = "()")]
 pub struct Holds {
-    /// Which.
+    /// The claimed partitions.
     pub partitions: PartitionSet,
-    /// Where the data descends from.
+    /// The bootstrap ID of the data.
     pub founding: u64,
-    /// How often this node had been forgotten when that was so.
+    /// How many times this node had been forgotten when it made the claim.
     pub lapses: u32,
 }
 
@@ -96,12 +94,12 @@ pub struct Holds {
 #[rtype(result = "Result<(), String>")]
 pub struct Forget(pub NodeId);
 
-/// Somebody who wants every new view.
+/// Subscribes to the current view and all later ones.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct Subscribe(pub Recipient<ViewChanged>);
 
-/// What was counted.
+/// Requests the actor's statistics.
 #[derive(Message, Debug)]
 #[rtype(result = "RingStats")]
 pub struct AskStats;
@@ -109,9 +107,9 @@ pub struct AskStats;
 /// The answer to [`AskStats`].
 #[derive(Debug, Clone)]
 pub struct RingStats {
-    /// Counts.
+    /// Event counters.
     pub counters: Counters,
-    /// Why a member does not say whom it knows.
+    /// The last unresolved refusal of a membership exchange.
     pub refused: Option<String>,
 }
 
@@ -122,21 +120,21 @@ struct Pulled {
     membership: Result<Vec<u8>, ClientError>,
 }
 
-/// What the ring owner is told at its start.
+/// The ring actor's configuration.
 pub struct RingConfig {
-    /// Who this node is.
+    /// The node's identity.
     pub identity: Identity,
-    /// Its clock.
+    /// The node's clock.
     pub clock: Clock,
-    /// What it says of itself.
+    /// The node's own member record.
     pub me: Member,
-    /// A member down for this long is forgotten; `None` never.
+    /// Downtime after which a member is forgotten; `None` disables this.
     pub forget_after: Option<Duration>,
-    /// Told when this node has left.
+    /// Notified when this node has left.
     pub departed: Arc<Notify>,
 }
 
-/// The actor.
+/// Owns the membership and publishes cluster views.
 pub struct RingActor {
     config: RingConfig,
     membership: Membership,
@@ -150,7 +148,7 @@ pub struct RingActor {
     view: SharedView,
     subscribers: Vec<Recipient<ViewChanged>>,
     digest: Option<Recipient<OwnMembership>>,
-    /// Members were sighted since the picture was drawn, and another is under way.
+    /// Liveness has changed since the last view, and a rebuild is scheduled.
     is_outdated: bool,
     pulling: BTreeSet<SocketAddr>,
     refusals: Refusals,
@@ -158,39 +156,40 @@ pub struct RingActor {
     /// How often others have forgotten this node.
     lapses: u32,
     wish: Wish,
-    /// Lives of members that are down for too long and are waited for all the same.
+    /// Incarnations that are past `forget_after` but cannot be forgotten safely.
     held_back: BTreeSet<(NodeId, u64)>,
-    /// Where the membership is kept, if it is.
+    /// Persists the membership, if there is a data directory.
     disk: Option<Disk>,
     counters: Counters,
 }
 
-/// What the failure detector is to know of this node's membership.
+/// A summary of the membership for the failure detector.
 #[derive(Message, Clone, Debug)]
 #[rtype(result = "()")]
 pub struct OwnMembership {
-    /// Its hash. Goes out with every datagram.
+    /// The membership hash, sent in every datagram.
     pub digest: u64,
-    /// Of the ring. Goes out as well.
+    /// The ring epoch, sent in every datagram.
     pub epoch: u64,
-    /// Whom it names: who, which life, where. But for those who advertise the name of a host: to look it up takes too long.
+    /// Each member's ID, incarnation and address. Members that advertise a host name are omitted, because resolving is
+    /// too slow.
     pub members: Vec<(NodeId, u64, SocketAddr)>,
 }
 
-/// Draw the picture anew, unless that was done meanwhile.
+/// Rebuilds the view if it is still outdated.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct Redraw;
 
-/// Who is told.
+/// Sets the recipient of [`OwnMembership`] updates.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct AnnounceThrough(pub Recipient<OwnMembership>);
 
-/// The membership of a node that knows these others, or nobody, and the picture it gives.
+/// Adds `me` to `membership` and builds the initial view.
 ///
 /// # Panics
-/// If `me` is no valid member, which configuration is checked for before, or of an earlier life than `membership` knows.
+/// Panics if `me` is invalid, which configuration checks rule out, or if `membership` has a later incarnation of it.
 pub fn knowing(me: &Member, mut membership: Membership) -> (Membership, Cartographer, View) {
     membership.join(me.clone()).expect("a checked configuration makes a valid member");
     let mut cartographer = Cartographer::new(me.id.clone());
@@ -200,7 +199,7 @@ pub fn knowing(me: &Member, mut membership: Membership) -> (Membership, Cartogra
 }
 
 impl RingActor {
-    /// The owner of `view`, which shows what [`knowing`] gave.
+    /// Creates the actor from the results of [`knowing`].
     pub fn new(config: RingConfig, membership: Membership, cartographer: Cartographer, view: SharedView) -> Self {
         let (ring, features) = (view.load().ring.clone(), view.load().features.clone());
         Self {
@@ -236,7 +235,8 @@ impl RingActor {
                 self.counters.inc(Counter::MembershipPulls);
                 if !changes.is_empty() {
                     self.stay();
-                    // Not the epoch decides: a later life that did not know the former one begins with the same revision.
+                    // The epoch may be unchanged: an incarnation that is unaware of its predecessor starts at the same
+                    // revision.
                     self.publish(!changes.records.is_empty() || changes.floor);
                 }
                 true
@@ -297,8 +297,9 @@ impl RingActor {
         });
     }
 
-    /// Forgets a member that has been down for too long. One node does it, the first of the living, so that a rejoin is not met by several
-    /// late verdicts; and one at a time, which gives those who are left a second to compare themselves before still fewer are a quorum.
+    /// Forgets one member that has been down too long. Only the live node with the lowest ID does this, so that delayed
+    /// decisions cannot repeatedly undo a rejoin. Forgetting one per tick gives repair a second before quorums shrink
+    /// again.
     fn forget_the_dead(&mut self, _: &mut Context<Self>) {
         let Some(after) = self.config.forget_after else { return };
         let (view, uptime) = (self.view.load_full(), self.config.clock.uptime());
@@ -313,7 +314,7 @@ impl RingActor {
             if self.held_back.insert((peer.member.id.clone(), peer.member.incarnation)) {
                 tracing::warn!(
                     node = %peer.member.id,
-                    "not forgotten: it may be among the only ones to have what was acknowledged; if it is gone for good, say `forget`"
+                    "not forgotten: acknowledged writes could be lost; if the member is permanently gone, run `forget`"
                 );
             }
         }
@@ -329,7 +330,7 @@ impl RingActor {
         }
     }
 
-    /// The machine's wall clock, which goes on during a suspension. A simulated machine shows its node's clock without corrections.
+    /// The wall clock, which keeps running during a suspension. In simulation, this is the uncorrected node clock.
     fn wall_ms(&self) -> UnixMs {
         let clock = self.config.clock;
         let ahead_ms = match self.config.identity.net {
@@ -367,7 +368,7 @@ impl RingActor {
     }
 }
 
-/// A member that is gone is a warning, for its copies are too.
+/// Logs a liveness change. A down member is a warning, because its replicas are unavailable.
 fn log_sighting(node: &NodeId, &Sighting { liveness, address, .. }: &Sighting) {
     if liveness == Liveness::Down {
         tracing::warn!(%node, state = ?liveness, %address, "member");
@@ -453,8 +454,8 @@ impl Handler<Sighted> for RingActor {
                 self.pull(sighting.address, ctx);
             }
         }
-        // Many are sighted together when a node joins or a rack fails. A picture of each would keep the failure detector, which has the same
-        // thread, from answering in time: one of a thousand members takes some 10 ms.
+        // Coalesce bursts of updates, as after a join or rack failure. A view of 1,000 members takes about 10 ms to
+        // build, and the failure detector shares this thread.
         if !self.is_outdated {
             self.is_outdated = true;
             ctx.notify(Redraw);
@@ -478,14 +479,14 @@ impl Handler<Holds> for RingActor {
     fn handle(&mut self, holds: Holds, _: &mut Self::Context) {
         let me = &self.config.me;
         if holds.lapses != self.lapses {
-            // Said before it was heard that what it held counts no more.
+            // The claim predates the node being forgotten, so it is stale.
             return;
         }
         let owned = self.view.load().owned();
         match self.membership.set_held(&me.id, me.incarnation, holds.partitions, holds.founding, &owned) {
             Ok(true) => self.publish(false),
             Ok(false) => {}
-            Err(error) => tracing::error!(%error, "cannot say what this node holds"),
+            Err(error) => tracing::error!(%error, "cannot record this node's held partitions"),
         }
     }
 }

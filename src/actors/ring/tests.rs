@@ -1,4 +1,4 @@
-//! Tests of the ring owner, alone: what it publishes of what others tell it.
+//! Tests of the views that the ring actor publishes after a merge.
 
 use arc_swap::ArcSwap;
 
@@ -7,10 +7,9 @@ use crate::actors::node::block_on;
 use crate::cluster::specimen::{id, member};
 use crate::net::Net;
 
-/// Found by the simulator (`combined`, seed 2): a node that returned with another weight, before it heard of its former life, kept its old
-/// share in the eyes of all others for ever.
+/// A node may restart with a different weight before it learns of its previous incarnation.
 #[test]
-fn a_later_life_with_another_weight_changes_the_ring_though_not_the_epoch() {
+fn new_incarnation_changes_weight_at_same_epoch() {
     let (former, later) = (member("b"), Member { weight: 3, incarnation: 11, ..member("b") });
     let weights = block_on(async move {
         let (membership, cartographer, view) = knowing(&member("a"), Membership::default());
