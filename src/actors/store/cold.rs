@@ -1,5 +1,5 @@
-//! Values that are on disk alone: who needs one waits until it was fetched, and the store goes on meanwhile. Also when values leave memory.
-//! The rules are in `storage::cold`, the disk in `disk::cold`. Tested in `tests/durable.rs`.
+//! Offloads values to disk and fetches them on demand. A message that needs an offloaded value waits while the store
+//! serves others. The rules are in `storage::cold` and the I/O in `disk::cold`.
 
 use std::io;
 
@@ -21,18 +21,18 @@ use crate::storage::is_blind;
 
 const UNREADABLE: &str = "MISCONF the disk of this node can't be read, applied: no";
 const TOO_MUCH: &str = "BUSY too much is being read from disk, ask for fewer keys at a time, applied: no";
-/// Bytes of all values a store fetches at a time; a single one may be larger. One more, and the message that needs it is refused.
+/// Maximum bytes being fetched per store; messages beyond it are refused. A single value may exceed it.
 const FETCHED_BYTES_MAX: usize = BATCH_REPLY_BYTES_MAX;
 
-/// A message that can't be handled without the values of some keys.
+/// A message that may need offloaded values.
 pub trait Needs: Message<Result: Doubtful> + Send + 'static {
-    /// Those keys.
+    /// The keys whose values must be in memory.
     fn keys(&self) -> impl Iterator<Item = &Bytes>;
-    /// Has it handled.
+    /// Dispatches the message to its handler.
     fn give(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> Kept<Self>
     where
         Self: Sized;
-    /// The answer where they can't be had, and why.
+    /// Builds the reply for when the values are unavailable.
     fn refused(&self, why: &'static str) -> Self::Result;
 }
 
@@ -92,7 +92,7 @@ impl Needs for Restamp {
     }
 
     fn refused(&self, _: &'static str) -> Executed {
-        // The level was missed: what is not stamped anew can still be lost.
+        // Report a missed consistency level: a write that was not restamped can still be lost.
         Executed::default().in_doubt()
     }
 }
@@ -111,7 +111,7 @@ impl Needs for Outlive {
     }
 }
 
-/// Values that come replace others, whatever those were.
+/// A merge replaces values without reading them.
 impl Needs for Merge {
     fn keys(&self) -> impl Iterator<Item = &Bytes> {
         std::iter::empty()
@@ -122,7 +122,7 @@ impl Needs for Merge {
     }
 
     fn refused(&self, _: &'static str) -> Merged {
-        unreachable!("it waits for nothing")
+        unreachable!("the message needs no offloaded values")
     }
 }
 
@@ -136,7 +136,7 @@ impl Needs for Flush {
     }
 
     fn refused(&self, _: &'static str) -> Executed {
-        unreachable!("it waits for nothing")
+        unreachable!("the message needs no offloaded values")
     }
 }
 
@@ -150,7 +150,7 @@ pub(super) struct Fetch<M> {
 }
 
 impl<M: Needs> Fetch<M> {
-    /// Has the message handled when they are there.
+    /// Fetches the values, then dispatches the message.
     pub(super) fn begin(self, go: impl FnOnce(M::Result) + Send + 'static) {
         let Self { message, wanted, bytes, from, me } = self;
         let asked = wanted.clone();
@@ -159,7 +159,7 @@ impl<M: Needs> Fetch<M> {
     }
 }
 
-/// The values are there.
+/// The result of a fetch, with the message that needs it.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct Fetched<M: Needs> {
@@ -183,22 +183,20 @@ impl<M: Needs> Handler<Fetched<M>> for StoreActor {
                     self.counters.inc(Counter::ColdReads);
                     warm.extend(self.core.warm(&key, version, &value).then_some((key, version)));
                 }
-                // Written anew since, or dropped: the message finds what there is now.
+                // The key was overwritten or dropped meanwhile. The message sees its current state.
                 _ if self.core.is_cold(&key) != Some(version) => {}
                 Ok(None) => {
-                    tracing::error!(
-                        "a value that left memory is not on disk: it is gone, unless another replica has it"
-                    );
+                    tracing::error!("offloaded value missing from disk; it is lost unless another replica has it");
                     self.core.lose(&key, version);
                 }
                 Err(error) => {
-                    tracing::error!(%error, "a value that left memory can't be read from disk");
+                    tracing::error!(%error, "cannot read an offloaded value from disk");
                     return go(message.refused(UNREADABLE));
                 }
             }
         }
         if message.keys().any(|key| self.core.is_cold(key).is_some()) {
-            // Others of its values left meanwhile. All of them are fetched together now: else one could leave while the next comes, for ever.
+            // Other required values were offloaded meanwhile. Fetch all of them together to avoid a livelock.
             warm.drain(..).for_each(|(key, version)| self.core.chill(&key, version, false));
         }
         self.borrows = true;
@@ -211,7 +209,7 @@ impl<M: Needs> Handler<Fetched<M>> for StoreActor {
 }
 
 impl StoreActor {
-    /// The message, or what it has to wait for.
+    /// Returns the message if its values are in memory, or else a reply that is deferred or refuses it.
     pub(super) fn with_values<M: Needs>(&mut self, message: M, ctx: &Context<Self>) -> Result<M, Kept<M>> {
         if !self.core.has_cold() {
             return Ok(message);
@@ -232,9 +230,9 @@ impl StoreActor {
         Err(Kept(Given::Cold(Box::new(Fetch { message, wanted, bytes, from, me: ctx.address() }))))
     }
 
-    /// Has values leave memory if they take too much of it.
+    /// Offloads values if the store is over its memory budget.
     pub(super) fn cool(&mut self) {
-        // What is borrowed from the disk goes back first.
+        // Temporarily fetched values are released first.
         if self.borrows {
             return;
         }

@@ -1,5 +1,4 @@
-//! What a store actor answers to replicas that compare themselves with it. Never decides what to compare. Exercised by the
-//! simulation.
+//! The store actor's handlers for anti-entropy repair and GC watermarks.
 
 use actix::prelude::*;
 
@@ -123,7 +122,7 @@ impl Handler<Outlive> for StoreActor {
         let now = self.clock.unix_ms();
         let mut out = Outbound::default();
         for (key, version) in &keys {
-            // What is deleted here they lack already; stamped anew, it would go before what has been written meanwhile.
+            // Never restamp a tombstone: the peers already lack the key, and it could override a concurrent write.
             let lives = self.core.peek(key).is_some_and(|entry| entry.as_of(now).body != BodyRef::Tombstone);
             if lives && news == News::Everything {
                 if let Some(entry) = self.core.adopt_demoted(key, *version, now) {

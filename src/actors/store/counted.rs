@@ -1,5 +1,5 @@
-//! What a store actor does above level one: says what it holds and promises keys to coordinators, and takes what rests on such promises.
-//! The rules are in `storage::lease` and `cluster::view`; who asks whom is in `router::coordinate`. Exercised by the simulation.
+//! The replica side of operations at `quorum` or `all`: serves quorum reads, grants leases and validates writes. The
+//! rules are in `storage::lease` and `cluster::view`; the coordinator is in `router::coordinate`.
 
 use actix::prelude::*;
 
@@ -16,20 +16,20 @@ use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::{Leased, stamps_below};
 
 impl Grounds {
-    /// What the write of operation `n` rests on, written upon version `base`.
+    /// Returns the quorum metadata for operation `n`, which overwrites version `base`.
     pub(super) fn counted(&self, n: usize, base: Version) -> Counted {
         Counted { route: self.routes[n], base, lease: self.leased[n].then_some(self.ballot) }
     }
 }
 
 impl StoreActor {
-    /// Whether what a batch rests on still holds.
+    /// Returns true if the batch's leases, routes and retry results are still valid.
     pub(super) fn stands(&self, batch: &Execute, now: UnixMs) -> bool {
         let Some(grounds) = &batch.grounds else { return true };
         let view = self.view.load();
         let stamp = self.core.next_stamp(now);
         let in_time = !grounds.leased.contains(&true) || stamp < stamps_below(grounds.ballot);
-        // A request may come twice to one coordinator and be done between the second's survey and now.
+        // A duplicate of the request may have been executed here since this quorum read.
         let done_since = |request: &RequestId| {
             !grounds.settled.contains_key(request)
                 && self.recent.recall(*request, now).is_some_and(Outcome::has_changed)
@@ -46,7 +46,7 @@ impl StoreActor {
             })
     }
 
-    /// Whether an entry stamped `version` may be merged here, were it newer.
+    /// Checks whether leases and the route allow merging an entry with `version`.
     pub(super) fn may_take(
         &mut self,
         key: &[u8],
@@ -55,7 +55,8 @@ impl StoreActor {
         now: UnixMs,
     ) -> Result<(), Taken> {
         let Some(Counted { route, lease, .. }) = counted else {
-            // Repair and level one: whatever is older than the lease will come again, and what is newer than its stamps wins then.
+            // Repair and writes at `one` must respect another coordinator's lease. Repair resends the entry later, when
+            // it wins if it is newer than the leased writes.
             return if self.leases.is_anothers(key, version.origin, now) {
                 self.counters.inc(Counter::LeasesRefused);
                 Err(Taken::Refused(Refusal::Lease))
@@ -84,17 +85,17 @@ impl StoreActor {
             return Held::OtherRoute;
         }
         if question.lease {
-            // Without a ballot of its own, another's stamps are too far ahead of this node's clock: it will catch up.
+            // There is no ballot if the other coordinator's versions are too far ahead. This clock will catch up.
             let asked = ballot.ok_or(Leased { above }).and_then(|ballot| self.leases.ask(&question.key, ballot, now));
             if let Err(Leased { above }) = asked {
                 self.counters.inc(Counter::LeasesRefused);
                 return Held::Leased(above);
             }
         }
-        // A flush is one version for many keys: whoever missed it must hear of it with each of them.
+        // Report the flush version for every absent key, because another replica may have missed the flush.
         let absent = || self.absent(Partition::of(&question.key));
         let settled = self.core.settled(Partition::of(&question.key));
-        // Another's clock may be behind: whoever has been told that it expired is not to see it again.
+        // Report expiry, so that a replica with a slower clock cannot make the key reappear.
         Held::Entry(self.core.entry_at(&question.key, now).or_else(absent), settled)
     }
 }
@@ -120,7 +121,7 @@ impl Handler<Survey> for StoreActor {
             Ballot::Own { above } => (None, above),
         };
         let held: Vec<Held> = survey.questions.iter().map(|question| self.hold(question, ballot, above, now)).collect();
-        // What changed nothing may be done again.
+        // An operation that changed nothing is safe to repeat.
         let done = |request: &RequestId| self.recent.recall(*request, now).filter(|outcome| outcome.has_changed());
         let recall = |request: &RequestId| Some((*request, done(request)?.clone()));
         let answered = survey.requests.iter().filter_map(recall).collect();

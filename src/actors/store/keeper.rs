@@ -1,7 +1,8 @@
-//! The store's side of a data directory: posts what has changed, lets answers go when what they tell of is kept, and gives pages of the pictures that the disk asks
-//! for. Never touches a file. Tested in `tests/durable.rs`.
+//! Persistence for one shard. Sends changes to the log writer, delays replies until those changes are persisted, and
+//! supplies snapshot pages.
 //!
-//! An answer waits for all that was posted before it, whoever wrote it: nobody is told of a value that a crash could still undo.
+//! A reply waits for all earlier changes, including those of other clients, so that reads do not expose unpersisted
+//! values.
 
 pub(super) mod stall;
 
@@ -26,49 +27,48 @@ use crate::protocol::native::Refusal;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::Store;
 
-/// Answer to writes while the disk does not take any. Nothing was done.
+/// The reply to writes while the disk has failed. The write was not applied.
 pub(super) const READ_ONLY: &str =
     "MISCONF the disk of this node has failed: it takes no writes until that works again";
 pub(super) const IN_DOUBT: &str = "NOQUORUM the disk of this node failed before this was on it, applied: unknown";
-/// Between two pages of a picture: what it takes of a core is bounded by that.
+/// Pause between snapshot pages, which limits their CPU usage.
 const PAGE_PAUSE_MS: u64 = 2;
 
-/// What a store needs to have a disk. What all messages of a turn have changed is posted as one portion: threads that wake each other for every
-/// write cost more than the write.
+/// The persistence state of one store. Changes from all queued messages form one commit batch, because waking the log
+/// writer costs more than a write.
 pub(super) struct Keeper {
     disk: Disk,
-    /// Where values are that left memory, if any may.
+    /// The store for offloaded values, if any.
     pub(super) cold: Option<ColdStore>,
     me: Addr<StoreActor>,
-    /// Changes of the next portion.
+    /// Changes of the next commit batch.
     gathered: Vec<u8>,
-    /// Portions that answers had to wait for so far, and how many of them are through.
+    /// The number of commit batches with waiting replies that were submitted, and that have completed.
     posted: u64,
     kept: u64,
     waiting: Waiting,
     picture: u64,
-    /// Where the picture goes on.
+    /// The position of the next snapshot page.
     next: Option<(Partition, u64)>,
-    /// The disk has taken the last page.
+    /// Set when the log writer has consumed the previous page.
     taken: Arc<AtomicBool>,
 }
 
-/// Answers by the portion that they wait for.
+/// Deferred replies by commit batch.
 type Waiting = Rc<RefCell<BTreeMap<u64, Vec<(OnStall, Go)>>>>;
 type Go = Box<dyn FnOnce(Result<(), Unkept>)>;
 
-/// All messages that had come are handled: what they have changed goes to the disk.
+/// Submits the commit batch after the messages queued ahead of this one.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct Post;
 
-/// A portion is kept, or nobody knows.
+/// The result of persisting a commit batch.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct IsKept(u64, Result<(), Unkept>);
 
 impl Keeper {
-    /// For one store.
     fn new(disk: Disk, me: Addr<StoreActor>) -> Self {
         Self {
             cold: disk.cold.clone(),
@@ -84,7 +84,7 @@ impl Keeper {
         }
     }
 
-    /// Whether the disk takes nothing.
+    /// Returns true if the disk rejects writes.
     pub(super) fn is_failed(&self) -> bool {
         self.disk.is_failed()
     }
@@ -98,7 +98,7 @@ impl Keeper {
         }
     }
 
-    /// What an answer given now has to wait for.
+    /// Returns the commit batch that a reply produced now must wait for, if any.
     fn gate(&mut self, core: &mut Store) -> Option<Gate> {
         let is_first = self.gathered.is_empty();
         self.gather(core);
@@ -116,7 +116,7 @@ impl Keeper {
         Gate { waiting: self.waiting.clone(), portion, in_any_case: false, on_stall: OnStall::Wait }
     }
 
-    /// Posts what has changed.
+    /// Sends the pending changes to the log writer.
     pub(super) fn post(&mut self, core: &mut Store) {
         self.gather(core);
         if self.gathered.is_empty() {
@@ -138,12 +138,12 @@ impl Keeper {
         self.disk.post(changes, Some(then));
     }
 
-    /// Calls `then` when all that was posted is on disk.
+    /// Calls `then` when all submitted changes are on disk.
     pub(super) fn sync(&self, then: Then) {
         self.disk.sync(then);
     }
 
-    /// Posts what nobody waits for, and a page of a picture if one is wanted. When to be called again for the next.
+    /// Submits pending changes and, during a snapshot, one page. Returns when the next page is due.
     pub(super) fn turn(&mut self, core: &mut Store, now: UnixMs) -> Option<UnixMs> {
         self.post(core);
         self.disk.report_memory(core.shard(), core.memory_bytes());
@@ -163,7 +163,7 @@ impl Keeper {
     }
 }
 
-/// What has to be kept before an answer may go.
+/// Delays a reply until a commit batch is persisted.
 pub(super) struct Gate {
     waiting: Waiting,
     portion: u64,
@@ -173,7 +173,7 @@ pub(super) struct Gate {
 }
 
 impl Gate {
-    /// Has `answer` go, or what is true if the disk fails.
+    /// Queues `answer`. If the disk fails, an unknown outcome is reported instead, unless `in_any_case` is set.
     pub(super) fn pass<T: Doubtful>(self, answer: T, go: impl FnOnce(T) + 'static) {
         let in_any_case = self.in_any_case;
         let then = move |result: Result<(), Unkept>| {
@@ -204,9 +204,9 @@ impl Handler<IsKept> for StoreActor {
     }
 }
 
-/// An answer, and what becomes of it if nobody knows whether what it tells of is kept.
+/// A reply that can report a persistence failure.
 pub trait Doubtful: Send + 'static {
-    /// The honest answer then.
+    /// Returns the reply to send when the changes may not have been persisted.
     fn in_doubt(self) -> Self;
 }
 
@@ -214,7 +214,7 @@ impl Doubtful for Executed {
     fn in_doubt(self) -> Self {
         let mut replies = ReplyBuf::new(self.replies.wire());
         (0..self.replies.replies()).for_each(|_| replies.reply(ReplyRef::Error(IN_DOUBT.into())));
-        // Where nobody looks at replies, this one says that the level was missed: it never comes.
+        // The dropped sender signals a missed consistency level to callers that ignore the replies.
         let (_, commit) = oneshot::channel();
         Self { replies, commit: Some(commit), late: self.late, ..Self::default() }
     }
@@ -226,7 +226,7 @@ impl Doubtful for Merged {
     }
 }
 
-/// No client is told that anything is kept by these, so that there is no doubt.
+/// These replies promise no durability to a client, so they stay unchanged.
 impl<T: Send + 'static> Doubtful for Result<T, Unread> {
     fn in_doubt(self) -> Self {
         self
@@ -235,32 +235,32 @@ impl<T: Send + 'static> Doubtful for Result<T, Unread> {
 
 impl Doubtful for Surveyed {
     fn in_doubt(self) -> Self {
-        // No answer, which is what this says.
+        // `OtherRoute` makes the coordinator discount this replica.
         let held = self.held.iter().map(|_| Held::OtherRoute).collect();
         Self { held, answered: Vec::new(), ..self }
     }
 }
 
-/// An answer that goes at once, or when what it tells of is kept, or that is given when values were fetched.
+/// A reply that may have to wait for persistence or for offloaded values.
 pub struct Kept<M: Message>(pub(super) Given<M>);
 
-/// When.
+/// The state of a deferred reply.
 pub(super) enum Given<M: Message> {
-    /// There is one.
+    /// The reply is computed, and may be waiting for a commit batch.
     Answer(M::Result, Option<Gate>),
-    /// There will be. Boxed, because most wait for nothing and are moved often.
+    /// Values must be fetched first. Boxed to keep the common case cheap to move.
     Cold(Box<Fetch<M>>),
 }
 
 impl<M: Message> Kept<M> {
-    /// An answer that waits for nothing.
+    /// Creates a reply that is sent immediately.
     pub(super) fn now(answer: M::Result) -> Self {
         Self(Given::Answer(answer, None))
     }
 }
 
 impl<M: Needs> Kept<M> {
-    /// The same for an answer to reads alone: while the disk fails they are served without it.
+    /// Marks a read-only reply, which is sent unchanged if the disk fails.
     pub(super) fn in_any_case(mut self) -> Self {
         if let Given::Answer(_, Some(gate)) = &mut self.0 {
             gate.in_any_case = true;
@@ -268,7 +268,7 @@ impl<M: Needs> Kept<M> {
         self
     }
 
-    /// Has the answer go when it may.
+    /// Calls `go` with the reply once it is ready.
     pub(super) fn give(self, go: impl FnOnce(M::Result) + Send + 'static) {
         match self.0 {
             Given::Answer(answer, None) => go(answer),
@@ -280,19 +280,19 @@ impl<M: Needs> Kept<M> {
 
 impl<M: Needs> MessageResponse<StoreActor, M> for Kept<M> {
     fn handle(self, _: &mut Context<StoreActor>, to: Option<OneshotSender<M::Result>>) {
-        // Whoever has gone needs no answer.
+        // The caller may have disconnected.
         self.give(move |answer| drop(to.map(|to| to.send(answer))));
     }
 }
 
 impl StoreActor {
-    /// The same store with a disk. `me` is its address.
+    /// Enables persistence if `disk` is set. `me` is the actor's own address.
     #[must_use]
     pub fn keeping(self, disk: Option<Disk>, me: Addr<Self>) -> Self {
         Self { keeper: disk.map(|disk| Keeper::new(disk, me)), ..self }
     }
 
-    /// An answer to be given when what it tells of is kept.
+    /// Defers `answer` until all changes so far are persisted.
     pub(super) fn kept<M: Needs>(&mut self, answer: M::Result) -> Kept<M> {
         let gate = self.keeper.as_mut().and_then(|keeper| keeper.gate(&mut self.core));
         self.cool();

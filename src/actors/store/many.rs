@@ -1,4 +1,4 @@
-//! Questions about many keys at once: how many there are, which, any of them. Each looks at a bounded number, but for `KEYS`. Tested by the client tests.
+//! Keyspace queries: counts, sizes, scans and random keys. All except `KEYS` do bounded work.
 
 use actix::prelude::*;
 use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! What a store actor can be told and asked, and its answers. Plain data; what they do is in `store`. Tested below.
+//! Messages and replies of the store actor.
 
 use std::collections::BTreeMap;
 
@@ -28,25 +28,25 @@ use crate::storage::{Printed, Ranges, Sums, Unmatched};
 #[derive(Message, Debug)]
 #[rtype(result = "Executed")]
 pub struct Execute {
-    /// What to do.
+    /// The operations.
     pub ops: Vec<Op>,
     /// The id of each operation that must not happen twice; empty if there is none.
     pub requests: Vec<Option<RequestId>>,
-    /// The operations are a transaction: executed in one go, those passed over that a condition among them excludes.
+    /// Runs the operations as an atomic batch, in which a failed condition skips later ones.
     pub together: bool,
     /// How to encode the replies.
     pub wire: Wire,
-    /// What to count before the caller may answer.
+    /// The consistency level.
     pub level: Level,
-    /// When nobody waits for the answer any more.
+    /// The time at which the caller stops waiting.
     pub deadline: Instant,
-    /// After this it is not executed: what it rests on may have changed, or somebody else may have been asked.
+    /// The latest start time. After it, the quorum read may be stale or the request may have been retried elsewhere.
     pub start_by: Option<Instant>,
-    /// Above level one: what was found out before. If it no longer holds, nothing is done.
+    /// The result of the prepare phase at `quorum` or `all`. If it is no longer valid, nothing is executed.
     pub grounds: Option<Box<Grounds>>,
 }
 
-/// An [`Execute`] at level one of which the replies alone come back. It is done even if nobody waits for them any more.
+/// An [`Execute`] at `one` that returns only the replies. It runs even if the receiver is dropped.
 #[derive(Message, Debug)]
 #[rtype(result = "()")]
 pub struct Answer {
@@ -56,68 +56,69 @@ pub struct Answer {
     pub to: oneshot::Sender<ReplyBuf>,
 }
 
-/// What operations above level one rest on.
+/// The result of the prepare phase for operations at `quorum` or `all`.
 #[derive(Debug, Default)]
 pub struct Grounds {
-    /// Per operation, the mark of the route by which it counts.
+    /// The route fingerprint of each operation.
     pub routes: Vec<u32>,
-    /// Per operation, whether a majority has promised its key under the ballot.
+    /// For each operation, whether a majority has leased its key to the ballot.
     pub leased: Vec<bool>,
     /// The ballot.
     pub ballot: Version,
-    /// Requests that are known to be done, or can't be known not to be, and what to answer.
+    /// Replies for retried requests that have been, or may have been, applied.
     pub settled: BTreeMap<RequestId, Outcome>,
 }
 
-/// What came of an [`Execute`].
+/// The result of an [`Execute`].
 #[derive(Debug, Default)]
 pub struct Executed {
     /// A reply per operation.
     pub replies: ReplyBuf,
-    /// Tells when the level is met; `None` at level one or when nothing was written. If the disk failed it ends without a word.
+    /// Receives the replication outcome; `None` at `one` or if nothing was written. The sender is dropped if the disk
+    /// fails.
     pub commit: Option<oneshot::Receiver<Committed>>,
-    /// The versions written: operation and version, above level one.
+    /// The index and new version of each write, at `quorum` or `all`.
     pub written: Vec<(u32, Version)>,
-    /// The versions that operations found which wrote nothing, above level one.
+    /// The index and observed version of each operation that wrote nothing, at `quorum` or `all`.
     pub read: Vec<(u32, Version)>,
-    /// It came too late to begin, or its grounds do not hold: nothing was done.
+    /// Nothing was executed, because `start_by` had passed or the prepare phase was no longer valid.
     pub late: bool,
 }
 
-/// What is sent to this store to merge.
+/// A replicated change.
 #[derive(Debug)]
 pub enum Record {
     /// A key's entry.
     Entry {
         /// The key.
         key: Bytes,
-        /// What it holds.
+        /// The versioned value or tombstone.
         entry: Entry,
-        /// The request behind it and its encoded reply. Boxed, because most have none.
+        /// The originating request and its encoded reply. Boxed because it is rare.
         answered: Option<Box<(RequestId, ReplyKind, Bytes)>>,
-        /// What it rests on, if its acknowledgement counts.
+        /// Metadata of a write at `quorum` or `all`.
         counted: Option<Counted>,
     },
-    /// What a key is known to hold, however old: whoever has it is complete.
+    /// An entry from a complete replica, accepted even below the GC watermark.
     Known {
         /// The key.
         key: Bytes,
-        /// What it holds.
+        /// The versioned value or tombstone.
         entry: Entry,
-        /// The request behind it, so that a retry finds it.
+        /// The originating request and its reply, for retries.
         answered: Option<Box<(RequestId, ReplyKind, Bytes)>>,
     },
-    /// Everything in the partition up to this version is gone.
+    /// A flush, which deletes all entries of a partition up to a version.
     Floor {
-        /// Which.
+        /// The flushed partition.
         partition: Partition,
-        /// The flush.
+        /// The flush version.
         version: Version,
     },
 }
 
 impl Record {
-    /// The key, if it is about one.
+    /// Returns the key, or `None` for a flush.
     pub fn key(&self) -> Option<&Bytes> {
         match self {
             Self::Entry { key, .. } | Self::Known { key, .. } => Some(key),
@@ -131,51 +132,52 @@ impl Record {
 #[rtype(result = "Merged")]
 pub struct Merge(pub Vec<(u32, Record)>);
 
-/// What became of a [`Merge`]; records not listed were merged.
+/// The result of a [`Merge`]. Records in neither `newer` nor `refused` were merged.
 #[derive(Debug, Default)]
 pub struct Merged {
-    /// Lost to something newer: number and the version that stays.
+    /// The index of each superseded record, and the winning version.
     pub newer: Vec<(u32, Version)>,
-    /// Not taken: number and reason.
+    /// The index of each rejected record, and the reason.
     pub refused: Vec<(u32, Refusal)>,
-    /// Of all records, where there is a disk that may refuse them.
+    /// The indexes of all records, for rejecting them if the disk fails. Empty without persistence.
     pub numbers: Vec<u32>,
 }
 
-/// What is under these keys, tombstones and expired values included? Answered for the first of them, one at least, until there are [`SYNC_BYTES_PER_FRAME`].
+/// Reads entries, including tombstones and expired values. The reply covers a prefix of the keys: at least one, and up
+/// to [`SYNC_BYTES_PER_FRAME`].
 ///
 /// [`SYNC_BYTES_PER_FRAME`]: crate::base::limits::SYNC_BYTES_PER_FRAME
 #[derive(Message, Debug)]
 #[rtype(result = "Result<Vec<Option<Entry>>, Unread>")]
 pub struct Peek(pub Vec<Bytes>);
 
-/// Nothing can be said of values that are on disk alone.
+/// Offloaded values could not be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("values can't be fetched from disk now")]
 pub struct Unread;
 
-/// What is under these keys, and which of these requests were done, all in one instant: whoever sees an effect sees its request. Keys that
-/// are to be leased are promised to the owner of the ballot.
+/// One replica's part of a quorum read. Reads entries and retry results atomically, so that a write is seen together
+/// with its request, and grants the requested leases.
 #[derive(Message, Debug)]
 #[rtype(result = "Surveyed")]
 pub struct Survey {
-    /// Whose.
+    /// The ballot for the leases.
     pub ballot: Ballot,
-    /// Keys.
+    /// The keys to read.
     pub questions: Vec<Question>,
-    /// Requests.
+    /// The requests whose earlier results are wanted.
     pub requests: Vec<RequestId>,
 }
 
-/// The ballot of a survey.
+/// The ballot of a quorum read.
 #[derive(Clone, Copy, Debug)]
 pub enum Ballot {
-    /// One that this store draws for itself, above this version.
+    /// This store generates the ballot.
     Own {
-        /// What another coordinator's stamps lie below.
+        /// The ballot must exceed this bound on another coordinator's versions.
         above: Version,
     },
-    /// A peer's.
+    /// The ballot of a remote coordinator.
     Of(Version),
 }
 
@@ -184,7 +186,7 @@ pub enum Ballot {
 pub struct Question {
     /// The key.
     pub key: Bytes,
-    /// The mark of the asker's route.
+    /// The coordinator's route fingerprint.
     pub route: u32,
     /// Whether to lease it.
     pub lease: bool,
@@ -193,45 +195,45 @@ pub struct Question {
 /// The answer to [`Survey`].
 #[derive(Debug)]
 pub struct Surveyed {
-    /// The ballot that was drawn or given.
+    /// The generated or supplied ballot.
     pub ballot: Version,
-    /// One per key.
+    /// One result per key.
     pub held: Vec<Held>,
-    /// Those that were done, and their replies.
+    /// The requests that were already applied, with their replies.
     pub answered: Vec<(RequestId, Outcome)>,
-    /// Per key, since which version every request that changed it is remembered here.
+    /// For each key, the version since which this store remembers every request that changed it.
     pub known: Vec<Option<Version>>,
 }
 
-/// What a store holds for a key it was asked about.
+/// The result of a quorum read for one key.
 #[derive(Clone, Debug)]
 pub enum Held {
-    /// This, tombstones and expired values included, where the past of the partition is settled up to that version.
+    /// The entry, which may be a tombstone or expired, and the partition's GC watermark.
     Entry(Option<Entry>, Version),
-    /// No answer: it is another coordinator's for now, and the next must stamp above this.
+    /// Another coordinator has the lease. The next ballot must exceed this version.
     Leased(Version),
-    /// No answer: the asker counts by other owners and holders.
+    /// The route fingerprints differ, or the replica's disk prevents a reply.
     OtherRoute,
 }
 
-/// Stamp these keys anew under a lease, if they still have the version given, and replicate them.
+/// Gives keys a new version under a lease and replicates them, if they still have the expected version.
 #[derive(Message, Debug)]
 #[rtype(result = "Executed")]
 pub struct Restamp {
-    /// Number of the operation, key, our version. Routes and leases are in the order of these.
+    /// The operation index, key and expected version, in the same order as the routes and leases.
     pub keys: Vec<(u32, Bytes, Version)>,
-    /// What it rests on.
+    /// The routes, leases and ballot.
     pub grounds: Grounds,
-    /// What to count.
+    /// The consistency level.
     pub level: Level,
 }
 
-/// How many keys live in these partitions?
+/// Counts the live keys in these partitions.
 #[derive(Message, Debug)]
 #[rtype(result = "u64")]
 pub struct Count(pub PartitionSet);
 
-/// How many keys are in each of these partitions, and how many bytes do they take?
+/// Returns the key count and bytes of each partition.
 #[derive(Message, Debug)]
 #[rtype(result = "Vec<(Partition, u64, u64)>")]
 pub struct Sizes(pub PartitionSet);
@@ -240,7 +242,7 @@ pub struct Sizes(pub PartitionSet);
 #[derive(Message, Debug)]
 #[rtype(result = "Vec<Bytes>")]
 pub struct Keys {
-    /// Where.
+    /// The partitions to search.
     pub partitions: PartitionSet,
     /// Redis glob.
     pub pattern: Bytes,
@@ -250,23 +252,23 @@ pub struct Keys {
 #[derive(Message, Debug, Clone)]
 #[rtype(result = "Vec<ScannedPage>")]
 pub struct Scan {
-    /// Where, and from which position.
+    /// Each partition and its cursor.
     pub from: Vec<(Partition, u64)>,
-    /// About how many of each.
+    /// Approximate number of keys per page.
     pub count: usize,
     /// Redis glob; empty for all.
     pub pattern: Bytes,
 }
 
-/// Keys one page of a [`Scan`] has at the most: a frame takes that many of the longest keys.
+/// Maximum keys per [`Scan`] page. This many keys of maximum length fit a frame.
 pub const SCAN_PAGE_KEYS_MAX: usize = 4_096;
-/// Bytes of keys after which an answer takes up no further page.
+/// Total key bytes after which a reply gets no more pages.
 pub const SCAN_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Keys after which a store looks at no further partition for one question, however few match: about a millisecond.
+/// Keys examined after which a scan starts no further partition: about a millisecond of work.
 pub(super) const SCAN_LOOKED_MAX: usize = 8_000;
 
-/// As many of these pages as an answer has room for; at least one.
+/// Keeps pages up to and including the one that reaches [`SCAN_BYTES_MAX`].
 pub fn within_scan_bytes(pages: impl IntoIterator<Item = ScannedPage>) -> Vec<ScannedPage> {
     let mut bytes = 0;
     let mut kept = Vec::new();
@@ -283,15 +285,15 @@ pub fn within_scan_bytes(pages: impl IntoIterator<Item = ScannedPage>) -> Vec<Sc
 /// One partition's page.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ScannedPage {
-    /// Which.
+    /// The scanned partition.
     pub partition: Partition,
     /// The keys.
     pub keys: Vec<Bytes>,
-    /// Where to go on.
+    /// The cursor of the next page, if any.
     pub next: Option<u64>,
 }
 
-/// A key of these partitions, chosen by this draw.
+/// Picks a key from these partitions using the given random number.
 #[derive(Message, Debug)]
 #[rtype(result = "Option<Bytes>")]
 pub struct RandomKey(pub PartitionSet, pub u64);
@@ -300,13 +302,13 @@ pub struct RandomKey(pub PartitionSet, pub u64);
 #[derive(Message, Clone, Copy, Debug)]
 #[rtype(result = "Executed")]
 pub struct Flush {
-    /// Which.
+    /// The partitions to flush.
     pub partitions: PartitionSet,
-    /// What to count.
+    /// The consistency level.
     pub level: Level,
-    /// Nothing is done after this time: it would take what was written since it was asked for.
+    /// The latest start time. A later flush could delete writes made after the request.
     pub begin_by: UnixMs,
-    /// What is deleted reaches up to above this.
+    /// The flush version must exceed this version.
     pub above: Version,
 }
 
@@ -314,110 +316,110 @@ pub struct Flush {
 #[derive(Message, Debug)]
 #[rtype(result = "Vec<(Partition, PartitionDigest)>")]
 pub struct Digests {
-    /// Which.
+    /// The partitions to digest.
     pub partitions: PartitionSet,
-    /// Those that hold nothing newer than they are settled up to have digest 0.
+    /// Reports digest 0 for partitions with no entry above their GC watermark.
     pub recent: bool,
 }
 
-/// Sums over ranges of a partition.
+/// Requests range digests of a partition.
 #[derive(Message, Debug)]
 #[rtype(result = "Sums")]
 pub struct AskSums {
-    /// Of which.
+    /// The partition.
     pub partition: Partition,
-    /// What counts.
+    /// The salt and the lower version bound.
     pub scope: Scope,
     /// The ranges.
     pub ranges: Ranges,
 }
 
-/// A page of what is in ranges of a partition.
+/// Requests a page of entry fingerprints.
 #[derive(Message, Debug)]
 #[rtype(result = "Printed")]
 pub struct AskPrints {
-    /// Of which.
+    /// The partition.
     pub partition: Partition,
-    /// What counts.
+    /// The salt and the lower version bound.
     pub scope: Scope,
     /// The ranges.
     pub ranges: Ranges,
-    /// The first place of the page.
+    /// The key hash at which the page starts.
     pub from: u64,
 }
 
-/// How what is in ranges of a partition differs from a page of somebody else's.
+/// Compares local entries with a page of a peer's fingerprints.
 #[derive(Message, Debug)]
 #[rtype(result = "Unmatched")]
 pub struct Match {
-    /// Of which.
+    /// The partition.
     pub partition: Partition,
-    /// What counts.
+    /// The salt and the lower version bound.
     pub scope: Scope,
     /// The ranges.
     pub ranges: Ranges,
-    /// The first place of the page, and the first after it.
+    /// The page's key hash range, with an exclusive end.
     pub within: (u64, Option<u64>),
-    /// What is on it.
+    /// The peer's fingerprints.
     pub prints: Bytes,
 }
 
-/// Forget these partitions' data: others have it.
+/// Drops the local data of partitions that other members now hold.
 #[derive(Message, Debug)]
 #[rtype(result = "()")]
 pub struct Drop(pub PartitionSet);
 
-/// Stamp nothing at or below this any more; false if it lies too far ahead.
+/// Makes all future versions exceed this one. Returns false if it is too far ahead.
 #[derive(Message, Debug, Clone, Copy)]
 #[rtype(result = "bool")]
 pub struct StampsAbove(pub Version);
 
-/// Every replica of these partitions has all there was up to here.
+/// Advances the GC watermark: every replica has all writes up to it.
 #[derive(Message, Debug, Clone, Copy)]
 #[rtype(result = "()")]
 pub struct Settle {
-    /// Which.
+    /// The affected partitions.
     pub partitions: PartitionSet,
-    /// Up to here.
+    /// The new watermark.
     pub up_to: Version,
 }
 
-/// This partition is about to be settled up to here by taking over what another replica has.
+/// Sets a write fence before the partition adopts a peer's GC watermark.
 #[derive(Message, Debug, Clone, Copy)]
 #[rtype(result = "()")]
 pub struct Guard(pub Partition, pub Version);
 
-/// What is here descends from another founding than what others have: nothing of it is settled with them.
+/// Resets all GC watermarks, because the local data has a different bootstrap ID from the peers' data.
 #[derive(Message, Debug, Clone, Copy)]
 #[rtype(result = "()")]
 pub struct Unsettle;
 
-/// The others have gone on without this node in these partitions, so that what it has and they have not is dead.
+/// Marks partitions as stale: the cluster continued without this node, so entries found only here count as deleted.
 #[derive(Message, Debug, Clone, Copy)]
 #[rtype(result = "()")]
 pub struct Lapse(pub PartitionSet);
 
-/// Replicas that have all there is lack these keys, which have these versions here: forget them, or write them anew.
+/// Purges or rewrites local entries that complete replicas lack.
 #[derive(Message, Debug)]
 #[rtype(result = "Result<(), Unread>")]
 pub struct Outlive {
     /// Keys and versions.
     pub keys: Vec<(Bytes, Version)>,
-    /// Which of them the others cannot have had.
+    /// Selects the entries that the peers cannot have seen, which are rewritten.
     pub news: News,
 }
 
-/// Keep to another budget from now on.
+/// Changes the memory limit and eviction policy.
 #[derive(Message, Debug, Clone, Copy)]
 #[rtype(result = "()")]
 pub struct SetBudget {
-    /// Of this store; 0 is none.
+    /// This store's limit; 0 means unlimited.
     pub bytes_max: usize,
-    /// What happens at it.
+    /// The eviction policy.
     pub eviction: Eviction,
 }
 
-/// What this actor can tell of itself.
+/// Requests the actor's statistics.
 #[derive(Message, Debug)]
 #[rtype(result = "StoreStats")]
 pub struct AskStats;
@@ -425,21 +427,21 @@ pub struct AskStats;
 /// The answer to [`AskStats`].
 #[derive(Debug, Default, Clone)]
 pub struct StoreStats {
-    /// Counts.
+    /// Event counters.
     pub counters: Counters,
-    /// Live keys, copies of other coordinators' included.
+    /// Live keys, including those that other nodes coordinate.
     pub keys: usize,
-    /// Keys with a deadline.
+    /// Keys with an expiry time.
     pub with_deadline: usize,
     /// Tombstones.
     pub tombstones: usize,
     /// Bytes accounted for, replies kept for retries included.
     pub memory_bytes: usize,
-    /// The longest a key swept in the last turn had outlived its deadline.
+    /// The longest delay between expiry and removal in the last tick.
     pub expiry_late_ms: u64,
-    /// Partitions that hold anything, if only tombstones.
+    /// Partitions with any entry, including tombstones.
     pub filled: PartitionSet,
-    /// Partitions that were written to since they were settled.
+    /// Partitions with writes above their GC watermark.
     pub unsettled: PartitionSet,
 }
 

@@ -1,5 +1,5 @@
-//! What a store actor tells the hub of published messages: what happened to the keys that this node coordinates. Others' copies that expire or go
-//! here are theirs to tell of. Which events there are is decided by `storage::notice`. Exercised by `tests/clients/differential_pubsub.py`.
+//! Sends keyspace events from `storage::notice` to the pub/sub broker. Only a key's coordinator reports its expiry or
+//! eviction.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,27 +13,27 @@ use crate::base::notify::Classes;
 use crate::base::slot::Partition;
 use crate::storage::Notice;
 
-/// What happened to keys, in order.
+/// Keyspace events, in order.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct Noticed(pub Vec<Notice>);
 
-/// Where notices go, and how many are on their way there from all stores.
+/// The destination of keyspace events, shared by all stores.
 #[derive(Clone)]
 pub struct Audience {
-    /// Told of them.
+    /// The recipient.
     pub to: Recipient<Noticed>,
-    /// How many it has not taken yet.
+    /// The number of events sent and not yet processed.
     pub under_way: Arc<AtomicUsize>,
 }
 
-/// From now on notices of these classes are wanted.
+/// Sets the enabled event classes and their destination.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct Notify(pub Classes, pub Audience);
 
 impl StoreActor {
-    /// Sends what has happened on its way.
+    /// Sends the pending keyspace events.
     pub(super) fn notify(&mut self) {
         let Some(audience) = &self.audience else { return };
         let mut notices = self.core.take_notices();
@@ -42,7 +42,7 @@ impl StoreActor {
         }
         let view = self.view.load();
         let coordinates = |key: &[u8]| view.route(Partition::of(key)).serving.first() == Some(&view.me);
-        // What a client asked for is told by whoever did it.
+        // Events caused by a command are reported by the node that executed it.
         let by_itself = Classes::EXPIRED | Classes::EVICTED;
         notices.retain(|notice| !notice.class.meets(by_itself) || coordinates(&notice.key));
         if audience.under_way.load(Ordering::Relaxed) + notices.len() > NOTICES_MAX {

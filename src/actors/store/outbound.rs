@@ -1,4 +1,4 @@
-//! What one batch of writes sends to replicas, encoded as it goes. Never decides who they are. Tested with the store actor.
+//! Encodes a batch's writes for replication as the batch executes.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::base::slot::Partition;
 use crate::protocol::native::frame;
 use crate::protocol::native::{Answered, Counted, RecordRef};
 
-/// What a record takes besides its key and its value; some take more.
+/// Typical size of a record without its key and value.
 const RECORD_HEAD_BYTES: usize = 64;
 
 /// Encoded records on their way to replicas. Bound: `OUTBOX_BYTES_MAX` and one record.
@@ -20,15 +20,15 @@ const RECORD_HEAD_BYTES: usize = 64;
 pub(super) struct Outbound {
     pub(super) bytes: Vec<u8>,
     pub(super) records: Vec<Outgoing>,
-    /// Keys of large values to be sent as they are in the end, with the last operation that changed each.
+    /// Keys with large values, sent once at the end of the batch, and the last operation that changed each.
     pub(super) later: BTreeMap<Bytes, u32>,
     pub(super) written: Vec<(u32, Version)>,
-    /// What operations found that wrote nothing.
+    /// Versions observed by operations that wrote nothing.
     pub(super) read: Vec<(u32, Version)>,
 }
 
 impl Outbound {
-    /// Whether an outbox takes no more of this batch.
+    /// Returns true if the batch already fills an outbox.
     pub(super) fn is_full(&self) -> bool {
         self.bytes.len() >= OUTBOX_BYTES_MAX
     }
@@ -42,7 +42,7 @@ impl Outbound {
         counted: Option<Counted>,
     ) {
         self.later.remove(key);
-        // What comes after a full outbox goes without its bytes: it is dropped, counted and left to synchronisation.
+        // Records beyond the outbox size stay empty. They are counted as dropped and left to repair.
         if !self.is_full() {
             self.bytes.reserve(key.len() + value_len(entry) + RECORD_HEAD_BYTES);
             frame::encode_record(&RecordRef::Entry { key, entry, answered, counted }, &mut self.bytes);
@@ -52,7 +52,7 @@ impl Outbound {
         self.written.push((op, entry.version));
     }
 
-    /// Whether the entry can wait for the end of its batch: of a large value, several versions would be as many copies.
+    /// Defers a large value to the end of the batch, so that only its last version is copied. Returns true if deferred.
     pub(super) fn puts_off(&mut self, op: u32, key: &Bytes, entry: EntryRef<'_>) -> bool {
         let large = value_len(entry) >= LARGE_VALUE_BYTES;
         if large {

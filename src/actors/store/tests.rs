@@ -1,5 +1,4 @@
-//! Tests of the store actor, alone among three members: which executions its surveys, leases and memory of requests permit above level
-//! one, and what it sends to replicas.
+//! Tests of the store actor's quorum reads, leases, retry deduplication and replication output.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,7 +35,7 @@ const KEY: &[u8] = b"counter";
 const NOW: UnixMs = 1_800_000_000_000;
 const RETRIED: RequestId = RequestId { router: 7, sequence: 1 };
 
-/// One of three members, none of which can be reached by it.
+/// One store of a three-member cluster whose peers are unreachable.
 struct One {
     store: Addr<StoreActor>,
     replication: Addr<Replication>,
@@ -88,13 +87,13 @@ impl One {
         Self { store, replication, view }
     }
 
-    /// Records given to outboxes, those included that were dropped because nobody is there.
+    /// The number of records sent or dropped.
     async fn posted(&self) -> u64 {
         let stats = self.replication.send(replication::AskStats).await.expect("it runs");
         stats.counters.count(Counter::EntriesSent) + stats.counters.count(Counter::EntriesDropped)
     }
 
-    /// Executes at level one, as from a client that is connected here.
+    /// Executes at `one`, as for a local client.
     async fn execute(&self, ops: Vec<Op>) -> Executed {
         self.execute_as(ops, Vec::new(), false).await
     }
@@ -144,14 +143,14 @@ fn reply(executed: &Executed) -> Vec<u8> {
 }
 
 #[test]
-fn a_request_that_comes_twice_is_done_once_though_both_were_surveyed_before() {
+fn concurrently_prepared_duplicates_execute_once() {
     actix_rt::System::new().block_on(async {
         let one = One::start();
         let (first, second) = (one.survey().await, one.survey().await);
         assert!(first.answered.is_empty() && second.answered.is_empty());
         let done = one.increment(first.ballot, BTreeMap::new()).await;
         assert_eq!((done.late, &reply(&done)[..]), (false, &b":1\r\n"[..]));
-        assert!(one.increment(second.ballot, BTreeMap::new()).await.late, "what the second knows is out of date");
+        assert!(one.increment(second.ballot, BTreeMap::new()).await.late, "the second quorum read is stale");
         let third = one.survey().await;
         let settled: BTreeMap<_, _> = third.answered.into_iter().collect();
         let told = one.increment(third.ballot, settled).await;
@@ -160,7 +159,7 @@ fn a_request_that_comes_twice_is_done_once_though_both_were_surveyed_before() {
 }
 
 #[test]
-fn a_survey_tells_of_a_flush_that_others_may_have_missed() {
+fn quorum_read_reports_flush() {
     actix_rt::System::new().block_on(async {
         let one = One::start();
         assert!(matches!(&one.survey().await.held[..], [Held::Entry(None, _)]));
@@ -174,9 +173,9 @@ fn a_survey_tells_of_a_flush_that_others_may_have_missed() {
     });
 }
 
-/// A frame of a link that was given up may arrive half a minute later, when the kernel sends it once more.
+/// The kernel may retransmit a frame of an abandoned link half a minute later.
 #[test]
-fn a_blind_write_that_comes_when_its_key_was_deleted_and_that_is_forgotten_stays_away() {
+fn blind_write_below_gc_watermark_is_rejected() {
     actix_rt::System::new().block_on(async {
         let one = One::start();
         let (partition, version) = (Partition::of(KEY), Version { time: (NOW - 20_000) << 16, origin: 9 });
@@ -194,9 +193,9 @@ fn a_blind_write_that_comes_when_its_key_was_deleted_and_that_is_forgotten_stays
     });
 }
 
-/// Stamped anew, it would delete what others have written meanwhile.
+/// A restamped tombstone could delete concurrent writes on other replicas.
 #[test]
-fn a_tombstone_that_others_lack_is_forgotten_not_renewed() {
+fn stale_tombstone_is_purged_not_restamped() {
     actix_rt::System::new().block_on(async {
         let one = One::start();
         let op = |act| vec![Op::new(Bytes::from_static(KEY), act)];
@@ -212,16 +211,16 @@ fn a_tombstone_that_others_lack_is_forgotten_not_renewed() {
 }
 
 #[test]
-fn a_flush_is_not_said_to_be_done_while_the_disk_takes_nothing() {
+fn flush_fails_when_disk_fails() {
     for fails_before in [false, true] {
         actix_rt::System::new().block_on(async {
             let platter = Platter::default();
             let terms = Terms { fsync: Fsync::Always, stores: 1, now: Box::new(|| NOW), cold: None };
             let directory = Directory::open(Arc::new(platter.clone())).expect("it is empty");
-            let one = One::keeping(Some(directory.begin(terms, Vec::new()).expect("it takes everything")));
+            let one = One::keeping(Some(directory.begin(terms, Vec::new()).expect("the disk works")));
             let local = Local { stores: vec![one.store.clone()], replications: vec![one.replication.clone()] };
             let late = local.flush(PartitionSet::FULL, Level::One, NOW - 1).await;
-            assert_eq!(late, Ok(false), "what was written since may have been acknowledged");
+            assert_eq!(late, Ok(false), "later writes may have been acknowledged");
             let flush = async || local.flush(PartitionSet::FULL, Level::One, NOW + 60_000).await;
             assert_eq!(flush().await, Ok(true));
             platter.fail(Fault::Full, 0, 1_000);
@@ -235,14 +234,14 @@ fn a_flush_is_not_said_to_be_done_while_the_disk_takes_nothing() {
             assert_eq!(
                 local.count(PartitionSet::FULL).await,
                 Ok(u64::from(fails_before)),
-                "what is refused is not done"
+                "a refused flush deletes nothing"
             );
         });
     }
 }
 
 #[test]
-fn of_a_large_value_only_the_last_version_of_a_batch_is_sent() {
+fn batch_sends_only_last_version_of_large_value() {
     actix_rt::System::new().block_on(async {
         let one = One::start();
         let op = |act| Op::new(Bytes::from_static(KEY), act);
@@ -274,7 +273,7 @@ fn a_batch_encodes_no_more_than_fills_an_outbox() {
 }
 
 #[test]
-fn a_record_left_out_is_lost_for_its_waiter_and_never_sent() {
+fn omitted_record_fails_and_is_not_sent() {
     actix_rt::System::new().block_on(async {
         let one = One::start();
         let (commit, committed) = oneshot::channel();
@@ -295,7 +294,7 @@ fn shown(executed: &Executed) -> String {
 }
 
 #[test]
-fn a_condition_that_fails_passes_over_what_follows() {
+fn failed_condition_skips_later_operations() {
     actix_rt::System::new().block_on(async {
         let one = One::start();
         let op = |key: &'static str, act| Op::new(Bytes::from_static(key.as_bytes()), act);
@@ -306,7 +305,7 @@ fn a_condition_that_fails_passes_over_what_follows() {
         assert_eq!(shown(&one.execute_as(ops(2), vec![], true).await), ":0 $-1 $-1 ");
         let since = crate::base::seen::Seen { time: 1, origin: 1, live: true };
         let mut failing = vec![op("a", Act::Unchanged { since })];
-        assert_eq!(shown(&one.execute(failing.clone()).await), ":0 ", "by itself it passes over nothing");
+        assert_eq!(shown(&one.execute(failing.clone()).await), ":0 ", "a lone condition skips nothing");
         failing.extend(ops(0));
         assert_eq!(shown(&one.execute_as(failing, vec![], true).await), ":0 $-1 $-1 $-1 ");
         assert_eq!(shown(&one.execute(vec![op("a", Act::Get)]).await), "$1 2 ", "it ends with its transaction");
@@ -314,7 +313,7 @@ fn a_condition_that_fails_passes_over_what_follows() {
 }
 
 #[test]
-fn a_transaction_that_comes_twice_is_done_once_and_says_what_it_no_longer_knows() {
+fn retried_transaction_runs_once_and_reports_lost_replies() {
     actix_rt::System::new().block_on(async {
         let one = One::start();
         let ops = || [Act::Incr { by: 1 }, Act::Get].map(|act| Op::new(Bytes::from_static(KEY), act)).to_vec();

@@ -1,5 +1,5 @@
-//! Transactions: operations executed in one go, with nothing in between, some of which may pass over those after them. A transaction that
-//! was done before is answered from memory, never done in part. What an act does is in `storage::execute`. Tested in `store::tests`.
+//! Executes atomic batches, in which a failed condition can skip later operations. A retried batch is answered from the
+//! reply cache and never partly executed again.
 
 use crate::base::counters::Counter;
 use crate::base::hlc::UnixMs;
@@ -15,7 +15,7 @@ const NOT_KEPT: &str =
     "NOQUORUM the link broke, and this part of the transaction was not kept for a second attempt, applied: unknown";
 
 impl StoreActor {
-    /// Executes the operations of `batch` in order, but for those that are passed over, which answer null.
+    /// Executes `batch` in order. Skipped operations reply with null.
     pub(super) fn execute_together(
         &mut self,
         batch: &Execute,
@@ -26,7 +26,7 @@ impl StoreActor {
         if batch.requests.iter().flatten().any(|request| self.done(batch, request, now).is_some()) {
             return self.answer_again(batch, now, replies);
         }
-        // A condition that failed by itself passes over nothing, and what a step by itself has found is no part of this.
+        // Clear the state left by earlier operations outside this batch.
         self.core.take_skip();
         self.core.let_go();
         let (mut skip, mut room) = (0, [Aim::default(); OPS_AHEAD]);
@@ -45,7 +45,8 @@ impl StoreActor {
         self.core.let_go();
     }
 
-    /// What is remembered of a request. Above level one what is remembered here alone may have been overruled; the survey has asked a majority.
+    /// Returns the earlier result of a request. At `quorum` or `all`, only the quorum read counts, because a local
+    /// result may have been overruled.
     pub(super) fn done<'a>(&'a self, batch: &'a Execute, request: &RequestId, now: UnixMs) -> Option<&'a Outcome> {
         match &batch.grounds {
             Some(grounds) => grounds.settled.get(request),
@@ -53,7 +54,7 @@ impl StoreActor {
         }
     }
 
-    /// Answers a transaction that was done before. What it read then, and what it left as it was, nobody knows any more.
+    /// Answers a retried transaction. Only replies of operations that changed data are cached; the rest get an error.
     fn answer_again(&mut self, batch: &Execute, now: UnixMs, replies: &mut ReplyBuf) {
         for n in 0..batch.ops.len() {
             let request = batch.requests.get(n).and_then(Option::as_ref);

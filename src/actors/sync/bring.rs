@@ -1,7 +1,7 @@
-//! What a session does about keys that differ: it fetches, sends or forgets them. Which, is decided in `cluster::settle`. Exercised by the
-//! simulation.
+//! Repairs divergent keys by fetching, sending or purging them, as `cluster::settle` decides.
 //!
-//! Bound: `ENTRIES_AT_ONCE` and `SYNC_BYTES_PER_FRAME` at a time; of much, one page at a time on the whole node, and then a rest.
+//! Pages are limited by `ENTRIES_AT_ONCE` and `SYNC_BYTES_PER_FRAME`. Bulk transfers move one page at a time per node,
+//! with pauses.
 
 use std::time::Duration;
 
@@ -24,19 +24,19 @@ use crate::protocol::native::frame;
 use crate::protocol::native::{Answer, Ask, Holding, Key, Message as Native, RecordRef, Refusal};
 use crate::storage::Differing;
 
-/// A replica may lag behind this far in ordinary life.
+/// Replication lag that is considered normal.
 const IN_FLIGHT_MS: u64 = 2_000;
 
-/// Entries fetched or sent in one go: few enough that clients hardly wait behind them at either end.
+/// Entries per page, small enough not to delay clients on either node.
 const ENTRIES_AT_ONCE: usize = 64;
-/// So many entries of a partition cross as fast as they can: what a replica missed should be there at once.
+/// Up to this many entries are transferred without throttling, so that small gaps close at once.
 const UNPACED_MAX: usize = 64;
-/// A node rests for so many times as long as it took to move a page: it moves copies in a tenth of its time.
+/// Ratio of pause to transfer time, which limits bulk transfers to a tenth of the time.
 const REST_TIMES: u32 = 9;
-/// The longest rest.
+/// Maximum pause between pages.
 const REST_MAX: Duration = Duration::from_millis(200);
 
-/// What is to become of keys that differ, each with the version that is here.
+/// Divergent keys grouped by repair action, each with its local version.
 #[derive(Default)]
 struct Plan {
     wanted: Vec<(Bytes, Version)>,
@@ -62,21 +62,21 @@ impl Plan {
     }
 }
 
-/// One partition, of two replicas.
+/// The repair of one partition with one peer.
 pub(super) struct Bring<'s> {
     pub(super) line: &'s Line,
     pub(super) clock: Clock,
     pub(super) local: &'s Local,
     pub(super) partition: Partition,
     pub(super) rules: RepairRules,
-    /// What is here descends from another founding.
+    /// The local data has a different bootstrap ID.
     pub(super) is_foreign: bool,
-    /// Whose turn it is to move much.
+    /// The node-wide permit for bulk transfers.
     pub(super) pace: &'s Semaphore,
 }
 
 impl Bring<'_> {
-    /// Makes both sides equal in these keys.
+    /// Reconciles these keys with the peer.
     pub(super) async fn together(&self, differing: Vec<Differing>) -> Result<Compared, Ended> {
         // Full caches keep evicting different keys. Counting those would prevent them from ever being in sync.
         let is_conflict = |key: &Differing| {
@@ -97,7 +97,7 @@ impl Bring<'_> {
             self.local.store_of(self.partition).send(store::Discard { keys: plan.discarded, deleted: false }).await?;
         }
         if !plan.dead.is_empty() {
-            // Whoever has compared itself knows what it had; before that, what it wrote itself nobody can have deleted.
+            // Until this node has a GC watermark, peers cannot have deleted its own writes, so those are kept.
             let news = match self.rules.standing.ours {
                 _ if self.is_foreign => News::Everything,
                 Version::ZERO if !self.rules.standing.theirs.is_horizon() => News::Own,
@@ -121,9 +121,8 @@ impl Bring<'_> {
         Ok(if only_evictions { Compared { pulled_old: 0, pushed_old: 0, ..came_to } } else { came_to })
     }
 
-    /// Moves a page. Where there are many more, as when a partition gets another owner, this is the only one that the node moves, and after it
-    /// the node rests in proportion to what the page took: it takes longer while clients keep the nodes busy, and then the rest does too. After
-    /// Garage's tranquility.
+    /// Transfers a page. A bulk transfer takes the node-wide permit and then pauses in proportion to the time taken, so
+    /// it slows down under client load. Modelled on Garage's tranquility.
     async fn paced<T>(&self, is_much: bool, page: impl Future<Output = Result<T, Ended>>) -> Result<T, Ended> {
         if !is_much {
             return page.await;
@@ -136,7 +135,7 @@ impl Bring<'_> {
         Ok(moved)
     }
 
-    /// Fetches and merges entries. Returns for how many the peer had room in its answer, one or more, and what that came to.
+    /// Fetches and merges entries. Returns how many keys the reply covered (at least one) and the outcome.
     async fn pull(&self, wanted: &[(Bytes, Version)]) -> Result<(usize, Compared), Ended> {
         let keys = wanted.iter().map(|(key, have)| (Key(key), *have)).collect();
         let payload = self.line.ask(&Ask::Entries(keys)).await?;
@@ -167,7 +166,7 @@ impl Bring<'_> {
             true => store.send(store::Backfill(Merge(records))).await?.ok_or(Ended)?,
             false => store.send(Merge(records)).await?,
         };
-        // Who can't take what the other has must not count as having compared itself with it. What is promised to a coordinator comes later.
+        // Rejected entries must not count as repaired. Leased keys are fetched in a later session.
         match merged.refused.iter().any(|(_, refusal)| *refusal == Refusal::FarFuture) {
             true => Err(Ended),
             false => Ok((answered, Compared { incomplete: !merged.refused.is_empty(), ..pulled })),
@@ -202,7 +201,7 @@ impl Bring<'_> {
         if records.is_empty() { Ok(()) } else { self.line.push(bytes, records).await }
     }
 
-    /// Flushes count like writes: the later one holds on both sides.
+    /// Applies the later of the two flush versions on both replicas.
     pub(super) async fn level_floors(&self, ours: Version, theirs: Version) -> Result<(), Ended> {
         if theirs > ours {
             let floor = Record::Floor { partition: self.partition, version: theirs };

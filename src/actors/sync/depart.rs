@@ -1,5 +1,5 @@
-//! The last look of a node that leaves before it goes: whether there is really nothing here, and nothing on its way from here. When it is
-//! time to look is planned in `cluster::sync`. Exercised by the simulation.
+//! The final check before a node leaves: it must have no data and no writes in flight. `cluster::sync` schedules the
+//! check.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use crate::actors::ring::Depart;
 use crate::actors::store;
 use crate::cluster::view::PeerIx;
 
-/// Patience with acknowledgements of what was sent last.
+/// Timeout for outstanding acknowledgements.
 const DRAIN_MAX: Duration = Duration::from_secs(2);
 
-/// The look is over; whether the node may go.
+/// The result of the check.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(super) struct Looked {
@@ -26,7 +26,7 @@ pub(super) struct Looked {
 }
 
 impl SyncActor {
-    /// Looks for anything left, unless that is under way.
+    /// Starts the check unless it is already running.
     pub(super) fn depart(&mut self, ctx: &mut Context<Self>) {
         if std::mem::replace(&mut self.departing, true) {
             return;
@@ -40,7 +40,7 @@ impl SyncActor {
     }
 }
 
-/// Whether the stores are empty, and every living peer has acknowledged all that was sent to it.
+/// Returns true if the stores are empty and all `peers` have acknowledged every write.
 async fn is_empty(local: &Local, peers: BTreeSet<PeerIx>) -> Result<bool, Ended> {
     let stats = try_join_all(local.stores.iter().map(|store| store.send(store::AskStats))).await?;
     if stats.iter().any(|stats| !stats.filled.is_empty()) {

@@ -1,4 +1,4 @@
-//! What a session says to its peer and hears from it, counted. Never decides what to say. Exercised by the simulation.
+//! Sends a repair session's requests to its peer and counts the bytes transferred.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -13,7 +13,7 @@ use crate::cluster::view::PeerIx;
 use crate::protocol::native::frame::{self, Call, LENGTH_BYTES};
 use crate::protocol::native::{Answer, Ask, Message as Native};
 
-/// The peer did not answer, or not as agreed; or this node is stopping. What was brought over stays.
+/// The peer timed out or sent an invalid reply, or this node is stopping. Entries already transferred are kept.
 #[derive(Debug)]
 pub(super) struct Ended;
 
@@ -23,7 +23,7 @@ impl<E: std::error::Error> From<E> for Ended {
     }
 }
 
-/// The way to one peer.
+/// A client for repair requests to one peer.
 #[derive(Clone)]
 pub(super) struct Line {
     peer: PeerIx,
@@ -44,7 +44,7 @@ impl Line {
         self.counters.borrow_mut().add(counter, n as u64);
     }
 
-    /// The payload of the answer.
+    /// Sends a request and returns the reply's payload.
     pub(super) async fn ask(&self, ask: &Ask<'_>) -> Result<Bytes, Ended> {
         let call = Call::ask(ask);
         self.count(Counter::SyncBytes, LENGTH_BYTES + call.bytes());
@@ -62,7 +62,7 @@ impl Line {
         }
     }
 
-    /// Sends records; they have arrived when it is over.
+    /// Sends records and waits for their acknowledgement.
     pub(super) async fn push(&self, bytes: Vec<u8>, records: Vec<Outgoing>) -> Result<(), Ended> {
         self.count(Counter::SyncBytes, bytes.len());
         let pushed = self.replication.send(Push { peer: self.peer, bytes, records });

@@ -1,7 +1,4 @@
-//! Brings replicas together: carries out what `cluster::sync` plans. Never decides what to compare, and leaves comparing to `session`.
-//! Exercised by the simulation.
-//!
-//! Bound: one session per peer at a time.
+//! The anti-entropy repair actor. It executes the steps that `cluster::sync` plans, with at most one session per peer.
 
 mod bring;
 mod catch_up;
@@ -40,14 +37,14 @@ use super::replication::{Diverged, Repair, Replication, ViewChanged};
 use super::ring::{Holds, RingActor};
 use super::store;
 
-/// How often the plan is looked at.
+/// Interval between planner ticks.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// Which partitions hold anything is asked this often.
+/// Ticks between polls of the stores for non-empty partitions.
 const FILLED_EVERY_LOOKS: u32 = 20;
-/// A peer is handed over what is noted for it before it is compared, so that little is left to be found; if that takes longer, meanwhile.
+/// Maximum wait for hinted handoff before a session, which leaves less to repair. After it, both run concurrently.
 const HANDOVER_FIRST_MAX: Duration = Duration::from_secs(2);
 
-/// How repair stands.
+/// Requests repair statistics.
 #[derive(Message, Debug)]
 #[rtype(result = "SyncStats")]
 pub struct AskStats;
@@ -55,31 +52,31 @@ pub struct AskStats;
 /// The answer to [`AskStats`].
 #[derive(Debug, Default, Clone)]
 pub struct SyncStats {
-    /// Counts.
+    /// Event counters.
     pub counters: Counters,
     /// Partitions owned and not yet complete.
     pub syncing: usize,
-    /// What moves to and from this node.
+    /// Progress of the current rebalance, if any.
     pub moving: Option<Moving>,
-    /// Partitions that another replica may lack something of.
+    /// Partitions in which another replica may lack writes.
     pub uneven: usize,
     /// Age of the last completed round; `None` before the first.
     pub last_round_age_ms: Option<u64>,
-    /// Keys that differed in it.
+    /// Divergent keys found in that round.
     pub divergent_keys: usize,
 }
 
-/// A member is about to compare these partitions with this node. Which of them it may, until it says otherwise.
+/// A peer requests repair locks. Returns the partitions granted, which it holds until its next request.
 #[derive(Message, Debug)]
 #[rtype(result = "PartitionSet")]
 pub struct Visit {
-    /// Who.
+    /// The requesting member.
     pub node: NodeId,
-    /// Which; none when it is done.
+    /// The partitions to lock. An empty set releases the locks.
     pub partitions: PartitionSet,
 }
 
-/// Which of these partitions, which differ from a peer's, are to be brought together now?
+/// Selects the divergent partitions to repair now.
 #[derive(Message)]
 #[rtype(result = "PartitionSet")]
 struct Choose {
@@ -95,7 +92,7 @@ struct SessionOver {
     end: SessionEnd,
 }
 
-/// What the stores hold.
+/// The partitions that are non-empty, and those with writes above their GC watermark.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct Filled {
@@ -103,7 +100,7 @@ struct Filled {
     unsettled: PartitionSet,
 }
 
-/// The actor.
+/// Runs repair, rebalancing and tombstone collection for the node.
 pub struct SyncActor {
     planner: Planner,
     view: Arc<View>,
@@ -122,9 +119,9 @@ pub struct SyncActor {
     last_standby: Option<u64>,
     /// The uptime at which the node entered standby.
     standby_since: Option<Duration>,
-    /// The last look before this node goes is under way.
+    /// The final check before leaving is running.
     departing: bool,
-    /// One of all sessions moves much at a time.
+    /// Allows one bulk transfer at a time across all sessions.
     pace: Rc<Semaphore>,
     /// See [`Session::copied`].
     copied: Rc<RefCell<PartitionSet>>,
@@ -287,7 +284,7 @@ impl Handler<SessionOver> for SyncActor {
             self.planner.compared(over.peer, partition, came_to);
         }
         self.planner.session_over(&self.view, over.peer, &over.end, self.clock.unix_ms());
-        // There may be more to compare before the next look.
+        // More partitions may be due before the next tick.
         ctx.run_later(Duration::from_millis(REST_MS_MIN), Self::act);
     }
 }

@@ -1,10 +1,10 @@
-//! One comparison of partitions with one peer: each side gets what it lacks, and what is said is in proportion to that. Never decides what to
-//! compare. Exercised by the simulation.
+//! One anti-entropy session with one peer. Traffic is proportional to the difference between the replicas.
 //!
-//! It goes down from one sum over all partitions to a sum over some, to their digests, and then as `storage::Walk` says.
+//! The session compares one digest of all partitions, then groups of partitions, then single partitions, and then
+//! ranges as directed by `storage::Walk`.
 //!
-//! Bound: `PARTITIONS_PER_SESSION` that differ, `PARTITIONS_AT_ONCE`; of each a question at a time, of `RANGES_MAX` sums or a page of
-//! `SYNC_ENTRIES_PER_FRAME` entries.
+//! It repairs up to `PARTITIONS_PER_SESSION` partitions, `PARTITIONS_AT_ONCE` concurrently. Each has one request in
+//! flight, with up to `RANGES_MAX` digests or `SYNC_ENTRIES_PER_FRAME` entries.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -34,27 +34,27 @@ use crate::protocol::native::{
 };
 use crate::storage::{Differing, Job, Ranges, Unmatched, Walk, pair};
 
-/// Partitions of one session that are worked on at a time: enough to hide the round trips, few enough to leave room for clients.
+/// Partitions repaired concurrently: enough to hide round trips without starving clients.
 const PARTITIONS_AT_ONCE: usize = 8;
-/// Partitions in one sum: first all, then, if that differs, some.
+/// Partitions per digest in the first and second comparison.
 const WIDTHS: [u16; 2] = [PARTITIONS, 16];
 
-/// One comparison with one peer.
+/// One repair session with one peer.
 pub(super) struct Session {
-    /// Who plans it, and this node's name.
+    /// The repair actor and this node's ID.
     pub(super) me: (Addr<SyncActor>, NodeId),
     pub(super) line: Line,
     pub(super) clock: Clock,
     pub(super) local: Local,
-    /// Whether this node drops keys for want of memory.
+    /// Whether this node evicts keys.
     pub(super) evicts: bool,
-    /// Partitions of which what is here descends from another founding.
+    /// Partitions whose local data has a different bootstrap ID.
     pub(super) foreign: PartitionSet,
     /// Partitions that the peer holds.
     pub(super) holds: PartitionSet,
-    /// A hash of the routes this node counts by, of what is compared.
+    /// The combined route fingerprint of the compared partitions.
     pub(super) marks: u32,
-    /// Whose turn it is to move much, of all sessions of the node.
+    /// The node-wide permit for bulk transfers.
     pub(super) pace: Rc<Semaphore>,
     /// The cluster view when the session began.
     pub(super) view: Arc<View>,
@@ -62,29 +62,29 @@ pub(super) struct Session {
     pub(super) copied: Rc<RefCell<PartitionSet>>,
 }
 
-/// What the digests of one partition said.
+/// Both replicas' digests of one partition.
 #[derive(Clone, Copy)]
 struct Pair {
     partition: Partition,
     ours: PartitionDigest,
     theirs: PartitionDigest,
-    /// The peer counts by the same routes.
+    /// The route fingerprints match.
     agreed: bool,
 }
 
 impl Pair {
-    /// The peer has the same and nothing to tell.
+    /// Returns true if the data matches and the peer has no later GC watermark.
     fn is_equal(&self) -> bool {
         let (ours, theirs) = (self.ours, self.theirs);
         ours.digest == theirs.digest && ours.floor == theirs.floor && ours.settled >= theirs.settled
     }
 }
 
-/// What a session came to so far.
+/// The results of a session so far.
 #[derive(Default)]
 struct Found {
     compared: Vec<(Partition, Compared)>,
-    /// The peer counts by the same routes.
+    /// The route fingerprints match.
     agreed: bool,
     end: SessionEnd,
 }
@@ -101,11 +101,11 @@ impl Found {
 }
 
 impl Session {
-    /// What each partition came to, and what is left.
+    /// Runs the session. Returns the outcome per partition and the remaining work.
     pub(super) async fn run(&self, partitions: PartitionSet) -> (Vec<(Partition, Compared)>, SessionEnd) {
         let begun = self.clock.uptime();
         let mut found = Found { end: SessionEnd { failed: partitions, ..SessionEnd::default() }, ..Found::default() };
-        // Who ends early has not compared what is left in `failed`.
+        // After an error, the unrepaired partitions remain in `failed`.
         let _ = self.bring_together(partitions, &mut found).await;
         let took = self.clock.uptime().saturating_sub(begun);
         found.end.took_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
@@ -140,7 +140,7 @@ impl Session {
             return Ok(());
         }
         let brought = self.bring_chosen(chosen, found).await;
-        // The peer need not wait until it would think so by itself.
+        // Release the peer's repair locks instead of letting them expire.
         self.ask_digests(PartitionSet::EMPTY).await?;
         brought
     }
@@ -172,7 +172,7 @@ impl Session {
         remix(self.clock.unix_ms() ^ u64::from(self.line.peer().0) << 48) as u32
     }
 
-    /// Those of `partitions` among which some differ, and whether the peer counts by the same routes of all.
+    /// Returns the partitions in groups whose digests differ, and whether the route fingerprints match.
     async fn compare_roots(&self, partitions: PartitionSet, width: u16) -> Result<(PartitionSet, bool), Ended> {
         let salt = self.salt();
         let sums = self.local.roots(partitions, self.evicts, (usize::from(width), salt)).await?;
@@ -208,8 +208,10 @@ impl Session {
         }
     }
 
-    /// The digests of both sides, but for partitions of which the peer has another comparison under way. What a peer lacks was deleted only if it holds the
-    /// partition: a founder that has started again takes itself for the only one there is, for a moment, and all it does not have for settled.
+    /// Fetches both sides' digests, omitting partitions that the peer is already repairing.
+    ///
+    /// A key missing at the peer implies a delete only if the peer holds the partition. A restarted bootstrap node
+    /// briefly considers itself standalone and reports a watermark that covers data it lacks.
     async fn pairs(&self, partitions: PartitionSet, agreed: bool) -> Result<Vec<Pair>, Ended> {
         let ours = self.local.digests(partitions, self.evicts).await?;
         let theirs = self.ask_digests(partitions).await?;
@@ -269,7 +271,8 @@ impl Session {
             }
             self.copied.borrow_mut().insert(partition);
         }
-        // What is promised to a coordinator is not here yet. It would pass for deleted.
+        // After an incomplete repair, leased keys are still missing here, and the watermark would make them look
+        // deleted.
         if takes_over && !came_to.incomplete {
             came_to.adopted = true;
             let partitions = [partition].into_iter().collect();
@@ -352,7 +355,7 @@ impl Session {
         else {
             return Err(Ended);
         };
-        // The page they came in must not stay in memory for the sake of one key.
+        // Copy the keys so that they do not keep the whole frame in memory.
         let entries = versions.into_iter().map(|(Key(key), version)| (bytes::Bytes::copy_from_slice(key), version));
         let differing = pair(&ours, Unmatched { entries: entries.collect(), lacking, end });
         walk.listed(ranges, from, end)?;

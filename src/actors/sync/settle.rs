@@ -1,7 +1,6 @@
-//! Closing the past of partitions: asks the other replicas, and answers them. When it may be done is decided in `cluster::settle` and
-//! `cluster::sync`. Exercised by the simulation.
+//! Both sides of the protocol that advances GC watermarks. The rules are in `cluster::settle` and `cluster::sync`.
 //!
-//! Bound: one round in `SETTLE_EVERY_MS`, a question and a notice to each peer in it.
+//! One round runs per `SETTLE_EVERY_MS`, with one proposal and one commit message per peer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,49 +23,49 @@ use crate::cluster::view::PeerIx;
 use crate::protocol::native::frame::{self, Call};
 use crate::protocol::native::{Answer, Ask, Message as Native};
 
-/// Patience with acknowledgements of what was sent before the question.
+/// Timeout for acknowledgements of writes sent before the proposal.
 const DRAIN_MAX: Duration = Duration::from_secs(2);
 
-/// Partitions, each with the mark of the route to it.
+/// Partitions with their route fingerprints.
 type Marked = Vec<(Partition, u32)>;
 
-/// In which of these partitions does every other replica have all that this node has up to this version?
+/// Proposes a GC watermark. Returns the partitions in which all other replicas have this node's writes up to it.
 #[derive(Message, Debug, Clone)]
 #[rtype(result = "PartitionSet")]
 pub struct Settles {
-    /// Partitions, each with the mark of the route by which that is asked.
+    /// Partitions with the proposer's route fingerprints.
     pub partitions: Marked,
-    /// Up to here.
+    /// The proposed watermark.
     pub up_to: Version,
 }
 
-/// Every replica has said so.
+/// Commits a GC watermark that every replica has accepted.
 #[derive(Message, Debug, Clone)]
 #[rtype(result = "()")]
 pub struct Settle {
-    /// Partitions, each with the mark of the route by which that was asked.
+    /// Partitions with the proposer's route fingerprints.
     pub partitions: Marked,
-    /// Up to here.
+    /// The new watermark.
     pub up_to: Version,
 }
 
-/// For which of these does the same hold still, after all that was on its way to this actor has arrived?
+/// Checks the partitions again after queued divergence reports have been handled.
 #[derive(Message)]
 #[rtype(result = "PartitionSet")]
 struct Still(Marked);
 
-/// A round under way.
+/// A running round.
 struct Round {
     me: Addr<SyncActor>,
     replication: Addr<Replication>,
     up_to: Version,
-    /// What to ask whom; this node too.
+    /// The partitions proposed to this node.
     own: Marked,
     peers: BTreeMap<PeerIx, Marked>,
 }
 
 impl SyncActor {
-    /// Asks all replicas of these partitions whether they may be settled, and tells them if so.
+    /// Proposes a watermark to all replicas and commits it where they all accept.
     pub(super) fn propose(&mut self, partitions: PartitionSet, ctx: &mut Context<Self>) {
         let mut round = Round {
             me: ctx.address(),
@@ -84,7 +83,7 @@ impl SyncActor {
         }
         let counters = self.counters.clone();
         actix::spawn(async move {
-            // Whoever did not answer is asked again in the next round.
+            // The next round retries after a failure.
             if let Ok(settled) = round.run().await {
                 counters.borrow_mut().add(Counter::PartitionsSettled, u64::from(settled));
             }
@@ -98,12 +97,12 @@ impl SyncActor {
 }
 
 impl Round {
-    /// How many partitions were settled.
+    /// Returns the number of partitions whose watermark advanced.
     async fn run(self) -> Result<u16, Ended> {
         let own = self.me.send(Settles { partitions: self.own.clone(), up_to: self.up_to }).await?;
         let asked = self.peers.iter().map(async |(peer, marked)| {
             let granted = self.ask(*peer, marked).await.unwrap_or(PartitionSet::EMPTY);
-            // Of those it was not asked about it says nothing.
+            // A peer can refuse only the partitions proposed to it.
             set(marked).difference(&granted)
         });
         let refused = join_all(asked).await.iter().fold(PartitionSet::EMPTY, |all, refused| all.union(refused));
@@ -115,7 +114,7 @@ impl Round {
         Ok(agreed.count())
     }
 
-    /// Those of the partitions for which a peer says yes.
+    /// Returns the partitions for which `peer` accepts the watermark.
     async fn ask(&self, peer: PeerIx, marked: &Marked) -> Result<PartitionSet, Ended> {
         let (bits, routes) = (set(marked).to_bytes(), marks(marked));
         let call = Call::ask(&Ask::Settles { partitions: &bits, routes, up_to: self.up_to });
@@ -127,7 +126,7 @@ impl Round {
         <&[u8; PARTITION_SET_BYTES]>::try_from(bits).map(PartitionSet::from_bytes).map_err(|_| Ended)
     }
 
-    /// A peer that does not hear of it takes it over when it compares itself.
+    /// Sends the commit. A peer that misses it adopts the watermark during repair.
     async fn tell(&self, peer: PeerIx, marked: Marked) {
         if !marked.is_empty() {
             let (bits, routes) = (set(&marked).to_bytes(), marks(&marked));
@@ -146,13 +145,13 @@ fn marks(marked: &Marked) -> Vec<u32> {
     marked.iter().map(|(_, mark)| *mark).collect()
 }
 
-/// Those whose other replicas have all acknowledged what the senders of `local` had for them.
+/// Returns the partitions whose other replicas have acknowledged all local writes.
 async fn acknowledged(
     local: &Local,
     asked: Vec<(Partition, u32, Vec<PeerIx>)>,
     up_to: Version,
 ) -> Result<Marked, Ended> {
-    // First no stamp below any more: what was stamped before is with the senders then.
+    // Advance the stores' clocks first, so that every write up to the watermark has reached the senders.
     for store in &local.stores {
         if !store.send(store::StampsAbove(up_to)).await? {
             return Err(Ended);
@@ -163,7 +162,7 @@ async fn acknowledged(
         try_join_all(local.replications.iter().map(|sender| sender.send(Drain { peers: peers.clone(), timeout })))
     };
     let drained = drain(DRAIN_MAX).await?;
-    // What was refused among the acknowledgements is reported by the time of the next answer.
+    // The second drain reports records rejected during the first.
     drain(Duration::ZERO).await?;
     let all = |(partition, _, others): &&(Partition, u32, Vec<PeerIx>)| {
         others.iter().all(|peer| drained[local.shard_of(*partition)].contains(peer))
@@ -186,7 +185,7 @@ impl Handler<Settles> for SyncActor {
                 return PartitionSet::EMPTY;
             }
             let Ok(acknowledged) = acknowledged(&local, level, asked.up_to).await else { return PartitionSet::EMPTY };
-            // What was lost on the way was reported before the senders answered.
+            // The senders reported any lost writes before they replied.
             me.send(Still(acknowledged)).await.unwrap_or(PartitionSet::EMPTY)
         })
     }
