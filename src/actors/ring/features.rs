@@ -1,7 +1,7 @@
 //! Feature negotiation: asks members for their feature tables.
 //!
 //! The request is an admin page, because a node without negotiation answers an unknown page with 404 but closes the
-//! connection on an unknown message. One request is in flight at a time; each reply covers all members its sender knows.
+//! connection on an unknown message. One request is in flight at a time; each reply covers all known members.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Handles the loss of this node's bootstrap to that of another cluster: demotes the local data before repair can spread it.
+//! Demotes the local data when another cluster's bootstrap wins over this node's, before repair can spread it.
 
 use actix::{Addr, AsyncContext, Context};
 use tokio::sync::oneshot;

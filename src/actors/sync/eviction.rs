@@ -47,9 +47,9 @@ impl Session {
             && !self.copied.borrow().contains(partition)
     }
 
-    /// The partitions for which [`Self::is_first_copy`] holds. They are repaired even if their digests are equal, because
-    /// entries loaded from disk are evicted in the wrong order until they have their ages. Fails while it is unknown
-    /// whether the peer can send those.
+    /// The partitions for which [`Self::is_first_copy`] holds. They are repaired even if their digests are equal,
+    /// because entries loaded from disk are evicted in the wrong order until they have their ages. Fails while it is
+    /// unknown whether the peer can send those.
     pub(super) fn first_copies(&self, among: PartitionSet) -> Result<PartitionSet, Ended> {
         let partitions: PartitionSet = among.iter().filter(|partition| self.is_first_copy(*partition)).collect();
         let features = self.view.peer(self.line.peer()).and_then(|peer| self.view.features.get(&peer.member));
