@@ -38,13 +38,13 @@ pub enum Unwelcome {
     #[error("refused: {0}")]
     Refused(String),
     /// The peer did not prove that it has the cluster key.
-    #[error("it does not prove that it is a member: has it the same --cluster-key-file?")]
+    #[error("the peer does not prove that it is a member: check that it has the same --cluster-key-file")]
     Unproven,
     /// An unexpected message arrived.
-    #[error("no welcome")]
+    #[error("unexpected handshake message")]
     Strange,
     /// The peer replied with a RESP error.
-    #[error("it answers in text: a port that speaks TLS alone (--tls-ca), or another server")]
+    #[error("received a text reply: the port requires TLS (--tls-ca) or belongs to another server")]
     Text,
     /// An invalid frame arrived.
     #[error(transparent)]

@@ -17,7 +17,7 @@ const KEYS_MAX: usize = 8;
 
 /// A cluster key is too short, or there are too many.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("a key of the cluster is a line of at least {KEY_CHARS_MIN} random characters, and there are 1 to {KEYS_MAX}")]
+#[error("expected 1 to {KEYS_MAX} cluster keys, each a line of at least {KEY_CHARS_MIN} random characters")]
 pub struct BadKeys;
 
 /// The ID and subkeys derived from one cluster key.

@@ -40,16 +40,16 @@ const LIVES_MAX: usize = 8 * 1024;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     /// The datagram is not sealed.
-    #[error("it is not sealed: its sender has no key of a cluster")]
+    #[error("datagram is not sealed: the sender has no cluster key")]
     Open,
     /// The key is unknown.
-    #[error("it is sealed with a key that is not known here")]
+    #[error("datagram is sealed with an unknown key")]
     Key,
     /// Authentication failed.
-    #[error("it is forged, or damaged")]
+    #[error("datagram is forged or corrupt")]
     Forged,
     /// The datagram is a duplicate or too old to check.
-    #[error("it came before, or is too old to tell")]
+    #[error("datagram is a replay or too old")]
     Replayed,
 }
 
@@ -116,7 +116,7 @@ impl Seals {
         if self.own.as_ref().is_none_or(|(id, _)| *id != key.id()) {
             self.own = Some((key.id(), cipher(key, self.life)));
         }
-        let (_, cipher) = self.own.as_ref().expect("made a moment ago");
+        let (_, cipher) = self.own.as_ref().expect("the cipher was set above");
         self.sent += 1;
         let mut sealed = Vec::with_capacity(open.len() + SEAL_BYTES);
         sealed.extend_from_slice(&open[..OPEN_BYTES]);
@@ -165,7 +165,7 @@ impl Seals {
             }
             self.lives.put((id, life), Life { cipher, newest: 0, seen: 0 });
         }
-        self.lives.get_mut(&(id, life)).expect("known, or put there a moment ago").note(number);
+        self.lives.get_mut(&(id, life)).expect("the sender is tracked").note(number);
         Ok(open)
     }
 }

@@ -29,13 +29,13 @@ pub enum BadUsers {
     #[error("more than {USERS_MAX} users")]
     TooMany,
     /// Both the password file and the users file define the default user.
-    #[error("`{DEFAULT_USER}` has its password in password-file: it can't be among the users as well")]
+    #[error("`{DEFAULT_USER}` is defined by password-file and cannot also be in the users file")]
     DefaultTwice,
     /// Two names differ only by case, which certificates ignore.
     #[error("users `{0}` and `{1}` differ only by case")]
     Alike(String, String),
     /// The default user's password is empty or too long.
-    #[error("the password has 1 to {PASSWORD_BYTES_MAX} bytes")]
+    #[error("the password must have 1 to {PASSWORD_BYTES_MAX} bytes")]
     Password,
     /// One user's settings are invalid.
     #[error("user `{name}`: {reason}")]
@@ -174,7 +174,7 @@ impl Users {
 
 fn known(name: &str, settings: &UserSettings) -> Result<Known, String> {
     let right =
-        settings.right.to_ascii_lowercase().parse().map_err(|()| "`right` is read, write or admin".to_owned())?;
+        settings.right.to_ascii_lowercase().parse().map_err(|()| "`right` must be read, write or admin".to_owned())?;
     let keys = match &settings.keys {
         Some(keys) if keys.is_empty() => return Err(BadUser::Keys.to_string()),
         keys => keys.iter().flatten().map(|key| key.clone().into_bytes()).collect(),
@@ -182,7 +182,7 @@ fn known(name: &str, settings: &UserSettings) -> Result<Known, String> {
     let user = User::new(name, right, keys).map_err(|error| error.to_string())?;
     let hashes = settings.password.all();
     if !(1..=PASSWORDS_MAX).contains(&hashes.len()) || hashes.iter().any(|hash| !is_hash(hash.reveal())) {
-        return Err("`password` is an argon2id hash as `trellis-cli user` makes it, or a few of them".into());
+        return Err("`password` must be an argon2id hash from `trellis-cli user`, or a short list of them".into());
     }
     let hashes = hashes.iter().map(|hash| hash.reveal().to_owned()).collect();
     Ok(Known { user: Arc::new(user), token: None, hashes })

@@ -8,7 +8,8 @@ use super::membership::{Member, Membership};
 use crate::base::feature::{Feature, Features};
 use crate::base::id::NodeId;
 
-/// The incarnation and features of each member. An entry holds for one incarnation, because a restart may be a rollback.
+/// The incarnation and features of each member. An entry holds for one incarnation, because a restart may be a
+/// rollback.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FeatureTable(BTreeMap<NodeId, (u64, Features)>);
 

@@ -1,7 +1,8 @@
-//! What replicas could not be sent, by key: once they are back it is handed over at once, where a comparison would have to find it first. A
-//! hint names a key and a version, never a value: what is handed over is the newest there is, so that a key written a thousand times while a
-//! replica is away goes once. Bounded in bytes and age. What is given up is told, and left to comparison; nothing rests on a hint. Never
-//! sends anything. Tested below.
+//! Hints for hinted handoff: the keys that each replica missed.
+//!
+//! A hint stores a key and version but no value, so a key is sent once, with its newest value, however often it was
+//! written. Hints are bounded in size and age. Correctness does not depend on them: dropped hints are reported for
+//! anti-entropy repair.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,12 +18,12 @@ use crate::base::slot::Partition;
 use super::link::Moment;
 use super::view::PeerIx;
 
-/// A replica that has been away for longer is compared: by then others may have more to tell it than these.
+/// Older hints are dropped in favour of repair.
 const HINT_AGE_MAX: Duration = Duration::from_secs(3_600);
-/// What a hint takes besides its key: its node in the order of age, its part of the table, and what allocations round up.
+/// Memory per hint besides the key: LRU node, hash table slot and allocator rounding.
 const HINT_BYTES_BESIDES: usize = 112;
 
-/// One of them.
+/// A write that a replica missed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hint {
     /// The key.
@@ -31,16 +32,16 @@ pub struct Hint {
     pub version: Version,
 }
 
-/// Hints on their way to one replica.
+/// A batch of hints for one replica.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Page {
-    /// To be named when it is over.
+    /// Identifies the page on completion.
     pub number: u64,
-    /// The oldest first.
+    /// The hints, oldest first.
     pub hints: Vec<Hint>,
 }
 
-/// Where a replica has missed something of which there is no hint any more.
+/// The replicas and partitions that need repair because a hint was dropped.
 pub type GivenUp = Vec<(PeerIx, Partition)>;
 
 #[derive(Clone, Copy, Debug)]
@@ -49,13 +50,13 @@ struct Missed {
     at: Moment,
 }
 
-/// One replica's.
+/// The hints for one replica.
 #[derive(Debug)]
 struct Target {
     /// In the order in which they were last missed.
     missed: LruCache<Box<[u8]>, Missed, FixedState>,
     bytes: usize,
-    /// The number of the page that is under way. What it has stays here until it is over.
+    /// The page in flight. Its hints stay here until it completes.
     page: Option<u64>,
 }
 
@@ -75,19 +76,19 @@ fn bytes_of(key: &[u8]) -> usize {
 }
 
 impl Hints {
-    /// None yet. They take at most `bytes_max` bytes; 0 is for none at all. Clients must not know `hash_seed`.
+    /// Creates a store of at most `bytes_max` bytes; 0 disables hints. `hash_seed` must be secret from clients.
     pub fn new(bytes_max: usize, hash_seed: u64) -> Self {
         let (hash, targets) = (FixedState::with_seed(hash_seed), BTreeMap::new());
         Self { bytes_max, bytes: 0, hash, next_page: 1, targets, counters: Counters::default() }
     }
 
-    /// Whether there may be any.
+    /// Returns true if hints are enabled.
     pub fn are_kept(&self) -> bool {
         self.bytes_max > 0
     }
 
-    /// Notes that a replica has missed a version of a key. Beyond the bound the oldest of whoever has most go, so that nobody's are driven
-    /// out by one who is away for long.
+    /// Stores a hint. When full, drops the oldest hints of the replica that uses the most space, so that one long
+    /// outage does not displace the others.
     #[must_use]
     pub fn note(&mut self, peer: PeerIx, key: &[u8], version: Version, now: Moment) -> GivenUp {
         if bytes_of(key) > self.bytes_max {
@@ -106,7 +107,8 @@ impl Hints {
         self.bytes += bytes_of(key);
         self.counters.inc(Counter::HintsStored);
         while self.bytes > self.bytes_max {
-            let (fullest, _) = self.targets.iter().max_by_key(|(_, target)| target.bytes).expect("one was just noted");
+            let (fullest, _) =
+                self.targets.iter().max_by_key(|(_, target)| target.bytes).expect("a hint was just stored");
             given_up.extend(self.give_up_oldest(*fullest));
         }
         given_up
@@ -121,7 +123,7 @@ impl Hints {
         Some((peer, Partition::of(&key)))
     }
 
-    /// Gives up those of a replica that are too old.
+    /// Drops a replica's expired hints.
     #[must_use]
     pub fn expire(&mut self, peer: PeerIx, now: Moment) -> GivenUp {
         let mut given_up = Vec::new();
@@ -134,7 +136,7 @@ impl Hints {
         given_up
     }
 
-    /// The oldest of a replica's hints, to be handed over, at most `hints_max`; `None` if there is none, or others are under way.
+    /// Starts a page of the oldest `hints_max` hints. Returns `None` if there are none or a page is in flight.
     pub fn page(&mut self, peer: PeerIx, hints_max: usize) -> Option<Page> {
         let target = self.targets.get_mut(&peer).filter(|target| target.page.is_none())?;
         let oldest = target.missed.iter().rev().take(hints_max);
@@ -149,10 +151,9 @@ impl Hints {
         Some(Page { number, hints })
     }
 
-    /// A page is over: the replica has these, these are given up, and the others of it are left for the next. What was missed once more
-    /// meanwhile is left, too.
+    /// Completes a page. Removes the delivered and dropped hints, unless a newer version was missed meanwhile.
     pub fn page_over(&mut self, peer: PeerIx, number: u64, handed_over: &[Hint], given_up: &[Hint]) {
-        // That of a member which was forgotten meanwhile is nobody's.
+        // Ignore the page if the member was forgotten meanwhile.
         let Some(target) = self.targets.get_mut(&peer).filter(|target| target.page == Some(number)) else { return };
         target.page = None;
         let outcomes = [(Counter::HintsHandedOver, handed_over), (Counter::HintsDropped, given_up)];
@@ -167,7 +168,7 @@ impl Hints {
         }
     }
 
-    /// Who is no member any more needs nothing.
+    /// Drops the hints of a removed member.
     pub fn forget(&mut self, peer: PeerIx) {
         if let Some(target) = self.targets.remove(&peer) {
             self.bytes -= target.bytes;
@@ -175,7 +176,7 @@ impl Hints {
         }
     }
 
-    /// Those who have missed something.
+    /// The replicas that have hints.
     pub fn targets(&self) -> impl Iterator<Item = PeerIx> {
         self.targets.iter().filter(|(_, target)| !target.missed.is_empty()).map(|(peer, _)| *peer)
     }
@@ -185,17 +186,17 @@ impl Hints {
         self.targets.get(&peer).map_or(0, |target| target.missed.len())
     }
 
-    /// Hints that nobody has acknowledged.
+    /// The total number of unacknowledged hints.
     pub fn pending(&self) -> usize {
         self.targets.values().map(|target| target.missed.len()).sum()
     }
 
-    /// Bytes they take.
+    /// Memory used, in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// What was stored so far, and what became of it.
+    /// Counts of stored, delivered and dropped hints.
     pub fn counters(&self) -> &Counters {
         &self.counters
     }
@@ -223,12 +224,12 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_is_missed_often_is_handed_over_once_in_its_newest_version() {
+    fn repeated_misses_coalesce() {
         let mut hints = Hints::new(10 * ONE, 7);
         for time in [5, 9, 7] {
             assert_eq!(hints.note(A, b"k", version(time), seconds(1)), []);
         }
-        let page = hints.page(A, 10).expect("one waits");
+        let page = hints.page(A, 10).expect("a hint is pending");
         assert_eq!(page.hints, [Hint { key: Bytes::from_static(b"k"), version: version(9) }]);
         assert_eq!(hints.page(A, 10), None);
         assert_eq!((hints.pending(), hints.bytes()), (1, ONE), "until it is acknowledged");
@@ -240,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn when_it_is_full_the_oldest_of_whoever_has_most_goes() {
+    fn full_store_drops_from_largest_backlog() {
         let mut hints = Hints::new(4 * ONE, 7);
         for key in [b"1", b"2", b"3"] {
             assert_eq!(hints.note(A, key, version(1), seconds(1)), []);
@@ -255,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_old_goes() {
+    fn old_hints_expire() {
         let mut hints = Hints::new(4 * ONE, 7);
         assert_eq!(hints.note(A, b"1", version(1), seconds(0)), []);
         assert_eq!(hints.note(A, b"2", version(1), seconds(1)), []);
@@ -265,14 +266,14 @@ mod tests {
     }
 
     #[test]
-    fn a_page_of_a_member_that_was_forgotten_ends_nothing_of_its_next_life() {
+    fn page_of_forgotten_member_is_ignored() {
         let mut hints = Hints::new(4 * ONE, 7);
         assert_eq!(hints.note(A, b"1", version(1), seconds(0)), []);
-        let old = hints.page(A, 10).expect("one waits");
+        let old = hints.page(A, 10).expect("a hint is pending");
         hints.forget(A);
         assert_eq!((hints.pending(), hints.bytes()), (0, 0));
         assert_eq!(hints.note(A, b"2", version(1), seconds(0)), []);
-        let new = hints.page(A, 10).expect("one waits");
+        let new = hints.page(A, 10).expect("a hint is pending");
         hints.page_over(A, old.number, &old.hints, &[]);
         assert_eq!(hints.pending_for(A), 1);
         hints.page_over(A, new.number, &new.hints, &[]);
@@ -280,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn none_are_kept_where_none_may_be() {
+    fn zero_capacity_disables_hints() {
         let mut hints = Hints::new(0, 7);
         assert_eq!(hints.note(A, b"1", version(1), seconds(0)), [(A, Partition::of(b"1"))]);
         assert_eq!((hints.pending(), hints.page(A, 1)), (0, None));
@@ -306,7 +307,7 @@ mod tests {
         ]
     }
 
-    /// What each replica has missed, and when last.
+    /// The version and time of the last missed write, by replica and key.
     type Model = BTreeMap<(PeerIx, Vec<u8>), (u64, Moment)>;
 
     fn give_up(model: &mut Model, given_up: GivenUp) {
@@ -319,9 +320,9 @@ mod tests {
     }
 
     proptest! {
-        /// What was noted is there in its newest version, was handed over, or was told to be given up; and it takes no more than it may.
+        /// Every hint is pending, delivered or reported as dropped, and memory stays bounded.
         #[test]
-        fn hints_are_kept_within_bounds_or_given_up_aloud(
+        fn hints_match_model(
             room in 1usize..30,
             steps in prop::collection::vec(step(), 1..200),
         ) {

@@ -1,4 +1,4 @@
-//! Whether a member may go by its own wish: somebody must stay to take over what it holds. Decides; never asks anybody. Tested below.
+//! Checks that another member can take over a node's data before it leaves.
 
 use std::collections::BTreeMap;
 
@@ -8,19 +8,19 @@ use super::membership::{Member, MemberState, Membership};
 use super::partition_set::PartitionSet;
 use super::view::{Liveness, PeerIx, View};
 
-/// Why a node does not leave. Nothing was changed.
+/// Why a node may not leave. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Stays {
-    /// Nobody else has a share of the ring, and what this node holds would go with it.
-    #[error("no other member takes a share, so all data would be lost; stop the node if that is meant")]
+    /// No other member has a weight, so the data would be lost.
+    #[error("no other member takes a share, so all data would be lost; stop the node if that is intended")]
     Last,
-    /// The same of one that only gives its share up.
-    #[error("no other member takes a share, so nobody would own any key")]
+    /// Like `Last`, for a node that only sets its weight to zero.
+    #[error("no other member takes a share, so no key would have an owner")]
     Sole,
-    /// Somebody has, but nobody is there.
+    /// No other owner is alive.
     #[error("no other member that takes a share is alive; try again when one is, or stop the node")]
     Alone,
-    /// One that has a share is away. With this node out of the ring as well, keys of both may have no majority, and that one could claim nothing.
+    /// This owner is not alive. It could not claim new partitions, and shared partitions might lose their majority.
     #[error(
         "`{0}` is not alive: without it and this node keys may have no majority; try again when it is back, or forget it"
     )]
@@ -51,16 +51,16 @@ pub fn may_leave(view: &View, membership: &Membership, me: &NodeId) -> Result<()
     }
 }
 
-/// Whether `me` may give up its share and stay as a gateway: all that it holds moves away, as from one that leaves.
+/// Checks that `me` may become a gateway, which moves all of its data as leaving does.
 ///
 /// # Errors
-/// [`Stays`] says why not.
+/// [`Stays`] gives the reason.
 pub fn may_give_up_share(view: &View, membership: &Membership, me: &NodeId) -> Result<(), Stays> {
     may_leave(view, membership, me).map_err(|stays| if stays == Stays::Last { Stays::Sole } else { stays })
 }
 
-/// Whether somebody stays who takes over what `me` holds. Of members that all leave at once one must stay, the same for everybody: the first by
-/// id, which then takes its leave back.
+/// Returns true if another member will take over the data of `me`. If all members leave at once, the lowest ID gets
+/// false and must cancel its leave.
 pub fn has_heir(membership: &Membership, me: &NodeId) -> bool {
     let superseded = membership.superseded();
     let takes = |member: &&Member| member.id != *me && member.weight > 0 && !superseded.contains(&member.id);
@@ -68,8 +68,7 @@ pub fn has_heir(membership: &Membership, me: &NodeId) -> bool {
         || membership.present().filter(takes).any(|member| member.state == MemberState::Joined || member.id < *me)
 }
 
-/// Members that a living one waits for before it can give back all that it holds and does not own: those to take partitions over that are not alive, with
-/// how many.
+/// The unavailable owners that block a live member's handoff, with the number of partitions each blocks.
 pub fn waits_for(view: &View, giver: PeerIx) -> BTreeMap<&NodeId, u16> {
     let mut waits_for = BTreeMap::new();
     let held = view.peer(giver).filter(|_| view.is_alive(giver)).map(|peer| peer.member.held_now());
@@ -99,7 +98,7 @@ mod tests {
     use crate::cluster::specimen::{id, member};
     use crate::cluster::view::{Cartographer, Sighting};
 
-    /// Members with their weights, all of which hold everything; those named leave.
+    /// Weighted members hold all partitions; those in `leaving` are leaving.
     fn membership(members: &[(&str, u16)], leaving: &[&str]) -> Membership {
         let mut membership = Membership::default();
         for (name, weight) in members {
@@ -117,7 +116,7 @@ mod tests {
         Sighting { liveness: Liveness::Alive, incarnation: 10, address: "10.0.0.1:5000".parse().unwrap() }
     }
 
-    /// What `me` sees, of the others that those named are alive.
+    /// The membership and view of `me`.
     fn seen_by(me: &str, members: &[(&str, u16)], alive: &[&str]) -> (Membership, View) {
         let membership = membership(members, &[]);
         let seen: BTreeMap<NodeId, Sighting> = alive.iter().map(|name| (id(name), sighting())).collect();
@@ -131,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_leaves_only_where_somebody_alive_takes_over() {
+    fn leaving_requires_a_live_successor() {
         assert_eq!(may("a", &[("a", 1)], &[]), Err(Stays::Last));
         assert_eq!(may("a", &[("a", 1), ("gateway", 0)], &["gateway"]), Err(Stays::Last));
         assert_eq!(may("a", &[("a", 1), ("b", 1)], &[]), Err(Stays::Alone));
@@ -142,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_gives_its_share_up_only_where_another_alive_takes_it() {
+    fn zero_weight_requires_a_live_successor() {
         let give_up = |members: &[(&str, u16)], alive: &[&str]| {
             let (membership, view) = seen_by("a", members, alive);
             may_give_up_share(&view, &membership, &id("a"))
@@ -176,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn of_those_who_all_leave_the_first_stays() {
+    fn lowest_id_stays_when_all_leave() {
         let heir = |members: &[(&str, u16)], leaving: &[&str]| {
             let membership = membership(members, leaving);
             leaving.iter().map(|me| has_heir(&membership, &id(me))).collect::<Vec<_>>()

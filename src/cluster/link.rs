@@ -1,5 +1,4 @@
-//! When a link to a peer may be dialled, and when it is silent, stalled or lost; until when the peer may begin with what is sent to it.
-//! Never touches a socket, a frame or a clock: a moment is the time since the node's start. Tested below.
+//! The state machine of a peer link: redial delay, stall detection and request start deadlines.
 
 use std::time::Duration;
 
@@ -12,36 +11,35 @@ pub type Moment = Duration;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// The next dial is allowed from then on.
+    /// Disconnected; may be dialled at `until`.
     Closed { until: Moment },
-    /// Dialled, and not greeted yet.
+    /// The handshake is in progress.
     Dialling,
-    /// Greeted: the peer's clock showed `their_ms` at the latest `at`.
+    /// Connected. The peer's clock had reached `their_ms` by local time `at`.
     Open { their_ms: u64, at: Moment },
 }
 
-/// What a look at a link found.
+/// The result of a link health check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Finding {
-    /// Nothing is outstanding, or not for long.
+    /// No reply is overdue.
     Fine,
-    /// Half the patience is over: the peer may be working on what was asked, and should be pinged. Said once a silence.
+    /// Half the silence timeout has passed; ping the peer, which may be busy. Reported once.
     Quiet,
-    /// The patience is over: the link has stalled. Said once a silence.
+    /// The silence timeout has passed and the link is now stalled. Reported once.
     Silent,
-    /// Stalled, and silent still.
+    /// The link is still stalled.
     Stalled,
-    /// Stalled for all the time it gets. What was lost on the way stays lost for as long as the kernel's patience with it grows, which
-    /// after a partition may be minutes; a new link is there at once.
+    /// The stall timeout has passed; reconnect. After a network partition, TCP retransmission backoff can take minutes.
     Lost,
 }
 
-/// One peer's link, from dial to dial.
+/// The link to one peer, across reconnections.
 #[derive(Debug)]
 pub struct Link {
     phase: Phase,
     generation: u64,
-    /// The last sign of life, or the moment since which something is waited for.
+    /// The time of the last activity, or when waiting began.
     quiet_since: Moment,
     pinged: bool,
     stalled: bool,
@@ -55,17 +53,17 @@ impl Default for Link {
 }
 
 impl Link {
-    /// Whether it has been dialled and not been closed since.
+    /// Returns true if the link is dialling or open.
     pub fn is_linked(&self) -> bool {
         !matches!(self.phase, Phase::Closed { .. })
     }
 
-    /// Whether the peer has greeted.
+    /// Returns true if the handshake is complete.
     pub fn is_open(&self) -> bool {
         matches!(self.phase, Phase::Open { .. })
     }
 
-    /// When the peer greeted, if it has.
+    /// When the handshake completed.
     pub fn opened_at(&self) -> Option<Moment> {
         if let Phase::Open { at, .. } = self.phase { Some(at) } else { None }
     }
@@ -75,15 +73,15 @@ impl Link {
         self.stalled
     }
 
-    /// Whether it is closed, and enough time has passed since.
+    /// Returns true if the link is closed and the retry delay has passed.
     pub fn may_dial(&self, now: Moment) -> bool {
         matches!(self.phase, Phase::Closed { until } if until <= now)
     }
 
-    /// Begins another link. Its generation tells what comes over it from what an earlier one left behind.
+    /// Starts a connection. Returns a generation that distinguishes its events from those of earlier connections.
     pub fn dial(&mut self, now: Moment) -> u64 {
         self.phase = Phase::Dialling;
-        // Above those of links that there were to the same peer before it was forgotten, too.
+        // Using the time keeps generations increasing even if the peer is forgotten and rejoins.
         self.generation = (self.generation + 1).max(u64::try_from(now.as_nanos()).unwrap_or(u64::MAX));
         self.restart(now);
         self.generation
@@ -94,31 +92,31 @@ impl Link {
         self.is_linked() && self.generation == generation
     }
 
-    /// The peer of the current generation has greeted: its clock showed `their_ms` at the latest `at`.
+    /// Completes the handshake. The peer's clock had reached `their_ms` by `at`.
     pub fn opened(&mut self, (their_ms, at): (u64, Moment), now: Moment) {
         self.phase = Phase::Open { their_ms, at };
         self.restart(now);
     }
 
-    /// The link is no more.
+    /// Closes the link and starts the retry delay.
     pub fn close(&mut self, now: Moment) {
         self.phase = Phase::Closed { until: now + LINK_RETRY_AFTER };
         self.stalled = false;
     }
 
-    /// The peer gave a sign of life: a byte of it arrived, or it took some of what had to wait for it.
+    /// Records that the peer sent bytes or accepted blocked output.
     pub fn lives(&mut self, at: Moment) {
         if at > self.quiet_since {
             self.restart(at);
         }
     }
 
-    /// From now on something is waited for.
+    /// Starts the silence timer for a new wait.
     pub fn awaits(&mut self, now: Moment) {
         self.restart(now);
     }
 
-    /// This node did not run for a while: what the peer said meanwhile is still to be read.
+    /// Restarts the silence timer after a local pause, because replies may still be unread.
     pub fn excuse(&mut self, now: Moment) {
         if !self.stalled {
             self.restart(now);
@@ -131,7 +129,7 @@ impl Link {
         self.stalled = false;
     }
 
-    /// Looks at the link; `waiting` tells whether anything is outstanding on it.
+    /// Checks the link's health. `waiting` means that a reply is outstanding.
     pub fn look(&mut self, waiting: bool, now: Moment) -> Finding {
         let silence = now.saturating_sub(self.quiet_since);
         if self.stalled {
@@ -151,15 +149,15 @@ impl Link {
         Finding::Fine
     }
 
-    /// What the peer's clock shows at a moment or later, never earlier, in Unix milliseconds; 0 before it has greeted.
+    /// A lower bound on the peer's clock at `moment`, in Unix milliseconds; 0 before the handshake.
     pub fn their_ms(&self, moment: Moment) -> u64 {
         let Phase::Open { their_ms, at } = self.phase else { return 0 };
         their_ms + u64::try_from(moment.saturating_sub(at).as_millis()).unwrap_or(u64::MAX / 2)
     }
 }
 
-/// The moment until which a peer may begin with what is sent at `now` behind `ahead_bytes`, its own included: the way of many bytes is
-/// long. Nobody may be told before that the peer will not begin.
+/// The latest time at which a peer may start a request sent at `now`. Allows for the transfer of `ahead_bytes`, which
+/// includes the request. Until then, callers must assume that it may still start.
 pub fn begins_until(now: Moment, ahead_bytes: u64) -> Moment {
     let way_ms = ahead_bytes.saturating_mul(1_000) / LINK_BYTES_PER_SEC_MIN;
     now + CALL_BEGINS_MAX + Duration::from_millis(way_ms)
@@ -182,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silence_is_pinged_half_way_stalls_and_is_lost() {
+    fn silent_link_is_pinged_then_stalled_then_lost() {
         use Finding::*;
         let mut link = open_since(1_000);
         let looks = [
@@ -201,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_that_crosses_slowly_is_no_silence_and_one_that_stops_is() {
+    fn slow_transfer_is_not_silence() {
         let mut link = open_since(0);
         for now in (40..=540).step_by(40) {
             link.lives(ms(now - 3));
@@ -211,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_outstanding_is_no_silence_and_neither_is_a_dial() {
+    fn idle_and_dialling_links_do_not_stall() {
         let mut link = open_since(0);
         assert_eq!(link.look(false, ms(9_000)), Finding::Fine);
         link.awaits(ms(9_000));
@@ -222,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sign_of_life_ends_a_stall_and_an_excuse_does_not() {
+    fn only_activity_ends_a_stall() {
         let mut link = open_since(0);
         assert_eq!(link.look(true, ms(201)), Finding::Silent);
         link.excuse(ms(300));
@@ -235,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_link_rests_and_the_next_is_of_another_generation() {
+    fn redial_waits_and_changes_generation() {
         let mut link = Link::default();
         assert!(link.may_dial(Moment::ZERO));
         let first = link.dial(ms(5));
@@ -247,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn the_peers_clock_runs_from_its_greeting() {
+    fn peer_clock_is_estimated_from_handshake() {
         let mut link = Link::default();
         assert_eq!(link.their_ms(ms(9)), 0);
         link.dial(ms(1_000));
@@ -259,7 +257,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_link_is_silent_only_after_its_patience(steps in prop::collection::vec((0u8..4, 0u64..150), 1..60)) {
+        fn link_stalls_only_after_timeout(steps in prop::collection::vec((0u8..4, 0u64..150), 1..60)) {
             let (mut link, mut now, mut alive) = (open_since(0), 0, 0);
             for (step, pause) in steps {
                 now += pause;

@@ -33,7 +33,7 @@ pub const ADDRESS_BYTES_MAX: usize = 260;
 pub const ZONE_BYTES_MAX: usize = NAME_BYTES_MAX;
 /// Maximum revision. Keeps the sum over all members from overflowing.
 pub const REVISION_MAX: u64 = 1 << 48;
-/// Highest epoch a record or floor may claim; epochs built on it do not overflow.
+/// Maximum epoch of a record or floor. Prevents overflow.
 pub const EPOCH_MAX: u64 = 1 << 62;
 /// Revision increment when a member is forgotten. It must outrank the member's own concurrent changes, which add one
 /// each.
@@ -260,7 +260,7 @@ impl Member {
     }
 }
 
-/// Changes a record and raises its revision, unless that would make it one that peers refuse.
+/// Changes a record and increments its revision, unless the result is invalid.
 fn change(member: &mut Member, by: u64, how: impl FnOnce(&mut Member)) -> Result<(), Refused> {
     let mut changed = member.clone();
     how(&mut changed);
@@ -277,7 +277,8 @@ fn is_address(address: &str) -> bool {
     fits && parts.is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
 }
 
-/// Every member there is or was, by id. Equal memberships have equal [`digest`](Self::digest), [`epoch`](Self::epoch) and ring.
+/// All current and former members by ID. Equal memberships have equal [`digest`](Self::digest), [`epoch`](Self::epoch)
+/// and ring.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
     /// Tombstones that ended at or before this epoch are dropped.
@@ -324,8 +325,8 @@ impl Membership {
         superseded
     }
 
-    /// The sum of all revisions: rises with every change of a record, and is equal for equal memberships. It says how new a
-    /// membership is, not which: compare [`digest`](Self::digest) for that. `held` does not count.
+    /// The sum of all revisions, which increases with every record change but not with `held`. Different memberships
+    /// can share an epoch; use [`digest`](Self::digest) to test equality.
     pub fn epoch(&self) -> u64 {
         self.floor + self.iter().map(|member| member.revision).sum::<u64>()
     }

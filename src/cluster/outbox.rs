@@ -1,5 +1,5 @@
-//! What one replica has yet to receive or to acknowledge. Bounded in bytes, beyond which goes at most one batch; what does not fit, or is
-//! lost with a link, is remembered as partitions to synchronise, and what is lost is given back besides. Never does I/O. Tested below.
+//! The unsent and unacknowledged records for one replica. May exceed its byte limit by one batch. Partitions of dropped
+//! records are marked for repair.
 
 use std::collections::VecDeque;
 
@@ -10,28 +10,28 @@ use crate::base::slot::Partition;
 
 use super::partition_set::PartitionSet;
 
-/// Longest record, with its value and the reply it may bring along: what a frame takes, with room for its head.
+/// Maximum encoded record size, including value and reply. Leaves room for the frame header.
 const RECORD_BYTES_MAX: usize = FRAME_BYTES_MAX - 64;
 
-/// Links a record to whoever counts its acknowledgements.
+/// Links a record to the tally of its acknowledgements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ticket {
-    /// Of the count, chosen by the caller.
+    /// The tally's ID, chosen by the caller.
     pub tally: u64,
     /// Which of the caller's operations the record belongs to.
     pub op: u32,
 }
 
-/// A record in a frame: where it belongs, and who waits for it.
+/// Metadata of a queued record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Posted {
     /// Its partition.
     pub partition: Partition,
-    /// Who waits.
+    /// Set if a request waits for the acknowledgement.
     pub ticket: Option<Ticket>,
 }
 
-/// Records that travel together.
+/// The records of one frame.
 #[derive(Debug)]
 struct Parcel {
     sequence: u64,
@@ -40,12 +40,12 @@ struct Parcel {
     encoded: Bytes,
 }
 
-/// What was under way on a link that is gone.
+/// The records that were outstanding when a link closed.
 #[derive(Debug, Default)]
 pub struct Lost {
-    /// Who was waiting.
+    /// The tickets of the waiting requests.
     pub waiting: Vec<Ticket>,
-    /// Encoded records, one after another in each, the oldest first. The replica may have them all the same.
+    /// Buffers of encoded records, oldest first. The replica may have received some.
     pub encoded: Vec<Bytes>,
 }
 
@@ -65,7 +65,7 @@ pub struct Outbox {
 }
 
 impl Outbox {
-    /// An empty one that takes no batch while it holds `bytes_max` bytes unsent and unacknowledged.
+    /// Creates an outbox that rejects new batches while `bytes_max` bytes are outstanding.
     pub fn new(bytes_max: usize) -> Self {
         Self {
             bytes_max,
@@ -80,20 +80,19 @@ impl Outbox {
         }
     }
 
-    /// The records posted from now on belong to one batch, which passes whole if there is any room now: its writes succeed or fail
-    /// together, and however large it is, it passes as soon as what was before it has been taken. So the outbox holds at most its bound
-    /// and one batch.
+    /// Starts a batch, which is admitted whole if the outbox is below its limit now. Its writes therefore succeed or
+    /// fail together, and no batch is too large for an empty outbox.
     pub fn begin_batch(&mut self) {
         self.admits = self.bytes < self.bytes_max;
     }
 
-    /// Whether no frame takes this record and those that are in the open one.
+    /// Returns true if `record` does not fit in the open frame.
     pub fn would_overflow(&self, record: &[u8]) -> bool {
         !self.open.is_empty() && self.open.len() + record.len() > RECORD_BYTES_MAX
     }
 
-    /// Adds an encoded record. False if there was no room, or it is too long for any frame: the record is dropped and its partition marked
-    /// diverged.
+    /// Queues an encoded record. If the batch was rejected or the record is too long, marks its partition diverged and
+    /// returns false.
     pub fn post(&mut self, record: &[u8], posted: Posted) -> bool {
         if !self.admits || record.len() > RECORD_BYTES_MAX {
             self.mark_diverged(posted.partition);
@@ -106,18 +105,18 @@ impl Outbox {
         true
     }
 
-    /// Whether the open frame has reached the size at which it should go whatever else is waiting.
+    /// Returns true if the open frame has reached its target size.
     pub fn is_ripe(&self) -> bool {
         self.open.len() >= FRAME_BYTES_TARGET
     }
 
-    /// Whether somebody waits for a record that was not sent yet.
+    /// Returns true if a request is waiting for an unsent record.
     pub fn is_awaited(&self) -> bool {
         self.open_awaited
     }
 
-    /// Closes the open frame and hands it over for sending. `frame` makes it of its sequence, which the acknowledgement echoes, the number of
-    /// records and the records, which it ends with.
+    /// Closes and returns the open frame. `frame` builds it from the sequence number, record count and records, and
+    /// must put the records last.
     pub fn seal(&mut self, frame: impl FnOnce(u64, usize, &[u8]) -> Bytes) -> Option<Bytes> {
         if self.open_records.is_empty() {
             return None;
@@ -127,7 +126,7 @@ impl Outbox {
         let records = std::mem::take(&mut self.open_records);
         self.open_awaited = false;
         let frame = frame(sequence, records.len(), &self.open);
-        // The frame is in memory until it is acknowledged, and nothing twice.
+        // Share the frame's buffer to avoid a second copy.
         let encoded = frame.slice(frame.len() - self.open.len()..);
         self.sent.push_back(Parcel { sequence, records, encoded });
         self.open.clear();
@@ -135,16 +134,16 @@ impl Outbox {
         Some(frame)
     }
 
-    /// The replica has taken a frame: its records, in order. Empty for a sequence that is not outstanding.
+    /// Records an acknowledgement and returns the frame's records, or none for an unknown sequence.
     pub fn acknowledged(&mut self, sequence: u64) -> Vec<Posted> {
-        // Frames are acknowledged nearly in order: the search ends at once.
+        // Acknowledgements arrive almost in order, so the search is short.
         let Some(at) = self.sent.iter().position(|parcel| parcel.sequence == sequence) else { return Vec::new() };
         let parcel = self.sent.remove(at).expect("the position was just found");
         self.bytes -= parcel.encoded.len();
         parcel.records
     }
 
-    /// The link is gone: whatever was unsent or unacknowledged is dropped and its partitions marked diverged.
+    /// Removes all outstanding records after a link failure and marks their partitions diverged.
     pub fn lose_all(&mut self) -> Lost {
         let mut lost = Lost::default();
         let (open, encoded) = (std::mem::take(&mut self.open_records), std::mem::take(&mut self.open));
@@ -161,7 +160,7 @@ impl Outbox {
         lost
     }
 
-    /// Marks a partition of which the replica has missed something.
+    /// Marks a partition in which the replica missed a write.
     pub fn mark_diverged(&mut self, partition: Partition) {
         if injected_bug!(DroppedHint) {
             return;
@@ -169,12 +168,12 @@ impl Outbox {
         self.diverged.insert(partition);
     }
 
-    /// Partitions in which the replica may have missed something, handed over to whoever synchronises them.
+    /// Takes the partitions that need repair.
     pub fn take_diverged(&mut self) -> PartitionSet {
         std::mem::take(&mut self.diverged)
     }
 
-    /// The newest sequence handed out; once it and all before it are acknowledged, the replica has all that was posted so far.
+    /// The sequence number of the last sealed frame.
     pub fn last_sealed(&self) -> u64 {
         self.next_sequence - 1
     }
@@ -200,7 +199,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// A frame of records alone.
+    /// Builds a frame without a header.
     fn bare(_: u64, _: usize, records: &[u8]) -> Bytes {
         Bytes::copy_from_slice(records)
     }
@@ -220,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_that_no_frame_takes_with_those_before_it_says_so() {
+    fn frame_overflow_is_detected() {
         let mut outbox = Outbox::new(usize::MAX);
         let record = vec![0; RECORD_BYTES_MAX];
         assert!(!outbox.would_overflow(&record), "alone it fits");
@@ -229,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_that_begins_with_room_passes_whole_and_the_next_does_not() {
+    fn batches_are_admitted_whole() {
         let mut outbox = Outbox::new(10);
         outbox.begin_batch();
         assert!((0..3).all(|_| outbox.post(b"12345678", posted(1))));
@@ -243,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_link_tells_every_waiter_and_marks_every_partition() {
+    fn lost_link_returns_tickets_and_marks_partitions() {
         let mut outbox = Outbox::new(1_000);
         outbox.post(b"a", posted(1));
         assert_eq!(
@@ -263,7 +262,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn bytes_are_those_not_yet_acknowledged(steps in prop::collection::vec((0u8..4, 1usize..200), 1..200)) {
+        fn byte_count_tracks_outstanding_records(steps in prop::collection::vec((0u8..4, 1usize..200), 1..200)) {
             let mut outbox = Outbox::new(500);
             let (mut open, mut sent) = (0usize, std::collections::VecDeque::new());
             let mut fits = true;

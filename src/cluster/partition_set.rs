@@ -1,4 +1,4 @@
-//! A set of partitions in 128 bytes. Knows nothing of who holds them. Tested below.
+//! A 128-byte bitmap of partitions.
 
 use std::fmt;
 
@@ -16,12 +16,12 @@ pub const PARTITION_SET_BYTES: usize = PARTITIONS as usize / 8;
 pub struct PartitionSet([u64; WORDS]);
 
 impl PartitionSet {
-    /// The set of none.
+    /// The empty set.
     pub const EMPTY: Self = Self([0; WORDS]);
-    /// The set of all.
+    /// The set of all partitions.
     pub const FULL: Self = Self([u64::MAX; WORDS]);
 
-    /// Whether `partition` is in it.
+    /// Returns true if the set contains `partition`.
     pub fn contains(&self, partition: Partition) -> bool {
         self.0[partition.index() / 64] >> (partition.index() % 64) & 1 == 1
     }
@@ -40,12 +40,12 @@ impl PartitionSet {
         old
     }
 
-    /// How many are in it.
+    /// The number of partitions.
     pub fn count(&self) -> u16 {
         self.0.iter().map(|word| word.count_ones() as u16).sum()
     }
 
-    /// Whether none is in it.
+    /// Returns true if the set is empty.
     pub fn is_empty(&self) -> bool {
         *self == Self::EMPTY
     }
@@ -62,22 +62,22 @@ impl PartitionSet {
         })
     }
 
-    /// Those in either.
+    /// The partitions in either set.
     pub fn union(&self, other: &Self) -> Self {
         self.zip(other, |a, b| a | b)
     }
 
-    /// Those in both.
+    /// The partitions in both sets.
     pub fn intersection(&self, other: &Self) -> Self {
         self.zip(other, |a, b| a & b)
     }
 
-    /// Those in this one and not in `other`.
+    /// The partitions in this set but not in `other`.
     pub fn difference(&self, other: &Self) -> Self {
         self.zip(other, |a, b| a & !b)
     }
 
-    /// The bytes it travels as.
+    /// The wire encoding.
     pub fn to_bytes(&self) -> [u8; PARTITION_SET_BYTES] {
         let mut bytes = [0; PARTITION_SET_BYTES];
         for (chunk, word) in bytes.as_chunks_mut::<8>().0.iter_mut().zip(self.0) {
@@ -86,7 +86,7 @@ impl PartitionSet {
         bytes
     }
 
-    /// The set those bytes describe; any 128 bytes are a set.
+    /// Decodes a set. Every input is valid.
     pub fn from_bytes(bytes: &[u8; PARTITION_SET_BYTES]) -> Self {
         let mut words = [0; WORDS];
         for (word, chunk) in words.iter_mut().zip(bytes.as_chunks::<8>().0) {

@@ -1,5 +1,5 @@
-//! What placement starts from: how strongly each member claims each partition, and how many places are fair. Knows nothing of
-//! bounds or of other rings. Pure integer arithmetic, the same on every CPU. Tested below; tokens by golden values.
+//! Tokens, distances and fair shares for placement. Uses only integer arithmetic, so results are identical on every
+//! CPU.
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -7,15 +7,15 @@ use super::balance::Bounds;
 use crate::base::id::NodeId;
 use crate::base::slot::{PARTITIONS, Partition};
 
-/// Shares are counted in this many parts of one place, fine enough that rounding never moves a bound by a place.
+/// One replica in fixed-point units, precise enough that rounding does not change a bound.
 pub(super) const PLACE: u64 = 1 << 20;
-/// One copy of every partition, in parts.
+/// One replica of every partition, in fixed-point units.
 pub(super) const ONE_COPY: u64 = PARTITIONS as u64 * PLACE;
-/// Tokens on the circle in all. Members whose weights ask for more are cut in proportion: it bounds what a hostile weight costs.
+/// Limit on the total tokens. Counts are scaled down to fit, which bounds the cost of extreme weights.
 pub const TOKENS_MAX: u64 = 1 << 20;
 
-/// Virtual node `index` of `id` on the 64-bit circle: XXH3-64 (seed 0) of the id, a zero byte, and the index in four little-endian
-/// bytes. A contract between versions.
+/// The position of a virtual node on the 64-bit ring: XXH3-64 (seed 0) of the ID, a zero byte and the index as four
+/// little-endian bytes. Must not change between versions.
 pub fn token(id: &NodeId, index: u32) -> u64 {
     let mut bytes = id.as_str().as_bytes().to_vec();
     bytes.push(0);
@@ -23,12 +23,12 @@ pub fn token(id: &NodeId, index: u32) -> u64 {
     xxh3_64(&bytes)
 }
 
-/// Where `partition` stands on the circle: even points, 2^54 apart.
+/// The position of `partition` on the ring. Partitions are 2^54 apart.
 pub fn point(partition: Partition) -> u64 {
     u64::from(partition.0) << (64 - PARTITIONS.ilog2())
 }
 
-/// How far clockwise from the point of each partition the nearest of the member's first `tokens` tokens is. The nearest claims strongest.
+/// The clockwise distance from each partition to the member's nearest token.
 pub(super) fn distances(id: &NodeId, tokens: u32) -> impl Iterator<Item = u64> {
     let mut circle: Vec<u64> = (0..tokens.max(1)).map(|index| token(id, index)).collect();
     circle.sort_unstable();
@@ -51,7 +51,7 @@ pub(super) fn token_counts(weights: &[u64]) -> Vec<u32> {
     weights.iter().map(|&weight| cut(weight).max(1) as u32).collect()
 }
 
-/// Splits `total` in proportion to the weights, no part above its cap: what one cannot take the others share (water-filling).
+/// Splits `total` in proportion to the weights, redistributing any excess over the caps (water-filling).
 pub(super) fn split(total: u64, weights: &[u64], caps: &[u64]) -> Vec<u64> {
     let mut shares = vec![0; weights.len()];
     let mut open: Vec<usize> = (0..weights.len()).filter(|&i| weights[i] > 0).collect();
@@ -73,8 +73,8 @@ pub(super) fn split(total: u64, weights: &[u64], caps: &[u64]) -> Vec<u64> {
     }
 }
 
-/// The fair share of each member in `copies` copies of every partition: in proportion to weight, as far as a member can hold each
-/// partition but once and each partition must be in as many zones as can be. `zones[m]` is the zone of member `m`, below `zone_count`.
+/// Each member's fair share of the replicas. Proportional to weight, subject to one replica per member and partition
+/// and to maximal zone spread. `zones[m]` is the zone of member `m`, below `zone_count`.
 pub(super) fn fair_shares(weights: &[u64], zones: &[usize], zone_count: usize, copies: usize) -> Vec<u64> {
     let caps = vec![ONE_COPY; weights.len()];
     let only = |zone: &dyn Fn(usize) -> bool| -> Vec<u64> {
@@ -115,7 +115,7 @@ pub(super) fn fair_shares(weights: &[u64], zones: &[usize], zone_count: usize, c
     }
 }
 
-/// The bounds of a member with this fair share: a tenth to either side, whole places, at least one place, never above `limit`.
+/// Load bounds of 10% around a fair share, in whole replicas from 1 to `limit`.
 pub(super) fn bounds(share: u64, limit: u32) -> Bounds {
     let tenth_above = share * 11 / (10 * PLACE);
     let tenth_below = (share * 9).div_ceil(10 * PLACE);
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_are_cut_in_proportion_when_weights_ask_for_too_many() {
+    fn token_counts_are_scaled_to_the_limit() {
         assert_eq!(token_counts(&[128, 256]), [128, 256]);
         let all = token_counts(&[u64::from(u32::MAX); 1024]);
         assert!(all.iter().map(|&count| u64::from(count)).sum::<u64>() <= TOKENS_MAX);
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn bounds_are_a_tenth_to_either_side_in_whole_places() {
+    fn bounds_are_within_ten_percent() {
         assert_eq!(bounds(3072 * PLACE / 10, 1024), Bounds { least: 277, most: 337 });
         assert_eq!(bounds(3 * PLACE + 1, 1024), Bounds { least: 3, most: 4 });
         assert_eq!(bounds(1024 * PLACE, 1024), Bounds { least: 922, most: 1024 });

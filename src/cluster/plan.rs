@@ -1,5 +1,4 @@
-//! What a change of membership would move, before it is made, and what is still moving of those that were. A pure function of the view, as the
-//! ring is; sizes are what one node knows of. Never changes anything. Tested below.
+//! Estimates the data movement of a proposed or ongoing membership change, from the view and local partition sizes.
 
 use std::collections::BTreeMap;
 
@@ -10,33 +9,33 @@ use super::membership::{Member, MemberState, Membership, Refused};
 use super::ring::Ring;
 use super::view::{PeerIx, View};
 
-/// A change that might be made.
+/// A proposed membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// A new member comes.
+    /// A member joins.
     Join {
-        /// Under this id; another one would get other partitions.
+        /// Its ID, which determines its partitions.
         id: NodeId,
-        /// With this share.
+        /// Its weight and zone.
         share: Share,
     },
     /// A member leaves, or is forgotten.
     Go(NodeId),
-    /// A member's share becomes another.
+    /// A member's weight or zone changes.
     Share(NodeId, Share),
 }
 
-/// What of a member's share is said; what is not stays, or is as it is by default.
+/// A weight and zone. `None` keeps the current or default value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Share {
     /// Relative to others; 0 is a gateway.
     pub weight: Option<u16>,
-    /// Failure domain; `Some(None)` is that which all share who name none.
+    /// Failure domain; `Some(None)` selects the default zone.
     pub zone: Option<Option<Zone>>,
 }
 
 impl Share {
-    /// Has `member` take it.
+    /// Applies the values that are set.
     pub fn apply(&self, member: &mut Member) {
         if let Some(weight) = self.weight {
             member.weight = weight;
@@ -50,25 +49,25 @@ impl Share {
 /// Why a change can't be planned.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unplanned {
-    /// It names nobody.
+    /// The member does not exist.
     #[error("no such member")]
     NoMember,
-    /// It makes a member of one that is.
+    /// The joining member already exists.
     #[error("`{0}` is a member already")]
     IsMember(NodeId),
-    /// No member may be like that.
+    /// The resulting membership is invalid.
     #[error(transparent)]
     Refused(#[from] Refused),
 }
 
-/// Partitions and what is in them.
+/// An amount of data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Load {
-    /// How many.
+    /// Number of partitions.
     pub partitions: u64,
-    /// Their keys.
+    /// Number of keys.
     pub keys: u64,
-    /// The memory these take.
+    /// Memory used, in bytes.
     pub bytes: u64,
 }
 
@@ -80,7 +79,7 @@ impl Load {
     }
 }
 
-/// How much is in each partition: known of those that are held here, the mean of these for others.
+/// Partition sizes. Remote partitions are estimated as the mean of the local ones.
 #[derive(Clone, Debug, Default)]
 pub struct Sizes {
     known: BTreeMap<Partition, (u64, u64)>,
@@ -101,19 +100,19 @@ impl Sizes {
     }
 }
 
-/// What a member gets, and what it gives away.
+/// The data movement of one member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Moves {
-    /// Copies it does not have yet.
+    /// Replicas to receive.
     pub gets: Load,
-    /// Copies it does not keep.
+    /// Replicas to release.
     pub gives: Load,
 }
 
-/// What each member gets and gives.
+/// Data movement by member.
 pub type Plan = BTreeMap<NodeId, Moves>;
 
-/// The ring that a change would make of that which `view` has.
+/// Returns the ring that results from `change`.
 ///
 /// # Errors
 /// [`Unplanned`].
@@ -129,7 +128,7 @@ pub fn ring_after(view: &View, change: &Change) -> Result<Ring, Unplanned> {
     match change {
         Change::Join { id, .. } if membership.member(id).is_some() => return Err(Unplanned::IsMember(id.clone())),
         Change::Join { id, share } => {
-            // At an address that is nobody's, so that it takes nobody's place.
+            // Use a unique address so that no member is superseded.
             let mut member = Member::new(id.clone(), format!("{id}.invalid:1"));
             member.replication = membership.joined().map(|member| member.replication).max().unwrap_or(1);
             share.apply(&mut member);
@@ -148,7 +147,7 @@ pub fn ring_after(view: &View, change: &Change) -> Result<Ring, Unplanned> {
     Ok(Ring::build(&membership))
 }
 
-/// What has to move from one ring to another.
+/// The data movement between two rings.
 pub fn between(before: &Ring, after: &Ring, sizes: &Sizes) -> Plan {
     let mut plan = Plan::new();
     for partition in Partition::all() {
@@ -158,7 +157,7 @@ pub fn between(before: &Ring, after: &Ring, sizes: &Sizes) -> Plan {
     plan
 }
 
-/// What is still moving: owners that do not hold what they own, and holders that own no longer.
+/// The outstanding movement from holders to owners.
 pub fn pending(view: &View, sizes: &Sizes) -> Plan {
     let mut plan = Plan::new();
     for partition in Partition::all() {
@@ -214,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn what_one_gets_others_give() {
+    fn received_and_released_data_balance() {
         let view = view(&["a", "b", "c"]);
         for (change, gets, gives) in [
             (Change::Join { id: id("d"), share: Share::default() }, vec!["d"], vec!["a", "b", "c"]),
@@ -239,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn who_goes_gives_all_it_has() {
+    fn leaving_member_releases_everything() {
         let view = view(&["a", "b", "c"]);
         let plan = planned(&view, &Change::Go(id("b")));
         let (_, b) = view.find(&id("b")).unwrap();
@@ -248,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_moved_is_not_pending_and_what_has_not_is() {
+    fn pending_lists_outstanding_moves() {
         let mut of_three = view(&["a", "b", "c"]);
         assert_eq!(pending(&of_three, &sizes()), Plan::new());
         // The same holders, and the ring of four.
@@ -268,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_known_here_is_taken_for_the_mean() {
+    fn unknown_sizes_use_the_mean() {
         let sizes = Sizes::new(BTreeMap::from([(Partition(0), (10, 1_000)), (Partition(1), (30, 3_000))]));
         assert_eq!(sizes.of(Partition(1)), Load { partitions: 1, keys: 30, bytes: 3_000 });
         assert_eq!(sizes.of(Partition(2)), Load { partitions: 1, keys: 20, bytes: 2_000 });
@@ -276,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_that_make_no_sense_have_no_plan() {
+    fn invalid_changes_are_rejected() {
         let view = view(&["a", "b"]);
         let refused = |change: Change| ring_after(&view, &change).unwrap_err();
         assert_eq!(refused(Change::Go(id("x"))), Unplanned::NoMember);

@@ -1,5 +1,5 @@
-//! Who owns what: 1024 partitions, each with its replica set, as a pure function of the membership. Never knows who is alive.
-//! Tested in `ring/tests.rs`; the figures of `docs/adr/0002-placement.md` come from `examples/ring_figures.rs`.
+//! The owners of the 1024 partitions, as a pure function of the membership. Liveness has no effect. See
+//! `docs/adr/0002-placement.md`.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::base::slot::{PARTITIONS, Partition};
 #[cfg(test)]
 mod tests;
 
-/// A member as the ring knows it.
+/// A member of the ring.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RingMember {
     /// Its identity.
@@ -23,9 +23,9 @@ pub struct RingMember {
     pub weight: u16,
     /// Its failure domain.
     pub zone: Option<String>,
-    /// Partitions it owns a copy of.
+    /// The number of partitions that it owns.
     pub places: u16,
-    /// Partitions it comes first for, and so coordinates while it lives.
+    /// The number of partitions for which it is the preferred coordinator.
     pub firsts: u16,
 }
 
@@ -39,9 +39,10 @@ pub struct Ring {
 }
 
 impl Ring {
-    /// The ring of `membership`: equal for equal memberships, on every machine. It wants the largest number of copies any
-    /// joined member wants, and has at most one on each member with a weight whose address nobody has taken. Tens of microseconds for three members, milliseconds
-    /// for a hundred: build it when the membership changes, not per request.
+    /// Builds the ring deterministically. The replication factor is the highest of any joined member, limited to the
+    /// number of weighted members that are not superseded.
+    ///
+    /// Takes tens of microseconds for three members and milliseconds for a hundred, so do not call it per request.
     pub fn build(membership: &Membership) -> Self {
         let joined: Vec<&Member> = membership.joined().collect();
         let superseded = membership.superseded();
@@ -73,13 +74,13 @@ impl Ring {
         &self.members
     }
 
-    /// Copies of each partition: what is wanted, or as many as there are members with a weight.
+    /// The effective replication factor.
     pub fn copies(&self) -> usize {
         self.copies
     }
 
-    /// The owners of `partition` as indices into [`members`](Self::members), in order of preference: the first that lives coordinates.
-    /// Empty when nobody owns anything.
+    /// The owners of `partition` as indices into [`members`](Self::members), in order of coordinator preference. Empty
+    /// if no member has a weight.
     pub fn replicas(&self, partition: Partition) -> &[u16] {
         let at = partition.index() * self.copies;
         self.owners.get(at..at + self.copies).unwrap_or(&[])
@@ -90,7 +91,7 @@ impl Ring {
         self.replicas(partition).iter().map(|&owner| &self.members[usize::from(owner)])
     }
 
-    /// How many copies must be made anew to get from this ring to `new`.
+    /// The number of replicas that must be copied to reach `new`.
     pub fn copies_moved_to(&self, new: &Self) -> usize {
         let had = |partition, owner: &RingMember| self.owners(partition).any(|former| former.id == owner.id);
         Partition::all().map(|partition| new.owners(partition).filter(|owner| !had(partition, owner)).count()).sum()

@@ -1,21 +1,21 @@
-//! Whether a node may stop now, memory and all, without any copy being missed: every partition of the cluster has all its copies, and nothing is
-//! here that the other copies lack. Decides; never stops anything. Tested below.
+//! Decides whether a node can stop without losing data: all partitions must be fully replicated, and no write may exist
+//! only on this node.
 
 use crate::base::slot::Partition;
 
 use super::membership::MemberState;
 use super::view::{Liveness, View};
 
-/// What a node knows of itself besides.
+/// This node's outstanding replication work.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Own {
-    /// Partitions that another copy may lack something of, by what this node knows.
+    /// Partitions not known to be in sync with the other replicas.
     pub uneven: usize,
-    /// Writes that are kept here for members that are there to get them. For one that is away they count no more than its copies do.
+    /// Hints pending for live members.
     pub hints: u64,
 }
 
-/// Why something might be lost if this node stopped; `None` if nothing would be.
+/// Returns the reason why stopping could lose data, or `None` if it is safe.
 pub fn not_safe_to_stop(view: &View, own: Own) -> Option<String> {
     if view.my_state() != Some(MemberState::Joined) {
         return Some("the node is leaving, and ends by itself".into());
@@ -28,7 +28,7 @@ pub fn not_safe_to_stop(view: &View, own: Own) -> Option<String> {
         return Some(format!("{lacking} partitions have fewer copies than they should{because}"));
     }
     if view.ring.copies() == 0 {
-        return Some("no member takes a share, so nobody would take over".into());
+        return Some("no member takes a share, so the data has no new owner".into());
     }
     let alone = Partition::all().filter(|p| view.route(*p).owners[..] == [view.me]).count();
     if alone > 0 {
@@ -53,7 +53,7 @@ mod tests {
     use crate::cluster::specimen::{id, member};
     use crate::cluster::view::{Cartographer, Sighting};
 
-    /// What `a` sees: members that hold everything, those named not alive, and so many copies.
+    /// The view of `a`, with every member holding all partitions.
     fn view(members: &[&str], away: &[&str], copies: u16, leaves: bool) -> View {
         let mut membership = Membership::default();
         let address = "10.0.0.1:5000".parse().unwrap();
@@ -106,6 +106,6 @@ mod tests {
         }
         let view = Cartographer::new(id("a")).draw(&membership, Arc::new(Ring::build(&membership)), &seen);
         let why = not_safe_to_stop(&view, Own::default());
-        assert_eq!(why.as_deref(), Some("no member takes a share, so nobody would take over"));
+        assert_eq!(why.as_deref(), Some("no member takes a share, so the data has no new owner"));
     }
 }

@@ -1,5 +1,4 @@
-//! The ring as clients of Redis Cluster know it: ranges of slots, each with the members that are asked for it. A pure function of the
-//! view; never renders anything. Tested below.
+//! Converts the cluster view to Redis Cluster slot ranges.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,23 +7,23 @@ use smallvec::SmallVec;
 use super::view::{PeerIx, Peers, Route, View};
 use crate::base::slot::{Partition, SLOTS_PER_PARTITION, Slot};
 
-/// Members told of a range, its leader first. With a copy on every one of a thousand members more would be a burden and help nobody.
+/// Maximum members listed per range. Keeps replies small in large, fully replicated clusters.
 pub const RANGE_MEMBERS_MAX: usize = 16;
 
-/// Consecutive slots that the same members are asked for.
+/// Consecutive slots served by the same members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotRange {
     /// Its first slot.
     pub first: Slot,
     /// Its last slot.
     pub last: Slot,
-    /// Whom to ask: first the member that coordinates, then those that would take its place, by id. Empty if nobody can answer.
+    /// The coordinator, then the other candidates by ID. Empty if the range is unavailable.
     pub serving: Peers,
     /// Owners and holders that are down or still lack the data, by id.
     pub absent: Peers,
 }
 
-/// All slots, in order, with neighbours of equal members in one range.
+/// All slots in order. Adjacent ranges with the same members are merged.
 pub fn ranges(view: &View) -> Vec<SlotRange> {
     let mut ranges: Vec<SlotRange> = Vec::new();
     for partition in Partition::all() {
@@ -55,14 +54,14 @@ fn absent(view: &View, route: &Route) -> Peers {
     absent
 }
 
-/// By id, which every member knows alike; numbers are this process's own.
+/// Sorts by ID, which is the same on every node, unlike the index.
 fn sort(view: &View, peers: &mut [PeerIx]) {
     peers.sort_unstable_by_key(|peer| view.peer(*peer).map(|peer| &peer.member.id));
 }
 
-/// The same ranges with as many followers in each that a member leads: as few as in that of them which has the fewest.
+/// Truncates the replica lists so that all ranges of a primary have the same length.
 ///
-/// redis-py keeps one turn a leader when it spreads reads over followers, and with a range of fewer fails for want of a member.
+/// redis-py keeps one round-robin index per primary and fails on a range with fewer replicas.
 pub fn evened(mut ranges: Vec<SlotRange>) -> Vec<SlotRange> {
     let mut fewest: BTreeMap<PeerIx, usize> = BTreeMap::new();
     for serving in ranges.iter().map(|range| &range.serving) {
@@ -79,11 +78,10 @@ pub fn evened(mut ranges: Vec<SlotRange>) -> Vec<SlotRange> {
     ranges
 }
 
-/// The same ranges in an order in which a member follows in some range before it leads one, wherever that is possible, but for the leader
-/// of the first.
+/// Orders the ranges so that, where possible, all members but one appear as a replica before they appear as a primary.
 ///
-/// redis-py keeps the first role it sees of a node, and adds up over all "primaries" what `DBSIZE`, `KEYS` and `SCAN` answer. Here every
-/// node answers for the whole cluster: told in this order, redis-py asks one.
+/// redis-py keeps the first role that it sees for a node, and combines `DBSIZE`, `KEYS` and `SCAN` over all primaries.
+/// Each Trellis node answers for the whole cluster, so redis-py must ask only one.
 pub fn introduced(ranges: Vec<SlotRange>) -> Vec<SlotRange> {
     let mut known: BTreeSet<PeerIx> = BTreeSet::new();
     let (mut told, mut left) = (Vec::with_capacity(ranges.len()), ranges);
@@ -136,7 +134,7 @@ pub(crate) fn with_one_primary(mut ranges: Vec<SlotRange>, seed: PeerIx, draw: u
     ranges
 }
 
-/// The slots that `peer` leads, as runs from first to last.
+/// The slots that `peer` coordinates, as inclusive ranges.
 pub fn led_by(ranges: &[SlotRange], peer: PeerIx) -> SmallVec<[(u16, u16); 4]> {
     let mut runs: SmallVec<[(u16, u16); 4]> = SmallVec::new();
     for range in ranges.iter().filter(|range| range.serving.first() == Some(&peer)) {
@@ -160,7 +158,7 @@ mod tests {
     use crate::cluster::specimen::{id, member};
     use crate::cluster::view::{Cartographer, Liveness, Sighting};
 
-    /// What `a` sees of members that hold everything, and of `late` ones that hold nothing yet.
+    /// The view of `a`. Members in `late` hold nothing; the others hold everything.
     fn drawn(names: &[&str], late: &[&str], down: &[&str], replication: u16) -> View {
         let mut membership = Membership::default();
         let mut sightings = BTreeMap::new();
@@ -176,7 +174,7 @@ mod tests {
         Cartographer::new(id("a")).draw(&membership, ring, &sightings)
     }
 
-    /// As when every member holds just what it owns.
+    /// The ranges when every member holds exactly its own partitions.
     fn placed(names: &[String], replication: u16) -> Vec<SlotRange> {
         let mut membership = Membership::default();
         for name in names {
@@ -217,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn the_leader_is_whom_the_view_asks_first() {
+    fn primary_is_the_coordinator() {
         let view = drawn(&["a", "b", "c"], &[], &[], 3);
         for range in ranges(&view) {
             for slot in [range.first, range.last] {
@@ -227,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn the_dead_and_those_who_lack_the_data_are_asked_for_nothing() {
+    fn down_and_joining_members_do_not_serve() {
         let view = drawn(&["a", "b", "c"], &["d"], &["b"], 4);
         for range in ranges(&view) {
             let asked: BTreeSet<PeerIx> = range.serving.iter().copied().collect();
@@ -241,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn what_members_lead_is_all_there_is() {
+    fn primaries_cover_all_slots() {
         let members = names(7);
         let ranges = placed(&members, 3);
         let led = |n: u32| led_by(&ranges, PeerIx(n)).iter().map(|(first, last)| last - first + 1).sum::<u16>();
@@ -250,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn every_range_of_a_leader_has_as_many_followers() {
+    fn ranges_of_a_primary_have_equal_length() {
         let range = |first, serving: &[u32]| SlotRange {
             first: Slot(first),
             last: Slot(first),
@@ -262,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn one_member_alone_leads_before_it_follows() {
+    fn only_one_member_first_appears_as_primary() {
         for members in [3, 4, 6, 40] {
             let told = introduced(placed(&names(members), 3));
             let (mut seen, mut led_first) = (BTreeSet::new(), 0);

@@ -189,13 +189,13 @@ mod tests {
     #[test]
     fn errors_omit_secrets() {
         for (name, text, reason) in [
-            ("password-file", "\n", "password-file: the password has"),
-            ("cluster-key-file", "hunter2", "cluster-key-file: a key of the cluster is a line"),
-            ("cluster-key-file", "", "cluster-key-file: a key of the cluster is a line"),
+            ("password-file", "\n", "password-file: the password must have"),
+            ("cluster-key-file", "hunter2", "cluster-key-file: expected 1 to 8 cluster keys"),
+            ("cluster-key-file", "", "cluster-key-file: expected 1 to 8 cluster keys"),
             (
                 "users-file",
                 "[a]\npassword = \"hunter2\"\nright = \"read\"",
-                "users-file: user `a`: `password` is an argon2id hash",
+                "users-file: user `a`: `password` must be an argon2id hash",
             ),
             ("users-file", "[a]\nright = \"read\"", "line 1: missing field `password`"),
             ("users-file", "[a]\npasword = \"hunter2\"", "line 2: unknown field `pasword`"),

@@ -50,7 +50,7 @@ fn a_gateway_answers_for_all_keys_and_may_be_the_first_and_die() {
     set(&gateway, "quorum", "early");
     assert_set(&gateway, "early");
     let why = gateway.json("/v1/status")["not_safe_to_stop"].as_str().map(str::to_owned);
-    assert_eq!(why.as_deref(), Some("no member takes a share, so nobody would take over"));
+    assert_eq!(why.as_deref(), Some("no member takes a share, so the data has no new owner"));
     let a = start("a", "1", &[&gateway.main]);
     let b = start("b", "1", &[&gateway.main]);
     await_placed(&[&a, &b], &[&gateway]);
@@ -87,9 +87,9 @@ fn members_give_up_their_shares_while_they_run_but_the_last() {
         (c.json("/v1/status")["keys"] == KEYS && a.json("/v1/status")["keys"] == 0).then_some(())
     });
     assert_set(&a, "v2");
-    let sole = "no other member takes a share, so nobody would own any key\n";
+    let sole = "no other member takes a share, so no key would have an owner\n";
     expect(&cli(&a.main, "share c --weight 0"), 1, "", sole);
-    let last = "no other member takes a share, so all data would be lost; stop the node if that is meant\n";
+    let last = "no other member takes a share, so all data would be lost; stop the node if that is intended\n";
     expect(&cli(&a.main, "leave c"), 1, "", last);
     set(&a, "all", "v3");
     for name in ["a", "b"] {

@@ -58,7 +58,7 @@ fn mistakes_are_named_without_revealing_secrets() {
         ("config", b"\n# caf\xe9", 2, "line 2: unsupported encoding"),
         ("password-file", b"hunter2\n  \n", 2, "must have one line"),
         ("password-file", b"hunter2 \r\n", 0, "trailing whitespace"),
-        ("password-file", b"\xef\xbb\xbf\n", 2, "the password has"),
+        ("password-file", b"\xef\xbb\xbf\n", 2, "the password must have"),
         ("password-file", b"h\0u\0", 2, "UTF-16"),
         ("users-file", glob.as_bytes(), 0, "prefixes, not patterns"),
         ("users-file", b"shop = 'hunter2'", 2, "invalid type"),

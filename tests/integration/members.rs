@@ -45,7 +45,7 @@ fn a_member_leaves_with_its_data_handed_over_and_joins_anew() {
             expect(&read, 0, &format!("value:{n}"), "");
         }
     }
-    let last = "no other member takes a share, so all data would be lost; stop the node if that is meant\n";
+    let last = "no other member takes a share, so all data would be lost; stop the node if that is intended\n";
     expect(&cli(&at[0], "leave"), 1, "", last);
     let again = Node::start(&["0", &at[0], "--node-id", &ids[2]]);
     until("it joined anew", || (again.http("GET", "/health/ready").0 == 200).then_some(()));

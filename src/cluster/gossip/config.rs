@@ -1,4 +1,4 @@
-//! What the failure detector is told, and every time it derives from that, in one place. Never changes while it runs. Tested below.
+//! Failure detector configuration and the timings derived from it.
 
 use std::net::SocketAddr;
 use std::num::{NonZeroU8, NonZeroUsize};
@@ -10,64 +10,64 @@ use crate::base::id::{ClusterName, NodeId};
 use crate::config::{FAILURE_MS, HEARTBEAT_MS};
 use crate::protocol::datagram::PAYLOAD_BYTES_MAX;
 
-/// Members remembered, the dead included. Beyond it the longest dead are forgotten, and strangers refused when all live.
+/// Maximum tracked members. At the limit the longest-dead member is dropped; if none is dead, new members are rejected.
 pub const MEMBERS_MAX: usize = 1024;
-/// Seeds listened to; more are ignored. Names may resolve to many addresses.
+/// Maximum seed addresses; further ones are ignored. One name may resolve to many.
 pub const SEEDS_MAX: usize = 64;
-/// First pause between announcements of a node that knows no one. Doubles up to [`SEARCH_MS_MAX`]. Up to half of any pause is added at random.
+/// Initial announcement interval of an unconnected node. Doubles up to [`SEARCH_MS_MAX`], with up to 50% jitter added.
 pub(super) const SEARCH_MS_MIN: u64 = 250;
-/// Longest such pause. One small datagram per seed is cheap, and a cluster whose seed came up last waits for this.
+/// Maximum backoff. Kept short because it delays a cluster whose seed starts last.
 pub(super) const SEARCH_MS_MAX: u64 = 2_000;
-/// Pause of a node that knows someone and looks for those who are away.
+/// Announcement interval of a connected node.
 pub(super) const ANNOUNCE_MS: u64 = 5_000;
 /// Interval between probes of lost members' addresses. A member that restarts without seeds depends on them.
 pub(super) const PROBE_LOST_MS: u64 = 200;
-/// Dead members one such round writes to.
+/// Maximum dead members contacted per round.
 pub(super) const ANNOUNCE_DOWN_MAX: usize = 3;
-/// Members to which this node presents itself in one turn, since the ring names them and nobody else did. Each answers with a full datagram.
+/// Announcements per tick to members known only from the ring. Each replies with a full datagram.
 pub(super) const INTRODUCTIONS_PER_TURN: usize = 16;
-/// Members that are told they are suspected in one turn.
+/// Maximum challenges sent per tick.
 pub(super) const CHALLENGES_PER_TURN_MAX: usize = 16;
-/// About how many members tell a suspect so. All of them in a small cluster, a share in a large one.
+/// Approximate number of members that challenge each suspect.
 pub(super) const CHALLENGERS: usize = 8;
-/// A sender whose membership differs is reported at most this often.
+/// Minimum interval between reports of one sender's differing digest.
 pub(super) const DIGEST_NOTICE_MS: u64 = 200;
-/// Refused datagrams of one reason are worth a log line this often.
+/// Minimum interval between log lines for each kind of rejected datagram.
 pub(super) const REFUSAL_LOG_MS: u64 = 10_000;
 
-/// What the failure detector is told.
+/// Failure detector settings.
 #[derive(Clone, Debug)]
 pub struct GossipConfig {
-    /// Who this node is.
+    /// This node's ID.
     pub node: NodeId,
-    /// Where the others write to it.
+    /// This node's advertised address.
     pub address: SocketAddr,
-    /// The life of this process: greater than that of any earlier life under the same id, such as milliseconds since 1970 at start.
-    /// When a clock went back the node still gets in, a few round trips later.
+    /// Should increase on every restart, like the start time in Unix milliseconds. If it decreases, joining takes a few
+    /// more round trips.
     pub incarnation: u64,
     /// Within this time every member of a small cluster is probed by every other.
     pub heartbeat_interval_ms: u64,
-    /// At the latest then a silent member is down.
+    /// Maximum time until a silent member is declared down.
     pub failure_timeout_ms: u64,
     /// Datagrams of other clusters are refused.
     pub cluster: ClusterName,
-    /// Where to look for others. May contain this node.
+    /// Addresses used to discover the cluster. May include this node.
     pub seeds: Vec<SocketAddr>,
 }
 
 /// Why a configuration was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadTiming {
-    /// Probes this dense are noise.
+    /// The heartbeat interval is out of range.
     #[error("heartbeat interval must be 40 ms to 10 minutes")]
     Heartbeat,
-    /// Shorter than the jitter of a busy machine, or longer than anyone waits.
+    /// The failure timeout is out of range.
     #[error("failure timeout must be 200 ms to 1 hour")]
     Timeout,
-    /// A member would be dead before anyone asked it.
+    /// The failure timeout does not exceed the heartbeat interval.
     #[error("failure timeout must be longer than the heartbeat interval")]
     Order,
-    /// The address can't be written to.
+    /// The advertised address is not a valid destination.
     #[error("advertised address must be a unicast address with a port")]
     Address,
 }
@@ -75,39 +75,38 @@ pub enum BadTiming {
 /// Times derived from the two settings; in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// One member is probed each time this passes.
+    /// Interval between probes.
     pub probe_ms: u64,
-    /// An answer that takes longer makes three others ask too.
+    /// Direct probe timeout, after which three other members probe indirectly.
     pub rtt_ms: u64,
-    /// News is passed on this often, while there is any.
+    /// Interval at which pending updates are gossiped.
     pub spread_ms: u64,
     /// How long the member that raised a suspicion waits for it to be refuted.
     pub suspect_ms: u64,
-    /// How long those wait who only heard of the suspicion, should its author be gone.
+    /// Suspicion timeout on the other members, in case the originator fails.
     pub backstop_ms: u64,
-    /// A member silent for this long is worth asking when others fail.
+    /// When several members fail, those silent for this long are probed at once.
     pub quiet_ms: u64,
-    /// A timer this late means that this node was not running, so that what it did not hear proves nothing.
+    /// A timer this late means that this node was paused, so silence is not counted against its peers.
     pub stall_ms: u64,
 }
 
 impl Timing {
-    /// The one place where times are derived. For the defaults, 1000 and 5000 ms: probe 200, rtt 80, spread 100, suspect 1500, quiet 1000,
-    /// backstop 2500, stall 200.
+    /// Derives all timings. The defaults of 1000 and 5000 ms give probe 200, rtt 80, spread 100, suspect 1500, quiet
+    /// 1000, backstop 2500 and stall 200.
     ///
-    /// - `probe` = a fifth of the heartbeat: in a cluster of up to six each node reaches all others within one. SWIM's expected time until
-    ///   *someone* probes a dead member is about one probe period whatever the size (Das et al. 2002, section 3.1), so the period need not
-    ///   depend on it; measured, a quarter missed the goal of three seconds among ten nodes once in 200 runs. At most 1/25 of the timeout,
-    ///   so that a long heartbeat can't eat a short timeout.
-    /// - `rtt` = 2/5 of it: leaves 3/5 for the four hops of an indirect probe.
-    /// - `suspect` = 3/10 of the timeout: seven probe periods in which a live suspect is told and can refute. Waiting for a probe (three periods
-    ///   at worst among three nodes), its failure (one), this and spreading come to half of the timeout.
-    /// - `quiet` = five probe periods, the heartbeat: in a small healthy cluster no member is silent for longer.
-    /// - `backstop` = half of the timeout: begins when the rumour arrives, ends before the timeout does.
+    /// - `probe` is 1/5 of the heartbeat, so up to six nodes all probe each other within one heartbeat. In SWIM a dead
+    ///   member is probed after about one period at any cluster size (Das et al. 2002, section 3.1). With 1/4, ten
+    ///   nodes miss the three-second goal in 1 of 200 runs. Capped at 1/25 of the timeout so that a long heartbeat
+    ///   cannot exhaust it.
+    /// - `rtt` is 2/5 of `probe`, leaving 3/5 for the four hops of an indirect probe.
+    /// - `suspect` is 3/10 of the timeout, which gives a suspect seven periods to refute. With the wait for a probe (up
+    ///   to three periods among three nodes), the probe itself and dissemination, detection takes half the timeout.
+    /// - `quiet` is five periods, the longest silence in a small healthy cluster.
+    /// - `backstop` is half the timeout, measured from the arrival of the suspicion.
     ///
     /// # Errors
-    ///
-    /// [`BadTiming`] when the settings contradict each other.
+    /// [`BadTiming`] if the settings are out of range or inconsistent.
     pub fn derive(heartbeat_interval_ms: u64, failure_timeout_ms: u64) -> Result<Self, BadTiming> {
         if !HEARTBEAT_MS.contains(&heartbeat_interval_ms) {
             return Err(BadTiming::Heartbeat);
@@ -130,15 +129,14 @@ impl Timing {
         })
     }
 
-    /// What foca is told.
+    /// Builds foca's configuration.
     ///
-    /// - Three helpers per indirect probe: SWIM's own choice; more buys little.
-    /// - Twelve transmissions of each piece of news: three rounds to everyone among five, and 4 log10(n + 1) stays below it up to a
-    ///   thousand members.
-    /// - The dead are never forgotten by time (an identity forgotten could be revived by an old rumour), only at [`MEMBERS_MAX`].
-    /// - The dead are told so when they speak, which is how a node that was paused learns to come back.
-    /// - Announcing to the dead is ours, since foca stops it when alone; announcing to the living every five seconds fills the lists of
-    ///   large clusters, where one answer can't name all.
+    /// - Indirect probes use three members, as in SWIM.
+    /// - Each update is sent twelve times: three full rounds among five nodes, and about 4 log10(n + 1) for a thousand.
+    /// - Dead members are dropped only at [`MEMBERS_MAX`], because old gossip could revive a forgotten identity.
+    /// - A member marked down is notified when it sends a message, so a paused node learns to rejoin.
+    /// - `join` announces to dead members, because foca stops doing so when alone. Announcing to a live member every
+    ///   five seconds completes member lists that do not fit in one reply.
     pub(super) fn foca(self) -> foca::Config {
         let some = |n| NonZeroUsize::new(n).expect("a literal above zero");
         foca::Config {
@@ -165,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_refused_when_they_contradict_each_other() {
+    fn invalid_timings_are_rejected() {
         assert_eq!(Timing::derive(39, 5000), Err(BadTiming::Heartbeat));
         assert_eq!(Timing::derive(100, 199), Err(BadTiming::Timeout));
         assert_eq!(Timing::derive(1000, 1000), Err(BadTiming::Order));

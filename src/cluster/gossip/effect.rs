@@ -1,5 +1,4 @@
-//! What the failure detector wants done, as data, and the desk that foca's wishes land on. Never performs anything.
-//! Tested by the scenarios in `tests/`.
+//! The failure detector's effects, and the buffer that collects foca's output.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -11,55 +10,55 @@ use super::identity::Identity;
 use crate::base::id::NodeId;
 use crate::protocol::datagram::{self, Kind, Stamp};
 
-/// What is believed of a member. Only `Alive` is alive: nothing is routed to the others.
+/// A member's state according to gossip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MemberState {
-    /// It answers.
+    /// The member responds.
     Alive,
-    /// It did not answer, and has some time left to refute.
+    /// The member missed a probe and can still refute the suspicion.
     Suspect,
-    /// It is silent.
+    /// The member has failed.
     Down,
-    /// It said good-bye.
+    /// The member announced its departure.
     Left,
 }
 
 /// A member other than this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Who.
+    /// The member's ID.
     pub id: NodeId,
-    /// Where; the number serves UDP and TCP.
+    /// Its address, for both UDP and TCP.
     pub address: SocketAddr,
-    /// Which life of its process. A change says that it restarted, even when nobody saw it down.
+    /// Changes on restart, even if the member was never seen down.
     pub incarnation: u64,
-    /// What is believed of it.
+    /// Its current state.
     pub state: MemberState,
-    /// Since when, on the caller's clock.
+    /// When it entered that state, on the caller's clock.
     pub since_ms: u64,
 }
 
 /// Why a datagram was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// Not an envelope of ours, or nonsense in one.
+    /// The envelope or payload is malformed.
     Garbage,
-    /// Another version of the envelope.
+    /// The envelope version is unsupported.
     Version(u8),
-    /// Another cluster's.
+    /// The datagram belongs to another cluster.
     Cluster,
-    /// It names members that there is no room for.
+    /// The member table is full.
     Full,
 }
 
-/// Something to do. To be performed in order.
+/// An action for the caller. Effects must be performed in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// More than half of this node and its seeds have been heard, this node counted. Said once, and not by a node without other seeds.
+    /// This node and the seeds that have answered are a majority. Emitted once, and only if there are other seeds.
     SeedsMet,
     /// Send a datagram. Losing it does no harm.
     Send {
-        /// Where to.
+        /// The destination.
         to: SocketAddr,
         /// At most `DATAGRAM_BYTES_MAX`.
         bytes: Vec<u8>,
@@ -68,9 +67,9 @@ pub enum Effect {
     Member(Member),
     /// A dead member was forgotten to make room.
     Forgotten(NodeId),
-    /// A member's ring membership differs from ours: pull it. At most once per sender and `DIGEST_NOTICE_MS`.
+    /// A member's membership digest differs, so pull its membership. At most once per sender per `DIGEST_NOTICE_MS`.
     DigestDiffers {
-        /// Where that member is, by its own word.
+        /// The member's advertised address.
         from: SocketAddr,
         /// Its digest.
         digest: u64,
@@ -79,34 +78,34 @@ pub enum Effect {
     },
     /// A datagram was refused: count it.
     Refused {
-        /// Why.
+        /// The reason.
         refusal: Refusal,
-        /// Who sent it.
+        /// The source address.
         from: SocketAddr,
-        /// Say it in the log: none of its kind was for a while.
+        /// Whether the rate limit allows a log line.
         log: bool,
     },
-    /// Another process, at another address, speaks under this node's id. Both will suffer; say so loudly. At most once per
+    /// A process at another address uses this node's ID, which disrupts both. Emitted at most once per
     /// `REFUSAL_LOG_MS`.
     Twin {
-        /// Where the other is.
+        /// The other process's address.
         address: SocketAddr,
-        /// Its life; when greater than ours, it is the one meant to be.
+        /// Its incarnation. The higher one takes precedence.
         incarnation: u64,
     },
 }
 
-/// Where foca leaves what it wants until the core has taken it.
+/// Buffers foca's messages, timers and notifications.
 #[derive(Debug)]
 pub(super) struct Desk {
     pub(super) stamp: Stamp,
-    /// What foca's next message goes out as.
+    /// The envelope kind of foca's next message.
     pub(super) kind: Kind,
     pub(super) effects: VecDeque<Effect>,
     pub(super) alarms: Vec<(Timer<Identity>, Duration)>,
-    /// Someone alive is known and knows us.
+    /// This node is in contact with a live member.
     pub(super) connected: bool,
-    /// We were called down and came back under a later identity.
+    /// This node was declared down and rejoined with a new identity.
     pub(super) returned: bool,
 }
 

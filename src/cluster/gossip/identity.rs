@@ -1,4 +1,4 @@
-//! What a member is called on the wire and which of two lives of one node is the later. Never decides who is alive. Tested below.
+//! Gossip identities, their precedence and their wire encoding.
 
 use std::net::SocketAddr;
 
@@ -8,41 +8,41 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::id::NodeId;
 
-/// One life of one node. SWIM's "down" is final for it: a member that was called down by mistake comes back as the next one.
+/// A member's SWIM identity. "Down" is final, so a member wrongly declared down rejoins with the next identity.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Identity {
     pub(super) node: NodeId,
     pub(super) address: SocketAddr,
-    /// The life of the process.
+    /// Identifies one run of the node.
     pub(super) incarnation: u64,
-    /// How many times it had to come back within that life.
+    /// Number of rejoins in this incarnation.
     pub(super) bump: u32,
-    /// It says good-bye: down, but not failed. Travels with the rumour of its death.
+    /// The member left voluntarily. Gossiped with its down state.
     pub(super) left: bool,
 }
 
 impl Identity {
-    /// Of two lives the one with the greater rank is kept. Each return doubles its leap over the incarnation: a process whose clock
-    /// went back by `t` milliseconds overtakes its former self after `log2(t)` round trips.
+    /// The higher rank wins. Each rejoin doubles the offset from the incarnation, so a node whose clock went back `t`
+    /// milliseconds outranks its old identity after `log2(t)` round trips.
     pub(super) fn rank(&self) -> (u64, u64, u32, bool, SocketAddr) {
         let leap = if self.bump == 0 { 0 } else { 1 << self.bump.min(62) };
         (self.incarnation.saturating_add(leap), self.incarnation, self.bump, self.left, self.address)
     }
 
-    /// The same, later.
+    /// The identity to use for a rejoin.
     pub(super) fn next(&self) -> Self {
         Self { bump: self.bump.saturating_add(1), ..self.clone() }
     }
 }
 
-/// Whether an address can be written to.
+/// Returns true if `address` is a valid unicast destination.
 pub(super) fn can_write_to(address: SocketAddr) -> bool {
     let ip = address.ip();
     address.port() != 0 && !ip.is_unspecified() && !ip.is_multicast()
 }
 
 impl foca::Identity for Identity {
-    /// One node is one member wherever it lives, so a node that moves leaves nothing behind.
+    /// Members are keyed by ID, so an address change leaves no stale entry.
     type Addr = NodeId;
 
     fn renew(&self) -> Option<Self> {
@@ -58,15 +58,15 @@ impl foca::Identity for Identity {
     }
 }
 
-/// Encodes what foca sends. Refuses what could not be answered.
+/// The codec for foca messages. Rejects invalid addresses.
 pub(super) struct Wire;
 
-/// Why bytes were no packet. Nothing was changed.
+/// A packet could not be encoded or decoded.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum BadPacket {
     #[error(transparent)]
     Bytes(<PostcardCodec as Codec<Identity>>::Error),
-    #[error("an address that can't be written to")]
+    #[error("invalid destination address")]
     Address,
 }
 
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_process_or_a_return_supersedes() {
+    fn restart_or_rejoin_wins_conflict() {
         assert!(life(2, 0).win_addr_conflict(&life(1, 0)));
         assert!(life(1, 1).win_addr_conflict(&life(1, 0)));
         assert!(Identity { left: true, ..life(1, 1) }.win_addr_conflict(&life(1, 1)));
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn returns_outrank_each_other_for_ever_and_overtake_a_clock_that_went_back() {
+    fn rejoins_overcome_clock_regression() {
         let mut last = life(1_700_000_000_000, 0);
         for _ in 0..200 {
             let next = last.next();
@@ -138,12 +138,12 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_an_announcement_and_of_a_member_are_golden() {
+    fn encoding_matches_golden_bytes() {
         let (src, dst) = (life(300, 1), Identity { left: true, ..life(7, 0) });
         let header = Header { src: src.clone(), src_incarnation: 2, dst, message: Message::Announce };
         let mut bytes = Vec::new();
         Wire.encode_header(&header, &mut bytes).unwrap();
-        // Id with its length, family, address, port, life, returns, left; refutations; the same of the other; the message.
+        // Source (ID, address family, IP, port, incarnation, bump, left), refutations, destination, message.
         assert_eq!(bytes, b"\x01a\0\x0a\0\0\x01\x88\x27\xac\x02\x01\0\x02\x01a\0\x0a\0\0\x01\x88\x27\x07\0\x01\x06");
         assert_eq!(Wire.decode_header(&bytes[..]).unwrap(), header);
         bytes.clear();
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_nobody_can_write_to_are_refused() {
+    fn invalid_addresses_are_rejected() {
         for bad in ["0.0.0.0:5000", "10.0.0.1:0", "224.0.0.1:5000", "[::]:5000"] {
             let id = Identity { address: bad.parse().unwrap(), ..life(1, 0) };
             let mut bytes = Vec::new();

@@ -1,5 +1,4 @@
-//! Finding others: announces this node to seeds until someone answers, then to whoever is away, for ever, and to members that it knows from the
-//! ring alone. Never gives up, never forgets a seed. Tested by the scenarios in `tests/`.
+//! Member discovery. Keeps announcing this node to seeds, dead members and members known only from the ring.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -15,11 +14,11 @@ use super::{Alarm, Gossip, MEMBERS_MAX, MemberState};
 use crate::base::id::NodeId;
 use crate::protocol::datagram::Kind;
 
-/// When the next round is and how far the pauses have grown.
+/// The announcement timer and backoff.
 #[derive(Debug, Default)]
 pub(super) struct Announcing {
     alarm: Option<(u64, u64)>,
-    /// While nobody is known: the next pause.
+    /// The next interval while unconnected.
     search_ms: Option<u64>,
 }
 
@@ -29,7 +28,7 @@ impl Announcing {
         self.alarm.is_none()
     }
 
-    /// The pauses start over.
+    /// Resets the backoff.
     pub(super) fn again(&mut self) {
         self.search_ms = None;
     }
@@ -51,7 +50,7 @@ impl Gossip {
         self.announcing.alarm = Some(self.set_alarm(at, Alarm::Announce));
     }
 
-    /// Nobody is left, or the others took us for dead: begins again with short pauses.
+    /// Starts announcing at short intervals after this node lost all contact or was declared down.
     pub(super) fn search(&mut self) {
         if self.announcing.search_ms.is_none() {
             self.announcing.search_ms = Some(SEARCH_MS_MIN);
@@ -60,8 +59,8 @@ impl Gossip {
         }
     }
 
-    /// One round: all seeds while alone, else those never heard, else one whose address no live member has; and some of the dead, since they
-    /// may be what we look like from the other side of a partition.
+    /// Announces to all seeds if unconnected, or else to those that never answered, or else to one that is not alive.
+    /// Also contacts some dead members, which may be across a network partition.
     pub(super) fn announce_round(&mut self) {
         let missing = self.seeds.iter().copied().filter(|&seed| !self.view.lives_at(seed));
         let unheard: Vec<SocketAddr> = missing.clone().filter(|seed| !self.seeds_heard.contains(seed)).collect();
@@ -81,7 +80,7 @@ impl Gossip {
         }
         let pause_ms = if self.desk.connected {
             self.announcing.search_ms = None;
-            // Those met so far may all be strangers to the cluster that the seed is of; together they would found another.
+            // Retry unanswered seeds quickly, or the nodes met so far might bootstrap a second cluster.
             if unheard.is_empty() { ANNOUNCE_MS } else { SEARCH_MS_MAX }
         } else {
             let pause_ms = self.announcing.search_ms.unwrap_or(SEARCH_MS_MIN);
@@ -101,7 +100,8 @@ impl Gossip {
     }
 
     /// Announces this node to the most recently lost member and to one other at random, so that a member that restarts
-    /// without seeds is found within its discovery window. In a large cluster about [`CHALLENGERS`] members do so per round.
+    /// without seeds is found within its discovery window. In a large cluster about [`CHALLENGERS`] members do so per
+    /// round.
     pub(super) fn probe_lost(&mut self) {
         let (alive, mut lost): (Vec<_>, Vec<_>) =
             self.view.known.values().partition(|known| known.state == MemberState::Alive);
@@ -119,9 +119,11 @@ impl Gossip {
         self.probe_lost_soon();
     }
 
-    /// Members that the ring names: who, which life, where. Once it is connected, this node presents itself to those it has not heard of,
-    /// `INTRODUCTIONS_PER_TURN` at a time: an answer can't name all of a large cluster, and news is not told for ever, so that it would know some
-    /// only after half a minute, and take them for down till then. Of two the later one writes, else a whole cluster would write to a newcomer at once.
+    /// Takes the ring's members (ID, incarnation, address) and, once connected, announces this node in batches to those
+    /// unknown to gossip.
+    ///
+    /// One reply cannot list a large cluster, so some members would otherwise appear down for half a minute. Only the
+    /// newer node of each pair announces, so that a joiner is not flooded.
     pub fn introduce(&mut self, now_ms: u64, members: Vec<(NodeId, u64, SocketAddr)>) {
         self.wake(now_ms);
         let own = self.foca.identity();
@@ -132,7 +134,7 @@ impl Gossip {
         self.introduce_soon();
     }
 
-    /// Sees to it that those who have not been heard of are written to.
+    /// Schedules the next batch of introductions, if needed.
     pub(super) fn introduce_soon(&mut self) {
         let waits = self.desk.connected && !self.unheard.is_empty() && !self.gone;
         if waits && !self.alarms.values().any(|alarm| matches!(alarm, Alarm::Introduce)) {
@@ -140,7 +142,7 @@ impl Gossip {
         }
     }
 
-    /// Writes to some. Whom an answer has named meanwhile needs nothing.
+    /// Announces to one batch of the members that are still unknown.
     pub(super) fn introduce_some(&mut self) {
         self.unheard.retain(|(id, _)| !self.view.known.contains_key(id));
         let rest = self.unheard.len().saturating_sub(INTRODUCTIONS_PER_TURN);
@@ -149,8 +151,8 @@ impl Gossip {
         }
     }
 
-    /// Presents this node to whoever lives at `to`. Foca announces to identities only, so it is given one nobody has and the receiver
-    /// puts in its own.
+    /// Announces this node to an address. foca requires a destination identity, so this sends a placeholder that the
+    /// receiver replaces.
     pub(super) fn announce_to(&mut self, to: SocketAddr) {
         let whoever = Identity { address: to, ..self.foca.identity().clone() };
         self.desk.kind = Kind::Announce;

@@ -1,9 +1,8 @@
-//! The failure detector: who is alive, by SWIM. Inputs and `now_ms` in, effects and the next deadline out. Never reads a clock, opens a
-//! socket, or says who owns what. Tested by the scenarios in `tests/`, on a simulated network.
+//! The SWIM failure detector. Takes inputs and the time; returns effects and the next deadline.
 //!
-//! foca does the protocol. Around it: an envelope, announcing for ever to seeds and to the dead, telling suspects that they are (so that a
-//! live one refutes in a round trip), asking a member whose TCP link broke at once, one heap of timers, and a clock that stands still while
-//! this node does not run. `docs/adr/0003-failure-detection.md` says why.
+//! foca implements the protocol. This module adds an envelope, continuous announcements to seeds and dead members,
+//! direct challenges to suspects, an immediate probe when a TCP link breaks, and timers that exclude local pauses. See
+//! `docs/adr/0003-failure-detection.md`.
 
 mod config;
 mod effect;
@@ -36,42 +35,44 @@ use view::{Scribe, View};
 use crate::base::id::NodeId;
 use crate::protocol::datagram::Stamp;
 
-/// Something due at a time.
+/// A timer event.
 #[derive(Debug)]
 enum Alarm {
-    /// One of foca's.
+    /// A foca timer.
     Foca(Timer<Identity>),
-    /// Announce to whom we miss.
+    /// Announce to seeds and dead members.
     Announce,
     /// Probe the addresses of lost members.
     ProbeLost,
-    /// Present this node to some that the ring names.
+    /// Announce to members known only from the ring.
     Introduce,
-    /// Tell suspects, and bury those who had their time.
+    /// Challenge suspects and mark expired ones down.
     Suspects,
-    /// Judge a member that someone doubted.
+    /// An on-demand probe has timed out.
     Doubt(suspicion::Doubt),
 }
 
-/// The failure detector of one node. After every call that takes `now_ms` the caller performs [`Gossip::next_effect`] until there is none,
-/// and calls [`Gossip::tick`] at [`Gossip::next_deadline`]. Extra ticks are harmless. `now_ms` counts from any monotonic origin.
+/// The failure detector of one node.
+///
+/// After each call that takes `now_ms`, drain [`Gossip::next_effect`] and schedule [`Gossip::tick`] for
+/// [`Gossip::next_deadline`]. Extra ticks are harmless. `now_ms` may come from any monotonic clock.
 pub struct Gossip {
     foca: Foca<Identity, Scribe, StdRng, NoCustomBroadcast>,
-    /// foca's list may have changed since the view followed it.
+    /// foca's member list may have changed since the last refresh.
     news: Arc<AtomicBool>,
     timing: Timing,
     desk: Desk,
-    /// Our own draws; foca has a generator of its own.
+    /// Separate from foca's generator.
     rng: StdRng,
     view: View,
     seeds: Vec<SocketAddr>,
-    /// Addresses among the seeds from which a member of this cluster has written.
+    /// Seed addresses from which a valid datagram has arrived.
     seeds_heard: BTreeSet<SocketAddr>,
     seeds_met: bool,
     announcing: join::Announcing,
-    /// Named by the ring alone; to be written to.
+    /// Members known only from the ring, waiting for an announcement.
     unheard: Vec<(NodeId, SocketAddr)>,
-    /// By deadline, then by age: foca wants its timers in order.
+    /// Ordered by deadline, then creation, as foca requires.
     alarms: BTreeMap<(u64, u64), Alarm>,
     alarms_set: u64,
     clock: Clock,
@@ -81,12 +82,12 @@ pub struct Gossip {
     faults: u64,
 }
 
-/// Time while this node runs. When it did not (paused, starved, suspended), nothing it failed to hear counts against anyone.
+/// A clock that excludes local pauses, so that they do not count as silence of other members.
 #[derive(Debug)]
 struct Clock {
-    /// The caller's clock, never backwards.
+    /// The latest time supplied by the caller.
     now_ms: u64,
-    /// How much of it we slept through.
+    /// Total time spent paused.
     slept_ms: u64,
 }
 
@@ -97,11 +98,10 @@ impl Clock {
 }
 
 impl Gossip {
-    /// A node that knows nobody yet. It announces itself to its seeds at its first [`Gossip::tick`], and for ever.
+    /// Creates a detector that starts announcing to its seeds on the first [`Gossip::tick`].
     ///
     /// # Errors
-    ///
-    /// [`BadTiming`] when settings contradict each other.
+    /// [`BadTiming`] if the settings are invalid.
     pub fn new(now_ms: u64, config: GossipConfig, seed: u64) -> Result<Self, BadTiming> {
         let timing = Timing::derive(config.heartbeat_interval_ms, config.failure_timeout_ms)?;
         if !identity::can_write_to(config.address) {
@@ -142,7 +142,7 @@ impl Gossip {
         Ok(gossip)
     }
 
-    /// Does what is due.
+    /// Runs the timers that are due.
     pub fn tick(&mut self, now_ms: u64) {
         let now = self.wake(now_ms);
         while let Some(entry) = self.alarms.first_entry()
@@ -163,17 +163,17 @@ impl Gossip {
         }
     }
 
-    /// When [`Gossip::tick`] is wanted next; `None` once this node has left.
+    /// When to call [`Gossip::tick`] next; `None` once this node has left.
     pub fn next_deadline(&self) -> Option<u64> {
         self.alarms.first_key_value().map(|(&(at, _), _)| at + self.clock.slept_ms)
     }
 
-    /// The next thing to do.
+    /// Takes the next effect.
     pub fn next_effect(&mut self) -> Option<Effect> {
         self.desk.effects.pop_front()
     }
 
-    /// The seeds' addresses as they resolve now. At most [`SEEDS_MAX`] are kept. One that is this node's own does no harm.
+    /// Replaces the seed addresses. Keeps at most [`SEEDS_MAX`] and ignores this node's own.
     pub fn seeds(&mut self, now_ms: u64, mut seeds: Vec<SocketAddr>) {
         self.wake(now_ms);
         seeds.sort_unstable();
@@ -188,7 +188,7 @@ impl Gossip {
         }
     }
 
-    /// Notes that a member of this cluster wrote from an address.
+    /// Records a valid datagram from an address.
     fn heard_from(&mut self, from: SocketAddr) {
         if self.seeds.contains(&from) && self.seeds_heard.insert(from) {
             self.count_seeds();
@@ -203,8 +203,7 @@ impl Gossip {
         }
     }
 
-    /// What our own ring membership is. Goes out with every datagram; when it is new, to three members at once, whose change takes it on
-    /// to others in turn.
+    /// Sets the membership digest sent with every datagram. A change is gossiped to three members at once.
     pub fn local_digest(&mut self, digest: u64, epoch: u64) {
         let stamp = Stamp { digest, epoch, ..self.desk.stamp };
         if self.desk.stamp != stamp && !self.gone {
@@ -214,7 +213,7 @@ impl Gossip {
         }
     }
 
-    /// Says good-bye. The effects that follow are the last; everything received later is ignored.
+    /// Announces this node's departure. All later input is ignored.
     pub fn leave(&mut self, now_ms: u64) {
         self.wake(now_ms);
         if self.gone {
@@ -225,7 +224,7 @@ impl Gossip {
         self.note_fault(changed);
         let left = self.foca.leave_cluster(&mut self.desk);
         self.note_fault(left);
-        // Each goes to three members and may be lost; whoever hears it passes it on.
+        // Repeat in case of loss. Each round reaches three members, which forward it.
         for _ in 0..2 {
             let told = self.foca.gossip(&mut self.desk);
             self.note_fault(told);
@@ -240,32 +239,32 @@ impl Gossip {
         self.view.members()
     }
 
-    /// What is known of one of them.
+    /// Looks up a member.
     pub fn member(&self, id: &NodeId) -> Option<Member> {
         self.view.member(id)
     }
 
-    /// Whether a live member knows us.
+    /// Returns true if this node is in contact with a live member.
     pub fn connected(&self) -> bool {
         self.desk.connected
     }
 
-    /// Whether any other node of this cluster has ever answered at a seed's address, or knows us now.
+    /// Returns true if this node is connected or a seed has ever answered.
     pub fn answered(&self) -> bool {
         self.desk.connected || !self.seeds_heard.is_empty()
     }
 
-    /// Errors that only a mistake of ours can cause. Zero, or a bug to report.
+    /// The number of internal errors. A nonzero value indicates a bug.
     pub fn faults(&self) -> u64 {
         self.faults
     }
 
-    /// Where the others write to this node.
+    /// This node's advertised address.
     pub fn address(&self) -> SocketAddr {
         self.foca.identity().address
     }
 
-    /// Sets the clock; answers the time that counts.
+    /// Advances the clock and returns the time excluding pauses.
     fn wake(&mut self, now_ms: u64) -> u64 {
         self.clock.now_ms = self.clock.now_ms.max(now_ms);
         if let Some((&(due, _), _)) = self.alarms.first_key_value() {
@@ -288,7 +287,7 @@ impl Gossip {
         self.faults += u64::from(outcome.is_err());
     }
 
-    /// Takes what foca left behind: timers, a return, news of members.
+    /// Processes foca's new timers, rejoins and member changes.
     fn settle(&mut self) {
         let now = self.clock.awake_ms();
         for (timer, after) in std::mem::take(&mut self.desk.alarms) {
@@ -296,7 +295,7 @@ impl Gossip {
             self.set_alarm(now + after_ms, Alarm::Foca(timer));
         }
         self.refresh();
-        // Those who called us down know us by our former name, and whoever we miss may be missing us.
+        // Other members know only the previous identity, so announce the new one soon.
         if std::mem::take(&mut self.desk.returned) {
             self.announcing.again();
         }

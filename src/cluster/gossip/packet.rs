@@ -1,4 +1,4 @@
-//! Datagrams received: opened, checked against the bounds, given to foca. Never trusts a number in one. Tested by the scenarios in `tests/`.
+//! Decodes and validates incoming datagrams and passes them to foca.
 
 use std::net::SocketAddr;
 
@@ -11,23 +11,23 @@ use super::identity::{Identity, Wire};
 use super::{Gossip, MEMBERS_MAX};
 use crate::protocol::datagram::{self, Kind, Stamp};
 
-/// When something of each kind was last worth a log line.
+/// When each kind of problem was last logged.
 #[derive(Debug, Default)]
 pub(super) struct Logged {
     refusals: [Option<u64>; 4],
     twin: Option<u64>,
 }
 
-/// Who sent a datagram that was taken.
+/// The sender of an accepted datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Sender {
-    /// A member, or this node through a seed that is it.
+    /// A member, or this node itself through a seed address.
     Heard,
     /// Another process under this node's id.
     Twin,
 }
 
-/// Whether a line may be written now; notes that it was.
+/// Returns true if a line may be logged now, and records the time if so.
 fn due(last: &mut Option<u64>, now_ms: u64) -> bool {
     let due = last.is_none_or(|at| now_ms >= at + REFUSAL_LOG_MS);
     if due {
@@ -37,7 +37,7 @@ fn due(last: &mut Option<u64>, now_ms: u64) -> bool {
 }
 
 impl Gossip {
-    /// A datagram that `from` sent.
+    /// Processes a datagram.
     pub fn receive(&mut self, now_ms: u64, from: SocketAddr, bytes: &[u8]) {
         self.wake(now_ms);
         if self.gone {
@@ -49,7 +49,7 @@ impl Gossip {
             Err(datagram::Refused::Version(version)) => Err(Refusal::Version(version)),
             Err(datagram::Refused::Cluster) => Err(Refusal::Cluster),
         };
-        // Another process under our own name is not the cluster we look for.
+        // A process with this node's ID does not count as a seed.
         if outcome == Ok(Sender::Heard) {
             self.heard_from(from);
         }
@@ -79,7 +79,7 @@ impl Gossip {
                 if header.message != Message::Announce || !rest.is_empty() {
                     return Err(Refusal::Garbage);
                 }
-                // It was meant for whoever lives here.
+                // Replace the placeholder destination.
                 header.dst = self.foca.identity().clone();
                 let mut packet = Vec::new();
                 Wire.encode_header(&header, &mut packet).expect("a vector takes any header");
@@ -89,7 +89,7 @@ impl Gossip {
         }
     }
 
-    /// A packet of the protocol: `header`, then `updates`; `whole` is both.
+    /// Handles a SWIM packet. `whole` is the encoded `header` followed by `updates`.
     fn packet(
         &mut self,
         header: &Header<Identity>,
@@ -112,7 +112,7 @@ impl Gossip {
         Ok(Sender::Heard)
     }
 
-    /// Someone wants to know whether we live, and says what it believes.
+    /// Answers a challenge, refuting any suspicion in it.
     fn challenged(&mut self, payload: &[u8], stamp: Stamp) -> Result<Sender, Refusal> {
         let mut rest = payload;
         let mut next = || Wire.decode_member(&mut rest).map_err(|_| Refusal::Garbage);
@@ -135,8 +135,8 @@ impl Gossip {
         Ok(Sender::Heard)
     }
 
-    /// Whether a message comes from our own name: ourselves through a seed that is us, or another process that took our id. That one is
-    /// answered, seldom and with about as much as it sent, so that it learns of us: whichever of the two is new would else wait for ever.
+    /// Classifies a sender that has this node's ID. A duplicate process gets a small, rate-limited reply so that it
+    /// also detects the conflict instead of waiting indefinitely.
     fn own_name(&mut self, sender: &Identity) -> Option<Sender> {
         let own = self.foca.identity();
         if sender.node != own.node {
@@ -153,7 +153,7 @@ impl Gossip {
         Some(Sender::Twin)
     }
 
-    /// Whether every member a packet names fits. Looks inside only when it might not.
+    /// Makes room for the members in a packet, or returns false. Decodes them only if the table is nearly full.
     fn has_room_for(&mut self, header: &Header<Identity>, mut updates: &[u8]) -> Result<bool, Refusal> {
         let unknown = |gossip: &Self, id: &Identity| usize::from(!gossip.view.known.contains_key(&id.node));
         let mut strangers = unknown(self, &header.src);
@@ -169,7 +169,7 @@ impl Gossip {
         Ok(strangers == 0 || self.make_room(strangers))
     }
 
-    /// A member spoke: it lives, and says what it knows of the ring.
+    /// Records a message from a member and reports a differing membership digest.
     fn heard(&mut self, sender: &Identity, stamp: Stamp) {
         self.view.heard_from(&sender.node, self.clock.awake_ms());
         let (own, now_ms) = (self.desk.stamp, self.clock.now_ms);

@@ -1,24 +1,22 @@
-//! When to speak up about seeds that do not answer, and in which words. Never sends anything: `join` looks for them, whatever is said here.
-//! Tested below.
+//! Schedules and formats warnings about unreachable seeds.
 
 use std::net::SocketAddr;
 
-/// Seeds must be silent for this long before they are worth a line; those that start together with this node are no news. The pause then
-/// doubles from line to line.
+/// Delay before the first warning, which allows for seeds that are still starting. Doubles after each warning.
 const FIRST_MS: u64 = 5_000;
-/// Longest pause between two lines.
+/// Maximum interval between warnings.
 const PAUSE_MS_MAX: u64 = 300_000;
-/// Seeds named in one line.
+/// Maximum seeds listed per warning.
 const NAMED_MAX: usize = 4;
-/// Characters told of what is known of one seed. Some of it is the word of strangers.
+/// Maximum length of one diagnosis, which may contain untrusted text.
 const FINDING_CHARS_MAX: usize = 200;
 
-/// A seed as it was named, and what the resolver said of it.
+/// A configured seed and its DNS result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamedSeed {
     /// `host:port`.
     pub name: String,
-    /// Its addresses, or why there are none.
+    /// Its addresses, or the resolver's error.
     pub found: Result<Vec<SocketAddr>, String>,
 }
 
@@ -29,18 +27,18 @@ struct Silent {
     finding: Option<String>,
 }
 
-/// Which seeds are silent.
+/// Tracks unreachable seeds.
 #[derive(Debug, Default)]
 pub struct SeedWatch {
     silent: Vec<Silent>,
     answered: bool,
-    /// When the next line is due, and the pause before it; `None` while nothing is wrong.
+    /// The next warning's time and interval; `None` if there is no problem.
     next: Option<(u64, u64)>,
 }
 
 impl SeedWatch {
-    /// Takes what is known now: the seeds, this node's own address, and whether any other node has answered. True when a line is due; then
-    /// [`SeedWatch::to_ask`] is to be asked first.
+    /// Updates the state. `answered` means that another node has replied. Returns true if a warning is due; diagnose
+    /// [`SeedWatch::to_ask`] before logging it.
     pub fn look(&mut self, now_ms: u64, seeds: &[NamedSeed], own: SocketAddr, answered: bool) -> bool {
         let before = std::mem::take(&mut self.silent);
         self.answered = answered;
@@ -68,19 +66,19 @@ impl SeedWatch {
         due
     }
 
-    /// Silent seeds with an address, few, of which more may be learned by asking them why.
+    /// The unreachable addresses to diagnose.
     pub fn to_ask(&self) -> Vec<SocketAddr> {
         self.silent.iter().take(NAMED_MAX).filter_map(|silent| silent.address).collect()
     }
 
-    /// Why a seed does not answer, as far as it could be found out.
+    /// Records why a seed is unreachable.
     pub fn learned(&mut self, address: SocketAddr, finding: &str) {
         for silent in self.silent.iter_mut().filter(|silent| silent.address == Some(address)) {
             silent.finding = Some(told(finding));
         }
     }
 
-    /// The line to write, if anything is still wrong.
+    /// The warning text, if a problem remains.
     pub fn line(&self) -> Option<String> {
         if self.silent.is_empty() {
             return None;
@@ -98,13 +96,13 @@ impl SeedWatch {
         Some(format!("{what}: {named}{rest}"))
     }
 
-    /// Why this node is alone; `None` when it is not, or is meant to be.
+    /// The warning text, if no node has answered.
     pub fn alone(&self) -> Option<String> {
         if self.answered { None } else { self.line() }
     }
 }
 
-/// A finding as a line may hold it.
+/// Truncates a diagnosis and replaces control characters.
 fn told(finding: &str) -> String {
     finding.chars().take(FINDING_CHARS_MAX).map(|c| if c.is_control() { '?' } else { c }).collect()
 }
@@ -126,18 +124,18 @@ mod tests {
     }
 
     #[test]
-    fn silence_is_told_after_a_while_and_then_ever_more_rarely() {
+    fn warnings_back_off() {
         let mut watch = SeedWatch::default();
         let told = (0..1_000_000).step_by(1_000).filter(|now| watch.look(*now, &[seed(1)], at(9), false));
         assert_eq!(told.collect::<Vec<u64>>(), [5_000, 15_000, 35_000, 75_000, 155_000, 315_000, 615_000, 915_000]);
         assert_eq!(watch.line().unwrap(), "no seed answers yet: h:1");
-        // An answer ends it, and the next silence begins anew.
+        // An answer resets the backoff.
         assert!(!watch.look(1_000_000, &[seed(1)], at(9), true) && watch.line().is_none());
         assert!(!watch.look(2_000_000, &[seed(1)], at(9), false) && watch.look(2_005_000, &[seed(1)], at(9), false));
     }
 
     #[test]
-    fn a_name_without_an_address_is_told_at_the_same_pace_whoever_else_answers() {
+    fn unresolved_seed_is_reported_while_connected() {
         let mut watch = SeedWatch::default();
         let told = (0..60_000).step_by(1_000).filter(|now| watch.look(*now, &[lost("x:1"), seed(2)], at(9), true));
         assert_eq!(told.collect::<Vec<u64>>(), [5_000, 15_000, 35_000]);
@@ -146,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_learned_of_a_seed_stays_until_it_answers() {
+    fn diagnosis_persists() {
         let mut watch = SeedWatch::default();
         watch.look(0, &[lost("x:1"), seed(2), seed(9)], at(9), false);
         assert_eq!(watch.to_ask(), [at(2)]);
@@ -158,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn this_node_alone_among_its_seeds_is_no_news_and_many_seeds_are_a_short_line() {
+    fn own_address_is_ignored_and_warning_is_bounded() {
         let mut watch = SeedWatch::default();
         assert!(!watch.look(0, &[seed(9)], at(9), false) && !watch.look(9_000, &[seed(9)], at(9), false));
         assert_eq!(watch.line(), None);

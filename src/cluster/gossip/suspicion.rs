@@ -1,8 +1,7 @@
-//! Doubt, suspicion, burial: what this node does about members that may be dead, beyond foca's probes. Never buries who refutes in time.
-//! Tested by the scenarios in `tests/`.
+//! On-demand probes and suspicion timeouts, in addition to foca's own.
 //!
-//! A suspect is told so by those who suspect it, not only by rumour ("buddy system" of Lifeguard, Dadgar et al. 2017, section IV.C): a live
-//! one refutes within a round trip, and a lost rumour buries nobody.
+//! Suspects are notified directly (the "buddy system" of Lifeguard, Dadgar et al. 2017, section IV.C), so a live member
+//! refutes within one round trip even if gossip is lost.
 
 use foca::{Codec, Member, State};
 use rand::RngExt;
@@ -14,19 +13,19 @@ use super::{Alarm, Gossip};
 use crate::base::id::NodeId;
 use crate::protocol::datagram::Kind;
 
-/// A member that was asked whether it lives.
+/// An on-demand probe in flight.
 #[derive(Debug)]
 pub(super) struct Doubt {
     who: Identity,
-    /// Messages from it when the doubt arose.
+    /// The member's message count when the probe started.
     heard: u64,
-    /// It was asked twice.
+    /// This is the second and final attempt.
     last: bool,
 }
 
 impl Gossip {
-    /// Something speaks against `node`, such as a broken TCP link: asks it at once, again after the time an answer takes, and suspects it
-    /// after one probe period of silence. It is then suspect everywhere about as fast, and down `suspect_ms` later.
+    /// Probes `node` now, for example because its TCP link broke, and again after `rtt_ms`. Without a reply it becomes
+    /// suspect after one probe period and down `suspect_ms` later.
     pub fn suspect_hint(&mut self, now_ms: u64, node: &NodeId) {
         self.wake(now_ms);
         if self.gone {
@@ -35,7 +34,7 @@ impl Gossip {
         self.doubt(node);
     }
 
-    /// Asks a member that is believed alive whether it is, unless it is being asked.
+    /// Probes a live member, unless a probe is in flight.
     fn doubt(&mut self, node: &NodeId) {
         let Some(known) = self.view.known.get(node).filter(|k| k.state == MemberState::Alive) else { return };
         let (who, heard) = (known.identity.clone(), known.heard);
@@ -48,8 +47,8 @@ impl Gossip {
         self.set_alarm(again_at, Alarm::Doubt(Doubt { who, heard, last: false }));
     }
 
-    /// Two suspects at once are a partition or a rack: asks those who have been silent longest, instead of waiting for their turn to be
-    /// probed, which in a large cluster comes after the timeout.
+    /// Probes the longest-silent members. Several suspects suggest a network or rack failure, and in a large cluster
+    /// regular probing would exceed the timeout.
     fn doubt_the_silent(&mut self) {
         let long_ago = self.clock.awake_ms().saturating_sub(self.timing.quiet_ms);
         let silent = self.view.known.values().filter(|k| k.state == MemberState::Alive && k.heard_ms <= long_ago);
@@ -60,7 +59,7 @@ impl Gossip {
         }
     }
 
-    /// The time for an answer has passed.
+    /// Handles a probe timeout by retrying or raising a suspicion.
     pub(super) fn judge(&mut self, doubt: Doubt) {
         let Some(known) = self.view.known.get(&doubt.who.node) else { return };
         if known.identity != doubt.who || known.heard != doubt.heard || known.state != MemberState::Alive {
@@ -80,14 +79,14 @@ impl Gossip {
         let told = self.foca.gossip(&mut self.desk);
         self.note_fault(told);
         self.refresh();
-        // We raised it, so we end it, as early as foca ends its own.
+        // The originator of a suspicion uses the same timeout as foca.
         let bury_at = self.clock.awake_ms() + self.timing.suspect_ms;
         if let Some(known) = self.view.known.get_mut(&node) {
             known.bury_at = known.bury_at.min(bury_at);
         }
     }
 
-    /// Tells suspects what is believed of them, and buries those whose time is over.
+    /// Challenges suspects and marks expired ones down.
     pub(super) fn visit_suspects(&mut self) {
         let now = self.clock.awake_ms();
         let (dead, living): (Vec<_>, Vec<_>) =
@@ -110,7 +109,7 @@ impl Gossip {
         self.set_alarm(now + self.timing.probe_ms, Alarm::Suspects);
     }
 
-    /// Visits suspects in this very turn or the next, unless a visit is planned.
+    /// Schedules an immediate check of the suspects, unless one is pending.
     pub(super) fn visit_suspects_soon(&mut self) {
         if !self.alarms.values().any(|alarm| matches!(alarm, Alarm::Suspects)) {
             let now = self.clock.awake_ms();
@@ -118,20 +117,20 @@ impl Gossip {
         }
     }
 
-    /// Declares a member down, and says so to the others.
+    /// Marks a member down and gossips the change.
     pub(super) fn bury(&mut self, who: Identity) {
         let dead = Member::new(who, 0, State::Down);
         let buried = self.foca.apply_many(std::iter::once(dead), true, &mut self.desk);
         self.note_fault(buried);
     }
 
-    /// Says to `who` what is believed of it. It answers with an announcement, a later one when it was suspected.
+    /// Sends a member its presumed state. It replies with an announcement that refutes any suspicion.
     fn challenge(&mut self, who: &Identity, refuted: foca::Incarnation, believed: State) {
         let mut payload = Vec::new();
         let me = Member::alive(self.foca.identity().clone());
         let subject = Member::new(who.clone(), refuted, believed);
         for member in [me, subject] {
-            Wire.encode_member(&member, &mut payload).expect("a vector takes any identity");
+            Wire.encode_member(&member, &mut payload).expect("encoding to a Vec cannot fail");
         }
         self.desk.send(who.address, Kind::Challenge, &payload);
     }

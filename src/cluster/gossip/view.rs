@@ -1,5 +1,4 @@
-//! What is believed of every member, for those who ask. Follows foca's list and decides nothing, but that an address has one owner.
-//! Tested by the scenarios in `tests/`.
+//! The gossip member table. Mirrors foca's list and allows one live member per address.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -23,11 +22,11 @@ pub(super) struct Known {
     pub(super) refuted: foca::Incarnation,
     pub(super) state: MemberState,
     pub(super) since_ms: u64,
-    /// Messages from it so far.
+    /// Number of messages received from the member.
     pub(super) heard: u64,
-    /// When the last of them came, or it was first heard of; in time this node was awake.
+    /// Time of its last message or its discovery, excluding local pauses.
     pub(super) heard_ms: u64,
-    /// While suspect: when it is buried, should whoever raised the suspicion not do it.
+    /// When a suspect is marked down, unless the originator of the suspicion does so first.
     pub(super) bury_at: u64,
 }
 
@@ -75,8 +74,10 @@ impl View {
     }
 }
 
-/// foca's codec, which notes when its list may have changed. foca tells nobody who became suspect, but encodes whatever it learns, to pass it
-/// on (but for what `apply_many` is told to keep to itself). Walking the whole list after every datagram was half the processor time of a member among a thousand.
+/// A codec that flags possible changes to foca's member list.
+///
+/// foca does not report new suspects, but it encodes every update that it will broadcast. Scanning the list after each
+/// datagram instead would take half the CPU time with a thousand members.
 pub(super) struct Scribe {
     pub(super) news: Arc<AtomicBool>,
 }
@@ -112,9 +113,9 @@ fn believed(member: &foca::Member<Identity>) -> MemberState {
 }
 
 impl Gossip {
-    /// Brings the view up to foca's list and says what changed.
+    /// Updates the table from foca's list and emits the changes.
     pub(super) fn refresh(&mut self) {
-        // Each turn but the first was asked for by a burial, so this ends.
+        // Terminates because only marking a member down causes another iteration.
         while self.news.swap(false, Ordering::Relaxed) {
             let (changed, suspected) = self.follow();
             if suspected {
@@ -127,7 +128,7 @@ impl Gossip {
         }
     }
 
-    /// Answers whether anything changed, and whether someone became suspect.
+    /// Copies foca's list. Returns whether anything changed and whether a member became suspect.
     fn follow(&mut self) -> (bool, bool) {
         let now_ms = self.clock.now_ms;
         let awake_ms = self.clock.awake_ms();
@@ -174,7 +175,7 @@ impl Gossip {
         (changed, suspected)
     }
 
-    /// Of several members at one address only the latest lives: the others were there before it. At our own address only we live.
+    /// Marks all but the newest member at each address down. This node always keeps its own address.
     fn evict_former_tenants(&mut self) {
         let own = self.foca.identity();
         let mut owners: BTreeMap<SocketAddr, &Identity> = BTreeMap::from([(own.address, own)]);
@@ -197,7 +198,7 @@ impl Gossip {
         }
     }
 
-    /// Makes room for `wanted` more members by forgetting those who have been dead longest. Answers whether there is room.
+    /// Drops the longest-dead members until `wanted` more fit. Returns false if they cannot.
     pub(super) fn make_room(&mut self, wanted: usize) -> bool {
         while self.view.known.len() + wanted > config::MEMBERS_MAX {
             let dead = self.view.known.values().filter(|k| matches!(k.state, MemberState::Down | MemberState::Left));

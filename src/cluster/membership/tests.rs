@@ -1,4 +1,4 @@
-//! Tests of the membership: the laws of merging, the changes, the bounds.
+//! Tests of membership merging, changes and bounds.
 
 use proptest::prelude::*;
 
@@ -40,7 +40,7 @@ fn any_member(name: &'static str) -> impl Strategy<Value = Member> {
     )
 }
 
-/// Any membership of up to three members whose records clash in every way, honest or not.
+/// Up to three members with arbitrary, conflicting records.
 fn any_membership() -> impl Strategy<Value = Membership> {
     let records = ["a", "b", "c"].map(|name| prop::option::of(any_member(name)));
     records.prop_map(|records| Membership {
@@ -74,13 +74,13 @@ proptest! {
     }
 
     #[test]
-    fn it_travels_and_arrives_as_it_was(a in any_membership()) {
+    fn serialization_round_trips(a in any_membership()) {
         let bytes = postcard::to_stdvec(&a).unwrap();
         prop_assert_eq!(postcard::from_bytes::<Membership>(&bytes).unwrap(), a);
     }
 
     #[test]
-    fn random_bytes_are_refused_or_valid_and_never_a_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+    fn random_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         if let Ok(hostile) = postcard::from_bytes::<Membership>(&bytes) {
             let mut ours = of(&["a"]);
             let before = ours.clone();
@@ -115,21 +115,21 @@ fn every_change_raises_the_epoch_and_changes_the_digest() {
 }
 
 #[test]
-fn what_a_member_holds_changes_the_digest_and_not_the_epoch() {
+fn claims_change_digest_but_not_epoch() {
     let mut all = of(&["a"]);
     let (epoch, digest) = (all.epoch(), all.digest());
     assert!(all.set_held(&id("a"), 10, PartitionSet::FULL, 5, &PartitionSet::FULL).unwrap());
     assert!(!all.set_held(&id("a"), 10, PartitionSet::FULL, 5, &PartitionSet::FULL).unwrap());
     assert!(
         all.set_held(&id("a"), 10, PartitionSet::FULL, 6, &PartitionSet::FULL).unwrap(),
-        "another founding is another claim"
+        "the bootstrap ID is part of the claim"
     );
     assert_eq!(all.epoch(), epoch);
     assert_ne!(all.digest(), digest);
 }
 
 #[test]
-fn a_member_that_was_forgotten_comes_back_against_those_who_still_say_so() {
+fn forgotten_member_can_rejoin() {
     let mut all = of(&["a", "b"]);
     all.forget(&id("a")).unwrap();
     let others = all.clone();
@@ -140,7 +140,7 @@ fn a_member_that_was_forgotten_comes_back_against_those_who_still_say_so() {
 }
 
 #[test]
-fn a_member_that_was_forgotten_hears_of_it_however_often_it_started_meanwhile() {
+fn forget_outranks_concurrent_restarts() {
     let mut all = of(&["a", "b"]);
     all.set_held(&id("a"), 10, PartitionSet::FULL, 5, &PartitionSet::FULL).unwrap();
     let mut away = all.clone();
@@ -152,11 +152,11 @@ fn a_member_that_was_forgotten_hears_of_it_however_often_it_started_meanwhile() 
     assert!(away.member(&id("a")).unwrap().is_tombstone());
     away.join(Member { incarnation: 99, ..member("a") }).unwrap();
     let held = away.member(&id("a")).unwrap().held;
-    assert_eq!((held.incarnation, held.partitions), (99, PartitionSet::EMPTY), "what it has kept is not all there is");
+    assert_eq!((held.incarnation, held.partitions), (99, PartitionSet::EMPTY), "the old claim is invalid");
 }
 
 #[test]
-fn of_two_changes_made_at_once_the_more_final_wins() {
+fn more_final_state_wins() {
     let start = of(&["a"]);
     let (mut heavier, mut forgotten) = (start.clone(), start);
     heavier.join(Member { weight: 9, ..member("a") }).unwrap();
@@ -165,7 +165,7 @@ fn of_two_changes_made_at_once_the_more_final_wins() {
 }
 
 #[test]
-fn what_an_earlier_life_held_counts_for_nothing() {
+fn restart_invalidates_claims() {
     let mut all = of(&["a"]);
     all.set_held(&id("a"), 10, PartitionSet::FULL, 5, &PartitionSet::FULL).unwrap();
     let old = all.clone();
@@ -174,13 +174,13 @@ fn what_an_earlier_life_held_counts_for_nothing() {
     let one: PartitionSet = [Partition(7)].into_iter().collect();
     all.set_held(&id("a"), 11, one, 5, &PartitionSet::FULL).unwrap();
     all.merge(&old).unwrap();
-    assert_eq!(all.member(&id("a")).unwrap().held_now(), one, "revision 1 of the later life beats any of the earlier");
+    assert_eq!(all.member(&id("a")).unwrap().held_now(), one, "the later incarnation wins");
     assert_eq!(all.set_held(&id("a"), 10, one, 5, &PartitionSet::FULL), Err(Refused::LaterLife(id("a"))));
     assert_eq!(all.join(member("a")), Err(Refused::LaterLife(id("a"))));
 }
 
 #[test]
-fn who_takes_an_address_over_supersedes_whoever_was_there_before() {
+fn address_reuse_supersedes_member() {
     let at = |name: &str, incarnation| Member { incarnation, address: "shared:5000".into(), ..member(name) };
     let mut all = of(&["b", "c"]);
     for joining in [at("x", 12), at("y", 13), at("a", 11), at("z", 13)] {
@@ -191,11 +191,11 @@ fn who_takes_an_address_over_supersedes_whoever_was_there_before() {
     all.join(Member { incarnation: 14, ..member("x") }).unwrap();
     assert_eq!(names(&all), ["a", "y"], "it came back elsewhere");
     all.join(Member { durable: true, ..at("a", 11) }).unwrap();
-    assert_eq!(names(&all), ["y"], "what is on its disk comes back with it");
+    assert_eq!(names(&all), ["y"], "durable members are not superseded");
 }
 
 #[test]
-fn changes_of_members_that_are_not_there_are_refused() {
+fn unknown_member_is_rejected() {
     let mut all = of(&["a"]);
     assert_eq!(all.leave(&id("x")), Err(Refused::Unknown(id("x"))));
     all.left(&id("a")).unwrap();
@@ -203,7 +203,7 @@ fn changes_of_members_that_are_not_there_are_refused() {
 }
 
 #[test]
-fn one_bad_record_refuses_the_whole() {
+fn invalid_record_rejects_whole_merge() {
     type Spoil = fn(&mut Member);
     let spoils: [(Spoil, Refused); 12] = [
         (|m| m.id = id("z"), Refused::WrongId(id("b"))),
@@ -230,7 +230,7 @@ fn one_bad_record_refuses_the_whole() {
 }
 
 #[test]
-fn members_beyond_the_bound_are_refused_from_within_and_without() {
+fn member_limit_applies_to_join_and_merge() {
     let mut full = Membership::default();
     for number in 0..MEMBERS_MAX {
         full.join(member(&format!("m{number}"))).unwrap();
@@ -244,7 +244,7 @@ fn members_beyond_the_bound_are_refused_from_within_and_without() {
 }
 
 #[test]
-fn the_oldest_tombstones_go_everywhere_and_the_epoch_never_falls() {
+fn tombstone_pruning_keeps_epoch_monotonic() {
     let mut all = of(&["a"]);
     let mut sleeper = Membership::default();
     let mut epoch = all.epoch();
@@ -269,7 +269,7 @@ fn the_oldest_tombstones_go_everywhere_and_the_epoch_never_falls() {
 }
 
 #[test]
-fn no_change_makes_a_record_that_peers_would_refuse() {
+fn changes_never_produce_invalid_records() {
     let mut all = of(&["a"]);
     all.members.get_mut(&id("a")).unwrap().revision = REVISION_MAX;
     let before = all.clone();
@@ -279,9 +279,9 @@ fn no_change_makes_a_record_that_peers_would_refuse() {
     assert_eq!(all, before);
 }
 
-/// Found by `tests/show/chaos.py`: a process was killed, another took its address and left again, and the first had its share back for ten minutes.
+/// A dead process must not regain its partitions when the successor at its address leaves.
 #[test]
-fn whoever_was_at_an_address_before_goes_with_the_one_that_took_it() {
+fn superseded_members_depart_with_successor() {
     let mut all = of(&["a"]);
     for (life, name) in (20..).zip(["first", "second", "third"]) {
         all.join(Member { incarnation: life, address: "10.0.0.9:5000".into(), ..member(name) }).unwrap();

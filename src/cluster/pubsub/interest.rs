@@ -1,4 +1,4 @@
-//! What the clients of another member want to hear, as that member has told. Never asks for it. Tested in `tests.rs`.
+//! The subscriptions advertised by a peer.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use crate::base::channel::Kind;
 use crate::base::glob;
 use crate::base::notify::Classes;
 
-/// See the file's head. One life of a member has one.
+/// The subscriptions of one incarnation of a peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Interest {
     version: u64,
@@ -18,16 +18,16 @@ pub struct Interest {
     names: [BTreeSet<Bytes>; 3],
 }
 
-/// The change is of another version than is known here: all has to be told anew. Nothing was changed.
+/// The change has the wrong base version and was not applied. The peer must send its full state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("another version is known")]
 pub struct Unfit;
 
 impl Interest {
-    /// Takes a change over. One that is older than what is known changes nothing.
+    /// Applies a change, ignoring outdated ones.
     ///
     /// # Errors
-    /// `Unfit`.
+    /// If the base version does not match.
     pub fn take(&mut self, change: Change) -> Result<(), Unfit> {
         if change.version <= self.version {
             return Ok(());
@@ -47,7 +47,7 @@ impl Interest {
         Ok(())
     }
 
-    /// Whether a message on this channel is wanted.
+    /// Returns true if the peer wants messages on this channel.
     pub fn wants(&self, kind: Kind, channel: &[u8]) -> bool {
         self.everything
             || self.names[kind as usize].contains(channel)
@@ -55,7 +55,7 @@ impl Interest {
                 && self.names[Kind::Pattern as usize].iter().any(|pattern| glob::matches(pattern, channel))
     }
 
-    /// Wanted events of keys.
+    /// The keyspace event classes that the peer wants.
     pub fn classes(&self) -> Classes {
         self.classes
     }

@@ -1,5 +1,5 @@
-//! What each member has been told of what this node's clients want to hear, and what to tell it next. One change is under way to a member at a
-//! time; what changes meanwhile goes with the next. Never sends. Tested in `tests.rs`.
+//! Advertises this node's subscriptions. Each peer has at most one change in flight; later updates are combined into
+//! the next.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use crate::base::channel::Kind;
 use crate::base::notify::Classes;
 use crate::cluster::view::PeerIx;
 
-/// See the file's head.
+/// The subscription state sent to each peer.
 #[derive(Debug)]
 pub struct Ledger {
     version: u64,
@@ -19,12 +19,12 @@ pub struct Ledger {
 
 impl Default for Ledger {
     fn default() -> Self {
-        // The first version says that nothing is wanted: a member that has not heard it sends everything.
+        // Version 1 advertises no subscriptions. A peer forwards everything until it receives a version.
         Self { version: 1, everything: false, classes: Classes::NONE, peers: BTreeMap::new() }
     }
 }
 
-/// What one member knows.
+/// The state of one peer.
 #[derive(Debug)]
 struct Told {
     incarnation: u64,
@@ -32,10 +32,10 @@ struct Told {
     /// The version it has acknowledged; 0 for none.
     known: u64,
     under_way: Option<u64>,
-    /// Names that have changed since the version that it knows or is being told: at most [`INTEREST_NAMES_MAX`], of [`INTEREST_BYTES_MAX`].
+    /// Names changed since the last version sent. Bounded by [`INTEREST_NAMES_MAX`] and [`INTEREST_BYTES_MAX`].
     changed: BTreeSet<Name>,
     changed_bytes: usize,
-    /// It has to be told everything.
+    /// The peer needs the full state.
     anew: bool,
 }
 
@@ -61,7 +61,7 @@ impl Told {
 }
 
 impl Ledger {
-    /// Notes that these names came or went, and the events of keys that are wanted now. The version that says so.
+    /// Records added or removed names and the current event classes. Returns the resulting version.
     pub fn changed<S>(&mut self, names: &[Name], roster: &Roster<S>, classes: Classes) -> u64 {
         let classes = roster.heard(classes);
         if names.is_empty() && classes == self.classes {
@@ -71,7 +71,7 @@ impl Ledger {
         self.classes = classes;
         let (count, bytes) = (roster.names_len(), roster.bytes());
         let too_many = |share: usize| count > INTEREST_NAMES_MAX / share || bytes > INTEREST_BYTES_MAX / share;
-        // Once everything is asked for, it is until half of the names are gone: nothing must go back and forth at the bound.
+        // Hysteresis: keep asking for everything until usage falls to half the limit.
         let everything = too_many(if self.everything { 2 } else { 1 });
         let turned = everything != std::mem::replace(&mut self.everything, everything);
         for told in self.peers.values_mut() {
@@ -79,7 +79,7 @@ impl Ledger {
             if !everything && !told.anew {
                 told.note(names);
             }
-            // To tell all anew is no more then, for that is bounded.
+            // Beyond these limits the full state is no larger than the delta.
             let too_much = told.changed.len() > INTEREST_NAMES_MAX || told.changed_bytes > INTEREST_BYTES_MAX;
             if everything || told.anew || too_much {
                 told.anew |= !everything;
@@ -89,7 +89,7 @@ impl Ledger {
         self.version
     }
 
-    /// Takes over who else there is: number, life, and whether it is alive.
+    /// Updates the peers from their index, incarnation and liveness.
     pub fn follow(&mut self, members: impl Iterator<Item = (PeerIx, u64, bool)>) {
         let mut before = std::mem::take(&mut self.peers);
         for (peer, incarnation, alive) in members {
@@ -99,8 +99,7 @@ impl Ledger {
         }
     }
 
-    /// What to tell a member now, if it is alive, does not know the newest and is not being told anything. An answer to it is owed to
-    /// [`Ledger::answered`].
+    /// The next change for a live, outdated peer with none in flight. Report the result to [`Ledger::answered`].
     pub fn next<S>(&mut self, peer: PeerIx, roster: &Roster<S>) -> Option<(u64, Change)> {
         let told = self.peers.get_mut(&peer)?;
         if !told.alive || told.under_way.is_some() || (told.known == self.version && !told.anew) {
@@ -125,7 +124,7 @@ impl Ledger {
         Some((told.incarnation, Change { base, version, everything, classes, added, removed }))
     }
 
-    /// Notes whether the life of a member that was told something has taken it. If not, or if that is not known, it is told all anew.
+    /// Records whether the peer applied a change. After a failure or unknown result it gets the full state.
     pub fn answered(&mut self, peer: PeerIx, incarnation: u64, taken: bool) {
         let Some(told) = self.peers.get_mut(&peer).filter(|told| told.incarnation == incarnation) else { return };
         let Some(version) = told.under_way.take() else { return };
@@ -137,17 +136,17 @@ impl Ledger {
         }
     }
 
-    /// The version that every living member knows.
+    /// The highest version acknowledged by every live peer.
     pub fn known(&self) -> u64 {
         self.peers.values().filter(|told| told.alive).map(|told| told.known).min().unwrap_or(u64::MAX)
     }
 
-    /// Wanted events of keys, of this node.
+    /// The keyspace event classes that this node wants.
     pub fn classes(&self) -> Classes {
         self.classes
     }
 
-    /// Everybody.
+    /// All peers.
     pub fn peers(&self) -> impl Iterator<Item = PeerIx> + use<> {
         self.peers.keys().copied().collect::<Vec<_>>().into_iter()
     }

@@ -1,5 +1,4 @@
-//! Messages on their way to one member, a batch at a time so that they stay in order, and how many subscribers each has reached. Never sends.
-//! Tested below and in `tests.rs`.
+//! Per-peer publish queues and receiver counts.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -7,27 +6,27 @@ use bytes::Bytes;
 
 use crate::base::channel::Kind;
 
-/// A message.
+/// A published message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Parcel {
-    /// Of the channel.
+    /// The channel kind.
     pub kind: Kind,
-    /// Where it was published.
+    /// The channel name.
     pub channel: Bytes,
-    /// What.
+    /// The message body.
     pub payload: Bytes,
-    /// The publication that counts who gets it, if somebody wants to know.
+    /// Set if the publisher waits for the receiver count.
     pub ticket: Option<u64>,
 }
 
 impl Parcel {
-    /// What it takes.
+    /// Memory used, in bytes.
     pub fn bytes(&self) -> usize {
         self.channel.len() + self.payload.len() + size_of::<Self>()
     }
 }
 
-/// See the file's head.
+/// Messages for one peer. Only one batch is in flight at a time, which preserves their order.
 #[derive(Debug, Default)]
 pub struct Mailbag {
     waiting: VecDeque<Parcel>,
@@ -37,10 +36,10 @@ pub struct Mailbag {
 }
 
 impl Mailbag {
-    /// Takes a message, if those that wait take no more than `bytes_max`.
+    /// Queues a message. An empty queue accepts any size.
     ///
     /// # Errors
-    /// The message; nothing has changed.
+    /// Returns the message if the queue would exceed `bytes_max`.
     pub fn post(&mut self, parcel: Parcel, bytes_max: usize) -> Result<(), Parcel> {
         if self.bytes + parcel.bytes() > bytes_max && self.bytes > 0 {
             return Err(parcel);
@@ -50,7 +49,8 @@ impl Mailbag {
         Ok(())
     }
 
-    /// The next batch to send, of one message at least and about `bytes_target` at most; none while another is under way.
+    /// Takes a batch of up to `bytes_target` bytes, but at least one message. Returns `None` while a batch is in
+    /// flight.
     pub fn next(&mut self, bytes_target: usize) -> Option<Vec<Parcel>> {
         if self.under_way.is_some() || self.waiting.is_empty() {
             return None;
@@ -67,19 +67,19 @@ impl Mailbag {
         Some(batch)
     }
 
-    /// The batch under way has been answered or is lost: its tickets, in order.
+    /// Ends the batch in flight, answered or lost, and returns its tickets in order.
     pub fn answered(&mut self) -> Vec<Option<u64>> {
         self.under_way.take().unwrap_or_default()
     }
 
-    /// Gives up what waits: the tickets.
+    /// Drops the queued messages and returns their tickets.
     pub fn give_up(&mut self) -> Vec<Option<u64>> {
         self.bytes = 0;
         std::mem::take(&mut self.waiting).into_iter().map(|parcel| parcel.ticket).collect()
     }
 }
 
-/// Publications whose receivers are still being counted. `W` is who wants to know.
+/// Publications whose receivers are still being counted. `W` identifies the waiting publisher.
 #[derive(Debug)]
 pub struct Publications<W> {
     next: u64,
@@ -93,14 +93,14 @@ impl<W> Default for Publications<W> {
 }
 
 impl<W> Publications<W> {
-    /// Begins one that `members` are asked about and `count` receivers here have got.
+    /// Starts waiting for `members` peers, with `count` local receivers. Returns the ticket.
     pub fn open(&mut self, members: usize, count: u64, waiter: W) -> u64 {
         self.next += 1;
         self.open.insert(self.next, (members, count, waiter));
         self.next
     }
 
-    /// One member has delivered to so many, or nobody will know. The sum, once all have answered, and who waits for it.
+    /// Adds one peer's receiver count. After the last peer, returns the total and the waiter.
     pub fn settle(&mut self, ticket: u64, count: u64) -> Option<(u64, W)> {
         let (members, sum, _) = self.open.get_mut(&ticket)?;
         *sum = sum.saturating_add(count);

@@ -1,6 +1,5 @@
-//! Publish and subscribe over the cluster, as decisions: who of this node's clients subscribed to what (`roster`), what other members want to
-//! hear (`interest`) and have been told of this one (`ledger`), and what is on its way to them (`mailbag`). Never sends anything. Tested
-//! beside each file, together in `tests.rs`. Why so: ADR 0014.
+//! Cluster-wide pub/sub state: local subscriptions, the subscriptions exchanged with peers, and publish queues. See ADR
+//! 0014.
 
 mod interest;
 mod ledger;
@@ -19,27 +18,27 @@ pub use ledger::Ledger;
 pub use mailbag::{Mailbag, Parcel, Publications};
 pub use roster::Roster;
 
-/// Names of which a node tells the others one by one. With more of them it asks for everything that is published.
+/// Maximum names advertised individually. Above this a node asks for every message.
 pub const INTEREST_NAMES_MAX: usize = 16 * 1024;
-/// Bytes of these names.
+/// Maximum total size of the advertised names.
 pub const INTEREST_BYTES_MAX: usize = 1024 * 1024;
 
 /// A name that is subscribed to.
 pub type Name = (Kind, Bytes);
 
-/// How what a node's clients want to hear has changed.
+/// An update to a node's advertised subscriptions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// The version it changes; 0 if it replaces whatever was known.
+    /// The version that this applies to; 0 replaces the whole state.
     pub base: u64,
-    /// The version it makes.
+    /// The resulting version.
     pub version: u64,
-    /// Whether everything is wanted, names or not.
+    /// Whether the node wants every message.
     pub everything: bool,
-    /// Wanted events of keys.
+    /// The keyspace event classes that the node wants.
     pub classes: Classes,
-    /// Names that are wanted now.
+    /// Newly subscribed names.
     pub added: Vec<Name>,
-    /// Names that are not any more.
+    /// Names that are no longer subscribed.
     pub removed: Vec<Name>,
 }

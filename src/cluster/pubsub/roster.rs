@@ -1,5 +1,4 @@
-//! Who subscribed to what on this node, and whom a message is for. `S` is whatever reaches a subscriber. Never delivers. Tested below and in
-//! `tests.rs`.
+//! The subscriptions of this node's clients.
 
 use std::collections::BTreeMap;
 
@@ -10,17 +9,17 @@ use crate::base::channel::Kind;
 use crate::base::glob;
 use crate::base::notify::{Classes, KEYEVENT, KEYSPACE};
 
-/// Subscribers of one name, by their numbers. Most names have one.
+/// Subscribers of one name, sorted by ID. Most names have one.
 type Subscribers<S> = SmallVec<[(u64, S); 1]>;
 
-/// See the file's head.
+/// Subscribers by channel or pattern. `S` is a handle to a subscriber.
 #[derive(Debug)]
 pub struct Roster<S> {
     names: [BTreeMap<Bytes, Subscribers<S>>; 3],
     subscriptions: usize,
-    /// Of all names.
+    /// Total length of all names.
     bytes: usize,
-    /// Names that channels of events of one key, and of one event, may have.
+    /// Numbers of names that can match keyspace and keyevent channels.
     of_keys: usize,
     of_events: usize,
 }
@@ -32,7 +31,7 @@ impl<S> Default for Roster<S> {
 }
 
 impl<S> Roster<S> {
-    /// Adds a subscription, once; whether it is the first of its name.
+    /// Adds a subscription if absent. Returns true if it is the name's first.
     pub fn add(&mut self, (kind, name): (Kind, &Bytes), id: u64, subscriber: S) -> bool {
         let subscribers = match self.names[kind as usize].get_mut(name) {
             Some(subscribers) => subscribers,
@@ -51,7 +50,7 @@ impl<S> Roster<S> {
         is_first
     }
 
-    /// Takes a subscription away; whether it was the last of its name.
+    /// Removes a subscription. Returns true if it was the name's last.
     pub fn remove(&mut self, (kind, name): (Kind, &Bytes), id: u64) -> bool {
         let Some(subscribers) = self.names[kind as usize].get_mut(name) else { return false };
         let Ok(at) = subscribers.binary_search_by_key(&id, |(id, _)| *id) else { return false };
@@ -67,8 +66,8 @@ impl<S> Roster<S> {
         is_last
     }
 
-    /// Whom a message on a channel is for, and by which pattern: those of the channel first, then those of each pattern, as in Redis. Who is
-    /// there twice gets it twice.
+    /// A message's recipients with the matching pattern, if any. As in Redis, channel subscribers come first and a
+    /// client appears once per match.
     pub fn matching<'a>(&'a self, kind: Kind, channel: &'a [u8]) -> impl Iterator<Item = (Option<&'a Bytes>, &'a S)> {
         let direct = self.names[kind as usize].get(channel).into_iter().flatten().map(|(_, to)| (None, to));
         let patterns = (kind == Kind::Channel).then_some(&self.names[Kind::Pattern as usize]);
@@ -76,7 +75,7 @@ impl<S> Roster<S> {
         direct.chain(fitting.flat_map(|(pattern, to)| to.iter().map(move |(_, to)| (Some(pattern), to))))
     }
 
-    /// How many subscribed to this very name.
+    /// The number of subscribers to exactly this name.
     pub fn count(&self, kind: Kind, name: &[u8]) -> usize {
         self.names[kind as usize].get(name).map_or(0, SmallVec::len)
     }
@@ -91,17 +90,17 @@ impl<S> Roster<S> {
         self.names.iter().map(BTreeMap::len).sum()
     }
 
-    /// Bytes of these.
+    /// The total length of all names.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Subscriptions of all subscribers.
+    /// The total number of subscriptions.
     pub fn subscriptions(&self) -> usize {
         self.subscriptions
     }
 
-    /// What of these classes somebody may hear of.
+    /// The subset of `classes` that a subscriber could receive.
     pub fn heard(&self, classes: Classes) -> Classes {
         let mut heard = classes;
         if self.of_keys == 0 {
@@ -114,7 +113,7 @@ impl<S> Roster<S> {
     }
 }
 
-/// Whether a name can mean a channel that begins so. Of a pattern what stands before its first wildcard is compared.
+/// Returns true if `name` can match a channel with this prefix. Patterns are compared up to the first wildcard.
 fn may_name(kind: Kind, name: &[u8], prefix: &[u8]) -> bool {
     match kind {
         Kind::Channel => name.starts_with(prefix),
@@ -145,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_for_its_channel_then_for_each_pattern() {
+    fn channels_match_before_patterns() {
         let names = [
             (Kind::Channel, "news", 2),
             (Kind::Channel, "news", 1),
@@ -162,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_subscription_counts_once_and_goes_once() {
+    fn add_and_remove_are_idempotent() {
         let mut roster = roster(&[(Kind::Channel, "a", 1)]);
         let name = Bytes::from("a");
         assert!(!roster.add((Kind::Channel, &name), 1, 1) && !roster.add((Kind::Channel, &name), 2, 2));
@@ -173,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn events_of_keys_are_wanted_by_who_may_hear_them() {
+    fn event_classes_follow_subscriptions() {
         let classes = Classes::parse(b"KEA").unwrap();
         let heard = |kind, name| roster(&[(kind, name, 1)]).heard(classes).to_string();
         for (kind, name, expected) in [

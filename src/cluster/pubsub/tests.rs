@@ -1,5 +1,4 @@
-//! Nodes that subscribe, are told of it, miss changes and start anew, against the simplest of models: what is wanted is known once everybody
-//! has answered.
+//! Tests that advertised subscriptions converge despite lost messages and restarts.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -9,7 +8,7 @@ use crate::cluster::view::PeerIx;
 
 const PEER: PeerIx = PeerIx(1);
 
-/// One node that is told things, and another that tells.
+/// An advertising node and its peer.
 #[derive(Default)]
 struct Pair {
     roster: Roster<()>,
@@ -22,7 +21,7 @@ struct Pair {
 enum Step {
     Subscribe(Kind, u8, u64),
     Unsubscribe(Kind, u8, u64),
-    /// A change goes over and its answer comes back, or the answer is lost, or both are.
+    /// Sends a change. The change or its reply may be lost.
     Tell {
         arrives: bool,
         answered: bool,
@@ -86,7 +85,7 @@ impl Pair {
 
 proptest! {
     #[test]
-    fn what_is_wanted_is_known_once_all_have_answered(steps in prop::collection::vec(step(), 0..60)) {
+    fn subscriptions_converge(steps in prop::collection::vec(step(), 0..60)) {
         let mut pair = Pair::default();
         pair.follow(true);
         for step in &steps {
@@ -108,12 +107,12 @@ proptest! {
     }
 
     #[test]
-    fn a_change_that_was_acknowledged_is_never_unknown(steps in prop::collection::vec(step(), 0..60)) {
+    fn acknowledged_state_is_exact(steps in prop::collection::vec(step(), 0..60)) {
         let mut pair = Pair::default();
         pair.follow(true);
         for step in &steps {
             pair.step(step);
-            // Only a member that may miss something has to be told more.
+            // A peer that acknowledged the latest version must have the exact state.
             if pair.ledger.known() == pair.ledger.changed(&[], &pair.roster, Classes::NONE) {
                 for n in 0..6 {
                     let wanted = pair.roster.matching(Kind::Channel, &name(n)).next().is_some();
@@ -125,7 +124,7 @@ proptest! {
 }
 
 #[test]
-fn with_too_many_names_everything_is_asked_for_until_half_are_gone() {
+fn name_limit_has_hysteresis() {
     let mut pair = Pair::default();
     pair.follow(true);
     let long = |n: usize| (Kind::Channel, Bytes::from(format!("channel {n}")));
@@ -153,7 +152,7 @@ fn with_too_many_names_everything_is_asked_for_until_half_are_gone() {
 }
 
 #[test]
-fn names_that_come_and_go_while_a_member_is_away_are_not_kept_beyond_what_it_would_be_told_anew() {
+fn delta_for_absent_peer_is_bounded() {
     let mut pair = Pair::default();
     pair.follow(true);
     pair.tell(true, true);
@@ -167,6 +166,6 @@ fn names_that_come_and_go_while_a_member_is_away_are_not_kept_beyond_what_it_wou
         pair.ledger.changed(&[name], &pair.roster, Classes::NONE);
     }
     pair.follow(true);
-    let (_, change) = pair.ledger.next(PEER, &pair.roster).expect("it is to be told");
-    assert_eq!((change.base, change.added.len(), change.removed.len()), (0, 0, 0), "all anew, which is nothing");
+    let (_, change) = pair.ledger.next(PEER, &pair.roster).expect("an update is pending");
+    assert_eq!((change.base, change.added.len(), change.removed.len()), (0, 0, 0), "expected an empty full state");
 }

@@ -1,4 +1,4 @@
-//! Tests of the ring: golden replica sets, the figures promised, and properties over random clusters.
+//! Golden replica sets, balance guarantees and property tests of the ring.
 
 use std::collections::BTreeSet;
 
@@ -38,7 +38,7 @@ fn places(ring: &Ring, id: &str) -> usize {
     ring.members().iter().find(|member| member.id.as_str() == id).map_or(0, |member| usize::from(member.places))
 }
 
-/// Members, then as many as fit, then copies.
+/// A seed, member weights and zones, and a replication factor.
 fn any_cluster() -> impl Strategy<Value = (u64, Vec<(u16, Option<u8>)>, u16)> {
     let zones = prop_oneof![Just(0u8), 1..6u8];
     let members = zones
@@ -46,7 +46,7 @@ fn any_cluster() -> impl Strategy<Value = (u64, Vec<(u16, Option<u8>)>, u16)> {
     (any::<u64>(), members, prop_oneof![1..6u16, Just(REPLICATE_TO_ALL)])
 }
 
-/// Bounds of the members that own something, in order, as `docs/adr/0002-placement.md` promises them.
+/// Each owner's upper bound according to `docs/adr/0002-placement.md`, and its actual load.
 fn promised_most(ring: &Ring) -> Vec<(u32, u16)> {
     let owning: Vec<&RingMember> = ring.members().iter().filter(|member| member.weight > 0).collect();
     let mut names: Vec<_> = owning.iter().map(|member| &member.zone).collect();
@@ -227,7 +227,7 @@ proptest! {
         let fair = P * usize::from(copies) / (size + 1);
         let moved = few.copies_moved_to(&many);
         prop_assert!(moved >= places);
-        // A third of a share on top is already rare; of a few thousand rings one needs more.
+        // Only about one ring in a few thousand moves more than an extra third of a share.
         prop_assert!(moved <= places + fair / 2, "{moved} for {places} places, {fair} fair");
     }
 }

@@ -1,4 +1,4 @@
-//! Tests of a survey: which requests may be done again, who lacks what, when enough has been heard.
+//! Tests of quorum reads: retry verdicts, stale replicas and progress.
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -11,7 +11,7 @@ use crate::cluster::view::Route;
 
 const ME: PeerIx = PeerIx(0);
 const AHEAD_MS: u64 = CLOCK_AHEAD_MAX.as_millis() as u64;
-/// When the request asked about began.
+/// The time of the request's first attempt.
 const BEGUN: UnixMs = 1_000_000;
 const REQUEST: RequestId = RequestId { router: 1, sequence: 1 };
 
@@ -19,7 +19,7 @@ fn quorum() -> Required {
     Route { owners: (0..3).map(PeerIx).collect(), ..Route::default() }.required(Level::Quorum)
 }
 
-/// A version stamped at that time, by whoever.
+/// A version with the given timestamp.
 fn at(ms: u64) -> Version {
     Version { origin: 9, ..Version::earliest_at(ms) }
 }
@@ -32,7 +32,7 @@ fn outcome(version: Version) -> Outcome {
     Outcome { kind: ReplyKind::Int(1), reply: Bytes::from_static(b":1\r\n"), version }
 }
 
-/// What this node and the two others hold; `None` where nobody answered.
+/// A read with the local and two remote versions. A remote `None` means no reply.
 fn subject(held: [Option<Version>; 3]) -> Subject {
     subject_at(BEGUN, held)
 }
@@ -52,7 +52,7 @@ fn verdict(subject: &Subject, begun_ms: Option<UnixMs>) -> Option<Verdict> {
 }
 
 #[test]
-fn what_is_remembered_was_done_if_it_is_the_newest_or_a_majority_took_it() {
+fn cached_request_is_done_if_newest_or_on_majority() {
     let (old, mid, new) = (at(BEGUN), at(BEGUN + 1), at(BEGUN + 2));
     let held = [Some(new), Some(old), None];
     let told = |remembered: &[(u32, Version)]| {
@@ -61,15 +61,15 @@ fn what_is_remembered_was_done_if_it_is_the_newest_or_a_majority_took_it() {
         verdict(&subject, Some(BEGUN))
     };
     assert_eq!(told(&[(0, new)]), Some(Verdict::Done(outcome(new))));
-    assert_eq!(told(&[(1, old)]), Some(Verdict::InDoubt), "overruled, perhaps by one who never saw it");
+    assert_eq!(told(&[(1, old)]), Some(Verdict::InDoubt), "a later write may not have seen it");
     assert_eq!(told(&[(0, old), (1, old)]), Some(Verdict::Done(outcome(old))));
-    assert_eq!(told(&[(1, old), (0, new)]), Some(Verdict::Done(outcome(new))), "begun twice, whichever is told first");
+    assert_eq!(told(&[(1, old), (0, new)]), Some(Verdict::Done(outcome(new))), "reply order is irrelevant");
     assert_eq!(told(&[(0, new), (1, mid)]), Some(Verdict::Done(outcome(new))));
-    assert_eq!(told(&[(0, mid), (1, old)]), Some(Verdict::InDoubt), "two outcomes are no majority of one");
+    assert_eq!(told(&[(0, mid), (1, old)]), Some(Verdict::InDoubt), "neither outcome has a majority");
 }
 
 #[test]
-fn what_nobody_remembers_is_done_again_only_if_it_cannot_have_been() {
+fn uncached_request_is_retried_only_if_not_applied() {
     let (before, since) = (at(BEGUN - AHEAD_MS - 1), at(BEGUN - AHEAD_MS));
     let told = |newest: Version, known: Option<(Version, Version)>| {
         let mut subject = subject([Some(newest), None, Some(at(1))]);
@@ -80,21 +80,17 @@ fn what_nobody_remembers_is_done_again_only_if_it_cannot_have_been() {
     assert_eq!(told(since, None), Some(Verdict::InDoubt));
     assert_eq!(told(at(BEGUN + 9), None), Some(Verdict::InDoubt));
     assert_eq!(told(since, Some((since, before))), None, "every request since is remembered");
-    assert_eq!(told(since, Some((since, since))), Some(Verdict::InDoubt), "not from so far back");
+    assert_eq!(told(since, Some((since, since))), Some(Verdict::InDoubt), "history is too short");
     assert_eq!(told(since, Some((at(1), at(1)))), Some(Verdict::InDoubt), "of another version");
     let first_attempt = subject([Some(since), None, None]);
     assert_eq!(verdict(&first_attempt, None), None);
     let nothing = |now| verdict(&subject_at(now, [None, None, None]), Some(BEGUN));
     assert_eq!(nothing(BEGUN + 28_000), None);
-    assert_eq!(
-        nothing(BEGUN + 30_000),
-        Some(Verdict::InDoubt),
-        "it may have been done, and deleted, and all that is forgotten"
-    );
+    assert_eq!(nothing(BEGUN + 30_000), Some(Verdict::InDoubt), "the retry caches may have expired");
 }
 
 #[test]
-fn what_has_expired_by_this_nodes_clock_is_dead_and_brought_to_those_who_see_it_live() {
+fn local_expiry_is_propagated() {
     let until = |deadline| Entry {
         version: at(1),
         body: Body::Live { value: Bytes::from_static(b"v"), deadline: Some(deadline), marks: Marks::default() },
@@ -103,7 +99,7 @@ fn what_has_expired_by_this_nodes_clock_is_dead_and_brought_to_those_who_see_it_
     subject.holds(PeerIx(1), Some(until(BEGUN - 100)));
     assert_eq!(subject.newest(), Some(&dead));
     assert!(subject.lacks(PeerIx(1)));
-    // Whoever takes a value for expired that is to last for another hour has a wrong clock.
+    // A replica that expires a value an hour early has a wrong clock.
     for first in [1, 2] {
         let mut subject = subject_at(BEGUN, [None; 3]);
         for peer in [first, 3 - first] {
@@ -114,7 +110,7 @@ fn what_has_expired_by_this_nodes_clock_is_dead_and_brought_to_those_who_see_it_
 }
 
 #[test]
-fn who_lacks_the_newest_or_the_request_behind_it_is_brought_up_to_it() {
+fn replica_without_latest_request_is_stale() {
     let (old, new) = (at(1), at(2));
     let mut subject = subject([Some(old), Some(new), Some(new)]);
     let lacking = |subject: &Subject| subject.heard().filter(|peer| subject.lacks(*peer)).collect::<Vec<_>>();
@@ -127,7 +123,7 @@ fn who_lacks_the_newest_or_the_request_behind_it_is_brought_up_to_it() {
 }
 
 #[test]
-fn what_one_replica_knows_to_have_expired_is_brought_to_those_whose_clocks_are_behind() {
+fn remote_expiry_is_propagated() {
     let dead = Entry { version: at(1), body: Body::Tombstone };
     let mut subject = subject([Some(at(1)), Some(at(1)), None]);
     assert!(subject.is_settled(ME, |_| None));
@@ -138,7 +134,7 @@ fn what_one_replica_knows_to_have_expired_is_brought_to_those_whose_clocks_are_b
 }
 
 #[test]
-fn those_who_decline_leave_hope_and_those_who_are_lost_do_not() {
+fn only_refusals_are_retryable() {
     let mut subject = subject([None; 3]);
     assert_eq!(subject.progress(), Progress::Pending);
     subject.is_lost(PeerIx(1));
@@ -157,13 +153,13 @@ fn a_requirement_may_be_met_while_enough_are_not_known_to_be_down() {
 
 proptest! {
     #[test]
-    fn the_newest_of_all_that_answered_is_found_in_any_order(versions in prop::array::uniform3(prop::option::of(1..5u64))) {
+    fn newest_version_wins(versions in prop::array::uniform3(prop::option::of(1..5u64))) {
         let held = versions.map(|version| version.map(at));
         let subject = subject(held);
         let newest = held.iter().flatten().max().copied().unwrap_or(Version::ZERO);
         prop_assert_eq!(subject.newest_version(), newest);
         prop_assert_eq!(subject.newer().is_some(), newest > held[0].unwrap_or(Version::ZERO));
-        // Once those behind have taken it, enough hold it; if none does, only those who had it count.
+        // Stale replicas count only after they are repaired.
         let heard = subject.heard().count();
         prop_assert_eq!(subject.is_settled(ME, |peer| subject.lacks(peer).then_some(true)), heard >= 1);
         let have = held[1..].iter().filter(|version| **version == Some(newest) && newest > Version::ZERO).count();

@@ -1,7 +1,8 @@
 //! Decides when a node in standby has caught up, and tracks the writes that its peers have missed.
 //!
-//! The node polls every live replica for its backlog. Once a replica has delivered its hints and queued writes, the node
-//! repairs the partitions that the replica reported. After a short pause there are none, so one round trip is enough.
+//! The node polls every live replica for its backlog. Once a replica has delivered its hints and queued writes, the
+//! node repairs the partitions that the replica reported. After a short pause there are none, so one round trip is
+//! enough.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,8 @@
 //! Decides when a store that may not evict can advance its GC watermark although a replica is down.
 //!
 //! The live holders must be a majority, so that only one side of a partition collects. After a fresh repair with each
-//! of them, this node has every write
-//! that a quorum acknowledged up to the watermark, so a key that it lacks was deleted or never acknowledged.
+//! of them, this node has every write that a quorum acknowledged up to the watermark, so a key that it lacks was
+//! deleted or never acknowledged.
 
 use super::Planner;
 use crate::base::feature::Feature;

@@ -1,4 +1,4 @@
-//! Tests of the plan of synchronisation: planners of whole clusters, whose comparisons are carried out on sets of keys. Time is a number.
+//! Tests of the repair planner on a model cluster with simulated time and sets of keys as data.
 
 use std::sync::Arc;
 
@@ -17,9 +17,9 @@ mod returned;
 mod sessions;
 mod share;
 
-/// What a planner is asked at, as the actor does.
+/// The planner's tick interval, as in the actor.
 const TICK_MS: u64 = 100;
-/// A replica may lag behind this far in ordinary life.
+/// Normal replication lag.
 const IN_FLIGHT_MS: u64 = 2_000;
 
 struct Node {
@@ -27,15 +27,15 @@ struct Node {
     planner: Planner,
     drawer: Cartographer,
     view: View,
-    /// What the view was drawn from.
+    /// The inputs of the current view.
     drawn_from: (u64, Vec<bool>),
     /// Keys, by when they were written.
     data: BTreeMap<Partition, BTreeSet<(u64, u32)>>,
-    /// Whether others reach it.
+    /// The node is reachable.
     up: bool,
-    /// It hears nothing of what changes among the members.
+    /// The node receives no view updates.
     deaf: bool,
-    /// It has left, and runs no more.
+    /// The node has left and stopped.
     gone: bool,
 }
 
@@ -55,11 +55,11 @@ struct World {
     membership: Membership,
     nodes: Vec<Node>,
     keys: u32,
-    /// What at least one node took.
+    /// Writes applied by at least one node.
     written: BTreeSet<(u64, u32)>,
     /// Pairs of names whose comparisons fail.
     cut: Vec<(&'static str, &'static str)>,
-    /// Every key is promised to a coordinator: comparisons bring nothing anywhere.
+    /// Every key is leased, so repair transfers nothing.
     promised: bool,
     /// Every node has heard most of its seeds.
     seeds_met: bool,
@@ -80,7 +80,7 @@ impl World {
         }
     }
 
-    /// A cluster that `a` has founded.
+    /// A cluster bootstrapped by `a`.
     fn founded(copies: u16) -> Self {
         let mut world = Self::new(copies);
         world.start("a", false);
@@ -88,12 +88,12 @@ impl World {
         world
     }
 
-    /// A node that everybody knows at once.
+    /// Starts a node and adds it to the shared membership.
     fn start(&mut self, name: &str, has_seeds: bool) {
         self.start_as(Member { replication: self.copies, ..member(name) }, has_seeds);
     }
 
-    /// A node that says this of itself.
+    /// Starts a node with the given record.
     fn start_as(&mut self, member: Member, has_seeds: bool) {
         let me = member.id.clone();
         self.membership.join(Member { incarnation: self.now, ..member }).unwrap();
@@ -106,7 +106,7 @@ impl World {
         self.nodes.push(Node { id: me, planner, drawer, view, drawn_from, data, up, deaf, gone });
     }
 
-    /// A node says something else of itself from now on.
+    /// Changes a node's record.
     fn change(&mut self, name: &str, how: impl FnOnce(&mut Member)) {
         let mut me = self.membership.member(&id(name)).unwrap().clone();
         how(&mut me);
@@ -117,7 +117,7 @@ impl World {
         self.nodes.iter().find(|node| node.id == id(name)).unwrap()
     }
 
-    /// Has a node leave, if somebody else stays; which everybody knows at once.
+    /// Starts a leave, unless the node is the last member.
     fn leave(&mut self, name: &str) {
         if self.membership.joined().any(|member| member.id != id(name)) {
             self.membership.leave(&id(name)).unwrap();
@@ -128,7 +128,7 @@ impl World {
         self.nodes.iter_mut().find(|node| node.id == id(name)).unwrap().up = up;
     }
 
-    /// Node `n` learns what there is to learn.
+    /// Refreshes the view of node `n`.
     fn look(&mut self, n: usize) {
         let from = (self.membership.digest(), self.nodes.iter().map(|node| node.up && !node.gone).collect::<Vec<_>>());
         if self.nodes[n].drawn_from == from || self.nodes[n].deaf {
@@ -140,7 +140,7 @@ impl World {
             let incarnation = self.membership.member(&node.id)?.incarnation;
             Some((node.id.clone(), Sighting { liveness, incarnation, address }))
         };
-        // Who is not reached reaches nobody.
+        // Isolation is symmetric.
         let sightings =
             if self.nodes[n].up { self.nodes.iter().filter_map(sighting).collect() } else { BTreeMap::new() };
         let node = &mut self.nodes[n];
@@ -166,7 +166,7 @@ impl World {
                 Step::Claim { .. } | Step::Settle(_) | Step::Unsettle | Step::Lapse(_) => {}
                 Step::Drop(partitions) => self.drop_data(n, &partitions),
                 Step::Depart if self.nodes[n].up => {
-                    assert!(self.nodes[n].filled().is_empty(), "{} goes with data", self.nodes[n].id);
+                    assert!(self.nodes[n].filled().is_empty(), "{} left with data", self.nodes[n].id);
                     self.membership.left(&self.nodes[n].id).unwrap();
                     self.nodes[n].gone = true;
                 }
@@ -176,7 +176,7 @@ impl World {
         }
     }
 
-    /// Drops, but only what every owner has.
+    /// Drops partitions, asserting that every owner has their keys.
     fn drop_data(&mut self, n: usize, partitions: &PartitionSet) {
         for partition in partitions.iter() {
             let gone = self.nodes[n].data.remove(&partition).unwrap_or_default();
@@ -222,7 +222,7 @@ impl World {
         node.planner.session_over(&node.view, peer, &end, self.now);
     }
 
-    /// A client writes a new key through a node, to whoever that one believes to be a living replica.
+    /// Writes a new key to the replicas that `through` considers alive.
     fn write(&mut self, through: usize) {
         self.keys += 1;
         let (key, partition) = (self.keys, Partition((self.keys * 37 % 1024) as u16));
@@ -245,7 +245,7 @@ impl World {
         }
     }
 
-    /// Everybody holds what they own and nothing else, and every owner has every key ever written.
+    /// Asserts that each node holds exactly its own partitions, with every key ever written.
     fn assert_settled(&self) {
         let kept: BTreeSet<(u64, u32)> =
             self.nodes.iter().flat_map(|node| node.data.values().flatten()).copied().collect();
@@ -263,7 +263,7 @@ impl World {
 }
 
 #[test]
-fn a_joiner_claims_only_what_it_has_compared_with_every_living_replica() {
+fn claim_requires_repair_with_every_live_replica() {
     let mut world = World::founded(3);
     world.start("b", true);
     world.run(10_000);
@@ -271,7 +271,7 @@ fn a_joiner_claims_only_what_it_has_compared_with_every_living_replica() {
     world.cut.push(("b", "c"));
     world.start("c", true);
     world.run(20_000);
-    assert!(world.at("c").planner.held().is_empty(), "b may have what a has not");
+    assert!(world.at("c").planner.held().is_empty(), "b may have keys that a lacks");
     assert_eq!(world.at("c").planner.syncing(&world.at("c").view), 1024);
     world.cut.clear();
     world.run(10_000);
@@ -279,35 +279,38 @@ fn a_joiner_claims_only_what_it_has_compared_with_every_living_replica() {
 }
 
 #[test]
-fn a_joiner_does_not_claim_what_it_could_not_take_yet() {
+fn incomplete_repair_blocks_claim() {
     let mut world = World::founded(2);
     (0..200).for_each(|_| world.write(0));
     world.promised = true;
     world.start("b", true);
     world.run(20_000);
     let b = world.at("b").planner.held();
-    assert!(!b.is_empty() && world.at("a").data.keys().all(|partition| !b.contains(*partition)), "some is not there");
+    assert!(
+        !b.is_empty() && world.at("a").data.keys().all(|partition| !b.contains(*partition)),
+        "incomplete partitions were claimed"
+    );
     world.promised = false;
     world.run(10_000);
     world.assert_settled();
 }
 
 #[test]
-fn a_joiner_claims_only_what_most_holders_count_by_the_same_routes_of() {
+fn claim_requires_majority_on_same_route() {
     let mut world = World::founded(2);
     world.start("b", true);
     world.run(10_000);
     world.nodes[0].deaf = true;
     world.start("c", true);
     world.run(20_000);
-    assert!(world.at("c").planner.held().is_empty(), "a would take itself and b for all owners yet");
+    assert!(world.at("c").planner.held().is_empty(), "a still uses the old route");
     world.nodes[0].deaf = false;
     world.run(10_000);
     world.assert_settled();
 }
 
 #[test]
-fn copies_that_come_one_by_one_are_claimed_by_the_second_and_the_last_at_once() {
+fn claims_are_batched_except_the_last() {
     let mut world = World::founded(1);
     world.start("b", true);
     world.cut.push(("a", "b"));
@@ -327,12 +330,12 @@ fn copies_that_come_one_by_one_are_claimed_by_the_second_and_the_last_at_once() 
         }
     }
     assert_eq!(b.planner.held(), owned);
-    assert_eq!(claims.pop(), Some(begun + 10 * (u64::from(owned.count()) - 1)), "nothing follows the last");
+    assert_eq!(claims.pop(), Some(begun + 10 * (u64::from(owned.count()) - 1)), "the final claim is immediate");
     assert!(claims.len() > 3 && claims.windows(2).all(|two| two[1] - two[0] == CLAIM_EVERY_MS), "{claims:?}");
 }
 
 #[test]
-fn a_copy_is_given_back_only_when_every_owner_holds_it() {
+fn release_waits_for_every_owner() {
     let mut world = World::founded(1);
     (0..300).for_each(|_| world.write(0));
     world.start("b", true);
@@ -352,7 +355,7 @@ fn a_copy_is_given_back_only_when_every_owner_holds_it() {
 }
 
 #[test]
-fn who_lost_its_memory_claims_after_hearing_a_majority_of_those_who_hold() {
+fn claim_after_data_loss_requires_holder_majority() {
     let mut world = World::founded(3);
     world.start("b", true);
     world.start("c", true);
@@ -368,7 +371,7 @@ fn who_lost_its_memory_claims_after_hearing_a_majority_of_those_who_hold() {
 }
 
 #[test]
-fn the_last_of_all_members_claims_what_nobody_else_can_have() {
+fn last_member_claims_everything() {
     let mut world = World::founded(1);
     world.start("b", true);
     world.run(15_000);
@@ -380,7 +383,7 @@ fn the_last_of_all_members_claims_what_nobody_else_can_have() {
 }
 
 #[test]
-fn a_round_compares_everything_and_counts_what_differed() {
+fn full_round_counts_divergent_keys() {
     let mut world = World::founded(2);
     world.start("b", true);
     world.run(30_000);
@@ -401,7 +404,7 @@ enum Event {
     Pause(usize),
     Resume,
     Write(usize),
-    /// That many ticks, in which node `n` learns nothing new.
+    /// Runs this many ticks while one node keeps its old view.
     Run(u64, usize),
 }
 
@@ -412,7 +415,7 @@ fn any_event() -> impl Strategy<Value = Event> {
         1 => (0..4usize).prop_map(Event::Pause),
         2 => Just(Event::Resume),
         6 => (0..4usize).prop_map(Event::Write),
-        // Shorter than SETTLE_MS, which is what the rest may rely on.
+        // Staleness must be shorter than the ownership grace period.
         6 => (1..10u64, 0..4usize).prop_map(|(ticks, blind)| Event::Run(ticks, blind)),
     ]
 }
@@ -420,7 +423,7 @@ fn any_event() -> impl Strategy<Value = Event> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
     #[test]
-    fn whatever_happens_nothing_is_lost_and_the_plan_comes_to_rest(
+    fn random_events_converge_without_loss(
         copies in 1..4u16, events in prop::collection::vec(any_event(), 1..40),
     ) {
         let mut world = World::new(copies);

@@ -1,4 +1,4 @@
-//! Tests of the view: who is asked in which order, whose claims count, what a level requires while ownership moves.
+//! Tests of routing order, claims and quorums during rebalancing.
 
 use proptest::prelude::*;
 
@@ -8,7 +8,7 @@ use crate::cluster::specimen::{id, member};
 
 const FIRST: Partition = Partition(0);
 
-/// A member named `name`, holding `held` of the data founded at `founding`.
+/// A member's liveness, claim and bootstrap ID.
 #[derive(Clone, Debug)]
 struct Seen {
     name: &'static str,
@@ -36,7 +36,7 @@ fn sightings(of: &[Seen]) -> BTreeMap<NodeId, Sighting> {
     of.iter().map(sighting).collect()
 }
 
-/// The picture that `me` draws.
+/// Builds the view of `me`.
 fn draw(me: &str, of: &[Seen], replication: u16) -> View {
     let membership = membership(of, replication);
     let ring = Arc::new(Ring::build(&membership));
@@ -103,7 +103,7 @@ fn while_ownership_moves_every_level_needs_both_sets() {
 }
 
 #[test]
-fn where_nobody_takes_a_share_those_who_hold_are_all_there_is() {
+fn holders_suffice_without_owners() {
     let mut membership = membership(&[seen("a", Alive, PartitionSet::FULL), seen("b", Alive, PartitionSet::EMPTY)], 3);
     for name in ["a", "b"] {
         let member = membership.member(&id(name)).unwrap().clone();
@@ -116,7 +116,7 @@ fn where_nobody_takes_a_share_those_who_hold_are_all_there_is() {
     let required = route.required(Level::Quorum);
     assert_eq!(required.sets.iter().map(|(of, n)| (of.len(), *n)).collect::<Vec<_>>(), [(1, 1)]);
     let nobody = Route::default();
-    assert_eq!(nobody.required(Level::One).sets[0].1, 1, "of none: it can't be met");
+    assert_eq!(nobody.required(Level::One).sets[0].1, 1, "an empty route is unsatisfiable");
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn a_member_whose_address_was_taken_over_holds_nothing() {
 }
 
 #[test]
-fn of_several_foundings_the_most_backed_counts_then_the_oldest() {
+fn larger_then_older_bootstrap_wins() {
     let founder = |name, founding| Seen { founding, ..seen(name, Alive, PartitionSet::FULL) };
     let holders = |all: &[Seen]| {
         let view = draw(all[0].name, all, 3);
@@ -149,7 +149,7 @@ fn of_several_foundings_the_most_backed_counts_then_the_oldest() {
 }
 
 #[test]
-fn sightings_of_another_life_say_nothing_and_this_node_is_alive_to_itself() {
+fn liveness_is_per_incarnation() {
     let all = [seen("a", Alive, PartitionSet::FULL), seen("b", Alive, PartitionSet::FULL)];
     let mut membership = membership(&all, 2);
     membership.join(Member { incarnation: 11, replication: 2, ..member("b") }).unwrap();
@@ -160,13 +160,13 @@ fn sightings_of_another_life_say_nothing_and_this_node_is_alive_to_itself() {
     let view = drawer.draw(&membership, ring.clone(), &known);
     let liveness = |view: &View, name| view.find(&id(name)).unwrap().1.liveness;
     assert_eq!((liveness(&view, "a"), liveness(&view, "b")), (Alive, Down));
-    assert_eq!(names(&view, &view.route(FIRST).holders), ["a"], "the new life holds nothing yet");
+    assert_eq!(names(&view, &view.route(FIRST).holders), ["a"], "the new incarnation holds nothing yet");
     known.get_mut(&id("b")).unwrap().incarnation = 11;
     assert_eq!(liveness(&drawer.draw(&membership, ring, &known), "b"), Alive);
 }
 
 #[test]
-fn numbers_stay_with_their_members_for_life() {
+fn peer_indices_are_stable() {
     let [a, b, c] = ["a", "b", "c"].map(|name| seen(name, Alive, PartitionSet::FULL));
     let mut drawer = Cartographer::new(id("b"));
     let mut view = |of: &[Seen]| {
@@ -195,7 +195,7 @@ fn any_seen(name: &'static str) -> impl Strategy<Value = Seen> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
     #[test]
-    fn every_route_is_sound_and_the_same_in_all_eyes(
+    fn routes_are_valid_and_equal_across_nodes(
         all in ["a", "b", "c", "d"].map(any_seen), copies in 1..4u16,
     ) {
         let mut all = all.to_vec();
@@ -208,7 +208,7 @@ proptest! {
             prop_assert!(route.serving.iter().all(|peer| replicas.contains(peer)));
             replicas.sort();
             replicas.dedup();
-            prop_assert_eq!(replicas.len(), route.replicas().count(), "nobody twice");
+            prop_assert_eq!(replicas.len(), route.replicas().count(), "duplicate replica");
             let outside = route.holders.iter().skip_while(|peer| route.owners.contains(peer));
             prop_assert!(outside.clone().all(|peer| !route.owners.contains(peer)), "owners come first");
             let living: Peers = route.holders.iter().copied().filter(|peer| view.is_alive(*peer)).collect();
@@ -224,12 +224,12 @@ proptest! {
 }
 
 #[test]
-fn those_who_are_left_after_losses_of_memory_are_asked_in_such_numbers_that_one_has_what_a_majority_took() {
+fn quorum_finds_write_after_data_loss() {
     let peers = |from: u32, to: u32| (from..to).map(PeerIx).collect::<Peers>();
     for copies in 1..8u32 {
         let took = Level::Quorum.required(copies as usize) as u32;
         for lost in 0..took {
-            // The first members took the write, and as many of them have lost it.
+            // A majority applied the write, and `lost` of them lost their data.
             let route = Route { owners: peers(0, copies), holders: peers(lost, copies), ..Route::default() };
             let asked = route.holders_required(Level::Quorum) as u32;
             let without_it = copies - took;
@@ -238,13 +238,13 @@ fn those_who_are_left_after_losses_of_memory_are_asked_in_such_numbers_that_one_
     }
 }
 
-/// A joiner claims; whoever it had compared itself with acknowledges more, cut off from it; one of these loses its memory.
+/// A joiner claims a partition and misses later writes. Then a replica that acknowledged them loses its data.
 #[test]
-fn after_a_loss_a_joiner_does_not_make_up_the_number_of_those_who_have_what_was_acknowledged() {
+fn joiner_cannot_replace_survivor_in_quorum() {
     let peers = |from: u32, to: u32| (from..to).map(PeerIx).collect::<Peers>();
     for copies in 2..8u32 {
         let took = Level::Quorum.required(copies as usize) as u32;
-        // Member 0 has lost it, the last one has joined and owns it in the place of another.
+        // Member 0 lost its data. The last member joined and replaced another owner.
         let owners: Peers = peers(0, copies - 1).into_iter().chain([PeerIx(copies)]).collect();
         let route = Route { owners, holders: peers(1, copies + 1), lost: 1, ..Route::default() };
         let sets = route.required(Level::Quorum).sets;
@@ -256,7 +256,7 @@ fn after_a_loss_a_joiner_does_not_make_up_the_number_of_those_who_have_what_was_
 }
 
 #[test]
-fn what_a_member_lost_is_remembered_until_it_holds_it_again() {
+fn loss_is_tracked_until_recovery() {
     let mut membership = membership(&["a", "b", "c"].map(|name| seen(name, Alive, PartitionSet::FULL)), 3);
     let lost = |membership: &Membership| {
         let view = Cartographer::new(id("a")).draw(membership, Arc::new(Ring::build(membership)), &BTreeMap::new());
@@ -272,7 +272,7 @@ fn what_a_member_lost_is_remembered_until_it_holds_it_again() {
 }
 
 #[test]
-fn who_returns_counts_as_away_where_somebody_joins_and_is_asked_as_an_owner_where_nobody_does() {
+fn returning_member_counts_as_down_only_during_join() {
     let peers = |all: &[u32]| all.iter().copied().map(PeerIx).collect::<Peers>();
     let needed = |owners: &[u32], holders: &[u32], returning: &[u32], level| {
         let route =
@@ -284,12 +284,12 @@ fn who_returns_counts_as_away_where_somebody_joins_and_is_asked_as_an_owner_wher
         assert_eq!(needed(&[1, 2, 3], &[3], &[1, 2], level), alone, "{level}");
         assert_eq!(needed(&[3, 4, 5], &[3], &[1, 2], level), joined, "{level}: more than hold it");
     }
-    assert_eq!(needed(&[4, 5, 6], &[], &[1], Level::Quorum), 1, "nobody can vouch for it");
+    assert_eq!(needed(&[4, 5, 6], &[], &[1], Level::Quorum), 1, "no holder is available");
     assert_eq!((needed(&[4, 5, 6], &[], &[1], Level::One), needed(&[4, 5, 6], &[], &[], Level::Quorum)), (0, 0));
 }
 
 #[test]
-fn of_many_members_every_claim_counts() {
+fn claims_count_in_large_clusters() {
     let all = (0..70).map(|n| &*format!("n{n:02}").leak());
     let claim = |name| seen(name, Alive, [if name == "n69" { Partition(1) } else { FIRST }].into_iter().collect());
     let view = draw("n00", &all.map(claim).collect::<Vec<_>>(), 1);

@@ -1,4 +1,4 @@
-//! Faults in any combination: membership change together with another fault is where systems of this kind fail.
+//! Random combinations of faults and membership changes.
 
 use rand::RngExt;
 use rand::seq::IndexedRandom;
@@ -10,9 +10,9 @@ const NODES: N = 6;
 
 struct Chaos {
     network: Network,
-    /// Lives started so far; each is later than any before it, but for clocks that go back.
+    /// Number of starts so far, used to derive incarnations.
     lives: u64,
-    /// Addresses are never shared by two that run.
+    /// Each node's address. Running nodes never share one.
     homes: [N; NODES],
     log: Vec<String>,
 }
@@ -28,7 +28,7 @@ impl Chaos {
         self.network.start(GossipConfig { address: address(home), incarnation, ..known });
     }
 
-    /// One fault or the end of one.
+    /// Injects or clears one fault.
     fn step(&mut self) {
         let network = &mut self.network;
         let n = network.rng.random_range(0..NODES);
@@ -55,7 +55,7 @@ impl Chaos {
                 let about = name((n + 1) % NODES);
                 network.with(&name(n), |gossip, now| gossip.suspect_hint(now, &about));
             }
-            // It moves: to an address of its own, or back.
+            // Switch between the node's two addresses.
             8 if !running => self.homes[n] = if self.homes[n] == n { n + 10 } else { n },
             _ if !running => self.start(n),
             _ => {}
@@ -64,7 +64,7 @@ impl Chaos {
 }
 
 #[test]
-fn after_any_faults_all_who_live_agree() {
+fn live_members_converge_after_random_faults() {
     let mut times = Vec::new();
     for seed in 0..seeds(50) {
         let homes = std::array::from_fn(|n| n);
@@ -76,7 +76,7 @@ fn after_any_faults_all_who_live_agree() {
             let wait_ms = chaos.network.rng.random_range(0..6_000);
             chaos.network.run(wait_ms);
         }
-        // Peace: the seeds live at their places, so that every address is known to someone.
+        // Clear all faults and run the seeds at their configured addresses.
         chaos.network.heal();
         chaos.network.loss_percent = 0;
         for n in 0..NODES {
@@ -102,7 +102,7 @@ fn after_any_faults_all_who_live_agree() {
             }
         }
         times.push(chaos.network.now_ms - before);
-        // And stays so.
+        // Agreement must be stable.
         chaos.network.run(30_000);
         chaos.network.assert_agreed(&alive);
     }

@@ -1,4 +1,4 @@
-//! Odd neighbours: strangers, twins, floods, seeds that are not; bounds, digests, and one seed, one run.
+//! Edge cases: foreign clusters, duplicate IDs, floods, bad seeds, digests and determinism.
 
 use std::net::SocketAddr;
 
@@ -27,7 +27,7 @@ fn is_refusal(effect: &Effect, wanted: Refusal) -> bool {
 }
 
 #[test]
-fn a_node_whose_seeds_are_itself_the_dead_and_strangers_joins_through_the_one_that_is_none() {
+fn joins_through_the_only_usable_seed() {
     for seed in 0..seeds(50) {
         let mut network = Network::new(seed);
         let mut stranger = config(8, &[]);
@@ -45,7 +45,7 @@ fn a_node_whose_seeds_are_itself_the_dead_and_strangers_joins_through_the_one_th
 }
 
 #[test]
-fn a_seed_reached_by_another_address_than_it_advertises_is_joined() {
+fn joins_seed_through_an_unadvertised_address() {
     let (mut old, mut new) = (alone(0), alone(1));
     new.seeds(0, vec!["127.0.0.1:5000".parse().unwrap()]);
     new.tick(0);
@@ -59,7 +59,7 @@ fn a_seed_reached_by_another_address_than_it_advertises_is_joined() {
 }
 
 #[test]
-fn refusals_have_reasons_and_few_of_them_a_log_line() {
+fn rejections_have_reasons_and_limited_logging() {
     let mut gossip = alone(0);
     let stamp = |cluster| datagram::Stamp { cluster, ..datagram::Stamp::default() };
     let ours = config(0, &[]).cluster.fingerprint();
@@ -86,7 +86,7 @@ fn refusals_have_reasons_and_few_of_them_a_log_line() {
 }
 
 #[test]
-fn a_flood_of_invented_members_is_bounded_and_the_dead_make_room() {
+fn member_table_is_bounded() {
     let mut network = Network::new(1);
     network.start(config(0, &[]));
     for n in 1..=1_500 {
@@ -99,7 +99,7 @@ fn a_flood_of_invented_members_is_bounded_and_the_dead_make_room() {
     }
     assert_eq!(network.gossip(0).members().count(), MEMBERS_MAX);
     assert!(network.reports.iter().any(|(_, _, e)| is_refusal(e, Refusal::Full)));
-    // None of them ever answers; probed one by one they are all dead in the end, and forgotten for someone real.
+    // The fake members are eventually marked down, which makes room for a real one.
     network.run(400_000);
     network.start(config(2_000, &[0]));
     network.run_until_agreed(&[0, 2_000], 5_000);
@@ -108,7 +108,7 @@ fn a_flood_of_invented_members_is_bounded_and_the_dead_make_room() {
 }
 
 #[test]
-fn another_process_under_our_id_is_reported_now_and_then() {
+fn duplicate_id_reports_are_rate_limited() {
     let mut gossip = alone(0);
     let mut twin = config(0, &[]);
     (twin.address, twin.incarnation) = (address(5), 7);
@@ -131,7 +131,7 @@ fn another_process_under_our_id_is_reported_now_and_then() {
         }
     }
     assert_eq!((reports, answers.len(), gossip.answered()), (1, 1, false));
-    // So that the other process hears of it as well; and there it ends.
+    // The reply informs the other process and does not cause a loop.
     let own = gossip.address();
     twin.receive(100, own, &answers[0]);
     let told = effects(&mut twin);
@@ -145,7 +145,7 @@ fn another_process_under_our_id_is_reported_now_and_then() {
 }
 
 #[test]
-fn a_new_digest_reaches_some_at_once_and_all_by_the_probes_and_is_reported_seldom() {
+fn new_digest_spreads_with_limited_reports() {
     for seed in 0..seeds(50) {
         let mut network = Network::formed(seed, 5);
         let seen = |network: &Network, at: usize| {
@@ -169,7 +169,7 @@ fn a_new_digest_reaches_some_at_once_and_all_by_the_probes_and_is_reported_seldo
 }
 
 #[test]
-fn one_seed_is_one_run_and_extra_ticks_change_nothing() {
+fn extra_ticks_preserve_determinism() {
     let run = |extra: bool| {
         let mut network = Network::new(42);
         (network.loss_percent, network.delay_ms) = (20, 0..=30);
@@ -191,7 +191,7 @@ fn one_seed_is_one_run_and_extra_ticks_change_nothing() {
 }
 
 #[test]
-fn nothing_sent_exceeds_a_datagram_however_long_the_names() {
+fn long_names_fit_in_datagrams() {
     let mut network = Network::new(3);
     for n in 0..40 {
         let mut long = config(n, &[0]);

@@ -1,4 +1,4 @@
-//! Crashes, pauses, moves, partitions: whatever happened, all who live agree on who lives soon after it is over.
+//! Convergence after crashes, pauses, address changes and network partitions.
 
 use rand::RngExt;
 use rand::seq::SliceRandom;
@@ -6,7 +6,7 @@ use rand::seq::SliceRandom;
 use super::super::*;
 use super::network::{N, Network, address, config, name, seeds};
 
-/// After a fault is over, everyone agrees within this time: a round of announcements to the dead, and what follows from it.
+/// Time allowed for convergence, including a round of announcements to dead members.
 const AGREED_MS_MAX: u64 = 30_000;
 
 /// Runs a scenario for each seed and prints how long agreement took.
@@ -17,14 +17,14 @@ fn for_seeds(what: &str, usual: u64, scenario: impl Fn(u64) -> u64) {
     println!("{what}: agreed after {median} ms (median), {max} ms (max) of {} runs", times.len());
 }
 
-/// A later life of node `n`.
+/// The configuration of a later incarnation of node `n`.
 fn again(n: N, seeds: &[N], later_ms: u64) -> GossipConfig {
     let config = config(n, seeds);
     GossipConfig { incarnation: config.incarnation + later_ms, ..config }
 }
 
 #[test]
-fn five_started_in_any_order_find_each_other_through_one_seed_under_loss() {
+fn nodes_join_in_any_order_under_loss() {
     for_seeds("five in random order, 10% loss", 50, |seed| {
         let mut network = Network::new(seed);
         (network.loss_percent, network.delay_ms) = (10, 0..=50);
@@ -40,11 +40,11 @@ fn five_started_in_any_order_find_each_other_through_one_seed_under_loss() {
 }
 
 #[test]
-fn a_member_that_crashed_comes_back_under_its_id() {
+fn crashed_member_rejoins() {
     for_seeds("restart under the same id", 50, |seed| {
         let mut network = Network::formed(seed, 5);
         network.crash(&name(2));
-        // Sometimes before anyone noticed.
+        // Some restarts happen before the crash is detected.
         let away_ms = network.rng.random_range(10..10_000);
         network.run(away_ms);
         network.start(again(2, &[0], away_ms));
@@ -58,7 +58,7 @@ fn a_member_that_crashed_comes_back_under_its_id() {
 }
 
 #[test]
-fn a_clock_that_went_back_does_not_keep_a_member_out() {
+fn member_rejoins_after_clock_regression() {
     for_seeds("restart with the clock an hour back", 50, |seed| {
         let mut network = Network::formed(seed, 3);
         network.crash(&name(1));
@@ -74,7 +74,7 @@ fn a_clock_that_went_back_does_not_keep_a_member_out() {
 }
 
 #[test]
-fn a_new_node_at_a_dead_ones_address_takes_its_place_at_once() {
+fn new_node_reuses_dead_members_address() {
     for_seeds("another id at the same address", 50, |seed| {
         let mut network = Network::formed(seed, 4);
         network.crash(&name(1));
@@ -93,7 +93,7 @@ fn a_new_node_at_a_dead_ones_address_takes_its_place_at_once() {
 }
 
 #[test]
-fn a_node_that_moves_leaves_nothing_behind() {
+fn address_change_leaves_no_stale_member() {
     for_seeds("the same id at another address", 50, |seed| {
         let mut network = Network::formed(seed, 3);
         network.crash(&name(2));
@@ -109,7 +109,7 @@ fn a_node_that_moves_leaves_nothing_behind() {
 }
 
 #[test]
-fn the_only_seed_is_found_again_when_it_returns_as_another_node_without_seeds() {
+fn seedless_replacement_of_seed_is_discovered() {
     for_seeds("the seed replaced", 50, |seed| {
         let mut network = Network::formed(seed, 3);
         network.crash(&name(0));
@@ -120,7 +120,7 @@ fn the_only_seed_is_found_again_when_it_returns_as_another_node_without_seeds() 
 }
 
 #[test]
-fn a_paused_member_is_down_meanwhile_accuses_nobody_and_returns_by_itself() {
+fn paused_member_rejoins_without_false_failures() {
     for_seeds("paused for a minute", 50, |seed| {
         let mut network = Network::formed(seed, 5);
         network.pause(&name(3));
@@ -153,18 +153,18 @@ fn partition(seed: u64, cut_ms: u64) -> u64 {
 }
 
 #[test]
-fn two_sides_of_a_partition_find_each_other() {
+fn partition_heals() {
     for_seeds("partition of a minute", 50, |seed| partition(seed, 60_000));
 }
 
 #[test]
-fn two_sides_of_a_partition_that_lasted_hours_find_each_other() {
-    // A virtual second costs the same however many seeds share it, so these are few.
+fn long_partition_heals() {
+    // Long simulations are expensive, so use few seeds.
     for_seeds("partition of two hours", 3, |seed| partition(seed, 7_200_000));
 }
 
 #[test]
-fn nodes_that_were_all_alone_find_each_other() {
+fn isolated_nodes_reconnect() {
     for_seeds("everyone apart", 50, |seed| {
         let mut network = Network::formed(seed, 5);
         for n in 0..5 {
@@ -181,7 +181,7 @@ fn nodes_that_were_all_alone_find_each_other() {
 }
 
 #[test]
-fn one_link_that_is_dead_in_one_direction_costs_nobody_its_life() {
+fn one_way_link_failure_marks_no_member_down() {
     for seed in 0..seeds(50) {
         let mut network = Network::formed(seed, 5);
         network.cut_one_way(1, 2);
@@ -194,7 +194,7 @@ fn one_link_that_is_dead_in_one_direction_costs_nobody_its_life() {
 }
 
 #[test]
-fn a_member_that_hears_but_is_not_heard_returns_when_it_is() {
+fn member_rejoins_after_outbound_loss() {
     for_seeds("deaf to one", 50, |seed| {
         let mut network = Network::formed(seed, 5);
         for n in [0, 1, 3, 4] {

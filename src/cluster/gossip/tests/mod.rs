@@ -1,4 +1,4 @@
-//! Scenarios on a simulated network, each for many seeds. Never waits for real time.
+//! Gossip scenarios on a simulated network, each run with many seeds.
 
 mod chaos;
 mod edges;

@@ -1,4 +1,4 @@
-//! A network of failure detectors with virtual time: loss, delay, reordering, cuts, crashes, pauses. One seed, one run.
+//! A deterministic simulated network with loss, delay, reordering, partitions, crashes and pauses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -9,7 +9,7 @@ use rand::{RngExt, SeedableRng};
 use super::super::*;
 use crate::base::limits::DATAGRAM_BYTES_MAX;
 
-/// A node by number; it lives at 10.0.n.1:5000 unless said otherwise.
+/// A node number. The default address is 10.0.n.1:5000.
 pub(super) type N = usize;
 
 /// How many seeds a scenario tries: `TRELLIS_SEEDS`, else `usual`.
@@ -41,7 +41,7 @@ struct Node {
     gossip: Gossip,
     address: SocketAddr,
     paused: bool,
-    /// What waits in its socket while it is paused.
+    /// Datagrams queued while the node is paused.
     backlog: Vec<(SocketAddr, Vec<u8>)>,
 }
 
@@ -49,7 +49,7 @@ pub(super) struct Network {
     pub(super) now_ms: u64,
     pub(super) rng: StdRng,
     pub(super) loss_percent: u32,
-    /// Datagrams take this long, at random, so that they overtake each other.
+    /// The range of random delays, which also cause reordering.
     pub(super) delay_ms: std::ops::RangeInclusive<u64>,
     nodes: BTreeMap<NodeId, Node>,
     in_flight: BTreeMap<(u64, u64), (SocketAddr, SocketAddr, Vec<u8>)>,
@@ -59,7 +59,7 @@ pub(super) struct Network {
     cut: BTreeSet<(SocketAddr, SocketAddr)>,
     /// When the last cut was made.
     pub(super) cut_at_ms: u64,
-    /// All effects but `Send`: when, whose, what.
+    /// All effects except `Send`, with their time and node.
     pub(super) reports: Vec<(u64, NodeId, Effect)>,
 }
 
@@ -80,7 +80,7 @@ impl Network {
         }
     }
 
-    /// `n` nodes that know node 0, all up and acquainted.
+    /// A converged cluster of `n` nodes with node 0 as the seed.
     pub(super) fn formed(seed: u64, n: N) -> Self {
         let mut network = Self::new(seed);
         for i in 0..n {
@@ -111,7 +111,7 @@ impl Network {
         self.nodes.get_mut(id).unwrap().paused = true;
     }
 
-    /// Wakes up; the socket's backlog comes before or after the timers, as it happens.
+    /// Resumes a node. Its backlog is delivered randomly before or after its timers.
     pub(super) fn resume(&mut self, id: &NodeId) {
         let node = self.nodes.get_mut(id).unwrap();
         node.paused = false;
@@ -124,14 +124,14 @@ impl Network {
         }
     }
 
-    /// Calls a node and performs what it wants.
+    /// Calls a node and performs its effects.
     pub(super) fn with(&mut self, id: &NodeId, call: impl FnOnce(&mut Gossip, u64)) {
         let now = self.now_ms;
         call(&mut self.nodes.get_mut(id).unwrap().gossip, now);
         self.perform(id);
     }
 
-    /// The numbers of those that run, paused or not.
+    /// The running nodes, including paused ones.
     pub(super) fn running(&self) -> Vec<N> {
         (0..50).filter(|&n| self.nodes.contains_key(&name(n))).collect()
     }
@@ -216,7 +216,7 @@ impl Network {
         self.with(&id, |gossip, now| gossip.receive(now, from, &bytes));
     }
 
-    /// Whether each of `alive` believes that exactly these are.
+    /// Returns true if each node in `alive` sees exactly that set as alive.
     pub(super) fn agreed(&self, alive: &[N]) -> bool {
         alive.iter().all(|&n| {
             let members = self.gossip(n).members().filter(|m| m.state == MemberState::Alive);
@@ -237,7 +237,7 @@ impl Network {
         }
     }
 
-    /// How long until all of `alive` agree on it, in steps of 10 ms. Panics after `at_most_ms`.
+    /// Returns the time to convergence, in steps of 10 ms. Panics after `at_most_ms`.
     pub(super) fn run_until_agreed(&mut self, alive: &[N], at_most_ms: u64) -> u64 {
         let start = self.now_ms;
         while !self.agreed(alive) {
@@ -249,7 +249,7 @@ impl Network {
         self.now_ms - start
     }
 
-    /// What `state` reports there were of `about`, by anyone.
+    /// Counts the reports that `about` is in `state`.
     pub(super) fn reported(&self, state: MemberState, about: &NodeId) -> usize {
         let hit = |effect: &Effect| matches!(effect, Effect::Member(m) if m.state == state && m.id == *about);
         self.reports.iter().filter(|(_, _, effect)| hit(effect)).count()

@@ -1,4 +1,4 @@
-//! How fast the dead are found and how seldom the living are called dead.
+//! Failure detection latency and false positives.
 
 use super::super::*;
 use super::network::{Network, address, config, name, seeds};
@@ -33,7 +33,7 @@ fn line(what: &str, times: &[u64]) -> String {
 }
 
 #[test]
-fn whom_the_ring_names_and_no_answer_has_room_for_is_met_within_a_second() {
+fn large_cluster_is_introduced_within_a_second() {
     const MEMBERS: usize = 80;
     let mut times: Vec<u64> = (0..seeds(5))
         .map(|seed| {
@@ -68,7 +68,7 @@ fn a_crashed_member_is_down_everywhere_before_the_timeout_under_loss() {
 }
 
 #[test]
-fn a_broken_link_makes_it_faster() {
+fn broken_link_speeds_up_detection() {
     let times = detection_ms(3, 50, 0, true);
     println!("{}", line("3 nodes, hinted", &times));
     assert!(*times.last().unwrap() <= 2_300);
@@ -90,7 +90,7 @@ fn after_a_broken_link_the_dead_are_suspect_everywhere_within_600_ms() {
 }
 
 #[test]
-fn a_broken_link_to_a_live_member_costs_it_nothing() {
+fn broken_link_to_live_member_is_harmless() {
     for seed in 0..seeds(50) {
         let mut network = Network::formed(seed, 5);
         network.reports.clear();
@@ -101,7 +101,7 @@ fn a_broken_link_to_a_live_member_costs_it_nothing() {
 }
 
 #[test]
-fn nobody_alive_is_called_down_under_loss() {
+fn no_false_failures_under_loss() {
     for seed in 0..seeds(5) {
         let mut network = Network::formed(seed, 5);
         (network.loss_percent, network.delay_ms) = (10, 0..=40);
@@ -116,7 +116,7 @@ fn nobody_alive_is_called_down_under_loss() {
 }
 
 #[test]
-fn a_member_cut_off_from_all_others_knows_it_before_the_timeout() {
+fn isolation_is_detected_before_the_timeout() {
     for (n, few) in [(5, 2), (10, 1), (10, 2), (20, 1)] {
         let mut times: Vec<u64> = (0..seeds(20))
             .map(|seed| {
@@ -135,7 +135,7 @@ fn a_member_cut_off_from_all_others_knows_it_before_the_timeout() {
 }
 
 #[test]
-fn a_quiet_cluster_costs_little() {
+fn idle_traffic_is_low() {
     for n in [5, 50] {
         let mut network = Network::formed(1, n);
         println!("{n} nodes, started within {} ms, agreed after {} ms", n * 500, network.now_ms - 2_000);

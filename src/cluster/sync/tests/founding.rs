@@ -1,9 +1,9 @@
-//! Tests of who founds a cluster, and of founders that meet.
+//! Tests of bootstrapping and of merging separately bootstrapped clusters.
 
 use super::*;
 
 #[test]
-fn nodes_that_met_their_seeds_found_together_and_one_that_did_not_waits() {
+fn bootstrap_requires_reaching_seeds() {
     let mut world = World::new(3);
     world.start("a", true);
     world.run(10 * FOUND_AFTER_MS);
@@ -17,13 +17,13 @@ fn nodes_that_met_their_seeds_found_together_and_one_that_did_not_waits() {
 }
 
 #[test]
-fn founders_that_meet_agree_on_the_older_founding_and_lose_nothing() {
+fn older_bootstrap_wins_without_data_loss() {
     let mut world = World::new(3);
     world.start("a", false);
     let elder = world.now;
     world.run(5_000);
     (0..50).for_each(|_| world.write(0));
-    // It founded apart, with data of its own, before they met.
+    // `b` bootstrapped separately and has its own data.
     world.start("b", false);
     for key in 1_000..1_050 {
         let (partition, key) = (Partition((key * 37 % 1024) as u16), (world.now, key));
@@ -41,7 +41,7 @@ fn founders_that_meet_agree_on_the_older_founding_and_lose_nothing() {
 }
 
 #[test]
-fn nodes_that_name_each_other_as_seeds_found_one_cluster_together() {
+fn mutual_seeds_bootstrap_one_cluster() {
     let mut world = World::new(3);
     world.seeds_met = true;
     ["a", "b", "c"].iter().for_each(|name| world.start(name, true));

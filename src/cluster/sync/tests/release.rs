@@ -1,9 +1,9 @@
-//! Tests of what a node lets go of, and when it goes itself.
+//! Tests of releasing partitions and leaving the cluster.
 
 use super::*;
 
 #[test]
-fn a_leaver_goes_when_all_it_holds_has_moved_and_not_before() {
+fn departure_waits_for_handoff() {
     let mut world = World::founded(2);
     ["b", "c"].iter().for_each(|name| world.start(name, true));
     world.run(15_000);
@@ -17,7 +17,7 @@ fn a_leaver_goes_when_all_it_holds_has_moved_and_not_before() {
     world.run(15_000);
     assert!(world.at("a").gone);
     world.assert_settled();
-    // It joins anew.
+    // The node rejoins.
     world.start("a", true);
     world.run(15_000);
     assert!(!world.at("a").view.owned().is_empty());
@@ -25,13 +25,13 @@ fn a_leaver_goes_when_all_it_holds_has_moved_and_not_before() {
 }
 
 #[test]
-fn an_owner_that_missed_something_after_it_was_compared_is_compared_again_before_a_copy_goes() {
+fn missed_write_blocks_release() {
     let mut world = World::founded(1);
     world.start("b", true);
     while world.at("b").planner.held().is_empty() {
         world.run(TICK_MS);
     }
-    // It claims some; the former owner has yet to hear that, and has a write to it on its way that is lost.
+    // `b` has claimed partitions but misses a write from the former owner.
     world.look(0);
     let claimed = world.at("b").planner.held();
     let missed: PartitionSet = claimed.iter().take(1).collect();
@@ -55,7 +55,7 @@ fn an_owner_that_missed_something_after_it_was_compared_is_compared_again_before
 }
 
 #[test]
-fn a_copy_that_is_one_too_many_goes_only_once_it_was_compared_as_such() {
+fn surplus_replica_is_repaired_before_release() {
     let mut world = World::new(3);
     ["a", "b", "c"].iter().enumerate().for_each(|(n, name)| world.start(name, n > 0));
     world.run(21_000);
@@ -67,13 +67,13 @@ fn a_copy_that_is_one_too_many_goes_only_once_it_was_compared_as_such() {
             }
         }
     };
-    // Something old that the second lacked is brought there by the third.
+    // `c` repairs old entries that `b` lacks.
     let old = world.now - 10_000;
     put(&mut world, 10_000, old);
     let b = world.at("c").view.find(&id("b")).unwrap().0;
     world.nodes[2].planner.diverged(b, &PartitionSet::FULL);
     world.run(1_000);
-    // Something that two of three acknowledge, while nothing passes to the second.
+    // `a` and `c` acknowledge writes while `b` is isolated.
     world.cut.extend([("a", "b"), ("b", "c")]);
     let now = world.now;
     put(&mut world, 20_000, now);

@@ -1,9 +1,9 @@
-//! Tests of nodes that return with what they held.
+//! Tests of nodes that restart with data on disk.
 
 use super::*;
 
 impl World {
-    /// A new life of a node that has its data and knows what it held.
+    /// Restarts a node with its data and previous claim.
     fn restart(&mut self, name: &str) {
         let before = self.membership.member(&id(name)).unwrap().clone();
         let data = self.at(name).data.clone();
@@ -30,7 +30,7 @@ impl World {
 }
 
 #[test]
-fn a_node_that_returns_alone_compares_itself_before_it_holds_anything() {
+fn single_restart_repairs_before_claiming() {
     let mut world = World::three();
     world.set_up("c", false);
     world.run(1_000);
@@ -45,7 +45,7 @@ fn a_node_that_returns_alone_compares_itself_before_it_holds_anything() {
 }
 
 #[test]
-fn nodes_that_return_together_hold_what_they_held_though_one_stays_away() {
+fn joint_restart_reclaims_with_one_node_down() {
     let mut world = World::three();
     for name in ["a", "b", "c"] {
         world.set_up(name, false);
@@ -65,7 +65,7 @@ fn nodes_that_return_together_hold_what_they_held_though_one_stays_away() {
 }
 
 #[test]
-fn who_returns_compares_itself_with_who_is_there_though_these_are_too_few() {
+fn restart_repairs_with_live_minority() {
     let mut world = World::three();
     world.set_up("c", false);
     world.run(1_000);
@@ -83,7 +83,7 @@ fn who_returns_compares_itself_with_who_is_there_though_these_are_too_few() {
 }
 
 #[test]
-fn what_somebody_may_have_kept_is_not_taken_for_empty() {
+fn joiner_waits_for_restarting_holder() {
     let mut world = World::founded(1);
     (0..100).for_each(|_| world.write(0));
     world.start("b", true);
@@ -96,7 +96,7 @@ fn what_somebody_may_have_kept_is_not_taken_for_empty() {
 }
 
 #[test]
-fn nobody_claims_without_what_two_of_three_have_who_return_together() {
+fn joiners_wait_for_restarting_majority() {
     let mut world = World::three();
     world.set_up("c", false);
     world.run(TICK_MS);
@@ -121,7 +121,7 @@ fn nobody_claims_without_what_two_of_three_have_who_return_together() {
 }
 
 #[test]
-fn a_node_alone_in_its_cluster_holds_everything_again_at_once() {
+fn standalone_node_reclaims_immediately() {
     let mut world = World::founded(3);
     (0..10).for_each(|_| world.write(0));
     world.restart("a");
@@ -137,9 +137,9 @@ fn a_node_without_seeds_holds_everything_at_once() {
     assert_eq!(world.membership.member(&id("a")).unwrap().held_now(), PartitionSet::FULL);
 }
 
-/// Together with one that has heard of neither claim they could be a majority, and so could those who were there before.
+/// Concurrent claimants and one uninformed member could form a majority disjoint from that of the old holders.
 #[test]
-fn of_two_new_owners_the_later_claims_when_it_has_heard_the_claim_of_the_earlier() {
+fn new_owners_claim_in_order() {
     let mut world = World::three();
     world.start("d", true);
     world.start("e", true);

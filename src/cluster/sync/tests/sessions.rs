@@ -1,10 +1,10 @@
-//! Tests of what sessions choose, and when they begin.
+//! Tests of repair session selection and scheduling.
 
 use super::*;
 use crate::cluster::sync::sessions::RETRY_MS;
 
 #[test]
-fn what_could_not_be_compared_is_tried_again_after_a_pause() {
+fn failed_repair_is_retried_after_delay() {
     let mut world = World::founded(2);
     world.start("b", true);
     world.now += TICK_MS;
@@ -24,7 +24,7 @@ fn what_could_not_be_compared_is_tried_again_after_a_pause() {
 }
 
 #[test]
-fn sessions_choose_what_is_free_and_rest_for_twice_as_long_as_they_took() {
+fn sessions_skip_locked_partitions_and_pause() {
     let mut world = World::founded(3);
     world.start("b", true);
     world.start("c", true);
@@ -35,7 +35,7 @@ fn sessions_choose_what_is_free_and_rest_for_twice_as_long_as_they_took() {
     let [first, second] = [0, 1].map(|n| planner.choose(view, peers[n], &PartitionSet::FULL, now));
     assert_eq!([first, second].map(|set| usize::from(set.count())), [PARTITIONS_PER_SESSION; 2]);
     assert!(first.intersection(&second).is_empty());
-    // The greater id does not go first.
+    // The higher ID loses a lock conflict.
     let free = planner.visited(view, &id("c"), PartitionSet::FULL, now);
     assert_eq!(free, PartitionSet::FULL.difference(&first.union(&second)));
     assert!(planner.choose(view, peers[0], &free, now).is_empty());

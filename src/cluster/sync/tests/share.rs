@@ -1,9 +1,9 @@
-//! Tests of who holds how much: other shares at runtime, other numbers of copies, clones and gateways, and what is told of the way there.
+//! Tests of weight, zone and replication factor changes, and of progress reporting.
 
 use super::*;
 use crate::cluster::membership::REPLICATE_TO_ALL;
 
-/// A cluster of these, with some keys.
+/// A cluster of the named nodes with 300 keys.
 fn world(copies: u16, names: &[&str]) -> World {
     let mut world = World::new(copies);
     for (n, name) in names.iter().enumerate() {
@@ -38,9 +38,9 @@ fn data_follows_a_share_that_changes_at_runtime() {
 }
 
 #[test]
-fn the_largest_number_of_copies_that_anybody_wants_is_that_of_all() {
+fn highest_replication_factor_applies() {
     let mut world = world(2, &["a", "b", "c", "d"]);
-    // A rolling restart that raises it: there are three copies from the first node on.
+    // A higher replication factor takes effect with the first restart.
     for name in ["a", "b", "c", "d"] {
         world.copies = 3;
         world.start(name, true);
@@ -48,7 +48,7 @@ fn the_largest_number_of_copies_that_anybody_wants_is_that_of_all() {
         world.assert_settled();
         assert_eq!(held(&world).iter().sum::<u16>(), 3 * 1024);
     }
-    // One that lowers it: there are three until the last node wants two, and then what is too much goes.
+    // A lower one takes effect only after the last restart.
     world.copies = 2;
     for (name, copies) in [("a", 3), ("b", 3), ("c", 3), ("d", 2)] {
         world.start(name, true);
@@ -59,7 +59,7 @@ fn the_largest_number_of_copies_that_anybody_wants_is_that_of_all() {
 }
 
 #[test]
-fn clones_hold_everything_and_gateways_nothing() {
+fn full_replication_excludes_gateways() {
     let mut world = world(REPLICATE_TO_ALL, &["a", "b", "c", "d"]);
     world.start_as(Member { weight: 0, replication: REPLICATE_TO_ALL, ..member("gateway") }, true);
     world.run(15_000);
@@ -71,7 +71,7 @@ fn clones_hold_everything_and_gateways_nothing() {
 }
 
 #[test]
-fn what_moves_is_told_with_how_long_it_will_take() {
+fn progress_estimates_remaining_time() {
     let mut world = world(1, &["a", "b"]);
     let moving = |world: &World, name: &str| world.at(name).planner.moving(&world.at(name).view, world.now);
     assert_eq!(moving(&world, "a"), None);
@@ -92,7 +92,7 @@ fn what_moves_is_told_with_how_long_it_will_take() {
 }
 
 #[test]
-fn copies_are_even_once_compared_and_uneven_once_one_missed_something() {
+fn missed_writes_count_until_repaired() {
     let mut world = world(2, &["a", "b"]);
     world.run(15_000);
     let uneven = |world: &World| world.at("a").planner.uneven(&world.at("a").view);
