@@ -1,5 +1,4 @@
-//! The operations of a `BITFIELD`, and how they travel in the value of the one operation they are. Plain data: parsed in `protocol`, executed in
-//! `storage`. Tested below.
+//! `BITFIELD` subcommands and their encoding in `Op::value`.
 //!
 //! ```text
 //! 0  verb 0-2 (get, set, add) + 4 x overflow 0-2 (wrap, saturate, fail) + 16 if signed
@@ -10,49 +9,49 @@
 
 use super::limits::BITFIELD_OPS_MAX;
 
-/// Bytes of one operation on its way.
+/// Encoded size of one subcommand.
 const FIELD_BYTES: usize = 18;
 
-/// One operation on an integer of some bits at any offset.
+/// One operation on an integer of arbitrary width and offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Field {
-    /// Whether its highest bit is a sign.
+    /// Whether the integer is signed.
     pub signed: bool,
-    /// Its width: 1 to 64, or to 63 if not signed.
+    /// Width in bits: 1 to 64 if signed, otherwise 1 to 63.
     pub bits: u8,
-    /// Bits before it in the string.
+    /// Offset into the string, in bits.
     pub offset: u64,
-    /// What to do with it.
+    /// The operation to perform.
     pub verb: Verb,
-    /// What becomes of a number that it is too narrow for.
+    /// Overflow behaviour.
     pub overflow: Overflow,
 }
 
-/// What to do with a field.
+/// An operation on a field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verb {
-    /// Answer it.
+    /// Returns the value.
     Get,
-    /// Replace it, and answer what it was.
+    /// Sets the value and returns the old one.
     Set(i64),
-    /// Add to it, and answer the sum.
+    /// Increments the value and returns the result.
     Add(i64),
 }
 
-/// What becomes of a number outside a field's range.
+/// How an out-of-range result is handled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Overflow {
-    /// The bits that have no room are lost.
+    /// Wraps around.
     #[default]
     Wrap,
-    /// The nearest number in range.
+    /// Clamps to the field's range.
     Saturate,
-    /// Nothing is done, and the answer is null.
+    /// Leaves the field unchanged and returns null.
     Fail,
 }
 
 impl Field {
-    /// Whether there is an integer of so many bits: 64 are too many for Redis's replies when they have no sign.
+    /// Returns true for a valid width. Unsigned 64-bit values do not fit a Redis integer reply.
     pub fn is_width(signed: bool, bits: i64) -> bool {
         (1..=if signed { 64 } else { 63 }).contains(&bits)
     }
@@ -62,7 +61,7 @@ impl Field {
         self.verb != Verb::Get
     }
 
-    /// Bytes of a string that reaches to its last bit, for offsets within strings of any length there is.
+    /// Returns the minimum string length, in bytes, that contains the field.
     pub fn end_bytes(&self) -> u64 {
         self.offset.saturating_add(u64::from(self.bits)).div_ceil(8)
     }
@@ -108,12 +107,12 @@ impl Field {
     }
 }
 
-/// The operations as they travel.
+/// Encodes subcommands for `Op::value`.
 pub fn encode(fields: &[Field]) -> Vec<u8> {
     fields.iter().flat_map(|field| field.to_bytes()).collect()
 }
 
-/// The operations of such a value; `None` if it is none, or has more of them than there may be.
+/// Decodes subcommands. Returns `None` if they are malformed or too many.
 pub fn decode(value: &[u8]) -> Option<Vec<Field>> {
     let (fields, rest) = value.as_chunks::<FIELD_BYTES>();
     if !rest.is_empty() || fields.len() > BITFIELD_OPS_MAX {
@@ -137,12 +136,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_sent_arrives(fields in prop::collection::vec(field(), 0..9)) {
+        fn fields_round_trip(fields in prop::collection::vec(field(), 0..9)) {
             prop_assert_eq!(decode(&encode(&fields)), Some(fields));
         }
 
         #[test]
-        fn any_bytes_are_taken_or_refused(value in prop::collection::vec(any::<u8>(), 0..60)) {
+        fn decoded_widths_are_valid(value in prop::collection::vec(any::<u8>(), 0..60)) {
             if let Some(fields) = decode(&value) {
                 prop_assert!(fields.iter().all(|field| Field::is_width(field.signed, i64::from(field.bits))));
             }
@@ -150,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_a_bound() {
+    fn field_count_is_limited() {
         let field = Field { signed: true, bits: 8, offset: 0, verb: Verb::Get, overflow: Overflow::Wrap };
         assert!(decode(&encode(&vec![field; BITFIELD_OPS_MAX])).is_some());
         assert!(decode(&encode(&vec![field; BITFIELD_OPS_MAX + 1])).is_none());

@@ -1,19 +1,19 @@
-//! What clients subscribe to: names of three kinds. Only words; who subscribed is in `cluster::pubsub`. Tested where it is used.
+//! Pub/sub subscription kinds.
 
 use serde::{Deserialize, Serialize};
 
-/// What a name that is subscribed to is. Append-only: peers number the variants.
+/// The kind of a subscription. Append-only: variants are encoded by position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Kind {
     /// A channel (`SUBSCRIBE`).
     Channel,
     /// A glob over the names of channels (`PSUBSCRIBE`).
     Pattern,
-    /// A channel of `SSUBSCRIBE`, which has nothing to do with one of the same name.
+    /// A shard channel (`SSUBSCRIBE`), independent of a regular channel with the same name.
     Shard,
 }
 
 impl Kind {
-    /// All of them.
+    /// All kinds.
     pub const ALL: [Self; 3] = [Self::Channel, Self::Pattern, Self::Shard];
 }

@@ -1,9 +1,8 @@
-//! Plain counters, one set per actor or connection pool, added up when someone asks. No atomics: each set has one owner. Names are those
-//! of the metrics page.
+//! Event counters. Each actor or connection pool owns one set, so no atomics are needed. The sets are summed on demand.
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident => $metric:literal,)*) => {
-        /// Something counted.
+        /// Identifies a counter.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[repr(usize)]
         pub enum Counter {
@@ -31,11 +30,11 @@ counters! {
     AcceptsFailed => "accepts_failed",
     /// Connections refused at the limit.
     ConnectionsRefused => "connections_refused",
-    /// Connections closed because nothing came for too long.
+    /// Connections closed by the idle timeout.
     ConnectionsIdle => "connections_closed_idle",
-    /// Connections closed because the client did not take its replies or finish its request in time.
+    /// Connections closed because the client did not read its replies or finish its request in time.
     ConnectionsSlow => "connections_closed_slow",
-    /// Connections closed because their replies took too much memory.
+    /// Connections closed for exceeding the output buffer limit.
     ConnectionsOutput => "connections_closed_output",
     /// Connections closed for breaking the RESP protocol or its limits.
     RespErrors => "protocol_errors_resp",
@@ -43,15 +42,15 @@ counters! {
     MemcachedErrors => "protocol_errors_memcached",
     /// Connections closed for breaking the native protocol or its limits.
     NativeErrors => "protocol_errors_native",
-    /// Native connections refused for another cluster name or protocol version.
+    /// Native connections rejected for a cluster name or protocol version mismatch.
     NativeStrangers => "native_strangers_refused",
-    /// Requests refused because too much was in flight.
+    /// Requests rejected by admission control.
     Busy => "requests_refused_busy",
     /// Requests refused because the node is stopping.
     Shutdown => "requests_refused_shutdown",
     /// Commands from clients.
     Commands => "commands",
-    /// Commands that asked for something unknown or malformed.
+    /// Unknown or malformed commands.
     CommandErrors => "commands_refused",
     /// Operations executed for a key this node coordinates.
     OpsLocal => "ops_local",
@@ -61,145 +60,145 @@ counters! {
     OpsReceived => "ops_received",
     /// Forwarded operations sent again to the next replica.
     OpsRetried => "ops_retried",
-    /// Retried operations answered from memory instead of done twice.
+    /// Retried operations answered from the deduplication cache.
     OpsDeduplicated => "ops_deduplicated",
-    /// Forwarded operations refused because this node does not serve the key, or stands back for another.
+    /// Forwarded operations rejected because this node does not serve the key or defers to another coordinator.
     OpsMisdirected => "ops_misdirected",
-    /// Transactions refused because they were too large or watched too much.
+    /// Transactions rejected for exceeding the size or watched key limit.
     TransactionsRefused => "transactions_refused",
-    /// Transactions not done because a watched key had changed.
+    /// Transactions aborted because a watched key changed.
     TransactionsFailed => "transactions_failed",
-    /// Forwarded operations refused because their time to begin was over.
+    /// Forwarded operations rejected because their start deadline had passed.
     OpsLate => "ops_late",
     /// Requests answered `NOQUORUM`.
     NoQuorum => "requests_noquorum",
     /// Requests answered `TIMEOUT`.
     Timeout => "requests_timeout",
-    /// Operations not executed because their time was over, or what they rested on no longer held. The last are tried again.
+    /// Operations abandoned after a deadline passed or their quorum read became invalid. The latter are retried.
     Abandoned => "requests_abandoned",
     /// Reads that found a value.
     Hits => "keyspace_hits",
-    /// Reads that found none.
+    /// Reads that found no value.
     Misses => "keyspace_misses",
-    /// Values dropped at the memory budget.
+    /// Keys evicted at the memory limit.
     Evicted => "evicted_keys",
-    /// Values that left memory and stay on disk.
+    /// Values offloaded from memory to disk.
     Cooled => "cold_values_written",
-    /// Values that were fetched from disk because somebody asked for them.
+    /// Offloaded values read back from disk.
     ColdReads => "cold_values_read",
-    /// Values dropped at their deadline.
+    /// Keys removed on expiry.
     Expired => "expired_keys",
-    /// Writes refused at the memory budget.
+    /// Writes rejected at the memory limit.
     OutOfMemory => "writes_refused_oom",
-    /// Items of memcached clients refused because they were too large.
+    /// Memcached items rejected as too large.
     ItemsTooLarge => "items_refused_too_large",
     /// Entries from replicas that were applied.
     EntriesApplied => "entries_applied",
-    /// Entries from replicas that lost to what was here.
+    /// Replicated entries ignored because the local entry was at least as new.
     EntriesStale => "entries_stale",
-    /// Entries refused because their clock ran too far ahead.
+    /// Entries rejected because their timestamp was too far in the future.
     EntriesFarFuture => "entries_refused_far_future",
-    /// Entries refused or dropped because they had been deleted so long ago that everybody has forgotten.
+    /// Stale entries rejected or purged because their tombstone had already been collected.
     EntriesOutlived => "entries_outlived",
-    /// Partitions of which this node found out that every replica has all there was up to some moment.
+    /// Advances of a partition's tombstone GC watermark.
     PartitionsSettled => "partitions_settled",
     /// Tombstones dropped because every replica had them.
     TombstonesCollected => "tombstones_collected",
     /// Entries queued for replicas.
     EntriesSent => "replication_entries",
-    /// Entries dropped because a replica's outbox was full or its link down.
+    /// Entries dropped because a replica's send queue was full or its link was down.
     EntriesDropped => "replication_entries_dropped",
-    /// Keys noted for a replica that could not be sent them; one that is noted already counts once.
+    /// Hints stored for keys that a replica missed. A key with a pending hint counts once.
     HintsStored => "hints_stored",
-    /// Such keys that the replica has now.
+    /// Hints delivered to their replica.
     HintsHandedOver => "hints_handed_over",
-    /// Such keys that were given up, and left to comparison: for want of room, too old, refused, evicted, or of a member that is none any more.
+    /// Hints left to anti-entropy repair: over the size or age limit, rejected, evicted, or for a removed member.
     HintsDropped => "hints_dropped",
     /// Bytes of replication sent.
     ReplicationBytes => "replication_bytes",
     /// Links to peers opened.
     LinksOpened => "links_opened",
-    /// Dials that failed.
+    /// Failed connection attempts to peers.
     DialsFailed => "dials_failed",
-    /// Links that broke.
+    /// Established peer links that failed.
     LinksBroken => "links_broken",
-    /// Links given up for silence.
+    /// Peer links closed because the peer stopped responding.
     LinksSilent => "links_silent",
-    /// Entries that reads carried to replicas that lacked them.
+    /// Entries sent to stale replicas by read repair.
     ReadRepairs => "read_repairs",
-    /// Reads at level one after which the replicas were asked what they hold.
+    /// Reads at consistency level one that were sampled for read repair.
     ReadsChecked => "reads_checked",
-    /// Looks at a key's replicas that had to be repeated.
+    /// Quorum reads retried.
     SurveysRepeated => "surveys_repeated",
     /// Keys and entries refused because another coordinator has the key's lease.
     LeasesRefused => "leases_refused",
-    /// Keys and entries refused because the sender counted by another route.
+    /// Keys and entries rejected because the sender used a different route.
     RoutesRefused => "routes_refused",
     /// Partitions compared with a replica and found equal.
     SyncsEqual => "sync_partitions_equal",
-    /// Partitions compared with a replica and found apart.
+    /// Partitions compared with a replica and found divergent.
     SyncsDifferent => "sync_partitions_different",
-    /// Entries that synchronisation brought here.
+    /// Entries received through anti-entropy repair.
     SyncEntries => "sync_entries",
-    /// Bytes that comparisons begun by this node took, said and heard, entries included.
+    /// Bytes sent and received by anti-entropy repairs that this node started, including entries.
     SyncBytes => "sync_bytes",
-    /// Datagrams received.
+    /// Gossip datagrams received.
     Datagrams => "gossip_datagrams",
-    /// Datagrams refused as no envelope of ours.
+    /// Gossip datagrams rejected as malformed.
     DatagramsGarbage => "gossip_refused_garbage",
-    /// Datagrams refused for another protocol version.
+    /// Gossip datagrams rejected for a protocol version mismatch.
     DatagramsVersion => "gossip_refused_version",
-    /// Datagrams refused for another cluster name.
+    /// Gossip datagrams rejected for a cluster name mismatch.
     DatagramsCluster => "gossip_refused_cluster",
-    /// Datagrams refused because they were not sealed, or with a key that is not known here.
+    /// Gossip datagrams rejected because they were unsealed or sealed with an unknown key.
     DatagramsForeign => "gossip_refused_foreign",
     /// Datagrams refused as forged or damaged.
     DatagramsForged => "gossip_refused_forged",
-    /// Datagrams refused because they came before, or are too old to tell.
+    /// Gossip datagrams rejected as replayed or older than the replay window.
     DatagramsReplayed => "gossip_refused_replayed",
-    /// Members the failure detector had no room for.
+    /// Members rejected because the failure detector was full.
     MembersRefused => "gossip_members_refused",
-    /// Datagrams the network stack would not take.
+    /// Gossip datagrams that could not be sent.
     DatagramsUnsent => "gossip_unsent",
-    /// Mistakes of the failure detector itself: zero, or a bug to report.
+    /// Internal failure detector errors. A non-zero value indicates a bug.
     GossipFaults => "gossip_faults",
     /// Membership exchanges completed.
     MembershipPulls => "membership_pulls",
-    /// Membership exchanges put off because too many were under way.
+    /// Membership exchanges deferred because too many were in flight.
     MembershipPullsPutOff => "membership_pulls_put_off",
-    /// Log lines dropped because nobody read them or they could not be written.
+    /// Log lines dropped because the output was blocked or failed.
     LogLinesDropped => "log_lines_dropped",
-    /// Datagrams handed to the network stack.
+    /// Gossip datagrams sent.
     DatagramsSent => "gossip_datagrams_sent",
     /// HTTP requests for keys refused as malformed, too large or too slow.
     HttpRefused => "http_requests_refused",
-    /// Connections refused because they spoke no TLS, or showed a certificate of no use.
+    /// Connections rejected for not using TLS or presenting an invalid certificate.
     TlsRefused => "connections_refused_tls",
-    /// Wrong passwords and tokens.
+    /// Authentication attempts with a wrong password or token.
     LoginsFailed => "logins_failed",
-    /// Attempts to log in that were refused unseen, because too many had failed from the same address.
+    /// Authentication attempts throttled after too many failures from the same address.
     LoginsPutOff => "logins_refused_too_many",
-    /// Connections closed because the client did not say who it is in time.
+    /// Connections closed because the client did not authenticate in time.
     LoginsLate => "connections_closed_login",
-    /// Requests refused because the client had not said who it is.
+    /// Requests rejected because the client was not authenticated.
     Unauthenticated => "requests_refused_unauthenticated",
-    /// Requests refused because the user may not do that.
+    /// Requests rejected because the user lacked permission.
     Denied => "requests_refused_denied",
-    /// Native connections refused because they proved no key of the cluster.
+    /// Native connections that failed cluster key authentication.
     MembersUnproven => "members_refused_unproven",
     /// Connections closed by `CLIENT KILL`.
     ConnectionsKilled => "connections_closed_killed",
     /// Messages that clients of this node published.
     MessagesPublished => "messages_published",
-    /// Messages sent to subscribers of this node, each once for each of them.
+    /// Pub/sub messages delivered locally, counted once per subscriber.
     MessagesDelivered => "messages_delivered",
-    /// Messages sent to other members, each once for each of them.
+    /// Pub/sub messages forwarded, counted once per member.
     MessagesForwarded => "messages_forwarded",
-    /// Messages that did not get to another member, or of which nobody knows.
+    /// Pub/sub messages whose delivery to another member failed or was not confirmed.
     MessagesLost => "messages_lost",
-    /// Events of keys that were not published because too many waited to be.
+    /// Keyspace events dropped because the publish queue was full.
     NoticesDropped => "keyspace_events_dropped",
-    /// Connections closed because the client took too little of what it had subscribed to.
+    /// Subscriber connections closed for reading too slowly.
     SubscribersSlow => "connections_closed_subscriber",
     /// Subscriptions refused because there were too many.
     SubscriptionsRefused => "subscriptions_refused",
@@ -233,7 +232,7 @@ impl Counters {
         self.0[counter as usize]
     }
 
-    /// What was counted after `before`, an earlier state of these counts; nothing where an owner was not asked.
+    /// Returns the increase since `before`. Saturates at zero, since a sample may lack some owners.
     pub fn since(&self, before: &Self) -> Self {
         let mut since = self.clone();
         for (mine, theirs) in since.0.iter_mut().zip(before.0) {

@@ -1,4 +1,4 @@
-//! What a key holds, in the owned form messages carry, and the one rule by which two of them merge. Never stores anything. Tested below.
+//! Versioned entries and the last-writer-wins merge rule.
 
 use std::cmp::Ordering;
 
@@ -9,12 +9,12 @@ use super::hlc::{UnixMs, Version};
 use super::limits::CLOCK_AHEAD_MAX;
 use super::marks::Marks;
 
-/// A versioned value or a versioned delete, borrowing its bytes. The wire and the store both speak it.
+/// A borrowed, versioned value or tombstone, used on the wire and by the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EntryRef<'a> {
-    /// Decides merges.
+    /// The version, which orders conflicting writes.
     pub version: Version,
-    /// A value, or the fact that there is none.
+    /// The value or tombstone.
     #[serde(borrow)]
     pub body: BodyRef<'a>,
 }
@@ -31,7 +31,7 @@ pub enum BodyRef<'a> {
         value: &'a [u8],
         /// Absolute expiry; `None` never expires.
         deadline: Option<UnixMs>,
-        /// What memcached clients keep beside it.
+        /// Memcached item metadata.
         marks: Marks,
     },
 }
@@ -39,9 +39,9 @@ pub enum BodyRef<'a> {
 /// The owned form of [`EntryRef`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Decides merges.
+    /// The version, which orders conflicting writes.
     pub version: Version,
-    /// A value, or the fact that there is none.
+    /// The value or tombstone.
     pub body: Body,
 }
 
@@ -56,7 +56,7 @@ pub enum Body {
         value: Bytes,
         /// Absolute expiry; `None` never expires.
         deadline: Option<UnixMs>,
-        /// What memcached clients keep beside it.
+        /// Memcached item metadata.
         marks: Marks,
     },
 }
@@ -80,7 +80,7 @@ impl Entry {
 }
 
 impl EntryRef<'_> {
-    /// The same, as it is at `now`: a value that has expired is dead.
+    /// Returns the entry as of `now`: an expired value becomes a tombstone.
     #[must_use]
     pub fn as_of(self, now: UnixMs) -> Self {
         match self.body {
@@ -91,7 +91,8 @@ impl EntryRef<'_> {
         }
     }
 
-    /// As [`Self::merge_order`], at `now`. Whoever says that a value has expired whose deadline lies further ahead than clocks may differ is wrong: its own clock is.
+    /// Like [`Self::merge_order`], with expiry evaluated at `now`. A value beats a tombstone of the same version if it
+    /// expires further in the future than the allowed clock skew: a node with a wrong clock expired it early.
     pub fn merge_order_at(&self, other: &Self, now: UnixMs) -> Ordering {
         let soonest = now.saturating_add(CLOCK_AHEAD_MAX.as_millis() as u64);
         let outlasts =
@@ -109,7 +110,7 @@ impl EntryRef<'_> {
         self.to_entry_with(Bytes::copy_from_slice)
     }
 
-    /// An owned entry whose value `own` makes, for bytes that need no copy.
+    /// Converts to an owned entry, using `own` for the value so that the caller can avoid a copy.
     pub fn to_entry_with(self, own: impl FnOnce(&[u8]) -> Bytes) -> Entry {
         let body = match self.body {
             BodyRef::Tombstone => Body::Tombstone,
@@ -118,9 +119,9 @@ impl EntryRef<'_> {
         Entry { version: self.version, body }
     }
 
-    /// Last writer wins: `Greater` means `self` replaces `other`. Versions decide; should two ever be equal, the content does, a delete
-    /// before a value, so that the order is total and every replica ends with the same bytes: to keep the greater commutes, associates and
-    /// is idempotent.
+    /// Last writer wins: `Greater` means that `self` replaces `other`. Equal versions are ordered by content, with
+    /// tombstones winning. The order is total, so merging is commutative, associative and idempotent, and replicas
+    /// converge.
     pub fn merge_order(&self, other: &EntryRef<'_>) -> Ordering {
         if injected_bug!(OriginBlindMerge) {
             return self.version.time.cmp(&other.version.time);
@@ -142,7 +143,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// What a replica keeps of the two.
+    /// Returns the winning entry.
     fn merge<'a>(a: EntryRef<'a>, b: EntryRef<'a>) -> EntryRef<'a> {
         if b.merge_order(&a).is_gt() { b } else { a }
     }
@@ -161,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_clock_that_is_wrong_takes_a_value_for_expired_long_before_its_deadline() {
+    fn premature_expiry_loses_to_the_live_value() {
         let now = 1_000_000;
         let version = Version { time: 9, origin: 1 };
         let until = |deadline| EntryRef {
@@ -181,7 +182,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn merge_commutes_associates_and_repeats_without_effect(a in entry(), b in entry(), c in entry()) {
+        fn merge_is_commutative_associative_and_idempotent(a in entry(), b in entry(), c in entry()) {
             let (a, b, c) = (a.as_ref(), b.as_ref(), c.as_ref());
             prop_assert_eq!(merge(a, b), merge(b, a));
             prop_assert_eq!(merge(merge(a, b), c), merge(a, merge(b, c)));

@@ -1,34 +1,34 @@
-//! What happens to a write that does not fit the memory budget, and the names that has. Never evicts anything. Tested below.
+//! Eviction policies and their names.
 
-/// See the file's head.
+/// The policy applied when a write would exceed the memory limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Eviction {
-    /// What was used least recently goes.
+    /// Evicts the least recently used keys.
     Lru,
-    /// What is used least often goes, uses long ago counting less.
+    /// Evicts the least frequently used keys. Access counts decay over time.
     Lfu,
     /// The write is refused with `OOM`.
     Refuse,
-    /// Nothing goes: values that were used least recently leave memory and stay on disk.
+    /// Offloads the least recently used values to disk. No key is lost.
     Disk,
 }
 
-/// Each with its name here and that of Redis.
+/// Each policy with its Trellis and Redis names.
 const NAMES: [(Eviction, &str, &str); 4] = [
     (Eviction::Lru, "lru", "allkeys-lru"),
     (Eviction::Lfu, "lfu", "allkeys-lfu"),
     (Eviction::Refuse, "none", "noeviction"),
-    // To a client nothing goes either. Found by that name is the one above.
+    // Clients see no eviction here either. A lookup of `noeviction` finds the row above.
     (Eviction::Disk, "disk", "noeviction"),
 ];
 
 impl Eviction {
-    /// By either name.
+    /// Looks up a policy by its Trellis or Redis name.
     pub fn named(name: &str) -> Option<Self> {
         NAMES.iter().find(|(_, own, redis)| name == *own || name == *redis).map(|(policy, ..)| *policy)
     }
 
-    /// By Redis's name, in any case.
+    /// Looks up a policy by its Redis name, ignoring case.
     pub fn redis_named(name: &[u8]) -> Option<Self> {
         NAMES.iter().find(|(.., redis)| name.eq_ignore_ascii_case(redis.as_bytes())).map(|(policy, ..)| *policy)
     }
@@ -38,17 +38,18 @@ impl Eviction {
         NAMES.iter().find(|(policy, ..)| *policy == self).map_or("", |(.., redis)| *redis)
     }
 
-    /// What a client makes of it that asks for another: it can't tell `Disk` from `Refuse`, and does not mean to change it.
+    /// Returns the policy after a client requests `other`. `Disk` and `Refuse` share a Redis name, so requesting
+    /// `Refuse` leaves `Disk` in place.
     pub fn changed_to(self, other: Self) -> Self {
         if (self, other) == (Self::Disk, Self::Refuse) { self } else { other }
     }
 
-    /// Whether any key goes.
+    /// Returns true if the policy removes keys.
     pub fn evicts(self) -> bool {
         matches!(self, Self::Lru | Self::Lfu)
     }
 
-    /// Whether it matters what was used when.
+    /// Returns true if the policy tracks accesses.
     pub fn has_order(self) -> bool {
         self != Self::Refuse
     }

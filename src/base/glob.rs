@@ -1,11 +1,11 @@
-//! Redis glob patterns (`KEYS`, `SCAN MATCH`). Linear in pattern times text, no recursion. Tested below.
+//! Redis glob patterns (`KEYS`, `SCAN MATCH`). Linear in pattern times text, no recursion.
 //!
 //! `*` any run, `?` any byte, `[abc]` `[^abc]` `[a-c]` one of a set, `\x` the byte itself. As in Redis's `stringmatchlen`, an unclosed
 //! set ends with the pattern.
 
 /// Whether `text` matches `pattern`.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
-    // Only the last star needs remembering: an earlier one can always take less (Kirk Krauss, "Matching Wildcards", 2008).
+    // Backtracking to the last star is sufficient (Kirk Krauss, "Matching Wildcards", 2008).
     let (mut p, mut t) = (0, 0);
     let mut star: Option<(usize, usize)> = None;
     while t < text.len() {
@@ -34,7 +34,7 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     pattern[p..].iter().all(|b| *b == b'*')
 }
 
-/// Matches one byte against the element at `p`; the index after that element when it fits.
+/// Matches one byte against the element at `p`. On success, returns the index after that element.
 fn one(pattern: &[u8], p: usize, byte: u8) -> Option<usize> {
     match pattern[p] {
         b'?' => Some(p + 1),

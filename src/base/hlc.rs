@@ -1,6 +1,7 @@
-//! Versions and the hybrid logical clock that makes them. Never reads a clock: `now` comes in. Tested below.
+//! Versions and the hybrid logical clock that generates them. The caller supplies the time.
 //!
-//! After Kulkarni et al., "Logical Physical Clocks and Consistent Snapshots" (2014): 48 bits of wall milliseconds, 16 of counter.
+//! Based on Kulkarni et al., "Logical Physical Clocks and Consistent Snapshots" (2014): 48 bits of wall clock
+//! milliseconds and a 16-bit counter.
 
 use serde::{Deserialize, Serialize};
 
@@ -19,17 +20,16 @@ pub struct Version {
 }
 
 impl Version {
-    /// Older than every stamp.
+    /// Older than every generated version.
     pub const ZERO: Self = Self { time: 0, origin: 0 };
 
-    /// Not newer than any stamp made at `ms` or later, newer than all made before.
+    /// Returns the lowest version with wall clock time `ms`.
     pub fn earliest_at(ms: UnixMs) -> Self {
         Self { time: ms << COUNTER_BITS, origin: 0 }
     }
 
-    /// A number below 2^63 for clients that compare versions of a key (memcached's CAS unique). Different versions have different numbers: those of
-    /// one origin have different times, those of one time different origins, and a multiplication by an odd number maps no two origins to one. Of
-    /// two that differ in both, the times would have to be apart by just the difference of two such products: one pair in 2^63.
+    /// Returns the memcached CAS unique, a number below 2^63. Versions that share an origin or a time never collide,
+    /// because multiplication by an odd number is injective. Other pairs collide with probability 2^-63.
     pub fn cas_unique(self) -> u64 {
         const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
         self.time.wrapping_add(u64::from(self.origin).wrapping_mul(SPREAD)) & (u64::MAX >> 1)
@@ -63,15 +63,15 @@ impl Version {
     }
 }
 
-/// A remote stamp lies further ahead of our clock than allowed. Nothing was applied.
+/// A remote version is too far ahead of the local clock. Nothing was applied.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("a version lies {ahead_ms} ms ahead of the local clock")]
+#[error("version is {ahead_ms} ms ahead of the local clock")]
 pub struct TooFarAhead {
-    /// How far.
+    /// Distance ahead of the local clock, in milliseconds.
     pub ahead_ms: u64,
 }
 
-/// Hands out versions that rise above everything stamped or seen by this node.
+/// Generates versions greater than any it has generated or observed.
 #[derive(Debug, Clone)]
 pub struct Hlc {
     last: u64,
@@ -96,15 +96,15 @@ impl Hlc {
         Version { time: self.last, origin: self.origin }
     }
 
-    /// The least that the next stamp can be.
+    /// Returns a lower bound for the next version.
     pub fn next(&self, now: UnixMs) -> Version {
         Version { time: (now << COUNTER_BITS).max(self.last + 1), origin: self.origin }
     }
 
-    /// Takes note of a version stamped elsewhere.
+    /// Advances the clock to a remote version.
     ///
     /// # Errors
-    /// [`TooFarAhead`] when it lies beyond the allowance; the clock is unchanged then.
+    /// [`TooFarAhead`] if the version exceeds the allowed skew. The clock is left unchanged.
     pub fn observe(&mut self, now: UnixMs, remote: Version) -> Result<(), TooFarAhead> {
         let ahead_ms = remote.unix_ms().saturating_sub(now);
         if ahead_ms > self.ahead_ms_max {
@@ -122,7 +122,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn stamps_rise_whatever_the_wall_clock_does(nows in prop::collection::vec(0u64..1 << 40, 1..50)) {
+        fn versions_are_monotonic(nows in prop::collection::vec(0u64..1 << 40, 1..50)) {
             let mut hlc = Hlc::new(1, 500);
             let mut last = Version::ZERO;
             for now in nows {
@@ -134,14 +134,14 @@ mod tests {
         }
 
         #[test]
-        fn a_stamp_beats_what_it_replaces(now in 0u64..1 << 40, time in 0u64..1 << 56, origin: u32) {
+        fn new_version_exceeds_the_replaced_one(now in 0u64..1 << 40, time in 0u64..1 << 56, origin: u32) {
             let seen = Version { time, origin };
             prop_assert!(Hlc::new(0, 500).stamp(now, seen) > seen);
         }
     }
 
     #[test]
-    fn versions_of_one_time_or_of_one_origin_have_different_numbers() {
+    fn cas_uniques_are_distinct() {
         let origins = [0, 1, 2, 3, 0x8000_0000, u32::MAX - 1, u32::MAX, 0x9e37_79b9, 0x7f4a_7c15];
         let times = [0, 1, 1 << 16, 1_700_000_000_000 << 16, (1_700_000_000_000 << 16) + 1, 1 << 62];
         let numbers: std::collections::BTreeSet<u64> = origins

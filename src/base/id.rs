@@ -1,4 +1,4 @@
-//! Names of clusters, nodes and requests. Parses them once at the edge; never looks anything up. Tested below.
+//! Validated identifiers for clusters, nodes, zones and requests.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128};
 /// Longest node id or cluster name, in bytes.
 pub const NAME_BYTES_MAX: usize = 64;
 
-/// Why a node id or cluster name was refused. Nothing was changed.
+/// An invalid node ID, cluster name or zone.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("`{name}` is not a name: use 1 to {NAME_BYTES_MAX} of a-z A-Z 0-9 . _ -")]
 pub struct BadName {
@@ -75,13 +75,13 @@ name_type! {
     ClusterName
 }
 name_type! {
-    /// What fails together with a node: a rack, a building, a region.
+    /// A failure domain, such as a rack, building or region.
     Zone
 }
 
 impl NodeId {
-    /// The 32 bits of this id, in this life of the process, that versions carry. Two lives of one id differ, so that a
-    /// node which lost its memory never stamps a version it has stamped before.
+    /// Returns the 32-bit origin stored in versions. It depends on the incarnation, so that a restarted node does not
+    /// reuse a version.
     pub fn origin(&self, incarnation: u64) -> u32 {
         let mut bytes = self.0.as_bytes().to_vec();
         bytes.extend_from_slice(&incarnation.to_le_bytes());
@@ -102,13 +102,12 @@ impl ClusterName {
     }
 }
 
-/// Names one attempt-independent request: the life of the node that took it from a client, and that life's count. A retry carries the
-/// same id, so an owner that has seen it answers with what it answered before.
+/// Identifies a request across retries, so that a replica can return the original reply instead of executing it again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RequestId {
-    /// Random per router and per life.
+    /// A random ID per router and incarnation.
     pub router: u64,
-    /// Counts up within it.
+    /// The router's sequence number.
     pub sequence: u64,
 }
 
@@ -125,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn the_id_told_to_cluster_clients_is_stable_and_of_forty_digits() {
+    fn cluster_id_is_forty_stable_hex_digits() {
         let told = |name: &str| name.parse::<NodeId>().unwrap().cluster_id();
         assert_eq!(told("a").len(), 40);
         assert!(told("node-1").bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b)));
@@ -134,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn two_lives_of_one_node_stamp_with_different_origins() {
+    fn incarnations_have_different_origins() {
         let id: NodeId = "a".parse().unwrap();
         assert_ne!(id.origin(1), id.origin(2));
         assert_eq!(id.origin(7), id.origin(7));

@@ -1,8 +1,7 @@
-//! Items: a value with all that is kept about it, and what may be asked of one on conditions. This is what memcached, HTTP and clients that
-//! know versions speak of. Plain data: executed in `storage::execute::item`, encoded in `protocol::item`. Tested below.
+//! Operations on items: values with their version and metadata, as used by memcached, HTTP and the native client.
 //!
-//! What is asked of an item does not fit an [`Act`](super::op::Act), which every operation carries. It stands in `Op::value` instead, behind
-//! the data, where there is room for it without moving the data. See [`ItemTerms::append_to`].
+//! Item options are too large for [`Act`](super::op::Act), which every operation carries. They are appended to
+//! `Op::value` instead, which avoids moving the data. See [`ItemTerms::append_to`].
 
 use std::num::NonZeroU64;
 
@@ -13,25 +12,27 @@ use super::hlc::Version;
 use super::marks::Marks;
 use super::op::{Deadline, Expiry};
 
-/// What to do with an item. Append-only: peers number the variants. The reply is an [`ItemReply`], or null where nothing is there to be
-/// read. `Op::value` is the data (empty unless something is stored) and then [`ItemTerms`], or empty for the default of both.
+/// An item operation. Append-only: variants are encoded by position.
+///
+/// The reply is an [`ItemReply`], or null for a read miss. `Op::value` holds any data followed by [`ItemTerms`]. An
+/// empty value means no data and default options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ItemAct {
-    /// The item.
+    /// Reads the item.
     Read,
-    /// The item, not counted as a use. Terms: `bare`.
+    /// Reads the item without recording an access. Options: `bare`.
     Peek,
-    /// The item, changed on the way: touched, made where there is none, promised to be fetched anew (`mg`).
+    /// Reads the item and optionally touches it, creates it or grants the recache token (`mg`).
     Fetch,
-    /// Store without looking. Terms: `expiry`, `flags`, `cas`.
+    /// Stores unconditionally. Options: `expiry`, `flags`, `cas`.
     Put,
-    /// Store by `mode` and `only`.
+    /// Stores subject to `mode` and `only`.
     Store,
-    /// Delete, or mark as stale, by `only`.
+    /// Deletes or invalidates the item, subject to `only`.
     Remove,
-    /// Count up or down in the unsigned decimal there.
+    /// Increments or decrements an unsigned decimal value.
     Count,
-    /// The item, with the deadline changed and nothing else. Terms: `expiry`, `bare`.
+    /// Reads the item and updates its expiry. Options: `expiry`, `bare`.
     Touch,
 }
 
@@ -41,71 +42,71 @@ impl ItemAct {
         !matches!(self, Self::Read | Self::Peek)
     }
 
-    /// Whether what it does or answers depends on what the key holds.
+    /// Returns true if the effect or reply depends on the current value.
     pub fn reads(self) -> bool {
         self != Self::Put
     }
 }
 
-/// What [`ItemAct::Store`] does with what is there.
+/// How [`ItemAct::Store`] treats an existing item.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
-    /// Replaces it.
+    /// Always stores.
     #[default]
     Set,
-    /// Refuses to.
+    /// Stores only if the key is missing.
     Add,
-    /// Replaces it, and refuses where nothing is.
+    /// Stores only if the key exists.
     Replace,
-    /// Puts the data behind it, and refuses where nothing is, unless `vivify` says otherwise.
+    /// Appends the data. Fails on a missing key unless `vivify` is set.
     Append,
-    /// Puts the data before it, likewise.
+    /// Prepends the data. Fails on a missing key unless `vivify` is set.
     Prepend,
 }
 
-/// What an item must be for a change to it to be made.
+/// The precondition of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Only {
-    /// Of this CAS unique.
+    /// The item must have this CAS unique.
     Cas(u64),
-    /// Of this version.
+    /// The item must have this version.
     Version(Version),
 }
 
-/// The particulars of an [`ItemAct`]. Each act says which it minds.
+/// Options of an [`ItemAct`]. Each operation uses a subset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ItemTerms {
-    /// `Store`.
+    /// `Store`: how to treat an existing item.
     pub mode: Mode,
-    /// All but `Read` and `Peek`: the deadline afterwards. To keep it means none where something is stored anew.
+    /// The new expiry; ignored by `Read` and `Peek`. `Keep` means no expiry for a newly stored item.
     pub expiry: Expiry,
-    /// Client flags of what is stored.
+    /// Client flags to store.
     pub flags: u32,
     /// `Store`, `Remove`, `Count`: the condition.
     pub only: Option<Only>,
-    /// The CAS unique afterwards, in the place of the version's.
+    /// An explicit CAS unique to store instead of deriving one from the version.
     pub cas: Option<NonZeroU64>,
-    /// `Remove`: mark it as stale instead. `Store` under a [`Only::Cas`]: what is older than the item may be stored as stale.
+    /// `Remove`: mark the item stale instead. `Store` with [`Only::Cas`]: accept an older CAS and store as stale.
     pub stale: bool,
-    /// `Fetch`, `Count`, `Store` that appends: what is not there is made, with this deadline.
+    /// `Fetch`, `Count`, appending `Store`: create a missing item with this expiry.
     pub vivify: Option<Expiry>,
-    /// `Fetch`: promise an item that expires before this.
+    /// `Fetch`: grant the recache token if the item expires before this time.
     pub recache: Option<Deadline>,
-    /// `Fetch`: `recache` looks at the deadline after `expiry` rather than before.
+    /// `Fetch`: evaluate `recache` after applying `expiry`.
     pub recache_last: bool,
-    /// `Count`: by how much. 1 by default.
+    /// `Count`: the amount, 1 by default.
     pub delta: u64,
-    /// `Count`: what an item that is made holds.
+    /// `Count`: the value of a newly created item.
     pub initial: u64,
-    /// `Count`: down, to 0 at the least, rather than up, which wraps.
+    /// `Count`: decrement, saturating at 0. Increments wrap.
     pub down: bool,
     /// `Remove`: keep the item, without its value.
     pub strip: bool,
-    /// `Fetch`: not a use.
+    /// `Fetch`: do not record an access.
     pub unseen: bool,
-    /// The reply does without the value.
+    /// Omit the value from the reply.
     pub bare: bool,
-    /// `Store` that appends: longest value it may make, in bytes; 0 for the node's own limit.
+    /// Appending `Store`: maximum result length in bytes, or 0 for the node's limit.
     pub bytes_max: u32,
 }
 
@@ -132,7 +133,7 @@ impl Default for ItemTerms {
     }
 }
 
-/// Longest form of terms, its length included.
+/// Maximum encoded size of the options, including the length byte.
 pub const TERMS_BYTES_MAX: usize = 128;
 
 // Each field that is not at its default is a letter and, for most, a little-endian number.
@@ -155,7 +156,7 @@ const UNSEEN: u8 = b'u';
 const BARE: u8 = b'b';
 
 impl ItemTerms {
-    /// Appends them to `data`, and how many bytes they take: `Op::value` of the act.
+    /// Appends the encoded options and their length to `data`, forming `Op::value`.
     pub fn append_to(&self, data: &mut Vec<u8>) {
         let begin = data.len();
         data.extend(MODES.iter().filter(|(_, mode)| *mode == self.mode).map(|(letter, _)| *letter));
@@ -198,7 +199,7 @@ impl ItemTerms {
             (BARE, self.bare),
         ];
         data.extend(switches.iter().filter(|(_, on)| *on).map(|(letter, _)| *letter));
-        data.push(u8::try_from(data.len() - begin).expect("terms are shorter than TERMS_BYTES_MAX"));
+        data.push(u8::try_from(data.len() - begin).expect("encoded options are under 256 bytes"));
     }
 
     /// The value of an operation on an item that takes no data.
@@ -208,7 +209,7 @@ impl ItemTerms {
         value.into()
     }
 
-    /// The data of an operation's value, and its terms. `None` if nobody makes such.
+    /// Splits `Op::value` into data and options. Returns `None` if it is malformed.
     pub fn split(value: &Bytes) -> Option<(Bytes, Self)> {
         let Some((length, rest)) = value.split_last() else { return Some((Bytes::new(), Self::default())) };
         let data = rest.len().checked_sub(usize::from(*length))?;
@@ -282,58 +283,58 @@ fn take_expiry(from: &mut &[u8]) -> Option<Expiry> {
     })
 }
 
-/// What came of an act.
+/// The outcome of an item operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ItemOutcome {
-    /// It is there, or was done.
+    /// The item was found or the change was applied.
     Done,
-    /// Something is there now where nothing was. Not told by [`ItemAct::Put`], which does not look.
+    /// The item was created. [`ItemAct::Put`] never reports this because it does not read the key.
     Created,
-    /// Not done, because of what `mode` wants.
+    /// Not applied: `mode` did not allow it.
     NotStored,
-    /// Not done: the item is not the one that `only` names. The reply says which it is.
+    /// Not applied: the `only` condition failed. The reply describes the current item.
     Differs,
-    /// Not done: nothing is there.
+    /// Not applied: the key does not exist.
     Missing,
-    /// Not done: what is there is no number.
+    /// Not applied: the value is not a number.
     NotNumber,
 }
 
-/// The answer to an [`ItemAct`]: what came of it, and the item as it is afterwards, or what is there instead; with the value as the store has
-/// it ([`ItemValue`]), or as it arrived.
+/// The reply to an [`ItemAct`]: the outcome and the resulting item. `V` is the value, either borrowed from the store
+/// ([`ItemValue`]) or decoded from a reply.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ItemReply<V> {
-    /// What came of it.
+    /// The outcome.
     pub outcome: ItemOutcome,
-    /// Of the item; [`Version::ZERO`] where there is none.
+    /// The item's version, or [`Version::ZERO`] if there is no item.
     pub version: Version,
-    /// Flags, and for [`ItemAct::Fetch`] the state before it.
+    /// Item metadata. For [`ItemAct::Fetch`], the state before the operation.
     pub marks: Marks,
-    /// Milliseconds until it expires, as it was before `expiry` of the terms was applied; `None` never.
+    /// TTL in milliseconds before the `expiry` option was applied. `None` means no expiry.
     pub ttl_ms: Option<u64>,
     /// Milliseconds since it was written.
     pub age_ms: u64,
-    /// Whether whoever asked was promised the item with this reply: it is to fetch it anew.
+    /// Whether this client won the recache token and should refresh the item.
     pub won: bool,
-    /// Whether it had been read as an item before, on the node that answers, since it was stored there.
+    /// Whether an item operation had read it on the replying node since it was stored.
     pub was_hit: bool,
     /// Length of the value in bytes.
     pub len: u32,
-    /// The value, or the number it was counted to; `None` where the terms or the act do without.
+    /// The value or new count. `None` if the operation or its options omit it.
     pub value: Option<V>,
 }
 
-/// The bytes of an item, as the store has them.
+/// An item's value, borrowed from the store.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ItemValue<'a> {
-    /// To be copied.
+    /// A small value, copied into the reply.
     Copied(&'a [u8]),
-    /// Large enough to be shared.
+    /// A large value, shared with the reply.
     Shared(&'a Bytes),
 }
 
 impl<V> ItemReply<V> {
-    /// The reply that says no more than this.
+    /// Creates a reply with only an outcome.
     pub fn only(outcome: ItemOutcome) -> Self {
         Self {
             outcome,
@@ -354,7 +355,7 @@ impl<V> ItemReply<V> {
     }
 }
 
-/// The CAS unique of an item: its own, or that of its version.
+/// Returns the explicit CAS unique if there is one, otherwise derives it from the version.
 pub fn cas_unique(version: Version, marks: Marks) -> u64 {
     marks.cas.map_or_else(|| version.cas_unique(), NonZeroU64::get)
 }
@@ -398,7 +399,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn data_and_terms_read_back(data: Vec<u8>, terms in terms()) {
+        fn data_and_options_round_trip(data: Vec<u8>, terms in terms()) {
             let mut value = data.clone();
             terms.append_to(&mut value);
             prop_assert!(value.len() - data.len() <= TERMS_BYTES_MAX);
@@ -406,7 +407,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_terms_or_refused(bytes: Vec<u8>) {
+        fn split_never_panics(bytes: Vec<u8>) {
             let _ = ItemTerms::split(&bytes.into());
         }
     }

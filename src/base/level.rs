@@ -1,4 +1,4 @@
-//! Acknowledgement levels and their arithmetic. Tested below.
+//! Consistency levels.
 
 use std::fmt;
 use std::str::FromStr;
@@ -48,7 +48,7 @@ impl FromStr for Level {
     }
 }
 
-/// Not one of the three levels.
+/// An invalid consistency level name.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("a consistency level is one, quorum or all")]
 pub struct BadLevel;

@@ -1,23 +1,24 @@
-//! What memcached clients keep beside a value: their flags, and the state of an item that is being fetched anew. Never interprets them.
-//! Tested below.
+//! Memcached item metadata: client flags, recache state and an explicit CAS unique.
 
 use std::num::NonZeroU64;
 
 use serde::de::{Deserialize, Deserializer, Error};
 use serde::ser::{Serialize, Serializer};
 
-/// See the file's head. The default is what the values of every other client have. It travels as one number: the flags in its lower 32 bits,
-/// then a bit each for `is_stale`, `is_promised` and a CAS unique of its own, then that.
+/// Memcached metadata stored with a value. Other protocols write the default.
+///
+/// Encoded as one integer: 32 bits of flags, one bit each for `is_stale`, `is_promised` and the presence of `cas`, then
+/// `cas`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Marks {
-    /// Opaque to everybody else.
+    /// Opaque client flags.
     pub flags: u32,
-    /// Invalidated, and still handed out until somebody has fetched it anew (`md` with `I`).
+    /// The item is invalidated but still served until a client refreshes it (`md` with `I`).
     pub is_stale: bool,
-    /// Somebody was told to fetch it anew; the others are told so (`W` and `Z` of `mg`).
+    /// A client holds the recache token (the `W` and `Z` flags of `mg`).
     pub is_promised: bool,
-    /// The CAS unique, where it is not that of the version: given by a client (`E`), or kept through a change that memcached makes without
-    /// a new one.
+    /// Overrides the CAS unique derived from the version. Set by a client (`E`), or preserved across a change for which
+    /// memcached keeps the CAS.
     pub cas: Option<NonZeroU64>,
 }
 
@@ -27,7 +28,7 @@ const OWN_CAS: u128 = 1 << 34;
 const CAS_AT: u32 = 35;
 
 impl Marks {
-    /// Nothing but flags.
+    /// Creates metadata with only client flags.
     pub fn of(flags: u32) -> Self {
         Self { flags, ..Self::default() }
     }
@@ -46,7 +47,7 @@ impl Marks {
             is_promised: number & PROMISED != 0,
             cas: cas.and_then(NonZeroU64::new),
         };
-        // One spelling each: what does not read back as it was written is none.
+        // Reject non-canonical encodings.
         (marks.to_number() == number).then_some(marks)
     }
 }
@@ -60,7 +61,7 @@ impl Serialize for Marks {
 impl<'de> Deserialize<'de> for Marks {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let number = u128::deserialize(deserializer)?;
-        Self::from_number(number).ok_or_else(|| D::Error::custom("marks that nobody makes"))
+        Self::from_number(number).ok_or_else(|| D::Error::custom("invalid item metadata"))
     }
 }
 
@@ -71,7 +72,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn marks_read_back_and_flags_alone_are_their_number(flags: u32, is_stale: bool, is_promised: bool, cas: u64) {
+        fn metadata_round_trips_and_plain_flags_encode_as_u32(flags: u32, is_stale: bool, is_promised: bool, cas: u64) {
             let marks = Marks { flags, is_stale, is_promised, cas: NonZeroU64::new(cas) };
             prop_assert_eq!(Marks::from_number(marks.to_number()), Some(marks));
             let bytes = postcard::to_allocvec(&marks).unwrap();
@@ -80,7 +81,7 @@ mod tests {
         }
 
         #[test]
-        fn any_number_is_marks_or_refused(number: u128) {
+        fn only_canonical_encodings_decode(number: u128) {
             if let Some(marks) = Marks::from_number(number) {
                 prop_assert_eq!(marks.to_number(), number);
             }
@@ -88,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn they_take_little_room() {
+    fn metadata_is_16_bytes() {
         assert_eq!(size_of::<Marks>(), 16);
         assert_eq!(Marks::from_number(OWN_CAS), None);
     }

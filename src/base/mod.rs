@@ -1,5 +1,4 @@
-//! Floor 0, words: the types every other floor speaks in. Never does I/O, reads a clock or draws randomness.
-//! Tested beside each file.
+//! Layer 0: types shared by all other layers. Uses no I/O, clock or randomness.
 
 pub mod bitfield;
 pub mod channel;

@@ -1,16 +1,15 @@
-//! Classes of keyspace events, by the letters that Redis gives them, and the channels they are published on. Decides nothing; what happens
-//! to a key is told by `storage::notice`. Tested below.
+//! Keyspace event classes (Redis's `notify-keyspace-events` flags) and channel prefixes.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A set of classes of events, and of the ways to publish them.
+/// A set of event classes and channel types.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Classes(u16);
 
-/// The letters in the order of `CONFIG GET`, but for `A`; the last is not shown in it.
+/// All flags except `A`, in `CONFIG GET` order.
 const LETTERS: [(u8, Classes); 14] = [
     (b'g', Classes::GENERIC),
     (b'$', Classes::STRING),
@@ -28,34 +27,34 @@ const LETTERS: [(u8, Classes); 14] = [
     (b'm', Classes::MISS),
 ];
 
-/// What a channel of events of one key begins with.
+/// Prefix of per-key channels.
 pub const KEYSPACE: &[u8] = b"__keyspace@0__:";
-/// What a channel of events of one kind begins with.
+/// Prefix of per-event channels.
 pub const KEYEVENT: &[u8] = b"__keyevent@0__:";
 
 impl Classes {
-    /// None.
+    /// The empty set.
     pub const NONE: Self = Self(0);
-    /// `g`: `DEL`, `EXPIRE`, `RENAME` and others that any type of value has.
+    /// `g`: type-independent commands such as `DEL`, `EXPIRE` and `RENAME`.
     pub const GENERIC: Self = Self(1);
     /// `$`: commands on strings.
     pub const STRING: Self = Self(1 << 1);
-    /// `x`: a deadline passed.
+    /// `x`: a key expired.
     pub const EXPIRED: Self = Self(1 << 6);
-    /// `e`: dropped for want of memory.
+    /// `e`: a key was evicted.
     pub const EVICTED: Self = Self(1 << 7);
-    /// `A`: what had a letter in Redis before the others came.
+    /// `A`: alias for `g$lshzxetd`.
     pub const ALL: Self = Self((1 << 10) - 1);
     /// `n`: a key was added.
     pub const NEW: Self = Self(1 << 10);
-    /// `m`: a key was read and not there.
+    /// `m`: a read missed.
     pub const MISS: Self = Self(1 << 11);
     /// `K`: publish to the key's channel.
     pub const BY_KEY: Self = Self(1 << 12);
     /// `E`: publish to the event's channel.
     pub const BY_EVENT: Self = Self(1 << 13);
 
-    /// The classes that `text` names; `None` if a letter is nobody's.
+    /// Parses a flag string. Returns `None` for an unknown flag.
     pub fn parse(text: &[u8]) -> Option<Self> {
         text.iter().try_fold(Self::NONE, |all, byte| {
             let named = LETTERS.iter().find(|(letter, _)| letter == byte).map(|(_, classes)| *classes);
@@ -63,23 +62,23 @@ impl Classes {
         })
     }
 
-    /// Whether there is anything in both.
+    /// Returns true if the sets intersect.
     pub fn meets(self, other: Self) -> bool {
         self.0 & other.0 != 0
     }
 
-    /// Whether all of `other` is in this.
+    /// Returns true if this set contains all of `other`.
     pub fn has(self, other: Self) -> bool {
         self.0 & other.0 == other.0
     }
 
-    /// These without `other`.
+    /// Returns the set difference.
     #[must_use]
     pub fn without(self, other: Self) -> Self {
         Self(self.0 & !other.0)
     }
 
-    /// Nothing, unless something would be published: that takes a class and a way.
+    /// Returns this set if it has both an event class and a channel type, otherwise the empty set.
     #[must_use]
     pub fn effective(self) -> Self {
         let ways = Self::BY_KEY | Self::BY_EVENT;
@@ -95,7 +94,7 @@ impl std::ops::BitOr for Classes {
     }
 }
 
-/// As Redis 7.0 writes them, which leaves out `n` beside `A`.
+/// Formats like Redis 7.0, which omits `n` when `A` is set.
 impl fmt::Display for Classes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let all = self.has(Self::ALL);
@@ -138,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_published_without_a_class_and_a_way() {
+    fn publishing_requires_a_class_and_a_channel_type() {
         let effective = |text: &str| Classes::parse(text.as_bytes()).unwrap().effective() != Classes::NONE;
         assert!(effective("K$") && effective("EA") && effective("Km"));
         assert!(!effective("KE") && !effective("Amn") && !effective(""));

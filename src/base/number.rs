@@ -1,6 +1,6 @@
-//! What an integer is: the one spelling that Redis accepts, in arguments and in values. Never reads decimals. Tested below.
+//! Integer parsing and formatting compatible with Redis and memcached.
 
-/// The refusal of what is none.
+/// The error for an invalid integer.
 pub const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
 
 /// A decimal `i64` as Redis's `string2ll` takes it: no sign but a leading `-`, no leading zeros, no spaces, nothing after it.
@@ -29,8 +29,8 @@ pub fn integer(text: &[u8]) -> Option<i64> {
     }
 }
 
-/// The number that `text` begins with, as C's `strtoull` reads it and memcached takes it: blanks and a sign before it, and nothing or a blank
-/// behind it. A minus turns the number round in 64 bits, unless that has its highest bit set, which is refused.
+/// Parses a leading number as memcached does with `strtoull`. Whitespace and a sign may precede it; whitespace, NUL or
+/// the end must follow. A negative number wraps to 64 bits and is rejected if the top bit is then set.
 pub fn unsigned_prefix(text: &[u8]) -> Option<u64> {
     let is_blank = |byte: &u8| matches!(byte, b' ' | b'\t'..=b'\r');
     let begin = text.iter().position(|byte| !is_blank(byte))?;
@@ -70,7 +70,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn integers_are_exactly_those_that_print_back(n: i64, digits in "-?[0-9]{1,21}", text: Vec<u8>) {
+        fn only_canonical_integers_parse(n: i64, digits in "-?[0-9]{1,21}", text: Vec<u8>) {
             prop_assert_eq!(integer(n.to_string().as_bytes()), Some(n));
             for text in [digits.as_bytes(), &text] {
                 let expected = std::str::from_utf8(text).ok().and_then(|t| t.parse::<i64>().ok().filter(|n| n.to_string() == t));
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn unsigned_numbers_are_those_that_memcached_counts_in() {
+    fn unsigned_parsing_matches_memcached() {
         for (text, number) in [
             ("0", Some(0)),
             ("18446744073709551615", Some(u64::MAX)),

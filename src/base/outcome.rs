@@ -1,5 +1,4 @@
-//! What came of a request, as it is remembered and told to those who ask again. Plain data; tested where it is used, in `storage::recent`
-//! and `cluster::survey`.
+//! Request results, cached to answer retries.
 
 use bytes::Bytes;
 
@@ -9,34 +8,34 @@ use super::reply::ReplyKind;
 
 const OK: &[u8] = b"+OK\r\n";
 
-/// What a retry is told whose reply was too long to be remembered.
+/// Returned to a retry when the original reply was too long to cache.
 const REPLY_GONE: &[u8] =
     b"-NOQUORUM the link broke, and the reply is too long to be kept for a second attempt, applied: yes\r\n";
 
-/// The answer to a request.
+/// The result of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
-    /// What it was.
+    /// The type of the reply.
     pub kind: ReplyKind,
     /// The encoded reply.
     pub reply: Bytes,
-    /// What it wrote; [`Version::ZERO`] if it changed nothing.
+    /// The version written, or [`Version::ZERO`] if nothing changed.
     pub version: Version,
 }
 
 impl Outcome {
-    /// What a request that wrote `version` came to, with its encoded reply in pieces. In the place of one longer than
-    /// [`RECENT_REPLY_BYTES_MAX`] is an error that says so.
+    /// Creates an outcome from the chunks of an encoded reply. A reply longer than [`RECENT_REPLY_BYTES_MAX`] is
+    /// replaced by an error.
     pub fn new(kind: ReplyKind, reply: &[&[u8]], version: Version) -> Self {
         if reply.iter().map(|piece| piece.len()).sum::<usize>() > RECENT_REPLY_BYTES_MAX {
             return Self { kind: ReplyKind::Error, reply: Bytes::from_static(REPLY_GONE), version };
         }
-        // Most writes are answered this, and tens of thousands of answers are remembered.
+        // Avoid allocating for the most common reply; tens of thousands are cached.
         let reply = if reply == [OK] { Bytes::from_static(OK) } else { reply.concat().into() };
         Self { kind, reply, version }
     }
 
-    /// Whether the request wrote anything. One that did not may be done again.
+    /// Returns true if the request wrote data. Otherwise it is safe to execute again.
     pub fn has_changed(&self) -> bool {
         self.version > Version::ZERO
     }

@@ -1,9 +1,9 @@
-//! Bugs to be planted on purpose, so that the simulation can show that it finds them. Only with the `sim` feature; no release carries it.
-//! Each is read in the one place it spoils. Exercised by `examples/simulate --plant NAME`.
+//! Injected bugs that verify the simulator's checks. Compiled only with the `sim` feature and enabled with
+//! `simulate --plant NAME`.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
-/// A bug.
+/// An injected bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Plant {
@@ -11,21 +11,21 @@ pub enum Plant {
     LostAcknowledgement = 1,
     /// Merging ignores the node id (`base::entry`).
     OriginBlindMerge = 2,
-    /// A replica takes what rests on a lease that it has given to another (`storage::lease`).
+    /// A replica accepts a write under a lease that it has since granted to another coordinator.
     IgnoredLease = 3,
-    /// Members count each other's acknowledgements by different routes (`cluster::view`).
+    /// Acknowledgements count even if the members use different routes.
     EqualRoutes = 4,
-    /// An owner that has not got its copies yet counts as one that has them, and is read from (`cluster::view`).
+    /// A joining owner serves reads before it has received the partition.
     JoiningReader = 5,
-    /// A comparison leaves out half of the leaves that differ (`actors::sync`).
+    /// Anti-entropy skips half of the divergent leaves.
     SkippedLeaves = 6,
-    /// What a replica could not be sent is neither noted nor is its partition marked (`actors::replication`, `cluster::outbox`).
+    /// A missed write is neither hinted nor marked for repair.
     DroppedHint = 7,
-    /// What is noted as a hint counts as acknowledged (`actors::replication`).
+    /// A stored hint counts as an acknowledgement.
     CountedHint = 8,
     /// Tombstones are dropped before all replicas are known to have them (`storage::settle`).
     EarlyTombstone = 9,
-    /// A clock that fell behind is left there (`actors::node`).
+    /// A lagging clock is not corrected.
     StandingClock = 10,
     /// A node without seeds bootstraps at once, and keeps its writes when it meets an older cluster.
     EagerBootstrap = 11,
@@ -40,7 +40,7 @@ pub enum Plant {
 }
 
 impl Plant {
-    /// All of them, by name.
+    /// All bugs with their names.
     pub const ALL: [(&'static str, Self); 15] = [
         ("lost-acknowledgement", Self::LostAcknowledgement),
         ("origin-blind-merge", Self::OriginBlindMerge),
@@ -59,12 +59,12 @@ impl Plant {
         ("unshared-reads", Self::UnsharedReads),
     ];
 
-    /// Plants it, for the whole process.
+    /// Enables the bug for the whole process.
     pub fn sow(self) {
         SOWN.store(self as u8, Ordering::Relaxed);
     }
 
-    /// Whether it is planted.
+    /// Returns true if the bug is enabled.
     pub fn is_sown(self) -> bool {
         SOWN.load(Ordering::Relaxed) == self as u8
     }

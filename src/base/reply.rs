@@ -1,4 +1,4 @@
-//! Answers before any protocol has dressed them. Encoders live in `protocol`.
+//! Protocol-independent replies. The encoders are in `protocol`.
 
 use std::borrow::Cow;
 
@@ -7,18 +7,18 @@ use serde::{Deserialize, Serialize};
 
 use super::item::{ItemReply, ItemValue};
 
-/// The refusal of a node that has no room for a request.
+/// The error returned by an overloaded node.
 pub const BUSY: &str = "BUSY the node is overloaded, nothing was done";
-/// The refusal of a node that stops.
+/// The error returned during shutdown.
 pub const STOPPING: &str = "SHUTDOWN the node is stopping, nothing was done";
 
-/// The refusal of a coordinator that could not begin before its sender may have gone elsewhere.
+/// The error returned when a coordinator misses the start deadline of a forwarded call.
 pub const LATE: &str = "TIMEOUT the coordinator came too late to begin, applied: no";
 
-/// The refusal of a string that would become too long.
+/// The error returned when a string would exceed the size limit.
 pub const TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
 
-/// The answer to one operation, borrowing from the store that gives it.
+/// The reply to one operation, borrowed from the store.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ReplyRef<'a> {
     /// `+OK`.
@@ -37,11 +37,11 @@ pub enum ReplyRef<'a> {
     Simple(Cow<'static, str>),
     /// An error line, first word included, without `-` or line end.
     Error(Cow<'static, str>),
-    /// What came of an act on an item.
+    /// The result of an item operation.
     Item(&'a ItemReply<ItemValue<'a>>),
 }
 
-/// What a reply was, once encoded: enough to add up a `DEL` over several keys without decoding.
+/// A summary of an encoded reply, sufficient to sum a multi-key `DEL` without decoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplyKind {
     /// An integer.
@@ -55,7 +55,7 @@ pub enum ReplyKind {
 }
 
 impl ReplyRef<'_> {
-    /// What it is.
+    /// Returns the type of the reply.
     pub fn kind(&self) -> ReplyKind {
         match self {
             Self::Int(n) => ReplyKind::Int(*n),
@@ -76,13 +76,13 @@ pub enum Wire {
     Resp2,
     /// Redis protocol, version 3.
     Resp3,
-    /// Between this project's own parts, who read it with `protocol::item` and dress it for their clients: as version 3, and items with all
-    /// that is known of them.
+    /// Internal format: RESP3 plus items with their metadata. Decoded by `protocol::item` and re-encoded for the
+    /// client.
     Item,
 }
 
-/// Where a store puts its answers.
+/// A destination for a store's replies.
 pub trait ReplySink {
-    /// Takes the answer to the next operation.
+    /// Receives the reply to the next operation.
     fn reply(&mut self, reply: ReplyRef<'_>);
 }

@@ -1,17 +1,18 @@
-//! What a key was seen to hold, as `WATCH` remembers it. Never looks itself: `storage` does. Tested below.
+//! The key state recorded by `WATCH`.
 
 use serde::{Deserialize, Serialize};
 
 use super::hlc::Version;
 
-/// The state of a key at one moment: what is written after it is told from it by its version. 16 bytes, so that no operation grows by it.
+/// A key's version and liveness, used to detect later writes. Limited to 16 bytes so that it does not enlarge
+/// operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seen {
-    /// [`Version::time`] of what was there, a tombstone's or an expired value's included; 0 if there was nothing.
+    /// The entry's [`Version::time`], even for a tombstone or expired value. 0 if there was no entry.
     pub time: u64,
-    /// [`Version::origin`] of the same.
+    /// The entry's [`Version::origin`].
     pub origin: u32,
-    /// Whether it was a value.
+    /// Whether the key had a live value.
     pub live: bool,
 }
 
@@ -19,24 +20,24 @@ pub struct Seen {
 const TEXT_BYTES: usize = 25;
 
 impl Seen {
-    /// What holds this version.
+    /// Records a version and its liveness.
     pub fn new(version: Version, live: bool) -> Self {
         Self { time: version.time, origin: version.origin, live }
     }
 
-    /// Of what was there; [`Version::ZERO`] if there was nothing.
+    /// Returns the recorded version, or [`Version::ZERO`] if there was no entry.
     pub fn version(self) -> Version {
         Version { time: self.time, origin: self.origin }
     }
 
-    /// Whether a key that is now as `now` has not been written since. What was absent and is no longer remembered has not: a delete that
-    /// matters leaves something newer.
+    /// Returns true if `now` shows that the key is unchanged. A collected tombstone is not a change, because a later
+    /// delete would leave a newer one.
     pub fn still(self, now: Self) -> bool {
         let forgotten = now.version() == Version::ZERO;
         self.live == now.live && (self == now || !now.live && forgotten)
     }
 
-    /// As it travels in a reply.
+    /// Encodes the state for a reply.
     pub fn to_text(self) -> String {
         format!("{}{:016x}{:08x}", u8::from(self.live), self.time, self.origin)
     }
@@ -64,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_as_it_was_while_its_version_is() {
+    fn changes_are_detected_by_version_and_liveness() {
         for (then, now, still) in [
             (seen(5, true), seen(5, true), true),
             (seen(5, true), seen(6, true), false),
@@ -85,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn its_text_reads_back_and_nothing_else_does() {
+    fn text_round_trips_and_malformed_text_is_rejected() {
         for seen in [seen(0, false), seen(5, true), Seen { time: u64::MAX, origin: u32::MAX, live: false }] {
             assert_eq!(Seen::from_text(seen.to_text().as_bytes()), Some(seen));
         }
@@ -97,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_small() {
+    fn size_is_16_bytes() {
         assert_eq!(size_of::<Seen>(), 16);
     }
 }

@@ -1,4 +1,4 @@
-//! Where a key lives in key space: slot, partition, hash tag. Knows nothing of nodes. Tested below.
+//! Maps keys to hash slots and partitions.
 
 use serde::{Deserialize, Serialize};
 
@@ -51,7 +51,8 @@ impl Partition {
     }
 }
 
-/// What is between the first `{` and the next `}` when that is not empty, else the whole key (Redis Cluster specification, "Hash tags").
+/// Returns the bytes between the first `{` and the next `}` if non-empty, otherwise the whole key (Redis Cluster
+/// specification, "Hash tags").
 fn hash_tag(key: &[u8]) -> &[u8] {
     let Some(open) = memchr::memchr(b'{', key) else { return key };
     let rest = &key[open + 1..];
@@ -61,7 +62,7 @@ fn hash_tag(key: &[u8]) -> &[u8] {
     }
 }
 
-/// Bytes taken at once: their table look-ups do not wait for each other.
+/// Bytes per step. Their table lookups are independent.
 const SLICE: usize = 8;
 
 /// CRC16/XMODEM, polynomial 0x1021, eight bytes a step (Kounavis and Berry, "Novel Table Lookup-Based Algorithms for High-Performance CRC
@@ -78,7 +79,7 @@ fn crc16(bytes: &[u8]) -> u16 {
     slices.remainder().iter().fold(crc, one)
 }
 
-/// What a byte does to the sum: row `n` when `n` bytes follow it in its slice.
+/// Lookup tables. Row `n` is for a byte followed by `n` more in its slice.
 static CRC16: [[u16; 256]; SLICE] = {
     let mut table = [[0u16; 256]; SLICE];
     let mut i = 0;
@@ -119,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_any_length_have_the_sum_their_bits_have() {
+    fn crc_matches_the_bitwise_reference() {
         let bit_by_bit = |bytes: &[u8]| {
             bytes.iter().fold(0u16, |crc, byte| {
                 (0..8).fold(crc ^ u16::from(*byte) << 8, |crc, _| crc << 1 ^ if crc >> 15 == 1 { 0x1021 } else { 0 })

@@ -1,5 +1,4 @@
-//! Who a client is once it has said so, and what it may ask for. Decided by whoever reads the users' file; looked at by every protocol.
-//! Never checks a password. Tested below.
+//! Users and their permissions, shared by all protocols.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,10 +6,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::limits::{CHANNEL_BYTES_MAX, PREFIXES_MAX, USER_BYTES_MAX};
 
-/// Who connects without a name, as in Redis.
+/// The user name assumed when a client gives none, as in Redis.
 pub const DEFAULT_USER: &str = "default";
 
-/// What a user may do. Each right has those before it.
+/// A permission level. Each level includes the previous ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Right {
     /// Read keys, and listen to channels.
@@ -30,16 +29,16 @@ impl FromStr for Right {
     }
 }
 
-/// Why a user may not be as it is written. Nothing was changed.
+/// An invalid user definition.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum BadUser {
-    /// Spaces separate a name from a password in one protocol, colons in another.
-    #[error("a name of a user has 1 to {USER_BYTES_MAX} printable characters of ASCII, without `:` and spaces")]
+    /// Invalid name. Spaces and colons are excluded because protocols use them to separate name and password.
+    #[error("a user name must be 1 to {USER_BYTES_MAX} printable ASCII characters, without `:` or spaces")]
     Name,
     /// Too many prefixes, or an empty or a long one.
-    #[error("`keys` are 1 to {PREFIXES_MAX} beginnings of keys, each of 1 to {CHANNEL_BYTES_MAX} bytes")]
+    #[error("`keys` must list 1 to {PREFIXES_MAX} key prefixes, each of 1 to {CHANNEL_BYTES_MAX} bytes")]
     Keys,
-    /// What an administrator can change concerns all keys.
+    /// An admin was restricted to key prefixes, although admin commands affect all keys.
     #[error("an admin has all keys: leave `keys` out, or give another right")]
     AdminOfSome,
 }
@@ -47,11 +46,11 @@ pub enum BadUser {
 /// Why a request is refused. Nothing was done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Denied {
-    /// The user may not do such things.
+    /// The user may not run the command.
     Command,
-    /// It may, but not with these keys.
+    /// The user may not access a key.
     Key,
-    /// The same of a channel.
+    /// The user may not access a channel.
     Channel,
 }
 
@@ -59,9 +58,9 @@ pub enum Denied {
 pub struct User {
     name: String,
     right: Right,
-    /// What its keys begin with; none are all keys.
+    /// Allowed key prefixes. Empty allows all keys.
     keys: Vec<Vec<u8>>,
-    /// Set once the user is another or none any more: who connected as this one has to say again who it is.
+    /// Set when the user is changed or removed. Its connections must authenticate again.
     revoked: AtomicBool,
 }
 
@@ -96,32 +95,32 @@ impl User {
         Ok(Self { name: name.to_owned(), right, keys, revoked: AtomicBool::new(false) })
     }
 
-    /// Its name.
+    /// Returns the user name.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// What it may do.
+    /// Returns the permission level.
     pub fn right(&self) -> Right {
         self.right
     }
 
-    /// What its keys begin with; none are all keys.
+    /// Returns the allowed key prefixes. Empty allows all keys.
     pub fn prefixes(&self) -> &[Vec<u8>] {
         &self.keys
     }
 
-    /// Ends all that was granted to connections of this user.
+    /// Invalidates all sessions of this user.
     pub fn revoke(&self) {
         self.revoked.store(true, Ordering::Relaxed);
     }
 
-    /// Whether it is the user no more.
+    /// Returns true if the user was changed or removed.
     pub fn is_revoked(&self) -> bool {
         self.revoked.load(Ordering::Relaxed)
     }
 
-    /// Whether it has this right.
+    /// Checks that the user has at least this permission level.
     ///
     /// # Errors
     /// [`Denied::Command`].
@@ -129,19 +128,18 @@ impl User {
         if self.right >= right { Ok(()) } else { Err(Denied::Command) }
     }
 
-    /// Whether it may use a key, or a channel of this name.
+    /// Returns true if the user may access this key or channel.
     pub fn has(&self, key: &[u8]) -> bool {
         self.keys.is_empty() || self.keys.iter().any(|prefix| key.starts_with(prefix))
     }
 
-    /// Whether everything that a glob matches is its own. A pattern that could match a foreign key is none of its own, even if today it
-    /// matches none.
+    /// Returns true if the user may access every key that the glob could match, whether or not such a key exists.
     pub fn has_all_of(&self, pattern: &[u8]) -> bool {
         let literal = pattern.iter().position(|byte| b"*?[\\".contains(byte)).unwrap_or(pattern.len());
         self.has(&pattern[..literal])
     }
 
-    /// Whether it may do what concerns all keys there are.
+    /// Checks that the user may access all keys.
     ///
     /// # Errors
     /// [`Denied::Key`].
@@ -161,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn each_right_has_those_before_it() {
+    fn higher_levels_include_lower_ones() {
         let may =
             |right| [Right::Read, Right::Write, Right::Admin].map(|needed| user(right, &[]).unwrap().needs(needed));
         let (yes, no) = (Ok(()), Err(Denied::Command));
@@ -172,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_user_that_can_mean_two_things_is_refused() {
+    fn ambiguous_users_are_rejected() {
         assert_eq!(user(Right::Admin, &["a"]), Err(BadUser::AdminOfSome));
         assert_eq!(user(Right::Read, &[""]), Err(BadUser::Keys));
         for name in ["", "a b", "a:b", "a\n", "ä", &"a".repeat(USER_BYTES_MAX + 1)] {
@@ -187,7 +185,7 @@ mod tests {
         ) {
             let user = user(Right::Read, &[&prefix]).unwrap();
             if user.has_all_of(pattern.as_bytes()) && matches(pattern.as_bytes(), key.as_bytes()) {
-                prop_assert!(user.has(key.as_bytes()), "{pattern} gives {key} away");
+                prop_assert!(user.has(key.as_bytes()), "{pattern} exposes {key}");
             }
         }
     }

@@ -1,4 +1,4 @@
-//! A value with all that a copy of it needs, as one reply carries it from a store to a router. Never stores anything. Tested below.
+//! The encoding in which a store returns a value with its metadata to a router.
 
 use std::ops::Range;
 
@@ -7,18 +7,18 @@ use bytes::Bytes;
 use super::hlc::UnixMs;
 use super::seen::Seen;
 
-/// Bytes before the value: what was seen, the deadline and the flags, in hexadecimal digits.
+/// Header size: key state, expiry time and flags, in hexadecimal.
 const HEAD_BYTES: usize = SEEN_BYTES + 16 + 8;
 const SEEN_BYTES: usize = 25;
-/// No deadline.
+/// Encodes "no expiry".
 const NEVER: UnixMs = UnixMs::MAX;
 
-/// See the file's head.
+/// A value with the metadata needed to copy it to another key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Whole {
-    /// What tells whether it is still there.
+    /// The key's state, used to detect concurrent changes.
     pub seen: Seen,
-    /// When it ends.
+    /// The expiry time.
     pub deadline: Option<UnixMs>,
     /// Flags of memcached clients.
     pub flags: u32,
@@ -27,7 +27,7 @@ pub struct Whole {
 }
 
 impl Whole {
-    /// As it travels; the value is copied.
+    /// Encodes the fields, copying the value.
     pub fn to_bytes(seen: Seen, deadline: Option<UnixMs>, flags: u32, value: &[u8]) -> Vec<u8> {
         let head = format!("{}{:016x}{flags:08x}", seen.to_text(), deadline.unwrap_or(NEVER));
         let mut bytes = Vec::with_capacity(HEAD_BYTES + value.len());
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_reads_back_and_nothing_shorter_does() {
+    fn round_trips_and_rejects_a_truncated_header() {
         let seen = Seen { time: 5, origin: 7, live: true };
         for (deadline, flags, value) in [(None, 0, &b""[..]), (Some(1_700_000_000_000), u32::MAX, b"a\r\n\0b")] {
             let bytes = Bytes::from(Whole::to_bytes(seen, deadline, flags, value));

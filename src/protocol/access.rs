@@ -1,5 +1,4 @@
-//! What a request needs of a user's rights, whatever protocol it came by, and how Redis words a refusal. Judges what is asked for, not how it was
-//! written. Tested below.
+//! Permission checks on parsed requests of every protocol, and the corresponding Redis errors.
 
 use std::borrow::Cow;
 
@@ -13,17 +12,17 @@ use super::resp::command::{Command, Parsed};
 use super::resp::subscriptions::PubSubCommand;
 use super::resp::transaction::TransactionCommand;
 
-/// What who has not said who it is is told.
+/// The error for an unauthenticated client.
 pub const NOAUTH: &str = "NOAUTH Authentication required.";
-/// The same of a `HELLO`.
+/// The error for `HELLO` from an unauthenticated client.
 pub const NOAUTH_HELLO: &str = "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO AUTH <user> <pass> \
                                 option can be used to authenticate the client and select the RESP protocol version at the same time";
-/// What a wrong name or password is told.
+/// The error for a wrong user name or password.
 pub const WRONGPASS: &str = "WRONGPASS invalid username-password pair or user is disabled.";
-/// What is told without a look at the password.
+/// The error for a throttled login. The password is not checked.
 pub const TOO_MANY: &str = "BUSY too many wrong passwords came from this address, try again in some seconds";
 
-/// Whether `user` may use `key`.
+/// Checks that `user` may use `key`.
 ///
 /// # Errors
 /// [`Denied`].
@@ -36,7 +35,7 @@ fn op(user: &User, op: &Op) -> Result<(), Denied> {
     key(user, &op.key, op.act.writes())
 }
 
-/// Whether `user` may ask for this.
+/// Checks that `user` may make this request.
 ///
 /// # Errors
 /// [`Denied`].
@@ -52,7 +51,7 @@ pub fn request(user: &User, request: &Request) -> Result<(), Denied> {
             let writes = matches!(asked, ClusterOp::Flush);
             user.needs(if writes { Right::Write } else { Right::Read })?;
             match asked {
-                // They tell of a number, and of nobody's keys.
+                // These return a count and reveal no keys.
                 ClusterOp::DbSize | ClusterOp::Wait { .. } => Ok(()),
                 ClusterOp::Keys { pattern } | ClusterOp::Scan { pattern: Some(pattern), .. }
                     if user.has_all_of(pattern) =>
@@ -65,7 +64,7 @@ pub fn request(user: &User, request: &Request) -> Result<(), Denied> {
     }
 }
 
-/// Whether `user` may give this command of a Redis client.
+/// Checks that `user` may run this Redis command.
 ///
 /// # Errors
 /// [`Denied`].
@@ -83,7 +82,7 @@ pub fn command(user: &User, command: &Command, parsed: &Parsed) -> Result<(), De
     }
 }
 
-/// Channels belong to those who have keys of that name: the events of keys are told there.
+/// Key prefixes also apply to channels, because channels carry keyspace events.
 fn channels(user: &User, asked: &PubSubCommand) -> Result<(), Denied> {
     let all = |own: bool| if own { Ok(()) } else { Err(Denied::Channel) };
     match asked {
@@ -97,7 +96,7 @@ fn channels(user: &User, asked: &PubSubCommand) -> Result<(), Denied> {
     }
 }
 
-/// Whether `user` may give this command of a memcached client.
+/// Checks that `user` may run this memcached command.
 ///
 /// # Errors
 /// [`Denied`].
@@ -109,7 +108,7 @@ pub fn item(user: &User, command: &memcached::Command) -> Result<(), Denied> {
     }
 }
 
-/// The refusal as Redis words it.
+/// Returns the Redis error text for a denial.
 pub fn text(denied: Denied, command: &str) -> Cow<'static, str> {
     match denied {
         Denied::Command => format!("NOPERM this user has no permissions to run the '{command}' command").into(),
@@ -118,7 +117,7 @@ pub fn text(denied: Denied, command: &str) -> Cow<'static, str> {
     }
 }
 
-/// What a user may do, as `ACL LIST` has it. Of a password nothing is said.
+/// Formats a user's permissions for `ACL LIST`, omitting passwords.
 pub fn rules(user: &User) -> String {
     let names = |mark: char| match user.prefixes() {
         [] => format!("{mark}*"),
@@ -222,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn who_reads_changes_nothing_and_who_writes_is_no_admin() {
+    fn readers_cannot_write_and_writers_cannot_administer() {
         let (reads, writes, admin) = (user(Right::Read, &[]), user(Right::Write, &[]), user(Right::Admin, &[]));
         for line in ["SET a v", "DEL a", "GETDEL a", "INCR a", "EXPIRE a 1", "FLUSHALL", "PUBLISH a b", "COPY a b"] {
             assert_eq!((judge(&reads, line), judge(&writes, line)), (Err(Denied::Command), Ok(())), "{line}");
@@ -241,14 +240,14 @@ mod tests {
     }
 
     #[test]
-    fn rules_are_told_as_redis_writes_them() {
+    fn rules_use_the_redis_format() {
         assert_eq!(rules(&user(Right::Admin, &[])), "user u on ~* &* +@all");
         let shop = rules(&user(Right::Read, &["shop:", "a b"]));
         assert_eq!(shop, "user u on ~shop:* ~a b* &shop:* &a b* +@all -@admin -@write");
     }
 
     #[test]
-    fn every_command_that_redis_keeps_for_admins_is_kept_for_them_here() {
+    fn admin_commands_match_the_redis_category() {
         for command in COMMANDS.iter().flat_map(|command| std::iter::once(command).chain(command.subcommands)) {
             assert_eq!(command.is_for_admins(), command.categories.contains("@admin"), "{}", command.name);
         }

@@ -1,5 +1,4 @@
-//! The envelope around every gossip datagram: says whose it is before anything inside is looked at. Never decodes what it carries.
-//! Tested below, with golden bytes.
+//! The envelope around every gossip datagram. It identifies the cluster before the payload is parsed.
 //!
 //! ```text
 //! offset  bytes  field
@@ -12,33 +11,33 @@
 //!     29      n  payload, n <= PAYLOAD_BYTES_MAX
 //! ```
 //!
-//! The fingerprint keeps strangers apart, it authenticates nobody. Where members have a key, all that follows it is sealed (version 2, see
-//! `access::seal`). [`SEAL_BYTES`] are kept free for that, so that sealing does not shrink what fits.
+//! The fingerprint separates clusters but does not authenticate. With a cluster key, everything after it is sealed
+//! (version 2, see `access::seal`). [`SEAL_BYTES`] are reserved so that sealing does not reduce the payload limit.
 
 use crate::base::limits::DATAGRAM_BYTES_MAX;
 
 const MAGIC: &[u8; 3] = b"TRG";
-/// Of an open envelope.
+/// Version of a plaintext envelope.
 pub const VERSION: u8 = 1;
-/// Of a sealed one, which is opened before it is decoded here.
+/// Version of a sealed envelope, which must be decrypted before decoding.
 pub const VERSION_SEALED: u8 = 2;
-/// Bytes that are open in either.
+/// Length of the prefix that is never encrypted.
 pub const OPEN_BYTES: usize = 12;
 /// Bytes in front of the payload.
 pub const HEADER_BYTES: usize = 29;
-/// Kept free for what a seal adds, rounded up.
+/// Bytes reserved for sealing, rounded up.
 pub const SEAL_BYTES: usize = 48;
 /// Longest payload.
 pub const PAYLOAD_BYTES_MAX: usize = DATAGRAM_BYTES_MAX - HEADER_BYTES - SEAL_BYTES;
 
-/// What the payload is. Append only.
+/// The payload type. Append-only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// A packet of the SWIM protocol.
     Packet,
-    /// A member presents itself to whoever lives at an address.
+    /// A member announces itself to the node at an address.
     Announce,
-    /// A member asks another whether it is alive, and says what it believes.
+    /// A liveness check that includes the sender's view of the recipient.
     Challenge,
 }
 
@@ -61,7 +60,7 @@ impl Kind {
     }
 }
 
-/// What every datagram of one node says of it.
+/// Sender state included in every datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Stamp {
     /// Fingerprint of the cluster's name.
@@ -72,25 +71,25 @@ pub struct Stamp {
     pub epoch: u64,
 }
 
-/// A datagram opened.
+/// A decoded envelope.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Datagram<'a> {
-    /// The sender's words about itself; `cluster` is ours.
+    /// The sender's state. `cluster` matches the local cluster.
     pub stamp: Stamp,
-    /// What the payload is.
+    /// The payload type.
     pub kind: Kind,
-    /// Up to [`PAYLOAD_BYTES_MAX`] bytes that nothing has looked at yet.
+    /// Up to [`PAYLOAD_BYTES_MAX`] unvalidated bytes.
     pub payload: &'a [u8],
 }
 
 /// Why a datagram was refused. Nothing was changed; do not retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// No envelope of ours.
+    /// The envelope is malformed.
     #[error("not a gossip datagram")]
     Garbage,
     /// An envelope of another protocol version.
-    #[error("gossip version {0} where {VERSION} is spoken")]
+    #[error("unsupported gossip version {0}, expected {VERSION}")]
     Version(u8),
     /// A node of another cluster.
     #[error("a datagram of another cluster")]
@@ -101,7 +100,7 @@ pub enum Refused {
 ///
 /// # Panics
 ///
-/// When the payload is longer than [`PAYLOAD_BYTES_MAX`]: its maker knows the bound.
+/// When the payload is longer than [`PAYLOAD_BYTES_MAX`].
 pub fn encode(stamp: Stamp, kind: Kind, payload: &[u8]) -> Vec<u8> {
     assert!(payload.len() <= PAYLOAD_BYTES_MAX, "a payload of {} bytes does not fit a datagram", payload.len());
     let mut bytes = Vec::with_capacity(HEADER_BYTES + payload.len());
@@ -119,7 +118,7 @@ pub fn encode(stamp: Stamp, kind: Kind, payload: &[u8]) -> Vec<u8> {
 ///
 /// # Errors
 ///
-/// [`Refused`], in the order of its variants' cost: a version or a cluster is only named when the bytes before it were ours.
+/// [`Refused`]. A version or cluster mismatch is reported only if the preceding bytes are valid.
 pub fn decode(cluster: u64, bytes: &[u8]) -> Result<Datagram<'_>, Refused> {
     let rest = bytes.strip_prefix(MAGIC).ok_or(Refused::Garbage)?;
     let (&version, rest) = rest.split_first().ok_or(Refused::Garbage)?;
@@ -186,7 +185,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_opened_or_refused(bytes in prop::collection::vec(any::<u8>(), 0..1300), ours in any::<bool>()) {
+        fn decode_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..1300), ours in any::<bool>()) {
             let mut bytes = bytes;
             if ours {
                 bytes.splice(0..0, *b"TRG\x01\0\0\0\0\0\0\0\0");
@@ -195,7 +194,7 @@ mod tests {
         }
 
         #[test]
-        fn what_was_enveloped_comes_out(
+        fn envelopes_round_trip(
             cluster: u64, digest: u64, epoch: u64, kind in 0u8..3, payload in prop::collection::vec(any::<u8>(), 0..=PAYLOAD_BYTES_MAX),
         ) {
             let (stamp, kind) = (Stamp { cluster, digest, epoch }, Kind::of(kind).unwrap());

@@ -1,4 +1,4 @@
-//! The payload of `DUMP` and `RESTORE`: one value with its client flags, without its deadline, of our own format. Never stores anything. Tested below.
+//! The Trellis-specific payload of `DUMP` and `RESTORE`: a value and its client flags, without the expiry time.
 //!
 //! ```text
 //! 0  version, 0x54     1
@@ -7,7 +7,7 @@
 //!    XXH3-64 of all the above, little endian   8
 //! ```
 //!
-//! Redis's own payloads begin with the type of an object, all below 0x20, and end in another sum.
+//! Redis's own payloads begin with the type of an object, all below 0x20, and end in a different checksum.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
@@ -28,7 +28,7 @@ pub fn pack(value: &[u8], flags: u32) -> Bytes {
     payload.into()
 }
 
-/// The value and the flags in a payload; `None` if it is of another version, cut off or changed. The value shares the payload's memory.
+/// Returns the value, without copying, and the flags. Returns `None` for an unknown version or a corrupt payload.
 pub fn unpack(payload: &Bytes) -> Option<(Bytes, u32)> {
     let (rest, sum) = payload.split_last_chunk::<SUM_BYTES>()?;
     let (head, _) = rest.split_first_chunk::<HEAD_BYTES>()?;
@@ -43,7 +43,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn the_format_is_what_it_was() {
+    fn format_is_stable() {
         let payload = pack(b"v", 7);
         assert_eq!(payload[..6], [0x54, 7, 0, 0, 0, b'v']);
         assert_eq!(payload[6..], 0x393c_3007_1dca_047c_u64.to_le_bytes());
@@ -51,14 +51,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_packed_is_unpacked(value: Vec<u8>, flags: u32) {
+        fn payloads_round_trip(value: Vec<u8>, flags: u32) {
             let payload = pack(&value, flags);
             prop_assert_eq!(payload.len(), value.len() + DUMP_BYTES);
             prop_assert_eq!(unpack(&payload), Some((Bytes::from(value), flags)));
         }
 
         #[test]
-        fn what_was_changed_or_cut_is_refused(value: Vec<u8>, at: prop::sample::Index, bit in 0u8..8) {
+        fn corrupt_payloads_are_rejected(value: Vec<u8>, at: prop::sample::Index, bit in 0u8..8) {
             let payload = pack(&value, 0);
             let mut changed = payload.to_vec();
             let at = at.index(changed.len());
@@ -68,7 +68,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_taken_or_refused(payload: Vec<u8>) {
+        fn unpack_never_panics(payload: Vec<u8>) {
             unpack(&payload.into());
         }
     }

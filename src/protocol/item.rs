@@ -1,7 +1,7 @@
-//! Answers about items on their way to whoever dresses them for a client: memcached connections, HTTP, clients that know versions. Internal,
-//! under [`Wire::Item`](crate::base::reply::Wire::Item). Never does I/O. Tested below and in `resp/encode/tests.rs`.
+//! The internal encoding of item replies, read by memcached connections, the HTTP API and the native client.
+//! Selected by [`Wire::Item`](crate::base::reply::Wire::Item).
 //!
-//! Lines are as in RESP3: `+OK`, `_` for nothing there, `:n`, `-error`. An item is, without a line end:
+//! Lines are as in RESP3: `+OK`, `_` for null, `:n`, `-error`. An item is, without a line end:
 //!
 //! ```text
 //! 0    1   I
@@ -46,12 +46,12 @@ const HIT: u8 = 32;
 const OWN_CAS: u8 = 64;
 const FLAGS: u8 = 128;
 
-/// What an operation on an item was answered.
+/// A decoded reply to an item operation.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Answer<'a> {
-    /// Done, and nothing to tell.
+    /// Success without data.
     Ok,
-    /// Nothing is there.
+    /// The key does not exist.
     Null,
     /// An integer.
     Int(i64),
@@ -59,17 +59,17 @@ pub enum Answer<'a> {
     Error(&'a [u8]),
     /// An item.
     Item(Item<'a>),
-    /// What no operation on an item is answered with.
+    /// A malformed or unexpected reply.
     Strange,
 }
 
-/// An [`ItemReply`] that was read.
+/// A decoded [`ItemReply`].
 pub type Item<'a> = ItemReply<Content<'a>>;
 
 /// The bytes of an item in a reply.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Content<'a> {
-    /// To be copied.
+    /// Borrowed from the reply buffer.
     Copied(&'a [u8]),
     /// Shared with the store, or with the frame it came in.
     Shared(Bytes),
@@ -84,7 +84,7 @@ impl Content<'_> {
         }
     }
 
-    /// The bytes, to be kept.
+    /// Converts to owned bytes.
     pub fn into_bytes(self) -> Bytes {
         match self {
             Self::Copied(bytes) => Bytes::copy_from_slice(bytes),
@@ -105,7 +105,7 @@ pub(super) fn put_head(reply: &ItemReply<ItemValue<'_>>, out: &mut Vec<u8>) {
         | bit(reply.was_hit, HIT)
         | bit(marks.cas.is_some(), OWN_CAS)
         | bit(marks.flags != 0, FLAGS);
-    let outcome = OUTCOMES.iter().position(|known| *known == reply.outcome).expect("all are known");
+    let outcome = OUTCOMES.iter().position(|known| *known == reply.outcome).expect("every outcome is listed");
     let mut head = [0; 27];
     head[..3].copy_from_slice(&[ITEM, outcome as u8, bits]);
     head[3..11].copy_from_slice(&reply.version.time.to_le_bytes());
@@ -120,12 +120,12 @@ pub(super) fn put_head(reply: &ItemReply<ItemValue<'_>>, out: &mut Vec<u8>) {
     }
 }
 
-/// Reads an encoded reply that a frame brought whole.
+/// Decodes a contiguous reply without copying its value.
 pub fn read_shared(encoded: &Bytes) -> Answer<'_> {
     read(encoded, |at| Content::Shared(encoded.slice(at..)))
 }
 
-/// Reads an encoded reply up to the value of an item, and says how many bytes that took. `rest` makes the value of what follows.
+/// Decodes a reply. For an item, `rest` receives the offset of the value and returns its content.
 pub(super) fn read<'a>(encoded: &'a [u8], rest: impl FnOnce(usize) -> Content<'a>) -> Answer<'a> {
     let line = |text: &'a [u8]| text.strip_suffix(b"\r\n").unwrap_or(text);
     match encoded {
@@ -184,7 +184,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_an_answer_or_strange(bytes: Vec<u8>) {
+        fn read_never_panics(bytes: Vec<u8>) {
             copied(&bytes);
             copied(&[&[ITEM, 0], &bytes[..]].concat());
         }

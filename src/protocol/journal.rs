@@ -1,14 +1,13 @@
-//! What a data directory consists of, and a backup, as bytes: files with a header, in them blocks under a checksum, in those changes of a store, one after another. Never does
-//! I/O, and trusts nothing it reads. Tested below; a directory that this version wrote is kept in `tests/data`.
+//! The file format of data directories and backups: a header followed by checksummed blocks of changes.
 //!
 //! ```text
 //! file    "TRELLIS\n"  format 4  kind 4  follows 8  before 8  synced before 8  nonce 8  checksum 8  blocks
 //! block   nonce 8  length 8  time 8  synced 8  checksum 8  changes or a node, `length` bytes
 //! ```
 //!
-//! Numbers are little-endian, times Unix milliseconds. A log says which it follows, how long that was, and how much of it was known to be on disk.
-//! `synced` is how much of this file was when the block was written: so a block that is damaged later can be told from one that was never finished. The nonce is a
-//! random number that no other file has: no client can store a value that passes for a block of the file it comes to lie in.
+//! Numbers are little-endian and times are Unix milliseconds. A log's header records the previous log's number, length
+//! and synced length. `synced` is this file's synced length when the block was written, which distinguishes corruption
+//! from a torn write. The nonce is random per file, so a client cannot store a value that looks like a valid block.
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -18,9 +17,9 @@ use crate::base::hlc::{UnixMs, Version};
 use crate::base::marks::Marks;
 use crate::base::slot::{PARTITIONS, Partition};
 
-/// The version of everything described here. It rises with any change that an older node could not read.
+/// The format version. Incremented for any change that an older node cannot read.
 pub const FORMAT: u32 = 3;
-/// The oldest version that is read as well: what came since are changes that it does not have.
+/// The oldest readable version. Later versions only add change types.
 const FORMAT_MIN: u32 = 2;
 /// Bytes of a file's header.
 pub const FILE_HEAD_BYTES: usize = 56;
@@ -29,46 +28,47 @@ pub const BLOCK_HEAD_BYTES: usize = 40;
 
 const FILE_MAGIC: &[u8; 8] = b"TRELLIS\n";
 
-/// What a file is for.
+/// The file type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Who the node is and whom it knows.
+    /// Node identity and membership.
     Node,
-    /// Changes as they came.
+    /// A log of changes.
     Log,
-    /// Everything there was when a log began, and some of what came since.
+    /// A snapshot: all data at the start of a log, plus some later changes.
     Data,
     /// The entries of a backup.
     Backup,
-    /// That a backup was finished: a header alone. In place of a log it tells of the file of entries, whose nonce it has: how many there are, and the bytes of the file.
+    /// A header-only manifest that marks a backup as complete. It has the entries file's nonce, and stores that file's
+    /// entry count and size in the previous-log fields.
     Finished,
 }
 
 /// A file's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileHead {
-    /// What it is.
+    /// The file type.
     pub kind: Kind,
     /// The number of the log before this one; 0 if there was none, and in other files.
     pub follows: u64,
     /// Bytes of that log, or [`FileHead::GAP`].
     pub before: u64,
-    /// How many of them were known to be on disk.
+    /// Synced length of the previous log, in bytes.
     pub before_synced: u64,
-    /// What its blocks begin with: drawn for each file.
+    /// The random per-file number that starts each block.
     pub nonce: u64,
 }
 
-/// A file whose blocks nobody should look at.
+/// An invalid file header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadFile {
-    /// It ends before its header does, or the header was never finished.
+    /// The header is truncated or partly written.
     #[error("its header is damaged")]
     Torn,
-    /// It begins like nothing that Trellis writes.
+    /// Not a Trellis file.
     #[error("it is no file of Trellis")]
     Foreign,
-    /// Another version wrote it.
+    /// Unsupported format version.
     #[error("another version of Trellis wrote it (format {0}, this version reads {FORMAT})")]
     Other(u32),
 }
@@ -84,16 +84,16 @@ fn short(bytes: &[u8], at: usize) -> u32 {
 }
 
 impl FileHead {
-    /// In the place of the length of the log before: changes are missing between that and this one. No log is so long, so that this one is read only after
-    /// the picture that began with it.
+    /// A value of `before` meaning that changes are missing since the previous log. No log has this length, so this log
+    /// is replayed only after its own snapshot.
     pub const GAP: u64 = u64::MAX;
 
-    /// That of a file that follows nothing.
+    /// Creates the header of a file with no predecessor.
     pub fn of(kind: Kind, nonce: u64) -> Self {
         Self { kind, follows: 0, before: 0, before_synced: 0, nonce }
     }
 
-    /// Its bytes.
+    /// Encodes the header.
     pub fn encode(self) -> [u8; FILE_HEAD_BYTES] {
         let mut head = [0; FILE_HEAD_BYTES];
         head[..8].copy_from_slice(FILE_MAGIC);
@@ -107,19 +107,19 @@ impl FileHead {
         head
     }
 
-    /// Reads it. The format is looked at first: another one may have another header after it.
+    /// Decodes a header. The version is checked first, since other versions may use a different layout.
     ///
     /// # Errors
     /// [`BadFile`].
     pub fn decode(bytes: &[u8]) -> Result<Self, BadFile> {
         let begins = bytes.len().min(FILE_MAGIC.len());
         if bytes[..begins] != FILE_MAGIC[..begins] {
-            // What was created and never finished may read as zeros after a power cut, in any part.
+            // After a power failure, any part of an unfinished file may read as zeros.
             let is_torn = bytes.iter().zip(FILE_MAGIC).all(|(byte, magic)| byte == magic || *byte == 0);
             return Err(if is_torn { BadFile::Torn } else { BadFile::Foreign });
         }
         let format = if bytes.len() < 12 { 0 } else { short(bytes, 8) };
-        // There is no format 0: that was never finished.
+        // Format 0 indicates a torn write.
         if format != 0 && !(FORMAT_MIN..=FORMAT).contains(&format) {
             return Err(BadFile::Other(format));
         }
@@ -136,18 +136,18 @@ impl FileHead {
 /// A block's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BlockHead {
-    /// Bytes after it.
+    /// Content length in bytes.
     pub length: u64,
     /// When it was written, by the node's clock.
     pub time: UnixMs,
-    /// Bytes of the file known to be on disk then.
+    /// The file's synced length at that time.
     pub synced: u64,
     seed: u64,
     sum: u64,
 }
 
 impl BlockHead {
-    /// Reads one of the file with this nonce; `None` if it is none.
+    /// Decodes a block header. Returns `None` if the nonce does not match.
     pub fn decode(bytes: &[u8; BLOCK_HEAD_BYTES], nonce: u64) -> Option<Self> {
         (number(bytes, 0) == nonce).then(|| Self {
             length: number(bytes, 8),
@@ -158,13 +158,13 @@ impl BlockHead {
         })
     }
 
-    /// Whether it and what follows it are as they were written.
+    /// Verifies the length and checksum.
     pub fn is_sound(&self, content: &[u8]) -> bool {
         content.len() as u64 == self.length && self.sum == xxh3_64_with_seed(content, self.seed)
     }
 }
 
-/// Room for the header of a block, whose content is appended by the caller and ended by [`close_block`].
+/// Starts a block by reserving its header. Append the content, then call [`close_block`].
 pub fn open_block(block: &mut Vec<u8>) {
     block.clear();
     block.resize(BLOCK_HEAD_BYTES, 0);
@@ -180,10 +180,10 @@ pub fn close_block(block: &mut [u8], nonce: u64, time: UnixMs, synced: u64) {
     block[32..40].copy_from_slice(&sum.to_le_bytes());
 }
 
-/// One change of what a store holds. Variants are appended, never moved.
+/// A change to a store. Append-only: variants are encoded by position.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Change<'a> {
-    /// A key holds this now.
+    /// An entry was written.
     Entry {
         /// The key.
         #[serde(borrow, with = "serde_bytes")]
@@ -192,40 +192,40 @@ pub enum Change<'a> {
         #[serde(borrow)]
         entry: EntryRef<'a>,
     },
-    /// A key that held this version holds nothing, not even a tombstone.
+    /// An entry was removed without a tombstone.
     Gone {
         /// The key.
         #[serde(borrow, with = "serde_bytes")]
         key: &'a [u8],
-        /// What it held.
+        /// The removed version.
         version: Version,
-        /// Whether it went for want of memory.
+        /// Whether the entry was evicted.
         evicted: bool,
     },
-    /// Everything in a partition up to this version is dead.
+    /// A partition was flushed.
     Floor {
-        /// Which.
+        /// The partition.
         partition: u16,
-        /// The flush.
+        /// Entries up to this version are deleted.
         version: Version,
     },
-    /// How far the past of a partition is closed.
+    /// A partition's GC state.
     Past {
-        /// Which.
+        /// The partition.
         partition: u16,
-        /// Every replica has all up to here.
+        /// The GC watermark: every replica has all writes up to this version.
         up_to: Version,
-        /// What comes late from before this is refused.
+        /// The write fence: late writes below this version are rejected.
         guard: Version,
         /// The newest version that was evicted.
         evicted: Version,
     },
-    /// A partition was given up with all that was known of it.
+    /// A partition was dropped with all its metadata.
     Given {
-        /// Which.
+        /// The partition.
         partition: u16,
     },
-    /// A key holds a value that lies elsewhere on this disk, under its key and version.
+    /// An offloaded value, stored separately under its key and version.
     Cold {
         /// The key.
         #[serde(borrow, with = "serde_bytes")]
@@ -234,7 +234,7 @@ pub enum Change<'a> {
         version: Version,
         /// When it expires.
         deadline: Option<UnixMs>,
-        /// What memcached clients keep beside it.
+        /// Memcached item metadata.
         marks: Marks,
         /// Bytes of the value.
         bytes: u32,
@@ -242,7 +242,7 @@ pub enum Change<'a> {
 }
 
 impl Change<'_> {
-    /// The partition it is about; `None` if there is no such partition.
+    /// Returns the affected partition, or `None` if it is out of range.
     pub fn partition(&self) -> Option<Partition> {
         match self {
             Self::Entry { key, .. } | Self::Gone { key, .. } | Self::Cold { key, .. } => Some(Partition::of(key)),
@@ -252,12 +252,12 @@ impl Change<'_> {
         }
     }
 
-    /// Appends its bytes.
+    /// Appends the encoded change.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        *out = postcard::to_extend(self, std::mem::take(out)).expect("a Vec takes any change");
+        *out = postcard::to_extend(self, std::mem::take(out)).expect("writing to a Vec cannot fail");
     }
 
-    /// Takes the first of `bytes`; `None` if they begin with none.
+    /// Decodes one change and advances `bytes`. Returns `None` for invalid input.
     pub fn take<'b>(bytes: &mut &'b [u8]) -> Option<Change<'b>> {
         let (change, rest) = postcard::take_from_bytes(bytes).ok()?;
         *bytes = rest;
@@ -265,14 +265,14 @@ impl Change<'_> {
     }
 }
 
-/// Who a node is and whom it knows: the content of the block in its file.
+/// The content of the `node` file: identity and membership.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeRecord {
     /// Its id.
     pub id: String,
     /// The name of its cluster.
     pub cluster: String,
-    /// The membership, itself included, as nodes tell it each other.
+    /// The membership, including this node, in its wire encoding.
     #[serde(with = "serde_bytes")]
     pub membership: Vec<u8>,
 }
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_with_any_bit_changed_or_any_byte_missing_is_not_sound() {
+    fn corrupt_blocks_are_detected() {
         let whole = block(b"content");
         assert!(is_sound(&whole));
         for bit in 0..whole.len() * 8 {
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_says_what_it_is_or_why_it_is_not_read() {
+    fn file_header_errors_are_classified() {
         let head = FileHead { kind: Kind::Log, follows: 3, before: 5, before_synced: 4, nonce: NONCE };
         let bytes = head.encode();
         assert_eq!(FileHead::decode(&bytes), Ok(head));
@@ -327,9 +327,9 @@ mod tests {
         assert_eq!([0, 1, 4].map(of_format), [BadFile::Torn, BadFile::Other(1), BadFile::Other(4)].map(Err));
     }
 
-    /// These bytes are on people's disks.
+    /// Existing data directories depend on this encoding.
     #[test]
-    fn changes_have_the_bytes_they_always_had() {
+    fn change_encoding_is_stable() {
         let version = Version { time: 300, origin: 7 };
         let live = BodyRef::Live { value: b"v", deadline: Some(9), marks: Marks::of(1) };
         let golden: [(Change<'_>, &[u8]); 7] = [

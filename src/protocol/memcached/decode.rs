@@ -1,4 +1,4 @@
-//! Bytes as they arrive, to commands: finds lines and the data behind them, whatever pieces they come in. Tested in `decode/tests.rs`.
+//! Incremental decoder for memcached command lines and data blocks.
 
 use bytes::{Buf, Bytes, BytesMut};
 use smallvec::SmallVec;
@@ -14,23 +14,23 @@ use crate::base::op::{Act, Op, SetAnswer};
 #[cfg(test)]
 mod tests;
 
-/// Spaces a line of many keys may begin with.
+/// Maximum leading spaces in a long multi-key line.
 const LEADING_SPACES_MAX: usize = 100;
 
-/// What of a command has arrived.
+/// Progress through the current command.
 #[derive(Debug)]
 enum State {
-    /// Not its whole line. So many bytes have been searched for the end.
+    /// Waiting for the line end. `searched` bytes have been scanned.
     Line { searched: usize },
-    /// Its line.
+    /// Waiting for the data block.
     Data(Box<Draft>),
-    /// Its line, and it is answered; so many bytes of data are still to be thrown away.
+    /// Discarding this many data bytes of a rejected command.
     Swallow(usize),
     /// No more is read.
     Closed,
 }
 
-/// See the file's head.
+/// Decodes one connection's input into commands.
 #[derive(Debug)]
 pub struct Decoder {
     item_bytes_max: usize,
@@ -43,17 +43,17 @@ impl Decoder {
         Self { item_bytes_max, state: State::Line { searched: 0 } }
     }
 
-    /// Whether nothing of a command has arrived that is not complete.
+    /// Returns true if no command is partly received.
     pub fn is_idle(&self, buf: &BytesMut) -> bool {
         matches!(self.state, State::Line { .. } | State::Closed) && buf.is_empty()
     }
 
-    /// Whether nothing has been looked at of what is in the buffer.
+    /// Returns true if decoding of the next command has not started.
     pub fn is_between_commands(&self) -> bool {
         matches!(self.state, State::Line { searched: 0 })
     }
 
-    /// Takes whole commands out of `buf`, until they have `ops_max` operations or there are no more. Whether there may be more.
+    /// Decodes complete commands until they total `ops_max` operations. Returns true if more may be available.
     pub fn decode(&mut self, buf: &mut BytesMut, now: UnixMs, ops_max: usize, commands: &mut Vec<Command>) -> bool {
         let context =
             Context { now_s: i64::try_from(now / 1_000).unwrap_or(i64::MAX), item_bytes_max: self.item_bytes_max };
@@ -118,7 +118,7 @@ impl Decoder {
     }
 }
 
-/// Takes a line out of `buf`, without its end; nothing of one that is too short to be looked at.
+/// Removes a line from `buf` and strips its terminator. Returns `Some(None)` if the line is too short.
 fn take_line(buf: &mut BytesMut, searched: usize) -> Option<Option<Bytes>> {
     let end = searched + memchr::memchr(b'\n', &buf[searched..])?;
     let mut line = buf.split_to(end + 1);
@@ -129,7 +129,7 @@ fn take_line(buf: &mut BytesMut, searched: usize) -> Option<Option<Bytes>> {
     Some(Some(line.freeze()))
 }
 
-/// Whether what has no end yet is to be given up.
+/// Returns true if an unterminated line exceeds its limit.
 fn is_too_long(buf: &[u8]) -> bool {
     if buf.len() <= LINE_BYTES_MAX {
         return false;
@@ -139,7 +139,7 @@ fn is_too_long(buf: &[u8]) -> bool {
     spaces > LEADING_SPACES_MAX || !asks_many || buf.len() > MANY_KEYS_BYTES_MAX
 }
 
-/// The command of a draft whose data is all there.
+/// Builds a storage command once its data has arrived.
 fn complete(draft: Draft, buf: &mut BytesMut) -> Command {
     let Draft { name, key, bytes, store, dress } = draft;
     let data = buf.split_to(bytes + 2);
@@ -150,7 +150,7 @@ fn complete(draft: Draft, buf: &mut BytesMut) -> Command {
     let (act, value) = match store {
         Store::Plain(when, expiry, flags) => {
             let act = Act::Set { expiry, when, answer: SetAnswer::Done, flags };
-            // A large value is kept as it comes, so it must not keep what was read beside it.
+            // The store retains large values without copying, so copy here to avoid pinning the read buffer.
             let value = if bytes < LARGE_VALUE_BYTES {
                 data.freeze().slice(..bytes)
             } else {

@@ -1,5 +1,4 @@
-//! Answers of the router to what a memcached client reads: the one place that writes lines of this protocol. Never decides what was done.
-//! Tested below and in `decode/tests.rs`.
+//! Encodes router replies in the memcached protocol.
 
 use std::ops::Range;
 
@@ -12,48 +11,48 @@ use crate::base::reply::ReplyKind;
 use crate::protocol::item::{Answer, Content, Item};
 use crate::protocol::resp::encode::ReplyBuf;
 
-/// What the answers to a command's operations are made into. `quiet` ones say nothing where memcached's `noreply` would not.
+/// The reply format of a command.
 #[derive(Debug)]
 pub enum Dress {
     /// `VALUE` lines, and `END`.
     Values {
-        /// What was asked for, in order.
+        /// The requested keys, in order.
         keys: SmallVec<[Bytes; 1]>,
         /// With CAS uniques.
         cas: bool,
     },
-    /// `STORED` and its sisters.
+    /// `STORED`, `NOT_STORED`, `EXISTS` or `NOT_FOUND`.
     Stored {
-        /// See above.
+        /// Suppress the reply (`noreply`).
         quiet: bool,
     },
     /// `DELETED`.
     Deleted {
-        /// See above.
+        /// Suppress the reply (`noreply`).
         quiet: bool,
     },
     /// `TOUCHED`.
     Touched {
-        /// See above.
+        /// Suppress the reply (`noreply`).
         quiet: bool,
     },
-    /// The number.
+    /// The result of `incr` or `decr`.
     Counted {
-        /// See above.
+        /// Suppress the reply (`noreply`).
         quiet: bool,
     },
-    /// This, whatever they were.
+    /// A fixed line.
     Line {
         /// The line.
         line: &'static str,
-        /// See above.
+        /// Suppress the reply (`noreply`).
         quiet: bool,
     },
     /// The answer to a meta command.
     Meta(Box<Meta>),
     /// The answer to `me`.
     Debug {
-        /// The key as it was named.
+        /// The key as the client sent it.
         shown: Bytes,
         /// Bytes of the key.
         key_len: u32,
@@ -63,19 +62,18 @@ pub enum Dress {
 /// How a meta command is answered.
 #[derive(Debug)]
 pub struct Meta {
-    /// Which.
     pub(super) kind: MetaKind,
-    /// The key as it is told.
+    /// The key to echo.
     pub(super) key: Bytes,
-    /// Whether that is in base64.
+    /// Whether `key` is base64-encoded.
     pub(super) binary: bool,
-    /// With the value.
+    /// Include the value.
     pub(super) value: bool,
-    /// But without it if this is its CAS unique: the client has it.
+    /// Omit the value if it has this CAS unique.
     pub(super) unless: Option<u64>,
-    /// Without the usual answer.
+    /// Suppress the common-case reply (`q`).
     pub(super) quiet: bool,
-    /// What to tell, in the order asked for.
+    /// Flags to return, in request order.
     pub(super) shown: SmallVec<[Shown; 4]>,
     /// Bytes of the data that were to be stored.
     pub(super) len: u32,
@@ -90,11 +88,11 @@ pub(super) enum MetaKind {
     Count,
 }
 
-/// A letter that asks to be told something.
+/// A meta flag that requests a field in the reply.
 #[derive(Debug)]
 pub(super) enum Shown {
     Size,
-    /// Time left: of an item that was there, where `T` stands before, and of one that was made.
+    /// The TTL. `present` overrides it for an existing item when `T` came first; `made` applies to a new item.
     Ttl {
         present: Option<Left>,
         made: Left,
@@ -115,10 +113,10 @@ pub(super) enum Left {
 }
 
 impl Dress {
-    /// Appends what the answers `range` of `answers` come to. Whether it is an error.
+    /// Encodes the replies in `range` as one memcached reply. Returns true if it is an error.
     ///
     /// # Panics
-    /// When there are fewer answers.
+    /// If `range` is out of bounds.
     pub fn put(&self, answers: &ReplyBuf, range: Range<usize>, out: &mut ReplyBuf) -> bool {
         let failed = range.clone().find(|n| answers.kind(*n) == Some(ReplyKind::Error));
         if let Some(failed) = failed {
@@ -166,7 +164,7 @@ impl Dress {
         false
     }
 
-    /// Whether not even an error is told, as memcached has it with `noreply`.
+    /// Returns true for `noreply`, which also suppresses errors.
     fn is_silent(&self) -> bool {
         match self {
             Self::Stored { quiet }
@@ -185,7 +183,7 @@ pub fn put_line(line: &str, out: &mut ReplyBuf) {
     out.write(b"\r\n");
 }
 
-/// Appends an error of the router, by its first word.
+/// Translates a router error to `SERVER_ERROR`.
 pub fn put_error(text: &[u8], out: &mut ReplyBuf) {
     if text.starts_with(b"OOM ") {
         return put_line("SERVER_ERROR out of memory storing object", out);
@@ -236,7 +234,7 @@ fn put_value(key: &[u8], item: Item<'_>, cas: bool, out: &mut ReplyBuf) {
     put_content(item.value, out);
 }
 
-/// `ME`. `size` is what memcached would reckon, `la` the time since it was written, and there is one class.
+/// Writes `ME`. `size` follows memcached's accounting, `la` is the time since the last write, and `cls` is always 1.
 fn put_debug(shown: &[u8], key_len: u32, answer: Answer<'_>, out: &mut ReplyBuf) {
     let Answer::Item(item) = answer else { return put_line("EN", out) };
     let flags = if item.marks.flags == 0 { 0 } else { FLAGS_BYTES };
@@ -341,7 +339,7 @@ impl Meta {
         out.write(b"\r\n");
     }
 
-    /// Opaque and key, which every answer has.
+    /// Writes the opaque and key flags, which every reply echoes.
     fn put_names(&self, out: &mut ReplyBuf) {
         self.shown.iter().for_each(|shown| self.put_name(shown, out));
     }
@@ -363,7 +361,7 @@ impl Meta {
         }
     }
 
-    /// `VA` or `HD`, and what is asked of the item.
+    /// Writes `VA` or `HD` and the requested flags.
     fn put_item(&self, item: &Item<'_>, value: bool, out: &mut ReplyBuf) {
         if value {
             out.write(b"VA ");
@@ -373,7 +371,7 @@ impl Meta {
         }
         for shown in &self.shown {
             let (letter, value) = match shown {
-                // `ma` knows the first three of what follows.
+                // `ma` supports only the first three arms.
                 Shown::Cas => (b" c", item.cas_unique()),
                 Shown::Ttl { present, made } => {
                     let before = || item.ttl_ms.map_or(Left::Never, |ms| Left::Seconds(ms.div_ceil(1_000)));

@@ -1,25 +1,24 @@
-//! How a client of the text protocol says who it is, as with memcached's `-Y`: the first thing that it stores, under whatever key, is a name and a
-//! password with a space between. Tested below.
+//! Text protocol authentication, as with memcached's `-Y`: the client first sets any key to `username password`.
 
 use bytes::{Buf, BytesMut};
 
-/// Longest line of a stranger, and longest value.
+/// Maximum line and value length before authentication.
 const BYTES_MAX: usize = 2048;
 
-/// What a stranger has said.
+/// The result of decoding an unauthenticated client's input.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Said {
-    /// Not enough.
+    /// More input is needed.
     Little,
-    /// More than anybody needs to say for that; it is not listened to any more.
+    /// The input is too long. Close the connection.
     Much,
-    /// Something else. This line is the answer.
+    /// Not a valid login. Reply with this line.
     Strange(&'static str),
     /// A name and a password.
     Login(Vec<u8>, Vec<u8>),
 }
 
-/// Takes one thing that a stranger said out of `buf`.
+/// Decodes one command from an unauthenticated client.
 pub fn take(buf: &mut BytesMut) -> Said {
     let Some(end) = memchr::memchr(b'\n', &buf[..buf.len().min(BYTES_MAX)]) else {
         return if buf.len() >= BYTES_MAX { Said::Much } else { Said::Little };
@@ -47,7 +46,7 @@ pub fn take(buf: &mut BytesMut) -> Said {
     }
 }
 
-/// The length of the value that a line stores.
+/// Returns the data length of a `set` line.
 fn announced(line: &[u8]) -> Option<usize> {
     let mut words = words(line);
     let (verb, length) = (words.next()?, words.nth(3)?);
@@ -77,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_value_is_a_name_and_a_password_and_what_follows_is_left() {
+    fn first_set_carries_the_credentials() {
         let login = Said::Login(b"ada".to_vec(), b"pw".to_vec());
         assert_eq!(all(b"set x 0 0 6\r\nada pw\r\n"), (vec![login], 0));
         let unauthenticated = || Said::Strange("CLIENT_ERROR unauthenticated");
@@ -93,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stranger_does_not_fill_memory() {
+    fn unauthenticated_input_is_bounded() {
         assert_eq!(all(&[b'a'; BYTES_MAX]).0, [Said::Much]);
         assert_eq!(all(b"set x 0 0 99999999\r\n").0, [Said::Much]);
         assert_eq!(all(b"set x 0 0 -1\r\n").0, [Said::Strange("CLIENT_ERROR unauthenticated")]);

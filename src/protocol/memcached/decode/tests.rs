@@ -1,4 +1,4 @@
-//! Command lines, as memcached 1.6.45 answered them, in pieces of any size, and bytes that are no commands.
+//! Decoder and reply tests. Expected results come from memcached 1.6.45.
 
 use super::*;
 use crate::base::item::{ItemAct, ItemTerms, Only};
@@ -20,7 +20,7 @@ fn all(bytes: &[u8]) -> Vec<Command> {
     decoded(&mut Decoder::new(1 << 20), bytes)
 }
 
-/// What is said without asking the router, `?` for what is asked of it.
+/// Returns the immediate replies, with `?` for commands that go to the router.
 fn said(text: &str) -> Vec<String> {
     let said = |command: Command| match command.asked {
         Asked::Say(line, _) => line.into_owned(),
@@ -50,7 +50,7 @@ fn answered(cases: &[(&str, &[&str])]) {
 }
 
 #[test]
-fn what_is_refused_is_refused_in_memcacheds_words() {
+fn errors_match_memcached() {
     const TIME: &str = "CLIENT_ERROR invalid exptime argument";
     let cases: &[(&str, &[&str])] = &[
         ("\r\n \r\na\r\nab\nmn\nget\r\nget \r\ngat 0\r\ngets\r\n", &[FORMAT; 9]),
@@ -96,7 +96,7 @@ fn what_is_refused_is_refused_in_memcacheds_words() {
 }
 
 #[test]
-fn commands_about_the_server_are_refused_as_there() {
+fn server_errors_match_memcached() {
     answered(&[
         ("version x\r\nverbosity 1 2 3\r\nverbosity 1 noreply\r\n", &["VERSION 1.6.45", "OK", ""]),
         ("shutdown\r\nquit 1\r\nget a\r\n", &["SERVER_ERROR: shutdown not enabled", "quit"]),
@@ -119,7 +119,7 @@ fn commands_about_the_server_are_refused_as_there() {
 }
 
 #[test]
-fn meta_commands_are_refused_as_there() {
+fn meta_errors_match_memcached() {
     const BAD_TOKEN: &str = "CLIENT_ERROR bad token in command line format";
     answered(&[
         ("mn\r\nmn x\r\nmx\r\nmg\r\nms\r\nme\r\n", &["MN", "MN", "ERROR", FORMAT, FORMAT, FORMAT]),
@@ -143,7 +143,7 @@ fn meta_commands_are_refused_as_there() {
 }
 
 #[test]
-fn lines_without_an_end_are_given_up() {
+fn overlong_lines_close_the_connection() {
     let mut decoder = Decoder::new(1 << 20);
     assert!(decoded(&mut decoder, &[b'x'; 2048]).is_empty());
     let hang_up = |bytes: &[u8]| matches!(all(bytes)[..], [Command { asked: Asked::HangUp, .. }]);
@@ -170,7 +170,7 @@ fn commands_ask_for_operations() {
     assert_eq!((op("mg YWI= b\r\n").key, op("me YWI= b\r\n").key), ("ab".into(), "YWI=".into()));
     assert_eq!(op("me YWI= b b\r\n").key, "ab");
     let words = "x ".repeat(18);
-    assert_eq!(op(&format!("set a 0 0 1 {words} noreply\r\nx\r\n")).key, "a", "what is behind word 23 does not count");
+    assert_eq!(op(&format!("set a 0 0 1 {words} noreply\r\nx\r\n")).key, "a", "tokens after the 23rd are ignored");
     let (act, terms) = (op("mg a\r\n").act, ItemTerms::split(&op("mg a\r\n").value).unwrap().1);
     assert_eq!((act, terms), (Act::Item(ItemAct::Fetch), ItemTerms { bare: true, ..ItemTerms::default() }));
     assert!(op("mg a v\r\n").value.is_empty());
@@ -184,10 +184,10 @@ fn commands_ask_for_operations() {
     let terms = recache("mg a N30 R60 T5 v\r\n");
     assert_eq!((terms.vivify, terms.recache_last), (Some(Expiry::Until(Deadline::In(5_000))), false));
     assert!(recache("mg a T5 R60\r\n").recache_last);
-    assert_eq!(op("set big 0 0 1048576\r\n").act, Act::Delete, "too large: what was there goes");
+    assert_eq!(op("set big 0 0 1048576\r\n").act, Act::Delete, "too large: the old value is deleted");
 }
 
-/// What a client reads when the router gives these answers.
+/// Returns the client's output for these router replies.
 fn dressed(text: &str, answers: &[ReplyRef<'_>]) -> String {
     let (mut from, mut out) = (ReplyBuf::new(Wire::Item), ReplyBuf::new(Wire::Item));
     answers.iter().for_each(|answer| from.reply(answer.clone()));
@@ -198,7 +198,7 @@ fn dressed(text: &str, answers: &[ReplyRef<'_>]) -> String {
 }
 
 #[test]
-fn answers_are_dressed_as_memcacheds() {
+fn replies_match_memcached() {
     use crate::base::item::{ItemOutcome, ItemReply, ItemValue};
     use crate::base::marks::Marks;
     let marks = Marks { flags: 7, is_stale: true, is_promised: true, cas: std::num::NonZeroU64::new(42) };
@@ -270,7 +270,7 @@ fn answers_are_dressed_as_memcacheds() {
 }
 
 #[test]
-fn a_large_value_goes_out_as_it_is() {
+fn large_values_are_not_copied() {
     use crate::base::item::{ItemOutcome, ItemReply, ItemValue};
     let value = Bytes::from(vec![b'x'; LARGE_VALUE_BYTES]);
     let item = ItemReply {
@@ -340,7 +340,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
 
     #[test]
-    fn however_bytes_are_parted_the_commands_are_the_same(
+    fn decoding_is_independent_of_chunking(
         lines in prop::collection::vec(line(), 1..6),
         cuts in prop::collection::vec(1usize..12, 1..60),
     ) {
@@ -358,7 +358,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_commands_or_refused(bytes: Vec<u8>, limit in 0usize..2_000) {
+    fn decode_never_panics(bytes: Vec<u8>, limit in 0usize..2_000) {
         decoded(&mut Decoder::new(limit), &bytes);
         decoded(&mut Decoder::new(limit), &[b"ms a 9 ", &bytes[..], b"\r\n"].concat());
         decoded(&mut Decoder::new(limit), &[b"mg a ", &bytes[..], b"\r\n"].concat());
