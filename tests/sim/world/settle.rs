@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::cache;
 use trellis::base::level::Level;
 use trellis::base::slot::Partition;
+use trellis::cluster::membership::MemberState;
 use trellis::cluster::view::View;
 
 use super::checks;
@@ -42,6 +43,10 @@ impl Run {
             self.note(&host.view().map_or_else(String::new, |view| cluster::picture(&view)));
             self.note(&format!("{:?}", host.shown()));
         }
+        // A node that is about to finish leaving would close the reader's connection.
+        let stays = |n: &usize| self.hosts[*n].view().is_some_and(|view| view.my_state() == Some(MemberState::Joined));
+        *self.load.targets.borrow_mut() =
+            (0..self.hosts.len()).filter(stays).map(|n| cluster::address(&self.sim, n)).collect();
         let reader = Worker::new(self.load.clone(), READER, Level::Quorum);
         self.sim.client("client-last", async move {
             reader.read_all(keys).await;
