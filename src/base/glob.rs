@@ -1,7 +1,7 @@
 //! Redis glob patterns (`KEYS`, `SCAN MATCH`). Linear in pattern times text, no recursion.
 //!
-//! `*` any run, `?` any byte, `[abc]` `[^abc]` `[a-c]` one of a set, `\x` the byte itself. As in Redis's `stringmatchlen`, an unclosed
-//! set ends with the pattern.
+//! `*` any run, `?` any byte, `[abc]` `[^abc]` `[a-c]` one of a set, `\x` the byte itself. As in Redis's
+//! `stringmatchlen`, an unclosed set ends with the pattern.
 
 /// Whether `text` matches `pattern`.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {

@@ -88,7 +88,8 @@ impl NodeId {
         xxh3_64(&bytes) as u32
     }
 
-    /// This id as clients of Redis Cluster expect one: 40 hexadecimal digits, always the same for the same id (XXH3, 128 bits and 32 more).
+    /// This id as clients of Redis Cluster expect one: 40 hexadecimal digits, always the same for the same id (XXH3,
+    /// 128 bits and 32 more).
     pub fn cluster_id(&self) -> String {
         let bytes = self.0.as_bytes();
         format!("{:032x}{:08x}", xxh3_128(bytes), xxh3_64_with_seed(bytes, u64::from(u32::MAX)) as u32)

@@ -3,7 +3,8 @@
 /// The error for an invalid integer.
 pub const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
 
-/// A decimal `i64` as Redis's `string2ll` takes it: no sign but a leading `-`, no leading zeros, no spaces, nothing after it.
+/// A decimal `i64` as Redis's `string2ll` takes it: no sign but a leading `-`, no leading zeros, no spaces, nothing
+/// after it.
 #[inline]
 pub fn integer(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {

@@ -65,8 +65,8 @@ fn hash_tag(key: &[u8]) -> &[u8] {
 /// Bytes per step. Their table lookups are independent.
 const SLICE: usize = 8;
 
-/// CRC16/XMODEM, polynomial 0x1021, eight bytes a step (Kounavis and Berry, "Novel Table Lookup-Based Algorithms for High-Performance CRC
-/// Generation", 2008).
+/// CRC16/XMODEM, polynomial 0x1021, eight bytes a step (Kounavis and Berry, "Novel Table Lookup-Based Algorithms for
+/// High-Performance CRC Generation", 2008).
 fn crc16(bytes: &[u8]) -> u16 {
     let mut slices = bytes.chunks_exact(SLICE);
     let mut crc = 0u16;

@@ -1,4 +1,4 @@
-//! Floor 1, bytes: turns sockets' bytes into requests and replies into bytes. Trusts nothing it reads; never does I/O.
+//! Layer 1: encoders and decoders for network protocols and files. Validates all input and performs no I/O.
 
 pub mod access;
 pub mod base64;

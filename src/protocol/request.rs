@@ -1,5 +1,4 @@
-//! What a client asked, whatever protocol it spoke. Made by the parsers, answered by the router (`One`, `Many`, `Cluster`) or by the
-//! connection itself.
+//! Protocol-independent client requests, produced by the parsers and executed by the router.
 
 use bytes::Bytes;
 
@@ -13,9 +12,9 @@ pub enum Request {
     One(Op),
     /// Operations on several keys, answered as one.
     Many(Gather, Vec<Op>),
-    /// One command whose result depends on several keys. In one go where all are of one partition.
+    /// A command whose result depends on multiple keys. Atomic if they share a partition.
     Several(Box<Several>),
-    /// Something about all keys. It sees every write before it on its connection and none after.
+    /// A cluster-wide operation. It observes all earlier writes on its connection and no later ones.
     Cluster(ClusterOp),
 }
 
@@ -29,7 +28,7 @@ impl Request {
         }
     }
 
-    /// The partition of all its keys, if there is one and no other.
+    /// Returns the partition if all keys share one.
     pub fn partition(&self) -> Option<Partition> {
         match self {
             Self::One(op) => Some(Partition::of(&op.key)),
@@ -40,7 +39,7 @@ impl Request {
     }
 }
 
-/// The partition of all these keys, if it is one.
+/// Returns the partition if all keys share one.
 fn the_one<'a>(keys: impl IntoIterator<Item = &'a Bytes>) -> Option<Partition> {
     let mut partitions = keys.into_iter().map(|key| Partition::of(key));
     let first = partitions.next()?;
@@ -50,38 +49,38 @@ fn the_one<'a>(keys: impl IntoIterator<Item = &'a Bytes>) -> Option<Partition> {
 /// A command whose result depends on several keys.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Several {
-    /// `COPY`: 1, or 0 if there is nothing to copy or, without `replace`, something in the way.
+    /// `COPY`. Returns 1, or 0 if the source is missing or the destination exists without `replace`.
     Copy {
-        /// What is copied, its deadline and flags with it.
+        /// The source. Its expiry and flags are copied too.
         from: Bytes,
-        /// Where to. Another key.
+        /// The destination, which must differ from the source.
         to: Bytes,
-        /// Whatever is there.
+        /// Overwrite an existing destination.
         replace: bool,
     },
     /// `RENAME`, `RENAMENX`.
     Rename {
-        /// What is moved, its deadline and flags with it.
+        /// The source. Its expiry and flags are moved too.
         from: Bytes,
-        /// Where to. May be the same.
+        /// The destination, which may equal the source.
         to: Bytes,
-        /// Only if nothing is there (1 or 0).
+        /// Rename only if the destination is missing, and return 1 or 0.
         if_absent: bool,
     },
     /// `BITOP`: the length of the result.
     BitOp {
-        /// How.
+        /// The bitwise operation.
         how: BitOp,
-        /// Where the result goes.
+        /// The destination.
         to: Bytes,
-        /// What is combined; exactly one for [`BitOp::Not`].
+        /// The source keys; exactly one for [`BitOp::Not`].
         from: Vec<Bytes>,
     },
     /// `LCS`.
     Lcs {
-        /// What is compared.
+        /// The keys to compare.
         keys: [Bytes; 2],
-        /// What of it is answered.
+        /// The options.
         ask: LcsAsk,
     },
 }
@@ -97,32 +96,32 @@ impl Several {
     }
 }
 
-/// What an `LCS` asks for.
+/// Options of `LCS`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LcsAsk {
-    /// What is answered.
+    /// The form of the reply.
     pub want: LcsWant,
-    /// The most that Redis's table may take.
+    /// Size limit of the dynamic programming table, as Redis computes it.
     pub table_bytes_max: usize,
 }
 
-/// What an `LCS` answers.
+/// The form of an `LCS` reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LcsWant {
     /// The subsequence.
     Text,
     /// Its length.
     Length,
-    /// Where its pieces are.
+    /// The matching ranges (`IDX`).
     Matches {
-        /// Only those of so many bytes.
+        /// Minimum match length (`MINMATCHLEN`).
         shortest: usize,
-        /// Each with its length.
+        /// Include each match's length (`WITHMATCHLEN`).
         with_length: bool,
     },
 }
 
-/// How the answers to the operations of a [`Request::Many`] become one.
+/// How the replies of a [`Request::Many`] are combined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Gather {
     /// The sum of integers (`DEL`, `EXISTS`, `UNLINK`, `TOUCH`).
@@ -131,11 +130,12 @@ pub enum Gather {
     Array,
     /// `+OK` once all are done (`MSET`).
     AllOk,
-    /// `MSETNX`: the operations are `Set`s with `When::Absent`; either none of the keys exists and all are set (1), or nothing is done (0).
+    /// `MSETNX`: the operations are `Set`s with `When::Absent`; either none of the keys exists and all are set (1), or
+    /// nothing is done (0).
     SetAllIfAbsent,
 }
 
-/// Something about all keys.
+/// A cluster-wide operation.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ClusterOp {
     /// How many keys there are.
@@ -147,23 +147,24 @@ pub enum ClusterOp {
     },
     /// A page of keys.
     Scan {
-        /// Where to go on; 0 starts.
+        /// The cursor, or 0 to start.
         cursor: u64,
         /// Redis glob, if any.
         pattern: Option<Bytes>,
-        /// About how many.
+        /// Approximate page size.
         count: u64,
         /// `TYPE` filter that excludes strings: the page is walked and nothing is returned.
         nothing: bool,
-        /// Ask as many replicas as the level says, not coordinators alone: no key is missing that was written at that level, and some may be there that are
-        /// deleted.
+        /// Query as many replicas as the consistency level requires. The result includes every key written at that
+        /// level and may include deleted keys.
         replicas: bool,
     },
     /// Deletes everything.
     Flush,
     /// Any key.
     RandomKey,
-    /// Waits until `replicas` other members hold the connection's writes so far, at most `timeout_ms` (0 = for ever); answers how many do.
+    /// Waits until `replicas` other members hold the connection's writes so far, at most `timeout_ms` (0 = for ever);
+    /// answers how many do.
     Wait {
         /// Replicas asked for.
         replicas: i64,
@@ -174,9 +175,9 @@ pub enum ClusterOp {
     CountInSlot(Slot),
     /// Keys of a slot.
     KeysInSlot {
-        /// Which.
+        /// The slot.
         slot: Slot,
-        /// At most so many.
+        /// Maximum number of keys.
         count: u64,
     },
 }

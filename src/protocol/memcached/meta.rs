@@ -1,5 +1,5 @@
-//! Lines of the meta protocol to commands: a key and single letters, each with a value behind it or none. What each means, in which order they
-//! are looked at and what each refusal says is memcached's. Tested in `decode/tests.rs`.
+//! Parses meta commands: a key followed by single-letter flags. Semantics, validation order and error texts follow
+//! memcached.
 
 use std::num::NonZeroU64;
 
@@ -17,7 +17,7 @@ use crate::base::item::{ItemAct, ItemTerms, Mode, Only};
 use crate::base::op::{Act, Deadline, Expiry, Op, When};
 use crate::protocol::base64;
 
-/// Words a command may have.
+/// Maximum tokens per command.
 const WORDS_MAX: usize = 20;
 /// Longest opaque, its letter included.
 const OPAQUE_BYTES_MAX: usize = 32;
@@ -27,10 +27,10 @@ const BAD_TOKEN: &str = "CLIENT_ERROR bad token in command line format";
 const BAD_FLAG: &str = "CLIENT_ERROR invalid or duplicate flag";
 const LONG_OPAQUE: &str = "CLIENT_ERROR opaque token too long";
 
-/// The terms of one that does without the value, and wants nothing else: they stand for themselves.
+/// Pre-encoded item options with only `bare` set.
 const BARE: &[u8] = b"b\x01";
 
-/// What the letters say.
+/// Parsed meta flags.
 #[derive(Default)]
 struct Flags {
     value: bool,
@@ -43,7 +43,7 @@ struct Flags {
     client_flags: u32,
     ttl: Option<i32>,
     vivify: Option<i32>,
-    /// What an item that is made expires by: the last of `T` and `N`.
+    /// TTL of a newly created item: the last of `T` and `N`.
     made: Option<i32>,
     recache: Option<i32>,
     recache_last: bool,
@@ -56,7 +56,7 @@ struct Flags {
     shown: SmallVec<[Shown; 4]>,
 }
 
-/// Reads a meta command. `words` has its name at least.
+/// Parses a meta command. `words` must include the command name.
 pub(super) fn parse(line: &Bytes, words: &[&[u8]], which: u8, context: Context) -> Parsed {
     let (name, kind) = match which {
         b'g' => ("memcached_mg", MetaKind::Get),
@@ -94,12 +94,12 @@ pub(super) fn parse(line: &Bytes, words: &[&[u8]], which: u8, context: Context) 
     }
 }
 
-/// Whether these words may be letters with something behind them at all.
+/// Returns true if each token starts with a possible flag character.
 fn are_flags(words: &[&[u8]]) -> bool {
     words.iter().all(|word| matches!(word[0], b'0'..=b'9' | b'A'..=b'z'))
 }
 
-/// Reads key and letters. Of several refusals the last is told, but for a letter twice or unknown, which end the reading.
+/// Parses the key and flags. A duplicate or unknown flag fails immediately; otherwise the last error is reported.
 fn flags(line: &Bytes, words: &[&[u8]], first: usize, context: Context) -> Result<(Bytes, Flags), &'static str> {
     if words[1].len() > KEY_BYTES_MAX {
         return Err(BAD_FORMAT);
@@ -130,7 +130,7 @@ fn flags(line: &Bytes, words: &[&[u8]], first: usize, context: Context) -> Resul
             b'D' => u64_of(rest).map(|n| flags.delta = Some(n)).ok_or("CLIENT_ERROR invalid numeric delta value"),
             b'F' => u32_of(rest).map(|n| flags.client_flags = n).ok_or(refusal.unwrap_or(BAD_FORMAT)),
             b'M' => {
-                // The first letter counts. None is taken for one that is unknown, and a zero for no `M`.
+                // Only the first byte counts. An empty mode is invalid, and NUL means no mode.
                 flags.mode = Some(rest.first().copied().unwrap_or(b' ')).filter(|mode| *mode != 0);
                 Ok(())
             }
@@ -153,7 +153,7 @@ impl Flags {
         }
     }
 
-    /// Letters with nothing to be parsed behind them. The outer result is for unknown ones.
+    /// Handles a flag without a parsed argument. The outer error is for unknown flags.
     fn letter(&mut self, letter: u8, word: Bytes, context: Context) -> Result<Result<(), &'static str>, &'static str> {
         let mut show = |shown| self.shown.push(shown);
         match letter {
@@ -161,7 +161,7 @@ impl Flags {
             b's' => show(Shown::Size),
             b't' => show(Shown::Ttl {
                 present: self.ttl.map(|seconds| left(seconds, context)),
-                // Made without a deadline, until `T` or `N` gives it one.
+                // A new item has no expiry unless `T` or `N` came first.
                 made: self.made.map_or(Left::Never, |seconds| left(seconds, context)),
             }),
             b'f' => show(Shown::Flags),
@@ -208,7 +208,7 @@ impl Flags {
     }
 }
 
-/// What a time given a moment ago leaves.
+/// Converts an exptime to a remaining TTL.
 fn left(seconds: i32, context: Context) -> Left {
     match i64::from(seconds) {
         0 => Left::Never,
@@ -332,7 +332,7 @@ fn count(key: Bytes, flags: Flags) -> Result<Command, &'static str> {
     Ok(one("memcached_ma", Op { key, act: Act::Item(ItemAct::Count), value: terms.alone() }, dress))
 }
 
-/// `me`. As in memcached 1.6.45, a key in base64 is one if something stands behind the `b`.
+/// Parses `me`. As in memcached 1.6.45, `b` takes effect only if another token follows it.
 fn debug(line: &Bytes, words: &[&[u8]]) -> Command {
     let name = "memcached_me";
     let Some(text) = words.get(1).filter(|key| key.len() <= KEY_BYTES_MAX) else { return malformed(name) };

@@ -1,5 +1,5 @@
-//! The text and meta protocols of memcached 1.6, from the server's side: bytes to commands, answers to bytes, to the letter. Pure: never
-//! does I/O and never reads a clock. Tested beside each file, and against memcached by `tests/clients/differential_memcached.py`.
+//! Server side of the memcached 1.6 text and meta protocols. `tests/clients/differential_memcached.py` compares it with
+//! memcached.
 
 use std::borrow::Cow;
 
@@ -18,23 +18,23 @@ mod text;
 
 use dress::Dress;
 
-/// The version whose behaviour this is. Clients choose features by it.
+/// The emulated memcached version. Clients use it to detect features.
 pub const MEMCACHED_VERSION: &str = "1.6.45";
 /// Longest key.
 const KEY_BYTES_MAX: usize = 250;
-/// What memcached keeps beside key and value, which counts towards the longest item: its header, a CAS unique, and a zero behind the key.
+/// Memcached's per-item overhead, which counts towards the size limit: header, CAS unique and key terminator.
 const ITEM_BYTES_BESIDES: usize = 48 + 8 + 1;
-/// And for flags that are not 0.
+/// Additional overhead for non-zero flags.
 const FLAGS_BYTES: usize = 4;
-/// Seconds up to which a time is counted from now; beyond, from 1970.
+/// Largest relative exptime. Larger values are Unix timestamps.
 const RELATIVE_SECONDS_MAX: i64 = 60 * 60 * 24 * 30;
-/// Shortest line, its end included, that is looked at.
+/// Minimum line length, including the terminator.
 const LINE_BYTES_MIN: usize = 4;
-/// Words of a line that count. What stands behind them is not looked at, unless they are keys to be read.
+/// Maximum tokens per line. Further tokens are ignored, except for the keys of a retrieval command.
 const WORDS_MAX: usize = 23;
-/// A line that has no end after so many bytes is given up, unless it asks for many keys.
+/// Maximum length of an unterminated line, except for `get` and `gets`.
 const LINE_BYTES_MAX: usize = 2048;
-/// The same for one that does. memcached has no bound there; this is room for 30,000 of the longest keys.
+/// Maximum length of a `get` or `gets` line, about 30,000 maximum-length keys. Memcached has no limit.
 const MANY_KEYS_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 const BAD_FORMAT: &str = "CLIENT_ERROR bad command line format";
@@ -44,31 +44,31 @@ const NOT_A_NUMBER: &str = "CLIENT_ERROR cannot increment or decrement non-numer
 /// One command.
 #[derive(Debug)]
 pub struct Command {
-    /// As it is called in statistics.
+    /// The command's name in statistics.
     pub name: &'static str,
-    /// What it asks for.
+    /// The requested action.
     pub asked: Asked,
 }
 
-/// What a command asks for.
+/// The action that a command requests.
 #[derive(Debug)]
 pub enum Asked {
-    /// Operations on keys, and what their answers are made into.
+    /// Key operations and their reply format.
     Keys(SmallVec<[Op; 1]>, Dress),
-    /// Nothing; this line is the answer, or none if it is empty. The flag says whether it is a refusal.
+    /// An immediate reply, omitted if empty. The flag is true for an error.
     Say(Cow<'static, str>, bool),
-    /// To delete everything after so many seconds.
+    /// Deletes all keys after a delay.
     Flush {
-        /// Seconds.
+        /// The delay in seconds.
         after_s: u64,
-        /// Without an answer.
+        /// Suppress the reply.
         quiet: bool,
     },
     /// Statistics.
     Stats(stats::Stats),
-    /// To close the connection without another word.
+    /// Closes the connection without a reply.
     Quit,
-    /// The same, for a client that does not speak this protocol.
+    /// Closes the connection after a protocol violation.
     HangUp,
 }
 
@@ -99,20 +99,20 @@ impl Command {
         }
     }
 
-    /// Operations it takes; at least one, for the room a command needs.
+    /// Returns the number of operations. Every command counts as at least one.
     pub fn ops(&self) -> usize {
         if let Asked::Keys(ops, _) = &self.asked { ops.len().max(1) } else { 1 }
     }
 }
 
-/// What was made of a line.
+/// The result of parsing a line.
 #[derive(Debug)]
 enum Parsed {
     /// A command.
     Whole(Command),
     /// A command whose data follows.
     Data(Box<Draft>),
-    /// A command that is answered already, whose data is to be thrown away: so many bytes.
+    /// A rejected command and the number of data bytes to discard.
     Swallow(Command, usize),
 }
 
@@ -130,13 +130,13 @@ struct Draft {
 /// How a [`Draft`] stores.
 #[derive(Debug)]
 enum Store {
-    /// By the act that Redis clients set values with.
+    /// With the same operation as Redis `SET`.
     Plain(crate::base::op::When, Expiry, u32),
-    /// By an act on items.
+    /// With an item operation.
     Item(crate::base::item::ItemAct, Box<crate::base::item::ItemTerms>),
 }
 
-/// The deadline a client means by a number of seconds.
+/// Converts a memcached exptime to an expiry.
 fn expiry(seconds: i32) -> Expiry {
     use crate::base::op::Deadline;
     match i64::from(seconds) {
@@ -178,8 +178,8 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_value_leaves_room_for_what_memcached_keeps_beside_it() {
-        // What memcached 1.6 stores under a key of one byte at the most.
+    fn size_limit_includes_item_overhead() {
+        // The largest value that memcached 1.6 accepts for a one-byte key.
         assert!(fits(1 << 20, 1, (1 << 20) - 60, 0) && !fits(1 << 20, 1, (1 << 20) - 59, 0));
         assert!(!fits(1 << 20, 1, (1 << 20) - 60, 1) && !fits(0, 1, 1, 0));
     }

@@ -1,15 +1,13 @@
-//! Numbers in commands, as memcached 1.6.45 takes them. Most are digits and nothing else, within a length and a range. Flags and deadlines of
-//! the text protocol's storing commands are still what C's functions read from the front of a word, with a blank or nothing behind it, cut to
-//! the width of its variable. Tested below.
+//! Number parsing compatible with memcached 1.6.45. Most numbers are plain digits with a length and range limit. The
+//! flags and exptime of text storage commands follow `strtol` rules and are truncated to 32 bits.
 
 use crate::base::number::unsigned_prefix;
 
-/// Longest number of 32 bits, leading zeros and sign included.
+/// Maximum text length of a 32-bit number, including sign and leading zeros.
 const NARROW_BYTES_MAX: usize = 11;
-/// The same of 64 bits.
+/// Maximum text length of a 64-bit number.
 const WIDE_BYTES_MAX: usize = 22;
 
-/// Unsigned, of 64 bits.
 pub(super) fn u64_of(word: &[u8]) -> Option<u64> {
     if !(1..=WIDE_BYTES_MAX).contains(&word.len()) || !word.iter().all(u8::is_ascii_digit) {
         return None;
@@ -17,13 +15,12 @@ pub(super) fn u64_of(word: &[u8]) -> Option<u64> {
     word.iter().try_fold(0u64, |number, digit| number.checked_mul(10)?.checked_add(u64::from(digit - b'0')))
 }
 
-/// Unsigned, of 32 bits.
 pub(super) fn u32_of(word: &[u8]) -> Option<u32> {
     let word = Some(word).filter(|word| word.len() <= NARROW_BYTES_MAX)?;
     u64_of(word).and_then(|number| u32::try_from(number).ok())
 }
 
-/// Of 32 bits, with a minus or none. A minus alone is 0.
+/// Parses a signed number. A lone minus sign is 0.
 pub(super) fn i32_of(word: &[u8]) -> Option<i32> {
     let word = Some(word).filter(|word| word.len() <= NARROW_BYTES_MAX)?;
     match word {

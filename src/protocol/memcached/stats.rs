@@ -1,35 +1,35 @@
-//! `stats`: what is asked, and the lines that answer. Only what exists here is told; memcached's names for it. Gathers nothing. Tested below.
+//! Parses and renders `stats`, using memcached's names for the statistics that apply to Trellis.
 
 use super::number::u32_of;
 use super::{Asked, BAD_FORMAT, Command, MEMCACHED_VERSION};
 
-/// Which statistics.
+/// A group of statistics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stats {
     /// `stats`.
     General,
     /// `stats settings`.
     Settings,
-    /// Of slab classes (`items`, `slabs`), prefixes (`detail dump`) and external storage, none of which exist.
+    /// An empty report, for slab classes (`items`, `slabs`), prefixes (`detail dump`) and external storage.
     Nothing,
 }
 
-/// What the lines tell.
+/// The values reported by `stats`.
 #[derive(Clone, Debug, Default)]
 pub struct StatsFacts {
-    /// This process.
+    /// Process ID.
     pub pid: u32,
     /// Seconds since it started.
     pub uptime_s: u64,
     /// Unix seconds.
     pub now_s: u64,
-    /// This project's own version.
+    /// The Trellis version.
     pub trellis_version: &'static str,
-    /// CPU time.
+    /// User CPU time in seconds.
     pub cpu_user_s: f64,
     /// CPU time in the kernel.
     pub cpu_system_s: f64,
-    /// Clients there may be.
+    /// The connection limit.
     pub connections_max: u64,
     /// Clients of all protocols.
     pub connections: u64,
@@ -37,21 +37,21 @@ pub struct StatsFacts {
     pub connections_total: u64,
     /// Connections refused.
     pub connections_rejected: u64,
-    /// Keys looked up and found, and not found, by clients of all protocols.
+    /// Read hits across all protocols.
     pub hits: u64,
-    /// See there.
+    /// Read misses across all protocols.
     pub misses: u64,
     /// Storing commands of memcached clients.
     pub stores: u64,
-    /// Their `flush_all`s.
+    /// `flush_all` commands.
     pub flushes: u64,
-    /// Their touching commands.
+    /// Memcached touch commands.
     pub touches: u64,
-    /// Their meta commands.
+    /// Meta commands.
     pub metas: u64,
     /// Values too large.
     pub too_large: u64,
-    /// Writes refused for want of memory.
+    /// Writes rejected at the memory limit.
     pub out_of_memory: u64,
     /// Bytes from clients.
     pub bytes_read: u64,
@@ -59,15 +59,15 @@ pub struct StatsFacts {
     pub bytes_written: u64,
     /// The store's budget; 0 for none.
     pub memory_bytes_max: u64,
-    /// What it takes.
+    /// Memory used by the store.
     pub memory_bytes: u64,
     /// Keys.
     pub keys: u64,
     /// Data threads.
     pub threads: usize,
-    /// Evicted.
+    /// Evicted keys.
     pub evictions: u64,
-    /// Expired.
+    /// Expired keys.
     pub expired: u64,
     /// memcached's `-I`.
     pub item_bytes_max: usize,
@@ -75,20 +75,20 @@ pub struct StatsFacts {
     pub port: u16,
     /// The address bound.
     pub host: String,
-    /// Whether anything goes at the budget.
+    /// Whether eviction is enabled.
     pub evicts: bool,
     /// The Unix socket.
     pub unix: Option<String>,
-    /// Seconds an idle client may stay; 0 for ever.
+    /// Idle timeout in seconds, or 0 for none.
     pub idle_timeout_s: u64,
 }
 
 impl Stats {
-    /// Reads the words behind `stats`.
+    /// Parses the arguments of `stats`.
     pub(super) fn parse(words: &[&[u8]]) -> Command {
         let name = "memcached_stats";
         let refuse = |line| Command::refuse(name, line, false);
-        // As in memcached, what these begin with is taken for them, and the first that fits counts.
+        // As in memcached, these names may be abbreviated, and the first match wins.
         const NAMES: [&[u8]; 6] = [b"reset", b"detail", b"settings", b"cachedump", b"conns", b"extstore"];
         let Some(word) = words.first() else { return Command { name, asked: Asked::Stats(Self::General) } };
         let stats = match NAMES.into_iter().find(|name| name.starts_with(word)).unwrap_or(*word) {
@@ -118,7 +118,7 @@ impl Stats {
         Command { name, asked: Asked::Stats(stats) }
     }
 
-    /// The lines.
+    /// Renders the reply.
     pub fn render(self, facts: &StatsFacts) -> String {
         let lines = match self {
             Self::General => general(facts),
@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn statistics_end_and_those_of_what_is_not_there_are_empty() {
+    fn reports_are_well_formed() {
         assert_eq!(Stats::Nothing.render(&StatsFacts::default()), "END\r\n");
         for stats in [Stats::General, Stats::Settings] {
             let text = stats.render(&StatsFacts { hits: 3, misses: 4, ..StatsFacts::default() });

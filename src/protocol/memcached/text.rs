@@ -1,5 +1,5 @@
-//! Lines of the text protocol to commands. Which words a command takes, in which order they are looked at and what each refusal says is
-//! memcached 1.6.45's `process_request` and below. Tested in `decode/tests.rs`.
+//! Parses text protocol commands. Syntax, validation order and error texts follow `process_request` in memcached
+//! 1.6.45.
 
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -14,7 +14,7 @@ use super::{
 use crate::base::item::{ItemAct, ItemTerms, Mode, Only};
 use crate::base::op::{Act, Op, When};
 
-/// What parsing depends on.
+/// Inputs to the parser.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Context {
     /// Unix seconds.
@@ -23,16 +23,16 @@ pub(super) struct Context {
     pub(super) item_bytes_max: usize,
 }
 
-/// The words of a line, which spaces part.
+/// The space-separated tokens of a line.
 pub(super) type Words<'a> = SmallVec<[&'a [u8]; 8]>;
 
 const ERROR: &str = "ERROR";
 const BAD_TIME: &str = "CLIENT_ERROR invalid exptime argument";
 
-/// Reads a line without its end.
+/// Parses a line without its terminator.
 pub(super) fn parse(line: &Bytes, context: Context) -> Parsed {
     let all = || line.split(|byte| *byte == b' ').filter(|word| !word.is_empty());
-    // These are not looked for behind spaces.
+    // These commands do not allow leading spaces.
     let name = line.split(|byte| *byte == b' ').next().unwrap_or_default();
     match name {
         b"get" => return get(line, all().skip(1), "memcached_get", false),
@@ -68,7 +68,7 @@ pub(super) fn parse(line: &Bytes, context: Context) -> Parsed {
 
 const CAS: &str = "memcached_cas";
 
-/// The answer to a command that lacks words, whatever else it says.
+/// The reply to a malformed command, sent even with `noreply`.
 pub(super) fn malformed(name: &'static str) -> Command {
     Command::refuse(name, BAD_FORMAT, false)
 }
@@ -90,7 +90,7 @@ fn touch_and_get<'a>(line: &Bytes, mut words: impl Iterator<Item = &'a [u8]>, na
     values(line, keys, (name, cas), |key| Op { key, act: Act::Item(ItemAct::Touch), value: value.clone() })
 }
 
-/// A command that answers the values of these keys.
+/// Builds a retrieval command.
 fn values<'a>(
     line: &Bytes,
     keys: impl Iterator<Item = &'a [u8]>,
@@ -109,7 +109,7 @@ fn store(line: &Bytes, words: &[&[u8]], (name, mode): (&'static str, Mode), cont
     let Some(bytes) = words.get(4).and_then(|word| i32_of(word)).and_then(data_bytes) else {
         return Parsed::Whole(malformed(name));
     };
-    // From here on the data of what is refused is thrown away.
+    // After this point, a rejected command's data must be discarded.
     let quiet = is_noreply(words);
     let refuse = || Parsed::Swallow(Command::refuse(name, BAD_FORMAT, quiet), bytes + 2);
     let key = words[1];
@@ -143,12 +143,12 @@ fn store(line: &Bytes, words: &[&[u8]], (name, mode): (&'static str, Mode), cont
     Parsed::Data(Box::new(Draft { name, key, bytes, store, dress: Dress::Stored { quiet } }))
 }
 
-/// The length of data that a client announces, if there can be such.
+/// Validates a declared data length.
 pub(super) fn data_bytes(bytes: i32) -> Option<usize> {
     usize::try_from(bytes).ok().filter(|bytes| *bytes <= i32::MAX as usize - 2)
 }
 
-/// The answer to data that is too large. What was there goes, where it would have been replaced: it is out of date.
+/// Rejects an oversized value. If it would have replaced an item, that item is now stale and is deleted.
 pub(super) fn too_large(name: &'static str, key: Bytes, replaces: bool, quiet: bool) -> Command {
     if !replaces {
         return Command::refuse(name, TOO_LARGE, quiet);
@@ -159,7 +159,8 @@ pub(super) fn too_large(name: &'static str, key: Bytes, replaces: bool, quiet: b
 
 fn delete(line: &Bytes, words: &[&[u8]]) -> Command {
     let name = "memcached_delete";
-    // memcached 1.6.45 deletes however many words follow. libmemcached's `memccapable` wants many refused, as 1.6.18 did.
+    // memcached 1.6.45 deletes however many words follow. libmemcached's `memccapable` wants many refused, as 1.6.18
+    // did.
     if !(2..=4).contains(&words.len()) {
         return malformed(name);
     }
@@ -213,7 +214,7 @@ fn touch(line: &Bytes, words: &[&[u8]]) -> Command {
     one(line, words[1], name, quiet, op, Dress::Touched { quiet })
 }
 
-/// What concerns no key and is found behind spaces too, and what is no command at all.
+/// Parses server commands, which allow leading spaces, and rejects unknown ones.
 fn about_the_server(words: &[&[u8]], context: Context) -> Command {
     let quiet = is_noreply(words);
     let argument = words.get(1).copied().unwrap_or_default();
@@ -224,7 +225,7 @@ fn about_the_server(words: &[&[u8]], context: Context) -> Command {
             None => Command::refuse("memcached_verbosity", BAD_FORMAT, quiet),
         },
         b"shutdown" => Command::refuse("memcached_shutdown", "SERVER_ERROR: shutdown not enabled", quiet),
-        // What looks after memory that does not exist here.
+        // Memcached's memory management commands do not apply.
         b"cache_memlimit" => {
             let line = match u32_of(argument) {
                 None => ERROR,

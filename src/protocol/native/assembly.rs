@@ -1,15 +1,16 @@
-//! Puts frames together from what a socket brought, each large one in an allocation of its own and no larger than it, so that a value
-//! taken from a frame keeps nothing else in memory. Never does I/O. Tested below.
+//! Reassembles frames from socket reads. Each large frame gets an exactly sized allocation, so that a value taken from
+//! it does not pin other data.
 
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::frame::{self, FrameError, LENGTH_BYTES};
 use crate::base::limits::{LARGE_VALUE_BYTES, READ_CHUNK_BYTES};
 
-/// First allocation for a large frame, whatever length was announced. It grows fourfold, so at most a third of a frame is copied.
+/// First allocation for a large frame, whatever length was announced. It grows fourfold, so at most a third of a frame
+/// is copied.
 const LARGE_START_BYTES: usize = 2 * LARGE_VALUE_BYTES;
 
-/// Frames of one connection.
+/// The frame reassembly buffer of one connection.
 #[derive(Debug, Default)]
 pub struct Assembly {
     buf: BytesMut,
@@ -24,7 +25,7 @@ struct Large {
 }
 
 impl Assembly {
-    /// Goes on after what has arrived in `buf`.
+    /// Starts with the bytes already read into `buf`.
     pub fn new(buf: BytesMut) -> Self {
         Self { buf, large: None }
     }
@@ -51,7 +52,7 @@ impl Assembly {
         Ok(complete.map(|large| large.bytes.freeze()))
     }
 
-    /// Where the next bytes from the socket belong; to be asked once [`Self::cut`] has found no frame, before each read.
+    /// Returns the buffer to read into. Call before each read, after [`Self::cut`] has returned `None`.
     pub fn read_target(&mut self) -> &mut BytesMut {
         match &mut self.large {
             Some(Large { bytes, whole }) => {
@@ -71,7 +72,7 @@ impl Assembly {
     }
 }
 
-/// Room for `more` bytes, in an allocation no larger than the whole.
+/// Reserves `more` bytes without growing beyond `whole`.
 fn make_room(bytes: &mut BytesMut, more: usize, whole: usize) {
     if bytes.capacity() - bytes.len() < more {
         let room = (bytes.capacity() * 4).max(LARGE_START_BYTES).max(bytes.len() + more).min(whole);
@@ -88,7 +89,7 @@ mod tests {
     use bytes::BufMut;
     use proptest::prelude::*;
 
-    /// Reads `wire` as a socket would bring it, at most `piece` bytes at a time.
+    /// Feeds `wire` in chunks of at most `piece` bytes.
     fn assemble(wire: &[u8], piece: usize) -> Vec<Bytes> {
         let (mut assembly, mut wire, mut frames) = (Assembly::default(), wire, Vec::new());
         while !wire.is_empty() {
@@ -114,7 +115,7 @@ mod tests {
     }
 
     fn memory(held: Bytes) -> usize {
-        held.try_into_mut().expect("nobody else holds it").capacity()
+        held.try_into_mut().expect("the buffer is not shared").capacity()
     }
 
     proptest! {

@@ -1,5 +1,4 @@
-//! Frames: a length and one postcard message. Encodes into a caller's buffer and cuts complete frames out of what a socket brought.
-//! Never does I/O. Tested below and in `golden.rs`.
+//! Encoding and decoding of native frames: a length followed by one postcard message.
 
 use std::time::Duration;
 
@@ -15,23 +14,23 @@ use crate::base::op::OpRef;
 /// Bytes of the length that leads each frame.
 pub const LENGTH_BYTES: usize = 4;
 
-/// What most frames of one message take.
+/// Initial buffer capacity, sufficient for most frames.
 const FRAME_BYTES_USUAL: usize = 256;
-/// An operation in a frame without its key and value: its act, its number, its lengths.
+/// Per-operation overhead in a frame: kind, sequence number and lengths.
 pub const OP_BYTES_BESIDES: usize = 64;
 
-/// A frame that breaks the protocol. The connection is lost; nothing of the frame was used.
+/// A protocol violation. The frame is ignored and the connection must be closed.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum FrameError {
     /// Longer than allowed here.
     #[error("a frame of {bytes} bytes exceeds the limit of {max}")]
     TooLong {
-        /// What it announced.
+        /// The declared length.
         bytes: usize,
         /// The limit.
         max: usize,
     },
-    /// A request of peers, on a connection that did not greet as one.
+    /// A peer-only request on a client connection.
     #[error("only a peer may send this, and the hello named none")]
     PeersOnly,
     /// Not a message this version knows.
@@ -43,11 +42,11 @@ pub enum FrameError {
 pub fn encode(message: &Message<'_>, out: &mut Vec<u8>) {
     let start = out.len();
     out.extend_from_slice(&[0; LENGTH_BYTES]);
-    *out = postcard::to_extend(message, std::mem::take(out)).expect("a Vec takes any message");
+    *out = postcard::to_extend(message, std::mem::take(out)).expect("writing to a Vec cannot fail");
     close(out, start);
 }
 
-/// A request that will get an id, and with it a frame, from the link that carries it.
+/// An encoded request. The link assigns its ID and frames it.
 #[derive(Debug, Clone)]
 pub struct Call {
     kind: u8,
@@ -55,7 +54,7 @@ pub struct Call {
     begun_before: Option<Duration>,
 }
 
-// The numbers postcard gives the variants of `Message`; golden tests hold them.
+// Postcard discriminants of `Message`, pinned by the golden tests.
 const FORWARD: u8 = 3;
 const REPLICATE: u8 = 5;
 const FORWARDED: u8 = 4;
@@ -64,7 +63,7 @@ const ANSWER: u8 = 8;
 const RELAY: u8 = 9;
 
 impl Call {
-    /// A question.
+    /// Encodes a query.
     pub fn ask(ask: &Ask<'_>) -> Self {
         Self { kind: ASK, body: encode_payload(ask), begun_before: None }
     }
@@ -73,27 +72,27 @@ impl Call {
     pub fn forward(forward: &Forward<'_>) -> Self {
         let room = |(_, op): &(u64, OpRef<'_>)| op.key.len() + op.value.len() + OP_BYTES_BESIDES;
         let body = Vec::with_capacity(FRAME_BYTES_USUAL + forward.ops.iter().map(room).sum::<usize>());
-        let body = postcard::to_extend(forward, body).expect("a Vec takes any payload");
+        let body = postcard::to_extend(forward, body).expect("writing to a Vec cannot fail");
         Self { kind: FORWARD, body, begun_before: None }
     }
 
-    /// The same for somebody else to find the coordinator of.
+    /// Encodes operations for the receiver to route to their coordinator.
     pub fn relay(forward: &Forward<'_>) -> Self {
         Self { kind: RELAY, ..Self::forward(forward) }
     }
 
-    /// The same, not to begin after `latest` on the sender's clock, however late the link that carries it would let it begin.
+    /// Sets a start deadline on the sender's clock, which caps the link's own.
     #[must_use]
     pub fn begun_before(self, latest: Option<Duration>) -> Self {
         Self { begun_before: latest, ..self }
     }
 
-    /// The latest moment on the sender's clock at which it may begin: `otherwise`, or an earlier one.
+    /// Returns the earlier of the call's start deadline and `otherwise`.
     pub fn begins_until(&self, otherwise: Duration) -> Duration {
         self.begun_before.map_or(otherwise, |latest| latest.min(otherwise))
     }
 
-    /// Bytes of its frame, but for a few at its head.
+    /// Returns the encoded size without the frame header.
     pub fn bytes(&self) -> usize {
         self.body.len()
     }
@@ -115,7 +114,7 @@ fn framed(kind: u8, numbers: &[u64], body: &[u8]) -> Bytes {
     out.extend_from_slice(&[0; LENGTH_BYTES]);
     out.push(kind);
     for number in numbers {
-        out = postcard::to_extend(number, out).expect("a Vec takes any message");
+        out = postcard::to_extend(number, out).expect("writing to a Vec cannot fail");
     }
     out.extend_from_slice(body);
     close(&mut out, 0);
@@ -127,12 +126,12 @@ fn close(out: &mut [u8], start: usize) {
     out[start..start + LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
 }
 
-/// Appends one record as it stands in a `Replicate`.
+/// Appends one record in its `Replicate` encoding.
 pub fn encode_record(record: &RecordRef<'_>, out: &mut Vec<u8>) {
-    *out = postcard::to_extend(record, std::mem::take(out)).expect("a Vec takes any message");
+    *out = postcard::to_extend(record, std::mem::take(out)).expect("writing to a Vec cannot fail");
 }
 
-/// The first of the records that this node encoded, and those after it.
+/// Decodes the first locally encoded record and returns it with the remaining bytes.
 ///
 /// # Errors
 /// [`FrameError::Malformed`].
@@ -147,14 +146,14 @@ pub fn to_bytes(message: &Message<'_>) -> Bytes {
     out.into()
 }
 
-/// The same, unless the frame would be longer than any that is taken.
+/// Like [`to_bytes`], but checks the frame size limit.
 ///
 /// # Errors
 /// [`FrameError::TooLong`].
 pub fn try_to_bytes(message: &Message<'_>) -> Result<Bytes, FrameError> {
     let mut out = Vec::with_capacity(FRAME_BYTES_USUAL);
     out.extend([0; LENGTH_BYTES]);
-    let mut out = postcard::to_extend(message, out).expect("a Vec takes any message");
+    let mut out = postcard::to_extend(message, out).expect("writing to a Vec cannot fail");
     let bytes = out.len() - LENGTH_BYTES;
     if bytes > FRAME_BYTES_MAX {
         return Err(FrameError::TooLong { bytes, max: FRAME_BYTES_MAX });
@@ -163,11 +162,11 @@ pub fn try_to_bytes(message: &Message<'_>) -> Result<Bytes, FrameError> {
     Ok(out.into())
 }
 
-/// Cuts the next complete frame's payload off `buf`, into an allocation of its own: `buf` can be read into again at once, while its memory is still
-/// in the processor's caches. For those who read many large ones there is [`Assembly`](super::assembly::Assembly).
+/// Removes the next complete frame from `buf` and returns a copy of its payload, so that `buf` can be reused while it
+/// is in the CPU cache. For many large frames, use [`Assembly`](super::assembly::Assembly).
 ///
 /// # Errors
-/// [`FrameError::TooLong`] before any of an oversized frame is kept.
+/// [`FrameError::TooLong`] as soon as the length is known.
 pub fn cut(buf: &mut BytesMut, bytes_max: usize) -> Result<Option<Bytes>, FrameError> {
     let Some(bytes) = announced(buf, bytes_max)? else { return Ok(None) };
     if buf.len() < LENGTH_BYTES + bytes {
@@ -179,15 +178,14 @@ pub fn cut(buf: &mut BytesMut, bytes_max: usize) -> Result<Option<Bytes>, FrameE
     Ok(Some(payload))
 }
 
-/// The length of the payload that begins in `buf`, if that much of it is there.
+/// Returns the declared payload length once the length prefix has arrived.
 pub(super) fn announced(buf: &[u8], bytes_max: usize) -> Result<Option<usize>, FrameError> {
     let Some(head) = buf.first_chunk::<LENGTH_BYTES>() else { return Ok(None) };
     let bytes = u32::from_le_bytes(*head) as usize;
     if bytes <= bytes_max { Ok(Some(bytes)) } else { Err(FrameError::TooLong { bytes, max: bytes_max }) }
 }
 
-/// Reads the message of a frame; it must fill the frame, and no key, value or membership in it exceeds its limit: actors take
-/// that for granted.
+/// Decodes a payload. Rejects trailing bytes and oversized keys, values and memberships; the actors rely on this.
 ///
 /// # Errors
 /// [`FrameError::Malformed`].
@@ -199,14 +197,14 @@ pub fn decode(payload: &[u8]) -> Result<Message<'_>, FrameError> {
     }
 }
 
-/// The id of the request that a frame answers, read without the rest of it; `None` if it answers none.
+/// Returns a response's request ID without decoding the rest, or `None` for other frames.
 pub fn answered_id(payload: &[u8]) -> Option<u64> {
     let (kind, rest) = payload.split_first()?;
     let (id, _) = postcard::take_from_bytes(rest).ok()?;
     matches!(*kind, FORWARDED | ANSWER).then_some(id)
 }
 
-/// Refuses keys, values and memberships beyond their limits, wherever they stand.
+/// Checks the size of every key, value, channel and membership.
 fn bounded(message: &Message<'_>) -> Result<(), FrameError> {
     match message {
         Message::Forward { forward, .. } | Message::Relay { forward, .. } => {
@@ -263,14 +261,14 @@ fn within(what: &str, part: &[u8], max: usize) -> Result<(), FrameError> {
     if part.len() <= max { Ok(()) } else { Err(FrameError::Malformed(format!("a {what} of {} bytes", part.len()))) }
 }
 
-/// `part` of `frame` as shared bytes. A part that is most of a large frame, which has an allocation of its own, keeps that; everything else
-/// is copied out, so that a value never keeps more than a third of its size in memory besides itself.
+/// Returns `part` of `frame` as owned bytes. Shares the allocation if `part` is most of a large frame and copies
+/// otherwise, so that a value pins at most a third more than its size.
 pub fn share(frame: &Bytes, part: &[u8]) -> Bytes {
     let is_most = frame.len() >= LARGE_VALUE_BYTES && part.len() >= frame.len() / 4 * 3 + 3;
     if is_most { frame.slice_ref(part) } else { Bytes::copy_from_slice(part) }
 }
 
-/// The same for parts that are let go of with the request: a small one keeps the whole frame in memory, and is no allocation of its own.
+/// Like [`share`], for parts dropped with the request. Small parts pin the frame to avoid an allocation.
 pub fn lend(frame: &Bytes, part: &[u8]) -> Bytes {
     if part.len() < LARGE_VALUE_BYTES { frame.slice_ref(part) } else { share(frame, part) }
 }
@@ -303,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_made_in_pieces_are_those_made_whole() {
+    fn incremental_encoding_matches_postcard() {
         let ask = Ask::Entries(vec![(Key(b"k"), Version::ZERO)]);
         assert_eq!(Call::ask(&ask).frame(300, 0), to_bytes(&Message::Ask { id: 300, ask }));
         let forward = Forward {
@@ -331,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_tells_what_it_answers_and_nothing_else_does() {
+    fn only_responses_yield_a_request_id() {
         let id_of = |message: Message<'_>| answered_id(&to_bytes(&message)[LENGTH_BYTES..]);
         assert_eq!(id_of(Message::Answer { id: 300, answer: Answer::Pong }), Some(300));
         let misdirected = super::super::Misdirected { epoch: 1 };
@@ -369,7 +367,7 @@ mod tests {
         }
     }
 
-    /// Every message that carries a key, with this one.
+    /// Returns one of each message type that carries a key.
     fn with_key(key: &[u8]) -> Vec<Message<'_>> {
         let record = RecordRef::Entry { key, entry: entry_of(b""), answered: None, counted: None };
         let surveyed = Surveyed { key: Key(key), have: Version::ZERO, route: 0, lease: false };
@@ -387,7 +385,7 @@ mod tests {
         ]
     }
 
-    /// Every message that carries the name of a channel, with this one.
+    /// Returns one of each message type that carries a channel name.
     fn with_name(name: &[u8]) -> Vec<Message<'_>> {
         let (kind, name) = (Kind::Channel, Key(name));
         let wanted = |added, removed| {
@@ -414,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn the_name_of_a_channel_beyond_its_limit_is_refused_wherever_it_stands() {
+    fn oversized_channels_are_rejected() {
         let longest = vec![b'c'; CHANNEL_BYTES_MAX + 1];
         for (sent, too_long) in with_name(&longest[1..]).into_iter().zip(with_name(&longest)) {
             assert!(decode(&to_bytes(&sent)[LENGTH_BYTES..]).is_ok());
@@ -424,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_beyond_its_limit_is_refused_wherever_it_stands() {
+    fn oversized_keys_are_rejected() {
         let longest = vec![b'k'; KEY_BYTES_MAX + 1];
         for (sent, too_long) in
             with_key(&longest[1..]).into_iter().chain(with_key(b"")).zip(with_key(&longest).into_iter().cycle())
@@ -438,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_beyond_its_limit_is_refused_wherever_it_stands() {
+    fn oversized_values_are_rejected() {
         let value = vec![0; VALUE_BYTES_MAX + 1];
         let record = RecordRef::Entry { key: b"k", entry: entry_of(&value), answered: None, counted: None };
         let holdings = vec![Holding::Same, Holding::Entry(entry_of(&value))];
@@ -464,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_that_nobody_would_take_is_not_made() {
+    fn oversized_frames_are_not_encoded() {
         let body = vec![0; FRAME_BYTES_MAX];
         let reply = |bytes| Message::Answer { id: 1, answer: Answer::Reply(bytes) };
         assert!(matches!(try_to_bytes(&reply(&body)), Err(FrameError::TooLong { .. })));

@@ -1,6 +1,5 @@
-//! The bytes of native frames, pinned: a change here is a new protocol version. `docs/PROTOCOL.md` shows the same bytes, and a test here
-//! holds it to that. Every variant of everything that is numbered is pinned: one that is new does not compile before it has a number, and
-//! fails before it has an example.
+//! Golden tests for native frames. Changing these bytes requires a new protocol version. Every variant needs a
+//! discriminant and an example, and the examples must match `docs/PROTOCOL.md`.
 
 mod acts;
 mod numbers;
@@ -24,7 +23,7 @@ use repair::*;
 
 /// An example of one variant.
 struct Pin {
-    /// As the document calls it.
+    /// The name used in `docs/PROTOCOL.md`.
     name: &'static str,
     number: usize,
     bytes: Vec<u8>,
@@ -35,7 +34,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|b| format!("{b:02x}")).collect::<Vec<_>>().join(" ")
 }
 
-/// A whole frame. `number` is that of the variant it is an example of, which stands at `at` in its payload.
+/// An example of a whole frame, with discriminant `number` at payload offset `at`.
 fn frame(name: &'static str, message: &Message<'_>, (at, number): (usize, usize), expected: &'static str) -> Pin {
     let bytes = to_bytes(message);
     assert_eq!(decode(&bytes[LENGTH_BYTES..]).as_ref(), Ok(message));
@@ -57,19 +56,19 @@ fn answer(name: &'static str, answer: Answer<'_>, expected: &'static str) -> Pin
     frame(name, &Message::Answer { id: 1, answer }, (2, number), expected)
 }
 
-/// Something that stands inside a frame.
+/// An example of a type nested in a frame.
 fn part<T>(name: &'static str, value: T, number: impl Fn(&T) -> usize, expected: &'static str) -> Pin
 where
     T: Serialize + Deserialize<'static> + Debug + PartialEq,
 {
     let bytes = encode_payload(&value);
-    // Kept for good, because a decoded value borrows it.
+    // Leaked because the decoded value borrows it.
     assert_eq!(decode_payload(Vec::leak(bytes.clone())).as_ref(), Ok(&value));
     assert_eq!(usize::from(bytes[0]), number(&value), "{value:?}");
     Pin { name, number: number(&value), bytes, expected }
 }
 
-/// Holds a family to its bytes, and to an example of each of its `count` variants.
+/// Checks the encodings, and that each of the `count` variants has an example.
 fn check(pins: &[Pin], count: usize) {
     for pin in pins {
         assert_eq!(hex(&pin.bytes), pin.expected, "{}", pin.name);
@@ -381,7 +380,7 @@ fn frames_keep_their_bytes() {
 }
 
 #[test]
-fn questions_keep_their_bytes() {
+fn query_encoding_is_stable() {
     check(&asks().into_iter().chain(asks_of_repair()).collect::<Vec<_>>(), ASKS);
 }
 
@@ -399,7 +398,7 @@ fn records_and_holdings_keep_their_bytes() {
 }
 
 #[test]
-fn acts_keep_their_bytes() {
+fn operation_encoding_is_stable() {
     check(&acts(), ACTS);
     check(&bit_ops(), BIT_OPS);
     check(&renamings(), RENAMINGS);

@@ -1,65 +1,65 @@
-//! How two sides of a connection greet each other. Golden bytes in `golden.rs`.
+//! Handshake messages.
 
 use serde::{Deserialize, Serialize};
 
-/// Who dials.
+/// The connecting side's first message.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Hello<'a> {
-    /// Must be the receiver's.
+    /// The cluster name, which must match the receiver's.
     pub cluster: &'a str,
     /// `None` for clients.
     pub peer: Option<PeerHello<'a>>,
 }
 
-/// What a peer adds to its hello.
+/// The identity of a connecting peer.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct PeerHello<'a> {
     /// The dialling node.
     pub node: &'a str,
-    /// Which life of it.
+    /// The node's incarnation.
     pub incarnation: u64,
-    /// Whom it means to reach; another node at the address refuses.
+    /// The expected receiver. Any other node rejects the connection.
     pub expects: Option<&'a str>,
 }
 
-/// Who answers.
+/// The accepting side's reply, which completes the handshake.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Welcome<'a> {
     /// The answering node.
     pub node: &'a str,
-    /// Which life of it.
+    /// The node's incarnation.
     pub incarnation: u64,
     /// Its clock, in Unix milliseconds.
     pub now_ms: u64,
 }
 
-/// Between `Hello` and `Welcome`, where the receiver wants to know who dials. Append-only.
+/// The authentication exchange between `Hello` and `Welcome`, if the receiver requires one. Append-only.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Proving<'a> {
-    /// Who accepted asks who dials: a random number, which the answer is about.
+    /// The accepting side's challenge.
     Challenge(Nonce),
-    /// A client's answer; both are empty where it has nothing to say.
+    /// A client's credentials. Both fields are empty if it has none.
     Login {
         /// Name of a user.
         user: &'a str,
-        /// As it is.
+        /// The plaintext password.
         #[serde(borrow, with = "serde_bytes")]
         password: &'a [u8],
     },
     /// A member's answer.
     Member {
-        /// Which key of the cluster it has.
+        /// The ID of the cluster key.
         key: u32,
-        /// A random number of its own.
+        /// The member's own nonce.
         nonce: Nonce,
-        /// That it has the key, by HMAC-SHA-256.
+        /// Proof that the member has the key.
         proof: Proof,
     },
-    /// That who accepted has it as well. Its `Welcome` follows.
+    /// Proof that the accepting side has the key. `Welcome` follows.
     Proven(Proof),
 }
 
 /// A random number that is used once.
 pub type Nonce = [u8; 16];
-/// What only who has a key can make.
+/// An HMAC-SHA-256 that proves possession of a key.
 pub type Proof = [u8; 32];

@@ -1,7 +1,7 @@
-//! The native protocol: what peers and clients that know the ring say to a node. Drawn byte by byte in `docs/PROTOCOL.md`; golden bytes in
-//! `golden.rs`. The only place that calls postcard for streams. Never does I/O.
+//! Messages of the native protocol, used by peers and ring-aware clients. `docs/PROTOCOL.md` specifies the encoding.
 //!
-//! A connection opens with [`PREFACE`], then carries frames both ways: a little-endian `u32` length, then one postcard [`Message`].
+//! A connection opens with [`PREFACE`], then carries frames both ways: a little-endian `u32` length, then one postcard
+//! [`Message`].
 
 pub mod assembly;
 pub mod frame;
@@ -32,10 +32,10 @@ pub const PREFACE: [u8; 5] = [0xF5, b'T', b'R', b'L', VERSION];
 /// Raised whenever a frame changes other than by appending a variant.
 pub const VERSION: u8 = 5;
 
-/// How the reason of a `Refused` begins when the names of the clusters differ. For people.
+/// Prefix of the `Refused` reason for a cluster name mismatch.
 pub const OTHER_CLUSTER: &str = "another cluster name";
 
-/// The `Answer::Failed` of a node in standby to a read of whole partitions. The asker turns to the next replica.
+/// The `Answer::Failed` of a node in standby to a read of whole partitions. The requester turns to the next replica.
 pub(crate) const CATCHING_UP: &str = "BUSY the node is catching up, applied: no";
 
 /// One frame. Append-only: postcard numbers the variants, and golden tests hold the numbers.
@@ -45,16 +45,16 @@ pub enum Message<'a> {
     Hello(#[serde(borrow)] Hello<'a>),
     /// First frame of the side that accepted.
     Welcome(#[serde(borrow)] Welcome<'a>),
-    /// Last frame before a hang-up, with the reason in words.
+    /// An error, sent before closing the connection.
     Refused {
-        /// Why.
+        /// A human-readable reason.
         reason: &'a str,
     },
     /// Operations for the receiver to coordinate.
     Forward {
         /// Chosen by the sender, echoed in the answer.
         id: u64,
-        /// Unix milliseconds on the receiver's clock after which it must not begin: the sender may have asked somebody else by then.
+        /// Start deadline in Unix milliseconds on the receiver's clock. After it, the sender may try another replica.
         start_by: u64,
         /// The operations.
         #[serde(borrow)]
@@ -62,7 +62,7 @@ pub enum Message<'a> {
     },
     /// The answer to `Forward`.
     Forwarded {
-        /// Of the request.
+        /// The request ID.
         id: u64,
         /// Encoded replies in the order of the operations, or why none was executed.
         #[serde(borrow)]
@@ -70,7 +70,7 @@ pub enum Message<'a> {
     },
     /// Entries for a replica to merge.
     Replicate {
-        /// Counts up per link.
+        /// Per-link sequence number.
         sequence: u64,
         /// In no particular order; merging does not need one.
         #[serde(borrow)]
@@ -78,41 +78,41 @@ pub enum Message<'a> {
     },
     /// The replica has merged a `Replicate`.
     Acknowledge {
-        /// Of the `Replicate`.
+        /// The acknowledged sequence number.
         sequence: u64,
-        /// Records that lost to something newer: index and the version that stays.
+        /// Superseded records: index and winning version.
         newer: Vec<(u32, Version)>,
-        /// Records that were not taken: index and reason.
+        /// Rejected records: index and reason.
         refused: Vec<(u32, Refusal)>,
     },
-    /// A question to the receiver alone.
+    /// A query to the receiving node.
     Ask {
         /// Chosen by the sender.
         id: u64,
-        /// The question.
+        /// The query.
         #[serde(borrow)]
         ask: Ask<'a>,
     },
-    /// Its answer.
+    /// The response to a query.
     Answer {
-        /// Of the `Ask`.
+        /// The query ID.
         id: u64,
         /// The answer.
         #[serde(borrow)]
         answer: Answer<'a>,
     },
-    /// As `Forward`, from a client that can't reach those who serve the keys: the receiver finds the coordinator, one hop on if need be.
-    /// Answered by `Forwarded`.
+    /// Like `Forward`, from a client that cannot reach the keys' replicas. The receiver routes it, adding at most one
+    /// hop, and replies with `Forwarded`.
     Relay {
         /// Chosen by the sender, echoed in the answer.
         id: u64,
         /// As in `Forward`.
         start_by: u64,
-        /// The operations. The epoch means nothing here.
+        /// The operations. The epoch is ignored.
         #[serde(borrow)]
         forward: Forward<'a>,
     },
-    /// Who dials proves who it is.
+    /// A step of the authentication exchange.
     Proving(#[serde(borrow)] Proving<'a>),
 }
 
@@ -123,19 +123,19 @@ pub struct Forward<'a> {
     pub epoch: u64,
     /// Time left to answer.
     pub timeout_ms: u32,
-    /// Wanted acknowledgements.
+    /// The consistency level.
     pub level: Level,
     /// How to encode the replies.
     pub wire: Wire,
     /// [`RequestId::router`] of the sender.
     pub router: u64,
-    /// The operations are a transaction, to be executed in one go.
+    /// Execute the operations as an atomic batch.
     pub together: bool,
     /// An earlier attempt may have been done by another coordinator.
     pub retry: bool,
     /// When the first attempt began: Unix milliseconds on the sender's clock.
     pub begun_ms: u64,
-    /// The operations, each with its [`RequestId::sequence`], 0 where a repetition does no harm.
+    /// The operations, each with its [`RequestId::sequence`], or 0 if it is safe to repeat.
     #[serde(borrow)]
     pub ops: Vec<(u64, OpRef<'a>)>,
 }
@@ -143,7 +143,7 @@ pub struct Forward<'a> {
 /// Replies, encoded.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Replies<'a> {
-    /// Where each reply ends, and what it is.
+    /// The end offset and type of each reply.
     pub marks: Vec<(u32, ReplyKind)>,
     /// The bytes.
     #[serde(borrow, with = "serde_bytes")]
@@ -153,11 +153,12 @@ pub struct Replies<'a> {
 /// The receiver does not hold a key of the request; nothing was done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Misdirected {
-    /// The receiver's ring epoch. Unless it is older than the sender's, the sender should pull the membership: claims change without it.
+    /// The receiver's ring epoch. Unless it is older, the sender should pull the membership, because partition claims
+    /// can change within an epoch.
     pub epoch: u64,
 }
 
-/// Something a replica merges.
+/// A replication record.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub enum RecordRef<'a> {
     /// A key's entry.
@@ -165,82 +166,82 @@ pub enum RecordRef<'a> {
         /// The key.
         #[serde(borrow, with = "serde_bytes")]
         key: &'a [u8],
-        /// What it holds.
+        /// The new entry.
         #[serde(borrow)]
         entry: EntryRef<'a>,
-        /// The request that wrote it and its encoded reply, where a retry of it must be answered and not repeated.
+        /// The originating request and its reply, if retries must be deduplicated.
         #[serde(borrow)]
         answered: Option<Answered<'a>>,
-        /// What it rests on, if its acknowledgement counts towards a level above one.
+        /// Present for writes at `quorum` or `all`.
         counted: Option<Counted>,
     },
-    /// Everything in the partition up to this version is gone.
+    /// A partition flush.
     Floor {
         /// Partition number.
         partition: u16,
-        /// The flush.
+        /// Entries up to this version are deleted.
         version: Version,
     },
 }
 
-/// What a write above level one rests on.
+/// The route, base version and lease of a write at `quorum` or `all`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counted {
-    /// The [`Route::mark`](crate::cluster::view::Route::mark) by which the sender counts.
+    /// The sender's route fingerprint, [`Route::mark`](crate::cluster::view::Route::mark).
     pub route: u32,
-    /// What the key's version was where it was written; [`Version::ZERO`] if that is not known.
+    /// The key's previous version on the coordinator, or [`Version::ZERO`] if unknown.
     pub base: Version,
     /// The ballot under which the key was leased, if the write depends on what was read.
     pub lease: Option<Version>,
 }
 
 impl Counted {
-    /// The version this write is known to follow upon, every request between remembered where both were taken. A write without a lease was
-    /// made in ignorance of what others had: it follows upon nothing.
+    /// Returns the write's known predecessor. A replica that applied both has recorded every request between them. A
+    /// write without a lease did not read the other replicas, so it returns [`Version::ZERO`].
     pub fn link(&self) -> Version {
         if self.lease.is_some() { self.base } else { Version::ZERO }
     }
 }
 
-/// Why a replica did not take a record.
+/// The reason a replica rejected a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Refusal {
     /// It was stamped too far in the future.
     FarFuture,
     /// The key is leased to another coordinator, or no longer to this one.
     Lease,
-    /// The sender counts by other owners and holders than the receiver knows.
+    /// The sender's route differs from the receiver's.
     Route,
-    /// The receiver's disk has failed, so that it could not keep it.
+    /// The receiver could not persist the record.
     Disk,
 }
 
-/// A remembered reply.
+/// A cached reply, used to deduplicate retries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answered<'a> {
-    /// Of the request.
+    /// The request ID.
     pub request: RequestId,
-    /// What the reply was.
+    /// The type of the reply.
     pub kind: ReplyKind,
     /// Its bytes in the wire format the client had asked for.
     #[serde(borrow, with = "serde_bytes")]
     pub reply: &'a [u8],
 }
 
-/// Questions to one node. Append-only.
+/// A query to one node. Append-only.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Ask<'a> {
-    /// Are you there?
+    /// A liveness check.
     Ping,
-    /// Here is my membership, give me yours (postcard of `cluster::membership::Membership`).
+    /// Exchanges memberships, encoded with postcard.
     Membership(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
-    /// What do you hold for these keys that differs from this version ([`Version::ZERO`]: from nothing)?
+    /// Fetches entries that differ from the given versions. [`Version::ZERO`] means that the sender has none.
     Entries(#[serde(borrow)] Vec<(Key<'a>, Version)>),
-    /// How many keys in these partitions (a bit each, lowest first)?
+    /// Counts the keys in a partition bitmap (lowest bit first).
     Count(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
     /// All keys in these partitions that match the glob.
     Keys {
-        /// A bit each.
+        /// A partition bitmap.
         #[serde(borrow, with = "serde_bytes")]
         partitions: &'a [u8],
         /// Redis glob.
@@ -249,12 +250,12 @@ pub enum Ask<'a> {
     },
     /// A page of keys of each of these partitions.
     Scan {
-        /// A bit each.
+        /// A partition bitmap.
         #[serde(borrow, with = "serde_bytes")]
         partitions: &'a [u8],
-        /// Where to go on in the first of them; the others begin at their start.
+        /// Cursor in the first partition. The others are scanned from the start.
         from: u64,
-        /// About how many of each.
+        /// Approximate number of keys per partition.
         count: u32,
         /// Redis glob, empty for all.
         #[serde(borrow, with = "serde_bytes")]
@@ -264,96 +265,97 @@ pub enum Ask<'a> {
     RandomKey(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
     /// Flush these partitions as their coordinator.
     Flush {
-        /// A bit each.
+        /// A partition bitmap.
         #[serde(borrow, with = "serde_bytes")]
         partitions: &'a [u8],
-        /// Wanted acknowledgements.
+        /// The consistency level.
         level: Level,
-        /// Unix milliseconds after which it must not begin any more.
+        /// Start deadline in Unix milliseconds.
         begin_by: u64,
     },
-    /// How many replicas hold all that these partitions took so far, waiting at most `timeout_ms` for `replicas`?
+    /// Waits for these partitions' earlier writes to replicate, and returns the number of replicas that have them.
     Wait {
-        /// A bit each.
+        /// A partition bitmap.
         #[serde(borrow, with = "serde_bytes")]
         partitions: &'a [u8],
-        /// Enough.
+        /// The number of replicas to wait for.
         replicas: u32,
         /// Longest wait.
         timeout_ms: u32,
     },
-    /// Your digests of these partitions, in order?
+    /// Requests partition digests.
     Digests(#[serde(borrow)] Digests<'a>),
-    /// Which of these sums differ from yours?
+    /// Compares range digests.
     Sums(#[serde(borrow)] SumsOf<'a>),
-    /// Which of these prints do you lack, and what do you have besides?
+    /// Compares entry fingerprints.
     Prints(#[serde(borrow)] PrintsOf<'a>),
     /// A command of `trellis-cli`, as RESP would carry it; the answer is RESP3.
     Command {
-        /// Wanted acknowledgements; `None` takes the node's default.
+        /// The consistency level, or `None` for the node's default.
         level: Option<Level>,
         /// The command and its arguments.
         #[serde(borrow)]
         args: Vec<Key<'a>>,
     },
-    /// A page of the admin endpoint by its path, or a change: `POST` and a path. The answer is its JSON.
+    /// An admin API request: a path, preceded by `POST` for a change. The response is JSON.
     Admin(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
-    /// As [`Ask::Entries`], for a replica by the sender's route, and in the same instant: promise the keys that are to be leased, and say
-    /// which of these requests were done, given with the number of the key each is about.
+    /// A quorum read. Like [`Ask::Entries`], but atomically also checks the route, grants leases and reports which
+    /// requests were already executed.
     Survey {
-        /// For the leases; [`Version::ZERO`] if there are none.
+        /// The lease ballot, or [`Version::ZERO`] if no lease is requested.
         ballot: Version,
         /// Keys.
         #[serde(borrow)]
         keys: Vec<Surveyed<'a>>,
-        /// Numbers of keys, and requests.
+        /// Requests to look up, each with the index of its key.
         requests: Vec<(u32, RequestId)>,
     },
-    /// Whom to ask for what, unless it is what the asker has: [`Routes::mark`], 0 for nothing. For clients that know the ring.
+    /// Fetches the routing table unless its fingerprint ([`Routes::mark`]) equals this one. 0 always fetches.
     Routes(u64),
-    /// What the sender's clients want to hear has changed.
+    /// Updates the sender's advertised subscriptions.
     Interest(#[serde(borrow)] Wanted<'a>),
-    /// Deliver these to your clients, in order.
+    /// Delivers messages to local subscribers, in order.
     Publish(#[serde(borrow)] Vec<Published<'a>>),
-    /// Names that your clients subscribed to.
+    /// Lists locally subscribed names.
     Channels {
-        /// Which.
+        /// The subscription kind.
         kind: Kind,
-        /// Those that match this glob.
+        /// A glob that filters the names.
         #[serde(borrow, with = "serde_bytes")]
         pattern: &'a [u8],
     },
-    /// How many of your clients subscribed to each of these names?
+    /// Counts the local subscribers of each name.
     Subscribers {
-        /// Of the names.
+        /// The subscription kind.
         kind: Kind,
         /// Names.
         #[serde(borrow)]
         names: Vec<Key<'a>>,
     },
-    /// In which of these partitions does every replica have all that you have up to this version, below which you stamp nothing any more?
+    /// Proposes a GC watermark. The receiver returns the partitions in which every replica has all its entries up to
+    /// `up_to`, and in which it will write no older version.
     Settles {
-        /// A bit each.
+        /// A partition bitmap.
         #[serde(borrow, with = "serde_bytes")]
         partitions: &'a [u8],
-        /// The mark of the asker's route to each, in order.
+        /// The sender's route fingerprint for each partition.
         routes: Vec<u32>,
-        /// Up to here.
+        /// The proposed watermark.
         up_to: Version,
     },
-    /// All replicas of these partitions have said so: take them for settled.
+    /// Advances the GC watermark after all replicas have agreed.
     Settle {
-        /// A bit each.
+        /// A partition bitmap.
         #[serde(borrow, with = "serde_bytes")]
         partitions: &'a [u8],
-        /// The mark of the asker's route to each, in order.
+        /// The sender's route fingerprint for each partition.
         routes: Vec<u32>,
-        /// Up to here.
+        /// The new watermark.
         up_to: Version,
     },
-    /// Which of these sums of digests differ from yours?
+    /// Compares digests of partition groups.
     Roots(#[serde(borrow)] Roots<'a>),
-    /// Which writes has the member with this ID missed? Requires the feature `backlog`.
+    /// Asks which writes the member with this ID has missed. Requires the feature `backlog`.
     Backlog(&'a str),
     /// Drop these entries, which are below the sender's horizon. Requires the feature `horizons`.
     Discard {
@@ -376,15 +378,15 @@ pub enum Ask<'a> {
     },
 }
 
-/// A key of a survey.
+/// One key of a quorum read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Surveyed<'a> {
     /// The key.
     #[serde(borrow)]
     pub key: Key<'a>,
-    /// The version the asker has.
+    /// The sender's version.
     pub have: Version,
-    /// The mark of the asker's route.
+    /// The sender's route fingerprint.
     pub route: u32,
     /// Whether to lease it.
     pub lease: bool,
@@ -393,11 +395,11 @@ pub struct Surveyed<'a> {
 /// Answers to [`Ask`]. Append-only.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Answer<'a> {
-    /// Here.
+    /// The response to a ping.
     Pong,
     /// The membership.
     Membership(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
-    /// One per key asked for, from the first on: at least one, and as many as make a frame of reasonable size.
+    /// Results for a non-empty prefix of the requested keys, limited by frame size.
     Entries(#[serde(borrow)] Vec<Holding<'a>>),
     /// A number of keys, or of replicas.
     Count(u64),
@@ -407,117 +409,118 @@ pub enum Answer<'a> {
     Scanned(#[serde(borrow)] Vec<Page<'a>>),
     /// Done.
     Done,
-    /// Partition digests; `None` where another comparison is under way.
+    /// Partition digests, with `None` for a partition locked by another repair.
     Digests(Vec<Option<PartitionDigest>>),
-    /// Sums that differ.
+    /// The digests that differ.
     Apart {
-        /// Of how many, from the first on: at least one.
+        /// The number of leading digests compared, at least one.
         compared: u32,
-        /// Their numbers.
+        /// Indices of the divergent digests.
         apart: Vec<u32>,
-        /// Of [`Ask::Roots`]: whoever answers counts by the same routes.
+        /// For [`Ask::Roots`]: whether both nodes use the same routes.
         agreed: bool,
     },
-    /// How what is here differs from the prints.
+    /// The result of comparing fingerprints.
     Unmatched {
-        /// Keys and versions that are not among them.
+        /// The responder's entries that match no fingerprint.
         #[serde(borrow)]
         versions: Vec<(Key<'a>, Version)>,
-        /// Numbers of those that are not here.
+        /// Indices of the fingerprints that the responder lacks.
         lacking: Vec<u32>,
-        /// The first place that was not looked at any more, if there is one before the last that was meant.
+        /// The first key hash not examined, if the comparison stopped early.
         end: Option<u64>,
     },
     /// A reply in RESP3.
     Reply(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
     /// JSON and its HTTP status.
     Admin {
-        /// As HTTP would have it.
+        /// The HTTP status code.
         status: u16,
         /// The body.
         #[serde(borrow, with = "serde_bytes")]
         body: &'a [u8],
     },
-    /// The question could not be answered: an error line as RESP would carry it.
+    /// The query failed. Contains a RESP error line.
     Failed(&'a str),
-    /// One holding per key asked for, and the replies of those requests that were done.
+    /// The response to a quorum read.
     Survey {
-        /// In the order asked.
+        /// The state of each key, in request order.
         #[serde(borrow)]
         holdings: Vec<Holding<'a>>,
-        /// Only those that were done, each with the version it wrote.
+        /// Requests already executed, each with the version it wrote.
         #[serde(borrow)]
         answered: Vec<(Answered<'a>, Version)>,
-        /// Numbers of keys, and the version since which every request that changed the key is remembered here.
+        /// Key indices, each with the version since which the responder has recorded every request that changed the
+        /// key.
         known: Vec<(u32, Version)>,
     },
-    /// Whom to ask for what; `Done` if the asker has it.
+    /// The routing table. `Done` is sent instead if the client's copy is current.
     Routes(#[serde(borrow)] Routes<'a>),
     /// A number for each message or name, in order.
     Counts(Vec<u64>),
     /// Names that clients subscribed to.
     Names(#[serde(borrow)] Vec<Key<'a>>),
-    /// Partitions, a bit each.
+    /// A partition bitmap.
     Partitions(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
-    /// The writes that the asker has missed.
+    /// The writes that the requester has missed.
     Backlog {
         /// Partitions in which writes were not delivered, a bit each.
         #[serde(borrow, with = "serde_bytes")]
         missed: &'a [u8],
-        /// New writes are being sent to the asker, and it has acknowledged all hints and earlier writes.
+        /// New writes are being sent to the requester, and it has acknowledged all hints and earlier writes.
         drained: bool,
         /// The answering node has missed writes itself.
         behind: bool,
     },
 }
 
-/// Whom to ask for each partition, and what else a client has to know, as the answering node sees it.
+/// A node's routing table and defaults, for clients.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Routes<'a> {
-    /// Names all that follows: equal marks, equal routes.
+    /// A fingerprint of the other fields.
     pub mark: u64,
     /// The node's ring epoch.
     pub epoch: u64,
-    /// The acknowledgements it asks for where a client does not say.
+    /// The default consistency level.
     pub level: Level,
-    /// The longest value it takes.
+    /// The maximum value length.
     pub value_bytes_max: u64,
     /// `host:port` of members.
     #[serde(borrow)]
     pub members: Vec<&'a str>,
-    /// Of each partition the members that serve it, by their place in `members`: its coordinator first.
+    /// For each partition, the serving members as indices into `members`, coordinator first.
     pub serving: Vec<Vec<u16>>,
 }
 
-/// What a member holds for a key it was asked about.
+/// A replica's state for a requested key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Holding<'a> {
-    /// Nothing, though the asker has something.
+    /// The replica has no entry, but the requester does.
     Nothing,
-    /// The version the asker has, or nothing like the asker.
+    /// Both have the same version, or neither has an entry.
     Same,
-    /// This.
+    /// The replica has a different entry.
     Entry(#[serde(borrow)] EntryRef<'a>),
-    /// No answer: it is promised to another coordinator, and the next must stamp above this.
+    /// Rejected: the key is leased to another coordinator.
     Leased {
-        /// Where its stamps end.
+        /// The next coordinator must use versions above this one.
         above: Version,
     },
-    /// No answer: the sender's owners and holders of the partition are not the receiver's.
+    /// Rejected: the nodes have different routes for the partition.
     OtherRoute,
 }
 
-/// A key among others: bytes that postcard does not take for a list of numbers.
+/// A key, serialized as a byte string rather than a sequence of integers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Key<'a>(#[serde(borrow, with = "serde_bytes")] pub &'a [u8]);
 
-/// A payload that is a message family of its own, such as the membership.
+/// Encodes a nested payload, such as the membership.
 pub fn encode_payload(payload: &impl Serialize) -> Vec<u8> {
-    postcard::to_allocvec(payload).expect("a Vec takes any payload")
+    postcard::to_allocvec(payload).expect("writing to a Vec cannot fail")
 }
 
-/// Reads such a payload; it must fill the bytes.
+/// Decodes a nested payload, rejecting trailing bytes.
 ///
 /// # Errors
 /// [`FrameError::Malformed`](frame::FrameError::Malformed).

@@ -1,4 +1,4 @@
-//! What nodes tell each other of one partition: its keys by pages, and what replicas compare. Golden bytes in `golden.rs`.
+//! Messages for partition scans and anti-entropy repair.
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -11,35 +11,35 @@ use crate::base::hlc::Version;
 pub struct Page<'a> {
     /// Partition number.
     pub partition: u16,
-    /// In order of position.
+    /// Keys in cursor order.
     #[serde(borrow)]
     pub keys: Vec<Key<'a>>,
-    /// Where to go on, if there is more.
+    /// The next cursor, if more keys remain.
     pub next: Option<u64>,
 }
 
-/// What replicas of a partition compare first.
+/// A summary of a partition, compared at the start of a repair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionDigest {
-    /// Over keys and versions.
+    /// The hash of all keys and versions.
     pub digest: u64,
-    /// Everything up to here was flushed.
+    /// The version of the last flush.
     pub floor: Version,
-    /// Everything up to here is here, and dead if it is not.
+    /// The GC watermark. An entry up to this version that the replica lacks has been deleted.
     pub settled: Version,
-    /// What is not here up to here may have been evicted. Not compared: each replica evicts what it will.
+    /// Entries up to this version may have been evicted. Not compared, since replicas evict independently.
     pub evicted: Version,
 }
 
-/// Bytes of a sum of something, or of the print of an entry, as replicas tell each other.
+/// Wire size of a range digest or entry fingerprint.
 pub const SUM_BYTES: usize = 6;
 
-/// A hash as it travels.
+/// Truncates a hash to its wire size.
 pub fn shortened(hash: u64) -> [u8; SUM_BYTES] {
     std::array::from_fn(|n| hash.to_le_bytes()[n])
 }
 
-/// One sum for each `width` partitions of these, in order; the last may have fewer. Equal, it says that all of their digests are.
+/// Returns one digest per group of `width` partitions. The last group may be smaller.
 pub fn roots(digests: &[(u16, PartitionDigest)], width: usize, salt: u32) -> Vec<u8> {
     let root = |group: &[(u16, PartitionDigest)]| {
         let compared = |(at, digest): &(u16, PartitionDigest)| (*at, digest.digest, digest.floor, digest.settled);
@@ -49,85 +49,85 @@ pub fn roots(digests: &[(u16, PartitionDigest)], width: usize, salt: u32) -> Vec
     digests.chunks(width.max(1)).flat_map(root).collect()
 }
 
-/// The numbers of those sums that differ, of as many as both sides have, and how many these are.
+/// Compares the digests that both lists have. Returns their count and the indices that differ.
 pub fn apart(ours: &[u8], theirs: &[u8]) -> (usize, Vec<u32>) {
     let pairs = ours.as_chunks::<SUM_BYTES>().0.iter().zip(theirs.as_chunks::<SUM_BYTES>().0);
     let compared = pairs.len();
     (compared, (0..).zip(pairs).filter(|(_, (ours, theirs))| ours != theirs).map(|(n, _)| n).collect())
 }
 
-/// What of a partition is compared, and how.
+/// The parameters of a comparison.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scope {
-    /// Chosen by who asks, another in each comparison, so that what looks equal by accident does so once.
+    /// Chosen by the initiator for each comparison, so that a hash collision does not recur.
     pub salt: u32,
-    /// Only what is newer counts; [`Version::ZERO`] is all.
+    /// Only newer entries are compared. [`Version::ZERO`] includes all.
     pub above: Version,
 }
 
-/// One side's digests of partitions, many in one.
+/// The sender's digests of partition groups.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Roots<'a> {
-    /// A bit each.
+    /// A partition bitmap.
     #[serde(borrow, with = "serde_bytes")]
     pub partitions: &'a [u8],
     /// As in [`Digests`].
     pub recent: bool,
     /// As in [`Scope`].
     pub salt: u32,
-    /// How many partitions are in one sum.
+    /// Partitions per group.
     pub width: u16,
-    /// A hash of the marks of their routes.
+    /// A hash of the partitions' route fingerprints.
     pub marks: u32,
-    /// [`SUM_BYTES`] each.
+    /// Group digests, [`SUM_BYTES`] each.
     #[serde(borrow, with = "serde_bytes")]
     pub sums: &'a [u8],
 }
 
-/// Whose digests are asked for. Until the next such question of the same node, none of these partitions is compared with anybody else.
+/// A request for partition digests. It takes their repair locks until the same node's next such request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Digests<'a> {
-    /// Who asks.
+    /// The requesting node.
     pub node: &'a str,
-    /// A bit each; none to say that the comparison is over.
+    /// A partition bitmap. An empty one ends the repair.
     #[serde(borrow, with = "serde_bytes")]
     pub partitions: &'a [u8],
-    /// Whoever asks drops keys for want of memory: the digest of what holds nothing newer than it is settled up to is 0.
+    /// Set if the requester evicts keys. A partition with no entry above its GC watermark then has digest 0.
     pub recent: bool,
 }
 
-/// One side's sums over ranges of a partition's places: over all those whose first `depth` bits are one of `ranges`.
+/// The sender's digests of key hash ranges in a partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SumsOf<'a> {
     /// Partition number.
     pub partition: u16,
-    /// What counts.
+    /// The comparison parameters.
     pub scope: Scope,
-    /// Bits of a place that choose a range.
+    /// Length of a range's hash prefix, in bits.
     pub depth: u8,
-    /// Rising.
+    /// Hash prefixes in ascending order.
     pub ranges: Vec<u32>,
-    /// [`SUM_BYTES`] each, for the first of the ranges or all.
+    /// Digests of the leading ranges, or of all, [`SUM_BYTES`] each.
     #[serde(borrow, with = "serde_bytes")]
     pub sums: &'a [u8],
 }
 
-/// Prints of what one side has in ranges of a partition's places.
+/// Fingerprints of the sender's entries in key hash ranges of a partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PrintsOf<'a> {
     /// Partition number.
     pub partition: u16,
-    /// What counts.
+    /// The comparison parameters.
     pub scope: Scope,
-    /// Bits of a place that choose a range.
+    /// Length of a range's hash prefix, in bits.
     pub depth: u8,
-    /// Rising.
+    /// Hash prefixes in ascending order.
     pub ranges: Vec<u32>,
-    /// The first place that is meant.
+    /// Inclusive lower bound on the key hash.
     pub from: u64,
-    /// The first after it that is not.
+    /// Exclusive upper bound on the key hash.
     pub to: Option<u64>,
-    /// [`SUM_BYTES`] for each entry.
+    /// Entry fingerprints, [`SUM_BYTES`] each.
     #[serde(borrow, with = "serde_bytes")]
     pub prints: &'a [u8],
 }

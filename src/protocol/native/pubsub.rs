@@ -1,5 +1,4 @@
-//! What members tell each other of subscriptions, and the messages between them, as they travel. What they mean is decided by
-//! `cluster::pubsub`. Golden bytes in `golden.rs`.
+//! Pub/sub messages between members. The logic is in `cluster::pubsub`.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,25 +6,25 @@ use super::Key;
 use crate::base::channel::Kind;
 use crate::base::notify::Classes;
 
-/// How what the clients of a member want to hear has changed.
+/// An update to a member's advertised subscriptions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wanted<'a> {
     /// The member.
     pub node: &'a str,
-    /// Which life of it.
+    /// The member's incarnation.
     pub incarnation: u64,
-    /// The version that is changed; 0 if whatever was known is replaced.
+    /// The version that this update applies to, or 0 to replace all state.
     pub base: u64,
-    /// The version that is made.
+    /// The resulting version.
     pub version: u64,
-    /// Whether everything that is published is wanted.
+    /// Whether the member wants every published message.
     pub everything: bool,
-    /// Wanted classes of events of keys.
+    /// The requested keyspace event classes.
     pub classes: Classes,
-    /// Names that are wanted now.
+    /// New subscriptions.
     #[serde(borrow)]
     pub added: Vec<(Kind, Key<'a>)>,
-    /// Names that are not any more.
+    /// Removed subscriptions.
     #[serde(borrow)]
     pub removed: Vec<(Kind, Key<'a>)>,
 }
@@ -33,12 +32,12 @@ pub struct Wanted<'a> {
 /// A message for subscribers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Published<'a> {
-    /// Of the channel.
+    /// The channel kind.
     pub kind: Kind,
-    /// Where it was published.
+    /// The channel name.
     #[serde(borrow)]
     pub channel: Key<'a>,
-    /// What.
+    /// The message body.
     #[serde(borrow)]
     pub payload: Key<'a>,
 }

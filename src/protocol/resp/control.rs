@@ -1,5 +1,4 @@
-//! What `CLIENT` can say about clients: which of them, whether they are held up, whether they get replies. Plain facts; the connections
-//! act on them. Tested below.
+//! Arguments of `CLIENT LIST`, `KILL`, `PAUSE` and `REPLY`.
 
 use bytes::Bytes;
 
@@ -14,42 +13,42 @@ pub enum ClientFilter {
     Kind(ClientKind),
 }
 
-/// What `TYPE` tells clients apart by.
+/// The `TYPE` filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientKind {
-    /// Those that have subscribed to nothing.
+    /// Clients without subscriptions.
     Normal,
-    /// Those that have subscribed to something.
+    /// Clients with subscriptions.
     PubSub,
-    /// A kind of which there is none here.
+    /// A Redis client type that Trellis does not have. Matches nothing.
     Nobody,
 }
 
-/// Which connections `CLIENT KILL` ends: those that fit all that is given.
+/// The filter of `CLIENT KILL`. A connection must match every field that is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KillFilter {
     /// Its id.
     pub id: Option<u64>,
     /// The client's address.
     pub addr: Option<Bytes>,
-    /// The server's.
+    /// The local address.
     pub laddr: Option<Bytes>,
     /// Its kind.
     pub kind: Option<ClientKind>,
-    /// Who it has logged in as.
+    /// The authenticated user.
     pub user: Option<Bytes>,
-    /// Whether the connection that asks stays.
+    /// Exclude the calling connection.
     pub skip_me: bool,
-    /// The form that names an address alone, which has an answer of its own.
+    /// The legacy `CLIENT KILL addr` form, which has a different reply.
     pub by_address: bool,
 }
 
-/// What `CLIENT PAUSE` asks for.
+/// Arguments of `CLIENT PAUSE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pause {
-    /// How long.
+    /// Duration in milliseconds.
     pub timeout_ms: u64,
-    /// Whether reads go on.
+    /// Pause only writes.
     pub writes_only: bool,
 }
 
@@ -66,7 +65,7 @@ pub enum Replies {
 }
 
 impl KillFilter {
-    /// Whether it means the connection with this id, the addresses of its client and of its server, this kind and this user.
+    /// Returns true if the connection matches.
     pub fn fits(&self, id: u64, (addr, laddr): (&str, &str), kind: ClientKind, user: &str) -> bool {
         let same = |wanted: &Option<Bytes>, is: &str| wanted.as_ref().is_none_or(|wanted| &wanted[..] == is.as_bytes());
         self.kind.is_none_or(|wanted| wanted == kind)
@@ -82,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_is_killed_that_fits_all_that_is_given() {
+    fn kill_filter_requires_every_field_to_match() {
         let fits = |id, addr: Option<&'static str>, kind| {
             let filter = KillFilter { id, addr: addr.map(Bytes::from), kind, ..KillFilter::default() };
             filter.fits(7, ("127.0.0.1:5", "127.0.0.1:6"), ClientKind::Normal, "default")

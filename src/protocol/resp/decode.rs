@@ -1,9 +1,10 @@
-//! Bytes to commands: multibulk and inline requests, incrementally. Never interprets a command and never trusts an announced number
-//! with memory. Tested in `decode/tests.rs`.
+//! Incremental decoder for multibulk and inline requests. Memory grows with the bytes received, not with declared
+//! lengths.
 //!
-//! The buffer is scanned by index and nothing is scanned twice, so a pipeline or a value may arrive in any number of pieces. Complete
-//! commands are cut off together and share one reference-counted buffer. A value of [`LARGE_VALUE_BYTES`] or more gets an allocation
-//! of its own, which the connection reads into directly ([`Decoder::read_target`]).
+//! The buffer is scanned by index and nothing is scanned twice, so a pipeline or a value may arrive in any number of
+//! pieces. Complete commands are cut off together and share one reference-counted buffer. A value of
+//! [`LARGE_VALUE_BYTES`] or more gets an allocation of its own, which the connection reads into directly
+//! ([`Decoder::read_target`]).
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -15,9 +16,10 @@ use crate::base::limits::{
 #[cfg(test)]
 mod tests;
 
-/// First allocation for a large value, whatever length was announced. It grows fourfold, so at most a third of a value is copied.
+/// First allocation for a large value, whatever length was announced. It grows fourfold, so at most a third of a value
+/// is copied.
 const LARGE_VALUE_START_BYTES: usize = 2 * LARGE_VALUE_BYTES;
-/// Room for bookkeeping kept between batches, in arguments; a larger batch's is given back.
+/// Argument capacity retained between batches.
 const PARTS_KEPT: usize = 8 * 1024;
 /// After a value: CR LF.
 const LINE_END: usize = 2;
@@ -25,13 +27,13 @@ const LINE_END: usize = 2;
 /// The client broke the protocol. Commands before the break were decoded; none after will be. Answer, then close.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
-    /// A line without end.
+    /// An inline request is too long.
     #[error("too big inline request")]
     InlineTooBig,
-    /// A `*` line without end.
+    /// A `*` line is too long.
     #[error("too big mbulk count string")]
     MultibulkCountTooBig,
-    /// A `$` line without end.
+    /// A `$` line is too long.
     #[error("too big bulk count string")]
     BulkCountTooBig,
     /// Not a number, or more than [`ARGS_MAX`].
@@ -40,16 +42,16 @@ pub enum ProtocolError {
     /// Not a number, negative, or more than the longest value.
     #[error("invalid bulk length")]
     BulkLength,
-    /// More arguments than who has not logged in may send.
+    /// Too many arguments from an unauthenticated client.
     #[error("unauthenticated multibulk length")]
     StrangersMultibulkLength,
-    /// A longer argument than who has not logged in may send.
+    /// An oversized argument from an unauthenticated client.
     #[error("unauthenticated bulk length")]
     StrangersBulkLength,
     /// An argument that does not begin with `$`.
     #[error("expected '$', got '{}'", *.0 as char)]
     ExpectedBulk(u8),
-    /// A page in a browser sends requests to this machine. Redis hangs up on these as well.
+    /// An HTTP request, possibly cross-protocol scripting from a browser. Redis also closes these connections.
     #[error("this port does not speak HTTP")]
     Http,
     /// Quotes in an inline request.
@@ -61,10 +63,10 @@ pub enum ProtocolError {
 }
 
 impl ProtocolError {
-    /// What the client is told, byte for byte as Redis says it.
+    /// Returns the Redis-compatible error reply.
     pub fn reply(self) -> Value {
         match self {
-            // The byte goes out as it came, which text could not carry.
+            // Echo the raw byte, which may not be valid UTF-8.
             Self::ExpectedBulk(byte) => {
                 Value::error([&b"ERR Protocol error: expected '$', got '"[..], &[byte], b"'"].concat())
             }
@@ -77,26 +79,26 @@ impl ProtocolError {
 #[derive(Debug)]
 pub struct Decoder {
     value_bytes_max: usize,
-    /// What holds now: less than the above for strangers.
+    /// The current limit, which is lower before authentication.
     arg_bytes_max: usize,
     args_max: usize,
     state: State,
-    /// Arguments found so far, of complete commands and of the one under way.
+    /// Arguments found so far, of complete commands and of the one in progress.
     parts: Vec<Part>,
     /// Where in `parts` each complete command ends.
     ends: Vec<usize>,
-    /// Where in the buffer the command under way begins.
+    /// Where in the buffer the command in progress begins.
     start: usize,
-    /// The first byte of the buffer not yet understood.
+    /// Offset of the first unparsed byte.
     at: usize,
-    /// No line ends in the buffer before this.
+    /// Offset up to which the buffer has been searched for a line end.
     searched: usize,
-    /// Bytes of the command under way that live outside the buffer.
+    /// Bytes of the command in progress that live outside the buffer.
     outside: usize,
     failed: Option<ProtocolError>,
 }
 
-/// What the next byte belongs to.
+/// The element expected next.
 #[derive(Debug)]
 enum State {
     /// A new command.
@@ -105,7 +107,7 @@ enum State {
     Header { left: usize },
     /// An argument's `len` bytes.
     Body { left: usize, len: usize },
-    /// The same with a large argument, gathered in an allocation of its own.
+    /// A large argument, collected in its own allocation.
     Large { left: usize, len: usize, bytes: BytesMut },
 }
 
@@ -135,14 +137,14 @@ impl Decoder {
         }
     }
 
-    /// Holds the next command to the limits for those who have not said who they are, or no longer. To be told between commands.
+    /// Enables or disables the limits for unauthenticated clients. Call only between commands.
     pub fn distrust(&mut self, is_stranger: bool) {
         let few = (STRANGER_ARGS_MAX, STRANGER_ARG_BYTES_MAX.min(self.value_bytes_max));
         (self.args_max, self.arg_bytes_max) = if is_stranger { few } else { (ARGS_MAX, self.value_bytes_max) };
     }
 
-    /// Appends to `out` the complete commands at the front of `buf`, at most `ops_max`, and takes their bytes out of it. When it found
-    /// `ops_max`, there may be more: call again. Between calls `buf` may only be appended to.
+    /// Appends to `out` the complete commands at the front of `buf`, at most `ops_max`, and takes their bytes out of
+    /// it. When it found `ops_max`, there may be more: call again. Between calls `buf` may only be appended to.
     ///
     /// # Errors
     /// The client broke the protocol. `out` got the commands before the break; every later call fails the same way.
@@ -154,8 +156,8 @@ impl Decoder {
         self.failed.map_or(Ok(()), Err)
     }
 
-    /// Where the next bytes from the socket belong: `buf`, or the large value under way, which has room for at least one byte and for no
-    /// more than it lacks. To be asked after [`Self::decode`], before each read; making room in `buf` is the caller's.
+    /// Returns the buffer to read into: `buf`, or a partly received large value with spare capacity between one byte
+    /// and its remaining length. Call after [`Self::decode`] and before each read. The caller reserves space in `buf`.
     pub fn read_target<'a>(&'a mut self, buf: &'a mut BytesMut) -> &'a mut BytesMut {
         match &mut self.state {
             State::Large { len, bytes, .. } if buf.len() == self.at && bytes.len() < *len + LINE_END => {
@@ -166,12 +168,12 @@ impl Decoder {
         }
     }
 
-    /// Whether the decoder stands between commands: nothing of a next one has arrived in `buf`.
+    /// Returns true if no command is partly received.
     pub fn is_idle(&self, buf: &BytesMut) -> bool {
         matches!(self.state, State::Command) && buf.is_empty()
     }
 
-    /// Bytes held outside the read buffer for the command under way.
+    /// Bytes held outside the read buffer for the command in progress.
     pub fn held_bytes(&self) -> usize {
         let large = if let State::Large { bytes, .. } = &self.state { bytes.capacity() } else { 0 };
         self.outside + large + self.parts.len() * size_of::<Part>()
@@ -192,7 +194,7 @@ impl Decoder {
         Ok(())
     }
 
-    /// The first line of a command; whether it was there.
+    /// Parses a command's first line. Returns false if more input is needed.
     fn command(&mut self, buf: &BytesMut) -> Result<bool, ProtocolError> {
         self.start = self.at;
         match buf.get(self.at) {
@@ -203,7 +205,7 @@ impl Decoder {
                 };
                 let count = count.ok_or(ProtocolError::MultibulkLength)?;
                 self.at = end;
-                // Nothing and less are no command at all, as in Redis.
+                // As in Redis, a zero or negative count is ignored.
                 let left = usize::try_from(count).unwrap_or(0);
                 if left > self.args_max {
                     let is_wrong = left > ARGS_MAX;
@@ -272,7 +274,7 @@ impl Decoder {
         Ok(self.body(buf, left, len))
     }
 
-    /// An argument's bytes; whether they were all there.
+    /// Parses an argument's body. Returns false if more input is needed.
     fn body(&mut self, buf: &BytesMut, left: usize, len: usize) -> bool {
         let end = self.at + len;
         if buf.len() < end + LINE_END {
@@ -290,7 +292,7 @@ impl Decoder {
         true
     }
 
-    /// Bytes of a large argument, wherever they were read to; whether they are all there now.
+    /// Collects a large argument. Returns false if more input is needed.
     fn large(&mut self, buf: &mut BytesMut) -> bool {
         let State::Large { left, len, bytes } = &mut self.state else { return false };
         let (left, len, whole) = (*left, *len, *len + LINE_END);
@@ -321,8 +323,8 @@ impl Decoder {
         }
     }
 
-    /// The number after the type byte at `at`, if it is one, and where the next line begins; nothing while the line is incomplete. A
-    /// line ends at a CR that at least one more byte follows, as Redis looks for it.
+    /// Parses the number after the type byte. Returns it, if valid, with the next line's offset, or `None` if the line
+    /// is incomplete. As in Redis, a line ends at a CR followed by any byte.
     #[inline]
     fn number(
         &mut self,
@@ -354,7 +356,7 @@ impl Decoder {
             self.searched = end;
             return Ok(None);
         }
-        // A line may be empty, its CR standing where the type should be.
+        // In an empty line, the CR takes the place of the type byte.
         Ok(Some((number::integer(buf.get(self.at + 1..end).unwrap_or(&[])), end + LINE_END)))
     }
 

@@ -1,4 +1,4 @@
-//! The text of `INFO`: sections chosen as Redis 7 chooses them, rendered from plain facts. Gathers nothing itself. Tested below.
+//! Renders `INFO`, with section selection as in Redis 7.
 
 use std::fmt::Write as _;
 
@@ -6,10 +6,10 @@ use bytes::Bytes;
 
 use super::session::REDIS_VERSION;
 
-/// What `INFO` tells, gathered by the actor that answers it. Bytes, counts and seconds since start, as Redis has them.
+/// The values reported by `INFO`, in Redis's units.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct InfoFacts {
-    /// Our own version.
+    /// The Trellis version.
     pub trellis_version: String,
     /// This node's id.
     pub trellis_node_id: String,
@@ -25,21 +25,21 @@ pub struct InfoFacts {
     pub tcp_port: u16,
     /// Wall clock, microseconds.
     pub server_time_us: u64,
-    /// Since start.
+    /// Uptime in seconds.
     pub uptime_s: u64,
     /// Path of the configuration file, if any.
     pub config_file: String,
     /// Client connections.
     pub connected_clients: u64,
-    /// Their limit.
+    /// The connection limit.
     pub maxclients: u64,
     /// Bytes the store accounts for.
     pub used_memory: u64,
     /// Resident bytes of the process.
     pub used_memory_rss: u64,
-    /// The most that has been. Redis tells the peak of `used_memory` instead; nothing here keeps that.
+    /// Peak resident bytes. Redis reports the peak of `used_memory`, which Trellis does not track.
     pub used_memory_rss_peak: u64,
-    /// Bytes of the machine.
+    /// System memory in bytes.
     pub total_system_memory: u64,
     /// The store's budget; 0 = none.
     pub maxmemory: u64,
@@ -49,7 +49,7 @@ pub struct InfoFacts {
     pub total_connections_received: u64,
     /// Commands from clients.
     pub total_commands_processed: u64,
-    /// Commands a second of late.
+    /// Recent commands per second.
     pub instantaneous_ops_per_sec: u64,
     /// Bytes from clients.
     pub total_net_input_bytes: u64,
@@ -57,9 +57,9 @@ pub struct InfoFacts {
     pub total_net_output_bytes: u64,
     /// Connections refused.
     pub rejected_connections: u64,
-    /// Values dropped at their deadline.
+    /// Keys removed on expiry.
     pub expired_keys: u64,
-    /// Values dropped at the budget.
+    /// Keys evicted at the memory limit.
     pub evicted_keys: u64,
     /// Reads that found a value.
     pub keyspace_hits: u64,
@@ -71,27 +71,26 @@ pub struct InfoFacts {
     pub pubsub_patterns: u64,
     /// Channels of `SSUBSCRIBE` that they subscribed to.
     pub pubsub_shard_channels: u64,
-    /// Error replies to what was unknown or malformed, or concerned the connection itself. Errors that stores and routers answer have
-    /// counters of their own.
+    /// Errors for unknown, malformed or connection-level commands. Store and router errors are counted separately.
     pub total_error_replies: u64,
-    /// Processor time in the system, seconds.
+    /// System CPU time in seconds.
     pub used_cpu_sys: f64,
-    /// Processor time of our own, seconds.
+    /// User CPU time in seconds.
     pub used_cpu_user: f64,
     /// Whether data is kept on disk.
     pub aof_enabled: bool,
-    /// Whether the disk takes it.
+    /// Whether the last disk write succeeded.
     pub aof_last_write_ok: bool,
     /// Keys this node holds.
     pub keys: u64,
-    /// Those of them with a deadline.
+    /// Keys with an expiry time.
     pub expires: u64,
 }
 
 /// Appends one section.
 type Section = fn(&InfoFacts, &mut String);
 
-/// Sections in the order they are told. All are in the default selection.
+/// Sections in output order. All are included by default.
 const SECTIONS: [(&str, Section); 9] = [
     ("server", server),
     ("clients", clients),
@@ -109,7 +108,8 @@ const SECTIONS: [(&str, Section); 9] = [
 pub struct Sections([bool; SECTIONS.len()]);
 
 impl Sections {
-    /// Those named, in any case; unknown names choose nothing. No name, `default`, `all` and `everything` choose every one.
+    /// Selects sections by name, ignoring case and unknown names. An empty list, `default`, `all` or `everything`
+    /// selects all.
     pub fn named(names: &[Bytes]) -> Self {
         let is = |name: &Bytes, wanted: &str| name.eq_ignore_ascii_case(wanted.as_bytes());
         let whole = |name| ["default", "all", "everything"].into_iter().any(|group| is(name, group));
@@ -120,7 +120,7 @@ impl Sections {
     }
 }
 
-/// The text of `sections`, an empty line between two.
+/// Renders the sections, separated by empty lines.
 pub fn render(facts: &InfoFacts, sections: Sections) -> String {
     let mut out = String::new();
     for ((_, section), wanted) in SECTIONS.iter().zip(sections.0) {
@@ -138,7 +138,7 @@ pub fn render(facts: &InfoFacts, sections: Sections) -> String {
 macro_rules! lines {
     ($out:ident, $title:literal, $($name:literal => $value:expr,)*) => {
         $out.push_str(concat!("# ", $title, "\r\n"));
-        $(write!($out, concat!($name, ":{}\r\n"), $value).expect("a string takes what is written to it");)*
+        $(write!($out, concat!($name, ":{}\r\n"), $value).expect("writing to a String cannot fail");)*
     };
 }
 
@@ -239,17 +239,18 @@ fn cpu(facts: &InfoFacts, out: &mut String) {
     );
 }
 
-/// Not enabled, though `CLUSTER` answers: it would announce Redis Cluster's restrictions, and there are none (docs/COMPATIBILITY.md).
+/// Reports cluster mode as disabled although `CLUSTER` works, because Redis Cluster's restrictions do not apply
+/// (docs/COMPATIBILITY.md).
 fn cluster(_: &InfoFacts, out: &mut String) {
     lines!(out, "Cluster", "cluster_enabled" => 0,);
 }
 
-/// A database without keys is not told, as in Redis.
+/// An empty database is omitted, as in Redis.
 fn keyspace(facts: &InfoFacts, out: &mut String) {
     lines!(out, "Keyspace",);
     if facts.keys > 0 {
         let (keys, expires) = (facts.keys, facts.expires);
-        write!(out, "db0:keys={keys},expires={expires},avg_ttl=0\r\n").expect("a string takes what is written to it");
+        write!(out, "db0:keys={keys},expires={expires},avg_ttl=0\r\n").expect("writing to a String cannot fail");
     }
 }
 

@@ -1,4 +1,4 @@
-//! Splits an inline command into arguments with Redis's quoting rules (`sdssplitargs`). Sees whole lines only. Tested below.
+//! Splits an inline command into arguments with Redis's quoting rules (`sdssplitargs`).
 
 use bytes::Bytes;
 
@@ -139,7 +139,7 @@ mod tests {
         }
 
         #[test]
-        fn what_is_quoted_comes_back(words in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..8), 0..5)) {
+        fn quoted_arguments_round_trip(words in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..8), 0..5)) {
             let line: Vec<String> = words.iter().map(|word| {
                 let escaped: String = word.iter().map(|byte| format!("\\x{byte:02x}")).collect();
                 format!("\"{escaped}\"")

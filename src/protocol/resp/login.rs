@@ -1,4 +1,4 @@
-//! Who is at the other end of a connection, as far as it matters, and what it may not ask for. Never looks at a password. Tested below.
+//! A connection's authentication state and command authorization. Passwords are verified elsewhere.
 
 use std::sync::Arc;
 
@@ -8,29 +8,29 @@ use crate::base::hlc::UnixMs;
 use crate::base::user::{DEFAULT_USER, Denied, User};
 use crate::protocol::access::{self, NOAUTH, WRONGPASS};
 
-/// See the file's head.
+/// The authentication state of a connection.
 #[derive(Clone, Debug, Default)]
 pub enum Login {
-    /// Nobody asks: whoever connects may do everything.
+    /// Authentication is disabled. All commands are allowed.
     #[default]
     Open,
-    /// Who has not said so yet, since this moment.
+    /// Unauthenticated since this time.
     Stranger(UnixMs),
-    /// This user.
+    /// Authenticated as this user.
     User(Arc<User>),
 }
 
-/// Why a command is refused for who gives it.
+/// The reason a command is not authorized.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Barred {
-    /// It is not known who that is.
+    /// The client is not authenticated.
     Stranger,
-    /// It is a user who may not.
+    /// The user lacks permission.
     Denied(Denied),
 }
 
 impl Login {
-    /// Whether it must say who it is before anything else. A user that has changed must do so again.
+    /// Returns true if the client must authenticate, including after its user was revoked.
     pub fn is_stranger(&self) -> bool {
         match self {
             Self::Open => false,
@@ -39,7 +39,8 @@ impl Login {
         }
     }
 
-    /// Whether it has been a stranger for longer than `max_ms`, or goes on listening to what it may hear no more.
+    /// Returns true if the client has been unauthenticated for over `max_ms`, or is a subscriber whose user was
+    /// revoked.
     pub fn outstays(&self, now: UnixMs, max_ms: u64, listens: bool) -> bool {
         match self {
             Self::Open => false,
@@ -48,14 +49,14 @@ impl Login {
         }
     }
 
-    /// It has to say again who it is, where that is asked for. A stranger gets no more time by it.
+    /// Logs the user out. Does not extend an unauthenticated client's login deadline.
     pub fn forget(&mut self, now: UnixMs) {
         if matches!(self, Self::User(_)) {
             *self = Self::Stranger(now);
         }
     }
 
-    /// The user, where users are asked for.
+    /// Returns the authenticated user, if any.
     pub fn user(&self) -> Option<&Arc<User>> {
         if let Self::User(user) = self { Some(user) } else { None }
     }
@@ -70,7 +71,7 @@ impl Login {
         !matches!(self, Self::Open) || name == DEFAULT_USER.as_bytes()
     }
 
-    /// Why a command is refused for who gives it, and the refusal. Of a command that can't be done anyway `parsed` is not known.
+    /// Returns the reason and error reply if the command is not authorized. `parsed` is `None` if parsing failed.
     pub fn bars(&self, command: &'static Command, parsed: Option<&Parsed>) -> Option<(Barred, ParseError)> {
         let (barred, text) = match self {
             Self::Open => return None,
@@ -86,8 +87,8 @@ impl Login {
         Some((barred, ParseError { command: Some(command), text, is_late: false }))
     }
 
-    /// The answer to a name and a password. Where users are asked for, they were looked at before; else the default user needs none, and there
-    /// is no other.
+    /// Returns the reply to `AUTH`; the caller has already verified the password. With authentication disabled, only
+    /// the default user exists and needs no password.
     pub fn authenticate(&self, user: Option<&[u8]>) -> Value {
         match (self, user) {
             (Self::User(_), _) => Value::OK,
@@ -109,7 +110,7 @@ mod tests {
     use crate::protocol::resp::command::COMMANDS;
 
     #[test]
-    fn a_stranger_can_do_nothing_but_say_who_it_is() {
+    fn only_no_auth_commands_run_before_login() {
         let all = COMMANDS.iter().flat_map(|command| std::iter::once(command).chain(command.subcommands));
         let allowed = all.filter(|command| Login::Stranger(0).bars(command, None).is_none());
         let allowed: Vec<&str> = allowed.map(|command| command.name).collect();
@@ -117,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_revoked_is_a_stranger_again() {
+    fn revoked_users_must_reauthenticate() {
         let user = Arc::new(User::new("u", Right::Admin, Vec::new()).unwrap());
         let login = Login::User(user.clone());
         let is_barred = || COMMANDS.iter().filter(|command| login.bars(command, None).is_some()).count();
@@ -128,11 +129,11 @@ mod tests {
     }
 
     #[test]
-    fn strangers_have_a_while() {
+    fn login_has_a_deadline() {
         let mut login = Login::Stranger(1_000);
         assert!(!login.outstays(2_000, 1_000, false) && login.outstays(2_001, 1_000, false));
         login.forget(5_000);
-        assert!(login.outstays(2_001, 1_000, false), "to forget a stranger changes nothing");
+        assert!(login.outstays(2_001, 1_000, false), "logout must not extend the login deadline");
         login = Login::User(Arc::new(User::new("u", Right::Read, Vec::new()).unwrap()));
         login.forget(5_000);
         assert!(!login.outstays(6_000, 1_000, false) && login.outstays(6_001, 1_000, false));

@@ -1,5 +1,4 @@
-//! The Redis protocol, versions 2 and 3, from the server's side: bytes to commands, commands to requests, answers to bytes.
-//! Pure: never does I/O and never reads a clock. Tested beside each file, and against `redis-server` 7.0 when the texts were taken.
+//! Server side of RESP2 and RESP3: decoding, command parsing and reply encoding. Reply texts follow Redis 7.0.
 
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -21,5 +20,5 @@ pub mod topology;
 pub mod transaction;
 pub mod value;
 
-/// A command as it came: its name, then its arguments. Never empty.
+/// A raw command: its name followed by its arguments. Never empty.
 pub type Args = SmallVec<[Bytes; 4]>;

@@ -1,9 +1,9 @@
-//! Numbers in the arguments of commands. An integer is what `base::number` says, so that `INCR` and every option agree. Tested below.
+//! Parses numeric arguments. Integers use `base::number`, so that arguments and `INCR` accept the same syntax.
 
 pub use crate::base::number::integer;
 
-/// A decimal number as `INCRBYFLOAT` takes it: no surrounding spaces, not NaN, no digits out of range. Infinity, by its name, is a number here;
-/// adding it is what fails.
+/// Parses an `INCRBYFLOAT` argument. Rejects whitespace, NaN and overflow. A literal infinity parses and fails later,
+/// when it is added.
 pub fn float(text: &[u8]) -> Option<f64> {
     let number: f64 = std::str::from_utf8(text).ok()?.parse().ok()?;
     let overflows = number.is_infinite() && text.iter().any(u8::is_ascii_digit);
@@ -34,7 +34,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_taken_or_refused(text: Vec<u8>) {
+        fn parsing_never_panics(text: Vec<u8>) {
             float(&text);
             cursor(&text);
         }

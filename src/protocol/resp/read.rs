@@ -1,24 +1,23 @@
-//! Replies as a client reads them: bytes to [`Value`]s, incrementally, without recursion, bounded in depth and size. Used by our own
-//! clients and tests; the server never parses replies. Tested below.
+//! Client-side reply parser. It is incremental and non-recursive, and limits depth and size.
 
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::{number, value::Value};
 use crate::base::limits::INLINE_BYTES_MAX;
 
-/// Arrays within arrays a reply may have; Redis's deepest is `COMMAND DOCS`.
+/// Maximum nesting depth. Redis's deepest reply is `COMMAND DOCS`.
 pub const DEPTH_MAX: usize = 32;
 
-/// Why a reply can't be read. The connection is of no more use.
+/// An invalid reply. The connection must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplyError {
     /// A reply of no known type.
     #[error("a reply begins with byte {0:#04x}")]
     Type(u8),
-    /// A count, length or number that is none.
+    /// A malformed count, length or number.
     #[error("a reply carries a malformed number")]
     Number,
-    /// A line end is not where it belongs.
+    /// A missing or misplaced line terminator.
     #[error("a reply lacks a line end")]
     LineEnd,
     /// Larger than the caller allows, or nested deeper than [`DEPTH_MAX`].
@@ -30,11 +29,11 @@ pub enum ReplyError {
 #[derive(Debug)]
 pub struct ReplyReader {
     bytes_max: usize,
-    /// Bytes of the reply under way that were consumed.
+    /// Bytes consumed by the current reply.
     consumed: usize,
-    /// No line ends in the buffer before this.
+    /// Offset up to which the buffer has been searched for a line end.
     searched: usize,
-    /// A bulk of this length is under way, of this type.
+    /// Type and length of the bulk string being read.
     bulk: Option<(u8, usize)>,
     open: Vec<Open>,
 }
@@ -53,7 +52,8 @@ impl ReplyReader {
         Self { bytes_max, consumed: 0, searched: 0, bulk: None, open: Vec::new() }
     }
 
-    /// The next reply, when `buf` holds the rest of it; its bytes are taken out. Between calls `buf` may only be appended to.
+    /// The next reply, when `buf` holds the rest of it; its bytes are taken out. Between calls `buf` may only be
+    /// appended to.
     ///
     /// # Errors
     /// [`ReplyError`]; the reader must not be used any more.
@@ -70,13 +70,13 @@ impl ReplyReader {
                 if inner.left > 0 {
                     break;
                 }
-                let closed = self.open.pop().expect("it was just used");
+                let closed = self.open.pop().expect("the stack is not empty");
                 value = aggregate(closed.kind, closed.values);
             }
         }
     }
 
-    /// The next value that is complete in itself; aggregates with content are opened on the way.
+    /// Returns the next scalar or empty aggregate, pushing non-empty aggregates onto the stack.
     fn value(&mut self, buf: &mut BytesMut) -> Result<Option<Value>, ReplyError> {
         loop {
             if let Some((kind, len)) = self.bulk {
@@ -205,7 +205,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_was_encoded_reads_back_however_it_is_cut(
+        fn replies_round_trip_with_any_chunking(
             values in prop::collection::vec(value(), 1..4),
             cuts in prop::collection::vec(1usize..9, 1..9),
         ) {

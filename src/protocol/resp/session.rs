@@ -1,4 +1,4 @@
-//! One client connection's own state, and the commands it answers from it. Never does I/O or reads a clock: facts come in. Tested in `session/tests.rs`.
+//! Per-connection state and the commands that use it.
 
 use std::time::Duration;
 
@@ -21,17 +21,17 @@ use crate::protocol::access::NOAUTH_HELLO;
 #[cfg(test)]
 mod tests;
 
-/// The Redis version we are compatible with. Clients choose features by it; `INFO` tells ours as `trellis_version`.
+/// The advertised Redis version, which clients use to detect features. `INFO` also reports `trellis_version`.
 pub const REDIS_VERSION: &str = "7.2.0";
 
-/// What a connection of version 2 that has subscribed to something may ask for.
+/// Commands allowed on a subscribed RESP2 connection.
 const LISTENING: [&str; 9] =
     ["ping", "subscribe", "ssubscribe", "unsubscribe", "sunsubscribe", "psubscribe", "punsubscribe", "quit", "reset"];
 
 /// A command the connection answers itself.
 #[derive(Clone, Debug, PartialEq)]
 pub enum SessionCommand {
-    /// The answer depends on nothing.
+    /// A constant reply.
     Answer(Value),
     /// `PING`.
     Ping(Option<Bytes>),
@@ -41,7 +41,7 @@ pub enum SessionCommand {
     Auth {
         /// The default user unless named.
         user: Option<Bytes>,
-        /// As sent.
+        /// The password.
         password: Bytes,
     },
     /// `ACL WHOAMI`.
@@ -75,9 +75,9 @@ pub enum SessionCommand {
     ConfigGet(Vec<Bytes>),
     /// `TIME`.
     Time,
-    /// `TRELLIS CONSISTENCY`; `None` asks.
+    /// `TRELLIS CONSISTENCY`. `None` returns the current level.
     Consistency(Option<Level>),
-    /// `CLUSTER`, as far as it is about members.
+    /// A `CLUSTER` topology query.
     Cluster(ClusterAsk),
     /// `CLIENT KILL`.
     ClientKill(KillFilter),
@@ -109,12 +109,12 @@ pub struct Hello {
 }
 
 impl SessionCommand {
-    /// Whether its reply is heard by a client that has said it wants none: from then on it does.
+    /// Returns true if the command re-enables replies, including its own.
     pub fn unmutes(&self) -> bool {
         matches!(self, Self::ClientReply(Replies::On) | Self::Reset)
     }
 
-    /// The name and password it brings.
+    /// Returns the user name and password, if the command carries them.
     pub fn credentials(&self) -> Option<(&[u8], &[u8])> {
         match self {
             Self::Auth { user, password } => Some((user.as_deref().unwrap_or(DEFAULT_USER.as_bytes()), password)),
@@ -124,7 +124,7 @@ impl SessionCommand {
     }
 }
 
-/// What a session needs to know of the world to answer.
+/// Node state needed by session commands.
 #[derive(Clone, Copy, Debug)]
 pub struct Facts<'a> {
     /// Microseconds since the Unix epoch.
@@ -139,33 +139,33 @@ impl Facts<'_> {
     }
 }
 
-/// What comes of a session command.
+/// The action that the connection must take for a session command.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
-    /// Answer this.
+    /// Send this reply.
     Reply(Value),
-    /// Answer this, then close.
+    /// Send this reply, then close.
     Close(Value),
     /// Answer [`info::render`](super::info::render) of these sections, as [`Value::Verbatim`].
     Info(Sections),
     /// Answer the [`Session::line`]s of these connections, as [`Value::Verbatim`].
     Clients(ClientFilter),
-    /// Answer this of the [`Topology`](super::topology::Topology).
+    /// Answer this query from the [`Topology`](super::topology::Topology).
     Cluster(ClusterAsk),
-    /// Answer who there is, or their names alone.
+    /// List the users' rules or names.
     Users {
         /// `ACL USERS`.
         names: bool,
     },
-    /// End these connections and answer how many they were.
+    /// Close the matching connections and reply with their count.
     Kill(KillFilter),
-    /// Hold this node's clients up, or no longer; answer `+OK`.
+    /// Pause or resume this node's clients and reply `+OK`.
     Pause(Option<Pause>),
     /// Answer nothing.
     Nothing,
     /// Make these changes to the settings and answer `+OK`.
     Change(Vec<Change>),
-    /// Let `INFO` count from now on and answer `+OK`.
+    /// Reset the `INFO` statistics and reply `+OK`.
     ResetStatistics,
     /// Answer from the slow log.
     SlowLog(SlowAsk),
@@ -190,7 +190,7 @@ pub struct Session {
     last_command: &'static str,
     /// Commands queued since `MULTI`.
     queued: Option<usize>,
-    /// What it has subscribed to, by kind.
+    /// Subscription counts by kind.
     subscribed: [usize; 3],
     replies: Replies,
     login: Login,
@@ -219,17 +219,17 @@ impl Session {
         }
     }
 
-    /// From now on this is who is at the other end.
+    /// Sets the authentication state.
     pub fn log_in(&mut self, login: Login) {
         self.login = login;
     }
 
-    /// Who is at the other end.
+    /// Returns the authentication state.
     pub fn login(&self) -> &Login {
         &self.login
     }
 
-    /// Whether it has taken longer than `max` to say who it is, or hears what it may hear no more.
+    /// Returns true if the login timeout `max` has passed, or a subscriber's user was revoked.
     pub fn outstays(&self, now: UnixMs, max: Duration) -> bool {
         self.login.outstays(now, max.as_millis() as u64, self.listens())
     }
@@ -239,12 +239,12 @@ impl Session {
         &self.addr
     }
 
-    /// Whether there is anything that it may not ask for.
+    /// Returns true if commands need permission or subscriber-mode checks.
     pub fn is_restricted(&self) -> bool {
         self.listens() || !matches!(self.login, Login::Open)
     }
 
-    /// Its number, unique on this node.
+    /// Returns the client ID, unique on this node.
     pub fn id(&self) -> u64 {
         self.id
     }
@@ -254,28 +254,28 @@ impl Session {
         self.wire
     }
 
-    /// Sets both at once, for a command that arrived inside another protocol.
+    /// Sets the encoding and consistency level for a command embedded in another protocol.
     pub fn speak(&mut self, wire: Wire, level: Level) {
         self.wire = wire;
         self.level = level;
     }
 
-    /// Which replies it gets.
+    /// Returns the `CLIENT REPLY` mode.
     pub fn replies(&self) -> Replies {
         self.replies
     }
 
-    /// Notes that the reply to be skipped was.
+    /// Re-enables replies after one was skipped.
     pub fn skipped(&mut self) {
         self.replies = Replies::On;
     }
 
-    /// Whether `CLIENT KILL` means it.
+    /// Returns true if the session matches a `CLIENT KILL` filter.
     pub fn fits(&self, filter: &KillFilter) -> bool {
         filter.fits(self.id, (&self.addr, &self.laddr), self.kind(), self.login.name())
     }
 
-    /// What kind of client it is.
+    /// Returns the client type.
     pub fn kind(&self) -> ClientKind {
         if self.listens() { ClientKind::PubSub } else { ClientKind::Normal }
     }
@@ -285,13 +285,13 @@ impl Session {
         self.subscribed != [0; 3]
     }
 
-    /// Notes what it has subscribed to, by kind.
+    /// Records the subscription counts by kind.
     pub fn note_subscribed(&mut self, subscribed: [usize; 3]) {
         self.subscribed = subscribed;
     }
 
-    /// The refusal of a command by a connection that gets messages among its replies and could not tell them apart: version 2 has one kind
-    /// of answer.
+    /// Returns an error if the command is not allowed while subscribed. RESP2 clients cannot distinguish messages from
+    /// replies.
     pub fn refuses(&self, command: &'static Command) -> Option<ParseError> {
         if !self.listens() || self.wire != Wire::Resp2 || LISTENING.contains(&command.name) {
             return None;
@@ -309,7 +309,7 @@ impl Session {
         self.level
     }
 
-    /// Its client's address and what that calls itself, for the slow log.
+    /// Returns the client's address and name for the slow log.
     pub fn client(&self) -> (String, Bytes) {
         (self.addr.clone(), self.name.clone())
     }
@@ -335,7 +335,7 @@ impl Session {
         self.queued = queued;
     }
 
-    /// Does what `command` asks.
+    /// Executes a session command.
     pub fn execute(&mut self, command: SessionCommand, facts: &Facts<'_>) -> Outcome {
         Outcome::Reply(match command {
             SessionCommand::Answer(value) => value,
@@ -394,7 +394,7 @@ impl Session {
         })
     }
 
-    /// Who wants none does not skip one.
+    /// Handles `CLIENT REPLY`. `SKIP` has no effect while replies are off.
     fn reply(&mut self, replies: Replies) -> Outcome {
         if (self.replies, replies) != (Replies::Off, Replies::SkipNext) {
             self.replies = replies;
@@ -463,7 +463,7 @@ impl Session {
     }
 }
 
-/// Keeps a copy of its own: the argument shares its batch's buffer, which a connection must not hold for life.
+/// Copies the argument so that the session does not pin the batch's buffer.
 fn set(field: &mut Bytes, text: &[u8]) -> Value {
     *field = Bytes::copy_from_slice(text);
     Value::OK

@@ -1,5 +1,4 @@
-//! What `CONFIG` shows of a node's settings and may change while it runs, in Redis's names, checks and error texts. Changes nothing
-//! itself. Tested below.
+//! `CONFIG GET` matching and `CONFIG SET` validation, with Redis's names and error texts.
 
 use bytes::Bytes;
 
@@ -22,7 +21,7 @@ pub enum Change {
     Eviction(Eviction),
     /// `timeout`, in seconds; 0 for never.
     Timeout(u64),
-    /// `slowlog-log-slower-than`, in microseconds; negative for nothing.
+    /// `slowlog-log-slower-than`, in microseconds. A negative value disables the log.
     SlowerThan(i64),
     /// `slowlog-max-len`.
     SlowLogLen(u64),
@@ -30,7 +29,7 @@ pub enum Change {
     Notify(Classes),
 }
 
-/// What each setting that can change takes.
+/// Parses the value of a mutable setting.
 type Parse = fn(&[u8]) -> Result<Change, String>;
 
 const CHANGING: [(&str, Parse); 6] = [
@@ -50,7 +49,7 @@ const CHANGING: [(&str, Parse); 6] = [
     }),
 ];
 
-/// `CONFIG GET`: the settings whose names match. A plain name is answered as it was asked, as in Redis.
+/// Returns the matching settings for `CONFIG GET`. As in Redis, a literal name is echoed in the client's spelling.
 pub fn matching(patterns: &[Bytes], settings: &[(String, String)]) -> Value {
     let mut found: Vec<(Value, Value)> = Vec::new();
     let mut seen = vec![false; settings.len()];

@@ -1,5 +1,4 @@
-//! The slow log: which commands took long, with the beginning of their arguments. Reads no clock and decides nothing: what is slow is the
-//! caller's to say. Tested below; the shape of an entry is that of `redis-server` 7.
+//! The slow log, in the format of Redis 7. The caller decides which commands are slow.
 
 use std::collections::VecDeque;
 
@@ -13,25 +12,25 @@ use super::value::Value;
 const ARGS_SHOWN_MAX: usize = 32;
 /// Bytes of an argument it shows, Redis's own bound.
 const ARG_BYTES_MAX: usize = 128;
-/// Most entries that `slowlog-max-len` may ask for: some 50 MB of the longest.
+/// Upper bound for `slowlog-max-len`, about 50 MB with the largest entries.
 pub const SLOWLOG_LEN_MAX: u64 = 10_000;
-/// Entries `SLOWLOG GET` shows unless told how many.
+/// Default count of `SLOWLOG GET`.
 pub const SLOWLOG_SHOWN_DEFAULT: usize = 10;
 
 const REDACTED: &[u8] = b"(redacted)";
 
-/// A question about the slow log.
+/// A `SLOWLOG` subcommand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SlowAsk {
-    /// The newest entries, so many.
+    /// `GET` with a count.
     Entries(usize),
-    /// How many there are.
+    /// `LEN`.
     Len,
-    /// Forget all.
+    /// `RESET`.
     Reset,
 }
 
-/// The beginning of a command, kept while it is not known yet whether it is slow.
+/// A command's leading arguments, retained until its duration is known.
 #[derive(Clone, Debug)]
 pub struct Told {
     args: SmallVec<[Bytes; 4]>,
@@ -39,12 +38,12 @@ pub struct Told {
 }
 
 impl Told {
-    /// Of a command as it came. Shares its bytes.
+    /// Captures the arguments without copying.
     pub fn of(args: &Args) -> Self {
         Self { args: args.iter().take(ARGS_SHOWN_MAX).cloned().collect(), total: args.len() }
     }
 
-    /// The arguments as an entry shows them: copies, so that none keeps the buffer it came in. Passwords are left out.
+    /// Returns the arguments truncated and with passwords redacted. Copies them to avoid pinning the read buffer.
     fn shown(&self) -> Vec<Bytes> {
         let secret_from = match self.args.first().map(|name| name.to_ascii_lowercase()) {
             Some(name) if name == b"auth" => 1,
@@ -74,17 +73,17 @@ impl Told {
 /// One slow command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlowEntry {
-    /// Counts up over the whole node.
+    /// A node-wide increasing ID.
     pub id: u64,
     /// When, in Unix seconds.
     pub unix_s: u64,
-    /// How long it took.
+    /// Duration in microseconds.
     pub took_us: u64,
     /// Its arguments, shortened.
     pub args: Vec<Bytes>,
-    /// Who asked.
+    /// The client's address.
     pub addr: String,
-    /// What it calls itself.
+    /// The client's name.
     pub name: Bytes,
 }
 
@@ -109,24 +108,24 @@ pub struct SlowLog {
 }
 
 impl SlowLog {
-    /// Notes one; the oldest beyond `len_max` go.
+    /// Adds an entry and drops the oldest beyond `len_max`.
     pub fn note(&mut self, told: &Told, entry: SlowEntry, len_max: usize) {
         self.entries.push_back(SlowEntry { args: told.shown(), ..entry });
         self.entries.drain(..self.entries.len().saturating_sub(len_max));
     }
 
-    /// All of them, the oldest first.
+    /// Returns all entries, oldest first.
     pub fn entries(&self) -> Vec<SlowEntry> {
         self.entries.iter().cloned().collect()
     }
 
-    /// Forgets all.
+    /// Removes all entries.
     pub fn clear(&mut self) {
         self.entries.clear();
     }
 }
 
-/// `SLOWLOG GET`: of the entries of all arbiters, of which the node keeps the newest `len_max`, the newest `count`.
+/// Merges all arbiters' entries for `SLOWLOG GET`, newest first, limited by `len_max` and `count`.
 pub fn newest(mut entries: Vec<SlowEntry>, len_max: usize, count: usize) -> Value {
     entries.sort_unstable_by_key(|entry| std::cmp::Reverse(entry.id));
     Value::Array(entries.iter().take(len_max.min(count)).map(SlowEntry::value).collect())

@@ -1,5 +1,5 @@
-//! What one connection has subscribed to: bounds, confirmations, and messages as it is sent them, all as Redis has them. Who else subscribed is
-//! in `cluster::pubsub`. Never sends. Tested below.
+//! Per-connection subscriptions, and the encoding of confirmations and messages. Node-wide state is in
+//! `cluster::pubsub`.
 
 use std::collections::BTreeSet;
 
@@ -18,18 +18,18 @@ const TOO_MANY: &str = "ERR this connection would subscribe to too much, nothing
 pub enum PubSubCommand {
     /// `SUBSCRIBE`, `PSUBSCRIBE`, `SSUBSCRIBE`.
     Subscribe(Kind, Vec<Bytes>),
-    /// `UNSUBSCRIBE`, `PUNSUBSCRIBE`, `SUNSUBSCRIBE`; of everything where nothing is named.
+    /// `UNSUBSCRIBE`, `PUNSUBSCRIBE`, `SUNSUBSCRIBE`. An empty list means all.
     Unsubscribe(Kind, Vec<Bytes>),
     /// `PUBLISH`, `SPUBLISH`.
     Publish {
-        /// Of the channel.
+        /// The channel kind.
         kind: Kind,
-        /// Where.
+        /// The channel name.
         channel: Bytes,
-        /// What.
+        /// The message body.
         payload: Bytes,
     },
-    /// `PUBSUB CHANNELS`, `PUBSUB SHARDCHANNELS`, of those that match.
+    /// `PUBSUB CHANNELS` or `PUBSUB SHARDCHANNELS` with a pattern.
     Channels(Kind, Bytes),
     /// `PUBSUB NUMPAT`.
     CountPatterns,
@@ -38,7 +38,7 @@ pub enum PubSubCommand {
 }
 
 impl PubSubCommand {
-    /// Whether its answer is a message like any other, which is heard by a client that wants no replies.
+    /// Returns true if the reply is a push message, which is sent even with `CLIENT REPLY OFF`.
     pub fn is_heard(&self) -> bool {
         matches!(self, Self::Subscribe(..) | Self::Unsubscribe(..))
     }
@@ -47,24 +47,24 @@ impl PubSubCommand {
 /// A message for a subscriber.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pushed {
-    /// Of the channel.
+    /// The channel kind.
     pub kind: Kind,
-    /// The pattern by which it was subscribed to, if it was by one.
+    /// The matching pattern, for a pattern subscription.
     pub pattern: Option<Bytes>,
-    /// Where it was published.
+    /// The channel name.
     pub channel: Bytes,
-    /// What.
+    /// The message body.
     pub payload: Bytes,
 }
 
 impl Pushed {
-    /// What it takes until it is written.
+    /// Returns the memory used while queued.
     pub fn bytes(&self) -> usize {
         let pattern = self.pattern.as_ref().map_or(0, Bytes::len);
         self.channel.len() + self.payload.len() + pattern + size_of::<Self>()
     }
 
-    /// Appends it, as no reply to anything.
+    /// Encodes the message without counting it as a reply.
     pub fn put(&self, out: &mut ReplyBuf) {
         let word: &[u8] = match (&self.pattern, self.kind) {
             (Some(_), _) => b"pmessage",
@@ -93,7 +93,7 @@ fn open(out: &mut Vec<u8>, wire: Wire, len: usize) {
     header(out, if wire == Wire::Resp2 { b'*' } else { b'>' }, len);
 }
 
-/// See the file's head.
+/// The subscriptions of one connection.
 #[derive(Debug, Default)]
 pub struct Subscriptions {
     names: [BTreeSet<Bytes>; 3],
@@ -101,7 +101,7 @@ pub struct Subscriptions {
 }
 
 impl Subscriptions {
-    /// How many there are, by kind.
+    /// Returns the subscription counts by kind.
     pub fn counts(&self) -> [usize; 3] {
         self.names.each_ref().map(BTreeSet::len)
     }
@@ -111,10 +111,10 @@ impl Subscriptions {
         self.bytes
     }
 
-    /// Those of `names` that it has not subscribed to, each once, as copies of their own: an argument shares its batch's buffer.
+    /// Returns the distinct names not yet subscribed, copied to avoid pinning the batch's buffer.
     ///
     /// # Errors
-    /// The text for the client, if they would be too many; nothing has changed.
+    /// The error reply if a subscription limit would be exceeded.
     pub fn news(&self, kind: Kind, names: &[Bytes]) -> Result<Vec<Bytes>, &'static str> {
         let known = &self.names[kind as usize];
         let news: BTreeSet<&Bytes> = names.iter().filter(|name| !known.contains(*name)).collect();
@@ -126,7 +126,7 @@ impl Subscriptions {
         Ok(news.into_iter().map(|name| Bytes::copy_from_slice(name)).collect())
     }
 
-    /// Subscribes to `news` among `names` and appends a confirmation of each of `names`: together one reply.
+    /// Adds the new subscriptions and confirms each of `names`. The confirmations count as one reply.
     pub fn subscribe(&mut self, kind: Kind, names: &[Bytes], news: Vec<Bytes>, out: &mut ReplyBuf) {
         let news: BTreeSet<Bytes> = news.into_iter().collect();
         let mut told = Vec::new();
@@ -147,7 +147,7 @@ impl Subscriptions {
         out.push_encoded(told.into(), ReplyKind::Value);
     }
 
-    /// Those of `names` that it has subscribed to; all of them where none is named.
+    /// Returns the subscribed subset of `names`, or all subscriptions if `names` is empty.
     pub fn known(&self, kind: Kind, names: &[Bytes]) -> Vec<Bytes> {
         let known = &self.names[kind as usize];
         if names.is_empty() {
@@ -157,7 +157,7 @@ impl Subscriptions {
         }
     }
 
-    /// Ends what it has subscribed to of `names`, or all, and appends a confirmation of each, or that there was none: together one reply.
+    /// Unsubscribes from `names`, or from all if empty. The confirmations count as one reply.
     pub fn unsubscribe(&mut self, kind: Kind, names: &[Bytes], out: &mut ReplyBuf) {
         let all = if names.is_empty() { self.known(kind, names) } else { Vec::new() };
         let names = if names.is_empty() { &all } else { names };
@@ -175,7 +175,7 @@ impl Subscriptions {
         out.push_encoded(told.into(), ReplyKind::Value);
     }
 
-    /// Channels and patterns are counted together, those of `SSUBSCRIBE` apart.
+    /// Channels and patterns are counted together, and shard channels separately.
     fn confirm(&self, verb: &'static str, kind: Kind, name: Option<&Bytes>, wire: Wire, out: &mut Vec<u8>) {
         let [channels, patterns, shards] = self.counts();
         let count = if kind == Kind::Shard { shards } else { channels + patterns };

@@ -1,5 +1,4 @@
-//! What `CLUSTER` tells: slots, members and their state in the shapes of Redis 7, from plain facts. Gathers nothing itself. Tested below,
-//! and against `redis-server` in cluster mode when the shapes were taken.
+//! Renders `CLUSTER` replies in the formats of Redis 7.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -9,7 +8,7 @@ use bytes::Bytes;
 use super::value::Value;
 use crate::base::slot::SLOTS;
 
-/// A question about the cluster.
+/// A `CLUSTER` topology subcommand.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClusterAsk {
     /// `SLOTS`.
@@ -32,12 +31,12 @@ pub enum ClusterAsk {
     FailureReports(Bytes),
 }
 
-/// What is known of a member's health.
+/// A member's health.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Health {
-    /// It answers.
+    /// The member is responding.
     Online,
-    /// It has not answered yet.
+    /// The member is suspected to be down.
     Suspected,
     /// It is down.
     Failed,
@@ -48,26 +47,26 @@ pub enum Health {
 pub struct Node {
     /// Forty hexadecimal digits.
     pub id: String,
-    /// Name or address clients are told; IPv6 without brackets.
+    /// The advertised host name or address. IPv6 has no brackets.
     pub host: String,
     /// Its port, for clients and other members alike.
     pub port: u16,
-    /// How it is.
+    /// The member's health.
     pub health: Health,
-    /// The slots it leads, as runs from first to last.
+    /// Inclusive slot ranges that the member coordinates.
     pub leads: Vec<(u16, u16)>,
 }
 
-/// Consecutive slots with the same members, each by its place in [`Topology::nodes`].
+/// Consecutive slots with the same members, given as indices into [`Topology::nodes`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Range {
     /// First slot.
     pub first: u16,
     /// Last slot.
     pub last: u16,
-    /// Whom to ask, the leader first.
+    /// Serving members, coordinator first.
     pub serving: Vec<usize>,
-    /// Who has a share in it and can't be asked now.
+    /// Assigned members that cannot currently serve.
     pub absent: Vec<usize>,
 }
 
@@ -76,7 +75,7 @@ pub struct Range {
 pub struct Topology {
     /// Every member.
     pub nodes: Vec<Node>,
-    /// The place of the node that tells.
+    /// The index of the local node.
     pub me: usize,
     /// All slots.
     pub ranges: Vec<Range>,
@@ -87,7 +86,7 @@ pub struct Topology {
 /// A link to another member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Link {
-    /// To whom: an id of forty digits.
+    /// The peer's 40-digit ID.
     pub node: String,
     /// Unix milliseconds at which it opened.
     pub opened_ms: u64,
@@ -107,18 +106,18 @@ fn map<const N: usize>(fields: [(&'static str, Value); N]) -> Value {
     Value::Map(fields.into_iter().map(|(name, value)| (Value::bulk(name), value)).collect())
 }
 
-/// A range as numbers: one where first and last are the same.
+/// Formats a slot range, or a single slot.
 fn run((first, last): (u16, u16)) -> String {
     if first == last { first.to_string() } else { format!("{first}-{last}") }
 }
 
 impl Topology {
-    /// The place of the node with this id.
+    /// Returns the index of the node with this ID.
     pub fn find(&self, id: &[u8]) -> Option<usize> {
         self.nodes.iter().position(|node| node.id.as_bytes() == id)
     }
 
-    /// `CLUSTER SLOTS`: ranges that somebody can be asked for, in the order given.
+    /// `CLUSTER SLOTS`: the ranges with at least one serving member.
     pub fn slots(&self) -> Value {
         let node = |place: &usize| {
             let node = &self.nodes[*place];
@@ -135,7 +134,7 @@ impl Topology {
         )
     }
 
-    /// `CLUSTER SHARDS`: ranges with equal members together, then each member that has a share in none.
+    /// `CLUSTER SHARDS`: ranges grouped by member set, followed by members without slots.
     pub fn shards(&self) -> Value {
         let mut shards: BTreeMap<(&[usize], &[usize]), Vec<Value>> = BTreeMap::new();
         let mut in_none = vec![true; self.nodes.len()];
@@ -162,7 +161,7 @@ impl Topology {
         let health = match node.health {
             Health::Failed => "fail",
             Health::Online | Health::Suspected if serves => "online",
-            // A member that has yet to get the data, in the word of a replica that loads.
+            // The member has not received the data yet.
             Health::Online | Health::Suspected => "loading",
         };
         map([
@@ -192,17 +191,17 @@ impl Topology {
         };
         let mut line = format!("{id} {host}:{port}@{port} {myself}master{flag} - 0 0 {} {link}", self.epoch);
         for leads in leads {
-            write!(line, " {}", run(*leads)).expect("a string takes what is written to it");
+            write!(line, " {}", run(*leads)).expect("writing to a String cannot fail");
         }
         line
     }
 
-    /// `CLUSTER REPLICAS`: nobody is the replica of a whole node.
+    /// `CLUSTER REPLICAS`: always empty, because replication is per partition.
     pub fn replicas(&self, id: &[u8]) -> Value {
         self.find(id).map_or_else(|| unknown_node(id), |_| Value::Array(Vec::new()))
     }
 
-    /// `CLUSTER COUNT-FAILURE-REPORTS`: members share one verdict, so it is one or none.
+    /// `CLUSTER COUNT-FAILURE-REPORTS`: 0 or 1, because gossip keeps one state per member.
     pub fn failure_reports(&self, id: &[u8]) -> Value {
         let reports = |place: usize| int(u8::from(self.nodes[place].health != Health::Online));
         self.find(id).map_or_else(|| unknown_node(id), reports)
@@ -270,7 +269,7 @@ mod tests {
         Node { id: name.to_string().repeat(40), host: "10.0.0.1".into(), port, health, leads: leads.to_vec() }
     }
 
-    /// Two members that serve, one that is down and one that has no share.
+    /// Two serving members, one that is down and one without slots.
     fn topology() -> Topology {
         let nodes = vec![
             node('a', 1, Health::Online, &[(0, 99), (101, 101)]),
@@ -300,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_are_as_redis_tells_them() {
+    fn slots_match_redis() {
         let (a, b) = ("a".repeat(40), "b".repeat(40));
         let node = |id: &str, port, end| format!("*4 $8 10.0.0.1 :{port} $40 {id} {end}0 ");
         for (wire, end) in [(Wire::Resp2, '*'), (Wire::Resp3, '%')] {
@@ -311,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn shards_are_as_redis_tells_them() {
+    fn shards_match_redis() {
         let node = |name: &str, port, role: &str, health: &str| {
             format!(
                 "%7 $2 id $40 {} $4 port :{port} $2 ip $8 10.0.0.1 $8 endpoint $8 10.0.0.1 $4 role ${} {role} \

@@ -1,5 +1,4 @@
-//! A connection's transaction: the commands queued since `MULTI`, and the keys watched before. Decides what is queued, when the whole is
-//! refused, and whether it can be executed in one go; never executes. Tested below, and against a model of Redis's.
+//! `MULTI` and `WATCH` state: queues commands, enforces limits and determines whether a transaction can run atomically.
 
 use std::collections::BTreeMap;
 
@@ -45,39 +44,39 @@ pub enum TransactionCommand {
 /// A command that waits for `EXEC`.
 #[derive(Debug)]
 pub struct Queued {
-    /// Which.
+    /// The command definition.
     pub command: &'static Command,
-    /// What it asks for, or what is wrong with it, which is its answer.
+    /// The parsed command, or the error that `EXEC` returns for it.
     pub parsed: Result<Parsed, ParseError>,
 }
 
-/// See the file's head.
+/// The queued commands and watched keys of one connection.
 #[derive(Debug, Default)]
 pub struct Transaction {
     is_open: bool,
-    /// A command was refused: nothing will be executed, so nothing more is kept.
+    /// Set after a command is rejected. `EXEC` will abort, so further commands are dropped.
     is_spoiled: bool,
     queue: Vec<Queued>,
     ops: usize,
-    /// Of all commands since `MULTI`, queued or not: their arguments share the buffers they were read into.
+    /// Size of all commands since `MULTI`, queued or not, because they share read buffers.
     bytes: usize,
     watched: BTreeMap<Bytes, Seen>,
     watched_bytes: usize,
 }
 
-/// What `EXEC` is to execute.
+/// A transaction ready for execution.
 #[derive(Debug)]
 pub struct Taken {
-    /// In order.
+    /// The commands, in order.
     pub queue: Vec<Queued>,
-    /// Of their arguments.
+    /// Total size of the arguments.
     pub bytes: usize,
-    /// What the watched keys held.
+    /// The watched keys and their recorded versions.
     pub watched: BTreeMap<Bytes, Seen>,
 }
 
 impl Transaction {
-    /// Whether commands are queued.
+    /// Returns true between `MULTI` and `EXEC`.
     pub fn is_open(&self) -> bool {
         self.is_open
     }
@@ -92,7 +91,7 @@ impl Transaction {
         self.queue.iter().any(|queued| queued.command.writes())
     }
 
-    /// Bytes it keeps from being freed.
+    /// Returns the memory held, in bytes.
     pub fn held_bytes(&self) -> usize {
         self.bytes + self.watched_bytes + self.ops * size_of::<Op>() + self.queue.len() * size_of::<Queued>()
     }
@@ -100,7 +99,7 @@ impl Transaction {
     /// `MULTI`.
     ///
     /// # Errors
-    /// The text for the client; nothing has changed.
+    /// The error reply; nothing has changed.
     pub fn open(&mut self) -> Result<(), &'static str> {
         if self.is_open {
             return Err(NESTED);
@@ -109,10 +108,10 @@ impl Transaction {
         Ok(())
     }
 
-    /// Notes the bytes of a command that arrived while it is open. Those of one that is executed at once count as well.
+    /// Accounts for a command received inside `MULTI`, even one that runs immediately.
     ///
     /// # Errors
-    /// The text for the client, if that makes too many; nothing will be executed then.
+    /// The error reply if the size limit is exceeded. `EXEC` will then abort.
     pub fn count(&mut self, bytes: usize) -> Result<(), &'static str> {
         self.bytes += bytes;
         if self.bytes > TRANSACTION_BYTES_MAX {
@@ -125,7 +124,7 @@ impl Transaction {
     /// Queues a command that was counted. After a refusal it is not kept, because it will not be executed.
     ///
     /// # Errors
-    /// The text for the client, if there are too many; nothing will be executed then.
+    /// The error reply, if there are too many; nothing will be executed then.
     pub fn queue(&mut self, queued: Queued) -> Result<(), &'static str> {
         let ops = if let Ok(Parsed::Request(request)) = &queued.parsed { request.ops() } else { 1 };
         self.ops += ops;
@@ -139,17 +138,17 @@ impl Transaction {
         Ok(())
     }
 
-    /// A command was refused: `EXEC` will be too.
+    /// Marks the transaction as failed, so that `EXEC` aborts.
     pub fn spoil(&mut self) {
         self.is_spoiled = true;
         self.queue = Vec::new();
         (self.ops, self.bytes) = (0, 0);
     }
 
-    /// Whether so many more keys may be watched.
+    /// Checks that these keys can be watched.
     ///
     /// # Errors
-    /// The text for the client; nothing has changed.
+    /// The error reply; nothing has changed.
     pub fn may_watch(&self, keys: &[Bytes]) -> Result<(), &'static str> {
         if self.is_open {
             return Err(WATCH_INSIDE);
@@ -160,11 +159,11 @@ impl Transaction {
         if fits { Ok(()) } else { Err(TOO_MANY_WATCHED) }
     }
 
-    /// Remembers what a key holds. One that is watched already is compared with what it held then.
+    /// Watches a key. A key that is already watched keeps its original version.
     pub fn watch(&mut self, key: &[u8], seen: Seen) {
         if !self.watched.contains_key(key) {
             self.watched_bytes += key.len();
-            // A copy of its own: the argument shares its batch's buffer.
+            // Copy the key to avoid pinning the batch's buffer.
             self.watched.insert(Bytes::copy_from_slice(key), seen);
         }
     }
@@ -178,7 +177,7 @@ impl Transaction {
     /// `DISCARD`.
     ///
     /// # Errors
-    /// The text for the client; nothing has changed.
+    /// The error reply; nothing has changed.
     pub fn discard(&mut self) -> Result<(), &'static str> {
         if !self.is_open {
             return Err(DISCARD_WITHOUT);
@@ -192,10 +191,10 @@ impl Transaction {
         *self = Self::default();
     }
 
-    /// `EXEC`: what is to be executed. The transaction is over, and nothing is watched.
+    /// `EXEC`: returns the transaction and resets the state, including watches.
     ///
     /// # Errors
-    /// The text for the client, if there is no transaction or a command was refused.
+    /// The error reply, if there is no transaction or a command was refused.
     pub fn take(&mut self) -> Result<Taken, &'static str> {
         if !self.is_open {
             return Err(EXEC_WITHOUT);
@@ -206,16 +205,16 @@ impl Transaction {
 }
 
 impl Taken {
-    /// Whether this many bytes can be executed in one go.
+    /// Checks the size limit for an atomic batch.
     ///
     /// # Errors
-    /// The text for the client.
+    /// The error reply.
     pub fn fits_one_go(&self) -> Result<(), &'static str> {
         if self.bytes > ONE_GO_BYTES_MAX && self.queue.len() > 1 { Err(TOO_LARGE_FOR_ONE_GO) } else { Ok(()) }
     }
 
-    /// The partition of all keys of all commands, if they can be executed in one go: none is about all keys, and none changes how those
-    /// after it are answered.
+    /// Returns the common partition if the transaction can run atomically. Cluster-wide commands and changes of
+    /// protocol or consistency level prevent that.
     pub fn partition(&self) -> Option<Partition> {
         let mut all = None;
         for queued in &self.queue {
@@ -234,7 +233,7 @@ impl Taken {
         all
     }
 
-    /// The comparisons of watched keys: those of this partition, and the others.
+    /// Returns the `WATCH` checks, split into those in `partition` and the rest.
     pub fn conditions(&self, partition: Option<Partition>) -> (Vec<Op>, Vec<Op>) {
         let conditions = self.watched.iter().map(|(key, seen)| Op::new(key.clone(), Act::Unchanged { since: *seen }));
         conditions.partition(|op| Some(Partition::of(&op.key)) == partition)

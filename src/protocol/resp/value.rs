@@ -1,12 +1,11 @@
-//! A whole answer as a value: what a connection says itself, and what a client reads. Knows how each looks in RESP2 and RESP3; never
-//! parses (that is `read`). Tested below.
+//! Owned reply values and their RESP2 and RESP3 encodings. The parser is in `read`.
 
 use bytes::Bytes;
 
 use super::encode::{bulk, header, integer, line, null};
 use crate::base::reply::{ReplyKind, Wire};
 
-/// An answer.
+/// A RESP value.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
     /// No value.
@@ -25,11 +24,11 @@ pub enum Value {
     Map(Vec<(Value, Value)>),
     /// Distinct values; an array in RESP2.
     Set(Vec<Value>),
-    /// Something not asked for; an array in RESP2.
+    /// An out-of-band message; an array in RESP2.
     Push(Vec<Value>),
     /// A number; a bulk string in RESP2.
     Double(f64),
-    /// A truth; 1 or 0 in RESP2.
+    /// A boolean; 1 or 0 in RESP2.
     Bool(bool),
     /// Plain text for people; a bulk string in RESP2.
     Verbatim(Bytes),
@@ -49,12 +48,13 @@ impl Value {
         Self::Bulk(Bytes::from_static(text.as_bytes()))
     }
 
-    /// An error. Line ends inside become spaces and those after it go, as in Redis: an echoed argument can't forge a reply.
+    /// Creates an error. As in Redis, trailing newlines are removed and others become spaces, so that an echoed
+    /// argument cannot forge a reply.
     pub fn error(text: impl Into<Bytes>) -> Self {
         Self::Error(error_line(text.into()))
     }
 
-    /// What it is, in the few words a router needs.
+    /// Returns the type of the reply.
     pub fn kind(&self) -> ReplyKind {
         match self {
             Self::Int(n) => ReplyKind::Int(*n),
@@ -64,7 +64,7 @@ impl Value {
         }
     }
 
-    /// Appends its bytes to `out`. Our own answers are a few levels deep and read ones are bounded, so recursion is.
+    /// Appends the encoding to `out`. Recursion is bounded: server replies are shallow, and the parser limits depth.
     pub fn encode(&self, wire: Wire, out: &mut Vec<u8>) {
         let resp3 = wire != Wire::Resp2;
         match self {
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn version_two_flattens_what_version_three_names() {
+    fn resp3_types_have_resp2_fallbacks() {
         for (value, resp2, resp3) in [
             (Value::Null, "$-1\r\n", "_\r\n"),
             (Value::OK, "+OK\r\n", "+OK\r\n"),

@@ -1,4 +1,4 @@
-//! The bytes of operations, pinned: what `golden` checks. Used by the golden tests alone.
+//! Golden bytes of operations.
 
 use super::numbers::*;
 use super::{Pin, part};

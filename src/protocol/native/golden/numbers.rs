@@ -1,4 +1,4 @@
-//! The numbers of all variants that travel. A new variant does not compile here before it has one. Used by the golden tests alone.
+//! Wire discriminants. The matches are exhaustive, so every new variant must be listed.
 
 use super::super::{Answer, Ask, Holding, Message, Proving, RecordRef, Refusal};
 use crate::base::channel::Kind;

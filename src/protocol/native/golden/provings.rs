@@ -1,4 +1,4 @@
-//! The bytes by which sides prove who they are, pinned. Checked in `golden.rs`.
+//! Golden bytes of the authentication exchange.
 
 use super::super::Proving;
 use super::numbers::proving_number;

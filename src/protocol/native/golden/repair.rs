@@ -1,4 +1,4 @@
-//! Examples of what replicas say when they compare themselves, or close a partition's past.
+//! Golden bytes of anti-entropy and tombstone GC messages.
 
 use super::super::{Answer, Ask, Digests, Key, PartitionDigest, PrintsOf, Roots, Scope, SumsOf};
 use super::{Pin, VERSION_OF_7, answer, ask};

@@ -1,4 +1,4 @@
-//! Tests of the request decoder: Redis's answers to broken input, and that neither the cut of a stream nor its content matters.
+//! Decoder tests: Redis-compatible errors, limits and arbitrary chunking.
 
 use std::fmt::Write as _;
 
@@ -53,7 +53,7 @@ fn in_pieces(bytes: &[u8], sizes: &[usize], ops_max: usize) -> (Vec<Vec<Vec<u8>>
 }
 
 #[test]
-fn a_stranger_sends_little_until_it_is_known() {
+fn unauthenticated_input_is_bounded() {
     let first = |input: &[u8]| {
         let (mut decoder, mut buf, mut out) = (Decoder::new(VALUE_BYTES_DEFAULT), BytesMut::from(input), Vec::new());
         decoder.distrust(true);
@@ -63,7 +63,7 @@ fn a_stranger_sends_little_until_it_is_known() {
     assert_eq!(first(b"*2\r\n$4\r\nAUTH\r\n$16385\r\n"), Err(ProtocolError::StrangersBulkLength));
     assert_eq!(first(b"*2\r\n$4\r\nAUTH\r\n$99999999999\r\n"), Err(ProtocolError::BulkLength));
     assert_eq!(first(&[b'a'; STRANGER_ARG_BYTES_MAX + 1]), Err(ProtocolError::InlineTooBig));
-    // What follows its password in one piece is not held against it.
+    // The limits do not apply to commands pipelined after `AUTH`.
     let large = vec![b'v'; 20_000];
     let sent =
         [multibulk(&[b"AUTH".to_vec(), b"pw".to_vec()]), multibulk(&[b"SET".to_vec(), b"k".to_vec(), large])].concat();
@@ -75,7 +75,7 @@ fn a_stranger_sends_little_until_it_is_known() {
 }
 
 #[test]
-fn broken_input_is_refused_in_the_words_of_redis() {
+fn protocol_errors_match_redis() {
     for (input, text) in [
         (&b"*3\r\n$3\r\nSET\r\nx3\r\n"[..], &b"expected '$', got 'x'"[..]),
         (b"*1\r\n\xff\r\n", b"expected '$', got '\xff'"),
@@ -108,7 +108,7 @@ fn broken_input_is_refused_in_the_words_of_redis() {
 }
 
 #[test]
-fn no_command_is_made_of_nothing() {
+fn empty_requests_are_ignored() {
     for input in [&b"*0\r\nPING\r\n"[..], b"*-5\r\nPING\r\n", b"\r\n\r\n \r\n PING \r\n", b"*1\r\r$4\r\nPING\r\n"] {
         assert_eq!(whole(input), (vec![vec![b"PING".to_vec()]], Ok(())));
     }
@@ -168,7 +168,7 @@ fn a_large_value_is_read_into_memory_of_its_own_that_grows_as_it_arrives() {
 }
 
 #[test]
-fn an_announced_number_takes_no_memory() {
+fn declared_lengths_do_not_allocate() {
     let mut decoder = Decoder::new(VALUE_BYTES_DEFAULT);
     let mut buf = BytesMut::from(format!("*{ARGS_MAX}\r\n$3\r\nSET\r\n${VALUE_BYTES_DEFAULT}\r\n").as_str());
     decoder.decode(&mut buf, 1, &mut Vec::new()).unwrap();
@@ -214,7 +214,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
     #[test]
-    fn however_a_stream_is_cut_the_commands_are_the_same(
+    fn decoding_is_independent_of_chunking(
         (commands, bytes) in stream(),
         sizes in prop::collection::vec(prop_oneof![1usize..60, 1_000usize..80_000], 1..8),
         ops_max in 1usize..5,

@@ -70,7 +70,7 @@ fn clearing_leaves_nothing() {
 }
 
 #[test]
-fn a_reader_that_is_never_quite_done_holds_up_nothing_but_what_it_has_yet_to_read() {
+fn buffer_stays_bounded_with_a_lagging_reader() {
     let (mut buf, value) = (ReplyBuf::new(Wire::Resp2), Bytes::from(vec![b'x'; LARGE_VALUE_BYTES]));
     let round = value.len() + 10 + 8;
     for n in 1i64..=10_000 {
@@ -172,7 +172,7 @@ proptest! {
 }
 
 #[test]
-fn what_others_hold_as_well_is_not_counted_as_held() {
+fn held_bytes_excludes_shared_values() {
     let value = Bytes::from(vec![7; 1 << 20]);
     let mut out = ReplyBuf::new(Wire::Resp2);
     out.push_encoded(value.clone(), ReplyKind::Value);
@@ -198,7 +198,7 @@ fn item<'a>(value: Option<ItemValue<'a>>, len: usize) -> ItemReply<ItemValue<'a>
 }
 
 #[test]
-fn items_read_back_whatever_their_size_and_whoever_encoded_them() {
+fn local_and_remote_items_round_trip() {
     let large = Bytes::from(vec![b'x'; LARGE_VALUE_BYTES]);
     let small = Bytes::from_static(b"small\r\n");
     let plain = ItemReply { value: Some(ItemValue::Copied(b"")), ..ItemReply::only(ItemOutcome::Done) };
@@ -240,7 +240,7 @@ fn items_read_back_whatever_their_size_and_whoever_encoded_them() {
 }
 
 #[test]
-fn who_speaks_resp_is_never_given_what_only_we_can_read() {
+fn resp_clients_never_get_the_item_encoding() {
     let mut buf = ReplyBuf::new(Wire::Resp2);
     buf.reply(ReplyRef::Item(&item(Some(ItemValue::Copied(b"v")), 1)));
     buf.reply(ReplyRef::Item(&ItemReply::only(ItemOutcome::Missing)));

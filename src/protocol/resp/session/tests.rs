@@ -1,4 +1,4 @@
-//! What a connection answers by itself, without one.
+//! Tests of session commands.
 
 use super::*;
 
@@ -21,7 +21,7 @@ fn shown(value: &Value, wire: Wire) -> String {
 }
 
 #[test]
-fn hello_switches_the_version_and_says_who_we_are() {
+fn hello_switches_protocol_and_describes_the_server() {
     let mut session = session();
     let hello = Hello { wire: Some(Wire::Resp3), name: Some("bob".into()), auth: None };
     let value = reply(&mut session, SessionCommand::Hello(hello));
@@ -49,7 +49,7 @@ fn a_wrong_user_is_refused_and_leaves_the_version() {
 }
 
 #[test]
-fn who_nobody_knows_has_no_connections_to_end() {
+fn client_kill_rejects_unknown_users() {
     let kill = |user: &'static str| {
         SessionCommand::ClientKill(KillFilter { user: Some(user.into()), ..KillFilter::default() })
     };
@@ -68,7 +68,7 @@ fn a_level_lasts_until_reset() {
 }
 
 #[test]
-fn a_client_that_wants_no_replies_does_not_skip_one() {
+fn reply_skip_is_ignored_while_replies_are_off() {
     let mut session = session();
     let facts = Facts { now_us: 0, config: &[] };
     for (asked, outcome, after) in [
@@ -123,7 +123,7 @@ fn a_client_line_names_the_connection_and_its_last_command() {
 }
 
 #[test]
-fn one_that_listens_in_version_two_does_little_else() {
+fn resp2_subscribers_are_restricted() {
     let mut session = session();
     let get = crate::protocol::resp::command::lookup(b"get").unwrap();
     let ping = crate::protocol::resp::command::lookup(b"ping").unwrap();

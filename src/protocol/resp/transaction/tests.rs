@@ -1,4 +1,4 @@
-//! Tests of a connection's transaction: sequences of commands against a model, its bounds, and when it can be executed in one go.
+//! Transaction tests: a model comparison, limits and conditions for atomic execution.
 
 use proptest::prelude::*;
 
@@ -26,13 +26,13 @@ fn taken(parsed: Vec<Parsed>) -> Taken {
     Taken { queue: parsed.into_iter().map(queued).collect(), bytes: 0, watched: BTreeMap::new() }
 }
 
-/// What a client does.
+/// A client action.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Multi,
-    /// A command that is right, with so many bytes.
+    /// A valid command of this size.
     Command(usize),
-    /// One that is refused at once.
+    /// A command rejected when queued.
     Wrong,
     Watch(&'static str, u64),
     Unwatch,
@@ -54,7 +54,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Redis's rules, told once more: what is queued, whether a command was refused, what is watched.
+/// A reference model of Redis transactions.
 #[derive(Default)]
 struct Model {
     queue: Option<Vec<usize>>,
@@ -62,7 +62,7 @@ struct Model {
     watched: BTreeMap<&'static str, u64>,
 }
 
-/// Does a step to both, and compares what they say.
+/// Applies a step to the transaction and the model, and compares them.
 fn advance(transaction: &mut Transaction, model: &mut Model, step: Step) {
     match step {
         Step::Multi => {
@@ -87,7 +87,7 @@ fn advance(transaction: &mut Transaction, model: &mut Model, step: Step) {
                 model.watched.entry(key).or_insert(time);
             }
         }
-        // Inside it is queued like any other.
+        // Inside `MULTI`, `UNWATCH` is queued.
         Step::Unwatch if model.queue.is_none() => {
             transaction.unwatch();
             model.watched.clear();
@@ -137,7 +137,7 @@ proptest! {
 }
 
 #[test]
-fn a_transaction_is_bounded_in_operations_and_bytes_and_nothing_of_it_is_kept_beyond() {
+fn oversized_transactions_abort_and_free_memory() {
     let mut transaction = Transaction::default();
     transaction.open().unwrap();
     let many = || Parsed::Request(Request::Many(Gather::Sum, vec![Op::new("k".into(), Act::Exists); 1 << 16]));
@@ -154,7 +154,7 @@ fn a_transaction_is_bounded_in_operations_and_bytes_and_nothing_of_it_is_kept_be
 }
 
 #[test]
-fn what_is_executed_in_one_go_is_bounded_unless_it_is_a_single_command() {
+fn atomic_size_limit_exempts_single_commands() {
     let of = |count, bytes| Taken { bytes, ..taken(vec![get("k"); count]) };
     assert_eq!(of(2, ONE_GO_BYTES_MAX).fits_one_go(), Ok(()));
     assert_eq!(of(2, ONE_GO_BYTES_MAX + 1).fits_one_go(), Err(TOO_LARGE_FOR_ONE_GO));
@@ -162,7 +162,7 @@ fn what_is_executed_in_one_go_is_bounded_unless_it_is_a_single_command() {
 }
 
 #[test]
-fn what_is_watched_is_bounded_in_keys_and_bytes() {
+fn watches_are_bounded() {
     let mut transaction = Transaction::default();
     for n in 0..WATCHED_KEYS_MAX {
         let key = Bytes::from(n.to_string());
@@ -178,7 +178,7 @@ fn what_is_watched_is_bounded_in_keys_and_bytes() {
 }
 
 #[test]
-fn it_can_be_executed_in_one_go_if_one_partition_has_all_keys() {
+fn atomic_execution_requires_one_partition() {
     let session = |command| Parsed::Session(command);
     let hello = |wire| session(SessionCommand::Hello(Hello { wire, ..Hello::default() }));
     let many = |keys: [&'static str; 2]| {
@@ -211,7 +211,7 @@ fn it_can_be_executed_in_one_go_if_one_partition_has_all_keys() {
 }
 
 #[test]
-fn watched_keys_are_compared_with_the_commands_where_they_are_of_one_partition() {
+fn watch_checks_are_split_by_partition() {
     let mut taken = taken(vec![get("{a}1")]);
     taken.watched = [("{a}x", 1), ("{b}x", 2)].map(|(key, time)| (Bytes::from(key), seen(time))).into();
     let keys = |ops: &[Op]| ops.iter().map(|op| op.key.clone()).collect::<Vec<_>>();
