@@ -1,7 +1,8 @@
-//! Values that left memory, on disk under their keys and versions (`tables`). Never decides which. Blocking, on threads of its own. Tested below.
+//! The cold store: offloaded values on disk, indexed by key and version. Its I/O runs on dedicated threads.
 //!
-//! A value that was kept is found from then on, written or not. It goes when its store says that nobody needs it, which rests on a log that is on disk: until then a start
-//! may need it. An error of a write leaves the tables of no use, so that they are opened anew, time and again until the disk works; nothing is lost by that.
+//! A value is readable as soon as it is queued. It may be deleted only once the log record that supersedes it is
+//! synced, since recovery may need it until then. A write error invalidates the open tables, so they are reopened until
+//! the disk recovers. No data is lost in the process.
 
 mod compactor;
 
@@ -20,9 +21,9 @@ use crate::base::slot::Partition;
 
 use super::tables::{TABLE_BYTES, Tables, directory_bytes, of_place, place};
 
-/// Its directory in a data directory.
+/// Name of the cold store's subdirectory.
 pub(super) const COLD: &str = "cold";
-/// Values are written once this many wait, or [`TABLE_BYTES`] of them. Until then the log has them.
+/// A batch is written when this many values, or [`TABLE_BYTES`], are queued. Until then the log makes them durable.
 const KEPT_AT_ONCE: usize = 32 * 1_024;
 /// The writer slows down when it has added this share of the store during one compaction.
 const UNCOMPACTED_PERCENT: u64 = 12;
@@ -30,21 +31,21 @@ const UNCOMPACTED_PERCENT: u64 = 12;
 const THROTTLE_PAUSES_MAX: usize = 200;
 const THROTTLE_PAUSE: Duration = Duration::from_millis(5);
 const READERS: usize = 4;
-/// Between two attempts of a disk that does not work.
+/// Retry interval after a disk error.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
-/// Keys of a page of [`ColdStore::page`].
+/// Keys per page of [`ColdStore::page`].
 const PAGE_KEYS: usize = 1_024;
-/// Bytes that wait to be written, from which on writes of clients wait as well.
+/// Queued bytes above which client writes are delayed.
 const WAITING_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 enum Task {
-    /// Write these.
+    /// Write these values.
     Keep(Vec<(Vec<u8>, Bytes)>),
-    /// Nobody needs these.
+    /// Delete these values.
     Leave(Vec<(Bytes, Version)>),
-    /// Call this when all that came before was written.
+    /// Run this callback once all earlier tasks have been processed.
     Then(Box<dyn FnOnce() + Send>),
-    /// Have all that came before brought to disk.
+    /// Write and sync all queued values.
     Persist(Sender<()>),
 }
 
@@ -60,7 +61,7 @@ enum Question {
 struct Shared {
     place: PathBuf,
     tables: RwLock<Option<Tables>>,
-    /// Values on their way, by place, and how often: one may be kept again while it is written.
+    /// Queued values by storage key, with a reference count: a value may be queued again while it is being written.
     waiting: Mutex<HashMap<Vec<u8>, (Bytes, usize)>>,
     waiting_bytes: AtomicUsize,
     failed: AtomicBool,
@@ -74,7 +75,7 @@ struct Shared {
     removed_bytes: AtomicU64,
 }
 
-/// See the file's head. Clones are the same store.
+/// A cloneable handle to the on-disk store of offloaded values.
 #[derive(Clone)]
 pub struct ColdStore {
     shared: Arc<Shared>,
@@ -83,15 +84,15 @@ pub struct ColdStore {
 }
 
 impl ColdStore {
-    /// Whether a data directory has one.
+    /// Returns true if the data directory contains a cold store.
     pub fn is_in(data_dir: &Path) -> bool {
         data_dir.join(COLD).exists()
     }
 
-    /// Opens that of a data directory, or makes one.
+    /// Opens or creates the cold store of a data directory.
     ///
     /// # Errors
-    /// What the operating system says, or that something in it is damaged.
+    /// An I/O error, or the store is corrupt.
     pub fn open(data_dir: &Path) -> io::Result<Self> {
         let place = data_dir.join(COLD);
         let tables = RwLock::new(Some(Tables::open(&place)?));
@@ -112,7 +113,7 @@ impl ColdStore {
         Ok(Self { shared, to, ask })
     }
 
-    /// Keeps values. From now on they are found.
+    /// Queues values for writing. They are readable immediately.
     pub fn keep(&self, values: impl IntoIterator<Item = (Bytes, Version, Bytes)>) {
         let mut waiting = self.shared.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         let mut kept = Vec::new();
@@ -124,12 +125,12 @@ impl ColdStore {
         }
         drop(waiting);
         if !kept.is_empty() {
-            // The writer ends after the last of these.
+            // The writer runs until the last handle is dropped.
             let _ = self.to.send(Task::Keep(kept));
         }
     }
 
-    /// Calls `then` at once, or, where more waits to be written than should, when that was: who writes faster than the disk waits for it.
+    /// Applies backpressure: runs the callback immediately, or after the backlog is written if it exceeds the limit.
     pub fn when_caught_up(&self, then: Box<dyn FnOnce() + Send>) {
         if self.shared.waiting_bytes.load(Ordering::Relaxed) <= WAITING_BYTES_MAX || self.is_failed() {
             return then();
@@ -137,7 +138,7 @@ impl ColdStore {
         let _ = self.to.send(Task::Then(then));
     }
 
-    /// The same for a thread that has nothing else to do.
+    /// Blocking version of [`Self::when_caught_up`].
     pub fn catch_up(&self) {
         let (done, wait) = channel();
         self.when_caught_up(Box::new(move || {
@@ -146,22 +147,22 @@ impl ColdStore {
         let _ = wait.recv();
     }
 
-    /// Whether little waits to be written.
+    /// Returns true if the write backlog is at most half of its limit.
     pub fn keeps_up(&self) -> bool {
         self.shared.waiting_bytes.load(Ordering::Relaxed) <= WAITING_BYTES_MAX / 2
     }
 
-    /// Whether the disk does not take them.
+    /// Returns true if writes to the cold store are failing.
     pub fn is_failed(&self) -> bool {
         self.shared.failed.load(Ordering::Relaxed)
     }
 
-    /// Fetches values, and tells `then` on a thread of its own. `None` is one that was never kept.
+    /// Fetches values and runs the callback on a reader thread. A missing value is `None`.
     pub fn fetch(&self, wanted: Vec<(Bytes, Version)>, then: Fetched) {
         let _ = self.ask.send(Question::Values(wanted, then));
     }
 
-    /// The same for some of the keys of a partition, in order, after a certain one: what there is, for its store to say what nobody needs.
+    /// Lists a page of a partition's stored keys and versions in order, following `after`. Used for garbage collection.
     pub fn page(&self, partition: Partition, after: Option<(Bytes, Version)>, then: Paged) {
         self.scan(vec![partition], after, then);
     }
@@ -181,39 +182,40 @@ impl ColdStore {
         self.shared.written_bytes.load(Ordering::Relaxed)
     }
 
-    /// Nobody needs these any more, and a log says so that is on disk. Those that stay because the disk does not work are to be named again.
+    /// Deletes values that the synced log no longer references. If the disk has failed, the caller must try again
+    /// later.
     pub fn leave(&self, places: Vec<(Bytes, Version)>) {
-        // It is tried again after a silence.
+        // A failed writer retries only when idle, so do not send it work.
         if !places.is_empty() && !self.is_failed() {
             let _ = self.to.send(Task::Leave(places));
         }
     }
 
-    /// Returns when all that was kept before is on disk.
+    /// Blocks until all queued values are synced.
     ///
     /// # Errors
-    /// What the operating system says.
+    /// The values could not be written.
     pub fn persist(&self) -> io::Result<()> {
         let (done, wait) = channel();
         let _ = self.to.send(Task::Persist(done));
-        // The writer has logged why there is none.
-        wait.recv().map_err(|_| io::Error::other("values that left memory are not on disk"))
+        // The writer has logged the cause.
+        wait.recv().map_err(|_| io::Error::other("cannot persist offloaded values"))
     }
 }
 
 impl Shared {
-    /// Does something with what is open.
+    /// Runs `work` on the tables, or fails if they are closed.
     fn with<T>(&self, work: impl FnOnce(&Tables) -> io::Result<T>) -> io::Result<T> {
         let tables = self.tables.read().unwrap_or_else(PoisonError::into_inner);
-        tables.as_ref().map_or_else(|| Err(io::Error::other("it could not be opened again")), work)
+        tables.as_ref().map_or_else(|| Err(io::Error::other("cannot reopen the cold store")), work)
     }
 
-    /// Opens it anew, after an error that leaves it of no use.
+    /// Reopens the tables after an error.
     fn reopen(&self) -> io::Result<()> {
         // If the directory is gone, an empty store in its place would report every value as lost.
         std::fs::metadata(&self.place)?;
         let mut tables = self.tables.write().unwrap_or_else(PoisonError::into_inner);
-        // They have a lock, which goes with them.
+        // Drop the old tables first to release their file lock.
         *tables = None;
         *tables = Some(Tables::open(&self.place)?);
         Ok(())
@@ -284,10 +286,10 @@ fn read(shared: &Shared, questions: &Mutex<Receiver<Question>>) {
 struct Writer<'s> {
     shared: &'s Shared,
     compactor: SyncSender<()>,
-    /// What the disk did not take yet.
+    /// Values not yet written.
     late: Vec<(Vec<u8>, Bytes)>,
     late_bytes: u64,
-    /// What was last said to be wrong; empty while nothing is.
+    /// The last logged error, or empty if healthy.
     wrong: String,
 }
 
@@ -318,7 +320,7 @@ impl Writer<'_> {
         }
     }
 
-    /// Does something, and says whether the disk works.
+    /// Runs `work`, updates the failure flag and logs any change of health.
     fn note(&mut self, work: impl FnOnce(&mut Self) -> io::Result<()>) {
         let opened = if self.shared.failed.load(Ordering::Relaxed) { self.shared.reopen() } else { Ok(()) };
         let result = opened.and_then(|()| work(self));
@@ -330,9 +332,9 @@ impl Writer<'_> {
         let wrong = result.err().map_or_else(String::new, |error| error.to_string());
         if wrong != self.wrong {
             if wrong.is_empty() {
-                tracing::warn!("values can leave memory again");
+                tracing::warn!("cold store recovered; offloading resumed");
             } else {
-                tracing::error!(error = wrong, "values can't leave memory: the disk does not take them");
+                tracing::error!(error = wrong, "cold store write failed; offloading suspended");
             }
             self.wrong = wrong;
         }
@@ -380,16 +382,16 @@ mod tests {
     fn answer(store: &ColdStore, key: &'static str, time: u64) -> io::Result<Option<Bytes>> {
         let (tell, told) = channel();
         let wanted = vec![(Bytes::from(key), version(time))];
-        store.fetch(wanted, Box::new(move |mut values| tell.send(values.remove(0)).expect("somebody waits")));
+        store.fetch(wanted, Box::new(move |mut values| tell.send(values.remove(0)).expect("receiver is alive")));
         told.recv().expect("an answer")
     }
 
     #[test]
-    fn a_value_is_found_from_the_moment_it_is_kept_and_after_a_restart() {
+    fn value_is_readable_when_queued_and_after_restart() {
         let place = tempfile::tempdir().expect("a directory");
         let large = Bytes::from(vec![7; 100_000]);
         for round in 0..2 {
-            let store = ColdStore::open(place.path()).expect("it opens");
+            let store = ColdStore::open(place.path()).expect("open store");
             if round == 0 {
                 store.keep([("a".into(), version(1), "one".into()), ("a".into(), version(2), large.clone())]);
                 assert_eq!(value_of(&store, "a", 1).as_deref(), Some(&b"one"[..]));
@@ -399,7 +401,7 @@ mod tests {
             assert_eq!((value_of(&store, "a", 2), value_of(&store, "a", 3)), (Some(large.clone()), None));
             assert_eq!(store.shared.waiting_bytes.load(Ordering::Relaxed), 0);
             drop(store);
-            // Its threads let go of it.
+            // Wait for the store's threads to release the lock.
             while round == 0 && Tables::open(&place.path().join(COLD)).is_err() {
                 std::thread::yield_now();
             }
@@ -407,9 +409,9 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_needs_goes_unless_it_is_kept_again() {
+    fn deleted_value_can_be_stored_again() {
         let place = tempfile::tempdir().expect("a directory");
-        let store = ColdStore::open(place.path()).expect("it opens");
+        let store = ColdStore::open(place.path()).expect("open store");
         let keys = [Bytes::from("a"), Bytes::from("b")];
         let keep = |key: &Bytes| store.keep([(key.clone(), version(1), Bytes::from("one"))]);
         keys.iter().for_each(keep);
@@ -420,9 +422,9 @@ mod tests {
     }
 
     #[test]
-    fn however_small_the_portions_are_that_come_hardly_any_stays_in_memory() {
+    fn backlog_is_bounded_with_small_batches() {
         let place = tempfile::tempdir().expect("a directory");
-        let store = ColdStore::open(place.path()).expect("it opens");
+        let store = ColdStore::open(place.path()).expect("open store");
         let value = Bytes::from(vec![7; 8_000]);
         for n in 0..12_000 {
             store.keep([(format!("key{n}").into(), version(1), value.clone())]);
@@ -432,13 +434,13 @@ mod tests {
     }
 
     #[test]
-    fn after_an_error_it_is_opened_anew_with_all_that_was_kept() {
+    fn reopening_after_error_loses_nothing() {
         let place = tempfile::tempdir().expect("a directory");
-        let store = ColdStore::open(place.path()).expect("it opens");
+        let store = ColdStore::open(place.path()).expect("open store");
         store.keep([("a".into(), version(1), "one".into())]);
         store.persist().expect("the disk works");
-        // As an error leaves it.
-        *store.shared.tables.write().expect("nobody panics") = None;
+        // Simulate a failed reopen.
+        *store.shared.tables.write().expect("lock is not poisoned") = None;
         store.keep([("b".into(), version(1), "two".into())]);
         assert!(store.persist().is_err());
         assert_eq!(value_of(&store, "b", 1).as_deref(), Some(&b"two"[..]));
@@ -452,7 +454,7 @@ mod tests {
     #[test]
     fn a_value_that_is_stored_already_is_not_written_again() {
         let place = tempfile::tempdir().expect("a directory");
-        let store = ColdStore::open(place.path()).expect("it opens");
+        let store = ColdStore::open(place.path()).expect("open store");
         let [first, second] = [(); 2].map(|()| {
             store.keep([("a".into(), version(1), "one".into())]);
             store.persist().expect("the disk works");
@@ -464,7 +466,7 @@ mod tests {
     #[test]
     fn pages_have_the_keys_of_one_partition_each_once() {
         let place = tempfile::tempdir().expect("a directory");
-        let store = ColdStore::open(place.path()).expect("it opens");
+        let store = ColdStore::open(place.path()).expect("open store");
         let keys: Vec<Bytes> = (0..2_500).map(|n| Bytes::from(format!("{{tag}}{n:05}"))).collect();
         store.keep(keys.iter().map(|key| (key.clone(), version(1), Bytes::from("v"))));
         store.keep([("other".into(), version(1), "v".into())]);
@@ -472,7 +474,7 @@ mod tests {
         let (mut found, mut after) = (Vec::new(), None);
         loop {
             let (tell, told) = channel();
-            let then = move |page| tell.send(page).expect("somebody waits");
+            let then = move |page| tell.send(page).expect("receiver is alive");
             store.page(Partition::of(b"{tag}"), after, Box::new(then));
             let page: Vec<(Bytes, Version)> = told.recv().expect("an answer").expect("the disk works");
             after = page.last().cloned();

@@ -1,16 +1,16 @@
-//! A data directory at the start of a node: what is in it, whether it may be read, and how far. Repairs what a crash left unfinished, and nothing else. Tested in
-//! `tests.rs`.
+//! Validates a data directory at startup, removes incomplete writes left by a crash, and replays the contents.
 //!
 //! ```text
-//! node            who this node is and whom it knows
-//! data-N          everything there was when log-N began (and some of what came since)
-//! log-N, log-N+1  changes as they came; to be read after data-N, in order
-//! cold            a directory: values that left memory, see `cold`
+//! node            node identity and known members
+//! data-N          snapshot from the start of log-N (may include later changes)
+//! log-N, log-N+1  changes, replayed in order after data-N
+//! cold            directory of offloaded values, see `cold`
 //! lock            held by the process that uses the directory
 //! ```
 //!
-//! A log ends at its first block that is not sound. If that may be data that never reached the disk, it is cut off there, with all later logs: what is left is
-//! everything up to some moment. If the file says that it had been there, it is damaged, and the node does not start: to go on would be to forget.
+//! A log ends at its first invalid block. If that block may never have been synced, the log is truncated there and
+//! later logs are removed, leaving a consistent prefix. If the block is recorded as synced, the file is corrupt and the
+//! node refuses to start rather than lose data.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -22,36 +22,36 @@ use crate::protocol::journal::{BLOCK_HEAD_BYTES, BadFile, BlockHead, Change, FIL
 use crate::protocol::native::decode_payload;
 
 pub(super) const NODE: &str = "node";
-/// Ends the names of files that are not finished.
+/// Suffix of files that are still being written.
 pub(super) const UNFINISHED: &str = ".new";
-/// What a file system has at its top.
+/// Ignored, so that the root of a file system can be a data directory.
 const FILE_SYSTEM_S: &str = "lost+found";
 
-/// Why a node can't use a data directory. Nothing in it was changed but what a crash had left unfinished.
+/// An error opening a data directory. The directory is unchanged, except for cleanup of incomplete writes.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Another process has it.
+    /// Another process holds the lock.
     #[error("data-dir {0} is in use by another process")]
     Locked(String),
-    /// It has files of somebody else.
-    #[error("data-dir {place} is no data directory of Trellis: it holds `{name}`")]
+    /// The directory contains unrelated files.
+    #[error("data-dir {place} is not a Trellis data directory: it contains `{name}`")]
     Foreign {
         /// The directory.
         place: String,
-        /// One of them.
+        /// An unrelated file.
         name: String,
     },
-    /// A file can't be read as what it is.
+    /// A file has an unrecognised or unsupported header.
     #[error("data-dir {place}: {name}: {why}")]
     Unreadable {
         /// The directory.
         place: String,
         /// The file.
         name: String,
-        /// Why.
+        /// The cause.
         why: BadFile,
     },
-    /// Something that had been on disk is not there as it was.
+    /// Synced data is missing or corrupt.
     #[error(
         "data-dir {place}: {name} is damaged at byte {at}: restore the directory from a copy, or start with an empty one and let the other members fill it"
     )]
@@ -60,37 +60,37 @@ pub enum OpenError {
         place: String,
         /// The file.
         name: String,
-        /// Where.
+        /// Byte offset of the damage.
         at: u64,
     },
-    /// The operating system refused.
+    /// An I/O operation failed.
     #[error("data-dir {place}: {error}")]
     Io {
         /// The directory.
         place: String,
-        /// What it said.
+        /// The cause.
         error: io::Error,
     },
 }
 
-/// A file to be read at the start, and how far.
+/// A file to replay, and its valid length.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Part {
     name: String,
     length: u64,
 }
 
-/// A data directory that may be read.
+/// A validated data directory.
 pub struct Directory {
     pub(super) medium: Arc<dyn Medium>,
     parts: Vec<Part>,
-    /// Who had it, if anybody.
+    /// The stored node record, if any.
     pub node: Option<NodeRecord>,
-    /// The latest moment that anything in it was written, by the clock of the node then.
+    /// The latest timestamp in the logs and snapshot.
     pub last_ms: UnixMs,
     /// The number of the next log.
     pub(super) next: u64,
-    /// The number of the last log, and its bytes.
+    /// Number and length of the last log.
     pub(super) last_log: (u64, u64),
 }
 
@@ -101,24 +101,24 @@ struct Begun {
     extent: Extent,
 }
 
-/// What a file has.
+/// The result of scanning a file.
 #[derive(Default)]
 struct Extent {
     head: Option<FileHead>,
-    /// Up to where it is sound.
+    /// Length of the valid prefix.
     sound: u64,
-    /// Whether that is all of it.
+    /// True if the entire file is valid.
     whole: bool,
     last_ms: UnixMs,
-    /// How much of the file is said to have been on disk.
+    /// The highest synced length that any block records.
     synced: u64,
 }
 
 impl Directory {
-    /// Looks at every byte that is to be read, and cuts off what a crash left unfinished.
+    /// Verifies every file to be replayed and truncates incomplete writes.
     ///
     /// # Errors
-    /// [`OpenError`].
+    /// See [`OpenError`].
     pub fn open(medium: Arc<dyn Medium>) -> Result<Self, OpenError> {
         let place = medium.place();
         let io = |error| OpenError::Io { place: place.clone(), error };
@@ -169,11 +169,11 @@ impl Directory {
     fn read_node(&self) -> Result<(NodeRecord, FileHead), OpenError> {
         let mut record = None;
         let extent = self.look(NODE, |content| record = decode_payload(content).ok())?;
-        // It was given its name after it was on disk.
+        // The file is renamed only after a sync, so a crash cannot leave it incomplete.
         record.zip(extent.head).filter(|_| extent.whole).ok_or_else(|| self.damaged(NODE, extent.sound))
     }
 
-    /// Sees that so much of a log is there, or a later picture.
+    /// Checks that the log has at least `synced` bytes, or that a later snapshot replaces it.
     fn has_needed(&self, (log, synced): (u64, u64), data: Option<u64>) -> Result<(), OpenError> {
         let name = log_name(log);
         let there = self.parts.iter().find(|part| part.name == name).map_or(0, |part| part.length);
@@ -190,7 +190,7 @@ impl Directory {
         Ok(())
     }
 
-    /// Logs that were begun, in order, and the names of those that never were: a disk that fails leaves files behind to which nothing was written.
+    /// Returns the used logs in order, and the names of empty ones left behind by disk errors.
     fn begun_logs(&self, logs: &[u64]) -> Result<(Vec<Begun>, Vec<String>), OpenError> {
         let (mut begun, mut others): (Vec<Begun>, _) = (Vec::new(), Vec::new());
         for number in logs.iter().rev().copied() {
@@ -206,11 +206,11 @@ impl Directory {
         Ok((begun, others))
     }
 
-    /// Takes logs in order for as long as each goes on where the one before ended. The first belongs to the picture of this number, or follows nothing.
+    /// Selects the contiguous sequence of logs that starts at snapshot `data`, or at the initial log if there is none.
     fn take_logs(&mut self, logs: &[u64], data: Option<u64>) -> Result<(), OpenError> {
         let (begun, mut superfluous) = self.begun_logs(logs)?;
         let mut taken = Vec::new();
-        // The log before, and how much of it is sound.
+        // Number and valid length of the previous log.
         let mut last: Option<(u64, u64)> = None;
         let mut goes_on = true;
         for Begun { number, head, extent } in begun {
@@ -231,29 +231,29 @@ impl Directory {
                 self.parts.push(Part { name: name.clone(), length: extent.sound });
                 taken.push((name, extent));
             } else {
-                tracing::warn!(file = name, "dropped: it goes on after something that never reached the disk");
+                tracing::warn!(file = name, "log removed: the preceding log is incomplete");
                 superfluous.push(name);
             }
         }
         if let Some(number) = data.filter(|_| taken.is_empty()) {
-            // It was there before the picture was.
+            // A log is created before its snapshot, so it must exist.
             return Err(self.damaged(&log_name(number), 0));
         }
-        // The last goes first: what is left is sound at any moment.
+        // Remove the newest first, so that a crash leaves a valid prefix.
         for name in superfluous.iter().rev() {
             self.medium.remove(name).and_then(|()| self.medium.sync_names()).map_err(|error| self.io(error))?;
         }
         for (name, extent) in &taken {
             if !extent.whole {
-                tracing::warn!(file = name, at = extent.sound, "cut off: what follows was never finished");
+                tracing::warn!(file = name, at = extent.sound, "log truncated at an incomplete block");
             }
-            // Whole or not, it is on disk then: the next log will say so.
+            // This also syncs intact logs, which the next log's header will record as synced.
             self.medium.cut(name, extent.sound).map_err(|error| self.io(error))?;
         }
         Ok(())
     }
 
-    /// Reads a file as far as it is sound, and says what it claims of itself after that.
+    /// Reads a file's valid blocks, then searches any remainder for a higher synced length.
     fn look(&self, name: &str, mut each: impl FnMut(&[u8])) -> Result<Extent, OpenError> {
         let mut file = self.medium.open(name).map_err(|error| self.io(error))?;
         let mut bytes = Vec::new();
@@ -295,10 +295,10 @@ impl Directory {
         }
     }
 
-    /// Reads all changes in order.
+    /// Replays all changes in order.
     ///
     /// # Errors
-    /// [`OpenError`]; some changes were given then.
+    /// See [`OpenError`]. Some changes may already have been delivered.
     pub fn replay(&self, mut each: impl FnMut(&Change<'_>)) -> Result<(), OpenError> {
         for part in &self.parts {
             let mut at = 0;
@@ -320,24 +320,24 @@ impl Directory {
         Ok(())
     }
 
-    /// It tells of values that left memory, and has none.
+    /// The error for a directory that references offloaded values but has no cold store.
     pub fn lacks_cold(&self) -> OpenError {
         self.damaged(COLD, 0)
     }
 
-    /// Bytes to be read.
+    /// Total bytes to replay.
     pub fn bytes(&self) -> u64 {
         self.parts.iter().map(|part| part.length).sum()
     }
 
-    /// How many of them are a picture's.
+    /// Size of the snapshot, or 0 if there is none.
     pub(super) fn data_bytes(&self) -> u64 {
         self.parts.first().filter(|part| number_of(&part.name, "data").is_some()).map_or(0, |part| part.length)
     }
 }
 
-/// How much of a file was on disk by what sound blocks say that come after one that is not. Only the node itself can have written what begins with the nonce: no
-/// value makes this long, or says what is not so.
+/// The highest synced length recorded by valid blocks after an invalid one. Blocks start with the file's secret nonce,
+/// so client values can neither forge a block nor slow down the search.
 fn synced_after(bytes: &[u8], nonce: u64) -> u64 {
     let begins = nonce.to_le_bytes();
     let blocks = memchr::memmem::find_iter(bytes, &begins).filter_map(|at| {

@@ -1,4 +1,4 @@
-//! The file that a writer appends changes to, and how much of it is on disk. Never says when to write or to sync. Tested in `tests.rs`.
+//! The active log file and its sync position.
 
 use std::io;
 use std::sync::Arc;
@@ -7,24 +7,24 @@ use super::directory::log_name;
 use super::medium::{Medium, Sink};
 use crate::protocol::journal::{FileHead, Kind};
 
-/// The file that changes go to.
+/// A log open for appending.
 pub(super) struct Log {
     pub(super) number: u64,
     pub(super) nonce: u64,
     pub(super) sink: Arc<dyn Sink>,
     pub(super) written: u64,
     pub(super) synced: u64,
-    /// Up to here there is nothing but the time since.
+    /// Between `synced` and this offset there are only timestamp blocks, which need no sync.
     pub(super) quiet: u64,
 }
 
 impl Log {
-    /// Whether all changes in it are on disk.
+    /// Returns true if all changes are synced.
     pub(super) fn is_quiet(&self) -> bool {
         self.synced.max(self.quiet) >= self.written
     }
 
-    /// A new log on disk, after that of another number, with so many bytes, of which so many are there.
+    /// Creates and syncs a log. Its header records the previous log's number, length and synced length.
     pub(super) fn begin(
         medium: &dyn Medium,
         number: u64,

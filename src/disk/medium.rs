@@ -1,4 +1,4 @@
-//! The seam between a data directory and the operating system, but for values that left memory (`cold`): names, bytes, and when they are on disk. Decides nothing. Tests put a disk behind it that fails.
+//! The file system interface of a data directory, which lets tests inject faults. The cold store does not use it.
 
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
@@ -8,45 +8,45 @@ use std::sync::Arc;
 
 /// A directory of files.
 pub trait Medium: Send + Sync {
-    /// What it is called, for people.
+    /// The directory's path, for messages.
     fn place(&self) -> String;
-    /// The names in it.
+    /// Lists the file names.
     fn names(&self) -> io::Result<Vec<String>>;
-    /// A file from its beginning.
+    /// Opens a file for reading.
     fn open(&self, name: &str) -> io::Result<Box<dyn Read + Send>>;
-    /// An empty file to append to, whatever was there.
+    /// Creates or truncates a file for appending.
     fn create(&self, name: &str) -> io::Result<Arc<dyn Sink>>;
-    /// Cuts a file off after `length` bytes; that is on disk when this returns.
+    /// Truncates a file to `length` bytes and syncs it.
     fn cut(&self, name: &str, length: u64) -> io::Result<()>;
-    /// Gives a file another name, which it takes from whoever had it.
+    /// Renames a file, replacing any existing target.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     /// Removes a file.
     fn remove(&self, name: &str) -> io::Result<()>;
-    /// Returns when all names are on disk as they are.
+    /// Syncs the directory entries.
     fn sync_names(&self) -> io::Result<()>;
 }
 
-/// A file that grows.
+/// An append-only file.
 pub trait Sink: Send + Sync {
-    /// Appends all of it. After an error any part of it may be there.
+    /// Appends `bytes`. An error may leave a partial write.
     fn append(&self, bytes: &[u8]) -> io::Result<()>;
-    /// Returns when all that was appended is on disk. After an error nobody knows what is, nor does a second attempt tell.
+    /// Syncs all appended data. After an error its durability is unknown, even if a retry succeeds.
     fn sync(&self) -> io::Result<()>;
 }
 
-/// A directory of the operating system, and the lock that keeps other processes out of it.
+/// An exclusively locked directory on the real file system.
 pub struct OsMedium {
     directory: PathBuf,
     _lock: File,
 }
 
-/// Its name is among the files of a data directory.
+/// Name of the lock file.
 pub(super) const LOCK: &str = "lock";
-/// What clients store is for nobody else on the machine, whatever the umask says.
+/// Only the owner may access data files, regardless of the umask.
 const FILE_MODE: u32 = 0o600;
 const DIRECTORY_MODE: u32 = 0o700;
 
-/// Makes a directory and those above it that are missing; their names are on disk when this returns.
+/// Creates a directory and its missing parents, and syncs their directory entries.
 fn make(directory: &Path) -> io::Result<()> {
     let directory = std::path::absolute(directory)?;
     let missing: Vec<&Path> = directory.ancestors().take_while(|place| !place.exists()).collect();
@@ -55,10 +55,10 @@ fn make(directory: &Path) -> io::Result<()> {
 }
 
 impl OsMedium {
-    /// Takes a directory, which is made if there is none. `None` if another process has it.
+    /// Locks a directory, creating it if needed. Returns `None` if another process holds the lock.
     ///
     /// # Errors
-    /// What the operating system says.
+    /// The directory or lock file cannot be created or locked.
     pub fn take(directory: &Path) -> io::Result<Option<Self>> {
         make(directory)?;
         let lock = OpenOptions::new().create(true).append(true).mode(FILE_MODE).open(directory.join(LOCK))?;

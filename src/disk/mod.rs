@@ -1,5 +1,4 @@
-//! Floor 3, files: keeps what stores have changed in a data directory, and gives it back. Never knows what a change means, nor who owns a key. Blocking work
-//! has threads of its own. Tested in `tests.rs` on a disk that tears, loses and refuses; with real processes in `tests/durable.rs`.
+//! Persistence: logs, snapshots, crash recovery and the cold store. Blocking I/O runs on dedicated threads.
 
 mod cold;
 mod directory;

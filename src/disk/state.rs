@@ -1,4 +1,4 @@
-//! What others see of the disk: where to post changes, and how it stands. Never touches a file. Tested with the writer.
+//! The handle to the log writer, its messages and its shared status.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
@@ -8,36 +8,36 @@ use super::cold::ColdStore;
 use crate::base::hlc::UnixMs;
 use crate::config::Fsync;
 
-/// What is wrong where the log is written, and values that left memory are not.
-const COLD_FAILED: &str = "values can't leave memory: the log says why";
+/// The status error when the log works but the cold store has failed.
+const COLD_FAILED: &str = "cannot offload values: see the server log";
 const HUNG: &str = "the disk is not responding";
 
-/// The disk did not take what was posted: whether it is there after a restart nobody knows.
+/// Persisting failed. The changes may or may not survive a restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Unkept;
 
-/// What is to happen once something is kept as well as was asked for, or can't be.
+/// A callback that runs when changes reach the requested durability, or fail to.
 pub type Then = Box<dyn FnOnce(Result<(), Unkept>) + Send>;
 
-/// What the writer is told.
+/// A message to the log writer.
 pub(super) enum Item {
-    /// Changes of a store, and who waits for them.
+    /// Encoded changes and an optional completion callback.
     Changes { bytes: Vec<u8>, then: Option<Then> },
-    /// A page of a picture of everything; the last of its store?
+    /// A snapshot page. `last` marks the shard's final page.
     Page { picture: u64, bytes: Vec<u8>, last: bool, taken: Arc<AtomicBool> },
-    /// Who this node is and whom it knows.
+    /// The encoded node record: identity and known members.
     Node(Vec<u8>),
-    /// The log was brought to disk, up to here.
+    /// A background sync of the log completed.
     Synced { log: u64, up_to: u64, result: std::io::Result<()> },
-    /// A picture was.
+    /// A snapshot was installed or failed.
     Pictured { picture: u64, result: std::io::Result<()> },
-    /// Bring all changes to disk, and call this then.
+    /// Sync all changes, then run the callback.
     Sync(Then),
-    /// Bring everything to disk and end.
+    /// Sync all changes and stop.
     Close(Then),
 }
 
-/// What the writer tells of itself.
+/// Status shared between the writer and its handles.
 #[derive(Debug, Default)]
 pub(super) struct State {
     /// Writes are to be refused.
@@ -47,11 +47,11 @@ pub(super) struct State {
     pub(super) stalled: AtomicBool,
     pub(super) hung: AtomicBool,
     pub(super) reason: Mutex<String>,
-    /// The picture that stores are to give pages of; 0 before the first.
+    /// Number of the latest snapshot requested from the shards, or 0.
     pub(super) picture: AtomicU64,
-    /// Bytes that a power cut would take.
+    /// Bytes written but not synced.
     pub(super) unsynced_bytes: AtomicU64,
-    /// Since when there are such bytes; 0 when there are none.
+    /// When the oldest unsynced bytes were written, or 0 if there are none.
     pub(super) unsynced_since_ms: AtomicU64,
     pub(super) log_bytes: AtomicU64,
     pub(super) data_bytes: AtomicU64,
@@ -63,59 +63,59 @@ pub(super) struct State {
     pub(super) errors: AtomicU64,
 }
 
-/// How the disk stands.
+/// Persistence status and statistics.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
-    /// When data reaches the disk.
+    /// Name of the fsync policy.
     pub fsync: &'static str,
-    /// The same in words.
+    /// Description of the fsync policy.
     pub on_disk: &'static str,
-    /// Bytes acknowledged or about to be that a power cut would take.
+    /// Bytes that a power failure could lose, including acknowledged writes.
     pub unsynced_bytes: u64,
-    /// Age of the oldest of them.
+    /// Age of the oldest unsynced bytes.
     pub lag_ms: u64,
     /// Size of the data directory: logs, snapshots and the cold store.
     pub bytes: u64,
-    /// Times that data was brought to disk.
+    /// Number of log syncs.
     pub syncs: u64,
     /// Writes to disk that failed.
     pub errors: u64,
-    /// What is wrong: writes are refused, or values can't leave memory.
+    /// The current error, if writes are refused or offloading has failed.
     pub error: Option<String>,
 }
 
-/// Where to post changes. Clones are the same disk.
+/// A cloneable handle to the log writer.
 #[derive(Clone)]
 pub struct Disk {
     pub(super) to: Sender<Item>,
     pub(super) state: Arc<State>,
     pub(super) fsync: Fsync,
-    /// Where values are that left memory, if any may.
+    /// The cold store, if any.
     pub cold: Option<ColdStore>,
 }
 
 impl Disk {
-    /// Keeps changes, in order. `then` is called on a thread of the disk's.
+    /// Queues changes for the log, in order. The callback runs on the writer thread.
     pub fn post(&self, bytes: Vec<u8>, then: Option<Then>) {
         self.tell(Item::Changes { bytes, then });
     }
 
-    /// Brings all that was posted to disk, whatever `--fsync` says, and calls `then`.
+    /// Syncs all queued changes regardless of `--fsync`, then runs the callback.
     pub fn sync(&self, then: Then) {
         self.tell(Item::Sync(then));
     }
 
-    /// Keeps who this node is and whom it knows.
+    /// Persists the node record: identity and known members.
     pub fn remember(&self, node: Vec<u8>) {
         self.tell(Item::Node(node));
     }
 
-    /// The picture that every store is to give all its pages of, once; 0 when none was ever asked for.
+    /// Number of the latest requested snapshot, or 0. Each shard must supply its pages once per snapshot.
     pub fn picture(&self) -> u64 {
         self.state.picture.load(Ordering::Acquire)
     }
 
-    /// Keeps a page of that picture, and sets `taken` then: who gives another only after that does not run ahead of the disk.
+    /// Queues a snapshot page. For backpressure, wait until the writer sets `taken` before sending the next.
     pub fn portray(&self, picture: u64, bytes: Vec<u8>, last: bool, taken: Arc<AtomicBool>) {
         self.tell(Item::Page { picture, bytes, last, taken });
     }
@@ -137,12 +137,12 @@ impl Disk {
         self.state.stalled.load(Ordering::Relaxed)
     }
 
-    /// Brings all that was posted to disk, and ends.
+    /// Syncs all queued changes and stops the writer.
     pub fn close(&self, then: Then) {
         self.tell(Item::Close(then));
     }
 
-    /// How it stands.
+    /// Returns the current status.
     pub fn status(&self, now: UnixMs) -> Status {
         let (state, count) = (&self.state, |number: &AtomicU64| number.load(Ordering::Relaxed));
         let since = count(&state.unsynced_since_ms);
@@ -170,7 +170,7 @@ impl Disk {
     }
 
     fn tell(&self, item: Item) {
-        // A writer that has ended was closed, or took the node with it: then nothing is acknowledged any more.
+        // The writer was closed or has crashed, so no more writes can be acknowledged.
         if let Err(unsent) = self.to.send(item)
             && let Item::Changes { then: Some(then), .. } | Item::Sync(then) | Item::Close(then) = unsent.0
         {

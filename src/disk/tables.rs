@@ -19,9 +19,9 @@ use super::directory::UNFINISHED;
 use crate::base::hlc::Version;
 use crate::base::slot::Partition;
 
-/// Values from this size on lie apart from their places, and are not copied when these are sorted.
+/// Values of at least this size go to blob files, so that table compaction does not copy them.
 const APART_BYTES_MIN: u32 = 256;
-/// Of memory, for blocks that were read.
+/// Size of the block cache.
 const CACHE_BYTES: u64 = 16 * 1024 * 1024;
 /// Target size of a table or blob file.
 pub(super) const TABLE_BYTES: u64 = 16 * 1024 * 1024;
@@ -32,7 +32,7 @@ const REWRITTEN_SHARE: f32 = 0.5;
 /// Reads see the latest state and use no snapshots, so replaced files can be deleted as soon as no read uses them.
 const LATEST: SeqNo = SeqNo::MAX;
 
-/// Where a value lies: partition, key and version, in this order.
+/// Encodes a storage key: partition, key and version, in that order.
 pub(super) fn place(key: &[u8], version: Version) -> Vec<u8> {
     let mut place = Vec::with_capacity(2 + key.len() + VERSION_BYTES);
     place.extend_from_slice(&Partition::of(key).0.to_be_bytes());
@@ -44,7 +44,7 @@ pub(super) fn place(key: &[u8], version: Version) -> Vec<u8> {
 
 const VERSION_BYTES: usize = 12;
 
-/// The key and the version of a place.
+/// Decodes a storage key.
 pub(super) fn of_place(place: &[u8]) -> Option<(&[u8], Version)> {
     let (key, version) = place.get(2..)?.split_last_chunk::<VERSION_BYTES>()?;
     let (time, origin) = version.split_first_chunk::<8>()?;
@@ -105,23 +105,23 @@ pub(super) fn directory_bytes(path: &Path) -> u64 {
 }
 
 impl Tables {
-    /// Opens what is at `place`, or makes it. Of what was not in tables, a power cut may have left anything: where that can't be read it is given up.
+    /// Opens or creates the store. Discards a journal torn by a power failure.
     ///
     /// # Errors
-    /// What the operating system says, or that something is damaged.
+    /// An I/O error, or the store is corrupt.
     pub(super) fn open(place: &Path) -> io::Result<Self> {
         if !place.try_exists()? {
-            // It is there whole or not at all: `fjall` opens nothing that it has only begun to make.
+            // Create it atomically, because `fjall` cannot open a partially created database.
             let begun = place.with_extension(&UNFINISHED[1..]);
             recover(&begun).map_err(told)?;
             std::fs::rename(&begun, place)?;
             place.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())?;
         }
-        // `fjall` leaves it to the umask who may read.
+        // `fjall` leaves permissions to the umask.
         set_permissions(place, Permissions::from_mode(0o700))?;
         let recovered = match recover(place) {
             Err(fjall::Error::JournalRecovery(error)) => {
-                tracing::warn!(%error, "the end of what had left memory is torn: it is read from the log");
+                tracing::warn!(%error, "cold store journal is torn; recovering values from the log");
                 clear_journals(place)?;
                 recover(place)
             }
@@ -186,7 +186,7 @@ impl Tables {
         Ok(found.map(|value| Bytes::copy_from_slice(&value)))
     }
 
-    /// The places from one up to another, in order.
+    /// The storage keys in `first..end`, in order.
     pub(super) fn places(&self, first: Vec<u8>, end: Vec<u8>) -> impl Iterator<Item = io::Result<Vec<u8>>> + use<> {
         self.tree.range(first..end, LATEST, None).map(|found| found.key().map(|place| place.to_vec()).map_err(told))
     }
@@ -202,8 +202,8 @@ mod tests {
 
     /// Writes through the journal, as version 0.1.0 does.
     fn put_journaled(path: &Path, values: &[(&str, &[u8])]) {
-        let database = Database::builder(path).open().expect("it opens");
-        let keyspace = database.keyspace("values", || unreachable!("it exists")).expect("it opens");
+        let database = Database::builder(path).open().expect("open store");
+        let keyspace = database.keyspace("values", || unreachable!("it exists")).expect("open store");
         values.iter().for_each(|(place, value)| keyspace.insert(*place, *value).expect("the disk works"));
     }
 
@@ -211,22 +211,22 @@ mod tests {
     fn the_latest_write_wins_across_upgrades_and_rollbacks() {
         let dir = tempfile::tempdir().expect("a directory");
         for round in 0..3 {
-            put(&Tables::open(dir.path()).expect("it opens"), "key", b"direct");
+            put(&Tables::open(dir.path()).expect("open store"), "key", b"direct");
             put_journaled(dir.path(), &[("key", &[round; 300])]);
-            let tables = Tables::open(dir.path()).expect("it opens");
+            let tables = Tables::open(dir.path()).expect("open store");
             tables.reclaim().expect("the disk works");
             assert_eq!(tables.get(b"key").expect("the disk works").as_deref(), Some(&[round; 300][..]));
         }
     }
 
     #[test]
-    fn what_is_in_tables_survives_a_journal_that_a_power_cut_has_torn() {
+    fn tables_survive_torn_journal() {
         let dir = tempfile::tempdir().expect("a directory");
-        let tables = Tables::open(dir.path()).expect("it opens");
+        let tables = Tables::open(dir.path()).expect("open store");
         put(&tables, "sorted", b"one");
         drop(tables);
         put_journaled(dir.path(), &[("torn", &[b'T'; 9_000]), ("later", b"three")]);
-        // One page never got there, those after it did.
+        // Simulate one lost page followed by intact ones.
         let mut torn = 0;
         for file in read_dir(dir.path()).expect("it is there") {
             let path = file.expect("a file").path();
@@ -242,10 +242,10 @@ mod tests {
         }
         assert_eq!(torn, 1);
         assert!(recover(dir.path()).is_err(), "`fjall` cuts torn ends off itself by now");
-        let tables = Tables::open(dir.path()).expect("it opens");
+        let tables = Tables::open(dir.path()).expect("open store");
         let value = |place: &str| tables.get(place.as_bytes()).expect("the disk works");
         assert_eq!((value("sorted").as_deref(), value("torn")), (Some(&b"one"[..]), None));
         put(&tables, "torn", b"two");
-        assert_eq!(value("torn").as_deref(), Some(&b"two"[..]), "what is written now is the newest");
+        assert_eq!(value("torn").as_deref(), Some(&b"two"[..]), "a write after recovery must win");
     }
 }

@@ -1,4 +1,5 @@
-//! Tests of a data directory on a disk that tears, loses and refuses: nothing acknowledged is lost, nothing is made up, and what can't be read is refused.
+//! Fault-injection tests of persistence: acknowledged writes survive, recovery yields a prefix of the changes, and
+//! corruption is detected.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
@@ -20,7 +21,7 @@ pub(crate) mod platter;
 use platter::{Fault, Platter};
 
 const KEYS: u64 = 7;
-/// So small that pictures are taken all the time.
+/// Small enough to trigger frequent snapshots.
 const LOG_BYTES: u64 = 700;
 
 fn change(n: u64, out: &mut Vec<u8>) {
@@ -34,10 +35,10 @@ fn node() -> Vec<u8> {
     encode_payload(&NodeRecord { id: "a".into(), cluster: "c".into(), membership: vec![1, 2, 3] })
 }
 
-/// What keys hold: the number of the last change of each.
+/// The number of the last change to each key.
 type Held = BTreeMap<Vec<u8>, u64>;
 
-/// What `changes` one after another lead to.
+/// The expected state after this many changes.
 fn after(changes: u64) -> Held {
     (1..=changes).map(|n| (vec![(n % KEYS) as u8], n)).collect()
 }
@@ -46,20 +47,20 @@ fn read(platter: &Platter) -> Result<Held, OpenError> {
     let directory = Directory::open(Arc::new(platter.clone()))?;
     let mut held = Held::new();
     directory.replay(|change| {
-        let Change::Entry { key, entry } = change else { panic!("nobody noted {change:?}") };
+        let Change::Entry { key, entry } = change else { panic!("unexpected change: {change:?}") };
         let present = held.entry(key.to_vec()).or_default();
         *present = entry.version.time.max(*present);
     })?;
     Ok(held)
 }
 
-/// A node in little: it counts, and keeps the count on disk.
+/// A minimal node that persists numbered changes.
 struct Counting {
     disk: Disk,
     now: Arc<AtomicU64>,
     /// Changes made so far.
     made: u64,
-    /// The last that was acknowledged.
+    /// The last acknowledged change.
     kept: u64,
     picture: u64,
 }
@@ -74,29 +75,30 @@ impl Counting {
         Ok(Self { disk, now, made, kept: made, picture: 0 })
     }
 
-    /// Makes a change, and says whether it is kept. Also while writes are refused: stores change by themselves, too.
+    /// Makes a change and supplies any requested snapshot. Returns true if the change was persisted. Like a real store,
+    /// the node also makes changes while client writes are refused.
     fn count(&mut self) -> bool {
         let is_kept = self.make();
         self.portray();
         is_kept
     }
 
-    /// The same, with no picture given.
+    /// Makes a change without supplying a snapshot.
     fn make(&mut self) -> bool {
         self.now.fetch_add(1_100, Ordering::Relaxed);
         self.made += 1;
         let mut bytes = Vec::new();
         change(self.made, &mut bytes);
         let (done, wait) = channel();
-        self.disk.post(bytes, Some(Box::new(move |result| done.send(result).expect("it waits"))));
-        let is_kept = wait.recv().expect("everybody is answered").is_ok();
+        self.disk.post(bytes, Some(Box::new(move |result| done.send(result).expect("receiver is alive"))));
+        let is_kept = wait.recv().expect("callback runs").is_ok();
         if is_kept {
             self.kept = self.made;
         }
         is_kept
     }
 
-    /// Gives the picture that is asked for, in two pages.
+    /// Supplies the requested snapshot in two pages.
     fn portray(&mut self) {
         let wanted = self.disk.picture();
         if wanted == self.picture {
@@ -105,7 +107,7 @@ impl Counting {
         self.picture = wanted;
         let numbers: Vec<u64> = after(self.made).into_values().collect();
         let (first, second) = numbers.split_at(numbers.len() / 2);
-        // Nobody waits for this, so that it may be in the cache alone when the picture is finished.
+        // Without a callback, this change may still be unsynced when the snapshot completes.
         let mut again = Vec::new();
         change(self.made, &mut again);
         self.disk.post(again, None);
@@ -118,21 +120,21 @@ impl Counting {
 
     fn stop(self) -> bool {
         let (done, wait) = channel();
-        self.disk.close(Box::new(move |result| done.send(result).expect("it waits")));
-        wait.recv().expect("it answers").is_ok()
+        self.disk.close(Box::new(move |result| done.send(result).expect("receiver is alive")));
+        wait.recv().expect("callback runs").is_ok()
     }
 }
 
-/// What was read is what some number of changes lead to, and not fewer than were acknowledged.
+/// Checks that the recovered state is a prefix of the changes and includes all acknowledged ones.
 fn check(held: &Held, node: &Counting, what: &str) {
     let last = held.values().copied().max().unwrap_or(0);
     assert_eq!(*held, after(last), "{what}: a change is missing in the middle");
     assert!((node.kept..=node.made).contains(&last), "{what}: {last} of {} kept and {} made", node.kept, node.made);
 }
 
-/// Every write, sync and rename fails in turn, once or for long, in two ways; then the power is cut, or only the process ends.
+/// Fails each file operation in turn, once or repeatedly and with both error kinds, then cuts the power.
 #[test]
-fn whatever_fails_at_any_moment_nothing_acknowledged_is_lost() {
+fn acknowledged_writes_survive_any_fault() {
     let mut cases = 0;
     for (fault, lasts) in [(Fault::Full, 1), (Fault::Full, 9), (Fault::Broken, 1), (Fault::Broken, 9)] {
         for from in 0.. {
@@ -143,7 +145,7 @@ fn whatever_fails_at_any_moment_nothing_acknowledged_is_lost() {
             for n in 0..60 {
                 all_kept &= node.count();
                 since += u64::from(platter.has_failed());
-                // Soon after, since the next picture makes up for much; and at the end.
+                // Check at the end, and right after the fault, before a snapshot hides its effects.
                 for draw in if n == 59 { 0..6 } else { 0..u64::from((1..5).contains(&since)) } {
                     let what = format!("{fault:?} {lasts} from {from}, power cut {draw} after {n}");
                     check(&read(&platter.after_power_cut(draw * 31 + from)).expect(&what), &node, &what);
@@ -152,7 +154,7 @@ fn whatever_fails_at_any_moment_nothing_acknowledged_is_lost() {
             }
             let disk = node.disk.clone();
             node.stop();
-            // Of what is small, a start removes what was not finished.
+            // Only snapshots are checked. Small temporary files are removed at startup.
             let last = format!("data-{:010}.new", disk.picture());
             let is_left = |name: &String| name.starts_with("data-") && name.ends_with(".new") && *name != last;
             let left: Vec<String> = platter.names().unwrap().into_iter().filter(is_left).collect();
@@ -166,9 +168,9 @@ fn whatever_fails_at_any_moment_nothing_acknowledged_is_lost() {
     assert!(cases > 2_000, "{cases} cases");
 }
 
-/// The same where two threads bring the log to disk.
+/// Injects faults under the policies that sync in the background.
 #[test]
-fn whatever_fails_a_power_cut_leaves_what_there_was_at_some_moment() {
+fn power_cut_after_fault_leaves_a_prefix() {
     for (fsync, fault, from) in [Fsync::EverySec, Fsync::Os]
         .into_iter()
         .flat_map(|fsync| [Fault::Full, Fault::Broken].map(|fault| (fsync, fault)))
@@ -188,7 +190,7 @@ fn whatever_fails_a_power_cut_leaves_what_there_was_at_some_moment() {
 }
 
 #[test]
-fn a_node_takes_writes_again_once_everything_is_on_a_disk_that_works() {
+fn writes_resume_after_recovery_snapshot() {
     let platter = Platter::default();
     let mut node = Counting::start(&platter, Fsync::Always).unwrap();
     assert!((0..5).all(|_| node.count()));
@@ -197,26 +199,26 @@ fn a_node_takes_writes_again_once_everything_is_on_a_disk_that_works() {
     let status = node.disk.status(0);
     assert!(status.error.is_some() && status.errors > 0, "{status:?}");
     let refused = (0..).take_while(|_| !node.count()).count();
-    assert!(refused > 1, "as long as it is full, and until all is there");
+    assert!(refused > 1, "writes must fail until a snapshot completes");
     assert_eq!(node.disk.status(0).error, None);
     check(&read(&platter.after_power_cut(1)).unwrap(), &node, "after it works again");
     assert!(node.stop());
 }
 
 #[test]
-fn nothing_counts_as_kept_on_the_strength_of_a_log_that_a_start_would_not_read() {
+fn sync_fails_while_log_has_a_gap() {
     let platter = Platter::default();
     let mut node = Counting::start(&platter, Fsync::Always).unwrap();
     assert!(node.count());
     let is_synced = |node: &Counting| {
         let (done, wait) = channel();
-        node.disk.sync(Box::new(move |result| done.send(result).expect("it waits")));
-        wait.recv().expect("it answers").is_ok()
+        node.disk.sync(Box::new(move |result| done.send(result).expect("receiver is alive")));
+        wait.recv().expect("callback runs").is_ok()
     };
     assert!(is_synced(&node));
     platter.fail(Fault::Full, 0, 1);
     assert!(!node.make());
-    // A new log takes what comes, but lacks what was lost: only the picture has that.
+    // The new log accepts writes, but only a snapshot covers the gap before it.
     while node.disk.picture() == node.picture {
         node.now.fetch_add(1_100, Ordering::Relaxed);
         assert!(!is_synced(&node));
@@ -227,7 +229,7 @@ fn nothing_counts_as_kept_on_the_strength_of_a_log_that_a_start_would_not_read()
 }
 
 #[test]
-fn whom_a_node_knows_is_written_once_the_disk_works_again() {
+fn node_record_is_written_after_recovery() {
     let platter = Platter::default();
     let mut node = Counting::start(&platter, Fsync::Always).unwrap();
     assert!(node.count());
@@ -243,7 +245,7 @@ fn whom_a_node_knows_is_written_once_the_disk_works_again() {
 }
 
 #[test]
-fn without_a_power_cut_every_acknowledged_change_is_there_however_rarely_the_disk_is_waited_for() {
+fn process_crash_loses_no_acknowledged_write() {
     for fsync in [Fsync::EverySec, Fsync::Os] {
         let platter = Platter::default();
         let mut node = Counting::start(&platter, fsync).unwrap();
@@ -256,7 +258,7 @@ fn without_a_power_cut_every_acknowledged_change_is_there_however_rarely_the_dis
 }
 
 #[test]
-fn a_power_cut_leaves_what_there_was_at_some_moment_and_costs_what_was_not_waited_for() {
+fn power_cut_loses_only_a_suffix() {
     let mut lost = 0;
     for fsync in [Fsync::EverySec, Fsync::Os] {
         let platter = Platter::default();
@@ -272,18 +274,18 @@ fn a_power_cut_leaves_what_there_was_at_some_moment_and_costs_what_was_not_waite
         }
         node.stop();
     }
-    assert!(lost > 0, "a disk that keeps what it was not asked to keep shows nothing");
+    assert!(lost > 0, "the simulated disk must lose some unsynced data");
 }
 
-/// Nobody can keep what such a disk loses. But it must be noticed, or look like an earlier moment.
+/// A false sync can lose data, but recovery must detect it or yield a consistent prefix.
 #[test]
-fn a_disk_that_lies_is_found_out_or_sets_the_node_back_to_some_moment() {
+fn false_sync_is_detected_or_leaves_a_prefix() {
     let (mut found_out, mut set_back) = (0, 0);
     for from in 0..120 {
         let platter = Platter::default();
         let mut node = Counting::start(&platter, Fsync::Always).unwrap();
         platter.fail(Fault::Lies, from, 3);
-        // Soon after: later writes would bring everything to disk.
+        // Cut the power before later syncs persist the data.
         while !platter.has_failed() {
             assert!(node.count());
         }
@@ -299,11 +301,11 @@ fn a_disk_that_lies_is_found_out_or_sets_the_node_back_to_some_moment() {
         }
         node.stop();
     }
-    assert!(found_out + set_back > 0, "what was lied about is on disk after the next write, most often");
+    assert!(found_out + set_back > 0, "no false sync had any effect");
 }
 
 #[test]
-fn a_directory_goes_on_from_life_to_life() {
+fn data_survives_repeated_restarts() {
     let mut platter = Platter::default();
     for life in 1..20 {
         let mut node = Counting::start(&platter, Fsync::Always).unwrap();
@@ -316,7 +318,7 @@ fn a_directory_goes_on_from_life_to_life() {
 }
 
 #[test]
-fn a_start_does_not_take_the_last_picture_for_a_part_of_the_log() {
+fn startup_excludes_snapshot_from_log_size() {
     let platter = Platter::default();
     let mut before = Counting::start(&platter, Fsync::Always).unwrap();
     let has_picture =
@@ -329,17 +331,17 @@ fn a_start_does_not_take_the_last_picture_for_a_part_of_the_log() {
     let all_but_one = directory.bytes() - 1;
     let terms = Terms { fsync: Fsync::Always, stores: 1, now: Box::new(|| 2_000_000), cold: None };
     let disk = directory.begin_with(terms, node(), all_but_one).unwrap();
-    // The second is answered after the writer has looked after the first.
+    // The second reply proves that the writer ran its periodic work after the first.
     for _ in 0..2 {
         let (done, wait) = channel();
-        disk.post(Vec::new(), Some(Box::new(move |result| done.send(result).expect("it waits"))));
+        disk.post(Vec::new(), Some(Box::new(move |result| done.send(result).expect("receiver is alive"))));
         assert_eq!(wait.recv(), Ok(Ok(())));
     }
     assert_eq!(disk.picture(), 0);
 }
 
 #[test]
-fn what_is_not_as_it_was_written_is_refused_in_one_line() {
+fn corruption_is_reported_in_one_line() {
     let written = || {
         let platter = Platter::default();
         let mut node = Counting::start(&platter, Fsync::Always).unwrap();
@@ -358,20 +360,21 @@ fn what_is_not_as_it_was_written_is_refused_in_one_line() {
     assert!(refusal(&|p| p.edit(&log, |bytes| bytes[60] ^= 1)).contains("log-0000000001 is damaged at byte 56"));
     assert!(refusal(&|p| p.edit(&log, |bytes| bytes[8] = 9)).contains("another version of Trellis wrote it (format 9"));
     assert!(refusal(&|p| p.edit("node", |bytes| bytes.truncate(50))).contains("node is damaged"));
-    // It would pass for a node that never had anything.
+    // A missing log must not be mistaken for an empty node.
     assert!(refusal(&|p| p.remove(&log).unwrap()).contains("log-0000000001 is damaged at byte 0"));
     assert!(refusal(&|p| p.edit(&log, Vec::clear)).contains("log-0000000001 is damaged at byte 0"));
-    // There are changes behind it.
+    // A corrupt header followed by data is not a torn write.
     assert!(refusal(&|p| p.edit(&log, |bytes| bytes[20] ^= 1)).contains("log-0000000001 is damaged at byte 0"));
     assert!(refusal(&|p| p.edit(&log, |bytes| bytes[..100].fill(0))).contains("log-0000000001 is damaged at byte 0"));
     assert!(
-        refusal(&|p| drop(p.create("precious.txt"))).contains("no data directory of Trellis: it holds `precious.txt`")
+        refusal(&|p| drop(p.create("precious.txt")))
+            .contains("not a Trellis data directory: it contains `precious.txt`")
     );
-    // What was never finished is no damage.
+    // An incomplete last block is not corruption.
     let platter = written();
     platter.edit(&log, |bytes| bytes.extend_from_slice(b"a block of"));
     assert_eq!(read(&platter).unwrap(), after(5));
-    // Nor is a value in it that says how much was on disk.
+    // A forged block inside it is ignored.
     let mut forged = Vec::new();
     open_block(&mut forged);
     close_block(&mut forged, 0, 0, u64::MAX);
@@ -380,7 +383,7 @@ fn what_is_not_as_it_was_written_is_refused_in_one_line() {
 }
 
 #[test]
-fn a_directory_is_one_process_s() {
+fn directory_lock_is_exclusive() {
     let place = tempfile::tempdir().unwrap();
     let first = OsMedium::take(place.path()).unwrap();
     assert!(first.is_some() && OsMedium::take(place.path()).unwrap().is_none());
@@ -389,7 +392,7 @@ fn a_directory_is_one_process_s() {
 }
 
 #[test]
-fn nobody_else_reads_what_is_kept_and_what_file_systems_leave_there_is_no_data() {
+fn files_are_private_and_lost_found_is_ignored() {
     let place = tempfile::tempdir().unwrap();
     let path = place.path().join("new/data");
     let medium = OsMedium::take(&path).unwrap().unwrap();

@@ -1,4 +1,4 @@
-//! What takes long and nobody waits for: bringing a log or a picture to disk. Never appends anything. Tested below and in `tests.rs`.
+//! Background syncing of logs and snapshots.
 
 use std::io;
 use std::sync::Arc;
@@ -9,19 +9,19 @@ use super::directory::{UNFINISHED, data_name, number_of};
 use super::medium::{Medium, Sink};
 use super::state::Item;
 
-/// Something that takes long.
+/// A background sync job.
 pub(super) enum Job {
-    /// Bring these logs to disk, the last up to there.
+    /// Sync these logs. `log` and `up_to` give the position reached in the last one.
     Sync { log: u64, up_to: u64, sinks: Vec<Arc<dyn Sink>> },
-    /// Bring a part of a picture to disk.
+    /// Sync a partially written snapshot.
     Advance { picture: u64, sink: Arc<dyn Sink> },
-    /// Bring the rest of a picture to disk, and have it take the place of all that was before it.
+    /// Sync and install a complete snapshot.
     Finish { picture: u64, sink: Arc<dyn Sink>, cold: Option<ColdStore> },
 }
 
-/// Does one job after another, and tells the writer.
+/// Runs jobs in order and reports the results to the writer.
 pub(super) fn do_jobs(medium: &dyn Medium, jobs: &Receiver<Job>, to: &Sender<Item>) {
-    // After an error of a sync nobody knows what is on disk, and the next does not tell it again.
+    // Remember a failed snapshot: the sync may have lost data, and the next sync will not report the error again.
     let mut failed = None;
     for job in jobs {
         let done = match job {
@@ -37,7 +37,7 @@ pub(super) fn do_jobs(medium: &dyn Medium, jobs: &Receiver<Job>, to: &Sender<Ite
             },
             Job::Finish { picture, .. } if failed == Some(picture) => continue,
             Job::Finish { picture, sink, cold } => {
-                // It tells of values that lie there.
+                // The snapshot references values in the cold store.
                 let there = cold.map_or(Ok(()), |cold| cold.persist());
                 let result = there.and_then(|()| sink.sync()).and_then(|()| finish(medium, picture));
                 Item::Pictured { picture, result }
@@ -49,7 +49,7 @@ pub(super) fn do_jobs(medium: &dyn Medium, jobs: &Receiver<Job>, to: &Sender<Ite
     }
 }
 
-/// Gives a picture its name, and removes what it makes superfluous.
+/// Renames a snapshot to its final name and removes older logs and snapshots.
 fn finish(medium: &dyn Medium, picture: u64) -> io::Result<()> {
     let name = data_name(picture);
     medium.rename(&format!("{name}{UNFINISHED}"), &name)?;
@@ -69,16 +69,16 @@ mod tests {
     use crate::disk::tests::platter::{Fault, Platter};
 
     #[test]
-    fn a_picture_of_which_a_part_did_not_reach_the_disk_takes_no_others_place() {
+    fn snapshot_is_not_installed_after_failed_sync() {
         let platter = Platter::default();
         let before = data_name(1);
-        platter.create(&before).expect("it takes everything");
-        let sink = platter.create(&format!("{}{UNFINISHED}", data_name(2))).expect("it takes everything");
-        sink.append(b"a part").expect("it takes everything");
+        platter.create(&before).expect("no fault injected");
+        let sink = platter.create(&format!("{}{UNFINISHED}", data_name(2))).expect("no fault injected");
+        sink.append(b"a part").expect("no fault injected");
         platter.fail(Fault::Broken, 0, 1);
         let ((jobs, taken), (to, told)) = (channel(), channel());
-        jobs.send(Job::Advance { picture: 2, sink: sink.clone() }).expect("somebody listens");
-        jobs.send(Job::Finish { picture: 2, sink, cold: None }).expect("somebody listens");
+        jobs.send(Job::Advance { picture: 2, sink: sink.clone() }).expect("receiver is alive");
+        jobs.send(Job::Finish { picture: 2, sink, cold: None }).expect("receiver is alive");
         drop(jobs);
         do_jobs(&platter, &taken, &to);
         assert!(matches!(told.try_recv(), Ok(Item::Pictured { picture: 2, result: Err(_) })));

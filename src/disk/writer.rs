@@ -1,11 +1,11 @@
-//! The thread that keeps what stores have changed: gathers what is posted into blocks, appends them to a log, and says when they are kept. Never waits for a
-//! store. Tested in `tests.rs`.
+//! The log writer thread. Batches changes into blocks, appends them and reports completion. It never blocks on a shard.
 //!
-//! Three threads: this one appends; two others (`waiting`) wait for the disk where nobody has to wait with them, one for the log (`everysec`), one for pictures. When the log has grown beyond what it
-//! describes, a new one begins, and stores are asked for a *picture* of all they hold; once that is on disk, what was before is removed. The same way leads back
-//! from a disk that failed: until a whole picture is kept, writes are refused.
+//! Two helper threads sync the log (for `everysec`) and snapshots. When the log outgrows the last snapshot, the writer
+//! starts a new log and requests a snapshot from the shards. Once that is durable, older files are removed. A snapshot
+//! is also the way to recover from a disk failure: writes are refused until one completes.
 //!
-//! Bound: what is posted waits for its acknowledgement, so that the permits of clients and the outboxes of peers bound it; pages of pictures come one at a time.
+//! Senders wait for acknowledgement, so client admission control and peer send queues bound the writer's queue. Each
+//! shard sends one snapshot page at a time.
 
 use std::collections::VecDeque;
 use std::io;
@@ -24,45 +24,46 @@ use crate::base::hlc::UnixMs;
 use crate::config::Fsync;
 use crate::protocol::journal::{BLOCK_HEAD_BYTES, FileHead, Kind, close_block, open_block};
 
-/// A block takes up no further changes after this: some milliseconds of writing.
+/// Soft size limit of a block, which takes a few milliseconds to write.
 const BLOCK_BYTES: usize = 4 * 1024 * 1024;
-/// Of a picture so much is brought to disk at a time: all of it at once would hold up whatever else is to be there.
+/// Snapshots are synced in increments of this size, since one large sync would delay log syncs.
 const PICTURE_SYNC_BYTES: u64 = 32 * 1024 * 1024;
-/// Between two looks at the time.
+/// Interval between timer checks when idle.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// With `everysec`.
+/// Sync interval with `everysec`.
 const SYNC_EVERY_MS: u64 = 1_000;
-/// With `everysec`, a disk that takes longer than this for what it was given holds up what comes after it, as Redis does.
+/// With `everysec`, a sync that takes longer than this blocks further writes, as in Redis.
 const SYNC_PATIENCE_MS: u64 = 2_000;
-/// What was the time is noted this often: a clock that was set back while the node was away brings nothing back that had expired.
+/// Interval between timestamps in the log. They stop expired keys from reappearing if the clock is set back while the
+/// node is down.
 const TIME_EVERY_MS: u64 = 1_000;
-/// After a disk has failed, or had no room for a picture.
+/// Minimum delay between snapshot attempts, including after a disk error.
 const AGAIN_AFTER_MS: u64 = 5_000;
-/// A log is replaced when it is larger than the last picture, and than this.
+/// The log is compacted once it exceeds both this size and that of the last snapshot.
 pub(super) const LOG_BYTES_MIN: u64 = 64 * 1024 * 1024;
 /// The same with a cold store, where snapshots are small and the log duplicates the values on disk.
 const COLD_LOG_BYTES_MIN: u64 = 16 * 1024 * 1024;
 /// A snapshot is also replaced when it is this much larger than twice the data in memory, as after `FLUSHALL`.
 const SHRUNK_BYTES_MIN: u64 = 1024 * 1024;
 
-/// What a writer is told at its start.
+/// Configuration of the log writer.
 pub struct Terms {
-    /// When data is to be on disk.
+    /// The fsync policy.
     pub fsync: Fsync,
-    /// How many stores there are.
+    /// Number of shards.
     pub stores: usize,
     /// The node's clock.
     pub now: Box<dyn Fn() -> UnixMs + Send>,
-    /// Where values are that left memory: a picture counts on them.
+    /// The cold store, which must be synced before a snapshot is installed.
     pub cold: Option<ColdStore>,
 }
 
-/// A picture that is being taken.
+/// A snapshot in progress.
 struct Picture {
     number: u64,
     nonce: u64,
     sink: Arc<dyn Sink>,
-    /// Stores that are not done.
+    /// Shards that have not sent their last page.
     stores: usize,
     bytes: u64,
 }
@@ -71,37 +72,37 @@ pub(super) struct Writer {
     medium: Arc<dyn Medium>,
     terms: Terms,
     from: Receiver<Item>,
-    /// Taken out of `from` while something else was waited for.
+    /// Messages received while waiting for a sync.
     put_off: VecDeque<Item>,
     jobs: Sender<Job>,
-    /// For pictures, which are large: a log that is to be on disk each second can't wait for one.
+    /// Snapshots have their own queue, so that they do not delay log syncs.
     picture_jobs: Sender<Job>,
     state: Arc<State>,
     log: Log,
-    /// Logs before this one that may not be on disk.
+    /// Earlier logs that may have unsynced data.
     unsynced: Vec<Arc<dyn Sink>>,
-    /// The log takes no changes: it failed, and there is no other yet.
+    /// The log has failed and has not been replaced yet.
     broken: bool,
     block: Vec<u8>,
     waiting: Vec<Then>,
     syncing_since_ms: Option<UnixMs>,
     picture: Option<Picture>,
-    /// The number of the next log. Each is used once: what has it may be there after all.
+    /// The next log number. Numbers are never reused, since a failed creation may have left a file.
     next: u64,
-    /// No new picture before this.
+    /// Earliest start of the next snapshot.
     picture_at_ms: UnixMs,
     next_sync_ms: UnixMs,
     next_time_ms: UnixMs,
     node: Vec<u8>,
-    /// It is not on disk as it is.
+    /// The node record has unwritten changes.
     node_is_due: bool,
-    /// The log that a start can't do without, and how many bytes of it.
+    /// Number and minimum length of the log that recovery must find.
     needed: (u64, u64),
     log_bytes_min: u64,
 }
 
 impl Directory {
-    /// Begins to keep changes, and who this node is.
+    /// Writes the node record, opens a new log and starts the writer threads.
     ///
     /// # Errors
     /// [`OpenError::Io`].
@@ -148,7 +149,7 @@ impl Directory {
         };
         let spawn = |name: &str| std::thread::Builder::new().name(name.into());
         spawn("disk").spawn(move || writer.run()).map_err(refused)?;
-        for (name, jobs) in [("disk sync", taken), ("disk picture", pictures)] {
+        for (name, jobs) in [("disk sync", taken), ("disk snapshot", pictures)] {
             let (medium, to) = (self.medium.clone(), to.clone());
             spawn(name).spawn(move || do_jobs(&*medium, &jobs, &to)).map_err(refused)?;
         }
@@ -156,7 +157,7 @@ impl Directory {
     }
 }
 
-/// Replaces the file that says who this node is, and of which log how many bytes are on disk: a start without them would pass for one with all there was.
+/// Atomically replaces the node file. It records the synced log position, so that recovery can detect missing data.
 fn write_node(medium: &dyn Medium, node: &[u8], now: UnixMs, (log, synced): (u64, u64)) -> io::Result<()> {
     let (unfinished, nonce, mut block) = (format!("{NODE}{UNFINISHED}"), rand::random(), Vec::new());
     open_block(&mut block);
@@ -221,16 +222,16 @@ impl Writer {
                 }
                 then(self.kept());
             }
-            Item::Close(_) => unreachable!("looked at before"),
+            Item::Close(_) => unreachable!("handled in run"),
         }
     }
 
-    /// Appends what was gathered, and tells those who wait for it.
+    /// Appends the current block and runs its callbacks.
     fn write(&mut self) {
         let result = if self.block.len() > BLOCK_HEAD_BYTES { self.append() } else { Ok(()) };
         let result = result.and_then(|()| self.sync_if_due_now());
         open_block(&mut self.block);
-        // After a large value.
+        // Release the excess capacity left by a large value.
         self.block.shrink_to(2 * BLOCK_BYTES);
         if let Err(error) = &result {
             self.fail(error);
@@ -241,14 +242,15 @@ impl Writer {
         }
     }
 
-    /// Whether a start would find what was written: not what comes after something that was lost, until a picture has all.
+    /// Whether recovery would find the written changes. After a gap in the log it would not, until a snapshot
+    /// completes.
     fn kept(&self) -> Result<(), Unkept> {
         if self.state.failed.load(Ordering::Relaxed) { Err(Unkept) } else { Ok(()) }
     }
 
     fn append(&mut self) -> io::Result<()> {
         if self.broken {
-            // The picture that ends this will have it.
+            // The recovery snapshot will include these changes.
             return Ok(());
         }
         let now = self.now();
@@ -283,10 +285,10 @@ impl Writer {
         Ok(())
     }
 
-    /// Waits for the other thread if that is bringing the log to disk.
+    /// Waits for any background sync of the log.
     fn await_synced(&mut self) -> io::Result<()> {
         while self.syncing_since_ms.is_some() {
-            // It answers, whatever the disk says.
+            // The sync thread also replies on error.
             match self.from.recv() {
                 Ok(Item::Synced { log, up_to, result }) => self.take_synced(log, up_to, result)?,
                 Ok(other) => self.put_off.push_back(other),
@@ -296,7 +298,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Brings the log to disk. An error is told once for each open file: what the other thread may have heard comes first.
+    /// Syncs the log. Waits for the background sync first, because the OS reports an error only once per open file.
     fn sync(&mut self) -> io::Result<()> {
         self.await_synced()?;
         if self.log.synced < self.log.written || !self.unsynced.is_empty() {
@@ -309,7 +311,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Whether nothing but the time has been noted that is not on disk.
+    /// Returns true if all data other than timestamps is synced.
     fn is_quiet(&self) -> bool {
         self.log.is_quiet() && self.unsynced.is_empty()
     }
@@ -322,10 +324,10 @@ impl Writer {
         }
     }
 
-    /// What is due by the time.
+    /// Runs periodic work: syncs, timestamps and snapshot triggers.
     fn look_after(&mut self) {
         let now = self.now();
-        // At its end a picture needs the log on disk: then little may be left to wait for.
+        // Completing a snapshot requires a synced log. Syncing in the meantime keeps that wait short.
         let by_seconds = match self.terms.fsync {
             Fsync::Always => false,
             Fsync::EverySec => true,
@@ -369,11 +371,11 @@ impl Writer {
         assert!(to.send(job).is_ok(), "the other threads end after this one");
     }
 
-    /// Begins a new log, and asks for everything there was before it.
+    /// Starts a new log and requests a snapshot from the shards.
     fn begin_picture(&mut self) -> io::Result<()> {
         let number = self.next;
         self.next += 1;
-        // What came while the log took nothing is in none: only a picture makes up for that.
+        // Changes made while the log was broken are missing. Only a snapshot can cover the gap.
         let before = if self.broken { FileHead::GAP } else { self.log.written };
         let log = Log::begin(&*self.medium, number, (self.log.number, before, self.log.synced))?;
         let before = std::mem::replace(&mut self.log, log);
@@ -406,7 +408,7 @@ impl Writer {
             self.give(Job::Advance { picture: number, sink: sink.clone() });
         }
         if is_whole {
-            // A picture shows changes that came while it was taken: the log must have them all on disk before it counts.
+            // The snapshot includes concurrent changes, which must be synced in the log before it is installed.
             self.write();
             if self.broken {
                 return;
@@ -429,45 +431,45 @@ impl Writer {
             // During the usual pause between snapshots, the log could outgrow the whole cold store.
             self.picture_at_ms = 0;
         }
-        // What the disk did not take of who this node is.
+        // Retry a failed write of the node record.
         if !self.broken && self.node_is_due && !self.keep_node() {
             return;
         }
         if !self.broken && self.state.failed.swap(false, Ordering::Relaxed) {
-            tracing::warn!("the disk works again, and everything is on it: writes are taken");
+            tracing::warn!("the disk works again and all data is persisted; accepting writes");
         }
     }
 
-    /// Without a picture the log goes on. A node that needs one refuses writes until it has it.
+    /// Aborts the snapshot. Logging continues, but a node recovering from a disk failure keeps refusing writes.
     fn give_up_picture(&mut self, error: &io::Error) {
         if error.kind() == io::ErrorKind::NotFound {
-            // The directory is gone, and the log with it, though it can still be written to.
+            // The directory was deleted. Appends to the open log would succeed but be lost.
             return self.fail(error);
         }
         self.drop_picture();
-        tracing::error!(%error, "the log could not be replaced by a shorter one");
+        tracing::error!(%error, "snapshot failed; log not compacted");
         if self.state.failed.load(Ordering::Relaxed) {
             self.broken = true;
         }
     }
 
-    /// After an error. What there is of a picture goes at once: it may be what has filled the disk. Another is tried later.
+    /// Deletes the partial snapshot, which may have filled the disk, and schedules a retry.
     fn drop_picture(&mut self) {
         self.state.errors.fetch_add(1, Ordering::Relaxed);
         self.picture_at_ms = self.now() + AGAIN_AFTER_MS;
         self.picture = None;
-        // There may be none. One that can't be removed goes at the next start.
+        // The file may not exist. Startup removes any leftover.
         let _ = self.medium.remove(&format!("{}{UNFINISHED}", data_name(self.next - 1)));
     }
 
-    /// Who this node is rests on what it holds, so that goes first.
+    /// Updates the node record. It describes the data that the node holds, so the log is synced first.
     fn take_node(&mut self, node: Vec<u8>) {
         if node == self.node {
             return;
         }
         (self.node, self.node_is_due) = (node, true);
         self.write();
-        // Nor does it rest on what the log does not take: it is written with the picture that ends this.
+        // If the log is broken, the record is written after the recovery snapshot.
         if self.broken {
             return;
         }
@@ -477,7 +479,7 @@ impl Writer {
         }
     }
 
-    /// Whether it could be written who this node is.
+    /// Writes the node record. Returns true on success.
     fn keep_node(&mut self) -> bool {
         if !self.broken && !self.state.failed.load(Ordering::Relaxed) {
             self.needed = (self.log.number, self.log.synced);
@@ -490,7 +492,7 @@ impl Writer {
         written.is_ok()
     }
 
-    /// The disk did not take something: from now on writes are refused, until everything is on it again.
+    /// Enters the failed state, in which writes are refused until a snapshot completes.
     fn fail(&mut self, error: &io::Error) {
         self.broken = true;
         self.drop_picture();
@@ -504,7 +506,7 @@ impl Writer {
         self.write();
         let synced = if self.broken { Err(io::ErrorKind::Other.into()) } else { self.sync() };
         if synced.is_ok() {
-            // The next start may then ask for all of it.
+            // Record the final log length, so that recovery can verify it.
             self.keep_node();
         }
         then(synced.map_err(|_| Unkept));

@@ -1,5 +1,5 @@
-//! A client of the native protocol: greets a node, asks it one question at a time, hands out the answers. For exchanges with nodes that the
-//! ring does not know yet. Never retries and never multiplexes; links between peers do that. How long to wait is for the caller to say. Tested below.
+//! A minimal native protocol client for nodes that are not in the ring yet. Sends one request at a time, without
+//! retries. The caller applies request timeouts.
 
 use std::io;
 use std::net::SocketAddr;
@@ -17,28 +17,28 @@ use crate::protocol::native::{Answer, Ask, Message};
 use super::greet::{NoWelcome, greet};
 use super::{Stream, Way};
 
-/// Why there is no answer. The connection is of no more use after any of these but `Failed`.
+/// A request error. The connection is unusable after any variant except `Failed`.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// No connection came about; nothing was asked.
+    /// Connecting failed. No request was sent.
     #[error("cannot connect: {0}")]
     Unreachable(#[source] io::Error),
-    /// The connection broke. What was asked may have been done.
+    /// The connection broke. The request may have been applied.
     #[error("connection lost: {0}")]
     Lost(#[source] io::Error),
-    /// The node does not talk to us: another cluster name or protocol version. Nothing was done.
+    /// The handshake was rejected, for example for a wrong cluster name or protocol version. No request was sent.
     #[error("refused: {0}")]
     Refused(String),
-    /// What answers there breaks the protocol. What was asked may have been done.
+    /// The server violated the protocol. The request may have been applied.
     #[error("not the native protocol: {0}")]
     Protocol(String),
-    /// It answers in HTTP. Nothing was done.
+    /// The server replied with HTTP. No request was sent.
     #[error("it speaks HTTP: this looks like the admin port, not the main port")]
     Http,
-    /// No answer in time. What was asked may have been done.
+    /// The request timed out and may have been applied.
     #[error("no answer in time")]
     Timeout(#[from] Elapsed),
-    /// The node answered with this error line, which says what was done. The connection goes on.
+    /// The node's error reply, which says whether the request was applied.
     #[error("{0}")]
     Failed(String),
 }
@@ -64,7 +64,7 @@ impl From<NoWelcome> for ClientError {
 /// A connection to one node.
 #[derive(Debug)]
 pub struct Client {
-    /// What the node said of itself.
+    /// The node's handshake response.
     pub welcomed: Welcomed,
     stream: Stream,
     buf: BytesMut,
@@ -73,10 +73,10 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects to `address` and greets a node of `cluster` as `pass`. `timeout` is for connecting.
+    /// Connects to a node of `cluster` and authenticates with `pass`. `timeout` excludes the native handshake.
     ///
     /// # Errors
-    /// Any but `Failed` and `Timeout`. Nothing was asked.
+    /// Any variant except `Failed` and `Timeout`.
     pub async fn connect(
         way: impl Into<Way>,
         address: SocketAddr,
@@ -89,16 +89,16 @@ impl Client {
         Ok(Self { welcomed, stream, buf, frame_bytes_max: FRAME_BYTES_MAX, asked: 0 })
     }
 
-    /// Takes no frame longer than `bytes`.
+    /// Sets the maximum size of a response frame.
     #[must_use]
     pub fn taking_at_most(self, bytes: usize) -> Self {
         Self { frame_bytes_max: bytes, ..self }
     }
 
-    /// Asks, and gives the answer to `read`, which takes what it wants of it, or nothing if that is no answer to such a question.
+    /// Sends a request and converts the response with `read`, which returns `None` for an unexpected response type.
     ///
     /// # Errors
-    /// Any but `Unreachable`; each says whether it may have been done.
+    /// See [`ClientError`] for whether the request may have been applied.
     pub async fn ask<T>(&mut self, ask: Ask<'_>, read: impl FnOnce(Answer<'_>) -> Option<T>) -> Result<T, ClientError> {
         self.asked += 1;
         let question = frame::to_bytes(&Message::Ask { id: self.asked, ask });
@@ -106,7 +106,7 @@ impl Client {
         match frame::decode(&self.frame().await?)? {
             Message::Answer { id, answer } if id == self.asked => match answer {
                 Answer::Failed(line) => Err(ClientError::Failed(line.to_owned())),
-                answer => read(answer).ok_or_else(|| ClientError::Protocol("an answer to another question".into())),
+                answer => read(answer).ok_or_else(|| ClientError::Protocol("unexpected response type".into())),
             },
             _ => Err(ClientError::Protocol("an unexpected frame".into())),
         }
@@ -133,7 +133,7 @@ mod tests {
 
     const SOON: Duration = Duration::from_secs(5);
 
-    /// A node that says `script` to the first who connects, and then does not hang up until that one does.
+    /// A mock node that sends `script` to its first client, then reads until the client disconnects.
     async fn node(script: Vec<Message<'static>>) -> (SocketAddr, impl Future<Output = Vec<u8>>) {
         let listener = Net::Os.listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
         let address = listener.address().unwrap().unwrap();
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_question_is_greeted_asked_and_answered() {
+    async fn handshake_and_requests_round_trip() {
         let (address, serve) = node(vec![WELCOME, answer(1, Answer::Pong), answer(2, Answer::Count(7))]).await;
         let asked = async {
             let mut client = connect(address).await.unwrap();
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_way_to_fail_has_its_error() {
+    async fn failures_map_to_distinct_errors() {
         let refused = ping_against(vec![Message::Refused { reason: "another cluster name" }]).await;
         assert!(matches!(refused, Err(ClientError::Refused(reason)) if reason == "another cluster name"));
         let failed = ping_against(vec![WELCOME, answer(1, Answer::Failed("SHUTDOWN bye"))]).await;
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_in_http_is_known_for_what_it_is() {
+    async fn http_response_is_detected() {
         let listener = Net::Os.listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
         let address = listener.address().unwrap().unwrap();
         let serve = async {
@@ -217,9 +217,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_is_not_there_is_unreachable() {
+    async fn closed_port_is_unreachable() {
         let (address, serve) = node(vec![]).await;
-        // Its listener is gone with the node.
+        // Closes the listener.
         drop(serve);
         assert!(matches!(connect(address).await, Err(ClientError::Unreachable(_))));
     }

@@ -1,38 +1,36 @@
-//! Open files, of which every connection is one: has the process use all that the system grants it, and says how many clients fit.
-//! Tested below and in `tests/process.rs`.
+//! Raises the file descriptor limit and derives the maximum number of clients from it.
 
 use std::io;
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-/// What a node has open before anybody connects, but for its threads: standard streams, listeners, signals, the runtimes of the main
-/// thread, of liveness and of the admin endpoint. Measured 22, and one more each with a Unix socket and with a port for memcached clients; the
-/// rest is for files that are read in passing.
+/// Descriptors for standard streams, listeners, signals and the main, liveness and admin runtimes. Measured at 22, plus
+/// one each for a Unix socket and a memcached port. The rest covers briefly opened files.
 const OWN: u64 = 32;
-/// What the runtime of one more data thread has open.
+/// Descriptors used by each data thread's runtime.
 const OWN_PER_THREAD: u64 = 4;
-/// Least that is kept for others than clients for each data thread: links from and to two peers, and whoever has not said who it is.
+/// Minimum reserve per data thread for links to and from two peers and for unidentified connections.
 const OTHERS_PER_THREAD: u64 = 8;
-/// Kept for them where there is plenty.
+/// The reserve when the limit is high.
 const OTHERS: u64 = 1024;
 
-/// There are too few for a node.
+/// The file descriptor limit is too low to run a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the hard limit on open files, {limit}, is too low: with {threads} threads at least {least} are needed")]
 pub struct TooFew {
-    /// How many there are.
+    /// The limit.
     pub limit: u64,
-    /// Data threads there would be.
+    /// Number of data threads.
     pub threads: usize,
-    /// How many would do.
+    /// The minimum limit required.
     pub least: u64,
 }
 
-/// Raises the soft limit on open files to the hard one, and says what it is then. The soft one is low for the sake of programs that use
-/// `select`, which this one does not.
+/// Raises the soft limit on open files to the hard limit and returns it. A low limit only benefits programs that use
+/// `select`.
 ///
 /// # Errors
-/// Those of `getrlimit` and `setrlimit`. The limit is as it was.
+/// `getrlimit` or `setrlimit` failed. The limit is unchanged.
 pub fn raise() -> io::Result<u64> {
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
     if soft < hard {
@@ -41,11 +39,11 @@ pub fn raise() -> io::Result<u64> {
     Ok(hard)
 }
 
-/// Clients that `limit` descriptors are enough for on a node with so many data threads: what is left by the node itself, but for a quarter
-/// of it, or 1024 where that is less, for peers and the admin endpoint, which must be served when clients take all the rest.
+/// The maximum number of clients for `limit` descriptors. After the node's own, a quarter (at most 1024, but at least 8
+/// per thread) is reserved, so that clients cannot lock out peers and the admin endpoint.
 ///
 /// # Errors
-/// [`TooFew`] when that is not even one.
+/// [`TooFew`] if no client fits.
 pub fn clients(limit: u64, threads: usize) -> Result<usize, TooFew> {
     let (own, others) = (OWN + OWN_PER_THREAD * threads as u64, OTHERS_PER_THREAD * threads as u64);
     let least = own + others + 1;

@@ -1,5 +1,4 @@
-//! Greets a node on a connection that was just opened, to its welcome or to the reason why there is none. What is said stands in
-//! `access::greeting`. Exercised by everything that dials; tested in `net/client.rs` and `client/link.rs`.
+//! Runs the client side of the native handshake over a stream. [`Greeting`] implements the exchange.
 
 use std::io;
 
@@ -12,19 +11,19 @@ use crate::protocol::native::frame::{self, FrameError};
 
 use super::Stream;
 
-/// The longest greeting.
+/// Maximum size of a handshake frame.
 const WELCOME_BYTES_MAX: usize = 1024;
 
-/// Why there is no welcome. Nothing was asked.
+/// The handshake failed. No request was sent.
 #[derive(Debug, thiserror::Error)]
 pub enum NoWelcome {
     /// The connection broke.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// The node does not let us in, or is none.
+    /// The server rejected the handshake or is not a valid node.
     #[error(transparent)]
     Unwelcome(#[from] Unwelcome),
-    /// It answers in HTTP.
+    /// The server replied with HTTP.
     #[error("it speaks HTTP: this looks like the admin port, not the main port")]
     Http,
 }
@@ -35,11 +34,11 @@ impl From<FrameError> for NoWelcome {
     }
 }
 
-/// Greets the node of `cluster` at the other end as `pass`, and as `peer` if this is one. What comes after the welcome is left in `buf`. Calls
-/// `sending` before each word, the last of which the welcome answers.
+/// Performs the handshake with a node of `cluster`, authenticating with `pass`. A member identifies itself with `peer`.
+/// Calls `sending` before each message, and leaves any bytes after the welcome in `buf`.
 ///
 /// # Errors
-/// [`NoWelcome`].
+/// See [`NoWelcome`].
 pub async fn greet(
     stream: &mut Stream,
     buf: &mut BytesMut,
@@ -48,7 +47,7 @@ pub async fn greet(
 ) -> Result<Welcomed, NoWelcome> {
     let (mut greeting, hello) = Greeting::new(pass, cluster, peer);
     sending();
-    // Who refuses may hang up at once; but its reason can still be read.
+    // Defer a write error: the server may have sent a rejection before closing.
     let sent = stream.write_all(&hello).await;
     loop {
         let payload = loop {

@@ -1,5 +1,4 @@
-//! Floor 3, sockets: the one seam between the node and a network. The operating system's, or under the `sim` feature the simulator's,
-//! chosen at run time. Holds no policy: it neither retries nor decides whom to talk to. Exercised by every test that runs a node, and below.
+//! Sockets and TLS. Uses the operating system's network or, with the `sim` feature, a simulated one chosen at run time.
 
 pub mod client;
 pub mod descriptors;
@@ -26,7 +25,7 @@ pub use udp::Udp;
 #[cfg(feature = "sim")]
 pub use udp::lose_datagrams;
 
-/// Connections the kernel may hold for us until we accept them.
+/// The listen backlog.
 const BACKLOG: u32 = 4096;
 
 /// Enables TCP keepalive on a connection, or on the connections that a listener will accept. On Linux a vanished host
@@ -48,11 +47,11 @@ pub(crate) fn set_keepalive(socket: &impl AsFd) -> io::Result<()> {
 /// A bound listener outside any runtime, for the admin endpoint: it brings its own server and is never simulated.
 pub type PlainListener = std::net::TcpListener;
 
-/// Has the kernel end connections that `listener` will accept when their clients take nothing of what is sent to them for so long; the
-/// server of [`PlainListener`] does not. On other systems than Linux they stay.
+/// Sets `TCP_USER_TIMEOUT`, so that the kernel closes accepted connections whose clients stop reading for `after`. The
+/// admin server has no such timeout. Has no effect outside Linux.
 ///
 /// # Errors
-/// Those of `setsockopt`.
+/// `setsockopt` failed.
 pub fn end_stalled(listener: &PlainListener, after: Duration) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     {
@@ -64,22 +63,22 @@ pub fn end_stalled(listener: &PlainListener, after: Duration) -> io::Result<()> 
     Ok(())
 }
 
-/// Which network a node lives on.
+/// The network implementation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Net {
-    /// The operating system's.
+    /// The operating system's network.
     Os,
-    /// The simulator's; only inside a `turmoil` host.
+    /// The simulated network. Only valid inside a `turmoil` host.
     #[cfg(feature = "sim")]
     Sim,
 }
 
-/// How to get to nodes: over which network, and by TLS where they speak it.
+/// Network and TLS settings for outgoing connections.
 #[derive(Clone, Debug)]
 pub struct Way {
     /// The network.
     pub net: Net,
-    /// Whom to trust, and what to show.
+    /// The TLS configuration, or `None` for plain TCP.
     pub tls: Option<Dials>,
 }
 
@@ -90,10 +89,10 @@ impl From<Net> for Way {
 }
 
 impl Way {
-    /// Connects to whoever is at `address`, who must be `node` if that is given and TLS is spoken.
+    /// Connects to `address`. With TLS, the certificate must name `node` if one is given.
     ///
     /// # Errors
-    /// Those of `connect` and of the handshake; `TimedOut` when either takes longer than `timeout`.
+    /// Connecting or the TLS handshake failed, or either took longer than `timeout` (`TimedOut`).
     pub async fn connect(&self, address: SocketAddr, node: Option<&NodeId>, timeout: Duration) -> io::Result<Stream> {
         let stream = self.net.connect(address, timeout).await?;
         let Some(tls) = &self.tls else { return Ok(stream) };
@@ -101,10 +100,10 @@ impl Way {
         secured.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
     }
 
-    /// Connects to a `host:port`, at the first of its addresses where that is possible. Each has `timeout`.
+    /// Resolves `host:port` and tries each address in order, with `timeout` per attempt.
     ///
     /// # Errors
-    /// Those of the resolver, or of the last address.
+    /// The resolver's error, or that of the last attempt.
     pub async fn connect_by_name(&self, host_port: &str, timeout: Duration) -> io::Result<Stream> {
         let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
         for address in self.net.resolve(host_port).await? {
@@ -132,7 +131,7 @@ impl Net {
     /// Binds a TCP listener; port 0 takes a free one.
     ///
     /// # Errors
-    /// Those of `bind` and `listen`.
+    /// Any error from `bind` and `listen`.
     pub async fn listen(self, address: SocketAddr) -> io::Result<Listener> {
         match self {
             Self::Os => {
@@ -153,7 +152,7 @@ impl Net {
     /// Opens a TCP connection.
     ///
     /// # Errors
-    /// Those of `connect`; `TimedOut` after `timeout`.
+    /// Any error from `connect`; `TimedOut` after `timeout`.
     pub async fn connect(self, address: SocketAddr, timeout: Duration) -> io::Result<Stream> {
         let dial = async {
             match self {
@@ -168,7 +167,7 @@ impl Net {
     /// Binds a UDP socket.
     ///
     /// # Errors
-    /// Those of `bind`.
+    /// Any error from `bind`.
     pub async fn udp(self, address: SocketAddr) -> io::Result<Udp> {
         match self {
             Self::Os => tokio::net::UdpSocket::bind(address).await.map(Udp::Os),
@@ -177,10 +176,10 @@ impl Net {
         }
     }
 
-    /// The addresses of `host:port` for a node that listens at `own`: where a name has some of its family, those alone.
+    /// Resolves `host:port`. If any addresses have the same family as `own`, returns only those.
     ///
     /// # Errors
-    /// Those of the resolver.
+    /// Name resolution failed.
     pub async fn resolve_for(self, own: SocketAddr, host_port: &str) -> io::Result<Vec<SocketAddr>> {
         let mut found = self.resolve(host_port).await?;
         if found.iter().any(|address| address.is_ipv4() == own.is_ipv4()) {
@@ -189,10 +188,7 @@ impl Net {
         Ok(found)
     }
 
-    /// The addresses of `host:port`.
-    ///
-    /// # Errors
-    /// Those of the resolver.
+    /// Resolves `host:port`.
     async fn resolve(self, host_port: &str) -> io::Result<Vec<SocketAddr>> {
         if let Ok(address) = host_port.parse() {
             return Ok(vec![address]);
@@ -202,7 +198,7 @@ impl Net {
                 let (told, found) = oneshot::channel();
                 let name = host_port.to_owned();
                 let look = move || told.send(name.to_socket_addrs().map(Iterator::collect));
-                // A name server that does not answer takes seconds. A thread of the runtime's would hold up the end of the node for as long.
+                // Use a detached thread. A lookup can block for seconds, which would delay shutdown of the runtime.
                 std::thread::Builder::new().name("resolver".into()).spawn(look)?;
                 found.await.unwrap_or_else(|_| Err(io::ErrorKind::Other.into()))
             }
@@ -212,17 +208,17 @@ impl Net {
     }
 }
 
-/// Listens on a Unix domain socket, in place of one that a dead process left behind.
+/// Listens on a Unix domain socket, replacing a stale socket file.
 ///
 /// # Errors
-/// `AddrInUse` if something answers there or a file of another kind is in the way; else those of `connect` and `bind`. Nothing is removed
-/// then.
+/// `AddrInUse` if the socket is in use or the path is not a socket; the file is then left in place. Otherwise an error
+/// from `connect` or `bind`.
 pub fn listen_unix(path: &Path) -> io::Result<(Listener, SocketFile)> {
     use std::os::unix::fs::FileTypeExt;
     match std::fs::symlink_metadata(path) {
         Ok(found) if found.file_type().is_socket() => {
             match std::os::unix::net::UnixStream::connect(path) {
-                // Nothing else says that nobody listens: it may be somebody else's whom this process may not talk to, or one that is busy.
+                // Only a refusal proves that the socket is stale. Other errors may mean it is busy or access is denied.
                 Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => std::fs::remove_file(path)?,
                 Err(error) => return Err(error),
                 Ok(_) => return Err(io::Error::new(io::ErrorKind::AddrInUse, "another process listens there")),
@@ -236,7 +232,7 @@ pub fn listen_unix(path: &Path) -> io::Result<(Listener, SocketFile)> {
     Ok((listener, SocketFile::at(path)?))
 }
 
-/// The file of a Unix socket, as it was when it was bound. Its number is nobody else's as long as the socket is open.
+/// Identifies the file of a bound Unix socket. Its inode cannot be reused while the socket is open.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SocketFile {
     path: PathBuf,
@@ -251,10 +247,10 @@ impl SocketFile {
         Ok(Self { path: path.to_owned(), device: found.dev(), inode: found.ino() })
     }
 
-    /// Removes the file, while the socket is open, unless it has gone or another has taken its place.
+    /// Removes the file unless it was deleted or replaced. Call this while the socket is open.
     ///
     /// # Errors
-    /// Those of `lstat` and `unlink`, but for a file that is not there.
+    /// `lstat` or `unlink` failed. A missing file is not an error.
     pub fn remove(&self) -> io::Result<()> {
         match Self::at(&self.path) {
             Ok(found) if found == *self => std::fs::remove_file(&self.path),
@@ -266,10 +262,10 @@ impl SocketFile {
 }
 
 impl Listener {
-    /// The next connection.
+    /// Accepts a connection.
     ///
     /// # Errors
-    /// Those of `accept`; some pass by themselves (too many open files).
+    /// `accept` failed. Some errors are transient, such as too many open files.
     pub async fn accept(&self) -> io::Result<Stream> {
         match self {
             Self::Tcp(listener) => listener.accept().await.and_then(|(stream, _)| Stream::tcp(stream)),
@@ -282,7 +278,7 @@ impl Listener {
     /// The bound TCP address; `None` for a Unix socket.
     ///
     /// # Errors
-    /// Those of `getsockname`.
+    /// Any error from `getsockname`.
     pub fn address(&self) -> io::Result<Option<SocketAddr>> {
         match self {
             Self::Tcp(listener) => listener.local_addr().map(Some),
@@ -298,7 +294,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_the_file_of_the_own_socket_is_removed() {
+    async fn replaced_socket_file_is_not_removed() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("socket");
         let (_first, of_first) = listen_unix(&path).unwrap();
@@ -313,7 +309,7 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn a_client_that_takes_nothing_is_given_up() {
+    fn stalled_client_times_out() {
         use std::io::Write;
         let listener = PlainListener::bind("127.0.0.1:0").unwrap();
         end_stalled(&listener, Duration::from_millis(100)).unwrap();
@@ -325,9 +321,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_a_socket_that_refuses_is_taken_for_a_dead_ones() {
+    async fn only_stale_socket_is_replaced() {
         let dir = tempfile::tempdir().unwrap();
-        // A datagram socket is bound there: to connect fails, though its owner lives.
+        // Connecting to a datagram socket fails even though it is in use.
         let lives = dir.path().join("lives");
         let _owner = std::os::unix::net::UnixDatagram::bind(&lives).unwrap();
         assert!(listen_unix(&lives).is_err() && lives.exists());

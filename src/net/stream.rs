@@ -1,4 +1,4 @@
-//! A connected byte stream of any kind. Never interprets a byte.
+//! One stream type for TCP, TLS, Unix and simulated connections.
 
 use std::io;
 use std::net::SocketAddr;
@@ -24,15 +24,15 @@ pub enum Stream {
     Sim(turmoil::net::TcpStream),
 }
 
-/// TLS, which may keep part of what was written until the socket has room again. Who writes to a [`Stream`] does not flush it, because a socket has no need of
-/// that; but somebody always reads, and that sees to it.
+/// A TLS stream. TLS buffers output while the socket is full, and users of [`Stream`] never flush. They always have a
+/// read pending, so reads flush the buffer.
 #[derive(Debug)]
 pub struct Secured {
     tls: TlsStream<TcpStream>,
     keeps: bool,
 }
 
-/// A stream on its way to another arbiter: a tokio socket belongs to the reactor it was made in, so it travels as the plain socket.
+/// A stream being moved to another arbiter. Tokio sockets are tied to their reactor, so this holds the `std` socket.
 #[derive(Debug)]
 pub enum Handover {
     /// TCP.
@@ -48,19 +48,19 @@ impl Stream {
     /// A TCP stream that sends small writes at once and has keepalive enabled.
     ///
     /// # Errors
-    /// Those of `setsockopt`.
+    /// Any error from `setsockopt`.
     pub(super) fn tcp(stream: TcpStream) -> io::Result<Self> {
         stream.set_nodelay(true)?;
         super::set_keepalive(&stream)?;
         Ok(Self::Tcp(stream))
     }
 
-    /// A stream whose sides have agreed on a key.
+    /// Wraps a stream that has completed the TLS handshake.
     pub(super) fn secured(tls: TlsStream<TcpStream>) -> Self {
         Self::Tls(Box::new(Secured { tls, keeps: false }))
     }
 
-    /// The certificate that the other side has shown, by somebody trusted here.
+    /// The peer's verified certificate, if any.
     pub fn shown(&self) -> Option<ParsedCertificate<'_>> {
         let Self::Tls(secured) = self else { return None };
         let chain = secured.tls.get_ref().1.peer_certificates()?;
@@ -89,10 +89,10 @@ impl Stream {
         }
     }
 
-    /// Leaves this arbiter's reactor.
+    /// Detaches the stream from the current reactor.
     ///
     /// # Errors
-    /// Those of deregistering.
+    /// Deregistering failed, or the stream uses TLS.
     pub fn hand_over(self) -> io::Result<Handover> {
         match self {
             Self::Tcp(stream) => stream.into_std().map(Handover::Tcp),
@@ -105,10 +105,10 @@ impl Stream {
 }
 
 impl Handover {
-    /// Enters the reactor of the arbiter this is called in.
+    /// Registers the stream with the current reactor.
     ///
     /// # Errors
-    /// Those of registering.
+    /// Registering failed.
     pub fn take_over(self) -> io::Result<Stream> {
         match self {
             Self::Tcp(stream) => TcpStream::from_std(stream).map(Stream::Tcp),
@@ -132,7 +132,7 @@ macro_rules! each {
 }
 
 impl Secured {
-    /// Notes whether something is left to be written, and writes what the socket takes.
+    /// Flushes as much as possible and records whether output remains.
     fn flush(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         self.keeps = match Pin::new(&mut self.tls).poll_flush(cx) {
             Poll::Ready(done) => done.map(|()| false)?,
@@ -198,7 +198,7 @@ impl AsyncWrite for Stream {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        // One piece is cheaper by `send` than by `writev`, which looks after a file first.
+        // For one buffer, `send` is cheaper than `writev`, which goes through the file layer.
         if let [one] = bufs {
             return self.poll_write(cx, one);
         }

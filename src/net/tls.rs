@@ -1,5 +1,5 @@
-//! TLS 1.3 for every stream: certificates, who must show one, and whom it is for. A member's certificate names its node, so that one of the cluster is
-//! not yet every other. Never decides what a name may do. Tested in `tests/tls.rs`.
+//! TLS 1.3 configuration, certificate checks and handshakes. A member's certificate names its node, so that members
+//! cannot impersonate each other.
 
 use std::fmt;
 use std::io;
@@ -26,46 +26,46 @@ use crate::config::secrets::TlsTexts;
 
 /// The name in every member's certificate.
 pub const MEMBER: &str = "member.trellis";
-/// What the names of users end in, in certificates of clients.
+/// Suffix of user names in client certificates.
 pub const USER: &str = "user.trellis";
-/// Time for both sides to agree on a key. Who says nothing at all is cut off as well.
+/// Timeout of the TLS handshake, including the wait for the first byte.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
-/// Time for who is refused to read why, and bytes it may still send meanwhile.
+/// Time and byte limits for draining a rejected connection, so that the client can read the error.
 const LAST_WORD_MAX: Duration = Duration::from_secs(1);
 const LAST_WORD_BYTES_MAX: u64 = 65_536;
 /// First byte of a TLS connection.
 const HANDSHAKE: u8 = 0x16;
 
-/// Why certificates are of no use. No text shows a key.
+/// An invalid TLS configuration. Messages never include key material.
 #[derive(Debug, thiserror::Error)]
 pub enum BadTls {
-    /// A file holds none.
+    /// A file lacks the expected PEM item.
     #[error("{name}: no {what} in PEM")]
     Nothing {
         /// The option.
         name: &'static str,
-        /// What should be there.
+        /// The expected item.
         what: &'static str,
     },
-    /// The certificate, or its key.
+    /// The certificate or its key is invalid.
     #[error("tls-cert, tls-key: {0}")]
     Certificate(rustls::Error),
-    /// The authority's.
+    /// The CA certificate is invalid or did not issue the node's certificate.
     #[error("tls-ca: {0}")]
     Authority(String),
-    /// The certificate is for other nodes.
+    /// The certificate does not name this node.
     #[error(
         "tls-cert: it is not for this node, whose certificate must name `{0}`: see `trellis-cli certs node`, and --node-id"
     )]
     NotOurs(String),
 }
 
-/// The name that the certificate of a node has.
+/// The name required in a node's certificate.
 pub fn name_of(node: &NodeId) -> String {
     format!("{node}.{MEMBER}")
 }
 
-/// What is shown to the other side; another takes its place while the node runs.
+/// The local certificate and key, replaceable at run time.
 #[derive(Debug)]
 struct Shown(ArcSwap<CertifiedKey>);
 
@@ -85,7 +85,7 @@ impl ResolvesClientCert for Shown {
     }
 }
 
-// By the other provider a build would need a C toolchain for minutes, for a key exchange that withstands quantum computers.
+// The alternative provider adds post-quantum key exchange, but also minutes of C compilation.
 #[allow(deprecated, reason = "ring stays maintained; see docs/adr/0023-tls.md")]
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
@@ -152,13 +152,13 @@ pub fn is_for(certificate: &ParsedCertificate<'_>, name: &str) -> bool {
     ServerName::try_from(name).is_ok_and(|name| verify_server_name(certificate, &name).is_ok())
 }
 
-/// What a node shows and asks for.
+/// A node's TLS configuration.
 #[derive(Clone)]
 pub struct Tls {
     shown: Arc<Shown>,
     authorities: Option<Arc<RootCertStore>>,
     accepts: Arc<ServerConfig>,
-    /// Where members show certificates.
+    /// Set if members use mutual TLS.
     dials: Option<Dials>,
     takes_plain: bool,
 }
@@ -170,10 +170,10 @@ impl fmt::Debug for Tls {
 }
 
 impl Tls {
-    /// Reads certificates. `takes_plain` lets those in who don't speak TLS.
+    /// Parses and verifies the certificates. With `takes_plain`, plaintext connections are also accepted.
     ///
     /// # Errors
-    /// [`BadTls`].
+    /// See [`BadTls`].
     pub fn new(texts: &TlsTexts, takes_plain: bool) -> Result<Self, BadTls> {
         let shown = Arc::new(Shown(ArcSwap::from_pointee(shown(texts)?)));
         let authorities = texts.ca.as_deref().map(roots).transpose()?;
@@ -185,17 +185,17 @@ impl Tls {
             Some(roots) => config.with_client_cert_verifier(client_verifier(roots)?),
         };
         let mut accepts = config.with_cert_resolver(shown.clone());
-        // No short cuts for who was here before: each connection shows a certificate that is good now.
+        // Disable session resumption, so that certificates are verified on every connection.
         accepts.send_tls13_tickets = 0;
         let accepts = Arc::new(accepts);
         let dials = authorities.clone().map(|roots| Dials::with(roots, Some(shown.clone()))).transpose()?;
         Ok(Self { shown, authorities, accepts, dials, takes_plain })
     }
 
-    /// Shows another certificate from now on. Authorities stay those of the start.
+    /// Replaces the certificate and key for new connections. The trusted CAs do not change.
     ///
     /// # Errors
-    /// [`BadTls`]; nothing has changed then.
+    /// See [`BadTls`]. The old certificate stays in use.
     pub fn change(&self, texts: &TlsTexts, node: &NodeId) -> Result<(), BadTls> {
         let next = shown(texts)?;
         verify(&next, self.authorities.as_ref())?;
@@ -204,7 +204,7 @@ impl Tls {
         Ok(())
     }
 
-    /// Whether members will take this certificate for that of `node`, where they look.
+    /// With mutual TLS, checks that the certificate names `node`.
     ///
     /// # Errors
     /// [`BadTls::NotOurs`].
@@ -219,34 +219,34 @@ impl Tls {
         if self.dials.is_none() || fits { Ok(()) } else { Err(BadTls::NotOurs(name)) }
     }
 
-    /// What other servers than those of [`Stream`]s need.
+    /// The configuration for the HTTP server.
     pub fn for_http(&self) -> ServerConfig {
         ServerConfig::clone(&self.accepts)
     }
 
-    /// Whether members show certificates to each other.
+    /// Returns true if members use mutual TLS.
     pub fn is_mutual(&self) -> bool {
         self.dials.is_some()
     }
 
-    /// As whom members are dialled.
+    /// The client configuration for connections to other members.
     pub fn dials(&self) -> Option<&Dials> {
         self.dials.as_ref()
     }
 
-    /// Agrees on a key with who has connected.
+    /// Performs the server side of the TLS handshake.
     ///
     /// # Errors
-    /// Why not, in words for the log.
+    /// A description of the failure, for logging.
     pub async fn accept(&self, stream: Stream) -> Result<Stream, String> {
         let Stream::Tcp(tcp) = stream else { return Ok(stream) };
         let agreed = tokio::time::timeout(HANDSHAKE_MAX, self.agree(tcp)).await;
         let (why, tcp) = match agreed {
             Ok(Ok(stream)) => return Ok(stream),
             Ok(Err((error, tcp))) => (error.to_string(), tcp),
-            Err(_) => return Err("no handshake in time".into()),
+            Err(_) => return Err("TLS handshake timed out".into()),
         };
-        // Who closes with something unread takes back what it said last.
+        // Closing with unread input sends a reset, which could discard the error message.
         let _ = tokio::time::timeout(LAST_WORD_MAX, last_word(tcp)).await;
         Err(why)
     }
@@ -254,7 +254,7 @@ impl Tls {
     async fn agree(&self, mut tcp: TcpStream) -> Result<Stream, (io::Error, TcpStream)> {
         let mut first = [0];
         match tcp.peek(&mut first).await {
-            Ok(0) => Err((io::Error::other("it hung up"), tcp)),
+            Ok(0) => Err((io::Error::other("connection closed before the TLS handshake"), tcp)),
             Ok(_) if first[0] == HANDSHAKE => {
                 let agreed = TlsAcceptor::from(self.accepts.clone()).accept(tcp).into_fallible().await;
                 agreed.map(|agreed| Stream::secured(agreed.into()))
@@ -262,7 +262,7 @@ impl Tls {
             Ok(_) if self.takes_plain => Ok(Stream::Tcp(tcp)),
             Ok(_) => {
                 let _ = tcp.write_all(b"-ERR this port speaks TLS\r\n").await;
-                Err((io::Error::other("plain text, where TLS is spoken"), tcp))
+                Err((io::Error::other("plain text on a TLS port"), tcp))
             }
             Err(error) => Err((error, tcp)),
         }
@@ -274,7 +274,7 @@ async fn last_word(mut tcp: TcpStream) -> io::Result<()> {
     tokio::io::copy(&mut tcp.take(LAST_WORD_BYTES_MAX), &mut tokio::io::sink()).await.map(drop)
 }
 
-/// How to dial those who speak TLS.
+/// TLS configuration for outgoing connections.
 #[derive(Clone)]
 pub struct Dials(Arc<ClientConfig>);
 
@@ -285,10 +285,10 @@ impl fmt::Debug for Dials {
 }
 
 impl Dials {
-    /// As a client, who trusts the authorities in `ca` and may have a certificate of its own.
+    /// Creates a configuration that trusts the CAs in `ca`, with an optional client certificate.
     ///
     /// # Errors
-    /// [`BadTls`].
+    /// See [`BadTls`].
     pub fn new(ca: &str, own: Option<&TlsTexts>) -> Result<Self, BadTls> {
         let own = own.map(shown).transpose()?;
         Self::with(roots(ca)?, own.map(|own| Arc::new(Shown(ArcSwap::from_pointee(own)))))
@@ -304,10 +304,10 @@ impl Dials {
         })))
     }
 
-    /// Agrees on a key with a member: the one of that name, or any.
+    /// Performs the client side of the TLS handshake with `node`, or with any member if `None`.
     ///
     /// # Errors
-    /// Those of the handshake: among others that it is another.
+    /// The handshake failed, for example because the certificate names another node.
     pub async fn secure(&self, stream: Stream, node: Option<&NodeId>) -> io::Result<Stream> {
         let Stream::Tcp(tcp) = stream else { return Ok(stream) };
         let name = node.map_or_else(|| MEMBER.to_owned(), name_of);

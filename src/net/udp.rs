@@ -1,4 +1,4 @@
-//! A datagram socket. Never interprets a byte.
+//! Real and simulated UDP sockets.
 
 use std::io;
 use std::net::SocketAddr;
@@ -6,18 +6,18 @@ use std::net::SocketAddr;
 /// A bound UDP socket.
 #[derive(Debug)]
 pub enum Udp {
-    /// The operating system's.
+    /// An operating system socket.
     Os(tokio::net::UdpSocket),
-    /// The simulator's.
+    /// A simulated socket.
     #[cfg(feature = "sim")]
     Sim(turmoil::net::UdpSocket),
 }
 
 impl Udp {
-    /// Waits for the next datagram; bytes past the end of `buf` are lost.
+    /// Receives a datagram, truncated to the length of `buf`.
     ///
     /// # Errors
-    /// Those of `recvfrom`. On some systems an earlier send to a closed port shows here; it concerns that send alone.
+    /// Any error from `recvfrom`. Some systems report an earlier send to a closed port here; the socket stays usable.
     pub async fn receive(&self, buf: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
         match self {
             Self::Os(socket) => socket.recv_from(buf).await,
@@ -26,10 +26,10 @@ impl Udp {
         }
     }
 
-    /// Sends one datagram, waiting for room. (`try_send_to` on a fresh tokio socket answers `WouldBlock` before it was ever polled.)
+    /// Sends a datagram once the socket is writable. `try_send_to` would return `WouldBlock` on a socket never polled.
     ///
     /// # Errors
-    /// Those of `sendto`.
+    /// Any error from `sendto`.
     pub async fn send(&self, bytes: &[u8], to: SocketAddr) -> io::Result<()> {
         match self {
             Self::Os(socket) => socket.send_to(bytes, to).await.map(drop),
@@ -43,7 +43,7 @@ impl Udp {
     /// The bound address.
     ///
     /// # Errors
-    /// Those of `getsockname`.
+    /// Any error from `getsockname`.
     pub fn address(&self) -> io::Result<SocketAddr> {
         match self {
             Self::Os(socket) => socket.local_addr(),
@@ -53,7 +53,7 @@ impl Udp {
     }
 }
 
-/// The simulator loses whole links, streams and all; this loses single datagrams.
+/// Simulates the loss of single datagrams. The simulator itself only fails whole links.
 #[cfg(feature = "sim")]
 mod loss {
     use std::cell::Cell;
@@ -63,7 +63,7 @@ mod loss {
         static DRAWN: Cell<u64> = const { Cell::new(0) };
     }
 
-    /// From now on, in the simulation of this thread, `per_mille` of the datagrams sent are lost, chosen by `seed`.
+    /// Drops `per_mille` of every 1000 datagrams in this thread's simulation, selected by `seed`.
     pub fn lose_datagrams(per_mille: u64, seed: u64) {
         PER_MILLE.set(per_mille);
         DRAWN.set(seed);

@@ -1,25 +1,25 @@
-//! Writes chains of shared buffers without joining them first. Tested below.
+//! Vectored writes of shared buffers.
 
 use std::io::{self, IoSlice};
 
 use bytes::{Buf, Bytes};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
-/// Buffers one system call takes.
+/// Maximum buffers per system call.
 const SLICES_MAX: usize = 64;
 
 /// Writes all of `chunks`, in order.
 ///
 /// # Errors
-/// Those of `writev`; `WriteZero` if the stream takes nothing.
+/// Any error from `writev`; `WriteZero` if the stream takes nothing.
 pub async fn write_chunks(stream: &mut (impl AsyncWrite + Unpin), chunks: &mut Vec<Bytes>) -> io::Result<()> {
     write_chunks_noting(stream, chunks, |_| {}).await
 }
 
-/// The same, telling `wrote` how many bytes the stream took each time.
+/// Like [`write_chunks`], but calls `wrote` with the byte count of each write.
 ///
 /// # Errors
-/// As [`write_chunks`].
+/// See [`write_chunks`].
 pub async fn write_chunks_noting(
     stream: &mut (impl AsyncWrite + Unpin),
     chunks: &mut Vec<Bytes>,
@@ -59,7 +59,7 @@ mod tests {
     use tokio::io::AsyncReadExt;
 
     #[tokio::test]
-    async fn chunks_arrive_in_order_whatever_the_pipe_takes_at_once() {
+    async fn partial_writes_preserve_order() {
         let (mut from, mut to) = tokio::io::duplex(7);
         let mut chunks: Vec<Bytes> =
             (0..200u32).map(|n| Bytes::from(vec![b'a' + (n % 26) as u8; (n % 9) as usize])).collect();

@@ -1,4 +1,4 @@
-//! Tests of the store as a whole: against a model of hash maps, between replicas, at the budget, over time.
+//! Store tests and their shared helpers.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -80,7 +80,7 @@ fn op(key: &str, act: Act, value: &str) -> Op {
     Op { key: Bytes::copy_from_slice(key.as_bytes()), act, value: Bytes::copy_from_slice(value.as_bytes()) }
 }
 
-/// Executes and answers the reply and what was told to replicas.
+/// Executes an operation and returns its reply and the entry to replicate.
 fn run(store: &mut Store, op: &Op, now: UnixMs) -> (String, Option<Entry>) {
     let (mut replies, mut told) = (Replies::default(), Vec::new());
     store.execute(op, now, &mut replies, &mut |key, entry| {
@@ -107,7 +107,7 @@ fn get(store: &mut Store, key: &str, now: UnixMs) -> String {
     run(store, &op(key, Act::Get, ""), now).0
 }
 
-/// What incremental accounts say must be what a recount says.
+/// Checks incremental usage counts and digests against a full recount.
 fn check_accounts(store: &mut Store) {
     let mut total = Tally::default();
     for table in &store.tables {

@@ -1,4 +1,4 @@
-//! A disk for tests: it knows what is only in the cache, and what a power cut does to that; and it fails when told to.
+//! An in-memory file system that models the page cache, power failures and I/O errors.
 
 use std::collections::BTreeMap;
 use std::io::{self, Cursor, Read};
@@ -6,21 +6,21 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::disk::{Medium, Sink};
 
-/// What goes wrong.
+/// A fault to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// There is no room; half of what was to be written is there.
+    /// The disk is full. Appends write only half of their data.
     Full,
-    /// The disk gives an error; what it had not written yet is lost, and it does not say so again.
+    /// An I/O error. A failed sync loses the unsynced data and reports this only once.
     Broken,
-    /// It says that it has written what it has not.
+    /// Syncs report success without persisting anything.
     Lies,
 }
 
 #[derive(Clone, Default)]
 struct File {
     bytes: Vec<u8>,
-    /// As they are on disk.
+    /// The synced contents.
     on_disk: Vec<u8>,
 }
 
@@ -31,19 +31,19 @@ struct State {
     names_on_disk: BTreeMap<String, usize>,
     /// Writes and syncs so far.
     done: u64,
-    /// What fails: from this one on, as many.
+    /// The fault, the first affected operation and the number of affected operations.
     fault: Option<(Fault, u64, u64)>,
 }
 
 impl State {
-    /// Counts an operation; whether it goes wrong.
+    /// Counts an operation and returns its fault, if any.
     fn fault(&mut self) -> Option<Fault> {
         self.done += 1;
         self.fault.filter(|(_, from, count)| (*from..from + count).contains(&self.done)).map(|(fault, ..)| fault)
     }
 }
 
-/// See the file's head. Clones are the same disk.
+/// A fault-injecting file system. Clones share state.
 #[derive(Clone, Default)]
 pub(crate) struct Platter(Arc<Mutex<State>>);
 
@@ -58,22 +58,22 @@ fn error(fault: Fault) -> io::Error {
 
 impl Platter {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("no test panics with it")
+        self.0.lock().expect("lock is not poisoned")
     }
 
-    /// Has `count` operations fail after `from` more.
+    /// Fails `count` operations after the next `from`.
     pub(crate) fn fail(&self, fault: Fault, from: u64, count: u64) {
         let mut state = self.state();
         state.fault = Some((fault, state.done + 1 + from, count));
     }
 
-    /// Whether what was to fail has, or began to.
+    /// Returns true once the fault has triggered.
     pub(super) fn has_failed(&self) -> bool {
         let state = self.state();
         state.fault.is_some_and(|(_, from, _)| state.done >= from)
     }
 
-    /// What is there after the process has ended.
+    /// The state after a process crash, which preserves the page cache.
     pub(super) fn after_crash(&self) -> Self {
         let state = self.state();
         let files = state.files.iter().map(|file| File { on_disk: file.bytes.clone(), ..file.clone() }).collect();
@@ -81,7 +81,7 @@ impl Platter {
         Self(Arc::new(Mutex::new(State { files, names, names_on_disk, ..State::default() })))
     }
 
-    /// What is there after the power was cut: of what was not on disk yet any part, by a draw.
+    /// The state after a power failure. `draw` selects which unsynced data survives.
     pub(super) fn after_power_cut(&self, draw: u64) -> Self {
         let state = self.state();
         let names = if draw.is_multiple_of(3) { &state.names } else { &state.names_on_disk };
@@ -103,7 +103,7 @@ impl Platter {
         Self(Arc::new(Mutex::new(State { files, names, names_on_disk, ..State::default() })))
     }
 
-    /// Changes what is in a file.
+    /// Modifies a file's contents.
     pub(super) fn edit(&self, name: &str, how: impl FnOnce(&mut Vec<u8>)) {
         let mut state = self.state();
         let number = state.names[name];
@@ -190,7 +190,7 @@ impl Sink for Open {
             None => file.on_disk = file.bytes.clone(),
             Some(Fault::Lies) => return Ok(()),
             Some(fault) => {
-                // The cache forgets what could not be written, and takes it for written.
+                // The page cache discards the failed pages and marks them clean.
                 let begins = file.on_disk.len();
                 file.bytes[begins..].fill(0);
                 return Err(error(fault));

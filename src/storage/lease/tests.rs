@@ -1,4 +1,4 @@
-//! Tests of leases: one at a time, and three replicas that coordinate a list in any order of events.
+//! Lease unit tests, and a randomised model of three replicas that update a shared list.
 
 use super::*;
 use crate::base::hlc::Hlc;
@@ -25,13 +25,13 @@ fn a_lease_ends_and_the_next_holder_stamps_above_it() {
 }
 
 #[test]
-fn a_holder_stands_back_for_whoever_waits() {
+fn contended_lease_is_not_renewed() {
     let mut leases = Leases::new(7);
     assert_eq!(leases.ask(b"k", ballot(T0, 1), T0), Ok(()));
-    assert_eq!(leases.ask(b"k", ballot(T0 + 300, 1), T0 + 300), Ok(()), "nobody waits: it goes on");
+    assert_eq!(leases.ask(b"k", ballot(T0 + 300, 1), T0 + 300), Ok(()), "an uncontended lease is renewed");
     assert!(leases.ask(b"k", ballot(T0 + 650, 2), T0 + 650).is_err());
     assert_eq!(leases.ask(b"k", ballot(T0 + 660, 1), T0 + 660), Ok(()));
-    assert!(leases.ask(b"k", ballot(T0 + 710, 1), T0 + 710).is_err(), "what it had is over");
+    assert!(leases.ask(b"k", ballot(T0 + 710, 1), T0 + 710).is_err(), "the contended lease has expired");
     assert_eq!(leases.ask(b"k", ballot(T0 + 1_000, 2), T0 + 1_000), Ok(()));
 }
 
@@ -49,7 +49,7 @@ fn other_writes_wait_for_the_lease_and_stamp_above_it() {
 }
 
 #[test]
-fn what_is_forgotten_stays_a_floor_and_the_number_stays_bounded() {
+fn table_is_bounded_and_discarded_leases_still_fence() {
     let mut leases = Leases::new(7);
     for n in 0..LEASES_MAX as u64 + 10 {
         let at = T0 + n / 20;
@@ -57,7 +57,7 @@ fn what_is_forgotten_stays_a_floor_and_the_number_stays_bounded() {
     }
     assert_eq!(leases.held.len(), LEASES_MAX);
     let gone = 0u64.to_le_bytes();
-    assert!(!leases.covers(&gone, ballot(T0, 1), T0), "its holder surveys again");
+    assert!(!leases.covers(&gone, ballot(T0, 1), T0), "a discarded lease is invalid");
     assert!(
         leases.ask(&gone, ballot(T0 + 10, 2), T0 + 10).is_err() && leases.admits(&gone, ballot(T0, 2), T0).is_err()
     );
@@ -74,26 +74,26 @@ fn a_chain_holds_while_no_link_is_missing() {
     assert_eq!(leases.known_since(b"k", v(1)), None, "never leased");
     leases.ask(b"k", v(1), T0).unwrap();
     leases.taken(b"k", Version::ZERO, v(2));
-    assert_eq!(leases.known_since(b"k", v(2)), Some(v(2)), "what led there is not known");
+    assert_eq!(leases.known_since(b"k", v(2)), Some(v(2)), "the base is unknown");
     leases.taken(b"k", v(2), v(3));
     assert_eq!(leases.known_since(b"k", v(3)), Some(v(2)));
-    assert_eq!(leases.known_since(b"k", v(4)), None, "that came another way");
+    assert_eq!(leases.known_since(b"k", v(4)), None, "version 4 is not in the chain");
     leases.taken(b"k", v(4), v(5));
-    assert_eq!(leases.known_since(b"k", v(5)), Some(v(4)), "what led to the fourth is not known");
+    assert_eq!(leases.known_since(b"k", v(5)), Some(v(4)), "the chain restarts at version 4");
 }
 
-/// One of three replicas of a list that can be appended to, and replaced by one of a single number, each of which may coordinate.
+/// A replica of the list. Any replica may coordinate an append or an overwrite.
 struct Replica {
     leases: Leases,
     hlc: Hlc,
     held: (Version, Vec<usize>),
-    /// A survey it rests on: ballot and time.
+    /// Ballot and time of the last successful prepare phase.
     flow: Option<(Version, UnixMs)>,
     above: Version,
     skew_ms: u64,
 }
 
-/// The list with one more number, or replaced blindly, on its way, and who has taken it.
+/// An in-flight append or overwrite, and the replicas that accepted it.
 struct Append {
     version: Version,
     list: Vec<usize>,
@@ -254,7 +254,7 @@ impl World {
 }
 
 impl World {
-    /// Whatever a majority took is in the newest list, or was replaced since.
+    /// Checks that each write accepted by a majority is in the newest list or was overwritten.
     fn check(&self) -> Result<(), TestCaseError> {
         let (_, list) = self.replicas.iter().map(|replica| &replica.held).max().unwrap();
         let replaced = list.first().map(|n| &self.appends[*n]).filter(|first| first.ballot.is_none());
@@ -266,9 +266,10 @@ impl World {
     }
 }
 
-/// A blind write was on its way to a replica that then promised the key to another, who read and wrote, and at last to the blind writer.
+/// A blind write is delayed while another coordinator takes the lease and writes. It arrives after its own coordinator
+/// has acquired the lease.
 #[test]
-fn what_a_holder_stamped_before_its_lease_is_not_let_in_by_it() {
+fn lease_does_not_admit_holders_earlier_write() {
     let mut world = World::new([78, 0, 0]);
     let (nobody, last) = ([false; 3], [false, false, true]);
     for step in [
@@ -291,7 +292,7 @@ fn what_a_holder_stamped_before_its_lease_is_not_let_in_by_it() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(20_000))]
     #[test]
-    fn what_a_majority_took_is_never_lost_whoever_coordinates(
+    fn majority_writes_are_never_lost(
         skews in prop::array::uniform3(0..450u64),
         steps in prop::collection::vec(step(), 1..120),
     ) {

@@ -1,4 +1,4 @@
-//! Tests of the packed entry and its slot: round trips at every boundary, changes in place, ownership of what is held.
+//! Tests of packed entries and slots: size boundaries, in-place updates and ownership.
 
 use super::*;
 use crate::base::limits::{KEY_BYTES_MAX, LARGE_VALUE_BYTES};
@@ -14,7 +14,7 @@ fn slot(key: &[u8], content: &Content<'_>) -> Slot {
     Slot::holding(Packed::new(key, content), 0xa5, Stamp::default().after(Stamp::COUNT - 1))
 }
 
-/// What lies beside an entry's address must not change with the entry.
+/// Checks that the slot preserves its tag and stamp, and that its expiry bit matches the entry.
 fn assert_beside(slot: &Slot, content: &Content<'_>) {
     assert!(slot.is_full() && !slot.is_empty() && slot.has_tag(0xa5) && !slot.has_tag(0xa4));
     assert_eq!(slot.stamp(), Stamp::default().after(Stamp::COUNT - 1));
@@ -45,7 +45,7 @@ fn entries_read_back_as_written_around_every_boundary() {
 }
 
 #[test]
-fn marks_and_hits_are_kept_until_the_value_changes() {
+fn item_metadata_and_hit_flag_last_until_overwrite() {
     let large = Bytes::from(vec![b'L'; LARGE_VALUE_BYTES]);
     let all = Marks { flags: 7, is_stale: true, is_promised: true, cas: NonZeroU64::new(u64::MAX) };
     let some = [all, Marks { flags: 0, ..all }, Marks { is_stale: false, cas: None, ..all }, Marks::of(0)];
@@ -153,7 +153,7 @@ fn a_slot_without_an_entry_is_empty_or_marked() {
 }
 
 #[test]
-fn a_stamp_is_written_once_and_ages_around_the_clock() {
+fn stamps_skip_redundant_writes_and_wrap() {
     let mut s = slot(b"k", &live(Value::Copied(b"v"), None, 0));
     let mut now = Stamp::default();
     for _ in 0..Stamp::COUNT + 3 {

@@ -1,4 +1,4 @@
-//! Acts against the replies of redis-server 7.0, and random sequences against a model.
+//! Checks operations against redis-server 7.0, and random sequences against a model.
 
 use super::*;
 
@@ -6,7 +6,7 @@ fn until(ms: i64) -> Expiry {
     Expiry::Until(Deadline::In(ms))
 }
 
-/// Each line: act, value, reply. The replies are those redis-server 7.0 gives to the same commands.
+/// Runs rows of operation, argument and the reply that redis-server gives.
 pub(super) fn check(script: &[(Act, &str, &str)]) {
     let mut store = store();
     for (line, (act, value, expected)) in script.iter().enumerate() {
@@ -100,7 +100,7 @@ fn counters_count_as_in_redis() {
 }
 
 #[test]
-fn deadlines_change_as_in_redis() {
+fn expiry_matches_redis() {
     let expire = |ms, when| Act::Expire { at: Deadline::In(ms), when };
     let (any, gt) = (ExpireWhen::default(), ExpireWhen { later: true, ..ExpireWhen::default() });
     check(&[
@@ -201,7 +201,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 1..60)
 }
 
-/// The plainest store there is: value and deadline by key.
+/// Reference model that maps keys to values and expiry times.
 #[derive(Default)]
 struct Model(HashMap<u8, (Vec<u8>, Option<UnixMs>)>);
 
@@ -260,7 +260,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn any_sequence_leaves_what_the_model_has_and_the_replica_has_it_too(steps in steps(), turns: bool, replicated: bool) {
+    fn store_and_replica_match_model(steps in steps(), turns: bool, replicated: bool) {
         let (mut store, mut replica, mut model) = (store(), store_of(2, 0, true), Model::default());
         store.set_replicated(replicated);
         replica.set_replicated(true);

@@ -1,4 +1,4 @@
-//! Acts on bits against the replies of redis-server 7.0, and their bounds.
+//! Checks bit operations and their limits against redis-server 7.0.
 
 use super::acts::check;
 use super::*;
@@ -88,7 +88,7 @@ fn fields(store: &mut Store, fields: &[Field]) -> (String, Option<Entry>) {
 }
 
 #[test]
-fn fields_are_changed_in_order_and_told_of_once() {
+fn fields_apply_in_order_and_replicate_once() {
     let mut store = store();
     let field = |signed, bits, offset, verb, overflow| Field { signed, bits, offset, verb, overflow };
     let wrap = Overflow::Wrap;
@@ -107,13 +107,13 @@ fn fields_are_changed_in_order_and_told_of_once() {
     assert_eq!(fields(&mut store, &[set(-1), set(300), get(8, 0)]).0, "[32, -1, 44]");
     let disguised = Op { value: encode(&[set(7)]).into(), ..op("k", Act::BitFieldGet, "") };
     assert!(matches!(run(&mut store, &disguised, T0), (refused, None) if refused.starts_with("-ERR")));
-    // What changes nothing writes nothing.
+    // An unchanged value is not written.
     assert_eq!(fields(&mut store, &[field(true, 8, 0, Verb::Set(44), wrap)]), ("[44]".into(), None));
     check_accounts(&mut store);
 }
 
 #[test]
-fn a_write_that_fails_has_made_room_for_itself_as_in_redis() {
+fn failed_write_still_extends_string() {
     let mut store = store();
     let fail = Field { signed: false, bits: 2, offset: 14, verb: Verb::Add(4), overflow: Overflow::Fail };
     assert_eq!(fields(&mut store, &[fail]).0, "[nil]");
@@ -121,7 +121,7 @@ fn a_write_that_fails_has_made_room_for_itself_as_in_redis() {
 }
 
 #[test]
-fn operations_on_fields_beyond_bounds_or_reason_are_refused() {
+fn out_of_range_or_malformed_fields_are_rejected() {
     let mut store = store();
     let at = |offset| Field { signed: true, bits: 64, offset, verb: Verb::Set(1), overflow: Overflow::Wrap };
     let far = at((8 << 20) + 1);
@@ -134,7 +134,7 @@ fn operations_on_fields_beyond_bounds_or_reason_are_refused() {
 }
 
 #[test]
-fn bits_that_have_no_room_in_memory_are_refused() {
+fn bit_writes_respect_memory_limit() {
     let mut store = store_of(1, 20_000, false);
     let far = Field { signed: false, bits: 8, offset: 1 << 20, verb: Verb::Set(1), overflow: Overflow::Wrap };
     assert!(fields(&mut store, &[far]).0.starts_with("-OOM"));

@@ -1,4 +1,4 @@
-//! The memory budget: never exceeded, and what does not fit is refused. What goes is in `eviction`.
+//! Tests that the memory limit is enforced.
 
 use super::*;
 
@@ -42,7 +42,7 @@ fn without_eviction_a_full_store_refuses_writes_but_deletes_and_shrinks() {
 }
 
 #[test]
-fn a_value_just_written_is_not_the_one_that_goes() {
+fn write_does_not_evict_itself() {
     let mut store = store_of(1, 100_000, true);
     for n in 0..100 {
         let key = format!("k{n}");
@@ -54,7 +54,7 @@ fn a_value_just_written_is_not_the_one_that_goes() {
 }
 
 #[test]
-fn what_a_flush_left_to_free_goes_before_anything_else() {
+fn flushed_entries_are_freed_before_evicting() {
     let mut store = store_of(1, 100_000, true);
     for n in 0..200 {
         put(&mut store, &format!("{{a}}{n}"), &"v".repeat(200), T0);
@@ -102,7 +102,7 @@ proptest! {
 }
 
 #[test]
-fn what_a_large_value_takes_the_place_of_goes_by_turns() {
+fn large_write_evicts_incrementally() {
     let mut store = store_of(1, 4 << 20, true);
     for n in 0..40_000 {
         put(&mut store, &format!("k{n}"), "v", T0);
@@ -115,27 +115,27 @@ fn what_a_large_value_takes_the_place_of_goes_by_turns() {
     assert!(held - store.len() < 25_000, "not all at once");
     while store.turn(T0).next.is_some() {}
     assert!(store.memory_bytes() <= budget);
-    assert!(["a", "b", "c"].iter().all(|large| store.peek(large.as_bytes()).is_some()), "what was used last stays");
+    assert!(["a", "b", "c"].iter().all(|large| store.peek(large.as_bytes()).is_some()), "recent values stay");
     check_accounts(&mut store);
 }
 
 #[test]
-fn a_smaller_budget_is_come_down_to_by_turns() {
+fn lower_limit_evicts_incrementally() {
     let mut store = store_of(1, 0, true);
     for n in 0..5_000 {
         put(&mut store, &format!("k{n}"), &"v".repeat(200), T0);
     }
     let before = store.memory_bytes();
     store.set_budget(before / 4, Eviction::Lru);
-    assert_eq!(store.memory_bytes(), before, "nothing goes at once");
+    assert_eq!(store.memory_bytes(), before, "eviction is deferred");
     let mut turns = 0;
     while store.memory_bytes() > before / 4 {
         let held = store.len();
         store.turn(T0);
         put(&mut store, "written meanwhile", "v", T0);
-        assert!(held - store.len() <= 510, "a turn is bounded");
+        assert!(held - store.len() <= 510, "a tick is bounded");
         turns += 1;
-        assert!(turns < 100, "it gets there");
+        assert!(turns < 100, "eviction must finish");
     }
     assert!(turns > 3 && store.turn(T0).next.is_none_or(|next| next > T0 + 1));
     put(&mut store, "k", &"v".repeat(200), T0);
@@ -144,7 +144,7 @@ fn a_smaller_budget_is_come_down_to_by_turns() {
 }
 
 #[test]
-fn the_budget_and_what_happens_at_it_change_while_it_runs() {
+fn limit_and_policy_change_at_runtime() {
     let mut store = store_of(1, 0, true);
     for n in 0..100 {
         put(&mut store, &format!("k{n}"), &"v".repeat(200), T0);
@@ -152,13 +152,13 @@ fn the_budget_and_what_happens_at_it_change_while_it_runs() {
     store.set_budget(1_000, Eviction::Refuse);
     let written = |store: &mut Store| run(store, &op("new", plain_set(), "v"), T0).0;
     assert!(written(&mut store).starts_with("-OOM"));
-    assert_eq!(store.len(), 100, "without eviction nothing goes");
+    assert_eq!(store.len(), 100, "no key is evicted");
     store.set_budget(0, Eviction::Refuse);
     assert_eq!(written(&mut store), "+OK");
 }
 
 #[test]
-fn what_was_freed_in_any_slices_takes_nothing() {
+fn lazy_free_releases_all_memory() {
     for slice in [1, 7, 1_000] {
         let mut store = store_of(1, 0, true);
         let empty = store.memory_bytes();

@@ -1,4 +1,4 @@
-//! A store whose values leave memory answers as one that has room for all, and stays within its budget.
+//! Tests that offloading preserves replies and enforces the memory limit.
 
 use super::*;
 use crate::protocol::journal::Change;
@@ -7,7 +7,7 @@ use crate::protocol::journal::Change;
 const BUDGET: usize = 24 * 1024;
 const KEYS: u8 = 30;
 
-/// A store, and the values that left it.
+/// A store and its offloaded values.
 struct Tiered {
     store: Store,
     disk: HashMap<(Bytes, Version), Bytes>,
@@ -21,11 +21,11 @@ impl Tiered {
         Self { store, disk: HashMap::new() }
     }
 
-    /// As the store actor does it.
+    /// Fetches, executes and offloads in the same order as the store actor.
     fn run(&mut self, op: &Op, now: UnixMs) -> (String, Option<Entry>) {
         let wanted = self.store.is_cold(&op.key).filter(|_| !is_blind(op));
         if let Some(version) = wanted {
-            let value = self.disk.get(&(op.key.clone(), version)).expect("what left is on disk");
+            let value = self.disk.get(&(op.key.clone(), version)).expect("offloaded value is on disk");
             assert!(self.store.warm(&op.key, version, value));
         }
         let answer = run(&mut self.store, op, now);
@@ -66,7 +66,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(60))]
 
     #[test]
-    fn it_answers_as_if_all_were_in_memory(steps in prop::collection::vec((0..KEYS, act(), 0u64..3), 1..400)) {
+    fn replies_match_in_memory_store(steps in prop::collection::vec((0..KEYS, act(), 0u64..3), 1..400)) {
         let (mut tiered, mut whole, mut now) = (Tiered::new(), store(), T0);
         for (n, (key, (act, len), ms)) in steps.into_iter().enumerate() {
             now += ms;
@@ -77,7 +77,7 @@ proptest! {
         check_accounts(&mut tiered.store);
         prop_assert_eq!(tiered.store.len(), whole.len());
 
-        // A picture of it leads another there.
+        // Restoring a snapshot gives an equivalent store.
         let (mut picture, mut next) = (Vec::new(), Some(tiered.store.first_place()));
         while let Some(from) = next {
             next = tiered.store.portray(from, &mut picture);
@@ -98,7 +98,7 @@ proptest! {
 }
 
 #[test]
-fn a_write_is_refused_when_nothing_is_left_that_could_leave() {
+fn write_is_refused_when_nothing_can_be_offloaded() {
     let mut tiered = Tiered::new();
     let answers: Vec<String> = (0..2_000)
         .map(|n| {
@@ -109,7 +109,7 @@ fn a_write_is_refused_when_nothing_is_left_that_could_leave() {
         .collect();
     let refused = answers.iter().position(|answer| answer.starts_with("-OOM")).expect("keys alone fill it");
     assert!(refused > 100 && answers[refused..].iter().all(|answer| answer.starts_with("-OOM")));
-    // A disk that takes nothing refuses as well, and takes nothing away.
+    // With a failed disk, writes are refused and no value is offloaded.
     let mut tiered = Tiered::new();
     for n in 0..40 {
         run(&mut tiered.store, &op(&format!("key:{n}"), plain_set(), &"v".repeat(1_000)), T0);

@@ -1,15 +1,15 @@
-//! Replicas that compare themselves find all that differs and nothing else, say little in doing so, and lose nothing when they are interrupted.
+//! Tests that replica comparison finds exactly the divergent keys, uses little traffic and tolerates interruption.
 
 use super::*;
 use crate::protocol::native::{SUM_BYTES, Scope, apart};
 use crate::storage::digest::place;
 
-/// What a comparison came to.
+/// The result and cost of a comparison.
 #[derive(Debug, Default)]
 struct Talk {
-    /// Bytes of sums, numbers, prints, keys and versions.
+    /// Estimated bytes exchanged.
     bytes: usize,
-    /// Questions.
+    /// Number of requests.
     questions: usize,
     /// Keys that differed.
     differing: Vec<Differing>,
@@ -19,7 +19,7 @@ fn scope(salt: u32) -> Scope {
     Scope { salt, above: Version::ZERO }
 }
 
-/// One question and what follows from its answer. `page` gets what differs.
+/// Runs one request and returns the divergent keys that it finds.
 fn step(
     (a, b): (&mut Store, &mut Store),
     p: Partition,
@@ -51,7 +51,7 @@ fn step(
     }
 }
 
-/// Compares and, page by page, brings the newer of each entry to the other side; at most so many questions.
+/// Compares and repairs two replicas, up to a limit on requests.
 fn compare(a: &mut Store, b: &mut Store, p: Partition, scope: Scope, questions_max: usize) -> Talk {
     let (mut talk, mut walk) = (Talk::default(), Walk::new(scope));
     while let Some(job) = walk.next_job().filter(|_| talk.questions < questions_max) {
@@ -96,7 +96,7 @@ fn equals(count: u32) -> (Store, Store, Partition) {
 
 fn assert_equal(a: &mut Store, b: &mut Store, p: Partition) {
     assert_eq!(a.partition_digest(p), b.partition_digest(p));
-    assert_eq!(compare(a, b, p, scope(9), 10).bytes, 16 * (SUM_BYTES + 2), "equal replicas say little");
+    assert_eq!(compare(a, b, p, scope(9), 10).bytes, 16 * (SUM_BYTES + 2), "equal replicas need one request");
 }
 
 #[derive(Clone, Debug)]
@@ -117,9 +117,9 @@ fn changes(keys: u32) -> impl Strategy<Value = Vec<Change>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
-    /// Some keys are new on a side, some are on both; sides may have nothing at all.
+    /// Keys may exist on one replica or both, and either replica may be empty.
     #[test]
-    fn whatever_differs_is_found_and_brought_together_whatever_interrupts(
+    fn replicas_converge_despite_interruptions(
         (count_a, count_b) in (0..600u32, 0..600u32),
         changes in changes(800),
         interrupted_after in prop::collection::vec(0..20usize, 0..4),
@@ -151,7 +151,7 @@ proptest! {
 }
 
 #[test]
-fn what_is_said_is_in_proportion_to_the_difference_and_not_to_the_data() {
+fn traffic_is_proportional_to_difference() {
     for count in [1_000, 100_000] {
         let (mut a, mut b, p) = equals(count);
         for differing in [1u32, 10, 100] {
@@ -168,7 +168,7 @@ fn what_is_said_is_in_proportion_to_the_difference_and_not_to_the_data() {
 }
 
 #[test]
-fn a_side_that_has_nothing_is_told_of_every_key_once() {
+fn empty_replica_receives_each_key_once() {
     for empty_asks in [true, false] {
         let (full, mut empty, p) = equals(9_000);
         empty.drop_partition(p);
@@ -181,7 +181,7 @@ fn a_side_that_has_nothing_is_told_of_every_key_once() {
 }
 
 #[test]
-fn what_looks_equal_by_accident_does_not_under_another_salt() {
+fn hashes_depend_on_salt() {
     let (mut a, _, p) = equals(1);
     let ranges = Ranges::new(0, vec![0]).unwrap();
     let sums = |store: &mut Store, salt| store.sums(p, scope(salt), &ranges, T0).sums;
@@ -192,14 +192,14 @@ fn what_looks_equal_by_accident_does_not_under_another_salt() {
 }
 
 #[test]
-fn what_was_evicted_is_not_missed() {
+fn evicted_keys_are_not_repaired() {
     let (mut a, mut b, p) = equals(2_000);
     let newest = version(1);
     for store in [&mut a, &mut b] {
         store.settle(p, newest, T0);
         assert!(!store.is_unsettled(p));
     }
-    // Each has evicted others, and one key was written since.
+    // The replicas evict different keys, then one key is rewritten.
     for n in 0..500 {
         for (store, n) in [(&mut a, n), (&mut b, n + 700)] {
             let version = store.version(key(n).as_bytes());
@@ -217,12 +217,12 @@ fn what_was_evicted_is_not_missed() {
 }
 
 #[test]
-fn settled_and_dead_is_not_missed() {
+fn tombstones_below_watermark_are_ignored() {
     let (mut a, mut b, p) = equals(100);
     let tombstone = Entry { body: Body::Tombstone, ..value(3) };
     a.apply(key(1).as_bytes(), &tombstone, T0);
     b.apply(key(1).as_bytes(), &tombstone, T0);
-    // Both may forget it, and one has.
+    // Both replicas may collect the tombstone, but only one does.
     for store in [&mut a, &mut b] {
         store.settle(p, version(3), T0);
     }
@@ -232,7 +232,7 @@ fn settled_and_dead_is_not_missed() {
 }
 
 #[test]
-fn a_question_looks_at_a_bounded_number_of_entries_and_goes_on_from_there() {
+fn queries_are_bounded_and_resumable() {
     let (mut a, _, p) = equals(40_000);
     let quarter = Ranges::new(8, (0..64).collect()).unwrap();
     let all = Ranges::new(8, (0..256).collect()).unwrap();
@@ -240,7 +240,7 @@ fn a_question_looks_at_a_bounded_number_of_entries_and_goes_on_from_there() {
     let first = summed(&mut a, &all);
     assert!(first > 0 && first < 128, "{first}");
     assert_eq!(summed(&mut a, &all.after(first).unwrap()), first.min(256 - first), "segments are of equal size here");
-    // One key in each of many segments: few are listed, many are looked at.
+    // Sparse ranges list few keys but scan many segments.
     let sparse = Ranges::new(20, (0..256).map(|n| n << 12).collect()).unwrap();
     let page = a.prints(p, scope(1), &sparse, 0, T0);
     assert!(page.end.is_some() && page.entries.len() < 64);

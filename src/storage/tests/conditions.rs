@@ -1,4 +1,4 @@
-//! Conditional acts against the replies of redis-server 8.6, and what they leave behind.
+//! Checks conditional operations against redis-server 8.6.
 
 use super::acts::check;
 use super::*;
@@ -77,5 +77,5 @@ fn an_operand_does_not_stay_in_memory_with_the_value() {
     assert_eq!(run(&mut store, &Op { key: old.key, act, value: both.clone() }, T0).0, "+OK");
     let Some(Entry { body: Body::Live { value, .. }, .. }) = store.peek_owned(b"k") else { unreachable!() };
     assert_eq!(value, vec![b'n'; LARGE_VALUE_BYTES]);
-    assert!(both.is_unique(), "the store holds a part of what the operation carried");
+    assert!(both.is_unique(), "the store retains the request buffer");
 }

@@ -1,4 +1,4 @@
-//! What is told of a value, and a value carried away and back, against the replies of redis-server 7.0.
+//! Checks `OBJECT`, `MEMORY USAGE`, `DUMP` and `RESTORE` against redis-server 7.0.
 
 use super::acts::check;
 use super::*;
@@ -41,7 +41,7 @@ fn a_key_is_idle_since_its_last_change() {
 }
 
 #[test]
-fn a_keys_memory_is_what_it_adds_to_the_account() {
+fn memory_usage_matches_accounting() {
     let mut store = store();
     let mut told = 0;
     for (n, len) in [1, 60, 700, LARGE_VALUE_BYTES, 3 * LARGE_VALUE_BYTES].into_iter().enumerate() {
@@ -54,7 +54,7 @@ fn a_keys_memory_is_what_it_adds_to_the_account() {
 }
 
 #[test]
-fn a_dump_holds_the_value_and_its_flags_and_comes_back_where_nothing_is() {
+fn dump_includes_flags_and_restore_needs_absent_key() {
     let mut store = store();
     let flagged = Act::Set { expiry: until(9_000), when: When::Always, answer: SetAnswer::Done, flags: 7 };
     run(&mut store, &op("k", flagged, "value"), T0);

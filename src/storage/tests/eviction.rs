@@ -1,8 +1,8 @@
-//! What goes at the budget: nearly the least recently or the least frequently used, whatever its partition, and the same in each run.
+//! Tests the hit ratio, fairness and determinism of LRU and LFU eviction.
 
 use super::*;
 
-/// The same numbers in each run.
+/// A deterministic random number generator.
 struct Draws(u64);
 
 impl Draws {
@@ -17,7 +17,7 @@ impl Draws {
         self.next() % bound
     }
 
-    /// Zipf's law with exponent `s` over `sums`, the cumulated weights.
+    /// Samples a rank, given cumulative Zipf weights.
     fn zipf(&mut self, sums: &[f64]) -> usize {
         let draw = (self.next() >> 11) as f64 / (1u64 << 53) as f64 * sums[sums.len() - 1];
         sums.partition_point(|sum| *sum < draw)
@@ -34,7 +34,7 @@ fn zipf_sums(keys: usize, s: f64) -> Vec<f64> {
         .collect()
 }
 
-/// The plainest least-recently-used cache.
+/// An exact LRU cache, for reference.
 struct Exact {
     capacity: usize,
     used: HashMap<usize, u64>,
@@ -47,7 +47,7 @@ impl Exact {
         Self { capacity, used: HashMap::new(), order: std::collections::BTreeMap::new(), time: 0 }
     }
 
-    /// Uses a key, bringing it in if need be; whether it was there.
+    /// Accesses a key, inserting it on a miss. Returns true on a hit.
     fn hit(&mut self, key: usize) -> bool {
         self.time += 1;
         let before = self.used.insert(key, self.time);
@@ -98,7 +98,7 @@ fn tagged(key: usize) -> String {
     format!("{{t}}:{key:012}")
 }
 
-/// Hits in a thousand of both over the second half of `uses`, the exact cache with as many entries as the store keeps.
+/// Hits per 1000 over the second half of `uses`, for the store and an exact LRU cache with as many entries.
 fn hit_rates(capacity: usize, name: fn(usize) -> String, uses: impl Iterator<Item = usize>) -> (f64, f64) {
     let uses: Vec<usize> = uses.collect();
     let (warm, counted) = uses.split_at(uses.len() / 2);
@@ -118,7 +118,7 @@ fn hit_rates(capacity: usize, name: fn(usize) -> String, uses: impl Iterator<Ite
 }
 
 #[test]
-fn hits_of_a_skewed_load_are_within_three_in_a_thousand_of_those_of_exact_order() {
+fn skewed_load_approximates_exact_lru() {
     for (capacity, keys, exponent) in [(2_000, 20_000, 0.8), (2_000, 20_000, 1.1), (500, 2_000, 0.99), (60, 500, 0.9)] {
         for name in [spread, tagged] {
             let (sums, mut draws) = (zipf_sums(keys, exponent), Draws(9));
@@ -129,15 +129,15 @@ fn hits_of_a_skewed_load_are_within_three_in_a_thousand_of_those_of_exact_order(
 }
 
 #[test]
-fn hits_of_a_moving_load_are_within_three_in_a_thousand_of_those_of_exact_order() {
-    // What is asked for drifts through the keys, so that old favourites must go.
+fn drifting_load_approximates_exact_lru() {
+    // Popularity drifts, so formerly hot keys must be evicted.
     let (sums, mut draws) = (zipf_sums(4_000, 0.9), Draws(5));
     let uses = (0..120_000).map(|n| n / 20 + draws.zipf(&sums));
     let (ours, exact) = hit_rates(1_500, spread, uses);
     assert!((exact - ours).abs() < 3.0, "{ours} against {exact}");
 }
 
-/// Hits in a thousand of both orders over the second half of `uses`, with equal memory.
+/// Hits per 1000 over the second half of `uses`, for LRU and LFU with equal memory.
 fn by_order(capacity: usize, uses: impl Iterator<Item = usize>) -> (f64, f64) {
     let uses: Vec<usize> = uses.collect();
     let (warm, counted) = uses.split_at(uses.len() / 2);
@@ -154,7 +154,7 @@ fn by_order(capacity: usize, uses: impl Iterator<Item = usize>) -> (f64, f64) {
 }
 
 #[test]
-fn keeping_what_is_used_often_finds_more_of_skewed_loads_scans_and_loops() {
+fn lfu_beats_lru_on_skew_scans_and_loops() {
     let (sums, mut draws) = (zipf_sums(50_000, 1.0), Draws(9));
     let (lru, lfu) = by_order(500, (0..200_000).map(|_| draws.zipf(&sums)));
     assert!(lfu > lru + 40.0, "skewed: {lfu} against {lru}");
@@ -165,14 +165,14 @@ fn keeping_what_is_used_often_finds_more_of_skewed_loads_scans_and_loops() {
 }
 
 #[test]
-fn old_favourites_go_when_others_are_asked_for() {
+fn lfu_adapts_to_new_hot_keys() {
     let (sums, mut draws) = (zipf_sums(4_000, 0.9), Draws(5));
     let (lru, lfu) = by_order(1_500, (0..120_000).map(|n| n / 60_000 * 4_000 + draws.zipf(&sums)));
     assert!(lfu > lru - 30.0, "{lfu} against {lru}");
 }
 
 #[test]
-fn the_order_changes_while_it_runs() {
+fn policy_changes_at_runtime() {
     let mut cache = Cache::new(1_000, spread);
     for eviction in [Eviction::Lru, Eviction::Lfu, Eviction::Lru] {
         cache.store.set_budget(cache.store.budget, eviction);
@@ -181,7 +181,7 @@ fn the_order_changes_while_it_runs() {
                 cache.hit(key);
             });
         }
-        // Read last, and as often as anything: it stays while as many others come.
+        // Keys that are both recent and frequent must survive these inserts.
         for new in 0..400 {
             cache.hit(10_000 + new);
         }
@@ -195,12 +195,12 @@ fn the_order_changes_while_it_runs() {
 }
 
 #[test]
-fn what_was_read_lately_stays_when_as_much_again_is_written() {
+fn recently_read_keys_survive_inserts() {
     let mut cache = Cache::new(3_000, spread);
     for key in 0..3_000 {
         cache.hit(key);
     }
-    // Half of it is read, again and again, so that the clock goes round more than once.
+    // Read half of the keys repeatedly, so that the access clock wraps.
     for _ in 0..40 {
         for key in 1_500..3_000 {
             cache.hit(key);
@@ -216,7 +216,7 @@ fn what_was_read_lately_stays_when_as_much_again_is_written() {
 }
 
 #[test]
-fn a_partition_of_many_keys_gives_as_it_has() {
+fn sampling_is_proportional_to_partition_size() {
     let mut store = store_of(1, 0, true);
     for key in 0..10_000 {
         put(&mut store, &tagged(key), "v", T0);
@@ -239,7 +239,7 @@ fn a_partition_of_many_keys_gives_as_it_has() {
 }
 
 #[test]
-fn what_comes_late_and_may_have_been_evicted_is_refused() {
+fn write_older_than_eviction_is_rejected() {
     let entry = |time: u64| Entry {
         version: Version { time: (T0 << 16) + time, origin: 1 },
         body: Body::Live { value: vec![b'v'; 100].into(), deadline: None, marks: Marks::default() },
@@ -259,13 +259,13 @@ fn what_comes_late_and_may_have_been_evicted_is_refused() {
     assert_eq!(store.apply(gone.as_bytes(), &entry(9), T0), Applied::Stale(evicted));
     assert_eq!(store.apply(b"elsewhere", &entry(9), T0), Applied::Newer, "nothing was evicted there");
     assert_eq!(store.apply(gone.as_bytes(), &entry(3_000), T0), Applied::Newer);
-    // What has settled is not missed anyway.
+    // Evictions below the GC watermark are not reported.
     store.settle(partition, entry(3_000).version, T0);
     assert_eq!(store.evicted(partition), Version::ZERO);
 }
 
 #[test]
-fn the_same_seed_evicts_the_same() {
+fn eviction_is_deterministic() {
     let left = || {
         let (mut cache, mut draws) = (Cache::new(300, spread), Draws(3));
         for _ in 0..5_000 {

@@ -1,10 +1,10 @@
-//! Acts on whole items, against the answers of memcached 1.6 to the same commands, and the state of two replicas after them.
+//! Checks item operations against memcached 1.6, and that they replicate.
 
 use super::*;
 use crate::base::item::{ItemAct, ItemOutcome, ItemTerms, ItemValue, Mode, Only};
 use std::num::NonZeroU64;
 
-/// What was answered, owned.
+/// An owned reply.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Seen {
     outcome: Option<ItemOutcome>,
@@ -43,7 +43,7 @@ impl ReplySink for Vec<Seen> {
     }
 }
 
-/// A store and another that is told of everything.
+/// A store and a replica that receives all of its changes.
 struct Pair {
     store: Store,
     other: Store,
@@ -144,20 +144,20 @@ fn put_answers_the_version_it_wrote_and_takes_a_cas_unique() {
 }
 
 #[test]
-fn a_stale_item_is_promised_to_one_and_taken_back_by_a_set() {
+fn stale_item_has_one_recache_winner_until_set() {
     let mut pair = Pair::new();
     pair.ask(ItemAct::Put, b"v", ItemTerms { expiry: in_seconds(100), ..terms() });
     let before = pair.read().cas;
     assert_eq!(pair.outcome(ItemAct::Remove, b"", ItemTerms { stale: true, ..terms() }), ItemOutcome::Done);
     let touch = ItemTerms { expiry: in_seconds(100), ..terms() };
-    assert!(!pair.ask(ItemAct::Touch, b"", touch).won, "a touch promises nothing");
+    assert!(!pair.ask(ItemAct::Touch, b"", touch).won, "a touch does not win the recache token");
     let first = pair.ask(ItemAct::Fetch, b"", terms());
     assert!(first.won && first.marks.is_stale && !first.marks.is_promised && first.cas != before);
     let second = pair.ask(ItemAct::Fetch, b"", terms());
     assert!(!second.won && second.marks.is_stale && second.marks.is_promised);
-    assert_eq!((second.cas, second.ttl_ms), (first.cas, Some(100_000)), "a promise leaves both alone");
+    assert_eq!((second.cas, second.ttl_ms), (first.cas, Some(100_000)), "winning preserves CAS and TTL");
     assert_eq!((first.was_hit, second.was_hit), (true, true));
-    // Who began before the invalidation may still store, as stale; who was promised it may store.
+    // A CAS value from before the invalidation stores a stale item. The current one stores a fresh item.
     let late = ItemTerms { only: Some(Only::Cas(before)), stale: true, ..terms() };
     assert_eq!(pair.outcome(ItemAct::Store, b"late", late), ItemOutcome::Done);
     let seen = pair.read();
@@ -174,7 +174,7 @@ fn a_stale_item_is_promised_to_one_and_taken_back_by_a_set() {
 }
 
 #[test]
-fn a_missing_item_is_made_for_one_and_one_about_to_expire_is_promised() {
+fn vivify_and_early_recache_have_one_winner() {
     let mut pair = Pair::new();
     assert_eq!(pair.ask(ItemAct::Fetch, b"", terms()), Seen::default());
     let vivify = ItemTerms { vivify: Some(in_seconds(30)), ..terms() };
@@ -248,7 +248,7 @@ fn a_stripped_item_keeps_its_place_and_its_cas_unique() {
 }
 
 #[test]
-fn what_nobody_makes_is_refused() {
+fn malformed_operation_is_rejected() {
     let mut store = store();
     let op = Op { key: Bytes::from_static(b"k"), act: Act::Item(ItemAct::Store), value: Bytes::from_static(b"\xff") };
     let mut seen: Vec<Seen> = Vec::new();

@@ -1,4 +1,4 @@
-//! What a store notes of its changes leads another to the same: from the beginning, or from a picture that was taken while it went on.
+//! Tests that replay reproduces a store, from the full log or from a concurrent snapshot and the log after it.
 
 use std::collections::BTreeMap;
 
@@ -8,27 +8,27 @@ use crate::protocol::journal::Change;
 
 const KEYS: u8 = 12;
 
-/// Something that happens to a store.
+/// An operation on the store under test.
 #[derive(Clone, Debug)]
 enum Event {
     Set(u8, usize, Option<u64>),
     Delete(u8),
     Append(u8),
     Persist(u8),
-    /// From a replica, that many milliseconds old.
+    /// Merges a replicated entry of the given age in milliseconds.
     Merge(u8, u64, bool),
     Flush(u8),
     Give(u8),
-    /// Up to what was written that many milliseconds ago.
+    /// Advances the GC watermark to this many milliseconds ago.
     Settle(u8, u64),
     Guard(u8, u64),
     Unsettle(u8),
     Outlive(u8),
     Turn,
     Wait(u64),
-    /// The disk is given what was noted.
+    /// Drains the journal into the log.
     Take,
-    /// Another page of the picture, which begins with the first.
+    /// Writes the next snapshot page.
     Portray,
 }
 
@@ -59,17 +59,17 @@ fn name(key: u8) -> String {
     format!("{{{}}}{key}", key % 4)
 }
 
-/// A store under way, with what it noted and the picture that is being taken of it.
+/// A store with its log and snapshot.
 struct Kept {
     store: Store,
     now: UnixMs,
     log: Vec<u8>,
-    /// Where the log began that the picture goes with.
+    /// The log offset at which the snapshot started.
     since: usize,
     picture: Vec<u8>,
     next: Option<(Partition, u64)>,
     complete: bool,
-    /// Up to where each partition was ever settled.
+    /// The highest GC watermark that each partition has had.
     settled: BTreeMap<Partition, Version>,
 }
 
@@ -124,14 +124,14 @@ impl Kept {
             self.since = self.log.len();
             self.store.first_place()
         });
-        // As much as a page in the middle of keys that share a partition.
+        // Prefill the page, so that it ends in the middle of a partition.
         let mut page = vec![0; PAGE_BYTES - 300];
         self.next = self.store.portray(from, &mut page);
         self.picture.extend_from_slice(&page[PAGE_BYTES - 300..]);
         self.complete = self.next.is_none();
     }
 
-    /// What can be told from outside of a store. A tombstone that all replicas once had may be gone or not: a store does not note when it drops it.
+    /// A store's observable state. Ignores collectable tombstones, since collection is not logged.
     fn seen(&self, store: &Store, replicated: bool) -> Vec<String> {
         let now = self.now;
         let key = |key: u8| {
@@ -151,7 +151,7 @@ impl Kept {
     }
 }
 
-/// How long a value is and how it ends, with all else of its entry.
+/// Abbreviates an entry's value to its length and last 20 bytes.
 fn abridged(entry: EntryRef<'_>) -> (usize, EntryRef<'_>) {
     let BodyRef::Live { value, deadline, marks } = entry.body else { return (0, entry) };
     let end = &value[value.len().saturating_sub(20)..];
@@ -163,7 +163,7 @@ fn replayed(budget: usize, changes: &[&[u8]], now: UnixMs) -> Store {
     store.begin_replay();
     for mut rest in changes.iter().copied() {
         while !rest.is_empty() {
-            let change = Change::take(&mut rest).expect("what was noted can be read");
+            let change = Change::take(&mut rest).expect("valid journal record");
             store.replay(&change, now);
         }
     }
@@ -175,7 +175,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 1_000, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_store_is_what_its_journal_says(
+    fn replay_reproduces_store(
         events in prop::collection::vec(event(), 1..120),
         replicated: bool,
         evicts in prop::option::of(prop_oneof![2_000usize..6_000, 40_000usize..110_000]),
@@ -201,7 +201,7 @@ proptest! {
 }
 
 #[test]
-fn what_no_longer_fits_when_it_is_read_is_noted_as_gone() {
+fn evictions_after_replay_are_logged() {
     let mut large = store_of(1, 0, true);
     large.keep_journal();
     (0..100).for_each(|n| drop(put(&mut large, &format!("k{n}"), &"v".repeat(500), T0)));
@@ -218,7 +218,7 @@ fn what_no_longer_fits_when_it_is_read_is_noted_as_gone() {
 }
 
 #[test]
-fn what_was_deleted_takes_no_room_from_what_lives_when_it_is_read() {
+fn replayed_tombstones_do_not_evict_live_keys() {
     const BUDGET: usize = 100_000;
     let mut store = store_of(1, BUDGET, true);
     store.set_replicated(true);
@@ -243,7 +243,7 @@ fn what_was_deleted_takes_no_room_from_what_lives_when_it_is_read() {
 }
 
 #[test]
-fn a_large_value_is_noted_once_however_often_it_changed() {
+fn large_value_is_logged_once_per_batch() {
     let mut store = store_of(1, 0, true);
     store.keep_journal();
     for at in (0..100).chain([1 << 22]).chain(100..200) {

@@ -1,4 +1,4 @@
-//! What operations amount to as events. The names and their order are those of redis-server 7.0.
+//! Checks the names and order of keyspace events against redis-server 7.0.
 
 use super::*;
 
@@ -13,7 +13,7 @@ fn noticing(replicated: bool) -> Store {
     store
 }
 
-/// The events since this was last asked, as `event key`.
+/// Drains the pending events, formatted as `event key`.
 fn told(store: &mut Store) -> String {
     let notices = store.take_notices();
     let each = notices.iter().map(|n| format!("{} {}", n.event, String::from_utf8_lossy(&n.key)));
@@ -21,7 +21,7 @@ fn told(store: &mut Store) -> String {
 }
 
 #[test]
-fn each_act_is_told_as_redis_tells_it() {
+fn events_match_redis() {
     let (soon, past) = (Expiry::Until(Deadline::In(1_000)), Expiry::Until(Deadline::At(1)));
     let expire = |at| Act::Expire { at, when: ExpireWhen::default() };
     let with = |expiry, answer| set(expiry, When::Always, answer);
@@ -70,7 +70,7 @@ fn each_act_is_told_as_redis_tells_it() {
 }
 
 #[test]
-fn what_is_moved_is_told_of_both_keys_in_the_order_of_redis() {
+fn multi_key_event_order_matches_redis() {
     let mut store = noticing(true);
     put(&mut store, "from", "v", T0);
     told(&mut store);
@@ -97,7 +97,7 @@ fn what_is_moved_is_told_of_both_keys_in_the_order_of_redis() {
 }
 
 #[test]
-fn a_key_that_expired_is_told_of_once_whoever_finds_it() {
+fn expiry_is_reported_once() {
     for finds in [Act::Get, plain_set(), Act::Delete] {
         for replicated in [false, true] {
             let mut store = noticing(replicated);
@@ -114,11 +114,11 @@ fn a_key_that_expired_is_told_of_once_whoever_finds_it() {
     run(&mut store, &op("k", set(Expiry::Until(Deadline::In(5)), When::Always, SetAnswer::Done), "v"), T0);
     told(&mut store);
     store.turn(T0 + 5_000);
-    assert_eq!(told(&mut store), "expired k", "nobody looked");
+    assert_eq!(told(&mut store), "expired k", "active expiry");
 }
 
 #[test]
-fn items_are_told_of_in_the_terms_of_redis() {
+fn memcached_operations_emit_redis_events() {
     let terms = |terms: ItemTerms, data: &str| {
         let mut value = data.as_bytes().to_vec();
         terms.append_to(&mut value);
@@ -150,7 +150,7 @@ fn items_are_told_of_in_the_terms_of_redis() {
 }
 
 #[test]
-fn replicas_and_refusals_are_told_of_nothing_and_evictions_are() {
+fn evictions_emit_events_but_merges_and_errors_do_not() {
     let mut store = noticing(true);
     let entry = put(&mut store_of(2, 0, true), "k", "v", T0);
     store.apply(b"k", &entry, T0);

@@ -1,4 +1,4 @@
-//! Replicas that see the same entries end alike; floors, synchronisation and pages of keys.
+//! Tests of replica convergence, flushes, tombstones and scans.
 
 use super::*;
 
@@ -15,7 +15,7 @@ fn digests(store: &mut Store) -> Vec<PartitionDigest> {
     store.partitions().map(|p| store.partition_digest(p)).collect()
 }
 
-// Equal versions carry equal content, as nodes never stamp twice; so content follows from the version.
+// Nodes never reuse a version, so derive the content from the version.
 fn entries() -> impl Strategy<Value = Vec<(u8, Entry)>> {
     let one = (0u8..4, 0u64..6, 0u32..3).prop_map(|(key, time, origin)| {
         let mix = time * 3 + u64::from(origin);
@@ -61,7 +61,7 @@ proptest! {
 }
 
 #[test]
-fn applying_says_what_became_of_an_entry() {
+fn apply_reports_merge_result() {
     let mut store = store();
     assert_eq!(store.apply(b"k", &entry(5, 1, Some(3), None), T0), Applied::Newer);
     assert_eq!(store.apply(b"k", &entry(5, 1, Some(3), None), T0), Applied::Same);
@@ -76,7 +76,7 @@ fn applying_says_what_became_of_an_entry() {
 }
 
 #[test]
-fn a_write_rises_above_what_was_seen_and_a_tombstone_too() {
+fn writes_and_deletes_exceed_seen_versions() {
     let mut store = store();
     store.apply(b"k", &entry(400 << 16, 7, None, None), T0);
     let written = put(&mut store, "k", "v", T0);
@@ -116,14 +116,14 @@ fn a_restamp_rises_above_a_ballot_unless_the_key_moved() {
     assert!(!store.restamp(b"k", ours, T0, &mut |_, _: EntryRef<'_>| {}));
     assert_eq!(store.version(b"k"), told.version);
     let edge = Version { time: (T0 + 260) << 16, origin: 1 };
-    assert_eq!(store.ballot(edge, T0), None, "those behind this clock might refuse what follows");
+    assert_eq!(store.ballot(edge, T0), None, "peers with slower clocks might reject later writes");
     assert!(store.ballot(edge, T0 + 10).is_some());
     assert_eq!(store.ballot(Version { time: (T0 + 9_000) << 16, origin: 1 }, T0), None, "that clock is far ahead");
     check_accounts(&mut store);
 }
 
 #[test]
-fn a_flush_kills_what_is_there_and_what_comes_late() {
+fn flush_deletes_existing_and_late_entries() {
     let (mut store, mut replica) = (store(), store());
     let p = Partition::of(b"k");
     let old = put(&mut store, "k", "v", T0);
@@ -133,9 +133,9 @@ fn a_flush_kills_what_is_there_and_what_comes_late() {
     assert_eq!(store.apply(b"k", &old, T0), Applied::Stale(floor));
     let new = put(&mut store, "k", "w", T0);
     assert!(new.version > floor);
-    // The replica hears of the new value first.
+    // The replica receives the new value before the flush.
     replica.apply(b"k", &new, T0);
-    assert_eq!(replica.apply_floor(p, floor, T0), Applied::Stale(new.version), "whoever flushed hears of it");
+    assert_eq!(replica.apply_floor(p, floor, T0), Applied::Stale(new.version), "the newer entry is reported");
     assert_eq!(replica.apply_floor(p, floor, T0), Applied::Same);
     assert_eq!(get(&mut replica, "k", T0), "\"w\"");
     assert_eq!(store.partition_digest(p), replica.partition_digest(p));
@@ -169,7 +169,7 @@ fn tombstones_are_kept_only_while_others_may_hold_copies() {
     assert_eq!((store.tombstones(), store.memory_bytes()), (0, 0));
 }
 
-/// Found by the simulator (`combined`, seed 3): of partitions given away that held nothing but tombstones, these stayed for ever.
+/// A partition with only tombstones must count as non-empty, or it would never be dropped after a move.
 #[test]
 fn a_partition_of_tombstones_alone_is_filled_until_it_is_dropped() {
     let mut store = store();
@@ -187,7 +187,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(16))]
 
     #[test]
-    fn a_scan_returns_every_key_that_stays_whatever_comes_and_goes(stay in 1usize..4_000, churn in 0usize..400, seed: u64) {
+    fn scan_returns_all_stable_keys_under_churn(stay in 1usize..4_000, churn in 0usize..400, seed: u64) {
         let mut store = store();
         let p = Partition::of(b"{t}");
         let staying: BTreeSet<String> = (0..stay).map(|n| format!("{{t}}stay{n}")).collect();

@@ -1,4 +1,4 @@
-//! Looking at keys, and conditions, as transactions are made of them.
+//! Tests of the operations that make up transactions and multi-key commands.
 
 use super::*;
 use crate::base::op::BitOp;
@@ -8,15 +8,15 @@ use crate::base::whole::Whole;
 fn look(store: &mut Store, now: UnixMs) -> Seen {
     let (text, told) = run(store, &op("k", Act::Look, ""), now);
     assert!(told.is_none());
-    Seen::from_text(text.trim_matches('"').as_bytes()).expect("a look answers in its own form")
+    Seen::from_text(text.trim_matches('"').as_bytes()).expect("valid watch reply")
 }
 
 fn is_unchanged(store: &mut Store, since: Seen, now: UnixMs) -> bool {
     let (reply, told) = run(store, &op("k", Act::Unchanged { since }, ""), now);
     assert!(told.is_none());
-    // What fails passes over all there is.
+    // A failed check skips all remaining operations.
     assert_eq!(store.take_skip() == usize::MAX, reply == "0");
-    assert_eq!(store.take_skip(), 0, "it is told once");
+    assert_eq!(store.take_skip(), 0, "the skip count is reset");
     reply == "1"
 }
 
@@ -45,7 +45,7 @@ fn a_key_has_changed_when_anything_was_written_to_it() {
 }
 
 #[test]
-fn a_key_that_was_absent_has_changed_when_it_is_there_or_was_in_between() {
+fn watch_detects_creation_even_after_delete() {
     for (replicated, flushed) in [(true, false), (true, true), (false, false), (false, true)] {
         let mut store = store_of(1, 0, true);
         store.set_replicated(replicated);
@@ -60,7 +60,7 @@ fn a_key_that_was_absent_has_changed_when_it_is_there_or_was_in_between() {
         let since = look(&mut store, T0);
         store.flush(Partition::of(b"k"), T0);
         assert!(is_unchanged(&mut store, since, T0), "{replicated} {flushed}");
-        // Set with a deadline that is over: gone at once, and written all the same.
+        // A write with an expiry time in the past still counts as a change.
         let over = set(Expiry::Until(Deadline::At(1)), When::Always, SetAnswer::Done);
         run(&mut store, &op("k", over, "v"), T0);
         assert!(!is_unchanged(&mut store, since, T0), "{replicated} {flushed}");
@@ -79,7 +79,7 @@ fn a_key_that_was_absent_has_changed_when_it_is_there_or_was_in_between() {
 }
 
 #[test]
-fn expiry_is_a_change_for_who_saw_the_value_and_none_for_who_saw_it_expired() {
+fn expiry_is_a_change_only_if_watched_while_live() {
     for replicated in [true, false] {
         let mut store = store_of(1, 0, true);
         store.set_replicated(replicated);
@@ -96,7 +96,7 @@ fn expiry_is_a_change_for_who_saw_the_value_and_none_for_who_saw_it_expired() {
 }
 
 #[test]
-fn a_condition_that_fails_passes_over_as_many_as_it_says() {
+fn failed_condition_sets_skip_count() {
     let mut store = store();
     let absent = op("k", Act::Absent { skip: 3 }, "");
     assert_eq!((run(&mut store, &absent, T0).0.as_str(), store.take_skip()), ("1", 0));
@@ -104,14 +104,14 @@ fn a_condition_that_fails_passes_over_as_many_as_it_says() {
     assert_eq!((run(&mut store, &absent, T0).0.as_str(), store.take_skip()), ("0", 3));
 }
 
-/// Executes a step on a key: its reply, and how many it passes over.
+/// Executes a step and returns its reply and the number of operations to skip.
 fn step(store: &mut Store, key: &str, act: Act) -> (String, usize) {
     let (reply, _) = run(store, &op(key, act, ""), T0);
     (reply, store.take_skip())
 }
 
 #[test]
-fn a_value_is_carried_with_its_deadline_and_flags() {
+fn copy_preserves_expiry_and_flags() {
     let mut store = store();
     let until = Expiry::Until(Deadline::In(5_000));
     let act = Act::Set { expiry: until, when: When::Always, answer: SetAnswer::Done, flags: 7 };
@@ -122,7 +122,7 @@ fn a_value_is_carried_with_its_deadline_and_flags() {
     let of = |key: &str| store.peek_owned(key.as_bytes()).expect("it is there").body;
     assert_eq!(of("to"), of("from"));
     assert_eq!(of("to"), Body::Live { value: "value".into(), deadline: Some(T0 + 5_000), marks: Marks::of(7) });
-    assert_eq!(step(&mut store, "to", Act::Unload { skip: 0 }), ("nil".into(), 0), "the hand is empty");
+    assert_eq!(step(&mut store, "to", Act::Unload { skip: 0 }), ("nil".into(), 0), "no value is loaded");
     assert_eq!(step(&mut store, "none", Act::Load { skip: 2 }), ("0".into(), 2));
     check_accounts(&mut store);
 }
@@ -142,7 +142,7 @@ fn a_large_value_is_shared_by_its_copies() {
 }
 
 #[test]
-fn what_has_no_room_is_passed_over_and_loses_nothing() {
+fn out_of_memory_copy_preserves_source() {
     let mut store = store_of(1, 40_000, false);
     put(&mut store, "from", &"x".repeat(25_000), T0);
     assert_eq!(step(&mut store, "from", Act::Load { skip: 2 }).0, "1");
@@ -152,7 +152,7 @@ fn what_has_no_room_is_passed_over_and_loses_nothing() {
 }
 
 #[test]
-fn values_are_combined_bit_by_bit_and_nothing_deletes() {
+fn bitop_combines_values_and_deletes_empty_result() {
     let mut store = store();
     put(&mut store, "a", "\x0f\x3c", T0);
     put(&mut store, "b", "\x3c", T0);
@@ -171,7 +171,7 @@ fn values_are_combined_bit_by_bit_and_nothing_deletes() {
     ] {
         assert_eq!(step(&mut store, key, act).0, reply, "{key} {act:?}");
     }
-    // What is at hand from another command is no part of a combination.
+    // A value loaded by another command is not a `BITOP` operand.
     step(&mut store, "a", Act::Load { skip: 0 });
     assert_eq!(step(&mut store, "b", Act::Fold(BitOp::Or)).0, "1");
     store.let_go();
@@ -179,7 +179,7 @@ fn values_are_combined_bit_by_bit_and_nothing_deletes() {
 }
 
 #[test]
-fn a_whole_value_says_all_that_a_copy_needs() {
+fn whole_value_includes_metadata() {
     let mut store = store();
     let until = Expiry::Until(Deadline::In(5_000));
     let act = Act::Set { expiry: until, when: When::Always, answer: SetAnswer::Done, flags: 7 };

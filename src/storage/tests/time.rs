@@ -1,4 +1,4 @@
-//! Expiry: never returned late, swept soon, in bounded turns.
+//! Tests that expired values are never returned and are removed promptly, in bounded ticks.
 
 use super::*;
 
@@ -7,7 +7,7 @@ fn put_for(store: &mut Store, key: &str, ms: i64, now: UnixMs) {
     run(store, &op(key, act, "v"), now);
 }
 
-/// Turns when they are due until `until`; the worst lateness and the largest number swept at once.
+/// Runs due ticks up to `until`. Returns the longest expiry delay and the most keys expired in one tick.
 fn turns(store: &mut Store, from: UnixMs, until: UnixMs) -> (u64, usize) {
     let (mut now, mut worst) = (from, (0, 0));
     loop {
@@ -21,7 +21,7 @@ fn turns(store: &mut Store, from: UnixMs, until: UnixMs) -> (u64, usize) {
 }
 
 #[test]
-fn a_value_is_there_until_its_deadline_and_not_at_it() {
+fn value_expires_exactly_on_time() {
     let mut store = store();
     put_for(&mut store, "k", 100, T0);
     assert_eq!(get(&mut store, "k", T0 + 99), "\"v\"");
@@ -31,7 +31,7 @@ fn a_value_is_there_until_its_deadline_and_not_at_it() {
 }
 
 #[test]
-fn keys_nobody_reads_are_swept_within_a_second() {
+fn unread_keys_are_swept_within_a_second() {
     let mut store = store();
     for n in 0..20_000 {
         put_for(&mut store, &format!("k{n}"), 1_000 + n % 3_000, T0);
@@ -47,7 +47,7 @@ fn keys_nobody_reads_are_swept_within_a_second() {
 }
 
 #[test]
-fn a_hundred_thousand_deadlines_at_one_instant_are_swept_in_bounded_turns() {
+fn mass_expiry_uses_bounded_ticks() {
     let mut store = store_of(1, 0, true);
     for n in 0..100_000 {
         put_for(&mut store, &format!("{{one}}{n}"), 5_000, T0);
@@ -59,7 +59,7 @@ fn a_hundred_thousand_deadlines_at_one_instant_are_swept_in_bounded_turns() {
 }
 
 #[test]
-fn far_and_odd_deadlines_hold_as_well() {
+fn distant_and_boundary_expiry_times_work() {
     let mut store = store();
     let day_ms = 24 * 3_600_000;
     for (n, ms) in [1, 1 << 31, (1 << 31) - 1, 60 * day_ms, 1 << 32, 1 << 40].into_iter().enumerate() {
