@@ -72,7 +72,7 @@ impl Store {
 
     // ---- synchronisation ----
 
-    /// The digest of a partition; built on the first call after [`Store::set_replicated`], kept up to date from then on.
+    /// Returns a partition's digest. It is built on first use and then maintained incrementally.
     pub fn partition_digest(&mut self, partition: Partition) -> PartitionDigest {
         let table = self.table_mut(partition);
         let floor = table.floor;

@@ -289,10 +289,11 @@ unsafe fn write_header(at: NonNull<u8>, shape: &Shape, content: &Content<'_>) {
     }
 }
 
-/// Writes what follows the key.
+/// Writes the fields after the key.
 ///
 /// # Safety
-/// `at` is an allocation of at least this shape's size, unborrowed, its old `Bytes` dropped; `content` borrows from elsewhere.
+/// `at` must be an unborrowed allocation of at least this shape's size, with its old `Bytes` dropped. `content` must
+/// not borrow from it.
 unsafe fn write_body(at: NonNull<u8>, shape: &Shape, content: &Content<'_>) {
     let ContentBody::Live { value, deadline, marks } = content.body else { return };
     // SAFETY: `lay_out` made room for each part under the same flags.
