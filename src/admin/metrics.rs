@@ -1,6 +1,15 @@
-//! The metrics page in Prometheus's text format. Tested below.
+//! Renders a node's report in the Prometheus text format, version 0.0.4.
+//!
+//! Actors own their counters, so each scrape builds a registry of constant values from one report.
 
-use std::fmt::Write;
+use std::fmt;
+
+use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet, prometheus_text};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
+use prometheus_client::registry::Registry;
 
 use crate::actors::latency::{BUCKETS, Histogram, Latencies};
 use crate::actors::process;
@@ -9,94 +18,131 @@ use crate::base::counters::Counter;
 use crate::cluster::sync::Moving;
 use crate::cluster::view::Liveness;
 
-/// Everything the node measures, and its budget, of which 0 is none.
+/// Renders all metrics. `memory_bytes_max` is the memory limit, or 0 if there is none.
 pub(super) fn render(report: &Report, memory_bytes_max: u64) -> String {
-    let mut out = String::with_capacity(16 * 1024);
+    let mut page = Page(Registry::with_prefix("trellis"));
     for counter in Counter::ALL {
-        family(&mut out, &format!("{}_total", counter.metric()), "counter");
-        sample(&mut out, &format!("{}_total", counter.metric()), report.counters.count(*counter) as f64);
+        page.counter(counter.metric(), counter.help(), report.counters.count(*counter));
     }
-    let budget = ("memory_max_bytes", memory_bytes_max as f64);
-    for (name, value) in gauges(report).into_iter().chain([budget]) {
-        family(&mut out, name, "gauge");
-        sample(&mut out, name, value);
+    page.gauge("memory_max_bytes", "Memory limit, or 0 if there is none", memory_bytes_max);
+    page.add_node(report);
+    page.add_cluster(report);
+    page.add_disk(report);
+    page.add_latencies(report.connections.latencies.clone());
+    page.encode()
+}
+
+/// The metrics of one scrape. The registry adds a full stop to each help text and `_total` to each counter name.
+struct Page(Registry);
+
+impl Page {
+    fn counter(&mut self, name: &str, help: &str, value: u64) {
+        self.0.register(name, help, ConstCounter::new(value));
     }
-    members(&mut out, report);
-    latencies(&mut out, &report.connections.latencies);
-    out
-}
 
-fn gauges(report: &Report) -> Vec<(&'static str, f64)> {
-    let process = process::usage();
-    // Nothing is left where nothing moves.
-    let moving = report.sync.moving.unwrap_or(Moving { left_ms: Some(0), ..Moving::default() });
-    let mut gauges = vec![
-        ("up_ms", report.uptime_ms as f64),
-        ("keys", report.store.keys as f64),
-        ("keys_with_deadline", report.store.with_deadline as f64),
-        ("tombstones", report.store.tombstones as f64),
-        ("memory_bytes", report.store.memory_bytes as f64),
-        ("resident_bytes", process.resident_bytes as f64),
-        ("subscriptions", report.hub.subscriptions as f64),
-        ("expiry_late_ms", report.store.expiry_late_ms as f64),
-        ("clients", report.connections.clients as f64),
-        ("inflight_ops", report.connections.inflight_ops as f64),
-        ("client_bytes_in", report.connections.bytes_in as f64),
-        ("client_bytes_out", report.connections.bytes_out as f64),
-        ("outbox_bytes", report.replication.outbox_bytes as f64),
-        ("hints_pending", report.replication.hints_pending as f64),
-        ("hints_bytes", report.replication.hints_bytes as f64),
-        ("links", report.replication.links.len() as f64),
-        ("peer_calls", report.replication.calls as f64),
-        ("partitions_syncing", report.sync.syncing as f64),
-        ("partitions_moving", moving.left as f64),
-        ("safe_to_stop", f64::from(u8::from(report.not_safe_to_stop().is_none()))),
-        ("under_replicated_partitions", report.view.under_replicated() as f64),
-        ("ring_epoch", report.view.epoch as f64),
-    ];
-    if let Some(disk) = &report.disk {
-        gauges.extend([
-            ("disk_bytes", disk.bytes as f64),
-            ("disk_unsynced_bytes", disk.unsynced_bytes as f64),
-            ("disk_lag_seconds", disk.lag_ms as f64 / 1e3),
-            ("disk_syncs", disk.syncs as f64),
-            ("disk_errors", disk.errors as f64),
-            ("disk_failed", f64::from(u8::from(disk.error.is_some()))),
-        ]);
+    fn gauge(&mut self, name: &str, help: &str, value: impl TryInto<i64>) {
+        self.0.register(name, help, ConstGauge::new(value.try_into().unwrap_or(i64::MAX)));
     }
-    // While nothing has moved yet nobody knows.
-    gauges.extend(moving.left_ms.map(|ms| ("rebalance_left_seconds", ms as f64 / 1e3)));
-    gauges
-}
 
-fn family(out: &mut String, name: &str, kind: &str) {
-    let _ = writeln!(out, "# TYPE trellis_{name} {kind}");
-}
-
-fn sample(out: &mut String, name: &str, value: f64) {
-    let _ = writeln!(out, "trellis_{name} {value}");
-}
-
-fn members(out: &mut String, report: &Report) {
-    family(out, "members", "gauge");
-    for (state, liveness) in [("alive", Liveness::Alive), ("suspect", Liveness::Suspect), ("down", Liveness::Down)] {
-        let count = report.view.peers().filter(|(_, peer)| peer.liveness == liveness).count();
-        let _ = writeln!(out, "trellis_members{{state=\"{state}\"}} {count}");
+    fn seconds(&mut self, name: &str, help: &str, ms: u64) {
+        self.0.register(name, help, ConstGauge::new(ms as f64 / 1e3));
     }
-}
 
-fn latencies(out: &mut String, latencies: &Latencies) {
-    let name = "command_duration_seconds";
-    family(out, name, "histogram");
-    for (command, histogram) in latencies {
-        let mut below = 0;
-        for bucket in 0..BUCKETS {
-            below += histogram.buckets[bucket];
-            let upper = Histogram::upper_us(bucket).map_or("+Inf".into(), |us| (us as f64 / 1e6).to_string());
-            let _ = writeln!(out, "trellis_{name}_bucket{{command=\"{command}\",le=\"{upper}\"}} {below}");
+    fn add_node(&mut self, report: &Report) {
+        let Report { store, connections, .. } = report;
+        self.gauge("up_ms", "Milliseconds since the node started", report.uptime_ms);
+        self.gauge("keys", "Keys stored on this node", store.keys);
+        self.gauge("keys_with_deadline", "Keys with an expiry time", store.with_deadline);
+        self.gauge("tombstones", "Tombstones stored on this node", store.tombstones);
+        self.gauge("memory_bytes", "Memory used by the store", store.memory_bytes);
+        self.gauge("resident_bytes", "Resident memory of the process", process::usage().resident_bytes);
+        self.gauge("subscriptions", "Pub/sub subscriptions on this node", report.hub.subscriptions);
+        self.gauge("expiry_late_ms", "Longest delay in removing an expired key in the last tick", store.expiry_late_ms);
+        self.gauge("clients", "Open client connections", connections.clients);
+        self.gauge("inflight_ops", "Client operations in flight", connections.inflight_ops);
+        self.gauge("client_bytes_in", "Bytes received from clients", connections.bytes_in);
+        self.gauge("client_bytes_out", "Bytes sent to clients", connections.bytes_out);
+    }
+
+    fn add_cluster(&mut self, report: &Report) {
+        let Report { replication, sync, view, .. } = report;
+        self.gauge("outbox_bytes", "Bytes queued for other members", replication.outbox_bytes);
+        self.gauge("hints_pending", "Hints waiting for handoff", replication.hints_pending);
+        self.gauge("hints_bytes", "Memory used by hints", replication.hints_bytes);
+        self.gauge("links", "Links to other members", replication.links.len());
+        self.gauge("peer_calls", "Requests in flight to other members", replication.calls);
+        self.gauge("partitions_syncing", "Owned partitions that are not yet complete", sync.syncing);
+        self.gauge("safe_to_stop", "1 if this node can stop without data loss", report.not_safe_to_stop().is_none());
+        self.gauge("under_replicated_partitions", "Partitions missing a live, complete copy", view.under_replicated());
+        self.gauge("ring_epoch", "Epoch of the ring", view.epoch);
+
+        let moving = sync.moving.unwrap_or(Moving { left_ms: Some(0), ..Moving::default() });
+        self.gauge("partitions_moving", "Partitions still to be received or released", moving.left);
+        // A rebalance has no estimate until some data has moved.
+        if let Some(ms) = moving.left_ms {
+            self.seconds("rebalance_left_seconds", "Estimated time until rebalancing ends", ms);
         }
-        let _ = writeln!(out, "trellis_{name}_sum{{command=\"{command}\"}} {}", histogram.sum_us as f64 / 1e6);
-        let _ = writeln!(out, "trellis_{name}_count{{command=\"{command}\"}} {}", histogram.count());
+
+        let members = Family::<[(&str, &str); 1], Gauge>::default();
+        for (state, liveness) in [("alive", Liveness::Alive), ("suspect", Liveness::Suspect), ("down", Liveness::Down)]
+        {
+            let count = view.peers().filter(|(_, peer)| peer.liveness == liveness).count();
+            members.get_or_create(&[("state", state)]).set(count as i64);
+        }
+        self.0.register("members", "Cluster members by liveness", members);
+    }
+
+    fn add_disk(&mut self, report: &Report) {
+        let Some(disk) = &report.disk else { return };
+        self.gauge("disk_bytes", "Size of the data directory", disk.bytes);
+        self.gauge("disk_unsynced_bytes", "Bytes not yet synced to disk", disk.unsynced_bytes);
+        self.seconds("disk_lag_seconds", "Age of the oldest unsynced write", disk.lag_ms);
+        self.gauge("disk_failed", "1 if a disk failure is blocking writes", disk.error.is_some());
+        self.counter("disk_syncs", "Syncs to disk", disk.syncs);
+        self.counter("disk_errors", "Failed disk writes", disk.errors);
+        // A counter's name must end in `_total`, so the names without it remain gauges.
+        self.gauge("disk_syncs", "Deprecated: use trellis_disk_syncs_total", disk.syncs);
+        self.gauge("disk_errors", "Deprecated: use trellis_disk_errors_total", disk.errors);
+    }
+
+    fn add_latencies(&mut self, latencies: Latencies) {
+        self.0.register("command_duration_seconds", "Latency of client commands", CommandLatencies(latencies));
+    }
+
+    fn encode(&self) -> String {
+        let mut text = String::new();
+        prometheus_text::encode(&mut text, &self.0).expect("writing to a string cannot fail");
+        // The encoder writes small bounds as `2e-06`. Prometheus 2 compares labels as text, so existing series and
+        // queries depend on the spelling `0.000002`.
+        for bound in (0..BUCKETS).map(upper_bound).take_while(|bound| *bound < 1e-4) {
+            let scientific = format!("le=\"{bound:e}\"").replace("e-", "e-0");
+            text = text.replace(&scientific, &format!("le=\"{bound}\""));
+        }
+        text
+    }
+}
+
+/// Returns the upper bound of a latency bucket in seconds.
+fn upper_bound(bucket: usize) -> f64 {
+    Histogram::upper_us(bucket).map_or(f64::INFINITY, |us| us as f64 / 1e6)
+}
+
+/// One histogram per command.
+#[derive(Debug)]
+struct CommandLatencies(Latencies);
+
+impl EncodeMetric for CommandLatencies {
+    fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
+        for (command, histogram) in &self.0 {
+            let buckets: Vec<_> = (0..BUCKETS).map(upper_bound).zip(histogram.buckets).collect();
+            let (labels, sum) = ([("command", *command)], histogram.sum_us as f64 / 1e6);
+            encoder.encode_family(&labels)?.encode_histogram::<NoLabelSet>(sum, histogram.count(), &buckets, None)?;
+        }
+        Ok(())
+    }
+
+    fn metric_type(&self) -> MetricType {
+        MetricType::Histogram
     }
 }
 
@@ -106,13 +152,14 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn histogram_buckets_add_up_to_their_count() {
+    fn histogram_buckets_are_cumulative_with_decimal_bounds() {
         let mut all = Latencies::new();
         all.entry("get").or_default().record(Duration::from_micros(3), 4);
         all.entry("get").or_default().record(Duration::from_secs(20), 1);
-        let mut out = String::new();
-        latencies(&mut out, &all);
-        assert!(out.contains("_bucket{command=\"get\",le=\"0.000004\"} 4\n"), "{out}");
+        let mut page = Page(Registry::default());
+        page.add_latencies(all);
+        let out = page.encode();
+        assert!(out.contains("_bucket{command=\"get\",le=\"0.000004\"} 4\n") && !out.contains("e-0"), "{out}");
         assert!(out.contains("le=\"+Inf\"} 5\n") && out.contains("_count{command=\"get\"} 5\n"), "{out}");
     }
 }

@@ -1,12 +1,12 @@
 //! Event counters. Each actor or connection pool owns one set, so no atomics are needed. The sets are summed on demand.
 
 macro_rules! counters {
-    ($($(#[$doc:meta])* $name:ident => $metric:literal,)*) => {
+    ($($(#[doc = $doc:literal])+ $name:ident => $metric:literal,)*) => {
         /// Identifies a counter.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[repr(usize)]
         pub enum Counter {
-            $($(#[$doc])* $name,)*
+            $($(#[doc = $doc])+ $name,)*
         }
 
         impl Counter {
@@ -18,6 +18,14 @@ macro_rules! counters {
                 match self {
                     $(Self::$name => $metric,)*
                 }
+            }
+
+            /// Returns the help text for the metrics page: the counter's doc comment without its final full stop.
+            pub(crate) fn help(self) -> &'static str {
+                let doc = match self {
+                    $(Self::$name => concat!($($doc),+),)*
+                };
+                doc.trim_start().trim_end_matches('.')
             }
         }
     };

@@ -248,13 +248,19 @@ pub(crate) fn parse_metrics(page: &str) -> BTreeMap<String, f64> {
             && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_')
     };
     let (mut families, mut samples) = (BTreeMap::new(), BTreeMap::new());
-    let mut current = String::new();
+    let (mut current, mut described) = (String::new(), "");
     assert!(page.ends_with('\n'));
     for line in page.lines() {
+        if let Some(help) = line.strip_prefix("# HELP ") {
+            (described, _) = help.split_once(' ').expect("a name and a help text");
+            continue;
+        }
         if let Some(declared) = line.strip_prefix("# TYPE ") {
             let (name, kind) = declared.split_once(' ').expect("a name and a type");
             assert!(is_name(name) && ["counter", "gauge", "histogram"].contains(&kind), "{line}");
             assert!(families.insert(name.to_owned(), kind).is_none(), "declared twice: {line}");
+            assert_eq!(name, described, "missing HELP");
+            assert_eq!(kind == "counter", name.ends_with("_total"), "{line}");
             name.clone_into(&mut current);
             continue;
         }
