@@ -17,6 +17,7 @@ use super::refuse;
 use crate::actors::guard::{Guard, NoEntry};
 use crate::actors::handles::Handles;
 use crate::base::counters::Counter;
+use crate::base::error::RequestError;
 use crate::base::user::{DEFAULT_USER, Denied, Right, User};
 use crate::protocol::access;
 use crate::protocol::base64;
@@ -77,7 +78,8 @@ async fn admit(handles: &Handles, guard: &Arc<Guard>, request: &ServiceRequest) 
         match refused {
             NoEntry::Wrong => unauthorized(&reason),
             NoEntry::TooMany => {
-                refuse(StatusCode::TOO_MANY_REQUESTS, "too_many_attempts", &access::TOO_MANY["BUSY ".len()..], "no")
+                let message = RequestError::parse(access::TOO_MANY.as_bytes()).message;
+                refuse(StatusCode::TOO_MANY_REQUESTS, "too_many_attempts", message, "no")
             }
         }
     })?;

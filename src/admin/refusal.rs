@@ -3,6 +3,7 @@
 use actix_web::http::StatusCode;
 use actix_web::{HttpResponse, ResponseError};
 
+use crate::base::error::{Applied, Kind, RequestError};
 use crate::base::limits::KEY_BYTES_MAX;
 
 /// A failed request. Only [`Refusal::Node`] and [`Refusal::Gone`] can follow a write that was applied.
@@ -62,26 +63,24 @@ impl Refusal {
             Self::Slow => (StatusCode::REQUEST_TIMEOUT, "request_timeout"),
             Self::Busy => (StatusCode::SERVICE_UNAVAILABLE, "busy"),
             Self::Gone => (StatusCode::SERVICE_UNAVAILABLE, "shutdown"),
-            Self::Node(text) => match text.split(' ').next().unwrap_or_default() {
-                "BUSY" => (StatusCode::SERVICE_UNAVAILABLE, "busy"),
-                "SHUTDOWN" => (StatusCode::SERVICE_UNAVAILABLE, "shutdown"),
-                "NOQUORUM" => (StatusCode::SERVICE_UNAVAILABLE, "no_quorum"),
-                "TIMEOUT" => (StatusCode::GATEWAY_TIMEOUT, "timeout"),
-                "OOM" => (StatusCode::INSUFFICIENT_STORAGE, "out_of_memory"),
-                "MISCONF" => (StatusCode::SERVICE_UNAVAILABLE, "disk_failed"),
-                _ => (StatusCode::INTERNAL_SERVER_ERROR, "internal"),
+            Self::Node(text) => match RequestError::parse(text.as_bytes()).kind {
+                Kind::Busy => (StatusCode::SERVICE_UNAVAILABLE, "busy"),
+                Kind::Shutdown => (StatusCode::SERVICE_UNAVAILABLE, "shutdown"),
+                Kind::NoQuorum => (StatusCode::SERVICE_UNAVAILABLE, "no_quorum"),
+                Kind::Timeout => (StatusCode::GATEWAY_TIMEOUT, "timeout"),
+                Kind::OutOfMemory => (StatusCode::INSUFFICIENT_STORAGE, "out_of_memory"),
+                Kind::DiskFailed => (StatusCode::SERVICE_UNAVAILABLE, "disk_failed"),
+                Kind::Denied(_) | Kind::Command(_) => (StatusCode::INTERNAL_SERVER_ERROR, "internal"),
             },
         }
     }
 
     /// Returns whether the request was applied.
-    fn applied(&self) -> &'static str {
+    fn applied(&self) -> Applied {
         match self {
-            Self::Node(text) if text.starts_with("NOQUORUM") || text.starts_with("TIMEOUT") => {
-                if text.ends_with("applied: no") { "no" } else { "unknown" }
-            }
-            Self::Gone => "unknown",
-            _ => "no",
+            Self::Node(text) => RequestError::parse(text.as_bytes()).applied(),
+            Self::Gone => Applied::Unknown,
+            _ => Applied::No,
         }
     }
 }
@@ -93,7 +92,7 @@ impl ResponseError for Refusal {
 
     fn error_response(&self) -> HttpResponse {
         let (status, code) = self.status_and_code();
-        super::refuse(status, code, &self.to_string(), self.applied())
+        super::refuse(status, code, &self.to_string(), self.applied().as_str())
     }
 }
 
@@ -109,6 +108,7 @@ mod tests {
             (STOPPING, 503, "shutdown", "no"),
             ("NOQUORUM too few, applied: no", 503, "no_quorum", "no"),
             ("NOQUORUM too few, applied: unknown", 503, "no_quorum", "unknown"),
+            ("NOQUORUM reply lost, applied: yes", 503, "no_quorum", "yes"),
             ("TIMEOUT too late, applied: no", 504, "timeout", "no"),
             ("TIMEOUT too late, applied: unknown", 504, "timeout", "unknown"),
             ("OOM command not allowed", 507, "out_of_memory", "no"),
@@ -117,7 +117,7 @@ mod tests {
         ] {
             let refusal = Refusal::Node(text.into());
             let (found, name) = refusal.status_and_code();
-            assert_eq!((found.as_u16(), name, refusal.applied()), (status, code, applied), "{text}");
+            assert_eq!((found.as_u16(), name, refusal.applied().as_str()), (status, code, applied), "{text}");
         }
     }
 }

@@ -4,6 +4,7 @@ pub mod bitfield;
 pub mod channel;
 pub mod counters;
 pub mod entry;
+pub(crate) mod error;
 pub mod eviction;
 pub(crate) mod feature;
 pub mod glob;

@@ -2,16 +2,8 @@
 
 use std::fmt;
 
-/// Whether a failed request was applied.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Applied {
-    /// The request was not applied.
-    No,
-    /// The request may have been applied, in whole or in part.
-    Unknown,
-    /// The request was applied, but its reply was lost or invalid.
-    Yes,
-}
+pub use crate::base::error::Applied;
+use crate::base::error::{Kind, RequestError};
 
 /// The category of an [`Error`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,20 +56,29 @@ impl Error {
 
     /// Converts an error line from a node.
     pub(super) fn of_line(line: &[u8]) -> Self {
-        let line = String::from_utf8_lossy(line).into_owned();
-        let kind = match line.split(' ').next().unwrap_or_default() {
-            "NOQUORUM" => ErrorKind::NoQuorum,
-            "TIMEOUT" => ErrorKind::Timeout,
-            "BUSY" => ErrorKind::Busy,
-            "OOM" => ErrorKind::OutOfMemory,
-            "MISCONF" => ErrorKind::DiskFailed,
-            "SHUTDOWN" => ErrorKind::Shutdown,
-            "NOPERM" | "NOAUTH" | "WRONGPASS" => ErrorKind::Denied,
-            _ => ErrorKind::Command,
+        let error = RequestError::parse(line);
+        let kind = match error.kind {
+            Kind::NoQuorum => ErrorKind::NoQuorum,
+            Kind::Timeout => ErrorKind::Timeout,
+            Kind::Busy => ErrorKind::Busy,
+            Kind::OutOfMemory => ErrorKind::OutOfMemory,
+            Kind::DiskFailed => ErrorKind::DiskFailed,
+            Kind::Shutdown => ErrorKind::Shutdown,
+            Kind::Denied(_) => ErrorKind::Denied,
+            Kind::Command(_) => ErrorKind::Command,
         };
-        let in_doubt = matches!(kind, ErrorKind::NoQuorum | ErrorKind::Timeout) && !line.ends_with("applied: no");
-        let applied = if in_doubt || line.ends_with("applied: unknown") { Applied::Unknown } else { Applied::No };
-        Self::new(kind, applied, line)
+        Self::new(kind, error.applied(), String::from_utf8_lossy(line))
+    }
+
+    /// Parses the message as an error line.
+    pub(super) fn parsed(&self) -> RequestError<'_> {
+        RequestError::parse(self.message.as_bytes())
+    }
+
+    /// Returns true if the client timed out without a reply from a node. Public only for `trellis-cli`.
+    #[doc(hidden)]
+    pub fn is_client_timeout(&self) -> bool {
+        self.kind == ErrorKind::Timeout && self.parsed().kind != Kind::Timeout
     }
 
     /// Creates an error for an unexpected reply to a request that was applied.
@@ -90,8 +91,8 @@ impl Error {
     pub(super) fn in_doubt(mut self) -> Self {
         if self.applied == Applied::No && self.kind != ErrorKind::Command {
             self.applied = Applied::Unknown;
-            self.message = match self.message.strip_suffix("applied: no") {
-                Some(reason) => format!("{reason}applied: unknown"),
+            self.message = match self.parsed().outcome {
+                Some(_) => self.parsed().with_outcome(Applied::Unknown).to_string(),
                 None => format!("{}; an earlier attempt was interrupted, applied: unknown", self.message),
             };
         }
@@ -132,6 +133,13 @@ mod tests {
             let error = Error::of_line(line.as_bytes());
             assert_eq!((error.kind(), error.applied(), error.to_string()), (kind, applied, line.to_owned()));
         }
+    }
+
+    #[test]
+    fn an_applied_request_stays_applied_after_a_retry() {
+        let error = Error::of_line(b"NOQUORUM the reply is too long to be kept, applied: yes");
+        assert_eq!((error.kind(), error.applied()), (ErrorKind::NoQuorum, Applied::Yes));
+        assert_eq!(error.clone().in_doubt(), error);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::base::reply::LATE;
+use crate::base::error::LATE;
 
 use super::error::{Error, ErrorKind};
 
@@ -29,7 +29,7 @@ pub(super) fn judge(error: &Error, busy: u32) -> Verdict {
     match error.kind() {
         ErrorKind::Shutdown => Verdict::Elsewhere,
         ErrorKind::Busy if busy < BUSY_MAX => Verdict::Again,
-        ErrorKind::Timeout if error.to_string() == LATE => Verdict::Again,
+        ErrorKind::Timeout if error.parsed() == LATE => Verdict::Again,
         _ => Verdict::Final,
     }
 }

@@ -199,7 +199,8 @@ async fn exec(door: &Rc<Door>, entry: &Entry, taken: Taken, out: &mut ReplyBuf) 
     let (open, first) = if partition.is_some() {
         let conditions = inside.len();
         let (replies, between) = in_one_go(door, entry, taken, inside).await;
-        let done = |n| replies.is_in_doubt(n) || !matches!(replies.kind(n), Some(ReplyKind::Error | ReplyKind::Null));
+        let done =
+            |n| replies.may_be_applied(n) || !matches!(replies.kind(n), Some(ReplyKind::Error | ReplyKind::Null));
         match verdict(&replies, conditions) {
             Verdict::Changed => return failed(door, out),
             // Reply with a single error only if no command can have been applied.

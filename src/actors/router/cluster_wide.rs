@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 
 use crate::base::counters::Counter;
+use crate::base::error::{Kind, RequestError};
 use crate::base::hlc::UnixMs;
 use crate::base::limits::{CLOCK_AHEAD_MAX, REQUEST_TIMEOUT};
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
@@ -44,9 +45,11 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Approximate maximum number of keys returned by one `SCAN`.
 const SCAN_COUNT_MAX: usize = 100_000;
 
-const READ_UNREACHABLE: &str = "NOQUORUM some keys have no replica that could be reached, applied: no";
-const FLUSH_UNREACHABLE: &str = "NOQUORUM some keys have no replica that could be reached, applied: unknown";
-const FLUSH_SHORT: &str = "NOQUORUM too few replicas took the flush, applied: unknown";
+const READ_UNREACHABLE: RequestError<'_> =
+    Kind::NoQuorum.not_applied("some keys have no replica that could be reached");
+const FLUSH_UNREACHABLE: RequestError<'_> =
+    Kind::NoQuorum.maybe_applied("some keys have no replica that could be reached");
+const FLUSH_SHORT: RequestError<'_> = Kind::NoQuorum.maybe_applied("too few replicas took the flush");
 
 /// A request sent to each coordinator.
 #[derive(Clone, Debug)]
@@ -144,7 +147,7 @@ pub(super) async fn answer(desk: &Rc<Desk>, op: ClusterOp, terms: Terms, out: &m
     }
 }
 
-fn refuse(desk: &Desk, error: &'static str, out: &mut ReplyBuf) {
+fn refuse(desk: &Desk, error: RequestError<'_>, out: &mut ReplyBuf) {
     desk.count(Counter::NoQuorum, 1);
     out.reply(ReplyRef::Error(error.into()));
 }
@@ -434,7 +437,7 @@ fn found_in(payload: &Bytes) -> Option<Found> {
         }
         Answer::Done => Some(Found::Flushed),
         // The coordinator may have applied the flush, so a retry could delete later writes.
-        Answer::Failed(error) if error.starts_with("NOQUORUM") => Some(Found::Short),
+        Answer::Failed(error) if RequestError::parse(error.as_bytes()).kind == Kind::NoQuorum => Some(Found::Short),
         _ => None,
     }
 }

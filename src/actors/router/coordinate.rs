@@ -14,11 +14,12 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use crate::base::counters::Counter;
+use crate::base::error::{BUSY, Kind, RequestError};
 use crate::base::hlc::Version;
 use crate::base::level::Level;
 use crate::base::limits::{CLOCK_AHEAD_MAX, DIAL_TIMEOUT, LINK_RETRY_AFTER, LINK_STALL_MAX, SURVEY_FRESH_MAX};
 use crate::base::op::Op;
-use crate::base::reply::{BUSY, ReplyKind, ReplyRef, ReplySink};
+use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
 use crate::base::slot::Partition;
 use crate::cluster::view::{Required, View};
 use crate::protocol::resp::encode::ReplyBuf;
@@ -40,10 +41,11 @@ const UNHEARD_MAX: Duration = LINK_STALL_MAX
     .saturating_add(DIAL_TIMEOUT)
     .saturating_add(PAUSE[1]);
 
-const NO_QUORUM_AFTER: &str = "NOQUORUM too few replicas took the write, applied: unknown";
-const TIMEOUT_BEFORE: &str = "TIMEOUT replicas did not answer in time, applied: no";
-const TIMEOUT_AFTER: &str = "TIMEOUT replicas did not acknowledge the write in time, applied: unknown";
-const NOT_CONFIRMED: &str = "NOQUORUM what was read could not be confirmed by enough replicas, applied: no";
+const NO_QUORUM_AFTER: RequestError<'_> = Kind::NoQuorum.maybe_applied("too few replicas took the write");
+const TIMEOUT_BEFORE: RequestError<'_> = Kind::Timeout.not_applied("replicas did not answer in time");
+const TIMEOUT_AFTER: RequestError<'_> = Kind::Timeout.maybe_applied("replicas did not acknowledge the write in time");
+const NOT_CONFIRMED: RequestError<'_> =
+    Kind::NoQuorum.not_applied("what was read could not be confirmed by enough replicas");
 
 /// Executes operations of any of this node's partitions, in order per partition.
 pub(super) async fn all_here(desk: &Rc<Desk>, view: &Arc<View>, ops: Ops, terms: Terms) -> ReplyBuf {
@@ -160,7 +162,7 @@ impl Patience {
 }
 
 /// Counts a final quorum read failure and returns its error reply.
-fn refusal(desk: &Desk, obstacle: &Obstacle) -> &'static str {
+fn refusal(desk: &Desk, obstacle: &Obstacle) -> RequestError<'static> {
     let (counter, refusal) = match obstacle {
         Obstacle::Passing(_) => (Counter::Timeout, TIMEOUT_BEFORE),
         Obstacle::Unheard => (Counter::NoQuorum, NO_QUORUM_BEFORE),
@@ -174,7 +176,12 @@ fn refusal(desk: &Desk, obstacle: &Obstacle) -> &'static str {
 
 /// Performs the quorum read and executes the operations, retrying on lease conflicts and view mismatches. On error,
 /// nothing was applied.
-async fn carefully(desk: &Rc<Desk>, shard: usize, ops: &Ops, terms: Terms) -> Result<(Executed, Found), &'static str> {
+async fn carefully(
+    desk: &Rc<Desk>,
+    shard: usize,
+    ops: &Ops,
+    terms: Terms,
+) -> Result<(Executed, Found), RequestError<'static>> {
     if is_behind_sender(desk, ops) {
         desk.clock.doubt();
         desk.count(Counter::OpsLate, ops.ops.len() as u64);
@@ -259,7 +266,7 @@ fn inquiries(
     view: &View,
     ops: &Ops,
     (level, all, retry): (Level, bool, bool),
-) -> Result<BTreeMap<Bytes, Inquiry>, &'static str> {
+) -> Result<BTreeMap<Bytes, Inquiry>, RequestError<'static>> {
     let mut inquiries: BTreeMap<Bytes, Inquiry> = BTreeMap::new();
     let rests_on_reads = ops.rests_on_reads();
     for (n, op) in ops.ops.iter().enumerate() {
@@ -307,7 +314,7 @@ async fn acknowledged(
     (found, terms): (Found, Terms),
 ) -> ReplyBuf {
     let replies = std::mem::take(&mut executed.replies);
-    let mut failed: BTreeMap<u32, &'static str> = BTreeMap::new();
+    let mut failed: BTreeMap<u32, RequestError<'static>> = BTreeMap::new();
     if !confirmed(desk, shard, &executed, ops, (&found, terms)).await {
         failed.extend(executed.read.iter().map(|(n, _)| (*n, NOT_CONFIRMED)));
     }
@@ -402,12 +409,17 @@ async fn propose_again(
     }
 }
 
-fn with_errors(desk: &Desk, replies: ReplyBuf, failed: &BTreeMap<u32, &'static str>, terms: Terms) -> ReplyBuf {
+fn with_errors(
+    desk: &Desk,
+    replies: ReplyBuf,
+    failed: &BTreeMap<u32, RequestError<'static>>,
+    terms: Terms,
+) -> ReplyBuf {
     let mut out = ReplyBuf::new(terms.wire);
     for n in 0..replies.replies() {
         match failed.get(&(n as u32)) {
             Some(error) if replies.kind(n) != Some(ReplyKind::Error) => {
-                desk.count(if error.starts_with("TIMEOUT") { Counter::Timeout } else { Counter::NoQuorum }, 1);
+                desk.count(if error.kind == Kind::Timeout { Counter::Timeout } else { Counter::NoQuorum }, 1);
                 out.reply(ReplyRef::Error((*error).into()));
             }
             _ => out.append(&replies, n..n + 1),

@@ -11,11 +11,12 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use crate::base::counters::Counter;
+use crate::base::error::{Applied, BUSY, Kind, RequestError};
 use crate::base::id::RequestId;
 use crate::base::level::Level;
 use crate::base::limits::{BATCH_OPS_MAX, CALL_BEGINS_MAX, FRAME_BYTES_MAX};
 use crate::base::op::{Op, OpRef};
-use crate::base::reply::{BUSY, ReplyKind, ReplyRef, ReplySink};
+use crate::base::reply::{ReplyRef, ReplySink, Wire};
 use crate::base::slot::Partition;
 use crate::cluster::view::{PeerIx, View};
 use crate::protocol::native::frame::{self, Call, OP_BYTES_BESIDES};
@@ -39,11 +40,11 @@ const CALL_OPS_MAX: usize = 4 * BATCH_OPS_MAX;
 const GROUP_OPS_USUAL: usize = 16;
 /// Maximum size of an atomic batch: one frame, less space for its header.
 const TOGETHER_BYTES_MAX: usize = FRAME_BYTES_MAX - 4 * 1024;
-const TOO_LARGE_TOGETHER: &str = "ERR the keys and values exceed the size limit of an atomic batch, nothing was done";
+const TOO_LARGE_TOGETHER: RequestError<'_> =
+    Kind::Command("ERR").error("the keys and values exceed the size limit of an atomic batch, nothing was done");
 
-/// Prefixes of errors caused by a transient or node-specific condition.
-const REFUSALS: [&str; 6] = ["-NOQUORUM", "-TIMEOUT", "-BUSY", "-SHUTDOWN", "-OOM", "-MISCONF"];
-const IN_DOUBT: &str = "NOQUORUM the link broke, and too few replicas answered a second attempt, applied: unknown";
+const IN_DOUBT: RequestError<'_> =
+    Kind::NoQuorum.maybe_applied("the link broke, and too few replicas answered a second attempt");
 
 /// The outcome of one attempt for a group of operations.
 enum Met {
@@ -85,7 +86,7 @@ pub(super) async fn execute(desk: &Rc<Desk>, mut ops: Ops, terms: Terms) -> Repl
                     // failover.
                     let late = if is_last { Vec::new() } else { late_ones(&replies) };
                     let doubtful = |n: usize| unknown.get(group_places[n]).is_some_and(|unknown| *unknown);
-                    let replies = with_doubt(replies, doubtful, terms);
+                    let replies = with_doubt(replies, doubtful, terms.wire);
                     if late.is_empty() {
                         done.push((replies, group_places));
                         continue;
@@ -319,18 +320,17 @@ fn give_up(desk: &Desk, ops: &Ops, places: Vec<usize>, unknown: &[bool], terms: 
     let late = desk.clock.monotonic() + PAUSE >= terms.deadline;
     desk.count(if late { Counter::Timeout } else { Counter::NoQuorum }, ops.ops.len() as u64);
     for (op, place) in ops.ops.iter().zip(&places) {
-        let word = if late { "TIMEOUT" } else { "NOQUORUM" };
-        let applied = if unknown[*place] && op.act.writes() { "unknown" } else { "no" };
-        let text = format!("{word} no replica of the key could be reached, applied: {applied}");
-        replies.reply(ReplyRef::Error(text.into()));
+        let kind = if late { Kind::Timeout } else { Kind::NoQuorum };
+        let applied = if unknown[*place] && op.act.writes() { Applied::Unknown } else { Applied::No };
+        let error = kind.error("no replica of the key could be reached").with_outcome(applied);
+        replies.reply(ReplyRef::Error(error.into()));
     }
     (replies, places)
 }
 
 /// Returns true if reply `n` reports a missed start deadline.
 fn is_late(replies: &ReplyBuf, n: usize) -> bool {
-    let reply = || replies.slices(n..n + 1).next().and_then(|reply| reply.strip_prefix(b"-"));
-    replies.kind(n) == Some(ReplyKind::Error) && reply().is_some_and(|reply| reply.starts_with(LATE.as_bytes()))
+    replies.error(n) == Some(LATE)
 }
 
 /// Marks the operations that missed their start deadline; empty if none did. A transaction is late as a whole.
@@ -357,15 +357,14 @@ fn without(late: &[bool], replies: &ReplyBuf, places: &[usize]) -> Vec<(ReplyBuf
 }
 
 /// Changes a rejection to `applied: unknown` if an earlier attempt may have been applied.
-fn with_doubt(replies: ReplyBuf, doubtful: impl Fn(usize) -> bool, terms: Terms) -> ReplyBuf {
-    let refused = |n: usize| {
-        let reply = replies.slices(n..n + 1).next().unwrap_or_default();
-        replies.kind(n) == Some(ReplyKind::Error) && REFUSALS.iter().any(|word| reply.starts_with(word.as_bytes()))
-    };
+fn with_doubt(replies: ReplyBuf, doubtful: impl Fn(usize) -> bool, wire: Wire) -> ReplyBuf {
+    // `applied: yes` reports the outcome of the earlier attempt, so it is passed on.
+    let refused =
+        |n| replies.error(n).is_some_and(|error| error.kind.is_transient() && error.applied() != Applied::Yes);
     if !(0..replies.replies()).any(|n| doubtful(n) && refused(n)) {
         return replies;
     }
-    let mut out = ReplyBuf::new(terms.wire);
+    let mut out = ReplyBuf::new(wire);
     for n in 0..replies.replies() {
         if doubtful(n) && refused(n) {
             out.reply(ReplyRef::Error(IN_DOUBT.into()));
@@ -401,7 +400,6 @@ mod tests {
     use super::*;
     use crate::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
     use crate::base::op::{Act, Comparison, Deadline, Expiry, SetAnswer, When};
-    use crate::base::reply::Wire;
     use proptest::prelude::*;
 
     const EMPTY: Forward<'_> = Forward {
@@ -475,6 +473,16 @@ mod tests {
             late_ones(&replies(&[ReplyRef::Bulk(value.as_bytes())])).is_empty(),
             "a value is not mistaken for an error"
         );
+    }
+
+    #[test]
+    fn a_failed_retry_is_unknown_unless_the_outcome_is_certain() {
+        let applied = Kind::NoQuorum.error("reply lost").with_outcome(Applied::Yes);
+        let invalid = Kind::Command("ERR").error("not an integer");
+        for (error, expected) in [(BUSY, IN_DOUBT), (applied, applied), (invalid, invalid)] {
+            let replies = with_doubt(errors(Wire::Resp2, 1, error), |_| true, Wire::Resp2);
+            assert_eq!(replies.error(0), Some(expected));
+        }
     }
 
     proptest! {

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use bytes::Buf;
 
 use crate::base::counters::Counter;
+use crate::base::error::{Kind, RequestError};
 use crate::base::limits::{BATCH_OPS_MAX, BATCH_REPLY_BYTES_MAX, OPS_UNDER_WAY_MAX};
 use crate::base::op::Op;
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
@@ -14,8 +15,9 @@ use crate::protocol::resp::encode::ReplyBuf;
 
 use super::{Desk, Ops, Terms, cluster_wide, errors, forward, lcs, several};
 
-const TOO_LARGE: &str = "BUSY the replies to one batch are too large, ask for fewer keys at a time, nothing was done";
-const TOO_LATE: &str = "TIMEOUT earlier requests in the batch took too long, applied: no";
+const TOO_LARGE: RequestError<'_> =
+    Kind::Busy.error("the replies to one batch are too large, ask for fewer keys at a time, nothing was done");
+const TOO_LATE: RequestError<'_> = Kind::Timeout.not_applied("earlier requests in the batch took too long");
 
 /// Reply bytes produced or copied before yielding to other tasks.
 const TURN_BYTES: usize = 4 * 1024 * 1024;
@@ -247,16 +249,14 @@ async fn gathered(
 /// Returns the index of the error to report, if any. An error with an unknown outcome takes precedence.
 pub(super) fn failed(replies: &ReplyBuf, mut range: Range<usize>) -> Option<usize> {
     let first = range.clone().find(|n| replies.kind(*n) == Some(ReplyKind::Error))?;
-    Some(range.find(|n| replies.is_in_doubt(*n)).unwrap_or(first))
+    Some(range.find(|n| replies.may_be_applied(*n)).unwrap_or(first))
 }
 
 /// Appends the error for a partially applied request. `failed` is the index of the failed operation.
 pub(super) fn in_part(replies: &ReplyBuf, failed: usize, out: &mut ReplyBuf) {
-    let error =
-        replies.slices(failed..failed + 1).flatten().skip(1).copied().take_while(u8::is_ascii_uppercase).collect();
-    let word = String::from_utf8(error).unwrap_or_default();
-    let text = format!("NOQUORUM done for some of the keys, another failed with {word}, applied: unknown");
-    out.reply(ReplyRef::Error(text.into()));
+    let word = replies.error(failed).map_or("", |error| error.kind.word());
+    let message = format!("done for some of the keys, for another there was {word}");
+    out.reply(ReplyRef::Error(Kind::NoQuorum.maybe_applied(&message).into()));
 }
 
 #[cfg(test)]

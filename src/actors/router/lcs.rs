@@ -6,6 +6,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use crate::base::counters::Counter;
+use crate::base::error::{Kind, RequestError};
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
 use crate::protocol::request::{LcsAsk, LcsWant};
 use crate::protocol::resp::encode::ReplyBuf;
@@ -18,7 +19,7 @@ use super::{Desk, Terms};
 const PAIRS_AT_ONCE: usize = 512 * 1024;
 
 const TABLE_TOO_LARGE: &str = "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len";
-const LATE: &str = "TIMEOUT other comparisons took too long, applied: no";
+const LATE: RequestError<'_> = Kind::Timeout.not_applied("other comparisons took too long");
 
 /// Appends the `LCS` reply for the two values in `range`.
 pub(super) async fn reply(

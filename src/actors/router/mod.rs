@@ -31,12 +31,13 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::base::counters::{Counter, Counters};
+use crate::base::error::{Kind, LATE, RequestError, STOPPING};
 use crate::base::hlc::UnixMs;
 use crate::base::id::RequestId;
 use crate::base::level::Level;
 use crate::base::limits::{LINK_RETRY_AFTER, LINK_SILENCE_MAX};
 use crate::base::op::Op;
-use crate::base::reply::{LATE, ReplyRef, ReplySink, STOPPING, Wire};
+use crate::base::reply::{ReplyRef, ReplySink, Wire};
 use crate::base::slot::Partition;
 use crate::cluster::standby::Standby;
 use crate::cluster::view::{PeerIx, Route, View};
@@ -48,7 +49,7 @@ use super::local::{Local, remix};
 use super::replication::Replication;
 use super::ring::{PullFrom, RingActor};
 
-const NO_QUORUM_BEFORE: &str = "NOQUORUM too few replicas of the key can be reached, applied: no";
+const NO_QUORUM_BEFORE: RequestError<'_> = Kind::NoQuorum.not_applied("too few replicas of the key can be reached");
 
 /// The shared cluster view. Only the ring actor replaces it.
 pub type SharedView = Arc<ArcSwap<View>>;
@@ -257,10 +258,11 @@ impl Desk {
 }
 
 /// A reply buffer with the same error for each of `count` operations.
-fn errors(wire: Wire, count: usize, text: &'static str) -> ReplyBuf {
+fn errors(wire: Wire, count: usize, error: RequestError<'_>) -> ReplyBuf {
+    let line = error.to_string();
     let mut replies = ReplyBuf::new(wire);
     for _ in 0..count {
-        replies.reply(ReplyRef::Error(text.into()));
+        replies.reply(ReplyRef::Error(line.clone().into()));
     }
     replies
 }

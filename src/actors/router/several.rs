@@ -6,6 +6,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
+use crate::base::error::{Kind, RequestError};
 use crate::base::op::{Act, BitOp, Deadline, Expiry, Op, Renaming, SetAnswer, When};
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
 use crate::base::whole::Whole;
@@ -19,9 +20,10 @@ use super::{Desk, Ops, Terms, forward, lcs};
 const NO_SUCH_KEY: &str = "ERR no such key";
 /// Maximum attempts to rename a key that is being modified concurrently.
 const RENAMES_MAX: usize = 8;
-const STILL_CHANGING: &str =
-    "NOQUORUM the key kept changing during the rename and exists under both names, applied: unknown";
-const OVERTAKEN: &str = "NOQUORUM another client set some of the keys meanwhile, the others are set, applied: unknown";
+const STILL_CHANGING: RequestError<'_> =
+    Kind::NoQuorum.maybe_applied("the key kept changing during the rename and exists under both names");
+const OVERTAKEN: RequestError<'_> =
+    Kind::NoQuorum.maybe_applied("another client set some of the keys meanwhile, the others are set");
 
 /// Executes `MSETNX` across partitions: checks that all keys are absent, then sets them.
 pub(super) async fn set_all_apart(desk: &Rc<Desk>, sets: Vec<Op>, terms: Terms, out: &mut ReplyBuf) {

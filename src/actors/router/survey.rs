@@ -14,12 +14,13 @@ use futures_util::stream::FuturesUnordered;
 
 use crate::base::counters::Counter;
 use crate::base::entry::{Body, Entry};
+use crate::base::error::{BUSY, Kind, RequestError};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::id::RequestId;
 use crate::base::level::Level;
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::base::outcome::Outcome;
-use crate::base::reply::{BUSY, ReplyKind};
+use crate::base::reply::{self, ReplyKind};
 use crate::base::slot::Partition;
 use crate::cluster::survey::{Subject, Verdict};
 use crate::cluster::tally::Progress;
@@ -35,8 +36,9 @@ use super::{Desk, NO_QUORUM_BEFORE, Router, STOPPING};
 
 /// Keys that one [`Refill`] fetches.
 const REFILL_KEYS_MAX: usize = 256;
-const NO_DISK: &str = "NOQUORUM the disk of this node has failed: cannot store replicated entries, applied: no";
-const FAR_FUTURE: &str = "NOQUORUM a replica holds a version from the far future, applied: no";
+const NO_DISK: RequestError<'_> =
+    Kind::NoQuorum.not_applied("the disk of this node has failed: cannot store replicated entries");
+const FAR_FUTURE: RequestError<'_> = Kind::NoQuorum.not_applied("a replica holds a version from the far future");
 const IN_DOUBT: &[u8] = b"-TIMEOUT an earlier attempt started and may have been superseded, applied: unknown\r\n";
 
 /// The parameters of a quorum read for one key.
@@ -69,7 +71,7 @@ pub(super) enum Obstacle {
     /// Too few replicas responded, although enough appear to be up.
     Unheard,
     /// An error for the client.
-    Refusal(&'static str),
+    Refusal(RequestError<'static>),
 }
 
 impl Obstacle {
@@ -248,7 +250,7 @@ async fn hear(
             {
                 Some((holdings, answered, known))
             }
-            Ok(Ok(Native::Answer { answer: Answer::Failed(BUSY), .. })) | Err(LinkError::Busy) => {
+            Ok(Ok(Native::Answer { answer: Answer::Failed(reply::BUSY), .. })) | Err(LinkError::Busy) => {
                 busy = true;
                 None
             }

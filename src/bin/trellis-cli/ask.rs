@@ -259,7 +259,7 @@ impl Cluster {
         let text = error.to_string();
         match error.kind() {
             ErrorKind::Unreachable | ErrorKind::Refused | ErrorKind::Protocol => self.lost(error),
-            ErrorKind::Timeout if !text.starts_with("TIMEOUT") => self.lost(error),
+            ErrorKind::Timeout if error.is_client_timeout() => self.lost(error),
             _ => Failure::Told(text),
         }
     }

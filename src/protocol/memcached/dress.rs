@@ -6,6 +6,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::{FLAGS_BYTES, ITEM_BYTES_BESIDES, NOT_A_NUMBER};
+use crate::base::error::{self, RequestError};
 use crate::base::item::ItemOutcome;
 use crate::base::reply::ReplyKind;
 use crate::protocol::item::{Answer, Content, Item};
@@ -185,7 +186,7 @@ pub fn put_line(line: &str, out: &mut ReplyBuf) {
 
 /// Translates a router error to `SERVER_ERROR`.
 pub fn put_error(text: &[u8], out: &mut ReplyBuf) {
-    if text.starts_with(b"OOM ") {
+    if RequestError::parse(text).kind == error::Kind::OutOfMemory {
         return put_line("SERVER_ERROR out of memory storing object", out);
     }
     out.write(b"SERVER_ERROR ");

@@ -7,6 +7,7 @@ use bytes::{Buf, Bytes};
 
 use super::super::item::{self, Answer, Content};
 use super::value::Value;
+use crate::base::error::{Applied, RequestError};
 use crate::base::item::{ItemReply, ItemValue};
 use crate::base::limits::LARGE_VALUE_BYTES;
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink, Wire};
@@ -259,8 +260,22 @@ impl ReplyBuf {
     /// # Panics
     /// When there are fewer.
     pub fn is_in_doubt(&self, index: usize) -> bool {
-        let says = |text: &[u8]| text.trim_ascii_end().ends_with(b"applied: unknown");
-        self.kind(index) == Some(ReplyKind::Error) && says(&self.slices(index..index + 1).collect::<Vec<_>>().concat())
+        self.error(index).is_some_and(|error| error.outcome == Some(Applied::Unknown))
+    }
+
+    /// Returns true if a reply is an error for a request that was, or may have been, applied.
+    pub(crate) fn may_be_applied(&self, index: usize) -> bool {
+        self.error(index).is_some_and(|error| error.applied() != Applied::No)
+    }
+
+    /// Parses a reply if it is an error.
+    pub(crate) fn error(&self, index: usize) -> Option<RequestError<'_>> {
+        if self.kind(index) != Some(ReplyKind::Error) {
+            return None;
+        }
+        // An error line is never split across slices.
+        let line = self.slices(index..index + 1).next()?.strip_prefix(b"-")?;
+        Some(RequestError::parse(line.trim_ascii_end()))
     }
 
     /// Length in bytes of the replies `range`.
