@@ -1,5 +1,5 @@
-//! Answers to bytes. [`ReplyBuf`] is the one place that encodes what stores answer; it keeps where each reply ends and what it was, so
-//! that a router can reorder replies, add them up or build arrays of them without decoding. Never interprets. Tested in `encode/tests.rs`.
+//! Reply encoding. [`ReplyBuf`] records each reply's boundary and type, so that the router can reorder, sum or nest
+//! replies without decoding them.
 
 use std::ops::Range;
 
@@ -15,24 +15,24 @@ use crate::base::reply::{ReplyKind, ReplyRef, ReplySink, Wire};
 #[cfg(test)]
 mod tests;
 
-/// Capacity kept by [`ReplyBuf::clear`]; what a burst took beyond is given back.
+/// Capacity retained by [`ReplyBuf::clear`].
 const KEPT_BYTES: usize = 256 * 1024;
-/// Less that was written is not worth letting go of.
+/// Minimum written bytes before the buffer is compacted.
 const RELEASED_MIN: usize = 4 * 1024;
 
-/// What a short reply takes, a value of 64 bytes and the longest header included: growing for it costs more than encoding it.
+/// Size of a short reply: a 64-byte value with the longest header.
 const SHORT_REPLY_BYTES: usize = 96;
-/// Replies that room is made for beforehand.
+/// Maximum replies to preallocate for.
 const ROOM_REPLIES_MAX: usize = 64;
 
-/// Encoded replies: a buffer, with large shared values spliced in rather than copied. As a [`Buf`] it is what remains to be written; what
-/// was written is let go of as it goes on.
+/// A buffer of encoded replies, with large values spliced in without copying. As a [`Buf`], it yields the unwritten
+/// bytes and frees memory as it advances.
 #[derive(Debug, Default)]
 pub struct ReplyBuf {
     wire: Wire,
     bytes: Vec<u8>,
     splices: Vec<Splice>,
-    /// Of the splices that are still held.
+    /// Total size of the splices still held.
     spliced_bytes: usize,
     marks: Vec<Mark>,
     written: Position,
@@ -45,14 +45,14 @@ struct Splice {
     value: Bytes,
 }
 
-/// Where a reply ends, in `bytes` and in `splices`, and what it is.
+/// The end position and type of a reply.
 #[derive(Clone, Copy, Debug)]
 struct Mark {
     end: Position,
     kind: ReplyKind,
 }
 
-/// A place between two bytes of the whole: `bytes` before it, `splices` before it, and how far into the next splice.
+/// A position in the output: offset in `bytes`, index in `splices` and offset in that splice.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Position {
     bytes: usize,
@@ -66,13 +66,13 @@ impl ReplyBuf {
         Self { wire, ..Self::default() }
     }
 
-    /// An empty buffer that need not grow for so many short replies: growing it costs more than encoding them.
+    /// Preallocates for short replies, since growing the buffer costs more than encoding them.
     pub fn with_room(wire: Wire, replies: usize) -> Self {
         let bytes = Vec::with_capacity(replies.min(ROOM_REPLIES_MAX) * SHORT_REPLY_BYTES);
         Self { wire, bytes, marks: Vec::with_capacity(replies), ..Self::default() }
     }
 
-    /// How it encodes.
+    /// Returns the reply encoding.
     pub fn wire(&self) -> Wire {
         self.wire
     }
@@ -82,24 +82,24 @@ impl ReplyBuf {
         self.wire = wire;
     }
 
-    /// Replies it holds.
+    /// Returns the number of replies.
     pub fn replies(&self) -> usize {
         self.marks.len()
     }
 
-    /// What reply `index` is, or `None` when there are fewer.
+    /// Returns the type of reply `index`, if it exists.
     pub fn kind(&self, index: usize) -> Option<ReplyKind> {
         Some(self.marks.get(index)?.kind)
     }
 
-    /// What would be free memory without it: its buffers, and the values that nobody else holds.
+    /// Returns the memory held by its buffers and unshared values.
     pub fn held_bytes(&self) -> usize {
         let alone = self.splices[self.written.splices..].iter().filter(|splice| splice.value.is_unique());
         let values: usize = alone.map(|splice| splice.value.len()).sum();
         self.bytes.len() + self.marks.len() * size_of::<Mark>() + values
     }
 
-    /// Whether what remains to be written is in one piece, as it is without large values.
+    /// Returns true if the unwritten bytes are contiguous.
     pub fn is_one_piece(&self) -> bool {
         self.written.splices == self.splices.len()
     }
@@ -109,8 +109,8 @@ impl ReplyBuf {
         self.bytes.len()
     }
 
-    /// Lets go of what was written, once that is as much as the rest: so each byte is moved once at most. Replies written in full are
-    /// forgotten, and the others have their indices moved down.
+    /// Compacts the buffer once half is written, which amortizes the copying. Drops fully written replies and shifts
+    /// the indices of the rest.
     fn release(&mut self) {
         let Position { bytes, splices, .. } = self.written;
         let cost = |bytes, splices| bytes + splices * size_of::<Splice>();
@@ -143,7 +143,7 @@ impl ReplyBuf {
         self.written = Position::default();
     }
 
-    /// Appends an answer of the connection itself.
+    /// Encodes and appends a [`Value`].
     pub fn push_value(&mut self, value: &Value) {
         value.encode(self.wire, &mut self.bytes);
         self.close(value.kind());
@@ -168,7 +168,7 @@ impl ReplyBuf {
     /// Appends the replies `range` of `other`.
     ///
     /// # Panics
-    /// When `other` holds fewer.
+    /// If a reply index is out of bounds.
     pub fn append(&mut self, other: &Self, range: Range<usize>) {
         if range.is_empty() {
             return;
@@ -202,7 +202,7 @@ impl ReplyBuf {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// The same, of a value that is too large to be copied.
+    /// Like [`Self::write`], without copying.
     pub fn write_shared(&mut self, value: Bytes) {
         self.splice(value);
     }
@@ -212,25 +212,25 @@ impl ReplyBuf {
         header(&mut self.bytes, b'*', len);
     }
 
-    /// Appends reply `index` of `other` as an element of the array under way.
+    /// Appends reply `index` of `other` as an element of the open array.
     ///
     /// # Panics
-    /// When `other` holds fewer.
+    /// If a reply index is out of bounds.
     pub fn element(&mut self, other: &Self, index: usize) {
         self.copy(other, other.start(index), other.marks[index].end);
     }
 
-    /// Appends the replies `range` of `other` as elements of the array under way.
+    /// Appends the replies `range` of `other` as elements of the open array.
     ///
     /// # Panics
-    /// When `other` holds fewer.
+    /// If a reply index is out of bounds.
     pub fn elements(&mut self, other: &Self, range: Range<usize>) {
         if let Some(last) = range.clone().next_back() {
             self.copy(other, other.start(range.start), other.marks[last].end);
         }
     }
 
-    /// Appends what stands for an array that is not there.
+    /// Appends a null array.
     pub fn push_null_array(&mut self) {
         self.bytes.extend_from_slice(match self.wire {
             Wire::Resp2 => b"*-1\r\n",
@@ -245,10 +245,10 @@ impl ReplyBuf {
         self.marks.push(Mark { end, kind });
     }
 
-    /// The encoded bytes of the replies `range`, piece by piece, for another wire to carry.
+    /// The encoded bytes of the replies `range`, as contiguous chunks.
     ///
     /// # Panics
-    /// When there are fewer.
+    /// If a reply index is out of bounds.
     pub fn slices(&self, range: Range<usize>) -> impl Iterator<Item = &[u8]> {
         let from = self.start(range.start);
         let to = if range.is_empty() { from } else { self.marks[range.end - 1].end };
@@ -258,7 +258,7 @@ impl ReplyBuf {
     /// Whether a reply is an error that can't say whether anything was done.
     ///
     /// # Panics
-    /// When there are fewer.
+    /// If a reply index is out of bounds.
     pub fn is_in_doubt(&self, index: usize) -> bool {
         self.error(index).is_some_and(|error| error.outcome == Some(Applied::Unknown))
     }
@@ -281,7 +281,7 @@ impl ReplyBuf {
     /// Length in bytes of the replies `range`.
     ///
     /// # Panics
-    /// When there are fewer.
+    /// If a reply index is out of bounds.
     pub fn slices_len(&self, range: Range<usize>) -> usize {
         self.slices(range).map(<[u8]>::len).sum()
     }
@@ -343,16 +343,16 @@ impl ReplyBuf {
         at
     }
 
-    /// Reply `index`, read as an answer about an item. Large values are shared.
+    /// Reply `index`, decoded as an item reply. Large values are shared.
     ///
     /// # Panics
-    /// When there are fewer.
+    /// If a reply index is out of bounds.
     pub fn answer(&self, index: usize) -> Answer<'_> {
         let (from, to) = (self.start(index), self.marks[index].end);
         let head = self.between(from, to).next().unwrap_or_default();
         let at = from;
         item::read(head, |value_at| {
-            // A reply of another node is one piece, shared if it is large; the value of an item here is a piece of its own then.
+            // A large remote reply is a single splice. For a local item, only the value is spliced.
             match self.splices.get(at.splices).filter(|_| at.splices < to.splices) {
                 Some(splice) if splice.before == at.bytes => Content::Shared(splice.value.slice(value_at..)),
                 Some(splice) => Content::Shared(splice.value.clone()),
@@ -363,7 +363,7 @@ impl ReplyBuf {
 
     fn item(&mut self, reply: &ItemReply<ItemValue<'_>>) {
         if self.wire != Wire::Item {
-            // Whoever speaks RESP asks for no items; it gets what it can read.
+            // RESP clients do not request items. Fall back to the plain value.
             return match &reply.value {
                 Some(ItemValue::Copied(value)) => bulk(&mut self.bytes, value),
                 Some(ItemValue::Shared(value)) => bulk(&mut self.bytes, value),
