@@ -1,4 +1,4 @@
-//! What reading requests costs: 64 of them in one buffer, as a pipeline brings them, from bytes to operations, by both protocols of clients.
+//! Benchmarks decoding a pipeline of 64 RESP or memcached requests.
 
 use std::hint::black_box;
 

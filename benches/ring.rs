@@ -1,4 +1,4 @@
-//! How long a ring takes to build at several sizes, and a lookup in it. Balance and moves are in `examples/ring_figures.rs`.
+//! Benchmarks ring construction and lookup. `examples/ring_figures.rs` measures balance and data movement.
 
 use std::hint::black_box;
 

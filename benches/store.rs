@@ -1,6 +1,5 @@
-//! What the store costs: reads and writes of a million keys of 16 bytes with 64-byte values, in random order, one at a time and in batches as a
-//! pipeline brings them; writes at the memory budget, each of which evicts; entries from replicas; writes that a digest follows; values that
-//! expire. How long the longest call takes is in `pauses.rs`.
+//! Benchmarks the store with a million 16-byte keys and 64-byte values in random order: single and batched operations,
+//! eviction, replica merges, digest updates and expiry. `pauses.rs` measures worst-case latency.
 
 use std::hint::black_box;
 
@@ -26,7 +25,7 @@ const fn set(expiry: Expiry) -> Act {
     Act::Set { expiry, when: When::Always, answer: SetAnswer::Done, flags: 0 }
 }
 
-/// Looks at every reply and keeps none.
+/// Reads each reply and discards it.
 struct Sink(usize);
 
 impl ReplySink for Sink {
@@ -38,7 +37,7 @@ impl ReplySink for Sink {
     }
 }
 
-/// The same numbers in each run.
+/// A deterministic xorshift generator.
 struct Draws(u64);
 
 impl Draws {
@@ -65,7 +64,7 @@ fn store(memory_bytes_max: usize, eviction: Eviction) -> Store {
     store
 }
 
-/// Batches of operations on random keys, more than the caches hold.
+/// Generates batches over more random keys than fit in the CPU caches.
 fn batches(act: Act, keys: u64) -> Vec<Vec<Op>> {
     let mut draws = Draws(42);
     (0..2_000).map(|_| (0..BATCH).map(|_| op(draws.below(keys), act)).collect()).collect()
@@ -90,7 +89,7 @@ fn batched(store: &mut Store, ops: &[Op]) {
     black_box(sink.0);
 }
 
-/// Each as a newer version from elsewhere.
+/// Applies each operation as a newer entry from another replica.
 fn merged(store: &mut Store, ops: &[Op]) {
     let mut room = [Aim::default(); OPS_AHEAD];
     for window in ops.chunks(OPS_AHEAD) {

@@ -1,5 +1,6 @@
-//! The Rust client at work: sessions with a time to live, a counter that many share, a lock, a change under a condition, batches and a scan.
-//! `cargo run --example client -- 127.0.0.1:5000 [more nodes]`. A test runs it against three nodes.
+//! A tour of the Rust client: TTLs, a shared counter, a lock, compare-and-set, batches and a scan.
+//!
+//! Run it with `cargo run --example client -- 127.0.0.1:5000 [more nodes]`.
 
 use std::error::Error;
 use std::time::Duration;
@@ -13,18 +14,18 @@ async fn main() -> Result<(), Box<dyn Error>> {
     tour(&nodes).await
 }
 
-/// Everything in turn; fails where something is not as it should be.
+/// Runs each example and checks its result.
 pub(crate) async fn tour(nodes: &[String]) -> Result<(), Box<dyn Error>> {
     let client = Client::connect(nodes).await?;
     println!("connected, members: {}", client.members().join(" "));
 
-    // A session that goes after half an hour.
+    // A session that expires after half an hour.
     client.set("session:7", "user 42").ttl(Duration::from_secs(1800)).await?;
     assert_eq!(client.get("session:7").await?.as_deref(), Some(&b"user 42"[..]));
     assert!(matches!(client.ttl("session:7").await?, Lifetime::Left(left) if left <= Duration::from_secs(1800)));
-    println!("a session is kept");
+    println!("stored a session");
 
-    // Eight tasks count together. Each count is taken by a majority of replicas, and once.
+    // Eight tasks increment one counter. Each increment is applied once, on a majority of replicas.
     client.delete("visits").await?;
     let tasks = (0..8).map(|_| {
         let client = client.clone();
@@ -42,15 +43,15 @@ pub(crate) async fn tour(nodes: &[String]) -> Result<(), Box<dyn Error>> {
     assert_eq!(visits.as_deref(), Some(&b"200"[..]));
     println!("eight tasks counted to 200");
 
-    // A lock is whoever's who stores it first, and is given back only by its owner.
+    // The first client to create the key holds the lock. Deleting by version releases only that acquisition.
     client.delete("lock").await?;
     assert!(client.set("lock", "me").ttl(Duration::from_secs(10)).if_absent().await?);
     assert!(!client.set("lock", "you").ttl(Duration::from_secs(10)).if_absent().await?);
-    let mine = client.get_item("lock").await?.ok_or("the lock is held")?;
+    let mine = client.get_item("lock").await?.ok_or("the lock is missing")?;
     assert!(client.delete_version("lock", mine.version).await?);
-    println!("a lock was taken and given back");
+    println!("acquired and released a lock");
 
-    // A change that depends on what was read.
+    // Compare-and-set: retry if the value changed after it was read.
     client.set("cart", "bread").await?;
     while let Some(item) = client.get_item("cart").await? {
         let longer = [&item.value[..], b",butter"].concat();
@@ -61,7 +62,7 @@ pub(crate) async fn tour(nodes: &[String]) -> Result<(), Box<dyn Error>> {
     assert_eq!(client.get("cart").await?.as_deref(), Some(&b"bread,butter"[..]));
     println!("a cart was changed");
 
-    // Many at once, all that match, and any command.
+    // Batches, a pattern scan and a raw command.
     client.set_many((0..1000).map(|n| (format!("item:{n}"), n.to_string()))).await?;
     let values = client.get_many(["item:0", "item:999", "item:1000"]).await?;
     assert_eq!(values.iter().map(Option::is_some).collect::<Vec<_>>(), [true, true, false]);
@@ -69,12 +70,12 @@ pub(crate) async fn tour(nodes: &[String]) -> Result<(), Box<dyn Error>> {
     items.sort_unstable();
     items.dedup();
     assert_eq!(items.len(), 1000);
-    println!("1000 items were stored and found, {:?} more are counted", client.command(["DBSIZE"]).await?);
+    println!("1000 items were stored and found; DBSIZE is {:?}", client.command(["DBSIZE"]).await?);
 
-    // Errors say what they are, and whether anything was done.
-    let error = client.incr("session:7", 1).await.err().ok_or("text is no number")?;
+    // An error has a kind and reports whether the operation was applied.
+    let error = client.incr("session:7", 1).await.err().ok_or("incrementing text should fail")?;
     assert_eq!(error.kind(), ErrorKind::Command);
-    println!("refused as it should be: {error} (applied: {:?})", error.applied());
+    println!("rejected as expected: {error} (applied: {:?})", error.applied());
 
     client.close().await;
     Ok(())

@@ -1,5 +1,7 @@
-//! Prints the figures of `docs/adr/0002-placement.md`: balance, moves on a join and a leave, build times.
-//! `cargo run --release --features experiments --example ring_figures`. Deterministic but for the times. Asserts nothing; `src/cluster/ring/tests.rs` does.
+//! Prints ring balance, data movement and build times for `docs/adr/0002-placement.md`. Only the times vary between
+//! runs.
+//!
+//! Run it with `cargo run --release --features experiments --example ring_figures`.
 
 use std::time::Instant;
 
@@ -11,7 +13,7 @@ use trellis::cluster::ring::Ring;
 const RUNS: u64 = 200;
 
 fn member(seed: u64, number: usize, weight: u16, zone: Option<String>, replication: u16) -> Member {
-    // Ids as random as UUIDs: the golden-ratio sequence through XXH3.
+    // Hash the inputs to get IDs as random as UUIDs.
     let draw = xxhash_rust::xxh3::xxh3_128(&[seed.to_le_bytes(), (number as u64).to_le_bytes()].concat());
     let id = format!("{draw:032x}").parse().expect("hexadecimal digits make a name");
     Member { weight, zone, replication, ..Member::new(id, format!("10.0.{}.{}:5000", number / 256, number % 256)) }
@@ -26,7 +28,7 @@ fn cluster(seed: u64, weights: &[u16], zones: usize, replication: u16) -> Member
     membership
 }
 
-/// Smallest and largest share over the fair one, of all places and of first places.
+/// Returns the minimum and maximum ratio to the fair share, for all replicas and for first replicas.
 fn shares(ring: &Ring) -> [f64; 4] {
     let weights: f64 = ring.members().iter().map(|member| f64::from(member.weight)).sum();
     let mut figures = [f64::MAX, 0.0, f64::MAX, 0.0];
@@ -48,7 +50,7 @@ fn over_runs(figure: impl Fn(u64) -> f64) -> (f64, f64) {
 
 fn main() {
     let mut balance = Table::new();
-    balance.set_header(["members", "copies", "least places", "most places", "least firsts", "most firsts"]);
+    balance.set_header(["members", "copies", "min replicas", "max replicas", "min first", "max first"]);
     let cases: [(&str, Vec<u16>, usize, u16); 7] = [
         ("10 equal", vec![1; 10], 0, 3),
         ("100 equal", vec![1; 100], 0, 3),
@@ -67,7 +69,7 @@ fn main() {
         balance
             .add_row([name.into(), copies.to_string()].into_iter().chain(worst.map(|figure| format!("{figure:.3}"))));
     }
-    println!("Worst share over the fair one, {RUNS} sets of ids (20 of a hundred members)\n{balance}");
+    println!("Worst ratio to the fair share, {RUNS} sets of ids (20 of a hundred members)\n{balance}");
 
     let mut moves = Table::new();
     moves.set_header(["change", "zones", "fair share", "worst", "mean"]);
@@ -89,7 +91,7 @@ fn main() {
         }
     }
     println!(
-        "Copies made anew over the fair share of the member that comes or goes, {RUNS} sets of ids, 3 copies\n{moves}"
+        "Replicas moved relative to the joining or leaving member's fair share, {RUNS} sets of ids, 3 copies\n{moves}"
     );
 
     let mut times = Table::new();

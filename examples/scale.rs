@@ -1,6 +1,7 @@
-//! What a cluster of 10, 100 and 1000 members costs each of them: the figures of the section on scale in `docs/BENCHMARKS.md`.
-//! `cargo run --release --features experiments --example scale`. Rings and memberships are the real ones; gossip runs on a simulated network without loss. Deterministic but for
-//! the times. Asserts nothing.
+//! Measures per-node overhead in clusters of 10, 100 and 1000 members, for `docs/BENCHMARKS.md`. Uses the real ring,
+//! membership and gossip code on a lossless simulated network. Only the CPU times vary between runs.
+//!
+//! Run it with `cargo run --release --features experiments --example scale`.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap, HashMap};
@@ -18,9 +19,9 @@ use trellis::cluster::view::Cartographer;
 use trellis::protocol::native::encode_payload;
 
 const SIZES: [usize; 3] = [10, 100, 1_000];
-/// Bytes a store keeps for the digest of a partition that has copies elsewhere.
+/// Digest size per replicated partition.
 const DIGEST_BYTES: usize = 512;
-/// Datagrams take this long.
+/// Datagram latency.
 const DELAY_MS: u64 = 1;
 
 fn id(number: usize) -> NodeId {
@@ -35,12 +36,12 @@ fn address(number: usize) -> SocketAddr {
     SocketAddr::from(([10, 0, (number / 250) as u8, (number % 250) as u8 + 1], 5000))
 }
 
-/// When its process began, in milliseconds.
+/// Returns a node's incarnation: its start time in milliseconds.
 fn life(number: usize) -> u64 {
     1_800_000_000_000 + number as u64 * 20
 }
 
-/// A settled cluster, in which everybody says what it holds.
+/// Builds a stable cluster in which every member holds the partitions it owns.
 fn membership(size: usize) -> (Membership, Ring) {
     let mut membership = Membership::default();
     for number in 0..size {
@@ -64,7 +65,7 @@ fn best_ms<R>(mut call: impl FnMut() -> R) -> f64 {
     times.fold(f64::MAX, f64::min)
 }
 
-/// Least, mean and most.
+/// Formats the minimum, mean and maximum.
 fn spread(values: impl Iterator<Item = usize>) -> String {
     let values: Vec<usize> = values.collect();
     let (least, most) = (values.iter().min().unwrap_or(&0), values.iter().max().unwrap_or(&0));
@@ -91,11 +92,11 @@ fn placement(size: usize) -> [String; 7] {
     ]
 }
 
-/// Something that happens to a node at a time.
+/// A scheduled input to a node.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
     Tick,
-    /// The membership has come, by TCP.
+    /// The membership arrives over TCP.
     Membership,
     Datagram(SocketAddr, Vec<u8>),
 }
@@ -128,7 +129,7 @@ impl Network {
                 seeds: vec![address(0)],
             };
             network.nodes.push(Some(Gossip::new(0, config, number as u64).expect("the defaults agree")));
-            // One after another, as a cluster of this size is started.
+            // Stagger the starts, as in a real deployment.
             network.push(number as u64 * 20, number, Event::Tick);
             network.push(number as u64 * 20 + 5, number, Event::Membership);
         }
@@ -174,7 +175,8 @@ impl Network {
         self.now_ms = until;
     }
 
-    /// Seconds until all nodes see `others` in that state, looked at four times a second; `None` after five minutes.
+    /// Returns the seconds until every node sees `others` members in `state`, or `None` after five minutes. Polls every
+    /// 250 ms.
     fn until(&mut self, state: MemberState, others: usize) -> Option<f64> {
         let start = self.now_ms;
         let agree = |gossip: &Gossip| gossip.members().filter(|member| member.state == state).count() == others;
@@ -206,7 +208,7 @@ fn gossip(size: usize) -> [String; 6] {
     [size.to_string(), told(formed), datagrams, kib, micros, told(down)]
 }
 
-/// A table in Markdown, row by row, for the last takes minutes.
+/// Prints a Markdown table row by row, because the last row takes minutes.
 fn print<const COLUMNS: usize>(title: &str, header: [&str; COLUMNS], row: impl Fn(usize) -> [String; COLUMNS]) {
     println!("{title}\n\n| {} |\n|{}", header.join(" | "), " ---: |".repeat(COLUMNS));
     SIZES.into_iter().for_each(|size| println!("| {} |", row(size).join(" | ")));
@@ -216,21 +218,14 @@ fn print<const COLUMNS: usize>(title: &str, header: [&str; COLUMNS], row: impl F
 fn main() {
     let header = [
         "members",
-        "partitions of one",
-        "others it shares them with",
+        "partitions per node",
+        "replica peers",
         "digests, KiB at most",
         "ring, ms",
         "routes, ms",
         "membership, KiB",
     ];
-    print("Placement, 3 copies (least - mean - most)", header, placement);
-    let header = [
-        "members",
-        "all know all after, s",
-        "datagrams /s",
-        "KiB/s",
-        "processor us/s",
-        "one crashed: down everywhere after, s",
-    ];
-    print("Gossip, sent by each while nothing happens", header, gossip);
+    print("Placement, 3 copies (min - mean - max)", header, placement);
+    let header = ["members", "discovery, s", "datagrams /s", "KiB/s", "CPU us/s", "crash detected by all, s"];
+    print("Gossip sent per node in an idle cluster", header, gossip);
 }

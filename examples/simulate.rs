@@ -1,5 +1,5 @@
-//! Runs whole clusters in simulated worlds, as many seeds as asked for, and says what went wrong in which. Prints one line per failure and a
-//! summary; exits 1 if anything failed. The worlds are those of `tests/sim`.
+//! Runs the simulator in `tests/sim` over a range of seeds. Prints failures and a summary, and exits with 1 if any seed
+//! failed.
 
 #[path = "../tests/sim/world/mod.rs"]
 mod world;
@@ -10,7 +10,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-// Half of what a run allocates it frees at once.
+// Runs make many short-lived allocations.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -19,28 +19,28 @@ use trellis::base::level::Level;
 use trellis::base::plant::Plant;
 use world::{Losses, Outcome, Scenario, Task, run};
 
-/// Simulated clusters of five under load and faults.
+/// Simulate five-node clusters under load and faults.
 #[derive(Parser)]
 struct Arguments {
-    /// How many seeds; they take the scenarios in turn, but for `clocks`.
+    /// Number of seeds to run.
     #[arg(long, default_value_t = 100)]
     seeds: u64,
     /// The first seed.
     #[arg(long, default_value_t = 0)]
     first: u64,
-    /// Only this scenario.
+    /// Run only this scenario. By default, seeds cycle through all scenarios.
     #[arg(long, value_parser = scenario)]
     scenario: Option<Scenario>,
-    /// Only clients of this level, `one` or `quorum`; both by default.
+    /// Run only clients at this consistency level, `one` or `quorum`. Both run by default.
     #[arg(long)]
     level: Option<Level>,
-    /// Print everything that is observed.
+    /// Print every event.
     #[arg(long)]
     trace: bool,
-    /// Run each seed twice and compare.
+    /// Run each seed twice to check determinism.
     #[arg(long)]
     twice: bool,
-    /// Plant a bug that the checks must find.
+    /// Enable an injected bug that the checks should detect.
     #[arg(long, value_parser = plant)]
     plant: Option<Plant>,
     /// Threads; each runs one seed at a time.
@@ -48,17 +48,19 @@ struct Arguments {
     threads: usize,
 }
 
-/// Of one seed: one fault often shows in many ways.
+/// Failures printed per seed. One bug often causes many.
 const FAILURES_SHOWN: usize = 4;
 
 fn plant(name: &str) -> Result<Plant, String> {
     let found = Plant::ALL.into_iter().find(|(known, _)| *known == name);
-    found.map(|(_, plant)| plant).ok_or_else(|| format!("one of {}", Plant::ALL.map(|(name, _)| name).join(", ")))
+    found
+        .map(|(_, plant)| plant)
+        .ok_or_else(|| format!("expected one of {}", Plant::ALL.map(|(name, _)| name).join(", ")))
 }
 
 fn scenario(name: &str) -> Result<Scenario, String> {
     let names = || Scenario::ALL.map(Scenario::name).join(", ");
-    Scenario::ALL.into_iter().find(|s| s.name() == name).ok_or_else(|| format!("one of {}", names()))
+    Scenario::ALL.into_iter().find(|s| s.name() == name).ok_or_else(|| format!("expected one of {}", names()))
 }
 
 #[derive(Default)]
@@ -123,14 +125,14 @@ impl Total {
         );
     }
 
-    /// What clients at level one lost, and how long after the last fault all replicas were equal.
+    /// Prints the anomalies at level `one` and the convergence times.
     fn print_figures(&mut self) {
         let l = &self.losses;
         let counts = [
-            ("members of the set gone", l.members_lost, l.members),
-            ("increments not counted", l.increments_lost, l.increments),
+            ("write-once keys lost", l.members_lost, l.members),
+            ("increments lost", l.increments_lost, l.increments),
             ("registers with an older value", l.registers_back, l.registers),
-            ("deleted keys back", l.deleted_back, l.deleted),
+            ("deleted keys resurrected", l.deleted_back, l.deleted),
             ("stale reads", l.reads_stale, l.reads),
         ];
         for (what, lost, of) in counts {
@@ -138,7 +140,7 @@ impl Total {
         }
         self.converged.sort_unstable();
         let at = |per_cent: usize| self.converged[(self.converged.len() - 1) * per_cent / 100].as_secs_f64();
-        println!("equal after: median {:.1} s, p99 {:.1} s, longest {:.1} s", at(50), at(99), at(100));
+        println!("converged after: median {:.1} s, p99 {:.1} s, longest {:.1} s", at(50), at(99), at(100));
     }
 }
 
@@ -200,7 +202,7 @@ fn main() -> ExitCode {
         total.print(&scenario.name());
         all.add(total);
     }
-    // Threads run beside each other.
+    // Report elapsed time, not the sum over threads.
     all.took = began.elapsed();
     all.print("all");
     if all.seeds > 0 {

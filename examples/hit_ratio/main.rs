@@ -1,8 +1,8 @@
-//! Prints how often the store finds what it is asked for by each eviction policy, next to exact LRU, S3-FIFO and W-TinyLFU: the table of
-//! `docs/adr/0021-lfu.md`. `cargo run --release --features experiments --example hit_ratio`, some minutes. Deterministic; `src/storage/tests/eviction.rs` asserts the gist.
+//! Compares the hit ratio of each eviction policy with exact LRU, S3-FIFO and W-TinyLFU, for `docs/adr/0021-lfu.md`.
+//! `cargo run --release --features experiments --example hit_ratio` is deterministic and takes a few minutes.
 //!
-//! As a check on all of them, for loads by Zipf's law it says what theory does: hits of LRU by Che's approximation ("Hierarchical Web Caching
-//! Systems", 2002), and the most that is possible without knowing the future, which is to keep the most popular keys.
+//! As a cross-check, Zipf workloads also show two theoretical ratios: LRU by Che's approximation ("Hierarchical Web
+//! Caching Systems", 2002), and the best online policy, which keeps the most popular keys.
 
 mod policies;
 mod traces;
@@ -53,7 +53,7 @@ impl Cache for Store {
     }
 }
 
-/// Hits of a hundred requests, once a third of them has filled the cache.
+/// Returns the hit ratio in percent, using the first third of the requests as warm-up.
 fn hits(cache: &mut impl Cache, keys: &[u64]) -> f64 {
     let (warm, counted) = keys.split_at(keys.len() / 3);
     warm.iter().for_each(|key| {
@@ -63,13 +63,13 @@ fn hits(cache: &mut impl Cache, keys: &[u64]) -> f64 {
     100.0 * hits as f64 / counted.len() as f64
 }
 
-/// What theory says of Zipf's law: hits of LRU, and the most possible.
+/// Returns the theoretical LRU and optimal hit ratios for a Zipf workload, in percent.
 fn theory(exponent: f64, capacity: usize) -> (f64, f64) {
     let weights: Vec<f64> = (1..=FOOTPRINT).map(|rank| (rank as f64).powf(-exponent)).collect();
     let sum: f64 = weights.iter().sum();
     let most = weights.iter().take(capacity).sum::<f64>() / sum;
     let present = |time: f64| move |weight: &f64| 1.0 - (-weight / sum * time).exp();
-    // How long a key stays unused until it goes: as many requests as bring in a whole cache of others.
+    // Bisect for the characteristic time: the number of requests after which an unused key is evicted.
     let (mut least, mut longest) = (0.0, 1e12);
     for _ in 0..100 {
         let time = f64::midpoint(least, longest);
@@ -83,11 +83,12 @@ fn theory(exponent: f64, capacity: usize) -> (f64, f64) {
 fn main() {
     let mut table = Table::new();
     table.load_style(ASCII_MARKDOWN);
-    table.set_header(["load", "entries", "`lru`", "`lfu`", "exact LRU", "S3-FIFO", "W-TinyLFU", "theory: LRU, most"]);
+    table.set_header(["load", "entries", "`lru`", "`lfu`", "exact LRU", "S3-FIFO", "W-TinyLFU", "theory: LRU, best"]);
     for trace in Trace::ALL {
         let keys = trace.keys();
         for capacity in [FOOTPRINT / 1_000, FOOTPRINT / 100, FOOTPRINT / 10] {
-            // Memory for so many entries, and then as many entries for the others as that has room for.
+            // Size the store for `capacity` entries, then give the reference caches as many entries as it actually
+            // holds.
             let mut sample = store(0, Eviction::Lru);
             (0..capacity).for_each(|key| {
                 sample.hit(key);
@@ -112,5 +113,5 @@ fn main() {
             table.add_row([trace.name(), capacity.to_string()].into_iter().chain(figures).chain([told]));
         }
     }
-    println!("Hits of a hundred requests\n{table}");
+    println!("Hit ratio (%)\n{table}");
 }

@@ -1,13 +1,13 @@
-//! What the store is compared with: exact LRU, S3-FIFO and W-TinyLFU as their papers have them, of whole entries and with memory of their own.
+//! Reference implementations of exact LRU, S3-FIFO and W-TinyLFU. Capacity is in entries and excludes metadata.
 
 use std::collections::{HashMap, VecDeque};
 use std::num::NonZeroUsize;
 
 use lru::LruCache;
 
-/// A cache of some number of keys.
+/// A cache with a fixed capacity.
 pub(crate) trait Cache {
-    /// Uses a key and brings it in if it was not there; whether it was.
+    /// Accesses a key, inserting it on a miss. Returns true on a hit.
     fn hit(&mut self, key: u64) -> bool;
 }
 
@@ -15,7 +15,7 @@ fn order(capacity: usize) -> LruCache<u64, ()> {
     LruCache::new(NonZeroUsize::new(capacity).unwrap_or(NonZeroUsize::MIN))
 }
 
-/// The least recently used goes, exactly.
+/// Exact LRU.
 pub(crate) struct Lru(LruCache<u64, ()>);
 
 impl Lru {
@@ -30,7 +30,8 @@ impl Cache for Lru {
     }
 }
 
-/// Yang et al., "FIFO Queues Are All You Need for Cache Eviction", SOSP 2023: a tenth of the cache for what is new, and names of what left it.
+/// Yang et al., "FIFO Queues Are All You Need for Cache Eviction", SOSP 2023. New keys enter a small queue (10% of the
+/// cache), and a ghost queue remembers the keys evicted from it.
 pub(crate) struct S3Fifo {
     new: VecDeque<u64>,
     main: VecDeque<u64>,
@@ -88,8 +89,8 @@ impl Cache for S3Fifo {
     }
 }
 
-/// Einziger, Friedman and Manes, "TinyLFU: A Highly Efficient Cache Admission Policy", 2017: a hundredth for what is new, which replaces
-/// something only if it was asked for more often, by a sketch of ten times as many requests as the cache has entries.
+/// Einziger, Friedman and Manes, "TinyLFU: A Highly Efficient Cache Admission Policy", 2017. New keys enter a window
+/// (1% of the cache). Admission to the main cache uses a frequency sketch whose sample size is ten times the capacity.
 pub(crate) struct TinyLfu {
     new: LruCache<u64, ()>,
     probation: LruCache<u64, ()>,
@@ -108,7 +109,7 @@ impl TinyLfu {
         let main_max = capacity - new_max;
         let sketch = vec![0; (capacity * 4).next_power_of_two() * ROWS as usize];
         let (new, protected_max) = (order(new_max + 1), main_max * 8 / 10);
-        // Bounded below, not by their own capacity.
+        // `admit` and `hit` enforce the size limits.
         let (probation, protected) = (LruCache::unbounded(), LruCache::unbounded());
         Self { new, probation, protected, protected_max, main_max, sketch, counted: 0 }
     }
@@ -137,7 +138,7 @@ impl TinyLfu {
         self.counters(key).map(|at| self.sketch[at]).min().unwrap_or(0)
     }
 
-    /// Lets what leaves the window into the main part, if it is full only in place of something less used.
+    /// Moves a key from the window to the main cache. If that is full, the key must be more frequent than the victim.
     fn admit(&mut self, key: u64) {
         if self.probation.len() + self.protected.len() >= self.main_max {
             let part = if self.probation.is_empty() { &self.protected } else { &self.probation };

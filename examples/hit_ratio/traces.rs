@@ -1,30 +1,30 @@
-//! Requests made up after the kinds that public traces consist of, the same in each run.
+//! Deterministic synthetic workloads, modelled on the patterns in public cache traces.
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use rand_distr::{Distribution, Zipf};
 
-/// Different keys asked for, about.
+/// Approximate number of distinct keys.
 pub(crate) const FOOTPRINT: u64 = 200_000;
-/// Requests of a trace.
+/// Requests per trace.
 pub(crate) const REQUESTS: u64 = 3_000_000;
 
-/// A kind of load.
+/// An access pattern.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Trace {
-    /// Zipf's law with this exponent, popularity that never changes.
+    /// A static Zipf distribution with this exponent.
     Zipf(f64),
-    /// As the second, and every fourth request is for a key that is never asked for again.
+    /// Zipf 1.0, but a quarter of the requests are for keys that are used only once.
     OneHit,
-    /// As the second, and all keys are read in turn, an eighth of them after each half as many requests.
+    /// Zipf 1.0, with a scan of the next eighth of the keys after every `FOOTPRINT / 2` requests.
     Scans,
-    /// Every other request goes round an eighth of the keys.
+    /// Every second request cycles through `FOOTPRINT / 8` keys.
     Loop,
-    /// What is popular is replaced by something new, one key at a time.
+    /// The popular keys change gradually.
     Drift,
-    /// What is popular changes altogether, three times in a trace.
+    /// The popular keys change abruptly, three times per trace.
     Shifts,
-    /// Keys are made one after the other, and asked for while they are young.
+    /// Keys are created sequentially, and recent keys are the most popular.
     Sessions,
 }
 
@@ -53,7 +53,7 @@ impl Trace {
         }
     }
 
-    /// All requests.
+    /// Generates the sequence of requested keys.
     pub(crate) fn keys(self) -> Vec<u64> {
         let mut random = SmallRng::seed_from_u64(1);
         let exponent = if let Self::Zipf(exponent) = self { exponent } else { 1.0 };
@@ -72,7 +72,7 @@ impl Trace {
             }
             Self::Loop if n.is_multiple_of(2) => FOOTPRINT + n / 2 % (FOOTPRINT / 8),
             Self::Loop => draw(&all),
-            // Ranks are spread over the window that moves, so that age says nothing of how popular a key is.
+            // Scatter ranks over the sliding window, so that popularity is independent of age.
             Self::Drift => draw(&quarter) * 7_919 % (FOOTPRINT / 4) + n * FOOTPRINT / REQUESTS,
             Self::Shifts => (draw(&all) + n * 4 / REQUESTS * (FOOTPRINT / 3)) % FOOTPRINT,
             Self::Sessions => (FOOTPRINT + n / 8).saturating_sub(draw(&quarter)),

@@ -1,5 +1,5 @@
-//! Whole nodes in a simulated world: one seed of every scenario, and that one seed is one run. Seeds that once failed are kept here.
-//! `cargo run --release --features sim --example simulate` runs any number.
+//! Deterministic cluster simulation: one seed of each scenario, a determinism check and regression seeds.
+//! `cargo run --release --features sim --example simulate` runs more seeds.
 
 #[allow(dead_code, unused_imports, reason = "the command `simulate` uses the rest")]
 mod world;
@@ -21,7 +21,7 @@ fn passes(scenario: Scenario, seed: u64, outcome: &Outcome) {
 }
 
 #[test]
-fn one_seed_gives_one_run() {
+fn runs_are_deterministic() {
     for scenario in [Scenario::Calm, Scenario::Crash, Scenario::Combined] {
         assert_eq!(run(scenario, 1).hash, run(scenario, 1).hash, "{scenario:?}");
     }
@@ -35,57 +35,57 @@ macro_rules! scenarios {
 }
 
 scenarios! {
-    a_cluster_without_trouble_counts_exactly => Calm,
-    nodes_find_each_other_in_any_order => Form,
-    a_node_dies_and_returns => Crash,
-    a_node_dies_and_another_takes_its_place => Replace,
-    nodes_leave_in_order => Leave,
-    a_minority_is_cut_off_for_long_and_comes_back => Partition,
-    links_that_carry_one_way_do_no_harm => Asymmetric,
-    lost_and_overtaking_datagrams_do_no_harm => Lossy,
-    breaking_links_do_no_harm => BrokenLinks,
-    a_slow_node_does_no_harm => Slow,
-    troubles_that_come_together_do_no_harm => Mixed,
-    all_troubles_at_once_lose_nothing_at_quorum => Combined,
+    no_faults => Calm,
+    cluster_forms_in_any_order => Form,
+    crash_and_restart => Crash,
+    crash_and_replacement => Replace,
+    graceful_leave => Leave,
+    long_minority_partition => Partition,
+    one_way_links => Asymmetric,
+    lost_and_reordered_datagrams => Lossy,
+    broken_links => BrokenLinks,
+    slow_node => Slow,
+    crash_during_network_faults => Mixed,
+    combined_faults_lose_no_quorum_writes => Combined,
     restarts_without_seeds_lose_nothing => Seedless,
     full_caches_never_return_overwritten_values => Cache,
     a_node_catches_up_after_an_outage => Outage,
 }
 
-/// A quorum read was refused at once when two links of living replicas had died without a word.
+/// A quorum read must retry when the links to two live replicas fail silently.
 #[test]
-fn replicas_behind_dead_links_are_asked_again() {
+fn quorum_read_retries_after_link_failure() {
     holds(Scenario::BrokenLinks, 487);
 }
 
-/// A restart in turn with another number of copies amid other troubles came to no end: a node did not say again that it may stop.
+/// A rolling restart that changes the replication factor must finish despite other faults.
 #[test]
-fn nodes_restarted_in_turn_change_the_number_of_copies() {
+fn rolling_restart_changes_replication_factor() {
     holds(Scenario::Combined, 7);
 }
 
-/// Two replicas that were cut off while copies became more took themselves for a majority of those who hold, and read what had changed since.
+/// Two replicas that are isolated while the replication factor increases must not form a read quorum.
 #[test]
-fn two_that_are_cut_off_while_partitions_move_read_nothing_old() {
+fn isolated_minority_serves_no_stale_reads_during_rebalance() {
     holds(Scenario::Combined, 371);
 }
 
-/// A node that left while it was cut off went without having told anybody.
+/// An isolated node must not finish leaving until another member knows that it is leaving.
 #[test]
-fn a_node_that_leaves_is_heard_before_it_goes() {
+fn leave_waits_for_a_peer() {
     holds(Scenario::Combined, 547);
 }
 
-/// A node that had been paused forgot a member as if it had seen it down all the while: the only one left to have what was acknowledged meanwhile.
+/// A node must not count its own pause as a peer's downtime. That peer may hold the only copy of acknowledged writes.
 #[test]
-fn who_was_paused_forgets_nobody_for_that() {
+fn paused_node_does_not_forget_peers() {
     let task = Task { scenario: Scenario::Combined, seed: 6976, level: Some(Level::Quorum), trace: false };
     passes(task.scenario, task.seed, &world::run(task));
 }
 
-/// A node that had restarted claimed a copy without a key that it could not take yet, since a coordinator was about to change it: that one took it and itself for a
-/// majority, and said of a key that it is not there.
+/// A restarted node must not claim a complete partition while a coordinator's lease keeps it from applying a key.
+/// Otherwise a quorum read could report that key as missing.
 #[test]
-fn a_copy_without_what_is_promised_to_a_coordinator_is_none() {
+fn replica_missing_a_leased_key_is_incomplete() {
     holds(Scenario::Combined, 3782);
 }

@@ -1,4 +1,4 @@
-//! What must hold of a history. Pure functions from events to what is wrong with them.
+//! Consistency checkers: pure functions from a history to a list of violations.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use super::history::{Action, Event, Told};
 
 const NEVER: u64 = u64::MAX;
 
-/// By key.
+/// Events grouped by key.
 pub(crate) type ByKey<'a> = BTreeMap<&'a str, Vec<&'a Event>>;
 
 /// Events of keys whose name begins with `prefix`, by key.
@@ -27,7 +27,7 @@ fn by_key<'a>(events: impl Iterator<Item = &'a Event>) -> ByKey<'a> {
     by_key
 }
 
-/// The value a read showed, if it was answered.
+/// Returns the result of a successful read.
 pub(super) fn value_read(event: &Event) -> Option<Option<&str>> {
     match (&event.action, &event.told) {
         (Action::Get, Told::Done(value)) => Some(value.as_deref()),
@@ -43,14 +43,14 @@ pub(super) fn value_set(event: &Event) -> Option<&str> {
     }
 }
 
-/// No value is read that nobody wrote, or whose writer was told that nothing was done.
+/// Checks that every value read came from a write to that key that had started and was not rejected.
 pub(crate) fn nothing_from_nowhere(events: &[Event]) -> Vec<String> {
     let written: BTreeMap<&str, &Event> = events.iter().filter_map(|e| Some((value_set(e)?, e))).collect();
     let mut wrong = Vec::new();
     for read in events.iter().filter(|e| !e.key.starts_with('c')) {
         let Some(Some(value)) = value_read(read) else { continue };
         match written.get(value) {
-            None => wrong.push(format!("read what nobody wrote: {read:?}")),
+            None => wrong.push(format!("read a value that was never written: {read:?}")),
             Some(write) if write.key != read.key => wrong.push(format!("read another key's value: {read:?}")),
             Some(write) if !write.may_be_done() => wrong.push(format!("read a refused write: {read:?} of {write:?}")),
             Some(write) if read.told_us < write.asked_us => wrong.push(format!("read before it was written: {read:?}")),
@@ -60,7 +60,7 @@ pub(crate) fn nothing_from_nowhere(events: &[Event]) -> Vec<String> {
     wrong
 }
 
-/// One value's write and reads: from the first end to the last beginning all of them agree that it was there.
+/// The interval between the earliest end and the latest start among one value's write and reads.
 struct Zone<'a> {
     value: Option<&'a str>,
     first_end: u64,
@@ -73,9 +73,8 @@ impl Zone<'_> {
     }
 }
 
-/// Sets and reads of one key could have happened one after another on one copy, each between its beginning and its end. After Gibbons and
-/// Korach, "Testing Shared Memories" (1997), for values that are written once: zones of values that lasted may not overlap, and no value may
-/// have come and gone within the zone of another.
+/// Checks that a register is linearizable, using the method for unique values in Gibbons and Korach, "Testing Shared
+/// Memories" (1997): forward zones must not overlap, and no backward zone may lie within a forward zone.
 pub(crate) fn one_copy(key: &str, events: &[&Event]) -> Vec<String> {
     let mut zones: BTreeMap<Option<&str>, Zone<'_>> = BTreeMap::new();
     zones.insert(None, Zone { value: None, first_end: 0, last_start: 0 });
@@ -95,7 +94,7 @@ pub(crate) fn one_copy(key: &str, events: &[&Event]) -> Vec<String> {
             unread.retain(|unread| *unread != value);
         }
     }
-    // Nobody knows whether these were done, and nobody saw them.
+    // Ignore writes with an unknown outcome that no read observed.
     zones.retain(|value, _| !unread.contains(value));
     let mut forward: Vec<&Zone<'_>> = zones.values().filter(|zone| zone.is_forward()).collect();
     forward.sort_by_key(|zone| zone.first_end);
@@ -103,7 +102,7 @@ pub(crate) fn one_copy(key: &str, events: &[&Event]) -> Vec<String> {
     for pair in forward.windows(2) {
         if pair[1].first_end < pair[0].last_start {
             wrong.push(format!(
-                "{key}: {:?} and {:?} were each there before and after the other",
+                "{key}: not linearizable: the zones of {:?} and {:?} overlap",
                 pair[0].value, pair[1].value
             ));
         }
@@ -113,13 +112,13 @@ pub(crate) fn one_copy(key: &str, events: &[&Event]) -> Vec<String> {
         if let Some(around) = at.checked_sub(1).map(|at| forward[at])
             && zone.first_end < around.last_start
         {
-            wrong.push(format!("{key}: {:?} came and went while {:?} was there", zone.value, around.value));
+            wrong.push(format!("{key}: not linearizable: {:?} lies in the zone of {:?}", zone.value, around.value));
         }
     }
     wrong
 }
 
-/// What was deleted stays deleted; what was set and not deleted is there.
+/// Checks that deleted values do not reappear and acknowledged writes are not lost.
 pub(crate) fn deletes(key: &str, events: &[&Event]) -> Vec<String> {
     let mut wrong = Vec::new();
     for read in events {
@@ -132,14 +131,14 @@ pub(crate) fn deletes(key: &str, events: &[&Event]) -> Vec<String> {
                 .filter(delete)
                 .find(|d| d.is_done() && write.told_us < d.asked_us && d.told_us < read.asked_us);
             if let Some(gone) = gone.filter(|_| value == set) {
-                wrong.push(format!("{key}: deleted and back: {write:?}, {gone:?}, {read:?}"));
+                wrong.push(format!("{key}: deleted value reappeared: {write:?}, {gone:?}, {read:?}"));
             }
             let may_be_gone = events
                 .iter()
                 .filter(delete)
                 .any(|d| d.may_be_done() && d.asked_us < read.told_us && (!d.is_done() || d.told_us > write.asked_us));
             if value.is_none() && !may_be_gone {
-                wrong.push(format!("{key}: acknowledged and lost: {write:?}, {read:?}"));
+                wrong.push(format!("{key}: acknowledged write lost: {write:?}, {read:?}"));
             }
         }
     }
@@ -147,7 +146,7 @@ pub(crate) fn deletes(key: &str, events: &[&Event]) -> Vec<String> {
     wrong
 }
 
-/// Nothing is read a second after its deadline, or missing before it.
+/// Checks that keys expire within a second of their expiry time.
 pub(crate) fn deadlines(key: &str, events: &[&Event]) -> Vec<String> {
     const SLACK_US: u64 = 1_000_000;
     let mut wrong = Vec::new();
@@ -156,7 +155,7 @@ pub(crate) fn deadlines(key: &str, events: &[&Event]) -> Vec<String> {
         for write in events.iter().filter(|e| e.is_done()) {
             let Action::SetFor(set, ms) = &write.action else { continue };
             if value == Some(set) && read.asked_us > write.told_us + ms * 1_000 + SLACK_US {
-                wrong.push(format!("{key}: outlived its deadline: {write:?}, {read:?}"));
+                wrong.push(format!("{key}: read after expiry: {write:?}, {read:?}"));
             }
             let only = events.iter().filter(|e| value_set(e).is_some() && e.may_be_done()).all(|other| {
                 value_set(other) == Some(set)
@@ -165,7 +164,7 @@ pub(crate) fn deadlines(key: &str, events: &[&Event]) -> Vec<String> {
             });
             let fresh = write.told_us < read.asked_us && read.told_us + SLACK_US < write.asked_us + ms * 1_000;
             if value.is_none() && only && fresh {
-                wrong.push(format!("{key}: acknowledged and lost: {write:?}, {read:?}"));
+                wrong.push(format!("{key}: acknowledged write lost: {write:?}, {read:?}"));
             }
         }
     }
@@ -173,7 +172,7 @@ pub(crate) fn deadlines(key: &str, events: &[&Event]) -> Vec<String> {
     wrong
 }
 
-/// A counter never shows more than was asked for; each increment counts once and shows in every later one.
+/// Checks that each increment is applied at most once and, if acknowledged, is visible to every later operation.
 pub(crate) fn counter(key: &str, events: &[&Event]) -> Vec<String> {
     let mut wrong = Vec::new();
     let increments: Vec<&&Event> = events.iter().filter(|e| e.action == Action::Increment).collect();
@@ -182,12 +181,12 @@ pub(crate) fn counter(key: &str, events: &[&Event]) -> Vec<String> {
         let Some(n) = shown(event) else { continue };
         let asked = increments.iter().filter(|i| i.may_be_done() && i.asked_us <= event.told_us).count() as u64;
         if n > asked {
-            wrong.push(format!("{key}: counted twice: {asked} were asked for before {event:?}"));
+            wrong.push(format!("{key}: counted twice: {asked} increments were sent before {event:?}"));
         }
         let before = increments.iter().filter(|i| i.is_done() && i.told_us < event.asked_us).count() as u64;
         let least = before + u64::from(event.action == Action::Increment);
         if n < least {
-            wrong.push(format!("{key}: {least} were counted by {event:?}"));
+            wrong.push(format!("{key}: increment lost: expected at least {least} in {event:?}"));
         }
     }
     let mut seen = BTreeMap::new();
@@ -195,7 +194,7 @@ pub(crate) fn counter(key: &str, events: &[&Event]) -> Vec<String> {
         if let Some(n) = shown(event)
             && let Some(twin) = seen.insert(n, event)
         {
-            wrong.push(format!("{key}: two increments gave the same: {twin:?}, {event:?}"));
+            wrong.push(format!("{key}: two increments returned the same value: {twin:?}, {event:?}"));
         }
     }
     wrong.truncate(3);

@@ -1,4 +1,4 @@
-//! Clients: each speaks RESP to one node at a time, at one level, and writes down what it asked and was told.
+//! Simulated RESP clients. Each uses one consistency level and records its operations in the history.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -16,21 +16,19 @@ use turmoil::net::TcpStream;
 use super::dice::Dice;
 use super::history::{Action, Event, History, Told};
 
-/// A client gives an answer up after this long.
+/// Request timeout.
 const PATIENCE: Duration = Duration::from_millis(2_500);
 const DIAL_PATIENCE: Duration = Duration::from_millis(200);
 
-/// What all clients of a run share.
+/// State shared by all clients of a run.
 pub(crate) struct Load {
-    /// What they observe.
     pub(crate) history: History,
-    /// Nodes they may talk to.
+    /// Nodes that clients may connect to.
     pub(crate) targets: RefCell<Vec<SocketAddr>>,
-    /// No new operations.
+    /// Set to stop clients from starting operations.
     pub(crate) stopped: Cell<bool>,
-    /// Workers that have not ended.
+    /// Number of running workers.
     pub(crate) running: Cell<usize>,
-    /// Where everything is drawn from.
     pub(crate) seed: u64,
 }
 
@@ -78,7 +76,7 @@ fn timed_out() -> io::Error {
     io::ErrorKind::TimedOut.into()
 }
 
-/// One client at work.
+/// A simulated client.
 pub(crate) struct Worker {
     load: Rc<Load>,
     number: usize,
@@ -87,19 +85,18 @@ pub(crate) struct Worker {
     connection: Option<Connection>,
     /// The only node it connects to; any node if `None`.
     pub(super) node: Option<SocketAddr>,
-    /// Members of the set that it wrote.
+    /// The write-once (`s`) keys that this client has written.
     members: Vec<String>,
 }
 
 impl Worker {
-    /// Number `number` of them.
     pub(crate) fn new(load: Rc<Load>, number: usize, level: Level) -> Self {
         load.running.set(load.running.get() + 1);
         let dice = Dice::new(load.seed, &format!("client {number}"));
         Self { load, number, level, dice, connection: None, node: None, members: Vec::new() }
     }
 
-    /// Works until told to stop.
+    /// Runs random operations until the workload stops.
     pub(crate) async fn work(mut self, pace_ms: Rc<Cell<u64>>) {
         while !self.load.stopped.get() {
             let (key, action) = self.choose();
@@ -125,7 +122,7 @@ impl Worker {
         self.finish();
     }
 
-    /// Sleeps up to `longest_ms`, in steps short enough to hear of the end.
+    /// Sleeps for up to `longest_ms`, checking every second whether the workload has stopped.
     async fn rest(&mut self, longest_ms: u64) {
         let mut left = self.dice.of(1..longest_ms + 1);
         while left > 0 && !self.load.stopped.get() {
@@ -135,7 +132,7 @@ impl Worker {
         }
     }
 
-    /// Reads every key, as often as it takes to be answered, a bounded number of times.
+    /// Reads every key, with bounded retries.
     pub(crate) async fn read_all(mut self, keys: Vec<String>) {
         for key in keys {
             for _ in 0..20 {
@@ -148,8 +145,11 @@ impl Worker {
         self.finish();
     }
 
-    /// Keys are named by what is done to them: `r` registers, `c` counters, `d` set once and deleted, `e` set once with a deadline, `s` members of
-    /// a set, each a key that is written once; with `q` or `o` for the level, because one level's promises do not hold for keys that the other writes.
+    /// Picks a random key and action.
+    ///
+    /// The key's first letter is its workload: `r` register, `c` counter, `d` set and delete, `e` set with a TTL, `s`
+    /// write once. The second is the level, `q` or `o`, because quorum guarantees do not hold for keys that are also
+    /// written at `one`.
     fn choose(&mut self) -> (String, Action) {
         let level = if self.level == Level::One { 'o' } else { 'q' };
         let (kind, reads) = (self.dice.of(0..12), self.dice.chance(50));
@@ -186,7 +186,7 @@ impl Worker {
         }
     }
 
-    /// Does one thing; whether it was answered.
+    /// Runs and records one operation. Returns true if it succeeded.
     pub(super) async fn act(&mut self, key: String, action: Action) -> bool {
         let asked_us = now_us();
         let told = match self.connected().await {
@@ -199,7 +199,7 @@ impl Worker {
     }
 
     async fn connected(&mut self) -> io::Result<()> {
-        // Now and then somebody else, so that every node gets to answer for every key.
+        // Switch nodes occasionally, so that every node serves every key.
         if self.connection.is_some() && self.dice.chance(95) {
             return Ok(());
         }

@@ -1,7 +1,7 @@
-//! Schedules of several troubles at once, a change of membership always among them, all drawn from the seed. Carries nothing out.
+//! Generates schedules of overlapping faults that always include a membership change.
 //!
-//! What is kept within what the cluster promises: memory is lost with one node at a time ([`Fault::CrashIfWhole`]), and people forget only who
-//! is dead.
+//! Schedules stay within the fault model: one node loses its memory at a time ([`Fault::CrashIfWhole`]), and operators
+//! forget only dead members.
 
 use std::time::Duration;
 
@@ -9,19 +9,19 @@ use super::cluster::NODES;
 use super::dice::Dice;
 use super::scenario::{Fault, Plan};
 
-/// When the last trouble has begun.
+/// Faults are scheduled to start before this time.
 pub(super) const BEGUN_MS: u64 = 16_000;
-/// How long a trouble lasts, most often.
+/// Typical duration of a fault.
 const LASTS_MS: std::ops::Range<u64> = 500..12_000;
 /// The longest pause of a node.
 const PAUSE_MS_MAX: u64 = 60_000;
-/// How far apart the wall clocks of two lives may be: nearly as far as is taken for true.
+/// Maximum skew between wall clocks, just below the limit that nodes tolerate.
 const SKEW_MS_MAX: u64 = 450;
 /// How far a wall clock jumps.
 pub(super) const JUMP_MS: i64 = 3_600_000;
 
 impl Plan {
-    /// Fills in a schedule.
+    /// Generates the `combined` schedule.
     pub(super) fn combine(&mut self, seed: u64, dice: &mut Dice) {
         self.joiners = dice.of(0..3) as usize;
         self.tick_ms = dice.pick(&[1, 2, 5, 5, 10, 10]);
@@ -58,7 +58,7 @@ impl Plan {
         self.faults.push((self.load_ms - 1_000, Fault::Recover));
     }
 
-    /// One node leaves in order, or two do at once, or nearly; some die on the way, some come back.
+    /// One or two nodes leave gracefully at about the same time. Some crash while leaving, and some rejoin.
     pub(super) fn leaves(&mut self, dice: &mut Dice) {
         let at = dice.of(500..BEGUN_MS);
         for n in dice.order(NODES).into_iter().take(dice.of(1..3) as usize) {
@@ -73,7 +73,7 @@ impl Plan {
         }
     }
 
-    /// A third of those that leave are told to stay.
+    /// Cancels a third of the leaves.
     fn take_leaves_back(&mut self, dice: &mut Dice) {
         let leaves = self.faults.iter().filter_map(|(at, fault)| match fault {
             Fault::Leave(n) => Some((*at, *n)),
@@ -92,16 +92,17 @@ impl Plan {
         if dice.chance(20) {
             let (n, at) = (dice.of(0..NODES as u64) as usize, dice.of(500..BEGUN_MS));
             self.faults.extend([(at, Fault::Suspend(n)), (at + dice.of(LASTS_MS), Fault::Thaw(n))]);
-            // Until it has heard from the others what time it is, it sets deadlines by its own.
+            // The resumed node computes expiry times from its stale clock until it hears from a peer.
             self.clocks_agree = false;
         }
     }
 
-    /// In a sixth of the runs who is away for some seconds is forgotten, and one that lives is away for longer than that.
+    /// In a sixth of the runs, sets `forget_after` to a few seconds and isolates a live node for longer than that.
     fn forget_soon(&mut self, dice: &mut Dice) {
         if dice.chance(16) {
             self.forget_after = Some(Duration::from_millis(dice.of(5_500..9_000)));
-            // What it wrote meanwhile at level one some replicas take, and others refuse as older than what they have settled.
+            // Periodic repair is needed: some replicas accept the isolated node's writes at `one`, while others reject
+            // them as older than their GC watermark.
             self.rounds = true;
             let (n, at) = (dice.of(0..NODES as u64) as usize, dice.of(500..BEGUN_MS));
             let ways = (0..NODES + self.joiners).filter(|other| *other != n).flat_map(|other| [(n, other), (other, n)]);
@@ -110,7 +111,7 @@ impl Plan {
         }
     }
 
-    /// A node dies and returns with another weight, or as somebody else, before or after the old one is forgotten.
+    /// A node crashes and restarts with a new weight or a new ID. The old ID may be forgotten soon afterwards.
     fn change_membership(&mut self, dice: &mut Dice) {
         let n = dice.of(0..NODES as u64) as usize;
         let at = dice.of(500..BEGUN_MS);
@@ -118,7 +119,7 @@ impl Plan {
         self.faults.push((at, Fault::CrashIfWhole(n)));
         match dice.of(0..3) {
             0 => {
-                // At least four members keep a share, for three copies on living ones.
+                // At least four members keep a nonzero weight, so that three replicas fit on live nodes.
                 self.faults.push((at, Fault::Weigh(n, dice.pick(&[1, 2, 3]))));
                 self.faults.push((back, Fault::Return(n, false)));
             }
@@ -172,7 +173,8 @@ impl Plan {
         }
     }
 
-    /// Wall clocks that jump while a node is down: it returns an hour ahead or behind, and once more with the right time. Meanwhile others join and leave.
+    /// A node restarts with its clock an hour ahead or behind, then again with the correct time. Other nodes join and
+    /// leave meanwhile.
     pub(super) fn clocks(&mut self, dice: &mut Dice) {
         let n = dice.of(0..NODES as u64) as usize;
         let jump = if dice.chance(50) { JUMP_MS } else { -JUMP_MS };

@@ -1,5 +1,4 @@
-//! How many copies there are, and of whom: other numbers of copies, one node at a time or all in turn, members that own nothing, and what must come
-//! of it. What else happens meanwhile is drawn in `combined`.
+//! Replication factor changes, rolling restarts and gateways (members with weight 0) for the `combined` scenario.
 
 use std::time::Duration;
 
@@ -11,22 +10,22 @@ use super::dice::Dice;
 use super::run::Run;
 use super::scenario::{Fault, Plan};
 
-/// A node that is restarted is away for this long.
+/// Downtime of each node in a rolling restart.
 const RESTART: Duration = Duration::from_millis(700);
-/// Once no trouble is left, all nodes have been restarted within this time.
+/// Time limit for finishing a rolling restart after the last fault.
 const ROLL_MAX: Duration = Duration::from_secs(180);
 
-/// A restart of all nodes in turn.
+/// A rolling restart in progress.
 #[derive(Debug)]
 pub(super) struct Rolling {
-    /// Nodes whose turn is still to come.
+    /// Nodes not yet restarted.
     left: Vec<usize>,
-    /// The node that was stopped, and when it returns.
+    /// The stopped node and its restart time.
     away: Option<(usize, Duration)>,
 }
 
 impl Plan {
-    /// In two of three runs another number of copies than three, or a change of it.
+    /// In two thirds of the runs, changes the replication factor or starts with one other than three.
     pub(super) fn change_copies(&mut self, dice: &mut Dice) {
         let at = dice.of(500..BEGUN_MS);
         match dice.of(0..6) {
@@ -47,7 +46,7 @@ impl Plan {
         }
     }
 
-    /// In one of three runs a member owns nothing: from its start, or for a while.
+    /// In a third of the runs, gives one member weight 0, initially or later.
     pub(super) fn add_gateway(&mut self, dice: &mut Dice) {
         let n = dice.of(0..NODES as u64) as usize;
         match dice.of(0..6) {
@@ -65,13 +64,13 @@ impl Plan {
 }
 
 impl Run {
-    /// All nodes are to want so many copies. One that starts from now on does.
+    /// Starts a rolling restart with a new replication factor.
     pub(super) fn roll(&mut self, copies: Replication) {
         self.hosts.iter().for_each(|host| host.copies.set(copies));
         self.rolling = Some(Rolling { left: (0..self.hosts.len()).rev().collect(), away: None });
     }
 
-    /// The next step of a restart in turn: the operator asks the next node whether it may stop, stops it, starts it.
+    /// Advances the rolling restart: waits until the next node is safe to stop, stops it and starts it.
     pub(super) fn roll_on(&mut self) {
         let Some(rolling) = &mut self.rolling else { return };
         if let Some((n, until)) = rolling.away {
@@ -96,7 +95,7 @@ impl Run {
             _ => return host.may_stop.set(Some(Asked::Open)),
         }
         host.may_stop.set(None);
-        // It may not have heard yet that another has died, and two who die at once are more than is promised.
+        // The node may not have detected another crash yet, and two simultaneous losses exceed the fault model.
         if self.unwhole().is_none() {
             self.note(&format!("node {n} is restarted"));
             self.losses += 1;
@@ -107,15 +106,15 @@ impl Run {
         }
     }
 
-    /// Lets the rest of a restart in turn come to its end.
+    /// Waits for the rolling restart to finish. Returns false on failure.
     pub(super) fn finish_rolling(&mut self) -> bool {
         let end = self.sim.elapsed() + ROLL_MAX;
         while self.rolling.is_some() {
             if self.sim.elapsed() > end {
-                self.failures.push(format!("a restart in turn does not end: {:?}, {:?}", self.rolling, self.unwhole()));
+                self.failures.push(format!("rolling restart timed out: {:?}, {:?}", self.rolling, self.unwhole()));
                 return false;
             }
-            // Whoever was told before may have left since.
+            // The node that received the previous request may have left.
             self.forget_the_gone();
             if !self.steps(Duration::from_millis(500)) {
                 return false;
@@ -124,13 +123,13 @@ impl Run {
         true
     }
 
-    /// There are as many copies as the node wants that wants the most, or as many as members take a share.
+    /// Checks that the replication factor is the highest one configured, capped by the members with nonzero weight.
     pub(super) fn wrong_copies(&self) -> Option<String> {
         let wanted = |host: &Host, takers: usize| host.copies_wanted.get().copies(takers);
         let view = self.up().next()?.view()?;
         let takers = view.ring.members().iter().filter(|member| member.weight > 0).count();
         let most = self.up().map(|host| wanted(host, takers)).max()?;
         let copies = view.ring.copies();
-        (copies != most).then(|| format!("placement: {copies} copies where {most} are wanted"))
+        (copies != most).then(|| format!("placement: {copies} replicas, expected {most}"))
     }
 }

@@ -1,4 +1,4 @@
-//! Lets faults happen to a run: to its hosts, its network and its clients. Decides nothing but whether a crash would be one too many.
+//! Applies faults to the hosts, network and clients of a run.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use super::cluster::{self, NODES};
 use super::run::Run;
 use super::scenario::Fault;
 
-/// Cuts under way, by direction: how many faults ask for each. A link passes again when the last of them is over.
+/// Number of active cuts on each directed link. A link is restored when its last cut ends.
 pub(super) type Cuts = BTreeMap<(usize, usize), usize>;
 
 fn name(n: usize) -> String {
@@ -15,7 +15,6 @@ fn name(n: usize) -> String {
 }
 
 impl Run {
-    /// Lets one happen.
     pub(super) fn happen(&mut self, fault: Fault) {
         match fault {
             Fault::Crash(n) => self.kill(n),
@@ -87,7 +86,7 @@ impl Run {
     }
 
     fn power_off(&mut self, n: usize) {
-        // Its last words are lost with it.
+        // Cut the links first, so that peers do not see the connections close.
         let others = (0..self.hosts.len()).filter(|other| *other != n);
         let ways: Vec<(usize, usize)> = others.flat_map(|other| [(n, other), (other, n)]).collect();
         for (from, to) in &ways {
@@ -99,8 +98,8 @@ impl Run {
         }
     }
 
-    /// A node that dies takes its copies with it, as there is no disk yet. What a majority of three acknowledged survives one such loss, and
-    /// the next once everything has three copies again, which the nodes themselves say. The first may happen at any time.
+    /// Crashes a node, unless the cluster is still recovering from an earlier crash. Simulated nodes have no disk, so
+    /// quorum writes survive a further crash only after the nodes report full replication again.
     fn crash_if_whole(&mut self, n: usize) {
         if !self.hosts[n].up.get() || (self.losses > 0 && self.unwhole().is_some()) {
             self.note(&format!("node {n} does not crash"));
@@ -111,15 +110,15 @@ impl Run {
         if self.losses.is_multiple_of(2) { self.kill(n) } else { self.power_off(n) }
     }
 
-    /// One that dies before it takes note of the wish stays a member.
+    /// Asks a node to leave. It remains a member if it crashes before handling the request.
     fn leave(&mut self, n: usize) {
         if self.hosts[n].up.get() {
-            self.note(&format!("node {n} is to leave"));
+            self.note(&format!("node {n} is asked to leave"));
             self.hosts[n].leaves.set(true);
         }
     }
 
-    /// Takes note of a node that has left and ended.
+    /// Shuts down the hosts whose nodes have left.
     pub(super) fn let_go(&mut self) {
         for n in 0..self.hosts.len() {
             if self.hosts[n].left.take() {
@@ -148,7 +147,7 @@ impl Run {
             self.steps(Duration::from_secs(1));
             return;
         }
-        // It joins through any other node, whatever it was told the first time.
+        // Use all other initial nodes as seeds.
         let seeds = (0..NODES).filter(|other| *other != n).map(|n| cluster::address(&self.sim, n).to_string());
         *host.seeds.borrow_mut() = seeds.collect();
         self.start(n);
@@ -161,7 +160,7 @@ impl Run {
         }
     }
 
-    /// The end of all faults that have an end: who is away returns, who does not is forgotten.
+    /// Repairs the network, resumes paused nodes, restarts crashed nodes and forgets replaced IDs.
     fn recover(&mut self) {
         self.mend();
         for n in 0..self.hosts.len() {

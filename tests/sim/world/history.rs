@@ -1,13 +1,13 @@
-//! What clients asked and were told, when, and a running hash over it by which two runs of one seed are compared.
+//! The history of client operations, with a running hash for checking determinism.
 
 use std::cell::{Cell, RefCell};
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// What a client asked of a key.
+/// An operation on a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// `SET key value`; values are unlike any other of the run.
+    /// `SET key value`. Values are unique within a run.
     Set(String),
     /// `SET key value PX ms`.
     SetFor(String, u64),
@@ -19,47 +19,44 @@ pub(crate) enum Action {
     Increment,
 }
 
-/// What it was told.
+/// The result of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Told {
     /// The reply, `None` for null.
     Done(Option<String>),
-    /// An error that says nothing was done.
+    /// An error that guarantees the operation was not applied.
     Refused(String),
-    /// An error that does not say, or no answer at all.
+    /// No reply, or an error that leaves the outcome unknown.
     Unknown(String),
 }
 
 /// One operation, times in simulated microseconds.
 #[derive(Clone, Debug)]
 pub(crate) struct Event {
-    /// Who asked.
+    /// The client's number.
     pub(crate) worker: usize,
-    /// Which key.
     pub(crate) key: String,
-    /// What.
     pub(crate) action: Action,
-    /// When it was sent.
+    /// When the operation started.
     pub(crate) asked_us: u64,
-    /// When the answer came, or the client gave up.
+    /// When the reply arrived or the client timed out.
     pub(crate) told_us: u64,
-    /// The answer.
     pub(crate) told: Told,
 }
 
 impl Event {
-    /// Whether it was done for certain.
+    /// Returns true if the operation was acknowledged.
     pub(crate) fn is_done(&self) -> bool {
         matches!(self.told, Told::Done(_))
     }
 
-    /// It in one line.
+    /// Formats the event for the trace.
     pub(crate) fn line(&self) -> String {
         let Self { worker, key, action, asked_us, told_us, told } = self;
         format!("{asked_us:>11} {told_us:>11} client {worker} {key} {action:?} -> {told:?}")
     }
 
-    /// Whether it may have been done.
+    /// Returns true if the operation may have been applied.
     pub(crate) fn may_be_done(&self) -> bool {
         !matches!(self.told, Told::Refused(_))
     }
@@ -75,18 +72,18 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// An empty one, which prints what it notes if `trace`.
+    /// Creates an empty history. With `trace`, every record is also printed.
     pub(crate) fn new(trace: bool) -> Self {
         Self { trace, ..Self::default() }
     }
 
-    /// Notes an operation.
+    /// Records an operation.
     pub(crate) fn push(&self, event: Event) {
         self.note(&event.line());
         self.events.borrow_mut().push(event);
     }
 
-    /// Notes anything else that must be the same in every run of a seed.
+    /// Adds a line to the trace and the hash. The line must be deterministic.
     pub(crate) fn note(&self, line: &str) {
         if self.trace {
             println!("{line}");
@@ -94,19 +91,19 @@ impl History {
         self.hash.set(xxh3_64_with_seed(line.as_bytes(), self.hash.get()));
     }
 
-    /// Prints what is of no consequence.
+    /// Adds text to the trace without hashing it.
     pub(crate) fn remark(&self, text: &str) {
         if self.trace {
             println!("{text}");
         }
     }
 
-    /// The hash of everything noted so far.
+    /// Returns the hash of everything recorded so far.
     pub(crate) fn hash(&self) -> u64 {
         self.hash.get()
     }
 
-    /// A value unlike any before.
+    /// Returns a number that is unique within the run.
     pub(crate) fn fresh(&self) -> u64 {
         self.values.set(self.values.get() + 1);
         self.values.get()

@@ -1,32 +1,32 @@
-//! What level one really loses, counted: it promises no more than its one copy, so nothing here is a failure. Pure functions of a history.
+//! Counts lost writes and stale reads at level `one`. That level permits both, so they do not fail a run.
 
 use std::ops::AddAssign;
 
 use super::checks::{self, value_read, value_set};
 use super::history::{Action, Event, Told};
 
-/// Counts over keys written at level one, against what was found when all was quiet.
+/// Anomalies among keys written at level `one`. Losses are measured after convergence.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Losses {
-    /// Members of the set whose write was acknowledged.
+    /// Acknowledged write-once keys.
     pub(crate) members: usize,
-    /// Those that are gone.
+    /// Acknowledged write-once keys that are missing.
     pub(crate) members_lost: usize,
     /// Increments that were acknowledged.
     pub(crate) increments: usize,
-    /// Those that the counter does not show: at least so many, for some that were not acknowledged may have been done.
+    /// Lost increments. A lower bound, because unacknowledged increments may have been applied.
     pub(crate) increments_lost: usize,
     /// Registers with a write that was acknowledged.
     pub(crate) registers: usize,
-    /// Those that show a value whose write had ended before a later one began that was acknowledged.
+    /// Registers whose final value is older than an acknowledged write.
     pub(crate) registers_back: usize,
-    /// Keys that were deleted last.
+    /// Keys whose last write was a delete.
     pub(crate) deleted: usize,
-    /// Those that are there.
+    /// Deleted keys that reappeared.
     pub(crate) deleted_back: usize,
     /// Reads of registers.
     pub(crate) reads: usize,
-    /// Those that show a value older than one acknowledged before they began.
+    /// Reads that returned a value older than a write acknowledged before the read began.
     pub(crate) reads_stale: usize,
 }
 
@@ -46,7 +46,7 @@ impl AddAssign for Losses {
 }
 
 impl Losses {
-    /// Of a history whose last reads are those of `reader`.
+    /// Counts the anomalies in a history. `reader` is the client that made the final reads.
     pub(crate) fn of(events: &[Event], reader: usize) -> Self {
         let mut losses = Self::default();
         for (key, events) in checks::keys_at(events, 'o') {
@@ -95,7 +95,7 @@ impl Losses {
         let deleted = events.iter().filter(|e| e.action == Action::Delete && e.is_done()).map(|e| e.asked_us).max();
         let Some(deleted_us) = deleted else { return };
         let set = |e: &&&Event| value_set(e).is_some() && e.may_be_done();
-        // One whose end is not known may have been done after the delete.
+        // A write with an unknown outcome may have been applied after the delete.
         if events.iter().filter(set).all(|e| e.is_done() && e.told_us < deleted_us) {
             self.deleted += 1;
             self.deleted_back += usize::from(found.is_some());
@@ -103,13 +103,13 @@ impl Losses {
     }
 }
 
-/// Whether some write was acknowledged before `before_us` that began after the write of `value` had ended.
+/// Returns true if a write began after the write of `value` ended and was acknowledged before `before_us`.
 fn is_older(events: &[&Event], value: Option<&str>, before_us: u64) -> bool {
     let ended_us = match value {
         None => 0,
         Some(value) => match events.iter().find(|e| value_set(e) == Some(value)) {
             Some(write) if write.is_done() => write.told_us,
-            // It may have been done at any time.
+            // An unacknowledged write may have been applied at any time.
             _ => return false,
         },
     };

@@ -1,5 +1,5 @@
-//! A simulated world: five whole nodes or more and their clients on one network and one clock, all of it drawn from one seed. Shared by the tests
-//! in `tests/sim` and by the command `examples/simulate`.
+//! The simulator: five or more nodes and their clients on a simulated network and clock, determined by one seed. Shared
+//! by `tests/sim` and `examples/simulate.rs`.
 
 mod cache;
 pub(crate) mod checks;

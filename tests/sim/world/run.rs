@@ -1,4 +1,4 @@
-//! Carries a plan out: starts hosts and clients and goes through the schedule. How faults happen is in `faults`, the end in `settle`.
+//! Executes a plan: starts the hosts and clients, and steps through the fault schedule.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -17,48 +17,46 @@ use super::history::{Event, History, Told};
 use super::level_one::Losses;
 use super::scenario::{Plan, Scenario};
 
-/// A cluster is complete within this time of its last start.
+/// Time limit for the cluster to form after its last node starts.
 const FORMING_MAX: Duration = Duration::from_secs(60);
 /// Clients at each level.
 const CLIENTS: usize = 4;
-/// Who reads everything when all is quiet.
+/// Number of the client that reads every key after convergence.
 pub(super) const READER: usize = 2 * CLIENTS;
 
-/// What to run.
+/// Parameters of a run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Task {
-    /// Which kind.
     pub(crate) scenario: Scenario,
-    /// What everything is drawn from.
     pub(crate) seed: u64,
-    /// Clients of this level only.
+    /// If set, only clients at this level run.
     pub(crate) level: Option<Level>,
-    /// Print everything that is observed.
+    /// Print every event.
     pub(crate) trace: bool,
 }
 
-/// What came of a run.
+/// The result of a run.
 #[derive(Debug, Default)]
 pub(crate) struct Outcome {
-    /// What was wrong, each with the name of its checker or its key first; empty is good.
+    /// Violations, each prefixed with its checker or key. Empty if the run passed.
     pub(crate) failures: Vec<String>,
-    /// What was asked and told of the first key that was wrong.
+    /// History of the first key that failed a check.
     pub(crate) story: Vec<String>,
-    /// From the end of all faults until all nodes were equal.
+    /// Time from the end of the last fault to convergence.
     pub(crate) converged: Duration,
-    /// What level one lost.
+    /// Anomalies at level `one`.
     pub(crate) losses: Losses,
-    /// Of everything observed: equal for equal seeds.
+    /// Hash of the trace. Runs of the same seed have the same hash.
     pub(crate) hash: u64,
     /// Time that passed in the simulation.
     pub(crate) simulated: Duration,
-    /// Operations asked.
+    /// Operations attempted.
     pub(crate) operations: usize,
     /// Writes acknowledged at quorum.
     pub(crate) quorum_writes: usize,
     /// Error replies at level one.
     pub(crate) errors_one: usize,
-    /// Longest a client at level one waited for an answer that came.
+    /// Highest latency of a successful operation at level `one`.
     pub(crate) slowest_one: Duration,
 }
 
@@ -66,7 +64,7 @@ thread_local! {
     static PANICS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
 }
 
-/// A panic in a node ends only its task there; it must not pass unnoticed.
+/// Installs a hook that records panics. A panic in a node ends only one task and could otherwise go unnoticed.
 fn note_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -84,7 +82,7 @@ pub(crate) fn run(task: Task) -> Outcome {
     outcome
 }
 
-/// A run under way.
+/// A run in progress.
 pub(super) struct Run {
     pub(super) sim: Sim<'static>,
     pub(super) plan: Plan,
@@ -94,11 +92,11 @@ pub(super) struct Run {
     pub(super) pace: Rc<Cell<u64>>,
     pub(super) cuts: Cuts,
     pub(super) rolling: Option<Rolling>,
-    /// Nodes that died with all they held, if that was counted.
+    /// Number of times a node lost its data through `CrashIfWhole` or a rolling restart.
     pub(super) losses: usize,
-    /// Nodes that left in order.
+    /// Number of nodes that left gracefully.
     pub(super) left: usize,
-    /// Ids whose place somebody else has taken.
+    /// IDs of replaced nodes.
     pub(super) gone: Vec<String>,
     pub(super) converged: Duration,
     pub(super) failures: Vec<String>,
@@ -127,7 +125,7 @@ impl Run {
         for host in &hosts {
             let life = host.clone();
             sim.host(host.name.as_str(), move || life.clone().live());
-            // It starts when the plan says so, and costs nothing until then.
+            // Keep the host down until its scheduled start.
             sim.crash(host.name.as_str());
         }
         for (n, host) in hosts.iter().enumerate().take(NODES) {
@@ -195,7 +193,7 @@ impl Run {
         self.hosts.iter().filter(|host| host.up.get())
     }
 
-    /// One tick of simulated time; not if the simulation has ended.
+    /// Advances by one tick. Returns false if a host failed.
     pub(super) fn step(&mut self) -> bool {
         match self.sim.step() {
             Ok(_) => {
@@ -204,13 +202,13 @@ impl Run {
                 true
             }
             Err(error) => {
-                self.failures.push(format!("a host ended: {error}"));
+                self.failures.push(format!("host failed: {error}"));
                 false
             }
         }
     }
 
-    /// As many as that takes.
+    /// Advances by `length`. Returns false if a host failed.
     pub(super) fn steps(&mut self, length: Duration) -> bool {
         let end = self.sim.elapsed() + length;
         while self.sim.elapsed() < end {
@@ -221,7 +219,7 @@ impl Run {
         true
     }
 
-    /// Notes what must be the same in every run of the seed.
+    /// Adds a timestamped line to the trace. The text must be deterministic.
     pub(super) fn note(&self, text: &str) {
         self.load.history.note(&format!("{:>11} {text}", self.sim.elapsed().as_micros()));
     }
@@ -234,7 +232,7 @@ impl Run {
         self.note(&format!("node {n} starts as {}", self.hosts[n].id.borrow()));
     }
 
-    /// Starts everybody, and waits until the cluster is complete.
+    /// Starts the initial nodes and waits for the cluster to form.
     fn form(&mut self) -> bool {
         let mut starts: Vec<(u64, usize)> = self.plan.starts_ms.iter().copied().zip(0..).collect();
         starts.sort_unstable();
@@ -275,7 +273,7 @@ impl Run {
         });
     }
 
-    /// Lets everything happen that the plan has in store.
+    /// Applies each fault at its scheduled time, then stops the workload.
     fn go_through(&mut self) -> bool {
         let begun = self.sim.elapsed();
         let faults = std::mem::take(&mut self.plan.faults);
@@ -295,7 +293,7 @@ impl Run {
     }
 }
 
-/// An error the node gave; not that it could not be reached.
+/// Returns true for an error reply, as opposed to a connection failure or client timeout.
 fn is_error_reply(event: &Event) -> bool {
     match &event.told {
         Told::Done(_) => false,

@@ -1,4 +1,4 @@
-//! What happens in a run: a schedule of faults, drawn from the seed. Carries nothing out.
+//! Scenarios, and the generation of a fault schedule from a seed.
 
 use std::time::Duration;
 
@@ -12,38 +12,38 @@ use super::dice::Dice;
 
 /// Longest pause of a client between two operations, unless the plan says otherwise.
 const PACE_MS: u64 = 80;
-/// Granularities of simulated time. What a message or a timer takes is rounded up to it: a fine one shows more orders of events that are close,
-/// a coarse one more events that meet in an instant, for a fraction of the cost.
+/// Tick lengths. Message delays and timers are rounded up to a tick. Short ticks explore more orderings; long ticks
+/// produce more simultaneous events and run faster.
 const TICKS_MS: [u64; 3] = [1, 2, 5];
-/// Bytes that hints may take: as many as anybody needs, some tens, a few, none.
+/// Hint memory limits: ample, tens of hints, a few, none.
 const HINTS_BYTES: [u64; 5] = [HINTS_BYTES_DEFAULT, HINTS_BYTES_DEFAULT, 4_000, 500, 0];
 
-/// A kind of trouble.
+/// A family of fault schedules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Scenario {
-    /// None, after the nodes have found each other.
+    /// No faults.
     Calm,
     /// Nodes start in any order with any seeds, under load from the first moment.
     Form,
-    /// Nodes die and return under their id with their memory gone, one at a time.
+    /// Nodes crash one at a time and restart empty with the same ID.
     Crash,
-    /// Nodes die and return as somebody else, one at a time.
+    /// Nodes crash one at a time and restart with a new ID.
     Replace,
-    /// Nodes leave in order, one or two at once, and others join meanwhile.
+    /// One or two nodes leave gracefully while others join.
     Leave,
     /// A minority is cut off for a long time.
     Partition,
-    /// Links carry one way only.
+    /// Links fail in one direction.
     Asymmetric,
-    /// Datagrams are lost and overtake each other.
+    /// Datagrams are lost and reordered.
     Lossy,
-    /// Streams between nodes break all the time.
+    /// Connections between nodes break repeatedly.
     BrokenLinks,
-    /// One node answers late.
+    /// One node has high latency.
     Slow,
-    /// A node dies and returns amid cuts, losses and broken links.
+    /// A node crashes and restarts during network faults.
     Mixed,
-    /// Several of all troubles at once, a change of membership among them.
+    /// Overlapping faults of all kinds, including a membership change.
     Combined,
     /// A node returns with a wall clock that is an hour off.
     Clocks,
@@ -56,7 +56,6 @@ pub(crate) enum Scenario {
 }
 
 impl Scenario {
-    /// All of them.
     pub(crate) const ALL: [Self; 16] = [
         Self::Calm,
         Self::Form,
@@ -76,64 +75,64 @@ impl Scenario {
         Self::Outage,
     ];
 
-    /// Its name on the command line.
+    /// Returns the name used by `--scenario`.
     pub(crate) fn name(self) -> String {
         format!("{self:?}").to_lowercase()
     }
 }
 
-/// Something that happens.
+/// A scheduled fault, recovery, operator action or workload change.
 #[derive(Clone, Debug)]
 pub(crate) enum Fault {
     /// A node's process dies.
     Crash(usize),
-    /// A node's machine goes silent and then dies.
+    /// A node dies without closing its connections.
     PowerOff(usize),
-    /// A node dies, unless copies that an earlier death took are still missing.
+    /// A node crashes, unless the cluster is still recovering from an earlier crash.
     CrashIfWhole(usize),
-    /// It starts, as itself or as somebody else, unless it is up.
+    /// Starts a node that is down, with a new ID if the flag is set.
     Return(usize, bool),
-    /// A node's process stands still.
+    /// Pauses a node's process.
     Freeze(usize),
-    /// A node's machine stands still, its clock included.
+    /// Pauses a node and its clock.
     Suspend(usize),
-    /// It goes on.
+    /// Resumes a paused node.
     Thaw(usize),
-    /// An operator has a node leave in order. Once it has handed everything over it is away, until it is started again.
+    /// Asks a node to leave gracefully. It stops after transferring its partitions.
     Leave(usize),
-    /// An operator takes that back, if it is still there.
+    /// Cancels a leave that has not finished.
     Stay(usize),
     /// An operator gives a running node another weight.
     Reweigh(usize, u16),
-    /// A node's weight from its next life on.
+    /// Sets a node's weight for its next start.
     Weigh(usize, u16),
-    /// The copies that a node wants from its next life on.
+    /// Sets a node's replication factor for its next start.
     Copies(usize, Replication),
-    /// An operator gives all nodes another number of copies and restarts one after another, each when it says that it may stop.
+    /// Changes the replication factor with a rolling restart.
     Roll(Replication),
-    /// How many milliseconds off the clock is that a node's next life starts with.
+    /// Sets a node's clock offset for its next start, in milliseconds.
     Skew(usize, i64),
-    /// An operator has those forgotten whose place somebody else has taken.
+    /// Forgets the IDs of replaced nodes.
     Forget,
-    /// Nothing passes between these and all other nodes.
+    /// Cuts all links between these nodes and the rest.
     Isolate(Vec<usize>),
-    /// Nothing passes from the first to the second.
+    /// Cuts the link from the first node to the second.
     CutOneWay(usize, usize),
-    /// Nothing passes from the first to the second of any pair, until it is undone.
+    /// Cuts each directed link `(from, to)`.
     Cut(Vec<(usize, usize)>),
-    /// That is over; where another cut lasts, nothing passes still.
+    /// Undoes one `Cut`. Overlapping cuts remain in effect.
     Uncut(Vec<(usize, usize)>),
-    /// Everything passes again.
+    /// Ends all network faults.
     Mend,
-    /// So it does, and who is away returns.
+    /// Ends all network faults, and resumes or restarts failed nodes.
     Recover,
-    /// Per mille of datagrams that are lost.
+    /// Sets the datagram loss rate, per thousand.
     LoseDatagrams(u64),
-    /// Longest time a message takes.
+    /// Sets the maximum message latency, in milliseconds.
     Latency(u64),
-    /// Every message on a node's links takes this long.
+    /// Sets the latency of a node's links, in milliseconds.
     Slow(usize, u64),
-    /// Per ten thousand messages between nodes that break their stream.
+    /// Sets the link failure rate, per ten thousand messages.
     Break(u64),
     /// Longest pause of a client between two operations.
     Pace(u64),
@@ -143,29 +142,27 @@ pub(crate) enum Fault {
     ReadColdKeys(Level, usize),
 }
 
-/// A schedule.
+/// The cluster configuration and fault schedule of a run.
 pub(crate) struct Plan {
     /// When each node starts.
     pub(crate) starts_ms: [u64; NODES],
-    /// Seeds of each.
+    /// Each node's seed nodes.
     pub(crate) seeds: [Vec<usize>; NODES],
-    /// Nodes that are also told a seed at which nobody lives.
+    /// Nodes that also get an unreachable seed address.
     pub(crate) misled: [bool; NODES],
     /// Clients begin before the cluster is complete.
     pub(crate) load_at_once: bool,
-    /// What happens, in milliseconds after the load began.
+    /// Faults and their times, in milliseconds after the cluster has formed.
     pub(crate) faults: Vec<(u64, Fault)>,
-    /// Hosts on which nobody lives until the schedule starts somebody.
+    /// Number of extra hosts for nodes that join later.
     pub(crate) joiners: usize,
-    /// Copies that nodes want at first.
+    /// Initial replication factor.
     pub(crate) copies: Replication,
-    /// A node that owns nothing at first.
+    /// A node that starts with weight 0.
     pub(crate) gateway: Option<usize>,
-    /// Bytes that outboxes take.
     pub(crate) outbox_bytes_max: usize,
-    /// Bytes that the hints of a node take.
     pub(crate) hints_bytes_max: u64,
-    /// Replicas are compared time and again, whatever happened; else whatever was missed has to be known.
+    /// Enables periodic anti-entropy. Without it, convergence depends on nodes tracking every missed write.
     pub(crate) rounds: bool,
     /// Longest pause of a client between two operations.
     pub(crate) pace_ms: u64,
@@ -175,7 +172,7 @@ pub(crate) struct Plan {
     pub(crate) tick_ms: u64,
     /// See [`super::cluster::Host::forget_after`].
     pub(crate) forget_after: Option<Duration>,
-    /// Wall clocks are off by less than what is taken for true.
+    /// Clock skew stays within the tolerated limit.
     pub(crate) clocks_agree: bool,
     /// Each node's memory limit and eviction policy.
     pub(crate) memory: Option<(u64, Eviction)>,
@@ -186,7 +183,7 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// Draws one.
+    /// Generates the plan for a scenario and seed.
     pub(crate) fn draw(scenario: Scenario, seed: u64) -> Self {
         let mut dice = Dice::new(seed, "plan");
         let mut plan = Self::quiet(&mut dice);
@@ -225,12 +222,12 @@ impl Plan {
         plan
     }
 
-    /// The share of the ring that a node begins with.
+    /// Returns a node's initial ring weight.
     pub(crate) fn weight(&self, n: usize) -> u16 {
         u16::from(self.gateway != Some(n))
     }
 
-    /// Everybody starts within a few seconds and finds the others, through any seeds that connect them all.
+    /// Returns a plan without faults. Nodes start within a few seconds, with random seed lists that connect them all.
     fn quiet(dice: &mut Dice) -> Self {
         let order = dice.order(NODES);
         let mut seeds: [Vec<usize>; NODES] = Default::default();
@@ -273,13 +270,13 @@ impl Plan {
             self.faults.push((at, if dice.chance(50) { Fault::Crash(n) } else { Fault::PowerOff(n) }));
             at += dice.of(200..12_000);
             self.faults.push((at, Fault::Return(n, fresh)));
-            // Until its replicas are whole again the next crash would be a second one.
+            // Allow replication to recover before the next crash.
             at += 30_000;
         }
         self.load_ms = at;
     }
 
-    /// At least three stay. Half of the leavers come back.
+    /// One or two nodes leave. Each rejoins with a probability of 50%.
     fn leave(&mut self, dice: &mut Dice) {
         self.joiners = dice.of(0..3) as usize;
         for n in NODES..NODES + self.joiners {
@@ -295,7 +292,7 @@ impl Plan {
 
     fn partition(&mut self, dice: &mut Dice) {
         let away: Vec<usize> = dice.order(NODES).into_iter().take(dice.of(1..3) as usize).collect();
-        // Hours take long to simulate, and most of what they show shows within minutes.
+        // Hours are slow to simulate, and most bugs appear within minutes.
         let length = 60_000 * if dice.chance(3) { dice.of(60..150) } else { dice.of(2..15) };
         let forgets = dice.chance(50);
         self.forget_after = forgets.then_some(Duration::from_secs(600));

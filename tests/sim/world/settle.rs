@@ -1,4 +1,4 @@
-//! The end of a run: waits until clients have ended and all nodes agree, reads everything once more, and has the history checked.
+//! The final phase of a run: waits for convergence, reads every key and checks the history.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -16,9 +16,9 @@ use super::cluster::{self, Held, Host};
 use super::history::Event;
 use super::run::{READER, Run};
 
-/// All is equal within this time of the last fault.
+/// Time limit for convergence after the last fault.
 const QUIET_MAX: Duration = Duration::from_secs(90);
-/// Lines of a key's history that are kept of a failure.
+/// Maximum lines of key history in a failure report.
 const STORY_LINES_MAX: usize = 60;
 
 impl Run {
@@ -31,7 +31,7 @@ impl Run {
             }
         }
         if self.load.running.get() > 0 {
-            self.failures.push("clients do not end".to_owned());
+            self.failures.push("clients did not stop".to_owned());
         }
         let keys: BTreeSet<String> = self.load.history.events().into_iter().map(|event| event.key).collect();
         let keys: Vec<String> = keys.into_iter().collect();
@@ -55,7 +55,7 @@ impl Run {
         while self.load.running.get() > 0 && self.step() {}
         let last = self.load.history.events();
         if let Some(event) = last.iter().rev().find(|e| e.worker == READER && !e.is_done()) {
-            self.failures.push(format!("a healthy cluster does not answer: {event:?}"));
+            self.failures.push(format!("read failed on a healthy cluster: {event:?}"));
         }
     }
 
@@ -77,26 +77,26 @@ impl Run {
                 return false;
             }
             let Some(difference) = self.unwhole().or_else(|| self.difference(keys)) else {
-                self.note("all is equal");
+                self.note("converged");
                 return true;
             };
             self.load.history.remark(&difference);
             if self.sim.elapsed() > begun + at_most {
-                self.failures.push(format!("convergence: not equal after {at_most:?}: {difference}"));
+                self.failures.push(format!("convergence: timed out after {at_most:?}: {difference}"));
                 return false;
             }
             self.forget_the_gone();
         }
     }
 
-    /// Hints beyond their bound.
+    /// Reports a node whose hints exceed their memory limit.
     fn excess(&self) -> Option<String> {
         let bytes = |host: &Rc<Host>| host.shown().map_or(0, |held| held.hints_bytes);
         let over = self.up().find(|host| bytes(host) as u64 > self.plan.hints_bytes_max);
         over.map(|host| format!("bounds: hints of {} take {} bytes", host.name, bytes(host)))
     }
 
-    /// What nodes do not agree on yet about who is there and who holds what.
+    /// Describes why the cluster is unhealthy. Returns `None` if all views agree and replication is complete.
     pub(super) fn unwhole(&self) -> Option<String> {
         let up = self.up().count();
         let views: Vec<_> = self.up().filter_map(|host| host.view()).collect();
@@ -107,22 +107,23 @@ impl Run {
         let whole =
             |v: &View| v.under_replicated() == 0 && v.peers().count() == up && v.peers().all(|(ix, _)| v.is_alive(ix));
         if !views.iter().all(|view| whole(view)) {
-            return Some(format!("not whole\n    {}", all()));
+            return Some(format!("members or replicas are missing\n    {}", all()));
         }
         let first = cluster::picture(&views[0]);
         if views.iter().any(|view| cluster::picture(view) != first) {
-            return Some(format!("pictures differ\n    {}", all()));
+            return Some(format!("cluster views differ\n    {}", all()));
         }
         None
     }
 
-    /// What nodes that agree on who is there hold amiss: every key is on exactly its owners, the same on each, and there is nothing else.
+    /// Describes the first data mismatch. Each key must be identical on its owners and absent elsewhere, and no hints
+    /// or unknown keys may remain.
     fn difference(&self, keys: &[String]) -> Option<String> {
         if let Some(wrong) = self.wrong_copies() {
             return Some(wrong);
         }
         let shown: Option<Vec<_>> = self.up().map(|host| Some((host.view()?, host.shown()?))).collect();
-        let Some(shown) = shown else { return Some("a node does not show what it holds".to_owned()) };
+        let Some(shown) = shown else { return Some("a node did not answer the inspection".to_owned()) };
         for (k, key) in keys.iter().enumerate() {
             let partition = Partition::of(key.as_bytes());
             let (owners, others): (Vec<_>, Vec<_>) =
@@ -136,21 +137,21 @@ impl Run {
                 return Some(format!("replicas of {key} differ: {:?}", line(&owners)));
             }
             if others.iter().any(|(_, held)| held.entries[k].is_some()) {
-                return Some(format!("placement: {key} is held by others than its owners: {:?}", line(&others)));
+                return Some(format!("placement: {key} is held by non-owners: {:?}", line(&others)));
             }
         }
         if let Some((view, held)) = shown.iter().find(|(_, held)| held.hints > 0) {
-            return Some(format!("hints: a node of {} keeps {} for members that are there", view.epoch, held.hints));
+            return Some(format!("hints: a node at epoch {} has {} pending for live members", view.epoch, held.hints));
         }
         let more = |held: &Held| held.count > held.entries.iter().flatten().count();
         let more = shown.iter().find(|(_, held)| !keys.is_empty() && self.plan.memory.is_none() && more(held));
         more.map(|(view, held)| {
             let known = held.entries.iter().flatten().count();
-            format!("placement: a node of {} holds {} entries, {known} of them known", view.epoch, held.count)
+            format!("placement: a node at epoch {} holds {} entries, {known} of them known", view.epoch, held.count)
         })
     }
 
-    /// Has the history checked.
+    /// Runs the consistency checkers on the history.
     pub(super) fn check(&mut self) {
         let events = self.load.history.events();
         self.failures.extend(checks::nothing_from_nowhere(&events));
@@ -163,7 +164,7 @@ impl Run {
             ("pq", &cache::never_stale),
             ("pq", &checks::deletes),
         ];
-        // A deadline is what its coordinator's clock says, so one that is off by an hour makes them an hour late or over at once (ADR 0004).
+        // Expiry times come from the coordinator's clock, so they can be checked only if clocks agree (ADR 0004).
         if self.plan.clocks_agree {
             checkers.push(("eq", &checks::deadlines));
         }
