@@ -410,7 +410,7 @@ mod tests {
     #[test]
     fn unknown_setting_error_lists_valid_names() {
         let error = with_file("maxmemory = 1", &["5000"]).unwrap_err().to_string();
-        assert!(error.contains("unknown field `maxmemory`, there are: port, host, "), "{error}");
+        assert!(error.contains("unknown field `maxmemory`, expected one of: port, host, "), "{error}");
         assert!(error.contains("max-memory") && error.contains("seeds"), "{error}");
     }
 

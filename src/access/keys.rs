@@ -109,7 +109,7 @@ fn of_password(password: &Secret, cluster: &ClusterName) -> [u8; 32] {
     let salt = format!("trellis cluster {cluster}");
     Argon2::default()
         .hash_password_into(password.reveal().as_bytes(), salt.as_bytes(), &mut key)
-        .expect("its lengths fit");
+        .expect("the lengths are valid");
     key
 }
 

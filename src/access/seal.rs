@@ -28,7 +28,7 @@ use crate::protocol::datagram::{OPEN_BYTES, SEAL_BYTES, VERSION, VERSION_SEALED}
 /// Length of the unencrypted header.
 const HEAD_BYTES: usize = 40;
 const TAG_BYTES: usize = 16;
-const _: () = assert!(HEAD_BYTES - OPEN_BYTES + TAG_BYTES <= SEAL_BYTES, "sealing must not shrink what fits");
+const _: () = assert!(HEAD_BYTES - OPEN_BYTES + TAG_BYTES <= SEAL_BYTES, "the sealing overhead must fit in SEAL_BYTES");
 /// Older datagrams from an unknown session are rejected as possible replays. Must exceed the clock skew.
 const AGE_MS_MAX: u64 = 60_000;
 /// Size of the replay window, in datagrams.
@@ -106,7 +106,7 @@ fn number_at(bytes: &[u8], at: usize) -> u64 {
 impl Seals {
     /// Starts a session. `life` must be random.
     pub fn new(life: u64) -> Self {
-        let lives = LruCache::new(NonZeroUsize::new(LIVES_MAX).expect("it is not zero"));
+        let lives = LruCache::new(NonZeroUsize::new(LIVES_MAX).expect("the constant is nonzero"));
         Self { life: life.to_le_bytes(), sent: 0, own: None, lives }
     }
 

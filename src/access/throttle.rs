@@ -52,7 +52,7 @@ pub struct Throttle(LruCache<Origin, Failures>);
 
 impl Default for Throttle {
     fn default() -> Self {
-        Self(LruCache::new(NonZeroUsize::new(ADDRESSES_MAX).expect("it is not zero")))
+        Self(LruCache::new(NonZeroUsize::new(ADDRESSES_MAX).expect("the constant is nonzero")))
     }
 }
 

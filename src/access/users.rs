@@ -118,7 +118,7 @@ impl Users {
             if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) {
                 return Err(BadUsers::Password);
             }
-            let user = Arc::new(User::new(DEFAULT_USER, Right::Admin, Vec::new()).expect("it is a name"));
+            let user = Arc::new(User::new(DEFAULT_USER, Right::Admin, Vec::new()).expect("the name is valid"));
             let known = Known { user, token: Some(token(key, DEFAULT_USER, password)), hashes: Vec::new() };
             if all.insert(DEFAULT_USER.to_owned(), known).is_some() {
                 return Err(BadUsers::DefaultTwice);
@@ -206,7 +206,7 @@ pub fn hash(password: &[u8], salt: [u8; 16]) -> String {
     use argon2::password_hash::CustomizedPasswordHasher;
     let hashed: argon2::password_hash::phc::PasswordHash = Argon2::default()
         .hash_password_customized(password, &salt, None, None, Params::DEFAULT)
-        .expect("the salt has a fitting length");
+        .expect("the salt length is valid");
     hashed.to_string()
 }
 
@@ -259,7 +259,7 @@ mod tests {
             (written(&good.replace("argon2id", "argon2i"), "read", None), "argon2id"),
             (written(&good.replace("m=19456", "m=99999999"), "read", None), "argon2id"),
             (written(&good, "root", None), "`right`"),
-            (written(&good, "admin", Some(&["a"])), "an admin has all keys"),
+            (written(&good, "admin", Some(&["a"])), "an admin can access all keys"),
             (written(&good, "read", Some(&[])), "`keys`"),
         ] {
             let error = Users::new(&secrets(None, &[("shop", settings)]), &key()).unwrap_err().to_string();

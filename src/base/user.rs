@@ -39,7 +39,7 @@ pub enum BadUser {
     #[error("`keys` must list 1 to {PREFIXES_MAX} key prefixes, each of 1 to {CHANNEL_BYTES_MAX} bytes")]
     Keys,
     /// An admin was restricted to key prefixes, although admin commands affect all keys.
-    #[error("an admin has all keys: leave `keys` out, or give another right")]
+    #[error("an admin can access all keys: remove `keys` or change `right`")]
     AdminOfSome,
 }
 

@@ -292,9 +292,11 @@ fn all(replies: &[Result<Reply>]) -> Result<()> {
     let worst = first(Applied::Unknown).or_else(|| first(Applied::No)).or_else(|| first(Applied::Yes));
     match worst {
         None => Ok(()),
-        Some(error) if error.applied() == Applied::No && !replies.iter().all(is_refused) => {
-            Err(Error::new(error.kind(), Applied::Unknown, format!("{error}; others of the batch were applied")))
-        }
+        Some(error) if error.applied() == Applied::No && !replies.iter().all(is_refused) => Err(Error::new(
+            error.kind(),
+            Applied::Unknown,
+            format!("{error}; other operations in the batch were applied"),
+        )),
         Some(error) => Err(error.clone()),
     }
 }

@@ -18,11 +18,11 @@ pub enum Stays {
     #[error("no other member takes a share, so no key would have an owner")]
     Sole,
     /// No other owner is alive.
-    #[error("no other member that takes a share is alive; try again when one is, or stop the node")]
+    #[error("no other member with a nonzero weight is alive; try again when one is, or stop the node")]
     Alone,
     /// This owner is not alive. It could not claim new partitions, and shared partitions might lose their majority.
     #[error(
-        "`{0}` is not alive: without it and this node keys may have no majority; try again when it is back, or forget it"
+        "`{0}` is not alive: keys may lose their quorum if this node leaves; try again when it is back, or forget it"
     )]
     Away(NodeId),
 }

@@ -129,7 +129,7 @@ pub enum Refused {
     #[error("more than {TOMBSTONES_MAX} records of former members")]
     TooManyTombstones,
     /// A record is filed under another id.
-    #[error("the record of `{0}` names another id")]
+    #[error("the record of `{0}` has a mismatched ID")]
     WrongId(NodeId),
     /// A revision or epoch beyond [`REVISION_MAX`], or zero.
     #[error("the record of `{0}` has an impossible revision")]
@@ -150,7 +150,7 @@ pub enum Refused {
     #[error("`{0}` is not a member")]
     Unknown(NodeId),
     /// A later incarnation is known: two processes share the ID, or the clock went back. Restart with a higher one.
-    #[error("a later life of `{0}` is known")]
+    #[error("a newer incarnation of `{0}` is known")]
     LaterLife(NodeId),
 }
 

@@ -18,7 +18,7 @@ pub struct Own {
 /// Returns the reason why stopping could lose data, or `None` if it is safe.
 pub fn not_safe_to_stop(view: &View, own: Own) -> Option<String> {
     if view.my_state() != Some(MemberState::Joined) {
-        return Some("the node is leaving, and ends by itself".into());
+        return Some("the node is leaving and will exit when done".into());
     }
     let lacking = view.under_replicated();
     if lacking > 0 {
@@ -35,9 +35,9 @@ pub fn not_safe_to_stop(view: &View, own: Own) -> Option<String> {
         return Some(format!("{alone} partitions have their only copy here"));
     }
     if own.uneven > 0 {
-        return Some(format!("{} partitions are being compared with their other copies", own.uneven));
+        return Some(format!("{} partitions are being repaired", own.uneven));
     }
-    (own.hints > 0).then(|| format!("{} writes are still to be handed to members that missed them", own.hints))
+    (own.hints > 0).then(|| format!("{} writes are waiting for hinted handoff", own.hints))
 }
 
 #[cfg(test)]
@@ -82,9 +82,9 @@ mod tests {
         );
         assert_eq!(why(&view(&["a"], &[], 3, false), none), "1024 partitions have their only copy here");
         assert!(why(&view(&["a", "b"], &[], 1, false), none).ends_with("have their only copy here"));
-        assert_eq!(why(&view(&["a", "b"], &[], 2, true), none), "the node is leaving, and ends by itself");
-        assert!(why(&whole, Own { uneven: 3, hints: 0 }).starts_with("3 partitions are being compared"));
-        assert!(why(&whole, Own { uneven: 0, hints: 7 }).starts_with("7 writes are still to be handed"));
+        assert_eq!(why(&view(&["a", "b"], &[], 2, true), none), "the node is leaving and will exit when done");
+        assert!(why(&whole, Own { uneven: 3, hints: 0 }).starts_with("3 partitions are being repaired"));
+        assert!(why(&whole, Own { uneven: 0, hints: 7 }).starts_with("7 writes are waiting for hinted handoff"));
     }
 
     #[test]

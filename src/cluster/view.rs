@@ -356,7 +356,7 @@ impl Cartographer {
         let mut peers = BTreeMap::new();
         // A node that has left stays in its own view until it exits.
         for member in membership.iter().filter(|member| !member.is_tombstone() || member.id == self.me) {
-            let next = PeerIx(u32::try_from(self.numbers.len()).expect("fewer than 2^32 members in one life"));
+            let next = PeerIx(u32::try_from(self.numbers.len()).expect("fewer than 2^32 members per incarnation"));
             let ix = *self.numbers.entry(member.id.clone()).or_insert(next);
             let (liveness, address) = if member.id == self.me {
                 (Liveness::Alive, member.address.parse().ok())

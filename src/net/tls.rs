@@ -54,9 +54,7 @@ pub enum BadTls {
     #[error("tls-ca: {0}")]
     Authority(String),
     /// The certificate does not name this node.
-    #[error(
-        "tls-cert: it is not for this node, whose certificate must name `{0}`: see `trellis-cli certs node`, and --node-id"
-    )]
+    #[error("tls-cert: this node's certificate must name `{0}`: see `trellis-cli certs node` and --node-id")]
     NotOurs(String),
 }
 

@@ -128,7 +128,7 @@ pub(super) fn check(config: &Config) -> Result<(), OptionsError> {
     }
     let has_key = secrets.password.is_some() || !secrets.cluster_keys.is_empty();
     if secrets.users.is_some() && !has_key && !config.seeds.is_empty() {
-        return refuse("users-file", "to join others a node needs cluster-key-file as well".into());
+        return refuse("users-file", "to join a cluster, a node needs cluster-key-file as well".into());
     }
     Ok(())
 }

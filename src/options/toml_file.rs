@@ -23,7 +23,7 @@ pub(super) fn read<T: DeserializeOwned>(path: &Path) -> Result<T, OptionsError> 
 fn one_line(message: &str) -> String {
     match message.rsplit_once(", expected ") {
         Some((unknown, names)) if unknown.starts_with("unknown field ") => {
-            format!("{unknown}, there are: {}", names.trim_start_matches("one of ").replace('`', ""))
+            format!("{unknown}, expected one of: {}", names.trim_start_matches("one of ").replace('`', ""))
         }
         // A misplaced string may be a password.
         Some((found, wanted)) if found.starts_with("invalid type: string") => {

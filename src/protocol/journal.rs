@@ -66,7 +66,7 @@ pub enum BadFile {
     #[error("its header is damaged")]
     Torn,
     /// Not a Trellis file.
-    #[error("it is no file of Trellis")]
+    #[error("not a Trellis data file")]
     Foreign,
     /// Unsupported format version.
     #[error("another version of Trellis wrote it (format {0}, this version reads {FORMAT})")]

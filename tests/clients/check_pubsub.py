@@ -200,7 +200,7 @@ def the_greedy(node):
         greedy.send(command("SUBSCRIBE", *(f"channel {i}" for i in range(n, n + 1_000))))
         reply = greedy.read()
         if isinstance(reply, Refusal):
-            same(str(reply), "ERR this connection would subscribe to too much, nothing was added", "the refusal")
+            same(str(reply), "ERR subscription limit exceeded for this connection, nothing was added", "the refusal")
             continue
         taken += 1
         for _ in range(999):

@@ -62,7 +62,7 @@ fn mistakes_are_named_without_revealing_secrets() {
         ("password-file", b"h\0u\0", 2, "UTF-16"),
         ("users-file", glob.as_bytes(), 0, "prefixes, not patterns"),
         ("users-file", b"shop = 'hunter2'", 2, "invalid type"),
-        ("users-file", b"[shop]\nrights = 'read'", 2, "there are: password, right, keys"),
+        ("users-file", b"[shop]\nrights = 'read'", 2, "expected one of: password, right, keys"),
         ("cluster-key-file", b"# Trellis cluster key, keep this file secret\nhunter2", 2, "(1) append a new key"),
         ("cluster-key-file", b"\xef\xbb\xbf #hunter2", 2, "comments"),
         ("cluster-key-file", b"hunter2\n// a note", 2, "line 2: a cluster key file cannot have comments"),

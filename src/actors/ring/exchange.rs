@@ -40,11 +40,11 @@ impl Refusals {
             _ => false,
         };
         if !is_refusal {
-            tracing::debug!(%from, %error, "membership not pulled");
+            tracing::debug!(%from, %error, "failed to fetch membership");
             return;
         }
         if self.said.is_none_or(|said| now.saturating_duration_since(said) >= REFUSALS_EVERY) {
-            tracing::warn!(%from, %error, "no member: this node and that one do not let each other in");
+            tracing::warn!(%from, %error, "cannot add member: peer handshake rejected");
             self.said = Some(now);
         }
         self.last = Some((from, error.to_string()));

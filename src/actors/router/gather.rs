@@ -160,7 +160,7 @@ impl Work {
             }
             Request::Many(Gather::SetAllIfAbsent, sets) => (Gather::SetAllIfAbsent, several::set_all_steps(sets)),
             Request::Many(gather, ops) => (gather, ops),
-            Request::Cluster(_) => unreachable!("these are answered by themselves, and never in a transaction"),
+            Request::Cluster(_) => unreachable!("these requests run separately, never in a transaction"),
         };
         let writes = ops.iter().any(|op| op.act.writes());
         self.shapes.push(Shape { made: Made::Gathered { gather, writes }, count: ops.len() });

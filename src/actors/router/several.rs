@@ -122,7 +122,7 @@ pub(super) fn reply(replies: &ReplyBuf, range: Range<usize>, command: &Several, 
         Several::Rename { from, to, if_absent: true } => ReplyRef::Int(i64::from(from != to && !is(1, 0))),
         Several::Rename { if_absent: false, .. } => ReplyRef::Ok,
         Several::BitOp { .. } => return out.append(replies, range.end - 1..range.end),
-        Several::Lcs { .. } => unreachable!("its reply takes longer, see `lcs`"),
+        Several::Lcs { .. } => unreachable!("LCS is handled separately, see `lcs`"),
     };
     out.reply(answer);
 }

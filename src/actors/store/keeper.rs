@@ -28,9 +28,9 @@ use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::Store;
 
 /// The reply to writes while the disk has failed. The write was not applied.
-pub(super) const READ_ONLY: &str =
-    "MISCONF the disk of this node has failed: it takes no writes until that works again";
-pub(super) const IN_DOUBT: &str = "NOQUORUM the disk of this node failed before this was on it, applied: unknown";
+pub(super) const READ_ONLY: &str = "MISCONF the disk of this node has failed: writes are refused until it recovers";
+pub(super) const IN_DOUBT: &str =
+    "NOQUORUM the disk of this node failed before the write was persisted, applied: unknown";
 /// Pause between snapshot pages, which limits their CPU usage.
 const PAGE_PAUSE_MS: u64 = 2;
 

@@ -109,10 +109,10 @@ impl Arguments {
             return Err("--cluster requires --protocol resp".into());
         }
         if self.duration.is_zero() {
-            return Err("--duration 0 measures nothing".into());
+            return Err("--duration must be greater than 0".into());
         }
         if self.ttl.is_some_and(|ttl| ttl.is_zero()) {
-            return Err("--ttl 0 stores nothing".into());
+            return Err("--ttl must be greater than 0".into());
         }
         let servers = self.compare.len().max(1);
         if !self.pid.is_empty() && self.pid.len() != servers {

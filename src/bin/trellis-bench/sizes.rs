@@ -26,7 +26,7 @@ impl Sizes {
             Self::Fixed(bytes) => *bytes,
             Self::Range(from, to) => random.random_range(*from..=*to),
             Self::Weighted(parts) => {
-                let at = random.random_range(0..parts.last().expect("there is one at least").1);
+                let at = random.random_range(0..parts.last().expect("there is at least one size").1);
                 parts[parts.partition_point(|(_, end)| *end <= at)].0
             }
         }

@@ -85,7 +85,7 @@ impl Tally {
     pub(crate) fn merge(&mut self, other: &Self) {
         for (mine, theirs) in self.commands.iter_mut().zip(&other.commands) {
             mine.misses += theirs.misses;
-            mine.latencies.add(&theirs.latencies).expect("all have the same bounds");
+            mine.latencies.add(&theirs.latencies).expect("all histograms have the same bounds");
         }
         for (error, count) in &other.errors {
             self.note(error, *count);
@@ -108,7 +108,7 @@ impl Tally {
     pub(crate) fn latencies(&self) -> Histogram<u64> {
         let mut all = self.commands[0].latencies.clone();
         for command in &self.commands[1..] {
-            all.add(&command.latencies).expect("all have the same bounds");
+            all.add(&command.latencies).expect("all histograms have the same bounds");
         }
         all
     }

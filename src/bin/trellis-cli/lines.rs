@@ -60,7 +60,7 @@ pub(crate) fn of_item(key: &[u8], item: &Item) -> String {
     let (value, value_base64) = text_or_base64(&item.value);
     let ttl_ms = item.ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1));
     let line = Line { key, key_base64, value, value_base64, ttl_ms, flags: item.flags };
-    serde_json::to_string(&line).expect("text and numbers make JSON")
+    serde_json::to_string(&line).expect("strings and numbers serialize as JSON")
 }
 
 fn text_or_base64(bytes: &[u8]) -> (Option<std::borrow::Cow<'_, str>>, Option<String>) {

@@ -82,7 +82,7 @@ impl Gossip {
                 // Replace the placeholder destination.
                 header.dst = self.foca.identity().clone();
                 let mut packet = Vec::new();
-                Wire.encode_header(&header, &mut packet).expect("a vector takes any header");
+                Wire.encode_header(&header, &mut packet).expect("encoding a header into a Vec cannot fail");
                 self.packet(&header, &[], &packet, stamp)
             }
             Kind::Challenge => self.challenged(payload, stamp),

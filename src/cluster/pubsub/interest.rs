@@ -20,7 +20,7 @@ pub struct Interest {
 
 /// The change has the wrong base version and was not applied. The peer must send its full state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("another version is known")]
+#[error("subscription base version mismatch")]
 pub struct Unfit;
 
 impl Interest {

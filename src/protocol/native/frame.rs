@@ -31,7 +31,7 @@ pub enum FrameError {
         max: usize,
     },
     /// A peer-only request on a client connection.
-    #[error("only a peer may send this, and the hello named none")]
+    #[error("only a peer may send this, and the handshake did not identify one")]
     PeersOnly,
     /// Not a message this version knows.
     #[error("a frame does not decode: {0}")]

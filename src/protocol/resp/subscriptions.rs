@@ -11,7 +11,7 @@ use crate::base::channel::Kind;
 use crate::base::limits::{LARGE_VALUE_BYTES, SUBSCRIPTIONS_BYTES_MAX, SUBSCRIPTIONS_MAX};
 use crate::base::reply::{ReplyKind, Wire};
 
-const TOO_MANY: &str = "ERR this connection would subscribe to too much, nothing was added";
+const TOO_MANY: &str = "ERR subscription limit exceeded for this connection, nothing was added";
 
 /// A command about channels.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -185,7 +185,7 @@ impl Slot {
     pub(in crate::storage) fn restamp(&mut self, version: Version, deadline: Option<UnixMs>) {
         let entry = self.get().expect("the slot is full");
         let ContentBody::Live { value, marks, .. } = entry.content().body else {
-            unreachable!("tombstones have no deadline")
+            unreachable!("tombstones have no expiry time")
         };
         let content = Content { version, body: ContentBody::Live { value, deadline, marks } };
         let (shape, new, was_hit) = (entry.shape(), Shape::of(entry.key().len(), &content), entry.was_hit());
