@@ -1,12 +1,13 @@
-# Three nodes on one machine, to try things with: docker compose -f deploy/compose.yaml up
-# There is no password, so only this machine reaches them: redis-cli -p 5000, 5001, 5002; curl localhost:15000/v1/status
+# A three-node trial cluster on one machine: docker compose -f deploy/compose.yaml up
+# There is no password, so the ports are published on loopback only.
+# Try redis-cli -p 5000 (or 5001, 5002) and curl localhost:15000/v1/status
 x-node: &node
   image: trellis
   build:
     context: ..
     dockerfile: deploy/Dockerfile
   command: ["5000", "a:5000", "b:5000", "c:5000", "--insecure"]
-  # A node that has left the cluster ends with 0 and stays away.
+  # A node that has left the cluster exits with 0 and must not be restarted.
   restart: on-failure
   stop_grace_period: 15s
   ulimits:
@@ -36,7 +37,7 @@ services:
     ports: ["127.0.0.1:5002:5000", "127.0.0.1:15002:15000"]
     volumes: ["data-c:/var/lib/trellis"]
 
-# Not by one letter, which some take for a disk drive.
+# Some tools mistake a one-letter volume name for a drive letter.
 volumes:
   data-a:
   data-b:

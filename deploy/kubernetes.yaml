@@ -1,8 +1,8 @@
-# Three nodes with disks. They want a secret first:
+# Three nodes with persistent volumes. Create the secret first:
 #   openssl rand -base64 24 > password
 #   openssl rand -base64 32 > cluster.key
 #   kubectl create secret generic trellis --from-file=password --from-file=cluster.key
-# Clients go to trellis:5000. Those made for Redis Cluster follow the addresses of the pods, and must be inside as well.
+# Clients connect to trellis:5000. Redis Cluster clients use pod addresses, so they must run inside Kubernetes.
 apiVersion: v1
 kind: Service
 metadata:
@@ -13,7 +13,7 @@ spec:
   ports:
     - {name: clients, port: 5000}
 ---
-# By this name nodes find each other, which they must before they are ready.
+# Nodes discover each other through this name, which must resolve before they are ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -44,7 +44,7 @@ metadata:
 spec:
   serviceName: trellis-nodes
   replicas: 3
-  # One after another the first would wait for ever if the name above is not known yet when it starts: it then takes itself for one that joins.
+  # With ordered startup, a first pod that cannot resolve the name above yet would wait for ever to join a cluster.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {app: trellis}
@@ -52,10 +52,10 @@ spec:
     metadata:
       labels: {app: trellis}
     spec:
-      # Else the service of this name would set TRELLIS_PORT, to something that is no port.
+      # Otherwise the `trellis` service sets TRELLIS_PORT to a value that is not a port number.
       enableServiceLinks: false
       automountServiceAccountToken: false
-      # A minute for preStop, 15 s for the node, which ends within 10.
+      # 60 s for preStop and 15 s for the node, which exits within 10 s.
       terminationGracePeriodSeconds: 75
       securityContext:
         runAsNonRoot: true
@@ -81,8 +81,8 @@ spec:
             - {name: TRELLIS_MAX_MEMORY, value: 1gb}
             - {name: TRELLIS_PASSWORD_FILE, value: /etc/trellis/password}
             - {name: TRELLIS_CLUSTER_KEY_FILE, value: /etc/trellis/cluster.key}
-            # Plain text between pods. It can go with a certificate for each pod's own name (TRELLIS_TLS_CERT, _KEY and _CA). Every port speaks TLS
-            # then: the probes need `scheme: HTTPS`, and preStop `--tls-ca`.
+            # Allows plain text between pods. To use TLS instead, give each pod a certificate for its own name
+            # (TRELLIS_TLS_CERT, _KEY and _CA), and add `scheme: HTTPS` to the probes and `--tls-ca` to preStop.
             - {name: TRELLIS_INSECURE, value: "true"}
           ports:
             - {name: clients, containerPort: 5000}
@@ -91,13 +91,13 @@ spec:
           resources:
             requests: {cpu: "1", memory: 2Gi}
             limits: {memory: 2Gi}
-          # A node answers once it has read its disk: up to ten minutes.
+          # Allow up to ten minutes for the node to load its data.
           startupProbe:
             httpGet: {path: /health/live, port: admin}
             periodSeconds: 2
             timeoutSeconds: 3
             failureThreshold: 300
-          # Without its own grace period a node that hangs would be given the minute of preStop.
+          # A separate grace period keeps a hung node from getting the full minute of preStop.
           livenessProbe:
             httpGet: {path: /health/live, port: admin}
             timeoutSeconds: 3
@@ -109,7 +109,7 @@ spec:
           lifecycle:
             preStop:
               exec:
-                # That the pod before it is ready does not say yet that this one may go. If it still may not after a minute, it goes all the same.
+                # Wait up to a minute until the node is safe to stop. The previous pod being ready is not enough.
                 command:
                   - timeout
                   - "60"

@@ -1,4 +1,4 @@
-# Alerts for Prometheus. What each means and what to do: docs/OPERATIONS.md. The job is called `trellis`, one for each cluster.
+# Prometheus alerts, explained in docs/OPERATIONS.md. They expect a job named `trellis` that scrapes one cluster.
 groups:
   - name: trellis
     rules:
@@ -6,17 +6,17 @@ groups:
         expr: up{job="trellis"} == 0
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "{{ $labels.instance }} does not answer"}
+        annotations: {summary: "{{ $labels.instance }} does not respond"}
       - alert: TrellisClusterSplit
         expr: trellis_members{state="alive"} < on (job) group_left () count by (job) (up{job="trellis"} == 1)
         for: 5m
         labels: {severity: critical}
-        annotations: {summary: "{{ $labels.instance }} reaches {{ $value }} members only, itself among them, though more are there"}
+        annotations: {summary: "{{ $labels.instance }} reaches only {{ $value }} members, including itself"}
       - alert: TrellisNoQuorum
         expr: rate(trellis_requests_noquorum_total[5m]) > 0
         for: 2m
         labels: {severity: critical}
-        annotations: {summary: "{{ $labels.instance }} refuses requests because too few replicas are there"}
+        annotations: {summary: "{{ $labels.instance }} refuses requests: too few replicas are available"}
       - alert: TrellisUnderReplicated
         expr: max by (job) (trellis_under_replicated_partitions) > 0
         for: 20m
@@ -26,23 +26,23 @@ groups:
         expr: max by (job) (trellis_members{state="down"}) > 0
         for: 15m
         labels: {severity: warning}
-        annotations: {summary: "{{ $value }} members have been down for 15 minutes and keep their place"}
+        annotations: {summary: "{{ $value }} members have been down for 15 minutes and are still in the ring"}
       - alert: TrellisHintsPending
         expr: trellis_hints_pending > 0 and on (job, instance) trellis_members{state="down"} == 0
         for: 15m
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.instance }} cannot hand {{ $value }} writes to a member that is there"}
+        annotations: {summary: "{{ $labels.instance }} cannot deliver {{ $value }} hints to a live member"}
       - alert: TrellisDiskFailed
         expr: trellis_disk_failed == 1
         labels: {severity: critical}
-        annotations: {summary: "{{ $labels.instance }} refuses writes, or keeps values in memory: its disk is full or broken"}
+        annotations: {summary: "{{ $labels.instance }} cannot write or offload values: its disk is full or has failed"}
       - alert: TrellisWritesRefused
         expr: rate(trellis_writes_refused_oom_total[5m]) > 0
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "{{ $labels.instance }} refuses writes for want of memory"}
+        annotations: {summary: "{{ $labels.instance }} refuses writes: out of memory"}
       - alert: TrellisMemoryNearLimit
-        # A cache that evicts is always near it.
+        # A cache that evicts is always near its limit.
         expr: >-
           trellis_memory_bytes / (trellis_memory_max_bytes > 0) > 0.9
           unless increase(trellis_evicted_keys_total[1h]) > 0
@@ -60,11 +60,11 @@ groups:
           + rate(trellis_accepts_failed_total[5m]) > 0
         for: 5m
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.instance }} refuses requests or connections because it has too many"}
+        annotations: {summary: "{{ $labels.instance }} is overloaded and refuses requests or connections"}
       - alert: TrellisClockOff
         expr: increase(trellis_entries_refused_far_future_total[10m]) > 0
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.instance }} is sent writes from the future: some member's clock is ahead"}
+        annotations: {summary: "{{ $labels.instance }} receives writes from a member whose clock is ahead"}
       - alert: TrellisLoginsRefused
         expr: increase(trellis_logins_failed_total[5m]) + increase(trellis_logins_refused_too_many_total[5m]) > 20
         labels: {severity: warning}
