@@ -1,5 +1,4 @@
-//! Nodes as processes whose surroundings are not as they should be: logs nobody reads, few descriptors, many clients, one that asks for
-//! too much. Not a test of the network between them, which the simulation has.
+//! Nodes under resource pressure: blocked logs, few file descriptors, many clients and oversized replies.
 
 use std::cell::RefCell;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -10,16 +9,16 @@ use std::time::Duration;
 
 use crate::running::{Node, connect, harm, parse_metrics, refused_logging_to, refused_with_files, tell, until};
 
-/// What a supervisor grants a node to stop.
+/// The time a supervisor allows for shutdown.
 const STOP_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// A standard error whose reader has gone.
+/// Returns a log stream whose read end is closed.
 fn unread_log() -> OwnedFd {
     let (log, _) = UnixStream::pair().expect("a pair of sockets");
     log.into()
 }
 
-/// Two nodes with such logs meet, and the second dies, all of which is news: the first goes on, and stops in order.
+/// Makes a node log a peer's join and crash to `log`, and checks that it keeps running and shuts down cleanly.
 fn outlives_another(log: impl Fn() -> OwnedFd) {
     let times = ["--heartbeat-interval", "100", "--failure-timeout", "1000"];
     let mut first = Node::start_logging_to(log(), &[&["0"], &times[..]].concat());
@@ -29,7 +28,7 @@ fn outlives_another(log: impl Fn() -> OwnedFd) {
         let members = status["members"].as_array().into_iter().flatten();
         members.filter(|member| member["state"] == state).count()
     };
-    until("they met", || (state(&first, "alive") == 2 && state(&second, "alive") == 2).then_some(()));
+    until("the nodes connect", || (state(&first, "alive") == 2 && state(&second, "alive") == 2).then_some(()));
     drop(second);
     until("the other is down", || (state(&first, "down") == 1).then_some(()));
     assert_eq!(tell(&first.main, "SET k v\r\nGET k\r\n", 3), "+OK\r\n$1\r\nv\r\n");
@@ -40,7 +39,7 @@ fn outlives_another(log: impl Fn() -> OwnedFd) {
 }
 
 #[test]
-fn a_node_outlives_the_reader_of_its_log() {
+fn node_survives_a_closed_log() {
     outlives_another(unread_log);
     let node = Node::start_logging_to(unread_log(), &["0", "127.0.0.1:1"]);
     let metrics = || parse_metrics(&node.http("GET", "/metrics").1);
@@ -52,7 +51,7 @@ fn a_node_outlives_the_reader_of_its_log() {
     assert_eq!(refused_logging_to(unread_log(), &["0", "--wieght", "1"]).status.code(), Some(2));
 }
 
-/// A standard error that nobody reads and that is full.
+/// Returns a log stream whose buffer is full and never read.
 fn stuck_log() -> (UnixStream, OwnedFd) {
     let (reader, mut log) = UnixStream::pair().expect("a pair of sockets");
     log.set_nonblocking(true).expect("a socket");
@@ -63,7 +62,7 @@ fn stuck_log() -> (UnixStream, OwnedFd) {
 }
 
 #[test]
-fn nothing_waits_for_a_log_that_nobody_reads() {
+fn full_log_does_not_block_the_node() {
     let readers = RefCell::new(Vec::new());
     let log = || {
         let (reader, log) = stuck_log();
@@ -95,7 +94,7 @@ fn too_few_open_files_are_refused_in_one_line() {
 }
 
 #[test]
-fn clients_that_take_all_their_room_do_not_keep_peers_out() {
+fn client_limit_does_not_block_peers() {
     let first = Node::start(&["0", "--max-connections", "1"]);
     let mut client = BufReader::new(connect(&first.main));
     client.get_mut().write_all(b"PING\r\n").expect("the node reads");
@@ -103,7 +102,7 @@ fn clients_that_take_all_their_room_do_not_keep_peers_out() {
     client.read_line(&mut pong).expect("the node answers");
     assert_eq!(pong, "+PONG\r\n");
     assert_eq!(tell(&first.main, "PING\r\n", 1), "-ERR max number of clients reached\r\n");
-    // One that says nothing is a client after a while, and told the same.
+    // An idle connection is eventually treated as a client and gets the same error.
     let mut silent = String::new();
     connect(&first.main).read_to_string(&mut silent).expect("the node answers");
     assert_eq!(silent, "-ERR max number of clients reached\r\n");
@@ -149,10 +148,10 @@ fn the_replies_to_one_batch_are_bounded_and_the_rest_of_it_is_refused() {
 }
 
 #[test]
-fn who_waits_for_a_dead_coordinators_promise_is_answered_and_not_left_in_doubt() {
+fn request_waiting_for_a_dead_coordinators_lease_gets_a_definite_reply() {
     let nodes = Node::cluster_with(3, &["--consistency", "quorum"]);
     let at = |n: usize| nodes[n].main.as_str();
-    // The last coordinates them, the second does when it is dead, and the first is asked.
+    // Node 2 coordinates these keys, node 1 takes over when it dies, and node 0 receives the requests.
     let is_coordinated = |key: &String| {
         let replicas = nodes[0].json(&format!("/v1/ring/{key}"));
         let order = replicas["replicas"].as_array().into_iter().flatten().map(|replica| &replica["address"]);

@@ -1,5 +1,4 @@
-//! `trellis-cli backup` and `restore` with real nodes: what a cluster under load had taken is found again in one of another size. What the files are is tested
-//! beside `src/bin/trellis-cli/archive.rs`.
+//! `trellis-cli backup` and `restore`, under load and between clusters of different sizes.
 
 use std::future::IntoFuture;
 use std::path::Path;
@@ -17,7 +16,7 @@ use trellis::client::{Client, Error, Level, Lifetime};
 /// Keys written before the backup begins.
 const KEYS: usize = 3000;
 const HOUR: Duration = Duration::from_secs(3600);
-/// More than is read together with others.
+/// Too large to be read in a batch.
 const LARGE_BYTES: usize = 9 * 1024 * 1024;
 
 fn runtime() -> Runtime {
@@ -33,7 +32,7 @@ fn pairs() -> impl Iterator<Item = (String, String)> {
     (0..KEYS).map(|n| (format!("key:{n}"), format!("value:{n}")))
 }
 
-/// Asks until it is answered: members that have just met may refuse for a moment.
+/// Retries until the request succeeds. A newly formed cluster may briefly reject requests.
 async fn insist<T, R: IntoFuture<Output = Result<T, Error>>>(ask: impl Fn() -> R) -> T {
     loop {
         if let Ok(told) = ask().await {
@@ -42,7 +41,7 @@ async fn insist<T, R: IntoFuture<Output = Result<T, Error>>>(ask: impl Fn() -> R
     }
 }
 
-/// Changes, makes and deletes keys until it is told to stop. How many it has changed.
+/// Writes and deletes keys until `is_over` is set. Returns the number of changes.
 async fn load(address: &str, is_over: &AtomicBool) -> u64 {
     let (client, mut changes) = (connect(address).await, 0);
     while !is_over.load(Ordering::Relaxed) {
@@ -54,7 +53,7 @@ async fn load(address: &str, is_over: &AtomicBool) -> u64 {
     changes
 }
 
-/// What a command with `--json` says of its work.
+/// Parses the `--json` output of a successful command.
 #[track_caller]
 fn summary(output: &Output) -> Json {
     assert_eq!(output.status.code(), Some(0), "{output:?}");
@@ -117,10 +116,10 @@ fn a_cluster_under_load_is_copied_into_a_larger_one() {
         insist(|| client.delete("key:2")).await;
     });
     assert_eq!(tell(&to[2].memcached, "get flagged\r\n", 3), "VALUE flagged 7 1\r\nf\r\nEND\r\n");
-    // Who asks for it is told to fetch it anew, and that it may stay for ever until then.
+    // The item is still stale (`X`), has no TTL, and gives the first reader the recache token (`W`).
     assert_eq!(tell(&to[2].memcached, "mg stale f t v\r\nmg place v\r\n", 3), "VA 1 f8 t-1 X W\r\ns\r\nEN\r\n");
 
-    // It can be run again: what is there stays, unless it is to be replaced.
+    // A second restore keeps existing keys unless `--replace` is given.
     let again = summary(&run(&to[1], "restore", &dir));
     assert_eq!(
         (again["restored"].as_u64(), again["kept"].as_u64()),
@@ -133,14 +132,14 @@ fn a_cluster_under_load_is_copied_into_a_larger_one() {
 }
 
 #[test]
-fn what_only_one_living_replica_has_is_in_it_though_another_coordinates() {
+fn backup_includes_keys_that_the_coordinator_missed() {
     let mut nodes = Node::cluster_with(3, &["--consistency", "quorum"]);
     let place = tempfile::tempdir().expect("a folder");
-    // The second misses all writes, and the first dies with what it had yet to tell it.
+    // The second node misses all writes, and the first dies before delivering them.
     nodes[1].signal("STOP");
     runtime().block_on(async {
         let client = connect(&nodes[0].main).await;
-        // Again for as long as it is thought to live, and to coordinate.
+        // Retry while the paused node is still considered a live coordinator.
         insist(|| client.set_many(pairs())).await;
     });
     drop(nodes.remove(0));
@@ -150,7 +149,7 @@ fn what_only_one_living_replica_has_is_in_it_though_another_coordinates() {
 }
 
 #[test]
-fn what_is_damaged_unfinished_or_in_the_way_is_refused_with_its_name() {
+fn damaged_incomplete_or_existing_backups_are_rejected() {
     let node = Node::start(&["0"]);
     let place = tempfile::tempdir().expect("a folder");
     let dir = place.path().join("backup");

@@ -1,4 +1,4 @@
-//! `trellis-bench` as scripts meet it: what it counts against a node, a cluster, and servers that stall, lie or hang up.
+//! `trellis-bench` against a node, a cluster and mock servers that stall, reply incorrectly or disconnect.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -10,10 +10,10 @@ use serde_json::Value as Json;
 
 fn bench(line: &str) -> Output {
     let mut command = program(assert_cmd::cargo::cargo_bin!("trellis-bench"));
-    command.args(line.split_ascii_whitespace()).output().expect("it can be started")
+    command.args(line.split_ascii_whitespace()).output().expect("the process starts")
 }
 
-/// Its JSON, of a run that ends with this code.
+/// Runs the benchmark, checks its exit code and returns its JSON report.
 #[track_caller]
 fn told(line: &str, code: i32) -> Json {
     let output = bench(&format!("{line} --json"));
@@ -30,10 +30,10 @@ fn counts(told: &Json) -> (u64, u64, u64) {
     (number(&run["successes"]), number(&run["failures"]), misses)
 }
 
-/// A server of one connection after another.
+/// Starts a mock server that handles connections sequentially. Returns its address.
 fn serve(mut each: impl FnMut(TcpStream) + Send + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let address = listener.local_addr().expect("it is bound").to_string();
+    let address = listener.local_addr().expect("a local address").to_string();
     std::thread::spawn(move || listener.incoming().flatten().for_each(&mut each));
     address
 }
@@ -63,7 +63,7 @@ fn every_request_is_answered_and_every_value_is_the_one_stored() {
 }
 
 #[test]
-fn loading_stores_every_key_once_and_says_so() {
+fn preload_stores_every_key_once() {
     let node = Node::start(&["0"]);
     let output = bench(&format!("{} --load-only -r 1234 -c 3", node.main));
     let stdout = String::from_utf8_lossy(&output.stdout);
@@ -72,12 +72,12 @@ fn loading_stores_every_key_once_and_says_so() {
 }
 
 #[test]
-fn it_logs_in_where_that_is_asked_for() {
+fn authenticates_when_required() {
     let files = tempfile::tempdir().expect("a directory");
     let file = |name: &str, text: &str| {
         let path = files.path().join(name);
         std::fs::write(&path, text).expect("it can be written");
-        path.to_str().expect("a plain path").to_owned()
+        path.to_str().expect("a UTF-8 path").to_owned()
     };
     let (right, wrong) = (file("right", "hunter2\n"), file("wrong", "hunter3\n"));
     let node = Node::start(&["0", "--password-file", &right, "--memcached-port", "0"]);
@@ -104,14 +104,14 @@ fn an_open_loop_keeps_its_rate() {
 }
 
 #[test]
-fn a_server_that_stands_still_keeps_everybody_waiting_who_was_due() {
+fn open_loop_avoids_coordinated_omission() {
     let silence = Duration::from_millis(300);
     let server = serve(move |stream| {
-        stream.set_read_timeout(Some(silence)).expect("a positive time");
+        stream.set_read_timeout(Some(silence)).expect("a nonzero timeout");
         let mut from = BufReader::new(stream.try_clone().expect("a second handle"));
         let (mut to, mut line, mut is_first) = (stream, String::new(), true);
         while from.read_line(&mut line).is_ok_and(|read| read > 0) {
-            // The one connection is silent for as long as its first request has no answer.
+            // The client sends nothing more until its first request is answered.
             if line == "PING\r\n" && std::mem::take(&mut is_first) {
                 assert!(from.read(&mut [0]).is_err());
             }
@@ -123,13 +123,13 @@ fn a_server_that_stands_still_keeps_everybody_waiting_who_was_due() {
     });
     let told = told(&format!("{server} --mix ping --rate 500 -n 200 --warm-up 0 -c 1"), 0);
     assert_eq!(counts(&told), (200, 0, 0));
-    // 150 of 200 were due during the silence. A closed loop would have seen one slow request.
+    // 150 of the 200 requests were due during the stall. A closed loop would have seen one slow request.
     let median = told["runs"][0]["latency_us"]["p50"].as_f64().unwrap();
     assert!(median > 50_000.0, "{median} us");
 }
 
 #[test]
-fn an_answer_to_another_question_is_a_failure() {
+fn mismatched_reply_is_a_failure() {
     let server = serve(|mut stream| {
         let mut bytes = [0; 4096];
         while stream.read(&mut bytes).is_ok_and(|read| read > 0) {
@@ -144,10 +144,10 @@ fn an_answer_to_another_question_is_a_failure() {
 }
 
 #[test]
-fn a_connection_that_breaks_is_counted_and_made_anew() {
+fn broken_connection_is_counted_and_reopened() {
     let server = serve(|mut stream| {
         if stream.read(&mut [0; 4096]).is_ok_and(|read| read > 0) {
-            // Whoever is gone needs no answer.
+            // The client may have disconnected.
             let _ = stream.write_all(b"+PONG\r\n");
         }
     });
@@ -158,7 +158,7 @@ fn a_connection_that_breaks_is_counted_and_made_anew() {
 }
 
 #[test]
-fn keys_go_to_their_owners_if_so_asked() {
+fn owner_routing_avoids_forwarding() {
     let nodes = Node::cluster(2);
     let forwarded = || -> f64 {
         let samples = nodes.iter().map(|node| crate::running::parse_metrics(&node.http("GET", "/metrics").1));
@@ -168,17 +168,17 @@ fn keys_go_to_their_owners_if_so_asked() {
     let before = forwarded();
     let told_by_owners = told(&format!("{} --cluster --load {common}", nodes[0].main), 0);
     assert_eq!(counts(&told_by_owners), (900, 0, 0));
-    // Both nodes' processors, where the kernel tells.
+    // Server CPU time is reported only if `/proc` exists.
     let is_told = told_by_owners["runs"][0]["server_cpu_us_per_request"].is_number();
     assert_eq!(is_told, std::path::Path::new("/proc/self").exists());
     assert_eq!(forwarded(), before);
     let any = format!("{} {} {common}", nodes[0].main, nodes[1].main);
     assert_eq!(counts(&told(&any, 0)), (900, 0, 0));
-    assert!(forwarded() > before, "any node takes any key, and passes on what is another's");
+    assert!(forwarded() > before, "nodes should forward keys that they do not own");
 }
 
 #[test]
-fn servers_that_are_compared_take_turns() {
+fn compared_servers_alternate() {
     let (first, second) = (Node::start(&["0"]), Node::start(&["0"]));
     let line = format!("--compare one={} two={} --rounds 3 -n 500 --warm-up 0 --load -r 100", first.main, second.main);
     let told = told(&line, 0);
@@ -195,7 +195,7 @@ fn servers_that_are_compared_take_turns() {
 
 #[test]
 fn bad_usage_and_unreachable_servers_have_codes_of_their_own() {
-    let free = TcpListener::bind("127.0.0.1:0").expect("a free port").local_addr().expect("it is bound");
+    let free = TcpListener::bind("127.0.0.1:0").expect("a free port").local_addr().expect("a local address");
     for (line, code, said) in [
         (format!("{free} -n 1"), 3, "refused"),
         (format!("{free} --cluster -n 1"), 3, "CLUSTER SLOTS"),

@@ -1,4 +1,4 @@
-//! `trellis-cli` as scripts meet it: what it prints where, and its exit codes, against one node and against three.
+//! Output and exit codes of `trellis-cli`, against one node and three.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -13,7 +13,7 @@ use crate::running::{DEADLINE, Node, program, until};
 use serde_json::Value as Json;
 
 #[test]
-fn values_are_put_got_and_deleted() {
+fn put_get_and_delete() {
     let node = Node::start(&["0"]);
     let at = node.main.as_str();
     expect(&cli(at, "get k"), 1, "", "key not found\n");
@@ -33,7 +33,7 @@ fn values_are_put_got_and_deleted() {
 }
 
 #[test]
-fn a_value_goes_at_its_time_to_live() {
+fn value_expires_after_its_ttl() {
     let node = Node::start(&["0"]);
     expect(&cli(&node.main, "put k v --ttl 300ms"), 0, "OK\n", "");
     let gone = until("expired", || Some(cli(&node.main, "get k")).filter(|output| output.status.code() != Some(0)));
@@ -41,7 +41,7 @@ fn a_value_goes_at_its_time_to_live() {
 }
 
 #[test]
-fn any_bytes_pass_as_keys_and_values() {
+fn keys_and_values_are_binary_safe() {
     let node = Node::start(&["0"]);
     let at = node.main.as_str();
     let every_byte: Vec<u8> = (0..=255).collect();
@@ -72,7 +72,7 @@ fn keys_are_listed_by_pattern_in_order() {
 }
 
 #[test]
-fn what_happens_to_keys_is_watched_over_the_whole_cluster() {
+fn watch_reports_events_from_all_nodes() {
     let nodes = Node::cluster(3);
     let (watched, other) = (nodes[0].main.as_str(), nodes[1].main.as_str());
     let refused = cli(watched, "watch");
@@ -94,10 +94,10 @@ fn what_happens_to_keys_is_watched_over_the_whole_cluster() {
     ] {
         let mut command = program(assert_cmd::cargo::cargo_bin!("trellis-cli"));
         command.args([watched, "watch", "k:*"]).args(as_json.then_some("--json"));
-        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it can be started");
+        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the process starts");
         let mut says = BufReader::new(child.stderr.take().expect("piped"));
         let mut first = String::new();
-        says.read_line(&mut first).expect("it says when it watches");
+        says.read_line(&mut first).expect("the watch confirmation");
         assert_eq!(first, format!("watching \"k:*\" through {watched}: AK\n"));
         expect(&cli(other, "put j v"), 0, "OK\n", "");
         expect(&cli_with(other, &[b"put", b"k:1 \n", b"v", b"--ttl", b"1h"], b""), 0, "OK\n", "");
@@ -111,18 +111,18 @@ fn what_happens_to_keys_is_watched_over_the_whole_cluster() {
 }
 
 #[test]
-fn a_watch_ends_when_the_node_tells_of_no_keys_any_more() {
+fn watch_ends_when_notifications_are_disabled() {
     let node = Node::start(&["0", "--notify-keyspace-events", "KA"]);
     let mut command = program(assert_cmd::cargo::cargo_bin!("trellis-cli"));
     command.args([&node.main, "watch"]).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().expect("it can be started");
+    let mut child = command.spawn().expect("the process starts");
     let mut says = BufReader::new(child.stderr.take().expect("piped"));
     let mut line = String::new();
-    says.read_line(&mut line).expect("it says when it watches");
+    says.read_line(&mut line).expect("the watch confirmation");
     expect(&cli_with(&node.main, &[], b"config set notify-keyspace-events E\n"), 0, "OK\n", "");
     line.clear();
     says.read_to_string(&mut line).expect("text");
-    assert_eq!(child.wait().expect("it ends").code(), Some(1));
+    assert_eq!(child.wait().expect("a clean exit").code(), Some(1));
     assert!(line.contains("keyspace events disabled") && line.lines().count() == 1, "{line}");
 }
 
@@ -131,19 +131,19 @@ fn a_watch_ends_with_its_connection() {
     let node = Node::start(&["0", "--notify-keyspace-events", "KA"]);
     let mut command = program(assert_cmd::cargo::cargo_bin!("trellis-cli"));
     command.args([&node.main, "watch"]).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().expect("it can be started");
+    let mut child = command.spawn().expect("the process starts");
     let mut says = BufReader::new(child.stderr.take().expect("piped"));
     let mut line = String::new();
-    says.read_line(&mut line).expect("it says when it watches");
+    says.read_line(&mut line).expect("the watch confirmation");
     node.signal("KILL");
     line.clear();
     says.read_to_string(&mut line).expect("text");
-    assert_eq!(child.wait().expect("it ends").code(), Some(3));
+    assert_eq!(child.wait().expect("a clean exit").code(), Some(3));
     assert!(line.contains("stopped watching") && line.lines().count() == 1, "{line}");
 }
 
 #[test]
-fn one_node_shows_itself() {
+fn single_node_status() {
     let node = Node::start(&["0", "--node-id", "n1", "--zone", "z1"]);
     let at = node.main.as_str();
     until("ready", || cli(at, "health").status.success().then_some(()));
@@ -167,7 +167,7 @@ fn one_node_shows_itself() {
 }
 
 #[test]
-fn bad_usage_exits_with_2_and_says_how() {
+fn usage_error_exits_with_2() {
     for line in [
         "",
         "h:1 leave no/name",
@@ -196,7 +196,7 @@ fn bad_usage_exits_with_2_and_says_how() {
 #[test]
 fn an_unreachable_server_is_one_line_and_exit_code_3() {
     let free = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a free port");
-    // Someone who hangs up, as a server of another kind does.
+    // A server that speaks another protocol and closes the connection.
     let stranger = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let at_stranger = stranger.local_addr().expect("bound");
     let hang_up = std::thread::spawn(move || {
@@ -214,7 +214,7 @@ fn an_unreachable_server_is_one_line_and_exit_code_3() {
 }
 
 #[test]
-fn the_admin_port_is_known_for_what_it_is() {
+fn connecting_to_the_admin_port_is_diagnosed() {
     let node = Node::start(&["0"]);
     let output = cli(&node.admin, "status");
     let line = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -223,7 +223,7 @@ fn the_admin_port_is_known_for_what_it_is() {
 }
 
 #[test]
-fn what_the_server_refuses_exits_with_1() {
+fn server_error_exits_with_1() {
     let node = Node::start(&["0", "--cluster-name", "other", "--max-value-size", "1mb"]);
     let at = node.main.as_str();
     let names = "another cluster name: `trellis` where this is `other`; try --cluster-name";
@@ -282,7 +282,7 @@ fn any_of_three_nodes_answers_for_any_key_and_a_dead_one_is_forgotten() {
 }
 
 #[test]
-fn answers_come_in_json_where_that_is_asked_for() {
+fn json_output() {
     let node = Node::start(&["0"]);
     let at = node.main.as_str();
     expect(&cli(at, "put k v --ttl 100s --json"), 0, "{\"stored\":true}\n", "");
@@ -299,7 +299,7 @@ fn answers_come_in_json_where_that_is_asked_for() {
     expect(&cli(at, "delete k --json"), 1, "{\"deleted\":false}\n", "");
 }
 
-/// The summary of an import or export, its times left out.
+/// Returns the summary of an import or export, without timings.
 fn summary(output: &Output) -> String {
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
     let last = text.lines().last().unwrap_or_default();
@@ -308,7 +308,7 @@ fn summary(output: &Output) -> String {
 }
 
 #[test]
-fn what_was_exported_is_imported_again_in_both_formats() {
+fn export_and_import_round_trip_in_both_formats() {
     let dir = tempfile::tempdir().expect("a folder");
     let file = |name: &str| dir.path().join(name).to_str().expect("text").to_owned();
     let (from, to) = (Node::start(&["0"]), Node::start(&["0"]));
@@ -333,13 +333,13 @@ fn what_was_exported_is_imported_again_in_both_formats() {
         assert_eq!(shown(&cli(&to.main, "keys k*")).lines().count(), 3000);
         expect(&cli(&to.main, "delete k2999"), 0, "deleted\n", "");
     }
-    // To standard output come the keys that match, and nothing else.
+    // Standard output contains only the matching keys.
     let some = cli(&from.main, "export - --pattern k1?");
     assert_eq!(String::from_utf8_lossy(&some.stdout).lines().count(), 10);
 }
 
 #[test]
-fn a_broken_file_is_told_by_number_and_exits_with_1() {
+fn import_reports_bad_records_by_number() {
     let node = Node::start(&["0", "--max-value-size", "64kb"]);
     let at = node.main.as_str();
     let long = "x".repeat(70_000);
@@ -351,7 +351,7 @@ fn a_broken_file_is_told_by_number_and_exits_with_1() {
     assert_eq!((output.status.code(), summary(&output)), (Some(1), "imported 2 keys, 2 failed".into()), "{told}");
     assert!(told.contains("line 2: ") && told.contains("line 3: ERR a value may have"), "{told}");
     expect(&cli(at, "get c"), 0, "3", "");
-    // Commands keep their order; after a break nothing can be read.
+    // Commands run in order, and a protocol error ends the import.
     let commands = "SET n 1\r\nINCR n\r\nINCR a\r\nINCR text\r\nSET text x\r\nINCR text\r\nDEL a c\r\n*1\r\nbroken\r\nSET late 1\r\n";
     let output = cli_with(at, &[b"import", b"-"], commands.as_bytes());
     let told = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -364,7 +364,7 @@ fn a_broken_file_is_told_by_number_and_exits_with_1() {
     assert_eq!(cli_with(&gone.to_string(), &[b"import", b"-"], b"SET a 1\r\n").status.code(), Some(3));
 }
 
-/// `trellis-cli` at a terminal, and all that it has shown there.
+/// `trellis-cli` on a pseudo-terminal, with its captured output.
 struct Terminal {
     child: std::process::Child,
     keyboard: File,
@@ -384,7 +384,7 @@ impl Terminal {
             .stdin(side())
             .stdout(side())
             .stderr(side());
-        let child = command.spawn().expect("it can be started");
+        let child = command.spawn().expect("the process starts");
         let keyboard = File::from(pty.master);
         let mut display = keyboard.try_clone().expect("descriptors are left");
         let (to, screen) = channel();
@@ -397,14 +397,14 @@ impl Terminal {
         Self { child, keyboard, screen, shown: String::new() }
     }
 
-    /// Types, and waits until this is shown.
+    /// Sends `typed` and waits for `wanted` to appear.
     fn type_until(&mut self, typed: &str, wanted: &str) {
         self.type_until_all(typed, &[wanted]);
     }
 
-    /// Types, and waits until these are shown, one behind the other.
+    /// Sends `typed` and waits for each of `wanted` to appear in order.
     fn type_until_all(&mut self, typed: &str, wanted: &[&str]) {
-        self.keyboard.write_all(typed.as_bytes()).expect("the terminal takes it");
+        self.keyboard.write_all(typed.as_bytes()).expect("the terminal accepts input");
         let before = self.shown.len();
         let follows =
             |shown: &str| wanted.iter().try_fold(before, |at, next| Some(at + shown[at..].find(next)? + next.len()));
@@ -424,7 +424,7 @@ impl Drop for Terminal {
 }
 
 #[test]
-fn the_prompt_takes_commands_completes_them_and_remembers() {
+fn prompt_has_completion_and_history() {
     let node = Node::start(&["0"]);
     let home = tempfile::tempdir().expect("a folder");
     let sign = format!("{}> ", node.main);
@@ -447,14 +447,14 @@ fn the_prompt_takes_commands_completes_them_and_remembers() {
     // Completion of a command, and of a key.
     terminal.type_until("persis\tnosuch\r", "(integer) 0");
     terminal.type_until("set user:12345 x\r", "OK");
-    // Between two lines the terminal is as it was found, and makes an end of its own of the key for it.
+    // Wait for the prompt: between lines the terminal is in canonical mode and would consume Ctrl-D.
     terminal.type_until_all("strlen user:1\t\r", &["(integer) 1", &sign]);
     terminal.type_until("\x04", "");
-    let code = until("its end", || terminal.child.try_wait().expect("it is a child")).code();
+    let code = until("process exit", || terminal.child.try_wait().expect("the child's status")).code();
     assert_eq!(code, Some(0), "{}", terminal.shown);
-    let history = std::fs::read_to_string(home.path().join("trellis/history")).expect("it was kept");
+    let history = std::fs::read_to_string(home.path().join("trellis/history")).expect("the file was saved");
     assert!(history.contains("incr n\n") && !history.contains("hunter2"), "{history}");
-    // What was typed before comes back with the key for it.
+    // The up arrow recalls the previous session's history.
     let mut again = Terminal::open(&node.main, home.path());
     again.type_until("", &sign);
     again.type_until("\x1b[A\r", "(integer) 1");
@@ -473,9 +473,9 @@ fn lines_from_a_pipe_are_run_like_typed_ones() {
 }
 
 #[test]
-fn the_exit_code_is_the_same_when_nobody_can_be_told_why() {
+fn closed_stderr_does_not_change_the_exit_code() {
     let (unread, _) = UnixStream::pair().expect("a pair of sockets");
     let mut command = program(assert_cmd::cargo::cargo_bin!("trellis-cli"));
     let status = command.args(["127.0.0.1:1", "get", "k"]).stderr(OwnedFd::from(unread)).status();
-    assert_eq!(status.expect("it can be started").code(), Some(3));
+    assert_eq!(status.expect("the process starts").code(), Some(3));
 }

@@ -1,20 +1,23 @@
-//! What `trellis-cli` reads and writes besides its command line: files of keys, and lines for its prompt. Against one node and against three;
-//! what else it does is in `cli.rs`.
+//! Import files, export files and prompt input of `trellis-cli`.
 
 use std::io::Write;
 use std::process::{Output, Stdio};
 
 use crate::running::{Node, program, tell};
 
-/// Runs a command against a server, with something on standard input.
+/// Runs a command with `input` on standard input.
 fn cli_with(server: &str, args: &[&str], input: &[u8]) -> Output {
     let mut command = program(assert_cmd::cargo::cargo_bin!("trellis-cli"));
     command.arg(server).args(args);
-    let mut child =
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it can be started");
-    // It may end without reading; then the pipe is closed.
+    let mut child = command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .expect("the process starts");
+    // The process may exit without reading its input.
     let _ = child.stdin.take().expect("piped").write_all(input);
-    child.wait_with_output().expect("it ends")
+    child.wait_with_output().expect("a clean exit")
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -39,9 +42,9 @@ fn flags_of_memcached_clients_pass_through_a_file() {
 }
 
 #[test]
-fn a_line_at_the_prompt_has_a_consistency_of_its_own() {
+fn prompt_accepts_a_consistency_level_per_line() {
     let mut nodes = Node::cluster(3);
-    // What asks for all three can't be done any more.
+    // With one node down, requests at `all` fail.
     drop(nodes.pop());
     let lines = b"put k v\nput k w --consistency all\nget k\ndelete k --consistency all\ndelete other --json\n";
     let output = cli_with(&nodes[0].main, &[], lines);
@@ -53,7 +56,7 @@ fn a_line_at_the_prompt_has_a_consistency_of_its_own() {
 }
 
 #[test]
-fn a_value_from_standard_input_is_not_to_be_had_at_the_prompt() {
+fn prompt_rejects_values_from_stdin() {
     let node = Node::start(&["0"]);
     let output = cli_with(&node.main, &[], b"put k -\nget k\nset k -\nget k\n");
     assert_eq!(text(&output.stdout), "(nil)\nOK\n\"-\"\n");

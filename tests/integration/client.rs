@@ -1,6 +1,6 @@
-//! The Rust client against real nodes: what it promises while one is killed, stopped or joins, and what it says of those who are no nodes.
+//! The Rust client against real nodes that crash, pause or join, and against mock servers.
 
-#[allow(dead_code, reason = "a test is no program")]
+#[allow(dead_code, reason = "the example's `main` is unused")]
 #[path = "../../examples/client.rs"]
 mod example;
 
@@ -44,7 +44,7 @@ fn counter(node: &Node, name: &str) -> f64 {
 }
 
 #[test]
-fn what_is_stored_is_read_by_every_kind_of_call() {
+fn key_operations_round_trip() {
     let node = Node::start(&["0"]);
     block_on(async {
         let client = connect(std::slice::from_ref(&node)).await;
@@ -61,7 +61,7 @@ fn what_is_stored_is_read_by_every_kind_of_call() {
         let item = client.get_item("k").await.unwrap().expect("it is there");
         assert!(item.value == "x" && item.ttl > Some(Duration::from_secs(90)));
         assert_eq!(client.persist("k").await, Ok(true));
-        // The version changed with that.
+        // That write changed the version.
         assert_eq!(client.set("k", "lost").if_version(item.version).await, Ok(false));
         let item = client.get_item("k").await.unwrap().expect("it is there");
         assert_eq!(client.set("k", "y").if_version(item.version).await, Ok(true));
@@ -82,7 +82,7 @@ fn what_is_stored_is_read_by_every_kind_of_call() {
 }
 
 #[test]
-fn errors_say_of_what_kind_they_are_and_that_nothing_was_done() {
+fn errors_report_kind_and_applied_status() {
     let node = Node::start(&["0", "--max-value-size", "1mb", "--max-memory", "8mb", "--eviction", "none"]);
     block_on(async {
         let client = connect(std::slice::from_ref(&node)).await;
@@ -105,7 +105,7 @@ fn errors_say_of_what_kind_they_are_and_that_nothing_was_done() {
 }
 
 #[test]
-fn commands_by_their_arguments_and_pipelines_keep_their_order() {
+fn raw_commands_and_pipelines_keep_their_order() {
     let nodes = Node::cluster(3);
     block_on(async {
         let client = connect(&nodes).await;
@@ -166,7 +166,7 @@ fn many_tasks_share_few_connections() {
     });
 }
 
-/// Eight tasks count at quorum until `is_over`. How often they were told it was done, and how often that it may have been.
+/// Increments at quorum from eight tasks until `is_over`. Returns the counts of acknowledged and unknown outcomes.
 async fn count(client: &Client, is_over: impl Fn(u64) -> bool + Clone + Send + 'static) -> (u64, u64) {
     let tasks: Vec<_> = (0..8)
         .map(|_| {
@@ -208,13 +208,13 @@ fn counts_are_exact_while_a_node_is_killed_and_another_joins() {
             async move {
                 let began = Instant::now();
                 while value_of(&client).await < from + 200 {
-                    assert!(began.elapsed() < crate::running::DEADLINE, "the counter stands still");
+                    assert!(began.elapsed() < crate::running::DEADLINE, "the counter stopped increasing");
                 }
                 value_of(&client).await
             }
         };
         let reached = grows_from(0).await;
-        // The one that coordinates the counter, which is the hardest to lose.
+        // Kill the counter's coordinator, which is the worst case.
         let first = client.ring("counter").await.unwrap()["replicas"][0]["address"].as_str().unwrap().to_owned();
         let place = nodes.iter().position(|node| node.main == first).expect("a node of ours");
         drop(nodes.remove(place));
@@ -236,7 +236,7 @@ fn counts_are_exact_while_a_node_is_killed_and_another_joins() {
 }
 
 #[test]
-fn a_stopped_node_costs_a_call_its_deadline_at_the_most() {
+fn calls_to_a_paused_node_respect_the_deadline() {
     let nodes = Node::cluster(3);
     block_on(async {
         let client = connect(&nodes).await;
@@ -251,7 +251,7 @@ fn a_stopped_node_costs_a_call_its_deadline_at_the_most() {
         for error in late.into_iter().filter_map(Result::err) {
             assert_eq!((error.kind(), error.applied()), (ErrorKind::Timeout, Applied::No));
         }
-        // With more time they find another replica, before the failure detector has said a word.
+        // With a longer timeout, reads fail over before the failure detector reports the node.
         let reads = join_all((0..300).map(|n| client.get(format!("k{n}")).into_future())).await;
         assert!(reads.into_iter().all(|read| read.is_ok_and(|value| value.is_some())));
         nodes[1].signal("CONT");
@@ -259,7 +259,7 @@ fn a_stopped_node_costs_a_call_its_deadline_at_the_most() {
 }
 
 #[test]
-fn those_who_are_no_nodes_of_the_cluster_are_told_apart() {
+fn connect_diagnoses_foreign_servers() {
     let node = Node::start(&["0", "--cluster-name", "other"]);
     let garbage = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let at_garbage = garbage.local_addr().expect("bound").to_string();
@@ -287,7 +287,7 @@ fn those_who_are_no_nodes_of_the_cluster_are_told_apart() {
     talk.join().expect("it was connected to");
 }
 
-/// A native connection by hand: the greeting is done, frames go both ways.
+/// A raw native protocol connection that has completed the handshake.
 pub(crate) struct Wire(TcpStream, BytesMut);
 
 impl Wire {
@@ -316,7 +316,7 @@ impl Wire {
         }
     }
 
-    /// What came of this request: the encoded reply, or that it went astray.
+    /// Sends a request and returns the encoded reply or the routing error.
     fn told(&mut self, message: &Message<'_>) -> Result<String, Misdirected> {
         self.say(message);
         let payload = self.hear().expect("an answer");
@@ -344,10 +344,10 @@ fn incr(key: &[u8], sequence: u64, retry: bool) -> Forward<'_> {
 }
 
 #[test]
-fn any_node_passes_on_what_a_client_could_not_bring_to_its_coordinator_and_counts_it_once() {
+fn relayed_requests_are_applied_once() {
     let first = Node::start(&["0", "--replication-factor", "1"]);
     let second = Node::start(&["0", &first.main, "--replication-factor", "1"]);
-    // A key that the second alone has, once it has its share.
+    // Find a key that only the second node holds after rebalancing.
     let key = until("a key of the second node", || {
         (0..100).map(|n| format!("key:{n}")).find(|key| {
             let replicas = first.json(&format!("/v1/ring/{key}"))["replicas"].clone();
@@ -363,16 +363,16 @@ fn any_node_passes_on_what_a_client_could_not_bring_to_its_coordinator_and_count
         wire.told(&Message::Forward { id: 1, start_by, forward }).err()
     });
     assert_eq!(wire.told(&relay(1, false)), Ok(":1\r\n".to_owned()));
-    // The same request again, by the same way and straight.
+    // Retry the request, first relayed and then directly.
     assert_eq!(wire.told(&relay(1, true)), Ok(":1\r\n".to_owned()));
     let straight = Message::Forward { id: 1, start_by, forward: incr(key.as_bytes(), 1, true) };
     assert_eq!(Wire::to(&second.main).told(&straight), Ok(":1\r\n".to_owned()));
     assert_eq!(wire.told(&relay(2, false)), Ok(":2\r\n".to_owned()));
-    // Who comes too late to begin is told so; nothing was done.
+    // A request that arrives after `start_by` is rejected and not applied.
     let late = Message::Relay { id: 1, start_by: 0, forward: incr(key.as_bytes(), 3, false) };
     assert_eq!(wire.told(&late), Ok(format!("-{}\r\n", trellis::base::reply::LATE)));
     assert_eq!(wire.told(&relay(4, false)), Ok(":3\r\n".to_owned()));
-    // A transaction is not for clients.
+    // Clients may not forward atomic batches.
     let together = Message::Forward { id: 1, start_by, forward: Forward { together: true, ..incr(b"k", 5, false) } };
     wire.say(&together);
     let last = wire.hear().expect("a reason");
@@ -380,10 +380,10 @@ fn any_node_passes_on_what_a_client_could_not_bring_to_its_coordinator_and_count
     assert_eq!(wire.hear(), None);
 }
 
-/// Takes a connection of a client as a node would, and answers its question for routes: all keys are served where nobody listens.
+/// Accepts a client connection and performs the node's side of the handshake.
 fn greet_as_node(listener: &TcpListener) -> Wire {
     let (mut stream, _) = listener.accept().expect("a connection");
-    stream.set_read_timeout(Some(crate::running::DEADLINE)).expect("a positive time");
+    stream.set_read_timeout(Some(crate::running::DEADLINE)).expect("a nonzero timeout");
     stream.read_exact(&mut [0; PREFACE.len()]).expect("a preface");
     let mut wire = Wire(stream, BytesMut::new());
     assert!(matches!(frame::decode(&wire.hear().expect("a hello")), Ok(Message::Hello(_))));
@@ -391,7 +391,7 @@ fn greet_as_node(listener: &TcpListener) -> Wire {
     wire
 }
 
-/// The next request that is no question for routes, as the test wants it: whether it is a retry, and its ids.
+/// Returns the next request's IDs and retry flag. Answers route queries with an unreachable address.
 fn next_request(wire: &mut Wire) -> (u64, u64, u64, bool) {
     let routes = Routes {
         mark: 1,
@@ -426,14 +426,14 @@ fn a_request_whose_connection_broke_is_sent_again_as_the_same_request() {
         let mut wire = greet_as_node(&listener);
         let (id, again, same, retry) = next_request(&mut wire);
         assert_eq!((again, same, retry), (router, sequence, true));
-        // No room: nothing was done by this attempt, which says nothing of the first.
+        // `BUSY` means that this attempt was not applied. The first attempt's outcome is still unknown.
         let busy = Replies { marks: vec![(10, ReplyKind::Error)], bytes: b"-BUSY no\r\n" };
         wire.say(&Message::Forwarded { id, result: Ok(busy) });
         let (id, again, same, retry) = next_request(&mut wire);
         assert_eq!((again, same, retry), (router, sequence, true));
         let oom = Replies { marks: vec![(9, ReplyKind::Error)], bytes: b"-OOM no\r\n" };
         wire.say(&Message::Forwarded { id, result: Ok(oom) });
-        // The next is another request.
+        // A new request has a new sequence number.
         let (id, again, other, retry) = next_request(&mut wire);
         assert!(again == router && other != sequence && !retry);
         wire.say(&Message::Forwarded {
@@ -449,17 +449,17 @@ fn a_request_whose_connection_broke_is_sent_again_as_the_same_request() {
         assert_eq!(client.incr("k", 1).await, Ok(7));
         client.close().await;
     });
-    node.join().expect("the node heard what it expected");
+    node.join().expect("the mock node's assertions pass");
 }
 
 #[test]
 fn the_example_runs_against_three_nodes() {
     let nodes = Node::cluster(3);
-    block_on(async { example::tour(&addresses(&nodes)).await.expect("everything is as it should be") });
+    block_on(async { example::tour(&addresses(&nodes)).await.expect("the example succeeds") });
 }
 
 #[test]
-fn a_node_that_leaves_in_order_costs_no_error() {
+fn graceful_leave_causes_no_errors() {
     let mut nodes = Node::cluster(3);
     let (going, over) = tokio::sync::watch::channel(false);
     block_on(async {
@@ -479,7 +479,7 @@ fn a_node_that_leaves_in_order_costs_no_error() {
 }
 
 #[test]
-fn a_node_hears_a_ping_behind_all_that_a_client_may_have_under_way() {
+fn ping_is_answered_at_the_in_flight_limit() {
     let nodes = Node::cluster(3);
     let mut wire = Wire::to(&nodes[0].main);
     nodes[1].signal("STOP");

@@ -1,5 +1,4 @@
-//! How many copies there are, on nodes as processes: another number by a restart of one node after the other, under quorum writes, and copies of
-//! everything everywhere. What becomes of it amid faults is the simulation's to show.
+//! Changing the replication factor by rolling restart under quorum writes, and `--replication-factor all`.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
@@ -12,18 +11,18 @@ use trellis::base::slot::Partition;
 
 use crate::running::{DEADLINE, Node, tell, until};
 
-/// Keys that are written again and again.
+/// Number of keys that the writer cycles through.
 const KEYS: usize = 500;
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 
-/// A client that writes at quorum, one key after the other, each time a larger number.
+/// A client that writes increasing numbers at quorum.
 struct Writer {
     targets: Arc<Mutex<Vec<String>>>,
     stops: Arc<AtomicBool>,
     thread: JoinHandle<BTreeMap<usize, Written>>,
 }
 
-/// What was written to a key.
+/// The last acknowledged and last attempted value of a key.
 #[derive(Clone, Copy, Default)]
 struct Written {
     acknowledged: usize,
@@ -80,7 +79,6 @@ impl Writer {
     }
 }
 
-/// A node that may find the others through these.
 fn start(name: &str, copies: &str, seeds: &[&str]) -> Node {
     let options = ["--node-id", name, "--replication-factor", copies, "--threads", "1"];
     Node::start(&[&["0"], seeds, &options[..]].concat())
@@ -95,12 +93,12 @@ fn cluster(names: &[&'static str], copies: &str) -> BTreeMap<&'static str, Node>
     for name in names {
         let seed = nodes.values().next().map(|node: &Node| node.main.clone());
         nodes.insert(*name, start(name, copies, seed.as_deref().as_slice()));
-        until("it is ready", || is_ready(&nodes[name]));
+        until("the node is ready", || is_ready(&nodes[name]));
     }
     nodes
 }
 
-/// Restarts one node after the other with another setting, each when it says that it may stop.
+/// Restarts each node with a new replication factor once it reports `safe_to_stop`.
 fn roll(nodes: &mut BTreeMap<&'static str, Node>, copies: &str, writer: &Writer) {
     for name in NAMES {
         until(format!("{name} may stop"), || (nodes[name].json("/v1/status")["safe_to_stop"] == true).then_some(()));
@@ -111,13 +109,13 @@ fn roll(nodes: &mut BTreeMap<&'static str, Node>, copies: &str, writer: &Writer)
         assert_eq!(old.wait().0, Some(0));
         let seeds: Vec<&str> = others.iter().map(String::as_str).collect();
         let new = start(name, copies, &seeds);
-        until("it is back", || is_ready(&new));
+        until("the node is back", || is_ready(&new));
         writer.targets.lock().expect("no panic").push(new.main.clone());
         nodes.insert(name, new);
     }
 }
 
-/// Waits until each of these keys is on exactly its owners, so many of them, and there is nothing else anywhere.
+/// Waits until each key is on exactly its `copies` owners and no other keys exist.
 fn assert_placed(nodes: &BTreeMap<&'static str, Node>, keys: &[String], copies: usize) {
     let mut of: BTreeMap<String, usize> = nodes.keys().map(|name| ((*name).to_owned(), 0)).collect();
     let first = nodes.values().next().expect("one");
@@ -138,7 +136,7 @@ fn assert_placed(nodes: &BTreeMap<&'static str, Node>, keys: &[String], copies: 
 
 /// Reads at quorum through a node and expects nothing to be lost.
 fn assert_kept(node: &Node, written: &BTreeMap<usize, Written>) {
-    let mut client = open(&node.main).expect("it serves");
+    let mut client = open(&node.main).expect("the node accepts connections");
     for (key, Written { acknowledged, asked }) in written {
         let length = ask(&mut client, &format!("GET key:{key}")).expect("an answer");
         assert!(length.starts_with('$') && length != "$-1", "key:{key} of {acknowledged}: {length}");
@@ -169,7 +167,7 @@ fn a_rolling_restart_changes_the_number_of_copies_and_loses_nothing() {
 }
 
 #[test]
-fn of_single_copies_more_are_made_once_a_member_wants_more() {
+fn joining_member_raises_the_replication_factor_from_one() {
     let mut nodes = cluster(&NAMES[..3], "1");
     let puts: String = names(KEYS).iter().map(|key| format!("SET {key} 0\r\n")).collect();
     assert_eq!(tell(&nodes["a"].main, &puts, KEYS), "+OK\r\n".repeat(KEYS));
@@ -177,10 +175,10 @@ fn of_single_copies_more_are_made_once_a_member_wants_more() {
     let status = nodes["a"].json("/v1/status");
     assert!(status["not_safe_to_stop"].as_str().is_some_and(|why| why.contains("only copy")), "{status}");
     let writer = Writer::start(&nodes);
-    // No restart: it would lose what has one copy.
+    // Add a node first, because a restart would lose unreplicated data.
     let new = start("d", "3", &[&nodes["a"].main]);
     nodes.insert("d", new);
-    until("it is ready", || is_ready(&nodes["d"]));
+    until("the node is ready", || is_ready(&nodes["d"]));
     roll(&mut nodes, "3", &writer);
     let written = writer.stop();
     assert_placed(&nodes, &names(KEYS), 3);
@@ -188,7 +186,7 @@ fn of_single_copies_more_are_made_once_a_member_wants_more() {
 }
 
 #[test]
-fn clones_have_everything_also_one_that_joins_and_one_that_died() {
+fn full_replication_covers_new_and_restarted_nodes() {
     let mut nodes = cluster(&NAMES[..3], "all");
     let puts: String = names(KEYS).iter().map(|key| format!("SET {key} value\r\n")).collect();
     assert_eq!(tell(&nodes["a"].main, &puts, KEYS), "+OK\r\n".repeat(KEYS));
@@ -201,18 +199,18 @@ fn clones_have_everything_also_one_that_joins_and_one_that_died() {
     everywhere(&nodes, KEYS);
     let new = start("d", "all", &[&nodes["a"].main]);
     nodes.insert("d", new);
-    until("it is ready", || is_ready(&nodes["d"]));
+    until("the node is ready", || is_ready(&nodes["d"]));
     everywhere(&nodes, KEYS);
-    // It dies without a word, others take writes meanwhile, and it returns with nothing.
+    // The node crashes, misses writes and restarts empty.
     drop(nodes.remove("b"));
     let more: String = names(2 * KEYS)[KEYS..].iter().map(|key| format!("SET {key} value\r\n")).collect();
     let count = |answers: String| answers.matches("+OK").count();
     assert_eq!(count(tell(&nodes["c"].main, &more, KEYS)), KEYS);
     let again = start("b", "all", &[&nodes["a"].main]);
     nodes.insert("b", again);
-    until("it is back", || is_ready(&nodes["b"]));
+    until("the node is back", || is_ready(&nodes["b"]));
     everywhere(&nodes, 2 * KEYS);
-    // Whoever is left has all of it.
+    // The last remaining node has every key.
     let left = nodes.remove("d").expect("it joined");
     drop(nodes);
     let gets: String = names(2 * KEYS).iter().map(|key| format!("GET {key}\r\n")).collect();

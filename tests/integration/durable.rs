@@ -1,5 +1,5 @@
-//! Nodes with a data directory, as processes that are killed: what was acknowledged is there afterwards, what was deleted is not, and who may not use a directory is told so.
-//! What disks do wrong is tested in `src/disk/tests.rs`; `tests/show/kill_all.py` does this for longer.
+//! Crash recovery from a data directory: acknowledged writes and deletes survive, and unusable directories are
+//! rejected.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -9,18 +9,18 @@ use crate::running::{Node, connect, refused, tell, until};
 
 const QUICK: [&str; 4] = ["--heartbeat-interval", "100", "--failure-timeout", "1000"];
 
-/// A node that keeps its data there.
+/// Starts a node with a data directory.
 fn kept(place: &Path, more: &[&str]) -> Node {
-    let place = place.to_str().expect("a plain path");
+    let place = place.to_str().expect("a UTF-8 path");
     Node::start(&[&["0", "--data-dir", place], &QUICK[..], more].concat())
 }
 
-/// Where a node was reached: `host:port` of its main port and of its admin endpoint.
+/// A node's main and admin addresses, as `host:port`.
 type Address = (String, String);
 
-/// The node that was there before, at the same ports and without a seed.
+/// Restarts a node on the same ports, without seeds.
 fn again(place: &Path, (main, admin): &Address, more: &[&str]) -> Node {
-    let place = place.to_str().expect("a plain path");
+    let place = place.to_str().expect("a UTF-8 path");
     let [port, admin] = [main, admin].map(|address| address.rsplit(':').next().expect("host:port"));
     Node::start(&[&[port, "--data-dir", place, "--admin-port", admin], &QUICK[..], more].concat())
 }
@@ -29,14 +29,14 @@ fn addresses(nodes: &[Node]) -> Vec<Address> {
     nodes.iter().map(|node| (node.main.clone(), node.admin.clone())).collect()
 }
 
-/// `kill -9`, and its end.
+/// Sends SIGKILL and waits for the process to exit.
 fn kill(mut node: Node) {
     node.signal("KILL");
     node.wait();
 }
 
 #[test]
-fn a_node_alone_has_all_it_acknowledged_and_is_the_same_node() {
+fn single_node_recovers_its_writes_and_id() {
     for fsync in ["always", "everysec", "os"] {
         let place = tempfile::tempdir().expect("a directory");
         let start = || kept(place.path(), &["--fsync", fsync, "--threads", "3"]);
@@ -49,7 +49,7 @@ fn a_node_alone_has_all_it_acknowledged_and_is_the_same_node() {
             ":2\r\n:1\r\n:2\r\n+OK\r\n:1\r\n"
         );
         kill(node);
-        // With another number of threads everything has another place.
+        // A different thread count maps partitions to different shards.
         let node = kept(place.path(), &["--fsync", fsync, "--threads", "2"]);
         let status = node.json("/v1/status");
         assert_eq!((&status["node_id"], &status["disk"]["fsync"]), (&id, &fsync.into()));
@@ -65,9 +65,9 @@ fn a_node_alone_has_all_it_acknowledged_and_is_the_same_node() {
 }
 
 #[test]
-fn a_directory_that_is_not_this_node_s_is_refused_in_one_line() {
+fn foreign_directory_is_rejected() {
     let place = tempfile::tempdir().expect("a directory");
-    let path = place.path().to_str().expect("a plain path");
+    let path = place.path().to_str().expect("a UTF-8 path");
     let refusal = |more: &[&str]| {
         let output = refused(&[&["0", "--data-dir", path], more].concat());
         assert_eq!(output.status.code(), Some(1));
@@ -86,11 +86,11 @@ fn a_directory_that_is_not_this_node_s_is_refused_in_one_line() {
     assert!(refusal(&[]).contains("log-0000000001: another version of Trellis wrote it (format 9"));
 }
 
-/// `tests/data/format-2` is written anew whenever members get a field, until the first release. From then on a node goes on from it, whatever becomes of the format.
+/// `tests/data/format-2` is a released format and must remain readable. Do not regenerate it.
 #[test]
-fn a_directory_that_was_written_long_ago_is_read() {
+fn format_2_directory_is_readable() {
     let place = tempfile::tempdir().expect("a directory");
-    for file in std::fs::read_dir("tests/data/format-2").expect("it is part of the package") {
+    for file in std::fs::read_dir("tests/data/format-2").expect("the fixture exists") {
         let file = file.expect("a file");
         std::fs::copy(file.path(), place.path().join(file.file_name())).expect("it can be copied");
     }
@@ -100,17 +100,17 @@ fn a_directory_that_was_written_long_ago_is_read() {
     assert_eq!(answers, "$5\r\nvalue\r\n$-1\r\n$2\r\n42\r\n:4102444800000\r\n:3\r\n");
 }
 
-/// One client that counts up its own keys at quorum, deletes some, and remembers the last that it was answered to.
+/// A client that writes increasing values to its own keys at quorum, deletes some, and tracks acknowledgements.
 struct Writer {
     number: usize,
-    /// The last value begun and the last acknowledged, a key. A multiple of 5 is a delete.
+    /// The last attempted and last acknowledged value of each key. A multiple of 5 is a delete.
     keys: Vec<(u64, u64)>,
-    /// What nobody answered to, or was in doubt: it may be done at any later time.
+    /// Writes with an unknown outcome, which may be applied at any later time.
     late: Vec<(usize, u64)>,
 }
 
 impl Writer {
-    /// Until its node is gone.
+    /// Writes until the connection fails.
     fn write(&mut self, address: &str, acknowledged: &AtomicU64) {
         let mut stream = BufReader::new(connect(address));
         let mut ask = |command: String| {
@@ -139,7 +139,7 @@ impl Writer {
         }
     }
 
-    /// What its keys hold is what it was answered to last, or something it began later.
+    /// Checks that each key has its last acknowledged value or that of a write with an unknown outcome.
     fn check(&self, address: &str) {
         for (at, (begun, done)) in self.keys.iter().enumerate() {
             let answer = until("an answer at quorum", || {
@@ -172,7 +172,7 @@ fn three_nodes_killed_at_once_under_load_have_everything_acknowledged_and_need_n
     }
     let complete = |nodes: &[Node]| {
         for node in nodes {
-            until("everything has its copies", || {
+            until("full replication", || {
                 let status = node.json("/v1/status");
                 let members = status["members"].as_array()?;
                 let alive = members.iter().filter(|member| member["state"] == "alive").count();
@@ -196,7 +196,7 @@ fn three_nodes_killed_at_once_under_load_have_everything_acknowledged_and_need_n
             nodes.drain(..).for_each(kill);
         });
         nodes = places.iter().zip(&addresses).map(|(place, at)| again(place.path(), at, &options)).collect();
-        // Once at once, once when all is quiet.
+        // Alternate between checking immediately and after recovery.
         if round % 2 == 1 {
             complete(&nodes);
         }
@@ -230,9 +230,9 @@ fn two_of_three_that_return_take_writes_at_quorum_without_the_third() {
     );
 }
 
-/// A data set of four times its memory, on one that stays in memory and one that leaves it.
+/// The data set is four times the memory limit.
 #[test]
-fn values_that_leave_memory_are_read_from_the_disk_and_survive() {
+fn offloaded_values_are_readable_and_durable() {
     const KEYS: usize = 4_000;
     let place = tempfile::tempdir().expect("a directory");
     let options = ["--eviction", "disk", "--max-memory", "2mb", "--threads", "2"];
@@ -269,7 +269,7 @@ fn values_that_leave_memory_are_read_from_the_disk_and_survive() {
 }
 
 #[test]
-fn many_values_are_read_together_while_others_leave_memory() {
+fn batch_reads_succeed_during_offload() {
     const KEYS: usize = 4_000;
     const TOGETHER: usize = 40;
     let place = tempfile::tempdir().expect("a directory");

@@ -1,5 +1,4 @@
-//! Members that own nothing, as processes: they answer for every key, be they the first that others join, one that died and is back, or one that gave up its
-//! share for a while.
+//! Gateways (members with weight 0) serve every key, including after bootstrap, a crash or a weight change.
 
 use serde_json::Value as Json;
 
@@ -27,9 +26,9 @@ fn assert_set(node: &Node, value: &str) {
     assert_eq!(answers, "+OK\r\n".to_owned() + &format!("${}\r\n{value}\r\n", value.len()).repeat(KEYS));
 }
 
-/// Waits until these hold each of the keys twice in all, every partition is where it belongs, and those hold nothing.
+/// Waits until rebalancing is done, `owners` hold two copies of each key in total, and `others` are empty.
 fn await_placed(owners: &[&Node], others: &[&Node]) {
-    until("all is where it belongs", || {
+    until("rebalancing completes", || {
         let page = |node: &&Node| node.json("/v1/status");
         let (owners, others): (Vec<Json>, Vec<Json>) =
             (owners.iter().map(page).collect(), others.iter().map(page).collect());
@@ -44,8 +43,8 @@ fn await_placed(owners: &[&Node], others: &[&Node]) {
 }
 
 #[test]
-fn a_gateway_answers_for_all_keys_and_may_be_the_first_and_die() {
-    // It founds the cluster and keeps what it is told until there is somebody with a share.
+fn gateway_serves_all_keys_after_bootstrap_and_restart() {
+    // The gateway bootstraps the cluster and stores writes until a member with nonzero weight joins.
     let gateway = start("gateway", "0", &[]);
     set(&gateway, "quorum", "early");
     assert_set(&gateway, "early");
@@ -61,17 +60,17 @@ fn a_gateway_answers_for_all_keys_and_may_be_the_first_and_die() {
     }
     let status = gateway.json("/v1/status");
     assert_eq!((&status["safe_to_stop"], &status["keys"]), (&true.into(), &0.into()), "{status}");
-    // It dies without a word, which costs nobody anything, and is back under its name.
+    // The gateway crashes without affecting writes, and restarts with the same ID.
     drop(gateway);
     set(&a, "all", "meanwhile");
     let gateway = start("gateway", "0", &[&b.main]);
-    until("it is ready", || (gateway.http("GET", "/health/ready").0 == 200).then_some(()));
+    until("the node is ready", || (gateway.http("GET", "/health/ready").0 == 200).then_some(()));
     assert_set(&gateway, "meanwhile");
     await_placed(&[&a, &b], &[&gateway]);
 }
 
 #[test]
-fn members_give_up_their_shares_while_they_run_but_the_last() {
+fn all_but_the_last_owner_can_become_gateways() {
     let a = start("a", "1", &[]);
     let [b, c] = ["b", "c"].map(|name| start(name, "1", &[&a.main]));
     until("all are there", || (a.json("/v1/members")["members"].as_array()?.len() == 3).then_some(()));
@@ -81,9 +80,9 @@ fn members_give_up_their_shares_while_they_run_but_the_last() {
     await_placed(&[&a, &c], &[&b]);
     assert_set(&b, "v1");
     set(&b, "all", "v2");
-    // Two copies are wanted, and one member is left: it has the only one.
+    // The replication factor is two, but only one owner remains.
     expect(&cli(&b.main, "share a --weight 0"), 0, "changed\n", "");
-    until("all is on one", || {
+    until("one node holds all keys", || {
         (c.json("/v1/status")["keys"] == KEYS && a.json("/v1/status")["keys"] == 0).then_some(())
     });
     assert_set(&a, "v2");

@@ -1,5 +1,4 @@
-//! Hints between real processes: what a member misses while it stands still is noted by those who write, and is with it soon after it goes on.
-//! What becomes of hints amid faults is the simulation's to show.
+//! Hinted handoff: coordinators record the writes that a paused member misses and deliver them when it resumes.
 
 use crate::running::{Node, parse_metrics, tell, until};
 
@@ -20,13 +19,13 @@ fn write(to: &Node) {
 }
 
 #[test]
-fn what_a_member_misses_is_noted_once_a_key_and_handed_over_when_it_is_back() {
+fn one_hint_per_key_is_stored_and_delivered() {
     let options = ["--heartbeat-interval", "100", "--failure-timeout", "1000", "--threads", "2"];
     let mut nodes = Node::cluster_with(3, &options);
     let away = nodes.pop().expect("three nodes");
     away.signal("STOP");
     for node in &nodes {
-        until("it is missed", || {
+        until("the failure is detected", || {
             let status = node.json("/v1/status");
             let members = status["members"].as_array()?;
             members.iter().any(|member| member["state"] == "down").then_some(())
@@ -39,19 +38,19 @@ fn what_a_member_misses_is_noted_once_a_key_and_handed_over_when_it_is_back() {
     assert_eq!(pending(&nodes), KEYS as u64, "it counts towards no level");
 
     away.signal("CONT");
-    until("all is handed over", || (pending(&nodes) == 0).then_some(()));
+    until("handoff completes", || (pending(&nodes) == 0).then_some(()));
     assert_eq!(count(&nodes, "trellis_hints_handed_over_total"), KEYS as f64);
     assert_eq!(count(&nodes, "trellis_hints_dropped_total"), 0.0);
     until("it has every key", || (away.json("/v1/status")["keys"] == KEYS).then_some(()));
 }
 
 #[test]
-fn without_hints_nothing_is_noted_and_a_member_that_is_back_gets_all_the_same() {
+fn member_catches_up_with_hints_disabled() {
     let options = ["--heartbeat-interval", "100", "--failure-timeout", "1000", "--max-hints", "0"];
     let mut nodes = Node::cluster_with(2, &options);
     let away = nodes.pop().expect("two nodes");
     away.signal("STOP");
-    until("it is missed", || {
+    until("the failure is detected", || {
         let status = nodes[0].json("/v1/status");
         let members = status["members"].as_array()?;
         members.iter().any(|member| member["state"] == "down").then_some(())

@@ -1,4 +1,4 @@
-//! Members that leave and that take other shares, as operators do it: `trellis-cli` against nodes as processes.
+//! Graceful leaves and weight changes through `trellis-cli`.
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
@@ -8,7 +8,7 @@ use crate::running::{Node, program, tell, until};
 use serde_json::Value as Json;
 
 #[test]
-fn a_node_that_starts_answers_nobody_before_it_has_met_the_others() {
+fn starting_node_delays_requests_until_it_reaches_its_peers() {
     let first = Node::start(&["0"]);
     expect(&cli(&first.main, "put key value"), 0, "OK\n", "");
     for _ in 0..5 {
@@ -18,7 +18,7 @@ fn a_node_that_starts_answers_nobody_before_it_has_met_the_others() {
 }
 
 #[test]
-fn a_member_leaves_with_its_data_handed_over_and_joins_anew() {
+fn member_transfers_its_data_leaves_and_rejoins() {
     let mut nodes = Node::cluster(3);
     let at: Vec<String> = nodes.iter().map(|node| node.main.clone()).collect();
     let id_of = |node: &Node| node.json("/v1/status")["node_id"].as_str().expect("text").to_owned();
@@ -27,7 +27,7 @@ fn a_member_leaves_with_its_data_handed_over_and_joins_anew() {
         expect(&cli(&at[n % 3], &format!("put key:{n} value:{n}")), 0, "OK\n", "");
     }
     expect(&cli(&at[0], "leave nobody"), 1, "", "no such member\n");
-    // One through another node, then the one that is addressed: each copy is held by the last at the end.
+    // Remove one member through a peer and one directly. The last member ends up with all the data.
     for (asked, leave) in [(0, format!("leave {}", ids[2])), (1, "leave".to_owned())] {
         expect(&cli(&at[asked], &leave), 0, "left\n", "");
         let mut gone = nodes.pop().expect("one is left");
@@ -48,12 +48,12 @@ fn a_member_leaves_with_its_data_handed_over_and_joins_anew() {
     let last = "no other member takes a share, so all data would be lost; stop the node if that is intended\n";
     expect(&cli(&at[0], "leave"), 1, "", last);
     let again = Node::start(&["0", &at[0], "--node-id", &ids[2]]);
-    until("it joined anew", || (again.http("GET", "/health/ready").0 == 200).then_some(()));
+    until("the node rejoins", || (again.http("GET", "/health/ready").0 == 200).then_some(()));
     expect(&cli(&again.main, "get key:7 --consistency all"), 0, "value:7", "");
 }
 
 #[test]
-fn a_leave_that_waits_says_for_whom_and_can_be_taken_back() {
+fn blocked_leave_names_the_peer_and_can_be_cancelled() {
     let options = ["--heartbeat-interval", "100", "--failure-timeout", "1000", "--replication-factor", "2"];
     let nodes = Node::cluster_with(3, &options);
     let ids: Vec<String> =
@@ -61,11 +61,11 @@ fn a_leave_that_waits_says_for_whom_and_can_be_taken_back() {
     for n in 0..50 {
         expect(&cli(&nodes[n % 3].main, &format!("put key:{n} value:{n}")), 0, "OK\n", "");
     }
-    // One of two that are to take over stands still, and nobody has noticed.
+    // Pause one of the two new owners. The failure is not yet detected.
     nodes[1].signal("STOP");
     let mut command = program(assert_cmd::cargo::cargo_bin!("trellis-cli"));
     command.args([&nodes[0].main, "leave", &ids[2]]).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut leave = command.spawn().expect("it can be started");
+    let mut leave = command.spawn().expect("the process starts");
     let mut said = BufReader::new(leave.stderr.take().expect("piped"));
     let mut line = String::new();
     said.read_line(&mut line).expect("text");
@@ -80,7 +80,7 @@ fn a_leave_that_waits_says_for_whom_and_can_be_taken_back() {
     assert!(line.contains(&expected) && line.contains("--cancel"), "{line}");
 
     expect(&cli(&nodes[0].main, &format!("leave {} --cancel", ids[2])), 0, "stays\n", "");
-    assert_eq!(leave.wait().expect("it ends").code(), Some(1));
+    assert_eq!(leave.wait().expect("a clean exit").code(), Some(1));
     line.clear();
     said.read_line(&mut line).expect("text");
     assert_eq!(line, format!("`{}` stays a member: see its log\n", ids[2]));
@@ -93,12 +93,12 @@ fn a_leave_that_waits_says_for_whom_and_can_be_taken_back() {
     for n in 0..50 {
         expect(&cli(&nodes[n % 3].main, &format!("get key:{n} --consistency all")), 0, &format!("value:{n}"), "");
     }
-    // Nothing to take back.
+    // Cancelling also succeeds when no leave is in progress.
     expect(&cli(&nodes[2].main, "leave --cancel"), 0, "stays\n", "");
 }
 
 #[test]
-fn what_a_change_would_move_is_planned_and_a_share_is_changed_at_runtime() {
+fn weight_change_is_planned_and_applied_at_runtime() {
     let nodes: Vec<Node> = ["a", "b", "c"].iter().fold(Vec::new(), |mut nodes: Vec<Node>, name| {
         let seed = nodes.first().map(|node| node.main.clone());
         let args: Vec<&str> = ["0"].into_iter().chain(seed.as_deref()).collect();
@@ -107,7 +107,7 @@ fn what_a_change_would_move_is_planned_and_a_share_is_changed_at_runtime() {
     });
     let at: Vec<&str> = nodes.iter().map(|node| node.main.as_str()).collect();
     let rests = || {
-        until("nothing moves", || {
+        until("rebalancing completes", || {
             nodes.iter().all(|node| node.json("/v1/status")["under_replicated_partitions"] == 0).then_some(())?;
             let plan = nodes[0].json("/v1/plan");
             let is_done = |m: &Json| m["gets"]["partitions"] == 0 && m["gives"]["partitions"] == 0;
@@ -132,7 +132,7 @@ fn what_a_change_would_move_is_planned_and_a_share_is_changed_at_runtime() {
     expect(&cli(at[0], "plan leave nobody"), 1, "", "no such member\n");
     expect(&cli(at[0], "plan join --id a"), 1, "", "`a` is a member already\n");
 
-    // Through another node than the one it is about; a gateway holds nothing, and asks others about sizes.
+    // Make the change through another node. A gateway holds no data, so it asks its peers for sizes.
     expect(&cli(at[1], "share c --weight 0 --zone far"), 0, "changed\n", "");
     rests();
     let members = nodes[0].json("/v1/members");

@@ -1,4 +1,4 @@
-//! The memcached port of real nodes: pipelines, silence where it is asked for, what is refused, and the same keys through every door.
+//! The memcached port: pipelines, `noreply`, errors and keys shared with the other protocols.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -9,7 +9,7 @@ fn node(args: &[&str]) -> Node {
     Node::start(&[&["0", "--memcached-port", "0"], args].concat())
 }
 
-/// Sends `text`, and returns as many bytes of the answer as `expected` has.
+/// Sends `text` and reads `expected` bytes.
 fn answered(client: &mut TcpStream, text: &[u8], expected: usize) -> Vec<u8> {
     client.write_all(text).expect("the node reads");
     let mut answer = vec![0; expected];
@@ -22,7 +22,7 @@ fn check(client: &mut TcpStream, text: &str, expected: &str) {
     assert_eq!(String::from_utf8_lossy(&answer), expected, "{text:?}");
 }
 
-/// Sends `text` on a connection of its own, and returns all that comes until the node hangs up.
+/// Sends `text` on a new connection and reads until the node closes it.
 fn until_the_end(address: &str, text: &str) -> String {
     let mut client = connect(address);
     client.write_all(text.as_bytes()).expect("the node reads");
@@ -32,7 +32,7 @@ fn until_the_end(address: &str, text: &str) -> String {
 }
 
 #[test]
-fn a_pipeline_is_answered_in_order_whatever_it_mixes() {
+fn mixed_pipeline_is_answered_in_order() {
     let node = node(&["--threads", "2"]);
     assert!(node.ready.contains(" memcached=127.0.0.1:"), "{}", node.ready);
     let mut client = connect(&node.memcached);
@@ -54,7 +54,7 @@ fn a_pipeline_is_answered_in_order_whatever_it_mixes() {
 }
 
 #[test]
-fn what_is_too_large_is_refused_and_what_was_there_goes() {
+fn oversized_write_is_rejected_and_deletes_the_old_value() {
     let node = node(&["--memcached-max-item-size", "2kb"]);
     let mut client = connect(&node.memcached);
     let large = "x".repeat(2_048);
@@ -70,7 +70,7 @@ fn what_is_too_large_is_refused_and_what_was_there_goes() {
 }
 
 #[test]
-fn a_flush_may_be_put_off_and_a_later_one_takes_its_place() {
+fn later_flush_replaces_a_delayed_flush() {
     let node = node(&[]);
     let mut client = connect(&node.memcached);
     check(&mut client, "set a 0 0 1\r\nx\r\nflush_all 1\r\nget a\r\n", "STORED\r\nOK\r\nVALUE a 0 1\r\nx\r\nEND\r\n");
@@ -79,7 +79,7 @@ fn a_flush_may_be_put_off_and_a_later_one_takes_its_place() {
 }
 
 #[test]
-fn keys_are_the_same_through_every_door_of_every_node() {
+fn keys_are_shared_across_protocols_and_nodes() {
     let nodes = {
         let first = node(&[]);
         let seed = first.main.clone();
@@ -109,7 +109,7 @@ fn keys_are_the_same_through_every_door_of_every_node() {
         assert_eq!(redis(other, &format!("APPEND k{n} y\r\n")), ":2\r\n");
         check(&mut client, &format!("get k{n}\r\n"), &format!("VALUE k{n} 5 2\r\nxy\r\nEND\r\n"));
         assert_eq!(redis(other, &format!("TTL k{n}\r\n")), ":100\r\n");
-        // The number of one node is that of the others.
+        // The CAS token is the same on every node.
         let mut there = connect(&other.memcached);
         let cas = |client: &mut TcpStream| {
             client.write_all(format!("mg k{n} c\r\n").as_bytes()).expect("the node reads");
@@ -132,7 +132,7 @@ fn keys_are_the_same_through_every_door_of_every_node() {
 }
 
 #[test]
-fn a_port_in_use_is_told_with_the_option_that_names_another() {
+fn port_in_use_error_names_the_option() {
     let taken = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = taken.local_addr().expect("bound");
     let output = refused(&["0", "--memcached-port", &address.port().to_string()]);

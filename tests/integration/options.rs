@@ -1,13 +1,13 @@
-//! The `trellis` binary refuses what it cannot do: exit code 2, one line on standard error, nothing on standard output.
+//! Option handling of `trellis`. Invalid settings give exit code 2, one line on standard error and no standard output.
 
 use std::process::{Command, Output};
 
-/// Runs the node with `args` and `env`, expects a refusal, and returns what it said.
+/// Runs the node, expects a usage error and returns the message.
 fn refusal(args: &[&str], env: &[(&str, &str)]) -> String {
     ended(args, env, 2)
 }
 
-/// Runs the node with `args` and `env`, expects it to end with `code`, and returns what it said on standard error.
+/// Runs the node, expects exit code `code` and returns its standard error.
 fn ended(args: &[&str], env: &[(&str, &str)], code: i32) -> String {
     let output = run(args, env, code);
     assert!(output.stdout.is_empty(), "standard output belongs to the ready line");
@@ -54,12 +54,13 @@ fn an_unknown_option_is_a_usage_error() {
 }
 
 #[test]
-fn the_environment_stands_between_flags_and_file() {
+fn precedence_is_flags_then_environment_then_file() {
     let dir = tempfile::tempdir().expect("a directory for the file");
     let path = dir.path().join("trellis.toml");
     std::fs::write(&path, "port = 5000\nthreads = 0\nweight = 2000").expect("the file is written");
-    let config = path.to_str().expect("a plain path");
-    // Threads are checked before the weight: that the weight is blamed shows whose threads were taken.
+    let config = path.to_str().expect("a UTF-8 path");
+    // `threads` is validated before `weight`, so an error about `weight` shows that the valid `threads` took
+    // precedence.
     assert!(refusal(&["--config", config], &[]).contains("threads: 0 "));
     assert!(refusal(&[], &[("TRELLIS_CONFIG", config), ("TRELLIS_THREADS", "1")]).contains("weight: 2000 "));
     assert!(refusal(&["--config", config, "--threads", "1"], &[("TRELLIS_THREADS", "0")]).contains("weight: 2000 "));
@@ -68,7 +69,7 @@ fn the_environment_stands_between_flags_and_file() {
 }
 
 #[test]
-fn a_variable_that_is_no_setting_is_told() {
+fn unknown_variable_is_reported() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let port = taken.local_addr().expect("bound").port().to_string();
     let said = ended(&[&port], &[("TRELLIS_MAXMEMORY", "1gb"), ("TRELLIS_ADMIN_PORT", "0")], 1);
@@ -83,7 +84,7 @@ fn seeds_in_the_environment_are_separated_by_commas() {
 }
 
 #[test]
-fn a_filter_that_cannot_be_read_is_refused() {
+fn invalid_log_filter_is_rejected() {
     assert!(refusal(&["5000"], &[("RUST_LOG", "trellis=loud")]).starts_with("trellis: RUST_LOG: "));
 }
 
@@ -95,7 +96,7 @@ fn an_unreadable_file_is_refused() {
 #[test]
 fn settings_are_checked_without_a_start() {
     let dir = tempfile::tempdir().expect("a directory");
-    let path = |name: &str| dir.path().join(name).to_str().expect("a plain path").to_owned();
+    let path = |name: &str| dir.path().join(name).to_str().expect("a UTF-8 path").to_owned();
     let write = |name: &str, text: &str| {
         std::fs::write(path(name), text).expect("the file is written");
         path(name)

@@ -1,4 +1,4 @@
-//! The `trellis` process as a user or a supervisor meets it: its first line, its exit codes, its sockets, its admin pages.
+//! The `trellis` process: ready line, exit codes, signals, sockets and admin endpoints.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -13,17 +13,17 @@ use trellis::base::id::NodeId;
 use trellis::base::slot::Slot;
 use trellis::config::{Config, Settings};
 
-/// What a supervisor grants a node to stop.
+/// The time a supervisor allows for shutdown.
 const STOP_TIME_MAX: Duration = Duration::from_secs(10);
 
 fn is_served_address(text: &str) -> bool {
     text.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback() && address.port() != 0)
 }
 
-/// Sends inline commands, hangs up the sending side, and returns every answer.
+/// Sends inline commands, half-closes the socket and returns all replies.
 fn say(path: &Path, commands: &str) -> String {
     let mut stream = UnixStream::connect(path).expect("the socket is there");
-    stream.set_read_timeout(Some(DEADLINE)).expect("a positive time");
+    stream.set_read_timeout(Some(DEADLINE)).expect("a nonzero timeout");
     stream.write_all(commands.as_bytes()).expect("the node reads");
     stream.shutdown(std::net::Shutdown::Write).expect("half closed");
     let mut answers = String::new();
@@ -35,7 +35,7 @@ fn say(path: &Path, commands: &str) -> String {
 fn the_ready_line_names_every_listener() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("socket");
-    let path = path.to_str().expect("a plain path");
+    let path = path.to_str().expect("a UTF-8 path");
     let node = Node::start(&["0", "--unix", path]);
     let words: Vec<&str> = node.ready.split(' ').collect();
     assert_eq!(words[..2], ["trellis", "ready"], "{}", node.ready);
@@ -57,7 +57,7 @@ fn a_node_serves_before_its_seeds_answer() {
     assert!(body["reason"].as_str().is_some_and(|reason| !reason.is_empty()), "{body}");
 }
 
-/// What a node that is not ready gives as its reason, once that holds `words`.
+/// Waits until the readiness failure reason contains `words`, and returns it.
 fn reason_of(node: &Node, words: &str) -> String {
     until(words, || {
         let (status, body) = node.http("GET", "/health/ready");
@@ -68,7 +68,7 @@ fn reason_of(node: &Node, words: &str) -> String {
 }
 
 #[test]
-fn seeds_that_do_not_answer_are_named_where_people_look() {
+fn unreachable_seeds_are_reported() {
     let nobody = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a free port");
     let mut node = Node::start(&["0", &nobody.to_string(), "host.invalid:5000"]);
     let reason = reason_of(&node, "refused");
@@ -83,7 +83,7 @@ fn seeds_that_do_not_answer_are_named_where_people_look() {
 }
 
 #[test]
-fn a_node_with_another_cluster_name_says_both_names_and_so_does_its_seed() {
+fn both_nodes_report_a_cluster_name_mismatch() {
     let mut seed = Node::start(&["0", "--cluster-name", "right"]);
     let mut node = Node::start(&["0", &seed.main, "--cluster-name", "wrong"]);
     let reason = reason_of(&node, "another cluster name: `wrong` where this is `right`");
@@ -97,7 +97,7 @@ fn a_node_with_another_cluster_name_says_both_names_and_so_does_its_seed() {
 }
 
 #[test]
-fn two_nodes_under_one_id_both_say_so() {
+fn both_nodes_report_a_duplicate_id() {
     let mut first = Node::start(&["0", "--node-id", "a"]);
     let mut second = Node::start(&["0", &first.main, "--node-id", "a"]);
     let reason = reason_of(&second, "another process uses this node's id");
@@ -112,14 +112,14 @@ fn two_nodes_under_one_id_both_say_so() {
 }
 
 #[test]
-fn what_a_node_took_before_its_seed_answered_is_the_clusters_afterwards() {
+fn writes_accepted_before_joining_are_replicated() {
     let seed = Node::start(&["0"]);
     seed.signal("STOP");
     let node = Node::start(&["0", &seed.main]);
     assert_eq!(node.http("GET", "/health/ready").0, 503);
-    // One replica holds it, and that is what level one says.
+    // Level `one` needs only the local replica.
     assert_eq!(tell(&node.main, "SET k v\r\nGET k\r\n", 3), "+OK\r\n$1\r\nv\r\n");
-    // Its majority of one says nothing.
+    // A node that has not joined cannot form a quorum by itself.
     let refused = tell(&node.main, "TRELLIS CONSISTENCY quorum\r\nSET k w\r\n", 2);
     assert!(refused.starts_with("+OK\r\n-NOQUORUM ") && refused.ends_with("applied: no\r\n"), "{refused}");
     seed.signal("CONT");
@@ -129,7 +129,7 @@ fn what_a_node_took_before_its_seed_answered_is_the_clusters_afterwards() {
 }
 
 #[test]
-fn signals_stop_it_in_order_whoever_is_connected() {
+fn signals_shut_down_cleanly_with_open_connections() {
     for signal in ["TERM", "INT"] {
         let mut node = Node::start(&["0"]);
         let idle = (connect(&node.main), connect(&node.admin));
@@ -153,7 +153,7 @@ fn signals_stop_it_in_order_whoever_is_connected() {
 }
 
 #[test]
-fn told_to_read_secrets_anew_a_node_without_any_goes_on() {
+fn reload_without_secrets_is_harmless() {
     let mut node = Node::start(&["0"]);
     node.signal("HUP");
     assert_eq!(tell(&node.main, "PING\r\n", 1), "+PONG\r\n");
@@ -171,7 +171,7 @@ fn an_actor_that_panics_stops_the_node_with_exit_code_70() {
 }
 
 #[test]
-fn a_part_that_hangs_is_told_of_and_does_not_keep_the_process_alive() {
+fn hung_actor_is_reported_and_does_not_block_exit() {
     let mut node = Node::start(&["0"]);
     harm(&node, b"POST debug/hang");
     let (status, body) =
@@ -203,7 +203,7 @@ fn a_port_in_use_is_named_and_exits_with_1() {
         assert!(line.contains(&address.to_string()) && line.contains("in use"), "{args:?}: {reason}");
         assert_eq!(line.contains("--admin-port"), args[0] == "0", "{args:?}: {reason}");
     }
-    // With both in use, as where the same command runs already, it is the main port that is told.
+    // If both ports are in use, as when the node is started twice, the error names the main port.
     let taken_too = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let port_too = taken_too.local_addr().expect("bound").port().to_string();
     let output = refused(&[&port, "--admin-port", &port_too]);
@@ -228,7 +228,7 @@ fn a_port_in_use_is_named_and_exits_with_1() {
 fn inline_commands_work_over_the_unix_socket() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("socket");
-    let mut node = Node::start(&["0", "--unix", path.to_str().expect("a plain path")]);
+    let mut node = Node::start(&["0", "--unix", path.to_str().expect("a UTF-8 path")]);
     assert_eq!(say(&path, "SET foo bar\r\nGET foo\r\n"), "+OK\r\n$3\r\nbar\r\n");
     assert_eq!(say(&path, "GET \"foo\"\nECHO 'a b'\n"), "$3\r\nbar\r\n$3\r\na b\r\n");
     node.signal("TERM");
@@ -237,10 +237,10 @@ fn inline_commands_work_over_the_unix_socket() {
 }
 
 #[test]
-fn a_unix_socket_is_taken_over_from_the_dead_only() {
+fn only_a_stale_unix_socket_is_replaced() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("socket");
-    let name = path.to_str().expect("a plain path");
+    let name = path.to_str().expect("a UTF-8 path");
     drop(UnixListener::bind(&path).expect("a socket file that nobody serves"));
     let _node = Node::start(&["0", "--unix", name]);
     assert_eq!(say(&path, "PING\r\n"), "+PONG\r\n");
@@ -253,12 +253,12 @@ fn a_unix_socket_is_taken_over_from_the_dead_only() {
 
     let file = dir.path().join("file");
     std::fs::write(&file, "precious").expect("written");
-    assert_eq!(refused(&["0", "--unix", file.to_str().expect("a plain path")]).status.code(), Some(1));
+    assert_eq!(refused(&["0", "--unix", file.to_str().expect("a UTF-8 path")]).status.code(), Some(1));
     assert_eq!(std::fs::read_to_string(&file).expect("still there"), "precious");
 }
 
 #[test]
-fn health_and_status_say_all_that_is_promised() {
+fn health_and_status_have_the_documented_fields() {
     let node = Node::start(&["0", "--node-id", "a", "--zone", "z", "--weight", "2"]);
     assert_eq!(node.http("GET", "/health/live").0, 200);
     until("ready", || (node.http("GET", "/health/ready").0 == 200).then_some(()));
@@ -319,7 +319,7 @@ fn unknown_pages_and_actions_are_json_errors() {
 }
 
 #[test]
-fn a_node_alone_tells_cluster_clients_that_it_serves_every_slot() {
+fn standalone_node_advertises_every_slot() {
     let node = Node::start(&["0", "--node-id", "a"]);
     until("ready", || (node.http("GET", "/health/ready").0 == 200).then_some(()));
     let (host, port) = node.main.rsplit_once(':').expect("an address");
@@ -353,7 +353,7 @@ fn every_line_of_the_metrics_page_is_valid() {
     assert!(samples["trellis_commands_refused_total"] >= 1.0);
 }
 
-/// The texts of `deploy/` and what tells how to use them, by name.
+/// Returns the paths and contents of the files in `deploy/` and the operations guide.
 fn given_to_operators() -> Vec<(String, String)> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let files = std::fs::read_dir(root.join("deploy")).expect("a folder").map(|file| file.expect("readable").path());
@@ -368,11 +368,11 @@ fn words<'a>(text: &'a str, start: &'a str) -> impl Iterator<Item = &'a str> {
 }
 
 #[test]
-fn what_operators_are_given_names_only_what_there_is() {
+fn deploy_files_use_existing_metrics_and_options() {
     /// Flags of other programs.
     const FOREIGN: [&str; 6] = ["--bin", "--from", "--from-file", "--json", "--locked", "--release"];
     let dir = tempfile::tempdir().expect("a directory");
-    let node = Node::start(&["0", "--data-dir", dir.path().to_str().expect("a plain path")]);
+    let node = Node::start(&["0", "--data-dir", dir.path().to_str().expect("a UTF-8 path")]);
     assert_eq!(tell(&node.main, "GET k\r\n", 1), "$-1\r\n");
     let samples = parse_metrics(&node.http("GET", "/metrics").1);
     let metrics: BTreeSet<&str> = samples.keys().filter_map(|series| series.split('{').next()).collect();
@@ -385,7 +385,7 @@ fn what_operators_are_given_names_only_what_there_is() {
         let unknown: Vec<&str> =
             words(text, "TRELLIS_").filter(|name| !is_setting(&name["TRELLIS_".len()..])).collect();
         assert!(unknown.is_empty(), "{file}: no settings: {unknown:?}");
-        // The guide speaks of many other programs, and three dashes part documents.
+        // Skip the guide, which mentions other programs' flags, and YAML document separators.
         let mut flags = words(text, "--").filter(|flag| !file.ends_with(".md") && *flag != "---");
         let unknown = flags.find(|flag| !FOREIGN.contains(flag) && !settings.contains(&&flag[2..]));
         assert_eq!(unknown, None, "{file}: no such option");
@@ -394,7 +394,7 @@ fn what_operators_are_given_names_only_what_there_is() {
     let (rules, guide) = (text("prometheus-rules.yaml").expect("there"), text("OPERATIONS.md").expect("there"));
     let alerts = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: "));
     let untold: Vec<&str> = alerts.filter(|alert| !guide.contains(&format!("`{alert}`"))).collect();
-    assert!(untold.is_empty() && rules.contains("- alert: "), "what to do is not told: {untold:?}");
+    assert!(untold.is_empty() && rules.contains("- alert: "), "missing from the operations guide: {untold:?}");
     let sample: Settings = toml::from_str(text("trellis.toml").expect("there")).expect("settings");
     Config::new(&sample, 1).expect("good settings");
 }

@@ -1,5 +1,4 @@
-//! Who is let in and who is not: real nodes with passwords, users and keys, asked by those who have them and attacked by those who don't. What an
-//! attack may try is in `docs/SECURITY.md`; each line of its list is a test here or beside the code that it names.
+//! Authentication and authorization with passwords, users and cluster keys. `docs/SECURITY.md` has the threat model.
 
 mod keys;
 mod users;
@@ -21,7 +20,7 @@ use trellis::protocol::native::frame::{cut, decode, to_bytes};
 use trellis::protocol::native::{Ask, Hello, Key, Message, PREFACE, PeerHello, Proving};
 use trellis::protocol::resp::command::COMMANDS;
 
-/// A password, users and a key of the cluster, in files.
+/// Temporary password, users and cluster key files.
 struct Secrets {
     dir: tempfile::TempDir,
 }
@@ -39,7 +38,7 @@ impl Secrets {
         std::fs::write(self.path(name), text).expect("the file is written");
     }
 
-    /// `shop`, which has keys of its own, and `auditor`, which reads all.
+    /// Defines `shop`, restricted to a key prefix, and `auditor`, with read access to all keys.
     fn write_users(&self, right_of_shop: &str) {
         let (shop, auditor) = (hash(b"shop-pw", [1; 16]), hash(b"auditor-pw", [2; 16]));
         let users = format!(
@@ -54,20 +53,20 @@ impl Secrets {
     }
 
     fn text(&self, name: &str) -> String {
-        self.path(name).to_str().expect("a plain path").to_owned()
+        self.path(name).to_str().expect("a UTF-8 path").to_owned()
     }
 
-    /// A node that asks for passwords, for memcached clients as well.
+    /// Starts a node that requires authentication and has a memcached port.
     fn node(&self) -> Node {
         let (password, users) = (self.text("password"), self.text("users"));
         Node::start(&["0", "--password-file", &password, "--users-file", &users, "--memcached-port", "0"])
     }
 }
 
-/// What a client of one kind is told, line by line.
+/// Sends `sent` and reads until the connection closes.
 fn said(address: &str, sent: &[u8]) -> String {
     let mut stream = connect(address);
-    // A node that hangs up on what it has not read resets the connection.
+    // Closing with unread input resets the connection, so errors are expected.
     let _ = stream.write_all(sent);
     let _ = stream.shutdown(std::net::Shutdown::Write);
     let mut answer = Vec::new();
@@ -94,7 +93,7 @@ fn count(node: &Node, name: &str) -> f64 {
 }
 
 #[test]
-fn a_cluster_with_a_password_forms_by_it_and_serves_who_knows_it() {
+fn password_authenticates_members_and_clients() {
     let secrets = Secrets::new();
     let password = secrets.text("password");
     let nodes = Node::cluster_with(3, &["--password-file", &password]);
@@ -116,7 +115,7 @@ fn a_cluster_with_a_password_forms_by_it_and_serves_who_knows_it() {
 }
 
 #[test]
-fn a_stranger_can_give_no_command_but_to_log_in() {
+fn resp_commands_require_authentication() {
     let secrets = Secrets::new();
     let node = secrets.node();
     let all = COMMANDS.iter().flat_map(|command| std::iter::once(command).chain(command.subcommands));
@@ -140,7 +139,7 @@ fn a_stranger_can_give_no_command_but_to_log_in() {
 }
 
 #[test]
-fn a_stranger_can_give_no_command_of_memcached() {
+fn memcached_commands_require_authentication() {
     let secrets = Secrets::new();
     let node = secrets.node();
     assert_eq!(tell(&node.main, "AUTH hunter2\r\nSET k 1\r\n", 2), "+OK\r\n+OK\r\n");
@@ -182,7 +181,7 @@ fn a_stranger_can_give_no_command_of_memcached() {
 }
 
 #[test]
-fn strangers_send_little_and_soon() {
+fn unauthenticated_clients_have_size_and_time_limits() {
     let secrets = Secrets::new();
     let node = secrets.node();
     for (sent, answer) in [
@@ -198,7 +197,7 @@ fn strangers_send_little_and_soon() {
     assert_eq!(said(&node.memcached, b"set x 0 0 999999\r\n"), "");
     let large = [&PREFACE[..], &u32::MAX.to_le_bytes()].concat();
     assert!(said(&node.main, &large).contains("frame"));
-    // Over HTTP: a head without an end, and a body that nobody reads.
+    // HTTP: an unterminated header and an oversized body.
     let head = format!("GET /v1/status HTTP/1.1\r\nHost: a\r\nX: {}", "a".repeat(1 << 20));
     let told = said(&node.admin, head.as_bytes());
     assert!(told.is_empty() || told.starts_with("HTTP/1.1 4"), "{told}");
@@ -206,7 +205,7 @@ fn strangers_send_little_and_soon() {
         format!("PUT /v1/kv/a HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n{}", 1u64 << 40, "a".repeat(1 << 20));
     let told = said(&node.admin, put.as_bytes());
     assert!(told.is_empty() || told.starts_with("HTTP/1.1 401 "), "{told}");
-    // Who says nothing is not waited for.
+    // An idle unauthenticated connection times out.
     let mut silent = connect(&node.main);
     silent.write_all(b"PING\r\n").expect("the node reads");
     let began = Instant::now();
@@ -217,7 +216,7 @@ fn strangers_send_little_and_soon() {
 }
 
 #[test]
-fn a_stranger_sees_no_page_but_health() {
+fn http_requires_authentication_except_health_and_openapi() {
     let secrets = Secrets::new();
     let node = secrets.node();
     let (_, description) = node.http("GET", "/openapi.json");
@@ -231,7 +230,7 @@ fn a_stranger_sees_no_page_but_health() {
                 (401, answer) => assert!(answer.to_lowercase().contains("www-authenticate: basic"), "{answer}"),
                 _ => open.push(path.clone()),
             }
-            // One that only reads changes nothing.
+            // A read-only user cannot make changes.
             let reads = ["get", "head"].contains(&method.as_str());
             let (status, answer) = http(&node, "Authorization: Bearer auditor:auditor-pw\r\n", &request);
             assert_eq!(status == 403, !reads, "{request}: {answer}");
@@ -244,7 +243,7 @@ fn a_stranger_sees_no_page_but_health() {
 }
 
 #[test]
-fn no_protocol_leads_out_of_a_users_keys() {
+fn every_protocol_enforces_key_prefixes() {
     let secrets = Secrets::new();
     let node = secrets.node();
     assert_eq!(tell(&node.main, "AUTH hunter2\r\nMSET shop:1 mine other theirs\r\n", 2), "+OK\r\n+OK\r\n");
@@ -252,7 +251,7 @@ fn no_protocol_leads_out_of_a_users_keys() {
     let script = "AUTH shop shop-pw\r\nGET shop:1\r\nGET other\r\nMULTI\r\nGET other\r\nEXEC\r\n";
     let aborted = "-EXECABORT Transaction discarded because of previous errors.\r\n";
     assert_eq!(tell(&node.main, script, 7), format!("+OK\r\n$4\r\nmine\r\n{noperm}+OK\r\n{noperm}{aborted}"));
-    // Over HTTP, however the path is written.
+    // HTTP, with different spellings of the path.
     let shop = "Authorization: Bearer shop:shop-pw\r\n";
     assert!(http(&node, shop, "GET /v1/kv/shop%3A1").1.ends_with("mine"));
     for path in
@@ -263,7 +262,7 @@ fn no_protocol_leads_out_of_a_users_keys() {
             assert!([400, 403].contains(&status), "{method} {path}: {answer}");
         }
     }
-    // A key is bytes and no path: these are its own.
+    // Keys are not normalized as paths, so these are within the user's prefix.
     for path in ["shop:/../other", "shop%3A/%2e%2e/other"] {
         assert_eq!(http(&node, shop, &format!("DELETE /v1/kv/{path}")).0, 404, "{path}");
     }
@@ -272,7 +271,7 @@ fn no_protocol_leads_out_of_a_users_keys() {
         assert!(status >= 400 && !answer.contains("other\""), "{path}: {answer}");
     }
     assert!(http(&node, shop, "GET /v1/kv?prefix=shop:").1.contains("shop:1"));
-    // As a memcached client.
+    // The memcached protocol.
     let login = "set x 0 0 12\r\nshop shop-pw\r\n";
     let denied = "CLIENT_ERROR this user has no permission for that\r\n";
     let told = said(
@@ -280,13 +279,13 @@ fn no_protocol_leads_out_of_a_users_keys() {
         format!("{login}get shop:1\r\nget shop:1 other\r\ndelete other\r\nflush_all\r\n").as_bytes(),
     );
     assert_eq!(told, format!("STORED\r\nVALUE shop:1 0 4\r\nmine\r\nEND\r\n{denied}{denied}{denied}"));
-    // As a client that knows the ring.
+    // The native protocol.
     runtime().block_on(async {
         let client =
             Options::default().user("shop", "shop-pw").connect([&node.main]).await.expect("the password is right");
-        assert_eq!(client.get("shop:1").await.expect("its own").as_deref(), Some(&b"mine"[..]));
-        assert_eq!(client.get("other").await.expect_err("a foreign one").kind(), ErrorKind::Denied);
-        assert_eq!(client.set("other", "x").await.expect_err("a foreign one").kind(), ErrorKind::Denied);
+        assert_eq!(client.get("shop:1").await.expect("a permitted key").as_deref(), Some(&b"mine"[..]));
+        assert_eq!(client.get("other").await.expect_err("a forbidden key").kind(), ErrorKind::Denied);
+        assert_eq!(client.set("other", "x").await.expect_err("a forbidden key").kind(), ErrorKind::Denied);
         assert!(client.command(["CONFIG", "GET", "*"]).await.is_err());
         let forget = client.admin(None::<&str>, "POST v1/members/x/forget").await;
         assert!(forget.is_err_and(|error| error.kind() == ErrorKind::Denied));
@@ -294,7 +293,7 @@ fn no_protocol_leads_out_of_a_users_keys() {
     assert_eq!(tell(&node.main, "AUTH hunter2\r\nGET other\r\n", 3), "+OK\r\n$6\r\ntheirs\r\n", "nothing was changed");
 }
 
-/// Connects from another address of this machine.
+/// Connects from the loopback address `127.0.0.{last}`.
 fn connect_from(last: u8, to: &str) -> TcpStream {
     let runtime = runtime();
     let stream = runtime.block_on(async {
@@ -304,12 +303,12 @@ fn connect_from(last: u8, to: &str) -> TcpStream {
     });
     let stream = stream.into_std().expect("a plain socket");
     stream.set_nonblocking(false).expect("it can wait");
-    stream.set_read_timeout(Some(DEADLINE)).expect("a positive time");
+    stream.set_read_timeout(Some(DEADLINE)).expect("a nonzero timeout");
     stream
 }
 
 #[test]
-fn a_flood_of_guesses_gets_one_a_second_and_keeps_nobody_else_out() {
+fn failed_logins_are_throttled_per_address() {
     let secrets = Secrets::new();
     let node = secrets.node();
     let began = Instant::now();
@@ -332,23 +331,23 @@ fn a_flood_of_guesses_gets_one_a_second_and_keeps_nobody_else_out() {
     };
     let told: Vec<(u64, u64)> = std::thread::scope(|scope| {
         let guessers: Vec<_> = (0..40).map(|n| scope.spawn(move || guess(n))).collect();
-        // Meanwhile somebody else logs in, from another address.
+        // A login from another address still succeeds.
         let mut other = BufReader::new(connect_from(3, &node.main));
         let (asked, mut line) = (Instant::now(), String::new());
         other.get_mut().write_all(b"AUTH auditor auditor-pw\r\n").expect("the node reads");
         other.read_line(&mut line).expect("the node answers");
         assert_eq!(line, "+OK\r\n");
         assert!(asked.elapsed() < Duration::from_secs(5), "{:?}", asked.elapsed());
-        guessers.into_iter().map(|guesser| guesser.join().expect("it guessed")).collect()
+        guessers.into_iter().map(|guesser| guesser.join().expect("the login thread finishes")).collect()
     });
     let (wrong, unseen) = told.iter().fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
-    // Ten are free, however many come together; the others take turns. A few are under way when the last free one is used up.
+    // The first ten attempts are not throttled, and a few more may be in flight when throttling starts.
     assert!(wrong <= 10 + began.elapsed().as_secs() + 5, "{wrong} in {:?}", began.elapsed());
     assert!(unseen > 200, "{unseen}");
     assert!(count(&node, "logins_refused_too_many") >= unseen as f64 && count(&node, "logins_failed") >= wrong as f64);
 }
 
-/// What the other side answers on a native connection, and then to each further frame.
+/// Sends a hello and further frames on a native connection, and returns the replies.
 fn native(node: &Node, hello: Hello<'_>, then: &[Message<'_>]) -> String {
     let mut stream = connect(&node.main);
     let mut sent = PREFACE.to_vec();
@@ -366,7 +365,7 @@ fn native(node: &Node, hello: Hello<'_>, then: &[Message<'_>]) -> String {
 }
 
 #[test]
-fn the_protocol_of_members_is_no_way_around_a_password() {
+fn native_protocol_requires_authentication() {
     let secrets = Secrets::new();
     let node = secrets.node();
     let client = Hello { cluster: "trellis", peer: None };
@@ -386,10 +385,10 @@ fn the_protocol_of_members_is_no_way_around_a_password() {
         let told = native(&node, hello, &then);
         assert!(told.contains("Refused") && told.contains(reason) && !told.contains("Welcome"), "{told}");
     }
-    // Not even the first user of all may ask what members ask.
+    // Even the default user cannot send peer requests.
     let told = native(&node, client, &[login("default", b"hunter2"), membership()]);
     assert!(told.contains("Welcome") && told.contains("NOPERM") && !told.contains("Membership"), "{told}");
-    // Who logs out has no more rights than one who never logged in.
+    // Logging out drops all permissions.
     runtime().block_on(async {
         let login = Login { user: "auditor".into(), password: "auditor-pw".to_owned().into() };
         let (address, pass) = (node.main.parse().expect("an address"), (Pass::Login(Arc::new(login)), "trellis"));
@@ -397,8 +396,8 @@ fn the_protocol_of_members_is_no_way_around_a_password() {
         let status = || Ask::Admin(b"v1/status");
         known.ask(status(), |_| Some(())).await.expect("it may read");
         let reset = Ask::Command { level: None, args: vec![Key(b"RESET")] };
-        known.ask(reset, |_| Some(())).await.expect("anybody may");
-        let refused = known.ask(status(), |_| Some(())).await.expect_err("it is a stranger");
+        known.ask(reset, |_| Some(())).await.expect("access is allowed");
+        let refused = known.ask(status(), |_| Some(())).await.expect_err("not authenticated");
         assert_eq!(refused.to_string(), "NOAUTH Authentication required.");
     });
 }
@@ -422,10 +421,10 @@ fn a_node_without_the_key_does_not_join_and_says_why() {
     }
     assert!(count(&nodes[0], "gossip_refused_foreign") > 0.0);
     assert!(count(&nodes[0], "members_refused_unproven") > 0.0);
-    // Clients need no password there.
+    // A cluster key does not require clients to authenticate.
     assert_eq!(tell(&nodes[1].main, "SET a b\r\n", 1), "+OK\r\n");
     runtime().block_on(async {
-        let client = Client::connect([&nodes[0].main]).await.expect("nobody asks clients");
+        let client = Client::connect([&nodes[0].main]).await.expect("clients need no password");
         assert_eq!(client.get("a").await.expect("it is there").as_deref(), Some(&b"b"[..]));
     });
 }
@@ -436,7 +435,7 @@ fn forged_replayed_and_foreign_gossip_is_refused_and_counted() {
     let key = secrets.text("key");
     // A seed that listens and answers nothing.
     let seed = UdpSocket::bind("127.0.0.1:0").expect("a socket");
-    seed.set_read_timeout(Some(DEADLINE)).expect("a positive time");
+    seed.set_read_timeout(Some(DEADLINE)).expect("a nonzero timeout");
     let address = seed.local_addr().expect("bound").to_string();
     let node = Node::start(&["0", &address, "--cluster-key-file", &key]);
     let mut heard = [0; 2048];
@@ -458,7 +457,7 @@ fn forged_replayed_and_foreign_gossip_is_refused_and_counted() {
 }
 
 #[test]
-fn a_page_in_a_browser_reaches_no_node_on_its_machine() {
+fn cross_site_browser_requests_are_rejected() {
     let node = Node::start(&["0"]);
     let posted = said(&node.main, b"POST / HTTP/1.1\r\nHost: localhost\r\n\r\nSET k v\r\n");
     assert_eq!(posted, "-ERR Protocol error: this port does not speak HTTP\r\n");
@@ -478,7 +477,7 @@ fn a_page_in_a_browser_reaches_no_node_on_its_machine() {
 }
 
 #[test]
-fn one_request_hides_no_other_behind_it() {
+fn request_smuggling_is_rejected() {
     let secrets = Secrets::new();
     let node = secrets.node();
     let hidden = "GET /v1/status HTTP/1.1\r\nHost: a\r\n\r\n";

@@ -1,5 +1,5 @@
-//! TLS on every port, as nodes and clients meet it: certificates by `trellis-cli certs`, and what becomes of those who have others. Published clients are asked in
-//! `tests/clients/check_security.py`.
+//! TLS on every port, with certificates from `trellis-cli certs` and with invalid ones.
+//! `tests/clients/check_security.py` covers third-party clients.
 
 use std::io::{Read, Write};
 use std::path::PathBuf;
@@ -20,7 +20,7 @@ use trellis::net::tls::Dials;
 use trellis::net::{Net, Way};
 use trellis::protocol::native::{Forward, Message, PeerHello, frame};
 
-/// An authority with a key of the cluster beside it.
+/// A temporary certificate authority and cluster key.
 struct Authority {
     dir: tempfile::TempDir,
 }
@@ -38,7 +38,7 @@ impl Authority {
     }
 
     fn text(&self, name: &str) -> String {
-        self.path(name).to_str().expect("a plain path").to_owned()
+        self.path(name).to_str().expect("a UTF-8 path").to_owned()
     }
 
     fn read(&self, name: &str) -> String {
@@ -84,14 +84,14 @@ impl Authority {
         Node::start(&args.iter().map(String::as_str).collect::<Vec<_>>())
     }
 
-    /// Asks a node through its port for clients, by `trellis-cli`.
+    /// Runs `trellis-cli` against a node over TLS.
     fn ask(&self, node: &Node, line: &str) -> Output {
         let ca = self.text("ca.pem");
         let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).chain([&b"--tls-ca"[..], ca.as_bytes()]).collect();
         cli_with(&node.main, &args, b"")
     }
 
-    /// What somebody dials with who trusts this authority and shows the certificate of `name`, or none.
+    /// Returns a client configuration that trusts this CA and presents the certificate of `name`, if given.
     fn dials(&self, name: Option<&str>) -> Dials {
         let own = name.map(|name| TlsTexts {
             cert: self.read(&format!("{name}.pem")),
@@ -101,7 +101,7 @@ impl Authority {
         Dials::new(&self.read("ca.pem"), own.as_ref()).expect("certificates")
     }
 
-    /// What a node sees of its members.
+    /// Returns the number of members that `node` considers alive.
     fn members(&self, node: &Node) -> usize {
         let page: serde_json::Value = serde_json::from_str(&shown(&self.ask(node, "status --json"))).expect("JSON");
         let members = page["members"].as_array().expect("members");
@@ -120,7 +120,7 @@ fn members_with_certificates_form_a_cluster_and_serve_by_tls_alone() {
     until("both members", || (authority.members(&a) == 2 && authority.members(&b) == 2).then_some(()));
     assert_eq!(shown(&authority.ask(&a, "put k v --consistency all")), "OK\n");
     assert_eq!(shown(&authority.ask(&b, "get k --newline --consistency quorum")), "v\n");
-    // A value that takes many records, there and back.
+    // Round-trip a value that spans many TLS records.
     let large = vec![b'x'; 3_000_000];
     let ca = authority.text("ca.pem");
     let put = cli_with(&a.main, &[b"put", b"large", b"-", b"--tls-ca", ca.as_bytes()], &large);
@@ -135,17 +135,17 @@ fn members_with_certificates_form_a_cluster_and_serve_by_tls_alone() {
 }
 
 #[test]
-fn a_certificate_that_is_not_that_nodes_does_not_let_it_in_and_the_log_says_why() {
+fn invalid_member_certificate_is_rejected_and_logged() {
     let (ours, other) = (Authority::new(), Authority::new());
     shown(&ours.certs("node", &["a"]));
     ours.issue("old", |params| params.not_after = rcgen::date_time_ymd(2001, 1, 1));
     shown(&other.certs("node", &["x"]));
-    // Its own certificate is looked at before anybody sees it.
+    // A node validates its own certificate at startup.
     let args = ours.node("b", "a", &[]);
     let refused = crate::running::refused(&args.iter().map(String::as_str).collect::<Vec<_>>());
     assert!(String::from_utf8_lossy(&refused.stderr).contains("must name `b.member.trellis`"), "{refused:?}");
     let mut a = ours.start("a", "a", &[]);
-    // Of another authority, though it knows the key of the cluster.
+    // This node has the cluster key, but a certificate from another CA.
     let stranger = other.start("x", "x", &[&a.main]);
     until("the refusal", || {
         let (status, page) = https(&stranger, "GET /health/ready");
@@ -163,7 +163,7 @@ fn a_certificate_that_is_not_that_nodes_does_not_let_it_in_and_the_log_says_why(
 }
 
 #[test]
-fn who_knows_the_key_of_the_cluster_is_only_the_member_that_its_certificate_names() {
+fn member_id_must_match_its_certificate() {
     let authority = Authority::new();
     for id in ["a", "b"] {
         shown(&authority.certs("node", &[id]));
@@ -183,7 +183,7 @@ fn who_knows_the_key_of_the_cluster_is_only_the_member_that_its_certificate_name
     };
     assert_eq!(welcome(Some("b"), "b").expect("it is b"), "a");
     for (shows, says) in [(Some("b"), "c"), (Some("b"), "a"), (None, "b")] {
-        let refused = welcome(shows, says).expect_err("it is somebody else").to_string();
+        let refused = welcome(shows, says).expect_err("identity mismatch").to_string();
         assert!(refused.contains("no certificate of a member with that id"), "{shows:?} as {says}: {refused}");
     }
     a.signal("TERM");
@@ -191,7 +191,7 @@ fn who_knows_the_key_of_the_cluster_is_only_the_member_that_its_certificate_name
     assert!(a.log().contains("no certificate for c.member.trellis"), "{}", a.log());
 }
 
-/// A page of a node that speaks TLS, whatever its certificate is worth.
+/// Sends an HTTPS request without verifying the certificate.
 fn https(node: &Node, request: &str) -> (u16, String) {
     let (method, path) = request.split_once(' ').expect("a method and a path");
     let url = format!("https://{}{path}", node.admin);
@@ -208,7 +208,7 @@ fn https(node: &Node, request: &str) -> (u16, String) {
 fn a_certificate_is_changed_while_the_node_runs() {
     let authority = Authority::new();
     shown(&authority.certs("node", &["a"]));
-    // The next one is by another authority: who trusts that alone is served after SIGHUP, and not before.
+    // The new certificate is from another CA. A client that trusts only that CA can connect only after SIGHUP.
     let next = Authority::new();
     shown(&next.certs("node", &["a"]));
     // The node trusts both, from concatenated files that each have a byte order mark.
@@ -225,7 +225,7 @@ fn a_certificate_is_changed_while_the_node_runs() {
 }
 
 #[test]
-fn a_users_certificate_is_as_good_as_its_password() {
+fn client_certificate_authenticates_a_user() {
     let authority = Authority::new();
     shown(&authority.certs("node", &["a"]));
     shown(&authority.certs("client", &["shop"]));
@@ -247,12 +247,12 @@ fn a_users_certificate_is_as_good_as_its_password() {
 }
 
 #[test]
-fn who_closes_its_writing_end_alone_still_gets_the_whole_answer() {
+fn half_closed_connection_gets_the_full_reply() {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     let authority = Authority::new();
     shown(&authority.certs("node", &["a"]));
     let a = authority.start("a", "a", &[]);
-    // More than sockets hold.
+    // Larger than the socket buffers.
     let large = vec![b'x'; 20_000_000];
     let ca = authority.text("ca.pem");
     shown(&cli_with(&a.main, &[b"put", b"large", b"-", b"--tls-ca", ca.as_bytes()], &large));
@@ -273,11 +273,11 @@ fn who_closes_its_writing_end_alone_still_gets_the_whole_answer() {
         let way = Way { net: Net::Os, tls: Some(authority.dials(None)) };
         let mut stream = way.connect_by_name(&a.main, DEADLINE).await.expect("the node is there");
         let welcomed = greet(&mut stream, &mut BytesMut::new(), (Pass::None, "trellis", None), || ()).await;
-        welcomed.expect("it lets us in");
+        welcomed.expect("the handshake succeeds");
         stream.write_all(&asked).await.expect("the node reads");
         stream.shutdown().await.expect("the writing end closes");
         let mut told = Vec::new();
-        stream.read_to_end(&mut told).await.expect("an end that was meant");
+        stream.read_to_end(&mut told).await.expect("a clean close");
         told
     });
     assert!(told.len() > large.len(), "{} bytes", told.len());

@@ -1,19 +1,18 @@
-//! One source file as the rules see it: code without comments and strings, comments alone, which lines are tests, and what it imports. A
-//! scanner, not a parser: it knows just enough Rust to never take a string for code.
+//! A minimal Rust scanner that separates code, comments and strings, and finds test code and imports.
 
 use std::path::Path;
 
-/// A file, cut into the views the rules need. All views have the lines of the file.
+/// A source file. All views preserve its line numbers.
 pub(crate) struct Source {
     /// Relative to the package, with `/`.
     pub(crate) path: String,
-    /// As it is.
+    /// The unmodified lines.
     pub(crate) raw: Vec<String>,
     /// Comments and the contents of strings blanked.
     pub(crate) code: Vec<String>,
     /// Only comments.
     pub(crate) comments: Vec<String>,
-    /// Whether the line belongs to a `#[cfg(test)]` item, or the file to the tests.
+    /// Whether each line is in a `#[cfg(test)]` item or a test file.
     pub(crate) is_test: Vec<bool>,
 }
 
@@ -40,7 +39,7 @@ impl Source {
         paths.iter().map(|p| Self::new(&relative(p), &std::fs::read_to_string(p).expect("sources are UTF-8"))).collect()
     }
 
-    /// Lines of code (not of tests) that name `path`, counted from 1.
+    /// Returns the 1-based numbers of the non-test lines that refer to `path`.
     pub(crate) fn naming<'a>(&'a self, path: &'a str) -> impl Iterator<Item = usize> + 'a {
         let lines = self.code.iter().enumerate().filter(|(i, _)| !self.is_test[*i]);
         let direct = lines.filter(|(_, line)| mentions(line, path)).map(|(i, _)| i + 1);
@@ -115,7 +114,7 @@ fn is_word(c: char) -> bool {
     c.is_alphanumeric() || c == '_'
 }
 
-/// Where `word` stands in `line`, not as a part of a longer word.
+/// Returns the offset of the first whole-word match.
 pub(crate) fn word_at(line: &str, word: &str) -> Option<usize> {
     line.match_indices(word).map(|(at, _)| at).find(|at| {
         !line[..*at].chars().next_back().is_some_and(is_word)
@@ -159,7 +158,7 @@ enum Kind {
     Text,
 }
 
-/// The end of what starts at `at`, and what it is.
+/// Returns the end and kind of the token that starts at `at`.
 fn token(chars: &[char], at: usize) -> (usize, Kind) {
     let starts = |from: usize, what: &str| what.chars().enumerate().all(|(i, c)| chars.get(from + i) == Some(&c));
     let until = |from: usize, what: &str| {

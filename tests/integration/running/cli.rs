@@ -1,4 +1,4 @@
-//! `trellis-cli` as tests run it, and what they expect of its output.
+//! Runs `trellis-cli` and checks its output.
 
 use std::ffi::OsStr;
 use std::io::Write;
@@ -7,18 +7,22 @@ use std::process::{Output, Stdio};
 
 use super::program;
 
-/// Runs a command against a server, with something on standard input.
+/// Runs a command with `input` on standard input.
 pub(crate) fn cli_with(server: &str, args: &[&[u8]], input: &[u8]) -> Output {
     let mut command = program(assert_cmd::cargo::cargo_bin!("trellis-cli"));
     command.arg(server).args(args.iter().map(|arg| OsStr::from_bytes(arg)));
-    let mut child =
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it can be started");
-    // It may end without reading; then the pipe is closed.
+    let mut child = command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .expect("the process starts");
+    // The process may exit without reading its input.
     let _ = child.stdin.take().expect("piped").write_all(input);
-    child.wait_with_output().expect("it ends")
+    child.wait_with_output().expect("a clean exit")
 }
 
-/// The same without, from a line.
+/// Runs a space-separated command line with no input.
 pub(crate) fn cli(server: &str, line: &str) -> Output {
     let args: Vec<&[u8]> = line.split(' ').filter(|arg| !arg.is_empty()).map(str::as_bytes).collect();
     cli_with(server, &args, b"")
@@ -32,7 +36,7 @@ pub(crate) fn expect(output: &Output, code: i32, stdout: &str, stderr: &str) {
     assert_eq!(got, (Some(code), stdout.to_owned(), stderr.to_owned()));
 }
 
-/// Expects a good table or page, and returns it.
+/// Asserts success and returns standard output.
 #[track_caller]
 pub(crate) fn shown(output: &Output) -> String {
     let stderr = String::from_utf8_lossy(&output.stderr);

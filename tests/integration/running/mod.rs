@@ -1,5 +1,4 @@
-//! Real nodes as processes, for tests: started on free ports, waited for by what they say, stopped by signal. Every wait
-//! is for an event or a change, with a deadline; `until` looks again and again, for what tells nobody when it changes.
+//! Test harness that runs nodes as processes on free ports. Every wait is for an event or condition and has a deadline.
 
 pub(crate) mod cli;
 
@@ -15,12 +14,12 @@ use std::time::{Duration, Instant};
 use serde_json::Value as Json;
 use trellis::client::Client;
 
-/// Far longer than anything takes; a test that meets it has failed.
+/// Time limit for any wait. Reaching it fails the test.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
-/// Between two looks at something that tells nobody when it changes.
+/// Polling interval of [`until`].
 const LOOK_EVERY: Duration = Duration::from_millis(25);
 
-/// One of the package's programs, free of the settings of whoever runs the tests.
+/// Builds a command without the caller's `TRELLIS_*` and `RUST_LOG` variables.
 pub(crate) fn program(path: &std::path::Path) -> Command {
     let mut command = Command::new(path);
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("TRELLIS_")) {
@@ -36,10 +35,10 @@ fn trellis(args: &[&str]) -> Command {
     command
 }
 
-/// A node that serves.
+/// A running node process.
 pub(crate) struct Node {
     child: Child,
-    /// Its first line.
+    /// The ready line.
     pub(crate) ready: String,
     /// `host:port` of its main port.
     pub(crate) main: String,
@@ -47,7 +46,7 @@ pub(crate) struct Node {
     pub(crate) admin: String,
     /// `host:port` for memcached clients, or empty.
     pub(crate) memcached: String,
-    /// Header by which HTTP requests log in, its line end included: that of the default user, if it has a password.
+    /// The default user's `Authorization` header, including CRLF. Empty if no password is set.
     pub(crate) authorization: String,
     lines: Receiver<String>,
     log: Option<JoinHandle<String>>,
@@ -59,7 +58,7 @@ impl Node {
         Self::start_logging_to(Stdio::piped(), args)
     }
 
-    /// The same with another standard error; what goes there is not in [`Node::log`].
+    /// Like [`Node::start`], but sends standard error to `log` instead of [`Node::log`].
     pub(crate) fn start_logging_to(log: impl Into<Stdio>, args: &[&str]) -> Self {
         let mut child = trellis(args).stdout(Stdio::piped()).stderr(log).spawn().expect("the node can be started");
         let (out, err) = (child.stdout.take().expect("piped"), child.stderr.take());
@@ -94,12 +93,12 @@ impl Node {
         }
     }
 
-    /// A cluster of `count` nodes that all see each other and hold their share.
+    /// Starts `count` nodes and waits until the cluster is fully replicated.
     pub(crate) fn cluster(count: usize) -> Vec<Self> {
         Self::cluster_with(count, &[])
     }
 
-    /// The same, each with these options.
+    /// Like [`Node::cluster`], passing `options` to each node.
     pub(crate) fn cluster_with(count: usize, options: &[&str]) -> Vec<Self> {
         let mut nodes = vec![Self::start(&[&["0"], options].concat())];
         while nodes.len() < count {
@@ -117,7 +116,7 @@ impl Node {
         nodes
     }
 
-    /// A page of its admin endpoint: status and body.
+    /// Sends a request to the admin endpoint. Returns the status and body.
     pub(crate) fn http(&self, method: &str, path: &str) -> (u16, String) {
         let mut stream = connect(&self.admin);
         write!(
@@ -133,7 +132,7 @@ impl Node {
         (status, body.to_owned())
     }
 
-    /// A page that must be there, as JSON.
+    /// Fetches `path`, expects status 200 and parses the body.
     pub(crate) fn json(&self, path: &str) -> Json {
         let (status, body) = self.http("GET", path);
         assert_eq!(status, 200, "{path}: {body}");
@@ -146,28 +145,28 @@ impl Node {
         assert!(Command::new("sh").args(["-c", &kill]).status().expect("a shell").success());
     }
 
-    /// Waits for its end: exit code, how long it took, and what it said on standard output since the ready line.
+    /// Waits for exit. Returns the exit code, the time waited and the output after the ready line.
     pub(crate) fn wait(&mut self) -> (Option<i32>, Duration, Vec<String>) {
         let (began, mut said) = (Instant::now(), Vec::new());
-        // Its standard output closes when it ends.
+        // Standard output closes when the process exits.
         loop {
             match self.lines.recv_timeout(DEADLINE) {
                 Ok(line) => said.push(line),
                 Err(RecvTimeoutError::Disconnected) => break,
-                Err(RecvTimeoutError::Timeout) => panic!("the node does not end"),
+                Err(RecvTimeoutError::Timeout) => panic!("the node did not exit"),
             }
         }
         let code = self.child.wait().expect("it has ended").code();
         (code, began.elapsed(), said)
     }
 
-    /// All it logged. It must have ended.
+    /// Returns the log. The process must have exited.
     pub(crate) fn log(&mut self) -> String {
         self.log.take().map(|log| log.join().expect("the log is text")).unwrap_or_default()
     }
 }
 
-/// By the password that a node with these arguments has.
+/// Builds the `Authorization` header from the `--password-file` in `args`.
 fn authorization(args: &[&str]) -> String {
     let file = args.iter().position(|arg| *arg == "--password-file").map(|at| args[at + 1]);
     let password = file.map(|file| std::fs::read_to_string(file).expect("the node has read it as well"));
@@ -181,12 +180,12 @@ impl Drop for Node {
     }
 }
 
-/// What became of a node that should not start.
+/// Runs a node that is expected to fail at startup.
 pub(crate) fn refused(args: &[&str]) -> Output {
     refused_logging_to(Stdio::piped(), args)
 }
 
-/// The same with so few open files at the most.
+/// Like [`refused`], with a limit on open files.
 pub(crate) fn refused_with_files(limit: u32, args: &[&str]) -> Output {
     let mut command = program("sh".as_ref());
     let node = assert_cmd::cargo::cargo_bin!("trellis");
@@ -194,19 +193,19 @@ pub(crate) fn refused_with_files(limit: u32, args: &[&str]) -> Output {
     command.output().expect("a shell")
 }
 
-/// The same with another standard error.
+/// Like [`refused`], but sends standard error to `log`.
 pub(crate) fn refused_logging_to(log: impl Into<Stdio>, args: &[&str]) -> Output {
     trellis(args).stderr(log).output().expect("the node can be started")
 }
 
-/// Connects, with every read bounded.
+/// Connects and sets a read timeout.
 pub(crate) fn connect(address: &str) -> TcpStream {
     let stream = TcpStream::connect(address).unwrap_or_else(|error| panic!("{address}: {error}"));
-    stream.set_read_timeout(Some(DEADLINE)).expect("a positive time");
+    stream.set_read_timeout(Some(DEADLINE)).expect("a nonzero timeout");
     stream
 }
 
-/// Looks every `LOOK_EVERY` until there is something to see, and fails at the deadline.
+/// Polls until the closure returns `Some`. Panics after [`DEADLINE`].
 pub(crate) fn until<T>(what: impl Display, mut look: impl FnMut() -> Option<T>) -> T {
     let (_quiet, pause) = channel::<()>();
     let began = Instant::now();
@@ -214,22 +213,22 @@ pub(crate) fn until<T>(what: impl Display, mut look: impl FnMut() -> Option<T>) 
         if let Some(seen) = look() {
             return seen;
         }
-        assert!(began.elapsed() < DEADLINE, "waited in vain: {what}");
+        assert!(began.elapsed() < DEADLINE, "timed out waiting for: {what}");
         let _ = pause.recv_timeout(LOOK_EVERY);
     }
 }
 
-/// Does to a node what only builds for tests can be told to do.
+/// Injects a fault through an admin request that exists only in test builds.
 pub(crate) fn harm(node: &Node, request: &'static [u8]) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
         let client = Client::connect([&node.main]).await.expect("the node answers");
-        // The node may stop before its answer is out.
+        // The node may stop before it replies.
         let _ = client.admin(Some(&node.main), request).await;
     });
 }
 
-/// Sends inline commands and returns the first so many lines of the answers.
+/// Sends inline commands and returns the first `lines` lines of the replies.
 pub(crate) fn tell(address: &str, commands: &str, lines: usize) -> String {
     let mut client = BufReader::new(connect(address));
     client.get_mut().write_all(commands.as_bytes()).expect("the node reads");

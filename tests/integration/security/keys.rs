@@ -1,4 +1,4 @@
-//! The key of a cluster changes while its members run, as `docs/SECURITY.md` tells.
+//! Online rotation of the cluster key, following `docs/SECURITY.md`.
 
 use std::fs::{File, read_to_string};
 
@@ -6,7 +6,7 @@ use super::{Secrets, count};
 use crate::running::{Node, tell, until};
 
 #[test]
-fn the_key_of_a_cluster_changes_and_members_never_lose_each_other() {
+fn key_rotation_keeps_members_connected() {
     let (old, new) = ("o".repeat(32), "n".repeat(32));
     let secrets = Secrets::new();
     let mut nodes: Vec<Node> = Vec::new();
@@ -39,7 +39,7 @@ fn the_key_of_a_cluster_changes_and_members_never_lose_each_other() {
     for node in &nodes {
         assert_eq!(count(node, "gossip_refused_foreign") + count(node, "members_refused_unproven"), 0.0);
     }
-    // New connections, between members that were told the old key at their start.
+    // Members that started with the old key accept new connections with the new key.
     secrets.write("d", &new);
     let late = Node::start(&["0", &nodes[2].main, "--cluster-key-file", &secrets.text("d")]);
     until("a fourth member", || all_alive(&late, 4));

@@ -1,4 +1,4 @@
-//! Users of one node: what they may, what changes while it runs, and what one can do to another.
+//! User permissions, reloading and isolation between users.
 
 use std::io::{BufRead, BufReader, Read, Write};
 
@@ -12,7 +12,7 @@ use crate::running::cli::cli_with;
 use crate::running::{Node, connect, tell, until};
 
 #[test]
-fn users_change_while_the_node_runs_and_lose_what_they_had() {
+fn reload_revokes_permissions_of_open_connections() {
     let secrets = Secrets::new();
     let mut node = secrets.node();
     let mut shop = BufReader::new(connect(&node.main));
@@ -57,7 +57,7 @@ fn an_entry_for_a_user_is_made_without_a_node() {
 }
 
 #[test]
-fn who_is_shut_out_in_the_middle_of_a_command_is_hung_up_on() {
+fn user_revoked_mid_command_is_disconnected() {
     let secrets = Secrets::new();
     let mut node = secrets.node();
     let mut items = BufReader::new(connect(&node.memcached));
@@ -80,13 +80,13 @@ fn who_is_shut_out_in_the_middle_of_a_command_is_hung_up_on() {
     let mut rest = String::new();
     let _ = items.read_to_string(&mut rest);
     assert_eq!(rest, "");
-    // It has not fallen over that.
+    // The node is still running and shuts down cleanly.
     node.signal("TERM");
     assert_eq!(node.wait().0, Some(0));
 }
 
 #[test]
-fn nobody_is_answered_what_another_user_was_answered() {
+fn cached_replies_are_isolated_per_user() {
     let secrets = Secrets::new();
     let node = secrets.node();
     let set = "AUTH hunter2\r\nMSET shop:1 mine other{shop:1} theirs\r\n";
@@ -115,15 +115,15 @@ fn nobody_is_answered_what_another_user_was_answered() {
         assert!(told.contains(&format!("{:?}", answer.as_bytes())), "{value}: {told}");
     };
     takes("default", b"hunter2", "other{shop:1}", "theirs");
-    // The same number, as one may find out that others use.
+    // Another user reuses the same request ID.
     takes("shop", b"shop-pw", "shop:1", "mine");
-    // Each still has its own request answered again, and not done twice.
+    // Each user's retry gets that user's cached reply and is not applied again.
     takes("default", b"hunter2", "other{shop:1}", "theirs");
     takes("shop", b"shop-pw", "shop:1", "mine");
 }
 
 #[test]
-fn who_reads_only_keeps_no_long_names_in_memory() {
+fn read_only_user_cannot_store_long_names() {
     let secrets = Secrets::new();
     let node = secrets.node();
     let name = "n".repeat(1_025);
