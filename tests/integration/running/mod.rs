@@ -239,7 +239,8 @@ pub(crate) fn tell(address: &str, commands: &str, lines: usize) -> String {
     answers
 }
 
-/// Reads the text exposition format (version 0.0.4): every family declared once and before its samples, every sample once.
+/// Parses the Prometheus text format (0.0.4). Checks that each family is declared once, before its samples, and that
+/// samples are unique.
 pub(crate) fn parse_metrics(page: &str) -> BTreeMap<String, f64> {
     let is_name = |name: &str| {
         !name.is_empty()
