@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 """One node against redis-server and memcached, all without a disk and with equal threads: rates, latencies and processor time by trellis-bench, the
-servers taking turns, and resident bytes an entry. Prints Markdown; with --write it goes into docs/BENCHMARKS.md. benches/compare.sh builds
+servers taking turns, and resident bytes an entry. Prints Markdown; with --write it goes into docs/data/compare.md. benches/compare.sh builds
 and runs it.
 
 Server and client share the machine's cores, so a rate says what both cost together; the processor time, from /proc, says what the server costs."""
@@ -185,8 +185,8 @@ def memory(options):
 
 
 def written(text):
-    """Puts the text between the marks in docs/BENCHMARKS.md."""
-    page = Path(__file__).resolve().parents[2] / "docs" / "BENCHMARKS.md"
+    """Puts the text between the marks in docs/data/compare.md."""
+    page = Path(__file__).resolve().parents[2] / "docs" / "data" / "compare.md"
     before, _, rest = page.read_text().partition(BEGIN)
     page.write_text(f"{before}{BEGIN}\n{text}\n{END}{rest.partition(END)[2]}")
 
@@ -214,7 +214,7 @@ def main():
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--ms", type=int, default=1_000, help="of a run")
     parser.add_argument("--only", choices=["rates", "memory"], help="one half")
-    parser.add_argument("--write", action="store_true", help="into docs/BENCHMARKS.md")
+    parser.add_argument("--write", action="store_true", help="into docs/data/compare.md")
     options = stage.parsed(parser)
     if options.short:
         options.threads, options.connections, options.pipelines, options.rounds, options.ms = [1], [50], [1, 16], 3, 500
