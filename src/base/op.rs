@@ -201,6 +201,10 @@ pub enum Act {
     Item(ItemAct),
     /// A part of a `RENAME`, which is told of as such.
     Renaming(Renaming),
+/// A command given by name and arguments in `Op::value`. Requires the feature `commands` on every member.
+Command {
+/// Whether the command may change the key. The coordinator rejects a flag that differs from its own table.
+writes: bool },
 }
 
 /// What a `RENAME` is made of.
@@ -362,7 +366,7 @@ impl Act {
                 | Self::Absent { .. }
                 | Self::Whole
                 | Self::Load { .. }
-                | Self::Fold(_)
+                | Self::Fold(_) | Self::Command { writes: false }
                 | Self::Renaming(Renaming::Load { .. })
         )
     }

@@ -12,7 +12,7 @@ use crate::base::entry::EntryRef;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::item::{ItemAct, ItemTerms, Mode};
 use crate::base::notify::Classes;
-use crate::base::op::{Act, Aspect, Expiry, Op, Renaming, SetAnswer, When, absolute};
+use crate::base::op::{Act, Aspect, Expiry, Op, Renaming, SetAnswer};
 use crate::base::reply::ReplySink;
 
 /// Something that happened to a key.
@@ -33,6 +33,8 @@ pub(super) struct Notices {
     told: Vec<Notice>,
     /// The key that is being renamed.
     moving: Bytes,
+/// Events emitted by the running command.
+emitted: Events,
 }
 
 impl Notices {
@@ -41,6 +43,9 @@ impl Notices {
     pub(super) fn is_on(&self) -> bool {
         self.wanted != Classes::NONE
     }
+
+/// Records an event of the running command.
+pub(super) fn emit(&mut self, class: Classes, event: &'static str) { if self.is_on() { self.emitted.push((class, event)); } }
 
     /// Notes what happened to a key without a client's doing.
     pub(super) fn note(&mut self, class: Classes, event: &'static str, key: &[u8]) {
@@ -84,6 +89,7 @@ impl Store {
         let folded = matches!(self.hand, Hand::Folded(_));
         self.execute_unnoticed(aim, op, now, sink, mutated);
         let after = self.standing(table, key, now);
+let emitted = std::mem::take(&mut self.notices.emitted);
         match op.act {
             Act::Renaming(Renaming::Load { .. }) => {
                 self.notices.moving = Bytes::copy_from_slice(&op.key);
@@ -94,7 +100,7 @@ impl Store {
                 self.tell([(Classes::GENERIC, "rename_from")], &from);
                 self.tell([(Classes::GENERIC, "rename_to")], &op.key);
             }
-            _ => self.tell(events(op, folded, (before, after), now), &op.key),
+            _ => self.tell(events(op, folded, (before, after), emitted), &op.key),
         }
     }
 
@@ -113,7 +119,7 @@ impl Store {
 }
 
 /// The events that an operation amounts to which found `before` and left `after`. `folded`: it had a combination of values at hand.
-fn events(op: &Op, folded: bool, (before, after): (Option<Standing>, Option<Standing>), now: UnixMs) -> Events {
+fn events(op: &Op, folded: bool, (before, after): (Option<Standing>, Option<Standing>), emitted: Events) -> Events {
     let mut events = Events::new();
     let changed = before.map(|found| found.version) != after.map(|left| left.version);
     let gone = before.is_some() && after.is_none();
@@ -121,38 +127,14 @@ fn events(op: &Op, folded: bool, (before, after): (Option<Standing>, Option<Stan
     if before.is_none() && misses(op) {
         events.push((Classes::MISS, "keymiss"));
     }
-    let mut written = |class, event| {
-        if changed {
-            events.extend(is_new.then_some((Classes::NEW, "new")));
-            events.push((class, event));
-        }
-    };
-    match op.act {
-        Act::Set { expiry, when, answer, .. } => {
-            let holds = match when {
-                When::Always => true,
-                When::Absent => before.is_none(),
-                When::Present => before.is_some(),
-            };
-            set((expiry, answer, holds), (before, after), now, &mut events);
-        }
-        Act::SetIf { expiry, answer, .. } => set((expiry, answer, changed), (before, after), now, &mut events),
-        Act::Append => written(Classes::STRING, "append"),
-        Act::SetRange { .. } => written(Classes::STRING, "setrange"),
-        Act::Incr { .. } => written(Classes::STRING, "incrby"),
-        Act::IncrFloat => written(Classes::STRING, "incrbyfloat"),
-        Act::SetBit { .. } | Act::BitField => written(Classes::STRING, "setbit"),
+let new = (Classes::NEW, "new");
+match op.act {
         Act::Unload { .. } if folded && gone => events.push((Classes::GENERIC, "del")),
-        Act::Unload { .. } if folded => written(Classes::STRING, "set"),
+        Act::Unload { .. } if folded && changed => { events.extend(is_new.then_some(new)); events.push((Classes::STRING, "set")); }
         // What it replaces was deleted before.
-        Act::Unload { .. } if changed => events.extend([(Classes::NEW, "new"), (Classes::GENERIC, "copy_to")]),
-        Act::Renaming(Renaming::Depart) if gone => events.push((Classes::GENERIC, "rename_from")),
-        Act::Delete | Act::DeleteIf { .. } | Act::GetDel if gone => events.push((Classes::GENERIC, "del")),
-        Act::Expire { .. } | Act::Persist | Act::GetEx { .. } if changed => {
-            events.push((Classes::GENERIC, deadline_event(after)));
-        }
+        Act::Unload { .. } if changed => events.extend([new, (Classes::GENERIC, "copy_to")]),
         Act::Item(act) => item(act, &op.value, (before, after), &mut events),
-        _ => {}
+_ => { events.extend((is_new && !emitted.contains(&new)).then_some(new)); events.extend(emitted); }
     }
     events
 }
@@ -175,40 +157,6 @@ fn misses(op: &Op) -> bool {
         Act::Look | Act::Unchanged { .. } | Act::Absent { .. } | Act::Whole | Act::Renaming(_) => false,
         Act::Item(ItemAct::Read | ItemAct::Peek | ItemAct::Fetch) => true,
         act => !act.writes(),
-    }
-}
-
-/// The events of a `Set` whose condition held or not.
-fn set(
-    (expiry, answer, holds): (Expiry, SetAnswer, bool),
-    (before, after): (Option<Standing>, Option<Standing>),
-    now: UnixMs,
-    events: &mut Events,
-) {
-    let is_past = matches!(expiry, Expiry::Until(at) if absolute(at, now) <= now);
-    let changed = before.map(|found| found.version) != after.map(|left| left.version);
-    if !holds || !(changed || is_past) {
-        return;
-    }
-    let (class, event) = match answer {
-        SetAnswer::Restored if is_past => {
-            return events.extend(before.map(|_| (Classes::GENERIC, "del")));
-        }
-        SetAnswer::Restored => (Classes::GENERIC, "restore"),
-        SetAnswer::Copied => (Classes::GENERIC, "copy_to"),
-        SetAnswer::Moved => (Classes::GENERIC, "rename_to"),
-        SetAnswer::Done | SetAnswer::Flag | SetAnswer::Old => (Classes::STRING, "set"),
-    };
-    // All but a plain `SET` delete what they replace before.
-    if before.is_none() || class != Classes::STRING {
-        events.push((Classes::NEW, "new"));
-    }
-    events.push((class, event));
-    if class == Classes::STRING && matches!(expiry, Expiry::Until(_)) {
-        events.push((Classes::GENERIC, "expire"));
-        if is_past {
-            events.push((Classes::EXPIRED, "expired"));
-        }
     }
 }
 

@@ -1,39 +1,31 @@
 //! Executes one operation as Redis 7 does: one file per family of acts. Parses nothing, encodes nothing. Compared with redis-server in
 //! `storage::tests`.
 
-mod bit;
-mod condition;
-mod deadline;
-mod describe;
 mod item;
-mod number;
-mod read;
 mod steps;
-mod string;
+mod transaction;
 
 use std::borrow::Cow;
 
 use crate::base::counters::Counter;
 use crate::base::entry::{BodyRef, EntryRef};
-use crate::base::hlc::{UnixMs, Version};
+use crate::base::hlc::UnixMs;
 use crate::base::item::ItemAct;
 use crate::base::marks::Marks;
-use crate::base::op::{Act, Op, Renaming, When};
+use crate::base::op::{Act, Op, Renaming, When, Expiry, SetAnswer, absolute};
 use crate::base::reply::{ReplyRef, ReplySink};
+use crate::protocol::commands::store::send;
+use crate::protocol::commands::strings::Set;
+use crate::protocol::commands::{bits, conditions, expiry, generic, keys, numbers, objects, strings};
 
 use super::ahead::Aim;
 use super::entries::Key;
 use super::packed::{ContentBody, PackedRef, Value};
 use super::store::{OutOfMemory, Store};
-use condition::Condition;
+use transaction::KeyTransaction;
 pub(super) use steps::Hand;
 
-pub(super) const OVERFLOW: &str = "ERR increment or decrement would overflow";
-pub(super) const NOT_A_FLOAT: &str = "ERR value is not a valid float";
-pub(super) const NOT_FINITE: &str = "ERR increment would produce NaN or Infinity";
-/// The refusal of an operation of a peer whose value does not have the form its act asks for.
-const MALFORMED: &str = "ERR malformed operation";
-pub(super) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
 /// Told of every change, with the key and what it holds now.
 pub(super) trait Mutated: FnMut(&[u8], EntryRef<'_>) {}
@@ -89,7 +81,7 @@ impl Store {
     ) {
         let to = Target { table: aim.table as usize, key: Key { bytes: &op.key, hash: aim.hash }, now };
         // Another replica may still have a key that this cache has evicted. Its copy must not survive the invalidation.
-        let may_be_evicted = (self.replicated && self.is_cache() && invalidates(op.act) && self.glance(to).is_none())
+        let may_be_evicted = (self.replicated && self.is_cache() && invalidates(op) && self.glance(to).is_none())
             .then(|| self.tables[to.table].version(to.key));
         self.dispatch(to, op, sink, mutated);
         if may_be_evicted.is_some_and(|version| version == self.tables[to.table].version(to.key)) {
@@ -97,60 +89,70 @@ impl Store {
         }
     }
 
-    #[inline]
-    fn dispatch(&mut self, to: Target<'_>, op: &Op, sink: &mut impl ReplySink, mutated: &mut impl Mutated) {
-        match op.act {
-            Act::Get => self.get(to, sink),
-            Act::Exists => self.presence(to, false, sink),
-            Act::Touch => self.presence(to, true, sink),
-            Act::Type => self.kind(to, sink),
-            Act::Strlen => self.strlen(to, sink),
-            Act::GetRange { start, end } => self.get_range(to, start, end, sink),
-            Act::Ttl { ms, absolute } => self.ttl(to, ms, absolute, sink),
-            Act::Set { expiry, when, answer, flags } => {
-                let condition = Condition::When(when);
-                let set = string::Set { value: Value::Owned(&op.value), expiry, condition, answer, flags };
-                self.set(to, set, sink, mutated);
-            }
-            Act::GetDel => self.get_del(to, sink, mutated),
-            Act::GetEx { expiry } => self.get_ex(to, expiry, sink, mutated),
-            Act::Delete | Act::Renaming(Renaming::Delete | Renaming::Depart) => self.del(to, sink, mutated),
-            Act::Append => self.append(to, &op.value, sink, mutated),
-            Act::SetRange { offset } => self.set_range(to, offset, &op.value, sink, mutated),
-            Act::Incr { by } => self.incr(to, by, sink, mutated),
-            Act::IncrFloat => self.incr_float(to, &op.value, sink, mutated),
-            Act::Expire { at, when } => self.expire_at(to, at, when, sink, mutated),
-            Act::Persist => self.persist(to, sink, mutated),
-            Act::SetIf { expiry, comparison, answer, operand_bytes } => {
-                let Some((operand, value)) = op.value.split_at_checked(operand_bytes as usize) else {
-                    return sink.reply(error(MALFORMED));
-                };
-                let condition = Condition::If(comparison, operand);
-                // The operand shares the value's buffer, which the store must not hold for it.
-                let set = string::Set { value: Value::Copied(value), expiry, condition, answer, flags: 0 };
-                self.set(to, set, sink, mutated);
-            }
-            Act::DeleteIf { comparison } => self.delete_if(to, comparison, &op.value, sink, mutated),
-            Act::Digest => self.digest(to, sink),
-            Act::GetBit { at } => self.get_bit(to, at, sink),
-            Act::SetBit { at, on } => self.set_bit(to, (at, on), sink, mutated),
-            Act::BitCount { start, end, unit } => self.bit_count(to, bit::BitRange { start, end, unit }, sink),
-            Act::BitPos { on, open, start, end, unit } => {
-                self.bit_position(to, (on, open), bit::BitRange { start, end, unit }, sink);
-            }
-            Act::BitField | Act::BitFieldGet => {
-                self.bit_field(to, (&op.value, op.act == Act::BitField), sink, mutated);
-            }
-            Act::Describe { aspect } => self.describe(to, aspect, sink),
-            Act::Look => self.look(to, sink),
-            Act::Unchanged { since } => self.unchanged(to, since, sink),
-            Act::Absent { skip } => self.absent(to, skip, sink),
-            Act::Whole => self.whole(to, sink),
-            Act::Load { skip } | Act::Renaming(Renaming::Load { skip }) => self.load(to, skip, sink),
-            Act::Fold(how) => self.fold(to, how, sink),
-            Act::Unload { skip } | Act::Renaming(Renaming::Unload { skip }) => self.unload(to, skip, sink, mutated),
-            Act::Item(act) => self.item(to, act, &op.value, sink, mutated),
+/// Runs `GET` and unconditional `SET` directly: one table lookup, and no intermediate reply.
+#[inline]
+fn dispatch(&mut self, to: Target<'_>, op: &Op, sink: &mut impl ReplySink, mutated: &mut impl Mutated) {
+match op.act {
+Act::Get => self.get(to, sink),
+Act::Set { expiry, when: When::Always, answer: SetAnswer::Done, flags } if !matches!(expiry, Expiry::Keep) && !self.notices.is_on() => {
+let expires_at = if let Expiry::Until(at) = expiry { Some(absolute(at, to.now)) } else { None };
+sink.reply(match self.store(to, Value::Owned(&op.value), expires_at, flags, mutated) { Ok(()) => ReplyRef::Ok, Err(OutOfMemory) => error(OUT_OF_MEMORY), }); }
+_ => self.run_command(to, op, sink, mutated),
+} }
+
+/// Maps each operation kind to its implementation. New commands use [`Act::Command`] and need no entry here.
+#[inline(never)]
+fn run_command(&mut self, to: Target<'_>, op: &Op, sink: &mut impl ReplySink, mutated: &mut impl Mutated) {
+let tx = &mut KeyTransaction { store: self, target: to, mutated };
+let result = match op.act {
+Act::Command { .. } => generic::run(tx, op),
+Act::Set { expiry, when, answer, flags } => strings::run_set(tx, Set { expiry, answer, flags }, when, &op.value),
+Act::SetIf { expiry, comparison, answer, operand_bytes } => strings::run_set_if(tx, Set { expiry, answer, flags: 0 }, comparison, operand_bytes, &op.value),
+Act::GetDel => strings::run_getdel(tx),
+Act::GetEx { expiry } => strings::run_getex(tx, expiry),
+Act::Append => strings::run_append(tx, &op.value),
+Act::Strlen => strings::run_strlen(tx),
+Act::GetRange { start, end } => strings::run_getrange(tx, start, end),
+Act::SetRange { offset } => strings::run_setrange(tx, offset, &op.value),
+Act::Incr { by } => numbers::run_incr(tx, by),
+Act::IncrFloat => numbers::run_incrbyfloat(tx, &op.value),
+Act::Exists => keys::run_exists(tx),
+Act::Touch => keys::run_touch(tx),
+Act::Type => keys::run_type(tx),
+Act::Delete => keys::run_del(tx),
+Act::Renaming(Renaming::Delete) => keys::run_delete(tx, None),
+Act::Renaming(Renaming::Depart) => keys::run_delete(tx, Some("rename_from")),
+Act::Ttl { ms, absolute } => expiry::run_ttl(tx, ms, absolute),
+Act::Expire { at, when } => expiry::run_expire(tx, at, when),
+Act::Persist => expiry::run_persist(tx),
+Act::DeleteIf { comparison } => conditions::run_delete_if(tx, comparison, &op.value),
+Act::Digest => conditions::run_digest(tx),
+Act::GetBit { at } => bits::run_getbit(tx, at),
+Act::SetBit { at, on } => bits::run_setbit(tx, at, on),
+Act::BitCount { start, end, unit } => bits::run_bitcount(tx, start, end, unit),
+Act::BitPos { on, open, start, end, unit } => bits::run_bitpos(tx, on, open, start, end, unit),
+Act::BitField | Act::BitFieldGet => bits::run_bitfield(tx, &op.value, op.act.writes()),
+Act::Describe { aspect } => objects::run_describe(tx, aspect),
+// These operations use store internals and write their own replies.
+Act::Get => return self.get(to, sink),
+Act::Look => return self.look(to, sink),
+            Act::Unchanged { since } => return self.unchanged(to, since, sink),
+            Act::Absent { skip } => return self.absent(to, skip, sink),
+            Act::Whole => return self.whole(to, sink),
+            Act::Load { skip } | Act::Renaming(Renaming::Load { skip }) => return self.load(to, skip, sink),
+            Act::Fold(how) => return self.fold(to, how, sink),
+            Act::Unload { skip } | Act::Renaming(Renaming::Unload { skip }) => return self.unload(to, skip, sink, mutated),
+            Act::Item(act) => return self.item(to, act, &op.value, sink, mutated),
+};
+send(&result, sink); }
+
+#[inline]
+fn get(&mut self, to: Target<'_>, sink: &mut impl ReplySink) {
+        let found = self.value(to).map(|live| sink.reply(bulk(live))).is_some();
+        if !found {
+            sink.reply(ReplyRef::Null);
         }
+        self.count_lookup(found);
     }
 
     /// The value, counted as a use.
@@ -191,29 +193,16 @@ impl Store {
         let version = self.delete(to.table, to.key, to.now);
         mutated(to.key.bytes, EntryRef { version, body: BodyRef::Tombstone });
     }
-
-    /// Changes the deadline of a value that is there, and tells of it. One already past deletes.
-    fn set_deadline(&mut self, to: Target<'_>, deadline: Option<UnixMs>, mutated: &mut impl Mutated) {
-        if deadline.is_some_and(|deadline| deadline <= to.now) {
-            return self.remove(to, mutated);
-        }
-        let table = &mut self.tables[to.table];
-        let seen = table.version(to.key).unwrap_or(Version::ZERO);
-        table.restamp(to.key, self.hlc.stamp(to.now, seen), deadline, &mut self.tally);
-        if let Some(live) = self.tables[to.table].peek(to.key) {
-            self.journal.entry(to.key.bytes, live.entry());
-            mutated(to.key.bytes, live.entry());
-        }
-    }
 }
 
 /// Returns true for operations that delete or replace an existing value but may do nothing if the key is absent.
-fn invalidates(act: Act) -> bool {
-    match act {
+fn invalidates(op: &Op) -> bool {
+    match op.act {
         Act::Delete | Act::GetDel | Act::DeleteIf { .. } | Act::Expire { .. } | Act::SetIf { .. } => true,
         Act::Set { when, .. } => when == When::Present,
         Act::Item(act) => matches!(act, ItemAct::Remove | ItemAct::Store | ItemAct::Count),
-        _ => false,
+Act::Command { writes } => writes && generic::resolve(op).is_ok(),
+_ => false,
     }
 }
 

@@ -1,9 +1,12 @@
-//! Commands on deadlines. Parses only; tested in `command/tests.rs`.
+//! Commands that read or change a key's expiry time: `EXPIRE`, `TTL`, `PERSIST` and their variants.
 
 use super::deadline::{self, Form};
+use super::store::{Access, CommandResult, Reply, Transaction};
+use crate::base::hlc::UnixMs;
+use crate::base::notify::Classes;
 use super::table::{Command, c_text};
 use super::{Context, ErrorText, Parsed, is, one, take};
-use crate::base::op::{Act, ExpireWhen};
+use crate::base::op::{Act, ExpireWhen, Deadline, absolute};
 use crate::protocol::resp::Args;
 
 pub(super) const COMMANDS: &[Command] =
@@ -109,4 +112,67 @@ fn pexpiretime(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
 
 fn persist(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     Ok(one(take(args, 1), Act::Persist))
+}
+
+pub(crate) fn run_expire(tx: &mut dyn Transaction, at: Deadline, when: ExpireWhen) -> CommandResult {
+let at = absolute(at, tx.now());
+let applies = tx.get(Access::Update).is_some_and(|stored| allows(when, stored.metadata.expires_at, at));
+if applies { change_expiry(tx, Some(at)); }
+Ok(Reply::Int(applies.into())) }
+
+pub(crate) fn run_persist(tx: &mut dyn Transaction) -> CommandResult {
+let applies = tx.get(Access::Update).is_some_and(|stored| stored.metadata.expires_at.is_some());
+if applies { change_expiry(tx, None); }
+Ok(Reply::Int(applies.into())) }
+
+/// Seconds round half up, as in Redis's `ttlGenericCommand`.
+pub(crate) fn run_ttl(tx: &mut dyn Transaction, ms: bool, absolute: bool) -> CommandResult {
+let Some(stored) = tx.get(Access::Inspect) else { return Ok(Reply::Int(-2)) };
+let Some(at) = stored.metadata.expires_at else { return Ok(Reply::Int(-1)) };
+let time = if absolute { at } else { at.saturating_sub(tx.now()) };
+let time = if ms { time } else { time.saturating_add(500) / 1_000 };
+Ok(Reply::Int(i64::try_from(time).unwrap_or(i64::MAX))) }
+
+/// Changes the expiry time of an existing key and emits the matching event.
+pub(super) fn change_expiry(tx: &mut dyn Transaction, expires_at: Option<UnixMs>) {
+let event = match expires_at { None => "persist", Some(at) if at <= tx.now() => "del", Some(_) => "expire", };
+tx.set_expiry(expires_at);
+tx.notify(Classes::GENERIC, event); }
+
+/// Evaluates NX, XX, GT and LT as Redis's `expireGenericCommand` does. No expiry time counts as infinite.
+fn allows(when: ExpireWhen, present: Option<UnixMs>, at: UnixMs) -> bool {
+    !(when.no_deadline && present.is_some()
+        || when.deadline && present.is_none()
+        || when.later && present.is_none_or(|present| at <= present)
+        || when.earlier && present.is_some_and(|present| at >= present))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn conditions_compare_with_the_present_deadline() {
+        let (nx, xx, gt, lt) = (
+            ExpireWhen { no_deadline: true, ..ExpireWhen::default() },
+            ExpireWhen { deadline: true, ..ExpireWhen::default() },
+            ExpireWhen { later: true, ..ExpireWhen::default() },
+            ExpireWhen { earlier: true, ..ExpireWhen::default() },
+        );
+        for (when, present, expected) in [
+            (ExpireWhen::default(), None, true),
+            (nx, None, true),
+            (nx, Some(5), false),
+            (xx, None, false),
+            (xx, Some(5), true),
+            (gt, None, false),
+            (gt, Some(9), true),
+            (gt, Some(10), false),
+            (lt, None, true),
+            (lt, Some(10), false),
+            (lt, Some(11), true),
+        ] {
+            assert_eq!(allows(when, present, 10), expected, "{when:?} {present:?}");
+        }
+    }
 }

@@ -3,14 +3,27 @@
 
 use bytes::Bytes;
 
+use super::store::{CommandResult, Transaction};
 use super::{
-    Context, ErrorText, Parsed, acl, bits, client, cluster, conditions, connection, expiry, integers, keys, objects,
-    observe, pubsub, server, several, strings, transaction,
+    Context, ErrorText, Parsed, acl, bits, client, cluster, conditions, connection, expiry, numbers, keys, objects,
+    observe, pubsub, server, multi_key, strings, transaction,
 };
 use crate::protocol::resp::Args;
 
 /// Makes a request of a command's arguments, whose number and key lengths have been checked. It may take them.
 pub(super) type Parse = fn(&mut Args, &Context) -> Result<Parsed, ErrorText>;
+
+/// Executes a generic command on the coordinator. Receives all arguments, starting with the name; arity is checked.
+pub(crate) type Run = fn(&mut dyn Transaction, &[Bytes]) -> CommandResult;
+
+/// How a command's arguments are processed.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Handler {
+/// The receiving node parses them into a request.
+Parse(Parse),
+/// They travel unparsed to the coordinator of the command's only key.
+Generic(Run),
+}
 
 /// A command or subcommand, in the terms of `COMMAND INFO` and `COMMAND DOCS`. Lists are separated by spaces.
 #[derive(Clone, Copy, Debug)]
@@ -37,7 +50,7 @@ pub struct Command {
     pub summary: &'static str,
     /// Its subcommands.
     pub subcommands: &'static [Command],
-    pub(super) parse: Parse,
+    pub(super) handler: Handler,
 }
 
 /// Where a command's keys are among its arguments.
@@ -56,7 +69,15 @@ pub struct Keys {
 }
 
 impl Command {
-    pub(super) const fn new(name: &'static str, arity: i32, parse: Parse) -> Self {
+    pub(super) const fn new(name: &'static str, arity: i32, parse: Parse) -> Self { Self::with_handler(name, arity, Handler::Parse(parse)) }
+
+/// Defines a single-key command that needs no operation kind of its own. It must declare its key and its flags.
+#[cfg_attr(not(feature = "sim"), expect(dead_code, reason = "only the example family is generic"))]
+pub(super) const fn generic(name: &'static str, arity: i32, run: Run) -> Self { Self::with_handler(name, arity, Handler::Generic(run)) }
+
+pub(crate) fn is_generic(&self) -> bool { matches!(self.handler, Handler::Generic(_)) }
+
+const fn with_handler(name: &'static str, arity: i32, handler: Handler) -> Self {
         Self {
             name,
             arity,
@@ -69,7 +90,7 @@ impl Command {
             complexity: "",
             summary: "",
             subcommands: &[],
-            parse,
+handler,
         }
     }
 
@@ -161,9 +182,9 @@ impl Command {
     }
 }
 
-const FAMILIES: [&[Command]; 16] = [
+const FAMILIES: &[&[Command]] = &[
     strings::COMMANDS,
-    integers::COMMANDS,
+    numbers::COMMANDS,
     keys::COMMANDS,
     expiry::COMMANDS,
     connection::COMMANDS,
@@ -172,7 +193,7 @@ const FAMILIES: [&[Command]; 16] = [
     bits::COMMANDS,
     objects::COMMANDS,
     transaction::COMMANDS,
-    several::COMMANDS,
+    multi_key::COMMANDS,
     cluster::COMMANDS,
     client::COMMANDS,
     observe::COMMANDS,
@@ -252,6 +273,12 @@ pub fn lookup(name: &[u8]) -> Option<&'static Command> {
         slot = (slot + 1) % INDEX_SLOTS;
     }
 }
+
+/// Like [`lookup`], but also finds the test commands that `COMMAND` does not list.
+pub(super) fn lookup_executable(name: &[u8]) -> Option<&'static Command> {
+#[cfg(feature = "sim")]
+if let Some(command) = super::example::COMMANDS.iter().find(|command| super::is(name, command.name)) { return Some(command); }
+lookup(name) }
 
 /// The command or, written `container|name`, the subcommand.
 pub fn lookup_full(name: &[u8]) -> Option<&'static Command> {

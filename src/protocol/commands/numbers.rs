@@ -1,10 +1,17 @@
-//! Commands on strings as numbers. Parses only; tested in `command/tests.rs`.
+//! Commands that treat a string as a number: `INCR`, `DECR` and their variants.
 
 use super::strings::one_with_value;
+use super::store::{Access, CommandResult, Metadata, NewValue, Reply, Transaction};
+use super::float::Extended;
+use crate::base::notify::Classes;
 use super::table::Command;
 use super::{Context, ErrorText, Parsed, integer, one, take};
 use crate::base::op::Act;
 use crate::protocol::resp::{Args, number};
+
+const OVERFLOW: &str = "ERR increment or decrement would overflow";
+const NOT_A_FLOAT: &str = "ERR value is not a valid float";
+const NOT_FINITE: &str = "ERR increment would produce NaN or Infinity";
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("incr", 2, incr)
@@ -50,6 +57,24 @@ fn decrby(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
 fn incrbyfloat(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     // The text goes on as it is: 80 bits, in which it is added, hold more of it than 64. What infinity comes to is found out there, for a
     // value that is no number is refused first.
-    number::float(&args[2]).ok_or("ERR value is not a valid float")?;
+    number::float(&args[2]).ok_or(NOT_A_FLOAT)?;
     Ok(one_with_value(args, Act::IncrFloat, 2))
 }
+
+pub(crate) fn run_incr(tx: &mut dyn Transaction, by: i64) -> CommandResult {
+let (number, metadata) = match tx.get(Access::Update) {
+Some(stored) => (integer(stored.value)?, stored.metadata),
+None => (0, Metadata::default()), };
+let sum = number.checked_add(by).ok_or(OVERFLOW)?;
+tx.put(NewValue::Copied(itoa::Buffer::new().format(sum).as_bytes()), metadata)?;
+tx.notify(Classes::STRING, "incrby");
+Ok(Reply::Int(sum)) }
+
+pub(crate) fn run_incrbyfloat(tx: &mut dyn Transaction, by: &[u8]) -> CommandResult {
+let (number, metadata) = match tx.get(Access::Update) {
+Some(stored) => (Extended::parse(stored.value).ok_or(NOT_A_FLOAT)?, stored.metadata),
+None => (Extended::ZERO, Metadata::default()), };
+let sum = number.plus(Extended::parse(by).ok_or(NOT_A_FLOAT)?).to_text().ok_or(NOT_FINITE)?;
+tx.put(NewValue::Copied(sum.as_bytes()), metadata)?;
+tx.notify(Classes::STRING, "incrbyfloat");
+Ok(Reply::Bulk(sum.into())) }

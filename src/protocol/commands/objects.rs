@@ -1,7 +1,8 @@
-//! Commands that tell of a key's value, or carry it away and back: `OBJECT`, `MEMORY`, `DUMP`, `RESTORE`. Parses only; tested below and in
-//! `command/tests.rs`.
+//! Commands that inspect or serialize a value: `OBJECT`, `MEMORY`, `DUMP` and `RESTORE`.
 
 use super::deadline::{self, Form};
+use super::store::{Access, CommandResult, Reply, Transaction};
+use crate::base::eviction::Eviction;
 use super::table::Command;
 use super::{Context, ErrorText, Parsed, SYNTAX, container, integer, introspect, is, one, take};
 use crate::base::op::{Act, Aspect, Expiry, Op, SetAnswer, When};
@@ -10,6 +11,13 @@ use crate::protocol::request::Request;
 use crate::protocol::resp::Args;
 use crate::protocol::resp::session::SessionCommand;
 
+/// Longest text that Redis keeps as a number.
+const INT_BYTES_MAX: usize = 20;
+/// Longest string that Redis keeps in one allocation with its header.
+const EMBEDDED_BYTES_MAX: usize = 44;
+const NOT_TOLD: &str = "ERR the access frequency of a key is not told";
+const NOT_LFU: &str = "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when switching between \
+                       policies at runtime LRU and LFU data will take some time to adjust.";
 const BAD_PAYLOAD: &str = "ERR DUMP payload version or checksum are wrong";
 const BAD_TTL: &str = "ERR Invalid TTL value, must be >= 0";
 const BAD_IDLE_TIME: &str = "ERR Invalid IDLETIME value, must be >= 0";
@@ -223,13 +231,34 @@ fn memory_help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     ))))
 }
 
+pub(crate) fn run_describe(tx: &mut dyn Transaction, aspect: Aspect) -> CommandResult {
+let (now, is_lfu) = (tx.now(), tx.eviction() == Eviction::Lfu);
+let Some(stored) = tx.get(Access::Inspect) else { return Ok(Reply::Null) };
+Ok(match aspect {
+Aspect::Encoding => Reply::Bulk(encoding(stored.value).into()),
+Aspect::Frequency => return Err(if is_lfu { NOT_TOLD } else { NOT_LFU }.into()),
+Aspect::IdleSeconds => Reply::Int((now.saturating_sub(stored.version.unix_ms()) / 1_000).cast_signed()),
+Aspect::References => Reply::Int(1),
+Aspect::MemoryBytes => Reply::Int(tx.memory_bytes() as i64),
+Aspect::Dump => Reply::Bulk(dump::pack(stored.value, stored.metadata.flags)),
+}) }
+
+/// The encoding that Redis would report after a `SET` of this value.
+fn encoding(value: &[u8]) -> &'static str {
+    match value.len() {
+        ..=INT_BYTES_MAX if integer(value).is_ok() => "int",
+        ..=EMBEDDED_BYTES_MAX => "embstr",
+        _ => "raw",
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
 
     use super::*;
     use crate::base::op::Deadline;
-    use crate::protocol::resp::command::parse;
+    use crate::protocol::commands::parse;
 
     fn parsed(args: &[&[u8]]) -> Result<Parsed, Bytes> {
         let context = Context { now: 1_700_000_000_000, value_bytes_max: 1 << 20 };
@@ -306,5 +335,21 @@ mod tests {
             assert_eq!(restored(ttl, options), Ok(Parsed::Request(Request::One(op))), "{ttl} {options}");
         }
         assert!(restored("9223372036854775807", "").unwrap_err().starts_with(b"ERR invalid expire time in 'restore'"));
+    }
+
+    #[test]
+    fn encodings_are_those_of_redis() {
+        for (value, expected) in [
+            ("", "embstr"),
+            ("0", "int"),
+            ("-9223372036854775808", "int"),
+            ("9223372036854775808", "embstr"),
+            ("01", "embstr"),
+            ("1.5", "embstr"),
+            (&"x".repeat(44), "embstr"),
+            (&"x".repeat(45), "raw"),
+        ] {
+            assert_eq!(encoding(value.as_bytes()), expected, "{value}");
+        }
     }
 }

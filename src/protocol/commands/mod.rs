@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 
-use super::subscriptions::PubSubCommand;
-use super::{Args, session::SessionCommand, transaction::TransactionCommand, value::Value};
+use super::resp::subscriptions::PubSubCommand;
+use super::resp::{Args, session::SessionCommand, transaction::TransactionCommand, value::Value};
 use crate::base::hlc::UnixMs;
 use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::number::{self, NOT_AN_INTEGER};
@@ -12,27 +12,34 @@ use crate::base::op::{Act, Expiry, Op, SetAnswer, When};
 use crate::protocol::request::Request;
 
 mod acl;
-mod bits;
+pub(crate) mod bits;
 mod client;
 mod cluster;
-mod conditions;
+pub(crate) mod conditions;
 mod connection;
 mod deadline;
-mod expiry;
-mod integers;
+pub(crate) mod expiry;
+pub(crate) mod numbers;
+mod bitmap;
+mod float;
+pub(crate) mod generic;
+pub(crate) mod store;
+#[cfg(feature = "sim")]
+mod example;
 pub mod introspect;
-mod keys;
-mod objects;
+pub(crate) mod keys;
+pub(crate) mod objects;
 mod observe;
 mod pubsub;
 mod server;
-mod several;
-mod strings;
+mod multi_key;
+pub(crate) mod strings;
 mod table;
 #[cfg(test)]
 mod tests;
 mod transaction;
 
+use table::Handler;
 pub use table::{COMMANDS, Command, Keys, lookup, lookup_full};
 
 /// What a command asks for.
@@ -77,7 +84,7 @@ pub struct Context {
 
 /// An error line, first word included.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct ErrorText(Bytes);
+pub(crate) struct ErrorText(Bytes);
 
 impl From<&'static str> for ErrorText {
     fn from(text: &'static str) -> Self {
@@ -92,6 +99,8 @@ impl From<String> for ErrorText {
 }
 
 const SYNTAX: &str = "ERR syntax error";
+/// The error for an operation whose value does not have the format that its kind requires.
+const MALFORMED: &str = "ERR malformed operation";
 
 /// What the command in `args` asks for, and which command it is. Takes the arguments it needs out of `args`.
 ///
@@ -121,7 +130,7 @@ pub fn parse(args: &mut Args, context: &Context) -> Result<(&'static Command, Pa
 }
 
 fn parse_any(args: &mut Args, context: &Context) -> Result<(&'static Command, Parsed), ParseError> {
-    let Some(mut command) = lookup(&args[0]) else {
+    let Some(mut command) = table::lookup_executable(&args[0]) else {
         return Err(ParseError { command: None, text: table::unknown_command(args), is_late: false });
     };
     let fail = |command, text| Err(ParseError { command: Some(command), text, is_late: false });
@@ -137,7 +146,8 @@ fn parse_any(args: &mut Args, context: &Context) -> Result<(&'static Command, Pa
     if command.key_indices(args.len()).any(|index| args[index].len() > KEY_BYTES_MAX) {
         return fail(command, format!("ERR key exceeds the limit of {KEY_BYTES_MAX} bytes").into());
     }
-    match (command.parse)(args, context) {
+    let parsed = match command.handler { Handler::Parse(parse) => parse(args, context), Handler::Generic(_) => generic::encode(command, args, context), };
+match parsed {
         Ok(parsed) => Ok((command, parsed)),
         Err(text) => Err(ParseError { command: Some(command), text: text.0, is_late: true }),
     }

@@ -1,0 +1,112 @@
+//! The interface between commands and the store: a transaction on one key, and the typed reply.
+
+use bytes::Bytes;
+
+use super::ErrorText;
+use crate::base::eviction::Eviction;
+use crate::base::hlc::{UnixMs, Version};
+use crate::base::limits::LARGE_VALUE_BYTES;
+use crate::base::notify::Classes;
+use crate::base::reply::{ReplyRef, ReplySink};
+
+/// Exclusive access to one key for the duration of a command.
+///
+/// The store records each write and event as an effect for replication, the log and subscribers. There is no rollback,
+/// so a command must finish its checks before it writes.
+pub(crate) trait Transaction {
+    /// The coordinator's time, which is constant during the command.
+    fn now(&self) -> UnixMs;
+    /// The maximum length of a value. A command that grows a value must check it.
+    fn value_bytes_max(&self) -> usize;
+    /// The node's eviction policy.
+    fn eviction(&self) -> Eviction;
+    /// Returns the value, unless the key is absent or expired.
+    fn get(&mut self, access: Access) -> Option<Stored<'_>>;
+    /// The bytes of memory accounted to the key, or 0 if it is absent.
+    fn memory_bytes(&mut self) -> usize;
+    /// Stores a value. An expiry time in the past deletes the key. Fails without a change if memory is full.
+    fn put(&mut self, value: NewValue<'_>, metadata: Metadata) -> Result<(), ErrorText>;
+    /// Deletes the key.
+    fn delete(&mut self);
+    /// Changes the expiry time of an existing key. A time in the past deletes it.
+    fn set_expiry(&mut self, expires_at: Option<UnixMs>);
+    /// Emits a keyspace event. The store adds `keymiss` and `new` itself.
+    fn notify(&mut self, class: Classes, event: &'static str);
+}
+
+/// How a lookup affects statistics and eviction.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    /// Counts a hit or miss, and marks the key as recently used.
+    Read,
+    /// Counts a hit or miss only.
+    Inspect,
+    /// Does neither. Used before a write.
+    Update,
+}
+
+/// The attributes that a command preserves when it modifies a value.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Metadata {
+    pub(crate) expires_at: Option<UnixMs>,
+    /// Memcached client flags.
+    pub(crate) flags: u32,
+}
+
+/// A value borrowed from the store.
+#[derive(Clone, Copy)]
+pub(crate) struct Stored<'a> {
+    /// Not meaningful for operations that leave an offloaded value on disk (see `storage::cold`).
+    pub(crate) value: &'a [u8],
+    /// The same bytes, if they are large enough to be reference-counted.
+    pub(crate) shared: Option<&'a Bytes>,
+    /// The length of the value, even if it is on disk.
+    pub(crate) len: usize,
+    pub(crate) version: Version,
+    pub(crate) metadata: Metadata,
+}
+
+impl Stored<'_> {
+    /// Returns the value as a reply, without copying it if it is large.
+    pub(super) fn to_reply(self) -> Reply {
+        Reply::Bulk(self.shared.map_or_else(|| Bytes::copy_from_slice(self.value), Bytes::clone))
+    }
+}
+
+/// A value to store.
+#[derive(Clone, Copy)]
+pub(crate) enum NewValue<'a> {
+    /// Always copied. Use this for a part of a larger buffer, such as an argument of a generic command.
+    Copied(&'a [u8]),
+    /// Retained without a copy if it is large.
+    Owned(&'a Bytes),
+}
+
+/// A command's reply, independent of the client protocol.
+pub(crate) enum Reply {
+    Ok,
+    Null,
+    Int(i64),
+    Bulk(Bytes),
+    /// An array of integers and nulls.
+    Ints(Vec<Option<i64>>),
+    Status(&'static str),
+}
+
+/// The result of a command. An error means that the command changed nothing.
+pub(crate) type CommandResult = Result<Reply, ErrorText>;
+
+/// Passes a result to the encoder.
+pub(crate) fn send(result: &CommandResult, sink: &mut impl ReplySink) {
+    sink.reply(match result {
+        Ok(Reply::Ok) => ReplyRef::Ok,
+        Ok(Reply::Null) => ReplyRef::Null,
+        Ok(Reply::Int(number)) => ReplyRef::Int(*number),
+        Ok(Reply::Bulk(bytes)) if bytes.len() >= LARGE_VALUE_BYTES => ReplyRef::Shared(bytes),
+        Ok(Reply::Bulk(bytes)) => ReplyRef::Bulk(bytes),
+        Ok(Reply::Ints(numbers)) => ReplyRef::Ints(numbers),
+        Ok(Reply::Status(text)) => ReplyRef::Simple((*text).into()),
+        // An error may quote an argument, which must not end the line.
+        Err(text) => ReplyRef::Error(String::from_utf8_lossy(&text.0).replace(['\r', '\n'], " ").into()),
+    });
+}
