@@ -1,4 +1,4 @@
-//! The operations a store executes on one key, whatever protocol asked. Plain data: parsed in `protocol`, executed in `storage`.
+//! Single-key operations, independent of the client protocol.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -10,11 +10,11 @@ use super::seen::Seen;
 /// One operation on one key.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Op {
-    /// The key it is about.
+    /// The target key.
     pub key: Bytes,
-    /// What to do.
+    /// The operation kind and its parameters.
     pub act: Act,
-    /// The bytes the act takes: a value to set, a suffix to append, a decimal to add. Empty otherwise.
+    /// The operand, such as a value to set or a suffix to append. Empty if the operation takes none.
     pub value: Bytes,
 }
 
@@ -25,181 +25,189 @@ impl Op {
     }
 }
 
-/// An [`Op`] that borrows its bytes, as it travels between nodes. Variants are append-only: postcard numbers them.
+/// The borrowed form of [`Op`] that is sent between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct OpRef<'a> {
-    /// The key it is about.
+    /// The target key.
     #[serde(borrow, with = "serde_bytes")]
     pub key: &'a [u8],
-    /// What to do.
+    /// The operation kind and its parameters.
     pub act: Act,
-    /// The bytes the act takes.
+    /// The operand; see [`Op::value`].
     #[serde(borrow, with = "serde_bytes")]
     pub value: &'a [u8],
 }
 
-/// What to do with a key. Append-only: peers number the variants. The reply of each is given as RESP2 shows it.
+/// The kind and parameters of an operation. Variants are encoded by position, so only append. Replies are described in
+/// RESP2 terms.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Act {
-    /// The value, or null.
+    /// Returns the value, or null.
     Get,
-    /// 1 or 0.
+    /// Returns 1 if the key exists, otherwise 0.
     Exists,
-    /// `+string` or `+none`.
+    /// Returns `+string` or `+none`.
     Type,
-    /// 1 if present (and recently used now), else 0.
+    /// Like `Exists`, but marks the key as recently used.
     Touch,
-    /// Length of the value, 0 when absent.
+    /// Returns the length of the value, or 0 if the key is absent.
     Strlen,
-    /// The bytes from `start` to `end`, both inclusive, negative from the end; empty when absent.
+    /// Returns an inclusive byte range, empty if the key is absent. Negative offsets count from the end.
     GetRange {
         /// First byte.
         start: i64,
         /// Last byte.
         end: i64,
     },
-    /// Time to live or deadline: -2 absent, -1 no deadline.
+    /// Returns the time to live or the expiry time: -2 if the key is absent, -1 if it does not expire.
     Ttl {
         /// Milliseconds rather than seconds (seconds round half up, as Redis does).
         ms: bool,
-        /// The Unix time of the deadline rather than the time left.
+        /// Return the expiry time as Unix time instead of the time to live.
         absolute: bool,
     },
-    /// Store `Op::value`.
+    /// Stores `Op::value`.
     Set {
-        /// The deadline afterwards.
+        /// The change to the expiry time.
         expiry: Expiry,
-        /// Only if.
+        /// The condition for the write.
         when: When,
-        /// What to answer.
+        /// The form of the reply.
         answer: SetAnswer,
-        /// Flags of memcached clients.
+        /// Memcached client flags.
         flags: u32,
     },
-    /// The value, which is deleted.
+    /// Returns the value and deletes the key.
     GetDel,
-    /// The value, with its deadline changed.
+    /// Returns the value and changes its expiry time.
     GetEx {
-        /// The deadline afterwards.
+        /// The change to the expiry time.
         expiry: Expiry,
     },
-    /// 1 if it was there, else 0.
+    /// Deletes the key. Returns 1 if it existed, otherwise 0.
     Delete,
-    /// Append `Op::value`; the new length.
+    /// Appends `Op::value` and returns the new length.
     Append,
-    /// Overwrite from `offset` with `Op::value`, zero-padding; the new length. An empty value changes nothing.
+    /// Writes `Op::value` at `offset`, padding with zeros, and returns the new length. An empty operand changes
+    /// nothing.
     SetRange {
         /// First byte overwritten.
         offset: u64,
     },
-    /// Add to the decimal integer at the key (0 when absent); the sum.
+    /// Adds to the stored decimal integer (0 if absent) and returns the sum.
     Incr {
-        /// May be negative.
+        /// The increment, which may be negative.
         by: i64,
     },
-    /// Add `Op::value`, a decimal number as text, to the one at the key (0 when absent); the sum as text.
+    /// Adds the decimal text in `Op::value` to the stored number (0 if absent) and returns the sum as text.
     IncrFloat,
-    /// Set the deadline; 1, or 0 when absent or the condition fails. A deadline in the past deletes.
+    /// Sets the expiry time; a time in the past deletes the key. Returns 1, or 0 if the key is absent or the condition
+    /// fails.
     Expire {
-        /// The new deadline.
+        /// The new expiry time.
         at: Deadline,
-        /// Only if.
+        /// The condition on the current expiry time.
         when: ExpireWhen,
     },
-    /// Remove the deadline; 1 if there was one.
+    /// Removes the expiry time. Returns 1 if the key had one.
     Persist,
-    /// As `Set`, if what the key holds compares as asked with the operand: the first bytes of `Op::value`. What follows them is stored. A key
-    /// that is not there differs from everything.
+    /// Like `Set`, but conditional on a comparison. `Op::value` holds the operand followed by the new value. An absent
+    /// key differs from every operand.
     SetIf {
-        /// The deadline afterwards.
+        /// The change to the expiry time.
         expiry: Expiry,
-        /// Only if.
+        /// The comparison that must hold.
         comparison: Comparison,
-        /// What to answer.
+        /// The form of the reply.
         answer: SetAnswer,
         /// Length of the operand.
         operand_bytes: u32,
     },
-    /// 1 if it was there, compared as asked with `Op::value`, and is deleted; else 0.
+    /// Deletes the key if the comparison with `Op::value` holds. Returns 1 if it was deleted, otherwise 0.
     DeleteIf {
-        /// Only if.
+        /// The comparison that must hold.
         comparison: Comparison,
     },
     /// XXH3-64 of the value as 16 lower-case hexadecimal digits, or null.
     Digest,
-    /// The bit `at` bits from the start of the value; 0 past its end.
+    /// Returns one bit. Bits past the end of the value are 0.
     GetBit {
-        /// Bit 0 is the highest of the first byte.
+        /// The bit offset. Bit 0 is the most significant bit of the first byte.
         at: u64,
     },
-    /// Set one bit, zero-padding; what it was.
+    /// Sets one bit, padding with zeros, and returns its previous value.
     SetBit {
-        /// As above.
+        /// The bit offset.
         at: u64,
-        /// 1 rather than 0.
+        /// The new value of the bit.
         on: bool,
     },
-    /// How many bits are 1 from `start` to `end`, both inclusive, negative from the end; 0 when absent.
+    /// Counts the set bits in an inclusive range, or returns 0 if the key is absent. Negative offsets count from the
+    /// end.
     BitCount {
-        /// First.
+        /// The first offset.
         start: i64,
-        /// Last.
+        /// The last offset.
         end: i64,
-        /// What these count.
+        /// The unit of both offsets.
         unit: BitUnit,
     },
-    /// The first bit that is `on` from `start` to `end`, or -1. Of a value that is absent all bits are 0.
+    /// Returns the position of the first matching bit in a range, or -1. An absent key counts as all zeros.
     BitPos {
-        /// 1 rather than 0.
+        /// The bit value to find.
         on: bool,
-        /// No end was named: the value goes on in zeros.
+        /// The client gave no end, so the value counts as padded with zeros.
         open: bool,
-        /// First.
+        /// The first offset.
         start: i64,
-        /// Last.
+        /// The last offset.
         end: i64,
-        /// What these count.
+        /// The unit of both offsets.
         unit: BitUnit,
     },
-    /// The operations that `Op::value` encodes (see [`bitfield`](super::bitfield)), in order; an array of integers and nulls.
+    /// Applies the [`bitfield`](super::bitfield) operations in `Op::value` in order. Returns an array of integers and
+    /// nulls.
     BitField,
-    /// The same if none of them writes.
+    /// The read-only form of `BitField`.
     BitFieldGet,
-    /// What there is to tell of the value, or null.
+    /// Returns a property of the value, or null.
     Describe {
-        /// Of all that.
+        /// The property to return.
         aspect: Aspect,
     },
-    /// What the key holds, as [`Seen::to_text`].
+    /// Returns the key's version for `WATCH`, encoded by [`Seen::to_text`].
     Look,
-    /// In a transaction: 1 if nothing was written to the key since, else 0, and nothing after it is done.
+    /// In a transaction: returns 1 if the watched key is unchanged. Otherwise returns 0 and skips the remaining
+    /// operations.
     Unchanged {
-        /// What it held.
+        /// The version that `WATCH` recorded.
         since: Seen,
     },
-    /// In a transaction: 1 if the key is absent, else 0, and the next operations are passed over.
+    /// In a transaction: returns 1 if the key is absent, otherwise 0.
     Absent {
-        /// How many.
+        /// The number of following operations to skip if the key exists.
         skip: u32,
     },
-    /// The value with its version, deadline and flags, as [`Whole::to_bytes`](super::whole::Whole::to_bytes), or null.
+    /// Returns the value with its version, expiry time and flags, encoded by
+    /// [`Whole::to_bytes`](super::whole::Whole::to_bytes), or null.
     Whole,
-    /// In a transaction: takes value, deadline and flags to hand; 1, or 0 if the key is absent, and the next operations are passed over.
+    /// In a transaction: copies the value, expiry time and flags to the store's register. Returns 1, or 0 if the key is
+    /// absent.
     Load {
-        /// How many.
+        /// The number of following operations to skip if the key is absent.
         skip: u32,
     },
-    /// In a transaction: combines what is at hand with the value, bit by bit, or takes the first to hand; its length.
+    /// In a transaction: combines the value bitwise into the register, or loads the first value. Returns the result's
+    /// length.
     Fold(BitOp),
-    /// In a transaction: stores what is at hand, or deletes the key if that is a combination of no bytes; its length. After an error the next
-    /// operations are passed over.
+    /// In a transaction: stores the register and returns its length. An empty bitwise result deletes the key.
     Unload {
-        /// How many.
+        /// The number of following operations to skip after an error.
         skip: u32,
     },
-    /// Something about the whole item. The reply is one of items, see there.
+    /// An operation on the value and its metadata. Returns an item reply.
     Item(ItemAct),
-    /// A part of a `RENAME`, which is told of as such.
+    /// A step of `RENAME`, which has its own keyspace events.
     Renaming(Renaming),
 /// A command given by name and arguments in `Op::value`. Requires the feature `commands` on every member.
 Command {
@@ -207,39 +215,39 @@ Command {
 writes: bool },
 }
 
-/// What a `RENAME` is made of.
+/// The steps of `RENAME`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Renaming {
-    /// As [`Act::Load`], of the key it had.
+    /// [`Act::Load`] of the source key.
     Load {
-        /// How many.
+        /// The number of following operations to skip if the key is absent.
         skip: u32,
     },
-    /// As [`Act::Unload`], to the key it gets.
+    /// [`Act::Unload`] to the destination key.
     Unload {
-        /// How many.
+        /// The number of following operations to skip after an error.
         skip: u32,
     },
-    /// As [`Act::Delete`], after both.
+    /// Deletes the source key after `Load` and `Unload`.
     Delete,
-    /// As [`Act::Delete`], where the key it gets is in another partition.
+    /// Deletes the source key when the destination is in another partition.
     Depart,
 }
 
 /// How `BITOP` combines values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BitOp {
-    /// Bits that all have.
+    /// Bitwise AND.
     And,
-    /// Bits that any has.
+    /// Bitwise OR.
     Or,
-    /// Bits that an odd number has.
+    /// Bitwise exclusive OR.
     Xor,
-    /// The bits that the only value has not.
+    /// Bitwise complement of a single value.
     Not,
 }
 
-/// A deadline a client named.
+/// An expiry time as the client gave it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Deadline {
     /// Milliseconds from the moment the coordinator executes.
@@ -248,42 +256,42 @@ pub enum Deadline {
     At(i64),
 }
 
-/// What becomes of a key's deadline.
+/// A change to a key's expiry time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Expiry {
-    /// It stays.
+    /// Keep the current expiry time.
     Keep,
-    /// It goes.
+    /// Remove the expiry time.
     Clear,
-    /// It is replaced.
+    /// Set a new expiry time.
     Until(Deadline),
 }
 
 /// The condition of a `Set`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum When {
-    /// None.
+    /// Unconditional.
     Always,
-    /// NX.
+    /// NX: only if the key is absent.
     Absent,
-    /// XX.
+    /// XX: only if the key exists.
     Present,
 }
 
 /// How a value is compared with an operand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Comparison {
-    /// IFEQ: the same bytes.
+    /// IFEQ: the value equals the operand.
     Equal,
-    /// IFNE: other bytes.
+    /// IFNE: the value differs from the operand.
     Differs,
     /// IFDEQ: the operand is the value's digest.
     DigestEqual,
-    /// IFDNE: the operand is another digest.
+    /// IFDNE: the operand is not the value's digest.
     DigestDiffers,
 }
 
-/// What a range of bits is given in.
+/// The unit of a bitmap range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BitUnit {
     /// Whole bytes.
@@ -295,17 +303,17 @@ pub enum BitUnit {
 /// The condition of an `Expire`; the flags combine as in Redis 7.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExpireWhen {
-    /// NX: only without a deadline.
+    /// NX: only if the key has no expiry time.
     pub no_deadline: bool,
-    /// XX: only with one.
+    /// XX: only if the key has an expiry time.
     pub deadline: bool,
-    /// GT: only if later (no deadline counts as infinite).
+    /// GT: only if the new time is later. No expiry time counts as infinite.
     pub later: bool,
-    /// LT: only if earlier.
+    /// LT: only if the new time is earlier.
     pub earlier: bool,
 }
 
-/// What a `Set` answers.
+/// The form of the reply to a `Set`. It also selects the keyspace event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SetAnswer {
     /// `+OK`, or null when the condition failed.
@@ -316,31 +324,31 @@ pub enum SetAnswer {
     Old,
     /// `+OK`, or an error when the condition failed (RESTORE).
     Restored,
-    /// 1 or 0: it is a copy (COPY).
+    /// 1 or 0 (COPY).
     Copied,
-    /// 1 or 0: it was another key's (RENAME).
+    /// 1 or 0 (RENAME).
     Moved,
 }
 
-/// What an [`Act::Describe`] tells.
+/// The property that [`Act::Describe`] returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Aspect {
-    /// How Redis would keep it.
+    /// The encoding that Redis would use.
     Encoding,
-    /// How often it is used: an error, for nobody counts.
+    /// The access frequency. It is not exposed, so the reply is an error.
     Frequency,
-    /// Seconds since its last change.
+    /// Seconds since the last write.
     IdleSeconds,
-    /// How many keys share it: 1.
+    /// The reference count, which is always 1.
     References,
-    /// Bytes of memory it is accounted for.
+    /// The bytes of memory accounted to the key.
     MemoryBytes,
-    /// The payload from which `RESTORE` makes it again.
+    /// The `DUMP` payload.
     Dump,
 }
 
 impl Act {
-    /// Whether it can change the key.
+    /// Returns true if the operation may change the key.
     pub fn writes(&self) -> bool {
         if let Self::Item(act) = self {
             return act.writes();
@@ -371,7 +379,7 @@ impl Act {
         )
     }
 
-    /// Whether what it does or answers depends on what the key holds. The others are blind writes, which need no read first.
+    /// Returns true if the effect or reply depends on the current value. Other operations are blind writes.
     pub fn reads(&self) -> bool {
         if let Self::Item(act) = self {
             return act.reads();
@@ -382,13 +390,13 @@ impl Act {
         )
     }
 
-    /// Whether doing it twice would show: a second reply or a second effect unlike the first.
+    /// Returns true if the operation can be retried without a request ID: it is a read or a blind write.
     pub fn repeats_safely(&self) -> bool {
         !self.writes() || !self.reads()
     }
 }
 
-/// The absolute form of a deadline, at `now`; times before the epoch become the epoch (already past).
+/// Converts an expiry time to Unix milliseconds. Times before the epoch become 0.
 pub fn absolute(deadline: Deadline, now: UnixMs) -> UnixMs {
     let at = match deadline {
         Deadline::In(ms) => i64::try_from(now).unwrap_or(i64::MAX).saturating_add(ms),
@@ -420,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn what_every_operation_carries_stays_small() {
+    fn operations_stay_small() {
         assert_eq!((size_of::<Act>(), size_of::<Op>()), (24, 88));
     }
 

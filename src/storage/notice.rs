@@ -1,5 +1,5 @@
-//! What clients are told of keys, as Redis's keyspace events: which events an operation amounts to. A store that is not asked for any does
-//! nothing of it. Never publishes. Tested in `tests/notices.rs`, and against redis-server by `tests/clients/differential_pubsub.py`.
+//! Collects Redis keyspace events for the caller to publish. Commands emit their own events; this module adds `keymiss`
+//! and `new`, and derives the events of item operations and transaction steps.
 
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -15,18 +15,18 @@ use crate::base::notify::Classes;
 use crate::base::op::{Act, Aspect, Expiry, Op, Renaming, SetAnswer};
 use crate::base::reply::ReplySink;
 
-/// Something that happened to a key.
+/// A keyspace event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Notice {
-    /// Of which class.
+    /// The event's class in `notify-keyspace-events`.
     pub class: Classes,
-    /// Redis's name for it.
+    /// The Redis event name, such as `set`.
     pub event: &'static str,
-    /// To which key.
+    /// The affected key.
     pub key: Bytes,
 }
 
-/// What is asked for, and what has happened since it was last taken. Bounded by what a batch or a turn can do.
+/// The enabled classes and the queued events. The work of one batch or background tick bounds the queue.
 #[derive(Debug, Default)]
 pub(super) struct Notices {
     wanted: Classes,
@@ -38,7 +38,7 @@ emitted: Events,
 }
 
 impl Notices {
-    /// Whether anything is asked for.
+    /// Returns true if any event class is enabled.
     #[inline]
     pub(super) fn is_on(&self) -> bool {
         self.wanted != Classes::NONE
@@ -47,7 +47,7 @@ impl Notices {
 /// Records an event of the running command.
 pub(super) fn emit(&mut self, class: Classes, event: &'static str) { if self.is_on() { self.emitted.push((class, event)); } }
 
-    /// Notes what happened to a key without a client's doing.
+    /// Queues an event that no command emitted, such as an expiry or eviction.
     pub(super) fn note(&mut self, class: Classes, event: &'static str, key: &[u8]) {
         if self.wanted.meets(class) {
             self.told.push(Notice { class, event, key: Bytes::copy_from_slice(key) });
@@ -55,7 +55,7 @@ pub(super) fn emit(&mut self, class: Classes, event: &'static str) { if self.is_
     }
 }
 
-/// A value as far as events depend on it.
+/// The state of a key from which events are derived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Standing {
     version: Version,
@@ -65,17 +65,17 @@ struct Standing {
 type Events = SmallVec<[(Classes, &'static str); 4]>;
 
 impl Store {
-    /// Asks for notices of these classes from now on.
+    /// Enables these event classes and discards queued events.
     pub fn set_noticed(&mut self, wanted: Classes) {
         self.notices = Notices { wanted, ..Notices::default() };
     }
 
-    /// What has happened since this was last asked, in order.
+    /// Takes the queued events, oldest first.
     pub fn take_notices(&mut self) -> Vec<Notice> {
         std::mem::take(&mut self.notices.told)
     }
 
-    /// Executes an operation as [`Store::execute_at`] does, and notes what it amounts to.
+    /// Executes an operation and queues its events.
     pub(super) fn execute_noticed(
         &mut self,
         aim: Aim,
@@ -107,18 +107,18 @@ let emitted = std::mem::take(&mut self.notices.emitted);
     fn tell(&mut self, events: impl IntoIterator<Item = (Classes, &'static str)>, key: &Bytes) {
         let Notices { wanted, told, .. } = &mut self.notices;
         let asked = events.into_iter().filter(|(class, _)| wanted.meets(*class));
-        // The key may be a part of all that was received with it, and subscribers may be slow.
+        // Copy the key, so that a slow subscriber does not retain the whole receive buffer.
         told.extend(asked.map(|(class, event)| Notice { class, event, key: Bytes::copy_from_slice(key) }));
     }
 
-    /// The value there. One that has expired goes first, which is an event of its own.
+    /// Returns the key's state. Removes an expired value first, which emits its own event.
     fn standing(&mut self, table: usize, key: Key<'_>, now: UnixMs) -> Option<Standing> {
         let live = self.read(table, key, now, false)?;
         Some(Standing { version: live.version(), deadline: live.deadline() })
     }
 }
 
-/// The events that an operation amounts to which found `before` and left `after`. `folded`: it had a combination of values at hand.
+/// Returns all events of an operation, in order. `folded` means that the register held a `BITOP` result.
 fn events(op: &Op, folded: bool, (before, after): (Option<Standing>, Option<Standing>), emitted: Events) -> Events {
     let mut events = Events::new();
     let changed = before.map(|found| found.version) != after.map(|left| left.version);
@@ -131,7 +131,7 @@ let new = (Classes::NEW, "new");
 match op.act {
         Act::Unload { .. } if folded && gone => events.push((Classes::GENERIC, "del")),
         Act::Unload { .. } if folded && changed => { events.extend(is_new.then_some(new)); events.push((Classes::STRING, "set")); }
-        // What it replaces was deleted before.
+        // Redis deletes the destination first, so it is always new.
         Act::Unload { .. } if changed => events.extend([new, (Classes::GENERIC, "copy_to")]),
         Act::Item(act) => item(act, &op.value, (before, after), &mut events),
 _ => { events.extend((is_new && !emitted.contains(&new)).then_some(new)); events.extend(emitted); }
@@ -139,7 +139,7 @@ _ => { events.extend((is_new && !emitted.contains(&new)).then_some(new)); events
     events
 }
 
-/// What a change of a deadline is called.
+/// The event name for a change of expiry time.
 fn deadline_event(after: Option<Standing>) -> &'static str {
     match after {
         None => "del",
@@ -148,7 +148,7 @@ fn deadline_event(after: Option<Standing>) -> &'static str {
     }
 }
 
-/// Whether it is a read that Redis counts as one.
+/// Returns true if the operation emits `keymiss` when the key is absent.
 fn misses(op: &Op) -> bool {
     match op.act {
         Act::Set { answer, .. } | Act::SetIf { answer, .. } => answer == SetAnswer::Old,
@@ -160,7 +160,7 @@ fn misses(op: &Op) -> bool {
     }
 }
 
-/// The events of an act on an item, in the terms of Redis.
+/// Maps an item operation to Redis events.
 fn item(act: ItemAct, value: &Bytes, (before, after): (Option<Standing>, Option<Standing>), events: &mut Events) {
     if before.map(|found| found.version) == after.map(|left| left.version) {
         return;
@@ -172,7 +172,7 @@ fn item(act: ItemAct, value: &Bytes, (before, after): (Option<Standing>, Option<
     let event = match act {
         ItemAct::Read | ItemAct::Peek => return,
         _ if after.is_none() => (Classes::GENERIC, "del"),
-        // A promise alone is no change that a client of Redis could see.
+        // Granting a recache token is invisible to Redis clients.
         ItemAct::Fetch | ItemAct::Touch if before.is_some() && was == is && terms.expiry == Expiry::Keep => return,
         ItemAct::Fetch | ItemAct::Touch if before.is_some() => (Classes::GENERIC, deadline_event(after)),
         ItemAct::Store if before.is_some() && matches!(terms.mode, Mode::Append | Mode::Prepend) => {

@@ -1,5 +1,4 @@
-//! `ACL`, as far as it asks: who am I, who is there, what belongs together. Users are changed in their file. Parses only; `session` executes.
-//! Tested in `command/tests/control.rs`.
+//! Parses the read-only `ACL` subcommands. Users are changed in the users file.
 
 use super::table::{self, Command, c_text};
 use super::{Context, ErrorText, Parsed, answer, container, introspect, session, take};
@@ -67,7 +66,7 @@ fn in_a_file(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     Err(IN_A_FILE.into())
 }
 
-/// The categories that any command has, or the commands of one.
+/// Lists all categories, or the commands in one category.
 fn cat(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     let mut known: Vec<&str> = Vec::new();
     let all = table::COMMANDS.iter().flat_map(|command| std::iter::once(command).chain(command.subcommands));

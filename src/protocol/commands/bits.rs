@@ -63,7 +63,7 @@ pub(super) const COMMANDS: &[Command] =
             ),
     ];
 
-/// An offset whose byte a string may have; with `#`, which fields allow, in fields of so many bits.
+/// Parses a bit offset within the value size limit. For a field, `#n` means `n` times the field's width.
 fn offset(arg: &[u8], field_bits: Option<u8>, context: &Context) -> Result<u64, ErrorText> {
     let (digits, unit) = match (arg, field_bits) {
         ([b'#', digits @ ..], Some(bits)) => (digits, i64::from(bits)),
@@ -98,7 +98,7 @@ fn unit(arg: Option<&Bytes>) -> Result<BitUnit, ErrorText> {
     }
 }
 
-/// Redis 7.0 answers 0 of a key that is not there whatever the range is; 7.2 reads the range first, and so does this.
+/// Validates the range even if the key is absent, as Redis 7.2 does. Redis 7.0 returns 0.
 fn bitcount(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     let (start, end) = match args.len() {
         2 => (0, -1),
@@ -109,7 +109,7 @@ fn bitcount(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     Ok(one(take(args, 1), Act::BitCount { start, end, unit }))
 }
 
-/// As with `bitcount`, the range is read whether or not there is a key.
+/// Like `bitcount`, validates the range even if the key is absent.
 fn bitpos(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     let on = match integer(&args[2])? {
         0 => false,
@@ -136,7 +136,7 @@ fn field_type(arg: &[u8]) -> Option<(bool, u8)> {
     Field::is_width(signed, bits).then_some((signed, bits as u8))
 }
 
-/// The operations in `args[2..]`.
+/// Parses the `BITFIELD` operations in `args[2..]`.
 fn fields(args: &Args, context: &Context) -> Result<Vec<Field>, ErrorText> {
     let mut fields = Vec::new();
     let mut overflow = Overflow::Wrap;

@@ -1,4 +1,4 @@
-//! `CLIENT`. Parses only; `session` and the connections of this node execute. Tested in `command/tests.rs`.
+//! Parses `CLIENT` subcommands, which the session and the node's connections execute.
 
 use bytes::Bytes;
 
@@ -92,7 +92,7 @@ pub(super) const COMMANDS: &[Command] = &[Command::new("client", -2, container)
             client_no_touch,
             "7.2.0",
             "O(1)",
-            "Refused, but OFF: every command counts as a use",
+            "Only OFF is supported: every command counts as a use",
         ),
         connected(
             "client|tracking",
@@ -100,7 +100,7 @@ pub(super) const COMMANDS: &[Command] = &[Command::new("client", -2, container)
             client_tracking,
             "6.0.0",
             "O(1)",
-            "Refused, but OFF: caching by clients is not assisted",
+            "Only OFF is supported",
         ),
         connected(
             "client|trackinginfo",
@@ -118,7 +118,7 @@ pub(super) const COMMANDS: &[Command] = &[Command::new("client", -2, container)
             "O(1)",
             "Get tracking notifications redirection client ID if any",
         ),
-        connected("client|caching", 3, client_caching, "6.0.0", "O(1)", "Refused: caching by clients is not assisted"),
+        connected("client|caching", 3, client_caching, "6.0.0", "O(1)", "Refused: client tracking is not supported"),
         Command::new("client|help", 2, client_help).flags("loading stale", "@slow @connection").about(
             "connection",
             "5.0.0",
@@ -127,7 +127,7 @@ pub(super) const COMMANDS: &[Command] = &[Command::new("client", -2, container)
         ),
     ])];
 
-/// A subcommand that concerns the connection alone.
+/// Defines a subcommand that affects only the current connection.
 const fn connected(
     name: &'static str,
     arity: i32,
@@ -144,7 +144,7 @@ const fn connected(
     )
 }
 
-/// A subcommand for those who look after the server.
+/// Defines a subcommand that requires admin rights.
 const fn administered(
     name: &'static str,
     arity: i32,
@@ -197,7 +197,7 @@ fn client_list(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
         (4, Some(option)) if is(option, "type") => ClientFilter::Kind(kind(&args[3])?),
         (4.., Some(option)) if is(option, "id") => {
             let ids = args[3..].iter().map(|id| number::integer(id).ok_or("ERR Invalid client ID"));
-            // A negative id is nobody's.
+            // A negative ID matches no client.
             let ids = ids.map(|id| id.map(|id| u64::try_from(id).unwrap_or(0)));
             ClientFilter::Ids(ids.collect::<Result<_, _>>()?)
         }
@@ -280,7 +280,7 @@ fn switch(arg: &[u8]) -> Result<bool, ErrorText> {
     }
 }
 
-/// Clients are not evicted for memory, so there is nothing to protect one from.
+/// Has no effect, because clients are not evicted under `maxmemory`.
 fn client_no_evict(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     switch(&args[2]).and_then(|_| answer(Value::OK))
 }
@@ -327,7 +327,7 @@ fn client_caching(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     Err(NOT_TRACKING.into())
 }
 
-/// No command of a client blocks but `WAIT`, which ends by itself.
+/// Always returns 0. Only `WAIT` blocks, and its wait is bounded.
 fn client_unblock(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     match &args[3..] {
         [] => {}
@@ -398,13 +398,13 @@ fn client_help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     ))
 }
 
-/// A name that fits one word of a `CLIENT LIST` line.
+/// Validates a client name, which must fit in one field of a `CLIENT LIST` line.
 pub(super) fn client_name(name: Bytes) -> Result<Bytes, ErrorText> {
     within("name", &name, CLIENT_NAME_BYTES_MAX)?;
     if printable(&name) { Ok(name) } else { Err(BAD_NAME.into()) }
 }
 
-/// Only what one word of a `CLIENT LIST` line may hold.
+/// Returns true if the text is printable ASCII without spaces.
 fn printable(text: &[u8]) -> bool {
     text.iter().all(|byte| matches!(byte, b'!'..=b'~'))
 }

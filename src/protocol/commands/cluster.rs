@@ -1,5 +1,6 @@
-//! `CLUSTER` and what clients of Redis Cluster say besides. Parses only; `topology` says the answers, the router finds keys of a slot.
-//! Whatever would change a cluster of Redis is refused: here members join by a seed, and slots follow. Tested in `command/tests.rs`.
+//! Parses `CLUSTER`, `READONLY`, `READWRITE` and `ASKING`.
+//!
+//! Subcommands that reconfigure a Redis cluster are rejected: members join through a seed and the ring assigns slots.
 
 use super::table::{Command, Parse};
 use super::{Context, ErrorText, Parsed, container, integer, introspect, session, take};
@@ -75,7 +76,7 @@ pub(super) const COMMANDS: &[Command] = &[
     ),
 ];
 
-/// A question about the whole cluster.
+/// Defines a query about the whole cluster.
 const fn told(name: &'static str, parse: Parse, summary: &'static str) -> Command {
     Command::new(name, 2, parse)
         .flags("stale", "@slow")
@@ -83,7 +84,7 @@ const fn told(name: &'static str, parse: Parse, summary: &'static str) -> Comman
         .about("cluster", "3.0.0", "O(N)", summary)
 }
 
-/// A question about a node.
+/// Defines a query about one node.
 const fn about_node(name: &'static str, summary: &'static str) -> Command {
     Command::new(name, 3, question)
         .flags("admin stale", "@admin @slow @dangerous")
@@ -91,12 +92,12 @@ const fn about_node(name: &'static str, summary: &'static str) -> Command {
         .about("cluster", "3.0.0", "O(N)", summary)
 }
 
-/// A question about a slot or its keys.
+/// Defines a query about a slot or its keys.
 const fn about_slot(name: &'static str, arity: i32, parse: Parse, summary: &'static str) -> Command {
     Command::new(name, arity, parse).flags("stale", "@slow").about("cluster", "3.0.0", "O(N)", summary)
 }
 
-/// What changes a cluster of Redis.
+/// Defines a reconfiguration subcommand, which is always rejected.
 const fn change(name: &'static str, arity: i32) -> Command {
     Command::new(name, arity, refused).flags("admin stale no_async_loading", "@admin @slow @dangerous").about(
         "cluster",
@@ -127,7 +128,7 @@ fn refused(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     Err(format!("ERR CLUSTER {name} is not supported: members join by naming a seed and slots follow them").into())
 }
 
-/// Any node reads and writes any key, whatever mode the connection is in.
+/// Has no effect, because every node serves every key.
 fn agreed(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     session(SessionCommand::Answer(Value::OK))
 }

@@ -42,7 +42,7 @@ pub(super) const COMMANDS: &[Command] = &[
     ),
 ];
 
-/// The comparison an argument names.
+/// Parses the name of a comparison.
 pub(super) fn named(arg: &[u8]) -> Option<Comparison> {
     let all = [
         ("ifeq", Comparison::Equal),
@@ -53,7 +53,8 @@ pub(super) fn named(arg: &[u8]) -> Option<Comparison> {
     all.into_iter().find(|(name, _)| is(arg, name)).map(|(_, comparison)| comparison)
 }
 
-/// The value of an [`Act::SetIf`] and the length of the operand in it. Both travel together, so both together have the bound of a value.
+/// Returns the operand's length and the value of an [`Act::SetIf`]. The value size limit applies to the operand and the
+/// new value together.
 pub(super) fn joined(operand: &Bytes, value: &Bytes, context: &Context) -> Result<(u32, Bytes), ErrorText> {
     let bytes = operand.len().saturating_add(value.len());
     let operand_bytes = u32::try_from(operand.len()).map_err(|_| TOO_LONG_TOGETHER)?;
@@ -66,7 +67,7 @@ pub(super) fn joined(operand: &Bytes, value: &Bytes, context: &Context) -> Resul
     Ok((operand_bytes, joined.freeze()))
 }
 
-/// Redis reads the condition only if there is a key; here a wrong one is an error in any case.
+/// Unlike Redis, rejects an invalid condition even if the key is absent.
 fn delex(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     match args.len() {
         2 => Ok(one(take(args, 1), Act::Delete)),
@@ -98,17 +99,14 @@ Ok(digits.map_or(Reply::Null, |digits| Reply::Bulk(Bytes::copy_from_slice(&digit
 /// The condition of a `Set` or a `SetIf`.
 #[derive(Clone, Copy)]
 pub(super) enum Condition<'a> {
-    /// On whether there is a value.
+    /// A condition on the key's existence.
     When(When),
-    /// On the value, compared with an operand.
+    /// A comparison of the value with an operand.
     If(Comparison, &'a [u8]),
 }
 
 impl Condition<'_> {
-    /// Whether it holds where the key has this value, or none. As in Redis an operand is looked at only where there is one.
-    ///
-    /// # Errors
-    /// The refusal of an operand that is no digest.
+    /// Evaluates the condition. Fails on an invalid digest, but only if the key exists, as in Redis.
     pub(super) fn holds(self, value: Option<&[u8]>) -> Result<bool, &'static str> {
         match (self, value) {
             (Self::When(When::Always), _) => Ok(true),
@@ -153,7 +151,7 @@ mod tests {
             ("", "2d06800538d394c2"),
             ("hello", "9555e8555c62dcfd"),
             ("123", "404a763b3f4c8c9a"),
-            // Leading zeros are digits.
+            // Leading zeros are kept.
             ("v8", "0cc76dbb41381419"),
         ] {
             assert_eq!(hex_digest(value.as_bytes()), digits.as_bytes(), "{value}");

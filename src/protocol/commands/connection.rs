@@ -1,4 +1,4 @@
-//! Commands about the connection. Parses only; `session` executes. Tested in `command/tests.rs`.
+//! Parses connection commands such as `PING`, `HELLO` and `AUTH`, which the session executes.
 
 use super::client::client_name;
 use super::table::{Command, c_text};
@@ -84,7 +84,7 @@ fn select(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     session(SessionCommand::Answer(Value::OK))
 }
 
-/// Reads the number of the only database there is.
+/// Validates a database index. Only database 0 exists.
 pub(super) fn database(number: &[u8]) -> Result<(), ErrorText> {
     match i32::try_from(super::integer(number)?) {
         Ok(0) => Ok(()),

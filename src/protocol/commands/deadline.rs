@@ -1,9 +1,9 @@
-//! Deadlines in arguments: which values Redis takes, in which unit, from which base. Shared by `SET`, `GETEX`, `EXPIRE` and theirs.
+//! Parses the expiry time arguments of `SET`, `GETEX`, `EXPIRE` and related commands.
 
 use super::{Context, ErrorText, integer};
 use crate::base::op::Deadline;
 
-/// Unit and base of a deadline.
+/// The unit and origin of an expiry time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Form {
     /// Seconds rather than milliseconds.
@@ -19,7 +19,7 @@ impl Form {
     pub(super) const PXAT: Self = Self { seconds: false, absolute: true };
 }
 
-/// The deadline a value is stored with: more than zero.
+/// Parses an expiry time that must be greater than zero.
 pub(super) fn positive(arg: &[u8], form: Form, command: &str, context: &Context) -> Result<Deadline, ErrorText> {
     let number = integer(arg)?;
     if number <= 0 {
@@ -28,7 +28,7 @@ pub(super) fn positive(arg: &[u8], form: Form, command: &str, context: &Context)
     bounded(number, form, command, context)
 }
 
-/// Any deadline that milliseconds since the epoch can express.
+/// Parses any expiry time that fits in signed Unix milliseconds.
 pub(super) fn any(arg: &[u8], form: Form, command: &str, context: &Context) -> Result<Deadline, ErrorText> {
     bounded(integer(arg)?, form, command, context)
 }

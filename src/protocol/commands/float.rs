@@ -1,31 +1,31 @@
-//! Decimals as Redis reads, adds and writes them, without the noise of binary fractions. Integers are in `base::number`. Tested below.
+//! Redis-compatible decimal arithmetic for `INCRBYFLOAT`.
 //!
-//! Redis adds floats in 80-bit `long double` and prints `%.17Lf` without trailing zeros. The same is done here in integers, digit for digit,
-//! for numbers below 2^64 (the last digit may differ by one if a number has more places than are read); beyond that in `f64`, which differs
-//! from the 16th significant digit on. Hexadecimal floats and numbers above 1.8e308, which Redis takes, are refused.
+//! Redis adds in 80-bit `long double` and prints `%.17Lf` without trailing zeros. Below 2^64 this module reproduces
+//! that with integers; the last digit may differ by one if the input has more than `READ_PLACES` decimal places. Larger
+//! numbers use `f64` and differ from the 16th significant digit. Unlike Redis, it rejects hexadecimal floats and
+//! numbers above 1.8e308.
 
 const PLACES: u32 = 17;
-/// Digits after the point that are read; the rest only decides roundings.
+/// Decimal places that are parsed exactly. Further digits affect only rounding.
 const READ_PLACES: usize = 19;
 
-/// A number as x86's 80-bit `long double` holds it, on its way through an addition.
+/// An emulated x86 80-bit `long double`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Extended {
-    /// Below 2^64, never with more than 64 significant bits.
+    /// A magnitude below 2^64, with at most 64 significant bits.
     Fixed {
-        /// Below zero.
         negative: bool,
-        /// In units of 2^-64.
+        /// The magnitude, in units of 2^-64.
         size: u128,
     },
-    /// Too large for that.
+    /// A magnitude of 2^64 or more.
     Binary(f64),
 }
 
 impl Extended {
     pub(super) const ZERO: Self = Self::Fixed { negative: false, size: 0 };
 
-    /// The number that `text` is, as `strtold` would take it when nothing surrounds it: not empty, no blanks, not NaN, in range.
+    /// Parses as `strtold` does, but rejects empty input, whitespace, NaN and out-of-range values.
     pub(super) fn parse(text: &[u8]) -> Option<Self> {
         let text = std::str::from_utf8(text).ok()?;
         let binary: f64 = text.parse().ok().filter(|number: &f64| !number.is_nan())?;
@@ -35,7 +35,6 @@ impl Extended {
         Some(fixed(text).unwrap_or(Self::Binary(binary)))
     }
 
-    /// The sum.
     pub(super) fn plus(self, by: Self) -> Self {
         let sum = match (self, by) {
             (Self::Fixed { negative, size: a }, Self::Fixed { negative: other, size: b }) if negative == other => {
@@ -80,7 +79,8 @@ impl Extended {
     }
 }
 
-/// `size` rounded to 64 significant bits, ties to even; `sticky` says that it is a little more than it shows. `None` if that is 2^128.
+/// Rounds to 64 significant bits, ties to even. `sticky` means that nonzero lower bits were already dropped. Returns
+/// `None` on overflow.
 fn rounded(size: u128, sticky: bool) -> Option<u128> {
     let bits = u128::BITS - size.leading_zeros();
     if bits <= 64 {
@@ -92,7 +92,7 @@ fn rounded(size: u128, sticky: bool) -> Option<u128> {
     (kept + u128::from(up)).checked_mul(1 << drop)
 }
 
-/// `text`, a decimal number, if it is below 2^64.
+/// Parses a decimal number whose magnitude is below 2^64.
 fn fixed(text: &str) -> Option<Extended> {
     let (mantissa, exponent) = match text.find(['e', 'E']) {
         Some(at) => (&text[..at], text[at + 1..].parse::<i64>().ok()?),
@@ -103,7 +103,7 @@ fn fixed(text: &str) -> Option<Extended> {
     if !whole.bytes().chain(fraction.bytes()).all(|byte| byte.is_ascii_digit()) {
         return None;
     }
-    // The point moves by the exponent; digits before it make the whole part.
+    // The exponent shifts the decimal point.
     let point = i64::try_from(whole.len()).ok()?.checked_add(exponent)?;
     let digits = || whole.bytes().chain(fraction.bytes());
     let mut units = 0u64;
@@ -151,7 +151,7 @@ mod tests {
             ("1e21", "0.0", "1000000000000000000000"),
             (".1e-9223372036854775808", "1", "1"),
             ("12345678901234567000e-3", "0.0", "12345678901234567"),
-            // Where 64 bits of mantissa show.
+            // These sums expose the 64-bit mantissa.
             ("100.1", "0.1", "100.2"),
             ("1000", "0.1", "1000.09999999999999998"),
             ("1000.1", "0.1", "1000.19999999999999996"),
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_number_is_refused() {
+    fn rejects_invalid_numbers() {
         for text in ["", " 1", "1 ", "abc", "nan", "1e999", "1..2", "--1", "1e"] {
             assert_eq!(Extended::parse(text.as_bytes()), None, "{text}");
         }

@@ -1,5 +1,4 @@
-//! Shows the command table to clients: `COMMAND INFO`, `DOCS`, `LIST`, `COUNT`, `GETKEYS`, and the `HELP` texts. Never executes
-//! anything. Tested in `command/tests.rs`.
+//! Builds the replies to `COMMAND` subcommands and to `HELP` from the command table.
 
 use bytes::Bytes;
 
@@ -8,15 +7,15 @@ use super::table::{COMMANDS, Command, Keys, lookup, lookup_full};
 use crate::base::glob;
 use crate::protocol::resp::value::Value;
 
-/// Which commands `COMMAND LIST` names.
+/// The filter of `COMMAND LIST`.
 pub(super) enum Filter<'a> {
-    /// Those of the table itself.
+    /// Matches every command.
     None,
-    /// Those of a module: there are none.
+    /// Matches no command, because modules are not supported.
     Module,
-    /// Those of an ACL category.
+    /// Matches an ACL category.
     Category(&'a [u8]),
-    /// Those whose name matches a glob.
+    /// Matches names against a glob pattern.
     Pattern(&'a [u8]),
 }
 
@@ -25,7 +24,7 @@ pub(super) fn count() -> Value {
     Value::Int(COMMANDS.len() as i64)
 }
 
-/// `COMMAND INFO`; of all commands when none is named.
+/// `COMMAND INFO`. Describes every command if `names` is empty.
 pub(super) fn info(names: &[Bytes]) -> Value {
     if names.is_empty() {
         return Value::Array(COMMANDS.iter().map(command_info).collect());
@@ -33,7 +32,7 @@ pub(super) fn info(names: &[Bytes]) -> Value {
     Value::Array(names.iter().map(|name| lookup_full(name).map_or(Value::Null, command_info)).collect())
 }
 
-/// `COMMAND DOCS`; of all commands when none is named, without those that don't exist.
+/// `COMMAND DOCS`. Describes every command if `names` is empty, and omits unknown names.
 pub(super) fn docs(names: &[Bytes]) -> Value {
     if names.is_empty() {
         return Value::Map(COMMANDS.iter().map(command_docs).collect());
@@ -41,7 +40,7 @@ pub(super) fn docs(names: &[Bytes]) -> Value {
     Value::Map(names.iter().filter_map(|name| lookup_full(name)).map(command_docs).collect())
 }
 
-/// `COMMAND LIST`: with subcommands, as Redis lists them.
+/// `COMMAND LIST`. Includes subcommands, as in Redis.
 pub(super) fn list(filter: &Filter<'_>) -> Value {
     let fits = |command: &Command| match filter {
         Filter::None => true,
@@ -55,18 +54,18 @@ pub(super) fn list(filter: &Filter<'_>) -> Value {
     Value::Array(with_subcommands.filter(|command| fits(command)).map(|command| Value::bulk(command.name)).collect())
 }
 
-/// `COMMAND GETKEYS` of a whole command.
+/// `COMMAND GETKEYS` for the command in `args`.
 pub(super) fn keys_of(args: &[Bytes]) -> Result<Value, ErrorText> {
     let (command, _) = command_with_keys(args)?;
     Ok(Value::Array(command.key_indices(args.len()).map(|index| Value::Bulk(args[index].clone())).collect()))
 }
 
-/// `COMMAND GETKEYSANDFLAGS` of a whole command.
+/// `COMMAND GETKEYSANDFLAGS` for the command in `args`.
 pub(super) fn keys_and_flags_of(args: &[Bytes]) -> Result<Value, ErrorText> {
     let (command, keys) = command_with_keys(args)?;
     let key = |index: usize| {
         let flags = match (command.name, index) {
-            // Its key is read only if it is asked for.
+            // `SET` reads its key only with the `GET` option.
             ("set", _) if args[3..].iter().any(|arg| arg.eq_ignore_ascii_case(b"get")) => "RW access update",
             ("set", _) | ("copy" | "rename" | "bitop", 2) => "OW update",
             ("renamenx", 2) => "OW insert",
@@ -75,14 +74,14 @@ pub(super) fn keys_and_flags_of(args: &[Bytes]) -> Result<Value, ErrorText> {
             ("bitfield", _) if bitfield_reads(args) => "RO access",
             _ => keys.flags,
         };
-        // What varies is told as it is here.
+        // The flags are already resolved for these arguments.
         let flags = words(flags).filter(|flag| *flag != "variable_flags").map(Value::simple).collect();
         Value::Array(vec![Value::Bulk(args[index].clone()), Value::Set(flags)])
     };
     Ok(Value::Array(command.key_indices(args.len()).map(key).collect()))
 }
 
-/// Whether the operations of a `BITFIELD` are `GET`s, as far as they are well formed.
+/// Returns true if the well-formed operations of a `BITFIELD` are all `GET`.
 fn bitfield_reads(args: &[Bytes]) -> bool {
     let mut rest = &args[2..];
     while let [verb, operands @ ..] = rest {
@@ -97,7 +96,7 @@ fn bitfield_reads(args: &[Bytes]) -> bool {
     true
 }
 
-/// The command in `args`, which must have keys, and where they are.
+/// Looks up the command in `args` and its key positions. Fails if it takes no keys.
 fn command_with_keys(args: &[Bytes]) -> Result<(&'static Command, &'static Keys), ErrorText> {
     let mut command = args.first().and_then(|name| lookup(name)).ok_or("ERR Invalid command specified")?;
     if let Some(sub) = args.get(1).and_then(|name| command.subcommand(name)) {
@@ -110,7 +109,7 @@ fn command_with_keys(args: &[Bytes]) -> Result<(&'static Command, &'static Keys)
     Ok((command, keys))
 }
 
-/// The answer to `HELP` of a container.
+/// Builds the `HELP` reply of a container command.
 pub(super) fn help(container: &str, lines: &[&'static str]) -> Value {
     let title = format!("{container} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
     let lines = lines.iter().chain(&["HELP", "    Prints this help."]).map(|line| Value::simple(line));
@@ -122,7 +121,7 @@ fn words(list: &'static str) -> impl Iterator<Item = &'static str> {
     list.split(' ').filter(|word| !word.is_empty())
 }
 
-/// Its tips, but for those to ask every shard and to put the answers together: any node answers for the whole cluster.
+/// Returns the command's tips, except those for querying every shard: any node answers for the whole cluster.
 fn tips(command: &Command) -> impl Iterator<Item = &'static str> {
     let asks_all = ["request_policy:all_shards", "request_policy:special"].iter().any(|tip| command.tips.contains(tip));
     words(command.tips).filter(move |tip| !asks_all || !tip.contains("_policy:"))
@@ -141,7 +140,7 @@ fn command_info(command: &Command) -> Value {
         Value::Set(words(command.categories).map(Value::simple).collect()),
         Value::Set(tips(command).map(Value::bulk).collect()),
         Value::Set(keys.as_ref().map(key_spec).into_iter().collect()),
-        // An array when there are some and a set when there are none: Redis's own inconsistency, which RESP3 shows.
+        // Redis sends an array if there are subcommands and an empty set otherwise. RESP3 exposes the difference.
         match command.subcommands {
             [] => Value::Set(Vec::new()),
             subcommands => Value::Array(subcommands.iter().map(command_info).collect()),

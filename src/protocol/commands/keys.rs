@@ -9,7 +9,7 @@ use crate::base::op::{Act, Op};
 use crate::protocol::request::{ClusterOp, Gather, Request};
 use crate::protocol::resp::{Args, number};
 
-/// Keys a `SCAN` page holds unless it says otherwise.
+/// The default `COUNT` of `SCAN`.
 const SCAN_COUNT_DEFAULT: u64 = 10;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -53,7 +53,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .about("generic", "1.0.0", "O(1)", "Return a random key from the keyspace"),
 ];
 
-/// One key is one operation; several are counted together.
+/// Builds one operation per key. The reply is the sum of their results.
 fn counted(args: &mut Args, act: Act) -> Parsed {
     if args.len() == 2 {
         return one(take(args, 1), act);

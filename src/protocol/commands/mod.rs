@@ -1,5 +1,8 @@
-//! Commands to requests: the table, one file per family, and the way from arguments to something the router or the session answers.
-//! Errors are Redis's to the letter and in its order of checks. Never executes. Tested in `command/tests.rs`.
+//! Redis commands, one file per family, and the table that indexes them.
+//!
+//! A family of key commands holds their syntax, key positions, flags, execution and keyspace events. Execution runs
+//! against `store::Transaction`, which `storage` implements. Error texts and the order of checks match Redis.
+//! `docs/adr/0026-commands.md` explains how to add a command.
 
 use bytes::Bytes;
 
@@ -42,47 +45,48 @@ mod transaction;
 use table::Handler;
 pub use table::{COMMANDS, Command, Keys, lookup, lookup_full};
 
-/// What a command asks for.
+/// A parsed command, classified by the component that executes it.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Parsed {
-    /// For the router.
+    /// A request for the router.
     Request(Request),
-    /// For the connection itself.
+    /// A command that the connection's session executes.
     Session(SessionCommand),
-    /// For its transaction.
+    /// A transaction command, such as `MULTI` or `WATCH`.
     Transaction(TransactionCommand),
-    /// For what it has subscribed to, and who else has.
+    /// A pub/sub command.
     PubSub(PubSubCommand),
 }
 
-/// A command that can't be done. Nothing was.
+/// A command that was rejected without being executed.
 #[derive(Clone, Debug)]
 pub struct ParseError {
-    /// Which, if it is one of ours.
+    /// The command, if its name is known.
     pub command: Option<&'static Command>,
-    /// The error line, first word included.
+    /// The error line, including its code.
     pub text: Bytes,
-    /// Whether Redis finds it only when it executes the command, which a transaction takes and answers with this in its turn.
+    /// True if Redis detects this error only at execution. `MULTI` then queues the command, and `EXEC` returns the
+    /// error.
     pub is_late: bool,
 }
 
 impl ParseError {
-    /// The reply.
+    /// Returns the error reply.
     pub fn reply(&self) -> Value {
         Value::error(self.text.clone())
     }
 }
 
-/// What parsing depends on beyond the arguments.
+/// The node state that parsing depends on.
 #[derive(Clone, Copy, Debug)]
 pub struct Context {
-    /// The wall clock, which bounds relative deadlines.
+    /// The current time, used to reject relative expiry times that overflow.
     pub now: UnixMs,
-    /// The longest value.
+    /// The maximum length of a value.
     pub value_bytes_max: usize,
 }
 
-/// An error line, first word included.
+/// An error line, including its code.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ErrorText(Bytes);
 
@@ -102,18 +106,18 @@ const SYNTAX: &str = "ERR syntax error";
 /// The error for an operation whose value does not have the format that its kind requires.
 const MALFORMED: &str = "ERR malformed operation";
 
-/// What the command in `args` asks for, and which command it is. Takes the arguments it needs out of `args`.
+/// Looks up and parses the command in `args`. May move arguments out of `args`.
 ///
 /// # Errors
-/// [`ParseError`], with the text for the client.
+/// Returns [`ParseError`] if the command is unknown or its arguments are invalid.
 ///
 /// # Panics
-/// When `args` is empty, which the decoder never gives.
+/// Panics if `args` is empty. The decoder never produces an empty command.
 #[inline]
 pub fn parse(args: &mut Args, context: &Context) -> Result<(&'static Command, Parsed), ParseError> {
     let name = args.first().expect("a command has a name");
     if let &[a, b, c] = &name[..] {
-        // The two commands that make up most traffic, in their plain forms.
+        // Fast path for `GET` and for `SET` without options.
         match ([a | 0x20, b | 0x20, c | 0x20], args.len()) {
             ([b'g', b'e', b't'], 2) if args[1].len() <= KEY_BYTES_MAX => {
                 return Ok((&COMMANDS[strings::GET], one(take(args, 1), Act::Get)));
@@ -160,17 +164,17 @@ fn unknown_subcommand(command: &Command, name: &[u8]) -> Bytes {
 }
 
 fn wrong_arity(name: &str) -> ErrorText {
-    // A wrong EXEC ends its transaction, and says so.
+    // An invalid `EXEC` also discards the transaction.
     let word = if name == "exec" { "EXECABORT Transaction discarded because of:" } else { "ERR" };
     format!("{word} wrong number of arguments for '{name}' command").into()
 }
 
-/// Unreachable by a client: a container without a subcommand has the wrong arity.
+/// The parser of a container command. The arity check rejects a missing subcommand before this runs.
 fn container(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     Err(wrong_arity(&String::from_utf8_lossy(&args[0]).to_lowercase()))
 }
 
-/// A name or pattern costs its length for each that it is compared with.
+/// Bounds the length of a name or pattern, because the cost of each comparison grows with it.
 fn within(what: &str, text: &[u8], bytes_max: usize) -> Result<(), ErrorText> {
     if text.len() <= bytes_max {
         return Ok(());
@@ -183,7 +187,7 @@ fn take(args: &mut Args, index: usize) -> Bytes {
     std::mem::take(&mut args[index])
 }
 
-/// What the connection answers.
+/// Wraps a command for the session.
 fn session(command: SessionCommand) -> Result<Parsed, ErrorText> {
     Ok(Parsed::Session(command))
 }
@@ -196,7 +200,7 @@ fn one(key: Bytes, act: Act) -> Parsed {
     Parsed::Request(Request::One(Op::new(key, act)))
 }
 
-/// Whether an argument is the option `name` (lower case), in any case.
+/// Compares an argument with an option name, ignoring case.
 fn is(arg: &[u8], name: &str) -> bool {
     arg.eq_ignore_ascii_case(name.as_bytes())
 }

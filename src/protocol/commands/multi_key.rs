@@ -1,4 +1,4 @@
-//! Commands whose result depends on several keys. Parses only; tested in `command/tests.rs`.
+//! Parses commands whose result depends on multiple keys. The router splits them into single-key operations.
 
 use super::connection::database;
 use super::table::Command;

@@ -55,8 +55,8 @@ fn decrby(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
 }
 
 fn incrbyfloat(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    // The text goes on as it is: 80 bits, in which it is added, hold more of it than 64. What infinity comes to is found out there, for a
-    // value that is no number is refused first.
+    // Forward the text, because the addition is more precise than `f64`. Infinity is rejected at execution, because the
+    // error for a non-numeric value takes precedence.
     number::float(&args[2]).ok_or(NOT_A_FLOAT)?;
     Ok(one_with_value(args, Act::IncrFloat, 2))
 }

@@ -15,7 +15,7 @@ use crate::protocol::resp::session::SessionCommand;
 const INT_BYTES_MAX: usize = 20;
 /// Longest string that Redis keeps in one allocation with its header.
 const EMBEDDED_BYTES_MAX: usize = 44;
-const NOT_TOLD: &str = "ERR the access frequency of a key is not told";
+const NO_FREQUENCY: &str = "ERR the access frequency of a key is not available";
 const NOT_LFU: &str = "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when switching between \
                        policies at runtime LRU and LFU data will take some time to adjust.";
 const BAD_PAYLOAD: &str = "ERR DUMP payload version or checksum are wrong";
@@ -130,8 +130,8 @@ fn dump_key(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     aspect(args, 1, Aspect::Dump)
 }
 
-/// Redis looks for the key before it reads deadline and payload; here these are refused whether or not there is a key. Nothing is done with
-/// `IDLETIME` and `FREQ`: the value was used now.
+/// Unlike Redis, validates the TTL and payload before it looks up the key. `IDLETIME` and `FREQ` are validated and
+/// ignored.
 fn restore(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
     let (mut replaces, mut form, mut idle, mut frequency) = (false, Form::PX, false, false);
     let mut at = 4;
@@ -200,7 +200,7 @@ fn object_help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     ))))
 }
 
-/// There is nothing to sample in a string.
+/// `SAMPLES` is validated, but has no effect on strings.
 fn memory_usage(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     for option in args[3..].chunks(2) {
         match option {
@@ -236,7 +236,7 @@ let (now, is_lfu) = (tx.now(), tx.eviction() == Eviction::Lfu);
 let Some(stored) = tx.get(Access::Inspect) else { return Ok(Reply::Null) };
 Ok(match aspect {
 Aspect::Encoding => Reply::Bulk(encoding(stored.value).into()),
-Aspect::Frequency => return Err(if is_lfu { NOT_TOLD } else { NOT_LFU }.into()),
+Aspect::Frequency => return Err(if is_lfu { NO_FREQUENCY } else { NOT_LFU }.into()),
 Aspect::IdleSeconds => Reply::Int((now.saturating_sub(stored.version.unix_ms()) / 1_000).cast_signed()),
 Aspect::References => Reply::Int(1),
 Aspect::MemoryBytes => Reply::Int(tx.memory_bytes() as i64),
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_asked_of_a_key_becomes_one_operation() {
+    fn parses_describe_operations() {
         for (line, aspect) in [
             ("DUMP k", Aspect::Dump),
             ("OBJECT ENCODING k", Aspect::Encoding),

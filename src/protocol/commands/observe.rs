@@ -1,5 +1,4 @@
-//! `SLOWLOG`, `LATENCY` and `DEBUG`, and the commands about a second database. Parses only; the connections execute. Tested in
-//! `command/tests.rs`.
+//! Parses `SLOWLOG`, `LATENCY`, `DEBUG`, `SWAPDB` and `MOVE`.
 
 use super::table::{Command, Parse};
 use super::{Context, ErrorText, Parsed, answer, container, integer, introspect, session};
@@ -12,7 +11,7 @@ const NO_DEBUG: &str = "ERR DEBUG command not allowed. If the enable-debug-comma
                         a local connection, otherwise you need to set this option in the configuration file, and then restart the \
                         server.";
 const NO_DATABASE: &str = "ERR DB index is out of range";
-/// Redis's analyst has no events to look at here.
+/// The reply to `LATENCY DOCTOR`.
 const DOCTOR: &str = "I'm sorry, Dave, I can't do that. Trellis does not sample latency events. LATENCY HISTOGRAM, SLOWLOG GET and \
                       the metrics page of the admin endpoint say how long commands take.\n";
 
@@ -106,7 +105,7 @@ fn slowlog_reset(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     session(SessionCommand::SlowLog(SlowAsk::Reset))
 }
 
-/// No event is ever sampled.
+/// Latency events are not sampled, so the list is empty.
 fn none(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     answer(Value::Array(Vec::new()))
 }
@@ -132,7 +131,7 @@ fn debug(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     Err(NO_DEBUG.into())
 }
 
-/// What a Redis of one database says.
+/// Replies as a Redis server with one database does.
 fn swapdb(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     let database = |arg: &[u8], error: &'static str| -> Result<i32, ErrorText> {
         number::integer(arg).and_then(|number| i32::try_from(number).ok()).ok_or_else(|| error.into())

@@ -1,4 +1,4 @@
-//! Commands about channels. Parses only; the connection and this node's hub execute. Tested in `command/tests/pubsub.rs`.
+//! Parses pub/sub commands, which the connection and the node's broker execute.
 
 use bytes::Bytes;
 
@@ -116,7 +116,7 @@ fn of(command: PubSubCommand) -> Result<Parsed, ErrorText> {
     Ok(Parsed::PubSub(command))
 }
 
-/// The arguments from `first` on as names of channels or patterns.
+/// Takes `args[first..]` as channel names or patterns.
 fn names(kind: Kind, args: &mut Args, first: usize) -> Result<Vec<Bytes>, ErrorText> {
     args.iter().skip(first).try_for_each(|name| bounded(kind, name))?;
     Ok(args.drain(first..).collect())
@@ -200,7 +200,7 @@ fn patterns(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     of(PubSubCommand::CountPatterns)
 }
 
-/// Of how many names all members are asked: as many as a client may have subscribed to.
+/// Parses a subscriber count query. It goes to every member, so the subscription limits apply to its names.
 fn count(kind: Kind, args: &mut Args) -> Result<Parsed, ErrorText> {
     let names = names(kind, args, 2)?;
     let bytes: usize = names.iter().map(Bytes::len).sum();

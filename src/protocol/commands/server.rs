@@ -1,4 +1,4 @@
-//! Commands about the server and all its data. Parses only; the router or `session` executes. Tested in `command/tests.rs`.
+//! Parses commands that apply to the server or to the whole keyspace.
 
 use super::table::Command;
 use super::{Context, ErrorText, Parsed, SYNTAX, answer, container, integer, introspect, is, session, wrong_arity};
@@ -198,7 +198,7 @@ fn config_resetstat(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     session(SessionCommand::ResetStatistics)
 }
 
-/// What `CONFIG SET` changed lasts until the node stops.
+/// Always fails: changes made by `CONFIG SET` last only until the node stops.
 fn config_rewrite(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     Err("ERR The server is running without a config file".into())
 }
@@ -231,7 +231,7 @@ fn flushall(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     }
 }
 
-/// There is one database.
+/// Equivalent to `FLUSHALL`, because there is only one database.
 fn flushdb(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
     flushall(args, context)
 }

@@ -21,9 +21,9 @@ use crate::protocol::resp::Args;
 
 const BUSY_KEY: &str = "BUSYKEY Target key name already exists.";
 
-/// Where `GET` is in the table.
+/// The index of `GET` in the command table.
 pub(super) const GET: usize = 0;
-/// Where `SET` is in the table.
+/// The index of `SET` in the command table.
 pub(super) const SET: usize = 1;
 
 pub(super) const COMMANDS: &[Command] =
@@ -121,7 +121,7 @@ fn get(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
 #[derive(Default)]
 struct Options {
     when: Option<When>,
-    /// And the index of its operand.
+    /// The comparison and the index of its operand.
     comparison: Option<(Comparison, usize)>,
     old: bool,
     keep: bool,
@@ -130,8 +130,7 @@ struct Options {
 }
 
 impl Options {
-    /// Reads `args[first..]`. An option that doesn't go with an earlier one, or not with the command, is a syntax error; the same one
-    /// twice is not.
+    /// Parses `args[first..]`. Conflicting or unsupported options are syntax errors. An option may be repeated.
     fn parse(args: &Args, first: usize, setting: bool) -> Result<Self, ErrorText> {
         let mut options = Self::default();
         let mut at = first;
@@ -162,14 +161,14 @@ impl Options {
         Ok(options)
     }
 
-    /// The comparison `arg` names, unless an earlier option forbids it.
+    /// Parses a comparison, unless it conflicts with an earlier option.
     fn comparison(&self, arg: &[u8]) -> Option<Comparison> {
         let named = conditions::named(arg)?;
         let free = self.when.is_none() && self.comparison.is_none_or(|(earlier, _)| earlier == named);
         free.then_some(named)
     }
 
-    /// The form of deadline `arg` names, unless an earlier option forbids it.
+    /// Parses an expiry option, unless it conflicts with an earlier option.
     fn form(&self, arg: &[u8]) -> Option<Form> {
         let named = [("ex", Form::EX), ("px", Form::PX), ("exat", Form::EXAT), ("pxat", Form::PXAT)];
         let (_, form) = named.into_iter().find(|(name, _)| is(arg, name))?;
@@ -177,7 +176,7 @@ impl Options {
         free.then_some(form)
     }
 
-    /// What becomes of the deadline; `otherwise` when no option says.
+    /// Returns the requested expiry change, or `otherwise` if there is no expiry option.
     fn expiry(&self, args: &Args, command: &str, context: &Context, otherwise: Expiry) -> Result<Expiry, ErrorText> {
         match self.deadline {
             Some((form, index)) => Ok(Expiry::Until(deadline::positive(&args[index], form, command, context)?)),
@@ -222,7 +221,7 @@ fn getdel(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     Ok(one(take(args, 1), Act::GetDel))
 }
 
-/// Redis looks the key up before it reads the number of an option; here a bad number is an error whether or not the key exists.
+/// Unlike Redis, rejects an invalid expiry time even if the key is absent.
 fn getex(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
     let options = Options::parse(args, 2, false)?;
     let expiry = options.expiry(args, "getex", context, Expiry::Keep)?;
@@ -251,7 +250,7 @@ fn mset(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     Ok(Parsed::Request(Request::Many(Gather::AllOk, ops)))
 }
 
-/// Of a key named twice the last value counts, and only that one is asked for: the others would find it present.
+/// Keeps only the last value of a repeated key, because a second write would find the key present.
 fn msetnx(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     if args.len().is_multiple_of(2) {
         return Err(wrong_arity("msetnx"));

@@ -1,5 +1,4 @@
-//! The command table: what every command is called, takes and is for, and how to find one by name. Never parses arguments.
-//! Tested below; `introspect` shows it to clients.
+//! The command table: the metadata and handler of each command, and lookup by name.
 
 use bytes::Bytes;
 
@@ -10,7 +9,7 @@ use super::{
 };
 use crate::protocol::resp::Args;
 
-/// Makes a request of a command's arguments, whose number and key lengths have been checked. It may take them.
+/// Parses arguments whose count and key lengths are already checked. May move them out.
 pub(super) type Parse = fn(&mut Args, &Context) -> Result<Parsed, ErrorText>;
 
 /// Executes a generic command on the coordinator. Receives all arguments, starting with the name; arity is checked.
@@ -25,46 +24,46 @@ Parse(Parse),
 Generic(Run),
 }
 
-/// A command or subcommand, in the terms of `COMMAND INFO` and `COMMAND DOCS`. Lists are separated by spaces.
+/// A command or subcommand, as `COMMAND INFO` and `COMMAND DOCS` describe it. Lists are separated by spaces.
 #[derive(Clone, Copy, Debug)]
 pub struct Command {
-    /// Lower case; of a subcommand `container|name`.
+    /// The lower-case name, or `container|name` for a subcommand.
     pub name: &'static str,
-    /// Arguments it takes, its name (a subcommand: both) included; negative: at least so many.
+    /// The number of arguments, including the command and subcommand names. `-n` means at least `n`.
     pub arity: i32,
     /// Redis's flags.
     pub flags: &'static str,
     /// ACL categories.
     pub categories: &'static str,
-    /// Where its keys are.
+    /// Key positions, if the command takes keys.
     pub keys: Option<Keys>,
     /// Hints for cluster clients and proxies.
     pub tips: &'static str,
     /// Documentation group.
     pub group: &'static str,
-    /// Redis version it came with.
+    /// The Redis version that introduced the command.
     pub since: &'static str,
-    /// Its cost.
+    /// Time complexity.
     pub complexity: &'static str,
-    /// What it does.
+    /// A one-line description.
     pub summary: &'static str,
-    /// Its subcommands.
+    /// The subcommands of a container command.
     pub subcommands: &'static [Command],
     pub(super) handler: Handler,
 }
 
-/// Where a command's keys are among its arguments.
+/// The positions of a command's keys among its arguments.
 #[derive(Clone, Copy, Debug)]
 pub struct Keys {
-    /// Index of the first.
+    /// Index of the first key.
     pub first: usize,
-    /// Index of the last; negative counts from the end.
+    /// Index of the last key. A negative index counts from the end.
     pub last: isize,
-    /// Distance between two.
+    /// Distance between consecutive keys.
     pub step: usize,
-    /// How they are used.
+    /// Redis key specification flags, such as `RW` and `access`.
     pub flags: &'static str,
-    /// A remark on that, or nothing.
+    /// A note on the flags. May be empty.
     pub notes: &'static str,
 }
 
@@ -136,7 +135,7 @@ handler,
         self
     }
 
-    /// Whether it may have `count` arguments, its name included.
+    /// Returns true if the command accepts `count` arguments, including its name.
     pub fn takes(&self, count: usize) -> bool {
         let bound = self.arity.unsigned_abs() as usize;
         if self.arity < 0 { count >= bound } else { count == bound }
@@ -155,27 +154,27 @@ handler,
         range.step_by(step)
     }
 
-    /// Whether Redis gives it this flag.
+    /// Returns true if the command has this Redis flag.
     pub fn has_flag(&self, flag: &str) -> bool {
         self.flags.split(' ').any(|own| own == flag)
     }
 
-    /// Whether it may change keys.
+    /// Returns true if the command may change keys.
     pub fn writes(&self) -> bool {
         self.has_flag("write")
     }
 
-    /// Whether it is about the node, its settings and its other clients.
+    /// Returns true if the command requires admin rights.
     pub fn is_for_admins(&self) -> bool {
         self.has_flag("admin")
     }
 
-    /// Whether the log says who used it: what is for administrators, and what empties the whole store.
+    /// Returns true if the audit log records the command: admin commands and flushes.
     pub fn is_noted(&self) -> bool {
         self.is_for_admins() || matches!(self.name, "flushall" | "flushdb")
     }
 
-    /// The subcommand called `name`, in any case.
+    /// Finds a subcommand by name, ignoring case.
     pub fn subcommand(&self, name: &[u8]) -> Option<&'static Command> {
         let own = self.name.len() + 1;
         self.subcommands.iter().find(|sub| sub.name.as_bytes()[own..].eq_ignore_ascii_case(name))
@@ -210,7 +209,7 @@ const COUNT: usize = {
     count
 };
 
-/// Every command, subcommands within.
+/// All top-level commands.
 pub static COMMANDS: [Command; COUNT] = {
     let mut all = [FAMILIES[0][0]; COUNT];
     let (mut count, mut family) = (0, 0);
@@ -226,13 +225,13 @@ pub static COMMANDS: [Command; COUNT] = {
     all
 };
 
-/// Slots of the name index: a power of two, several times the number of commands, so that most names are found at the first look.
+/// Size of the name index: a power of two, large enough that most lookups need one probe.
 const INDEX_SLOTS: usize = 512;
 const EMPTY: u8 = u8::MAX;
-/// The longest command name, and then some.
+/// An upper bound on the length of a command name.
 const NAME_BYTES_MAX: usize = 32;
 
-/// Open addressing over [`COMMANDS`], made by the compiler.
+/// An open-addressing index of [`COMMANDS`], built at compile time.
 static INDEX: [u8; INDEX_SLOTS] = {
     assert!(COUNT < EMPTY as usize && COUNT * 2 < INDEX_SLOTS);
     let mut index = [EMPTY; INDEX_SLOTS];
@@ -259,7 +258,7 @@ const fn hash(name: &[u8]) -> usize {
     ((hash >> 16) ^ hash) as usize % INDEX_SLOTS
 }
 
-/// The command called `name`, in any case.
+/// Finds a command by name, ignoring case.
 pub fn lookup(name: &[u8]) -> Option<&'static Command> {
     if name.len() > NAME_BYTES_MAX {
         return None;
@@ -280,7 +279,7 @@ pub(super) fn lookup_executable(name: &[u8]) -> Option<&'static Command> {
 if let Some(command) = super::example::COMMANDS.iter().find(|command| super::is(name, command.name)) { return Some(command); }
 lookup(name) }
 
-/// The command or, written `container|name`, the subcommand.
+/// Finds a command, or a subcommand written as `container|name`.
 pub fn lookup_full(name: &[u8]) -> Option<&'static Command> {
     match memchr::memchr(b'|', name) {
         None => lookup(name),
@@ -288,7 +287,7 @@ pub fn lookup_full(name: &[u8]) -> Option<&'static Command> {
     }
 }
 
-/// What Redis says about a command it does not know: its name and the beginning of its arguments.
+/// Builds Redis's error for an unknown command, which quotes the name and the first arguments.
 pub(super) fn unknown_command(args: &Args) -> Bytes {
     const SHOWN_BYTES_MAX: usize = 128;
     let mut shown = Vec::new();
@@ -305,7 +304,7 @@ pub(super) fn unknown_command(args: &Args) -> Bytes {
     [b"ERR unknown command '", name, b"', with args beginning with: ", &shown].concat().into()
 }
 
-/// `text` as C prints it with `%.*s`: up to `bytes_max` bytes, or a NUL.
+/// Truncates `text` as C's `%.*s` does: at `bytes_max` bytes or at the first NUL.
 pub(super) fn c_text(text: &[u8], bytes_max: usize) -> &[u8] {
     let end = text.len().min(bytes_max);
     &text[..memchr::memchr(0, &text[..end]).unwrap_or(end)]

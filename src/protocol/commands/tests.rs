@@ -1,4 +1,4 @@
-//! Tests of command parsing. The error texts are the replies of `redis-server` 7.0.15 to the same lines, but where 7.2 or our own
+//! Tests of command parsing. Expected errors come from `redis-server` 7.0.15, except where Redis 7.2 or Trellis's
 //! limits differ.
 
 use proptest::prelude::*;
@@ -36,7 +36,7 @@ fn session(line: &str) -> SessionCommand {
     }
 }
 
-/// What a command that depends on nothing answers.
+/// Returns the encoded reply of a command that the parser answers itself.
 fn answer(line: &str, wire: Wire) -> String {
     let SessionCommand::Answer(value) = session(line) else { panic!("{line}") };
     let mut out = Vec::new();
@@ -155,7 +155,7 @@ fn errors_of_numbers_and_of_many_keys_are_those_of_redis() {
 }
 
 #[test]
-fn commands_of_transactions_are_told_apart() {
+fn parses_transaction_commands() {
     let transaction = |line: &str| match parsed(line) {
         Ok((_, Parsed::Transaction(command))) => command,
         other => panic!("{line}: {other:?}"),
@@ -173,7 +173,7 @@ fn commands_of_transactions_are_told_apart() {
 }
 
 #[test]
-fn errors_that_a_transaction_takes_are_those_that_redis_finds_when_it_executes() {
+fn execution_time_errors_are_queued_in_transactions() {
     for (line, is_late) in [
         ("foo", false),
         ("GET", false),
@@ -190,7 +190,7 @@ fn errors_that_a_transaction_takes_are_those_that_redis_finds_when_it_executes()
 }
 
 #[test]
-fn commands_on_several_keys_are_understood() {
+fn parses_multi_key_commands() {
     let several = |line: &str| match request(line) {
         Request::Several(several) => *several,
         other => panic!("{line}: {other:?}"),
@@ -299,7 +299,7 @@ fn every_option_of_set_is_understood() {
 }
 
 #[test]
-fn a_condition_travels_before_the_value() {
+fn operand_precedes_value() {
     use Comparison::{Differs, DigestEqual, Equal};
     for (line, expiry, comparison, answer, value) in [
         ("SET k new IFEQ old", Expiry::Clear, Equal, SetAnswer::Done, "oldnew"),
@@ -376,7 +376,7 @@ fn deadlines_of_expire_may_lie_in_the_past_and_carry_conditions() {
 }
 
 #[test]
-fn commands_on_several_keys_say_how_their_answers_become_one() {
+fn multi_key_commands_specify_reply_aggregation() {
     let set = |key, when, answer, value| op_with(key, strings::set(Expiry::Clear, when, answer), value);
     let done = |key, value| set(key, When::Always, SetAnswer::Done, value);
     let flag = |key, value| set(key, When::Absent, SetAnswer::Flag, value);
@@ -454,7 +454,7 @@ fn a_key_is_at_most_the_limit() {
 }
 
 #[test]
-fn the_command_told_is_the_subcommand() {
+fn parse_returns_the_subcommand() {
     assert_eq!(parsed("CLIENT ID").unwrap().0.name, "client|id");
     assert_eq!((parsed("get k").unwrap().0.name, parsed("SET k v").unwrap().0.name), ("get", "set"));
 }
@@ -481,7 +481,7 @@ fn the_table_is_shown_as_redis_shows_it() {
 
 proptest! {
     #[test]
-    fn any_arguments_are_understood_or_refused(
+    fn arbitrary_arguments_never_panic(
         command in prop::sample::select(COMMANDS.iter().flat_map(|command| std::iter::once(command).chain(command.subcommands))
             .map(|command| command.name).collect::<Vec<_>>()),
         args in prop::collection::vec(prop_oneof![

@@ -1,4 +1,4 @@
-//! The commands of transactions. Parses only; `resp::transaction` keeps what they are about. Tested in `command/tests.rs`.
+//! Parses `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH`. Their state is in `resp::transaction`.
 
 use super::table::Command;
 use super::{Context, ErrorText, Parsed};

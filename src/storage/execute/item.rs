@@ -1,9 +1,8 @@
-//! Acts on whole items, on conditions: what memcached's meta commands ask, and with them HTTP and clients that know versions. After
-//! memcached 1.6's `do_store_item`, `do_add_delta` and the handlers of its meta commands. Compared with it in `storage::tests::items` and by
-//! `tests/clients/differential_memcached.py`.
+//! Conditional operations on a value and its metadata, used by memcached, HTTP and native clients. Follows memcached
+//! 1.6's `do_store_item`, `do_add_delta` and meta command handlers.
 //!
-//! Where memcached changes an item and leaves its CAS unique alone (a touch, a promise), the entry gets a new version, because replicas
-//! must agree, and keeps the number as its own.
+//! Memcached keeps an item's CAS value when it touches the item or grants a recache token. Here the entry needs a new
+//! version for replication, so it stores the old CAS value explicitly.
 
 use std::num::NonZeroU64;
 
@@ -20,16 +19,16 @@ use crate::base::reply::{ReplyRef, ReplySink};
 use crate::storage::packed::{ContentBody, PackedRef, Value};
 use crate::storage::store::{OutOfMemory, Store};
 
-const MALFORMED: &str = "ERR malformed terms of an item";
+const MALFORMED: &str = "ERR malformed item options";
 
-/// An item taken out to be changed.
+/// A copy of an item that is about to be modified.
 struct Present {
     value: Bytes,
     was_hit: bool,
     state: State,
 }
 
-/// What an item is, apart from its value.
+/// An item's version, expiry time and metadata.
 #[derive(Clone, Copy)]
 struct State {
     version: Version,
@@ -46,7 +45,7 @@ impl State {
         cas_unique(self.version, self.marks)
     }
 
-    /// Its marks, with the CAS unique it has now as its own.
+    /// Returns the metadata with the current CAS value stored explicitly.
     fn with_its_cas(&self) -> Marks {
         Marks { cas: NonZeroU64::new(self.cas()), ..self.marks }
     }
@@ -58,8 +57,8 @@ impl State {
         }
     }
 
-    /// Whether a CAS unique that is not this item's is one that it had before. It is, if it is any version's: only this key's earlier versions
-    /// had it. Where clients give the numbers themselves, these decide.
+    /// Returns true if a mismatched CAS value is older than the item's. A value derived from a version must come from
+    /// an earlier version of this key. Client-assigned values are compared numerically.
     fn is_newer_than(&self, only: Only) -> bool {
         match (only, self.marks.cas) {
             (Only::Cas(cas), Some(own)) if own.get() != self.version.cas_unique() => cas < own.get(),
@@ -68,7 +67,7 @@ impl State {
         }
     }
 
-    /// Whether it is to be promised to who asks with these terms, which give it this deadline.
+    /// Returns true if this request wins the recache token. `deadline` is the expiry time after the request.
     fn is_won(&self, terms: &ItemTerms, deadline: Option<UnixMs>, now: UnixMs) -> bool {
         let looked_at = if terms.recache_last { deadline } else { self.deadline };
         let is_due = match (terms.recache, looked_at) {
@@ -89,7 +88,7 @@ impl State {
     }
 }
 
-/// A condition that memcached takes for none: no item has this number.
+/// Treats a CAS value of 0 as no condition, as memcached does.
 fn asked(only: Option<Only>) -> Option<Only> {
     only.filter(|only| *only != Only::Cas(0))
 }
@@ -102,7 +101,7 @@ fn resolve(expiry: Expiry, present: Option<UnixMs>, now: UnixMs) -> Option<UnixM
     }
 }
 
-/// Seconds left of a deadline as memcached counts them, which knows whole seconds only.
+/// The remaining time to live, rounded up to whole seconds as in memcached.
 fn seconds_left(deadline: UnixMs, now: UnixMs) -> u64 {
     deadline.saturating_sub(now).div_ceil(1_000)
 }
@@ -187,7 +186,7 @@ impl Store {
             self.value(to);
         }
         let Some(Present { value, was_hit, state }) = self.present(to) else {
-            unreachable!("it was there a moment ago");
+            unreachable!("the item was found above");
         };
         self.count_lookup(true);
         let marks = state.with_its_cas();
@@ -200,7 +199,7 @@ impl Store {
         Ok(())
     }
 
-    /// Makes an empty item where there is none, and promises it to who asked.
+    /// Creates an empty item on a miss and grants the client the recache token.
     fn item_vivify(
         &mut self,
         to: Target<'_>,
@@ -262,7 +261,7 @@ impl Store {
         let (mut deadline, mut new_marks) = (resolve(terms.expiry, None, to.now), marks);
         match (terms.mode, terms.only) {
             (Mode::Add, _) => {
-                // As in memcached, to find it there is a use of it.
+                // As in memcached, a failed `add` marks the item as recently used.
                 self.value(to);
                 return refuse(ItemOutcome::NotStored, sink);
             }
@@ -294,7 +293,7 @@ impl Store {
         Ok(())
     }
 
-    /// The value there with `data` behind or before it; `None` when that is too long.
+    /// Returns the value with `data` appended or prepended, or `None` if the result is too long.
     fn joined(&mut self, to: Target<'_>, data: &Bytes, terms: &ItemTerms) -> Option<Bytes> {
         let limit = if terms.bytes_max > 0 { terms.bytes_max as usize } else { usize::MAX };
         let limit = limit.min(self.config.value_bytes_max);
@@ -365,7 +364,7 @@ impl Store {
         let Some(number) = unsigned_prefix(&present.value) else { return refuse(ItemOutcome::NotNumber, sink) };
         let counted = if terms.down { number.saturating_sub(terms.delta) } else { number.wrapping_add(terms.delta) };
         let text = unsigned_text(counted, &mut digits);
-        // A number that is no longer than what was there takes its place, with spaces behind it.
+        // A result that fits overwrites the old value in place, padded with spaces.
         let in_place = text.len() <= present.value.len();
         let mut padded = text.to_vec();
         padded.resize(text.len().max(present.value.len()), b' ');
@@ -380,7 +379,7 @@ impl Store {
         Ok(())
     }
 
-    /// The item there, its value shared or copied.
+    /// Copies the current item. A large value is shared.
     fn present(&mut self, to: Target<'_>) -> Option<Present> {
         self.glance(to).map(|live| Present {
             value: live.shared().map_or_else(|| Bytes::copy_from_slice(live.value()), Bytes::clone),
@@ -389,7 +388,7 @@ impl Store {
         })
     }
 
-    /// What memcached changes in place has been read before if it was.
+    /// Preserves the hit flag for changes that memcached makes in place.
     fn keep_hit(&mut self, to: Target<'_>, was_hit: bool) {
         let table = &mut self.tables[to.table];
         if let Some(at) = table.locate(to.key).filter(|_| was_hit) {
@@ -397,7 +396,7 @@ impl Store {
         }
     }
 
-    /// Stores an item and tells of it. A deadline already past deletes instead.
+    /// Stores an item and reports the change. An expiry time in the past deletes the key.
     fn put_item(
         &mut self,
         to: Target<'_>,

@@ -1,5 +1,5 @@
-//! Executes one operation as Redis 7 does: one file per family of acts. Parses nothing, encodes nothing. Compared with redis-server in
-//! `storage::tests`.
+//! Executes operations on the store. Redis commands are implemented in `protocol::commands` and run through
+//! `transaction`.
 
 mod item;
 mod steps;
@@ -27,11 +27,11 @@ pub(super) use steps::Hand;
 
 const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
-/// Told of every change, with the key and what it holds now.
+/// A callback that receives the key and its new entry after every change.
 pub(super) trait Mutated: FnMut(&[u8], EntryRef<'_>) {}
 impl<F: FnMut(&[u8], EntryRef<'_>)> Mutated for F {}
 
-/// One operation on its way: which table, which key, when.
+/// The table, key and time of the running operation.
 #[derive(Clone, Copy)]
 pub(super) struct Target<'a> {
     table: usize,
@@ -40,8 +40,8 @@ pub(super) struct Target<'a> {
 }
 
 impl Store {
-    /// Executes `op` at `now`, gives one answer to `sink`, and tells `mutated` what the key holds now if it changed: the value or tombstone to
-    /// replicate, under its new version. An error reply means that nothing changed.
+    /// Executes `op` at `now` and sends one reply to `sink`. If the key changes, `mutated` receives the new value or
+    /// tombstone to replicate. An error reply means that nothing changed.
     pub fn execute(
         &mut self,
         op: &Op,
@@ -53,7 +53,7 @@ impl Store {
         self.execute_at(Aim { table: table as u32, hash: key.hash }, op, now, sink, mutated);
     }
 
-    /// As [`Store::execute`], with what [`Store::aim`] said of this operation.
+    /// Like [`Store::execute`], with the key location precomputed by [`Store::aim`].
     pub fn execute_at(
         &mut self,
         aim: Aim,
@@ -69,7 +69,7 @@ impl Store {
         }
     }
 
-    /// As [`Store::execute_at`], where nobody wants to hear of it.
+    /// Like [`Store::execute_at`], but does not queue keyspace events.
     #[inline]
     pub(super) fn execute_unnoticed(
         &mut self,
@@ -155,12 +155,12 @@ fn get(&mut self, to: Target<'_>, sink: &mut impl ReplySink) {
         self.count_lookup(found);
     }
 
-    /// The value, counted as a use.
+    /// Returns the value and marks it as recently used.
     fn value(&mut self, to: Target<'_>) -> Option<PackedRef<'_>> {
         self.read(to.table, to.key, to.now, true)
     }
 
-    /// The value, read by a command that does not count as a use.
+    /// Returns the value without marking it as used.
     fn glance(&mut self, to: Target<'_>) -> Option<PackedRef<'_>> {
         self.read(to.table, to.key, to.now, false)
     }
@@ -169,7 +169,7 @@ fn get(&mut self, to: Target<'_>, sink: &mut impl ReplySink) {
         self.counters.inc(if hit { Counter::Hits } else { Counter::Misses });
     }
 
-    /// Stores a value and tells of it. A deadline already past deletes instead.
+    /// Stores a value and reports the change. An expiry time in the past deletes the key.
     fn store(
         &mut self,
         to: Target<'_>,
@@ -188,7 +188,7 @@ fn get(&mut self, to: Target<'_>, sink: &mut impl ReplySink) {
         Ok(())
     }
 
-    /// Deletes and tells of it.
+    /// Deletes the key and reports the change.
     fn remove(&mut self, to: Target<'_>, mutated: &mut impl Mutated) {
         let version = self.delete(to.table, to.key, to.now);
         mutated(to.key.bytes, EntryRef { version, body: BodyRef::Tombstone });

@@ -1,6 +1,5 @@
-//! What transactions are made of besides ordinary acts: looking at a key for `WATCH`, comparing it at `EXEC`, conditions that pass over the
-//! acts after them, and carrying a value from one key to another. Never leaves anything out itself: whoever executes asks
-//! [`Store::take_skip`] how many. Tested in `storage::tests::steps`.
+//! Steps of transactions and multi-key commands: `WATCH` checks, conditional skips, and moving a value between keys.
+//! The caller performs the skips; see [`Store::take_skip`].
 
 use bytes::Bytes;
 
@@ -14,30 +13,30 @@ use crate::storage::bitop::combine;
 use crate::storage::packed::Value;
 use crate::storage::store::{OutOfMemory, Store};
 
-/// What is carried from one key to another.
+/// The register that holds a value between the steps of a multi-key command.
 #[derive(Debug)]
 pub(in crate::storage) enum Hand {
     Empty,
-    /// A value as it was.
+    /// A copy of a key's value and metadata.
     Loaded {
         value: Bytes,
         deadline: Option<UnixMs>,
         flags: u32,
     },
-    /// A combination of values.
+    /// An intermediate result of `BITOP`.
     Folded(Vec<u8>),
 }
 
-/// How far a transaction that failed skips: over all there is.
+/// The skip count that aborts the rest of a transaction.
 const TO_THE_END: usize = usize::MAX;
 
 impl Store {
-    /// Empties the hand: a transaction is over.
+    /// Clears the register at the end of a transaction.
     pub fn let_go(&mut self) {
         self.hand = Hand::Empty;
     }
 
-    /// How many of the operations after the last one are to be passed over. Told once.
+    /// Returns the number of following operations to skip, and resets it.
     pub fn take_skip(&mut self) -> usize {
         std::mem::take(&mut self.skip)
     }
@@ -126,7 +125,7 @@ impl Store {
     }
 
     fn seen(&mut self, to: Target<'_>) -> Seen {
-        // Looks first: reading sweeps what has expired, which may leave nothing of its version.
+        // Read the version first, because the lookup may remove an expired entry.
         let version = self.tables[to.table].version(to.key).unwrap_or(Version::ZERO);
         let live = self.glance(to).is_some();
         Seen::new(if live { version } else { self.watched.newest(to.key.hash, version) }, live)

@@ -1,5 +1,4 @@
-//! Tests of the commands by which clients control a node and learn of its cluster, and of the commands that are none. The error texts are
-//! the replies of `redis-server` 7.0.15 to the same lines.
+//! Tests of administrative, cluster and unsupported commands. Expected errors come from `redis-server` 7.0.15.
 
 use super::*;
 use crate::base::slot::Slot;
@@ -8,7 +7,7 @@ use crate::protocol::resp::slowlog::SlowAsk;
 use crate::protocol::resp::topology::ClusterAsk;
 
 #[test]
-fn questions_about_the_cluster_are_told_apart() {
+fn parses_cluster_queries() {
     for (line, ask) in [
         ("CLUSTER SLOTS", ClusterAsk::Slots),
         ("cluster shards", ClusterAsk::Shards),
@@ -152,7 +151,7 @@ fn no_command_tells_clients_to_add_up_the_answers_of_all_nodes() {
 }
 
 #[test]
-fn keys_are_told_with_their_flags() {
+fn getkeysandflags_reports_flags() {
     let told = |line: &str| answer(&format!("COMMAND GETKEYSANDFLAGS {line}"), Wire::Resp2);
     assert_eq!(told("set a b"), "*1\r\n*2\r\n$1\r\na\r\n*2\r\n+OW\r\n+update\r\n");
     assert_eq!(told("set a b get"), "*1\r\n*2\r\n$1\r\na\r\n*3\r\n+RW\r\n+access\r\n+update\r\n");
@@ -172,7 +171,7 @@ fn keys_are_told_with_their_flags() {
 }
 
 #[test]
-fn what_is_observed_is_asked_for_as_in_redis() {
+fn parses_monitoring_commands() {
     for (line, ask) in [
         ("SLOWLOG GET", SlowAsk::Entries(10)),
         ("SLOWLOG GET -1", SlowAsk::Entries(usize::MAX)),
@@ -197,7 +196,7 @@ fn what_is_observed_is_asked_for_as_in_redis() {
 }
 
 #[test]
-fn refusals_of_what_is_observed_and_of_other_databases_are_those_of_redis() {
+fn monitoring_and_database_errors_match_redis() {
     let no_debug = "ERR DEBUG command not allowed. If the enable-debug-command option is set to \"local\", you can run it from a local \
                     connection, otherwise you need to set this option in the configuration file, and then restart the server.";
     let count = "ERR count should be greater than or equal to -1";
@@ -231,7 +230,7 @@ fn refusals_of_what_is_observed_and_of_other_databases_are_those_of_redis() {
 }
 
 #[test]
-fn users_are_asked_for_as_in_redis_and_changed_in_their_file() {
+fn acl_is_read_only() {
     assert_eq!(session("ACL WHOAMI"), SessionCommand::WhoAmI);
     assert_eq!(session("acl list"), SessionCommand::Users { names: false });
     assert_eq!(session("ACL USERS"), SessionCommand::Users { names: true });
@@ -250,7 +249,7 @@ fn users_are_asked_for_as_in_redis_and_changed_in_their_file() {
     assert!(answer("ACL CAT transaction", Wire::Resp2).contains("$7\r\nunwatch\r\n"));
 }
 
-/// Commands of Redis 7 about what is not here: other data types, scripts, persistence, replicas, modules.
+/// Unsupported Redis 7 commands: other data types, scripts, persistence, replication and modules.
 const ABSENT: &str = "bgrewriteaof bgsave blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpopmin eval eval_ro evalsha evalsha_ro \
     failover fcall fcall_ro function geoadd geodist geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch \
     geosearchstore hdel hexists hget hgetall hincrby hincrbyfloat hkeys hlen hmget hmset hrandfield hscan hset hsetnx hstrlen hvals \
@@ -263,7 +262,7 @@ const ABSENT: &str = "bgrewriteaof bgsave blmove blmpop blpop brpop brpoplpush b
     zrevrange zrevrangebylex zrevrangebyscore zrevrank zscan zscore zunion zunionstore";
 
 #[test]
-fn commands_about_what_is_not_here_are_unknown_as_to_a_redis_that_lacks_them() {
+fn unsupported_commands_are_unknown() {
     for name in ABSENT.split_whitespace() {
         for name in [name.to_owned(), name.to_uppercase()] {
             let bare = format!("ERR unknown command '{name}', with args beginning with: ");

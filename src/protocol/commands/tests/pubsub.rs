@@ -1,4 +1,4 @@
-//! Commands about channels. The error texts are the replies of `redis-server` 7.0.15 to the same lines.
+//! Tests of pub/sub command parsing. Expected errors come from `redis-server` 7.0.15.
 
 use super::*;
 use crate::base::channel::Kind;
@@ -17,7 +17,7 @@ fn names(words: &str) -> Vec<Bytes> {
 }
 
 #[test]
-fn channels_patterns_and_shard_channels_are_told_apart() {
+fn parses_channels_patterns_and_shard_channels() {
     for (line, expected) in [
         ("SUBSCRIBE a b a", PubSubCommand::Subscribe(Kind::Channel, names("a b a"))),
         ("psubscribe n*", PubSubCommand::Subscribe(Kind::Pattern, names("n*"))),
