@@ -12,12 +12,18 @@ pub(crate) enum Feature {
     Horizons = 1,
     /// `Ask::Reads` and `Ask::Ages`: replicas share their eviction order.
     SharedReads = 2,
+    /// `Act::Command`: a command travels to its coordinator as a name and arguments.
+    Commands = 3,
 }
 
 impl Feature {
     /// Every feature of this release, with its name in `/v1/status`.
-    pub(crate) const ALL: &[(Self, &str)] =
-        &[(Self::Backlog, "backlog"), (Self::Horizons, "horizons"), (Self::SharedReads, "shared-reads")];
+    pub(crate) const ALL: &[(Self, &str)] = &[
+        (Self::Backlog, "backlog"),
+        (Self::Horizons, "horizons"),
+        (Self::SharedReads, "shared-reads"),
+        (Self::Commands, "commands"),
+    ];
 }
 
 /// A set of features. Bits of later releases are preserved.

@@ -209,10 +209,11 @@ pub enum Act {
     Item(ItemAct),
     /// A step of `RENAME`, which has its own keyspace events.
     Renaming(Renaming),
-/// A command given by name and arguments in `Op::value`. Requires the feature `commands` on every member.
-Command {
-/// Whether the command may change the key. The coordinator rejects a flag that differs from its own table.
-writes: bool },
+    /// A command given by name and arguments in `Op::value`. Requires the feature `commands` on every member.
+    Command {
+        /// Whether the command may change the key. The coordinator rejects a flag that differs from its own table.
+        writes: bool,
+    },
 }
 
 /// The steps of `RENAME`.
@@ -374,7 +375,8 @@ impl Act {
                 | Self::Absent { .. }
                 | Self::Whole
                 | Self::Load { .. }
-                | Self::Fold(_) | Self::Command { writes: false }
+                | Self::Fold(_)
+                | Self::Command { writes: false }
                 | Self::Renaming(Renaming::Load { .. })
         )
     }

@@ -50,6 +50,8 @@ fn way(args: &[Bytes], value_bytes_max: usize) -> Way {
     };
     let mut parsed: Args = args.iter().cloned().collect();
     match parse(&mut parsed, &Context { now: clock::unix_ms(), value_bytes_max }) {
+        // Send it as text, because an older node cannot decode the generic operation.
+        Ok((command, _)) if command.is_generic() => Way::Any { repeats: !command.writes() },
         // Validate each command separately, so that an invalid one does not fail the rest of its batch.
         Ok((_, Parsed::Request(Request::One(op)))) => match check(&op, value_bytes_max) {
             Ok(()) => Way::Direct(op),

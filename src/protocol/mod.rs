@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod base64;
+pub mod commands;
 pub mod datagram;
 pub mod dump;
 pub mod item;

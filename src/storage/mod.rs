@@ -3,7 +3,6 @@
 mod ahead;
 mod background;
 mod bitop;
-mod bits;
 mod cold;
 mod compare;
 mod defrag;

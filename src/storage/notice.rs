@@ -33,8 +33,8 @@ pub(super) struct Notices {
     told: Vec<Notice>,
     /// The key that is being renamed.
     moving: Bytes,
-/// Events emitted by the running command.
-emitted: Events,
+    /// Events emitted by the running command.
+    emitted: Events,
 }
 
 impl Notices {
@@ -44,8 +44,12 @@ impl Notices {
         self.wanted != Classes::NONE
     }
 
-/// Records an event of the running command.
-pub(super) fn emit(&mut self, class: Classes, event: &'static str) { if self.is_on() { self.emitted.push((class, event)); } }
+    /// Records an event of the running command.
+    pub(super) fn emit(&mut self, class: Classes, event: &'static str) {
+        if self.is_on() {
+            self.emitted.push((class, event));
+        }
+    }
 
     /// Queues an event that no command emitted, such as an expiry or eviction.
     pub(super) fn note(&mut self, class: Classes, event: &'static str, key: &[u8]) {
@@ -89,7 +93,7 @@ impl Store {
         let folded = matches!(self.hand, Hand::Folded(_));
         self.execute_unnoticed(aim, op, now, sink, mutated);
         let after = self.standing(table, key, now);
-let emitted = std::mem::take(&mut self.notices.emitted);
+        let emitted = std::mem::take(&mut self.notices.emitted);
         match op.act {
             Act::Renaming(Renaming::Load { .. }) => {
                 self.notices.moving = Bytes::copy_from_slice(&op.key);
@@ -127,14 +131,20 @@ fn events(op: &Op, folded: bool, (before, after): (Option<Standing>, Option<Stan
     if before.is_none() && misses(op) {
         events.push((Classes::MISS, "keymiss"));
     }
-let new = (Classes::NEW, "new");
-match op.act {
+    let new = (Classes::NEW, "new");
+    match op.act {
         Act::Unload { .. } if folded && gone => events.push((Classes::GENERIC, "del")),
-        Act::Unload { .. } if folded && changed => { events.extend(is_new.then_some(new)); events.push((Classes::STRING, "set")); }
+        Act::Unload { .. } if folded && changed => {
+            events.extend(is_new.then_some(new));
+            events.push((Classes::STRING, "set"));
+        }
         // Redis deletes the destination first, so it is always new.
         Act::Unload { .. } if changed => events.extend([new, (Classes::GENERIC, "copy_to")]),
         Act::Item(act) => item(act, &op.value, (before, after), &mut events),
-_ => { events.extend((is_new && !emitted.contains(&new)).then_some(new)); events.extend(emitted); }
+        _ => {
+            events.extend((is_new && !emitted.contains(&new)).then_some(new));
+            events.extend(emitted);
+        }
     }
     events
 }

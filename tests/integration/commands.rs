@@ -13,12 +13,12 @@ use crate::transactions::Client;
 #[test]
 fn generic_commands_work_through_every_node() {
     let nodes = Node::cluster(3);
-    let mut clients: Vec<_> = nodes.iter().map(|node| Client::at(&node.resp, "quorum")).collect();
+    let mut clients: Vec<_> = nodes.iter().map(|node| Client::at(&node.main, "quorum")).collect();
     for client in &mut clients {
         assert_eq!(client.ask("CONFIG SET notify-keyspace-events K$n"), "+OK");
         until("the feature is enabled", || (client.ask("EXAMPLE.STARTSWITH k 1") == "$-1").then_some(()));
     }
-    let mut subscriber = Client::at(&nodes[0].resp, "one");
+    let mut subscriber = Client::at(&nodes[0].main, "one");
     subscriber.ask("SUBSCRIBE __keyspace@0__:k");
 
     // One node coordinates the key, so the other two forward.
@@ -30,7 +30,8 @@ fn generic_commands_work_through_every_node() {
         assert_eq!(subscriber.reply(), format!("[message __keyspace@0__:k {event}]"));
     }
     for client in &mut clients {
-        let replies = client.say(&["MULTI", "SET t 5", "EXAMPLE.MAX t 3", "EXAMPLE.MAX t x", "EXAMPLE.MAX t 9", "GET t", "EXEC"]);
+        let replies =
+            client.say(&["MULTI", "SET t 5", "EXAMPLE.MAX t 3", "EXAMPLE.MAX t x", "EXAMPLE.MAX t 9", "GET t", "EXEC"]);
         assert_eq!(replies[6], "[+OK :5 -ERR value is not an integer or out of range :9 9]");
     }
     assert_eq!(clients[0].ask("EXAMPLE.MAX k"), "-ERR wrong number of arguments for 'example.max' command");
@@ -45,7 +46,14 @@ fn the_coordinator_validates_generic_commands() {
             self.0 = format!("{reply:?}");
         }
     }
-    let config = StoreConfig { shard: 0, shards: 1, memory_bytes_max: 1 << 24, eviction: Eviction::Lru, value_bytes_max: 1024, hash_seed: 1 };
+    let config = StoreConfig {
+        shard: 0,
+        shards: 1,
+        memory_bytes_max: 1 << 24,
+        eviction: Eviction::Lru,
+        value_bytes_max: 1024,
+        hash_seed: 1,
+    };
     let mut store = Store::new(config, Hlc::new(1, 500));
     store.set_replicated(true);
     for (writes, value, error) in [

@@ -6,6 +6,7 @@ mod bench;
 mod cli;
 mod cli_files;
 mod client;
+mod commands;
 mod copies;
 mod durable;
 mod eviction;

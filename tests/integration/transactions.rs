@@ -9,32 +9,32 @@ use std::time::{Duration, Instant};
 use crate::running::{Node, connect, until};
 
 /// A connection that speaks RESP2.
-struct Client(BufReader<TcpStream>);
+pub(crate) struct Client(BufReader<TcpStream>);
 
 impl Client {
     fn of(address: &str) -> Self {
         Self(BufReader::new(connect(address)))
     }
 
-    fn at(address: &str, level: &str) -> Self {
+    pub(crate) fn at(address: &str, level: &str) -> Self {
         let mut client = Self::of(address);
         assert_eq!(client.ask(&format!("TRELLIS CONSISTENCY {level}")), "+OK");
         client
     }
 
     /// One inline command and its reply, on one line.
-    fn ask(&mut self, command: &str) -> String {
+    pub(crate) fn ask(&mut self, command: &str) -> String {
         self.say(&[command]).remove(0)
     }
 
     /// Commands sent at once, and their replies.
-    fn say(&mut self, commands: &[&str]) -> Vec<String> {
+    pub(crate) fn say(&mut self, commands: &[&str]) -> Vec<String> {
         let lines: String = commands.iter().map(|command| format!("{command}\r\n")).collect();
         self.0.get_mut().write_all(lines.as_bytes()).expect("the node reads");
         commands.iter().map(|_| self.reply()).collect()
     }
 
-    fn reply(&mut self) -> String {
+    pub(crate) fn reply(&mut self) -> String {
         let mut line = String::new();
         self.0.read_line(&mut line).expect("the node answers");
         let line = line.trim_end().to_owned();

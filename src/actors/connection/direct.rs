@@ -7,6 +7,7 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::base::counters::Counter;
+use crate::base::feature::Feature;
 use crate::base::item::TERMS_BYTES_MAX;
 use crate::base::op::{Act, Op};
 use crate::base::slot::Partition;
@@ -26,8 +27,17 @@ const SERVING_TOLD_MAX: usize = 8;
 pub(super) async fn admit(door: &Door, ops: &[Op], deadline: Instant) -> Result<(), String> {
     door.counters.borrow_mut().add(Counter::Commands, ops.len() as u64);
     too_long(ops, door.handles.settings.value_bytes_max)?;
+    if ops.iter().any(|op| matches!(op.act, Act::Command { .. })) {
+        require_generic_commands(door)?;
+    }
     let writes = ops.iter().any(|op| op.act.writes());
     Ok(pause::wait_out_until(door, writes, deadline).await?)
+}
+
+/// Returns an error line unless every member supports [`Act::Command`].
+pub(super) fn require_generic_commands(door: &Door) -> Result<(), String> {
+    let supported = door.handles.view.load().require(Feature::Commands);
+    supported.map_err(|reason| format!("ERR this command is disabled until every member supports it: {reason}"))
 }
 
 fn too_long(ops: &[Op], value_bytes_max: usize) -> Result<(), String> {

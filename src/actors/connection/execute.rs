@@ -12,7 +12,7 @@ use crate::base::level::Level;
 use crate::base::limits::{OPS_UNDER_WAY_MAX, OUTPUT_BYTES_CUT, REQUEST_TIMEOUT};
 use crate::base::reply::{BUSY, ReplyKind, ReplyRef, ReplySink, STOPPING};
 use crate::protocol::request::Request;
-use crate::protocol::resp::command::{Command, Context, Parsed, parse};
+use crate::protocol::resp::command::{Command, Context, ParseError, Parsed, parse};
 use crate::protocol::resp::control::{ClientFilter, KillFilter, Replies};
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::resp::session::{Facts, Outcome, SessionCommand};
@@ -23,7 +23,7 @@ use crate::protocol::resp::{Args, info};
 use super::super::router::Batch;
 use super::super::topology;
 use super::transaction::{self, Incoming};
-use super::{Door, Entry, drain, login, multi_get, observe, pause, pubsub};
+use super::{Door, Entry, direct, drain, login, multi_get, observe, pause, pubsub};
 
 /// Requests waiting to go to the router together, and the commands they came from.
 #[derive(Default)]
@@ -91,7 +91,8 @@ pub(super) async fn batch(door: &Rc<Door>, entry: &Rc<Entry>, commands: &mut Vec
     for mut args in commands.drain(..) {
         let bytes: usize = args.iter().map(Bytes::len).sum();
         let told = if tells { run.tell(&args) } else { None };
-        let parsed = login::permitted(door, entry, parse(&mut args, &context));
+        let mut parsed = login::permitted(door, entry, parse(&mut args, &context));
+        reject_unsupported(door, &mut parsed);
         let heard = replies == Replies::On || unmutes(entry, &parsed);
         if heard != std::mem::replace(&mut hears, heard) {
             flush(door, entry, &mut run, if heard { &mut unheard } else { &mut *out }).await;
@@ -144,6 +145,17 @@ pub(super) async fn batch(door: &Rc<Door>, entry: &Rc<Entry>, commands: &mut Vec
     flush(door, entry, &mut run, if hears { &mut *out } else { &mut unheard }).await;
     out.set_wire(entry.session.borrow().wire());
     true
+}
+
+/// Replaces a generic command with an error if some member could not decode it.
+#[inline]
+fn reject_unsupported(door: &Door, parsed: &mut Incoming) {
+    if let Ok((command, _)) = *parsed
+        && command.is_generic()
+        && let Err(text) = direct::require_generic_commands(door)
+    {
+        *parsed = Err(ParseError { command: Some(command), text: text.into(), is_late: false });
+    }
 }
 
 /// Returns true if the command replies even when replies are off. A command queued in a transaction has no effect yet.

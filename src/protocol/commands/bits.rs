@@ -4,14 +4,14 @@ use bytes::Bytes;
 
 use super::store::{Access, CommandResult, NewValue, Reply, Transaction};
 use super::strings::padded_copy;
-use crate::base::reply::TOO_LONG;
-use crate::base::notify::Classes;
 use super::table::{Command, c_text};
-use super::{Context, ErrorText, Parsed, SYNTAX, integer, is, one, take, MALFORMED, bitmap};
+use super::{Context, ErrorText, MALFORMED, Parsed, SYNTAX, bitmap, integer, is, one, take};
 use crate::base::bitfield::{self, Field, Overflow, Verb};
 use crate::base::limits::BITFIELD_OPS_MAX;
+use crate::base::notify::Classes;
 use crate::base::number;
 use crate::base::op::{Act, BitUnit, Op};
+use crate::base::reply::TOO_LONG;
 use crate::protocol::request::Request;
 use crate::protocol::resp::Args;
 
@@ -192,55 +192,74 @@ fn bitfield_ro(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> 
 }
 
 pub(crate) fn run_getbit(tx: &mut dyn Transaction, at: u64) -> CommandResult {
-Ok(Reply::Int(tx.get(Access::Read).is_some_and(|stored| bitmap::bit(stored.value, at)).into())) }
+    Ok(Reply::Int(tx.get(Access::Read).is_some_and(|stored| bitmap::bit(stored.value, at)).into()))
+}
 
 pub(crate) fn run_setbit(tx: &mut dyn Transaction, at: u64, on: bool) -> CommandResult {
-let end = checked_len(at / 8 + 1, tx.value_bytes_max())?;
-let stored = tx.get(Access::Update);
-let previous = stored.is_some_and(|stored| bitmap::bit(stored.value, at));
-if previous != on || stored.is_none_or(|stored| stored.len < end) {
-let (mut value, metadata) = padded_copy(tx, end);
-bitmap::set_bit(&mut value, at, on);
-tx.put(NewValue::Owned(&value.into()), metadata)?;
-tx.notify(Classes::STRING, "setbit"); }
-Ok(Reply::Int(previous.into())) }
+    let end = checked_len(at / 8 + 1, tx.value_bytes_max())?;
+    let stored = tx.get(Access::Update);
+    let previous = stored.is_some_and(|stored| bitmap::bit(stored.value, at));
+    if previous != on || stored.is_none_or(|stored| stored.len < end) {
+        let (mut value, metadata) = padded_copy(tx, end);
+        bitmap::set_bit(&mut value, at, on);
+        tx.put(NewValue::Owned(&value.into()), metadata)?;
+        tx.notify(Classes::STRING, "setbit");
+    }
+    Ok(Reply::Int(previous.into()))
+}
 
 pub(crate) fn run_bitcount(tx: &mut dyn Transaction, start: i64, end: i64, unit: BitUnit) -> CommandResult {
-let Some(stored) = tx.get(Access::Read) else { return Ok(Reply::Int(0)) };
-// A reversed negative range is empty, even if clamping would move both offsets to the first byte.
-let reversed = start < 0 && end < 0 && start > end;
-let span = bitmap::span(stored.value.len(), start, end, unit).filter(|_| !reversed);
-Ok(Reply::Int(span.map_or(0, |span| bitmap::count(stored.value, &span)).cast_signed())) }
+    let Some(stored) = tx.get(Access::Read) else { return Ok(Reply::Int(0)) };
+    // A reversed negative range is empty, even if clamping would move both offsets to the first byte.
+    let reversed = start < 0 && end < 0 && start > end;
+    let span = bitmap::span(stored.value.len(), start, end, unit).filter(|_| !reversed);
+    Ok(Reply::Int(span.map_or(0, |span| bitmap::count(stored.value, &span)).cast_signed()))
+}
 
 /// `open` means that the client gave no end, so the string counts as padded with zeros.
-pub(crate) fn run_bitpos(tx: &mut dyn Transaction, on: bool, open: bool, start: i64, end: i64, unit: BitUnit) -> CommandResult {
-let Some(stored) = tx.get(Access::Read) else { return Ok(Reply::Int(if on { -1 } else { 0 })) };
-let position = bitmap::span(stored.value.len(), start, end, unit)
-.and_then(|span| bitmap::position(stored.value, on, &span).or_else(|| (!on && open).then_some(span.end)));
-Ok(Reply::Int(position.map_or(-1, u64::cast_signed))) }
+pub(crate) fn run_bitpos(
+    tx: &mut dyn Transaction,
+    on: bool,
+    open: bool,
+    start: i64,
+    end: i64,
+    unit: BitUnit,
+) -> CommandResult {
+    let Some(stored) = tx.get(Access::Read) else { return Ok(Reply::Int(if on { -1 } else { 0 })) };
+    let position = bitmap::span(stored.value.len(), start, end, unit)
+        .and_then(|span| bitmap::position(stored.value, on, &span).or_else(|| (!on && open).then_some(span.end)));
+    Ok(Reply::Int(position.map_or(-1, u64::cast_signed)))
+}
 
 /// Applies the encoded operations in order, atomically. Rejects writes unless `may_write` is set.
 pub(crate) fn run_bitfield(tx: &mut dyn Transaction, operations: &[u8], may_write: bool) -> CommandResult {
-let fields = bitfield::decode(operations);
-let fields = fields.filter(|fields| may_write || !fields.iter().any(Field::writes)).ok_or(MALFORMED)?;
-let Some(end) = fields.iter().filter(|field| field.writes()).map(Field::end_bytes).max() else {
-let stored = tx.get(Access::Read);
-let read = |field| Some(stored.map_or(0, |stored| bitmap::read(field, stored.value)));
-return Ok(Reply::Ints(fields.iter().map(read).collect())); };
-let end = checked_len(end, tx.value_bytes_max() + FIELD_BYTES_MAX)?;
-// As in Redis, the string grows to cover the farthest write, even if that write fails.
-let mut changed = tx.get(Access::Update).is_none_or(|stored| stored.len < end);
-let (mut value, metadata) = padded_copy(tx, end);
-let mut results = Vec::with_capacity(fields.len());
-for field in &fields {
-let (result, changes) = bitmap::apply(field, &mut value);
-results.push(result);
-changed |= changes; }
-if changed { tx.put(NewValue::Owned(&value.into()), metadata)?; tx.notify(Classes::STRING, "setbit"); }
-Ok(Reply::Ints(results)) }
+    let fields = bitfield::decode(operations);
+    let fields = fields.filter(|fields| may_write || !fields.iter().any(Field::writes)).ok_or(MALFORMED)?;
+    let Some(end) = fields.iter().filter(|field| field.writes()).map(Field::end_bytes).max() else {
+        let stored = tx.get(Access::Read);
+        let read = |field| Some(stored.map_or(0, |stored| bitmap::read(field, stored.value)));
+        return Ok(Reply::Ints(fields.iter().map(read).collect()));
+    };
+    let end = checked_len(end, tx.value_bytes_max() + FIELD_BYTES_MAX)?;
+    // As in Redis, the string grows to cover the farthest write, even if that write fails.
+    let mut changed = tx.get(Access::Update).is_none_or(|stored| stored.len < end);
+    let (mut value, metadata) = padded_copy(tx, end);
+    let mut results = Vec::with_capacity(fields.len());
+    for field in &fields {
+        let (result, changes) = bitmap::apply(field, &mut value);
+        results.push(result);
+        changed |= changes;
+    }
+    if changed {
+        tx.put(NewValue::Owned(&value.into()), metadata)?;
+        tx.notify(Classes::STRING, "setbit");
+    }
+    Ok(Reply::Ints(results))
+}
 
 fn checked_len(bytes: u64, bytes_max: usize) -> Result<usize, &'static str> {
-usize::try_from(bytes).ok().filter(|bytes| *bytes <= bytes_max).ok_or(TOO_LONG) }
+    usize::try_from(bytes).ok().filter(|bytes| *bytes <= bytes_max).ok_or(TOO_LONG)
+}
 
 #[cfg(test)]
 mod tests {

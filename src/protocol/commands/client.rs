@@ -94,14 +94,7 @@ pub(super) const COMMANDS: &[Command] = &[Command::new("client", -2, container)
             "O(1)",
             "Only OFF is supported: every command counts as a use",
         ),
-        connected(
-            "client|tracking",
-            -3,
-            client_tracking,
-            "6.0.0",
-            "O(1)",
-            "Only OFF is supported",
-        ),
+        connected("client|tracking", -3, client_tracking, "6.0.0", "O(1)", "Only OFF is supported"),
         connected(
             "client|trackinginfo",
             2,

@@ -1,13 +1,13 @@
 //! Value comparisons: Redis 8.4's `DELEX`, `DIGEST` and conditions of `SET`, and Valkey's `DELIFEQ`.
 
-use xxhash_rust::xxh3::xxh3_64;
 use bytes::{BufMut, Bytes, BytesMut};
+use xxhash_rust::xxh3::xxh3_64;
 
-use super::strings::one_with_value;
 use super::store::{Access, CommandResult, Reply, Transaction};
-use crate::base::notify::Classes;
+use super::strings::one_with_value;
 use super::table::Command;
 use super::{Context, ErrorText, Parsed, is, one, take, wrong_arity};
+use crate::base::notify::Classes;
 use crate::base::op::{Act, Comparison, When};
 use crate::protocol::resp::Args;
 
@@ -88,13 +88,18 @@ fn digest(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
 }
 
 pub(crate) fn run_delete_if(tx: &mut dyn Transaction, comparison: Comparison, operand: &[u8]) -> CommandResult {
-let holds = tx.get(Access::Read).map_or(Ok(false), |stored| compares(comparison, stored.value, operand))?;
-if holds { tx.delete(); tx.notify(Classes::GENERIC, "del"); }
-Ok(Reply::Int(holds.into())) }
+    let holds = tx.get(Access::Read).map_or(Ok(false), |stored| compares(comparison, stored.value, operand))?;
+    if holds {
+        tx.delete();
+        tx.notify(Classes::GENERIC, "del");
+    }
+    Ok(Reply::Int(holds.into()))
+}
 
 pub(crate) fn run_digest(tx: &mut dyn Transaction) -> CommandResult {
-let digits = tx.get(Access::Read).map(|stored| hex_digest(stored.value));
-Ok(digits.map_or(Reply::Null, |digits| Reply::Bulk(Bytes::copy_from_slice(&digits)))) }
+    let digits = tx.get(Access::Read).map(|stored| hex_digest(stored.value));
+    Ok(digits.map_or(Reply::Null, |digits| Reply::Bulk(Bytes::copy_from_slice(&digits))))
+}
 
 /// The condition of a `Set` or a `SetIf`.
 #[derive(Clone, Copy)]

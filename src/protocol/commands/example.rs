@@ -8,12 +8,18 @@ use super::table::Command;
 use crate::base::notify::Classes;
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::generic("example.startswith", 3, starts_with)
-        .flags("readonly fast", "@read @string @fast")
-        .keys(1, 1, 1, "RO access"),
-    Command::generic("example.max", 3, max)
-        .flags("write denyoom fast", "@write @string @fast")
-        .keys(1, 1, 1, "RW access update"),
+    Command::generic("example.startswith", 3, starts_with).flags("readonly fast", "@read @string @fast").keys(
+        1,
+        1,
+        1,
+        "RO access",
+    ),
+    Command::generic("example.max", 3, max).flags("write denyoom fast", "@write @string @fast").keys(
+        1,
+        1,
+        1,
+        "RW access update",
+    ),
 ];
 
 /// `EXAMPLE.STARTSWITH key prefix`: returns 1 if the value starts with the prefix, 0 if not, or null if it is absent.

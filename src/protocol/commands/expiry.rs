@@ -2,11 +2,11 @@
 
 use super::deadline::{self, Form};
 use super::store::{Access, CommandResult, Reply, Transaction};
-use crate::base::hlc::UnixMs;
-use crate::base::notify::Classes;
 use super::table::{Command, c_text};
 use super::{Context, ErrorText, Parsed, is, one, take};
-use crate::base::op::{Act, ExpireWhen, Deadline, absolute};
+use crate::base::hlc::UnixMs;
+use crate::base::notify::Classes;
+use crate::base::op::{Act, Deadline, ExpireWhen, absolute};
 use crate::protocol::resp::Args;
 
 pub(super) const COMMANDS: &[Command] =
@@ -115,29 +115,41 @@ fn persist(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
 }
 
 pub(crate) fn run_expire(tx: &mut dyn Transaction, at: Deadline, when: ExpireWhen) -> CommandResult {
-let at = absolute(at, tx.now());
-let applies = tx.get(Access::Update).is_some_and(|stored| allows(when, stored.metadata.expires_at, at));
-if applies { change_expiry(tx, Some(at)); }
-Ok(Reply::Int(applies.into())) }
+    let at = absolute(at, tx.now());
+    let applies = tx.get(Access::Update).is_some_and(|stored| allows(when, stored.metadata.expires_at, at));
+    if applies {
+        change_expiry(tx, Some(at));
+    }
+    Ok(Reply::Int(applies.into()))
+}
 
 pub(crate) fn run_persist(tx: &mut dyn Transaction) -> CommandResult {
-let applies = tx.get(Access::Update).is_some_and(|stored| stored.metadata.expires_at.is_some());
-if applies { change_expiry(tx, None); }
-Ok(Reply::Int(applies.into())) }
+    let applies = tx.get(Access::Update).is_some_and(|stored| stored.metadata.expires_at.is_some());
+    if applies {
+        change_expiry(tx, None);
+    }
+    Ok(Reply::Int(applies.into()))
+}
 
 /// Seconds round half up, as in Redis's `ttlGenericCommand`.
 pub(crate) fn run_ttl(tx: &mut dyn Transaction, ms: bool, absolute: bool) -> CommandResult {
-let Some(stored) = tx.get(Access::Inspect) else { return Ok(Reply::Int(-2)) };
-let Some(at) = stored.metadata.expires_at else { return Ok(Reply::Int(-1)) };
-let time = if absolute { at } else { at.saturating_sub(tx.now()) };
-let time = if ms { time } else { time.saturating_add(500) / 1_000 };
-Ok(Reply::Int(i64::try_from(time).unwrap_or(i64::MAX))) }
+    let Some(stored) = tx.get(Access::Inspect) else { return Ok(Reply::Int(-2)) };
+    let Some(at) = stored.metadata.expires_at else { return Ok(Reply::Int(-1)) };
+    let time = if absolute { at } else { at.saturating_sub(tx.now()) };
+    let time = if ms { time } else { time.saturating_add(500) / 1_000 };
+    Ok(Reply::Int(i64::try_from(time).unwrap_or(i64::MAX)))
+}
 
 /// Changes the expiry time of an existing key and emits the matching event.
 pub(super) fn change_expiry(tx: &mut dyn Transaction, expires_at: Option<UnixMs>) {
-let event = match expires_at { None => "persist", Some(at) if at <= tx.now() => "del", Some(_) => "expire", };
-tx.set_expiry(expires_at);
-tx.notify(Classes::GENERIC, event); }
+    let event = match expires_at {
+        None => "persist",
+        Some(at) if at <= tx.now() => "del",
+        Some(_) => "expire",
+    };
+    tx.set_expiry(expires_at);
+    tx.notify(Classes::GENERIC, event);
+}
 
 /// Evaluates NX, XX, GT and LT as Redis's `expireGenericCommand` does. No expiry time counts as infinite.
 fn allows(when: ExpireWhen, present: Option<UnixMs>, at: UnixMs) -> bool {

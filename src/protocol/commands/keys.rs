@@ -1,10 +1,10 @@
 //! Commands on keys of any type, and commands that list keys.
 
 use super::store::{Access, CommandResult, Reply, Transaction};
-use crate::base::notify::Classes;
 use super::table::Command;
 use super::{Context, ErrorText, Parsed, SYNTAX, integer, is, one, take, within};
 use crate::base::limits::PATTERN_BYTES_MAX;
+use crate::base::notify::Classes;
 use crate::base::op::{Act, Op};
 use crate::protocol::request::{ClusterOp, Gather, Request};
 use crate::protocol::resp::{Args, number};
@@ -118,17 +118,30 @@ fn randomkey(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     Ok(Parsed::Request(Request::Cluster(ClusterOp::RandomKey)))
 }
 
-pub(crate) fn run_del(tx: &mut dyn Transaction) -> CommandResult { run_delete(tx, Some("del")) }
+pub(crate) fn run_del(tx: &mut dyn Transaction) -> CommandResult {
+    run_delete(tx, Some("del"))
+}
 
 /// Deletes the key and emits `event` if it existed. `RENAME` passes its own event, or none.
 pub(crate) fn run_delete(tx: &mut dyn Transaction, event: Option<&'static str>) -> CommandResult {
-if tx.get(Access::Update).is_none() { return Ok(Reply::Int(0)); }
-tx.delete();
-if let Some(event) = event { tx.notify(Classes::GENERIC, event); }
-Ok(Reply::Int(1)) }
+    if tx.get(Access::Update).is_none() {
+        return Ok(Reply::Int(0));
+    }
+    tx.delete();
+    if let Some(event) = event {
+        tx.notify(Classes::GENERIC, event);
+    }
+    Ok(Reply::Int(1))
+}
 
-pub(crate) fn run_exists(tx: &mut dyn Transaction) -> CommandResult { Ok(Reply::Int(tx.get(Access::Inspect).is_some().into())) }
+pub(crate) fn run_exists(tx: &mut dyn Transaction) -> CommandResult {
+    Ok(Reply::Int(tx.get(Access::Inspect).is_some().into()))
+}
 
-pub(crate) fn run_touch(tx: &mut dyn Transaction) -> CommandResult { Ok(Reply::Int(tx.get(Access::Read).is_some().into())) }
+pub(crate) fn run_touch(tx: &mut dyn Transaction) -> CommandResult {
+    Ok(Reply::Int(tx.get(Access::Read).is_some().into()))
+}
 
-pub(crate) fn run_type(tx: &mut dyn Transaction) -> CommandResult { Ok(Reply::Status(if tx.get(Access::Inspect).is_some() { "string" } else { "none" })) }
+pub(crate) fn run_type(tx: &mut dyn Transaction) -> CommandResult {
+    Ok(Reply::Status(if tx.get(Access::Inspect).is_some() { "string" } else { "none" }))
+}

@@ -15,27 +15,27 @@ use crate::base::op::{Act, Expiry, Op, SetAnswer, When};
 use crate::protocol::request::Request;
 
 mod acl;
+mod bitmap;
 pub(crate) mod bits;
 mod client;
 mod cluster;
 pub(crate) mod conditions;
 mod connection;
 mod deadline;
-pub(crate) mod expiry;
-pub(crate) mod numbers;
-mod bitmap;
-mod float;
-pub(crate) mod generic;
-pub(crate) mod store;
 #[cfg(feature = "sim")]
 mod example;
+pub(crate) mod expiry;
+mod float;
+pub(crate) mod generic;
 pub mod introspect;
 pub(crate) mod keys;
+mod multi_key;
+pub(crate) mod numbers;
 pub(crate) mod objects;
 mod observe;
 mod pubsub;
 mod server;
-mod multi_key;
+pub(crate) mod store;
 pub(crate) mod strings;
 mod table;
 #[cfg(test)]
@@ -150,8 +150,11 @@ fn parse_any(args: &mut Args, context: &Context) -> Result<(&'static Command, Pa
     if command.key_indices(args.len()).any(|index| args[index].len() > KEY_BYTES_MAX) {
         return fail(command, format!("ERR key exceeds the limit of {KEY_BYTES_MAX} bytes").into());
     }
-    let parsed = match command.handler { Handler::Parse(parse) => parse(args, context), Handler::Generic(_) => generic::encode(command, args, context), };
-match parsed {
+    let parsed = match command.handler {
+        Handler::Parse(parse) => parse(args, context),
+        Handler::Generic(_) => generic::encode(command, args, context),
+    };
+    match parsed {
         Ok(parsed) => Ok((command, parsed)),
         Err(text) => Err(ParseError { command: Some(command), text: text.0, is_late: true }),
     }

@@ -1,11 +1,11 @@
 //! Commands that treat a string as a number: `INCR`, `DECR` and their variants.
 
-use super::strings::one_with_value;
-use super::store::{Access, CommandResult, Metadata, NewValue, Reply, Transaction};
 use super::float::Extended;
-use crate::base::notify::Classes;
+use super::store::{Access, CommandResult, Metadata, NewValue, Reply, Transaction};
+use super::strings::one_with_value;
 use super::table::Command;
 use super::{Context, ErrorText, Parsed, integer, one, take};
+use crate::base::notify::Classes;
 use crate::base::op::Act;
 use crate::protocol::resp::{Args, number};
 
@@ -62,19 +62,23 @@ fn incrbyfloat(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
 }
 
 pub(crate) fn run_incr(tx: &mut dyn Transaction, by: i64) -> CommandResult {
-let (number, metadata) = match tx.get(Access::Update) {
-Some(stored) => (integer(stored.value)?, stored.metadata),
-None => (0, Metadata::default()), };
-let sum = number.checked_add(by).ok_or(OVERFLOW)?;
-tx.put(NewValue::Copied(itoa::Buffer::new().format(sum).as_bytes()), metadata)?;
-tx.notify(Classes::STRING, "incrby");
-Ok(Reply::Int(sum)) }
+    let (number, metadata) = match tx.get(Access::Update) {
+        Some(stored) => (integer(stored.value)?, stored.metadata),
+        None => (0, Metadata::default()),
+    };
+    let sum = number.checked_add(by).ok_or(OVERFLOW)?;
+    tx.put(NewValue::Copied(itoa::Buffer::new().format(sum).as_bytes()), metadata)?;
+    tx.notify(Classes::STRING, "incrby");
+    Ok(Reply::Int(sum))
+}
 
 pub(crate) fn run_incrbyfloat(tx: &mut dyn Transaction, by: &[u8]) -> CommandResult {
-let (number, metadata) = match tx.get(Access::Update) {
-Some(stored) => (Extended::parse(stored.value).ok_or(NOT_A_FLOAT)?, stored.metadata),
-None => (Extended::ZERO, Metadata::default()), };
-let sum = number.plus(Extended::parse(by).ok_or(NOT_A_FLOAT)?).to_text().ok_or(NOT_FINITE)?;
-tx.put(NewValue::Copied(sum.as_bytes()), metadata)?;
-tx.notify(Classes::STRING, "incrbyfloat");
-Ok(Reply::Bulk(sum.into())) }
+    let (number, metadata) = match tx.get(Access::Update) {
+        Some(stored) => (Extended::parse(stored.value).ok_or(NOT_A_FLOAT)?, stored.metadata),
+        None => (Extended::ZERO, Metadata::default()),
+    };
+    let sum = number.plus(Extended::parse(by).ok_or(NOT_A_FLOAT)?).to_text().ok_or(NOT_FINITE)?;
+    tx.put(NewValue::Copied(sum.as_bytes()), metadata)?;
+    tx.notify(Classes::STRING, "incrbyfloat");
+    Ok(Reply::Bulk(sum.into()))
+}

@@ -2,9 +2,9 @@
 
 use super::deadline::{self, Form};
 use super::store::{Access, CommandResult, Reply, Transaction};
-use crate::base::eviction::Eviction;
 use super::table::Command;
 use super::{Context, ErrorText, Parsed, SYNTAX, container, integer, introspect, is, one, take};
+use crate::base::eviction::Eviction;
 use crate::base::op::{Act, Aspect, Expiry, Op, SetAnswer, When};
 use crate::protocol::dump;
 use crate::protocol::request::Request;
@@ -232,16 +232,17 @@ fn memory_help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
 }
 
 pub(crate) fn run_describe(tx: &mut dyn Transaction, aspect: Aspect) -> CommandResult {
-let (now, is_lfu) = (tx.now(), tx.eviction() == Eviction::Lfu);
-let Some(stored) = tx.get(Access::Inspect) else { return Ok(Reply::Null) };
-Ok(match aspect {
-Aspect::Encoding => Reply::Bulk(encoding(stored.value).into()),
-Aspect::Frequency => return Err(if is_lfu { NO_FREQUENCY } else { NOT_LFU }.into()),
-Aspect::IdleSeconds => Reply::Int((now.saturating_sub(stored.version.unix_ms()) / 1_000).cast_signed()),
-Aspect::References => Reply::Int(1),
-Aspect::MemoryBytes => Reply::Int(tx.memory_bytes() as i64),
-Aspect::Dump => Reply::Bulk(dump::pack(stored.value, stored.metadata.flags)),
-}) }
+    let (now, is_lfu) = (tx.now(), tx.eviction() == Eviction::Lfu);
+    let Some(stored) = tx.get(Access::Inspect) else { return Ok(Reply::Null) };
+    Ok(match aspect {
+        Aspect::Encoding => Reply::Bulk(encoding(stored.value).into()),
+        Aspect::Frequency => return Err(if is_lfu { NO_FREQUENCY } else { NOT_LFU }.into()),
+        Aspect::IdleSeconds => Reply::Int((now.saturating_sub(stored.version.unix_ms()) / 1_000).cast_signed()),
+        Aspect::References => Reply::Int(1),
+        Aspect::MemoryBytes => Reply::Int(tx.memory_bytes() as i64),
+        Aspect::Dump => Reply::Bulk(dump::pack(stored.value, stored.metadata.flags)),
+    })
+}
 
 /// The encoding that Redis would report after a `SET` of this value.
 fn encoding(value: &[u8]) -> &'static str {

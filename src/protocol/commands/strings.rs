@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::conditions::{self, Condition};
-use super::expiry::change_expiry;
 use super::deadline::{self, Form};
+use super::expiry::change_expiry;
 use super::store::{Access, CommandResult, Metadata, NewValue, Reply, Transaction};
-use crate::base::limits::LARGE_VALUE_BYTES;
-use crate::base::notify::Classes;
 use super::table::Command;
 use super::{Context, ErrorText, MALFORMED, Parsed, SYNTAX, integer, is, one, take, wrong_arity};
+use crate::base::limits::LARGE_VALUE_BYTES;
+use crate::base::notify::Classes;
 use crate::base::op::{Act, Comparison, Expiry, Op, SetAnswer, When, absolute};
 use crate::base::reply::TOO_LONG;
 use crate::protocol::request::{Gather, Request};
@@ -294,119 +294,151 @@ fn setrange(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
 /// The options of `SET` and of the commands that are built on it.
 #[derive(Clone, Copy)]
 pub(crate) struct Set {
-pub(crate) expiry: Expiry, pub(crate) answer: SetAnswer, pub(crate) flags: u32 }
+    pub(crate) expiry: Expiry,
+    pub(crate) answer: SetAnswer,
+    pub(crate) flags: u32,
+}
 
 pub(crate) fn run_set(tx: &mut dyn Transaction, set: Set, when: When, value: &Bytes) -> CommandResult {
-set_value(tx, set, Condition::When(when), NewValue::Owned(value)) }
+    set_value(tx, set, Condition::When(when), NewValue::Owned(value))
+}
 
 /// Runs `SET` with a comparison. `joined` holds the operand followed by the new value.
-pub(crate) fn run_set_if(tx: &mut dyn Transaction, set: Set, comparison: Comparison, operand_bytes: u32, joined: &[u8]) -> CommandResult {
-let (operand, value) = joined.split_at_checked(operand_bytes as usize).ok_or(MALFORMED)?;
-// Copy the value, so that the store does not retain the operand's bytes.
-set_value(tx, set, Condition::If(comparison, operand), NewValue::Copied(value)) }
+pub(crate) fn run_set_if(
+    tx: &mut dyn Transaction,
+    set: Set,
+    comparison: Comparison,
+    operand_bytes: u32,
+    joined: &[u8],
+) -> CommandResult {
+    let (operand, value) = joined.split_at_checked(operand_bytes as usize).ok_or(MALFORMED)?;
+    // Copy the value, so that the store does not retain the operand's bytes.
+    set_value(tx, set, Condition::If(comparison, operand), NewValue::Copied(value))
+}
 
 fn set_value(tx: &mut dyn Transaction, set: Set, condition: Condition<'_>, value: NewValue<'_>) -> CommandResult {
-let now = tx.now();
-let stored = tx.get(if set.answer == SetAnswer::Old { Access::Inspect } else { Access::Update });
-let existed = stored.is_some();
-let holds = condition.holds(stored.map(|stored| stored.value))?;
-let reply = match set.answer {
-SetAnswer::Done | SetAnswer::Restored if holds => Reply::Ok,
-SetAnswer::Done => Reply::Null,
-SetAnswer::Restored => return Err(BUSY_KEY.into()),
-SetAnswer::Flag | SetAnswer::Copied | SetAnswer::Moved => Reply::Int(holds.into()),
-SetAnswer::Old => stored.map_or(Reply::Null, |stored| stored.to_reply()),
-};
-if holds {
-let expires_at = match set.expiry {
-Expiry::Keep => stored.and_then(|stored| stored.metadata.expires_at),
-Expiry::Clear => None,
-Expiry::Until(at) => Some(absolute(at, now)),
-};
-tx.put(value, Metadata { expires_at, flags: set.flags })?;
-let expired = expires_at.is_some_and(|at| at <= now);
-// A comparison that leaves an absent key absent emits no events.
-if existed || !expired || matches!(condition, Condition::When(_)) { notify_set(tx, set, existed, expired); }
+    let now = tx.now();
+    let stored = tx.get(if set.answer == SetAnswer::Old { Access::Inspect } else { Access::Update });
+    let existed = stored.is_some();
+    let holds = condition.holds(stored.map(|stored| stored.value))?;
+    let reply = match set.answer {
+        SetAnswer::Done | SetAnswer::Restored if holds => Reply::Ok,
+        SetAnswer::Done => Reply::Null,
+        SetAnswer::Restored => return Err(BUSY_KEY.into()),
+        SetAnswer::Flag | SetAnswer::Copied | SetAnswer::Moved => Reply::Int(holds.into()),
+        SetAnswer::Old => stored.map_or(Reply::Null, |stored| stored.to_reply()),
+    };
+    if holds {
+        let expires_at = match set.expiry {
+            Expiry::Keep => stored.and_then(|stored| stored.metadata.expires_at),
+            Expiry::Clear => None,
+            Expiry::Until(at) => Some(absolute(at, now)),
+        };
+        tx.put(value, Metadata { expires_at, flags: set.flags })?;
+        let expired = expires_at.is_some_and(|at| at <= now);
+        // A comparison that leaves an absent key absent emits no events.
+        if existed || !expired || matches!(condition, Condition::When(_)) {
+            notify_set(tx, set, existed, expired);
+        }
+    }
+    Ok(reply)
 }
-Ok(reply) }
 
 fn notify_set(tx: &mut dyn Transaction, set: Set, existed: bool, expired: bool) {
-let (class, event) = match set.answer {
-SetAnswer::Restored if expired && existed => return tx.notify(Classes::GENERIC, "del"),
-SetAnswer::Restored if expired => return,
-SetAnswer::Restored => (Classes::GENERIC, "restore"),
-SetAnswer::Copied => (Classes::GENERIC, "copy_to"),
-SetAnswer::Moved => (Classes::GENERIC, "rename_to"),
-SetAnswer::Done | SetAnswer::Flag | SetAnswer::Old => (Classes::STRING, "set"),
-};
-// In Redis, `RESTORE`, `COPY` and `RENAME` delete the destination first, so it is always new.
-if !existed || class != Classes::STRING { tx.notify(Classes::NEW, "new"); }
-tx.notify(class, event);
-if class == Classes::STRING && matches!(set.expiry, Expiry::Until(_)) {
-tx.notify(Classes::GENERIC, "expire");
-if expired { tx.notify(Classes::EXPIRED, "expired"); } } }
+    let (class, event) = match set.answer {
+        SetAnswer::Restored if expired && existed => return tx.notify(Classes::GENERIC, "del"),
+        SetAnswer::Restored if expired => return,
+        SetAnswer::Restored => (Classes::GENERIC, "restore"),
+        SetAnswer::Copied => (Classes::GENERIC, "copy_to"),
+        SetAnswer::Moved => (Classes::GENERIC, "rename_to"),
+        SetAnswer::Done | SetAnswer::Flag | SetAnswer::Old => (Classes::STRING, "set"),
+    };
+    // In Redis, `RESTORE`, `COPY` and `RENAME` delete the destination first, so it is always new.
+    if !existed || class != Classes::STRING {
+        tx.notify(Classes::NEW, "new");
+    }
+    tx.notify(class, event);
+    if class == Classes::STRING && matches!(set.expiry, Expiry::Until(_)) {
+        tx.notify(Classes::GENERIC, "expire");
+        if expired {
+            tx.notify(Classes::EXPIRED, "expired");
+        }
+    }
+}
 
 pub(crate) fn run_getdel(tx: &mut dyn Transaction) -> CommandResult {
-let Some(stored) = tx.get(Access::Inspect) else { return Ok(Reply::Null) };
-let reply = stored.to_reply();
-tx.delete();
-tx.notify(Classes::GENERIC, "del");
-Ok(reply) }
+    let Some(stored) = tx.get(Access::Inspect) else { return Ok(Reply::Null) };
+    let reply = stored.to_reply();
+    tx.delete();
+    tx.notify(Classes::GENERIC, "del");
+    Ok(reply)
+}
 
 pub(crate) fn run_getex(tx: &mut dyn Transaction, expiry: Expiry) -> CommandResult {
-let now = tx.now();
-let Some(stored) = tx.get(Access::Read) else { return Ok(Reply::Null) };
-let reply = stored.to_reply();
-match expiry {
-Expiry::Keep => {}
-Expiry::Clear if stored.metadata.expires_at.is_none() => {}
-Expiry::Clear => change_expiry(tx, None),
-Expiry::Until(at) => change_expiry(tx, Some(absolute(at, now))),
+    let now = tx.now();
+    let Some(stored) = tx.get(Access::Read) else { return Ok(Reply::Null) };
+    let reply = stored.to_reply();
+    match expiry {
+        Expiry::Keep => {}
+        Expiry::Clear if stored.metadata.expires_at.is_none() => {}
+        Expiry::Clear => change_expiry(tx, None),
+        Expiry::Until(at) => change_expiry(tx, Some(absolute(at, now))),
+    }
+    Ok(reply)
 }
-Ok(reply) }
 
 pub(crate) fn run_append(tx: &mut dyn Transaction, suffix: &Bytes) -> CommandResult {
-let bytes_max = tx.value_bytes_max();
-let stored = tx.get(Access::Update);
-if stored.map_or(0, |stored| stored.len) + suffix.len() > bytes_max { return Err(TOO_LONG.into()); }
-let (value, metadata) = match stored {
-Some(stored) => (Bytes::from([stored.value, &suffix[..]].concat()), stored.metadata),
-None => (suffix.clone(), Metadata::default()),
-};
-tx.put(NewValue::Owned(&value), metadata)?;
-tx.notify(Classes::STRING, "append");
-Ok(Reply::Int(value.len() as i64)) }
+    let bytes_max = tx.value_bytes_max();
+    let stored = tx.get(Access::Update);
+    if stored.map_or(0, |stored| stored.len) + suffix.len() > bytes_max {
+        return Err(TOO_LONG.into());
+    }
+    let (value, metadata) = match stored {
+        Some(stored) => (Bytes::from([stored.value, &suffix[..]].concat()), stored.metadata),
+        None => (suffix.clone(), Metadata::default()),
+    };
+    tx.put(NewValue::Owned(&value), metadata)?;
+    tx.notify(Classes::STRING, "append");
+    Ok(Reply::Int(value.len() as i64))
+}
 
-pub(crate) fn run_strlen(tx: &mut dyn Transaction) -> CommandResult { Ok(Reply::Int(tx.get(Access::Read).map_or(0, |stored| stored.len as i64))) }
+pub(crate) fn run_strlen(tx: &mut dyn Transaction) -> CommandResult {
+    Ok(Reply::Int(tx.get(Access::Read).map_or(0, |stored| stored.len as i64)))
+}
 
 pub(crate) fn run_getrange(tx: &mut dyn Transaction, start: i64, end: i64) -> CommandResult {
-let Some(stored) = tx.get(Access::Read) else { return Ok(Reply::Bulk(Bytes::new())) };
-let part = range(stored.value.len(), start, end).unwrap_or_default();
-Ok(Reply::Bulk(match stored.shared {
-// Large replies share the value's buffer, so that many of them need no more memory than one.
-Some(whole) if part.len() >= LARGE_VALUE_BYTES => whole.slice(part),
-_ => Bytes::copy_from_slice(&stored.value[part]),
-})) }
+    let Some(stored) = tx.get(Access::Read) else { return Ok(Reply::Bulk(Bytes::new())) };
+    let part = range(stored.value.len(), start, end).unwrap_or_default();
+    Ok(Reply::Bulk(match stored.shared {
+        // Large replies share the value's buffer, so that many of them need no more memory than one.
+        Some(whole) if part.len() >= LARGE_VALUE_BYTES => whole.slice(part),
+        _ => Bytes::copy_from_slice(&stored.value[part]),
+    }))
+}
 
 pub(crate) fn run_setrange(tx: &mut dyn Transaction, offset: u64, part: &[u8]) -> CommandResult {
-if part.is_empty() { return Ok(Reply::Int(tx.get(Access::Update).map_or(0, |stored| stored.len as i64))); }
-let end = usize::try_from(offset).ok().and_then(|offset| offset.checked_add(part.len()));
-let end = end.filter(|end| *end <= tx.value_bytes_max()).ok_or(TOO_LONG)?;
-let (mut value, metadata) = padded_copy(tx, end);
-value[end - part.len()..end].copy_from_slice(part);
-let len = value.len();
-tx.put(NewValue::Owned(&value.into()), metadata)?;
-tx.notify(Classes::STRING, "setrange");
-Ok(Reply::Int(len as i64)) }
+    if part.is_empty() {
+        return Ok(Reply::Int(tx.get(Access::Update).map_or(0, |stored| stored.len as i64)));
+    }
+    let end = usize::try_from(offset).ok().and_then(|offset| offset.checked_add(part.len()));
+    let end = end.filter(|end| *end <= tx.value_bytes_max()).ok_or(TOO_LONG)?;
+    let (mut value, metadata) = padded_copy(tx, end);
+    value[end - part.len()..end].copy_from_slice(part);
+    let len = value.len();
+    tx.put(NewValue::Owned(&value.into()), metadata)?;
+    tx.notify(Classes::STRING, "setrange");
+    Ok(Reply::Int(len as i64))
+}
 
 /// Copies the value and pads it with zeros to at least `len` bytes. An absent key counts as empty.
 pub(super) fn padded_copy(tx: &mut dyn Transaction, len: usize) -> (Vec<u8>, Metadata) {
-let (old, metadata) = tx.get(Access::Update).map(|stored| (stored.value, stored.metadata)).unwrap_or_default();
-let len = len.max(old.len());
-let mut value = Vec::with_capacity(len);
-value.extend_from_slice(old);
-value.resize(len, 0);
-(value, metadata) }
+    let (old, metadata) = tx.get(Access::Update).map(|stored| (stored.value, stored.metadata)).unwrap_or_default();
+    let len = len.max(old.len());
+    let mut value = Vec::with_capacity(len);
+    value.extend_from_slice(old);
+    value.resize(len, 0);
+    (value, metadata)
+}
 
 /// Resolves inclusive offsets as Redis's `getrangeCommand` does. Negative offsets count from the end.
 fn range(len: usize, start: i64, end: i64) -> Option<std::ops::Range<usize>> {

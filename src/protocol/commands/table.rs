@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use super::store::{CommandResult, Transaction};
 use super::{
-    Context, ErrorText, Parsed, acl, bits, client, cluster, conditions, connection, expiry, numbers, keys, objects,
-    observe, pubsub, server, multi_key, strings, transaction,
+    Context, ErrorText, Parsed, acl, bits, client, cluster, conditions, connection, expiry, keys, multi_key, numbers,
+    objects, observe, pubsub, server, strings, transaction,
 };
 use crate::protocol::resp::Args;
 
@@ -18,10 +18,10 @@ pub(crate) type Run = fn(&mut dyn Transaction, &[Bytes]) -> CommandResult;
 /// How a command's arguments are processed.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Handler {
-/// The receiving node parses them into a request.
-Parse(Parse),
-/// They travel unparsed to the coordinator of the command's only key.
-Generic(Run),
+    /// The receiving node parses them into a request.
+    Parse(Parse),
+    /// They travel unparsed to the coordinator of the command's only key.
+    Generic(Run),
 }
 
 /// A command or subcommand, as `COMMAND INFO` and `COMMAND DOCS` describe it. Lists are separated by spaces.
@@ -68,15 +68,21 @@ pub struct Keys {
 }
 
 impl Command {
-    pub(super) const fn new(name: &'static str, arity: i32, parse: Parse) -> Self { Self::with_handler(name, arity, Handler::Parse(parse)) }
+    pub(super) const fn new(name: &'static str, arity: i32, parse: Parse) -> Self {
+        Self::with_handler(name, arity, Handler::Parse(parse))
+    }
 
-/// Defines a single-key command that needs no operation kind of its own. It must declare its key and its flags.
-#[cfg_attr(not(feature = "sim"), expect(dead_code, reason = "only the example family is generic"))]
-pub(super) const fn generic(name: &'static str, arity: i32, run: Run) -> Self { Self::with_handler(name, arity, Handler::Generic(run)) }
+    /// Defines a single-key command that needs no operation kind of its own. It must declare its key and its flags.
+    #[cfg_attr(not(feature = "sim"), expect(dead_code, reason = "only the example family is generic"))]
+    pub(super) const fn generic(name: &'static str, arity: i32, run: Run) -> Self {
+        Self::with_handler(name, arity, Handler::Generic(run))
+    }
 
-pub(crate) fn is_generic(&self) -> bool { matches!(self.handler, Handler::Generic(_)) }
+    pub(crate) fn is_generic(&self) -> bool {
+        matches!(self.handler, Handler::Generic(_))
+    }
 
-const fn with_handler(name: &'static str, arity: i32, handler: Handler) -> Self {
+    const fn with_handler(name: &'static str, arity: i32, handler: Handler) -> Self {
         Self {
             name,
             arity,
@@ -89,7 +95,7 @@ const fn with_handler(name: &'static str, arity: i32, handler: Handler) -> Self 
             complexity: "",
             summary: "",
             subcommands: &[],
-handler,
+            handler,
         }
     }
 
@@ -275,9 +281,12 @@ pub fn lookup(name: &[u8]) -> Option<&'static Command> {
 
 /// Like [`lookup`], but also finds the test commands that `COMMAND` does not list.
 pub(super) fn lookup_executable(name: &[u8]) -> Option<&'static Command> {
-#[cfg(feature = "sim")]
-if let Some(command) = super::example::COMMANDS.iter().find(|command| super::is(name, command.name)) { return Some(command); }
-lookup(name) }
+    #[cfg(feature = "sim")]
+    if let Some(command) = super::example::COMMANDS.iter().find(|command| super::is(name, command.name)) {
+        return Some(command);
+    }
+    lookup(name)
+}
 
 /// Finds a command, or a subcommand written as `container|name`.
 pub fn lookup_full(name: &[u8]) -> Option<&'static Command> {

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-pub mod command;
 pub mod control;
 pub mod decode;
 pub mod encode;
@@ -22,3 +21,7 @@ pub mod value;
 
 /// A raw command: its name followed by its arguments. Never empty.
 pub type Args = SmallVec<[Bytes; 4]>;
+
+#[doc(hidden)]
+#[deprecated(note = "moved to `protocol::commands`")]
+pub use super::commands as command;

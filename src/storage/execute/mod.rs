@@ -12,7 +12,7 @@ use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::UnixMs;
 use crate::base::item::ItemAct;
 use crate::base::marks::Marks;
-use crate::base::op::{Act, Op, Renaming, When, Expiry, SetAnswer, absolute};
+use crate::base::op::{Act, Expiry, Op, Renaming, SetAnswer, When, absolute};
 use crate::base::reply::{ReplyRef, ReplySink};
 use crate::protocol::commands::store::send;
 use crate::protocol::commands::strings::Set;
@@ -22,8 +22,8 @@ use super::ahead::Aim;
 use super::entries::Key;
 use super::packed::{ContentBody, PackedRef, Value};
 use super::store::{OutOfMemory, Store};
-use transaction::KeyTransaction;
 pub(super) use steps::Hand;
+use transaction::KeyTransaction;
 
 const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
@@ -89,65 +89,79 @@ impl Store {
         }
     }
 
-/// Runs `GET` and unconditional `SET` directly: one table lookup, and no intermediate reply.
-#[inline]
-fn dispatch(&mut self, to: Target<'_>, op: &Op, sink: &mut impl ReplySink, mutated: &mut impl Mutated) {
-match op.act {
-Act::Get => self.get(to, sink),
-Act::Set { expiry, when: When::Always, answer: SetAnswer::Done, flags } if !matches!(expiry, Expiry::Keep) && !self.notices.is_on() => {
-let expires_at = if let Expiry::Until(at) = expiry { Some(absolute(at, to.now)) } else { None };
-sink.reply(match self.store(to, Value::Owned(&op.value), expires_at, flags, mutated) { Ok(()) => ReplyRef::Ok, Err(OutOfMemory) => error(OUT_OF_MEMORY), }); }
-_ => self.run_command(to, op, sink, mutated),
-} }
+    /// Runs `GET` and unconditional `SET` directly: one table lookup, and no intermediate reply.
+    #[inline]
+    fn dispatch(&mut self, to: Target<'_>, op: &Op, sink: &mut impl ReplySink, mutated: &mut impl Mutated) {
+        match op.act {
+            Act::Get => self.get(to, sink),
+            Act::Set { expiry, when: When::Always, answer: SetAnswer::Done, flags }
+                if !matches!(expiry, Expiry::Keep) && !self.notices.is_on() =>
+            {
+                let expires_at = if let Expiry::Until(at) = expiry { Some(absolute(at, to.now)) } else { None };
+                sink.reply(match self.store(to, Value::Owned(&op.value), expires_at, flags, mutated) {
+                    Ok(()) => ReplyRef::Ok,
+                    Err(OutOfMemory) => error(OUT_OF_MEMORY),
+                });
+            }
+            _ => self.run_command(to, op, sink, mutated),
+        }
+    }
 
-/// Maps each operation kind to its implementation. New commands use [`Act::Command`] and need no entry here.
-#[inline(never)]
-fn run_command(&mut self, to: Target<'_>, op: &Op, sink: &mut impl ReplySink, mutated: &mut impl Mutated) {
-let tx = &mut KeyTransaction { store: self, target: to, mutated };
-let result = match op.act {
-Act::Command { .. } => generic::run(tx, op),
-Act::Set { expiry, when, answer, flags } => strings::run_set(tx, Set { expiry, answer, flags }, when, &op.value),
-Act::SetIf { expiry, comparison, answer, operand_bytes } => strings::run_set_if(tx, Set { expiry, answer, flags: 0 }, comparison, operand_bytes, &op.value),
-Act::GetDel => strings::run_getdel(tx),
-Act::GetEx { expiry } => strings::run_getex(tx, expiry),
-Act::Append => strings::run_append(tx, &op.value),
-Act::Strlen => strings::run_strlen(tx),
-Act::GetRange { start, end } => strings::run_getrange(tx, start, end),
-Act::SetRange { offset } => strings::run_setrange(tx, offset, &op.value),
-Act::Incr { by } => numbers::run_incr(tx, by),
-Act::IncrFloat => numbers::run_incrbyfloat(tx, &op.value),
-Act::Exists => keys::run_exists(tx),
-Act::Touch => keys::run_touch(tx),
-Act::Type => keys::run_type(tx),
-Act::Delete => keys::run_del(tx),
-Act::Renaming(Renaming::Delete) => keys::run_delete(tx, None),
-Act::Renaming(Renaming::Depart) => keys::run_delete(tx, Some("rename_from")),
-Act::Ttl { ms, absolute } => expiry::run_ttl(tx, ms, absolute),
-Act::Expire { at, when } => expiry::run_expire(tx, at, when),
-Act::Persist => expiry::run_persist(tx),
-Act::DeleteIf { comparison } => conditions::run_delete_if(tx, comparison, &op.value),
-Act::Digest => conditions::run_digest(tx),
-Act::GetBit { at } => bits::run_getbit(tx, at),
-Act::SetBit { at, on } => bits::run_setbit(tx, at, on),
-Act::BitCount { start, end, unit } => bits::run_bitcount(tx, start, end, unit),
-Act::BitPos { on, open, start, end, unit } => bits::run_bitpos(tx, on, open, start, end, unit),
-Act::BitField | Act::BitFieldGet => bits::run_bitfield(tx, &op.value, op.act.writes()),
-Act::Describe { aspect } => objects::run_describe(tx, aspect),
-// These operations use store internals and write their own replies.
-Act::Get => return self.get(to, sink),
-Act::Look => return self.look(to, sink),
+    /// Maps each operation kind to its implementation. New commands use [`Act::Command`] and need no entry here.
+    #[inline(never)]
+    fn run_command(&mut self, to: Target<'_>, op: &Op, sink: &mut impl ReplySink, mutated: &mut impl Mutated) {
+        let tx = &mut KeyTransaction { store: self, target: to, mutated };
+        let result = match op.act {
+            Act::Command { .. } => generic::run(tx, op),
+            Act::Set { expiry, when, answer, flags } => {
+                strings::run_set(tx, Set { expiry, answer, flags }, when, &op.value)
+            }
+            Act::SetIf { expiry, comparison, answer, operand_bytes } => {
+                strings::run_set_if(tx, Set { expiry, answer, flags: 0 }, comparison, operand_bytes, &op.value)
+            }
+            Act::GetDel => strings::run_getdel(tx),
+            Act::GetEx { expiry } => strings::run_getex(tx, expiry),
+            Act::Append => strings::run_append(tx, &op.value),
+            Act::Strlen => strings::run_strlen(tx),
+            Act::GetRange { start, end } => strings::run_getrange(tx, start, end),
+            Act::SetRange { offset } => strings::run_setrange(tx, offset, &op.value),
+            Act::Incr { by } => numbers::run_incr(tx, by),
+            Act::IncrFloat => numbers::run_incrbyfloat(tx, &op.value),
+            Act::Exists => keys::run_exists(tx),
+            Act::Touch => keys::run_touch(tx),
+            Act::Type => keys::run_type(tx),
+            Act::Delete => keys::run_del(tx),
+            Act::Renaming(Renaming::Delete) => keys::run_delete(tx, None),
+            Act::Renaming(Renaming::Depart) => keys::run_delete(tx, Some("rename_from")),
+            Act::Ttl { ms, absolute } => expiry::run_ttl(tx, ms, absolute),
+            Act::Expire { at, when } => expiry::run_expire(tx, at, when),
+            Act::Persist => expiry::run_persist(tx),
+            Act::DeleteIf { comparison } => conditions::run_delete_if(tx, comparison, &op.value),
+            Act::Digest => conditions::run_digest(tx),
+            Act::GetBit { at } => bits::run_getbit(tx, at),
+            Act::SetBit { at, on } => bits::run_setbit(tx, at, on),
+            Act::BitCount { start, end, unit } => bits::run_bitcount(tx, start, end, unit),
+            Act::BitPos { on, open, start, end, unit } => bits::run_bitpos(tx, on, open, start, end, unit),
+            Act::BitField | Act::BitFieldGet => bits::run_bitfield(tx, &op.value, op.act.writes()),
+            Act::Describe { aspect } => objects::run_describe(tx, aspect),
+            // These operations use store internals and write their own replies.
+            Act::Get => return self.get(to, sink),
+            Act::Look => return self.look(to, sink),
             Act::Unchanged { since } => return self.unchanged(to, since, sink),
             Act::Absent { skip } => return self.absent(to, skip, sink),
             Act::Whole => return self.whole(to, sink),
             Act::Load { skip } | Act::Renaming(Renaming::Load { skip }) => return self.load(to, skip, sink),
             Act::Fold(how) => return self.fold(to, how, sink),
-            Act::Unload { skip } | Act::Renaming(Renaming::Unload { skip }) => return self.unload(to, skip, sink, mutated),
+            Act::Unload { skip } | Act::Renaming(Renaming::Unload { skip }) => {
+                return self.unload(to, skip, sink, mutated);
+            }
             Act::Item(act) => return self.item(to, act, &op.value, sink, mutated),
-};
-send(&result, sink); }
+        };
+        send(&result, sink);
+    }
 
-#[inline]
-fn get(&mut self, to: Target<'_>, sink: &mut impl ReplySink) {
+    #[inline]
+    fn get(&mut self, to: Target<'_>, sink: &mut impl ReplySink) {
         let found = self.value(to).map(|live| sink.reply(bulk(live))).is_some();
         if !found {
             sink.reply(ReplyRef::Null);
@@ -201,8 +215,8 @@ fn invalidates(op: &Op) -> bool {
         Act::Delete | Act::GetDel | Act::DeleteIf { .. } | Act::Expire { .. } | Act::SetIf { .. } => true,
         Act::Set { when, .. } => when == When::Present,
         Act::Item(act) => matches!(act, ItemAct::Remove | ItemAct::Store | ItemAct::Count),
-Act::Command { writes } => writes && generic::resolve(op).is_ok(),
-_ => false,
+        Act::Command { writes } => writes && generic::resolve(op).is_ok(),
+        _ => false,
     }
 }
 

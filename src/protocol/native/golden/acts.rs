@@ -76,6 +76,7 @@ pub(super) fn acts() -> Vec<Pin> {
         part("Act::Unload", Act::Unload { skip: 1 }, act_number, "21 01"),
         part("Act::Item", Act::Item(ItemAct::Fetch), act_number, "22 02"),
         part("Act::Renaming", Act::Renaming(Renaming::Unload { skip: 1 }), act_number, "23 01 01"),
+        part("Act::Command", Act::Command { writes: true }, act_number, "24 01"),
     ]
 }
 

@@ -153,6 +153,7 @@ numbers!(act_number, ACTS, Act,
     Act::Unload { .. } => 33,
     Act::Item(..) => 34,
     Act::Renaming(..) => 35,
+    Act::Command { .. } => 36,
 );
 numbers!(aspect_number, ASPECTS, Aspect,
     Aspect::Encoding => 0,
