@@ -6,9 +6,9 @@ use crate::base::channel::Kind;
 use crate::base::op::Op;
 use crate::base::user::{Denied, Right, User};
 
+use super::commands::{Command, Parsed};
 use super::memcached::{self, Asked};
 use super::request::{ClusterOp, Request, Several};
-use super::resp::command::{Command, Parsed};
 use super::resp::subscriptions::PubSubCommand;
 use super::resp::transaction::TransactionCommand;
 
@@ -134,8 +134,8 @@ pub fn rules(user: &User) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::commands::{COMMANDS, Context, parse};
     use crate::protocol::resp::Args;
-    use crate::protocol::resp::command::{COMMANDS, Context, parse};
     use bytes::Bytes;
 
     fn user(right: Right, keys: &[&str]) -> User {

@@ -15,10 +15,10 @@ use trellis::access::greeting::{Login, Pass};
 use trellis::access::users::hash;
 use trellis::client::{Client, ErrorKind, Options};
 use trellis::net::{self, Net};
+use trellis::protocol::commands::COMMANDS;
 use trellis::protocol::datagram::{Kind, Stamp, encode};
 use trellis::protocol::native::frame::{cut, decode, to_bytes};
 use trellis::protocol::native::{Ask, Hello, Key, Message, PREFACE, PeerHello, Proving};
-use trellis::protocol::resp::command::COMMANDS;
 
 /// Temporary password, users and cluster key files.
 struct Secrets {

@@ -11,8 +11,8 @@ use crate::base::counters::Counter;
 use crate::base::level::Level;
 use crate::base::limits::{OPS_UNDER_WAY_MAX, OUTPUT_BYTES_CUT, REQUEST_TIMEOUT};
 use crate::base::reply::{BUSY, ReplyKind, ReplyRef, ReplySink, STOPPING};
+use crate::protocol::commands::{Command, Context, ParseError, Parsed, parse};
 use crate::protocol::request::Request;
-use crate::protocol::resp::command::{Command, Context, ParseError, Parsed, parse};
 use crate::protocol::resp::control::{ClientFilter, KillFilter, Replies};
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::resp::session::{Facts, Outcome, SessionCommand};
@@ -91,8 +91,7 @@ pub(super) async fn batch(door: &Rc<Door>, entry: &Rc<Entry>, commands: &mut Vec
     for mut args in commands.drain(..) {
         let bytes: usize = args.iter().map(Bytes::len).sum();
         let told = if tells { run.tell(&args) } else { None };
-        let mut parsed = login::permitted(door, entry, parse(&mut args, &context));
-        reject_unsupported(door, &mut parsed);
+        let parsed = parse_allowed(door, entry, &mut args, &context);
         let heard = replies == Replies::On || unmutes(entry, &parsed);
         if heard != std::mem::replace(&mut hears, heard) {
             flush(door, entry, &mut run, if heard { &mut unheard } else { &mut *out }).await;
@@ -147,15 +146,17 @@ pub(super) async fn batch(door: &Rc<Door>, entry: &Rc<Entry>, commands: &mut Vec
     true
 }
 
-/// Replaces a generic command with an error if some member could not decode it.
+/// Parses a command, and rejects it if the user lacks permission or if some member could not decode it.
 #[inline]
-fn reject_unsupported(door: &Door, parsed: &mut Incoming) {
-    if let Ok((command, _)) = *parsed
+fn parse_allowed(door: &Door, entry: &Entry, args: &mut Args, context: &Context) -> Incoming {
+    let parsed = login::permitted(door, entry, parse(args, context));
+    if let Ok((command, _)) = parsed
         && command.is_generic()
         && let Err(text) = direct::require_generic_commands(door)
     {
-        *parsed = Err(ParseError { command: Some(command), text: text.into(), is_late: false });
+        return Err(ParseError { command: Some(command), text: text.into(), is_late: false });
     }
+    parsed
 }
 
 /// Returns true if the command replies even when replies are off. A command queued in a transaction has no effect yet.

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use super::command::{Command, ParseError, Parsed};
 use super::value::Value;
 use crate::base::hlc::UnixMs;
 use crate::base::user::{DEFAULT_USER, Denied, User};
 use crate::protocol::access::{self, NOAUTH, WRONGPASS};
+use crate::protocol::commands::{Command, ParseError, Parsed};
 
 /// The authentication state of a connection.
 #[derive(Clone, Debug, Default)]
@@ -107,7 +107,7 @@ impl Login {
 mod tests {
     use super::*;
     use crate::base::user::Right;
-    use crate::protocol::resp::command::COMMANDS;
+    use crate::protocol::commands::COMMANDS;
 
     #[test]
     fn only_no_auth_commands_run_before_login() {

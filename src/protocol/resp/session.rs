@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::command::{Command, ParseError};
 use super::control::{ClientFilter, ClientKind, KillFilter, Pause, Replies};
 use super::info::Sections;
 use super::login::Login;
@@ -17,6 +16,7 @@ use crate::base::level::Level;
 use crate::base::reply::Wire;
 use crate::base::user::DEFAULT_USER;
 use crate::protocol::access::NOAUTH_HELLO;
+use crate::protocol::commands::{Command, ParseError};
 
 #[cfg(test)]
 mod tests;

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::command::{Command, ParseError, Parsed};
 use super::session::SessionCommand;
 use crate::base::limits::{
     ONE_GO_BYTES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPS_MAX, WATCHED_BYTES_MAX, WATCHED_KEYS_MAX,
@@ -12,6 +11,7 @@ use crate::base::limits::{
 use crate::base::op::{Act, Op};
 use crate::base::seen::Seen;
 use crate::base::slot::Partition;
+use crate::protocol::commands::{Command, ParseError, Parsed};
 
 #[cfg(test)]
 mod tests;

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use trellis::base::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPS_MAX};
-use trellis::protocol::resp::command::lookup;
+use trellis::protocol::commands::lookup;
 
 use super::Found;
 

@@ -125,8 +125,8 @@ fn a_client_line_names_the_connection_and_its_last_command() {
 #[test]
 fn resp2_subscribers_are_restricted() {
     let mut session = session();
-    let get = crate::protocol::resp::command::lookup(b"get").unwrap();
-    let ping = crate::protocol::resp::command::lookup(b"ping").unwrap();
+    let get = crate::protocol::commands::lookup(b"get").unwrap();
+    let ping = crate::protocol::commands::lookup(b"ping").unwrap();
     assert!(session.refuses(get).is_none());
     session.note_subscribed([1, 0, 2]);
     assert!(session.line(0).contains(" flags=P db=0 sub=1 psub=0 ssub=2 multi=-1 "));

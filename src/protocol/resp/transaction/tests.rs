@@ -5,8 +5,8 @@ use proptest::prelude::*;
 use super::*;
 use crate::base::level::Level;
 use crate::base::reply::Wire;
+use crate::protocol::commands::COMMANDS;
 use crate::protocol::request::{ClusterOp, Gather, Request};
-use crate::protocol::resp::command::COMMANDS;
 use crate::protocol::resp::session::Hello;
 use crate::protocol::resp::value::Value;
 
