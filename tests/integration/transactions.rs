@@ -1,5 +1,5 @@
-//! Transactions as clients meet them: through any node, by several at once. What they must hold is atomicity where all keys have one hash tag, and
-//! that a watched key that changed stops them. Replies and errors to the letter are compared with redis-server by `tests/clients`.
+//! Concurrent transactions through any node: atomicity within one hash tag, and aborts when a watched key changes.
+//! `tests/clients` compares exact replies with redis-server.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -27,7 +27,7 @@ impl Client {
         self.say(&[command]).remove(0)
     }
 
-    /// Commands sent at once, and their replies.
+    /// Pipelines the commands and returns their replies.
     pub(crate) fn say(&mut self, commands: &[&str]) -> Vec<String> {
         let lines: String = commands.iter().map(|command| format!("{command}\r\n")).collect();
         self.0.get_mut().write_all(lines.as_bytes()).expect("the node reads");
@@ -54,12 +54,12 @@ impl Client {
     }
 }
 
-/// Whether a reply is an error of a moment of trouble, which a busy machine is enough for; anything else a client must never be told.
+/// Returns true for the transient errors that a busy machine can cause. No other error is acceptable.
 fn is_trouble(reply: &str) -> bool {
     reply.starts_with("-NOQUORUM ") || reply.starts_with("-TIMEOUT ")
 }
 
-/// Takes one from the number of workers, however the thread ends.
+/// Decrements the worker count on drop, including after a panic.
 struct AtWork<'a>(&'a AtomicUsize);
 
 impl Drop for AtWork<'_> {
@@ -88,7 +88,7 @@ fn add_to_both(address: &str, level: &str, rounds: usize) -> usize {
     done
 }
 
-/// Reads both counters in transactions while anybody is at work, and finds them equal.
+/// Reads both counters in transactions while writers run, and asserts that they are equal.
 fn find_both_equal(address: &str, level: &str, at_work: &AtomicUsize) {
     let mut client = Client::at(address, level);
     while at_work.load(Ordering::Relaxed) > 0 {
@@ -101,10 +101,9 @@ fn find_both_equal(address: &str, level: &str, at_work: &AtomicUsize) {
     }
 }
 
-/// Each round is one transaction on two counters; whoever reads both in one finds them equal: on one node at level one, and through three at
-/// `quorum`.
+/// Two counters updated in one transaction always read as equal: on one node at `one`, and on three at `quorum`.
 #[test]
-fn what_a_transaction_does_under_one_hash_tag_is_seen_whole_or_not_at_all() {
+fn transaction_within_one_hash_tag_is_atomic() {
     const ROUNDS: usize = 150;
     for (count, level) in [(1, "one"), (3, "quorum")] {
         let nodes = Node::cluster(count);
@@ -132,7 +131,7 @@ fn what_a_transaction_does_under_one_hash_tag_is_seen_whole_or_not_at_all() {
     }
 }
 
-/// Reads a counter, adds one, and writes it if nobody has meanwhile, until that has succeeded so often. Returns how often it is not known.
+/// Increments a counter with `WATCH` until `rounds` attempts succeed. Returns the number of unknown outcomes.
 fn count_by_watching(address: &str, level: &str, rounds: usize) -> usize {
     let mut client = Client::at(address, level);
     let (mut won, mut unknown) = (0, 0);
@@ -177,7 +176,7 @@ fn watching_clients_count_exactly_through_different_nodes() {
     }
 }
 
-/// Counts in transactions, on one key after the other. Returns replies that a write was not acknowledged in time which came long before that.
+/// Increments a series of keys in transactions. Returns the timeout errors that arrived well before the deadline.
 fn count_in_a_hurry(address: &str, rounds: usize) -> Vec<String> {
     let mut client = Client::at(address, "quorum");
     let mut hasty = Vec::new();
@@ -213,7 +212,7 @@ fn a_busy_counter_at_quorum_is_acknowledged_whichever_thread_asks() {
 fn a_key_is_watched_across_a_change_of_its_coordinator() {
     let mut nodes = Node::cluster(3);
     let mut client = Client::at(&nodes[0].main, "quorum");
-    // A key that another node coordinates, which then stops in order.
+    // Pick a key coordinated by another node, which then shuts down cleanly.
     let key = (0..)
         .map(|n| format!("k{n}"))
         .find(|key| nodes[0].json(&format!("/v1/ring/{key}"))["replicas"][0]["address"] == nodes[2].main.as_str())
@@ -226,7 +225,7 @@ fn a_key_is_watched_across_a_change_of_its_coordinator() {
             let mut coordinator = nodes.pop().expect("three");
             coordinator.signal("TERM");
             assert_eq!(coordinator.wait().0, Some(0));
-            until("it is found gone", || {
+            until("the failure is detected", || {
                 let members = nodes[0].json("/v1/members");
                 let alive = members["members"].as_array()?.iter().filter(|member| member["state"] == "alive").count();
                 (alive == 2).then_some(())
@@ -238,7 +237,7 @@ fn a_key_is_watched_across_a_change_of_its_coordinator() {
 }
 
 #[test]
-fn what_can_not_be_done_is_told_for_each_command() {
+fn errors_are_reported_per_command() {
     let mut nodes = Node::cluster(2);
     let mut other = nodes.pop().expect("two");
     other.signal("KILL");
