@@ -12,7 +12,7 @@ use crate::protocol::resp::{Args, number};
 
 const BAD_NAME: &str = "ERR Client names cannot contain spaces, newlines or special characters.";
 
-const NO_TRACKING: &str = "ERR CLIENT TRACKING is not supported: nothing tells clients when keys change";
+const NO_TRACKING: &str = "ERR CLIENT TRACKING is not supported: the server sends no invalidation messages";
 const NOT_TRACKING: &str =
     "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled";
 

@@ -57,12 +57,12 @@ pub(super) const COMMANDS: &[Command] = &[
         "server",
         "4.0.0",
         "O(1)",
-        "Swaps two databases, of which there is one",
+        "Swaps two databases; only database 0 exists",
     ),
     Command::new("move", 3, move_key)
         .flags("write fast", "@keyspace @write @fast")
         .keys(1, 1, 1, "RW access update")
-        .about("generic", "1.0.0", "O(1)", "Moves a key to another database, of which there is none"),
+        .about("generic", "1.0.0", "O(1)", "Moves a key to another database; only database 0 exists"),
 ];
 
 const fn latency(name: &'static str, arity: i32, parse: Parse, summary: &'static str) -> Command {

@@ -98,7 +98,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .about("generic", "3.0.0", "O(1)", "Wait for replicas to hold all writes so far"),
     Command::new("trellis", -2, container)
         .flags("loading stale", "@slow @connection")
-        .about("server", "7.0.0", "Depends on subcommand.", "A container for commands of Trellis's own")
+        .about("server", "7.0.0", "Depends on subcommand.", "A container for Trellis-specific commands")
         .subcommands(&[
             Command::new("trellis|consistency", -2, trellis_consistency)
                 .flags("noscript loading stale fast", "@fast @connection")
@@ -261,9 +261,6 @@ const BAD_LEVEL: &str = "ERR a consistency level is one, quorum or all";
 fn trellis_help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     answer(introspect::help(
         "TRELLIS",
-        &[
-            "CONSISTENCY [ONE|QUORUM|ALL]",
-            "    Show or set how many replicas take part before this connection is answered.",
-        ],
+        &["CONSISTENCY [ONE|QUORUM|ALL]", "    Show or set the consistency level of this connection."],
     ))
 }

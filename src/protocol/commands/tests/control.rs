@@ -129,7 +129,7 @@ fn errors_about_clients_are_those_of_redis() {
         ("CLIENT TRACKING on foo", SYNTAX),
         ("CLIENT TRACKING off FOO", SYNTAX),
         ("CLIENT TRACKING on REDIRECT x", INTEGER),
-        ("CLIENT TRACKING on", "ERR CLIENT TRACKING is not supported: nothing tells clients when keys change"),
+        ("CLIENT TRACKING on", "ERR CLIENT TRACKING is not supported: the server sends no invalidation messages"),
         (
             "CLIENT CACHING yes",
             "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",
