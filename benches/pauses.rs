@@ -180,7 +180,7 @@ const CASES: [Case; 9] = [
 fn main() -> ExitCode {
     // `cargo bench` passes options of its own.
     let word = std::env::args().skip(1).find(|argument| !argument.starts_with('-')).unwrap_or_default();
-    release_large_by(trellis::actors::release::release);
+    release_large_by(trellis::actors::runtime::lazy_free::release);
     println!("| while | calls | longest us | p99.99 us |\n| --- | ---: | ---: | ---: |");
     let mut exceeded = false;
     for (name, case) in CASES.into_iter().filter(|(name, _)| name.contains(&word)) {

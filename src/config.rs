@@ -13,7 +13,6 @@ use crate::base::limits;
 use crate::base::notify::Classes;
 
 mod address;
-mod fsync;
 mod memcached;
 pub mod quantity;
 #[doc(hidden)]
@@ -23,7 +22,6 @@ mod settings;
 #[cfg(test)]
 mod tests;
 
-pub use fsync::Fsync;
 pub use memcached::Memcached;
 pub use settings::Settings;
 
@@ -498,5 +496,41 @@ fn seeds(texts: &[String]) -> Result<Vec<String>, ConfigError> {
         Some(_) if texts.iter().any(|text| text.contains('@')) => Err(bad("seed", &texts.join(","), "host:port")),
         Some(text) => Err(bad("seed", text, "host:port")),
         None => Ok(texts.to_vec()),
+    }
+}
+
+/// When writes are synced to disk. Acknowledged writes survive a process crash under every policy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fsync {
+    /// Before the write is acknowledged.
+    Always,
+    /// About once per second.
+    EverySec,
+    /// Left to the operating system; about 30 s on Linux.
+    Os,
+}
+
+impl Fsync {
+    /// Returns the policy's name in the configuration.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Always => "always",
+            Self::EverySec => "everysec",
+            Self::Os => "os",
+        }
+    }
+
+    /// Returns a phrase that completes "a write is on disk ...".
+    pub fn on_disk(self) -> &'static str {
+        match self {
+            Self::Always => "before it is acknowledged",
+            Self::EverySec => "about a second after it is acknowledged",
+            Self::Os => "when the operating system flushes it, about 30 s after it is acknowledged",
+        }
+    }
+
+    /// Parses a name, ignoring case.
+    fn parse(text: &str) -> Option<Self> {
+        [Self::Always, Self::EverySec, Self::Os].into_iter().find(|fsync| fsync.name().eq_ignore_ascii_case(text))
     }
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
-use crate::actors::process::LOG_LINES_DROPPED;
+use crate::actors::runtime::process::LOG_LINES_DROPPED;
 use crate::config::LogFormat;
 
 /// Maximum buffered log text. The writer thread can hold the same amount again.

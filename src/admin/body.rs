@@ -9,7 +9,7 @@ use futures_util::{Stream, StreamExt};
 use tokio::time::{Instant, timeout_at};
 
 use super::refusal::Refusal;
-use crate::actors::admission::{Budget, Share};
+use crate::actors::runtime::admission::{Budget, Share};
 use crate::base::limits::{CLIENT_BYTES_PER_SEC_MIN, CLIENT_REQUEST_TIMEOUT, CONNECTIONS_BYTES_MAX};
 
 /// The memory budget shared by all request bodies.

@@ -9,7 +9,7 @@ use actix_web::middleware::Next;
 use actix_web::{Error, web};
 
 use super::keys::LIST;
-use crate::actors::handles::Handles;
+use crate::actors::connection::handles::Handles;
 
 /// Makes a draining node wait for the request, and adds `Connection: close` to the response.
 pub(super) async fn close_when_draining<B: MessageBody>(

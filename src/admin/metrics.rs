@@ -11,9 +11,9 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 
-use crate::actors::latency::{BUCKETS, Histogram, Latencies};
-use crate::actors::process;
-use crate::actors::report::Report;
+use crate::actors::control::report::Report;
+use crate::actors::runtime::latency::{BUCKETS, Histogram, Latencies};
+use crate::actors::runtime::process;
 use crate::base::counters::Counter;
 use crate::cluster::sync::Moving;
 use crate::cluster::view::Liveness;

@@ -24,8 +24,8 @@ use actix_web::middleware::from_fn;
 use actix_web::{App, HttpRequest, HttpResponse, HttpServer, Route, web};
 use percent_encoding::percent_decode_str;
 
-use crate::actors::handles::Handles;
-use crate::actors::views;
+use crate::actors::connection::handles::Handles;
+use crate::actors::control::pages;
 use crate::base::limits::CLIENT_STALL_TIMEOUT;
 use crate::net::{PlainListener, end_stalled, set_keepalive};
 
@@ -144,7 +144,7 @@ fn json(status: u16, body: String) -> HttpResponse {
 
 /// Builds an error response with the common JSON body.
 fn refuse(status: StatusCode, code: &str, message: &str, applied: &str) -> HttpResponse {
-    let mut body = views::error(code, message);
+    let mut body = pages::error(code, message);
     body["error"]["applied"] = applied.into();
     HttpResponse::build(status).content_type(ContentType::json()).body(body.to_string())
 }
@@ -189,6 +189,6 @@ async fn metrics_page(handles: web::Data<Handles>) -> HttpResponse {
             HttpResponse::Ok().content_type("text/plain; version=0.0.4; charset=utf-8").body(page)
         }
         // Totals that omit an unresponsive actor would look like counter resets.
-        Some(reason) => json(503, views::error("unavailable", &reason).to_string()),
+        Some(reason) => json(503, pages::error("unavailable", &reason).to_string()),
     }
 }

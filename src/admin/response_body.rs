@@ -11,7 +11,7 @@ use actix_web::body::{BodySize, MessageBody};
 use bytes::Bytes;
 
 use crate::actors::connection::Backlog;
-use crate::actors::handles::Handles;
+use crate::actors::connection::handles::Handles;
 use crate::base::counters::Counter;
 use crate::base::limits::READ_CHUNK_BYTES;
 

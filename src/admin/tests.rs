@@ -10,8 +10,8 @@ use actix_web::{App, web};
 use serde_json::Value as Json;
 
 use super::*;
-use crate::actors::clock::Clock;
 use crate::actors::node::{self, World};
+use crate::actors::runtime::clock::Clock;
 use crate::base::limits::OUTBOX_BYTES_MAX;
 use crate::config::{Config, Settings};
 use crate::net::Net;

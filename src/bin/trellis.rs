@@ -10,9 +10,9 @@ use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::Notify;
 
-use trellis::actors::clock::Clock;
-use trellis::actors::identity::Identity;
 use trellis::actors::node::{self, Node, World};
+use trellis::actors::runtime::clock::Clock;
+use trellis::actors::runtime::identity::Identity;
 use trellis::base::limits::OUTBOX_BYTES_MAX;
 use trellis::config::{AdminPort, CONNECTIONS_DEFAULT, Config};
 use trellis::net::descriptors::{self, TooFew};

@@ -1,7 +1,7 @@
 //! Standby: a node that may have missed writes leaves coordination to the other replicas until it has caught up.
 //!
 //! The state is shared between threads instead of sent as a message, because a router that detects a pause must stop
-//! coordinating before it handles its next request. `actors::sync::catch_up` ends the standby.
+//! coordinating before it handles its next request. `actors::repair::catch_up` ends the standby.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

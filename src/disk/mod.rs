@@ -2,7 +2,6 @@
 
 mod cold;
 mod directory;
-mod log;
 mod medium;
 mod state;
 mod tables;

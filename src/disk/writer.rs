@@ -15,8 +15,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use super::cold::ColdStore;
-use super::directory::{Directory, NODE, OpenError, UNFINISHED, data_name};
-use super::log::Log;
+use super::directory::{Directory, NODE, OpenError, UNFINISHED, data_name, log_name};
 use super::medium::{Medium, Sink};
 use super::state::{Disk, Item, State, Then, Unkept};
 use super::waiting::{Job, do_jobs};
@@ -510,5 +509,35 @@ impl Writer {
             self.keep_node();
         }
         then(synced.map_err(|_| Unkept));
+    }
+}
+
+/// A log open for appending.
+struct Log {
+    number: u64,
+    nonce: u64,
+    sink: Arc<dyn Sink>,
+    written: u64,
+    synced: u64,
+    /// Between `synced` and this offset there are only timestamp blocks, which need no sync.
+    quiet: u64,
+}
+
+impl Log {
+    /// Returns true if all changes are synced.
+    fn is_quiet(&self) -> bool {
+        self.synced.max(self.quiet) >= self.written
+    }
+
+    /// Creates and syncs a log. Its header records the previous log's number, length and synced length.
+    fn begin(medium: &dyn Medium, number: u64, (follows, before, before_synced): (u64, u64, u64)) -> io::Result<Self> {
+        let sink = medium.create(&log_name(number))?;
+        let nonce = rand::random();
+        let head = FileHead { kind: Kind::Log, follows, before, before_synced, nonce }.encode();
+        sink.append(&head)?;
+        sink.sync()?;
+        medium.sync_names()?;
+        let written = head.len() as u64;
+        Ok(Self { number, nonce, sink, written, synced: written, quiet: written })
     }
 }

@@ -1,6 +1,7 @@
 //! Reads the sources and holds them to the rules of the house (`docs/ARCHITECTURE.md`, `CONTRIBUTING.md`). One test a rule, which names
 //! file, line and reason, and one planted breach a rule, so that a rule that stops seeing is seen.
 
+mod cycles;
 mod rules;
 mod source;
 
@@ -134,15 +135,15 @@ fn planted_imports_are_caught() {
 fn planted_frameworks_are_caught() {
     let rule: Rule = rules::frameworks_stay_in_their_rooms;
     for (path, text, lines) in [
-        ("src/actors/node.rs", "use actix::prelude::*;", vec![]),
+        ("src/actors/node/mod.rs", "use actix::prelude::*;", vec![]),
         ("src/net/udp.rs", "use actix::prelude::*;", vec![1]),
         ("src/admin/routes.rs", "use actix_web::web;", vec![]),
-        ("src/actors/node.rs", "use actix_web::web;", vec![1]),
+        ("src/actors/node/mod.rs", "use actix_web::web;", vec![1]),
         ("src/cluster/gossip.rs", "let x = postcard::to_slice();", vec![1]),
         ("src/cluster/gossip.rs", "use foca::PostcardCodec;", vec![]),
-        ("src/actors/node.rs", "use tokio::{time, net::{TcpStream}};", vec![1]),
+        ("src/actors/node/mod.rs", "use tokio::{time, net::{TcpStream}};", vec![1]),
         ("src/net/udp.rs", "use tokio::net::UdpSocket;", vec![]),
-        ("src/actors/node.rs", "use std::net::TcpStream;\nuse mio::net;", vec![1, 2]),
+        ("src/actors/node/mod.rs", "use std::net::TcpStream;\nuse mio::net;", vec![1, 2]),
         ("src/bin/trellis-bench/x.rs", "use std::net::TcpStream;\nuse mio::net;", vec![]),
         ("src/storage/store.rs", "use tokio::sync::mpsc;", vec![1]),
         ("src/storage/store.rs", "#[cfg(test)]\nmod tests {\n    use tokio::sync::mpsc;\n}", vec![]),
@@ -156,22 +157,22 @@ fn planted_frameworks_are_caught() {
 #[test]
 fn planted_clocks_dice_and_hash_orders_are_caught() {
     let clocks: Rule = rules::one_place_reads_clocks;
-    assert_eq!(caught(clocks, "src/actors/clock.rs", "use std::time::SystemTime;"), []);
+    assert_eq!(caught(clocks, "src/actors/runtime/clock.rs", "use std::time::SystemTime;"), []);
     assert_eq!(caught(clocks, "src/bin/trellis-bench/clock.rs", "let x = std::time::Instant::now();"), []);
     assert_eq!(caught(clocks, "src/bin/trellis-bench/run.rs", "let x = std::time::Instant::now();"), [1]);
     assert_eq!(caught(clocks, "src/net/udp.rs", "use std::time::{Duration, Instant};"), [1]);
     assert_eq!(caught(clocks, "src/net/udp.rs", "use std::time::Duration;\nlet x = std::time::Instant::now();"), [2]);
-    assert_eq!(caught(clocks, "src/actors/node.rs", "use tokio::time::Instant;"), []);
+    assert_eq!(caught(clocks, "src/actors/node/mod.rs", "use tokio::time::Instant;"), []);
     assert_eq!(
-        caught(clocks, "src/actors/node.rs", "use tokio::time::Instant;\nmap.or_insert_with(Instant::now);"),
+        caught(clocks, "src/actors/node/mod.rs", "use tokio::time::Instant;\nmap.or_insert_with(Instant::now);"),
         [2]
     );
-    assert_eq!(caught(clocks, "src/actors/node.rs", "let now = tokio::time::Instant::now();"), [1]);
+    assert_eq!(caught(clocks, "src/actors/node/mod.rs", "let now = tokio::time::Instant::now();"), [1]);
     assert_eq!(caught(clocks, "tests/load.rs", "use std::time::Instant;"), []);
 
     let dice: Rule = rules::cores_draw_no_randomness;
     assert_eq!(caught(dice, "src/cluster/ring.rs", "let x = rand::rng();"), [1]);
-    assert_eq!(caught(dice, "src/actors/node.rs", "let x = rand::rng();"), []);
+    assert_eq!(caught(dice, "src/actors/node/mod.rs", "let x = rand::rng();"), []);
 
     let order: Rule = rules::no_iteration_order_reaches_a_decision;
     assert_eq!(caught(order, "src/cluster/ring.rs", "use std::collections::{BTreeMap, HashMap};"), [1]);

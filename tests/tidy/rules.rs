@@ -127,10 +127,9 @@ pub(crate) fn frameworks_stay_in_their_rooms(source: &Source) -> Vec<Breach> {
 }
 
 pub(crate) fn one_place_reads_clocks(source: &Source) -> Vec<Breach> {
-    const CLOCKS: [&str; 3] = ["src/actors/clock.rs", "src/client/clock.rs", "src/bin/trellis-bench/clock.rs"];
+    const CLOCKS: [&str; 3] = ["src/actors/runtime/clock.rs", "src/client/clock.rs", "src/bin/trellis-bench/clock.rs"];
     let clock = |s: &Source| CLOCKS.contains(&s.path.as_str());
-    let why =
-        "one place reads clocks: of a node src/actors/clock.rs, of the client and of the generator their own clock.rs";
+    let why = "one place reads clocks: of a node src/actors/runtime/clock.rs, of the client and of the generator their own clock.rs";
     only(
         source,
         &[

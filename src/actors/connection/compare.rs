@@ -3,10 +3,10 @@
 
 use bytes::Bytes;
 
-use crate::actors::local::{Gone, Local};
+use crate::actors::repair::Visit;
 use crate::actors::router::Refill;
+use crate::actors::store::shards::{Gone, Local};
 use crate::actors::store::{Ages, ApplyReads, AskSums, Discard, Match};
-use crate::actors::sync::Visit;
 use crate::base::hlc::Version;
 use crate::base::limits::{CLOCK_AHEAD_MAX, SYNC_ENTRIES_PER_FRAME};
 use crate::base::reply::STOPPING;

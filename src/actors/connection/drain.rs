@@ -12,11 +12,11 @@ use actix::prelude::*;
 use tokio::io::AsyncReadExt;
 use tokio::time::{sleep, timeout};
 
+use crate::actors::runtime::query::ask;
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::net::Stream;
 
-use super::super::handles::Handles;
-use super::super::report;
+use super::handles::Handles;
 use super::{Connections, Door, Entry, READ_BYTES_FIRST};
 
 /// How long the node serves as usual after readiness has begun to fail.
@@ -62,7 +62,7 @@ pub(in crate::actors) async fn drain(handles: &Handles, close_listeners: impl Fn
     wait_for_clients(handles).await;
     census.stopping.store(true, Relaxed);
     let finished = async {
-        while report::inflight_ops(handles).await > 0 {
+        while inflight_ops(handles).await > 0 {
             sleep(POLL_EVERY).await;
         }
         wait_for_clients(handles).await;
@@ -73,7 +73,7 @@ pub(in crate::actors) async fn drain(handles: &Handles, close_listeners: impl Fn
 async fn wait_for_clients(handles: &Handles) {
     let actors = handles.connections.get().map_or(&[][..], Vec::as_slice);
     let gone = async {
-        while report::ask(actors, || WakeClients).await.iter().any(|open| *open > 0)
+        while ask(actors, || WakeClients).await.iter().any(|open| *open > 0)
             || Arc::strong_count(&handles.census.drain.http_requests) > 1
         {
             sleep(POLL_EVERY).await;
@@ -108,4 +108,10 @@ pub(super) fn must_close(door: &Door, entry: &Entry) -> bool {
 pub(super) async fn linger(stream: &mut Stream) {
     let mut discarded = vec![0; READ_BYTES_FIRST];
     while let Ok(Ok(1..)) = timeout(LINGER, stream.read(&mut discarded)).await {}
+}
+
+/// Returns the number of client operations in flight.
+async fn inflight_ops(handles: &Handles) -> usize {
+    let doors = handles.connections.get().map_or(&[][..], Vec::as_slice);
+    ask(doors, || super::AskStats).await.iter().map(|stats| stats.inflight_ops).sum()
 }

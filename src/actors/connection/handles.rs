@@ -1,4 +1,6 @@
 //! Actor addresses and settings shared by connections, the admin endpoint and the node.
+//!
+//! [`Handles`] is part of this module because it holds the connection actors, which in turn hold it.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -7,25 +9,20 @@ use std::sync::{Arc, OnceLock};
 use actix::Addr;
 use tokio::sync::Notify;
 
-use crate::base::counters::Counter;
+use crate::actors::gossip::GossipActor;
+use crate::actors::pubsub::{Hub, Waiting};
+use crate::actors::repair::SyncActor;
+use crate::actors::ring::RingActor;
+use crate::actors::router::Router;
+use crate::actors::runtime::clock::Clock;
+use crate::actors::runtime::identity::Identity;
+use crate::actors::runtime::settings::Live;
+use crate::actors::runtime::view::SharedView;
+use crate::actors::store::shards::Local;
 use crate::base::level::Level;
-use crate::base::slot::Partition;
 use crate::disk::Disk;
-use crate::protocol::resp::control::{ClientKind, KillFilter};
-use crate::protocol::resp::encode::ReplyBuf;
 
-use super::clock::Clock;
-use super::connection::{Census, Connections, KillClients, ListClients, Note, Outside};
-use super::gossip::GossipActor;
-use super::identity::Identity;
-use super::live::Live;
-use super::local::{Gone, Local};
-use super::pubsub::{Hub, Waiting};
-use super::report::{self, Report};
-use super::ring::RingActor;
-use super::router::{Router, SharedView};
-use super::sync::SyncActor;
-use super::views;
+use super::{Census, Connections};
 
 /// Settings that connections need.
 #[derive(Debug, Clone)]
@@ -88,44 +85,4 @@ pub struct Handles {
     pub census: Arc<Census>,
     /// The log writer, if persistence is enabled.
     pub disk: Option<Disk>,
-}
-
-impl Handles {
-    /// Collects statistics from all actors, waiting about a second at most.
-    pub async fn report(&self) -> Report {
-        Report::gather(self).await
-    }
-
-    /// Returns the ID and `CLIENT LIST` line of each client, optionally of one kind. Skips arbiters that time out.
-    pub async fn clients(&self, kind: Option<ClientKind>) -> Vec<(u64, String)> {
-        let connections = self.connections.get().map_or(&[][..], Vec::as_slice);
-        report::ask(connections, || ListClients(kind)).await.into_iter().flatten().collect()
-    }
-
-    /// Disconnects the matching clients, except the one with ID `but`. Returns their number.
-    pub async fn kill_clients(&self, filter: &KillFilter, but: u64) -> u64 {
-        let connections = self.connections.get().map_or(&[][..], Vec::as_slice);
-        report::ask(connections, || KillClients(filter.clone(), but)).await.into_iter().sum()
-    }
-
-    /// Runs an HTTP key request on the data arbiter for `key` and returns its single reply.
-    ///
-    /// # Errors
-    /// Returns [`Gone`] if the arbiter has stopped. The outcome is then unknown.
-    pub async fn ask(&self, key: &[u8], request: Outside) -> Result<ReplyBuf, Gone> {
-        let door = self.connections.get().and_then(|doors| doors.get(self.local.shard_of(Partition::of(key))));
-        Ok(door.ok_or(Gone)?.send(request).await?)
-    }
-
-    /// Increments a counter from outside the actors.
-    pub fn note(&self, counter: Counter) {
-        if let Some(door) = self.connections.get().and_then(|doors| doors.first()) {
-            door.do_send(Note(counter));
-        }
-    }
-
-    /// Serves an admin page (a path) or action (`POST` and a path). Returns the HTTP status and JSON body.
-    pub async fn admin(&self, request: &[u8]) -> (u16, String) {
-        views::answer(self, request).await
-    }
 }

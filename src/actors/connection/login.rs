@@ -7,6 +7,7 @@ use std::sync::Arc;
 use ring::digest;
 
 use crate::access::greeting::welcome_member;
+use crate::actors::runtime::auth::{Guard, NoEntry};
 use crate::base::counters::Counter;
 use crate::base::limits::BATCH_OPS_MAX;
 use crate::base::reply::ReplyKind;
@@ -23,7 +24,6 @@ use crate::protocol::resp::login::{Barred, Login};
 use crate::protocol::resp::session::SessionCommand;
 use crate::protocol::resp::value::Value;
 
-use super::super::guard::{Guard, NoEntry};
 use super::resp::Talk;
 use super::transaction::Incoming;
 use super::{Door, Entry, pubsub};

@@ -7,6 +7,8 @@ use std::time::Duration;
 use bytes::{Buf, BytesMut};
 use smallvec::SmallVec;
 
+use crate::actors::router::Batch;
+use crate::actors::runtime::process;
 use crate::base::counters::Counter;
 use crate::base::limits::{OPS_UNDER_WAY_MAX, OUTPUT_BYTES_CUT, REQUEST_TIMEOUT};
 use crate::base::op::Op;
@@ -19,8 +21,6 @@ use crate::protocol::memcached::{Asked, Command};
 use crate::protocol::request::{ClusterOp, Request};
 use crate::protocol::resp::encode::ReplyBuf;
 
-use super::super::process;
-use super::super::router::Batch;
 use super::resp::{Arriving, Talk, exchange, finish};
 use super::{Door, Entry, Waits, drain, login, multi_get, pause};
 

@@ -10,6 +10,7 @@ mod direct;
 mod drain;
 mod execute;
 mod fit;
+pub mod handles;
 mod login;
 mod memcached;
 mod multi_get;
@@ -22,6 +23,7 @@ mod pubsub;
 mod reply_budget;
 mod resp;
 mod seat;
+pub mod topology;
 mod transaction;
 
 use std::cell::{Cell, OnceCell, RefCell};
@@ -38,6 +40,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
+use crate::actors::router::{Front, Router};
+use crate::actors::runtime::admission::{Admission, Budget};
+use crate::actors::runtime::latency::Latencies;
+use crate::actors::runtime::query::ask;
 use crate::base::counters::{Counter, Counters};
 use crate::base::hlc::UnixMs;
 use crate::base::limits::{
@@ -51,10 +57,7 @@ use crate::protocol::resp::session::Session;
 use crate::protocol::resp::slowlog::SlowLog;
 use crate::protocol::resp::transaction::Transaction;
 
-use super::admission::{Admission, Budget};
-use super::handles::Handles;
-use super::latency::Latencies;
-use super::router::Front;
+use self::handles::Handles;
 
 pub(super) use drain::drain;
 pub use outside::{Note, Outside, Wanted};
@@ -437,5 +440,32 @@ impl Handler<AskStats> for Connections {
             bytes_in: door.bytes_in.get(),
             bytes_out: door.bytes_out.get(),
         })
+    }
+}
+
+/// Starts the connections actor on the receiving router's arbiter.
+#[derive(Message)]
+#[rtype(result = "Addr<Connections>")]
+pub struct Open(pub Handles);
+
+impl Handler<Open> for Router {
+    type Result = Addr<Connections>;
+
+    fn handle(&mut self, Open(handles): Open, ctx: &mut Self::Context) -> Self::Result {
+        Connections::new(handles, Front::new(self, ctx)).start()
+    }
+}
+
+impl Handles {
+    /// Returns the ID and `CLIENT LIST` line of each client, optionally of one kind. Skips arbiters that time out.
+    pub async fn clients(&self, kind: Option<ClientKind>) -> Vec<(u64, String)> {
+        let connections = self.connections.get().map_or(&[][..], Vec::as_slice);
+        ask(connections, || ListClients(kind)).await.into_iter().flatten().collect()
+    }
+
+    /// Disconnects the matching clients, except the one with ID `but`. Returns their number.
+    pub async fn kill_clients(&self, filter: &KillFilter, but: u64) -> u64 {
+        let connections = self.connections.get().map_or(&[][..], Vec::as_slice);
+        ask(connections, || KillClients(filter.clone(), but)).await.into_iter().sum()
     }
 }

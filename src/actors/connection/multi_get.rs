@@ -3,13 +3,13 @@
 use actix::MailboxError;
 use bytes::Buf;
 
+use crate::actors::router::Batch;
 use crate::base::counters::Counter;
 use crate::base::limits::{BATCH_REPLY_BYTES_MAX, REQUEST_TIMEOUT};
 use crate::base::reply::{ReplyKind, STOPPING};
 use crate::protocol::request::{Gather, Request};
 use crate::protocol::resp::encode::ReplyBuf;
 
-use super::super::router::Batch;
 use super::execute::refuse;
 use super::{Backlog, Door, Entry};
 

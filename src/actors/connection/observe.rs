@@ -6,15 +6,15 @@ use std::time::Duration;
 use actix::prelude::*;
 use bytes::Bytes;
 
+use crate::actors::pubsub::SetClasses;
+use crate::actors::runtime::latency::{BUCKETS, Histogram, Latencies};
+use crate::actors::runtime::query::ask;
+use crate::actors::runtime::settings::Baseline;
+use crate::actors::store::SetBudget;
 use crate::protocol::resp::settings::Change;
 use crate::protocol::resp::slowlog::{SlowAsk, SlowEntry, Told, newest};
 use crate::protocol::resp::value::Value;
 
-use super::super::latency::{BUCKETS, Histogram, Latencies};
-use super::super::live::Baseline;
-use super::super::pubsub::SetClasses;
-use super::super::report::ask;
-use super::super::store::SetBudget;
 use super::{Connections, Door, Entry};
 
 /// Requests the slow log of one arbiter.

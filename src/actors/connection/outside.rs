@@ -4,15 +4,18 @@ use std::rc::Rc;
 
 use actix::prelude::*;
 
+use super::handles::Handles;
+use crate::actors::router::Batch;
+use crate::actors::store::shards::Gone;
 use crate::base::counters::Counter;
 use crate::base::level::Level;
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::base::op::Op;
 use crate::base::reply::{BUSY, ReplyRef, ReplySink, STOPPING, Wire};
+use crate::base::slot::Partition;
 use crate::protocol::request::{ClusterOp, Request};
 use crate::protocol::resp::encode::ReplyBuf;
 
-use super::super::router::Batch;
 use super::{Connections, Door, pause};
 
 /// An HTTP API request that produces one reply.
@@ -89,5 +92,23 @@ impl Handler<Note> for Connections {
 
     fn handle(&mut self, Note(counter): Note, _: &mut Self::Context) {
         self.door.count(counter);
+    }
+}
+
+impl Handles {
+    /// Runs an HTTP key request on the data arbiter for `key` and returns its single reply.
+    ///
+    /// # Errors
+    /// Returns [`Gone`] if the arbiter has stopped. The outcome is then unknown.
+    pub async fn ask(&self, key: &[u8], request: Outside) -> Result<ReplyBuf, Gone> {
+        let door = self.connections.get().and_then(|doors| doors.get(self.local.shard_of(Partition::of(key))));
+        Ok(door.ok_or(Gone)?.send(request).await?)
+    }
+
+    /// Increments a counter from outside the actors.
+    pub fn note(&self, counter: Counter) {
+        if let Some(door) = self.connections.get().and_then(|doors| doors.first()) {
+            door.do_send(Note(counter));
+        }
     }
 }

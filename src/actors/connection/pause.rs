@@ -11,8 +11,8 @@ use crate::base::hlc::UnixMs;
 use crate::cluster::view::View;
 use crate::protocol::resp::control::Pause;
 
-use super::super::handles::Handles;
 use super::Door;
+use super::handles::Handles;
 
 /// Maximum pause in milliseconds, so that a forgotten pause eventually ends.
 pub(super) const PAUSE_MS_MAX: u64 = 60 * 60 * 1000;

@@ -7,7 +7,13 @@ use bytes::{Buf, Bytes};
 use futures_util::future::{join_all, try_join_all};
 use tokio::task::spawn_local;
 
-use crate::actors::sync::AskBacklog;
+use crate::actors::repair::AskBacklog;
+use crate::actors::repair::{Settle, Settles};
+use crate::actors::ring::Exchange;
+use crate::actors::router::PeerBatch;
+use crate::actors::runtime::admission::Permit;
+use crate::actors::store::shards::Gone;
+use crate::actors::store::{self, Held, Merge, Merged, Question, Record};
 use crate::base::counters::Counter;
 use crate::base::entry::{Body, Entry as Stored};
 use crate::base::feature::Feature;
@@ -26,12 +32,6 @@ use crate::protocol::native::{
 use crate::protocol::resp::Args;
 use crate::protocol::resp::encode::ReplyBuf;
 
-use super::super::admission::Permit;
-use super::super::local::Gone;
-use super::super::ring::Exchange;
-use super::super::router::PeerBatch;
-use super::super::store::{self, Held, Merge, Merged, Question, Record};
-use super::super::sync::{Settle, Settles};
 use super::answers::{Answers, Work};
 use super::{Door, Entry, compare, direct, execute, fit, login, pubsub};
 

@@ -5,6 +5,9 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
+use crate::actors::pubsub::{
+    self as hub, Counts, Deliver, Feed, Heed, Names, Publish, Subscribe, Unasked, Unsubscribe,
+};
 use crate::base::channel::Kind;
 use crate::base::counters::Counter;
 use crate::base::limits::PUSH_BYTES_AHEAD;
@@ -18,7 +21,6 @@ use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::resp::subscriptions::{PubSubCommand, Pushed, Subscriptions};
 use crate::protocol::resp::value::Value;
 
-use super::super::pubsub::{self as hub, Counts, Deliver, Feed, Heed, Names, Publish, Subscribe, Unasked, Unsubscribe};
 use super::transaction::Incoming;
 use super::{Door, Entry, execute as commands};
 

@@ -12,6 +12,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::Instant;
 use tokio_util::io::{poll_read_buf, poll_write_buf};
 
+use crate::actors::runtime::admission::Share;
 use crate::base::counters::Counter;
 use crate::base::limits::{OUTPUT_BYTES_MAX, PUSH_BYTES_AHEAD, READ_CHUNK_BYTES, STRANGER_OUTPUT_BYTES_MAX};
 use crate::net::Stream;
@@ -19,7 +20,6 @@ use crate::protocol::resp::decode::Decoder;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::resp::subscriptions::Pushed;
 
-use super::super::admission::Share;
 use super::reply_budget::{Backlog, BatchSize};
 use super::{Door, Entry, READ_BYTES_FIRST, Waits, drain, execute, login, pubsub};
 

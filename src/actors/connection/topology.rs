@@ -1,5 +1,6 @@
 //! Serves `CLUSTER` commands by converting the view for `protocol::resp::topology`. `cluster::slots` assigns the slots.
 
+use crate::actors::store::shards::remix;
 use crate::base::counters::Counter;
 use crate::base::id::NodeId;
 use crate::cluster::slots::{self, SlotRange};
@@ -9,7 +10,6 @@ use crate::protocol::resp::topology::{ClusterAsk, Health, Link, Node, Range, Top
 use crate::protocol::resp::value::Value;
 
 use super::handles::Handles;
-use super::local::remix;
 
 /// The client library that asks for `CLUSTER SLOTS`.
 ///
@@ -114,7 +114,7 @@ fn node(peer: &Peer, leads: Vec<(u16, u16)>) -> Node {
 async fn open_links(handles: &Handles, view: &View) -> Vec<Link> {
     let now_ms = handles.clock.unix_ms();
     let report = handles.report().await;
-    let link = |link: &super::replication::OpenLink| {
+    let link = |link: &crate::actors::replication::OpenLink| {
         let age_ms = u64::try_from(link.age.as_millis()).unwrap_or(u64::MAX);
         Some(Link {
             node: view.peer(link.peer)?.member.id.cluster_id(),

@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use bytes::{Buf, Bytes};
 
+use crate::actors::runtime::admission::Share;
 use crate::base::counters::Counter;
 use crate::base::limits::{BATCH_OPS_MAX, BATCH_REPLY_BYTES_MAX};
 use crate::base::op::{Act, Op};
@@ -16,7 +17,6 @@ use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::resp::session::SessionCommand;
 use crate::protocol::resp::transaction::{Queued, Taken, TransactionCommand};
 
-use super::super::admission::Share;
 use super::execute::{self, Run};
 use super::{Door, Entry, pubsub};
 

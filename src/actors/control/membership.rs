@@ -3,6 +3,10 @@
 
 use serde_json::{Value, json};
 
+use crate::actors::connection::handles::Handles;
+use crate::actors::replication::{CallPeer, LinkError};
+use crate::actors::ring::{Forget, Leave, Reshare, Stay};
+use crate::actors::runtime::query::ask;
 use crate::base::id::NodeId;
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::cluster::plan::Share;
@@ -10,12 +14,8 @@ use crate::cluster::view::{Liveness, PeerIx};
 use crate::protocol::native::frame::{self, Call};
 use crate::protocol::native::{Answer, Ask, Message as Native};
 
-use super::handles::Handles;
+use super::pages::error;
 use super::plan;
-use super::replication::{CallPeer, LinkError};
-use super::report;
-use super::ring::{Forget, Leave, Reshare, Stay};
-use super::views::error;
 
 /// Carries out `path`, such as `v1/members/ID/leave`.
 pub(super) async fn change(handles: &Handles, path: &str) -> (u16, Value) {
@@ -23,11 +23,11 @@ pub(super) async fn change(handles: &Handles, path: &str) -> (u16, Value) {
     match path {
         // Test hooks for shutdown after an actor panics or hangs. Release builds omit them.
         "debug/panic" => {
-            handles.local.stores[0].do_send(super::store::Panic);
+            handles.local.stores[0].do_send(crate::actors::store::Panic);
             return (200, json!({ "panicked": true }));
         }
         "debug/hang" => {
-            handles.gossip.do_send(super::gossip::Hang);
+            handles.gossip.do_send(crate::actors::gossip::Hang);
             return (200, json!({ "hung": true }));
         }
         _ => {}
@@ -53,7 +53,7 @@ pub(super) async fn change(handles: &Handles, path: &str) -> (u16, Value) {
 }
 
 async fn forget(handles: &Handles, id: NodeId) -> (u16, Value) {
-    match report::ask(std::slice::from_ref(&handles.ring), || Forget(id.clone())).await.pop() {
+    match ask(std::slice::from_ref(&handles.ring), || Forget(id.clone())).await.pop() {
         Some(Ok(())) => (200, json!({ "forgotten": true })),
         Some(Err(reason)) => (409, error("conflict", &reason)),
         None => ring_silent(),
@@ -62,7 +62,7 @@ async fn forget(handles: &Handles, id: NodeId) -> (u16, Value) {
 
 /// Starts leaving. Returns 202, because the node's data has yet to move.
 async fn leave(handles: &Handles) -> (u16, Value) {
-    match report::ask(std::slice::from_ref(&handles.ring), || Leave).await.pop() {
+    match ask(std::slice::from_ref(&handles.ring), || Leave).await.pop() {
         Some(Ok(())) => (202, json!({ "leaving": true })),
         Some(Err(reason)) => (409, error("conflict", &reason)),
         None => ring_silent(),
@@ -71,7 +71,7 @@ async fn leave(handles: &Handles) -> (u16, Value) {
 
 /// Cancels a leave in progress.
 async fn stay(handles: &Handles) -> (u16, Value) {
-    match report::ask(std::slice::from_ref(&handles.ring), || Stay).await.pop() {
+    match ask(std::slice::from_ref(&handles.ring), || Stay).await.pop() {
         Some(Ok(())) => (200, json!({ "leaving": false })),
         Some(Err(reason)) => (409, error("conflict", &reason)),
         None => ring_silent(),
@@ -85,7 +85,7 @@ async fn reshare(handles: &Handles, query: &str) -> (u16, Value) {
         Ok(share) => share,
         Err(reason) => return (400, error("bad_request", &reason)),
     };
-    match report::ask(std::slice::from_ref(&handles.ring), || Reshare(share.clone())).await.pop() {
+    match ask(std::slice::from_ref(&handles.ring), || Reshare(share.clone())).await.pop() {
         Some(Ok(())) => (200, json!({ "changed": true })),
         Some(Err(reason)) => (409, error("conflict", &reason)),
         None => ring_silent(),

@@ -2,22 +2,22 @@
 
 use serde_json::{Value, json};
 
+use crate::actors::connection::handles::Handles;
 use crate::base::feature::Feature;
 use crate::base::slot::{Partition, Slot};
 use crate::cluster::leave::waits_for;
 use crate::cluster::membership::MemberState;
 use crate::cluster::view::{Liveness, Peer, PeerIx, View};
 
-use super::changes;
-use super::handles::Handles;
+use super::membership;
 use super::plan;
 use super::report::Report;
 
 /// Answers a path such as `v1/status`, or a change such as `POST v1/members/ID/forget`.
-pub(super) async fn answer(handles: &Handles, request: &[u8]) -> (u16, String) {
+async fn answer(handles: &Handles, request: &[u8]) -> (u16, String) {
     let (status, body) = match std::str::from_utf8(request) {
         Ok(text) => match text.strip_prefix("POST ") {
-            Some(path) => changes::change(handles, path).await,
+            Some(path) => membership::change(handles, path).await,
             None => page(handles, text).await,
         },
         // A key need not be text.
@@ -187,4 +187,11 @@ fn ring_of(view: &View, key: &[u8]) -> Value {
     };
     let replicas: Vec<Value> = route.owners.iter().filter_map(|ix| replica(*ix)).collect();
     json!({ "slot": slot.0, "partition": slot.partition().0, "replicas": replicas })
+}
+
+impl Handles {
+    /// Serves an admin page (a path) or action (`POST` and a path). Returns the HTTP status and JSON body.
+    pub async fn admin(&self, request: &[u8]) -> (u16, String) {
+        answer(self, request).await
+    }
 }

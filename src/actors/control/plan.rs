@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
+use crate::actors::connection::handles::Handles;
 use crate::base::id::NodeId;
 use crate::cluster::plan::{Change, Load, Moves, Plan, Share, Sizes, Unplanned, between, pending, ring_after};
 use crate::cluster::ring::Ring;
 use crate::cluster::view::View;
 
-use super::changes;
-use super::handles::Handles;
-use super::views::error;
+use super::membership;
+use super::pages::error;
 
 /// Default node ID for a planned join.
 const JOINER: &str = "joiner";
@@ -27,7 +27,7 @@ pub(super) async fn plan(handles: &Handles, rest: &str) -> (u16, Value) {
         && let Some((other, _)) = view.others().find(|(ix, peer)| view.is_alive(*ix) && knows_more(peer))
     {
         // A gateway holds no data from which to estimate sizes.
-        return changes::pass_on(handles, other, &format!("v1/plan{rest}")).await;
+        return membership::pass_on(handles, other, &format!("v1/plan{rest}")).await;
     }
     let change = match change_of(rest) {
         Ok(change) => change,

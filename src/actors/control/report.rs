@@ -2,12 +2,15 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
-use actix::dev::ToEnvelope;
-use actix::{Actor, Addr, Handler, Message};
-use futures_util::future::join_all;
-
+use crate::actors::connection::handles::Handles;
+use crate::actors::connection::{self, ConnectionStats};
+use crate::actors::pubsub::{self, HubStats};
+use crate::actors::repair::SyncStats;
+use crate::actors::replication::{self, ReplicationStats};
+use crate::actors::runtime::query::ask;
+use crate::actors::store::{self, StoreStats};
+use crate::actors::{gossip, repair, ring, router};
 use crate::base::counters::{Counter, Counters};
 use crate::base::slot::Partition;
 use crate::cluster::membership::MemberState;
@@ -15,18 +18,6 @@ use crate::cluster::safety::{Own, not_safe_to_stop};
 use crate::cluster::view::{Liveness, View};
 use crate::disk::Status;
 use crate::protocol::resp::info::InfoFacts;
-
-use super::connection::{self, ConnectionStats};
-use super::handles::Handles;
-use super::pubsub::{self, HubStats};
-use super::replication::{self, ReplicationStats};
-use super::store::{self, StoreStats};
-use super::sync::SyncStats;
-use super::{gossip, ring, router, sync};
-
-/// Timeout for each actor's reply, equal to that of a Kubernetes probe. An arbiter blocked this long is not serving
-/// clients.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// The statistics and health of a node.
 #[derive(Debug, Clone)]
@@ -60,7 +51,7 @@ pub struct Report {
 }
 
 impl Report {
-    pub(super) async fn gather(handles: &Handles) -> Self {
+    async fn gather(handles: &Handles) -> Self {
         let local = &handles.local;
         let doors = handles.connections.get().map_or(&[][..], Vec::as_slice);
         let (stores, replications, routers, doors, ring, gossip, sync, hub) = tokio::join!(
@@ -70,7 +61,7 @@ impl Report {
             ask(doors, || connection::AskStats),
             ask(std::slice::from_ref(&handles.ring), || ring::AskStats),
             ask(std::slice::from_ref(&handles.gossip), || gossip::AskStats),
-            ask(std::slice::from_ref(&handles.sync), || sync::AskStats),
+            ask(std::slice::from_ref(&handles.sync), || repair::AskStats),
             ask(std::slice::from_ref(&handles.hub), || pubsub::AskStats),
         );
         let complete = [
@@ -97,7 +88,8 @@ impl Report {
         let hub = hub.into_iter().next().unwrap_or_default();
         counters.merge(&hub.counters);
         counters.add(Counter::AcceptsFailed, handles.census.accepts_failed.load(Ordering::Relaxed));
-        counters.add(Counter::LogLinesDropped, super::process::LOG_LINES_DROPPED.load(Ordering::Relaxed));
+        counters
+            .add(Counter::LogLinesDropped, crate::actors::runtime::process::LOG_LINES_DROPPED.load(Ordering::Relaxed));
         Self {
             view: handles.view.load_full(),
             counters,
@@ -160,7 +152,7 @@ impl Report {
         let counters = self.counters.since(&baseline.counters);
         let count = |counter| counters.count(counter);
         let alive = self.view.peers().filter(|(_, peer)| peer.liveness == Liveness::Alive).count() as u64;
-        let process = super::process::usage();
+        let process = crate::actors::runtime::process::usage();
         InfoFacts {
             trellis_version: env!("CARGO_PKG_VERSION").into(),
             trellis_node_id: handles.identity.node.to_string(),
@@ -204,24 +196,6 @@ impl Report {
     }
 }
 
-/// Returns the number of client operations in flight.
-pub(super) async fn inflight_ops(handles: &Handles) -> usize {
-    let doors = handles.connections.get().map_or(&[][..], Vec::as_slice);
-    ask(doors, || connection::AskStats).await.iter().map(|stats| stats.inflight_ops).sum()
-}
-
-/// Sends a message to each actor and returns the replies that arrive in time.
-pub(super) async fn ask<A, M>(actors: &[Addr<A>], message: impl Fn() -> M) -> Vec<M::Result>
-where
-    A: Actor + Handler<M>,
-    A::Context: ToEnvelope<A, M>,
-    M: Message + Send + 'static,
-    M::Result: Send,
-{
-    let asked = actors.iter().map(|actor| tokio::time::timeout(ANSWER_TIME_MAX, actor.send(message())));
-    join_all(asked).await.into_iter().flatten().flatten().collect()
-}
-
 fn add_stores(stats: impl Iterator<Item = StoreStats>, counters: &mut Counters) -> StoreStats {
     stats.fold(StoreStats::default(), |mut sum, stats| {
         counters.merge(&stats.counters);
@@ -259,4 +233,11 @@ fn add_connections(stats: impl Iterator<Item = ConnectionStats>, counters: &mut 
         sum.bytes_out += stats.bytes_out;
         sum
     })
+}
+
+impl Handles {
+    /// Collects statistics from all actors, waiting about a second at most.
+    pub async fn report(&self) -> Report {
+        Report::gather(self).await
+    }
 }

@@ -15,6 +15,9 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use crate::access::seal::{Refused, Seals};
+use crate::actors::ring::{OwnMembership, PullFrom, RingActor, SeedsMet, Sighted};
+use crate::actors::runtime::clock::Clock;
+use crate::actors::runtime::identity::Identity;
 use crate::base::counters::{Counter, Counters};
 use crate::base::id::NodeId;
 use crate::base::limits::DATAGRAM_BYTES_MAX;
@@ -22,10 +25,6 @@ use crate::cluster::gossip::{Effect, Gossip, Member, MemberState, NamedSeed, Ref
 use crate::cluster::view::{Liveness, Sighting};
 use crate::net::Udp;
 use crate::protocol::datagram::VERSION_SEALED;
-
-use super::clock::Clock;
-use super::identity::Identity;
-use super::ring::{OwnMembership, PullFrom, RingActor, SeedsMet, Sighted};
 
 /// Maximum datagrams per batch, so that a flood cannot starve the timers.
 const DATAGRAMS_PER_TURN: usize = 64;

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::actors::identity::Identity;
+use crate::actors::runtime::identity::Identity;
 use crate::net::client::ClientError;
 
 /// Timeout for the handshake.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::time::LastRun;
-use crate::actors::clock::Clock;
 use crate::actors::ring;
+use crate::actors::runtime::clock::Clock;
 use crate::base::eviction::Eviction;
 use crate::base::id::NodeId;
 use crate::cluster::membership::{Held, Member, Membership};

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use ring::hmac;
 
+use crate::actors::runtime::auth::Guard;
+use crate::actors::runtime::identity::Identity;
 use crate::config::Config;
 use crate::net::tls::Tls;
 
-use super::super::guard::Guard;
-use super::super::identity::Identity;
 use super::disk::Past;
 use super::{StartError, World, settings, time};
 

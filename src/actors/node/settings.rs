@@ -2,9 +2,9 @@
 
 use std::net::SocketAddr;
 
-use crate::actors::handles::{MemcachedSettings, Settings};
-use crate::actors::identity::Identity;
-use crate::actors::live::Live;
+use crate::actors::connection::handles::{MemcachedSettings, Settings};
+use crate::actors::runtime::identity::Identity;
+use crate::actors::runtime::settings::Live;
 use crate::base::hlc::Hlc;
 use crate::base::id::NodeId;
 use crate::base::limits::CLOCK_AHEAD_MAX;

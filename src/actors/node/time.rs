@@ -10,15 +10,14 @@ use std::time::Duration;
 use actix::Addr;
 use futures_util::future::join_all;
 
+use crate::actors::replication::{Mistimed, Replication};
+use crate::actors::runtime::clock::Clock;
+use crate::actors::runtime::identity::Identity;
+use crate::actors::runtime::view::SharedView;
 use crate::base::hlc::UnixMs;
 use crate::base::limits::CLOCK_AHEAD_MAX;
 use crate::cluster::view::Liveness;
 use crate::net::Net;
-
-use super::super::clock::Clock;
-use super::super::identity::Identity;
-use super::super::replication::{Mistimed, Replication};
-use super::super::router::SharedView;
 
 /// Timeout for resolving a seed, and again for reading its time.
 const TOLD_WITHIN: Duration = Duration::from_millis(400);

@@ -20,6 +20,11 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use crate::actors::runtime::clock::Clock;
+use crate::actors::runtime::identity::Identity;
+use crate::actors::runtime::view::ViewChanged;
+use crate::actors::store::shards::Local;
+use crate::actors::store::{Audience, Notify};
 use crate::base::channel::Kind;
 use crate::base::counters::{Counter, Counters};
 use crate::base::glob;
@@ -30,12 +35,6 @@ use crate::base::notify::Classes;
 use crate::cluster::pubsub::{Interest, Ledger, Mailbag, Name, Parcel, Publications, Roster};
 use crate::cluster::view::{PeerIx, View};
 use crate::protocol::resp::subscriptions::Pushed;
-
-use super::clock::Clock;
-use super::identity::Identity;
-use super::local::Local;
-use super::replication::ViewChanged;
-use super::store::{Audience, Notify};
 
 pub use ask::{Unasked, names, subscribers};
 pub use inbox::{Feed, Inbox, Waiting};

@@ -9,9 +9,9 @@ use bytes::Bytes;
 use tokio::sync::Semaphore;
 
 use super::line::{Ended, Line};
-use crate::actors::clock::Clock;
-use crate::actors::local::Local;
 use crate::actors::replication::Outgoing;
+use crate::actors::runtime::clock::Clock;
+use crate::actors::store::shards::Local;
 use crate::actors::store::{self, Merge, Peek, Record};
 use crate::base::counters::Counter;
 use crate::base::entry::Entry;

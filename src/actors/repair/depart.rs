@@ -9,10 +9,10 @@ use futures_util::future::try_join_all;
 
 use super::SyncActor;
 use super::line::Ended;
-use crate::actors::local::Local;
 use crate::actors::replication::Drain;
 use crate::actors::ring::Depart;
 use crate::actors::store;
+use crate::actors::store::shards::Local;
 use crate::cluster::view::PeerIx;
 
 /// Timeout for outstanding acknowledgements.

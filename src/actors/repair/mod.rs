@@ -18,6 +18,13 @@ use std::time::Duration;
 use actix::prelude::*;
 use tokio::sync::Semaphore;
 
+use crate::actors::replication::{Diverged, Repair, Replication};
+use crate::actors::ring::{Holds, RingActor};
+use crate::actors::runtime::clock::Clock;
+use crate::actors::runtime::settings::Live;
+use crate::actors::runtime::view::ViewChanged;
+use crate::actors::store;
+use crate::actors::store::shards::Local;
 use crate::base::counters::Counters;
 use crate::base::id::NodeId;
 use crate::base::slot::Partition;
@@ -30,12 +37,6 @@ pub(crate) use self::catch_up::AskBacklog;
 use self::line::Line;
 use self::session::Session;
 pub use self::settle::{Settle, Settles};
-use super::clock::Clock;
-use super::live::Live;
-use super::local::Local;
-use super::replication::{Diverged, Repair, Replication, ViewChanged};
-use super::ring::{Holds, RingActor};
-use super::store;
 
 /// Interval between planner ticks.
 const LOOK_EVERY: Duration = Duration::from_millis(100);

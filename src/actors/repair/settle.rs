@@ -10,9 +10,9 @@ use futures_util::future::{join_all, try_join_all};
 
 use super::SyncActor;
 use super::line::Ended;
-use crate::actors::local::Local;
 use crate::actors::replication::{CallPeer, Drain, Replication};
 use crate::actors::store;
+use crate::actors::store::shards::Local;
 use crate::base::counters::Counter;
 use crate::base::hlc::Version;
 use crate::base::limits::REQUEST_TIMEOUT;

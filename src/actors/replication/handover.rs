@@ -10,8 +10,7 @@ use actix::prelude::*;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::{Outgoing, Push, Replication, WATCH_EVERY};
-use crate::actors::store::{Peek, Unread};
+use super::{Outgoing, Peek, Push, Replication, Unread, WATCH_EVERY};
 use crate::base::entry::Entry;
 use crate::base::slot::Partition;
 use crate::cluster::hints::{GivenUp, Hint, Page};

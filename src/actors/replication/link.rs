@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use crate::access::greeting::Unwelcome;
-use crate::actors::clock::Clock;
+use crate::actors::runtime::clock::Clock;
 use crate::base::id::NodeId;
 use crate::base::limits::{CLOCK_AHEAD_MAX, DIAL_TIMEOUT, FRAME_BYTES_MAX};
 use crate::cluster::link::Moment;

@@ -1,7 +1,6 @@
 //! Messages and replies of the replication actor.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
@@ -9,13 +8,13 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use crate::actors::gossip::Doubt;
-use crate::actors::store::Peek;
 use crate::base::counters::Counters;
+use crate::base::entry::Entry;
 use crate::base::hlc::Version;
 use crate::base::level::Level;
 use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;
-use crate::cluster::view::{PeerIx, View};
+use crate::cluster::view::PeerIx;
 use crate::protocol::native::frame::Call;
 
 /// Why a call to a peer has no answer.
@@ -130,11 +129,6 @@ pub struct Drain {
     pub timeout: Duration,
 }
 
-/// A new cluster view has been published.
-#[derive(Message, Clone, Debug)]
-#[rtype(result = "()")]
-pub struct ViewChanged(pub Arc<View>);
-
 /// Partitions in which a peer may have missed entries.
 #[derive(Message, Debug)]
 #[rtype(result = "()")]
@@ -194,3 +188,16 @@ pub struct OpenLink {
     /// Bytes that wait to be sent or acknowledged.
     pub queued_bytes: usize,
 }
+
+/// Reads entries, including tombstones and expired values. The reply covers a prefix of the keys: at least one, and up
+/// to [`SYNC_BYTES_PER_FRAME`].
+///
+/// [`SYNC_BYTES_PER_FRAME`]: crate::base::limits::SYNC_BYTES_PER_FRAME
+#[derive(Message, Debug)]
+#[rtype(result = "Result<Vec<Option<Entry>>, Unread>")]
+pub struct Peek(pub Vec<Bytes>);
+
+/// Offloaded values could not be read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("values can't be fetched from disk now")]
+pub struct Unread;

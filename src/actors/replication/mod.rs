@@ -10,7 +10,6 @@ mod link;
 mod messages;
 mod missed;
 mod outlet;
-mod push;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,6 +19,10 @@ use actix::prelude::*;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
+use crate::actors::gossip::Doubt;
+use crate::actors::runtime::clock::Clock;
+use crate::actors::runtime::identity::Identity;
+use crate::actors::runtime::view;
 use crate::base::counters::{Counter, Counters};
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::base::slot::Partition;
@@ -38,10 +41,6 @@ use self::link::{LinkDown, LinkFrames, LinkUp};
 pub use self::messages::*;
 pub(crate) use self::missed::Repair;
 use self::outlet::{Outlet, Verdict};
-use super::clock::Clock;
-use super::gossip::Doubt;
-use super::identity::Identity;
-use super::store::Peek;
 
 /// Minimum age of a link before clock drift may close it.
 const GREETED_LATELY: Duration = Duration::from_secs(1);
@@ -312,6 +311,28 @@ impl Replication {
             }
         }
     }
+
+    /// Sends entries to one peer and returns a receiver for the outcome. Entries that cannot be queued get no hints;
+    /// the caller handles the failure.
+    fn push(&mut self, push: &Push, ctx: &mut Context<Self>) -> oneshot::Receiver<Committed> {
+        let (commit, committed) = oneshot::channel();
+        let alone = || Tally::new(Required::one_of(push.peer));
+        let id = self.count(push.records.iter().map(|record| (alone(), record.op)).collect(), Vec::new(), commit);
+        self.begin_batch();
+        let now = self.clock.uptime();
+        let mut start = 0;
+        for (n, record) in push.records.iter().enumerate() {
+            let ticket = Ticket { tally: id, op: u32::try_from(n).expect("pages are bounded") };
+            let posted = Posted { partition: record.partition, ticket: Some(ticket) };
+            if !self.post(push.peer, &push.bytes[start..record.end], posted, now, ctx) {
+                self.settle(ticket, push.peer, Verdict::Lost);
+            }
+            start = record.end;
+        }
+        self.conclude(id);
+        self.flush();
+        committed
+    }
 }
 
 impl Actor for Replication {
@@ -397,10 +418,10 @@ impl Handler<Mistimed> for Replication {
     }
 }
 
-impl Handler<ViewChanged> for Replication {
+impl Handler<view::ViewChanged> for Replication {
     type Result = ();
 
-    fn handle(&mut self, ViewChanged(view): ViewChanged, ctx: &mut Self::Context) {
+    fn handle(&mut self, view::ViewChanged(view): view::ViewChanged, ctx: &mut Self::Context) {
         let life = |view: &View, peer| view.peer(peer).map(|p: &Peer| (p.member.incarnation, p.address));
         let is_down = |peer| view.peer(peer).is_none_or(|p| p.liveness == Liveness::Down);
         let is_gone = |peer: &PeerIx| life(&self.view, *peer) != life(&view, *peer) || is_down(*peer);
@@ -489,3 +510,16 @@ impl Handler<LinkFrames> for Replication {
         self.flush();
     }
 }
+
+impl Handler<Push> for Replication {
+    type Result = ResponseFuture<bool>;
+
+    fn handle(&mut self, push: Push, ctx: &mut Self::Context) -> Self::Result {
+        let committed = self.push(&push, ctx);
+        Box::pin(async move { committed.await.is_ok_and(|outcome| outcome.is_met()) })
+    }
+}
+
+#[doc(hidden)]
+#[deprecated(note = "moved to `actors::runtime::view::ViewChanged`")]
+pub use crate::actors::runtime::view::ViewChanged;

@@ -3,7 +3,7 @@
 use actix::prelude::*;
 
 use super::{RingActor, exchange};
-use crate::actors::identity::Identity;
+use crate::actors::runtime::identity::Identity;
 use crate::cluster::membership::Membership;
 use crate::disk::Disk;
 use crate::protocol::journal::NodeRecord;

@@ -17,6 +17,9 @@ use std::time::Duration;
 use actix::prelude::*;
 use tokio::sync::Notify;
 
+use crate::actors::runtime::clock::Clock;
+use crate::actors::runtime::identity::Identity;
+use crate::actors::runtime::view::{SharedView, ViewChanged};
 use crate::base::counters::{Counter, Counters};
 use crate::base::feature::Features;
 use crate::base::hlc::UnixMs;
@@ -35,10 +38,6 @@ use self::exchange::Refusals;
 use self::leave::Wish;
 pub use self::leave::{Depart, Leave, Reshare, Stay};
 pub use self::memory::{KeepOn, read_membership, record};
-use super::clock::Clock;
-use super::identity::Identity;
-use super::replication::ViewChanged;
-use super::router::SharedView;
 
 /// Maximum concurrent exchanges. A skipped one is triggered again by the next datagram with a different digest.
 const PULLS_MAX: usize = 8;

@@ -3,7 +3,6 @@
 use arc_swap::ArcSwap;
 
 use super::*;
-use crate::actors::node::block_on;
 use crate::cluster::specimen::{id, member};
 use crate::net::Net;
 
@@ -11,7 +10,7 @@ use crate::net::Net;
 #[test]
 fn new_incarnation_changes_weight_at_same_epoch() {
     let (former, later) = (member("b"), Member { weight: 3, incarnation: 11, ..member("b") });
-    let weights = block_on(async move {
+    let weights = actix::System::new().block_on(async move {
         let (membership, cartographer, view) = knowing(&member("a"), Membership::default());
         let view: SharedView = Arc::new(ArcSwap::from_pointee(view));
         let identity = Identity {

@@ -10,6 +10,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 
+use crate::actors::replication::{CallPeer, LinkError};
+use crate::actors::store::shards::{Gone, remix, weighted};
+use crate::actors::store::{SCAN_BYTES_MAX, ScannedPage};
 use crate::base::counters::Counter;
 use crate::base::error::{Kind, RequestError};
 use crate::base::hlc::UnixMs;
@@ -25,9 +28,6 @@ use crate::protocol::request::ClusterOp;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::position;
 
-use super::super::local::{Gone, remix, weighted};
-use super::super::replication::{CallPeer, LinkError};
-use super::super::store::{SCAN_BYTES_MAX, ScannedPage};
 use super::{Desk, Terms};
 
 const ATTEMPTS_MAX: u32 = 8;

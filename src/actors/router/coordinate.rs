@@ -13,6 +13,8 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
+use crate::actors::replication::{Committed, WATCH_EVERY};
+use crate::actors::store::{Execute, Executed, Grounds, Restamp};
 use crate::base::counters::Counter;
 use crate::base::error::{BUSY, Kind, RequestError};
 use crate::base::hlc::Version;
@@ -24,8 +26,6 @@ use crate::base::slot::Partition;
 use crate::cluster::view::{Required, View};
 use crate::protocol::resp::encode::ReplyBuf;
 
-use super::super::replication::{Committed, WATCH_EVERY};
-use super::super::store::{Execute, Executed, Grounds, Restamp};
 use super::survey::{self, Found, Inquiry, Obstacle};
 use super::{Desk, LATE, NO_QUORUM_BEFORE, Ops, STOPPING, Terms, errors, forward, spot};
 

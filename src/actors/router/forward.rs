@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
+use crate::actors::replication::{CallPeer, LinkError, Mistimed};
 use crate::base::counters::Counter;
 use crate::base::error::{Applied, BUSY, Kind, RequestError};
 use crate::base::id::RequestId;
@@ -23,7 +24,6 @@ use crate::protocol::native::frame::{self, Call, OP_BYTES_BESIDES};
 use crate::protocol::native::{Forward, Message as Native, Replies};
 use crate::protocol::resp::encode::ReplyBuf;
 
-use super::super::replication::{CallPeer, LinkError, Mistimed};
 use super::{Desk, LATE, Ops, Terms, coordinate, errors};
 
 /// Maximum routing attempts. With their increasing delays, they outlast a replica failure and a ring change.

@@ -7,6 +7,7 @@ use actix::prelude::*;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
+use crate::actors::store::{Answer, Execute};
 use crate::base::counters::Counter;
 use crate::base::level::Level;
 use crate::base::op::Op;
@@ -17,9 +18,6 @@ use crate::protocol::native::Misdirected;
 use crate::protocol::request::Request;
 use crate::protocol::resp::encode::ReplyBuf;
 
-use super::super::connection::Connections;
-use super::super::handles::Handles;
-use super::super::store::{Answer, Execute};
 use super::{Batch, Desk, Ops, PeerBatch, Router, STOPPING, Terms, coordinate, errors, forward, spot};
 
 /// The local shard of each request of a batch.
@@ -32,6 +30,10 @@ pub struct Front {
 }
 
 impl Front {
+    pub(crate) fn new(actor: &Router, ctx: &Context<Router>) -> Self {
+        Self { desk: actor.desk.clone(), router: ctx.address() }
+    }
+
     /// Executes a batch and returns its replies in order.
     ///
     /// # Errors
@@ -150,18 +152,5 @@ impl Front {
             *next += 1;
         }
         Ok(out)
-    }
-}
-
-/// Starts the connections actor on this router's arbiter.
-#[derive(Message)]
-#[rtype(result = "Addr<Connections>")]
-pub struct Open(pub Handles);
-
-impl Handler<Open> for Router {
-    type Result = Addr<Connections>;
-
-    fn handle(&mut self, Open(handles): Open, ctx: &mut Self::Context) -> Self::Result {
-        Connections::new(handles, Front { desk: self.desk.clone(), router: ctx.address() }).start()
     }
 }

@@ -16,7 +16,7 @@ mod spot;
 mod survey;
 
 pub use cluster_wide::cursor_at;
-pub use front::{Front, Open};
+pub use front::Front;
 pub(crate) use survey::Refill;
 
 use std::cell::{Cell, RefCell};
@@ -26,10 +26,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
-use arc_swap::ArcSwap;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+use crate::actors::replication::Replication;
+use crate::actors::ring::{PullFrom, RingActor};
+use crate::actors::runtime::clock::Clock;
+use crate::actors::runtime::view;
+use crate::actors::store::shards::{Local, remix};
 use crate::base::counters::{Counter, Counters};
 use crate::base::error::{Kind, LATE, RequestError, STOPPING};
 use crate::base::hlc::UnixMs;
@@ -44,15 +48,7 @@ use crate::cluster::view::{PeerIx, Route, View};
 use crate::protocol::request::Request;
 use crate::protocol::resp::encode::ReplyBuf;
 
-use super::clock::Clock;
-use super::local::{Local, remix};
-use super::replication::Replication;
-use super::ring::{PullFrom, RingActor};
-
 const NO_QUORUM_BEFORE: RequestError<'_> = Kind::NoQuorum.not_applied("too few replicas of the key can be reached");
-
-/// The shared cluster view. Only the ring actor replaces it.
-pub type SharedView = Arc<ArcSwap<View>>;
 
 /// Requests of one connection, to be answered in order.
 #[derive(Message, Debug)]
@@ -139,7 +135,7 @@ struct Terms {
 /// State shared by all requests of one router.
 struct Desk {
     clock: Clock,
-    view: SharedView,
+    view: view::SharedView,
     local: Local,
     replication: Addr<Replication>,
     ring: Addr<RingActor>,
@@ -169,7 +165,7 @@ impl Router {
     /// Creates a router. `id` is part of its request IDs and must be unique among all routers.
     pub fn new(
         clock: Clock,
-        view: SharedView,
+        view: view::SharedView,
         local: Local,
         replication: Addr<Replication>,
         ring: Addr<RingActor>,
@@ -296,3 +292,10 @@ impl Handler<AskStats> for Router {
         MessageResult(RouterStats(self.desk.counters.borrow().clone()))
     }
 }
+
+#[doc(hidden)]
+#[deprecated(note = "moved to `actors::connection::Open`")]
+pub use crate::actors::connection::Open;
+#[doc(hidden)]
+#[deprecated(note = "moved to `actors::runtime::view::SharedView`")]
+pub use crate::actors::runtime::view::SharedView;

@@ -81,7 +81,7 @@ pub(super) fn check(desk: &Rc<Desk>, op: &Op) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::actors::clock::Clock;
+    use crate::actors::runtime::clock::Clock;
 
     #[test]
     fn one_operation_in_a_hundred_is_chosen_whatever_the_batches() {

@@ -12,6 +12,8 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 
+use crate::actors::replication::{CallPeer, LinkError, Outgoing, Push};
+use crate::actors::store::{Ballot, Held, Merge, Question, Record, Survey};
 use crate::base::counters::Counter;
 use crate::base::entry::{Body, Entry};
 use crate::base::error::{BUSY, Kind, RequestError};
@@ -30,8 +32,6 @@ use crate::protocol::native::{
     Answer, Answered, Ask, Counted, Holding, Key, Message as Native, RecordRef, Refusal, Surveyed as KeyAsked,
 };
 
-use super::super::replication::{CallPeer, LinkError, Outgoing, Push};
-use super::super::store::{Ballot, Held, Merge, Question, Record, Survey};
 use super::{Desk, NO_QUORUM_BEFORE, Router, STOPPING};
 
 /// Keys that one [`Refill`] fetches.

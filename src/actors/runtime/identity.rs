@@ -10,7 +10,7 @@ use crate::net::client::{Client, ClientError};
 use crate::net::tls::Tls;
 use crate::net::{Net, Way};
 
-use super::guard::Guard;
+use super::auth::Guard;
 
 /// A node's names, credentials and transport settings.
 #[derive(Clone, Debug)]

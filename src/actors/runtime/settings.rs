@@ -87,7 +87,7 @@ impl Live {
     }
 
     /// Applies a change. The caller must notify the affected actors.
-    pub(super) fn apply(&self, change: Change) {
+    pub(crate) fn apply(&self, change: Change) {
         match change {
             Change::MaxMemory(bytes) => {
                 self.memory_bytes_max.store(bytes, Ordering::Relaxed);
@@ -150,7 +150,7 @@ impl Live {
     }
 
     /// Allocates the next slow log ID.
-    pub(super) fn next_slow_command(&self) -> u64 {
+    pub(crate) fn next_slow_command(&self) -> u64 {
         self.slow_commands.fetch_add(1, Ordering::Relaxed)
     }
 
@@ -160,7 +160,7 @@ impl Live {
     }
 
     /// Replaces the baseline.
-    pub(super) fn reset_statistics(&self, baseline: Baseline) {
+    pub(crate) fn reset_statistics(&self, baseline: Baseline) {
         self.baseline.store(baseline.into());
     }
 }

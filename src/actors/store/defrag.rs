@@ -4,7 +4,7 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::actors::process;
+use crate::actors::runtime::process;
 use crate::base::hlc::UnixMs;
 use crate::storage::{DefragPass, DefragStep, Store};
 

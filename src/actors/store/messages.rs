@@ -8,6 +8,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::actors::replication::Committed;
+pub use crate::actors::replication::{Peek, Unread};
 use crate::base::counters::Counters;
 use crate::base::entry::Entry;
 use crate::base::eviction::Eviction;
@@ -142,19 +143,6 @@ pub struct Merged {
     /// The indexes of all records, for rejecting them if the disk fails. Empty without persistence.
     pub numbers: Vec<u32>,
 }
-
-/// Reads entries, including tombstones and expired values. The reply covers a prefix of the keys: at least one, and up
-/// to [`SYNC_BYTES_PER_FRAME`].
-///
-/// [`SYNC_BYTES_PER_FRAME`]: crate::base::limits::SYNC_BYTES_PER_FRAME
-#[derive(Message, Debug)]
-#[rtype(result = "Result<Vec<Option<Entry>>, Unread>")]
-pub struct Peek(pub Vec<Bytes>);
-
-/// Offloaded values could not be read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("values can't be fetched from disk now")]
-pub struct Unread;
 
 /// One replica's part of a quorum read. Reads entries and retry results atomically, so that a write is seen together
 /// with its request, and grants the requested leases.

@@ -2,8 +2,12 @@
 //! and never blocks. The rules are in `storage`; `admission` bounds the requests in flight.
 
 use actix::prelude::*;
+use bytes::Bytes;
 use tokio::sync::oneshot;
 
+use crate::actors::replication::{Replicate, Replication};
+use crate::actors::runtime::clock::Clock;
+use crate::actors::runtime::view::{SharedView, ViewChanged};
 use crate::base::counters::{Counter, Counters};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::level::Level;
@@ -18,10 +22,6 @@ use crate::protocol::native::{Answered, Counted, Refusal};
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::{Aim, Applied, Leases, OPS_AHEAD, RecentRequests, Store};
 
-use super::clock::Clock;
-use super::replication::{Replicate, Replication, ViewChanged};
-use super::router::SharedView;
-
 mod bootstrap;
 mod cold;
 mod cold_gc;
@@ -30,10 +30,10 @@ mod counted;
 mod defrag;
 mod eviction;
 mod keeper;
-mod many;
 mod messages;
 mod notices;
 mod outbound;
+pub mod shards;
 #[cfg(test)]
 mod tests;
 mod together;
@@ -276,7 +276,7 @@ impl Actor for StoreActor {
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.set_mailbox_capacity(super::MAILBOX);
         ctx.run_interval(eviction::TICK, Self::tick_eviction);
-        crate::storage::release_large_by(super::release::release);
+        crate::storage::release_large_by(crate::actors::runtime::lazy_free::release);
         if self.keeper.is_some() {
             // Recovered data may have other replicas, so deletes must leave tombstones from the start.
             self.follow(&self.view.load_full());
@@ -498,5 +498,65 @@ impl Handler<AskStats> for StoreActor {
             filled,
             unsettled: self.core.unsettled().collect(),
         })
+    }
+}
+
+impl Handler<Count> for StoreActor {
+    type Result = u64;
+
+    fn handle(&mut self, Count(partitions): Count, _: &mut Self::Context) -> u64 {
+        self.core.partitions().filter(|p| partitions.contains(*p)).map(|p| self.core.len_of(p) as u64).sum()
+    }
+}
+
+impl Handler<Sizes> for StoreActor {
+    type Result = Vec<(Partition, u64, u64)>;
+
+    fn handle(&mut self, Sizes(partitions): Sizes, _: &mut Self::Context) -> Self::Result {
+        let size = |p| {
+            let (keys, bytes) = self.core.size_of(p);
+            (p, keys as u64, bytes as u64)
+        };
+        self.core.partitions().filter(|p| partitions.contains(*p)).map(size).collect()
+    }
+}
+
+impl Handler<Keys> for StoreActor {
+    type Result = Vec<Bytes>;
+
+    fn handle(&mut self, keys: Keys, _: &mut Self::Context) -> Self::Result {
+        let now = self.clock.unix_ms();
+        let mut found = Vec::new();
+        for partition in self.core.partitions().filter(|p| keys.partitions.contains(*p)) {
+            self.core.keys(partition, &keys.pattern, now, &mut found);
+        }
+        found
+    }
+}
+
+impl Handler<Scan> for StoreActor {
+    type Result = MessageResult<Scan>;
+
+    fn handle(&mut self, scan: Scan, _: &mut Self::Context) -> Self::Result {
+        let now = self.clock.unix_ms();
+        let pattern = (!scan.pattern.is_empty()).then_some(&scan.pattern[..]);
+        let mut looked = 0;
+        let page = |(partition, from): &(Partition, u64)| {
+            if looked >= SCAN_LOOKED_MAX {
+                return None;
+            }
+            let page = self.core.scan(*partition, *from, scan.count.min(SCAN_PAGE_KEYS_MAX), pattern, now);
+            looked += page.looked;
+            Some(ScannedPage { partition: *partition, keys: page.keys, next: page.next })
+        };
+        MessageResult(within_scan_bytes(scan.from.iter().map_while(page)))
+    }
+}
+
+impl Handler<RandomKey> for StoreActor {
+    type Result = Option<Bytes>;
+
+    fn handle(&mut self, RandomKey(partitions, draw): RandomKey, _: &mut Self::Context) -> Self::Result {
+        self.core.random_key(|p| partitions.contains(p), draw, self.clock.unix_ms())
     }
 }

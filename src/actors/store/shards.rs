@@ -6,6 +6,9 @@ use actix::{Addr, Message};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 
+use crate::actors::replication::{AwaitReplicas, HandOver, Replication};
+use crate::actors::runtime::clock::Clock;
+use crate::actors::store::{self, ScannedPage, StoreActor, within_scan_bytes};
 use crate::base::entry::Entry;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::level::Level;
@@ -14,10 +17,6 @@ use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::PeerIx;
 use crate::protocol::native::{PartitionDigest, roots};
-
-use super::clock::Clock;
-use super::replication::{AwaitReplicas, HandOver, Replication};
-use super::store::{self, ScannedPage, StoreActor, within_scan_bytes};
 
 /// An actor has stopped because the node is shutting down. The request's outcome is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -32,7 +31,7 @@ impl From<actix::MailboxError> for Gone {
 
 /// Maps the random number `draw` to an index, with probability proportional to its weight. Returns 0 if all weights are
 /// 0.
-pub(super) fn weighted(weights: &[u64], draw: u64) -> usize {
+pub(crate) fn weighted(weights: &[u64], draw: u64) -> usize {
     let mut left = draw % weights.iter().sum::<u64>().max(1);
     let found = weights.iter().position(|weight| {
         let here = left < *weight;
@@ -43,7 +42,7 @@ pub(super) fn weighted(weights: &[u64], draw: u64) -> usize {
 }
 
 /// Derives another pseudo-random number from `draw`.
-pub(super) fn remix(draw: u64) -> u64 {
+pub(crate) fn remix(draw: u64) -> u64 {
     xxhash_rust::xxh3::xxh3_64(&draw.to_le_bytes())
 }
 

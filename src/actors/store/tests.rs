@@ -7,10 +7,10 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 
+use super::shards::Local;
 use super::*;
-use crate::actors::identity::Identity;
-use crate::actors::local::Local;
 use crate::actors::replication::{self, Outgoing};
+use crate::actors::runtime::identity::Identity;
 use crate::base::entry::{Body, BodyRef, Entry, EntryRef};
 use crate::base::eviction::Eviction;
 use crate::base::hlc::Hlc;

@@ -13,10 +13,11 @@ use trellis::protocol::dump;
 
 use super::Failure;
 use super::archive::{Entry, Reader, Writer};
-use super::ask::{Cluster, line};
+use super::cluster::Cluster;
 use super::items::{self, ATTEMPTS_MAX, GROUPS_AT_ONCE, PAUSE, Room, passes};
 use super::progress::Progress;
 use super::replies::quoted;
+use super::terminal::line;
 
 /// Error prefix of `RESTORE` for an existing key.
 const THERE: &str = "BUSYKEY";

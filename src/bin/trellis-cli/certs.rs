@@ -15,12 +15,12 @@ use rcgen::{
     KeyUsagePurpose, SanType,
 };
 
-use trellis::actors::clock::Clock;
+use trellis::actors::runtime::clock::Clock;
 use trellis::base::id::NodeId;
 use trellis::net::tls::{MEMBER, USER, name_of};
 use trellis::options::text;
 
-use super::ask::line;
+use super::terminal::line;
 use super::{Failure, output};
 
 /// Prefix of the CA's name. Part of its public key is appended, because certificates identify their issuer by name.

@@ -1,26 +1,20 @@
-//! Connects to the cluster, runs one command and prints its result.
+//! Runs one command and prints its result.
 
 use std::ffi::OsStr;
 use std::io::{self, IsTerminal, Read, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use serde_json::{Value as Json, json};
 
-use trellis::base::level::Level;
 use trellis::base::limits::VALUE_BYTES_MAX;
-use trellis::client::{Applied, Client, Error, ErrorKind, Options, Request, TIMEOUT_MAX, Value};
-use trellis::config::secrets::TlsTexts;
-use trellis::net::tls::Dials;
-use trellis::net::{Net, Way};
-use trellis::options::{secrets, text};
-use trellis::protocol::access::NOAUTH;
-use trellis::protocol::native::OTHER_CLUSTER;
+use trellis::client::{Error, Value};
 
 use super::arguments::{Arguments, Command};
+use super::cluster::Cluster;
+use super::terminal::line;
 use super::{Failure, backup, export, import, lines, members, show, terminal, watch};
 
 /// Runs the command in `arguments`.
@@ -55,47 +49,7 @@ fn standard_input() -> Result<Vec<u8>, Failure> {
     Ok(value)
 }
 
-/// A connected client and the global options.
-#[derive(Clone)]
-pub(crate) struct Cluster {
-    pub(crate) client: Client,
-    pub(crate) server: String,
-    pub(crate) level: Option<Level>,
-    pub(crate) json: bool,
-    /// User name and password, if given.
-    pub(crate) login: Option<(String, String)>,
-    /// Network and TLS settings for additional connections.
-    pub(crate) way: Way,
-}
-
 impl Cluster {
-    pub(crate) async fn connect(arguments: &Arguments) -> Result<Self, Failure> {
-        let server = arguments.server.clone();
-        let mut options = Options::default().cluster_name(arguments.cluster_name.clone()).timeout(TIMEOUT_MAX);
-        if let Some(level) = arguments.consistency {
-            options = options.consistency(level);
-        }
-        let login = secrets::login(arguments.user.as_deref(), arguments.password_file.as_deref());
-        let login = login.map_err(|error| Failure::Usage(error.to_string()))?;
-        if let Some((user, password)) = &login {
-            options = options.user(user, password);
-        }
-        let tls = dials(arguments)?;
-        if let Some(tls) = &tls {
-            options = options.tls(tls.clone());
-        }
-        let password = login.as_ref().map(|(_, password)| password.as_str());
-        let client = options.connect([&server]).await.map_err(|error| not_connected(&server, &error, password))?;
-        Ok(Self {
-            client,
-            server,
-            level: arguments.consistency,
-            json: arguments.json,
-            login,
-            way: Way { net: Net::Os, tls },
-        })
-    }
-
     /// Runs a command. `input` is the value of a `put` that reads standard input.
     pub(crate) async fn carry_out(&self, command: Command, input: Option<Vec<u8>>) -> Result<(), Failure> {
         match command {
@@ -119,14 +73,6 @@ impl Cluster {
             Command::Backup { dir } => backup::save(self, &dir).await,
             Command::Restore { dir, replace } => backup::restore(self, &dir, replace).await,
             Command::Export { file, format, pattern } => export::run(self, &file, format, pattern.as_bytes()).await,
-        }
-    }
-
-    /// Applies the selected consistency level, which can differ for each line at the prompt.
-    pub(crate) fn at_level<T>(&self, request: Request<T>) -> Request<T> {
-        match self.level {
-            Some(level) => request.consistency(level),
-            None => request,
         }
     }
 
@@ -231,87 +177,8 @@ impl Cluster {
         line(&answer.to_string())?;
         if is_yes { Ok(()) } else { Err(Failure::Shown) }
     }
-
-    pub(crate) async fn good_page(&self, path: &[u8]) -> Result<Json, Failure> {
-        match self.page(path).await? {
-            (200..300, page) => Ok(page),
-            (status, page) => {
-                let error = &page["error"];
-                let reason = error["message"].as_str().map_or_else(|| format!("status {status}"), str::to_owned);
-                let told = error["applied"] == "unknown" && !reason.contains("applied:");
-                Err(Failure::Told(if told { format!("{reason}, applied: unknown") } else { reason }))
-            }
-        }
-    }
-
-    /// Sends an admin request to the node given on the command line.
-    async fn page(&self, path: &[u8]) -> Result<(u16, Json), Failure> {
-        self.page_of(&self.server, path).await
-    }
-
-    /// Sends an admin request to the given address.
-    pub(crate) async fn page_of(&self, node: &str, path: &[u8]) -> Result<(u16, Json), Failure> {
-        self.client.admin(Some(node), path).await.map_err(|error| self.failure(&error))
-    }
-
-    /// Classifies a client error as an error reply from the node or a failure to get a reply.
-    pub(crate) fn failure(&self, error: &Error) -> Failure {
-        let text = error.to_string();
-        match error.kind() {
-            ErrorKind::Unreachable | ErrorKind::Refused | ErrorKind::Protocol => self.lost(error),
-            ErrorKind::Timeout if error.is_client_timeout() => self.lost(error),
-            _ => Failure::Told(text),
-        }
-    }
-
-    fn lost(&self, error: &Error) -> Failure {
-        let told = if error.applied() == Applied::Unknown && !error.to_string().contains("applied:") {
-            ", applied: unknown"
-        } else {
-            ""
-        };
-        Failure::Unreachable(format!("{}: {error}{told}", self.server))
-    }
-}
-
-/// Builds the client TLS configuration from the command line.
-fn dials(arguments: &Arguments) -> Result<Option<Dials>, Failure> {
-    let read = |path: &PathBuf| text::read(path).map_err(|error| Failure::Usage(error.to_string()));
-    let Some(ca) = arguments.tls_ca.as_ref().map(read).transpose()? else { return Ok(None) };
-    let own = match (&arguments.tls_cert, &arguments.tls_key) {
-        (Some(cert), Some(key)) => Some(TlsTexts { cert: read(cert)?, key: read(key)?.into(), ca: None }),
-        _ => None,
-    };
-    Dials::new(&ca, own.as_ref()).map(Some).map_err(|error| Failure::Usage(error.to_string()))
-}
-
-fn not_connected(server: &str, error: &Error, password: Option<&str>) -> Failure {
-    let text = error.to_string();
-    let reason = text.strip_prefix(server).map_or(text.as_str(), |rest| rest.trim_start_matches([':', ' ']));
-    match error.kind() {
-        ErrorKind::Refused => match reason.strip_prefix("refused: ") {
-            Some(reason) => {
-                let hint = match reason {
-                    _ if reason.starts_with(OTHER_CLUSTER) => "; try --cluster-name",
-                    NOAUTH => " Try --password-file, and --user",
-                    _ if password == Some("") => " The password file is empty.",
-                    _ if password.is_some_and(|text| text.trim() != text) => {
-                        " The password file has leading or trailing whitespace."
-                    }
-                    _ => "",
-                };
-                Failure::Told(format!("{server} refused: {reason}{hint}"))
-            }
-            None => Failure::Unreachable(format!("{server} does not answer as a Trellis node: {reason}")),
-        },
-        _ => Failure::Unreachable(format!("{server} cannot be reached: {reason}")),
-    }
 }
 
 fn not_found() -> Failure {
     Failure::Told("key not found".into())
-}
-
-pub(crate) fn line(text: &str) -> Result<(), Failure> {
-    Ok(terminal::print(text.as_bytes(), true)?)
 }

@@ -10,9 +10,10 @@ use trellis::base::reply::Wire;
 use trellis::client::{Item, Value};
 
 use super::arguments::FileFormat;
-use super::ask::{Cluster, line};
+use super::cluster::Cluster;
 use super::output::{Output, is_stdout};
 use super::progress::Progress;
+use super::terminal::line;
 use super::{Failure, items, lines, terminal};
 
 /// Exports to a file, or to standard output if that is `-`.

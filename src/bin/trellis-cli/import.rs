@@ -17,8 +17,9 @@ use trellis::protocol::dump;
 use trellis::protocol::resp::command::lookup;
 
 use super::arguments::FileFormat;
-use super::ask::{Cluster, line};
+use super::cluster::Cluster;
 use super::progress::Progress;
+use super::terminal::line;
 use super::{Failure, lines};
 use session::Session;
 use source::Source;

@@ -11,7 +11,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use trellis::base::hlc::UnixMs;
 use trellis::client::{Error, ErrorKind, Item, Level, Value};
 
-use super::ask::Cluster;
+use super::cluster::Cluster;
 
 /// Maximum keys per page, and therefore per group.
 const PAGE_KEYS: usize = 1000;

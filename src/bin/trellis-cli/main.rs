@@ -4,9 +4,10 @@
 
 mod archive;
 mod arguments;
-mod ask;
 mod backup;
 mod certs;
+mod cluster;
+mod commands;
 mod export;
 mod import;
 mod items;
@@ -77,7 +78,7 @@ fn main() -> ExitCode {
 fn with_a_node(arguments: arguments::Arguments) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     match arguments.command {
-        Some(_) => runtime.block_on(ask::run(arguments)),
+        Some(_) => runtime.block_on(commands::run(arguments)),
         None => prompt::run(runtime, &arguments),
     }
 }

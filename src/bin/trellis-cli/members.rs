@@ -7,8 +7,9 @@ use serde_json::{Value as Json, json};
 use trellis::base::id::NodeId;
 
 use super::arguments::{Planned, Share};
-use super::ask::{Cluster, line};
+use super::cluster::Cluster;
 use super::progress::Progress;
+use super::terminal::line;
 use super::{Failure, show};
 
 /// Polling interval during a leave. Each poll queries all members, so it must not be too short.

@@ -11,8 +11,8 @@ use trellis::base::user::{Right, User};
 use trellis::options::text::Text;
 use trellis::options::{parse_redacted, secrets};
 
-use super::ask::line;
 use super::certs::Certs;
+use super::terminal::line;
 use super::{Failure, terminal};
 
 /// Generates files for nodes without connecting to one.

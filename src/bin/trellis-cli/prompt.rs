@@ -26,8 +26,9 @@ use trellis::protocol::resp::command::{COMMANDS, lookup};
 use trellis::protocol::resp::inline;
 
 use super::arguments::{self, Arguments, Command};
-use super::ask::{Cluster, line};
+use super::cluster::Cluster;
 use super::replies::{json, quoted, show};
+use super::terminal::line;
 use super::{Failure, terminal};
 
 /// Lines of history kept.

@@ -5,6 +5,8 @@ use std::io::{self, IsTerminal, Write};
 
 use trellis::config::redact;
 
+use super::Failure;
+
 /// Escapes all control characters and invalid UTF-8. Those that JSON allows in strings become `\uXXXX`, so that JSON
 /// output stays valid.
 pub(crate) fn escape(bytes: &[u8]) -> String {
@@ -51,4 +53,9 @@ pub(crate) fn print(bytes: &[u8], newline: bool) -> io::Result<()> {
 pub(crate) fn report(message: impl Display) {
     // There is nowhere to report a failure of standard error.
     let _ = writeln!(io::stderr(), "{}", escape(redact::message(&message.to_string()).as_bytes()));
+}
+
+/// Writes one line to standard output.
+pub(crate) fn line(text: &str) -> Result<(), Failure> {
+    Ok(print(text.as_bytes(), true)?)
 }

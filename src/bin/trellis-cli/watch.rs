@@ -16,9 +16,10 @@ use trellis::protocol::resp::read::ReplyReader;
 use trellis::protocol::resp::value::Value;
 
 use super::Failure;
-use super::ask::{Cluster, line};
+use super::cluster::Cluster;
 use super::lines::json_of;
 use super::replies::quoted;
+use super::terminal::line;
 
 /// Connection timeout.
 const CONNECT_MAX: Duration = Duration::from_secs(1);

@@ -7,13 +7,13 @@ use std::rc::Rc;
 use bytes::Bytes;
 use futures_util::future::join_all;
 
+use crate::actors::store::ScannedPage;
 use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::tally::{Progress, Tally};
 use crate::cluster::view::PeerIx;
 use crate::storage::position;
 
-use super::super::super::store::ScannedPage;
 use super::{ATTEMPTS_MAX, Desk, Found, PAUSE, Question, Terms, Unreachable, here, there};
 
 /// Queries all live replicas of `partitions`. Returns pages in order, stopping before the first partition without a

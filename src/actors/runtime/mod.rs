@@ -1,0 +1,12 @@
+//! Services and types that the actors share. This module depends on no actor.
+
+pub mod admission;
+pub mod auth;
+pub mod clock;
+pub mod identity;
+pub mod latency;
+pub mod lazy_free;
+pub mod process;
+pub(crate) mod query;
+pub mod settings;
+pub mod view;
