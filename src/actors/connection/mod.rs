@@ -23,6 +23,7 @@ mod pubsub;
 mod reply_budget;
 mod resp;
 mod seat;
+pub mod subscriptions;
 pub mod topology;
 mod transaction;
 

@@ -88,9 +88,7 @@ pub(super) fn take(
                 }
             });
         }
-        Message::Ask { ask: Ask::Ping, id } => {
-            send(&work, &Message::Answer { id, answer: Answer::Pong });
-        }
+        Message::Ask { ask: Ask::Ping, id } => send(&work, &Message::Answer { id, answer: Answer::Pong }),
         Message::Ask { id, ask } => {
             let Ok(permit) = admit(&door, entry, &ask, payload.len()) else {
                 door.count(Counter::Busy);

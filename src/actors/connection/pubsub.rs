@@ -5,9 +5,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use crate::actors::pubsub::{
-    self as hub, Counts, Deliver, Feed, Heed, Names, Publish, Subscribe, Unasked, Unsubscribe,
-};
+use crate::actors::pubsub::{self as hub, Counts, Deliver, Feed, Heed, Names, Publish, Subscribe, Unsubscribe};
 use crate::base::channel::Kind;
 use crate::base::counters::Counter;
 use crate::base::limits::PUSH_BYTES_AHEAD;
@@ -21,6 +19,7 @@ use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::resp::subscriptions::{PubSubCommand, Pushed, Subscriptions};
 use crate::protocol::resp::value::Value;
 
+use super::subscriptions::{self, Unasked};
 use super::transaction::Incoming;
 use super::{Door, Entry, execute as commands};
 
@@ -150,15 +149,15 @@ async fn ask(door: &Door, asked: PubSubCommand) -> Result<Value, Unasked> {
     let handles = &door.handles;
     match asked {
         PubSubCommand::Channels(kind, pattern) => {
-            let names = hub::names(handles, kind, pattern).await?;
+            let names = subscriptions::names(handles, kind, pattern).await?;
             Ok(Value::Array(names.into_iter().map(Value::Bulk).collect()))
         }
         PubSubCommand::CountPatterns => {
-            let names = hub::names(handles, Kind::Pattern, Bytes::from_static(b"*")).await?;
+            let names = subscriptions::names(handles, Kind::Pattern, Bytes::from_static(b"*")).await?;
             Ok(Value::Int(names.len() as i64))
         }
         PubSubCommand::Subscribers(kind, names) => {
-            let counts = hub::subscribers(handles, kind, &names).await?;
+            let counts = subscriptions::subscribers(handles, kind, &names).await?;
             let pair = |(name, count): (Bytes, u64)| [Value::Bulk(name), number(count)];
             Ok(Value::Array(names.into_iter().zip(counts).flat_map(pair).collect()))
         }

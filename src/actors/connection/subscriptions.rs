@@ -5,15 +5,14 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use futures_util::future::join_all;
 
-use crate::actors::connection::handles::Handles;
+use crate::actors::pubsub::{Counts, Names, answered, members};
 use crate::actors::replication::CallPeer;
 use crate::base::channel::Kind;
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::protocol::native::frame::Call;
 use crate::protocol::native::{Answer, Ask, Key};
 
-use super::peers::{answered, members};
-use super::{Counts, Names};
+use super::handles::Handles;
 
 /// A live member did not respond.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -4,7 +4,6 @@
 //! A node holds at most `NODE_SUBSCRIPTIONS_MAX` subscriptions, and queues up to `PUSH_BYTES_MAX` per subscriber and
 //! `PUBLISH_BYTES_MAX` per peer. One subscription update and one message batch may be in flight to each peer.
 
-mod ask;
 mod inbox;
 mod messages;
 mod notices;
@@ -36,10 +35,10 @@ use crate::cluster::pubsub::{Interest, Ledger, Mailbag, Name, Parcel, Publicatio
 use crate::cluster::view::{PeerIx, View};
 use crate::protocol::resp::subscriptions::Pushed;
 
-pub use ask::{Unasked, names, subscribers};
 pub use inbox::{Feed, Inbox, Waiting};
 pub use messages::*;
 pub use peers::change;
+pub(crate) use peers::{answered, members};
 
 /// Maximum wait for peers to acknowledge a subscription. It exceeds the time needed to detect an unreachable peer.
 const CONFIRM_MAX: Duration = Duration::from_secs(1);
@@ -338,3 +337,7 @@ impl Handler<AskStats> for Hub {
         })
     }
 }
+
+#[doc(hidden)]
+#[deprecated(note = "moved to `actors::connection::subscriptions`")]
+pub use crate::actors::connection::subscriptions::{Unasked, names, subscribers};

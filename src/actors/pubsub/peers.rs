@@ -35,7 +35,7 @@ struct Told {
 struct Delivered(PeerIx, Option<Vec<u64>>);
 
 /// Returns each peer, its incarnation and whether it may be reachable. Suspected peers count as reachable.
-pub(super) fn members(view: &View) -> impl Iterator<Item = (PeerIx, u64, bool)> {
+pub(crate) fn members(view: &View) -> impl Iterator<Item = (PeerIx, u64, bool)> {
     view.others().map(|(ix, peer)| (ix, peer.member.incarnation, peer.liveness != Liveness::Down))
 }
 
@@ -95,7 +95,7 @@ impl Hub {
 }
 
 /// Decodes a peer's response with `read`. Returns `None` if the call failed or the response is unexpected.
-pub(super) fn answered<T>(
+pub(crate) fn answered<T>(
     answer: Result<Result<Bytes, LinkError>, MailboxError>,
     read: impl FnOnce(Answer<'_>) -> Option<T>,
 ) -> Option<T> {
