@@ -1,9 +1,9 @@
-//! The longest single call of the store while a table grows, entries are evicted, a million keys expire at one instant, a partition is flushed
-//! and large values go. Each call holds up every other request to its shard, and none may take a millisecond.
+//! Measures the longest store call during table growth, eviction, mass expiry, a partition flush and the release of
+//! large values. A call blocks its shard, so it must take at most a millisecond.
 //!
-//! `cargo bench --bench pauses [WORD]` prints the longest of all calls, and what one in ten thousand took longer than, in processor time of the thread, so that
-//! what else runs on the machine does not count. Each case runs several times and the shortest of its longest calls is told, for interrupts do not come at
-//! the same call twice. Exits 1 where a millisecond was exceeded.
+//! `cargo bench --bench pauses [WORD]` prints the maximum and p99.99 in thread CPU time, which excludes other load on
+//! the machine. It reports the best of several runs to filter out interrupts, and exits with 1 if a case exceeds the
+//! limit.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -32,12 +32,12 @@ impl ReplySink for Ignore {
     fn reply(&mut self, _: ReplyRef<'_>) {}
 }
 
-/// Processor time of this thread.
+/// Returns this thread's CPU time.
 fn processor_time() -> Duration {
     clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).expect("every Linux has this clock").into()
 }
 
-/// Times calls, and keeps them all.
+/// Records call durations in nanoseconds.
 #[derive(Default)]
 struct Watch(Vec<u32>);
 
@@ -53,7 +53,7 @@ impl Watch {
         self.time(|| store.execute(op, now, &mut Ignore, &mut |_, _| {}));
     }
 
-    /// Turns until nothing is due at `now` any more.
+    /// Runs background ticks until no work is due at `now`.
     fn turns(&mut self, store: &mut Store, now: u64) {
         while self.time(|| store.turn(now)).next.is_some_and(|next| next <= now + 1) {}
     }
@@ -93,7 +93,7 @@ fn tagged(number: u64) -> String {
     format!("{{t}}:{number:012}")
 }
 
-/// A value whose pages were all written, as one that came from a client.
+/// Returns a value whose pages are all resident, like one received from a client.
 fn large() -> Bytes {
     vec![b'v'; LARGE].into()
 }
@@ -117,7 +117,7 @@ fn evict(watch: &mut Watch) {
     (KEYS..2 * KEYS).for_each(|number| watch.set(&mut store, &small(spread(number)), NOW));
 }
 
-/// A value takes the place of hundreds of thousands of others.
+/// One large value evicts hundreds of thousands of small ones.
 fn evict_for_large(watch: &mut Watch) {
     let mut store = filled(100 << 20, spread, Expiry::Clear);
     for number in 0..4 {
@@ -138,7 +138,7 @@ fn expire(watch: &mut Watch, name: fn(u64) -> String, replicated: bool) {
     }
 }
 
-/// By a client, or as another replica tells of it.
+/// Times a local flush and a replicated flush.
 fn flush(watch: &mut Watch) {
     let partition = Partition::of(tagged(0).as_bytes());
     let mut store = filled(0, tagged, Expiry::Clear);
@@ -150,7 +150,7 @@ fn flush(watch: &mut Watch) {
     watch.turns(&mut store, NOW);
 }
 
-/// Overwritten, deleted, expired when read, expired in a turn.
+/// Frees large values by overwrite, delete, expiry on read and background expiry.
 fn free_large(watch: &mut Watch) {
     let mut store = store(0);
     watch.set(&mut store, &set("a".into(), large(), Expiry::Clear), NOW);
@@ -169,7 +169,7 @@ const CASES: [Case; 9] = [
     ("a million keys are written, the tables grow", |watch| grow(watch, spread)),
     ("the same with one hash tag", |watch| grow(watch, tagged)),
     ("a million are written at the budget, each evicts", evict),
-    ("64 MiB are written where small values are", evict_for_large),
+    ("a 64 MiB value evicts small values", evict_for_large),
     ("a million keys expire at one instant", |watch| expire(watch, spread, false)),
     ("the same with one hash tag", |watch| expire(watch, tagged, false)),
     ("the same in a cluster", |watch| expire(watch, spread, true)),

@@ -19,7 +19,7 @@ const T0: u64 = 1_700_000_000_000;
 const KEYS: [&str; 4] = ["{t}a", "{t}b", "{t}c", "{t}d"];
 const REPLICAS: usize = 3;
 
-/// Takes replies and keeps none.
+/// Discards replies.
 struct Unheard;
 
 impl ReplySink for Unheard {
@@ -28,11 +28,11 @@ impl ReplySink for Unheard {
 
 struct Replica {
     store: Store,
-    /// By peer: whether it has, or is being sent, all that is here.
+    /// For each peer, whether it has or is being sent all of this replica's writes.
     level: [bool; REPLICAS],
 }
 
-/// A write on its way.
+/// A write in flight.
 struct Parcel {
     from: usize,
     to: usize,
@@ -42,13 +42,13 @@ struct Parcel {
 
 struct World {
     now: u64,
-    /// What each store may take; 0 is no limit.
+    /// Memory limit per store in bytes; 0 is unlimited.
     budget: usize,
     replicas: Vec<Replica>,
     under_way: Vec<Parcel>,
-    /// Every write there was, for late doubles.
+    /// All past writes, for replay as delayed duplicates.
     past: Vec<(&'static str, Entry)>,
-    /// One that the others have forgotten, and that has not heard.
+    /// An isolated replica that the others have forgotten.
     away: Option<usize>,
     /// The last write to each key.
     truth: BTreeMap<&'static str, Entry>,
@@ -120,7 +120,7 @@ impl World {
         }
     }
 
-    /// What somebody sent long ago arrives once more.
+    /// Delivers a duplicate of an old write.
     fn double(&mut self, n: usize, to: usize) {
         if !self.past.is_empty() && self.away != Some(to) {
             let (key, entry) = &self.past[n % self.past.len()];
@@ -128,12 +128,12 @@ impl World {
         }
     }
 
-    /// Others hold all that it had.
+    /// Returns true if the other replicas have all of replica `n`'s writes.
     fn is_dispensable(&self, n: usize) -> bool {
         self.away.is_none() && self.under_way.is_empty() && self.replicas[n].level == [true; REPLICAS]
     }
 
-    /// It is cut off for so long that the others go on as a cluster of their own.
+    /// Isolates a replica until the others forget it.
     fn leave(&mut self, n: usize) {
         self.away = Some(n);
         self.replicas.iter_mut().for_each(|replica| replica.level = [false; REPLICAS]);
@@ -149,12 +149,12 @@ impl World {
         }
     }
 
-    /// The process ends and another begins: its memory is gone, and so is what it had under way. The set of replicas is another one now.
+    /// Restarts a replica as a new incarnation, dropping its data and in-flight writes.
     fn restart(&mut self, n: usize) {
         self.under_way.retain(|parcel| parcel.from != n && parcel.to != n);
         self.replicas[n].store = store(self.past.len() as u32 + 100 + n as u32, self.budget);
         self.replicas.iter_mut().for_each(|replica| replica.level = [false; REPLICAS]);
-        // It counts for nothing until it has compared itself.
+        // The replica counts only after repair.
         for other in (0..REPLICAS).filter(|other| *other != n) {
             self.compare(n, other);
         }
@@ -171,9 +171,9 @@ impl World {
                     let ours = mine.store.sums(partition(), scope, &ranges, now);
                     let theirs = its.store.sums(partition(), scope, &ranges, now);
                     let (compared, apart) = apart(&ours.sums, &theirs.sums);
-                    // Go down as far as it goes, however few there are.
+                    // Force the walk to full depth even with few entries.
                     let each = if ranges.depth() < 12 { 9 } else { 0 };
-                    walk.compared(&ranges, compared, &apart, each).expect("it gets on");
+                    walk.compared(&ranges, compared, &apart, each).expect("the walk advances");
                 }
                 Job::List(ranges, from) => {
                     let page = mine.store.prints(partition(), scope, &ranges, from, now);
@@ -181,7 +181,7 @@ impl World {
                     let its = its.store.unmatched(partition(), scope, &ranges, within, &page.prints, now);
                     let end = its.end;
                     found.extend(pair(&page, its));
-                    walk.listed(ranges, from, end).expect("it gets on");
+                    walk.listed(ranges, from, end).expect("the walk advances");
                 }
             }
         }
@@ -241,7 +241,7 @@ impl World {
         brought
     }
 
-    /// Everybody compares itself with everybody. How many entries were brought.
+    /// Repairs every pair of replicas. Returns the number of entries transferred.
     fn compare_all(&mut self) -> usize {
         [(0, 1), (1, 2), (2, 0), (1, 0), (2, 1), (0, 2)].map(|(me, peer)| self.compare(me, peer)).iter().sum()
     }
@@ -295,7 +295,7 @@ impl World {
         }
     }
 
-    /// Everybody is back, and all that was under way has arrived.
+    /// Reconnects all replicas and delivers all writes in flight.
     fn quiet_down(&mut self) {
         self.come_back();
         while !self.under_way.is_empty() {
@@ -303,7 +303,7 @@ impl World {
         }
     }
 
-    /// A round: nothing under way, everybody compared with everybody. Of the replicas that `hear` of it each takes it over.
+    /// Advances the GC watermark on the replicas selected by `hear`, if all are in sync and no write is in flight.
     fn settle(&mut self, hear: [bool; REPLICAS]) {
         let up_to = settle::up_to(self.now);
         let here: Vec<usize> = (0..REPLICAS).filter(|n| self.away != Some(*n)).collect();
@@ -369,7 +369,7 @@ fn event() -> impl Strategy<Value = Event> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
     #[test]
-    fn replicas_that_forget_what_is_settled_end_with_the_last_write_of_each_key(
+    fn replicas_converge_on_the_last_write_despite_tombstone_collection(
         events in prop::collection::vec(event(), 1..80),
     ) {
         let mut world = World::new(false);
@@ -381,7 +381,7 @@ proptest! {
         for n in 0..REPLICAS {
             prop_assert_eq!(&world.shown(n), &truth, "replica {}", n);
         }
-        // And when all is settled, nothing of the dead remains.
+        // No tombstones remain once the watermark has passed every write.
         world.now += 60_000;
         world.settle([true; REPLICAS]);
         for replica in &mut world.replicas {
@@ -391,16 +391,16 @@ proptest! {
         }
     }
 
-    /// What a full cache may do is miss.
+    /// A full cache may miss, but must not return stale values.
     #[test]
-    fn caches_that_evict_come_to_rest_and_show_nothing_old_or_deleted(
+    fn evicting_replicas_converge_without_stale_values(
         events in prop::collection::vec(event(), 1..80),
     ) {
         let mut world = World::new(true);
         events.into_iter().for_each(|event| world.happen(event));
         world.quiet_down();
         let rounds = (0..10).find(|_| world.compare_all() == 0);
-        prop_assert!(rounds.is_some(), "they bring and evict the same for ever");
+        prop_assert!(rounds.is_some(), "repair and eviction do not converge");
         for (key, newest) in &world.truth {
             let shown: Vec<_> = (0..REPLICAS).filter_map(|n| world.shown(n).remove(key)).collect();
             prop_assert!(newest.body != Body::Tombstone || shown.is_empty(), "{} is back", key);

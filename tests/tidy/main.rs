@@ -1,5 +1,5 @@
-//! Reads the sources and holds them to the rules of the house (`docs/ARCHITECTURE.md`, `CONTRIBUTING.md`). One test a rule, which names
-//! file, line and reason, and one planted breach a rule, so that a rule that stops seeing is seen.
+//! Checks the sources against the rules in `docs/ARCHITECTURE.md` and `CONTRIBUTING.md`. Each rule is also tested on
+//! deliberate violations.
 
 mod cycles;
 mod rules;
@@ -10,7 +10,7 @@ use source::Source;
 
 type Rule = fn(&Source) -> Vec<Breach>;
 
-/// Fails with every breach of `rule` in `folders`.
+/// Fails with the file, line and reason of every violation of `rule` in `folders`.
 fn hold(rule: Rule, folders: &[&str]) {
     let sources = Source::all(folders);
     assert!(sources.len() > 1, "the sources were not found");
@@ -89,7 +89,7 @@ fn names_say_something() {
     hold(rules::names_say_something, ALL);
 }
 
-/// A counter that nothing counts says zero where it should say how much was lost.
+/// A counter that is never incremented would report a misleading zero.
 #[test]
 fn every_counter_is_counted() {
     let sources = Source::all(CODE);
@@ -103,7 +103,7 @@ fn every_counter_is_counted() {
     assert!(idle.is_empty(), "never counted: {idle:?}");
 }
 
-/// The lines on which `rule` finds something in `text`, were it the file `path`.
+/// Returns the lines that violate `rule`, treating `text` as the contents of `path`.
 fn caught(rule: Rule, path: &str, text: &str) -> Vec<usize> {
     rule(&Source::new(path, text)).into_iter().map(|Breach(line, _)| line).collect()
 }

@@ -1,15 +1,15 @@
-//! The rules of the house, each a function from one source to what breaks it.
+//! Source rules, each a function from a file to its violations.
 
 use crate::source::{Source, block_end, mentions, word_at};
 
-/// A broken rule: line counted from 1, and why it matters.
+/// A violation: the 1-based line number and the reason.
 pub(crate) struct Breach(pub(crate) usize, pub(crate) String);
 
 fn breach(line: usize, why: impl Into<String>) -> Breach {
     Breach(line, why.into())
 }
 
-/// The rooms from the ground up. A room imports rooms before its own line, never one on the same line.
+/// Top-level modules by layer, lowest first. A module may import only from lower layers.
 const FLOORS: [&[&str]; 8] = [
     &["base"],
     &["config"],
@@ -25,7 +25,7 @@ const SOCKETS: usize = 4;
 const PEOPLE: usize = 6;
 const FUNCTION_LINES_MAX: usize = 70;
 
-/// The room a file of `src` belongs to; `lib.rs` is the roof over all and belongs to none.
+/// Returns the top-level module of a file in `src`, or `None` for `lib.rs`.
 fn room(path: &str) -> Option<&str> {
     let inside = path.strip_prefix("src/")?;
     let first = inside.split('/').next()?;
@@ -43,7 +43,7 @@ fn floor_of(source: &Source) -> Option<usize> {
 pub(crate) fn imports_go_down(source: &Source) -> Vec<Breach> {
     let Some(own) = room(&source.path) else { return vec![] };
     let Some(own_floor) = floor(own) else {
-        return vec![breach(1, format!("room `{own}` has no floor: add it to FLOORS in tests/tidy/rules.rs"))];
+        return vec![breach(1, format!("module `{own}` has no layer: assign one in tests/tidy/rules.rs"))];
     };
     let mut breaches = Vec::new();
     let mut check = |line: usize, target: &str| {
@@ -52,7 +52,7 @@ pub(crate) fn imports_go_down(source: &Source) -> Vec<Breach> {
             None => target.chars().next().is_some_and(char::is_lowercase),
         };
         if forbidden {
-            breaches.push(breach(line, format!("`{own}` may not import `{target}`: imports go to lower floors")));
+            breaches.push(breach(line, format!("`{own}` may not import `{target}`: imports go to lower layers")));
         }
     };
     let crate_names: &[&str] = if own == "bin" { &["trellis", "crate"] } else { &["crate"] };
@@ -74,7 +74,7 @@ pub(crate) fn imports_go_down(source: &Source) -> Vec<Breach> {
     breaches
 }
 
-/// `super::super` that climbs out of its room evades the rule above.
+/// Finds `super` paths that leave the top-level module and would evade the layer check.
 fn leaves_by_super(source: &Source) -> Vec<Breach> {
     let inside = source.path.trim_start_matches("src/").trim_end_matches(".rs").trim_end_matches("/mod");
     let depth = inside.split('/').count();
@@ -84,10 +84,10 @@ fn leaves_by_super(source: &Source) -> Vec<Breach> {
         supers > 0 && supers >= depth + nested
     };
     let lines = source.code.iter().enumerate().filter(|(i, line)| climbs(*i, line));
-    lines.map(|(i, _)| breach(i + 1, "`super` leaves the room: name the path from `crate`")).collect()
+    lines.map(|(i, _)| breach(i + 1, "`super` leaves the top-level module: use a path from `crate`")).collect()
 }
 
-/// Names only some rooms may speak: (path, may this file?, reason).
+/// A restricted path, a predicate for the files that may use it, and the reason.
 type Privilege = (&'static str, fn(&Source) -> bool, &'static str);
 
 fn only(source: &Source, privileges: &[Privilege]) -> Vec<Breach> {
@@ -101,7 +101,7 @@ fn in_room(source: &Source, name: &str) -> bool {
     room(&source.path) == Some(name)
 }
 
-/// The load generator measures servers from outside: it is no part of a node, and is never simulated.
+/// The load generator is exempt from the socket rules because it never runs in the simulator.
 fn in_generator(source: &Source) -> bool {
     source.path.starts_with("src/bin/trellis-bench/")
 }
@@ -111,17 +111,17 @@ pub(crate) fn frameworks_stay_in_their_rooms(source: &Source) -> Vec<Breach> {
     only(
         source,
         &[
-            ("actix", |s| in_room(s, "actors"), "only src/actors names actix"),
-            ("actix_rt", |s| in_room(s, "actors"), "only src/actors names actix"),
-            ("actix_web", |s| in_room(s, "admin"), "only src/admin names actix-web"),
-            ("postcard", |s| in_room(s, "protocol"), "src/protocol is the one caller of postcard"),
+            ("actix", |s| in_room(s, "actors"), "only src/actors may use actix"),
+            ("actix_rt", |s| in_room(s, "actors"), "only src/actors may use actix"),
+            ("actix_web", |s| in_room(s, "admin"), "only src/admin may use actix-web"),
+            ("postcard", |s| in_room(s, "protocol"), "only src/protocol may use postcard"),
             ("tokio::net", |s| in_room(s, "net"), "sockets come from src/net, which the simulator replaces"),
             ("std::net::TcpStream", has_sockets, "sockets come from src/net, which the simulator replaces"),
             ("std::net::TcpListener", has_sockets, "sockets come from src/net, which the simulator replaces"),
             ("mio", in_generator, "sockets come from src/net, which the simulator replaces"),
             ("std::net::UdpSocket", |s| in_room(s, "net"), "sockets come from src/net, which the simulator replaces"),
             ("tokio", |s| floor_of(s).is_none_or(|f| f >= SOCKETS), "the cores and below do no I/O"),
-            ("clap", |s| floor_of(s).is_none_or(|f| f >= PEOPLE), "arguments are read on the top floor"),
+            ("clap", |s| floor_of(s).is_none_or(|f| f >= PEOPLE), "arguments are parsed in the top layers"),
         ],
     )
 }
@@ -129,7 +129,7 @@ pub(crate) fn frameworks_stay_in_their_rooms(source: &Source) -> Vec<Breach> {
 pub(crate) fn one_place_reads_clocks(source: &Source) -> Vec<Breach> {
     const CLOCKS: [&str; 3] = ["src/actors/runtime/clock.rs", "src/client/clock.rs", "src/bin/trellis-bench/clock.rs"];
     let clock = |s: &Source| CLOCKS.contains(&s.path.as_str());
-    let why = "one place reads clocks: of a node src/actors/runtime/clock.rs, of the client and of the generator their own clock.rs";
+    let why = "read the time through the clock.rs of the node, the client or the load generator";
     only(
         source,
         &[
@@ -180,7 +180,7 @@ pub(crate) fn a_header_says_what_a_file_is_for(source: &Source) -> Vec<Breach> {
     if first.starts_with("//! ") && first.len() > 20 {
         vec![]
     } else {
-        vec![breach(1, "a file starts with `//!` and its one job")]
+        vec![breach(1, "start the file with a `//!` comment that states its purpose")]
     }
 }
 
@@ -212,7 +212,7 @@ pub(crate) fn nothing_is_left_unfinished(source: &Source) -> Vec<Breach> {
             macros.filter(|name| word_at(line, name).is_some_and(|at| line[at + name.len()..].starts_with('!')));
         breaches.extend(called.map(|name| breach(i + 1, format!("`{name}!` is unfinished work"))));
         if line.contains("#[ignore") {
-            breaches.push(breach(i + 1, "a test that is not run is no test"));
+            breaches.push(breach(i + 1, "tests must not be ignored"));
         }
         let marks =
             ["FIXME", "TODO", "XXX", "HACK"].into_iter().filter(|mark| word_at(&source.comments[i], mark).is_some());
@@ -223,29 +223,29 @@ pub(crate) fn nothing_is_left_unfinished(source: &Source) -> Vec<Breach> {
 
 pub(crate) fn nobody_sleeps(source: &Source) -> Vec<Breach> {
     let lines = source.code.iter().enumerate().filter(|(_, line)| line.contains("thread::sleep"));
-    let why = "a sleep makes a test slow or flaky and stops an arbiter: wait for what you need";
+    let why = "a sleep makes a test slow or flaky and blocks an arbiter: wait for an event";
     lines.map(|(i, _)| breach(i + 1, why)).collect()
 }
 
-/// Without it the runtime draws which branch it looks at first, from dice that no seed of the simulator throws.
+/// Without `biased;`, Tokio polls branches in a random order that the simulator's seed does not control.
 pub(crate) fn selects_are_biased(source: &Source) -> Vec<Breach> {
     let in_node = ["src/actors/", "src/net/"].iter().any(|room| source.path.starts_with(room));
     let next = |i: usize| source.code[i + 1..].iter().map(|line| line.trim()).find(|line| !line.is_empty());
     let lines = source.code.iter().enumerate();
     let lines = lines.filter(|(i, line)| in_node && line.contains("select! {") && next(*i) != Some("biased;"));
-    lines.map(|(i, _)| breach(i + 1, "`biased;` first, or one seed of the simulator is several runs")).collect()
+    lines.map(|(i, _)| breach(i + 1, "start with `biased;` to keep the simulator deterministic")).collect()
 }
 
 pub(crate) fn no_machine_is_named(source: &Source) -> Vec<Breach> {
-    // Put together here, so that this file does not break its own rule.
+    // Built at run time, so that this file passes the rule.
     let roots = ["home", "root", "Users", "work"].map(|root| format!("/{root}/"));
     let named = |line: &str| roots.iter().any(|root| line.contains(root.as_str()));
     let lines = source.raw.iter().enumerate().filter(|(_, line)| named(line));
-    lines.map(|(i, _)| breach(i + 1, "a path of one machine")).collect()
+    lines.map(|(i, _)| breach(i + 1, "machine-specific path")).collect()
 }
 
 pub(crate) fn names_say_something(source: &Source) -> Vec<Breach> {
-    let why = |word: &str| format!("`{word}` is a room everything ends up in: name the job");
+    let why = |word: &str| format!("`{word}` is too vague: name the responsibility");
     let stem = source.path.trim_end_matches(".rs");
     let mut breaches: Vec<Breach> = stem.split('/').filter_map(vague).map(|word| breach(1, why(word))).collect();
     for (i, line) in source.code.iter().enumerate() {

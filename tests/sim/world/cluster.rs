@@ -1,4 +1,4 @@
-//! The nodes of a run: each is a simulated host that runs a whole node, life after life, and shows what it holds when asked.
+//! Simulated hosts. Each runs a complete node, across restarts, and lets the checkers inspect its data.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -27,77 +27,69 @@ use trellis::net::Net;
 use super::dice::Dice;
 use super::scenario::Plan;
 
-/// Nodes of every run at its beginning.
+/// Initial cluster size.
 pub(crate) const NODES: usize = 5;
-/// Their port.
 pub(crate) const PORT: u16 = 5_000;
 /// Unix time at the start of every run.
 const EPOCH_MS: u64 = 1_700_000_000_000;
-/// A node looks this often whether somebody wants to see what it holds.
+/// How often a host polls for admin and inspection requests.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// What a node holds.
+/// The result of inspecting a node.
 #[derive(Clone, Debug)]
 pub(crate) struct Held {
-    /// Under the keys asked about.
+    /// Entries for the requested keys, in order.
     pub(crate) entries: Vec<Option<Entry>>,
-    /// Under any key, tombstones included.
+    /// Total number of entries, including tombstones.
     pub(crate) count: usize,
-    /// Keys noted for others that they were not sent.
+    /// Number of pending hints.
     pub(crate) hints: usize,
-    /// What these take.
     pub(crate) hints_bytes: usize,
 }
 
-/// A question to a node whether it may stop.
+/// The state of a `safe_to_stop` query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Asked {
-    /// It has not answered yet.
     Open,
-    /// What it said.
     Told(bool),
 }
 
-/// One host.
+/// A simulated machine and the settings of its node.
 pub(crate) struct Host {
-    /// Its name on the simulated network.
+    /// Host name on the simulated network.
     pub(crate) name: String,
-    /// Seeds it is told.
     pub(crate) seeds: RefCell<Vec<String>>,
-    /// Its node id in its next life.
+    /// Node ID for the next start.
     pub(crate) id: RefCell<String>,
-    /// Whether it is up.
     pub(crate) up: Cell<bool>,
-    /// Lives so far.
+    /// Number of starts so far.
     pub(crate) lives: Cell<u64>,
-    /// How far the wall clock is off that its next life starts with; nothing moves the clock of a life (ADR 0004).
+    /// Wall clock offset for the next start. A running node ignores wall clock changes (ADR 0004).
     pub(crate) skew_ms: Cell<i64>,
-    /// Its share of the ring in its next life.
+    /// Ring weight for the next start.
     pub(crate) weight: Cell<u16>,
-    /// The copies that it wants in its next life, and in this one.
+    /// Replication factor for the next start. `copies_wanted` is that of the running node.
     pub(crate) copies: Cell<Replication>,
     pub(crate) copies_wanted: Cell<Replication>,
-    /// Whether somebody wants to know if it may stop, and what it said.
+    /// The current `safe_to_stop` query, if any.
     pub(crate) may_stop: Cell<Option<Asked>>,
-    /// Members it is to forget.
+    /// Pending requests to forget members.
     pub(crate) forgets: RefCell<Vec<String>>,
-    /// The weight that it is to take while it runs.
+    /// Pending request to change the weight.
     pub(crate) reweighs: Cell<Option<u16>>,
-    /// It is to leave.
+    /// Pending request to leave.
     pub(crate) leaves: Cell<bool>,
-    /// It is to stay after all.
+    /// Pending request to cancel leaving.
     pub(crate) stays: Cell<bool>,
-    /// It has left and ended a moment ago.
+    /// The node has just left and stopped. Cleared when the host is shut down.
     pub(crate) left: Cell<bool>,
-    /// It has left, and was not started since.
+    /// The node has left and has not been restarted.
     pub(crate) is_gone: Cell<bool>,
     /// A member down for this long is forgotten.
     pub(crate) forget_after: Option<Duration>,
-    /// Its data arbiters.
+    /// Number of data arbiters.
     pub(crate) threads: usize,
-    /// Bytes its outboxes take.
     pub(crate) outbox_bytes_max: usize,
-    /// Bytes its hints take.
     pub(crate) hints_bytes_max: u64,
     /// See [`Plan::rounds`].
     pub(crate) rounds: bool,
@@ -112,7 +104,6 @@ pub(crate) struct Host {
 }
 
 impl Host {
-    /// Number `n`.
     pub(crate) fn new(n: usize, seed: u64, plan: &Plan, dice: &mut Dice) -> Self {
         Self {
             name: format!("node-{n}"),
@@ -147,8 +138,8 @@ impl Host {
         }
     }
 
-    /// Runs a life of the node; the simulator calls it at every start. Its tasks stand still while it is frozen, as those of a process that
-    /// was sent SIGSTOP do: time goes on, timers run out, sockets fill.
+    /// Runs the node; called at every start. A frozen node behaves as after SIGSTOP: its tasks are not polled, but time
+    /// advances, timers expire and socket buffers fill.
     pub(crate) async fn live(self: Rc<Self>) -> turmoil::Result {
         let tasks = LocalSet::new();
         let mut life = pin!(tasks.run_until(self.clone().run()));
@@ -162,18 +153,18 @@ impl Host {
         .await
     }
 
-    /// Stops all that the node does.
+    /// Pauses the node.
     pub(crate) fn freeze(&self) {
         self.frozen.set(true);
     }
 
-    /// Stops it with its clock, as a virtual machine that is suspended.
+    /// Pauses the node and its clock, like a suspended virtual machine.
     pub(crate) fn suspend(&self, now: Duration) {
         self.freeze();
         self.suspended_at.set(Some(now));
     }
 
-    /// Lets it go on.
+    /// Resumes the node.
     pub(crate) fn thaw(&self, now: Duration) {
         if let (Some(since), Some(handles)) = (self.suspended_at.take(), &*self.handles.borrow()) {
             handles.clock.move_by(-((now - since).as_millis() as i64));
@@ -184,7 +175,6 @@ impl Host {
         }
     }
 
-    /// Whether it stands still.
     pub(crate) fn is_frozen(&self) -> bool {
         self.frozen.get()
     }
@@ -223,20 +213,20 @@ impl Host {
         loop {
             tokio::time::sleep(LOOK_EVERY).await;
             for id in self.forgets.take() {
-                // Refused while it still seems alive; the run asks again.
+                // Rejected while the member appears alive; the run retries.
                 node.handles.admin(format!("POST v1/members/{id}/forget").as_bytes()).await;
             }
             let own = |change: &str| format!("POST v1/members/{}/{change}", node.handles.identity.node);
             if let Some(weight) = self.reweighs.take() {
-                // Refused while it leaves.
+                // Rejected while the node is leaving.
                 node.handles.admin(own(&format!("share?weight={weight}")).as_bytes()).await;
             }
             if self.leaves.take() {
-                // Refused where nobody could take over.
+                // Rejected if no other member can take the partitions.
                 node.handles.admin(own("leave").as_bytes()).await;
             }
             if self.stays.take() {
-                // Too late for one that has left.
+                // Has no effect once the node has left.
                 node.handles.admin(own("stay").as_bytes()).await;
             }
             if self.may_stop.get() == Some(Asked::Open) {
@@ -247,7 +237,7 @@ impl Host {
                 node.stop().await?;
                 self.is_gone.set(true);
                 self.left.set(true);
-                // The host is taken down from outside.
+                // `Run` shuts the host down.
                 return std::future::pending().await;
             }
             let wanted = self.wanted.borrow_mut().take();
@@ -257,7 +247,7 @@ impl Host {
         }
     }
 
-    /// Forgets the life that ended.
+    /// Clears the state of the stopped node.
     pub(crate) fn died(&self) {
         self.up.set(false);
         self.frozen.set(false);
@@ -272,18 +262,18 @@ impl Host {
         self.shown.take();
     }
 
-    /// Asks to be shown what the node holds under these keys.
+    /// Requests an inspection of `keys`.
     pub(crate) fn want(&self, keys: &[String]) {
         self.shown.take();
         *self.wanted.borrow_mut() = Some(keys.to_vec());
     }
 
-    /// What it showed.
+    /// Returns the inspection result, once available.
     pub(crate) fn shown(&self) -> Option<Held> {
         self.shown.borrow().clone()
     }
 
-    /// The node's picture of the cluster.
+    /// Returns the node's cluster view.
     pub(crate) fn view(&self) -> Option<std::sync::Arc<View>> {
         self.handles.borrow().as_ref().map(|handles| handles.view.load_full())
     }
@@ -309,7 +299,7 @@ async fn held(handles: &Handles, keys: &[String]) -> Held {
     Held { entries, count, hints, hints_bytes }
 }
 
-/// What all nodes must agree on, in words: members with all their records say, and the owners of every partition.
+/// Formats the state that all nodes must agree on: the epoch, member records and partition owners.
 pub(crate) fn picture(view: &View) -> String {
     let name = |ix: &PeerIx| view.peer(*ix).map_or("?".to_owned(), |peer| peer.member.id.to_string());
     let mut members: BTreeMap<String, String> = BTreeMap::new();
@@ -320,7 +310,7 @@ pub(crate) fn picture(view: &View) -> String {
     format!("epoch {} members {members:?} routes {routes:?}", view.epoch)
 }
 
-/// Who a node says is there, for people.
+/// Summarizes a view for failure messages.
 pub(crate) fn summary(view: &View) -> String {
     let peers: Vec<String> = view
         .peers()
