@@ -190,7 +190,7 @@ pub enum ConfigError {
         max: u64,
     },
     /// The TLS certificate or its key is missing.
-    #[error("{name} is needed as well: tls-cert and tls-key belong together, and tls-ca goes with them")]
+    #[error("{name} is needed as well: tls-cert and tls-key must be set together, and tls-ca requires both")]
     TlsIncomplete {
         /// The option.
         name: &'static str,

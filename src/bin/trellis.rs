@@ -77,7 +77,7 @@ fn main() -> ExitCode {
     }
     if config.refuses_large_values() {
         tracing::warn!(
-            "max-memory divided by threads is less than max-value-size: a value above its thread's part gets OOM"
+            "max-memory divided by threads is less than max-value-size: values above the per-thread limit get OOM"
         );
     }
     let fault = FAULT.get_or_init(Notify::new);
@@ -127,12 +127,12 @@ fn fit_connections(config: &mut Config) -> Result<(), TooFew> {
         let wanted = std::mem::replace(&mut config.connections_max, fit);
         if wanted == CONNECTIONS_DEFAULT {
             // Lowering the default needs no warning.
-            tracing::info!(max_connections = fit, "the hard limit on open files allows this many clients");
+            tracing::info!(max_connections = fit, "max-connections set to fit the hard limit on open files");
         } else {
             tracing::warn!(
                 wanted,
                 max_connections = fit,
-                "fewer clients than asked for: the hard limit on open files is low"
+                "max-connections reduced: the hard limit on open files is too low"
             );
         }
     }
@@ -235,7 +235,7 @@ fn announce(config: &Config, node: &Node, admin_port: Option<u16>) -> io::Result
 /// Reloads passwords, users, cluster keys and certificates on SIGHUP.
 async fn reload_when_told(hangup: io::Result<Signal>, config: Config, identity: Identity) {
     let Ok(mut hangup) = hangup else {
-        tracing::error!("cannot listen for SIGHUP: users and keys change with a restart only");
+        tracing::error!("cannot listen for SIGHUP: reloading users and keys requires a restart");
         return;
     };
     while hangup.recv().await.is_some() {

@@ -83,7 +83,7 @@ fn blocked_leave_names_the_peer_and_can_be_cancelled() {
     assert_eq!(leave.wait().expect("a clean exit").code(), Some(1));
     line.clear();
     said.read_line(&mut line).expect("text");
-    assert_eq!(line, format!("`{}` stays a member: see its log\n", ids[2]));
+    assert_eq!(line, format!("`{}` is still a member: see its log\n", ids[2]));
     nodes[1].signal("CONT");
     until("all have their shares again", || {
         let all = ids.iter().map(|id| of(&nodes[0], id));

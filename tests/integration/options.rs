@@ -39,7 +39,7 @@ fn a_bad_value_is_named_in_one_line() {
     assert_eq!(refusal(&["5000", "--max-value-size", "1"], &[]), range);
     assert_eq!(
         refusal(&["5000", "--tls-cert", "x"], &[]),
-        "trellis: tls-key is needed as well: tls-cert and tls-key belong together, and tls-ca goes with them\n"
+        "trellis: tls-key is needed as well: tls-cert and tls-key must be set together, and tls-ca requires both\n"
     );
     let message = refusal(&["5000", "--host", "0.0.0.0"], &[]);
     assert!(message.contains("needs advertise"), "{message}");

@@ -377,10 +377,10 @@ fn native_protocol_requires_authentication() {
         (client.clone(), vec![membership()], "NOAUTH"),
         (client.clone(), vec![login("", b""), membership()], "NOAUTH"),
         (client.clone(), vec![login("default", b"x"), membership()], "WRONGPASS"),
-        (client.clone(), vec![forged.clone(), membership()], "another key"),
+        (client.clone(), vec![forged.clone(), membership()], "key mismatch"),
         (peer.clone(), vec![membership()], "this cluster has a key"),
         (peer.clone(), vec![login("default", b"hunter2"), membership()], "this cluster has a key"),
-        (peer, vec![forged, membership()], "another key"),
+        (peer, vec![forged, membership()], "key mismatch"),
     ] {
         let told = native(&node, hello, &then);
         assert!(told.contains("Refused") && told.contains(reason) && !told.contains("Welcome"), "{told}");
@@ -410,7 +410,7 @@ fn a_node_without_the_key_does_not_join_and_says_why() {
     let other = secrets.text("other-key");
     let nodes = Node::cluster_with(2, &["--cluster-key-file", &key]);
     for (options, reason) in
-        [(vec![], "has a key"), (vec!["--cluster-key-file", other.as_str()], "another key of the cluster")]
+        [(vec![], "has a key"), (vec!["--cluster-key-file", other.as_str()], "cluster key mismatch")]
     {
         let stranger = Node::start(&[&["0", nodes[0].main.as_str()], &options[..]].concat());
         until(format!("the reason: {reason}"), || {

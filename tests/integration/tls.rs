@@ -184,7 +184,7 @@ fn member_id_must_match_its_certificate() {
     assert_eq!(welcome(Some("b"), "b").expect("it is b"), "a");
     for (shows, says) in [(Some("b"), "c"), (Some("b"), "a"), (None, "b")] {
         let refused = welcome(shows, says).expect_err("identity mismatch").to_string();
-        assert!(refused.contains("no certificate of a member with that id"), "{shows:?} as {says}: {refused}");
+        assert!(refused.contains("no member certificate for that node ID"), "{shows:?} as {says}: {refused}");
     }
     a.signal("TERM");
     a.wait();

@@ -18,7 +18,7 @@ use super::peer::{NOT_PARTITIONS, partitions};
 use super::pubsub::MEMBERS_ONLY;
 use super::{Door, Entry};
 
-const NOT_RANGES: Answer<'static> = Answer::Failed("ERR not ranges of a partition");
+const NOT_RANGES: Answer<'static> = Answer::Failed("ERR invalid partition ranges");
 
 /// Handles one anti-entropy request.
 pub(super) async fn answer(door: &Door, entry: &Entry, ask: Ask<'_>, payload: &Bytes, reply: &impl Fn(Answer<'_>)) {

@@ -189,7 +189,7 @@ async fn itself(door: &Rc<Door>, entry: &Entry, command: &'static Command, asked
             pubsub::execute(door, entry, command, asked, out).await;
             true
         }
-        Parsed::Request(_) => unreachable!("the router answers these"),
+        Parsed::Request(_) => unreachable!("the router handles these requests"),
     }
 }
 

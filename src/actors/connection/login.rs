@@ -177,15 +177,15 @@ pub(super) async fn prove<'a>(
             let welcome = welcome_member(&guard.keys(), (hello, ours), (key, &nonce, &proof), welcome());
             let welcome = welcome.ok_or_else(|| {
                 door.count(Counter::MembersUnproven);
-                note(door, entry, Some(b"(a member)"), "no key of this cluster");
-                "another key of the cluster: members need the same --cluster-key-file, or the same --password-file"
+                note(door, entry, Some(b"(a member)"), "invalid cluster key");
+                "cluster key mismatch: members need the same --cluster-key-file, or the same --password-file"
             })?;
             let name = peer.as_ref().map_or_else(|| MEMBER.to_owned(), |peer| format!("{}.{MEMBER}", peer.node));
             let is_mutual = door.handles.identity.tls.as_ref().is_some_and(|tls| tls.is_mutual());
             if is_mutual && !stream.shown().is_some_and(|shown| is_for(&shown, &name)) {
                 door.count(Counter::MembersUnproven);
                 note(door, entry, Some(b"(a member)"), &format!("no certificate for {name}"));
-                return Err("no certificate of a member with that id: see --tls-cert and --node-id");
+                return Err("no member certificate for that node ID: see --tls-cert and --node-id");
             }
             entry.is_member.set(true);
             entry.session.borrow_mut().log_in(Login::Open);

@@ -266,7 +266,7 @@ pub(super) fn partitions(bits: &[u8]) -> Option<PartitionSet> {
 }
 
 const TOO_LARGE: Answer<'static> = Answer::Failed("ERR the answer is too large for one frame, applied: unknown");
-pub(super) const NOT_PARTITIONS: Answer<'static> = Answer::Failed("ERR not a set of partitions");
+pub(super) const NOT_PARTITIONS: Answer<'static> = Answer::Failed("ERR invalid partition set");
 
 async fn answer(door: &Rc<Door>, entry: &Rc<Entry>, id: u64, ask: Ask<'_>, payload: &Bytes, work: &Work) {
     let reply = |answer: Answer<'_>| send(work, &Message::Answer { id, answer });

@@ -281,6 +281,6 @@ pub(super) async fn answer(door: &Rc<Door>, entry: &Entry, ask: Ask<'_>, payload
                 Err(_) => gone(),
             }
         }
-        _ => unreachable!("not about subscriptions"),
+        _ => unreachable!("not a subscription command"),
     }
 }

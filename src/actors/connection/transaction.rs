@@ -325,7 +325,7 @@ async fn answer(door: &Rc<Door>, entry: &Entry, queued: Queued, answers: &mut Re
         Ok(Parsed::PubSub(asked)) => pubsub::execute(door, entry, queued.command, asked, answers).await,
         // A queued `UNWATCH` has no effect: `EXEC` has already cleared the watched keys.
         Ok(Parsed::Transaction(_)) => answers.reply(ReplyRef::Ok),
-        Ok(Parsed::Request(_)) => unreachable!("the router answers these"),
+        Ok(Parsed::Request(_)) => unreachable!("the router handles these requests"),
         Err(error) => {
             door.count(Counter::CommandErrors);
             answers.push_value(&error.reply());

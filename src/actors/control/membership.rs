@@ -118,7 +118,7 @@ pub(super) async fn pass_on(handles: &Handles, peer: PeerIx, request: &str) -> (
     match frame::decode(&payload) {
         Ok(Native::Answer { answer: Answer::Admin { status, body }, .. }) => match serde_json::from_slice(body) {
             Ok(body) => (status, body),
-            Err(_) => (503, unknown("the member's answer can't be read")),
+            Err(_) => (503, unknown("invalid response from the member")),
         },
         _ => (503, unknown("unexpected reply from the member")),
     }

@@ -75,7 +75,7 @@ pub(super) fn parameters<'a>(query: &'a str, names: &[&str]) -> Result<BTreeMap<
     for part in query.split('&').filter(|part| !part.is_empty()) {
         let (name, value) = part.split_once('=').unwrap_or((part, ""));
         if !names.contains(&name) {
-            return Err(format!("an unknown parameter; known are: {}", names.join(", ")));
+            return Err(format!("unknown parameter; expected one of: {}", names.join(", ")));
         }
         if given.insert(name, value).is_some() {
             return Err(format!("`{name}` is given twice"));

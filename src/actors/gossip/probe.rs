@@ -14,11 +14,11 @@ pub(super) async fn ask(identity: &Identity, address: SocketAddr) -> String {
     let greeted =
         tokio::time::timeout(WELCOME_TIMEOUT, identity.dial(address)).await.unwrap_or_else(|late| Err(late.into()));
     match greeted.map(|client| client.welcomed) {
-        Ok(welcomed) if welcomed.node == identity.node.as_str() => "it has this node's id".into(),
+        Ok(welcomed) if welcomed.node == identity.node.as_str() => "the seed has this node's id".into(),
         Ok(welcomed) if welcomed.was_challenged && identity.guard.is_none() => {
             "its cluster has a key: --cluster-key-file".into()
         }
-        Ok(_) => "it answers over TCP, not over UDP".into(),
+        Ok(_) => "the seed is reachable over TCP, not over UDP".into(),
         Err(ClientError::Unreachable(error)) => error.to_string(),
         Err(other) => other.to_string(),
     }

@@ -105,7 +105,7 @@ pub enum StartError {
 
 /// Shutdown timed out. The hung components run until the process exits.
 #[derive(Debug, thiserror::Error)]
-#[error("these did not stop in time: {}", parts.join(", "))]
+#[error("components did not stop in time: {}", parts.join(", "))]
 pub struct Hung {
     /// Names of the hung components.
     pub parts: Vec<String>,
@@ -257,7 +257,7 @@ pub async fn start(
     for router in &handles.routers {
         connections.push(router.send(Open(handles.clone())).await.expect("it has just been started"));
     }
-    handles.connections.set(connections.clone()).unwrap_or_else(|_| unreachable!("set once, here"));
+    handles.connections.set(connections.clone()).unwrap_or_else(|_| unreachable!("the value is set only once"));
     hold_until_met(&handles);
     let (unix, file) = unix.unzip();
     let listeners = [(Some(listener), Port::Main), (unix, Port::Main), (memcached, Port::Memcached)];

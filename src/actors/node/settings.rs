@@ -68,7 +68,7 @@ pub(super) async fn seeds_name_others(config: &Config, net: Net, own: [SocketAdd
 /// Builds a UUID node ID from random bits.
 pub(super) fn random_id(high: u64, low: u64) -> NodeId {
     let id = uuid::Builder::from_random_bytes(((u128::from(high) << 64) | u128::from(low)).to_be_bytes()).into_uuid();
-    id.to_string().parse().expect("a UUID is a name")
+    id.to_string().parse().expect("a UUID is a valid name")
 }
 
 /// Builds this node's member record.

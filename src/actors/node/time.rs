@@ -124,10 +124,7 @@ pub(super) async fn keep(identity: Identity, clock: Clock, view: SharedView, lin
             continue;
         }
         if let Some(behind_ms) = median(&mut told).filter(|ahead_ms| *ahead_ms > OFF_MS_MAX as i64) {
-            tracing::warn!(
-                behind_ms,
-                "the clock of this node had fallen behind: set forward to the time of the cluster"
-            );
+            tracing::warn!(behind_ms, "node clock had fallen behind; advanced to the cluster time");
             clock.move_by(behind_ms);
             wall_was = wall_ahead_ms();
         }

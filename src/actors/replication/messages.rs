@@ -30,7 +30,7 @@ pub enum LinkError {
         within: Duration,
     },
     /// Too many calls to the peer are in flight. The call was not sent.
-    #[error("too many requests are under way to the member")]
+    #[error("too many requests in flight to the member")]
     Busy,
 }
 

@@ -259,7 +259,7 @@ impl Replication {
             self.doubt(peer);
         }
         for peer in lost {
-            self.break_link(peer, "silent for too long");
+            self.break_link(peer, "peer timed out");
             // The next check reports the writes that the peer may have missed.
             outstanding = true;
         }
@@ -278,7 +278,7 @@ impl Replication {
         if outlet.is_open() {
             tracing::info!(peer = name, reason, "link closed");
         } else {
-            tracing::debug!(peer = name, reason, "link not opened");
+            tracing::debug!(peer = name, reason, "failed to connect to peer");
         }
         let lost = outlet.close(self.clock.uptime());
         self.lose(peer, lost.waiting);

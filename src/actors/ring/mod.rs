@@ -319,9 +319,9 @@ impl RingActor {
         }
         if let Some((_, peer)) = gone.first() {
             let id = &peer.member.id;
-            tracing::warn!(node = %id, "forgotten: down for too long");
+            tracing::warn!(node = %id, "member forgotten: down for too long");
             if self.membership.forget(id).is_err() {
-                tracing::error!(node = %id, "could not be forgotten");
+                tracing::error!(node = %id, "failed to forget member");
             }
             self.absences.forget(id);
             self.held_back.retain(|(known, _)| known != id);

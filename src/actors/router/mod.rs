@@ -218,7 +218,7 @@ impl Desk {
         let paused = now.saturating_duration_since(self.ran.replace(now));
         if paused > LINK_SILENCE_MAX && view.is_replicated() {
             if let Some((pauses, longest)) = self.pauses.borrow_mut().note(now, paused) {
-                tracing::warn!(pauses, longest_ms = longest.as_millis() as u64, "this node did not run for a while");
+                tracing::warn!(pauses, longest_ms = longest.as_millis() as u64, "process pause detected");
             }
             self.avoided.borrow_mut().insert(view.me, now + 2 * LINK_RETRY_AFTER);
             self.standby.begin();

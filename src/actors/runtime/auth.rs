@@ -61,7 +61,7 @@ pub enum BadSecrets {
     #[error(transparent)]
     Keys(#[from] BadKeys),
     /// Authentication cannot be enabled or disabled at runtime.
-    #[error("whether passwords are asked for can't change while the node runs")]
+    #[error("enabling or disabling authentication requires a restart")]
     Mode,
 }
 

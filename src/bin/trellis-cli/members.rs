@@ -71,7 +71,7 @@ pub(crate) async fn leave(cluster: &Cluster, id: Option<&NodeId>) -> Result<(), 
             return Err(Failure::Told(format!("`{id}` went down before all its data had moved")));
         }
         if !is_leaving && (is_known || looks > LOOKS_UNKNOWN_MAX) {
-            return Err(Failure::Told(format!("`{id}` stays a member: see its log")));
+            return Err(Failure::Told(format!("`{id}` is still a member: see its log")));
         }
         looks += 1;
         is_known |= is_leaving;

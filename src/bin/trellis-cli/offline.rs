@@ -72,7 +72,7 @@ fn user(name: &str, right: &str, keys: Vec<String>) -> Result<(), Failure> {
         entry.insert("keys".into(), keys.into());
     }
     let file = toml::Table::from_iter([(name.to_owned(), toml::Value::Table(entry))]);
-    line(toml::to_string(&file).expect("a table of texts").trim_end())
+    line(toml::to_string(&file).expect("a table of strings serializes").trim_end())
 }
 
 /// Reads a password from standard input without echo.
