@@ -6,7 +6,7 @@ use crate::running::{Node, connect, tell, until};
 
 const KEYS: usize = 60;
 
-/// Sends `template` once for each key, with `#` replaced by the key's number, and expects the same one-line reply to all.
+/// Sends `template` once for each key, with `#` replaced by the key's number, and expects the one-line `reply` to each.
 #[track_caller]
 fn expect_all(node: &Node, template: &str, reply: &str) {
     let commands: String = (0..KEYS).map(|n| template.replace('#', &n.to_string()) + "\r\n").collect();

@@ -1,6 +1,6 @@
-//! Replicas whose messages are lost, late and doubled, which forget what is settled: whatever happens, they end with what the last writer
-//! wrote, and what was deleted stays deleted. Real stores, the real walk that finds out how they differ, the real rules of `cluster::settle` and
-//! `cluster::sync`'s conditions for them; what sessions do about differences is a model of `actors::repair`.
+//! Property tests of tombstone collection under lost, delayed and duplicated messages. Replicas must converge on the
+//! last write, and deleted keys must not reappear. The stores, digest walk and watermark rules are real; repair
+//! sessions are modelled.
 
 use std::collections::BTreeMap;
 
@@ -160,7 +160,7 @@ impl World {
         }
     }
 
-    /// How two replicas differ, found out as a session of `actors::repair` does.
+    /// Finds the differences between two replicas, as a repair session does.
     fn differing(&mut self, me: usize, peer: usize, above: Version) -> Vec<Differing> {
         let scope = Scope { salt: self.past.len() as u32, above };
         let (mut walk, mut found, now) = (Walk::new(scope), Vec::new(), self.now);
@@ -188,7 +188,7 @@ impl World {
         found
     }
 
-    /// What a session of `actors::repair` does. How many entries it brought.
+    /// Models a repair session. Returns the number of entries transferred.
     fn compare(&mut self, me: usize, peer: usize) -> usize {
         if [Some(me), Some(peer)].contains(&self.away) {
             return 0;

@@ -192,7 +192,7 @@ fn count_in_a_hurry(address: &str, rounds: usize) -> Vec<String> {
     hasty
 }
 
-/// Two nodes with two threads each, so that every write needs both and the thread that has a client is mostly not the one that has the key.
+/// With two nodes of two threads each, every write needs both nodes and most requests cross threads.
 #[test]
 fn a_busy_counter_at_quorum_is_acknowledged_whichever_thread_asks() {
     const ROUNDS: usize = 1_500;

@@ -1,4 +1,4 @@
-//! Scenarios, clients and checks for a cluster used as a cache: memory limits, eviction, TTL churn and restarts without seeds.
+//! Cache scenarios, clients and checks: memory limits, eviction, TTL churn and restarts without seeds.
 
 use std::rc::Rc;
 use std::time::Duration;
