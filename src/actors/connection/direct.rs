@@ -14,7 +14,7 @@ use crate::base::slot::Partition;
 use crate::cluster::view::{PeerIx, View};
 use crate::protocol::native::{Answer, Routes, encode_payload};
 
-use super::super::handles::Settings;
+use super::handles::Settings;
 use super::{Door, pause};
 
 /// Maximum members listed per partition. More would not help a client that can reach none of these.

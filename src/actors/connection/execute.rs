@@ -7,6 +7,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
+use crate::actors::router::Batch;
 use crate::base::counters::Counter;
 use crate::base::level::Level;
 use crate::base::limits::{OPS_UNDER_WAY_MAX, OUTPUT_BYTES_CUT, REQUEST_TIMEOUT};
@@ -20,8 +21,7 @@ use crate::protocol::resp::slowlog::Told;
 use crate::protocol::resp::value::Value;
 use crate::protocol::resp::{Args, info};
 
-use super::super::router::Batch;
-use super::super::topology;
+use super::topology;
 use super::transaction::{self, Incoming};
 use super::{Door, Entry, direct, drain, login, multi_get, observe, pause, pubsub};
 
