@@ -12,7 +12,7 @@ use bytes::Bytes;
 use nix::time::{ClockId, clock_gettime};
 use trellis::base::eviction::Eviction;
 use trellis::base::hlc::Hlc;
-use trellis::base::op::{Act, Deadline, Expiry, Op, SetAnswer, When};
+use trellis::base::op::{Expiry, ExpiryTime, Op, OpKind, SetReply, When};
 use trellis::base::reply::{ReplyRef, ReplySink};
 use trellis::base::slot::Partition;
 use trellis::storage::{Store, StoreConfig, release_large_by};
@@ -33,19 +33,19 @@ impl ReplySink for Ignore {
 }
 
 /// Returns this thread's CPU time.
-fn processor_time() -> Duration {
+fn cpu_time() -> Duration {
     clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).expect("every Linux has this clock").into()
 }
 
 /// Records call durations in nanoseconds.
 #[derive(Default)]
-struct Watch(Vec<u32>);
+struct Stopwatch(Vec<u32>);
 
-impl Watch {
+impl Stopwatch {
     fn time<R>(&mut self, call: impl FnOnce() -> R) -> R {
-        let start = processor_time();
+        let start = cpu_time();
         let result = call();
-        self.0.push(u32::try_from((processor_time() - start).as_nanos()).unwrap_or(u32::MAX));
+        self.0.push(u32::try_from((cpu_time() - start).as_nanos()).unwrap_or(u32::MAX));
         result
     }
 
@@ -54,8 +54,8 @@ impl Watch {
     }
 
     /// Runs background ticks until no work is due at `now`.
-    fn turns(&mut self, store: &mut Store, now: u64) {
-        while self.time(|| store.turn(now)).next.is_some_and(|next| next <= now + 1) {}
+    fn ticks(&mut self, store: &mut Store, now: u64) {
+        while self.time(|| store.tick(now)).next.is_some_and(|next| next <= now + 1) {}
     }
 }
 
@@ -72,7 +72,7 @@ fn store(memory_bytes_max: usize) -> Store {
 }
 
 fn set(key: String, value: Bytes, expiry: Expiry) -> Op {
-    let act = Act::Set { expiry, when: When::Always, answer: SetAnswer::Done, flags: 0 };
+    let act = OpKind::Set { expiry, when: When::Always, answer: SetReply::Done, flags: 0 };
     Op { key: key.into(), act, value }
 }
 
@@ -81,7 +81,7 @@ fn small(key: String) -> Op {
 }
 
 fn after(ms: i64) -> Expiry {
-    Expiry::Until(Deadline::In(ms))
+    Expiry::Until(ExpiryTime::In(ms))
 }
 
 fn spread(number: u64) -> String {
@@ -107,63 +107,63 @@ fn filled(memory_bytes_max: usize, name: fn(u64) -> String, expiry: Expiry) -> S
     store
 }
 
-fn grow(watch: &mut Watch, name: fn(u64) -> String) {
+fn grow(watch: &mut Stopwatch, name: fn(u64) -> String) {
     let mut store = store(0);
     (0..KEYS).for_each(|number| watch.set(&mut store, &small(name(number)), NOW));
 }
 
-fn evict(watch: &mut Watch) {
+fn evict(watch: &mut Stopwatch) {
     let mut store = filled(64 << 20, spread, Expiry::Clear);
     (KEYS..2 * KEYS).for_each(|number| watch.set(&mut store, &small(spread(number)), NOW));
 }
 
 /// One large value evicts hundreds of thousands of small ones.
-fn evict_for_large(watch: &mut Watch) {
+fn evict_for_large(watch: &mut Stopwatch) {
     let mut store = filled(100 << 20, spread, Expiry::Clear);
     for number in 0..4 {
         let op = set(format!("large:{number}"), large(), Expiry::Clear);
         watch.set(&mut store, &op, NOW);
-        watch.turns(&mut store, NOW);
+        watch.ticks(&mut store, NOW);
     }
 }
 
-fn expire(watch: &mut Watch, name: fn(u64) -> String, replicated: bool) {
+fn expire(watch: &mut Stopwatch, name: fn(u64) -> String, replicated: bool) {
     let mut store = filled(0, name, after(1_000));
     store.set_replicated(replicated);
-    while store.turn(NOW).next.is_some_and(|next| next <= NOW + 1) {}
+    while store.tick(NOW).next.is_some_and(|next| next <= NOW + 1) {}
     let mut now = NOW + 1_000;
     while !store.is_empty() {
         now += 1;
-        watch.time(|| store.turn(now));
+        watch.time(|| store.tick(now));
     }
 }
 
 /// Times a local flush and a replicated flush.
-fn flush(watch: &mut Watch) {
+fn flush(watch: &mut Stopwatch) {
     let partition = Partition::of(tagged(0).as_bytes());
     let mut store = filled(0, tagged, Expiry::Clear);
     watch.time(|| store.flush(partition, NOW));
-    watch.turns(&mut store, NOW);
+    watch.ticks(&mut store, NOW);
     let mut store = filled(0, tagged, Expiry::Clear);
-    let floor = store.next_stamp(NOW);
-    watch.time(|| store.apply_floor(partition, floor, NOW));
-    watch.turns(&mut store, NOW);
+    let flush_version = store.next_stamp(NOW);
+    watch.time(|| store.apply_flush(partition, flush_version, NOW));
+    watch.ticks(&mut store, NOW);
 }
 
 /// Frees large values by overwrite, delete, expiry on read and background expiry.
-fn free_large(watch: &mut Watch) {
+fn free_large(watch: &mut Stopwatch) {
     let mut store = store(0);
     watch.set(&mut store, &set("a".into(), large(), Expiry::Clear), NOW);
     watch.set(&mut store, &small("a".into()), NOW);
     watch.set(&mut store, &set("a".into(), large(), Expiry::Clear), NOW);
-    watch.set(&mut store, &Op { key: "a".into(), act: Act::Delete, value: Bytes::new() }, NOW);
+    watch.set(&mut store, &Op { key: "a".into(), act: OpKind::Delete, value: Bytes::new() }, NOW);
     watch.set(&mut store, &set("a".into(), large(), after(10)), NOW);
-    watch.set(&mut store, &Op { key: "a".into(), act: Act::Get, value: Bytes::new() }, NOW + 20);
+    watch.set(&mut store, &Op { key: "a".into(), act: OpKind::Get, value: Bytes::new() }, NOW + 20);
     watch.set(&mut store, &set("a".into(), large(), after(10)), NOW);
-    watch.turns(&mut store, NOW + 5_000);
+    watch.ticks(&mut store, NOW + 5_000);
 }
 
-type Case = (&'static str, fn(&mut Watch));
+type Case = (&'static str, fn(&mut Stopwatch));
 
 const CASES: [Case; 9] = [
     ("a million keys are written, the tables grow", |watch| grow(watch, spread)),
@@ -187,7 +187,7 @@ fn main() -> ExitCode {
         let mut best = [u32::MAX; 2];
         let mut calls = 0;
         for _ in 0..RUNS {
-            let mut watch = Watch::default();
+            let mut watch = Stopwatch::default();
             case(&mut watch);
             let mut times = watch.0;
             times.sort_unstable();

@@ -8,10 +8,10 @@ use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use trellis::base::entry::{Body, Entry};
 use trellis::base::eviction::Eviction;
 use trellis::base::hlc::Hlc;
-use trellis::base::marks::Marks;
-use trellis::base::op::{Act, Deadline, Expiry, Op, SetAnswer, When};
+use trellis::base::metadata::ItemMetadata;
+use trellis::base::op::{Expiry, ExpiryTime, Op, OpKind, SetReply, When};
 use trellis::base::reply::{ReplyRef, ReplySink};
-use trellis::storage::{Aim, OPS_AHEAD, Store, StoreConfig};
+use trellis::storage::{KeyLocation, PREFETCH_BATCH, Store, StoreConfig};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -19,10 +19,10 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const KEYS: u64 = 1_000_000;
 const BATCH: usize = 64;
 const NOW: u64 = 1_700_000_000_000;
-const SET: Act = set(Expiry::Clear);
+const SET: OpKind = set(Expiry::Clear);
 
-const fn set(expiry: Expiry) -> Act {
-    Act::Set { expiry, when: When::Always, answer: SetAnswer::Done, flags: 0 }
+const fn set(expiry: Expiry) -> OpKind {
+    OpKind::Set { expiry, when: When::Always, answer: SetReply::Done, flags: 0 }
 }
 
 /// Reads each reply and discards it.
@@ -38,9 +38,9 @@ impl ReplySink for Sink {
 }
 
 /// A deterministic xorshift generator.
-struct Draws(u64);
+struct Xorshift(u64);
 
-impl Draws {
+impl Xorshift {
     fn below(&mut self, bound: u64) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -49,8 +49,8 @@ impl Draws {
     }
 }
 
-fn op(number: u64, act: Act) -> Op {
-    let value = if matches!(act, Act::Set { .. }) { Bytes::from_static(&[b'x'; 64]) } else { Bytes::new() };
+fn op(number: u64, act: OpKind) -> Op {
+    let value = if matches!(act, OpKind::Set { .. }) { Bytes::from_static(&[b'x'; 64]) } else { Bytes::new() };
     Op { key: format!("key:{number:012}").into(), act, value }
 }
 
@@ -65,9 +65,9 @@ fn store(memory_bytes_max: usize, eviction: Eviction) -> Store {
 }
 
 /// Generates batches over more random keys than fit in the CPU caches.
-fn batches(act: Act, keys: u64) -> Vec<Vec<Op>> {
-    let mut draws = Draws(42);
-    (0..2_000).map(|_| (0..BATCH).map(|_| op(draws.below(keys), act)).collect()).collect()
+fn batches(act: OpKind, keys: u64) -> Vec<Vec<Op>> {
+    let mut rng = Xorshift(42);
+    (0..2_000).map(|_| (0..BATCH).map(|_| op(rng.below(keys), act)).collect()).collect()
 }
 
 fn single(store: &mut Store, ops: &[Op]) {
@@ -80,10 +80,10 @@ fn single(store: &mut Store, ops: &[Op]) {
 
 fn batched(store: &mut Store, ops: &[Op]) {
     let mut sink = Sink(0);
-    let mut room = [Aim::default(); OPS_AHEAD];
-    for window in ops.chunks(OPS_AHEAD) {
-        for (op, aim) in window.iter().zip(store.aim(window.iter().map(|op| &op.key), &mut room)) {
-            store.execute_at(*aim, op, NOW, &mut sink, &mut |_, _| {});
+    let mut locations = [KeyLocation::default(); PREFETCH_BATCH];
+    for window in ops.chunks(PREFETCH_BATCH) {
+        for (op, location) in window.iter().zip(store.prefetch_keys(window.iter().map(|op| &op.key), &mut locations)) {
+            store.execute_at(*location, op, NOW, &mut sink, &mut |_, _| {});
         }
     }
     black_box(sink.0);
@@ -91,11 +91,11 @@ fn batched(store: &mut Store, ops: &[Op]) {
 
 /// Applies each operation as a newer entry from another replica.
 fn merged(store: &mut Store, ops: &[Op]) {
-    let mut room = [Aim::default(); OPS_AHEAD];
-    for window in ops.chunks(OPS_AHEAD) {
-        store.aim(window.iter().map(|op| &op.key), &mut room);
+    let mut locations = [KeyLocation::default(); PREFETCH_BATCH];
+    for window in ops.chunks(PREFETCH_BATCH) {
+        store.prefetch_keys(window.iter().map(|op| &op.key), &mut locations);
         for op in window {
-            let body = Body::Live { value: op.value.clone(), deadline: None, marks: Marks::default() };
+            let body = Body::Live { value: op.value.clone(), deadline: None, marks: ItemMetadata::default() };
             let entry = Entry { version: store.next_stamp(NOW), body };
             black_box(store.apply(&op.key, &entry, NOW));
         }
@@ -110,31 +110,31 @@ fn bench(criterion: &mut Criterion) {
         group.bench_function(name, |bencher| bencher.iter(|| execute(store, next.next().expect("endless"))));
     };
     let mut full = store(0, Eviction::Lru);
-    for (name, act) in [("get", Act::Get), ("set", SET)] {
+    for (name, act) in [("get", OpKind::Get), ("set", SET)] {
         let batches = batches(act, KEYS);
         run(&format!("{name}, one at a time"), &mut full, &batches, single);
         run(&format!("{name}, in batches"), &mut full, &batches, batched);
     }
     full.set_replicated(true);
-    while full.turn(NOW).next.is_some_and(|next| next <= NOW + 1) {}
+    while full.tick(NOW).next.is_some_and(|next| next <= NOW + 1) {}
     run("set with a digest, in batches", &mut full, &batches(SET, KEYS), batched);
     run("merge of an entry from a replica", &mut full, &batches(SET, KEYS), merged);
     drop(full);
     for eviction in [Eviction::Lru, Eviction::Lfu] {
         let mut tight = store(64 << 20, eviction);
-        run(&format!("get at the budget, {eviction:?}"), &mut tight, &batches(Act::Get, KEYS), batched);
+        run(&format!("get at the budget, {eviction:?}"), &mut tight, &batches(OpKind::Get, KEYS), batched);
         run(&format!("set at the budget, {eviction:?}"), &mut tight, &batches(SET, KEYS), batched);
     }
-    let (mut passing, mut now) = (store(0, Eviction::Lru), NOW);
-    let batches = batches(set(Expiry::Until(Deadline::In(1))), 10 * KEYS);
+    let (mut expiring, mut now) = (store(0, Eviction::Lru), NOW);
+    let batches = batches(set(Expiry::Until(ExpiryTime::In(1))), 10 * KEYS);
     let mut next = batches.iter().cycle();
     group.bench_function("set and expire", |bencher| {
         bencher.iter(|| {
             now += 1;
             for op in next.next().expect("endless") {
-                passing.execute(op, now, &mut Sink(0), &mut |_, _| {});
+                expiring.execute(op, now, &mut Sink(0), &mut |_, _| {});
             }
-            passing.turn(now);
+            expiring.tick(now);
         });
     });
 }

@@ -15,7 +15,7 @@ use trellis::cluster::gossip::{Effect, Gossip, GossipConfig, MemberState};
 use trellis::cluster::membership::{Member, Membership};
 use trellis::cluster::partition_set::PartitionSet;
 use trellis::cluster::ring::Ring;
-use trellis::cluster::view::Cartographer;
+use trellis::cluster::view::ViewBuilder;
 use trellis::protocol::native::encode_payload;
 
 const SIZES: [usize; 3] = [10, 100, 1_000];
@@ -37,7 +37,7 @@ fn address(number: usize) -> SocketAddr {
 }
 
 /// Returns a node's incarnation: its start time in milliseconds.
-fn life(number: usize) -> u64 {
+fn incarnation(number: usize) -> u64 {
     1_800_000_000_000 + number as u64 * 20
 }
 
@@ -79,8 +79,8 @@ fn placement(size: usize) -> [String; 7] {
         mine.flatten().filter(|other| **other != me).collect::<BTreeSet<_>>().len()
     };
     let places = || ring.members().iter().map(|member| usize::from(member.places));
-    let (ring_again, sightings) = (Arc::new(Ring::build(&membership)), std::collections::BTreeMap::new());
-    let draw = best_ms(|| Cartographer::new(id(0)).draw(&membership, ring_again.clone(), &sightings));
+    let (ring_again, liveness) = (Arc::new(Ring::build(&membership)), std::collections::BTreeMap::new());
+    let draw = best_ms(|| ViewBuilder::new(id(0)).build(&membership, ring_again.clone(), &liveness));
     [
         size.to_string(),
         spread(places()),
@@ -122,7 +122,7 @@ impl Network {
             let config = GossipConfig {
                 node: id(number),
                 address: address(number),
-                incarnation: life(number),
+                incarnation: incarnation(number),
                 heartbeat_interval_ms: 1_000,
                 failure_timeout_ms: 5_000,
                 cluster: "scale".parse().expect("a plain name"),
@@ -153,7 +153,7 @@ impl Network {
                 Event::Tick if before.is_none_or(|due| due > self.now_ms) => continue,
                 Event::Tick => gossip.tick(self.now_ms),
                 Event::Membership => {
-                    let members = (0..number).map(|other| (id(other), life(other), address(other)));
+                    let members = (0..number).map(|other| (id(other), incarnation(other), address(other)));
                     gossip.introduce(self.now_ms, members.collect());
                 }
                 Event::Datagram(from, bytes) => gossip.receive(self.now_ms, from, &bytes),
@@ -191,7 +191,8 @@ impl Network {
 }
 
 fn gossip(size: usize) -> [String; 6] {
-    let told = |seconds: Option<f64>| seconds.map_or_else(|| "> 300".into(), |seconds| format!("{seconds:.1}"));
+    let format_seconds =
+        |seconds: Option<f64>| seconds.map_or_else(|| "> 300".into(), |seconds| format!("{seconds:.1}"));
     let mut network = Network::new(size);
     network.run(size as u64 * 20);
     let formed = network.until(MemberState::Alive, size - 1);
@@ -205,7 +206,7 @@ fn gossip(size: usize) -> [String; 6] {
     network.nodes[size / 2] = None;
     let down = network.until(MemberState::Down, 1);
     let [datagrams, kib, micros] = quiet.map(|figure| format!("{figure:.1}"));
-    [size.to_string(), told(formed), datagrams, kib, micros, told(down)]
+    [size.to_string(), format_seconds(formed), datagrams, kib, micros, format_seconds(down)]
 }
 
 /// Prints a Markdown table row by row, because the last row takes minutes.

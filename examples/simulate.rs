@@ -16,7 +16,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 use clap::Parser;
 use trellis::base::level::Level;
-use trellis::base::plant::Plant;
+use trellis::base::plant::InjectedBug;
 use world::{Losses, Outcome, Scenario, Task, run};
 
 /// Simulate five-node clusters under load and faults.
@@ -31,7 +31,7 @@ struct Arguments {
     /// Run only this scenario. By default, seeds cycle through all scenarios.
     #[arg(long, value_parser = scenario)]
     scenario: Option<Scenario>,
-    /// Run only clients at this consistency level, `one` or `quorum`. Both run by default.
+    /// Run only clients at this consistency level, `run_seed` or `quorum`. Both run by default.
     #[arg(long)]
     level: Option<Level>,
     /// Print every event.
@@ -42,7 +42,7 @@ struct Arguments {
     twice: bool,
     /// Enable an injected bug that the checks should detect.
     #[arg(long, value_parser = plant)]
-    plant: Option<Plant>,
+    plant: Option<InjectedBug>,
     /// Threads; each runs one seed at a time.
     #[arg(long, default_value_t = std::thread::available_parallelism().map_or(1, usize::from))]
     threads: usize,
@@ -51,11 +51,11 @@ struct Arguments {
 /// Failures printed per seed. One bug often causes many.
 const FAILURES_SHOWN: usize = 4;
 
-fn plant(name: &str) -> Result<Plant, String> {
-    let found = Plant::ALL.into_iter().find(|(known, _)| *known == name);
+fn plant(name: &str) -> Result<InjectedBug, String> {
+    let found = InjectedBug::ALL.into_iter().find(|(known, _)| *known == name);
     found
         .map(|(_, plant)| plant)
-        .ok_or_else(|| format!("expected one of {}", Plant::ALL.map(|(name, _)| name).join(", ")))
+        .ok_or_else(|| format!("expected one of {}", InjectedBug::ALL.map(|(name, _)| name).join(", ")))
 }
 
 fn scenario(name: &str) -> Result<Scenario, String> {
@@ -125,7 +125,7 @@ impl Total {
         );
     }
 
-    /// Prints the anomalies at level `one` and the convergence times.
+    /// Prints the anomalies at level `run_seed` and the convergence times.
     fn print_figures(&mut self) {
         let l = &self.losses;
         let counts = [
@@ -144,12 +144,12 @@ impl Total {
     }
 }
 
-fn turn(seed: u64) -> Scenario {
+fn scenario_for_seed(seed: u64) -> Scenario {
     Scenario::ALL[seed as usize % Scenario::ALL.len()]
 }
 
-fn one(arguments: &Arguments, seed: u64) -> (Scenario, Outcome) {
-    let scenario = arguments.scenario.unwrap_or_else(|| turn(seed));
+fn run_seed(arguments: &Arguments, seed: u64) -> (Scenario, Outcome) {
+    let scenario = arguments.scenario.unwrap_or_else(|| scenario_for_seed(seed));
     let task = Task { scenario, seed, level: arguments.level, trace: arguments.trace };
     let mut outcome = run(task);
     if arguments.twice && run(Task { trace: false, ..task }).hash != outcome.hash {
@@ -161,7 +161,7 @@ fn one(arguments: &Arguments, seed: u64) -> (Scenario, Outcome) {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     if let Some(plant) = arguments.plant {
-        plant.sow();
+        plant.enable();
     }
     if std::env::var_os("RUST_LOG").is_some() {
         tracing_subscriber::fmt()
@@ -182,12 +182,12 @@ fn main() -> ExitCode {
                         return;
                     }
                     let began = Instant::now();
-                    let (scenario, outcome) = one(&arguments, seed);
+                    let (scenario, outcome) = run_seed(&arguments, seed);
                     let name = scenario.name();
                     for failure in outcome.failures.iter().take(FAILURES_SHOWN) {
                         println!("FAILED --scenario {name} --first {seed} --seeds 1: {failure}");
                     }
-                    for line in &outcome.story {
+                    for line in &outcome.key_history {
                         println!("    {line}");
                     }
                     let total = Total::of(seed, &outcome, began.elapsed());

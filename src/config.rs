@@ -27,7 +27,7 @@ pub use settings::Settings;
 
 use address::{advertise, host};
 use quantity::{parse_duration, parse_duration_or_ms, parse_size};
-use secrets::Guarding;
+use secrets::SecurityConfig;
 
 /// Offset of the default admin port from the main port.
 pub const ADMIN_PORT_OFFSET: u16 = 10_000;
@@ -156,7 +156,7 @@ pub struct Config {
     /// Log format. Default: text.
     pub log_format: LogFormat,
     /// Authentication and TLS settings. Both are off by default.
-    pub guard: Guarding,
+    pub guard: SecurityConfig,
     /// Members to join through, as `host:port`. May include the node's own address.
     pub seeds: Vec<String>,
 }
@@ -264,31 +264,32 @@ impl Config {
         let port = number("port", s.port.as_deref().ok_or(ConfigError::NoPort)?, 0..=u16::MAX)?;
         refuse_unexpanded_paths(s)?;
         let config = Self {
-            host: or("host", &s.host, Ipv4Addr::LOCALHOST.into(), "an IP address", host)?,
+            host: parse_or("host", &s.host, Ipv4Addr::LOCALHOST.into(), "an IP address", host)?,
             port,
             advertise: option("advertise", &s.advertise, "host or host:port", advertise)?,
             admin: admin(s.admin_port.as_deref(), port)?,
             memcached: Memcached::new(s)?,
-            cluster_name: or("cluster-name", &s.cluster_name, default_cluster(), NAME, |t| t.parse().ok())?,
+            cluster_name: parse_or("cluster-name", &s.cluster_name, default_cluster(), NAME, |t| t.parse().ok())?,
             unix: option("unix", &s.unix, "a path of 1 to 107 bytes", unix_path)?,
-            replication: or(
+            replication: parse_or(
                 "replication-factor",
                 &s.replication_factor,
                 Replication::Copies(3),
                 REPLICATION,
                 replication,
             )?,
-            consistency: or("consistency", &s.consistency, Level::One, "one, quorum or all", |t| t.parse().ok())?,
-            memory_bytes_max: or("max-memory", &s.max_memory, 0, SIZE, parse_size).map(|n| (n > 0).then_some(n))?,
-            eviction: or("eviction", &s.eviction, Eviction::Lru, EVICTION, |t| {
+            consistency: parse_or("consistency", &s.consistency, Level::One, "one, quorum or all", |t| t.parse().ok())?,
+            memory_bytes_max: parse_or("max-memory", &s.max_memory, 0, SIZE, parse_size)
+                .map(|n| (n > 0).then_some(n))?,
+            eviction: parse_or("eviction", &s.eviction, Eviction::Lru, EVICTION, |t| {
                 Eviction::named(&t.to_ascii_lowercase())
             })?,
-            hints_bytes_max: or("max-hints", &s.max_hints, limits::HINTS_BYTES_DEFAULT, SIZE, parse_size)?,
+            hints_bytes_max: parse_or("max-hints", &s.max_hints, limits::HINTS_BYTES_DEFAULT, SIZE, parse_size)?,
             value_bytes_max: value_bytes_max(s.max_value_size.as_deref())?,
             connections_max: number_or("max-connections", &s.max_connections, CONNECTIONS_DEFAULT, 1..=1_000_000)?,
-            client_timeout: or("client-timeout", &s.client_timeout, Duration::ZERO, DURATION, parse_duration)
-                .map(some)?,
-            notify: or("notify-keyspace-events", &s.notify_keyspace_events, Classes::NONE, CLASSES, |t| {
+            client_timeout: parse_or("client-timeout", &s.client_timeout, Duration::ZERO, DURATION, parse_duration)
+                .map(nonzero)?,
+            notify: parse_or("notify-keyspace-events", &s.notify_keyspace_events, Classes::NONE, CLASSES, |t| {
                 Classes::parse(t.as_bytes())
             })?,
             threads: number_or("threads", &s.threads, cores.clamp(1, 256), 1..=256)?,
@@ -297,16 +298,16 @@ impl Config {
             zone: option("zone", &s.zone, NAME, |t| t.parse().ok())?,
             heartbeat_interval: milliseconds("heartbeat-interval", &s.heartbeat_interval, 1_000, HEARTBEAT_MS)?,
             failure_timeout: milliseconds("failure-timeout", &s.failure_timeout, 5_000, FAILURE_MS)?,
-            forget_after: or("forget-after", &s.forget_after, Duration::from_secs(600), DURATION, parse_duration)
-                .map(some)?,
+            forget_after: parse_or("forget-after", &s.forget_after, Duration::from_secs(600), DURATION, parse_duration)
+                .map(nonzero)?,
             data_dir: option("data-dir", &s.data_dir, "a path", |t| (!t.is_empty()).then(|| t.into()))?,
-            fsync: or("fsync", &s.fsync, Fsync::EverySec, "always, everysec or os", Fsync::parse)?,
+            fsync: parse_or("fsync", &s.fsync, Fsync::EverySec, "always, everysec or os", Fsync::parse)?,
             node_id: option("node-id", &s.node_id, NAME, |t| t.parse().ok())?,
-            log_format: or("log-format", &s.log_format, LogFormat::Text, "text or json", log_format)?,
-            guard: Guarding::new(s)?,
+            log_format: parse_or("log-format", &s.log_format, LogFormat::Text, "text or json", log_format)?,
+            guard: SecurityConfig::new(s)?,
             seeds: seeds(s.seeds.as_deref().unwrap_or_default())?,
         };
-        config.relations().map(|()| config)
+        config.check_constraints().map(|()| config)
     }
 
     /// Returns the default configuration with one thread, for tests and simulations.
@@ -326,7 +327,7 @@ impl Config {
     }
 
     /// Checks constraints between settings.
-    fn relations(&self) -> Result<(), ConfigError> {
+    fn check_constraints(&self) -> Result<(), ConfigError> {
         let (heartbeat, failure) = (self.heartbeat_interval, self.failure_timeout);
         if self.host.is_unspecified() && self.advertise.is_none() {
             return Err(ConfigError::AdvertiseNeeded { host: self.host });
@@ -338,7 +339,7 @@ impl Config {
             return Err(ConfigError::SamePort { name: "admin-port", port: self.port });
         }
         if let Some(memcached) = &self.memcached {
-            memcached.fits(self)?;
+            memcached.check_port(self)?;
         }
         if heartbeat >= failure {
             return Err(ConfigError::HeartbeatTooLong { heartbeat, failure });
@@ -385,7 +386,7 @@ fn option<T>(
 }
 
 /// Parses a setting that has a default.
-fn or<T>(
+fn parse_or<T>(
     name: &'static str,
     text: &Option<String>,
     default: T,
@@ -425,14 +426,14 @@ fn milliseconds(
     range_ms: RangeInclusive<u64>,
 ) -> Result<Duration, ConfigError> {
     let expected = "milliseconds, or a whole number with ms, s, m or h";
-    let duration = or(name, text, Duration::from_millis(default_ms), expected, parse_duration_or_ms)?;
+    let duration = parse_or(name, text, Duration::from_millis(default_ms), expected, parse_duration_or_ms)?;
     let value = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let (min, max) = (*range_ms.start(), *range_ms.end());
     if range_ms.contains(&value) { Ok(duration) } else { Err(ConfigError::OutOfRange { name, value, min, max }) }
 }
 
 /// Zero means never.
-fn some(duration: Duration) -> Option<Duration> {
+fn nonzero(duration: Duration) -> Option<Duration> {
     (!duration.is_zero()).then_some(duration)
 }
 

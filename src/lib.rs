@@ -2,12 +2,12 @@
 //!
 //! The house has floors, each importing only lower ones; `tests/tidy` enforces it and `docs/ARCHITECTURE.md` explains it.
 
-/// Returns true if the simulator has enabled this deliberate bug, a variant of `base::plant::Plant`. Without the `sim`
+/// Returns true if the simulator has enabled this deliberate bug, a variant of `base::plant::InjectedBug`. Without the `sim`
 /// feature it is the constant `false`.
 macro_rules! injected_bug {
     ($bug:ident) => {{
         #[cfg(feature = "sim")]
-        let enabled = $crate::base::plant::Plant::$bug.is_sown();
+        let enabled = $crate::base::plant::InjectedBug::$bug.is_enabled();
         #[cfg(not(feature = "sim"))]
         let enabled = false;
         enabled

@@ -421,8 +421,11 @@ mod tests {
         assert_eq!(among(&["TRELLIS_MAXMEMORY", "HOME"]), ["TRELLIS_MAXMEMORY"]);
         assert_eq!(among(&["TRELLIS_\n"]), ["TRELLIS_\\n"]);
         let many: Vec<String> = (0..100).map(|n| format!("TRELLIS_{n}{}", "X".repeat(1000))).collect();
-        let told = among(&many.iter().map(String::as_str).collect::<Vec<_>>());
-        assert!(told.len() == UNKNOWN_MAX && told.iter().all(|name| name.len() == UNKNOWN_CHARS_MAX), "{told:?}");
+        let reported = among(&many.iter().map(String::as_str).collect::<Vec<_>>());
+        assert!(
+            reported.len() == UNKNOWN_MAX && reported.iter().all(|name| name.len() == UNKNOWN_CHARS_MAX),
+            "{reported:?}"
+        );
     }
 
     #[test]

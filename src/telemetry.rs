@@ -60,23 +60,23 @@ pub fn init(format: LogFormat) -> Result<(), TelemetryError> {
         LogFormat::Text => lines.with_target(false).try_init()?,
         LogFormat::Json => lines.json().flatten_event(true).try_init()?,
     }
-    std::thread::Builder::new().name("log".into()).spawn(write_for_ever).map(drop).map_err(TelemetryError::Thread)
+    std::thread::Builder::new().name("log".into()).spawn(writer_loop).map(drop).map_err(TelemetryError::Thread)
 }
 
-fn write_for_ever() {
+fn writer_loop() {
     loop {
         LOG_LINES_DROPPED.fetch_add(LOG.write_next(&mut io::stderr()), Ordering::Relaxed);
     }
 }
 
 /// Writes a raw line to the log, bypassing the filter and formatter.
-pub fn say(text: impl Display) {
+pub fn write_line(text: impl Display) {
     LOG.push(format!("{text}\n").as_bytes());
 }
 
-/// Waits at most `patience` for buffered lines to be written. The log's reader may have stalled.
-pub fn flush(patience: Duration) {
-    LOG.flush(patience);
+/// Waits at most `timeout` for buffered lines to be written. The log's reader may have stalled.
+pub fn flush(timeout: Duration) {
+    LOG.flush(timeout);
 }
 
 static LOG: Log = Log { pending: Mutex::new(Pending { text: Vec::new(), writing: false }), changed: Condvar::new() };
@@ -124,9 +124,9 @@ impl Log {
         count(left)
     }
 
-    fn flush(&self, patience: Duration) {
+    fn flush(&self, timeout: Duration) {
         let busy = |pending: &mut Pending| pending.writing || !pending.text.is_empty();
-        drop(self.changed.wait_timeout_while(self.lock(), patience, busy));
+        drop(self.changed.wait_timeout_while(self.lock(), timeout, busy));
     }
 }
 
@@ -160,6 +160,11 @@ impl Write for Line {
         Ok(())
     }
 }
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::write_line as say;
 
 #[cfg(test)]
 mod tests {

@@ -12,7 +12,7 @@ use comfy_table::Table;
 use comfy_table::presets::ASCII_MARKDOWN;
 use trellis::base::eviction::Eviction;
 use trellis::base::hlc::Hlc;
-use trellis::base::op::{Act, Expiry, Op, SetAnswer, When};
+use trellis::base::op::{Expiry, Op, OpKind, SetReply, When};
 use trellis::base::reply::{ReplyRef, ReplySink};
 use trellis::storage::{Store, StoreConfig};
 
@@ -23,7 +23,7 @@ use traces::{FOOTPRINT, Trace};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const NOW: u64 = 1_700_000_000_000;
-const SET: Act = Act::Set { expiry: Expiry::Clear, when: When::Always, answer: SetAnswer::Done, flags: 0 };
+const SET: OpKind = OpKind::Set { expiry: Expiry::Clear, when: When::Always, answer: SetReply::Done, flags: 0 };
 
 /// Whether there was a value.
 struct Found(bool);
@@ -43,7 +43,7 @@ fn store(memory_bytes_max: usize, eviction: Eviction) -> Store {
 impl Cache for Store {
     fn hit(&mut self, key: u64) -> bool {
         let mut found = Found(false);
-        let mut op = Op { key: format!("key:{key:012}").into(), act: Act::Get, value: Bytes::new() };
+        let mut op = Op { key: format!("key:{key:012}").into(), act: OpKind::Get, value: Bytes::new() };
         self.execute(&op, NOW, &mut found, &mut |_, _| {});
         if !found.0 {
             (op.act, op.value) = (SET, Bytes::from_static(&[b'v'; 64]));
@@ -102,7 +102,7 @@ fn main() {
                 hits(&mut S3Fifo::new(capacity), &keys),
                 hits(&mut TinyLfu::new(capacity), &keys),
             ];
-            let told = match trace {
+            let predicted = match trace {
                 Trace::Zipf(exponent) => {
                     let (lru, most) = theory(exponent, capacity);
                     format!("{lru:.1}, {most:.1}")
@@ -110,7 +110,7 @@ fn main() {
                 _ => String::new(),
             };
             let figures = ours.into_iter().chain(others).map(|hits| format!("{hits:.1}"));
-            table.add_row([trace.name(), capacity.to_string()].into_iter().chain(figures).chain([told]));
+            table.add_row([trace.name(), capacity.to_string()].into_iter().chain(figures).chain([predicted]));
         }
     }
     println!("Hit ratio (%)\n{table}");

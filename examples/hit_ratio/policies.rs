@@ -36,14 +36,14 @@ pub(crate) struct S3Fifo {
     new: VecDeque<u64>,
     main: VecDeque<u64>,
     uses: HashMap<u64, u8>,
-    gone: LruCache<u64, ()>,
+    ghost: LruCache<u64, ()>,
     capacity: usize,
 }
 
 impl S3Fifo {
     pub(crate) fn new(capacity: usize) -> Self {
-        let gone = order(capacity - capacity / 10);
-        Self { new: VecDeque::new(), main: VecDeque::new(), uses: HashMap::new(), gone, capacity }
+        let ghost = order(capacity - capacity / 10);
+        Self { new: VecDeque::new(), main: VecDeque::new(), uses: HashMap::new(), ghost, capacity }
     }
 
     fn evict(&mut self) {
@@ -54,7 +54,7 @@ impl S3Fifo {
                 self.main.push_back(key);
             } else {
                 self.uses.remove(&key);
-                self.gone.put(key, ());
+                self.ghost.put(key, ());
                 return;
             }
         }
@@ -83,7 +83,7 @@ impl Cache for S3Fifo {
             self.evict();
         }
         self.uses.insert(key, 0);
-        let queue = if self.gone.pop(&key).is_some() { &mut self.main } else { &mut self.new };
+        let queue = if self.ghost.pop(&key).is_some() { &mut self.main } else { &mut self.new };
         queue.push_back(key);
         false
     }

@@ -10,7 +10,7 @@ const LINE_EVERY_MS: u64 = 100;
 pub struct Budget {
     /// When the bucket will be full again.
     full_ms: u64,
-    left_out: u64,
+    suppressed: u64,
 }
 
 impl Budget {
@@ -18,11 +18,11 @@ impl Budget {
     pub fn take(&mut self, now_ms: u64) -> Option<u64> {
         let full_ms = self.full_ms.max(now_ms) + LINE_EVERY_MS;
         if full_ms - now_ms > LINES_MAX * LINE_EVERY_MS {
-            self.left_out += 1;
+            self.suppressed += 1;
             return None;
         }
         self.full_ms = full_ms;
-        Some(std::mem::take(&mut self.left_out))
+        Some(std::mem::take(&mut self.suppressed))
     }
 }
 
@@ -33,15 +33,15 @@ mod tests {
     #[test]
     fn limits_rate_and_counts_suppressed_lines() {
         let mut budget = Budget::default();
-        let (mut written, mut left_out) = (0u64, 0);
+        let (mut written, mut suppressed) = (0u64, 0);
         for ms in 0..60_000 {
             if let Some(before) = budget.take(ms) {
                 written += 1;
-                left_out += before;
+                suppressed += before;
             }
         }
         assert!(written.abs_diff(60_000 / LINE_EVERY_MS + LINES_MAX) <= 1, "{written}");
-        assert_eq!(written + left_out + budget.left_out, 60_000);
-        assert_eq!(budget.take(1_000_000), Some(60_000 - written - left_out));
+        assert_eq!(written + suppressed + budget.suppressed, 60_000);
+        assert_eq!(budget.take(1_000_000), Some(60_000 - written - suppressed));
     }
 }

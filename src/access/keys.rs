@@ -30,9 +30,9 @@ pub struct ClusterKey {
 impl ClusterKey {
     fn new(master: &[u8]) -> Self {
         let master = hmac::Key::new(hmac::HMAC_SHA256, master);
-        let made = |purpose: &str| hmac::sign(&master, purpose.as_bytes());
-        let key = |purpose| hmac::Key::new(hmac::HMAC_SHA256, made(purpose).as_ref());
-        let id = made("trellis key id").as_ref()[..4].try_into().expect("four bytes");
+        let derive = |purpose: &str| hmac::sign(&master, purpose.as_bytes());
+        let key = |purpose| hmac::Key::new(hmac::HMAC_SHA256, derive(purpose).as_ref());
+        let id = derive("trellis key id").as_ref()[..4].try_into().expect("four bytes");
         Self { id: u32::from_le_bytes(id), links: key("trellis links"), gossip: key("trellis gossip") }
     }
 
@@ -58,14 +58,16 @@ impl fmt::Debug for ClusterKeys {
 
 impl ClusterKeys {
     /// Uses the configured keys, or else derives one from the password of the default user, who already has full
-    /// access. That takes tens of milliseconds. With neither, uses the random key `alone`, so no node can join.
+    /// access. That takes tens of milliseconds. With neither, uses the random key `random_key`, so no node can join.
     ///
     /// # Errors
     /// [`BadKeys`].
-    pub fn new(secrets: &Secrets, cluster: &ClusterName, alone: [u8; 32]) -> Result<Self, BadKeys> {
+    pub fn new(secrets: &Secrets, cluster: &ClusterName, random_key: [u8; 32]) -> Result<Self, BadKeys> {
         Ok(Self::given(secrets)?.unwrap_or_else(|| match &secrets.password {
-            Some(password) => Self::derive([password], |password| ClusterKey::new(&of_password(password, cluster))),
-            None => Self(vec![ClusterKey::new(&alone)]),
+            Some(password) => {
+                Self::derive([password], |password| ClusterKey::new(&key_from_password(password, cluster)))
+            }
+            None => Self(vec![ClusterKey::new(&random_key)]),
         }))
     }
 
@@ -104,7 +106,7 @@ impl ClusterKeys {
 }
 
 /// Derives a key with Argon2 to slow down password guessing.
-fn of_password(password: &Secret, cluster: &ClusterName) -> [u8; 32] {
+fn key_from_password(password: &Secret, cluster: &ClusterName) -> [u8; 32] {
     let mut key = [0; 32];
     let salt = format!("trellis cluster {cluster}");
     Argon2::default()
@@ -123,27 +125,27 @@ pub enum Side {
 }
 
 impl ClusterKey {
-    fn proof_of(&self, side: Side, nonces: [&Nonce; 2], said: &[u8]) -> hmac::Context {
+    fn proof_of(&self, side: Side, nonces: [&Nonce; 2], message: &[u8]) -> hmac::Context {
         let mut mac = hmac::Context::with_key(&self.links);
         mac.update(match side {
             Side::Dials => b"dials",
             Side::Accepts => b"takes",
         });
         nonces.iter().for_each(|nonce| mac.update(*nonce));
-        mac.update(said);
+        mac.update(message);
         mac
     }
 
-    /// Proves that `side` has the key, and authenticates its handshake message `said`. The accepting side's nonce comes
+    /// Proves that `side` has the key, and authenticates its handshake message `message`. The accepting side's nonce comes
     /// first.
-    pub fn prove(&self, side: Side, nonces: [&Nonce; 2], said: &[u8]) -> Proof {
-        self.proof_of(side, nonces, said).sign().as_ref().try_into().expect("SHA-256 has 32 bytes")
+    pub fn prove(&self, side: Side, nonces: [&Nonce; 2], message: &[u8]) -> Proof {
+        self.proof_of(side, nonces, message).sign().as_ref().try_into().expect("SHA-256 has 32 bytes")
     }
 
     /// Verifies a proof in constant time.
-    pub fn is_proven(&self, side: Side, nonces: [&Nonce; 2], said: &[u8], proof: &Proof) -> bool {
+    pub fn is_proven(&self, side: Side, nonces: [&Nonce; 2], message: &[u8], proof: &Proof) -> bool {
         use subtle::ConstantTimeEq;
-        self.prove(side, nonces, said).ct_eq(proof).into()
+        self.prove(side, nonces, message).ct_eq(proof).into()
     }
 }
 
@@ -160,8 +162,8 @@ mod tests {
         }
     }
 
-    fn keys(password: Option<&str>, keys: &[&str], cluster: &str, alone: u8) -> ClusterKeys {
-        ClusterKeys::new(&secrets(password, keys), &cluster.parse().unwrap(), [alone; 32]).unwrap()
+    fn keys(password: Option<&str>, keys: &[&str], cluster: &str, random_key: u8) -> ClusterKeys {
+        ClusterKeys::new(&secrets(password, keys), &cluster.parse().unwrap(), [random_key; 32]).unwrap()
     }
 
     const ONE: &str = "one of at least thirty-two chars";
@@ -169,7 +171,8 @@ mod tests {
 
     #[test]
     fn key_comes_from_file_or_password_or_is_random() {
-        let of = |password, given: &[&str], cluster, alone| keys(password, given, cluster, alone).first().id();
+        let of =
+            |password, given: &[&str], cluster, random_key| keys(password, given, cluster, random_key).first().id();
         assert_eq!(of(None, &[ONE], "a", 1), of(Some("p"), &[ONE, TWO], "b", 2));
         assert_eq!(of(Some("p"), &[], "a", 1), of(Some("p"), &[], "a", 2));
         assert_ne!(of(Some("p"), &[], "a", 1), of(Some("q"), &[], "a", 1));

@@ -2,8 +2,13 @@
 //! no I/O.
 
 pub mod budget;
-pub mod greeting;
+pub mod handshake;
 pub mod keys;
 pub mod seal;
 pub mod throttle;
 pub mod users;
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::handshake as greeting;

@@ -34,7 +34,7 @@ const AGE_MS_MAX: u64 = 60_000;
 /// Size of the replay window, in datagrams.
 const WINDOW: u64 = 128;
 /// Maximum number of tracked sessions.
-const LIVES_MAX: usize = 8 * 1024;
+const SENDERS_MAX: usize = 8 * 1024;
 
 /// Why a datagram was rejected. No state was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -54,14 +54,14 @@ pub enum Refused {
 }
 
 /// Cipher and replay window for one sender's session.
-struct Life {
+struct SenderState {
     cipher: LessSafeKey,
     newest: u64,
     /// Bitmap of the last [`WINDOW`] sequence numbers. Bit 0 is the newest.
     seen: u128,
 }
 
-impl Life {
+impl SenderState {
     /// Returns true if `number` is neither a duplicate nor older than the window.
     fn is_new(&self, number: u64) -> bool {
         match self.newest.checked_sub(number) {
@@ -70,7 +70,7 @@ impl Life {
         }
     }
 
-    fn note(&mut self, number: u64) {
+    fn record(&mut self, number: u64) {
         if let Some(ahead) = number.checked_sub(self.newest).filter(|ahead| *ahead > 0) {
             self.seen = if ahead < WINDOW { self.seen << ahead } else { 0 };
             self.newest = number;
@@ -81,16 +81,16 @@ impl Life {
 
 /// Gossip encryption state of one node.
 pub struct Seals {
-    life: [u8; 8],
+    session_id: [u8; 8],
     sent: u64,
     /// The current key ID and sending cipher.
     own: Option<(u32, LessSafeKey)>,
-    lives: LruCache<(u32, [u8; 8]), Life>,
+    senders: LruCache<(u32, [u8; 8]), SenderState>,
 }
 
-fn cipher(key: &ClusterKey, life: [u8; 8]) -> LessSafeKey {
-    let made = hmac::sign(key.gossip(), &life);
-    LessSafeKey::new(UnboundKey::new(&CHACHA20_POLY1305, made.as_ref()).expect("both have 32 bytes"))
+fn cipher(key: &ClusterKey, session_id: [u8; 8]) -> LessSafeKey {
+    let derived = hmac::sign(key.gossip(), &session_id);
+    LessSafeKey::new(UnboundKey::new(&CHACHA20_POLY1305, derived.as_ref()).expect("both have 32 bytes"))
 }
 
 fn nonce(number: u64) -> Nonce {
@@ -104,17 +104,17 @@ fn number_at(bytes: &[u8], at: usize) -> u64 {
 }
 
 impl Seals {
-    /// Starts a session. `life` must be random.
-    pub fn new(life: u64) -> Self {
-        let lives = LruCache::new(NonZeroUsize::new(LIVES_MAX).expect("the constant is nonzero"));
-        Self { life: life.to_le_bytes(), sent: 0, own: None, lives }
+    /// Starts a session. `session_id` must be random.
+    pub fn new(session_id: u64) -> Self {
+        let senders = LruCache::new(NonZeroUsize::new(SENDERS_MAX).expect("the constant is nonzero"));
+        Self { session_id: session_id.to_le_bytes(), sent: 0, own: None, senders }
     }
 
     /// Seals a plain envelope.
     pub fn seal(&mut self, keys: &ClusterKeys, now_ms: u64, open: &[u8]) -> Vec<u8> {
         let key = keys.first();
         if self.own.as_ref().is_none_or(|(id, _)| *id != key.id()) {
-            self.own = Some((key.id(), cipher(key, self.life)));
+            self.own = Some((key.id(), cipher(key, self.session_id)));
         }
         let (_, cipher) = self.own.as_ref().expect("the cipher was set above");
         self.sent += 1;
@@ -122,7 +122,7 @@ impl Seals {
         sealed.extend_from_slice(&open[..OPEN_BYTES]);
         sealed[3] = VERSION_SEALED;
         sealed.extend_from_slice(&key.id().to_le_bytes());
-        sealed.extend_from_slice(&self.life);
+        sealed.extend_from_slice(&self.session_id);
         sealed.extend_from_slice(&self.sent.to_le_bytes());
         sealed.extend_from_slice(&now_ms.to_le_bytes());
         let mut body = open[OPEN_BYTES..].to_vec();
@@ -144,28 +144,28 @@ impl Seals {
         }
         let (head, body) = sealed.split_at(HEAD_BYTES);
         let id = u32::from_le_bytes(head[12..16].try_into().expect("four bytes"));
-        let life = head[16..24].try_into().expect("eight bytes");
+        let session_id = head[16..24].try_into().expect("eight bytes");
         let (number, at_ms) = (number_at(head, 24), number_at(head, 32));
         let key = keys.find(id).ok_or(Refused::Key)?;
-        let known = self.lives.get(&(id, life));
+        let known = self.senders.get(&(id, session_id));
         if known.is_some_and(|known| !known.is_new(number)) {
             return Err(Refused::Replayed);
         }
-        let made = known.is_none().then(|| cipher(key, life));
-        let cipher = known.map(|known| &known.cipher).or(made.as_ref()).expect("one or the other");
+        let derived = known.is_none().then(|| cipher(key, session_id));
+        let cipher = known.map(|known| &known.cipher).or(derived.as_ref()).expect("one or the other");
         let mut body = body.to_vec();
         let opened = cipher.open_in_place(nonce(number), Aad::from(head), &mut body).map_err(|_| Refused::Forged)?;
         let mut open = head[..OPEN_BYTES].to_vec();
         open[3] = VERSION;
         open.extend_from_slice(opened);
         // The timestamp can be trusted only after authentication.
-        if let Some(cipher) = made {
+        if let Some(cipher) = derived {
             if at_ms.saturating_add(AGE_MS_MAX) < now_ms {
                 return Err(Refused::Replayed);
             }
-            self.lives.put((id, life), Life { cipher, newest: 0, seen: 0 });
+            self.senders.put((id, session_id), SenderState { cipher, newest: 0, seen: 0 });
         }
-        self.lives.get_mut(&(id, life)).expect("the sender is tracked").note(number);
+        self.senders.get_mut(&(id, session_id)).expect("the sender is tracked").record(number);
         Ok(open)
     }
 }
@@ -211,7 +211,7 @@ mod tests {
             let refused = if (12..16).contains(&at) { Refused::Key } else { Refused::Forged };
             assert_eq!(to.open(&ours, 1_000, &forged), Err(refused), "byte {at}");
         }
-        assert_eq!(to.lives.len(), 0);
+        assert_eq!(to.senders.len(), 0);
         assert!(to.open(&ours, 1_000, &sealed).is_ok());
     }
 

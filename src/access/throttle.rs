@@ -41,7 +41,7 @@ struct Failures {
 }
 
 impl Failures {
-    fn leave_free(&self, now_ms: u64) -> bool {
+    fn allows_free_attempt(&self, now_ms: u64) -> bool {
         self.forgotten_ms.saturating_sub(now_ms) < MISTAKES_FREE * ATTEMPT_EVERY_MS
     }
 }
@@ -59,7 +59,7 @@ impl Default for Throttle {
 impl Throttle {
     /// Returns true if the origin is not throttled.
     pub fn is_free(&self, from: Origin, now_ms: u64) -> bool {
-        self.0.peek(&from).is_none_or(|failures| failures.leave_free(now_ms))
+        self.0.peek(&from).is_none_or(|failures| failures.allows_free_attempt(now_ms))
     }
 
     /// Reserves an attempt and returns its delay in milliseconds, or `None` if the origin is not throttled. `now_ms`
@@ -68,7 +68,7 @@ impl Throttle {
     /// # Errors
     /// [`TooMany`]; nothing is reserved.
     pub fn turn(&mut self, from: Origin, now_ms: u64) -> Result<Option<u64>, TooMany> {
-        let Some(failures) = self.0.get_mut(&from).filter(|failures| !failures.leave_free(now_ms)) else {
+        let Some(failures) = self.0.get_mut(&from).filter(|failures| !failures.allows_free_attempt(now_ms)) else {
             return Ok(None);
         };
         let wait_ms = failures.next_ms.saturating_sub(now_ms);
@@ -83,8 +83,8 @@ impl Throttle {
     pub fn failed(&mut self, from: Origin, now_ms: u64) {
         let failures = self.0.get_or_insert_mut(from, || Failures { forgotten_ms: now_ms, next_ms: now_ms });
         // Track twice the allowance, so that a short pause does not restore free attempts.
-        let most_ms = now_ms + 2 * MISTAKES_FREE * ATTEMPT_EVERY_MS;
-        failures.forgotten_ms = (failures.forgotten_ms.max(now_ms) + ATTEMPT_EVERY_MS).min(most_ms);
+        let max_ms = now_ms + 2 * MISTAKES_FREE * ATTEMPT_EVERY_MS;
+        failures.forgotten_ms = (failures.forgotten_ms.max(now_ms) + ATTEMPT_EVERY_MS).min(max_ms);
     }
 }
 

@@ -19,7 +19,7 @@ const PASSWORDS_MAX: usize = 8;
 const HASH_KIB_MAX: u32 = 256 * 1024;
 const HASH_PASSES_MAX: u32 = 16;
 /// Checked for unknown users so that timing does not reveal which names exist. Its password is unknown.
-const NOBODYS_HASH: &str =
+const DUMMY_HASH: &str =
     "$argon2id$v=19$m=19456,t=2,p=1$dHJlbGxpcy1ub2JvZHk$WpXKBR1zYkQeUNUmVjZgmVY0cCLsvFvGvZlxUUZ4n6k";
 
 /// An invalid user configuration.
@@ -87,7 +87,7 @@ fn token(key: &hmac::Key, name: &str, password: &[u8]) -> Token {
 
 /// A user and its password verifiers.
 #[derive(Debug)]
-struct Known {
+struct UserRecord {
     user: Arc<User>,
     /// Set for the default user, whose password is configured in plain text.
     token: Option<Token>,
@@ -96,7 +96,7 @@ struct Known {
 
 /// The users of a node, by name.
 #[derive(Debug, Default)]
-pub struct Users(BTreeMap<String, Known>);
+pub struct Users(BTreeMap<String, UserRecord>);
 
 impl Users {
     /// Loads the users in `secrets`. Credentials must be created with the same `key`.
@@ -119,7 +119,7 @@ impl Users {
                 return Err(BadUsers::Password);
             }
             let user = Arc::new(User::new(DEFAULT_USER, Right::Admin, Vec::new()).expect("the name is valid"));
-            let known = Known { user, token: Some(token(key, DEFAULT_USER, password)), hashes: Vec::new() };
+            let known = UserRecord { user, token: Some(token(key, DEFAULT_USER, password)), hashes: Vec::new() };
             if all.insert(DEFAULT_USER.to_owned(), known).is_some() {
                 return Err(BadUsers::DefaultTwice);
             }
@@ -152,7 +152,7 @@ impl Users {
             Argon2::default().verify_password(&credentials.password, &hash).is_ok()
         };
         if hashes.is_empty() {
-            matches(NOBODYS_HASH);
+            matches(DUMMY_HASH);
         }
         known.filter(|_| hashes.iter().any(|hash| matches(hash))).map(|known| known.user.clone())
     }
@@ -172,7 +172,7 @@ impl Users {
     }
 }
 
-fn known(name: &str, settings: &UserSettings) -> Result<Known, String> {
+fn known(name: &str, settings: &UserSettings) -> Result<UserRecord, String> {
     let right =
         settings.right.to_ascii_lowercase().parse().map_err(|()| "`right` must be read, write or admin".to_owned())?;
     let keys = match &settings.keys {
@@ -185,17 +185,17 @@ fn known(name: &str, settings: &UserSettings) -> Result<Known, String> {
         return Err("`password` must be an argon2id hash from `trellis-cli user`, or a short list of them".into());
     }
     let hashes = hashes.iter().map(|hash| hash.reveal().to_owned()).collect();
-    Ok(Known { user: Arc::new(user), token: None, hashes })
+    Ok(UserRecord { user: Arc::new(user), token: None, hashes })
 }
 
 /// Returns true if `text` is an Argon2id hash within the cost limits.
 fn is_hash(text: &str) -> bool {
     let Ok(hash) = PasswordHash::new(text) else { return false };
-    let bearable = |params: Params| params.m_cost() <= HASH_KIB_MAX && params.t_cost() <= HASH_PASSES_MAX;
+    let within_limits = |params: Params| params.m_cost() <= HASH_KIB_MAX && params.t_cost() <= HASH_PASSES_MAX;
     hash.algorithm.as_str() == Algorithm::Argon2id.as_str()
         && hash.hash.is_some()
         && hash.salt.is_some()
-        && Params::try_from(&hash).is_ok_and(bearable)
+        && Params::try_from(&hash).is_ok_and(within_limits)
 }
 
 /// Hashes a password for storage. `salt` must be random.
@@ -291,6 +291,6 @@ mod tests {
 
     #[test]
     fn dummy_hash_is_valid() {
-        assert!(is_hash(NOBODYS_HASH));
+        assert!(is_hash(DUMMY_HASH));
     }
 }

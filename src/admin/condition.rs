@@ -3,7 +3,7 @@
 
 use actix_web::http::header::{HeaderMap, HeaderName, IF_MATCH, IF_NONE_MATCH};
 
-use super::refusal::Refusal;
+use super::error::ApiError;
 use crate::base::hlc::Version;
 use crate::base::item::Mode;
 
@@ -40,12 +40,12 @@ enum Tags {
     /// `*`: matches any existing version.
     Any,
     /// Matches any of the listed ETags.
-    These(Vec<Tag>),
+    List(Vec<Tag>),
 }
 
 impl Tags {
     /// Parses all lines of a header. Returns `None` if the header is absent.
-    fn of(headers: &HeaderMap, name: HeaderName) -> Result<Option<Self>, Refusal> {
+    fn from_headers(headers: &HeaderMap, name: HeaderName) -> Result<Option<Self>, ApiError> {
         let lines: Vec<&[u8]> = headers.get_all(&name).map(|line| line.as_bytes().trim_ascii()).collect();
         match lines[..] {
             [] => return Ok(None),
@@ -55,19 +55,19 @@ impl Tags {
         let mut tags = Vec::new();
         for line in lines {
             let read = read_list(line, &mut tags);
-            read.ok_or_else(|| Refusal::Malformed(format!("`{name}` must be `*` or up to {TAGS_MAX} quoted ETags")))?;
+            read.ok_or_else(|| ApiError::Malformed(format!("`{name}` must be `*` or up to {TAGS_MAX} quoted ETags")))?;
         }
         if tags.is_empty() {
-            return Err(Refusal::Malformed(format!("`{name}` contains no ETag")));
+            return Err(ApiError::Malformed(format!("`{name}` contains no ETag")));
         }
-        Ok(Some(Self::These(tags)))
+        Ok(Some(Self::List(tags)))
     }
 
     /// Returns true if `version` matches by weak comparison.
-    fn names(&self, version: Version) -> bool {
+    fn matches_weakly(&self, version: Version) -> bool {
         match self {
             Self::Any => true,
-            Self::These(tags) => tags.iter().any(|tag| tag.version == Some(version)),
+            Self::List(tags) => tags.iter().any(|tag| tag.version == Some(version)),
         }
     }
 }
@@ -100,7 +100,7 @@ fn read_list(mut line: &[u8], tags: &mut Vec<Tag>) -> Option<()> {
 
 /// The precondition of a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Requires {
+pub(super) enum WritePrecondition {
     /// The write is unconditional.
     Nothing,
     /// The key must exist, or must not exist.
@@ -110,24 +110,24 @@ pub(super) enum Requires {
 }
 
 /// Parses the precondition of a write. Comparison is strong, so weak ETags never match.
-pub(super) fn of_change(headers: &HeaderMap) -> Result<Requires, Refusal> {
-    let wanted = Tags::of(headers, IF_MATCH)?;
-    match (wanted, Tags::of(headers, IF_NONE_MATCH)?) {
-        (_, Some(Tags::These(_))) => Err(Refusal::malformed("`if-none-match` must be `*` on a write")),
+pub(super) fn write_precondition(headers: &HeaderMap) -> Result<WritePrecondition, ApiError> {
+    let wanted = Tags::from_headers(headers, IF_MATCH)?;
+    match (wanted, Tags::from_headers(headers, IF_NONE_MATCH)?) {
+        (_, Some(Tags::List(_))) => Err(ApiError::malformed("`if-none-match` must be `*` on a write")),
         // The key would have to both exist and not exist.
-        (Some(_), Some(Tags::Any)) => Ok(Requires::OneOf(Vec::new())),
-        (None, Some(Tags::Any)) => Ok(Requires::Mode(Mode::Add)),
-        (Some(Tags::Any), None) => Ok(Requires::Mode(Mode::Replace)),
-        (Some(Tags::These(tags)), None) => {
-            Ok(Requires::OneOf(tags.iter().filter(|tag| !tag.is_weak).filter_map(|tag| tag.version).collect()))
+        (Some(_), Some(Tags::Any)) => Ok(WritePrecondition::OneOf(Vec::new())),
+        (None, Some(Tags::Any)) => Ok(WritePrecondition::Mode(Mode::Add)),
+        (Some(Tags::Any), None) => Ok(WritePrecondition::Mode(Mode::Replace)),
+        (Some(Tags::List(tags)), None) => {
+            Ok(WritePrecondition::OneOf(tags.iter().filter(|tag| !tag.is_weak).filter_map(|tag| tag.version).collect()))
         }
-        (None, None) => Ok(Requires::Nothing),
+        (None, None) => Ok(WritePrecondition::Nothing),
     }
 }
 
 /// The preconditions of a read.
 #[derive(Debug)]
-pub(super) struct OfRead {
+pub(super) struct ReadPreconditions {
     wanted: Option<Tags>,
     known: Option<Tags>,
 }
@@ -136,29 +136,33 @@ pub(super) struct OfRead {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     /// Return the value (200).
-    Tell,
+    Send,
     /// The client already has this version (304).
-    Known,
+    NotModified,
     /// `If-Match` failed (412).
-    Differs,
+    Failed,
 }
 
-impl OfRead {
+impl ReadPreconditions {
     /// Reads the headers.
-    pub(super) fn of(headers: &HeaderMap) -> Result<Self, Refusal> {
-        Ok(Self { wanted: Tags::of(headers, IF_MATCH)?, known: Tags::of(headers, IF_NONE_MATCH)? })
+    pub(super) fn from_headers(headers: &HeaderMap) -> Result<Self, ApiError> {
+        Ok(Self { wanted: Tags::from_headers(headers, IF_MATCH)?, known: Tags::from_headers(headers, IF_NONE_MATCH)? })
     }
 
     /// Evaluates the preconditions against the key's version.
-    pub(super) fn judge(&self, version: Version) -> Verdict {
+    pub(super) fn evaluate(&self, version: Version) -> Verdict {
         let strongly = |tags: &Tags| match tags {
             Tags::Any => true,
-            Tags::These(tags) => tags.contains(&Tag { is_weak: false, version: Some(version) }),
+            Tags::List(tags) => tags.contains(&Tag { is_weak: false, version: Some(version) }),
         };
         if self.wanted.as_ref().is_some_and(|tags| !strongly(tags)) {
-            return Verdict::Differs;
+            return Verdict::Failed;
         }
-        if self.known.as_ref().is_some_and(|tags| tags.names(version)) { Verdict::Known } else { Verdict::Tell }
+        if self.known.as_ref().is_some_and(|tags| tags.matches_weakly(version)) {
+            Verdict::NotModified
+        } else {
+            Verdict::Send
+        }
     }
 }
 
@@ -178,16 +182,16 @@ mod tests {
         headers
     }
 
-    fn change(lines: &[(HeaderName, &str)]) -> Option<Requires> {
-        of_change(&headers(lines)).ok()
+    fn change(lines: &[(HeaderName, &str)]) -> Option<WritePrecondition> {
+        write_precondition(&headers(lines)).ok()
     }
 
     #[test]
     fn write_preconditions_are_parsed() {
-        let versions = |found: &[Version]| Some(Requires::OneOf(found.to_vec()));
-        assert_eq!(change(&[]), Some(Requires::Nothing));
-        assert_eq!(change(&[(IF_MATCH, "*")]), Some(Requires::Mode(Mode::Replace)));
-        assert_eq!(change(&[(IF_NONE_MATCH, " * ")]), Some(Requires::Mode(Mode::Add)));
+        let versions = |found: &[Version]| Some(WritePrecondition::OneOf(found.to_vec()));
+        assert_eq!(change(&[]), Some(WritePrecondition::Nothing));
+        assert_eq!(change(&[(IF_MATCH, "*")]), Some(WritePrecondition::Mode(Mode::Replace)));
+        assert_eq!(change(&[(IF_NONE_MATCH, " * ")]), Some(WritePrecondition::Mode(Mode::Add)));
         assert_eq!(change(&[(IF_MATCH, "\"19a-7\"")]), versions(&[V]));
         let two = [V, Version { time: 1, origin: 2 }];
         assert_eq!(change(&[(IF_MATCH, ", \"19a-7\" ,,\"a,b\",\t\"1-2\",")]), versions(&two));
@@ -205,15 +209,16 @@ mod tests {
 
     #[test]
     fn read_preconditions_are_evaluated() {
-        let judge = |lines: &[(HeaderName, &str)]| OfRead::of(&headers(lines)).expect("ETags").judge(V);
-        assert_eq!(judge(&[]), Verdict::Tell);
+        let evaluate =
+            |lines: &[(HeaderName, &str)]| ReadPreconditions::from_headers(&headers(lines)).expect("ETags").evaluate(V);
+        assert_eq!(evaluate(&[]), Verdict::Send);
         for known in ["*", "\"19a-7\"", "W/\"19a-7\"", "\"x\", \"19a-7\""] {
-            assert_eq!(judge(&[(IF_NONE_MATCH, known)]), Verdict::Known, "{known}");
+            assert_eq!(evaluate(&[(IF_NONE_MATCH, known)]), Verdict::NotModified, "{known}");
         }
-        assert_eq!(judge(&[(IF_NONE_MATCH, "\"19a-8\"")]), Verdict::Tell);
-        assert_eq!(judge(&[(IF_MATCH, "\"19a-7\"")]), Verdict::Tell);
+        assert_eq!(evaluate(&[(IF_NONE_MATCH, "\"19a-8\"")]), Verdict::Send);
+        assert_eq!(evaluate(&[(IF_MATCH, "\"19a-7\"")]), Verdict::Send);
         for other in ["W/\"19a-7\"", "\"19a-8\""] {
-            assert_eq!(judge(&[(IF_MATCH, other), (IF_NONE_MATCH, "*")]), Verdict::Differs, "{other}");
+            assert_eq!(evaluate(&[(IF_MATCH, other), (IF_NONE_MATCH, "*")]), Verdict::Failed, "{other}");
         }
     }
 
@@ -221,7 +226,7 @@ mod tests {
         #[test]
         fn every_version_reads_back_from_its_etag(time: u64, origin: u32) {
             let version = Version { time, origin };
-            prop_assert_eq!(change(&[(IF_MATCH, &etag(version))]), Some(Requires::OneOf(vec![version])));
+            prop_assert_eq!(change(&[(IF_MATCH, &etag(version))]), Some(WritePrecondition::OneOf(vec![version])));
         }
 
         #[test]

@@ -9,18 +9,18 @@ use actix_web::http::header::{
 use actix_web::{HttpRequest, HttpResponse, web};
 use bytes::Bytes;
 
-use super::body::Room;
-use super::condition::{OfRead, Requires, Verdict, etag, of_change};
+use super::body::BodyBudget;
+use super::condition::{ReadPreconditions, Verdict, WritePrecondition, etag, write_precondition};
+use super::error::ApiError;
 use super::query::{self, Query};
-use super::refusal::Refusal;
 use super::response_body::ResponseBody;
 use crate::actors::connection::handles::Handles;
-use crate::actors::connection::{Outside, Wanted};
+use crate::actors::connection::{HttpKeyRequest, HttpOperation};
 use crate::base::counters::Counter;
 use crate::base::hlc::Version;
-use crate::base::item::{ItemAct, ItemOutcome, ItemTerms, Mode, Only, TERMS_BYTES_MAX};
+use crate::base::item::{ItemOpKind, ItemOptions, ItemOutcome, Mode, OPTIONS_BYTES_MAX, Precondition};
 use crate::base::level::Level;
-use crate::base::op::{Act, Deadline, Expiry, Op};
+use crate::base::op::{Expiry, ExpiryTime, Op, OpKind};
 use crate::base::reply::Wire;
 use crate::config::quantity::parse_duration;
 use crate::protocol::item::{Answer, Item};
@@ -34,80 +34,85 @@ pub(super) const PREFIX: &str = "/v1/kv/";
 const TTL_HEADER: &str = "trellis-ttl-ms";
 
 /// Returns the requested consistency level, or the node's default.
-pub(super) fn level(query: &Query, handles: &Handles) -> Result<Level, Refusal> {
+pub(super) fn level(query: &Query, handles: &Handles) -> Result<Level, ApiError> {
     let named = query.read("consistency", "one, quorum or all", |text| text.parse().ok())?;
     Ok(named.unwrap_or(handles.settings.consistency))
 }
 
-fn key(request: &HttpRequest) -> Result<Bytes, Refusal> {
+fn key(request: &HttpRequest) -> Result<Bytes, ApiError> {
     query::key(request.uri().path().strip_prefix(PREFIX).unwrap_or_default())
 }
 
 /// Counts requests that were rejected before they reached an actor.
-pub(super) fn counted<T>(handles: &Handles, done: Result<T, Refusal>) -> Result<T, Refusal> {
-    if let Err(refusal) = &done {
+pub(super) fn count_rejection<T>(handles: &Handles, result: Result<T, ApiError>) -> Result<T, ApiError> {
+    if let Err(refusal) = &result {
         match refusal {
-            Refusal::Busy => handles.note(Counter::Busy),
-            refusal if refusal.is_refused_at_the_door() => handles.note(Counter::HttpRefused),
+            ApiError::Busy => handles.note(Counter::Busy),
+            refusal if refusal.is_invalid_request() => handles.note(Counter::HttpRefused),
             _ => {}
         }
     }
-    done
+    result
 }
 
 /// An item operation with its consistency level.
-struct Asked {
+struct KeyRequest {
     name: &'static str,
     op: Op,
     level: Level,
 }
 
-impl Asked {
-    async fn send(self, handles: &Handles) -> Result<ReplyBuf, Refusal> {
+impl KeyRequest {
+    async fn send(self, handles: &Handles) -> Result<ReplyBuf, ApiError> {
         let key = self.op.key.clone();
-        let request = Outside { wanted: Wanted::Key(self.op), name: self.name, wire: Wire::Item, level: self.level };
-        handles.ask(&key, request).await.map_err(|_| Refusal::Gone)
+        let request = HttpKeyRequest {
+            wanted: HttpOperation::Key(self.op),
+            name: self.name,
+            wire: Wire::Item,
+            level: self.level,
+        };
+        handles.ask(&key, request).await.map_err(|_| ApiError::Gone)
     }
 }
 
 /// Extracts the item from a reply. Returns `None` if the key does not exist.
-fn item(reply: &ReplyBuf) -> Result<Option<Item<'_>>, Refusal> {
+fn item(reply: &ReplyBuf) -> Result<Option<Item<'_>>, ApiError> {
     match reply.answer(0) {
         Answer::Item(item) => Ok(Some(item)),
         Answer::Null => Ok(None),
-        Answer::Error(text) => Err(Refusal::Node(String::from_utf8_lossy(text).into_owned())),
-        Answer::Ok | Answer::Int(_) | Answer::Strange => Err(Refusal::Node("ERR unexpected reply type".into())),
+        Answer::Error(text) => Err(ApiError::Node(String::from_utf8_lossy(text).into_owned())),
+        Answer::Ok | Answer::Int(_) | Answer::Strange => Err(ApiError::Node("ERR unexpected reply type".into())),
     }
 }
 
 /// `GET` and `HEAD`.
 pub(super) async fn read(
     handles: web::Data<Handles>,
-    room: web::Data<Room>,
+    budget: web::Data<BodyBudget>,
     request: HttpRequest,
-) -> Result<HttpResponse, Refusal> {
-    let done = read_item(&handles, &room, &request).await;
-    counted(&handles, done)
+) -> Result<HttpResponse, ApiError> {
+    let result = read_item(&handles, &budget, &request).await;
+    count_rejection(&handles, result)
 }
 
-async fn read_item(handles: &Handles, room: &Room, request: &HttpRequest) -> Result<HttpResponse, Refusal> {
+async fn read_item(handles: &Handles, budget: &BodyBudget, request: &HttpRequest) -> Result<HttpResponse, ApiError> {
     let key = key(request)?;
     let query = Query::parse(request.query_string(), &["consistency"])?;
-    let (level, asks) = (level(&query, handles)?, OfRead::of(request.headers())?);
-    room.check()?;
-    let op = Op::new(key, Act::Item(ItemAct::Read));
-    let reply = Asked { name: "http_get", op, level }.send(handles).await?;
-    let Some(found) = item(&reply)? else { return Err(Refusal::NoKey) };
-    let mut response = match asks.judge(found.version) {
-        Verdict::Tell => HttpResponse::Ok(),
-        Verdict::Known => HttpResponse::NotModified(),
-        Verdict::Differs => return Err(Refusal::Condition),
+    let (level, preconditions) = (level(&query, handles)?, ReadPreconditions::from_headers(request.headers())?);
+    budget.check()?;
+    let op = Op::new(key, OpKind::Item(ItemOpKind::Read));
+    let reply = KeyRequest { name: "http_get", op, level }.send(handles).await?;
+    let Some(found) = item(&reply)? else { return Err(ApiError::NoKey) };
+    let mut response = match preconditions.evaluate(found.version) {
+        Verdict::Send => HttpResponse::Ok(),
+        Verdict::NotModified => HttpResponse::NotModified(),
+        Verdict::Failed => return Err(ApiError::Condition),
     };
     response.insert_header((ETAG, etag(found.version))).insert_header((CACHE_CONTROL, "no-cache"));
     if let Some(ttl_ms) = found.ttl_ms {
         response.insert_header((TTL_HEADER, ttl_ms));
     }
-    if asks.judge(found.version) == Verdict::Known {
+    if preconditions.evaluate(found.version) == Verdict::NotModified {
         return Ok(response.finish());
     }
     let value = found.value.map(|value| value.into_bytes()).unwrap_or_default();
@@ -119,20 +124,20 @@ async fn read_item(handles: &Handles, room: &Room, request: &HttpRequest) -> Res
 /// `PUT`.
 pub(super) async fn store(
     handles: web::Data<Handles>,
-    room: web::Data<Room>,
+    budget: web::Data<BodyBudget>,
     request: HttpRequest,
     body: web::Payload,
-) -> Result<HttpResponse, Refusal> {
-    let done = store_item(&handles, &room, &request, body).await;
-    counted(&handles, done)
+) -> Result<HttpResponse, ApiError> {
+    let result = store_item(&handles, &budget, &request, body).await;
+    count_rejection(&handles, result)
 }
 
 async fn store_item(
     handles: &Handles,
-    room: &Room,
+    budget: &BodyBudget,
     request: &HttpRequest,
     body: web::Payload,
-) -> Result<HttpResponse, Refusal> {
+) -> Result<HttpResponse, ApiError> {
     let since = handles.clock.monotonic();
     let key = key(request)?;
     let query = Query::parse(request.query_string(), &["ttl", "consistency"])?;
@@ -143,64 +148,64 @@ async fn store_item(
         let ms = i64::try_from(ms).ok()?;
         ms.checked_add(i64::try_from(handles.clock.unix_ms()).ok()?).and(Some(ms))
     })?;
-    let requires = of_change(request.headers())?;
-    let announced = plain_length(request.headers())?;
-    let (data, share) = room.read(body, announced, handles.settings.value_bytes_max, since).await?;
-    let expiry = ttl.map_or(Expiry::Clear, |ms| Expiry::Until(Deadline::In(ms)));
-    let terms = ItemTerms { expiry, ..ItemTerms::default() };
-    let change = Change { name: "http_put", act: ItemAct::Store, key, data, terms, level };
-    let (outcome, version) = change.send(requires, handles).await?;
+    let precondition = write_precondition(request.headers())?;
+    let announced = content_length(request.headers())?;
+    let (data, share) = budget.read(body, announced, handles.settings.value_bytes_max, since).await?;
+    let expiry = ttl.map_or(Expiry::Clear, |ms| Expiry::Until(ExpiryTime::In(ms)));
+    let options = ItemOptions { expiry, ..ItemOptions::default() };
+    let change = Change { name: "http_put", act: ItemOpKind::Store, key, data, options, level };
+    let (outcome, version) = change.send(precondition, handles).await?;
     drop(share);
     match outcome {
         ItemOutcome::Created => Ok(HttpResponse::Created().insert_header((ETAG, etag(version))).finish()),
         ItemOutcome::Done => Ok(HttpResponse::NoContent().insert_header((ETAG, etag(version))).finish()),
-        _ => Err(Refusal::Condition),
+        _ => Err(ApiError::Condition),
     }
 }
 
 /// Returns the `Content-Length`, if present. Rejects partial and encoded bodies.
-fn plain_length(headers: &HeaderMap) -> Result<Option<u64>, Refusal> {
+fn content_length(headers: &HeaderMap) -> Result<Option<u64>, ApiError> {
     if headers.contains_key(CONTENT_RANGE) {
-        return Err(Refusal::malformed("Content-Range is not supported: send the whole value"));
+        return Err(ApiError::malformed("Content-Range is not supported: send the whole value"));
     }
     if headers.get_all(CONTENT_ENCODING).any(|coding| !coding.as_bytes().eq_ignore_ascii_case(b"identity")) {
-        return Err(Refusal::Encoded);
+        return Err(ApiError::Encoded);
     }
     Ok(headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok()))
 }
 
 /// `DELETE`.
-pub(super) async fn delete(handles: web::Data<Handles>, request: HttpRequest) -> Result<HttpResponse, Refusal> {
-    let done = delete_item(&handles, &request).await;
-    counted(&handles, done)
+pub(super) async fn delete(handles: web::Data<Handles>, request: HttpRequest) -> Result<HttpResponse, ApiError> {
+    let result = delete_item(&handles, &request).await;
+    count_rejection(&handles, result)
 }
 
-async fn delete_item(handles: &Handles, request: &HttpRequest) -> Result<HttpResponse, Refusal> {
+async fn delete_item(handles: &Handles, request: &HttpRequest) -> Result<HttpResponse, ApiError> {
     let key = key(request)?;
     let query = Query::parse(request.query_string(), &["consistency"])?;
     let level = level(&query, handles)?;
-    let requires = match of_change(request.headers())? {
+    let precondition = match write_precondition(request.headers())? {
         // `If-Match: *` adds nothing, because a delete already requires the key to exist.
-        Requires::Mode(Mode::Replace) => Requires::Nothing,
-        Requires::Mode(_) => return Err(Refusal::malformed("`if-none-match` is not valid on DELETE")),
-        requires => requires,
+        WritePrecondition::Mode(Mode::Replace) => WritePrecondition::Nothing,
+        WritePrecondition::Mode(_) => return Err(ApiError::malformed("`if-none-match` is not valid on DELETE")),
+        precondition => precondition,
     };
-    let (act, terms) = (ItemAct::Remove, ItemTerms::default());
-    let change = Change { name: "http_delete", act, key, data: Vec::new(), terms, level };
-    match change.send(requires, handles).await?.0 {
+    let (act, options) = (ItemOpKind::Remove, ItemOptions::default());
+    let change = Change { name: "http_delete", act, key, data: Vec::new(), options, level };
+    match change.send(precondition, handles).await?.0 {
         ItemOutcome::Done => Ok(HttpResponse::NoContent().finish()),
-        ItemOutcome::Missing => Err(Refusal::NoKey),
-        _ => Err(Refusal::Condition),
+        ItemOutcome::Missing => Err(ApiError::NoKey),
+        _ => Err(ApiError::Condition),
     }
 }
 
 /// A write or delete of one key.
 struct Change {
     name: &'static str,
-    act: ItemAct,
+    act: ItemOpKind,
     key: Bytes,
     data: Vec<u8>,
-    terms: ItemTerms,
+    options: ItemOptions,
     level: Level,
 }
 
@@ -209,33 +214,37 @@ impl Change {
     ///
     /// If several versions are acceptable, a failed attempt reports the current version, which is tried next if it is
     /// listed. A key never repeats a version, so there is at most one attempt per version.
-    async fn send(mut self, requires: Requires, handles: &Handles) -> Result<(ItemOutcome, Version), Refusal> {
-        let mut versions = match requires {
-            Requires::Nothing => Vec::new(),
-            Requires::Mode(mode) => {
-                self.terms.mode = mode;
+    async fn send(
+        mut self,
+        precondition: WritePrecondition,
+        handles: &Handles,
+    ) -> Result<(ItemOutcome, Version), ApiError> {
+        let mut versions = match precondition {
+            WritePrecondition::Nothing => Vec::new(),
+            WritePrecondition::Mode(mode) => {
+                self.options.mode = mode;
                 Vec::new()
             }
             // No version can match. Sending one that no write uses makes the store report whether the key exists.
-            Requires::OneOf(versions) if versions.is_empty() => vec![Version::ZERO],
-            Requires::OneOf(versions) => versions,
+            WritePrecondition::OneOf(versions) if versions.is_empty() => vec![Version::ZERO],
+            WritePrecondition::OneOf(versions) => versions,
         };
-        self.terms.only = versions.pop().map(Only::Version);
+        self.options.only = versions.pop().map(Precondition::Version);
         let length = self.data.len();
         let mut value = std::mem::take(&mut self.data);
         loop {
-            self.terms.append_to(&mut value);
+            self.options.append_to(&mut value);
             // Avoid storing the spare capacity left over from reading the body.
             value.shrink_to_fit();
             let value_sent = Bytes::from(value);
-            let op = Op { key: self.key.clone(), act: Act::Item(self.act), value: value_sent.clone() };
-            let reply = Asked { name: self.name, op, level: self.level }.send(handles).await?;
-            let Some(found) = item(&reply)? else { return Err(Refusal::NoKey) };
+            let op = Op { key: self.key.clone(), act: OpKind::Item(self.act), value: value_sent.clone() };
+            let reply = KeyRequest { name: self.name, op, level: self.level }.send(handles).await?;
+            let Some(found) = item(&reply)? else { return Err(ApiError::NoKey) };
             let named = versions.iter().position(|version| *version == found.version);
             match (found.outcome, named) {
                 (ItemOutcome::Differs, Some(at)) => {
-                    self.terms.only = Some(Only::Version(versions.swap_remove(at)));
-                    value = Vec::with_capacity(length + TERMS_BYTES_MAX);
+                    self.options.only = Some(Precondition::Version(versions.swap_remove(at)));
+                    value = Vec::with_capacity(length + OPTIONS_BYTES_MAX);
                     value.extend_from_slice(&value_sent[..length]);
                 }
                 (outcome, _) => return Ok((outcome, found.version)),

@@ -9,13 +9,13 @@ use bytes::{Bytes, BytesMut};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use serde_json::{Value as Json, json};
 
-use super::body::Room;
-use super::keys::{PREFIX, counted, level};
+use super::body::BodyBudget;
+use super::error::ApiError;
+use super::keys::{PREFIX, count_rejection, level};
 use super::query::Query;
-use super::refusal::Refusal;
 use super::response_body::ResponseBody;
 use crate::actors::connection::handles::Handles;
-use crate::actors::connection::{Outside, Wanted};
+use crate::actors::connection::{HttpKeyRequest, HttpOperation};
 use crate::actors::router::cursor_at;
 use crate::base::level::Level;
 use crate::base::limits::{COMMAND_BYTES_MAX, KEY_BYTES_MAX};
@@ -31,15 +31,15 @@ const LIMIT_MAX: usize = 10_000;
 /// Maximum total size of the keys in a page, unless the first key alone is larger.
 const PAGE_BYTES_MAX: usize = 1024 * 1024;
 /// Approximate number of keys examined per step of a prefix search.
-const LOOKED_AT: usize = 4_096;
+const SEARCH_STEP_KEYS: usize = 4_096;
 /// A search returns a partial page after this time, so that the client sees progress.
 const SEARCH_MAX: Duration = Duration::from_secs(1);
 
 /// The bytes that are percent-encoded in key paths.
-const PLAIN: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// The parameters of a list request.
-struct Asked {
+struct ListParams {
     /// The requested prefix as a glob pattern.
     pattern: Option<Bytes>,
     cursor: u64,
@@ -47,12 +47,12 @@ struct Asked {
     level: Level,
 }
 
-impl Asked {
-    fn read(request: &HttpRequest, handles: &Handles) -> Result<Self, Refusal> {
+impl ListParams {
+    fn read(request: &HttpRequest, handles: &Handles) -> Result<Self, ApiError> {
         let query = Query::parse(request.query_string(), &["prefix", "cursor", "limit", "consistency"])?;
         let prefix = query.value("prefix");
         if prefix.is_some_and(|prefix| prefix.len() > KEY_BYTES_MAX) {
-            return Err(Refusal::LongKey);
+            return Err(ApiError::LongKey);
         }
         let wanted = format!("a number from 1 to {LIMIT_MAX}");
         let limit = query.read("limit", &wanted, |text| match text {
@@ -95,59 +95,65 @@ fn glob(prefix: &[u8]) -> Bytes {
 /// `GET`.
 pub(super) async fn list(
     handles: web::Data<Handles>,
-    room: web::Data<Room>,
+    budget: web::Data<BodyBudget>,
     request: HttpRequest,
-) -> Result<HttpResponse, Refusal> {
-    let listed = page(&handles, &room, &request).await;
-    counted(&handles, listed)
+) -> Result<HttpResponse, ApiError> {
+    let listed = page(&handles, &budget, &request).await;
+    count_rejection(&handles, listed)
 }
 
-async fn page(handles: &Handles, room: &Room, request: &HttpRequest) -> Result<HttpResponse, Refusal> {
-    let asked = Asked::read(request, handles)?;
-    room.check()?;
-    let (mut keys, mut cursor) = (Vec::new(), asked.cursor);
+async fn page(handles: &Handles, budget: &BodyBudget, request: &HttpRequest) -> Result<HttpResponse, ApiError> {
+    let params = ListParams::read(request, handles)?;
+    budget.check()?;
+    let (mut keys, mut cursor) = (Vec::new(), params.cursor);
     let began = handles.clock.monotonic();
     loop {
-        let (next, found) = step(handles, &asked, cursor, asked.limit - keys.len()).await?;
+        let (next, found) = step(handles, &params, cursor, params.limit - keys.len()).await?;
         keys.extend(found);
         cursor = next;
         let bytes: usize = keys.iter().map(Bytes::len).sum();
-        let is_full = keys.len() >= asked.limit || bytes >= PAGE_BYTES_MAX;
+        let is_full = keys.len() >= params.limit || bytes >= PAGE_BYTES_MAX;
         if cursor == 0 || is_full || began.elapsed() >= SEARCH_MAX {
             break;
         }
     }
-    let next = cut(&mut keys, asked.limit, PAGE_BYTES_MAX, cursor_at).unwrap_or(cursor);
+    let next = cut(&mut keys, params.limit, PAGE_BYTES_MAX, cursor_at).unwrap_or(cursor);
     let cursor = (next != 0).then(|| format!("{next:x}"));
-    let keys: Vec<Json> = keys.iter().map(|key| described(key)).collect();
+    let keys: Vec<Json> = keys.iter().map(|key| key_json(key)).collect();
     let body = json!({ "keys": keys, "cursor": cursor }).to_string();
     Ok(HttpResponse::Ok().content_type(ContentType::json()).body(ResponseBody::new(handles, body.into())))
 }
 
 /// Scans about `wanted` keys and returns them with the next cursor, which is 0 at the end.
-async fn step(handles: &Handles, asked: &Asked, cursor: u64, wanted: usize) -> Result<(u64, Vec<Bytes>), Refusal> {
-    let count = if asked.pattern.is_some() { LOOKED_AT.max(wanted) } else { wanted };
+async fn step(
+    handles: &Handles,
+    params: &ListParams,
+    cursor: u64,
+    wanted: usize,
+) -> Result<(u64, Vec<Bytes>), ApiError> {
+    let count = if params.pattern.is_some() { SEARCH_STEP_KEYS.max(wanted) } else { wanted };
     let scan = ClusterOp::Scan {
         cursor,
-        pattern: asked.pattern.clone(),
+        pattern: params.pattern.clone(),
         count: count as u64,
         nothing: false,
         replicas: false,
     };
-    let request = Outside { wanted: Wanted::Scan(scan), name: "http_list", wire: Wire::Resp3, level: asked.level };
-    let reply = handles.ask(b"", request).await.map_err(|_| Refusal::Gone)?;
+    let request =
+        HttpKeyRequest { wanted: HttpOperation::Scan(scan), name: "http_list", wire: Wire::Resp3, level: params.level };
+    let reply = handles.ask(b"", request).await.map_err(|_| ApiError::Gone)?;
     let mut encoded = BytesMut::new();
     reply.slices(0..reply.replies()).for_each(|piece| encoded.extend_from_slice(piece));
-    let strange = || Refusal::Node("ERR unexpected reply type".into());
+    let unexpected = || ApiError::Node("ERR unexpected reply type".into());
     let mut reader = ReplyReader::new(COMMAND_BYTES_MAX);
-    match reader.next(&mut encoded).ok().flatten().ok_or_else(strange)? {
-        Value::Error(text) => Err(Refusal::Node(String::from_utf8_lossy(&text).into_owned())),
-        reply => scanned(reply).ok_or_else(strange),
+    match reader.next(&mut encoded).ok().flatten().ok_or_else(unexpected)? {
+        Value::Error(text) => Err(ApiError::Node(String::from_utf8_lossy(&text).into_owned())),
+        reply => decode_scan(reply).ok_or_else(unexpected),
     }
 }
 
 /// Decodes a `SCAN` reply into its cursor and keys.
-fn scanned(reply: Value) -> Option<(u64, Vec<Bytes>)> {
+fn decode_scan(reply: Value) -> Option<(u64, Vec<Bytes>)> {
     let bulk = |value| if let Value::Bulk(bytes) = value { Some(bytes) } else { None };
     let Value::Array(parts) = reply else { return None };
     let [cursor, Value::Array(keys)] = <[Value; 2]>::try_from(parts).ok()? else { return None };
@@ -173,8 +179,8 @@ fn cut(keys: &mut Vec<Bytes>, limit: usize, bytes_max: usize, at: impl Fn(&[u8])
 }
 
 /// Describes a key in JSON: its text if it is UTF-8, and its unambiguous percent-encoded path.
-fn described(key: &[u8]) -> Json {
-    let path = (!key.is_empty()).then(|| format!("{PREFIX}{}", percent_encode(key, PLAIN)));
+fn key_json(key: &[u8]) -> Json {
+    let path = (!key.is_empty()).then(|| format!("{PREFIX}{}", percent_encode(key, ESCAPED)));
     json!({ "key": std::str::from_utf8(key).ok(), "path": path })
 }
 
@@ -203,9 +209,9 @@ mod tests {
 
     #[test]
     fn a_key_has_text_if_it_is_text_and_always_a_path() {
-        assert_eq!(described(b"a/b c"), json!({ "key": "a/b c", "path": "/v1/kv/a%2Fb%20c" }));
-        assert_eq!(described(b"\xff."), json!({ "key": null, "path": "/v1/kv/%FF." }));
-        assert_eq!(described(b""), json!({ "key": "", "path": null }));
+        assert_eq!(key_json(b"a/b c"), json!({ "key": "a/b c", "path": "/v1/kv/a%2Fb%20c" }));
+        assert_eq!(key_json(b"\xff."), json!({ "key": null, "path": "/v1/kv/%FF." }));
+        assert_eq!(key_json(b""), json!({ "key": "", "path": null }));
     }
 
     #[test]
@@ -229,8 +235,8 @@ mod tests {
 
         #[test]
         fn key_paths_round_trip(key in prop::collection::vec(any::<u8>(), 1..40)) {
-            let described = described(&key);
-            let path = described["path"].as_str().and_then(|path| path.strip_prefix(PREFIX)).expect("a path");
+            let key_json = key_json(&key);
+            let path = key_json["path"].as_str().and_then(|path| path.strip_prefix(PREFIX)).expect("a path");
             prop_assert_eq!(super::super::query::key(path).expect("a key"), key);
         }
     }

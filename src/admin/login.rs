@@ -11,11 +11,11 @@ use actix_web::http::{Method, StatusCode};
 use actix_web::middleware::Next;
 use actix_web::{Error, HttpResponse, web};
 
+use super::error_response;
 use super::keys::{LIST, PREFIX};
 use super::query::{self, Query};
-use super::refuse;
 use crate::actors::connection::handles::Handles;
-use crate::actors::runtime::auth::{Guard, NoEntry};
+use crate::actors::runtime::auth::{Authenticator, LoginError};
 use crate::base::counters::Counter;
 use crate::base::error::RequestError;
 use crate::base::user::{DEFAULT_USER, Denied, Right, User};
@@ -23,25 +23,27 @@ use crate::protocol::access;
 use crate::protocol::base64;
 
 /// Paths that need no authentication.
-const OPEN: [&str; 3] = ["/health/live", "/health/ready", "/openapi.json"];
+const PUBLIC_PATHS: [&str; 3] = ["/health/live", "/health/ready", "/openapi.json"];
 /// The `WWW-Authenticate` challenge.
-const HOW: HeaderValue = HeaderValue::from_static("Basic realm=\"trellis\", charset=\"UTF-8\"");
+const CHALLENGE: HeaderValue = HeaderValue::from_static("Basic realm=\"trellis\", charset=\"UTF-8\"");
 
 /// Passes a request on if authentication is disabled or the user has the required permission.
-pub(super) async fn guarded<B: MessageBody + 'static>(
+pub(super) async fn require_auth<B: MessageBody + 'static>(
     request: ServiceRequest,
     next: Next<B>,
 ) -> Result<ServiceResponse<EitherBody<B>>, Error> {
     let handles = request.app_data::<web::Data<Handles>>().expect("registered at startup").clone();
-    if is_foreign(&request, handles.identity.client_guard().is_some()) {
+    if is_cross_origin(&request, handles.identity.client_authenticator().is_some()) {
         let why = "cross-origin request rejected; use this node's IP address or localhost";
-        let refusal = refuse(StatusCode::FORBIDDEN, "foreign_origin", why, "no");
+        let refusal = error_response(StatusCode::FORBIDDEN, "foreign_origin", why, "no");
         return Ok(request.into_response(refusal).map_into_right_body());
     }
-    let Some(guard) = handles.identity.client_guard().filter(|_| !OPEN.contains(&request.path())) else {
+    let Some(authenticator) =
+        handles.identity.client_authenticator().filter(|_| !PUBLIC_PATHS.contains(&request.path()))
+    else {
         return next.call(request).await.map(ServiceResponse::map_into_left_body);
     };
-    match admit(&handles, guard, &request).await {
+    match admit(&handles, authenticator, &request).await {
         Ok(()) => next.call(request).await.map(ServiceResponse::map_into_left_body),
         Err(refusal) => Ok(request.into_response(refusal).map_into_right_body()),
     }
@@ -49,7 +51,7 @@ pub(super) async fn guarded<B: MessageBody + 'static>(
 
 /// Returns true for a cross-origin request or possible DNS rebinding. Rebinding matters only when the endpoint listens
 /// on loopback without a password.
-fn is_foreign(request: &ServiceRequest, has_users: bool) -> bool {
+fn is_cross_origin(request: &ServiceRequest, has_users: bool) -> bool {
     let header = |name| request.headers().get(name).and_then(|value| value.to_str().ok());
     let host = header(HOST).unwrap_or_default();
     let is_other = |origin: &str| origin.split_once("://").map_or(origin, |(_, authority)| authority) != host;
@@ -57,52 +59,56 @@ fn is_foreign(request: &ServiceRequest, has_users: bool) -> bool {
     let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
     let is_local = request.app_config().local_addr().ip().is_loopback();
     // A host name without a dot belongs to this machine or its local network.
-    let is_lured = !has_users && is_local && name.contains('.') && !is_address;
-    header(ORIGIN).is_some_and(is_other) || is_lured
+    let is_rebinding = !has_users && is_local && name.contains('.') && !is_address;
+    header(ORIGIN).is_some_and(is_other) || is_rebinding
 }
 
-async fn admit(handles: &Handles, guard: &Arc<Guard>, request: &ServiceRequest) -> Result<(), HttpResponse> {
+async fn admit(
+    handles: &Handles,
+    authenticator: &Arc<Authenticator>,
+    request: &ServiceRequest,
+) -> Result<(), HttpResponse> {
     let peer = request.peer_addr();
     let from = peer.map_or_else(String::new, |address| address.to_string());
-    let note = |user: &[u8], reason: &str| guard.note_refusal(&handles.clock, &from, user, reason);
+    let note = |user: &[u8], reason: &str| authenticator.audit_refusal(&handles.clock, &from, user, reason);
     let Some((name, password)) = request.headers().get(AUTHORIZATION).and_then(credentials) else {
         handles.note(Counter::Unauthenticated);
         note(b"", "HTTP request without credentials");
         return Err(unauthorized("authentication required: send a user name and password, or a token"));
     };
-    let found = guard.log_in(&handles.clock, peer.map(|peer| peer.ip()), (&name, &password)).await;
+    let found = authenticator.log_in(&handles.clock, peer.map(|peer| peer.ip()), (&name, &password)).await;
     let user = found.map_err(|refused| {
         handles.note(refused.counter());
         let reason = refused.to_string();
         note(&name, &reason);
         match refused {
-            NoEntry::Wrong => unauthorized(&reason),
-            NoEntry::TooMany => {
+            LoginError::Wrong => unauthorized(&reason),
+            LoginError::TooMany => {
                 let message = RequestError::parse(access::TOO_MANY.as_bytes()).message;
-                refuse(StatusCode::TOO_MANY_REQUESTS, "too_many_attempts", message, "no")
+                error_response(StatusCode::TOO_MANY_REQUESTS, "too_many_attempts", message, "no")
             }
         }
     })?;
-    may(&user, request).map_err(|_| {
+    authorize(&user, request).map_err(|_| {
         handles.note(Counter::Denied);
         note(user.name().as_bytes(), &format!("{} {}", request.method(), request.path()));
-        refuse(StatusCode::FORBIDDEN, "forbidden", "permission denied", "no")
+        error_response(StatusCode::FORBIDDEN, "forbidden", "permission denied", "no")
     })?;
     if !request.method().is_safe() && !request.path().starts_with(PREFIX) {
-        guard.note_action(&from, user.name(), &format!("{} {}", request.method(), request.path()));
+        authenticator.audit_action(&from, user.name(), &format!("{} {}", request.method(), request.path()));
     }
     Ok(())
 }
 
 fn unauthorized(message: &str) -> HttpResponse {
-    let mut refusal = refuse(StatusCode::UNAUTHORIZED, "unauthorized", message, "no");
-    refusal.headers_mut().insert(WWW_AUTHENTICATE, HOW);
+    let mut refusal = error_response(StatusCode::UNAUTHORIZED, "unauthorized", message, "no");
+    refusal.headers_mut().insert(WWW_AUTHENTICATE, CHALLENGE);
     refusal
 }
 
 /// Checks the user's permissions. Keys are decoded as in the `keys` module. A write to any other path needs admin
 /// rights.
-fn may(user: &User, request: &ServiceRequest) -> Result<(), Denied> {
+fn authorize(user: &User, request: &ServiceRequest) -> Result<(), Denied> {
     let (path, reads) = (request.uri().path(), [Method::GET, Method::HEAD].contains(request.method()));
     if let Some(text) = path.strip_prefix(PREFIX) {
         // The handler rejects a malformed key with a more specific error.
@@ -110,8 +116,8 @@ fn may(user: &User, request: &ServiceRequest) -> Result<(), Denied> {
     }
     user.needs(if reads { Right::Read } else { Right::Admin })?;
     // Compare the decoded path, so that percent-encoding cannot bypass the prefix check on key listings.
-    let asked = Query::parse(request.query_string(), &["prefix", "cursor", "limit", "consistency"]);
-    let prefix = asked.as_ref().ok().and_then(|asked| asked.value("prefix")).unwrap_or_default();
+    let params = Query::parse(request.query_string(), &["prefix", "cursor", "limit", "consistency"]);
+    let prefix = params.as_ref().ok().and_then(|params| params.value("prefix")).unwrap_or_default();
     let lists = query::decoded(path).is_ok_and(|path| path == LIST.as_bytes());
     if lists && !user.has(prefix) { Err(Denied::Key) } else { Ok(()) }
 }

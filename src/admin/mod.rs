@@ -5,12 +5,12 @@
 mod body;
 mod condition;
 mod drain;
+mod error;
 mod keys;
 mod list;
 mod login;
 mod metrics;
 mod query;
-mod refusal;
 mod response_body;
 #[cfg(test)]
 mod tests;
@@ -48,7 +48,7 @@ pub fn serve(listener: PlainListener, handles: Handles) -> io::Result<ServerHand
     let app = move || {
         App::new()
             .app_data(data.clone())
-            .wrap(from_fn(login::guarded))
+            .wrap(from_fn(login::require_auth))
             .wrap(from_fn(drain::close_when_draining))
             .configure(routes)
     };
@@ -96,10 +96,10 @@ fn pages() -> Vec<Page> {
         get("/v1/status", json_of("v1/status")),
         get("/v1/members", json_of("v1/members")),
         get("/v1/plan", json_of("v1/plan")),
-        get("/v1/plan/join", web::to(as_it_came)),
-        get("/v1/plan/leave/{id}", web::to(as_it_came)),
-        get("/v1/plan/forget/{id}", web::to(as_it_came)),
-        get("/v1/plan/share/{id}", web::to(as_it_came)),
+        get("/v1/plan/join", web::to(forward_raw)),
+        get("/v1/plan/leave/{id}", web::to(forward_raw)),
+        get("/v1/plan/forget/{id}", web::to(forward_raw)),
+        get("/v1/plan/share/{id}", web::to(forward_raw)),
         post("/v1/members/{id}/share", web::to(share)),
         get("/v1/ring", json_of("v1/ring")),
         get("/v1/ring/{key:.*}", web::to(ring_of)),
@@ -114,7 +114,7 @@ fn pages() -> Vec<Page> {
 /// Registers the routes.
 fn routes(app: &mut web::ServiceConfig) {
     // Each worker has its own budget, and there is one worker.
-    app.app_data(web::Data::new(body::Room::default()));
+    app.app_data(web::Data::new(body::BodyBudget::default()));
     for Page { path, routes } in pages() {
         let allowed: Vec<&str> = routes.iter().map(|(method, _)| method.as_str()).collect();
         let allowed = allowed.join(", ");
@@ -125,13 +125,13 @@ fn routes(app: &mut web::ServiceConfig) {
         }
         app.service(resource);
     }
-    app.default_service(web::to(async || refuse(StatusCode::NOT_FOUND, "not_found", "no such page", "no")));
+    app.default_service(web::to(async || error_response(StatusCode::NOT_FOUND, "not_found", "no such page", "no")));
 }
 
 /// Builds a 405 response that lists the allowed methods.
 fn not_allowed(allowed: &str) -> HttpResponse {
     let message = format!("allowed methods: {allowed}");
-    let mut refusal = refuse(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", &message, "no");
+    let mut refusal = error_response(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", &message, "no");
     let allowed = HeaderValue::from_str(allowed).expect("method names are ASCII");
     refusal.headers_mut().insert(ALLOW, allowed);
     refusal
@@ -143,7 +143,7 @@ fn json(status: u16, body: String) -> HttpResponse {
 }
 
 /// Builds an error response with the common JSON body.
-fn refuse(status: StatusCode, code: &str, message: &str, applied: &str) -> HttpResponse {
+fn error_response(status: StatusCode, code: &str, message: &str, applied: &str) -> HttpResponse {
     let mut body = pages::error(code, message);
     body["error"]["applied"] = applied.into();
     HttpResponse::build(status).content_type(ContentType::json()).body(body.to_string())
@@ -176,9 +176,9 @@ async fn share(handles: web::Data<Handles>, id: web::Path<String>, request: Http
 }
 
 /// Passes the raw path and query to the admin handler.
-async fn as_it_came(handles: web::Data<Handles>, request: HttpRequest) -> HttpResponse {
-    let asked = request.uri().path_and_query().map_or("", |asked| asked.as_str());
-    page(&handles, asked.trim_start_matches('/').as_bytes()).await
+async fn forward_raw(handles: web::Data<Handles>, request: HttpRequest) -> HttpResponse {
+    let target = request.uri().path_and_query().map_or("", |target| target.as_str());
+    page(&handles, target.trim_start_matches('/').as_bytes()).await
 }
 
 async fn metrics_page(handles: web::Data<Handles>) -> HttpResponse {

@@ -2,27 +2,27 @@
 
 use bytes::Bytes;
 
-use super::refusal::Refusal;
+use super::error::ApiError;
 use crate::base::limits::KEY_BYTES_MAX;
 
 /// Percent-decodes `text`. A `%` that is not followed by two hexadecimal digits is an error.
-pub(super) fn decoded(text: &str) -> Result<Vec<u8>, Refusal> {
+pub(super) fn decoded(text: &str) -> Result<Vec<u8>, ApiError> {
     let lone =
         |at: usize| !text.as_bytes().get(at + 1..at + 3).is_some_and(|hex| hex.iter().all(u8::is_ascii_hexdigit));
     if memchr::memchr_iter(b'%', text.as_bytes()).any(lone) {
-        return Err(Refusal::malformed("a percent sign must be followed by two hexadecimal digits"));
+        return Err(ApiError::malformed("a percent sign must be followed by two hexadecimal digits"));
     }
     Ok(percent_encoding::percent_decode_str(text).collect())
 }
 
 /// Decodes the rest of a path, including slashes, as a key.
-pub(super) fn key(text: &str) -> Result<Bytes, Refusal> {
+pub(super) fn key(text: &str) -> Result<Bytes, ApiError> {
     let key = decoded(text)?;
     if key.is_empty() {
-        return Err(Refusal::malformed("the key must not be empty"));
+        return Err(ApiError::malformed("the key must not be empty"));
     }
     if key.len() > KEY_BYTES_MAX {
-        return Err(Refusal::LongKey);
+        return Err(ApiError::LongKey);
     }
     Ok(key.into())
 }
@@ -33,16 +33,16 @@ pub(super) struct Query(Vec<(&'static str, Vec<u8>)>);
 
 impl Query {
     /// Parses a query string. Each parameter must be in `names` and appear at most once.
-    pub(super) fn parse(text: &str, names: &[&'static str]) -> Result<Self, Refusal> {
+    pub(super) fn parse(text: &str, names: &[&'static str]) -> Result<Self, ApiError> {
         let mut query = Self(Vec::new());
         for part in text.split('&').filter(|part| !part.is_empty()) {
             let (name, value) = part.split_once('=').unwrap_or((part, ""));
             let Some(name) = names.iter().find(|known| **known == name) else {
                 let known = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-                return Err(Refusal::Malformed(format!("unknown parameter; supported parameters: {known}")));
+                return Err(ApiError::Malformed(format!("unknown parameter; supported parameters: {known}")));
             };
             if query.0.iter().any(|(known, _)| known == name) {
-                return Err(Refusal::Malformed(format!("`{name}` is given twice")));
+                return Err(ApiError::Malformed(format!("`{name}` is given twice")));
             }
             query.0.push((name, decoded(&value.replace('+', " "))?));
         }
@@ -61,10 +61,10 @@ impl Query {
         name: &str,
         wanted: &str,
         read: impl FnOnce(&str) -> Option<T>,
-    ) -> Result<Option<T>, Refusal> {
+    ) -> Result<Option<T>, ApiError> {
         let Some((_, value)) = self.0.iter().find(|(known, _)| *known == name) else { return Ok(None) };
         let read = std::str::from_utf8(value).ok().and_then(read);
-        read.map(Some).ok_or_else(|| Refusal::Malformed(format!("`{name}` must be {wanted}")))
+        read.map(Some).ok_or_else(|| ApiError::Malformed(format!("`{name}` must be {wanted}")))
     }
 }
 
@@ -80,10 +80,10 @@ mod tests {
             assert_eq!(key(text).expect("a key"), bytes);
         }
         for bad in ["", "%", "%4", "a%zz", "%%41", "%+1"] {
-            assert!(matches!(key(bad), Err(Refusal::Malformed(_))), "{bad}");
+            assert!(matches!(key(bad), Err(ApiError::Malformed(_))), "{bad}");
         }
         assert!(key(&"k".repeat(KEY_BYTES_MAX)).is_ok());
-        assert!(matches!(key(&"k".repeat(KEY_BYTES_MAX + 1)), Err(Refusal::LongKey)));
+        assert!(matches!(key(&"k".repeat(KEY_BYTES_MAX + 1)), Err(ApiError::LongKey)));
     }
 
     #[test]

@@ -18,13 +18,13 @@ use crate::net::Net;
 
 /// A buffered HTTP response.
 #[derive(Debug, Clone)]
-struct Answer {
+struct Response {
     status: u16,
     headers: BTreeMap<String, String>,
     body: Vec<u8>,
 }
 
-impl Answer {
+impl Response {
     fn header(&self, name: &str) -> &str {
         self.headers.get(name).map_or("", String::as_str)
     }
@@ -42,7 +42,7 @@ impl Answer {
 }
 
 /// Sends a request. `line` is a method and a URL.
-async fn ask<F, A, B>(service: &F, line: &str, headers: &[(&str, &str)], body: &[u8]) -> Answer
+async fn ask<F, A, B>(service: &F, line: &str, headers: &[(&str, &str)], body: &[u8]) -> Response
 where
     F: Fn(TestRequest) -> A,
     A: Future<Output = Result<ServiceResponse<B>, actix_web::Error>>,
@@ -58,7 +58,7 @@ where
     let text = |value: &HeaderValue| value.to_str().expect("text").to_owned();
     let headers = answer.headers().iter().map(|(name, value)| (name.as_str().to_owned(), text(value))).collect();
     let body = to_bytes(answer.into_body()).await.ok().expect("a body").to_vec();
-    Answer { status, headers, body }
+    Response { status, headers, body }
 }
 
 /// Starts a node with `$settings` and runs `$test` with its routes bound to `$service`.
@@ -292,7 +292,7 @@ fn every_route_is_in_the_document_and_every_route_of_the_document_is_served() {
     let document: Json = serde_json::from_str(OPENAPI).expect("JSON");
     let methods = ["get", "head", "put", "post", "delete", "patch", "options", "trace"];
     let paths = document["paths"].as_object().expect("paths").iter();
-    let told: BTreeSet<(String, String)> = paths
+    let documented: BTreeSet<(String, String)> = paths
         .flat_map(|(path, page)| {
             let found = page.as_object().expect("a page").keys().filter(|name| methods.contains(&name.as_str()));
             found.map(|method| (path.clone(), method.to_uppercase())).collect::<Vec<_>>()
@@ -302,9 +302,9 @@ fn every_route_is_in_the_document_and_every_route_of_the_document_is_served() {
         page.routes.into_iter().map(move |(method, _)| (template(page.path), method.to_string())).collect::<Vec<_>>()
     };
     let served: BTreeSet<(String, String)> = pages().into_iter().flat_map(of_page).collect();
-    assert_eq!(told, served);
+    assert_eq!(documented, served);
     with_node!(Settings::default(), node, {
-        for (path, method) in &told {
+        for (path, method) in &documented {
             let path = path.replace("{key}", "nobody").replace("{id}", "nobody");
             let answer = ask(&node, &format!("{method} {path}"), &[], b"").await;
             assert!(answer.status != 405, "{method} {path}: {answer:?}");
@@ -326,8 +326,8 @@ fn openapi_references_match_its_components() {
             named.insert(to.to_owned());
         }
         // Security schemes are referenced by name instead of `$ref`.
-        for way in value.get("security").and_then(Json::as_array).into_iter().flatten().filter_map(Json::as_object) {
-            named.extend(way.keys().map(|name| format!("#/components/securitySchemes/{name}")));
+        for scheme in value.get("security").and_then(Json::as_array).into_iter().flatten().filter_map(Json::as_object) {
+            named.extend(scheme.keys().map(|name| format!("#/components/securitySchemes/{name}")));
         }
         left.extend(value.as_object().into_iter().flat_map(|object| object.values()));
         left.extend(value.as_array().into_iter().flatten());

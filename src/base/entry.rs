@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::hlc::{UnixMs, Version};
 use super::limits::CLOCK_AHEAD_MAX;
-use super::marks::Marks;
+use super::metadata::ItemMetadata;
 
 /// A borrowed, versioned value or tombstone, used on the wire and by the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,7 +32,7 @@ pub enum BodyRef<'a> {
         /// Absolute expiry; `None` never expires.
         deadline: Option<UnixMs>,
         /// Memcached item metadata.
-        marks: Marks,
+        marks: ItemMetadata,
     },
 }
 
@@ -57,7 +57,7 @@ pub enum Body {
         /// Absolute expiry; `None` never expires.
         deadline: Option<UnixMs>,
         /// Memcached item metadata.
-        marks: Marks,
+        marks: ItemMetadata,
     },
 }
 
@@ -155,7 +155,7 @@ mod tests {
             (0u8..3, prop::option::of(0u64..3), 0u32..2).prop_map(|(byte, deadline, flags)| Body::Live {
                 value: Bytes::from(vec![byte]),
                 deadline,
-                marks: Marks::of(flags),
+                marks: ItemMetadata::of(flags),
             }),
         ];
         (0u64..3, 0u32..3, body).prop_map(|(time, origin, body)| Entry { version: Version { time, origin }, body })
@@ -167,7 +167,7 @@ mod tests {
         let version = Version { time: 9, origin: 1 };
         let until = |deadline| EntryRef {
             version,
-            body: BodyRef::Live { value: b"v", deadline: Some(deadline), marks: Marks::default() },
+            body: BodyRef::Live { value: b"v", deadline: Some(deadline), marks: ItemMetadata::default() },
         };
         let expired = EntryRef { version, body: BodyRef::Tombstone };
         for (deadline, order) in

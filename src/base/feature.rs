@@ -12,7 +12,7 @@ pub(crate) enum Feature {
     Horizons = 1,
     /// `Ask::Reads` and `Ask::Ages`: replicas share their eviction order.
     SharedReads = 2,
-    /// `Act::Command`: a command travels to its coordinator as a name and arguments.
+    /// `OpKind::Command`: a command travels to its coordinator as a name and arguments.
     Commands = 3,
 }
 

@@ -126,11 +126,11 @@ mod tests {
 
     #[test]
     fn cluster_id_is_forty_stable_hex_digits() {
-        let told = |name: &str| name.parse::<NodeId>().unwrap().cluster_id();
-        assert_eq!(told("a").len(), 40);
-        assert!(told("node-1").bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b)));
-        assert_eq!(told("node-1"), told("node-1"));
-        assert_ne!(told("node-1"), told("node-2"));
+        let cluster_id = |name: &str| name.parse::<NodeId>().unwrap().cluster_id();
+        assert_eq!(cluster_id("a").len(), 40);
+        assert!(cluster_id("node-1").bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b)));
+        assert_eq!(cluster_id("node-1"), cluster_id("node-1"));
+        assert_ne!(cluster_id("node-1"), cluster_id("node-2"));
     }
 
     #[test]

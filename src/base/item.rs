@@ -1,7 +1,7 @@
 //! Operations on items: values with their version and metadata, as used by memcached, HTTP and the native client.
 //!
-//! Item options are too large for [`Act`](super::op::Act), which every operation carries. They are appended to
-//! `Op::value` instead, which avoids moving the data. See [`ItemTerms::append_to`].
+//! Item options are too large for [`OpKind`](super::op::OpKind), which every operation carries. They are appended to
+//! `Op::value` instead, which avoids moving the data. See [`ItemOptions::append_to`].
 
 use std::num::NonZeroU64;
 
@@ -9,15 +9,15 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::hlc::Version;
-use super::marks::Marks;
-use super::op::{Deadline, Expiry};
+use super::metadata::ItemMetadata;
+use super::op::{Expiry, ExpiryTime};
 
 /// An item operation. Append-only: variants are encoded by position.
 ///
-/// The reply is an [`ItemReply`], or null for a read miss. `Op::value` holds any data followed by [`ItemTerms`]. An
+/// The reply is an [`ItemReply`], or null for a read miss. `Op::value` holds any data followed by [`ItemOptions`]. An
 /// empty value means no data and default options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ItemAct {
+pub enum ItemOpKind {
     /// Reads the item.
     Read,
     /// Reads the item without recording an access. Options: `bare`.
@@ -36,7 +36,7 @@ pub enum ItemAct {
     Touch,
 }
 
-impl ItemAct {
+impl ItemOpKind {
     /// Whether it can change the key.
     pub fn writes(self) -> bool {
         !matches!(self, Self::Read | Self::Peek)
@@ -48,7 +48,7 @@ impl ItemAct {
     }
 }
 
-/// How [`ItemAct::Store`] treats an existing item.
+/// How [`ItemOpKind::Store`] treats an existing item.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
     /// Always stores.
@@ -66,16 +66,16 @@ pub enum Mode {
 
 /// The precondition of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Only {
+pub enum Precondition {
     /// The item must have this CAS unique.
     Cas(u64),
     /// The item must have this version.
     Version(Version),
 }
 
-/// Options of an [`ItemAct`]. Each operation uses a subset.
+/// Options of an [`ItemOpKind`]. Each operation uses a subset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ItemTerms {
+pub struct ItemOptions {
     /// `Store`: how to treat an existing item.
     pub mode: Mode,
     /// The new expiry; ignored by `Read` and `Peek`. `Keep` means no expiry for a newly stored item.
@@ -83,15 +83,15 @@ pub struct ItemTerms {
     /// Client flags to store.
     pub flags: u32,
     /// `Store`, `Remove`, `Count`: the condition.
-    pub only: Option<Only>,
+    pub only: Option<Precondition>,
     /// An explicit CAS unique to store instead of deriving one from the version.
     pub cas: Option<NonZeroU64>,
-    /// `Remove`: mark the item stale instead. `Store` with [`Only::Cas`]: accept an older CAS and store as stale.
+    /// `Remove`: mark the item stale instead. `Store` with [`Precondition::Cas`]: accept an older CAS and store as stale.
     pub stale: bool,
     /// `Fetch`, `Count`, appending `Store`: create a missing item with this expiry.
     pub vivify: Option<Expiry>,
     /// `Fetch`: grant the recache token if the item expires before this time.
-    pub recache: Option<Deadline>,
+    pub recache: Option<ExpiryTime>,
     /// `Fetch`: evaluate `recache` after applying `expiry`.
     pub recache_last: bool,
     /// `Count`: the amount, 1 by default.
@@ -110,7 +110,7 @@ pub struct ItemTerms {
     pub bytes_max: u32,
 }
 
-impl Default for ItemTerms {
+impl Default for ItemOptions {
     fn default() -> Self {
         Self {
             mode: Mode::Set,
@@ -134,7 +134,7 @@ impl Default for ItemTerms {
 }
 
 /// Maximum encoded size of the options, including the length byte.
-pub const TERMS_BYTES_MAX: usize = 128;
+pub const OPTIONS_BYTES_MAX: usize = 128;
 
 // Each field that is not at its default is a letter and, for most, a little-endian number.
 const MODES: [(u8, Mode); 4] = [(b'a', Mode::Add), (b'r', Mode::Replace), (b'>', Mode::Append), (b'<', Mode::Prepend)];
@@ -155,7 +155,7 @@ const STRIP: u8 = b'x';
 const UNSEEN: u8 = b'u';
 const BARE: u8 = b'b';
 
-impl ItemTerms {
+impl ItemOptions {
     /// Appends the encoded options and their length to `data`, forming `Op::value`.
     pub fn append_to(&self, data: &mut Vec<u8>) {
         let begin = data.len();
@@ -171,8 +171,8 @@ impl ItemTerms {
         }
         match self.only {
             None => {}
-            Some(Only::Cas(cas)) => put(data, ONLY_CAS, &cas.to_le_bytes()),
-            Some(Only::Version(Version { time, origin })) => {
+            Some(Precondition::Cas(cas)) => put(data, ONLY_CAS, &cas.to_le_bytes()),
+            Some(Precondition::Version(Version { time, origin })) => {
                 put(data, ONLY_VERSION, &time.to_le_bytes());
                 data.extend_from_slice(&origin.to_le_bytes());
             }
@@ -204,7 +204,7 @@ impl ItemTerms {
 
     /// The value of an operation on an item that takes no data.
     pub fn alone(&self) -> Bytes {
-        let mut value = Vec::with_capacity(TERMS_BYTES_MAX);
+        let mut value = Vec::with_capacity(OPTIONS_BYTES_MAX);
         self.append_to(&mut value);
         value.into()
     }
@@ -217,37 +217,37 @@ impl ItemTerms {
     }
 
     fn parse(mut from: &[u8]) -> Option<Self> {
-        let mut terms = Self::default();
+        let mut options = Self::default();
         let from = &mut from;
         while let Some((letter, rest)) = from.split_first() {
             *from = rest;
             match *letter {
-                EXPIRY => terms.expiry = take_expiry(from)?,
-                VIVIFY => terms.vivify = Some(take_expiry(from)?),
+                EXPIRY => options.expiry = take_expiry(from)?,
+                VIVIFY => options.vivify = Some(take_expiry(from)?),
                 RECACHE => {
                     let Expiry::Until(deadline) = take_expiry(from)? else { return None };
-                    terms.recache = Some(deadline);
+                    options.recache = Some(deadline);
                 }
-                FLAGS => terms.flags = u32::from_le_bytes(take(from)?),
-                BYTES_MAX => terms.bytes_max = u32::from_le_bytes(take(from)?),
-                ONLY_CAS => terms.only = Some(Only::Cas(u64::from_le_bytes(take(from)?))),
+                FLAGS => options.flags = u32::from_le_bytes(take(from)?),
+                BYTES_MAX => options.bytes_max = u32::from_le_bytes(take(from)?),
+                ONLY_CAS => options.only = Some(Precondition::Cas(u64::from_le_bytes(take(from)?))),
                 ONLY_VERSION => {
                     let (time, origin) = (u64::from_le_bytes(take(from)?), u32::from_le_bytes(take(from)?));
-                    terms.only = Some(Only::Version(Version { time, origin }));
+                    options.only = Some(Precondition::Version(Version { time, origin }));
                 }
-                CAS => terms.cas = Some(NonZeroU64::new(u64::from_le_bytes(take(from)?))?),
-                DELTA => terms.delta = u64::from_le_bytes(take(from)?),
-                INITIAL => terms.initial = u64::from_le_bytes(take(from)?),
-                STALE => terms.stale = true,
-                RECACHE_LAST => terms.recache_last = true,
-                DOWN => terms.down = true,
-                STRIP => terms.strip = true,
-                UNSEEN => terms.unseen = true,
-                BARE => terms.bare = true,
-                other => terms.mode = MODES.iter().find(|(letter, _)| *letter == other)?.1,
+                CAS => options.cas = Some(NonZeroU64::new(u64::from_le_bytes(take(from)?))?),
+                DELTA => options.delta = u64::from_le_bytes(take(from)?),
+                INITIAL => options.initial = u64::from_le_bytes(take(from)?),
+                STALE => options.stale = true,
+                RECACHE_LAST => options.recache_last = true,
+                DOWN => options.down = true,
+                STRIP => options.strip = true,
+                UNSEEN => options.unseen = true,
+                BARE => options.bare = true,
+                other => options.mode = MODES.iter().find(|(letter, _)| *letter == other)?.1,
             }
         }
-        Some(terms)
+        Some(options)
     }
 }
 
@@ -260,8 +260,8 @@ fn put_expiry(data: &mut Vec<u8>, letter: u8, expiry: Expiry) {
     let (how, ms) = match expiry {
         Expiry::Keep => (0, None),
         Expiry::Clear => (1, None),
-        Expiry::Until(Deadline::In(ms)) => (2, Some(ms)),
-        Expiry::Until(Deadline::At(ms)) => (3, Some(ms)),
+        Expiry::Until(ExpiryTime::In(ms)) => (2, Some(ms)),
+        Expiry::Until(ExpiryTime::At(ms)) => (3, Some(ms)),
     };
     data.extend_from_slice(&[letter, how]);
     data.extend(ms.into_iter().flat_map(i64::to_le_bytes));
@@ -277,8 +277,8 @@ fn take_expiry(from: &mut &[u8]) -> Option<Expiry> {
     Some(match take::<1>(from)? {
         [0] => Expiry::Keep,
         [1] => Expiry::Clear,
-        [2] => Expiry::Until(Deadline::In(i64::from_le_bytes(take(from)?))),
-        [3] => Expiry::Until(Deadline::At(i64::from_le_bytes(take(from)?))),
+        [2] => Expiry::Until(ExpiryTime::In(i64::from_le_bytes(take(from)?))),
+        [3] => Expiry::Until(ExpiryTime::At(i64::from_le_bytes(take(from)?))),
         _ => return None,
     })
 }
@@ -288,7 +288,7 @@ fn take_expiry(from: &mut &[u8]) -> Option<Expiry> {
 pub enum ItemOutcome {
     /// The item was found or the change was applied.
     Done,
-    /// The item was created. [`ItemAct::Put`] never reports this because it does not read the key.
+    /// The item was created. [`ItemOpKind::Put`] never reports this because it does not read the key.
     Created,
     /// Not applied: `mode` did not allow it.
     NotStored,
@@ -300,7 +300,7 @@ pub enum ItemOutcome {
     NotNumber,
 }
 
-/// The reply to an [`ItemAct`]: the outcome and the resulting item. `V` is the value, either borrowed from the store
+/// The reply to an [`ItemOpKind`]: the outcome and the resulting item. `V` is the value, either borrowed from the store
 /// ([`ItemValue`]) or decoded from a reply.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ItemReply<V> {
@@ -308,8 +308,8 @@ pub struct ItemReply<V> {
     pub outcome: ItemOutcome,
     /// The item's version, or [`Version::ZERO`] if there is no item.
     pub version: Version,
-    /// Item metadata. For [`ItemAct::Fetch`], the state before the operation.
-    pub marks: Marks,
+    /// Item metadata. For [`ItemOpKind::Fetch`], the state before the operation.
+    pub marks: ItemMetadata,
     /// TTL in milliseconds before the `expiry` option was applied. `None` means no expiry.
     pub ttl_ms: Option<u64>,
     /// Milliseconds since it was written.
@@ -339,7 +339,7 @@ impl<V> ItemReply<V> {
         Self {
             outcome,
             version: Version::ZERO,
-            marks: Marks::default(),
+            marks: ItemMetadata::default(),
             ttl_ms: None,
             age_ms: 0,
             won: false,
@@ -356,9 +356,16 @@ impl<V> ItemReply<V> {
 }
 
 /// Returns the explicit CAS unique if there is one, otherwise derives it from the version.
-pub fn cas_unique(version: Version, marks: Marks) -> u64 {
+pub fn cas_unique(version: Version, marks: ItemMetadata) -> u64 {
     marks.cas.map_or_else(|| version.cas_unique(), NonZeroU64::get)
 }
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::{
+    ItemOpKind as ItemAct, ItemOptions as ItemTerms, OPTIONS_BYTES_MAX as TERMS_BYTES_MAX, Precondition as Only,
+};
 
 #[cfg(test)]
 mod tests {
@@ -369,28 +376,28 @@ mod tests {
         prop_oneof![
             Just(Expiry::Keep),
             Just(Expiry::Clear),
-            any::<i64>().prop_map(|ms| Expiry::Until(Deadline::In(ms))),
-            any::<i64>().prop_map(|ms| Expiry::Until(Deadline::At(ms))),
+            any::<i64>().prop_map(|ms| Expiry::Until(ExpiryTime::In(ms))),
+            any::<i64>().prop_map(|ms| Expiry::Until(ExpiryTime::At(ms))),
         ]
     }
 
-    fn only() -> impl Strategy<Value = Only> {
+    fn only() -> impl Strategy<Value = Precondition> {
         prop_oneof![
-            any::<u64>().prop_map(Only::Cas),
-            any::<(u64, u32)>().prop_map(|(time, origin)| Only::Version(Version { time, origin })),
+            any::<u64>().prop_map(Precondition::Cas),
+            any::<(u64, u32)>().prop_map(|(time, origin)| Precondition::Version(Version { time, origin })),
         ]
     }
 
     prop_compose! {
-        fn terms()(
+        fn options()(
             mode in prop::sample::select(vec![Mode::Set, Mode::Add, Mode::Replace, Mode::Append, Mode::Prepend]),
             (expiry, vivify) in (expiry(), prop::option::of(expiry())),
-            (only, recache) in (prop::option::of(only()), prop::option::of(any::<i64>().prop_map(Deadline::In))),
+            (only, recache) in (prop::option::of(only()), prop::option::of(any::<i64>().prop_map(ExpiryTime::In))),
             (flags, bytes_max, cas, delta, initial) in any::<(u32, u32, u64, u64, u64)>(),
             [stale, recache_last, down, strip, unseen, bare] in any::<[bool; 6]>(),
-        ) -> ItemTerms {
+        ) -> ItemOptions {
             let cas = NonZeroU64::new(cas);
-            ItemTerms {
+            ItemOptions {
                 mode, expiry, flags, only, cas, stale, vivify, recache, recache_last, delta, initial, down, strip, unseen, bare,
                 bytes_max,
             }
@@ -399,22 +406,22 @@ mod tests {
 
     proptest! {
         #[test]
-        fn data_and_options_round_trip(data: Vec<u8>, terms in terms()) {
+        fn data_and_options_round_trip(data: Vec<u8>, options in options()) {
             let mut value = data.clone();
-            terms.append_to(&mut value);
-            prop_assert!(value.len() - data.len() <= TERMS_BYTES_MAX);
-            prop_assert_eq!(ItemTerms::split(&value.into()), Some((Bytes::from(data), terms)));
+            options.append_to(&mut value);
+            prop_assert!(value.len() - data.len() <= OPTIONS_BYTES_MAX);
+            prop_assert_eq!(ItemOptions::split(&value.into()), Some((Bytes::from(data), options)));
         }
 
         #[test]
         fn split_never_panics(bytes: Vec<u8>) {
-            let _ = ItemTerms::split(&bytes.into());
+            let _ = ItemOptions::split(&bytes.into());
         }
     }
 
     #[test]
     fn the_default_takes_no_bytes_or_one() {
-        assert_eq!(ItemTerms::split(&Bytes::new()), Some((Bytes::new(), ItemTerms::default())));
-        assert_eq!(ItemTerms::default().alone(), Bytes::from_static(&[0]));
+        assert_eq!(ItemOptions::split(&Bytes::new()), Some((Bytes::new(), ItemOptions::default())));
+        assert_eq!(ItemOptions::default().alone(), Bytes::from_static(&[0]));
     }
 }

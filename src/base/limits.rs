@@ -31,7 +31,7 @@ pub const OUTPUT_BYTES_MAX: usize = 256 * 1024 * 1024;
 pub const INFLIGHT_OPS_MAX: usize = 32 * 1024;
 /// Maximum operations in flight from one batch: a few milliseconds of work, so that a command with a million keys does
 /// not block other clients.
-pub const OPS_UNDER_WAY_MAX: usize = 8 * 1024;
+pub const BATCH_INFLIGHT_OPS_MAX: usize = 8 * 1024;
 /// Maximum bytes of requests in flight per data arbiter.
 pub const INFLIGHT_BYTES_MAX: usize = 512 * 1024 * 1024;
 /// Maximum peer requests in flight. The pool is separate from the clients' so that two busy nodes cannot deadlock. Peer
@@ -44,7 +44,7 @@ pub const TRANSACTION_OPS_MAX: usize = 128 * 1024;
 pub const TRANSACTION_BYTES_MAX: usize = INFLIGHT_BYTES_MAX / 2;
 /// Maximum bytes of a single-partition transaction with several commands. It must fit the replication queue so that it
 /// is replicated in full.
-pub const ONE_GO_BYTES_MAX: usize = OUTBOX_BYTES_MAX;
+pub const ATOMIC_BATCH_BYTES_MAX: usize = OUTBOX_BYTES_MAX;
 /// Maximum watched keys per connection.
 pub const WATCHED_KEYS_MAX: usize = 16 * 1024;
 /// Maximum bytes of watched keys per connection.
@@ -77,7 +77,7 @@ pub const PUSH_BYTES_AHEAD: usize = 256 * 1024;
 pub const PUBLISH_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Maximum keyspace events queued per node. Further events are dropped and counted.
-pub const NOTICES_MAX: usize = 256 * 1024;
+pub const KEYSPACE_EVENTS_MAX: usize = 256 * 1024;
 
 /// Maximum connections that await their first byte, using descriptors reserved for peers. Further ones count as clients
 /// immediately.
@@ -101,16 +101,16 @@ pub const PREFIXES_MAX: usize = 64;
 /// Time allowed for authentication after connecting.
 pub const LOGIN_MAX: Duration = Duration::from_secs(10);
 /// Maximum arguments per command before authentication, as in Redis.
-pub const STRANGER_ARGS_MAX: usize = 10;
+pub const UNAUTHENTICATED_ARGS_MAX: usize = 10;
 /// Maximum argument length before authentication, as in Redis.
-pub const STRANGER_ARG_BYTES_MAX: usize = 16 * 1024;
+pub const UNAUTHENTICATED_ARG_BYTES_MAX: usize = 16 * 1024;
 /// Unread reply bytes at which an unauthenticated connection stops reading. A request of a few bytes can produce a
 /// 200-byte error.
-pub const STRANGER_OUTPUT_BYTES_MAX: usize = 64 * 1024;
+pub const UNAUTHENTICATED_OUTPUT_BYTES_MAX: usize = 64 * 1024;
 
 /// Frames in flight at which a native client connection stops reading. Allows multiplexing of `quorum` and `all`
 /// requests. Clients stay below it so that their pings are still read.
-pub const CLIENT_FRAMES_UNDER_WAY_MAX: usize = 256;
+pub const CLIENT_INFLIGHT_FRAMES_MAX: usize = 256;
 
 /// Maximum bytes of partly received commands per data arbiter: 16 values of the default maximum size. At the limit,
 /// large commands get `BUSY`.
@@ -149,7 +149,7 @@ pub const CLOCK_AHEAD_MAX: Duration = Duration::from_millis(500);
 /// Duration of a coordinator's lease on a key: half to start the write and half for it to reach the replica.
 pub const LEASE_MAX: Duration = Duration::from_millis(400);
 /// How long a quorum read remains usable: half a lease.
-pub const SURVEY_FRESH_MAX: Duration = Duration::from_millis(200);
+pub const QUORUM_READ_AGE_MAX: Duration = Duration::from_millis(200);
 /// Versions written under a lease are within this time of its ballot, which gives the next lease holder a lower bound.
 pub const LEASE_STAMPS_MAX: Duration = Duration::from_millis(300);
 /// Maximum leases per store. At the limit the oldest is dropped, and its holder must repeat the prepare phase.
@@ -186,10 +186,21 @@ pub const CLIENT_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 pub const CLIENT_STALL_PRESSED: Duration = Duration::from_secs(5);
 
 /// Keys examined per expiry tick and store.
-pub const EXPIRY_KEYS_PER_TURN: usize = 2_000;
+pub const EXPIRY_KEYS_PER_TICK: usize = 2_000;
 /// Maximum entries per repair frame. Delays clients by about 0.25 ms.
 pub const SYNC_ENTRIES_PER_FRAME: usize = 256;
 /// Size at which a repair reply or push is ended.
 pub const SYNC_BYTES_PER_FRAME: usize = 16 * 1024 * 1024;
 /// Maximum gossip datagram size. Fits an Ethernet frame with common tunnel headers.
 pub const DATAGRAM_BYTES_MAX: usize = 1_200;
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::{
+    ATOMIC_BATCH_BYTES_MAX as ONE_GO_BYTES_MAX, BATCH_INFLIGHT_OPS_MAX as OPS_UNDER_WAY_MAX,
+    CLIENT_INFLIGHT_FRAMES_MAX as CLIENT_FRAMES_UNDER_WAY_MAX, EXPIRY_KEYS_PER_TICK as EXPIRY_KEYS_PER_TURN,
+    KEYSPACE_EVENTS_MAX as NOTICES_MAX, QUORUM_READ_AGE_MAX as SURVEY_FRESH_MAX,
+    UNAUTHENTICATED_ARG_BYTES_MAX as STRANGER_ARG_BYTES_MAX, UNAUTHENTICATED_ARGS_MAX as STRANGER_ARGS_MAX,
+    UNAUTHENTICATED_OUTPUT_BYTES_MAX as STRANGER_OUTPUT_BYTES_MAX,
+};

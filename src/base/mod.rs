@@ -7,13 +7,14 @@ pub mod entry;
 pub(crate) mod error;
 pub mod eviction;
 pub(crate) mod feature;
+pub mod full_value;
 pub mod glob;
 pub mod hlc;
 pub mod id;
 pub mod item;
 pub mod level;
 pub mod limits;
-pub mod marks;
+pub mod metadata;
 pub mod notify;
 pub mod number;
 pub mod op;
@@ -21,7 +22,11 @@ pub mod outcome;
 #[cfg(feature = "sim")]
 pub mod plant;
 pub mod reply;
-pub mod seen;
 pub mod slot;
 pub mod user;
-pub mod whole;
+pub mod watch;
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::{full_value as whole, metadata as marks, watch as seen};

@@ -63,7 +63,7 @@ impl Classes {
     }
 
     /// Returns true if the sets intersect.
-    pub fn meets(self, other: Self) -> bool {
+    pub fn intersects(self, other: Self) -> bool {
         self.0 & other.0 != 0
     }
 
@@ -81,8 +81,8 @@ impl Classes {
     /// Returns this set if it has both an event class and a channel type, otherwise the empty set.
     #[must_use]
     pub fn effective(self) -> Self {
-        let ways = Self::BY_KEY | Self::BY_EVENT;
-        if self.meets(ways) && self.without(ways) != Self::NONE { self } else { Self::NONE }
+        let channel_types = Self::BY_KEY | Self::BY_EVENT;
+        if self.intersects(channel_types) && self.without(channel_types) != Self::NONE { self } else { Self::NONE }
     }
 }
 
@@ -108,6 +108,15 @@ impl fmt::Display for Classes {
             write!(f, "{}", *letter as char)?;
         }
         Ok(())
+    }
+}
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+impl Classes {
+    #[deprecated(note = "renamed to `intersects`")]
+    pub fn meets(self, other: Self) -> bool {
+        Self::intersects(self, other)
     }
 }
 

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::hlc::UnixMs;
-use super::item::ItemAct;
-use super::seen::Seen;
+use super::item::ItemOpKind;
+use super::watch::WatchedVersion;
 
 /// One operation on one key.
 #[derive(Clone, Debug, PartialEq)]
@@ -13,14 +13,14 @@ pub struct Op {
     /// The target key.
     pub key: Bytes,
     /// The operation kind and its parameters.
-    pub act: Act,
+    pub act: OpKind,
     /// The operand, such as a value to set or a suffix to append. Empty if the operation takes none.
     pub value: Bytes,
 }
 
 impl Op {
     /// An operation that takes no value.
-    pub fn new(key: Bytes, act: Act) -> Self {
+    pub fn new(key: Bytes, act: OpKind) -> Self {
         Self { key, act, value: Bytes::new() }
     }
 }
@@ -32,7 +32,7 @@ pub struct OpRef<'a> {
     #[serde(borrow, with = "serde_bytes")]
     pub key: &'a [u8],
     /// The operation kind and its parameters.
-    pub act: Act,
+    pub act: OpKind,
     /// The operand; see [`Op::value`].
     #[serde(borrow, with = "serde_bytes")]
     pub value: &'a [u8],
@@ -41,7 +41,7 @@ pub struct OpRef<'a> {
 /// The kind and parameters of an operation. Variants are encoded by position, so only append. Replies are described in
 /// RESP2 terms.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Act {
+pub enum OpKind {
     /// Returns the value, or null.
     Get,
     /// Returns 1 if the key exists, otherwise 0.
@@ -73,7 +73,7 @@ pub enum Act {
         /// The condition for the write.
         when: When,
         /// The form of the reply.
-        answer: SetAnswer,
+        answer: SetReply,
         /// Memcached client flags.
         flags: u32,
     },
@@ -105,7 +105,7 @@ pub enum Act {
     /// fails.
     Expire {
         /// The new expiry time.
-        at: Deadline,
+        at: ExpiryTime,
         /// The condition on the current expiry time.
         when: ExpireWhen,
     },
@@ -119,7 +119,7 @@ pub enum Act {
         /// The comparison that must hold.
         comparison: Comparison,
         /// The form of the reply.
-        answer: SetAnswer,
+        answer: SetReply,
         /// Length of the operand.
         operand_bytes: u32,
     },
@@ -175,13 +175,13 @@ pub enum Act {
         /// The property to return.
         aspect: Aspect,
     },
-    /// Returns the key's version for `WATCH`, encoded by [`Seen::to_text`].
+    /// Returns the key's version for `WATCH`, encoded by [`WatchedVersion::to_text`].
     Look,
     /// In a transaction: returns 1 if the watched key is unchanged. Otherwise returns 0 and skips the remaining
     /// operations.
     Unchanged {
         /// The version that `WATCH` recorded.
-        since: Seen,
+        since: WatchedVersion,
     },
     /// In a transaction: returns 1 if the key is absent, otherwise 0.
     Absent {
@@ -206,9 +206,9 @@ pub enum Act {
         skip: u32,
     },
     /// An operation on the value and its metadata. Returns an item reply.
-    Item(ItemAct),
+    Item(ItemOpKind),
     /// A step of `RENAME`, which has its own keyspace events.
-    Renaming(Renaming),
+    Renaming(RenameStep),
     /// A command given by name and arguments in `Op::value`. Requires the feature `commands` on every member.
     Command {
         /// Whether the command may change the key. The coordinator rejects a flag that differs from its own table.
@@ -218,13 +218,13 @@ pub enum Act {
 
 /// The steps of `RENAME`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Renaming {
-    /// [`Act::Load`] of the source key.
+pub enum RenameStep {
+    /// [`OpKind::Load`] of the source key.
     Load {
         /// The number of following operations to skip if the key is absent.
         skip: u32,
     },
-    /// [`Act::Unload`] to the destination key.
+    /// [`OpKind::Unload`] to the destination key.
     Unload {
         /// The number of following operations to skip after an error.
         skip: u32,
@@ -250,7 +250,7 @@ pub enum BitOp {
 
 /// An expiry time as the client gave it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Deadline {
+pub enum ExpiryTime {
     /// Milliseconds from the moment the coordinator executes.
     In(i64),
     /// Unix milliseconds.
@@ -265,7 +265,7 @@ pub enum Expiry {
     /// Remove the expiry time.
     Clear,
     /// Set a new expiry time.
-    Until(Deadline),
+    Until(ExpiryTime),
 }
 
 /// The condition of a `Set`.
@@ -316,7 +316,7 @@ pub struct ExpireWhen {
 
 /// The form of the reply to a `Set`. It also selects the keyspace event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum SetAnswer {
+pub enum SetReply {
     /// `+OK`, or null when the condition failed.
     Done,
     /// 1 or 0 (SETNX).
@@ -331,7 +331,7 @@ pub enum SetAnswer {
     Moved,
 }
 
-/// The property that [`Act::Describe`] returns.
+/// The property that [`OpKind::Describe`] returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Aspect {
     /// The encoding that Redis would use.
@@ -348,7 +348,7 @@ pub enum Aspect {
     Dump,
 }
 
-impl Act {
+impl OpKind {
     /// Returns true if the operation may change the key.
     pub fn writes(&self) -> bool {
         if let Self::Item(act) = self {
@@ -377,7 +377,7 @@ impl Act {
                 | Self::Load { .. }
                 | Self::Fold(_)
                 | Self::Command { writes: false }
-                | Self::Renaming(Renaming::Load { .. })
+                | Self::Renaming(RenameStep::Load { .. })
         )
     }
 
@@ -388,7 +388,7 @@ impl Act {
         }
         !matches!(
             self,
-            Self::Set { when: When::Always, answer: SetAnswer::Done | SetAnswer::Flag, expiry, .. } if *expiry != Expiry::Keep
+            Self::Set { when: When::Always, answer: SetReply::Done | SetReply::Flag, expiry, .. } if *expiry != Expiry::Keep
         )
     }
 
@@ -399,13 +399,18 @@ impl Act {
 }
 
 /// Converts an expiry time to Unix milliseconds. Times before the epoch become 0.
-pub fn absolute(deadline: Deadline, now: UnixMs) -> UnixMs {
+pub fn absolute(deadline: ExpiryTime, now: UnixMs) -> UnixMs {
     let at = match deadline {
-        Deadline::In(ms) => i64::try_from(now).unwrap_or(i64::MAX).saturating_add(ms),
-        Deadline::At(ms) => ms,
+        ExpiryTime::In(ms) => i64::try_from(now).unwrap_or(i64::MAX).saturating_add(ms),
+        ExpiryTime::At(ms) => ms,
     };
     u64::try_from(at).unwrap_or(0)
 }
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::{ExpiryTime as Deadline, OpKind as Act, RenameStep as Renaming, SetReply as SetAnswer};
 
 #[cfg(test)]
 mod tests {
@@ -413,31 +418,31 @@ mod tests {
 
     #[test]
     fn only_blind_writes_and_reads_repeat_safely() {
-        let set = |expiry, when, answer| Act::Set { expiry, when, answer, flags: 0 };
-        assert!(set(Expiry::Clear, When::Always, SetAnswer::Done).repeats_safely());
-        assert!(!set(Expiry::Keep, When::Always, SetAnswer::Done).repeats_safely());
-        assert!(!set(Expiry::Clear, When::Absent, SetAnswer::Flag).repeats_safely());
-        assert!(!Act::Incr { by: 1 }.repeats_safely());
-        assert!(!Act::Delete.repeats_safely());
-        assert!(Act::Get.repeats_safely());
-        assert!(Act::Item(ItemAct::Read).repeats_safely() && Act::Item(ItemAct::Put).repeats_safely());
-        assert!(!Act::Item(ItemAct::Fetch).repeats_safely() && !Act::Item(ItemAct::Store).repeats_safely());
-        assert!(!Act::GetEx { expiry: Expiry::Clear }.repeats_safely());
-        assert!(!Act::DeleteIf { comparison: Comparison::Equal }.repeats_safely());
-        assert!(Act::Digest.repeats_safely());
-        assert!(!Act::BitField.repeats_safely());
-        assert!(Act::BitFieldGet.repeats_safely());
+        let set = |expiry, when, answer| OpKind::Set { expiry, when, answer, flags: 0 };
+        assert!(set(Expiry::Clear, When::Always, SetReply::Done).repeats_safely());
+        assert!(!set(Expiry::Keep, When::Always, SetReply::Done).repeats_safely());
+        assert!(!set(Expiry::Clear, When::Absent, SetReply::Flag).repeats_safely());
+        assert!(!OpKind::Incr { by: 1 }.repeats_safely());
+        assert!(!OpKind::Delete.repeats_safely());
+        assert!(OpKind::Get.repeats_safely());
+        assert!(OpKind::Item(ItemOpKind::Read).repeats_safely() && OpKind::Item(ItemOpKind::Put).repeats_safely());
+        assert!(!OpKind::Item(ItemOpKind::Fetch).repeats_safely() && !OpKind::Item(ItemOpKind::Store).repeats_safely());
+        assert!(!OpKind::GetEx { expiry: Expiry::Clear }.repeats_safely());
+        assert!(!OpKind::DeleteIf { comparison: Comparison::Equal }.repeats_safely());
+        assert!(OpKind::Digest.repeats_safely());
+        assert!(!OpKind::BitField.repeats_safely());
+        assert!(OpKind::BitFieldGet.repeats_safely());
     }
 
     #[test]
     fn operations_stay_small() {
-        assert_eq!((size_of::<Act>(), size_of::<Op>()), (24, 88));
+        assert_eq!((size_of::<OpKind>(), size_of::<Op>()), (24, 88));
     }
 
     #[test]
     fn deadlines_before_the_epoch_are_the_epoch() {
-        assert_eq!(absolute(Deadline::In(-2_000), 1_000), 0);
-        assert_eq!(absolute(Deadline::In(5), 1_000), 1_005);
-        assert_eq!(absolute(Deadline::At(-1), 1_000), 0);
+        assert_eq!(absolute(ExpiryTime::In(-2_000), 1_000), 0);
+        assert_eq!(absolute(ExpiryTime::In(5), 1_000), 1_005);
+        assert_eq!(absolute(ExpiryTime::At(-1), 1_000), 0);
     }
 }

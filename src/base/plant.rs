@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 /// An injected bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Plant {
+pub enum InjectedBug {
     /// A replica that did not acknowledge counts as one that did (`cluster::tally`).
     LostAcknowledgement = 1,
     /// Merging ignores the node id (`base::entry`).
@@ -23,7 +23,7 @@ pub enum Plant {
     DroppedHint = 7,
     /// A stored hint counts as an acknowledgement.
     CountedHint = 8,
-    /// Tombstones are dropped before all replicas are known to have them (`storage::settle`).
+    /// Tombstones are dropped before all replicas are known to have them (`storage::watermark`).
     EarlyTombstone = 9,
     /// A lagging clock is not corrected.
     StandingClock = 10,
@@ -39,7 +39,7 @@ pub enum Plant {
     UnsharedReads = 15,
 }
 
-impl Plant {
+impl InjectedBug {
     /// All bugs with their names.
     pub const ALL: [(&'static str, Self); 15] = [
         ("lost-acknowledgement", Self::LostAcknowledgement),
@@ -60,14 +60,31 @@ impl Plant {
     ];
 
     /// Enables the bug for the whole process.
-    pub fn sow(self) {
-        SOWN.store(self as u8, Ordering::Relaxed);
+    pub fn enable(self) {
+        ENABLED.store(self as u8, Ordering::Relaxed);
     }
 
     /// Returns true if the bug is enabled.
-    pub fn is_sown(self) -> bool {
-        SOWN.load(Ordering::Relaxed) == self as u8
+    pub fn is_enabled(self) -> bool {
+        ENABLED.load(Ordering::Relaxed) == self as u8
     }
 }
 
-static SOWN: AtomicU8 = AtomicU8::new(0);
+static ENABLED: AtomicU8 = AtomicU8::new(0);
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::InjectedBug as Plant;
+
+#[doc(hidden)]
+impl InjectedBug {
+    #[deprecated(note = "renamed to `enable`")]
+    pub fn sow(self) {
+        Self::enable(self)
+    }
+    #[deprecated(note = "renamed to `is_enabled`")]
+    pub fn is_sown(self) -> bool {
+        Self::is_enabled(self)
+    }
+}

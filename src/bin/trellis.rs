@@ -71,7 +71,7 @@ fn main() -> ExitCode {
     }
     trellis::actors::store::enable_defrag(|| mi_collect(true));
     if let Err(error) = fit_connections(&mut config) {
-        telemetry::say(format_args!("trellis: {error}"));
+        telemetry::write_line(format_args!("trellis: {error}"));
         telemetry::flush(LOG_FLUSH_MAX);
         return ExitCode::from(COULD_NOT_START);
     }
@@ -84,10 +84,10 @@ fn main() -> ExitCode {
     std::panic::set_hook(Box::new(move |panic| {
         fault.notify_one();
         let thread = std::thread::current();
-        telemetry::say(format_args!("thread '{}' {panic}", thread.name().unwrap_or_default()));
+        telemetry::write_line(format_args!("thread '{}' {panic}", thread.name().unwrap_or_default()));
         let trace = Backtrace::capture();
         if trace.status() == BacktraceStatus::Captured {
-            telemetry::say(trace);
+            telemetry::write_line(trace);
         }
         // Flush now, because a panic on the main thread ends the process.
         telemetry::flush(LOG_FLUSH_MAX);
@@ -106,7 +106,7 @@ fn check(config: &Config) -> ExitCode {
         config.node_id.clone().or(random).map_or(Ok(()), |node| tls.fits(&node))
     });
     if let Err(error) = certificate {
-        telemetry::say(format_args!("trellis: {error}"));
+        telemetry::write_line(format_args!("trellis: {error}"));
         return ExitCode::from(BAD_SETTINGS);
     }
     // The exit code also reports the result.
@@ -162,11 +162,11 @@ async fn run(config: Config, fault: &Notify) -> ExitCode {
     let (node, admin) = match started.await {
         Ok(started) => started,
         Err(error) => {
-            telemetry::say(format_args!("trellis: {error}"));
+            telemetry::write_line(format_args!("trellis: {error}"));
             return ExitCode::from(COULD_NOT_START);
         }
     };
-    tokio::task::spawn_local(reload_when_told(hangup, config.clone(), node.handles.identity.clone()));
+    tokio::task::spawn_local(reload_on_sighup(hangup, config.clone(), node.handles.identity.clone()));
     let code = wait(fault, &node.handles.departed).await;
     let stopped = node.stop().await;
     // Stop the admin endpoint last, so that it completes requests and reports "not ready" during shutdown.
@@ -204,11 +204,11 @@ fn announce(config: &Config, node: &Node, admin_port: Option<u16>) -> io::Result
     if config.is_exposed() && config.guard.insecure {
         if config.guard.tls.is_some() {
             tracing::warn!(host = %config.host, "this node accepts plain text as well as TLS (--insecure): that traffic can be intercepted");
-        } else if config.guard.secrets.ask_clients() {
+        } else if config.guard.secrets.requires_client_auth() {
             tracing::warn!(host = %config.host, "this node listens beyond loopback without TLS: passwords and values can be intercepted");
         }
     }
-    if config.is_exposed() && !config.guard.secrets.ask_clients() {
+    if config.is_exposed() && !config.guard.secrets.requires_client_auth() {
         tracing::warn!(host = %config.host, "this node listens beyond loopback without a password: every client has full access");
     }
     for path in options::secrets::readable_by_all(config) {
@@ -223,17 +223,17 @@ fn announce(config: &Config, node: &Node, admin_port: Option<u16>) -> io::Result
     if let Some(path) = &config.unix {
         line.push_str(&format!(" unix={}", path.display()));
     }
-    let tell = move || {
+    let print_ready = move || {
         let mut out = io::stdout().lock();
         // A closed standard output must not stop the node.
         let _ = writeln!(out, "{line}").and_then(|()| out.flush());
     };
     // A blocked standard output must not stall the node.
-    std::thread::Builder::new().name("ready line".into()).spawn(tell).map(drop)
+    std::thread::Builder::new().name("ready line".into()).spawn(print_ready).map(drop)
 }
 
 /// Reloads passwords, users, cluster keys and certificates on SIGHUP.
-async fn reload_when_told(hangup: io::Result<Signal>, config: Config, identity: Identity) {
+async fn reload_on_sighup(hangup: io::Result<Signal>, config: Config, identity: Identity) {
     let Ok(mut hangup) = hangup else {
         tracing::error!("cannot listen for SIGHUP: reloading users and keys requires a restart");
         return;
@@ -285,7 +285,7 @@ fn reload_certificate(config: &Config, identity: &Identity) -> Result<bool, Box<
 async fn wait(fault: &Notify, departed: &Notify) -> ExitCode {
     let (Ok(mut interrupt), Ok(mut terminate)) = (signal(SignalKind::interrupt()), signal(SignalKind::terminate()))
     else {
-        telemetry::say("trellis: cannot listen for signals");
+        telemetry::write_line("trellis: cannot listen for signals");
         return ExitCode::from(COULD_NOT_START);
     };
     tokio::select! {

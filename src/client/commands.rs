@@ -21,56 +21,66 @@ use crate::protocol::resp::value::Value;
 use super::clock;
 use super::error::{Applied, Error, ErrorKind};
 use super::reply::{self, Reply};
-use super::requests::Asked;
+use super::requests::RequestOverrides;
 use super::{Client, Result, check};
 
 /// Redis commands that take over their connection and are not in the command table.
-const OF_CONNECTIONS: [&str; 2] = ["monitor", "sync"];
+const CONNECTION_COMMANDS: [&str; 2] = ["monitor", "sync"];
 /// Upper bounds on the encoding overhead of a frame and of each argument.
 const HEAD_BYTES: usize = 64;
-const ARG_BYTES_BESIDES: usize = 8;
+const ARG_OVERHEAD_BYTES: usize = 8;
 
 /// Where a command is sent.
 #[derive(Debug)]
-enum Way {
+enum Dispatch {
     /// To the coordinator of its key.
     Direct(Op),
-    /// To any node. If `repeats` is set, the command is safe to retry after a connection failure.
-    Any { repeats: bool },
+    /// To any node. If `is_retryable` is set, the command is safe to retry after a connection failure.
+    Any { is_retryable: bool },
     /// The client rejects the command without sending it.
     Refused(Error),
 }
 
-fn way(args: &[Bytes], value_bytes_max: usize) -> Way {
-    let Some(name) = args.first() else { return Way::Refused(refused("ERR empty command")) };
-    let is_of_connection = OF_CONNECTIONS.iter().any(|of| name.eq_ignore_ascii_case(of.as_bytes()));
+fn dispatch(args: &[Bytes], value_bytes_max: usize) -> Dispatch {
+    let Some(name) = args.first() else { return Dispatch::Refused(refused("ERR empty command")) };
+    let needs_connection = CONNECTION_COMMANDS.iter().any(|of| name.eq_ignore_ascii_case(of.as_bytes()));
     // A newer node may support a command that this client does not know.
-    let Some(command) = lookup(name).filter(|_| !is_of_connection) else {
-        return if is_of_connection { Way::Refused(of_connection(name)) } else { Way::Any { repeats: false } };
+    let Some(command) = lookup(name).filter(|_| !needs_connection) else {
+        return if needs_connection {
+            Dispatch::Refused(connection_command_error(name))
+        } else {
+            Dispatch::Any { is_retryable: false }
+        };
     };
     let mut parsed: Args = args.iter().cloned().collect();
     match parse(&mut parsed, &Context { now: clock::unix_ms(), value_bytes_max }) {
         // Send it as text, because an older node cannot decode the generic operation.
-        Ok((command, _)) if command.is_generic() => Way::Any { repeats: !command.writes() },
+        Ok((command, _)) if command.is_generic() => Dispatch::Any { is_retryable: !command.writes() },
         // Validate each command separately, so that an invalid one does not fail the rest of its batch.
         Ok((_, Parsed::Request(Request::One(op)))) => match check(&op, value_bytes_max) {
-            Ok(()) => Way::Direct(op),
-            Err(error) => Way::Refused(error),
+            Ok(()) => Dispatch::Direct(op),
+            Err(error) => Dispatch::Refused(error),
         },
-        Ok((command, Parsed::Request(_))) => Way::Any { repeats: !command.writes() },
-        Ok((_, Parsed::Transaction(_))) => Way::Refused(of_connection(name)),
-        Ok((_, Parsed::Session(asked))) if changes_connection(&asked) => Way::Refused(of_connection(name)),
-        Ok((_, Parsed::Session(_))) => Way::Any { repeats: !command.writes() },
-        Ok((_, Parsed::PubSub(asked))) if asked.is_heard() => Way::Refused(of_connection(name)),
+        Ok((command, Parsed::Request(_))) => Dispatch::Any { is_retryable: !command.writes() },
+        Ok((_, Parsed::Transaction(_))) => Dispatch::Refused(connection_command_error(name)),
+        Ok((_, Parsed::Session(requested))) if changes_connection(&requested) => {
+            Dispatch::Refused(connection_command_error(name))
+        }
+        Ok((_, Parsed::Session(_))) => Dispatch::Any { is_retryable: !command.writes() },
+        Ok((_, Parsed::PubSub(requested))) if requested.replies_with_push() => {
+            Dispatch::Refused(connection_command_error(name))
+        }
         // Retrying PUBLISH would deliver the message twice.
-        Ok((_, Parsed::PubSub(asked))) => Way::Any { repeats: !matches!(asked, PubSubCommand::Publish { .. }) },
-        Err(error) => Way::Refused(Error::of_line(&error.text)),
+        Ok((_, Parsed::PubSub(requested))) => {
+            Dispatch::Any { is_retryable: !matches!(requested, PubSubCommand::Publish { .. }) }
+        }
+        Err(error) => Dispatch::Refused(Error::from_line(&error.text)),
     }
 }
 
-fn changes_connection(asked: &SessionCommand) -> bool {
+fn changes_connection(requested: &SessionCommand) -> bool {
     matches!(
-        asked,
+        requested,
         SessionCommand::Hello(_)
             | SessionCommand::Auth { .. }
             | SessionCommand::Quit
@@ -84,10 +94,10 @@ fn changes_connection(asked: &SessionCommand) -> bool {
 }
 
 fn refused(line: impl Into<String>) -> Error {
-    Error::before(ErrorKind::Command, line)
+    Error::not_applied(ErrorKind::Command, line)
 }
 
-fn of_connection(name: &[u8]) -> Error {
+fn connection_command_error(name: &[u8]) -> Error {
     let name = String::from_utf8_lossy(name).to_uppercase();
     refused(format!("ERR {name} needs a dedicated connection, but this client shares its connections"))
 }
@@ -101,52 +111,52 @@ impl Client {
     pub async fn command<A: AsRef<[u8]>>(&self, args: impl IntoIterator<Item = A>) -> Result<Value> {
         let args = args.into_iter().map(|arg| Bytes::copy_from_slice(arg.as_ref())).collect();
         let replies = self.pipeline(vec![args], None).await;
-        replies.into_iter().next().unwrap_or_else(|| Err(Error::strange("nothing")))
+        replies.into_iter().next().unwrap_or_else(|| Err(Error::unexpected("nothing")))
     }
 
     /// Runs commands and returns one result for each. Consecutive single-key commands are batched per node and keep
     /// their order per key. Any other command waits for the commands before it.
     pub async fn pipeline(&self, commands: Vec<Vec<Bytes>>, level: Option<Level>) -> Vec<Result<Value>> {
-        let asked = Asked { level, timeout: None };
+        let requested = RequestOverrides { level, timeout: None };
         let value_bytes_max = self.inner.table().value_bytes_max;
         let mut results: Vec<Result<Value>> = Vec::with_capacity(commands.len());
         let mut run = Vec::new();
-        let mut places = Vec::new();
+        let mut indices = Vec::new();
         for args in commands {
-            match way(&args, value_bytes_max) {
-                Way::Direct(op) => {
+            match dispatch(&args, value_bytes_max) {
+                Dispatch::Direct(op) => {
                     run.push(op);
-                    places.push(results.len());
+                    indices.push(results.len());
                     results.push(Ok(Value::Null));
                 }
-                Way::Refused(error) => results.push(Err(error)),
-                Way::Any { repeats } => {
-                    self.run(std::mem::take(&mut run), &places, asked, &mut results).await;
-                    places.clear();
-                    results.push(self.put_to_any(&args, repeats, asked).await);
+                Dispatch::Refused(error) => results.push(Err(error)),
+                Dispatch::Any { is_retryable } => {
+                    self.run(std::mem::take(&mut run), &indices, requested, &mut results).await;
+                    indices.clear();
+                    results.push(self.send_to_any(&args, is_retryable, requested).await);
                 }
             }
         }
-        self.run(run, &places, asked, &mut results).await;
+        self.run(run, &indices, requested, &mut results).await;
         results
     }
 
     /// Executes operations and stores each result at its index in `results`.
-    async fn run(&self, ops: Vec<Op>, places: &[usize], asked: Asked, results: &mut [Result<Value>]) {
+    async fn run(&self, ops: Vec<Op>, indices: &[usize], requested: RequestOverrides, results: &mut [Result<Value>]) {
         if ops.is_empty() {
             return;
         }
         let value = |reply: Result<Reply>| match reply? {
             Reply::Value(value) => Ok(value),
-            Reply::Item(..) => Err(Error::strange("an item")),
+            Reply::Item(..) => Err(Error::unexpected("an item")),
         };
-        match self.execute(ops, asked).await {
+        match self.execute(ops, requested).await {
             Ok(replies) => {
-                for (place, reply) in places.iter().zip(replies) {
-                    results[*place] = value(reply);
+                for (index, reply) in indices.iter().zip(replies) {
+                    results[*index] = value(reply);
                 }
             }
-            Err(error) => places.iter().for_each(|place| results[*place] = Err(error.clone())),
+            Err(error) => indices.iter().for_each(|index| results[*index] = Err(error.clone())),
         }
     }
 
@@ -155,33 +165,38 @@ impl Client {
     /// # Errors
     /// Returns an [`Error`] if the request fails. The request has no side effects.
     pub async fn time(&self) -> Result<UnixMs> {
-        let told = self.command(["TIME"]).await?;
+        let response = self.command(["TIME"]).await?;
         let number = |part: &Value| if let Value::Bulk(digits) = part { integer(digits) } else { None };
-        let parts = if let Value::Array(parts) = &told { &parts[..] } else { &[] };
+        let parts = if let Value::Array(parts) = &response { &parts[..] } else { &[] };
         match parts.iter().map(number).collect::<Option<Vec<_>>>().as_deref() {
             Some([seconds, micros]) => Ok(seconds.unsigned_abs() * 1000 + micros.unsigned_abs() / 1000),
-            _ => Err(Error::strange(told)),
+            _ => Err(Error::unexpected(response)),
         }
     }
 
-    pub(super) async fn put_to_any(&self, args: &[Bytes], repeats: bool, asked: Asked) -> Result<Value> {
-        let deadline = self.deadline(asked);
+    pub(super) async fn send_to_any(
+        &self,
+        args: &[Bytes],
+        is_retryable: bool,
+        requested: RequestOverrides,
+    ) -> Result<Value> {
+        let deadline = self.deadline(requested);
         let bytes = args.iter().map(Bytes::len).sum();
-        if bytes + args.len() * ARG_BYTES_BESIDES + HEAD_BYTES > FRAME_BYTES_MAX {
+        if bytes + args.len() * ARG_OVERHEAD_BYTES + HEAD_BYTES > FRAME_BYTES_MAX {
             // The node would close the connection, failing every request that shares it.
             return Err(refused(format!("ERR a command may have at most {FRAME_BYTES_MAX} bytes, nothing was done")));
         }
-        let _room = self.inner.room(1, bytes, deadline).await?;
-        let level = asked.level.or(self.inner.options.consistency);
+        let _room = self.inner.reserve(1, bytes, deadline).await?;
+        let level = requested.level.or(self.inner.options.consistency);
         let ask = Ask::Command { level, args: args.iter().map(|arg| Key(arg)).collect() };
         let read = |answer: Answer<'_>| match answer {
             Answer::Reply(bytes) => Some(reply::value(&Bytes::copy_from_slice(bytes))),
             _ => None,
         };
-        let told = self.inner.ask(&ask, (None, repeats), deadline, read).await;
-        told.map_err(|error| match error.applied() {
+        let response = self.inner.ask(&ask, (None, is_retryable), deadline, read).await;
+        response.map_err(|error| match error.applied() {
             // A read-only command has no effect, so its outcome is never unknown.
-            Applied::Unknown if repeats => Error::before(error.kind(), error.to_string()),
+            Applied::Unknown if is_retryable => Error::not_applied(error.kind(), error.to_string()),
             _ => error,
         })
     }
@@ -190,31 +205,31 @@ impl Client {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::op::Act;
+    use crate::base::op::OpKind;
 
-    fn way_of(line: &str) -> Way {
+    fn dispatch_of(line: &str) -> Dispatch {
         let args: Vec<Bytes> = line.split(' ').map(|arg| Bytes::copy_from_slice(arg.as_bytes())).collect();
-        way(&args, 1024)
+        dispatch(&args, 1024)
     }
 
     #[test]
     fn commands_on_one_key_go_to_its_coordinator() {
         for line in ["GET k", "set k v PX 100 NX", "INCRBY k 5", "BITCOUNT k", "del k", "expire k 10"] {
-            let way = way_of(line);
-            let is_direct = matches!(&way, Way::Direct(op) if op.key == "k");
-            let is_any = line.starts_with("del") && matches!(way, Way::Any { repeats: false });
-            assert!(is_direct || is_any, "{line}: {way:?}");
+            let dispatch = dispatch_of(line);
+            let is_direct = matches!(&dispatch, Dispatch::Direct(op) if op.key == "k");
+            let is_any = line.starts_with("del") && matches!(dispatch, Dispatch::Any { is_retryable: false });
+            assert!(is_direct || is_any, "{line}: {dispatch:?}");
         }
-        assert!(matches!(way_of("INCR k"), Way::Direct(Op { act: Act::Incr { by: 1 }, .. })));
+        assert!(matches!(dispatch_of("INCR k"), Dispatch::Direct(Op { act: OpKind::Incr { by: 1 }, .. })));
     }
 
     #[test]
     fn other_commands_go_to_any_node_and_only_reads_are_retried() {
         for line in ["MGET a b", "DBSIZE", "SCAN 0", "PING", "INFO", "CLUSTER INFO", "CONFIG GET *"] {
-            assert!(matches!(way_of(line), Way::Any { repeats: true }), "{line}");
+            assert!(matches!(dispatch_of(line), Dispatch::Any { is_retryable: true }), "{line}");
         }
         for line in ["MSET a 1 b 2", "DEL a b", "FLUSHALL", "RENAME a b", "NOSUCHCOMMAND a"] {
-            assert!(matches!(way_of(line), Way::Any { repeats: false }), "{line}");
+            assert!(matches!(dispatch_of(line), Dispatch::Any { is_retryable: false }), "{line}");
         }
     }
 
@@ -242,9 +257,9 @@ mod tests {
             "SET k v EX nonsense",
             "SET k v XX NX",
         ] {
-            let Way::Refused(error) = way_of(line) else { panic!("{line}") };
+            let Dispatch::Refused(error) = dispatch_of(line) else { panic!("{line}") };
             assert_eq!((error.kind(), error.applied()), (ErrorKind::Command, Applied::No), "{line}");
         }
-        assert!(matches!(way(&[], 1), Way::Refused(_)));
+        assert!(matches!(dispatch(&[], 1), Dispatch::Refused(_)));
     }
 }

@@ -50,12 +50,12 @@ impl Error {
     }
 
     /// Creates an error for a request that was not applied.
-    pub(super) fn before(kind: ErrorKind, message: impl Into<String>) -> Self {
+    pub(super) fn not_applied(kind: ErrorKind, message: impl Into<String>) -> Self {
         Self::new(kind, Applied::No, message)
     }
 
     /// Converts an error line from a node.
-    pub(super) fn of_line(line: &[u8]) -> Self {
+    pub(super) fn from_line(line: &[u8]) -> Self {
         let error = RequestError::parse(line);
         let kind = match error.kind {
             Kind::NoQuorum => ErrorKind::NoQuorum,
@@ -82,7 +82,7 @@ impl Error {
     }
 
     /// Creates an error for an unexpected reply to a request that was applied.
-    pub(super) fn strange(what: impl fmt::Debug) -> Self {
+    pub(super) fn unexpected(what: impl fmt::Debug) -> Self {
         Self::new(ErrorKind::Protocol, Applied::Yes, format!("unexpected reply: {what:.80?}, applied: yes"))
     }
 
@@ -130,25 +130,25 @@ mod tests {
             ("ERR the replies are too large for one answer, applied: unknown", ErrorKind::Command, Unknown),
             ("", ErrorKind::Command, No),
         ] {
-            let error = Error::of_line(line.as_bytes());
+            let error = Error::from_line(line.as_bytes());
             assert_eq!((error.kind(), error.applied(), error.to_string()), (kind, applied, line.to_owned()));
         }
     }
 
     #[test]
     fn an_applied_request_stays_applied_after_a_retry() {
-        let error = Error::of_line(b"NOQUORUM the reply is too long to be kept, applied: yes");
+        let error = Error::from_line(b"NOQUORUM the reply is too long to be kept, applied: yes");
         assert_eq!((error.kind(), error.applied()), (ErrorKind::NoQuorum, Applied::Yes));
         assert_eq!(error.clone().in_doubt(), error);
     }
 
     #[test]
     fn a_rejection_covers_only_its_own_attempt() {
-        let told = |line: &str| Error::of_line(line.as_bytes()).in_doubt().to_string();
-        assert_eq!(told("NOQUORUM too few, applied: no"), "NOQUORUM too few, applied: unknown");
-        assert!(told("BUSY nothing was done").ends_with("applied: unknown"));
+        let message = |line: &str| Error::from_line(line.as_bytes()).in_doubt().to_string();
+        assert_eq!(message("NOQUORUM too few, applied: no"), "NOQUORUM too few, applied: unknown");
+        assert!(message("BUSY nothing was done").ends_with("applied: unknown"));
         // An invalid command fails on every attempt.
-        let wrong = Error::of_line(b"ERR value is not an integer or out of range").in_doubt();
+        let wrong = Error::from_line(b"ERR value is not an integer or out of range").in_doubt();
         assert_eq!(wrong.applied(), Applied::No);
     }
 }

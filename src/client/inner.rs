@@ -21,12 +21,12 @@ use super::error::{Applied, Error, ErrorKind};
 use super::link::Lost;
 use super::node::Node;
 use super::options::Options;
-use super::retry::{self, Verdict};
+use super::retry::{self, RetryDecision};
 use super::routes::{Address, Table};
 
 /// Refresh interval of the routing table while the client is in use. Polling is how the client learns that a member has
 /// recovered.
-const ROUTES_EVERY: Duration = Duration::from_secs(1);
+const ROUTES_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum interval between refreshes.
 const ROUTES_PAUSE: Duration = Duration::from_millis(20);
 /// Timeout for fetching the table from one node.
@@ -34,7 +34,7 @@ const ROUTES_ANSWER_MAX: Duration = Duration::from_secs(1);
 /// Nodes tried per refresh, unless there are more seeds. The first valid table ends the refresh.
 const ROUTES_NODES_MAX: usize = 8;
 /// Bytes per semaphore permit.
-const ROOM_BYTES: usize = 1024;
+const BYTES_PER_PERMIT: usize = 1024;
 
 /// The shared part of a client.
 #[derive(Debug)]
@@ -46,15 +46,15 @@ pub(super) struct Inner {
     sequence: AtomicU64,
     table: ArcSwap<Table>,
     nodes: Mutex<BTreeMap<Address, Arc<Node>>>,
-    ops_room: Semaphore,
-    bytes_room: Semaphore,
+    op_permits: Semaphore,
+    byte_permits: Semaphore,
     is_used: AtomicBool,
     /// Wakes the refresh task to fetch the table or to exit.
     refresh: Arc<Notify>,
 }
 
 /// The in-flight capacity reserved for a call, released on drop.
-pub(super) struct Room<'a> {
+pub(super) struct CallPermit<'a> {
     _ops: SemaphorePermit<'a>,
     _bytes: SemaphorePermit<'a>,
 }
@@ -75,15 +75,15 @@ impl Inner {
             sequence: AtomicU64::new(1),
             table: ArcSwap::default(),
             nodes: Mutex::default(),
-            ops_room: Semaphore::new(options.in_flight_max),
-            bytes_room: Semaphore::new(options.in_flight_bytes_max / ROOM_BYTES),
+            op_permits: Semaphore::new(options.in_flight_max),
+            byte_permits: Semaphore::new(options.in_flight_bytes_max / BYTES_PER_PERMIT),
             is_used: AtomicBool::new(false),
             refresh: refresh.clone(),
             options,
             seeds,
         });
         inner.refresh().await?;
-        tokio::spawn(keep_fresh(Arc::downgrade(&inner), refresh));
+        tokio::spawn(refresh_routes(Arc::downgrade(&inner), refresh));
         Ok(inner)
     }
 
@@ -140,16 +140,16 @@ impl Inner {
     /// Fetches the routing table.
     async fn refresh(&self) -> Result<(), Error> {
         for node in self.candidates().into_iter().take(ROUTES_NODES_MAX.max(self.seeds.len())) {
-            let known = self.table().mark;
+            let known = self.table().fingerprint;
             let call = Call::ask(&Ask::Routes(known));
-            let asked = async {
+            let fetch = async {
                 let link = node.link(&self.options).await.ok()?;
-                link.ask(link.room().await.ok()?, &call).await.ok()
+                link.ask(link.reserve().await.ok()?, &call).await.ok()
             };
-            let answer = tokio::time::timeout(ROUTES_ANSWER_MAX, asked).await.ok().flatten();
+            let answer = tokio::time::timeout(ROUTES_ANSWER_MAX, fetch).await.ok().flatten();
             match answer.as_deref().map(frame::decode) {
-                Some(Ok(Message::Answer { answer: Answer::Routes(told), .. })) => {
-                    if let Some(table) = Table::of(&told) {
+                Some(Ok(Message::Answer { answer: Answer::Routes(response), .. })) => {
+                    if let Some(table) = Table::from_routes(&response) {
                         self.adopt(table);
                         return Ok(());
                     }
@@ -181,24 +181,24 @@ impl Inner {
         let reason = |node: &Arc<Node>| node.failure().map(|failure| format!("{}: {failure}", node.address));
         let reasons: Vec<String> = nodes.iter().filter_map(reason).take(3).collect();
         let reasons = if reasons.is_empty() { "no node answered".to_owned() } else { reasons.join("; ") };
-        let told = if applied == Applied::No { "" } else { ", applied: unknown" };
-        Error::new(ErrorKind::Unreachable, applied, format!("{reasons}{told}"))
+        let response = if applied == Applied::No { "" } else { ", applied: unknown" };
+        Error::new(ErrorKind::Unreachable, applied, format!("{reasons}{response}"))
     }
 
     /// Waits for in-flight capacity for a call.
-    pub(super) async fn room(&self, ops: usize, bytes: usize, deadline: Instant) -> Result<Room<'_>, Error> {
+    pub(super) async fn reserve(&self, ops: usize, bytes: usize, deadline: Instant) -> Result<CallPermit<'_>, Error> {
         self.is_used.store(true, Ordering::Relaxed);
         let permits = |wanted: usize, all: usize| u32::try_from(wanted.min(all)).expect("the options bound it");
-        let room = async {
-            let ops = self.ops_room.acquire_many(permits(ops, self.options.in_flight_max)).await?;
-            let all = self.options.in_flight_bytes_max / ROOM_BYTES;
-            let bytes = self.bytes_room.acquire_many(permits(bytes.div_ceil(ROOM_BYTES), all)).await?;
-            Ok(Room { _ops: ops, _bytes: bytes })
+        let reserve = async {
+            let ops = self.op_permits.acquire_many(permits(ops, self.options.in_flight_max)).await?;
+            let all = self.options.in_flight_bytes_max / BYTES_PER_PERMIT;
+            let bytes = self.byte_permits.acquire_many(permits(bytes.div_ceil(BYTES_PER_PERMIT), all)).await?;
+            Ok(CallPermit { _ops: ops, _bytes: bytes })
         };
-        match tokio::time::timeout_at(deadline, room).await {
-            Ok(Ok(room)) => Ok(room),
+        match tokio::time::timeout_at(deadline, reserve).await {
+            Ok(Ok(reserve)) => Ok(reserve),
             Ok(Err(AcquireError { .. })) => Err(closed()),
-            Err(_) => Err(Error::before(ErrorKind::Timeout, "too many requests in flight, applied: no")),
+            Err(_) => Err(Error::not_applied(ErrorKind::Timeout, "too many requests in flight, applied: no")),
         }
     }
 
@@ -206,18 +206,18 @@ impl Inner {
     pub(super) async fn close(&self) {
         let all = u32::try_from(self.options.in_flight_max).expect("the options bound it");
         // The semaphore is fair, so later calls get no permit. Calls that hold one end within `TIMEOUT_MAX`.
-        let _all = self.ops_room.acquire_many(all).await;
-        self.ops_room.close();
+        let _all = self.op_permits.acquire_many(all).await;
+        self.op_permits.close();
         self.nodes().clear();
         self.refresh.notify_one();
     }
 
-    /// Tries nodes in turn until one responds, or just `only` if it is given. `repeats` allows a retry after a
+    /// Tries nodes in turn until one responds, or just `only` if it is given. `is_retryable` allows a retry after a
     /// connection failure.
     pub(super) async fn ask<T>(
         &self,
         ask: &Ask<'_>,
-        (only, repeats): (Option<&Address>, bool),
+        (only, is_retryable): (Option<&Address>, bool),
         deadline: Instant,
         read: impl Fn(Answer<'_>) -> Option<Result<T, Error>>,
     ) -> Result<T, Error> {
@@ -232,23 +232,23 @@ impl Inner {
             match answer {
                 Ok(payload) => {
                     let error = match frame::decode(&payload) {
-                        Ok(Message::Answer { answer: Answer::Failed(line), .. }) => Error::of_line(line.as_bytes()),
+                        Ok(Message::Answer { answer: Answer::Failed(line), .. }) => Error::from_line(line.as_bytes()),
                         Ok(Message::Answer { answer, .. }) => match read(answer) {
-                            Some(Ok(told)) => return Ok(told),
+                            Some(Ok(response)) => return Ok(response),
                             Some(Err(error)) => error,
-                            None => return Err(Error::strange("wrong response type")),
+                            None => return Err(Error::unexpected("wrong response type")),
                         },
-                        _ => return Err(Error::strange("wrong response type")),
+                        _ => return Err(Error::unexpected("wrong response type")),
                     };
-                    match (retry::judge(&error, busy), &node) {
-                        (Verdict::Final, _) => return Err(error),
-                        (Verdict::Elsewhere, Some(node)) => node.avoid(),
+                    match (retry::classify(&error, busy), &node) {
+                        (RetryDecision::Final, _) => return Err(error),
+                        (RetryDecision::Elsewhere, Some(node)) => node.avoid(),
                         _ => {}
                     }
                     busy += u32::from(error.kind() == ErrorKind::Busy);
                     last = Some(error);
                 }
-                Err(Lost::Broken { .. }) if !repeats => {
+                Err(Lost::Broken { .. }) if !is_retryable => {
                     let line = "the connection broke before the answer, applied: unknown";
                     return Err(Error::new(ErrorKind::Unreachable, Applied::Unknown, line));
                 }
@@ -269,27 +269,27 @@ impl Inner {
     async fn ask_node(&self, node: &Node, call: &Call, deadline: Instant) -> Result<Bytes, Lost> {
         let linked = async {
             let link = node.link(&self.options).await.ok()?;
-            Some((link.room().await.ok()?, link))
+            Some((link.reserve().await.ok()?, link))
         };
-        let Ok(Some((room, link))) = tokio::time::timeout_at(deadline, linked).await else {
+        let Ok(Some((reserve, link))) = tokio::time::timeout_at(deadline, linked).await else {
             node.avoid();
             return Err(Lost::Unsent);
         };
-        let answer = tokio::time::timeout_at(deadline, link.ask(room, call)).await;
+        let answer = tokio::time::timeout_at(deadline, link.ask(reserve, call)).await;
         answer.unwrap_or(Err(Lost::Broken { begins_until: deadline })).inspect_err(|_| node.avoid())
     }
 }
 
 fn closed() -> Error {
-    Error::before(ErrorKind::Closed, "the client was closed, applied: no")
+    Error::not_applied(ErrorKind::Closed, "the client was closed, applied: no")
 }
 
 /// Refreshes the routing table while the client is in use. Exits when the client is closed or dropped.
-async fn keep_fresh(client: Weak<Inner>, refresh: Arc<Notify>) {
+async fn refresh_routes(client: Weak<Inner>, refresh: Arc<Notify>) {
     loop {
-        let wanted = tokio::time::timeout(ROUTES_EVERY, refresh.notified()).await.is_ok();
+        let wanted = tokio::time::timeout(ROUTES_REFRESH_INTERVAL, refresh.notified()).await.is_ok();
         let Some(inner) = client.upgrade() else { return };
-        if inner.ops_room.is_closed() {
+        if inner.op_permits.is_closed() {
             return;
         }
         if inner.is_used.swap(false, Ordering::Relaxed) || wanted {

@@ -11,12 +11,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::Instant;
 
-use crate::access::greeting::Pass;
-use crate::base::limits::{CLIENT_FRAMES_UNDER_WAY_MAX, FRAME_BYTES_MAX, READ_CHUNK_BYTES};
+use crate::access::handshake::AuthMethod;
+use crate::base::limits::{CLIENT_INFLIGHT_FRAMES_MAX, FRAME_BYTES_MAX, READ_CHUNK_BYTES};
 use crate::net::client::ClientError;
-use crate::net::greet::greet;
+use crate::net::handshake::handshake;
 use crate::net::write::write_chunks_noting;
-use crate::net::{Stream, Way};
+use crate::net::{Connector, Stream};
 use crate::protocol::native::assembly::Assembly;
 use crate::protocol::native::frame::{self, Call};
 use crate::protocol::native::{Ask, Message};
@@ -24,11 +24,11 @@ use crate::protocol::native::{Ask, Message};
 use super::clock;
 
 /// Timeout for establishing a connection.
-const CONNECT_MAX: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for the handshake.
-const WELCOME_MAX: Duration = Duration::from_secs(2);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The client pings a node that has requests in flight and sends nothing for this long.
-const SILENCE_ASKED: Duration = Duration::from_millis(500);
+const PING_AFTER: Duration = Duration::from_millis(500);
 /// The connection closes after this many consecutive silent intervals. The ping follows the first.
 const SILENCES_MAX: u32 = 2;
 /// Upper bound on the socket buffers of both sides. Writing more than this proves that the node is reading.
@@ -37,7 +37,7 @@ const KERNEL_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// retried elsewhere.
 const BEGINS_WITHIN: Duration = Duration::from_millis(500);
 /// Maximum requests in flight. A node stops reading at its own limit, so one slot stays free for the ping.
-const REQUESTS_MAX: usize = CLIENT_FRAMES_UNDER_WAY_MAX - 1;
+const REQUESTS_MAX: usize = CLIENT_INFLIGHT_FRAMES_MAX - 1;
 /// Assumed minimum bandwidth, used to extend the start deadline of large requests.
 const BYTES_PER_SEC_MIN: u64 = 8 * 1024 * 1024;
 
@@ -58,7 +58,7 @@ pub(super) enum Lost {
 pub(super) struct Link {
     shared: Arc<Shared>,
     /// A lower bound on the node's clock, in Unix milliseconds, at the given local instant.
-    their_ms: (u64, Instant),
+    node_time_ms: (u64, Instant),
     begins_within: Duration,
 }
 
@@ -67,12 +67,12 @@ struct Shared {
     state: Mutex<State>,
     /// Wakes the writer when a frame is queued or the connection is closing.
     wake: Notify,
-    room: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 /// A permit for one request, held until the response arrives.
 #[derive(Debug)]
-pub(super) struct Room {
+pub(super) struct RequestPermit {
     _permit: OwnedSemaphorePermit,
 }
 
@@ -80,7 +80,7 @@ pub(super) struct Room {
 #[derive(Debug)]
 struct Waiting {
     answer: oneshot::Sender<Result<Bytes, ()>>,
-    _room: Room,
+    _room: RequestPermit,
 }
 
 #[derive(Debug, Default)]
@@ -101,7 +101,7 @@ impl Shared {
 
     /// Closes the connection and fails all requests: queued ones as unsent, the others as possibly applied.
     fn close(&self) {
-        self.room.close();
+        self.permits.close();
         let mut state = self.state();
         state.is_closed = true;
         for (id, _) in std::mem::take(&mut state.queue) {
@@ -124,22 +124,26 @@ impl Drop for Link {
 
 impl Link {
     /// Connects to a node of `cluster` at `address` (`host:port`) and authenticates with `pass`.
-    pub(super) async fn dial(way: &Way, address: &str, (pass, cluster): (&Pass, &str)) -> Result<Self, ClientError> {
-        let stream = way.connect_by_name(address, CONNECT_MAX).await.map_err(ClientError::Unreachable)?;
-        tokio::time::timeout(WELCOME_MAX, Self::greet(stream, (pass.clone(), cluster))).await?
+    pub(super) async fn dial(
+        way: &Connector,
+        address: &str,
+        (pass, cluster): (&AuthMethod, &str),
+    ) -> Result<Self, ClientError> {
+        let stream = way.connect_by_name(address, CONNECT_TIMEOUT).await.map_err(ClientError::Unreachable)?;
+        tokio::time::timeout(HANDSHAKE_TIMEOUT, Self::greet(stream, (pass.clone(), cluster))).await?
     }
 
-    async fn greet(mut stream: Stream, (pass, cluster): (Pass, &str)) -> Result<Self, ClientError> {
-        let mut asked = clock::now();
+    async fn greet(mut stream: Stream, (pass, cluster): (AuthMethod, &str)) -> Result<Self, ClientError> {
+        let mut sent_at = clock::now();
         let mut buf = BytesMut::with_capacity(READ_CHUNK_BYTES);
-        let welcomed = greet(&mut stream, &mut buf, (pass, cluster, None), || asked = clock::now()).await?;
-        let their_ms = welcomed.now_ms;
+        let welcomed = handshake(&mut stream, &mut buf, (pass, cluster, None), || sent_at = clock::now()).await?;
+        let node_time_ms = welcomed.now_ms;
         let now = clock::now();
         let room = Arc::new(Semaphore::new(REQUESTS_MAX));
-        let shared = Arc::new(Shared { state: Mutex::default(), wake: Notify::new(), room });
-        tokio::spawn(carry(stream, buf, shared.clone()));
-        let begins_within = BEGINS_WITHIN + 2 * now.saturating_duration_since(asked);
-        Ok(Self { shared, their_ms: (their_ms, now), begins_within })
+        let shared = Arc::new(Shared { state: Mutex::default(), wake: Notify::new(), permits: room });
+        tokio::spawn(run_connection(stream, buf, shared.clone()));
+        let begins_within = BEGINS_WITHIN + 2 * now.saturating_duration_since(sent_at);
+        Ok(Self { shared, node_time_ms: (node_time_ms, now), begins_within })
     }
 
     /// Whether requests can be sent.
@@ -148,25 +152,25 @@ impl Link {
     }
 
     /// Returns the number of requests in flight.
-    pub(super) fn under_way(&self) -> usize {
+    pub(super) fn in_flight(&self) -> usize {
         self.shared.state().waiting.len()
     }
 
     /// Returns a lower bound on the node's clock at `moment`. The transit time of the handshake reply is unknown.
-    pub(super) fn their_ms(&self, moment: Instant) -> u64 {
-        let (ms, at) = self.their_ms;
+    pub(super) fn node_time_ms(&self, moment: Instant) -> u64 {
+        let (ms, at) = self.node_time_ms;
         let apart = |later: Instant, sooner: Instant| later.saturating_duration_since(sooner).as_millis() as u64;
         ms.saturating_add(apart(moment, at)).saturating_sub(apart(at, moment))
     }
 
     /// Waits for a request permit. Fails if the connection is closed.
-    pub(super) async fn room(&self) -> Result<Room, Lost> {
-        let permit = self.shared.room.clone().acquire_owned().await;
-        permit.map(|permit| Room { _permit: permit }).map_err(|_| Lost::Unsent)
+    pub(super) async fn reserve(&self) -> Result<RequestPermit, Lost> {
+        let permit = self.shared.permits.clone().acquire_owned().await;
+        permit.map(|permit| RequestPermit { _permit: permit }).map_err(|_| Lost::Unsent)
     }
 
     /// Sends a request and returns the payload of the response frame.
-    pub(super) async fn ask(&self, room: Room, call: &Call) -> Result<Bytes, Lost> {
+    pub(super) async fn ask(&self, room: RequestPermit, call: &Call) -> Result<Bytes, Lost> {
         let (begins_until, answer) = {
             let mut state = self.shared.state();
             if state.is_closed {
@@ -176,7 +180,7 @@ impl Link {
             let begins_until = clock::now() + self.begins_within + Duration::from_millis(way);
             state.last_id += 1;
             let id = state.last_id;
-            let frame = call.frame(id, self.their_ms(begins_until));
+            let frame = call.frame(id, self.node_time_ms(begins_until));
             state.queued_bytes += frame.len();
             state.queue.push_back((id, frame));
             let (sender, answer) = oneshot::channel();
@@ -193,26 +197,26 @@ impl Link {
 }
 
 /// Closes the connection when its task ends, including at runtime shutdown.
-struct Ending(Arc<Shared>);
+struct CloseOnDrop(Arc<Shared>);
 
-impl Drop for Ending {
+impl Drop for CloseOnDrop {
     fn drop(&mut self) {
         self.0.close();
     }
 }
 
 /// Reads and writes frames until the connection ends.
-async fn carry(stream: Stream, buf: BytesMut, shared: Arc<Shared>) {
-    let _ending = Ending(shared.clone());
+async fn run_connection(stream: Stream, buf: BytesMut, shared: Arc<Shared>) {
+    let _close_on_drop = CloseOnDrop(shared.clone());
     let (from, to) = tokio::io::split(stream);
-    let life = Notify::new();
+    let progress = Notify::new();
     tokio::select! {
-        () = read(from, buf, &shared, &life) => {}
-        _ = write(to, &shared, &life) => {}
+        () = read(from, buf, &shared, &progress) => {}
+        _ = write(to, &shared, &progress) => {}
     }
 }
 
-async fn write(mut to: impl AsyncWriteExt + Unpin, shared: &Shared, life: &Notify) -> io::Result<()> {
+async fn write(mut to: impl AsyncWriteExt + Unpin, shared: &Shared, progress: &Notify) -> io::Result<()> {
     let mut chunks = Vec::new();
     loop {
         let is_done = {
@@ -240,7 +244,7 @@ async fn write(mut to: impl AsyncWriteExt + Unpin, shared: &Shared, life: &Notif
         let wrote = |bytes: usize| {
             written += bytes;
             if written > KERNEL_BYTES_MAX {
-                life.notify_one();
+                progress.notify_one();
             }
         };
         write_chunks_noting(&mut to, &mut chunks, wrote).await?;
@@ -250,12 +254,12 @@ async fn write(mut to: impl AsyncWriteExt + Unpin, shared: &Shared, life: &Notif
 /// The request ID of pings. Their responses are discarded.
 const PING_ID: u64 = 0;
 
-async fn read(mut from: impl AsyncReadExt + Unpin, buf: BytesMut, shared: &Shared, life: &Notify) {
+async fn read(mut from: impl AsyncReadExt + Unpin, buf: BytesMut, shared: &Shared, progress: &Notify) {
     let (mut frames, mut silences) = (Assembly::new(buf), 0);
     loop {
         loop {
             match frames.cut(FRAME_BYTES_MAX) {
-                Ok(Some(payload)) => match answered(shared, payload) {
+                Ok(Some(payload)) => match deliver_response(shared, payload) {
                     true => {}
                     // The frame is either the node's closing message or a protocol violation.
                     false => return,
@@ -269,8 +273,8 @@ async fn read(mut from: impl AsyncReadExt + Unpin, buf: BytesMut, shared: &Share
                 Ok(0) | Err(_) => return,
                 Ok(_) => silences = 0,
             },
-            () = life.notified() => silences = 0,
-            () = tokio::time::sleep(SILENCE_ASKED) => {
+            () = progress.notified() => silences = 0,
+            () = tokio::time::sleep(PING_AFTER) => {
                 silences = if shared.state().waiting.is_empty() { 0 } else { silences + 1 };
                 if silences >= SILENCES_MAX {
                     return;
@@ -286,7 +290,7 @@ async fn read(mut from: impl AsyncReadExt + Unpin, buf: BytesMut, shared: &Share
 }
 
 /// Delivers a response to its caller. Returns false if the frame is not a response.
-fn answered(shared: &Shared, payload: Bytes) -> bool {
+fn deliver_response(shared: &Shared, payload: Bytes) -> bool {
     let Some(id) = frame::answered_id(&payload) else { return false };
     let waiting = shared.state().waiting.remove(&id);
     if let Some(waiting) = waiting {
@@ -335,11 +339,11 @@ mod tests {
     #[tokio::test]
     async fn responses_are_matched_by_id() {
         let (address, serve) = node(vec![bytes(&WELCOME), pong(9), pong(2), pong(1)]).await;
-        let link = Link::dial(&Net::Os.into(), &address, (&Pass::None, "trellis")).await.unwrap();
+        let link = Link::dial(&Net::Os.into(), &address, (&AuthMethod::None, "trellis")).await.unwrap();
         let (one, two) = tokio::join!(ask(&link), ask(&link));
         let id = |answer: Result<Bytes, Lost>| frame::answered_id(&answer.unwrap());
         assert_eq!((id(one), id(two)), (Some(1), Some(2)));
-        assert_eq!(link.under_way(), 0);
+        assert_eq!(link.in_flight(), 0);
         // Dropping the link closes the connection, which ends the node's task.
         drop(link);
         serve.await.unwrap();
@@ -349,7 +353,7 @@ mod tests {
     async fn each_handshake_failure_has_its_own_error() {
         async fn dial(first: Vec<u8>) -> ClientError {
             let (address, _serve) = node(vec![first]).await;
-            Link::dial(&Net::Os.into(), &address, (&Pass::None, "trellis")).await.unwrap_err()
+            Link::dial(&Net::Os.into(), &address, (&AuthMethod::None, "trellis")).await.unwrap_err()
         }
         let refused = Message::Refused { reason: "another cluster name" };
         assert!(
@@ -357,9 +361,9 @@ mod tests {
         );
         assert!(matches!(dial(b"HTTP/1.1 400 Bad Request\r\n\r\n".to_vec()).await, ClientError::Http));
         assert!(matches!(dial(pong(1)).await, ClientError::Protocol(_)));
-        let told = dial(b"-ERR this port speaks TLS\r\n".to_vec()).await;
-        assert!(matches!(&told, ClientError::Protocol(told) if told.contains("TLS")), "{told}");
-        let absent = Link::dial(&Net::Os.into(), "127.0.0.1:1", (&Pass::None, "trellis")).await;
+        let result = dial(b"-ERR this port speaks TLS\r\n".to_vec()).await;
+        assert!(matches!(&result, ClientError::Protocol(result) if result.contains("TLS")), "{result}");
+        let absent = Link::dial(&Net::Os.into(), "127.0.0.1:1", (&AuthMethod::None, "trellis")).await;
         assert!(matches!(absent, Err(ClientError::Unreachable(_))));
     }
 
@@ -367,7 +371,7 @@ mod tests {
     async fn a_broken_connection_fails_pending_and_new_requests() {
         // A frame that is not a response closes the connection.
         let (address, _serve) = node(vec![bytes(&WELCOME), bytes(&WELCOME)]).await;
-        let link = Link::dial(&Net::Os.into(), &address, (&Pass::None, "trellis")).await.unwrap();
+        let link = Link::dial(&Net::Os.into(), &address, (&AuthMethod::None, "trellis")).await.unwrap();
         let lost = ask(&link).await;
         assert!(matches!(lost, Err(Lost::Broken { .. } | Lost::Unsent)), "{lost:?}");
         while link.is_open() {
@@ -379,23 +383,23 @@ mod tests {
     #[tokio::test]
     async fn an_unresponsive_node_is_disconnected() {
         let (address, _serve) = node(vec![bytes(&WELCOME)]).await;
-        let link = Link::dial(&Net::Os.into(), &address, (&Pass::None, "trellis")).await.unwrap();
-        let asked = clock::now();
+        let link = Link::dial(&Net::Os.into(), &address, (&AuthMethod::None, "trellis")).await.unwrap();
+        let sent_at = clock::now();
         assert!(matches!(ask(&link).await, Err(Lost::Broken { .. })));
-        assert!(clock::now() - asked >= SILENCE_ASKED * SILENCES_MAX);
+        assert!(clock::now() - sent_at >= PING_AFTER * SILENCES_MAX);
     }
 
     #[tokio::test]
     async fn the_node_clock_estimate_is_a_lower_bound() {
         let (address, _serve) = node(vec![bytes(&WELCOME)]).await;
-        let link = Link::dial(&Net::Os.into(), &address, (&Pass::None, "trellis")).await.unwrap();
-        let at = link.their_ms.1;
+        let link = Link::dial(&Net::Os.into(), &address, (&AuthMethod::None, "trellis")).await.unwrap();
+        let at = link.node_time_ms.1;
         let second = Duration::from_secs(1);
-        assert_eq!([at - second, at, at + second].map(|moment| link.their_ms(moment)), [69_000, 70_000, 71_000]);
+        assert_eq!([at - second, at, at + second].map(|moment| link.node_time_ms(moment)), [69_000, 70_000, 71_000]);
     }
 
     async fn ask(link: &Link) -> Result<Bytes, Lost> {
-        link.ask(link.room().await?, &ping()).await
+        link.ask(link.reserve().await?, &ping()).await
     }
 
     /// Starts a node that withholds responses until it is pinged. It disconnects at the frame limit, where a real node
@@ -405,8 +409,8 @@ mod tests {
         let address = listener.address().unwrap().unwrap().to_string();
         tokio::spawn(async move {
             let mut stream = Listener::accept(&listener).await.unwrap();
-            let (mut buf, mut held, mut is_asked) = (BytesMut::new(), Vec::new(), false);
-            while held.len() < CLIENT_FRAMES_UNDER_WAY_MAX && stream.read_buf(&mut buf).await.is_ok_and(|read| read > 0)
+            let (mut buf, mut held, mut is_pinged) = (BytesMut::new(), Vec::new(), false);
+            while held.len() < CLIENT_INFLIGHT_FRAMES_MAX && stream.read_buf(&mut buf).await.is_ok_and(|read| read > 0)
             {
                 if buf.starts_with(&PREFACE) {
                     let _ = buf.split_to(PREFACE.len());
@@ -415,13 +419,13 @@ mod tests {
                     match frame::decode(&payload).unwrap() {
                         Message::Hello(_) => stream.write_all(&bytes(&WELCOME)).await.unwrap(),
                         Message::Ask { id, .. } => {
-                            is_asked |= id == PING_ID;
+                            is_pinged |= id == PING_ID;
                             held.push(id);
                         }
                         other => panic!("{other:?}"),
                     }
                 }
-                if is_asked {
+                if is_pinged {
                     let pongs: Vec<u8> = held.drain(..).flat_map(pong).collect();
                     stream.write_all(&pongs).await.unwrap();
                 }
@@ -432,25 +436,25 @@ mod tests {
 
     #[tokio::test]
     async fn a_saturated_node_stays_connected() {
-        let link = Link::dial(&Net::Os.into(), &busy_node().await, (&Pass::None, "trellis")).await.unwrap();
-        let told = join_all((0..2 * CLIENT_FRAMES_UNDER_WAY_MAX).map(|_| ask(&link))).await;
-        assert!(told.iter().all(Result::is_ok), "{:?}", told.iter().find(|told| told.is_err()));
+        let link = Link::dial(&Net::Os.into(), &busy_node().await, (&AuthMethod::None, "trellis")).await.unwrap();
+        let result = join_all((0..2 * CLIENT_INFLIGHT_FRAMES_MAX).map(|_| ask(&link))).await;
+        assert!(result.iter().all(Result::is_ok), "{:?}", result.iter().find(|result| result.is_err()));
     }
 
     #[tokio::test]
     async fn a_cancelled_request_holds_its_permit_until_answered() {
-        let link = Link::dial(&Net::Os.into(), &busy_node().await, (&Pass::None, "trellis")).await.unwrap();
+        let link = Link::dial(&Net::Os.into(), &busy_node().await, (&AuthMethod::None, "trellis")).await.unwrap();
         let sent = async {
-            while link.under_way() < REQUESTS_MAX || !link.shared.state().queue.is_empty() {
+            while link.in_flight() < REQUESTS_MAX || !link.shared.state().queue.is_empty() {
                 tokio::task::yield_now().await;
             }
         };
         tokio::select! {
-            told = join_all((0..REQUESTS_MAX).map(|_| ask(&link))) => panic!("{told:?}"),
+            result = join_all((0..REQUESTS_MAX).map(|_| ask(&link))) => panic!("{result:?}"),
             () = sent => {}
         }
-        assert!(tokio::time::timeout(Duration::ZERO, link.room()).await.is_err());
+        assert!(tokio::time::timeout(Duration::ZERO, link.reserve()).await.is_err());
         assert!(ask(&link).await.is_ok());
-        assert_eq!(link.under_way(), 0);
+        assert_eq!(link.in_flight(), 0);
     }
 }

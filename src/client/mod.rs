@@ -93,7 +93,7 @@ pub use crate::base::hlc::Version;
 pub use crate::base::id::ClusterName;
 pub use crate::base::level::Level;
 use crate::base::limits::KEY_BYTES_MAX;
-use crate::base::op::{Act, Op};
+use crate::base::op::{Op, OpKind};
 use crate::protocol::native::{Answer, Ask};
 pub use crate::protocol::resp::value::Value;
 pub use error::{Applied, Error, ErrorKind};
@@ -101,10 +101,10 @@ pub use options::{Options, TIMEOUT_MAX};
 pub use reply::Item;
 pub use requests::{Lifetime, Request, Set};
 
-use call::Terms;
+use call::CallOptions;
 use inner::Inner;
 use reply::Reply;
-use requests::Asked;
+use requests::RequestOverrides;
 use routes::Address;
 
 /// The result of a client call.
@@ -142,7 +142,7 @@ impl Client {
     /// # Errors
     /// Returns an [`Error`] if the request fails. The request has no side effects.
     pub async fn status(&self) -> Result<Json> {
-        self.good_page("v1/status".into()).await
+        self.admin_json("v1/status".into()).await
     }
 
     /// Returns the slot, partition and replicas of a key, in the format of `/v1/ring/{key}`.
@@ -150,15 +150,15 @@ impl Client {
     /// # Errors
     /// Returns an [`Error`] if the request fails. The request has no side effects.
     pub async fn ring(&self, key: impl AsRef<[u8]>) -> Result<Json> {
-        self.good_page([b"v1/ring/", key.as_ref()].concat()).await
+        self.admin_json([b"v1/ring/", key.as_ref()].concat()).await
     }
 
-    async fn good_page(&self, path: Vec<u8>) -> Result<Json> {
+    async fn admin_json(&self, path: Vec<u8>) -> Result<Json> {
         match self.admin(None, path).await? {
             (200..300, page) => Ok(page),
             (status, page) => {
                 let reason = page["error"]["message"].as_str().unwrap_or("no reason given");
-                Err(Error::before(ErrorKind::Command, format!("{reason} (status {status})")))
+                Err(Error::not_applied(ErrorKind::Command, format!("{reason} (status {status})")))
             }
         }
     }
@@ -169,44 +169,44 @@ impl Client {
     /// # Errors
     /// Returns an [`Error`] if the request fails. [`Error::applied`] reports whether the change may have been made.
     pub async fn admin(&self, node: Option<&str>, path: impl AsRef<[u8]>) -> Result<(u16, Json)> {
-        let deadline = self.deadline(Asked::default());
-        let _room = self.inner.room(1, path.as_ref().len(), deadline).await?;
-        let (node, repeats) = (node.map(Address::from), !path.as_ref().starts_with(b"POST "));
+        let deadline = self.deadline(RequestOverrides::default());
+        let _permit = self.inner.reserve(1, path.as_ref().len(), deadline).await?;
+        let (node, is_retryable) = (node.map(Address::from), !path.as_ref().starts_with(b"POST "));
         let read = |answer: Answer<'_>| match answer {
             Answer::Admin { status, body } => Some(Ok((status, serde_json::from_slice(body).ok()?))),
             _ => None,
         };
-        self.inner.ask(&Ask::Admin(path.as_ref()), (node.as_ref(), repeats), deadline, read).await
+        self.inner.ask(&Ask::Admin(path.as_ref()), (node.as_ref(), is_retryable), deadline, read).await
     }
 
-    fn deadline(&self, asked: Asked) -> Instant {
-        clock::now() + asked.timeout.unwrap_or(self.inner.options.timeout).min(TIMEOUT_MAX)
+    fn deadline(&self, overrides: RequestOverrides) -> Instant {
+        clock::now() + overrides.timeout.unwrap_or(self.inner.options.timeout).min(TIMEOUT_MAX)
     }
 
     /// Executes operations and returns one result for each. The outer error applies to all of them.
-    async fn execute(&self, ops: Vec<Op>, asked: Asked) -> Result<Vec<Result<Reply>>> {
+    async fn execute(&self, ops: Vec<Op>, overrides: RequestOverrides) -> Result<Vec<Result<Reply>>> {
         if ops.is_empty() {
             return Ok(Vec::new());
         }
-        let (begun, deadline) = (clock::now(), self.deadline(asked));
+        let (begun, deadline) = (clock::now(), self.deadline(overrides));
         let value_bytes_max = self.inner.table().value_bytes_max;
         ops.iter().try_for_each(|op| check(op, value_bytes_max))?;
         let bytes = ops.iter().map(call::op_bytes).sum();
-        let _room = self.inner.room(ops.len(), bytes, deadline).await?;
-        let level = asked.level.or(self.inner.options.consistency);
-        Ok(call::execute(&self.inner, ops, Terms { level, begun, deadline }).await)
+        let _permit = self.inner.reserve(ops.len(), bytes, deadline).await?;
+        let level = overrides.level.or(self.inner.options.consistency);
+        Ok(call::execute(&self.inner, ops, CallOptions { level, begun, deadline }).await)
     }
 }
 
 /// Rejects an oversized key or value, which could make the node close a shared connection.
 fn check(Op { key, act, value }: &Op, value_bytes_max: usize) -> Result<()> {
-    let besides = if matches!(act, Act::Item(_)) { crate::base::item::TERMS_BYTES_MAX } else { 0 };
-    let told = match () {
+    let overhead = if matches!(act, OpKind::Item(_)) { crate::base::item::OPTIONS_BYTES_MAX } else { 0 };
+    let message = match () {
         () if key.len() > KEY_BYTES_MAX => format!("ERR key exceeds the limit of {KEY_BYTES_MAX} bytes"),
-        () if value.len() > value_bytes_max.saturating_add(besides) => {
+        () if value.len() > value_bytes_max.saturating_add(overhead) => {
             format!("ERR a value may have at most {value_bytes_max} bytes, nothing was done")
         }
         () => return Ok(()),
     };
-    Err(Error::before(ErrorKind::Command, told))
+    Err(Error::not_applied(ErrorKind::Command, message))
 }

@@ -14,7 +14,7 @@ use super::pool::{self, Backoff, Choice};
 use super::routes::Address;
 
 /// How long an unreachable node is avoided. Routers use the same interval.
-const PASSED_OVER: Duration = Duration::from_millis(250);
+const AVOID_DURATION: Duration = Duration::from_millis(250);
 
 /// The connection pool for one node.
 #[derive(Debug)]
@@ -43,9 +43,9 @@ impl Node {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Avoids this node for `PASSED_OVER`.
+    /// Avoids this node for `AVOID_DURATION`.
     pub(super) fn avoid(&self) {
-        self.state().avoided_until = Some(clock::now() + PASSED_OVER);
+        self.state().avoided_until = Some(clock::now() + AVOID_DURATION);
     }
 
     /// Returns true if the node failed recently, or is disconnected and in backoff.
@@ -95,8 +95,8 @@ impl Node {
     fn choose(&self, links_max: usize) -> (Choice, Option<Arc<Link>>) {
         let mut state = self.state();
         state.links.retain(|link| link.is_open());
-        let under_way: Vec<usize> = state.links.iter().map(|link| link.under_way()).collect();
-        let choice = pool::choose(&under_way, links_max);
+        let in_flight: Vec<usize> = state.links.iter().map(|link| link.in_flight()).collect();
+        let choice = pool::choose(&in_flight, links_max);
         let link = match choice {
             Choice::Use(n) | Choice::UseAndDial(n) => state.links.get(n).cloned(),
             Choice::Dial => None,
@@ -113,7 +113,8 @@ impl Node {
     }
 
     async fn dial(&self, options: &Options) -> Result<Arc<Link>, Arc<ClientError>> {
-        let dialled = Link::dial(&options.way, &self.address, (&options.pass, options.cluster.as_str())).await;
+        let dialled =
+            Link::dial(&options.connector, &self.address, (&options.credentials, options.cluster.as_str())).await;
         let mut state = self.state();
         match dialled {
             Ok(link) => {

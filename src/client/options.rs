@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::access::greeting::{Login, Pass};
+use crate::access::handshake::{AuthMethod, Login};
 use crate::base::id::ClusterName;
 use crate::base::level::Level;
-use crate::net::tls::Dials;
-use crate::net::{Net, Way};
+use crate::net::tls::TlsClientConfig;
+use crate::net::{Connector, Net};
 
 use super::Client;
 use super::error::Error;
@@ -33,8 +33,8 @@ pub struct Options {
     pub(super) connections_per_node: usize,
     pub(super) in_flight_max: usize,
     pub(super) in_flight_bytes_max: usize,
-    pub(super) way: Way,
-    pub(super) pass: Pass,
+    pub(super) connector: Connector,
+    pub(super) credentials: AuthMethod,
 }
 
 impl Default for Options {
@@ -46,8 +46,8 @@ impl Default for Options {
             connections_per_node: CONNECTIONS_PER_NODE,
             in_flight_max: IN_FLIGHT_MAX,
             in_flight_bytes_max: IN_FLIGHT_BYTES_MAX,
-            way: Net::Os.into(),
-            pass: Pass::None,
+            connector: Net::Os.into(),
+            credentials: AuthMethod::None,
         }
     }
 }
@@ -64,13 +64,13 @@ impl Options {
     #[must_use]
     pub fn user(self, name: impl Into<String>, password: impl Into<String>) -> Self {
         let login = Login { user: name.into(), password: password.into().into() };
-        Self { pass: Pass::Login(Arc::new(login)), ..self }
+        Self { credentials: AuthMethod::Login(Arc::new(login)), ..self }
     }
 
     /// Enables TLS. Each node must present a member certificate issued by an authority that `tls` trusts.
     #[must_use]
-    pub fn tls(self, tls: Dials) -> Self {
-        Self { way: Way { tls: Some(tls), ..self.way }, ..self }
+    pub fn tls(self, tls: TlsClientConfig) -> Self {
+        Self { connector: Connector { tls: Some(tls), ..self.connector }, ..self }
     }
 
     /// Sets the default consistency level. If unset, the nodes' setting applies.

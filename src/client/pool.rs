@@ -22,11 +22,11 @@ pub(super) enum Choice {
 }
 
 /// Chooses among a node's open connections, given the number of requests in flight on each.
-pub(super) fn choose(under_way: &[usize], links_max: usize) -> Choice {
-    let least = (0..under_way.len()).min_by_key(|n| under_way[*n]);
+pub(super) fn choose(in_flight: &[usize], links_max: usize) -> Choice {
+    let least = (0..in_flight.len()).min_by_key(|n| in_flight[*n]);
     match least {
         None => Choice::Dial,
-        Some(n) if under_way[n] >= LINK_BUSY_CALLS && under_way.len() < links_max => Choice::UseAndDial(n),
+        Some(n) if in_flight[n] >= LINK_BUSY_CALLS && in_flight.len() < links_max => Choice::UseAndDial(n),
         Some(n) => Choice::Use(n),
     }
 }
@@ -44,11 +44,11 @@ impl Backoff {
         self.until.is_none_or(|until| until <= now)
     }
 
-    /// Records a failed dial. `dice` is a random number from 0 to 1, so that clients do not all reconnect at once.
-    pub(super) fn failed(&mut self, now: Instant, dice: f64) {
-        let most = BACKOFF[0].saturating_mul(1 << self.failures.min(16)).min(BACKOFF[1]);
+    /// Records a failed dial. `jitter` is a random number from 0 to 1, so that clients do not all reconnect at once.
+    pub(super) fn failed(&mut self, now: Instant, jitter: f64) {
+        let ceiling = BACKOFF[0].saturating_mul(1 << self.failures.min(16)).min(BACKOFF[1]);
         self.failures += 1;
-        self.until = Some(now + most.mul_f64(0.5 + dice.clamp(0.0, 1.0) / 2.0));
+        self.until = Some(now + ceiling.mul_f64(0.5 + jitter.clamp(0.0, 1.0) / 2.0));
     }
 
     /// Resets the backoff after a successful dial.
@@ -74,26 +74,26 @@ mod tests {
     proptest! {
         #[test]
         fn the_least_busy_link_is_used_and_never_too_many_are_dialled(
-            under_way in prop::collection::vec(0usize..200, 0..6), links_max in 1usize..6,
+            in_flight in prop::collection::vec(0usize..200, 0..6), links_max in 1usize..6,
         ) {
-            match choose(&under_way, links_max) {
-                Choice::Dial => prop_assert!(under_way.is_empty()),
-                Choice::Use(n) => prop_assert!(under_way.iter().all(|calls| *calls >= under_way[n])),
+            match choose(&in_flight, links_max) {
+                Choice::Dial => prop_assert!(in_flight.is_empty()),
+                Choice::Use(n) => prop_assert!(in_flight.iter().all(|calls| *calls >= in_flight[n])),
                 Choice::UseAndDial(n) => {
-                    prop_assert!(under_way.len() < links_max && under_way[n] >= LINK_BUSY_CALLS);
-                    prop_assert!(under_way.iter().all(|calls| *calls >= under_way[n]));
+                    prop_assert!(in_flight.len() < links_max && in_flight[n] >= LINK_BUSY_CALLS);
+                    prop_assert!(in_flight.iter().all(|calls| *calls >= in_flight[n]));
                 }
             }
         }
 
         #[test]
-        fn backoff_grows_up_to_its_limit(dice in prop::collection::vec(0f64..1.0, 1..40)) {
+        fn backoff_grows_up_to_its_limit(jitter in prop::collection::vec(0f64..1.0, 1..40)) {
             let (mut backoff, now) = (Backoff::default(), Instant::now());
             prop_assert!(backoff.is_over(now));
-            for (n, dice) in dice.into_iter().enumerate() {
-                backoff.failed(now, dice);
-                let most = BACKOFF[0].saturating_mul(1 << n.min(16)).min(BACKOFF[1]);
-                prop_assert!(!backoff.is_over(now + most / 2 - Duration::from_millis(1)) && backoff.is_over(now + most));
+            for (n, jitter) in jitter.into_iter().enumerate() {
+                backoff.failed(now, jitter);
+                let ceiling = BACKOFF[0].saturating_mul(1 << n.min(16)).min(BACKOFF[1]);
+                prop_assert!(!backoff.is_over(now + ceiling / 2 - Duration::from_millis(1)) && backoff.is_over(now + ceiling));
             }
             backoff.succeeded();
             prop_assert!(backoff.is_over(now));

@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use crate::base::hlc::Version;
 use crate::base::item::{ItemOutcome, ItemReply};
 use crate::base::limits::{FRAME_BYTES_MAX, LARGE_VALUE_BYTES};
-use crate::base::marks::Marks;
+use crate::base::metadata::ItemMetadata;
 use crate::protocol::item::{self, Answer, Content};
 use crate::protocol::resp::read::ReplyReader;
 use crate::protocol::resp::value::Value;
@@ -54,12 +54,12 @@ impl Reply {
                         small => Bytes::copy_from_slice(small.bytes()),
                     };
                     let ttl = ttl_ms.map(Duration::from_millis);
-                    let Marks { flags, is_stale, is_promised, .. } = marks;
+                    let ItemMetadata { flags, is_stale, is_promised, .. } = marks;
                     Item { value, version, ttl, flags, is_stale, is_promised }
                 });
                 Ok(Self::Item(outcome, len, item))
             }
-            Answer::Error(line) => Err(Error::of_line(line)),
+            Answer::Error(line) => Err(Error::from_line(line)),
             Answer::Ok | Answer::Null | Answer::Int(_) | Answer::Strange => value(encoded).map(Self::Value),
         }
     }
@@ -74,10 +74,10 @@ pub(super) fn value(encoded: &Bytes) -> Result<Value, Error> {
         return Ok(Value::Bulk(value));
     }
     match ReplyReader::new(2 * FRAME_BYTES_MAX).next(&mut BytesMut::from(&encoded[..])) {
-        Ok(Some(Value::Error(line))) => Err(Error::of_line(&line)),
+        Ok(Some(Value::Error(line))) => Err(Error::from_line(&line)),
         Ok(Some(value)) => Ok(value),
-        Ok(None) => Err(Error::strange("truncated reply")),
-        Err(error) => Err(Error::strange(error)),
+        Ok(None) => Err(Error::unexpected("truncated reply")),
+        Err(error) => Err(Error::unexpected(error)),
     }
 }
 
@@ -113,9 +113,9 @@ mod tests {
         assert_eq!(read(b"$3\r\na\r\n\r\n"), Ok(Value::Bulk(Bytes::from_static(b"a\r\n"))));
         assert_eq!(read(b"*1\r\n:1\r\n"), Ok(Value::Array(vec![Value::Int(1)])));
         assert_eq!(read(b"-BUSY no\r\n").unwrap_err().kind(), ErrorKind::Busy);
-        for strange in [&b""[..], b"$3\r\nab\r\n", b"$5\r\nab\r\n", b"$\r\n\r\n", b"x"] {
-            let error = read(strange).unwrap_err();
-            assert_eq!((error.kind(), error.applied()), (ErrorKind::Protocol, Applied::Yes), "{strange:?}");
+        for unexpected in [&b""[..], b"$3\r\nab\r\n", b"$5\r\nab\r\n", b"$\r\n\r\n", b"x"] {
+            let error = read(unexpected).unwrap_err();
+            assert_eq!((error.kind(), error.applied()), (ErrorKind::Protocol, Applied::Yes), "{unexpected:?}");
         }
     }
 

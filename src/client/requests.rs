@@ -7,9 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::base::hlc::{UnixMs, Version};
-use crate::base::item::{ItemAct, ItemOutcome, ItemTerms, Only};
+use crate::base::item::{ItemOpKind, ItemOptions, ItemOutcome, Precondition};
 use crate::base::level::Level;
-use crate::base::op::{Act, Deadline, Expiry, Op, SetAnswer, When};
+use crate::base::op::{Expiry, ExpiryTime, Op, OpKind, SetReply, When};
 use crate::protocol::resp::value::Value;
 
 use super::error::{Applied, Error, ErrorKind};
@@ -17,7 +17,7 @@ use super::reply::{Item, Reply};
 use super::{Client, Result};
 
 /// The boxed future of a request.
-type Running<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+type RequestFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// The remaining time to live of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,42 +35,42 @@ pub enum Lifetime {
 pub struct Request<T> {
     client: Client,
     ops: Vec<Op>,
-    terms: Asked,
+    options: RequestOverrides,
     read: fn(Vec<Result<Reply>>) -> Result<T>,
 }
 
 /// Per-request overrides of the client's options.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Asked {
+pub(super) struct RequestOverrides {
     pub(super) level: Option<Level>,
     pub(super) timeout: Option<Duration>,
 }
 
 impl<T> Request<T> {
     fn new(client: &Client, ops: Vec<Op>, read: fn(Vec<Result<Reply>>) -> Result<T>) -> Self {
-        Self { client: client.clone(), ops, terms: Asked::default(), read }
+        Self { client: client.clone(), ops, options: RequestOverrides::default(), read }
     }
 
     /// Sets the consistency level of this request.
     pub fn consistency(mut self, level: Level) -> Self {
-        self.terms.level = Some(level);
+        self.options.level = Some(level);
         self
     }
 
     /// Sets the timeout, including retries. It is capped at [`TIMEOUT_MAX`](super::TIMEOUT_MAX).
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.terms.timeout = Some(timeout);
+        self.options.timeout = Some(timeout);
         self
     }
 }
 
 impl<T: 'static> IntoFuture for Request<T> {
     type Output = Result<T>;
-    type IntoFuture = Running<Result<T>>;
+    type IntoFuture = RequestFuture<Result<T>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let Self { client, ops, terms, read } = self;
-        Box::pin(async move { read(client.execute(ops, terms).await?) })
+        let Self { client, ops, options, read } = self;
+        Box::pin(async move { read(client.execute(ops, options).await?) })
     }
 }
 
@@ -83,7 +83,7 @@ pub struct Set {
     expiry: Expiry,
     when: When,
     version: Option<Version>,
-    terms: Asked,
+    options: RequestOverrides,
 }
 
 impl Set {
@@ -119,13 +119,13 @@ impl Set {
 
     /// Sets the consistency level of this request.
     pub fn consistency(mut self, level: Level) -> Self {
-        self.terms.level = Some(level);
+        self.options.level = Some(level);
         self
     }
 
     /// Sets the timeout, including retries. It is capped at [`TIMEOUT_MAX`](super::TIMEOUT_MAX).
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.terms.timeout = Some(timeout);
+        self.options.timeout = Some(timeout);
         self
     }
 
@@ -134,11 +134,15 @@ impl Set {
         match self.version {
             None => set(key.clone(), value.clone(), *expiry, *when),
             Some(version) => {
-                let terms =
-                    ItemTerms { expiry: *expiry, only: Some(Only::Version(version)), bare: true, ..Default::default() };
+                let options = ItemOptions {
+                    expiry: *expiry,
+                    only: Some(Precondition::Version(version)),
+                    bare: true,
+                    ..Default::default()
+                };
                 let mut value = value.to_vec();
-                terms.append_to(&mut value);
-                Op { key: key.clone(), act: Act::Item(ItemAct::Store), value: value.into() }
+                options.append_to(&mut value);
+                Op { key: key.clone(), act: OpKind::Item(ItemOpKind::Store), value: value.into() }
             }
         }
     }
@@ -146,10 +150,10 @@ impl Set {
 
 impl IntoFuture for Set {
     type Output = Result<bool>;
-    type IntoFuture = Running<Result<bool>>;
+    type IntoFuture = RequestFuture<Result<bool>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move { done(self.client.execute(vec![self.op()], self.terms).await?) })
+        Box::pin(async move { done(self.client.execute(vec![self.op()], self.options).await?) })
     }
 }
 
@@ -159,63 +163,71 @@ fn bytes(key: impl AsRef<[u8]>) -> Bytes {
 }
 
 fn until(ttl: Duration) -> Expiry {
-    Expiry::Until(Deadline::In(i64::try_from(ttl.as_millis()).unwrap_or(i64::MAX)))
+    Expiry::Until(ExpiryTime::In(i64::try_from(ttl.as_millis()).unwrap_or(i64::MAX)))
 }
 
 fn set(key: Bytes, value: Bytes, expiry: Expiry, when: When) -> Op {
-    Op { key, act: Act::Set { expiry, when, answer: SetAnswer::Done, flags: 0 }, value }
+    Op { key, act: OpKind::Set { expiry, when, answer: SetReply::Done, flags: 0 }, value }
 }
 
 impl Client {
     /// Returns the value of a key.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Request<Option<Bytes>> {
-        Request::new(self, vec![Op::new(bytes(key), Act::Get)], |replies| bulk(one(replies)?))
+        Request::new(self, vec![Op::new(bytes(key), OpKind::Get)], |replies| bulk(one(replies)?))
     }
 
     /// Returns the value of a key with its version and remaining time to live.
     pub fn get_item(&self, key: impl AsRef<[u8]>) -> Request<Option<Item>> {
-        Request::new(self, vec![Op::new(bytes(key), Act::Item(ItemAct::Read))], |replies| item(one(replies)?))
+        Request::new(self, vec![Op::new(bytes(key), OpKind::Item(ItemOpKind::Read))], |replies| item(one(replies)?))
     }
 
     /// Stores a value. By default, this replaces any existing value and clears its expiry time.
     pub fn set(&self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Set {
         let (key, value) = (bytes(key), value.into());
         let client = self.clone();
-        Set { client, key, value, expiry: Expiry::Clear, when: When::Always, version: None, terms: Asked::default() }
+        Set {
+            client,
+            key,
+            value,
+            expiry: Expiry::Clear,
+            when: When::Always,
+            version: None,
+            options: RequestOverrides::default(),
+        }
     }
 
     /// Deletes a key. Returns true if it existed.
     pub fn delete(&self, key: impl AsRef<[u8]>) -> Request<bool> {
-        Request::new(self, vec![Op::new(bytes(key), Act::Delete)], flag)
+        Request::new(self, vec![Op::new(bytes(key), OpKind::Delete)], flag)
     }
 
     /// Deletes a key if it still has the version returned by [`get_item`](Self::get_item). Returns true if it was
     /// deleted.
     pub fn delete_version(&self, key: impl AsRef<[u8]>, version: Version) -> Request<bool> {
-        let terms = ItemTerms { only: Some(Only::Version(version)), bare: true, ..Default::default() };
-        let op = Op { key: bytes(key), act: Act::Item(ItemAct::Remove), value: terms.alone() };
+        let options = ItemOptions { only: Some(Precondition::Version(version)), bare: true, ..Default::default() };
+        let op = Op { key: bytes(key), act: OpKind::Item(ItemOpKind::Remove), value: options.alone() };
         Request::new(self, vec![op], done)
     }
 
     /// Marks a key as stale, so that memcached clients recompute it, and sets its expiry time in Unix milliseconds.
     /// `None` clears the expiry time. Returns true if the key exists.
     pub fn invalidate(&self, key: impl AsRef<[u8]>, deadline: Option<UnixMs>) -> Request<bool> {
-        let at = |ms| Expiry::Until(Deadline::At(i64::try_from(ms).unwrap_or(i64::MAX)));
+        let at = |ms| Expiry::Until(ExpiryTime::At(i64::try_from(ms).unwrap_or(i64::MAX)));
         let expiry = deadline.map_or(Expiry::Clear, at);
-        let terms = ItemTerms { expiry, stale: true, bare: true, ..Default::default() };
-        let op = Op { key: bytes(key), act: Act::Item(ItemAct::Remove), value: terms.alone() };
+        let options = ItemOptions { expiry, stale: true, bare: true, ..Default::default() };
+        let op = Op { key: bytes(key), act: OpKind::Item(ItemOpKind::Remove), value: options.alone() };
         Request::new(self, vec![op], done)
     }
 
     /// Adds `by` to the decimal integer at a key and returns the result. A missing key counts as 0. Retries are
     /// deduplicated.
     pub fn incr(&self, key: impl AsRef<[u8]>, by: i64) -> Request<i64> {
-        Request::new(self, vec![Op::new(bytes(key), Act::Incr { by })], |replies| int(one(replies)?))
+        Request::new(self, vec![Op::new(bytes(key), OpKind::Incr { by })], |replies| int(one(replies)?))
     }
 
     /// Returns the remaining time to live of a key.
     pub fn ttl(&self, key: impl AsRef<[u8]>) -> Request<Lifetime> {
-        let op = Op::new(bytes(key), Act::Ttl { ms: true, absolute: false });
+        let op = Op::new(bytes(key), OpKind::Ttl { ms: true, absolute: false });
         Request::new(self, vec![op], |replies| {
             Ok(match int(one(replies)?)? {
                 -2 => Lifetime::Missing,
@@ -226,36 +238,36 @@ impl Client {
 
     /// Sets the time to live of a key. Returns true if the key exists.
     pub fn expire(&self, key: impl AsRef<[u8]>, ttl: Duration) -> Request<bool> {
-        let at = Deadline::In(i64::try_from(ttl.as_millis()).unwrap_or(i64::MAX));
-        Request::new(self, vec![Op::new(bytes(key), Act::Expire { at, when: Default::default() })], flag)
+        let at = ExpiryTime::In(i64::try_from(ttl.as_millis()).unwrap_or(i64::MAX));
+        Request::new(self, vec![Op::new(bytes(key), OpKind::Expire { at, when: Default::default() })], flag)
     }
 
     /// Removes the expiry time of a key. Returns true if it had one.
     pub fn persist(&self, key: impl AsRef<[u8]>) -> Request<bool> {
-        Request::new(self, vec![Op::new(bytes(key), Act::Persist)], flag)
+        Request::new(self, vec![Op::new(bytes(key), OpKind::Persist)], flag)
     }
 
     /// Returns true if the key exists.
     pub fn exists(&self, key: impl AsRef<[u8]>) -> Request<bool> {
-        Request::new(self, vec![Op::new(bytes(key), Act::Exists)], flag)
+        Request::new(self, vec![Op::new(bytes(key), OpKind::Exists)], flag)
     }
 
     /// Returns the values of several keys, in order. Keys are batched per coordinator.
     pub fn get_many<K: AsRef<[u8]>>(&self, keys: impl IntoIterator<Item = K>) -> Request<Vec<Option<Bytes>>> {
-        let ops = keys.into_iter().map(|key| Op::new(bytes(key), Act::Get)).collect();
+        let ops = keys.into_iter().map(|key| Op::new(bytes(key), OpKind::Get)).collect();
         Request::new(self, ops, |replies| replies.into_iter().map(|reply| bulk(reply?)).collect())
     }
 
     /// Like [`get_many`](Self::get_many), with versions and times to live. Does not count as an access for eviction.
     pub fn get_items<K: AsRef<[u8]>>(&self, keys: impl IntoIterator<Item = K>) -> Request<Vec<Option<Item>>> {
-        let ops = keys.into_iter().map(|key| Op::new(bytes(key), Act::Item(ItemAct::Peek))).collect();
+        let ops = keys.into_iter().map(|key| Op::new(bytes(key), OpKind::Item(ItemOpKind::Peek))).collect();
         Request::new(self, ops, |replies| replies.into_iter().map(|reply| item(reply?)).collect())
     }
 
     /// Returns the value lengths of several keys. Does not count as an access for eviction.
     pub fn lengths<K: AsRef<[u8]>>(&self, keys: impl IntoIterator<Item = K>) -> Request<Vec<Option<usize>>> {
-        let value = ItemTerms { bare: true, ..Default::default() }.alone();
-        let peek = |key: K| Op { key: bytes(key), act: Act::Item(ItemAct::Peek), value: value.clone() };
+        let value = ItemOptions { bare: true, ..Default::default() }.alone();
+        let peek = |key: K| Op { key: bytes(key), act: OpKind::Item(ItemOpKind::Peek), value: value.clone() };
         Request::new(self, keys.into_iter().map(peek).collect(), |replies| {
             replies.into_iter().map(|reply| len(reply?)).collect()
         })
@@ -271,7 +283,7 @@ impl Client {
     /// Deletes several keys, batched per coordinator, and returns how many existed. This is not atomic: a partial
     /// failure reports [`Applied::Unknown`].
     pub fn delete_many<K: AsRef<[u8]>>(&self, keys: impl IntoIterator<Item = K>) -> Request<u64> {
-        let ops = keys.into_iter().map(|key| Op::new(bytes(key), Act::Delete)).collect();
+        let ops = keys.into_iter().map(|key| Op::new(bytes(key), OpKind::Delete)).collect();
         Request::new(self, ops, |replies| {
             all(&replies)?;
             let deleted = replies.into_iter().filter(|reply| *reply == Ok(Reply::Value(Value::Int(1))));
@@ -281,7 +293,7 @@ impl Client {
 }
 
 fn one(replies: Vec<Result<Reply>>) -> Result<Reply> {
-    replies.into_iter().next().unwrap_or_else(|| Err(Error::strange("nothing")))
+    replies.into_iter().next().unwrap_or_else(|| Err(Error::unexpected("nothing")))
 }
 
 /// Returns the error of a batch whose outcome is least certain. A partly applied batch counts as unknown.
@@ -305,7 +317,7 @@ fn bulk(reply: Reply) -> Result<Option<Bytes>> {
     match reply {
         Reply::Value(Value::Bulk(value)) => Ok(Some(value)),
         Reply::Value(Value::Null) => Ok(None),
-        other => Err(Error::strange(other)),
+        other => Err(Error::unexpected(other)),
     }
 }
 
@@ -313,7 +325,7 @@ fn item(reply: Reply) -> Result<Option<Item>> {
     match reply {
         Reply::Item(_, _, item) => Ok(item),
         Reply::Value(Value::Null) => Ok(None),
-        other => Err(Error::strange(other)),
+        other => Err(Error::unexpected(other)),
     }
 }
 
@@ -321,14 +333,14 @@ fn len(reply: Reply) -> Result<Option<usize>> {
     match reply {
         Reply::Item(_, len, _) => Ok(Some(len as usize)),
         Reply::Value(Value::Null) => Ok(None),
-        other => Err(Error::strange(other)),
+        other => Err(Error::unexpected(other)),
     }
 }
 
 fn int(reply: Reply) -> Result<i64> {
     match reply {
         Reply::Value(Value::Int(n)) => Ok(n),
-        other => Err(Error::strange(other)),
+        other => Err(Error::unexpected(other)),
     }
 }
 
@@ -341,9 +353,9 @@ fn done(replies: Vec<Result<Reply>>) -> Result<bool> {
     match one(replies)? {
         Reply::Value(Value::Simple(_)) => Ok(true),
         Reply::Value(Value::Null) => Ok(false),
-        Reply::Item(ItemOutcome::NotNumber, ..) => Err(Error::before(ErrorKind::Command, "ERR not a number")),
+        Reply::Item(ItemOutcome::NotNumber, ..) => Err(Error::not_applied(ErrorKind::Command, "ERR not a number")),
         Reply::Item(outcome, ..) => Ok(matches!(outcome, ItemOutcome::Done | ItemOutcome::Created)),
-        other => Err(Error::strange(other)),
+        other => Err(Error::unexpected(other)),
     }
 }
 
@@ -354,23 +366,23 @@ mod tests {
     #[test]
     fn a_batch_reports_its_least_certain_outcome() {
         let ok = || Ok(Reply::Value(Value::OK));
-        let refused = || Err(Error::of_line(b"BUSY nothing was done"));
-        let doubtful = || Err(Error::of_line(b"NOQUORUM too few took it, applied: unknown"));
-        let strange = || Err(Error::strange("nonsense"));
-        let told = |replies: &[Result<Reply>]| all(replies).map_err(|error| (error.kind(), error.applied()));
+        let refused = || Err(Error::from_line(b"BUSY nothing was done"));
+        let unknown = || Err(Error::from_line(b"NOQUORUM too few took it, applied: unknown"));
+        let unexpected = || Err(Error::unexpected("nonsense"));
+        let outcome = |replies: &[Result<Reply>]| all(replies).map_err(|error| (error.kind(), error.applied()));
         use Applied::{No, Unknown, Yes};
-        assert_eq!(told(&[]), Ok(()));
-        assert_eq!(told(&[ok(), ok()]), Ok(()));
+        assert_eq!(outcome(&[]), Ok(()));
+        assert_eq!(outcome(&[ok(), ok()]), Ok(()));
         for (replies, kind, applied) in [
             (vec![refused(), refused()], ErrorKind::Busy, No),
             (vec![refused(), ok()], ErrorKind::Busy, Unknown),
-            (vec![refused(), doubtful()], ErrorKind::NoQuorum, Unknown),
-            (vec![refused(), strange()], ErrorKind::Busy, Unknown),
-            (vec![strange(), refused()], ErrorKind::Busy, Unknown),
-            (vec![strange(), doubtful(), ok()], ErrorKind::NoQuorum, Unknown),
-            (vec![strange(), ok()], ErrorKind::Protocol, Yes),
+            (vec![refused(), unknown()], ErrorKind::NoQuorum, Unknown),
+            (vec![refused(), unexpected()], ErrorKind::Busy, Unknown),
+            (vec![unexpected(), refused()], ErrorKind::Busy, Unknown),
+            (vec![unexpected(), unknown(), ok()], ErrorKind::NoQuorum, Unknown),
+            (vec![unexpected(), ok()], ErrorKind::Protocol, Yes),
         ] {
-            assert_eq!(told(&replies), Err((kind, applied)), "{replies:?}");
+            assert_eq!(outcome(&replies), Err((kind, applied)), "{replies:?}");
         }
     }
 }

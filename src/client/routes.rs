@@ -15,7 +15,7 @@ pub(super) type Address = Arc<str>;
 /// A validated routing table.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Table {
-    pub(super) mark: u64,
+    pub(super) fingerprint: u64,
     pub(super) epoch: u64,
     pub(super) level: Level,
     pub(super) value_bytes_max: usize,
@@ -25,23 +25,23 @@ pub(super) struct Table {
 
 impl Table {
     /// Builds a table from a node's untrusted response. Returns `None` if the response is invalid.
-    pub(super) fn of(told: &Routes<'_>) -> Option<Self> {
+    pub(super) fn from_routes(routes: &Routes<'_>) -> Option<Self> {
         let is_address = |member: &&str| {
             let port = member.rsplit_once(':').map(|(_, port)| port.parse::<u16>());
             member.len() <= ADDRESS_BYTES_MAX && matches!(port, Some(Ok(_)))
         };
-        let is_place = |place: &u16| usize::from(*place) < told.members.len();
-        let is_sound = told.members.len() <= MEMBERS_MAX + TOMBSTONES_MAX
-            && told.members.iter().all(is_address)
-            && told.serving.len() == usize::from(PARTITIONS)
-            && told.serving.iter().flatten().all(is_place);
-        is_sound.then(|| Self {
-            mark: told.mark,
-            epoch: told.epoch,
-            level: told.level,
-            value_bytes_max: usize::try_from(told.value_bytes_max).unwrap_or(usize::MAX),
-            members: told.members.iter().map(|member| Address::from(*member)).collect(),
-            serving: told.serving.iter().map(|places| SmallVec::from_slice(places)).collect(),
+        let is_index = |index: &u16| usize::from(*index) < routes.members.len();
+        let is_valid = routes.members.len() <= MEMBERS_MAX + TOMBSTONES_MAX
+            && routes.members.iter().all(is_address)
+            && routes.serving.len() == usize::from(PARTITIONS)
+            && routes.serving.iter().flatten().all(is_index);
+        is_valid.then(|| Self {
+            fingerprint: routes.mark,
+            epoch: routes.epoch,
+            level: routes.level,
+            value_bytes_max: usize::try_from(routes.value_bytes_max).unwrap_or(usize::MAX),
+            members: routes.members.iter().map(|member| Address::from(*member)).collect(),
+            serving: routes.serving.iter().map(|indices| SmallVec::from_slice(indices)).collect(),
         })
     }
 
@@ -52,8 +52,8 @@ impl Table {
 
     /// Returns the members that serve a partition, coordinator first.
     pub(super) fn serving(&self, partition: Partition) -> impl Iterator<Item = &Address> {
-        let places = self.serving.get(partition.index()).into_iter().flatten();
-        places.filter_map(|place| self.members.get(usize::from(*place)))
+        let indices = self.serving.get(partition.index()).into_iter().flatten();
+        indices.filter_map(|index| self.members.get(usize::from(*index)))
     }
 
     /// Returns the first member that serves a partition and is not avoided.
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn told(serving: Vec<Vec<u16>>) -> Routes<'static> {
+    fn routes(serving: Vec<Vec<u16>>) -> Routes<'static> {
         Routes { mark: 1, epoch: 2, level: Level::One, value_bytes_max: 9, members: vec!["a:1", "b:2", "c:3"], serving }
     }
 
@@ -77,7 +77,7 @@ mod tests {
 
     #[test]
     fn avoided_members_are_skipped() {
-        let table = Table::of(&told(everywhere(&[2, 0]))).unwrap();
+        let table = Table::from_routes(&routes(everywhere(&[2, 0]))).unwrap();
         let choose = |avoided: &[&str]| table.choose(Partition(7), |member| avoided.contains(&member)).map(|a| &**a);
         assert_eq!(choose(&[]), Some("c:3"));
         assert_eq!(choose(&["c:3", "b:2"]), Some("a:1"));
@@ -87,12 +87,16 @@ mod tests {
 
     #[test]
     fn invalid_routes_are_rejected() {
-        assert!(Table::of(&told(everywhere(&[0, 1, 2]))).is_some());
-        assert!(Table::of(&told(everywhere(&[]))).is_some());
-        assert_eq!(Table::of(&told(everywhere(&[3]))), None);
-        assert_eq!(Table::of(&told(vec![vec![0]; 1023])), None);
+        assert!(Table::from_routes(&routes(everywhere(&[0, 1, 2]))).is_some());
+        assert!(Table::from_routes(&routes(everywhere(&[]))).is_some());
+        assert_eq!(Table::from_routes(&routes(everywhere(&[3]))), None);
+        assert_eq!(Table::from_routes(&routes(vec![vec![0]; 1023])), None);
         for member in ["", "a", "a:", "a:70000", &format!("{}:1", "x".repeat(ADDRESS_BYTES_MAX))] {
-            assert_eq!(Table::of(&Routes { members: vec![member], ..told(everywhere(&[])) }), None, "{member}");
+            assert_eq!(
+                Table::from_routes(&Routes { members: vec![member], ..routes(everywhere(&[])) }),
+                None,
+                "{member}"
+            );
         }
     }
 
@@ -103,13 +107,13 @@ mod tests {
             partition in 0..PARTITIONS,
             avoided in any::<[bool; 3]>(),
         ) {
-            let (told, names) = (told(serving), ["a:1", "b:2", "c:3"]);
-            let table = Table::of(&told).unwrap();
+            let (routes, names) = (routes(serving), ["a:1", "b:2", "c:3"]);
+            let table = Table::from_routes(&routes).unwrap();
             let is_avoided = |member: &str| names.iter().zip(avoided).any(|(name, avoided)| *name == member && avoided);
             let chosen = table.choose(Partition(partition), is_avoided).map(|member| member.to_string());
-            let places = &told.serving[usize::from(partition)];
-            let expected = places.iter().find(|place| !avoided[usize::from(**place)]);
-            prop_assert_eq!(chosen, expected.map(|place| names[usize::from(*place)].to_owned()));
+            let indices = &routes.serving[usize::from(partition)];
+            let expected = indices.iter().find(|index| !avoided[usize::from(**index)]);
+            prop_assert_eq!(chosen, expected.map(|index| names[usize::from(*index)].to_owned()));
         }
     }
 }

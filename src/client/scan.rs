@@ -11,7 +11,7 @@ use crate::protocol::resp::value::Value;
 
 use super::clock;
 use super::error::{Error, ErrorKind};
-use super::requests::Asked;
+use super::requests::RequestOverrides;
 use super::{Client, Result};
 
 /// Approximate number of keys per page.
@@ -21,7 +21,7 @@ const PAGE_KEYS: &str = "1000";
 const QUORUM_PAUSE: Duration = Duration::from_millis(250);
 
 /// The position of a scan.
-struct Place {
+struct ScanState {
     /// The cursor of the next page, or `None` after the last page.
     cursor: Option<Bytes>,
     page: VecDeque<Bytes>,
@@ -31,53 +31,57 @@ impl Client {
     /// Streams the keys that match a Redis glob pattern, in no particular order. A key that exists throughout the scan
     /// is returned at least once, and may be repeated if the cluster changes.
     pub fn scan<P: AsRef<[u8]>>(&self, pattern: P) -> impl Stream<Item = Result<Bytes>> + Send + use<P> {
-        self.walk(Bytes::copy_from_slice(pattern.as_ref()), None)
+        self.scan_stream(Bytes::copy_from_slice(pattern.as_ref()), None)
     }
 
     /// Streams all keys, reading as many replicas as `level` requires. A key written at that level is never missed,
     /// even if its coordinator has just failed. The result may include deleted keys.
     pub fn scan_replicas(&self, level: Level) -> impl Stream<Item = Result<Bytes>> + Send + use<> {
         // At level one a coordinator is enough.
-        self.walk(Bytes::from_static(b"*"), Some(level).filter(|level| *level != Level::One))
+        self.scan_stream(Bytes::from_static(b"*"), Some(level).filter(|level| *level != Level::One))
     }
 
-    fn walk(&self, pattern: Bytes, of_replicas: Option<Level>) -> impl Stream<Item = Result<Bytes>> + Send + use<> {
+    fn scan_stream(
+        &self,
+        pattern: Bytes,
+        replica_level: Option<Level>,
+    ) -> impl Stream<Item = Result<Bytes>> + Send + use<> {
         let client = self.clone();
-        let begin = Place { cursor: Some(Bytes::from_static(b"0")), page: VecDeque::new() };
-        stream::try_unfold((client, pattern, begin), move |(client, pattern, mut place)| async move {
+        let begin = ScanState { cursor: Some(Bytes::from_static(b"0")), page: VecDeque::new() };
+        stream::try_unfold((client, pattern, begin), move |(client, pattern, mut state)| async move {
             loop {
-                if let Some(key) = place.page.pop_front() {
-                    return Ok(Some((key, (client, pattern, place))));
+                if let Some(key) = state.page.pop_front() {
+                    return Ok(Some((key, (client, pattern, state))));
                 }
-                let Some(cursor) = place.cursor.take() else { return Ok(None) };
-                place = client.page(cursor, &pattern, of_replicas).await?;
+                let Some(cursor) = state.cursor.take() else { return Ok(None) };
+                state = client.page(cursor, &pattern, replica_level).await?;
             }
         })
     }
 
-    async fn page(&self, cursor: Bytes, pattern: &Bytes, of_replicas: Option<Level>) -> Result<Place> {
+    async fn page(&self, cursor: Bytes, pattern: &Bytes, replica_level: Option<Level>) -> Result<ScanState> {
         let fixed = |text: &'static str| Bytes::from_static(text.as_bytes());
         let mut args = vec![fixed("SCAN"), cursor, fixed("MATCH"), pattern.clone(), fixed("COUNT"), fixed(PAGE_KEYS)];
-        if of_replicas.is_some() {
+        if replica_level.is_some() {
             args.extend([fixed("FROM"), fixed("REPLICAS")]);
         }
-        let asked = Asked { level: of_replicas, timeout: None };
-        let deadline = self.deadline(asked);
+        let overrides = RequestOverrides { level: replica_level, timeout: None };
+        let deadline = self.deadline(overrides);
         let page = loop {
-            match self.put_to_any(&args, true, asked).await {
+            match self.send_to_any(&args, true, overrides).await {
                 // A long scan can briefly lose its quorum while members join or leave.
                 Err(error)
-                    if error.kind() == ErrorKind::NoQuorum && of_replicas.is_some() && clock::now() < deadline =>
+                    if error.kind() == ErrorKind::NoQuorum && replica_level.is_some() && clock::now() < deadline =>
                 {
                     tokio::time::sleep(QUORUM_PAUSE).await;
                 }
                 page => break page?,
             }
         };
-        let Value::Array(parts) = &page else { return Err(Error::strange(page)) };
-        let [Value::Bulk(cursor), Value::Array(keys)] = &parts[..] else { return Err(Error::strange(page)) };
-        let key = |key: &Value| if let Value::Bulk(key) = key { Ok(key.clone()) } else { Err(Error::strange(key)) };
+        let Value::Array(parts) = &page else { return Err(Error::unexpected(page)) };
+        let [Value::Bulk(cursor), Value::Array(keys)] = &parts[..] else { return Err(Error::unexpected(page)) };
+        let key = |key: &Value| if let Value::Bulk(key) = key { Ok(key.clone()) } else { Err(Error::unexpected(key)) };
         let cursor = (cursor != "0").then(|| cursor.clone());
-        Ok(Place { cursor, page: keys.iter().map(key).collect::<Result<_>>()? })
+        Ok(ScanState { cursor, page: keys.iter().map(key).collect::<Result<_>>()? })
     }
 }

@@ -53,7 +53,7 @@ async fn serve(mut stream: Stream, address: String, script: Arc<Mutex<Box<Script
                     });
                     frame::to_bytes(&Message::Answer { id, answer })
                 }
-                Message::Forward { id, forward, .. } => answered(id, &(script.lock().unwrap())(&forward)),
+                Message::Forward { id, forward, .. } => response_frame(id, &(script.lock().unwrap())(&forward)),
                 Message::Ask { id, .. } => frame::to_bytes(&Message::Answer { id, answer: Answer::Pong }),
                 other => panic!("{other:?}"),
             };
@@ -65,7 +65,7 @@ async fn serve(mut stream: Stream, address: String, script: Arc<Mutex<Box<Script
     }
 }
 
-fn answered(id: u64, replies: &[String]) -> Bytes {
+fn response_frame(id: u64, replies: &[String]) -> Bytes {
     let (mut marks, mut bytes) = (Vec::new(), Vec::new());
     for reply in replies {
         bytes.extend_from_slice(reply.as_bytes());
@@ -81,8 +81,8 @@ fn words(line: &str) -> Vec<Bytes> {
 #[tokio::test]
 async fn retried_operations_keep_their_order() {
     for refusal in [BUSY, LATE] {
-        let kept: Arc<Mutex<HashMap<Vec<u8>, Vec<u8>>>> = Arc::default();
-        let (store, mut is_first) = (kept.clone(), true);
+        let stored: Arc<Mutex<HashMap<Vec<u8>, Vec<u8>>>> = Arc::default();
+        let (store, mut is_first) = (stored.clone(), true);
         let address = node(Box::new(move |forward| {
             let refuses = std::mem::take(&mut is_first);
             let mut store = store.lock().unwrap();
@@ -101,7 +101,7 @@ async fn retried_operations_keep_their_order() {
         let commands = [words("SET k 1")].into_iter().chain(others).chain([words("SET k 2")]).collect();
         let results = client.pipeline(commands, None).await;
         assert!(results.iter().all(|result| *result == Ok(Value::OK)), "{refusal}");
-        assert_eq!(kept.lock().unwrap()[&b"k"[..]], b"2", "{refusal}");
+        assert_eq!(stored.lock().unwrap()[&b"k"[..]], b"2", "{refusal}");
     }
 }
 
@@ -113,8 +113,9 @@ async fn an_oversized_command_does_not_fail_its_pipeline() {
     let lines =
         ["SET a 1".to_owned(), format!("SET b {long}"), format!("GET {}", "k".repeat(70_000)), "SET c 1".into()];
     let results = client.pipeline(lines.iter().map(|line| words(line)).collect(), None).await;
-    let told = |result: &Result<Value>| result.as_ref().map_or_else(|error| error.applied() == Applied::No, |_| false);
-    assert_eq!(results.iter().map(told).collect::<Vec<_>>(), [false, true, true, false], "{results:?}");
+    let is_rejected =
+        |result: &Result<Value>| result.as_ref().map_or_else(|error| error.applied() == Applied::No, |_| false);
+    assert_eq!(results.iter().map(is_rejected).collect::<Vec<_>>(), [false, true, true, false], "{results:?}");
     // One oversized value rejects the whole `set_many`.
     let refused = client.set_many([("a", "1".to_owned()), ("b", long)]).await.unwrap_err();
     assert_eq!((refused.kind(), refused.applied()), (ErrorKind::Command, Applied::No));

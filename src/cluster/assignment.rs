@@ -1,7 +1,7 @@
 //! Assigns each partition to the members with the nearest tokens clockwise, preferring distinct zones and respecting
 //! load bounds.
 
-use super::balance::{self, Board, Bounds, Pass};
+use super::balance::{self, Assignments, Bounds, Transfer};
 use super::placement::{ONE_COPY, bounds, fair_shares, split};
 use crate::base::slot::PARTITIONS;
 
@@ -29,25 +29,25 @@ impl Input {
         self.distances[partition * self.members() + member]
     }
 
-    fn pass(&self, partition: usize, from: usize, to: usize) -> Pass {
+    fn pass(&self, partition: usize, from: usize, to: usize) -> Transfer {
         let regret = i128::from(self.distance(partition, to)) - i128::from(self.distance(partition, from));
-        Pass { partition, from, to, regret }
+        Transfer { partition, from, to, cost: regret }
     }
 }
 
 /// The owners of each partition, `copies` in a row, the coordinator first and the others by distance.
 pub(super) fn assign(input: &Input) -> Vec<usize> {
     let shares = fair_shares(&input.weights, &input.zones, input.zone_count, input.copies);
-    let mut places = Places::nearest(input);
+    let mut places = Replicas::nearest(input);
     if input.copies < input.members() {
         let within: Vec<Bounds> = shares.iter().map(|&share| bounds(share, u32::from(PARTITIONS))).collect();
-        balance::settle(&mut places, &within);
+        balance::rebalance(&mut places, &within);
     }
     let first_shares = split(ONE_COPY, &input.weights, &shares);
     let within: Vec<Bounds> =
         first_shares.iter().zip(&places.loads).map(|(&share, &load)| bounds(share, load)).collect();
-    let mut firsts = Firsts::nearest(input, places.owners);
-    balance::settle(&mut firsts, &within);
+    let mut firsts = Coordinators::nearest(input, places.owners);
+    balance::rebalance(&mut firsts, &within);
     for (partition, row) in firsts.owners.chunks_exact_mut(input.copies).enumerate() {
         row[1..].sort_unstable_by_key(|&member| (input.distance(partition, member), member));
     }
@@ -55,7 +55,7 @@ pub(super) fn assign(input: &Input) -> Vec<usize> {
 }
 
 /// Which members have a copy of each partition.
-struct Places<'a> {
+struct Replicas<'a> {
     input: &'a Input,
     /// `copies` members a partition.
     owners: Vec<usize>,
@@ -66,7 +66,7 @@ struct Places<'a> {
     loads: Vec<u32>,
 }
 
-impl<'a> Places<'a> {
+impl<'a> Replicas<'a> {
     /// Assigns each partition to its nearest members: first one per zone, then regardless of zone.
     fn nearest(input: &'a Input) -> Self {
         let members = input.members();
@@ -110,7 +110,7 @@ impl<'a> Places<'a> {
     }
 
     /// Returns true if the move neither puts two replicas on one member nor reduces the number of zones.
-    fn may(&self, partition: usize, from: usize, to: usize) -> bool {
+    fn can_move(&self, partition: usize, from: usize, to: usize) -> bool {
         let zones = &self.input.zones;
         let loses_zone = zones[from] != zones[to] && self.in_zone(partition, from) == 1;
         !self.has(partition, to) && (!loses_zone || self.in_zone(partition, to) == 0)
@@ -121,28 +121,28 @@ impl<'a> Places<'a> {
     }
 }
 
-impl Board for Places<'_> {
+impl Assignments for Replicas<'_> {
     fn loads(&self) -> &[u32] {
         &self.loads
     }
 
-    fn each_from(&self, from: usize, mut visit: impl FnMut(Pass)) {
+    fn each_from(&self, from: usize, mut visit: impl FnMut(Transfer)) {
         for partition in (0..P).filter(|&partition| self.has(partition, from)) {
-            for to in (0..self.input.members()).filter(|&to| self.may(partition, from, to)) {
+            for to in (0..self.input.members()).filter(|&to| self.can_move(partition, from, to)) {
                 visit(self.input.pass(partition, from, to));
             }
         }
     }
 
-    fn each_to(&self, to: usize, mut visit: impl FnMut(Pass)) {
+    fn each_to(&self, to: usize, mut visit: impl FnMut(Transfer)) {
         for partition in (0..P).filter(|&partition| !self.has(partition, to)) {
-            for &from in self.row(partition).iter().filter(|&&from| self.may(partition, from, to)) {
+            for &from in self.row(partition).iter().filter(|&&from| self.can_move(partition, from, to)) {
                 visit(self.input.pass(partition, from, to));
             }
         }
     }
 
-    fn pass(&mut self, Pass { partition, from, to, .. }: Pass) {
+    fn pass(&mut self, Transfer { partition, from, to, .. }: Transfer) {
         let start = partition * self.input.copies;
         let row = &mut self.owners[start..start + self.input.copies];
         let at = row.iter().position(|&member| member == from).expect("the source owns the replica");
@@ -155,14 +155,14 @@ impl Board for Places<'_> {
 }
 
 /// The coordinator of each partition. Changing it moves no data.
-struct Firsts<'a> {
+struct Coordinators<'a> {
     input: &'a Input,
     /// `copies` members per partition, coordinator first.
     owners: Vec<usize>,
     loads: Vec<u32>,
 }
 
-impl<'a> Firsts<'a> {
+impl<'a> Coordinators<'a> {
     /// Makes the nearest owner of each partition its coordinator.
     fn nearest(input: &'a Input, mut owners: Vec<usize>) -> Self {
         let mut loads = vec![0; input.members()];
@@ -178,24 +178,24 @@ impl<'a> Firsts<'a> {
     }
 }
 
-impl Board for Firsts<'_> {
+impl Assignments for Coordinators<'_> {
     fn loads(&self) -> &[u32] {
         &self.loads
     }
 
-    fn each_from(&self, from: usize, mut visit: impl FnMut(Pass)) {
+    fn each_from(&self, from: usize, mut visit: impl FnMut(Transfer)) {
         for (partition, row) in self.rows().filter(|(_, row)| row[0] == from) {
             row[1..].iter().for_each(|&to| visit(self.input.pass(partition, from, to)));
         }
     }
 
-    fn each_to(&self, to: usize, mut visit: impl FnMut(Pass)) {
+    fn each_to(&self, to: usize, mut visit: impl FnMut(Transfer)) {
         for (partition, row) in self.rows().filter(|(_, row)| row[1..].contains(&to)) {
             visit(self.input.pass(partition, row[0], to));
         }
     }
 
-    fn pass(&mut self, Pass { partition, from, to, .. }: Pass) {
+    fn pass(&mut self, Transfer { partition, from, to, .. }: Transfer) {
         let start = partition * self.input.copies;
         let row = &mut self.owners[start..start + self.input.copies];
         let at = row.iter().position(|&member| member == to).expect("only an owner can come first");

@@ -19,12 +19,12 @@ const ABSENT_MS: u64 = 2_000;
 pub struct Absences {
     /// This node's uptime when each member went down.
     since: BTreeMap<NodeId, Duration>,
-    looked_ms: UnixMs,
+    last_tick_ms: UnixMs,
 }
 
 impl Absences {
     /// Records a liveness change.
-    pub fn sighted(&mut self, id: &NodeId, is_alive: bool, uptime: Duration) {
+    pub fn record_liveness(&mut self, id: &NodeId, is_alive: bool, uptime: Duration) {
         if is_alive {
             self.since.remove(id);
         } else {
@@ -33,9 +33,9 @@ impl Absences {
     }
 
     /// Call once per second. `wall_ms` need not be accurate, but must advance while the machine is suspended.
-    pub fn look(&mut self, view: &View, uptime: Duration, wall_ms: UnixMs) {
-        let looked_ms = std::mem::replace(&mut self.looked_ms, wall_ms);
-        if wall_ms.abs_diff(looked_ms) > ABSENT_MS || !sees_most(view) {
+    pub fn tick(&mut self, view: &View, uptime: Duration, wall_ms: UnixMs) {
+        let last_tick_ms = std::mem::replace(&mut self.last_tick_ms, wall_ms);
+        if wall_ms.abs_diff(last_tick_ms) > ABSENT_MS || !sees_majority(view) {
             // A paused or isolated node has missed failures and writes, so restart the timers.
             self.since.values_mut().for_each(|since| *since = uptime);
         }
@@ -75,17 +75,30 @@ pub fn may_forget(view: &View, peer: PeerIx) -> bool {
         let holders: Peers = route.holders.iter().copied().chain(kept.map(|(ix, _)| *ix)).collect();
         let alive = |of: &Peers| of.iter().filter(|holder| view.is_alive(**holder)).count();
         // This member may have the only copy of data that others lost.
-        let left = |(keepers, needed): (Peers, usize)| !keepers.contains(&peer) || alive(&keepers) >= needed;
+        let left = |(survivors, needed): (Peers, usize)| !survivors.contains(&peer) || alive(&survivors) >= needed;
         !holders.contains(&peer) || 2 * alive(&holders) > holders.len() && route.after_losses().is_none_or(left)
     })
 }
 
 /// Returns true if most owners are alive. An isolated node cannot measure downtime. Members without partitions are
 /// ignored, because each restart of an unnamed node leaves such a record.
-fn sees_most(view: &View) -> bool {
+fn sees_majority(view: &View) -> bool {
     let owners = view.peers().filter(|(_, peer)| peer.partitions > 0);
     let (here, away): (Vec<PeerIx>, Vec<PeerIx>) = owners.map(|(ix, _)| ix).partition(|ix| view.is_alive(*ix));
     away.is_empty() || here.len() > away.len()
+}
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+impl Absences {
+    #[deprecated(note = "renamed to `record_liveness`")]
+    pub fn sighted(&mut self, id: &NodeId, is_alive: bool, uptime: Duration) {
+        Self::record_liveness(self, id, is_alive, uptime)
+    }
+    #[deprecated(note = "renamed to `tick`")]
+    pub fn look(&mut self, view: &View, uptime: Duration, wall_ms: UnixMs) {
+        Self::tick(self, view, uptime, wall_ms)
+    }
 }
 
 #[cfg(test)]
@@ -93,11 +106,11 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use crate::cluster::fixtures::{id, member};
     use crate::cluster::membership::{Member, Membership};
     use crate::cluster::partition_set::PartitionSet;
     use crate::cluster::ring::Ring;
-    use crate::cluster::specimen::{id, member};
-    use crate::cluster::view::{Cartographer, Sighting};
+    use crate::cluster::view::{LivenessReport, ViewBuilder};
 
     /// The view of `a`, with every member holding all partitions.
     fn view(members: &[&str], alive: &[&str]) -> View {
@@ -109,9 +122,9 @@ mod tests {
             membership.set_held(&id(name), 10, PartitionSet::FULL, 1, &PartitionSet::FULL).unwrap();
         }
         let address = "10.0.0.1:5000".parse().unwrap();
-        let sighting = Sighting { liveness: Liveness::Alive, incarnation: 10, address };
-        let seen: BTreeMap<NodeId, Sighting> = alive.iter().map(|name| (id(name), sighting)).collect();
-        Cartographer::new(id("a")).draw(&membership, Arc::new(Ring::build(&membership)), &seen)
+        let sighting = LivenessReport { liveness: Liveness::Alive, incarnation: 10, address };
+        let seen: BTreeMap<NodeId, LivenessReport> = alive.iter().map(|name| (id(name), sighting)).collect();
+        ViewBuilder::new(id("a")).build(&membership, Arc::new(Ring::build(&membership)), &seen)
     }
 
     fn may(members: &[&str], alive: &[&str]) -> bool {
@@ -122,10 +135,10 @@ mod tests {
     #[test]
     fn majority_counts_only_owners() {
         for (alive, most) in [(&["b", "c"][..], true), (&["b"], true), (&[], false)] {
-            assert_eq!(sees_most(&view(&["a", "b", "c"], alive)), most, "{alive:?}");
+            assert_eq!(sees_majority(&view(&["a", "b", "c"], alive)), most, "{alive:?}");
         }
-        assert!(!sees_most(&view(&["a", "b"], &[])));
-        assert!(sees_most(&view(&["a", "b", "c", "former-a", "former-b", "former-c"], &["b", "c"])));
+        assert!(!sees_majority(&view(&["a", "b"], &[])));
+        assert!(sees_majority(&view(&["a", "b", "c", "former-a", "former-b", "former-c"], &["b", "c"])));
     }
 
     /// Counts the ticks after `before` until `b` has been down for ten seconds.
@@ -133,7 +146,7 @@ mod tests {
         let view = view(&["a", "b", "c"], &["c"]);
         let looks = (before + 1..before + 60).take_while(|second| {
             let uptime = Duration::from_secs(*second);
-            absences.look(&view, uptime, wall_ms(*second));
+            absences.tick(&view, uptime, wall_ms(*second));
             !absences.is_long(&id("b"), uptime, Duration::from_secs(10))
         });
         looks.count() as u64
@@ -151,10 +164,10 @@ mod tests {
     #[test]
     fn restarted_member_is_not_absent() {
         let (mut absences, wall_ms) = (Absences::default(), |second| second * 1_000);
-        absences.sighted(&id("b"), true, Duration::from_secs(1));
-        absences.look(&view(&["a", "b", "c"], &["c"]), Duration::from_secs(1), wall_ms(1));
+        absences.record_liveness(&id("b"), true, Duration::from_secs(1));
+        absences.tick(&view(&["a", "b", "c"], &["c"]), Duration::from_secs(1), wall_ms(1));
         for second in 2..20 {
-            absences.look(&view(&["a", "b", "c"], &["b", "c"]), Duration::from_secs(second), wall_ms(second));
+            absences.tick(&view(&["a", "b", "c"], &["b", "c"]), Duration::from_secs(second), wall_ms(second));
             assert!(!absences.is_long(&id("b"), Duration::from_secs(second), Duration::from_secs(10)));
         }
         assert_eq!(looks_until_long(absences, 20, wall_ms), 10, "what was before does not count against it either");

@@ -21,7 +21,7 @@ use super::view::PeerIx;
 /// Older hints are dropped in favour of repair.
 const HINT_AGE_MAX: Duration = Duration::from_secs(3_600);
 /// Memory per hint besides the key: LRU node, hash table slot and allocator rounding.
-const HINT_BYTES_BESIDES: usize = 112;
+const HINT_OVERHEAD_BYTES: usize = 112;
 
 /// A write that a replica missed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,7 +42,7 @@ pub struct Page {
 }
 
 /// The replicas and partitions that need repair because a hint was dropped.
-pub type GivenUp = Vec<(PeerIx, Partition)>;
+pub type DroppedHints = Vec<(PeerIx, Partition)>;
 
 #[derive(Clone, Copy, Debug)]
 struct Missed {
@@ -72,7 +72,7 @@ pub struct Hints {
 }
 
 fn bytes_of(key: &[u8]) -> usize {
-    key.len() + HINT_BYTES_BESIDES
+    key.len() + HINT_OVERHEAD_BYTES
 }
 
 impl Hints {
@@ -90,17 +90,17 @@ impl Hints {
     /// Stores a hint. When full, drops the oldest hints of the replica that uses the most space, so that one long
     /// outage does not displace the others.
     #[must_use]
-    pub fn note(&mut self, peer: PeerIx, key: &[u8], version: Version, now: Moment) -> GivenUp {
+    pub fn store(&mut self, peer: PeerIx, key: &[u8], version: Version, now: Moment) -> DroppedHints {
         if bytes_of(key) > self.bytes_max {
             return vec![(peer, Partition::of(key))];
         }
-        let mut given_up = self.expire(peer, now);
+        let mut dropped = self.expire(peer, now);
         let hash = self.hash.clone();
         let new = || Target { missed: LruCache::unbounded_with_hasher(hash), bytes: 0, page: None };
         let target = self.targets.entry(peer).or_insert_with(new);
         if let Some(missed) = target.missed.get_mut(key) {
             *missed = Missed { version: missed.version.max(version), at: now };
-            return given_up;
+            return dropped;
         }
         target.missed.put(key.into(), Missed { version, at: now });
         target.bytes += bytes_of(key);
@@ -109,12 +109,12 @@ impl Hints {
         while self.bytes > self.bytes_max {
             let (fullest, _) =
                 self.targets.iter().max_by_key(|(_, target)| target.bytes).expect("a hint was just stored");
-            given_up.extend(self.give_up_oldest(*fullest));
+            dropped.extend(self.drop_oldest(*fullest));
         }
-        given_up
+        dropped
     }
 
-    fn give_up_oldest(&mut self, peer: PeerIx) -> Option<(PeerIx, Partition)> {
+    fn drop_oldest(&mut self, peer: PeerIx) -> Option<(PeerIx, Partition)> {
         let target = self.targets.get_mut(&peer)?;
         let (key, _) = target.missed.pop_lru()?;
         target.bytes -= bytes_of(&key);
@@ -125,15 +125,15 @@ impl Hints {
 
     /// Drops a replica's expired hints.
     #[must_use]
-    pub fn expire(&mut self, peer: PeerIx, now: Moment) -> GivenUp {
-        let mut given_up = Vec::new();
+    pub fn expire(&mut self, peer: PeerIx, now: Moment) -> DroppedHints {
+        let mut dropped = Vec::new();
         let is_old = |missed: &Missed| missed.at + HINT_AGE_MAX < now;
         while let Some(target) = self.targets.get(&peer)
             && target.missed.peek_lru().is_some_and(|(_, missed)| is_old(missed))
         {
-            given_up.extend(self.give_up_oldest(peer));
+            dropped.extend(self.drop_oldest(peer));
         }
-        given_up
+        dropped
     }
 
     /// Starts a page of the oldest `hints_max` hints. Returns `None` if there are none or a page is in flight.
@@ -152,11 +152,11 @@ impl Hints {
     }
 
     /// Completes a page. Removes the delivered and dropped hints, unless a newer version was missed meanwhile.
-    pub fn page_over(&mut self, peer: PeerIx, number: u64, handed_over: &[Hint], given_up: &[Hint]) {
+    pub fn finish_page(&mut self, peer: PeerIx, number: u64, delivered: &[Hint], dropped: &[Hint]) {
         // Ignore the page if the member was forgotten meanwhile.
         let Some(target) = self.targets.get_mut(&peer).filter(|target| target.page == Some(number)) else { return };
         target.page = None;
-        let outcomes = [(Counter::HintsHandedOver, handed_over), (Counter::HintsDropped, given_up)];
+        let outcomes = [(Counter::HintsHandedOver, delivered), (Counter::HintsDropped, dropped)];
         for (counter, hint) in outcomes.iter().flat_map(|(counter, hints)| hints.iter().map(|hint| (*counter, hint))) {
             let key = &hint.key[..];
             if target.missed.peek(key).is_some_and(|missed| missed.version == hint.version) {
@@ -202,6 +202,23 @@ impl Hints {
     }
 }
 
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::DroppedHints as GivenUp;
+
+#[doc(hidden)]
+impl Hints {
+    #[deprecated(note = "renamed to `store`")]
+    pub fn note(&mut self, peer: PeerIx, key: &[u8], version: Version, now: Moment) -> DroppedHints {
+        Self::store(self, peer, key, version, now)
+    }
+    #[deprecated(note = "renamed to `finish_page`")]
+    pub fn page_over(&mut self, peer: PeerIx, number: u64, delivered: &[Hint], dropped: &[Hint]) {
+        Self::finish_page(self, peer, number, delivered, dropped)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -209,7 +226,7 @@ mod tests {
 
     const A: PeerIx = PeerIx(1);
     const B: PeerIx = PeerIx(2);
-    const ONE: usize = 1 + HINT_BYTES_BESIDES;
+    const ONE: usize = 1 + HINT_OVERHEAD_BYTES;
 
     fn version(time: u64) -> Version {
         Version { time, origin: 1 }
@@ -227,16 +244,16 @@ mod tests {
     fn repeated_misses_coalesce() {
         let mut hints = Hints::new(10 * ONE, 7);
         for time in [5, 9, 7] {
-            assert_eq!(hints.note(A, b"k", version(time), seconds(1)), []);
+            assert_eq!(hints.store(A, b"k", version(time), seconds(1)), []);
         }
         let page = hints.page(A, 10).expect("a hint is pending");
         assert_eq!(page.hints, [Hint { key: Bytes::from_static(b"k"), version: version(9) }]);
         assert_eq!(hints.page(A, 10), None);
         assert_eq!((hints.pending(), hints.bytes()), (1, ONE), "until it is acknowledged");
-        assert_eq!(hints.note(A, b"k", version(10), seconds(2)), [], "it is missed again");
-        hints.page_over(A, page.number, &page.hints, &[]);
+        assert_eq!(hints.store(A, b"k", version(10), seconds(2)), [], "it is missed again");
+        hints.finish_page(A, page.number, &page.hints, &[]);
         let page = hints.page(A, 10).expect("it has to go again");
-        hints.page_over(A, page.number, &page.hints, &[]);
+        hints.finish_page(A, page.number, &page.hints, &[]);
         assert_eq!((hints.pending(), hints.bytes(), hints.targets().count()), (0, 0, 0));
     }
 
@@ -244,46 +261,50 @@ mod tests {
     fn full_store_drops_from_largest_backlog() {
         let mut hints = Hints::new(4 * ONE, 7);
         for key in [b"1", b"2", b"3"] {
-            assert_eq!(hints.note(A, key, version(1), seconds(1)), []);
+            assert_eq!(hints.store(A, key, version(1), seconds(1)), []);
         }
-        assert_eq!(hints.note(B, b"1", version(1), seconds(1)), []);
-        assert_eq!(hints.note(A, b"1", version(2), seconds(2)), [], "it is there already, and now the youngest");
-        assert_eq!(hints.note(B, b"2", version(1), seconds(2)), [(A, Partition::of(b"2"))]);
+        assert_eq!(hints.store(B, b"1", version(1), seconds(1)), []);
+        assert_eq!(hints.store(A, b"1", version(2), seconds(2)), [], "it is there already, and now the youngest");
+        assert_eq!(hints.store(B, b"2", version(1), seconds(2)), [(A, Partition::of(b"2"))]);
         assert_eq!(keys(hints.page(A, 10)), ["3", "1"]);
         assert_eq!(keys(hints.page(B, 1)), ["1"]);
         let large = [0; 4 * ONE];
-        assert_eq!(hints.note(A, &large, version(1), seconds(2)), [(A, Partition::of(&large))], "it alone is too much");
+        assert_eq!(
+            hints.store(A, &large, version(1), seconds(2)),
+            [(A, Partition::of(&large))],
+            "it alone is too much"
+        );
     }
 
     #[test]
     fn old_hints_expire() {
         let mut hints = Hints::new(4 * ONE, 7);
-        assert_eq!(hints.note(A, b"1", version(1), seconds(0)), []);
-        assert_eq!(hints.note(A, b"2", version(1), seconds(1)), []);
+        assert_eq!(hints.store(A, b"1", version(1), seconds(0)), []);
+        assert_eq!(hints.store(A, b"2", version(1), seconds(1)), []);
         assert_eq!(hints.expire(A, HINT_AGE_MAX), []);
-        assert_eq!(hints.note(A, b"3", version(1), HINT_AGE_MAX + seconds(1)), [(A, Partition::of(b"1"))]);
+        assert_eq!(hints.store(A, b"3", version(1), HINT_AGE_MAX + seconds(1)), [(A, Partition::of(b"1"))]);
         assert_eq!(keys(hints.page(A, 10)), ["2", "3"]);
     }
 
     #[test]
     fn page_of_forgotten_member_is_ignored() {
         let mut hints = Hints::new(4 * ONE, 7);
-        assert_eq!(hints.note(A, b"1", version(1), seconds(0)), []);
+        assert_eq!(hints.store(A, b"1", version(1), seconds(0)), []);
         let old = hints.page(A, 10).expect("a hint is pending");
         hints.forget(A);
         assert_eq!((hints.pending(), hints.bytes()), (0, 0));
-        assert_eq!(hints.note(A, b"2", version(1), seconds(0)), []);
+        assert_eq!(hints.store(A, b"2", version(1), seconds(0)), []);
         let new = hints.page(A, 10).expect("a hint is pending");
-        hints.page_over(A, old.number, &old.hints, &[]);
+        hints.finish_page(A, old.number, &old.hints, &[]);
         assert_eq!(hints.pending_for(A), 1);
-        hints.page_over(A, new.number, &new.hints, &[]);
+        hints.finish_page(A, new.number, &new.hints, &[]);
         assert_eq!(hints.pending_for(A), 0);
     }
 
     #[test]
     fn zero_capacity_disables_hints() {
         let mut hints = Hints::new(0, 7);
-        assert_eq!(hints.note(A, b"1", version(1), seconds(0)), [(A, Partition::of(b"1"))]);
+        assert_eq!(hints.store(A, b"1", version(1), seconds(0)), [(A, Partition::of(b"1"))]);
         assert_eq!((hints.pending(), hints.page(A, 1)), (0, None));
     }
 
@@ -310,8 +331,8 @@ mod tests {
     /// The version and time of the last missed write, by replica and key.
     type Model = BTreeMap<(PeerIx, Vec<u8>), (u64, Moment)>;
 
-    fn give_up(model: &mut Model, given_up: GivenUp) {
-        for (whose, partition) in given_up {
+    fn give_up(model: &mut Model, dropped: DroppedHints) {
+        for (whose, partition) in dropped {
             let is_it = |(peer, key): &&(PeerIx, Vec<u8>)| *peer == whose && Partition::of(key) == partition;
             let oldest = model.keys().filter(is_it).min_by_key(|key| model[*key].1);
             let oldest = oldest.expect("one that was noted").clone();
@@ -337,7 +358,7 @@ mod tests {
                         prop_assert!(model.iter().all(|((known, _), (_, at))| *known != peer || *at + HINT_AGE_MAX >= now));
                         let noted = model.entry((peer, key.clone())).or_default();
                         *noted = (noted.0.max(time), now);
-                        give_up(&mut model, hints.note(peer, &key, version(time), now));
+                        give_up(&mut model, hints.store(peer, &key, version(time), now));
                     }
                     Step::Page(peer, max) => {
                         let Some(page) = hints.page(PeerIx(peer), max) else { continue };
@@ -358,7 +379,7 @@ mod tests {
                                 model.remove(&key);
                             }
                         }
-                        hints.page_over(PeerIx(peer), number, arrived, refused);
+                        hints.finish_page(PeerIx(peer), number, arrived, refused);
                     }
                     Step::Forget(peer) => {
                         pages.remove(&PeerIx(peer));

@@ -10,7 +10,7 @@ use super::view::{Liveness, PeerIx, View};
 
 /// Why a node may not leave. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Stays {
+pub enum LeaveError {
     /// No other member has a weight, so the data would be lost.
     #[error("no other member takes a share, so all data would be lost; stop the node if that is intended")]
     Last,
@@ -30,14 +30,14 @@ pub enum Stays {
 /// Whether `me` may begin to leave.
 ///
 /// # Errors
-/// [`Stays`] says why not.
-pub fn may_leave(view: &View, membership: &Membership, me: &NodeId) -> Result<(), Stays> {
-    if !has_heir(membership, me) {
-        return Err(Stays::Last);
+/// [`LeaveError`] says why not.
+pub fn may_leave(view: &View, membership: &Membership, me: &NodeId) -> Result<(), LeaveError> {
+    if !has_successor(membership, me) {
+        return Err(LeaveError::Last);
     }
     let holds_nothing = membership.member(me).is_none_or(holds_nothing);
     let takes = |member: &Member| member.state == MemberState::Joined && member.weight > 0;
-    let is_anybody_there =
+    let has_live_owner =
         view.others().any(|(_, peer)| peer.liveness == Liveness::Alive && takes(&peer.member) && peer.partitions > 0);
     let superseded = membership.superseded();
     let mut away = view.others().filter(|(_, peer)| {
@@ -45,8 +45,8 @@ pub fn may_leave(view: &View, membership: &Membership, me: &NodeId) -> Result<()
     });
     match away.next() {
         _ if holds_nothing => Ok(()),
-        _ if !is_anybody_there => Err(Stays::Alone),
-        Some((_, peer)) => Err(Stays::Away(peer.member.id.clone())),
+        _ if !has_live_owner => Err(LeaveError::Alone),
+        Some((_, peer)) => Err(LeaveError::Away(peer.member.id.clone())),
         None => Ok(()),
     }
 }
@@ -54,14 +54,14 @@ pub fn may_leave(view: &View, membership: &Membership, me: &NodeId) -> Result<()
 /// Checks that `me` may become a gateway, which moves all of its data as leaving does.
 ///
 /// # Errors
-/// [`Stays`] gives the reason.
-pub fn may_give_up_share(view: &View, membership: &Membership, me: &NodeId) -> Result<(), Stays> {
-    may_leave(view, membership, me).map_err(|stays| if stays == Stays::Last { Stays::Sole } else { stays })
+/// [`LeaveError`] gives the reason.
+pub fn may_give_up_share(view: &View, membership: &Membership, me: &NodeId) -> Result<(), LeaveError> {
+    may_leave(view, membership, me).map_err(|stays| if stays == LeaveError::Last { LeaveError::Sole } else { stays })
 }
 
 /// Returns true if another member will take over the data of `me`. If all members leave at once, the lowest ID gets
 /// false and must cancel its leave.
-pub fn has_heir(membership: &Membership, me: &NodeId) -> bool {
+pub fn has_successor(membership: &Membership, me: &NodeId) -> bool {
     let superseded = membership.superseded();
     let takes = |member: &&Member| member.id != *me && member.weight > 0 && !superseded.contains(&member.id);
     membership.member(me).is_none_or(holds_nothing)
@@ -89,14 +89,19 @@ fn holds_nothing(member: &Member) -> bool {
     member.weight == 0 && member.held_now().is_empty()
 }
 
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::{LeaveError as Stays, has_successor as has_heir};
+
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use crate::cluster::fixtures::{id, member};
     use crate::cluster::ring::Ring;
-    use crate::cluster::specimen::{id, member};
-    use crate::cluster::view::{Cartographer, Sighting};
+    use crate::cluster::view::{LivenessReport, ViewBuilder};
 
     /// Weighted members hold all partitions; those in `leaving` are leaving.
     fn membership(members: &[(&str, u16)], leaving: &[&str]) -> Membership {
@@ -112,30 +117,30 @@ mod tests {
         membership
     }
 
-    fn sighting() -> Sighting {
-        Sighting { liveness: Liveness::Alive, incarnation: 10, address: "10.0.0.1:5000".parse().unwrap() }
+    fn sighting() -> LivenessReport {
+        LivenessReport { liveness: Liveness::Alive, incarnation: 10, address: "10.0.0.1:5000".parse().unwrap() }
     }
 
     /// The membership and view of `me`.
     fn seen_by(me: &str, members: &[(&str, u16)], alive: &[&str]) -> (Membership, View) {
         let membership = membership(members, &[]);
-        let seen: BTreeMap<NodeId, Sighting> = alive.iter().map(|name| (id(name), sighting())).collect();
-        let view = Cartographer::new(id(me)).draw(&membership, Arc::new(Ring::build(&membership)), &seen);
+        let seen: BTreeMap<NodeId, LivenessReport> = alive.iter().map(|name| (id(name), sighting())).collect();
+        let view = ViewBuilder::new(id(me)).build(&membership, Arc::new(Ring::build(&membership)), &seen);
         (membership, view)
     }
 
-    fn may(me: &str, members: &[(&str, u16)], alive: &[&str]) -> Result<(), Stays> {
+    fn may(me: &str, members: &[(&str, u16)], alive: &[&str]) -> Result<(), LeaveError> {
         let (membership, view) = seen_by(me, members, alive);
         may_leave(&view, &membership, &id(me))
     }
 
     #[test]
     fn leaving_requires_a_live_successor() {
-        assert_eq!(may("a", &[("a", 1)], &[]), Err(Stays::Last));
-        assert_eq!(may("a", &[("a", 1), ("gateway", 0)], &["gateway"]), Err(Stays::Last));
-        assert_eq!(may("a", &[("a", 1), ("b", 1)], &[]), Err(Stays::Alone));
+        assert_eq!(may("a", &[("a", 1)], &[]), Err(LeaveError::Last));
+        assert_eq!(may("a", &[("a", 1), ("gateway", 0)], &["gateway"]), Err(LeaveError::Last));
+        assert_eq!(may("a", &[("a", 1), ("b", 1)], &[]), Err(LeaveError::Alone));
         assert_eq!(may("a", &[("a", 1), ("b", 1)], &["b"]), Ok(()));
-        assert_eq!(may("a", &[("a", 1), ("b", 1), ("c", 1)], &["b"]), Err(Stays::Away(id("c"))));
+        assert_eq!(may("a", &[("a", 1), ("b", 1), ("c", 1)], &["b"]), Err(LeaveError::Away(id("c"))));
         assert_eq!(may("a", &[("a", 1), ("b", 1), ("gateway", 0)], &["b"]), Ok(()));
         assert_eq!(may("gateway", &[("a", 1), ("gateway", 0)], &[]), Ok(()), "it has nothing to hand over");
     }
@@ -146,9 +151,9 @@ mod tests {
             let (membership, view) = seen_by("a", members, alive);
             may_give_up_share(&view, &membership, &id("a"))
         };
-        assert_eq!(give_up(&[("a", 1)], &[]), Err(Stays::Sole));
-        assert_eq!(give_up(&[("a", 1), ("gateway", 0)], &["gateway"]), Err(Stays::Sole));
-        assert_eq!(give_up(&[("a", 1), ("b", 1)], &[]), Err(Stays::Alone));
+        assert_eq!(give_up(&[("a", 1)], &[]), Err(LeaveError::Sole));
+        assert_eq!(give_up(&[("a", 1), ("gateway", 0)], &["gateway"]), Err(LeaveError::Sole));
+        assert_eq!(give_up(&[("a", 1), ("b", 1)], &[]), Err(LeaveError::Alone));
         assert_eq!(give_up(&[("a", 1), ("b", 1)], &["b"]), Ok(()));
     }
 
@@ -161,7 +166,7 @@ mod tests {
         }
         let waits = |alive: &[&str]| {
             let seen = alive.iter().map(|name| (id(name), sighting())).collect();
-            let view = Cartographer::new(id("b")).draw(&membership, Arc::new(Ring::build(&membership)), &seen);
+            let view = ViewBuilder::new(id("b")).build(&membership, Arc::new(Ring::build(&membership)), &seen);
             let a = view.find(&id("a")).unwrap().0;
             let waits: Vec<_> = waits_for(&view, a).into_iter().map(|(id, n)| (id.to_string(), n)).collect();
             let owned = |name| view.find(&id(name)).unwrap().1.partitions;
@@ -178,7 +183,7 @@ mod tests {
     fn lowest_id_stays_when_all_leave() {
         let heir = |members: &[(&str, u16)], leaving: &[&str]| {
             let membership = membership(members, leaving);
-            leaving.iter().map(|me| has_heir(&membership, &id(me))).collect::<Vec<_>>()
+            leaving.iter().map(|me| has_successor(&membership, &id(me))).collect::<Vec<_>>()
         };
         let three = [("a", 1), ("b", 1), ("c", 1)];
         assert_eq!(heir(&three, &["a", "b"]), [true, true], "c is there");

@@ -21,7 +21,7 @@ enum Phase {
 
 /// The result of a link health check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Finding {
+pub enum LinkHealth {
     /// No reply is overdue.
     Fine,
     /// Half the silence timeout has passed; ping the peer, which may be busy. Reported once.
@@ -105,7 +105,7 @@ impl Link {
     }
 
     /// Records that the peer sent bytes or accepted blocked output.
-    pub fn lives(&mut self, at: Moment) {
+    pub fn record_activity(&mut self, at: Moment) {
         if at > self.quiet_since {
             self.restart(at);
         }
@@ -117,7 +117,7 @@ impl Link {
     }
 
     /// Restarts the silence timer after a local pause, because replies may still be unread.
-    pub fn excuse(&mut self, now: Moment) {
+    pub fn resume_after_pause(&mut self, now: Moment) {
         if !self.stalled {
             self.restart(now);
         }
@@ -130,23 +130,23 @@ impl Link {
     }
 
     /// Checks the link's health. `waiting` means that a reply is outstanding.
-    pub fn look(&mut self, waiting: bool, now: Moment) -> Finding {
+    pub fn check(&mut self, waiting: bool, now: Moment) -> LinkHealth {
         let silence = now.saturating_sub(self.quiet_since);
         if self.stalled {
-            return if silence > LINK_STALL_MAX { Finding::Lost } else { Finding::Stalled };
+            return if silence > LINK_STALL_MAX { LinkHealth::Lost } else { LinkHealth::Stalled };
         }
         if !self.is_open() || !waiting {
-            return Finding::Fine;
+            return LinkHealth::Fine;
         }
         if silence > LINK_SILENCE_MAX {
             self.stalled = true;
-            return Finding::Silent;
+            return LinkHealth::Silent;
         }
         if silence > LINK_SILENCE_MAX / 2 && !self.pinged {
             self.pinged = true;
-            return Finding::Quiet;
+            return LinkHealth::Quiet;
         }
-        Finding::Fine
+        LinkHealth::Fine
     }
 
     /// A lower bound on the peer's clock at `moment`, in Unix milliseconds; 0 before the handshake.
@@ -159,8 +159,29 @@ impl Link {
 /// The latest time at which a peer may start a request sent at `now`. Allows for the transfer of `ahead_bytes`, which
 /// includes the request. Until then, callers must assume that it may still start.
 pub fn begins_until(now: Moment, ahead_bytes: u64) -> Moment {
-    let way_ms = ahead_bytes.saturating_mul(1_000) / LINK_BYTES_PER_SEC_MIN;
-    now + CALL_BEGINS_MAX + Duration::from_millis(way_ms)
+    let transfer_ms = ahead_bytes.saturating_mul(1_000) / LINK_BYTES_PER_SEC_MIN;
+    now + CALL_BEGINS_MAX + Duration::from_millis(transfer_ms)
+}
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::LinkHealth as Finding;
+
+#[doc(hidden)]
+impl Link {
+    #[deprecated(note = "renamed to `record_activity`")]
+    pub fn lives(&mut self, at: Moment) {
+        Self::record_activity(self, at)
+    }
+    #[deprecated(note = "renamed to `resume_after_pause`")]
+    pub fn excuse(&mut self, now: Moment) {
+        Self::resume_after_pause(self, now)
+    }
+    #[deprecated(note = "renamed to `check`")]
+    pub fn look(&mut self, waiting: bool, now: Moment) -> LinkHealth {
+        Self::check(self, waiting, now)
+    }
 }
 
 #[cfg(test)]
@@ -181,7 +202,7 @@ mod tests {
 
     #[test]
     fn silent_link_is_pinged_then_stalled_then_lost() {
-        use Finding::*;
+        use LinkHealth::*;
         let mut link = open_since(1_000);
         let looks = [
             (1_100, Fine),
@@ -194,7 +215,7 @@ mod tests {
             (3_001, Lost),
         ];
         for (now, finding) in looks {
-            assert_eq!(link.look(true, ms(now)), finding, "at {now}");
+            assert_eq!(link.check(true, ms(now)), finding, "at {now}");
         }
     }
 
@@ -202,34 +223,34 @@ mod tests {
     fn slow_transfer_is_not_silence() {
         let mut link = open_since(0);
         for now in (40..=540).step_by(40) {
-            link.lives(ms(now - 3));
-            assert_eq!(link.look(true, ms(now)), Finding::Fine, "at {now}");
+            link.record_activity(ms(now - 3));
+            assert_eq!(link.check(true, ms(now)), LinkHealth::Fine, "at {now}");
         }
-        assert_eq!(link.look(true, ms(520 - 3 + 201)), Finding::Silent);
+        assert_eq!(link.check(true, ms(520 - 3 + 201)), LinkHealth::Silent);
     }
 
     #[test]
     fn idle_and_dialling_links_do_not_stall() {
         let mut link = open_since(0);
-        assert_eq!(link.look(false, ms(9_000)), Finding::Fine);
+        assert_eq!(link.check(false, ms(9_000)), LinkHealth::Fine);
         link.awaits(ms(9_000));
-        assert_eq!(link.look(true, ms(9_100)), Finding::Fine);
+        assert_eq!(link.check(true, ms(9_100)), LinkHealth::Fine);
         link.close(ms(9_100));
         link.dial(ms(9_500));
-        assert_eq!(link.look(true, ms(19_000)), Finding::Fine);
+        assert_eq!(link.check(true, ms(19_000)), LinkHealth::Fine);
     }
 
     #[test]
     fn only_activity_ends_a_stall() {
         let mut link = open_since(0);
-        assert_eq!(link.look(true, ms(201)), Finding::Silent);
-        link.excuse(ms(300));
+        assert_eq!(link.check(true, ms(201)), LinkHealth::Silent);
+        link.resume_after_pause(ms(300));
         assert!(link.is_stalled());
-        link.lives(ms(310));
+        link.record_activity(ms(310));
         assert!(!link.is_stalled());
-        assert_eq!(link.look(true, ms(500)), Finding::Quiet);
-        link.excuse(ms(520));
-        assert_eq!(link.look(true, ms(600)), Finding::Fine);
+        assert_eq!(link.check(true, ms(500)), LinkHealth::Quiet);
+        link.resume_after_pause(ms(520));
+        assert_eq!(link.check(true, ms(600)), LinkHealth::Fine);
     }
 
     #[test]
@@ -263,14 +284,14 @@ mod tests {
                 now += pause;
                 match step {
                     0 => {
-                        link.lives(ms(now));
+                        link.record_activity(ms(now));
                         alive = now;
                     }
-                    1 => link.excuse(ms(now)),
-                    _ => match link.look(true, ms(now)) {
-                        Finding::Silent => prop_assert!(link.is_stalled() && ms(alive) + LINK_SILENCE_MAX < ms(now)),
-                        Finding::Fine | Finding::Quiet => prop_assert!(!link.is_stalled()),
-                        Finding::Stalled | Finding::Lost => prop_assert!(link.is_stalled()),
+                    1 => link.resume_after_pause(ms(now)),
+                    _ => match link.check(true, ms(now)) {
+                        LinkHealth::Silent => prop_assert!(link.is_stalled() && ms(alive) + LINK_SILENCE_MAX < ms(now)),
+                        LinkHealth::Fine | LinkHealth::Quiet => prop_assert!(!link.is_stalled()),
+                        LinkHealth::Stalled | LinkHealth::Lost => prop_assert!(link.is_stalled()),
                     },
                 }
             }

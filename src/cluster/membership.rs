@@ -186,16 +186,16 @@ impl Member {
 
     /// The previous incarnation's claim, if the member is durable and has not yet replaced it.
     pub fn held_before(&self) -> PartitionSet {
-        if self.durable { self.held_in_former_life() } else { PartitionSet::EMPTY }
+        if self.durable { self.held_in_previous_incarnation() } else { PartitionSet::EMPTY }
     }
 
     /// Partitions lost in a restart and not yet recovered.
     pub fn lost(&self) -> PartitionSet {
         let lost = self.held.lost.unwrap_or_default();
-        if self.durable { lost } else { lost.union(&self.held_in_former_life()) }
+        if self.durable { lost } else { lost.union(&self.held_in_previous_incarnation()) }
     }
 
-    fn held_in_former_life(&self) -> PartitionSet {
+    fn held_in_previous_incarnation(&self) -> PartitionSet {
         if self.held.incarnation < self.incarnation { self.held.partitions } else { PartitionSet::EMPTY }
     }
 
@@ -405,8 +405,8 @@ impl Membership {
         me.held = known.map_or(me.held, |known| known.held.max(me.held));
         if known.is_some_and(Member::is_tombstone) {
             // The member missed writes while it was removed, so its old claim is invalid.
-            let same_life = me.held.incarnation == me.incarnation;
-            let held_revision = if same_life { me.held.held_revision + 1 } else { 0 };
+            let same_incarnation = me.held.incarnation == me.incarnation;
+            let held_revision = if same_incarnation { me.held.held_revision + 1 } else { 0 };
             me.held = Held { incarnation: me.incarnation, held_revision, ..Held::default() };
         }
         me.revision = known.map_or(1, |known| known.revision);
@@ -453,11 +453,11 @@ impl Membership {
         if member.held.incarnation > incarnation {
             return Err(Refused::LaterLife(id.clone()));
         }
-        let same_life = member.held.incarnation == incarnation;
-        if same_life && member.held.partitions == partitions && member.held.founding == founding {
+        let same_incarnation = member.held.incarnation == incarnation;
+        if same_incarnation && member.held.partitions == partitions && member.held.founding == founding {
             return Ok(false);
         }
-        let held_revision = if same_life { member.held.held_revision + 1 } else { 1 };
+        let held_revision = if same_incarnation { member.held.held_revision + 1 } else { 1 };
         if held_revision > REVISION_MAX {
             return Err(Refused::BadRevision(id.clone()));
         }

@@ -4,6 +4,8 @@
 mod assignment;
 mod balance;
 pub(crate) mod features;
+#[cfg(test)]
+pub(crate) mod fixtures;
 pub mod forget;
 pub mod gossip;
 pub mod hints;
@@ -15,14 +17,17 @@ pub mod partition_set;
 pub mod placement;
 pub mod plan;
 pub mod pubsub;
+pub mod quorum_read;
 pub mod ring;
 pub mod safety;
-pub mod settle;
 pub mod slots;
-#[cfg(test)]
-pub(crate) mod specimen;
 pub(crate) mod standby;
-pub mod survey;
 pub mod sync;
 pub mod tally;
 pub mod view;
+pub mod watermark;
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::{quorum_read as survey, watermark as settle};

@@ -33,7 +33,7 @@ pub struct Posted {
 
 /// The records of one frame.
 #[derive(Debug)]
-struct Parcel {
+struct RecordBatch {
     sequence: u64,
     records: Vec<Posted>,
     /// The records, encoded one after another: a part of the frame that carries them.
@@ -60,7 +60,7 @@ pub struct Outbox {
     open: Vec<u8>,
     open_records: Vec<Posted>,
     open_awaited: bool,
-    sent: VecDeque<Parcel>,
+    sent: VecDeque<RecordBatch>,
     diverged: PartitionSet,
 }
 
@@ -106,7 +106,7 @@ impl Outbox {
     }
 
     /// Returns true if the open frame has reached its target size.
-    pub fn is_ripe(&self) -> bool {
+    pub fn should_flush(&self) -> bool {
         self.open.len() >= FRAME_BYTES_TARGET
     }
 
@@ -128,7 +128,7 @@ impl Outbox {
         let frame = frame(sequence, records.len(), &self.open);
         // Share the frame's buffer to avoid a second copy.
         let encoded = frame.slice(frame.len() - self.open.len()..);
-        self.sent.push_back(Parcel { sequence, records, encoded });
+        self.sent.push_back(RecordBatch { sequence, records, encoded });
         self.open.clear();
         self.open.shrink_to(2 * FRAME_BYTES_TARGET);
         Some(frame)
@@ -137,10 +137,10 @@ impl Outbox {
     /// Records an acknowledgement and returns the frame's records, or none for an unknown sequence.
     pub fn acknowledged(&mut self, sequence: u64) -> Vec<Posted> {
         // Acknowledgements arrive almost in order, so the search is short.
-        let Some(at) = self.sent.iter().position(|parcel| parcel.sequence == sequence) else { return Vec::new() };
-        let parcel = self.sent.remove(at).expect("the position was just found");
-        self.bytes -= parcel.encoded.len();
-        parcel.records
+        let Some(at) = self.sent.iter().position(|batch| batch.sequence == sequence) else { return Vec::new() };
+        let batch = self.sent.remove(at).expect("the position was just found");
+        self.bytes -= batch.encoded.len();
+        batch.records
     }
 
     /// Removes all outstanding records after a link failure and marks their partitions diverged.
@@ -148,13 +148,13 @@ impl Outbox {
         let mut lost = Lost::default();
         let (open, encoded) = (std::mem::take(&mut self.open_records), std::mem::take(&mut self.open));
         self.open_awaited = false;
-        let open = Parcel { sequence: self.next_sequence, records: open, encoded: encoded.into() };
-        for parcel in std::mem::take(&mut self.sent).into_iter().chain([open]) {
-            for posted in parcel.records {
+        let open = RecordBatch { sequence: self.next_sequence, records: open, encoded: encoded.into() };
+        for batch in std::mem::take(&mut self.sent).into_iter().chain([open]) {
+            for posted in batch.records {
                 self.mark_diverged(posted.partition);
                 lost.waiting.extend(posted.ticket);
             }
-            lost.encoded.push(parcel.encoded);
+            lost.encoded.push(batch.encoded);
         }
         self.bytes = 0;
         lost
@@ -180,7 +180,7 @@ impl Outbox {
 
     /// Whether everything up to `sequence` has been acknowledged.
     pub fn is_acknowledged_to(&self, sequence: u64) -> bool {
-        self.sent.front().is_none_or(|parcel| parcel.sequence > sequence)
+        self.sent.front().is_none_or(|batch| batch.sequence > sequence)
     }
 
     /// Whether something was sent and not acknowledged.
@@ -191,6 +191,15 @@ impl Outbox {
     /// Bytes unsent and unacknowledged.
     pub fn bytes(&self) -> usize {
         self.bytes
+    }
+}
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+impl Outbox {
+    #[deprecated(note = "renamed to `should_flush`")]
+    pub fn is_ripe(&self) -> bool {
+        Self::should_flush(self)
     }
 }
 

@@ -121,7 +121,7 @@ pub(super) fn bounds(share: u64, limit: u32) -> Bounds {
     let tenth_below = (share * 9).div_ceil(10 * PLACE);
     let most = (share.div_ceil(PLACE).max(tenth_above) as u32).clamp(1, limit.max(1));
     let least = ((share / PLACE).min(tenth_below) as u32).clamp(1, most);
-    Bounds { least, most }
+    Bounds { min: least, max: most }
 }
 
 #[cfg(test)]
@@ -181,9 +181,9 @@ mod tests {
 
     #[test]
     fn bounds_are_within_ten_percent() {
-        assert_eq!(bounds(3072 * PLACE / 10, 1024), Bounds { least: 277, most: 337 });
-        assert_eq!(bounds(3 * PLACE + 1, 1024), Bounds { least: 3, most: 4 });
-        assert_eq!(bounds(1024 * PLACE, 1024), Bounds { least: 922, most: 1024 });
-        assert_eq!(bounds(1, 1024), Bounds { least: 1, most: 1 });
+        assert_eq!(bounds(3072 * PLACE / 10, 1024), Bounds { min: 277, max: 337 });
+        assert_eq!(bounds(3 * PLACE + 1, 1024), Bounds { min: 3, max: 4 });
+        assert_eq!(bounds(1024 * PLACE, 1024), Bounds { min: 922, max: 1024 });
+        assert_eq!(bounds(1, 1024), Bounds { min: 1, max: 1 });
     }
 }

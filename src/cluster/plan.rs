@@ -48,7 +48,7 @@ impl Share {
 
 /// Why a change can't be planned.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unplanned {
+pub enum PlanError {
     /// The member does not exist.
     #[error("no such member")]
     NoMember,
@@ -115,8 +115,8 @@ pub type Plan = BTreeMap<NodeId, Moves>;
 /// Returns the ring that results from `change`.
 ///
 /// # Errors
-/// [`Unplanned`].
-pub fn ring_after(view: &View, change: &Change) -> Result<Ring, Unplanned> {
+/// [`PlanError`].
+pub fn ring_after(view: &View, change: &Change) -> Result<Ring, PlanError> {
     let mut membership = Membership::default();
     for (_, peer) in view.peers() {
         membership.join(peer.member.clone())?;
@@ -124,9 +124,9 @@ pub fn ring_after(view: &View, change: &Change) -> Result<Ring, Unplanned> {
             membership.leave(&peer.member.id)?;
         }
     }
-    let named = |id: &NodeId| membership.member(id).cloned().ok_or(Unplanned::NoMember);
+    let named = |id: &NodeId| membership.member(id).cloned().ok_or(PlanError::NoMember);
     match change {
-        Change::Join { id, .. } if membership.member(id).is_some() => return Err(Unplanned::IsMember(id.clone())),
+        Change::Join { id, .. } if membership.member(id).is_some() => return Err(PlanError::IsMember(id.clone())),
         Change::Join { id, share } => {
             // Use a unique address so that no member is superseded.
             let mut member = Member::new(id.clone(), format!("{id}.invalid:1"));
@@ -178,14 +178,19 @@ fn put(plan: &mut Plan, before: &[NodeId], after: &[NodeId], load: Load) {
     }
 }
 
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::PlanError as Unplanned;
+
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use crate::cluster::fixtures::{id, member};
     use crate::cluster::partition_set::PartitionSet;
-    use crate::cluster::specimen::{id, member};
-    use crate::cluster::view::Cartographer;
+    use crate::cluster::view::ViewBuilder;
 
     /// The view of `a` of members that hold all they own, with two copies of each partition.
     fn view(names: &[&str]) -> View {
@@ -199,7 +204,7 @@ mod tests {
             let owned: PartitionSet = Partition::all().filter(owns).collect();
             membership.set_held(&id(name), 10, owned, 1, &owned).unwrap();
         }
-        Cartographer::new(id("a")).draw(&membership, Arc::new(Ring::build(&membership)), &BTreeMap::new())
+        ViewBuilder::new(id("a")).build(&membership, Arc::new(Ring::build(&membership)), &BTreeMap::new())
     }
 
     /// Ten keys of a hundred bytes in each partition, but for the first, which has a thousand.
@@ -262,7 +267,7 @@ mod tests {
         membership
             .join(Member { replication: 2, incarnation: 1, ..Member::new(id("d"), "d.invalid:1".into()) })
             .unwrap();
-        of_three = Cartographer::new(id("a")).draw(&membership, Arc::new(Ring::build(&membership)), &BTreeMap::new());
+        of_three = ViewBuilder::new(id("a")).build(&membership, Arc::new(Ring::build(&membership)), &BTreeMap::new());
         assert_eq!(pending(&of_three, &sizes()), plan);
     }
 
@@ -278,8 +283,8 @@ mod tests {
     fn invalid_changes_are_rejected() {
         let view = view(&["a", "b"]);
         let refused = |change: Change| ring_after(&view, &change).unwrap_err();
-        assert_eq!(refused(Change::Go(id("x"))), Unplanned::NoMember);
-        assert_eq!(refused(Change::Join { id: id("a"), share: Share::default() }), Unplanned::IsMember(id("a")));
-        assert_eq!(refused(Change::Share(id("x"), Share::default())), Unplanned::NoMember);
+        assert_eq!(refused(Change::Go(id("x"))), PlanError::NoMember);
+        assert_eq!(refused(Change::Join { id: id("a"), share: Share::default() }), PlanError::IsMember(id("a")));
+        assert_eq!(refused(Change::Share(id("x"), Share::default())), PlanError::NoMember);
     }
 }

@@ -47,27 +47,27 @@ mod tests {
 
     use super::*;
     use crate::base::id::NodeId;
+    use crate::cluster::fixtures::{id, member};
     use crate::cluster::membership::{Member, Membership};
     use crate::cluster::partition_set::PartitionSet;
     use crate::cluster::ring::Ring;
-    use crate::cluster::specimen::{id, member};
-    use crate::cluster::view::{Cartographer, Sighting};
+    use crate::cluster::view::{LivenessReport, ViewBuilder};
 
     /// The view of `a`, with every member holding all partitions.
     fn view(members: &[&str], away: &[&str], copies: u16, leaves: bool) -> View {
         let mut membership = Membership::default();
         let address = "10.0.0.1:5000".parse().unwrap();
-        let mut seen: BTreeMap<NodeId, Sighting> = BTreeMap::new();
+        let mut seen: BTreeMap<NodeId, LivenessReport> = BTreeMap::new();
         for name in members {
             membership.join(Member { replication: copies, ..member(name) }).unwrap();
             membership.set_held(&id(name), 10, PartitionSet::FULL, 1, &PartitionSet::FULL).unwrap();
             let liveness = if away.contains(name) { Liveness::Down } else { Liveness::Alive };
-            seen.insert(id(name), Sighting { liveness, incarnation: 10, address });
+            seen.insert(id(name), LivenessReport { liveness, incarnation: 10, address });
         }
         if leaves {
             membership.leave(&id("a")).unwrap();
         }
-        Cartographer::new(id("a")).draw(&membership, Arc::new(Ring::build(&membership)), &seen)
+        ViewBuilder::new(id("a")).build(&membership, Arc::new(Ring::build(&membership)), &seen)
     }
 
     #[test]
@@ -96,15 +96,15 @@ mod tests {
             membership.set_held(&id(name), 10, held, 1, &PartitionSet::FULL).unwrap();
         }
         let sighting =
-            Sighting { liveness: Liveness::Alive, incarnation: 10, address: "10.0.0.1:5000".parse().unwrap() };
+            LivenessReport { liveness: Liveness::Alive, incarnation: 10, address: "10.0.0.1:5000".parse().unwrap() };
         let seen = BTreeMap::from([(id("b"), sighting)]);
-        let view = Cartographer::new(id("a")).draw(&membership, Arc::new(Ring::build(&membership)), &seen);
+        let view = ViewBuilder::new(id("a")).build(&membership, Arc::new(Ring::build(&membership)), &seen);
         assert_eq!(not_safe_to_stop(&view, Own::default()), None);
         for name in ["a", "b"] {
             let member = membership.member(&id(name)).unwrap().clone();
             membership.join(Member { weight: 0, ..member }).unwrap();
         }
-        let view = Cartographer::new(id("a")).draw(&membership, Arc::new(Ring::build(&membership)), &seen);
+        let view = ViewBuilder::new(id("a")).build(&membership, Arc::new(Ring::build(&membership)), &seen);
         let why = not_safe_to_stop(&view, Own::default());
         assert_eq!(why.as_deref(), Some("no member takes a share, so the data has no new owner"));
     }

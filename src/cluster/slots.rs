@@ -84,26 +84,26 @@ pub fn evened(mut ranges: Vec<SlotRange>) -> Vec<SlotRange> {
 /// Each Trellis node answers for the whole cluster, so redis-py must ask only one.
 pub fn introduced(ranges: Vec<SlotRange>) -> Vec<SlotRange> {
     let mut known: BTreeSet<PeerIx> = BTreeSet::new();
-    let (mut told, mut left) = (Vec::with_capacity(ranges.len()), ranges);
+    let (mut ordered, mut left) = (Vec::with_capacity(ranges.len()), ranges);
     while !left.is_empty() {
-        let before = told.len();
+        let before = ordered.len();
         let mut later = Vec::new();
         for range in left {
             if range.serving.first().is_none_or(|leader| known.contains(leader)) {
                 known.extend(&range.serving);
-                told.push(range);
+                ordered.push(range);
             } else {
                 later.push(range);
             }
         }
-        if told.len() == before {
+        if ordered.len() == before {
             let first = later.remove(0);
             known.extend(&first.serving);
-            told.push(first);
+            ordered.push(first);
         }
         left = later;
     }
-    told
+    ordered
 }
 
 /// Completes [`introduced`] when there are too few copies for reordering to suffice: every further member that would
@@ -152,11 +152,11 @@ mod tests {
 
     use super::*;
     use crate::base::slot::SLOTS;
+    use crate::cluster::fixtures::{id, member};
     use crate::cluster::membership::{Member, Membership};
     use crate::cluster::partition_set::PartitionSet;
     use crate::cluster::ring::Ring;
-    use crate::cluster::specimen::{id, member};
-    use crate::cluster::view::{Cartographer, Liveness, Sighting};
+    use crate::cluster::view::{Liveness, LivenessReport, ViewBuilder};
 
     /// The view of `a`. Members in `late` hold nothing; the others hold everything.
     fn drawn(names: &[&str], late: &[&str], down: &[&str], replication: u16) -> View {
@@ -168,10 +168,10 @@ mod tests {
             membership.set_held(&id(name), 10, held, 1, &PartitionSet::FULL).unwrap();
             let liveness = if down.contains(name) { Liveness::Down } else { Liveness::Alive };
             let address = "10.0.0.1:5000".parse().unwrap();
-            sightings.insert(id(name), Sighting { liveness, incarnation: 10, address });
+            sightings.insert(id(name), LivenessReport { liveness, incarnation: 10, address });
         }
         let ring = Arc::new(Ring::build(&membership));
-        Cartographer::new(id("a")).draw(&membership, ring, &sightings)
+        ViewBuilder::new(id("a")).build(&membership, ring, &sightings)
     }
 
     /// The ranges when every member holds exactly its own partitions.
@@ -187,9 +187,9 @@ mod tests {
             let held: PartitionSet = Partition::all().filter(owns).collect();
             membership.set_held(&id(name), 10, held, 1, &PartitionSet::FULL).unwrap();
             let address = "10.0.0.1:5000".parse().unwrap();
-            sightings.insert(id(name), Sighting { liveness: Liveness::Alive, incarnation: 10, address });
+            sightings.insert(id(name), LivenessReport { liveness: Liveness::Alive, incarnation: 10, address });
         }
-        ranges(&Cartographer::new(id(&names[0])).draw(&membership, ring, &sightings))
+        ranges(&ViewBuilder::new(id(&names[0])).build(&membership, ring, &sightings))
     }
 
     fn peer(view: &View, name: &str) -> PeerIx {
@@ -262,14 +262,14 @@ mod tests {
     #[test]
     fn only_one_member_first_appears_as_primary() {
         for members in [3, 4, 6, 40] {
-            let told = introduced(placed(&names(members), 3));
+            let ordered = introduced(placed(&names(members), 3));
             let (mut seen, mut led_first) = (BTreeSet::new(), 0);
-            for range in &told {
+            for range in &ordered {
                 led_first += usize::from(seen.insert(range.serving[0]));
                 seen.extend(range.serving.iter().copied());
             }
             assert_eq!((seen.len(), led_first), (members, 1));
-            let mut sorted = told;
+            let mut sorted = ordered;
             sorted.sort_by_key(|range| range.first);
             assert_eq!(sorted, placed(&names(members), 3), "nothing is lost");
         }

@@ -11,10 +11,11 @@ use crate::base::level::Level;
 use crate::base::slot::Partition;
 
 use super::partition_set::PartitionSet;
-use super::settle::{self, SETTLE_EVERY_MS};
 use super::view::{Liveness, PeerIx, Peers, View};
+use super::watermark::{self, SETTLE_EVERY_MS};
 
 mod catch_up;
+mod locks;
 mod pairs;
 mod progress;
 mod quorum_gc;
@@ -23,21 +24,20 @@ mod returned;
 mod sessions;
 #[cfg(test)]
 mod tests;
-mod turns;
 
 pub(crate) use catch_up::Backlog;
+use locks::RepairLocks;
 use pairs::{Pair, Pairs};
 pub use progress::Moving;
 pub use sessions::{PARTITIONS_PER_SESSION, REST_MS_MIN, SessionEnd};
-use turns::Turns;
 
 /// Interval between full repair rounds.
 const ROUND_EVERY_MS: u64 = 10_000;
 /// Grace period after an ownership change, in which coordinators may still write only to the old owners.
-const SETTLE_MS: u64 = 1_500;
+const OWNERSHIP_GRACE_MS: u64 = 1_500;
 /// Nodes bootstrap together if they find no holder for this long after reaching most seeds. A node that cannot reach
 /// its seeds never bootstraps, because two clusters would then both acknowledge at quorum.
-const FOUND_AFTER_MS: u64 = 10_000;
+const BOOTSTRAP_AFTER_MS: u64 = 10_000;
 /// How long a node without seeds listens for an existing cluster before it bootstraps one. Members probe the address of
 /// a lost member three times or more within this window.
 const DISCOVERY_MS: u64 = 700;
@@ -101,11 +101,11 @@ pub enum Step {
 
 /// A repair in flight.
 #[derive(Clone, Copy, Debug)]
-struct Asked {
+struct InFlightRepair {
     /// The route fingerprint at its start.
     mark: u32,
     /// No missed write has been reported since its start.
-    holds: bool,
+    valid: bool,
 }
 
 /// Repair and rebalancing state of one node.
@@ -113,15 +113,15 @@ struct Asked {
 pub struct Planner {
     started_ms: UnixMs,
     seeds_met_ms: Option<UnixMs>,
-    founding: Option<u64>,
+    bootstrap_id: Option<u64>,
     /// End of the discovery window of a node without seeds.
     discovery_until: Option<UnixMs>,
     catch_up: catch_up::CatchUp,
     held: PartitionSet,
     /// Partitions with data from an earlier claim that has not been renewed.
-    kept: PartitionSet,
+    recovered: PartitionSet,
     /// See [`Self::set_keeps`].
-    keeps: bool,
+    can_persist: bool,
     /// Earliest time of the next partial claim or release.
     next_claim_ms: UnixMs,
     pending: BTreeMap<PeerIx, PartitionSet>,
@@ -129,17 +129,17 @@ pub struct Planner {
     changed_ms: BTreeMap<Partition, UnixMs>,
     not_before_ms: BTreeMap<PeerIx, UnixMs>,
     busy: BTreeSet<PeerIx>,
-    asked: BTreeMap<(Partition, PeerIx), Asked>,
-    turns: Turns,
+    in_flight: BTreeMap<(Partition, PeerIx), InFlightRepair>,
+    turns: RepairLocks,
     /// The starting partition of each peer's next session.
     next_choice: BTreeMap<PeerIx, Partition>,
     next_settle_ms: UnixMs,
     /// See [`Self::foreign`].
     foreign: PartitionSet,
-    bowed: bool,
+    bootstrap_changed: bool,
     /// How many times this incarnation was forgotten.
     lapses: u32,
-    lapsed: bool,
+    was_forgotten: bool,
     /// When copies began to move to or from this node.
     begun: Option<progress::Begun>,
     /// When this node started leaving.
@@ -164,24 +164,24 @@ impl Planner {
             seeds_met_ms: None,
             discovery_until: None,
             catch_up: catch_up::CatchUp::default(),
-            founding: (!has_seeds).then_some(now),
+            bootstrap_id: (!has_seeds).then_some(now),
             held: if has_seeds { PartitionSet::EMPTY } else { PartitionSet::FULL },
-            kept: PartitionSet::EMPTY,
-            keeps: true,
+            recovered: PartitionSet::EMPTY,
+            can_persist: true,
             next_claim_ms: now,
             pending: BTreeMap::new(),
             pairs: Pairs::new(),
             changed_ms: BTreeMap::new(),
             not_before_ms: BTreeMap::new(),
             busy: BTreeSet::new(),
-            asked: BTreeMap::new(),
-            turns: Turns::default(),
+            in_flight: BTreeMap::new(),
+            turns: RepairLocks::default(),
             next_choice: BTreeMap::new(),
             next_settle_ms: now + SETTLE_EVERY_MS,
             foreign: PartitionSet::EMPTY,
-            bowed: false,
+            bootstrap_changed: false,
             lapses: 0,
-            lapsed: false,
+            was_forgotten: false,
             begun: None,
             leaving_since_ms: None,
             next_round_ms: now + ROUND_EVERY_MS,
@@ -199,11 +199,11 @@ impl Planner {
     fn end_discovery(&mut self, view: &View, now: UnixMs) {
         let is_unheld =
             |partition| view.route(partition).holders.is_empty() && view.route(partition).returning.is_empty();
-        if self.founding.is_none()
+        if self.bootstrap_id.is_none()
             && self.discovery_until.is_some_and(|until| until <= now)
             && Partition::all().all(is_unheld)
         {
-            (self.founding, self.held) = (Some(self.started_ms), PartitionSet::FULL);
+            (self.bootstrap_id, self.held) = (Some(self.started_ms), PartitionSet::FULL);
         }
     }
 
@@ -215,8 +215,8 @@ impl Planner {
 
     /// Sets whether writes can be persisted. A node with a failed disk makes no new claims and never reports being in
     /// sync, because others might then drop their copies.
-    pub fn set_keeps(&mut self, keeps: bool) {
-        self.keeps = keeps;
+    pub fn set_keeps(&mut self, can_persist: bool) {
+        self.can_persist = can_persist;
     }
 
     /// The partitions that this node holds, including unpublished claims.
@@ -245,9 +245,9 @@ impl Planner {
             self.seeds_met_ms.get_or_insert(now);
         }
         self.catch_up.view_changed(view);
-        self.lapse(view);
-        self.bow_to_other_founding(view);
-        let concerned = view.owned().union(&self.held).union(&self.kept);
+        self.reset_if_forgotten(view);
+        self.adopt_winning_bootstrap(view);
+        let concerned = view.owned().union(&self.held).union(&self.recovered);
         for partition in Partition::all() {
             if !concerned.contains(partition) {
                 self.pairs.forget(partition);
@@ -262,15 +262,15 @@ impl Planner {
                     self.changed_ms.insert(partition, now);
                 }
                 // A former replica may have sent its writes to only some of the others.
-                if known.is_none_or(|pair| pair.mark != route.mark) {
+                if known.is_none_or(|pair| pair.fingerprint != route.mark) {
                     self.pending.entry(peer).or_insert(PartitionSet::EMPTY).insert(partition);
                 }
                 let by_this = |mark: &u32| *mark == route.mark;
                 Some(Pair {
                     incarnation,
-                    mark: route.mark,
+                    fingerprint: route.mark,
                     clean: known.is_some_and(|pair| pair.clean),
-                    level: known.and_then(|pair| pair.level).filter(by_this),
+                    in_sync: known.and_then(|pair| pair.in_sync).filter(by_this),
                     agreed: known.and_then(|pair| pair.agreed).filter(by_this),
                 })
             });
@@ -284,9 +284,9 @@ impl Planner {
     }
 
     /// Adopts the cluster's bootstrap ID, and withdraws all claims if this node's own bootstrap lost.
-    fn bow_to_other_founding(&mut self, view: &View) {
+    fn adopt_winning_bootstrap(&mut self, view: &View) {
         let claimed = view.claimed();
-        let lost = view.lost_bootstrap.is_some() && view.lost_bootstrap == self.founding;
+        let lost = view.lost_bootstrap.is_some() && view.lost_bootstrap == self.bootstrap_id;
         let outweighed = lost
             || claimed.iter().any(|p| {
                 let holders = &view.route(p).holders;
@@ -294,27 +294,27 @@ impl Planner {
             });
         let theirs = view
             .others()
-            .find(|(ix, peer)| Some(peer.member.held.founding) != self.founding && !view.held_by(*ix).is_empty());
-        if let Some((_, peer)) = theirs.filter(|_| outweighed || self.founding.is_none()) {
-            self.founding = Some(peer.member.held.founding);
+            .find(|(ix, peer)| Some(peer.member.held.founding) != self.bootstrap_id && !view.held_by(*ix).is_empty());
+        if let Some((_, peer)) = theirs.filter(|_| outweighed || self.bootstrap_id.is_none()) {
+            self.bootstrap_id = Some(peer.member.held.founding);
             if outweighed {
-                (self.held, self.kept) = (PartitionSet::EMPTY, PartitionSet::EMPTY);
+                (self.held, self.recovered) = (PartitionSet::EMPTY, PartitionSet::EMPTY);
                 self.pairs.clear();
-                self.asked.clear();
+                self.in_flight.clear();
                 self.foreign = PartitionSet::FULL;
-                self.bowed = true;
+                self.bootstrap_changed = true;
             }
         }
     }
 
     /// Withdraws all claims if this node was forgotten.
-    fn lapse(&mut self, view: &View) {
+    fn reset_if_forgotten(&mut self, view: &View) {
         if view.lapses > self.lapses {
             self.lapses = view.lapses;
-            (self.held, self.kept) = (PartitionSet::EMPTY, PartitionSet::EMPTY);
+            (self.held, self.recovered) = (PartitionSet::EMPTY, PartitionSet::EMPTY);
             self.pairs.clear();
-            self.asked.clear();
-            self.lapsed = true;
+            self.in_flight.clear();
+            self.was_forgotten = true;
         }
     }
 
@@ -324,36 +324,36 @@ impl Planner {
         *pending = pending.union(partitions);
         for partition in partitions.iter() {
             if let Some(pair) = self.pairs.get_mut(partition, peer) {
-                pair.level = None;
+                pair.in_sync = None;
             }
-            if let Some(asked) = self.asked.get_mut(&(partition, peer)) {
-                asked.holds = false;
+            if let Some(in_flight) = self.in_flight.get_mut(&(partition, peer)) {
+                in_flight.valid = false;
             }
         }
     }
 
     /// Records the result of repairing one partition.
-    pub fn compared(&mut self, peer: PeerIx, partition: Partition, came_to: Compared) {
-        if came_to.adopted {
+    pub fn compared(&mut self, peer: PeerIx, partition: Partition, result: Compared) {
+        if result.adopted {
             self.foreign.remove(partition);
         }
-        let asked = self.asked.remove(&(partition, peer));
-        if asked.is_some_and(|asked| asked.holds) && !came_to.incomplete {
+        let in_flight = self.in_flight.remove(&(partition, peer));
+        if in_flight.is_some_and(|in_flight| in_flight.valid) && !result.incomplete {
             self.catch_up.repaired(peer, partition);
         }
         if let Some(pair) = self.pairs.get_mut(partition, peer) {
             // Leased keys were skipped and may have writes acknowledged without this node.
-            pair.clean = came_to.pulled_old == 0 && !came_to.incomplete;
-            pair.agreed = asked.filter(|_| came_to.agreed).map(|asked| asked.mark);
-            let holds = asked.filter(|asked| asked.holds);
-            pair.level = holds.filter(|_| pair.clean && came_to.pushed_old == 0).map(|asked| asked.mark);
+            pair.clean = result.pulled_old == 0 && !result.incomplete;
+            pair.agreed = in_flight.filter(|_| result.agreed).map(|in_flight| in_flight.mark);
+            let holds = in_flight.filter(|in_flight| in_flight.valid);
+            pair.in_sync = holds.filter(|_| pair.clean && result.pushed_old == 0).map(|in_flight| in_flight.mark);
             // Compare again to confirm convergence, or because a claim is waiting for the peer to learn the new route.
-            if pair.level.is_none() || pair.agreed.is_none() && !self.held.contains(partition) {
+            if pair.in_sync.is_none() || pair.agreed.is_none() && !self.held.contains(partition) {
                 self.pending.entry(peer).or_insert(PartitionSet::EMPTY).insert(partition);
             }
         }
         if let Some(round) = &mut self.round {
-            round.differing += came_to.differing;
+            round.differing += result.differing;
             if let Some(left) = round.left.get_mut(&peer) {
                 left.remove(partition);
             }
@@ -368,15 +368,15 @@ impl Planner {
     /// Returns true if all local writes to the partition have been sent to every replica of the route with this
     /// fingerprint.
     pub fn is_level(&self, view: &View, partition: Partition, mark: u32) -> bool {
-        if !self.keeps {
+        if !self.can_persist {
             return false;
         }
         let level = |peer: PeerIx| {
-            self.pairs.get(partition, peer).is_some_and(|pair| pair.level == Some(mark))
+            self.pairs.get(partition, peer).is_some_and(|pair| pair.in_sync == Some(mark))
                 && !self.pending.get(&peer).is_some_and(|pending| pending.contains(partition))
         };
-        let route = settle::route(view, partition).filter(|route| route.mark == mark);
-        route.is_some_and(|route| settle::others(view, route).all(level))
+        let route = watermark::route(view, partition).filter(|route| route.mark == mark);
+        route.is_some_and(|route| watermark::others(view, route).all(level))
     }
 
     /// Returns the next actions, with at most one session per peer. `filled` are the partitions with local data;
@@ -388,15 +388,15 @@ impl Planner {
         now: UnixMs,
     ) -> Vec<Step> {
         let mut steps = Vec::new();
-        if std::mem::take(&mut self.bowed) {
+        if std::mem::take(&mut self.bootstrap_changed) {
             steps.push(Step::Unsettle);
         }
-        if std::mem::take(&mut self.lapsed) {
+        if std::mem::take(&mut self.was_forgotten) {
             steps.push(Step::Lapse(PartitionSet::FULL));
         }
         let held = self.held;
         self.claim(view, now, &mut steps);
-        self.give_back(view, filled, now, &mut steps);
+        self.release(view, filled, now, &mut steps);
         if self.held != held {
             self.next_claim_ms = now + CLAIM_EVERY_MS;
         }
@@ -415,8 +415,8 @@ impl Planner {
             if !chosen.is_empty() {
                 self.busy.insert(*peer);
                 for partition in chosen.iter() {
-                    let asked = Asked { mark: view.route(partition).mark, holds: true };
-                    self.asked.insert((partition, *peer), asked);
+                    let in_flight = InFlightRepair { mark: view.route(partition).mark, valid: true };
+                    self.in_flight.insert((partition, *peer), in_flight);
                 }
                 steps.push(Step::Compare(*peer, chosen));
             }
@@ -431,7 +431,7 @@ impl Planner {
         }
         // Align to the interval so that replicas agree on the proposer.
         self.next_settle_ms = (now / SETTLE_EVERY_MS + 1) * SETTLE_EVERY_MS;
-        let mine = settle::mine(view, unsettled, now);
+        let mine = watermark::mine(view, unsettled, now);
         let level: PartitionSet = mine.iter().filter(|p| self.is_level(view, *p, view.route(*p).mark)).collect();
         if !level.is_empty() {
             steps.push(Step::Settle(level));
@@ -443,25 +443,26 @@ impl Planner {
         self.end_discovery(view, now);
         self.reclaim(view, now);
         // An isolated node must not claim, unless it is the only member left.
-        let is_last = self.founding.is_some() && view.others().next().is_none();
+        let is_last = self.bootstrap_id.is_some() && view.others().next().is_none();
         let alone = !is_last && view.others().all(|(_, peer)| peer.liveness != Liveness::Alive);
         // If no holder is known, a bootstrap node may still appear.
-        let founded = self.founding.is_some() || Partition::all().any(|p| !view.route(p).holders.is_empty());
-        if !founded && self.seeds_met_ms.is_none_or(|at| now < at + FOUND_AFTER_MS) {
+        let bootstrapped = self.bootstrap_id.is_some() || Partition::all().any(|p| !view.route(p).holders.is_empty());
+        if !bootstrapped && self.seeds_met_ms.is_none_or(|at| now < at + BOOTSTRAP_AFTER_MS) {
             return;
         }
         let lacking = view.owned().difference(&self.held);
         let may_claim = |&partition: &Partition| {
             let route = view.route(partition);
-            let settled = self.changed_ms.get(&partition).is_none_or(|at| *at + SETTLE_MS <= now);
+            let settled = self.changed_ms.get(&partition).is_none_or(|at| *at + OWNERSHIP_GRACE_MS <= now);
             let compared = |peer: &PeerIx| self.pairs.get(partition, *peer).filter(|pair| pair.clean);
             let living = route.replicas().filter(|peer| *peer != view.me && view.is_alive(*peer));
             // Once most holders use the new route, the old route cannot form a quorum.
             let agrees = |peer: &&PeerIx| compared(peer).is_some_and(|pair| pair.agreed == Some(route.mark));
-            let heard = route.holders.iter().filter(agrees).count() + usize::from(self.kept.contains(partition));
-            let heard_keepers = |(keepers, needed): (Peers, usize)| keepers.iter().filter(agrees).count() >= needed;
+            let heard = route.holders.iter().filter(agrees).count() + usize::from(self.recovered.contains(partition));
+            let enough_survivors =
+                |(survivors, needed): (Peers, usize)| survivors.iter().filter(agrees).count() >= needed;
             let enough =
-                heard >= route.holders_required(Level::Quorum) && route.after_losses().is_none_or(heard_keepers);
+                heard >= route.holders_required(Level::Quorum) && route.after_losses().is_none_or(enough_survivors);
             // Owners claim in order. Two concurrent claimants could form a majority that other members do not know
             // about.
             let is_late = self.changed_ms.get(&partition).is_some_and(|at| *at + CLAIM_TURN_MS_MAX <= now);
@@ -471,16 +472,17 @@ impl Planner {
                 || before().all(|owner| route.holders.contains(owner) || !view.is_alive(*owner));
             settled && !alone && enough && is_next && living.into_iter().all(|peer| compared(&peer).is_some())
         };
-        let complete: PartitionSet = lacking.iter().filter(|partition| self.keeps && may_claim(partition)).collect();
+        let complete: PartitionSet =
+            lacking.iter().filter(|partition| self.can_persist && may_claim(partition)).collect();
         if complete == lacking || now >= self.next_claim_ms {
             self.held = self.held.union(&complete);
         }
         // A claimed partition has been repaired and shares the cluster's lineage.
         self.foreign = self.foreign.difference(&self.held);
-        let kept_nothing = self.kept.is_empty() && view.claims_of_before();
+        let kept_nothing = self.recovered.is_empty() && view.claims_of_before();
         if (self.held != view.claimed() || kept_nothing) && !self.is_awaited(view, now) {
             // The first claim fixes the bootstrap ID.
-            let founding = *self.founding.get_or_insert(self.started_ms);
+            let founding = *self.bootstrap_id.get_or_insert(self.started_ms);
             steps.push(Step::Claim { partitions: self.held, founding });
         }
     }

@@ -45,7 +45,7 @@ pub enum Liveness {
 
 /// The failure detector's knowledge of one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sighting {
+pub struct LivenessReport {
     /// The reported state.
     pub liveness: Liveness,
     /// The incarnation that the report refers to.
@@ -155,10 +155,10 @@ impl Route {
     /// The surviving owners and how many must answer after another owner lost its data. A recent joiner may lack
     /// acknowledged writes, so the count ensures that one respondent has them. `None` if the holder quorum suffices.
     pub fn after_losses(&self) -> Option<(Peers, usize)> {
-        let keepers: Peers = self.owners.iter().copied().filter(|owner| self.holders.contains(owner)).collect();
-        let needed = (keepers.len() + self.lost + 1).saturating_sub(Level::Quorum.required(self.owners.len()));
-        let needed = needed.min(keepers.len());
-        (self.lost > 0 && keepers.len() < self.holders.len() && needed > 0).then_some((keepers, needed))
+        let survivors: Peers = self.owners.iter().copied().filter(|owner| self.holders.contains(owner)).collect();
+        let needed = (survivors.len() + self.lost + 1).saturating_sub(Level::Quorum.required(self.owners.len()));
+        let needed = needed.min(survivors.len());
+        (self.lost > 0 && survivors.len() < self.holders.len() && needed > 0).then_some((survivors, needed))
     }
 
     /// All recipients of a write.
@@ -289,9 +289,9 @@ impl View {
     }
 
     /// Partitions whose route matches a predicate.
-    fn routed(&self, is_like_that: impl Fn(&Route) -> bool) -> PartitionSet {
-        let like_that: Vec<bool> = self.routes.iter().map(is_like_that).collect();
-        Partition::all().filter(|partition| like_that[usize::from(self.route_of[partition.index()])]).collect()
+    fn routed(&self, predicate: impl Fn(&Route) -> bool) -> PartitionSet {
+        let matching: Vec<bool> = self.routes.iter().map(predicate).collect();
+        Partition::all().filter(|partition| matching[usize::from(self.route_of[partition.index()])]).collect()
     }
 
     /// Partitions this node's record says it holds, whether or not the claim counts.
@@ -316,7 +316,7 @@ impl View {
 
     /// Returns true if this node bootstrapped the cluster and is its only member. A node waiting for its seeds holds
     /// nothing and does not qualify.
-    pub fn is_sovereign(&self) -> bool {
+    pub fn is_standalone(&self) -> bool {
         !self.is_replicated() && !self.claimed().is_empty()
     }
 
@@ -339,20 +339,25 @@ impl View {
 
 /// Assigns member indices and builds views. One per node.
 #[derive(Debug)]
-pub struct Cartographer {
+pub struct ViewBuilder {
     me: NodeId,
     numbers: BTreeMap<NodeId, PeerIx>,
     standby: Arc<Standby>,
 }
 
-impl Cartographer {
+impl ViewBuilder {
     /// Creates a builder in which `me` has index 0.
     pub fn new(me: NodeId) -> Self {
         Self { numbers: BTreeMap::from([(me.clone(), PeerIx(0))]), me, standby: Arc::default() }
     }
 
     /// Builds a view.
-    pub fn draw(&mut self, membership: &Membership, ring: Arc<Ring>, sightings: &BTreeMap<NodeId, Sighting>) -> View {
+    pub fn build(
+        &mut self,
+        membership: &Membership,
+        ring: Arc<Ring>,
+        reports: &BTreeMap<NodeId, LivenessReport>,
+    ) -> View {
         let mut peers = BTreeMap::new();
         // A node that has left stays in its own view until it exits.
         for member in membership.iter().filter(|member| !member.is_tombstone() || member.id == self.me) {
@@ -361,7 +366,7 @@ impl Cartographer {
             let (liveness, address) = if member.id == self.me {
                 (Liveness::Alive, member.address.parse().ok())
             } else {
-                match sightings.get(&member.id) {
+                match reports.get(&member.id) {
                     // Ignore reports about other incarnations.
                     Some(seen) if seen.incarnation == member.incarnation => (seen.liveness, Some(seen.address)),
                     _ => (Liveness::Down, member.address.parse().ok()),
@@ -381,7 +386,7 @@ impl Cartographer {
         let (kept, lost) = (sets(Member::held_before), sets(Member::lost));
         let held = claims(&peers, &membership.superseded());
         // Partitions with the same owners and claims share a route, so only a few dozen routes are built.
-        let told: Vec<&PartitionSet> = held.iter().chain(&kept).chain(&lost).map(|(_, set)| set).collect();
+        let reported: Vec<&PartitionSet> = held.iter().chain(&kept).chain(&lost).map(|(_, set)| set).collect();
         let (mut routes, mut numbers) =
             (Vec::new(), HashMap::<(&[u16], SmallVec<[u64; 2]>), u16, FixedState>::default());
         let route_of: Box<[u16]> = Partition::all()
@@ -389,7 +394,7 @@ impl Cartographer {
                 let bits = |sets: &[&PartitionSet]| {
                     sets.iter().rev().fold(0, |bits, set| bits << 1 | u64::from(set.contains(partition)))
                 };
-                let alike = (ring.replicas(partition), told.chunks(64).map(bits).collect());
+                let alike = (ring.replicas(partition), reported.chunks(64).map(bits).collect());
                 *numbers.entry(alike).or_insert_with_key(|(owners, _)| {
                     let owners: Peers = owners.iter().map(|ix| ring_numbers[usize::from(*ix)]).collect();
                     let holders = holders(partition, &owners, &held);
@@ -478,14 +483,14 @@ fn mark(owners: &Peers, holders: &Peers, peers: &BTreeMap<PeerIx, Peer>) -> u32 
     if injected_bug!(EqualRoutes) {
         return 0;
     }
-    let mut lives: SmallVec<[(bool, &str, u64); 6]> = SmallVec::new();
+    let mut incarnations: SmallVec<[(bool, &str, u64); 6]> = SmallVec::new();
     for (holds, set) in [(false, owners), (true, holders)] {
         let members = set.iter().filter_map(|peer| peers.get(peer));
-        lives.extend(members.map(|peer| (holds, peer.member.id.as_str(), peer.member.incarnation)));
+        incarnations.extend(members.map(|peer| (holds, peer.member.id.as_str(), peer.member.incarnation)));
     }
-    lives.sort_unstable();
+    incarnations.sort_unstable();
     let mut bytes: SmallVec<[u8; 240]> = SmallVec::new();
-    for (holds, id, incarnation) in lives {
+    for (holds, id, incarnation) in incarnations {
         bytes.push(u8::from(holds));
         bytes.extend_from_slice(id.as_bytes());
         // A separator that cannot occur in an ID.
@@ -493,4 +498,30 @@ fn mark(owners: &Peers, holders: &Peers, peers: &BTreeMap<PeerIx, Peer>) -> u32 
         bytes.extend_from_slice(&incarnation.to_le_bytes());
     }
     xxh3_64(&bytes) as u32
+}
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::{LivenessReport as Sighting, ViewBuilder as Cartographer};
+
+#[doc(hidden)]
+impl View {
+    #[deprecated(note = "renamed to `is_standalone`")]
+    pub fn is_sovereign(&self) -> bool {
+        Self::is_standalone(self)
+    }
+}
+
+#[doc(hidden)]
+impl ViewBuilder {
+    #[deprecated(note = "renamed to `build`")]
+    pub fn draw(
+        &mut self,
+        membership: &Membership,
+        ring: Arc<Ring>,
+        reports: &BTreeMap<NodeId, LivenessReport>,
+    ) -> View {
+        Self::build(self, membership, ring, reports)
+    }
 }

@@ -37,7 +37,7 @@ impl Memcached {
     }
 
     /// Checks that no other listener uses the port.
-    pub(super) fn fits(&self, config: &Config) -> Result<(), ConfigError> {
+    pub(super) fn check_port(&self, config: &Config) -> Result<(), ConfigError> {
         let taken = self.port != 0 && (self.port == config.port || config.admin == AdminPort::At(self.port));
         if taken { Err(ConfigError::SamePort { name: PORT, port: self.port }) } else { Ok(()) }
     }

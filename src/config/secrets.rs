@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use serde::Deserialize;
 
-use super::{ConfigError, Settings, or};
+use super::{ConfigError, Settings, parse_or};
 
 /// The byte order mark. A password or cluster key keeps the mark of its file, because earlier releases derive keys
 /// from it. `access` accepts the secret with or without the mark.
@@ -92,12 +92,12 @@ pub struct Secrets {
 
 impl Secrets {
     /// Returns true if members or clients must authenticate.
-    pub fn are_any(&self) -> bool {
-        self.ask_clients() || !self.cluster_keys.is_empty()
+    pub fn requires_auth(&self) -> bool {
+        self.requires_client_auth() || !self.cluster_keys.is_empty()
     }
 
     /// Returns true if clients must authenticate.
-    pub fn ask_clients(&self) -> bool {
+    pub fn requires_client_auth(&self) -> bool {
         self.password.is_some() || self.users.is_some()
     }
 }
@@ -115,7 +115,7 @@ pub struct TlsTexts {
 
 /// Authentication and TLS settings: file paths and their contents.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Guarding {
+pub struct SecurityConfig {
     /// File with the default user's password.
     pub password_file: Option<PathBuf>,
     /// The users file, in TOML.
@@ -134,7 +134,7 @@ pub struct Guarding {
     pub insecure: bool,
 }
 
-impl Guarding {
+impl SecurityConfig {
     pub(super) fn new(settings: &Settings) -> Result<Self, ConfigError> {
         let path = |text: &Option<String>| text.as_ref().map(PathBuf::from);
         let tls_files = match (path(&settings.tls_cert), path(&settings.tls_key)) {
@@ -151,9 +151,26 @@ impl Guarding {
             tls_files,
             tls_ca: path(&settings.tls_ca),
             tls: None,
-            insecure: or("insecure", &settings.insecure, false, "true or false", |text| {
+            insecure: parse_or("insecure", &settings.insecure, false, "true or false", |text| {
                 text.to_ascii_lowercase().parse().ok()
             })?,
         })
+    }
+}
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::SecurityConfig as Guarding;
+
+#[doc(hidden)]
+impl Secrets {
+    #[deprecated(note = "renamed to `requires_auth`")]
+    pub fn are_any(&self) -> bool {
+        Self::requires_auth(self)
+    }
+    #[deprecated(note = "renamed to `requires_client_auth`")]
+    pub fn ask_clients(&self) -> bool {
+        Self::requires_client_auth(self)
     }
 }

@@ -19,12 +19,12 @@ use bytes::Bytes;
 use crate::base::hlc::Version;
 use crate::base::slot::Partition;
 
-use super::tables::{TABLE_BYTES, Tables, directory_bytes, of_place, place};
+use super::tables::{TABLE_BYTES, Tables, decode_storage_key, directory_bytes, place};
 
 /// Name of the cold store's subdirectory.
 pub(super) const COLD: &str = "cold";
 /// A batch is written when this many values, or [`TABLE_BYTES`], are queued. Until then the log makes them durable.
-const KEPT_AT_ONCE: usize = 32 * 1_024;
+const BATCH_VALUES: usize = 32 * 1_024;
 /// The writer slows down when it has added this share of the store during one compaction.
 const UNCOMPACTED_PERCENT: u64 = 12;
 /// It then waits at most this many pauses before each batch.
@@ -32,7 +32,7 @@ const THROTTLE_PAUSES_MAX: usize = 200;
 const THROTTLE_PAUSE: Duration = Duration::from_millis(5);
 const READERS: usize = 4;
 /// Retry interval after a disk error.
-const AGAIN_AFTER: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Keys per page of [`ColdStore::page`].
 const PAGE_KEYS: usize = 1_024;
 /// Queued bytes above which client writes are delayed.
@@ -40,26 +40,26 @@ const WAITING_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 enum Task {
     /// Write these values.
-    Keep(Vec<(Vec<u8>, Bytes)>),
+    Put(Vec<(Vec<u8>, Bytes)>),
     /// Delete these values.
-    Leave(Vec<(Bytes, Version)>),
+    Delete(Vec<(Bytes, Version)>),
     /// Run this callback once all earlier tasks have been processed.
-    Then(Box<dyn FnOnce() + Send>),
+    Notify(Box<dyn FnOnce() + Send>),
     /// Write and sync all queued values.
     Persist(Sender<()>),
 }
 
-type Fetched = Box<dyn FnOnce(Vec<io::Result<Option<Bytes>>>) + Send>;
-type Paged = Box<dyn FnOnce(io::Result<Vec<(Bytes, Version)>>) + Send>;
+type FetchCallback = Box<dyn FnOnce(Vec<io::Result<Option<Bytes>>>) + Send>;
+type PageCallback = Box<dyn FnOnce(io::Result<Vec<(Bytes, Version)>>) + Send>;
 
-enum Question {
-    Values(Vec<(Bytes, Version)>, Fetched),
-    Page(Vec<Partition>, Option<(Bytes, Version)>, Paged),
+enum ReadRequest {
+    Values(Vec<(Bytes, Version)>, FetchCallback),
+    Page(Vec<Partition>, Option<(Bytes, Version)>, PageCallback),
 }
 
 #[derive(Default)]
 struct Shared {
-    place: PathBuf,
+    path: PathBuf,
     tables: RwLock<Option<Tables>>,
     /// Queued values by storage key, with a reference count: a value may be queued again while it is being written.
     waiting: Mutex<HashMap<Vec<u8>, (Bytes, usize)>>,
@@ -80,7 +80,7 @@ struct Shared {
 pub struct ColdStore {
     shared: Arc<Shared>,
     to: Sender<Task>,
-    ask: Sender<Question>,
+    readers: Sender<ReadRequest>,
 }
 
 impl ColdStore {
@@ -97,24 +97,25 @@ impl ColdStore {
         let place = data_dir.join(COLD);
         let tables = RwLock::new(Some(Tables::open(&place)?));
         let disk_bytes = AtomicU64::new(directory_bytes(&place));
-        let shared = Arc::new(Shared { place, tables, disk_bytes, ..Shared::default() });
-        let ((to, tasks), (ask, questions)) = (channel(), channel());
+        let shared = Arc::new(Shared { path: place, tables, disk_bytes, ..Shared::default() });
+        let ((to, tasks), (readers, requests)) = (channel(), channel());
         let spawn = |name: &str| std::thread::Builder::new().name(name.into());
         let (writer, compacted, (compactor, written)) = (shared.clone(), shared.clone(), sync_channel(1));
         spawn("cold writer").spawn(move || {
-            Writer { shared: &writer, compactor, late: Vec::new(), late_bytes: 0, wrong: String::new() }.run(&tasks);
+            Writer { shared: &writer, compactor, pending: Vec::new(), pending_bytes: 0, last_error: String::new() }
+                .run(&tasks);
         })?;
         spawn("cold compactor").spawn(move || compactor::run(&compacted, &written))?;
-        let questions = Arc::new(Mutex::new(questions));
+        let requests = Arc::new(Mutex::new(requests));
         for _ in 0..READERS {
-            let (reader, questions) = (shared.clone(), questions.clone());
-            spawn("cold reader").spawn(move || read(&reader, &questions))?;
+            let (reader, requests) = (shared.clone(), requests.clone());
+            spawn("cold reader").spawn(move || read(&reader, &requests))?;
         }
-        Ok(Self { shared, to, ask })
+        Ok(Self { shared, to, readers })
     }
 
     /// Queues values for writing. They are readable immediately.
-    pub fn keep(&self, values: impl IntoIterator<Item = (Bytes, Version, Bytes)>) {
+    pub fn insert(&self, values: impl IntoIterator<Item = (Bytes, Version, Bytes)>) {
         let mut waiting = self.shared.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         let mut kept = Vec::new();
         for (key, version, value) in values {
@@ -126,16 +127,16 @@ impl ColdStore {
         drop(waiting);
         if !kept.is_empty() {
             // The writer runs until the last handle is dropped.
-            let _ = self.to.send(Task::Keep(kept));
+            let _ = self.to.send(Task::Put(kept));
         }
     }
 
     /// Applies backpressure: runs the callback immediately, or after the backlog is written if it exceeds the limit.
-    pub fn when_caught_up(&self, then: Box<dyn FnOnce() + Send>) {
+    pub fn when_caught_up(&self, callback: Box<dyn FnOnce() + Send>) {
         if self.shared.waiting_bytes.load(Ordering::Relaxed) <= WAITING_BYTES_MAX || self.is_failed() {
-            return then();
+            return callback();
         }
-        let _ = self.to.send(Task::Then(then));
+        let _ = self.to.send(Task::Notify(callback));
     }
 
     /// Blocking version of [`Self::when_caught_up`].
@@ -158,18 +159,18 @@ impl ColdStore {
     }
 
     /// Fetches values and runs the callback on a reader thread. A missing value is `None`.
-    pub fn fetch(&self, wanted: Vec<(Bytes, Version)>, then: Fetched) {
-        let _ = self.ask.send(Question::Values(wanted, then));
+    pub fn fetch(&self, wanted: Vec<(Bytes, Version)>, callback: FetchCallback) {
+        let _ = self.readers.send(ReadRequest::Values(wanted, callback));
     }
 
     /// Lists a page of a partition's stored keys and versions in order, following `after`. Used for garbage collection.
-    pub fn page(&self, partition: Partition, after: Option<(Bytes, Version)>, then: Paged) {
-        self.scan(vec![partition], after, then);
+    pub fn page(&self, partition: Partition, after: Option<(Bytes, Version)>, callback: PageCallback) {
+        self.scan(vec![partition], after, callback);
     }
 
     /// Like [`Self::page`], over several partitions in ascending order.
-    pub(crate) fn scan(&self, partitions: Vec<Partition>, after: Option<(Bytes, Version)>, then: Paged) {
-        let _ = self.ask.send(Question::Page(partitions, after, then));
+    pub(crate) fn scan(&self, partitions: Vec<Partition>, after: Option<(Bytes, Version)>, callback: PageCallback) {
+        let _ = self.readers.send(ReadRequest::Page(partitions, after, callback));
     }
 
     /// Size of the store's files.
@@ -184,10 +185,10 @@ impl ColdStore {
 
     /// Deletes values that the synced log no longer references. If the disk has failed, the caller must try again
     /// later.
-    pub fn leave(&self, places: Vec<(Bytes, Version)>) {
+    pub fn delete(&self, places: Vec<(Bytes, Version)>) {
         // A failed writer retries only when idle, so do not send it work.
         if !places.is_empty() && !self.is_failed() {
-            let _ = self.to.send(Task::Leave(places));
+            let _ = self.to.send(Task::Delete(places));
         }
     }
 
@@ -213,11 +214,11 @@ impl Shared {
     /// Reopens the tables after an error.
     fn reopen(&self) -> io::Result<()> {
         // If the directory is gone, an empty store in its place would report every value as lost.
-        std::fs::metadata(&self.place)?;
+        std::fs::metadata(&self.path)?;
         let mut tables = self.tables.write().unwrap_or_else(PoisonError::into_inner);
         // Drop the old tables first to release their file lock.
         *tables = None;
-        *tables = Some(Tables::open(&self.place)?);
+        *tables = Some(Tables::open(&self.path)?);
         Ok(())
     }
 
@@ -237,12 +238,12 @@ impl Shared {
         let ranges = partitions.iter().map(|partition| (prefix(partition.0), prefix(partition.0 + 1)));
         let key = |place: io::Result<Vec<u8>>| match place {
             Ok(place) if place == first => None,
-            Ok(place) => of_place(&place).map(|(key, version)| Ok((Bytes::copy_from_slice(key), version))),
+            Ok(place) => decode_storage_key(&place).map(|(key, version)| Ok((Bytes::copy_from_slice(key), version))),
             Err(error) => Some(Err(error)),
         };
         self.with(|tables| {
             let ranges = ranges.filter(|(_, end)| *end > first);
-            let places = ranges.flat_map(|(start, end)| tables.places(start.max(first.clone()), end));
+            let places = ranges.flat_map(|(start, end)| tables.storage_keys(start.max(first.clone()), end));
             places.filter_map(key).take(PAGE_KEYS).collect()
         })
     }
@@ -270,14 +271,14 @@ impl Shared {
     }
 }
 
-fn read(shared: &Shared, questions: &Mutex<Receiver<Question>>) {
+fn read(shared: &Shared, requests: &Mutex<Receiver<ReadRequest>>) {
     loop {
-        let next = questions.lock().unwrap_or_else(PoisonError::into_inner).recv();
+        let next = requests.lock().unwrap_or_else(PoisonError::into_inner).recv();
         match next {
-            Ok(Question::Values(wanted, then)) => {
-                then(wanted.iter().map(|(key, version)| shared.value(key, *version)).collect());
+            Ok(ReadRequest::Values(wanted, callback)) => {
+                callback(wanted.iter().map(|(key, version)| shared.value(key, *version)).collect());
             }
-            Ok(Question::Page(partitions, after, then)) => then(shared.page(&partitions, after)),
+            Ok(ReadRequest::Page(partitions, after, callback)) => callback(shared.page(&partitions, after)),
             Err(_) => return,
         }
     }
@@ -287,33 +288,33 @@ struct Writer<'s> {
     shared: &'s Shared,
     compactor: SyncSender<()>,
     /// Values not yet written.
-    late: Vec<(Vec<u8>, Bytes)>,
-    late_bytes: u64,
+    pending: Vec<(Vec<u8>, Bytes)>,
+    pending_bytes: u64,
     /// The last logged error, or empty if healthy.
-    wrong: String,
+    last_error: String,
 }
 
 impl Writer<'_> {
     fn run(mut self, tasks: &Receiver<Task>) {
         loop {
-            match tasks.recv_timeout(AGAIN_AFTER) {
-                Ok(Task::Keep(places)) => {
-                    self.late_bytes += bytes_of(&places);
-                    self.late.extend(places);
-                    let is_due = self.late.len() >= KEPT_AT_ONCE || self.late_bytes >= TABLE_BYTES;
+            match tasks.recv_timeout(RETRY_INTERVAL) {
+                Ok(Task::Put(places)) => {
+                    self.pending_bytes += bytes_of(&places);
+                    self.pending.extend(places);
+                    let is_due = self.pending.len() >= BATCH_VALUES || self.pending_bytes >= TABLE_BYTES;
                     if is_due && !self.shared.failed.load(Ordering::Relaxed) {
-                        self.note(Self::put);
+                        self.attempt(Self::put);
                     }
                 }
-                Ok(Task::Leave(places)) => self.note(|writer| writer.remove(&places)),
-                Ok(Task::Then(then)) => then(),
+                Ok(Task::Delete(places)) => self.attempt(|writer| writer.remove(&places)),
+                Ok(Task::Notify(callback)) => callback(),
                 Ok(Task::Persist(done)) => {
-                    self.note(Self::put);
-                    if self.wrong.is_empty() {
+                    self.attempt(Self::put);
+                    if self.last_error.is_empty() {
                         let _ = done.send(());
                     }
                 }
-                Err(RecvTimeoutError::Timeout) if self.shared.failed.load(Ordering::Relaxed) => self.note(Self::put),
+                Err(RecvTimeoutError::Timeout) if self.shared.failed.load(Ordering::Relaxed) => self.attempt(Self::put),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
             }
@@ -321,7 +322,7 @@ impl Writer<'_> {
     }
 
     /// Runs `work`, updates the failure flag and logs any change of health.
-    fn note(&mut self, work: impl FnOnce(&mut Self) -> io::Result<()>) {
+    fn attempt(&mut self, work: impl FnOnce(&mut Self) -> io::Result<()>) {
         let opened = if self.shared.failed.load(Ordering::Relaxed) { self.shared.reopen() } else { Ok(()) };
         let result = opened.and_then(|()| work(self));
         if result.is_ok() {
@@ -329,33 +330,33 @@ impl Writer<'_> {
             let _ = self.compactor.try_send(());
         }
         self.shared.failed.store(result.is_err(), Ordering::Relaxed);
-        let wrong = result.err().map_or_else(String::new, |error| error.to_string());
-        if wrong != self.wrong {
-            if wrong.is_empty() {
+        let last_error = result.err().map_or_else(String::new, |error| error.to_string());
+        if last_error != self.last_error {
+            if last_error.is_empty() {
                 tracing::warn!("cold store recovered; offloading resumed");
             } else {
-                tracing::error!(error = wrong, "cold store write failed; offloading suspended");
+                tracing::error!(error = last_error, "cold store write failed; offloading suspended");
             }
-            self.wrong = wrong;
+            self.last_error = last_error;
         }
     }
 
     fn put(&mut self) -> io::Result<()> {
         self.shared.throttle();
-        let bytes = self.shared.with(|tables| tables.put(&self.late))?;
+        let bytes = self.shared.with(|tables| tables.put(&self.pending))?;
         for total in [&self.shared.disk_bytes, &self.shared.written_bytes, &self.shared.uncompacted_bytes] {
             total.fetch_add(bytes, Ordering::Relaxed);
         }
-        self.shared.release(&std::mem::take(&mut self.late));
-        self.late_bytes = 0;
+        self.shared.release(&std::mem::take(&mut self.pending));
+        self.pending_bytes = 0;
         Ok(())
     }
 
     fn remove(&mut self, keys: &[(Bytes, Version)]) -> io::Result<()> {
         let mut places: Vec<_> = keys.iter().map(|(key, version)| place(key, *version)).collect();
         places.sort_unstable();
-        let unwritten: Vec<_> = self.late.extract_if(.., |(place, _)| places.binary_search(place).is_ok()).collect();
-        self.late_bytes -= bytes_of(&unwritten);
+        let unwritten: Vec<_> = self.pending.extract_if(.., |(place, _)| places.binary_search(place).is_ok()).collect();
+        self.pending_bytes -= bytes_of(&unwritten);
         self.shared.release(&unwritten);
         let bytes = self.shared.with(|tables| tables.remove(&places))?;
         self.shared.removed_bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -365,6 +366,19 @@ impl Writer<'_> {
 
 fn bytes_of(values: &[(Vec<u8>, Bytes)]) -> u64 {
     values.iter().map(|(place, value)| (place.len() + value.len()) as u64).sum()
+}
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+impl ColdStore {
+    #[deprecated(note = "renamed to `insert`")]
+    pub fn keep(&self, values: impl IntoIterator<Item = (Bytes, Version, Bytes)>) {
+        Self::insert(self, values)
+    }
+    #[deprecated(note = "renamed to `delete`")]
+    pub fn leave(&self, places: Vec<(Bytes, Version)>) {
+        Self::delete(self, places)
+    }
 }
 
 #[cfg(test)]
@@ -380,10 +394,10 @@ mod tests {
     }
 
     fn answer(store: &ColdStore, key: &'static str, time: u64) -> io::Result<Option<Bytes>> {
-        let (tell, told) = channel();
+        let (sender, receiver) = channel();
         let wanted = vec![(Bytes::from(key), version(time))];
-        store.fetch(wanted, Box::new(move |mut values| tell.send(values.remove(0)).expect("receiver is alive")));
-        told.recv().expect("an answer")
+        store.fetch(wanted, Box::new(move |mut values| sender.send(values.remove(0)).expect("receiver is alive")));
+        receiver.recv().expect("an answer")
     }
 
     #[test]
@@ -393,7 +407,7 @@ mod tests {
         for round in 0..2 {
             let store = ColdStore::open(place.path()).expect("open store");
             if round == 0 {
-                store.keep([("a".into(), version(1), "one".into()), ("a".into(), version(2), large.clone())]);
+                store.insert([("a".into(), version(1), "one".into()), ("a".into(), version(2), large.clone())]);
                 assert_eq!(value_of(&store, "a", 1).as_deref(), Some(&b"one"[..]));
                 store.persist().expect("the disk works");
             }
@@ -413,9 +427,9 @@ mod tests {
         let place = tempfile::tempdir().expect("a directory");
         let store = ColdStore::open(place.path()).expect("open store");
         let keys = [Bytes::from("a"), Bytes::from("b")];
-        let keep = |key: &Bytes| store.keep([(key.clone(), version(1), Bytes::from("one"))]);
+        let keep = |key: &Bytes| store.insert([(key.clone(), version(1), Bytes::from("one"))]);
         keys.iter().for_each(keep);
-        store.leave(keys.iter().map(|key| (key.clone(), version(1))).collect());
+        store.delete(keys.iter().map(|key| (key.clone(), version(1))).collect());
         keep(&keys[1]);
         store.persist().expect("the disk works");
         assert_eq!((value_of(&store, "a", 1), value_of(&store, "b", 1)), (None, Some("one".into())));
@@ -427,7 +441,7 @@ mod tests {
         let store = ColdStore::open(place.path()).expect("open store");
         let value = Bytes::from(vec![7; 8_000]);
         for n in 0..12_000 {
-            store.keep([(format!("key{n}").into(), version(1), value.clone())]);
+            store.insert([(format!("key{n}").into(), version(1), value.clone())]);
             store.catch_up();
         }
         assert!(store.shared.waiting_bytes.load(Ordering::Relaxed) <= WAITING_BYTES_MAX);
@@ -437,11 +451,11 @@ mod tests {
     fn reopening_after_error_loses_nothing() {
         let place = tempfile::tempdir().expect("a directory");
         let store = ColdStore::open(place.path()).expect("open store");
-        store.keep([("a".into(), version(1), "one".into())]);
+        store.insert([("a".into(), version(1), "one".into())]);
         store.persist().expect("the disk works");
         // Simulate a failed reopen.
         *store.shared.tables.write().expect("lock is not poisoned") = None;
-        store.keep([("b".into(), version(1), "two".into())]);
+        store.insert([("b".into(), version(1), "two".into())]);
         assert!(store.persist().is_err());
         assert_eq!(value_of(&store, "b", 1).as_deref(), Some(&b"two"[..]));
         while store.is_failed() {
@@ -456,7 +470,7 @@ mod tests {
         let place = tempfile::tempdir().expect("a directory");
         let store = ColdStore::open(place.path()).expect("open store");
         let [first, second] = [(); 2].map(|()| {
-            store.keep([("a".into(), version(1), "one".into())]);
+            store.insert([("a".into(), version(1), "one".into())]);
             store.persist().expect("the disk works");
             store.written_bytes()
         });
@@ -468,15 +482,15 @@ mod tests {
         let place = tempfile::tempdir().expect("a directory");
         let store = ColdStore::open(place.path()).expect("open store");
         let keys: Vec<Bytes> = (0..2_500).map(|n| Bytes::from(format!("{{tag}}{n:05}"))).collect();
-        store.keep(keys.iter().map(|key| (key.clone(), version(1), Bytes::from("v"))));
-        store.keep([("other".into(), version(1), "v".into())]);
+        store.insert(keys.iter().map(|key| (key.clone(), version(1), Bytes::from("v"))));
+        store.insert([("other".into(), version(1), "v".into())]);
         store.persist().expect("the disk works");
         let (mut found, mut after) = (Vec::new(), None);
         loop {
-            let (tell, told) = channel();
-            let then = move |page| tell.send(page).expect("receiver is alive");
-            store.page(Partition::of(b"{tag}"), after, Box::new(then));
-            let page: Vec<(Bytes, Version)> = told.recv().expect("an answer").expect("the disk works");
+            let (sender, receiver) = channel();
+            let callback = move |page| sender.send(page).expect("receiver is alive");
+            store.page(Partition::of(b"{tag}"), after, Box::new(callback));
+            let page: Vec<(Bytes, Version)> = receiver.recv().expect("an answer").expect("the disk works");
             after = page.last().cloned();
             if after.is_none() {
                 break;

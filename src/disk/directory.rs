@@ -16,7 +16,7 @@ use std::io::{self, Read};
 use std::sync::Arc;
 
 use super::cold::COLD;
-use super::medium::{LOCK, Medium};
+use super::file_system::{FileSystem, LOCK};
 use crate::base::hlc::UnixMs;
 use crate::protocol::journal::{BLOCK_HEAD_BYTES, BadFile, BlockHead, Change, FILE_HEAD_BYTES, FileHead, NodeRecord};
 use crate::protocol::native::decode_payload;
@@ -25,7 +25,7 @@ pub(super) const NODE: &str = "node";
 /// Suffix of files that are still being written.
 pub(super) const UNFINISHED: &str = ".new";
 /// Ignored, so that the root of a file system can be a data directory.
-const FILE_SYSTEM_S: &str = "lost+found";
+const LOST_AND_FOUND: &str = "lost+found";
 
 /// An error opening a data directory. The directory is unchanged, except for cleanup of incomplete writes.
 #[derive(Debug, thiserror::Error)]
@@ -82,7 +82,7 @@ struct Part {
 
 /// A validated data directory.
 pub struct Directory {
-    pub(super) medium: Arc<dyn Medium>,
+    pub(super) fs: Arc<dyn FileSystem>,
     parts: Vec<Part>,
     /// The stored node record, if any.
     pub node: Option<NodeRecord>,
@@ -95,7 +95,7 @@ pub struct Directory {
 }
 
 /// A log that has a header.
-struct Begun {
+struct ScannedLog {
     number: u64,
     head: FileHead,
     extent: Extent,
@@ -106,7 +106,7 @@ struct Begun {
 struct Extent {
     head: Option<FileHead>,
     /// Length of the valid prefix.
-    sound: u64,
+    valid_len: u64,
     /// True if the entire file is valid.
     whole: bool,
     last_ms: UnixMs,
@@ -119,17 +119,17 @@ impl Directory {
     ///
     /// # Errors
     /// See [`OpenError`].
-    pub fn open(medium: Arc<dyn Medium>) -> Result<Self, OpenError> {
-        let place = medium.place();
+    pub fn open(fs: Arc<dyn FileSystem>) -> Result<Self, OpenError> {
+        let place = fs.place();
         let io = |error| OpenError::Io { place: place.clone(), error };
-        let mut names = medium.names().map_err(io)?;
-        names.retain(|name| name != FILE_SYSTEM_S);
+        let mut names = fs.names().map_err(io)?;
+        names.retain(|name| name != LOST_AND_FOUND);
         let unfinished = |name: &&String| name.ends_with(UNFINISHED) && is_ours(name.trim_end_matches(UNFINISHED));
         if let Some(name) = names.iter().find(|name| !is_ours(name) && !unfinished(name)) {
             return Err(OpenError::Foreign { place, name: name.clone() });
         }
         for name in names.iter().filter(unfinished) {
-            medium.remove(name).map_err(io)?;
+            fs.remove(name).map_err(io)?;
         }
         let numbered = |kind: &str| {
             let mut numbers: Vec<u64> = names.iter().filter_map(|name| number_of(name, kind)).collect();
@@ -139,66 +139,65 @@ impl Directory {
         let data = numbered("data").last().copied();
         let logs: Vec<u64> = numbered("log").into_iter().filter(|number| Some(*number) >= data).collect();
         let last = logs.last().copied().max(data).unwrap_or(0);
-        let mut directory =
-            Self { medium, parts: Vec::new(), node: None, last_ms: 0, next: last + 1, last_log: (0, 0) };
+        let mut directory = Self { fs, parts: Vec::new(), node: None, last_ms: 0, next: last + 1, last_log: (0, 0) };
         let mut needed = (0, 0);
         if names.iter().any(|name| name == NODE) {
             let (node, head) = directory.read_node()?;
             (directory.node, needed) = (Some(node), (head.follows, head.before_synced));
         }
         if let Some(number) = data {
-            directory.take_data(&data_name(number))?;
+            directory.add_snapshot(&data_name(number))?;
         }
-        directory.take_logs(&logs, data)?;
-        directory.has_needed(needed, data)?;
+        directory.add_logs(&logs, data)?;
+        directory.check_required_log(needed, data)?;
         Ok(directory)
     }
 
     fn io(&self, error: io::Error) -> OpenError {
-        OpenError::Io { place: self.medium.place(), error }
+        OpenError::Io { place: self.fs.place(), error }
     }
 
     fn damaged(&self, name: &str, at: u64) -> OpenError {
-        OpenError::Damaged { place: self.medium.place(), name: name.to_owned(), at }
+        OpenError::Damaged { place: self.fs.place(), name: name.to_owned(), at }
     }
 
     fn unreadable(&self, name: &str, why: BadFile) -> OpenError {
-        OpenError::Unreadable { place: self.medium.place(), name: name.to_owned(), why }
+        OpenError::Unreadable { place: self.fs.place(), name: name.to_owned(), why }
     }
 
     fn read_node(&self) -> Result<(NodeRecord, FileHead), OpenError> {
         let mut record = None;
-        let extent = self.look(NODE, |content| record = decode_payload(content).ok())?;
+        let extent = self.scan(NODE, |content| record = decode_payload(content).ok())?;
         // The file is renamed only after a sync, so a crash cannot leave it incomplete.
-        record.zip(extent.head).filter(|_| extent.whole).ok_or_else(|| self.damaged(NODE, extent.sound))
+        record.zip(extent.head).filter(|_| extent.whole).ok_or_else(|| self.damaged(NODE, extent.valid_len))
     }
 
     /// Checks that the log has at least `synced` bytes, or that a later snapshot replaces it.
-    fn has_needed(&self, (log, synced): (u64, u64), data: Option<u64>) -> Result<(), OpenError> {
+    fn check_required_log(&self, (log, synced): (u64, u64), data: Option<u64>) -> Result<(), OpenError> {
         let name = log_name(log);
-        let there = self.parts.iter().find(|part| part.name == name).map_or(0, |part| part.length);
-        if there >= synced || data > Some(log) { Ok(()) } else { Err(self.damaged(&name, there)) }
+        let available = self.parts.iter().find(|part| part.name == name).map_or(0, |part| part.length);
+        if available >= synced || data > Some(log) { Ok(()) } else { Err(self.damaged(&name, available)) }
     }
 
-    fn take_data(&mut self, name: &str) -> Result<(), OpenError> {
-        let extent = self.look(name, |_| {})?;
+    fn add_snapshot(&mut self, name: &str) -> Result<(), OpenError> {
+        let extent = self.scan(name, |_| {})?;
         if !extent.whole || extent.head.is_none() {
-            return Err(self.damaged(name, extent.sound));
+            return Err(self.damaged(name, extent.valid_len));
         }
         self.last_ms = self.last_ms.max(extent.last_ms);
-        self.parts.push(Part { name: name.to_owned(), length: extent.sound });
+        self.parts.push(Part { name: name.to_owned(), length: extent.valid_len });
         Ok(())
     }
 
     /// Returns the used logs in order, and the names of empty ones left behind by disk errors.
-    fn begun_logs(&self, logs: &[u64]) -> Result<(Vec<Begun>, Vec<String>), OpenError> {
-        let (mut begun, mut others): (Vec<Begun>, _) = (Vec::new(), Vec::new());
+    fn scan_logs(&self, logs: &[u64]) -> Result<(Vec<ScannedLog>, Vec<String>), OpenError> {
+        let (mut begun, mut others): (Vec<ScannedLog>, _) = (Vec::new(), Vec::new());
         for number in logs.iter().rev().copied() {
-            let extent = self.look(&log_name(number), |_| {})?;
-            let is_empty = extent.sound <= FILE_HEAD_BYTES as u64;
-            let passed_over = begun.last().is_some_and(|next| next.head.follows != number);
+            let extent = self.scan(&log_name(number), |_| {})?;
+            let is_empty = extent.valid_len <= FILE_HEAD_BYTES as u64;
+            let skipped = begun.last().is_some_and(|next| next.head.follows != number);
             match extent.head {
-                Some(head) if !(is_empty && passed_over) => begun.push(Begun { number, head, extent }),
+                Some(head) if !(is_empty && skipped) => begun.push(ScannedLog { number, head, extent }),
                 _ => others.push(log_name(number)),
             }
         }
@@ -207,28 +206,28 @@ impl Directory {
     }
 
     /// Selects the contiguous sequence of logs that starts at snapshot `data`, or at the initial log if there is none.
-    fn take_logs(&mut self, logs: &[u64], data: Option<u64>) -> Result<(), OpenError> {
-        let (begun, mut superfluous) = self.begun_logs(logs)?;
+    fn add_logs(&mut self, logs: &[u64], data: Option<u64>) -> Result<(), OpenError> {
+        let (begun, mut superfluous) = self.scan_logs(logs)?;
         let mut taken = Vec::new();
         // Number and valid length of the previous log.
         let mut last: Option<(u64, u64)> = None;
-        let mut goes_on = true;
-        for Begun { number, head, extent } in begun {
+        let mut contiguous = true;
+        for ScannedLog { number, head, extent } in begun {
             let name = log_name(number);
             let is_first = last.is_none() && data.map_or(head.follows == 0, |data| data == number);
-            let there = last.filter(|(before, _)| *before == head.follows).map_or(0, |(_, sound)| sound);
-            if !is_first && head.before_synced > there {
-                return Err(self.damaged(&log_name(head.follows), there));
+            let available = last.filter(|(before, _)| *before == head.follows).map_or(0, |(_, valid_len)| valid_len);
+            if !is_first && head.before_synced > available {
+                return Err(self.damaged(&log_name(head.follows), available));
             }
-            if extent.synced > extent.sound {
-                return Err(self.damaged(&name, extent.sound));
+            if extent.synced > extent.valid_len {
+                return Err(self.damaged(&name, extent.valid_len));
             }
-            goes_on &= is_first || there > 0 && head.before <= there;
-            last = Some((number, extent.sound));
-            if goes_on {
+            contiguous &= is_first || available > 0 && head.before <= available;
+            last = Some((number, extent.valid_len));
+            if contiguous {
                 self.last_ms = self.last_ms.max(extent.last_ms);
-                self.last_log = (number, extent.sound);
-                self.parts.push(Part { name: name.clone(), length: extent.sound });
+                self.last_log = (number, extent.valid_len);
+                self.parts.push(Part { name: name.clone(), length: extent.valid_len });
                 taken.push((name, extent));
             } else {
                 tracing::warn!(file = name, "log removed: the preceding log is incomplete");
@@ -241,21 +240,21 @@ impl Directory {
         }
         // Remove the newest first, so that a crash leaves a valid prefix.
         for name in superfluous.iter().rev() {
-            self.medium.remove(name).and_then(|()| self.medium.sync_names()).map_err(|error| self.io(error))?;
+            self.fs.remove(name).and_then(|()| self.fs.sync_names()).map_err(|error| self.io(error))?;
         }
         for (name, extent) in &taken {
             if !extent.whole {
-                tracing::warn!(file = name, at = extent.sound, "log truncated at an incomplete block");
+                tracing::warn!(file = name, at = extent.valid_len, "log truncated at an incomplete block");
             }
             // This also syncs intact logs, which the next log's header will record as synced.
-            self.medium.cut(name, extent.sound).map_err(|error| self.io(error))?;
+            self.fs.cut(name, extent.valid_len).map_err(|error| self.io(error))?;
         }
         Ok(())
     }
 
     /// Reads a file's valid blocks, then searches any remainder for a higher synced length.
-    fn look(&self, name: &str, mut each: impl FnMut(&[u8])) -> Result<Extent, OpenError> {
-        let mut file = self.medium.open(name).map_err(|error| self.io(error))?;
+    fn scan(&self, name: &str, mut each: impl FnMut(&[u8])) -> Result<Extent, OpenError> {
+        let mut file = self.fs.open(name).map_err(|error| self.io(error))?;
         let mut bytes = Vec::new();
         file.by_ref().take(FILE_HEAD_BYTES as u64).read_to_end(&mut bytes).map_err(|error| self.io(error))?;
         let head = match FileHead::decode(&bytes) {
@@ -267,7 +266,7 @@ impl Directory {
             }
             Err(why) => return Err(self.unreadable(name, why)),
         };
-        let mut extent = Extent { head: Some(head), sound: FILE_HEAD_BYTES as u64, ..Extent::default() };
+        let mut extent = Extent { head: Some(head), valid_len: FILE_HEAD_BYTES as u64, ..Extent::default() };
         let mut content = Vec::new();
         loop {
             let mut bytes = Vec::with_capacity(BLOCK_HEAD_BYTES);
@@ -280,9 +279,9 @@ impl Directory {
             let block = bytes.first_chunk().and_then(|bytes| BlockHead::decode(bytes, head.nonce));
             if let Some(block) = block {
                 file.by_ref().take(block.length).read_to_end(&mut content).map_err(|error| self.io(error))?;
-                if block.is_sound(&content) {
+                if block.is_valid(&content) {
                     each(&content);
-                    extent.sound += BLOCK_HEAD_BYTES as u64 + block.length;
+                    extent.valid_len += BLOCK_HEAD_BYTES as u64 + block.length;
                     extent.last_ms = extent.last_ms.max(block.time);
                     extent.synced = extent.synced.max(block.synced);
                     continue;
@@ -303,7 +302,7 @@ impl Directory {
         for part in &self.parts {
             let mut at = 0;
             let mut bad = None;
-            let extent = self.look(&part.name, |content| {
+            let extent = self.scan(&part.name, |content| {
                 let mut rest = content;
                 while !rest.is_empty() && bad.is_none() {
                     match Change::take(&mut rest) {
@@ -313,8 +312,8 @@ impl Directory {
                 }
                 at += content.len() as u64;
             })?;
-            if bad.is_some() || extent.sound < part.length {
-                return Err(self.damaged(&part.name, bad.unwrap_or(extent.sound)));
+            if bad.is_some() || extent.valid_len < part.length {
+                return Err(self.damaged(&part.name, bad.unwrap_or(extent.valid_len)));
             }
         }
         Ok(())
@@ -343,7 +342,7 @@ fn synced_after(bytes: &[u8], nonce: u64) -> u64 {
     let blocks = memchr::memmem::find_iter(bytes, &begins).filter_map(|at| {
         let head = bytes[at..].first_chunk().and_then(|bytes| BlockHead::decode(bytes, nonce))?;
         let content = bytes[at + BLOCK_HEAD_BYTES..].get(..usize::try_from(head.length).ok()?)?;
-        head.is_sound(content).then_some(head.synced)
+        head.is_valid(content).then_some(head.synced)
     });
     blocks.max().unwrap_or(0)
 }

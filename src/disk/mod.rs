@@ -2,18 +2,26 @@
 
 mod cold;
 mod directory;
-mod medium;
+mod file_system;
 mod state;
+mod syncer;
 mod tables;
 #[cfg(test)]
 pub(crate) mod tests;
-mod waiting;
 mod watchdog;
 mod writer;
 
 pub use cold::ColdStore;
 pub use directory::{Directory, OpenError};
-pub use medium::{Medium, OsMedium, Sink};
-pub use state::{Disk, Status, Then, Unkept};
+pub use file_system::{FileSystem, OsFileSystem, Sink};
+pub use state::{Disk, PersistCallback, PersistError, Status};
 pub(crate) use watchdog::Watchdog;
-pub use writer::Terms;
+pub use writer::WriterConfig;
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::{
+    FileSystem as Medium, OsFileSystem as OsMedium, PersistCallback as Then, PersistError as Unkept,
+    WriterConfig as Terms,
+};

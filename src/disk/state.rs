@@ -14,27 +14,27 @@ const HUNG: &str = "the disk is not responding";
 
 /// Persisting failed. The changes may or may not survive a restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Unkept;
+pub struct PersistError;
 
 /// A callback that runs when changes reach the requested durability, or fail to.
-pub type Then = Box<dyn FnOnce(Result<(), Unkept>) + Send>;
+pub type PersistCallback = Box<dyn FnOnce(Result<(), PersistError>) + Send>;
 
 /// A message to the log writer.
-pub(super) enum Item {
+pub(super) enum WriterMessage {
     /// Encoded changes and an optional completion callback.
-    Changes { bytes: Vec<u8>, then: Option<Then> },
+    Changes { bytes: Vec<u8>, callback: Option<PersistCallback> },
     /// A snapshot page. `last` marks the shard's final page.
-    Page { picture: u64, bytes: Vec<u8>, last: bool, taken: Arc<AtomicBool> },
+    Page { snapshot: u64, bytes: Vec<u8>, last: bool, taken: Arc<AtomicBool> },
     /// The encoded node record: identity and known members.
     Node(Vec<u8>),
     /// A background sync of the log completed.
     Synced { log: u64, up_to: u64, result: std::io::Result<()> },
     /// A snapshot was installed or failed.
-    Pictured { picture: u64, result: std::io::Result<()> },
+    SnapshotDone { snapshot: u64, result: std::io::Result<()> },
     /// Sync all changes, then run the callback.
-    Sync(Then),
+    Sync(PersistCallback),
     /// Sync all changes and stop.
-    Close(Then),
+    Close(PersistCallback),
 }
 
 /// Status shared between the writer and its handles.
@@ -48,7 +48,7 @@ pub(super) struct State {
     pub(super) hung: AtomicBool,
     pub(super) reason: Mutex<String>,
     /// Number of the latest snapshot requested from the shards, or 0.
-    pub(super) picture: AtomicU64,
+    pub(super) snapshot: AtomicU64,
     /// Bytes written but not synced.
     pub(super) unsynced_bytes: AtomicU64,
     /// When the oldest unsynced bytes were written, or 0 if there are none.
@@ -87,7 +87,7 @@ pub struct Status {
 /// A cloneable handle to the log writer.
 #[derive(Clone)]
 pub struct Disk {
-    pub(super) to: Sender<Item>,
+    pub(super) to: Sender<WriterMessage>,
     pub(super) state: Arc<State>,
     pub(super) fsync: Fsync,
     /// The cold store, if any.
@@ -96,28 +96,28 @@ pub struct Disk {
 
 impl Disk {
     /// Queues changes for the log, in order. The callback runs on the writer thread.
-    pub fn post(&self, bytes: Vec<u8>, then: Option<Then>) {
-        self.tell(Item::Changes { bytes, then });
+    pub fn post(&self, bytes: Vec<u8>, callback: Option<PersistCallback>) {
+        self.send(WriterMessage::Changes { bytes, callback });
     }
 
     /// Syncs all queued changes regardless of `--fsync`, then runs the callback.
-    pub fn sync(&self, then: Then) {
-        self.tell(Item::Sync(then));
+    pub fn sync(&self, callback: PersistCallback) {
+        self.send(WriterMessage::Sync(callback));
     }
 
     /// Persists the node record: identity and known members.
-    pub fn remember(&self, node: Vec<u8>) {
-        self.tell(Item::Node(node));
+    pub fn save_node_record(&self, node: Vec<u8>) {
+        self.send(WriterMessage::Node(node));
     }
 
     /// Number of the latest requested snapshot, or 0. Each shard must supply its pages once per snapshot.
-    pub fn picture(&self) -> u64 {
-        self.state.picture.load(Ordering::Acquire)
+    pub fn snapshot(&self) -> u64 {
+        self.state.snapshot.load(Ordering::Acquire)
     }
 
     /// Queues a snapshot page. For backpressure, wait until the writer sets `taken` before sending the next.
-    pub fn portray(&self, picture: u64, bytes: Vec<u8>, last: bool, taken: Arc<AtomicBool>) {
-        self.tell(Item::Page { picture, bytes, last, taken });
+    pub fn write_snapshot_page(&self, snapshot: u64, bytes: Vec<u8>, last: bool, taken: Arc<AtomicBool>) {
+        self.send(WriterMessage::Page { snapshot, bytes, last, taken });
     }
 
     /// Reports the memory that a shard uses, from which the writer estimates the size of a new snapshot.
@@ -138,8 +138,8 @@ impl Disk {
     }
 
     /// Syncs all queued changes and stops the writer.
-    pub fn close(&self, then: Then) {
-        self.tell(Item::Close(then));
+    pub fn close(&self, callback: PersistCallback) {
+        self.send(WriterMessage::Close(callback));
     }
 
     /// Returns the current status.
@@ -169,12 +169,31 @@ impl Disk {
         }
     }
 
-    fn tell(&self, item: Item) {
+    fn send(&self, item: WriterMessage) {
         // The writer was closed or has crashed, so no more writes can be acknowledged.
         if let Err(unsent) = self.to.send(item)
-            && let Item::Changes { then: Some(then), .. } | Item::Sync(then) | Item::Close(then) = unsent.0
+            && let WriterMessage::Changes { callback: Some(callback), .. }
+            | WriterMessage::Sync(callback)
+            | WriterMessage::Close(callback) = unsent.0
         {
-            then(Err(Unkept));
+            callback(Err(PersistError));
         }
+    }
+}
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+impl Disk {
+    #[deprecated(note = "renamed to `save_node_record`")]
+    pub fn remember(&self, node: Vec<u8>) {
+        Self::save_node_record(self, node)
+    }
+    #[deprecated(note = "renamed to `snapshot`")]
+    pub fn picture(&self) -> u64 {
+        Self::snapshot(self)
+    }
+    #[deprecated(note = "renamed to `write_snapshot_page`")]
+    pub fn portray(&self, snapshot: u64, bytes: Vec<u8>, last: bool, taken: Arc<AtomicBool>) {
+        Self::write_snapshot_page(self, snapshot, bytes, last, taken)
     }
 }

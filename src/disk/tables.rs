@@ -20,7 +20,7 @@ use crate::base::hlc::Version;
 use crate::base::slot::Partition;
 
 /// Values of at least this size go to blob files, so that table compaction does not copy them.
-const APART_BYTES_MIN: u32 = 256;
+const BLOB_BYTES_MIN: u32 = 256;
 /// Size of the block cache.
 const CACHE_BYTES: u64 = 16 * 1024 * 1024;
 /// Target size of a table or blob file.
@@ -45,7 +45,7 @@ pub(super) fn place(key: &[u8], version: Version) -> Vec<u8> {
 const VERSION_BYTES: usize = 12;
 
 /// Decodes a storage key.
-pub(super) fn of_place(place: &[u8]) -> Option<(&[u8], Version)> {
+pub(super) fn decode_storage_key(place: &[u8]) -> Option<(&[u8], Version)> {
     let (key, version) = place.get(2..)?.split_last_chunk::<VERSION_BYTES>()?;
     let (time, origin) = version.split_first_chunk::<8>()?;
     Some((key, Version { time: u64::from_be_bytes(*time), origin: u32::from_be_bytes(origin.try_into().ok()?) }))
@@ -58,7 +58,7 @@ pub(super) struct Tables {
     _lock: File,
 }
 
-fn told(error: impl Into<fjall::Error>) -> io::Error {
+fn to_io_error(error: impl Into<fjall::Error>) -> io::Error {
     match error.into() {
         fjall::Error::Io(error) | fjall::Error::Storage(lsm_tree::Error::Io(error)) => error,
         error => io::Error::other(error),
@@ -67,7 +67,7 @@ fn told(error: impl Into<fjall::Error>) -> io::Error {
 
 fn blob_options() -> KvSeparationOptions {
     KvSeparationOptions::default()
-        .separation_threshold(APART_BYTES_MIN)
+        .separation_threshold(BLOB_BYTES_MIN)
         .file_target_size(TABLE_BYTES)
         .staleness_threshold(STALE_SHARE)
         .age_cutoff(REWRITTEN_SHARE)
@@ -112,9 +112,9 @@ impl Tables {
     pub(super) fn open(place: &Path) -> io::Result<Self> {
         if !place.try_exists()? {
             // Create it atomically, because `fjall` cannot open a partially created database.
-            let begun = place.with_extension(&UNFINISHED[1..]);
-            recover(&begun).map_err(told)?;
-            std::fs::rename(&begun, place)?;
+            let temporary = place.with_extension(&UNFINISHED[1..]);
+            recover(&temporary).map_err(to_io_error)?;
+            std::fs::rename(&temporary, place)?;
             place.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())?;
         }
         // `fjall` leaves permissions to the umask.
@@ -127,7 +127,7 @@ impl Tables {
             }
             recovered => recovered,
         };
-        let path = recovered.map_err(told)?;
+        let path = recovered.map_err(to_io_error)?;
         let lock = File::options().write(true).open(place.join("lock"))?;
         lock.try_lock()?;
         clear_journals(place)?;
@@ -136,7 +136,7 @@ impl Tables {
             .use_cache(Arc::new(Cache::with_capacity_bytes(CACHE_BYTES)))
             .with_kv_separation(Some(blob_options()))
             .open()
-            .map_err(told)?;
+            .map_err(to_io_error)?;
         seqno.set(tree.get_highest_seqno().map_or(0, |highest| highest + 1));
         Ok(Self { tree, seqno, _lock: lock })
     }
@@ -150,26 +150,26 @@ impl Tables {
                 bytes += self.tree.insert(&place[..], &value[..], self.seqno.next()).0;
             }
         }
-        self.tree.flush_active_memtable(LATEST).map_err(told)?;
+        self.tree.flush_active_memtable(LATEST).map_err(to_io_error)?;
         Ok(bytes)
     }
 
     /// Removes values. Returns their size, which stays in use until [`Self::reclaim`].
-    pub(super) fn remove(&self, places: &[Vec<u8>]) -> io::Result<u64> {
+    pub(super) fn remove(&self, storage_keys: &[Vec<u8>]) -> io::Result<u64> {
         let mut bytes = 0;
-        for place in places {
-            if let Some(size) = self.tree.size_of(place, LATEST).map_err(told)? {
+        for place in storage_keys {
+            if let Some(size) = self.tree.size_of(place, LATEST).map_err(to_io_error)? {
                 bytes += u64::from(size) + self.tree.remove(&place[..], self.seqno.next()).0;
             }
         }
-        self.tree.flush_active_memtable(LATEST).map_err(told)?;
+        self.tree.flush_active_memtable(LATEST).map_err(to_io_error)?;
         Ok(bytes)
     }
 
     /// Runs the leveled compactions that are due, at most as many as there are levels.
     pub(super) fn compact(&self) -> io::Result<()> {
         (0..self.tree.tree_config().level_count)
-            .try_for_each(|_| self.tree.compact(Arc::new(Leveled::default()), LATEST).map_err(told))
+            .try_for_each(|_| self.tree.compact(Arc::new(Leveled::default()), LATEST).map_err(to_io_error))
     }
 
     /// Merges all tables, which finds the removed blobs, and deletes or rewrites blob files that earlier calls found
@@ -177,18 +177,24 @@ impl Tables {
     ///
     /// Leveled compaction alone rarely frees blobs: it is driven by the size of the tables, which only point to them.
     pub(super) fn reclaim(&self) -> io::Result<u64> {
-        self.tree.major_compact(TABLE_BYTES, LATEST).map_err(told)?;
+        self.tree.major_compact(TABLE_BYTES, LATEST).map_err(to_io_error)?;
         Ok(self.tree.stale_blob_bytes())
     }
 
     pub(super) fn get(&self, place: &[u8]) -> io::Result<Option<Bytes>> {
-        let found = self.tree.get(place, LATEST).map_err(told)?;
+        let found = self.tree.get(place, LATEST).map_err(to_io_error)?;
         Ok(found.map(|value| Bytes::copy_from_slice(&value)))
     }
 
     /// The storage keys in `first..end`, in order.
-    pub(super) fn places(&self, first: Vec<u8>, end: Vec<u8>) -> impl Iterator<Item = io::Result<Vec<u8>>> + use<> {
-        self.tree.range(first..end, LATEST, None).map(|found| found.key().map(|place| place.to_vec()).map_err(told))
+    pub(super) fn storage_keys(
+        &self,
+        first: Vec<u8>,
+        end: Vec<u8>,
+    ) -> impl Iterator<Item = io::Result<Vec<u8>>> + use<> {
+        self.tree
+            .range(first..end, LATEST, None)
+            .map(|found| found.key().map(|place| place.to_vec()).map_err(to_io_error))
     }
 }
 

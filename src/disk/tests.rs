@@ -11,14 +11,14 @@ use std::sync::mpsc::channel;
 use super::*;
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::Version;
-use crate::base::marks::Marks;
+use crate::base::metadata::ItemMetadata;
 use crate::config::Fsync;
 use crate::protocol::journal::{Change, NodeRecord, close_block, open_block};
 use crate::protocol::native::encode_payload;
 
-pub(crate) mod platter;
+pub(crate) mod faulty_fs;
 
-use platter::{Fault, Platter};
+use faulty_fs::{Fault, FaultyFileSystem};
 
 const KEYS: u64 = 7;
 /// Small enough to trigger frequent snapshots.
@@ -26,7 +26,7 @@ const LOG_BYTES: u64 = 700;
 
 fn change(n: u64, out: &mut Vec<u8>) {
     let (key, value) = ([(n % KEYS) as u8], [n as u8; 20]);
-    let body = BodyRef::Live { value: &value, deadline: None, marks: Marks::default() };
+    let body = BodyRef::Live { value: &value, deadline: None, marks: ItemMetadata::default() };
     let entry = EntryRef { version: Version { time: n, origin: 1 }, body };
     Change::Entry { key: &key, entry }.encode(out);
 }
@@ -43,8 +43,8 @@ fn after(changes: u64) -> Held {
     (1..=changes).map(|n| (vec![(n % KEYS) as u8], n)).collect()
 }
 
-fn read(platter: &Platter) -> Result<Held, OpenError> {
-    let directory = Directory::open(Arc::new(platter.clone()))?;
+fn read(faulty_fs: &FaultyFileSystem) -> Result<Held, OpenError> {
+    let directory = Directory::open(Arc::new(faulty_fs.clone()))?;
     let mut held = Held::new();
     directory.replay(|change| {
         let Change::Entry { key, entry } = change else { panic!("unexpected change: {change:?}") };
@@ -55,32 +55,33 @@ fn read(platter: &Platter) -> Result<Held, OpenError> {
 }
 
 /// A minimal node that persists numbered changes.
-struct Counting {
+struct TestNode {
     disk: Disk,
     now: Arc<AtomicU64>,
     /// Changes made so far.
     made: u64,
     /// The last acknowledged change.
-    kept: u64,
-    picture: u64,
+    acknowledged: u64,
+    snapshot: u64,
 }
 
-impl Counting {
-    fn start(platter: &Platter, fsync: Fsync) -> Result<Self, OpenError> {
-        let made = read(platter)?.into_values().max().unwrap_or(0);
+impl TestNode {
+    fn start(faulty_fs: &FaultyFileSystem, fsync: Fsync) -> Result<Self, OpenError> {
+        let made = read(faulty_fs)?.into_values().max().unwrap_or(0);
         let now = Arc::new(AtomicU64::new(1_000_000));
         let clock = now.clone();
-        let terms = Terms { fsync, stores: 1, now: Box::new(move || clock.load(Ordering::Relaxed)), cold: None };
-        let disk = Directory::open(Arc::new(platter.clone()))?.begin_with(terms, node(), LOG_BYTES)?;
-        Ok(Self { disk, now, made, kept: made, picture: 0 })
+        let config =
+            WriterConfig { fsync, stores: 1, now: Box::new(move || clock.load(Ordering::Relaxed)), cold: None };
+        let disk = Directory::open(Arc::new(faulty_fs.clone()))?.begin_with(config, node(), LOG_BYTES)?;
+        Ok(Self { disk, now, made, acknowledged: made, snapshot: 0 })
     }
 
     /// Makes a change and supplies any requested snapshot. Returns true if the change was persisted. Like a real store,
     /// the node also makes changes while client writes are refused.
     fn count(&mut self) -> bool {
-        let is_kept = self.make();
-        self.portray();
-        is_kept
+        let is_persisted = self.make();
+        self.supply_snapshot();
+        is_persisted
     }
 
     /// Makes a change without supplying a snapshot.
@@ -91,20 +92,20 @@ impl Counting {
         change(self.made, &mut bytes);
         let (done, wait) = channel();
         self.disk.post(bytes, Some(Box::new(move |result| done.send(result).expect("receiver is alive"))));
-        let is_kept = wait.recv().expect("callback runs").is_ok();
-        if is_kept {
-            self.kept = self.made;
+        let is_persisted = wait.recv().expect("callback runs").is_ok();
+        if is_persisted {
+            self.acknowledged = self.made;
         }
-        is_kept
+        is_persisted
     }
 
     /// Supplies the requested snapshot in two pages.
-    fn portray(&mut self) {
-        let wanted = self.disk.picture();
-        if wanted == self.picture {
+    fn supply_snapshot(&mut self) {
+        let wanted = self.disk.snapshot();
+        if wanted == self.snapshot {
             return;
         }
-        self.picture = wanted;
+        self.snapshot = wanted;
         let numbers: Vec<u64> = after(self.made).into_values().collect();
         let (first, second) = numbers.split_at(numbers.len() / 2);
         // Without a callback, this change may still be unsynced when the snapshot completes.
@@ -114,7 +115,7 @@ impl Counting {
         for (part, last) in [(first, false), (second, true)] {
             let (mut page, taken) = (Vec::new(), Arc::new(AtomicBool::new(false)));
             part.iter().for_each(|n| change(*n, &mut page));
-            self.disk.portray(wanted, page, last, taken);
+            self.disk.write_snapshot_page(wanted, page, last, taken);
         }
     }
 
@@ -126,10 +127,15 @@ impl Counting {
 }
 
 /// Checks that the recovered state is a prefix of the changes and includes all acknowledged ones.
-fn check(held: &Held, node: &Counting, what: &str) {
+fn check(held: &Held, node: &TestNode, what: &str) {
     let last = held.values().copied().max().unwrap_or(0);
     assert_eq!(*held, after(last), "{what}: a change is missing in the middle");
-    assert!((node.kept..=node.made).contains(&last), "{what}: {last} of {} kept and {} made", node.kept, node.made);
+    assert!(
+        (node.acknowledged..=node.made).contains(&last),
+        "{what}: {last} of {} kept and {} made",
+        node.acknowledged,
+        node.made
+    );
 }
 
 /// Fails each file operation in turn, once or repeatedly and with both error kinds, then cuts the power.
@@ -138,29 +144,29 @@ fn acknowledged_writes_survive_any_fault() {
     let mut cases = 0;
     for (fault, lasts) in [(Fault::Full, 1), (Fault::Full, 9), (Fault::Broken, 1), (Fault::Broken, 9)] {
         for from in 0.. {
-            let platter = Platter::default();
-            let mut node = Counting::start(&platter, Fsync::Always).unwrap();
-            platter.fail(fault, from, lasts);
-            let (mut all_kept, mut since) = (true, 0);
+            let faulty_fs = FaultyFileSystem::default();
+            let mut node = TestNode::start(&faulty_fs, Fsync::Always).unwrap();
+            faulty_fs.fail(fault, from, lasts);
+            let (mut all_persisted, mut since) = (true, 0);
             for n in 0..60 {
-                all_kept &= node.count();
-                since += u64::from(platter.has_failed());
+                all_persisted &= node.count();
+                since += u64::from(faulty_fs.has_failed());
                 // Check at the end, and right after the fault, before a snapshot hides its effects.
                 for draw in if n == 59 { 0..6 } else { 0..u64::from((1..5).contains(&since)) } {
                     let what = format!("{fault:?} {lasts} from {from}, power cut {draw} after {n}");
-                    check(&read(&platter.after_power_cut(draw * 31 + from)).expect(&what), &node, &what);
+                    check(&read(&faulty_fs.after_power_cut(draw * 31 + from)).expect(&what), &node, &what);
                     cases += 1;
                 }
             }
             let disk = node.disk.clone();
             node.stop();
             // Only snapshots are checked. Small temporary files are removed at startup.
-            let last = format!("data-{:010}.new", disk.picture());
+            let last = format!("data-{:010}.new", disk.snapshot());
             let is_left = |name: &String| name.starts_with("data-") && name.ends_with(".new") && *name != last;
-            let left: Vec<String> = platter.names().unwrap().into_iter().filter(is_left).collect();
+            let left: Vec<String> = faulty_fs.names().unwrap().into_iter().filter(is_left).collect();
             assert!(left.is_empty(), "{fault:?} {lasts} from {from}: {left:?} take up room");
-            if !platter.has_failed() {
-                assert!(from > 60 && all_kept);
+            if !faulty_fs.has_failed() {
+                assert!(from > 60 && all_persisted);
                 break;
             }
         }
@@ -176,13 +182,13 @@ fn power_cut_after_fault_leaves_a_prefix() {
         .flat_map(|fsync| [Fault::Full, Fault::Broken].map(|fault| (fsync, fault)))
         .flat_map(|(fsync, fault)| (0..150).map(move |from| (fsync, fault, from)))
     {
-        let platter = Platter::default();
-        let mut node = Counting::start(&platter, fsync).unwrap();
-        platter.fail(fault, from, 1);
+        let faulty_fs = FaultyFileSystem::default();
+        let mut node = TestNode::start(&faulty_fs, fsync).unwrap();
+        faulty_fs.fail(fault, from, 1);
         for n in 0..60 {
             node.count();
             let what = format!("{fsync:?} {fault:?} from {from}, power cut after {n}");
-            let held = read(&platter.after_power_cut(from * 31 + n)).expect(&what);
+            let held = read(&faulty_fs.after_power_cut(from * 31 + n)).expect(&what);
             assert_eq!(held, after(held.values().copied().max().unwrap_or(0)), "{what}");
         }
         node.stop();
@@ -191,35 +197,35 @@ fn power_cut_after_fault_leaves_a_prefix() {
 
 #[test]
 fn writes_resume_after_recovery_snapshot() {
-    let platter = Platter::default();
-    let mut node = Counting::start(&platter, Fsync::Always).unwrap();
+    let faulty_fs = FaultyFileSystem::default();
+    let mut node = TestNode::start(&faulty_fs, Fsync::Always).unwrap();
     assert!((0..5).all(|_| node.count()));
-    platter.fail(Fault::Full, 0, 20);
+    faulty_fs.fail(Fault::Full, 0, 20);
     assert!(!node.count());
     let status = node.disk.status(0);
     assert!(status.error.is_some() && status.errors > 0, "{status:?}");
     let refused = (0..).take_while(|_| !node.count()).count();
     assert!(refused > 1, "writes must fail until a snapshot completes");
     assert_eq!(node.disk.status(0).error, None);
-    check(&read(&platter.after_power_cut(1)).unwrap(), &node, "after it works again");
+    check(&read(&faulty_fs.after_power_cut(1)).unwrap(), &node, "after it works again");
     assert!(node.stop());
 }
 
 #[test]
 fn sync_fails_while_log_has_a_gap() {
-    let platter = Platter::default();
-    let mut node = Counting::start(&platter, Fsync::Always).unwrap();
+    let faulty_fs = FaultyFileSystem::default();
+    let mut node = TestNode::start(&faulty_fs, Fsync::Always).unwrap();
     assert!(node.count());
-    let is_synced = |node: &Counting| {
+    let is_synced = |node: &TestNode| {
         let (done, wait) = channel();
         node.disk.sync(Box::new(move |result| done.send(result).expect("receiver is alive")));
         wait.recv().expect("callback runs").is_ok()
     };
     assert!(is_synced(&node));
-    platter.fail(Fault::Full, 0, 1);
+    faulty_fs.fail(Fault::Full, 0, 1);
     assert!(!node.make());
     // The new log accepts writes, but only a snapshot covers the gap before it.
-    while node.disk.picture() == node.picture {
+    while node.disk.snapshot() == node.snapshot {
         node.now.fetch_add(1_100, Ordering::Relaxed);
         assert!(!is_synced(&node));
     }
@@ -230,16 +236,16 @@ fn sync_fails_while_log_has_a_gap() {
 
 #[test]
 fn node_record_is_written_after_recovery() {
-    let platter = Platter::default();
-    let mut node = Counting::start(&platter, Fsync::Always).unwrap();
+    let faulty_fs = FaultyFileSystem::default();
+    let mut node = TestNode::start(&faulty_fs, Fsync::Always).unwrap();
     assert!(node.count());
-    platter.fail(Fault::Full, 0, 20);
+    faulty_fs.fail(Fault::Full, 0, 20);
     let membership = vec![4, 5];
     let record = NodeRecord { id: "a".into(), cluster: "c".into(), membership: membership.clone() };
-    node.disk.remember(encode_payload(&record));
+    node.disk.save_node_record(encode_payload(&record));
     assert!(!node.count());
     while !node.count() {}
-    let directory = Directory::open(Arc::new(platter.after_power_cut(1))).unwrap();
+    let directory = Directory::open(Arc::new(faulty_fs.after_power_cut(1))).unwrap();
     assert_eq!(directory.node.map(|node| node.membership), Some(membership));
     assert!(node.stop());
 }
@@ -247,11 +253,11 @@ fn node_record_is_written_after_recovery() {
 #[test]
 fn process_crash_loses_no_acknowledged_write() {
     for fsync in [Fsync::EverySec, Fsync::Os] {
-        let platter = Platter::default();
-        let mut node = Counting::start(&platter, fsync).unwrap();
+        let faulty_fs = FaultyFileSystem::default();
+        let mut node = TestNode::start(&faulty_fs, fsync).unwrap();
         for n in 0..100 {
             assert!(node.count());
-            check(&read(&platter.after_crash()).unwrap(), &node, &format!("{fsync:?} {n}"));
+            check(&read(&faulty_fs.after_crash()).unwrap(), &node, &format!("{fsync:?} {n}"));
         }
         node.stop();
     }
@@ -261,15 +267,15 @@ fn process_crash_loses_no_acknowledged_write() {
 fn power_cut_loses_only_a_suffix() {
     let mut lost = 0;
     for fsync in [Fsync::EverySec, Fsync::Os] {
-        let platter = Platter::default();
-        let mut node = Counting::start(&platter, fsync).unwrap();
+        let faulty_fs = FaultyFileSystem::default();
+        let mut node = TestNode::start(&faulty_fs, fsync).unwrap();
         for n in 0..60 {
             assert!(node.count());
             for draw in 0..12 {
-                let held = read(&platter.after_power_cut(draw * 131 + n)).unwrap();
+                let held = read(&faulty_fs.after_power_cut(draw * 131 + n)).unwrap();
                 let last = held.values().copied().max().unwrap_or(0);
                 assert_eq!(held, after(last), "{fsync:?} {n} {draw}");
-                lost += node.kept.saturating_sub(last);
+                lost += node.acknowledged.saturating_sub(last);
             }
         }
         node.stop();
@@ -280,79 +286,79 @@ fn power_cut_loses_only_a_suffix() {
 /// A false sync can lose data, but recovery must detect it or yield a consistent prefix.
 #[test]
 fn false_sync_is_detected_or_leaves_a_prefix() {
-    let (mut found_out, mut set_back) = (0, 0);
+    let (mut detected, mut rolled_back) = (0, 0);
     for from in 0..120 {
-        let platter = Platter::default();
-        let mut node = Counting::start(&platter, Fsync::Always).unwrap();
-        platter.fail(Fault::Lies, from, 3);
+        let faulty_fs = FaultyFileSystem::default();
+        let mut node = TestNode::start(&faulty_fs, Fsync::Always).unwrap();
+        faulty_fs.fail(Fault::FalseSync, from, 3);
         // Cut the power before later syncs persist the data.
-        while !platter.has_failed() {
+        while !faulty_fs.has_failed() {
             assert!(node.count());
         }
         assert!(node.count());
-        match read(&platter.after_power_cut(from * 7 + 1)) {
-            Err(OpenError::Damaged { .. }) => found_out += 1,
+        match read(&faulty_fs.after_power_cut(from * 7 + 1)) {
+            Err(OpenError::Damaged { .. }) => detected += 1,
             Err(other) => panic!("{other}"),
             Ok(held) => {
                 let last = held.values().copied().max().unwrap_or(0);
                 assert_eq!(held, after(last), "{from}");
-                set_back += u32::from(last < node.kept);
+                rolled_back += u32::from(last < node.acknowledged);
             }
         }
         node.stop();
     }
-    assert!(found_out + set_back > 0, "no false sync had any effect");
+    assert!(detected + rolled_back > 0, "no false sync had any effect");
 }
 
 #[test]
 fn data_survives_repeated_restarts() {
-    let mut platter = Platter::default();
-    for life in 1..20 {
-        let mut node = Counting::start(&platter, Fsync::Always).unwrap();
-        assert_eq!(node.made, (life - 1) * 9);
+    let mut faulty_fs = FaultyFileSystem::default();
+    for incarnation in 1..20 {
+        let mut node = TestNode::start(&faulty_fs, Fsync::Always).unwrap();
+        assert_eq!(node.made, (incarnation - 1) * 9);
         assert!((0..9).all(|_| node.count()));
-        let next = platter.after_power_cut(life);
+        let next = faulty_fs.after_power_cut(incarnation);
         node.stop();
-        platter = next;
+        faulty_fs = next;
     }
 }
 
 #[test]
 fn startup_excludes_snapshot_from_log_size() {
-    let platter = Platter::default();
-    let mut before = Counting::start(&platter, Fsync::Always).unwrap();
-    let has_picture =
-        || platter.names().unwrap().iter().any(|name| name.starts_with("data-") && !name.ends_with(".new"));
-    while !has_picture() {
+    let faulty_fs = FaultyFileSystem::default();
+    let mut before = TestNode::start(&faulty_fs, Fsync::Always).unwrap();
+    let has_snapshot =
+        || faulty_fs.names().unwrap().iter().any(|name| name.starts_with("data-") && !name.ends_with(".new"));
+    while !has_snapshot() {
         assert!(before.count());
     }
     assert!(before.stop());
-    let directory = Directory::open(Arc::new(platter.after_crash())).unwrap();
+    let directory = Directory::open(Arc::new(faulty_fs.after_crash())).unwrap();
     let all_but_one = directory.bytes() - 1;
-    let terms = Terms { fsync: Fsync::Always, stores: 1, now: Box::new(|| 2_000_000), cold: None };
-    let disk = directory.begin_with(terms, node(), all_but_one).unwrap();
+    let config = WriterConfig { fsync: Fsync::Always, stores: 1, now: Box::new(|| 2_000_000), cold: None };
+    let disk = directory.begin_with(config, node(), all_but_one).unwrap();
     // The second reply proves that the writer ran its periodic work after the first.
     for _ in 0..2 {
         let (done, wait) = channel();
         disk.post(Vec::new(), Some(Box::new(move |result| done.send(result).expect("receiver is alive"))));
         assert_eq!(wait.recv(), Ok(Ok(())));
     }
-    assert_eq!(disk.picture(), 0);
+    assert_eq!(disk.snapshot(), 0);
 }
 
 #[test]
 fn corruption_is_reported_in_one_line() {
     let written = || {
-        let platter = Platter::default();
-        let mut node = Counting::start(&platter, Fsync::Always).unwrap();
+        let faulty_fs = FaultyFileSystem::default();
+        let mut node = TestNode::start(&faulty_fs, Fsync::Always).unwrap();
         assert!((0..5).all(|_| node.count()));
         assert!(node.stop());
-        platter
+        faulty_fs
     };
-    let refusal = |edit: &dyn Fn(&Platter)| {
-        let platter = written();
-        edit(&platter);
-        let error = read(&platter).unwrap_err().to_string();
+    let refusal = |edit: &dyn Fn(&FaultyFileSystem)| {
+        let faulty_fs = written();
+        edit(&faulty_fs);
+        let error = read(&faulty_fs).unwrap_err().to_string();
         assert!(!error.contains('\n'));
         error
     };
@@ -371,31 +377,31 @@ fn corruption_is_reported_in_one_line() {
             .contains("not a Trellis data directory: it contains `precious.txt`")
     );
     // An incomplete last block is not corruption.
-    let platter = written();
-    platter.edit(&log, |bytes| bytes.extend_from_slice(b"a block of"));
-    assert_eq!(read(&platter).unwrap(), after(5));
+    let faulty_fs = written();
+    faulty_fs.edit(&log, |bytes| bytes.extend_from_slice(b"a block of"));
+    assert_eq!(read(&faulty_fs).unwrap(), after(5));
     // A forged block inside it is ignored.
     let mut forged = Vec::new();
     open_block(&mut forged);
     close_block(&mut forged, 0, 0, u64::MAX);
-    platter.edit(&log, |bytes| bytes.extend([b"begun", &forged[..]].concat()));
-    assert_eq!(read(&platter).unwrap(), after(5));
+    faulty_fs.edit(&log, |bytes| bytes.extend([b"begun", &forged[..]].concat()));
+    assert_eq!(read(&faulty_fs).unwrap(), after(5));
 }
 
 #[test]
 fn directory_lock_is_exclusive() {
     let place = tempfile::tempdir().unwrap();
-    let first = OsMedium::take(place.path()).unwrap();
-    assert!(first.is_some() && OsMedium::take(place.path()).unwrap().is_none());
+    let first = OsFileSystem::take(place.path()).unwrap();
+    assert!(first.is_some() && OsFileSystem::take(place.path()).unwrap().is_none());
     drop(first);
-    assert!(OsMedium::take(place.path()).unwrap().is_some());
+    assert!(OsFileSystem::take(place.path()).unwrap().is_some());
 }
 
 #[test]
 fn files_are_private_and_lost_found_is_ignored() {
     let place = tempfile::tempdir().unwrap();
     let path = place.path().join("new/data");
-    let medium = OsMedium::take(&path).unwrap().unwrap();
+    let medium = OsFileSystem::take(&path).unwrap().unwrap();
     medium.create("node.new").unwrap();
     let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
     assert_eq!((mode(&path), mode(&path.join("lock")), mode(&path.join("node.new"))), (0o700, 0o600, 0o600));

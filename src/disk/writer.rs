@@ -16,9 +16,9 @@ use std::time::Duration;
 
 use super::cold::ColdStore;
 use super::directory::{Directory, NODE, OpenError, UNFINISHED, data_name, log_name};
-use super::medium::{Medium, Sink};
-use super::state::{Disk, Item, State, Then, Unkept};
-use super::waiting::{Job, do_jobs};
+use super::file_system::{FileSystem, Sink};
+use super::state::{Disk, PersistCallback, PersistError, State, WriterMessage};
+use super::syncer::{Job, do_jobs};
 use crate::base::hlc::UnixMs;
 use crate::config::Fsync;
 use crate::protocol::journal::{BLOCK_HEAD_BYTES, FileHead, Kind, close_block, open_block};
@@ -26,18 +26,18 @@ use crate::protocol::journal::{BLOCK_HEAD_BYTES, FileHead, Kind, close_block, op
 /// Soft size limit of a block, which takes a few milliseconds to write.
 const BLOCK_BYTES: usize = 4 * 1024 * 1024;
 /// Snapshots are synced in increments of this size, since one large sync would delay log syncs.
-const PICTURE_SYNC_BYTES: u64 = 32 * 1024 * 1024;
+const SNAPSHOT_SYNC_BYTES: u64 = 32 * 1024 * 1024;
 /// Interval between timer checks when idle.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const TICK_INTERVAL: Duration = Duration::from_millis(200);
 /// Sync interval with `everysec`.
 const SYNC_EVERY_MS: u64 = 1_000;
 /// With `everysec`, a sync that takes longer than this blocks further writes, as in Redis.
-const SYNC_PATIENCE_MS: u64 = 2_000;
+const SYNC_LAG_MS_MAX: u64 = 2_000;
 /// Interval between timestamps in the log. They stop expired keys from reappearing if the clock is set back while the
 /// node is down.
 const TIME_EVERY_MS: u64 = 1_000;
 /// Minimum delay between snapshot attempts, including after a disk error.
-const AGAIN_AFTER_MS: u64 = 5_000;
+const RETRY_AFTER_MS: u64 = 5_000;
 /// The log is compacted once it exceeds both this size and that of the last snapshot.
 pub(super) const LOG_BYTES_MIN: u64 = 64 * 1024 * 1024;
 /// The same with a cold store, where snapshots are small and the log duplicates the values on disk.
@@ -46,7 +46,7 @@ const COLD_LOG_BYTES_MIN: u64 = 16 * 1024 * 1024;
 const SHRUNK_BYTES_MIN: u64 = 1024 * 1024;
 
 /// Configuration of the log writer.
-pub struct Terms {
+pub struct WriterConfig {
     /// The fsync policy.
     pub fsync: Fsync,
     /// Number of shards.
@@ -58,7 +58,7 @@ pub struct Terms {
 }
 
 /// A snapshot in progress.
-struct Picture {
+struct Snapshot {
     number: u64,
     nonce: u64,
     sink: Arc<dyn Sink>,
@@ -68,14 +68,14 @@ struct Picture {
 }
 
 pub(super) struct Writer {
-    medium: Arc<dyn Medium>,
-    terms: Terms,
-    from: Receiver<Item>,
+    fs: Arc<dyn FileSystem>,
+    config: WriterConfig,
+    from: Receiver<WriterMessage>,
     /// Messages received while waiting for a sync.
-    put_off: VecDeque<Item>,
+    deferred: VecDeque<WriterMessage>,
     jobs: Sender<Job>,
     /// Snapshots have their own queue, so that they do not delay log syncs.
-    picture_jobs: Sender<Job>,
+    snapshot_jobs: Sender<Job>,
     state: Arc<State>,
     log: Log,
     /// Earlier logs that may have unsynced data.
@@ -83,13 +83,13 @@ pub(super) struct Writer {
     /// The log has failed and has not been replaced yet.
     broken: bool,
     block: Vec<u8>,
-    waiting: Vec<Then>,
+    waiting: Vec<PersistCallback>,
     syncing_since_ms: Option<UnixMs>,
-    picture: Option<Picture>,
+    snapshot: Option<Snapshot>,
     /// The next log number. Numbers are never reused, since a failed creation may have left a file.
     next: u64,
     /// Earliest start of the next snapshot.
-    picture_at_ms: UnixMs,
+    snapshot_at_ms: UnixMs,
     next_sync_ms: UnixMs,
     next_time_ms: UnixMs,
     node: Vec<u8>,
@@ -105,30 +105,30 @@ impl Directory {
     ///
     /// # Errors
     /// [`OpenError::Io`].
-    pub fn begin(self, terms: Terms, node: Vec<u8>) -> Result<Disk, OpenError> {
-        let log_bytes_min = if terms.cold.is_some() { COLD_LOG_BYTES_MIN } else { LOG_BYTES_MIN };
-        self.begin_with(terms, node, log_bytes_min)
+    pub fn begin(self, config: WriterConfig, node: Vec<u8>) -> Result<Disk, OpenError> {
+        let log_bytes_min = if config.cold.is_some() { COLD_LOG_BYTES_MIN } else { LOG_BYTES_MIN };
+        self.begin_with(config, node, log_bytes_min)
     }
 
-    pub(super) fn begin_with(self, terms: Terms, node: Vec<u8>, log_bytes_min: u64) -> Result<Disk, OpenError> {
-        let refused = |error| OpenError::Io { place: self.medium.place(), error };
-        write_node(&*self.medium, &node, (terms.now)(), self.last_log).map_err(refused)?;
+    pub(super) fn begin_with(self, config: WriterConfig, node: Vec<u8>, log_bytes_min: u64) -> Result<Disk, OpenError> {
+        let refused = |error| OpenError::Io { place: self.fs.place(), error };
+        write_node(&*self.fs, &node, (config.now)(), self.last_log).map_err(refused)?;
         let (follows, length) = self.last_log;
-        let log = Log::begin(&*self.medium, self.next, (follows, length, length)).map_err(refused)?;
-        let memory_bytes = (0..terms.stores).map(|_| AtomicU64::new(u64::MAX)).collect();
+        let log = Log::begin(&*self.fs, self.next, (follows, length, length)).map_err(refused)?;
+        let memory_bytes = (0..config.stores).map(|_| AtomicU64::new(u64::MAX)).collect();
         let state = Arc::new(State { memory_bytes, ..State::default() });
         state.data_bytes.store(self.data_bytes(), Ordering::Relaxed);
         state.log_bytes.store(self.bytes() - self.data_bytes(), Ordering::Relaxed);
         let (to, from) = channel();
-        let ((jobs, taken), (picture_jobs, pictures)) = (channel(), channel());
-        let disk = Disk { to: to.clone(), state: state.clone(), fsync: terms.fsync, cold: terms.cold.clone() };
+        let ((jobs, taken), (snapshot_jobs, snapshots)) = (channel(), channel());
+        let disk = Disk { to: to.clone(), state: state.clone(), fsync: config.fsync, cold: config.cold.clone() };
         let writer = Writer {
-            medium: self.medium.clone(),
-            terms,
+            fs: self.fs.clone(),
+            config,
             from,
-            put_off: VecDeque::new(),
+            deferred: VecDeque::new(),
             jobs,
-            picture_jobs,
+            snapshot_jobs,
             state,
             log,
             unsynced: Vec::new(),
@@ -136,9 +136,9 @@ impl Directory {
             block: Vec::new(),
             waiting: Vec::new(),
             syncing_since_ms: None,
-            picture: None,
+            snapshot: None,
             next: self.next + 1,
-            picture_at_ms: 0,
+            snapshot_at_ms: 0,
             next_sync_ms: 0,
             next_time_ms: 0,
             node,
@@ -148,80 +148,80 @@ impl Directory {
         };
         let spawn = |name: &str| std::thread::Builder::new().name(name.into());
         spawn("disk").spawn(move || writer.run()).map_err(refused)?;
-        for (name, jobs) in [("disk sync", taken), ("disk snapshot", pictures)] {
-            let (medium, to) = (self.medium.clone(), to.clone());
-            spawn(name).spawn(move || do_jobs(&*medium, &jobs, &to)).map_err(refused)?;
+        for (name, jobs) in [("disk sync", taken), ("disk snapshot", snapshots)] {
+            let (fs, to) = (self.fs.clone(), to.clone());
+            spawn(name).spawn(move || do_jobs(&*fs, &jobs, &to)).map_err(refused)?;
         }
         Ok(disk)
     }
 }
 
 /// Atomically replaces the node file. It records the synced log position, so that recovery can detect missing data.
-fn write_node(medium: &dyn Medium, node: &[u8], now: UnixMs, (log, synced): (u64, u64)) -> io::Result<()> {
+fn write_node(fs: &dyn FileSystem, node: &[u8], now: UnixMs, (log, synced): (u64, u64)) -> io::Result<()> {
     let (unfinished, nonce, mut block) = (format!("{NODE}{UNFINISHED}"), rand::random(), Vec::new());
     open_block(&mut block);
     block.extend_from_slice(node);
     close_block(&mut block, nonce, now, 0);
-    let sink = medium.create(&unfinished)?;
+    let sink = fs.create(&unfinished)?;
     sink.append(&FileHead { follows: log, before_synced: synced, ..FileHead::of(Kind::Node, nonce) }.encode())?;
     sink.append(&block)?;
     sink.sync()?;
-    medium.rename(&unfinished, NODE)?;
-    medium.sync_names()
+    fs.rename(&unfinished, NODE)?;
+    fs.sync_names()
 }
 
 impl Writer {
     fn run(mut self) {
         open_block(&mut self.block);
         loop {
-            let mut next = self.put_off.pop_front().or_else(|| self.from.recv_timeout(LOOK_EVERY).ok());
+            let mut next = self.deferred.pop_front().or_else(|| self.from.recv_timeout(TICK_INTERVAL).ok());
             self.state.heartbeats.fetch_add(1, Ordering::Relaxed);
             while let Some(item) = next {
-                if let Item::Close(then) = item {
-                    return self.close(then);
+                if let WriterMessage::Close(callback) = item {
+                    return self.close(callback);
                 }
-                self.take(item);
+                self.handle(item);
                 let more = self.block.len() < BLOCK_BYTES;
-                next = if more { self.put_off.pop_front().or_else(|| self.from.try_recv().ok()) } else { None };
+                next = if more { self.deferred.pop_front().or_else(|| self.from.try_recv().ok()) } else { None };
             }
             self.write();
-            self.look_after();
+            self.run_timers();
             self.state.heartbeats.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     fn now(&self) -> UnixMs {
-        (self.terms.now)()
+        (self.config.now)()
     }
 
-    fn take(&mut self, item: Item) {
+    fn handle(&mut self, item: WriterMessage) {
         match item {
-            Item::Changes { bytes, then } => {
+            WriterMessage::Changes { bytes, callback } => {
                 self.block.extend_from_slice(&bytes);
-                self.waiting.extend(then);
+                self.waiting.extend(callback);
             }
-            Item::Page { picture, bytes, last, taken } => {
-                self.take_page(picture, &bytes, last);
+            WriterMessage::Page { snapshot, bytes, last, taken } => {
+                self.on_page(snapshot, &bytes, last);
                 taken.store(true, Ordering::Release);
             }
-            Item::Node(node) => self.take_node(node),
-            Item::Synced { log, up_to, result } => {
-                if let Err(error) = self.take_synced(log, up_to, result) {
+            WriterMessage::Node(node) => self.on_node_record(node),
+            WriterMessage::Synced { log, up_to, result } => {
+                if let Err(error) = self.on_synced(log, up_to, result) {
                     self.fail(&error);
                 }
-                self.note_unsynced();
+                self.publish_unsynced();
             }
-            Item::Pictured { picture, result } => self.take_pictured(picture, result),
-            Item::Sync(then) => {
+            WriterMessage::SnapshotDone { snapshot, result } => self.on_snapshot_done(snapshot, result),
+            WriterMessage::Sync(callback) => {
                 self.write();
                 if !self.broken
                     && let Err(error) = self.sync()
                 {
                     self.fail(&error);
                 }
-                then(self.kept());
+                callback(self.persisted());
             }
-            Item::Close(_) => unreachable!("handled in run"),
+            WriterMessage::Close(_) => unreachable!("handled in run"),
         }
     }
 
@@ -235,16 +235,16 @@ impl Writer {
         if let Err(error) = &result {
             self.fail(error);
         }
-        let kept = self.kept();
-        for then in std::mem::take(&mut self.waiting) {
-            then(kept);
+        let persisted = self.persisted();
+        for callback in std::mem::take(&mut self.waiting) {
+            callback(persisted);
         }
     }
 
     /// Whether recovery would find the written changes. After a gap in the log it would not, until a snapshot
     /// completes.
-    fn kept(&self) -> Result<(), Unkept> {
-        if self.state.failed.load(Ordering::Relaxed) { Err(Unkept) } else { Ok(()) }
+    fn persisted(&self) -> Result<(), PersistError> {
+        if self.state.failed.load(Ordering::Relaxed) { Err(PersistError) } else { Ok(()) }
     }
 
     fn append(&mut self) -> io::Result<()> {
@@ -264,18 +264,18 @@ impl Writer {
     }
 
     fn sync_if_due_now(&mut self) -> io::Result<()> {
-        if self.terms.fsync == Fsync::Always && !self.broken && !self.waiting.is_empty() {
+        if self.config.fsync == Fsync::Always && !self.broken && !self.waiting.is_empty() {
             self.sync()?;
         }
-        let is_late = |since: UnixMs| self.now().saturating_sub(since) > SYNC_PATIENCE_MS;
+        let is_late = |since: UnixMs| self.now().saturating_sub(since) > SYNC_LAG_MS_MAX;
         if self.syncing_since_ms.is_some_and(is_late) && !self.broken {
             self.await_synced()?;
         }
-        self.note_unsynced();
+        self.publish_unsynced();
         Ok(())
     }
 
-    fn take_synced(&mut self, log: u64, up_to: u64, result: io::Result<()>) -> io::Result<()> {
+    fn on_synced(&mut self, log: u64, up_to: u64, result: io::Result<()>) -> io::Result<()> {
         self.syncing_since_ms = None;
         result?;
         if log == self.log.number {
@@ -289,8 +289,8 @@ impl Writer {
         while self.syncing_since_ms.is_some() {
             // The sync thread also replies on error.
             match self.from.recv() {
-                Ok(Item::Synced { log, up_to, result }) => self.take_synced(log, up_to, result)?,
-                Ok(other) => self.put_off.push_back(other),
+                Ok(WriterMessage::Synced { log, up_to, result }) => self.on_synced(log, up_to, result)?,
+                Ok(other) => self.deferred.push_back(other),
                 Err(_) => break,
             }
         }
@@ -315,7 +315,7 @@ impl Writer {
         self.log.is_quiet() && self.unsynced.is_empty()
     }
 
-    fn note_unsynced(&self) {
+    fn publish_unsynced(&self) {
         let bytes = if self.is_quiet() { 0 } else { self.log.written - self.log.synced };
         self.state.unsynced_bytes.store(bytes, Ordering::Relaxed);
         if bytes == 0 {
@@ -324,19 +324,19 @@ impl Writer {
     }
 
     /// Runs periodic work: syncs, timestamps and snapshot triggers.
-    fn look_after(&mut self) {
+    fn run_timers(&mut self) {
         let now = self.now();
         // Completing a snapshot requires a synced log. Syncing in the meantime keeps that wait short.
-        let by_seconds = match self.terms.fsync {
+        let by_seconds = match self.config.fsync {
             Fsync::Always => false,
             Fsync::EverySec => true,
-            Fsync::Os => self.picture.is_some(),
+            Fsync::Os => self.snapshot.is_some(),
         };
         if by_seconds && now >= self.next_sync_ms && self.syncing_since_ms.is_none() {
             self.next_sync_ms = now + SYNC_EVERY_MS;
             if !self.is_quiet() && !self.broken {
                 let sinks = self.unsynced.drain(..).chain([self.log.sink.clone()]).collect();
-                self.give(Job::Sync { log: self.log.number, up_to: self.log.written, sinks });
+                self.submit(Job::Sync { log: self.log.number, up_to: self.log.written, sinks });
                 self.state.unsynced_since_ms.store(now, Ordering::Relaxed);
                 self.state.syncs.fetch_add(1, Ordering::Relaxed);
                 self.syncing_since_ms = Some(now);
@@ -349,62 +349,64 @@ impl Writer {
                 Ok(()) => {}
                 Err(error) => self.fail(&error),
             }
-            self.note_unsynced();
+            self.publish_unsynced();
             open_block(&mut self.block);
         }
         let count = |number: &AtomicU64| number.load(Ordering::Relaxed);
         let has_grown = count(&self.state.log_bytes) > self.log_bytes_min.max(count(&self.state.data_bytes));
         let memory_bytes = self.state.memory_bytes.iter().map(count).fold(0, u64::saturating_add);
         let has_shrunk = count(&self.state.data_bytes).saturating_sub(SHRUNK_BYTES_MIN) / 2 > memory_bytes;
-        self.state.unfinished_bytes.store(self.picture.as_ref().map_or(0, |picture| picture.bytes), Ordering::Relaxed);
-        if (has_grown || has_shrunk || self.broken) && self.picture.is_none() && now >= self.picture_at_ms {
-            self.picture_at_ms = now + AGAIN_AFTER_MS;
-            if let Err(error) = self.begin_picture() {
-                self.give_up_picture(&error);
+        self.state
+            .unfinished_bytes
+            .store(self.snapshot.as_ref().map_or(0, |snapshot| snapshot.bytes), Ordering::Relaxed);
+        if (has_grown || has_shrunk || self.broken) && self.snapshot.is_none() && now >= self.snapshot_at_ms {
+            self.snapshot_at_ms = now + RETRY_AFTER_MS;
+            if let Err(error) = self.begin_snapshot() {
+                self.abort_snapshot(&error);
             }
         }
     }
 
-    fn give(&self, job: Job) {
-        let to = if matches!(job, Job::Sync { .. }) { &self.jobs } else { &self.picture_jobs };
+    fn submit(&self, job: Job) {
+        let to = if matches!(job, Job::Sync { .. }) { &self.jobs } else { &self.snapshot_jobs };
         assert!(to.send(job).is_ok(), "the other threads end after this one");
     }
 
     /// Starts a new log and requests a snapshot from the shards.
-    fn begin_picture(&mut self) -> io::Result<()> {
+    fn begin_snapshot(&mut self) -> io::Result<()> {
         let number = self.next;
         self.next += 1;
         // Changes made while the log was broken are missing. Only a snapshot can cover the gap.
         let before = if self.broken { FileHead::GAP } else { self.log.written };
-        let log = Log::begin(&*self.medium, number, (self.log.number, before, self.log.synced))?;
+        let log = Log::begin(&*self.fs, number, (self.log.number, before, self.log.synced))?;
         let before = std::mem::replace(&mut self.log, log);
         if before.synced < before.written && !self.broken {
             self.unsynced.push(before.sink);
         }
         self.broken = false;
-        let (sink, nonce) = (self.medium.create(&format!("{}{UNFINISHED}", data_name(number)))?, rand::random());
+        let (sink, nonce) = (self.fs.create(&format!("{}{UNFINISHED}", data_name(number)))?, rand::random());
         sink.append(&FileHead::of(Kind::Data, nonce).encode())?;
-        self.picture = Some(Picture { number, nonce, sink, stores: self.terms.stores, bytes: 0 });
-        self.state.picture.store(number, Ordering::Release);
+        self.snapshot = Some(Snapshot { number, nonce, sink, stores: self.config.stores, bytes: 0 });
+        self.state.snapshot.store(number, Ordering::Release);
         Ok(())
     }
 
-    fn take_page(&mut self, number: u64, page: &[u8], last: bool) {
+    fn on_page(&mut self, number: u64, page: &[u8], last: bool) {
         let now = self.now();
-        let Some(picture) = self.picture.as_mut().filter(|picture| picture.number == number) else { return };
+        let Some(snapshot) = self.snapshot.as_mut().filter(|snapshot| snapshot.number == number) else { return };
         let mut block = Vec::with_capacity(BLOCK_HEAD_BYTES + page.len());
         open_block(&mut block);
         block.extend_from_slice(page);
-        close_block(&mut block, picture.nonce, now, 0);
-        if let Err(error) = picture.sink.append(&block) {
-            return self.give_up_picture(&error);
+        close_block(&mut block, snapshot.nonce, now, 0);
+        if let Err(error) = snapshot.sink.append(&block) {
+            return self.abort_snapshot(&error);
         }
-        let before = picture.bytes;
-        picture.bytes += block.len() as u64;
-        picture.stores -= usize::from(last);
-        let (sink, is_whole) = (picture.sink.clone(), picture.stores == 0);
-        if picture.bytes / PICTURE_SYNC_BYTES > before / PICTURE_SYNC_BYTES {
-            self.give(Job::Advance { picture: number, sink: sink.clone() });
+        let before = snapshot.bytes;
+        snapshot.bytes += block.len() as u64;
+        snapshot.stores -= usize::from(last);
+        let (sink, is_whole) = (snapshot.sink.clone(), snapshot.stores == 0);
+        if snapshot.bytes / SNAPSHOT_SYNC_BYTES > before / SNAPSHOT_SYNC_BYTES {
+            self.submit(Job::Advance { snapshot: number, sink: sink.clone() });
         }
         if is_whole {
             // The snapshot includes concurrent changes, which must be synced in the log before it is installed.
@@ -413,25 +415,25 @@ impl Writer {
                 return;
             }
             match self.sync() {
-                Ok(()) => self.give(Job::Finish { picture: number, sink, cold: self.terms.cold.clone() }),
+                Ok(()) => self.submit(Job::Finish { snapshot: number, sink, cold: self.config.cold.clone() }),
                 Err(error) => self.fail(&error),
             }
         }
     }
 
-    fn take_pictured(&mut self, number: u64, result: io::Result<()>) {
-        let Some(picture) = self.picture.take_if(|picture| picture.number == number) else { return };
+    fn on_snapshot_done(&mut self, number: u64, result: io::Result<()>) {
+        let Some(snapshot) = self.snapshot.take_if(|snapshot| snapshot.number == number) else { return };
         if let Err(error) = result {
-            return self.give_up_picture(&error);
+            return self.abort_snapshot(&error);
         }
-        self.state.data_bytes.store(picture.bytes, Ordering::Relaxed);
+        self.state.data_bytes.store(snapshot.bytes, Ordering::Relaxed);
         self.state.log_bytes.store(self.log.written, Ordering::Relaxed);
-        if self.terms.cold.is_some() {
+        if self.config.cold.is_some() {
             // During the usual pause between snapshots, the log could outgrow the whole cold store.
-            self.picture_at_ms = 0;
+            self.snapshot_at_ms = 0;
         }
         // Retry a failed write of the node record.
-        if !self.broken && self.node_is_due && !self.keep_node() {
+        if !self.broken && self.node_is_due && !self.save_node_record() {
             return;
         }
         if !self.broken && self.state.failed.swap(false, Ordering::Relaxed) {
@@ -440,12 +442,12 @@ impl Writer {
     }
 
     /// Aborts the snapshot. Logging continues, but a node recovering from a disk failure keeps refusing writes.
-    fn give_up_picture(&mut self, error: &io::Error) {
+    fn abort_snapshot(&mut self, error: &io::Error) {
         if error.kind() == io::ErrorKind::NotFound {
             // The directory was deleted. Appends to the open log would succeed but be lost.
             return self.fail(error);
         }
-        self.drop_picture();
+        self.discard_snapshot();
         tracing::error!(%error, "snapshot failed; log not compacted");
         if self.state.failed.load(Ordering::Relaxed) {
             self.broken = true;
@@ -453,16 +455,16 @@ impl Writer {
     }
 
     /// Deletes the partial snapshot, which may have filled the disk, and schedules a retry.
-    fn drop_picture(&mut self) {
+    fn discard_snapshot(&mut self) {
         self.state.errors.fetch_add(1, Ordering::Relaxed);
-        self.picture_at_ms = self.now() + AGAIN_AFTER_MS;
-        self.picture = None;
+        self.snapshot_at_ms = self.now() + RETRY_AFTER_MS;
+        self.snapshot = None;
         // The file may not exist. Startup removes any leftover.
-        let _ = self.medium.remove(&format!("{}{UNFINISHED}", data_name(self.next - 1)));
+        let _ = self.fs.remove(&format!("{}{UNFINISHED}", data_name(self.next - 1)));
     }
 
     /// Updates the node record. It describes the data that the node holds, so the log is synced first.
-    fn take_node(&mut self, node: Vec<u8>) {
+    fn on_node_record(&mut self, node: Vec<u8>) {
         if node == self.node {
             return;
         }
@@ -473,17 +475,17 @@ impl Writer {
             return;
         }
         match self.sync() {
-            Ok(()) => drop(self.keep_node()),
+            Ok(()) => drop(self.save_node_record()),
             Err(error) => self.fail(&error),
         }
     }
 
     /// Writes the node record. Returns true on success.
-    fn keep_node(&mut self) -> bool {
+    fn save_node_record(&mut self) -> bool {
         if !self.broken && !self.state.failed.load(Ordering::Relaxed) {
             self.needed = (self.log.number, self.log.synced);
         }
-        let written = write_node(&*self.medium, &self.node, self.now(), self.needed);
+        let written = write_node(&*self.fs, &self.node, self.now(), self.needed);
         self.node_is_due = written.is_err();
         if let Err(error) = &written {
             self.fail(error);
@@ -494,21 +496,21 @@ impl Writer {
     /// Enters the failed state, in which writes are refused until a snapshot completes.
     fn fail(&mut self, error: &io::Error) {
         self.broken = true;
-        self.drop_picture();
+        self.discard_snapshot();
         *self.state.reason.lock().unwrap_or_else(PoisonError::into_inner) = error.to_string();
         if !self.state.failed.swap(true, Ordering::Relaxed) {
             tracing::error!(%error, "the disk failed: writes are refused until it works again");
         }
     }
 
-    fn close(mut self, then: Then) {
+    fn close(mut self, callback: PersistCallback) {
         self.write();
         let synced = if self.broken { Err(io::ErrorKind::Other.into()) } else { self.sync() };
         if synced.is_ok() {
             // Record the final log length, so that recovery can verify it.
-            self.keep_node();
+            self.save_node_record();
         }
-        then(synced.map_err(|_| Unkept));
+        callback(synced.map_err(|_| PersistError));
     }
 }
 
@@ -530,13 +532,13 @@ impl Log {
     }
 
     /// Creates and syncs a log. Its header records the previous log's number, length and synced length.
-    fn begin(medium: &dyn Medium, number: u64, (follows, before, before_synced): (u64, u64, u64)) -> io::Result<Self> {
-        let sink = medium.create(&log_name(number))?;
+    fn begin(fs: &dyn FileSystem, number: u64, (follows, before, before_synced): (u64, u64, u64)) -> io::Result<Self> {
+        let sink = fs.create(&log_name(number))?;
         let nonce = rand::random();
         let head = FileHead { kind: Kind::Log, follows, before, before_synced, nonce }.encode();
         sink.append(&head)?;
         sink.sync()?;
-        medium.sync_names()?;
+        fs.sync_names()?;
         let written = head.len() as u64;
         Ok(Self { number, nonce, sink, written, synced: written, quiet: written })
     }

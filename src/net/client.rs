@@ -9,13 +9,13 @@ use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::error::Elapsed;
 
-use crate::access::greeting::{Pass, Unwelcome, Welcomed};
+use crate::access::handshake::{AuthMethod, HandshakeError, HandshakeInfo};
 use crate::base::limits::{FRAME_BYTES_MAX, READ_CHUNK_BYTES};
 use crate::protocol::native::frame::{self, FrameError};
 use crate::protocol::native::{Answer, Ask, Message};
 
-use super::greet::{NoWelcome, greet};
-use super::{Stream, Way};
+use super::handshake::{HandshakeFailure, handshake};
+use super::{Connector, Stream};
 
 /// A request error. The connection is unusable after any variant except `Failed`.
 #[derive(Debug, thiserror::Error)]
@@ -49,14 +49,14 @@ impl From<FrameError> for ClientError {
     }
 }
 
-impl From<NoWelcome> for ClientError {
-    fn from(error: NoWelcome) -> Self {
+impl From<HandshakeFailure> for ClientError {
+    fn from(error: HandshakeFailure) -> Self {
         match error {
-            NoWelcome::Io(error) => Self::Lost(error),
-            NoWelcome::Http => Self::Http,
-            NoWelcome::Unwelcome(Unwelcome::Refused(reason)) => Self::Refused(reason),
-            NoWelcome::Unwelcome(error @ Unwelcome::Unproven) => Self::Refused(error.to_string()),
-            NoWelcome::Unwelcome(error) => Self::Protocol(error.to_string()),
+            HandshakeFailure::Io(error) => Self::Lost(error),
+            HandshakeFailure::Http => Self::Http,
+            HandshakeFailure::Unwelcome(HandshakeError::Refused(reason)) => Self::Refused(reason),
+            HandshakeFailure::Unwelcome(error @ HandshakeError::Unproven) => Self::Refused(error.to_string()),
+            HandshakeFailure::Unwelcome(error) => Self::Protocol(error.to_string()),
         }
     }
 }
@@ -65,11 +65,11 @@ impl From<NoWelcome> for ClientError {
 #[derive(Debug)]
 pub struct Client {
     /// The node's handshake response.
-    pub welcomed: Welcomed,
+    pub welcomed: HandshakeInfo,
     stream: Stream,
     buf: BytesMut,
     frame_bytes_max: usize,
-    asked: u64,
+    last_request_id: u64,
 }
 
 impl Client {
@@ -78,20 +78,20 @@ impl Client {
     /// # Errors
     /// Any variant except `Failed` and `Timeout`.
     pub async fn connect(
-        way: impl Into<Way>,
+        connector: impl Into<Connector>,
         address: SocketAddr,
-        (pass, cluster): (Pass, &str),
+        (pass, cluster): (AuthMethod, &str),
         timeout: Duration,
     ) -> Result<Self, ClientError> {
-        let mut stream = way.into().connect(address, None, timeout).await.map_err(ClientError::Unreachable)?;
+        let mut stream = connector.into().connect(address, None, timeout).await.map_err(ClientError::Unreachable)?;
         let mut buf = BytesMut::with_capacity(READ_CHUNK_BYTES);
-        let welcomed = greet(&mut stream, &mut buf, (pass, cluster, None), || {}).await?;
-        Ok(Self { welcomed, stream, buf, frame_bytes_max: FRAME_BYTES_MAX, asked: 0 })
+        let welcomed = handshake(&mut stream, &mut buf, (pass, cluster, None), || {}).await?;
+        Ok(Self { welcomed, stream, buf, frame_bytes_max: FRAME_BYTES_MAX, last_request_id: 0 })
     }
 
     /// Sets the maximum size of a response frame.
     #[must_use]
-    pub fn taking_at_most(self, bytes: usize) -> Self {
+    pub fn with_frame_limit(self, bytes: usize) -> Self {
         Self { frame_bytes_max: bytes, ..self }
     }
 
@@ -100,11 +100,11 @@ impl Client {
     /// # Errors
     /// See [`ClientError`] for whether the request may have been applied.
     pub async fn ask<T>(&mut self, ask: Ask<'_>, read: impl FnOnce(Answer<'_>) -> Option<T>) -> Result<T, ClientError> {
-        self.asked += 1;
-        let question = frame::to_bytes(&Message::Ask { id: self.asked, ask });
-        self.stream.write_all(&question).await.map_err(ClientError::Lost)?;
+        self.last_request_id += 1;
+        let request = frame::to_bytes(&Message::Ask { id: self.last_request_id, ask });
+        self.stream.write_all(&request).await.map_err(ClientError::Lost)?;
         match frame::decode(&self.frame().await?)? {
-            Message::Answer { id, answer } if id == self.asked => match answer {
+            Message::Answer { id, answer } if id == self.last_request_id => match answer {
                 Answer::Failed(line) => Err(ClientError::Failed(line.to_owned())),
                 answer => read(answer).ok_or_else(|| ClientError::Protocol("unexpected response type".into())),
             },
@@ -125,6 +125,15 @@ impl Client {
     }
 }
 
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+impl Client {
+    #[deprecated(note = "renamed to `with_frame_limit`")]
+    pub fn taking_at_most(self, bytes: usize) -> Self {
+        Self::with_frame_limit(self, bytes)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -142,21 +151,21 @@ mod tests {
             for message in &script {
                 stream.write_all(&frame::to_bytes(message)).await.unwrap();
             }
-            let mut heard = Vec::new();
-            let _ = stream.read_to_end(&mut heard).await;
-            heard
+            let mut received = Vec::new();
+            let _ = stream.read_to_end(&mut received).await;
+            received
         };
         (address, serve)
     }
 
     async fn connect(address: SocketAddr) -> Result<Client, ClientError> {
-        Client::connect(Net::Os, address, (Pass::None, "trellis"), SOON).await
+        Client::connect(Net::Os, address, (AuthMethod::None, "trellis"), SOON).await
     }
 
     async fn ping_against(script: Vec<Message<'static>>) -> Result<(), ClientError> {
         let (address, serve) = node(script).await;
         let ping = async {
-            let mut client = connect(address).await?.taking_at_most(64);
+            let mut client = connect(address).await?.with_frame_limit(64);
             client.ask(Ask::Ping, |answer| (answer == Answer::Pong).then_some(())).await
         };
         tokio::join!(ping, serve).0
@@ -178,13 +187,13 @@ mod tests {
             let count = |answer: Answer<'_>| if let Answer::Count(n) = answer { Some(n) } else { None };
             client.ask(Ask::Count(&[]), count).await.unwrap()
         };
-        let (count, heard) = tokio::join!(asked, serve);
+        let (count, received) = tokio::join!(asked, serve);
         assert_eq!(count, 7);
         let mut expected = PREFACE.to_vec();
         frame::encode(&Message::Hello(Hello { cluster: "trellis", peer: None }), &mut expected);
         frame::encode(&Message::Ask { id: 1, ask: Ask::Ping }, &mut expected);
         frame::encode(&Message::Ask { id: 2, ask: Ask::Count(&[]) }, &mut expected);
-        assert_eq!(heard, expected);
+        assert_eq!(received, expected);
     }
 
     #[tokio::test]
@@ -199,8 +208,8 @@ mod tests {
             vec![WELCOME, answer(1, Answer::Done)],
             vec![WELCOME, answer(1, Answer::Reply(&[0; 65]))],
         ] {
-            let told = ping_against(script.clone()).await;
-            assert!(matches!(told, Err(ClientError::Protocol(_))), "{script:?}: {told:?}");
+            let result = ping_against(script.clone()).await;
+            assert!(matches!(result, Err(ClientError::Protocol(_))), "{script:?}: {result:?}");
         }
     }
 

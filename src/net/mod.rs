@@ -2,7 +2,7 @@
 
 pub mod client;
 pub mod descriptors;
-pub mod greet;
+pub mod handshake;
 mod stream;
 pub mod tls;
 mod udp;
@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 use crate::base::id::NodeId;
 
 pub use stream::{Handover, Stream};
-use tls::Dials;
+use tls::TlsClientConfig;
 pub use udp::Udp;
 #[cfg(feature = "sim")]
 pub use udp::lose_datagrams;
@@ -75,20 +75,20 @@ pub enum Net {
 
 /// Network and TLS settings for outgoing connections.
 #[derive(Clone, Debug)]
-pub struct Way {
+pub struct Connector {
     /// The network.
     pub net: Net,
     /// The TLS configuration, or `None` for plain TCP.
-    pub tls: Option<Dials>,
+    pub tls: Option<TlsClientConfig>,
 }
 
-impl From<Net> for Way {
+impl From<Net> for Connector {
     fn from(net: Net) -> Self {
         Self { net, tls: None }
     }
 }
 
-impl Way {
+impl Connector {
     /// Connects to `address`. With TLS, the certificate must name `node` if one is given.
     ///
     /// # Errors
@@ -195,11 +195,11 @@ impl Net {
         }
         match self {
             Self::Os => {
-                let (told, found) = oneshot::channel();
+                let (sender, found) = oneshot::channel();
                 let name = host_port.to_owned();
-                let look = move || told.send(name.to_socket_addrs().map(Iterator::collect));
+                let lookup = move || sender.send(name.to_socket_addrs().map(Iterator::collect));
                 // Use a detached thread. A lookup can block for seconds, which would delay shutdown of the runtime.
-                std::thread::Builder::new().name("resolver".into()).spawn(look)?;
+                std::thread::Builder::new().name("resolver".into()).spawn(lookup)?;
                 found.await.unwrap_or_else(|_| Err(io::ErrorKind::Other.into()))
             }
             #[cfg(feature = "sim")]
@@ -288,6 +288,11 @@ impl Listener {
         }
     }
 }
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::{Connector as Way, handshake as greet};
 
 #[cfg(test)]
 mod tests {

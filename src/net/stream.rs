@@ -29,7 +29,7 @@ pub enum Stream {
 #[derive(Debug)]
 pub struct Secured {
     tls: TlsStream<TcpStream>,
-    keeps: bool,
+    needs_flush: bool,
 }
 
 /// A stream being moved to another arbiter. Tokio sockets are tied to their reactor, so this holds the `std` socket.
@@ -57,11 +57,11 @@ impl Stream {
 
     /// Wraps a stream that has completed the TLS handshake.
     pub(super) fn secured(tls: TlsStream<TcpStream>) -> Self {
-        Self::Tls(Box::new(Secured { tls, keeps: false }))
+        Self::Tls(Box::new(Secured { tls, needs_flush: false }))
     }
 
     /// The peer's verified certificate, if any.
-    pub fn shown(&self) -> Option<ParsedCertificate<'_>> {
+    pub fn peer_certificate(&self) -> Option<ParsedCertificate<'_>> {
         let Self::Tls(secured) = self else { return None };
         let chain = secured.tls.get_ref().1.peer_certificates()?;
         ParsedCertificate::try_from(chain.first()?).ok()
@@ -134,7 +134,7 @@ macro_rules! each {
 impl Secured {
     /// Flushes as much as possible and records whether output remains.
     fn flush(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
-        self.keeps = match Pin::new(&mut self.tls).poll_flush(cx) {
+        self.needs_flush = match Pin::new(&mut self.tls).poll_flush(cx) {
             Poll::Ready(done) => done.map(|()| false)?,
             Poll::Pending => true,
         };
@@ -151,7 +151,7 @@ impl Secured {
 
 impl AsyncRead for Secured {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        if self.keeps {
+        if self.needs_flush {
             self.flush(cx)?;
         }
         Pin::new(&mut self.tls).poll_read(cx, buf)
@@ -219,5 +219,14 @@ impl AsyncWrite for Stream {
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         each!(self, stream => Pin::new(stream).poll_shutdown(cx))
+    }
+}
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+impl Stream {
+    #[deprecated(note = "renamed to `peer_certificate`")]
+    pub fn shown(&self) -> Option<ParsedCertificate<'_>> {
+        Self::peer_certificate(self)
     }
 }

@@ -31,8 +31,8 @@ pub const USER: &str = "user.trellis";
 /// Timeout of the TLS handshake, including the wait for the first byte.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 /// Time and byte limits for draining a rejected connection, so that the client can read the error.
-const LAST_WORD_MAX: Duration = Duration::from_secs(1);
-const LAST_WORD_BYTES_MAX: u64 = 65_536;
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+const DRAIN_BYTES_MAX: u64 = 65_536;
 /// First byte of a TLS connection.
 const HANDSHAKE: u8 = 0x16;
 
@@ -65,15 +65,15 @@ pub fn name_of(node: &NodeId) -> String {
 
 /// The local certificate and key, replaceable at run time.
 #[derive(Debug)]
-struct Shown(ArcSwap<CertifiedKey>);
+struct CertResolver(ArcSwap<CertifiedKey>);
 
-impl ResolvesServerCert for Shown {
+impl ResolvesServerCert for CertResolver {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.0.load_full())
     }
 }
 
-impl ResolvesClientCert for Shown {
+impl ResolvesClientCert for CertResolver {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(self.0.load_full())
     }
@@ -94,7 +94,7 @@ fn certificates(name: &'static str, text: &str) -> Result<Vec<CertificateDer<'st
     found.ok().filter(|found| !found.is_empty()).ok_or(BadTls::Nothing { name, what: "certificate" })
 }
 
-fn shown(texts: &TlsTexts) -> Result<CertifiedKey, BadTls> {
+fn identity(texts: &TlsTexts) -> Result<CertifiedKey, BadTls> {
     let chain = certificates("tls-cert", &texts.cert)?;
     let key = PrivateKeyDer::from_pem_slice(texts.key.reveal().as_bytes());
     let key = key.map_err(|_| BadTls::Nothing { name: "tls-key", what: "private key" })?;
@@ -153,17 +153,17 @@ pub fn is_for(certificate: &ParsedCertificate<'_>, name: &str) -> bool {
 /// A node's TLS configuration.
 #[derive(Clone)]
 pub struct Tls {
-    shown: Arc<Shown>,
+    identity: Arc<CertResolver>,
     authorities: Option<Arc<RootCertStore>>,
-    accepts: Arc<ServerConfig>,
+    server_config: Arc<ServerConfig>,
     /// Set if members use mutual TLS.
-    dials: Option<Dials>,
+    client_config: Option<TlsClientConfig>,
     takes_plain: bool,
 }
 
 impl fmt::Debug for Tls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Tls").field("mutual", &self.dials.is_some()).finish_non_exhaustive()
+        f.debug_struct("Tls").field("mutual", &self.client_config.is_some()).finish_non_exhaustive()
     }
 }
 
@@ -173,21 +173,22 @@ impl Tls {
     /// # Errors
     /// See [`BadTls`].
     pub fn new(texts: &TlsTexts, takes_plain: bool) -> Result<Self, BadTls> {
-        let shown = Arc::new(Shown(ArcSwap::from_pointee(shown(texts)?)));
+        let identity = Arc::new(CertResolver(ArcSwap::from_pointee(identity(texts)?)));
         let authorities = texts.ca.as_deref().map(roots).transpose()?;
-        verify(&shown.0.load(), authorities.as_ref())?;
+        verify(&identity.0.load(), authorities.as_ref())?;
         let config = ServerConfig::builder_with_provider(provider());
         let config = config.with_protocol_versions(&[&TLS13]).map_err(BadTls::Certificate)?;
         let config = match &authorities {
             None => config.with_no_client_auth(),
             Some(roots) => config.with_client_cert_verifier(client_verifier(roots)?),
         };
-        let mut accepts = config.with_cert_resolver(shown.clone());
+        let mut server_config = config.with_cert_resolver(identity.clone());
         // Disable session resumption, so that certificates are verified on every connection.
-        accepts.send_tls13_tickets = 0;
-        let accepts = Arc::new(accepts);
-        let dials = authorities.clone().map(|roots| Dials::with(roots, Some(shown.clone()))).transpose()?;
-        Ok(Self { shown, authorities, accepts, dials, takes_plain })
+        server_config.send_tls13_tickets = 0;
+        let server_config = Arc::new(server_config);
+        let client_config =
+            authorities.clone().map(|roots| TlsClientConfig::with(roots, Some(identity.clone()))).transpose()?;
+        Ok(Self { identity, authorities, server_config, client_config, takes_plain })
     }
 
     /// Replaces the certificate and key for new connections. The trusted CAs do not change.
@@ -195,10 +196,10 @@ impl Tls {
     /// # Errors
     /// See [`BadTls`]. The old certificate stays in use.
     pub fn change(&self, texts: &TlsTexts, node: &NodeId) -> Result<(), BadTls> {
-        let next = shown(texts)?;
+        let next = identity(texts)?;
         verify(&next, self.authorities.as_ref())?;
         self.check(&next, node)?;
-        self.shown.0.store(Arc::new(next));
+        self.identity.0.store(Arc::new(next));
         Ok(())
     }
 
@@ -207,29 +208,29 @@ impl Tls {
     /// # Errors
     /// [`BadTls::NotOurs`].
     pub fn fits(&self, node: &NodeId) -> Result<(), BadTls> {
-        self.check(&self.shown.0.load(), node)
+        self.check(&self.identity.0.load(), node)
     }
 
-    fn check(&self, shown: &CertifiedKey, node: &NodeId) -> Result<(), BadTls> {
+    fn check(&self, identity: &CertifiedKey, node: &NodeId) -> Result<(), BadTls> {
         let name = name_of(node);
-        let certificate = shown.cert.first().and_then(|first| ParsedCertificate::try_from(first).ok());
-        let fits = certificate.is_some_and(|shown| is_for(&shown, &name) && is_for(&shown, MEMBER));
-        if self.dials.is_none() || fits { Ok(()) } else { Err(BadTls::NotOurs(name)) }
+        let certificate = identity.cert.first().and_then(|first| ParsedCertificate::try_from(first).ok());
+        let fits = certificate.is_some_and(|identity| is_for(&identity, &name) && is_for(&identity, MEMBER));
+        if self.client_config.is_none() || fits { Ok(()) } else { Err(BadTls::NotOurs(name)) }
     }
 
     /// The configuration for the HTTP server.
     pub fn for_http(&self) -> ServerConfig {
-        ServerConfig::clone(&self.accepts)
+        ServerConfig::clone(&self.server_config)
     }
 
     /// Returns true if members use mutual TLS.
     pub fn is_mutual(&self) -> bool {
-        self.dials.is_some()
+        self.client_config.is_some()
     }
 
     /// The client configuration for connections to other members.
-    pub fn dials(&self) -> Option<&Dials> {
-        self.dials.as_ref()
+    pub fn client_config(&self) -> Option<&TlsClientConfig> {
+        self.client_config.as_ref()
     }
 
     /// Performs the server side of the TLS handshake.
@@ -238,24 +239,24 @@ impl Tls {
     /// A description of the failure, for logging.
     pub async fn accept(&self, stream: Stream) -> Result<Stream, String> {
         let Stream::Tcp(tcp) = stream else { return Ok(stream) };
-        let agreed = tokio::time::timeout(HANDSHAKE_MAX, self.agree(tcp)).await;
-        let (why, tcp) = match agreed {
+        let result = tokio::time::timeout(HANDSHAKE_MAX, self.handshake(tcp)).await;
+        let (why, tcp) = match result {
             Ok(Ok(stream)) => return Ok(stream),
             Ok(Err((error, tcp))) => (error.to_string(), tcp),
             Err(_) => return Err("TLS handshake timed out".into()),
         };
         // Closing with unread input sends a reset, which could discard the error message.
-        let _ = tokio::time::timeout(LAST_WORD_MAX, last_word(tcp)).await;
+        let _ = tokio::time::timeout(DRAIN_TIMEOUT, drain(tcp)).await;
         Err(why)
     }
 
-    async fn agree(&self, mut tcp: TcpStream) -> Result<Stream, (io::Error, TcpStream)> {
+    async fn handshake(&self, mut tcp: TcpStream) -> Result<Stream, (io::Error, TcpStream)> {
         let mut first = [0];
         match tcp.peek(&mut first).await {
             Ok(0) => Err((io::Error::other("connection closed before the TLS handshake"), tcp)),
             Ok(_) if first[0] == HANDSHAKE => {
-                let agreed = TlsAcceptor::from(self.accepts.clone()).accept(tcp).into_fallible().await;
-                agreed.map(|agreed| Stream::secured(agreed.into()))
+                let result = TlsAcceptor::from(self.server_config.clone()).accept(tcp).into_fallible().await;
+                result.map(|result| Stream::secured(result.into()))
             }
             Ok(_) if self.takes_plain => Ok(Stream::Tcp(tcp)),
             Ok(_) => {
@@ -267,32 +268,32 @@ impl Tls {
     }
 }
 
-async fn last_word(mut tcp: TcpStream) -> io::Result<()> {
+async fn drain(mut tcp: TcpStream) -> io::Result<()> {
     tcp.shutdown().await?;
-    tokio::io::copy(&mut tcp.take(LAST_WORD_BYTES_MAX), &mut tokio::io::sink()).await.map(drop)
+    tokio::io::copy(&mut tcp.take(DRAIN_BYTES_MAX), &mut tokio::io::sink()).await.map(drop)
 }
 
 /// TLS configuration for outgoing connections.
 #[derive(Clone)]
-pub struct Dials(Arc<ClientConfig>);
+pub struct TlsClientConfig(Arc<ClientConfig>);
 
-impl fmt::Debug for Dials {
+impl fmt::Debug for TlsClientConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Dials")
     }
 }
 
-impl Dials {
+impl TlsClientConfig {
     /// Creates a configuration that trusts the CAs in `ca`, with an optional client certificate.
     ///
     /// # Errors
     /// See [`BadTls`].
     pub fn new(ca: &str, own: Option<&TlsTexts>) -> Result<Self, BadTls> {
-        let own = own.map(shown).transpose()?;
-        Self::with(roots(ca)?, own.map(|own| Arc::new(Shown(ArcSwap::from_pointee(own)))))
+        let own = own.map(identity).transpose()?;
+        Self::with(roots(ca)?, own.map(|own| Arc::new(CertResolver(ArcSwap::from_pointee(own)))))
     }
 
-    fn with(roots: Arc<RootCertStore>, own: Option<Arc<Shown>>) -> Result<Self, BadTls> {
+    fn with(roots: Arc<RootCertStore>, own: Option<Arc<CertResolver>>) -> Result<Self, BadTls> {
         let config = ClientConfig::builder_with_provider(provider());
         let config = config.with_protocol_versions(&[&TLS13]).map_err(BadTls::Certificate)?;
         let config = config.with_root_certificates(roots);
@@ -310,7 +311,20 @@ impl Dials {
         let Stream::Tcp(tcp) = stream else { return Ok(stream) };
         let name = node.map_or_else(|| MEMBER.to_owned(), name_of);
         let name = ServerName::try_from(name).map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-        let agreed = TlsConnector::from(self.0.clone()).connect(name, tcp).await?;
-        Ok(Stream::secured(agreed.into()))
+        let result = TlsConnector::from(self.0.clone()).connect(name, tcp).await?;
+        Ok(Stream::secured(result.into()))
+    }
+}
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::TlsClientConfig as Dials;
+
+#[doc(hidden)]
+impl Tls {
+    #[deprecated(note = "renamed to `client_config`")]
+    pub fn dials(&self) -> Option<&TlsClientConfig> {
+        Self::client_config(self)
     }
 }

@@ -34,7 +34,7 @@ impl Udp {
         match self {
             Self::Os(socket) => socket.send_to(bytes, to).await.map(drop),
             #[cfg(feature = "sim")]
-            Self::Sim(_) if loss::strikes() => Ok(()),
+            Self::Sim(_) if loss::should_drop() => Ok(()),
             #[cfg(feature = "sim")]
             Self::Sim(socket) => socket.send_to(bytes, to).await.map(drop),
         }
@@ -60,18 +60,18 @@ mod loss {
 
     thread_local! {
         static PER_MILLE: Cell<u64> = const { Cell::new(0) };
-        static DRAWN: Cell<u64> = const { Cell::new(0) };
+        static RNG: Cell<u64> = const { Cell::new(0) };
     }
 
     /// Drops `per_mille` of every 1000 datagrams in this thread's simulation, selected by `seed`.
     pub fn lose_datagrams(per_mille: u64, seed: u64) {
         PER_MILLE.set(per_mille);
-        DRAWN.set(seed);
+        RNG.set(seed);
     }
 
-    pub(super) fn strikes() -> bool {
-        DRAWN.set(xxhash_rust::xxh3::xxh3_64(&DRAWN.get().to_le_bytes()));
-        DRAWN.get() % 1_000 < PER_MILLE.get()
+    pub(super) fn should_drop() -> bool {
+        RNG.set(xxhash_rust::xxh3::xxh3_64(&RNG.get().to_le_bytes()));
+        RNG.get() % 1_000 < PER_MILLE.get()
     }
 }
 

@@ -66,10 +66,10 @@ mod tests {
         let expected: Vec<u8> = chunks.iter().flatten().copied().collect();
         let (wrote, read) = tokio::join!(
             async {
-                let mut told = 0;
-                let done = write_chunks_noting(&mut from, &mut chunks, |wrote| told += wrote).await;
+                let mut total = 0;
+                let done = write_chunks_noting(&mut from, &mut chunks, |wrote| total += wrote).await;
                 drop(from);
-                done.map(|()| told)
+                done.map(|()| total)
             },
             async {
                 let mut all = Vec::new();

@@ -93,7 +93,7 @@ pub fn pattern_warning(user: &str, prefixes: &[String]) -> Option<String> {
 pub fn read_tls(config: &Config) -> Result<Option<TlsTexts>, OptionsError> {
     let guard = &config.guard;
     let Some([cert, key]) = &guard.tls_files else { return Ok(None) };
-    if guard.tls_ca.is_some() && !guard.secrets.are_any() {
+    if guard.tls_ca.is_some() && !guard.secrets.requires_auth() {
         let reason = "members need cluster-key-file as well: their gossip is sealed with it, not by TLS".into();
         return Err(OptionsError::Secret { name: "tls-ca", reason });
     }

@@ -7,8 +7,8 @@ use crate::base::op::Op;
 use crate::base::user::{Denied, Right, User};
 
 use super::commands::{Command, Parsed};
-use super::memcached::{self, Asked};
-use super::request::{ClusterOp, Request, Several};
+use super::memcached::{self, Action};
+use super::request::{ClusterOp, MultiKeyCommand, Request};
 use super::resp::subscriptions::PubSubCommand;
 use super::resp::transaction::TransactionCommand;
 
@@ -43,14 +43,14 @@ pub fn request(user: &User, request: &Request) -> Result<(), Denied> {
     match request {
         Request::One(one) => op(user, one),
         Request::Many(_, ops) => ops.iter().try_for_each(|one| op(user, one)),
-        Request::Several(several) => {
-            let writes = !matches!(**several, Several::Lcs { .. });
-            several.keys().into_iter().try_for_each(|asked| key(user, asked, writes))
+        Request::Several(multi_key) => {
+            let writes = !matches!(**multi_key, MultiKeyCommand::Lcs { .. });
+            multi_key.keys().into_iter().try_for_each(|requested| key(user, requested, writes))
         }
-        Request::Cluster(asked) => {
-            let writes = matches!(asked, ClusterOp::Flush);
+        Request::Cluster(requested) => {
+            let writes = matches!(requested, ClusterOp::Flush);
             user.needs(if writes { Right::Write } else { Right::Read })?;
-            match asked {
+            match requested {
                 // These return a count and reveal no keys.
                 ClusterOp::DbSize | ClusterOp::Wait { .. } => Ok(()),
                 ClusterOp::Keys { pattern } | ClusterOp::Scan { pattern: Some(pattern), .. }
@@ -73,19 +73,19 @@ pub fn command(user: &User, command: &Command, parsed: &Parsed) -> Result<(), De
         user.needs(Right::Admin)?;
     }
     match parsed {
-        Parsed::Request(asked) => request(user, asked),
+        Parsed::Request(requested) => request(user, requested),
         Parsed::Transaction(TransactionCommand::Watch(keys)) => {
             keys.iter().try_for_each(|watched| key(user, watched, false))
         }
-        Parsed::PubSub(asked) => channels(user, asked),
+        Parsed::PubSub(requested) => channels(user, requested),
         Parsed::Transaction(_) | Parsed::Session(_) => Ok(()),
     }
 }
 
 /// Key prefixes also apply to channels, because channels carry keyspace events.
-fn channels(user: &User, asked: &PubSubCommand) -> Result<(), Denied> {
+fn channels(user: &User, requested: &PubSubCommand) -> Result<(), Denied> {
     let all = |own: bool| if own { Ok(()) } else { Err(Denied::Channel) };
-    match asked {
+    match requested {
         PubSubCommand::Subscribe(Kind::Pattern, names) => all(names.iter().all(|name| user.has_all_of(name))),
         PubSubCommand::Subscribe(_, names) | PubSubCommand::Subscribers(_, names) => {
             all(names.iter().all(|name| user.has(name)))
@@ -102,9 +102,9 @@ fn channels(user: &User, asked: &PubSubCommand) -> Result<(), Denied> {
 /// [`Denied`].
 pub fn item(user: &User, command: &memcached::Command) -> Result<(), Denied> {
     match &command.asked {
-        Asked::Keys(ops, _) => ops.iter().try_for_each(|one| op(user, one)),
-        Asked::Flush { .. } => request(user, &Request::Cluster(ClusterOp::Flush)),
-        Asked::Say(..) | Asked::Stats(_) | Asked::Quit | Asked::HangUp => Ok(()),
+        Action::Keys(ops, _) => ops.iter().try_for_each(|one| op(user, one)),
+        Action::Flush { .. } => request(user, &Request::Cluster(ClusterOp::Flush)),
+        Action::Say(..) | Action::Stats(_) | Action::Quit | Action::HangUp => Ok(()),
     }
 }
 
@@ -142,7 +142,7 @@ mod tests {
         User::new("u", right, keys.iter().map(|key| key.as_bytes().to_vec()).collect()).unwrap()
     }
 
-    fn judge(user: &User, line: &str) -> Result<(), Denied> {
+    fn check(user: &User, line: &str) -> Result<(), Denied> {
         let mut args: Args = line.split(' ').map(|arg| Bytes::copy_from_slice(arg.as_bytes())).collect();
         let context = Context { now: 0, value_bytes_max: 1024 };
         let (found, parsed) = parse(&mut args, &context).unwrap_or_else(|error| panic!("{line}: {:?}", error.text));
@@ -171,7 +171,7 @@ mod tests {
             "CLIENT SETNAME x",
             "CLUSTER SLOTS",
         ] {
-            assert_eq!(judge(&shop, own), Ok(()), "{own}");
+            assert_eq!(check(&shop, own), Ok(()), "{own}");
         }
         for foreign in [
             "GET shop",
@@ -204,7 +204,7 @@ mod tests {
             "TOUCH shop:1 other",
             "DEL shop:1 other",
         ] {
-            assert_eq!(judge(&shop, foreign), Err(Denied::Key), "{foreign}");
+            assert_eq!(check(&shop, foreign), Err(Denied::Key), "{foreign}");
         }
         for foreign in [
             "PUBLISH other x",
@@ -216,7 +216,7 @@ mod tests {
             "PUBSUB CHANNELS",
             "PUBSUB NUMSUB other",
         ] {
-            assert_eq!(judge(&shop, foreign), Err(Denied::Channel), "{foreign}");
+            assert_eq!(check(&shop, foreign), Err(Denied::Channel), "{foreign}");
         }
     }
 
@@ -224,7 +224,7 @@ mod tests {
     fn readers_cannot_write_and_writers_cannot_administer() {
         let (reads, writes, admin) = (user(Right::Read, &[]), user(Right::Write, &[]), user(Right::Admin, &[]));
         for line in ["SET a v", "DEL a", "GETDEL a", "INCR a", "EXPIRE a 1", "FLUSHALL", "PUBLISH a b", "COPY a b"] {
-            assert_eq!((judge(&reads, line), judge(&writes, line)), (Err(Denied::Command), Ok(())), "{line}");
+            assert_eq!((check(&reads, line), check(&writes, line)), (Err(Denied::Command), Ok(())), "{line}");
         }
         for line in [
             "CONFIG GET *",
@@ -235,7 +235,7 @@ mod tests {
             "SLOWLOG GET",
             "ACL LIST",
         ] {
-            assert_eq!((judge(&writes, line), judge(&admin, line)), (Err(Denied::Command), Ok(())), "{line}");
+            assert_eq!((check(&writes, line), check(&admin, line)), (Err(Denied::Command), Ok(())), "{line}");
         }
     }
 

@@ -18,7 +18,7 @@ pub fn decode(text: &[u8]) -> Option<Vec<u8>> {
 
 /// Decodes as leniently as memcached. Bytes outside the alphabet are skipped, padding may appear anywhere in a group of
 /// four symbols, and the first padded group ends the input.
-pub fn decode_what_is(text: &[u8]) -> Option<Vec<u8>> {
+pub fn decode_lenient(text: &[u8]) -> Option<Vec<u8>> {
     let mut symbols = text.to_vec();
     symbols.retain(|byte| byte.is_ascii_alphanumeric() || b"+/=".contains(byte));
     if !symbols.len().is_multiple_of(4) {
@@ -38,6 +38,11 @@ pub fn decode_what_is(text: &[u8]) -> Option<Vec<u8>> {
     decode(&symbols)
 }
 
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::decode_lenient as decode_what_is;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -53,9 +58,9 @@ mod tests {
         fn any_bytes_decode_or_are_refused(bytes: Vec<u8>) {
             if let Some(decoded) = decode(&bytes) {
                 prop_assert!(!decoded.is_empty() && decoded.len() <= bytes.len());
-                prop_assert_eq!(decode_what_is(&bytes), Some(decoded));
+                prop_assert_eq!(decode_lenient(&bytes), Some(decoded));
             }
-            if let Some(decoded) = decode_what_is(&bytes) {
+            if let Some(decoded) = decode_lenient(&bytes) {
                 prop_assert!(!decoded.is_empty() && decoded.len() <= bytes.len());
             }
         }
@@ -80,7 +85,7 @@ mod tests {
             ("YWI", None),
             ("!!", None),
         ] {
-            assert_eq!(decode_what_is(text.as_bytes()).as_deref(), bytes.map(str::as_bytes), "{text}");
+            assert_eq!(decode_lenient(text.as_bytes()).as_deref(), bytes.map(str::as_bytes), "{text}");
         }
     }
 }

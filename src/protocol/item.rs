@@ -25,7 +25,7 @@ use bytes::Bytes;
 
 use crate::base::hlc::Version;
 use crate::base::item::{ItemOutcome, ItemReply, ItemValue};
-use crate::base::marks::Marks;
+use crate::base::metadata::ItemMetadata;
 
 const ITEM: u8 = b'I';
 const OUTCOMES: [ItemOutcome; 6] = [
@@ -148,7 +148,7 @@ fn read_item<'a>(head: &'a [u8], rest: impl FnOnce(usize) -> Content<'a>) -> Opt
     let mut optional = |bit| if bits & bit == 0 { Some(None) } else { take(from).map(u64::from_le_bytes).map(Some) };
     let (ttl_ms, cas) = (optional(DEADLINE)?, optional(OWN_CAS)?);
     let flags = if bits & FLAGS == 0 { 0 } else { u32::from_le_bytes(take(from)?) };
-    let marks = Marks {
+    let marks = ItemMetadata {
         flags,
         is_stale: bits & STALE != 0,
         is_promised: bits & PROMISED != 0,

@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::base::entry::EntryRef;
 use crate::base::hlc::{UnixMs, Version};
-use crate::base::marks::Marks;
+use crate::base::metadata::ItemMetadata;
 use crate::base::slot::{PARTITIONS, Partition};
 
 /// The format version. Incremented for any change that an older node cannot read.
@@ -78,7 +78,7 @@ fn number(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(eight.expect("the caller has the whole header"))
 }
 
-fn short(bytes: &[u8], at: usize) -> u32 {
+fn read_u32(bytes: &[u8], at: usize) -> u32 {
     let four = bytes.get(at..at + 4).and_then(|bytes| bytes.try_into().ok());
     u32::from_le_bytes(four.expect("the caller has the whole header"))
 }
@@ -118,7 +118,7 @@ impl FileHead {
             let is_torn = bytes.iter().zip(FILE_MAGIC).all(|(byte, magic)| byte == magic || *byte == 0);
             return Err(if is_torn { BadFile::Torn } else { BadFile::Foreign });
         }
-        let format = if bytes.len() < 12 { 0 } else { short(bytes, 8) };
+        let format = if bytes.len() < 12 { 0 } else { read_u32(bytes, 8) };
         // Format 0 indicates a torn write.
         if format != 0 && !(FORMAT_MIN..=FORMAT).contains(&format) {
             return Err(BadFile::Other(format));
@@ -127,7 +127,7 @@ impl FileHead {
             return Err(BadFile::Torn);
         }
         let kinds = [Kind::Node, Kind::Log, Kind::Data, Kind::Backup, Kind::Finished];
-        let kind = kinds.into_iter().find(|kind| *kind as u32 == short(bytes, 12)).ok_or(BadFile::Foreign)?;
+        let kind = kinds.into_iter().find(|kind| *kind as u32 == read_u32(bytes, 12)).ok_or(BadFile::Foreign)?;
         let [follows, before, before_synced, nonce] = [16, 24, 32, 40].map(|at| number(bytes, at));
         Ok(Self { kind, follows, before, before_synced, nonce })
     }
@@ -159,7 +159,7 @@ impl BlockHead {
     }
 
     /// Verifies the length and checksum.
-    pub fn is_sound(&self, content: &[u8]) -> bool {
+    pub fn is_valid(&self, content: &[u8]) -> bool {
         content.len() as u64 == self.length && self.sum == xxh3_64_with_seed(content, self.seed)
     }
 }
@@ -235,7 +235,7 @@ pub enum Change<'a> {
         /// When it expires.
         deadline: Option<UnixMs>,
         /// Memcached item metadata.
-        marks: Marks,
+        marks: ItemMetadata,
         /// Bytes of the value.
         bytes: u32,
     },
@@ -277,6 +277,15 @@ pub struct NodeRecord {
     pub membership: Vec<u8>,
 }
 
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+impl BlockHead {
+    #[deprecated(note = "renamed to `is_valid`")]
+    pub fn is_sound(&self, content: &[u8]) -> bool {
+        Self::is_valid(self, content)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -292,21 +301,21 @@ mod tests {
         block
     }
 
-    fn is_sound(block: &[u8]) -> bool {
+    fn is_valid(block: &[u8]) -> bool {
         let head = block.first_chunk().and_then(|head| BlockHead::decode(head, NONCE));
-        head.is_some_and(|head| head.is_sound(&block[BLOCK_HEAD_BYTES..]))
+        head.is_some_and(|head| head.is_valid(&block[BLOCK_HEAD_BYTES..]))
     }
 
     #[test]
     fn corrupt_blocks_are_detected() {
         let whole = block(b"content");
-        assert!(is_sound(&whole));
+        assert!(is_valid(&whole));
         for bit in 0..whole.len() * 8 {
             let mut bad = whole.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
-            assert!(!is_sound(&bad), "bit {bit}");
+            assert!(!is_valid(&bad), "bit {bit}");
         }
-        assert!((0..whole.len()).all(|end| !is_sound(&whole[..end])));
+        assert!((0..whole.len()).all(|end| !is_valid(&whole[..end])));
     }
 
     #[test]
@@ -331,7 +340,7 @@ mod tests {
     #[test]
     fn change_encoding_is_stable() {
         let version = Version { time: 300, origin: 7 };
-        let live = BodyRef::Live { value: b"v", deadline: Some(9), marks: Marks::of(1) };
+        let live = BodyRef::Live { value: b"v", deadline: Some(9), marks: ItemMetadata::of(1) };
         let golden: [(Change<'_>, &[u8]); 7] = [
             (
                 Change::Entry { key: b"k", entry: EntryRef { version, body: live } },
@@ -349,7 +358,7 @@ mod tests {
             ),
             (Change::Given { partition: 5 }, &[4, 5]),
             (
-                Change::Cold { key: b"k", version, deadline: Some(9), marks: Marks::of(1), bytes: 200 },
+                Change::Cold { key: b"k", version, deadline: Some(9), marks: ItemMetadata::of(1), bytes: 200 },
                 &[5, 1, b'k', 0xac, 2, 7, 1, 9, 1, 0xc8, 1],
             ),
         ];

@@ -13,7 +13,7 @@ pub enum Request {
     /// Operations on several keys, answered as one.
     Many(Gather, Vec<Op>),
     /// A command whose result depends on multiple keys. Atomic if they share a partition.
-    Several(Box<Several>),
+    Several(Box<MultiKeyCommand>),
     /// A cluster-wide operation. It observes all earlier writes on its connection and no later ones.
     Cluster(ClusterOp),
 }
@@ -24,7 +24,7 @@ impl Request {
         match self {
             Self::One(_) | Self::Cluster(_) => 1,
             Self::Many(_, ops) => ops.len(),
-            Self::Several(several) => several.keys().len(),
+            Self::Several(command) => command.keys().len(),
         }
     }
 
@@ -32,15 +32,15 @@ impl Request {
     pub fn partition(&self) -> Option<Partition> {
         match self {
             Self::One(op) => Some(Partition::of(&op.key)),
-            Self::Many(_, ops) => the_one(ops.iter().map(|op| &op.key)),
-            Self::Several(several) => the_one(several.keys()),
+            Self::Many(_, ops) => common_partition(ops.iter().map(|op| &op.key)),
+            Self::Several(command) => common_partition(command.keys()),
             Self::Cluster(_) => None,
         }
     }
 }
 
 /// Returns the partition if all keys share one.
-fn the_one<'a>(keys: impl IntoIterator<Item = &'a Bytes>) -> Option<Partition> {
+fn common_partition<'a>(keys: impl IntoIterator<Item = &'a Bytes>) -> Option<Partition> {
     let mut partitions = keys.into_iter().map(|key| Partition::of(key));
     let first = partitions.next()?;
     partitions.all(|partition| partition == first).then_some(first)
@@ -48,7 +48,7 @@ fn the_one<'a>(keys: impl IntoIterator<Item = &'a Bytes>) -> Option<Partition> {
 
 /// A command whose result depends on several keys.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Several {
+pub enum MultiKeyCommand {
     /// `COPY`. Returns 1, or 0 if the source is missing or the destination exists without `replace`.
     Copy {
         /// The source. Its expiry and flags are copied too.
@@ -81,11 +81,11 @@ pub enum Several {
         /// The keys to compare.
         keys: [Bytes; 2],
         /// The options.
-        ask: LcsAsk,
+        ask: LcsOptions,
     },
 }
 
-impl Several {
+impl MultiKeyCommand {
     /// All its keys.
     pub fn keys(&self) -> Vec<&Bytes> {
         match self {
@@ -98,16 +98,16 @@ impl Several {
 
 /// Options of `LCS`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LcsAsk {
+pub struct LcsOptions {
     /// The form of the reply.
-    pub want: LcsWant,
+    pub want: LcsOutput,
     /// Size limit of the dynamic programming table, as Redis computes it.
     pub table_bytes_max: usize,
 }
 
 /// The form of an `LCS` reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LcsWant {
+pub enum LcsOutput {
     /// The subsequence.
     Text,
     /// Its length.
@@ -181,3 +181,8 @@ pub enum ClusterOp {
         count: u64,
     },
 }
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::{LcsOptions as LcsAsk, LcsOutput as LcsWant, MultiKeyCommand as Several};

@@ -2,32 +2,32 @@
 //! freeing. Each tick does a bounded amount of work.
 
 use super::entries::Key;
-use super::eviction::Place;
-use super::segment::{Segment, Tally};
+use super::eviction::EntryLocation;
+use super::segment::{Segment, Usage};
 use super::store::{Applied, Store};
 use crate::base::counters::Counter;
 use crate::base::eviction::Eviction;
 use crate::base::hlc::{UnixMs, Version};
-use crate::base::limits::EXPIRY_KEYS_PER_TURN;
+use crate::base::limits::EXPIRY_KEYS_PER_TICK;
 use crate::base::notify::Classes;
 use crate::base::slot::Partition;
 
 /// Entries of dropped segments freed per tick, in about 100 microseconds.
-const FREE_ENTRIES_PER_TURN: usize = 1_000;
+const FREE_ENTRIES_PER_TICK: usize = 1_000;
 /// Partition digests built per tick.
-const DIGESTS_PER_TURN: usize = 2;
+const DIGESTS_PER_TICK: usize = 2;
 /// Pause between ticks while work remains. Limits the CPU share of background work.
-const TURN_PAUSE_MS: u64 = 1;
+const TICK_PAUSE_MS: u64 = 1;
 /// Maximum values expired per tick, in about half a millisecond.
-const EXPIRED_PER_TURN: usize = 500;
+const EXPIRED_PER_TICK: usize = 500;
 /// Entries evicted per tick after a lowered limit or a large write, in a few hundred microseconds.
-const EVICTED_PER_TURN: usize = 200;
+const EVICTED_PER_TICK: usize = 200;
 /// A sweep visits every key of a segment, so it is delayed by 1 ms per two keys, up to this limit.
 const SWEEP_DELAY_MS_MAX: u64 = 500;
 
 /// The result of a background tick.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Turn {
+pub struct TickResult {
     /// When the next tick is due, or `None` if no work is scheduled. A new expiry time may require an earlier tick.
     pub next: Option<UnixMs>,
     /// Number of expired values removed.
@@ -48,73 +48,73 @@ impl Store {
 
     /// Deletes all entries of a partition and returns the flush version. Late writes up to that version are ignored.
     pub fn flush(&mut self, partition: Partition, now: UnixMs) -> Version {
-        let floor = self.hlc.stamp(now, self.floor(partition));
-        self.table_mut(partition).floor = floor;
+        let floor = self.hlc.stamp(now, self.flush_version(partition));
+        self.table_mut(partition).flush_version = floor;
         self.journal.floor(partition, floor);
-        self.give_up(partition);
+        self.detach_segments(partition);
         floor
     }
 
     /// The partition's flush version. All entries at or below it are deleted.
-    pub fn floor(&self, partition: Partition) -> Version {
-        self.tables[self.index(partition)].floor
+    pub fn flush_version(&self, partition: Partition) -> Version {
+        self.tables[self.index(partition)].flush_version
     }
 
     /// Applies another replica's flush. If newer entries exist, scans the partition to delete only the older ones and
     /// returns [`Applied::Stale`], because the flushing node may not have seen the newer entries.
-    pub fn apply_floor(&mut self, partition: Partition, floor: Version, now: UnixMs) -> Applied {
+    pub fn apply_flush(&mut self, partition: Partition, floor: Version, now: UnixMs) -> Applied {
         if self.hlc.observe(now, floor).is_err() {
             self.counters.inc(Counter::EntriesFarFuture);
             return Applied::FarFuture;
         }
         let index = self.index(partition);
-        let present = self.tables[index].floor;
+        let present = self.tables[index].flush_version;
         if floor <= present {
             return if floor == present { Applied::Same } else { Applied::Stale(present) };
         }
         self.journal.floor(partition, floor);
         let table = &mut self.tables[index];
-        table.floor = floor;
-        if table.settled.newest <= floor {
+        table.flush_version = floor;
+        if table.gc.newest <= floor {
             // No write is newer than the flush, so no scan is needed.
-            self.give_up(partition);
+            self.detach_segments(partition);
             return Applied::Newer;
         }
         let dead: Vec<Vec<u8>> = table
             .segments()
             .iter()
-            .flat_map(|segment| segment.iter().chain(segment.iter_buried()))
+            .flat_map(|segment| segment.iter().chain(segment.iter_tombstones()))
             .filter(|packed| packed.version() <= floor)
             .map(|packed| packed.key().to_vec())
             .collect();
-        let held: usize = table.segments().iter().map(|s| s.len() + s.buried_len()).sum();
+        let held: usize = table.segments().iter().map(|s| s.len() + s.tombstone_count()).sum();
         if dead.len() == held {
-            self.give_up(partition);
+            self.detach_segments(partition);
             return Applied::Newer;
         }
-        let newest = table.settled.newest;
+        let newest = table.gc.newest;
         for key in dead {
-            table.forget(self.hash.of(&key), &mut self.tally);
+            table.remove_key(self.hash.of(&key), &mut self.usage);
         }
         Applied::Stale(newest)
     }
 
     /// Drops a partition that moved to other nodes, including its flush version.
     pub fn drop_partition(&mut self, partition: Partition) {
-        self.table_mut(partition).floor = Version::ZERO;
-        self.unsettle(partition);
-        self.give_up(partition);
-        self.journal.given(partition);
+        self.table_mut(partition).flush_version = Version::ZERO;
+        self.reset_watermark(partition);
+        self.detach_segments(partition);
+        self.journal.dropped(partition);
     }
 
-    fn give_up(&mut self, partition: Partition) {
+    fn detach_segments(&mut self, partition: Partition) {
         let index = self.index(partition);
         for segment in self.tables[index].take_segments() {
-            let taken = segment.tally();
-            self.tally.update(taken, Tally::default());
-            if taken.live + taken.buried > 0 {
-                self.dying_tally.update(Tally::default(), taken);
-                self.dying.push(segment);
+            let taken = segment.usage();
+            self.usage.update(taken, Usage::default());
+            if taken.live + taken.tombstones > 0 {
+                self.pending_free_usage.update(Usage::default(), taken);
+                self.pending_free.push(segment);
             }
         }
     }
@@ -137,8 +137,8 @@ impl Store {
         if self.config.memory_bytes_max == self.budget {
             return false;
         }
-        for _ in 0..EVICTED_PER_TURN {
-            if !self.evicting_for(self.budget) || !self.evict_one(Place::NOWHERE) {
+        for _ in 0..EVICTED_PER_TICK {
+            if !self.evicting_for(self.budget) || !self.evict_one(EntryLocation::NOWHERE) {
                 self.config.memory_bytes_max = self.budget;
                 return false;
             }
@@ -148,19 +148,19 @@ impl Store {
     }
 
     /// Does a bounded amount of background work.
-    pub fn turn(&mut self, now: UnixMs) -> Turn {
-        self.free_slice(FREE_ENTRIES_PER_TURN);
-        self.cold.rests = false;
-        self.watched.turn(now);
+    pub fn tick(&mut self, now: UnixMs) -> TickResult {
+        self.free_slice(FREE_ENTRIES_PER_TICK);
+        self.cold.search_paused = false;
+        self.watched.tick(now);
         let unbuilt = self.build_digests();
         let shrinks = self.shrink();
         let collects = self.collect() || self.bound_tombstones();
-        let mut turn = self.sweep(now);
-        if unbuilt || shrinks || collects || !self.dying.is_empty() {
-            let soon = now + TURN_PAUSE_MS;
-            turn.next = Some(turn.next.map_or(soon, |next| next.min(soon)));
+        let mut tick = self.sweep(now);
+        if unbuilt || shrinks || collects || !self.pending_free.is_empty() {
+            let soon = now + TICK_PAUSE_MS;
+            tick.next = Some(tick.next.map_or(soon, |next| next.min(soon)));
         }
-        turn
+        tick
     }
 
     /// Builds a few missing digests. Returns true if work remains.
@@ -169,7 +169,7 @@ impl Store {
             return false;
         }
         let mut missing = self.tables.iter_mut().filter(|table| !table.has_digest());
-        for table in missing.by_ref().take(DIGESTS_PER_TURN) {
+        for table in missing.by_ref().take(DIGESTS_PER_TICK) {
             table.digest();
         }
         missing.next().is_some()
@@ -179,14 +179,14 @@ impl Store {
     pub(super) fn free_slice(&mut self, count: usize) -> usize {
         let mut freed = 0;
         while freed < count {
-            let Some(segment) = self.dying.last_mut() else { break };
-            let before = segment.tally();
-            freed += segment.dismantle(count - freed);
-            let is_empty = segment.len() + segment.buried_len() == 0;
+            let Some(segment) = self.pending_free.last_mut() else { break };
+            let before = segment.usage();
+            freed += segment.free_entries(count - freed);
+            let is_empty = segment.len() + segment.tombstone_count() == 0;
             // Dropping an empty segment also frees its hash tables.
-            self.dying_tally.update(before, if is_empty { Tally::default() } else { segment.tally() });
+            self.pending_free_usage.update(before, if is_empty { Usage::default() } else { segment.usage() });
             if is_empty {
-                self.dying.pop();
+                self.pending_free.pop();
             }
         }
         freed
@@ -195,15 +195,15 @@ impl Store {
     /// Removes an expired value, leaving a tombstone if needed.
     pub(super) fn expire(&mut self, table: usize, key: Key<'_>) {
         self.counters.inc(Counter::Expired);
-        self.notices.note(Classes::EXPIRED, "expired", key.bytes);
+        self.notices.record(Classes::EXPIRED, "expired", key.bytes);
         let version = self.tables[table].version(key).unwrap_or(Version::ZERO);
         self.end(table, key, version);
     }
 
     /// Sweeps due segments round-robin, up to the work limit of one tick.
-    fn sweep(&mut self, now: UnixMs) -> Turn {
-        let mut turn = Turn::default();
-        let mut looked_at = 0;
+    fn sweep(&mut self, now: UnixMs) -> TickResult {
+        let mut tick = TickResult::default();
+        let mut scanned = 0;
         let mut next = UnixMs::MAX;
         let tables = self.tables.len();
         for step in 0..tables {
@@ -218,37 +218,54 @@ impl Store {
                         next = next.min(at);
                         continue;
                     }
-                    if looked_at >= EXPIRY_KEYS_PER_TURN || turn.expired >= EXPIRED_PER_TURN {
+                    if scanned >= EXPIRY_KEYS_PER_TICK || tick.expired >= EXPIRED_PER_TICK {
                         self.expiry_cursor = index;
-                        turn.next = Some(now + TURN_PAUSE_MS);
-                        return turn;
+                        tick.next = Some(now + TICK_PAUSE_MS);
+                        return tick;
                     }
-                    looked_at += self.tables[index].segments()[segment].len();
-                    self.sweep_segment(index, segment, now, &mut turn);
+                    scanned += self.tables[index].segments()[segment].len();
+                    self.sweep_segment(index, segment, now, &mut tick);
                     next = next.min(self.tables[index].segment(segment).and_then(sweep_due).unwrap_or(next));
                 }
             }
         }
-        turn.next = (next < UnixMs::MAX).then_some(next);
-        turn
+        tick.next = (next < UnixMs::MAX).then_some(next);
+        tick
     }
 
-    fn sweep_segment(&mut self, table: usize, segment: usize, now: UnixMs, turn: &mut Turn) {
-        let how = (now, EXPIRED_PER_TURN - turn.expired, self.replicated);
-        let mut late_ms_max = turn.late_ms_max;
+    fn sweep_segment(&mut self, table: usize, segment: usize, now: UnixMs, tick: &mut TickResult) {
+        let how = (now, EXPIRED_PER_TICK - tick.expired, self.replicated);
+        let mut late_ms_max = tick.late_ms_max;
         let notices = &mut self.notices;
-        let expired = self.tables[table].sweep(segment, how, &mut self.tally, |key, late_ms| {
-            notices.note(Classes::EXPIRED, "expired", key);
+        let expired = self.tables[table].sweep(segment, how, &mut self.usage, |key, late_ms| {
+            notices.record(Classes::EXPIRED, "expired", key);
             late_ms_max = late_ms_max.max(late_ms);
         });
         self.counters.add(Counter::Expired, expired as u64);
-        turn.expired += expired;
-        turn.late_ms_max = late_ms_max;
+        tick.expired += expired;
+        tick.late_ms_max = late_ms_max;
     }
 }
 
 /// When the segment's next expiry sweep is due.
 fn sweep_due(segment: &Segment) -> Option<UnixMs> {
     let delay_ms = (segment.len() as u64 / 2).min(SWEEP_DELAY_MS_MAX);
-    (segment.tally().with_deadline > 0 && segment.earliest < UnixMs::MAX).then(|| segment.earliest + delay_ms)
+    (segment.usage().with_deadline > 0 && segment.earliest < UnixMs::MAX).then(|| segment.earliest + delay_ms)
+}
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+impl Store {
+    #[deprecated(note = "renamed to `flush_version`")]
+    pub fn floor(&self, partition: Partition) -> Version {
+        Self::flush_version(self, partition)
+    }
+    #[deprecated(note = "renamed to `apply_flush`")]
+    pub fn apply_floor(&mut self, partition: Partition, floor: Version, now: UnixMs) -> Applied {
+        Self::apply_flush(self, partition, floor, now)
+    }
+    #[deprecated(note = "renamed to `tick`")]
+    pub fn turn(&mut self, now: UnixMs) -> TickResult {
+        Self::tick(self, now)
+    }
 }

@@ -3,16 +3,16 @@
 use crate::base::op::BitOp;
 
 /// Folds `value` into the accumulated result, which is `None` for the first value.
-pub fn combine(how: BitOp, at_hand: Option<Vec<u8>>, value: &[u8]) -> Vec<u8> {
-    let Some(mut bytes) = at_hand else {
-        return if how == BitOp::Not { value.iter().map(|byte| !byte).collect() } else { value.to_vec() };
+pub fn combine(op: BitOp, accumulated: Option<Vec<u8>>, value: &[u8]) -> Vec<u8> {
+    let Some(mut bytes) = accumulated else {
+        return if op == BitOp::Not { value.iter().map(|byte| !byte).collect() } else { value.to_vec() };
     };
     if bytes.len() < value.len() {
         bytes.resize(value.len(), 0);
     }
     let (both, rest) = bytes.split_at_mut(value.len());
     let pairs = both.iter_mut().zip(value);
-    match how {
+    match op {
         BitOp::And => {
             pairs.for_each(|(byte, other)| *byte &= other);
             rest.fill(0);
@@ -20,7 +20,7 @@ pub fn combine(how: BitOp, at_hand: Option<Vec<u8>>, value: &[u8]) -> Vec<u8> {
         BitOp::Or => pairs.for_each(|(byte, other)| *byte |= other),
         BitOp::Xor => pairs.for_each(|(byte, other)| *byte ^= other),
         // `NOT` is unary. Given several values, it uses the last.
-        BitOp::Not => return combine(how, None, value),
+        BitOp::Not => return combine(op, None, value),
     }
     bytes
 }
@@ -31,8 +31,8 @@ mod tests {
 
     #[test]
     fn shorter_values_end_in_zeros() {
-        let of = |how, values: &[&[u8]]| {
-            values.iter().fold(None, |at_hand, value| Some(combine(how, at_hand, value))).unwrap_or_default()
+        let of = |op, values: &[&[u8]]| {
+            values.iter().fold(None, |accumulated, value| Some(combine(op, accumulated, value))).unwrap_or_default()
         };
         assert_eq!(of(BitOp::And, &[b"\xff\x0f", b"\x3c", b"\xff\xff\xff"]), b"\x3c\0\0");
         assert_eq!(of(BitOp::Or, &[b"\x01", b"\x02\x02", b""]), b"\x03\x02");

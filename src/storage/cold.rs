@@ -1,31 +1,31 @@
 //! Selects values to offload to disk. Key, version and expiry time stay in memory, with a stub in place of the value.
 //!
-//! The caller must fetch a cold value before using it ([`Store::is_cold`], [`Store::warm`]). Only one fetch in
+//! The caller must fetch a cold value before using it ([`Store::is_cold`], [`Store::load_value`]). Only one fetch in
 //! [`ADMITTED_ONE_IN`] keeps the value in memory, which favours frequently read values and limits rewrites ("q-LRU":
 //! Garetto, Leonardi and Martina, "A Unified Approach to the Performance Analysis of Caching Systems", 2016).
 
 use bytes::Bytes;
 
-use super::eviction::Place;
+use super::eviction::EntryLocation;
 use super::packed::{ContentBody, PackedRef, Value};
 use super::store::Store;
 use crate::base::counters::Counter;
 use crate::base::eviction::Eviction;
 use crate::base::hlc::Version;
-use crate::base::item::{ItemAct, ItemTerms};
-use crate::base::op::{Act, Op, SetAnswer};
+use crate::base::item::{ItemOpKind, ItemOptions};
+use crate::base::op::{Op, OpKind, SetReply};
 
 /// Smallest value worth offloading.
 const COLD_BYTES_MIN: usize = 64;
 /// One in this many fetched values stays in memory.
 const ADMITTED_ONE_IN: u64 = 4;
 /// Candidates examined per search. Many old entries are already cold or too small.
-const LOOKED_MAX: usize = 256;
+const CANDIDATES_MAX: usize = 256;
 /// Further searches of that length before writes are first refused: long runs of stubs occur by chance.
 const SEARCHES_MAX: usize = 32;
 /// Limits per offload batch, which takes a few hundred microseconds. The last value may exceed the byte limit.
-const COOLED_MAX: usize = 200;
-const COOLED_BYTES_MAX: usize = 1024 * 1024;
+const OFFLOAD_BATCH_MAX: usize = 200;
+const OFFLOAD_BYTES_MAX: usize = 1024 * 1024;
 /// Writes are refused if memory exceeds the limit by `1 / ABOVE_PART` and no value can be offloaded.
 const ABOVE_PART: usize = 16;
 /// Longest key that the cold store accepts. Values of longer keys stay in memory.
@@ -33,7 +33,7 @@ const COLD_KEY_BYTES_MAX: usize = 32 * 1024;
 
 /// An offloaded value that must be written to disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Cooled {
+pub struct OffloadedValue {
     /// Its key.
     pub key: Bytes,
     /// The version. The cold store is indexed by key and version.
@@ -50,8 +50,8 @@ pub(super) struct Cold {
     /// Memory is well above the limit and no value can be offloaded.
     pub(super) is_full: bool,
     /// The last search failed, so searching is paused until the next tick.
-    pub(super) rests: bool,
-    lot: u64,
+    pub(super) search_paused: bool,
+    rng: u64,
 }
 
 /// Encodes a value's length as its stub.
@@ -60,16 +60,16 @@ pub(super) fn stub(bytes: usize) -> [u8; 4] {
 }
 
 /// Decodes the value length from a stub.
-pub(super) fn stubbed(stub: &[u8]) -> u32 {
+pub(super) fn stub_value_len(stub: &[u8]) -> u32 {
     stub.first_chunk().map_or(0, |bytes| u32::from_le_bytes(*bytes))
 }
 
 /// Returns true if the operation does not need the key's current value.
 pub fn is_blind(op: &Op) -> bool {
     match op.act {
-        Act::Set { answer, .. } => answer != SetAnswer::Old,
-        Act::Exists | Act::Touch | Act::Type | Act::Ttl { .. } | Act::Delete | Act::Strlen => true,
-        Act::Item(ItemAct::Peek) => ItemTerms::split(&op.value).is_some_and(|(_, terms)| terms.bare),
+        OpKind::Set { answer, .. } => answer != SetReply::Old,
+        OpKind::Exists | OpKind::Touch | OpKind::Type | OpKind::Ttl { .. } | OpKind::Delete | OpKind::Strlen => true,
+        OpKind::Item(ItemOpKind::Peek) => ItemOptions::split(&op.value).is_some_and(|(_, terms)| terms.bare),
         _ => false,
     }
 }
@@ -112,40 +112,41 @@ impl Store {
 
     /// Offloads one batch of least recently used values, stopping at the memory limit. The caller must store them on
     /// disk. If offloading is disallowed or finds no candidate while well above the limit, later writes are refused.
-    pub fn cool(&mut self, may_leave: bool) -> Vec<Cooled> {
-        debug_assert!(!self.owes_values(), "the journal must be drained before offloading");
-        let (max, mut cooled, mut bytes) = (self.config.memory_bytes_max, Vec::new(), 0);
+    pub fn offload(&mut self, can_offload: bool) -> Vec<OffloadedValue> {
+        debug_assert!(!self.has_deferred_values(), "the journal must be drained before offloading");
+        let (max, mut offloaded, mut bytes) = (self.config.memory_bytes_max, Vec::new(), 0);
         let was_full = std::mem::take(&mut self.cold.is_full);
-        let mut searches = if may_leave && !was_full { SEARCHES_MAX } else { 0 };
+        let mut searches = if can_offload && !was_full { SEARCHES_MAX } else { 0 };
         if self.config.eviction != Eviction::Disk || max == 0 || self.memory_bytes() <= max {
-            return cooled;
+            return offloaded;
         }
-        self.free_slice(COOLED_MAX);
+        self.free_slice(OFFLOAD_BATCH_MAX);
         let is_far_above = |store: &Self| store.memory_bytes() > max + max / ABOVE_PART;
-        let mut looked = if may_leave && (!self.cold.rests || is_far_above(self)) { 0 } else { LOOKED_MAX };
-        while self.memory_bytes() > max && cooled.len() < COOLED_MAX && bytes < COOLED_BYTES_MAX {
-            if looked == LOOKED_MAX && searches > 0 && is_far_above(self) {
-                (looked, searches) = (0, searches - 1);
+        let mut examined =
+            if can_offload && (!self.cold.search_paused || is_far_above(self)) { 0 } else { CANDIDATES_MAX };
+        while self.memory_bytes() > max && offloaded.len() < OFFLOAD_BATCH_MAX && bytes < OFFLOAD_BYTES_MAX {
+            if examined == CANDIDATES_MAX && searches > 0 && is_far_above(self) {
+                (examined, searches) = (0, searches - 1);
             }
-            let Some(oldest) = self.oldest().filter(|_| looked < LOOKED_MAX) else {
-                self.cold.rests = true;
+            let Some(oldest) = self.oldest().filter(|_| examined < CANDIDATES_MAX) else {
+                self.cold.search_paused = true;
                 self.cold.is_full = is_far_above(self);
                 break;
             };
-            looked += 1;
-            if let Some(one) = self.cool_one(oldest) {
+            examined += 1;
+            if let Some(one) = self.offload_one(oldest) {
                 bytes += one.value.len();
-                looked = 0;
-                cooled.push(one);
+                examined = 0;
+                offloaded.push(one);
             }
         }
-        self.counters.add(Counter::Cooled, cooled.len() as u64);
-        cooled
+        self.counters.add(Counter::Cooled, offloaded.len() as u64);
+        offloaded
     }
 
     /// Replaces one value with a stub. An ineligible entry returns `None` and is touched, so that other entries are
     /// sampled first.
-    fn cool_one(&mut self, Place { table, segment, slot }: Place) -> Option<Cooled> {
+    fn offload_one(&mut self, EntryLocation { table, segment, slot }: EntryLocation) -> Option<OffloadedValue> {
         let live = self.tables[table].at((segment, slot))?;
         if live.is_cold() || live.value().len() < COLD_BYTES_MIN || live.key().len() > COLD_KEY_BYTES_MAX {
             let again = self.uses.again();
@@ -154,24 +155,24 @@ impl Store {
             return None;
         }
         let value = live.shared().cloned().unwrap_or_else(|| Bytes::copy_from_slice(live.value()));
-        let cooled = Cooled { key: Bytes::copy_from_slice(live.key()), version: live.version(), value };
-        self.replace_value(&cooled.key, cooled.version, Value::Cold(&stub(cooled.value.len())));
-        Some(cooled)
+        let offloaded = OffloadedValue { key: Bytes::copy_from_slice(live.key()), version: live.version(), value };
+        self.replace_value(&offloaded.key, offloaded.version, Value::Cold(&stub(offloaded.value.len())));
+        Some(offloaded)
     }
 
     /// Restores a fetched value. Returns false and does nothing if the key has changed.
-    pub fn warm(&mut self, key: &[u8], version: Version, value: &Bytes) -> bool {
+    pub fn load_value(&mut self, key: &[u8], version: Version, value: &Bytes) -> bool {
         self.is_cold(key) == Some(version) && self.replace_value(key, version, Value::Owned(value))
     }
 
     /// Drops a fetched value from memory again, unless it has changed, or `may_stay` is set and it is randomly
     /// admitted. The copy on disk remains.
-    pub fn chill(&mut self, key: &[u8], version: Version, may_stay: bool) {
+    pub fn unload_value(&mut self, key: &[u8], version: Version, may_stay: bool) {
         // Golden-ratio steps ensure that no read pattern excludes a key permanently.
-        self.cold.lot = self.cold.lot.wrapping_add(0x9E37_79B9_7F4A_7C15);
+        self.cold.rng = self.cold.rng.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let (table, found) = self.find(key);
         let stays = may_stay && self.config.eviction == Eviction::Disk;
-        if stays && (self.cold.lot ^ found.hash).wrapping_mul(0xBF58_476D_1CE4_E5B9) >> 32 & (ADMITTED_ONE_IN - 1) == 0
+        if stays && (self.cold.rng ^ found.hash).wrapping_mul(0xBF58_476D_1CE4_E5B9) >> 32 & (ADMITTED_ONE_IN - 1) == 0
         {
             return;
         }
@@ -182,13 +183,13 @@ impl Store {
     }
 
     /// Evicts a key whose value is missing from disk. Other replicas may restore it.
-    pub fn lose(&mut self, key: &[u8], version: Version) {
+    pub fn evict_missing(&mut self, key: &[u8], version: Version) {
         let (table, found) = self.find(key);
         if self.is_cold(key) == Some(version)
             && let Some(at) = self.tables[table].locate(found)
         {
             self.journal.evicted(key, version);
-            self.tables[table].evict(at, &mut self.tally, |_| {});
+            self.tables[table].evict(at, &mut self.usage, |_| {});
         }
     }
 
@@ -200,11 +201,32 @@ impl Store {
         let was_hit = live.was_hit();
         self.cold.any |= matches!(value, Value::Cold(_));
         let body = ContentBody::Live { value, deadline, marks };
-        let put = self.tables[table].put(key, self.uses.again(), body, |_| version, &mut self.tally);
-        self.count_use(put.news);
+        let put = self.tables[table].put(key, self.uses.again(), body, |_| version, &mut self.usage);
+        self.count_use(put.stamp_changed);
         if let Some(at) = self.tables[table].locate(key).filter(|_| was_hit) {
-            self.tables[table].note_hit(at);
+            self.tables[table].mark_hit(at);
         }
         true
+    }
+}
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+impl Store {
+    #[deprecated(note = "renamed to `offload`")]
+    pub fn cool(&mut self, can_offload: bool) -> Vec<OffloadedValue> {
+        Self::offload(self, can_offload)
+    }
+    #[deprecated(note = "renamed to `load_value`")]
+    pub fn warm(&mut self, key: &[u8], version: Version, value: &Bytes) -> bool {
+        Self::load_value(self, key, version, value)
+    }
+    #[deprecated(note = "renamed to `unload_value`")]
+    pub fn chill(&mut self, key: &[u8], version: Version, may_stay: bool) {
+        Self::unload_value(self, key, version, may_stay)
+    }
+    #[deprecated(note = "renamed to `evict_missing`")]
+    pub fn lose(&mut self, key: &[u8], version: Version) {
+        Self::evict_missing(self, key, version)
     }
 }

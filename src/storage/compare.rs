@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::digest::{self, LEAF_BITS, LEAVES, place};
+use super::digest::{self, LEAF_BITS, LEAVES, stable_hash};
 use super::packed::PackedRef;
 use super::ranges::Ranges;
 use super::segment::Segment;
@@ -19,11 +19,11 @@ use crate::base::slot::Partition;
 use crate::protocol::native::{SUM_BYTES, Scope};
 
 /// Entries scanned per query, rounded up to whole segments. Takes 1 to 2 ms.
-const LOOKED_MAX: usize = 8_000;
+const SCANNED_MAX: usize = 8_000;
 
 /// Digests of key hash ranges.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Sums {
+pub struct RangeDigests {
     /// [`SUM_BYTES`] per range, for as many leading ranges as the scan limit allows, and at least one.
     pub sums: Vec<u8>,
     /// Approximate number of entries in those ranges.
@@ -32,7 +32,7 @@ pub struct Sums {
 
 /// A page of one replica's entries and their fingerprints.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Printed {
+pub struct FingerprintPage {
     /// Keys (live, expired or deleted) and their versions, in an order all nodes share.
     pub entries: Vec<(Bytes, Version)>,
     /// Fingerprints, [`SUM_BYTES`] per entry.
@@ -72,49 +72,56 @@ struct Listed<'t> {
 impl Store {
     /// Computes range digests. Those taken from precomputed leaves include tombstones and expired values below the GC
     /// watermark until they are collected.
-    pub fn sums(&mut self, partition: Partition, scope: Scope, ranges: &Ranges, now: UnixMs) -> Sums {
+    pub fn range_digests(&mut self, partition: Partition, scope: Scope, ranges: &Ranges, now: UnixMs) -> RangeDigests {
         if scope.above == Version::ZERO && u32::from(ranges.depth()) <= LEAF_BITS {
-            return self.sums_of_leaves(partition, scope, ranges);
+            return self.leaf_digests(partition, scope, ranges);
         }
         let mut sums = vec![0u64; ranges.count()];
-        let (mut entries, mut looked, mut summed) = (0, 0, 0);
+        let (mut entries, mut scanned, mut summed) = (0, 0, 0);
         for (segment, first, last) in self.table(partition).segments_from(0) {
-            if ranges.touch(first, last) {
-                looked += segment.len() + segment.buried_len();
-                for (place, entry) in self.counting(partition, segment, scope, now) {
-                    if let Some(range) = ranges.find(place) {
-                        sums[range] = sums[range].wrapping_add(digest::term(place, entry.version()));
+            if ranges.overlaps(first, last) {
+                scanned += segment.len() + segment.tombstone_count();
+                for (hash, entry) in self.comparable_entries(partition, segment, scope, now) {
+                    if let Some(range) = ranges.find(hash) {
+                        sums[range] = sums[range].wrapping_add(digest::entry_hash(hash, entry.version()));
                         entries += 1;
                     }
                 }
             }
             summed = ranges.ended_by(last);
-            if summed == sums.len() || looked >= LOOKED_MAX && summed > 0 {
+            if summed == sums.len() || scanned >= SCANNED_MAX && summed > 0 {
                 break;
             }
         }
-        let sums = sums[..summed].iter().flat_map(|sum| digest::short(*sum, scope.salt));
-        Sums { sums: sums.collect(), entries }
+        let sums = sums[..summed].iter().flat_map(|sum| digest::short_digest(*sum, scope.salt));
+        RangeDigests { sums: sums.collect(), entries }
     }
 
-    fn sums_of_leaves(&mut self, partition: Partition, scope: Scope, ranges: &Ranges) -> Sums {
+    fn leaf_digests(&mut self, partition: Partition, scope: Scope, ranges: &Ranges) -> RangeDigests {
         let table = self.table_mut(partition);
-        let all: usize = table.segments().iter().map(|segment| segment.len() + segment.buried_len()).sum();
+        let all: usize = table.segments().iter().map(|segment| segment.len() + segment.tombstone_count()).sum();
         let width = LEAVES >> ranges.depth();
         let leaves = table.digest().leaves();
         let sum = |number: &u32| {
             let first = *number as usize * width;
             leaves[first..first + width].iter().fold(0u64, |sum, leaf| sum.wrapping_add(*leaf))
         };
-        let sums = ranges.numbers().iter().flat_map(|number| digest::short(sum(number), scope.salt));
-        Sums { sums: sums.collect(), entries: (all * ranges.count()) >> ranges.depth() }
+        let sums = ranges.numbers().iter().flat_map(|number| digest::short_digest(sum(number), scope.salt));
+        RangeDigests { sums: sums.collect(), entries: (all * ranges.count()) >> ranges.depth() }
     }
 
     /// Returns a page of fingerprints in `ranges`, starting at key hash `from`.
-    pub fn prints(&self, partition: Partition, scope: Scope, ranges: &Ranges, from: u64, now: UnixMs) -> Printed {
+    pub fn fingerprints(
+        &self,
+        partition: Partition,
+        scope: Scope,
+        ranges: &Ranges,
+        from: u64,
+        now: UnixMs,
+    ) -> FingerprintPage {
         let Listed { entries, end } = self.listed(partition, scope, ranges, (from, None), now);
-        let prints = entries.iter().flat_map(|(place, entry)| digest::print(*place, entry.version(), scope.salt));
-        Printed {
+        let prints = entries.iter().flat_map(|(hash, entry)| digest::fingerprint(*hash, entry.version(), scope.salt));
+        FingerprintPage {
             prints: prints.collect(),
             entries: entries.iter().map(|(_, entry)| (Bytes::copy_from_slice(entry.key()), entry.version())).collect(),
             end,
@@ -136,8 +143,8 @@ impl Store {
         let mut lacking = vec![true; given.len()];
         let Listed { entries, end } = self.listed(partition, scope, ranges, within, now);
         let mut unmatched = Vec::new();
-        for (place, entry) in entries {
-            let print = digest::print(place, entry.version(), scope.salt);
+        for (hash, entry) in entries {
+            let print = digest::fingerprint(hash, entry.version(), scope.salt);
             match given.binary_search_by_key(&&print, |(print, _)| print) {
                 Ok(at) => lacking[given[at].1 as usize] = false,
                 Err(_) => unmatched.push((Bytes::copy_from_slice(entry.key()), entry.version())),
@@ -148,20 +155,20 @@ impl Store {
     }
 
     /// The entries to compare. Skips dead entries up to the GC watermark, which replicas collect independently.
-    fn counting<'s>(
+    fn comparable_entries<'s>(
         &'s self,
         partition: Partition,
         segment: &'s Segment,
         scope: Scope,
         now: UnixMs,
     ) -> impl Iterator<Item = (u64, PackedRef<'s>)> {
-        let settled = self.table(partition).settled.up_to;
+        let settled = self.table(partition).gc.up_to;
         let live = segment.iter().map(move |entry| (entry, !entry.expired(now)));
-        let all = live.chain(segment.iter_buried().map(|entry| (entry, false)));
+        let all = live.chain(segment.iter_tombstones().map(|entry| (entry, false)));
         let counts = move |(entry, lives): &(PackedRef<'s>, bool)| {
             (*lives || entry.version() > settled) && entry.version() > scope.above
         };
-        all.filter(counts).map(|(entry, _)| (place(entry.key()), entry))
+        all.filter(counts).map(|(entry, _)| (stable_hash(entry.key()), entry))
     }
 
     fn listed(
@@ -173,29 +180,29 @@ impl Store {
         now: UnixMs,
     ) -> Listed<'_> {
         let mut entries = Vec::new();
-        let (mut looked, mut end) = (0, to);
-        let within = |place: u64| place >= from && to.is_none_or(|to| place < to) && ranges.find(place).is_some();
+        let (mut scanned, mut end) = (0, to);
+        let within = |hash: u64| hash >= from && to.is_none_or(|to| hash < to) && ranges.find(hash).is_some();
         for (segment, first, last) in self.table(partition).segments_from(from) {
             if to.is_some_and(|to| first >= to) {
                 break;
             }
-            if ranges.touch(first, last) {
-                looked += segment.len() + segment.buried_len();
+            if ranges.overlaps(first, last) {
+                scanned += segment.len() + segment.tombstone_count();
                 let start = entries.len();
-                let found = self.counting(partition, segment, scope, now);
-                entries.extend(found.filter(|(place, _)| within(*place)));
+                let found = self.comparable_entries(partition, segment, scope, now);
+                entries.extend(found.filter(|(hash, _)| within(*hash)));
                 if entries.len() > SYNC_ENTRIES_PER_FRAME {
                     // Sort only the entries that fit on this page.
-                    entries[start..].select_nth_unstable_by_key(SYNC_ENTRIES_PER_FRAME - start, |(place, _)| *place);
+                    entries[start..].select_nth_unstable_by_key(SYNC_ENTRIES_PER_FRAME - start, |(hash, _)| *hash);
                 }
                 let fits = entries.len().min(SYNC_ENTRIES_PER_FRAME);
-                entries[start..fits].sort_unstable_by_key(|(place, _)| *place);
+                entries[start..fits].sort_unstable_by_key(|(hash, _)| *hash);
             }
             if entries.len() > SYNC_ENTRIES_PER_FRAME {
                 end = Some(cut(&mut entries));
                 break;
             }
-            if looked >= LOOKED_MAX && last < u64::MAX && to.is_none_or(|to| last + 1 < to) {
+            if scanned >= SCANNED_MAX && last < u64::MAX && to.is_none_or(|to| last + 1 < to) {
                 end = Some(last + 1);
                 break;
             }
@@ -207,21 +214,21 @@ impl Store {
 /// Truncates an overfull page whose retained part is sorted. Returns the first hash of the next page. Keys with equal
 /// hashes stay together.
 fn cut(entries: &mut Vec<(u64, PackedRef<'_>)>) -> u64 {
-    let place = entries[SYNC_ENTRIES_PER_FRAME].0;
-    let before = entries.partition_point(|(at, _)| *at < place);
+    let hash = entries[SYNC_ENTRIES_PER_FRAME].0;
+    let before = entries.partition_point(|(at, _)| *at < hash);
     if before > 0 {
         entries.truncate(before);
-        return place;
+        return hash;
     }
     // Only crafted collisions reach this point. Saturate, since no hash follows `u64::MAX`.
-    entries.retain(|(at, _)| *at <= place);
-    place.saturating_add(1)
+    entries.retain(|(at, _)| *at <= hash);
+    hash.saturating_add(1)
 }
 
 /// Combines a local page and the peer's response into a list of divergent keys.
-pub fn pair(page: &Printed, found: Unmatched) -> Vec<Differing> {
+pub fn pair(page: &FingerprintPage, found: Unmatched) -> Vec<Differing> {
     let mut all: BTreeMap<Bytes, (Option<Version>, Option<Version>)> = BTreeMap::new();
-    let answered = |key: &[u8]| found.end.is_none_or(|end| place(key) < end);
+    let answered = |key: &[u8]| found.end.is_none_or(|end| stable_hash(key) < end);
     for (key, ours) in found.lacking.iter().filter_map(|n| page.entries.get(*n as usize)) {
         if answered(key) {
             all.insert(key.clone(), (Some(*ours), None));
@@ -230,6 +237,26 @@ pub fn pair(page: &Printed, found: Unmatched) -> Vec<Differing> {
     for (key, theirs) in found.entries {
         all.entry(key).or_default().1 = Some(theirs);
     }
-    let apart = all.into_iter().filter(|(_, (ours, theirs))| ours != theirs);
-    apart.map(|(key, (ours, theirs))| Differing { key, ours, theirs }).collect()
+    let divergent = all.into_iter().filter(|(_, (ours, theirs))| ours != theirs);
+    divergent.map(|(key, (ours, theirs))| Differing { key, ours, theirs }).collect()
+}
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+impl Store {
+    #[deprecated(note = "renamed to `range_digests`")]
+    pub fn sums(&mut self, partition: Partition, scope: Scope, ranges: &Ranges, now: UnixMs) -> RangeDigests {
+        Self::range_digests(self, partition, scope, ranges, now)
+    }
+    #[deprecated(note = "renamed to `fingerprints`")]
+    pub fn prints(
+        &self,
+        partition: Partition,
+        scope: Scope,
+        ranges: &Ranges,
+        from: u64,
+        now: UnixMs,
+    ) -> FingerprintPage {
+        Self::fingerprints(self, partition, scope, ranges, from, now)
+    }
 }

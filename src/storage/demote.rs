@@ -42,10 +42,10 @@ impl Store {
     pub(crate) fn adopt_demoted(&mut self, key: &[u8], version: Version, now: UnixMs) -> Option<Entry> {
         let mut entry = self.peek_owned(key).filter(|entry| entry.version == version)?;
         if self.evicting() && self.config.eviction.evicts() {
-            self.outlive(key, version);
+            self.purge_stale(key, version);
             return None;
         }
-        entry.version.time = self.table(Partition::of(key)).settled.guard.time + 1;
+        entry.version.time = self.table(Partition::of(key)).gc.write_fence.time + 1;
         self.restore(key, &entry, now);
         Some(entry)
     }

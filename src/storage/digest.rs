@@ -10,17 +10,17 @@ use crate::protocol::native::{SUM_BYTES, shortened};
 
 /// Leaves per digest. Each covers an equal range of key hashes.
 pub(super) const LEAVES: usize = 64;
-/// Bits of a [`place`] that choose the leaf.
+/// Bits of a [`stable_hash`] that choose the leaf.
 pub(super) const LEAF_BITS: u32 = LEAVES.trailing_zeros();
 
 /// A key's stable hash, identical on every node. Segments, scan pages and digest leaves are ranges of this hash.
-pub(super) fn place(key: &[u8]) -> u64 {
+pub(super) fn stable_hash(key: &[u8]) -> u64 {
     xxh3_64(key)
 }
 
 /// The leaf that covers a key hash.
-pub(super) fn leaf_of(place: u64) -> usize {
-    (place >> (u64::BITS - LEAF_BITS)) as usize
+pub(super) fn leaf_of(stable_hash: u64) -> usize {
+    (stable_hash >> (u64::BITS - LEAF_BITS)) as usize
 }
 
 /// The digest of a whole partition, as replicas compare it.
@@ -46,16 +46,16 @@ impl Default for Digest {
 
 impl Digest {
     /// Records a version change of one key. `None` means absent.
-    pub(super) fn change(&mut self, place: u64, from: Option<Version>, to: Option<Version>) {
-        let term = |version: Option<Version>| version.map_or(0, |version| term(place, version));
-        let change = term(to).wrapping_sub(term(from));
-        let leaf = &mut self.leaves[leaf_of(place)];
+    pub(super) fn change(&mut self, stable_hash: u64, from: Option<Version>, to: Option<Version>) {
+        let entry_hash = |version: Option<Version>| version.map_or(0, |version| entry_hash(stable_hash, version));
+        let change = entry_hash(to).wrapping_sub(entry_hash(from));
+        let leaf = &mut self.leaves[leaf_of(stable_hash)];
         *leaf = leaf.wrapping_add(change);
     }
 
     /// Prefetches the leaf for a key hash.
-    pub(super) fn prefetch(&self, place: u64) {
-        prefetch(&raw const self.leaves[leaf_of(place)]);
+    pub(super) fn prefetch(&self, stable_hash: u64) {
+        prefetch(&raw const self.leaves[leaf_of(stable_hash)]);
     }
 
     /// The leaves in order.
@@ -69,26 +69,26 @@ impl Digest {
     }
 }
 
-fn bytes_of(place: u64, version: Version) -> [u8; 20] {
+fn bytes_of(stable_hash: u64, version: Version) -> [u8; 20] {
     let mut bytes = [0; 20];
-    bytes[..8].copy_from_slice(&place.to_le_bytes());
+    bytes[..8].copy_from_slice(&stable_hash.to_le_bytes());
     bytes[8..16].copy_from_slice(&version.time.to_le_bytes());
     bytes[16..].copy_from_slice(&version.origin.to_le_bytes());
     bytes
 }
 
 /// Hashes a key hash and a version into the entry's contribution to the digest.
-pub(super) fn term(place: u64, version: Version) -> u64 {
-    xxh3_64(&bytes_of(place, version))
+pub(super) fn entry_hash(stable_hash: u64, version: Version) -> u64 {
+    xxh3_64(&bytes_of(stable_hash, version))
 }
 
 /// A short salted fingerprint of a key hash and version.
-pub(super) fn print(place: u64, version: Version, salt: u32) -> [u8; SUM_BYTES] {
-    shortened(xxh3_64_with_seed(&bytes_of(place, version), u64::from(salt)))
+pub(super) fn fingerprint(stable_hash: u64, version: Version, salt: u32) -> [u8; SUM_BYTES] {
+    shortened(xxh3_64_with_seed(&bytes_of(stable_hash, version), u64::from(salt)))
 }
 
 /// Reduces a range digest to a short salted hash.
-pub(super) fn short(sum: u64, salt: u32) -> [u8; SUM_BYTES] {
+pub(super) fn short_digest(sum: u64, salt: u32) -> [u8; SUM_BYTES] {
     shortened(xxh3_64_with_seed(&sum.to_le_bytes(), u64::from(salt)))
 }
 
@@ -119,11 +119,11 @@ mod tests {
     #[test]
     fn hashes_are_stable() {
         // Replicas of different builds compare these.
-        assert_eq!(place(b"key"), 13_540_649_951_185_429_987);
+        assert_eq!(stable_hash(b"key"), 13_540_649_951_185_429_987);
         let version = Version { time: 2, origin: 3 };
-        assert_eq!(term(1, version), 16_537_628_236_543_094_169);
-        assert_eq!(print(1, version, 4), [33, 186, 3, 221, 187, 15]);
-        assert_eq!(short(1, 4), [117, 38, 195, 115, 76, 160]);
-        assert_ne!(short(1, 4), short(1, 5));
+        assert_eq!(entry_hash(1, version), 16_537_628_236_543_094_169);
+        assert_eq!(fingerprint(1, version, 4), [33, 186, 3, 221, 187, 15]);
+        assert_eq!(short_digest(1, 4), [117, 38, 195, 115, 76, 160]);
+        assert_ne!(short_digest(1, 4), short_digest(1, 5));
     }
 }

@@ -167,7 +167,7 @@ impl Entries {
     }
 
     /// Indices of the occupied slots.
-    pub(super) fn places(&self) -> impl Iterator<Item = usize> {
+    pub(super) fn indices(&self) -> impl Iterator<Item = usize> {
         (0..self.lines.len()).flat_map(|line| self.line(line)).map(|(place, _)| place)
     }
 
@@ -193,7 +193,7 @@ impl Entries {
     }
 
     /// Creates a table that can take `len` entries without a rebuild.
-    pub(super) fn with_room(len: usize) -> Self {
+    pub(super) fn with_capacity(len: usize) -> Self {
         let mut lines = Vec::with_capacity(lines_for(len));
         lines.resize_with(lines_for(len), Line::new);
         Self { lines, ..Self::default() }
@@ -209,11 +209,11 @@ impl Entries {
         if self.len + self.erased >= capacity(self.lines.len()) {
             self.rebuild(hash);
         }
-        self.place(key_hash, full);
+        self.insert_slot(key_hash, full);
     }
 
     /// Stores a slot at the first free position in its probe sequence.
-    fn place(&mut self, hash: u64, full: Slot) {
+    fn insert_slot(&mut self, hash: u64, full: Slot) {
         let mut at = self.home(hash);
         loop {
             if let Some(free) = self.lines[at].0.iter_mut().find(|slot| !slot.is_full()) {
@@ -228,11 +228,11 @@ impl Entries {
 
     /// Rehashes into a table with some spare capacity, dropping deletion markers.
     fn rebuild(&mut self, hash: &KeyHash) {
-        let room = Self::with_room(self.len + 1);
+        let room = Self::with_capacity(self.len + 1);
         let old = std::mem::replace(self, room);
         for full in old.into_slots() {
             let key_hash = full.get().map_or(0, |entry| hash.of(entry.key()).hash);
-            self.place(key_hash, full);
+            self.insert_slot(key_hash, full);
         }
     }
 
@@ -263,7 +263,7 @@ impl Entries {
         &mut self,
         limit: usize,
         wanted: impl Fn(&Slot) -> bool,
-        mut leaves: impl FnMut(PackedRef<'_>) -> bool,
+        mut should_remove: impl FnMut(PackedRef<'_>) -> bool,
     ) -> Vec<Packed> {
         let mut taken = Vec::new();
         for at in 0..self.lines.len() {
@@ -272,7 +272,7 @@ impl Entries {
             }
             for n in 0..LINE_SLOTS {
                 let slot = &self.lines[at].0[n];
-                if taken.len() < limit && wanted(slot) && slot.get().is_some_and(&mut leaves) {
+                if taken.len() < limit && wanted(slot) && slot.get().is_some_and(&mut should_remove) {
                     taken.extend(self.take(at * LINE_SLOTS + n));
                 }
             }
@@ -348,7 +348,7 @@ mod tests {
         let body = ContentBody::Live {
             value: Value::Copied(key),
             deadline: None,
-            marks: crate::base::marks::Marks::default(),
+            marks: crate::base::metadata::ItemMetadata::default(),
         };
         Packed::new(key, &Content { version: Version { time, origin: 1 }, body })
     }
@@ -424,9 +424,9 @@ mod tests {
             assert!(number < 100 || table.bytes() < table.len() * 12, "{} {}", table.len(), table.bytes());
         }
         assert!(grown < 40, "{grown}");
-        let places: Vec<usize> = (0..3_584usize).filter_map(|n| table.find(hash.of(&n.to_be_bytes()))).collect();
-        assert_eq!(places.len(), 3_584);
-        for place in &places[30..] {
+        let indices: Vec<usize> = (0..3_584usize).filter_map(|n| table.find(hash.of(&n.to_be_bytes()))).collect();
+        assert_eq!(indices.len(), 3_584);
+        for place in &indices[30..] {
             table.take(*place);
         }
         table.fit(&hash);

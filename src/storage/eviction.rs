@@ -22,7 +22,7 @@ const POOL: usize = 32;
 
 /// An entry's location, valid until its segment changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct EntryLocation {
     /// Index of its table in the shard.
     pub(super) table: usize,
     /// Index of its segment in the table.
@@ -31,7 +31,7 @@ pub(super) struct Place {
     pub(super) slot: usize,
 }
 
-impl Place {
+impl EntryLocation {
     /// A location that matches no entry.
     pub(super) const NOWHERE: Self = Self { table: usize::MAX, segment: 0, slot: 0 };
 }
@@ -39,13 +39,13 @@ impl Place {
 /// An eviction candidate. The stamp detects whether the slot was used after it was sampled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Candidate {
-    place: Place,
+    location: EntryLocation,
     stamp: Stamp,
 }
 
 impl Candidate {
     fn slot<'t>(&self, tables: &'t [Table]) -> Option<&'t Slot> {
-        let Place { table, segment, slot } = self.place;
+        let EntryLocation { table, segment, slot } = self.location;
         let slot = tables.get(table)?.segment(segment)?.live().slot(slot)?;
         (slot.is_full() && slot.stamp() == self.stamp).then_some(slot)
     }
@@ -53,7 +53,7 @@ impl Candidate {
 
 /// A segment in the sampling list.
 #[derive(Clone, Copy, Debug)]
-struct Listed {
+struct WeightedSegment {
     /// Cumulative line count, including this segment.
     up_to: u64,
     table: usize,
@@ -62,7 +62,7 @@ struct Listed {
 
 /// A line selected for sampling.
 #[derive(Clone, Copy, Debug, Default)]
-struct Drawn {
+struct SampledLine {
     table: usize,
     segment: usize,
     line: usize,
@@ -72,12 +72,12 @@ struct Drawn {
 #[derive(Debug)]
 pub(super) struct Evictor {
     /// State of Marsaglia's xorshift generator ("Xorshift RNGs", 2003).
-    lot: u64,
+    rng: u64,
     /// Segments that were non-empty when the list was built.
-    list: Vec<Listed>,
+    list: Vec<WeightedSegment>,
     draws_left: usize,
     /// Prefetched lines for the next sample.
-    drawn: [Drawn; LINES_DRAWN],
+    drawn: [SampledLine; LINES_DRAWN],
     /// From the youngest to the oldest.
     pool: Vec<Candidate>,
     /// Table and segment whose ages are clamped next.
@@ -90,10 +90,10 @@ pub(super) struct Evictor {
 impl Evictor {
     pub(super) fn new(seed: u64) -> Self {
         Self {
-            lot: seed | 1,
+            rng: seed | 1,
             list: Vec::new(),
             draws_left: 0,
-            drawn: [Drawn::default(); LINES_DRAWN],
+            drawn: [SampledLine::default(); LINES_DRAWN],
             pool: Vec::with_capacity(POOL),
             aging: (0, 0),
             passed: 0,
@@ -102,9 +102,9 @@ impl Evictor {
     }
 
     /// Picks a victim other than `spared`, or `None` if there is no other entry.
-    pub(super) fn next(&mut self, tables: &[Table], now: Stamp, spared: Place) -> Option<Place> {
+    pub(super) fn next(&mut self, tables: &[Table], now: Stamp, spared: EntryLocation) -> Option<EntryLocation> {
         for _ in 0..2 {
-            self.look(tables, now);
+            self.sample(tables, now);
             if let Some(oldest) = self.take_oldest(tables, spared) {
                 return Some(oldest);
             }
@@ -114,21 +114,21 @@ impl Evictor {
         any_entry(tables, spared)
     }
 
-    fn take_oldest(&mut self, tables: &[Table], spared: Place) -> Option<Place> {
+    fn take_oldest(&mut self, tables: &[Table], spared: EntryLocation) -> Option<EntryLocation> {
         while let Some(oldest) = self.pool.pop() {
-            if oldest.slot(tables).is_some() && oldest.place != spared {
+            if oldest.slot(tables).is_some() && oldest.location != spared {
                 // Prefetch the likely next victim.
                 if let Some(slot) = self.pool.last().and_then(|next| next.slot(tables)) {
                     slot.prefetch();
                 }
-                return Some(oldest.place);
+                return Some(oldest.location);
             }
         }
         None
     }
 
     /// Samples the prefetched lines and selects their replacements.
-    fn look(&mut self, tables: &[Table], now: Stamp) {
+    fn sample(&mut self, tables: &[Table], now: Stamp) {
         if self.draws_left == 0 {
             self.list_segments(tables);
         }
@@ -139,27 +139,28 @@ impl Evictor {
                 break;
             }
             let Some(drawn) = self.draw(tables) else { break };
-            let Drawn { table, segment, line } = std::mem::replace(&mut self.drawn[n % LINES_DRAWN], drawn);
+            let SampledLine { table, segment, line } = std::mem::replace(&mut self.drawn[n % LINES_DRAWN], drawn);
             let slots = tables.get(table).and_then(|table| table.segment(segment)).map(|s| s.live().line(line));
             for (slot, full) in slots.into_iter().flatten() {
                 seen += 1;
-                let place = Place { table, segment, slot };
-                self.consider(Candidate { place, stamp: full.stamp() }, now);
+                let location = EntryLocation { table, segment, slot };
+                self.consider(Candidate { location, stamp: full.stamp() }, now);
             }
         }
     }
 
     /// Selects a random line and prefetches it.
-    fn draw(&mut self, tables: &[Table]) -> Option<Drawn> {
+    fn draw(&mut self, tables: &[Table]) -> Option<SampledLine> {
         let lines = self.list.last()?.up_to;
-        self.lot ^= self.lot << 13;
-        self.lot ^= self.lot >> 7;
-        self.lot ^= self.lot << 17;
-        let drawn = ((u128::from(self.lot) * u128::from(lines)) >> u64::BITS) as u64;
-        let Listed { up_to, table, segment } = self.list[self.list.partition_point(|listed| listed.up_to <= drawn)];
+        self.rng ^= self.rng << 13;
+        self.rng ^= self.rng >> 7;
+        self.rng ^= self.rng << 17;
+        let drawn = ((u128::from(self.rng) * u128::from(lines)) >> u64::BITS) as u64;
+        let WeightedSegment { up_to, table, segment } =
+            self.list[self.list.partition_point(|listed| listed.up_to <= drawn)];
         let line = (up_to - 1 - drawn) as usize;
         tables[table].segment(segment)?.live().prefetch_slots(line);
-        Some(Drawn { table, segment, line })
+        Some(SampledLine { table, segment, line })
     }
 
     /// Lists the non-empty segments. The cost is amortised to four segments per eviction.
@@ -170,7 +171,7 @@ impl Evictor {
             for (segment, lines) in table.segments().iter().map(|segment| segment.live().lines()).enumerate() {
                 up_to += lines as u64;
                 if lines > 0 {
-                    self.list.push(Listed { up_to, table: n, segment });
+                    self.list.push(WeightedSegment { up_to, table: n, segment });
                 }
             }
         }
@@ -212,11 +213,12 @@ impl Evictor {
 }
 
 /// Returns any entry other than `spared`. The fallback when sampling finds none.
-fn any_entry(tables: &[Table], spared: Place) -> Option<Place> {
+fn any_entry(tables: &[Table], spared: EntryLocation) -> Option<EntryLocation> {
     let filled = tables.iter().enumerate().filter(|(_, table)| !table.is_empty());
-    let mut places = filled.flat_map(|(n, table)| {
+    let mut locations = filled.flat_map(|(n, table)| {
         let segments = table.segments().iter().enumerate();
-        segments.flat_map(move |(segment, s)| s.live().places().map(move |slot| Place { table: n, segment, slot }))
+        segments
+            .flat_map(move |(segment, s)| s.live().indices().map(move |slot| EntryLocation { table: n, segment, slot }))
     });
-    places.find(|place| *place != spared)
+    locations.find(|location| *location != spared)
 }

@@ -1,11 +1,11 @@
 //! Keeps evidence of evicted and deleted entries in bounded memory, so that a stale replica cannot bring an older value
-//! back. Tested in `tests/integration/settle.rs`.
+//! back. Tested in `tests/integration/tombstone_gc.rs`.
 //!
 //! Evicting a value above the GC watermark leaves a tombstone just below its version. When tombstones exceed their
 //! bound, the oldest are replaced by one version per partition, the *horizon*: if a key is absent here, a copy below
 //! the horizon may have been overwritten or deleted, and must be discarded.
 
-use super::eviction::Place;
+use super::eviction::EntryLocation;
 use super::packed::PackedRef;
 use super::store::Store;
 use crate::base::counters::Counter;
@@ -36,7 +36,7 @@ impl Store {
     /// The horizon of a partition, or [`Version::ZERO`] if every replica has the writes that were dropped here.
     #[doc(hidden)]
     pub fn horizon(&self, partition: Partition) -> Version {
-        let settled = self.settled(partition);
+        let settled = self.gc_watermark(partition);
         match self.is_cache() {
             true if !injected_bug!(StaleAfterEviction) => self.evicted(partition),
             false if settled.is_horizon() => settled,
@@ -55,35 +55,35 @@ impl Store {
     pub fn discard(&mut self, key: &[u8], version: Version) {
         if self.is_cache() && self.version(key) == version {
             self.raise_horizon(Partition::of(key), version);
-            self.outlive(key, version);
+            self.purge_stale(key, version);
         }
     }
 
     /// Records that entries up to `version` may have been evicted.
     #[doc(hidden)]
     pub fn raise_horizon(&mut self, partition: Partition, version: Version) {
-        let settled = &mut self.table_mut(partition).settled;
+        let settled = &mut self.table_mut(partition).gc;
         if version > settled.evicted {
-            (settled.evicted, settled.guard) = (version, settled.guard.max(version));
-            self.journal.past(partition, self.table(partition).settled);
+            (settled.evicted, settled.write_fence) = (version, settled.write_fence.max(version));
+            self.journal.gc_state(partition, self.table(partition).gc);
         }
     }
 
     /// Replaces the value at `place` with a tombstone if a replica may still have an older one. Returns false, and
     /// changes nothing, if no tombstone is needed.
-    pub(super) fn evict_to_tombstone(&mut self, place: Place) -> bool {
+    pub(super) fn evict_to_tombstone(&mut self, place: EntryLocation) -> bool {
         if !self.eviction_tombstones || injected_bug!(StaleAfterEviction) {
             return false;
         }
         let table = &mut self.tables[place.table];
-        let covered = table.settled.up_to.max(table.settled.evicted);
+        let covered = table.gc.up_to.max(table.gc.evicted);
         let Some(entry) = table.at((place.segment, place.slot)).filter(|entry| entry.version() > covered) else {
             return false;
         };
         let (key, version) = (entry.key().to_vec(), entry.version().predecessor());
-        table.bury(self.hash.of(&key), version, &mut self.tally);
+        table.insert_tombstone(self.hash.of(&key), version, &mut self.usage);
         self.journal.entry(&key, EntryRef { version, body: BodyRef::Tombstone });
-        self.notices.note(Classes::EVICTED, "evicted", &key);
+        self.notices.record(Classes::EVICTED, "evicted", &key);
         self.counters.inc(Counter::Evicted);
         true
     }
@@ -98,16 +98,16 @@ impl Store {
 
     /// The partitions that have tombstones, if this store is above the bound and cannot drop them by itself.
     pub(crate) fn needing_gc(&self) -> impl Iterator<Item = Partition> + '_ {
-        let is_due = !self.is_cache() && self.tally.buried_bytes > self.tombstone_bytes_max();
-        self.partitions().filter(move |p| is_due && self.table(*p).segments().iter().any(|s| s.buried_len() > 0))
+        let is_due = !self.is_cache() && self.usage.tombstone_bytes > self.tombstone_bytes_max();
+        self.partitions().filter(move |p| is_due && self.table(*p).segments().iter().any(|s| s.tombstone_count() > 0))
     }
 
     /// One tick of bounding the tombstones of a cache. They may use twice their share while no value needs the room.
     /// Returns true if there may be more to drop.
     pub(super) fn bound_tombstones(&mut self) -> bool {
-        let before = self.tally.buried;
+        let before = self.usage.tombstones;
         while self.is_cache() && self.trim_tombstones(self.tombstone_bytes_max().saturating_mul(2)) {
-            if before - self.tally.buried >= TRIMMED_MAX {
+            if before - self.usage.tombstones >= TRIMMED_MAX {
                 return true;
             }
         }
@@ -116,16 +116,16 @@ impl Store {
 
     /// If tombstones use more than `bytes_max`, drops the older half of the next partition's and returns true.
     pub(super) fn trim_tombstones(&mut self, bytes_max: usize) -> bool {
-        if self.tally.buried_bytes <= bytes_max {
+        if self.usage.tombstone_bytes <= bytes_max {
             return false;
         }
         for _ in 0..self.tables.len() {
             self.trim_cursor = (self.trim_cursor + 1) % self.tables.len();
             let table = &mut self.tables[self.trim_cursor];
-            let Some(sample) = table.segments().iter().find(|segment| segment.buried_len() > 0) else { continue };
-            let mut versions: Vec<Version> = sample.iter_buried().map(PackedRef::version).collect();
-            let median = *versions.select_nth_unstable((sample.buried_len() - 1) / 2).1;
-            let dropped = table.drop_tombstones(median, TRIMMED_MAX, &mut self.tally);
+            let Some(sample) = table.segments().iter().find(|segment| segment.tombstone_count() > 0) else { continue };
+            let mut versions: Vec<Version> = sample.iter_tombstones().map(PackedRef::version).collect();
+            let median = *versions.select_nth_unstable((sample.tombstone_count() - 1) / 2).1;
+            let dropped = table.drop_tombstones(median, TRIMMED_MAX, &mut self.usage);
             self.counters.add(Counter::TombstonesCollected, dropped as u64);
             self.raise_horizon(Partition(self.trim_cursor as u16 * self.config.shards + self.config.shard), median);
             return true;

@@ -5,17 +5,17 @@
 
 use std::collections::BTreeMap;
 
-use super::cold::{stub, stubbed};
+use super::cold::{stub, stub_value_len};
 use super::packed::{ContentBody, Value};
 use super::store::Store;
-use super::table::Settled;
+use super::table::GcState;
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::limits::LARGE_VALUE_BYTES;
 use crate::base::slot::Partition;
 use crate::protocol::journal::Change;
 
-/// Keys per page of [`Store::portray`], encoded in a few hundred microseconds.
+/// Keys per page of [`Store::snapshot_page`], encoded in a few hundred microseconds.
 const PAGE_KEYS: usize = 1_024;
 /// Soft size limit of a snapshot page.
 pub(super) const PAGE_BYTES: usize = 128 * 1024;
@@ -44,7 +44,7 @@ pub(super) struct Journal {
 
 impl Journal {
     #[inline]
-    fn note(&mut self, change: impl FnOnce() -> Change<'static>) {
+    fn record(&mut self, change: impl FnOnce() -> Change<'static>) {
         if self.mode == Mode::On {
             change().encode(&mut self.bytes);
         }
@@ -57,12 +57,12 @@ impl Journal {
             return;
         }
         match entry.body {
-            BodyRef::Live { value, .. } if value.len() >= LARGE_VALUE_BYTES => self.put_off(key, entry.version),
+            BodyRef::Live { value, .. } if value.len() >= LARGE_VALUE_BYTES => self.defer(key, entry.version),
             _ => Change::Entry { key, entry }.encode(&mut self.bytes),
         }
     }
 
-    fn put_off(&mut self, key: &[u8], version: Version) {
+    fn defer(&mut self, key: &[u8], version: Version) {
         match self.large.get_mut(key) {
             Some(last) => *last = version,
             None => drop(self.large.insert(key.into(), version)),
@@ -82,7 +82,7 @@ impl Journal {
     }
 
     /// Records that a stale entry was purged.
-    pub(super) fn outlived(&mut self, key: &[u8], version: Version) {
+    pub(super) fn purged(&mut self, key: &[u8], version: Version) {
         if self.mode == Mode::On {
             Change::Gone { key, version, evicted: false }.encode(&mut self.bytes);
         }
@@ -100,20 +100,20 @@ impl Journal {
     }
 
     pub(super) fn floor(&mut self, partition: Partition, version: Version) {
-        self.note(|| Change::Floor { partition: partition.0, version });
+        self.record(|| Change::Floor { partition: partition.0, version });
     }
 
-    pub(super) fn past(&mut self, partition: Partition, settled: Settled) {
-        self.note(|| past(partition, settled));
+    pub(super) fn gc_state(&mut self, partition: Partition, settled: GcState) {
+        self.record(|| gc_state(partition, settled));
     }
 
-    pub(super) fn given(&mut self, partition: Partition) {
-        self.note(|| Change::Given { partition: partition.0 });
+    pub(super) fn dropped(&mut self, partition: Partition) {
+        self.record(|| Change::Given { partition: partition.0 });
     }
 }
 
-fn past(partition: Partition, settled: Settled) -> Change<'static> {
-    let Settled { up_to, guard, evicted, .. } = settled;
+fn gc_state(partition: Partition, settled: GcState) -> Change<'static> {
+    let GcState { up_to, write_fence: guard, evicted, .. } = settled;
     Change::Past { partition: partition.0, up_to, guard, evicted }
 }
 
@@ -125,7 +125,7 @@ impl Store {
 
     /// Starts recording changes for [`Store::take_journal`]. Replayed data above the memory limit is evicted in the
     /// background.
-    pub fn keep_journal(&mut self) {
+    pub fn enable_journal(&mut self) {
         self.journal.mode = Mode::On;
         while self.collect() {}
         self.set_budget(self.budget, self.config.eviction);
@@ -144,7 +144,7 @@ impl Store {
     }
 
     /// Whether the next [`Store::take_journal`] looks values up.
-    pub(super) fn owes_values(&self) -> bool {
+    pub(super) fn has_deferred_values(&self) -> bool {
         !self.journal.large.is_empty()
     }
 
@@ -163,22 +163,22 @@ impl Store {
             }
             Change::Gone { key, version, evicted } => {
                 let (table, key) = self.find(key);
-                let settled = &mut self.tables[table].settled;
+                let settled = &mut self.tables[table].gc;
                 if evicted {
                     settled.evicted = settled.evicted.max(version);
-                    settled.guard = settled.guard.max(version);
+                    settled.write_fence = settled.write_fence.max(version);
                 }
                 if self.tables[table].version(key).is_some_and(|present| present <= version) {
-                    self.tables[table].forget(key, &mut self.tally);
+                    self.tables[table].remove_key(key, &mut self.usage);
                 }
             }
             Change::Floor { version, .. } => {
-                self.apply_floor(partition, version, now);
+                self.apply_flush(partition, version, now);
             }
             Change::Past { up_to, guard, evicted, .. } => {
                 self.stamps_above(up_to, now);
-                let settled = &mut self.table_mut(partition).settled;
-                *settled = Settled { up_to, guard, evicted, newest: settled.newest, collects: true };
+                let settled = &mut self.table_mut(partition).gc;
+                *settled = GcState { up_to, write_fence: guard, evicted, newest: settled.newest, collects: true };
             }
             Change::Given { .. } => self.drop_partition(partition),
         }
@@ -188,27 +188,27 @@ impl Store {
         // An entry with a far-future version is restored, but does not advance the clock.
         let _ = self.hlc.observe(now, entry.version);
         let (table, key) = self.find(key);
-        if entry.version <= self.tables[table].floor {
+        if entry.version <= self.tables[table].flush_version {
             return;
         }
         match entry.as_of(now).body {
             BodyRef::Live { value, deadline, marks } => {
                 let body = ContentBody::Live { value: stub.map_or(Value::Copied(value), Value::Cold), deadline, marks };
-                self.take_in(table, key, body, entry.version);
+                self.insert_versioned(table, key, body, entry.version);
             }
-            BodyRef::Tombstone if entry.version > self.tables[table].settled.up_to => {
-                self.tables[table].bury(key, entry.version, &mut self.tally);
+            BodyRef::Tombstone if entry.version > self.tables[table].gc.up_to => {
+                self.tables[table].insert_tombstone(key, entry.version, &mut self.usage);
             }
-            BodyRef::Tombstone => self.tables[table].forget(key, &mut self.tally),
+            BodyRef::Tombstone => self.tables[table].remove_key(key, &mut self.usage),
         }
     }
 
-    /// Appends one snapshot page, encoded as changes. Start at [`Store::first_place`]. Returns the next cursor, or
+    /// Appends one snapshot page, encoded as changes. Start at [`Store::snapshot_start`]. Returns the next cursor, or
     /// `None` at the end.
-    pub fn portray(&self, from: (Partition, u64), out: &mut Vec<u8>) -> Option<(Partition, u64)> {
+    pub fn snapshot_page(&self, from: (Partition, u64), out: &mut Vec<u8>) -> Option<(Partition, u64)> {
         let mut next = Some(from);
         while let Some((partition, from)) = next.filter(|_| out.len() < PAGE_BYTES) {
-            next = match self.portray_partition(partition, from, out) {
+            next = match self.snapshot_partition(partition, from, out) {
                 Some(place) => Some((partition, place)),
                 None => self.partitions().find(|other| *other > partition).map(|other| (other, 0)),
             };
@@ -222,18 +222,18 @@ impl Store {
     }
 
     /// The initial snapshot cursor.
-    pub fn first_place(&self) -> (Partition, u64) {
+    pub fn snapshot_start(&self) -> (Partition, u64) {
         (Partition(self.config.shard), 0)
     }
 
-    fn portray_partition(&self, partition: Partition, from: u64, out: &mut Vec<u8>) -> Option<u64> {
+    fn snapshot_partition(&self, partition: Partition, from: u64, out: &mut Vec<u8>) -> Option<u64> {
         let table = self.table(partition);
         if from == 0 {
-            if table.floor > Version::ZERO {
-                Change::Floor { partition: partition.0, version: table.floor }.encode(out);
+            if table.flush_version > Version::ZERO {
+                Change::Floor { partition: partition.0, version: table.flush_version }.encode(out);
             }
-            if table.settled != (Settled { newest: table.settled.newest, ..Settled::default() }) {
-                past(partition, table.settled).encode(out);
+            if table.gc != (GcState { newest: table.gc.newest, ..GcState::default() }) {
+                gc_state(partition, table.gc).encode(out);
             }
         }
         let page = table.page(from, u64::MAX, PAGE_KEYS);
@@ -245,11 +245,29 @@ impl Store {
             let (key, entry) = (held.packed.key(), held.packed.entry());
             match entry.body {
                 BodyRef::Live { value, deadline, marks } if held.packed.is_cold() => {
-                    Change::Cold { key, version: entry.version, deadline, marks, bytes: stubbed(value) }.encode(out);
+                    Change::Cold { key, version: entry.version, deadline, marks, bytes: stub_value_len(value) }
+                        .encode(out);
                 }
                 _ => Change::Entry { key, entry }.encode(out),
             }
         }
         page.next
+    }
+}
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+impl Store {
+    #[deprecated(note = "renamed to `enable_journal`")]
+    pub fn keep_journal(&mut self) {
+        Self::enable_journal(self)
+    }
+    #[deprecated(note = "renamed to `snapshot_page`")]
+    pub fn portray(&self, from: (Partition, u64), out: &mut Vec<u8>) -> Option<(Partition, u64)> {
+        Self::snapshot_page(self, from, out)
+    }
+    #[deprecated(note = "renamed to `snapshot_start`")]
+    pub fn first_place(&self) -> (Partition, u64) {
+        Self::snapshot_start(self)
     }
 }

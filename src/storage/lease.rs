@@ -27,9 +27,9 @@ mod tests;
 const LEASE_MS: u64 = LEASE_MAX.as_millis() as u64;
 const STAMPS_MS: u64 = LEASE_STAMPS_MAX.as_millis() as u64;
 /// A holder cannot renew its lease for this long after another coordinator requested it.
-const WANTED_MS: u64 = 100;
+const CONTENDED_MS: u64 = 100;
 /// How long an expired lease is retained before an insert may purge it.
-const KEPT_MS: u64 = 5_000;
+const RETENTION_MS: u64 = 5_000;
 /// Maximum leases purged per insert, which bounds latency after an idle period.
 const PURGED_PER_LEASE: usize = 2;
 
@@ -73,8 +73,8 @@ impl Lease {
         now < self.until && self.until <= now + LEASE_MS
     }
 
-    fn is_wanted(&self, now: UnixMs) -> bool {
-        self.wanted.is_some_and(|at| now.abs_diff(at) < WANTED_MS)
+    fn is_contended(&self, now: UnixMs) -> bool {
+        self.wanted.is_some_and(|at| now.abs_diff(at) < CONTENDED_MS)
     }
 }
 
@@ -108,7 +108,7 @@ impl Leases {
     ///
     /// # Errors
     /// [`Leased`] if another coordinator holds or awaits it, or `ballot` is below the previous lease's version bound.
-    pub fn ask(&mut self, key: &[u8], ballot: Version, now: UnixMs) -> Result<(), Leased> {
+    pub fn acquire(&mut self, key: &[u8], ballot: Version, now: UnixMs) -> Result<(), Leased> {
         let id = self.hash.hash_one(key);
         let Some(lease) = self.held.get_mut(&id) else {
             if ballot < self.forgotten {
@@ -119,7 +119,7 @@ impl Leases {
             return Ok(());
         };
         let refused = Err(Leased { above: lease.stamps_below });
-        let (active, wanted) = (lease.is_active(now), lease.is_wanted(now));
+        let (active, wanted) = (lease.is_active(now), lease.is_contended(now));
         if lease.holder == ballot.origin {
             if ballot < lease.since || wanted && !active {
                 return refused;
@@ -142,7 +142,7 @@ impl Leases {
 
     /// Records an accepted write and its base version ([`Version::ZERO`] if unknown). Ignores keys without a lease
     /// record.
-    pub fn taken(&mut self, key: &[u8], base: Version, version: Version) {
+    pub fn record_write(&mut self, key: &[u8], base: Version, version: Version) {
         if self.held.is_empty() {
             return;
         }
@@ -194,7 +194,7 @@ impl Leases {
     }
 
     /// Returns true if the key is leased to a coordinator other than `origin`.
-    pub fn is_anothers(&self, key: &[u8], origin: u32, now: UnixMs) -> bool {
+    pub fn is_held_by_other(&self, key: &[u8], origin: u32, now: UnixMs) -> bool {
         let lease = self.held.peek(&self.hash.hash_one(key));
         lease.is_some_and(|lease| lease.holder != origin && lease.is_active(now))
     }
@@ -202,11 +202,28 @@ impl Leases {
     fn make_room(&mut self, now: UnixMs) {
         for _ in 0..PURGED_PER_LEASE {
             let Some((_, oldest)) = self.held.peek_lru() else { return };
-            if self.held.len() < LEASES_MAX && now < oldest.until.saturating_add(KEPT_MS) {
+            if self.held.len() < LEASES_MAX && now < oldest.until.saturating_add(RETENTION_MS) {
                 return;
             }
             self.forgotten = self.forgotten.max(oldest.stamps_below);
             self.held.pop_lru();
         }
+    }
+}
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+impl Leases {
+    #[deprecated(note = "renamed to `acquire`")]
+    pub fn ask(&mut self, key: &[u8], ballot: Version, now: UnixMs) -> Result<(), Leased> {
+        Self::acquire(self, key, ballot, now)
+    }
+    #[deprecated(note = "renamed to `record_write`")]
+    pub fn taken(&mut self, key: &[u8], base: Version, version: Version) {
+        Self::record_write(self, key, base, version)
+    }
+    #[deprecated(note = "renamed to `is_held_by_other`")]
+    pub fn is_anothers(&self, key: &[u8], origin: u32, now: UnixMs) -> bool {
+        Self::is_held_by_other(self, key, origin, now)
     }
 }

@@ -1,6 +1,5 @@
 //! The in-memory storage engine of one shard. It performs no I/O and takes the current time as an argument.
 
-mod ahead;
 mod background;
 mod bitop;
 mod cold;
@@ -9,39 +8,40 @@ mod defrag;
 pub(crate) mod demote;
 mod digest;
 mod entries;
+mod events;
 mod eviction;
 mod execute;
 mod horizon;
 mod journal;
 mod lcs;
 mod lease;
-mod notice;
 mod packed;
 mod pages;
+mod prefetch;
 mod ranges;
 mod reads;
 mod recent;
 mod release;
 mod segment;
-mod settle;
 mod size;
 mod store;
 mod table;
 mod uses;
 mod walk;
 mod watched;
+mod watermark;
 
-pub use ahead::{Aim, OPS_AHEAD};
-pub use background::Turn;
+pub use background::TickResult;
 pub use bitop::combine;
-pub use cold::{Cooled, is_blind};
-pub use compare::{Differing, Printed, Sums, Unmatched, pair};
+pub use cold::{OffloadedValue, is_blind};
+pub use compare::{Differing, FingerprintPage, RangeDigests, Unmatched, pair};
 pub(crate) use defrag::{DefragPass, DefragStep};
 pub use digest::PartitionDigest;
+pub use events::KeyspaceEvent;
 pub use lcs::{Lcs, Match};
 pub use lease::{Leased, Leases, stamps_below};
-pub use notice::Notice;
 pub use pages::KeyPage;
+pub use prefetch::{KeyLocation, PREFETCH_BATCH};
 pub use ranges::{DEPTH_MAX, RANGES_MAX, Ranges};
 pub use recent::RecentRequests;
 pub use release::release_large_by;
@@ -51,3 +51,11 @@ pub use walk::{Job, Stuck, Walk};
 
 #[cfg(test)]
 mod tests;
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::{
+    FingerprintPage as Printed, KeyLocation as Aim, KeyspaceEvent as Notice, OffloadedValue as Cooled,
+    PREFETCH_BATCH as OPS_AHEAD, RangeDigests as Sums, TickResult as Turn,
+};

@@ -6,7 +6,7 @@ use super::digest::PartitionDigest;
 use super::packed::PackedRef;
 use super::segment::Segment;
 use super::store::Store;
-use super::table::{Table, place_of, position_of};
+use super::table::{Table, first_hash_at, position_of};
 use crate::base::glob;
 use crate::base::hlc::UnixMs;
 use crate::base::slot::Partition;
@@ -38,7 +38,7 @@ impl Store {
         pattern: Option<&[u8]>,
         now: UnixMs,
     ) -> KeyPage {
-        let page = self.table(partition).page(place_of(position), u64::MAX, count.max(SCAN_KEYS_MIN));
+        let page = self.table(partition).page(first_hash_at(position), u64::MAX, count.max(SCAN_KEYS_MIN));
         let live = page.held.iter().filter(|held| held.live && !held.packed.expired(now));
         let keys = live.map(|held| held.packed.key()).filter(|key| pattern.is_none_or(|p| glob::matches(p, key)));
         let keys = keys.map(Bytes::copy_from_slice).collect();
@@ -75,7 +75,7 @@ impl Store {
     /// Returns a partition's digest. It is built on first use and then maintained incrementally.
     pub fn partition_digest(&mut self, partition: Partition) -> PartitionDigest {
         let table = self.table_mut(partition);
-        let floor = table.floor;
+        let floor = table.flush_version;
         table.digest().root(floor)
     }
 }

@@ -13,9 +13,9 @@ pub struct Ranges {
     numbers: Vec<u32>,
 }
 
-fn prefix(place: u64, depth: u8) -> u32 {
+fn prefix(hash: u64, depth: u8) -> u32 {
     // At depth 0 the shift would overflow.
-    place.checked_shr(u64::BITS - u32::from(depth)).unwrap_or(0) as u32
+    hash.checked_shr(u64::BITS - u32::from(depth)).unwrap_or(0) as u32
 }
 
 impl Ranges {
@@ -51,8 +51,8 @@ impl Ranges {
     }
 
     /// Index of the range containing a key hash.
-    pub(super) fn find(&self, place: u64) -> Option<usize> {
-        self.numbers.binary_search(&prefix(place, self.depth)).ok()
+    pub(super) fn find(&self, hash: u64) -> Option<usize> {
+        self.numbers.binary_search(&prefix(hash, self.depth)).ok()
     }
 
     /// Number of ranges that end at or before `last`.
@@ -63,7 +63,7 @@ impl Ranges {
     }
 
     /// Returns true if any range overlaps `first..=last`.
-    pub(super) fn touch(&self, first: u64, last: u64) -> bool {
+    pub(super) fn overlaps(&self, first: u64, last: u64) -> bool {
         let at = self.numbers.partition_point(|number| *number < prefix(first, self.depth));
         self.numbers.get(at).is_some_and(|number| *number <= prefix(last, self.depth))
     }
@@ -112,14 +112,11 @@ mod tests {
         assert_eq!((whole.find(0), whole.find(u64::MAX)), (Some(0), Some(0)));
         assert_eq!((whole.ended_by(u64::MAX - 1), whole.ended_by(u64::MAX)), (0, 1));
         let some = Ranges::new(4, vec![1, 2, 15]).unwrap();
-        let place = |number: u64| number << 60;
-        assert_eq!([0, 1, 2, 3, 15].map(|n| some.find(place(n))), [None, Some(0), Some(1), None, Some(2)]);
-        assert_eq!(
-            [place(1), place(2) - 1, place(2), place(3) - 1, u64::MAX].map(|p| some.ended_by(p)),
-            [0, 1, 1, 2, 3]
-        );
-        assert!(some.touch(0, place(1)) && some.touch(place(2), place(9)) && some.touch(place(14), u64::MAX));
-        assert!(!some.touch(0, place(1) - 1) && !some.touch(place(3), place(15) - 1));
+        let hash = |number: u64| number << 60;
+        assert_eq!([0, 1, 2, 3, 15].map(|n| some.find(hash(n))), [None, Some(0), Some(1), None, Some(2)]);
+        assert_eq!([hash(1), hash(2) - 1, hash(2), hash(3) - 1, u64::MAX].map(|p| some.ended_by(p)), [0, 1, 1, 2, 3]);
+        assert!(some.overlaps(0, hash(1)) && some.overlaps(hash(2), hash(9)) && some.overlaps(hash(14), u64::MAX));
+        assert!(!some.overlaps(0, hash(1) - 1) && !some.overlaps(hash(3), hash(15) - 1));
     }
 
     #[test]

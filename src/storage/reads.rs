@@ -3,11 +3,11 @@
 
 use bytes::Bytes;
 
-use super::digest::place;
+use super::digest::stable_hash;
 use super::eviction::AGE_MAX;
 use super::packed::Stamp;
 use super::store::Store;
-use super::uses::Use;
+use super::uses::Access;
 use crate::base::hlc::Version;
 use crate::base::slot::Partition;
 
@@ -90,7 +90,9 @@ impl Store {
         let segment = self.table(partition).segments().iter().filter(|segment| segment.len() > 0).nth(page);
         let slots = segment.into_iter().flat_map(|segment| segment.live().slots());
         let now = self.uses.youngest();
-        slots.filter_map(|slot| Some(place(slot.get()?.key()) & !AGE_MASK | u64::from(slot.stamp().age(now)))).collect()
+        slots
+            .filter_map(|slot| Some(stable_hash(slot.get()?.key()) & !AGE_MASK | u64::from(slot.stamp().age(now))))
+            .collect()
     }
 
     /// Gives entries the ages that another replica reported with [`Store::ages`].
@@ -101,11 +103,11 @@ impl Store {
         let table = &mut self.tables[index];
         let segments = table.segments_from(*first).take_while(|(_, start, _)| start <= last);
         let found = segments.flat_map(|(segment, ..)| segment.iter()).filter_map(|entry| {
-            let at = ages.binary_search_by_key(&(place(entry.key()) & !AGE_MASK), |age| age & !AGE_MASK).ok()?;
+            let at = ages.binary_search_by_key(&(stable_hash(entry.key()) & !AGE_MASK), |age| age & !AGE_MASK).ok()?;
             Some((table.locate(self.hash.of(entry.key()))?, (ages[at] & AGE_MASK) as u16))
         });
         for (at, age) in found.collect::<Vec<_>>() {
-            table.touch(at, Use::at(now.after(Stamp::COUNT - age.min(AGE_MAX))));
+            table.touch(at, Access::at(now.after(Stamp::COUNT - age.min(AGE_MAX))));
         }
     }
 }

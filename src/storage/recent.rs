@@ -15,9 +15,9 @@ use crate::base::outcome::Outcome;
 /// Maximum replies purged per insert, which bounds latency after an idle period.
 const PURGED_PER_INSERT: usize = 4;
 /// Maximum replies purged per tick, in about 100 microseconds.
-const PURGED_PER_TURN: usize = 1_000;
+const PURGED_PER_TICK: usize = 1_000;
 
-struct Remembered {
+struct CachedReply {
     id: RequestId,
     at: UnixMs,
     outcome: Outcome,
@@ -26,11 +26,11 @@ struct Remembered {
 /// Replies by request ID, retained for [`RECENT_REQUEST_TTL`] within the limits [`RECENT_REQUESTS_MAX`] and
 /// [`RECENT_REPLIES_BYTES_MAX`].
 pub struct RecentRequests {
-    queue: VecDeque<Remembered>,
+    queue: VecDeque<CachedReply>,
     /// Total replies removed from the queue.
-    gone: u64,
+    removed: u64,
     /// Absolute queue position of each request's latest reply.
-    places: HashMap<RequestId, u64, FixedState>,
+    positions: HashMap<RequestId, u64, FixedState>,
     /// Bytes of all replies in the queue.
     bytes: usize,
     /// The newest version among removed replies.
@@ -41,8 +41,8 @@ impl Default for RecentRequests {
     fn default() -> Self {
         Self {
             queue: VecDeque::with_capacity(RECENT_REQUESTS_MAX),
-            gone: 0,
-            places: HashMap::with_capacity_and_hasher(RECENT_REQUESTS_MAX, FixedState::default()),
+            removed: 0,
+            positions: HashMap::with_capacity_and_hasher(RECENT_REQUESTS_MAX, FixedState::default()),
             bytes: 0,
             forgotten: Version::ZERO,
         }
@@ -52,8 +52,8 @@ impl Default for RecentRequests {
 impl RecentRequests {
     /// Returns the outcome of `id`, unless it has expired.
     pub fn recall(&self, id: RequestId, now: UnixMs) -> Option<&Outcome> {
-        let place = usize::try_from(self.places.get(&id)? - self.gone).ok()?;
-        self.queue.get(place).filter(|remembered| !over(remembered, now)).map(|remembered| &remembered.outcome)
+        let position = usize::try_from(self.positions.get(&id)? - self.removed).ok()?;
+        self.queue.get(position).filter(|cached| !is_expired(cached, now)).map(|cached| &cached.outcome)
     }
 
     /// Stores the outcome of `id`, evicting the oldest replies if full.
@@ -63,13 +63,13 @@ impl RecentRequests {
             self.forget_oldest();
         }
         self.bytes += outcome.reply.len();
-        self.places.insert(id, self.gone + self.queue.len() as u64);
-        self.queue.push_back(Remembered { id, at: now, outcome });
+        self.positions.insert(id, self.removed + self.queue.len() as u64);
+        self.queue.push_back(CachedReply { id, at: now, outcome });
     }
 
     /// Purges a batch of expired replies.
-    pub fn turn(&mut self, now: UnixMs) {
-        self.purge(PURGED_PER_TURN, now);
+    pub fn tick(&mut self, now: UnixMs) {
+        self.purge(PURGED_PER_TICK, now);
     }
 
     /// Total size of the cached replies.
@@ -84,7 +84,7 @@ impl RecentRequests {
 
     fn purge(&mut self, count_max: usize, now: UnixMs) {
         for _ in 0..count_max {
-            if !self.queue.front().is_some_and(|oldest| over(oldest, now)) {
+            if !self.queue.front().is_some_and(|oldest| is_expired(oldest, now)) {
                 break;
             }
             self.forget_oldest();
@@ -94,17 +94,26 @@ impl RecentRequests {
     fn forget_oldest(&mut self) {
         let Some(oldest) = self.queue.pop_front() else { return };
         // The index may point to a later reply to the same request.
-        if self.places.get(&oldest.id) == Some(&self.gone) {
-            self.places.remove(&oldest.id);
+        if self.positions.get(&oldest.id) == Some(&self.removed) {
+            self.positions.remove(&oldest.id);
         }
-        self.gone += 1;
+        self.removed += 1;
         self.bytes -= oldest.outcome.reply.len();
         self.forgotten = self.forgotten.max(oldest.outcome.version);
     }
 }
 
-fn over(remembered: &Remembered, now: UnixMs) -> bool {
-    u128::from(now.saturating_sub(remembered.at)) >= RECENT_REQUEST_TTL.as_millis()
+fn is_expired(cached: &CachedReply, now: UnixMs) -> bool {
+    u128::from(now.saturating_sub(cached.at)) >= RECENT_REQUEST_TTL.as_millis()
+}
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+impl RecentRequests {
+    #[deprecated(note = "renamed to `tick`")]
+    pub fn turn(&mut self, now: UnixMs) {
+        Self::tick(self, now)
+    }
 }
 
 #[cfg(test)]
@@ -146,7 +155,7 @@ mod tests {
         for sequence in 0..RECENT_REQUESTS_MAX as u64 + 10 {
             recent.remember(id(100 + sequence), one(0), LIFETIME_MS);
         }
-        assert_eq!((recent.queue.len(), recent.places.len()), (RECENT_REQUESTS_MAX, RECENT_REQUESTS_MAX));
+        assert_eq!((recent.queue.len(), recent.positions.len()), (RECENT_REQUESTS_MAX, RECENT_REQUESTS_MAX));
         assert_eq!(recent.recall(id(12), LIFETIME_MS), None);
     }
 
@@ -168,8 +177,8 @@ mod tests {
         recent.forget_oldest();
         assert_eq!(recent.recall(id(2), 0), Some(&one(2)));
         assert_eq!(recent.bytes(), RECENT_REPLIES_BYTES_MAX - 2 * RECENT_REPLY_BYTES_MAX + 2 * one(1).reply.len());
-        recent.turn(LIFETIME_MS);
-        assert_eq!((recent.bytes(), recent.places.len()), (0, 0));
+        recent.tick(LIFETIME_MS);
+        assert_eq!((recent.bytes(), recent.positions.len()), (0, 0));
     }
 
     #[test]

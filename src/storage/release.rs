@@ -17,11 +17,11 @@ pub fn release_large_by(release: fn(Bytes)) {
 }
 
 /// Drops the store's reference to a value.
-pub(super) fn let_go(value: Bytes) {
-    give(value, RELEASE.get().copied());
+pub(super) fn free(value: Bytes) {
+    free_with(value, RELEASE.get().copied());
 }
 
-fn give(value: Bytes, release: Option<fn(Bytes)>) {
+fn free_with(value: Bytes, release: Option<fn(Bytes)>) {
     match release {
         Some(release) if value.len() >= LARGE_BYTES_MIN => release(value),
         _ => drop(value),
@@ -40,10 +40,10 @@ mod tests {
         let release = |value: Bytes| {
             GIVEN.fetch_add(value.len(), Ordering::Relaxed);
         };
-        give(vec![0; LARGE_BYTES_MIN - 1].into(), Some(release));
-        give(vec![0; LARGE_BYTES_MIN].into(), None);
+        free_with(vec![0; LARGE_BYTES_MIN - 1].into(), Some(release));
+        free_with(vec![0; LARGE_BYTES_MIN].into(), None);
         assert_eq!(GIVEN.load(Ordering::Relaxed), 0);
-        give(vec![0; LARGE_BYTES_MIN].into(), Some(release));
+        free_with(vec![0; LARGE_BYTES_MIN].into(), Some(release));
         assert_eq!(GIVEN.load(Ordering::Relaxed), LARGE_BYTES_MIN);
     }
 }

@@ -4,38 +4,38 @@
 use super::defrag::PageUsage;
 use super::entries::{Entries, Key, KeyHash, LINE_BYTES};
 use super::packed::{Content, ContentBody, Packed, PackedRef, Slot, Stamp};
-use super::uses::Use;
+use super::uses::Access;
 use crate::base::hlc::{UnixMs, Version};
 
 /// Entry counts and memory usage of a segment or shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Tally {
+pub(super) struct Usage {
     /// Live entries, expired ones included until they are swept.
     pub(super) live: usize,
     /// Live entries with an expiry time.
     pub(super) with_deadline: usize,
     /// Tombstones.
-    pub(super) buried: usize,
+    pub(super) tombstones: usize,
     /// Memory of live entries and their tables.
     pub(super) live_bytes: usize,
     /// Memory of tombstones and their tables.
-    pub(super) buried_bytes: usize,
+    pub(super) tombstone_bytes: usize,
 }
 
-impl Tally {
+impl Usage {
     /// Adjusts the totals for a part that changed from `before` to `now`.
     pub(super) fn update(&mut self, before: Self, now: Self) {
         let change = |total: &mut usize, before: usize, now: usize| *total = *total + now - before;
         change(&mut self.live, before.live, now.live);
         change(&mut self.with_deadline, before.with_deadline, now.with_deadline);
-        change(&mut self.buried, before.buried, now.buried);
+        change(&mut self.tombstones, before.tombstones, now.tombstones);
         change(&mut self.live_bytes, before.live_bytes, now.live_bytes);
-        change(&mut self.buried_bytes, before.buried_bytes, now.buried_bytes);
+        change(&mut self.tombstone_bytes, before.tombstone_bytes, now.tombstone_bytes);
     }
 
     /// Total memory used.
     pub(super) fn bytes(&self) -> usize {
-        self.live_bytes + self.buried_bytes
+        self.live_bytes + self.tombstone_bytes
     }
 }
 
@@ -47,7 +47,7 @@ pub(super) struct Put {
     /// The new version.
     pub(super) version: Version,
     /// True if the entry is new or its access stamp changed.
-    pub(super) news: bool,
+    pub(super) stamp_changed: bool,
 }
 
 /// The live entries and tombstones of one key hash range, in separate hash tables.
@@ -56,7 +56,7 @@ pub(super) struct Segment {
     buried: Entries,
     hash: KeyHash,
     /// Usage, excluding the two hash tables themselves.
-    tally: Tally,
+    usage: Usage,
     /// Lower bound of the entries' expiry times.
     pub(super) earliest: UnixMs,
     /// Length in bits of the hash prefix shared by all keys.
@@ -69,7 +69,7 @@ impl Segment {
             live: Entries::default(),
             buried: Entries::default(),
             hash: hash.clone(),
-            tally: Tally::default(),
+            usage: Usage::default(),
             earliest: UnixMs::MAX,
             depth,
         }
@@ -84,18 +84,18 @@ impl Segment {
         self.live.len()
     }
 
-    pub(super) fn buried_len(&self) -> usize {
+    pub(super) fn tombstone_count(&self) -> usize {
         self.buried.len()
     }
 
     /// Entry counts and total memory usage.
-    pub(super) fn tally(&self) -> Tally {
-        Tally {
+    pub(super) fn usage(&self) -> Usage {
+        Usage {
             live: self.live.len(),
-            buried: self.buried.len(),
-            live_bytes: self.tally.live_bytes + self.live.bytes(),
-            buried_bytes: self.tally.buried_bytes + self.buried.bytes(),
-            ..self.tally
+            tombstones: self.buried.len(),
+            live_bytes: self.usage.live_bytes + self.live.bytes(),
+            tombstone_bytes: self.usage.tombstone_bytes + self.buried.bytes(),
+            ..self.usage
         }
     }
 
@@ -110,13 +110,13 @@ impl Segment {
     }
 
     /// Records an access to a slot. Returns true if its stamp changed.
-    pub(super) fn touch(&mut self, place: usize, used: Use) -> bool {
+    pub(super) fn touch(&mut self, place: usize, used: Access) -> bool {
         self.live.slot_mut(place).is_some_and(|slot| slot.stamp_with(used.again(slot.stamp())))
     }
 
     /// Sets an entry's memcached hit flag and returns its previous value.
-    pub(super) fn note_hit(&mut self, place: usize) -> bool {
-        self.live.slot_mut(place).is_some_and(Slot::note_hit)
+    pub(super) fn mark_hit(&mut self, place: usize) -> bool {
+        self.live.slot_mut(place).is_some_and(Slot::mark_hit)
     }
 
     /// The version the tombstone of `key` has, if there is one.
@@ -130,7 +130,7 @@ impl Segment {
     }
 
     /// Tombstones.
-    pub(super) fn iter_buried(&self) -> impl Iterator<Item = PackedRef<'_>> {
+    pub(super) fn iter_tombstones(&self) -> impl Iterator<Item = PackedRef<'_>> {
         self.buried.iter()
     }
 
@@ -138,7 +138,7 @@ impl Segment {
     pub(super) fn put(
         &mut self,
         key: Key<'_>,
-        used: Use,
+        used: Access,
         body: ContentBody<'_>,
         stamp: impl FnOnce(Version) -> Version,
     ) -> Put {
@@ -148,44 +148,44 @@ impl Segment {
         if let Some(slot) = self.live.find(key).and_then(|place| self.live.slot_mut(place)) {
             let old = version_in(slot);
             let version = stamp(old);
-            changing(&mut self.tally, slot, |slot| slot.overwrite(&Content { version, body }));
-            return Put { old: Some(old), version, news: slot.stamp_with(used.again(slot.stamp())) };
+            update_slot(&mut self.usage, slot, |slot| slot.overwrite(&Content { version, body }));
+            return Put { old: Some(old), version, stamp_changed: slot.stamp_with(used.again(slot.stamp())) };
         }
-        let old = self.exhume(key);
+        let old = self.remove_tombstone(key);
         let version = stamp(old.unwrap_or(Version::ZERO));
         let packed = Packed::new(key.bytes, &Content { version, body });
-        self.tally.live_bytes += packed.get().memory();
-        self.tally.with_deadline += usize::from(packed.get().deadline().is_some());
+        self.usage.live_bytes += packed.get().memory();
+        self.usage.with_deadline += usize::from(packed.get().deadline().is_some());
         self.live.insert(&self.hash, key, packed, used.first());
-        Put { old, version, news: true }
+        Put { old, version, stamp_changed: true }
     }
 
     /// Sets the version and expiry time of a live entry.
     pub(super) fn restamp(&mut self, key: Key<'_>, version: Version, deadline: Option<UnixMs>) {
         let Some(slot) = self.live.find(key).and_then(|place| self.live.slot_mut(place)) else { return };
-        changing(&mut self.tally, slot, |slot| slot.restamp(version, deadline));
+        update_slot(&mut self.usage, slot, |slot| slot.restamp(version, deadline));
         self.earliest = self.earliest.min(deadline.unwrap_or(UnixMs::MAX));
     }
 
     /// Inserts a tombstone and returns the version that it replaces.
-    pub(super) fn bury(&mut self, key: Key<'_>, version: Version) -> Option<Version> {
-        let old = self.forget(key);
+    pub(super) fn insert_tombstone(&mut self, key: Key<'_>, version: Version) -> Option<Version> {
+        let old = self.remove_key(key);
         let tombstone = Packed::new(key.bytes, &Content { version, body: ContentBody::Tombstone });
-        self.tally.buried_bytes += tombstone.get().memory();
+        self.usage.tombstone_bytes += tombstone.get().memory();
         self.buried.insert(&self.hash, key, tombstone, Stamp::default());
         old
     }
 
     /// Removes the value or tombstone of `key` and returns its version.
-    pub(super) fn forget(&mut self, key: Key<'_>) -> Option<Version> {
-        let Some(place) = self.live.find(key) else { return self.exhume(key) };
+    pub(super) fn remove_key(&mut self, key: Key<'_>) -> Option<Version> {
+        let Some(place) = self.live.find(key) else { return self.remove_tombstone(key) };
         Some(self.remove(place)?.get().version())
     }
 
     /// Removes the tombstone of `key` and returns its version.
-    fn exhume(&mut self, key: Key<'_>) -> Option<Version> {
+    fn remove_tombstone(&mut self, key: Key<'_>) -> Option<Version> {
         let tombstone = self.buried.take(self.buried.find(key)?)?;
-        self.tally.buried_bytes -= tombstone.get().memory();
+        self.usage.tombstone_bytes -= tombstone.get().memory();
         self.buried.fit(&self.hash);
         Some(tombstone.get().version())
     }
@@ -193,18 +193,18 @@ impl Segment {
     /// Removes the live entry at a slot index.
     pub(super) fn remove(&mut self, place: usize) -> Option<Packed> {
         let packed = self.live.take(place)?;
-        self.dismiss(packed.get());
+        self.account_removal(packed.get());
         self.fit();
         Some(packed)
     }
 
     /// Frees up to `count` entries and tombstones of a dropped segment. Returns the number freed.
-    pub(super) fn dismantle(&mut self, count: usize) -> usize {
+    pub(super) fn free_entries(&mut self, count: usize) -> usize {
         for freed in 0..count {
             if let Some(packed) = self.live.pop() {
-                self.dismiss(packed.get());
+                self.account_removal(packed.get());
             } else if let Some(tombstone) = self.buried.pop() {
-                self.tally.buried_bytes -= tombstone.get().memory();
+                self.usage.tombstone_bytes -= tombstone.get().memory();
             } else {
                 return freed;
             }
@@ -220,19 +220,19 @@ impl Segment {
         (low.earliest, high.earliest) = (self.earliest, self.earliest);
         // About half goes to each side.
         for side in [&mut low, &mut high] {
-            side.live = Entries::with_room(self.live.len() / 2);
-            side.buried = Entries::with_room(self.buried.len() / 2);
+            side.live = Entries::with_capacity(self.live.len() / 2);
+            side.buried = Entries::with_capacity(self.buried.len() / 2);
         }
         let mut sort = |full: Slot, live: bool| {
             let Some(entry) = full.get() else { return };
             let side = if place(entry.key()) & bit == 0 { &mut low } else { &mut high };
             let (key_hash, memory) = (self.hash.of(entry.key()).hash, entry.memory());
             if live {
-                side.tally.live_bytes += memory;
-                side.tally.with_deadline += usize::from(full.has_deadline());
+                side.usage.live_bytes += memory;
+                side.usage.with_deadline += usize::from(full.has_expiry());
                 side.live.adopt(&self.hash, key_hash, full);
             } else {
-                side.tally.buried_bytes += memory;
+                side.usage.tombstone_bytes += memory;
                 side.buried.adopt(&self.hash, key_hash, full);
             }
         };
@@ -245,7 +245,7 @@ impl Segment {
     /// Removes and returns up to `limit` expired entries. Recomputes `earliest` unless the limit is reached.
     pub(super) fn sweep(&mut self, now: UnixMs, limit: usize) -> Vec<Packed> {
         let mut earliest = UnixMs::MAX;
-        let expired = self.live.extract(limit, Slot::has_deadline, |entry| {
+        let expired = self.live.extract(limit, Slot::has_expiry, |entry| {
             let Some(deadline) = entry.deadline().filter(|deadline| *deadline > now) else { return true };
             earliest = earliest.min(deadline);
             false
@@ -253,7 +253,7 @@ impl Segment {
         if expired.len() < limit {
             self.earliest = earliest;
         }
-        expired.iter().for_each(|packed| self.dismiss(packed.get()));
+        expired.iter().for_each(|packed| self.account_removal(packed.get()));
         self.fit();
         expired
     }
@@ -264,7 +264,7 @@ impl Segment {
             return Vec::new();
         }
         let collected = self.buried.extract(limit, Slot::is_full, |tombstone| tombstone.version() <= up_to);
-        self.tally.buried_bytes -= collected.iter().map(|tombstone| tombstone.get().memory()).sum::<usize>();
+        self.usage.tombstone_bytes -= collected.iter().map(|tombstone| tombstone.get().memory()).sum::<usize>();
         self.buried.fit(&self.hash);
         collected
     }
@@ -283,9 +283,9 @@ impl Segment {
     }
 
     /// Accounts for an entry just taken out.
-    fn dismiss(&mut self, entry: PackedRef<'_>) {
-        self.tally.live_bytes -= entry.memory();
-        self.tally.with_deadline -= usize::from(entry.deadline().is_some());
+    fn account_removal(&mut self, entry: PackedRef<'_>) {
+        self.usage.live_bytes -= entry.memory();
+        self.usage.with_deadline -= usize::from(entry.deadline().is_some());
     }
 
     /// Shrinks the table of live entries if it is sparse.
@@ -298,13 +298,13 @@ impl Segment {
 
     /// Recomputes usage from scratch.
     #[cfg(test)]
-    pub(super) fn recount(&self) -> Tally {
-        Tally {
+    pub(super) fn recount(&self) -> Usage {
+        Usage {
             live: self.iter().count(),
             with_deadline: self.iter().filter(|entry| entry.deadline().is_some()).count(),
-            buried: self.iter_buried().count(),
+            tombstones: self.iter_tombstones().count(),
             live_bytes: self.iter().map(PackedRef::memory).sum::<usize>() + self.live.bytes(),
-            buried_bytes: self.iter_buried().map(PackedRef::memory).sum::<usize>() + self.buried.bytes(),
+            tombstone_bytes: self.iter_tombstones().map(PackedRef::memory).sum::<usize>() + self.buried.bytes(),
         }
     }
 }
@@ -314,11 +314,11 @@ fn version_in(slot: &Slot) -> Version {
 }
 
 /// Changes a live entry and accounts for it.
-fn changing(tally: &mut Tally, slot: &mut Slot, change: impl FnOnce(&mut Slot)) {
-    let weigh = |slot: &Slot| (slot.get().map_or(0, PackedRef::memory), usize::from(slot.has_deadline()));
+fn update_slot(usage: &mut Usage, slot: &mut Slot, change: impl FnOnce(&mut Slot)) {
+    let weigh = |slot: &Slot| (slot.get().map_or(0, PackedRef::memory), usize::from(slot.has_expiry()));
     let before = weigh(slot);
     change(slot);
     let after = weigh(slot);
-    tally.live_bytes = tally.live_bytes - before.0 + after.0;
-    tally.with_deadline = tally.with_deadline - before.1 + after.1;
+    usage.live_bytes = usage.live_bytes - before.0 + after.0;
+    usage.with_deadline = usage.with_deadline - before.1 + after.1;
 }

@@ -4,15 +4,15 @@ use bytes::Bytes;
 
 use super::cold::Cold;
 use super::entries::{Key, KeyHash};
-use super::eviction::{Evictor, Place};
-use super::execute::Hand;
+use super::events::EventQueue;
+use super::eviction::{EntryLocation, Evictor};
+use super::execute::Register;
 use super::journal::Journal;
-use super::notice::Notices;
 use super::packed::{ContentBody, PackedRef, Value};
 use super::reads::ReadLog;
-use super::segment::{Segment, Tally};
+use super::segment::{Segment, Usage};
 use super::table::Table;
-use super::uses::UseClock;
+use super::uses::AccessClock;
 use super::watched::Watched;
 use crate::base::counters::{Counter, Counters};
 use crate::base::entry::{Body, BodyRef, Entry, EntryRef};
@@ -61,16 +61,16 @@ pub struct Store {
     pub(super) config: StoreConfig,
     pub(super) hlc: Hlc,
     pub(super) tables: Vec<Table>,
-    pub(super) tally: Tally,
+    pub(super) usage: Usage,
     pub(super) counters: Counters,
     pub(super) hash: KeyHash,
-    pub(super) uses: UseClock,
+    pub(super) uses: AccessClock,
     evictor: Evictor,
     /// The target memory limit. `config.memory_bytes_max` exceeds it until background eviction catches up.
     pub(super) budget: usize,
     /// Dropped segments waiting to be freed incrementally.
-    pub(super) dying: Vec<Segment>,
-    pub(super) dying_tally: Tally,
+    pub(super) pending_free: Vec<Segment>,
+    pub(super) pending_free_usage: Usage,
     /// Whether other nodes may hold copies: then deletes leave tombstones, and digests are kept.
     pub(super) replicated: bool,
     /// The table at which the next expiry sweep starts.
@@ -79,9 +79,9 @@ pub struct Store {
     pub(super) skip: usize,
     pub(super) watched: Watched,
     /// Intermediate state of a multi-key command.
-    pub(super) hand: Hand,
+    pub(super) hand: Register,
     /// Pending keyspace events.
-    pub(super) notices: Notices,
+    pub(super) notices: EventQueue,
     /// Changes waiting to be logged.
     pub(super) journal: Journal,
     pub(super) cold: Cold,
@@ -109,20 +109,20 @@ impl Store {
             config,
             hlc,
             tables: (0..held).map(|_| Table::new(&hash)).collect(),
-            tally: Tally::default(),
+            usage: Usage::default(),
             counters: Counters::default(),
             hash,
-            uses: UseClock::new(config.eviction),
+            uses: AccessClock::new(config.eviction),
             evictor: Evictor::new(config.hash_seed),
             budget: config.memory_bytes_max,
-            dying: Vec::new(),
-            dying_tally: Tally::default(),
+            pending_free: Vec::new(),
+            pending_free_usage: Usage::default(),
             replicated: false,
             expiry_cursor: 0,
             skip: 0,
             watched: Watched::new(),
-            hand: Hand::Empty,
-            notices: Notices::default(),
+            hand: Register::Empty,
+            notices: EventQueue::default(),
             journal: Journal::default(),
             cold: Cold::default(),
             eviction_tombstones: false,
@@ -206,25 +206,25 @@ impl Store {
             if self.reads.is_open {
                 self.log_read(table, at, key.bytes);
             }
-            let news = self.tables[table].touch(at, self.uses.again());
-            self.count_use(news);
+            let stamp_changed = self.tables[table].touch(at, self.uses.again());
+            self.count_use(stamp_changed);
         }
         Some(at)
     }
 
     /// Advances the access clock if a stamp changed.
-    pub(super) fn count_use(&mut self, news: bool) {
-        if news && self.evicting() && self.uses.count(self.tally.live) {
+    pub(super) fn count_use(&mut self, stamp_changed: bool) {
+        if stamp_changed && self.evicting() && self.uses.count(self.usage.live) {
             self.evictor.bound_ages(&mut self.tables, self.uses.youngest());
         }
     }
 
     /// Removes a value, leaving a tombstone if another replica may still need it.
     pub(super) fn end(&mut self, table: usize, key: Key<'_>, version: Version) {
-        if self.replicated && version > self.tables[table].settled.up_to {
-            self.tables[table].bury(key, version, &mut self.tally);
+        if self.replicated && version > self.tables[table].gc.up_to {
+            self.tables[table].insert_tombstone(key, version, &mut self.usage);
         } else {
-            self.tables[table].forget(key, &mut self.tally);
+            self.tables[table].remove_key(key, &mut self.usage);
         }
     }
 
@@ -242,8 +242,8 @@ impl Store {
         }
         let hlc = &mut self.hlc;
         let stamp = |seen| hlc.stamp(now, seen);
-        let put = self.tables[table].put(key, self.uses.first(), body, stamp, &mut self.tally);
-        self.count_use(put.news);
+        let put = self.tables[table].put(key, self.uses.first(), body, stamp, &mut self.usage);
+        self.count_use(put.stamp_changed);
         self.journal.written(key.bytes, put.version, body);
         self.watched.written(key.hash, put.version);
         self.stay_within_budget(table, key);
@@ -256,9 +256,9 @@ impl Store {
         let version = self.hlc.stamp(now, seen);
         self.journal.entry(key.bytes, EntryRef { version, body: BodyRef::Tombstone });
         if self.replicated {
-            self.tables[table].bury(key, version, &mut self.tally);
+            self.tables[table].insert_tombstone(key, version, &mut self.usage);
         } else {
-            self.tables[table].forget(key, &mut self.tally);
+            self.tables[table].remove_key(key, &mut self.usage);
             self.watched.written(key.hash, version);
         }
         version
@@ -276,15 +276,15 @@ impl Store {
         self.merge(key, entry, false, now)
     }
 
-    fn merge(&mut self, key: &[u8], entry: &Entry, guarded: bool, now: UnixMs) -> Applied {
+    fn merge(&mut self, key: &[u8], entry: &Entry, check_fence: bool, now: UnixMs) -> Applied {
         if self.hlc.observe(now, entry.version).is_err() {
             self.counters.inc(Counter::EntriesFarFuture);
             return Applied::FarFuture;
         }
         let (table, key) = self.find(key);
-        if entry.version <= self.tables[table].floor {
+        if entry.version <= self.tables[table].flush_version {
             self.counters.inc(Counter::EntriesStale);
-            return Applied::Stale(self.tables[table].floor);
+            return Applied::Stale(self.tables[table].flush_version);
         }
         let effective = entry.as_ref().as_of(now);
         if self.cold.any
@@ -302,33 +302,33 @@ impl Store {
                     return Applied::Stale(present.version);
                 }
             }
-        } else if effective.body == BodyRef::Tombstone && entry.version <= self.tables[table].settled.up_to {
+        } else if effective.body == BodyRef::Tombstone && entry.version <= self.tables[table].gc.up_to {
             // The key is already absent, and no replica needs the tombstone.
             return Applied::Same;
-        } else if guarded && entry.version <= self.tables[table].settled.guard {
+        } else if check_fence && entry.version <= self.tables[table].gc.write_fence {
             self.counters.inc(Counter::EntriesOutlived);
-            return Applied::Stale(self.tables[table].settled.guard);
+            return Applied::Stale(self.tables[table].gc.write_fence);
         }
         self.counters.inc(Counter::EntriesApplied);
         self.journal.entry(key.bytes, entry.as_ref());
         match &entry.body {
             Body::Live { value, deadline, marks } if effective.body != BodyRef::Tombstone => {
                 let body = ContentBody::Live { value: Value::Owned(value), deadline: *deadline, marks: *marks };
-                self.take_in(table, key, body, entry.version);
+                self.insert_versioned(table, key, body, entry.version);
             }
             // Keep the tombstone even if no peer is known yet: the sender is one.
-            Body::Live { .. } | Body::Tombstone if entry.version > self.tables[table].settled.up_to => {
-                self.tables[table].bury(key, entry.version, &mut self.tally);
+            Body::Live { .. } | Body::Tombstone if entry.version > self.tables[table].gc.up_to => {
+                self.tables[table].insert_tombstone(key, entry.version, &mut self.usage);
             }
-            Body::Live { .. } | Body::Tombstone => self.tables[table].forget(key, &mut self.tally),
+            Body::Live { .. } | Body::Tombstone => self.tables[table].remove_key(key, &mut self.usage),
         }
         Applied::Newer
     }
 
     /// Stores a value that already has a version.
-    pub(super) fn take_in(&mut self, table: usize, key: Key<'_>, body: ContentBody<'_>, version: Version) {
-        let put = self.tables[table].put(key, self.uses.first(), body, |_| version, &mut self.tally);
-        self.count_use(put.news);
+    pub(super) fn insert_versioned(&mut self, table: usize, key: Key<'_>, body: ContentBody<'_>, version: Version) {
+        let put = self.tables[table].put(key, self.uses.first(), body, |_| version, &mut self.usage);
+        self.count_use(put.stamp_changed);
         self.stay_within_budget(table, key);
     }
 
@@ -345,8 +345,8 @@ impl Store {
         let Some(present) = self.tables[table].entry(key).filter(|entry| entry.version == ours) else { return false };
         let version = self.hlc.stamp(now, ours);
         match present.body {
-            BodyRef::Tombstone => self.tables[table].bury(key, version, &mut self.tally),
-            BodyRef::Live { deadline, .. } => self.tables[table].restamp(key, version, deadline, &mut self.tally),
+            BodyRef::Tombstone => self.tables[table].insert_tombstone(key, version, &mut self.usage),
+            BodyRef::Live { deadline, .. } => self.tables[table].restamp(key, version, deadline, &mut self.usage),
         }
         if let Some(entry) = self.tables[table].entry(key) {
             self.journal.entry(key.bytes, entry);
@@ -389,7 +389,7 @@ impl Store {
         }
         let needed = Segment::bytes_of(key.bytes, body);
         if self.config.eviction.evicts() {
-            return needed + self.tally.buried_bytes.min(self.tombstone_bytes_max()) <= max;
+            return needed + self.usage.tombstone_bytes.min(self.tombstone_bytes_max()) <= max;
         }
         if self.config.eviction == Eviction::Disk {
             // Offloading runs after the write, so refuse only if no value can be offloaded.
@@ -403,33 +403,33 @@ impl Store {
     /// Evicts down to the memory limit, sparing the key just written. Work beyond [`EVICTED_PER_WRITE`] entries is left
     /// to background ticks, so the store may temporarily exceed the limit by one value.
     fn stay_within_budget(&mut self, table: usize, key: Key<'_>) {
-        let mut gone = 0;
+        let mut evicted = 0;
         if self.journal.is_replaying() {
             return;
         }
         while self.evicting() && self.config.eviction.evicts() && self.memory_bytes() > self.config.memory_bytes_max {
-            if gone >= EVICTED_PER_WRITE && self.memory_bytes() <= self.budget + self.config.value_bytes_max {
+            if evicted >= EVICTED_PER_WRITE && self.memory_bytes() <= self.budget + self.config.value_bytes_max {
                 self.config.memory_bytes_max = self.memory_bytes();
                 break;
             }
-            gone += 1;
+            evicted += 1;
             if self.free_slice(1) > 0 {
                 continue;
             }
             let Some((segment, slot)) = self.tables[table].locate(key) else { break };
-            if !self.evict_one(Place { table, segment, slot }) {
+            if !self.evict_one(EntryLocation { table, segment, slot }) {
                 break;
             }
         }
     }
 
     /// Returns approximately the oldest entry.
-    pub(super) fn oldest(&mut self) -> Option<Place> {
-        self.evictor.next(&self.tables, self.uses.youngest(), Place::NOWHERE)
+    pub(super) fn oldest(&mut self) -> Option<EntryLocation> {
+        self.evictor.next(&self.tables, self.uses.youngest(), EntryLocation::NOWHERE)
     }
 
     /// Drops excess tombstones, or else evicts one entry, but not that at `spared`. False if there is none.
-    pub(super) fn evict_one(&mut self, spared: Place) -> bool {
+    pub(super) fn evict_one(&mut self, spared: EntryLocation) -> bool {
         if self.trim_tombstones(self.tombstone_bytes_max()) {
             return true;
         }
@@ -437,12 +437,12 @@ impl Store {
         if self.evict_to_tombstone(oldest) {
             return true;
         }
-        if let Some(going) = self.tables[oldest.table].at((oldest.segment, oldest.slot)) {
-            self.journal.evicted(going.key(), going.version());
+        if let Some(victim) = self.tables[oldest.table].at((oldest.segment, oldest.slot)) {
+            self.journal.evicted(victim.key(), victim.version());
         }
         let notices = &mut self.notices;
-        self.tables[oldest.table].evict((oldest.segment, oldest.slot), &mut self.tally, |key| {
-            notices.note(Classes::EVICTED, "evicted", key);
+        self.tables[oldest.table].evict((oldest.segment, oldest.slot), &mut self.usage, |key| {
+            notices.record(Classes::EVICTED, "evicted", key);
         });
         self.counters.inc(Counter::Evicted);
         true
@@ -450,12 +450,12 @@ impl Store {
 
     /// Memory used by entries, tombstones, hash tables and segments waiting to be freed.
     pub fn memory_bytes(&self) -> usize {
-        self.tally.bytes() + self.dying_tally.bytes()
+        self.usage.bytes() + self.pending_free_usage.bytes()
     }
 
     /// Live keys, expired ones included until they are swept.
     pub fn len(&self) -> usize {
-        self.tally.live
+        self.usage.live
     }
 
     /// Whether there is no live key.
@@ -470,23 +470,23 @@ impl Store {
 
     /// A partition's number of live keys, and its memory usage including tombstones.
     pub fn size_of(&self, partition: Partition) -> (usize, usize) {
-        let tallies = self.table(partition).segments().iter().map(Segment::tally);
-        tallies.fold((0, 0), |(keys, bytes), tally| (keys + tally.live, bytes + tally.bytes()))
+        let tallies = self.table(partition).segments().iter().map(Segment::usage);
+        tallies.fold((0, 0), |(keys, bytes), usage| (keys + usage.live, bytes + usage.bytes()))
     }
 
     /// Returns true if the partition has any value or tombstone.
     pub fn is_filled(&self, partition: Partition) -> bool {
-        self.table(partition).segments().iter().map(Segment::tally).any(|tally| tally.live + tally.buried > 0)
+        self.table(partition).segments().iter().map(Segment::usage).any(|usage| usage.live + usage.tombstones > 0)
     }
 
     /// Number of tombstones.
     pub fn tombstones(&self) -> usize {
-        self.tally.buried
+        self.usage.tombstones
     }
 
     /// Number of live keys with an expiry time.
     pub fn with_deadline(&self) -> usize {
-        self.tally.with_deadline
+        self.usage.with_deadline
     }
 
     /// The store's event counters.

@@ -4,11 +4,11 @@
 //! scan step and rehash, however many keys share a hash tag. A typical partition has one segment and needs no directory
 //! lookup.
 
-use super::digest::{Digest, place};
+use super::digest::{Digest, stable_hash};
 use super::entries::{Key, KeyHash};
 use super::packed::{ContentBody, PackedRef};
-use super::segment::{Put, Segment, Tally};
-use super::uses::Use;
+use super::segment::{Put, Segment, Usage};
+use super::uses::Access;
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
 
@@ -29,18 +29,18 @@ pub(super) struct Table {
     /// Built on demand, and maintained only while the store is replicated.
     digest: Option<Box<Digest>>,
     /// The flush version. Entries at or below it are deleted, and ignored if they arrive late.
-    pub(super) floor: Version,
-    pub(super) settled: Settled,
+    pub(super) flush_version: Version,
+    pub(super) gc: GcState,
 }
 
 /// A partition's garbage collection state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Settled {
+pub(super) struct GcState {
     /// The GC watermark. Every replica has all writes up to it, so those tombstones can be dropped.
     pub(super) up_to: Version,
     /// The write fence: writes to absent keys are rejected up to this version. It covers `up_to`, any pending
     /// watermark, and `evicted`.
-    pub(super) guard: Version,
+    pub(super) write_fence: Version,
     /// The newest evicted version.
     pub(super) evicted: Version,
     /// The newest version ever written here.
@@ -50,7 +50,7 @@ pub(super) struct Settled {
 }
 
 /// An entry in a page.
-pub(super) struct Held<'t> {
+pub(super) struct PageEntry<'t> {
     pub(super) place: u64,
     pub(super) packed: PackedRef<'t>,
     /// Whether it is a value, not a tombstone.
@@ -59,7 +59,7 @@ pub(super) struct Held<'t> {
 
 /// Entries in key hash order, and the hash at which the next page starts.
 pub(super) struct Page<'t> {
-    pub(super) held: Vec<Held<'t>>,
+    pub(super) held: Vec<PageEntry<'t>>,
     pub(super) next: Option<u64>,
 }
 
@@ -70,11 +70,11 @@ pub(super) fn position_of(place: u64) -> u64 {
 
 /// A key's cursor position. Scans return keys in this order.
 pub fn position(key: &[u8]) -> u64 {
-    position_of(place(key))
+    position_of(stable_hash(key))
 }
 
 /// The lowest key hash at a cursor position.
-pub(super) fn place_of(position: u64) -> u64 {
+pub(super) fn first_hash_at(position: u64) -> u64 {
     position << 16
 }
 
@@ -87,8 +87,8 @@ impl Table {
             live: 0,
             hash: hash.clone(),
             digest: None,
-            floor: Version::ZERO,
-            settled: Settled::default(),
+            flush_version: Version::ZERO,
+            gc: GcState::default(),
         }
     }
 
@@ -101,7 +101,7 @@ impl Table {
         if self.depth == 0 && self.digest.is_none() {
             return (0, None);
         }
-        let place = place(key.bytes);
+        let place = stable_hash(key.bytes);
         (usize::from(self.directory[self.slot_of(place)]), Some(place))
     }
 
@@ -155,13 +155,13 @@ impl Table {
     }
 
     /// Records an access. Returns true if the entry's stamp changed.
-    pub(super) fn touch(&mut self, (segment, place): (usize, usize), used: Use) -> bool {
+    pub(super) fn touch(&mut self, (segment, place): (usize, usize), used: Access) -> bool {
         self.segments[segment].touch(place, used)
     }
 
     /// Sets an entry's memcached hit flag and returns its previous value.
-    pub(super) fn note_hit(&mut self, (segment, place): (usize, usize)) -> bool {
-        self.segments[segment].note_hit(place)
+    pub(super) fn mark_hit(&mut self, (segment, place): (usize, usize)) -> bool {
+        self.segments[segment].mark_hit(place)
     }
 
     /// The live entry under `key`, expired or not.
@@ -188,57 +188,62 @@ impl Table {
     pub(super) fn put(
         &mut self,
         key: Key<'_>,
-        used: Use,
+        used: Access,
         body: ContentBody<'_>,
         stamp: impl FnOnce(Version) -> Version,
-        tally: &mut Tally,
+        usage: &mut Usage,
     ) -> Put {
         let (segment, place) = self.find(key);
-        let put = self.change(segment, tally, |s| s.put(key, used, body, stamp));
-        self.note(place, put.old, Some(put.version));
+        let put = self.change(segment, usage, |s| s.put(key, used, body, stamp));
+        self.update_digest(place, put.old, Some(put.version));
         self.written(put.version);
-        self.split_if_large(segment, key, tally);
+        self.split_if_large(segment, key, usage);
         put
     }
 
     /// Sets the version and expiry time of a live entry.
-    pub(super) fn restamp(&mut self, key: Key<'_>, version: Version, deadline: Option<UnixMs>, tally: &mut Tally) {
+    pub(super) fn restamp(&mut self, key: Key<'_>, version: Version, deadline: Option<UnixMs>, usage: &mut Usage) {
         let (segment, place) = self.find(key);
         let Some(old) = self.segments[segment].peek(key).map(PackedRef::version) else { return };
-        self.change(segment, tally, |s| s.restamp(key, version, deadline));
-        self.note(place, Some(old), Some(version));
+        self.change(segment, usage, |s| s.restamp(key, version, deadline));
+        self.update_digest(place, Some(old), Some(version));
         self.written(version);
     }
 
     /// Inserts a tombstone, replacing any entry.
-    pub(super) fn bury(&mut self, key: Key<'_>, version: Version, tally: &mut Tally) {
+    pub(super) fn insert_tombstone(&mut self, key: Key<'_>, version: Version, usage: &mut Usage) {
         let (segment, place) = self.find(key);
-        let old = self.change(segment, tally, |s| s.bury(key, version));
-        self.note(place, old, Some(version));
+        let old = self.change(segment, usage, |s| s.insert_tombstone(key, version));
+        self.update_digest(place, old, Some(version));
         self.written(version);
-        self.split_if_large(segment, key, tally);
+        self.split_if_large(segment, key, usage);
     }
 
     fn written(&mut self, version: Version) {
-        self.settled.newest = self.settled.newest.max(version);
+        self.gc.newest = self.gc.newest.max(version);
     }
 
     /// Removes the value or tombstone of `key`.
-    pub(super) fn forget(&mut self, key: Key<'_>, tally: &mut Tally) {
+    pub(super) fn remove_key(&mut self, key: Key<'_>, usage: &mut Usage) {
         let (segment, place) = self.find(key);
-        let old = self.change(segment, tally, |s| s.forget(key));
-        self.note(place, old, None);
+        let old = self.change(segment, usage, |s| s.remove_key(key));
+        self.update_digest(place, old, None);
     }
 
     /// Evicts the entry at a location.
-    pub(super) fn evict(&mut self, (segment, place): (usize, usize), tally: &mut Tally, gone: impl FnOnce(&[u8])) {
-        let evicted = self.change(segment, tally, |s| s.remove(place));
+    pub(super) fn evict(
+        &mut self,
+        (segment, place): (usize, usize),
+        usage: &mut Usage,
+        on_evicted: impl FnOnce(&[u8]),
+    ) {
+        let evicted = self.change(segment, usage, |s| s.remove(place));
         if let Some(packed) = evicted {
             let version = packed.get().version();
-            gone(packed.get().key());
-            self.forget_in_digest(packed.get());
-            self.settled.evicted = self.settled.evicted.max(version);
-            self.settled.guard = self.settled.guard.max(version);
+            on_evicted(packed.get().key());
+            self.remove_from_digest(packed.get());
+            self.gc.evicted = self.gc.evicted.max(version);
+            self.gc.write_fence = self.gc.write_fence.max(version);
         }
     }
 
@@ -248,41 +253,41 @@ impl Table {
         &mut self,
         segment: usize,
         (now, limit, keep): (UnixMs, usize, bool),
-        tally: &mut Tally,
-        mut late: impl FnMut(&[u8], u64),
+        usage: &mut Usage,
+        mut on_expired: impl FnMut(&[u8], u64),
     ) -> usize {
-        let expired = self.change(segment, tally, |s| s.sweep(now, limit));
+        let expired = self.change(segment, usage, |s| s.sweep(now, limit));
         for packed in &expired {
             let entry = packed.get();
-            late(entry.key(), entry.deadline().map_or(0, |deadline| now - deadline));
-            if keep && entry.version() > self.settled.up_to {
+            on_expired(entry.key(), entry.deadline().map_or(0, |deadline| now - deadline));
+            if keep && entry.version() > self.gc.up_to {
                 let key = self.hash.of(entry.key());
-                self.change(segment, tally, |s| s.bury(key, entry.version()));
+                self.change(segment, usage, |s| s.insert_tombstone(key, entry.version()));
             } else {
-                self.forget_in_digest(entry);
+                self.remove_from_digest(entry);
             }
         }
         expired.len()
     }
 
     /// Drops up to `limit` tombstones covered by the GC watermark and returns their number.
-    pub(super) fn collect(&mut self, limit: usize, tally: &mut Tally) -> usize {
-        let up_to = self.settled.up_to;
+    pub(super) fn collect(&mut self, limit: usize, usage: &mut Usage) -> usize {
+        let up_to = self.gc.up_to;
         let early = injected_bug!(EarlyTombstone);
         let up_to = if early { Version { time: u64::MAX, origin: u32::MAX } } else { up_to };
-        let collected = self.drop_tombstones(up_to, limit, tally);
-        self.settled.collects &= collected == limit;
+        let collected = self.drop_tombstones(up_to, limit, usage);
+        self.gc.collects &= collected == limit;
         collected
     }
 
     /// Drops up to `limit` tombstones with versions up to `up_to`, and returns their number.
-    pub(super) fn drop_tombstones(&mut self, up_to: Version, limit: usize, tally: &mut Tally) -> usize {
+    pub(super) fn drop_tombstones(&mut self, up_to: Version, limit: usize, usage: &mut Usage) -> usize {
         let mut collected = 0;
         for segment in 0..self.segments.len() {
-            let tombstones = self.change(segment, tally, |s| s.collect(up_to, limit - collected));
+            let tombstones = self.change(segment, usage, |s| s.collect(up_to, limit - collected));
             collected += tombstones.len();
             for tombstone in &tombstones {
-                self.forget_in_digest(tombstone.get());
+                self.remove_from_digest(tombstone.get());
             }
             if collected == limit {
                 return collected;
@@ -293,17 +298,17 @@ impl Table {
 
     /// Up to `limit` entries with hashes in `from..=last`, or more if they share a cursor position.
     pub(super) fn page(&self, from: u64, last: u64, limit: usize) -> Page<'_> {
-        let mut held: Vec<Held<'_>> = Vec::new();
+        let mut held: Vec<PageEntry<'_>> = Vec::new();
         let mut at = self.slot_of(from);
         let end = self.slot_of(last);
         while at <= end {
             let segment = &self.segments[usize::from(self.directory[at])];
             let start = held.len();
             let live = segment.iter().map(|packed| (packed, true));
-            let buried = segment.iter_buried().map(|packed| (packed, false));
+            let buried = segment.iter_tombstones().map(|packed| (packed, false));
             held.extend(live.chain(buried).filter_map(|(packed, live)| {
-                let place = place(packed.key());
-                (from..=last).contains(&place).then_some(Held { place, packed, live })
+                let place = stable_hash(packed.key());
+                (from..=last).contains(&place).then_some(PageEntry { place, packed, live })
             }));
             held[start..].sort_unstable_by_key(|held| held.place);
             at = ((at >> (self.depth - segment.depth)) + 1) << (self.depth - segment.depth);
@@ -313,7 +318,7 @@ impl Table {
                 let cut = held.partition_point(|held| position_of(held.place) < position);
                 let cut = if cut == 0 { held.partition_point(|held| position_of(held.place) <= position) } else { cut };
                 let next =
-                    held.get(cut).map(|held| place_of(position_of(held.place))).or_else(|| self.first_of(at, end));
+                    held.get(cut).map(|held| first_hash_at(position_of(held.place))).or_else(|| self.first_of(at, end));
                 held.truncate(cut);
                 return Page { held, next };
             }
@@ -362,8 +367,8 @@ impl Table {
     pub(super) fn digest_from_scratch(&self) -> Digest {
         let mut digest = Digest::default();
         for segment in &self.segments {
-            for packed in segment.iter().chain(segment.iter_buried()) {
-                digest.change(place(packed.key()), None, Some(packed.version()));
+            for packed in segment.iter().chain(segment.iter_tombstones()) {
+                digest.change(stable_hash(packed.key()), None, Some(packed.version()));
             }
         }
         digest
@@ -380,39 +385,39 @@ impl Table {
         std::mem::replace(&mut self.segments, vec![Segment::new(&self.hash, 0)])
     }
 
-    fn change<R>(&mut self, segment: usize, tally: &mut Tally, change: impl FnOnce(&mut Segment) -> R) -> R {
+    fn change<R>(&mut self, segment: usize, usage: &mut Usage, change: impl FnOnce(&mut Segment) -> R) -> R {
         let segment = &mut self.segments[segment];
-        let before = segment.tally();
+        let before = segment.usage();
         let result = change(segment);
-        let after = segment.tally();
+        let after = segment.usage();
         self.live = self.live - before.live + after.live;
-        tally.update(before, after);
+        usage.update(before, after);
         result
     }
 
-    fn note(&mut self, place: Option<u64>, from: Option<Version>, to: Option<Version>) {
+    fn update_digest(&mut self, place: Option<u64>, from: Option<Version>, to: Option<Version>) {
         if let (Some(digest), Some(place)) = (&mut self.digest, place) {
             digest.change(place, from, to);
         }
     }
 
-    fn forget_in_digest(&mut self, entry: PackedRef<'_>) {
+    fn remove_from_digest(&mut self, entry: PackedRef<'_>) {
         if self.digest.is_some() {
-            self.note(Some(place(entry.key())), Some(entry.version()), None);
+            self.update_digest(Some(stable_hash(entry.key())), Some(entry.version()), None);
         }
     }
 
     /// Splits the segment of `key` when it is full.
-    fn split_if_large(&mut self, index: usize, key: Key<'_>, tally: &mut Tally) {
+    fn split_if_large(&mut self, index: usize, key: Key<'_>, usage: &mut Usage) {
         let segment = &mut self.segments[index];
         let depth = segment.depth;
-        if segment.len() + segment.buried_len() <= SEGMENT_KEYS_MAX || depth == DEPTH_MAX {
+        if segment.len() + segment.tombstone_count() <= SEGMENT_KEYS_MAX || depth == DEPTH_MAX {
             return;
         }
-        let before = segment.tally();
-        let high = segment.split(place);
-        tally.update(before, segment.tally());
-        tally.update(Tally::default(), high.tally());
+        let before = segment.usage();
+        let high = segment.split(stable_hash);
+        usage.update(before, segment.usage());
+        usage.update(Usage::default(), high.usage());
         let new = u16::try_from(self.segments.len()).expect("a directory of 16 bits has at most 65536 segments");
         self.segments.push(high);
         if depth == self.depth {
@@ -421,7 +426,7 @@ impl Table {
         }
         // The segment's entries in the directory are a run; the upper half of it has the next bit set.
         let run = 1usize << (self.depth - depth);
-        let first = self.slot_of(place(key.bytes)) / run * run;
+        let first = self.slot_of(stable_hash(key.bytes)) / run * run;
         self.directory[first + run / 2..first + run].fill(new);
     }
 }

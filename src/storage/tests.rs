@@ -5,15 +5,15 @@ use std::collections::{BTreeSet, HashMap};
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::segment::Tally;
+use super::segment::Usage;
 use super::*;
 use crate::base::counters::Counter;
 use crate::base::entry::{Body, BodyRef, Entry, EntryRef};
 use crate::base::eviction::Eviction;
 use crate::base::hlc::{Hlc, UnixMs, Version};
 use crate::base::limits::{LARGE_VALUE_BYTES, SYNC_ENTRIES_PER_FRAME};
-use crate::base::marks::Marks;
-use crate::base::op::{Act, Comparison, Deadline, ExpireWhen, Expiry, Op, SetAnswer, When};
+use crate::base::metadata::ItemMetadata;
+use crate::base::op::{Comparison, ExpireWhen, Expiry, ExpiryTime, Op, OpKind, SetReply, When};
 use crate::base::reply::{ReplyRef, ReplySink};
 use crate::base::slot::Partition;
 
@@ -76,27 +76,27 @@ impl ReplySink for Replies {
     }
 }
 
-fn op(key: &str, act: Act, value: &str) -> Op {
+fn op(key: &str, act: OpKind, value: &str) -> Op {
     Op { key: Bytes::copy_from_slice(key.as_bytes()), act, value: Bytes::copy_from_slice(value.as_bytes()) }
 }
 
 /// Executes an operation and returns its reply and the entry to replicate.
 fn run(store: &mut Store, op: &Op, now: UnixMs) -> (String, Option<Entry>) {
-    let (mut replies, mut told) = (Replies::default(), Vec::new());
+    let (mut replies, mut changes) = (Replies::default(), Vec::new());
     store.execute(op, now, &mut replies, &mut |key, entry| {
         assert_eq!(key, &op.key[..]);
-        told.push(entry.to_entry());
+        changes.push(entry.to_entry());
     });
-    assert!(replies.0.len() == 1 && told.len() <= 1, "one answer, at most one change");
-    (replies.0.remove(0), told.pop())
+    assert!(replies.0.len() == 1 && changes.len() <= 1, "one answer, at most one change");
+    (replies.0.remove(0), changes.pop())
 }
 
-fn set(expiry: Expiry, when: When, answer: SetAnswer) -> Act {
-    Act::Set { expiry, when, answer, flags: 0 }
+fn set(expiry: Expiry, when: When, answer: SetReply) -> OpKind {
+    OpKind::Set { expiry, when, answer, flags: 0 }
 }
 
-fn plain_set() -> Act {
-    set(Expiry::Clear, When::Always, SetAnswer::Done)
+fn plain_set() -> OpKind {
+    set(Expiry::Clear, When::Always, SetReply::Done)
 }
 
 fn put(store: &mut Store, key: &str, value: &str, now: UnixMs) -> Entry {
@@ -104,19 +104,19 @@ fn put(store: &mut Store, key: &str, value: &str, now: UnixMs) -> Entry {
 }
 
 fn get(store: &mut Store, key: &str, now: UnixMs) -> String {
-    run(store, &op(key, Act::Get, ""), now).0
+    run(store, &op(key, OpKind::Get, ""), now).0
 }
 
 /// Checks incremental usage counts and digests against a full recount.
 fn check_accounts(store: &mut Store) {
-    let mut total = Tally::default();
+    let mut total = Usage::default();
     for table in &store.tables {
         for segment in table.segments() {
-            assert_eq!(segment.tally(), segment.recount());
-            total.update(Tally::default(), segment.recount());
+            assert_eq!(segment.usage(), segment.recount());
+            total.update(Usage::default(), segment.recount());
         }
     }
-    assert_eq!(store.tally, total);
+    assert_eq!(store.usage, total);
     for table in &mut store.tables {
         if table.has_digest() {
             let scratch = table.digest_from_scratch();

@@ -21,30 +21,30 @@ const HALF_LIFE: u16 = 96;
 /// anyway, and retain formerly hot ones.
 const AHEAD_MAX: u16 = HALF_LIFE;
 /// Increment of an evenly distributed Weyl sequence: 2^32 divided by the golden ratio.
-const LOT_STEP: u32 = 0x9E37_79B9;
+const WEYL_STEP: u32 = 0x9E37_79B9;
 
 /// A logical clock driven by accesses.
 #[derive(Debug)]
-pub(super) struct UseClock {
+pub(super) struct AccessClock {
     now: Stamp,
     uses: usize,
     /// While set, time stands still and new entries get the present stamp.
     pub(super) is_paused: bool,
     is_lfu: bool,
-    lot: u32,
+    rng: u32,
 }
 
 /// An access to record.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Use {
+pub(super) struct Access {
     now: Stamp,
     is_lfu: bool,
-    lot: u32,
+    rng: u32,
 }
 
-impl UseClock {
+impl AccessClock {
     pub(super) fn new(eviction: Eviction) -> Self {
-        Self { now: Stamp::default(), uses: 0, is_paused: false, is_lfu: eviction == Eviction::Lfu, lot: 0 }
+        Self { now: Stamp::default(), uses: 0, is_paused: false, is_lfu: eviction == Eviction::Lfu, rng: 0 }
     }
 
     /// Switches the policy. Existing stamps remain comparable.
@@ -58,14 +58,14 @@ impl UseClock {
     }
 
     /// An access that may create an entry.
-    pub(super) fn first(&mut self) -> Use {
-        self.lot = self.lot.wrapping_add(LOT_STEP);
+    pub(super) fn first(&mut self) -> Access {
+        self.rng = self.rng.wrapping_add(WEYL_STEP);
         self.again()
     }
 
     /// An access to an existing entry.
-    pub(super) fn again(&self) -> Use {
-        Use { now: self.now, is_lfu: self.is_lfu && !self.is_paused, lot: self.lot }
+    pub(super) fn again(&self) -> Access {
+        Access { now: self.now, is_lfu: self.is_lfu && !self.is_paused, rng: self.rng }
     }
 
     /// Counts an access that changed a stamp, in a store of `live` entries. Returns true if the clock advanced.
@@ -83,17 +83,17 @@ impl UseClock {
     }
 }
 
-impl Use {
+impl Access {
     /// A use that sets exactly this stamp.
     pub(super) fn at(now: Stamp) -> Self {
-        Self { now, is_lfu: false, lot: 0 }
+        Self { now, is_lfu: false, rng: 0 }
     }
 
     /// The stamp of a new entry. `lfu` backdates it randomly by up to a half-life. Most entries used once are then
     /// evicted early, and part of a loop larger than the cache survives until reuse (Qureshi et al., "Adaptive
     /// Insertion Policies for High Performance Caching", 2007).
     pub(super) fn first(self) -> Stamp {
-        let behind = if self.is_lfu { (u64::from(self.lot) * u64::from(HALF_LIFE)) >> u32::BITS } else { 0 };
+        let behind = if self.is_lfu { (u64::from(self.rng) * u64::from(HALF_LIFE)) >> u32::BITS } else { 0 };
         self.now.after(Stamp::COUNT - behind as u16)
     }
 
@@ -136,10 +136,10 @@ mod tests {
             ages in (0u16..1_000, 0u16..1_000),
             now in 0u16..Stamp::COUNT,
             lfu: bool,
-            lot: u32,
+            rng: u32,
         ) {
             let now = Stamp::default().after(now);
-            let used = Use { now, is_lfu: lfu, lot };
+            let used = Access { now, is_lfu: lfu, rng };
             let youngest = now.after(AHEAD_MAX);
             let of = |age: u16| youngest.after(Stamp::COUNT - age);
             let age = |stamp: Stamp| stamp.age(youngest);

@@ -11,11 +11,11 @@ use crate::protocol::native::Scope;
 /// Ranges with at most this many entries are listed, since subdividing would cost as much as it saves.
 const LISTED_MAX: usize = 8;
 /// Ranges with more entries are split into sixteen parts, others into four.
-const MANY: usize = 64;
+const WIDE_SPLIT_ABOVE: usize = 64;
 /// Initial prefix length in bits. It is small because replicas usually differ little.
 const FIRST_DEPTH: u8 = 4;
 /// Depth of the precomputed digest leaves.
-const KEPT_DEPTH: u8 = LEAF_BITS as u8;
+const LEAF_DEPTH: u8 = LEAF_BITS as u8;
 
 /// A step of the comparison.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -97,8 +97,8 @@ fn finer(depth: u8, entries_each: usize, nearly_all_differ: bool) -> u8 {
     if entries_each <= LISTED_MAX {
         0
     } else if depth == FIRST_DEPTH {
-        KEPT_DEPTH - FIRST_DEPTH
-    } else if entries_each > MANY {
+        LEAF_DEPTH - FIRST_DEPTH
+    } else if entries_each > WIDE_SPLIT_ABOVE {
         4
     } else if nearly_all_differ && depth > 0 {
         // Parts would differ as well.

@@ -9,7 +9,7 @@ use crate::base::hlc::{UnixMs, Version};
 /// Maximum keys per store. The least recently watched is dropped first.
 const KEYS_MAX: usize = 16 * 1024;
 /// Retention after the last `WATCH`, longer than a typical transaction.
-const KEPT_MS: u64 = 60_000;
+const RETENTION_MS: u64 = 60_000;
 
 /// The latest writes to watched absent keys.
 pub(super) struct Watched {
@@ -23,7 +23,7 @@ impl Watched {
     }
 
     /// Starts tracking an absent key and returns the version to compare against later.
-    pub(super) fn look(&mut self, hash: u64, version: Version, now: UnixMs) -> Version {
+    pub(super) fn watch(&mut self, hash: u64, version: Version, now: UnixMs) -> Version {
         let seen = self.newest(hash, version);
         self.held.put(hash, (seen, now));
         if self.held.len() > KEYS_MAX {
@@ -47,8 +47,8 @@ impl Watched {
     }
 
     /// Drops expired records.
-    pub(super) fn turn(&mut self, now: UnixMs) {
-        while self.held.peek_lru().is_some_and(|(_, (_, at))| now.saturating_sub(*at) >= KEPT_MS) {
+    pub(super) fn tick(&mut self, now: UnixMs) {
+        while self.held.peek_lru().is_some_and(|(_, (_, at))| now.saturating_sub(*at) >= RETENTION_MS) {
             self.held.pop_lru();
         }
     }
@@ -66,15 +66,15 @@ mod tests {
     fn a_write_to_a_key_that_was_absent_is_remembered_for_a_while() {
         let mut watched = Watched::new();
         watched.written(1, version(5));
-        assert_eq!(watched.look(1, Version::ZERO, 0), Version::ZERO);
+        assert_eq!(watched.watch(1, Version::ZERO, 0), Version::ZERO);
         watched.written(1, version(6));
         watched.written(2, version(7));
         assert_eq!([1, 2].map(|hash| watched.newest(hash, Version::ZERO)), [version(6), Version::ZERO]);
-        assert_eq!(watched.look(1, Version::ZERO, 10), version(6));
-        assert_eq!(watched.look(1, version(9), 10), version(9));
-        watched.turn(10 + KEPT_MS - 1);
+        assert_eq!(watched.watch(1, Version::ZERO, 10), version(6));
+        assert_eq!(watched.watch(1, version(9), 10), version(9));
+        watched.tick(10 + RETENTION_MS - 1);
         assert_eq!(watched.held.len(), 1);
-        watched.turn(10 + KEPT_MS);
+        watched.tick(10 + RETENTION_MS);
         assert!(watched.held.is_empty());
     }
 
@@ -82,7 +82,7 @@ mod tests {
     fn the_number_of_keys_is_bounded() {
         let mut watched = Watched::new();
         for hash in 0..KEYS_MAX as u64 + 10 {
-            watched.look(hash, Version::ZERO, 0);
+            watched.watch(hash, Version::ZERO, 0);
         }
         assert_eq!(watched.held.len(), KEYS_MAX);
     }

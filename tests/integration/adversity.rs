@@ -7,7 +7,9 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use crate::running::{Node, connect, harm, parse_metrics, refused_logging_to, refused_with_files, tell, until};
+use crate::running::{
+    Node, connect, inject_fault, parse_metrics, refused_logging_to, refused_with_files, send_inline, until,
+};
 
 /// The time a supervisor allows for shutdown.
 const STOP_TIME_MAX: Duration = Duration::from_secs(10);
@@ -19,7 +21,7 @@ fn unread_log() -> OwnedFd {
 }
 
 /// Makes a node log a peer's join and crash to `log`, and checks that it keeps running and shuts down cleanly.
-fn outlives_another(log: impl Fn() -> OwnedFd) {
+fn survives_peer_crash(log: impl Fn() -> OwnedFd) {
     let times = ["--heartbeat-interval", "100", "--failure-timeout", "1000"];
     let mut first = Node::start_logging_to(log(), &[&["0"], &times[..]].concat());
     let second = Node::start_logging_to(log(), &[&["0", first.main.as_str()], &times[..]].concat());
@@ -31,7 +33,7 @@ fn outlives_another(log: impl Fn() -> OwnedFd) {
     until("the nodes connect", || (state(&first, "alive") == 2 && state(&second, "alive") == 2).then_some(()));
     drop(second);
     until("the other is down", || (state(&first, "down") == 1).then_some(()));
-    assert_eq!(tell(&first.main, "SET k v\r\nGET k\r\n", 3), "+OK\r\n$1\r\nv\r\n");
+    assert_eq!(send_inline(&first.main, "SET k v\r\nGET k\r\n", 3), "+OK\r\n$1\r\nv\r\n");
     first.signal("TERM");
     let (code, took, _) = first.wait();
     assert_eq!(code, Some(0));
@@ -40,7 +42,7 @@ fn outlives_another(log: impl Fn() -> OwnedFd) {
 
 #[test]
 fn node_survives_a_closed_log() {
-    outlives_another(unread_log);
+    survives_peer_crash(unread_log);
     let node = Node::start_logging_to(unread_log(), &["0", "127.0.0.1:1"]);
     let metrics = || parse_metrics(&node.http("GET", "/metrics").1);
     until("a line is lost", || (metrics()["trellis_log_lines_dropped_total"] >= 1.0).then_some(()));
@@ -69,12 +71,12 @@ fn full_log_does_not_block_the_node() {
         readers.borrow_mut().push(reader);
         log
     };
-    outlives_another(log);
+    survives_peer_crash(log);
     let held = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let taken = held.local_addr().expect("bound").port().to_string();
     assert_eq!(refused_logging_to(log(), &["0", "--admin-port", &taken]).status.code(), Some(1));
     let mut node = Node::start_logging_to(log(), &["0"]);
-    harm(&node, b"POST debug/panic");
+    inject_fault(&node, b"POST debug/panic");
     let (code, took, _) = node.wait();
     assert_eq!(code, Some(70));
     assert!(took < STOP_TIME_MAX, "{took:?}");
@@ -101,7 +103,7 @@ fn client_limit_does_not_block_peers() {
     let mut pong = String::new();
     client.read_line(&mut pong).expect("the node answers");
     assert_eq!(pong, "+PONG\r\n");
-    assert_eq!(tell(&first.main, "PING\r\n", 1), "-ERR max number of clients reached\r\n");
+    assert_eq!(send_inline(&first.main, "PING\r\n", 1), "-ERR max number of clients reached\r\n");
     // An idle connection is eventually treated as a client and gets the same error.
     let mut silent = String::new();
     connect(&first.main).read_to_string(&mut silent).expect("the node answers");
@@ -159,7 +161,7 @@ fn request_waiting_for_a_dead_coordinators_lease_gets_a_definite_reply() {
     };
     let keys: Vec<String> = (0..).map(|n| format!("k{n}")).filter(is_coordinated).take(8).collect();
     for key in &keys {
-        assert_eq!(tell(at(0), &format!("SET {key} old GET\r\n"), 1), "$-1\r\n");
+        assert_eq!(send_inline(at(0), &format!("SET {key} old GET\r\n"), 1), "$-1\r\n");
     }
     nodes[2].signal("KILL");
     until("the first knows", || {

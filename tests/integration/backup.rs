@@ -10,7 +10,7 @@ use serde_json::Value as Json;
 use tokio::runtime::Runtime;
 
 use crate::running::cli::{cli, cli_with};
-use crate::running::{Node, tell, until};
+use crate::running::{Node, send_inline, until};
 use trellis::client::{Client, Error, Level, Lifetime};
 
 /// Keys written before the backup begins.
@@ -33,10 +33,10 @@ fn pairs() -> impl Iterator<Item = (String, String)> {
 }
 
 /// Retries until the request succeeds. A newly formed cluster may briefly reject requests.
-async fn insist<T, R: IntoFuture<Output = Result<T, Error>>>(ask: impl Fn() -> R) -> T {
+async fn retry<T, R: IntoFuture<Output = Result<T, Error>>>(ask: impl Fn() -> R) -> T {
     loop {
-        if let Ok(told) = ask().await {
-            return told;
+        if let Ok(response) = ask().await {
+            return response;
         }
     }
 }
@@ -46,8 +46,8 @@ async fn load(address: &str, is_over: &AtomicBool) -> u64 {
     let (client, mut changes) = (connect(address).await, 0);
     while !is_over.load(Ordering::Relaxed) {
         let keys = (changes..changes + 50).map(|n| format!("busy:{}", n % 700));
-        insist(|| client.set_many(keys.clone().map(|key| (key, "x")))).await;
-        insist(|| client.delete_many(keys.clone().step_by(3))).await;
+        retry(|| client.set_many(keys.clone().map(|key| (key, "x")))).await;
+        retry(|| client.delete_many(keys.clone().step_by(3))).await;
         changes += 50;
     }
     changes
@@ -69,21 +69,21 @@ fn a_cluster_under_load_is_copied_into_a_larger_one() {
     let options = ["--memcached-port", "0", "--consistency", "quorum"];
     let larger = std::thread::spawn(move || Node::cluster_with(5, &options));
     let from = Node::cluster_with(3, &options);
-    let place = tempfile::tempdir().expect("a folder");
-    let dir = place.path().join("backup");
+    let temp_dir = tempfile::tempdir().expect("a folder");
+    let dir = temp_dir.path().join("backup");
     let runtime = runtime();
     let large = vec![b'l'; LARGE_BYTES];
     runtime.block_on(async {
         let client = connect(&from[0].main).await;
-        insist(|| client.set_many(pairs())).await;
-        insist(|| client.set("timed", "t").ttl(HOUR)).await;
-        insist(|| client.set("brief", "b").ttl(Duration::from_secs(3))).await;
-        insist(|| client.set("large", large.clone())).await;
-        insist(|| client.set("../../name\n", "n")).await;
+        retry(|| client.set_many(pairs())).await;
+        retry(|| client.set("timed", "t").ttl(HOUR)).await;
+        retry(|| client.set("brief", "b").ttl(Duration::from_secs(3))).await;
+        retry(|| client.set("large", large.clone())).await;
+        retry(|| client.set("../../name\n", "n")).await;
     });
     let items = "set flagged 7 3600 1\r\nf\r\nset stale 8 0 1\r\ns\r\nmd stale I\r\n";
-    until("stored", || (tell(&from[1].memcached, items, 3) == "STORED\r\nSTORED\r\nHD\r\n").then_some(()));
-    tell(&from[1].memcached, "mg place N3600\r\n", 1);
+    until("stored", || (send_inline(&from[1].memcached, items, 3) == "STORED\r\nSTORED\r\nHD\r\n").then_some(()));
+    send_inline(&from[1].memcached, "mg place N3600\r\n", 1);
     let is_over = AtomicBool::new(false);
     let busy = &from[2].main;
     let saved = std::thread::scope(|scope| {
@@ -101,23 +101,23 @@ fn a_cluster_under_load_is_copied_into_a_larger_one() {
     assert_eq!((&restored["failed"], &restored["kept"], &restored["expired"]), (&0.into(), &0.into(), &1.into()));
     runtime.block_on(async {
         let client = connect(&to[0].main).await;
-        let found = insist(|| client.get_many(pairs().map(|(key, _)| key))).await;
+        let found = retry(|| client.get_many(pairs().map(|(key, _)| key))).await;
         for ((key, value), found) in pairs().zip(found) {
             assert_eq!(found.as_deref(), Some(value.as_bytes()), "{key}");
         }
-        assert!(insist(|| client.get("large")).await.is_some_and(|value| value == large));
-        assert_eq!(insist(|| client.get("../../name\n")).await.as_deref(), Some(&b"n"[..]));
-        assert_eq!(insist(|| client.ttl("key:1")).await, Lifetime::Unlimited);
+        assert!(retry(|| client.get("large")).await.is_some_and(|value| value == large));
+        assert_eq!(retry(|| client.get("../../name\n")).await.as_deref(), Some(&b"n"[..]));
+        assert_eq!(retry(|| client.ttl("key:1")).await, Lifetime::Unlimited);
         for key in ["timed", "flagged"] {
-            let Lifetime::Left(left) = insist(|| client.ttl(key)).await else { panic!("{key}") };
+            let Lifetime::Left(left) = retry(|| client.ttl(key)).await else { panic!("{key}") };
             assert!(left <= HOUR && left > HOUR - Duration::from_secs(60), "{key}: {left:?}");
         }
-        insist(|| client.set("key:1", "newer")).await;
-        insist(|| client.delete("key:2")).await;
+        retry(|| client.set("key:1", "newer")).await;
+        retry(|| client.delete("key:2")).await;
     });
-    assert_eq!(tell(&to[2].memcached, "get flagged\r\n", 3), "VALUE flagged 7 1\r\nf\r\nEND\r\n");
+    assert_eq!(send_inline(&to[2].memcached, "get flagged\r\n", 3), "VALUE flagged 7 1\r\nf\r\nEND\r\n");
     // The item is still stale (`X`), has no TTL, and gives the first reader the recache token (`W`).
-    assert_eq!(tell(&to[2].memcached, "mg stale f t v\r\nmg place v\r\n", 3), "VA 1 f8 t-1 X W\r\ns\r\nEN\r\n");
+    assert_eq!(send_inline(&to[2].memcached, "mg stale f t v\r\nmg place v\r\n", 3), "VA 1 f8 t-1 X W\r\ns\r\nEN\r\n");
 
     // A second restore keeps existing keys unless `--replace` is given.
     let again = summary(&run(&to[1], "restore", &dir));
@@ -134,29 +134,29 @@ fn a_cluster_under_load_is_copied_into_a_larger_one() {
 #[test]
 fn backup_includes_keys_that_the_coordinator_missed() {
     let mut nodes = Node::cluster_with(3, &["--consistency", "quorum"]);
-    let place = tempfile::tempdir().expect("a folder");
+    let temp_dir = tempfile::tempdir().expect("a folder");
     // The second node misses all writes, and the first dies before delivering them.
     nodes[1].signal("STOP");
     runtime().block_on(async {
         let client = connect(&nodes[0].main).await;
         // Retry while the paused node is still considered a live coordinator.
-        insist(|| client.set_many(pairs())).await;
+        retry(|| client.set_many(pairs())).await;
     });
     drop(nodes.remove(0));
     nodes[0].signal("CONT");
-    let saved = summary(&run(&nodes[0], "backup", &place.path().join("backup")));
+    let saved = summary(&run(&nodes[0], "backup", &temp_dir.path().join("backup")));
     assert_eq!(saved["saved"], KEYS);
 }
 
 #[test]
 fn damaged_incomplete_or_existing_backups_are_rejected() {
     let node = Node::start(&["0"]);
-    let place = tempfile::tempdir().expect("a folder");
-    let dir = place.path().join("backup");
+    let temp_dir = tempfile::tempdir().expect("a folder");
+    let dir = temp_dir.path().join("backup");
     let refused = |output: Output, path: &Path| {
-        let told = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert_eq!((output.status.code(), told.lines().count()), (Some(2), 1), "{told}");
-        assert!(told.starts_with(&format!("trellis-cli: {}: ", path.display())), "{told}");
+        let response = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert_eq!((output.status.code(), response.lines().count()), (Some(2), 1), "{response}");
+        assert!(response.starts_with(&format!("trellis-cli: {}: ", path.display())), "{response}");
     };
     cli_with(&node.main, &[b"import", b"-"], b"SET a 1\r\nSET b 2\r\n");
     refused(run(&node, "restore", &dir), &dir.join("manifest"));

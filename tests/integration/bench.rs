@@ -15,7 +15,7 @@ fn bench(line: &str) -> Output {
 
 /// Runs the benchmark, checks its exit code and returns its JSON report.
 #[track_caller]
-fn told(line: &str, code: i32) -> Json {
+fn report(line: &str, code: i32) -> Json {
     let output = bench(&format!("{line} --json"));
     let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert_eq!(output.status.code(), Some(code), "{stdout}{stderr}");
@@ -23,8 +23,8 @@ fn told(line: &str, code: i32) -> Json {
 }
 
 /// Successes, failures, and misses of all commands of the first run.
-fn counts(told: &Json) -> (u64, u64, u64) {
-    let run = &told["runs"][0];
+fn counts(report: &Json) -> (u64, u64, u64) {
+    let run = &report["runs"][0];
     let number = |value: &Json| value.as_u64().expect("a number");
     let misses = run["commands"].as_object().into_iter().flatten().map(|(_, of)| number(&of["misses"])).sum();
     (number(&run["successes"]), number(&run["failures"]), misses)
@@ -55,10 +55,10 @@ fn every_request_is_answered_and_every_value_is_the_one_stored() {
             true,
         ),
     ] {
-        let (successes, failures, misses) = counts(&told(&line, 0));
+        let (successes, failures, misses) = counts(&report(&line, 0));
         assert_eq!((successes, failures, misses > 0), (3001, 0, misses_are_likely), "{line}: {misses} misses");
     }
-    let info = crate::running::tell(&node.main, "DBSIZE\r\n", 1);
+    let info = crate::running::send_inline(&node.main, "DBSIZE\r\n", 1);
     assert!(info.starts_with(':'), "{info}");
 }
 
@@ -68,7 +68,7 @@ fn preload_stores_every_key_once() {
     let output = bench(&format!("{} --load-only -r 1234 -c 3", node.main));
     let stdout = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success() && stdout.starts_with("server: 1234 stored in "), "{stdout}");
-    assert_eq!(crate::running::tell(&node.main, "DBSIZE\r\n", 1), ":1234\r\n");
+    assert_eq!(crate::running::send_inline(&node.main, "DBSIZE\r\n", 1), ":1234\r\n");
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn authenticates_when_required() {
         format!("{} -c 3 --protocol memcached", node.memcached),
     ] {
         let line = format!("{line} --load -r 100 -n 300 --warm-up 0 --password-file");
-        assert_eq!(counts(&told(&format!("{line} {right}"), 0)), (300, 0, 0), "{line}");
+        assert_eq!(counts(&report(&format!("{line} {right}"), 0)), (300, 0, 0), "{line}");
         let refused = bench(&format!("{line} {wrong}"));
         let why = String::from_utf8_lossy(&refused.stderr).into_owned();
         assert!(refused.status.code() == Some(3) && why.contains("rejected the login"), "{line}: {why}");
@@ -98,9 +98,9 @@ fn authenticates_when_required() {
 #[test]
 fn an_open_loop_keeps_its_rate() {
     let node = Node::start(&["0"]);
-    let told = told(&format!("{} --rate 500 --duration 1s --warm-up 0 --mix set -c 3 --threads 2", node.main), 0);
-    assert_eq!(counts(&told), (500, 0, 0));
-    assert_eq!(told["runs"][0]["unsent"], 0);
+    let report = report(&format!("{} --rate 500 --duration 1s --warm-up 0 --mix set -c 3 --threads 2", node.main), 0);
+    assert_eq!(counts(&report), (500, 0, 0));
+    assert_eq!(report["runs"][0]["unsent"], 0);
 }
 
 #[test]
@@ -121,10 +121,10 @@ fn open_loop_avoids_coordinated_omission() {
             line.clear();
         }
     });
-    let told = told(&format!("{server} --mix ping --rate 500 -n 200 --warm-up 0 -c 1"), 0);
-    assert_eq!(counts(&told), (200, 0, 0));
+    let report = report(&format!("{server} --mix ping --rate 500 -n 200 --warm-up 0 -c 1"), 0);
+    assert_eq!(counts(&report), (200, 0, 0));
     // 150 of the 200 requests were due during the stall. A closed loop would have seen one slow request.
-    let median = told["runs"][0]["latency_us"]["p50"].as_f64().unwrap();
+    let median = report["runs"][0]["latency_us"]["p50"].as_f64().unwrap();
     assert!(median > 50_000.0, "{median} us");
 }
 
@@ -138,9 +138,9 @@ fn mismatched_reply_is_a_failure() {
             }
         }
     });
-    let told = told(&format!("{server} --mix get -n 5 --warm-up 0 -c 1"), 1);
-    assert_eq!(counts(&told), (0, 5, 0));
-    assert_eq!(told["runs"][0]["errors"]["(wrong reply)"], 5);
+    let report = report(&format!("{server} --mix get -n 5 --warm-up 0 -c 1"), 1);
+    assert_eq!(counts(&report), (0, 5, 0));
+    assert_eq!(report["runs"][0]["errors"]["(wrong reply)"], 5);
 }
 
 #[test]
@@ -151,10 +151,10 @@ fn broken_connection_is_counted_and_reopened() {
             let _ = stream.write_all(b"+PONG\r\n");
         }
     });
-    let told = told(&format!("{server} --mix ping -n 4 --warm-up 0 -c 1"), 1);
-    let (successes, failures, _) = counts(&told);
-    assert!(successes >= 1 && failures >= 1 && successes + failures == 4, "{told}");
-    assert_eq!(told["runs"][0]["errors"]["(connection broken)"], failures);
+    let report = report(&format!("{server} --mix ping -n 4 --warm-up 0 -c 1"), 1);
+    let (successes, failures, _) = counts(&report);
+    assert!(successes >= 1 && failures >= 1 && successes + failures == 4, "{report}");
+    assert_eq!(report["runs"][0]["errors"]["(connection broken)"], failures);
 }
 
 #[test]
@@ -166,14 +166,14 @@ fn owner_routing_avoids_forwarding() {
     };
     let common = "-r 300 -n 900 --warm-up 0 -c 4 --mix get,set --verify";
     let before = forwarded();
-    let told_by_owners = told(&format!("{} --cluster --load {common}", nodes[0].main), 0);
-    assert_eq!(counts(&told_by_owners), (900, 0, 0));
+    let owner_report = report(&format!("{} --cluster --load {common}", nodes[0].main), 0);
+    assert_eq!(counts(&owner_report), (900, 0, 0));
     // Server CPU time is reported only if `/proc` exists.
-    let is_told = told_by_owners["runs"][0]["server_cpu_us_per_request"].is_number();
-    assert_eq!(is_told, std::path::Path::new("/proc/self").exists());
+    let has_cpu_time = owner_report["runs"][0]["server_cpu_us_per_request"].is_number();
+    assert_eq!(has_cpu_time, std::path::Path::new("/proc/self").exists());
     assert_eq!(forwarded(), before);
     let any = format!("{} {} {common}", nodes[0].main, nodes[1].main);
-    assert_eq!(counts(&told(&any, 0)), (900, 0, 0));
+    assert_eq!(counts(&report(&any, 0)), (900, 0, 0));
     assert!(forwarded() > before, "nodes should forward keys that they do not own");
 }
 
@@ -181,10 +181,10 @@ fn owner_routing_avoids_forwarding() {
 fn compared_servers_alternate() {
     let (first, second) = (Node::start(&["0"]), Node::start(&["0"]));
     let line = format!("--compare one={} two={} --rounds 3 -n 500 --warm-up 0 --load -r 100", first.main, second.main);
-    let told = told(&line, 0);
-    let compared = told["compared"].as_array().unwrap();
+    let report = report(&line, 0);
+    let compared = report["compared"].as_array().unwrap();
     assert_eq!(compared.len(), 2);
-    assert_eq!(told["runs"].as_array().map(Vec::len), Some(6));
+    assert_eq!(report["runs"].as_array().map(Vec::len), Some(6));
     assert_eq!(compared[0]["rate_ratio"]["medians"], 1.0);
     let ratio = &compared[1]["rate_ratio"];
     assert!(ratio["least"].as_f64().unwrap() <= ratio["most"].as_f64().unwrap(), "{ratio}");

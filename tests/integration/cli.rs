@@ -8,7 +8,7 @@ use std::os::unix::net::UnixStream;
 use std::process::{Output, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 
-use crate::running::cli::{cli, cli_with, expect, row, shown};
+use crate::running::cli::{cli, cli_with, expect, row, stdout_of};
 use crate::running::{DEADLINE, Node, program, until};
 use serde_json::Value as Json;
 
@@ -76,11 +76,11 @@ fn watch_reports_events_from_all_nodes() {
     let nodes = Node::cluster(3);
     let (watched, other) = (nodes[0].main.as_str(), nodes[1].main.as_str());
     let refused = cli(watched, "watch");
-    let told = String::from_utf8_lossy(&refused.stderr).into_owned();
+    let response = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert_eq!(
-        (refused.status.code(), told.contains("CONFIG SET notify-keyspace-events KA")),
+        (refused.status.code(), response.contains("CONFIG SET notify-keyspace-events KA")),
         (Some(1), true),
-        "{told}"
+        "{response}"
     );
 
     let settings = cli_with(watched, &[], b"config set notify-keyspace-events KA\n");
@@ -148,20 +148,20 @@ fn single_node_status() {
     let at = node.main.as_str();
     until("ready", || cli(at, "health").status.success().then_some(()));
     expect(&cli(at, "health"), 0, "ready\n", "");
-    let health: Json = serde_json::from_str(&shown(&cli(at, "health --json"))).expect("JSON");
+    let health: Json = serde_json::from_str(&stdout_of(&cli(at, "health --json"))).expect("JSON");
     assert_eq!(health["ready"], true);
     expect(&cli(at, "put foo bar"), 0, "OK\n", "");
-    let status = shown(&cli(at, "status"));
+    let status = stdout_of(&cli(at, "status"));
     assert_eq!(row(&status, "n1"), ["n1", at, node.admin.as_str(), "alive", "z1", "1", "1024", "100.0%"]);
     assert_eq!(row(&status, "keys")[..2], ["keys", "1"]);
     assert_eq!(row(&status, "version"), ["version", env!("CARGO_PKG_VERSION")]);
-    assert_eq!(row(&shown(&cli(at, "ring")), "n1")[5..], ["1024", "1024", "100.0%"]);
-    let ring = shown(&cli(at, "ring foo"));
+    assert_eq!(row(&stdout_of(&cli(at, "ring")), "n1")[5..], ["1024", "1024", "100.0%"]);
+    let ring = stdout_of(&cli(at, "ring foo"));
     assert!(ring.starts_with("slot 12182, partition 761\n"), "{ring}");
     assert_eq!(row(&ring, "n1"), ["n1", at, "alive", "complete"]);
     for (line, field) in [("status --json", "node_id"), ("ring --json", "partitions"), ("ring foo --json", "replicas")]
     {
-        let page: Json = serde_json::from_str(&shown(&cli(at, line))).expect("JSON");
+        let page: Json = serde_json::from_str(&stdout_of(&cli(at, line))).expect("JSON");
         assert!(!page[field].is_null(), "{line}: {page}");
     }
 }
@@ -248,16 +248,16 @@ fn any_of_three_nodes_answers_for_any_key_and_a_dead_one_is_forgotten() {
         expect(&read, 0, &format!("value:{n}"), "");
     }
     expect(&cli(&at[2], "delete key:3 --consistency all"), 0, "deleted\n", "");
-    assert_eq!(shown(&cli(&at[1], "keys key:*")).lines().count(), 11);
-    let status: Json = serde_json::from_str(&shown(&cli(&at[0], "status --json"))).expect("JSON");
+    assert_eq!(stdout_of(&cli(&at[1], "keys key:*")).lines().count(), 11);
+    let status: Json = serde_json::from_str(&stdout_of(&cli(&at[0], "status --json"))).expect("JSON");
     let members = status["members"].as_array().expect("a list");
     let id_at = |address: &str| {
         let member = members.iter().find(|member| member["address"] == address).expect("a member");
         member["id"].as_str().expect("text").to_owned()
     };
-    let table = shown(&cli(&at[0], "status"));
-    let ring = shown(&cli(&at[1], "ring"));
-    let replicas = shown(&cli(&at[2], "ring key:1"));
+    let table = stdout_of(&cli(&at[0], "status"));
+    let ring = stdout_of(&cli(&at[1], "ring"));
+    let replicas = stdout_of(&cli(&at[2], "ring key:1"));
     for address in &at {
         assert_eq!(row(&table, &id_at(address))[3], "alive");
         assert_eq!(row(&ring, &id_at(address)).last(), Some(&"33.3%"));
@@ -270,15 +270,17 @@ fn any_of_three_nodes_answers_for_any_key_and_a_dead_one_is_forgotten() {
     expect(&cli(&at[0], &format!("forget {gone}")), 1, "", &living);
     drop(nodes.pop());
     until("seen as down", || {
-        let table = shown(&cli(&at[0], "status"));
+        let table = stdout_of(&cli(&at[0], "status"));
         (row(&table, &gone)[3] == "down").then_some(())
     });
-    assert_eq!(row(&shown(&cli(&at[0], "ring key:1")), &gone)[2..], ["down", "unknown"]);
+    assert_eq!(row(&stdout_of(&cli(&at[0], "ring key:1")), &gone)[2..], ["down", "unknown"]);
     for n in (0..12).filter(|n| *n != 3) {
         expect(&cli(&at[n % 2], &format!("get key:{n} --consistency quorum")), 0, &format!("value:{n}"), "");
     }
     expect(&cli(&at[1], &format!("forget {gone}")), 0, "forgotten\n", "");
-    until("forgotten everywhere", || at[..2].iter().all(|at| !shown(&cli(at, "status")).contains(&gone)).then_some(()));
+    until("forgotten everywhere", || {
+        at[..2].iter().all(|at| !stdout_of(&cli(at, "status")).contains(&gone)).then_some(())
+    });
 }
 
 #[test]
@@ -287,7 +289,7 @@ fn json_output() {
     let at = node.main.as_str();
     expect(&cli(at, "put k v --ttl 100s --json"), 0, "{\"stored\":true}\n", "");
     expect(&cli(at, "put k v --if-absent --json"), 1, "{\"stored\":false}\n", "");
-    let item: Json = serde_json::from_str(&shown(&cli(at, "get k --json"))).expect("JSON");
+    let item: Json = serde_json::from_str(&stdout_of(&cli(at, "get k --json"))).expect("JSON");
     assert_eq!((&item["key"], &item["value"]), (&"k".into(), &"v".into()));
     assert!(item["ttl_ms"].as_u64().is_some_and(|ms| ms > 90_000 && ms <= 100_000), "{item}");
     expect(&cli_with(at, &[b"put", b"b\xff", b"-"], b"\xfe"), 0, "OK\n", "");
@@ -328,9 +330,9 @@ fn export_and_import_round_trip_in_both_formats() {
         assert_eq!(cli_with(&to.main, &[b"get", b"bytes\xff"], b"").stdout, every_byte);
         assert_eq!(cli(&to.main, "get large").stdout.len(), 256 * 20_000);
         assert_eq!(cli(&to.main, "get k2999").stdout, b"2999");
-        let short: Json = serde_json::from_str(&shown(&cli(&to.main, "get short --json"))).expect("JSON");
+        let short: Json = serde_json::from_str(&stdout_of(&cli(&to.main, "get short --json"))).expect("JSON");
         assert!(short["ttl_ms"].as_u64().is_some_and(|ms| ms > 3_500_000), "{short}");
-        assert_eq!(shown(&cli(&to.main, "keys k*")).lines().count(), 3000);
+        assert_eq!(stdout_of(&cli(&to.main, "keys k*")).lines().count(), 3000);
         expect(&cli(&to.main, "delete k2999"), 0, "deleted\n", "");
     }
     // Standard output contains only the matching keys.
@@ -347,18 +349,18 @@ fn import_reports_bad_records_by_number() {
         "{{\"key\":\"a\",\"value\":\"1\"}}\nnonsense\n{{\"key\":\"b\",\"value\":\"{long}\"}}\n{{\"key\":\"c\",\"value\":\"3\"}}\n"
     );
     let output = cli_with(at, &[b"import", b"-", b"--format", b"json"], lines.as_bytes());
-    let told = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!((output.status.code(), summary(&output)), (Some(1), "imported 2 keys, 2 failed".into()), "{told}");
-    assert!(told.contains("line 2: ") && told.contains("line 3: ERR a value may have"), "{told}");
+    let response = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert_eq!((output.status.code(), summary(&output)), (Some(1), "imported 2 keys, 2 failed".into()), "{response}");
+    assert!(response.contains("line 2: ") && response.contains("line 3: ERR a value may have"), "{response}");
     expect(&cli(at, "get c"), 0, "3", "");
     // Commands run in order, and a protocol error ends the import.
     let commands = "SET n 1\r\nINCR n\r\nINCR a\r\nINCR text\r\nSET text x\r\nINCR text\r\nDEL a c\r\n*1\r\nbroken\r\nSET late 1\r\n";
     let output = cli_with(at, &[b"import", b"-"], commands.as_bytes());
-    let told = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!(output.status.code(), Some(1), "{told}");
-    assert!(told.contains("command 6: ERR value is not an integer"), "{told}");
-    assert!(told.contains("stopped after command 7: expected '$'"), "{told}");
-    assert_eq!(shown(&cli(at, "keys")), "n\ntext\n");
+    let response = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert_eq!(output.status.code(), Some(1), "{response}");
+    assert!(response.contains("command 6: ERR value is not an integer"), "{response}");
+    assert!(response.contains("stopped after command 7: expected '$'"), "{response}");
+    assert_eq!(stdout_of(&cli(at, "keys")), "n\ntext\n");
     expect(&cli(at, "get n"), 0, "2", "");
     let gone = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a free port");
     assert_eq!(cli_with(&gone.to_string(), &[b"import", b"-"], b"SET a 1\r\n").status.code(), Some(3));

@@ -14,7 +14,7 @@ use crate::running::{Node, until};
 use bytes::{Bytes, BytesMut};
 use futures_util::TryStreamExt;
 use futures_util::future::join_all;
-use trellis::base::op::{Act, OpRef};
+use trellis::base::op::{OpKind, OpRef};
 use trellis::base::reply::ReplyKind;
 use trellis::client::{Applied, Client, Error, ErrorKind, Level, Lifetime, Options, Value};
 use trellis::protocol::native::{
@@ -86,21 +86,21 @@ fn errors_report_kind_and_applied_status() {
     let node = Node::start(&["0", "--max-value-size", "1mb", "--max-memory", "8mb", "--eviction", "none"]);
     block_on(async {
         let client = connect(std::slice::from_ref(&node)).await;
-        let told = |error: Error| (error.kind(), error.applied());
+        let response = |error: Error| (error.kind(), error.applied());
         client.set("text", "x").await.unwrap();
         let refused = (ErrorKind::Command, Applied::No);
-        assert_eq!(told(client.incr("text", 1).await.unwrap_err()), refused);
-        assert_eq!(told(client.set("k", vec![0; 1024 * 1024 + 1]).await.unwrap_err()), refused);
-        assert_eq!(told(client.set(vec![b'k'; 70_000], "v").await.unwrap_err()), refused);
-        assert_eq!(told(client.command(["NOSUCH", "k"]).await.unwrap_err()), refused);
-        assert_eq!(told(client.command(["MULTI"]).await.unwrap_err()), refused);
+        assert_eq!(response(client.incr("text", 1).await.unwrap_err()), refused);
+        assert_eq!(response(client.set("k", vec![0; 1024 * 1024 + 1]).await.unwrap_err()), refused);
+        assert_eq!(response(client.set(vec![b'k'; 70_000], "v").await.unwrap_err()), refused);
+        assert_eq!(response(client.command(["NOSUCH", "k"]).await.unwrap_err()), refused);
+        assert_eq!(response(client.command(["MULTI"]).await.unwrap_err()), refused);
         let full =
             join_all((0..12).map(|n| client.set(format!("large:{n}"), vec![0; 1024 * 1024]).into_future())).await;
         let full: Vec<Error> = full.into_iter().filter_map(Result::err).collect();
         assert!(!full.is_empty() && full.iter().all(|error| error.kind() == ErrorKind::OutOfMemory), "{full:?}");
         let (closed, other) = (client.clone(), client.clone());
         closed.close().await;
-        assert_eq!(told(other.get("text").await.unwrap_err()), (ErrorKind::Closed, Applied::No));
+        assert_eq!(response(other.get("text").await.unwrap_err()), (ErrorKind::Closed, Applied::No));
     });
 }
 
@@ -184,8 +184,8 @@ async fn count(client: &Client, is_over: impl Fn(u64) -> bool + Clone + Send + '
             })
         })
         .collect();
-    let told = join_all(tasks).await.into_iter().map(|task| task.expect("no task fails"));
-    told.fold((0, 0), |(a, b), (done, unknown)| (a + done, b + unknown))
+    let response = join_all(tasks).await.into_iter().map(|task| task.expect("no task fails"));
+    response.fold((0, 0), |(a, b), (done, unknown)| (a + done, b + unknown))
 }
 
 async fn value_of(client: &Client) -> u64 {
@@ -271,15 +271,15 @@ fn connect_diagnoses_foreign_servers() {
     let free = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a free port");
     block_on(async {
         let refused = |error: Error| (error.kind(), error.applied(), error.to_string());
-        let (kind, applied, told) = refused(Client::connect([&node.main]).await.unwrap_err());
+        let (kind, applied, response) = refused(Client::connect([&node.main]).await.unwrap_err());
         assert_eq!((kind, applied), (ErrorKind::Refused, Applied::No));
-        assert!(told.contains("another cluster name: `trellis` where this is `other`"), "{told}");
-        let (kind, _, told) = refused(Client::connect([&node.admin]).await.unwrap_err());
-        assert!(kind == ErrorKind::Refused && told.contains("admin port"), "{told}");
-        let (kind, _, told) = refused(Client::connect([&at_garbage]).await.unwrap_err());
-        assert!(kind == ErrorKind::Refused && told.contains("not the native protocol"), "{told}");
-        let (kind, _, told) = refused(Client::connect([free.to_string()]).await.unwrap_err());
-        assert!(kind == ErrorKind::Unreachable && told.contains(&free.to_string()), "{told}");
+        assert!(response.contains("another cluster name: `trellis` where this is `other`"), "{response}");
+        let (kind, _, response) = refused(Client::connect([&node.admin]).await.unwrap_err());
+        assert!(kind == ErrorKind::Refused && response.contains("admin port"), "{response}");
+        let (kind, _, response) = refused(Client::connect([&at_garbage]).await.unwrap_err());
+        assert!(kind == ErrorKind::Refused && response.contains("not the native protocol"), "{response}");
+        let (kind, _, response) = refused(Client::connect([free.to_string()]).await.unwrap_err());
+        assert!(kind == ErrorKind::Unreachable && response.contains(&free.to_string()), "{response}");
         let named = Options::default().cluster_name("other".parse().unwrap());
         let client = named.connect([&free.to_string(), &node.main]).await.expect("one of the seeds answers");
         assert_eq!(client.set("k", "v").await, Ok(true));
@@ -294,16 +294,16 @@ impl Wire {
     pub(crate) fn to(address: &str) -> Self {
         let mut wire = Self(crate::running::connect(address), BytesMut::new());
         wire.0.write_all(&PREFACE).expect("the node reads");
-        wire.say(&Message::Hello(Hello { cluster: "trellis", peer: None }));
-        assert!(matches!(frame::decode(&wire.hear().expect("a welcome")), Ok(Message::Welcome(_))));
+        wire.send(&Message::Hello(Hello { cluster: "trellis", peer: None }));
+        assert!(matches!(frame::decode(&wire.receive().expect("a welcome")), Ok(Message::Welcome(_))));
         wire
     }
 
-    pub(crate) fn say(&mut self, message: &Message<'_>) {
+    pub(crate) fn send(&mut self, message: &Message<'_>) {
         self.0.write_all(&frame::to_bytes(message)).expect("the other side reads");
     }
 
-    pub(crate) fn hear(&mut self) -> Option<Bytes> {
+    pub(crate) fn receive(&mut self) -> Option<Bytes> {
         loop {
             if let Some(payload) = frame::cut(&mut self.1, 1 << 20).expect("a frame") {
                 return Some(payload);
@@ -317,9 +317,9 @@ impl Wire {
     }
 
     /// Sends a request and returns the encoded reply or the routing error.
-    fn told(&mut self, message: &Message<'_>) -> Result<String, Misdirected> {
-        self.say(message);
-        let payload = self.hear().expect("an answer");
+    fn response(&mut self, message: &Message<'_>) -> Result<String, Misdirected> {
+        self.send(message);
+        let payload = self.receive().expect("an answer");
         match frame::decode(&payload) {
             Ok(Message::Forwarded { result, .. }) => {
                 result.map(|replies| String::from_utf8_lossy(replies.bytes).into_owned())
@@ -339,7 +339,7 @@ fn incr(key: &[u8], sequence: u64, retry: bool) -> Forward<'_> {
         together: false,
         retry,
         begun_ms: 1,
-        ops: vec![(sequence, OpRef { key, act: Act::Incr { by: 1 }, value: b"" })],
+        ops: vec![(sequence, OpRef { key, act: OpKind::Incr { by: 1 }, value: b"" })],
     }
 }
 
@@ -358,36 +358,36 @@ fn relayed_requests_are_applied_once() {
     let start_by = u64::MAX / 2;
     let relay = |sequence, retry| Message::Relay { id: 1, start_by, forward: incr(key.as_bytes(), sequence, retry) };
     until("the first has given the key up", || {
-        let look = OpRef { key: key.as_bytes(), act: Act::Get, value: b"" };
+        let look = OpRef { key: key.as_bytes(), act: OpKind::Get, value: b"" };
         let forward = Forward { ops: vec![(0, look)], ..incr(b"", 0, false) };
-        wire.told(&Message::Forward { id: 1, start_by, forward }).err()
+        wire.response(&Message::Forward { id: 1, start_by, forward }).err()
     });
-    assert_eq!(wire.told(&relay(1, false)), Ok(":1\r\n".to_owned()));
+    assert_eq!(wire.response(&relay(1, false)), Ok(":1\r\n".to_owned()));
     // Retry the request, first relayed and then directly.
-    assert_eq!(wire.told(&relay(1, true)), Ok(":1\r\n".to_owned()));
+    assert_eq!(wire.response(&relay(1, true)), Ok(":1\r\n".to_owned()));
     let straight = Message::Forward { id: 1, start_by, forward: incr(key.as_bytes(), 1, true) };
-    assert_eq!(Wire::to(&second.main).told(&straight), Ok(":1\r\n".to_owned()));
-    assert_eq!(wire.told(&relay(2, false)), Ok(":2\r\n".to_owned()));
+    assert_eq!(Wire::to(&second.main).response(&straight), Ok(":1\r\n".to_owned()));
+    assert_eq!(wire.response(&relay(2, false)), Ok(":2\r\n".to_owned()));
     // A request that arrives after `start_by` is rejected and not applied.
     let late = Message::Relay { id: 1, start_by: 0, forward: incr(key.as_bytes(), 3, false) };
-    assert_eq!(wire.told(&late), Ok(format!("-{}\r\n", trellis::base::reply::LATE)));
-    assert_eq!(wire.told(&relay(4, false)), Ok(":3\r\n".to_owned()));
+    assert_eq!(wire.response(&late), Ok(format!("-{}\r\n", trellis::base::reply::LATE)));
+    assert_eq!(wire.response(&relay(4, false)), Ok(":3\r\n".to_owned()));
     // Clients may not forward atomic batches.
     let together = Message::Forward { id: 1, start_by, forward: Forward { together: true, ..incr(b"k", 5, false) } };
-    wire.say(&together);
-    let last = wire.hear().expect("a reason");
+    wire.send(&together);
+    let last = wire.receive().expect("a reason");
     assert!(matches!(frame::decode(&last), Ok(Message::Refused { .. })));
-    assert_eq!(wire.hear(), None);
+    assert_eq!(wire.receive(), None);
 }
 
 /// Accepts a client connection and performs the node's side of the handshake.
-fn greet_as_node(listener: &TcpListener) -> Wire {
+fn accept_handshake(listener: &TcpListener) -> Wire {
     let (mut stream, _) = listener.accept().expect("a connection");
     stream.set_read_timeout(Some(crate::running::DEADLINE)).expect("a nonzero timeout");
     stream.read_exact(&mut [0; PREFACE.len()]).expect("a preface");
     let mut wire = Wire(stream, BytesMut::new());
-    assert!(matches!(frame::decode(&wire.hear().expect("a hello")), Ok(Message::Hello(_))));
-    wire.say(&Message::Welcome(Welcome { node: "a", incarnation: 1, now_ms: 1 }));
+    assert!(matches!(frame::decode(&wire.receive().expect("a hello")), Ok(Message::Hello(_))));
+    wire.send(&Message::Welcome(Welcome { node: "a", incarnation: 1, now_ms: 1 }));
     wire
 }
 
@@ -402,12 +402,12 @@ fn next_request(wire: &mut Wire) -> (u64, u64, u64, bool) {
         serving: vec![vec![0]; 1024],
     };
     loop {
-        let payload = wire.hear().expect("a request");
+        let payload = wire.receive().expect("a request");
         match frame::decode(&payload).expect("a message") {
             Message::Ask { id, ask: Ask::Routes(_) } => {
-                wire.say(&Message::Answer { id, answer: Answer::Routes(routes.clone()) });
+                wire.send(&Message::Answer { id, answer: Answer::Routes(routes.clone()) });
             }
-            Message::Ask { id, ask: Ask::Ping } => wire.say(&Message::Answer { id, answer: Answer::Pong }),
+            Message::Ask { id, ask: Ask::Ping } => wire.send(&Message::Answer { id, answer: Answer::Pong }),
             Message::Relay { id, forward, .. } => return (id, forward.router, forward.ops[0].0, forward.retry),
             other => panic!("{other:?}"),
         }
@@ -419,28 +419,28 @@ fn a_request_whose_connection_broke_is_sent_again_as_the_same_request() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("bound").to_string();
     let node = std::thread::spawn(move || {
-        let mut wire = greet_as_node(&listener);
+        let mut wire = accept_handshake(&listener);
         let (_, router, sequence, retry) = next_request(&mut wire);
         assert!(!retry && sequence != 0);
         drop(wire);
-        let mut wire = greet_as_node(&listener);
+        let mut wire = accept_handshake(&listener);
         let (id, again, same, retry) = next_request(&mut wire);
         assert_eq!((again, same, retry), (router, sequence, true));
         // `BUSY` means that this attempt was not applied. The first attempt's outcome is still unknown.
         let busy = Replies { marks: vec![(10, ReplyKind::Error)], bytes: b"-BUSY no\r\n" };
-        wire.say(&Message::Forwarded { id, result: Ok(busy) });
+        wire.send(&Message::Forwarded { id, result: Ok(busy) });
         let (id, again, same, retry) = next_request(&mut wire);
         assert_eq!((again, same, retry), (router, sequence, true));
         let oom = Replies { marks: vec![(9, ReplyKind::Error)], bytes: b"-OOM no\r\n" };
-        wire.say(&Message::Forwarded { id, result: Ok(oom) });
+        wire.send(&Message::Forwarded { id, result: Ok(oom) });
         // A new request has a new sequence number.
         let (id, again, other, retry) = next_request(&mut wire);
         assert!(again == router && other != sequence && !retry);
-        wire.say(&Message::Forwarded {
+        wire.send(&Message::Forwarded {
             id,
             result: Ok(Replies { marks: vec![(4, ReplyKind::Int(7))], bytes: b":7\r\n" }),
         });
-        while wire.hear().is_some() {}
+        while wire.receive().is_some() {}
     });
     block_on(async {
         let client = Client::connect([&address]).await.unwrap();
@@ -483,14 +483,14 @@ fn ping_is_answered_at_the_in_flight_limit() {
     let nodes = Node::cluster(3);
     let mut wire = Wire::to(&nodes[0].main);
     nodes[1].signal("STOP");
-    let look = vec![(0, OpRef { key: b"k", act: Act::Get, value: b"" })];
+    let look = vec![(0, OpRef { key: b"k", act: OpKind::Get, value: b"" })];
     let forward = Forward { level: Level::All, ops: look, ..incr(b"", 0, false) };
     let mut frames = Vec::new();
-    for id in 1..trellis::base::limits::CLIENT_FRAMES_UNDER_WAY_MAX as u64 {
+    for id in 1..trellis::base::limits::CLIENT_INFLIGHT_FRAMES_MAX as u64 {
         frame::encode(&Message::Relay { id, start_by: u64::MAX / 2, forward: forward.clone() }, &mut frames);
     }
     frame::encode(&Message::Ask { id: 0, ask: Ask::Ping }, &mut frames);
     wire.0.write_all(&frames).expect("the node reads");
-    let first = wire.hear().expect("an answer");
+    let first = wire.receive().expect("an answer");
     assert!(matches!(frame::decode(&first), Ok(Message::Answer { id: 0, answer: Answer::Pong })));
 }

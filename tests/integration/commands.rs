@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use trellis::base::eviction::Eviction;
 use trellis::base::hlc::Hlc;
-use trellis::base::op::{Act, Op};
+use trellis::base::op::{Op, OpKind};
 use trellis::base::reply::{ReplyRef, ReplySink};
 use trellis::storage::{Store, StoreConfig};
 
@@ -30,8 +30,15 @@ fn generic_commands_work_through_every_node() {
         assert_eq!(subscriber.reply(), format!("[message __keyspace@0__:k {event}]"));
     }
     for client in &mut clients {
-        let replies =
-            client.say(&["MULTI", "SET t 5", "EXAMPLE.MAX t 3", "EXAMPLE.MAX t x", "EXAMPLE.MAX t 9", "GET t", "EXEC"]);
+        let replies = client.pipeline(&[
+            "MULTI",
+            "SET t 5",
+            "EXAMPLE.MAX t 3",
+            "EXAMPLE.MAX t x",
+            "EXAMPLE.MAX t 9",
+            "GET t",
+            "EXEC",
+        ]);
         assert_eq!(replies[6], "[+OK :5 -ERR value is not an integer or out of range :9 9]");
     }
     assert_eq!(clients[0].ask("EXAMPLE.MAX k"), "-ERR wrong number of arguments for 'example.max' command");
@@ -63,7 +70,7 @@ fn the_coordinator_validates_generic_commands() {
         (true, "\x0b\0\0\0short", "malformed"),
         (true, "", "malformed"),
     ] {
-        let op = Op { key: Bytes::from("k"), act: Act::Command { writes }, value: value.into() };
+        let op = Op { key: Bytes::from("k"), act: OpKind::Command { writes }, value: value.into() };
         let mut reply = LastReply(String::new());
         store.execute(&op, 1, &mut reply, &mut |_, _| panic!("a rejected command must not write"));
         assert!(reply.0.contains(error), "{}", reply.0);

@@ -9,7 +9,7 @@ use std::thread::JoinHandle;
 
 use trellis::base::slot::Partition;
 
-use crate::running::{DEADLINE, Node, tell, until};
+use crate::running::{DEADLINE, Node, send_inline, until};
 
 /// Number of keys that the writer cycles through.
 const KEYS: usize = 500;
@@ -26,7 +26,7 @@ struct Writer {
 #[derive(Clone, Copy, Default)]
 struct Written {
     acknowledged: usize,
-    asked: usize,
+    attempted: usize,
 }
 
 fn open(target: &str) -> Option<BufReader<TcpStream>> {
@@ -61,7 +61,7 @@ impl Writer {
                 }
                 let Some(connection) = &mut client else { continue };
                 let of = written.entry(n % KEYS).or_default();
-                of.asked = n;
+                of.attempted = n;
                 match ask(connection, &format!("SET key:{} {n}", n % KEYS)) {
                     Some(answer) if answer == "+OK" => of.acknowledged = n,
                     Some(_) => {}
@@ -99,7 +99,7 @@ fn cluster(names: &[&'static str], copies: &str) -> BTreeMap<&'static str, Node>
 }
 
 /// Restarts each node with a new replication factor once it reports `safe_to_stop`.
-fn roll(nodes: &mut BTreeMap<&'static str, Node>, copies: &str, writer: &Writer) {
+fn rolling_restart(nodes: &mut BTreeMap<&'static str, Node>, copies: &str, writer: &Writer) {
     for name in NAMES {
         until(format!("{name} may stop"), || (nodes[name].json("/v1/status")["safe_to_stop"] == true).then_some(()));
         let mut old = nodes.remove(name).expect("it is there");
@@ -135,15 +135,15 @@ fn assert_placed(nodes: &BTreeMap<&'static str, Node>, keys: &[String], copies: 
 }
 
 /// Reads at quorum through a node and expects nothing to be lost.
-fn assert_kept(node: &Node, written: &BTreeMap<usize, Written>) {
+fn assert_no_lost_writes(node: &Node, written: &BTreeMap<usize, Written>) {
     let mut client = open(&node.main).expect("the node accepts connections");
-    for (key, Written { acknowledged, asked }) in written {
+    for (key, Written { acknowledged, attempted }) in written {
         let length = ask(&mut client, &format!("GET key:{key}")).expect("an answer");
         assert!(length.starts_with('$') && length != "$-1", "key:{key} of {acknowledged}: {length}");
         let mut value = String::new();
         client.read_line(&mut value).expect("the value");
         let value: usize = value.trim_end().parse().expect("a number");
-        assert!((*acknowledged..=*asked).contains(&value), "key:{key}: {value}, not {acknowledged} to {asked}");
+        assert!((*acknowledged..=*attempted).contains(&value), "key:{key}: {value}, not {acknowledged} to {attempted}");
     }
 }
 
@@ -155,14 +155,14 @@ fn names(keys: usize) -> Vec<String> {
 fn a_rolling_restart_changes_the_number_of_copies_and_loses_nothing() {
     let mut nodes = cluster(&NAMES, "2");
     let puts: String = names(KEYS).iter().map(|key| format!("SET {key} 0\r\n")).collect();
-    assert_eq!(tell(&nodes["a"].main, &puts, KEYS), "+OK\r\n".repeat(KEYS));
+    assert_eq!(send_inline(&nodes["a"].main, &puts, KEYS), "+OK\r\n".repeat(KEYS));
     for (copies, there_are) in [("3", 3), ("2", 2)] {
         let writer = Writer::start(&nodes);
-        roll(&mut nodes, copies, &writer);
+        rolling_restart(&mut nodes, copies, &writer);
         let written = writer.stop();
         assert!(written.len() == KEYS && written.values().all(|of| of.acknowledged > 0));
         assert_placed(&nodes, &names(KEYS), there_are);
-        nodes.values().for_each(|node| assert_kept(node, &written));
+        nodes.values().for_each(|node| assert_no_lost_writes(node, &written));
     }
 }
 
@@ -170,7 +170,7 @@ fn a_rolling_restart_changes_the_number_of_copies_and_loses_nothing() {
 fn joining_member_raises_the_replication_factor_from_one() {
     let mut nodes = cluster(&NAMES[..3], "1");
     let puts: String = names(KEYS).iter().map(|key| format!("SET {key} 0\r\n")).collect();
-    assert_eq!(tell(&nodes["a"].main, &puts, KEYS), "+OK\r\n".repeat(KEYS));
+    assert_eq!(send_inline(&nodes["a"].main, &puts, KEYS), "+OK\r\n".repeat(KEYS));
     assert_placed(&nodes, &names(KEYS), 1);
     let status = nodes["a"].json("/v1/status");
     assert!(status["not_safe_to_stop"].as_str().is_some_and(|why| why.contains("only copy")), "{status}");
@@ -179,17 +179,17 @@ fn joining_member_raises_the_replication_factor_from_one() {
     let new = start("d", "3", &[&nodes["a"].main]);
     nodes.insert("d", new);
     until("the node is ready", || is_ready(&nodes["d"]));
-    roll(&mut nodes, "3", &writer);
+    rolling_restart(&mut nodes, "3", &writer);
     let written = writer.stop();
     assert_placed(&nodes, &names(KEYS), 3);
-    nodes.values().for_each(|node| assert_kept(node, &written));
+    nodes.values().for_each(|node| assert_no_lost_writes(node, &written));
 }
 
 #[test]
 fn full_replication_covers_new_and_restarted_nodes() {
     let mut nodes = cluster(&NAMES[..3], "all");
     let puts: String = names(KEYS).iter().map(|key| format!("SET {key} value\r\n")).collect();
-    assert_eq!(tell(&nodes["a"].main, &puts, KEYS), "+OK\r\n".repeat(KEYS));
+    assert_eq!(send_inline(&nodes["a"].main, &puts, KEYS), "+OK\r\n".repeat(KEYS));
     let everywhere = |nodes: &BTreeMap<&'static str, Node>, keys: usize| {
         assert_placed(nodes, &names(keys), nodes.len());
         let members = nodes["a"].json("/v1/members");
@@ -205,7 +205,7 @@ fn full_replication_covers_new_and_restarted_nodes() {
     drop(nodes.remove("b"));
     let more: String = names(2 * KEYS)[KEYS..].iter().map(|key| format!("SET {key} value\r\n")).collect();
     let count = |answers: String| answers.matches("+OK").count();
-    assert_eq!(count(tell(&nodes["c"].main, &more, KEYS)), KEYS);
+    assert_eq!(count(send_inline(&nodes["c"].main, &more, KEYS)), KEYS);
     let again = start("b", "all", &[&nodes["a"].main]);
     nodes.insert("b", again);
     until("the node is back", || is_ready(&nodes["b"]));
@@ -214,5 +214,5 @@ fn full_replication_covers_new_and_restarted_nodes() {
     let left = nodes.remove("d").expect("it joined");
     drop(nodes);
     let gets: String = names(2 * KEYS).iter().map(|key| format!("GET {key}\r\n")).collect();
-    assert_eq!(tell(&left.main, &gets, 4 * KEYS), "$5\r\nvalue\r\n".repeat(2 * KEYS));
+    assert_eq!(send_inline(&left.main, &gets, 4 * KEYS), "$5\r\nvalue\r\n".repeat(2 * KEYS));
 }

@@ -5,24 +5,24 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::running::{Node, connect, refused, tell, until};
+use crate::running::{Node, connect, refused, send_inline, until};
 
 const QUICK: [&str; 4] = ["--heartbeat-interval", "100", "--failure-timeout", "1000"];
 
 /// Starts a node with a data directory.
-fn kept(place: &Path, more: &[&str]) -> Node {
-    let place = place.to_str().expect("a UTF-8 path");
-    Node::start(&[&["0", "--data-dir", place], &QUICK[..], more].concat())
+fn start_durable(data_dir: &Path, more: &[&str]) -> Node {
+    let data_dir = data_dir.to_str().expect("a UTF-8 path");
+    Node::start(&[&["0", "--data-dir", data_dir], &QUICK[..], more].concat())
 }
 
 /// A node's main and admin addresses, as `host:port`.
 type Address = (String, String);
 
 /// Restarts a node on the same ports, without seeds.
-fn again(place: &Path, (main, admin): &Address, more: &[&str]) -> Node {
-    let place = place.to_str().expect("a UTF-8 path");
+fn restart(data_dir: &Path, (main, admin): &Address, more: &[&str]) -> Node {
+    let data_dir = data_dir.to_str().expect("a UTF-8 path");
     let [port, admin] = [main, admin].map(|address| address.rsplit(':').next().expect("host:port"));
-    Node::start(&[&[port, "--data-dir", place, "--admin-port", admin], &QUICK[..], more].concat())
+    Node::start(&[&[port, "--data-dir", data_dir, "--admin-port", admin], &QUICK[..], more].concat())
 }
 
 fn addresses(nodes: &[Node]) -> Vec<Address> {
@@ -38,48 +38,48 @@ fn kill(mut node: Node) {
 #[test]
 fn single_node_recovers_its_writes_and_id() {
     for fsync in ["always", "everysec", "os"] {
-        let place = tempfile::tempdir().expect("a directory");
-        let start = || kept(place.path(), &["--fsync", fsync, "--threads", "3"]);
+        let data_dir = tempfile::tempdir().expect("a directory");
+        let start = || start_durable(data_dir.path(), &["--fsync", fsync, "--threads", "3"]);
         let node = start();
         let id = node.json("/v1/status")["node_id"].clone();
         let sets: String = (0..500).map(|n| format!("SET k{n} v{n}\r\n")).collect();
-        assert_eq!(tell(&node.main, &sets, 500), "+OK\r\n".repeat(500));
+        assert_eq!(send_inline(&node.main, &sets, 500), "+OK\r\n".repeat(500));
         assert_eq!(
-            tell(&node.main, "DEL k1 k2\r\nINCR n\r\nINCR n\r\nSET short x PX 1\r\nEXPIRE k3 1000\r\n", 5),
+            send_inline(&node.main, "DEL k1 k2\r\nINCR n\r\nINCR n\r\nSET short x PX 1\r\nEXPIRE k3 1000\r\n", 5),
             ":2\r\n:1\r\n:2\r\n+OK\r\n:1\r\n"
         );
         kill(node);
         // A different thread count maps partitions to different shards.
-        let node = kept(place.path(), &["--fsync", fsync, "--threads", "2"]);
+        let node = start_durable(data_dir.path(), &["--fsync", fsync, "--threads", "2"]);
         let status = node.json("/v1/status");
         assert_eq!((&status["node_id"], &status["disk"]["fsync"]), (&id, &fsync.into()));
         assert_eq!(
-            tell(&node.main, "GET k1\r\nGET short\r\nGET n\r\nGET k499\r\n", 6),
+            send_inline(&node.main, "GET k1\r\nGET short\r\nGET n\r\nGET k499\r\n", 6),
             "$-1\r\n$-1\r\n$1\r\n2\r\n$4\r\nv499\r\n"
         );
-        assert_eq!(tell(&node.main, "DBSIZE\r\nFLUSHALL\r\nSET k9 new\r\n", 3), ":499\r\n+OK\r\n+OK\r\n");
+        assert_eq!(send_inline(&node.main, "DBSIZE\r\nFLUSHALL\r\nSET k9 new\r\n", 3), ":499\r\n+OK\r\n+OK\r\n");
         kill(node);
         let node = start();
-        assert_eq!(tell(&node.main, "DBSIZE\r\nGET k9\r\n", 3), ":1\r\n$3\r\nnew\r\n");
+        assert_eq!(send_inline(&node.main, "DBSIZE\r\nGET k9\r\n", 3), ":1\r\n$3\r\nnew\r\n");
     }
 }
 
 #[test]
 fn foreign_directory_is_rejected() {
-    let place = tempfile::tempdir().expect("a directory");
-    let path = place.path().to_str().expect("a UTF-8 path");
+    let data_dir = tempfile::tempdir().expect("a directory");
+    let path = data_dir.path().to_str().expect("a UTF-8 path");
     let refusal = |more: &[&str]| {
         let output = refused(&[&["0", "--data-dir", path], more].concat());
         assert_eq!(output.status.code(), Some(1));
         let text = String::from_utf8(output.stderr).expect("text");
         text.lines().rev().find(|line| line.starts_with("trellis: ")).map(str::to_owned).expect("the reason")
     };
-    let node = kept(place.path(), &["--node-id", "one"]);
+    let node = start_durable(data_dir.path(), &["--node-id", "one"]);
     assert!(refusal(&[]).ends_with("is in use by another process"));
     kill(node);
     assert!(refusal(&["--node-id", "two"]).ends_with("belongs to node `one`, not `two`"));
     assert!(refusal(&["--cluster-name", "other"]).ends_with("belongs to cluster `trellis`, not `other`"));
-    let log = place.path().join("log-0000000001");
+    let log = data_dir.path().join("log-0000000001");
     let mut bytes = std::fs::read(&log).expect("the first log");
     bytes[8] = 9;
     std::fs::write(&log, bytes).expect("it can be changed");
@@ -89,14 +89,15 @@ fn foreign_directory_is_rejected() {
 /// `tests/data/format-2` is a released format and must remain readable. Do not regenerate it.
 #[test]
 fn format_2_directory_is_readable() {
-    let place = tempfile::tempdir().expect("a directory");
+    let data_dir = tempfile::tempdir().expect("a directory");
     for file in std::fs::read_dir("tests/data/format-2").expect("the fixture exists") {
         let file = file.expect("a file");
-        std::fs::copy(file.path(), place.path().join(file.file_name())).expect("it can be copied");
+        std::fs::copy(file.path(), data_dir.path().join(file.file_name())).expect("it can be copied");
     }
-    let node = kept(place.path(), &[]);
+    let node = start_durable(data_dir.path(), &[]);
     assert_eq!(node.json("/v1/status")["node_id"], "first");
-    let answers = tell(&node.main, "GET plain\r\nGET dead\r\nGET counter\r\nPEXPIRETIME mortal\r\nDBSIZE\r\n", 7);
+    let answers =
+        send_inline(&node.main, "GET plain\r\nGET dead\r\nGET counter\r\nPEXPIRETIME mortal\r\nDBSIZE\r\n", 7);
     assert_eq!(answers, "$5\r\nvalue\r\n$-1\r\n$2\r\n42\r\n:4102444800000\r\n:3\r\n");
 }
 
@@ -143,10 +144,12 @@ impl Writer {
     fn check(&self, address: &str) {
         for (at, (begun, done)) in self.keys.iter().enumerate() {
             let answer = until("an answer at quorum", || {
-                let answer = tell(address, &format!("TRELLIS CONSISTENCY quorum\r\nGET w{}:{at}\r\n", self.number), 2);
+                let answer =
+                    send_inline(address, &format!("TRELLIS CONSISTENCY quorum\r\nGET w{}:{at}\r\n", self.number), 2);
                 let line = answer.lines().nth(1)?.to_owned();
-                let value =
-                    || tell(address, &format!("GET w{}:{at}\r\n", self.number), 2).lines().nth(1).map(str::to_owned);
+                let value = || {
+                    send_inline(address, &format!("GET w{}:{at}\r\n", self.number), 2).lines().nth(1).map(str::to_owned)
+                };
                 match line.as_str() {
                     "$-1" => Some(None),
                     line if line.starts_with('$') => Some(value()),
@@ -163,12 +166,12 @@ impl Writer {
 
 #[test]
 fn three_nodes_killed_at_once_under_load_have_everything_acknowledged_and_need_no_seeds() {
-    let places: Vec<_> = (0..3).map(|_| tempfile::tempdir().expect("a directory")).collect();
+    let data_dirs: Vec<_> = (0..3).map(|_| tempfile::tempdir().expect("a directory")).collect();
     let options = ["--fsync", "always", "--consistency", "quorum", "--threads", "2"];
-    let mut nodes = vec![kept(places[0].path(), &options)];
-    for place in &places[1..] {
+    let mut nodes = vec![start_durable(data_dirs[0].path(), &options)];
+    for data_dir in &data_dirs[1..] {
         let seed = nodes[0].main.clone();
-        nodes.push(kept(place.path(), &[&[seed.as_str()], &options[..]].concat()));
+        nodes.push(start_durable(data_dir.path(), &[&[seed.as_str()], &options[..]].concat()));
     }
     let complete = |nodes: &[Node]| {
         for node in nodes {
@@ -195,7 +198,7 @@ fn three_nodes_killed_at_once_under_load_have_everything_acknowledged_and_need_n
             nodes.iter().for_each(|node| node.signal("KILL"));
             nodes.drain(..).for_each(kill);
         });
-        nodes = places.iter().zip(&addresses).map(|(place, at)| again(place.path(), at, &options)).collect();
+        nodes = data_dirs.iter().zip(&addresses).map(|(data_dir, at)| restart(data_dir.path(), at, &options)).collect();
         // Alternate between checking immediately and after recovery.
         if round % 2 == 1 {
             complete(&nodes);
@@ -206,26 +209,26 @@ fn three_nodes_killed_at_once_under_load_have_everything_acknowledged_and_need_n
 
 #[test]
 fn two_of_three_that_return_take_writes_at_quorum_without_the_third() {
-    let places: Vec<_> = (0..3).map(|_| tempfile::tempdir().expect("a directory")).collect();
-    let mut nodes = vec![kept(places[0].path(), &[])];
-    for place in &places[1..] {
+    let data_dirs: Vec<_> = (0..3).map(|_| tempfile::tempdir().expect("a directory")).collect();
+    let mut nodes = vec![start_durable(data_dirs[0].path(), &[])];
+    for data_dir in &data_dirs[1..] {
         let seed = nodes[0].main.clone();
-        nodes.push(kept(place.path(), &[&seed]));
+        nodes.push(start_durable(data_dir.path(), &[&seed]));
     }
     until("all hold everything", || {
         let status = nodes[0].json("/v1/status");
         (status["under_replicated_partitions"] == 0 && status["members"].as_array()?.len() == 3).then_some(())
     });
-    assert_eq!(tell(&nodes[2].main, "TRELLIS CONSISTENCY quorum\r\nSET k before\r\n", 2), "+OK\r\n+OK\r\n");
+    assert_eq!(send_inline(&nodes[2].main, "TRELLIS CONSISTENCY quorum\r\nSET k before\r\n", 2), "+OK\r\n+OK\r\n");
     let addresses = addresses(&nodes);
     nodes.drain(..).for_each(kill);
-    let nodes: Vec<Node> = (0..2).map(|at| again(places[at].path(), &addresses[at], &[])).collect();
+    let nodes: Vec<Node> = (0..2).map(|at| restart(data_dirs[at].path(), &addresses[at], &[])).collect();
     until("a write at quorum", || {
-        let answer = tell(&nodes[1].main, "TRELLIS CONSISTENCY quorum\r\nAPPEND k -and-after\r\n", 2);
+        let answer = send_inline(&nodes[1].main, "TRELLIS CONSISTENCY quorum\r\nAPPEND k -and-after\r\n", 2);
         (answer == "+OK\r\n:16\r\n").then_some(())
     });
     assert_eq!(
-        tell(&nodes[0].main, "TRELLIS CONSISTENCY quorum\r\nGET k\r\n", 3),
+        send_inline(&nodes[0].main, "TRELLIS CONSISTENCY quorum\r\nGET k\r\n", 3),
         "+OK\r\n$16\r\nbefore-and-after\r\n"
     );
 }
@@ -234,29 +237,29 @@ fn two_of_three_that_return_take_writes_at_quorum_without_the_third() {
 #[test]
 fn offloaded_values_are_readable_and_durable() {
     const KEYS: usize = 4_000;
-    let place = tempfile::tempdir().expect("a directory");
+    let data_dir = tempfile::tempdir().expect("a directory");
     let options = ["--eviction", "disk", "--max-memory", "2mb", "--threads", "2"];
     let value = |n: usize, round: usize| format!("{n}.{round}.{}", "v".repeat(2_000));
     let set = |node: &Node, keys: std::ops::Range<usize>, round| {
         for part in keys.collect::<Vec<_>>().chunks(500) {
             let sets: String = part.iter().map(|n| format!("SET k{n} {}\r\n", value(*n, round))).collect();
-            assert_eq!(tell(&node.main, &sets, part.len()), "+OK\r\n".repeat(part.len()));
+            assert_eq!(send_inline(&node.main, &sets, part.len()), "+OK\r\n".repeat(part.len()));
         }
     };
     let has_all = |node: &Node| {
         for n in 0..KEYS {
             let round = usize::from(n < KEYS / 2);
             let expected = value(n, round);
-            let told = tell(&node.main, &format!("GET k{n}\r\n"), 2);
-            assert_eq!(told, format!("${}\r\n{expected}\r\n", expected.len()), "k{n}");
+            let response = send_inline(&node.main, &format!("GET k{n}\r\n"), 2);
+            assert_eq!(response, format!("${}\r\n{expected}\r\n", expected.len()), "k{n}");
         }
     };
-    let node = kept(place.path(), &options);
+    let node = start_durable(data_dir.path(), &options);
     set(&node, 0..KEYS, 0);
     set(&node, 0..KEYS / 2, 1);
     has_all(&node);
-    assert_eq!(tell(&node.main, "APPEND k7 +\r\nSTRLEN k7\r\nDBSIZE\r\n", 3), ":2005\r\n:2005\r\n:4000\r\n");
-    assert_eq!(tell(&node.main, "SET k7 short\r\nDEL k7\r\n", 2), "+OK\r\n:1\r\n");
+    assert_eq!(send_inline(&node.main, "APPEND k7 +\r\nSTRLEN k7\r\nDBSIZE\r\n", 3), ":2005\r\n:2005\r\n:4000\r\n");
+    assert_eq!(send_inline(&node.main, "SET k7 short\r\nDEL k7\r\n", 2), "+OK\r\n:1\r\n");
     set(&node, 7..8, 1);
     let page = node.http("GET", "/metrics").1;
     let metric =
@@ -264,7 +267,7 @@ fn offloaded_values_are_readable_and_durable() {
     assert!(metric("trellis_cold_values_written_total") > 3_000.0 && metric("trellis_evicted_keys_total") == 0.0);
     assert!(metric("trellis_memory_bytes") < 3e6);
     kill(node);
-    let node = kept(place.path(), &options);
+    let node = start_durable(data_dir.path(), &options);
     has_all(&node);
 }
 
@@ -272,13 +275,13 @@ fn offloaded_values_are_readable_and_durable() {
 fn batch_reads_succeed_during_offload() {
     const KEYS: usize = 4_000;
     const TOGETHER: usize = 40;
-    let place = tempfile::tempdir().expect("a directory");
-    let node = kept(place.path(), &["--eviction", "disk", "--max-memory", "2mb", "--threads", "1"]);
+    let data_dir = tempfile::tempdir().expect("a directory");
+    let node = start_durable(data_dir.path(), &["--eviction", "disk", "--max-memory", "2mb", "--threads", "1"]);
     let main = &node.main;
     let set = |first: usize| {
         let keys = first..first + 500;
         let sets: String = keys.map(|n| format!("SET k{n} {n}.{}\r\n", "v".repeat(2_000))).collect();
-        assert_eq!(tell(main, &sets, 500), "+OK\r\n".repeat(500));
+        assert_eq!(send_inline(main, &sets, 500), "+OK\r\n".repeat(500));
     };
     (0..KEYS).step_by(500).for_each(set);
     let done = AtomicU64::new(0);
@@ -289,9 +292,9 @@ fn batch_reads_succeed_during_offload() {
                 for round in 0..30 {
                     let keys: Vec<usize> = (0..TOGETHER).map(|n| (round * 31 + reader + n * 97) % KEYS).collect();
                     let names: String = keys.iter().map(|n| format!(" k{n}")).collect();
-                    let told = tell(main, &format!("MGET{names}\r\n"), 1 + 2 * TOGETHER);
+                    let response = send_inline(main, &format!("MGET{names}\r\n"), 1 + 2 * TOGETHER);
                     let begins = |(n, line): (&usize, &str)| line.starts_with(&format!("{n}.v"));
-                    assert!(keys.iter().zip(told.lines().skip(2).step_by(2)).all(begins), "{told}");
+                    assert!(keys.iter().zip(response.lines().skip(2).step_by(2)).all(begins), "{response}");
                 }
                 done.fetch_add(1, Ordering::Relaxed);
             });

@@ -5,7 +5,7 @@ mod embedded;
 
 use trellis::actors::node::block_on;
 use trellis::base::counters::Counter;
-use trellis::base::op::{Act, OpRef};
+use trellis::base::op::{OpKind, OpRef};
 use trellis::base::reply;
 use trellis::base::slot::Partition;
 use trellis::client::Level;
@@ -13,7 +13,7 @@ use trellis::protocol::native::{Forward, Message};
 
 use self::embedded::{Embedded, await_replicated};
 use crate::client::Wire;
-use crate::running::{tell, until};
+use crate::running::{send_inline, until};
 
 const HOUR_MS: i64 = 3_600_000;
 
@@ -25,7 +25,7 @@ fn keys_of(node: &Embedded) -> impl Iterator<Item = String> {
 
 /// Runs one command at a consistency level and returns the first line of its reply.
 fn run(node: &Embedded, level: &str, command: &str) -> String {
-    let replies = tell(&node.address, &format!("TRELLIS CONSISTENCY {level}\r\n{command}\r\n"), 2);
+    let replies = send_inline(&node.address, &format!("TRELLIS CONSISTENCY {level}\r\n{command}\r\n"), 2);
     replies.strip_prefix("+OK\r\n").expect("a valid level").trim_end().to_owned()
 }
 
@@ -44,11 +44,11 @@ fn a_retried_incr_counts_once_although_its_first_coordinator_was_two_seconds_beh
             together: false,
             retry,
             begun_ms,
-            ops: vec![(1, OpRef { key: key.as_bytes(), act: Act::Incr { by: 1 }, value: b"" })],
+            ops: vec![(1, OpRef { key: key.as_bytes(), act: OpKind::Incr { by: 1 }, value: b"" })],
         };
         let mut wire = Wire::to(&node.address);
-        wire.say(&Message::Relay { id: 1, start_by: node.handles().clock.unix_ms() + 1_000, forward });
-        wire.hear().expect("a reply");
+        wire.send(&Message::Relay { id: 1, start_by: node.handles().clock.unix_ms() + 1_000, forward });
+        wire.receive().expect("a reply");
     };
     attempt(&nodes[0], false);
     // After a restart the replicas have the value but not the request ID, as they do after repair.

@@ -3,7 +3,7 @@
 use serde_json::Value as Json;
 
 use crate::running::cli::{cli, expect};
-use crate::running::{Node, tell, until};
+use crate::running::{Node, send_inline, until};
 
 const KEYS: usize = 300;
 
@@ -15,14 +15,14 @@ fn start(name: &str, weight: &str, seeds: &[&str]) -> Node {
 /// Sets every key to one value through a node, at a level.
 fn set(node: &Node, level: &str, value: &str) {
     let sets: String = (0..KEYS).map(|n| format!("SET key:{n} {value}\r\n")).collect();
-    let answers = tell(&node.main, &format!("TRELLIS CONSISTENCY {level}\r\n{sets}"), 1 + KEYS);
+    let answers = send_inline(&node.main, &format!("TRELLIS CONSISTENCY {level}\r\n{sets}"), 1 + KEYS);
     assert_eq!(answers, "+OK\r\n".repeat(1 + KEYS));
 }
 
 /// Expects every key to have that value, read through a node at quorum.
 fn assert_set(node: &Node, value: &str) {
     let gets: String = (0..KEYS).map(|n| format!("GET key:{n}\r\n")).collect();
-    let answers = tell(&node.main, &format!("TRELLIS CONSISTENCY quorum\r\n{gets}"), 1 + 2 * KEYS);
+    let answers = send_inline(&node.main, &format!("TRELLIS CONSISTENCY quorum\r\n{gets}"), 1 + 2 * KEYS);
     assert_eq!(answers, "+OK\r\n".to_owned() + &format!("${}\r\n{value}\r\n", value.len()).repeat(KEYS));
 }
 

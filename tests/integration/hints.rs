@@ -1,6 +1,6 @@
 //! Hinted handoff: coordinators record the writes that a paused member misses and deliver them when it resumes.
 
-use crate::running::{Node, parse_metrics, tell, until};
+use crate::running::{Node, parse_metrics, send_inline, until};
 
 const KEYS: usize = 300;
 
@@ -15,7 +15,7 @@ fn count(nodes: &[Node], counter: &str) -> f64 {
 /// Writes every key a few times.
 fn write(to: &Node) {
     let sets: String = (0..5).flat_map(|n| (0..KEYS).map(move |key| format!("SET k{key} v{n}\r\n"))).collect();
-    assert_eq!(tell(&to.main, &sets, 5 * KEYS), "+OK\r\n".repeat(5 * KEYS));
+    assert_eq!(send_inline(&to.main, &sets, 5 * KEYS), "+OK\r\n".repeat(5 * KEYS));
 }
 
 #[test]
@@ -33,7 +33,7 @@ fn one_hint_per_key_is_stored_and_delivered() {
     }
     write(&nodes[0]);
     assert_eq!(pending(&nodes), KEYS as u64);
-    let refused = tell(&nodes[0].main, "TRELLIS CONSISTENCY all\r\nSET k0 x\r\n", 2);
+    let refused = send_inline(&nodes[0].main, "TRELLIS CONSISTENCY all\r\nSET k0 x\r\n", 2);
     assert!(refused.starts_with("+OK\r\n-NOQUORUM ") && refused.ends_with("applied: no\r\n"), "{refused}");
     assert_eq!(pending(&nodes), KEYS as u64, "it counts towards no level");
 

@@ -5,18 +5,18 @@ use std::io::{Read, Write};
 use std::os::unix::fs::MetadataExt;
 
 use crate::inputs::saved_forms;
-use crate::running::cli::{cli, cli_with, shown};
-use crate::running::{Node, program, tell};
+use crate::running::cli::{cli, cli_with, stdout_of};
+use crate::running::{Node, program, send_inline};
 
 /// Imports into an empty node and expects these keys, and this error unless it is empty.
 #[track_caller]
 fn expect_import(node: &Node, file: &[u8], keys: &str, error: &str) {
-    assert_eq!(tell(&node.main, "FLUSHALL\r\n", 1), "+OK\r\n");
+    assert_eq!(send_inline(&node.main, "FLUSHALL\r\n", 1), "+OK\r\n");
     let output = cli_with(&node.main, &[b"import", b"-"], file);
     let message = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(i32::from(!error.is_empty())), "{message}");
     assert!(message.contains(error) && !message.contains('\x1b'), "{error}: {message}");
-    assert_eq!(shown(&cli(&node.main, "keys")).replace('\n', " ").trim_end(), keys, "{message}");
+    assert_eq!(stdout_of(&cli(&node.main, "keys")).replace('\n', " ").trim_end(), keys, "{message}");
 }
 
 #[test]
@@ -29,7 +29,7 @@ fn every_saved_form_is_imported() {
     let commands = format!("SET a 1\n{}SET 😀 2 EX 600\n", "# it's a comment\n".repeat(5000));
     for form in [json, &commands].into_iter().flat_map(saved_forms) {
         expect_import(&node, &form, "a 😀", "");
-        let ttl: u32 = tell(&node.main, "TTL 😀\r\n", 1)[1..].trim_end().parse().expect("a number");
+        let ttl: u32 = send_inline(&node.main, "TTL 😀\r\n", 1)[1..].trim_end().parse().expect("a number");
         assert!((500..=600).contains(&ttl));
     }
 }
@@ -77,7 +77,7 @@ fn other_databases_and_uncommitted_transactions_are_not_imported() {
 fn export_replaces_files_privately_and_atomically_and_streams_to_pipes() {
     const LINE: &str = "{\"key\":\"k\",\"value\":\"v\"}\n";
     let node = Node::start(&["0"]);
-    shown(&cli(&node.main, "put k v"));
+    stdout_of(&cli(&node.main, "put k v"));
     let dir = tempfile::tempdir().expect("a directory");
     let shell = |script: &str| {
         let script = format!("save() {{ \"$0\" {} export \"$@\"; }}; {script}", node.main);
@@ -97,9 +97,9 @@ fn export_replaces_files_privately_and_atomically_and_streams_to_pipes() {
 fn control_characters_are_escaped_on_a_terminal_and_exact_in_a_pipe() {
     const TEXT: &str = "é\x1b[2J\u{9b}";
     let node = Node::start(&["0"]);
-    shown(&cli(&node.main, &format!("put {TEXT} {TEXT}")));
-    assert_eq!(shown(&cli(&node.main, &format!("get {TEXT}"))), TEXT);
-    assert_eq!(shown(&cli(&node.main, "keys")), format!("{TEXT}\n"));
+    stdout_of(&cli(&node.main, &format!("put {TEXT} {TEXT}")));
+    assert_eq!(stdout_of(&cli(&node.main, &format!("get {TEXT}"))), TEXT);
+    assert_eq!(stdout_of(&cli(&node.main, "keys")), format!("{TEXT}\n"));
     for line in ["keys", "keys --json", &format!("get {TEXT}"), "export -", "export /dev/stdout --format resp"] {
         let pty = nix::pty::openpty(None, None).expect("a terminal");
         let mut marker = fs::File::from(pty.slave.try_clone().expect("a descriptor"));

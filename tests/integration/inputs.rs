@@ -3,8 +3,8 @@
 use tempfile::NamedTempFile;
 use trellis::access::keys::ClusterKeys;
 
-use crate::running::cli::{cli, cli_with, shown};
-use crate::running::{Node, program, refused, tell, until};
+use crate::running::cli::{cli, cli_with, stdout_of};
+use crate::running::{Node, program, refused, send_inline, until};
 
 const KEY: &str = "example-key-aaaaaaaaaaaaaaaaaaaaaaaa\n";
 
@@ -81,11 +81,11 @@ fn mistakes_are_named_without_revealing_secrets() {
 #[test]
 fn a_password_works_in_every_saved_form() {
     for form in saved_forms("pässword\n") {
-        let (_users, users) = save("users-file", shown(&cli_with("user", &[b"shop"], &form)));
+        let (_users, users) = save("users-file", stdout_of(&cli_with("user", &[b"shop"], &form)));
         let (_password, password) = save("password-file", form);
         let node = Node::start(&["0", &password, &users]);
-        assert_eq!(tell(&node.main, "AUTH pässword\r\nAUTH shop pässword\r\n", 2), "+OK\r\n+OK\r\n");
-        shown(&cli(&node.main, &format!("put k v --user shop {password}")));
+        assert_eq!(send_inline(&node.main, "AUTH pässword\r\nAUTH shop pässword\r\n", 2), "+OK\r\n+OK\r\n");
+        stdout_of(&cli(&node.main, &format!("put k v --user shop {password}")));
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::running::{Node, parse_metrics, tell, until};
+use crate::running::{Node, parse_metrics, send_inline, until};
 
 const KEYS: usize = 3_000;
 const VALUE_BYTES: usize = 10_000;
@@ -21,7 +21,7 @@ fn value(key: usize, round: usize) -> String {
 fn write(node: &Node, keys: impl Iterator<Item = usize>, round: usize) {
     let set = |key| format!("*3\r\n$3\r\nSET\r\n$5\r\n{key:05}\r\n${VALUE_BYTES}\r\n{}\r\n", value(key, round));
     for batch in keys.map(set).collect::<Vec<_>>().chunks(100) {
-        assert_eq!(tell(&node.main, &batch.concat(), batch.len()), "+OK\r\n".repeat(batch.len()));
+        assert_eq!(send_inline(&node.main, &batch.concat(), batch.len()), "+OK\r\n".repeat(batch.len()));
     }
 }
 
@@ -56,7 +56,7 @@ fn overwritten_values_are_reclaimed_and_live_values_survive() {
     for first in (0..KEYS).step_by(100) {
         let gets: String = (first..first + 100).map(|key| format!("GET {key:05}\r\n")).collect();
         let expected = (first..first + 100).map(|key| value(key, last_round(key)));
-        assert!(tell(&node.main, &gets, 200).lines().skip(1).step_by(2).eq(expected), "keys from {first}");
+        assert!(send_inline(&node.main, &gets, 200).lines().skip(1).step_by(2).eq(expected), "keys from {first}");
     }
 }
 
@@ -74,7 +74,7 @@ fn deleted_values_are_reclaimed_without_further_writes() {
         let mut node = start(dir.path(), "2mb");
         write(&node, 0..KEYS, 0);
         until("values on disk", || (size(&cold) > 8 * MIB).then_some(()));
-        tell(&node.main, &commands, commands.lines().count());
+        send_inline(&node.main, &commands, commands.lines().count());
         if restarts {
             drop(node);
             node = start(dir.path(), "2mb");
@@ -90,6 +90,6 @@ fn a_snapshot_of_flushed_data_is_replaced() {
     let node = start(dir.path(), "64mb");
     write(&node, 0..KEYS, 0);
     until("a snapshot", || (!dir.path().join("log-0000000001").exists()).then_some(()));
-    assert_eq!(tell(&node.main, "FLUSHALL\r\n", 1), "+OK\r\n");
+    assert_eq!(send_inline(&node.main, "FLUSHALL\r\n", 1), "+OK\r\n");
     wait_for_size(dir.path(), 2 * MIB);
 }

@@ -3,8 +3,8 @@
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
-use crate::running::cli::{cli, cli_with, expect, shown};
-use crate::running::{Node, program, tell, until};
+use crate::running::cli::{cli, cli_with, expect, stdout_of};
+use crate::running::{Node, program, send_inline, until};
 use serde_json::Value as Json;
 
 #[test]
@@ -13,7 +13,7 @@ fn starting_node_delays_requests_until_it_reaches_its_peers() {
     expect(&cli(&first.main, "put key value"), 0, "OK\n", "");
     for _ in 0..5 {
         let next = Node::start(&["0", &first.main]);
-        assert_eq!(tell(&next.main, "GET key\r\n", 2), "$5\r\nvalue\r\n");
+        assert_eq!(send_inline(&next.main, "GET key\r\n", 2), "$5\r\nvalue\r\n");
     }
 }
 
@@ -119,7 +119,7 @@ fn weight_change_is_planned_and_applied_at_runtime() {
     for n in 0..300 {
         expect(&cli_with(at[0], &[b"put", format!("key:{n}").as_bytes(), b"v"], b""), 0, "OK\n", "");
     }
-    let planned = |line: &str| -> Json { serde_json::from_str(&shown(&cli(at[1], line))).expect("JSON") };
+    let planned = |line: &str| -> Json { serde_json::from_str(&stdout_of(&cli(at[1], line))).expect("JSON") };
     let of =
         |plan: &Json, id: &str| plan["members"].as_array().expect("a list").iter().find(|m| m["id"] == id).cloned();
     let leave = planned("plan leave b --json");
@@ -128,7 +128,7 @@ fn weight_change_is_planned_and_applied_at_runtime() {
     assert!(b["gives"]["keys"].as_u64() > Some(100) && leave["moves"]["bytes"].as_u64() > Some(0), "{leave}");
     let join = planned("plan join --id d --weight 2 --json");
     assert!(of(&join, "d").expect("it would be one")["gets"]["partitions"].as_u64() > Some(500), "{join}");
-    assert!(shown(&cli(at[1], "plan share c --weight 0")).contains("THEN"));
+    assert!(stdout_of(&cli(at[1], "plan share c --weight 0")).contains("THEN"));
     expect(&cli(at[0], "plan leave nobody"), 1, "", "no such member\n");
     expect(&cli(at[0], "plan join --id a"), 1, "", "`a` is a member already\n");
 
@@ -141,7 +141,7 @@ fn weight_change_is_planned_and_applied_at_runtime() {
         (&c["weight"], &c["zone"], &c["partitions"], &c["holds"]),
         (&0.into(), &"far".into(), &0.into(), &0.into())
     );
-    let plan: Json = serde_json::from_str(&shown(&cli(at[2], "plan leave a --json"))).expect("JSON");
+    let plan: Json = serde_json::from_str(&stdout_of(&cli(at[2], "plan leave a --json"))).expect("JSON");
     assert_eq!(plan["copies_after"], 1);
     expect(&cli(at[2], "share c --weight 1 --zone -"), 0, "changed\n", "");
     rests();

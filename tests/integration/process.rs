@@ -7,7 +7,7 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::time::Duration;
 
-use crate::running::{DEADLINE, Node, connect, harm, parse_metrics, refused, tell, until};
+use crate::running::{DEADLINE, Node, connect, inject_fault, parse_metrics, refused, send_inline, until};
 use serde_json::Value as Json;
 use trellis::base::id::NodeId;
 use trellis::base::slot::Slot;
@@ -21,7 +21,7 @@ fn is_served_address(text: &str) -> bool {
 }
 
 /// Sends inline commands, half-closes the socket and returns all replies.
-fn say(path: &Path, commands: &str) -> String {
+fn send_unix(path: &Path, commands: &str) -> String {
     let mut stream = UnixStream::connect(path).expect("the socket is there");
     stream.set_read_timeout(Some(DEADLINE)).expect("a nonzero timeout");
     stream.write_all(commands.as_bytes()).expect("the node reads");
@@ -118,14 +118,14 @@ fn writes_accepted_before_joining_are_replicated() {
     let node = Node::start(&["0", &seed.main]);
     assert_eq!(node.http("GET", "/health/ready").0, 503);
     // Level `one` needs only the local replica.
-    assert_eq!(tell(&node.main, "SET k v\r\nGET k\r\n", 3), "+OK\r\n$1\r\nv\r\n");
+    assert_eq!(send_inline(&node.main, "SET k v\r\nGET k\r\n", 3), "+OK\r\n$1\r\nv\r\n");
     // A node that has not joined cannot form a quorum by itself.
-    let refused = tell(&node.main, "TRELLIS CONSISTENCY quorum\r\nSET k w\r\n", 2);
+    let refused = send_inline(&node.main, "TRELLIS CONSISTENCY quorum\r\nSET k w\r\n", 2);
     assert!(refused.starts_with("+OK\r\n-NOQUORUM ") && refused.ends_with("applied: no\r\n"), "{refused}");
     seed.signal("CONT");
-    until("the seed has it", || (tell(&seed.main, "GET k\r\n", 1) == "$1\r\n").then_some(()));
+    until("the seed has it", || (send_inline(&seed.main, "GET k\r\n", 1) == "$1\r\n").then_some(()));
     until("ready", || (node.http("GET", "/health/ready").0 == 200).then_some(()));
-    assert_eq!(tell(&node.main, "GET k\r\n", 2), "$1\r\nv\r\n");
+    assert_eq!(send_inline(&node.main, "GET k\r\n", 2), "$1\r\nv\r\n");
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn signals_shut_down_cleanly_with_open_connections() {
 fn reload_without_secrets_is_harmless() {
     let mut node = Node::start(&["0"]);
     node.signal("HUP");
-    assert_eq!(tell(&node.main, "PING\r\n", 1), "+PONG\r\n");
+    assert_eq!(send_inline(&node.main, "PING\r\n", 1), "+PONG\r\n");
     node.signal("TERM");
     assert_eq!(node.wait().0, Some(0));
 }
@@ -164,7 +164,7 @@ fn reload_without_secrets_is_harmless() {
 #[test]
 fn an_actor_that_panics_stops_the_node_with_exit_code_70() {
     let mut node = Node::start(&["0"]);
-    harm(&node, b"POST debug/panic");
+    inject_fault(&node, b"POST debug/panic");
     let (code, took, _) = node.wait();
     assert_eq!(code, Some(70), "{}", node.log());
     assert!(took < STOP_TIME_MAX, "{took:?}");
@@ -173,7 +173,7 @@ fn an_actor_that_panics_stops_the_node_with_exit_code_70() {
 #[test]
 fn hung_actor_is_reported_and_does_not_block_exit() {
     let mut node = Node::start(&["0"]);
-    harm(&node, b"POST debug/hang");
+    inject_fault(&node, b"POST debug/hang");
     let (status, body) =
         until("the gossip hangs", || Some(node.http("GET", "/health/live")).filter(|(s, _)| *s == 503));
     assert!(body.contains("gossip"), "{status}: {body}");
@@ -229,8 +229,8 @@ fn inline_commands_work_over_the_unix_socket() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("socket");
     let mut node = Node::start(&["0", "--unix", path.to_str().expect("a UTF-8 path")]);
-    assert_eq!(say(&path, "SET foo bar\r\nGET foo\r\n"), "+OK\r\n$3\r\nbar\r\n");
-    assert_eq!(say(&path, "GET \"foo\"\nECHO 'a b'\n"), "$3\r\nbar\r\n$3\r\na b\r\n");
+    assert_eq!(send_unix(&path, "SET foo bar\r\nGET foo\r\n"), "+OK\r\n$3\r\nbar\r\n");
+    assert_eq!(send_unix(&path, "GET \"foo\"\nECHO 'a b'\n"), "$3\r\nbar\r\n$3\r\na b\r\n");
     node.signal("TERM");
     assert_eq!(node.wait().0, Some(0));
     assert!(!path.exists(), "a node that stopped in order leaves no socket behind");
@@ -243,13 +243,13 @@ fn only_a_stale_unix_socket_is_replaced() {
     let name = path.to_str().expect("a UTF-8 path");
     drop(UnixListener::bind(&path).expect("a socket file that nobody serves"));
     let _node = Node::start(&["0", "--unix", name]);
-    assert_eq!(say(&path, "PING\r\n"), "+PONG\r\n");
+    assert_eq!(send_unix(&path, "PING\r\n"), "+PONG\r\n");
 
     let second = refused(&["0", "--unix", name]);
     let reason = String::from_utf8_lossy(&second.stderr).into_owned();
     assert_eq!(second.status.code(), Some(1), "{reason}");
     assert!(reason.contains(name), "{reason}");
-    assert_eq!(say(&path, "PING\r\n"), "+PONG\r\n", "the first is untouched");
+    assert_eq!(send_unix(&path, "PING\r\n"), "+PONG\r\n", "the first is untouched");
 
     let file = dir.path().join("file");
     std::fs::write(&file, "precious").expect("written");
@@ -326,15 +326,15 @@ fn standalone_node_advertises_every_slot() {
     let id = "a".parse::<NodeId>().expect("a name").cluster_id();
     let slots =
         format!("*1\r\n*3\r\n:0\r\n:16383\r\n*4\r\n${}\r\n{host}\r\n:{port}\r\n$40\r\n{id}\r\n*0\r\n", host.len());
-    assert_eq!(tell(&node.main, "CLUSTER SLOTS\r\n", 11), slots);
-    let line = tell(&node.main, "CLUSTER NODES\r\n", 2);
+    assert_eq!(send_inline(&node.main, "CLUSTER SLOTS\r\n", 11), slots);
+    let line = send_inline(&node.main, "CLUSTER NODES\r\n", 2);
     let line = line.lines().nth(1).expect("a node");
     assert!(line.starts_with(&format!("{id} {host}:{port}@{port} myself,master - 0 0 ")), "{line}");
     assert!(line.ends_with(" connected 0-16383"), "{line}");
-    assert!(tell(&node.main, "CLUSTER INFO\r\n", 2).ends_with("cluster_state:ok\r\n"));
+    assert!(send_inline(&node.main, "CLUSTER INFO\r\n", 2).ends_with("cluster_state:ok\r\n"));
     let keys = "MSET {t}1 x {t}2 y\r\nCLUSTER KEYSLOT t\r\n";
-    let slot = tell(&node.main, keys, 2).lines().nth(1).expect("a slot")[1..].to_owned();
-    assert_eq!(tell(&node.main, &format!("CLUSTER COUNTKEYSINSLOT {slot}\r\n"), 1), ":2\r\n");
+    let slot = send_inline(&node.main, keys, 2).lines().nth(1).expect("a slot")[1..].to_owned();
+    assert_eq!(send_inline(&node.main, &format!("CLUSTER COUNTKEYSINSLOT {slot}\r\n"), 1), ":2\r\n");
 }
 
 #[test]
@@ -354,7 +354,7 @@ fn every_line_of_the_metrics_page_is_valid() {
 }
 
 /// Returns the paths and contents of the files in `deploy/` and the operations guide.
-fn given_to_operators() -> Vec<(String, String)> {
+fn deploy_files() -> Vec<(String, String)> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let files = std::fs::read_dir(root.join("deploy")).expect("a folder").map(|file| file.expect("readable").path());
     let files = files.chain([root.join("docs/OPERATIONS.md")]);
@@ -373,11 +373,11 @@ fn deploy_files_use_existing_metrics_and_options() {
     const FOREIGN: [&str; 6] = ["--bin", "--from", "--from-file", "--json", "--locked", "--release"];
     let dir = tempfile::tempdir().expect("a directory");
     let node = Node::start(&["0", "--data-dir", dir.path().to_str().expect("a UTF-8 path")]);
-    assert_eq!(tell(&node.main, "GET k\r\n", 1), "$-1\r\n");
+    assert_eq!(send_inline(&node.main, "GET k\r\n", 1), "$-1\r\n");
     let samples = parse_metrics(&node.http("GET", "/metrics").1);
     let metrics: BTreeSet<&str> = samples.keys().filter_map(|series| series.split('{').next()).collect();
     let settings = [Settings::NAMES, &["config", "check-config", "help"]].concat();
-    let files = given_to_operators();
+    let files = deploy_files();
     for (file, text) in &files {
         let unknown: Vec<&str> = words(text, "trellis_").filter(|name| !metrics.contains(name)).collect();
         assert!(unknown.is_empty(), "{file}: not on the metrics page: {unknown:?}");
@@ -393,8 +393,11 @@ fn deploy_files_use_existing_metrics_and_options() {
     let text = |name: &str| files.iter().find(|(file, _)| file.ends_with(name)).map(|(_, text)| text.as_str());
     let (rules, guide) = (text("prometheus-rules.yaml").expect("there"), text("OPERATIONS.md").expect("there"));
     let alerts = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: "));
-    let untold: Vec<&str> = alerts.filter(|alert| !guide.contains(&format!("`{alert}`"))).collect();
-    assert!(untold.is_empty() && rules.contains("- alert: "), "missing from the operations guide: {untold:?}");
+    let undocumented: Vec<&str> = alerts.filter(|alert| !guide.contains(&format!("`{alert}`"))).collect();
+    assert!(
+        undocumented.is_empty() && rules.contains("- alert: "),
+        "missing from the operations guide: {undocumented:?}"
+    );
     let sample: Settings = toml::from_str(text("trellis.toml").expect("there")).expect("settings");
     Config::new(&sample, 1).expect("good settings");
 }

@@ -2,7 +2,7 @@
 
 use std::io::{BufRead, BufReader, Write};
 
-use crate::running::{Node, connect, tell, until};
+use crate::running::{Node, connect, send_inline, until};
 
 const KEYS: usize = 60;
 
@@ -10,7 +10,7 @@ const KEYS: usize = 60;
 #[track_caller]
 fn expect_all(node: &Node, template: &str, reply: &str) {
     let commands: String = (0..KEYS).map(|n| template.replace('#', &n.to_string()) + "\r\n").collect();
-    assert_eq!(tell(&node.main, &commands, KEYS), format!("{reply}\r\n").repeat(KEYS), "{template}");
+    assert_eq!(send_inline(&node.main, &commands, KEYS), format!("{reply}\r\n").repeat(KEYS), "{template}");
 }
 
 /// Kills the first node and returns its port once the others consider it down.
@@ -46,7 +46,7 @@ fn a_node_restarted_without_seeds_answers_from_the_cluster() {
 
     let port = kill_first(&mut nodes);
     let first = Node::start(&[&port, "--admin-port", "0", "--consistency", "quorum"]);
-    assert_eq!(tell(&first.main, "PUBLISH news hello\r\n", 1), ":1\r\n");
+    assert_eq!(send_inline(&first.main, "PUBLISH news hello\r\n", 1), ":1\r\n");
     expect_all(&first, "SETNX key# second", ":0");
     expect_all(&first, "INCR key#", ":1001");
 }
@@ -59,7 +59,7 @@ fn writes_under_a_losing_bootstrap_never_override_the_cluster() {
 
     nodes.iter().for_each(|node| node.signal("STOP"));
     let first = Node::start(&[&port, "--admin-port", "0"]);
-    assert_eq!(tell(&first.main, "FLUSHALL\r\n", 1), "+OK\r\n");
+    assert_eq!(send_inline(&first.main, "FLUSHALL\r\n", 1), "+OK\r\n");
     expect_all(&first, "INCR counter#", ":1");
     expect_all(&first, "SET new# 1", "+OK");
     nodes.iter().for_each(|node| node.signal("CONT"));
@@ -94,13 +94,13 @@ fn a_resumed_node_coordinates_only_after_it_has_caught_up() {
     nodes[2].signal("STOP");
     await_down(&nodes[..2], &nodes[2].main);
     expect_all(&nodes[0], "SETNX lock# first", ":1");
-    assert_eq!(tell(&nodes[0].main, "WAIT 1 0\r\n", 1), ":1\r\n");
+    assert_eq!(send_inline(&nodes[0].main, "WAIT 1 0\r\n", 1), ":1\r\n");
     nodes[2].signal("CONT");
     until("the node to catch up", || {
         let status = nodes[2].json("/v1/status");
         for node in &nodes {
             expect_all(node, "SETNX lock# second", ":0");
-            assert_eq!(tell(&node.main, "DBSIZE\r\n", 1), format!(":{KEYS}\r\n"));
+            assert_eq!(send_inline(&node.main, "DBSIZE\r\n", 1), format!(":{KEYS}\r\n"));
         }
         (status["keys"] == KEYS && status["catching_up"] == false).then_some(())
     });

@@ -10,15 +10,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::running::cli::{cli, expect};
-use crate::running::{DEADLINE, Node, connect, parse_metrics, tell, until};
-use trellis::access::greeting::{Login, Pass};
+use crate::running::{DEADLINE, Node, connect, parse_metrics, send_inline, until};
+use trellis::access::handshake::{AuthMethod, Login};
 use trellis::access::users::hash;
 use trellis::client::{Client, ErrorKind, Options};
 use trellis::net::{self, Net};
 use trellis::protocol::commands::COMMANDS;
 use trellis::protocol::datagram::{Kind, Stamp, encode};
 use trellis::protocol::native::frame::{cut, decode, to_bytes};
-use trellis::protocol::native::{Ask, Hello, Key, Message, PREFACE, PeerHello, Proving};
+use trellis::protocol::native::{Ask, AuthMessage, Hello, Key, Message, PREFACE, PeerHello};
 
 /// Temporary password, users and cluster key files.
 struct Secrets {
@@ -64,7 +64,7 @@ impl Secrets {
 }
 
 /// Sends `sent` and reads until the connection closes.
-fn said(address: &str, sent: &[u8]) -> String {
+fn exchange(address: &str, sent: &[u8]) -> String {
     let mut stream = connect(address);
     // Closing with unread input resets the connection, so errors are expected.
     let _ = stream.write_all(sent);
@@ -77,7 +77,7 @@ fn said(address: &str, sent: &[u8]) -> String {
 fn http(node: &Node, authorization: &str, request: &str) -> (u16, String) {
     let head =
         format!("{request} HTTP/1.1\r\nHost: a\r\n{authorization}Content-Length: 0\r\nConnection: close\r\n\r\n");
-    let answer = said(&node.admin, head.as_bytes());
+    let answer = exchange(&node.admin, head.as_bytes());
     let status = answer.split(' ').nth(1).and_then(|status| status.parse().ok());
     (status.unwrap_or_else(|| panic!("{request}: {answer}")), answer)
 }
@@ -98,8 +98,8 @@ fn password_authenticates_members_and_clients() {
     let password = secrets.text("password");
     let nodes = Node::cluster_with(3, &["--password-file", &password]);
     let login = "AUTH hunter2\r\n";
-    assert_eq!(tell(&nodes[1].main, &format!("{login}SET k v\r\n"), 2), "+OK\r\n+OK\r\n");
-    assert_eq!(tell(&nodes[2].main, &format!("{login}GET k\r\n"), 3), "+OK\r\n$1\r\nv\r\n");
+    assert_eq!(send_inline(&nodes[1].main, &format!("{login}SET k v\r\n"), 2), "+OK\r\n+OK\r\n");
+    assert_eq!(send_inline(&nodes[2].main, &format!("{login}GET k\r\n"), 3), "+OK\r\n$1\r\nv\r\n");
     let server = &nodes[0].main;
     expect(&cli(server, &format!("--password-file {password} get k --newline")), 0, "v\n", "");
     let refused = format!("{server} refused: NOAUTH Authentication required. Try --password-file, and --user\n");
@@ -125,7 +125,7 @@ fn resp_commands_require_authentication() {
         let name = command.name.replace('|', " ");
         let words = name.split(' ').count();
         let line = format!("{name}{}\r\n", " 1".repeat(count.saturating_sub(words)));
-        let answer = said(&node.main, line.as_bytes());
+        let answer = exchange(&node.main, line.as_bytes());
         if answer.contains("NOAUTH ") {
             refused += 1;
         } else if !answer.starts_with("-ERR wrong number of arguments")
@@ -142,7 +142,7 @@ fn resp_commands_require_authentication() {
 fn memcached_commands_require_authentication() {
     let secrets = Secrets::new();
     let node = secrets.node();
-    assert_eq!(tell(&node.main, "AUTH hunter2\r\nSET k 1\r\n", 2), "+OK\r\n+OK\r\n");
+    assert_eq!(send_inline(&node.main, "AUTH hunter2\r\nSET k 1\r\n", 2), "+OK\r\n+OK\r\n");
     for command in [
         "get k",
         "gets k",
@@ -173,11 +173,11 @@ fn memcached_commands_require_authentication() {
         "cas k 0 0 1 1\r\n2",
         "ms k 1\r\n2",
     ] {
-        let answer = said(&node.memcached, format!("{command}\r\n").as_bytes());
+        let answer = exchange(&node.memcached, format!("{command}\r\n").as_bytes());
         let is_refused = !answer.is_empty() && answer.lines().all(|line| line == "CLIENT_ERROR unauthenticated");
         assert!(is_refused, "{command}: {answer}");
     }
-    assert_eq!(tell(&node.main, "AUTH hunter2\r\nGET k\r\n", 3), "+OK\r\n$1\r\n1\r\n");
+    assert_eq!(send_inline(&node.main, "AUTH hunter2\r\nGET k\r\n", 3), "+OK\r\n$1\r\n1\r\n");
 }
 
 #[test]
@@ -189,29 +189,29 @@ fn unauthenticated_clients_have_size_and_time_limits() {
         (b"*2\r\n$4\r\nAUTH\r\n$16385\r\n".to_vec(), "-ERR Protocol error: unauthenticated bulk length\r\n"),
         (vec![b'a'; 40_000], "-ERR Protocol error: too big inline request\r\n"),
     ] {
-        let told = said(&node.main, &sent);
-        assert!(answer.starts_with(&told) || told == answer, "{told}");
+        let response = exchange(&node.main, &sent);
+        assert!(answer.starts_with(&response) || response == answer, "{response}");
     }
     // Memcached clients, and frames of the native protocol.
-    assert_eq!(said(&node.memcached, &[b'a'; 5_000]), "");
-    assert_eq!(said(&node.memcached, b"set x 0 0 999999\r\n"), "");
+    assert_eq!(exchange(&node.memcached, &[b'a'; 5_000]), "");
+    assert_eq!(exchange(&node.memcached, b"set x 0 0 999999\r\n"), "");
     let large = [&PREFACE[..], &u32::MAX.to_le_bytes()].concat();
-    assert!(said(&node.main, &large).contains("frame"));
+    assert!(exchange(&node.main, &large).contains("frame"));
     // HTTP: an unterminated header and an oversized body.
     let head = format!("GET /v1/status HTTP/1.1\r\nHost: a\r\nX: {}", "a".repeat(1 << 20));
-    let told = said(&node.admin, head.as_bytes());
-    assert!(told.is_empty() || told.starts_with("HTTP/1.1 4"), "{told}");
+    let response = exchange(&node.admin, head.as_bytes());
+    assert!(response.is_empty() || response.starts_with("HTTP/1.1 4"), "{response}");
     let put =
         format!("PUT /v1/kv/a HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n{}", 1u64 << 40, "a".repeat(1 << 20));
-    let told = said(&node.admin, put.as_bytes());
-    assert!(told.is_empty() || told.starts_with("HTTP/1.1 401 "), "{told}");
+    let response = exchange(&node.admin, put.as_bytes());
+    assert!(response.is_empty() || response.starts_with("HTTP/1.1 401 "), "{response}");
     // An idle unauthenticated connection times out.
     let mut silent = connect(&node.main);
     silent.write_all(b"PING\r\n").expect("the node reads");
     let began = Instant::now();
-    let mut told = String::new();
-    let _ = silent.read_to_string(&mut told);
-    assert_eq!(told, "-NOAUTH Authentication required.\r\n");
+    let mut response = String::new();
+    let _ = silent.read_to_string(&mut response);
+    assert_eq!(response, "-NOAUTH Authentication required.\r\n");
     assert!((8..20).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
 }
 
@@ -246,11 +246,11 @@ fn http_requires_authentication_except_health_and_openapi() {
 fn every_protocol_enforces_key_prefixes() {
     let secrets = Secrets::new();
     let node = secrets.node();
-    assert_eq!(tell(&node.main, "AUTH hunter2\r\nMSET shop:1 mine other theirs\r\n", 2), "+OK\r\n+OK\r\n");
+    assert_eq!(send_inline(&node.main, "AUTH hunter2\r\nMSET shop:1 mine other theirs\r\n", 2), "+OK\r\n+OK\r\n");
     let noperm = "-NOPERM this user has no permissions to access one of the keys used as arguments\r\n";
     let script = "AUTH shop shop-pw\r\nGET shop:1\r\nGET other\r\nMULTI\r\nGET other\r\nEXEC\r\n";
     let aborted = "-EXECABORT Transaction discarded because of previous errors.\r\n";
-    assert_eq!(tell(&node.main, script, 7), format!("+OK\r\n$4\r\nmine\r\n{noperm}+OK\r\n{noperm}{aborted}"));
+    assert_eq!(send_inline(&node.main, script, 7), format!("+OK\r\n$4\r\nmine\r\n{noperm}+OK\r\n{noperm}{aborted}"));
     // HTTP, with different spellings of the path.
     let shop = "Authorization: Bearer shop:shop-pw\r\n";
     assert!(http(&node, shop, "GET /v1/kv/shop%3A1").1.ends_with("mine"));
@@ -274,11 +274,11 @@ fn every_protocol_enforces_key_prefixes() {
     // The memcached protocol.
     let login = "set x 0 0 12\r\nshop shop-pw\r\n";
     let denied = "CLIENT_ERROR this user has no permission for that\r\n";
-    let told = said(
+    let response = exchange(
         &node.memcached,
         format!("{login}get shop:1\r\nget shop:1 other\r\ndelete other\r\nflush_all\r\n").as_bytes(),
     );
-    assert_eq!(told, format!("STORED\r\nVALUE shop:1 0 4\r\nmine\r\nEND\r\n{denied}{denied}{denied}"));
+    assert_eq!(response, format!("STORED\r\nVALUE shop:1 0 4\r\nmine\r\nEND\r\n{denied}{denied}{denied}"));
     // The native protocol.
     runtime().block_on(async {
         let client =
@@ -290,7 +290,11 @@ fn every_protocol_enforces_key_prefixes() {
         let forget = client.admin(None::<&str>, "POST v1/members/x/forget").await;
         assert!(forget.is_err_and(|error| error.kind() == ErrorKind::Denied));
     });
-    assert_eq!(tell(&node.main, "AUTH hunter2\r\nGET other\r\n", 3), "+OK\r\n$6\r\ntheirs\r\n", "nothing was changed");
+    assert_eq!(
+        send_inline(&node.main, "AUTH hunter2\r\nGET other\r\n", 3),
+        "+OK\r\n$6\r\ntheirs\r\n",
+        "nothing was changed"
+    );
 }
 
 /// Connects from the loopback address `127.0.0.{last}`.
@@ -329,7 +333,7 @@ fn failed_logins_are_throttled_per_address() {
         }
         (wrong, unseen)
     };
-    let told: Vec<(u64, u64)> = std::thread::scope(|scope| {
+    let response: Vec<(u64, u64)> = std::thread::scope(|scope| {
         let guessers: Vec<_> = (0..40).map(|n| scope.spawn(move || guess(n))).collect();
         // A login from another address still succeeds.
         let mut other = BufReader::new(connect_from(3, &node.main));
@@ -340,7 +344,7 @@ fn failed_logins_are_throttled_per_address() {
         assert!(asked.elapsed() < Duration::from_secs(5), "{:?}", asked.elapsed());
         guessers.into_iter().map(|guesser| guesser.join().expect("the login thread finishes")).collect()
     });
-    let (wrong, unseen) = told.iter().fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
+    let (wrong, unseen) = response.iter().fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
     // The first ten attempts are not throttled, and a few more may be in flight when throttling starts.
     assert!(wrong <= 10 + began.elapsed().as_secs() + 5, "{wrong} in {:?}", began.elapsed());
     assert!(unseen > 200, "{unseen}");
@@ -355,13 +359,13 @@ fn native(node: &Node, hello: Hello<'_>, then: &[Message<'_>]) -> String {
     then.iter().for_each(|message| sent.extend_from_slice(&to_bytes(message)));
     stream.write_all(&sent).expect("the node reads");
     let _ = stream.shutdown(std::net::Shutdown::Write);
-    let (mut answer, mut told) = (Vec::new(), String::new());
+    let (mut answer, mut response) = (Vec::new(), String::new());
     let _ = stream.read_to_end(&mut answer);
     let mut answer = bytes::BytesMut::from(&answer[..]);
     while let Ok(Some(payload)) = cut(&mut answer, 1 << 20) {
-        told.push_str(&format!("{:?}\n", decode(&payload).expect("a frame")));
+        response.push_str(&format!("{:?}\n", decode(&payload).expect("a frame")));
     }
-    told
+    response
 }
 
 #[test]
@@ -371,8 +375,8 @@ fn native_protocol_requires_authentication() {
     let client = Hello { cluster: "trellis", peer: None };
     let peer = Hello { cluster: "trellis", peer: Some(PeerHello { node: "x", incarnation: 1, expects: None }) };
     let membership = || Message::Ask { id: 1, ask: Ask::Membership(b"") };
-    let forged = Message::Proving(Proving::Member { key: 1, nonce: [0; 16], proof: [0; 32] });
-    let login = |user, password| Message::Proving(Proving::Login { user, password });
+    let forged = Message::Proving(AuthMessage::Member { key: 1, nonce: [0; 16], proof: [0; 32] });
+    let login = |user, password| Message::Proving(AuthMessage::Login { user, password });
     for (hello, then, reason) in [
         (client.clone(), vec![membership()], "NOAUTH"),
         (client.clone(), vec![login("", b""), membership()], "NOAUTH"),
@@ -382,16 +386,22 @@ fn native_protocol_requires_authentication() {
         (peer.clone(), vec![login("default", b"hunter2"), membership()], "this cluster has a key"),
         (peer, vec![forged, membership()], "key mismatch"),
     ] {
-        let told = native(&node, hello, &then);
-        assert!(told.contains("Refused") && told.contains(reason) && !told.contains("Welcome"), "{told}");
+        let response = native(&node, hello, &then);
+        assert!(
+            response.contains("Refused") && response.contains(reason) && !response.contains("Welcome"),
+            "{response}"
+        );
     }
     // Even the default user cannot send peer requests.
-    let told = native(&node, client, &[login("default", b"hunter2"), membership()]);
-    assert!(told.contains("Welcome") && told.contains("NOPERM") && !told.contains("Membership"), "{told}");
+    let response = native(&node, client, &[login("default", b"hunter2"), membership()]);
+    assert!(
+        response.contains("Welcome") && response.contains("NOPERM") && !response.contains("Membership"),
+        "{response}"
+    );
     // Logging out drops all permissions.
     runtime().block_on(async {
         let login = Login { user: "auditor".into(), password: "auditor-pw".to_owned().into() };
-        let (address, pass) = (node.main.parse().expect("an address"), (Pass::Login(Arc::new(login)), "trellis"));
+        let (address, pass) = (node.main.parse().expect("an address"), (AuthMethod::Login(Arc::new(login)), "trellis"));
         let mut known = net::client::Client::connect(Net::Os, address, pass, DEADLINE).await.expect("the node accepts");
         let status = || Ask::Admin(b"v1/status");
         known.ask(status(), |_| Some(())).await.expect("it may read");
@@ -422,7 +432,7 @@ fn a_node_without_the_key_does_not_join_and_says_why() {
     assert!(count(&nodes[0], "gossip_refused_foreign") > 0.0);
     assert!(count(&nodes[0], "members_refused_unproven") > 0.0);
     // A cluster key does not require clients to authenticate.
-    assert_eq!(tell(&nodes[1].main, "SET a b\r\n", 1), "+OK\r\n");
+    assert_eq!(send_inline(&nodes[1].main, "SET a b\r\n", 1), "+OK\r\n");
     runtime().block_on(async {
         let client = Client::connect([&nodes[0].main]).await.expect("clients need no password");
         assert_eq!(client.get("a").await.expect("it is there").as_deref(), Some(&b"b"[..]));
@@ -459,9 +469,9 @@ fn forged_replayed_and_foreign_gossip_is_refused_and_counted() {
 #[test]
 fn cross_site_browser_requests_are_rejected() {
     let node = Node::start(&["0"]);
-    let posted = said(&node.main, b"POST / HTTP/1.1\r\nHost: localhost\r\n\r\nSET k v\r\n");
+    let posted = exchange(&node.main, b"POST / HTTP/1.1\r\nHost: localhost\r\n\r\nSET k v\r\n");
     assert_eq!(posted, "-ERR Protocol error: this port does not speak HTTP\r\n");
-    assert_eq!(tell(&node.main, "EXISTS k\r\n", 1), ":0\r\n");
+    assert_eq!(send_inline(&node.main, "EXISTS k\r\n", 1), ":0\r\n");
     for (headers, status) in [
         ("Host: localhost:1", "200"),
         ("Host: [::1]:1", "200"),
@@ -471,7 +481,7 @@ fn cross_site_browser_requests_are_rejected() {
         ("Host: localhost:1\r\nOrigin: null", "403"),
     ] {
         let request = format!("GET /v1/kv HTTP/1.1\r\n{headers}\r\nConnection: close\r\n\r\n");
-        let answer = said(&node.admin, request.as_bytes());
+        let answer = exchange(&node.admin, request.as_bytes());
         assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{headers}: {answer}");
     }
 }
@@ -489,7 +499,7 @@ fn request_smuggling_is_rejected() {
         "Content-Length: 0\r\n".to_owned(),
     ] {
         let request = format!("PUT /v1/kv/a HTTP/1.1\r\nHost: a\r\n{login}{head}\r\n0\r\n\r\n{hidden}");
-        let answer = said(&node.admin, request.as_bytes());
+        let answer = exchange(&node.admin, request.as_bytes());
         assert!(!answer.contains("node_id"), "{head}: {answer}");
     }
 }

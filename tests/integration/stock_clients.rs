@@ -9,7 +9,7 @@ use std::thread;
 use nix::sys::socket::{getsockopt, sockopt};
 use trellis::net::{Net, Stream};
 
-use crate::running::{DEADLINE, Node, connect, parse_metrics, tell, until};
+use crate::running::{DEADLINE, Node, connect, parse_metrics, send_inline, until};
 
 const MIB: usize = 1024 * 1024;
 
@@ -37,7 +37,7 @@ impl Client {
 
 fn set_large(node: &Node, key: &str, bytes: usize) {
     let command = format!("*3\r\n$3\r\nSET\r\n${}\r\n{key}\r\n${bytes}\r\n{}\r\n", key.len(), "v".repeat(bytes));
-    assert_eq!(tell(&node.main, &command, 1), "+OK\r\n");
+    assert_eq!(send_inline(&node.main, &command, 1), "+OK\r\n");
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn a_draining_node_answers_every_request_that_it_executes() {
     let mut nodes = Node::cluster_with(3, &["--memcached-port", "0", "--consistency", "quorum"]);
     let cases = [("a", &nodes[1].main, "INCR a\r\n"), ("b", &nodes[1].memcached, "incr b 1\r\n")];
     let clients = cases.map(|(key, address, request)| {
-        assert_eq!(tell(&nodes[0].main, &format!("SET {key} 0\r\n"), 1), "+OK\r\n");
+        assert_eq!(send_inline(&nodes[0].main, &format!("SET {key} 0\r\n"), 1), "+OK\r\n");
         let mut client = Client::sending(address, "");
         assert!(client.ask(request).is_some());
         thread::spawn(move || {
@@ -61,7 +61,7 @@ fn a_draining_node_answers_every_request_that_it_executes() {
     assert_eq!(nodes[1].wait().0, Some(0));
     for client in clients {
         let (key, count) = client.join().expect("no error reply");
-        assert_eq!(tell(&nodes[0].main, &format!("INCRBY {key} 0\r\n"), 1), format!(":{count}\r\n"));
+        assert_eq!(send_inline(&nodes[0].main, &format!("INCRBY {key} 0\r\n"), 1), format!(":{count}\r\n"));
     }
 }
 
@@ -85,7 +85,7 @@ fn idle_connections_close_while_unfinished_requests_and_transactions_complete() 
 #[test]
 fn paused_requests_are_neither_executed_nor_refused_when_the_node_stops() {
     let mut node = Node::start(&["0", "--memcached-port", "0"]);
-    assert_eq!(tell(&node.main, "CLIENT PAUSE 60000\r\n", 1), "+OK\r\n");
+    assert_eq!(send_inline(&node.main, "CLIENT PAUSE 60000\r\n", 1), "+OK\r\n");
     let clients = [
         Client::sending(&node.main, "SET k v\r\n"),
         Client::sending(&node.memcached, "delete k\r\n"),
@@ -143,7 +143,7 @@ fn forwarded_replies_count_towards_the_bound() {
     let holder = Node::start(&["0"]);
     set_large(&holder, "k", MIB / 4);
     let gateway = Node::start(&["0", &holder.main, "--weight", "0"]);
-    until("the gateway has joined", || (tell(&gateway.main, "EXISTS k\r\n", 1) == ":1\r\n").then_some(()));
+    until("the gateway has joined", || (send_inline(&gateway.main, "EXISTS k\r\n", 1) == ":1\r\n").then_some(()));
     check_reply_budget(&gateway, &gateway.main, &"GET k\r\n".repeat(200));
 }
 
@@ -173,7 +173,10 @@ fn cluster_clients_find_one_primary_and_every_connection_sees_all_keys() {
     let nodes = Node::cluster(3);
     until("a plain client sees every coordinator", || (primaries(&nodes[0], "PING").len() == 3).then_some(()));
     let writes: String = (0..100).map(|n| format!("SET k{n} v\r\n")).collect();
-    assert_eq!(tell(&nodes[0].main, &format!("TRELLIS CONSISTENCY all\r\n{writes}"), 101), "+OK\r\n".repeat(101));
+    assert_eq!(
+        send_inline(&nodes[0].main, &format!("TRELLIS CONSISTENCY all\r\n{writes}"), 101),
+        "+OK\r\n".repeat(101)
+    );
     let handshake = "CLIENT SETINFO LIB-NAME node-redis";
     assert_eq!(primaries(&nodes[0], handshake).len(), 1, "{handshake}");
     let commands = format!("{handshake}\r\nCLUSTER SLOTS\r\nREADONLY\r\nDBSIZE\r\nQUIT\r\n");

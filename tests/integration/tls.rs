@@ -6,18 +6,18 @@ use std::path::PathBuf;
 use std::process::Output;
 use std::sync::Arc;
 
-use crate::running::cli::{cli_with, shown};
+use crate::running::cli::{cli_with, stdout_of};
 use crate::running::{DEADLINE, Node, connect, until};
 use bytes::BytesMut;
-use trellis::access::greeting::Pass;
+use trellis::access::handshake::AuthMethod;
 use trellis::access::keys::ClusterKeys;
-use trellis::base::op::{Act, OpRef};
+use trellis::base::op::{OpKind, OpRef};
 use trellis::base::reply::Wire;
 use trellis::client::{Level, Options};
 use trellis::config::secrets::{Secrets, TlsTexts};
-use trellis::net::greet::greet;
-use trellis::net::tls::Dials;
-use trellis::net::{Net, Way};
+use trellis::net::handshake::handshake;
+use trellis::net::tls::TlsClientConfig;
+use trellis::net::{Connector, Net};
 use trellis::protocol::native::{Forward, Message, PeerHello, frame};
 
 /// A temporary certificate authority and cluster key.
@@ -28,7 +28,7 @@ struct Authority {
 impl Authority {
     fn new() -> Self {
         let authority = Self { dir: tempfile::tempdir().expect("a directory") };
-        shown(&authority.certs("init", &[]));
+        stdout_of(&authority.certs("init", &[]));
         std::fs::write(authority.path("key"), "k".repeat(32)).expect("the file is written");
         authority
     }
@@ -92,18 +92,18 @@ impl Authority {
     }
 
     /// Returns a client configuration that trusts this CA and presents the certificate of `name`, if given.
-    fn dials(&self, name: Option<&str>) -> Dials {
+    fn client_config(&self, name: Option<&str>) -> TlsClientConfig {
         let own = name.map(|name| TlsTexts {
             cert: self.read(&format!("{name}.pem")),
             key: self.read(&format!("{name}-key.pem")).into(),
             ca: None,
         });
-        Dials::new(&self.read("ca.pem"), own.as_ref()).expect("certificates")
+        TlsClientConfig::new(&self.read("ca.pem"), own.as_ref()).expect("certificates")
     }
 
     /// Returns the number of members that `node` considers alive.
     fn members(&self, node: &Node) -> usize {
-        let page: serde_json::Value = serde_json::from_str(&shown(&self.ask(node, "status --json"))).expect("JSON");
+        let page: serde_json::Value = serde_json::from_str(&stdout_of(&self.ask(node, "status --json"))).expect("JSON");
         let members = page["members"].as_array().expect("members");
         members.iter().filter(|member| member["state"] == "alive").count()
     }
@@ -113,33 +113,33 @@ impl Authority {
 fn members_with_certificates_form_a_cluster_and_serve_by_tls_alone() {
     let authority = Authority::new();
     for id in ["a", "b"] {
-        shown(&authority.certs("node", &[id]));
+        stdout_of(&authority.certs("node", &[id]));
     }
     let a = authority.start("a", "a", &[]);
     let b = authority.start("b", "b", &[&a.main]);
     until("both members", || (authority.members(&a) == 2 && authority.members(&b) == 2).then_some(()));
-    assert_eq!(shown(&authority.ask(&a, "put k v --consistency all")), "OK\n");
-    assert_eq!(shown(&authority.ask(&b, "get k --newline --consistency quorum")), "v\n");
+    assert_eq!(stdout_of(&authority.ask(&a, "put k v --consistency all")), "OK\n");
+    assert_eq!(stdout_of(&authority.ask(&b, "get k --newline --consistency quorum")), "v\n");
     // Round-trip a value that spans many TLS records.
     let large = vec![b'x'; 3_000_000];
     let ca = authority.text("ca.pem");
     let put = cli_with(&a.main, &[b"put", b"large", b"-", b"--tls-ca", ca.as_bytes()], &large);
-    assert_eq!(shown(&put), "OK\n");
+    assert_eq!(stdout_of(&put), "OK\n");
     assert!(authority.ask(&b, "get large").stdout == large);
     let mut plain = connect(&a.main);
     plain.write_all(b"PING\r\n").expect("the node reads");
-    let mut told = String::new();
-    let _ = plain.read_to_string(&mut told);
-    assert_eq!(told, "-ERR this port speaks TLS\r\n");
+    let mut response = String::new();
+    let _ = plain.read_to_string(&mut response);
+    assert_eq!(response, "-ERR this port speaks TLS\r\n");
     assert_eq!(cli_with(&a.main, &[b"get", b"k"], b"").status.code(), Some(3));
 }
 
 #[test]
 fn invalid_member_certificate_is_rejected_and_logged() {
     let (ours, other) = (Authority::new(), Authority::new());
-    shown(&ours.certs("node", &["a"]));
+    stdout_of(&ours.certs("node", &["a"]));
     ours.issue("old", |params| params.not_after = rcgen::date_time_ymd(2001, 1, 1));
-    shown(&other.certs("node", &["x"]));
+    stdout_of(&other.certs("node", &["x"]));
     // A node validates its own certificate at startup.
     let args = ours.node("b", "a", &[]);
     let refused = crate::running::refused(&args.iter().map(String::as_str).collect::<Vec<_>>());
@@ -166,7 +166,7 @@ fn invalid_member_certificate_is_rejected_and_logged() {
 fn member_id_must_match_its_certificate() {
     let authority = Authority::new();
     for id in ["a", "b"] {
-        shown(&authority.certs("node", &[id]));
+        stdout_of(&authority.certs("node", &[id]));
     }
     let mut a = authority.start("a", "a", &[]);
     let secrets = Secrets { cluster_keys: vec![authority.read("key").into()], ..Secrets::default() };
@@ -174,11 +174,11 @@ fn member_id_must_match_its_certificate() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let welcome = |shows: Option<&str>, says: &str| {
         runtime.block_on(async {
-            let way = Way { net: Net::Os, tls: Some(authority.dials(shows)) };
+            let way = Connector { net: Net::Os, tls: Some(authority.client_config(shows)) };
             let mut stream = way.connect_by_name(&a.main, DEADLINE).await.expect("the node is there");
             let peer = Some(PeerHello { node: says, incarnation: 1, expects: Some("a") });
-            let greeting = (Pass::Member(keys.clone()), "trellis", peer);
-            greet(&mut stream, &mut BytesMut::new(), greeting, || ()).await.map(|welcomed| welcomed.node)
+            let greeting = (AuthMethod::Member(keys.clone()), "trellis", peer);
+            handshake(&mut stream, &mut BytesMut::new(), greeting, || ()).await.map(|welcomed| welcomed.node)
         })
     };
     assert_eq!(welcome(Some("b"), "b").expect("it is b"), "a");
@@ -207,15 +207,15 @@ fn https(node: &Node, request: &str) -> (u16, String) {
 #[test]
 fn a_certificate_is_changed_while_the_node_runs() {
     let authority = Authority::new();
-    shown(&authority.certs("node", &["a"]));
+    stdout_of(&authority.certs("node", &["a"]));
     // The new certificate is from another CA. A client that trusts only that CA can connect only after SIGHUP.
     let next = Authority::new();
-    shown(&next.certs("node", &["a"]));
+    stdout_of(&next.certs("node", &["a"]));
     // The node trusts both, from concatenated files that each have a byte order mark.
     let bundle = format!("\u{feff}{}\u{feff}{}", authority.read("ca.pem"), next.read("ca.pem"));
     std::fs::write(authority.path("ca.pem"), bundle).expect("the file is written");
     let a = authority.start("a", "a", &[]);
-    assert_eq!(shown(&authority.ask(&a, "put k v")), "OK\n");
+    assert_eq!(stdout_of(&authority.ask(&a, "put k v")), "OK\n");
     assert_eq!(next.ask(&a, "get k").status.code(), Some(3));
     for file in ["a.pem", "a-key.pem"] {
         std::fs::copy(next.path(file), authority.path(file)).expect("it is copied");
@@ -227,21 +227,26 @@ fn a_certificate_is_changed_while_the_node_runs() {
 #[test]
 fn client_certificate_authenticates_a_user() {
     let authority = Authority::new();
-    shown(&authority.certs("node", &["a"]));
-    shown(&authority.certs("client", &["shop"]));
-    shown(&authority.certs("client", &["nobody"]));
-    let entry = shown(&cli_with("user", &[b"shop", b"--keys", b"shop:"], b"secret\n"));
+    stdout_of(&authority.certs("node", &["a"]));
+    stdout_of(&authority.certs("client", &["shop"]));
+    stdout_of(&authority.certs("client", &["nobody"]));
+    let entry = stdout_of(&cli_with("user", &[b"shop", b"--keys", b"shop:"], b"secret\n"));
     std::fs::write(authority.path("users"), entry).expect("the file is written");
     let mut args = authority.node("a", "a", &[]);
     args.extend(["--users-file".to_owned(), authority.text("users")]);
     let a = Node::start(&args.iter().map(String::as_str).collect::<Vec<_>>());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
-        let shop = Options::default().tls(authority.dials(Some("shop"))).connect([&a.main]).await;
+        let shop = Options::default().tls(authority.client_config(Some("shop"))).connect([&a.main]).await;
         let client = shop.expect("it is known by its certificate");
         assert!(client.set("shop:1", "x").await.is_ok() && client.set("other", "x").await.is_err());
         assert!(
-            Options::default().tls(authority.dials(Some("nobody"))).timeout(DEADLINE).connect([&a.main]).await.is_err()
+            Options::default()
+                .tls(authority.client_config(Some("nobody")))
+                .timeout(DEADLINE)
+                .connect([&a.main])
+                .await
+                .is_err()
         );
     });
 }
@@ -250,12 +255,12 @@ fn client_certificate_authenticates_a_user() {
 fn half_closed_connection_gets_the_full_reply() {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     let authority = Authority::new();
-    shown(&authority.certs("node", &["a"]));
+    stdout_of(&authority.certs("node", &["a"]));
     let a = authority.start("a", "a", &[]);
     // Larger than the socket buffers.
     let large = vec![b'x'; 20_000_000];
     let ca = authority.text("ca.pem");
-    shown(&cli_with(&a.main, &[b"put", b"large", b"-", b"--tls-ca", ca.as_bytes()], &large));
+    stdout_of(&cli_with(&a.main, &[b"put", b"large", b"-", b"--tls-ca", ca.as_bytes()], &large));
     let forward = Forward {
         epoch: 0,
         timeout_ms: 5000,
@@ -265,22 +270,22 @@ fn half_closed_connection_gets_the_full_reply() {
         together: false,
         retry: false,
         begun_ms: 1,
-        ops: vec![(0, OpRef { key: b"large", act: Act::Get, value: b"" })],
+        ops: vec![(0, OpRef { key: b"large", act: OpKind::Get, value: b"" })],
     };
     let asked = frame::to_bytes(&Message::Forward { id: 1, start_by: u64::MAX / 2, forward });
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    let told = runtime.block_on(async {
-        let way = Way { net: Net::Os, tls: Some(authority.dials(None)) };
+    let response = runtime.block_on(async {
+        let way = Connector { net: Net::Os, tls: Some(authority.client_config(None)) };
         let mut stream = way.connect_by_name(&a.main, DEADLINE).await.expect("the node is there");
-        let welcomed = greet(&mut stream, &mut BytesMut::new(), (Pass::None, "trellis", None), || ()).await;
+        let welcomed = handshake(&mut stream, &mut BytesMut::new(), (AuthMethod::None, "trellis", None), || ()).await;
         welcomed.expect("the handshake succeeds");
         stream.write_all(&asked).await.expect("the node reads");
         stream.shutdown().await.expect("the writing end closes");
-        let mut told = Vec::new();
-        stream.read_to_end(&mut told).await.expect("a clean close");
-        told
+        let mut response = Vec::new();
+        stream.read_to_end(&mut response).await.expect("a clean close");
+        response
     });
-    assert!(told.len() > large.len(), "{} bytes", told.len());
+    assert!(response.len() > large.len(), "{} bytes", response.len());
 }
 
 #[test]
@@ -313,7 +318,7 @@ fn a_certificate_that_peers_would_reject_is_refused_at_check_start_and_reload() 
         assert!(String::from_utf8_lossy(&start.stderr).contains(reason), "{start:?}");
         node.signal("HUP");
         until(reason, || ours.read("log").contains(reason).then_some(()));
-        assert_eq!(shown(&ours.ask(&node, "put k v")), "OK\n");
+        assert_eq!(stdout_of(&ours.ask(&node, "put k v")), "OK\n");
     }
 }
 

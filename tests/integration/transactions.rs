@@ -24,11 +24,11 @@ impl Client {
 
     /// One inline command and its reply, on one line.
     pub(crate) fn ask(&mut self, command: &str) -> String {
-        self.say(&[command]).remove(0)
+        self.pipeline(&[command]).remove(0)
     }
 
     /// Pipelines the commands and returns their replies.
-    pub(crate) fn say(&mut self, commands: &[&str]) -> Vec<String> {
+    pub(crate) fn pipeline(&mut self, commands: &[&str]) -> Vec<String> {
         let lines: String = commands.iter().map(|command| format!("{command}\r\n")).collect();
         self.0.get_mut().write_all(lines.as_bytes()).expect("the node reads");
         commands.iter().map(|_| self.reply()).collect()
@@ -55,14 +55,14 @@ impl Client {
 }
 
 /// Returns true for the transient errors that a busy machine can cause. No other error is acceptable.
-fn is_trouble(reply: &str) -> bool {
+fn is_transient(reply: &str) -> bool {
     reply.starts_with("-NOQUORUM ") || reply.starts_with("-TIMEOUT ")
 }
 
 /// Decrements the worker count on drop, including after a panic.
-struct AtWork<'a>(&'a AtomicUsize);
+struct WorkerGuard<'a>(&'a AtomicUsize);
 
-impl Drop for AtWork<'_> {
+impl Drop for WorkerGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -73,10 +73,10 @@ fn add_to_both(address: &str, level: &str, rounds: usize) -> usize {
     let mut client = Client::at(address, level);
     let (mut done, mut unknown) = (0, 0);
     for _ in 0..rounds {
-        let replies = client.say(&["MULTI", "INCR {t}a", "PING", "INCR {t}b", "EXEC"]);
+        let replies = client.pipeline(&["MULTI", "INCR {t}a", "PING", "INCR {t}b", "EXEC"]);
         assert_eq!(replies[..4], ["+OK", "+QUEUED", "+QUEUED", "+QUEUED"]);
         if replies[4].contains('-') {
-            assert!(is_trouble(&replies[4][1..]) || replies[4].contains("PONG -"), "{replies:?}");
+            assert!(is_transient(&replies[4][1..]) || replies[4].contains("PONG -"), "{replies:?}");
             unknown += 1;
             continue;
         }
@@ -89,10 +89,10 @@ fn add_to_both(address: &str, level: &str, rounds: usize) -> usize {
 }
 
 /// Reads both counters in transactions while writers run, and asserts that they are equal.
-fn find_both_equal(address: &str, level: &str, at_work: &AtomicUsize) {
+fn find_both_equal(address: &str, level: &str, active_workers: &AtomicUsize) {
     let mut client = Client::at(address, level);
-    while at_work.load(Ordering::Relaxed) > 0 {
-        let replies = client.say(&["MULTI", "GET {t}a", "MGET {t}b", "EXEC"]);
+    while active_workers.load(Ordering::Relaxed) > 0 {
+        let replies = client.pipeline(&["MULTI", "GET {t}a", "MGET {t}b", "EXEC"]);
         if !replies[3].contains("applied:") {
             let seen = replies[3].replace(['[', ']'], "");
             let (one, other) = seen.split_once(' ').expect("two replies");
@@ -108,18 +108,18 @@ fn transaction_within_one_hash_tag_is_atomic() {
     for (count, level) in [(1, "one"), (3, "quorum")] {
         let nodes = Node::cluster(count);
         let addresses: Vec<&str> = (0..3).map(|n| nodes[n % count].main.as_str()).collect();
-        let at_work = AtomicUsize::new(addresses.len());
+        let active_workers = AtomicUsize::new(addresses.len());
         let done: usize = std::thread::scope(|scope| {
-            let at_work = &at_work;
+            let active_workers = &active_workers;
             let add = |address| {
                 scope.spawn(move || {
-                    let _at_work = AtWork(at_work);
+                    let _at_work = WorkerGuard(active_workers);
                     add_to_both(address, level, ROUNDS)
                 })
             };
             let writers: Vec<_> = addresses.iter().map(|address| add(*address)).collect();
             for address in &addresses {
-                scope.spawn(move || find_both_equal(address, level, at_work));
+                scope.spawn(move || find_both_equal(address, level, active_workers));
             }
             writers.into_iter().map(|writer| writer.join().expect("a writer")).sum()
         });
@@ -136,12 +136,12 @@ fn count_by_watching(address: &str, level: &str, rounds: usize) -> usize {
     let mut client = Client::at(address, level);
     let (mut won, mut unknown) = (0, 0);
     while won < rounds {
-        let seen = match client.say(&["WATCH {t}n", "GET {t}n"]) {
-            replies if replies.iter().any(|reply| is_trouble(reply)) => continue,
+        let seen = match client.pipeline(&["WATCH {t}n", "GET {t}n"]) {
+            replies if replies.iter().any(|reply| is_transient(reply)) => continue,
             replies => replies[1].parse::<usize>().unwrap_or(0),
         };
         let set = format!("SET {{t}}n {}", seen + 1);
-        let replies = client.say(&["MULTI", &set, "APPEND {t}log x", "EXEC"]);
+        let replies = client.pipeline(&["MULTI", &set, "APPEND {t}log x", "EXEC"]);
         match replies[3].as_str() {
             "*-1" => {}
             done if done == format!("[+OK :{}]", seen + 1) => won += 1,
@@ -177,19 +177,19 @@ fn watching_clients_count_exactly_through_different_nodes() {
 }
 
 /// Increments a series of keys in transactions. Returns the timeout errors that arrived well before the deadline.
-fn count_in_a_hurry(address: &str, rounds: usize) -> Vec<String> {
+fn collect_early_timeouts(address: &str, rounds: usize) -> Vec<String> {
     let mut client = Client::at(address, "quorum");
-    let mut hasty = Vec::new();
+    let mut early_timeouts = Vec::new();
     for round in 0..rounds {
         let asked = Instant::now();
         let count = format!("INCR hits{}", round * 6 / rounds);
-        let reply = client.say(&["MULTI", &count, &count, &count, &count, "EXEC"]).remove(5);
+        let reply = client.pipeline(&["MULTI", &count, &count, &count, &count, "EXEC"]).remove(5);
         assert!(reply.contains(':') || reply.contains("-TIMEOUT") || reply.contains("-NOQUORUM"), "{reply}");
         if reply.contains("did not acknowledge") && asked.elapsed() < Duration::from_secs(1) {
-            hasty.push(reply);
+            early_timeouts.push(reply);
         }
     }
-    hasty
+    early_timeouts
 }
 
 /// With two nodes of two threads each, every write needs both nodes and most requests cross threads.
@@ -197,15 +197,15 @@ fn count_in_a_hurry(address: &str, rounds: usize) -> Vec<String> {
 fn a_busy_counter_at_quorum_is_acknowledged_whichever_thread_asks() {
     const ROUNDS: usize = 1_500;
     let nodes = Node::cluster_with(2, &["--threads", "2"]);
-    let hasty: Vec<String> = std::thread::scope(|scope| {
+    let early_timeouts: Vec<String> = std::thread::scope(|scope| {
         let client = |n: usize| {
             let address = &nodes[n % 2].main;
-            scope.spawn(move || count_in_a_hurry(address, ROUNDS))
+            scope.spawn(move || collect_early_timeouts(address, ROUNDS))
         };
         let clients: Vec<_> = (0..6).map(client).collect();
         clients.into_iter().flat_map(|client| client.join().expect("a client")).collect()
     });
-    assert!(hasty.is_empty(), "{} of {}: {}", hasty.len(), 6 * ROUNDS, hasty[0]);
+    assert!(early_timeouts.is_empty(), "{} of {}: {}", early_timeouts.len(), 6 * ROUNDS, early_timeouts[0]);
 }
 
 #[test]
@@ -218,7 +218,7 @@ fn a_key_is_watched_across_a_change_of_its_coordinator() {
         .find(|key| nodes[0].json(&format!("/v1/ring/{key}"))["replicas"][0]["address"] == nodes[2].main.as_str())
         .expect("it coordinates some");
     for (changed, expected) in [(false, "[:6]"), (true, "*-1")] {
-        assert_eq!(client.say(&[&format!("SET {key} 5"), &format!("WATCH {key}")]), ["+OK", "+OK"]);
+        assert_eq!(client.pipeline(&[&format!("SET {key} 5"), &format!("WATCH {key}")]), ["+OK", "+OK"]);
         if changed {
             assert_eq!(Client::at(&nodes[1].main, "quorum").ask(&format!("SET {key} 5")), "+OK");
         } else {
@@ -231,7 +231,7 @@ fn a_key_is_watched_across_a_change_of_its_coordinator() {
                 (alive == 2).then_some(())
             });
         }
-        let replies = client.say(&["MULTI", &format!("INCR {key}"), "EXEC"]);
+        let replies = client.pipeline(&["MULTI", &format!("INCR {key}"), "EXEC"]);
         assert_eq!(replies[2], expected);
     }
 }
@@ -244,14 +244,14 @@ fn errors_are_reported_per_command() {
     other.wait();
     let mut client = Client::at(&nodes[0].main, "all");
     let refused = until("the other is found dead", || {
-        let replies = client.say(&["MULTI", "INCR {k}a", "PING", "GET {k}a", "EXEC"]);
+        let replies = client.pipeline(&["MULTI", "INCR {k}a", "PING", "GET {k}a", "EXEC"]);
         replies[4].contains("-NOQUORUM").then(|| replies[4].clone())
     });
     assert!(refused.starts_with("[-NOQUORUM ") && refused.contains(" +PONG -NOQUORUM "), "{refused}");
     assert_eq!(refused.matches("applied: no").count(), 2, "{refused}");
     assert_eq!(client.ask("TRELLIS CONSISTENCY one"), "+OK");
     assert_eq!(client.ask("GET {k}a"), "$-1");
-    assert_eq!(client.say(&["MULTI", "INCR {k}a", "GET {k}a", "EXEC"])[3], "[:1 1]");
+    assert_eq!(client.pipeline(&["MULTI", "INCR {k}a", "GET {k}a", "EXEC"])[3], "[:1 1]");
 }
 
 #[test]
@@ -262,7 +262,7 @@ fn a_transaction_has_bounds_and_is_counted_when_it_is_refused() {
     let mut commands = vec!["MULTI"];
     commands.extend(std::iter::repeat_n(many.as_str(), 7));
     commands.extend(["SET k v", "EXEC", "EXISTS k", "CLIENT LIST"]);
-    let replies = client.say(&commands);
+    let replies = client.pipeline(&commands);
     assert_eq!(replies[6], "+QUEUED");
     assert!(replies[7].starts_with("-ERR the transaction is too large"), "{}", replies[7]);
     let aborted = "-EXECABORT Transaction discarded because of previous errors.";

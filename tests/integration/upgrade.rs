@@ -5,7 +5,7 @@ use std::process::Command;
 use trellis::client::Client;
 
 use crate::running::cli::cli;
-use crate::running::{Node, tell};
+use crate::running::{Node, send_inline};
 
 const FIXTURES: &str = "tests/data/0.1.0";
 const PARTS: [&str; 2] = ["snapshot", "log"];
@@ -27,7 +27,7 @@ fn contents() -> Vec<(Vec<u8>, Vec<u8>)> {
 }
 
 fn number(node: &Node, command: &str) -> u64 {
-    let reply = tell(&node.main, &format!("{command}\r\n"), 1);
+    let reply = send_inline(&node.main, &format!("{command}\r\n"), 1);
     reply.trim_start_matches(':').trim_end().parse().unwrap_or_else(|_| panic!("{command}: {reply}"))
 }
 
@@ -41,7 +41,7 @@ fn assert_complete(node: &Node) {
         }
     });
     for part in PARTS {
-        assert_eq!(tell(&node.memcached, &format!("mg {part}:flags f t\r\n"), 1), "HD f4294967295 t-1\r\n");
+        assert_eq!(send_inline(&node.memcached, &format!("mg {part}:flags f t\r\n"), 1), "HD f4294967295 t-1\r\n");
         assert!((YEAR_MS..100 * YEAR_MS).contains(&number(node, &format!("PTTL {part}:expiring"))));
     }
 }

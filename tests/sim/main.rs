@@ -11,11 +11,11 @@ fn run(scenario: Scenario, seed: u64) -> Outcome {
     world::run(Task { scenario, seed, level: None, trace: false })
 }
 
-fn holds(scenario: Scenario, seed: u64) {
-    passes(scenario, seed, &run(scenario, seed));
+fn check_seed(scenario: Scenario, seed: u64) {
+    assert_passed(scenario, seed, &run(scenario, seed));
 }
 
-fn passes(scenario: Scenario, seed: u64, outcome: &Outcome) {
+fn assert_passed(scenario: Scenario, seed: u64, outcome: &Outcome) {
     assert!(outcome.failures.is_empty(), "{scenario:?} seed {seed}: {:#?}", outcome.failures);
     assert!(outcome.quorum_writes > 0, "{scenario:?} seed {seed}: no load");
 }
@@ -30,7 +30,7 @@ fn runs_are_deterministic() {
 
 macro_rules! scenarios {
     ($($name:ident => $scenario:ident,)*) => {
-        $(#[test] fn $name() { holds(Scenario::$scenario, 0); })*
+        $(#[test] fn $name() { check_seed(Scenario::$scenario, 0); })*
     };
 }
 
@@ -55,37 +55,37 @@ scenarios! {
 /// A quorum read must retry when the links to two live replicas fail silently.
 #[test]
 fn quorum_read_retries_after_link_failure() {
-    holds(Scenario::BrokenLinks, 487);
+    check_seed(Scenario::BrokenLinks, 487);
 }
 
 /// A rolling restart that changes the replication factor must finish despite other faults.
 #[test]
 fn rolling_restart_changes_replication_factor() {
-    holds(Scenario::Combined, 7);
+    check_seed(Scenario::Combined, 7);
 }
 
 /// Two replicas that are isolated while the replication factor increases must not form a read quorum.
 #[test]
 fn isolated_minority_serves_no_stale_reads_during_rebalance() {
-    holds(Scenario::Combined, 371);
+    check_seed(Scenario::Combined, 371);
 }
 
 /// An isolated node must not finish leaving until another member knows that it is leaving.
 #[test]
 fn leave_waits_for_a_peer() {
-    holds(Scenario::Combined, 547);
+    check_seed(Scenario::Combined, 547);
 }
 
 /// A node must not count its own pause as a peer's downtime. That peer may hold the only copy of acknowledged writes.
 #[test]
 fn paused_node_does_not_forget_peers() {
     let task = Task { scenario: Scenario::Combined, seed: 6976, level: Some(Level::Quorum), trace: false };
-    passes(task.scenario, task.seed, &world::run(task));
+    assert_passed(task.scenario, task.seed, &world::run(task));
 }
 
 /// A restarted node must not claim a complete partition while a coordinator's lease keeps it from applying a key.
 /// Otherwise a quorum read could report that key as missing.
 #[test]
 fn replica_missing_a_leased_key_is_incomplete() {
-    holds(Scenario::Combined, 3782);
+    check_seed(Scenario::Combined, 3782);
 }

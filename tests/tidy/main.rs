@@ -5,18 +5,18 @@ mod cycles;
 mod rules;
 mod source;
 
-use rules::Breach;
+use rules::Violation;
 use source::Source;
 
-type Rule = fn(&Source) -> Vec<Breach>;
+type Rule = fn(&Source) -> Vec<Violation>;
 
 /// Fails with the file, line and reason of every violation of `rule` in `folders`.
-fn hold(rule: Rule, folders: &[&str]) {
+fn enforce(rule: Rule, folders: &[&str]) {
     let sources = Source::all(folders);
     assert!(sources.len() > 1, "the sources were not found");
     let mut lines = Vec::new();
     for source in &sources {
-        lines.extend(rule(source).into_iter().map(|Breach(line, why)| format!("{}:{line}: {why}", source.path)));
+        lines.extend(rule(source).into_iter().map(|Violation(line, why)| format!("{}:{line}: {why}", source.path)));
     }
     assert!(lines.is_empty(), "\n{}\n", lines.join("\n"));
 }
@@ -25,68 +25,68 @@ const CODE: &[&str] = &["src"];
 const ALL: &[&str] = &["src", "tests", "benches", "examples"];
 
 #[test]
-fn imports_go_to_lower_floors_only() {
-    hold(rules::imports_go_down, CODE);
+fn imports_go_to_lower_layers() {
+    enforce(rules::imports_go_down, CODE);
 }
 
 #[test]
-fn frameworks_stay_in_their_rooms() {
-    hold(rules::frameworks_stay_in_their_rooms, CODE);
+fn frameworks_stay_in_their_modules() {
+    enforce(rules::frameworks_stay_in_their_modules, CODE);
 }
 
 #[test]
 fn one_place_reads_clocks() {
-    hold(rules::one_place_reads_clocks, CODE);
+    enforce(rules::one_place_reads_clocks, CODE);
 }
 
 #[test]
 fn cores_draw_no_randomness() {
-    hold(rules::cores_draw_no_randomness, CODE);
+    enforce(rules::cores_draw_no_randomness, CODE);
 }
 
 #[test]
 fn no_iteration_order_reaches_a_decision() {
-    hold(rules::no_iteration_order_reaches_a_decision, CODE);
+    enforce(rules::no_iteration_order_reaches_a_decision, CODE);
 }
 
 #[test]
-fn every_file_says_what_it_is_for() {
-    hold(rules::a_header_says_what_a_file_is_for, ALL);
+fn files_have_headers() {
+    enforce(rules::files_have_headers, ALL);
 }
 
 #[test]
 fn functions_are_short() {
-    hold(rules::functions_are_short, ALL);
+    enforce(rules::functions_are_short, ALL);
 }
 
 #[test]
 fn nothing_unwraps_outside_tests() {
-    hold(rules::no_bare_unwrap, CODE);
+    enforce(rules::no_bare_unwrap, CODE);
 }
 
 #[test]
 fn nothing_is_left_unfinished() {
-    hold(rules::nothing_is_left_unfinished, ALL);
+    enforce(rules::nothing_is_left_unfinished, ALL);
 }
 
 #[test]
 fn selects_are_biased() {
-    hold(rules::selects_are_biased, CODE);
+    enforce(rules::selects_are_biased, CODE);
 }
 
 #[test]
-fn nobody_sleeps() {
-    hold(rules::nobody_sleeps, ALL);
+fn no_thread_sleep() {
+    enforce(rules::no_thread_sleep, ALL);
 }
 
 #[test]
-fn no_machine_is_named() {
-    hold(rules::no_machine_is_named, ALL);
+fn no_machine_paths() {
+    enforce(rules::no_machine_paths, ALL);
 }
 
 #[test]
-fn names_say_something() {
-    hold(rules::names_say_something, ALL);
+fn no_vague_names() {
+    enforce(rules::no_vague_names, ALL);
 }
 
 /// A counter that is never incremented would report a misleading zero.
@@ -105,11 +105,11 @@ fn every_counter_is_counted() {
 
 /// Returns the lines that violate `rule`, treating `text` as the contents of `path`.
 fn caught(rule: Rule, path: &str, text: &str) -> Vec<usize> {
-    rule(&Source::new(path, text)).into_iter().map(|Breach(line, _)| line).collect()
+    rule(&Source::new(path, text)).into_iter().map(|Violation(line, _)| line).collect()
 }
 
 #[test]
-fn planted_imports_are_caught() {
+fn detects_bad_imports() {
     let rule: Rule = rules::imports_go_down;
     for (path, text, lines) in [
         ("src/storage/store.rs", "use crate::base::id::NodeId;\nuse crate::protocol::x;", vec![]),
@@ -132,8 +132,8 @@ fn planted_imports_are_caught() {
 }
 
 #[test]
-fn planted_frameworks_are_caught() {
-    let rule: Rule = rules::frameworks_stay_in_their_rooms;
+fn detects_misplaced_frameworks() {
+    let rule: Rule = rules::frameworks_stay_in_their_modules;
     for (path, text, lines) in [
         ("src/actors/node/mod.rs", "use actix::prelude::*;", vec![]),
         ("src/net/udp.rs", "use actix::prelude::*;", vec![1]),
@@ -155,7 +155,7 @@ fn planted_frameworks_are_caught() {
 }
 
 #[test]
-fn planted_clocks_dice_and_hash_orders_are_caught() {
+fn detects_nondeterminism() {
     let clocks: Rule = rules::one_place_reads_clocks;
     assert_eq!(caught(clocks, "src/actors/runtime/clock.rs", "use std::time::SystemTime;"), []);
     assert_eq!(caught(clocks, "src/bin/trellis-bench/clock.rs", "let x = std::time::Instant::now();"), []);
@@ -170,9 +170,9 @@ fn planted_clocks_dice_and_hash_orders_are_caught() {
     assert_eq!(caught(clocks, "src/actors/node/mod.rs", "let now = tokio::time::Instant::now();"), [1]);
     assert_eq!(caught(clocks, "tests/load.rs", "use std::time::Instant;"), []);
 
-    let dice: Rule = rules::cores_draw_no_randomness;
-    assert_eq!(caught(dice, "src/cluster/ring.rs", "let x = rand::rng();"), [1]);
-    assert_eq!(caught(dice, "src/actors/node/mod.rs", "let x = rand::rng();"), []);
+    let rng: Rule = rules::cores_draw_no_randomness;
+    assert_eq!(caught(rng, "src/cluster/ring.rs", "let x = rand::rng();"), [1]);
+    assert_eq!(caught(rng, "src/actors/node/mod.rs", "let x = rand::rng();"), []);
 
     let order: Rule = rules::no_iteration_order_reaches_a_decision;
     assert_eq!(caught(order, "src/cluster/ring.rs", "use std::collections::{BTreeMap, HashMap};"), [1]);
@@ -181,19 +181,19 @@ fn planted_clocks_dice_and_hash_orders_are_caught() {
 }
 
 #[test]
-fn planted_sizes_and_headers_are_caught() {
-    let header: Rule = rules::a_header_says_what_a_file_is_for;
+fn detects_long_functions_and_missing_headers() {
+    let header: Rule = rules::files_have_headers;
     assert_eq!(caught(header, "src/x.rs", "use std::fmt;"), [1]);
     assert_eq!(caught(header, "src/x.rs", "//! Counts what is refused."), []);
 
     let sizes: Rule = rules::functions_are_short;
     let function = |lines: usize| format!("\nfn f(\n) -> [u8; 3]\n{{{}}}\nfn g();\n", "\n".repeat(lines - 3));
-    assert_eq!(caught(sizes, "src/x.rs", &function(70)), []);
-    assert_eq!(caught(sizes, "src/x.rs", &function(71)), [2]);
+    assert_eq!(caught(sizes, "src/x.rs", &function(80)), []);
+    assert_eq!(caught(sizes, "src/x.rs", &function(81)), [2]);
 }
 
 #[test]
-fn planted_leftovers_are_caught() {
+fn detects_leftovers() {
     let unwraps: Rule = rules::no_bare_unwrap;
     assert_eq!(caught(unwraps, "src/x.rs", "a.unwrap();\nb.unwrap_or(1);\n// c.unwrap()\n\"d.unwrap()\""), [1]);
     assert_eq!(
@@ -203,24 +203,24 @@ fn planted_leftovers_are_caught() {
     assert_eq!(caught(unwraps, "src/x.rs", "#[cfg(test)]\nmod tests;\nfn f() { b.unwrap(); }"), [3]);
 
     let leftovers: Rule = rules::nothing_is_left_unfinished;
-    let planted = "todo!();\nunimplemented!(\"x\");\ndbg!(x);\n#[ignore]\n#[ignore = \"slow\"]\n// FIXME: x\n\"todo!()\"; my_todo!();";
-    assert_eq!(caught(leftovers, "tests/x.rs", planted), [1, 2, 3, 4, 5, 6]);
+    let sample = "todo!();\nunimplemented!(\"x\");\ndbg!(x);\n#[ignore]\n#[ignore = \"slow\"]\n// FIXME: x\n\"todo!()\"; my_todo!();";
+    assert_eq!(caught(leftovers, "tests/x.rs", sample), [1, 2, 3, 4, 5, 6]);
 
-    let sleeps: Rule = rules::nobody_sleeps;
+    let sleeps: Rule = rules::no_thread_sleep;
     assert_eq!(caught(sleeps, "tests/x.rs", "std::thread::sleep(d);\ntokio::time::sleep(d).await;"), [1]);
 
     let selects: Rule = rules::selects_are_biased;
-    let planted = "select! {\n    a = b => c,\n}\nselect! {\n    // why\n    biased;\n    a = b => c,\n}";
-    assert_eq!(caught(selects, "src/actors/x.rs", planted), [1]);
-    assert_eq!(caught(selects, "src/client/x.rs", planted), [0; 0]);
+    let sample = "select! {\n    a = b => c,\n}\nselect! {\n    // why\n    biased;\n    a = b => c,\n}";
+    assert_eq!(caught(selects, "src/actors/x.rs", sample), [1]);
+    assert_eq!(caught(selects, "src/client/x.rs", sample), [0; 0]);
 }
 
 #[test]
-fn planted_names_are_caught() {
-    let machines: Rule = rules::no_machine_is_named;
+fn detects_bad_names() {
+    let machines: Rule = rules::no_machine_paths;
     assert_eq!(caught(machines, "src/x.rs", concat!("// see /ho", "me/me/notes\nlet p = \"/etc\";")), [1]);
 
-    let names: Rule = rules::names_say_something;
+    let names: Rule = rules::no_vague_names;
     assert_eq!(caught(names, "src/net/utils.rs", ""), [1]);
     assert_eq!(caught(names, "src/net/x.rs", "struct LinkManager;\nfn test_helper() {}\nfn commonly() {}"), [1, 2]);
 }

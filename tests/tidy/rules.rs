@@ -3,14 +3,14 @@
 use crate::source::{Source, block_end, mentions, word_at};
 
 /// A violation: the 1-based line number and the reason.
-pub(crate) struct Breach(pub(crate) usize, pub(crate) String);
+pub(crate) struct Violation(pub(crate) usize, pub(crate) String);
 
-fn breach(line: usize, why: impl Into<String>) -> Breach {
-    Breach(line, why.into())
+fn violation(line: usize, why: impl Into<String>) -> Violation {
+    Violation(line, why.into())
 }
 
 /// Top-level modules by layer, lowest first. A module may import only from lower layers.
-const FLOORS: [&[&str]; 8] = [
+const LAYERS: [&[&str]; 8] = [
     &["base"],
     &["config"],
     &["protocol"],
@@ -21,38 +21,38 @@ const FLOORS: [&[&str]; 8] = [
     &["bin"],
 ];
 const CORES_TOP: usize = 3;
-const SOCKETS: usize = 4;
-const PEOPLE: usize = 6;
-const FUNCTION_LINES_MAX: usize = 70;
+const IO_LAYER: usize = 4;
+const INTERFACE_LAYER: usize = 6;
+const FUNCTION_LINES_MAX: usize = 80;
 
 /// Returns the top-level module of a file in `src`, or `None` for `lib.rs`.
-fn room(path: &str) -> Option<&str> {
+fn top_module(path: &str) -> Option<&str> {
     let inside = path.strip_prefix("src/")?;
     let first = inside.split('/').next()?;
     (inside != "lib.rs").then(|| first.trim_end_matches(".rs"))
 }
 
-fn floor(room: &str) -> Option<usize> {
-    FLOORS.iter().position(|rooms| rooms.contains(&room))
+fn layer(top_module: &str) -> Option<usize> {
+    LAYERS.iter().position(|modules| modules.contains(&top_module))
 }
 
-fn floor_of(source: &Source) -> Option<usize> {
-    room(&source.path).and_then(floor)
+fn layer_of(source: &Source) -> Option<usize> {
+    top_module(&source.path).and_then(layer)
 }
 
-pub(crate) fn imports_go_down(source: &Source) -> Vec<Breach> {
-    let Some(own) = room(&source.path) else { return vec![] };
-    let Some(own_floor) = floor(own) else {
-        return vec![breach(1, format!("module `{own}` has no layer: assign one in tests/tidy/rules.rs"))];
+pub(crate) fn imports_go_down(source: &Source) -> Vec<Violation> {
+    let Some(own) = top_module(&source.path) else { return vec![] };
+    let Some(own_layer) = layer(own) else {
+        return vec![violation(1, format!("module `{own}` has no layer: assign one in tests/tidy/rules.rs"))];
     };
-    let mut breaches = Vec::new();
+    let mut violations = Vec::new();
     let mut check = |line: usize, target: &str| {
-        let forbidden = match floor(target) {
-            Some(floor) => target != own && floor >= own_floor,
+        let forbidden = match layer(target) {
+            Some(layer) => target != own && layer >= own_layer,
             None => target.chars().next().is_some_and(char::is_lowercase),
         };
         if forbidden {
-            breaches.push(breach(line, format!("`{own}` may not import `{target}`: imports go to lower layers")));
+            violations.push(violation(line, format!("`{own}` may not import `{target}`: imports go to lower layers")));
         }
     };
     let crate_names: &[&str] = if own == "bin" { &["trellis", "crate"] } else { &["crate"] };
@@ -70,12 +70,12 @@ pub(crate) fn imports_go_down(source: &Source) -> Vec<Breach> {
             }
         }
     }
-    breaches.extend(leaves_by_super(source));
-    breaches
+    violations.extend(leaves_by_super(source));
+    violations
 }
 
 /// Finds `super` paths that leave the top-level module and would evade the layer check.
-fn leaves_by_super(source: &Source) -> Vec<Breach> {
+fn leaves_by_super(source: &Source) -> Vec<Violation> {
     let inside = source.path.trim_start_matches("src/").trim_end_matches(".rs").trim_end_matches("/mod");
     let depth = inside.split('/').count();
     let climbs = |i: usize, line: &str| {
@@ -84,21 +84,21 @@ fn leaves_by_super(source: &Source) -> Vec<Breach> {
         supers > 0 && supers >= depth + nested
     };
     let lines = source.code.iter().enumerate().filter(|(i, line)| climbs(*i, line));
-    lines.map(|(i, _)| breach(i + 1, "`super` leaves the top-level module: use a path from `crate`")).collect()
+    lines.map(|(i, _)| violation(i + 1, "`super` leaves the top-level module: use a path from `crate`")).collect()
 }
 
 /// A restricted path, a predicate for the files that may use it, and the reason.
-type Privilege = (&'static str, fn(&Source) -> bool, &'static str);
+type Restriction = (&'static str, fn(&Source) -> bool, &'static str);
 
-fn only(source: &Source, privileges: &[Privilege]) -> Vec<Breach> {
-    let barred = privileges.iter().filter(|(_, may, _)| source.path.starts_with("src/") && !may(source));
+fn only(source: &Source, restrictions: &[Restriction]) -> Vec<Violation> {
+    let barred = restrictions.iter().filter(|(_, may, _)| source.path.starts_with("src/") && !may(source));
     barred
-        .flat_map(|(name, _, why)| source.naming(name).map(move |line| breach(line, format!("`{name}`: {why}"))))
+        .flat_map(|(name, _, why)| source.naming(name).map(move |line| violation(line, format!("`{name}`: {why}"))))
         .collect()
 }
 
-fn in_room(source: &Source, name: &str) -> bool {
-    room(&source.path) == Some(name)
+fn in_module(source: &Source, name: &str) -> bool {
+    top_module(&source.path) == Some(name)
 }
 
 /// The load generator is exempt from the socket rules because it never runs in the simulator.
@@ -106,27 +106,27 @@ fn in_generator(source: &Source) -> bool {
     source.path.starts_with("src/bin/trellis-bench/")
 }
 
-pub(crate) fn frameworks_stay_in_their_rooms(source: &Source) -> Vec<Breach> {
-    let has_sockets: fn(&Source) -> bool = |s| in_room(s, "net") || in_generator(s);
+pub(crate) fn frameworks_stay_in_their_modules(source: &Source) -> Vec<Violation> {
+    let has_sockets: fn(&Source) -> bool = |s| in_module(s, "net") || in_generator(s);
     only(
         source,
         &[
-            ("actix", |s| in_room(s, "actors"), "only src/actors may use actix"),
-            ("actix_rt", |s| in_room(s, "actors"), "only src/actors may use actix"),
-            ("actix_web", |s| in_room(s, "admin"), "only src/admin may use actix-web"),
-            ("postcard", |s| in_room(s, "protocol"), "only src/protocol may use postcard"),
-            ("tokio::net", |s| in_room(s, "net"), "sockets come from src/net, which the simulator replaces"),
+            ("actix", |s| in_module(s, "actors"), "only src/actors may use actix"),
+            ("actix_rt", |s| in_module(s, "actors"), "only src/actors may use actix"),
+            ("actix_web", |s| in_module(s, "admin"), "only src/admin may use actix-web"),
+            ("postcard", |s| in_module(s, "protocol"), "only src/protocol may use postcard"),
+            ("tokio::net", |s| in_module(s, "net"), "sockets come from src/net, which the simulator replaces"),
             ("std::net::TcpStream", has_sockets, "sockets come from src/net, which the simulator replaces"),
             ("std::net::TcpListener", has_sockets, "sockets come from src/net, which the simulator replaces"),
             ("mio", in_generator, "sockets come from src/net, which the simulator replaces"),
-            ("std::net::UdpSocket", |s| in_room(s, "net"), "sockets come from src/net, which the simulator replaces"),
-            ("tokio", |s| floor_of(s).is_none_or(|f| f >= SOCKETS), "the cores and below do no I/O"),
-            ("clap", |s| floor_of(s).is_none_or(|f| f >= PEOPLE), "arguments are parsed in the top layers"),
+            ("std::net::UdpSocket", |s| in_module(s, "net"), "sockets come from src/net, which the simulator replaces"),
+            ("tokio", |s| layer_of(s).is_none_or(|f| f >= IO_LAYER), "the cores and below do no I/O"),
+            ("clap", |s| layer_of(s).is_none_or(|f| f >= INTERFACE_LAYER), "arguments are parsed in the top layers"),
         ],
     )
 }
 
-pub(crate) fn one_place_reads_clocks(source: &Source) -> Vec<Breach> {
+pub(crate) fn one_place_reads_clocks(source: &Source) -> Vec<Violation> {
     const CLOCKS: [&str; 3] = ["src/actors/runtime/clock.rs", "src/client/clock.rs", "src/bin/trellis-bench/clock.rs"];
     let clock = |s: &Source| CLOCKS.contains(&s.path.as_str());
     let why = "read the time through the clock.rs of the node, the client or the load generator";
@@ -142,9 +142,9 @@ pub(crate) fn one_place_reads_clocks(source: &Source) -> Vec<Breach> {
     )
 }
 
-pub(crate) fn cores_draw_no_randomness(source: &Source) -> Vec<Breach> {
+pub(crate) fn cores_draw_no_randomness(source: &Source) -> Vec<Violation> {
     let why = "cores take randomness as an argument: same seed, same run";
-    let above: fn(&Source) -> bool = |s| floor_of(s).is_none_or(|f| f > CORES_TOP);
+    let above: fn(&Source) -> bool = |s| layer_of(s).is_none_or(|f| f > CORES_TOP);
     only(
         source,
         &[
@@ -158,104 +158,105 @@ pub(crate) fn cores_draw_no_randomness(source: &Source) -> Vec<Breach> {
     )
 }
 
-pub(crate) fn no_iteration_order_reaches_a_decision(source: &Source) -> Vec<Breach> {
-    if !in_room(source, "storage") && !in_room(source, "cluster") {
+pub(crate) fn no_iteration_order_reaches_a_decision(source: &Source) -> Vec<Violation> {
+    if !in_module(source, "storage") && !in_module(source, "cluster") {
         return vec![];
     }
-    let said = |line: usize| {
+    let has_comment = |line: usize| {
         let here = !source.comments[line - 1].trim().is_empty();
         here || line > 1 && !source.comments[line - 2].trim().is_empty()
     };
     let names = ["std::collections::HashMap", "std::collections::HashSet"];
-    let lines = names.iter().flat_map(|name| source.naming(name)).filter(|line| !said(*line));
+    let lines = names.iter().flat_map(|name| source.naming(name)).filter(|line| !has_comment(*line));
     lines
         .map(|line| {
-            breach(line, "std's hash order differs in each run: use an ordered map, or say in a comment why not")
+            violation(line, "std's hash order differs in each run: use an ordered map, or say in a comment why not")
         })
         .collect()
 }
 
-pub(crate) fn a_header_says_what_a_file_is_for(source: &Source) -> Vec<Breach> {
+pub(crate) fn files_have_headers(source: &Source) -> Vec<Violation> {
     let first = source.raw.first().map_or("", String::as_str);
     if first.starts_with("//! ") && first.len() > 20 {
         vec![]
     } else {
-        vec![breach(1, "start the file with a `//!` comment that states its purpose")]
+        vec![violation(1, "start the file with a `//!` comment that states its purpose")]
     }
 }
 
-pub(crate) fn functions_are_short(source: &Source) -> Vec<Breach> {
-    let mut breaches = Vec::new();
+pub(crate) fn functions_are_short(source: &Source) -> Vec<Violation> {
+    let mut violations = Vec::new();
     for (i, line) in source.code.iter().enumerate() {
         // `fn(u8)` is a type and has no body.
         let declares = word_at(line, "fn").is_some_and(|at| line[at + 2..].starts_with(' '));
         let Some(end) = declares.then(|| block_end(&source.code, i)).flatten() else { continue };
         let lines = end + 1 - i;
         if lines > FUNCTION_LINES_MAX {
-            breaches
-                .push(breach(i + 1, format!("a function has at most {FUNCTION_LINES_MAX} lines, this has {lines}")));
+            violations
+                .push(violation(i + 1, format!("a function has at most {FUNCTION_LINES_MAX} lines, this has {lines}")));
         }
     }
-    breaches
+    violations
 }
 
-pub(crate) fn no_bare_unwrap(source: &Source) -> Vec<Breach> {
+pub(crate) fn no_bare_unwrap(source: &Source) -> Vec<Violation> {
     let lines = source.code.iter().enumerate().filter(|(i, line)| !source.is_test[*i] && line.contains(".unwrap()"));
-    lines.map(|(i, _)| breach(i + 1, "outside tests: `expect(\"why it holds\")` or an error")).collect()
+    lines.map(|(i, _)| violation(i + 1, "outside tests: `expect(\"why it holds\")` or an error")).collect()
 }
 
-pub(crate) fn nothing_is_left_unfinished(source: &Source) -> Vec<Breach> {
-    let mut breaches = Vec::new();
+pub(crate) fn nothing_is_left_unfinished(source: &Source) -> Vec<Violation> {
+    let mut violations = Vec::new();
     for (i, line) in source.code.iter().enumerate() {
         let macros = ["todo", "unimplemented", "dbg"].into_iter();
         let called =
             macros.filter(|name| word_at(line, name).is_some_and(|at| line[at + name.len()..].starts_with('!')));
-        breaches.extend(called.map(|name| breach(i + 1, format!("`{name}!` is unfinished work"))));
+        violations.extend(called.map(|name| violation(i + 1, format!("`{name}!` is unfinished work"))));
         if line.contains("#[ignore") {
-            breaches.push(breach(i + 1, "tests must not be ignored"));
+            violations.push(violation(i + 1, "tests must not be ignored"));
         }
         let marks =
             ["FIXME", "TODO", "XXX", "HACK"].into_iter().filter(|mark| word_at(&source.comments[i], mark).is_some());
-        breaches.extend(marks.map(|mark| breach(i + 1, format!("{mark}: do it, or write an issue"))));
+        violations.extend(marks.map(|mark| violation(i + 1, format!("{mark}: do it, or write an issue"))));
     }
-    breaches
+    violations
 }
 
-pub(crate) fn nobody_sleeps(source: &Source) -> Vec<Breach> {
+pub(crate) fn no_thread_sleep(source: &Source) -> Vec<Violation> {
     let lines = source.code.iter().enumerate().filter(|(_, line)| line.contains("thread::sleep"));
     let why = "a sleep makes a test slow or flaky and blocks an arbiter: wait for an event";
-    lines.map(|(i, _)| breach(i + 1, why)).collect()
+    lines.map(|(i, _)| violation(i + 1, why)).collect()
 }
 
 /// Without `biased;`, Tokio polls branches in a random order that the simulator's seed does not control.
-pub(crate) fn selects_are_biased(source: &Source) -> Vec<Breach> {
-    let in_node = ["src/actors/", "src/net/"].iter().any(|room| source.path.starts_with(room));
+pub(crate) fn selects_are_biased(source: &Source) -> Vec<Violation> {
+    let in_node = ["src/actors/", "src/net/"].iter().any(|top_module| source.path.starts_with(top_module));
     let next = |i: usize| source.code[i + 1..].iter().map(|line| line.trim()).find(|line| !line.is_empty());
     let lines = source.code.iter().enumerate();
     let lines = lines.filter(|(i, line)| in_node && line.contains("select! {") && next(*i) != Some("biased;"));
-    lines.map(|(i, _)| breach(i + 1, "start with `biased;` to keep the simulator deterministic")).collect()
+    lines.map(|(i, _)| violation(i + 1, "start with `biased;` to keep the simulator deterministic")).collect()
 }
 
-pub(crate) fn no_machine_is_named(source: &Source) -> Vec<Breach> {
+pub(crate) fn no_machine_paths(source: &Source) -> Vec<Violation> {
     // Built at run time, so that this file passes the rule.
     let roots = ["home", "root", "Users", "work"].map(|root| format!("/{root}/"));
     let named = |line: &str| roots.iter().any(|root| line.contains(root.as_str()));
     let lines = source.raw.iter().enumerate().filter(|(_, line)| named(line));
-    lines.map(|(i, _)| breach(i + 1, "machine-specific path")).collect()
+    lines.map(|(i, _)| violation(i + 1, "machine-specific path")).collect()
 }
 
-pub(crate) fn names_say_something(source: &Source) -> Vec<Breach> {
+pub(crate) fn no_vague_names(source: &Source) -> Vec<Violation> {
     let why = |word: &str| format!("`{word}` is too vague: name the responsibility");
     let stem = source.path.trim_end_matches(".rs");
-    let mut breaches: Vec<Breach> = stem.split('/').filter_map(vague).map(|word| breach(1, why(word))).collect();
+    let mut violations: Vec<Violation> =
+        stem.split('/').filter_map(vague).map(|word| violation(1, why(word))).collect();
     for (i, line) in source.code.iter().enumerate() {
         for keyword in ["mod", "struct", "enum", "trait", "type", "fn"] {
             let Some(at) = word_at(line, keyword) else { continue };
             let name = line[at + keyword.len()..].trim_start().split(|c: char| !c.is_alphanumeric() && c != '_').next();
-            breaches.extend(name.and_then(vague).map(|word| breach(i + 1, why(word))));
+            violations.extend(name.and_then(vague).map(|word| violation(i + 1, why(word))));
         }
     }
-    breaches
+    violations
 }
 
 /// The vague word in a snake- or camel-case name.

@@ -17,7 +17,7 @@ use crate::base::limits::REQUEST_TIMEOUT;
 use crate::net::Stream;
 
 use super::handles::Handles;
-use super::{Connections, Door, Entry, READ_BYTES_FIRST};
+use super::{ConnectionContext, ConnectionState, Connections, READ_BYTES_FIRST};
 
 /// How long the node serves as usual after readiness has begun to fail.
 const NOTICE: Duration = Duration::from_millis(400);
@@ -27,7 +27,7 @@ const POLL_EVERY: Duration = Duration::from_millis(10);
 /// A half-closed connection is dropped once its client has sent nothing for this long.
 const LINGER: Duration = Duration::from_millis(100);
 
-/// The progress of draining, up to the point at which `Census::stopping` is set.
+/// The progress of draining, up to the point at which `ConnectionTracker::stopping` is set.
 #[derive(Debug, Default)]
 pub(crate) struct Drain {
     begun: AtomicBool,
@@ -91,7 +91,7 @@ impl Handler<WakeClients> for Connections {
     type Result = usize;
 
     fn handle(&mut self, _: WakeClients, _: &mut Self::Context) -> usize {
-        let clients = self.door.clients.borrow();
+        let clients = self.context.clients.borrow();
         clients.values().for_each(|entry| entry.wake());
         clients.values().filter(|entry| entry.is_stock_client()).count()
     }
@@ -99,8 +99,8 @@ impl Handler<WakeClients> for Connections {
 
 /// Returns true if the connection must close instead of starting another request. Native clients get `SHUTDOWN`
 /// instead, which they retry on another node.
-pub(super) fn must_close(door: &Door, entry: &Entry) -> bool {
-    door.is_stopping() && entry.is_stock_client()
+pub(super) fn must_close(context: &ConnectionContext, entry: &ConnectionState) -> bool {
+    context.is_stopping() && entry.is_stock_client()
 }
 
 /// Discards input after the last reply, at the longest until the node stops. Closing a socket with unread input resets
@@ -112,6 +112,6 @@ pub(super) async fn linger(stream: &mut Stream) {
 
 /// Returns the number of client operations in flight.
 async fn inflight_ops(handles: &Handles) -> usize {
-    let doors = handles.connections.get().map_or(&[][..], Vec::as_slice);
-    ask(doors, || super::AskStats).await.iter().map(|stats| stats.inflight_ops).sum()
+    let actors = handles.connections.get().map_or(&[][..], Vec::as_slice);
+    ask(actors, || super::AskStats).await.iter().map(|stats| stats.inflight_ops).sum()
 }

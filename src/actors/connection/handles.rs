@@ -10,19 +10,19 @@ use actix::Addr;
 use tokio::sync::Notify;
 
 use crate::actors::gossip::GossipActor;
-use crate::actors::pubsub::{Hub, Waiting};
+use crate::actors::pubsub::{Broker, Waiting};
 use crate::actors::repair::SyncActor;
 use crate::actors::ring::RingActor;
 use crate::actors::router::Router;
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::identity::Identity;
-use crate::actors::runtime::settings::Live;
+use crate::actors::runtime::settings::RuntimeSettings;
 use crate::actors::runtime::view::SharedView;
 use crate::actors::store::shards::Local;
 use crate::base::level::Level;
 use crate::disk::Disk;
 
-use super::{Census, Connections};
+use super::{ConnectionTracker, Connections};
 
 /// Settings that connections need.
 #[derive(Debug, Clone)]
@@ -58,7 +58,7 @@ pub struct Handles {
     /// Settings fixed at startup.
     pub settings: Arc<Settings>,
     /// Settings that can change at runtime.
-    pub live: Arc<Live>,
+    pub live: Arc<RuntimeSettings>,
     /// The node's clock.
     pub clock: Clock,
     /// The current cluster view.
@@ -76,13 +76,13 @@ pub struct Handles {
     /// The anti-entropy repair actor.
     pub sync: Addr<SyncActor>,
     /// The pub/sub broker.
-    pub hub: Addr<Hub>,
+    pub hub: Addr<Broker>,
     /// Bytes of messages that wait for subscribers.
     pub waiting: Waiting,
     /// Notified when this node has left the cluster and can exit.
     pub departed: Arc<Notify>,
     /// Node-wide connection counts and limits.
-    pub census: Arc<Census>,
+    pub census: Arc<ConnectionTracker>,
     /// The log writer, if persistence is enabled.
     pub disk: Option<Disk>,
 }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use ring::digest;
 
-use crate::access::greeting::welcome_member;
-use crate::actors::runtime::auth::{Guard, NoEntry};
+use crate::access::handshake::welcome_member;
+use crate::actors::runtime::auth::{Authenticator, LoginError};
 use crate::base::counters::Counter;
 use crate::base::limits::BATCH_OPS_MAX;
 use crate::base::reply::ReplyKind;
@@ -15,48 +15,48 @@ use crate::base::user::{DEFAULT_USER, Denied, Right, User};
 use crate::net::Stream;
 use crate::net::tls::{MEMBER, USER, is_for};
 use crate::protocol::access::{self, NOAUTH, TOO_MANY, WRONGPASS};
-use crate::protocol::memcached::login::{self as items, Said};
-use crate::protocol::memcached::{self, Asked};
+use crate::protocol::memcached::login::{self as items, LoginInput};
+use crate::protocol::memcached::{self, Action};
 use crate::protocol::native::frame::{self, FrameError};
-use crate::protocol::native::{Ask, Forward, Message, Nonce, Proving, Welcome};
+use crate::protocol::native::{Ask, AuthMessage, Forward, Message, Nonce, Welcome};
 use crate::protocol::resp::decode::Decoder;
-use crate::protocol::resp::login::{Barred, Login};
+use crate::protocol::resp::login::{Login, Unauthorized};
 use crate::protocol::resp::session::SessionCommand;
 use crate::protocol::resp::value::Value;
 
-use super::resp::Talk;
+use super::resp::IoState;
 use super::transaction::Incoming;
-use super::{Door, Entry, pubsub};
+use super::{ConnectionContext, ConnectionState, pubsub};
 
 /// Marks a new connection as unauthenticated if authentication is required.
-pub(super) fn meet(door: &Door, entry: &Entry) {
-    if let Some(guard) = &door.handles.identity.guard {
+pub(super) fn require_authentication(context: &ConnectionContext, entry: &ConnectionState) {
+    if let Some(authenticator) = &context.handles.identity.guard {
         entry.is_member.set(false);
-        if guard.asks_clients() {
-            entry.session.borrow_mut().log_in(Login::Stranger(door.now()));
+        if authenticator.requires_login() {
+            entry.session.borrow_mut().log_in(Login::Stranger(context.now()));
         }
     }
 }
 
 /// Performs the TLS handshake if TLS is enabled. A user's client certificate logs that user in.
-pub(super) async fn secure(door: &Door, entry: &Entry, stream: Stream) -> Option<Stream> {
-    let Some(tls) = &door.handles.identity.tls else { return Some(stream) };
+pub(super) async fn accept_tls(context: &ConnectionContext, entry: &ConnectionState, stream: Stream) -> Option<Stream> {
+    let Some(tls) = &context.handles.identity.tls else { return Some(stream) };
     match tls.accept(stream).await {
         Ok(stream) => {
             // List the users only if there is a certificate; most clients present none.
-            if let Some(guard) = door.handles.identity.client_guard()
-                && let Some(shown) = stream.shown()
+            if let Some(authenticator) = context.handles.identity.client_authenticator()
+                && let Some(certificate) = stream.peer_certificate()
             {
-                let is_shown = |user: &Arc<User>| is_for(&shown, &format!("{}.{USER}", user.name()));
-                let user = guard.users().into_iter().find(is_shown);
+                let matches_certificate = |user: &Arc<User>| is_for(&certificate, &format!("{}.{USER}", user.name()));
+                let user = authenticator.users().into_iter().find(matches_certificate);
                 user.into_iter().for_each(|user| entry.session.borrow_mut().log_in(Login::User(user)));
             }
             Some(stream)
         }
         Err(reason) => {
-            door.count(Counter::TlsRefused);
-            match &door.handles.identity.guard {
-                Some(_) => note(door, entry, Some(b""), &reason),
+            context.count(Counter::TlsRefused);
+            match &context.handles.identity.guard {
+                Some(_) => audit_rejection(context, entry, Some(b""), &reason),
                 None => tracing::debug!(from = entry.session.borrow().address(), reason, "TLS handshake failed"),
             }
             None
@@ -66,50 +66,50 @@ pub(super) async fn secure(door: &Door, entry: &Entry, stream: Stream) -> Option
 
 /// Returns how many commands may be decoded at once. Unauthenticated clients are limited to one small command at a
 /// time, because each may change the login state.
-pub(super) fn ops_max(entry: &Entry, decoder: &mut Decoder) -> usize {
-    let is_stranger = entry.session.borrow().login().is_stranger();
-    decoder.distrust(is_stranger);
-    if is_stranger { 1 } else { BATCH_OPS_MAX }
+pub(super) fn ops_max(entry: &ConnectionState, decoder: &mut Decoder) -> usize {
+    let is_unauthenticated = entry.session.borrow().login().needs_auth();
+    decoder.set_unauthenticated(is_unauthenticated);
+    if is_unauthenticated { 1 } else { BATCH_OPS_MAX }
 }
 
-fn count(door: &Door, barred: Barred) {
-    door.count(match barred {
-        Barred::Stranger => Counter::Unauthenticated,
-        Barred::Denied(_) => Counter::Denied,
+fn count(context: &ConnectionContext, barred: Unauthorized) {
+    context.count(match barred {
+        Unauthorized::Stranger => Counter::Unauthenticated,
+        Unauthorized::Denied(_) => Counter::Denied,
     });
 }
 
 /// Records a rejection in the audit log.
-fn note(door: &Door, entry: &Entry, user: Option<&[u8]>, reason: &str) {
-    let Some(guard) = &door.handles.identity.guard else { return };
+fn audit_rejection(context: &ConnectionContext, entry: &ConnectionState, user: Option<&[u8]>, reason: &str) {
+    let Some(authenticator) = &context.handles.identity.guard else { return };
     let session = entry.session.borrow();
     let user = user.unwrap_or(session.login().name().as_bytes());
-    guard.note_refusal(&door.handles.clock, session.address(), user, reason);
+    authenticator.audit_refusal(&context.handles.clock, session.address(), user, reason);
 }
 
 /// Replaces a command with an error if the user's permissions or subscriber mode forbid it.
-pub(super) fn permitted(door: &Door, entry: &Entry, parsed: Incoming) -> Incoming {
+pub(super) fn permitted(context: &ConnectionContext, entry: &ConnectionState, parsed: Incoming) -> Incoming {
     if !entry.session.borrow().is_restricted() {
         return parsed;
     }
-    let (command, asked) = match &parsed {
-        Ok((command, asked)) => (*command, Some(asked)),
+    let (command, request) = match &parsed {
+        Ok((command, request)) => (*command, Some(request)),
         Err(error) => match error.command.filter(|_| error.is_late) {
             Some(command) => (command, None),
             None => return parsed,
         },
     };
-    let barred = entry.session.borrow().login().bars(command, asked);
+    let barred = entry.session.borrow().login().check_access(command, request);
     if let Some((barred, refusal)) = barred {
-        count(door, barred);
-        note(door, entry, None, &String::from_utf8_lossy(&refusal.text));
+        count(context, barred);
+        audit_rejection(context, entry, None, &String::from_utf8_lossy(&refusal.text));
         return Err(refusal);
     }
-    if command.is_noted()
-        && let Some(guard) = &door.handles.identity.guard
+    if command.is_audited()
+        && let Some(authenticator) = &context.handles.identity.guard
         && let Some(user) = entry.session.borrow().login().user()
     {
-        guard.note_action(entry.session.borrow().address(), user.name(), command.name);
+        authenticator.audit_action(entry.session.borrow().address(), user.name(), command.name);
     }
     pubsub::restricted(entry, parsed)
 }
@@ -118,26 +118,30 @@ pub(super) fn permitted(door: &Door, entry: &Entry, parsed: Incoming) -> Incomin
 ///
 /// # Errors
 /// Returns the error reply. The command must not be executed.
-pub(super) async fn look(door: &Door, entry: &Entry, asked: &SessionCommand) -> Result<(), Value> {
-    let Some(guard) = door.handles.identity.client_guard() else { return Ok(()) };
-    let Some(credentials) = asked.credentials() else { return Ok(()) };
-    log_in(door, entry, guard, credentials).await.map_err(Value::error)
+pub(super) async fn check_credentials(
+    context: &ConnectionContext,
+    entry: &ConnectionState,
+    request: &SessionCommand,
+) -> Result<(), Value> {
+    let Some(authenticator) = context.handles.identity.client_authenticator() else { return Ok(()) };
+    let Some(credentials) = request.credentials() else { return Ok(()) };
+    log_in(context, entry, authenticator, credentials).await.map_err(Value::error)
 }
 
 /// Verifies the credentials and logs the user in, or returns the error reply.
 async fn log_in(
-    door: &Door,
-    entry: &Entry,
-    guard: &Arc<Guard>,
+    context: &ConnectionContext,
+    entry: &ConnectionState,
+    authenticator: &Arc<Authenticator>,
     credentials: (&[u8], &[u8]),
 ) -> Result<(), &'static str> {
-    let found = guard.log_in(&door.handles.clock, entry.from, credentials).await;
+    let found = authenticator.log_in(&context.handles.clock, entry.from, credentials).await;
     let user = found.map_err(|refused| {
-        door.count(refused.counter());
-        note(door, entry, Some(credentials.0), &refused.to_string());
+        context.count(refused.counter());
+        audit_rejection(context, entry, Some(credentials.0), &refused.to_string());
         match refused {
-            NoEntry::Wrong => WRONGPASS,
-            NoEntry::TooMany => TOO_MANY,
+            LoginError::Wrong => WRONGPASS,
+            LoginError::TooMany => TOO_MANY,
         }
     })?;
     entry.session.borrow_mut().log_in(Login::User(user));
@@ -145,8 +149,8 @@ async fn log_in(
 }
 
 /// Builds the reply to `ACL LIST`, or to `ACL USERS` if `names` is set.
-pub(super) fn users(door: &Door, names: bool) -> Value {
-    let Some(guard) = door.handles.identity.client_guard() else {
+pub(super) fn users(context: &ConnectionContext, names: bool) -> Value {
+    let Some(authenticator) = context.handles.identity.client_authenticator() else {
         return Value::Array(vec![Value::bulk(if names {
             DEFAULT_USER
         } else {
@@ -154,58 +158,58 @@ pub(super) fn users(door: &Door, names: bool) -> Value {
         })]);
     };
     let line = |user: &User| if names { user.name().to_owned() } else { access::rules(user) };
-    Value::Array(guard.users().iter().map(|user| Value::Bulk(line(user).into())).collect())
+    Value::Array(authenticator.users().iter().map(|user| Value::Bulk(line(user).into())).collect())
 }
 
 /// Authenticates a native connection, by mutual proof for a member or by password for a client. Returns the bytes to
 /// send, or the reason for closing the connection.
-pub(super) async fn prove<'a>(
-    door: &Door,
-    entry: &Entry,
+pub(super) async fn authenticate_native<'a>(
+    context: &ConnectionContext,
+    entry: &ConnectionState,
     (hello, ours): (&[u8], &Nonce),
     (answer, stream): (&[u8], &Stream),
     welcome: impl Fn() -> Welcome<'a>,
 ) -> Result<Vec<u8>, &'static str> {
-    let guard = door.handles.identity.guard.as_ref().expect("authentication is enabled");
+    let authenticator = context.handles.identity.guard.as_ref().expect("authentication is enabled");
     let peer = match frame::decode(hello) {
         Ok(Message::Hello(hello)) => hello.peer,
         _ => None,
     };
     let is_peer = peer.is_some();
     match frame::decode(answer) {
-        Ok(Message::Proving(Proving::Member { key, nonce, proof })) => {
-            let welcome = welcome_member(&guard.keys(), (hello, ours), (key, &nonce, &proof), welcome());
+        Ok(Message::Proving(AuthMessage::Member { key, nonce, proof })) => {
+            let welcome = welcome_member(&authenticator.keys(), (hello, ours), (key, &nonce, &proof), welcome());
             let welcome = welcome.ok_or_else(|| {
-                door.count(Counter::MembersUnproven);
-                note(door, entry, Some(b"(a member)"), "invalid cluster key");
+                context.count(Counter::MembersUnproven);
+                audit_rejection(context, entry, Some(b"(a member)"), "invalid cluster key");
                 "cluster key mismatch: members need the same --cluster-key-file, or the same --password-file"
             })?;
             let name = peer.as_ref().map_or_else(|| MEMBER.to_owned(), |peer| format!("{}.{MEMBER}", peer.node));
-            let is_mutual = door.handles.identity.tls.as_ref().is_some_and(|tls| tls.is_mutual());
-            if is_mutual && !stream.shown().is_some_and(|shown| is_for(&shown, &name)) {
-                door.count(Counter::MembersUnproven);
-                note(door, entry, Some(b"(a member)"), &format!("no certificate for {name}"));
+            let is_mutual = context.handles.identity.tls.as_ref().is_some_and(|tls| tls.is_mutual());
+            if is_mutual && !stream.peer_certificate().is_some_and(|certificate| is_for(&certificate, &name)) {
+                context.count(Counter::MembersUnproven);
+                audit_rejection(context, entry, Some(b"(a member)"), &format!("no certificate for {name}"));
                 return Err("no member certificate for that node ID: see --tls-cert and --node-id");
             }
             entry.is_member.set(true);
             entry.session.borrow_mut().log_in(Login::Open);
             Ok(welcome)
         }
-        Ok(Message::Proving(Proving::Login { user, password })) if !is_peer => {
+        Ok(Message::Proving(AuthMessage::Login { user, password })) if !is_peer => {
             // The client may already have logged in with its certificate.
-            if guard.asks_clients() && !(user.is_empty() && entry.session.borrow().login().user().is_some()) {
+            if authenticator.requires_login() && !(user.is_empty() && entry.session.borrow().login().user().is_some()) {
                 if user.is_empty() {
-                    door.count(Counter::Unauthenticated);
-                    note(door, entry, Some(b""), NOAUTH);
+                    context.count(Counter::Unauthenticated);
+                    audit_rejection(context, entry, Some(b""), NOAUTH);
                     return Err(NOAUTH);
                 }
-                log_in(door, entry, guard, (user.as_bytes(), password)).await?;
+                log_in(context, entry, authenticator, (user.as_bytes(), password)).await?;
             }
             Ok(frame::to_bytes(&Message::Welcome(welcome())).to_vec())
         }
         _ => {
-            door.count(Counter::Unauthenticated);
-            note(door, entry, Some(b""), NOAUTH);
+            context.count(Counter::Unauthenticated);
+            audit_rejection(context, entry, Some(b""), NOAUTH);
             Err(if is_peer { "this cluster has a key: members need --cluster-key-file" } else { NOAUTH })
         }
     }
@@ -215,7 +219,11 @@ pub(super) async fn prove<'a>(
 ///
 /// # Errors
 /// Returns [`FrameError::PeersOnly`] if the frame type has no error response.
-pub(super) fn frame_is_denied(door: &Door, entry: &Entry, message: &Message<'_>) -> Result<Option<String>, FrameError> {
+pub(super) fn frame_is_denied(
+    context: &ConnectionContext,
+    entry: &ConnectionState,
+    message: &Message<'_>,
+) -> Result<Option<String>, FrameError> {
     let session = entry.session.borrow();
     let login = session.login();
     let name = match message {
@@ -223,37 +231,37 @@ pub(super) fn frame_is_denied(door: &Door, entry: &Entry, message: &Message<'_>)
         Message::Ask { ask: Ask::Admin(_), .. } => "admin",
         _ => "native",
     };
-    let judged = match (message, login.user()) {
+    let decision = match (message, login.user()) {
         (Message::Ask { ask: Ask::Ping | Ask::Command { .. }, .. }, _) => return Ok(None),
         // The client logged in during the handshake but is no longer authenticated, for example after `RESET`.
-        (Message::Forward { .. } | Message::Relay { .. } | Message::Ask { .. }, _) if login.is_stranger() => {
-            Err(Barred::Stranger)
+        (Message::Forward { .. } | Message::Relay { .. } | Message::Ask { .. }, _) if login.needs_auth() => {
+            Err(Unauthorized::Stranger)
         }
         (Message::Ask { ask: Ask::Routes(_), .. }, _) => return Ok(None),
         (Message::Forward { forward, .. } | Message::Relay { forward, .. }, user) => {
-            user.map_or(Ok(()), |user| forwarded(user, forward)).map_err(Barred::Denied)
+            user.map_or(Ok(()), |user| authorize_forward(user, forward)).map_err(Unauthorized::Denied)
         }
-        (Message::Ask { ask: Ask::Admin(asked), .. }, user) => {
-            user.map_or(Ok(()), |user| page(door, session.address(), user, asked)).map_err(Barred::Denied)
-        }
-        (Message::Ask { .. }, _) => Err(Barred::Denied(Denied::Command)),
+        (Message::Ask { ask: Ask::Admin(request), .. }, user) => user
+            .map_or(Ok(()), |user| authorize_admin(context, session.address(), user, request))
+            .map_err(Unauthorized::Denied),
+        (Message::Ask { .. }, _) => Err(Unauthorized::Denied(Denied::Command)),
         _ => return Err(FrameError::PeersOnly),
     };
     drop(session);
-    Ok(judged.err().map(|barred| {
-        count(door, barred);
+    Ok(decision.err().map(|barred| {
+        count(context, barred);
         let text = match barred {
-            Barred::Stranger => NOAUTH.to_owned(),
-            Barred::Denied(denied) => access::text(denied, name).into_owned(),
+            Unauthorized::Stranger => NOAUTH.to_owned(),
+            Unauthorized::Denied(denied) => access::text(denied, name).into_owned(),
         };
-        note(door, entry, None, &text);
+        audit_rejection(context, entry, None, &text);
         text
     }))
 }
 
 /// Returns the router ID used to deduplicate a client's requests. IDs are scoped by user. Otherwise a client could read
 /// the cached replies of members or other users, or make their next requests look like retries.
-pub(super) fn router_of(entry: &Entry, router: u64) -> u64 {
+pub(super) fn router_of(entry: &ConnectionState, router: u64) -> u64 {
     let session = entry.session.borrow();
     let Some(user) = session.login().user() else { return router };
     let mut digest = digest::Context::new(&digest::SHA256);
@@ -262,66 +270,84 @@ pub(super) fn router_of(entry: &Entry, router: u64) -> u64 {
     u64::from_le_bytes(*digest.finish().as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
 }
 
-fn forwarded(user: &User, forward: &Forward<'_>) -> Result<(), Denied> {
+fn authorize_forward(user: &User, forward: &Forward<'_>) -> Result<(), Denied> {
     forward.ops.iter().try_for_each(|(_, op)| access::key(user, op.key, op.act.writes()))
 }
 
 /// Authorizes an admin request and records changes in the audit log.
-pub(super) fn page(door: &Door, from: &str, user: &User, asked: &[u8]) -> Result<(), Denied> {
-    let changes = asked.starts_with(b"POST ");
+pub(super) fn authorize_admin(
+    context: &ConnectionContext,
+    from: &str,
+    user: &User,
+    request: &[u8],
+) -> Result<(), Denied> {
+    let changes = request.starts_with(b"POST ");
     user.needs(if changes { Right::Admin } else { Right::Read })?;
-    if let Some(guard) = door.handles.identity.guard.as_ref().filter(|_| changes) {
-        guard.note_action(from, user.name(), &String::from_utf8_lossy(asked));
+    if let Some(authenticator) = context.handles.identity.guard.as_ref().filter(|_| changes) {
+        authenticator.audit_action(from, user.name(), &String::from_utf8_lossy(request));
     }
     Ok(())
 }
 
 /// Authenticates a memcached client from its first storage command. Returns false if the connection must close;
 /// otherwise the client has logged in or more input is needed.
-pub(super) async fn greet_items(door: &Rc<Door>, entry: &Entry, talk: &mut Talk<memcached::decode::Decoder>) -> bool {
-    talk.left = false;
-    while entry.session.borrow().login().is_stranger() {
-        if !talk.has_room() {
-            talk.left = true;
+pub(super) async fn authenticate_memcached(
+    context: &Rc<ConnectionContext>,
+    entry: &ConnectionState,
+    state: &mut IoState<memcached::decode::Decoder>,
+) -> bool {
+    state.has_deferred = false;
+    while entry.session.borrow().login().needs_auth() {
+        if !state.has_room() {
+            state.has_deferred = true;
             return true;
         }
-        let answer = match items::take(&mut talk.buf) {
-            Said::Little => return true,
-            Said::Much => return false,
-            Said::Strange(line) => {
-                door.count(Counter::Unauthenticated);
-                note(door, entry, Some(b""), line);
+        let answer = match items::take(&mut state.buf) {
+            LoginInput::Little => return true,
+            LoginInput::Much => return false,
+            LoginInput::Strange(line) => {
+                context.count(Counter::Unauthenticated);
+                audit_rejection(context, entry, Some(b""), line);
                 line
             }
-            Said::Login(user, password) => {
-                let guard = door.handles.identity.guard.as_ref().expect("authentication is enabled");
-                match log_in(door, entry, guard, (&user, &password)).await {
+            LoginInput::Login(user, password) => {
+                let authenticator = context.handles.identity.guard.as_ref().expect("authentication is enabled");
+                match log_in(context, entry, authenticator, (&user, &password)).await {
                     Ok(()) => "STORED",
                     Err(_) => "CLIENT_ERROR authentication failure",
                 }
             }
         };
-        memcached::dress::put_line(answer, &mut talk.out);
-        talk.out.close(ReplyKind::Value);
+        memcached::encode::put_line(answer, &mut state.out);
+        state.out.close(ReplyKind::Value);
     }
     true
 }
 
 /// Replaces memcached commands that the user may not run with errors.
-pub(super) fn restrict_items(door: &Door, entry: &Entry, commands: &mut [memcached::Command]) {
+pub(super) fn authorize_memcached(
+    context: &ConnectionContext,
+    entry: &ConnectionState,
+    commands: &mut [memcached::Command],
+) {
     let session = entry.session.borrow();
     let Some(user) = session.login().user() else { return };
     for command in commands {
         if let Err(denied) = access::item(user, command) {
-            count(door, Barred::Denied(denied));
-            if let Some(guard) = &door.handles.identity.guard {
-                guard.note_refusal(&door.handles.clock, session.address(), user.name().as_bytes(), command.name);
+            count(context, Unauthorized::Denied(denied));
+            if let Some(authenticator) = &context.handles.identity.guard {
+                authenticator.audit_refusal(
+                    &context.handles.clock,
+                    session.address(),
+                    user.name().as_bytes(),
+                    command.name,
+                );
             }
-            command.asked = Asked::Say("CLIENT_ERROR this user has no permission for that".into(), true);
+            command.asked = Action::Say("CLIENT_ERROR this user has no permission for that".into(), true);
         } else if command.name == "memcached_flush_all"
-            && let Some(guard) = &door.handles.identity.guard
+            && let Some(authenticator) = &context.handles.identity.guard
         {
-            guard.note_action(session.address(), user.name(), command.name);
+            authenticator.audit_action(session.address(), user.name(), command.name);
         }
     }
 }

@@ -10,21 +10,21 @@ use smallvec::SmallVec;
 use crate::actors::router::Batch;
 use crate::actors::runtime::process;
 use crate::base::counters::Counter;
-use crate::base::limits::{OPS_UNDER_WAY_MAX, OUTPUT_BYTES_CUT, REQUEST_TIMEOUT};
+use crate::base::limits::{BATCH_INFLIGHT_OPS_MAX, OUTPUT_BYTES_CUT, REQUEST_TIMEOUT};
 use crate::base::op::Op;
 use crate::base::reply::{BUSY, ReplyKind, ReplyRef, ReplySink, STOPPING, Wire};
 use crate::net::Stream;
 use crate::protocol::memcached::decode::Decoder;
-use crate::protocol::memcached::dress::{Dress, put_error, put_line};
+use crate::protocol::memcached::encode::{ReplyFormat, put_error, put_line};
 use crate::protocol::memcached::stats::StatsFacts;
-use crate::protocol::memcached::{Asked, Command};
+use crate::protocol::memcached::{Action, Command};
 use crate::protocol::request::{ClusterOp, Request};
 use crate::protocol::resp::encode::ReplyBuf;
 
-use super::resp::{Arriving, Talk, exchange, finish};
-use super::{Door, Entry, Waits, drain, login, multi_get, pause};
+use super::resp::{IoState, StreamDecoder, finish, wait_for_io};
+use super::{ConnectionContext, ConnectionState, WaitState, drain, login, multi_get, pause};
 
-impl Arriving for Decoder {
+impl StreamDecoder for Decoder {
     fn held_bytes(&self) -> usize {
         0
     }
@@ -44,171 +44,184 @@ impl Arriving for Decoder {
 }
 
 /// A pending reply.
-enum Due {
+enum PendingReply {
     /// The reply format and the number of router results that it covers.
-    Answers(Dress, usize),
+    Answers(ReplyFormat, usize),
     /// A literal line. An empty line produces no output.
     Line(std::borrow::Cow<'static, str>),
 }
 
 /// Commands waiting to go to the router together.
 #[derive(Default)]
-struct Run {
+struct PendingBatch {
     requests: Vec<Request>,
-    due: Vec<Due>,
+    pending: Vec<PendingReply>,
     names: Vec<&'static str>,
     /// Bytes of keys and values.
     bytes: usize,
 }
 
-impl Run {
-    fn keys(&mut self, ops: SmallVec<[Op; 1]>, dress: Dress) {
+impl PendingBatch {
+    fn keys(&mut self, ops: SmallVec<[Op; 1]>, format: ReplyFormat) {
         self.bytes += ops.iter().map(|op| op.key.len() + op.value.len()).sum::<usize>();
-        self.due.push(Due::Answers(dress, ops.len()));
+        self.pending.push(PendingReply::Answers(format, ops.len()));
         self.requests.extend(ops.into_iter().map(Request::One));
     }
 }
 
 /// Serves the connection until the client disconnects, sends `quit` or violates the protocol.
-pub(super) async fn serve(door: &Rc<Door>, entry: &Rc<Entry>, mut stream: Stream) {
-    let Some(settings) = &door.handles.settings.memcached else { return };
+pub(super) async fn serve(context: &Rc<ConnectionContext>, entry: &Rc<ConnectionState>, mut stream: Stream) {
+    let Some(settings) = &context.handles.settings.memcached else { return };
     let decoder = Decoder::new(settings.item_bytes_max);
-    let mut talk = Talk::new(door, entry, decoder, BytesMut::new(), ReplyBuf::new(Wire::Item)).await;
-    while turn(door, entry, &mut talk).await {
-        match exchange(door, entry, &mut stream, &mut talk).await {
+    let mut state = IoState::new(context, entry, decoder, BytesMut::new(), ReplyBuf::new(Wire::Item)).await;
+    while turn(context, entry, &mut state).await {
+        match wait_for_io(context, entry, &mut stream, &mut state).await {
             Ok(true) => {}
             Ok(false) => break,
             Err(_) => return,
         }
     }
-    finish(door, entry, stream, talk).await;
+    finish(context, entry, stream, state).await;
 }
 
 /// Executes the complete commands in the buffer. Returns false if the connection must close.
-async fn turn(door: &Rc<Door>, entry: &Rc<Entry>, talk: &mut Talk<Decoder>) -> bool {
-    if talk.left && !talk.has_room() {
+async fn turn(context: &Rc<ConnectionContext>, entry: &Rc<ConnectionState>, state: &mut IoState<Decoder>) -> bool {
+    if state.has_deferred && !state.has_room() {
         return true;
     }
-    if entry.session.borrow().login().is_stranger() {
+    if entry.session.borrow().login().needs_auth() {
         // Close if the login was revoked in mid-command: the remaining bytes could be mistaken for credentials.
-        if !talk.decoder.is_between_commands() || !login::greet_items(door, entry, talk).await {
+        if !state.decoder.is_between_commands() || !login::authenticate_memcached(context, entry, state).await {
             return false;
         }
-        if entry.session.borrow().login().is_stranger() {
+        if entry.session.borrow().login().needs_auth() {
             return true;
         }
     }
     let mut commands = Vec::new();
     loop {
-        talk.left = talk.decoder.decode(&mut talk.buf, door.now(), talk.batch_size.get(), &mut commands);
+        state.has_deferred = state.decoder.decode(&mut state.buf, context.now(), state.batch_size.get(), &mut commands);
         if !commands.is_empty() {
-            entry.waits.set(Waits::Us);
-            login::restrict_items(door, entry, &mut commands);
-            let (ops, before) = (commands.iter().map(Command::ops).sum(), talk.out.remaining());
-            if !execute(door, entry, &mut commands, &mut talk.out).await {
+            entry.wait_state.set(WaitState::Processing);
+            login::authorize_memcached(context, entry, &mut commands);
+            let (ops, before) = (commands.iter().map(Command::ops).sum(), state.out.remaining());
+            if !execute(context, entry, &mut commands, &mut state.out).await {
                 return false;
             }
-            talk.batch_size.adapt(ops, talk.out.remaining() - before);
+            state.batch_size.adapt(ops, state.out.remaining() - before);
         }
-        if !talk.left || !talk.has_room() {
+        if !state.has_deferred || !state.has_room() {
             return true;
         }
     }
 }
 
 /// Executes `commands` and appends their replies. Returns false if the connection must close.
-async fn execute(door: &Rc<Door>, entry: &Entry, commands: &mut Vec<Command>, out: &mut ReplyBuf) -> bool {
-    if door.handles.census.pausing.is_set() {
-        pause::wait_out(door, commands.iter().any(Command::writes)).await;
+async fn execute(
+    context: &Rc<ConnectionContext>,
+    entry: &ConnectionState,
+    commands: &mut Vec<Command>,
+    out: &mut ReplyBuf,
+) -> bool {
+    if context.handles.census.pause_state.is_set() {
+        pause::wait_out(context, commands.iter().any(Command::writes)).await;
     }
-    if drain::must_close(door, entry) {
+    if drain::must_close(context, entry) {
         return false;
     }
-    let now = door.now();
-    let mut run = Run::default();
-    door.counters.borrow_mut().add(Counter::Commands, commands.len() as u64);
+    let now = context.now();
+    let mut run = PendingBatch::default();
+    context.counters.borrow_mut().add(Counter::Commands, commands.len() as u64);
     for command in commands.drain(..) {
         if command.is_too_large() {
-            door.count(Counter::ItemsTooLarge);
+            context.count(Counter::ItemsTooLarge);
         }
         entry.session.borrow_mut().note(command.name, now);
         run.names.push(command.name);
         match command.asked {
-            Asked::Keys(ops, dress) => run.keys(ops, dress),
-            Asked::Say(line, is_refusal) => {
+            Action::Keys(ops, format) => run.keys(ops, format),
+            Action::Say(line, is_refusal) => {
                 if is_refusal {
-                    door.count(Counter::CommandErrors);
+                    context.count(Counter::CommandErrors);
                 }
-                run.due.push(Due::Line(line));
+                run.pending.push(PendingReply::Line(line));
             }
-            Asked::Flush { after_s, quiet } => {
-                let at_once = put_off(door, entry, after_s);
+            Action::Flush { after_s, quiet } => {
+                let at_once = schedule_flush(context, entry, after_s);
                 if at_once {
                     run.requests.push(Request::Cluster(ClusterOp::Flush));
                 }
-                run.due.push(Due::Answers(Dress::Line { line: "OK", quiet }, usize::from(at_once)));
+                run.pending.push(PendingReply::Answers(ReplyFormat::Line { line: "OK", quiet }, usize::from(at_once)));
             }
-            Asked::Stats(stats) => {
-                flush(door, entry, &mut run, out).await;
-                put_text(&stats.render(&facts(door).await), out);
+            Action::Stats(stats) => {
+                flush(context, entry, &mut run, out).await;
+                put_text(&stats.render(&facts(context).await), out);
             }
-            Asked::Quit => {
-                flush(door, entry, &mut run, out).await;
+            Action::Quit => {
+                flush(context, entry, &mut run, out).await;
                 return false;
             }
-            Asked::HangUp => {
-                door.count(Counter::MemcachedErrors);
-                flush(door, entry, &mut run, out).await;
+            Action::HangUp => {
+                context.count(Counter::MemcachedErrors);
+                flush(context, entry, &mut run, out).await;
                 return false;
             }
         }
     }
-    flush(door, entry, &mut run, out).await;
-    !is_cut(door, out)
+    flush(context, entry, &mut run, out).await;
+    !enforce_output_limit(context, out)
 }
 
 /// Executes the pending requests and appends their replies.
-async fn flush(door: &Rc<Door>, entry: &Entry, run: &mut Run, out: &mut ReplyBuf) {
-    let Run { requests, due, names, bytes } = std::mem::take(run);
-    let started = door.handles.clock.monotonic();
-    let answers = answer(door, entry, requests, bytes).await;
+async fn flush(context: &Rc<ConnectionContext>, entry: &ConnectionState, run: &mut PendingBatch, out: &mut ReplyBuf) {
+    let PendingBatch { requests, pending, names, bytes } = std::mem::take(run);
+    let started = context.handles.clock.monotonic();
+    let answers = answer(context, entry, requests, bytes).await;
     let mut at = 0;
-    for due in due {
-        match due {
-            Due::Answers(dress, count) => {
-                dress.put(&answers, at..at + count, out);
+    for pending in pending {
+        match pending {
+            PendingReply::Answers(format, count) => {
+                format.put(&answers, at..at + count, out);
                 at += count;
             }
-            Due::Line(line) => put_text(&line, out),
+            PendingReply::Line(line) => put_text(&line, out),
         }
     }
     let latency = started.elapsed();
-    let mut latencies = door.latencies.borrow_mut();
+    let mut latencies = context.latencies.borrow_mut();
     for same in names.chunk_by(|a, b| a == b) {
         latencies.entry(same[0]).or_default().record(latency, same.len() as u64);
     }
 }
 
 /// Returns one result or error per request.
-async fn answer(door: &Rc<Door>, entry: &Entry, requests: Vec<Request>, bytes: usize) -> ReplyBuf {
+async fn answer(
+    context: &Rc<ConnectionContext>,
+    entry: &ConnectionState,
+    requests: Vec<Request>,
+    bytes: usize,
+) -> ReplyBuf {
     let count = requests.len();
     if count == 0 {
         return ReplyBuf::new(Wire::Item);
     }
-    let room =
-        if door.budget.is_overdrawn() { None } else { door.admission.admit(count.min(OPS_UNDER_WAY_MAX), bytes) };
-    let Some(_permit) = room else { return refusals(door, Counter::Busy, BUSY, count) };
+    let room = if context.budget.is_overdrawn() {
+        None
+    } else {
+        context.admission.admit(count.min(BATCH_INFLIGHT_OPS_MAX), bytes)
+    };
+    let Some(_permit) = room else { return refusals(context, Counter::Busy, BUSY, count) };
     let level = entry.session.borrow().level();
-    let now = door.handles.clock.monotonic();
+    let now = context.handles.clock.monotonic();
     let batch = Batch { requests, together: false, wire: Wire::Item, level, now, deadline: now + REQUEST_TIMEOUT };
     if count > entry.part_size.borrow().get() {
-        return Box::pin(multi_get::in_parts(door, entry, batch, 0)).await;
+        return Box::pin(multi_get::in_parts(context, entry, batch, 0)).await;
     }
-    door.front.answer(batch).await.unwrap_or_else(|_| refusals(door, Counter::Shutdown, STOPPING, count))
+    context.router.answer(batch).await.unwrap_or_else(|_| refusals(context, Counter::Shutdown, STOPPING, count))
 }
 
-fn refusals(door: &Door, counter: Counter, text: &'static str, count: usize) -> ReplyBuf {
-    door.counters.borrow_mut().add(counter, count as u64);
+fn refusals(context: &ConnectionContext, counter: Counter, text: &'static str, count: usize) -> ReplyBuf {
+    context.counters.borrow_mut().add(counter, count as u64);
     let mut replies = ReplyBuf::new(Wire::Item);
     (0..count).for_each(|_| replies.reply(ReplyRef::Error(text.into())));
     replies
@@ -224,11 +237,11 @@ fn put_text(text: &str, out: &mut ReplyBuf) {
 }
 
 /// Discards the output and returns true if it exceeds the memory limit. The caller must then close the connection.
-fn is_cut(door: &Door, out: &mut ReplyBuf) -> bool {
+fn enforce_output_limit(context: &ConnectionContext, out: &mut ReplyBuf) -> bool {
     let bytes = out.copied_bytes();
     let cut = bytes > OUTPUT_BYTES_CUT;
     if cut {
-        door.count(Counter::ConnectionsOutput);
+        context.count(Counter::ConnectionsOutput);
         tracing::warn!(bytes, "memcached client disconnected: output buffer limit exceeded");
         out.clear();
     }
@@ -237,36 +250,36 @@ fn is_cut(door: &Door, out: &mut ReplyBuf) -> bool {
 
 /// Schedules a `flush_all`, replacing any delayed one on this node, as memcached does. Returns true if the caller must
 /// flush immediately.
-fn put_off(door: &Rc<Door>, entry: &Entry, after_s: u64) -> bool {
-    let turn = door.handles.census.next_flush();
-    if let Some(before) = door.flush.borrow_mut().take() {
+fn schedule_flush(context: &Rc<ConnectionContext>, entry: &ConnectionState, after_s: u64) -> bool {
+    let turn = context.handles.census.next_flush();
+    if let Some(before) = context.flush.borrow_mut().take() {
         before.abort();
     }
     if after_s == 0 {
         return true;
     }
     let level = entry.session.borrow().level();
-    let begun = door.clone();
+    let task_context = context.clone();
     let task = tokio::task::spawn_local(async move {
         tokio::time::sleep(Duration::from_secs(after_s)).await;
-        if !begun.handles.census.is_last_flush(turn) || begun.is_stopping() {
+        if !task_context.handles.census.is_last_flush(turn) || task_context.is_stopping() {
             return;
         }
-        let now = begun.handles.clock.monotonic();
+        let now = task_context.handles.clock.monotonic();
         let requests = vec![Request::Cluster(ClusterOp::Flush)];
         let batch = Batch { requests, together: false, wire: Wire::Item, level, now, deadline: now + REQUEST_TIMEOUT };
-        let done = begun.front.answer(batch).await;
+        let done = task_context.router.answer(batch).await;
         if !done.is_ok_and(|replies| replies.kind(0) == Some(ReplyKind::Value)) {
             tracing::warn!("delayed flush_all did not complete on all nodes");
         }
     });
-    door.flush.replace(Some(task.abort_handle()));
+    context.flush.replace(Some(task.abort_handle()));
     false
 }
 
 /// Collects the values reported by `stats`.
-async fn facts(door: &Door) -> StatsFacts {
-    let handles = &door.handles;
+async fn facts(context: &ConnectionContext) -> StatsFacts {
+    let handles = &context.handles;
     let report = handles.report().await;
     let settings = &handles.settings;
     let count = |counter| report.counters.count(counter);

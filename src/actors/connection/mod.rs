@@ -4,27 +4,27 @@
 //! `Admission` bounds requests in flight. `connections_max` bounds clients across the node; peers have a separate pool.
 //! The limits for each phase of a connection are in `base::limits`.
 
-mod answers;
-mod compare;
 mod direct;
 mod drain;
 mod execute;
-mod fit;
+mod frame_limits;
 pub mod handles;
+mod http;
 mod login;
 mod memcached;
 mod multi_get;
 mod native;
 mod observe;
-mod outside;
 mod pause;
 mod peer;
 mod pubsub;
+mod repair;
 mod reply_budget;
 mod resp;
-mod seat;
+mod response_queue;
 pub mod subscriptions;
 pub mod topology;
+mod tracker;
 mod transaction;
 
 use std::cell::{Cell, OnceCell, RefCell};
@@ -41,7 +41,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
-use crate::actors::router::{Front, Router};
+use crate::actors::router::{Router, RouterHandle};
 use crate::actors::runtime::admission::{Admission, Budget};
 use crate::actors::runtime::latency::Latencies;
 use crate::actors::runtime::query::ask;
@@ -61,16 +61,16 @@ use crate::protocol::resp::transaction::Transaction;
 use self::handles::Handles;
 
 pub(super) use drain::drain;
-pub use outside::{Note, Outside, Wanted};
-pub use pause::hold_until_met;
-use pubsub::Listening;
+pub use http::{HttpKeyRequest, HttpOperation, IncrementCounter};
+pub use pause::pause_until_connected;
+use pubsub::Subscriber;
 pub(crate) use reply_budget::Backlog;
 use reply_budget::BatchSize;
-pub use seat::Census;
-use seat::{Role, Seat};
+pub use tracker::ConnectionTracker;
+use tracker::{ConnectionPermit, Role};
 
 /// Interval between checks for slow or idle clients.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Initial read buffer size. It starts small and grows on demand, because most clients are usually idle.
 const READ_BYTES_FIRST: usize = 1024;
@@ -123,7 +123,7 @@ pub struct ConnectionStats {
 
 /// A connection's wait state, which selects its timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Waits {
+enum WaitState {
     /// Waiting for the next request.
     Idle,
     /// Waiting for the rest of a request.
@@ -131,15 +131,15 @@ enum Waits {
     /// Waiting for the client to read its replies.
     Stalled { since: Instant },
     /// This node is processing a request.
-    Us,
+    Processing,
 }
 
 /// The state of one connection.
-struct Entry {
+struct ConnectionState {
     session: RefCell<Session>,
     transaction: RefCell<Transaction>,
-    listening: Listening,
-    waits: Cell<Waits>,
+    subscriber: Subscriber,
+    wait_state: Cell<WaitState>,
     /// When a pending write last made progress. Used by native connections, which read and write concurrently.
     stalled: Cell<Option<Instant>>,
     /// Whether buffered input is large enough to count towards the budget.
@@ -150,7 +150,7 @@ struct Entry {
     /// Wakes the task of a RESP or memcached connection. Not set for native connections.
     waker: OnceCell<Waker>,
     is_woken: Cell<bool>,
-    seat: Seat,
+    permit: ConnectionPermit,
     /// The remote address, or `None` for the Unix socket.
     from: Option<IpAddr>,
     /// Whether member-only requests are allowed. Always true if authentication is disabled.
@@ -158,9 +158,9 @@ struct Entry {
     task: RefCell<Option<AbortHandle>>,
 }
 
-impl Entry {
+impl ConnectionState {
     fn is_peer(&self) -> bool {
-        self.seat.role() == Role::Peer
+        self.permit.role() == Role::Peer
     }
 
     /// Returns true if the client speaks RESP or memcached.
@@ -176,17 +176,17 @@ impl Entry {
 }
 
 /// State shared by all connections of one arbiter.
-struct Door {
+struct ConnectionContext {
     handles: Handles,
-    front: Front,
+    router: RouterHandle,
     admission: Rc<Admission>,
     peer_admission: Rc<Admission>,
-    question_admission: Rc<Admission>,
+    query_admission: Rc<Admission>,
     budget: Rc<Budget>,
     counters: RefCell<Counters>,
     latencies: RefCell<Latencies>,
     slow: RefCell<SlowLog>,
-    clients: RefCell<BTreeMap<u64, Rc<Entry>>>,
+    clients: RefCell<BTreeMap<u64, Rc<ConnectionState>>>,
     bytes_in: Cell<u64>,
     bytes_out: Cell<u64>,
     /// The pending delayed memcached `flush_all`. A later one replaces it.
@@ -195,7 +195,7 @@ struct Door {
     refusal_logged: Cell<Option<Instant>>,
 }
 
-impl Door {
+impl ConnectionContext {
     fn count(&self, counter: Counter) {
         self.counters.borrow_mut().inc(counter);
     }
@@ -211,18 +211,18 @@ impl Door {
 
 /// The actor that owns the connections of one data arbiter.
 pub struct Connections {
-    door: Rc<Door>,
+    context: Rc<ConnectionContext>,
 }
 
 impl Connections {
     /// Creates the actor. It must run on the same arbiter as the given router.
-    pub fn new(handles: Handles, front: Front) -> Self {
-        let door = Door {
+    pub fn new(handles: Handles, router: RouterHandle) -> Self {
+        let context = ConnectionContext {
             handles,
-            front,
+            router,
             admission: Rc::new(Admission::new(INFLIGHT_OPS_MAX, INFLIGHT_BYTES_MAX)),
             peer_admission: Rc::new(Admission::new(PEER_INFLIGHT_OPS_MAX, INFLIGHT_BYTES_MAX)),
-            question_admission: Rc::new(Admission::new(PEER_INFLIGHT_OPS_MAX, INFLIGHT_BYTES_MAX)),
+            query_admission: Rc::new(Admission::new(PEER_INFLIGHT_OPS_MAX, INFLIGHT_BYTES_MAX)),
             budget: Rc::new(Budget::new(CONNECTIONS_BYTES_MAX)),
             counters: RefCell::default(),
             latencies: RefCell::default(),
@@ -233,38 +233,38 @@ impl Connections {
             flush: RefCell::new(None),
             refusal_logged: Cell::new(None),
         };
-        Self { door: Rc::new(door) }
+        Self { context: Rc::new(context) }
     }
 }
 
 /// Closes connections that have exceeded a login, idle, read or write timeout.
-fn look(door: &Door) {
-    let now = door.handles.clock.monotonic();
-    let pressed = door.budget.is_used_up();
-    let idle_max = door.handles.live.client_timeout_ms();
-    for entry in door.clients.borrow().values() {
-        let pressed = pressed && entry.is_counted.get();
-        let stall_max = if pressed { CLIENT_STALL_PRESSED } else { CLIENT_STALL_TIMEOUT };
-        let idle_ms = door.now().saturating_sub(entry.session.borrow().last_active());
-        let waits = entry.stalled.get().filter(|since| now - *since > CLIENT_STALL_TIMEOUT);
-        let is_late = entry.session.borrow().outstays(door.now(), LOGIN_MAX);
-        let late = match waits.map_or_else(|| entry.waits.get(), |since| Waits::Stalled { since }) {
+fn enforce_timeouts(context: &ConnectionContext) {
+    let now = context.handles.clock.monotonic();
+    let under_pressure = context.budget.is_used_up();
+    let idle_max = context.handles.live.client_timeout_ms();
+    for entry in context.clients.borrow().values() {
+        let under_pressure = under_pressure && entry.is_counted.get();
+        let stall_max = if under_pressure { CLIENT_STALL_PRESSED } else { CLIENT_STALL_TIMEOUT };
+        let idle_ms = context.now().saturating_sub(entry.session.borrow().last_active());
+        let wait_state = entry.stalled.get().filter(|since| now - *since > CLIENT_STALL_TIMEOUT);
+        let is_late = entry.session.borrow().auth_expired(context.now(), LOGIN_MAX);
+        let late = match wait_state.map_or_else(|| entry.wait_state.get(), |since| WaitState::Stalled { since }) {
             _ if is_late => Some(Counter::LoginsLate),
-            Waits::Us => None,
-            Waits::Idle => {
+            WaitState::Processing => None,
+            WaitState::Idle => {
                 // Peers have no idle timeout. Neither do subscribers, as in Redis.
-                let may_be = entry.is_peer() || entry.session.borrow().listens();
-                let idle = idle_max.is_some_and(|max| idle_ms > max) && !may_be;
+                let is_exempt = entry.is_peer() || entry.session.borrow().is_subscribed();
+                let idle = idle_max.is_some_and(|max| idle_ms > max) && !is_exempt;
                 idle.then_some(Counter::ConnectionsIdle)
             }
-            Waits::Request { since, bytes } => {
+            WaitState::Request { since, bytes } => {
                 let allowed = CLIENT_REQUEST_TIMEOUT + Duration::from_secs((bytes / CLIENT_BYTES_PER_SEC_MIN) as u64);
                 (now - since > allowed).then_some(Counter::ConnectionsSlow)
             }
-            Waits::Stalled { since } => (now - since > stall_max).then_some(Counter::ConnectionsSlow),
+            WaitState::Stalled { since } => (now - since > stall_max).then_some(Counter::ConnectionsSlow),
         };
         if let Some(reason) = late {
-            door.count(reason);
+            context.count(reason);
             if let Some(task) = entry.task.borrow().as_ref() {
                 task.abort();
             }
@@ -273,14 +273,14 @@ fn look(door: &Door) {
 }
 
 /// Closes stalled connections that exceed the reply budget, and resumes those that have room again.
-fn enforce_reply_budget(door: &Door) {
-    if door.handles.census.replies.is_unused() {
+fn enforce_reply_budget(context: &ConnectionContext) {
+    if context.handles.census.replies.is_unused() {
         return;
     }
-    for entry in door.clients.borrow().values().filter(|entry| entry.backlog.is_counted()) {
-        let is_stalled = matches!(entry.waits.get(), Waits::Stalled { .. }) || entry.stalled.get().is_some();
+    for entry in context.clients.borrow().values().filter(|entry| entry.backlog.is_counted()) {
+        let is_stalled = matches!(entry.wait_state.get(), WaitState::Stalled { .. }) || entry.stalled.get().is_some();
         if is_stalled && entry.backlog.tick_stalled() {
-            door.count(Counter::ConnectionsOutput);
+            context.count(Counter::ConnectionsOutput);
             entry.task.borrow().iter().for_each(AbortHandle::abort);
         } else if entry.backlog.has_room() {
             entry.wake();
@@ -289,42 +289,42 @@ fn enforce_reply_budget(door: &Door) {
 }
 
 /// Detects the protocol and serves the connection until it closes.
-async fn serve(door: Rc<Door>, entry: Rc<Entry>, mut stream: Stream) {
+async fn serve(context: Rc<ConnectionContext>, entry: Rc<ConnectionState>, mut stream: Stream) {
     let mut buf = BytesMut::with_capacity(READ_BYTES_FIRST);
     // The first byte identifies the protocol. Peers send it immediately, so a silent connection counts as a client.
     let first = match tokio::time::timeout(FIRST_BYTE_MAX, stream.read_buf(&mut buf)).await {
         Ok(read) => read,
-        Err(_) if entry.seat.settle(Role::Client) => stream.read_buf(&mut buf).await,
-        Err(_) => return refuse(&door, stream, Port::Main).await,
+        Err(_) if entry.permit.set_role(Role::Client) => stream.read_buf(&mut buf).await,
+        Err(_) => return refuse(&context, stream, Port::Main).await,
     };
     match first {
         Ok(0) | Err(_) => {}
-        Ok(_) if buf[0] == PREFACE[0] => native::serve(&door, &entry, stream, buf).await,
-        Ok(_) if entry.seat.settle(Role::Client) => resp::serve(&door, &entry, stream, buf).await,
-        Ok(_) => refuse(&door, stream, Port::Main).await,
+        Ok(_) if buf[0] == PREFACE[0] => native::serve(&context, &entry, stream, buf).await,
+        Ok(_) if entry.permit.set_role(Role::Client) => resp::serve(&context, &entry, stream, buf).await,
+        Ok(_) => refuse(&context, stream, Port::Main).await,
     }
 }
 
 /// Replies that the connection limit has been reached.
-async fn refuse(door: &Door, mut stream: Stream, port: Port) {
-    door.count(Counter::ConnectionsRefused);
+async fn refuse(context: &ConnectionContext, mut stream: Stream, port: Port) {
+    context.count(Counter::ConnectionsRefused);
     let refusal = stream.write_all(match port {
         Port::Main => b"-ERR max number of clients reached\r\n".as_slice(),
         Port::Memcached => b"ERROR Too many open connections\r\n",
     });
-    let _ = tokio::time::timeout(LOOK_EVERY, refusal).await;
+    let _ = tokio::time::timeout(TIMEOUT_CHECK_INTERVAL, refusal).await;
 }
 
 /// Unregisters the connection when its task finishes or is aborted.
-struct Listed {
-    door: Rc<Door>,
+struct Registration {
+    context: Rc<ConnectionContext>,
     id: u64,
 }
 
-impl Drop for Listed {
+impl Drop for Registration {
     fn drop(&mut self) {
-        let entry = self.door.clients.borrow_mut().remove(&self.id);
-        entry.iter().for_each(|entry| pubsub::end(&self.door, entry));
+        let entry = self.context.clients.borrow_mut().remove(&self.id);
+        entry.iter().for_each(|entry| pubsub::end(&self.context, entry));
     }
 }
 
@@ -333,8 +333,8 @@ impl Actor for Connections {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.set_mailbox_capacity(super::MAILBOX);
-        ctx.run_interval(LOOK_EVERY, |actor, _| look(&actor.door));
-        ctx.run_interval(Backlog::TICK, |actor, _| enforce_reply_budget(&actor.door));
+        ctx.run_interval(TIMEOUT_CHECK_INTERVAL, |actor, _| enforce_timeouts(&actor.context));
+        ctx.run_interval(Backlog::TICK, |actor, _| enforce_reply_budget(&actor.context));
     }
 }
 
@@ -343,53 +343,55 @@ impl Handler<Accepted> for Connections {
 
     fn handle(&mut self, Accepted(stream, port): Accepted, _: &mut Self::Context) {
         let Ok(stream) = stream.take_over() else { return };
-        let census = &self.door.handles.census;
-        let Some(seat) = Seat::take(census.clone()) else {
-            let door = self.door.clone();
-            actix::spawn(async move { refuse(&door, stream, port).await });
+        let tracker = &self.context.handles.census;
+        let Some(permit) = ConnectionPermit::acquire(tracker.clone()) else {
+            let context = self.context.clone();
+            actix::spawn(async move { refuse(&context, stream, port).await });
             return;
         };
-        self.door.count(Counter::ConnectionsAccepted);
-        let id = census.next_id();
+        self.context.count(Counter::ConnectionsAccepted);
+        let id = tracker.next_id();
         let unix = || {
-            self.door.handles.settings.unix.as_ref().map_or_else(String::new, |path| format!("{}:0", path.display()))
+            self.context.handles.settings.unix.as_ref().map_or_else(String::new, |path| format!("{}:0", path.display()))
         };
         let address = |address: Option<std::net::SocketAddr>| address.map_or_else(unix, |address| address.to_string());
         let session = Session::new(
             id,
             address(stream.peer_address()),
             address(stream.local_address()),
-            self.door.handles.settings.consistency,
-            self.door.now(),
+            self.context.handles.settings.consistency,
+            self.context.now(),
         );
-        let entry = Rc::new(Entry {
+        let entry = Rc::new(ConnectionState {
             session: RefCell::new(session),
             transaction: RefCell::default(),
-            listening: Listening::default(),
-            waits: Cell::new(Waits::Idle),
+            subscriber: Subscriber::default(),
+            wait_state: Cell::new(WaitState::Idle),
             stalled: Cell::new(None),
             is_counted: Cell::new(false),
-            backlog: Rc::new(Backlog::new(census.replies.clone())),
+            backlog: Rc::new(Backlog::new(tracker.replies.clone())),
             part_size: RefCell::new(BatchSize::FIRST),
             waker: OnceCell::new(),
             is_woken: Cell::new(false),
-            seat,
+            permit,
             from: stream.peer_address().map(|address| address.ip()),
             is_member: Cell::new(true),
             task: RefCell::new(None),
         });
-        login::meet(&self.door, &entry);
-        self.door.clients.borrow_mut().insert(id, entry.clone());
-        let listed = Listed { door: self.door.clone(), id };
-        let (door, served) = (self.door.clone(), entry.clone());
+        login::require_authentication(&self.context, &entry);
+        self.context.clients.borrow_mut().insert(id, entry.clone());
+        let registration = Registration { context: self.context.clone(), id };
+        let (context, served) = (self.context.clone(), entry.clone());
         let task = tokio::task::spawn_local(async move {
-            let Some(stream) = login::secure(&door, &served, stream).await else { return drop(listed) };
+            let Some(stream) = login::accept_tls(&context, &served, stream).await else { return drop(registration) };
             match port {
-                Port::Main => serve(door, served, stream).await,
-                Port::Memcached if served.seat.settle(Role::Client) => memcached::serve(&door, &served, stream).await,
-                Port::Memcached => refuse(&door, stream, port).await,
+                Port::Main => serve(context, served, stream).await,
+                Port::Memcached if served.permit.set_role(Role::Client) => {
+                    memcached::serve(&context, &served, stream).await
+                }
+                Port::Memcached => refuse(&context, stream, port).await,
             }
-            drop(listed);
+            drop(registration);
         });
         entry.task.replace(Some(task.abort_handle()));
     }
@@ -399,10 +401,10 @@ impl Handler<ListClients> for Connections {
     type Result = MessageResult<ListClients>;
 
     fn handle(&mut self, ListClients(kind): ListClients, _: &mut Self::Context) -> Self::Result {
-        let now = self.door.now();
-        let clients = self.door.clients.borrow();
-        let is_meant = |entry: &Entry| kind.is_none_or(|kind| kind == entry.session.borrow().kind());
-        let lines = clients.iter().filter(|(_, entry)| !entry.is_peer() && is_meant(entry));
+        let now = self.context.now();
+        let clients = self.context.clients.borrow();
+        let is_match = |entry: &ConnectionState| kind.is_none_or(|kind| kind == entry.session.borrow().kind());
+        let lines = clients.iter().filter(|(_, entry)| !entry.is_peer() && is_match(entry));
         MessageResult(lines.map(|(id, entry)| (*id, entry.session.borrow().line(now))).collect())
     }
 }
@@ -410,20 +412,20 @@ impl Handler<ListClients> for Connections {
 impl Handler<KillClients> for Connections {
     type Result = u64;
 
-    fn handle(&mut self, KillClients(filter, but): KillClients, _: &mut Self::Context) -> u64 {
-        let clients = self.door.clients.borrow();
-        let meant = |entry: &Rc<Entry>| {
+    fn handle(&mut self, KillClients(filter, except_id): KillClients, _: &mut Self::Context) -> u64 {
+        let clients = self.context.clients.borrow();
+        let is_match = |entry: &Rc<ConnectionState>| {
             let session = entry.session.borrow();
-            !entry.is_peer() && session.id() != but && session.fits(&filter)
+            !entry.is_peer() && session.id() != except_id && session.fits(&filter)
         };
         let mut killed = 0;
-        for entry in clients.values().filter(|entry| meant(entry)) {
+        for entry in clients.values().filter(|entry| is_match(entry)) {
             if let Some(task) = entry.task.borrow().as_ref() {
                 task.abort();
                 killed += 1;
             }
         }
-        self.door.counters.borrow_mut().add(Counter::ConnectionsKilled, killed);
+        self.context.counters.borrow_mut().add(Counter::ConnectionsKilled, killed);
         killed
     }
 }
@@ -432,14 +434,14 @@ impl Handler<AskStats> for Connections {
     type Result = MessageResult<AskStats>;
 
     fn handle(&mut self, _: AskStats, _: &mut Self::Context) -> Self::Result {
-        let door = &self.door;
+        let context = &self.context;
         MessageResult(ConnectionStats {
-            counters: door.counters.borrow().clone(),
-            latencies: door.latencies.borrow().clone(),
-            clients: door.clients.borrow().values().filter(|entry| !entry.is_peer()).count(),
-            inflight_ops: door.admission.ops() + door.peer_admission.ops(),
-            bytes_in: door.bytes_in.get(),
-            bytes_out: door.bytes_out.get(),
+            counters: context.counters.borrow().clone(),
+            latencies: context.latencies.borrow().clone(),
+            clients: context.clients.borrow().values().filter(|entry| !entry.is_peer()).count(),
+            inflight_ops: context.admission.ops() + context.peer_admission.ops(),
+            bytes_in: context.bytes_in.get(),
+            bytes_out: context.bytes_out.get(),
         })
     }
 }
@@ -453,7 +455,7 @@ impl Handler<Open> for Router {
     type Result = Addr<Connections>;
 
     fn handle(&mut self, Open(handles): Open, ctx: &mut Self::Context) -> Self::Result {
-        Connections::new(handles, Front::new(self, ctx)).start()
+        Connections::new(handles, RouterHandle::new(self, ctx)).start()
     }
 }
 
@@ -464,9 +466,17 @@ impl Handles {
         ask(connections, || ListClients(kind)).await.into_iter().flatten().collect()
     }
 
-    /// Disconnects the matching clients, except the one with ID `but`. Returns their number.
-    pub async fn kill_clients(&self, filter: &KillFilter, but: u64) -> u64 {
+    /// Disconnects the matching clients, except the one with ID `except_id`. Returns their number.
+    pub async fn kill_clients(&self, filter: &KillFilter, except_id: u64) -> u64 {
         let connections = self.connections.get().map_or(&[][..], Vec::as_slice);
-        ask(connections, || KillClients(filter.clone(), but)).await.into_iter().sum()
+        ask(connections, || KillClients(filter.clone(), except_id)).await.into_iter().sum()
     }
 }
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::{
+    ConnectionTracker as Census, HttpKeyRequest as Outside, HttpOperation as Wanted, IncrementCounter as Note,
+    pause_until_connected as hold_until_met,
+};

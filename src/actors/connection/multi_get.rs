@@ -11,23 +11,27 @@ use crate::protocol::request::{Gather, Request};
 use crate::protocol::resp::encode::ReplyBuf;
 
 use super::execute::refuse;
-use super::{Backlog, Door, Entry};
+use super::{Backlog, ConnectionContext, ConnectionState};
 
 const TOO_LARGE: &str = "BUSY the replies are too large, ask for fewer keys at a time, nothing was done";
 /// Array elements copied before other tasks get to run: at most 4 MiB, because large values are shared.
 const ELEMENTS_PER_YIELD: usize = 128;
 
 /// Returns true for an `MGET` that is too long for one part. Keys of a single partition are still read together.
-pub(super) fn needs_parts(entry: &Entry, request: &Request) -> bool {
+pub(super) fn needs_parts(entry: &ConnectionState, request: &Request) -> bool {
     matches!(request, Request::Many(Gather::Array, ops) if ops.len() > entry.part_size.borrow().get())
         && request.partition().is_none()
 }
 
 /// Answers a RESP batch in order, executing each long `MGET` in parts.
-pub(super) async fn answer(door: &Door, entry: &Entry, batch: Batch) -> Result<ReplyBuf, MailboxError> {
+pub(super) async fn answer(
+    context: &ConnectionContext,
+    entry: &ConnectionState,
+    batch: Batch,
+) -> Result<ReplyBuf, MailboxError> {
     let Batch { requests, wire, level, .. } = batch;
     let batch_of = |requests| {
-        let now = door.handles.clock.monotonic();
+        let now = context.handles.clock.monotonic();
         Batch { requests, together: false, wire, level, now, deadline: now + REQUEST_TIMEOUT }
     };
     let mut out = ReplyBuf::new(wire);
@@ -35,11 +39,11 @@ pub(super) async fn answer(door: &Door, entry: &Entry, batch: Batch) -> Result<R
     loop {
         let short: Vec<Request> = std::iter::from_fn(|| requests.next_if(|next| !needs_parts(entry, next))).collect();
         if !short.is_empty() {
-            out.append_all(door.front.answer(batch_of(short)).await?);
+            out.append_all(context.router.answer(batch_of(short)).await?);
         }
         let Some(Request::Many(_, ops)) = requests.next() else { return Ok(out) };
         let reads = batch_of(ops.into_iter().map(Request::One).collect());
-        push_array(&in_parts(door, entry, reads, out.remaining()).await, &mut out).await;
+        push_array(&in_parts(context, entry, reads, out.remaining()).await, &mut out).await;
     }
 }
 
@@ -59,24 +63,29 @@ async fn push_array(values: &ReplyBuf, out: &mut ReplyBuf) {
 
 /// Returns one reply per request. Once the replies and the caller's `held_bytes` exceed the budget, the remaining
 /// requests get `BUSY`.
-pub(super) async fn in_parts(door: &Door, entry: &Entry, batch: Batch, held_bytes: usize) -> ReplyBuf {
-    let backlog = Backlog::new(door.handles.census.replies.clone());
+pub(super) async fn in_parts(
+    context: &ConnectionContext,
+    entry: &ConnectionState,
+    batch: Batch,
+    held_bytes: usize,
+) -> ReplyBuf {
+    let backlog = Backlog::new(context.handles.census.replies.clone());
     let mut replies = ReplyBuf::new(batch.wire);
     let mut left = batch.requests.into_iter();
     while left.len() > 0 {
         backlog.set(held_bytes + replies.remaining());
         if backlog.exceeds_hard_limit() || replies.copied_bytes() > BATCH_REPLY_BYTES_MAX {
-            refuse(door, Counter::Busy, TOO_LARGE, left.len(), &mut replies);
+            refuse(context, Counter::Busy, TOO_LARGE, left.len(), &mut replies);
             break;
         }
         let requests: Vec<Request> = left.by_ref().take(entry.part_size.borrow().get()).collect();
         let count = requests.len();
-        match door.front.answer(Batch { requests, now: door.handles.clock.monotonic(), ..batch }).await {
+        match context.router.answer(Batch { requests, now: context.handles.clock.monotonic(), ..batch }).await {
             Ok(part) => {
                 entry.part_size.borrow_mut().adapt(count, part.remaining());
                 replies.append_all(part);
             }
-            Err(_) => refuse(door, Counter::Shutdown, STOPPING, count, &mut replies),
+            Err(_) => refuse(context, Counter::Shutdown, STOPPING, count, &mut replies),
         }
     }
     replies

@@ -15,70 +15,75 @@ use tokio::time::Instant;
 
 use crate::base::counters::Counter;
 use crate::base::id::ClusterName;
-use crate::base::limits::{CLIENT_FRAMES_UNDER_WAY_MAX, FRAME_BYTES_MAX, HELLO_MAX, LOGIN_MAX, PASSWORD_BYTES_MAX};
+use crate::base::limits::{CLIENT_INFLIGHT_FRAMES_MAX, FRAME_BYTES_MAX, HELLO_MAX, LOGIN_MAX, PASSWORD_BYTES_MAX};
 use crate::net::Stream;
 use crate::net::write::write_chunks_noting;
 use crate::protocol::native::assembly::Assembly;
 use crate::protocol::native::frame::{self, FrameError};
-use crate::protocol::native::{Message, OTHER_CLUSTER, PREFACE, Proving, VERSION, Welcome};
+use crate::protocol::native::{AuthMessage, Message, OTHER_CLUSTER, PREFACE, VERSION, Welcome};
 
-use super::answers::Answers;
-use super::{Door, Entry, Role, Waits, login, peer};
+use super::response_queue::ResponseQueue;
+use super::{ConnectionContext, ConnectionState, Role, WaitState, login, peer};
 
 /// Maximum size of a handshake frame, including a password.
 const HELLO_BYTES_MAX: usize = 1024 + PASSWORD_BYTES_MAX;
 /// Minimum interval per arbiter between log lines about failed connections, so that a client cannot fill the disk.
 const REFUSAL_LOG_EVERY: Duration = Duration::from_secs(10);
 /// Maximum frames in flight from one peer. Reading stops at this limit.
-const PEER_FRAMES_UNDER_WAY_MAX: usize = 64 * 1024;
+const PEER_INFLIGHT_FRAMES_MAX: usize = 64 * 1024;
 
 /// The reason for closing a connection early.
-enum End {
+enum CloseReason {
     Hangup,
     Broken(FrameError),
-    Stranger(Cow<'static, str>),
+    Rejected(Cow<'static, str>),
 }
 
-impl From<std::io::Error> for End {
+impl From<std::io::Error> for CloseReason {
     fn from(_: std::io::Error) -> Self {
         Self::Hangup
     }
 }
 
-impl From<FrameError> for End {
+impl From<FrameError> for CloseReason {
     fn from(error: FrameError) -> Self {
         Self::Broken(error)
     }
 }
 
 /// Serves the connection until it closes.
-pub(super) async fn serve(door: &Rc<Door>, entry: &Rc<Entry>, mut stream: Stream, mut buf: BytesMut) {
-    entry.waits.set(Waits::Request { since: door.handles.clock.monotonic(), bytes: 0 });
-    let patience = if entry.is_member.get() { HELLO_MAX } else { LOGIN_MAX };
-    let greeted = tokio::time::timeout(patience, greet(door, entry, &mut stream, &mut buf)).await;
-    let greeted = greeted.unwrap_or(Err(End::Stranger("handshake timed out".into())));
-    let reason = match greeted {
-        Ok(()) => match carry(door, entry, stream, buf).await {
-            Err(End::Broken(error)) => {
-                door.count(Counter::NativeErrors);
-                if log_due(&door.refusal_logged, door.handles.clock.monotonic()) {
+pub(super) async fn serve(
+    context: &Rc<ConnectionContext>,
+    entry: &Rc<ConnectionState>,
+    mut stream: Stream,
+    mut buf: BytesMut,
+) {
+    entry.wait_state.set(WaitState::Request { since: context.handles.clock.monotonic(), bytes: 0 });
+    let handshake_timeout = if entry.is_member.get() { HELLO_MAX } else { LOGIN_MAX };
+    let outcome = tokio::time::timeout(handshake_timeout, handshake(context, entry, &mut stream, &mut buf)).await;
+    let outcome = outcome.unwrap_or(Err(CloseReason::Rejected("handshake timed out".into())));
+    let reason = match outcome {
+        Ok(()) => match run_io(context, entry, stream, buf).await {
+            Err(CloseReason::Broken(error)) => {
+                context.count(Counter::NativeErrors);
+                if log_due(&context.refusal_logged, context.handles.clock.monotonic()) {
                     tracing::warn!(client = entry.session.borrow().id(), %error, "native connection closed");
                 }
                 return;
             }
             _ => return,
         },
-        Err(End::Hangup) => return,
-        Err(End::Stranger(reason)) => {
-            door.count(Counter::NativeStrangers);
+        Err(CloseReason::Hangup) => return,
+        Err(CloseReason::Rejected(reason)) => {
+            context.count(Counter::NativeStrangers);
             reason.into_owned()
         }
-        Err(End::Broken(error)) => {
-            door.count(Counter::NativeErrors);
+        Err(CloseReason::Broken(error)) => {
+            context.count(Counter::NativeErrors);
             error.to_string()
         }
     };
-    if log_due(&door.refusal_logged, door.handles.clock.monotonic()) {
+    if log_due(&context.refusal_logged, context.handles.clock.monotonic()) {
         tracing::warn!(from = ?stream.peer_address(), reason, "native connection refused");
     }
     let _ = stream.write_all(&frame::to_bytes(&Message::Refused { reason: &reason })).await;
@@ -94,7 +99,12 @@ fn log_due(last: &Cell<Option<Instant>>, now: Instant) -> bool {
     due
 }
 
-async fn greet(door: &Rc<Door>, entry: &Entry, stream: &mut Stream, buf: &mut BytesMut) -> Result<(), End> {
+async fn handshake(
+    context: &Rc<ConnectionContext>,
+    entry: &ConnectionState,
+    stream: &mut Stream,
+    buf: &mut BytesMut,
+) -> Result<(), CloseReason> {
     while buf.len() < PREFACE.len() {
         if !PREFACE.starts_with(buf) || stream.read_buf(buf).await? == 0 {
             break;
@@ -104,50 +114,50 @@ async fn greet(door: &Rc<Door>, entry: &Entry, stream: &mut Stream, buf: &mut By
     if same < PREFACE.len() {
         let is_version = same == PREFACE.len() - 1 && buf.len() > same;
         let reason = if is_version { OTHER_VERSION } else { "not the native protocol" };
-        return Err(End::Stranger(reason.into()));
+        return Err(CloseReason::Rejected(reason.into()));
     }
     buf.advance(PREFACE.len());
-    let payload = first_frame(stream, buf).await?;
+    let payload = read_handshake_frame(stream, buf).await?;
     let Message::Hello(hello) = frame::decode(&payload)? else {
-        return Err(End::Stranger("expected a hello frame".into()));
+        return Err(CloseReason::Rejected("expected a hello frame".into()));
     };
-    let identity = &door.handles.identity;
+    let identity = &context.handles.identity;
     if hello.cluster != identity.cluster.as_str() {
-        return Err(End::Stranger(other_cluster(hello.cluster, &identity.cluster).into()));
+        return Err(CloseReason::Rejected(other_cluster(hello.cluster, &identity.cluster).into()));
     }
     if hello.peer.as_ref().and_then(|peer| peer.expects).is_some_and(|expected| expected != identity.node.as_str()) {
-        return Err(End::Stranger("unexpected node ID".into()));
+        return Err(CloseReason::Rejected("unexpected node ID".into()));
     }
-    let welcome = || Welcome { node: identity.node.as_str(), incarnation: identity.incarnation, now_ms: door.now() };
+    let welcome = || Welcome { node: identity.node.as_str(), incarnation: identity.incarnation, now_ms: context.now() };
     let bytes = if entry.is_member.get() {
         frame::to_bytes(&Message::Welcome(welcome())).to_vec()
     } else {
         let nonce = rand::random();
-        stream.write_all(&frame::to_bytes(&Message::Proving(Proving::Challenge(nonce)))).await?;
-        let answer = first_frame(stream, buf).await?;
-        login::prove(door, entry, (&payload, &nonce), (&answer, stream), welcome)
+        stream.write_all(&frame::to_bytes(&Message::Proving(AuthMessage::Challenge(nonce)))).await?;
+        let answer = read_handshake_frame(stream, buf).await?;
+        login::authenticate_native(context, entry, (&payload, &nonce), (&answer, stream), welcome)
             .await
-            .map_err(|why| End::Stranger(why.into()))?
+            .map_err(|why| CloseReason::Rejected(why.into()))?
     };
     // Assign the role after authentication, so that unauthenticated connections cannot use up peer permits.
     let role = if hello.peer.is_some() { Role::Peer } else { Role::Client };
-    if !entry.seat.settle(role) {
-        door.count(Counter::ConnectionsRefused);
-        return Err(End::Stranger("connection limit reached".into()));
+    if !entry.permit.set_role(role) {
+        context.count(Counter::ConnectionsRefused);
+        return Err(CloseReason::Rejected("connection limit reached".into()));
     }
     stream.write_all(&bytes).await?;
-    entry.waits.set(Waits::Us);
+    entry.wait_state.set(WaitState::Processing);
     Ok(())
 }
 
 /// Reads one handshake frame.
-async fn first_frame(stream: &mut Stream, buf: &mut BytesMut) -> Result<Bytes, End> {
+async fn read_handshake_frame(stream: &mut Stream, buf: &mut BytesMut) -> Result<Bytes, CloseReason> {
     loop {
         if let Some(payload) = frame::cut(buf, HELLO_BYTES_MAX)? {
             return Ok(payload);
         }
         if stream.read_buf(buf).await? == 0 {
-            return Err(End::Hangup);
+            return Err(CloseReason::Hangup);
         }
     }
 }
@@ -163,18 +173,25 @@ fn other_cluster(theirs: &str, ours: &ClusterName) -> String {
 const OTHER_VERSION: &str = "another version of the native protocol";
 const _: () = assert!(VERSION == PREFACE[4], "the preface carries the version");
 
-async fn carry(door: &Rc<Door>, entry: &Rc<Entry>, stream: Stream, buf: BytesMut) -> Result<(), End> {
+async fn run_io(
+    context: &Rc<ConnectionContext>,
+    entry: &Rc<ConnectionState>,
+    stream: Stream,
+    buf: BytesMut,
+) -> Result<(), CloseReason> {
     let (from, to) = tokio::io::split(stream);
-    let answers = Rc::new(Answers::new((!entry.is_peer()).then(|| entry.backlog.clone())));
-    let mut writing = std::pin::pin!(write(door, entry, to, &answers));
+    let answers = Rc::new(ResponseQueue::new((!entry.is_peer()).then(|| entry.backlog.clone())));
+    let mut writing = std::pin::pin!(write(context, entry, to, &answers));
     let read = tokio::select! {
         biased;
         end = &mut writing => return end,
-        end = read(door, entry, from, buf, &answers) => end,
+        end = read(context, entry, from, buf, &answers) => end,
     };
     match &read {
         Ok(()) => {}
-        Err(End::Broken(error)) => answers.send(frame::to_bytes(&Message::Refused { reason: &error.to_string() })),
+        Err(CloseReason::Broken(error)) => {
+            answers.send(frame::to_bytes(&Message::Refused { reason: &error.to_string() }))
+        }
         Err(_) => return read,
     }
     // Write the remaining responses: the connection may be only half-closed.
@@ -184,80 +201,80 @@ async fn carry(door: &Rc<Door>, entry: &Rc<Entry>, stream: Stream, buf: BytesMut
 }
 
 async fn read(
-    door: &Rc<Door>,
-    entry: &Rc<Entry>,
+    context: &Rc<ConnectionContext>,
+    entry: &Rc<ConnectionState>,
     mut from: impl AsyncReadExt + Unpin,
     buf: BytesMut,
-    answers: &Rc<Answers>,
-) -> Result<(), End> {
+    answers: &Rc<ResponseQueue>,
+) -> Result<(), CloseReason> {
     let mut frames = Assembly::new(buf);
     let is_peer = entry.is_peer();
-    let moved_ms = door.handles.clock.moved_ms();
-    let frames_max = if is_peer { PEER_FRAMES_UNDER_WAY_MAX } else { CLIENT_FRAMES_UNDER_WAY_MAX };
+    let moved_ms = context.handles.clock.moved_ms();
+    let frames_max = if is_peer { PEER_INFLIGHT_FRAMES_MAX } else { CLIENT_INFLIGHT_FRAMES_MAX };
     loop {
         while answers.has_room(frames_max)
             && let Some(payload) = frames.cut(FRAME_BYTES_MAX)?
         {
             // Senders derive start deadlines from the time reported in the handshake. A clock step invalidates it.
-            if door.handles.clock.moved_ms() != moved_ms {
-                return Err(End::Hangup);
+            if context.handles.clock.moved_ms() != moved_ms {
+                return Err(CloseReason::Hangup);
             }
-            entry.waits.set(Waits::Us);
-            peer::take(door, entry, payload, answers)?;
+            entry.wait_state.set(WaitState::Processing);
+            peer::handle_frame(context, entry, payload, answers)?;
         }
         if !answers.has_room(frames_max) {
-            entry.waits.set(Waits::Us);
-            answers.went().await;
+            entry.wait_state.set(WaitState::Processing);
+            answers.progress().await;
             continue;
         }
-        let now = || door.handles.clock.monotonic();
-        entry.waits.set(next_wait(entry.waits.get(), frames.held_bytes(), answers.is_idle(), now));
+        let now = || context.handles.clock.monotonic();
+        entry.wait_state.set(next_wait(entry.wait_state.get(), frames.held_bytes(), answers.is_idle(), now));
         let read = tokio::select! {
             biased;
             read = from.read_buf(frames.read_target()) => read?,
             // A client's idle time starts at its last response.
-            () = answers.went(), if !is_peer => continue,
+            () = answers.progress(), if !is_peer => continue,
         };
         if read == 0 {
             while !answers.is_idle() {
-                answers.went().await;
+                answers.progress().await;
             }
             return Ok(());
         }
-        door.bytes_in.set(door.bytes_in.get() + read as u64);
-        entry.session.borrow_mut().note("native", door.now());
+        context.bytes_in.set(context.bytes_in.get() + read as u64);
+        entry.session.borrow_mut().note("native", context.now());
     }
 }
 
 /// Returns the reader's next wait state, given `bytes` of a partial frame. A frame is timed from its first byte.
-fn next_wait(before: Waits, bytes: usize, is_idle: bool, now: impl FnOnce() -> Instant) -> Waits {
+fn next_wait(before: WaitState, bytes: usize, is_idle: bool, now: impl FnOnce() -> Instant) -> WaitState {
     match before {
-        _ if bytes == 0 && is_idle => Waits::Idle,
-        _ if bytes == 0 => Waits::Us,
-        Waits::Request { since, .. } => Waits::Request { since, bytes },
-        _ => Waits::Request { since: now(), bytes },
+        _ if bytes == 0 && is_idle => WaitState::Idle,
+        _ if bytes == 0 => WaitState::Processing,
+        WaitState::Request { since, .. } => WaitState::Request { since, bytes },
+        _ => WaitState::Request { since: now(), bytes },
     }
 }
 
 async fn write(
-    door: &Rc<Door>,
-    entry: &Rc<Entry>,
+    context: &Rc<ConnectionContext>,
+    entry: &Rc<ConnectionState>,
     mut to: impl AsyncWriteExt + Unpin,
-    answers: &Rc<Answers>,
-) -> Result<(), End> {
+    answers: &Rc<ResponseQueue>,
+) -> Result<(), CloseReason> {
     let mut chunks = Vec::new();
     while answers.take(&mut chunks).await {
-        entry.stalled.set(Some(door.handles.clock.monotonic()));
+        entry.stalled.set(Some(context.handles.clock.monotonic()));
         let wrote = |bytes: usize| {
             answers.wrote(bytes);
-            door.bytes_out.set(door.bytes_out.get() + bytes as u64);
-            entry.stalled.set(Some(door.handles.clock.monotonic()));
+            context.bytes_out.set(context.bytes_out.get() + bytes as u64);
+            entry.stalled.set(Some(context.handles.clock.monotonic()));
         };
         write_chunks_noting(&mut to, &mut chunks, wrote).await?;
         entry.stalled.set(None);
     }
     // Shutdown can block, because TLS may still buffer the last response.
-    entry.stalled.set(Some(door.handles.clock.monotonic()));
+    entry.stalled.set(Some(context.handles.clock.monotonic()));
     to.shutdown().await?;
     Ok(())
 }
@@ -284,17 +301,17 @@ mod tests {
     fn a_frame_that_trickles_in_is_timed_from_its_first_byte() {
         let began = Instant::now();
         let later = || began + Duration::from_secs(9);
-        let first = next_wait(Waits::Idle, 4, true, || began);
-        assert_eq!(first, Waits::Request { since: began, bytes: 4 });
-        assert_eq!(next_wait(first, 5, true, later), Waits::Request { since: began, bytes: 5 });
+        let first = next_wait(WaitState::Idle, 4, true, || began);
+        assert_eq!(first, WaitState::Request { since: began, bytes: 4 });
+        assert_eq!(next_wait(first, 5, true, later), WaitState::Request { since: began, bytes: 5 });
         // A complete frame resets the state, so the next frame gets a new start time.
-        assert_eq!(next_wait(Waits::Us, 5, false, later), Waits::Request { since: later(), bytes: 5 });
+        assert_eq!(next_wait(WaitState::Processing, 5, false, later), WaitState::Request { since: later(), bytes: 5 });
     }
 
     #[test]
     fn between_frames_a_client_waits_for_its_answers_or_is_idle() {
         let never = || unreachable!("no frame has started");
-        assert_eq!(next_wait(Waits::Us, 0, false, never), Waits::Us);
-        assert_eq!(next_wait(Waits::Us, 0, true, never), Waits::Idle);
+        assert_eq!(next_wait(WaitState::Processing, 0, false, never), WaitState::Processing);
+        assert_eq!(next_wait(WaitState::Processing, 0, true, never), WaitState::Idle);
     }
 }

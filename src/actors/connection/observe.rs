@@ -12,76 +12,81 @@ use crate::actors::runtime::query::ask;
 use crate::actors::runtime::settings::Baseline;
 use crate::actors::store::SetBudget;
 use crate::protocol::resp::settings::Change;
-use crate::protocol::resp::slowlog::{SlowAsk, SlowEntry, Told, newest};
+use crate::protocol::resp::slowlog::{CapturedArgs, SlowEntry, SlowLogCommand, newest};
 use crate::protocol::resp::value::Value;
 
-use super::{Connections, Door, Entry};
+use super::{ConnectionContext, ConnectionState, Connections};
 
 /// Requests the slow log of one arbiter.
 #[derive(Message)]
 #[rtype(result = "Vec<SlowEntry>")]
-struct AskSlow;
+struct GetSlowLog;
 
 /// Clears the slow log of one arbiter.
 #[derive(Message)]
 #[rtype(result = "()")]
-struct ForgetSlow;
+struct ClearSlowLog;
 
-impl Handler<AskSlow> for Connections {
+impl Handler<GetSlowLog> for Connections {
     type Result = Vec<SlowEntry>;
 
-    fn handle(&mut self, _: AskSlow, _: &mut Self::Context) -> Self::Result {
-        self.door.slow.borrow().entries()
+    fn handle(&mut self, _: GetSlowLog, _: &mut Self::Context) -> Self::Result {
+        self.context.slow.borrow().entries()
     }
 }
 
-impl Handler<ForgetSlow> for Connections {
+impl Handler<ClearSlowLog> for Connections {
     type Result = ();
 
-    fn handle(&mut self, _: ForgetSlow, _: &mut Self::Context) {
-        self.door.slow.borrow_mut().clear();
+    fn handle(&mut self, _: ClearSlowLog, _: &mut Self::Context) {
+        self.context.slow.borrow_mut().clear();
     }
 }
 
 /// Adds a batch's commands to the slow log if its duration reaches the threshold.
-pub(super) fn note_slow(door: &Door, entry: &Entry, told: &[Told], took: Duration) {
-    let live = &door.handles.live;
+pub(super) fn record_slow(
+    context: &ConnectionContext,
+    entry: &ConnectionState,
+    summary: &[CapturedArgs],
+    took: Duration,
+) {
+    let live = &context.handles.live;
     if live.slower_than().is_none_or(|limit| took < limit) || live.slowlog_len() == 0 {
         return;
     }
     let (addr, name) = entry.session.borrow().client();
-    for told in told {
+    for summary in summary {
         let slow = SlowEntry {
             id: live.next_slow_command(),
-            unix_s: door.now() / 1000,
+            unix_s: context.now() / 1000,
             took_us: u64::try_from(took.as_micros()).unwrap_or(u64::MAX),
             args: Vec::new(),
             addr: addr.clone(),
             name: name.clone(),
         };
-        door.slow.borrow_mut().note(told, slow, live.slowlog_len());
+        context.slow.borrow_mut().note(summary, slow, live.slowlog_len());
     }
 }
 
 /// Answers `SLOWLOG`, over all arbiters.
-pub(super) async fn slow_log(door: &Door, asked: SlowAsk) -> Value {
-    let doors = door.handles.connections.get().map_or(&[][..], Vec::as_slice);
-    if asked == SlowAsk::Reset {
-        ask(doors, || ForgetSlow).await;
+pub(super) async fn slow_log(context: &ConnectionContext, request: SlowLogCommand) -> Value {
+    let actors = context.handles.connections.get().map_or(&[][..], Vec::as_slice);
+    if request == SlowLogCommand::Reset {
+        ask(actors, || ClearSlowLog).await;
         return Value::OK;
     }
-    let len_max = door.handles.live.slowlog_len();
-    let entries: Vec<SlowEntry> = ask(doors, || AskSlow).await.into_iter().flatten().collect();
-    match asked {
-        SlowAsk::Entries(count) => newest(entries, len_max, count),
-        SlowAsk::Len | SlowAsk::Reset => Value::Int(entries.len().min(len_max) as i64),
+    let len_max = context.handles.live.slowlog_len();
+    let entries: Vec<SlowEntry> = ask(actors, || GetSlowLog).await.into_iter().flatten().collect();
+    match request {
+        SlowLogCommand::Entries(count) => newest(entries, len_max, count),
+        SlowLogCommand::Len | SlowLogCommand::Reset => Value::Int(entries.len().min(len_max) as i64),
     }
 }
 
 /// Answers `LATENCY HISTOGRAM`.
-pub(super) async fn histograms(door: &Door, names: &[Bytes]) -> Value {
-    let report = door.handles.report().await;
-    let baseline = door.handles.live.baseline();
+pub(super) async fn histograms(context: &ConnectionContext, names: &[Bytes]) -> Value {
+    let report = context.handles.report().await;
+    let baseline = context.handles.live.baseline();
     let since = |name: &&'static str, histogram: &Histogram| {
         histogram.since(&baseline.latencies.get(name).copied().unwrap_or_default())
     };
@@ -110,8 +115,8 @@ fn distribution(histogram: &Histogram) -> Value {
 }
 
 /// Applies `CONFIG SET` changes.
-pub(super) async fn change(door: &Door, changes: &[Change]) -> Value {
-    let (handles, live) = (&door.handles, &door.handles.live);
+pub(super) async fn change(context: &ConnectionContext, changes: &[Change]) -> Value {
+    let (handles, live) = (&context.handles, &context.handles.live);
     changes.iter().for_each(|change| live.apply(*change));
     if changes.iter().any(|change| matches!(change, Change::MaxMemory(_) | Change::Eviction(_))) {
         let stores = &handles.local.stores;
@@ -134,9 +139,9 @@ pub(super) async fn change(door: &Door, changes: &[Change]) -> Value {
 }
 
 /// Resets the statistics reported by `INFO`.
-pub(super) async fn reset_statistics(door: &Door) -> Value {
-    let report = door.handles.report().await;
-    door.handles.live.reset_statistics(Baseline {
+pub(super) async fn reset_statistics(context: &ConnectionContext) -> Value {
+    let report = context.handles.report().await;
+    context.handles.live.reset_statistics(Baseline {
         counters: report.counters,
         latencies: report.connections.latencies,
         bytes_in: report.connections.bytes_in,

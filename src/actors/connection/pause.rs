@@ -11,7 +11,7 @@ use crate::base::hlc::UnixMs;
 use crate::cluster::view::View;
 use crate::protocol::resp::control::Pause;
 
-use super::Door;
+use super::ConnectionContext;
 use super::handles::Handles;
 
 /// Maximum pause in milliseconds, so that a forgotten pause eventually ends.
@@ -19,14 +19,14 @@ pub(super) const PAUSE_MS_MAX: u64 = 60 * 60 * 1000;
 
 /// Node-wide pause state, checked before commands are executed.
 #[derive(Debug, Default)]
-pub(super) struct Pausing {
+pub(super) struct PauseState {
     /// End of the pause in Unix milliseconds, or 0. The two fields need not change atomically: a race only shifts the
     /// pause slightly for one command.
     until: AtomicU64,
     everything: AtomicBool,
 }
 
-impl Pausing {
+impl PauseState {
     /// Starts a pause. As in Redis, an existing pause can only get longer or stricter. Returns the requested end time.
     pub(super) fn begin(&self, pause: Pause, now: UnixMs) -> UnixMs {
         if !pause.writes_only {
@@ -38,7 +38,7 @@ impl Pausing {
     }
 
     /// Ends the pause if its end time is still `until`. An extended pause continues.
-    fn end_that(&self, until: UnixMs) {
+    fn end_if_unchanged(&self, until: UnixMs) {
         if self.until.compare_exchange(until, 0, Ordering::Relaxed, Ordering::Relaxed).is_ok() {
             self.everything.store(false, Ordering::Relaxed);
         }
@@ -56,70 +56,74 @@ impl Pausing {
     }
 
     /// Returns true if a command must wait. `writes` says whether it is a write.
-    pub(super) fn holds(&self, writes: bool, now: UnixMs) -> bool {
+    pub(super) fn blocks(&self, writes: bool, now: UnixMs) -> bool {
         let until = self.until.load(Ordering::Relaxed);
         if until != 0 && until <= now {
-            self.end_that(until);
+            self.end_if_unchanged(until);
         }
         now < until && (writes || self.everything.load(Ordering::Relaxed))
     }
 }
 
 /// The error for a request whose deadline passes during a pause.
-const HELD_UP: &str = "TIMEOUT clients are paused (CLIENT PAUSE), applied: no";
+const PAUSE_TIMEOUT: &str = "TIMEOUT clients are paused (CLIENT PAUSE), applied: no";
 /// Interval at which a delayed command rechecks the pause.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Returns true if a command must wait. `writes` says whether it is a write.
-pub(super) fn holds(door: &Door, writes: bool) -> bool {
-    door.handles.census.pausing.holds(writes, door.now())
+pub(super) fn blocks(context: &ConnectionContext, writes: bool) -> bool {
+    context.handles.census.pause_state.blocks(writes, context.now())
 }
 
 /// Waits until the pause no longer applies or the node stops.
-pub(super) async fn wait_out(door: &Door, writes: bool) {
-    while holds(door, writes) && !door.is_stopping() {
-        tokio::time::sleep(LOOK_EVERY).await;
+pub(super) async fn wait_out(context: &ConnectionContext, writes: bool) {
+    while blocks(context, writes) && !context.is_stopping() {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Like [`wait_out`], with a deadline.
 ///
 /// # Errors
-/// Returns [`HELD_UP`] if the deadline passes. Nothing is applied.
-pub(super) async fn wait_out_until(door: &Door, writes: bool, deadline: Instant) -> Result<(), &'static str> {
+/// Returns [`PAUSE_TIMEOUT`] if the deadline passes. Nothing is applied.
+pub(super) async fn wait_out_until(
+    context: &ConnectionContext,
+    writes: bool,
+    deadline: Instant,
+) -> Result<(), &'static str> {
     // Avoid creating a timer when there is no pause.
-    if !door.handles.census.pausing.is_set() {
+    if !context.handles.census.pause_state.is_set() {
         return Ok(());
     }
-    tokio::time::timeout_at(deadline, wait_out(door, writes)).await.map_err(|_| {
-        door.count(Counter::Timeout);
-        HELD_UP
+    tokio::time::timeout_at(deadline, wait_out(context, writes)).await.map_err(|_| {
+        context.count(Counter::Timeout);
+        PAUSE_TIMEOUT
     })
 }
 
 /// Maximum startup delay for clients, many times the usual time to contact peers. The node then serves without them.
-const MEETING_MAX: Duration = Duration::from_secs(2);
+const STARTUP_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// How much longer clients wait for members that may be down. Pub/sub needs all members, not just one for each key.
 const REMAINING_MEMBERS_MAX: Duration = Duration::from_millis(300);
 /// Interval between checks for reachable peers at startup.
-const MET_EVERY: Duration = Duration::from_millis(5);
+const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Pauses clients at startup until the node reaches a replica of every partition. Otherwise reads would miss existing
 /// keys and writes would go to the wrong node.
-pub fn hold_until_met(handles: &Handles) {
-    let everything = Pause { timeout_ms: MEETING_MAX.as_millis() as u64, writes_only: false };
-    let until = handles.census.pausing.begin(everything, handles.clock.unix_ms());
-    let (view, census) = (handles.view.clone(), handles.census.clone());
+pub fn pause_until_connected(handles: &Handles) {
+    let everything = Pause { timeout_ms: STARTUP_PAUSE_MAX.as_millis() as u64, writes_only: false };
+    let until = handles.census.pause_state.begin(everything, handles.clock.unix_ms());
+    let (view, tracker) = (handles.view.clone(), handles.census.clone());
     actix::spawn(async move {
         let wait_for = async |condition: fn(&View) -> bool| {
             while !condition(&view.load()) {
-                tokio::time::sleep(MET_EVERY).await;
+                tokio::time::sleep(STARTUP_POLL_INTERVAL).await;
             }
         };
-        let _ = tokio::time::timeout(MEETING_MAX, wait_for(View::reaches_all)).await;
+        let _ = tokio::time::timeout(STARTUP_PAUSE_MAX, wait_for(View::reaches_all)).await;
         let all_alive = wait_for(|view| view.current_members().all(|(peer, _)| view.is_alive(peer)));
         let _ = tokio::time::timeout(REMAINING_MEMBERS_MAX, all_alive).await;
-        census.pausing.end_that(until);
+        tracker.pause_state.end_if_unchanged(until);
     });
 }
 
@@ -129,38 +133,38 @@ mod tests {
 
     #[test]
     fn write_pause_allows_reads_and_expires() {
-        let pausing = Pausing::default();
-        assert!(!pausing.is_set() && !pausing.holds(true, 0));
-        pausing.begin(Pause { timeout_ms: 10, writes_only: true }, 100);
-        assert!(pausing.holds(true, 109) && !pausing.holds(false, 109));
-        assert!(pausing.is_set() && !pausing.holds(true, 110) && !pausing.is_set());
+        let state = PauseState::default();
+        assert!(!state.is_set() && !state.blocks(true, 0));
+        state.begin(Pause { timeout_ms: 10, writes_only: true }, 100);
+        assert!(state.blocks(true, 109) && !state.blocks(false, 109));
+        assert!(state.is_set() && !state.blocks(true, 110) && !state.is_set());
     }
 
     #[test]
     fn a_second_pause_makes_the_first_no_shorter_and_no_milder() {
-        let pausing = Pausing::default();
-        pausing.begin(Pause { timeout_ms: 10, writes_only: false }, 100);
-        pausing.begin(Pause { timeout_ms: 5, writes_only: true }, 100);
-        assert!(pausing.holds(false, 109));
-        pausing.end();
-        assert!(!pausing.holds(true, 101));
+        let state = PauseState::default();
+        state.begin(Pause { timeout_ms: 10, writes_only: false }, 100);
+        state.begin(Pause { timeout_ms: 5, writes_only: true }, 100);
+        assert!(state.blocks(false, 109));
+        state.end();
+        assert!(!state.blocks(true, 101));
     }
 
     #[test]
     fn ending_the_original_pause_keeps_its_extension() {
-        let pausing = Pausing::default();
-        let until = pausing.begin(Pause { timeout_ms: 10, writes_only: false }, 100);
-        pausing.begin(Pause { timeout_ms: 50, writes_only: true }, 100);
-        pausing.end_that(until);
-        assert!(pausing.holds(true, 120));
-        pausing.end_that(150);
-        assert!(!pausing.is_set());
+        let state = PauseState::default();
+        let until = state.begin(Pause { timeout_ms: 10, writes_only: false }, 100);
+        state.begin(Pause { timeout_ms: 50, writes_only: true }, 100);
+        state.end_if_unchanged(until);
+        assert!(state.blocks(true, 120));
+        state.end_if_unchanged(150);
+        assert!(!state.is_set());
     }
 
     #[test]
     fn the_longest_pause_is_bounded() {
-        let pausing = Pausing::default();
-        pausing.begin(Pause { timeout_ms: u64::MAX, writes_only: false }, 100);
-        assert!(pausing.holds(false, 99 + PAUSE_MS_MAX) && !pausing.holds(false, 100 + PAUSE_MS_MAX));
+        let state = PauseState::default();
+        state.begin(Pause { timeout_ms: u64::MAX, writes_only: false }, 100);
+        assert!(state.blocks(false, 99 + PAUSE_MS_MAX) && !state.blocks(false, 100 + PAUSE_MS_MAX));
     }
 }

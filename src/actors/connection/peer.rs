@@ -8,12 +8,12 @@ use futures_util::future::{join_all, try_join_all};
 use tokio::task::spawn_local;
 
 use crate::actors::repair::AskBacklog;
-use crate::actors::repair::{Settle, Settles};
+use crate::actors::repair::{CommitWatermark, ProposeWatermark};
 use crate::actors::ring::Exchange;
 use crate::actors::router::PeerBatch;
 use crate::actors::runtime::admission::Permit;
 use crate::actors::store::shards::Gone;
-use crate::actors::store::{self, Held, Merge, Merged, Question, Record};
+use crate::actors::store::{self, Held, KeyQuery, Merge, Merged, Record};
 use crate::base::counters::Counter;
 use crate::base::entry::{Body, Entry as Stored};
 use crate::base::feature::Feature;
@@ -27,31 +27,32 @@ use crate::base::slot::{PARTITIONS, Partition};
 use crate::cluster::partition_set::{PARTITION_SET_BYTES, PartitionSet};
 use crate::protocol::native::frame::{self, FrameError};
 use crate::protocol::native::{
-    Answer, Answered, Ask, CATCHING_UP, Forward, Holding, Key, Message, Misdirected, Page, RecordRef, Replies, Surveyed,
+    Answer, Ask, CATCHING_UP, CachedReply, Forward, Holding, Key, Message, Misdirected, Page, QuorumReadKey, RecordRef,
+    Replies,
 };
 use crate::protocol::resp::Args;
 use crate::protocol::resp::encode::ReplyBuf;
 
-use super::answers::{Answers, Work};
-use super::{Door, Entry, compare, direct, execute, fit, login, pubsub};
+use super::response_queue::{InFlightFrame, ResponseQueue};
+use super::{ConnectionContext, ConnectionState, direct, execute, frame_limits, login, pubsub, repair};
 
 /// Decodes a frame and starts handling it.
 ///
 /// # Errors
 /// Returns [`FrameError`] if the frame is malformed or not allowed from this sender. Nothing is applied.
-pub(super) fn take(
-    door: &Rc<Door>,
-    entry: &Rc<Entry>,
+pub(super) fn handle_frame(
+    context: &Rc<ConnectionContext>,
+    entry: &Rc<ConnectionState>,
     payload: Bytes,
-    answers: &Rc<Answers>,
+    answers: &Rc<ResponseQueue>,
 ) -> Result<(), FrameError> {
-    let door = door.clone();
+    let context = context.clone();
     let message = frame::decode(&payload)?;
     // Requests that wait for other nodes are bounded by permits instead. They must not block reading those nodes'
     // frames.
     let work = answers.begin(if matches!(message, Message::Replicate { .. }) { payload.len() } else { 0 });
     if !entry.is_member.get()
-        && let Some(text) = login::frame_is_denied(&door, entry, &message)?
+        && let Some(text) = login::frame_is_denied(&context, entry, &message)?
     {
         return refuse(&work, &message, &text);
     }
@@ -63,25 +64,29 @@ pub(super) fn take(
             return Err(FrameError::PeersOnly);
         }
         Message::Forward { id, start_by, ref forward } | Message::Relay { id, start_by, ref forward } => {
-            if forward.ops.len() > fit::FORWARD_OPS_MAX {
+            if forward.ops.len() > frame_limits::FORWARD_OPS_MAX {
                 return Err(FrameError::Malformed("too many operations".into()));
             }
             let writes: Vec<bool> = forward.ops.iter().map(|(_, op)| op.act.writes()).collect();
-            let (mut batch, bytes) = peer_batch(&door, entry, &payload, forward);
-            let left = Duration::from_millis(start_by.saturating_sub(door.now()));
+            let (mut batch, bytes) = peer_batch(&context, entry, &payload, forward);
+            let left = Duration::from_millis(start_by.saturating_sub(context.now()));
             batch.anywhere = matches!(message, Message::Relay { .. });
-            batch.start_by = Some(door.handles.clock.monotonic() + left);
+            batch.start_by = Some(context.handles.clock.monotonic() + left);
             let is_peer = entry.is_peer();
             spawn_local(async move {
-                let result = coordinate(&door, is_peer, batch, bytes).await;
-                send_forwarded(&work, id, result.map(|all| fit::replies(all, &writes, fit::REPLIES_BYTES_MAX)));
+                let result = coordinate(&context, is_peer, batch, bytes).await;
+                send_forwarded(
+                    &work,
+                    id,
+                    result.map(|all| frame_limits::replies(all, &writes, frame_limits::REPLIES_BYTES_MAX)),
+                );
             });
         }
         Message::Replicate { sequence, records } => {
-            let shards = by_shard(&door, &payload, &records)?;
+            let shards = by_shard(&context, &payload, &records)?;
             spawn_local(async move {
                 let merges = shards.into_iter().enumerate().filter(|(_, records)| !records.is_empty());
-                let merges = merges.map(|(shard, records)| door.handles.local.stores[shard].send(Merge(records)));
+                let merges = merges.map(|(shard, records)| context.handles.local.stores[shard].send(Merge(records)));
                 // If a store has stopped, the node is shutting down and must not acknowledge.
                 if let Ok(merged) = try_join_all(merges).await {
                     send(&work, &acknowledge(sequence, merged));
@@ -90,8 +95,8 @@ pub(super) fn take(
         }
         Message::Ask { ask: Ask::Ping, id } => send(&work, &Message::Answer { id, answer: Answer::Pong }),
         Message::Ask { id, ask } => {
-            let Ok(permit) = admit(&door, entry, &ask, payload.len()) else {
-                door.count(Counter::Busy);
+            let Ok(permit) = admit(&context, entry, &ask, payload.len()) else {
+                context.count(Counter::Busy);
                 send(&work, &Message::Answer { id, answer: Answer::Failed(BUSY) });
                 return Ok(());
             };
@@ -101,7 +106,7 @@ pub(super) fn take(
                 let Ok(Message::Ask { ask, .. }) = frame::decode(&payload) else {
                     unreachable!("the same bytes decoded a moment ago");
                 };
-                answer(&door, &entry, id, ask, &payload, &work).await;
+                answer(&context, &entry, id, ask, &payload, &work).await;
             });
         }
         _ => return Err(FrameError::Malformed("unexpected frame type".into())),
@@ -110,7 +115,7 @@ pub(super) fn take(
 }
 
 /// Rejects a request with the error `text`.
-fn refuse(work: &Work, message: &Message<'_>, text: &str) -> Result<(), FrameError> {
+fn refuse(work: &InFlightFrame, message: &Message<'_>, text: &str) -> Result<(), FrameError> {
     match message {
         Message::Forward { id, forward, .. } | Message::Relay { id, forward, .. } => {
             send_forwarded(work, *id, Ok(errors(text, forward.ops.len(), forward.wire)));
@@ -131,7 +136,12 @@ fn errors(text: &str, count: usize, wire: Wire) -> ReplyBuf {
 struct Busy;
 
 /// Acquires an admission permit if the query needs one.
-fn admit(door: &Door, entry: &Entry, ask: &Ask<'_>, bytes: usize) -> Result<Option<Permit>, Busy> {
+fn admit(
+    context: &ConnectionContext,
+    entry: &ConnectionState,
+    ask: &Ask<'_>,
+    bytes: usize,
+) -> Result<Option<Permit>, Busy> {
     let keys = match ask {
         // Liveness, membership and admin queries must work under any load. A command acquires its own permit.
         Ask::Ping | Ask::Membership(_) | Ask::Routes(_) | Ask::Interest(_) | Ask::Admin(_) | Ask::Command { .. } => {
@@ -141,11 +151,11 @@ fn admit(door: &Door, entry: &Entry, ask: &Ask<'_>, bytes: usize) -> Result<Opti
         Ask::Survey { keys, .. } => keys.len(),
         _ => 1,
     };
-    let room = if entry.is_peer() { &door.question_admission } else { &door.admission };
+    let room = if entry.is_peer() { &context.query_admission } else { &context.admission };
     room.admit(keys, bytes).map(Some).ok_or(Busy)
 }
 
-fn send(work: &Work, message: &Message<'_>) {
+fn send(work: &InFlightFrame, message: &Message<'_>) {
     match (frame::try_to_bytes(message), message) {
         (Ok(frame), _) => work.send(frame),
         (Err(_), Message::Answer { id, .. }) => {
@@ -157,11 +167,16 @@ fn send(work: &Work, message: &Message<'_>) {
 }
 
 /// Caps the sender's timeout at the client request timeout, which bounds how long the permit is held.
-fn patience(timeout_ms: u32) -> Duration {
+fn capped_timeout(timeout_ms: u32) -> Duration {
     Duration::from_millis(u64::from(timeout_ms)).min(REQUEST_TIMEOUT)
 }
 
-fn peer_batch(door: &Door, entry: &Entry, payload: &Bytes, forward: &Forward<'_>) -> (PeerBatch, usize) {
+fn peer_batch(
+    context: &ConnectionContext,
+    entry: &ConnectionState,
+    payload: &Bytes,
+    forward: &Forward<'_>,
+) -> (PeerBatch, usize) {
     let mut ops = Vec::with_capacity(forward.ops.len());
     let mut requests = Vec::with_capacity(forward.ops.len());
     let router = login::router_of(entry, forward.router);
@@ -170,7 +185,7 @@ fn peer_batch(door: &Door, entry: &Entry, payload: &Bytes, forward: &Forward<'_>
         ops.push(Op { key, act: op.act, value });
         requests.push((*sequence != 0).then_some(RequestId { router, sequence: *sequence }));
     }
-    let deadline = door.handles.clock.monotonic() + patience(forward.timeout_ms);
+    let deadline = context.handles.clock.monotonic() + capped_timeout(forward.timeout_ms);
     let batch = PeerBatch {
         ops,
         requests,
@@ -186,29 +201,34 @@ fn peer_batch(door: &Door, entry: &Entry, payload: &Bytes, forward: &Forward<'_>
     (batch, payload.len())
 }
 
-async fn coordinate(door: &Rc<Door>, is_peer: bool, batch: PeerBatch, bytes: usize) -> Result<ReplyBuf, Misdirected> {
+async fn coordinate(
+    context: &Rc<ConnectionContext>,
+    is_peer: bool,
+    batch: PeerBatch,
+    bytes: usize,
+) -> Result<ReplyBuf, Misdirected> {
     let (count, wire) = (batch.ops.len(), batch.wire);
     let refused = |text: &str| Ok(errors(text, count, wire));
     if count == 0 {
         return Ok(ReplyBuf::new(wire));
     }
     // Wait for a pause to end before acquiring a permit, so that paused clients do not block others.
-    if !is_peer && let Err(text) = direct::admit(door, &batch.ops, batch.deadline).await {
+    if !is_peer && let Err(text) = direct::admit(context, &batch.ops, batch.deadline).await {
         return refused(&text);
     }
-    if door.is_stopping() {
+    if context.is_stopping() {
         // Make the sender try another replica instead of waiting for this node.
         return Err(Misdirected { epoch: 0 });
     }
-    let room = if is_peer { &door.peer_admission } else { &door.admission };
+    let room = if is_peer { &context.peer_admission } else { &context.admission };
     let Some(_permit) = room.admit(count, bytes) else {
-        door.count(Counter::Busy);
+        context.count(Counter::Busy);
         return refused(BUSY);
     };
-    door.front.coordinate(batch).await
+    context.router.coordinate(batch).await
 }
 
-fn send_forwarded(work: &Work, id: u64, result: Result<ReplyBuf, Misdirected>) {
+fn send_forwarded(work: &InFlightFrame, id: u64, result: Result<ReplyBuf, Misdirected>) {
     let mut replies = match result {
         Ok(replies) => replies,
         Err(misdirected) => return send(work, &Message::Forwarded { id, result: Err(misdirected) }),
@@ -224,8 +244,12 @@ fn send_forwarded(work: &Work, id: u64, result: Result<ReplyBuf, Misdirected>) {
     send(work, &Message::Forwarded { id, result: Ok(Replies { marks, bytes: &bytes }) });
 }
 
-fn by_shard(door: &Door, payload: &Bytes, records: &[RecordRef<'_>]) -> Result<Vec<Vec<(u32, Record)>>, FrameError> {
-    let local = &door.handles.local;
+fn by_shard(
+    context: &ConnectionContext,
+    payload: &Bytes,
+    records: &[RecordRef<'_>],
+) -> Result<Vec<Vec<(u32, Record)>>, FrameError> {
+    let local = &context.handles.local;
     let mut shards: Vec<Vec<(u32, Record)>> = (0..local.stores.len()).map(|_| Vec::new()).collect();
     for (n, record) in (0u32..).zip(records) {
         let (partition, record) = match record {
@@ -268,20 +292,27 @@ pub(super) fn partitions(bits: &[u8]) -> Option<PartitionSet> {
 const TOO_LARGE: Answer<'static> = Answer::Failed("ERR the answer is too large for one frame, applied: unknown");
 pub(super) const NOT_PARTITIONS: Answer<'static> = Answer::Failed("ERR invalid partition set");
 
-async fn answer(door: &Rc<Door>, entry: &Rc<Entry>, id: u64, ask: Ask<'_>, payload: &Bytes, work: &Work) {
+async fn answer(
+    context: &Rc<ConnectionContext>,
+    entry: &Rc<ConnectionState>,
+    id: u64,
+    ask: Ask<'_>,
+    payload: &Bytes,
+    work: &InFlightFrame,
+) {
     let reply = |answer: Answer<'_>| send(work, &Message::Answer { id, answer });
-    let handles = &door.handles;
+    let handles = &context.handles;
     match ask {
         Ask::Ping => reply(Answer::Pong),
         Ask::Membership(theirs) => match handles.ring.send(Exchange(theirs.to_vec())).await {
             Ok(ours) => reply(Answer::Membership(&ours)),
             Err(_) => reply(Answer::Failed(STOPPING)),
         },
-        Ask::Entries(keys) => entries(door, &keys, payload, &reply).await,
-        Ask::Survey { ballot, keys, requests } => match survey(door, payload, (ballot, &keys), &requests).await {
-            Ok(store::Surveyed { held, answered, known, .. }) => {
+        Ask::Entries(keys) => entries(context, &keys, payload, &reply).await,
+        Ask::Survey { ballot, keys, requests } => match survey(context, payload, (ballot, &keys), &requests).await {
+            Ok(store::QuorumReadReply { held, answered, known, .. }) => {
                 let answered = answered.iter().map(|(request, outcome)| {
-                    let answered = Answered { request: *request, kind: outcome.kind, reply: &outcome.reply };
+                    let answered = CachedReply { request: *request, kind: outcome.kind, reply: &outcome.reply };
                     (answered, outcome.version)
                 });
                 let holdings = keys.iter().zip(&held).map(|(asked, held)| match held {
@@ -291,7 +322,7 @@ async fn answer(door: &Rc<Door>, entry: &Rc<Entry>, id: u64, ask: Ask<'_>, paylo
                 });
                 let mut holdings: Vec<_> = holdings.collect();
                 // Decline the keys that do not fit, so that they do not count towards the quorum.
-                let fitting = fit::page(&holdings, fit::SURVEY_BYTES_TARGET);
+                let fitting = frame_limits::page(&holdings, frame_limits::QUORUM_READ_BYTES_TARGET);
                 holdings[fitting..].fill(Holding::OtherRoute);
                 // Only retried requests need this history.
                 let asked = |n: u32| requests.iter().any(|(about, _)| *about == n);
@@ -302,19 +333,19 @@ async fn answer(door: &Rc<Door>, entry: &Rc<Entry>, id: u64, ask: Ask<'_>, paylo
         },
         Ask::Command { level, args } => {
             let args = args.into_iter().map(|Key(arg)| frame::share(payload, arg)).collect();
-            let replies = command(door, entry, level, args).await;
+            let replies = command(context, entry, level, args).await;
             reply(Answer::Reply(&replies));
         }
-        Ask::Backlog(node) => backlog(door, node, &reply).await,
+        Ask::Backlog(node) => backlog(context, node, &reply).await,
         Ask::Routes(known) => direct::routes(&handles.view.load(), &handles.settings, known, &reply),
         Ask::Admin(path) => {
             let (status, body) = handles.admin(path).await;
             reply(Answer::Admin { status, body: body.as_bytes() });
         }
         Ask::Interest(_) | Ask::Publish(_) | Ask::Channels { .. } | Ask::Subscribers { .. } => {
-            pubsub::answer(door, entry, ask, payload, &reply).await;
+            pubsub::answer(context, entry, ask, payload, &reply).await;
         }
-        Ask::Settles { .. } | Ask::Settle { .. } => settle(door, ask, &reply).await,
+        Ask::Settles { .. } | Ask::Settle { .. } => handle_gc_watermark(context, ask, &reply).await,
         Ask::Roots(_)
         | Ask::Digests(_)
         | Ask::Sums(_)
@@ -323,20 +354,25 @@ async fn answer(door: &Rc<Door>, entry: &Rc<Entry>, id: u64, ask: Ask<'_>, paylo
         | Ask::CheckClock(_)
         | Ask::Reads(_)
         | Ask::Ages { .. } => {
-            compare::answer(door, entry, ask, payload, &reply).await;
+            repair::answer(context, entry, ask, payload, &reply).await;
         }
-        about_keys => about(door, about_keys, payload, &reply).await,
+        about_keys => about(context, about_keys, payload, &reply).await,
     }
 }
 
 /// Replies with the entries that differ from the asker's versions.
-async fn entries(door: &Door, keys: &[(Key<'_>, Version)], payload: &Bytes, reply: &impl Fn(Answer<'_>)) {
+async fn entries(
+    context: &ConnectionContext,
+    keys: &[(Key<'_>, Version)],
+    payload: &Bytes,
+    reply: &impl Fn(Answer<'_>),
+) {
     let have: Vec<Version> = keys.iter().map(|(_, have)| *have).collect();
     let key = |(Key(key), _): &(Key<'_>, Version)| frame::share(payload, key);
-    match door.handles.local.peek(keys.iter().map(key).collect()).await {
+    match context.handles.local.peek(keys.iter().map(key).collect()).await {
         Ok(Ok(held)) => {
             let mut holdings: Vec<_> = have.iter().zip(&held).map(holding).collect();
-            holdings.truncate(fit::page(&holdings, fit::ENTRIES_BYTES_TARGET));
+            holdings.truncate(frame_limits::page(&holdings, frame_limits::ENTRIES_BYTES_TARGET));
             reply(Answer::Entries(holdings));
         }
         Ok(Err(store::Unread)) => reply(Answer::Failed("ERR values can't be fetched from disk now")),
@@ -345,10 +381,10 @@ async fn entries(door: &Door, keys: &[(Key<'_>, Version)], payload: &Bytes, repl
 }
 
 /// Tells a member which writes it has missed.
-async fn backlog(door: &Door, node: &str, reply: &impl Fn(Answer<'_>)) {
-    let peer = node.parse().ok().and_then(|id| door.handles.view.load().find(&id).map(|(peer, _)| peer));
+async fn backlog(context: &ConnectionContext, node: &str, reply: &impl Fn(Answer<'_>)) {
+    let peer = node.parse().ok().and_then(|id| context.handles.view.load().find(&id).map(|(peer, _)| peer));
     let Some(peer) = peer else { return reply(Answer::Failed("ERR unknown member")) };
-    match door.handles.sync.send(AskBacklog(peer)).await {
+    match context.handles.sync.send(AskBacklog(peer)).await {
         Ok(found) => {
             reply(Answer::Backlog { missed: &found.missed.to_bytes(), drained: found.drained, behind: found.behind })
         }
@@ -357,19 +393,19 @@ async fn backlog(door: &Door, node: &str, reply: &impl Fn(Answer<'_>)) {
 }
 
 /// Handles queries and updates of the GC watermark.
-async fn settle(door: &Door, ask: Ask<'_>, reply: &impl Fn(Answer<'_>)) {
-    let sync = &door.handles.sync;
+async fn handle_gc_watermark(context: &ConnectionContext, ask: Ask<'_>, reply: &impl Fn(Answer<'_>)) {
+    let sync = &context.handles.sync;
     match ask {
         Ask::Settles { partitions, routes, up_to } => {
-            let Some(partitions) = marked(partitions, &routes) else { return reply(NOT_PARTITIONS) };
-            match sync.send(Settles { partitions, up_to }).await {
+            let Some(partitions) = with_fingerprints(partitions, &routes) else { return reply(NOT_PARTITIONS) };
+            match sync.send(ProposeWatermark { partitions, up_to }).await {
                 Ok(settles) => reply(Answer::Partitions(&settles.to_bytes())),
                 Err(_) => reply(Answer::Failed(STOPPING)),
             }
         }
         Ask::Settle { partitions, routes, up_to } => {
-            let Some(partitions) = marked(partitions, &routes) else { return reply(NOT_PARTITIONS) };
-            sync.do_send(Settle { partitions, up_to });
+            let Some(partitions) = with_fingerprints(partitions, &routes) else { return reply(NOT_PARTITIONS) };
+            sync.do_send(CommitWatermark { partitions, up_to });
             reply(Answer::Done);
         }
         _ => unreachable!("not a GC watermark request"),
@@ -377,14 +413,14 @@ async fn settle(door: &Door, ask: Ask<'_>, reply: &impl Fn(Answer<'_>)) {
 }
 
 /// Pairs partitions with their route fingerprints. Returns `None` if the set is malformed or the counts differ.
-fn marked(bits: &[u8], routes: &[u32]) -> Option<Vec<(Partition, u32)>> {
+fn with_fingerprints(bits: &[u8], routes: &[u32]) -> Option<Vec<(Partition, u32)>> {
     let partitions = partitions(bits)?;
     (usize::from(partitions.count()) == routes.len()).then(|| partitions.iter().zip(routes.iter().copied()).collect())
 }
 
 /// Handles queries over a set of partitions.
-async fn about(door: &Rc<Door>, ask: Ask<'_>, payload: &Bytes, reply: &impl Fn(Answer<'_>)) {
-    let local = &door.handles.local;
+async fn about(context: &Rc<ConnectionContext>, ask: Ask<'_>, payload: &Bytes, reply: &impl Fn(Answer<'_>)) {
+    let local = &context.handles.local;
     let bits = match ask {
         Ask::Count(bits) | Ask::RandomKey(bits) => bits,
         Ask::Keys { partitions, .. }
@@ -396,14 +432,14 @@ async fn about(door: &Rc<Door>, ask: Ask<'_>, payload: &Bytes, reply: &impl Fn(A
     let Some(partitions) = partitions(bits) else { return reply(NOT_PARTITIONS) };
     // Older releases would not turn to another replica after this refusal.
     let reads = !matches!(ask, Ask::Flush { .. } | Ask::Wait { .. });
-    if reads && door.front.yields_any(&partitions) && door.handles.view.load().supports(Feature::Backlog) {
+    if reads && context.router.yields_any(&partitions) && context.handles.view.load().supports(Feature::Backlog) {
         return reply(Answer::Failed(CATCHING_UP));
     }
     let done: Result<(), Gone> = async {
         match ask {
             Ask::Count(_) => reply(Answer::Count(local.count(partitions).await?)),
             Ask::RandomKey(_) => {
-                let draw = xxhash_rust::xxh3::xxh3_64(payload) ^ door.now();
+                let draw = xxhash_rust::xxh3::xxh3_64(payload) ^ context.now();
                 let key = local.random_key(partitions, draw).await?;
                 reply(Answer::Keys(key.iter().map(|key| Key(key)).collect()));
             }
@@ -446,39 +482,39 @@ async fn about(door: &Rc<Door>, ask: Ask<'_>, payload: &Bytes, reply: &impl Fn(A
 /// Serves the replica side of a quorum read: returns each key's entry or lease conflict, and the known results of
 /// `requests`. Each request is paired with the index of its key.
 async fn survey(
-    door: &Door,
+    context: &ConnectionContext,
     payload: &Bytes,
-    (ballot, keys): (Version, &[Surveyed<'_>]),
+    (ballot, keys): (Version, &[QuorumReadKey<'_>]),
     requests: &[(u32, RequestId)],
-) -> Result<store::Surveyed, Gone> {
-    let local = &door.handles.local;
+) -> Result<store::QuorumReadReply, Gone> {
+    let local = &context.handles.local;
     let shard = |key: &[u8]| local.shard_of(Partition::of(key));
-    let mut shards: Vec<(Vec<Question>, Vec<usize>, Vec<RequestId>)> = vec![Default::default(); local.stores.len()];
-    for (n, Surveyed { key: Key(key), route, lease, .. }) in keys.iter().enumerate() {
-        let (asked, places, _) = &mut shards[shard(key)];
-        asked.push(Question { key: frame::lend(payload, key), route: *route, lease: *lease });
-        places.push(n);
+    let mut shards: Vec<(Vec<KeyQuery>, Vec<usize>, Vec<RequestId>)> = vec![Default::default(); local.stores.len()];
+    for (n, QuorumReadKey { key: Key(key), route, lease, .. }) in keys.iter().enumerate() {
+        let (asked, indexes, _) = &mut shards[shard(key)];
+        asked.push(KeyQuery { key: frame::lend(payload, key), route: *route, lease: *lease });
+        indexes.push(n);
     }
     for (n, request) in requests {
-        if let Some(Surveyed { key: Key(key), .. }) = keys.get(*n as usize) {
+        if let Some(QuorumReadKey { key: Key(key), .. }) = keys.get(*n as usize) {
             shards[shard(key)].2.push(*request);
         }
     }
     let asked = shards.into_iter().enumerate().filter(|(_, (asked, ..))| !asked.is_empty());
-    let found = join_all(asked.map(async |(shard, (questions, places, requests))| {
-        let survey = store::Survey { ballot: store::Ballot::Of(ballot), questions, requests };
-        (local.stores[shard].send(survey).await, places)
+    let found = join_all(asked.map(async |(shard, (questions, indexes, requests))| {
+        let survey = store::QuorumRead { ballot: store::Ballot::Of(ballot), questions, requests };
+        (local.stores[shard].send(survey).await, indexes)
     }));
-    let mut all = store::Surveyed {
+    let mut all = store::QuorumReadReply {
         ballot,
         held: vec![Held::OtherRoute; keys.len()],
         answered: Vec::new(),
         known: vec![None; keys.len()],
     };
-    for (surveyed, places) in found.await {
+    for (surveyed, indexes) in found.await {
         let surveyed = surveyed?;
-        for ((held, known), place) in surveyed.held.into_iter().zip(surveyed.known).zip(places) {
-            (all.held[place], all.known[place]) = (held, known);
+        for ((held, known), index) in surveyed.held.into_iter().zip(surveyed.known).zip(indexes) {
+            (all.held[index], all.known[index]) = (held, known);
         }
         all.answered.extend(surveyed.answered);
     }
@@ -495,17 +531,22 @@ fn holding<'a>((have, held): (&Version, &'a Option<Stored>)) -> Holding<'a> {
 }
 
 /// Executes a `trellis-cli` command and returns its RESP3 reply.
-async fn command(door: &Rc<Door>, entry: &Rc<Entry>, level: Option<Level>, args: Args) -> Bytes {
+async fn command(
+    context: &Rc<ConnectionContext>,
+    entry: &Rc<ConnectionState>,
+    level: Option<Level>,
+    args: Args,
+) -> Bytes {
     let mut out = ReplyBuf::new(Wire::Resp3);
-    entry.session.borrow_mut().speak(Wire::Resp3, level.unwrap_or(door.handles.settings.consistency));
-    let value_bytes_max = door.handles.settings.value_bytes_max;
+    entry.session.borrow_mut().set_wire_and_level(Wire::Resp3, level.unwrap_or(context.handles.settings.consistency));
+    let value_bytes_max = context.handles.settings.value_bytes_max;
     if args.is_empty() {
         out.push_error(b"ERR an empty command");
     } else if args.iter().any(|arg| arg.len() > value_bytes_max) {
         // Apply the same size limit as the RESP decoder.
         out.push_error(format!("ERR a value may have at most {value_bytes_max} bytes, nothing was done").as_bytes());
     } else {
-        execute::batch(door, entry, &mut vec![args], &mut out).await;
+        execute::batch(context, entry, &mut vec![args], &mut out).await;
     }
     out.copy_to_bytes(out.remaining())
 }
@@ -516,6 +557,6 @@ mod tests {
 
     #[test]
     fn a_peer_keeps_its_permit_no_longer_than_a_client_waits() {
-        assert_eq!([0, 20, u32::MAX].map(patience), [Duration::ZERO, Duration::from_millis(20), REQUEST_TIMEOUT]);
+        assert_eq!([0, 20, u32::MAX].map(capped_timeout), [Duration::ZERO, Duration::from_millis(20), REQUEST_TIMEOUT]);
     }
 }

@@ -5,37 +5,39 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use crate::actors::pubsub::{self as hub, Counts, Deliver, Feed, Heed, Names, Publish, Subscribe, Unsubscribe};
+use crate::actors::pubsub::{
+    self as hub, Counts, Deliver, Feed, Names, Publish, Subscribe, Unsubscribe, UpdateInterest,
+};
 use crate::base::channel::Kind;
 use crate::base::counters::Counter;
 use crate::base::limits::PUSH_BYTES_AHEAD;
 use crate::base::reply::{BUSY, ReplyKind, STOPPING};
-use crate::cluster::pubsub::Parcel;
+use crate::cluster::pubsub::QueuedMessage;
+use crate::protocol::commands::Command;
 use crate::protocol::native::frame;
 use crate::protocol::native::{Answer, Ask, Key};
-use crate::protocol::resp::command::Command;
 use crate::protocol::resp::control::Replies;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::resp::subscriptions::{PubSubCommand, Pushed, Subscriptions};
 use crate::protocol::resp::value::Value;
 
-use super::subscriptions::{self, Unasked};
+use super::subscriptions::{self, MemberUnreachable};
 use super::transaction::Incoming;
-use super::{Door, Entry, execute as commands};
+use super::{ConnectionContext, ConnectionState, execute as commands};
 
 const NO_MESSAGES: &str = "ERR this connection does not support subscriptions, nothing was done";
 pub(super) const MEMBERS_ONLY: Answer<'static> = Answer::Failed("ERR request restricted to cluster members");
 
 /// A connection's subscriptions and incoming messages.
 #[derive(Default)]
-pub(super) struct Listening {
+pub(super) struct Subscriber {
     is_allowed: Cell<bool>,
-    own: RefCell<Subscriptions>,
+    subscriptions: RefCell<Subscriptions>,
     /// Made by the first subscription.
     feed: OnceCell<Feed>,
 }
 
-impl Listening {
+impl Subscriber {
     /// Allows subscriptions on a connection that can receive pushed messages.
     pub(super) fn allow(&self) {
         self.is_allowed.set(true);
@@ -43,7 +45,7 @@ impl Listening {
 
     /// Returns the total size of the subscribed names in bytes.
     pub(super) fn held_bytes(&self) -> usize {
-        self.own.borrow().held_bytes()
+        self.subscriptions.borrow().held_bytes()
     }
 
     /// Waits for the next message. Never completes without a subscription.
@@ -56,8 +58,8 @@ impl Listening {
 }
 
 /// Appends pending messages until the output reaches `PUSH_BYTES_AHEAD`.
-pub(super) fn take(entry: &Entry, out: &mut ReplyBuf) {
-    let Some(feed) = entry.listening.feed.get() else { return };
+pub(super) fn append_pending(entry: &ConnectionState, out: &mut ReplyBuf) {
+    let Some(feed) = entry.subscriber.feed.get() else { return };
     while out.copied_bytes() < PUSH_BYTES_AHEAD
         && let Some(pushed) = feed.try_next()
     {
@@ -66,37 +68,37 @@ pub(super) fn take(entry: &Entry, out: &mut ReplyBuf) {
 }
 
 /// Appends all pending messages, so that they precede the next reply.
-fn take_all(entry: &Entry, out: &mut ReplyBuf) {
-    while let Some(pushed) = entry.listening.feed.get().and_then(Feed::try_next) {
+fn append_all_pending(entry: &ConnectionState, out: &mut ReplyBuf) {
+    while let Some(pushed) = entry.subscriber.feed.get().and_then(Feed::try_next) {
         pushed.put(out);
     }
 }
 
 /// Clears the connection's subscriptions, if any, and returns the message that removes them from the broker.
-fn ending(entry: &Entry) -> Option<Unsubscribe> {
-    let own = std::mem::take(&mut *entry.listening.own.borrow_mut());
+fn ending(entry: &ConnectionState) -> Option<Unsubscribe> {
+    let subscriptions = std::mem::take(&mut *entry.subscriber.subscriptions.borrow_mut());
     let mut session = entry.session.borrow_mut();
     session.note_subscribed([0; 3]);
-    let names = Kind::ALL.map(|kind| own.known(kind, &[]));
-    (own.counts() != [0; 3]).then(|| Unsubscribe { id: session.id(), names })
+    let names = Kind::ALL.map(|kind| subscriptions.known(kind, &[]));
+    (subscriptions.counts() != [0; 3]).then(|| Unsubscribe { id: session.id(), names })
 }
 
 /// Removes all subscriptions of a closed connection.
-pub(super) fn end(door: &Door, entry: &Entry) {
-    ending(entry).into_iter().for_each(|ending| door.handles.hub.do_send(ending));
+pub(super) fn end(context: &ConnectionContext, entry: &ConnectionState) {
+    ending(entry).into_iter().for_each(|ending| context.handles.hub.do_send(ending));
 }
 
 /// Removes all subscriptions without confirmations, and appends the messages already received.
-pub(super) async fn reset(door: &Door, entry: &Entry, out: &mut ReplyBuf) {
+pub(super) async fn reset(context: &ConnectionContext, entry: &ConnectionState, out: &mut ReplyBuf) {
     if let Some(ending) = ending(entry) {
         // A stopped broker delivers no more messages, so the error can be ignored.
-        let _ = door.handles.hub.send(ending).await;
-        take_all(entry, out);
+        let _ = context.handles.hub.send(ending).await;
+        append_all_pending(entry, out);
     }
 }
 
 /// Replaces a command with an error if it is not allowed in subscriber mode.
-pub(super) fn restricted(entry: &Entry, parsed: Incoming) -> Incoming {
+pub(super) fn restricted(entry: &ConnectionState, parsed: Incoming) -> Incoming {
     let command = match &parsed {
         Ok((command, _)) => Some(*command),
         Err(error) => error.command.filter(|_| error.is_late),
@@ -109,35 +111,35 @@ pub(super) fn restricted(entry: &Entry, parsed: Incoming) -> Incoming {
 
 /// Executes a pub/sub command and appends its reply.
 pub(super) async fn execute(
-    door: &Rc<Door>,
-    entry: &Entry,
+    context: &Rc<ConnectionContext>,
+    entry: &ConnectionState,
     command: &'static Command,
-    asked: PubSubCommand,
+    request: PubSubCommand,
     out: &mut ReplyBuf,
 ) {
-    let started = door.handles.clock.monotonic();
+    let started = context.handles.clock.monotonic();
     let before = out.replies();
-    match asked {
-        PubSubCommand::Subscribe(kind, names) => subscribe(door, entry, (kind, &names), out).await,
-        PubSubCommand::Unsubscribe(kind, names) => unsubscribe(door, entry, (kind, &names), out).await,
+    match request {
+        PubSubCommand::Subscribe(kind, names) => subscribe(context, entry, (kind, &names), out).await,
+        PubSubCommand::Unsubscribe(kind, names) => unsubscribe(context, entry, (kind, &names), out).await,
         PubSubCommand::Publish { kind, channel, payload } => {
-            publish(door, entry, Publish { kind, channel, payload }, out).await;
+            publish(context, entry, Publish { kind, channel, payload }, out).await;
         }
-        asked => match door.admission.admit(1, 0) {
-            None => commands::refuse(door, Counter::Busy, BUSY, 1, out),
-            Some(_permit) => match ask(door, asked).await {
+        request => match context.admission.admit(1, 0) {
+            None => commands::refuse(context, Counter::Busy, BUSY, 1, out),
+            Some(_permit) => match ask(context, request).await {
                 Ok(value) => out.push_value(&value),
-                Err(unasked) => {
-                    door.count(Counter::NoQuorum);
-                    out.push_error(unasked.to_string().as_bytes());
+                Err(error) => {
+                    context.count(Counter::NoQuorum);
+                    out.push_error(error.to_string().as_bytes());
                 }
             },
         },
     }
     if out.kind(before) == Some(ReplyKind::Error) {
-        door.count(Counter::CommandErrors);
+        context.count(Counter::CommandErrors);
     }
-    commands::record(door, &[command], started.elapsed());
+    commands::record(context, &[command], started.elapsed());
 }
 
 fn number(count: u64) -> Value {
@@ -145,9 +147,9 @@ fn number(count: u64) -> Value {
 }
 
 /// Executes a cluster-wide `PUBSUB` query.
-async fn ask(door: &Door, asked: PubSubCommand) -> Result<Value, Unasked> {
-    let handles = &door.handles;
-    match asked {
+async fn ask(context: &ConnectionContext, request: PubSubCommand) -> Result<Value, MemberUnreachable> {
+    let handles = &context.handles;
+    match request {
         PubSubCommand::Channels(kind, pattern) => {
             let names = subscriptions::names(handles, kind, pattern).await?;
             Ok(Value::Array(names.into_iter().map(Value::Bulk).collect()))
@@ -167,91 +169,107 @@ async fn ask(door: &Door, asked: PubSubCommand) -> Result<Value, Unasked> {
     }
 }
 
-async fn subscribe(door: &Rc<Door>, entry: &Entry, (kind, names): (Kind, &[Bytes]), out: &mut ReplyBuf) {
-    let listening = &entry.listening;
-    let news = match listening.own.borrow().news(kind, names) {
-        _ if !listening.is_allowed.get() => Err(NO_MESSAGES),
-        news => news,
+async fn subscribe(
+    context: &Rc<ConnectionContext>,
+    entry: &ConnectionState,
+    (kind, names): (Kind, &[Bytes]),
+    out: &mut ReplyBuf,
+) {
+    let subscriber = &entry.subscriber;
+    let new_names = match subscriber.subscriptions.borrow().new_names(kind, names) {
+        _ if !subscriber.is_allowed.get() => Err(NO_MESSAGES),
+        new_names => new_names,
     };
-    let news = match news {
-        Ok(news) => news,
+    let new_names = match new_names {
+        Ok(new_names) => new_names,
         Err(text) => {
-            door.count(Counter::SubscriptionsRefused);
+            context.count(Counter::SubscriptionsRefused);
             return out.push_error(text.as_bytes());
         }
     };
-    if !news.is_empty() {
-        let feed = listening.feed.get_or_init(|| {
+    if !new_names.is_empty() {
+        let feed = subscriber.feed.get_or_init(|| {
             let task = entry.task.borrow().clone().expect("a connection that is served has a task");
-            Feed::new(door.handles.waiting.clone(), task)
+            Feed::new(context.handles.waiting.clone(), task)
         });
         let id = entry.session.borrow().id();
-        let asked = Subscribe { id, inbox: feed.inbox(), kind, names: news.clone() };
+        let request = Subscribe { id, inbox: feed.inbox(), kind, names: new_names.clone() };
         // Record the subscriptions locally first, so that they are removed even if the task is aborted while waiting.
-        let mut told = ReplyBuf::new(out.wire());
-        listening.own.borrow_mut().subscribe(kind, names, news.clone(), &mut told);
-        let refused = match door.handles.hub.send(asked).await {
+        let mut confirmations = ReplyBuf::new(out.wire());
+        subscriber.subscriptions.borrow_mut().subscribe(kind, names, new_names.clone(), &mut confirmations);
+        let refused = match context.handles.hub.send(request).await {
             Ok(Ok(())) => None,
             Ok(Err(full)) => Some(full.to_string()),
             Err(_) => Some(STOPPING.to_owned()),
         };
         if let Some(text) = refused {
-            listening.own.borrow_mut().unsubscribe(kind, &news, &mut told);
+            subscriber.subscriptions.borrow_mut().unsubscribe(kind, &new_names, &mut confirmations);
             return out.push_error(text.as_bytes());
         }
-        entry.session.borrow_mut().note_subscribed(listening.own.borrow().counts());
-        return out.append(&told, 0..1);
+        entry.session.borrow_mut().note_subscribed(subscriber.subscriptions.borrow().counts());
+        return out.append(&confirmations, 0..1);
     }
-    listening.own.borrow_mut().subscribe(kind, names, news, out);
+    subscriber.subscriptions.borrow_mut().subscribe(kind, names, new_names, out);
 }
 
-async fn unsubscribe(door: &Rc<Door>, entry: &Entry, (kind, names): (Kind, &[Bytes]), out: &mut ReplyBuf) {
-    let own = &entry.listening.own;
-    let known = own.borrow().known(kind, names);
+async fn unsubscribe(
+    context: &Rc<ConnectionContext>,
+    entry: &ConnectionState,
+    (kind, names): (Kind, &[Bytes]),
+    out: &mut ReplyBuf,
+) {
+    let subscriptions = &entry.subscriber.subscriptions;
+    let known = subscriptions.borrow().known(kind, names);
     if !known.is_empty() {
         let mut ended: [Vec<Bytes>; 3] = Default::default();
         ended[kind as usize] = known;
         let id = entry.session.borrow().id();
         // A stopped broker delivers no more messages, so the error can be ignored.
-        let _ = door.handles.hub.send(Unsubscribe { id, names: ended }).await;
+        let _ = context.handles.hub.send(Unsubscribe { id, names: ended }).await;
         // Earlier messages must precede the confirmation.
-        take_all(entry, out);
+        append_all_pending(entry, out);
     }
-    own.borrow_mut().unsubscribe(kind, names, out);
-    entry.session.borrow_mut().note_subscribed(own.borrow().counts());
+    subscriptions.borrow_mut().unsubscribe(kind, names, out);
+    entry.session.borrow_mut().note_subscribed(subscriptions.borrow().counts());
 }
 
-async fn publish(door: &Rc<Door>, entry: &Entry, publish: Publish, out: &mut ReplyBuf) {
-    if door.is_stopping() {
-        return commands::refuse(door, Counter::Shutdown, STOPPING, 1, out);
+async fn publish(context: &Rc<ConnectionContext>, entry: &ConnectionState, publish: Publish, out: &mut ReplyBuf) {
+    if context.is_stopping() {
+        return commands::refuse(context, Counter::Shutdown, STOPPING, 1, out);
     }
     let bytes = publish.channel.len() + publish.payload.len();
-    let Some(_permit) = door.admission.admit(1, bytes) else {
-        return commands::refuse(door, Counter::Busy, BUSY, 1, out);
+    let Some(_permit) = context.admission.admit(1, bytes) else {
+        return commands::refuse(context, Counter::Busy, BUSY, 1, out);
     };
-    let Ok(count) = door.handles.hub.send(publish).await else {
-        return commands::refuse(door, Counter::Shutdown, STOPPING, 1, out);
+    let Ok(count) = context.handles.hub.send(publish).await else {
+        return commands::refuse(context, Counter::Shutdown, STOPPING, 1, out);
     };
     // As in Redis, a subscribed publisher receives its message before the reply. With replies off, `out` is discarded,
     // so the message stays queued.
     if entry.session.borrow().replies() == Replies::On {
-        take_all(entry, out);
+        append_all_pending(entry, out);
     }
     out.push_value(&number(count));
 }
 
 /// Handles a pub/sub request from a peer.
-pub(super) async fn answer(door: &Rc<Door>, entry: &Entry, ask: Ask<'_>, payload: &Bytes, reply: &impl Fn(Answer<'_>)) {
+pub(super) async fn answer(
+    context: &Rc<ConnectionContext>,
+    entry: &ConnectionState,
+    ask: Ask<'_>,
+    payload: &Bytes,
+    reply: &impl Fn(Answer<'_>),
+) {
     if !entry.is_peer() {
         return reply(MEMBERS_ONLY);
     }
     let gone = || reply(Answer::Failed(STOPPING));
-    let hub = &door.handles.hub;
+    let hub = &context.handles.hub;
     match ask {
         Ask::Interest(wanted) => {
             let Ok(node) = wanted.node.parse() else { return reply(Answer::Failed("ERR invalid node ID")) };
-            let asked = Heed { node, incarnation: wanted.incarnation, change: hub::change(&wanted) };
-            match hub.send(asked).await {
+            let request = UpdateInterest { node, incarnation: wanted.incarnation, change: hub::change(&wanted) };
+            match hub.send(request).await {
                 Ok(true) => reply(Answer::Done),
                 Ok(false) => reply(Answer::Failed("ERR full subscription state required")),
                 Err(_) => gone(),
@@ -259,7 +277,7 @@ pub(super) async fn answer(door: &Rc<Door>, entry: &Entry, ask: Ask<'_>, payload
         }
         Ask::Publish(published) => {
             let share = |key: &Key<'_>| frame::share(payload, key.0);
-            let parcel = published.iter().map(|message| Parcel {
+            let parcel = published.iter().map(|message| QueuedMessage {
                 kind: message.kind,
                 channel: share(&message.channel),
                 payload: share(&message.payload),

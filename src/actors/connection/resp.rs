@@ -14,21 +14,21 @@ use tokio_util::io::{poll_read_buf, poll_write_buf};
 
 use crate::actors::runtime::admission::Share;
 use crate::base::counters::Counter;
-use crate::base::limits::{OUTPUT_BYTES_MAX, PUSH_BYTES_AHEAD, READ_CHUNK_BYTES, STRANGER_OUTPUT_BYTES_MAX};
+use crate::base::limits::{OUTPUT_BYTES_MAX, PUSH_BYTES_AHEAD, READ_CHUNK_BYTES, UNAUTHENTICATED_OUTPUT_BYTES_MAX};
 use crate::net::Stream;
 use crate::protocol::resp::decode::Decoder;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::resp::subscriptions::Pushed;
 
 use super::reply_budget::{Backlog, BatchSize};
-use super::{Door, Entry, READ_BYTES_FIRST, Waits, drain, execute, login, pubsub};
+use super::{ConnectionContext, ConnectionState, READ_BYTES_FIRST, WaitState, drain, execute, login, pubsub};
 
 /// The error for a command that exceeds the remaining input budget. The connection closes, because the rest of the
 /// command is still unread.
-const TOO_MUCH: &str = "BUSY input buffer limit reached, nothing was done with this command";
+const INPUT_BUDGET_EXCEEDED: &str = "BUSY input buffer limit reached, nothing was done with this command";
 
 /// The decoder interface that the I/O loop needs to handle partial commands.
-pub(super) trait Arriving {
+pub(super) trait StreamDecoder {
     /// Bytes held outside the read buffer.
     fn held_bytes(&self) -> usize;
     /// Returns true if no partial command is buffered.
@@ -39,7 +39,7 @@ pub(super) trait Arriving {
     fn put_error(out: &mut ReplyBuf, text: &str);
 }
 
-impl Arriving for Decoder {
+impl StreamDecoder for Decoder {
     fn held_bytes(&self) -> usize {
         Self::held_bytes(self)
     }
@@ -58,7 +58,7 @@ impl Arriving for Decoder {
 }
 
 /// The buffers and flow control state of a connection with decoder `D`.
-pub(super) struct Talk<D> {
+pub(super) struct IoState<D> {
     pub(super) decoder: D,
     pub(super) buf: BytesMut,
     pub(super) out: ReplyBuf,
@@ -70,19 +70,25 @@ pub(super) struct Talk<D> {
     /// Bytes of queued transaction commands and subscription names.
     queued: usize,
     /// Whether `buf` may hold complete commands that were deferred because the output is full.
-    pub(super) left: bool,
+    pub(super) has_deferred: bool,
     /// Maximum bytes of unread replies.
     unread_max: usize,
     /// When the client stopped reading pending replies.
     unread_since: Option<Instant>,
 }
 
-impl<D: Arriving> Talk<D> {
+impl<D: StreamDecoder> IoState<D> {
     /// Creates the state for a new connection. `buf` holds any bytes already read.
-    pub(super) async fn new(door: &Door, entry: &Entry, decoder: D, buf: BytesMut, out: ReplyBuf) -> Self {
+    pub(super) async fn new(
+        context: &ConnectionContext,
+        entry: &ConnectionState,
+        decoder: D,
+        buf: BytesMut,
+        out: ReplyBuf,
+    ) -> Self {
         let _ = entry.waker.set(poll_fn(|cx| Poll::Ready(cx.waker().clone())).await);
-        door.bytes_in.set(door.bytes_in.get() + buf.len() as u64);
-        let share = Share::of(door.budget.clone());
+        context.bytes_in.set(context.bytes_in.get() + buf.len() as u64);
+        let share = Share::of(context.budget.clone());
         Self {
             decoder,
             buf,
@@ -92,7 +98,7 @@ impl<D: Arriving> Talk<D> {
             backlog: entry.backlog.clone(),
             batch_size: BatchSize::FIRST,
             queued: 0,
-            left: false,
+            has_deferred: false,
             unread_max: OUTPUT_BYTES_MAX,
             unread_since: None,
         }
@@ -116,90 +122,104 @@ impl<D: Arriving> Talk<D> {
     }
 
     /// Returns true if every request has been answered and no request or transaction has begun.
-    fn is_between_requests(&self, entry: &Entry) -> bool {
+    fn is_between_requests(&self, entry: &ConnectionState) -> bool {
         !self.out.has_remaining() && self.decoder.is_idle(&self.buf) && !entry.transaction.borrow().is_open()
     }
 
     /// Returns true if a partial command exceeds the free allowance while the input budget is exhausted.
-    fn asks_too_much(&self, door: &Door) -> bool {
-        !self.left && self.unfinished_bytes() > Share::FREE_BYTES && door.budget.is_used_up()
+    fn exceeds_input_budget(&self, context: &ConnectionContext) -> bool {
+        !self.has_deferred && self.unfinished_bytes() > Share::FREE_BYTES && context.budget.is_used_up()
     }
 }
 
 /// Serves the connection until the client disconnects, violates the protocol or sends `QUIT`.
-pub(super) async fn serve(door: &Rc<Door>, entry: &Rc<Entry>, mut stream: Stream, buf: BytesMut) {
-    entry.listening.allow();
-    let decoder = Decoder::new(door.handles.settings.value_bytes_max);
+pub(super) async fn serve(
+    context: &Rc<ConnectionContext>,
+    entry: &Rc<ConnectionState>,
+    mut stream: Stream,
+    buf: BytesMut,
+) {
+    entry.subscriber.allow();
+    let decoder = Decoder::new(context.handles.settings.value_bytes_max);
     let out = ReplyBuf::new(entry.session.borrow().wire());
-    let mut talk = Talk::new(door, entry, decoder, buf, out).await;
-    while turn(door, entry, &mut talk).await {
-        match exchange(door, entry, &mut stream, &mut talk).await {
+    let mut state = IoState::new(context, entry, decoder, buf, out).await;
+    while process_input(context, entry, &mut state).await {
+        match wait_for_io(context, entry, &mut stream, &mut state).await {
             Ok(true) => {}
             Ok(false) => break,
             Err(_) => return,
         }
     }
-    talk.decoder = Decoder::new(0);
-    finish(door, entry, stream, talk).await;
+    state.decoder = Decoder::new(0);
+    finish(context, entry, stream, state).await;
 }
 
 /// Writes the remaining replies, discards remaining input and closes the connection.
-pub(super) async fn finish<D: Arriving>(door: &Door, entry: &Entry, mut stream: Stream, mut talk: Talk<D>) {
-    talk.buf = BytesMut::new();
-    while talk.out.has_remaining() {
-        talk.account();
-        note_wait(door, entry, &mut talk);
-        match stream.write_buf(&mut talk.out).await {
-            Ok(written) if written > 0 => note_written(door, entry, &mut talk, written),
+pub(super) async fn finish<D: StreamDecoder>(
+    context: &ConnectionContext,
+    entry: &ConnectionState,
+    mut stream: Stream,
+    mut state: IoState<D>,
+) {
+    state.buf = BytesMut::new();
+    while state.out.has_remaining() {
+        state.account();
+        note_wait(context, entry, &mut state);
+        match stream.write_buf(&mut state.out).await {
+            Ok(written) if written > 0 => note_written(context, entry, &mut state, written),
             _ => return,
         }
     }
     // Shutdown can block, because TLS may still buffer the last replies.
-    entry.waits.set(Waits::Stalled { since: door.handles.clock.monotonic() });
+    entry.wait_state.set(WaitState::Stalled { since: context.handles.clock.monotonic() });
     let _ = stream.shutdown().await;
-    if door.handles.census.drain.is_closing() {
+    if context.handles.census.drain.is_closing() {
         drain::linger(&mut stream).await;
     }
 }
 
 /// Executes the complete commands in the buffer. Returns false if the connection must close.
-async fn turn(door: &Rc<Door>, entry: &Rc<Entry>, talk: &mut Talk<Decoder>) -> bool {
+async fn process_input(
+    context: &Rc<ConnectionContext>,
+    entry: &Rc<ConnectionState>,
+    state: &mut IoState<Decoder>,
+) -> bool {
     let mut commands = Vec::new();
-    if talk.left && !talk.has_room() {
+    if state.has_deferred && !state.has_room() {
         return true;
     }
     loop {
-        if drain::must_close(door, entry) {
+        if drain::must_close(context, entry) {
             return false;
         }
-        let ops_max = login::ops_max(entry, &mut talk.decoder).min(talk.batch_size.get());
-        let decoded = talk.decoder.decode(&mut talk.buf, ops_max, &mut commands);
+        let ops_max = login::ops_max(entry, &mut state.decoder).min(state.batch_size.get());
+        let decoded = state.decoder.decode(&mut state.buf, ops_max, &mut commands);
         let found = commands.len();
         if found > 0 {
-            entry.waits.set(Waits::Us);
-            let before = talk.out.remaining();
-            let open = execute::batch(door, entry, &mut commands, &mut talk.out).await;
-            talk.batch_size.adapt(found, talk.out.remaining().saturating_sub(before));
-            talk.queued = entry.transaction.borrow().held_bytes() + entry.listening.held_bytes();
+            entry.wait_state.set(WaitState::Processing);
+            let before = state.out.remaining();
+            let open = execute::batch(context, entry, &mut commands, &mut state.out).await;
+            state.batch_size.adapt(found, state.out.remaining().saturating_sub(before));
+            state.queued = entry.transaction.borrow().held_bytes() + entry.subscriber.held_bytes();
             if !open {
                 return false;
             }
-            pubsub::take(entry, &mut talk.out);
+            pubsub::append_pending(entry, &mut state.out);
         }
         if let Err(error) = decoded {
-            door.count(Counter::RespErrors);
-            talk.out.push_value(&error.reply());
+            context.count(Counter::RespErrors);
+            state.out.push_value(&error.reply());
             return false;
         }
-        talk.left = found == ops_max;
-        if !talk.left || !talk.has_room() {
+        state.has_deferred = found == ops_max;
+        if !state.has_deferred || !state.has_room() {
             return true;
         }
     }
 }
 
 /// The event that ended a wait for I/O.
-enum First {
+enum IoEvent {
     Written(usize),
     Read(usize),
     Pushed(Pushed),
@@ -209,65 +229,65 @@ enum First {
 
 /// Waits for I/O progress. Returns false if the connection must close: at end of input, when the input budget is
 /// exceeded, or between requests on a draining node.
-pub(super) async fn exchange<D: Arriving>(
-    door: &Door,
-    entry: &Entry,
+pub(super) async fn wait_for_io<D: StreamDecoder>(
+    context: &ConnectionContext,
+    entry: &ConnectionState,
     stream: &mut Stream,
-    talk: &mut Talk<D>,
+    state: &mut IoState<D>,
 ) -> io::Result<bool> {
-    let is_stranger = entry.session.borrow().login().is_stranger();
-    talk.unread_max = if is_stranger { STRANGER_OUTPUT_BYTES_MAX } else { OUTPUT_BYTES_MAX };
+    let is_unauthenticated = entry.session.borrow().login().needs_auth();
+    state.unread_max = if is_unauthenticated { UNAUTHENTICATED_OUTPUT_BYTES_MAX } else { OUTPUT_BYTES_MAX };
     loop {
-        note_wait(door, entry, talk);
-        if talk.buf.capacity() - talk.buf.len() < talk.chunk / 4 {
-            talk.buf.reserve(talk.chunk);
+        note_wait(context, entry, state);
+        if state.buf.capacity() - state.buf.len() < state.chunk / 4 {
+            state.buf.reserve(state.chunk);
         }
         // Allocate the buffer for a large value now, so that it counts towards the budget before it fills.
-        let _ = talk.decoder.read_target(&mut talk.buf);
-        let room = talk.has_room() && !talk.left;
-        if talk.asks_too_much(door) {
-            door.count(Counter::Busy);
-            D::put_error(&mut talk.out, TOO_MUCH);
+        let _ = state.decoder.read_target(&mut state.buf);
+        let can_read = state.has_room() && !state.has_deferred;
+        if state.exceeds_input_budget(context) {
+            context.count(Counter::Busy);
+            D::put_error(&mut state.out, INPUT_BUDGET_EXCEEDED);
             return Ok(false);
         }
-        let closes = door.handles.census.drain.is_closing() && talk.is_between_requests(entry);
-        let takes = talk.out.remaining() < PUSH_BYTES_AHEAD;
-        let target = talk.decoder.read_target(&mut talk.buf);
+        let closes = context.handles.census.drain.is_closing() && state.is_between_requests(entry);
+        let accepts_pushes = state.out.remaining() < PUSH_BYTES_AHEAD;
+        let target = state.decoder.read_target(&mut state.buf);
         let space = target.capacity() - target.len();
-        let mut pushed = pin!(entry.listening.next());
+        let mut pushed = pin!(entry.subscriber.next());
         // Poll manually, because a split stream takes a lock on every call.
         let first = poll_fn(|cx| {
-            if talk.out.has_remaining()
-                && let Poll::Ready(written) = poll_write(stream, cx, &mut talk.out)
+            if state.out.has_remaining()
+                && let Poll::Ready(written) = poll_write(stream, cx, &mut state.out)
             {
-                return Poll::Ready(written.map(First::Written));
+                return Poll::Ready(written.map(IoEvent::Written));
             }
-            if room && let Poll::Ready(read) = poll_read_buf(Pin::new(&mut *stream), cx, target) {
-                return Poll::Ready(read.map(First::Read));
+            if can_read && let Poll::Ready(read) = poll_read_buf(Pin::new(&mut *stream), cx, target) {
+                return Poll::Ready(read.map(IoEvent::Read));
             }
-            if takes && let Poll::Ready(pushed) = pushed.as_mut().poll(cx) {
-                return Poll::Ready(Ok(First::Pushed(pushed)));
+            if accepts_pushes && let Poll::Ready(pushed) = pushed.as_mut().poll(cx) {
+                return Poll::Ready(Ok(IoEvent::Pushed(pushed)));
             }
-            if closes || entry.is_woken.take() { Poll::Ready(Ok(First::Woken)) } else { Poll::Pending }
+            if closes || entry.is_woken.take() { Poll::Ready(Ok(IoEvent::Woken)) } else { Poll::Pending }
         });
         match first.await? {
-            First::Written(0) => return Err(io::ErrorKind::WriteZero.into()),
-            First::Written(written) => {
-                note_written(door, entry, talk, written);
+            IoEvent::Written(0) => return Err(io::ErrorKind::WriteZero.into()),
+            IoEvent::Written(written) => {
+                note_written(context, entry, state, written);
                 // Commands that were deferred while the output was full may now run.
-                if !room {
+                if !can_read {
                     return Ok(true);
                 }
             }
-            First::Read(read) => {
-                door.bytes_in.set(door.bytes_in.get() + read as u64);
+            IoEvent::Read(read) => {
+                context.bytes_in.set(context.bytes_in.get() + read as u64);
                 if read == space {
-                    talk.chunk = (talk.chunk * 4).min(READ_CHUNK_BYTES);
+                    state.chunk = (state.chunk * 4).min(READ_CHUNK_BYTES);
                 }
                 return Ok(read > 0);
             }
-            First::Pushed(pushed) => pushed.put(&mut talk.out),
-            First::Woken => return Ok(!closes),
+            IoEvent::Pushed(pushed) => pushed.put(&mut state.out),
+            IoEvent::Woken => return Ok(!closes),
         }
     }
 }
@@ -284,25 +304,30 @@ fn poll_write(stream: &mut Stream, cx: &mut Context<'_>, out: &mut ReplyBuf) -> 
 }
 
 /// Records write progress, the only event that resets the stall timer.
-fn note_written<D: Arriving>(door: &Door, entry: &Entry, talk: &mut Talk<D>, written: usize) {
-    door.bytes_out.set(door.bytes_out.get() + written as u64);
-    entry.waits.set(Waits::Us);
-    talk.unread_since = None;
-    talk.backlog.note_progress();
-    if !talk.out.has_remaining() {
-        talk.out.clear();
+fn note_written<D: StreamDecoder>(
+    context: &ConnectionContext,
+    entry: &ConnectionState,
+    state: &mut IoState<D>,
+    written: usize,
+) {
+    context.bytes_out.set(context.bytes_out.get() + written as u64);
+    entry.wait_state.set(WaitState::Processing);
+    state.unread_since = None;
+    state.backlog.note_progress();
+    if !state.out.has_remaining() {
+        state.out.clear();
     }
 }
 
 /// Updates the wait state. A continuing wait keeps its start time.
-fn note_wait<D: Arriving>(door: &Door, entry: &Entry, talk: &mut Talk<D>) {
-    let now = || door.handles.clock.monotonic();
-    let bytes = talk.unfinished_bytes();
-    entry.is_counted.set(talk.share.is_counted());
-    entry.waits.set(match entry.waits.get() {
-        _ if talk.out.has_remaining() => Waits::Stalled { since: *talk.unread_since.get_or_insert_with(now) },
-        Waits::Request { since, .. } => Waits::Request { since, bytes },
-        _ if talk.decoder.is_idle(&talk.buf) => Waits::Idle,
-        _ => Waits::Request { since: now(), bytes },
+fn note_wait<D: StreamDecoder>(context: &ConnectionContext, entry: &ConnectionState, state: &mut IoState<D>) {
+    let now = || context.handles.clock.monotonic();
+    let bytes = state.unfinished_bytes();
+    entry.is_counted.set(state.share.is_counted());
+    entry.wait_state.set(match entry.wait_state.get() {
+        _ if state.out.has_remaining() => WaitState::Stalled { since: *state.unread_since.get_or_insert_with(now) },
+        WaitState::Request { since, .. } => WaitState::Request { since, bytes },
+        _ if state.decoder.is_idle(&state.buf) => WaitState::Idle,
+        _ => WaitState::Request { since: now(), bytes },
     });
 }

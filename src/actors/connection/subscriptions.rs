@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use futures_util::future::join_all;
 
-use crate::actors::pubsub::{Counts, Names, answered, members};
+use crate::actors::pubsub::{Counts, Names, decode_response, members};
 use crate::actors::replication::CallPeer;
 use crate::base::channel::Kind;
 use crate::base::limits::REQUEST_TIMEOUT;
@@ -17,46 +17,46 @@ use super::handles::Handles;
 /// A live member did not respond.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("NOQUORUM some members could not be asked, applied: no")]
-pub struct Unasked;
+pub struct MemberUnreachable;
 
 /// Returns the subscribed names in the cluster that match `pattern`, sorted.
 ///
 /// # Errors
-/// Returns [`Unasked`] if a live member does not respond.
-pub async fn names(handles: &Handles, kind: Kind, pattern: Bytes) -> Result<BTreeSet<Bytes>, Unasked> {
+/// Returns [`MemberUnreachable`] if a live member does not respond.
+pub async fn names(handles: &Handles, kind: Kind, pattern: Bytes) -> Result<BTreeSet<Bytes>, MemberUnreachable> {
     let ask = Ask::Channels { kind, pattern: &pattern };
     let read = |answer: Answer<'_>| match answer {
         Answer::Names(names) => Some(names.iter().map(|Key(name)| Bytes::copy_from_slice(name)).collect::<Vec<_>>()),
         _ => None,
     };
-    let there = others(handles, &ask, read).await?;
-    let here = handles.hub.send(Names(kind, pattern)).await.map_err(|_| Unasked)?;
-    Ok(there.into_iter().flatten().chain(here).collect())
+    let remote = query_peers(handles, &ask, read).await?;
+    let local = handles.hub.send(Names(kind, pattern)).await.map_err(|_| MemberUnreachable)?;
+    Ok(remote.into_iter().flatten().chain(local).collect())
 }
 
 /// Returns the cluster-wide number of subscribers for each name.
 ///
 /// # Errors
-/// Returns [`Unasked`] if a live member does not respond.
-pub async fn subscribers(handles: &Handles, kind: Kind, names: &[Bytes]) -> Result<Vec<u64>, Unasked> {
+/// Returns [`MemberUnreachable`] if a live member does not respond.
+pub async fn subscribers(handles: &Handles, kind: Kind, names: &[Bytes]) -> Result<Vec<u64>, MemberUnreachable> {
     let ask = Ask::Subscribers { kind, names: names.iter().map(|name| Key(name)).collect() };
     let read = |answer: Answer<'_>| match answer {
         Answer::Counts(counts) if counts.len() == names.len() => Some(counts),
         _ => None,
     };
-    let there = others(handles, &ask, read).await?;
-    let mut sums = handles.hub.send(Counts(kind, names.to_vec())).await.map_err(|_| Unasked)?;
-    for counts in there {
+    let remote = query_peers(handles, &ask, read).await?;
+    let mut sums = handles.hub.send(Counts(kind, names.to_vec())).await.map_err(|_| MemberUnreachable)?;
+    for counts in remote {
         sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum = sum.saturating_add(count));
     }
     Ok(sums)
 }
 
-async fn others<T>(
+async fn query_peers<T>(
     handles: &Handles,
     ask: &Ask<'_>,
     read: impl Fn(Answer<'_>) -> Option<T>,
-) -> Result<Vec<T>, Unasked> {
+) -> Result<Vec<T>, MemberUnreachable> {
     let view = handles.view.load_full();
     let call = Call::ask(ask);
     let asked = members(&view).filter(|(.., alive)| *alive).map(|(peer, ..)| {
@@ -64,5 +64,13 @@ async fn others<T>(
         tokio::time::timeout(REQUEST_TIMEOUT, sent)
     });
     let answers = join_all(asked.collect::<Vec<_>>()).await;
-    answers.into_iter().map(|answer| answered(answer.map_err(|_| Unasked)?, &read).ok_or(Unasked)).collect()
+    answers
+        .into_iter()
+        .map(|answer| decode_response(answer.map_err(|_| MemberUnreachable)?, &read).ok_or(MemberUnreachable))
+        .collect()
 }
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::MemberUnreachable as Unasked;

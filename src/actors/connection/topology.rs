@@ -6,7 +6,7 @@ use crate::base::id::NodeId;
 use crate::cluster::slots::{self, SlotRange};
 use crate::cluster::view::{Liveness, Peer, PeerIx, View};
 use crate::protocol::resp::session::Session;
-use crate::protocol::resp::topology::{ClusterAsk, Health, Link, Node, Range, Topology, links};
+use crate::protocol::resp::topology::{ClusterQuery, Health, Link, Node, Range, Topology, links};
 use crate::protocol::resp::value::Value;
 
 use super::handles::Handles;
@@ -50,21 +50,21 @@ impl Client {
 }
 
 /// Builds the reply to a `CLUSTER` subcommand.
-pub(super) async fn answer(handles: &Handles, ask: ClusterAsk, client: Client) -> Value {
+pub(super) async fn answer(handles: &Handles, ask: ClusterQuery, client: Client) -> Value {
     let view = handles.view.load_full();
     match ask {
-        ClusterAsk::Slots => client.layout(&view).slots(),
-        ClusterAsk::Shards => whole(&view).shards(),
-        ClusterAsk::Nodes => whole(&view).nodes(),
-        ClusterAsk::Info => {
+        ClusterQuery::Slots => client.layout(&view).slots(),
+        ClusterQuery::Shards => whole(&view).shards(),
+        ClusterQuery::Nodes => whole(&view).nodes(),
+        ClusterQuery::Info => {
             let counters = handles.report().await.counters;
             whole(&view).info((counters.count(Counter::DatagramsSent), counters.count(Counter::Datagrams)))
         }
-        ClusterAsk::MyId => Value::Bulk(handles.identity.node.cluster_id().into()),
-        ClusterAsk::MyShardId => Value::Bulk(shard_id(&handles.identity.node).into()),
-        ClusterAsk::Links => links(&open_links(handles, &view).await),
-        ClusterAsk::Replicas(id) => whole(&view).replicas(&id),
-        ClusterAsk::FailureReports(id) => whole(&view).failure_reports(&id),
+        ClusterQuery::MyId => Value::Bulk(handles.identity.node.cluster_id().into()),
+        ClusterQuery::MyShardId => Value::Bulk(shard_id(&handles.identity.node).into()),
+        ClusterQuery::Links => links(&open_links(handles, &view).await),
+        ClusterQuery::Replicas(id) => whole(&view).replicas(&id),
+        ClusterQuery::FailureReports(id) => whole(&view).failure_reports(&id),
     }
 }
 

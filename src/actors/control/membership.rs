@@ -48,7 +48,7 @@ pub(super) async fn change(handles: &Handles, path: &str) -> (u16, Value) {
         _ if peer.liveness == Liveness::Down => {
             (409, error("conflict", &format!("`{id}` is down: `forget` takes it out of the ring")))
         }
-        _ => pass_on(handles, ix, &format!("POST {path}")).await,
+        _ => forward(handles, ix, &format!("POST {path}")).await,
     }
 }
 
@@ -56,7 +56,7 @@ async fn forget(handles: &Handles, id: NodeId) -> (u16, Value) {
     match ask(std::slice::from_ref(&handles.ring), || Forget(id.clone())).await.pop() {
         Some(Ok(())) => (200, json!({ "forgotten": true })),
         Some(Err(reason)) => (409, error("conflict", &reason)),
-        None => ring_silent(),
+        None => ring_timeout(),
     }
 }
 
@@ -65,7 +65,7 @@ async fn leave(handles: &Handles) -> (u16, Value) {
     match ask(std::slice::from_ref(&handles.ring), || Leave).await.pop() {
         Some(Ok(())) => (202, json!({ "leaving": true })),
         Some(Err(reason)) => (409, error("conflict", &reason)),
-        None => ring_silent(),
+        None => ring_timeout(),
     }
 }
 
@@ -74,7 +74,7 @@ async fn stay(handles: &Handles) -> (u16, Value) {
     match ask(std::slice::from_ref(&handles.ring), || Stay).await.pop() {
         Some(Ok(())) => (200, json!({ "leaving": false })),
         Some(Err(reason)) => (409, error("conflict", &reason)),
-        None => ring_silent(),
+        None => ring_timeout(),
     }
 }
 
@@ -88,11 +88,11 @@ async fn reshare(handles: &Handles, query: &str) -> (u16, Value) {
     match ask(std::slice::from_ref(&handles.ring), || Reshare(share.clone())).await.pop() {
         Some(Ok(())) => (200, json!({ "changed": true })),
         Some(Err(reason)) => (409, error("conflict", &reason)),
-        None => ring_silent(),
+        None => ring_timeout(),
     }
 }
 
-fn ring_silent() -> (u16, Value) {
+fn ring_timeout() -> (u16, Value) {
     (503, unknown("no answer from: ring"))
 }
 
@@ -104,10 +104,10 @@ fn unknown(message: &str) -> Value {
 }
 
 /// Forwards an admin request to `peer` and returns its reply.
-pub(super) async fn pass_on(handles: &Handles, peer: PeerIx, request: &str) -> (u16, Value) {
+pub(super) async fn forward(handles: &Handles, peer: PeerIx, request: &str) -> (u16, Value) {
     let call = Call::ask(&Ask::Admin(request.as_bytes()));
-    let asked = handles.local.replications[0].send(CallPeer { peer, call });
-    let payload = match tokio::time::timeout(REQUEST_TIMEOUT, asked).await {
+    let pending = handles.local.replications[0].send(CallPeer { peer, call });
+    let payload = match tokio::time::timeout(REQUEST_TIMEOUT, pending).await {
         Ok(Ok(Ok(payload))) => payload,
         Ok(Ok(Err(refused @ (LinkError::Unreachable | LinkError::Busy)))) => {
             return (503, error("unavailable", &refused.to_string()));

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::actors::connection::handles::Handles;
 use crate::base::id::NodeId;
-use crate::cluster::plan::{Change, Load, Moves, Plan, Share, Sizes, Unplanned, between, pending, ring_after};
+use crate::cluster::plan::{Change, Load, Moves, Plan, PlanError, Share, Sizes, between, pending, ring_after};
 use crate::cluster::ring::Ring;
 use crate::cluster::view::View;
 
@@ -27,7 +27,7 @@ pub(super) async fn plan(handles: &Handles, rest: &str) -> (u16, Value) {
         && let Some((other, _)) = view.others().find(|(ix, peer)| view.is_alive(*ix) && knows_more(peer))
     {
         // A gateway holds no data from which to estimate sizes.
-        return membership::pass_on(handles, other, &format!("v1/plan{rest}")).await;
+        return membership::forward(handles, other, &format!("v1/plan{rest}")).await;
     }
     let change = match change_of(rest) {
         Ok(change) => change,
@@ -38,7 +38,7 @@ pub(super) async fn plan(handles: &Handles, rest: &str) -> (u16, Value) {
     let Some(change) = change else { return (200, page(&view, &view.ring, pending(&view, &sizes))) };
     match ring_after(&view, &change) {
         Ok(after) => (200, page(&view, &after, between(&view.ring, &after, &sizes))),
-        Err(unplanned @ Unplanned::NoMember) => (404, error("not_found", &unplanned.to_string())),
+        Err(unplanned @ PlanError::NoMember) => (404, error("not_found", &unplanned.to_string())),
         Err(unplanned) => (409, error("conflict", &unplanned.to_string())),
     }
 }

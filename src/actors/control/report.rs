@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use crate::actors::connection::handles::Handles;
 use crate::actors::connection::{self, ConnectionStats};
-use crate::actors::pubsub::{self, HubStats};
+use crate::actors::pubsub::{self, BrokerStats};
 use crate::actors::repair::SyncStats;
 use crate::actors::replication::{self, ReplicationStats};
 use crate::actors::runtime::query::ask;
@@ -35,7 +35,7 @@ pub struct Report {
     /// Repair progress.
     pub sync: SyncStats,
     /// Pub/sub statistics.
-    pub hub: HubStats,
+    pub hub: BrokerStats,
     /// Disk status, if persistence is enabled.
     pub disk: Option<Status>,
     /// Milliseconds since startup.
@@ -53,12 +53,12 @@ pub struct Report {
 impl Report {
     async fn gather(handles: &Handles) -> Self {
         let local = &handles.local;
-        let doors = handles.connections.get().map_or(&[][..], Vec::as_slice);
-        let (stores, replications, routers, doors, ring, gossip, sync, hub) = tokio::join!(
+        let connection_shards = handles.connections.get().map_or(&[][..], Vec::as_slice);
+        let (stores, replications, routers, connection_shards, ring, gossip, sync, hub) = tokio::join!(
             ask(&local.stores, || store::AskStats),
             ask(&local.replications, || replication::AskStats),
             ask(&handles.routers, || router::AskStats),
-            ask(doors, || connection::AskStats),
+            ask(connection_shards, || connection::AskStats),
             ask(std::slice::from_ref(&handles.ring), || ring::AskStats),
             ask(std::slice::from_ref(&handles.gossip), || gossip::AskStats),
             ask(std::slice::from_ref(&handles.sync), || repair::AskStats),
@@ -68,7 +68,7 @@ impl Report {
             ("store", stores.len() == local.stores.len()),
             ("replication", replications.len() == local.replications.len()),
             ("router", routers.len() == handles.routers.len()),
-            ("connections", doors.len() == handles.routers.len()),
+            ("connections", connection_shards.len() == handles.routers.len()),
             ("ring", !ring.is_empty()),
             ("gossip", !gossip.is_empty()),
             ("sync", !sync.is_empty()),
@@ -78,7 +78,7 @@ impl Report {
         let mut counters = Counters::default();
         let store = add_stores(stores.into_iter(), &mut counters);
         let replication = add_replications(replications.into_iter(), &mut counters);
-        let connections = add_connections(doors.into_iter(), &mut counters);
+        let connections = add_connections(connection_shards.into_iter(), &mut counters);
         let refused = ring.first().and_then(|stats| stats.refused.clone());
         let others = routers.into_iter().map(|stats| stats.0).chain(ring.into_iter().map(|stats| stats.counters));
         let alone = gossip.first().and_then(|stats| stats.alone.clone());

@@ -15,29 +15,29 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use crate::access::seal::{Refused, Seals};
-use crate::actors::ring::{OwnMembership, PullFrom, RingActor, SeedsMet, Sighted};
+use crate::actors::ring::{LivenessChanged, OwnMembership, PullFrom, RingActor, SeedsMet};
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::identity::Identity;
 use crate::base::counters::{Counter, Counters};
 use crate::base::id::NodeId;
 use crate::base::limits::DATAGRAM_BYTES_MAX;
 use crate::cluster::gossip::{Effect, Gossip, Member, MemberState, NamedSeed, Refusal, SeedWatch};
-use crate::cluster::view::{Liveness, Sighting};
+use crate::cluster::view::{Liveness, LivenessReport};
 use crate::net::Udp;
 use crate::protocol::datagram::VERSION_SEALED;
 
 /// Maximum datagrams per batch, so that a flood cannot starve the timers.
-const DATAGRAMS_PER_TURN: usize = 64;
+const DATAGRAMS_PER_BATCH: usize = 64;
 /// Interval between DNS lookups of the seeds. A shorter one applies while the node has no peers.
 const RESOLVE_EVERY: Duration = Duration::from_secs(10);
 const RESOLVE_EVERY_ALONE: Duration = Duration::from_secs(1);
 /// A duplicate node ID is reported about every ten seconds, and is considered gone after three missed reports.
-const TWIN_GONE_AFTER: Duration = Duration::from_secs(30);
+const DUPLICATE_ID_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Probes a member now, because a link to it failed.
 #[derive(Message, Debug)]
 #[rtype(result = "()")]
-pub struct Doubt(pub NodeId);
+pub struct ProbeMember(pub NodeId);
 
 /// Announces the shutdown to other members and stops gossiping.
 #[derive(Message, Debug)]
@@ -75,7 +75,7 @@ struct Resolved(Vec<NamedSeed>);
 /// Results of probing unresponsive seeds over TCP.
 #[derive(Message)]
 #[rtype(result = "()")]
-struct Asked(Vec<(SocketAddr, String)>);
+struct SeedsProbed(Vec<(SocketAddr, String)>);
 
 /// Connects the failure detector to the UDP socket and timers.
 pub struct GossipActor {
@@ -90,7 +90,7 @@ pub struct GossipActor {
     seeds: Vec<String>,
     watch: SeedWatch,
     /// The address of another process with this node's ID, and when it was last seen.
-    twin: Option<(SocketAddr, Instant)>,
+    duplicate: Option<(SocketAddr, Instant)>,
     timer: Option<(Instant, SpawnHandle)>,
     counters: Counters,
     /// Datagrams that the writer task could not send.
@@ -124,7 +124,7 @@ impl GossipActor {
             ring,
             seeds,
             watch: SeedWatch::default(),
-            twin: None,
+            duplicate: None,
             timer: None,
             counters: Counters::default(),
             unsent: Rc::default(),
@@ -137,7 +137,7 @@ impl GossipActor {
     }
 
     /// Performs the core's effects and sets the timer for its next deadline.
-    fn settle(&mut self, ctx: &mut Context<Self>) {
+    fn run_effects(&mut self, ctx: &mut Context<Self>) {
         while let Some(effect) = self.core.next_effect() {
             self.perform(effect);
         }
@@ -157,7 +157,7 @@ impl GossipActor {
             let handle = ctx.run_later(at.saturating_duration_since(self.clock.monotonic()), |actor, ctx| {
                 actor.timer = None;
                 actor.core.tick(actor.now_ms());
-                actor.settle(ctx);
+                actor.run_effects(ctx);
             });
             self.timer = Some((at, handle));
         }
@@ -174,8 +174,8 @@ impl GossipActor {
                 let _ = self.outgoing.send((to, bytes));
             }
             Effect::SeedsMet => self.ring.do_send(SeedsMet),
-            Effect::Member(member) => self.ring.do_send(sighted(member)),
-            Effect::Forgotten(id) => self.ring.do_send(Sighted { id, sighting: None }),
+            Effect::Member(member) => self.ring.do_send(liveness_update(member)),
+            Effect::Forgotten(id) => self.ring.do_send(LivenessChanged { id, sighting: None }),
             Effect::DigestDiffers { from, .. } => self.ring.do_send(PullFrom::Address(from)),
             Effect::Refused { refusal, from, log } => {
                 self.counters.inc(match refusal {
@@ -195,7 +195,7 @@ impl GossipActor {
             }
             Effect::Twin { address, incarnation } => {
                 tracing::error!(%address, incarnation, "another process uses this node's id");
-                self.twin = Some((address, self.clock.monotonic()));
+                self.duplicate = Some((address, self.clock.monotonic()));
             }
         }
     }
@@ -213,15 +213,16 @@ impl GossipActor {
             Refused::Forged => Counter::DatagramsForged,
             Refused::Replayed => Counter::DatagramsReplayed,
         });
-        guard.note_refusal(&self.clock, &from.to_string(), b"(gossip)", &refused.to_string());
+        guard.audit_refusal(&self.clock, &from.to_string(), b"(gossip)", &refused.to_string());
         None
     }
 
     /// Returns the reason why this node is unexpectedly isolated, if it is.
     fn alone(&self) -> Option<String> {
         let now = self.clock.monotonic();
-        let twin = self.twin.filter(|(_, heard)| now.saturating_duration_since(*heard) < TWIN_GONE_AFTER);
-        match twin {
+        let duplicate =
+            self.duplicate.filter(|(_, heard)| now.saturating_duration_since(*heard) < DUPLICATE_ID_TIMEOUT);
+        match duplicate {
             Some((address, _)) => Some(format!("another process uses this node's id: {address}")),
             None => self.watch.alone(),
         }
@@ -243,36 +244,36 @@ impl GossipActor {
     }
 }
 
-fn sighted(member: Member) -> Sighted {
+fn liveness_update(member: Member) -> LivenessChanged {
     let liveness = match member.state {
         MemberState::Alive => Liveness::Alive,
         MemberState::Suspect => Liveness::Suspect,
         MemberState::Down | MemberState::Left => Liveness::Down,
     };
-    let sighting = Sighting { liveness, incarnation: member.incarnation, address: member.address };
-    Sighted { id: member.id, sighting: Some(sighting) }
+    let sighting = LivenessReport { liveness, incarnation: member.incarnation, address: member.address };
+    LivenessChanged { id: member.id, sighting: Some(sighting) }
 }
 
 /// Sends received datagrams to the actor in batches, waiting until each batch is processed.
 async fn receive(socket: Rc<Udp>, to: Addr<GossipActor>) {
     let mut buf = [0; DATAGRAM_BYTES_MAX + 1];
     loop {
-        let mut taken = Vec::new();
+        let mut batch = Vec::new();
         match socket.receive(&mut buf).await {
-            Ok((bytes, from)) => taken.push((from, buf[..bytes].to_vec())),
+            Ok((bytes, from)) => batch.push((from, buf[..bytes].to_vec())),
             // An earlier send reached a closed port. This socket is still usable.
             Err(_) => {
                 tokio::task::yield_now().await;
                 continue;
             }
         }
-        while taken.len() < DATAGRAMS_PER_TURN
+        while batch.len() < DATAGRAMS_PER_BATCH
             && let Some(Ok((bytes, from))) = futures_util::FutureExt::now_or_never(socket.receive(&mut buf))
         {
-            taken.push((from, buf[..bytes].to_vec()));
+            batch.push((from, buf[..bytes].to_vec()));
         }
-        let (judged, wait) = tokio::sync::oneshot::channel();
-        to.do_send(Datagrams(taken, judged));
+        let (processed, wait) = tokio::sync::oneshot::channel();
+        to.do_send(Datagrams(batch, processed));
         if wait.await.is_err() {
             return;
         }
@@ -297,24 +298,24 @@ impl Actor for GossipActor {
         });
         self.resolve(ctx);
         self.core.tick(self.now_ms());
-        self.settle(ctx);
+        self.run_effects(ctx);
     }
 }
 
 impl Handler<Datagrams> for GossipActor {
     type Result = ();
 
-    fn handle(&mut self, Datagrams(taken, judged): Datagrams, ctx: &mut Self::Context) {
-        self.counters.add(Counter::Datagrams, taken.len() as u64);
+    fn handle(&mut self, Datagrams(batch, processed): Datagrams, ctx: &mut Self::Context) {
+        self.counters.add(Counter::Datagrams, batch.len() as u64);
         // Tick first, so that a reply that was queued while this node was paused does not count as late.
         self.core.tick(self.now_ms());
-        for (from, bytes) in taken {
+        for (from, bytes) in batch {
             if let Some(bytes) = self.opened(from, bytes) {
                 self.core.receive(self.now_ms(), from, &bytes);
             }
         }
-        self.settle(ctx);
-        let _ = judged.send(());
+        self.run_effects(ctx);
+        let _ = processed.send(());
     }
 }
 
@@ -324,12 +325,12 @@ impl Handler<Resolved> for GossipActor {
     fn handle(&mut self, Resolved(seeds): Resolved, ctx: &mut Self::Context) {
         let now_ms = self.now_ms();
         self.core.seeds(now_ms, seeds.iter().flat_map(|seed| seed.found.iter().flatten().copied()).collect());
-        self.settle(ctx);
+        self.run_effects(ctx);
         if self.watch.look(now_ms, &seeds, self.core.address(), self.core.answered()) {
             let (identity, to_ask, me) = (self.identity.clone(), self.watch.to_ask(), ctx.address());
             actix::spawn(async move {
-                let asked = to_ask.iter().map(async |address| (*address, probe::ask(&identity, *address).await));
-                me.do_send(Asked(join_all(asked).await));
+                let probes = to_ask.iter().map(async |address| (*address, probe::diagnose(&identity, *address).await));
+                me.do_send(SeedsProbed(join_all(probes).await));
             });
         }
         let pause = if self.core.connected() { RESOLVE_EVERY } else { RESOLVE_EVERY_ALONE };
@@ -337,10 +338,10 @@ impl Handler<Resolved> for GossipActor {
     }
 }
 
-impl Handler<Asked> for GossipActor {
+impl Handler<SeedsProbed> for GossipActor {
     type Result = ();
 
-    fn handle(&mut self, Asked(findings): Asked, _: &mut Self::Context) {
+    fn handle(&mut self, SeedsProbed(findings): SeedsProbed, _: &mut Self::Context) {
         for (address, finding) in findings {
             self.watch.learned(address, &finding);
         }
@@ -356,16 +357,16 @@ impl Handler<OwnMembership> for GossipActor {
     fn handle(&mut self, ours: OwnMembership, ctx: &mut Self::Context) {
         self.core.local_digest(ours.digest, ours.epoch);
         self.core.introduce(self.now_ms(), ours.members);
-        self.settle(ctx);
+        self.run_effects(ctx);
     }
 }
 
-impl Handler<Doubt> for GossipActor {
+impl Handler<ProbeMember> for GossipActor {
     type Result = ();
 
-    fn handle(&mut self, Doubt(node): Doubt, ctx: &mut Self::Context) {
+    fn handle(&mut self, ProbeMember(node): ProbeMember, ctx: &mut Self::Context) {
         self.core.suspect_hint(self.now_ms(), &node);
-        self.settle(ctx);
+        self.run_effects(ctx);
     }
 }
 
@@ -374,7 +375,7 @@ impl Handler<SayGoodbye> for GossipActor {
 
     fn handle(&mut self, _: SayGoodbye, ctx: &mut Self::Context) {
         self.core.leave(self.now_ms());
-        self.settle(ctx);
+        self.run_effects(ctx);
     }
 }
 
@@ -398,3 +399,8 @@ impl Handler<Hang> for GossipActor {
         }
     }
 }
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::ProbeMember as Doubt;

@@ -11,7 +11,7 @@ use crate::base::eviction::Eviction;
 use crate::base::id::NodeId;
 use crate::cluster::membership::{Held, Member, Membership};
 use crate::config::{Config, SEEDS_MAX};
-use crate::disk::{ColdStore, Directory, Disk, OpenError, OsMedium, Terms};
+use crate::disk::{ColdStore, Directory, Disk, OpenError, OsFileSystem, WriterConfig};
 use crate::protocol::journal::Change;
 use crate::storage::Store;
 
@@ -47,7 +47,7 @@ pub enum DiskError {
 }
 
 /// State recovered from the node's previous incarnation.
-pub(super) struct Past {
+pub(super) struct Recovered {
     directory: Directory,
     /// The stored node ID.
     pub(super) id: Option<NodeId>,
@@ -55,7 +55,7 @@ pub(super) struct Past {
     pub(super) membership: Membership,
 }
 
-impl Past {
+impl Recovered {
     /// Opens the configured data directory, if any.
     pub(super) fn open(config: &Config) -> Result<Option<Self>, DiskError> {
         config.data_dir.as_deref().map(|path| Self::of(path, config)).transpose()
@@ -63,20 +63,20 @@ impl Past {
 
     fn of(path: &Path, config: &Config) -> Result<Self, DiskError> {
         let place = path.display().to_string();
-        let taken = OsMedium::take(path).map_err(|error| OpenError::Io { place: place.clone(), error })?;
+        let taken = OsFileSystem::take(path).map_err(|error| OpenError::Io { place: place.clone(), error })?;
         let directory = Directory::open(Arc::new(taken.ok_or_else(|| OpenError::Locked(place.clone()))?))?;
         let Some(record) = &directory.node else {
             return Ok(Self { directory, id: None, membership: Membership::default() });
         };
-        let another = |what, there: &str, asked: &str| {
+        let mismatch = |what, there: &str, asked: &str| {
             let (place, there, asked) = (place.clone(), there.to_owned(), asked.to_owned());
             Err(DiskError::Another { place, what, there, asked })
         };
         if record.cluster != config.cluster_name.as_str() {
-            return another("cluster", &record.cluster, config.cluster_name.as_str());
+            return mismatch("cluster", &record.cluster, config.cluster_name.as_str());
         }
         if let Some(asked) = config.node_id.as_ref().filter(|id| id.as_str() != record.id) {
-            return another("node", &record.id, asked.as_str());
+            return mismatch("node", &record.id, asked.as_str());
         }
         let wrong = |why: String| DiskError::Members { place: place.clone(), why };
         let id = record.id.parse().map_err(|_| wrong(format!("`{}` is not a node id", record.id)))?;
@@ -100,7 +100,7 @@ impl Past {
     }
 
     /// The lowest incarnation above all previous ones.
-    pub(super) fn next_life(&self) -> u64 {
+    pub(super) fn next_incarnation(&self) -> u64 {
         self.me().map_or(0, |me| me.incarnation.max(me.held.incarnation) + 1)
     }
 
@@ -126,7 +126,7 @@ impl Past {
     }
 
     /// Replays the data into each store on its own thread, then starts the log writer.
-    pub(super) fn fill(
+    pub(super) fn load(
         self,
         stores: &mut [Store],
         clock: Clock,
@@ -142,16 +142,18 @@ impl Past {
             directory.replay(|change| {
                 store.replay(change, now);
                 lacks |= matches!(change, Change::Cold { .. }) && !had_cold;
-                let cooled = cold.as_ref().map_or_else(Vec::new, |cold| store.cool(!cold.is_failed()));
-                if let Some(cold) = cold.as_ref().filter(|_| !cooled.is_empty()) {
-                    cold.keep(cooled.into_iter().map(|cooled| (cooled.key, cooled.version, cooled.value)));
+                let offloaded = cold.as_ref().map_or_else(Vec::new, |cold| store.offload(!cold.is_failed()));
+                if let Some(cold) = cold.as_ref().filter(|_| !offloaded.is_empty()) {
+                    cold.insert(
+                        offloaded.into_iter().map(|offloaded| (offloaded.key, offloaded.version, offloaded.value)),
+                    );
                     cold.catch_up();
                 }
             })?;
             if lacks {
                 return Err(directory.lacks_cold());
             }
-            store.keep_journal();
+            store.enable_journal();
             Ok(())
         };
         std::thread::scope(|scope| {
@@ -161,8 +163,9 @@ impl Past {
         let keys: usize = stores.iter().map(Store::len).sum();
         let took_ms = clock.unix_ms() - now;
         tracing::info!(keys, bytes = directory.bytes(), took_ms, fsync = config.fsync.name(), "data read from disk");
-        let terms = Terms { fsync: config.fsync, stores: stores.len(), now: Box::new(move || clock.unix_ms()), cold };
-        self.directory.begin(terms, node)
+        let writer_config =
+            WriterConfig { fsync: config.fsync, stores: stores.len(), now: Box::new(move || clock.unix_ms()), cold };
+        self.directory.begin(writer_config, node)
     }
 }
 

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use ring::hmac;
 
-use crate::actors::runtime::auth::Guard;
+use crate::actors::runtime::auth::Authenticator;
 use crate::actors::runtime::identity::Identity;
 use crate::config::Config;
 use crate::net::tls::Tls;
 
-use super::disk::Past;
+use super::disk::Recovered;
 use super::{StartError, World, settings, time};
 
 /// Builds the identity from `config` and any recovered state, and sets the clock to cluster time. `own` lists this
@@ -19,27 +19,34 @@ pub(super) async fn of(
     config: &Config,
     world: World,
     own: [SocketAddr; 2],
-    past: Option<&Past>,
+    recovered: Option<&Recovered>,
 ) -> Result<Identity, StartError> {
-    let guard = Guard::new(&config.guard.secrets, &config.cluster_name)?;
+    let guard = Authenticator::new(&config.guard.secrets, &config.cluster_name)?;
     let tls = config.guard.tls.as_ref().map(|texts| Tls::new(texts, config.guard.insecure)).transpose()?.map(Arc::new);
-    let known = past.and_then(|past| past.id.clone());
+    let known = recovered.and_then(|recovered| recovered.id.clone());
     let node = config.node_id.clone().or(known);
-    let node = node.unwrap_or_else(|| settings::random_id(draw(world, 1), draw(world, 2)));
+    let node = node.unwrap_or_else(|| settings::random_id(derive_seed(world, 1), derive_seed(world, 2)));
     tls.as_ref().map_or(Ok(()), |tls| tls.fits(&node))?;
     let cluster = config.cluster_name.clone();
     let mut identity = Identity { net: world.net, cluster, node, incarnation: 0, guard, tls };
     // Correct the clock before any timestamp is taken, including the incarnation.
-    time::go_by_cluster(&identity, world.clock, &config.seeds, own, past.map(Past::last_run).unwrap_or_default()).await;
+    time::adopt_cluster_time(
+        &identity,
+        world.clock,
+        &config.seeds,
+        own,
+        recovered.map(Recovered::last_run).unwrap_or_default(),
+    )
+    .await;
     // The previous incarnation's clock may have been ahead.
-    identity.incarnation = past.map_or(0, Past::next_life).max(world.clock.unix_ms());
+    identity.incarnation = recovered.map_or(0, Recovered::next_incarnation).max(world.clock.unix_ms());
     Ok(identity)
 }
 
 /// Derives a number that reveals neither the seed nor other derived numbers. The node ID is public, but hash seeds must
 /// stay secret.
-pub(super) fn draw(world: World, salt: u64) -> u64 {
+pub(super) fn derive_seed(world: World, salt: u64) -> u64 {
     let key = hmac::Key::new(hmac::HMAC_SHA256, &world.seed.to_le_bytes());
-    let drawn = hmac::sign(&key, &salt.to_le_bytes());
-    u64::from_le_bytes(*drawn.as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
+    let tag = hmac::sign(&key, &salt.to_le_bytes());
+    u64::from_le_bytes(*tag.as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
 }

@@ -23,17 +23,17 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 use crate::actors::connection::handles::Handles;
-use crate::actors::connection::{Accepted, Census, Connections, Open, Port, drain, hold_until_met};
+use crate::actors::connection::{Accepted, ConnectionTracker, Connections, Open, Port, drain, pause_until_connected};
 use crate::actors::gossip::{GossipActor, SayGoodbye};
-use crate::actors::pubsub::{Hub, Waiting};
+use crate::actors::pubsub::{Broker, Waiting};
 use crate::actors::repair::SyncActor;
 use crate::actors::replication::{Replication, ReportTo};
-use crate::actors::ring::{self, AnnounceThrough, KeepOn, RingActor, RingConfig, Subscribe};
+use crate::actors::ring::{self, AnnounceThrough, PersistTo, RingActor, RingConfig, Subscribe};
 use crate::actors::router::Router;
 use crate::actors::runtime::auth::BadSecrets;
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::identity::Identity;
-use crate::actors::runtime::settings::Live;
+use crate::actors::runtime::settings::RuntimeSettings;
 use crate::actors::runtime::view::ViewChanged;
 use crate::actors::store::StoreActor;
 use crate::actors::store::shards::Local;
@@ -49,7 +49,7 @@ use crate::net::{self, Listener, Net, SocketFile, Stream, Udp};
 use crate::storage::{Leases, Store};
 
 pub use disk::DiskError;
-use disk::Past;
+use disk::Recovered;
 
 /// Maximum wait at shutdown for outboxes and hints to reach live members.
 const HAND_OFF_MAX: Duration = Duration::from_millis(750);
@@ -58,7 +58,7 @@ const GRACE: Duration = Duration::from_millis(50);
 /// Maximum wait for one component to stop. All waits together stay below a supervisor's 10 s grace period.
 const PART_STOP_MAX: Duration = Duration::from_millis(500);
 /// Attempts to find an ephemeral port that is free for both TCP and UDP.
-const PORT_DRAWS_MAX: usize = 16;
+const PORT_ATTEMPTS_MAX: usize = 16;
 /// Pause after a failed `accept`, usually caused by a temporary lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
@@ -141,11 +141,11 @@ pub struct Node {
 }
 
 /// The arbiter on which to start actors; `None` means the current thread.
-struct Home {
+struct Placement {
     arbiter: Option<ArbiterHandle>,
 }
 
-impl Home {
+impl Placement {
     fn start<A>(&self, make: impl FnOnce(&mut Context<A>) -> A + Send + 'static) -> Addr<A>
     where
         A: Actor<Context = Context<A>>,
@@ -173,39 +173,41 @@ pub async fn start(
     admin_port: Option<u16>,
 ) -> Result<Node, StartError> {
     let unix = bind_unix(config)?;
-    let past = Past::open(config)?;
-    let config = &past.as_ref().map_or_else(|| config.clone(), |past| past.seeded(config));
+    let recovered = Recovered::open(config)?;
+    let config = &recovered.as_ref().map_or_else(|| config.clone(), |recovered| recovered.seeded(config));
     let (advertised, reachable) = advertised(config, world.net, address).await?;
-    let identity = identity::of(config, world, [address, reachable], past.as_ref()).await?;
+    let identity = identity::of(config, world, [address, reachable], recovered.as_ref()).await?;
     let incarnation = identity.incarnation;
-    let draw = |salt: u64| identity::draw(world, salt);
+    let draw = |salt: u64| identity::derive_seed(world, salt);
     let gossip = detector(config, &identity, reachable, draw(3))?;
     let threads = if world.threads { config.threads.max(1) } else { config.threads.clamp(1, SIMULATED_SHARDS_MAX) };
     let mut me = settings::member(config, &identity, &advertised, admin_port);
-    let held = past.as_ref().and_then(Past::held);
+    let held = recovered.as_ref().and_then(Recovered::held);
     if held.is_none() && me.durable {
         // Override the previous incarnation's claim, whose data is not on this disk. Peers already assume this for
         // nodes without persistence.
         me.held.incarnation = incarnation;
     }
-    let known = past.as_ref().map_or_else(Membership::default, |past| past.membership.clone());
-    let (membership, cartographer, view) = ring::knowing(&me, known);
+    let known = recovered.as_ref().map_or_else(Membership::default, |recovered| recovered.membership.clone());
+    let (membership, view_builder, view) = ring::initial_view(&me, known);
     let has_seeds = settings::seeds_name_others(config, world.net, [address, reachable]).await;
     let mut cores = settings::stores(config, threads, &identity, &draw);
     let record = || ring::record(&identity, &membership);
-    let disk =
-        past.map(|past| past.fill(&mut cores, world.clock, config, record())).transpose().map_err(DiskError::Open)?;
+    let disk = recovered
+        .map(|recovered| recovered.load(&mut cores, world.clock, config, record()))
+        .transpose()
+        .map_err(DiskError::Open)?;
     // Start the discovery period only now, because loading the data may have taken long.
     let planner = planner(config, world, has_seeds, held);
     let mut arbiters: Vec<Arbiter> = Vec::new();
-    let mut home = || {
+    let mut placement = || {
         let arbiter = world.threads.then(Arbiter::new);
         let handle = arbiter.as_ref().map(Arbiter::handle);
         arbiters.extend(arbiter);
-        Home { arbiter: handle }
+        Placement { arbiter: handle }
     };
-    let data: Vec<Home> = (0..threads).map(|_| home()).collect();
-    let liveness = home();
+    let data: Vec<Placement> = (0..threads).map(|_| placement()).collect();
+    let liveness = placement();
 
     let view = Arc::new(ArcSwap::from_pointee(view));
     let departed = Arc::new(Notify::new());
@@ -217,8 +219,8 @@ pub async fn start(
         departed: departed.clone(),
     };
     let shared = view.clone();
-    let ring = liveness.start(move |_| RingActor::new(ring_config, membership, cartographer, shared));
-    disk.iter().for_each(|disk| ring.do_send(KeepOn(disk.clone())));
+    let ring = liveness.start(move |_| RingActor::new(ring_config, membership, view_builder, shared));
+    disk.iter().for_each(|disk| ring.do_send(PersistTo(disk.clone())));
     let live = Arc::new(settings::live(config, address));
     let (local, sync) =
         start_data(config, (world, &live), (&data, cores), &identity, (&view, planner, &disk), &ring, &draw);
@@ -233,8 +235,8 @@ pub async fn start(
         replication.do_send(ReportTo { diverged, doubts, store: store.clone().recipient(), partitions });
     }
 
-    actix::spawn(time::keep(identity.clone(), world.clock, view.clone(), local.replications.clone()));
-    let hub = start_hub((world.clock, config.notify), &data, &identity, &view, &local, &ring);
+    actix::spawn(time::track_cluster_time(identity.clone(), world.clock, view.clone(), local.replications.clone()));
+    let hub = start_broker((world.clock, config.notify), &data, &identity, &view, &local, &ring);
     let handles = Handles {
         identity,
         settings: Arc::new(settings::settings(config, address, memcached.as_ref())),
@@ -250,7 +252,7 @@ pub async fn start(
         hub,
         waiting: Waiting::default(),
         departed,
-        census: Arc::new(Census::new(config.connections_max)),
+        census: Arc::new(ConnectionTracker::new(config.connections_max)),
         disk,
     };
     let mut connections = Vec::new();
@@ -258,7 +260,7 @@ pub async fn start(
         connections.push(router.send(Open(handles.clone())).await.expect("it has just been started"));
     }
     handles.connections.set(connections.clone()).unwrap_or_else(|_| unreachable!("the value is set only once"));
-    hold_until_met(&handles);
+    pause_until_connected(&handles);
     let (unix, file) = unix.unzip();
     let listeners = [(Some(listener), Port::Main), (unix, Port::Main), (memcached, Port::Memcached)];
     let spawn = |(listener, port): (Option<Listener>, Port)| {
@@ -296,15 +298,15 @@ pub struct Bound {
 pub async fn bind(config: &Config, net: Net) -> Result<Bound, StartError> {
     let listen = |what: String| move |error| StartError::Listen { what, error };
     let wanted = SocketAddr::new(config.host, config.port);
-    let mut draws = if config.port == 0 { PORT_DRAWS_MAX } else { 1 };
+    let mut attempts = if config.port == 0 { PORT_ATTEMPTS_MAX } else { 1 };
     let (listener, udp, address) = loop {
         let listener = net.listen(wanted).await.map_err(listen(format!("tcp {wanted}")))?;
         let address = listener.address().ok().flatten().unwrap_or(wanted);
-        draws -= 1;
+        attempts -= 1;
         match net.udp(address).await {
             Ok(udp) => break (listener, udp, address),
             // A free TCP port may be in use for UDP.
-            Err(error) if draws > 0 && error.kind() == io::ErrorKind::AddrInUse => {}
+            Err(error) if attempts > 0 && error.kind() == io::ErrorKind::AddrInUse => {}
             Err(error) => return Err(listen(format!("udp {address}"))(error)),
         }
     };
@@ -366,33 +368,34 @@ where
 /// Starts the replication senders, stores and repair actor.
 fn start_data(
     config: &Config,
-    (world, live): (World, &Arc<Live>),
-    (homes, cores): (&[Home], Vec<Store>),
+    (world, live): (World, &Arc<RuntimeSettings>),
+    (placements, cores): (&[Placement], Vec<Store>),
     identity: &Identity,
     (view, planner, disk): (&Arc<ArcSwap<crate::cluster::view::View>>, Planner, &Option<Disk>),
     ring: &Addr<RingActor>,
     draw: &impl Fn(u64) -> u64,
 ) -> (Local, Addr<SyncActor>) {
-    let shards = u16::try_from(homes.len()).expect("fewer threads than partitions");
+    let shards = u16::try_from(placements.len()).expect("fewer threads than partitions");
     let mut local = Local { stores: Vec::new(), replications: Vec::new() };
-    for home in homes {
-        let (identity, drawn) = (identity.clone(), view.load_full());
+    for placement in placements {
+        let (identity, initial_view) = (identity.clone(), view.load_full());
         let hints = settings::hints(config, shards, draw(102));
-        let new = move |_: &mut _| Replication::new(identity, world.clock, drawn, world.outbox_bytes_max, hints);
-        local.replications.push(home.start(new));
+        let new = move |_: &mut _| Replication::new(identity, world.clock, initial_view, world.outbox_bytes_max, hints);
+        local.replications.push(placement.start(new));
     }
-    for ((shard, home), core) in homes.iter().enumerate().zip(cores) {
+    for ((shard, placement), core) in placements.iter().enumerate().zip(cores) {
         let (clock, view, disk) = (world.clock, view.clone(), disk.clone());
         let (leases, replication) = (Leases::new(draw(101)), local.replications[shard].clone());
         let new = move |ctx: &mut actix::Context<StoreActor>| {
-            StoreActor::new(core, leases, clock, view, replication).keeping(disk, ctx.address())
+            StoreActor::new(core, leases, clock, view, replication).with_disk(disk, ctx.address())
         };
-        local.stores.push(home.start(new));
+        local.stores.push(placement.start(new));
     }
-    let (drawn, clock, own) = (view.load_full(), world.clock, local.clone());
+    let (initial_view, clock, own) = (view.load_full(), world.clock, local.clone());
     let (replication, to, live) = (local.replications[0].clone(), ring.clone(), live.clone());
     let disk = disk.clone();
-    let sync = homes[0].start(move |_| SyncActor::new(planner, drawn, clock, own, (replication, to), live, disk));
+    let sync =
+        placements[0].start(move |_| SyncActor::new(planner, initial_view, clock, own, (replication, to), live, disk));
     for replication in &local.replications {
         subscribe(ring, replication);
     }
@@ -403,42 +406,42 @@ fn start_data(
 
 fn start_routers(
     clock: Clock,
-    homes: &[Home],
+    placements: &[Placement],
     view: &Arc<ArcSwap<crate::cluster::view::View>>,
     local: &Local,
     ring: &Addr<RingActor>,
     draw: &impl Fn(u64) -> u64,
 ) -> Vec<Addr<Router>> {
-    let start = |(shard, home): (usize, &Home)| {
+    let start = |(shard, placement): (usize, &Placement)| {
         let (view, local, ring) = (view.clone(), local.clone(), ring.clone());
         let (replication, id) = (local.replications[shard].clone(), draw(1_000 + shard as u64));
-        home.start(move |_| Router::new(clock, view, local, replication, ring, id))
+        placement.start(move |_| Router::new(clock, view, local, replication, ring, id))
     };
-    homes.iter().enumerate().map(start).collect()
+    placements.iter().enumerate().map(start).collect()
 }
 
 /// Starts the pub/sub broker.
-fn start_hub(
+fn start_broker(
     (clock, classes): (Clock, Classes),
-    homes: &[Home],
+    placements: &[Placement],
     identity: &Identity,
     view: &Arc<ArcSwap<crate::cluster::view::View>>,
     local: &Local,
     ring: &Addr<RingActor>,
-) -> Addr<Hub> {
-    let (identity, drawn, local) = (identity.clone(), view.load_full(), local.clone());
-    let hub = homes[0].start(move |_| Hub::new(identity, clock, drawn, local, classes));
+) -> Addr<Broker> {
+    let (identity, initial_view, local) = (identity.clone(), view.load_full(), local.clone());
+    let hub = placements[0].start(move |_| Broker::new(identity, clock, initial_view, local, classes));
     subscribe(ring, &hub);
     hub
 }
 
 /// Hands connections to the data arbiters in turn.
-async fn accept(listener: Listener, port: Port, connections: Vec<Addr<Connections>>, census: Arc<Census>) {
+async fn accept(listener: Listener, port: Port, connections: Vec<Addr<Connections>>, tracker: Arc<ConnectionTracker>) {
     for to in connections.iter().cycle() {
         match listener.accept().await.and_then(Stream::hand_over) {
             Ok(stream) => to.do_send(Accepted(stream, port)),
             Err(error) => {
-                census.accepts_failed.fetch_add(1, Ordering::Relaxed);
+                tracker.accepts_failed.fetch_add(1, Ordering::Relaxed);
                 tracing::warn!(%error, "accept failed");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }

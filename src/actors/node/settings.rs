@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use crate::actors::connection::handles::{MemcachedSettings, Settings};
 use crate::actors::runtime::identity::Identity;
-use crate::actors::runtime::settings::Live;
+use crate::actors::runtime::settings::RuntimeSettings;
 use crate::base::hlc::Hlc;
 use crate::base::id::NodeId;
 use crate::base::limits::CLOCK_AHEAD_MAX;
@@ -35,7 +35,7 @@ pub(super) fn hints(config: &Config, shards: u16, hash_seed: u64) -> Hints {
 }
 
 /// Builds the runtime settings, including the fixed values for `CONFIG GET`.
-pub(super) fn live(config: &Config, address: SocketAddr) -> Live {
+pub(super) fn live(config: &Config, address: SocketAddr) -> RuntimeSettings {
     let fixed = [
         ("appendfsync", if config.fsync == Fsync::Os { "no" } else { config.fsync.name() }.to_owned()),
         ("appendonly", if config.data_dir.is_some() { "yes" } else { "no" }.to_owned()),
@@ -49,7 +49,8 @@ pub(super) fn live(config: &Config, address: SocketAddr) -> Live {
         ("unixsocket", config.unix.as_ref().map_or_else(String::new, |path| path.display().to_string())),
     ];
     let fixed = fixed.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
-    let live = Live::new(config.client_timeout, config.memory_bytes_max.unwrap_or(0), config.eviction, fixed);
+    let live =
+        RuntimeSettings::new(config.client_timeout, config.memory_bytes_max.unwrap_or(0), config.eviction, fixed);
     live.apply(Change::Notify(config.notify));
     live
 }

@@ -18,9 +18,9 @@ pub type Waiting = Arc<AtomicUsize>;
 /// The sending half, held by the broker. Bounds the queue by counting bytes before each send.
 pub struct Inbox {
     sender: UnboundedSender<Pushed>,
-    own: AtomicUsize,
-    all: Waiting,
-    is_cut: AtomicBool,
+    queued_bytes: AtomicUsize,
+    node_bytes: Waiting,
+    is_closed: AtomicBool,
     connection: AbortHandle,
 }
 
@@ -36,7 +36,7 @@ pub(super) struct TooSlow;
 
 impl fmt::Debug for Inbox {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Inbox").field("own", &self.own).finish_non_exhaustive()
+        f.debug_struct("Inbox").field("own", &self.queued_bytes).finish_non_exhaustive()
     }
 }
 
@@ -46,41 +46,48 @@ impl Inbox {
     /// # Errors
     /// Closes the connection and returns [`TooSlow`] if the queue limit is exceeded. Later calls return `Ok(0)`.
     pub(super) fn push(&self, pushed: Pushed) -> Result<u64, TooSlow> {
-        if self.is_cut.load(Ordering::Relaxed) {
+        if self.is_closed.load(Ordering::Relaxed) {
             return Ok(0);
         }
-        let (bytes, own, all) = (pushed.bytes(), self.own.load(Ordering::Relaxed), self.all.load(Ordering::Relaxed));
-        let after = own + bytes;
-        let too_slow = after > PUSH_BYTES_MAX || all > PUSHES_BYTES_MAX && after > PUSH_BYTES_KEPT;
-        if own > 0 && too_slow {
-            self.is_cut.store(true, Ordering::Relaxed);
+        let (bytes, queued_bytes, node_bytes) =
+            (pushed.bytes(), self.queued_bytes.load(Ordering::Relaxed), self.node_bytes.load(Ordering::Relaxed));
+        let after = queued_bytes + bytes;
+        let too_slow = after > PUSH_BYTES_MAX || node_bytes > PUSHES_BYTES_MAX && after > PUSH_BYTES_KEPT;
+        if queued_bytes > 0 && too_slow {
+            self.is_closed.store(true, Ordering::Relaxed);
             self.connection.abort();
             return Err(TooSlow);
         }
-        self.own.fetch_add(bytes, Ordering::Relaxed);
-        self.all.fetch_add(bytes, Ordering::Relaxed);
+        self.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.node_bytes.fetch_add(bytes, Ordering::Relaxed);
         // A closed connection is about to unsubscribe, so the error can be ignored.
         let _ = self.sender.send(pushed);
         Ok(1)
     }
 
-    fn took(&self, pushed: &Pushed) {
-        self.own.fetch_sub(pushed.bytes(), Ordering::Relaxed);
-        self.all.fetch_sub(pushed.bytes(), Ordering::Relaxed);
+    fn release(&self, pushed: &Pushed) {
+        self.queued_bytes.fetch_sub(pushed.bytes(), Ordering::Relaxed);
+        self.node_bytes.fetch_sub(pushed.bytes(), Ordering::Relaxed);
     }
 }
 
 impl Drop for Inbox {
     fn drop(&mut self) {
-        self.all.fetch_sub(self.own.load(Ordering::Relaxed), Ordering::Relaxed);
+        self.node_bytes.fetch_sub(self.queued_bytes.load(Ordering::Relaxed), Ordering::Relaxed);
     }
 }
 
 impl Feed {
     /// Creates a queue. `connection` is aborted if the queue overflows.
-    pub fn new(all: Waiting, connection: AbortHandle) -> Self {
+    pub fn new(node_bytes: Waiting, connection: AbortHandle) -> Self {
         let (sender, receiver) = unbounded_channel();
-        let inbox = Inbox { sender, own: AtomicUsize::new(0), all, is_cut: AtomicBool::new(false), connection };
+        let inbox = Inbox {
+            sender,
+            queued_bytes: AtomicUsize::new(0),
+            node_bytes,
+            is_closed: AtomicBool::new(false),
+            connection,
+        };
         Self { receiver: RefCell::new(receiver), inbox: Arc::new(inbox) }
     }
 
@@ -92,14 +99,14 @@ impl Feed {
     /// Returns the next message without waiting.
     pub fn try_next(&self) -> Option<Pushed> {
         let pushed = self.receiver.borrow_mut().try_recv().ok()?;
-        self.inbox.took(&pushed);
+        self.inbox.release(&pushed);
         Some(pushed)
     }
 
     /// Waits for the next message. The queue never closes, because this half also owns the sender.
     pub async fn next(&self) -> Pushed {
         let pushed = poll_fn(|cx| self.receiver.borrow_mut().poll_recv(cx)).await.expect("self owns the sender");
-        self.inbox.took(&pushed);
+        self.inbox.release(&pushed);
         pushed
     }
 }
@@ -115,14 +122,14 @@ mod tests {
 
     #[tokio::test]
     async fn queued_bytes_are_bounded_and_counted() {
-        let all = Waiting::default();
+        let node_bytes = Waiting::default();
         let task = tokio::spawn(std::future::pending::<()>());
-        let feed = Feed::new(all.clone(), task.abort_handle());
+        let feed = Feed::new(node_bytes.clone(), task.abort_handle());
         let inbox = feed.inbox();
         assert_eq!(inbox.push(message(PUSH_BYTES_MAX + 1)), Ok(1), "an empty queue accepts any size");
-        assert!(all.load(Ordering::Relaxed) > PUSH_BYTES_MAX);
+        assert!(node_bytes.load(Ordering::Relaxed) > PUSH_BYTES_MAX);
         assert_eq!(feed.next().await, message(PUSH_BYTES_MAX + 1));
-        assert_eq!((all.load(Ordering::Relaxed), feed.try_next()), (0, None));
+        assert_eq!((node_bytes.load(Ordering::Relaxed), feed.try_next()), (0, None));
         assert_eq!(inbox.push(message(10)), Ok(1));
         assert_eq!(inbox.push(message(PUSH_BYTES_MAX)), Err(TooSlow));
         assert_eq!(inbox.push(message(PUSH_BYTES_MAX)), Ok(0), "overflow is reported once");
@@ -132,12 +139,12 @@ mod tests {
 
     #[tokio::test]
     async fn node_wide_pressure_lowers_the_subscriber_limit() {
-        let all = Waiting::new(AtomicUsize::new(PUSHES_BYTES_MAX + 1));
+        let node_bytes = Waiting::new(AtomicUsize::new(PUSHES_BYTES_MAX + 1));
         let task = tokio::spawn(std::future::pending::<()>());
-        let feed = Feed::new(all.clone(), task.abort_handle());
+        let feed = Feed::new(node_bytes.clone(), task.abort_handle());
         assert_eq!(feed.inbox().push(message(PUSH_BYTES_KEPT / 2)), Ok(1));
         assert_eq!(feed.inbox().push(message(PUSH_BYTES_KEPT)), Err(TooSlow));
         drop(feed);
-        assert_eq!(all.load(Ordering::Relaxed), PUSHES_BYTES_MAX + 1);
+        assert_eq!(node_bytes.load(Ordering::Relaxed), PUSHES_BYTES_MAX + 1);
     }
 }

@@ -9,7 +9,7 @@ use crate::base::channel::Kind;
 use crate::base::counters::Counters;
 use crate::base::id::NodeId;
 use crate::base::notify::Classes;
-use crate::cluster::pubsub::{Change, Parcel};
+use crate::cluster::pubsub::{Change, QueuedMessage};
 
 use super::inbox::Inbox;
 
@@ -57,12 +57,12 @@ pub struct Publish {
 /// Delivers messages published on a peer. Returns the number of local recipients of each.
 #[derive(Message)]
 #[rtype(result = "Vec<u64>")]
-pub struct Deliver(pub Vec<Parcel>);
+pub struct Deliver(pub Vec<QueuedMessage>);
 
 /// Updates a peer's subscriptions. Returns false if the update is rejected and the peer must resend its full state.
 #[derive(Message)]
 #[rtype(result = "bool")]
-pub struct Heed {
+pub struct UpdateInterest {
     /// The member.
     pub node: NodeId,
     /// The member's incarnation.
@@ -88,12 +88,12 @@ pub struct Counts(pub Kind, pub Vec<Bytes>);
 
 /// Requests the broker's statistics.
 #[derive(Message)]
-#[rtype(result = "HubStats")]
+#[rtype(result = "BrokerStats")]
 pub struct AskStats;
 
 /// The answer to [`AskStats`].
 #[derive(Debug, Default, Clone)]
-pub struct HubStats {
+pub struct BrokerStats {
     /// Event counters.
     pub counters: Counters,
     /// Subscriptions of all clients.
@@ -105,3 +105,8 @@ pub struct HubStats {
     /// Shard channels (`SSUBSCRIBE`) with subscribers.
     pub shard_channels: usize,
 }
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::{BrokerStats as HubStats, UpdateInterest as Heed};

@@ -5,8 +5,8 @@
 //! `PUBLISH_BYTES_MAX` per peer. One subscription update and one message batch may be in flight to each peer.
 
 mod inbox;
+mod keyspace_events;
 mod messages;
-mod notices;
 mod peers;
 
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::identity::Identity;
 use crate::actors::runtime::view::ViewChanged;
 use crate::actors::store::shards::Local;
-use crate::actors::store::{Audience, Notify};
+use crate::actors::store::{EventSink, Notify};
 use crate::base::channel::Kind;
 use crate::base::counters::{Counter, Counters};
 use crate::base::glob;
@@ -31,14 +31,16 @@ use crate::base::limits::{
     LARGE_VALUE_BYTES, NODE_SUBSCRIPTIONS_BYTES_MAX, NODE_SUBSCRIPTIONS_MAX, PUBLISH_BYTES_MAX, REQUEST_TIMEOUT,
 };
 use crate::base::notify::Classes;
-use crate::cluster::pubsub::{Interest, Ledger, Mailbag, Name, Parcel, Publications, Roster};
+use crate::cluster::pubsub::{
+    AdvertisedSubscriptions, Interest, Name, Publications, PublishQueue, QueuedMessage, SubscriptionTable,
+};
 use crate::cluster::view::{PeerIx, View};
 use crate::protocol::resp::subscriptions::Pushed;
 
 pub use inbox::{Feed, Inbox, Waiting};
 pub use messages::*;
 pub use peers::change;
-pub(crate) use peers::{answered, members};
+pub(crate) use peers::{decode_response, members};
 
 /// Maximum wait for peers to acknowledge a subscription. It exceeds the time needed to detect an unreachable peer.
 const CONFIRM_MAX: Duration = Duration::from_secs(1);
@@ -51,54 +53,54 @@ struct Confirmation {
 }
 
 /// The pub/sub broker actor.
-pub struct Hub {
+pub struct Broker {
     identity: Identity,
     clock: Clock,
     view: Arc<View>,
     local: Local,
-    roster: Roster<Arc<Inbox>>,
-    ledger: Ledger,
+    subscriptions: SubscriptionTable<Arc<Inbox>>,
+    advertised: AdvertisedSubscriptions,
     /// Each peer's incarnation and advertised subscriptions.
     interests: BTreeMap<PeerIx, (u64, Interest)>,
-    bags: BTreeMap<PeerIx, Mailbag>,
+    queues: BTreeMap<PeerIx, PublishQueue>,
     publications: Publications<oneshot::Sender<u64>>,
     confirmations: Vec<Confirmation>,
     /// Keyspace event classes enabled for local subscribers.
     classes: Classes,
     /// Event classes currently requested from the stores.
-    noticed: Classes,
+    store_classes: Classes,
     /// Number of events sent by the stores and not yet published.
-    under_way: Arc<AtomicUsize>,
+    pending_events: Arc<AtomicUsize>,
     counters: Counters,
 }
 
-impl Hub {
+impl Broker {
     /// Creates a broker with no subscribers and with keyspace notifications enabled for `classes`.
     pub fn new(identity: Identity, clock: Clock, view: Arc<View>, local: Local, classes: Classes) -> Self {
-        let mut hub = Self {
+        let mut broker = Self {
             identity,
             clock,
             view,
             local,
-            roster: Roster::default(),
-            ledger: Ledger::default(),
+            subscriptions: SubscriptionTable::default(),
+            advertised: AdvertisedSubscriptions::default(),
             interests: BTreeMap::new(),
-            bags: BTreeMap::new(),
+            queues: BTreeMap::new(),
             publications: Publications::default(),
             confirmations: Vec::new(),
             classes,
-            noticed: Classes::NONE,
-            under_way: Arc::default(),
+            store_classes: Classes::NONE,
+            pending_events: Arc::default(),
             counters: Counters::default(),
         };
-        hub.follow_members();
-        hub
+        broker.follow_members();
+        broker
     }
 
     /// Delivers a message to local subscribers and returns their number.
     fn deliver(&mut self, kind: Kind, channel: &Bytes, payload: &Bytes) -> u64 {
         let (mut sent, mut cut) = (0, 0);
-        for (pattern, inbox) in self.roster.matching(kind, channel) {
+        for (pattern, inbox) in self.subscriptions.matching(kind, channel) {
             let pushed = Pushed { kind, pattern: pattern.cloned(), channel: channel.clone(), payload: payload.clone() };
             match inbox.push(pushed) {
                 Ok(arrives) => sent += arrives,
@@ -116,28 +118,31 @@ impl Hub {
     /// Returns the reachable peers whose subscriptions match or are unknown.
     fn interested(&self, kind: Kind, channel: &[u8]) -> Vec<PeerIx> {
         let wants = |peer: &PeerIx, incarnation| match self.interests.get(peer) {
-            Some((life, interest)) if *life == incarnation => interest.wants(kind, channel),
+            Some((known_incarnation, interest)) if *known_incarnation == incarnation => interest.wants(kind, channel),
             _ => true,
         };
         let reachable = peers::members(&self.view).filter(|(_, _, alive)| *alive);
-        reachable.filter(|(peer, life, _)| wants(peer, *life)).map(|(peer, ..)| peer).collect()
+        reachable
+            .filter(|(peer, known_incarnation, _)| wants(peer, *known_incarnation))
+            .map(|(peer, ..)| peer)
+            .collect()
     }
 
     /// Queues a message for a peer, or counts it as lost if the queue is full.
-    fn post(&mut self, peer: PeerIx, parcel: Parcel, ctx: &mut Context<Self>) {
-        match self.bags.entry(peer).or_default().post(parcel, PUBLISH_BYTES_MAX) {
+    fn enqueue(&mut self, peer: PeerIx, message: QueuedMessage, ctx: &mut Context<Self>) {
+        match self.queues.entry(peer).or_default().post(message, PUBLISH_BYTES_MAX) {
             Ok(()) => self.send(peer, ctx),
-            Err(parcel) => self.lose(vec![parcel.ticket]),
+            Err(message) => self.record_lost(vec![message.ticket]),
         }
     }
 
     /// Counts messages with failed or unknown delivery as lost.
-    fn lose(&mut self, tickets: Vec<Option<u64>>) {
+    fn record_lost(&mut self, tickets: Vec<Option<u64>>) {
         self.counters.add(Counter::MessagesLost, tickets.len() as u64);
-        tickets.into_iter().flatten().for_each(|ticket| self.settle(ticket, 0));
+        tickets.into_iter().flatten().for_each(|ticket| self.record_delivery(ticket, 0));
     }
 
-    fn settle(&mut self, ticket: u64, count: u64) {
+    fn record_delivery(&mut self, ticket: u64, count: u64) {
         if let Some((sum, to)) = self.publications.settle(ticket, count) {
             // The publisher may have disconnected.
             let _ = to.send(sum);
@@ -146,24 +151,26 @@ impl Hub {
 
     /// Advertises added or removed names to peers. Returns the version that they must acknowledge.
     fn changed(&mut self, names: &[Name], ctx: &mut Context<Self>) -> u64 {
-        let version = self.ledger.changed(names, &self.roster, self.classes);
-        self.attend(ctx);
-        for peer in self.ledger.peers() {
-            self.tell(peer, ctx);
+        let version = self.advertised.changed(names, &self.subscriptions, self.classes);
+        self.update_store_classes(ctx);
+        for peer in self.advertised.peers() {
+            self.advertise(peer, ctx);
         }
         version
     }
 
     /// Enables the event classes that any local or remote subscriber needs. The stores apply this before any later
     /// write.
-    fn attend(&mut self, ctx: &mut Context<Self>) {
+    fn update_store_classes(&mut self, ctx: &mut Context<Self>) {
         let reachable = peers::members(&self.view).filter(|(.., alive)| *alive);
-        let theirs = reachable.filter_map(|(peer, life, _)| self.interests.get(&peer).filter(|(of, _)| *of == life));
-        let wanted = theirs.fold(self.ledger.classes(), |all, (_, interest)| all | interest.classes());
-        if wanted != std::mem::replace(&mut self.noticed, wanted) {
-            let audience = Audience { to: ctx.address().recipient(), under_way: self.under_way.clone() };
+        let theirs = reachable.filter_map(|(peer, known_incarnation, _)| {
+            self.interests.get(&peer).filter(|(of, _)| *of == known_incarnation)
+        });
+        let wanted = theirs.fold(self.advertised.classes(), |all, (_, interest)| all | interest.classes());
+        if wanted != std::mem::replace(&mut self.store_classes, wanted) {
+            let sink = EventSink { to: ctx.address().recipient(), under_way: self.pending_events.clone() };
             for store in &self.local.stores {
-                store.do_send(Notify(wanted, audience.clone()));
+                store.do_send(Notify(wanted, sink.clone()));
             }
         }
     }
@@ -171,19 +178,19 @@ impl Hub {
     /// Resolves once all reachable peers have acknowledged `version`, or after `CONFIRM_MAX`.
     fn confirmed(&mut self, version: u64, ctx: &mut Context<Self>) -> oneshot::Receiver<()> {
         let (to, confirmed) = oneshot::channel();
-        if self.ledger.known() >= version {
+        if self.advertised.known() >= version {
             // This cannot fail: the receiver is still in scope.
             let _ = to.send(());
         } else {
             self.confirmations.push(Confirmation { version, by: self.clock.monotonic() + CONFIRM_MAX, to });
-            ctx.run_later(CONFIRM_MAX, |hub, _| hub.confirm());
+            ctx.run_later(CONFIRM_MAX, |broker, _| broker.confirm());
         }
         confirmed
     }
 
     /// Completes the confirmations that are acknowledged or have timed out.
     fn confirm(&mut self) {
-        let (known, now) = (self.ledger.known(), self.clock.monotonic());
+        let (known, now) = (self.advertised.known(), self.clock.monotonic());
         for done in self.confirmations.extract_if(.., |waits| waits.version <= known || waits.by <= now) {
             if done.version > known {
                 self.counters.inc(Counter::SubscriptionsUnconfirmed);
@@ -193,7 +200,7 @@ impl Hub {
     }
 }
 
-impl Actor for Hub {
+impl Actor for Broker {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
@@ -201,25 +208,25 @@ impl Actor for Hub {
     }
 }
 
-impl Handler<Subscribe> for Hub {
+impl Handler<Subscribe> for Broker {
     type Result = ResponseFuture<Result<(), Full>>;
 
-    fn handle(&mut self, asked: Subscribe, ctx: &mut Self::Context) -> Self::Result {
-        let bytes: usize = asked.names.iter().map(Bytes::len).sum();
-        if self.roster.subscriptions() + asked.names.len() > NODE_SUBSCRIPTIONS_MAX
-            || self.roster.bytes() + bytes > NODE_SUBSCRIPTIONS_BYTES_MAX
+    fn handle(&mut self, request: Subscribe, ctx: &mut Self::Context) -> Self::Result {
+        let bytes: usize = request.names.iter().map(Bytes::len).sum();
+        if self.subscriptions.subscriptions() + request.names.len() > NODE_SUBSCRIPTIONS_MAX
+            || self.subscriptions.bytes() + bytes > NODE_SUBSCRIPTIONS_BYTES_MAX
         {
             self.counters.inc(Counter::SubscriptionsRefused);
             return Box::pin(async { Err(Full) });
         }
-        let mut news: Vec<Name> = Vec::new();
-        for name in asked.names {
-            if self.roster.add((asked.kind, &name), asked.id, asked.inbox.clone()) {
-                news.push((asked.kind, name));
+        let mut added: Vec<Name> = Vec::new();
+        for name in request.names {
+            if self.subscriptions.add((request.kind, &name), request.id, request.inbox.clone()) {
+                added.push((request.kind, name));
             }
         }
         // Wait even if no name is new: an earlier subscription to it may still be unconfirmed.
-        let version = self.changed(&news, ctx);
+        let version = self.changed(&added, ctx);
         let confirmed = self.confirmed(version, ctx);
         Box::pin(async move {
             // This fails only if the node is shutting down.
@@ -229,21 +236,24 @@ impl Handler<Subscribe> for Hub {
     }
 }
 
-impl Handler<Unsubscribe> for Hub {
+impl Handler<Unsubscribe> for Broker {
     type Result = ();
 
-    fn handle(&mut self, asked: Unsubscribe, ctx: &mut Self::Context) {
+    fn handle(&mut self, request: Unsubscribe, ctx: &mut Self::Context) {
         let mut gone: Vec<Name> = Vec::new();
-        for (kind, names) in Kind::ALL.into_iter().zip(asked.names) {
+        for (kind, names) in Kind::ALL.into_iter().zip(request.names) {
             gone.extend(
-                names.into_iter().filter(|name| self.roster.remove((kind, name), asked.id)).map(|name| (kind, name)),
+                names
+                    .into_iter()
+                    .filter(|name| self.subscriptions.remove((kind, name), request.id))
+                    .map(|name| (kind, name)),
             );
         }
         self.changed(&gone, ctx);
     }
 }
 
-impl Handler<SetClasses> for Hub {
+impl Handler<SetClasses> for Broker {
     type Result = ResponseFuture<()>;
 
     fn handle(&mut self, SetClasses(classes): SetClasses, ctx: &mut Self::Context) -> Self::Result {
@@ -256,7 +266,7 @@ impl Handler<SetClasses> for Hub {
     }
 }
 
-impl Handler<Publish> for Hub {
+impl Handler<Publish> for Broker {
     type Result = ResponseFuture<u64>;
 
     fn handle(&mut self, Publish { kind, channel, payload }: Publish, ctx: &mut Self::Context) -> Self::Result {
@@ -272,7 +282,7 @@ impl Handler<Publish> for Hub {
         let (to, counted) = oneshot::channel();
         let ticket = Some(self.publications.open(peers.len(), here, to));
         for peer in peers {
-            self.post(peer, Parcel { kind, channel: channel.clone(), payload: payload.clone(), ticket }, ctx);
+            self.enqueue(peer, QueuedMessage { kind, channel: channel.clone(), payload: payload.clone(), ticket }, ctx);
         }
         Box::pin(async move {
             match tokio::time::timeout(REQUEST_TIMEOUT, counted).await {
@@ -284,53 +294,53 @@ impl Handler<Publish> for Hub {
     }
 }
 
-impl Handler<Deliver> for Hub {
+impl Handler<Deliver> for Broker {
     type Result = Vec<u64>;
 
-    fn handle(&mut self, Deliver(parcels): Deliver, _: &mut Self::Context) -> Vec<u64> {
-        parcels.iter().map(|parcel| self.deliver(parcel.kind, &parcel.channel, &parcel.payload)).collect()
+    fn handle(&mut self, Deliver(messages): Deliver, _: &mut Self::Context) -> Vec<u64> {
+        messages.iter().map(|message| self.deliver(message.kind, &message.channel, &message.payload)).collect()
     }
 }
 
-impl Handler<ViewChanged> for Hub {
+impl Handler<ViewChanged> for Broker {
     type Result = ();
 
     fn handle(&mut self, ViewChanged(view): ViewChanged, ctx: &mut Self::Context) {
         self.view = view;
         self.follow_members();
-        self.attend(ctx);
-        for peer in self.ledger.peers() {
-            self.tell(peer, ctx);
+        self.update_store_classes(ctx);
+        for peer in self.advertised.peers() {
+            self.advertise(peer, ctx);
         }
         self.confirm();
     }
 }
 
-impl Handler<Names> for Hub {
+impl Handler<Names> for Broker {
     type Result = Vec<Bytes>;
 
     fn handle(&mut self, Names(kind, pattern): Names, _: &mut Self::Context) -> Vec<Bytes> {
         let fits = |name: &&Bytes| glob::matches(&pattern, name);
-        self.roster.names(kind).filter(fits).cloned().collect()
+        self.subscriptions.names(kind).filter(fits).cloned().collect()
     }
 }
 
-impl Handler<Counts> for Hub {
+impl Handler<Counts> for Broker {
     type Result = Vec<u64>;
 
     fn handle(&mut self, Counts(kind, names): Counts, _: &mut Self::Context) -> Vec<u64> {
-        names.iter().map(|name| self.roster.count(kind, name) as u64).collect()
+        names.iter().map(|name| self.subscriptions.count(kind, name) as u64).collect()
     }
 }
 
-impl Handler<AskStats> for Hub {
+impl Handler<AskStats> for Broker {
     type Result = MessageResult<AskStats>;
 
     fn handle(&mut self, _: AskStats, _: &mut Self::Context) -> Self::Result {
-        let names = |kind| self.roster.names(kind).count();
-        MessageResult(HubStats {
+        let names = |kind| self.subscriptions.names(kind).count();
+        MessageResult(BrokerStats {
             counters: self.counters.clone(),
-            subscriptions: self.roster.subscriptions(),
+            subscriptions: self.subscriptions.subscriptions(),
             channels: names(Kind::Channel),
             patterns: names(Kind::Pattern),
             shard_channels: names(Kind::Shard),
@@ -340,4 +350,9 @@ impl Handler<AskStats> for Hub {
 
 #[doc(hidden)]
 #[deprecated(note = "moved to `actors::connection::subscriptions`")]
-pub use crate::actors::connection::subscriptions::{Unasked, names, subscribers};
+pub use crate::actors::connection::subscriptions::{MemberUnreachable, names, subscribers};
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::{Broker as Hub, MemberUnreachable as Unasked};

@@ -12,21 +12,21 @@ use crate::base::limits::FRAME_BYTES_TARGET;
 use crate::cluster::pubsub::{Change, Interest, Name};
 use crate::cluster::view::{Liveness, PeerIx, View};
 use crate::protocol::native::frame::{self, Call};
-use crate::protocol::native::{Answer, Ask, Key, Message as Native, Published, Wanted};
+use crate::protocol::native::{Answer, Ask, Key, Message as Native, Published, SubscriptionUpdate};
 
-use super::{Heed, Hub};
+use super::{Broker, UpdateInterest};
 use crate::actors::replication::{CallPeer, LinkError};
 
 /// Delay before retrying a failed subscription update.
-const TELL_AGAIN_AFTER: Duration = Duration::from_millis(100);
+const ADVERTISE_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Reports whether an incarnation of a peer accepted a subscription update.
 #[derive(Message)]
 #[rtype(result = "()")]
-struct Told {
+struct AdvertiseResult {
     peer: PeerIx,
     incarnation: u64,
-    taken: bool,
+    accepted: bool,
 }
 
 /// A peer's recipient count for each message of the batch in flight, or `None` if delivery is unknown.
@@ -39,24 +39,26 @@ pub(crate) fn members(view: &View) -> impl Iterator<Item = (PeerIx, u64, bool)> 
     view.others().map(|(ix, peer)| (ix, peer.member.incarnation, peer.liveness != Liveness::Down))
 }
 
-impl Hub {
+impl Broker {
     /// Applies the current view: drops subscriptions of previous incarnations and messages queued for peers that are
     /// down.
     pub(super) fn follow_members(&mut self) {
         let view = self.view.clone();
-        self.ledger.follow(members(&view));
-        let is_known = |peer: PeerIx, life| view.peer(peer).is_some_and(|known| known.member.incarnation == life);
-        self.interests.retain(|peer, (life, _)| is_known(*peer, *life));
+        self.advertised.follow(members(&view));
+        let is_known = |peer: PeerIx, known_incarnation| {
+            view.peer(peer).is_some_and(|known| known.member.incarnation == known_incarnation)
+        };
+        self.interests.retain(|peer, (known_incarnation, _)| is_known(*peer, *known_incarnation));
         let is_up = |peer| view.peer(peer).is_some_and(|known| known.liveness != Liveness::Down);
         let lost: Vec<Option<u64>> =
-            self.bags.iter_mut().filter(|(peer, _)| !is_up(**peer)).flat_map(|(_, bag)| bag.give_up()).collect();
-        self.lose(lost);
+            self.queues.iter_mut().filter(|(peer, _)| !is_up(**peer)).flat_map(|(_, queue)| queue.give_up()).collect();
+        self.record_lost(lost);
     }
 
     /// Sends a peer the next subscription update, unless one is in flight.
-    pub(super) fn tell(&mut self, peer: PeerIx, ctx: &mut Context<Self>) {
-        let Some((incarnation, change)) = self.ledger.next(peer, &self.roster) else { return };
-        let ask = Ask::Interest(Wanted {
+    pub(super) fn advertise(&mut self, peer: PeerIx, ctx: &mut Context<Self>) {
+        let Some((incarnation, change)) = self.advertised.next(peer, &self.subscriptions) else { return };
+        let ask = Ask::Interest(SubscriptionUpdate {
             node: self.identity.node.as_str(),
             incarnation: self.identity.incarnation,
             base: change.base,
@@ -66,36 +68,38 @@ impl Hub {
             added: change.added.iter().map(|(kind, name)| (*kind, Key(name))).collect(),
             removed: change.removed.iter().map(|(kind, name)| (*kind, Key(name))).collect(),
         });
-        let (asked, hub) = (self.local.replications[0].send(CallPeer { peer, call: Call::ask(&ask) }), ctx.address());
+        let (request, broker) =
+            (self.local.replications[0].send(CallPeer { peer, call: Call::ask(&ask) }), ctx.address());
         actix::spawn(async move {
-            let taken = answered(asked.await, |answer| matches!(answer, Answer::Done).then_some(())).is_some();
-            hub.do_send(Told { peer, incarnation, taken });
+            let accepted =
+                decode_response(request.await, |answer| matches!(answer, Answer::Done).then_some(())).is_some();
+            broker.do_send(AdvertiseResult { peer, incarnation, accepted });
         });
     }
 
     /// Sends a peer the next message batch, unless one is in flight.
     pub(super) fn send(&mut self, peer: PeerIx, ctx: &mut Context<Self>) {
-        let Some(batch) = self.bags.get_mut(&peer).and_then(|bag| bag.next(FRAME_BYTES_TARGET)) else { return };
+        let Some(batch) = self.queues.get_mut(&peer).and_then(|queue| queue.next(FRAME_BYTES_TARGET)) else { return };
         self.counters.add(Counter::MessagesForwarded, batch.len() as u64);
-        let messages = batch.iter().map(|parcel| Published {
-            kind: parcel.kind,
-            channel: Key(&parcel.channel),
-            payload: Key(&parcel.payload),
+        let messages = batch.iter().map(|message| Published {
+            kind: message.kind,
+            channel: Key(&message.channel),
+            payload: Key(&message.payload),
         });
         let call = Call::ask(&Ask::Publish(messages.collect()));
-        let (asked, hub) = (self.local.replications[0].send(CallPeer { peer, call }), ctx.address());
+        let (request, broker) = (self.local.replications[0].send(CallPeer { peer, call }), ctx.address());
         actix::spawn(async move {
-            let counts = answered(asked.await, |answer| match answer {
+            let counts = decode_response(request.await, |answer| match answer {
                 Answer::Counts(counts) => Some(counts),
                 _ => None,
             });
-            hub.do_send(Delivered(peer, counts));
+            broker.do_send(Delivered(peer, counts));
         });
     }
 }
 
 /// Decodes a peer's response with `read`. Returns `None` if the call failed or the response is unexpected.
-pub(crate) fn answered<T>(
+pub(crate) fn decode_response<T>(
     answer: Result<Result<Bytes, LinkError>, MailboxError>,
     read: impl FnOnce(Answer<'_>) -> Option<T>,
 ) -> Option<T> {
@@ -106,63 +110,68 @@ pub(crate) fn answered<T>(
     }
 }
 
-impl Handler<Told> for Hub {
+impl Handler<AdvertiseResult> for Broker {
     type Result = ();
 
-    fn handle(&mut self, told: Told, ctx: &mut Self::Context) {
-        let peer = told.peer;
-        self.ledger.answered(peer, told.incarnation, told.taken);
-        if told.taken {
-            self.tell(peer, ctx);
+    fn handle(&mut self, result: AdvertiseResult, ctx: &mut Self::Context) {
+        let peer = result.peer;
+        self.advertised.answered(peer, result.incarnation, result.accepted);
+        if result.accepted {
+            self.advertise(peer, ctx);
         } else {
-            ctx.run_later(TELL_AGAIN_AFTER, move |hub, ctx| hub.tell(peer, ctx));
+            ctx.run_later(ADVERTISE_RETRY_DELAY, move |broker, ctx| broker.advertise(peer, ctx));
         }
         self.confirm();
     }
 }
 
-impl Handler<Delivered> for Hub {
+impl Handler<Delivered> for Broker {
     type Result = ();
 
     fn handle(&mut self, Delivered(peer, counts): Delivered, ctx: &mut Self::Context) {
-        let Some(bag) = self.bags.get_mut(&peer) else { return };
-        let tickets = bag.answered();
+        let Some(queue) = self.queues.get_mut(&peer) else { return };
+        let tickets = queue.answered();
         match counts {
             Some(counts) if counts.len() == tickets.len() => {
                 for (ticket, count) in tickets.into_iter().zip(counts) {
-                    ticket.into_iter().for_each(|ticket| self.settle(ticket, count));
+                    ticket.into_iter().for_each(|ticket| self.record_delivery(ticket, count));
                 }
             }
-            _ => self.lose(tickets),
+            _ => self.record_lost(tickets),
         }
         self.send(peer, ctx);
     }
 }
 
-impl Handler<Heed> for Hub {
+impl Handler<UpdateInterest> for Broker {
     type Result = bool;
 
-    fn handle(&mut self, Heed { node, incarnation, change }: Heed, ctx: &mut Self::Context) -> bool {
+    fn handle(
+        &mut self,
+        UpdateInterest { node, incarnation, change }: UpdateInterest,
+        ctx: &mut Self::Context,
+    ) -> bool {
         // A peer that is not in the view yet will retry.
         let known = self.view.find(&node).filter(|(_, peer)| peer.member.incarnation == incarnation);
         // Nothing is published to a member that looks down, so its subscriptions must not be confirmed yet.
         let Some((peer, _)) = known.filter(|(peer, _)| self.view.may_answer(*peer)) else { return false };
-        let (life, interest) = self.interests.entry(peer).or_insert_with(|| (incarnation, Interest::default()));
-        if *life != incarnation {
-            (*life, *interest) = (incarnation, Interest::default());
+        let (known_incarnation, interest) =
+            self.interests.entry(peer).or_insert_with(|| (incarnation, Interest::default()));
+        if *known_incarnation != incarnation {
+            (*known_incarnation, *interest) = (incarnation, Interest::default());
         }
-        let taken = interest.take(change).is_ok();
-        if !taken {
+        let accepted = interest.take(change).is_ok();
+        if !accepted {
             // The peer receives all published messages until it resends its full state.
             self.interests.remove(&peer);
         }
-        self.attend(ctx);
-        taken
+        self.update_store_classes(ctx);
+        accepted
     }
 }
 
 /// Converts a subscription update from its wire format.
-pub fn change(wanted: &Wanted<'_>) -> Change {
+pub fn change(wanted: &SubscriptionUpdate<'_>) -> Change {
     let own = Bytes::copy_from_slice;
     let names =
         |names: &[(Kind, Key<'_>)]| -> Vec<Name> { names.iter().map(|(kind, Key(name))| (*kind, own(name))).collect() };

@@ -6,7 +6,7 @@ use actix::prelude::*;
 use futures_util::future::join_all;
 
 use super::SyncActor;
-use super::line::Line;
+use super::client::RepairClient;
 use crate::actors::replication::Drain;
 use crate::base::feature::Feature;
 use crate::cluster::partition_set::PartitionSet;
@@ -46,14 +46,15 @@ impl SyncActor {
         };
         self.standby_since.get_or_insert(self.clock.uptime());
         for peer in self.planner.polls(&self.view, standby) {
-            let (line, view) = (Line::new(peer, self.replication.clone(), self.counters.clone()), self.view.clone());
-            let reply = async move { poll(&line, &view).await };
+            let (client, view) =
+                (RepairClient::new(peer, self.replication.clone(), self.counters.clone()), self.view.clone());
+            let reply = async move { poll(&client, &view).await };
             ctx.spawn(reply.into_actor(self).map(move |backlog, sync, ctx| {
                 let now = sync.clock.unix_ms();
                 sync.planner.polled(standby, peer, backlog, now);
                 if sync.is_cache() {
                     sync.planner.resynchronise_missed(&sync.view);
-                    sync.act(ctx);
+                    sync.run_planner(ctx);
                 }
                 sync.planner.update_standby(&sync.view, now);
             }));
@@ -66,12 +67,12 @@ impl SyncActor {
     }
 }
 
-async fn poll(line: &Line, view: &View) -> Option<Backlog> {
-    if !view.peer_supports(line.peer(), Feature::Backlog) {
-        line.ask(&Ask::Ping).await.ok()?;
+async fn poll(client: &RepairClient, view: &View) -> Option<Backlog> {
+    if !view.peer_supports(client.peer(), Feature::Backlog) {
+        client.ask(&Ask::Ping).await.ok()?;
         return Some(Backlog { missed: PartitionSet::FULL, drained: true, behind: false });
     }
-    let payload = line.ask(&Ask::Backlog(view.peer(view.me)?.member.id.as_str())).await.ok()?;
+    let payload = client.ask(&Ask::Backlog(view.peer(view.me)?.member.id.as_str())).await.ok()?;
     match frame::decode(&payload).ok()? {
         Native::Answer { answer: Answer::Backlog { missed, drained, behind }, .. } => {
             Some(Backlog { missed: PartitionSet::from_bytes(missed.try_into().ok()?), drained, behind })

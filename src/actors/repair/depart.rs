@@ -8,7 +8,7 @@ use actix::prelude::*;
 use futures_util::future::try_join_all;
 
 use super::SyncActor;
-use super::line::Ended;
+use super::client::RepairAborted;
 use crate::actors::replication::Drain;
 use crate::actors::ring::Depart;
 use crate::actors::store;
@@ -21,7 +21,7 @@ const DRAIN_MAX: Duration = Duration::from_secs(2);
 /// The result of the check.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub(super) struct Looked {
+pub(super) struct DepartureChecked {
     is_empty: bool,
 }
 
@@ -35,13 +35,13 @@ impl SyncActor {
         let (local, me) = (self.local.clone(), ctx.address());
         actix::spawn(async move {
             let is_empty = is_empty(&local, peers).await.unwrap_or(false);
-            me.do_send(Looked { is_empty });
+            me.do_send(DepartureChecked { is_empty });
         });
     }
 }
 
 /// Returns true if the stores are empty and all `peers` have acknowledged every write.
-async fn is_empty(local: &Local, peers: BTreeSet<PeerIx>) -> Result<bool, Ended> {
+async fn is_empty(local: &Local, peers: BTreeSet<PeerIx>) -> Result<bool, RepairAborted> {
     let stats = try_join_all(local.stores.iter().map(|store| store.send(store::AskStats))).await?;
     if stats.iter().any(|stats| !stats.filled.is_empty()) {
         return Ok(false);
@@ -51,12 +51,12 @@ async fn is_empty(local: &Local, peers: BTreeSet<PeerIx>) -> Result<bool, Ended>
     Ok(drained.iter().all(|drained| *drained == peers))
 }
 
-impl Handler<Looked> for SyncActor {
+impl Handler<DepartureChecked> for SyncActor {
     type Result = ();
 
-    fn handle(&mut self, looked: Looked, _: &mut Self::Context) {
+    fn handle(&mut self, checked: DepartureChecked, _: &mut Self::Context) {
         self.departing = false;
-        if looked.is_empty {
+        if checked.is_empty {
             self.ring.do_send(Depart);
         }
     }

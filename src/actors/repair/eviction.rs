@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 
-use super::line::Ended;
+use super::client::RepairAborted;
 use super::session::Session;
 use crate::actors::store::{SetAges, Superseded};
 use crate::base::feature::Feature;
 use crate::base::hlc::Version;
 use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;
-use crate::cluster::settle::is_witness;
+use crate::cluster::watermark::is_witness;
 use crate::protocol::native::{Answer, Ask, Key, Message, frame};
 
 impl Session {
@@ -20,12 +20,12 @@ impl Session {
         partition: Partition,
         copies: Vec<(Bytes, Version)>,
         agreed: bool,
-    ) -> Result<bool, Ended> {
+    ) -> Result<bool, RepairAborted> {
         if copies.is_empty() || !self.holds.contains(partition) || !is_witness(&self.view, partition, self.view.me) {
             return Ok(true);
         }
         let stale = self.local.store_of(partition).send(Superseded(copies)).await?;
-        let is_supported = self.view.peer_supports(self.line.peer(), Feature::Horizons);
+        let is_supported = self.view.peer_supports(self.client.peer(), Feature::Horizons);
         // An older release adopts a GC watermark by itself, but never applies the horizon of a cache.
         if stale.is_empty() || self.evicts && !is_supported {
             return Ok(true);
@@ -34,7 +34,7 @@ impl Session {
             return Ok(false);
         }
         let keys = stale.iter().map(|(key, version)| (Key(key), *version)).collect();
-        self.line.confirm(&Ask::Discard { keys, deleted: !self.evicts }).await?;
+        self.client.confirm(&Ask::Discard { keys, deleted: !self.evicts }).await?;
         Ok(true)
     }
 
@@ -50,21 +50,21 @@ impl Session {
     /// The partitions for which [`Self::is_first_copy`] holds. They are repaired even if their digests are equal,
     /// because entries loaded from disk are evicted in the wrong order until they have their ages. Fails while it is
     /// unknown whether the peer can send those.
-    pub(super) fn first_copies(&self, among: PartitionSet) -> Result<PartitionSet, Ended> {
+    pub(super) fn first_copies(&self, among: PartitionSet) -> Result<PartitionSet, RepairAborted> {
         let partitions: PartitionSet = among.iter().filter(|partition| self.is_first_copy(*partition)).collect();
-        let features = self.view.peer(self.line.peer()).and_then(|peer| self.view.features.get(&peer.member));
-        if partitions.is_empty() || features.is_some() { Ok(partitions) } else { Err(Ended) }
+        let features = self.view.peer(self.client.peer()).and_then(|peer| self.view.features.get(&peer.member));
+        if partitions.is_empty() || features.is_some() { Ok(partitions) } else { Err(RepairAborted) }
     }
 
     /// Adopts the peer's eviction order of a partition.
-    pub(super) async fn copy_ages(&self, partition: Partition) -> Result<(), Ended> {
-        if !self.view.peer_supports(self.line.peer(), Feature::SharedReads) || injected_bug!(UnsharedReads) {
+    pub(super) async fn copy_ages(&self, partition: Partition) -> Result<(), RepairAborted> {
+        if !self.view.peer_supports(self.client.peer(), Feature::SharedReads) || injected_bug!(UnsharedReads) {
             return Ok(());
         }
         for page in 0..=u16::MAX {
-            let payload = self.line.ask(&Ask::Ages { partition: partition.0, page }).await?;
+            let payload = self.client.ask(&Ask::Ages { partition: partition.0, page }).await?;
             let Message::Answer { answer: Answer::Counts(ages), .. } = frame::decode(&payload)? else {
-                return Err(Ended);
+                return Err(RepairAborted);
             };
             if ages.is_empty() {
                 break;

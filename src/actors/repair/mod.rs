@@ -1,14 +1,14 @@
 //! The anti-entropy repair actor. It executes the steps that `cluster::sync` plans, with at most one session per peer.
 
-mod bring;
 mod catch_up;
+mod client;
 mod depart;
 mod disk_watch;
 mod eviction;
-mod line;
 mod quorum_gc;
+mod reconcile;
 mod session;
-mod settle;
+mod watermark;
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -21,7 +21,7 @@ use tokio::sync::Semaphore;
 use crate::actors::replication::{Diverged, Repair, Replication};
 use crate::actors::ring::{Holds, RingActor};
 use crate::actors::runtime::clock::Clock;
-use crate::actors::runtime::settings::Live;
+use crate::actors::runtime::settings::RuntimeSettings;
 use crate::actors::runtime::view::ViewChanged;
 use crate::actors::store;
 use crate::actors::store::shards::Local;
@@ -34,14 +34,14 @@ use crate::cluster::view::{PeerIx, View};
 use crate::disk::{Disk, Watchdog};
 
 pub(crate) use self::catch_up::AskBacklog;
-use self::line::Line;
+use self::client::RepairClient;
 use self::session::Session;
-pub use self::settle::{Settle, Settles};
+pub use self::watermark::{CommitWatermark, ProposeWatermark};
 
 /// Interval between planner ticks.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const TICK_EVERY: Duration = Duration::from_millis(100);
 /// Ticks between polls of the stores for non-empty partitions.
-const FILLED_EVERY_LOOKS: u32 = 20;
+const FILLED_EVERY_TICKS: u32 = 20;
 /// Maximum wait for hinted handoff before a session, which leaves less to repair. After it, both run concurrently.
 const HANDOVER_FIRST_MAX: Duration = Duration::from_secs(2);
 
@@ -70,7 +70,7 @@ pub struct SyncStats {
 /// A peer requests repair locks. Returns the partitions granted, which it holds until its next request.
 #[derive(Message, Debug)]
 #[rtype(result = "PartitionSet")]
-pub struct Visit {
+pub struct LockForRepair {
     /// The requesting member.
     pub node: NodeId,
     /// The partitions to lock. An empty set releases the locks.
@@ -82,7 +82,7 @@ pub struct Visit {
 #[rtype(result = "PartitionSet")]
 struct Choose {
     peer: PeerIx,
-    apart: PartitionSet,
+    divergent: PartitionSet,
 }
 
 #[derive(Message)]
@@ -109,12 +109,12 @@ pub struct SyncActor {
     local: Local,
     replication: Addr<Replication>,
     ring: Addr<RingActor>,
-    live: Arc<Live>,
+    live: Arc<RuntimeSettings>,
     disk: Option<Disk>,
     watchdog: Watchdog,
     filled: PartitionSet,
     unsettled: PartitionSet,
-    looks: u32,
+    ticks: u32,
     /// The total clock correction, and the standby, at the last tick.
     clock_moved_ms: i64,
     last_standby: Option<u64>,
@@ -138,7 +138,7 @@ impl SyncActor {
         clock: Clock,
         local: Local,
         (replication, ring): (Addr<Replication>, Addr<RingActor>),
-        live: Arc<Live>,
+        live: Arc<RuntimeSettings>,
         disk: Option<Disk>,
     ) -> Self {
         Self {
@@ -153,7 +153,7 @@ impl SyncActor {
             watchdog: Watchdog::default(),
             filled: PartitionSet::EMPTY,
             unsettled: PartitionSet::EMPTY,
-            looks: 0,
+            ticks: 0,
             clock_moved_ms: clock.moved_ms(),
             last_standby: None,
             standby_since: None,
@@ -169,9 +169,9 @@ impl SyncActor {
         self.live.memory_bytes_max() > 0 && self.live.evicts()
     }
 
-    fn look(&mut self, ctx: &mut Context<Self>) {
-        self.looks = self.looks.wrapping_add(1);
-        if self.looks.is_multiple_of(FILLED_EVERY_LOOKS) {
+    fn tick(&mut self, ctx: &mut Context<Self>) {
+        self.ticks = self.ticks.wrapping_add(1);
+        if self.ticks.is_multiple_of(FILLED_EVERY_TICKS) {
             let (stores, me) = (self.local.stores.clone(), ctx.address());
             actix::spawn(async move {
                 let stats =
@@ -186,18 +186,18 @@ impl SyncActor {
         }
         self.watch_disk();
         self.catch_up(ctx);
-        self.act(ctx);
-        ctx.run_later(LOOK_EVERY, Self::look);
+        self.run_planner(ctx);
+        ctx.run_later(TICK_EVERY, Self::tick);
     }
 
-    fn act(&mut self, ctx: &mut Context<Self>) {
+    fn run_planner(&mut self, ctx: &mut Context<Self>) {
         self.planner.set_keeps(self.disk.as_ref().is_none_or(|disk| !disk.is_failed()));
         for step in self.planner.steps(&self.view, (&self.filled, &self.unsettled), self.clock.unix_ms()) {
-            self.take(step, ctx);
+            self.run_step(step, ctx);
         }
     }
 
-    fn take(&mut self, step: Step, ctx: &mut Context<Self>) {
+    fn run_step(&mut self, step: Step, ctx: &mut Context<Self>) {
         match step {
             Step::Claim { partitions, founding } => {
                 self.ring.do_send(Holds { partitions, founding, lapses: self.planner.lapses() });
@@ -210,21 +210,21 @@ impl SyncActor {
             }
             Step::Settle(partitions) => self.propose(partitions, ctx),
             Step::Depart => self.depart(ctx),
-            Step::Unsettle => self.local.stores.iter().for_each(|store| store.do_send(store::Unsettle)),
+            Step::Unsettle => self.local.stores.iter().for_each(|store| store.do_send(store::ResetWatermarks)),
             Step::Lapse(partitions) => {
-                self.local.stores.iter().for_each(|store| store.do_send(store::Lapse(partitions)));
+                self.local.stores.iter().for_each(|store| store.do_send(store::MarkStale(partitions)));
             }
             Step::Compare(peer, partitions) => {
                 let Some(me) = self.view.peer(self.view.me) else { return };
                 let session = Session {
                     me: (ctx.address(), me.member.id.clone()),
-                    line: Line::new(peer, self.replication.clone(), self.counters.clone()),
+                    client: RepairClient::new(peer, self.replication.clone(), self.counters.clone()),
                     clock: self.clock,
                     local: self.local.clone(),
                     evicts: self.is_cache(),
                     foreign: self.planner.foreign(),
                     holds: self.view.held_by(peer),
-                    marks: self.view.marks(&partitions),
+                    route_fingerprint: self.view.marks(&partitions),
                     pace: self.pace.clone(),
                     view: self.view.clone(),
                     copied: self.copied.clone(),
@@ -253,7 +253,7 @@ impl Actor for SyncActor {
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.set_mailbox_capacity(super::MAILBOX);
         ctx.run_interval(quorum_gc::TICK, Self::tick_gc);
-        self.look(ctx);
+        self.tick(ctx);
     }
 }
 
@@ -281,27 +281,27 @@ impl Handler<SessionOver> for SyncActor {
     type Result = ();
 
     fn handle(&mut self, over: SessionOver, ctx: &mut Self::Context) {
-        for (partition, came_to) in over.compared {
-            self.planner.compared(over.peer, partition, came_to);
+        for (partition, outcome) in over.compared {
+            self.planner.compared(over.peer, partition, outcome);
         }
         self.planner.session_over(&self.view, over.peer, &over.end, self.clock.unix_ms());
         // More partitions may be due before the next tick.
-        ctx.run_later(Duration::from_millis(REST_MS_MIN), Self::act);
+        ctx.run_later(Duration::from_millis(REST_MS_MIN), Self::run_planner);
     }
 }
 
 impl Handler<Choose> for SyncActor {
     type Result = MessageResult<Choose>;
 
-    fn handle(&mut self, Choose { peer, apart }: Choose, _: &mut Self::Context) -> Self::Result {
-        MessageResult(self.planner.choose(&self.view, peer, &apart, self.clock.unix_ms()))
+    fn handle(&mut self, Choose { peer, divergent }: Choose, _: &mut Self::Context) -> Self::Result {
+        MessageResult(self.planner.choose(&self.view, peer, &divergent, self.clock.unix_ms()))
     }
 }
 
-impl Handler<Visit> for SyncActor {
-    type Result = MessageResult<Visit>;
+impl Handler<LockForRepair> for SyncActor {
+    type Result = MessageResult<LockForRepair>;
 
-    fn handle(&mut self, visit: Visit, _: &mut Self::Context) -> Self::Result {
+    fn handle(&mut self, visit: LockForRepair, _: &mut Self::Context) -> Self::Result {
         let partitions = if self.repair_delay().is_some() { PartitionSet::EMPTY } else { visit.partitions };
         MessageResult(self.planner.visited(&self.view, &visit.node, partitions, self.clock.unix_ms()))
     }
@@ -331,3 +331,8 @@ impl Handler<AskStats> for SyncActor {
         })
     }
 }
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::{CommitWatermark as Settle, LockForRepair as Visit, ProposeWatermark as Settles};

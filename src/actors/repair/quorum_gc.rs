@@ -7,12 +7,12 @@ use actix::prelude::*;
 use futures_util::future::{join_all, try_join_all};
 
 use super::SyncActor;
-use super::line::Line;
-use crate::actors::store::{NeedingGc, Settle};
+use super::client::RepairClient;
+use crate::actors::store::{AdvanceWatermark, NeedingGc};
 use crate::base::hlc::Version;
 use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;
-use crate::cluster::settle::quorum_up_to;
+use crate::cluster::watermark::quorum_up_to;
 use crate::protocol::native::Ask;
 
 /// How often collections are started and completed.
@@ -34,7 +34,9 @@ impl SyncActor {
             let Some(peers) = self.planner.gc_peers(&self.view, partition) else { return false };
             let is_repaired = peers.iter().all(|peer| self.planner.is_in_sync(&self.view, partition, *peer));
             if is_repaired {
-                self.local.store_of(partition).do_send(Settle { partitions: [partition].into_iter().collect(), up_to });
+                self.local
+                    .store_of(partition)
+                    .do_send(AdvanceWatermark { partitions: [partition].into_iter().collect(), up_to });
             }
             !is_repaired
         });
@@ -55,8 +57,8 @@ impl SyncActor {
         let due: Vec<_> = due.filter_map(|p| Some((p, self.planner.gc_peers(&self.view, p)?))).collect();
         let peers: BTreeSet<_> = due.iter().flat_map(|(_, peers)| peers).copied().collect();
         let checks = try_join_all(peers.into_iter().map(|peer| {
-            let line = Line::new(peer, self.replication.clone(), self.counters.clone());
-            async move { line.confirm(&Ask::CheckClock(now)).await }
+            let client = RepairClient::new(peer, self.replication.clone(), self.counters.clone());
+            async move { client.confirm(&Ask::CheckClock(now)).await }
         }));
         ctx.spawn(checks.into_actor(self).map(move |checked, sync, _| {
             if checked.is_err() {

@@ -14,23 +14,24 @@ use actix::prelude::*;
 use futures_util::StreamExt;
 use tokio::sync::Semaphore;
 
-use super::bring::Bring;
-use super::line::{Ended, Line};
+use super::client::{RepairAborted, RepairClient};
+use super::reconcile::Reconciler;
 use super::{Choose, SyncActor};
 use crate::actors::runtime::clock::Clock;
 use crate::actors::store::shards::{Local, remix};
-use crate::actors::store::{self, AskPrints, AskSums};
+use crate::actors::store::{self, AskFingerprints, AskRangeDigests};
 use crate::base::counters::Counter;
 use crate::base::hlc::Version;
 use crate::base::id::NodeId;
 use crate::base::slot::{PARTITIONS, Partition};
 use crate::cluster::partition_set::PartitionSet;
-use crate::cluster::settle::{RepairRules, Standing, is_witness};
 use crate::cluster::sync::{Compared, SessionEnd};
 use crate::cluster::view::View;
+use crate::cluster::watermark::{RepairRules, Watermarks, is_witness};
 use crate::protocol::native::frame;
 use crate::protocol::native::{
-    Answer, Ask, Digests, Key, Message as Native, PartitionDigest, PrintsOf, Roots, SUM_BYTES, Scope, SumsOf,
+    Answer, Ask, Digests, EntryFingerprints, Key, Message as Native, PartitionDigest, RangeDigests, Roots, SUM_BYTES,
+    Scope,
 };
 use crate::storage::{Differing, Job, Ranges, Unmatched, Walk, pair};
 
@@ -43,7 +44,7 @@ const WIDTHS: [u16; 2] = [PARTITIONS, 16];
 pub(super) struct Session {
     /// The repair actor and this node's ID.
     pub(super) me: (Addr<SyncActor>, NodeId),
-    pub(super) line: Line,
+    pub(super) client: RepairClient,
     pub(super) clock: Clock,
     pub(super) local: Local,
     /// Whether this node evicts keys.
@@ -53,7 +54,7 @@ pub(super) struct Session {
     /// Partitions that the peer holds.
     pub(super) holds: PartitionSet,
     /// The combined route fingerprint of the compared partitions.
-    pub(super) marks: u32,
+    pub(super) route_fingerprint: u32,
     /// The node-wide permit for bulk transfers.
     pub(super) pace: Rc<Semaphore>,
     /// The cluster view when the session began.
@@ -94,8 +95,8 @@ impl Found {
         self.differing(partition, Compared::default());
     }
 
-    fn differing(&mut self, partition: Partition, came_to: Compared) {
-        self.compared.push((partition, came_to));
+    fn differing(&mut self, partition: Partition, outcome: Compared) {
+        self.compared.push((partition, outcome));
         self.end.failed.remove(partition);
     }
 }
@@ -106,46 +107,46 @@ impl Session {
         let begun = self.clock.uptime();
         let mut found = Found { end: SessionEnd { failed: partitions, ..SessionEnd::default() }, ..Found::default() };
         // After an error, the unrepaired partitions remain in `failed`.
-        let _ = self.bring_together(partitions, &mut found).await;
+        let _ = self.repair(partitions, &mut found).await;
         let took = self.clock.uptime().saturating_sub(begun);
         found.end.took_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
         found.end.refused |= !found.agreed;
-        found.compared.iter_mut().for_each(|(_, came_to)| came_to.agreed = found.agreed);
+        found.compared.iter_mut().for_each(|(_, outcome)| outcome.agreed = found.agreed);
         (found.compared, found.end)
     }
 
-    async fn bring_together(&self, partitions: PartitionSet, found: &mut Found) -> Result<(), Ended> {
+    async fn repair(&self, partitions: PartitionSet, found: &mut Found) -> Result<(), RepairAborted> {
         let first_copies = self.first_copies(partitions)?;
-        let mut apart = partitions;
+        let mut divergent = partitions;
         for width in WIDTHS {
-            if !apart.is_empty() && (width == WIDTHS[0] || apart.count() > 1) {
+            if !divergent.is_empty() && (width == WIDTHS[0] || divergent.count() > 1) {
                 let agreed;
-                (apart, agreed) = self.compare_roots(apart, width).await?;
+                (divergent, agreed) = self.compare_roots(divergent, width).await?;
                 found.agreed |= agreed;
             }
         }
-        apart = apart.union(&first_copies);
-        for partition in partitions.difference(&apart).iter() {
-            self.line.count(Counter::SyncsEqual, 1);
+        divergent = divergent.union(&first_copies);
+        for partition in partitions.difference(&divergent).iter() {
+            self.client.count(Counter::SyncsEqual, 1);
             found.equal(partition);
         }
-        if apart.is_empty() {
+        if divergent.is_empty() {
             return Ok(());
         }
-        let chosen = self.me.0.send(Choose { peer: self.line.peer(), apart }).await?;
-        found.end.put_off = apart.difference(&chosen);
+        let chosen = self.me.0.send(Choose { peer: self.client.peer(), divergent }).await?;
+        found.end.put_off = divergent.difference(&chosen);
         found.end.failed = chosen;
         found.end.refused = chosen.is_empty();
         if chosen.is_empty() {
             return Ok(());
         }
-        let brought = self.bring_chosen(chosen, found).await;
+        let repaired = self.repair_chosen(chosen, found).await;
         // Release the peer's repair locks instead of letting them expire.
         self.ask_digests(PartitionSet::EMPTY).await?;
-        brought
+        repaired
     }
 
-    async fn bring_chosen(&self, chosen: PartitionSet, found: &mut Found) -> Result<(), Ended> {
+    async fn repair_chosen(&self, chosen: PartitionSet, found: &mut Found) -> Result<(), RepairAborted> {
         let pairs = self.pairs(chosen, found.agreed).await?;
         let answered: PartitionSet = pairs.iter().map(|pair| pair.partition).collect();
         let refused = chosen.difference(&answered);
@@ -154,57 +155,63 @@ impl Session {
         found.end.refused = !refused.is_empty();
         let (equal, differ): (Vec<Pair>, Vec<Pair>) =
             pairs.into_iter().partition(|pair| pair.is_equal() && !self.is_first_copy(pair.partition));
-        self.line.count(Counter::SyncsEqual, equal.len());
+        self.client.count(Counter::SyncsEqual, equal.len());
         equal.iter().for_each(|pair| found.equal(pair.partition));
         let sessions = differ.into_iter().map(async |pair| {
-            self.line.count(Counter::SyncsDifferent, 1);
-            self.compare(pair).await.map(|came_to| (pair.partition, came_to))
+            self.client.count(Counter::SyncsDifferent, 1);
+            self.compare(pair).await.map(|outcome| (pair.partition, outcome))
         });
         let mut sessions = futures_util::stream::iter(sessions).buffer_unordered(PARTITIONS_AT_ONCE);
         while let Some(compared) = sessions.next().await {
-            let (partition, came_to) = compared?;
-            found.differing(partition, came_to);
+            let (partition, outcome) = compared?;
+            found.differing(partition, outcome);
         }
         Ok(())
     }
 
     fn salt(&self) -> u32 {
-        remix(self.clock.unix_ms() ^ u64::from(self.line.peer().0) << 48) as u32
+        remix(self.clock.unix_ms() ^ u64::from(self.client.peer().0) << 48) as u32
     }
 
     /// Returns the partitions in groups whose digests differ, and whether the route fingerprints match.
-    async fn compare_roots(&self, partitions: PartitionSet, width: u16) -> Result<(PartitionSet, bool), Ended> {
+    async fn compare_roots(&self, partitions: PartitionSet, width: u16) -> Result<(PartitionSet, bool), RepairAborted> {
         let salt = self.salt();
         let sums = self.local.roots(partitions, self.evicts, (usize::from(width), salt)).await?;
         let bits = partitions.to_bytes();
-        let ask =
-            Ask::Roots(Roots { partitions: &bits, recent: self.evicts, salt, width, marks: self.marks, sums: &sums });
-        let (compared, apart, agreed) = self.ask_apart(&ask).await?;
+        let ask = Ask::Roots(Roots {
+            partitions: &bits,
+            recent: self.evicts,
+            salt,
+            width,
+            marks: self.route_fingerprint,
+            sums: &sums,
+        });
+        let (compared, divergent, agreed) = self.ask_divergent(&ask).await?;
         if compared * SUM_BYTES != sums.len() {
-            return Err(Ended);
+            return Err(RepairAborted);
         }
         let all: Vec<Partition> = partitions.iter().collect();
-        let groups = (0..).zip(all.chunks(usize::from(width))).filter(|(n, _)| apart.contains(n));
+        let groups = (0..).zip(all.chunks(usize::from(width))).filter(|(n, _)| divergent.contains(n));
         Ok((groups.flat_map(|(_, group)| group).copied().collect(), agreed))
     }
 
-    async fn ask_apart(&self, ask: &Ask<'_>) -> Result<(usize, Vec<u32>, bool), Ended> {
-        let payload = self.line.ask(ask).await?;
+    async fn ask_divergent(&self, ask: &Ask<'_>) -> Result<(usize, Vec<u32>, bool), RepairAborted> {
+        let payload = self.client.ask(ask).await?;
         match frame::decode(&payload)? {
-            Native::Answer { answer: Answer::Apart { compared, apart, agreed }, .. } => {
-                Ok((compared as usize, apart, agreed))
+            Native::Answer { answer: Answer::Apart { compared, apart: divergent, agreed }, .. } => {
+                Ok((compared as usize, divergent, agreed))
             }
-            _ => Err(Ended),
+            _ => Err(RepairAborted),
         }
     }
 
-    async fn ask_digests(&self, partitions: PartitionSet) -> Result<Vec<Option<PartitionDigest>>, Ended> {
+    async fn ask_digests(&self, partitions: PartitionSet) -> Result<Vec<Option<PartitionDigest>>, RepairAborted> {
         let (bits, node) = (partitions.to_bytes(), self.me.1.as_str());
         let ask = Ask::Digests(Digests { node, partitions: &bits, recent: self.evicts });
-        let payload = self.line.ask(&ask).await?;
+        let payload = self.client.ask(&ask).await?;
         match frame::decode(&payload)? {
             Native::Answer { answer: Answer::Digests(theirs), .. } => Ok(theirs),
-            _ => Err(Ended),
+            _ => Err(RepairAborted),
         }
     }
 
@@ -212,17 +219,17 @@ impl Session {
     ///
     /// A key missing at the peer implies a delete only if the peer holds the partition. A restarted bootstrap node
     /// briefly considers itself standalone and reports a watermark that covers data it lacks.
-    async fn pairs(&self, partitions: PartitionSet, agreed: bool) -> Result<Vec<Pair>, Ended> {
+    async fn pairs(&self, partitions: PartitionSet, agreed: bool) -> Result<Vec<Pair>, RepairAborted> {
         let ours = self.local.digests(partitions, self.evicts).await?;
         let theirs = self.ask_digests(partitions).await?;
         if ours.len() != theirs.len() {
-            return Err(Ended);
+            return Err(RepairAborted);
         }
         let pair = |((partition, ours), theirs): ((Partition, PartitionDigest), Option<PartitionDigest>)| {
             let mut theirs = theirs?;
             // A watermark that was set without this node is the only record of the deletes that it missed.
             let is_binding = theirs.settled.is_horizon()
-                && (self.holds.contains(partition) || is_witness(&self.view, partition, self.line.peer()));
+                && (self.holds.contains(partition) || is_witness(&self.view, partition, self.client.peer()));
             if !(is_binding || agreed && self.holds.contains(partition)) {
                 theirs.settled = theirs.settled.min(ours.settled);
             }
@@ -231,9 +238,9 @@ impl Session {
         Ok(ours.into_iter().zip(theirs).filter_map(pair).collect())
     }
 
-    async fn compare(&self, Pair { partition, ours, theirs, agreed }: Pair) -> Result<Compared, Ended> {
+    async fn compare(&self, Pair { partition, ours, theirs, agreed }: Pair) -> Result<Compared, RepairAborted> {
         let store = self.local.store_of(partition);
-        let standing = Standing {
+        let standing = Watermarks {
             ours: ours.settled,
             theirs: theirs.settled,
             evicts: self.evicts,
@@ -246,15 +253,15 @@ impl Session {
         let has_horizon = ours.evicted > Version::ZERO && is_witness(&self.view, partition, self.view.me);
         let rules = RepairRules {
             standing,
-            peer_is_witness: agreed && is_witness(&self.view, partition, self.line.peer()),
+            peer_is_witness: agreed && is_witness(&self.view, partition, self.client.peer()),
             backfills: is_first_copy && !has_horizon,
         };
-        let takes_over = theirs.settled > ours.settled;
-        if takes_over {
-            store.send(store::Guard(partition, theirs.settled)).await?;
+        let adopts_watermark = theirs.settled > ours.settled;
+        if adopts_watermark {
+            store.send(store::SetWriteFence(partition, theirs.settled)).await?;
         }
-        let bring = Bring {
-            line: &self.line,
+        let reconciler = Reconciler {
+            client: &self.client,
             clock: self.clock,
             local: &self.local,
             partition,
@@ -262,33 +269,33 @@ impl Session {
             is_foreign: self.foreign.contains(partition),
             pace: &self.pace,
         };
-        bring.level_floors(ours.floor, theirs.floor).await?;
-        let mut came_to = self.walk(&bring, agreed).await?;
-        if !came_to.incomplete && is_first_copy {
+        reconciler.reconcile_flushes(ours.floor, theirs.floor).await?;
+        let mut outcome = self.walk(&reconciler, agreed).await?;
+        if !outcome.incomplete && is_first_copy {
             store.send(store::RaiseHorizon(partition, rules.peer_horizon())).await?;
-            if came_to.differing > 0 {
+            if outcome.differing > 0 {
                 self.copy_ages(partition).await?;
             }
             self.copied.borrow_mut().insert(partition);
         }
         // After an incomplete repair, leased keys are still missing here, and the watermark would make them look
         // deleted.
-        if takes_over && !came_to.incomplete {
-            came_to.adopted = true;
+        if adopts_watermark && !outcome.incomplete {
+            outcome.adopted = true;
             let partitions = [partition].into_iter().collect();
-            store.send(store::Settle { partitions, up_to: theirs.settled }).await?;
+            store.send(store::AdvanceWatermark { partitions, up_to: theirs.settled }).await?;
         }
-        Ok(came_to)
+        Ok(outcome)
     }
 
     /// Finds and repairs the keys that differ.
-    async fn walk(&self, bring: &Bring<'_>, agreed: bool) -> Result<Compared, Ended> {
-        let (partition, store) = (bring.partition, self.local.store_of(bring.partition));
-        let scope = Scope { salt: self.salt(), above: bring.rules.compared_above() };
+    async fn walk(&self, reconciler: &Reconciler<'_>, agreed: bool) -> Result<Compared, RepairAborted> {
+        let (partition, store) = (reconciler.partition, self.local.store_of(reconciler.partition));
+        let scope = Scope { salt: self.salt(), above: reconciler.rules.compared_above() };
         let mut walk = Walk::new(scope);
         // With different routes the peer may no longer be a holder, so its horizon waits for the next session.
-        let mut came_to = Compared {
-            incomplete: self.evicts && !agreed && bring.rules.standing.evicted.1 > Version::ZERO,
+        let mut outcome = Compared {
+            incomplete: self.evicts && !agreed && reconciler.rules.standing.evicted.1 > Version::ZERO,
             ..Compared::default()
         };
         while let Some(job) = walk.next_job() {
@@ -297,8 +304,8 @@ impl Session {
                 Job::List(ranges, from) => {
                     let differing = self.compare_page((partition, scope), ranges, from, &mut walk).await?;
                     let copies = differing.iter().filter_map(|key| Some((key.key.clone(), key.theirs?))).collect();
-                    came_to.add(bring.together(differing).await?);
-                    came_to.incomplete |= !self.discard_at_peer(partition, copies, agreed).await?;
+                    outcome.add(reconciler.reconcile(differing).await?);
+                    outcome.incomplete |= !self.discard_at_peer(partition, copies, agreed).await?;
                 }
             }
         }
@@ -306,9 +313,9 @@ impl Session {
             // A horizon that appeared during the walk applies to the older entries that the walk has skipped.
             let digests =
                 store.send(store::Digests { partitions: [partition].into_iter().collect(), recent: true }).await?;
-            came_to.incomplete |= digests.iter().any(|(_, digest)| digest.evicted > Version::ZERO);
+            outcome.incomplete |= digests.iter().any(|(_, digest)| digest.evicted > Version::ZERO);
         }
-        Ok(came_to)
+        Ok(outcome)
     }
 
     async fn compare_sums(
@@ -317,16 +324,16 @@ impl Session {
         scope: Scope,
         ranges: &Ranges,
         walk: &mut Walk,
-    ) -> Result<(), Ended> {
-        let ask = AskSums { partition, scope, ranges: ranges.clone() };
+    ) -> Result<(), RepairAborted> {
+        let ask = AskRangeDigests { partition, scope, ranges: ranges.clone() };
         let ours = self.local.store_of(partition).send(ask).await?;
         let count = ours.sums.len() / SUM_BYTES;
         let (depth, numbers) = (ranges.depth(), ranges.numbers()[..count].to_vec());
-        let sums = SumsOf { partition: partition.0, scope, depth, ranges: numbers, sums: &ours.sums };
-        let (compared, apart, _) = self.ask_apart(&Ask::Sums(sums)).await?;
-        let mut apart = apart;
-        apart.retain(|at| depth > 4 || at % 2 == 0 || !injected_bug!(SkippedLeaves));
-        walk.compared(ranges, compared.min(count), &apart, ours.entries / count.max(1))?;
+        let sums = RangeDigests { partition: partition.0, scope, depth, ranges: numbers, sums: &ours.sums };
+        let (compared, divergent, _) = self.ask_divergent(&Ask::Sums(sums)).await?;
+        let mut divergent = divergent;
+        divergent.retain(|at| depth > 4 || at % 2 == 0 || !injected_bug!(SkippedLeaves));
+        walk.compared(ranges, compared.min(count), &divergent, ours.entries / count.max(1))?;
         Ok(())
     }
 
@@ -336,12 +343,12 @@ impl Session {
         ranges: Ranges,
         from: u64,
         walk: &mut Walk,
-    ) -> Result<Vec<Differing>, Ended> {
-        let ask = AskPrints { partition, scope, ranges: ranges.clone(), from };
+    ) -> Result<Vec<Differing>, RepairAborted> {
+        let ask = AskFingerprints { partition, scope, ranges: ranges.clone(), from };
         let ours = self.local.store_of(partition).send(ask).await?;
         let payload = self
-            .line
-            .ask(&Ask::Prints(PrintsOf {
+            .client
+            .ask(&Ask::Prints(EntryFingerprints {
                 partition: partition.0,
                 scope,
                 depth: ranges.depth(),
@@ -353,7 +360,7 @@ impl Session {
             .await?;
         let Native::Answer { answer: Answer::Unmatched { versions, lacking, end }, .. } = frame::decode(&payload)?
         else {
-            return Err(Ended);
+            return Err(RepairAborted);
         };
         // Copy the keys so that they do not keep the whole frame in memory.
         let entries = versions.into_iter().map(|(Key(key), version)| (bytes::Bytes::copy_from_slice(key), version));

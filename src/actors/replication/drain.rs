@@ -6,8 +6,8 @@ use std::time::Duration;
 use actix::prelude::*;
 use futures_util::future::join_all;
 
+use super::channel::{self, PeerChannel};
 use super::missed::LacksWrites;
-use super::outlet::{self, Outlet};
 use super::{AwaitReplicas, Diverged, Drain, Replication, WATCH_EVERY};
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::PeerIx;
@@ -22,8 +22,8 @@ impl Replication {
         ctx: &mut Context<Self>,
     ) -> impl Future<Output = Option<PeerIx>> + use<> {
         // A peer without a channel has no outstanding writes.
-        let outlet = self.outlets.entry(peer).or_insert_with(|| Outlet::new(self.outbox_bytes_max));
-        let (drained, handed_over, me) = (outlet.drained(), self.handed_over(peer, ctx), ctx.address());
+        let channel = self.channels.entry(peer).or_insert_with(|| PeerChannel::new(self.outbox_bytes_max));
+        let (drained, handed_over, me) = (channel.drained(), self.handed_over(peer, ctx), ctx.address());
         async move {
             drained.await.ok()?;
             if let Some(handed_over) = handed_over {
@@ -56,7 +56,7 @@ impl Handler<AwaitReplicas> for Replication {
         for peer in routes.iter().flatten().copied().collect::<BTreeSet<PeerIx>>() {
             waits.push(self.delivered(peer, wait.partitions, ctx));
         }
-        Box::pin(outlet::count_drained(routes, waits, wait.replicas, self.clock.monotonic() + wait.timeout))
+        Box::pin(channel::count_drained(routes, waits, wait.replicas, self.clock.monotonic() + wait.timeout))
     }
 }
 
@@ -86,14 +86,14 @@ impl Handler<Drain> for Replication {
         let mut waits = Vec::new();
         for peer in drain.peers {
             // A peer without a channel has no outstanding writes.
-            let outlet = self.outlets.entry(peer).or_insert_with(|| Outlet::new(self.outbox_bytes_max));
-            let partitions = outlet.take_diverged();
+            let channel = self.channels.entry(peer).or_insert_with(|| PeerChannel::new(self.outbox_bytes_max));
+            let partitions = channel.take_diverged();
             if let Some(recipient) = self.diverged.as_ref().filter(|_| !partitions.is_empty()) {
                 recipient.do_send(Diverged { peer, partitions });
             }
             // A peer with pending hints lacks writes even if its outbox is empty.
             if self.hints.pending_for(peer) == 0 {
-                waits.push((peer, outlet.drained()));
+                waits.push((peer, channel.drained()));
             }
         }
         let deadline = self.clock.monotonic() + drain.timeout;

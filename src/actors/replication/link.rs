@@ -13,14 +13,14 @@ use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::sync::mpsc::UnboundedReceiver;
 
-use crate::access::greeting::Unwelcome;
+use crate::access::handshake::HandshakeError;
 use crate::actors::runtime::clock::Clock;
 use crate::base::id::NodeId;
 use crate::base::limits::{CLOCK_AHEAD_MAX, DIAL_TIMEOUT, FRAME_BYTES_MAX};
 use crate::cluster::link::Moment;
 use crate::cluster::view::PeerIx;
 use crate::net::Stream;
-use crate::net::greet::{NoWelcome, greet};
+use crate::net::handshake::{HandshakeFailure, handshake};
 use crate::net::write::write_chunks;
 use crate::protocol::native::PeerHello;
 use crate::protocol::native::assembly::Assembly;
@@ -29,7 +29,7 @@ use crate::protocol::native::frame::FrameError;
 use super::{Identity, Replication};
 
 /// Frames handed to the actor at once, and joined into one write.
-const FRAMES_PER_TURN: usize = 256;
+const FRAMES_PER_WRITE: usize = 256;
 
 /// The target and credentials of a link.
 #[derive(Clone, Debug)]
@@ -75,14 +75,14 @@ pub(super) struct LinkFrames {
 
 /// I/O progress shared with the replication actor.
 #[derive(Debug, Default)]
-pub(super) struct Pulse {
+pub(super) struct LinkActivity {
     /// The last sign of life of the peer.
     alive_at: Cell<Moment>,
     /// Bytes of frames that the kernel has taken.
     written: Cell<u64>,
 }
 
-impl Pulse {
+impl LinkActivity {
     pub(super) fn alive_at(&self) -> Moment {
         self.alive_at.get()
     }
@@ -100,34 +100,39 @@ pub(super) enum LinkEnd {
     #[error(transparent)]
     Frame(#[from] FrameError),
     #[error(transparent)]
-    Unwelcome(#[from] Unwelcome),
+    Handshake(#[from] HandshakeError),
     #[error("peer violated the protocol")]
     Protocol,
     #[error("peer identity mismatch: unexpected node ID or incarnation")]
-    Stranger,
+    IdentityMismatch,
 }
 
-impl From<NoWelcome> for LinkEnd {
-    fn from(error: NoWelcome) -> Self {
+impl From<HandshakeFailure> for LinkEnd {
+    fn from(error: HandshakeFailure) -> Self {
         match error {
-            NoWelcome::Io(error) => Self::Io(error),
-            NoWelcome::Unwelcome(error) => Self::Unwelcome(error),
-            NoWelcome::Http => Self::Protocol,
+            HandshakeFailure::Io(error) => Self::Io(error),
+            HandshakeFailure::Unwelcome(error) => Self::Handshake(error),
+            HandshakeFailure::Http => Self::Protocol,
         }
     }
 }
 
 /// Runs the link to its end; dropping the sender of `frames` ends it.
-pub(super) async fn run(dial: Dial, pulse: Rc<Pulse>, frames: UnboundedReceiver<Bytes>, owner: Addr<Replication>) {
+pub(super) async fn run(
+    dial: Dial,
+    activity: Rc<LinkActivity>,
+    frames: UnboundedReceiver<Bytes>,
+    owner: Addr<Replication>,
+) {
     let (peer, generation) = (dial.peer, dial.generation);
     let opened = tokio::time::timeout(DIAL_TIMEOUT, open(&dial)).await.unwrap_or_else(|_| Err(timed_out()));
     let (was_open, end) = match opened {
         Ok((stream, rest, their_ms)) => {
             if their_ms > dial.clock.unix_ms() + CLOCK_AHEAD_MAX.as_millis() as u64 {
-                dial.clock.doubt();
+                dial.clock.request_check();
             }
             owner.do_send(LinkUp { peer, generation, their_ms, at: dial.clock.uptime() });
-            (true, carry(stream, rest, frames, (&dial, &pulse), &owner).await)
+            (true, carry(stream, rest, frames, (&dial, &activity), &owner).await)
         }
         Err(end) => (false, Err(end)),
     };
@@ -141,27 +146,27 @@ fn timed_out() -> LinkEnd {
 
 async fn open(dial: &Dial) -> Result<(Stream, Assembly, u64), LinkEnd> {
     let me = &dial.identity;
-    let mut stream = me.way().connect(dial.address, Some(&dial.expects), DIAL_TIMEOUT).await?;
+    let mut stream = me.connector().connect(dial.address, Some(&dial.expects), DIAL_TIMEOUT).await?;
     let peer = PeerHello { node: me.node.as_str(), incarnation: me.incarnation, expects: Some(dial.expects.as_str()) };
     let mut rest = BytesMut::new();
-    let greeting = (me.pass(), me.cluster.as_str(), Some(peer));
-    let welcomed = greet(&mut stream, &mut rest, greeting, || {}).await?;
+    let hello = (me.pass(), me.cluster.as_str(), Some(peer));
+    let welcomed = handshake(&mut stream, &mut rest, hello, || {}).await?;
     let expected = welcomed.node == dial.expects.as_str() && welcomed.incarnation == dial.expects_incarnation;
-    if expected { Ok((stream, Assembly::new(rest), welcomed.now_ms)) } else { Err(LinkEnd::Stranger) }
+    if expected { Ok((stream, Assembly::new(rest), welcomed.now_ms)) } else { Err(LinkEnd::IdentityMismatch) }
 }
 
 async fn carry(
     stream: Stream,
     rest: Assembly,
     frames: UnboundedReceiver<Bytes>,
-    (dial, pulse): (&Dial, &Rc<Pulse>),
+    (dial, activity): (&Dial, &Rc<LinkActivity>),
     owner: &Addr<Replication>,
 ) -> Result<(), LinkEnd> {
     let (from, to) = tokio::io::split(stream);
-    let to = Paced { to, pulse: pulse.clone(), clock: dial.clock, waited: false };
+    let to = TrackedWriter { to, activity: activity.clone(), clock: dial.clock, waited: false };
     tokio::select! {
         biased;
-        end = read(from, rest, (dial, pulse), owner) => end,
+        end = read(from, rest, (dial, activity), owner) => end,
         end = write(to, frames) => end,
     }
 }
@@ -169,7 +174,7 @@ async fn carry(
 async fn read(
     mut from: impl AsyncRead + Unpin,
     mut frames: Assembly,
-    (dial, pulse): (&Dial, &Pulse),
+    (dial, activity): (&Dial, &LinkActivity),
     owner: &Addr<Replication>,
 ) -> Result<(), LinkEnd> {
     loop {
@@ -184,13 +189,13 @@ async fn read(
             return Ok(());
         }
         // Any byte counts as activity, because a large frame may take longer than the silence timeout.
-        pulse.alive_at.set(dial.clock.uptime());
+        activity.alive_at.set(dial.clock.uptime());
     }
 }
 
 async fn write(mut to: impl AsyncWrite + Unpin, mut frames: UnboundedReceiver<Bytes>) -> Result<(), LinkEnd> {
-    let mut chunks = Vec::with_capacity(FRAMES_PER_TURN);
-    while frames.recv_many(&mut chunks, FRAMES_PER_TURN).await > 0 {
+    let mut chunks = Vec::with_capacity(FRAMES_PER_WRITE);
+    while frames.recv_many(&mut chunks, FRAMES_PER_WRITE).await > 0 {
         write_chunks(&mut to, &mut chunks).await?;
     }
     Ok(())
@@ -198,26 +203,26 @@ async fn write(mut to: impl AsyncWrite + Unpin, mut frames: UnboundedReceiver<By
 
 /// Tracks write progress. Only a write that had to wait shows that the peer is reading; any other merely filled the
 /// kernel's buffer.
-struct Paced<W> {
+struct TrackedWriter<W> {
     to: W,
-    pulse: Rc<Pulse>,
+    activity: Rc<LinkActivity>,
     clock: Clock,
     waited: bool,
 }
 
-impl<W> Paced<W> {
+impl<W> TrackedWriter<W> {
     fn note(&mut self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         let waited = std::mem::replace(&mut self.waited, written.is_pending());
         let written = ready!(written)?;
-        self.pulse.written.set(self.pulse.written.get() + written as u64);
+        self.activity.written.set(self.activity.written.get() + written as u64);
         if waited {
-            self.pulse.alive_at.set(self.clock.uptime());
+            self.activity.alive_at.set(self.clock.uptime());
         }
         Poll::Ready(Ok(written))
     }
 }
 
-impl<W: AsyncWrite + Unpin> AsyncWrite for Paced<W> {
+impl<W: AsyncWrite + Unpin> AsyncWrite for TrackedWriter<W> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.to).poll_write(cx, buf);
         self.note(written)
@@ -249,14 +254,14 @@ mod tests {
     #[tokio::test]
     async fn a_write_is_a_sign_of_life_only_if_it_had_to_wait() {
         let (near, mut far) = tokio::io::duplex(64);
-        let pulse = Rc::new(Pulse::default());
-        let mut to = Paced { to: near, pulse: pulse.clone(), clock: Clock::os(), waited: false };
+        let activity = Rc::new(LinkActivity::default());
+        let mut to = TrackedWriter { to: near, activity: activity.clone(), clock: Clock::os(), waited: false };
         to.write_all(&[1; 64]).await.expect("there is room");
-        assert_eq!((pulse.written(), pulse.alive_at()), (64, Moment::ZERO), "nobody has read yet");
+        assert_eq!((activity.written(), activity.alive_at()), (64, Moment::ZERO), "nobody has read yet");
         let mut taken = [0; 64];
         let (wrote, read) = tokio::join!(to.write_all(&[2; 10]), far.read_exact(&mut taken));
         assert!(wrote.is_ok() && read.is_ok());
-        assert_eq!(pulse.written(), 74);
-        assert!(pulse.alive_at() > Moment::ZERO);
+        assert_eq!(activity.written(), 74);
+        assert!(activity.alive_at() > Moment::ZERO);
     }
 }

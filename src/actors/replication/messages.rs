@@ -7,7 +7,7 @@ use actix::prelude::*;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use crate::actors::gossip::Doubt;
+use crate::actors::gossip::ProbeMember;
 use crate::base::counters::Counters;
 use crate::base::entry::Entry;
 use crate::base::hlc::Version;
@@ -104,7 +104,7 @@ pub struct CallPeer {
 /// Reports that the clock offset to a peer, or to all peers if `None`, has changed since the handshake.
 #[derive(Message, Clone, Copy, Debug)]
 #[rtype(result = "()")]
-pub struct Mistimed(pub Option<PeerIx>);
+pub struct ClockDrifted(pub Option<PeerIx>);
 
 /// Waits for peers to acknowledge all writes queued so far. Returns the lowest count across the partitions.
 #[derive(Message, Debug)]
@@ -146,7 +146,7 @@ pub struct ReportTo {
     /// Notified of partitions in which a peer may have missed entries.
     pub diverged: Recipient<Diverged>,
     /// Notified of members whose link broke or timed out.
-    pub doubts: Recipient<Doubt>,
+    pub doubts: Recipient<ProbeMember>,
     /// Supplies entries for hinted handoff.
     pub store: Recipient<Peek>,
     /// The store's partitions. Repair also sends entries of other shards; those get no hints, because repair retries by
@@ -201,3 +201,8 @@ pub struct Peek(pub Vec<Bytes>);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("values can't be fetched from disk now")]
 pub struct Unread;
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::ClockDrifted as Mistimed;

@@ -36,7 +36,7 @@ impl Handler<Repair> for Replication {
 
     fn handle(&mut self, repair: Repair, _: &mut Self::Context) {
         let (Repair::Started(peer) | Repair::Finished(peer, _)) = repair;
-        let Some(missed) = self.outlets.get_mut(&peer).map(|outlet| &mut outlet.missed) else { return };
+        let Some(missed) = self.channels.get_mut(&peer).map(|channel| &mut channel.missed) else { return };
         match repair {
             Repair::Started(_) => missed.since_repair_started = PartitionSet::EMPTY,
             Repair::Finished(_, repaired) => {
@@ -55,8 +55,8 @@ impl Handler<LacksWrites> for Replication {
     type Result = Option<bool>;
 
     fn handle(&mut self, LacksWrites(peer, partitions): LacksWrites, _: &mut Self::Context) -> Self::Result {
-        let outlet = self.outlets.get(&peer).filter(|_| self.view.may_answer(peer))?;
-        let unrepaired = outlet.missed.unrepaired.intersection(&partitions);
+        let channel = self.channels.get(&peer).filter(|_| self.view.may_answer(peer))?;
+        let unrepaired = channel.missed.unrepaired.intersection(&partitions);
         Some(unrepaired.iter().any(|partition| self.view.route(partition).replicas().any(|replica| replica == peer)))
     }
 }

@@ -4,12 +4,12 @@
 //!
 //! Each peer is limited to `OUTBOX_BYTES_MAX` plus one batch, and `CALLS_MAX` calls. `max-hints` limits the hints.
 
+mod channel;
 mod drain;
-mod handover;
+mod handoff;
 mod link;
 mod messages;
 mod missed;
-mod outlet;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use actix::prelude::*;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use crate::actors::gossip::Doubt;
+use crate::actors::gossip::ProbeMember;
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::identity::Identity;
 use crate::actors::runtime::view;
@@ -27,7 +27,7 @@ use crate::base::counters::{Counter, Counters};
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::base::slot::Partition;
 use crate::cluster::hints::Hints;
-use crate::cluster::link::{Finding, Moment};
+use crate::cluster::link::{LinkHealth, Moment};
 use crate::cluster::outbox::{Posted, Ticket};
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::tally::{Progress, Tally};
@@ -35,15 +35,15 @@ use crate::cluster::view::{Liveness, Peer, PeerIx, Required, View};
 use crate::protocol::native::Message as Native;
 use crate::protocol::native::frame;
 
+use self::channel::{PeerChannel, Verdict};
 pub(crate) use self::drain::AwaitDelivery;
-pub use self::handover::HandOver;
+pub use self::handoff::HandOver;
 use self::link::{LinkDown, LinkFrames, LinkUp};
 pub use self::messages::*;
 pub(crate) use self::missed::Repair;
-use self::outlet::{Outlet, Verdict};
 
 /// Minimum age of a link before clock drift may close it.
-const GREETED_LATELY: Duration = Duration::from_secs(1);
+const RECONNECT_AGE_MIN: Duration = Duration::from_secs(1);
 /// Interval between link checks while work is outstanding.
 pub(super) const WATCH_EVERY: Duration = Duration::from_millis(40);
 
@@ -61,14 +61,14 @@ pub struct Replication {
     outbox_bytes_max: usize,
     clock: Clock,
     view: Arc<View>,
-    outlets: BTreeMap<PeerIx, Outlet>,
+    channels: BTreeMap<PeerIx, PeerChannel>,
     hints: Hints,
-    hint_waiters: Vec<handover::Waiter>,
+    hint_waiters: Vec<handoff::Waiter>,
     pending: BTreeMap<u64, Pending>,
     next_pending: u64,
     counters: Counters,
     diverged: Option<Recipient<Diverged>>,
-    doubts: Option<Recipient<Doubt>>,
+    probes: Option<Recipient<ProbeMember>>,
     store: Option<(Recipient<Peek>, PartitionSet)>,
     watching: bool,
     flushes_soon: bool,
@@ -82,14 +82,14 @@ impl Replication {
             outbox_bytes_max,
             clock,
             view,
-            outlets: BTreeMap::new(),
+            channels: BTreeMap::new(),
             hints,
             hint_waiters: Vec::new(),
             pending: BTreeMap::new(),
             next_pending: 1,
             counters: Counters::default(),
             diverged: None,
-            doubts: None,
+            probes: None,
             store: None,
             watching: false,
             flushes_soon: false,
@@ -97,16 +97,16 @@ impl Replication {
     }
 
     /// Returns the channel to a peer, dialling if necessary, or `None` if the peer is unreachable.
-    fn outlet(&mut self, peer: PeerIx, ctx: &mut Context<Self>) -> Option<&mut Outlet> {
+    fn channel(&mut self, peer: PeerIx, ctx: &mut Context<Self>) -> Option<&mut PeerChannel> {
         let known = self.view.peer(peer)?;
         let address = known.address?;
-        let outlet = self.outlets.entry(peer).or_insert_with(|| Outlet::new(self.outbox_bytes_max));
-        if !outlet.is_linked() {
+        let channel = self.channels.entry(peer).or_insert_with(|| PeerChannel::new(self.outbox_bytes_max));
+        if !channel.is_linked() {
             let now = self.clock.uptime();
-            if !outlet.may_dial(now) {
+            if !channel.may_dial(now) {
                 return None;
             }
-            let (generation, pulse, frames) = outlet.dial(now);
+            let (generation, activity, frames) = channel.dial(now);
             let dial = link::Dial {
                 identity: self.identity.clone(),
                 clock: self.clock,
@@ -116,16 +116,16 @@ impl Replication {
                 peer,
                 generation,
             };
-            actix::spawn(link::run(dial, pulse, frames, ctx.address()));
+            actix::spawn(link::run(dial, activity, frames, ctx.address()));
         }
         self.watch(ctx);
-        self.outlets.get_mut(&peer)
+        self.channels.get_mut(&peer)
     }
 
     fn post(&mut self, peer: PeerIx, record: &[u8], posted: Posted, now: Moment, ctx: &mut Context<Self>) -> bool {
         // An empty record was omitted because its batch exceeded the outbox size.
         let takes = self.view.may_answer(peer) && !record.is_empty();
-        let taken = takes && self.outlet(peer, ctx).is_some_and(|outlet| outlet.post(record, posted, now));
+        let taken = takes && self.channel(peer, ctx).is_some_and(|channel| channel.post(record, posted, now));
         if taken {
             self.counters.inc(Counter::EntriesSent);
             self.counters.add(Counter::ReplicationBytes, record.len() as u64);
@@ -138,11 +138,11 @@ impl Replication {
     }
 
     fn mark_diverged(&mut self, peer: PeerIx, partition: Partition) {
-        self.outlets.entry(peer).or_insert_with(|| Outlet::new(self.outbox_bytes_max)).mark_diverged(partition);
+        self.channels.entry(peer).or_insert_with(|| PeerChannel::new(self.outbox_bytes_max)).mark_diverged(partition);
     }
 
     /// Records one replica's result, and notifies the waiter once all records are decided.
-    fn settle(&mut self, ticket: Ticket, peer: PeerIx, verdict: Verdict) {
+    fn record_verdict(&mut self, ticket: Ticket, peer: PeerIx, verdict: Verdict) {
         let Some(pending) = self.pending.get_mut(&ticket.tally) else { return };
         let Some((tally, op)) = pending.tallies.get_mut(ticket.op as usize) else { return };
         if tally.progress() != Progress::Pending {
@@ -154,7 +154,7 @@ impl Replication {
                 pending.outcome.newer.push((*op, version));
                 tally.acknowledge(peer)
             }
-            Verdict::Astray => {
+            Verdict::RouteMismatch => {
                 pending.outcome.astray.push(*op);
                 tally.fail(peer)
             }
@@ -181,10 +181,10 @@ impl Replication {
     }
 
     /// Fails records that may not have reached `peer`. Hints never count towards a consistency level.
-    fn lose(&mut self, peer: PeerIx, tickets: impl IntoIterator<Item = Ticket>) {
+    fn fail_tickets(&mut self, peer: PeerIx, tickets: impl IntoIterator<Item = Ticket>) {
         let verdict = if injected_bug!(CountedHint) { Verdict::Merged } else { Verdict::Lost };
         for ticket in tickets {
-            self.settle(ticket, peer, verdict);
+            self.record_verdict(ticket, peer, verdict);
         }
     }
 
@@ -200,12 +200,12 @@ impl Replication {
     }
 
     fn begin_batch(&mut self) {
-        self.outlets.values_mut().for_each(Outlet::begin_batch);
+        self.channels.values_mut().for_each(PeerChannel::begin_batch);
     }
 
     fn flush(&mut self) {
-        for outlet in self.outlets.values_mut() {
-            outlet.flush();
+        for channel in self.channels.values_mut() {
+            channel.flush();
         }
     }
 
@@ -229,24 +229,24 @@ impl Replication {
                 actor.watching = false;
                 let now = actor.clock.uptime();
                 if now > begun + 2 * WATCH_EVERY {
-                    actor.outlets.values_mut().for_each(|outlet| outlet.excuse(now));
+                    actor.channels.values_mut().for_each(|channel| channel.discount_pause(now));
                 }
-                actor.look(now, ctx);
+                actor.check_links(now, ctx);
             });
         }
     }
 
-    fn look(&mut self, now: Moment, ctx: &mut Context<Self>) {
+    fn check_links(&mut self, now: Moment, ctx: &mut Context<Self>) {
         let (mut silent, mut lost) = (Vec::new(), Vec::new());
         let mut outstanding = false;
-        for (peer, outlet) in &mut self.outlets {
-            match outlet.look(now) {
-                Finding::Silent => silent.push(*peer),
-                Finding::Lost => lost.push(*peer),
-                Finding::Fine | Finding::Quiet | Finding::Stalled => {}
+        for (peer, channel) in &mut self.channels {
+            match channel.check(now) {
+                LinkHealth::Silent => silent.push(*peer),
+                LinkHealth::Lost => lost.push(*peer),
+                LinkHealth::Fine | LinkHealth::Quiet | LinkHealth::Stalled => {}
             }
-            outstanding |= outlet.is_waiting();
-            let partitions = outlet.take_diverged();
+            outstanding |= channel.is_waiting();
+            let partitions = channel.take_diverged();
             if !partitions.is_empty()
                 && let Some(recipient) = &self.diverged
             {
@@ -256,7 +256,7 @@ impl Replication {
         for peer in silent {
             self.counters.inc(Counter::LinksSilent);
             tracing::info!(peer = self.name(peer), "link silent");
-            self.doubt(peer);
+            self.request_probe(peer);
         }
         for peer in lost {
             self.break_link(peer, "peer timed out");
@@ -274,35 +274,35 @@ impl Replication {
 
     fn break_link(&mut self, peer: PeerIx, reason: &str) {
         let name = self.name(peer).to_owned();
-        let Some(outlet) = self.outlets.get_mut(&peer).filter(|outlet| outlet.is_linked()) else { return };
-        if outlet.is_open() {
+        let Some(channel) = self.channels.get_mut(&peer).filter(|channel| channel.is_linked()) else { return };
+        if channel.is_open() {
             tracing::info!(peer = name, reason, "link closed");
         } else {
             tracing::debug!(peer = name, reason, "failed to connect to peer");
         }
-        let lost = outlet.close(self.clock.uptime());
-        self.lose(peer, lost.waiting);
-        self.note_lost(peer, &lost.encoded);
+        let lost = channel.close(self.clock.uptime());
+        self.fail_tickets(peer, lost.waiting);
+        self.hint_lost(peer, &lost.encoded);
     }
 
     /// Asks the failure detector to probe `peer` now.
-    fn doubt(&self, peer: PeerIx) {
-        if let (Some(detector), Some(peer)) = (&self.doubts, self.view.peer(peer)) {
-            detector.do_send(Doubt(peer.member.id.clone()));
+    fn request_probe(&self, peer: PeerIx) {
+        if let (Some(detector), Some(peer)) = (&self.probes, self.view.peer(peer)) {
+            detector.do_send(ProbeMember(peer.member.id.clone()));
         }
     }
 
     fn frame(&mut self, peer: PeerIx, payload: Bytes) {
         match frame::decode(&payload) {
             Ok(Native::Acknowledge { sequence, newer, refused }) => {
-                let Some(outlet) = self.outlets.get_mut(&peer) else { return };
-                for (ticket, verdict) in outlet.acknowledged(sequence, &newer, &refused) {
-                    self.settle(ticket, peer, verdict);
+                let Some(channel) = self.channels.get_mut(&peer) else { return };
+                for (ticket, verdict) in channel.acknowledged(sequence, &newer, &refused) {
+                    self.record_verdict(ticket, peer, verdict);
                 }
             }
             Ok(Native::Answer { id, .. } | Native::Forwarded { id, .. }) => {
-                if let Some(outlet) = self.outlets.get_mut(&peer) {
-                    outlet.answered(id, payload);
+                if let Some(channel) = self.channels.get_mut(&peer) {
+                    channel.answered(id, payload);
                 }
             }
             Ok(_) | Err(_) => {
@@ -325,7 +325,7 @@ impl Replication {
             let ticket = Ticket { tally: id, op: u32::try_from(n).expect("pages are bounded") };
             let posted = Posted { partition: record.partition, ticket: Some(ticket) };
             if !self.post(push.peer, &push.bytes[start..record.end], posted, now, ctx) {
-                self.settle(ticket, push.peer, Verdict::Lost);
+                self.record_verdict(ticket, push.peer, Verdict::Lost);
             }
             start = record.end;
         }
@@ -371,8 +371,8 @@ impl Handler<Replicate> for Replication {
                 if self.post(peer, encoded, posted, now, ctx) {
                     continue;
                 }
-                self.lose(peer, ticket);
-                self.note_missed(peer, encoded);
+                self.fail_tickets(peer, ticket);
+                self.hint_missed(peer, encoded);
             }
             start = record.end;
         }
@@ -391,8 +391,8 @@ impl Handler<CallPeer> for Replication {
 
     fn handle(&mut self, call: CallPeer, ctx: &mut Self::Context) -> Self::Result {
         let now = self.clock.uptime();
-        let answer = match self.outlet(call.peer, ctx) {
-            Some(outlet) => outlet.call(&call.call, now),
+        let answer = match self.channel(call.peer, ctx) {
+            Some(channel) => channel.call(&call.call, now),
             None => Err(LinkError::Unreachable),
         };
         Box::pin(async move {
@@ -404,15 +404,15 @@ impl Handler<CallPeer> for Replication {
     }
 }
 
-impl Handler<Mistimed> for Replication {
+impl Handler<ClockDrifted> for Replication {
     type Result = ();
 
     /// Closes links so that a new handshake measures the clock offset, which suspensions and slewing change.
-    fn handle(&mut self, Mistimed(peer): Mistimed, _: &mut Self::Context) {
+    fn handle(&mut self, ClockDrifted(peer): ClockDrifted, _: &mut Self::Context) {
         let now = self.clock.uptime();
-        let links = self.outlets.iter().filter(|(to, _)| peer.is_none_or(|peer| peer == **to));
-        let links = links.filter_map(|(to, outlet)| outlet.open_link(*to, now));
-        for link in links.filter(|link| link.age > GREETED_LATELY).collect::<Vec<_>>() {
+        let links = self.channels.iter().filter(|(to, _)| peer.is_none_or(|peer| peer == **to));
+        let links = links.filter_map(|(to, channel)| channel.open_link(*to, now));
+        for link in links.filter(|link| link.age > RECONNECT_AGE_MIN).collect::<Vec<_>>() {
             self.break_link(link.peer, "clock drift; reconnecting to measure the offset");
         }
     }
@@ -422,15 +422,16 @@ impl Handler<view::ViewChanged> for Replication {
     type Result = ();
 
     fn handle(&mut self, view::ViewChanged(view): view::ViewChanged, ctx: &mut Self::Context) {
-        let life = |view: &View, peer| view.peer(peer).map(|p: &Peer| (p.member.incarnation, p.address));
+        let incarnation_of = |view: &View, peer| view.peer(peer).map(|p: &Peer| (p.member.incarnation, p.address));
         let is_down = |peer| view.peer(peer).is_none_or(|p| p.liveness == Liveness::Down);
-        let is_gone = |peer: &PeerIx| life(&self.view, *peer) != life(&view, *peer) || is_down(*peer);
-        let gone: Vec<PeerIx> = self.outlets.keys().copied().filter(is_gone).collect();
+        let is_gone =
+            |peer: &PeerIx| incarnation_of(&self.view, *peer) != incarnation_of(&view, *peer) || is_down(*peer);
+        let gone: Vec<PeerIx> = self.channels.keys().copied().filter(is_gone).collect();
         self.view = view;
         for peer in gone {
             self.break_link(peer, "the member is down, removed or restarted");
             if self.view.peer(peer).is_none() {
-                self.outlets.remove(&peer);
+                self.channels.remove(&peer);
                 self.hints.forget(peer);
             }
         }
@@ -446,7 +447,7 @@ impl Handler<ReportTo> for Replication {
 
     fn handle(&mut self, to: ReportTo, _: &mut Self::Context) {
         self.diverged = Some(to.diverged);
-        self.doubts = Some(to.doubts);
+        self.probes = Some(to.doubts);
         self.store = Some((to.store, to.partitions));
     }
 }
@@ -463,9 +464,9 @@ impl Handler<AskStats> for Replication {
             hints_pending: self.hints.pending(),
             hints_due: self.living_targets().map(|peer| self.hints.pending_for(peer)).sum(),
             hints_bytes: self.hints.bytes(),
-            outbox_bytes: self.outlets.values().map(Outlet::outbox_bytes).sum(),
-            links: self.outlets.iter().filter_map(|(peer, outlet)| outlet.open_link(*peer, now)).collect(),
-            calls: self.outlets.values().map(Outlet::calls).sum(),
+            outbox_bytes: self.channels.values().map(PeerChannel::outbox_bytes).sum(),
+            links: self.channels.iter().filter_map(|(peer, channel)| channel.open_link(*peer, now)).collect(),
+            calls: self.channels.values().map(PeerChannel::calls).sum(),
         })
     }
 }
@@ -475,8 +476,8 @@ impl Handler<LinkUp> for Replication {
 
     fn handle(&mut self, up: LinkUp, ctx: &mut Self::Context) {
         let now = self.clock.uptime();
-        if let Some(outlet) = self.outlets.get_mut(&up.peer)
-            && outlet.opened(up.generation, (up.their_ms, up.at), now)
+        if let Some(channel) = self.channels.get_mut(&up.peer)
+            && channel.opened(up.generation, (up.their_ms, up.at), now)
         {
             self.counters.inc(Counter::LinksOpened);
             self.hand_over(ctx);
@@ -488,10 +489,10 @@ impl Handler<LinkDown> for Replication {
     type Result = ();
 
     fn handle(&mut self, down: LinkDown, _: &mut Self::Context) {
-        if self.outlets.get(&down.peer).is_some_and(|outlet| outlet.is_generation(down.generation)) {
+        if self.channels.get(&down.peer).is_some_and(|channel| channel.is_generation(down.generation)) {
             self.counters.inc(if down.was_open { Counter::LinksBroken } else { Counter::DialsFailed });
             self.break_link(down.peer, &down.reason);
-            self.doubt(down.peer);
+            self.request_probe(down.peer);
         }
     }
 }
@@ -500,7 +501,7 @@ impl Handler<LinkFrames> for Replication {
     type Result = ();
 
     fn handle(&mut self, sent: LinkFrames, _: &mut Self::Context) {
-        if !self.outlets.get_mut(&sent.peer).is_some_and(|outlet| outlet.heard(sent.generation)) {
+        if !self.channels.get_mut(&sent.peer).is_some_and(|channel| channel.heard(sent.generation)) {
             return;
         }
         for payload in sent.frames {

@@ -22,7 +22,7 @@ const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
     last: Option<(SocketAddr, String)>,
-    said: Option<Instant>,
+    logged_at: Option<Instant>,
 }
 
 impl Refusals {
@@ -43,9 +43,9 @@ impl Refusals {
             tracing::debug!(%from, %error, "failed to fetch membership");
             return;
         }
-        if self.said.is_none_or(|said| now.saturating_duration_since(said) >= REFUSALS_EVERY) {
+        if self.logged_at.is_none_or(|logged_at| now.saturating_duration_since(logged_at) >= REFUSALS_EVERY) {
             tracing::warn!(%from, %error, "cannot add member: peer handshake rejected");
-            self.said = Some(now);
+            self.logged_at = Some(now);
         }
         self.last = Some((from, error.to_string()));
     }
@@ -73,7 +73,7 @@ pub(super) async fn exchange(identity: &Identity, to: SocketAddr, ours: &[u8]) -
         _ => None,
     };
     let exchange = async {
-        identity.dial(to).await?.taking_at_most(MEMBERSHIP_BYTES_MAX).ask(Ask::Membership(ours), theirs).await
+        identity.dial(to).await?.with_frame_limit(MEMBERSHIP_BYTES_MAX).ask(Ask::Membership(ours), theirs).await
     };
     tokio::time::timeout(EXCHANGE_TIMEOUT, exchange).await?
 }

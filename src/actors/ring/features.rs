@@ -45,7 +45,7 @@ impl RingActor {
 }
 
 async fn fetch(identity: Identity, address: SocketAddr) -> Option<FeatureTable> {
-    let mut client = identity.dial(address).await.ok()?.taking_at_most(MEMBERSHIP_BYTES_MAX);
+    let mut client = identity.dial(address).await.ok()?.with_frame_limit(MEMBERSHIP_BYTES_MAX);
     let (id, incarnation) = (client.welcomed.node.parse().ok()?, client.welcomed.incarnation);
     let table = |answer: Answer<'_>| match answer {
         Answer::Admin { status: 200, body } => serde_json::from_slice(body).ok(),

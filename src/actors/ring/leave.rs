@@ -1,7 +1,7 @@
 //! Maintains this node's member record: rejoining, changing weight or zone, and leaving. `cluster::leave` decides
 //! whether the node may leave, and `cluster::sync` when its data has moved.
 //!
-//! A departure is announced to `PULLS_MAX` members at a time, within `FAREWELL_MAX`.
+//! A departure is announced to `PULLS_MAX` members at a time, within `ANNOUNCE_TIMEOUT`.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -10,15 +10,15 @@ use actix::prelude::*;
 use futures_util::StreamExt;
 
 use super::{PULLS_MAX, RingActor, exchange};
-use crate::cluster::leave::{has_heir, may_give_up_share, may_leave};
+use crate::cluster::leave::{has_successor, may_give_up_share, may_leave};
 use crate::cluster::membership::{Member, MemberState};
 use crate::cluster::plan::Share;
 use crate::config::{ConfigError, TOKENS_PER_MEMBER_MAX};
 
 /// Timeout for announcing the departure. Members that miss it learn of it from the others.
-const FAREWELL_MAX: Duration = Duration::from_secs(2);
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Retry delay if the announcement reached no member. The cluster would otherwise wait for this node.
-const FAREWELL_AGAIN: Duration = Duration::from_millis(500);
+const ANNOUNCE_RETRY: Duration = Duration::from_millis(500);
 
 /// Transfers this node's data and then leaves the cluster.
 #[derive(Message, Debug)]
@@ -38,7 +38,7 @@ pub struct Depart;
 /// The number of members that received the departure announcement.
 #[derive(Message, Debug)]
 #[rtype(result = "()")]
-struct Told(usize);
+struct DepartureAnnounced(usize);
 
 /// Changes this node's weight or zone until the process exits.
 #[derive(Message, Debug, Clone)]
@@ -47,7 +47,7 @@ pub struct Reshare(pub Share);
 
 /// The progress of a leave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Wish {
+pub(super) enum LeaveState {
     /// No leave is requested.
     Stay,
     /// Data is being transferred.
@@ -58,15 +58,15 @@ pub(super) enum Wish {
 
 impl RingActor {
     /// Restores this node's joined or leaving state if a merge overwrote it.
-    pub(super) fn stay(&mut self) {
-        if self.wish == Wish::Leave && !has_heir(&self.membership, &self.config.me.id) {
-            self.wish = Wish::Stay;
+    pub(super) fn restore_own_record(&mut self) {
+        if self.leave_state == LeaveState::Leave && !has_successor(&self.membership, &self.config.me.id) {
+            self.leave_state = LeaveState::Stay;
             tracing::warn!("leave cancelled: no other member can take over this node's data");
         }
-        let state = match self.wish {
-            Wish::Stay => MemberState::Joined,
-            Wish::Leave => MemberState::Leaving,
-            Wish::Gone => return,
+        let state = match self.leave_state {
+            LeaveState::Stay => MemberState::Joined,
+            LeaveState::Leave => MemberState::Leaving,
+            LeaveState::Gone => return,
         };
         let known = self.membership.member(&self.config.me.id);
         if known.is_some_and(|known| known.state == state && known.incarnation == self.config.me.incarnation) {
@@ -78,7 +78,7 @@ impl RingActor {
             Ok(false) => {}
             Err(error) => return tracing::error!(%error, "cannot rejoin the ring"),
         }
-        if self.wish == Wish::Leave {
+        if self.leave_state == LeaveState::Leave {
             // Joining reset the state, so mark the node as leaving again.
             let _ = self.membership.leave(&self.config.me.id);
         }
@@ -87,20 +87,20 @@ impl RingActor {
 
 impl RingActor {
     /// Tells every other member that this node is gone.
-    fn say_farewell(&mut self, ctx: &mut Context<Self>) {
+    fn announce_departure(&mut self, ctx: &mut Context<Self>) {
         let others: Vec<_> = self.view.load().others().filter_map(|(_, peer)| peer.address).collect();
         let (identity, ours) = (self.config.identity.clone(), exchange::encode(&self.membership));
         let me = ctx.address();
         actix::spawn(async move {
-            let (identity, ours, told) = (&identity, &ours, &Cell::new(0));
-            let farewells = others.into_iter().map(async |to| {
+            let (identity, ours, notified) = (&identity, &ours, &Cell::new(0));
+            let announcements = others.into_iter().map(async |to| {
                 if exchange::exchange(identity, to, ours).await.is_ok() {
-                    told.update(|told| told + 1);
+                    notified.update(|notified| notified + 1);
                 }
             });
-            let farewells = futures_util::stream::iter(farewells).buffer_unordered(PULLS_MAX).collect::<()>();
-            let _ = tokio::time::timeout(FAREWELL_MAX, farewells).await;
-            me.do_send(Told(told.get()));
+            let announcements = futures_util::stream::iter(announcements).buffer_unordered(PULLS_MAX).collect::<()>();
+            let _ = tokio::time::timeout(ANNOUNCE_TIMEOUT, announcements).await;
+            me.do_send(DepartureAnnounced(notified.get()));
         });
     }
 }
@@ -109,13 +109,13 @@ impl Handler<Leave> for RingActor {
     type Result = Result<(), String>;
 
     fn handle(&mut self, _: Leave, _: &mut Self::Context) -> Self::Result {
-        if self.wish != Wish::Stay {
+        if self.leave_state != LeaveState::Stay {
             return Ok(());
         }
         let id = &self.config.me.id;
         may_leave(&self.view.load(), &self.membership, id).map_err(|stays| stays.to_string())?;
         self.membership.leave(id).map_err(|refused| refused.to_string())?;
-        self.wish = Wish::Leave;
+        self.leave_state = LeaveState::Leave;
         tracing::info!("leaving: transferring data to other members");
         self.publish(true);
         Ok(())
@@ -126,13 +126,13 @@ impl Handler<Stay> for RingActor {
     type Result = Result<(), String>;
 
     fn handle(&mut self, _: Stay, _: &mut Self::Context) -> Self::Result {
-        match self.wish {
-            Wish::Stay => return Ok(()),
-            Wish::Leave => self.wish = Wish::Stay,
-            Wish::Gone => return Err("the node has left".into()),
+        match self.leave_state {
+            LeaveState::Stay => return Ok(()),
+            LeaveState::Leave => self.leave_state = LeaveState::Stay,
+            LeaveState::Gone => return Err("the node has left".into()),
         }
         tracing::info!("leave cancelled on request");
-        self.stay();
+        self.restore_own_record();
         self.publish(true);
         Ok(())
     }
@@ -142,7 +142,7 @@ impl Handler<Reshare> for RingActor {
     type Result = Result<(), String>;
 
     fn handle(&mut self, Reshare(share): Reshare, _: &mut Self::Context) -> Self::Result {
-        if self.wish != Wish::Stay {
+        if self.leave_state != LeaveState::Stay {
             return Err("the node is leaving".into());
         }
         let mut me = self.config.me.clone();
@@ -170,25 +170,25 @@ impl Handler<Depart> for RingActor {
     fn handle(&mut self, _: Depart, ctx: &mut Self::Context) {
         let id = &self.config.me.id;
         let holds = self.membership.member(id).is_some_and(|me| !me.held_now().is_empty());
-        if self.wish != Wish::Leave || holds {
+        if self.leave_state != LeaveState::Leave || holds {
             // The leave was cancelled, or the node holds a partition again.
             return;
         }
         if let Err(error) = self.membership.left(id) {
             return tracing::error!(%error, "cannot leave");
         }
-        self.wish = Wish::Gone;
+        self.leave_state = LeaveState::Gone;
         self.publish(true);
-        self.say_farewell(ctx);
+        self.announce_departure(ctx);
     }
 }
 
-impl Handler<Told> for RingActor {
+impl Handler<DepartureAnnounced> for RingActor {
     type Result = ();
 
-    fn handle(&mut self, Told(others): Told, ctx: &mut Self::Context) {
+    fn handle(&mut self, DepartureAnnounced(others): DepartureAnnounced, ctx: &mut Self::Context) {
         if others == 0 && self.view.load().others().next().is_some() {
-            ctx.run_later(FAREWELL_AGAIN, Self::say_farewell);
+            ctx.run_later(ANNOUNCE_RETRY, Self::announce_departure);
             return;
         }
         tracing::info!(told = others, "left");

@@ -5,7 +5,7 @@
 mod exchange;
 mod features;
 mod leave;
-mod memory;
+mod persist;
 #[cfg(test)]
 mod tests;
 
@@ -29,15 +29,15 @@ use crate::cluster::forget::{Absences, may_forget};
 use crate::cluster::membership::{Member, Membership};
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::ring::Ring;
-use crate::cluster::view::{Cartographer, Liveness, PeerIx, Sighting, View};
+use crate::cluster::view::{Liveness, LivenessReport, PeerIx, View, ViewBuilder};
 use crate::disk::Disk;
 use crate::net::Net;
 use crate::net::client::ClientError;
 
 use self::exchange::Refusals;
-use self::leave::Wish;
+use self::leave::LeaveState;
 pub use self::leave::{Depart, Leave, Reshare, Stay};
-pub use self::memory::{KeepOn, read_membership, record};
+pub use self::persist::{PersistTo, read_membership, record};
 
 /// Maximum concurrent exchanges. A skipped one is triggered again by the next datagram with a different digest.
 const PULLS_MAX: usize = 8;
@@ -64,11 +64,11 @@ pub struct Exchange(pub Vec<u8>);
 /// A liveness update from the failure detector.
 #[derive(Message, Debug)]
 #[rtype(result = "()")]
-pub struct Sighted {
+pub struct LivenessChanged {
     /// The member's ID.
     pub id: NodeId,
     /// The member's state, or `None` if the detector has forgotten it.
-    pub sighting: Option<Sighting>,
+    pub sighting: Option<LivenessReport>,
 }
 
 /// Most of this node's seeds have responded.
@@ -137,12 +137,12 @@ pub struct RingConfig {
 pub struct RingActor {
     config: RingConfig,
     membership: Membership,
-    sightings: BTreeMap<NodeId, Sighting>,
+    liveness_reports: BTreeMap<NodeId, LivenessReport>,
     features: Arc<FeatureTable>,
     absences: Absences,
     /// Members within their [`RETURN_GRACE`].
     returned: BTreeSet<NodeId>,
-    cartographer: Cartographer,
+    view_builder: ViewBuilder,
     ring: Arc<Ring>,
     view: SharedView,
     subscribers: Vec<Recipient<ViewChanged>>,
@@ -154,7 +154,7 @@ pub struct RingActor {
     seeds_met: bool,
     /// How often others have forgotten this node.
     lapses: u32,
-    wish: Wish,
+    leave_state: LeaveState,
     /// Incarnations that are past `forget_after` but cannot be forgotten safely.
     held_back: BTreeSet<(NodeId, u64)>,
     /// Persists the membership, if there is a data directory.
@@ -178,7 +178,7 @@ pub struct OwnMembership {
 /// Rebuilds the view if it is still outdated.
 #[derive(Message)]
 #[rtype(result = "()")]
-struct Redraw;
+struct RebuildView;
 
 /// Sets the recipient of [`OwnMembership`] updates.
 #[derive(Message)]
@@ -189,26 +189,26 @@ pub struct AnnounceThrough(pub Recipient<OwnMembership>);
 ///
 /// # Panics
 /// Panics if `me` is invalid, which configuration checks rule out, or if `membership` has a later incarnation of it.
-pub fn knowing(me: &Member, mut membership: Membership) -> (Membership, Cartographer, View) {
+pub fn initial_view(me: &Member, mut membership: Membership) -> (Membership, ViewBuilder, View) {
     membership.join(me.clone()).expect("a checked configuration makes a valid member");
-    let mut cartographer = Cartographer::new(me.id.clone());
-    let mut view = cartographer.draw(&membership, Arc::new(Ring::build(&membership)), &BTreeMap::new());
+    let mut view_builder = ViewBuilder::new(me.id.clone());
+    let mut view = view_builder.build(&membership, Arc::new(Ring::build(&membership)), &BTreeMap::new());
     view.features = Arc::new(FeatureTable::of(me.id.clone(), me.incarnation, Features::supported()));
-    (membership, cartographer, view)
+    (membership, view_builder, view)
 }
 
 impl RingActor {
-    /// Creates the actor from the results of [`knowing`].
-    pub fn new(config: RingConfig, membership: Membership, cartographer: Cartographer, view: SharedView) -> Self {
+    /// Creates the actor from the results of [`initial_view`].
+    pub fn new(config: RingConfig, membership: Membership, view_builder: ViewBuilder, view: SharedView) -> Self {
         let (ring, features) = (view.load().ring.clone(), view.load().features.clone());
         Self {
             config,
             membership,
-            sightings: BTreeMap::new(),
+            liveness_reports: BTreeMap::new(),
             features,
             absences: Absences::default(),
             returned: BTreeSet::new(),
-            cartographer,
+            view_builder,
             ring,
             view,
             subscribers: Vec::new(),
@@ -218,7 +218,7 @@ impl RingActor {
             refusals: Refusals::default(),
             seeds_met: false,
             lapses: 0,
-            wish: Wish::Stay,
+            leave_state: LeaveState::Stay,
             held_back: BTreeSet::new(),
             disk: None,
             counters: Counters::default(),
@@ -233,7 +233,7 @@ impl RingActor {
             Ok(changes) => {
                 self.counters.inc(Counter::MembershipPulls);
                 if !changes.is_empty() {
-                    self.stay();
+                    self.restore_own_record();
                     // The epoch may be unchanged: an incarnation that is unaware of its predecessor starts at the same
                     // revision.
                     self.publish(!changes.records.is_empty() || changes.floor);
@@ -253,14 +253,14 @@ impl RingActor {
         if ring_changed {
             self.ring = Arc::new(Ring::build(&self.membership));
         }
-        let mut view = self.cartographer.draw(&self.membership, self.ring.clone(), &self.sightings);
+        let mut view = self.view_builder.build(&self.membership, self.ring.clone(), &self.liveness_reports);
         view.seeds_met = self.seeds_met;
         view.lapses = self.lapses;
         view.features = self.features.clone();
         self.returned.iter().for_each(|id| view.ask_last(id));
         let view = Arc::new(view);
         self.view.store(view.clone());
-        self.keep();
+        self.persist();
         for subscriber in &self.subscribers {
             subscriber.do_send(ViewChanged(view.clone()));
         }
@@ -299,10 +299,10 @@ impl RingActor {
     /// Forgets one member that has been down too long. Only the live node with the lowest ID does this, so that delayed
     /// decisions cannot repeatedly undo a rejoin. Forgetting one per tick gives repair a second before quorums shrink
     /// again.
-    fn forget_the_dead(&mut self, _: &mut Context<Self>) {
+    fn forget_down_member(&mut self, _: &mut Context<Self>) {
         let Some(after) = self.config.forget_after else { return };
         let (view, uptime) = (self.view.load_full(), self.config.clock.uptime());
-        self.absences.look(&view, uptime, self.wall_ms());
+        self.absences.tick(&view, uptime, self.wall_ms());
         let first = view.peers().filter(|(_, p)| p.liveness == Liveness::Alive).map(|(_, p)| &p.member.id).min();
         if first != Some(&self.config.me.id) {
             return;
@@ -354,21 +354,21 @@ impl RingActor {
         }
     }
 
-    fn note_sighting(&mut self, id: NodeId, sighting: Option<Sighting>) {
+    fn record_liveness(&mut self, id: NodeId, sighting: Option<LivenessReport>) {
         let is_alive = sighting.is_some_and(|seen| seen.liveness == Liveness::Alive);
-        self.absences.sighted(&id, is_alive, self.config.clock.uptime());
+        self.absences.record_liveness(&id, is_alive, self.config.clock.uptime());
         if is_alive {
             self.held_back.retain(|(known, _)| *known != id);
         }
         match sighting {
-            Some(sighting) => self.sightings.insert(id, sighting),
-            None => self.sightings.remove(&id),
+            Some(sighting) => self.liveness_reports.insert(id, sighting),
+            None => self.liveness_reports.remove(&id),
         };
     }
 }
 
 /// Logs a liveness change. A down member is a warning, because its replicas are unavailable.
-fn log_sighting(node: &NodeId, &Sighting { liveness, address, .. }: &Sighting) {
+fn log_liveness(node: &NodeId, &LivenessReport { liveness, address, .. }: &LivenessReport) {
     if liveness == Liveness::Down {
         tracing::warn!(%node, state = ?liveness, %address, "member");
     } else {
@@ -383,7 +383,7 @@ impl Actor for RingActor {
         ctx.set_mailbox_capacity(super::MAILBOX);
         self.negotiate_features(0, ctx);
         if self.config.forget_after.is_some() {
-            ctx.run_interval(FORGET_EVERY, Self::forget_the_dead);
+            ctx.run_interval(FORGET_EVERY, Self::forget_down_member);
         }
     }
 }
@@ -432,18 +432,18 @@ impl Handler<Exchange> for RingActor {
     }
 }
 
-impl Handler<Sighted> for RingActor {
+impl Handler<LivenessChanged> for RingActor {
     type Result = ();
 
-    fn handle(&mut self, seen: Sighted, ctx: &mut Self::Context) {
-        let before = self.sightings.get(&seen.id).copied();
-        self.note_sighting(seen.id.clone(), seen.sighting);
+    fn handle(&mut self, seen: LivenessChanged, ctx: &mut Self::Context) {
+        let before = self.liveness_reports.get(&seen.id).copied();
+        self.record_liveness(seen.id.clone(), seen.sighting);
         if before == seen.sighting {
             return;
         }
         if let Some(sighting) = seen.sighting {
             let known = self.membership.member(&seen.id).is_some_and(|m| m.incarnation == sighting.incarnation);
-            log_sighting(&seen.id, &sighting);
+            log_liveness(&seen.id, &sighting);
             if let Some(before) = before.filter(|before| before.incarnation == sighting.incarnation)
                 && sighting.liveness == Liveness::Alive
             {
@@ -457,15 +457,15 @@ impl Handler<Sighted> for RingActor {
         // build, and the failure detector shares this thread.
         if !self.is_outdated {
             self.is_outdated = true;
-            ctx.notify(Redraw);
+            ctx.notify(RebuildView);
         }
     }
 }
 
-impl Handler<Redraw> for RingActor {
+impl Handler<RebuildView> for RingActor {
     type Result = ();
 
-    fn handle(&mut self, _: Redraw, _: &mut Self::Context) {
+    fn handle(&mut self, _: RebuildView, _: &mut Self::Context) {
         if self.is_outdated {
             self.publish(false);
         }
@@ -497,7 +497,7 @@ impl Handler<Forget> for RingActor {
         if id == self.config.me.id {
             return Err("a node can't forget itself".into());
         }
-        if self.sightings.get(&id).is_some_and(|seen| seen.liveness == Liveness::Alive) {
+        if self.liveness_reports.get(&id).is_some_and(|seen| seen.liveness == Liveness::Alive) {
             return Err(format!("`{id}` is alive; stop it first"));
         }
         self.membership.forget(&id).map_err(|refused| refused.to_string()).map(|_| self.publish(true))
@@ -529,3 +529,8 @@ impl Handler<AskStats> for RingActor {
         MessageResult(RingStats { counters: self.counters.clone(), refused: self.refusals.last() })
     }
 }
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::{LivenessChanged as Sighted, PersistTo as KeepOn, initial_view as knowing};

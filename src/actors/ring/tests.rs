@@ -3,7 +3,7 @@
 use arc_swap::ArcSwap;
 
 use super::*;
-use crate::cluster::specimen::{id, member};
+use crate::cluster::fixtures::{id, member};
 use crate::net::Net;
 
 /// A node may restart with a different weight before it learns of its previous incarnation.
@@ -11,7 +11,7 @@ use crate::net::Net;
 fn new_incarnation_changes_weight_at_same_epoch() {
     let (former, later) = (member("b"), Member { weight: 3, incarnation: 11, ..member("b") });
     let weights = actix::System::new().block_on(async move {
-        let (membership, cartographer, view) = knowing(&member("a"), Membership::default());
+        let (membership, view_builder, view) = initial_view(&member("a"), Membership::default());
         let view: SharedView = Arc::new(ArcSwap::from_pointee(view));
         let identity = Identity {
             net: Net::Os,
@@ -23,7 +23,7 @@ fn new_incarnation_changes_weight_at_same_epoch() {
         };
         let config =
             RingConfig { identity, clock: Clock::os(), me: member("a"), forget_after: None, departed: Arc::default() };
-        let ring = RingActor::new(config, membership, cartographer, view.clone()).start();
+        let ring = RingActor::new(config, membership, view_builder, view.clone()).start();
         let mut seen = Vec::new();
         for life in [former, later] {
             let mut theirs = Membership::default();

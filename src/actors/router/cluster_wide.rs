@@ -28,10 +28,10 @@ use crate::protocol::request::ClusterOp;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::position;
 
-use super::{Desk, Terms};
+use super::{RequestOptions, RouterContext};
 
 const ATTEMPTS_MAX: u32 = 8;
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// A flush that cannot start within this time is dropped, because the client may have received `applied: unknown` and
 /// written new data. Includes the allowed clock skew.
 const FLUSH_BEGINS_WITHIN: Duration = CLOCK_AHEAD_MAX.saturating_add(Duration::from_millis(200));
@@ -53,7 +53,7 @@ const FLUSH_SHORT: RequestError<'_> = Kind::NoQuorum.maybe_applied("too few repl
 
 /// A request sent to each coordinator.
 #[derive(Clone, Debug)]
-enum Question {
+enum Query {
     Count,
     Keys(Bytes),
     Scan { from: u64, count: usize, pattern: Bytes },
@@ -62,30 +62,30 @@ enum Question {
     Wait { replicas: usize, timeout: Duration },
 }
 
-impl Question {
+impl Query {
     /// Adapts the request to a subset of partitions. Only the first partition of a scan starts at the cursor position.
-    fn about(&self, group: &PartitionSet, first: Option<Partition>) -> Self {
+    fn for_partitions(&self, group: &PartitionSet, first: Option<Partition>) -> Self {
         match self {
             Self::Scan { count, pattern, .. } if group.iter().next() != first => {
                 Self::Scan { from: 0, count: *count, pattern: pattern.clone() }
             }
-            question => question.clone(),
+            query => query.clone(),
         }
     }
 }
 
 /// One coordinator's result.
 #[derive(Debug)]
-enum Found {
+enum QueryResult {
     Count(u64),
     Keys(Vec<Bytes>),
     Pages(Vec<ScannedPage>),
     Flushed,
     /// The flush may have been applied, but too few replicas acknowledged it in time.
-    Short,
+    FlushUnconfirmed,
 }
 
-impl Found {
+impl QueryResult {
     fn pages(self) -> Vec<ScannedPage> {
         if let Self::Pages(pages) = self { pages } else { Vec::new() }
     }
@@ -96,69 +96,69 @@ impl Found {
 struct Unreachable;
 
 /// Answers one request.
-pub(super) async fn answer(desk: &Rc<Desk>, op: ClusterOp, terms: Terms, out: &mut ReplyBuf) {
+pub(super) async fn answer(router: &Rc<RouterContext>, op: ClusterOp, options: RequestOptions, out: &mut ReplyBuf) {
     let unreachable = if matches!(op, ClusterOp::Flush) { FLUSH_UNREACHABLE } else { READ_UNREACHABLE };
     let answered = match op {
         ClusterOp::DbSize => {
-            all(desk, &Question::Count, terms).await.map(|found| out.reply(ReplyRef::Int(sum(&found))))
+            query_all(router, &Query::Count, options).await.map(|found| out.reply(ReplyRef::Int(sum(&found))))
         }
         ClusterOp::Keys { pattern } => {
-            all(desk, &Question::Keys(pattern), terms).await.map(|found| array(&keys_of(found), out))
+            query_all(router, &Query::Keys(pattern), options).await.map(|found| array(&keys_of(found), out))
         }
         ClusterOp::Scan { cursor, pattern, count, nothing, replicas } => {
-            scan(desk, (cursor, replicas), pattern.unwrap_or_default(), count, terms).await.map(|(cursor, keys)| {
+            scan(router, (cursor, replicas), pattern.unwrap_or_default(), count, options).await.map(|(cursor, keys)| {
                 let none = Vec::new();
                 page(cursor, if nothing { &none } else { &keys }, out);
             })
         }
-        ClusterOp::Flush => all(desk, &Question::Flush, terms).await.map(|found| {
-            if found.iter().any(|found| matches!(found, Found::Short)) {
-                refuse(desk, FLUSH_SHORT, out);
+        ClusterOp::Flush => query_all(router, &Query::Flush, options).await.map(|found| {
+            if found.iter().any(|found| matches!(found, QueryResult::FlushUnconfirmed)) {
+                refuse(router, FLUSH_SHORT, out);
             } else {
                 out.reply(ReplyRef::Ok);
             }
         }),
-        ClusterOp::RandomKey => random_key(desk, terms)
+        ClusterOp::RandomKey => random_key(router, options)
             .await
             .map(|key| out.reply(key.as_ref().map_or(ReplyRef::Null, |k| ReplyRef::Bulk(k)))),
         ClusterOp::Wait { replicas, timeout_ms } => {
             let replicas = usize::try_from(replicas.max(0)).unwrap_or(usize::MAX);
             let timeout = if timeout_ms == 0 { WAIT_MAX } else { Duration::from_millis(timeout_ms).min(WAIT_MAX) };
-            let terms = Terms { deadline: desk.clock.monotonic() + timeout + REQUEST_TIMEOUT, ..terms };
-            all(desk, &Question::Wait { replicas, timeout }, terms).await.map(|found| {
-                let least = found.iter().map(|found| if let Found::Count(n) = found { *n } else { 0 }).min();
+            let options = RequestOptions { deadline: router.clock.monotonic() + timeout + REQUEST_TIMEOUT, ..options };
+            query_all(router, &Query::Wait { replicas, timeout }, options).await.map(|found| {
+                let least = found.iter().map(|found| if let QueryResult::Count(n) = found { *n } else { 0 }).min();
                 out.reply(ReplyRef::Int(i64::try_from(least.unwrap_or(0)).unwrap_or(i64::MAX)));
             })
         }
         ClusterOp::CountInSlot(slot) => {
             let mut count = 0;
-            let counted = of_slot(desk, slot, terms, |keys| {
+            let counted = scan_slot(router, slot, options, |keys| {
                 count += keys.count() as i64;
                 true
             });
             counted.await.map(|()| out.reply(ReplyRef::Int(count)))
         }
         ClusterOp::KeysInSlot { slot, count } => {
-            keys_of_slot(desk, slot, count, terms).await.map(|keys| array(&keys, out))
+            keys_of_slot(router, slot, count, options).await.map(|keys| array(&keys, out))
         }
     };
     if let Err(Unreachable) = answered {
-        refuse(desk, unreachable, out);
+        refuse(router, unreachable, out);
     }
 }
 
-fn refuse(desk: &Desk, error: RequestError<'_>, out: &mut ReplyBuf) {
-    desk.count(Counter::NoQuorum, 1);
+fn refuse(router: &RouterContext, error: RequestError<'_>, out: &mut ReplyBuf) {
+    router.count(Counter::NoQuorum, 1);
     out.reply(ReplyRef::Error(error.into()));
 }
 
-fn sum(found: &[Found]) -> i64 {
-    let total: u64 = found.iter().map(|found| if let Found::Count(n) = found { *n } else { 0 }).sum();
+fn sum(found: &[QueryResult]) -> i64 {
+    let total: u64 = found.iter().map(|found| if let QueryResult::Count(n) = found { *n } else { 0 }).sum();
     i64::try_from(total).unwrap_or(i64::MAX)
 }
 
-fn keys_of(found: Vec<Found>) -> Vec<Bytes> {
-    found.into_iter().flat_map(|found| if let Found::Keys(keys) = found { keys } else { Vec::new() }).collect()
+fn keys_of(found: Vec<QueryResult>) -> Vec<Bytes> {
+    found.into_iter().flat_map(|found| if let QueryResult::Keys(keys) = found { keys } else { Vec::new() }).collect()
 }
 
 fn array(keys: &[Bytes], out: &mut ReplyBuf) {
@@ -189,14 +189,14 @@ pub fn cursor_at(key: &[u8]) -> u64 {
 /// Scans from `cursor` (0 to start) until it reaches about `count` keys, the byte limit or `SCAN_MAX`. Reads a quorum
 /// of replicas if `of_replicas` is set, and only the coordinators otherwise.
 async fn scan(
-    desk: &Rc<Desk>,
+    router: &Rc<RouterContext>,
     (cursor, of_replicas): (u64, bool),
     pattern: Bytes,
     count: u64,
-    terms: Terms,
+    options: RequestOptions,
 ) -> Result<(u64, Vec<Bytes>), Unreachable> {
     let partition = u16::try_from(cursor >> POSITION_BITS).unwrap_or(PARTITIONS);
-    let (mut from, begun) = (cursor & ((1 << POSITION_BITS) - 1), desk.clock.monotonic());
+    let (mut from, begun) = (cursor & ((1 << POSITION_BITS) - 1), router.clock.monotonic());
     let mut next = partition;
     let mut keys: Vec<Bytes> = Vec::new();
     let mut bytes = 0;
@@ -205,10 +205,14 @@ async fn scan(
     while next < PARTITIONS {
         let last = next.saturating_add(window).min(PARTITIONS);
         let partitions: PartitionSet = (next..last).map(Partition).collect();
-        let question = Question::Scan { from, count, pattern: pattern.clone() };
+        let query = Query::Scan { from, count, pattern: pattern.clone() };
         let mut pages = match of_replicas {
-            true => replicas::pages(desk, partitions, &question, terms).await?,
-            false => among(desk, partitions, &question, terms).await?.into_iter().flat_map(Found::pages).collect(),
+            true => replicas::pages(router, partitions, &query, options).await?,
+            false => query_partitions(router, partitions, &query, options)
+                .await?
+                .into_iter()
+                .flat_map(QueryResult::pages)
+                .collect(),
         };
         pages.sort_by_key(|page: &ScannedPage| page.partition);
         for page in pages {
@@ -227,7 +231,7 @@ async fn scan(
             }
         }
         from = 0;
-        let is_long = desk.clock.monotonic() > begun + SCAN_MAX;
+        let is_long = router.clock.monotonic() > begun + SCAN_MAX;
         if keys.len() >= count || bytes >= SCAN_BYTES_MAX || is_long {
             break;
         }
@@ -238,19 +242,19 @@ async fn scan(
 }
 
 /// Passes a slot's keys to `more`, one page of its partition at a time, until `more` returns false.
-async fn of_slot(
-    desk: &Rc<Desk>,
+async fn scan_slot(
+    router: &Rc<RouterContext>,
     slot: Slot,
-    terms: Terms,
+    options: RequestOptions,
     mut more: impl FnMut(&mut dyn Iterator<Item = &Bytes>) -> bool,
 ) -> Result<(), Unreachable> {
     let partitions: PartitionSet = [slot.partition()].into_iter().collect();
     let mut next = Some(0);
     while let Some(from) = next {
-        let question = Question::Scan { from, count: SCAN_COUNT_MAX, pattern: Bytes::new() };
+        let query = Query::Scan { from, count: SCAN_COUNT_MAX, pattern: Bytes::new() };
         next = None;
-        for found in among(desk, partitions, &question, terms).await? {
-            let Found::Pages(pages) = found else { continue };
+        for found in query_partitions(router, partitions, &query, options).await? {
+            let QueryResult::Pages(pages) = found else { continue };
             for page in pages {
                 let goes_on = more(&mut page.keys.iter().filter(|key| Slot::of(key) == slot));
                 next = page.next.filter(|_| goes_on);
@@ -261,10 +265,15 @@ async fn of_slot(
 }
 
 /// Returns up to `count` keys of a slot, subject to the scan size limits.
-async fn keys_of_slot(desk: &Rc<Desk>, slot: Slot, count: u64, terms: Terms) -> Result<Vec<Bytes>, Unreachable> {
+async fn keys_of_slot(
+    router: &Rc<RouterContext>,
+    slot: Slot,
+    count: u64,
+    options: RequestOptions,
+) -> Result<Vec<Bytes>, Unreachable> {
     let count = usize::try_from(count).unwrap_or(usize::MAX).min(SCAN_COUNT_MAX);
     let (mut keys, mut bytes) = (Vec::new(), 0);
-    of_slot(desk, slot, terms, |found| {
+    scan_slot(router, slot, options, |found| {
         for key in found.take(count - keys.len()) {
             bytes += key.len();
             // Copy the key, so that it does not keep the whole page in memory.
@@ -277,15 +286,16 @@ async fn keys_of_slot(desk: &Rc<Desk>, slot: Slot, count: u64, terms: Terms) -> 
 }
 
 /// Returns an approximately uniform random key, or `None` if there are no keys. Coordinators are weighted by key count.
-async fn random_key(desk: &Rc<Desk>, terms: Terms) -> Result<Option<Bytes>, Unreachable> {
-    let id = desk.request_id();
+async fn random_key(router: &Rc<RouterContext>, options: RequestOptions) -> Result<Option<Bytes>, Unreachable> {
+    let id = router.request_id();
     let draw = xxhash_rust::xxh3::xxh3_64_with_seed(&id.sequence.to_le_bytes(), id.router);
-    let counted = by_coordinator(desk, PartitionSet::FULL, &Question::Count, terms).await?;
-    let counts: Vec<u64> = counted.iter().map(|(_, found)| if let Found::Count(n) = found { *n } else { 0 }).collect();
+    let counted = by_coordinator(router, PartitionSet::FULL, &Query::Count, options).await?;
+    let counts: Vec<u64> =
+        counted.iter().map(|(_, found)| if let QueryResult::Count(n) = found { *n } else { 0 }).collect();
     let Some((drawn, _)) = counted.get(weighted(&counts, draw)) else { return Ok(None) };
     // Fall back to all partitions if the chosen coordinator's keys have expired.
     for partitions in [*drawn, PartitionSet::FULL] {
-        let keys = keys_of(among(desk, partitions, &Question::RandomKey(remix(draw)), terms).await?);
+        let keys = keys_of(query_partitions(router, partitions, &Query::RandomKey(remix(draw)), options).await?);
         if !keys.is_empty() {
             return Ok(keys.get((draw % keys.len() as u64) as usize).cloned());
         }
@@ -293,46 +303,50 @@ async fn random_key(desk: &Rc<Desk>, terms: Terms) -> Result<Option<Bytes>, Unre
     Ok(None)
 }
 
-async fn all(desk: &Rc<Desk>, question: &Question, terms: Terms) -> Result<Vec<Found>, Unreachable> {
-    among(desk, PartitionSet::FULL, question, terms).await
+async fn query_all(
+    router: &Rc<RouterContext>,
+    query: &Query,
+    options: RequestOptions,
+) -> Result<Vec<QueryResult>, Unreachable> {
+    query_partitions(router, PartitionSet::FULL, query, options).await
 }
 
 /// Asks the coordinators of `partitions`.
-async fn among(
-    desk: &Rc<Desk>,
+async fn query_partitions(
+    router: &Rc<RouterContext>,
     partitions: PartitionSet,
-    question: &Question,
-    terms: Terms,
-) -> Result<Vec<Found>, Unreachable> {
-    let found = by_coordinator(desk, partitions, question, terms).await?;
+    query: &Query,
+    options: RequestOptions,
+) -> Result<Vec<QueryResult>, Unreachable> {
+    let found = by_coordinator(router, partitions, query, options).await?;
     Ok(found.into_iter().map(|(_, found)| found).collect())
 }
 
 /// Queries the coordinators of `partitions`. Returns each result with the partitions that it covers.
 async fn by_coordinator(
-    desk: &Rc<Desk>,
+    router: &Rc<RouterContext>,
     mut partitions: PartitionSet,
-    question: &Question,
-    terms: Terms,
-) -> Result<Vec<(PartitionSet, Found)>, Unreachable> {
+    query: &Query,
+    options: RequestOptions,
+) -> Result<Vec<(PartitionSet, QueryResult)>, Unreachable> {
     let first = partitions.iter().next();
     let mut found = Vec::new();
     for attempt in 0..ATTEMPTS_MAX {
-        let view = desk.view.load_full();
+        let view = router.view.load_full();
         let mut groups: BTreeMap<Option<PeerIx>, PartitionSet> = BTreeMap::new();
         for partition in partitions.iter() {
-            groups.entry(desk.coordinator(view.route(partition))).or_insert(PartitionSet::EMPTY).insert(partition);
+            groups.entry(router.coordinator(view.route(partition))).or_insert(PartitionSet::EMPTY).insert(partition);
         }
-        let asked = groups.into_iter().map(async |(to, group)| {
-            let question = question.about(&group, first);
+        let calls = groups.into_iter().map(async |(to, group)| {
+            let query = query.for_partitions(&group, first);
             let answer = match to {
-                Some(peer) if peer == view.me => here(desk, group, question, terms).await.ok(),
-                Some(peer) => there(desk, peer, group, &question, terms).await,
+                Some(peer) if peer == view.me => query_local(router, group, query, options).await.ok(),
+                Some(peer) => query_peer(router, peer, group, &query, options).await,
                 None => None,
             };
             (group, answer)
         });
-        for (group, answer) in join_all(asked).await {
+        for (group, answer) in join_all(calls).await {
             if let Some(answer) = answer {
                 partitions = partitions.difference(&group);
                 found.push((group, answer));
@@ -341,103 +355,113 @@ async fn by_coordinator(
         if partitions.is_empty() {
             return Ok(found);
         }
-        if desk.clock.monotonic() >= terms.deadline {
+        if router.clock.monotonic() >= options.deadline {
             break;
         }
-        tokio::time::sleep(PAUSE * attempt).await;
+        tokio::time::sleep(RETRY_DELAY * attempt).await;
     }
     Err(Unreachable)
 }
 
-async fn here(desk: &Desk, partitions: PartitionSet, question: Question, terms: Terms) -> Result<Found, Gone> {
-    let local = &desk.local;
-    Ok(match question {
-        Question::Count => Found::Count(local.count(partitions).await?),
-        Question::Keys(pattern) => Found::Keys(local.keys(partitions, &pattern).await?),
-        Question::Scan { from, count, pattern } => Found::Pages(local.scan(partitions, from, count, &pattern).await?),
-        Question::RandomKey(draw) => Found::Keys(local.random_key(partitions, draw).await?.into_iter().collect()),
-        Question::Flush => {
-            if local.flush(partitions, terms.level, UnixMs::MAX).await? {
-                Found::Flushed
+async fn query_local(
+    router: &RouterContext,
+    partitions: PartitionSet,
+    query: Query,
+    options: RequestOptions,
+) -> Result<QueryResult, Gone> {
+    let local = &router.local;
+    Ok(match query {
+        Query::Count => QueryResult::Count(local.count(partitions).await?),
+        Query::Keys(pattern) => QueryResult::Keys(local.keys(partitions, &pattern).await?),
+        Query::Scan { from, count, pattern } => {
+            QueryResult::Pages(local.scan(partitions, from, count, &pattern).await?)
+        }
+        Query::RandomKey(draw) => QueryResult::Keys(local.random_key(partitions, draw).await?.into_iter().collect()),
+        Query::Flush => {
+            if local.flush(partitions, options.level, UnixMs::MAX).await? {
+                QueryResult::Flushed
             } else {
-                Found::Short
+                QueryResult::FlushUnconfirmed
             }
         }
-        Question::Wait { replicas, timeout } => {
-            Found::Count(local.await_replicas(partitions, replicas, timeout).await? as u64)
+        Query::Wait { replicas, timeout } => {
+            QueryResult::Count(local.await_replicas(partitions, replicas, timeout).await? as u64)
         }
     })
 }
 
-async fn there(
-    desk: &Desk,
+async fn query_peer(
+    router: &RouterContext,
     peer: PeerIx,
     partitions: PartitionSet,
-    question: &Question,
-    terms: Terms,
-) -> Option<Found> {
+    query: &Query,
+    options: RequestOptions,
+) -> Option<QueryResult> {
     let bits: [u8; PARTITION_SET_BYTES] = partitions.to_bytes();
     let bits = &bits[..];
-    let ask = match question {
-        Question::Count => Ask::Count(bits),
-        Question::Keys(pattern) => Ask::Keys { partitions: bits, pattern },
-        Question::Scan { from, count, pattern } => {
+    let ask = match query {
+        Query::Count => Ask::Count(bits),
+        Query::Keys(pattern) => Ask::Keys { partitions: bits, pattern },
+        Query::Scan { from, count, pattern } => {
             Ask::Scan { partitions: bits, from: *from, count: u32::try_from(*count).unwrap_or(u32::MAX), pattern }
         }
-        Question::RandomKey(_) => Ask::RandomKey(bits),
-        Question::Flush => {
-            let begin_by = desk.clock.unix_ms() + FLUSH_BEGINS_WITHIN.as_millis() as UnixMs;
-            Ask::Flush { partitions: bits, level: terms.level, begin_by }
+        Query::RandomKey(_) => Ask::RandomKey(bits),
+        Query::Flush => {
+            let begin_by = router.clock.unix_ms() + FLUSH_BEGINS_WITHIN.as_millis() as UnixMs;
+            Ask::Flush { partitions: bits, level: options.level, begin_by }
         }
-        Question::Wait { replicas, timeout } => Ask::Wait {
+        Query::Wait { replicas, timeout } => Ask::Wait {
             partitions: bits,
             replicas: u32::try_from(*replicas).unwrap_or(u32::MAX),
             timeout_ms: u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX),
         },
     };
     let call = CallPeer { peer, call: Call::ask(&ask) };
-    let answer = tokio::time::timeout_at(terms.deadline, desk.replication.send(call)).await.ok()?.ok()?;
+    let answer = tokio::time::timeout_at(options.deadline, router.replication.send(call)).await.ok()?.ok()?;
     match answer {
         Ok(payload) => {
             if matches!(frame::decode(&payload), Ok(Native::Answer { answer: Answer::Failed(CATCHING_UP), .. })) {
-                desk.avoid(peer);
+                router.avoid(peer);
             }
-            found_in(&payload)
+            decode_result(&payload)
         }
         Err(error) => {
             // Congestion does not justify failing over to a second coordinator.
             if error != LinkError::Busy {
-                desk.avoid(peer);
+                router.avoid(peer);
             }
-            unanswered(question, &error)
+            unanswered(query, &error)
         }
     }
 }
 
 /// Returns the result to assume after a link error, or `None` to retry. A flush that may have been applied is not
 /// retried, because that would delete later writes.
-fn unanswered(question: &Question, error: &LinkError) -> Option<Found> {
-    (matches!(question, Question::Flush) && matches!(error, LinkError::Broken { .. })).then_some(Found::Short)
+fn unanswered(query: &Query, error: &LinkError) -> Option<QueryResult> {
+    (matches!(query, Query::Flush) && matches!(error, LinkError::Broken { .. }))
+        .then_some(QueryResult::FlushUnconfirmed)
 }
 
 /// Decodes a peer's response. Returns `None` if the request must be retried.
-fn found_in(payload: &Bytes) -> Option<Found> {
+fn decode_result(payload: &Bytes) -> Option<QueryResult> {
     let own = |keys: Vec<Key<'_>>| keys.into_iter().map(|key| payload.slice_ref(key.0)).collect();
     let Ok(Native::Answer { answer, .. }) = frame::decode(payload) else { return None };
     match answer {
-        Answer::Count(n) => Some(Found::Count(n)),
-        Answer::Keys(keys) => Some(Found::Keys(own(keys))),
+        Answer::Count(n) => Some(QueryResult::Count(n)),
+        Answer::Keys(keys) => Some(QueryResult::Keys(own(keys))),
         Answer::Scanned(pages) => {
             let page = |page: Page<'_>| ScannedPage {
                 partition: Partition(page.partition),
                 keys: own(page.keys),
                 next: page.next,
             };
-            Some(Found::Pages(pages.into_iter().map(page).collect()))
+            Some(QueryResult::Pages(pages.into_iter().map(page).collect()))
         }
-        Answer::Done => Some(Found::Flushed),
+        Answer::Done => Some(QueryResult::Flushed),
         // The coordinator may have applied the flush, so a retry could delete later writes.
-        Answer::Failed(error) if RequestError::parse(error.as_bytes()).kind == Kind::NoQuorum => Some(Found::Short),
+        Answer::Failed(error) if RequestError::parse(error.as_bytes()).kind == Kind::NoQuorum => {
+            Some(QueryResult::FlushUnconfirmed)
+        }
         _ => None,
     }
 }
@@ -449,14 +473,18 @@ mod tests {
 
     #[test]
     fn flush_is_retried_only_if_not_applied() {
-        let heard = |answer| found_in(&frame::to_bytes(&Native::Answer { id: 1, answer }).slice(frame::LENGTH_BYTES..));
-        assert!(matches!(heard(Answer::Done), Some(Found::Flushed)));
-        assert!(matches!(heard(Answer::Failed("NOQUORUM too few, applied: unknown")), Some(Found::Short)));
-        assert!(heard(Answer::Failed(STOPPING)).is_none());
+        let decode =
+            |answer| decode_result(&frame::to_bytes(&Native::Answer { id: 1, answer }).slice(frame::LENGTH_BYTES..));
+        assert!(matches!(decode(Answer::Done), Some(QueryResult::Flushed)));
+        assert!(matches!(
+            decode(Answer::Failed("NOQUORUM too few, applied: unknown")),
+            Some(QueryResult::FlushUnconfirmed)
+        ));
+        assert!(decode(Answer::Failed(STOPPING)).is_none());
         let broken = LinkError::Broken { within: Duration::ZERO };
-        assert!(matches!(unanswered(&Question::Flush, &broken), Some(Found::Short)));
-        assert!(unanswered(&Question::Flush, &LinkError::Unreachable).is_none(), "it was never asked");
-        assert!(unanswered(&Question::Count, &broken).is_none());
-        assert!(matches!(heard(Answer::Keys(vec![Key(b"k")])), Some(Found::Keys(keys)) if keys == ["k"]));
+        assert!(matches!(unanswered(&Query::Flush, &broken), Some(QueryResult::FlushUnconfirmed)));
+        assert!(unanswered(&Query::Flush, &LinkError::Unreachable).is_none(), "it was never asked");
+        assert!(unanswered(&Query::Count, &broken).is_none());
+        assert!(matches!(decode(Answer::Keys(vec![Key(b"k")])), Some(QueryResult::Keys(keys)) if keys == ["k"]));
     }
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
-use crate::actors::replication::{CallPeer, LinkError, Mistimed};
+use crate::actors::replication::{CallPeer, ClockDrifted, LinkError};
 use crate::base::counters::Counter;
 use crate::base::error::{Applied, BUSY, Kind, RequestError};
 use crate::base::id::RequestId;
@@ -20,16 +20,16 @@ use crate::base::op::{Op, OpRef};
 use crate::base::reply::{ReplyRef, ReplySink, Wire};
 use crate::base::slot::Partition;
 use crate::cluster::view::{PeerIx, View};
-use crate::protocol::native::frame::{self, Call, OP_BYTES_BESIDES};
+use crate::protocol::native::frame::{self, Call, OP_OVERHEAD_BYTES};
 use crate::protocol::native::{Forward, Message as Native, Replies};
 use crate::protocol::resp::encode::ReplyBuf;
 
-use super::{Desk, LATE, Ops, Terms, coordinate, errors};
+use super::{LATE, Ops, RequestOptions, RouterContext, coordinate, errors};
 
 /// Maximum routing attempts. With their increasing delays, they outlast a replica failure and a ring change.
 const ATTEMPTS_MAX: u32 = 12;
 /// The retry delay, multiplied by the attempt number.
-const PAUSE: Duration = Duration::from_millis(15);
+const RETRY_DELAY: Duration = Duration::from_millis(15);
 
 /// Bytes of one call, unless a single operation is larger.
 const CALL_BYTES_TARGET: usize = 16 * 1024 * 1024;
@@ -39,172 +39,174 @@ const CALL_OPS_MAX: usize = 4 * BATCH_OPS_MAX;
 /// Initial capacity of a group of operations.
 const GROUP_OPS_USUAL: usize = 16;
 /// Maximum size of an atomic batch: one frame, less space for its header.
-const TOGETHER_BYTES_MAX: usize = FRAME_BYTES_MAX - 4 * 1024;
-const TOO_LARGE_TOGETHER: RequestError<'_> =
+const ATOMIC_BYTES_MAX: usize = FRAME_BYTES_MAX - 4 * 1024;
+const ATOMIC_TOO_LARGE: RequestError<'_> =
     Kind::Command("ERR").error("the keys and values exceed the size limit of an atomic batch, nothing was done");
 
 const IN_DOUBT: RequestError<'_> =
     Kind::NoQuorum.maybe_applied("the link broke, and too few replicas answered a second attempt");
 
 /// The outcome of one attempt for a group of operations.
-enum Met {
+enum AttemptOutcome {
     /// Replies, one per operation.
     Replies(ReplyBuf),
     /// Nothing was applied. Try another replica.
-    Elsewhere,
+    NotApplied,
     /// No response arrived. The operations may have been applied, or may still start before `until`. Retry on another
     /// replica with the same request IDs.
     Unknown { until: Instant },
 }
 
 /// Executes the operations and returns one reply for each.
-pub(super) async fn execute(desk: &Rc<Desk>, mut ops: Ops, terms: Terms) -> ReplyBuf {
+pub(super) async fn execute(router: &Rc<RouterContext>, mut ops: Ops, options: RequestOptions) -> ReplyBuf {
     let total = ops.ops.len();
-    let together = ops.together;
+    let atomic = ops.atomic;
     // A relayed request may have been attempted elsewhere. The client tracks that uncertainty itself.
-    let passed_on_retry = ops.retry;
-    let begun_ms = if terms.start_by.is_some() { ops.begun_ms } else { desk.clock.unix_ms() };
+    let relayed_retry = ops.retry;
+    let begun_ms = if options.start_by.is_some() { ops.begun_ms } else { router.clock.unix_ms() };
     ops.begun_ms = begun_ms;
     // The original index of each pending operation, and whether it may already have been applied.
-    let mut places: Vec<usize> = (0..total).collect();
+    let mut indexes: Vec<usize> = (0..total).collect();
     let mut unknown = vec![false; total];
     let mut done: Vec<(ReplyBuf, Vec<usize>)> = Vec::new();
     for attempt in 0..ATTEMPTS_MAX {
-        let view = desk.view.load_full();
-        let mut begins_until = desk.clock.monotonic();
-        let mut groups = split(desk, &view, std::mem::take(&mut ops), std::mem::take(&mut places), terms.level);
-        for (_, group, places) in &mut groups {
-            group.retry &= passed_on_retry || places.iter().any(|place| unknown[*place]);
+        let view = router.view.load_full();
+        let mut begins_until = router.clock.monotonic();
+        let mut groups = split(router, &view, std::mem::take(&mut ops), std::mem::take(&mut indexes), options.level);
+        for (_, group, indexes) in &mut groups {
+            group.retry &= relayed_retry || indexes.iter().any(|index| unknown[*index]);
         }
-        let asked = groups.into_iter().map(|(to, group, places)| ask(desk, &view, to, (group, places), terms));
-        let results = join_all(asked).await;
-        let is_last = attempt + 1 == ATTEMPTS_MAX || desk.clock.monotonic() + PAUSE >= terms.deadline;
-        for (met, mut group, mut group_places) in results.into_iter().flatten() {
-            match met {
-                Met::Replies(replies) => {
+        let calls =
+            groups.into_iter().map(|(to, group, indexes)| execute_group(router, &view, to, (group, indexes), options));
+        let results = join_all(calls).await;
+        let is_last = attempt + 1 == ATTEMPTS_MAX || router.clock.monotonic() + RETRY_DELAY >= options.deadline;
+        for (outcome, mut group, mut group_indexes) in results.into_iter().flatten() {
+            match outcome {
+                AttemptOutcome::Replies(replies) => {
                     // Retry late operations on the same coordinator: they were not applied, and load does not justify a
                     // failover.
-                    let late = if is_last { Vec::new() } else { late_ones(&replies) };
-                    let doubtful = |n: usize| unknown.get(group_places[n]).is_some_and(|unknown| *unknown);
-                    let replies = with_doubt(replies, doubtful, terms.wire);
+                    let late = if is_last { Vec::new() } else { late_mask(&replies) };
+                    let doubtful = |n: usize| unknown.get(group_indexes[n]).is_some_and(|unknown| *unknown);
+                    let replies = mark_unknown(replies, doubtful, options.wire);
                     if late.is_empty() {
-                        done.push((replies, group_places));
+                        done.push((replies, group_indexes));
                         continue;
                     }
-                    done.extend(without(&late, &replies, &group_places));
-                    keep(&late, &mut group.ops);
-                    keep(&late, &mut group.requests);
-                    keep(&late, &mut group_places);
+                    done.extend(timely_replies(&late, &replies, &group_indexes));
+                    retain_late(&late, &mut group.ops);
+                    retain_late(&late, &mut group.requests);
+                    retain_late(&late, &mut group_indexes);
                 }
-                Met::Elsewhere => {}
-                Met::Unknown { until } => {
+                AttemptOutcome::NotApplied => {}
+                AttemptOutcome::Unknown { until } => {
                     begins_until = begins_until.max(until);
-                    group_places.iter().for_each(|place| unknown[*place] = true);
+                    group_indexes.iter().for_each(|index| unknown[*index] = true);
                 }
             }
             ops.ops.extend(group.ops);
             ops.requests.extend(group.requests);
-            places.extend(group_places);
+            indexes.extend(group_indexes);
         }
         if ops.ops.is_empty() || is_last {
             break;
         }
-        (ops.together, ops.begun_ms) = (together, begun_ms);
-        ops.retry = passed_on_retry || places.iter().any(|place| unknown[*place]);
-        desk.count(Counter::OpsRetried, ops.ops.len() as u64);
+        (ops.atomic, ops.begun_ms) = (atomic, begun_ms);
+        ops.retry = relayed_retry || indexes.iter().any(|index| unknown[*index]);
+        router.count(Counter::OpsRetried, ops.ops.len() as u64);
         if attempt > 0 {
-            tokio::time::sleep(PAUSE * attempt).await;
+            tokio::time::sleep(RETRY_DELAY * attempt).await;
         }
-        if ops.retry && terms.level != Level::One {
+        if ops.retry && options.level != Level::One {
             // The link may have broken before the first attempt's start deadline. Wait for that deadline, after which
             // the first coordinator must check for other attempts.
-            tokio::time::sleep_until(begins_until.min(terms.deadline)).await;
+            tokio::time::sleep_until(begins_until.min(options.deadline)).await;
         }
     }
     if !ops.ops.is_empty() {
-        done.push(give_up(desk, &ops, places, &unknown, terms));
+        done.push(give_up(router, &ops, indexes, &unknown, options));
     }
-    in_order(done, total, terms)
+    in_order(done, total, options)
 }
 
 /// Executes a group on its local or remote coordinator.
-async fn ask(
-    desk: &Rc<Desk>,
+async fn execute_group(
+    router: &Rc<RouterContext>,
     view: &Arc<View>,
     to: Option<PeerIx>,
-    (group, places): (Ops, Vec<usize>),
-    terms: Terms,
-) -> Vec<(Met, Ops, Vec<usize>)> {
+    (group, indexes): (Ops, Vec<usize>),
+    options: RequestOptions,
+) -> Vec<(AttemptOutcome, Ops, Vec<usize>)> {
     match to {
-        None => vec![(Met::Elsewhere, group, places)],
+        None => vec![(AttemptOutcome::NotApplied, group, indexes)],
         Some(peer) if peer == view.me => {
-            let replies = coordinate::all_here(desk, view, group.clone(), terms).await;
-            vec![(Met::Replies(replies), group, places)]
+            let replies = coordinate::execute_local(router, view, group.clone(), options).await;
+            vec![(AttemptOutcome::Replies(replies), group, indexes)]
         }
-        Some(peer) => in_calls(desk, view, peer, (group, places), terms).await,
+        Some(peer) => send_chunked(router, view, peer, (group, indexes), options).await,
     }
 }
 
 /// Groups operations by coordinator, and local ones also by shard. Keeps the order within each group.
 fn split(
-    desk: &Desk,
+    router: &RouterContext,
     view: &View,
     ops: Ops,
-    places: Vec<usize>,
+    indexes: Vec<usize>,
     level: Level,
 ) -> Vec<(Option<PeerIx>, Ops, Vec<usize>)> {
     let mut groups: BTreeMap<(Option<PeerIx>, usize), (Ops, Vec<usize>)> = BTreeMap::new();
     // A transaction's reads cannot be repeated. At `quorum` or `all`, a blind write needs an ID too, because repeating
     // it could overwrite a later write that clients have seen.
-    let all_writes = level != Level::One || ops.rests_on_reads();
+    let all_writes = level != Level::One || ops.depends_on_reads();
     let (total, mut requests) = (ops.ops.len(), ops.requests.into_iter());
-    for (op, place) in ops.ops.into_iter().zip(places) {
+    for (op, index) in ops.ops.into_iter().zip(indexes) {
         let partition = Partition::of(&op.key);
-        let to = desk.coordinator(view.route(partition));
+        let to = router.coordinator(view.route(partition));
         let here = to == Some(view.me);
-        let shard = if here { desk.local.shard_of(partition) } else { 0 };
+        let shard = if here { router.local.shard_of(partition) } else { 0 };
         // Local operations need no ID until they are forwarded.
         let repeats = if all_writes { !op.act.writes() } else { op.act.repeats_safely() };
-        let request = requests.next().flatten().or_else(|| (!here && !repeats).then(|| desk.request_id()));
-        let (group, group_places) = groups.entry((to, shard)).or_insert_with(|| {
-            let room = total.min(GROUP_OPS_USUAL);
-            let (ops, requests) = (Vec::with_capacity(room), Vec::with_capacity(room));
-            (Ops { ops, requests, ..Ops::default() }, Vec::with_capacity(room))
+        let request = requests.next().flatten().or_else(|| (!here && !repeats).then(|| router.request_id()));
+        let (group, group_indexes) = groups.entry((to, shard)).or_insert_with(|| {
+            let capacity = total.min(GROUP_OPS_USUAL);
+            let (ops, requests) = (Vec::with_capacity(capacity), Vec::with_capacity(capacity));
+            (Ops { ops, requests, ..Ops::default() }, Vec::with_capacity(capacity))
         });
         group.ops.push(op);
         group.requests.push(request);
-        group.together = ops.together;
+        group.atomic = ops.atomic;
         group.retry = ops.retry;
         group.begun_ms = ops.begun_ms;
-        group_places.push(place);
+        group_indexes.push(index);
     }
-    groups.into_iter().map(|((to, _), (group, places))| (to, group, places)).collect()
+    groups.into_iter().map(|((to, _), (group, indexes))| (to, group, indexes)).collect()
 }
 
 /// Sends a group as sequential calls of bounded size. The receiver handles calls concurrently, so each must be answered
 /// before the next is sent to keep operations on a key in order.
-async fn in_calls(
-    desk: &Desk,
+async fn send_chunked(
+    router: &RouterContext,
     view: &View,
     peer: PeerIx,
-    (group, places): (Ops, Vec<usize>),
-    terms: Terms,
-) -> Vec<(Met, Ops, Vec<usize>)> {
-    let (together, retry, begun_ms) = (group.together, group.retry, group.begun_ms);
-    let lengths = if together { vec![group.ops.len()] } else { call_lengths(&group.ops) };
-    if together && group.ops.iter().map(op_bytes).sum::<usize>() > TOGETHER_BYTES_MAX {
-        let refusals = errors(terms.wire, group.ops.len(), TOO_LARGE_TOGETHER);
-        return vec![(Met::Replies(refusals), group, places)];
+    (group, indexes): (Ops, Vec<usize>),
+    options: RequestOptions,
+) -> Vec<(AttemptOutcome, Ops, Vec<usize>)> {
+    let (atomic, retry, begun_ms) = (group.atomic, group.retry, group.begun_ms);
+    let lengths = if atomic { vec![group.ops.len()] } else { call_lengths(&group.ops) };
+    if atomic && group.ops.iter().map(op_bytes).sum::<usize>() > ATOMIC_BYTES_MAX {
+        let refusals = errors(options.wire, group.ops.len(), ATOMIC_TOO_LARGE);
+        return vec![(AttemptOutcome::Replies(refusals), group, indexes)];
     }
-    let (mut ops, mut requests, mut places) = (group.ops.into_iter(), group.requests.into_iter(), places.into_iter());
+    let (mut ops, mut requests, mut indexes) = (group.ops.into_iter(), group.requests.into_iter(), indexes.into_iter());
     let mut done = Vec::with_capacity(lengths.len());
     let mut is_answered = true;
     for length in lengths {
         let (ops, requests) = (ops.by_ref().take(length).collect(), requests.by_ref().take(length).collect());
-        let group = Ops { ops, requests, together, retry, begun_ms };
-        let met = if is_answered { send(desk, view, peer, &group, terms).await } else { Met::Elsewhere };
-        is_answered = matches!(&met, Met::Replies(replies) if late_ones(replies).is_empty());
-        done.push((met, group, places.by_ref().take(length).collect()));
+        let group = Ops { ops, requests, atomic, retry, begun_ms };
+        let outcome =
+            if is_answered { send(router, view, peer, &group, options).await } else { AttemptOutcome::NotApplied };
+        is_answered = matches!(&outcome, AttemptOutcome::Replies(replies) if late_mask(replies).is_empty());
+        done.push((outcome, group, indexes.by_ref().take(length).collect()));
     }
     done
 }
@@ -227,19 +229,19 @@ pub(super) fn call_lengths(ops: &[Op]) -> Vec<usize> {
 
 /// Returns an upper bound on an operation's encoded size.
 fn op_bytes(op: &Op) -> usize {
-    op.key.len() + op.value.len() + OP_BYTES_BESIDES
+    op.key.len() + op.value.len() + OP_OVERHEAD_BYTES
 }
 
-async fn send(desk: &Desk, view: &View, peer: PeerIx, group: &Ops, terms: Terms) -> Met {
-    let left = terms.deadline.saturating_duration_since(desk.clock.monotonic());
+async fn send(desk: &RouterContext, view: &View, peer: PeerIx, group: &Ops, options: RequestOptions) -> AttemptOutcome {
+    let left = options.deadline.saturating_duration_since(desk.clock.monotonic());
     let sequence = |request: &Option<RequestId>| request.map_or(0, |request| request.sequence);
     let forward = Forward {
         epoch: view.epoch,
         timeout_ms: u32::try_from(left.as_millis()).unwrap_or(u32::MAX),
-        level: terms.level,
-        wire: terms.wire,
+        level: options.level,
+        wire: options.wire,
         router: group.requests.iter().flatten().next().map_or(desk.id, |request| request.router),
-        together: group.together,
+        together: group.atomic,
         retry: group.retry,
         begun_ms: group.begun_ms,
         ops: group.ops.iter().zip(&group.requests).map(|(op, request)| (sequence(request), borrow(op))).collect(),
@@ -248,35 +250,35 @@ async fn send(desk: &Desk, view: &View, peer: PeerIx, group: &Ops, terms: Terms)
     let sent = desk.clock.monotonic();
     // Preserve a relayed request's start deadline, after which its sender may try another node.
     let wait = |start_by: Instant| start_by.saturating_duration_since(desk.clock.monotonic());
-    let begun_before = terms.start_by.map(|start_by| desk.clock.uptime() + wait(start_by));
+    let begun_before = options.start_by.map(|start_by| desk.clock.uptime() + wait(start_by));
     let call = CallPeer { peer, call: Call::forward(&forward).begun_before(begun_before) };
-    let answer = tokio::time::timeout_at(terms.deadline, desk.replication.send(call)).await;
+    let answer = tokio::time::timeout_at(options.deadline, desk.replication.send(call)).await;
     match answer {
         Ok(Ok(Ok(payload))) => {
-            let met = read(desk, view, peer, &payload, (group.ops.len(), terms));
-            let is_late = matches!(&met, Met::Replies(replies) if !late_ones(replies).is_empty());
-            let had_time = terms.start_by.is_none() && desk.clock.monotonic() < sent + CALL_BEGINS_MAX;
-            if is_late && had_time && terms.level == Level::One {
+            let outcome = read(desk, view, peer, &payload, (group.ops.len(), options));
+            let is_late = matches!(&outcome, AttemptOutcome::Replies(replies) if !late_mask(replies).is_empty());
+            let had_time = options.start_by.is_none() && desk.clock.monotonic() < sent + CALL_BEGINS_MAX;
+            if is_late && had_time && options.level == Level::One {
                 // The call arrived in time, so the estimate of the peer's clock used for its start deadline is wrong.
-                desk.replication.do_send(Mistimed(Some(peer)));
+                desk.replication.do_send(ClockDrifted(Some(peer)));
             }
-            met
+            outcome
         }
         Ok(Ok(Err(LinkError::Broken { within }))) => {
             desk.avoid(peer);
-            Met::Unknown { until: desk.clock.monotonic() + within }
+            AttemptOutcome::Unknown { until: desk.clock.monotonic() + within }
         }
         Ok(Ok(Err(LinkError::Unreachable))) => {
             desk.avoid(peer);
-            Met::Elsewhere
+            AttemptOutcome::NotApplied
         }
         // Congestion does not justify failing over to a second coordinator.
         Ok(Ok(Err(LinkError::Busy))) => {
             desk.count(Counter::Busy, group.ops.len() as u64);
-            Met::Replies(errors(terms.wire, group.ops.len(), BUSY))
+            AttemptOutcome::Replies(errors(options.wire, group.ops.len(), BUSY))
         }
-        Ok(Err(_)) => Met::Elsewhere,
-        Err(_) => Met::Unknown { until: terms.deadline },
+        Ok(Err(_)) => AttemptOutcome::NotApplied,
+        Err(_) => AttemptOutcome::Unknown { until: options.deadline },
     }
 }
 
@@ -285,47 +287,59 @@ fn borrow(op: &Op) -> OpRef<'_> {
 }
 
 /// Decodes the replies from a response frame.
-fn read(desk: &Desk, view: &View, peer: PeerIx, payload: &Bytes, (wanted, terms): (usize, Terms)) -> Met {
+fn read(
+    router: &RouterContext,
+    view: &View,
+    peer: PeerIx,
+    payload: &Bytes,
+    (wanted, options): (usize, RequestOptions),
+) -> AttemptOutcome {
     // The attempt has finished, but its outcome is unknown.
-    let unreadable = || Met::Unknown { until: desk.clock.monotonic() };
+    let unreadable = || AttemptOutcome::Unknown { until: router.clock.monotonic() };
     match frame::decode(payload) {
         Ok(Native::Forwarded { result: Ok(Replies { marks, bytes }), .. }) if marks.len() == wanted => {
-            let mut replies = ReplyBuf::with_room(terms.wire, wanted);
+            let mut replies = ReplyBuf::with_room(options.wire, wanted);
             let mut start = 0;
             for (end, kind) in marks {
                 let Some(reply) = bytes.get(start..end as usize) else { return unreadable() };
                 replies.push_encoded(frame::lend(payload, reply), kind);
                 start = end as usize;
             }
-            Met::Replies(replies)
+            AttemptOutcome::Replies(replies)
         }
         Ok(Native::Forwarded { result: Err(misdirected), .. }) => {
             if misdirected.epoch >= view.epoch {
-                desk.pull_from(peer);
+                router.pull_from(peer);
             }
             // A newer ring will correct the route. Otherwise the peer disagrees about liveness or is behind, so avoid
             // it.
             if misdirected.epoch <= view.epoch {
-                desk.avoid(peer);
+                router.avoid(peer);
             }
-            Met::Elsewhere
+            AttemptOutcome::NotApplied
         }
         _ => unreadable(),
     }
 }
 
 /// Builds errors for operations that no coordinator answered.
-fn give_up(desk: &Desk, ops: &Ops, places: Vec<usize>, unknown: &[bool], terms: Terms) -> (ReplyBuf, Vec<usize>) {
-    let mut replies = ReplyBuf::new(terms.wire);
-    let late = desk.clock.monotonic() + PAUSE >= terms.deadline;
-    desk.count(if late { Counter::Timeout } else { Counter::NoQuorum }, ops.ops.len() as u64);
-    for (op, place) in ops.ops.iter().zip(&places) {
+fn give_up(
+    router: &RouterContext,
+    ops: &Ops,
+    indexes: Vec<usize>,
+    unknown: &[bool],
+    options: RequestOptions,
+) -> (ReplyBuf, Vec<usize>) {
+    let mut replies = ReplyBuf::new(options.wire);
+    let late = router.clock.monotonic() + RETRY_DELAY >= options.deadline;
+    router.count(if late { Counter::Timeout } else { Counter::NoQuorum }, ops.ops.len() as u64);
+    for (op, index) in ops.ops.iter().zip(&indexes) {
         let kind = if late { Kind::Timeout } else { Kind::NoQuorum };
-        let applied = if unknown[*place] && op.act.writes() { Applied::Unknown } else { Applied::No };
+        let applied = if unknown[*index] && op.act.writes() { Applied::Unknown } else { Applied::No };
         let error = kind.error("no replica of the key could be reached").with_outcome(applied);
         replies.reply(ReplyRef::Error(error.into()));
     }
-    (replies, places)
+    (replies, indexes)
 }
 
 /// Returns true if reply `n` reports a missed start deadline.
@@ -334,30 +348,30 @@ fn is_late(replies: &ReplyBuf, n: usize) -> bool {
 }
 
 /// Marks the operations that missed their start deadline; empty if none did. A transaction is late as a whole.
-fn late_ones(replies: &ReplyBuf) -> Vec<bool> {
+fn late_mask(replies: &ReplyBuf) -> Vec<bool> {
     let late: Vec<bool> = (0..replies.replies()).map(|n| is_late(replies, n)).collect();
     if late.contains(&true) { late } else { Vec::new() }
 }
 
 /// Retains the elements that correspond to late operations.
-fn keep<T>(late: &[bool], of: &mut Vec<T>) {
+fn retain_late<T>(late: &[bool], of: &mut Vec<T>) {
     let mut late = late.iter();
     of.retain(|_| late.next() == Some(&true));
 }
 
 /// Returns the replies to operations that were not late, with their original indexes.
-fn without(late: &[bool], replies: &ReplyBuf, places: &[usize]) -> Vec<(ReplyBuf, Vec<usize>)> {
+fn timely_replies(late: &[bool], replies: &ReplyBuf, indexes: &[usize]) -> Vec<(ReplyBuf, Vec<usize>)> {
     let others = (0..replies.replies()).filter(|n| !late[*n]);
     let reply = |n: usize| {
         let mut reply = ReplyBuf::new(replies.wire());
         reply.append(replies, n..n + 1);
-        (reply, vec![places[n]])
+        (reply, vec![indexes[n]])
     };
     others.map(reply).collect()
 }
 
 /// Changes a rejection to `applied: unknown` if an earlier attempt may have been applied.
-fn with_doubt(replies: ReplyBuf, doubtful: impl Fn(usize) -> bool, wire: Wire) -> ReplyBuf {
+fn mark_unknown(replies: ReplyBuf, doubtful: impl Fn(usize) -> bool, wire: Wire) -> ReplyBuf {
     // `applied: yes` reports the outcome of the earlier attempt, so it is passed on.
     let refused =
         |n| replies.error(n).is_some_and(|error| error.kind.is_transient() && error.applied() != Applied::Yes);
@@ -376,19 +390,19 @@ fn with_doubt(replies: ReplyBuf, doubtful: impl Fn(usize) -> bool, wire: Wire) -
 }
 
 /// Puts the groups' replies into the order of the operations.
-pub(super) fn in_order(mut done: Vec<(ReplyBuf, Vec<usize>)>, total: usize, terms: Terms) -> ReplyBuf {
+pub(super) fn in_order(mut done: Vec<(ReplyBuf, Vec<usize>)>, total: usize, options: RequestOptions) -> ReplyBuf {
     if done.len() == 1
-        && let Some((replies, _)) = done.pop_if(|(replies, places)| replies.replies() == total && places.is_sorted())
+        && let Some((replies, _)) = done.pop_if(|(replies, indexes)| replies.replies() == total && indexes.is_sorted())
     {
         return replies;
     }
     let mut at = vec![(0, 0); total];
-    for (group, (replies, places)) in done.iter().enumerate() {
-        for (n, place) in places.iter().take(replies.replies()).enumerate() {
-            at[*place] = (group, n);
+    for (group, (replies, indexes)) in done.iter().enumerate() {
+        for (n, index) in indexes.iter().take(replies.replies()).enumerate() {
+            at[*index] = (group, n);
         }
     }
-    let mut out = ReplyBuf::with_room(terms.wire, total);
+    let mut out = ReplyBuf::with_room(options.wire, total);
     for (group, n) in at {
         out.append(&done[group].0, n..n + 1);
     }
@@ -399,7 +413,7 @@ pub(super) fn in_order(mut done: Vec<(ReplyBuf, Vec<usize>)>, total: usize, term
 mod tests {
     use super::*;
     use crate::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-    use crate::base::op::{Act, Comparison, Deadline, Expiry, SetAnswer, When};
+    use crate::base::op::{Comparison, Expiry, ExpiryTime, OpKind, SetReply, When};
     use proptest::prelude::*;
 
     const EMPTY: Forward<'_> = Forward {
@@ -415,7 +429,7 @@ mod tests {
     };
 
     fn set(value_bytes: usize) -> Op {
-        let act = Act::Set { expiry: Expiry::Clear, when: When::Always, answer: SetAnswer::Done, flags: 0 };
+        let act = OpKind::Set { expiry: Expiry::Clear, when: When::Always, answer: SetReply::Done, flags: 0 };
         Op { key: Bytes::from_static(b"key"), act, value: vec![0; value_bytes].into() }
     }
 
@@ -431,21 +445,21 @@ mod tests {
     #[test]
     fn the_largest_single_operation_fits_a_frame() {
         let op = Op { key: vec![0; KEY_BYTES_MAX].into(), ..set(0) };
-        assert!(op_bytes(&op) + VALUE_BYTES_MAX <= TOGETHER_BYTES_MAX);
+        assert!(op_bytes(&op) + VALUE_BYTES_MAX <= ATOMIC_BYTES_MAX);
     }
 
     #[test]
     fn op_bytes_is_an_upper_bound() {
-        let at = Deadline::At(i64::MIN);
+        let at = ExpiryTime::At(i64::MIN);
         let until =
-            Act::Set { expiry: Expiry::Until(at), when: When::Present, answer: SetAnswer::Old, flags: u32::MAX };
-        let compared = Act::SetIf {
+            OpKind::Set { expiry: Expiry::Until(at), when: When::Present, answer: SetReply::Old, flags: u32::MAX };
+        let compared = OpKind::SetIf {
             expiry: Expiry::Until(at),
             comparison: Comparison::DigestDiffers,
-            answer: SetAnswer::Old,
+            answer: SetReply::Old,
             operand_bytes: u32::MAX,
         };
-        for act in [until, compared, Act::IncrFloat, Act::GetRange { start: i64::MIN, end: i64::MIN }] {
+        for act in [until, compared, OpKind::IncrFloat, OpKind::GetRange { start: i64::MIN, end: i64::MIN }] {
             let op = Op { act, ..set(300) };
             let call = |ops| Call::forward(&Forward { ops, ..EMPTY }).bytes();
             assert!(call(vec![(u64::MAX, borrow(&op))]) - call(Vec::new()) <= op_bytes(&op));
@@ -461,16 +475,16 @@ mod tests {
         };
         let late = || ReplyRef::Error(LATE.into());
         let mixed = replies(&[ReplyRef::Ok, late(), ReplyRef::Error(BUSY.into())]);
-        let which = late_ones(&mixed);
+        let which = late_mask(&mixed);
         assert_eq!(which, [false, true, false]);
-        let others = without(&which, &mixed, &[7, 5, 9]);
-        assert_eq!(others.iter().map(|(_, places)| places[0]).collect::<Vec<_>>(), [7, 9]);
-        let mut places = vec![7, 5, 9];
-        keep(&which, &mut places);
-        assert_eq!(places, [5]);
+        let others = timely_replies(&which, &mixed, &[7, 5, 9]);
+        assert_eq!(others.iter().map(|(_, indexes)| indexes[0]).collect::<Vec<_>>(), [7, 9]);
+        let mut indexes = vec![7, 5, 9];
+        retain_late(&which, &mut indexes);
+        assert_eq!(indexes, [5]);
         let value = format!("-{LATE}");
         assert!(
-            late_ones(&replies(&[ReplyRef::Bulk(value.as_bytes())])).is_empty(),
+            late_mask(&replies(&[ReplyRef::Bulk(value.as_bytes())])).is_empty(),
             "a value is not mistaken for an error"
         );
     }
@@ -480,7 +494,7 @@ mod tests {
         let applied = Kind::NoQuorum.error("reply lost").with_outcome(Applied::Yes);
         let invalid = Kind::Command("ERR").error("not an integer");
         for (error, expected) in [(BUSY, IN_DOUBT), (applied, applied), (invalid, invalid)] {
-            let replies = with_doubt(errors(Wire::Resp2, 1, error), |_| true, Wire::Resp2);
+            let replies = mark_unknown(errors(Wire::Resp2, 1, error), |_| true, Wire::Resp2);
             assert_eq!(replies.error(0), Some(expected));
         }
     }

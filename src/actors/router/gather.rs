@@ -7,35 +7,40 @@ use bytes::Buf;
 
 use crate::base::counters::Counter;
 use crate::base::error::{Kind, RequestError};
-use crate::base::limits::{BATCH_OPS_MAX, BATCH_REPLY_BYTES_MAX, OPS_UNDER_WAY_MAX};
+use crate::base::limits::{BATCH_INFLIGHT_OPS_MAX, BATCH_OPS_MAX, BATCH_REPLY_BYTES_MAX};
 use crate::base::op::Op;
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
-use crate::protocol::request::{ClusterOp, Gather, Request, Several};
+use crate::protocol::request::{ClusterOp, Gather, MultiKeyCommand, Request};
 use crate::protocol::resp::encode::ReplyBuf;
 
-use super::{Desk, Ops, Terms, cluster_wide, errors, forward, lcs, several};
+use super::{Ops, RequestOptions, RouterContext, cluster_wide, errors, forward, lcs, multi_key};
 
 const TOO_LARGE: RequestError<'_> =
     Kind::Busy.error("the replies to one batch are too large, ask for fewer keys at a time, nothing was done");
 const TOO_LATE: RequestError<'_> = Kind::Timeout.not_applied("earlier requests in the batch took too long");
 
 /// Reply bytes produced or copied before yielding to other tasks.
-const TURN_BYTES: usize = 4 * 1024 * 1024;
+const CHUNK_BYTES: usize = 4 * 1024 * 1024;
 /// Minimum operations per chunk. Large values are shared rather than copied, so they are cheap.
-const TURN_OPS_MIN: usize = 16;
+const CHUNK_OPS_MIN: usize = 16;
 
 /// Executes the requests in order, as an atomic batch if they form a transaction.
-pub(super) async fn answer(desk: Rc<Desk>, requests: Vec<Request>, together: bool, terms: Terms) -> ReplyBuf {
-    if !together {
-        return one_by_one(desk, requests, terms).await;
+pub(super) async fn answer(
+    router: Rc<RouterContext>,
+    requests: Vec<Request>,
+    atomic: bool,
+    options: RequestOptions,
+) -> ReplyBuf {
+    if !atomic {
+        return one_by_one(router, requests, options).await;
     }
-    let mut out = ReplyBuf::new(terms.wire);
-    transaction(&desk, requests, terms, &mut out).await;
+    let mut out = ReplyBuf::new(options.wire);
+    transaction(&router, requests, options, &mut out).await;
     out
 }
 
-async fn one_by_one(desk: Rc<Desk>, requests: Vec<Request>, mut terms: Terms) -> ReplyBuf {
-    let mut out = ReplyBuf::new(terms.wire);
+async fn one_by_one(router: Rc<RouterContext>, requests: Vec<Request>, mut options: RequestOptions) -> ReplyBuf {
+    let mut out = ReplyBuf::new(options.wire);
     let mut run = Vec::with_capacity(requests.len());
     for request in requests {
         let Request::Cluster(op) = request else {
@@ -43,38 +48,38 @@ async fn one_by_one(desk: Rc<Desk>, requests: Vec<Request>, mut terms: Terms) ->
             continue;
         };
         // A cluster-wide command must observe all earlier requests and no later ones.
-        answer_run(&desk, std::mem::take(&mut run), terms, &mut out).await;
-        if is_over(&desk, terms, &mut out) {
+        answer_run(&router, std::mem::take(&mut run), options, &mut out).await;
+        if reject_if_over_limit(&router, options, &mut out) {
             continue;
         }
-        let begun = desk.clock.monotonic();
+        let begun = router.clock.monotonic();
         let waits = matches!(op, ClusterOp::Wait { .. });
-        cluster_wide::answer(&desk, op, terms, &mut out).await;
+        cluster_wide::answer(&router, op, options, &mut out).await;
         if waits {
             // Time spent in `WAIT` does not count against the batch deadline.
-            terms.deadline += desk.clock.monotonic() - begun;
+            options.deadline += router.clock.monotonic() - begun;
         }
     }
-    answer_run(&desk, run, terms, &mut out).await;
+    answer_run(&router, run, options, &mut out).await;
     out
 }
 
 /// If the batch has exceeded its reply size limit or deadline, appends an error for the next request and returns true.
-fn is_over(desk: &Desk, terms: Terms, out: &mut ReplyBuf) -> bool {
+fn reject_if_over_limit(router: &RouterContext, options: RequestOptions, out: &mut ReplyBuf) -> bool {
     let (counter, text) = if out.remaining() > BATCH_REPLY_BYTES_MAX {
         (Counter::Busy, TOO_LARGE)
-    } else if desk.clock.monotonic() >= terms.deadline {
+    } else if router.clock.monotonic() >= options.deadline {
         (Counter::Timeout, TOO_LATE)
     } else {
         return false;
     };
-    desk.count(counter, 1);
+    router.count(counter, 1);
     out.reply(ReplyRef::Error(text.into()));
     true
 }
 
 /// Executes key requests and assembles their replies.
-async fn answer_run(desk: &Rc<Desk>, requests: Vec<Request>, terms: Terms, out: &mut ReplyBuf) {
+async fn answer_run(router: &Rc<RouterContext>, requests: Vec<Request>, options: RequestOptions, out: &mut ReplyBuf) {
     let mut work = Work { ops: Vec::with_capacity(requests.len()), shapes: Vec::with_capacity(requests.len()) };
     for request in requests {
         if !matches!(request, Request::Many(Gather::SetAllIfAbsent, _) | Request::Several(_)) {
@@ -82,61 +87,66 @@ async fn answer_run(desk: &Rc<Desk>, requests: Vec<Request>, terms: Terms, out: 
             continue;
         }
         // These rare commands run separately, because their reads must observe all earlier requests.
-        answer_work(desk, std::mem::take(&mut work), terms, out).await;
-        if is_over(desk, terms, out) {
+        answer_work(router, std::mem::take(&mut work), options, out).await;
+        if reject_if_over_limit(router, options, out) {
             continue;
         }
         match request {
-            request if request.partition().is_some() => transaction(desk, vec![request], terms, out).await,
-            Request::Many(_, sets) => several::set_all_apart(desk, sets, terms, out).await,
-            Request::Several(command) => several::apart(desk, *command, terms, out).await,
+            request if request.partition().is_some() => transaction(router, vec![request], options, out).await,
+            Request::Many(_, sets) => multi_key::set_all_cross_partition(router, sets, options, out).await,
+            Request::Several(command) => multi_key::execute_cross_partition(router, *command, options, out).await,
             Request::One(_) | Request::Cluster(_) => unreachable!("handled above"),
         }
     }
-    answer_work(desk, work, terms, out).await;
+    answer_work(router, work, options, out).await;
 }
 
-async fn answer_work(desk: &Rc<Desk>, work: Work, terms: Terms, out: &mut ReplyBuf) {
-    let replies = execute(desk, work.ops, terms, out.remaining()).await;
-    if out.replies() == 0 && work.shapes.iter().all(|shape| matches!(shape.made, Made::Plain)) {
+async fn answer_work(router: &Rc<RouterContext>, work: Work, options: RequestOptions, out: &mut ReplyBuf) {
+    let replies = execute(router, work.ops, options, out.remaining()).await;
+    if out.replies() == 0 && work.shapes.iter().all(|shape| matches!(shape.assembly, Assembly::Plain)) {
         // Fast path: single-key replies need no assembly.
         return out.append_all(replies);
     }
-    dress(desk, &replies, &work.shapes, terms, out).await;
+    assemble(router, &replies, &work.shapes, options, out).await;
 }
 
 /// Answers a transaction.
-async fn transaction(desk: &Rc<Desk>, requests: Vec<Request>, terms: Terms, out: &mut ReplyBuf) {
+async fn transaction(router: &Rc<RouterContext>, requests: Vec<Request>, options: RequestOptions, out: &mut ReplyBuf) {
     let mut work = Work::default();
     requests.into_iter().for_each(|request| work.add(request));
-    let ops = Ops { ops: work.ops, together: true, ..Ops::default() };
-    dress(desk, &forward::execute(desk, ops, terms).await, &work.shapes, terms, out).await;
+    let ops = Ops { ops: work.ops, atomic: true, ..Ops::default() };
+    assemble(router, &forward::execute(router, ops, options).await, &work.shapes, options, out).await;
 }
 
 /// Executes operations in order, in chunks so that the store can serve other clients in between. Each chunk is sized
-/// from the previous one to produce about [`TURN_BYTES`]. `replied_bytes` is the size of the batch's earlier replies.
-pub(super) async fn execute(desk: &Rc<Desk>, ops: Vec<Op>, terms: Terms, replied_bytes: usize) -> ReplyBuf {
-    let mut replies = ReplyBuf::new(terms.wire);
+/// from the previous one to produce about [`CHUNK_BYTES`]. `replied_bytes` is the size of the batch's earlier replies.
+pub(super) async fn execute(
+    router: &Rc<RouterContext>,
+    ops: Vec<Op>,
+    options: RequestOptions,
+    replied_bytes: usize,
+) -> ReplyBuf {
+    let mut replies = ReplyBuf::new(options.wire);
     let mut left = ops.into_iter();
-    let mut turn = BATCH_OPS_MAX;
+    let mut chunk_size = BATCH_OPS_MAX;
     while left.len() > 0 {
         if replied_bytes + replies.remaining() > BATCH_REPLY_BYTES_MAX {
-            desk.count(Counter::Busy, left.len() as u64);
-            replies.append_all(errors(terms.wire, left.len(), TOO_LARGE));
+            router.count(Counter::Busy, left.len() as u64);
+            replies.append_all(errors(options.wire, left.len(), TOO_LARGE));
             break;
         }
-        let ops = left.by_ref().take(turn).collect();
-        let done = forward::execute(desk, Ops { ops, ..Ops::default() }, terms).await;
-        turn = next_turn(turn, done.remaining());
+        let ops = left.by_ref().take(chunk_size).collect();
+        let done = forward::execute(router, Ops { ops, ..Ops::default() }, options).await;
+        chunk_size = next_chunk_size(chunk_size, done.remaining());
         replies.append_all(done);
     }
     replies
 }
 
 /// Returns the next chunk size, given that `ops` operations produced `bytes` of replies.
-fn next_turn(ops: usize, bytes: usize) -> usize {
-    let expected = ops * TURN_BYTES / bytes.max(1);
-    expected.clamp(TURN_OPS_MIN, (2 * ops).min(OPS_UNDER_WAY_MAX))
+fn next_chunk_size(ops: usize, bytes: usize) -> usize {
+    let expected = ops * CHUNK_BYTES / bytes.max(1);
+    expected.clamp(CHUNK_OPS_MIN, (2 * ops).min(BATCH_INFLIGHT_OPS_MAX))
 }
 
 /// The operations of a list of requests, and how to assemble their replies.
@@ -151,31 +161,31 @@ impl Work {
         let (gather, ops) = match request {
             Request::One(op) => {
                 self.ops.push(op);
-                return self.shapes.push(Shape { made: Made::Plain, count: 1 });
+                return self.shapes.push(Shape { assembly: Assembly::Plain, count: 1 });
             }
             Request::Several(command) => {
-                let steps = several::steps(&command);
-                self.shapes.push(Shape { made: Made::Several(command), count: steps.len() });
+                let steps = multi_key::steps(&command);
+                self.shapes.push(Shape { assembly: Assembly::MultiKey(command), count: steps.len() });
                 return self.ops.extend(steps);
             }
-            Request::Many(Gather::SetAllIfAbsent, sets) => (Gather::SetAllIfAbsent, several::set_all_steps(sets)),
+            Request::Many(Gather::SetAllIfAbsent, sets) => (Gather::SetAllIfAbsent, multi_key::set_all_steps(sets)),
             Request::Many(gather, ops) => (gather, ops),
             Request::Cluster(_) => unreachable!("these requests run separately, never in a transaction"),
         };
         let writes = ops.iter().any(|op| op.act.writes());
-        self.shapes.push(Shape { made: Made::Gathered { gather, writes }, count: ops.len() });
+        self.shapes.push(Shape { assembly: Assembly::Gathered { gather, writes }, count: ops.len() });
         self.ops.extend(ops);
     }
 }
 
 /// Describes how one request's reply is assembled.
 struct Shape {
-    made: Made,
+    assembly: Assembly,
     /// The number of operations.
     count: usize,
 }
 
-enum Made {
+enum Assembly {
     /// A single operation whose reply is used unchanged.
     Plain,
     Gathered {
@@ -184,34 +194,40 @@ enum Made {
         writes: bool,
     },
     /// The steps of a multi-key command.
-    Several(Box<Several>),
+    MultiKey(Box<MultiKeyCommand>),
 }
 
 /// Assembles one reply per request from the replies to its operations.
-async fn dress(desk: &Desk, replies: &ReplyBuf, shapes: &[Shape], terms: Terms, out: &mut ReplyBuf) {
-    let (mut at, mut rested_at) = (0, out.remaining());
-    for Shape { made, count } in shapes {
-        rest(out, &mut rested_at).await;
+async fn assemble(
+    router: &RouterContext,
+    replies: &ReplyBuf,
+    shapes: &[Shape],
+    options: RequestOptions,
+    out: &mut ReplyBuf,
+) {
+    let (mut at, mut yielded_at) = (0, out.remaining());
+    for Shape { assembly, count } in shapes {
+        maybe_yield(out, &mut yielded_at).await;
         let range = at..at + count;
         at = range.end;
-        match made {
-            Made::Plain => out.append(replies, range),
-            Made::Gathered { gather, writes } => {
-                gathered(replies, range, (*gather, *writes), out, &mut rested_at).await;
+        match assembly {
+            Assembly::Plain => out.append(replies, range),
+            Assembly::Gathered { gather, writes } => {
+                gathered(replies, range, (*gather, *writes), out, &mut yielded_at).await;
             }
-            Made::Several(command) => match &**command {
-                Several::Lcs { ask, .. } => lcs::reply(desk, replies, range, *ask, terms, out).await,
-                command => several::reply(replies, range, command, out),
+            Assembly::MultiKey(command) => match &**command {
+                MultiKeyCommand::Lcs { ask, .. } => lcs::reply(router, replies, range, *ask, options, out).await,
+                command => multi_key::reply(replies, range, command, out),
             },
         }
     }
 }
 
 /// Yields if enough bytes have been copied since the last yield.
-async fn rest(out: &ReplyBuf, rested_at: &mut usize) {
-    if out.remaining() > *rested_at + TURN_BYTES {
+async fn maybe_yield(out: &ReplyBuf, yielded_at: &mut usize) {
+    if out.remaining() > *yielded_at + CHUNK_BYTES {
         tokio::task::yield_now().await;
-        *rested_at = out.remaining();
+        *yielded_at = out.remaining();
     }
 }
 
@@ -220,13 +236,13 @@ async fn gathered(
     range: Range<usize>,
     (gather, writes): (Gather, bool),
     out: &mut ReplyBuf,
-    rested_at: &mut usize,
+    yielded_at: &mut usize,
 ) {
     match (gather, failed(replies, range.clone())) {
-        (Gather::SetAllIfAbsent, _) => several::set_all_reply(replies, range, out),
+        (Gather::SetAllIfAbsent, _) => multi_key::set_all_reply(replies, range, out),
         // Another write succeeded, so the reply must not claim that nothing was applied.
         (_, Some(failed)) if writes && range.clone().any(|n| replies.kind(n) != Some(ReplyKind::Error)) => {
-            in_part(replies, failed, out);
+            partial_failure(replies, failed, out);
         }
         // As in Redis, a single error replaces the whole reply.
         (_, Some(failed)) => out.append(replies, failed..failed + 1),
@@ -238,7 +254,7 @@ async fn gathered(
             out.open_array(range.len());
             for n in range {
                 out.element(replies, n);
-                rest(out, rested_at).await;
+                maybe_yield(out, yielded_at).await;
             }
             out.close(ReplyKind::Value);
         }
@@ -253,7 +269,7 @@ pub(super) fn failed(replies: &ReplyBuf, mut range: Range<usize>) -> Option<usiz
 }
 
 /// Appends the error for a partially applied request. `failed` is the index of the failed operation.
-pub(super) fn in_part(replies: &ReplyBuf, failed: usize, out: &mut ReplyBuf) {
+pub(super) fn partial_failure(replies: &ReplyBuf, failed: usize, out: &mut ReplyBuf) {
     let word = replies.error(failed).map_or("", |error| error.kind.word());
     let message = format!("done for some of the keys, for another there was {word}");
     out.reply(ReplyRef::Error(Kind::NoQuorum.maybe_applied(&message).into()));
@@ -267,30 +283,30 @@ mod tests {
 
     #[test]
     fn chunk_size_adapts_to_reply_size() {
-        assert_eq!(next_turn(1_024, 1_024 * 5), 2_048);
-        assert_eq!(next_turn(OPS_UNDER_WAY_MAX, 1), OPS_UNDER_WAY_MAX);
-        assert_eq!(next_turn(1_024, 1_024 * 30_000), 139, "4 MiB of 30 kB each");
-        assert_eq!(next_turn(16, 16 * 400_000_000), TURN_OPS_MIN);
+        assert_eq!(next_chunk_size(1_024, 1_024 * 5), 2_048);
+        assert_eq!(next_chunk_size(BATCH_INFLIGHT_OPS_MAX, 1), BATCH_INFLIGHT_OPS_MAX);
+        assert_eq!(next_chunk_size(1_024, 1_024 * 30_000), 139, "4 MiB of 30 kB each");
+        assert_eq!(next_chunk_size(16, 16 * 400_000_000), CHUNK_OPS_MIN);
     }
 
-    fn dressed(gather: Gather, writes: bool, parts: &[ReplyRef<'_>]) -> String {
+    fn assembled(gather: Gather, writes: bool, parts: &[ReplyRef<'_>]) -> String {
         let (mut replies, mut out) = (ReplyBuf::new(Wire::Resp2), ReplyBuf::new(Wire::Resp2));
         parts.iter().for_each(|part| replies.reply(part.clone()));
-        let mut rested_at = 0;
-        let dressed = gathered(&replies, 0..parts.len(), (gather, writes), &mut out, &mut rested_at);
-        dressed.now_or_never().expect("small replies do not yield");
+        let mut yielded_at = 0;
+        let assembled = gathered(&replies, 0..parts.len(), (gather, writes), &mut out, &mut yielded_at);
+        assembled.now_or_never().expect("small replies do not yield");
         String::from_utf8(out.copy_to_bytes(out.remaining()).to_vec()).unwrap()
     }
 
     #[test]
     fn partial_writes_report_an_unknown_outcome() {
         let busy = ReplyRef::Error(BUSY.into());
-        let in_part = "-NOQUORUM done for some of the keys, another failed with BUSY, applied: unknown\r\n";
-        assert_eq!(dressed(Gather::AllOk, true, &[ReplyRef::Ok, busy.clone()]), in_part);
-        assert_eq!(dressed(Gather::Sum, true, &[busy.clone(), ReplyRef::Int(1)]), in_part);
-        assert_eq!(dressed(Gather::AllOk, true, &[busy.clone(), busy.clone()]), format!("-{BUSY}\r\n"));
-        assert_eq!(dressed(Gather::Sum, false, &[ReplyRef::Int(1), busy.clone()]), format!("-{BUSY}\r\n"));
+        let partial_failure = "-NOQUORUM done for some of the keys, another failed with BUSY, applied: unknown\r\n";
+        assert_eq!(assembled(Gather::AllOk, true, &[ReplyRef::Ok, busy.clone()]), partial_failure);
+        assert_eq!(assembled(Gather::Sum, true, &[busy.clone(), ReplyRef::Int(1)]), partial_failure);
+        assert_eq!(assembled(Gather::AllOk, true, &[busy.clone(), busy.clone()]), format!("-{BUSY}\r\n"));
+        assert_eq!(assembled(Gather::Sum, false, &[ReplyRef::Int(1), busy.clone()]), format!("-{BUSY}\r\n"));
         let doubt = "TIMEOUT too late, applied: unknown";
-        assert_eq!(dressed(Gather::AllOk, true, &[busy, ReplyRef::Error(doubt.into())]), format!("-{doubt}\r\n"));
+        assert_eq!(assembled(Gather::AllOk, true, &[busy, ReplyRef::Error(doubt.into())]), format!("-{doubt}\r\n"));
     }
 }

@@ -7,17 +7,17 @@
 mod cluster_wide;
 mod coordinate;
 mod forward;
-mod front;
 mod gather;
+mod handle;
 mod lcs;
+mod multi_key;
 mod pauses;
-mod several;
-mod spot;
-mod survey;
+mod quorum_read;
+mod read_repair;
 
 pub use cluster_wide::cursor_at;
-pub use front::Front;
-pub(crate) use survey::Refill;
+pub use handle::RouterHandle;
+pub(crate) use quorum_read::Refill;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -110,7 +110,7 @@ struct Ops {
     ops: Vec<Op>,
     requests: Vec<Option<RequestId>>,
     /// Whether the operations form a single-partition transaction.
-    together: bool,
+    atomic: bool,
     retry: bool,
     /// The start of the first attempt on the originating router, in Unix milliseconds.
     begun_ms: UnixMs,
@@ -118,14 +118,14 @@ struct Ops {
 
 impl Ops {
     /// Returns true for a transaction whose writes may depend on its reads.
-    fn rests_on_reads(&self) -> bool {
-        self.together && self.ops.iter().any(|op| op.act.reads()) && self.ops.iter().any(|op| op.act.writes())
+    fn depends_on_reads(&self) -> bool {
+        self.atomic && self.ops.iter().any(|op| op.act.reads()) && self.ops.iter().any(|op| op.act.writes())
     }
 }
 
 /// The reply format, consistency level and deadlines of a request.
 #[derive(Clone, Copy, Debug)]
-struct Terms {
+struct RequestOptions {
     wire: Wire,
     level: Level,
     deadline: Instant,
@@ -133,7 +133,7 @@ struct Terms {
 }
 
 /// State shared by all requests of one router.
-struct Desk {
+struct RouterContext {
     clock: Clock,
     view: view::SharedView,
     local: Local,
@@ -148,17 +148,17 @@ struct Desk {
     avoided: RefCell<BTreeMap<PeerIx, Instant>>,
     counters: RefCell<Counters>,
     /// Allows one `LCS` at a time, to bound the memory used by its table.
-    comparing: Semaphore,
+    lcs_permit: Semaphore,
     /// When this arbiter last ran.
-    ran: Cell<Instant>,
+    last_run: Cell<Instant>,
     pauses: RefCell<pauses::Pauses>,
     /// Samples reads at `one` for read repair.
-    spots: spot::Spots,
+    read_sampler: read_repair::ReadSampler,
 }
 
 /// The request router actor.
 pub struct Router {
-    desk: Rc<Desk>,
+    router: Rc<RouterContext>,
 }
 
 impl Router {
@@ -171,7 +171,7 @@ impl Router {
         ring: Addr<RingActor>,
         id: u64,
     ) -> Self {
-        let desk = Desk {
+        let router = RouterContext {
             me: view.load().me,
             standby: view.load().standby.clone(),
             clock,
@@ -183,16 +183,16 @@ impl Router {
             next_sequence: Cell::new(1),
             avoided: RefCell::default(),
             counters: RefCell::default(),
-            comparing: Semaphore::new(1),
-            ran: Cell::new(clock.monotonic()),
+            lcs_permit: Semaphore::new(1),
+            last_run: Cell::new(clock.monotonic()),
             pauses: RefCell::default(),
-            spots: spot::Spots::new(remix(id), clock.monotonic()),
+            read_sampler: read_repair::ReadSampler::new(remix(id), clock.monotonic()),
         };
-        Self { desk: Rc::new(desk) }
+        Self { router: Rc::new(router) }
     }
 }
 
-impl Desk {
+impl RouterContext {
     fn count(&self, counter: Counter, n: u64) {
         self.counters.borrow_mut().add(counter, n);
     }
@@ -214,10 +214,10 @@ impl Desk {
 
     /// Detects that this arbiter was suspended. After a pause longer than the link timeout, peers have failed over.
     /// This node then avoids itself too until they retry it, so that two members do not coordinate the same keys.
-    fn notice_pause(&self, view: &View, now: Instant) {
-        let paused = now.saturating_duration_since(self.ran.replace(now));
+    fn detect_pause(&self, view: &View, now: Instant) {
+        let paused = now.saturating_duration_since(self.last_run.replace(now));
         if paused > LINK_SILENCE_MAX && view.is_replicated() {
-            if let Some((pauses, longest)) = self.pauses.borrow_mut().note(now, paused) {
+            if let Some((pauses, longest)) = self.pauses.borrow_mut().record(now, paused) {
                 tracing::warn!(pauses, longest_ms = longest.as_millis() as u64, "process pause detected");
             }
             self.avoided.borrow_mut().insert(view.me, now + 2 * LINK_RETRY_AFTER);
@@ -226,15 +226,15 @@ impl Desk {
     }
 
     /// Returns true if this node currently leaves coordination of the partition to another replica.
-    fn stands_back(&self, view: &View, partition: Partition) -> bool {
+    fn defers_coordination(&self, view: &View, partition: Partition) -> bool {
         let route = view.route(partition);
         self.standby.yields(view.me, route)
             || self.coordinator(route) != Some(view.me) && self.avoided.borrow().contains_key(&view.me)
     }
 
     /// Checks for a pause and expires avoided members. Call this before routing.
-    fn wake(&self, view: &View, now: Instant) {
-        self.notice_pause(view, now);
+    fn refresh(&self, view: &View, now: Instant) {
+        self.detect_pause(view, now);
         let mut avoided = self.avoided.borrow_mut();
         if !avoided.is_empty() {
             avoided.retain(|_, until| *until > now);
@@ -271,7 +271,7 @@ impl Actor for Router {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.set_mailbox_capacity(super::MAILBOX);
-        ctx.run_interval(TICK, |Self { desk }, _| desk.notice_pause(&desk.view.load(), desk.clock.monotonic()));
+        ctx.run_interval(TICK, |Self { router }, _| router.detect_pause(&router.view.load(), router.clock.monotonic()));
     }
 }
 
@@ -279,9 +279,9 @@ impl Handler<Batch> for Router {
     type Result = ResponseFuture<ReplyBuf>;
 
     fn handle(&mut self, batch: Batch, _: &mut Self::Context) -> Self::Result {
-        self.desk.wake(&self.desk.view.load(), self.desk.clock.monotonic());
-        let terms = Terms { wire: batch.wire, level: batch.level, deadline: batch.deadline, start_by: None };
-        Box::pin(gather::answer(self.desk.clone(), batch.requests, batch.together, terms))
+        self.router.refresh(&self.router.view.load(), self.router.clock.monotonic());
+        let options = RequestOptions { wire: batch.wire, level: batch.level, deadline: batch.deadline, start_by: None };
+        Box::pin(gather::answer(self.router.clone(), batch.requests, batch.together, options))
     }
 }
 
@@ -289,7 +289,7 @@ impl Handler<AskStats> for Router {
     type Result = MessageResult<AskStats>;
 
     fn handle(&mut self, _: AskStats, _: &mut Self::Context) -> Self::Result {
-        MessageResult(RouterStats(self.desk.counters.borrow().clone()))
+        MessageResult(RouterStats(self.router.counters.borrow().clone()))
     }
 }
 
@@ -299,3 +299,8 @@ pub use crate::actors::connection::Open;
 #[doc(hidden)]
 #[deprecated(note = "moved to `actors::runtime::view::SharedView`")]
 pub use crate::actors::runtime::view::SharedView;
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::RouterHandle as Front;

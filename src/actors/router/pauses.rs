@@ -5,12 +5,12 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Minimum interval between log lines.
-const TELL_EVERY: Duration = Duration::from_secs(1);
+const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Pauses since the last log line.
 #[derive(Debug, Default)]
 pub(super) struct Pauses {
-    told: Option<Instant>,
+    reported: Option<Instant>,
     count: u64,
     longest: Duration,
 }
@@ -18,15 +18,15 @@ pub(super) struct Pauses {
 impl Pauses {
     /// Records a pause that ended at `now`. If a log line is due, returns the number of pauses since the last one and
     /// the longest duration.
-    pub(super) fn note(&mut self, now: Instant, paused: Duration) -> Option<(u64, Duration)> {
+    pub(super) fn record(&mut self, now: Instant, paused: Duration) -> Option<(u64, Duration)> {
         self.count += 1;
         self.longest = self.longest.max(paused);
-        if self.told.is_some_and(|told| now.saturating_duration_since(told) < TELL_EVERY) {
+        if self.reported.is_some_and(|reported| now.saturating_duration_since(reported) < LOG_INTERVAL) {
             return None;
         }
-        let told = (self.count, self.longest);
-        *self = Self { told: Some(now), ..Self::default() };
-        Some(told)
+        let reported = (self.count, self.longest);
+        *self = Self { reported: Some(now), ..Self::default() };
+        Some(reported)
     }
 }
 
@@ -38,10 +38,10 @@ mod tests {
     fn pauses_are_summarized_once_per_second() {
         let (start, ms) = (Instant::now(), Duration::from_millis);
         let mut pauses = Pauses::default();
-        let mut note = |at, paused| pauses.note(start + ms(at), ms(paused));
-        assert_eq!(note(0, 200), Some((1, ms(200))));
-        assert_eq!([note(300, 250), note(700, 900), note(999, 201)], [None; 3]);
-        assert_eq!(note(1_300, 300), Some((4, ms(900))));
-        assert_eq!(note(2_300, 210), Some((1, ms(210))));
+        let mut record = |at, paused| pauses.record(start + ms(at), ms(paused));
+        assert_eq!(record(0, 200), Some((1, ms(200))));
+        assert_eq!([record(300, 250), record(700, 900), record(999, 201)], [None; 3]);
+        assert_eq!(record(1_300, 300), Some((4, ms(900))));
+        assert_eq!(record(2_300, 210), Some((1, ms(210))));
     }
 }

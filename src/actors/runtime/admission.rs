@@ -18,7 +18,7 @@ pub struct Admission {
 /// Capacity reserved for one batch, released on drop.
 #[derive(Debug)]
 pub struct Permit {
-    door: Rc<Admission>,
+    admission: Rc<Admission>,
     ops: usize,
     bytes: usize,
 }
@@ -41,7 +41,7 @@ impl Admission {
         }
         self.ops.set(in_flight + ops);
         self.bytes.set(in_flight_bytes + bytes);
-        Some(Permit { door: self.clone(), ops, bytes })
+        Some(Permit { admission: self.clone(), ops, bytes })
     }
 
     /// Operations in flight.
@@ -116,8 +116,8 @@ impl Drop for Share {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.door.ops.set(self.door.ops.get() - self.ops);
-        self.door.bytes.set(self.door.bytes.get() - self.bytes);
+        self.admission.ops.set(self.admission.ops.get() - self.ops);
+        self.admission.bytes.set(self.admission.bytes.get() - self.bytes);
     }
 }
 
@@ -127,15 +127,15 @@ mod tests {
 
     #[test]
     fn dropped_permit_releases_capacity() {
-        let door = Rc::new(Admission::new(10, 100));
-        let first = door.admit(8, 10);
-        assert!(first.is_some() && door.admit(3, 1).is_none());
-        let second = door.admit(1, 50);
-        assert!(second.is_some() && door.admit(1, 41).is_none());
+        let admission = Rc::new(Admission::new(10, 100));
+        let first = admission.admit(8, 10);
+        assert!(first.is_some() && admission.admit(3, 1).is_none());
+        let second = admission.admit(1, 50);
+        assert!(second.is_some() && admission.admit(1, 41).is_none());
         drop(second);
         drop(first);
-        assert!(door.admit(3, 100).is_some());
-        assert_eq!((door.ops(), door.bytes()), (0, 0));
+        assert!(admission.admit(3, 100).is_some());
+        assert_eq!((admission.ops(), admission.bytes()), (0, 0));
     }
 
     #[test]
@@ -156,17 +156,17 @@ mod tests {
 
     #[test]
     fn large_batch_is_admitted_while_half_is_free() {
-        let door = Rc::new(Admission::new(10, 100));
-        let half = door.admit(1, 50);
-        assert!(half.is_some() && door.admit(1, 500).is_some() && door.admit(1, 51).is_some());
-        let more = door.admit(1, 1);
-        assert!(more.is_some() && door.admit(1, 51).is_none() && door.admit(1, 49).is_some());
+        let admission = Rc::new(Admission::new(10, 100));
+        let half = admission.admit(1, 50);
+        assert!(half.is_some() && admission.admit(1, 500).is_some() && admission.admit(1, 51).is_some());
+        let more = admission.admit(1, 1);
+        assert!(more.is_some() && admission.admit(1, 51).is_none() && admission.admit(1, 49).is_some());
     }
 
     #[test]
     fn oversized_batch_is_admitted_alone() {
-        let door = Rc::new(Admission::new(10, 100));
-        let large = door.admit(1, 1_000);
-        assert!(large.is_some() && door.admit(1, 1).is_none());
+        let admission = Rc::new(Admission::new(10, 100));
+        let large = admission.admit(1, 1_000);
+        assert!(large.is_some() && admission.admit(1, 1).is_none());
     }
 }

@@ -22,17 +22,17 @@ use crate::config::secrets::Secrets;
 use super::clock::Clock;
 
 /// How long a verified password is cached.
-const REMEMBERED: Duration = Duration::from_secs(300);
+const CACHE_TTL: Duration = Duration::from_secs(300);
 /// Capacity of the password cache.
-const REMEMBERED_MAX: usize = 4096;
+const CACHE_CAPACITY: usize = 4096;
 /// Maximum concurrent verifications. Each takes 19 MiB and tens of milliseconds of CPU time.
-const LOOKED_AT_MAX: usize = 2;
+const VERIFICATIONS_MAX: usize = 2;
 /// Maximum length of a client-supplied name in the log.
 const SHOWN_CHARS_MAX: usize = 64;
 
 /// The reason why a login failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NoEntry {
+pub enum LoginError {
     /// The name or the password is wrong.
     #[error("wrong name or password")]
     Wrong,
@@ -41,7 +41,7 @@ pub enum NoEntry {
     TooMany,
 }
 
-impl NoEntry {
+impl LoginError {
     /// Returns the counter for this failure.
     pub fn counter(self) -> Counter {
         match self {
@@ -66,23 +66,23 @@ pub enum BadSecrets {
 }
 
 /// Authenticates clients and holds the cluster keys. Exists only if secrets are configured.
-pub struct Guard {
+pub struct Authenticator {
     /// Random, so that cached tokens reveal nothing about passwords.
     token_key: hmac::Key,
-    asks_clients: bool,
+    requires_login: bool,
     users: ArcSwap<Users>,
     keys: ArcSwap<ClusterKeys>,
     /// Also keyed by origin, so that a cache hit cannot confirm a guess from another address without throttling.
-    remembered: Mutex<TtlCache<(Origin, Token), Arc<User>>>,
+    cached: Mutex<TtlCache<(Origin, Token), Arc<User>>>,
     throttle: Mutex<Throttle>,
     refusals: Mutex<Budget>,
-    looking: Arc<Semaphore>,
+    verifications: Arc<Semaphore>,
 }
 
-impl std::fmt::Debug for Guard {
+impl std::fmt::Debug for Authenticator {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Guard")
-            .field("asks_clients", &self.asks_clients)
+            .field("asks_clients", &self.requires_login)
             .field("keys", &self.keys)
             .finish_non_exhaustive()
     }
@@ -96,25 +96,25 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Guard {
+impl Authenticator {
     /// Creates an authenticator, or returns `None` if no secrets are configured.
     ///
     /// # Errors
     /// Returns [`BadSecrets`] if the users or keys are invalid.
     pub fn new(secrets: &Secrets, cluster: &ClusterName) -> Result<Option<Arc<Self>>, BadSecrets> {
-        if !secrets.are_any() {
+        if !secrets.requires_auth() {
             return Ok(None);
         }
         let token_key = hmac::Key::new(hmac::HMAC_SHA256, &rand::random::<[u8; 32]>());
         let guard = Self {
             users: ArcSwap::from_pointee(Users::new(secrets, &token_key)?),
             keys: ArcSwap::from_pointee(ClusterKeys::new(secrets, cluster, rand::random())?),
-            asks_clients: secrets.ask_clients(),
+            requires_login: secrets.requires_client_auth(),
             token_key,
-            remembered: Mutex::new(TtlCache::new(REMEMBERED_MAX)),
+            cached: Mutex::new(TtlCache::new(CACHE_CAPACITY)),
             throttle: Mutex::default(),
             refusals: Mutex::default(),
-            looking: Arc::new(Semaphore::new(LOOKED_AT_MAX)),
+            verifications: Arc::new(Semaphore::new(VERIFICATIONS_MAX)),
         };
         Ok(Some(Arc::new(guard)))
     }
@@ -125,7 +125,7 @@ impl Guard {
     /// # Errors
     /// Returns [`BadSecrets`] and changes nothing.
     pub fn change(&self, secrets: &Secrets) -> Result<(), BadSecrets> {
-        if !secrets.are_any() || secrets.ask_clients() != self.asks_clients {
+        if !secrets.requires_auth() || secrets.requires_client_auth() != self.requires_login {
             return Err(BadSecrets::Mode);
         }
         let users = Users::new(secrets, &self.token_key)?;
@@ -145,8 +145,8 @@ impl Guard {
     }
 
     /// Returns true if clients must authenticate.
-    pub fn asks_clients(&self) -> bool {
-        self.asks_clients
+    pub fn requires_login(&self) -> bool {
+        self.requires_login
     }
 
     /// The current cluster keys.
@@ -162,73 +162,94 @@ impl Guard {
     /// Authenticates a client that connected from `from`.
     ///
     /// # Errors
-    /// Returns [`NoEntry`] if the credentials are wrong or the address is throttled.
+    /// Returns [`LoginError`] if the credentials are wrong or the address is throttled.
     pub async fn log_in(
         self: &Arc<Self>,
         clock: &Clock,
         from: Option<IpAddr>,
         (name, password): (&[u8], &[u8]),
-    ) -> Result<Arc<User>, NoEntry> {
+    ) -> Result<Arc<User>, LoginError> {
         let credentials = Credentials::new(&self.token_key, name, password);
-        let remembered = || credentials.as_ref().and_then(|credentials| self.remembered(from, credentials));
-        if let Some(user) = remembered() {
+        let cached = || credentials.as_ref().and_then(|credentials| self.cached(from, credentials));
+        if let Some(user) = cached() {
             return Ok(user);
         }
-        let turn = locked(&self.throttle).turn(from.into(), uptime_ms(clock)).map_err(|TooMany| NoEntry::TooMany)?;
+        let turn = locked(&self.throttle).turn(from.into(), uptime_ms(clock)).map_err(|TooMany| LoginError::TooMany)?;
         if let Some(wait_ms) = turn {
             tokio::time::sleep(Duration::from_millis(wait_ms)).await;
         }
-        let permit = self.looking.clone().acquire_owned().await.expect("the semaphore is never closed");
+        let permit = self.verifications.clone().acquire_owned().await.expect("the semaphore is never closed");
         // While this attempt was queued, another may have cached the password or used up the unthrottled attempts.
-        if let Some(user) = remembered() {
+        if let Some(user) = cached() {
             return Ok(user);
         }
         if turn.is_none() && !locked(&self.throttle).is_free(from.into(), uptime_ms(clock)) {
-            return Err(NoEntry::TooMany);
+            return Err(LoginError::TooMany);
         }
         let (guard, clock) = (self.clone(), *clock);
         // A disconnect drops this future but not the blocking task, so the task holds the permit and records the
         // failure.
-        let looked = tokio::task::spawn_blocking(move || {
-            let answer = guard.look(credentials.as_ref(), from, &clock);
+        let verified = tokio::task::spawn_blocking(move || {
+            let answer = guard.verify(credentials.as_ref(), from, &clock);
             drop(permit);
             answer
         });
-        looked.await.unwrap_or(Err(NoEntry::Wrong))
+        verified.await.unwrap_or(Err(LoginError::Wrong))
     }
 
-    fn remembered(&self, from: Option<IpAddr>, credentials: &Credentials) -> Option<Arc<User>> {
-        locked(&self.remembered).get(&(from.into(), credentials.token())).filter(|user| !user.is_revoked()).cloned()
+    fn cached(&self, from: Option<IpAddr>, credentials: &Credentials) -> Option<Arc<User>> {
+        locked(&self.cached).get(&(from.into(), credentials.token())).filter(|user| !user.is_revoked()).cloned()
     }
 
     /// Verifies a password, which is slow, and updates the cache or the throttle.
-    fn look(
+    fn verify(
         &self,
         credentials: Option<&Credentials>,
         from: Option<IpAddr>,
         clock: &Clock,
-    ) -> Result<Arc<User>, NoEntry> {
+    ) -> Result<Arc<User>, LoginError> {
         let users = self.users.load_full();
         let found = credentials.and_then(|credentials| Some((credentials.token(), users.verify(credentials)?)));
         let Some((token, user)) = found.filter(|(_, user)| !user.is_revoked()) else {
             locked(&self.throttle).failed(from.into(), uptime_ms(clock));
-            return Err(NoEntry::Wrong);
+            return Err(LoginError::Wrong);
         };
-        locked(&self.remembered).insert((from.into(), token), user.clone(), REMEMBERED);
+        locked(&self.cached).insert((from.into(), token), user.clone(), CACHE_TTL);
         Ok(user)
     }
 
     /// Writes a refusal to the audit log. Lines are rate-limited, and each reports how many were omitted before it.
-    pub fn note_refusal(&self, clock: &Clock, from: &str, user: &[u8], reason: &str) {
+    pub fn audit_refusal(&self, clock: &Clock, from: &str, user: &[u8], reason: &str) {
         let Some(left_out) = locked(&self.refusals).take(uptime_ms(clock)) else { return };
         let user: String = String::from_utf8_lossy(user).chars().take(SHOWN_CHARS_MAX).collect();
         tracing::warn!(target: "trellis::audit", from, ?user, reason, left_out, "audit: refused");
     }
 
     /// Writes an administrative action to the audit log.
-    pub fn note_action(&self, from: &str, user: &str, action: &str) {
+    pub fn audit_action(&self, from: &str, user: &str, action: &str) {
         let action: String = action.chars().take(2 * SHOWN_CHARS_MAX).collect();
         tracing::info!(target: "trellis::audit", from, user, ?action, "audit: administration");
+    }
+}
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::{Authenticator as Guard, LoginError as NoEntry};
+
+#[doc(hidden)]
+impl Authenticator {
+    #[deprecated(note = "renamed to `requires_login`")]
+    pub fn asks_clients(&self) -> bool {
+        Self::requires_login(self)
+    }
+    #[deprecated(note = "renamed to `audit_refusal`")]
+    pub fn note_refusal(&self, clock: &Clock, from: &str, user: &[u8], reason: &str) {
+        Self::audit_refusal(self, clock, from, user, reason)
+    }
+    #[deprecated(note = "renamed to `audit_action`")]
+    pub fn note_action(&self, from: &str, user: &str, action: &str) {
+        Self::audit_action(self, from, user, action)
     }
 }
 
@@ -249,8 +270,8 @@ mod tests {
         Secrets { password: Some(password.to_owned().into()), cluster_keys, ..Secrets::default() }
     }
 
-    fn guard(secrets: &Secrets) -> Arc<Guard> {
-        Guard::new(secrets, &"a".parse().unwrap()).unwrap().unwrap()
+    fn guard(secrets: &Secrets) -> Arc<Authenticator> {
+        Authenticator::new(secrets, &"a".parse().unwrap()).unwrap().unwrap()
     }
 
     #[tokio::test(start_paused = true)]
@@ -259,24 +280,24 @@ mod tests {
         for _ in 0..MISTAKES_FREE + 2 + TURN_MS_MAX / 1_000 {
             // Poll once and drop, like an HTTP request whose connection closes.
             let _ = guard.log_in(&clock, FROM, WRONG).now_or_never();
-            let _nobody_is_looked_at = guard.looking.acquire_many(LOOKED_AT_MAX as u32).await.unwrap();
+            let _all_permits = guard.verifications.acquire_many(VERIFICATIONS_MAX as u32).await.unwrap();
         }
-        assert_eq!(guard.log_in(&clock, FROM, WRONG).await, Err(NoEntry::TooMany));
+        assert_eq!(guard.log_in(&clock, FROM, WRONG).await, Err(LoginError::TooMany));
     }
 
     #[tokio::test(start_paused = true)]
     async fn concurrent_logins_do_not_bypass_throttle() {
         let (guard, clock) = (guard(&secrets("right", &[])), Clock::os());
         // Queue all attempts first, then verify them one at a time.
-        let _other = guard.looking.acquire().await.unwrap();
-        let turn = guard.looking.acquire().await.unwrap();
+        let _other = guard.verifications.acquire().await.unwrap();
+        let turn = guard.verifications.acquire().await.unwrap();
         let wrong = std::iter::repeat_n(WRONG, 2 * MISTAKES_FREE as usize);
         let all = std::iter::once(RIGHT).chain(wrong).chain([RIGHT]);
         let all = join_all(all.map(|credentials| guard.log_in(&clock, FROM, credentials)));
         let (answers, ()) = join(all, async { drop(turn) }).await;
         let count = |wanted| answers.iter().filter(|answer| answer.as_ref().err() == wanted).count();
-        assert_eq!(count(Some(&NoEntry::Wrong)), MISTAKES_FREE as usize);
-        assert_eq!(count(Some(&NoEntry::TooMany)), MISTAKES_FREE as usize);
+        assert_eq!(count(Some(&LoginError::Wrong)), MISTAKES_FREE as usize);
+        assert_eq!(count(Some(&LoginError::TooMany)), MISTAKES_FREE as usize);
         assert!(answers[0].is_ok() && answers.last().is_some_and(Result::is_ok), "the second is remembered");
     }
 
@@ -285,11 +306,11 @@ mod tests {
         let (guard, clock) = (guard(&secrets("right", &[])), Clock::os());
         assert!(guard.log_in(&clock, Some([127, 0, 0, 2].into()), RIGHT).await.is_ok());
         for _ in 0..MISTAKES_FREE {
-            assert_eq!(guard.log_in(&clock, FROM, WRONG).await, Err(NoEntry::Wrong));
+            assert_eq!(guard.log_in(&clock, FROM, WRONG).await, Err(LoginError::Wrong));
         }
         let waits = std::iter::repeat_n(WRONG, 2 * TURN_MS_MAX as usize / 1_000).chain([RIGHT]);
         let answers = join_all(waits.map(|credentials| guard.log_in(&clock, FROM, credentials))).await;
-        assert_eq!(answers.last(), Some(&Err(NoEntry::TooMany)));
+        assert_eq!(answers.last(), Some(&Err(LoginError::TooMany)));
     }
 
     #[test]

@@ -21,7 +21,7 @@ pub struct Clock {
 #[derive(Debug, Default)]
 struct Correction {
     ms: AtomicI64,
-    doubted: Notify,
+    check_requested: Notify,
 }
 
 /// Reads the wall clock. A time before 1970 is treated as the epoch, so that the node keeps running.
@@ -60,13 +60,13 @@ impl Clock {
     }
 
     /// Requests a clock check after a peer's timestamp was found to be far ahead.
-    pub fn doubt(&self) {
-        self.correction.doubted.notify_one();
+    pub fn request_check(&self) {
+        self.correction.check_requested.notify_one();
     }
 
-    /// Waits for the next call to [`Self::doubt`].
-    pub async fn doubted(&self) {
-        self.correction.doubted.notified().await;
+    /// Waits for the next call to [`Self::request_check`].
+    pub async fn check_requested(&self) {
+        self.correction.check_requested.notified().await;
     }
 
     /// Unix milliseconds.
@@ -96,5 +96,18 @@ impl Clock {
     /// Time since the start.
     pub fn uptime(&self) -> Duration {
         self.started.elapsed()
+    }
+}
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+impl Clock {
+    #[deprecated(note = "renamed to `request_check`")]
+    pub fn doubt(&self) {
+        Self::request_check(self)
+    }
+    #[deprecated(note = "renamed to `check_requested`")]
+    pub async fn doubted(&self) {
+        Self::check_requested(self).await
     }
 }

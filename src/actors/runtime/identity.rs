@@ -3,14 +3,14 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use crate::access::greeting::Pass;
+use crate::access::handshake::AuthMethod;
 use crate::base::id::{ClusterName, NodeId};
 use crate::base::limits::DIAL_TIMEOUT;
 use crate::net::client::{Client, ClientError};
 use crate::net::tls::Tls;
-use crate::net::{Net, Way};
+use crate::net::{Connector, Net};
 
-use super::auth::Guard;
+use super::auth::Authenticator;
 
 /// A node's names, credentials and transport settings.
 #[derive(Clone, Debug)]
@@ -24,25 +24,25 @@ pub struct Identity {
     /// Identifies this run of the node.
     pub incarnation: u64,
     /// The authenticator and cluster keys, if secrets are configured.
-    pub guard: Option<Arc<Guard>>,
+    pub guard: Option<Arc<Authenticator>>,
     /// The TLS configuration, if enabled.
     pub tls: Option<Arc<Tls>>,
 }
 
 impl Identity {
     /// Returns the authenticator if clients must log in.
-    pub fn client_guard(&self) -> Option<&Arc<Guard>> {
-        self.guard.as_ref().filter(|guard| guard.asks_clients())
+    pub fn client_authenticator(&self) -> Option<&Arc<Authenticator>> {
+        self.guard.as_ref().filter(|guard| guard.requires_login())
     }
 
     /// Returns the credentials for outgoing connections.
-    pub fn pass(&self) -> Pass {
-        self.guard.as_ref().map_or(Pass::None, |guard| Pass::Member(guard.keys()))
+    pub fn pass(&self) -> AuthMethod {
+        self.guard.as_ref().map_or(AuthMethod::None, |guard| AuthMethod::Member(guard.keys()))
     }
 
     /// Returns the network and TLS settings for outgoing connections.
-    pub fn way(&self) -> Way {
-        Way { net: self.net, tls: self.tls.as_deref().and_then(Tls::dials).cloned() }
+    pub fn connector(&self) -> Connector {
+        Connector { net: self.net, tls: self.tls.as_deref().and_then(Tls::client_config).cloned() }
     }
 
     /// Opens a connection for a single exchange, without requiring a particular node ID.
@@ -50,6 +50,19 @@ impl Identity {
     /// # Errors
     /// Any [`ClientError`] except `Failed` and `Timeout`. No request has been sent.
     pub async fn dial(&self, to: SocketAddr) -> Result<Client, ClientError> {
-        Client::connect(self.way(), to, (self.pass(), self.cluster.as_str()), DIAL_TIMEOUT).await
+        Client::connect(self.connector(), to, (self.pass(), self.cluster.as_str()), DIAL_TIMEOUT).await
+    }
+}
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+impl Identity {
+    #[deprecated(note = "renamed to `client_authenticator`")]
+    pub fn client_guard(&self) -> Option<&Arc<Authenticator>> {
+        Self::client_authenticator(self)
+    }
+    #[deprecated(note = "renamed to `connector`")]
+    pub fn way(&self) -> Connector {
+        Self::connector(self)
     }
 }

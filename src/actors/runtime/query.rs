@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 
 /// Timeout for each actor's reply, equal to that of a Kubernetes probe. An arbiter blocked this long is not serving
 /// clients.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Sends a message to each actor and returns the replies that arrive in time.
 pub(crate) async fn ask<A, M>(actors: &[Addr<A>], message: impl Fn() -> M) -> Vec<M::Result>
@@ -18,6 +18,6 @@ where
     M: Message + Send + 'static,
     M::Result: Send,
 {
-    let asked = actors.iter().map(|actor| tokio::time::timeout(ANSWER_TIME_MAX, actor.send(message())));
-    join_all(asked).await.into_iter().flatten().flatten().collect()
+    let replies = actors.iter().map(|actor| tokio::time::timeout(REPLY_TIMEOUT, actor.send(message())));
+    join_all(replies).await.into_iter().flatten().flatten().collect()
 }

@@ -31,7 +31,7 @@ pub struct Baseline {
 
 /// Settings that can change at runtime. Each is updated independently.
 #[derive(Debug)]
-pub struct Live {
+pub struct RuntimeSettings {
     /// All settings for `CONFIG GET`, including the fixed ones.
     shown: ArcSwap<Vec<(String, String)>>,
     client_timeout_ms: AtomicU64,
@@ -43,7 +43,7 @@ pub struct Live {
     baseline: ArcSwap<Baseline>,
 }
 
-impl Live {
+impl RuntimeSettings {
     /// Creates the initial settings. `shown` lists the fixed ones, sorted by name.
     pub fn new(
         client_timeout: Option<Duration>,
@@ -165,6 +165,11 @@ impl Live {
     }
 }
 
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::RuntimeSettings as Live;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -173,9 +178,10 @@ mod tests {
     fn changed_settings_are_listed_in_order() {
         let fixed =
             [("bind", "::1"), ("port", "5"), ("save", "")].map(|(name, value)| (name.to_owned(), value.to_owned()));
-        let live = Live::new(Some(Duration::from_secs(9)), 0, Eviction::Lru, fixed.to_vec());
-        let shown =
-            |live: &Live| live.shown().iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>();
+        let live = RuntimeSettings::new(Some(Duration::from_secs(9)), 0, Eviction::Lru, fixed.to_vec());
+        let shown = |live: &RuntimeSettings| {
+            live.shown().iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>()
+        };
         assert_eq!(
             shown(&live),
             [

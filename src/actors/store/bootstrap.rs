@@ -24,7 +24,7 @@ impl StoreActor {
         }
         let now = self.clock.unix_ms();
         let offloaded = self.core.partitions().flat_map(|partition| self.core.demote(partition, now)).collect();
-        if let Some(cold) = self.keeper.as_ref().and_then(|keeper| keeper.cold.clone()) {
+        if let Some(cold) = self.persistence.as_ref().and_then(|persistence| persistence.cold.clone()) {
             self.reloading = Some(actix::spawn(reload(offloaded, cold, ctx.address())));
         }
     }

@@ -6,9 +6,10 @@ use std::io;
 use actix::prelude::*;
 use bytes::Bytes;
 
-use super::keeper::{Doubtful, Given};
+use super::persistence::{FallibleReply, ReplyState};
 use super::{
-    Execute, Executed, Flush, Held, Kept, Merge, Merged, Outlive, Peek, Restamp, StoreActor, Survey, Surveyed, Unread,
+    DeferredReply, Execute, Executed, Flush, Held, Merge, Merged, Peek, PurgeStale, QuorumRead, QuorumReadReply,
+    Restamp, StoreActor, Unread,
 };
 use crate::base::counters::Counter;
 use crate::base::entry::Entry;
@@ -25,23 +26,23 @@ const TOO_MUCH: &str = "BUSY too much is being read from disk, ask for fewer key
 const FETCHED_BYTES_MAX: usize = BATCH_REPLY_BYTES_MAX;
 
 /// A message that may need offloaded values.
-pub trait Needs: Message<Result: Doubtful> + Send + 'static {
+pub trait NeedsValues: Message<Result: FallibleReply> + Send + 'static {
     /// The keys whose values must be in memory.
     fn keys(&self) -> impl Iterator<Item = &Bytes>;
     /// Dispatches the message to its handler.
-    fn give(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> Kept<Self>
+    fn give(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> DeferredReply<Self>
     where
         Self: Sized;
     /// Builds the reply for when the values are unavailable.
     fn refused(&self, why: &'static str) -> Self::Result;
 }
 
-impl Needs for Execute {
+impl NeedsValues for Execute {
     fn keys(&self) -> impl Iterator<Item = &Bytes> {
         self.ops.iter().filter(|op| !is_blind(op)).map(|op| &op.key)
     }
 
-    fn give(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> Kept<Self> {
+    fn give(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> DeferredReply<Self> {
         store.handle(self, ctx)
     }
 
@@ -52,12 +53,12 @@ impl Needs for Execute {
     }
 }
 
-impl Needs for Peek {
+impl NeedsValues for Peek {
     fn keys(&self) -> impl Iterator<Item = &Bytes> {
         self.0.iter()
     }
 
-    fn give(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> Kept<Self> {
+    fn give(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> DeferredReply<Self> {
         store.handle(self, ctx)
     }
 
@@ -66,28 +67,28 @@ impl Needs for Peek {
     }
 }
 
-impl Needs for Survey {
+impl NeedsValues for QuorumRead {
     fn keys(&self) -> impl Iterator<Item = &Bytes> {
         self.questions.iter().map(|question| &question.key)
     }
 
-    fn give(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> Kept<Self> {
+    fn give(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> DeferredReply<Self> {
         store.handle(self, ctx)
     }
 
-    fn refused(&self, _: &'static str) -> Surveyed {
+    fn refused(&self, _: &'static str) -> QuorumReadReply {
         let held = self.questions.iter().map(|_| Held::OtherRoute).collect();
         let known = self.questions.iter().map(|_| None).collect();
-        Surveyed { ballot: Version::ZERO, held, answered: Vec::new(), known }
+        QuorumReadReply { ballot: Version::ZERO, held, answered: Vec::new(), known }
     }
 }
 
-impl Needs for Restamp {
+impl NeedsValues for Restamp {
     fn keys(&self) -> impl Iterator<Item = &Bytes> {
         self.keys.iter().map(|(_, key, _)| key)
     }
 
-    fn give(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> Kept<Self> {
+    fn give(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> DeferredReply<Self> {
         store.handle(self, ctx)
     }
 
@@ -97,12 +98,12 @@ impl Needs for Restamp {
     }
 }
 
-impl Needs for Outlive {
+impl NeedsValues for PurgeStale {
     fn keys(&self) -> impl Iterator<Item = &Bytes> {
         self.keys.iter().map(|(key, _)| key)
     }
 
-    fn give(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> Kept<Self> {
+    fn give(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> DeferredReply<Self> {
         store.handle(self, ctx)
     }
 
@@ -112,12 +113,12 @@ impl Needs for Outlive {
 }
 
 /// A merge replaces values without reading them.
-impl Needs for Merge {
+impl NeedsValues for Merge {
     fn keys(&self) -> impl Iterator<Item = &Bytes> {
         std::iter::empty()
     }
 
-    fn give(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> Kept<Self> {
+    fn give(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> DeferredReply<Self> {
         store.handle(self, ctx)
     }
 
@@ -126,12 +127,12 @@ impl Needs for Merge {
     }
 }
 
-impl Needs for Flush {
+impl NeedsValues for Flush {
     fn keys(&self) -> impl Iterator<Item = &Bytes> {
         std::iter::empty()
     }
 
-    fn give(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> Kept<Self> {
+    fn give(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> DeferredReply<Self> {
         store.handle(self, ctx)
     }
 
@@ -149,12 +150,13 @@ pub(super) struct Fetch<M> {
     me: Addr<StoreActor>,
 }
 
-impl<M: Needs> Fetch<M> {
+impl<M: NeedsValues> Fetch<M> {
     /// Fetches the values, then dispatches the message.
-    pub(super) fn begin(self, go: impl FnOnce(M::Result) + Send + 'static) {
+    pub(super) fn begin(self, respond: impl FnOnce(M::Result) + Send + 'static) {
         let Self { message, wanted, bytes, from, me } = self;
-        let asked = wanted.clone();
-        let then = move |values| me.do_send(Fetched { message, wanted: asked, bytes, values, go: Box::new(go) });
+        let requested = wanted.clone();
+        let then =
+            move |values| me.do_send(Fetched { message, wanted: requested, bytes, values, respond: Box::new(respond) });
         from.fetch(wanted, Box::new(then));
     }
 }
@@ -162,55 +164,63 @@ impl<M: Needs> Fetch<M> {
 /// The result of a fetch, with the message that needs it.
 #[derive(Message)]
 #[rtype(result = "()")]
-struct Fetched<M: Needs> {
+struct Fetched<M: NeedsValues> {
     message: M,
     wanted: Vec<(Bytes, Version)>,
     bytes: usize,
     values: Vec<io::Result<Option<Bytes>>>,
-    go: Box<dyn FnOnce(M::Result) + Send>,
+    respond: Box<dyn FnOnce(M::Result) + Send>,
 }
 
-impl<M: Needs> Handler<Fetched<M>> for StoreActor {
+impl<M: NeedsValues> Handler<Fetched<M>> for StoreActor {
     type Result = ();
 
     fn handle(&mut self, fetched: Fetched<M>, ctx: &mut Self::Context) {
-        let Fetched { message, wanted, bytes, values, go } = fetched;
+        let Fetched { message, wanted, bytes, values, respond } = fetched;
         self.fetched_bytes -= bytes;
         let mut warm = Vec::new();
         for ((key, version), value) in wanted.into_iter().zip(values) {
             match value {
                 Ok(Some(value)) => {
                     self.counters.inc(Counter::ColdReads);
-                    warm.extend(self.core.warm(&key, version, &value).then_some((key, version)));
+                    warm.extend(self.core.load_value(&key, version, &value).then_some((key, version)));
                 }
                 // The key was overwritten or dropped meanwhile. The message sees its current state.
                 _ if self.core.is_cold(&key) != Some(version) => {}
                 Ok(None) => {
                     tracing::error!("offloaded value missing from disk; it is lost unless another replica has it");
-                    self.core.lose(&key, version);
+                    self.core.evict_missing(&key, version);
                 }
                 Err(error) => {
                     tracing::error!(%error, "cannot read an offloaded value from disk");
-                    return go(message.refused(UNREADABLE));
+                    return respond(message.refused(UNREADABLE));
                 }
             }
         }
         if message.keys().any(|key| self.core.is_cold(key).is_some()) {
             // Other required values were offloaded meanwhile. Fetch all of them together to avoid a livelock.
-            warm.drain(..).for_each(|(key, version)| self.core.chill(&key, version, false));
+            warm.drain(..).for_each(|(key, version)| self.core.unload_value(&key, version, false));
         }
-        self.borrows = true;
-        message.give(self, ctx).give(go);
-        self.borrows = false;
-        let may_stay = self.keeper.as_ref().and_then(|keeper| keeper.cold.as_ref()).is_some_and(ColdStore::keeps_up);
-        warm.iter().for_each(|(key, version)| self.core.chill(key, *version, may_stay));
-        self.cool();
+        self.has_fetched_values = true;
+        message.give(self, ctx).deliver(respond);
+        self.has_fetched_values = false;
+        let may_stay = self
+            .persistence
+            .as_ref()
+            .and_then(|persistence| persistence.cold.as_ref())
+            .is_some_and(ColdStore::keeps_up);
+        warm.iter().for_each(|(key, version)| self.core.unload_value(key, *version, may_stay));
+        self.offload();
     }
 }
 
 impl StoreActor {
     /// Returns the message if its values are in memory, or else a reply that is deferred or refuses it.
-    pub(super) fn with_values<M: Needs>(&mut self, message: M, ctx: &Context<Self>) -> Result<M, Kept<M>> {
+    pub(super) fn with_values<M: NeedsValues>(
+        &mut self,
+        message: M,
+        ctx: &Context<Self>,
+    ) -> Result<M, DeferredReply<M>> {
         if !self.core.has_cold() {
             return Ok(message);
         }
@@ -218,28 +228,28 @@ impl StoreActor {
             message.keys().filter_map(|key| Some((key.clone(), self.core.is_cold(key)?))).collect();
         wanted.sort_unstable();
         wanted.dedup();
-        let from = self.keeper.as_ref().and_then(|keeper| keeper.cold.clone());
+        let from = self.persistence.as_ref().and_then(|persistence| persistence.cold.clone());
         let Some(from) = from.filter(|_| !wanted.is_empty()) else { return Ok(message) };
         let bytes = wanted.iter().map(|(key, _)| self.core.value_bytes(key)).sum();
         let is_alone = self.fetched_bytes == 0 && wanted.len() == 1;
         if self.fetched_bytes + bytes > FETCHED_BYTES_MAX && !is_alone {
             self.counters.inc(Counter::Busy);
-            return Err(Kept::now(message.refused(TOO_MUCH)));
+            return Err(DeferredReply::now(message.refused(TOO_MUCH)));
         }
         self.fetched_bytes += bytes;
-        Err(Kept(Given::Cold(Box::new(Fetch { message, wanted, bytes, from, me: ctx.address() }))))
+        Err(DeferredReply(ReplyState::Cold(Box::new(Fetch { message, wanted, bytes, from, me: ctx.address() }))))
     }
 
     /// Offloads values if the store is over its memory budget.
-    pub(super) fn cool(&mut self) {
+    pub(super) fn offload(&mut self) {
         // Temporarily fetched values are released first.
-        if self.borrows {
+        if self.has_fetched_values {
             return;
         }
-        let Some(cold) = self.keeper.as_ref().and_then(|keeper| keeper.cold.as_ref()) else { return };
-        let cooled = self.core.cool(!cold.is_failed());
-        if !cooled.is_empty() {
-            cold.keep(cooled.into_iter().map(|cooled| (cooled.key, cooled.version, cooled.value)));
+        let Some(cold) = self.persistence.as_ref().and_then(|persistence| persistence.cold.as_ref()) else { return };
+        let offloaded = self.core.offload(!cold.is_failed());
+        if !offloaded.is_empty() {
+            cold.insert(offloaded.into_iter().map(|offloaded| (offloaded.key, offloaded.version, offloaded.value)));
         }
     }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::StoreActor;
 use crate::base::hlc::{UnixMs, Version};
-use crate::disk::{ColdStore, Unkept};
+use crate::disk::{ColdStore, PersistError};
 
 /// A scan starts at once when this share of the cold store has been written since the last one.
 const WRITTEN_PERCENT: u64 = 12;
@@ -50,7 +50,7 @@ struct Scanned(io::Result<Vec<ColdKey>>);
 #[derive(Message)]
 #[rtype(result = "()")]
 struct LogSynced {
-    result: Result<(), Unkept>,
+    result: Result<(), PersistError>,
     last: Option<ColdKey>,
 }
 
@@ -58,7 +58,7 @@ impl Handler<Scanned> for StoreActor {
     type Result = ();
 
     fn handle(&mut self, Scanned(keys): Scanned, ctx: &mut Self::Context) {
-        let (Some(keeper), Ok(keys)) = (&mut self.keeper, keys) else { return self.abort_scan() };
+        let (Some(persistence), Ok(keys)) = (&mut self.persistence, keys) else { return self.abort_scan() };
         let (gc, last) = (&mut self.cold_gc, keys.last().cloned());
         for (key, version) in keys.into_iter().filter(|(key, version)| !self.core.holds_value(key, *version)) {
             gc.garbage_bytes += size_of::<ColdKey>() + key.len();
@@ -68,8 +68,8 @@ impl Handler<Scanned> for StoreActor {
             return self.resume_scan(last, ctx);
         }
         let me = ctx.address();
-        keeper.post(&mut self.core);
-        keeper.sync(Box::new(move |result| me.do_send(LogSynced { result, last })));
+        persistence.post(&mut self.core);
+        persistence.sync(Box::new(move |result| me.do_send(LogSynced { result, last })));
     }
 }
 
@@ -85,7 +85,7 @@ impl Handler<LogSynced> for StoreActor {
         };
         // Repair may have restored a version meanwhile.
         garbage.retain(|(key, version)| !self.core.holds_value(key, *version));
-        cold.leave(garbage);
+        cold.delete(garbage);
         self.resume_scan(last, ctx);
     }
 }
@@ -108,7 +108,7 @@ impl StoreActor {
     }
 
     fn cold_store(&self) -> Option<&ColdStore> {
-        self.keeper.as_ref()?.cold.as_ref()
+        self.persistence.as_ref()?.cold.as_ref()
     }
 
     fn request_page(&self, after: Option<ColdKey>, ctx: &Context<Self>) {

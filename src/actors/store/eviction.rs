@@ -12,8 +12,8 @@ use crate::base::entry::{Body, Entry};
 use crate::base::feature::Feature;
 use crate::base::hlc::Version;
 use crate::base::slot::Partition;
-use crate::cluster::settle::is_witness;
 use crate::cluster::view::PeerIx;
+use crate::cluster::watermark::is_witness;
 use crate::protocol::native::frame::Call;
 use crate::protocol::native::{Ask, Key};
 
@@ -97,7 +97,8 @@ impl StoreActor {
 
     /// The reply to a quorum read of an absent key: a tombstone at the flush version or the horizon, if there is one.
     pub(super) fn absent(&self, partition: Partition) -> Option<Entry> {
-        let (floor, horizon, view) = (self.core.floor(partition), self.core.horizon(partition), self.view.load());
+        let (floor, horizon, view) =
+            (self.core.flush_version(partition), self.core.horizon(partition), self.view.load());
         let version =
             if horizon > floor && is_witness(&view, partition, view.me) { horizon.to_horizon() } else { floor };
         (version > Version::ZERO).then_some(Entry { version, body: Body::Tombstone })
@@ -118,7 +119,7 @@ impl Handler<Discard> for StoreActor {
 
     fn handle(&mut self, Discard { keys, deleted }: Discard, _: &mut Self::Context) {
         for (key, version) in keys {
-            if deleted { self.core.outlive(&key, version) } else { self.core.discard(&key, version) }
+            if deleted { self.core.purge_stale(&key, version) } else { self.core.discard(&key, version) }
         }
     }
 }
@@ -170,7 +171,7 @@ impl Handler<Backfill> for StoreActor {
     fn handle(&mut self, Backfill(merge): Backfill, ctx: &mut Self::Context) -> Self::Result {
         let (reply, merged) = tokio::sync::oneshot::channel();
         self.core.pause_use_clock(true);
-        Handler::<Merge>::handle(self, merge, ctx).give(move |merged| drop(reply.send(merged)));
+        Handler::<Merge>::handle(self, merge, ctx).deliver(move |merged| drop(reply.send(merged)));
         self.core.pause_use_clock(false);
         Box::pin(async move { merged.await.ok() })
     }

@@ -20,10 +20,10 @@ use crate::base::outcome::Outcome;
 use crate::base::reply::{ReplyKind, Wire};
 use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;
-use crate::cluster::settle::News;
-use crate::protocol::native::{Counted, PartitionDigest, Refusal, Scope};
+use crate::cluster::watermark::UnsharedWrites;
+use crate::protocol::native::{PartitionDigest, QuorumWriteMeta, Refusal, Scope};
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::storage::{Printed, Ranges, Sums, Unmatched};
+use crate::storage::{FingerprintPage, RangeDigests, Ranges, Unmatched};
 
 /// Operations on keys of this store's partitions, to be executed in order.
 #[derive(Message, Debug)]
@@ -44,7 +44,7 @@ pub struct Execute {
     /// The latest start time. After it, the quorum read may be stale or the request may have been retried elsewhere.
     pub start_by: Option<Instant>,
     /// The result of the prepare phase at `quorum` or `all`. If it is no longer valid, nothing is executed.
-    pub grounds: Option<Box<Grounds>>,
+    pub grounds: Option<Box<QuorumContext>>,
 }
 
 /// An [`Execute`] at `one` that returns only the replies. It runs even if the receiver is dropped.
@@ -59,7 +59,7 @@ pub struct Answer {
 
 /// The result of the prepare phase for operations at `quorum` or `all`.
 #[derive(Debug, Default)]
-pub struct Grounds {
+pub struct QuorumContext {
     /// The route fingerprint of each operation.
     pub routes: Vec<u32>,
     /// For each operation, whether a majority has leased its key to the ballot.
@@ -98,7 +98,7 @@ pub enum Record {
         /// The originating request and its encoded reply. Boxed because it is rare.
         answered: Option<Box<(RequestId, ReplyKind, Bytes)>>,
         /// Metadata of a write at `quorum` or `all`.
-        counted: Option<Counted>,
+        counted: Option<QuorumWriteMeta>,
     },
     /// An entry from a complete replica, accepted even below the GC watermark.
     Known {
@@ -147,12 +147,12 @@ pub struct Merged {
 /// One replica's part of a quorum read. Reads entries and retry results atomically, so that a write is seen together
 /// with its request, and grants the requested leases.
 #[derive(Message, Debug)]
-#[rtype(result = "Surveyed")]
-pub struct Survey {
+#[rtype(result = "QuorumReadReply")]
+pub struct QuorumRead {
     /// The ballot for the leases.
     pub ballot: Ballot,
     /// The keys to read.
-    pub questions: Vec<Question>,
+    pub questions: Vec<KeyQuery>,
     /// The requests whose earlier results are wanted.
     pub requests: Vec<RequestId>,
 }
@@ -169,9 +169,9 @@ pub enum Ballot {
     Of(Version),
 }
 
-/// One key of a [`Survey`].
+/// One key of a [`QuorumRead`].
 #[derive(Clone, Debug)]
-pub struct Question {
+pub struct KeyQuery {
     /// The key.
     pub key: Bytes,
     /// The coordinator's route fingerprint.
@@ -180,9 +180,9 @@ pub struct Question {
     pub lease: bool,
 }
 
-/// The answer to [`Survey`].
+/// The answer to [`QuorumRead`].
 #[derive(Debug)]
-pub struct Surveyed {
+pub struct QuorumReadReply {
     /// The generated or supplied ballot.
     pub ballot: Version,
     /// One result per key.
@@ -211,7 +211,7 @@ pub struct Restamp {
     /// The operation index, key and expected version, in the same order as the routes and leases.
     pub keys: Vec<(u32, Bytes, Version)>,
     /// The routes, leases and ballot.
-    pub grounds: Grounds,
+    pub grounds: QuorumContext,
     /// The consistency level.
     pub level: Level,
 }
@@ -254,7 +254,7 @@ pub const SCAN_PAGE_KEYS_MAX: usize = 4_096;
 pub const SCAN_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Keys examined after which a scan starts no further partition: about a millisecond of work.
-pub(super) const SCAN_LOOKED_MAX: usize = 8_000;
+pub(super) const SCAN_EXAMINED_MAX: usize = 8_000;
 
 /// Keeps pages up to and including the one that reaches [`SCAN_BYTES_MAX`].
 pub fn within_scan_bytes(pages: impl IntoIterator<Item = ScannedPage>) -> Vec<ScannedPage> {
@@ -312,8 +312,8 @@ pub struct Digests {
 
 /// Requests range digests of a partition.
 #[derive(Message, Debug)]
-#[rtype(result = "Sums")]
-pub struct AskSums {
+#[rtype(result = "RangeDigests")]
+pub struct AskRangeDigests {
     /// The partition.
     pub partition: Partition,
     /// The salt and the lower version bound.
@@ -324,8 +324,8 @@ pub struct AskSums {
 
 /// Requests a page of entry fingerprints.
 #[derive(Message, Debug)]
-#[rtype(result = "Printed")]
-pub struct AskPrints {
+#[rtype(result = "FingerprintPage")]
+pub struct AskFingerprints {
     /// The partition.
     pub partition: Partition,
     /// The salt and the lower version bound.
@@ -365,7 +365,7 @@ pub struct StampsAbove(pub Version);
 /// Advances the GC watermark: every replica has all writes up to it.
 #[derive(Message, Debug, Clone, Copy)]
 #[rtype(result = "()")]
-pub struct Settle {
+pub struct AdvanceWatermark {
     /// The affected partitions.
     pub partitions: PartitionSet,
     /// The new watermark.
@@ -375,26 +375,26 @@ pub struct Settle {
 /// Sets a write fence before the partition adopts a peer's GC watermark.
 #[derive(Message, Debug, Clone, Copy)]
 #[rtype(result = "()")]
-pub struct Guard(pub Partition, pub Version);
+pub struct SetWriteFence(pub Partition, pub Version);
 
 /// Resets all GC watermarks, because the local data has a different bootstrap ID from the peers' data.
 #[derive(Message, Debug, Clone, Copy)]
 #[rtype(result = "()")]
-pub struct Unsettle;
+pub struct ResetWatermarks;
 
 /// Marks partitions as stale: the cluster continued without this node, so entries found only here count as deleted.
 #[derive(Message, Debug, Clone, Copy)]
 #[rtype(result = "()")]
-pub struct Lapse(pub PartitionSet);
+pub struct MarkStale(pub PartitionSet);
 
 /// Purges or rewrites local entries that complete replicas lack.
 #[derive(Message, Debug)]
 #[rtype(result = "Result<(), Unread>")]
-pub struct Outlive {
+pub struct PurgeStale {
     /// Keys and versions.
     pub keys: Vec<(Bytes, Version)>,
     /// Selects the entries that the peers cannot have seen, which are rewritten.
-    pub news: News,
+    pub news: UnsharedWrites,
 }
 
 /// Changes the memory limit and eviction policy.
@@ -432,6 +432,15 @@ pub struct StoreStats {
     /// Partitions with writes above their GC watermark.
     pub unsettled: PartitionSet,
 }
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::{
+    AdvanceWatermark as Settle, AskFingerprints as AskPrints, AskRangeDigests as AskSums, KeyQuery as Question,
+    MarkStale as Lapse, PurgeStale as Outlive, QuorumContext as Grounds, QuorumRead as Survey,
+    QuorumReadReply as Surveyed, ResetWatermarks as Unsettle, SetWriteFence as Guard,
+};
 
 #[cfg(test)]
 mod tests {

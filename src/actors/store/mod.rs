@@ -18,45 +18,45 @@ use crate::base::reply::{LATE, ReplyRef, ReplySink};
 use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::View;
-use crate::protocol::native::{Answered, Counted, Refusal};
+use crate::protocol::native::{CachedReply, QuorumWriteMeta, Refusal};
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::storage::{Aim, Applied, Leases, OPS_AHEAD, RecentRequests, Store};
+use crate::storage::{Applied, KeyLocation, Leases, PREFETCH_BATCH, RecentRequests, Store};
 
+mod atomic;
 mod bootstrap;
 mod cold;
 mod cold_gc;
-mod compare;
-mod counted;
 mod defrag;
+mod events;
 mod eviction;
-mod keeper;
 mod messages;
-mod notices;
 mod outbound;
+mod persistence;
+mod quorum;
+mod repair;
 pub mod shards;
 #[cfg(test)]
 mod tests;
-mod together;
 
 use cold_gc::ColdGc;
 use defrag::Defrag;
 #[doc(hidden)]
 pub use defrag::enable_defrag;
+pub use events::{EventSink, KeyspaceEvents, Notify};
 pub(crate) use eviction::{Ages, ApplyReads, Backfill, Discard, NeedingGc, RaiseHorizon, SetAges, Superseded};
-use keeper::Doubtful;
-use keeper::Keeper;
-pub use keeper::Kept;
-pub(crate) use keeper::stall::DiskStalled;
-use keeper::stall::OnStall;
 pub use messages::*;
-pub use notices::{Audience, Noticed, Notify};
 use outbound::Outbound;
+pub use persistence::DeferredReply;
+use persistence::FallibleReply;
+use persistence::Persistence;
+pub(crate) use persistence::stall::DiskStalled;
+use persistence::stall::OnStall;
 
 /// Maximum interval between background ticks.
-const TURN_EVERY_MS: u64 = 100;
+const TICK_EVERY_MS: u64 = 100;
 
 /// How long a lease counts as recent, allowing for clock skew.
-const LEASED_LATELY_MS: u64 = LEASE_MAX.saturating_add(CLOCK_AHEAD_MAX).as_millis() as u64;
+const RECENT_LEASE_MS: u64 = LEASE_MAX.saturating_add(CLOCK_AHEAD_MAX).as_millis() as u64;
 
 /// Executes operations and merges replicated entries for one shard.
 pub struct StoreActor {
@@ -68,7 +68,7 @@ pub struct StoreActor {
     replication: Addr<Replication>,
     replicated: bool,
     /// Whether the node was standalone in the last view.
-    sovereign: bool,
+    standalone: bool,
     /// [`View::lost_bootstrap`] of the last view.
     lost_bootstrap: Option<u64>,
     /// The task that reads demoted values from the cold store. They look like garbage until it ends.
@@ -76,31 +76,31 @@ pub struct StoreActor {
     counters: Counters,
     expiry_late_ms: u64,
     /// The recipient of keyspace events.
-    audience: Option<Audience>,
+    event_sink: Option<EventSink>,
     /// Persistence state, if there is a data directory.
-    keeper: Option<Keeper>,
+    persistence: Option<Persistence>,
     /// The disk has failed, so writes are rejected.
     read_only: bool,
     cold_gc: ColdGc,
     defrag: Defrag,
     /// Offloaded values are temporarily in memory for the current message.
-    borrows: bool,
+    has_fetched_values: bool,
     /// Bytes of values that are being fetched.
     fetched_bytes: usize,
 }
 
 /// The result of merging one record.
-enum Taken {
-    Yes,
+enum MergeResult {
+    Accepted,
     /// The store keeps this newer version.
     Newer(Version),
     Refused(Refusal),
 }
 
-impl Taken {
+impl MergeResult {
     fn of(applied: Applied) -> Self {
         match applied {
-            Applied::Newer | Applied::Same => Self::Yes,
+            Applied::Newer | Applied::Same => Self::Accepted,
             Applied::Stale(version) => Self::Newer(version),
             Applied::FarFuture => Self::Refused(Refusal::FarFuture),
         }
@@ -118,24 +118,24 @@ impl StoreActor {
             view,
             replication,
             replicated: false,
-            sovereign: false,
+            standalone: false,
             lost_bootstrap: None,
             reloading: None,
             counters: Counters::default(),
             expiry_late_ms: 0,
-            audience: None,
-            keeper: None,
+            event_sink: None,
+            persistence: None,
             read_only: false,
             cold_gc: ColdGc::default(),
             defrag: Defrag::default(),
-            borrows: false,
+            has_fetched_values: false,
             fetched_bytes: 0,
         }
     }
 
     /// Sends the batch's writes to the replicas. At `quorum` or `all`, the result has a receiver for the outcome.
     fn replicate(&self, mut out: Outbound, level: Level, replies: ReplyBuf) -> Executed {
-        while let Some((key, op)) = out.later.pop_first() {
+        while let Some((key, op)) = out.deferred.pop_first() {
             // Skip keys that have been evicted since.
             if let Some(entry) = self.core.peek(&key) {
                 out.entry(op, &key, entry, None, None);
@@ -155,7 +155,7 @@ impl StoreActor {
     /// Executes operation `n` of `batch`.
     fn execute_one(
         &mut self,
-        (n, aim): (usize, Aim),
+        (n, location): (usize, KeyLocation),
         batch: &Execute,
         now: UnixMs,
         replies: &mut ReplyBuf,
@@ -163,27 +163,27 @@ impl StoreActor {
     ) {
         let (op, number) = (&batch.ops[n], u32::try_from(n).expect("batches are bounded"));
         let request = batch.requests.get(n).copied().flatten();
-        if let Some(done) = request.and_then(|request| self.done(batch, &request, now)) {
+        if let Some(done) = request.and_then(|request| self.earlier_result(batch, &request, now)) {
             if self.read_only {
-                return replies.reply(ReplyRef::Error(keeper::IN_DOUBT.into()));
+                return replies.reply(ReplyRef::Error(persistence::IN_DOUBT.into()));
             }
             replies.push_encoded(done.reply.clone(), done.kind);
             self.counters.inc(Counter::OpsDeduplicated);
             return;
         }
         if self.read_only && op.act.writes() {
-            return replies.reply(ReplyRef::Error(keeper::READ_ONLY.into()));
+            return replies.reply(ReplyRef::Error(persistence::READ_ONLY.into()));
         }
         let base = if batch.grounds.is_some() { self.core.version(&op.key) } else { Version::ZERO };
-        let counted = batch.grounds.as_ref().map(|grounds| grounds.counted(n, base));
+        let counted = batch.grounds.as_ref().map(|quorum| quorum.counted(n, base));
         let replicated = self.replicated;
         let reply_at = replies.replies();
         let mut mutated = false;
-        self.core.execute_at(aim, op, now, replies, &mut |key, entry| {
+        self.core.execute_at(location, op, now, replies, &mut |key, entry| {
             mutated = true;
             let sent = replicated && request.is_none();
             // Quorum writes are acknowledged individually, so they cannot be coalesced.
-            if sent && (counted.is_some() || !out.puts_off(number, &op.key, entry)) {
+            if sent && (counted.is_some() || !out.defer_if_large(number, &op.key, entry)) {
                 out.entry(number, key, entry, None, counted);
             }
         });
@@ -196,76 +196,78 @@ impl StoreActor {
                 // Replicate the reply with the entry, so that the next coordinator can answer a retry.
                 let entry = self.core.peek(&op.key).expect("a write leaves a value or a tombstone");
                 outcome.version = entry.version;
-                let answered = Answered { request, kind: outcome.kind, reply: &outcome.reply };
+                let answered = CachedReply { request, kind: outcome.kind, reply: &outcome.reply };
                 out.entry(number, &op.key, entry, Some(answered), counted);
             }
             self.recent.remember(request, outcome, now);
         }
         if let Some(counted) = counted {
-            self.note_counted(number, op, counted, mutated, out);
+            self.record_quorum_op(number, op, counted, mutated, out);
         }
     }
 
     /// Records an operation at `quorum` or `all`: extends the key's write chain, or saves the version read.
-    fn note_counted(&mut self, n: u32, op: &Op, counted: Counted, mutated: bool, out: &mut Outbound) {
+    fn record_quorum_op(&mut self, n: u32, op: &Op, counted: QuorumWriteMeta, mutated: bool, out: &mut Outbound) {
         let version = self.core.version(&op.key);
         if mutated {
-            self.leases.taken(&op.key, counted.link(), version);
+            self.leases.record_write(&op.key, counted.link(), version);
         } else {
             out.read.push((n, version));
         }
     }
 
-    fn merge_one(&mut self, record: &Record, now: UnixMs) -> Taken {
+    fn merge_one(&mut self, record: &Record, now: UnixMs) -> MergeResult {
         let (key, entry, answered, counted, known) = match record {
             Record::Entry { key, entry, answered, counted } => (key, entry, answered, *counted, false),
             Record::Known { key, entry, answered } => (key, entry, answered, None, true),
-            Record::Floor { partition, version } => return Taken::of(self.core.apply_floor(*partition, *version, now)),
+            Record::Floor { partition, version } => {
+                return MergeResult::of(self.core.apply_flush(*partition, *version, now));
+            }
         };
-        if let Err(taken) = self.may_take(key, entry.version, counted, now) {
-            return taken;
+        if let Err(result) = self.check_merge(key, entry.version, counted, now) {
+            return result;
         }
         // A coordinator with a recent lease has just read a quorum, so its write may bypass the GC watermark. Other
         // writes may be delayed and could resurrect a deleted key.
-        let lately = |ballot: Version| ballot.unix_ms() + LEASED_LATELY_MS > now;
-        let applied = if known || counted.and_then(|counted| counted.lease).is_some_and(lately) {
+        let is_recent = |ballot: Version| ballot.unix_ms() + RECENT_LEASE_MS > now;
+        let applied = if known || counted.and_then(|counted| counted.lease).is_some_and(is_recent) {
             self.core.restore(key, entry, now)
         } else {
             self.core.apply(key, entry, now)
         };
         if let (Applied::Newer, Some(counted)) = (applied, counted) {
-            self.leases.taken(key, counted.link(), entry.version);
+            self.leases.record_write(key, counted.link(), entry.version);
         }
-        let taken = Taken::of(applied);
-        if let (Taken::Yes, Some((request, kind, reply))) = (&taken, answered.as_deref()) {
+        let result = MergeResult::of(applied);
+        if let (MergeResult::Accepted, Some((request, kind, reply))) = (&result, answered.as_deref()) {
             // The peer's reply may exceed the local size limit for cached replies.
             let outcome = Outcome::new(*kind, &[reply], entry.version);
             self.recent.remember(*request, outcome, now);
         }
-        taken
+        result
     }
 
-    fn rest(&self, ctx: &mut Context<Self>) {
-        let pause = std::time::Duration::from_millis(TURN_EVERY_MS);
-        ctx.run_later(pause, |actor, ctx| actor.turn(ctx));
+    fn schedule_tick(&self, ctx: &mut Context<Self>) {
+        let pause = std::time::Duration::from_millis(TICK_EVERY_MS);
+        ctx.run_later(pause, |actor, ctx| actor.tick(ctx));
     }
 
-    fn turn(&mut self, ctx: &mut Context<Self>) {
-        let turn = self.core.turn(self.clock.unix_ms());
-        self.recent.turn(self.clock.unix_ms());
+    fn tick(&mut self, ctx: &mut Context<Self>) {
+        let tick = self.core.tick(self.clock.unix_ms());
+        self.recent.tick(self.clock.unix_ms());
         self.notify();
-        self.expiry_late_ms = turn.late_ms_max;
+        self.expiry_late_ms = tick.late_ms_max;
         let now = self.clock.unix_ms();
-        let page = self.keeper.as_mut().and_then(|keeper| keeper.turn(&mut self.core, now));
-        self.cool();
+        let page = self.persistence.as_mut().and_then(|persistence| persistence.tick(&mut self.core, now));
+        self.offload();
         self.collect_cold_garbage(now, ctx);
         let defrag = self.defrag.tick(&mut self.core, now);
-        match turn.next.into_iter().chain(page).chain(defrag).min() {
-            Some(at) if at < now + TURN_EVERY_MS => {
+        match tick.next.into_iter().chain(page).chain(defrag).min() {
+            Some(at) if at < now + TICK_EVERY_MS => {
                 let pause = std::time::Duration::from_millis(at.saturating_sub(now).max(1));
-                ctx.run_later(pause, |actor, ctx| actor.turn(ctx));
+                ctx.run_later(pause, |actor, ctx| actor.tick(ctx));
             }
-            _ => self.rest(ctx),
+            _ => self.schedule_tick(ctx),
         }
     }
 }
@@ -277,57 +279,59 @@ impl Actor for StoreActor {
         ctx.set_mailbox_capacity(super::MAILBOX);
         ctx.run_interval(eviction::TICK, Self::tick_eviction);
         crate::storage::release_large_by(crate::actors::runtime::lazy_free::release);
-        if self.keeper.is_some() {
+        if self.persistence.is_some() {
             // Recovered data may have other replicas, so deletes must leave tombstones from the start.
-            self.follow(&self.view.load_full());
+            self.apply_view(&self.view.load_full());
         }
-        self.rest(ctx);
+        self.schedule_tick(ctx);
     }
 }
 
 impl Handler<Execute> for StoreActor {
-    type Result = Kept<Execute>;
+    type Result = DeferredReply<Execute>;
 
     fn handle(&mut self, batch: Execute, ctx: &mut Self::Context) -> Self::Result {
         let batch = match self.with_values(batch, ctx) {
             Ok(batch) => batch,
-            Err(waits) => return waits,
+            Err(deferred) => return deferred,
         };
         let mut replies = ReplyBuf::with_room(batch.wire, batch.ops.len());
         let (monotonic, now) = self.clock.both();
         let too_late = batch.start_by.is_some_and(|start_by| start_by <= monotonic);
-        if too_late || !self.stands(&batch, now) {
+        if too_late || !self.is_still_valid(&batch, now) {
             self.counters.add(Counter::Abandoned, batch.ops.len() as u64);
-            return self.kept(Executed { replies, late: true, ..Executed::default() }).on_stall(OnStall::Decline);
+            return self
+                .after_persist(Executed { replies, late: true, ..Executed::default() })
+                .on_stall(OnStall::Decline);
         }
         if self.lost_bootstrap.is_some() {
-            return self.kept(cold::Needs::refused(&batch, bootstrap::JOINING));
+            return self.after_persist(cold::NeedsValues::refused(&batch, bootstrap::JOINING));
         }
         if batch.deadline <= monotonic {
             self.counters.add(Counter::Abandoned, batch.ops.len() as u64);
             for _ in 0..batch.ops.len() {
                 replies.reply(ReplyRef::Error("TIMEOUT the request waited too long, applied: no".into()));
             }
-            return self.kept(Executed { replies, ..Executed::default() });
+            return self.after_persist(Executed { replies, ..Executed::default() });
         }
         if batch.grounds.is_some() {
             // The quorum read used the published view, whose `ViewChanged` may still be queued.
-            self.follow(&self.view.load_full());
+            self.apply_view(&self.view.load_full());
         }
-        self.read_only = self.keeper.as_ref().is_some_and(Keeper::is_failed);
+        self.read_only = self.persistence.as_ref().is_some_and(Persistence::is_failed);
         let mut out = Outbound::default();
         if batch.together {
-            self.execute_together(&batch, now, &mut replies, &mut out);
+            self.execute_atomic(&batch, now, &mut replies, &mut out);
         } else {
-            let mut room = [Aim::default(); OPS_AHEAD];
-            for (n, ops) in batch.ops.chunks(OPS_AHEAD).enumerate() {
-                let aims = self.core.aim(ops.iter().map(|op| &op.key), &mut room);
-                for (aimed, aim) in (n * OPS_AHEAD..).zip(aims) {
+            let mut buffer = [KeyLocation::default(); PREFETCH_BATCH];
+            for (n, ops) in batch.ops.chunks(PREFETCH_BATCH).enumerate() {
+                let locations = self.core.prefetch_keys(ops.iter().map(|op| &op.key), &mut buffer);
+                for (index, location) in (n * PREFETCH_BATCH..).zip(locations) {
                     if batch.grounds.is_some() && out.is_full() {
                         // The outbox cannot take this write. The sender retries it.
                         replies.reply(ReplyRef::Error(LATE.into()));
                     } else {
-                        self.execute_one((aimed, *aim), &batch, now, &mut replies, &mut out);
+                        self.execute_one((index, *location), &batch, now, &mut replies, &mut out);
                     }
                 }
             }
@@ -335,9 +339,9 @@ impl Handler<Execute> for StoreActor {
         self.notify();
         let executed = self.replicate(out, batch.level, replies);
         self.share_due_reads();
-        let answer = self.kept(executed).on_stall(OnStall::UseReplicas(batch.level));
-        let reads = self.keeper.is_some() && batch.ops.iter().all(|op| !op.act.writes());
-        if reads { answer.in_any_case() } else { answer }
+        let answer = self.after_persist(executed).on_stall(OnStall::UseReplicas(batch.level));
+        let reads = self.persistence.is_some() && batch.ops.iter().all(|op| !op.act.writes());
+        if reads { answer.ignore_disk_failure() } else { answer }
     }
 }
 
@@ -345,35 +349,35 @@ impl Handler<Answer> for StoreActor {
     type Result = ();
 
     fn handle(&mut self, Answer { batch, to }: Answer, ctx: &mut Self::Context) {
-        let executed: Kept<Execute> = self.handle(batch, ctx);
+        let executed: DeferredReply<Execute> = self.handle(batch, ctx);
         // The caller may have disconnected.
-        executed.give(move |executed| drop(to.send(executed.replies)));
+        executed.deliver(move |executed| drop(to.send(executed.replies)));
     }
 }
 
 impl Handler<Merge> for StoreActor {
-    type Result = Kept<Merge>;
+    type Result = DeferredReply<Merge>;
 
     fn handle(&mut self, Merge(records): Merge, _: &mut Self::Context) -> Self::Result {
         let now = self.clock.unix_ms();
         let mut merged = Merged::default();
-        if let Some(keeper) = &self.keeper {
+        if let Some(persistence) = &self.persistence {
             merged.numbers = records.iter().map(|(n, _)| *n).collect();
-            if keeper.is_failed() {
+            if persistence.is_failed() {
                 merged.refused = merged.numbers.iter().map(|n| (*n, Refusal::Disk)).collect();
-                return self.kept(merged);
+                return self.after_persist(merged);
             }
         }
-        let mut room = [Aim::default(); OPS_AHEAD];
-        for records in records.chunks(OPS_AHEAD) {
-            self.core.aim(records.iter().filter_map(|(_, record)| record.key()), &mut room);
+        let mut buffer = [KeyLocation::default(); PREFETCH_BATCH];
+        for records in records.chunks(PREFETCH_BATCH) {
+            self.core.prefetch_keys(records.iter().filter_map(|(_, record)| record.key()), &mut buffer);
             for (n, record) in records {
                 match self.merge_one(record, now) {
-                    Taken::Yes => {}
-                    Taken::Newer(version) => merged.newer.push((*n, version)),
-                    Taken::Refused(reason) => {
+                    MergeResult::Accepted => {}
+                    MergeResult::Newer(version) => merged.newer.push((*n, version)),
+                    MergeResult::Refused(reason) => {
                         if reason == Refusal::FarFuture {
-                            self.clock.doubt();
+                            self.clock.request_check();
                         }
                         merged.refused.push((*n, reason));
                     }
@@ -382,18 +386,18 @@ impl Handler<Merge> for StoreActor {
         }
         self.share_due_reads();
         self.notify();
-        self.kept(merged)
+        self.after_persist(merged)
     }
 }
 
 impl Handler<Peek> for StoreActor {
-    type Result = Kept<Peek>;
+    type Result = DeferredReply<Peek>;
 
     fn handle(&mut self, Peek(mut keys): Peek, ctx: &mut Self::Context) -> Self::Result {
         keys.truncate(self.core.fitting(&keys, SYNC_BYTES_PER_FRAME));
         match self.with_values(Peek(keys), ctx) {
-            Ok(Peek(keys)) => Kept::now(Ok(keys.iter().map(|key| self.core.peek_owned(key)).collect())),
-            Err(waits) => waits,
+            Ok(Peek(keys)) => DeferredReply::now(Ok(keys.iter().map(|key| self.core.peek_owned(key)).collect())),
+            Err(deferred) => deferred,
         }
     }
 }
@@ -407,17 +411,17 @@ impl Handler<SetBudget> for StoreActor {
 }
 
 impl Handler<Flush> for StoreActor {
-    type Result = Kept<Flush>;
+    type Result = DeferredReply<Flush>;
 
     fn handle(&mut self, flush: Flush, _: &mut Self::Context) -> Self::Result {
         let now = self.clock.unix_ms();
         let is_too_late = now > flush.begin_by;
         if is_too_late
             || self.lost_bootstrap.is_some()
-            || self.keeper.as_ref().is_some_and(Keeper::is_failed)
+            || self.persistence.as_ref().is_some_and(Persistence::is_failed)
             || !self.core.stamps_above(flush.above, now)
         {
-            return Kept::now(Executed::default().in_doubt());
+            return DeferredReply::now(Executed::default().in_doubt());
         }
         let mut out = Outbound::default();
         for partition in self.core.partitions().filter(|p| flush.partitions.contains(*p)).collect::<Vec<_>>() {
@@ -427,7 +431,7 @@ impl Handler<Flush> for StoreActor {
             }
         }
         let executed = self.replicate(out, flush.level, ReplyBuf::default());
-        self.kept(executed)
+        self.after_persist(executed)
     }
 }
 
@@ -436,30 +440,30 @@ impl Handler<ViewChanged> for StoreActor {
 
     fn handle(&mut self, ViewChanged(view): ViewChanged, ctx: &mut Self::Context) {
         self.check_bootstrap(&view, ctx);
-        self.follow(&view);
+        self.apply_view(&view);
     }
 }
 
 impl StoreActor {
     /// Updates the replication mode and GC watermarks for a new view.
-    fn follow(&mut self, view: &View) {
+    fn apply_view(&mut self, view: &View) {
         if self.replicated != view.is_replicated() {
             self.replicated = view.is_replicated();
             self.core.set_replicated(self.replicated);
-            if (self.sovereign || view.is_sovereign()) && view.is_first() {
+            if (self.standalone || view.is_standalone()) && view.is_first() {
                 // No other node has ever had this data, so earlier deletes need no tombstones.
-                self.core.settle_all(self.clock.unix_ms());
+                self.core.advance_all_watermarks(self.clock.unix_ms());
             }
         }
-        if view.is_sovereign() && !self.sovereign && self.core.tombstones() > 0 {
+        if view.is_standalone() && !self.standalone && self.core.tombstones() > 0 {
             // Replaying the log leaves a tombstone for every delete.
-            self.core.settle_all(self.clock.unix_ms());
+            self.core.advance_all_watermarks(self.clock.unix_ms());
         }
-        if self.sovereign && !view.is_sovereign() && !view.is_first() {
+        if self.standalone && !view.is_standalone() && !view.is_first() {
             // The node wrongly assumed it was standalone. Keys that it lacks were written elsewhere, not deleted.
-            self.core.partitions().for_each(|partition| self.core.unsettle(partition));
+            self.core.partitions().for_each(|partition| self.core.reset_watermark(partition));
         }
-        self.sovereign = view.is_sovereign();
+        self.standalone = view.is_standalone();
     }
 }
 
@@ -540,13 +544,13 @@ impl Handler<Scan> for StoreActor {
     fn handle(&mut self, scan: Scan, _: &mut Self::Context) -> Self::Result {
         let now = self.clock.unix_ms();
         let pattern = (!scan.pattern.is_empty()).then_some(&scan.pattern[..]);
-        let mut looked = 0;
+        let mut examined = 0;
         let page = |(partition, from): &(Partition, u64)| {
-            if looked >= SCAN_LOOKED_MAX {
+            if examined >= SCAN_EXAMINED_MAX {
                 return None;
             }
             let page = self.core.scan(*partition, *from, scan.count.min(SCAN_PAGE_KEYS_MAX), pattern, now);
-            looked += page.looked;
+            examined += page.looked;
             Some(ScannedPage { partition: *partition, keys: page.keys, next: page.next })
         };
         MessageResult(within_scan_bytes(scan.from.iter().map_while(page)))
@@ -560,3 +564,8 @@ impl Handler<RandomKey> for StoreActor {
         self.core.random_key(|p| partitions.contains(p), draw, self.clock.unix_ms())
     }
 }
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::{DeferredReply as Kept, EventSink as Audience, KeyspaceEvents as Noticed};

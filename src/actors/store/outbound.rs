@@ -10,7 +10,7 @@ use crate::base::hlc::Version;
 use crate::base::limits::{LARGE_VALUE_BYTES, OUTBOX_BYTES_MAX};
 use crate::base::slot::Partition;
 use crate::protocol::native::frame;
-use crate::protocol::native::{Answered, Counted, RecordRef};
+use crate::protocol::native::{CachedReply, QuorumWriteMeta, RecordRef};
 
 /// Typical size of a record without its key and value.
 const RECORD_HEAD_BYTES: usize = 64;
@@ -21,7 +21,7 @@ pub(super) struct Outbound {
     pub(super) bytes: Vec<u8>,
     pub(super) records: Vec<Outgoing>,
     /// Keys with large values, sent once at the end of the batch, and the last operation that changed each.
-    pub(super) later: BTreeMap<Bytes, u32>,
+    pub(super) deferred: BTreeMap<Bytes, u32>,
     pub(super) written: Vec<(u32, Version)>,
     /// Versions observed by operations that wrote nothing.
     pub(super) read: Vec<(u32, Version)>,
@@ -38,10 +38,10 @@ impl Outbound {
         op: u32,
         key: &[u8],
         entry: EntryRef<'_>,
-        answered: Option<Answered<'_>>,
-        counted: Option<Counted>,
+        answered: Option<CachedReply<'_>>,
+        counted: Option<QuorumWriteMeta>,
     ) {
-        self.later.remove(key);
+        self.deferred.remove(key);
         // Records beyond the outbox size stay empty. They are counted as dropped and left to repair.
         if !self.is_full() {
             self.bytes.reserve(key.len() + value_len(entry) + RECORD_HEAD_BYTES);
@@ -53,10 +53,10 @@ impl Outbound {
     }
 
     /// Defers a large value to the end of the batch, so that only its last version is copied. Returns true if deferred.
-    pub(super) fn puts_off(&mut self, op: u32, key: &Bytes, entry: EntryRef<'_>) -> bool {
+    pub(super) fn defer_if_large(&mut self, op: u32, key: &Bytes, entry: EntryRef<'_>) -> bool {
         let large = value_len(entry) >= LARGE_VALUE_BYTES;
         if large {
-            self.later.insert(key.clone(), op);
+            self.deferred.insert(key.clone(), op);
         }
         large
     }

@@ -91,19 +91,19 @@ impl Local {
         let mut shards: Vec<(Vec<Bytes>, Vec<usize>)> = vec![Default::default(); self.stores.len()];
         let mut found = vec![None; keys.len()];
         for (n, key) in keys.into_iter().enumerate() {
-            let (asked, places) = &mut shards[self.shard_of(Partition::of(&key))];
-            asked.push(key);
-            places.push(n);
+            let (requested, indexes) = &mut shards[self.shard_of(Partition::of(&key))];
+            requested.push(key);
+            indexes.push(n);
         }
-        let asked = shards.into_iter().zip(&self.stores).filter(|((asked, _), _)| !asked.is_empty());
-        let held =
-            asked.map(async |((asked, places), store)| store.send(store::Peek(asked)).await.map(|h| (h, places)));
+        let requested = shards.into_iter().zip(&self.stores).filter(|((requested, _), _)| !requested.is_empty());
+        let held = requested
+            .map(async |((requested, indexes), store)| store.send(store::Peek(requested)).await.map(|h| (h, indexes)));
         let mut answered = found.len();
-        for (held, places) in try_join_all(held).await? {
+        for (held, indexes) in try_join_all(held).await? {
             let Ok(held) = held else { return Ok(Err(store::Unread)) };
-            answered = places.get(held.len()).map_or(answered, |place| answered.min(*place));
-            for (entry, place) in held.into_iter().zip(places) {
-                found[place] = entry;
+            answered = indexes.get(held.len()).map_or(answered, |index| answered.min(*index));
+            for (entry, index) in held.into_iter().zip(indexes) {
+                found[index] = entry;
             }
         }
         found.truncate(answered);
@@ -125,11 +125,11 @@ impl Local {
         count: usize,
         pattern: &Bytes,
     ) -> Result<Vec<ScannedPage>, Gone> {
-        let mut asks: Vec<Vec<(Partition, u64)>> = vec![Vec::new(); self.stores.len()];
+        let mut requests: Vec<Vec<(Partition, u64)>> = vec![Vec::new(); self.stores.len()];
         for (n, partition) in partitions.iter().enumerate() {
-            asks[self.shard_of(partition)].push((partition, if n == 0 { from } else { 0 }));
+            requests[self.shard_of(partition)].push((partition, if n == 0 { from } else { 0 }));
         }
-        let pages = self.stores.iter().zip(asks).filter(|(_, from)| !from.is_empty());
+        let pages = self.stores.iter().zip(requests).filter(|(_, from)| !from.is_empty());
         let pages = pages.map(|(store, from)| store.send(store::Scan { from, count, pattern: pattern.clone() }));
         let mut pages: Vec<ScannedPage> = try_join_all(pages).await?.into_iter().flatten().collect();
         pages.sort_by_key(|page| page.partition);
@@ -181,14 +181,14 @@ impl Local {
         replicas: usize,
         timeout: Duration,
     ) -> Result<usize, Gone> {
-        let mut asks = Vec::new();
+        let mut requests = Vec::new();
         for (shard, replication) in self.replications.iter().enumerate() {
             let own: PartitionSet = partitions.iter().filter(|p| self.shard_of(*p) == shard).collect();
             if !own.is_empty() {
-                asks.push(replication.send(AwaitReplicas { partitions: own, replicas, timeout }));
+                requests.push(replication.send(AwaitReplicas { partitions: own, replicas, timeout }));
             }
         }
-        Ok(try_join_all(asks).await?.into_iter().min().unwrap_or(0))
+        Ok(try_join_all(requests).await?.into_iter().min().unwrap_or(0))
     }
 
     /// Waits up to `timeout` for the other replicas to receive all local writes.

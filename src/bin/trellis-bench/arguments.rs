@@ -19,7 +19,7 @@ pub(crate) struct Arguments {
     #[arg(value_name = "HOST:PORT", required_unless_present = "compare")]
     pub(crate) servers: Vec<String>,
     /// Servers to compare, as `name=host:port[,host:port...]`; the first is the baseline
-    #[arg(long, value_name = "NAME=ADDRESS", num_args = 2.., value_parser = named, conflicts_with = "servers")]
+    #[arg(long, value_name = "NAME=ADDRESS", num_args = 2.., value_parser = named_server, conflicts_with = "servers")]
     pub(crate) compare: Vec<(String, Vec<String>)>,
     /// Runs per server with --compare
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1000))]
@@ -127,7 +127,7 @@ impl Arguments {
     }
 }
 
-fn named(text: &str) -> Result<(String, Vec<String>), String> {
+fn named_server(text: &str) -> Result<(String, Vec<String>), String> {
     match text.split_once('=') {
         Some((name, addresses)) if !name.is_empty() && !addresses.is_empty() => {
             Ok((name.to_owned(), addresses.split(',').map(str::to_owned).collect()))
@@ -178,10 +178,10 @@ mod tests {
     fn servers_that_are_compared_have_names_and_any_number_of_addresses() {
         let arguments = parse("--compare a=h:1 b=h:2,h:3 --rounds 3").unwrap();
         let expected = [("a", vec!["h:1"]), ("b", vec!["h:2", "h:3"])];
-        let named = |(name, addresses): (&str, Vec<&str>)| {
+        let named_server = |(name, addresses): (&str, Vec<&str>)| {
             (name.to_owned(), addresses.into_iter().map(str::to_owned).collect::<Vec<_>>())
         };
-        assert_eq!(arguments.compare, expected.map(named));
+        assert_eq!(arguments.compare, expected.map(named_server));
     }
 
     #[test]

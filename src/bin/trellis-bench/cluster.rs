@@ -42,20 +42,20 @@ impl Slots {
 /// # Errors
 /// The node is unreachable or returns no valid topology.
 pub(crate) fn owners(node: SocketAddr, login: &[u8]) -> Result<Vec<(SocketAddr, Slots)>, String> {
-    let told = ask(node, login).map_err(|error| format!("CLUSTER SLOTS of {node}: {error}"))?;
-    let owners = read(&told, node)?;
+    let reply = fetch_topology(node, login).map_err(|error| format!("CLUSTER SLOTS of {node}: {error}"))?;
+    let owners = read(&reply, node)?;
     if owners.is_empty() { Err(format!("CLUSTER SLOTS of {node}: no slots are assigned")) } else { Ok(owners) }
 }
 
-fn ask(node: SocketAddr, login: &[u8]) -> io::Result<Value> {
+fn fetch_topology(node: SocketAddr, login: &[u8]) -> io::Result<Value> {
     let mut stream = TcpStream::connect_timeout(&node, CONNECT_MAX)?;
     stream.set_read_timeout(Some(CONNECT_MAX))?;
     stream.write_all(&[login, b"*2\r\n$7\r\nCLUSTER\r\n$5\r\nSLOTS\r\n"].concat())?;
-    let mut logs_in = !login.is_empty();
+    let mut awaits_login = !login.is_empty();
     let (mut reader, mut buffer, mut chunk) = (ReplyReader::new(TOPOLOGY_BYTES_MAX), BytesMut::new(), [0; 4096]);
     loop {
         if let Some(value) = reader.next(&mut buffer).map_err(io::Error::other)? {
-            if std::mem::take(&mut logs_in) {
+            if std::mem::take(&mut awaits_login) {
                 continue;
             }
             return Ok(value);
@@ -67,8 +67,8 @@ fn ask(node: SocketAddr, login: &[u8]) -> io::Result<Value> {
     }
 }
 
-fn read(told: &Value, node: SocketAddr) -> Result<Vec<(SocketAddr, Slots)>, String> {
-    let ranges = match told {
+fn read(reply: &Value, node: SocketAddr) -> Result<Vec<(SocketAddr, Slots)>, String> {
+    let ranges = match reply {
         Value::Array(ranges) => ranges,
         Value::Error(error) => {
             return Err(format!("{node} is not a cluster: {}", String::from_utf8_lossy(error.as_ref())));
@@ -78,14 +78,14 @@ fn read(told: &Value, node: SocketAddr) -> Result<Vec<(SocketAddr, Slots)>, Stri
     let mut owners: BTreeMap<SocketAddr, Vec<(u16, u16)>> = BTreeMap::new();
     for range in ranges {
         let (range, owner) =
-            one(range, node).ok_or_else(|| format!("CLUSTER SLOTS of {node}: a range is malformed"))?;
+            parse_range(range, node).ok_or_else(|| format!("CLUSTER SLOTS of {node}: a range is malformed"))?;
         owners.entry(owner).or_default().push(range);
     }
     Ok(owners.into_iter().map(|(owner, ranges)| (owner, Slots::of(ranges))).collect())
 }
 
 /// Parses one range: first slot, last slot, owner, replicas.
-fn one(range: &Value, node: SocketAddr) -> Option<((u16, u16), SocketAddr)> {
+fn parse_range(range: &Value, node: SocketAddr) -> Option<((u16, u16), SocketAddr)> {
     let Value::Array(fields) = range else { return None };
     let [Value::Int(from), Value::Int(to), Value::Array(owner), ..] = fields.as_slice() else { return None };
     let [host, Value::Int(port), ..] = owner.as_slice() else { return None };
@@ -113,12 +113,12 @@ mod tests {
 
     #[test]
     fn an_owner_has_all_of_its_ranges() {
-        let told = Value::Array(vec![
+        let reply = Value::Array(vec![
             range(0, 99, "127.0.0.1", 7001),
             range(100, 199, "", 7000),
             range(200, 16383, "127.0.0.1", 7001),
         ]);
-        let owners = read(&told, node()).unwrap();
+        let owners = read(&reply, node()).unwrap();
         let ports: Vec<u16> = owners.iter().map(|(owner, _)| owner.port()).collect();
         assert_eq!(ports, [7000, 7001]);
         for slot in 0..16384 {
@@ -129,14 +129,14 @@ mod tests {
 
     #[test]
     fn rejects_invalid_topologies() {
-        for told in [
+        for reply in [
             Value::error("ERR This instance has cluster support disabled"),
             Value::OK,
             Value::Array(vec![Value::OK]),
             Value::Array(vec![range(-1, 5, "127.0.0.1", 1)]),
             Value::Array(vec![range(0, 5, "127.0.0.1", 70_000)]),
         ] {
-            assert!(read(&told, node()).is_err(), "{told:?}");
+            assert!(read(&reply, node()).is_err(), "{reply:?}");
         }
     }
 }

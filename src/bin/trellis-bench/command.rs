@@ -71,12 +71,12 @@ impl Protocol {
 
 impl Command {
     /// Returns true if the command carries a value.
-    pub(crate) fn stores(self) -> bool {
+    pub(crate) fn has_value(self) -> bool {
         matches!(self, Self::Set | Self::Add | Self::MetaSet)
     }
 
     /// Returns true for counter commands, which use separate keys.
-    pub(crate) fn counts(self) -> bool {
+    pub(crate) fn is_counter(self) -> bool {
         matches!(self, Self::Incr | Self::MetaArithmetic)
     }
 }
@@ -142,11 +142,11 @@ impl Mix {
     }
 
     /// Returns the index of a command chosen at random by weight.
-    pub(crate) fn draw(&self, random: &mut SmallRng) -> usize {
+    pub(crate) fn sample(&self, rng: &mut SmallRng) -> usize {
         match self.ends.as_slice() {
             [_] => 0,
             ends => {
-                let at = random.random_range(0..*ends.last().expect("a mix is not empty"));
+                let at = rng.random_range(0..*ends.last().expect("a mix is not empty"));
                 ends.partition_point(|end| *end <= at)
             }
         }
@@ -161,9 +161,9 @@ mod tests {
     #[test]
     fn command_frequencies_match_weights() {
         let mix = Mix::new(&"get:90,set:9,incr".parse().unwrap(), Protocol::Resp).unwrap();
-        let (mut random, mut seen) = (SmallRng::seed_from_u64(1), [0u32; 3]);
+        let (mut rng, mut seen) = (SmallRng::seed_from_u64(1), [0u32; 3]);
         for _ in 0..100_000 {
-            seen[mix.draw(&mut random)] += 1;
+            seen[mix.sample(&mut rng)] += 1;
         }
         for (seen, expected) in seen.iter().zip([90_000u32, 9_000, 1_000]) {
             assert!(seen.abs_diff(expected) < 600, "{seen} instead of {expected}");

@@ -12,14 +12,14 @@ const COUNTER: &[u8] = b"counter:";
 
 /// Encodes the login request, which is sent first and has a one-line reply.
 pub(crate) fn login(protocol: Protocol, user: &str, password: &str) -> Vec<u8> {
-    let said = match protocol {
+    let login_request = match protocol {
         Protocol::Resp => {
             format!("*3\r\n$4\r\nAUTH\r\n${}\r\n{user}\r\n${}\r\n{password}\r\n", user.len(), password.len())
         }
         // With `memcached --auth-file`, the first `set` of any key carries the credentials.
         Protocol::Memcached => format!("set login 0 0 {}\r\n{user} {password}\r\n", user.len() + 1 + password.len()),
     };
-    said.into_bytes()
+    login_request.into_bytes()
 }
 
 /// Encodes for one protocol.
@@ -60,7 +60,7 @@ impl Encoder {
 
     /// Appends the key of a command.
     pub(crate) fn key(&self, out: &mut Vec<u8>, command: Command, key: u64) {
-        out.extend_from_slice(&self.prefixes[usize::from(command.counts())]);
+        out.extend_from_slice(&self.prefixes[usize::from(command.is_counter())]);
         out.extend_from_slice(&digits(key));
     }
 
@@ -82,10 +82,10 @@ impl Encoder {
             Command::Ping => return out.extend_from_slice(b"*1\r\n$4\r\nPING\r\n"),
             other => unreachable!("{other:?} is a memcached command"),
         });
-        number(out, self.prefixes[usize::from(command.counts())].len() + DIGITS);
+        number(out, self.prefixes[usize::from(command.is_counter())].len() + DIGITS);
         out.extend_from_slice(b"\r\n");
         self.key(out, command, key);
-        if command.stores() {
+        if command.has_value() {
             out.extend_from_slice(b"\r\n$");
             number(out, value_bytes);
             out.extend_from_slice(b"\r\n");
@@ -115,7 +115,7 @@ impl Encoder {
         out.extend_from_slice(before);
         self.key(out, command, key);
         out.extend_from_slice(after);
-        if command.stores() {
+        if command.has_value() {
             if command != Command::MetaSet {
                 number(out, self.lifetime.seconds);
                 out.push(b' ');
@@ -145,7 +145,7 @@ impl Encoder {
         let (prefix, digits) = (&self.prefixes[0], digits(key));
         let own = prefix.iter().chain(&digits).skip(at);
         let in_key = (prefix.len() + DIGITS).saturating_sub(at).min(chunk.len());
-        own.zip(chunk).all(|(own, there)| own == there) && chunk[in_key..].iter().all(|byte| *byte == b'x')
+        own.zip(chunk).all(|(own, actual)| own == actual) && chunk[in_key..].iter().all(|byte| *byte == b'x')
     }
 }
 

@@ -52,10 +52,10 @@ impl Keys {
     }
 
     /// Returns the next key, or `None` after a single pass.
-    pub(crate) fn next(&mut self, random: &mut SmallRng) -> Option<u64> {
+    pub(crate) fn next(&mut self, rng: &mut SmallRng) -> Option<u64> {
         match self {
-            Self::Uniform { space } => Some(random.random_range(0..*space)),
-            Self::Zipfian { space, ranks } => Some(scattered(ranks.sample(random) as u64 - 1, *space)),
+            Self::Uniform { space } => Some(rng.random_range(0..*space)),
+            Self::Zipfian { space, ranks } => Some(scattered(ranks.sample(rng) as u64 - 1, *space)),
             Self::Walk { space, next, step, rounds } => {
                 if *next >= *space {
                     if *rounds == Rounds::One {
@@ -89,28 +89,28 @@ mod tests {
     use proptest::prelude::*;
     use rand::SeedableRng;
 
-    fn random() -> SmallRng {
+    fn rng() -> SmallRng {
         SmallRng::seed_from_u64(1)
     }
 
     proptest! {
         #[test]
         fn single_pass_visits_each_key_once(space in 1u64..300, of in 1u64..40) {
-            let mut met = Vec::new();
+            let mut visited = Vec::new();
             for n in 0..of {
-                let (mut keys, mut random) = (Keys::walk(space, (n, of), Rounds::One), random());
-                met.extend(std::iter::from_fn(|| keys.next(&mut random)));
+                let (mut keys, mut rng) = (Keys::walk(space, (n, of), Rounds::One), rng());
+                visited.extend(std::iter::from_fn(|| keys.next(&mut rng)));
             }
-            met.sort_unstable();
-            prop_assert!(met.into_iter().eq(0..space));
+            visited.sort_unstable();
+            prop_assert!(visited.into_iter().eq(0..space));
         }
 
         #[test]
         fn keys_are_in_range(space in 1u64..300, n in 0u64..40, more in 1u64..40) {
             for distribution in [Distribution::Uniform, Distribution::Zipfian, Distribution::Sequential] {
-                let (mut keys, mut random) = (Keys::new(distribution, space, 0.99, (n, n + more)), random());
+                let (mut keys, mut rng) = (Keys::new(distribution, space, 0.99, (n, n + more)), rng());
                 for _ in 0..500 {
-                    prop_assert!(keys.next(&mut random).is_some_and(|key| key < space));
+                    prop_assert!(keys.next(&mut rng).is_some_and(|key| key < space));
                 }
             }
         }
@@ -126,10 +126,10 @@ mod tests {
     #[test]
     fn frequencies_follow_zipfs_law() {
         let (space, draws) = (1000, 200_000);
-        let (mut keys, mut random) = (Keys::new(Distribution::Zipfian, space, 0.99, (0, 1)), random());
+        let (mut keys, mut rng) = (Keys::new(Distribution::Zipfian, space, 0.99, (0, 1)), rng());
         let mut seen = vec![0u32; space as usize];
         for _ in 0..draws {
-            seen[keys.next(&mut random).unwrap() as usize] += 1;
+            seen[keys.next(&mut rng).unwrap() as usize] += 1;
         }
         seen.sort_unstable_by(|a, b| b.cmp(a));
         let sum: f64 = (1..=space).map(|rank| (rank as f64).powf(-0.99)).sum();
@@ -141,10 +141,10 @@ mod tests {
 
     #[test]
     fn uniform_draws_reach_every_key_about_as_often() {
-        let (mut keys, mut random) = (Keys::new(Distribution::Uniform, 100, 1.0, (0, 1)), random());
+        let (mut keys, mut rng) = (Keys::new(Distribution::Uniform, 100, 1.0, (0, 1)), rng());
         let mut seen = [0u32; 100];
         for _ in 0..100_000 {
-            seen[keys.next(&mut random).unwrap() as usize] += 1;
+            seen[keys.next(&mut rng).unwrap() as usize] += 1;
         }
         assert!(seen.iter().all(|seen| seen.abs_diff(1000) < 200), "{seen:?}");
     }

@@ -7,15 +7,15 @@ mod arrivals;
 mod clock;
 mod cluster;
 mod command;
+mod cpu;
 mod encode;
-mod figures;
 mod keys;
-mod pipe;
-mod processor;
+mod pipeline;
 mod replies;
 mod report;
 mod run;
 mod sizes;
+mod stats;
 mod tally;
 mod timer;
 mod worker;
@@ -66,7 +66,7 @@ fn main() -> ExitCode {
     // Each connection needs a descriptor. If the limit stays too low, connecting reports the error.
     let _ = descriptors::raise();
     let arguments = parse_redacted(std::env::args_os()).unwrap_or_else(|error| error.exit());
-    match measured(&arguments) {
+    match run_benchmark(&arguments) {
         Ok(0) => ExitCode::SUCCESS,
         Ok(_) => ExitCode::from(1),
         // The reader closed the pipe.
@@ -80,18 +80,19 @@ fn main() -> ExitCode {
 }
 
 /// Runs the benchmark, prints the report and returns the number of failed requests.
-fn measured(arguments: &Arguments) -> Result<u64, Failure> {
+fn run_benchmark(arguments: &Arguments) -> Result<u64, Failure> {
     arguments.check().map_err(Failure::Usage)?;
     let mix = Mix::new(&arguments.mix, arguments.protocol).map_err(Failure::Usage)?;
     let servers = servers(arguments)?;
     if arguments.load || arguments.load_only {
         for server in &servers {
             for phase in Phase::loads(arguments.protocol, &mix) {
-                let loaded = watched(arguments, server, phase, "loading")?;
+                let loaded = run_with_progress(arguments, server, phase, "loading")?;
                 let (stored, errors) = (loaded.tally.successes(), &loaded.tally.errors);
                 if stored != arguments.keys {
-                    let told = format!("{}: {stored} of {} keys were stored; {errors:?}", server.name, arguments.keys);
-                    return Err(Failure::System(told));
+                    let message =
+                        format!("{}: {stored} of {} keys were stored; {errors:?}", server.name, arguments.keys);
+                    return Err(Failure::System(message));
                 }
                 if arguments.load_only && !arguments.json {
                     writeln!(io::stdout(), "{}: {stored} stored in {:.2} s", server.name, loaded.tally.seconds())?;
@@ -104,13 +105,13 @@ fn measured(arguments: &Arguments) -> Result<u64, Failure> {
     }
     let mut failures = 0;
     let mut rounds: Vec<(Server, Vec<Run>)> = servers.into_iter().map(|server| (server, Vec::new())).collect();
-    let turns = if arguments.compare.is_empty() { 1 } else { arguments.rounds as usize };
-    for turn in 0..turns {
+    let round_count = if arguments.compare.is_empty() { 1 } else { arguments.rounds as usize };
+    for round in 0..round_count {
         for n in 0..rounds.len() {
             // Rotate the first server of each round to reduce ordering bias.
-            let n = (n + turn) % rounds.len();
-            let what = format!("round {} of {turns}", turn + 1);
-            let done = watched(arguments, &rounds[n].0, Phase::Measure, &what)?;
+            let n = (n + round) % rounds.len();
+            let label = format!("round {} of {round_count}", round + 1);
+            let done = run_with_progress(arguments, &rounds[n].0, Phase::Measure, &label)?;
             failures += done.tally.failures() + done.tally.unsent;
             rounds[n].1.push(done);
         }
@@ -134,17 +135,17 @@ fn servers(arguments: &Arguments) -> Result<Vec<Server>, Failure> {
 }
 
 /// Runs a phase, showing progress on a terminal.
-fn watched(arguments: &Arguments, server: &Server, phase: Phase, what: &str) -> Result<Run, Failure> {
-    let (mut last, is_seen) = (0, io::stderr().is_terminal());
+fn run_with_progress(arguments: &Arguments, server: &Server, phase: Phase, label: &str) -> Result<Run, Failure> {
+    let (mut last, is_terminal) = (0, io::stderr().is_terminal());
     let done = run(arguments, server, phase, &mut |replies, errors| {
-        if is_seen {
+        if is_terminal {
             // Overwrite the previous progress line. Write errors are harmless.
             let _ =
-                write!(io::stderr(), "\r\x1b[K{} {what}: {} replies/s, {errors} errors", server.name, replies - last);
+                write!(io::stderr(), "\r\x1b[K{} {label}: {} replies/s, {errors} errors", server.name, replies - last);
             last = replies;
         }
     });
-    if is_seen {
+    if is_terminal {
         let _ = write!(io::stderr(), "\r\x1b[K");
     }
     done
@@ -153,18 +154,18 @@ fn watched(arguments: &Arguments, server: &Server, phase: Phase, what: &str) -> 
 fn print(arguments: &Arguments, mix: &Mix, rounds: &[(Server, Vec<Run>)]) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
     if !arguments.json {
-        let told = match rounds {
-            [(_, runs)] => report::shown(&runs[0], arguments, mix),
-            compared => report::compared(compared),
+        let message = match rounds {
+            [(_, runs)] => report::run_table(&runs[0], arguments, mix),
+            compared => report::comparison(compared),
         };
-        return Ok(write!(out, "{told}")?);
+        return Ok(write!(out, "{message}")?);
     }
     let runs: Vec<_> = rounds
         .iter()
         .flat_map(|(server, runs)| runs.iter().map(|run| report::json_of(run, server, arguments, mix)))
         .collect();
     let compared = if rounds.len() > 1 { report::json_compared(rounds) } else { json!(null) };
-    let told = json!({
+    let message = json!({
         "version": env!("CARGO_PKG_VERSION"),
         "connections": arguments.connections,
         "threads": arguments.threads,
@@ -174,5 +175,5 @@ fn print(arguments: &Arguments, mix: &Mix, rounds: &[(Server, Vec<Run>)]) -> Res
         "compared": compared,
         "runs": runs,
     });
-    Ok(writeln!(out, "{told}")?)
+    Ok(writeln!(out, "{message}")?)
 }

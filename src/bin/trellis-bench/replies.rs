@@ -20,7 +20,7 @@ pub(crate) enum Outcome {
 
 /// A protocol error. The connection must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Unreadable;
+pub(crate) struct ProtocolError;
 
 /// The result of one parsing step, with the number of bytes consumed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,99 +42,99 @@ pub(crate) struct Expected {
 pub(crate) const LINE_BYTES_MAX: usize = 2048;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Awaited {
+enum State {
     Line,
     /// A value: its length, the bytes left including CR LF, and whether it has matched so far.
     Value {
         bytes: usize,
         left: usize,
-        is_right: bool,
+        is_valid: bool,
     },
     /// `END` after a value of memcached's text protocol.
     End {
-        is_right: bool,
+        is_valid: bool,
     },
 }
 
 /// The parsed first line of a reply.
-enum Said {
+enum Header {
     All(Outcome),
     Value(usize),
 }
 
 /// Reads the replies of one connection.
 #[derive(Debug)]
-pub(crate) struct ReplyCounter {
+pub(crate) struct ReplyParser {
     protocol: Protocol,
     verifies: bool,
-    awaited: Awaited,
+    state: State,
 }
 
-impl ReplyCounter {
+impl ReplyParser {
     /// Creates a parser. If `verifies` is set, it also checks the contents of values.
     pub(crate) fn new(protocol: Protocol, verifies: bool) -> Self {
-        Self { protocol, verifies, awaited: Awaited::Line }
+        Self { protocol, verifies, state: State::Line }
     }
 
     /// Continues parsing the reply to `expected` from the unconsumed `bytes`.
     ///
     /// # Errors
-    /// After [`Unreadable`], the parser must not be reused.
-    pub(crate) fn step(&mut self, bytes: &[u8], expected: Expected, encoder: &Encoder) -> Result<Step, Unreadable> {
+    /// After [`ProtocolError`], the parser must not be reused.
+    pub(crate) fn step(&mut self, bytes: &[u8], expected: Expected, encoder: &Encoder) -> Result<Step, ProtocolError> {
         let mut at = 0;
         loop {
-            match self.awaited {
-                Awaited::Line => {
+            match self.state {
+                State::Line => {
                     let Some(line) = line(&bytes[at..])? else { return Ok(Step::More(at)) };
                     at += line.len() + 2;
-                    match self.said(line, expected.command)? {
-                        Said::All(outcome) => return Ok(Step::Whole(at, outcome)),
-                        Said::Value(bytes) => self.awaited = Awaited::Value { bytes, left: bytes + 2, is_right: true },
+                    match self.parse_header(line, expected.command)? {
+                        Header::All(outcome) => return Ok(Step::Whole(at, outcome)),
+                        Header::Value(bytes) => self.state = State::Value { bytes, left: bytes + 2, is_valid: true },
                     }
                 }
-                Awaited::Value { bytes: length, left, is_right } => {
+                State::Value { bytes: length, left, is_valid } => {
                     let chunk = &bytes[at..at + left.min(bytes.len() - at)];
                     at += chunk.len();
-                    let is_right = is_right && self.is_right(chunk, (length, left), expected, encoder)?;
+                    let is_valid = is_valid && self.is_valid(chunk, (length, left), expected, encoder)?;
                     if chunk.len() < left {
-                        self.awaited = Awaited::Value { bytes: length, left: left - chunk.len(), is_right };
+                        self.state = State::Value { bytes: length, left: left - chunk.len(), is_valid };
                         return Ok(Step::More(at));
                     }
                     if self.protocol == Protocol::Resp || expected.command == Command::MetaGet {
-                        self.awaited = Awaited::Line;
-                        return Ok(Step::Whole(at, found(is_right)));
+                        self.state = State::Line;
+                        return Ok(Step::Whole(at, found(is_valid)));
                     }
-                    self.awaited = Awaited::End { is_right };
+                    self.state = State::End { is_valid };
                 }
-                Awaited::End { is_right } => {
+                State::End { is_valid } => {
                     let Some(line) = line(&bytes[at..])? else { return Ok(Step::More(at)) };
                     if line != b"END" {
-                        return Err(Unreadable);
+                        return Err(ProtocolError);
                     }
-                    self.awaited = Awaited::Line;
-                    return Ok(Step::Whole(at + 5, found(is_right)));
+                    self.state = State::Line;
+                    return Ok(Step::Whole(at + 5, found(is_valid)));
                 }
             }
         }
     }
 
     /// Verifies a chunk of a value and its CR LF.
-    fn is_right(
+    fn is_valid(
         &self,
         chunk: &[u8],
         (length, left): (usize, usize),
         expected: Expected,
         encoder: &Encoder,
-    ) -> Result<bool, Unreadable> {
+    ) -> Result<bool, ProtocolError> {
         let (value, end) = chunk.split_at(left.saturating_sub(2).min(chunk.len()));
         let from = 2 - (left - value.len()).min(2);
-        if b"\r\n".iter().skip(from).zip(end).any(|(own, there)| own != there) {
-            return Err(Unreadable);
+        if b"\r\n".iter().skip(from).zip(end).any(|(own, actual)| own != actual) {
+            return Err(ProtocolError);
         }
         Ok(!self.verifies || encoder.is_value(expected.key, length + 2 - left, value))
     }
 
-    fn said(&self, line: &[u8], command: Command) -> Result<Said, Unreadable> {
+    fn parse_header(&self, line: &[u8], command: Command) -> Result<Header, ProtocolError> {
         match self.protocol {
             Protocol::Resp => resp(line, command),
             Protocol::Memcached => memcached(line, command),
@@ -142,48 +142,48 @@ impl ReplyCounter {
     }
 }
 
-fn found(is_right: bool) -> Outcome {
-    if is_right { Outcome::Done } else { Outcome::Wrong }
+fn found(is_valid: bool) -> Outcome {
+    if is_valid { Outcome::Done } else { Outcome::Wrong }
 }
 
 /// Returns the first line without CR LF, or `None` if it is incomplete.
-fn line(bytes: &[u8]) -> Result<Option<&[u8]>, Unreadable> {
+fn line(bytes: &[u8]) -> Result<Option<&[u8]>, ProtocolError> {
     match memchr(b'\n', &bytes[..bytes.len().min(LINE_BYTES_MAX)]) {
         Some(end) if end > 0 && bytes[end - 1] == b'\r' => Ok(Some(&bytes[..end - 1])),
         None if bytes.len() < LINE_BYTES_MAX => Ok(None),
-        _ => Err(Unreadable),
+        _ => Err(ProtocolError),
     }
 }
 
-fn resp(line: &[u8], command: Command) -> Result<Said, Unreadable> {
-    let (kind, rest) = line.split_first().ok_or(Unreadable)?;
+fn resp(line: &[u8], command: Command) -> Result<Header, ProtocolError> {
+    let (kind, rest) = line.split_first().ok_or(ProtocolError)?;
     let right = match (kind, command) {
-        (b'-', _) => return Ok(Said::All(refused(rest))),
-        (b'$', Command::Get) if rest != b"-1" => return decimal(rest).map(Said::Value).ok_or(Unreadable),
+        (b'-', _) => return Ok(Header::All(refused(rest))),
+        (b'$', Command::Get) if rest != b"-1" => return decimal(rest).map(Header::Value).ok_or(ProtocolError),
         // The body of an unexpected value would be parsed as further replies.
-        (b'$', _) if rest != b"-1" => return Err(Unreadable),
-        (b'$', Command::Get) => return Ok(Said::All(Outcome::Miss)),
-        (b':', Command::Delete) if rest == b"0" => return Ok(Said::All(Outcome::Miss)),
+        (b'$', _) if rest != b"-1" => return Err(ProtocolError),
+        (b'$', Command::Get) => return Ok(Header::All(Outcome::Miss)),
+        (b':', Command::Delete) if rest == b"0" => return Ok(Header::All(Outcome::Miss)),
         (b':', Command::Delete) => rest == b"1",
         (b':', Command::Incr) => decimal(rest.strip_prefix(b"-").unwrap_or(rest)).is_some(),
         (b'+', Command::Set) => rest == b"OK",
         (b'+', Command::Ping) => rest == b"PONG",
         (b'+' | b':' | b'$', _) => false,
-        _ => return Err(Unreadable),
+        _ => return Err(ProtocolError),
     };
-    Ok(Said::All(found(right)))
+    Ok(Header::All(found(right)))
 }
 
-fn memcached(line: &[u8], command: Command) -> Result<Said, Unreadable> {
+fn memcached(line: &[u8], command: Command) -> Result<Header, ProtocolError> {
     let (first, rest) = line.split_at(memchr(b' ', line).unwrap_or(line.len()));
     let value = |words: usize| {
-        let word = rest.split(|byte| *byte == b' ').nth(words).ok_or(Unreadable)?;
-        decimal(word).map(Said::Value).ok_or(Unreadable)
+        let word = rest.split(|byte| *byte == b' ').nth(words).ok_or(ProtocolError)?;
+        decimal(word).map(Header::Value).ok_or(ProtocolError)
     };
     let outcome = match (first, command) {
         (b"VALUE", Command::Get | Command::Gets) => return value(3),
         (b"VA", Command::MetaGet) => return value(1),
-        (b"VALUE" | b"VA", _) => return Err(Unreadable),
+        (b"VALUE" | b"VA", _) => return Err(ProtocolError),
         (b"ERROR" | b"CLIENT_ERROR" | b"SERVER_ERROR", _) => refused(line),
         (b"END", Command::Get | Command::Gets)
         | (b"EN", Command::MetaGet)
@@ -198,7 +198,7 @@ fn memcached(line: &[u8], command: Command) -> Result<Said, Unreadable> {
         (digits, Command::Incr) => found(decimal(digits).is_some()),
         _ => Outcome::Wrong,
     };
-    Ok(Said::All(outcome))
+    Ok(Header::All(outcome))
 }
 
 fn refused(line: &[u8]) -> Outcome {
@@ -223,8 +223,8 @@ mod tests {
     }
 
     /// Parses replies that arrive in the given chunks.
-    fn counted(protocol: Protocol, commands: &[Command], pieces: &[&[u8]]) -> Result<Vec<Outcome>, Unreadable> {
-        let (encoder, mut counter, mut rest) = (encoder(), ReplyCounter::new(protocol, true), Vec::new());
+    fn parse_all(protocol: Protocol, commands: &[Command], pieces: &[&[u8]]) -> Result<Vec<Outcome>, ProtocolError> {
+        let (encoder, mut counter, mut rest) = (encoder(), ReplyParser::new(protocol, true), Vec::new());
         let (mut outcomes, mut commands) = (Vec::new(), commands.iter().peekable());
         for piece in pieces {
             rest.extend_from_slice(piece);
@@ -282,14 +282,14 @@ mod tests {
                 let pieces: Vec<&[u8]> = cuts.windows(2).map(|cut| &bytes[cut[0]..cut[1]]).collect();
                 let commands: Vec<Command> = picked.iter().map(|(command, ..)| *command).collect();
                 let expected: Vec<Outcome> = picked.iter().map(|(.., outcome)| outcome.clone()).collect();
-                prop_assert_eq!(counted(protocol, &commands, &pieces), Ok(expected));
+                prop_assert_eq!(parse_all(protocol, &commands, &pieces), Ok(expected));
             }
         }
 
         #[test]
         fn random_input_does_not_panic_or_hang(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             for protocol in [Protocol::Resp, Protocol::Memcached] {
-                let _ = counted(protocol, &[Command::Get; 200], &[&bytes]);
+                let _ = parse_all(protocol, &[Command::Get; 200], &[&bytes]);
             }
         }
     }
@@ -297,15 +297,15 @@ mod tests {
     #[test]
     fn mismatched_replies_fail() {
         for (protocol, table) in [(Protocol::Resp, &RESP[..]), (Protocol::Memcached, &MEMCACHED[..])] {
-            for (asked, ..) in table {
-                for (command, text, _) in table.iter().filter(|(command, ..)| command != asked) {
-                    let told = counted(protocol, &[*asked], &[text.as_bytes()]);
+            for (sent, ..) in table {
+                for (command, text, _) in table.iter().filter(|(command, ..)| command != sent) {
+                    let result = parse_all(protocol, &[*sent], &[text.as_bytes()]);
                     let is_success = |outcome: &Outcome| matches!(outcome, Outcome::Done | Outcome::Miss);
                     // Replies to `get` and `gets` are interchangeable, as are integer replies.
-                    let alike = (matches!(asked, Command::Get | Command::Gets)
+                    let alike = (matches!(sent, Command::Get | Command::Gets)
                         && matches!(command, Command::Get | Command::Gets))
                         || text.starts_with(':');
-                    assert!(alike || !told.is_ok_and(|told| told.iter().any(is_success)), "{asked:?}: {text}");
+                    assert!(alike || !result.is_ok_and(|result| result.iter().any(is_success)), "{sent:?}: {text}");
                 }
             }
         }
@@ -319,7 +319,7 @@ mod tests {
             (Protocol::Memcached, Command::MetaGet, "ERROR\r\n", "ERROR"),
         ] {
             let refused = Outcome::Refused(word.to_owned());
-            assert_eq!(counted(protocol, &[command], &[text.as_bytes()]), Ok(vec![refused]));
+            assert_eq!(parse_all(protocol, &[command], &[text.as_bytes()]), Ok(vec![refused]));
         }
     }
 
@@ -334,9 +334,9 @@ mod tests {
             (Protocol::Memcached, Command::Get, "VALUE k 0 3\r\nk:0\r\nEN\r\n"),
             (Protocol::Memcached, Command::Get, "VALUE k 0\r\n"),
         ] {
-            assert_eq!(counted(protocol, &[command], &[text.as_bytes()]), Err(Unreadable), "{text}");
+            assert_eq!(parse_all(protocol, &[command], &[text.as_bytes()]), Err(ProtocolError), "{text}");
         }
         let endless = vec![b'x'; LINE_BYTES_MAX];
-        assert_eq!(counted(Protocol::Memcached, &[Command::Set], &[&endless]), Err(Unreadable));
+        assert_eq!(parse_all(Protocol::Memcached, &[Command::Set], &[&endless]), Err(ProtocolError));
     }
 }

@@ -7,8 +7,8 @@ use serde_json::{Value as Json, json};
 
 use super::arguments::Arguments;
 use super::command::Mix;
-use super::figures::{Ratio, median, ratio, spread};
 use super::run::{Run, Server};
+use super::stats::{Ratio, median, ratio, spread};
 
 /// The reported latency percentiles.
 const PERCENTILES: [(&str, f64); 4] = [("p50", 0.5), ("p90", 0.9), ("p99", 0.99), ("p99_9", 0.999)];
@@ -36,26 +36,27 @@ impl Run {
 }
 
 /// Returns a latency quantile in microseconds, or `None` without samples.
-fn micros(latencies: &Histogram<u64>, share: f64) -> Option<f64> {
-    (!latencies.is_empty()).then(|| latencies.value_at_quantile(share) as f64 / 1e3)
+fn micros(latencies: &Histogram<u64>, quantile: f64) -> Option<f64> {
+    (!latencies.is_empty()).then(|| latencies.value_at_quantile(quantile) as f64 / 1e3)
 }
 
 fn latencies(latencies: &Histogram<u64>) -> Json {
-    let mut told = serde_json::Map::new();
-    for (name, share) in PERCENTILES {
-        told.insert(name.to_owned(), json!(micros(latencies, share)));
+    let mut formatted = serde_json::Map::new();
+    for (name, quantile) in PERCENTILES {
+        formatted.insert(name.to_owned(), json!(micros(latencies, quantile)));
     }
-    told.insert("max".to_owned(), json!(micros(latencies, 1.0)));
-    Json::Object(told)
+    formatted.insert("max".to_owned(), json!(micros(latencies, 1.0)));
+    Json::Object(formatted)
 }
 
 /// Formats one run as JSON.
 pub(crate) fn json_of(run: &Run, server: &Server, arguments: &Arguments, mix: &Mix) -> Json {
     let tally = &run.tally;
-    let commands = mix.commands().iter().zip(&tally.commands).map(|(command, counted)| {
-        let (successes, misses) = (counted.latencies.len(), counted.misses);
-        let told = json!({ "successes": successes, "misses": misses, "latency_us": latencies(&counted.latencies) });
-        (arguments.protocol.name(*command).to_owned(), told)
+    let commands = mix.commands().iter().zip(&tally.commands).map(|(command, command_stats)| {
+        let (successes, misses) = (command_stats.latencies.len(), command_stats.misses);
+        let formatted =
+            json!({ "successes": successes, "misses": misses, "latency_us": latencies(&command_stats.latencies) });
+        (arguments.protocol.name(*command).to_owned(), formatted)
     });
     json!({
         "server": server.name,
@@ -101,31 +102,36 @@ fn table(header: &[&str]) -> Table {
 }
 
 /// Formats one run: a row per command, then CPU time and errors.
-pub(crate) fn shown(run: &Run, arguments: &Arguments, mix: &Mix) -> String {
+pub(crate) fn run_table(run: &Run, arguments: &Arguments, mix: &Mix) -> String {
     let mut table = table(&["command", "/s", "p50 us", "p90 us", "p99 us", "p99.9 us", "max us", "misses"]);
     let seconds = run.tally.seconds();
     let mut row = |name: &str, successes: u64, misses: u64, latencies: &Histogram<u64>| {
         let mut cells = vec![name.to_owned(), thousands(if seconds > 0.0 { successes as f64 / seconds } else { 0.0 })];
-        cells.extend(PERCENTILES.iter().map(|(_, share)| number(micros(latencies, *share), 0)));
+        cells.extend(PERCENTILES.iter().map(|(_, quantile)| number(micros(latencies, *quantile), 0)));
         cells.extend([number(micros(latencies, 1.0), 0), misses.to_string()]);
         table.add_row(cells);
     };
-    for (command, counted) in mix.commands().iter().zip(&run.tally.commands) {
-        row(arguments.protocol.name(*command), counted.latencies.len(), counted.misses, &counted.latencies);
+    for (command, command_stats) in mix.commands().iter().zip(&run.tally.commands) {
+        row(
+            arguments.protocol.name(*command),
+            command_stats.latencies.len(),
+            command_stats.misses,
+            &command_stats.latencies,
+        );
     }
     if mix.commands().len() > 1 {
-        let misses = run.tally.commands.iter().map(|counted| counted.misses).sum();
+        let misses = run.tally.commands.iter().map(|command_stats| command_stats.misses).sum();
         row("all", run.tally.successes(), misses, &run.tally.latencies());
     }
     let (server, own) = (number(run.server_micros(), 2), number(run.own_micros(), 2));
-    let mut told = format!("{table}\nprocessor us a request: server {server}, generator {own}\n");
+    let mut formatted = format!("{table}\nprocessor us a request: server {server}, generator {own}\n");
     for (error, count) in &run.tally.errors {
-        told.push_str(&format!("failed: {count} {error}\n"));
+        formatted.push_str(&format!("failed: {count} {error}\n"));
     }
     if run.tally.unsent > 0 {
-        told.push_str(&format!("never sent, though due: {}\n", run.tally.unsent));
+        formatted.push_str(&format!("never sent, though due: {}\n", run.tally.unsent));
     }
-    told
+    formatted
 }
 
 /// One server's results over all rounds.
@@ -140,8 +146,8 @@ impl Rounds<'_> {
         self.figures(|run| Some(run.rate()))
     }
 
-    fn percentile(&self, share: f64) -> Vec<f64> {
-        self.figures(|run| micros(&run.tally.latencies(), share))
+    fn percentile(&self, quantile: f64) -> Vec<f64> {
+        self.figures(|run| micros(&run.tally.latencies(), quantile))
     }
 
     fn failures(&self) -> u64 {
@@ -149,7 +155,7 @@ impl Rounds<'_> {
     }
 }
 
-fn both(ratio: Option<Ratio>) -> String {
+fn format_ratio(ratio: Option<Ratio>) -> String {
     ratio.map_or_else(
         || "-".to_owned(),
         |Ratio { medians, spread: (least, most) }| format!("{medians:.2} ({least:.2}-{most:.2})"),
@@ -157,7 +163,7 @@ fn both(ratio: Option<Ratio>) -> String {
 }
 
 /// Formats a comparison with the first server: ratios of medians, with the per-round range in parentheses.
-pub(crate) fn compared(rounds: &[(Server, Vec<Run>)]) -> String {
+pub(crate) fn comparison(rounds: &[(Server, Vec<Run>)]) -> String {
     let header = [
         "server",
         "median /s",
@@ -173,22 +179,22 @@ pub(crate) fn compared(rounds: &[(Server, Vec<Run>)]) -> String {
     ];
     let (mut table, first) = (table(&header), Rounds(&rounds[0].1));
     for (server, runs) in rounds {
-        let mine = Rounds(runs);
-        let rates = mine.rates();
+        let results = Rounds(runs);
+        let rates = results.rates();
         let (least, most) = spread(&rates).unwrap_or_default();
-        let percentile = |share| number(median(&mine.percentile(share)), 0);
+        let percentile = |quantile| number(median(&results.percentile(quantile)), 0);
         table.add_row([
             server.name.clone(),
             thousands(median(&rates).unwrap_or_default()),
             format!("{} - {}", thousands(least), thousands(most)),
-            both(ratio(&rates, &first.rates())),
+            format_ratio(ratio(&rates, &first.rates())),
             percentile(0.5),
             percentile(0.99),
             percentile(0.999),
-            both(ratio(&mine.percentile(0.99), &first.percentile(0.99))),
-            number(median(&mine.figures(Run::server_micros)), 2),
-            number(median(&mine.figures(Run::own_micros)), 2),
-            mine.failures().to_string(),
+            format_ratio(ratio(&results.percentile(0.99), &first.percentile(0.99))),
+            number(median(&results.figures(Run::server_micros)), 2),
+            number(median(&results.figures(Run::own_micros)), 2),
+            results.failures().to_string(),
         ]);
     }
     format!("{table}\n")
@@ -197,32 +203,32 @@ pub(crate) fn compared(rounds: &[(Server, Vec<Run>)]) -> String {
 /// Formats the comparison as JSON.
 pub(crate) fn json_compared(rounds: &[(Server, Vec<Run>)]) -> Json {
     let first = Rounds(&rounds[0].1);
-    let told = |ratio: Option<Ratio>| {
+    let formatted = |ratio: Option<Ratio>| {
         ratio.map(|ratio| json!({ "medians": ratio.medians, "least": ratio.spread.0, "most": ratio.spread.1 }))
     };
     let one = |(server, runs): &(Server, Vec<Run>)| {
-        let mine = Rounds(runs);
+        let results = Rounds(runs);
         let of = |values: &[f64]| {
             let spread = spread(values).unwrap_or_default();
             json!({ "median": median(values), "least": spread.0, "most": spread.1 })
         };
         let percentiles: serde_json::Map<String, Json> = PERCENTILES
             .iter()
-            .map(|(name, share)| {
-                let (own, theirs) = (mine.percentile(*share), first.percentile(*share));
-                ((*name).to_owned(), json!({ "us": of(&own), "ratio": told(ratio(&own, &theirs)) }))
+            .map(|(name, quantile)| {
+                let (own, theirs) = (results.percentile(*quantile), first.percentile(*quantile));
+                ((*name).to_owned(), json!({ "us": of(&own), "ratio": formatted(ratio(&own, &theirs)) }))
             })
             .collect();
-        let (cpu, first_cpu) = (mine.figures(Run::server_micros), first.figures(Run::server_micros));
+        let (cpu, first_cpu) = (results.figures(Run::server_micros), first.figures(Run::server_micros));
         json!({
             "server": server.name,
-            "rate": of(&mine.rates()),
-            "rate_ratio": told(ratio(&mine.rates(), &first.rates())),
+            "rate": of(&results.rates()),
+            "rate_ratio": formatted(ratio(&results.rates(), &first.rates())),
             "latency": percentiles,
             "server_cpu_us_per_request": of(&cpu),
-            "server_cpu_ratio": told(ratio(&cpu, &first_cpu)),
-            "own_cpu_us_per_request": of(&mine.figures(Run::own_micros)),
-            "failures": mine.failures(),
+            "server_cpu_ratio": formatted(ratio(&cpu, &first_cpu)),
+            "own_cpu_us_per_request": of(&results.figures(Run::own_micros)),
+            "failures": results.failures(),
         })
     };
     rounds.iter().map(one).collect()

@@ -15,10 +15,10 @@ use super::arrivals::Arrivals;
 use super::clock::{Clock, nanos};
 use super::cluster::{self, CONNECT_MAX, Slots};
 use super::command::{Command, Mix, Protocol};
+use super::cpu;
 use super::encode::{self, Encoder};
 use super::keys::{Keys, Rounds};
-use super::pipe::{Pipe, Workload, is_welcome};
-use super::processor;
+use super::pipeline::{Pipeline, Workload, is_login_ok};
 use super::tally::Tally;
 use super::worker::{Connection, Progress, Task, Worker};
 use super::{Failure, arguments::Arguments};
@@ -28,7 +28,7 @@ const LOAD_DEPTH: usize = 64;
 /// Maximum length of a login reply.
 const LINE_BYTES_MAX: u64 = 4096;
 /// Interval between progress updates.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// One server, or the nodes of one cluster.
 #[derive(Clone, Debug)]
@@ -40,7 +40,7 @@ pub(crate) struct Server {
 }
 
 /// Addresses to connect to, with their slots in cluster mode.
-type Ends = Vec<(SocketAddr, Option<Arc<Slots>>)>;
+type Endpoints = Vec<(SocketAddr, Option<Arc<Slots>>)>;
 
 /// The results of a run.
 #[derive(Clone, Debug)]
@@ -72,18 +72,18 @@ impl Server {
     }
 
     /// Returns the PIDs of all endpoints, or none if any is unknown, because a partial CPU total would mislead.
-    fn processes(&self, ends: &Ends) -> Vec<u32> {
+    fn processes(&self, endpoints: &Endpoints) -> Vec<u32> {
         if let Some(pid) = self.pid {
             return vec![pid];
         }
-        let found: Option<Vec<u32>> = ends.iter().map(|(address, _)| processor::listener(*address)).collect();
+        let found: Option<Vec<u32>> = endpoints.iter().map(|(address, _)| cpu::listener(*address)).collect();
         let mut pids = found.unwrap_or_default();
         pids.sort_unstable();
         pids.dedup();
         pids
     }
 
-    fn ends(&self, cluster: bool, login: &[u8]) -> Result<Ends, Failure> {
+    fn endpoints(&self, cluster: bool, login: &[u8]) -> Result<Endpoints, Failure> {
         if !login.is_empty() {
             self.addresses.iter().try_for_each(|address| try_login(*address, login))?;
         }
@@ -96,8 +96,8 @@ impl Server {
 }
 
 /// Returns the total CPU time of the processes, or `None` if it is unknown.
-fn processor(pids: &[u32]) -> Option<Duration> {
-    let used = pids.iter().map(|pid| processor::of(*pid)).sum::<Option<Duration>>();
+fn cpu_time(pids: &[u32]) -> Option<Duration> {
+    let used = pids.iter().map(|pid| cpu::of(*pid)).sum::<Option<Duration>>();
     used.filter(|_| !pids.is_empty())
 }
 
@@ -121,19 +121,22 @@ pub(crate) fn run(
     watch: &mut dyn FnMut(u64, u64),
 ) -> Result<Run, Failure> {
     let workload = workload(arguments, phase)?;
-    let ends = server.ends(arguments.cluster, &workload.login)?;
-    let pids = server.processes(&ends);
-    let count = usize::try_from(arguments.connections).expect("a u32").max(ends.len());
+    let endpoints = server.endpoints(arguments.cluster, &workload.login)?;
+    let pids = server.processes(&endpoints);
+    let count = usize::try_from(arguments.connections).expect("a u32").max(endpoints.len());
     let threads = usize::try_from(arguments.threads).expect("a u32").min(count);
     let depth = usize::try_from(arguments.pipeline).expect("a u32");
     let depth = if phase == Phase::Measure { depth } else { depth.max(LOAD_DEPTH) };
     let mut groups: Vec<Vec<Connection>> = (0..threads).map(|_| Vec::new()).collect();
     for n in 0..count {
-        let (address, slots) = &ends[n % ends.len()];
+        let (address, slots) = &endpoints[n % endpoints.len()];
         // In cluster mode, the connections to each owner divide the key space. Otherwise all connections do.
-        let share =
-            if slots.is_some() { (n / ends.len(), (count - 1 - n % ends.len()) / ends.len() + 1) } else { (n, count) };
-        let pipe = Pipe::new(&workload, keys(arguments, phase, share), slots.clone(), depth);
+        let share = if slots.is_some() {
+            (n / endpoints.len(), (count - 1 - n % endpoints.len()) / endpoints.len() + 1)
+        } else {
+            (n, count)
+        };
+        let pipe = Pipeline::new(&workload, keys(arguments, phase, share), slots.clone(), depth);
         let stream = connect(*address).map_err(|error| Failure::Unreachable(format!("{address}: {error}")))?;
         groups[n * threads / count].push(Connection::new(*address, stream, pipe));
     }
@@ -143,37 +146,37 @@ pub(crate) fn run(
     let task = |n| task(arguments, phase, depth, (n, threads));
     let from = task(0).from;
     thread::scope(|scope| {
-        let mut before = (from == 0).then(|| (processor(&pids), processor::own()));
+        let mut before = (from == 0).then(|| (cpu_time(&pids), cpu::own()));
         for (n, connections) in groups.into_iter().enumerate() {
             let (workload, progress, sender) = (&workload, &progress[n], sender.clone());
             scope.spawn(move || work(workload, task(n), clock, progress, connections, &sender));
         }
         drop(sender);
-        let (mut tally, mut left, mut look_at) = (Tally::new(workload.mix.commands().len(), from), threads, 0);
+        let (mut tally, mut left, mut report_at) = (Tally::new(workload.mix.commands().len(), from), threads, 0);
         while left > 0 {
-            let wake_at = if before.is_none() { from } else { look_at };
-            match receiver.recv_timeout(clock.until(wake_at).min(LOOK_EVERY)) {
-                Ok(counted) => {
-                    tally.merge(&counted?);
+            let wake_at = if before.is_none() { from } else { report_at };
+            match receiver.recv_timeout(clock.until(wake_at).min(PROGRESS_INTERVAL)) {
+                Ok(result) => {
+                    tally.merge(&result?);
                     left -= 1;
                 }
                 Err(RecvTimeoutError::Disconnected) => {
                     return Err(Failure::System("a worker thread exited unexpectedly".into()));
                 }
                 Err(RecvTimeoutError::Timeout) if before.is_none() && clock.now() >= from => {
-                    before = Some((processor(&pids), processor::own()));
+                    before = Some((cpu_time(&pids), cpu::own()));
                 }
                 Err(RecvTimeoutError::Timeout) => {}
             }
-            if clock.now() >= look_at {
-                look_at = clock.now() + nanos(LOOK_EVERY);
+            if clock.now() >= report_at {
+                report_at = clock.now() + nanos(PROGRESS_INTERVAL);
                 let sum = |of: fn(&Progress) -> u64| progress.iter().map(of).sum();
                 watch(sum(|of| of.replies.load(Ordering::Relaxed)), sum(|of| of.errors.load(Ordering::Relaxed)));
             }
         }
         let (server_before, own_before) = before.unwrap_or_default();
         let used = |now: Option<Duration>, before: Option<Duration>| now?.checked_sub(before?);
-        let (server, own) = (used(processor(&pids), server_before), used(processor::own(), own_before));
+        let (server, own) = (used(cpu_time(&pids), server_before), used(cpu::own(), own_before));
         Ok(Run { tally, server, own })
     })
 }
@@ -187,9 +190,9 @@ fn work(
     sender: &Sender<Result<Tally, Failure>>,
 ) {
     let worker = Worker::new(workload, task, clock, progress, connections);
-    let counted = worker.and_then(Worker::run).map_err(|error| Failure::System(error.to_string()));
+    let result = worker.and_then(Worker::run).map_err(|error| Failure::System(error.to_string()));
     // The result is not needed if another worker has failed.
-    let _ = sender.send(counted);
+    let _ = sender.send(result);
 }
 
 fn workload(arguments: &Arguments, phase: Phase) -> Result<Workload, Failure> {
@@ -225,7 +228,7 @@ fn try_login(address: SocketAddr, login: &[u8]) -> Result<(), Failure> {
         Ok(line)
     })();
     match line.map_err(|error: std::io::Error| Failure::Unreachable(format!("{address}: {error}")))? {
-        line if is_welcome(line.as_bytes()) => Ok(()),
+        line if is_login_ok(line.as_bytes()) => Ok(()),
         line => Err(Failure::Unreachable(format!("{address} rejected the login: {}", line.trim_end()))),
     }
 }

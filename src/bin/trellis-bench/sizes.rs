@@ -21,12 +21,12 @@ pub(crate) enum Sizes {
 
 impl Sizes {
     /// Samples a size.
-    pub(crate) fn draw(&self, random: &mut SmallRng) -> usize {
+    pub(crate) fn sample(&self, rng: &mut SmallRng) -> usize {
         match self {
             Self::Fixed(bytes) => *bytes,
-            Self::Range(from, to) => random.random_range(*from..=*to),
+            Self::Range(from, to) => rng.random_range(*from..=*to),
             Self::Weighted(parts) => {
-                let at = random.random_range(0..parts.last().expect("there is at least one size").1);
+                let at = rng.random_range(0..parts.last().expect("there is at least one size").1);
                 parts[parts.partition_point(|(_, end)| *end <= at)].0
             }
         }
@@ -93,15 +93,15 @@ mod tests {
         #[test]
         fn sizes_are_in_range(from in 0usize..2000, more in 0usize..2000, seed: u64) {
             let sizes = Sizes::Range(from, from + more);
-            let drawn = sizes.draw(&mut SmallRng::seed_from_u64(seed));
+            let drawn = sizes.sample(&mut SmallRng::seed_from_u64(seed));
             prop_assert!((from..=from + more).contains(&drawn) && drawn <= sizes.max());
         }
     }
 
     #[test]
     fn size_frequencies_match_weights() {
-        let (sizes, mut random): (Sizes, _) = ("64:90,4kb:10".parse().unwrap(), SmallRng::seed_from_u64(1));
-        let large = (0..100_000).filter(|_| sizes.draw(&mut random) == 4096).count();
+        let (sizes, mut rng): (Sizes, _) = ("64:90,4kb:10".parse().unwrap(), SmallRng::seed_from_u64(1));
+        let large = (0..100_000).filter(|_| sizes.sample(&mut rng) == 4096).count();
         assert!(large.abs_diff(10_000) < 500, "{large}");
     }
 }

@@ -52,7 +52,7 @@ impl Tally {
     }
 
     /// Records a reply.
-    pub(crate) fn answered(&mut self, command: usize, start: u64, now: u64, outcome: Outcome) {
+    pub(crate) fn record_reply(&mut self, command: usize, start: u64, now: u64, outcome: Outcome) {
         if start < self.from {
             return;
         }
@@ -63,19 +63,19 @@ impl Tally {
                 successes.misses += u64::from(outcome == Outcome::Miss);
                 successes.latencies.saturating_record(now.saturating_sub(start).max(1));
             }
-            Outcome::Refused(word) => self.note(&word, 1),
-            Outcome::Wrong => self.note(WRONG, 1),
+            Outcome::Refused(word) => self.record_error(&word, 1),
+            Outcome::Wrong => self.record_error(WRONG, 1),
         }
     }
 
     /// Records a request that got no reply.
-    pub(crate) fn lost(&mut self, start: u64, why: &str) {
+    pub(crate) fn record_lost(&mut self, start: u64, reason: &str) {
         if start >= self.from {
-            self.note(why, 1);
+            self.record_error(reason, 1);
         }
     }
 
-    fn note(&mut self, error: &str, count: u64) {
+    fn record_error(&mut self, error: &str, count: u64) {
         let is_new = !self.errors.contains_key(error);
         let name = if is_new && self.errors.len() >= ERROR_KINDS_MAX { "(others)" } else { error };
         *self.errors.entry(name.to_owned()).or_default() += count;
@@ -88,7 +88,7 @@ impl Tally {
             mine.latencies.add(&theirs.latencies).expect("all histograms have the same bounds");
         }
         for (error, count) in &other.errors {
-            self.note(error, *count);
+            self.record_error(error, *count);
         }
         self.last = self.last.max(other.last);
         self.unsent += other.unsent;
@@ -131,7 +131,7 @@ mod tests {
                 let mut tally = Tally::new(2, 100);
                 for (command, latency, done) in answers {
                     let outcome = if *done { Outcome::Done } else { Outcome::Refused("BUSY".into()) };
-                    tally.answered(*command, 100, 100 + latency, outcome);
+                    tally.record_reply(*command, 100, 100 + latency, outcome);
                 }
                 tally
             };
@@ -147,8 +147,8 @@ mod tests {
     #[test]
     fn ignores_warm_up_requests() {
         let mut tally = Tally::new(1, 100);
-        tally.answered(0, 99, 200, Outcome::Done);
-        tally.lost(99, BROKEN);
+        tally.record_reply(0, 99, 200, Outcome::Done);
+        tally.record_lost(99, BROKEN);
         assert_eq!((tally.successes(), tally.failures(), tally.seconds()), (0, 0, 0.0));
     }
 
@@ -156,9 +156,9 @@ mod tests {
     fn wrong_replies_and_errors_are_failures() {
         let mut tally = Tally::new(1, 0);
         for outcome in [Outcome::Done, Outcome::Miss, Outcome::Wrong, Outcome::Refused("BUSY".into())] {
-            tally.answered(0, 0, 10, outcome);
+            tally.record_reply(0, 0, 10, outcome);
         }
-        tally.lost(0, BROKEN);
+        tally.record_lost(0, BROKEN);
         assert_eq!((tally.successes(), tally.failures(), tally.commands[0].misses), (2, 3, 1));
         assert_eq!(tally.errors.keys().collect::<Vec<_>>(), [BROKEN, WRONG, "BUSY"]);
     }
@@ -167,7 +167,7 @@ mod tests {
     fn error_names_are_bounded() {
         let mut tally = Tally::new(1, 0);
         for n in 0..1000 {
-            tally.answered(0, 0, 1, Outcome::Refused(format!("E{n}")));
+            tally.record_reply(0, 0, 1, Outcome::Refused(format!("E{n}")));
         }
         assert_eq!((tally.errors.len(), tally.failures()), (ERROR_KINDS_MAX + 1, 1000));
     }

@@ -12,7 +12,7 @@ use rand::rngs::SmallRng;
 
 use super::arrivals::Arrivals;
 use super::clock::Clock;
-use super::pipe::{Pipe, Workload};
+use super::pipeline::{Pipeline, Workload};
 use super::tally::{BROKEN, Tally, UNANSWERED};
 use super::timer::Timer;
 
@@ -21,7 +21,7 @@ const READ_BYTES: usize = 64 << 10;
 /// Maximum events per poll.
 const EVENTS: usize = 256;
 /// Poll timeout.
-const TURN_MAX: Duration = Duration::from_millis(50);
+const POLL_TIMEOUT: Duration = Duration::from_millis(50);
 /// Nanoseconds between reconnection attempts.
 const RECONNECT_EVERY: u64 = 100_000_000;
 /// Nanoseconds to wait for pending replies after the run.
@@ -60,12 +60,12 @@ pub(crate) struct Connection {
     retry_at: u64,
     /// True once its keys are exhausted.
     is_done: bool,
-    pipe: Pipe,
+    pipe: Pipeline,
 }
 
 impl Connection {
     /// Wraps a connected socket.
-    pub(crate) fn new(address: SocketAddr, stream: TcpStream, pipe: Pipe) -> Self {
+    pub(crate) fn new(address: SocketAddr, stream: TcpStream, pipe: Pipeline) -> Self {
         Self { address, stream: Some(stream), is_up: true, retry_at: 0, is_done: false, pipe }
     }
 }
@@ -79,12 +79,12 @@ pub(crate) struct Worker<'a> {
     poll: Poll,
     timer: Timer,
     connections: Vec<Connection>,
-    random: SmallRng,
+    rng: SmallRng,
     tally: Tally,
     /// Measured requests started so far.
-    begun: u64,
+    started: u64,
     /// Arrival time of the last reply.
-    heard: u64,
+    last_reply_at: u64,
     /// The next connection in the open loop's round robin.
     turn: usize,
     /// Connections with newly queued requests.
@@ -108,7 +108,7 @@ impl<'a> Worker<'a> {
         }
         let timer = Timer::new(poll.registry(), Token(usize::MAX))?;
         let tally = Tally::new(workload.mix.commands().len(), task.from);
-        let random = SmallRng::seed_from_u64(task.seed);
+        let rng = SmallRng::seed_from_u64(task.seed);
         let filled = Vec::with_capacity(connections.len());
         Ok(Self {
             workload,
@@ -118,10 +118,10 @@ impl<'a> Worker<'a> {
             poll,
             timer,
             connections,
-            random,
+            rng,
             tally,
-            begun: 0,
-            heard: clock.now(),
+            started: 0,
+            last_reply_at: clock.now(),
             turn: 0,
             filled,
         })
@@ -135,7 +135,7 @@ impl<'a> Worker<'a> {
             self.refill(n);
         }
         while !self.is_over() {
-            let wait = self.arrive()?;
+            let wait = self.send_due()?;
             match self.poll.poll(&mut events, Some(wait)) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 polled => polled?,
@@ -148,7 +148,7 @@ impl<'a> Worker<'a> {
             self.reconnect();
         }
         for connection in &mut self.connections {
-            connection.pipe.lose(UNANSWERED, self.workload, &mut self.tally);
+            connection.pipe.fail_pending(UNANSWERED, self.workload, &mut self.tally);
         }
         self.tally.unsent = self.unsent();
         Ok(self.tally)
@@ -156,7 +156,7 @@ impl<'a> Worker<'a> {
 
     /// Returns the number of scheduled or requested operations that never started.
     fn unsent(&self) -> u64 {
-        let of_quota = self.task.quota - self.begun;
+        let of_quota = self.task.quota - self.started;
         match self.task.arrivals {
             Some(arrivals) => arrivals.left(self.task.end).min(of_quota),
             None if self.task.quota < u64::MAX => of_quota,
@@ -166,18 +166,19 @@ impl<'a> Worker<'a> {
 
     /// Returns true if the time or request quota is used up.
     fn is_spent(&self, now: u64) -> bool {
-        now >= self.task.end || self.begun >= self.task.quota
+        now >= self.task.end || self.started >= self.task.quota
     }
 
     fn is_over(&self) -> bool {
         let now = self.clock.now();
-        let owed = match &self.task.arrivals {
-            Some(arrivals) => arrivals.due() < self.task.end && self.begun < self.task.quota,
+        let has_more = match &self.task.arrivals {
+            Some(arrivals) => arrivals.due() < self.task.end && self.started < self.task.quota,
             None => !self.is_spent(now) && !self.connections.iter().all(|connection| connection.is_done),
         };
         let pending = self.connections.iter().any(|connection| connection.pipe.pending() > 0);
-        let is_late = now >= self.task.end.saturating_add(DRAIN_MAX) || now >= self.heard.saturating_add(SILENCE_MAX);
-        !owed && !pending || is_late
+        let is_late =
+            now >= self.task.end.saturating_add(DRAIN_MAX) || now >= self.last_reply_at.saturating_add(SILENCE_MAX);
+        !has_more && !pending || is_late
     }
 
     /// Handles a readiness event on connection `n`.
@@ -189,7 +190,7 @@ impl<'a> Worker<'a> {
                 (Ok(None), Ok(_)) => connection.is_up = stream.set_nodelay(true).is_ok(),
                 // Still connecting.
                 (Ok(None), Err(error)) if error.kind() == io::ErrorKind::NotConnected => return,
-                _ => return self.give_up(n),
+                _ => return self.disconnect(n),
             }
             self.refill(n);
             // Send the login, which `refill` does not do in an open loop.
@@ -198,24 +199,24 @@ impl<'a> Worker<'a> {
         loop {
             let connection = &mut self.connections[n];
             let Some(stream) = &mut connection.stream else { return };
-            let kept = connection.pipe.restore(buffer);
-            let read = match stream.read(&mut buffer[kept..]) {
-                Ok(0) => return self.give_up(n),
+            let leftover = connection.pipe.restore(buffer);
+            let read = match stream.read(&mut buffer[leftover..]) {
+                Ok(0) => return self.disconnect(n),
                 Ok(read) => read,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => 0,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
-                Err(_) => return self.give_up(n),
+                Err(_) => return self.disconnect(n),
             };
             let (now, before) = (self.clock.now(), self.tally.failures());
-            let arrived = connection.pipe.arrived(&buffer[..kept + read], now, self.workload, &mut self.tally);
-            let Ok(replies) = arrived else { return self.give_up(n) };
+            let arrived = connection.pipe.on_input(&buffer[..leftover + read], now, self.workload, &mut self.tally);
+            let Ok(replies) = arrived else { return self.disconnect(n) };
             if replies > 0 {
-                self.heard = now;
+                self.last_reply_at = now;
             }
             self.progress.replies.fetch_add(replies, Ordering::Relaxed);
             self.progress.errors.fetch_add(self.tally.failures() - before, Ordering::Relaxed);
             // A short read has drained the socket. More data raises a new event.
-            if kept + read < buffer.len() {
+            if leftover + read < buffer.len() {
                 break;
             }
         }
@@ -234,24 +235,24 @@ impl<'a> Worker<'a> {
         }
         for _ in 0..self.task.depth {
             let connection = &mut self.connections[n];
-            if self.begun >= self.task.quota {
+            if self.started >= self.task.quota {
                 break;
             }
-            if !connection.pipe.ask(self.workload, &mut self.random, now) {
+            if !connection.pipe.queue_request(self.workload, &mut self.rng, now) {
                 connection.is_done = true;
                 break;
             }
-            self.begun += u64::from(now >= self.task.from);
+            self.started += u64::from(now >= self.task.from);
         }
         self.write(n);
     }
 
     /// Sends the requests that are due in an open loop. Returns the poll timeout.
-    fn arrive(&mut self) -> io::Result<Duration> {
-        let Some(mut arrivals) = self.task.arrivals else { return Ok(TURN_MAX) };
+    fn send_due(&mut self) -> io::Result<Duration> {
+        let Some(mut arrivals) = self.task.arrivals else { return Ok(POLL_TIMEOUT) };
         let now = self.clock.now();
         let mut is_full = false;
-        while arrivals.due() <= now && arrivals.due() < self.task.end && self.begun < self.task.quota {
+        while arrivals.due() <= now && arrivals.due() < self.task.end && self.started < self.task.quota {
             let Some(n) = self.next_free() else {
                 is_full = true;
                 break;
@@ -259,11 +260,11 @@ impl<'a> Worker<'a> {
             if self.connections[n].pipe.unsent().is_empty() {
                 self.filled.push(n);
             }
-            if !self.connections[n].pipe.ask(self.workload, &mut self.random, arrivals.due()) {
+            if !self.connections[n].pipe.queue_request(self.workload, &mut self.rng, arrivals.due()) {
                 self.connections[n].is_done = true;
                 continue;
             }
-            self.begun += u64::from(arrivals.due() >= self.task.from);
+            self.started += u64::from(arrivals.due() >= self.task.from);
             arrivals.advance();
         }
         self.task.arrivals = Some(arrivals);
@@ -271,10 +272,10 @@ impl<'a> Worker<'a> {
             self.write(n);
         }
         let wait = self.clock.until(arrivals.due());
-        if !is_full && wait < TURN_MAX {
+        if !is_full && wait < POLL_TIMEOUT {
             self.timer.set(wait)?;
         }
-        Ok(TURN_MAX)
+        Ok(POLL_TIMEOUT)
     }
 
     /// The next connection with room for a request.
@@ -296,15 +297,15 @@ impl<'a> Worker<'a> {
                 Ok(sent) => connection.pipe.sent(sent),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
-                Err(_) => return self.give_up(n),
+                Err(_) => return self.disconnect(n),
             }
         }
     }
 
     /// Closes a connection, fails its pending requests and schedules a reconnection.
-    fn give_up(&mut self, n: usize) {
+    fn disconnect(&mut self, n: usize) {
         let (connection, before) = (&mut self.connections[n], self.tally.failures());
-        connection.pipe.lose(BROKEN, self.workload, &mut self.tally);
+        connection.pipe.fail_pending(BROKEN, self.workload, &mut self.tally);
         (connection.stream, connection.is_up) = (None, false);
         connection.retry_at = self.clock.now().saturating_add(RECONNECT_EVERY);
         self.progress.errors.fetch_add(self.tally.failures() - before, Ordering::Relaxed);

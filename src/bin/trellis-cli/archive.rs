@@ -16,7 +16,7 @@ use bytes::Bytes;
 
 use trellis::base::entry::{BodyRef, EntryRef};
 use trellis::base::hlc::UnixMs;
-use trellis::base::marks::Marks;
+use trellis::base::metadata::ItemMetadata;
 use trellis::client::Item;
 use trellis::protocol::journal::{
     BLOCK_HEAD_BYTES, BlockHead, Change, FILE_HEAD_BYTES, FileHead, Kind, close_block, open_block,
@@ -26,17 +26,17 @@ const ENTRIES: &str = "entries";
 const MANIFEST: &str = "manifest";
 const UNFINISHED: &str = "manifest.new";
 /// Maximum size of an entry, excluding its key and value.
-const ENTRY_BYTES_BESIDES: usize = 96;
+const ENTRY_OVERHEAD_BYTES: usize = 96;
 
 /// Prefixes an error with a path.
-fn about(path: &Path, why: impl std::fmt::Display) -> io::Error {
-    io::Error::other(format!("{}: {why}", path.display()))
+fn path_error(path: &Path, reason: impl std::fmt::Display) -> io::Error {
+    io::Error::other(format!("{}: {reason}", path.display()))
 }
 
 /// Creates a new file with mode 0600.
 fn create(path: &Path) -> io::Result<File> {
     let open = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
-    open.map_err(|error| about(path, error))
+    open.map_err(|error| path_error(path, error))
 }
 
 /// Writes a backup. Dropping it unfinished leaves an empty directory. Errors include the path.
@@ -44,17 +44,17 @@ pub(crate) struct Writer {
     dir: PathBuf,
     entries: File,
     /// The manifest so far: `before` counts bytes and `follows` counts entries.
-    told: FileHead,
+    summary: FileHead,
 }
 
 impl Writer {
     /// Starts a backup in a new or empty directory.
     pub(crate) fn create(dir: &Path) -> io::Result<Self> {
-        let named = |error: io::Error| about(dir, error);
+        let named = |error: io::Error| path_error(dir, error);
         match DirBuilder::new().mode(0o700).create(dir) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 if fs::read_dir(dir).map_err(named)?.next().is_some() {
-                    return Err(about(dir, "is not empty, and a backup needs a directory of its own"));
+                    return Err(path_error(dir, "is not empty, and a backup needs a directory of its own"));
                 }
                 fs::set_permissions(dir, Permissions::from_mode(0o700)).map_err(named)?;
             }
@@ -64,45 +64,45 @@ impl Writer {
         let mut writer = Self {
             entries: create(&dir.join(ENTRIES))?,
             dir: dir.to_owned(),
-            told: FileHead::of(Kind::Finished, nonce),
+            summary: FileHead::of(Kind::Finished, nonce),
         };
         writer.append(&FileHead::of(Kind::Backup, nonce).encode())?;
         Ok(writer)
     }
 
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.entries.write_all(bytes).map_err(|error| about(&self.dir.join(ENTRIES), error))?;
-        self.told.before += bytes.len() as u64;
+        self.entries.write_all(bytes).map_err(|error| path_error(&self.dir.join(ENTRIES), error))?;
+        self.summary.before += bytes.len() as u64;
         Ok(())
     }
 
     /// Appends a block of items that were read at time `at`. An error discards the backup.
     pub(crate) fn add(mut self, items: &[(Bytes, Item)], at: UnixMs) -> io::Result<Self> {
-        let bytes = items.iter().map(|(key, item)| key.len() + item.value.len() + ENTRY_BYTES_BESIDES).sum::<usize>();
+        let bytes = items.iter().map(|(key, item)| key.len() + item.value.len() + ENTRY_OVERHEAD_BYTES).sum::<usize>();
         let mut block = Vec::with_capacity(BLOCK_HEAD_BYTES + bytes);
         open_block(&mut block);
         for (key, item) in items {
             let left = item.ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
             let deadline = left.map(|ms| at.saturating_add(ms));
             let &Item { flags, is_stale, is_promised, .. } = item;
-            let marks = Marks { flags, is_stale, is_promised, cas: None };
+            let marks = ItemMetadata { flags, is_stale, is_promised, cas: None };
             let body = BodyRef::Live { value: &item.value, deadline, marks };
             Change::Entry { key, entry: EntryRef { version: item.version, body } }.encode(&mut block);
         }
-        close_block(&mut block, self.told.nonce, at, 0);
+        close_block(&mut block, self.summary.nonce, at, 0);
         self.append(&block)?;
-        self.told.follows += items.len() as u64;
+        self.summary.follows += items.len() as u64;
         Ok(self)
     }
 
     /// Syncs the entries, then completes the backup by writing the manifest.
     pub(crate) fn finish(self) -> io::Result<()> {
         let (unfinished, manifest) = (self.dir.join(UNFINISHED), self.dir.join(MANIFEST));
-        self.entries.sync_all().map_err(|error| about(&self.dir.join(ENTRIES), error))?;
+        self.entries.sync_all().map_err(|error| path_error(&self.dir.join(ENTRIES), error))?;
         let mut file = create(&unfinished)?;
-        let written = file.write_all(&self.told.encode()).and_then(|()| file.sync_all());
-        written.and_then(|()| fs::rename(&unfinished, &manifest)).map_err(|error| about(&manifest, error))?;
-        File::open(&self.dir).and_then(|dir| dir.sync_all()).map_err(|error| about(&self.dir, error))
+        let written = file.write_all(&self.summary.encode()).and_then(|()| file.sync_all());
+        written.and_then(|()| fs::rename(&unfinished, &manifest)).map_err(|error| path_error(&manifest, error))?;
+        File::open(&self.dir).and_then(|dir| dir.sync_all()).map_err(|error| path_error(&self.dir, error))
     }
 }
 
@@ -122,14 +122,14 @@ pub(crate) struct Entry {
     pub(crate) key: Bytes,
     pub(crate) value: Bytes,
     pub(crate) deadline: Option<UnixMs>,
-    pub(crate) marks: Marks,
+    pub(crate) marks: ItemMetadata,
 }
 
 /// Reads a verified backup.
 pub(crate) struct Reader {
     path: PathBuf,
     entries: File,
-    told: FileHead,
+    summary: FileHead,
     at: u64,
 }
 
@@ -138,48 +138,49 @@ impl Reader {
     pub(crate) fn open(dir: &Path) -> io::Result<Self> {
         let manifest = dir.join(MANIFEST);
         if !manifest.exists() {
-            return Err(about(&manifest, "not found: this is not a backup, or it was never finished"));
+            return Err(path_error(&manifest, "not found: this is not a backup, or it was never finished"));
         }
-        let (told, _, bytes) = begin(&manifest, Kind::Finished)?;
+        let (summary, _, bytes) = read_header(&manifest, Kind::Finished)?;
         if bytes != FILE_HEAD_BYTES as u64 {
-            return Err(about(&manifest, "is damaged"));
+            return Err(path_error(&manifest, "is damaged"));
         }
-        let mut reader = Self::at_begin(dir, told)?;
+        let mut reader = Self::open_entries(dir, summary)?;
         let mut found = 0;
         while let Some(block) = reader.next_block()? {
             found += reader.read(&block)?.len() as u64;
         }
-        if found == told.follows { Self::at_begin(dir, told) } else { Err(reader.damaged()) }
+        if found == summary.follows { Self::open_entries(dir, summary) } else { Err(reader.damaged()) }
     }
 
-    fn at_begin(dir: &Path, told: FileHead) -> io::Result<Self> {
+    fn open_entries(dir: &Path, summary: FileHead) -> io::Result<Self> {
         let path = dir.join(ENTRIES);
-        let (head, entries, bytes) = begin(&path, Kind::Backup)?;
-        if head.nonce != told.nonce || bytes != told.before {
-            let why = format!("is damaged: it is not the file of {} bytes that the manifest describes", told.before);
-            return Err(about(&path, why));
+        let (head, entries, bytes) = read_header(&path, Kind::Backup)?;
+        if head.nonce != summary.nonce || bytes != summary.before {
+            let reason =
+                format!("is damaged: it is not the file of {} bytes that the manifest describes", summary.before);
+            return Err(path_error(&path, reason));
         }
-        Ok(Self { path, entries, told, at: FILE_HEAD_BYTES as u64 })
+        Ok(Self { path, entries, summary, at: FILE_HEAD_BYTES as u64 })
     }
 
     /// Returns the number of entries.
     pub(crate) fn count(&self) -> u64 {
-        self.told.follows
+        self.summary.follows
     }
 
     fn damaged(&self) -> io::Error {
-        about(&self.path, format!("is damaged at byte {}", self.at))
+        path_error(&self.path, format!("is damaged at byte {}", self.at))
     }
 
     /// Returns the next block header, to be passed to [`read`](Self::read), or `None` at the end.
     pub(crate) fn next_block(&mut self) -> io::Result<Option<BlockHead>> {
-        let left = self.told.before - self.at;
+        let left = self.summary.before - self.at;
         if left == 0 {
             return Ok(None);
         }
         let mut bytes = [0; BLOCK_HEAD_BYTES];
         self.entries.read_exact(&mut bytes).map_err(|_| self.damaged())?;
-        let block = BlockHead::decode(&bytes, self.told.nonce);
+        let block = BlockHead::decode(&bytes, self.summary.nonce);
         // Reject a length that extends past the end of the file.
         let block = block.filter(|block| block.length.saturating_add(BLOCK_HEAD_BYTES as u64) <= left);
         block.map(Some).ok_or_else(|| self.damaged())
@@ -190,7 +191,7 @@ impl Reader {
         let mut content = vec![0; usize::try_from(block.length).map_err(|_| self.damaged())?];
         self.entries.read_exact(&mut content).map_err(|_| self.damaged())?;
         let entries =
-            Some(content).filter(|content| block.is_sound(content)).and_then(|content| entries(&content.into()));
+            Some(content).filter(|content| block.is_valid(content)).and_then(|content| entries(&content.into()));
         let entries = entries.ok_or_else(|| self.damaged())?;
         self.at += BLOCK_HEAD_BYTES as u64 + block.length;
         Ok(entries)
@@ -198,14 +199,18 @@ impl Reader {
 }
 
 /// Opens a file of the given kind. Returns its header, the file positioned after the header, and its size.
-fn begin(path: &Path, kind: Kind) -> io::Result<(FileHead, File, u64)> {
-    let named = |error: io::Error| about(path, error);
+fn read_header(path: &Path, kind: Kind) -> io::Result<(FileHead, File, u64)> {
+    let named = |error: io::Error| path_error(path, error);
     let mut file = File::open(path).map_err(named)?;
     let mut head = Vec::new();
     Read::by_ref(&mut file).take(FILE_HEAD_BYTES as u64).read_to_end(&mut head).map_err(named)?;
-    let head = FileHead::decode(&head).map_err(|why| about(path, why))?;
+    let head = FileHead::decode(&head).map_err(|reason| path_error(path, reason))?;
     let bytes = file.metadata().map_err(named)?.len();
-    if head.kind == kind { Ok((head, file, bytes)) } else { Err(about(path, "is a Trellis file of the wrong type")) }
+    if head.kind == kind {
+        Ok((head, file, bytes))
+    } else {
+        Err(path_error(path, "is a Trellis file of the wrong type"))
+    }
 }
 
 /// Decodes a block's entries without copying keys or values.
@@ -227,12 +232,12 @@ mod tests {
     use std::time::Duration;
     use trellis::client::Version;
 
-    type Kept = (Vec<u8>, Vec<u8>, Option<u32>, (u32, bool, bool));
+    type TestEntry = (Vec<u8>, Vec<u8>, Option<u32>, (u32, bool, bool));
 
-    fn write(dir: &Path, blocks: &[Vec<Kept>]) -> Vec<Entry> {
+    fn write(dir: &Path, blocks: &[Vec<TestEntry>]) -> Vec<Entry> {
         let mut writer = Writer::create(dir).unwrap();
         for block in blocks {
-            let item = |&(ref key, ref value, ttl, (flags, is_stale, is_promised)): &Kept| {
+            let item = |&(ref key, ref value, ttl, (flags, is_stale, is_promised)): &TestEntry| {
                 let ttl = ttl.map(|ms| Duration::from_millis(ms.into()));
                 let item =
                     Item { value: value.clone().into(), version: Version::ZERO, ttl, flags, is_stale, is_promised };
@@ -241,8 +246,8 @@ mod tests {
             writer = writer.add(&block.iter().map(item).collect::<Vec<_>>(), 1000).unwrap();
         }
         writer.finish().unwrap();
-        let entry = |&(ref key, ref value, ttl, (flags, is_stale, is_promised)): &Kept| {
-            let marks = Marks { flags, is_stale, is_promised, cas: None };
+        let entry = |&(ref key, ref value, ttl, (flags, is_stale, is_promised)): &TestEntry| {
+            let marks = ItemMetadata { flags, is_stale, is_promised, cas: None };
             let deadline = ttl.map(|ms| 1000 + u64::from(ms));
             Entry { key: key.clone().into(), value: value.clone().into(), deadline, marks }
         };
@@ -259,14 +264,14 @@ mod tests {
     }
 
     /// Returns the error for a backup, and asserts that it is one line and names the file.
-    fn refusal(dir: &Path, file: &str) -> String {
-        let told = read(dir).unwrap_err().to_string();
-        assert!(told.starts_with(dir.join(file).to_str().unwrap()) && !told.contains('\n'), "{told}");
-        told
+    fn read_error(dir: &Path, file: &str) -> String {
+        let summary = read(dir).unwrap_err().to_string();
+        assert!(summary.starts_with(dir.join(file).to_str().unwrap()) && !summary.contains('\n'), "{summary}");
+        summary
     }
 
-    fn blocks() -> impl Strategy<Value = Vec<Vec<Kept>>> {
-        prop::collection::vec(prop::collection::vec(any::<Kept>(), 0..4), 0..4)
+    fn blocks() -> impl Strategy<Value = Vec<Vec<TestEntry>>> {
+        prop::collection::vec(prop::collection::vec(any::<TestEntry>(), 0..4), 0..4)
     }
 
     proptest! {
@@ -277,8 +282,8 @@ mod tests {
             (at, bit) in (any::<prop::sample::Index>(), 0u8..8),
             more: u8,
         ) {
-            let place = tempfile::tempdir().unwrap();
-            let dir = place.path().join("backup");
+            let temp_dir = tempfile::tempdir().unwrap();
+            let dir = temp_dir.path().join("backup");
             let written = write(&dir, &blocks);
             prop_assert_eq!(read(&dir).unwrap(), written);
             for file in [ENTRIES, MANIFEST] {
@@ -289,7 +294,7 @@ mod tests {
                 changed[at] ^= 1 << bit;
                 for bad in [changed, whole[..at].to_vec(), [&whole[..], &[more]].concat()] {
                     fs::write(&path, bad).unwrap();
-                    refusal(&dir, file);
+                    read_error(&dir, file);
                 }
                 fs::write(&path, whole).unwrap();
             }
@@ -299,8 +304,8 @@ mod tests {
 
     #[test]
     fn detects_every_bit_flip() {
-        let place = tempfile::tempdir().unwrap();
-        let dir = place.path().join("backup");
+        let temp_dir = tempfile::tempdir().unwrap();
+        let dir = temp_dir.path().join("backup");
         write(&dir, &[vec![(b"key".to_vec(), b"value".to_vec(), Some(5), (7, true, false))]]);
         for file in [ENTRIES, MANIFEST] {
             let whole = fs::read(dir.join(file)).unwrap();
@@ -308,7 +313,7 @@ mod tests {
                 let mut changed = whole.clone();
                 changed[bit / 8] ^= 1 << (bit % 8);
                 fs::write(dir.join(file), changed).unwrap();
-                refusal(&dir, file);
+                read_error(&dir, file);
             }
             fs::write(dir.join(file), whole).unwrap();
         }
@@ -316,23 +321,23 @@ mod tests {
 
     #[test]
     fn backup_is_private_and_never_overwritten() {
-        let place = tempfile::tempdir().unwrap();
-        let dir = place.path().join("backup");
+        let temp_dir = tempfile::tempdir().unwrap();
+        let dir = temp_dir.path().join("backup");
         fs::create_dir(&dir).unwrap();
         write(&dir, &[]);
         let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
         assert_eq!([mode(&dir), mode(&dir.join(ENTRIES)), mode(&dir.join(MANIFEST))], [0o700, 0o600, 0o600]);
-        let told = Writer::create(&dir).err().unwrap().to_string();
-        assert!(told.contains("is not empty"), "{told}");
+        let summary = Writer::create(&dir).err().unwrap().to_string();
+        assert!(summary.contains("is not empty"), "{summary}");
         assert_eq!(read(&dir).unwrap(), []);
     }
 
     #[test]
     fn unfinished_backup_is_rejected_and_removed() {
-        let place = tempfile::tempdir().unwrap();
-        let writer = Writer::create(place.path()).unwrap();
-        assert!(refusal(place.path(), MANIFEST).contains("never finished"));
+        let temp_dir = tempfile::tempdir().unwrap();
+        let writer = Writer::create(temp_dir.path()).unwrap();
+        assert!(read_error(temp_dir.path(), MANIFEST).contains("never finished"));
         drop(writer);
-        assert!(Writer::create(place.path()).is_ok());
+        assert!(Writer::create(temp_dir.path()).is_ok());
     }
 }

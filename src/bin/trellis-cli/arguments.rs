@@ -123,7 +123,7 @@ pub(crate) enum Command {
     /// Show pending data movement, or preview a membership change
     Plan {
         #[command(subcommand)]
-        change: Option<Planned>,
+        change: Option<PlannedChange>,
     },
     /// Change a running member's weight or zone until its next restart
     Share {
@@ -187,7 +187,7 @@ pub(crate) enum Command {
 
 /// A membership change to preview.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Planned {
+pub(crate) enum PlannedChange {
     /// Preview adding a member
     Join {
         /// Id of the new member, if known
@@ -266,8 +266,8 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Argument
         };
         match swapped.filter(|(command, node)| Command::has_subcommand(command) && server(node).is_ok()) {
             Some((command, node)) => {
-                let told = format!("the node comes first: trellis-cli {node} {command}");
-                Arguments::command().error(ErrorKind::UnknownArgument, told)
+                let message = format!("the node comes first: trellis-cli {node} {command}");
+                Arguments::command().error(ErrorKind::UnknownArgument, message)
             }
             None => error,
         }
@@ -342,9 +342,9 @@ mod tests {
     #[test]
     fn command_before_address_suggests_correct_order() {
         for (line, right) in [("status h:1", "h:1 status"), ("get h:1 k", "h:1 get"), ("put h:1 k v", "h:1 put")] {
-            let told = parse(line).unwrap_err();
-            assert_eq!(told.exit_code(), 2);
-            let first = told.to_string().lines().next().map(str::to_owned).unwrap();
+            let message = parse(line).unwrap_err();
+            assert_eq!(message.exit_code(), 2);
+            let first = message.to_string().lines().next().map(str::to_owned).unwrap();
             assert_eq!(first, format!("error: the node comes first: trellis-cli {right}"));
         }
         assert!(!parse("nowhere h:1").unwrap_err().to_string().contains("the node comes first"));

@@ -14,13 +14,13 @@ use trellis::protocol::dump;
 use super::Failure;
 use super::archive::{Entry, Reader, Writer};
 use super::cluster::Cluster;
-use super::items::{self, ATTEMPTS_MAX, GROUPS_AT_ONCE, PAUSE, Room, passes};
+use super::items::{self, ATTEMPTS_MAX, Budget, GROUPS_AT_ONCE, RETRY_DELAY, is_transient};
 use super::progress::Progress;
 use super::replies::quoted;
 use super::terminal::line;
 
 /// Error prefix of `RESTORE` for an existing key.
-const THERE: &str = "BUSYKEY";
+const KEY_EXISTS: &str = "BUSYKEY";
 
 /// Temporary TTL of a stale item between storing it and marking it stale. Limits how long it appears fresh if marking
 /// fails.
@@ -33,28 +33,28 @@ fn at_quorum(cluster: &Cluster) -> (Cluster, Level) {
 }
 
 /// Reports an unusable backup directory as a usage error.
-fn unfit(error: io::Error) -> Failure {
+fn usage_error(error: io::Error) -> Failure {
     Failure::Usage(error.to_string())
 }
 
-fn tell(cluster: &Cluster, told: &str, json: &Json) -> Result<(), Failure> {
-    if cluster.json { line(&json.to_string()) } else { Ok(writeln!(io::stderr(), "{told}")?) }
+fn print_summary(cluster: &Cluster, summary: &str, json: &Json) -> Result<(), Failure> {
+    if cluster.json { line(&json.to_string()) } else { Ok(writeln!(io::stderr(), "{summary}")?) }
 }
 
 /// Runs disk I/O on a blocking thread, so that it does not stall connections.
-async fn aside<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
 /// Copies all keys into a new directory.
 pub(crate) async fn save(cluster: &Cluster, dir: &Path) -> Result<(), Failure> {
     let (cluster, level) = at_quorum(cluster);
-    let writer = Writer::create(dir).map_err(unfit)?;
+    let writer = Writer::create(dir).map_err(usage_error)?;
     let mut progress = Progress::of("saved", items::count(&cluster).await, false);
     let copied = copy(&cluster, level, writer, &mut progress).await;
-    let (told, json) = progress.finish();
+    let (summary, json) = progress.finish();
     copied?.finish()?;
-    tell(&cluster, &told, &json)
+    print_summary(&cluster, &summary, &json)
 }
 
 async fn copy(cluster: &Cluster, level: Level, mut to: Writer, progress: &mut Progress) -> Result<Writer, Failure> {
@@ -64,7 +64,7 @@ async fn copy(cluster: &Cluster, level: Level, mut to: Writer, progress: &mut Pr
         // Skip memcached placeholders: the client that was to fill one will not do so after a restore.
         group.items.retain(|(_, item)| !(item.is_promised && item.value.is_empty()));
         let count = group.items.len();
-        to = aside(move || to.add(&group.items, group.at)).await?;
+        to = blocking(move || to.add(&group.items, group.at)).await?;
         progress.advance(count);
     }
     Ok(to)
@@ -72,9 +72,9 @@ async fn copy(cluster: &Cluster, level: Level, mut to: Writer, progress: &mut Pr
 
 /// The result of restoring one block.
 #[derive(Default)]
-struct Stored {
+struct BlockResult {
     stored: usize,
-    kept: usize,
+    existing: usize,
     expired: usize,
     failed: Vec<(Bytes, Error)>,
 }
@@ -84,27 +84,27 @@ pub(crate) async fn restore(cluster: &Cluster, dir: &Path, replaces: bool) -> Re
     let (cluster, _) = at_quorum(cluster);
     let from = dir.to_owned();
     // Verify the whole backup before writing any key.
-    let reader = aside(move || Reader::open(&from)).await.map_err(unfit)?;
+    let reader = blocking(move || Reader::open(&from)).await.map_err(usage_error)?;
     let now = cluster.client.time().await.map_err(|error| cluster.failure(&error))?;
     let mut progress = Progress::of("restored", Some(reader.count()), false);
-    let blocks = stream::try_unfold((reader, Room::new()), async |(mut reader, room)| {
+    let blocks = stream::try_unfold((reader, Budget::new()), async |(mut reader, room)| {
         let Some(block) = reader.next_block()? else { return Ok(None) };
         let taken = room.take(usize::try_from(block.length).unwrap_or(usize::MAX)).await;
-        let (entries, reader) = aside(move || Ok((reader.read(&block)?, reader))).await?;
+        let (entries, reader) = blocking(move || Ok((reader.read(&block)?, reader))).await?;
         Ok(Some(((entries, taken), (reader, room))))
     });
     let stored =
         blocks.map_ok(async |(entries, _taken)| Ok::<_, io::Error>(store(&cluster, entries, now, replaces).await));
     let mut stored = std::pin::pin!(stored.try_buffer_unordered(GROUPS_AT_ONCE));
-    let (mut kept, mut expired, mut ended) = (0, 0, Ok(()));
+    let (mut existing, mut expired, mut ended) = (0, 0, Ok(()));
     while ended.is_ok()
         && let Some(block) = stored.next().await
     {
         match block {
             Ok(block) => {
-                kept += block.kept;
+                existing += block.existing;
                 expired += block.expired;
-                progress.step((block.kept + block.expired + block.failed.len()) as u64);
+                progress.step((block.existing + block.expired + block.failed.len()) as u64);
                 progress.advance(block.stored);
                 for (key, error) in block.failed {
                     progress.fail(&format!("{}: {error}", quoted(&key)));
@@ -116,18 +116,18 @@ pub(crate) async fn restore(cluster: &Cluster, dir: &Path, replaces: bool) -> Re
         }
     }
     let has_failed = progress.failed > 0;
-    let (told, mut json) = progress.finish();
-    (json["kept"], json["expired"]) = (kept.into(), expired.into());
-    tell(&cluster, &format!("{told}, {kept} already existed, {expired} had expired"), &json)?;
-    ended.and(if has_failed { Err(Failure::Shown) } else { Ok(()) })
+    let (summary, mut json) = progress.finish();
+    (json["kept"], json["expired"]) = (existing.into(), expired.into());
+    print_summary(&cluster, &format!("{summary}, {existing} already existed, {expired} had expired"), &json)?;
+    ended.and(if has_failed { Err(Failure::Reported) } else { Ok(()) })
 }
 
-async fn store(cluster: &Cluster, entries: Vec<Entry>, now: UnixMs, replaces: bool) -> Stored {
+async fn store(cluster: &Cluster, entries: Vec<Entry>, now: UnixMs, replaces: bool) -> BlockResult {
     let all = entries.len();
-    let lives = |entry: &Entry| entry.deadline.is_none_or(|deadline| deadline > now);
+    let is_live = |entry: &Entry| entry.deadline.is_none_or(|deadline| deadline > now);
     // The flag records whether an earlier attempt may have stored the entry.
-    let mut left: Vec<(Entry, bool)> = entries.into_iter().filter(lives).map(|entry| (entry, false)).collect();
-    let mut told = Stored { expired: all - left.len(), ..Stored::default() };
+    let mut left: Vec<(Entry, bool)> = entries.into_iter().filter(is_live).map(|entry| (entry, false)).collect();
+    let mut summary = BlockResult { expired: all - left.len(), ..BlockResult::default() };
     let mut stored = Vec::new();
     for attempt in 1..=ATTEMPTS_MAX {
         let commands = left.iter().map(|(entry, _)| command(entry, replaces)).collect();
@@ -135,27 +135,27 @@ async fn store(cluster: &Cluster, entries: Vec<Entry>, now: UnixMs, replaces: bo
         for ((entry, is_in_doubt), result) in std::mem::take(&mut left).into_iter().zip(results) {
             match result {
                 Ok(_) => stored.push(entry),
-                Err(error) if error.to_string().starts_with(THERE) && is_in_doubt => stored.push(entry),
-                Err(error) if error.to_string().starts_with(THERE) => told.kept += 1,
-                Err(error) if attempt < ATTEMPTS_MAX && passes(&error) => {
+                Err(error) if error.to_string().starts_with(KEY_EXISTS) && is_in_doubt => stored.push(entry),
+                Err(error) if error.to_string().starts_with(KEY_EXISTS) => summary.existing += 1,
+                Err(error) if attempt < ATTEMPTS_MAX && is_transient(&error) => {
                     left.push((entry, is_in_doubt || error.applied() != Applied::No));
                 }
-                Err(error) => told.failed.push((entry.key, error)),
+                Err(error) => summary.failed.push((entry.key, error)),
             }
         }
         if left.is_empty() {
             break;
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
-    told.stored = stored.len();
+    summary.stored = stored.len();
     for Entry { key, deadline, .. } in stored.into_iter().filter(|entry| entry.marks.is_stale) {
         if let Err(error) = cluster.at_level(cluster.client.invalidate(&key, deadline)).await {
-            told.stored -= 1;
-            told.failed.push((key, error));
+            summary.stored -= 1;
+            summary.failed.push((key, error));
         }
     }
-    told
+    summary
 }
 
 /// Builds a `RESTORE`, which can carry flags and an absolute expiry time (0 for none).

@@ -42,7 +42,7 @@ pub(crate) enum Certs {
         /// Host names and addresses that clients connect to, in addition to localhost, 127.0.0.1 and ::1
         hosts: Vec<String>,
         #[command(flatten)]
-        life: Life,
+        life: Validity,
     },
     /// Issue a client certificate that logs in as user NAME without a password: NAME.pem and NAME-key.pem
     Client {
@@ -51,14 +51,14 @@ pub(crate) enum Certs {
         /// The user's name
         name: String,
         #[command(flatten)]
-        life: Life,
+        life: Validity,
     },
 }
 
 /// A certificate's validity period.
 #[derive(Clone, Copy, Debug, clap::Args)]
 #[group(skip)]
-pub(crate) struct Life {
+pub(crate) struct Validity {
     /// Validity period in days
     #[arg(long, default_value_t = 365)]
     days: u16,
@@ -67,12 +67,12 @@ pub(crate) struct Life {
 /// Validity period of the CA.
 const AUTHORITY_DAYS: u16 = 3_650;
 /// Certificates are backdated by this much to allow for clock skew.
-const EARLY: Duration = Duration::from_secs(3_600);
+const CLOCK_SKEW: Duration = Duration::from_secs(3_600);
 
 /// Sets the validity period.
-fn live(params: &mut CertificateParams, days: u16) {
+fn set_validity(params: &mut CertificateParams, days: u16) {
     let now = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_millis(Clock::os().unix_ms());
-    params.not_before = now - EARLY;
+    params.not_before = now - CLOCK_SKEW;
     params.not_after = now + Duration::from_secs(u64::from(days) * 24 * 3_600);
 }
 
@@ -80,18 +80,18 @@ impl Certs {
     pub(crate) fn run(self) -> Result<(), Failure> {
         match self {
             Self::Init { dir } => init(&dir),
-            Self::Node { dir, id, hosts, life } => {
+            Self::Node { dir, id, hosts, life: validity } => {
                 let mut names = vec![name(MEMBER)?, name(&name_of(&id))?];
                 let local = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
                 for host in local.iter().chain(&hosts) {
                     names.push(host.parse::<IpAddr>().map_or_else(|_| name(host), |ip| Ok(SanType::IpAddress(ip)))?);
                 }
                 let purposes = [ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-                issue((&dir, id.as_str()), names, &purposes, life)
+                issue((&dir, id.as_str()), names, &purposes, validity)
             }
-            Self::Client { dir, name: user, life } => {
+            Self::Client { dir, name: user, life: validity } => {
                 let names = vec![name(&format!("{user}.{USER}"))?];
-                issue((&dir, &user), names, &[ExtendedKeyUsagePurpose::ClientAuth], life)
+                issue((&dir, &user), names, &[ExtendedKeyUsagePurpose::ClientAuth], validity)
             }
         }
     }
@@ -108,30 +108,30 @@ fn name(text: &str) -> Result<SanType, Failure> {
 }
 
 fn failed(error: &rcgen::Error) -> Failure {
-    Failure::Told(format!("certs: {error}"))
+    Failure::Request(format!("certs: {error}"))
 }
 
 fn authority(key: &KeyPair) -> CertificateParams {
     let mut params = CertificateParams::default();
     // Skip the first byte, which identifies the key's encoding.
     let part: String = key.public_key_raw().iter().skip(1).take(4).map(|byte| format!("{byte:02x}")).collect();
-    params.distinguished_name = called(&format!("{AUTHORITY} {part}"));
+    params.distinguished_name = common_name(&format!("{AUTHORITY} {part}"));
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params
 }
 
-fn called(name: &str) -> DistinguishedName {
-    let mut called = DistinguishedName::new();
-    called.push(DnType::CommonName, name);
-    called
+fn common_name(name: &str) -> DistinguishedName {
+    let mut common_name = DistinguishedName::new();
+    common_name.push(DnType::CommonName, name);
+    common_name
 }
 
 fn init(dir: &Path) -> Result<(), Failure> {
     std::fs::create_dir_all(dir)?;
     let key = KeyPair::generate().map_err(|error| failed(&error))?;
     let mut params = authority(&key);
-    live(&mut params, AUTHORITY_DAYS);
+    set_validity(&mut params, AUTHORITY_DAYS);
     let certificate = params.self_signed(&key).map_err(|error| failed(&error))?;
     write_pair(dir, "ca", &key, &certificate.pem())
 }
@@ -140,15 +140,15 @@ fn issue(
     (dir, file): (&Path, &str),
     names: Vec<SanType>,
     purposes: &[ExtendedKeyUsagePurpose],
-    life: Life,
+    validity: Validity,
 ) -> Result<(), Failure> {
     let text = text::read(&dir.join("ca-key.pem"));
     let text = text.map_err(|error| Failure::Usage(format!("{error}; `trellis-cli certs init` creates a CA")))?;
     let key = KeyPair::from_pem(&text).map_err(|error| failed(&error))?;
     let issuer = Issuer::new(authority(&key), key);
     let mut params = CertificateParams::default();
-    params.distinguished_name = called(file);
-    live(&mut params, life.days);
+    params.distinguished_name = common_name(file);
+    set_validity(&mut params, validity.days);
     params.subject_alt_names = names;
     params.use_authority_key_identifier_extension = true;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -161,7 +161,7 @@ fn issue(
 /// Writes both a key and its certificate or neither, and prints their paths. Never replaces a file.
 fn write_pair(dir: &Path, name: &str, key: &KeyPair, certificate: &str) -> Result<(), Failure> {
     let (key_path, cert_path) = (dir.join(format!("{name}-key.pem")), dir.join(format!("{name}.pem")));
-    let named = |path: &Path, error| Failure::Told(format!("{}: {error}", path.display()));
+    let named = |path: &Path, error| Failure::Request(format!("{}: {error}", path.display()));
     write_new(&key_path, &key.serialize_pem(), 0o600).map_err(|error| named(&key_path, error))?;
     if let Err(error) = write_new(&cert_path, certificate, 0o644) {
         std::fs::remove_file(&key_path)?;

@@ -7,8 +7,8 @@ use serde_json::Value as Json;
 use trellis::base::level::Level;
 use trellis::client::{Applied, Client, Error, ErrorKind, Options, Request, TIMEOUT_MAX};
 use trellis::config::secrets::TlsTexts;
-use trellis::net::tls::Dials;
-use trellis::net::{Net, Way};
+use trellis::net::tls::TlsClientConfig;
+use trellis::net::{Connector, Net};
 use trellis::options::{secrets, text};
 use trellis::protocol::access::NOAUTH;
 use trellis::protocol::native::OTHER_CLUSTER;
@@ -26,7 +26,7 @@ pub(crate) struct Cluster {
     /// User name and password, if given.
     pub(crate) login: Option<(String, String)>,
     /// Network and TLS settings for additional connections.
-    pub(crate) way: Way,
+    pub(crate) connector: Connector,
 }
 
 impl Cluster {
@@ -41,7 +41,7 @@ impl Cluster {
         if let Some((user, password)) = &login {
             options = options.user(user, password);
         }
-        let tls = dials(arguments)?;
+        let tls = tls_config(arguments)?;
         if let Some(tls) = &tls {
             options = options.tls(tls.clone());
         }
@@ -53,7 +53,7 @@ impl Cluster {
             level: arguments.consistency,
             json: arguments.json,
             login,
-            way: Way { net: Net::Os, tls },
+            connector: Connector { net: Net::Os, tls },
         })
     }
 
@@ -65,25 +65,25 @@ impl Cluster {
         }
     }
 
-    pub(crate) async fn good_page(&self, path: &[u8]) -> Result<Json, Failure> {
+    pub(crate) async fn admin_ok(&self, path: &[u8]) -> Result<Json, Failure> {
         match self.page(path).await? {
             (200..300, page) => Ok(page),
             (status, page) => {
                 let error = &page["error"];
                 let reason = error["message"].as_str().map_or_else(|| format!("status {status}"), str::to_owned);
-                let told = error["applied"] == "unknown" && !reason.contains("applied:");
-                Err(Failure::Told(if told { format!("{reason}, applied: unknown") } else { reason }))
+                let applied_note = error["applied"] == "unknown" && !reason.contains("applied:");
+                Err(Failure::Request(if applied_note { format!("{reason}, applied: unknown") } else { reason }))
             }
         }
     }
 
     /// Sends an admin request to the node given on the command line.
     pub(crate) async fn page(&self, path: &[u8]) -> Result<(u16, Json), Failure> {
-        self.page_of(&self.server, path).await
+        self.admin_at(&self.server, path).await
     }
 
     /// Sends an admin request to the given address.
-    pub(crate) async fn page_of(&self, node: &str, path: &[u8]) -> Result<(u16, Json), Failure> {
+    pub(crate) async fn admin_at(&self, node: &str, path: &[u8]) -> Result<(u16, Json), Failure> {
         self.client.admin(Some(node), path).await.map_err(|error| self.failure(&error))
     }
 
@@ -91,31 +91,31 @@ impl Cluster {
     pub(crate) fn failure(&self, error: &Error) -> Failure {
         let text = error.to_string();
         match error.kind() {
-            ErrorKind::Unreachable | ErrorKind::Refused | ErrorKind::Protocol => self.lost(error),
-            ErrorKind::Timeout if error.is_client_timeout() => self.lost(error),
-            _ => Failure::Told(text),
+            ErrorKind::Unreachable | ErrorKind::Refused | ErrorKind::Protocol => self.connection_lost(error),
+            ErrorKind::Timeout if error.is_client_timeout() => self.connection_lost(error),
+            _ => Failure::Request(text),
         }
     }
 
-    fn lost(&self, error: &Error) -> Failure {
-        let told = if error.applied() == Applied::Unknown && !error.to_string().contains("applied:") {
+    fn connection_lost(&self, error: &Error) -> Failure {
+        let applied_note = if error.applied() == Applied::Unknown && !error.to_string().contains("applied:") {
             ", applied: unknown"
         } else {
             ""
         };
-        Failure::Unreachable(format!("{}: {error}{told}", self.server))
+        Failure::Unreachable(format!("{}: {error}{applied_note}", self.server))
     }
 }
 
 /// Builds the client TLS configuration from the command line.
-fn dials(arguments: &Arguments) -> Result<Option<Dials>, Failure> {
+fn tls_config(arguments: &Arguments) -> Result<Option<TlsClientConfig>, Failure> {
     let read = |path: &PathBuf| text::read(path).map_err(|error| Failure::Usage(error.to_string()));
     let Some(ca) = arguments.tls_ca.as_ref().map(read).transpose()? else { return Ok(None) };
     let own = match (&arguments.tls_cert, &arguments.tls_key) {
         (Some(cert), Some(key)) => Some(TlsTexts { cert: read(cert)?, key: read(key)?.into(), ca: None }),
         _ => None,
     };
-    Dials::new(&ca, own.as_ref()).map(Some).map_err(|error| Failure::Usage(error.to_string()))
+    TlsClientConfig::new(&ca, own.as_ref()).map(Some).map_err(|error| Failure::Usage(error.to_string()))
 }
 
 fn not_connected(server: &str, error: &Error, password: Option<&str>) -> Failure {
@@ -133,7 +133,7 @@ fn not_connected(server: &str, error: &Error, password: Option<&str>) -> Failure
                     }
                     _ => "",
                 };
-                Failure::Told(format!("{server} refused: {reason}{hint}"))
+                Failure::Request(format!("{server} refused: {reason}{hint}"))
             }
             None => Failure::Unreachable(format!("{server} does not answer as a Trellis node: {reason}")),
         },

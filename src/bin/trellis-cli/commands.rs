@@ -33,7 +33,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<(), Failure> {
     };
     let cluster = Cluster::connect(&arguments).await?;
     match arguments.command {
-        Some(command) => cluster.carry_out(command, input).await,
+        Some(command) => cluster.execute(command, input).await,
         None => Ok(()),
     }
 }
@@ -51,7 +51,7 @@ fn standard_input() -> Result<Vec<u8>, Failure> {
 
 impl Cluster {
     /// Runs a command. `input` is the value of a `put` that reads standard input.
-    pub(crate) async fn carry_out(&self, command: Command, input: Option<Vec<u8>>) -> Result<(), Failure> {
+    pub(crate) async fn execute(&self, command: Command, input: Option<Vec<u8>>) -> Result<(), Failure> {
         match command {
             Command::Put { key, value, ttl, if_absent } => {
                 let value = input.unwrap_or_else(|| value.as_bytes().to_vec());
@@ -65,7 +65,7 @@ impl Cluster {
             Command::Status => self.status().await,
             Command::Ring { key } => self.ring(key.as_deref()).await,
             Command::Leave { node, cancel: false } => members::leave(self, node.as_ref()).await,
-            Command::Leave { node, cancel: true } => members::stay(self, node.as_ref()).await,
+            Command::Leave { node, cancel: true } => members::cancel_leave(self, node.as_ref()).await,
             Command::Plan { change } => members::plan(self, change.as_ref()).await,
             Command::Share { node, share } => members::share(self, &node, &share).await,
             Command::Forget { node } => members::forget(self, &node).await,
@@ -90,7 +90,7 @@ impl Cluster {
         match set.await.map_err(|error| self.failure(&error))? {
             stored if self.json => self.answer(&json!({ "stored": stored }), stored),
             true => line("OK"),
-            false => Err(Failure::Told("key exists, nothing was stored".into())),
+            false => Err(Failure::Request("key exists, nothing was stored".into())),
         }
     }
 
@@ -139,12 +139,12 @@ impl Cluster {
         match page["reason"].as_str() {
             None if status == 200 && self.json => Ok(()),
             None if status == 200 => line("ready"),
-            reason => Err(Failure::Told(format!("not ready: {}", reason.unwrap_or("no reason given")))),
+            reason => Err(Failure::Request(format!("not ready: {}", reason.unwrap_or("no reason given")))),
         }
     }
 
     async fn status(&self) -> Result<(), Failure> {
-        let page = self.good_page(b"v1/status").await?;
+        let page = self.admin_ok(b"v1/status").await?;
         if self.json {
             return line(&page.to_string());
         }
@@ -153,7 +153,7 @@ impl Cluster {
             Ok(Value::Int(keys)) => Some(keys),
             Ok(_) => None,
             Err(error) => match self.failure(&error) {
-                Failure::Told(_) => None,
+                Failure::Request(_) => None,
                 failure => return Err(failure),
             },
         };
@@ -162,8 +162,8 @@ impl Cluster {
 
     async fn ring(&self, key: Option<&OsStr>) -> Result<(), Failure> {
         let page = match key {
-            Some(key) => self.good_page(&[b"v1/ring/", key.as_bytes()].concat()).await?,
-            None => self.good_page(b"v1/ring").await?,
+            Some(key) => self.admin_ok(&[b"v1/ring/", key.as_bytes()].concat()).await?,
+            None => self.admin_ok(b"v1/ring").await?,
         };
         line(&match key {
             _ if self.json => page.to_string(),
@@ -173,12 +173,12 @@ impl Cluster {
     }
 
     /// Prints a JSON result. A negative result also sets the exit code.
-    fn answer(&self, answer: &Json, is_yes: bool) -> Result<(), Failure> {
+    fn answer(&self, answer: &Json, succeeded: bool) -> Result<(), Failure> {
         line(&answer.to_string())?;
-        if is_yes { Ok(()) } else { Err(Failure::Shown) }
+        if succeeded { Ok(()) } else { Err(Failure::Reported) }
     }
 }
 
 fn not_found() -> Failure {
-    Failure::Told("key not found".into())
+    Failure::Request("key not found".into())
 }

@@ -38,9 +38,9 @@ pub(crate) async fn run(cluster: &Cluster, file: &Path, format: FileFormat, patt
                 }
             }
             Err(error) => {
-                let (told, _) = progress.finish();
+                let (summary, _) = progress.finish();
                 out.flush()?;
-                eprintln!("{told}, aborted");
+                eprintln!("{summary}, aborted");
                 return Err(cluster.failure(&error));
             }
         }
@@ -48,10 +48,10 @@ pub(crate) async fn run(cluster: &Cluster, file: &Path, format: FileFormat, patt
     written.and_then(|()| out.flush())?;
     drop(out);
     output.commit()?;
-    let (told, json) = progress.finish();
+    let (summary, json) = progress.finish();
     match cluster.json && !is_stdout(file) {
         true => line(&json.to_string()),
-        false => Ok(writeln!(io::stderr(), "{told}")?),
+        false => Ok(writeln!(io::stderr(), "{summary}")?),
     }
 }
 

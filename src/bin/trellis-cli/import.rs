@@ -13,8 +13,8 @@ use tokio::sync::mpsc;
 use trellis::base::slot::Slot;
 use trellis::client::{Error, Value};
 use trellis::options::text::Text;
+use trellis::protocol::commands::lookup;
 use trellis::protocol::dump;
-use trellis::protocol::resp::command::lookup;
 
 use super::arguments::FileFormat;
 use super::cluster::Cluster;
@@ -28,9 +28,9 @@ mod session;
 mod source;
 
 /// Bytes of the file read at once.
-const PIECE_BYTES: usize = 256 * 1024;
+const CHUNK_BYTES: usize = 256 * 1024;
 /// Pieces read ahead.
-const PIECES_AHEAD: usize = 4;
+const CHUNKS_AHEAD: usize = 4;
 /// Keys are divided by slot into this many lanes, each with at most one batch in flight.
 const LANES: usize = 8;
 /// Maximum commands per batch.
@@ -40,7 +40,7 @@ const BATCH_BYTES: usize = 1024 * 1024;
 
 /// A command or parse error, with its line or command number, counted from 1.
 #[derive(Debug, PartialEq, Eq)]
-struct Found {
+struct Parsed {
     number: u64,
     command: Result<Vec<Bytes>, String>,
 }
@@ -69,7 +69,7 @@ struct Lane {
     commands: Vec<Vec<Bytes>>,
     numbers: Vec<u64>,
     bytes: usize,
-    is_under_way: bool,
+    is_in_flight: bool,
 }
 
 /// A completed batch: its lane, command numbers and results.
@@ -79,14 +79,14 @@ type Batch = (Option<usize>, Vec<u64>, Vec<Result<Value, Error>>);
 struct Import<'a> {
     cluster: &'a Cluster,
     lanes: [Lane; LANES],
-    under_way: FuturesUnordered<LocalBoxFuture<'a, Batch>>,
+    in_flight: FuturesUnordered<LocalBoxFuture<'a, Batch>>,
     progress: Progress,
     unit: &'static str,
 }
 
 impl Import<'_> {
     /// Queues a command or reports its parse error. Fails only if the cluster is unreachable.
-    async fn take(&mut self, Found { number, command }: Found) -> Result<(), Failure> {
+    async fn take(&mut self, Parsed { number, command }: Parsed) -> Result<(), Failure> {
         let command = match command {
             Ok(command) => command,
             Err(why) => {
@@ -95,9 +95,9 @@ impl Import<'_> {
             }
         };
         let Some(n) = lane(&command) else {
-            self.settle_all().await?;
+            self.flush().await?;
             let results = self.cluster.client.pipeline(vec![command], self.cluster.level).await;
-            return self.note((None, vec![number], results));
+            return self.record_batch((None, vec![number], results));
         };
         let lane = &mut self.lanes[n];
         lane.bytes += command.iter().map(Bytes::len).sum::<usize>();
@@ -108,39 +108,39 @@ impl Import<'_> {
 
     /// Sends a lane's batch, once the one before it is done.
     async fn send(&mut self, n: usize) -> Result<(), Failure> {
-        while self.lanes[n].is_under_way {
-            self.settle_one().await?;
+        while self.lanes[n].is_in_flight {
+            self.await_batch().await?;
         }
         let Lane { commands, numbers, .. } = std::mem::take(&mut self.lanes[n]);
         if !commands.is_empty() {
-            self.lanes[n].is_under_way = true;
+            self.lanes[n].is_in_flight = true;
             let (client, level) = (self.cluster.client.clone(), self.cluster.level);
             let batch = async move { (Some(n), numbers, client.pipeline(commands, level).await) };
-            self.under_way.push(Box::pin(batch));
+            self.in_flight.push(Box::pin(batch));
         }
         Ok(())
     }
 
-    async fn settle_one(&mut self) -> Result<(), Failure> {
-        match self.under_way.next().await {
-            Some(batch) => self.note(batch),
+    async fn await_batch(&mut self) -> Result<(), Failure> {
+        match self.in_flight.next().await {
+            Some(batch) => self.record_batch(batch),
             None => Ok(()),
         }
     }
 
-    async fn settle_all(&mut self) -> Result<(), Failure> {
+    async fn flush(&mut self) -> Result<(), Failure> {
         for n in 0..LANES {
             self.send(n).await?;
         }
-        while !self.under_way.is_empty() {
-            self.settle_one().await?;
+        while !self.in_flight.is_empty() {
+            self.await_batch().await?;
         }
         Ok(())
     }
 
-    fn note(&mut self, (lane, numbers, results): Batch) -> Result<(), Failure> {
+    fn record_batch(&mut self, (lane, numbers, results): Batch) -> Result<(), Failure> {
         if let Some(n) = lane {
-            self.lanes[n].is_under_way = false;
+            self.lanes[n].is_in_flight = false;
         }
         let mut lost = None;
         for (number, result) in numbers.into_iter().zip(results) {
@@ -169,32 +169,33 @@ pub(crate) async fn run(cluster: &Cluster, file: &Path, format: Option<FileForma
     let opened = tokio::task::spawn_blocking(move || open(&path)).await.map_err(io::Error::other)?;
     let (text, total) = opened.map_err(|error| Failure::Usage(format!("{}: {error}", file.display())))?;
     let detected = source::detect(text.head());
-    let detected = detected.map_err(|why| Failure::Told(format!("{}: nothing was imported: {why}", file.display())))?;
+    let detected =
+        detected.map_err(|why| Failure::Request(format!("{}: nothing was imported: {why}", file.display())))?;
     let format = format.unwrap_or(detected);
-    let (sender, mut pieces) = mpsc::channel(PIECES_AHEAD);
+    let (sender, mut chunks) = mpsc::channel(CHUNKS_AHEAD);
     std::thread::spawn(move || read_ahead(Source::new(text.into_reader(), format), &sender));
     let mut import = Import {
         cluster,
         lanes: Default::default(),
-        under_way: FuturesUnordered::new(),
+        in_flight: FuturesUnordered::new(),
         progress: Progress::of("imported", total, true),
         unit: format.unit(),
     };
     let mut lost = Ok(());
     let broken = loop {
-        let Some(piece) = pieces.recv().await else { break Some("because the reader failed".into()) };
-        for found in piece.commands {
+        let Some(chunk) = chunks.recv().await else { break Some("because the reader failed".into()) };
+        for found in chunk.commands {
             if lost.is_ok() {
                 lost = import.take(found).await;
             }
         }
-        import.progress.step(piece.bytes as u64);
-        if piece.end.is_some() || lost.is_err() {
-            break piece.end.and_then(Result::err);
+        import.progress.step(chunk.bytes as u64);
+        if chunk.end.is_some() || lost.is_err() {
+            break chunk.end.and_then(Result::err);
         }
     };
     if lost.is_ok() {
-        lost = import.settle_all().await;
+        lost = import.flush().await;
     }
     conclude(cluster, import.progress, broken, lost)
 }
@@ -206,16 +207,16 @@ fn conclude(
     lost: Result<(), Failure>,
 ) -> Result<(), Failure> {
     let has_failed = progress.failed > 0;
-    let (told, json) = progress.finish();
+    let (summary, json) = progress.finish();
     if cluster.json {
         line(&json.to_string())?;
     } else {
-        writeln!(io::stderr(), "{told}")?;
+        writeln!(io::stderr(), "{summary}")?;
     }
     lost?;
     match broken {
-        Some(why) => Err(Failure::Told(format!("stopped {why}"))),
-        None if has_failed => Err(Failure::Shown),
+        Some(why) => Err(Failure::Request(format!("stopped {why}"))),
+        None if has_failed => Err(Failure::Reported),
         None => Ok(()),
     }
 }
@@ -230,29 +231,29 @@ fn open(file: &Path) -> io::Result<(Text, Option<u64>)> {
     Ok((Text::new(file)?, metadata.is_file().then_some(metadata.len())))
 }
 
-/// The commands in about `PIECE_BYTES` of a file.
+/// The commands in about `CHUNK_BYTES` of a file.
 #[derive(Default)]
-struct Piece {
-    commands: Vec<Found>,
+struct Chunk {
+    commands: Vec<Parsed>,
     bytes: usize,
     /// Set in the last piece: why reading stopped.
     end: Option<Result<(), String>>,
 }
 
-fn read_ahead(mut source: Source<impl BufRead>, pieces: &mpsc::Sender<Piece>) {
+fn read_ahead(mut source: Source<impl BufRead>, chunks: &mpsc::Sender<Chunk>) {
     let mut session = Session::default();
     loop {
-        let (mut piece, start) = (Piece::default(), source.offset);
-        while piece.end.is_none() && piece.bytes < PIECE_BYTES {
-            piece.end = match source.read() {
-                Ok(Some(found)) => session.take(found, &mut piece.commands).err().map(Err),
+        let (mut chunk, start) = (Chunk::default(), source.offset);
+        while chunk.end.is_none() && chunk.bytes < CHUNK_BYTES {
+            chunk.end = match source.read() {
+                Ok(Some(found)) => session.take(found, &mut chunk.commands).err().map(Err),
                 Ok(None) => Some(session.finish()),
                 Err(why) => Some(Err(why)),
             };
-            piece.bytes = source.offset - start;
+            chunk.bytes = source.offset - start;
         }
-        let is_last = piece.end.is_some();
-        if pieces.blocking_send(piece).is_err() || is_last {
+        let is_last = chunk.end.is_some();
+        if chunks.blocking_send(chunk).is_err() || is_last {
             return;
         }
     }
@@ -263,9 +264,9 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Parses `file` in chunks of `piece` bytes. Returns the commands and the final result.
-    fn found(format: FileFormat, file: &[u8], piece: usize) -> (Vec<Found>, Result<(), String>) {
-        let (mut source, mut found) = (Source::new(io::BufReader::with_capacity(piece, file), format), Vec::new());
+    /// Parses `file` in chunks of `chunk` bytes. Returns the commands and the final result.
+    fn found(format: FileFormat, file: &[u8], chunk: usize) -> (Vec<Parsed>, Result<(), String>) {
+        let (mut source, mut found) = (Source::new(io::BufReader::with_capacity(chunk, file), format), Vec::new());
         loop {
             match source.read() {
                 Ok(Some(next)) => found.push(next),
@@ -277,13 +278,13 @@ mod tests {
     #[test]
     fn line_numbers_include_blank_and_invalid_lines() {
         let file = b"{\"key\":\"a\",\"value\":\"1\"}\n\nnonsense\r\n{\"key\":\"b\",\"value\":\"2\",\"ttl_ms\":5}";
-        for piece in [1, 7, 1000] {
-            let (found, end) = found(FileFormat::Json, file, piece);
+        for chunk in [1, 7, 1000] {
+            let (found, end) = found(FileFormat::Json, file, chunk);
             assert_eq!((found.len(), end), (3, Ok(())));
-            assert_eq!(found[0], Found { number: 1, command: Ok(vec!["SET".into(), "a".into(), "1".into()]) });
+            assert_eq!(found[0], Parsed { number: 1, command: Ok(vec!["SET".into(), "a".into(), "1".into()]) });
             assert!(found[1].number == 3 && found[1].command.is_err());
             let with_ttl = ["SET", "b", "2", "PX", "5"].map(Bytes::from).to_vec();
-            assert_eq!(found[2], Found { number: 4, command: Ok(with_ttl) });
+            assert_eq!(found[2], Parsed { number: 4, command: Ok(with_ttl) });
         }
     }
 
@@ -296,9 +297,9 @@ mod tests {
         let words = |line: &str| line.split(' ').map(|word| word.to_owned().into()).collect::<Vec<Bytes>>();
         assert_eq!(of(None, 0), words("SET k v"));
         assert_eq!(of(Some(5), 0), words("SET k v PX 5"));
-        for (ttl_ms, told) in [(None, "0"), (Some(5), "5")] {
+        for (ttl_ms, summary) in [(None, "0"), (Some(5), "5")] {
             let [restore, key, ttl, payload, replace] = &of(ttl_ms, 7)[..] else { panic!("another command") };
-            assert_eq!([restore, key, ttl, replace], ["RESTORE", "k", told, "REPLACE"]);
+            assert_eq!([restore, key, ttl, replace], ["RESTORE", "k", summary, "REPLACE"]);
             assert_eq!(dump::unpack(payload), Some(("v".into(), 7)));
             assert_eq!(lane(&of(ttl_ms, 7)), lane(&of(ttl_ms, 0)));
         }
@@ -307,9 +308,9 @@ mod tests {
     #[test]
     fn parsing_stops_at_a_protocol_error() {
         let file = b"*2\r\n$3\r\nDEL\r\n$1\r\na\r\nSET b 1\r\n*1\r\n+OK\r\n*2\r\n$3\r\nDEL\r\n$1\r\nc\r\n";
-        for piece in [1, 5, 1000] {
-            let (found, end) = found(FileFormat::Resp, file, piece);
-            assert_eq!(found.iter().map(|found| found.number).collect::<Vec<_>>(), [1, 2], "{piece}");
+        for chunk in [1, 5, 1000] {
+            let (found, end) = found(FileFormat::Resp, file, chunk);
+            assert_eq!(found.iter().map(|found| found.number).collect::<Vec<_>>(), [1, 2], "{chunk}");
             assert!(end.unwrap_err().starts_with("after command 2: expected '$'"));
         }
         let (found, end) = found(FileFormat::Resp, b"*2\r\n$3\r\nDEL\r\n$1\r", 4);
@@ -329,7 +330,7 @@ mod tests {
         fn commands_round_trip(
             commands in prop::collection::vec(prop::collection::vec(prop::collection::vec(any::<u8>(), 0..50), 1..4), 0..20),
             large in prop::option::of(40_000usize..90_000),
-            piece in 1usize..5000,
+            chunk in 1usize..5000,
         ) {
             let mut commands = commands;
             commands.extend(large.map(|bytes| vec![b"SET".to_vec(), vec![b'v'; bytes]]));
@@ -338,7 +339,7 @@ mod tests {
                 let args = command.iter().map(|arg| Value::Bulk(arg.clone().into())).collect();
                 Value::Array(args).encode(trellis::base::reply::Wire::Resp2, &mut file);
             }
-            let (found, end) = found(FileFormat::Resp, &file, piece);
+            let (found, end) = found(FileFormat::Resp, &file, chunk);
             prop_assert_eq!(end, Ok(()));
             let found: Vec<Vec<Bytes>> = found.into_iter().map(|found| found.command.unwrap()).collect();
             prop_assert_eq!(found, commands.into_iter().map(|c| c.into_iter().map(Bytes::from).collect()).collect::<Vec<Vec<_>>>());

@@ -1,4 +1,4 @@
-//! Streams items in groups for export and backup. Buffers a few pages of keys and `ROOM_BYTES` of values, or one value
+//! Streams items in groups for export and backup. Buffers a few pages of keys and `BUDGET_BYTES` of values, or one value
 //! if it is larger.
 
 use std::sync::Arc;
@@ -22,30 +22,30 @@ const GROUP_BYTES: usize = 8 * 1024 * 1024;
 /// Maximum groups in flight.
 pub(crate) const GROUPS_AT_ONCE: usize = 4;
 /// Maximum bytes in flight.
-const ROOM_BYTES: usize = GROUPS_AT_ONCE * GROUP_BYTES;
+const BUDGET_BYTES: usize = GROUPS_AT_ONCE * GROUP_BYTES;
 
 /// Maximum attempts for a request that fails with a transient error.
 pub(crate) const ATTEMPTS_MAX: u32 = 8;
 /// Delay between attempts.
-pub(crate) const PAUSE: Duration = Duration::from_secs(1);
+pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Returns true if the error is transient.
-pub(crate) fn passes(error: &Error) -> bool {
+pub(crate) fn is_transient(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::NoQuorum | ErrorKind::Busy | ErrorKind::Shutdown | ErrorKind::Timeout)
 }
 
 /// Limits the bytes in flight between a file and the cluster.
 #[derive(Clone)]
-pub(crate) struct Room(Arc<Semaphore>);
+pub(crate) struct Budget(Arc<Semaphore>);
 
-impl Room {
+impl Budget {
     pub(crate) fn new() -> Self {
-        Self(Arc::new(Semaphore::new(ROOM_BYTES)))
+        Self(Arc::new(Semaphore::new(BUDGET_BYTES)))
     }
 
     /// Waits to reserve `bytes`, or the whole budget if `bytes` exceeds it.
     pub(crate) async fn take(&self, bytes: usize) -> OwnedSemaphorePermit {
-        let bytes = u32::try_from(bytes.min(ROOM_BYTES)).expect("ROOM_BYTES is less than 4 GiB");
+        let bytes = u32::try_from(bytes.min(BUDGET_BYTES)).expect("ROOM_BYTES is less than 4 GiB");
         self.0.clone().acquire_many_owned(bytes).await.expect("the semaphore is never closed")
     }
 }
@@ -55,7 +55,7 @@ pub(crate) struct Group {
     /// A node's time just before the read.
     pub(crate) at: UnixMs,
     pub(crate) items: Vec<(Bytes, Item)>,
-    _room: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 /// Fetches the items of `keys` in any order, skipping keys that no longer exist.
@@ -63,15 +63,15 @@ pub(crate) fn of_keys(
     cluster: &Cluster,
     keys: impl Stream<Item = Result<Bytes, Error>>,
 ) -> impl Stream<Item = Result<Group, Error>> {
-    let room = Room::new();
+    let budget = Budget::new();
     let pages = keys.try_chunks(PAGE_KEYS).map_err(|error| error.1);
-    let parted = pages.map_ok(|keys| part(cluster, keys)).try_buffer_unordered(PAGES_AT_ONCE);
-    let groups = parted.map_ok(|groups| stream::iter(groups.into_iter().map(Ok))).try_flatten();
-    groups.map_ok(move |(keys, bytes)| read(cluster, room.clone(), keys, bytes)).try_buffer_unordered(GROUPS_AT_ONCE)
+    let grouped = pages.map_ok(|keys| group_by_size(cluster, keys)).try_buffer_unordered(PAGES_AT_ONCE);
+    let groups = grouped.map_ok(|groups| stream::iter(groups.into_iter().map(Ok))).try_flatten();
+    groups.map_ok(move |(keys, bytes)| read(cluster, budget.clone(), keys, bytes)).try_buffer_unordered(GROUPS_AT_ONCE)
 }
 
 /// Splits keys into groups and estimates the size of each.
-async fn part(cluster: &Cluster, keys: Vec<Bytes>) -> Result<Vec<(Vec<Bytes>, usize)>, Error> {
+async fn group_by_size(cluster: &Cluster, keys: Vec<Bytes>) -> Result<Vec<(Vec<Bytes>, usize)>, Error> {
     // One replica is enough for an estimate. Keep keys that it lacks, because other replicas may have them.
     let lengths = cluster.client.lengths(&keys).consistency(Level::One).await?;
     let mut groups: Vec<(Vec<Bytes>, usize)> = Vec::new();
@@ -88,20 +88,20 @@ async fn part(cluster: &Cluster, keys: Vec<Bytes>) -> Result<Vec<(Vec<Bytes>, us
     Ok(groups)
 }
 
-async fn read(cluster: &Cluster, room: Room, keys: Vec<Bytes>, bytes: usize) -> Result<Group, Error> {
-    let room = room.take(bytes).await;
+async fn read(cluster: &Cluster, budget: Budget, keys: Vec<Bytes>, bytes: usize) -> Result<Group, Error> {
+    let budget = budget.take(bytes).await;
     let mut attempt = 1;
     let (at, found) = loop {
         let at = cluster.client.time().await?;
         match cluster.at_level(cluster.client.get_items(&keys)).await {
             Ok(found) => break (at, found),
-            Err(error) if attempt < ATTEMPTS_MAX && passes(&error) => tokio::time::sleep(PAUSE).await,
+            Err(error) if attempt < ATTEMPTS_MAX && is_transient(&error) => tokio::time::sleep(RETRY_DELAY).await,
             Err(error) => return Err(error),
         }
         attempt += 1;
     };
     let items = keys.into_iter().zip(found).filter_map(|(key, item)| Some((key, item?))).collect();
-    Ok(Group { at, items, _room: room })
+    Ok(Group { at, items, _permit: budget })
 }
 
 /// Returns the cluster's key count, if available.

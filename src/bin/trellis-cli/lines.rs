@@ -202,8 +202,8 @@ mod tests {
             (r#"{"key":"k","value":"v","ttl":"5s"}"#, "unknown field `ttl`"),
             (r#"{"key":"k","value":"v"} x"#, "trailing"),
         ] {
-            let told = read(line.as_bytes()).unwrap_err();
-            assert!(told.contains(why), "{line}: {told}");
+            let message = read(line.as_bytes()).unwrap_err();
+            assert!(message.contains(why), "{line}: {message}");
         }
     }
 }

@@ -32,10 +32,10 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 enum Failure {
     /// The request failed or the key does not exist.
     #[error("{0}")]
-    Told(String),
+    Request(String),
     /// A negative result that has already been printed.
     #[error("")]
-    Shown,
+    Reported,
     /// Invalid arguments or input.
     #[error("trellis-cli: {0}")]
     Usage(String),
@@ -50,7 +50,7 @@ enum Failure {
 impl Failure {
     fn exit_code(&self) -> u8 {
         match self {
-            Self::Told(_) | Self::Shown | Self::Output(_) => 1,
+            Self::Request(_) | Self::Reported | Self::Output(_) => 1,
             Self::Usage(_) => 2,
             Self::Unreachable(_) => 3,
         }
@@ -61,13 +61,13 @@ fn main() -> ExitCode {
     let args: Vec<_> = std::env::args_os().collect();
     let done = match offline::parse(&args) {
         Some(command) => command.unwrap_or_else(|error| error.exit()).run(),
-        None => with_a_node(arguments::parse(args).unwrap_or_else(|error| error.exit())),
+        None => run_online(arguments::parse(args).unwrap_or_else(|error| error.exit())),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,
         // The reader closed the pipe, as `head` does.
         Err(Failure::Output(error)) if error.kind() == std::io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
-        Err(Failure::Shown) => ExitCode::from(Failure::Shown.exit_code()),
+        Err(Failure::Reported) => ExitCode::from(Failure::Reported.exit_code()),
         Err(failure) => {
             terminal::report(&failure);
             ExitCode::from(failure.exit_code())
@@ -75,7 +75,7 @@ fn main() -> ExitCode {
     }
 }
 
-fn with_a_node(arguments: arguments::Arguments) -> Result<(), Failure> {
+fn run_online(arguments: arguments::Arguments) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     match arguments.command {
         Some(_) => runtime.block_on(commands::run(arguments)),

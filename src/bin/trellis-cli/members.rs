@@ -6,80 +6,80 @@ use serde_json::{Value as Json, json};
 
 use trellis::base::id::NodeId;
 
-use super::arguments::{Planned, Share};
+use super::arguments::{PlannedChange, Share};
 use super::cluster::Cluster;
 use super::progress::Progress;
 use super::terminal::line;
 use super::{Failure, show};
 
 /// Polling interval during a leave. Each poll queries all members, so it must not be too short.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Polls after which the polled node should have learned of the leave.
-const LOOKS_UNKNOWN_MAX: u32 = 40;
+const POLLS_UNKNOWN_MAX: u32 = 40;
 
 /// Polls before a blocked leave is reported. Most unavailable members return sooner.
-const LOOKS_WAITING_MIN: u32 = 8;
+const POLLS_WAITING_MIN: u32 = 8;
 
 /// Takes a dead member out of the ring.
 pub(crate) async fn forget(cluster: &Cluster, id: &NodeId) -> Result<(), Failure> {
-    let page = cluster.good_page(format!("POST v1/members/{id}/forget").as_bytes()).await?;
+    let page = cluster.admin_ok(format!("POST v1/members/{id}/forget").as_bytes()).await?;
     line(&if cluster.json { page.to_string() } else { "forgotten".into() })
 }
 
 /// Changes a member's weight or zone.
 pub(crate) async fn share(cluster: &Cluster, id: &NodeId, share: &Share) -> Result<(), Failure> {
-    let page = cluster.good_page(format!("POST v1/members/{id}/share?{}", share.query()).as_bytes()).await?;
+    let page = cluster.admin_ok(format!("POST v1/members/{id}/share?{}", share.query()).as_bytes()).await?;
     line(&if cluster.json { page.to_string() } else { "changed".into() })
 }
 
 /// Shows what a change would move, or what is still moving.
-pub(crate) async fn plan(cluster: &Cluster, change: Option<&Planned>) -> Result<(), Failure> {
+pub(crate) async fn plan(cluster: &Cluster, change: Option<&PlannedChange>) -> Result<(), Failure> {
     let rest = match change {
         None => String::new(),
-        Some(Planned::Join { id, share }) => {
+        Some(PlannedChange::Join { id, share }) => {
             let id = id.iter().map(|id| format!("id={id}"));
             format!("/join?{}", id.chain([share.query()]).collect::<Vec<_>>().join("&"))
         }
-        Some(Planned::Leave { node }) => format!("/leave/{node}"),
-        Some(Planned::Forget { node }) => format!("/forget/{node}"),
-        Some(Planned::Share { node, share }) => format!("/share/{node}?{}", share.query()),
+        Some(PlannedChange::Leave { node }) => format!("/leave/{node}"),
+        Some(PlannedChange::Forget { node }) => format!("/forget/{node}"),
+        Some(PlannedChange::Share { node, share }) => format!("/share/{node}?{}", share.query()),
     };
-    let page = cluster.good_page(format!("v1/plan{rest}").as_bytes()).await?;
+    let page = cluster.admin_ok(format!("v1/plan{rest}").as_bytes()).await?;
     line(&if cluster.json { page.to_string() } else { show::plan(&page) })
 }
 
 /// Starts a leave and waits until the member's data has moved and it has left.
 pub(crate) async fn leave(cluster: &Cluster, id: Option<&NodeId>) -> Result<(), Failure> {
-    let id = named_or_own(cluster, id).await?;
-    let members = cluster.good_page(b"v1/members").await?;
+    let id = target_id(cluster, id).await?;
+    let members = cluster.admin_ok(b"v1/members").await?;
     let others = list(&members).iter().filter(|member| member["id"] != id.as_str());
     let others = others.filter_map(|member| member["address"].as_str().map(str::to_owned));
-    let mut witnesses: Vec<String> = std::iter::once(cluster.server.clone()).chain(others).collect();
+    let mut addresses: Vec<String> = std::iter::once(cluster.server.clone()).chain(others).collect();
     let held = held_by(&members, &id);
-    cluster.good_page(format!("POST v1/members/{id}/leave").as_bytes()).await?;
+    cluster.admin_ok(format!("POST v1/members/{id}/leave").as_bytes()).await?;
     let progress = Progress::of("moved", Some(held), false);
-    let (mut looks, mut is_known, mut moved) = (0, false, 0);
-    let (mut waited, mut said) = (0, None);
+    let (mut polls, mut is_known, mut moved) = (0, false, 0);
+    let (mut waited, mut reported) = (0, None);
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
-        let members = look(cluster, &mut witnesses).await?;
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let members = poll_members(cluster, &mut addresses).await?;
         let Some(member) = list(&members).iter().find(|m| m["id"] == id.as_str() && m["state"] != "left") else {
             break;
         };
         let is_leaving = member["leaving"] == true;
         if member["state"] == "down" && is_leaving {
-            return Err(Failure::Told(format!("`{id}` went down before all its data had moved")));
+            return Err(Failure::Request(format!("`{id}` went down before all its data had moved")));
         }
-        if !is_leaving && (is_known || looks > LOOKS_UNKNOWN_MAX) {
-            return Err(Failure::Told(format!("`{id}` is still a member: see its log")));
+        if !is_leaving && (is_known || polls > POLLS_UNKNOWN_MAX) {
+            return Err(Failure::Request(format!("`{id}` is still a member: see its log")));
         }
-        looks += 1;
+        polls += 1;
         is_known |= is_leaving;
         let waits_for = waits_for(member);
         waited = if waits_for.is_some() { waited + 1 } else { 0 };
-        if waited >= LOOKS_WAITING_MIN && waits_for != said {
-            progress.say(waits_for.as_deref().unwrap_or_default());
-            said = waits_for;
+        if waited >= POLLS_WAITING_MIN && waits_for != reported {
+            progress.print(waits_for.as_deref().unwrap_or_default());
+            reported = waits_for;
         }
         let gone = held.saturating_sub(held_by(&members, &id));
         progress.step(gone.saturating_sub(moved));
@@ -90,19 +90,19 @@ pub(crate) async fn leave(cluster: &Cluster, id: Option<&NodeId>) -> Result<(), 
 }
 
 /// Cancels a leave.
-pub(crate) async fn stay(cluster: &Cluster, id: Option<&NodeId>) -> Result<(), Failure> {
-    let id = named_or_own(cluster, id).await?;
-    let page = cluster.good_page(format!("POST v1/members/{id}/stay").as_bytes()).await?;
+pub(crate) async fn cancel_leave(cluster: &Cluster, id: Option<&NodeId>) -> Result<(), Failure> {
+    let id = target_id(cluster, id).await?;
+    let page = cluster.admin_ok(format!("POST v1/members/{id}/stay").as_bytes()).await?;
     line(&if cluster.json { page.to_string() } else { "stays".into() })
 }
 
 /// Returns `id`, or by default the ID of the node given on the command line.
-async fn named_or_own(cluster: &Cluster, id: Option<&NodeId>) -> Result<String, Failure> {
+async fn target_id(cluster: &Cluster, id: Option<&NodeId>) -> Result<String, Failure> {
     if let Some(id) = id {
         return Ok(id.to_string());
     }
-    let status = cluster.good_page(b"v1/status").await?;
-    let own = status["node_id"].as_str().ok_or_else(|| Failure::Told("the node did not report its id".into()))?;
+    let status = cluster.admin_ok(b"v1/status").await?;
+    let own = status["node_id"].as_str().ok_or_else(|| Failure::Request("the node did not report its id".into()))?;
     Ok(own.to_owned())
 }
 
@@ -117,15 +117,15 @@ fn waits_for(member: &Json) -> Option<String> {
 
 /// Fetches the member list from the first reachable address and removes unreachable ones. The node given on the command
 /// line may be the one that leaves.
-async fn look(cluster: &Cluster, witnesses: &mut Vec<String>) -> Result<Json, Failure> {
+async fn poll_members(cluster: &Cluster, addresses: &mut Vec<String>) -> Result<Json, Failure> {
     loop {
-        let Some(witness) = witnesses.first() else {
+        let Some(address) = addresses.first() else {
             return Err(Failure::Unreachable(format!("{}: no member can be reached any more", cluster.server)));
         };
-        match cluster.page_of(witness, b"v1/members").await {
+        match cluster.admin_at(address, b"v1/members").await {
             Ok((200, members)) => return Ok(members),
-            Ok((status, _)) => return Err(Failure::Told(format!("{witness} answers with status {status}"))),
-            Err(Failure::Unreachable(_)) => drop(witnesses.remove(0)),
+            Ok((status, _)) => return Err(Failure::Request(format!("{address} answers with status {status}"))),
+            Err(Failure::Unreachable(_)) => drop(addresses.remove(0)),
             Err(failure) => return Err(failure),
         }
     }

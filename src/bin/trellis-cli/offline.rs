@@ -80,7 +80,7 @@ fn password() -> Result<String, Failure> {
     let input = io::stdin();
     let hidden = input.is_terminal().then(|| {
         let _ = write!(io::stderr(), "Password: ");
-        Hidden::new()
+        NoEcho::new()
     });
     let mut text = String::new();
     let read = match hidden {
@@ -114,9 +114,9 @@ fn read_piped_line(line: &mut String) -> io::Result<usize> {
 }
 
 /// Disables terminal echo until dropped.
-struct Hidden(Option<nix::sys::termios::Termios>);
+struct NoEcho(Option<nix::sys::termios::Termios>);
 
-impl Hidden {
+impl NoEcho {
     fn new() -> Self {
         use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
         let before = tcgetattr(io::stdin()).ok();
@@ -128,7 +128,7 @@ impl Hidden {
     }
 }
 
-impl Drop for Hidden {
+impl Drop for NoEcho {
     fn drop(&mut self) {
         if let Some(before) = &self.0 {
             let _ = nix::sys::termios::tcsetattr(io::stdin(), nix::sys::termios::SetArg::TCSANOW, before);

@@ -6,7 +6,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::{Value as Json, json};
 
 /// Maximum failures printed. Further ones are only counted.
-const FAILURES_TOLD_MAX: u64 = 20;
+const FAILURES_PRINTED_MAX: u64 = 20;
 
 /// The progress of one operation.
 pub(crate) struct Progress {
@@ -19,8 +19,8 @@ pub(crate) struct Progress {
 impl Progress {
     /// Creates a bar with a total of `steps`, if known. Steps are displayed as bytes if `in_bytes` is set.
     pub(crate) fn of(verb: &'static str, steps: Option<u64>, in_bytes: bool) -> Self {
-        let is_seen = std::io::stderr().is_terminal();
-        let target = if is_seen { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
+        let is_terminal = std::io::stderr().is_terminal();
+        let target = if is_terminal { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
         let (position, of) = if in_bytes { ("{bytes}", "{total_bytes}") } else { ("{human_pos}", "{human_len}") };
         let (bar, template) = match steps {
             Some(steps) => (
@@ -51,17 +51,17 @@ impl Progress {
     }
 
     /// Counts and reports a failure.
-    pub(crate) fn fail(&mut self, told: &str) {
+    pub(crate) fn fail(&mut self, message: &str) {
         self.failed += 1;
-        if self.failed <= FAILURES_TOLD_MAX {
-            self.say(told);
-        } else if self.failed == FAILURES_TOLD_MAX + 1 {
-            self.say("further failures are only counted");
+        if self.failed <= FAILURES_PRINTED_MAX {
+            self.print(message);
+        } else if self.failed == FAILURES_PRINTED_MAX + 1 {
+            self.print("further failures are only counted");
         }
     }
 
     /// Prints a message above the bar.
-    pub(crate) fn say(&self, text: &str) {
+    pub(crate) fn print(&self, text: &str) {
         self.bar.suspend(|| super::terminal::report(text));
     }
 

@@ -22,7 +22,7 @@ use tokio::runtime::{Handle, Runtime};
 
 use trellis::config::redact;
 use trellis::options::text::BOM;
-use trellis::protocol::resp::command::{COMMANDS, lookup};
+use trellis::protocol::commands::{COMMANDS, lookup};
 use trellis::protocol::resp::inline;
 
 use super::arguments::{self, Arguments, Command};
@@ -34,10 +34,10 @@ use super::{Failure, terminal};
 /// Lines of history kept.
 const HISTORY_LINES_MAX: usize = 1000;
 /// Count and time limits for key completion.
-const KEYS_OFFERED_MAX: usize = 100;
-const KEYS_LOOK_MAX: Duration = Duration::from_millis(300);
+const COMPLETIONS_MAX: usize = 100;
+const COMPLETION_TIMEOUT: Duration = Duration::from_millis(300);
 /// Built-in commands available at the prompt. Others, such as `get` and `keys`, are sent as Redis commands.
-const OWN: [&str; 11] =
+const BUILT_IN: [&str; 11] =
     ["put", "delete", "health", "status", "ring", "plan", "leave", "share", "forget", "import", "export"];
 
 /// Runs commands until the end of input. Command errors are printed and do not end the session.
@@ -49,7 +49,7 @@ pub(crate) fn run(runtime: Runtime, arguments: &Arguments) -> Result<(), Failure
     let handle = runtime.handle().clone();
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let driver = std::thread::spawn(move || runtime.block_on(async { stopped.await.is_ok() }));
-    let result = converse(&Prompt { cluster, handle });
+    let result = repl(&Prompt { cluster, handle });
     // These fail only if the driver panicked, which has already been reported.
     let _ = stop.send(());
     let _ = driver.join();
@@ -63,14 +63,14 @@ struct Prompt {
     handle: Handle,
 }
 
-fn converse(prompt: &Prompt) -> Result<(), Failure> {
+fn repl(prompt: &Prompt) -> Result<(), Failure> {
     let config = Config::builder()
         .completion_type(CompletionType::List)
         .max_history_size(HISTORY_LINES_MAX)
         .and_then(|config| config.history_ignore_dups(true))
-        .map_err(broken)?
+        .map_err(readline_failure)?
         .build();
-    let mut editor: Editor<Prompt, DefaultHistory> = Editor::with_config(config).map_err(broken)?;
+    let mut editor: Editor<Prompt, DefaultHistory> = Editor::with_config(config).map_err(readline_failure)?;
     editor.set_helper(Some(prompt.clone()));
     let history = history_file().filter(|_| std::io::stdin().is_terminal());
     if let Some(file) = &history {
@@ -80,13 +80,13 @@ fn converse(prompt: &Prompt) -> Result<(), Failure> {
     if std::io::stdin().is_terminal() {
         line("Type `help` for commands, Ctrl-D to exit.")?;
     }
-    let sign = format!("{}> ", prompt.cluster.server);
+    let prompt_text = format!("{}> ", prompt.cluster.server);
     loop {
-        let typed = match editor.readline(&sign) {
+        let typed = match editor.readline(&prompt_text) {
             Ok(typed) => typed,
             Err(ReadlineError::Interrupted) => continue,
             Err(ReadlineError::Eof) => break,
-            Err(error) => return Err(broken(error)),
+            Err(error) => return Err(readline_failure(error)),
         };
         if typed.trim().is_empty() {
             continue;
@@ -94,24 +94,24 @@ fn converse(prompt: &Prompt) -> Result<(), Failure> {
         if !may_hold_password(&typed) {
             let _ = editor.add_history_entry(typed.as_str());
         }
-        match prompt.take(&typed) {
+        match prompt.run_line(&typed) {
             Ok(true) => {}
             Ok(false) => break,
-            Err(Failure::Shown) => {}
+            Err(Failure::Reported) => {}
             Err(Failure::Output(error)) => return Err(Failure::Output(error)),
             Err(failure) => terminal::report(format_args!("(error) {failure}")),
         }
     }
     if let Some(file) = &history {
-        let kept = file.parent().map_or(Ok(()), std::fs::create_dir_all).map_err(ReadlineError::from);
-        if let Err(error) = kept.and_then(|()| editor.save_history(file)) {
+        let created = file.parent().map_or(Ok(()), std::fs::create_dir_all).map_err(ReadlineError::from);
+        if let Err(error) = created.and_then(|()| editor.save_history(file)) {
             writeln!(std::io::stderr(), "trellis-cli: cannot save the history: {error}")?;
         }
     }
     Ok(())
 }
 
-fn broken(error: ReadlineError) -> Failure {
+fn readline_failure(error: ReadlineError) -> Failure {
     match error {
         ReadlineError::Io(error) => Failure::Output(error),
         other => Failure::Usage(other.to_string()),
@@ -133,7 +133,7 @@ fn history_file() -> Option<PathBuf> {
 
 impl Prompt {
     /// Runs one line. Returns false to exit.
-    fn take(&self, typed: &str) -> Result<bool, Failure> {
+    fn run_line(&self, typed: &str) -> Result<bool, Failure> {
         let args = inline::split(typed.trim_start_matches(BOM).as_bytes())
             .map_err(|_| Failure::Usage("unbalanced quotes".into()))?
             .into_vec();
@@ -141,14 +141,14 @@ impl Prompt {
         match name.as_str() {
             "exit" | "quit" => return Ok(false),
             "help" => line(&help(args.get(1)))?,
-            own if OWN.contains(&own) => self.own(args)?,
+            built_in if BUILT_IN.contains(&built_in) => self.built_in(args)?,
             _ => self.redis(args)?,
         }
         Ok(true)
     }
 
     /// Runs a built-in command with the command-line parser.
-    fn own(&self, args: Vec<Bytes>) -> Result<(), Failure> {
+    fn built_in(&self, args: Vec<Bytes>) -> Result<(), Failure> {
         let before = [OsString::from("trellis-cli"), self.cluster.server.clone().into()];
         let words = before.into_iter().chain(args.into_iter().map(|arg| OsString::from_vec(arg.to_vec())));
         let parsed = match arguments::parse(words) {
@@ -162,10 +162,10 @@ impl Prompt {
         }
         let Some(command) = parsed.command else { return Ok(()) };
         if matches!(&command, Command::Put { value, .. } if value == "-") {
-            let told = "cannot read a value from standard input at the prompt; `set KEY -` stores a `-`";
-            return Err(Failure::Usage(told.into()));
+            let message = "cannot read a value from standard input at the prompt; `set KEY -` stores a `-`";
+            return Err(Failure::Usage(message.into()));
         }
-        self.handle.block_on(cluster.carry_out(command, None))
+        self.handle.block_on(cluster.execute(command, None))
     }
 
     /// Runs a Redis command.
@@ -175,33 +175,33 @@ impl Prompt {
             Some(Ok(reply)) if self.cluster.json => line(&json(&reply).to_string()),
             Some(Ok(reply)) => line(&show(&reply)),
             Some(Err(error)) => match self.cluster.failure(&error) {
-                Failure::Told(text) if self.cluster.json => {
+                Failure::Request(text) if self.cluster.json => {
                     line(&serde_json::json!({ "error": redact::message(&text) }).to_string())
                 }
-                Failure::Told(text) => line(&format!("(error) {}", redact::message(&text))),
+                Failure::Request(text) => line(&format!("(error) {}", redact::message(&text))),
                 failure => Err(failure),
             },
-            None => Err(Failure::Told("no answer".into())),
+            None => Err(Failure::Request("no answer".into())),
         }
     }
 
     /// Returns completion candidates for a key prefix.
-    fn keys(&self, beginning: &str) -> Vec<String> {
+    fn keys(&self, prefix: &str) -> Vec<String> {
         let escaped: String =
-            beginning.chars().flat_map(|c| "*?[]\\".contains(c).then_some('\\').into_iter().chain([c])).collect();
+            prefix.chars().flat_map(|c| "*?[]\\".contains(c).then_some('\\').into_iter().chain([c])).collect();
         let scan = self.cluster.client.scan(format!("{escaped}*"));
         let found = async move {
             let mut keys = BTreeSet::new();
             let mut scan = std::pin::pin!(scan);
             while let Ok(Some(key)) = scan.try_next().await {
                 keys.insert(key);
-                if keys.len() >= KEYS_OFFERED_MAX {
+                if keys.len() >= COMPLETIONS_MAX {
                     break;
                 }
             }
             keys
         };
-        let keys = self.handle.block_on(async { tokio::time::timeout(KEYS_LOOK_MAX, found).await });
+        let keys = self.handle.block_on(async { tokio::time::timeout(COMPLETION_TIMEOUT, found).await });
         keys.unwrap_or_default().iter().map(as_word).collect()
     }
 }
@@ -215,15 +215,15 @@ fn as_word(key: &Bytes) -> String {
 
 fn help(about: Option<&Bytes>) -> String {
     let Some(name) = about else {
-        let own = OWN.join(", ");
+        let built_in = BUILT_IN.join(", ");
         return format!(
-            "Built-in commands: {own}, help [COMMAND], quit.\n\
+            "Built-in commands: {built_in}, help [COMMAND], quit.\n\
              Other input is sent as a Redis command: GET, SET, KEYS, SCAN, INFO ...; `help COMMAND` describes one.\n\
              \"double\" and 'single' quotes work as in redis-cli. Tab completes commands and keys."
         );
     };
     let text = String::from_utf8_lossy(name).to_lowercase();
-    if OWN.contains(&text.as_str()) {
+    if BUILT_IN.contains(&text.as_str()) {
         use clap::CommandFactory;
         let mut command = Arguments::command();
         return command
@@ -268,11 +268,11 @@ impl Completer for Prompt {
 }
 
 /// Returns the commands that start with a prefix, matching its case.
-fn commands(beginning: &str) -> Vec<String> {
-    let lower = beginning.to_lowercase();
-    let is_upper = beginning.chars().any(char::is_uppercase);
-    let own = OWN.into_iter().chain(["help", "quit"]);
-    let names: BTreeSet<&str> = own.chain(COMMANDS.iter().map(|command| command.name)).collect();
+fn commands(prefix: &str) -> Vec<String> {
+    let lower = prefix.to_lowercase();
+    let is_upper = prefix.chars().any(char::is_uppercase);
+    let built_in = BUILT_IN.into_iter().chain(["help", "quit"]);
+    let names: BTreeSet<&str> = built_in.chain(COMMANDS.iter().map(|command| command.name)).collect();
     let fitting = names.into_iter().filter(|name| name.starts_with(&lower));
     fitting.map(|name| if is_upper { name.to_uppercase() } else { name.to_owned() }).collect()
 }
@@ -302,6 +302,6 @@ mod tests {
 
     #[test]
     fn built_in_commands_are_subcommands() {
-        assert!(OWN.iter().all(|name| Command::has_subcommand(name)));
+        assert!(BUILT_IN.iter().all(|name| Command::has_subcommand(name)));
     }
 }

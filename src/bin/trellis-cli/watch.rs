@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use trellis::base::limits::KEY_BYTES_MAX;
 use trellis::base::notify::{Classes, KEYSPACE};
 use trellis::base::reply::Wire;
-use trellis::net::{Stream, Way};
+use trellis::net::{Connector, Stream};
 use trellis::protocol::resp::read::ReplyReader;
 use trellis::protocol::resp::value::Value;
 
@@ -24,50 +24,50 @@ use super::terminal::line;
 /// Connection timeout.
 const CONNECT_MAX: Duration = Duration::from_secs(1);
 /// Idle time before the node is probed, and the timeout of that probe.
-const SILENCE_ASKED: Duration = Duration::from_secs(2);
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// A reply is a key, a pattern and a few words.
 const REPLY_BYTES_MAX: usize = 2 * KEY_BYTES_MAX + 1024;
 /// Queries the enabled event classes. Also serves as the liveness probe.
-const WHICH: [&[u8]; 3] = [b"CONFIG", b"GET", b"notify-keyspace-events"];
+const GET_EVENT_CLASSES: [&[u8]; 3] = [b"CONFIG", b"GET", b"notify-keyspace-events"];
 /// Width of the event name column.
 const WORD_WIDTH: usize = 8;
 
 /// Prints events for keys that match `pattern` until the connection or standard output closes.
 pub(crate) async fn run(cluster: &Cluster, pattern: &[u8]) -> Result<(), Failure> {
-    let mut node = Subscriber::connect(&cluster.server, &cluster.way).await?;
+    let mut node = Subscriber::connect(&cluster.server, &cluster.connector).await?;
     // RESP3 allows other commands while subscribed.
     let mut hello: Vec<&[u8]> = vec![b"HELLO", b"3"];
     if let Some((user, password)) = &cluster.login {
         hello.extend([b"AUTH", user.as_bytes(), password.as_bytes()]);
     }
-    let greeting = node.ask(&hello).await?;
-    if !matches!(greeting, Value::Map(_)) {
-        return Err(node.told(&greeting));
+    let hello_reply = node.call(&hello).await?;
+    if !matches!(hello_reply, Value::Map(_)) {
+        return Err(node.reply_failure(&hello_reply));
     }
-    let set = node.ask(&WHICH).await?;
-    let wanted = node.wanted(&set)?;
+    let set = node.call(&GET_EVENT_CLASSES).await?;
+    let event_classes = node.event_classes(&set)?;
     let channels = [KEYSPACE, pattern].concat();
-    let confirmed = node.ask(&[b"PSUBSCRIBE", &channels]).await?;
+    let confirmed = node.call(&[b"PSUBSCRIBE", &channels]).await?;
     if !matches!(&confirmed, Value::Push(parts) if parts.len() == 3) {
-        return Err(node.told(&confirmed));
+        return Err(node.reply_failure(&confirmed));
     }
     // The subscription is now active, so a script that waits for this line misses no events.
-    writeln!(std::io::stderr(), "watching {} through {}: {wanted}", quoted(pattern), cluster.server)?;
+    writeln!(std::io::stderr(), "watching {} through {}: {event_classes}", quoted(pattern), cluster.server)?;
     loop {
         match node.next().await? {
             Value::Push(parts) => {
-                if let Some((key, event)) = told_of(&parts) {
+                if let Some((key, event)) = parse_event(&parts) {
                     show(&key, &event, cluster.json)?;
                 }
             }
             // The reply to a liveness probe.
-            said => _ = node.wanted(&said)?,
+            reply => _ = node.event_classes(&reply)?,
         }
     }
 }
 
 /// Extracts the key and event from a `pmessage`.
-fn told_of(parts: &[Value]) -> Option<(Bytes, Bytes)> {
+fn parse_event(parts: &[Value]) -> Option<(Bytes, Bytes)> {
     match parts {
         [Value::Bulk(kind), _, Value::Bulk(channel), Value::Bulk(event)] if kind == "pmessage" => {
             Some((channel.slice_ref(channel.strip_prefix(KEYSPACE)?), event.clone()))
@@ -94,14 +94,14 @@ struct Subscriber {
 }
 
 impl Subscriber {
-    async fn connect(server: &str, way: &Way) -> Result<Self, Failure> {
-        let stream = way.connect_by_name(server, CONNECT_MAX).await;
+    async fn connect(server: &str, connector: &Connector) -> Result<Self, Failure> {
+        let stream = connector.connect_by_name(server, CONNECT_MAX).await;
         let stream = stream.map_err(|error| Failure::Unreachable(format!("{server} cannot be reached: {error}")))?;
         Ok(Self { server: server.to_owned(), stream, buf: BytesMut::new(), replies: ReplyReader::new(REPLY_BYTES_MAX) })
     }
 
     /// Sends a command and reads its reply.
-    async fn ask(&mut self, command: &[&[u8]]) -> Result<Value, Failure> {
+    async fn call(&mut self, command: &[&[u8]]) -> Result<Value, Failure> {
         self.send(command).await?;
         self.next().await
     }
@@ -115,30 +115,30 @@ impl Subscriber {
 
     /// Waits for the next message, probing the node while the connection is idle.
     async fn next(&mut self) -> Result<Value, Failure> {
-        let mut is_asked = false;
+        let mut probe_sent = false;
         loop {
             match self.replies.next(&mut self.buf) {
                 Ok(Some(value)) => return Ok(value),
                 Ok(None) => {}
                 Err(error) => return Err(self.lost(&error.to_string())),
             }
-            match tokio::time::timeout(SILENCE_ASKED, self.stream.read_buf(&mut self.buf)).await {
+            match tokio::time::timeout(PROBE_INTERVAL, self.stream.read_buf(&mut self.buf)).await {
                 Ok(Ok(0)) => return Err(self.lost("the node closed the connection")),
-                Ok(Ok(_)) => is_asked = false,
+                Ok(Ok(_)) => probe_sent = false,
                 Ok(Err(error)) => return Err(self.lost(&error.to_string())),
-                Err(_) if is_asked => {
+                Err(_) if probe_sent => {
                     return Err(self.lost("the node does not answer, or has paused clients (CLIENT PAUSE)"));
                 }
                 Err(_) => {
-                    self.send(&WHICH).await?;
-                    is_asked = true;
+                    self.send(&GET_EVENT_CLASSES).await?;
+                    probe_sent = true;
                 }
             }
         }
     }
 
     /// Parses the event classes in a `CONFIG GET` reply. Fails if keyspace events are disabled.
-    fn wanted(&self, set: &Value) -> Result<Classes, Failure> {
+    fn event_classes(&self, set: &Value) -> Result<Classes, Failure> {
         let letters = match set {
             Value::Map(pairs) => match &pairs[..] {
                 [(_, Value::Bulk(letters))] => Classes::parse(letters),
@@ -146,23 +146,23 @@ impl Subscriber {
             },
             _ => None,
         };
-        let wanted = letters.ok_or_else(|| self.told(set))?;
-        if !wanted.has(Classes::BY_KEY) || wanted.effective() == Classes::NONE {
-            return Err(Failure::Told(format!(
+        let event_classes = letters.ok_or_else(|| self.reply_failure(set))?;
+        if !event_classes.has(Classes::BY_KEY) || event_classes.effective() == Classes::NONE {
+            return Err(Failure::Request(format!(
                 "{} has keyspace events disabled: start it with --notify-keyspace-events KA, or send it CONFIG SET notify-keyspace-events KA",
                 self.server
             )));
         }
-        Ok(wanted)
+        Ok(event_classes)
     }
 
     fn lost(&self, why: &str) -> Failure {
         Failure::Unreachable(format!("{}: {why}; stopped watching", self.server))
     }
 
-    fn told(&self, said: &Value) -> Failure {
-        match said {
-            Value::Error(text) => Failure::Told(String::from_utf8_lossy(text).into_owned()),
+    fn reply_failure(&self, reply: &Value) -> Failure {
+        match reply {
+            Value::Error(text) => Failure::Request(String::from_utf8_lossy(text).into_owned()),
             _ => self.lost("unexpected reply for a Trellis node"),
         }
     }

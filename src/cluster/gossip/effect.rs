@@ -97,7 +97,7 @@ pub enum Effect {
 
 /// Buffers foca's messages, timers and notifications.
 #[derive(Debug)]
-pub(super) struct Desk {
+pub(super) struct EffectBuffer {
     pub(super) stamp: Stamp,
     /// The envelope kind of foca's next message.
     pub(super) kind: Kind,
@@ -109,7 +109,7 @@ pub(super) struct Desk {
     pub(super) returned: bool,
 }
 
-impl Desk {
+impl EffectBuffer {
     pub(super) fn new(stamp: Stamp) -> Self {
         let (effects, alarms) = (VecDeque::new(), Vec::new());
         Self { stamp, kind: Kind::Packet, effects, alarms, connected: false, returned: false }
@@ -120,7 +120,7 @@ impl Desk {
     }
 }
 
-impl Runtime<Identity> for Desk {
+impl Runtime<Identity> for EffectBuffer {
     fn notify(&mut self, notification: Notification<'_, Identity>) {
         match notification {
             Notification::Active => self.connected = true,

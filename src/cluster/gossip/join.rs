@@ -37,7 +37,7 @@ impl Announcing {
 impl Gossip {
     /// Brings the next round forward to at most `in_ms` from now.
     pub(super) fn announce_soon(&mut self, in_ms: u64) {
-        if self.gone {
+        if self.has_left {
             return;
         }
         let at = self.clock.awake_ms() + in_ms;
@@ -64,7 +64,7 @@ impl Gossip {
     pub(super) fn announce_round(&mut self) {
         let missing = self.seeds.iter().copied().filter(|&seed| !self.view.lives_at(seed));
         let unheard: Vec<SocketAddr> = missing.clone().filter(|seed| !self.seeds_heard.contains(seed)).collect();
-        let mut to: Vec<SocketAddr> = match (self.desk.connected, unheard.is_empty()) {
+        let mut to: Vec<SocketAddr> = match (self.buffer.connected, unheard.is_empty()) {
             (false, _) => self.seeds.clone(),
             (true, false) => unheard.clone(),
             (true, true) => missing.choose(&mut self.rng).into_iter().collect(),
@@ -78,7 +78,7 @@ impl Gossip {
         for address in to {
             self.announce_to(address);
         }
-        let pause_ms = if self.desk.connected {
+        let pause_ms = if self.buffer.connected {
             self.announcing.search_ms = None;
             // Retry unanswered seeds quickly, or the nodes met so far might bootstrap a second cluster.
             if unheard.is_empty() { ANNOUNCE_MS } else { SEARCH_MS_MAX }
@@ -94,7 +94,7 @@ impl Gossip {
 
     /// Schedules [`Self::probe_lost`], unless it is scheduled already.
     pub(super) fn probe_lost_soon(&mut self) {
-        if !self.gone && !self.alarms.values().any(|alarm| matches!(alarm, Alarm::ProbeLost)) {
+        if !self.has_left && !self.alarms.values().any(|alarm| matches!(alarm, Alarm::ProbeLost)) {
             self.set_alarm(self.clock.awake_ms() + PROBE_LOST_MS, Alarm::ProbeLost);
         }
     }
@@ -136,7 +136,7 @@ impl Gossip {
 
     /// Schedules the next batch of introductions, if needed.
     pub(super) fn introduce_soon(&mut self) {
-        let waits = self.desk.connected && !self.unheard.is_empty() && !self.gone;
+        let waits = self.buffer.connected && !self.unheard.is_empty() && !self.has_left;
         if waits && !self.alarms.values().any(|alarm| matches!(alarm, Alarm::Introduce)) {
             self.set_alarm(self.clock.awake_ms() + self.timing.spread_ms, Alarm::Introduce);
         }
@@ -154,10 +154,10 @@ impl Gossip {
     /// Announces this node to an address. foca requires a destination identity, so this sends a placeholder that the
     /// receiver replaces.
     pub(super) fn announce_to(&mut self, to: SocketAddr) {
-        let whoever = Identity { address: to, ..self.foca.identity().clone() };
-        self.desk.kind = Kind::Announce;
-        let sent = self.foca.announce(whoever, &mut self.desk);
-        self.desk.kind = Kind::Packet;
-        self.note_fault(sent);
+        let placeholder = Identity { address: to, ..self.foca.identity().clone() };
+        self.buffer.kind = Kind::Announce;
+        let sent = self.foca.announce(placeholder, &mut self.buffer);
+        self.buffer.kind = Kind::Packet;
+        self.count_error(sent);
     }
 }

@@ -26,11 +26,11 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 pub use config::{BadTiming, GossipConfig, MEMBERS_MAX, SEEDS_MAX, Timing};
-use effect::Desk;
+use effect::EffectBuffer;
 pub use effect::{Effect, Member, MemberState, Refusal};
 use identity::Identity;
 pub use seed_watch::{NamedSeed, SeedWatch};
-use view::{Scribe, View};
+use view::{ChangeTrackingCodec, View};
 
 use crate::base::id::NodeId;
 use crate::protocol::datagram::Stamp;
@@ -49,7 +49,7 @@ enum Alarm {
     /// Challenge suspects and mark expired ones down.
     Suspects,
     /// An on-demand probe has timed out.
-    Doubt(suspicion::Doubt),
+    Probe(suspicion::Probe),
 }
 
 /// The failure detector of one node.
@@ -57,11 +57,11 @@ enum Alarm {
 /// After each call that takes `now_ms`, drain [`Gossip::next_effect`] and schedule [`Gossip::tick`] for
 /// [`Gossip::next_deadline`]. Extra ticks are harmless. `now_ms` may come from any monotonic clock.
 pub struct Gossip {
-    foca: Foca<Identity, Scribe, StdRng, NoCustomBroadcast>,
+    foca: Foca<Identity, ChangeTrackingCodec, StdRng, NoCustomBroadcast>,
     /// foca's member list may have changed since the last refresh.
-    news: Arc<AtomicBool>,
+    dirty: Arc<AtomicBool>,
     timing: Timing,
-    desk: Desk,
+    buffer: EffectBuffer,
     /// Separate from foca's generator.
     rng: StdRng,
     view: View,
@@ -78,7 +78,7 @@ pub struct Gossip {
     clock: Clock,
     digest_notices: BTreeMap<NodeId, u64>,
     logged: packet::Logged,
-    gone: bool,
+    has_left: bool,
     faults: u64,
 }
 
@@ -117,12 +117,12 @@ impl Gossip {
         };
         let foca_rng = StdRng::seed_from_u64(rng.random());
         let stamp = Stamp { cluster: config.cluster.fingerprint(), ..Stamp::default() };
-        let news = Arc::new(AtomicBool::new(false));
+        let dirty = Arc::new(AtomicBool::new(false));
         let mut gossip = Self {
-            foca: Foca::new(identity, timing.foca(), foca_rng, Scribe { news: news.clone() }),
-            news,
+            foca: Foca::new(identity, timing.foca(), foca_rng, ChangeTrackingCodec { dirty: dirty.clone() }),
+            dirty,
             timing,
-            desk: Desk::new(stamp),
+            buffer: EffectBuffer::new(stamp),
             rng,
             view: View::default(),
             seeds: Vec::new(),
@@ -135,7 +135,7 @@ impl Gossip {
             clock: Clock { now_ms, slept_ms: 0 },
             digest_notices: BTreeMap::new(),
             logged: packet::Logged::default(),
-            gone: false,
+            has_left: false,
             faults: 0,
         };
         gossip.seeds(now_ms, config.seeds);
@@ -150,16 +150,16 @@ impl Gossip {
         {
             match entry.remove() {
                 Alarm::Foca(timer) => {
-                    let handled = self.foca.handle_timer(timer, &mut self.desk);
-                    self.note_fault(handled);
+                    let handled = self.foca.handle_timer(timer, &mut self.buffer);
+                    self.count_error(handled);
                 }
                 Alarm::Announce => self.announce_round(),
                 Alarm::ProbeLost => self.probe_lost(),
                 Alarm::Introduce => self.introduce_some(),
                 Alarm::Suspects => self.visit_suspects(),
-                Alarm::Doubt(doubt) => self.judge(doubt),
+                Alarm::Probe(probe) => self.probe_timed_out(probe),
             }
-            self.settle();
+            self.drain_foca();
         }
     }
 
@@ -170,7 +170,7 @@ impl Gossip {
 
     /// Takes the next effect.
     pub fn next_effect(&mut self) -> Option<Effect> {
-        self.desk.effects.pop_front()
+        self.buffer.effects.pop_front()
     }
 
     /// Replaces the seed addresses. Keeps at most [`SEEDS_MAX`] and ignores this node's own.
@@ -199,38 +199,38 @@ impl Gossip {
         let heard = self.seeds_heard.len();
         if !self.seeds_met && heard > 0 && 2 * (heard + 1) > self.seeds.len() + 1 {
             self.seeds_met = true;
-            self.desk.effects.push_back(Effect::SeedsMet);
+            self.buffer.effects.push_back(Effect::SeedsMet);
         }
     }
 
     /// Sets the membership digest sent with every datagram. A change is gossiped to three members at once.
     pub fn local_digest(&mut self, digest: u64, epoch: u64) {
-        let stamp = Stamp { digest, epoch, ..self.desk.stamp };
-        if self.desk.stamp != stamp && !self.gone {
-            self.desk.stamp = stamp;
-            let told = self.foca.gossip(&mut self.desk);
-            self.note_fault(told);
+        let stamp = Stamp { digest, epoch, ..self.buffer.stamp };
+        if self.buffer.stamp != stamp && !self.has_left {
+            self.buffer.stamp = stamp;
+            let told = self.foca.gossip(&mut self.buffer);
+            self.count_error(told);
         }
     }
 
     /// Announces this node's departure. All later input is ignored.
     pub fn leave(&mut self, now_ms: u64) {
         self.wake(now_ms);
-        if self.gone {
+        if self.has_left {
             return;
         }
         let farewell = Identity { left: true, ..self.foca.identity().next() };
-        let changed = self.foca.change_identity(farewell, &mut self.desk);
-        self.note_fault(changed);
-        let left = self.foca.leave_cluster(&mut self.desk);
-        self.note_fault(left);
+        let changed = self.foca.change_identity(farewell, &mut self.buffer);
+        self.count_error(changed);
+        let left = self.foca.leave_cluster(&mut self.buffer);
+        self.count_error(left);
         // Repeat in case of loss. Each round reaches three members, which forward it.
         for _ in 0..2 {
-            let told = self.foca.gossip(&mut self.desk);
-            self.note_fault(told);
+            let told = self.foca.gossip(&mut self.buffer);
+            self.count_error(told);
         }
-        self.gone = true;
-        self.desk.alarms.clear();
+        self.has_left = true;
+        self.buffer.alarms.clear();
         self.alarms.clear();
     }
 
@@ -246,12 +246,12 @@ impl Gossip {
 
     /// Returns true if this node is in contact with a live member.
     pub fn connected(&self) -> bool {
-        self.desk.connected
+        self.buffer.connected
     }
 
     /// Returns true if this node is connected or a seed has ever answered.
     pub fn answered(&self) -> bool {
-        self.desk.connected || !self.seeds_heard.is_empty()
+        self.buffer.connected || !self.seeds_heard.is_empty()
     }
 
     /// The number of internal errors. A nonzero value indicates a bug.
@@ -283,23 +283,23 @@ impl Gossip {
         key
     }
 
-    fn note_fault(&mut self, outcome: Result<(), foca::Error>) {
+    fn count_error(&mut self, outcome: Result<(), foca::Error>) {
         self.faults += u64::from(outcome.is_err());
     }
 
     /// Processes foca's new timers, rejoins and member changes.
-    fn settle(&mut self) {
+    fn drain_foca(&mut self) {
         let now = self.clock.awake_ms();
-        for (timer, after) in std::mem::take(&mut self.desk.alarms) {
+        for (timer, after) in std::mem::take(&mut self.buffer.alarms) {
             let after_ms = u64::try_from(after.as_millis()).expect("periods are hours at most");
             self.set_alarm(now + after_ms, Alarm::Foca(timer));
         }
         self.refresh();
         // Other members know only the previous identity, so announce the new one soon.
-        if std::mem::take(&mut self.desk.returned) {
+        if std::mem::take(&mut self.buffer.returned) {
             self.announcing.again();
         }
-        if !self.desk.connected {
+        if !self.buffer.connected {
             self.search();
         }
         self.introduce_soon();

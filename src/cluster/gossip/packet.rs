@@ -40,10 +40,10 @@ impl Gossip {
     /// Processes a datagram.
     pub fn receive(&mut self, now_ms: u64, from: SocketAddr, bytes: &[u8]) {
         self.wake(now_ms);
-        if self.gone {
+        if self.has_left {
             return;
         }
-        let outcome = match datagram::decode(self.desk.stamp.cluster, bytes) {
+        let outcome = match datagram::decode(self.buffer.stamp.cluster, bytes) {
             Ok(datagram) => self.open(datagram.kind, datagram.payload, datagram.stamp),
             Err(datagram::Refused::Garbage) => Err(Refusal::Garbage),
             Err(datagram::Refused::Version(version)) => Err(Refusal::Version(version)),
@@ -61,9 +61,9 @@ impl Gossip {
                 Refusal::Full => 3,
             };
             let log = due(&mut self.logged.refusals[slot], self.clock.now_ms);
-            self.desk.effects.push_back(Effect::Refused { refusal, from, log });
+            self.buffer.effects.push_back(Effect::Refused { refusal, from, log });
         }
-        self.settle();
+        self.drain_foca();
     }
 
     fn open(&mut self, kind: Kind, payload: &[u8], stamp: Stamp) -> Result<Sender, Refusal> {
@@ -103,7 +103,7 @@ impl Gossip {
         if !self.has_room_for(header, updates)? {
             return Err(Refusal::Full);
         }
-        match self.foca.handle_data(whole, &mut self.desk) {
+        match self.foca.handle_data(whole, &mut self.buffer) {
             Ok(()) | Err(foca::Error::DataFromOurselves) => {}
             Err(foca::Error::Encode(_)) => self.faults += 1,
             Err(_) => return Err(Refusal::Garbage),
@@ -127,8 +127,8 @@ impl Gossip {
             return Ok(Sender::Heard);
         }
         if subject.state() == State::Suspect && subject.id() == self.foca.identity() {
-            let refuted = self.foca.apply_many(std::iter::once(subject), false, &mut self.desk);
-            self.note_fault(refuted);
+            let refuted = self.foca.apply_many(std::iter::once(subject), false, &mut self.buffer);
+            self.count_error(refuted);
         }
         self.heard(sender.id(), stamp);
         self.announce_to(sender.id().address);
@@ -147,7 +147,7 @@ impl Gossip {
         }
         if due(&mut self.logged.twin, self.clock.now_ms) {
             let (address, incarnation) = (sender.address, sender.incarnation);
-            self.desk.effects.push_back(Effect::Twin { address, incarnation });
+            self.buffer.effects.push_back(Effect::Twin { address, incarnation });
             self.announce_to(address);
         }
         Some(Sender::Twin)
@@ -156,23 +156,23 @@ impl Gossip {
     /// Makes room for the members in a packet, or returns false. Decodes them only if the table is nearly full.
     fn has_room_for(&mut self, header: &Header<Identity>, mut updates: &[u8]) -> Result<bool, Refusal> {
         let unknown = |gossip: &Self, id: &Identity| usize::from(!gossip.view.known.contains_key(&id.node));
-        let mut strangers = unknown(self, &header.src);
+        let mut new_members = unknown(self, &header.src);
         if updates.len() >= 2 && header.message != Message::Broadcast {
             let named = usize::from(updates.get_u16());
             if self.view.known.len() + named.min(updates.len()) + 1 > MEMBERS_MAX {
                 for _ in 0..named {
                     let member: Member<Identity> = Wire.decode_member(&mut updates).map_err(|_| Refusal::Garbage)?;
-                    strangers += unknown(self, member.id());
+                    new_members += unknown(self, member.id());
                 }
             }
         }
-        Ok(strangers == 0 || self.make_room(strangers))
+        Ok(new_members == 0 || self.make_room(new_members))
     }
 
     /// Records a message from a member and reports a differing membership digest.
     fn heard(&mut self, sender: &Identity, stamp: Stamp) {
         self.view.heard_from(&sender.node, self.clock.awake_ms());
-        let (own, now_ms) = (self.desk.stamp, self.clock.now_ms);
+        let (own, now_ms) = (self.buffer.stamp, self.clock.now_ms);
         if (stamp.digest, stamp.epoch) == (own.digest, own.epoch) {
             return;
         }
@@ -188,6 +188,6 @@ impl Gossip {
         }
         self.digest_notices.insert(sender.node.clone(), now_ms);
         let Stamp { digest, epoch, .. } = stamp;
-        self.desk.effects.push_back(Effect::DigestDiffers { from: sender.address, digest, epoch });
+        self.buffer.effects.push_back(Effect::DigestDiffers { from: sender.address, digest, epoch });
     }
 }

@@ -49,7 +49,7 @@ impl SeedWatch {
                     let known = before.iter().find(|silent| silent.name == seed.name && silent.address.is_some());
                     (addresses.first().copied(), known.and_then(|silent| silent.finding.clone()))
                 }
-                Err(reason) => (None, Some(told(&format!("not found: {reason}")))),
+                Err(reason) => (None, Some(sanitized(&format!("not found: {reason}")))),
             };
             self.silent.push(Silent { name: seed.name.clone(), address, finding });
         }
@@ -74,7 +74,7 @@ impl SeedWatch {
     /// Records why a seed is unreachable.
     pub fn learned(&mut self, address: SocketAddr, finding: &str) {
         for silent in self.silent.iter_mut().filter(|silent| silent.address == Some(address)) {
-            silent.finding = Some(told(finding));
+            silent.finding = Some(sanitized(finding));
         }
     }
 
@@ -103,7 +103,7 @@ impl SeedWatch {
 }
 
 /// Truncates a diagnosis and replaces control characters.
-fn told(finding: &str) -> String {
+fn sanitized(finding: &str) -> String {
     finding.chars().take(FINDING_CHARS_MAX).map(|c| if c.is_control() { '?' } else { c }).collect()
 }
 
@@ -126,8 +126,11 @@ mod tests {
     #[test]
     fn warnings_back_off() {
         let mut watch = SeedWatch::default();
-        let told = (0..1_000_000).step_by(1_000).filter(|now| watch.look(*now, &[seed(1)], at(9), false));
-        assert_eq!(told.collect::<Vec<u64>>(), [5_000, 15_000, 35_000, 75_000, 155_000, 315_000, 615_000, 915_000]);
+        let sanitized = (0..1_000_000).step_by(1_000).filter(|now| watch.look(*now, &[seed(1)], at(9), false));
+        assert_eq!(
+            sanitized.collect::<Vec<u64>>(),
+            [5_000, 15_000, 35_000, 75_000, 155_000, 315_000, 615_000, 915_000]
+        );
         assert_eq!(watch.line().unwrap(), "no seed answers yet: h:1");
         // An answer resets the backoff.
         assert!(!watch.look(1_000_000, &[seed(1)], at(9), true) && watch.line().is_none());
@@ -137,8 +140,8 @@ mod tests {
     #[test]
     fn unresolved_seed_is_reported_while_connected() {
         let mut watch = SeedWatch::default();
-        let told = (0..60_000).step_by(1_000).filter(|now| watch.look(*now, &[lost("x:1"), seed(2)], at(9), true));
-        assert_eq!(told.collect::<Vec<u64>>(), [5_000, 15_000, 35_000]);
+        let sanitized = (0..60_000).step_by(1_000).filter(|now| watch.look(*now, &[lost("x:1"), seed(2)], at(9), true));
+        assert_eq!(sanitized.collect::<Vec<u64>>(), [5_000, 15_000, 35_000]);
         assert_eq!(watch.line().unwrap(), "some seeds have no address: x:1 (not found: no?such name)");
         assert_eq!((watch.alone(), watch.to_ask()), (None, vec![]));
     }

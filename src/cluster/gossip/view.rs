@@ -16,7 +16,7 @@ use crate::base::id::NodeId;
 
 /// One member.
 #[derive(Debug)]
-pub(super) struct Known {
+pub(super) struct MemberRecord {
     pub(super) identity: Identity,
     /// How often it refuted a suspicion, as foca counts.
     pub(super) refuted: foca::Incarnation,
@@ -27,10 +27,10 @@ pub(super) struct Known {
     /// Time of its last message or its discovery, excluding local pauses.
     pub(super) heard_ms: u64,
     /// When a suspect is marked down, unless the originator of the suspicion does so first.
-    pub(super) bury_at: u64,
+    pub(super) down_at: u64,
 }
 
-impl Known {
+impl MemberRecord {
     fn member(&self) -> Member {
         Member {
             id: self.identity.node.clone(),
@@ -45,16 +45,16 @@ impl Known {
 /// Every member but this node, by id. At most [`config::MEMBERS_MAX`].
 #[derive(Debug, Default)]
 pub(super) struct View {
-    pub(super) known: BTreeMap<NodeId, Known>,
+    pub(super) known: BTreeMap<NodeId, MemberRecord>,
 }
 
 impl View {
     pub(super) fn members(&self) -> impl Iterator<Item = Member> + '_ {
-        self.known.values().map(Known::member)
+        self.known.values().map(MemberRecord::member)
     }
 
     pub(super) fn member(&self, id: &NodeId) -> Option<Member> {
-        self.known.get(id).map(Known::member)
+        self.known.get(id).map(MemberRecord::member)
     }
 
     /// Whether a member that is alive has this address.
@@ -62,7 +62,7 @@ impl View {
         self.known.values().any(|k| k.state == MemberState::Alive && k.identity.address == address)
     }
 
-    pub(super) fn suspects(&self) -> impl Iterator<Item = &Known> {
+    pub(super) fn suspects(&self) -> impl Iterator<Item = &MemberRecord> {
         self.known.values().filter(|k| k.state == MemberState::Suspect)
     }
 
@@ -78,11 +78,11 @@ impl View {
 ///
 /// foca does not report new suspects, but it encodes every update that it will broadcast. Scanning the list after each
 /// datagram instead would take half the CPU time with a thousand members.
-pub(super) struct Scribe {
-    pub(super) news: Arc<AtomicBool>,
+pub(super) struct ChangeTrackingCodec {
+    pub(super) dirty: Arc<AtomicBool>,
 }
 
-impl Codec<Identity> for Scribe {
+impl Codec<Identity> for ChangeTrackingCodec {
     type Error = BadPacket;
 
     fn encode_header(&mut self, header: &Header<Identity>, buf: impl BufMut) -> Result<(), BadPacket> {
@@ -94,7 +94,7 @@ impl Codec<Identity> for Scribe {
     }
 
     fn encode_member(&mut self, member: &foca::Member<Identity>, buf: impl BufMut) -> Result<(), BadPacket> {
-        self.news.store(true, Ordering::Relaxed);
+        self.dirty.store(true, Ordering::Relaxed);
         Wire.encode_member(member, buf)
     }
 
@@ -116,13 +116,13 @@ impl Gossip {
     /// Updates the table from foca's list and emits the changes.
     pub(super) fn refresh(&mut self) {
         // Terminates because only marking a member down causes another iteration.
-        while self.news.swap(false, Ordering::Relaxed) {
+        while self.dirty.swap(false, Ordering::Relaxed) {
             let (changed, suspected) = self.follow();
             if suspected {
                 self.visit_suspects_soon();
             }
             if changed {
-                self.evict_former_tenants();
+                self.resolve_address_conflicts();
                 self.probe_lost_soon();
             }
         }
@@ -132,7 +132,7 @@ impl Gossip {
     fn follow(&mut self) -> (bool, bool) {
         let now_ms = self.clock.now_ms;
         let awake_ms = self.clock.awake_ms();
-        let bury_at = awake_ms + self.timing.backstop_ms;
+        let down_at = awake_ms + self.timing.backstop_ms;
         let (mut changed, mut suspected) = (false, false);
         let own = &self.foca.identity().node;
         for member in self.foca.iter_membership_state().filter(|m| m.id().node != *own) {
@@ -155,28 +155,28 @@ impl Gossip {
                     known.state = state;
                     known
                 }
-                Entry::Vacant(entry) => entry.insert(Known {
+                Entry::Vacant(entry) => entry.insert(MemberRecord {
                     identity: id.clone(),
                     refuted: member.incarnation(),
                     state,
                     since_ms: now_ms,
                     heard: 0,
                     heard_ms: awake_ms,
-                    bury_at,
+                    down_at,
                 }),
             };
             if state == MemberState::Suspect {
-                known.bury_at = bury_at;
+                known.down_at = down_at;
                 suspected = true;
             }
             changed = true;
-            self.desk.effects.push_back(Effect::Member(known.member()));
+            self.buffer.effects.push_back(Effect::Member(known.member()));
         }
         (changed, suspected)
     }
 
     /// Marks all but the newest member at each address down. This node always keeps its own address.
-    fn evict_former_tenants(&mut self) {
+    fn resolve_address_conflicts(&mut self) {
         let own = self.foca.identity();
         let mut owners: BTreeMap<SocketAddr, &Identity> = BTreeMap::from([(own.address, own)]);
         let mut former = Vec::new();
@@ -194,7 +194,7 @@ impl Gossip {
             former.push(loser.clone());
         }
         for id in former {
-            self.bury(id);
+            self.mark_down(id);
         }
     }
 
@@ -203,10 +203,10 @@ impl Gossip {
         while self.view.known.len() + wanted > config::MEMBERS_MAX {
             let dead = self.view.known.values().filter(|k| matches!(k.state, MemberState::Down | MemberState::Left));
             let Some(oldest) = dead.min_by_key(|k| k.since_ms).map(|k| k.identity.clone()) else { return false };
-            let removed = self.foca.handle_timer(Timer::RemoveDown(oldest.clone()), &mut self.desk);
-            self.note_fault(removed);
+            let removed = self.foca.handle_timer(Timer::RemoveDown(oldest.clone()), &mut self.buffer);
+            self.count_error(removed);
             self.view.known.remove(&oldest.node);
-            self.desk.effects.push_back(Effect::Forgotten(oldest.node));
+            self.buffer.effects.push_back(Effect::Forgotten(oldest.node));
         }
         true
     }

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::base::slot::Partition;
-use crate::cluster::specimen::{id, member};
+use crate::cluster::fixtures::{id, member};
 
 fn of(names: &[&str]) -> Membership {
     let mut membership = Membership::default();

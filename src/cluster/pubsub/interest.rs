@@ -21,21 +21,21 @@ pub struct Interest {
 /// The change has the wrong base version and was not applied. The peer must send its full state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("subscription base version mismatch")]
-pub struct Unfit;
+pub struct VersionMismatch;
 
 impl Interest {
     /// Applies a change, ignoring outdated ones.
     ///
     /// # Errors
     /// If the base version does not match.
-    pub fn take(&mut self, change: Change) -> Result<(), Unfit> {
+    pub fn take(&mut self, change: Change) -> Result<(), VersionMismatch> {
         if change.version <= self.version {
             return Ok(());
         }
         if change.base == 0 {
             self.names = Default::default();
         } else if change.base != self.version {
-            return Err(Unfit);
+            return Err(VersionMismatch);
         }
         (self.version, self.everything, self.classes) = (change.version, change.everything, change.classes);
         for (kind, name) in change.removed {

@@ -1,10 +1,10 @@
 //! Cluster-wide pub/sub state: local subscriptions, the subscriptions exchanged with peers, and publish queues. See ADR
 //! 0014.
 
+mod advertised;
 mod interest;
-mod ledger;
-mod mailbag;
-mod roster;
+mod publish_queue;
+mod subscriptions;
 #[cfg(test)]
 mod tests;
 
@@ -13,10 +13,10 @@ use bytes::Bytes;
 use crate::base::channel::Kind;
 use crate::base::notify::Classes;
 
+pub use advertised::AdvertisedSubscriptions;
 pub use interest::Interest;
-pub use ledger::Ledger;
-pub use mailbag::{Mailbag, Parcel, Publications};
-pub use roster::Roster;
+pub use publish_queue::{Publications, PublishQueue, QueuedMessage};
+pub use subscriptions::SubscriptionTable;
 
 /// Maximum names advertised individually. Above this a node asks for every message.
 pub const INTEREST_NAMES_MAX: usize = 16 * 1024;
@@ -42,3 +42,10 @@ pub struct Change {
     /// Names that are no longer subscribed.
     pub removed: Vec<Name>,
 }
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::{
+    AdvertisedSubscriptions as Ledger, PublishQueue as Mailbag, QueuedMessage as Parcel, SubscriptionTable as Roster,
+};

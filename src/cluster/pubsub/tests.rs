@@ -11,8 +11,8 @@ const PEER: PeerIx = PeerIx(1);
 /// An advertising node and its peer.
 #[derive(Default)]
 struct Pair {
-    roster: Roster<()>,
-    ledger: Ledger,
+    roster: SubscriptionTable<()>,
+    ledger: AdvertisedSubscriptions,
     told: Interest,
     incarnation: u64,
 }

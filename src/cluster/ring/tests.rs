@@ -6,14 +6,14 @@ use proptest::prelude::*;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::*;
+use crate::cluster::fixtures;
 use crate::cluster::membership::REPLICATE_TO_ALL;
 use crate::cluster::placement::{PLACE, bounds, fair_shares};
-use crate::cluster::specimen;
 
 const P: usize = PARTITIONS as usize;
 
 fn member(id: &str, weight: u16, zone: Option<u8>, replication: u16) -> Member {
-    Member { weight, zone: zone.map(|zone| format!("zone-{zone}")), replication, ..specimen::member(id) }
+    Member { weight, zone: zone.map(|zone| format!("zone-{zone}")), replication, ..fixtures::member(id) }
 }
 
 fn id(seed: u64, number: usize) -> String {
@@ -55,7 +55,7 @@ fn promised_most(ring: &Ring) -> Vec<(u32, u16)> {
     let zones: Vec<usize> = owning.iter().map(|member| names.binary_search(&&member.zone).unwrap()).collect();
     let weights: Vec<u64> = owning.iter().map(|member| u64::from(member.weight)).collect();
     let shares = fair_shares(&weights, &zones, names.len(), ring.copies());
-    shares.iter().zip(owning).map(|(&share, member)| (bounds(share, P as u32).most, member.places)).collect()
+    shares.iter().zip(owning).map(|(&share, member)| (bounds(share, P as u32).max, member.places)).collect()
 }
 
 #[test]
@@ -202,7 +202,7 @@ proptest! {
         let all: u64 = weights.iter().map(|&weight| u64::from(weight)).sum();
         for member in ring.members() {
             let fair = P as u64 * PLACE * u64::from(member.weight) / all;
-            prop_assert!(u32::from(member.firsts) <= bounds(fair, P as u32).most, "{member:?}");
+            prop_assert!(u32::from(member.firsts) <= bounds(fair, P as u32).max, "{member:?}");
         }
     }
 

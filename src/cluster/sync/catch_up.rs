@@ -90,9 +90,9 @@ impl Planner {
     pub(crate) fn backlog_of(&self, view: &View, peer: PeerIx, drained: bool) -> Backlog {
         Backlog {
             // A repair cannot complete while the disk here refuses writes, so the peer must not wait for one.
-            missed: self.catch_up.missed_by.get(&peer).filter(|_| self.keeps).copied().unwrap_or_default(),
+            missed: self.catch_up.missed_by.get(&peer).filter(|_| self.can_persist).copied().unwrap_or_default(),
             drained: drained && view.may_answer(peer),
-            behind: view.standby.is_held() || !self.keeps || self.catch_up.is_behind(),
+            behind: view.standby.is_held() || !self.can_persist || self.catch_up.is_behind(),
         }
     }
 
@@ -123,7 +123,7 @@ impl Planner {
         };
         (source.failing_since, source.behind) = (None, backlog.behind);
         if source.drained != Some(true) {
-            let missed = source.missed.union(&backlog.missed).intersection(&self.held.union(&self.kept));
+            let missed = source.missed.union(&backlog.missed).intersection(&self.held.union(&self.recovered));
             (source.missed, source.drained) = (missed, Some(backlog.drained));
             if backlog.drained {
                 self.diverged(peer, &missed);
@@ -147,7 +147,7 @@ impl Planner {
             };
             if 2 * others().count() > route.owners.len() && others().all(is_ahead) {
                 self.held.remove(partition);
-                self.kept.insert(partition);
+                self.recovered.insert(partition);
                 self.pairs.forget(partition);
             }
         }

@@ -11,26 +11,26 @@ pub(super) struct Pair {
     /// The peer's incarnation.
     pub(super) incarnation: u64,
     /// The route fingerprint in the latest view.
-    pub(super) mark: u32,
+    pub(super) fingerprint: u32,
     /// The last repair found no old entry missing locally.
     pub(super) clean: bool,
     /// The fingerprint under which both were last in sync, apart from writes in flight. `None` after a possible missed
     /// write.
-    pub(super) level: Option<u32>,
+    pub(super) in_sync: Option<u32>,
     /// The fingerprint at the last repair, if the peer had the same one.
     pub(super) agreed: Option<u32>,
 }
 
 /// One partition's pairs. Three replicas need two.
-type OfOne = SmallVec<[(PeerIx, Pair); 2]>;
+type PartitionPairs = SmallVec<[(PeerIx, Pair); 2]>;
 
 /// Indexed by partition for speed: every view change reads all pairs on a thread that serves clients.
 #[derive(Debug)]
-pub(super) struct Pairs(Box<[OfOne]>);
+pub(super) struct Pairs(Box<[PartitionPairs]>);
 
 impl Pairs {
     pub(super) fn new() -> Self {
-        Self(vec![OfOne::new(); usize::from(PARTITIONS)].into_boxed_slice())
+        Self(vec![PartitionPairs::new(); usize::from(PARTITIONS)].into_boxed_slice())
     }
 
     pub(super) fn get(&self, partition: Partition, peer: PeerIx) -> Option<&Pair> {
@@ -65,7 +65,7 @@ impl Pairs {
     }
 
     pub(super) fn clear(&mut self) {
-        self.0.iter_mut().for_each(OfOne::clear);
+        self.0.iter_mut().for_each(PartitionPairs::clear);
     }
 }
 

@@ -2,8 +2,8 @@
 
 use super::Planner;
 use crate::base::hlc::UnixMs;
-use crate::cluster::settle;
 use crate::cluster::view::View;
+use crate::cluster::watermark;
 
 /// Rebalancing progress of one node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -55,8 +55,8 @@ impl Planner {
         let owned = view.owned();
         let uneven = owned.iter().filter(|partition| {
             let route = view.route(*partition);
-            let is_level = |peer| self.pairs.get(*partition, peer).is_some_and(|p| p.level == Some(route.mark));
-            !settle::others(view, route).all(is_level)
+            let is_level = |peer| self.pairs.get(*partition, peer).is_some_and(|p| p.in_sync == Some(route.mark));
+            !watermark::others(view, route).all(is_level)
         });
         uneven.count()
     }

@@ -14,7 +14,7 @@ impl Planner {
     pub(crate) fn gc_peers(&self, view: &View, partition: Partition) -> Option<Peers> {
         let route = view.route(partition);
         let live_holders = || route.holders.iter().filter(|peer| view.is_alive(**peer));
-        let is_allowed = self.keeps
+        let is_allowed = self.can_persist
             && route.holders.contains(&view.me)
             && route.replicas().any(|peer| !view.may_answer(peer))
             && 2 * live_holders().filter(|peer| route.owners.contains(peer)).count() > route.owners.len()
@@ -27,6 +27,6 @@ impl Planner {
     /// Returns true if a repair that began after the last [`Planner::diverged`] found no old difference with `peer`.
     pub(crate) fn is_in_sync(&self, view: &View, partition: Partition, peer: PeerIx) -> bool {
         let mark = Some(view.route(partition).mark);
-        self.pairs.get(partition, peer).is_some_and(|pair| pair.level == mark && pair.agreed == mark)
+        self.pairs.get(partition, peer).is_some_and(|pair| pair.in_sync == mark && pair.agreed == mark)
     }
 }

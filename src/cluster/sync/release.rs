@@ -1,6 +1,6 @@
 //! Decides when to release partitions that this node no longer owns, and when a leaving node may exit.
 
-use super::{Pair, Planner, SETTLE_MS, Step, alive};
+use super::{OWNERSHIP_GRACE_MS, Pair, Planner, Step, alive};
 use crate::base::hlc::UnixMs;
 use crate::base::slot::Partition;
 use crate::cluster::membership::MemberState;
@@ -9,9 +9,9 @@ use crate::cluster::view::{PeerIx, View};
 
 impl Planner {
     /// Releases partitions that all their owners hold: first the claim, then the data after a grace period.
-    pub(super) fn give_back(&mut self, view: &View, filled: &PartitionSet, now: UnixMs, steps: &mut Vec<Step>) {
+    pub(super) fn release(&mut self, view: &View, filled: &PartitionSet, now: UnixMs, steps: &mut Vec<Step>) {
         let owned = view.owned();
-        let (mut given, mut drop) = (PartitionSet::EMPTY, PartitionSet::EMPTY);
+        let (mut released, mut drop) = (PartitionSet::EMPTY, PartitionSet::EMPTY);
         for partition in filled.union(&self.held).difference(&owned).iter() {
             let route = view.route(partition);
             let all_hold = !route.owners.is_empty()
@@ -23,9 +23,9 @@ impl Planner {
                 route.owners.iter().all(|owner| self.is_clean(partition, owner) && !self.is_due(partition, owner));
             if self.held.contains(partition) {
                 if is_safe {
-                    given.insert(partition);
+                    released.insert(partition);
                 }
-            } else if self.changed_ms.get(&partition).is_none_or(|at| *at + SETTLE_MS <= now) {
+            } else if self.changed_ms.get(&partition).is_none_or(|at| *at + OWNERSHIP_GRACE_MS <= now) {
                 if is_safe {
                     drop.insert(partition);
                 }
@@ -36,18 +36,19 @@ impl Planner {
                 for owner in lacking {
                     let incarnation = alive(view, owner).unwrap_or_default();
                     if self.pairs.get(partition, owner).is_none() {
-                        let unknown = Pair { incarnation, mark: route.mark, clean: false, level: None, agreed: None };
+                        let unknown =
+                            Pair { incarnation, fingerprint: route.mark, clean: false, in_sync: None, agreed: None };
                         self.pairs.add(partition, owner, unknown);
                     }
                     self.pending.entry(owner).or_insert(PartitionSet::EMPTY).insert(partition);
                 }
             }
         }
-        if now >= self.next_claim_ms || given == self.held.difference(&owned) {
-            self.held = self.held.difference(&given);
-            self.changed_ms.extend(given.iter().map(|partition| (partition, now)));
-            if !given.is_empty() {
-                steps.push(Step::Lapse(given));
+        if now >= self.next_claim_ms || released == self.held.difference(&owned) {
+            self.held = self.held.difference(&released);
+            self.changed_ms.extend(released.iter().map(|partition| (partition, now)));
+            if !released.is_empty() {
+                steps.push(Step::Lapse(released));
             }
         }
         if !drop.is_empty() {
@@ -63,7 +64,7 @@ impl Planner {
 
     /// Returns true if a repair with the peer is pending or in flight.
     fn is_due(&self, partition: Partition, peer: &PeerIx) -> bool {
-        self.asked.contains_key(&(partition, *peer))
+        self.in_flight.contains_key(&(partition, *peer))
             || self.pending.get(peer).is_some_and(|pending| pending.contains(partition))
     }
 
@@ -75,6 +76,8 @@ impl Planner {
         }
         let since = *self.leaving_since_ms.get_or_insert(now);
         let last = self.changed_ms.values().copied().fold(since, UnixMs::max);
-        self.held.union(&view.claimed()).union(filled).is_empty() && self.busy.is_empty() && last + SETTLE_MS <= now
+        self.held.union(&view.claimed()).union(filled).is_empty()
+            && self.busy.is_empty()
+            && last + OWNERSHIP_GRACE_MS <= now
     }
 }

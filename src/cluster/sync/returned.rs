@@ -20,17 +20,17 @@ impl Planner {
     /// Sets the partitions and bootstrap ID recovered from disk.
     #[must_use]
     pub fn returning(self, held: PartitionSet, founding: u64) -> Self {
-        Self { founding: Some(founding), held: PartitionSet::EMPTY, kept: held, ..self }
+        Self { bootstrap_id: Some(founding), held: PartitionSet::EMPTY, recovered: held, ..self }
     }
 
     /// Renews the claim on partitions without a live majority of holders, after repair with the live ones.
     pub(super) fn reclaim(&mut self, view: &View, now: UnixMs) {
-        self.kept = self.kept.difference(&self.held);
+        self.recovered = self.recovered.difference(&self.held);
         let is_alone = view.others().next().is_none();
-        if self.kept.is_empty() || !is_alone && now < self.started_ms + HEARD_AFTER_MS {
+        if self.recovered.is_empty() || !is_alone && now < self.started_ms + HEARD_AFTER_MS {
             return;
         }
-        let (owned, kept, is_late) = (view.owned(), self.kept, now >= self.started_ms + AWAITED_MS_MAX);
+        let (owned, kept, is_late) = (view.owned(), self.recovered, now >= self.started_ms + AWAITED_MS_MAX);
         for partition in kept.iter() {
             let others = || view.route(partition).holders.iter().filter(|peer| **peer != view.me);
             let living = || others().filter(|peer| view.is_alive(**peer));
@@ -42,7 +42,7 @@ impl Planner {
                 }
             } else if !owned.contains(partition) {
                 // This node no longer receives the partition's writes.
-                self.kept.remove(partition);
+                self.recovered.remove(partition);
             }
         }
     }
@@ -50,7 +50,7 @@ impl Planner {
     /// Returns true if the first claim must be delayed. It replaces the previous incarnation's claim, so while other
     /// members are also restarting a joiner could mistake a single replica for complete.
     pub(super) fn is_awaited(&self, view: &View, now: UnixMs) -> bool {
-        let left = self.kept.difference(&self.held);
+        let left = self.recovered.difference(&self.held);
         view.claims_of_before()
             && now < self.started_ms + AWAITED_MS_MAX
             && left.iter().any(|partition| returning_with(view, partition) > 0)

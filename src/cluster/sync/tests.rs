@@ -6,12 +6,12 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::base::id::NodeId;
+use crate::cluster::fixtures::{id, member};
 use crate::cluster::membership::{Member, Membership};
 use crate::cluster::ring::Ring;
-use crate::cluster::specimen::{id, member};
-use crate::cluster::view::{Cartographer, Sighting};
+use crate::cluster::view::{LivenessReport, ViewBuilder};
 
-mod founding;
+mod bootstrap;
 mod release;
 mod returned;
 mod sessions;
@@ -25,7 +25,7 @@ const IN_FLIGHT_MS: u64 = 2_000;
 struct Node {
     id: NodeId,
     planner: Planner,
-    drawer: Cartographer,
+    builder: ViewBuilder,
     view: View,
     /// The inputs of the current view.
     drawn_from: (u64, Vec<bool>),
@@ -81,7 +81,7 @@ impl World {
     }
 
     /// A cluster bootstrapped by `a`.
-    fn founded(copies: u16) -> Self {
+    fn bootstrapped(copies: u16) -> Self {
         let mut world = Self::new(copies);
         world.start("a", false);
         world.run(1_000);
@@ -98,12 +98,12 @@ impl World {
         let me = member.id.clone();
         self.membership.join(Member { incarnation: self.now, ..member }).unwrap();
         self.nodes.retain(|node| node.id != me);
-        let mut drawer = Cartographer::new(me.clone());
-        let view = drawer.draw(&self.membership, Arc::new(Ring::build(&self.membership)), &BTreeMap::new());
+        let mut builder = ViewBuilder::new(me.clone());
+        let view = builder.build(&self.membership, Arc::new(Ring::build(&self.membership)), &BTreeMap::new());
         let planner = Planner::new(self.now, has_seeds);
         let drawn_from = (0, Vec::new());
         let (data, up, deaf, gone) = (BTreeMap::new(), true, false, false);
-        self.nodes.push(Node { id: me, planner, drawer, view, drawn_from, data, up, deaf, gone });
+        self.nodes.push(Node { id: me, planner, builder, view, drawn_from, data, up, deaf, gone });
     }
 
     /// Changes a node's record.
@@ -129,7 +129,7 @@ impl World {
     }
 
     /// Refreshes the view of node `n`.
-    fn look(&mut self, n: usize) {
+    fn refresh_view(&mut self, n: usize) {
         let from = (self.membership.digest(), self.nodes.iter().map(|node| node.up && !node.gone).collect::<Vec<_>>());
         if self.nodes[n].drawn_from == from || self.nodes[n].deaf {
             return;
@@ -138,13 +138,13 @@ impl World {
         let sighting = |node: &Node| {
             let liveness = if node.up && !node.gone { Liveness::Alive } else { Liveness::Down };
             let incarnation = self.membership.member(&node.id)?.incarnation;
-            Some((node.id.clone(), Sighting { liveness, incarnation, address }))
+            Some((node.id.clone(), LivenessReport { liveness, incarnation, address }))
         };
         // Isolation is symmetric.
         let sightings =
             if self.nodes[n].up { self.nodes.iter().filter_map(sighting).collect() } else { BTreeMap::new() };
         let node = &mut self.nodes[n];
-        node.view = node.drawer.draw(&self.membership, Arc::new(Ring::build(&self.membership)), &sightings);
+        node.view = node.builder.build(&self.membership, Arc::new(Ring::build(&self.membership)), &sightings);
         node.view.seeds_met = self.seeds_met;
         node.drawn_from = from;
         node.planner.view_changed(&node.view, self.now);
@@ -199,7 +199,7 @@ impl World {
             let ours = self.nodes[n].data.get(&partition).cloned().unwrap_or_default();
             let theirs = self.nodes[other].data.get(&partition).cloned().unwrap_or_default();
             let old = |(written, _): &&(u64, u32)| written + IN_FLIGHT_MS < self.now;
-            let came_to = Compared {
+            let result = Compared {
                 differing: ours.symmetric_difference(&theirs).count(),
                 pulled_old: theirs.difference(&ours).filter(old).count(),
                 pushed_old: ours.difference(&theirs).filter(old).count(),
@@ -212,7 +212,7 @@ impl World {
                 self.nodes[n].data.insert(partition, both.clone());
                 self.nodes[other].data.insert(partition, both);
             }
-            self.nodes[n].planner.compared(peer, partition, came_to);
+            self.nodes[n].planner.compared(peer, partition, result);
         }
         self.over(n, peer, SessionEnd::default());
     }
@@ -239,14 +239,14 @@ impl World {
         for _ in 0..ms / TICK_MS {
             self.now += TICK_MS;
             for n in 0..self.nodes.len() {
-                self.look(n);
+                self.refresh_view(n);
                 self.turn(n);
             }
         }
     }
 
     /// Asserts that each node holds exactly its own partitions, with every key ever written.
-    fn assert_settled(&self) {
+    fn assert_converged(&self) {
         let kept: BTreeSet<(u64, u32)> =
             self.nodes.iter().flat_map(|node| node.data.values().flatten()).copied().collect();
         assert_eq!(kept, self.written);
@@ -264,7 +264,7 @@ impl World {
 
 #[test]
 fn claim_requires_repair_with_every_live_replica() {
-    let mut world = World::founded(3);
+    let mut world = World::bootstrapped(3);
     world.start("b", true);
     world.run(10_000);
     (0..200).for_each(|n| world.write(n % 2));
@@ -275,12 +275,12 @@ fn claim_requires_repair_with_every_live_replica() {
     assert_eq!(world.at("c").planner.syncing(&world.at("c").view), 1024);
     world.cut.clear();
     world.run(10_000);
-    world.assert_settled();
+    world.assert_converged();
 }
 
 #[test]
 fn incomplete_repair_blocks_claim() {
-    let mut world = World::founded(2);
+    let mut world = World::bootstrapped(2);
     (0..200).for_each(|_| world.write(0));
     world.promised = true;
     world.start("b", true);
@@ -292,12 +292,12 @@ fn incomplete_repair_blocks_claim() {
     );
     world.promised = false;
     world.run(10_000);
-    world.assert_settled();
+    world.assert_converged();
 }
 
 #[test]
 fn claim_requires_majority_on_same_route() {
-    let mut world = World::founded(2);
+    let mut world = World::bootstrapped(2);
     world.start("b", true);
     world.run(10_000);
     world.nodes[0].deaf = true;
@@ -306,12 +306,12 @@ fn claim_requires_majority_on_same_route() {
     assert!(world.at("c").planner.held().is_empty(), "a still uses the old route");
     world.nodes[0].deaf = false;
     world.run(10_000);
-    world.assert_settled();
+    world.assert_converged();
 }
 
 #[test]
 fn claims_are_batched_except_the_last() {
-    let mut world = World::founded(1);
+    let mut world = World::bootstrapped(1);
     world.start("b", true);
     world.cut.push(("a", "b"));
     world.run(10_000);
@@ -336,7 +336,7 @@ fn claims_are_batched_except_the_last() {
 
 #[test]
 fn release_waits_for_every_owner() {
-    let mut world = World::founded(1);
+    let mut world = World::bootstrapped(1);
     (0..300).for_each(|_| world.write(0));
     world.start("b", true);
     let mut moved = 0;
@@ -351,12 +351,12 @@ fn release_waits_for_every_owner() {
     }
     assert_eq!(moved, world.at("b").view.owned().count());
     assert!(moved > 400);
-    world.assert_settled();
+    world.assert_converged();
 }
 
 #[test]
 fn claim_after_data_loss_requires_holder_majority() {
-    let mut world = World::founded(3);
+    let mut world = World::bootstrapped(3);
     world.start("b", true);
     world.start("c", true);
     world.run(10_000);
@@ -367,12 +367,12 @@ fn claim_after_data_loss_requires_holder_majority() {
     assert!(world.at("b").planner.held().is_empty(), "what b and c alone had acknowledged may be missing in a");
     world.set_up("c", true);
     world.run(10_000);
-    world.assert_settled();
+    world.assert_converged();
 }
 
 #[test]
 fn last_member_claims_everything() {
-    let mut world = World::founded(1);
+    let mut world = World::bootstrapped(1);
     world.start("b", true);
     world.run(15_000);
     assert!(world.at("b").planner.held() != PartitionSet::FULL);
@@ -384,7 +384,7 @@ fn last_member_claims_everything() {
 
 #[test]
 fn full_round_counts_divergent_keys() {
-    let mut world = World::founded(2);
+    let mut world = World::bootstrapped(2);
     world.start("b", true);
     world.run(30_000);
     let (at, differing) = world.at("a").planner.last_round().unwrap();
@@ -394,7 +394,7 @@ fn full_round_counts_divergent_keys() {
     world.run(ROUND_EVERY_MS + 5_000);
     let rounds = ["a", "b"].map(|name| world.at(name).planner.last_round().unwrap());
     assert!(rounds[0].0 > at && rounds.iter().map(|(_, differing)| differing).sum::<usize>() == 1, "{rounds:?}");
-    world.assert_settled();
+    world.assert_converged();
 }
 
 #[derive(Clone, Debug)]
@@ -450,16 +450,16 @@ proptest! {
                     for _ in 0..ticks {
                         world.now += TICK_MS;
                         for n in (0..count).filter(|n| *n != blind % count) {
-                            world.look(n);
+                            world.refresh_view(n);
                             world.turn(n);
                         }
                     }
-                    world.look(blind % count);
+                    world.refresh_view(blind % count);
                 }
             }
         }
         world.nodes.iter_mut().for_each(|node| node.up = true);
         world.run(60_000);
-        world.assert_settled();
+        world.assert_converged();
     }
 }

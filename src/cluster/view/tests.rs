@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::base::slot::PARTITIONS;
-use crate::cluster::specimen::{id, member};
+use crate::cluster::fixtures::{id, member};
 
 const FIRST: Partition = Partition(0);
 
@@ -30,9 +30,9 @@ fn membership(of: &[Seen], replication: u16) -> Membership {
     membership
 }
 
-fn sightings(of: &[Seen]) -> BTreeMap<NodeId, Sighting> {
+fn sightings(of: &[Seen]) -> BTreeMap<NodeId, LivenessReport> {
     let address = "10.0.0.1:5000".parse().unwrap();
-    let sighting = |seen: &Seen| (id(seen.name), Sighting { liveness: seen.liveness, incarnation: 10, address });
+    let sighting = |seen: &Seen| (id(seen.name), LivenessReport { liveness: seen.liveness, incarnation: 10, address });
     of.iter().map(sighting).collect()
 }
 
@@ -40,7 +40,7 @@ fn sightings(of: &[Seen]) -> BTreeMap<NodeId, Sighting> {
 fn draw(me: &str, of: &[Seen], replication: u16) -> View {
     let membership = membership(of, replication);
     let ring = Arc::new(Ring::build(&membership));
-    Cartographer::new(id(me)).draw(&membership, ring, &sightings(of))
+    ViewBuilder::new(id(me)).build(&membership, ring, &sightings(of))
 }
 
 fn names(view: &View, peers: &[PeerIx]) -> Vec<String> {
@@ -110,7 +110,7 @@ fn holders_suffice_without_owners() {
         membership.join(Member { weight: 0, ..member }).unwrap();
     }
     let ring = Arc::new(Ring::build(&membership));
-    let view = Cartographer::new(id("b")).draw(&membership, ring, &sightings(&[seen("a", Alive, PartitionSet::FULL)]));
+    let view = ViewBuilder::new(id("b")).build(&membership, ring, &sightings(&[seen("a", Alive, PartitionSet::FULL)]));
     let route = view.route(FIRST);
     assert_eq!((route.owners.len(), names(&view, &route.serving)), (0, vec!["a".to_owned()]));
     let required = route.required(Level::Quorum);
@@ -126,7 +126,7 @@ fn a_member_whose_address_was_taken_over_holds_nothing() {
     let heir = Member { address: member("a").address, incarnation: 11, ..member("heir") };
     membership.join(heir).unwrap();
     let ring = Arc::new(Ring::build(&membership));
-    let view = Cartographer::new(id("me")).draw(&membership, ring, &sightings(&[seen("b", Alive, all)]));
+    let view = ViewBuilder::new(id("me")).build(&membership, ring, &sightings(&[seen("b", Alive, all)]));
     let mut route = [&view.route(FIRST).owners, &view.route(FIRST).holders].map(|peers| names(&view, peers));
     route.iter_mut().for_each(|names| names.sort());
     assert_eq!(route, [vec!["b", "heir", "me"], vec!["b", "me"]]);
@@ -153,25 +153,25 @@ fn liveness_is_per_incarnation() {
     let all = [seen("a", Alive, PartitionSet::FULL), seen("b", Alive, PartitionSet::FULL)];
     let mut membership = membership(&all, 2);
     membership.join(Member { incarnation: 11, replication: 2, ..member("b") }).unwrap();
-    let mut drawer = Cartographer::new(id("a"));
+    let mut drawer = ViewBuilder::new(id("a"));
     let ring = Arc::new(Ring::build(&membership));
     let mut known = sightings(&all);
     known.remove(&id("a"));
-    let view = drawer.draw(&membership, ring.clone(), &known);
+    let view = drawer.build(&membership, ring.clone(), &known);
     let liveness = |view: &View, name| view.find(&id(name)).unwrap().1.liveness;
     assert_eq!((liveness(&view, "a"), liveness(&view, "b")), (Alive, Down));
     assert_eq!(names(&view, &view.route(FIRST).holders), ["a"], "the new incarnation holds nothing yet");
     known.get_mut(&id("b")).unwrap().incarnation = 11;
-    assert_eq!(liveness(&drawer.draw(&membership, ring, &known), "b"), Alive);
+    assert_eq!(liveness(&drawer.build(&membership, ring, &known), "b"), Alive);
 }
 
 #[test]
 fn peer_indices_are_stable() {
     let [a, b, c] = ["a", "b", "c"].map(|name| seen(name, Alive, PartitionSet::FULL));
-    let mut drawer = Cartographer::new(id("b"));
+    let mut drawer = ViewBuilder::new(id("b"));
     let mut view = |of: &[Seen]| {
         let membership = membership(of, 2);
-        drawer.draw(&membership, Arc::new(Ring::build(&membership)), &sightings(of))
+        drawer.build(&membership, Arc::new(Ring::build(&membership)), &sightings(of))
     };
     let number = |view: &View, name| view.find(&id(name)).map(|(ix, _)| ix);
     let before = view(&[a.clone(), b.clone(), c.clone()]);
@@ -259,7 +259,7 @@ fn joiner_cannot_replace_survivor_in_quorum() {
 fn loss_is_tracked_until_recovery() {
     let mut membership = membership(&["a", "b", "c"].map(|name| seen(name, Alive, PartitionSet::FULL)), 3);
     let lost = |membership: &Membership| {
-        let view = Cartographer::new(id("a")).draw(membership, Arc::new(Ring::build(membership)), &BTreeMap::new());
+        let view = ViewBuilder::new(id("a")).build(membership, Arc::new(Ring::build(membership)), &BTreeMap::new());
         [FIRST, Partition(1)].map(|partition| (view.route(partition).lost, view.route(partition).holders.len()))
     };
     assert_eq!(lost(&membership), [(0, 3), (0, 3)]);

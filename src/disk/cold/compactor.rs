@@ -41,7 +41,7 @@ pub(super) fn run(shared: &Shared, written: &Receiver<()>) {
 }
 
 fn compact(shared: &Shared, must_reclaim: bool) -> io::Result<()> {
-    let measure = || shared.disk_bytes.store(directory_bytes(&shared.place), Ordering::Relaxed);
+    let measure = || shared.disk_bytes.store(directory_bytes(&shared.path), Ordering::Relaxed);
     let exceeds = |bytes: u64, percent: u64| bytes * 100 > shared.disk_bytes.load(Ordering::Relaxed) * percent;
     if !must_reclaim && !exceeds(shared.removed_bytes.load(Ordering::Relaxed), REMOVED_PERCENT) {
         return shared.with(Tables::compact).map(|()| measure());

@@ -101,8 +101,8 @@ pub(super) fn apply(field: &Field, value: &mut [u8]) -> (Option<i64>, bool) {
     let old = read(field, value);
     let (new, answers_new) = match field.verb {
         Verb::Get => return (Some(old), false),
-        Verb::Set(number) => (fitted(field, number, 0), false),
-        Verb::Add(by) => (fitted(field, old, by), true),
+        Verb::Set(number) => (add_with_overflow(field, number, 0), false),
+        Verb::Add(by) => (add_with_overflow(field, old, by), true),
     };
     let Some(new) = new else { return (None, false) };
     put_number(value, field.offset, field.bits, new.cast_unsigned());
@@ -111,11 +111,11 @@ pub(super) fn apply(field: &Field, value: &mut [u8]) -> (Option<i64>, bool) {
 
 /// The number in a field; bits past the end are 0.
 pub(super) fn read(field: &Field, value: &[u8]) -> i64 {
-    extended(number(value, field.offset, field.bits), field)
+    sign_extend(number(value, field.offset, field.bits), field)
 }
 
 /// Converts a field's bits to an integer, with sign extension if it is signed.
-fn extended(bits: u64, field: &Field) -> i64 {
+fn sign_extend(bits: u64, field: &Field) -> i64 {
     let unused = 64 - u32::from(field.bits);
     if field.signed { (bits << unused).cast_signed() >> unused } else { bits.cast_signed() }
 }
@@ -123,8 +123,8 @@ fn extended(bits: u64, field: &Field) -> i64 {
 /// Computes `number + by` under the field's overflow policy, or `None` on failure. Matches Redis's
 /// `checkSignedBitfieldOverflow` and `checkUnsignedBitfieldOverflow`, whose 64-bit headroom calculation can wrap for
 /// numbers far out of range and then saturates at the opposite bound.
-fn fitted(field: &Field, number: i64, by: i64) -> Option<i64> {
-    let wrapped = extended(number.wrapping_add(by).cast_unsigned() & low_bits(field.bits) as u64, field);
+fn add_with_overflow(field: &Field, number: i64, by: i64) -> Option<i64> {
+    let wrapped = sign_extend(number.wrapping_add(by).cast_unsigned() & low_bits(field.bits) as u64, field);
     let max = (low_bits(field.bits - u8::from(field.signed)) as u64).cast_signed();
     let min = if field.signed { -max - 1 } else { 0 };
     let (above, below) = if field.signed {
@@ -199,7 +199,7 @@ mod tests {
             (true, 64, i64::MIN, i64::MAX, [-1, -1], false),
             (true, 1, 0, 1, [-1, 0], true),
         ] {
-            let of = |overflow| fitted(&field(signed, bits, Verb::Get, overflow), number, by);
+            let of = |overflow| add_with_overflow(&field(signed, bits, Verb::Get, overflow), number, by);
             assert_eq!([of(Wrap), of(Saturate)], [Some(wrap), Some(saturate)], "{signed} {bits} {number} {by}");
             assert_eq!(of(Fail).is_none(), fails, "{signed} {bits} {number} {by}");
         }
@@ -273,12 +273,12 @@ mod tests {
         #[test]
         fn addition_follows_overflow_policy(bits in 1u8..=63, signed: bool, number: i64, by: i64) {
             let bits = bits + u8::from(signed);
-            let held = extended(number.cast_unsigned() & low_bits(bits) as u64, &field(signed, bits, Verb::Get, Overflow::Wrap));
+            let held = sign_extend(number.cast_unsigned() & low_bits(bits) as u64, &field(signed, bits, Verb::Get, Overflow::Wrap));
             let max = if signed { (1i128 << (bits - 1)) - 1 } else { (1i128 << bits) - 1 };
             let min = if signed { -max - 1 } else { 0 };
             let sum = i128::from(held) + i128::from(by);
             let fits = (min..=max).contains(&sum);
-            let of = |overflow| fitted(&field(signed, bits, Verb::Get, overflow), held, by).map(i128::from);
+            let of = |overflow| add_with_overflow(&field(signed, bits, Verb::Get, overflow), held, by).map(i128::from);
             prop_assert_eq!(of(Overflow::Fail), fits.then_some(sum));
             prop_assert_eq!(of(Overflow::Saturate), Some(sum.clamp(min, max)));
             prop_assert_eq!(of(Overflow::Wrap), Some((sum - min).rem_euclid(max - min + 1) + min));

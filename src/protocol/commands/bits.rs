@@ -10,7 +10,7 @@ use crate::base::bitfield::{self, Field, Overflow, Verb};
 use crate::base::limits::BITFIELD_OPS_MAX;
 use crate::base::notify::Classes;
 use crate::base::number;
-use crate::base::op::{Act, BitUnit, Op};
+use crate::base::op::{BitUnit, Op, OpKind};
 use crate::base::reply::TOO_LONG;
 use crate::protocol::request::Request;
 use crate::protocol::resp::Args;
@@ -81,12 +81,12 @@ fn setbit(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
         Some(1) => true,
         _ => return Err(BAD_BIT.into()),
     };
-    Ok(one(take(args, 1), Act::SetBit { at, on }))
+    Ok(one(take(args, 1), OpKind::SetBit { at, on }))
 }
 
 fn getbit(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
     let at = offset(&args[2], None, context)?;
-    Ok(one(take(args, 1), Act::GetBit { at }))
+    Ok(one(take(args, 1), OpKind::GetBit { at }))
 }
 
 fn unit(arg: Option<&Bytes>) -> Result<BitUnit, ErrorText> {
@@ -106,7 +106,7 @@ fn bitcount(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
         _ => return Err(SYNTAX.into()),
     };
     let unit = unit(args.get(4))?;
-    Ok(one(take(args, 1), Act::BitCount { start, end, unit }))
+    Ok(one(take(args, 1), OpKind::BitCount { start, end, unit }))
 }
 
 /// Like `bitcount`, validates the range even if the key is absent.
@@ -123,7 +123,7 @@ fn bitpos(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     let unit = unit(args.get(5))?;
     let end = args.get(4).map_or(Ok(-1), |arg| integer(arg))?;
     let open = args.len() < 5;
-    Ok(one(take(args, 1), Act::BitPos { on, open, start, end, unit }))
+    Ok(one(take(args, 1), OpKind::BitPos { on, open, start, end, unit }))
 }
 
 fn field_type(arg: &[u8]) -> Option<(bool, u8)> {
@@ -174,7 +174,7 @@ fn fields(args: &Args, context: &Context) -> Result<Vec<Field>, ErrorText> {
 }
 
 fn bitfield_of(args: &mut Args, fields: &[Field]) -> Parsed {
-    let act = if fields.iter().any(Field::writes) { Act::BitField } else { Act::BitFieldGet };
+    let act = if fields.iter().any(Field::writes) { OpKind::BitField } else { OpKind::BitFieldGet };
     Parsed::Request(Request::One(Op { key: take(args, 1), act, value: bitfield::encode(fields).into() }))
 }
 
@@ -327,13 +327,13 @@ mod tests {
         let (start, end) = (0, -1);
         let byte = BitUnit::Byte;
         for (line, act) in [
-            ("SETBIT k 4294967295 1", Act::SetBit { at: 4_294_967_295, on: true }),
-            ("GETBIT k 7", Act::GetBit { at: 7 }),
-            ("BITCOUNT k", Act::BitCount { start, end, unit: byte }),
-            ("BITCOUNT k 1 -2 bit", Act::BitCount { start: 1, end: -2, unit: BitUnit::Bit }),
-            ("BITPOS k 0", Act::BitPos { on: false, open: true, start, end, unit: byte }),
-            ("BITPOS k 1 2", Act::BitPos { on: true, open: true, start: 2, end, unit: byte }),
-            ("BITPOS k 1 2 3 BYTE", Act::BitPos { on: true, open: false, start: 2, end: 3, unit: byte }),
+            ("SETBIT k 4294967295 1", OpKind::SetBit { at: 4_294_967_295, on: true }),
+            ("GETBIT k 7", OpKind::GetBit { at: 7 }),
+            ("BITCOUNT k", OpKind::BitCount { start, end, unit: byte }),
+            ("BITCOUNT k 1 -2 bit", OpKind::BitCount { start: 1, end: -2, unit: BitUnit::Bit }),
+            ("BITPOS k 0", OpKind::BitPos { on: false, open: true, start, end, unit: byte }),
+            ("BITPOS k 1 2", OpKind::BitPos { on: true, open: true, start: 2, end, unit: byte }),
+            ("BITPOS k 1 2 3 BYTE", OpKind::BitPos { on: true, open: false, start: 2, end: 3, unit: byte }),
         ] {
             assert_eq!(parsed(line), Ok(Request::One(Op::new(Bytes::from_static(b"k"), act))), "{line}");
         }
@@ -344,12 +344,12 @@ mod tests {
         let field = |signed, bits, offset, verb, overflow| Field { signed, bits, offset, verb, overflow };
         let (wrap, fail) = (Overflow::Wrap, Overflow::Fail);
         for (line, act, fields) in [
-            ("BITFIELD k", Act::BitFieldGet, vec![]),
-            ("BITFIELD k overflow SAT", Act::BitFieldGet, vec![]),
-            ("BITFIELD_RO k GET i64 #2", Act::BitFieldGet, vec![field(true, 64, 128, Verb::Get, wrap)]),
+            ("BITFIELD k", OpKind::BitFieldGet, vec![]),
+            ("BITFIELD k overflow SAT", OpKind::BitFieldGet, vec![]),
+            ("BITFIELD_RO k GET i64 #2", OpKind::BitFieldGet, vec![field(true, 64, 128, Verb::Get, wrap)]),
             (
                 "BITFIELD k set u8 5 -1 OVERFLOW fail INCRBY i5 #3 9 GET u63 1",
-                Act::BitField,
+                OpKind::BitField,
                 vec![
                     field(false, 8, 5, Verb::Set(-1), wrap),
                     field(true, 5, 15, Verb::Add(9), fail),

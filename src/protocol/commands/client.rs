@@ -3,7 +3,9 @@
 use bytes::Bytes;
 
 use super::table::{Command, Parse, c_text};
-use super::{Context, ErrorText, Parsed, SYNTAX, answer, container, integer, introspect, is, session, take, within};
+use super::{
+    Context, ErrorText, Parsed, SYNTAX, answer, check_length, container, integer, introspect, is, session, take,
+};
 use crate::base::limits::CLIENT_NAME_BYTES_MAX;
 use crate::protocol::resp::control::{ClientFilter, ClientKind, KillFilter, Pause, Replies};
 use crate::protocol::resp::session::SessionCommand;
@@ -16,112 +18,118 @@ const NO_TRACKING: &str = "ERR CLIENT TRACKING is not supported: the server send
 const NOT_TRACKING: &str =
     "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled";
 
-pub(super) const COMMANDS: &[Command] = &[Command::new("client", -2, container)
-    .flags("", "@slow")
-    .about("connection", "2.4.0", "Depends on subcommand.", "A container for client connection commands")
-    .subcommands(&[
-        Command::new("client|id", 2, client_id).flags("noscript loading stale", "@slow @connection").about(
-            "connection",
-            "5.0.0",
-            "O(1)",
-            "Returns the client ID for the current connection",
-        ),
-        Command::new("client|setname", 3, client_setname).flags("noscript loading stale", "@slow @connection").about(
-            "connection",
-            "2.6.9",
-            "O(1)",
-            "Set the current connection name",
-        ),
-        Command::new("client|getname", 2, client_getname).flags("noscript loading stale", "@slow @connection").about(
-            "connection",
-            "2.6.9",
-            "O(1)",
-            "Get the current connection name",
-        ),
-        Command::new("client|setinfo", 4, client_setinfo).flags("noscript loading stale", "@slow @connection").about(
-            "connection",
-            "7.2.0",
-            "O(1)",
-            "Sets information specific to the client or connection",
-        ),
-        Command::new("client|info", 2, client_info)
-            .flags("noscript loading stale", "@slow @connection")
-            .tips("nondeterministic_output")
-            .about("connection", "6.2.0", "O(1)", "Returns information about the current client connection."),
-        Command::new("client|list", -2, client_list)
-            .flags("admin noscript loading stale", "@admin @slow @dangerous @connection")
-            .tips("nondeterministic_output")
-            .about("connection", "2.4.0", "O(N)", "Get the list of client connections"),
-        administered("client|kill", -3, client_kill, "2.4.0", "O(N)", "Kill the connection of a client"),
-        administered(
-            "client|pause",
-            -3,
-            client_pause,
-            "3.0.0",
-            "O(1)",
-            "Stop processing commands from clients for some time",
-        ),
-        administered(
-            "client|unpause",
-            2,
-            client_unpause,
-            "6.2.0",
-            "O(N)",
-            "Resume processing of clients that were paused",
-        ),
-        administered(
-            "client|no-evict",
-            3,
-            client_no_evict,
-            "7.0.0",
-            "O(1)",
-            "Set client eviction mode for the current connection",
-        ),
-        administered(
-            "client|unblock",
-            -3,
-            client_unblock,
-            "5.0.0",
-            "O(log N)",
-            "Unblock a client blocked in a blocking command",
-        ),
-        connected("client|reply", 3, client_reply, "3.2.0", "O(1)", "Instruct the server whether to reply to commands"),
-        connected(
-            "client|no-touch",
-            3,
-            client_no_touch,
-            "7.2.0",
-            "O(1)",
-            "Only OFF is supported: every command counts as a use",
-        ),
-        connected("client|tracking", -3, client_tracking, "6.0.0", "O(1)", "Only OFF is supported"),
-        connected(
-            "client|trackinginfo",
-            2,
-            client_tracking_info,
-            "6.2.0",
-            "O(1)",
-            "Return information about server assisted caching",
-        ),
-        connected(
-            "client|getredir",
-            2,
-            client_getredir,
-            "6.0.0",
-            "O(1)",
-            "Get tracking notifications redirection client ID if any",
-        ),
-        connected("client|caching", 3, client_caching, "6.0.0", "O(1)", "Refused: client tracking is not supported"),
-        Command::new("client|help", 2, client_help).flags("loading stale", "@slow @connection").about(
-            "connection",
-            "5.0.0",
-            "O(1)",
-            "Show helpful text about the different subcommands",
-        ),
-    ])];
+pub(super) const COMMANDS: &[Command] =
+    &[Command::new("client", -2, container)
+        .flags("", "@slow")
+        .about("connection", "2.4.0", "Depends on subcommand.", "A container for client connection commands")
+        .subcommands(&[
+            Command::new("client|id", 2, client_id).flags("noscript loading stale", "@slow @connection").about(
+                "connection",
+                "5.0.0",
+                "O(1)",
+                "Returns the client ID for the current connection",
+            ),
+            Command::new("client|setname", 3, client_setname)
+                .flags("noscript loading stale", "@slow @connection")
+                .about("connection", "2.6.9", "O(1)", "Set the current connection name"),
+            Command::new("client|getname", 2, client_getname)
+                .flags("noscript loading stale", "@slow @connection")
+                .about("connection", "2.6.9", "O(1)", "Get the current connection name"),
+            Command::new("client|setinfo", 4, client_setinfo)
+                .flags("noscript loading stale", "@slow @connection")
+                .about("connection", "7.2.0", "O(1)", "Sets information specific to the client or connection"),
+            Command::new("client|info", 2, client_info)
+                .flags("noscript loading stale", "@slow @connection")
+                .tips("nondeterministic_output")
+                .about("connection", "6.2.0", "O(1)", "Returns information about the current client connection."),
+            Command::new("client|list", -2, client_list)
+                .flags("admin noscript loading stale", "@admin @slow @dangerous @connection")
+                .tips("nondeterministic_output")
+                .about("connection", "2.4.0", "O(N)", "Get the list of client connections"),
+            admin_subcommand("client|kill", -3, client_kill, "2.4.0", "O(N)", "Kill the connection of a client"),
+            admin_subcommand(
+                "client|pause",
+                -3,
+                client_pause,
+                "3.0.0",
+                "O(1)",
+                "Stop processing commands from clients for some time",
+            ),
+            admin_subcommand(
+                "client|unpause",
+                2,
+                client_unpause,
+                "6.2.0",
+                "O(N)",
+                "Resume processing of clients that were paused",
+            ),
+            admin_subcommand(
+                "client|no-evict",
+                3,
+                client_no_evict,
+                "7.0.0",
+                "O(1)",
+                "Set client eviction mode for the current connection",
+            ),
+            admin_subcommand(
+                "client|unblock",
+                -3,
+                client_unblock,
+                "5.0.0",
+                "O(log N)",
+                "Unblock a client blocked in a blocking command",
+            ),
+            connection_subcommand(
+                "client|reply",
+                3,
+                client_reply,
+                "3.2.0",
+                "O(1)",
+                "Instruct the server whether to reply to commands",
+            ),
+            connection_subcommand(
+                "client|no-touch",
+                3,
+                client_no_touch,
+                "7.2.0",
+                "O(1)",
+                "Only OFF is supported: every command counts as a use",
+            ),
+            connection_subcommand("client|tracking", -3, client_tracking, "6.0.0", "O(1)", "Only OFF is supported"),
+            connection_subcommand(
+                "client|trackinginfo",
+                2,
+                client_tracking_info,
+                "6.2.0",
+                "O(1)",
+                "Return information about server assisted caching",
+            ),
+            connection_subcommand(
+                "client|getredir",
+                2,
+                client_getredir,
+                "6.0.0",
+                "O(1)",
+                "Get tracking notifications redirection client ID if any",
+            ),
+            connection_subcommand(
+                "client|caching",
+                3,
+                client_caching,
+                "6.0.0",
+                "O(1)",
+                "Refused: client tracking is not supported",
+            ),
+            Command::new("client|help", 2, client_help).flags("loading stale", "@slow @connection").about(
+                "connection",
+                "5.0.0",
+                "O(1)",
+                "Show helpful text about the different subcommands",
+            ),
+        ])];
 
 /// Defines a subcommand that affects only the current connection.
-const fn connected(
+const fn connection_subcommand(
     name: &'static str,
     arity: i32,
     parse: Parse,
@@ -138,7 +146,7 @@ const fn connected(
 }
 
 /// Defines a subcommand that requires admin rights.
-const fn administered(
+const fn admin_subcommand(
     name: &'static str,
     arity: i32,
     parse: Parse,
@@ -173,7 +181,7 @@ fn client_setinfo(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
         let shown = c_text(&what, usize::MAX);
         return Err(ErrorText([b"ERR Unrecognized option '", shown, b"'"].concat().into()));
     };
-    within(name, &text, CLIENT_NAME_BYTES_MAX)?;
+    check_length(name, &text, CLIENT_NAME_BYTES_MAX)?;
     if !printable(&text) {
         return Err(format!("ERR {name} cannot contain spaces, newlines or special characters.").into());
     }
@@ -240,7 +248,7 @@ fn kind(name: &[u8]) -> Result<ClientKind, ErrorText> {
 
 fn client_pause(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     let writes_only = match args.get(3) {
-        _ if args.len() > 4 => return Err(unfit("PAUSE")),
+        _ if args.len() > 4 => return Err(subcommand_error("PAUSE")),
         None => false,
         Some(mode) if is(mode, "all") => false,
         Some(mode) if is(mode, "write") => true,
@@ -251,7 +259,7 @@ fn client_pause(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     session(SessionCommand::ClientPause(Pause { timeout_ms, writes_only }))
 }
 
-fn unfit(name: &str) -> ErrorText {
+fn subcommand_error(name: &str) -> ErrorText {
     format!("ERR unknown subcommand or wrong number of arguments for '{name}'. Try CLIENT HELP.").into()
 }
 
@@ -326,7 +334,7 @@ fn client_unblock(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
         [] => {}
         [reason] if is(reason, "timeout") || is(reason, "error") => {}
         [_] => return Err("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR".into()),
-        _ => return Err(unfit("UNBLOCK")),
+        _ => return Err(subcommand_error("UNBLOCK")),
     }
     integer(&args[2])?;
     answer(Value::Int(0))
@@ -393,7 +401,7 @@ fn client_help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
 
 /// Validates a client name, which must fit in one field of a `CLIENT LIST` line.
 pub(super) fn client_name(name: Bytes) -> Result<Bytes, ErrorText> {
-    within("name", &name, CLIENT_NAME_BYTES_MAX)?;
+    check_length("name", &name, CLIENT_NAME_BYTES_MAX)?;
     if printable(&name) { Ok(name) } else { Err(BAD_NAME.into()) }
 }
 

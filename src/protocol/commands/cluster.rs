@@ -8,7 +8,7 @@ use crate::base::slot::{SLOTS, Slot};
 use crate::protocol::request::{ClusterOp, Request};
 use crate::protocol::resp::Args;
 use crate::protocol::resp::session::SessionCommand;
-use crate::protocol::resp::topology::ClusterAsk;
+use crate::protocol::resp::topology::ClusterQuery;
 use crate::protocol::resp::value::Value;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -16,24 +16,28 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags("", "@slow")
         .about("cluster", "3.0.0", "Depends on subcommand.", "A container for cluster commands")
         .subcommands(&[
-            told("cluster|slots", question, "Get array of Cluster slot to node mappings"),
-            told("cluster|shards", question, "Get array of cluster slots to node mappings"),
-            told("cluster|nodes", question, "Get Cluster config for the node"),
-            told("cluster|info", question, "Provides info about Redis Cluster node state"),
-            told("cluster|links", question, "Returns a list of the TCP links to and from peer nodes in the cluster"),
-            told("cluster|myid", question, "Return the node id").tips(""),
-            told("cluster|myshardid", question, "Return the node shard id").tips(""),
-            about_node("cluster|replicas", "List replica nodes of the specified master node"),
-            about_node("cluster|slaves", "List replica nodes of the specified master node"),
-            about_node("cluster|count-failure-reports", "Return the number of failure reports active for a given node"),
-            about_slot("cluster|keyslot", 3, keyslot, "Returns the hash slot of the specified key"),
-            about_slot(
+            cluster_query("cluster|slots", parse_query, "Get array of Cluster slot to node mappings"),
+            cluster_query("cluster|shards", parse_query, "Get array of cluster slots to node mappings"),
+            cluster_query("cluster|nodes", parse_query, "Get Cluster config for the node"),
+            cluster_query("cluster|info", parse_query, "Provides info about Redis Cluster node state"),
+            cluster_query(
+                "cluster|links",
+                parse_query,
+                "Returns a list of the TCP links to and from peer nodes in the cluster",
+            ),
+            cluster_query("cluster|myid", parse_query, "Return the node id").tips(""),
+            cluster_query("cluster|myshardid", parse_query, "Return the node shard id").tips(""),
+            node_query("cluster|replicas", "List replica nodes of the specified master node"),
+            node_query("cluster|slaves", "List replica nodes of the specified master node"),
+            node_query("cluster|count-failure-reports", "Return the number of failure reports active for a given node"),
+            slot_query("cluster|keyslot", 3, keyslot, "Returns the hash slot of the specified key"),
+            slot_query(
                 "cluster|countkeysinslot",
                 3,
                 count_in_slot,
                 "Return the number of local keys in the specified hash slot",
             ),
-            about_slot("cluster|getkeysinslot", 4, keys_in_slot, "Return local key names in the specified hash slot")
+            slot_query("cluster|getkeysinslot", 4, keys_in_slot, "Return local key names in the specified hash slot")
                 .tips("nondeterministic_output"),
             change("cluster|addslots", -3),
             change("cluster|addslotsrange", -4),
@@ -56,19 +60,19 @@ pub(super) const COMMANDS: &[Command] = &[
                 "Show helpful text about the different subcommands",
             ),
         ]),
-    Command::new("readonly", 1, agreed).flags("loading stale fast", "@fast @connection").about(
+    Command::new("readonly", 1, reply_ok).flags("loading stale fast", "@fast @connection").about(
         "cluster",
         "3.0.0",
         "O(1)",
         "Enables read queries for a connection to a cluster replica node",
     ),
-    Command::new("readwrite", 1, agreed).flags("loading stale fast", "@fast @connection").about(
+    Command::new("readwrite", 1, reply_ok).flags("loading stale fast", "@fast @connection").about(
         "cluster",
         "3.0.0",
         "O(1)",
         "Disables read queries for a connection to a cluster replica node",
     ),
-    Command::new("asking", 1, agreed).flags("fast", "@fast @connection").about(
+    Command::new("asking", 1, reply_ok).flags("fast", "@fast @connection").about(
         "cluster",
         "3.0.0",
         "O(1)",
@@ -77,7 +81,7 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 /// Defines a query about the whole cluster.
-const fn told(name: &'static str, parse: Parse, summary: &'static str) -> Command {
+const fn cluster_query(name: &'static str, parse: Parse, summary: &'static str) -> Command {
     Command::new(name, 2, parse)
         .flags("stale", "@slow")
         .tips("nondeterministic_output")
@@ -85,15 +89,15 @@ const fn told(name: &'static str, parse: Parse, summary: &'static str) -> Comman
 }
 
 /// Defines a query about one node.
-const fn about_node(name: &'static str, summary: &'static str) -> Command {
-    Command::new(name, 3, question)
+const fn node_query(name: &'static str, summary: &'static str) -> Command {
+    Command::new(name, 3, parse_query)
         .flags("admin stale", "@admin @slow @dangerous")
         .tips("nondeterministic_output")
         .about("cluster", "3.0.0", "O(N)", summary)
 }
 
 /// Defines a query about a slot or its keys.
-const fn about_slot(name: &'static str, arity: i32, parse: Parse, summary: &'static str) -> Command {
+const fn slot_query(name: &'static str, arity: i32, parse: Parse, summary: &'static str) -> Command {
     Command::new(name, arity, parse).flags("stale", "@slow").about("cluster", "3.0.0", "O(N)", summary)
 }
 
@@ -107,18 +111,18 @@ const fn change(name: &'static str, arity: i32) -> Command {
     )
 }
 
-fn question(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
+fn parse_query(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     let name = args[1].to_ascii_lowercase();
     let ask = match &name[..] {
-        b"slots" => ClusterAsk::Slots,
-        b"shards" => ClusterAsk::Shards,
-        b"nodes" => ClusterAsk::Nodes,
-        b"info" => ClusterAsk::Info,
-        b"links" => ClusterAsk::Links,
-        b"myid" => ClusterAsk::MyId,
-        b"myshardid" => ClusterAsk::MyShardId,
-        b"count-failure-reports" => ClusterAsk::FailureReports(take(args, 2)),
-        _ => ClusterAsk::Replicas(take(args, 2)),
+        b"slots" => ClusterQuery::Slots,
+        b"shards" => ClusterQuery::Shards,
+        b"nodes" => ClusterQuery::Nodes,
+        b"info" => ClusterQuery::Info,
+        b"links" => ClusterQuery::Links,
+        b"myid" => ClusterQuery::MyId,
+        b"myshardid" => ClusterQuery::MyShardId,
+        b"count-failure-reports" => ClusterQuery::FailureReports(take(args, 2)),
+        _ => ClusterQuery::Replicas(take(args, 2)),
     };
     session(SessionCommand::Cluster(ask))
 }
@@ -129,7 +133,7 @@ fn refused(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
 }
 
 /// Has no effect, because every node serves every key.
-fn agreed(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
+fn reply_ok(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     session(SessionCommand::Answer(Value::OK))
 }
 

@@ -8,7 +8,7 @@ use super::strings::one_with_value;
 use super::table::Command;
 use super::{Context, ErrorText, Parsed, is, one, take, wrong_arity};
 use crate::base::notify::Classes;
-use crate::base::op::{Act, Comparison, When};
+use crate::base::op::{Comparison, OpKind, When};
 use crate::protocol::resp::Args;
 
 /// Hexadecimal digits of a digest.
@@ -53,7 +53,7 @@ pub(super) fn named(arg: &[u8]) -> Option<Comparison> {
     all.into_iter().find(|(name, _)| is(arg, name)).map(|(_, comparison)| comparison)
 }
 
-/// Returns the operand's length and the value of an [`Act::SetIf`]. The value size limit applies to the operand and the
+/// Returns the operand's length and the value of an [`OpKind::SetIf`]. The value size limit applies to the operand and the
 /// new value together.
 pub(super) fn joined(operand: &Bytes, value: &Bytes, context: &Context) -> Result<(u32, Bytes), ErrorText> {
     let bytes = operand.len().saturating_add(value.len());
@@ -70,21 +70,21 @@ pub(super) fn joined(operand: &Bytes, value: &Bytes, context: &Context) -> Resul
 /// Unlike Redis, rejects an invalid condition even if the key is absent.
 fn delex(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     match args.len() {
-        2 => Ok(one(take(args, 1), Act::Delete)),
+        2 => Ok(one(take(args, 1), OpKind::Delete)),
         4 => {
             let comparison = named(&args[2]).ok_or(BAD_CONDITION)?;
-            Ok(one_with_value(args, Act::DeleteIf { comparison }, 3))
+            Ok(one_with_value(args, OpKind::DeleteIf { comparison }, 3))
         }
         _ => Err(wrong_arity("delex")),
     }
 }
 
 fn delifeq(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(one_with_value(args, Act::DeleteIf { comparison: Comparison::Equal }, 2))
+    Ok(one_with_value(args, OpKind::DeleteIf { comparison: Comparison::Equal }, 2))
 }
 
 fn digest(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(one(take(args, 1), Act::Digest))
+    Ok(one(take(args, 1), OpKind::Digest))
 }
 
 pub(crate) fn run_delete_if(tx: &mut dyn Transaction, comparison: Comparison, operand: &[u8]) -> CommandResult {

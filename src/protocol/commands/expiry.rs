@@ -1,12 +1,12 @@
 //! Commands that read or change a key's expiry time: `EXPIRE`, `TTL`, `PERSIST` and their variants.
 
-use super::deadline::{self, Form};
+use super::expiry_args::{self, ExpiryFormat};
 use super::store::{Access, CommandResult, Reply, Transaction};
 use super::table::{Command, c_text};
 use super::{Context, ErrorText, Parsed, is, one, take};
 use crate::base::hlc::UnixMs;
 use crate::base::notify::Classes;
-use crate::base::op::{Act, Deadline, ExpireWhen, absolute};
+use crate::base::op::{ExpireWhen, ExpiryTime, OpKind, absolute};
 use crate::protocol::resp::Args;
 
 pub(super) const COMMANDS: &[Command] =
@@ -51,10 +51,10 @@ pub(super) const COMMANDS: &[Command] =
             .about("generic", "2.2.0", "O(1)", "Remove the expiration from a key"),
     ];
 
-fn expire_in(args: &mut Args, context: &Context, form: Form, command: &str) -> Result<Parsed, ErrorText> {
+fn expire_in(args: &mut Args, context: &Context, form: ExpiryFormat, command: &str) -> Result<Parsed, ErrorText> {
     let when = condition(&args[3..])?;
-    let at = deadline::any(&args[2], form, command, context)?;
-    Ok(one(take(args, 1), Act::Expire { at, when }))
+    let at = expiry_args::any(&args[2], form, command, context)?;
+    Ok(one(take(args, 1), OpKind::Expire { at, when }))
 }
 
 fn condition(options: &[bytes::Bytes]) -> Result<ExpireWhen, ErrorText> {
@@ -79,42 +79,42 @@ fn condition(options: &[bytes::Bytes]) -> Result<ExpireWhen, ErrorText> {
 }
 
 fn expire(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
-    expire_in(args, context, Form::EX, "expire")
+    expire_in(args, context, ExpiryFormat::EX, "expire")
 }
 
 fn pexpire(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
-    expire_in(args, context, Form::PX, "pexpire")
+    expire_in(args, context, ExpiryFormat::PX, "pexpire")
 }
 
 fn expireat(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
-    expire_in(args, context, Form::EXAT, "expireat")
+    expire_in(args, context, ExpiryFormat::EXAT, "expireat")
 }
 
 fn pexpireat(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
-    expire_in(args, context, Form::PXAT, "pexpireat")
+    expire_in(args, context, ExpiryFormat::PXAT, "pexpireat")
 }
 
 fn ttl(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(one(take(args, 1), Act::Ttl { ms: false, absolute: false }))
+    Ok(one(take(args, 1), OpKind::Ttl { ms: false, absolute: false }))
 }
 
 fn pttl(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(one(take(args, 1), Act::Ttl { ms: true, absolute: false }))
+    Ok(one(take(args, 1), OpKind::Ttl { ms: true, absolute: false }))
 }
 
 fn expiretime(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(one(take(args, 1), Act::Ttl { ms: false, absolute: true }))
+    Ok(one(take(args, 1), OpKind::Ttl { ms: false, absolute: true }))
 }
 
 fn pexpiretime(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(one(take(args, 1), Act::Ttl { ms: true, absolute: true }))
+    Ok(one(take(args, 1), OpKind::Ttl { ms: true, absolute: true }))
 }
 
 fn persist(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(one(take(args, 1), Act::Persist))
+    Ok(one(take(args, 1), OpKind::Persist))
 }
 
-pub(crate) fn run_expire(tx: &mut dyn Transaction, at: Deadline, when: ExpireWhen) -> CommandResult {
+pub(crate) fn run_expire(tx: &mut dyn Transaction, at: ExpiryTime, when: ExpireWhen) -> CommandResult {
     let at = absolute(at, tx.now());
     let applies = tx.get(Access::Update).is_some_and(|stored| allows(when, stored.metadata.expires_at, at));
     if applies {

@@ -1,4 +1,4 @@
-//! Generic commands, which travel to the coordinator as a name and arguments in [`Act::Command`].
+//! Generic commands, which travel to the coordinator as a name and arguments in [`OpKind::Command`].
 //!
 //! The operation's value holds every argument, starting with the name, each after its length as a little-endian `u32`.
 //! The key is left empty there, because the operation already carries it.
@@ -8,7 +8,7 @@ use bytes::{Buf, BufMut, Bytes};
 use super::store::{CommandResult, Transaction};
 use super::table::{self, Command, Handler, Run, c_text};
 use super::{Context, ErrorText, MALFORMED, Parsed, take, wrong_arity};
-use crate::base::op::{Act, Op};
+use crate::base::op::{Op, OpKind};
 use crate::protocol::request::Request;
 use crate::protocol::resp::Args;
 
@@ -32,7 +32,7 @@ pub(super) fn encode(command: &Command, args: &mut Args, context: &Context) -> R
         value.put_u32_le(u32::try_from(arg.len()).map_err(|_| TOO_LARGE)?);
         value.put_slice(arg);
     }
-    let act = Act::Command { writes: command.writes() };
+    let act = OpKind::Command { writes: command.writes() };
     Ok(Parsed::Request(Request::One(Op { key, act, value: value.into() })))
 }
 

@@ -2,10 +2,10 @@
 
 use super::store::{Access, CommandResult, Reply, Transaction};
 use super::table::Command;
-use super::{Context, ErrorText, Parsed, SYNTAX, integer, is, one, take, within};
+use super::{Context, ErrorText, Parsed, SYNTAX, check_length, integer, is, one, take};
 use crate::base::limits::PATTERN_BYTES_MAX;
 use crate::base::notify::Classes;
-use crate::base::op::{Act, Op};
+use crate::base::op::{Op, OpKind};
 use crate::protocol::request::{ClusterOp, Gather, Request};
 use crate::protocol::resp::{Args, number};
 
@@ -54,7 +54,7 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 /// Builds one operation per key. The reply is the sum of their results.
-fn counted(args: &mut Args, act: Act) -> Parsed {
+fn sum_over_keys(args: &mut Args, act: OpKind) -> Parsed {
     if args.len() == 2 {
         return one(take(args, 1), act);
     }
@@ -63,27 +63,27 @@ fn counted(args: &mut Args, act: Act) -> Parsed {
 }
 
 fn del(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(counted(args, Act::Delete))
+    Ok(sum_over_keys(args, OpKind::Delete))
 }
 
 fn unlink(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(counted(args, Act::Delete))
+    Ok(sum_over_keys(args, OpKind::Delete))
 }
 
 fn exists(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(counted(args, Act::Exists))
+    Ok(sum_over_keys(args, OpKind::Exists))
 }
 
 fn touch(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(counted(args, Act::Touch))
+    Ok(sum_over_keys(args, OpKind::Touch))
 }
 
 fn key_type(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(one(take(args, 1), Act::Type))
+    Ok(one(take(args, 1), OpKind::Type))
 }
 
 fn keys_matching(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    within("pattern", &args[1], PATTERN_BYTES_MAX)?;
+    check_length("pattern", &args[1], PATTERN_BYTES_MAX)?;
     Ok(Parsed::Request(Request::Cluster(ClusterOp::Keys { pattern: take(args, 1) })))
 }
 
@@ -96,12 +96,12 @@ fn scan(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
             return Err(SYNTAX.into());
         }
         if is(&args[at], "count") {
-            let asked = integer(&args[at + 1])?;
-            count = u64::try_from(asked).ok().filter(|count| *count > 0).ok_or(SYNTAX)?;
+            let requested = integer(&args[at + 1])?;
+            count = u64::try_from(requested).ok().filter(|count| *count > 0).ok_or(SYNTAX)?;
         } else if is(&args[at], "match") {
-            within("pattern", &args[at + 1], PATTERN_BYTES_MAX)?;
-            let asked = take(args, at + 1);
-            pattern = (asked != "*").then_some(asked);
+            check_length("pattern", &args[at + 1], PATTERN_BYTES_MAX)?;
+            let requested = take(args, at + 1);
+            pattern = (requested != "*").then_some(requested);
         } else if is(&args[at], "type") {
             nothing = !is(&args[at + 1], "string");
         } else if is(&args[at], "from") && is(&args[at + 1], "replicas") {

@@ -11,7 +11,7 @@ use super::resp::{Args, session::SessionCommand, transaction::TransactionCommand
 use crate::base::hlc::UnixMs;
 use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::number::{self, NOT_AN_INTEGER};
-use crate::base::op::{Act, Expiry, Op, SetAnswer, When};
+use crate::base::op::{Expiry, Op, OpKind, SetReply, When};
 use crate::protocol::request::Request;
 
 mod acl;
@@ -21,10 +21,10 @@ mod client;
 mod cluster;
 pub(crate) mod conditions;
 mod connection;
-mod deadline;
 #[cfg(feature = "sim")]
 mod example;
 pub(crate) mod expiry;
+mod expiry_args;
 mod float;
 pub(crate) mod generic;
 pub mod introspect;
@@ -120,10 +120,10 @@ pub fn parse(args: &mut Args, context: &Context) -> Result<(&'static Command, Pa
         // Fast path for `GET` and for `SET` without options.
         match ([a | 0x20, b | 0x20, c | 0x20], args.len()) {
             ([b'g', b'e', b't'], 2) if args[1].len() <= KEY_BYTES_MAX => {
-                return Ok((&COMMANDS[strings::GET], one(take(args, 1), Act::Get)));
+                return Ok((&COMMANDS[strings::GET], one(take(args, 1), OpKind::Get)));
             }
             ([b's', b'e', b't'], 3) if args[1].len() <= KEY_BYTES_MAX => {
-                let act = strings::set(Expiry::Clear, When::Always, SetAnswer::Done);
+                let act = strings::set(Expiry::Clear, When::Always, SetReply::Done);
                 let op = Op { key: take(args, 1), act, value: take(args, 2) };
                 return Ok((&COMMANDS[strings::SET], Parsed::Request(Request::One(op))));
             }
@@ -178,7 +178,7 @@ fn container(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
 }
 
 /// Bounds the length of a name or pattern, because the cost of each comparison grows with it.
-fn within(what: &str, text: &[u8], bytes_max: usize) -> Result<(), ErrorText> {
+fn check_length(what: &str, text: &[u8], bytes_max: usize) -> Result<(), ErrorText> {
     if text.len() <= bytes_max {
         return Ok(());
     }
@@ -199,7 +199,7 @@ fn answer(value: Value) -> Result<Parsed, ErrorText> {
     session(SessionCommand::Answer(value))
 }
 
-fn one(key: Bytes, act: Act) -> Parsed {
+fn one(key: Bytes, act: OpKind) -> Parsed {
     Parsed::Request(Request::One(Op::new(key, act)))
 }
 

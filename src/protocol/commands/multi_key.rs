@@ -4,7 +4,7 @@ use super::connection::database;
 use super::table::Command;
 use super::{Context, ErrorText, Parsed, SYNTAX, integer, is, take};
 use crate::base::op::BitOp;
-use crate::protocol::request::{LcsAsk, LcsWant, Request, Several};
+use crate::protocol::request::{LcsOptions, LcsOutput, MultiKeyCommand, Request};
 use crate::protocol::resp::Args;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -39,8 +39,8 @@ pub(super) const COMMANDS: &[Command] = &[
         .about("bitmap", "2.6.0", "O(N)", "Perform bitwise operations between strings"),
 ];
 
-fn several(several: Several) -> Result<Parsed, ErrorText> {
-    Ok(Parsed::Request(Request::Several(Box::new(several))))
+fn multi_key(multi_key: MultiKeyCommand) -> Result<Parsed, ErrorText> {
+    Ok(Parsed::Request(Request::Several(Box::new(multi_key))))
 }
 
 fn copy(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
@@ -59,15 +59,15 @@ fn copy(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     if args[1] == args[2] {
         return Err("ERR source and destination objects are the same".into());
     }
-    several(Several::Copy { from: take(args, 1), to: take(args, 2), replace })
+    multi_key(MultiKeyCommand::Copy { from: take(args, 1), to: take(args, 2), replace })
 }
 
 fn rename(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    several(Several::Rename { from: take(args, 1), to: take(args, 2), if_absent: false })
+    multi_key(MultiKeyCommand::Rename { from: take(args, 1), to: take(args, 2), if_absent: false })
 }
 
 fn renamenx(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    several(Several::Rename { from: take(args, 1), to: take(args, 2), if_absent: true })
+    multi_key(MultiKeyCommand::Rename { from: take(args, 1), to: take(args, 2), if_absent: true })
 }
 
 fn bitop(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
@@ -77,7 +77,7 @@ fn bitop(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
         return Err("ERR BITOP NOT must be called with a single source key.".into());
     }
     let to = take(args, 2);
-    several(Several::BitOp { how, to, from: args.drain(3..).collect() })
+    multi_key(MultiKeyCommand::BitOp { how, to, from: args.drain(3..).collect() })
 }
 
 fn lcs(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
@@ -100,10 +100,10 @@ fn lcs(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
     }
     let want = match (idx, len) {
         (true, true) => return Err("ERR If you want both the length and indexes, please just use IDX.".into()),
-        (true, false) => LcsWant::Matches { shortest, with_length },
-        (false, true) => LcsWant::Length,
-        (false, false) => LcsWant::Text,
+        (true, false) => LcsOutput::Matches { shortest, with_length },
+        (false, true) => LcsOutput::Length,
+        (false, false) => LcsOutput::Text,
     };
-    let ask = LcsAsk { want, table_bytes_max: context.value_bytes_max };
-    several(Several::Lcs { keys: [take(args, 1), take(args, 2)], ask })
+    let ask = LcsOptions { want, table_bytes_max: context.value_bytes_max };
+    multi_key(MultiKeyCommand::Lcs { keys: [take(args, 1), take(args, 2)], ask })
 }

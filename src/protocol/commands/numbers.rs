@@ -6,7 +6,7 @@ use super::strings::one_with_value;
 use super::table::Command;
 use super::{Context, ErrorText, Parsed, integer, one, take};
 use crate::base::notify::Classes;
-use crate::base::op::Act;
+use crate::base::op::OpKind;
 use crate::protocol::resp::{Args, number};
 
 const OVERFLOW: &str = "ERR increment or decrement would overflow";
@@ -37,28 +37,28 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 fn incr(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(one(take(args, 1), Act::Incr { by: 1 }))
+    Ok(one(take(args, 1), OpKind::Incr { by: 1 }))
 }
 
 fn decr(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(one(take(args, 1), Act::Incr { by: -1 }))
+    Ok(one(take(args, 1), OpKind::Incr { by: -1 }))
 }
 
 fn incrby(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     let by = integer(&args[2])?;
-    Ok(one(take(args, 1), Act::Incr { by }))
+    Ok(one(take(args, 1), OpKind::Incr { by }))
 }
 
 fn decrby(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     let by = integer(&args[2])?.checked_neg().ok_or("ERR decrement would overflow")?;
-    Ok(one(take(args, 1), Act::Incr { by }))
+    Ok(one(take(args, 1), OpKind::Incr { by }))
 }
 
 fn incrbyfloat(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     // Forward the text, because the addition is more precise than `f64`. Infinity is rejected at execution, because the
     // error for a non-numeric value takes precedence.
     number::float(&args[2]).ok_or(NOT_A_FLOAT)?;
-    Ok(one_with_value(args, Act::IncrFloat, 2))
+    Ok(one_with_value(args, OpKind::IncrFloat, 2))
 }
 
 pub(crate) fn run_incr(tx: &mut dyn Transaction, by: i64) -> CommandResult {

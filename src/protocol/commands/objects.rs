@@ -1,11 +1,11 @@
 //! Commands that inspect or serialize a value: `OBJECT`, `MEMORY`, `DUMP` and `RESTORE`.
 
-use super::deadline::{self, Form};
+use super::expiry_args::{self, ExpiryFormat};
 use super::store::{Access, CommandResult, Reply, Transaction};
 use super::table::Command;
 use super::{Context, ErrorText, Parsed, SYNTAX, container, integer, introspect, is, one, take};
 use crate::base::eviction::Eviction;
-use crate::base::op::{Act, Aspect, Expiry, Op, SetAnswer, When};
+use crate::base::op::{Aspect, Expiry, Op, OpKind, SetReply, When};
 use crate::protocol::dump;
 use crate::protocol::request::Request;
 use crate::protocol::resp::Args;
@@ -123,7 +123,7 @@ pub(super) const COMMANDS: &[Command] =
     ];
 
 fn aspect(args: &mut Args, key: usize, aspect: Aspect) -> Result<Parsed, ErrorText> {
-    Ok(one(take(args, key), Act::Describe { aspect }))
+    Ok(one(take(args, key), OpKind::Describe { aspect }))
 }
 
 fn dump_key(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
@@ -133,14 +133,14 @@ fn dump_key(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
 /// Unlike Redis, validates the TTL and payload before it looks up the key. `IDLETIME` and `FREQ` are validated and
 /// ignored.
 fn restore(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
-    let (mut replaces, mut form, mut idle, mut frequency) = (false, Form::PX, false, false);
+    let (mut replaces, mut form, mut idle, mut frequency) = (false, ExpiryFormat::PX, false, false);
     let mut at = 4;
     while let Some(option) = args.get(at) {
         let more = at + 1 < args.len();
         if is(option, "replace") {
             replaces = true;
         } else if is(option, "absttl") {
-            form = Form::PXAT;
+            form = ExpiryFormat::PXAT;
         } else if is(option, "idletime") && more && !frequency {
             at += 1;
             idle = integer(&args[at]).and_then(|idle| if idle < 0 { Err(BAD_IDLE_TIME.into()) } else { Ok(true) })?;
@@ -156,11 +156,11 @@ fn restore(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
     let expiry = match integer(&args[2])? {
         ..0 => return Err(BAD_TTL.into()),
         0 => Expiry::Clear,
-        _ => Expiry::Until(deadline::any(&args[2], form, "restore", context)?),
+        _ => Expiry::Until(expiry_args::any(&args[2], form, "restore", context)?),
     };
     let (value, flags) = dump::unpack(&args[3]).ok_or(BAD_PAYLOAD)?;
-    let (when, answer) = if replaces { (When::Always, SetAnswer::Done) } else { (When::Absent, SetAnswer::Restored) };
-    let act = Act::Set { expiry, when, answer, flags };
+    let (when, answer) = if replaces { (When::Always, SetReply::Done) } else { (When::Absent, SetReply::Restored) };
+    let act = OpKind::Set { expiry, when, answer, flags };
     Ok(Parsed::Request(Request::One(Op { key: take(args, 1), act, value })))
 }
 
@@ -258,7 +258,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::base::op::Deadline;
+    use crate::base::op::ExpiryTime;
     use crate::protocol::commands::parse;
 
     fn parsed(args: &[&[u8]]) -> Result<Parsed, Bytes> {
@@ -311,7 +311,7 @@ mod tests {
             ("MEMORY USAGE k", Aspect::MemoryBytes),
             ("MEMORY USAGE k SAMPLES 0 samples 5", Aspect::MemoryBytes),
         ] {
-            let op = Op::new(Bytes::from_static(b"k"), Act::Describe { aspect });
+            let op = Op::new(Bytes::from_static(b"k"), OpKind::Describe { aspect });
             assert_eq!(words(line), Ok(Parsed::Request(Request::One(op))), "{line}");
         }
     }
@@ -324,14 +324,14 @@ mod tests {
             args.extend(options.split(' ').filter(|option| !option.is_empty()).map(str::as_bytes));
             parsed(&args)
         };
-        let (absent, always) = ((When::Absent, SetAnswer::Restored), (When::Always, SetAnswer::Done));
+        let (absent, always) = ((When::Absent, SetReply::Restored), (When::Always, SetReply::Done));
         for (ttl, options, expiry, (when, answer)) in [
             ("0", "", Expiry::Clear, absent),
             ("0", "ABSTTL REPLACE IDLETIME 5", Expiry::Clear, always),
-            ("500", "", Expiry::Until(Deadline::In(500)), absent),
-            ("500", "absttl freq 255", Expiry::Until(Deadline::At(500)), absent),
+            ("500", "", Expiry::Until(ExpiryTime::In(500)), absent),
+            ("500", "absttl freq 255", Expiry::Until(ExpiryTime::At(500)), absent),
         ] {
-            let act = Act::Set { expiry, when, answer, flags: 9 };
+            let act = OpKind::Set { expiry, when, answer, flags: 9 };
             let op = Op { key: Bytes::from_static(b"k"), act, value: Bytes::from_static(b"value") };
             assert_eq!(restored(ttl, options), Ok(Parsed::Request(Request::One(op))), "{ttl} {options}");
         }

@@ -3,7 +3,7 @@
 use super::table::{Command, Parse};
 use super::{Context, ErrorText, Parsed, answer, container, integer, introspect, session};
 use crate::protocol::resp::session::SessionCommand;
-use crate::protocol::resp::slowlog::{SLOWLOG_SHOWN_DEFAULT, SlowAsk};
+use crate::protocol::resp::slowlog::{SLOWLOG_SHOWN_DEFAULT, SlowLogCommand};
 use crate::protocol::resp::value::Value;
 use crate::protocol::resp::{Args, number};
 
@@ -94,15 +94,15 @@ fn slowlog_get(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
             return Err(text.into());
         }
     };
-    session(SessionCommand::SlowLog(SlowAsk::Entries(count)))
+    session(SessionCommand::SlowLog(SlowLogCommand::Entries(count)))
 }
 
 fn slowlog_len(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    session(SessionCommand::SlowLog(SlowAsk::Len))
+    session(SessionCommand::SlowLog(SlowLogCommand::Len))
 }
 
 fn slowlog_reset(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    session(SessionCommand::SlowLog(SlowAsk::Reset))
+    session(SessionCommand::SlowLog(SlowLogCommand::Reset))
 }
 
 /// Latency events are not sampled, so the list is empty.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::table::{Command, Parse, c_text};
-use super::{Context, ErrorText, Parsed, answer, container, introspect, take, within};
+use super::{Context, ErrorText, Parsed, answer, check_length, container, introspect, take};
 use crate::base::channel::Kind;
 use crate::base::limits::{CHANNEL_BYTES_MAX, PATTERN_BYTES_MAX, SUBSCRIPTIONS_BYTES_MAX, SUBSCRIPTIONS_MAX};
 use crate::protocol::resp::Args;
@@ -127,7 +127,7 @@ fn bounded(kind: Kind, name: &[u8]) -> Result<(), ErrorText> {
         Kind::Channel | Kind::Shard => ("channel", CHANNEL_BYTES_MAX),
         Kind::Pattern => ("pattern", PATTERN_BYTES_MAX),
     };
-    within(what, name, bytes_max)?;
+    check_length(what, name, bytes_max)?;
     Ok(())
 }
 

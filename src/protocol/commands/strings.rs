@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::conditions::{self, Condition};
-use super::deadline::{self, Form};
 use super::expiry::change_expiry;
+use super::expiry_args::{self, ExpiryFormat};
 use super::store::{Access, CommandResult, Metadata, NewValue, Reply, Transaction};
 use super::table::Command;
 use super::{Context, ErrorText, MALFORMED, Parsed, SYNTAX, integer, is, one, take, wrong_arity};
 use crate::base::limits::LARGE_VALUE_BYTES;
 use crate::base::notify::Classes;
-use crate::base::op::{Act, Comparison, Expiry, Op, SetAnswer, When, absolute};
+use crate::base::op::{Comparison, Expiry, Op, OpKind, SetReply, When, absolute};
 use crate::base::reply::TOO_LONG;
 use crate::protocol::request::{Gather, Request};
 use crate::protocol::resp::Args;
@@ -105,16 +105,16 @@ pub(super) const COMMANDS: &[Command] =
             .about("string", "2.2.0", "O(1)", "Overwrite part of a string at key starting at the specified offset"),
     ];
 
-pub(super) fn set(expiry: Expiry, when: When, answer: SetAnswer) -> Act {
-    Act::Set { expiry, when, answer, flags: 0 }
+pub(super) fn set(expiry: Expiry, when: When, answer: SetReply) -> OpKind {
+    OpKind::Set { expiry, when, answer, flags: 0 }
 }
 
-pub(super) fn one_with_value(args: &mut Args, act: Act, value: usize) -> Parsed {
+pub(super) fn one_with_value(args: &mut Args, act: OpKind, value: usize) -> Parsed {
     Parsed::Request(Request::One(Op { key: take(args, 1), act, value: take(args, value) }))
 }
 
 fn get(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(one(take(args, 1), Act::Get))
+    Ok(one(take(args, 1), OpKind::Get))
 }
 
 /// Options of `SET` and `GETEX`, which share a grammar in Redis.
@@ -126,7 +126,7 @@ struct Options {
     old: bool,
     keep: bool,
     persist: bool,
-    deadline: Option<(Form, usize)>,
+    deadline: Option<(ExpiryFormat, usize)>,
 }
 
 impl Options {
@@ -169,8 +169,13 @@ impl Options {
     }
 
     /// Parses an expiry option, unless it conflicts with an earlier option.
-    fn form(&self, arg: &[u8]) -> Option<Form> {
-        let named = [("ex", Form::EX), ("px", Form::PX), ("exat", Form::EXAT), ("pxat", Form::PXAT)];
+    fn form(&self, arg: &[u8]) -> Option<ExpiryFormat> {
+        let named = [
+            ("ex", ExpiryFormat::EX),
+            ("px", ExpiryFormat::PX),
+            ("exat", ExpiryFormat::EXAT),
+            ("pxat", ExpiryFormat::PXAT),
+        ];
         let (_, form) = named.into_iter().find(|(name, _)| is(arg, name))?;
         let free = !self.keep && !self.persist && self.deadline.is_none_or(|(earlier, _)| earlier == form);
         free.then_some(form)
@@ -179,7 +184,7 @@ impl Options {
     /// Returns the requested expiry change, or `otherwise` if there is no expiry option.
     fn expiry(&self, args: &Args, command: &str, context: &Context, otherwise: Expiry) -> Result<Expiry, ErrorText> {
         match self.deadline {
-            Some((form, index)) => Ok(Expiry::Until(deadline::positive(&args[index], form, command, context)?)),
+            Some((form, index)) => Ok(Expiry::Until(expiry_args::positive(&args[index], form, command, context)?)),
             None if self.keep => Ok(Expiry::Keep),
             None if self.persist => Ok(Expiry::Clear),
             None => Ok(otherwise),
@@ -190,50 +195,50 @@ impl Options {
 fn set_with_options(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
     let options = Options::parse(args, 3, true)?;
     let expiry = options.expiry(args, "set", context, Expiry::Clear)?;
-    let answer = if options.old { SetAnswer::Old } else { SetAnswer::Done };
+    let answer = if options.old { SetReply::Old } else { SetReply::Done };
     if let Some((comparison, operand)) = options.comparison {
         let (operand_bytes, value) = conditions::joined(&args[operand], &args[2], context)?;
-        let act = Act::SetIf { expiry, comparison, answer, operand_bytes };
+        let act = OpKind::SetIf { expiry, comparison, answer, operand_bytes };
         return Ok(Parsed::Request(Request::One(Op { key: take(args, 1), act, value })));
     }
     Ok(one_with_value(args, set(expiry, options.when.unwrap_or(When::Always), answer), 2))
 }
 
 fn setnx(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(one_with_value(args, set(Expiry::Clear, When::Absent, SetAnswer::Flag), 2))
+    Ok(one_with_value(args, set(Expiry::Clear, When::Absent, SetReply::Flag), 2))
 }
 
 fn setex(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
-    let until = deadline::positive(&args[2], Form::EX, "setex", context)?;
-    Ok(one_with_value(args, set(Expiry::Until(until), When::Always, SetAnswer::Done), 3))
+    let until = expiry_args::positive(&args[2], ExpiryFormat::EX, "setex", context)?;
+    Ok(one_with_value(args, set(Expiry::Until(until), When::Always, SetReply::Done), 3))
 }
 
 fn psetex(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
-    let until = deadline::positive(&args[2], Form::PX, "psetex", context)?;
-    Ok(one_with_value(args, set(Expiry::Until(until), When::Always, SetAnswer::Done), 3))
+    let until = expiry_args::positive(&args[2], ExpiryFormat::PX, "psetex", context)?;
+    Ok(one_with_value(args, set(Expiry::Until(until), When::Always, SetReply::Done), 3))
 }
 
 fn getset(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(one_with_value(args, set(Expiry::Clear, When::Always, SetAnswer::Old), 2))
+    Ok(one_with_value(args, set(Expiry::Clear, When::Always, SetReply::Old), 2))
 }
 
 fn getdel(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(one(take(args, 1), Act::GetDel))
+    Ok(one(take(args, 1), OpKind::GetDel))
 }
 
 /// Unlike Redis, rejects an invalid expiry time even if the key is absent.
 fn getex(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
     let options = Options::parse(args, 2, false)?;
     let expiry = options.expiry(args, "getex", context, Expiry::Keep)?;
-    Ok(one(take(args, 1), Act::GetEx { expiry }))
+    Ok(one(take(args, 1), OpKind::GetEx { expiry }))
 }
 
 fn mget(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    let ops = args.drain(1..).map(|key| Op::new(key, Act::Get)).collect();
+    let ops = args.drain(1..).map(|key| Op::new(key, OpKind::Get)).collect();
     Ok(Parsed::Request(Request::Many(Gather::Array, ops)))
 }
 
-fn pairs(args: &mut Args, act: Act) -> Vec<Op> {
+fn pairs(args: &mut Args, act: OpKind) -> Vec<Op> {
     let mut rest = args.drain(1..);
     let mut ops = Vec::with_capacity(rest.len() / 2);
     while let (Some(key), Some(value)) = (rest.next(), rest.next()) {
@@ -246,7 +251,7 @@ fn mset(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     if args.len().is_multiple_of(2) {
         return Err(wrong_arity("mset"));
     }
-    let ops = pairs(args, set(Expiry::Clear, When::Always, SetAnswer::Done));
+    let ops = pairs(args, set(Expiry::Clear, When::Always, SetReply::Done));
     Ok(Parsed::Request(Request::Many(Gather::AllOk, ops)))
 }
 
@@ -255,7 +260,7 @@ fn msetnx(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     if args.len().is_multiple_of(2) {
         return Err(wrong_arity("msetnx"));
     }
-    let mut ops = pairs(args, set(Expiry::Clear, When::Absent, SetAnswer::Flag));
+    let mut ops = pairs(args, set(Expiry::Clear, When::Absent, SetReply::Flag));
     let last: BTreeMap<_, _> = ops.iter().enumerate().map(|(index, op)| (op.key.clone(), index)).collect();
     let mut index = 0;
     ops.retain(|op| {
@@ -266,16 +271,16 @@ fn msetnx(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
 }
 
 fn append(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(one_with_value(args, Act::Append, 2))
+    Ok(one_with_value(args, OpKind::Append, 2))
 }
 
 fn strlen(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(one(take(args, 1), Act::Strlen))
+    Ok(one(take(args, 1), OpKind::Strlen))
 }
 
 fn getrange(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     let (start, end) = (integer(&args[2])?, integer(&args[3])?);
-    Ok(one(take(args, 1), Act::GetRange { start, end }))
+    Ok(one(take(args, 1), OpKind::GetRange { start, end }))
 }
 
 fn substr(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
@@ -288,14 +293,14 @@ fn setrange(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
     if len > 0 && offset.saturating_add(len) > context.value_bytes_max as u64 {
         return Err(TOO_LONG.into());
     }
-    Ok(one_with_value(args, Act::SetRange { offset }, 3))
+    Ok(one_with_value(args, OpKind::SetRange { offset }, 3))
 }
 
 /// The options of `SET` and of the commands that are built on it.
 #[derive(Clone, Copy)]
 pub(crate) struct Set {
     pub(crate) expiry: Expiry,
-    pub(crate) answer: SetAnswer,
+    pub(crate) answer: SetReply,
     pub(crate) flags: u32,
 }
 
@@ -318,15 +323,15 @@ pub(crate) fn run_set_if(
 
 fn set_value(tx: &mut dyn Transaction, set: Set, condition: Condition<'_>, value: NewValue<'_>) -> CommandResult {
     let now = tx.now();
-    let stored = tx.get(if set.answer == SetAnswer::Old { Access::Inspect } else { Access::Update });
+    let stored = tx.get(if set.answer == SetReply::Old { Access::Inspect } else { Access::Update });
     let existed = stored.is_some();
     let holds = condition.holds(stored.map(|stored| stored.value))?;
     let reply = match set.answer {
-        SetAnswer::Done | SetAnswer::Restored if holds => Reply::Ok,
-        SetAnswer::Done => Reply::Null,
-        SetAnswer::Restored => return Err(BUSY_KEY.into()),
-        SetAnswer::Flag | SetAnswer::Copied | SetAnswer::Moved => Reply::Int(holds.into()),
-        SetAnswer::Old => stored.map_or(Reply::Null, |stored| stored.to_reply()),
+        SetReply::Done | SetReply::Restored if holds => Reply::Ok,
+        SetReply::Done => Reply::Null,
+        SetReply::Restored => return Err(BUSY_KEY.into()),
+        SetReply::Flag | SetReply::Copied | SetReply::Moved => Reply::Int(holds.into()),
+        SetReply::Old => stored.map_or(Reply::Null, |stored| stored.to_reply()),
     };
     if holds {
         let expires_at = match set.expiry {
@@ -346,12 +351,12 @@ fn set_value(tx: &mut dyn Transaction, set: Set, condition: Condition<'_>, value
 
 fn notify_set(tx: &mut dyn Transaction, set: Set, existed: bool, expired: bool) {
     let (class, event) = match set.answer {
-        SetAnswer::Restored if expired && existed => return tx.notify(Classes::GENERIC, "del"),
-        SetAnswer::Restored if expired => return,
-        SetAnswer::Restored => (Classes::GENERIC, "restore"),
-        SetAnswer::Copied => (Classes::GENERIC, "copy_to"),
-        SetAnswer::Moved => (Classes::GENERIC, "rename_to"),
-        SetAnswer::Done | SetAnswer::Flag | SetAnswer::Old => (Classes::STRING, "set"),
+        SetReply::Restored if expired && existed => return tx.notify(Classes::GENERIC, "del"),
+        SetReply::Restored if expired => return,
+        SetReply::Restored => (Classes::GENERIC, "restore"),
+        SetReply::Copied => (Classes::GENERIC, "copy_to"),
+        SetReply::Moved => (Classes::GENERIC, "rename_to"),
+        SetReply::Done | SetReply::Flag | SetReply::Old => (Classes::STRING, "set"),
     };
     // In Redis, `RESTORE`, `COPY` and `RENAME` delete the destination first, so it is always new.
     if !existed || class != Classes::STRING {

@@ -176,7 +176,7 @@ impl Command {
     }
 
     /// Returns true if the audit log records the command: admin commands and flushes.
-    pub fn is_noted(&self) -> bool {
+    pub fn is_audited(&self) -> bool {
         self.is_for_admins() || matches!(self.name, "flushall" | "flushdb")
     }
 
@@ -317,6 +317,15 @@ pub(super) fn unknown_command(args: &Args) -> Bytes {
 pub(super) fn c_text(text: &[u8], bytes_max: usize) -> &[u8] {
     let end = text.len().min(bytes_max);
     &text[..memchr::memchr(0, &text[..end]).unwrap_or(end)]
+}
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+impl Command {
+    #[deprecated(note = "renamed to `is_audited`")]
+    pub fn is_noted(&self) -> bool {
+        Self::is_audited(self)
+    }
 }
 
 #[cfg(test)]

@@ -6,9 +6,9 @@ use proptest::prelude::*;
 use super::*;
 use crate::base::level::Level;
 use crate::base::limits::VALUE_BYTES_MAX;
-use crate::base::op::{BitOp, Comparison, Deadline, ExpireWhen};
+use crate::base::op::{BitOp, Comparison, ExpireWhen, ExpiryTime};
 use crate::base::reply::Wire;
-use crate::protocol::request::{ClusterOp, Gather, LcsAsk, LcsWant, Several};
+use crate::protocol::request::{ClusterOp, Gather, LcsOptions, LcsOutput, MultiKeyCommand};
 use crate::protocol::resp::control::{ClientFilter, ClientKind};
 use crate::protocol::resp::inline;
 use crate::protocol::resp::session::Hello;
@@ -44,11 +44,11 @@ fn answer(line: &str, wire: Wire) -> String {
     String::from_utf8(out).unwrap()
 }
 
-fn op(key: &str, act: Act) -> Op {
+fn op(key: &str, act: OpKind) -> Op {
     Op::new(key.to_owned().into(), act)
 }
 
-fn op_with(key: &str, act: Act, value: &str) -> Op {
+fn op_with(key: &str, act: OpKind, value: &str) -> Op {
     Op { key: key.to_owned().into(), act, value: value.to_owned().into() }
 }
 
@@ -195,18 +195,20 @@ fn parses_multi_key_commands() {
         Request::Several(several) => *several,
         other => panic!("{line}: {other:?}"),
     };
-    let copy = |replace| Several::Copy { from: "a".into(), to: "b".into(), replace };
+    let copy = |replace| MultiKeyCommand::Copy { from: "a".into(), to: "b".into(), replace };
     assert_eq!(several("COPY a b"), copy(false));
     assert_eq!(several("copy a b DB 0 replace REPLACE"), copy(true));
-    let rename = |if_absent| Several::Rename { from: "a".into(), to: "a".into(), if_absent };
+    let rename = |if_absent| MultiKeyCommand::Rename { from: "a".into(), to: "a".into(), if_absent };
     assert_eq!((several("RENAME a a"), several("RENAMENX a a")), (rename(false), rename(true)));
     let from = vec!["a".into(), "b".into()];
-    assert_eq!(several("BITOP xor d a b"), Several::BitOp { how: BitOp::Xor, to: "d".into(), from });
-    let lcs =
-        |want| Several::Lcs { keys: ["a".into(), "b".into()], ask: LcsAsk { want, table_bytes_max: VALUE_BYTES_MAX } };
-    assert_eq!(several("LCS a b"), lcs(LcsWant::Text));
-    assert_eq!(several("LCS a b MINMATCHLEN 4 LEN WITHMATCHLEN"), lcs(LcsWant::Length));
-    let matches = |shortest, with_length| lcs(LcsWant::Matches { shortest, with_length });
+    assert_eq!(several("BITOP xor d a b"), MultiKeyCommand::BitOp { how: BitOp::Xor, to: "d".into(), from });
+    let lcs = |want| MultiKeyCommand::Lcs {
+        keys: ["a".into(), "b".into()],
+        ask: LcsOptions { want, table_bytes_max: VALUE_BYTES_MAX },
+    };
+    assert_eq!(several("LCS a b"), lcs(LcsOutput::Text));
+    assert_eq!(several("LCS a b MINMATCHLEN 4 LEN WITHMATCHLEN"), lcs(LcsOutput::Length));
+    let matches = |shortest, with_length| lcs(LcsOutput::Matches { shortest, with_length });
     assert_eq!(several("LCS a b idx MINMATCHLEN -4"), matches(0, false));
     assert_eq!(several("LCS a b minmatchlen 4 withmatchlen IDX"), matches(4, true));
     expect_errors(&[
@@ -284,14 +286,14 @@ fn an_unknown_command_shows_a_bounded_part_of_its_arguments() {
 fn every_option_of_set_is_understood() {
     let until = |deadline| Expiry::Until(deadline);
     for (options, expiry, when, answer) in [
-        ("", Expiry::Clear, When::Always, SetAnswer::Done),
-        ("EX 10", until(Deadline::In(10_000)), When::Always, SetAnswer::Done),
-        ("px 10 nx", until(Deadline::In(10)), When::Absent, SetAnswer::Done),
-        ("EXAT 10 XX", until(Deadline::At(10_000)), When::Present, SetAnswer::Done),
-        ("PXAT 9223372036854775807", until(Deadline::At(i64::MAX)), When::Always, SetAnswer::Done),
-        ("KEEPTTL GET", Expiry::Keep, When::Always, SetAnswer::Old),
-        ("NX GET", Expiry::Clear, When::Absent, SetAnswer::Old),
-        ("EX 10 EX 20 NX NX", until(Deadline::In(20_000)), When::Absent, SetAnswer::Done),
+        ("", Expiry::Clear, When::Always, SetReply::Done),
+        ("EX 10", until(ExpiryTime::In(10_000)), When::Always, SetReply::Done),
+        ("px 10 nx", until(ExpiryTime::In(10)), When::Absent, SetReply::Done),
+        ("EXAT 10 XX", until(ExpiryTime::At(10_000)), When::Present, SetReply::Done),
+        ("PXAT 9223372036854775807", until(ExpiryTime::At(i64::MAX)), When::Always, SetReply::Done),
+        ("KEEPTTL GET", Expiry::Keep, When::Always, SetReply::Old),
+        ("NX GET", Expiry::Clear, When::Absent, SetReply::Old),
+        ("EX 10 EX 20 NX NX", until(ExpiryTime::In(20_000)), When::Absent, SetReply::Done),
     ] {
         let expected = Request::One(op_with("k", strings::set(expiry, when, answer), "v"));
         assert_eq!(request(&format!("SET k v {options}")), expected, "{options}");
@@ -302,13 +304,13 @@ fn every_option_of_set_is_understood() {
 fn operand_precedes_value() {
     use Comparison::{Differs, DigestEqual, Equal};
     for (line, expiry, comparison, answer, value) in [
-        ("SET k new IFEQ old", Expiry::Clear, Equal, SetAnswer::Done, "oldnew"),
-        ("SET k new GET KEEPTTL ifne old", Expiry::Keep, Differs, SetAnswer::Old, "oldnew"),
-        ("SET k new IFDEQ foo IFDEQ bar", Expiry::Clear, DigestEqual, SetAnswer::Done, "barnew"),
-        ("SET k new IFEQ IFEQ PX 5", Expiry::Until(Deadline::In(5)), Equal, SetAnswer::Done, "IFEQnew"),
+        ("SET k new IFEQ old", Expiry::Clear, Equal, SetReply::Done, "oldnew"),
+        ("SET k new GET KEEPTTL ifne old", Expiry::Keep, Differs, SetReply::Old, "oldnew"),
+        ("SET k new IFDEQ foo IFDEQ bar", Expiry::Clear, DigestEqual, SetReply::Done, "barnew"),
+        ("SET k new IFEQ IFEQ PX 5", Expiry::Until(ExpiryTime::In(5)), Equal, SetReply::Done, "IFEQnew"),
     ] {
         let operand_bytes = value.len() as u32 - 3;
-        let act = Act::SetIf { expiry, comparison, answer, operand_bytes };
+        let act = OpKind::SetIf { expiry, comparison, answer, operand_bytes };
         assert_eq!(request(line), Request::One(op_with("k", act, value)), "{line}");
     }
     let mut args: Args = ["SET", "k", "five5", "IFEQ", "six666"].into_iter().map(Bytes::from).collect();
@@ -319,44 +321,44 @@ fn operand_precedes_value() {
 #[test]
 fn commands_on_one_key_become_one_operation() {
     let set = strings::set;
-    let ttl = |ms, absolute| Act::Ttl { ms, absolute };
+    let ttl = |ms, absolute| OpKind::Ttl { ms, absolute };
     for (line, expected) in [
-        ("GET k", op("k", Act::Get)),
-        ("get k", op("k", Act::Get)),
-        ("SETNX k v", op_with("k", set(Expiry::Clear, When::Absent, SetAnswer::Flag), "v")),
-        ("SETEX k 2 v", op_with("k", set(Expiry::Until(Deadline::In(2_000)), When::Always, SetAnswer::Done), "v")),
-        ("PSETEX k 2 v", op_with("k", set(Expiry::Until(Deadline::In(2)), When::Always, SetAnswer::Done), "v")),
-        ("GETSET k v", op_with("k", set(Expiry::Clear, When::Always, SetAnswer::Old), "v")),
-        ("GETDEL k", op("k", Act::GetDel)),
-        ("GETEX k", op("k", Act::GetEx { expiry: Expiry::Keep })),
-        ("GETEX k PERSIST", op("k", Act::GetEx { expiry: Expiry::Clear })),
-        ("GETEX k PXAT 5", op("k", Act::GetEx { expiry: Expiry::Until(Deadline::At(5)) })),
-        ("DEL k", op("k", Act::Delete)),
-        ("DELEX k", op("k", Act::Delete)),
-        ("DELEX k ifdne x", op_with("k", Act::DeleteIf { comparison: Comparison::DigestDiffers }, "x")),
-        ("DELIFEQ k x", op_with("k", Act::DeleteIf { comparison: Comparison::Equal }, "x")),
-        ("DIGEST k", op("k", Act::Digest)),
-        ("UNLINK k", op("k", Act::Delete)),
-        ("EXISTS k", op("k", Act::Exists)),
-        ("TOUCH k", op("k", Act::Touch)),
-        ("TYPE k", op("k", Act::Type)),
-        ("INCR k", op("k", Act::Incr { by: 1 })),
-        ("DECR k", op("k", Act::Incr { by: -1 })),
-        ("INCRBY k -5", op("k", Act::Incr { by: -5 })),
-        ("DECRBY k 5", op("k", Act::Incr { by: -5 })),
-        ("INCRBYFLOAT k 1.5e3", op_with("k", Act::IncrFloat, "1.5e3")),
-        ("INCRBYFLOAT k -inf", op_with("k", Act::IncrFloat, "-inf")),
-        ("APPEND k v", op_with("k", Act::Append, "v")),
-        ("STRLEN k", op("k", Act::Strlen)),
-        ("GETRANGE k 0 -1", op("k", Act::GetRange { start: 0, end: -1 })),
-        ("SUBSTR k 0 -1", op("k", Act::GetRange { start: 0, end: -1 })),
-        ("SETRANGE k 536870912 ''", op("k", Act::SetRange { offset: 536_870_912 })),
-        ("SETRANGE k 3 v", op_with("k", Act::SetRange { offset: 3 }, "v")),
+        ("GET k", op("k", OpKind::Get)),
+        ("get k", op("k", OpKind::Get)),
+        ("SETNX k v", op_with("k", set(Expiry::Clear, When::Absent, SetReply::Flag), "v")),
+        ("SETEX k 2 v", op_with("k", set(Expiry::Until(ExpiryTime::In(2_000)), When::Always, SetReply::Done), "v")),
+        ("PSETEX k 2 v", op_with("k", set(Expiry::Until(ExpiryTime::In(2)), When::Always, SetReply::Done), "v")),
+        ("GETSET k v", op_with("k", set(Expiry::Clear, When::Always, SetReply::Old), "v")),
+        ("GETDEL k", op("k", OpKind::GetDel)),
+        ("GETEX k", op("k", OpKind::GetEx { expiry: Expiry::Keep })),
+        ("GETEX k PERSIST", op("k", OpKind::GetEx { expiry: Expiry::Clear })),
+        ("GETEX k PXAT 5", op("k", OpKind::GetEx { expiry: Expiry::Until(ExpiryTime::At(5)) })),
+        ("DEL k", op("k", OpKind::Delete)),
+        ("DELEX k", op("k", OpKind::Delete)),
+        ("DELEX k ifdne x", op_with("k", OpKind::DeleteIf { comparison: Comparison::DigestDiffers }, "x")),
+        ("DELIFEQ k x", op_with("k", OpKind::DeleteIf { comparison: Comparison::Equal }, "x")),
+        ("DIGEST k", op("k", OpKind::Digest)),
+        ("UNLINK k", op("k", OpKind::Delete)),
+        ("EXISTS k", op("k", OpKind::Exists)),
+        ("TOUCH k", op("k", OpKind::Touch)),
+        ("TYPE k", op("k", OpKind::Type)),
+        ("INCR k", op("k", OpKind::Incr { by: 1 })),
+        ("DECR k", op("k", OpKind::Incr { by: -1 })),
+        ("INCRBY k -5", op("k", OpKind::Incr { by: -5 })),
+        ("DECRBY k 5", op("k", OpKind::Incr { by: -5 })),
+        ("INCRBYFLOAT k 1.5e3", op_with("k", OpKind::IncrFloat, "1.5e3")),
+        ("INCRBYFLOAT k -inf", op_with("k", OpKind::IncrFloat, "-inf")),
+        ("APPEND k v", op_with("k", OpKind::Append, "v")),
+        ("STRLEN k", op("k", OpKind::Strlen)),
+        ("GETRANGE k 0 -1", op("k", OpKind::GetRange { start: 0, end: -1 })),
+        ("SUBSTR k 0 -1", op("k", OpKind::GetRange { start: 0, end: -1 })),
+        ("SETRANGE k 536870912 ''", op("k", OpKind::SetRange { offset: 536_870_912 })),
+        ("SETRANGE k 3 v", op_with("k", OpKind::SetRange { offset: 3 }, "v")),
         ("TTL k", op("k", ttl(false, false))),
         ("PTTL k", op("k", ttl(true, false))),
         ("EXPIRETIME k", op("k", ttl(false, true))),
         ("PEXPIRETIME k", op("k", ttl(true, true))),
-        ("PERSIST k", op("k", Act::Persist)),
+        ("PERSIST k", op("k", OpKind::Persist)),
     ] {
         assert_eq!(request(line), Request::One(expected), "{line}");
     }
@@ -366,24 +368,24 @@ fn commands_on_one_key_become_one_operation() {
 fn deadlines_of_expire_may_lie_in_the_past_and_carry_conditions() {
     let none = ExpireWhen::default();
     for (line, at, when) in [
-        ("EXPIRE k 5", Deadline::In(5_000), none),
-        ("PEXPIRE k -5 NX", Deadline::In(-5), ExpireWhen { no_deadline: true, ..none }),
-        ("EXPIREAT k 5 xx gt", Deadline::At(5_000), ExpireWhen { deadline: true, later: true, ..none }),
-        ("PEXPIREAT k 9223372036854775807 LT", Deadline::At(i64::MAX), ExpireWhen { earlier: true, ..none }),
+        ("EXPIRE k 5", ExpiryTime::In(5_000), none),
+        ("PEXPIRE k -5 NX", ExpiryTime::In(-5), ExpireWhen { no_deadline: true, ..none }),
+        ("EXPIREAT k 5 xx gt", ExpiryTime::At(5_000), ExpireWhen { deadline: true, later: true, ..none }),
+        ("PEXPIREAT k 9223372036854775807 LT", ExpiryTime::At(i64::MAX), ExpireWhen { earlier: true, ..none }),
     ] {
-        assert_eq!(request(line), Request::One(op("k", Act::Expire { at, when })), "{line}");
+        assert_eq!(request(line), Request::One(op("k", OpKind::Expire { at, when })), "{line}");
     }
 }
 
 #[test]
 fn multi_key_commands_specify_reply_aggregation() {
     let set = |key, when, answer, value| op_with(key, strings::set(Expiry::Clear, when, answer), value);
-    let done = |key, value| set(key, When::Always, SetAnswer::Done, value);
-    let flag = |key, value| set(key, When::Absent, SetAnswer::Flag, value);
+    let done = |key, value| set(key, When::Always, SetReply::Done, value);
+    let flag = |key, value| set(key, When::Absent, SetReply::Flag, value);
     for (line, gather, ops) in [
-        ("DEL a b", Gather::Sum, vec![op("a", Act::Delete), op("b", Act::Delete)]),
-        ("EXISTS a a", Gather::Sum, vec![op("a", Act::Exists), op("a", Act::Exists)]),
-        ("MGET a", Gather::Array, vec![op("a", Act::Get)]),
+        ("DEL a b", Gather::Sum, vec![op("a", OpKind::Delete), op("b", OpKind::Delete)]),
+        ("EXISTS a a", Gather::Sum, vec![op("a", OpKind::Exists), op("a", OpKind::Exists)]),
+        ("MGET a", Gather::Array, vec![op("a", OpKind::Get)]),
         ("MSET a 1 b 2", Gather::AllOk, vec![done("a", "1"), done("b", "2")]),
         ("MSETNX a 1 b 2", Gather::SetAllIfAbsent, vec![flag("a", "1"), flag("b", "2")]),
         ("MSETNX a 1 b 2 a 3", Gather::SetAllIfAbsent, vec![flag("b", "2"), flag("a", "3")]),

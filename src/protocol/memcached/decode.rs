@@ -3,13 +3,15 @@
 use bytes::{Buf, Bytes, BytesMut};
 use smallvec::SmallVec;
 
-use super::dress::Dress;
+use super::encode::ReplyFormat;
 use super::text::{Context, parse};
-use super::{Asked, BAD_FORMAT, Command, Draft, LINE_BYTES_MAX, LINE_BYTES_MIN, MANY_KEYS_BYTES_MAX, Parsed, Store};
+use super::{
+    Action, BAD_FORMAT, Command, LINE_BYTES_MAX, LINE_BYTES_MIN, MANY_KEYS_BYTES_MAX, Parsed, PendingStore, Store,
+};
 use crate::base::hlc::UnixMs;
-use crate::base::item::TERMS_BYTES_MAX;
+use crate::base::item::OPTIONS_BYTES_MAX;
 use crate::base::limits::LARGE_VALUE_BYTES;
-use crate::base::op::{Act, Op, SetAnswer};
+use crate::base::op::{Op, OpKind, SetReply};
 
 #[cfg(test)]
 mod tests;
@@ -23,7 +25,7 @@ enum State {
     /// Waiting for the line end. `searched` bytes have been scanned.
     Line { searched: usize },
     /// Waiting for the data block.
-    Data(Box<Draft>),
+    Data(Box<PendingStore>),
     /// Discarding this many data bytes of a rejected command.
     Swallow(usize),
     /// No more is read.
@@ -61,7 +63,7 @@ impl Decoder {
         while ops < ops_max {
             let Some(command) = self.next(buf, context) else { return false };
             ops += command.ops();
-            let ends = matches!(command.asked, Asked::Quit | Asked::HangUp);
+            let ends = matches!(command.asked, Action::Quit | Action::HangUp);
             commands.push(command);
             if ends {
                 self.state = State::Closed;
@@ -96,7 +98,7 @@ impl Decoder {
                 State::Line { searched } => {
                     let Some(line) = take_line(buf, searched) else {
                         if is_too_long(buf) {
-                            return Some(Command { name: "memcached_unknown", asked: Asked::HangUp });
+                            return Some(Command { name: "memcached_unknown", asked: Action::HangUp });
                         }
                         self.state = State::Line { searched: buf.len() };
                         return None;
@@ -140,16 +142,16 @@ fn is_too_long(buf: &[u8]) -> bool {
 }
 
 /// Builds a storage command once its data has arrived.
-fn complete(draft: Draft, buf: &mut BytesMut) -> Command {
-    let Draft { name, key, bytes, store, dress } = draft;
+fn complete(draft: PendingStore, buf: &mut BytesMut) -> Command {
+    let PendingStore { name, key, bytes, store, format } = draft;
     let data = buf.split_to(bytes + 2);
     if !data.ends_with(b"\r\n") {
-        let quiet = matches!(dress, Dress::Stored { quiet: true });
+        let quiet = matches!(format, ReplyFormat::Stored { quiet: true });
         return Command::refuse(name, "CLIENT_ERROR bad data chunk", quiet);
     }
     let (act, value) = match store {
         Store::Plain(when, expiry, flags) => {
-            let act = Act::Set { expiry, when, answer: SetAnswer::Done, flags };
+            let act = OpKind::Set { expiry, when, answer: SetReply::Done, flags };
             // The store retains large values without copying, so copy here to avoid pinning the read buffer.
             let value = if bytes < LARGE_VALUE_BYTES {
                 data.freeze().slice(..bytes)
@@ -158,12 +160,12 @@ fn complete(draft: Draft, buf: &mut BytesMut) -> Command {
             };
             (act, value)
         }
-        Store::Item(act, terms) => {
-            let mut value = Vec::with_capacity(bytes + TERMS_BYTES_MAX);
+        Store::Item(act, options) => {
+            let mut value = Vec::with_capacity(bytes + OPTIONS_BYTES_MAX);
             value.extend_from_slice(&data[..bytes]);
-            terms.append_to(&mut value);
-            (Act::Item(act), value.into())
+            options.append_to(&mut value);
+            (OpKind::Item(act), value.into())
         }
     };
-    Command { name, asked: Asked::Keys(SmallVec::from_buf([Op { key, act, value }]), dress) }
+    Command { name, asked: Action::Keys(SmallVec::from_buf([Op { key, act, value }]), format) }
 }

@@ -6,15 +6,15 @@ use std::num::NonZeroU64;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use super::dress::{Dress, Left, Meta, MetaKind, Shown};
+use super::encode::{Meta, MetaKind, RemainingTtl, ReplyFormat, ReturnFlag};
 use super::number::{i32_of, u32_of, u64_of};
 use super::text::{Context, data_bytes, malformed, too_large};
 use super::{
-    Asked, BAD_FORMAT, Command, Draft, KEY_BYTES_MAX, Parsed, RELATIVE_SECONDS_MAX, Store, expiry, fits,
+    Action, BAD_FORMAT, Command, KEY_BYTES_MAX, Parsed, PendingStore, RELATIVE_SECONDS_MAX, Store, expiry, fits,
     value_bytes_max,
 };
-use crate::base::item::{ItemAct, ItemTerms, Mode, Only};
-use crate::base::op::{Act, Deadline, Expiry, Op, When};
+use crate::base::item::{ItemOpKind, ItemOptions, Mode, Precondition};
+use crate::base::op::{Expiry, ExpiryTime, Op, OpKind, When};
 use crate::protocol::base64;
 
 /// Maximum tokens per command.
@@ -44,7 +44,7 @@ struct Flags {
     ttl: Option<i32>,
     vivify: Option<i32>,
     /// TTL of a newly created item: the last of `T` and `N`.
-    made: Option<i32>,
+    create_ttl: Option<i32>,
     recache: Option<i32>,
     recache_last: bool,
     only: Option<u64>,
@@ -53,7 +53,7 @@ struct Flags {
     initial: u64,
     long_opaque: bool,
     wants_cas: bool,
-    shown: SmallVec<[Shown; 4]>,
+    shown: SmallVec<[ReturnFlag; 4]>,
 }
 
 /// Parses a meta command. `words` must include the command name.
@@ -64,7 +64,7 @@ pub(super) fn parse(line: &Bytes, words: &[&[u8]], which: u8, context: Context) 
         b'd' => ("memcached_md", MetaKind::Delete),
         b'a' => ("memcached_ma", MetaKind::Count),
         b'e' => return Parsed::Whole(debug(line, words)),
-        _ => return Parsed::Whole(Command::say("memcached_mn", "MN")),
+        _ => return Parsed::Whole(Command::reply("memcached_mn", "MN")),
     };
     let first_flag = if kind == MetaKind::Set { 3 } else { 2 };
     if words.len() < first_flag || !are_flags(&words[first_flag..]) {
@@ -120,7 +120,7 @@ fn flags(line: &Bytes, words: &[&[u8]], first: usize, context: Context) -> Resul
         let done = match letter {
             b'b' => {
                 flags.binary = true;
-                let decoded = base64::decode_what_is(words[1]).map(|decoded| key = decoded.into());
+                let decoded = base64::decode_lenient(words[1]).map(|decoded| key = decoded.into());
                 decoded.ok_or("CLIENT_ERROR error decoding key")
             }
             b'N' | b'T' | b'R' => i32_of(rest).map(|seconds| flags.time(letter, seconds)).ok_or(BAD_TOKEN),
@@ -147,8 +147,8 @@ impl Flags {
     /// `N`, `T` and `R`.
     fn time(&mut self, letter: u8, seconds: i32) {
         match letter {
-            b'N' => (self.vivify, self.made) = (Some(seconds), Some(seconds)),
-            b'T' => (self.ttl, self.made) = (Some(seconds), Some(seconds)),
+            b'N' => (self.vivify, self.create_ttl) = (Some(seconds), Some(seconds)),
+            b'T' => (self.ttl, self.create_ttl) = (Some(seconds), Some(seconds)),
             _ => (self.recache, self.recache_last) = (Some(seconds), self.ttl.is_some()),
         }
     }
@@ -157,23 +157,23 @@ impl Flags {
     fn letter(&mut self, letter: u8, word: Bytes, context: Context) -> Result<Result<(), &'static str>, &'static str> {
         let mut show = |shown| self.shown.push(shown);
         match letter {
-            b'k' => show(Shown::Key),
-            b's' => show(Shown::Size),
-            b't' => show(Shown::Ttl {
-                present: self.ttl.map(|seconds| left(seconds, context)),
+            b'k' => show(ReturnFlag::Key),
+            b's' => show(ReturnFlag::Size),
+            b't' => show(ReturnFlag::Ttl {
+                present: self.ttl.map(|seconds| remaining_ttl(seconds, context)),
                 // A new item has no expiry unless `T` or `N` came first.
-                made: self.made.map_or(Left::Never, |seconds| left(seconds, context)),
+                made: self.create_ttl.map_or(RemainingTtl::Never, |seconds| remaining_ttl(seconds, context)),
             }),
-            b'f' => show(Shown::Flags),
-            b'l' => show(Shown::Access),
-            b'h' => show(Shown::Hit),
+            b'f' => show(ReturnFlag::Flags),
+            b'l' => show(ReturnFlag::Access),
+            b'h' => show(ReturnFlag::Hit),
             b'c' => {
-                show(Shown::Cas);
+                show(ReturnFlag::Cas);
                 self.wants_cas = true;
             }
             b'O' => {
                 self.long_opaque = word.len() > OPAQUE_BYTES_MAX;
-                show(Shown::Opaque(word));
+                show(ReturnFlag::Opaque(word));
             }
             b'v' => self.value = true,
             b'q' => self.quiet = true,
@@ -194,8 +194,8 @@ impl Flags {
         self.cas.and_then(NonZeroU64::new)
     }
 
-    fn dress(self, kind: MetaKind, key: &Bytes, len: usize) -> Dress {
-        Dress::Meta(Box::new(Meta {
+    fn format(self, kind: MetaKind, key: &Bytes, len: usize) -> ReplyFormat {
+        ReplyFormat::Meta(Box::new(Meta {
             kind,
             key: if self.binary { base64::encode(key).into() } else { key.clone() },
             binary: self.binary,
@@ -209,43 +209,43 @@ impl Flags {
 }
 
 /// Converts an exptime to a remaining TTL.
-fn left(seconds: i32, context: Context) -> Left {
+fn remaining_ttl(seconds: i32, context: Context) -> RemainingTtl {
     match i64::from(seconds) {
-        0 => Left::Never,
-        ..0 => Left::Seconds(0),
-        seconds @ 1..=RELATIVE_SECONDS_MAX => Left::Seconds(seconds as u64),
-        seconds => Left::Seconds(u64::try_from(seconds - context.now_s).unwrap_or(0)),
+        0 => RemainingTtl::Never,
+        ..0 => RemainingTtl::Seconds(0),
+        seconds @ 1..=RELATIVE_SECONDS_MAX => RemainingTtl::Seconds(seconds as u64),
+        seconds => RemainingTtl::Seconds(u64::try_from(seconds - context.now_s).unwrap_or(0)),
     }
 }
 
-fn one(name: &'static str, op: Op, dress: Dress) -> Command {
-    Command { name, asked: Asked::Keys(SmallVec::from_buf([op]), dress) }
+fn one(name: &'static str, op: Op, format: ReplyFormat) -> Command {
+    Command { name, asked: Action::Keys(SmallVec::from_buf([op]), format) }
 }
 
 fn get(key: Bytes, flags: Flags) -> Command {
     let recache = flags.recache.and_then(|seconds| match expiry(seconds) {
-        Expiry::Until(deadline) if deadline != Deadline::At(0) => Some(deadline),
+        Expiry::Until(deadline) if deadline != ExpiryTime::At(0) => Some(deadline),
         _ => None,
     });
-    let terms = ItemTerms {
+    let options = ItemOptions {
         expiry: flags.expiry(),
         cas: flags.own_cas(),
-        vivify: flags.vivify.and(flags.made).map(expiry),
+        vivify: flags.vivify.and(flags.create_ttl).map(expiry),
         recache,
         recache_last: flags.recache_last,
         unseen: flags.unseen,
         bare: !flags.value,
-        ..ItemTerms::default()
+        ..ItemOptions::default()
     };
-    let value = if terms == ItemTerms::default() {
+    let value = if options == ItemOptions::default() {
         Bytes::new()
-    } else if terms == (ItemTerms { bare: true, ..ItemTerms::default() }) {
+    } else if options == (ItemOptions { bare: true, ..ItemOptions::default() }) {
         Bytes::from_static(BARE)
     } else {
-        terms.alone()
+        options.alone()
     };
-    let dress = flags.dress(MetaKind::Get, &key, 0);
-    one("memcached_mg", Op { key, act: Act::Item(ItemAct::Fetch), value }, dress)
+    let format = flags.format(MetaKind::Get, &key, 0);
+    one("memcached_mg", Op { key, act: OpKind::Item(ItemOpKind::Fetch), value }, format)
 }
 
 fn set((key, flags, bytes): (Bytes, Flags, usize), context: Context) -> Result<Parsed, &'static str> {
@@ -268,45 +268,45 @@ fn set((key, flags, bytes): (Bytes, Flags, usize), context: Context) -> Result<P
     let is_plain = flags.only.is_none() && flags.cas.is_none() && !flags.wants_cas;
     let joins = matches!(mode, Mode::Append | Mode::Prepend);
     let bytes_max = if joins { value_bytes_max(context.item_bytes_max, key.len(), 0) } else { 0 };
-    let terms = || ItemTerms {
+    let options = || ItemOptions {
         mode,
         expiry: expiry_of(flags.ttl),
         flags: flags.client_flags,
-        only: flags.only.map(Only::Cas),
+        only: flags.only.map(Precondition::Cas),
         cas: flags.own_cas(),
         stale: flags.stale,
         vivify: flags.vivify.map(expiry),
         bytes_max: u32::try_from(bytes_max).unwrap_or(u32::MAX),
-        ..ItemTerms::default()
+        ..ItemOptions::default()
     };
     let store = match mode {
         Mode::Set if is_plain => Store::Plain(When::Always, expiry_of(flags.ttl), flags.client_flags),
         Mode::Add if is_plain => Store::Plain(When::Absent, expiry_of(flags.ttl), flags.client_flags),
         Mode::Replace if is_plain => Store::Plain(When::Present, expiry_of(flags.ttl), flags.client_flags),
-        Mode::Set if flags.only.is_none() => Store::Item(ItemAct::Put, Box::new(terms())),
-        _ => Store::Item(ItemAct::Store, Box::new(terms())),
+        Mode::Set if flags.only.is_none() => Store::Item(ItemOpKind::Put, Box::new(options())),
+        _ => Store::Item(ItemOpKind::Store, Box::new(options())),
     };
-    let dress = flags.dress(MetaKind::Set, &key, bytes);
-    Ok(Parsed::Data(Box::new(Draft { name, key, bytes, store, dress })))
+    let format = flags.format(MetaKind::Set, &key, bytes);
+    Ok(Parsed::Data(Box::new(PendingStore { name, key, bytes, store, format })))
 }
 
 fn delete(key: Bytes, flags: Flags) -> Command {
     let shown = key.clone();
     let op = if flags.only.is_none() && !flags.stale && !flags.strip {
-        Op::new(key, Act::Delete)
+        Op::new(key, OpKind::Delete)
     } else {
-        let terms = ItemTerms {
+        let options = ItemOptions {
             expiry: flags.expiry(),
             flags: flags.client_flags,
-            only: flags.only.map(Only::Cas),
+            only: flags.only.map(Precondition::Cas),
             cas: flags.own_cas(),
             stale: flags.stale,
             strip: flags.strip,
-            ..ItemTerms::default()
+            ..ItemOptions::default()
         };
-        Op { key, act: Act::Item(ItemAct::Remove), value: terms.alone() }
+        Op { key, act: OpKind::Item(ItemOpKind::Remove), value: options.alone() }
     };
-    one("memcached_md", op, flags.dress(MetaKind::Delete, &shown, 0))
+    one("memcached_md", op, flags.format(MetaKind::Delete, &shown, 0))
 }
 
 fn count(key: Bytes, flags: Flags) -> Result<Command, &'static str> {
@@ -318,18 +318,18 @@ fn count(key: Bytes, flags: Flags) -> Result<Command, &'static str> {
     if flags.long_opaque {
         return Err(LONG_OPAQUE);
     }
-    let terms = ItemTerms {
+    let options = ItemOptions {
         expiry: flags.expiry(),
-        only: flags.only.map(Only::Cas),
+        only: flags.only.map(Precondition::Cas),
         cas: flags.own_cas(),
-        vivify: flags.vivify.and(flags.made).map(expiry),
+        vivify: flags.vivify.and(flags.create_ttl).map(expiry),
         delta: flags.delta.unwrap_or(1),
         initial: flags.initial,
         down,
-        ..ItemTerms::default()
+        ..ItemOptions::default()
     };
-    let dress = flags.dress(MetaKind::Count, &key, 0);
-    Ok(one("memcached_ma", Op { key, act: Act::Item(ItemAct::Count), value: terms.alone() }, dress))
+    let format = flags.format(MetaKind::Count, &key, 0);
+    Ok(one("memcached_ma", Op { key, act: OpKind::Item(ItemOpKind::Count), value: options.alone() }, format))
 }
 
 /// Parses `me`. As in memcached 1.6.45, `b` takes effect only if another token follows it.
@@ -341,9 +341,9 @@ fn debug(line: &Bytes, words: &[&[u8]]) -> Command {
     }
     let shown = line.slice_ref(text);
     let is_binary = words.len() >= 4 && words[2] == b"b";
-    let key = if is_binary { base64::decode_what_is(text).map(Bytes::from) } else { Some(shown.clone()) };
+    let key = if is_binary { base64::decode_lenient(text).map(Bytes::from) } else { Some(shown.clone()) };
     let Some(key) = key else { return malformed(name) };
     let shown = if is_binary { base64::encode(&key).into() } else { shown };
-    let dress = Dress::Debug { shown, key_len: key.len() as u32 };
-    one(name, Op::new(key, Act::Item(ItemAct::Peek)), dress)
+    let format = ReplyFormat::Debug { shown, key_len: key.len() as u32 };
+    one(name, Op::new(key, OpKind::Item(ItemOpKind::Peek)), format)
 }

@@ -9,21 +9,21 @@ use smallvec::SmallVec;
 use crate::base::op::{Expiry, Op};
 
 pub mod decode;
-pub mod dress;
+pub mod encode;
 pub mod login;
 mod meta;
 mod number;
 pub mod stats;
 mod text;
 
-use dress::Dress;
+use encode::ReplyFormat;
 
 /// The emulated memcached version. Clients use it to detect features.
 pub const MEMCACHED_VERSION: &str = "1.6.45";
 /// Longest key.
 const KEY_BYTES_MAX: usize = 250;
 /// Memcached's per-item overhead, which counts towards the size limit: header, CAS unique and key terminator.
-const ITEM_BYTES_BESIDES: usize = 48 + 8 + 1;
+const ITEM_OVERHEAD_BYTES: usize = 48 + 8 + 1;
 /// Additional overhead for non-zero flags.
 const FLAGS_BYTES: usize = 4;
 /// Largest relative exptime. Larger values are Unix timestamps.
@@ -47,14 +47,14 @@ pub struct Command {
     /// The command's name in statistics.
     pub name: &'static str,
     /// The requested action.
-    pub asked: Asked,
+    pub asked: Action,
 }
 
 /// The action that a command requests.
 #[derive(Debug)]
-pub enum Asked {
+pub enum Action {
     /// Key operations and their reply format.
-    Keys(SmallVec<[Op; 1]>, Dress),
+    Keys(SmallVec<[Op; 1]>, ReplyFormat),
     /// An immediate reply, omitted if empty. The flag is true for an error.
     Say(Cow<'static, str>, bool),
     /// Deletes all keys after a delay.
@@ -73,35 +73,35 @@ pub enum Asked {
 }
 
 impl Command {
-    fn say(name: &'static str, line: &'static str) -> Self {
-        Self { name, asked: Asked::Say(Cow::Borrowed(line), false) }
+    fn reply(name: &'static str, line: &'static str) -> Self {
+        Self { name, asked: Action::Say(Cow::Borrowed(line), false) }
     }
 
     fn refuse(name: &'static str, line: &'static str, quiet: bool) -> Self {
-        Self { name, asked: Asked::Say(Cow::Borrowed(if quiet { "" } else { line }), true) }
+        Self { name, asked: Action::Say(Cow::Borrowed(if quiet { "" } else { line }), true) }
     }
 
     /// Whether it may change keys.
     pub fn writes(&self) -> bool {
         match &self.asked {
-            Asked::Keys(ops, _) => ops.iter().any(|op| op.act.writes()),
-            Asked::Flush { .. } => true,
-            Asked::Say(..) | Asked::Stats(_) | Asked::Quit | Asked::HangUp => false,
+            Action::Keys(ops, _) => ops.iter().any(|op| op.act.writes()),
+            Action::Flush { .. } => true,
+            Action::Say(..) | Action::Stats(_) | Action::Quit | Action::HangUp => false,
         }
     }
 
     /// Whether its data is refused for its length.
     pub fn is_too_large(&self) -> bool {
         match &self.asked {
-            Asked::Keys(_, Dress::Line { line, .. }) => *line == TOO_LARGE,
-            Asked::Say(line, _) => line == TOO_LARGE,
+            Action::Keys(_, ReplyFormat::Line { line, .. }) => *line == TOO_LARGE,
+            Action::Say(line, _) => line == TOO_LARGE,
             _ => false,
         }
     }
 
     /// Returns the number of operations. Every command counts as at least one.
     pub fn ops(&self) -> usize {
-        if let Asked::Keys(ops, _) = &self.asked { ops.len().max(1) } else { 1 }
+        if let Action::Keys(ops, _) = &self.asked { ops.len().max(1) } else { 1 }
     }
 }
 
@@ -111,39 +111,39 @@ enum Parsed {
     /// A command.
     Whole(Command),
     /// A command whose data follows.
-    Data(Box<Draft>),
+    Data(Box<PendingStore>),
     /// A rejected command and the number of data bytes to discard.
     Swallow(Command, usize),
 }
 
 /// A storing command that waits for its data.
 #[derive(Debug)]
-struct Draft {
+struct PendingStore {
     name: &'static str,
     key: Bytes,
     /// Length of the data without its line end.
     bytes: usize,
     store: Store,
-    dress: Dress,
+    format: ReplyFormat,
 }
 
-/// How a [`Draft`] stores.
+/// How a [`PendingStore`] stores.
 #[derive(Debug)]
 enum Store {
     /// With the same operation as Redis `SET`.
     Plain(crate::base::op::When, Expiry, u32),
     /// With an item operation.
-    Item(crate::base::item::ItemAct, Box<crate::base::item::ItemTerms>),
+    Item(crate::base::item::ItemOpKind, Box<crate::base::item::ItemOptions>),
 }
 
 /// Converts a memcached exptime to an expiry.
 fn expiry(seconds: i32) -> Expiry {
-    use crate::base::op::Deadline;
+    use crate::base::op::ExpiryTime;
     match i64::from(seconds) {
         0 => Expiry::Clear,
-        ..0 => Expiry::Until(Deadline::At(0)),
-        1..=RELATIVE_SECONDS_MAX => Expiry::Until(Deadline::In(i64::from(seconds) * 1_000)),
-        _ => Expiry::Until(Deadline::At(i64::from(seconds) * 1_000)),
+        ..0 => Expiry::Until(ExpiryTime::At(0)),
+        1..=RELATIVE_SECONDS_MAX => Expiry::Until(ExpiryTime::In(i64::from(seconds) * 1_000)),
+        _ => Expiry::Until(ExpiryTime::At(i64::from(seconds) * 1_000)),
     }
 }
 
@@ -154,24 +154,29 @@ fn fits(item_bytes_max: usize, key: usize, value: usize, flags: u32) -> bool {
 
 /// The longest value of an item under a key of this length.
 fn value_bytes_max(item_bytes_max: usize, key: usize, flags: u32) -> usize {
-    let besides = ITEM_BYTES_BESIDES + key + 2 + if flags == 0 { 0 } else { FLAGS_BYTES };
-    item_bytes_max.saturating_sub(besides)
+    let overhead = ITEM_OVERHEAD_BYTES + key + 2 + if flags == 0 { 0 } else { FLAGS_BYTES };
+    item_bytes_max.saturating_sub(overhead)
 }
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::{Action as Asked, encode as dress};
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::op::Deadline;
+    use crate::base::op::ExpiryTime;
 
     #[test]
     fn times_are_relative_up_to_thirty_days() {
         for (seconds, expected) in [
             (0, Expiry::Clear),
-            (-1, Expiry::Until(Deadline::At(0))),
-            (i32::MIN, Expiry::Until(Deadline::At(0))),
-            (1, Expiry::Until(Deadline::In(1_000))),
-            (2_592_000, Expiry::Until(Deadline::In(2_592_000_000))),
-            (2_592_001, Expiry::Until(Deadline::At(2_592_001_000))),
+            (-1, Expiry::Until(ExpiryTime::At(0))),
+            (i32::MIN, Expiry::Until(ExpiryTime::At(0))),
+            (1, Expiry::Until(ExpiryTime::In(1_000))),
+            (2_592_000, Expiry::Until(ExpiryTime::In(2_592_000_000))),
+            (2_592_001, Expiry::Until(ExpiryTime::At(2_592_001_000))),
         ] {
             assert_eq!(expiry(seconds), expected);
         }

@@ -1,7 +1,7 @@
 //! Parses and renders `stats`, using memcached's names for the statistics that apply to Trellis.
 
 use super::number::u32_of;
-use super::{Asked, BAD_FORMAT, Command, MEMCACHED_VERSION};
+use super::{Action, BAD_FORMAT, Command, MEMCACHED_VERSION};
 
 /// A group of statistics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,7 +90,7 @@ impl Stats {
         let refuse = |line| Command::refuse(name, line, false);
         // As in memcached, these names may be abbreviated, and the first match wins.
         const NAMES: [&[u8]; 6] = [b"reset", b"detail", b"settings", b"cachedump", b"conns", b"extstore"];
-        let Some(word) = words.first() else { return Command { name, asked: Asked::Stats(Self::General) } };
+        let Some(word) = words.first() else { return Command { name, asked: Action::Stats(Self::General) } };
         let stats = match NAMES.into_iter().find(|name| name.starts_with(word)).unwrap_or(*word) {
             b"settings" => Self::Settings,
             b"items" | b"slabs" | b"extstore" => Self::Nothing,
@@ -98,12 +98,12 @@ impl Stats {
                 Some(word) if b"on".starts_with(word) => {
                     return refuse("CLIENT_ERROR detailed stats are not kept here");
                 }
-                Some(word) if b"off".starts_with(word) => return Command::say(name, "OK"),
+                Some(word) if b"off".starts_with(word) => return Command::reply(name, "OK"),
                 Some(word) if b"dump".starts_with(word) => Self::Nothing,
                 _ => return refuse("CLIENT_ERROR usage: stats detail on|off|dump"),
             },
             b"sizes" => {
-                return Command { name, asked: Asked::Say("STAT sizes_status disabled\r\nEND".into(), false) };
+                return Command { name, asked: Action::Say("STAT sizes_status disabled\r\nEND".into(), false) };
             }
             b"reset" => return refuse("CLIENT_ERROR counters are shared with monitoring and not reset"),
             b"cachedump" => {
@@ -115,7 +115,7 @@ impl Stats {
             }
             _ => return refuse("ERROR"),
         };
-        Command { name, asked: Asked::Stats(stats) }
+        Command { name, asked: Action::Stats(stats) }
     }
 
     /// Renders the reply.

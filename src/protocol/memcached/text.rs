@@ -4,15 +4,15 @@
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use super::dress::Dress;
+use super::encode::ReplyFormat;
 use super::number::{i32_of, loose_i32, loose_u32, u32_of, u64_of};
 use super::stats::Stats;
 use super::{
-    Asked, BAD_FORMAT, Command, Draft, KEY_BYTES_MAX, MEMCACHED_VERSION, Parsed, RELATIVE_SECONDS_MAX, Store,
+    Action, BAD_FORMAT, Command, KEY_BYTES_MAX, MEMCACHED_VERSION, Parsed, PendingStore, RELATIVE_SECONDS_MAX, Store,
     TOO_LARGE, WORDS_MAX, expiry, fits, meta, value_bytes_max,
 };
-use crate::base::item::{ItemAct, ItemTerms, Mode, Only};
-use crate::base::op::{Act, Op, When};
+use crate::base::item::{ItemOpKind, ItemOptions, Mode, Precondition};
+use crate::base::op::{Op, OpKind, When};
 
 /// Inputs to the parser.
 #[derive(Clone, Copy, Debug)]
@@ -57,11 +57,11 @@ pub(super) fn parse(line: &Bytes, context: Context) -> Parsed {
         b"stats" => Stats::parse(&words[1..]),
         b"version" => {
             let line = format!("VERSION {MEMCACHED_VERSION}");
-            Command { name: "memcached_version", asked: Asked::Say(line.into(), false) }
+            Command { name: "memcached_version", asked: Action::Say(line.into(), false) }
         }
-        b"quit" => Command { name: "memcached_quit", asked: Asked::Quit },
+        b"quit" => Command { name: "memcached_quit", asked: Action::Quit },
         b"watch" => Command::refuse("memcached_watch", "CLIENT_ERROR watch commands not allowed", false),
-        _ => about_the_server(&words, context),
+        _ => server_command(&words, context),
     };
     Parsed::Whole(whole)
 }
@@ -78,7 +78,7 @@ fn is_noreply(words: &[&[u8]]) -> bool {
 }
 
 fn get<'a>(line: &Bytes, keys: impl Iterator<Item = &'a [u8]>, name: &'static str, cas: bool) -> Parsed {
-    values(line, keys, (name, cas), |key| Op::new(key, Act::Item(ItemAct::Read)))
+    values(line, keys, (name, cas), |key| Op::new(key, OpKind::Item(ItemOpKind::Read)))
 }
 
 fn touch_and_get<'a>(line: &Bytes, mut words: impl Iterator<Item = &'a [u8]>, name: &'static str, cas: bool) -> Parsed {
@@ -86,8 +86,8 @@ fn touch_and_get<'a>(line: &Bytes, mut words: impl Iterator<Item = &'a [u8]>, na
     let mut keys = words.peekable();
     let Some(seconds) = seconds.filter(|_| keys.peek().is_some()) else { return Parsed::Whole(malformed(name)) };
     let Some(seconds) = seconds else { return Parsed::Whole(Command::refuse(name, BAD_TIME, false)) };
-    let value = ItemTerms { expiry: expiry(seconds), ..ItemTerms::default() }.alone();
-    values(line, keys, (name, cas), |key| Op { key, act: Act::Item(ItemAct::Touch), value: value.clone() })
+    let value = ItemOptions { expiry: expiry(seconds), ..ItemOptions::default() }.alone();
+    values(line, keys, (name, cas), |key| Op { key, act: OpKind::Item(ItemOpKind::Touch), value: value.clone() })
 }
 
 /// Builds a retrieval command.
@@ -102,7 +102,7 @@ fn values<'a>(
         return Parsed::Whole(malformed(name));
     }
     let ops = keys.iter().map(|key| op(key.clone())).collect();
-    Parsed::Whole(Command { name, asked: Asked::Keys(ops, Dress::Values { keys, cas }) })
+    Parsed::Whole(Command { name, asked: Action::Keys(ops, ReplyFormat::Values { keys, cas }) })
 }
 
 fn store(line: &Bytes, words: &[&[u8]], (name, mode): (&'static str, Mode), context: Context) -> Parsed {
@@ -119,7 +119,7 @@ fn store(line: &Bytes, words: &[&[u8]], (name, mode): (&'static str, Mode), cont
     let (Some(flags), Some(seconds)) = (loose_u32(words[2]), loose_i32(words[3])) else { return refuse() };
     let only = if name == CAS {
         let Some(cas) = words.get(5).and_then(|word| u64_of(word)) else { return refuse() };
-        Some(Only::Cas(cas))
+        Some(Precondition::Cas(cas))
     } else {
         None
     };
@@ -128,19 +128,19 @@ fn store(line: &Bytes, words: &[&[u8]], (name, mode): (&'static str, Mode), cont
         return Parsed::Swallow(too_large(name, key, mode == Mode::Set && only.is_none(), quiet), bytes + 2);
     }
     let expiry = expiry(seconds);
-    let by_item = |terms| Store::Item(ItemAct::Store, Box::new(terms));
-    let terms = ItemTerms { mode, expiry, flags, only, ..ItemTerms::default() };
+    let by_item = |options| Store::Item(ItemOpKind::Store, Box::new(options));
+    let options = ItemOptions { mode, expiry, flags, only, ..ItemOptions::default() };
     let store = match (mode, only) {
         (Mode::Set, None) => Store::Plain(When::Always, expiry, flags),
         (Mode::Add, _) => Store::Plain(When::Absent, expiry, flags),
         (Mode::Replace, _) => Store::Plain(When::Present, expiry, flags),
-        (Mode::Set, Some(_)) => by_item(terms),
+        (Mode::Set, Some(_)) => by_item(options),
         (Mode::Append | Mode::Prepend, _) => {
             let bytes_max = value_bytes_max(context.item_bytes_max, key.len(), 0);
-            by_item(ItemTerms { bytes_max: u32::try_from(bytes_max).unwrap_or(u32::MAX), ..terms })
+            by_item(ItemOptions { bytes_max: u32::try_from(bytes_max).unwrap_or(u32::MAX), ..options })
         }
     };
-    Parsed::Data(Box::new(Draft { name, key, bytes, store, dress: Dress::Stored { quiet } }))
+    Parsed::Data(Box::new(PendingStore { name, key, bytes, store, format: ReplyFormat::Stored { quiet } }))
 }
 
 /// Validates a declared data length.
@@ -153,8 +153,8 @@ pub(super) fn too_large(name: &'static str, key: Bytes, replaces: bool, quiet: b
     if !replaces {
         return Command::refuse(name, TOO_LARGE, quiet);
     }
-    let ops = SmallVec::from_buf([Op::new(key, Act::Delete)]);
-    Command { name, asked: Asked::Keys(ops, Dress::Line { line: TOO_LARGE, quiet }) }
+    let ops = SmallVec::from_buf([Op::new(key, OpKind::Delete)]);
+    Command { name, asked: Action::Keys(ops, ReplyFormat::Line { line: TOO_LARGE, quiet }) }
 }
 
 fn delete(line: &Bytes, words: &[&[u8]]) -> Command {
@@ -165,7 +165,7 @@ fn delete(line: &Bytes, words: &[&[u8]]) -> Command {
         return malformed(name);
     }
     let quiet = is_noreply(words);
-    one(line, words[1], name, quiet, |key| Op::new(key, Act::Delete), Dress::Deleted { quiet })
+    one(line, words[1], name, quiet, |key| Op::new(key, OpKind::Delete), ReplyFormat::Deleted { quiet })
 }
 
 /// A command of one operation on one key, unless the key is too long.
@@ -175,12 +175,12 @@ fn one(
     name: &'static str,
     quiet: bool,
     op: impl FnOnce(Bytes) -> Op,
-    dress: Dress,
+    format: ReplyFormat,
 ) -> Command {
     if key.len() > KEY_BYTES_MAX {
         return Command::refuse(name, BAD_FORMAT, quiet);
     }
-    Command { name, asked: Asked::Keys(SmallVec::from_buf([op(line.slice_ref(key))]), dress) }
+    Command { name, asked: Action::Keys(SmallVec::from_buf([op(line.slice_ref(key))]), format) }
 }
 
 fn count(line: &Bytes, words: &[&[u8]], name: &'static str, down: bool) -> Command {
@@ -194,9 +194,9 @@ fn count(line: &Bytes, words: &[&[u8]], name: &'static str, down: bool) -> Comma
     let Some(delta) = u64_of(words[2]) else {
         return Command::refuse(name, "CLIENT_ERROR invalid numeric delta argument", quiet);
     };
-    let value = ItemTerms { delta, down, ..ItemTerms::default() }.alone();
-    let op = |key| Op { key, act: Act::Item(ItemAct::Count), value };
-    one(line, words[1], name, quiet, op, Dress::Counted { quiet })
+    let value = ItemOptions { delta, down, ..ItemOptions::default() }.alone();
+    let op = |key| Op { key, act: OpKind::Item(ItemOpKind::Count), value };
+    one(line, words[1], name, quiet, op, ReplyFormat::Counted { quiet })
 }
 
 fn touch(line: &Bytes, words: &[&[u8]]) -> Command {
@@ -209,19 +209,19 @@ fn touch(line: &Bytes, words: &[&[u8]]) -> Command {
         return Command::refuse(name, BAD_FORMAT, quiet);
     }
     let Some(seconds) = i32_of(words[2]) else { return Command::refuse(name, BAD_TIME, quiet) };
-    let value = ItemTerms { expiry: expiry(seconds), bare: true, ..ItemTerms::default() }.alone();
-    let op = |key| Op { key, act: Act::Item(ItemAct::Touch), value };
-    one(line, words[1], name, quiet, op, Dress::Touched { quiet })
+    let value = ItemOptions { expiry: expiry(seconds), bare: true, ..ItemOptions::default() }.alone();
+    let op = |key| Op { key, act: OpKind::Item(ItemOpKind::Touch), value };
+    one(line, words[1], name, quiet, op, ReplyFormat::Touched { quiet })
 }
 
 /// Parses server commands, which allow leading spaces, and rejects unknown ones.
-fn about_the_server(words: &[&[u8]], context: Context) -> Command {
+fn server_command(words: &[&[u8]], context: Context) -> Command {
     let quiet = is_noreply(words);
     let argument = words.get(1).copied().unwrap_or_default();
     match words.first().copied().unwrap_or_default() {
         b"flush_all" => flush_all(words, context),
         b"verbosity" => match u32_of(argument) {
-            Some(_) => Command::say("memcached_verbosity", if quiet { "" } else { "OK" }),
+            Some(_) => Command::reply("memcached_verbosity", if quiet { "" } else { "OK" }),
             None => Command::refuse("memcached_verbosity", BAD_FORMAT, quiet),
         },
         b"shutdown" => Command::refuse("memcached_shutdown", "SERVER_ERROR: shutdown not enabled", quiet),
@@ -243,7 +243,7 @@ fn about_the_server(words: &[&[u8]], context: Context) -> Command {
         }
         b"slabs" | b"lru" | b"lru_crawler" | b"extstore" => Command::refuse("memcached_unknown", ERROR, quiet),
         _ if words.len() > 1 && words.last().is_some_and(|word| word.starts_with(b"HTTP/")) => {
-            Command { name: "memcached_unknown", asked: Asked::HangUp }
+            Command { name: "memcached_unknown", asked: Action::HangUp }
         }
         _ => Command::refuse("memcached_unknown", ERROR, quiet),
     }
@@ -260,5 +260,5 @@ fn flush_all(words: &[&[u8]], context: Context) -> Command {
         }
     }
     let after = if seconds > RELATIVE_SECONDS_MAX { seconds - context.now_s } else { seconds };
-    Command { name, asked: Asked::Flush { after_s: u64::try_from(after).unwrap_or(0), quiet } }
+    Command { name, asked: Action::Flush { after_s: u64::try_from(after).unwrap_or(0), quiet } }
 }

@@ -36,16 +36,16 @@ impl Assembly {
     /// [`FrameError::TooLong`] before any of an oversized frame is kept.
     pub fn cut(&mut self, bytes_max: usize) -> Result<Option<Bytes>, FrameError> {
         if self.large.is_none() {
-            let Some(whole) = frame::announced(&self.buf, bytes_max)? else { return Ok(None) };
+            let Some(whole) = frame::declared_length(&self.buf, bytes_max)? else { return Ok(None) };
             if whole < LARGE_VALUE_BYTES {
                 return frame::cut(&mut self.buf, bytes_max);
             }
             self.buf.advance(LENGTH_BYTES);
-            let came = self.buf.len().min(whole);
+            let received = self.buf.len().min(whole);
             let mut bytes = BytesMut::new();
-            make_room(&mut bytes, came, whole);
-            bytes.extend_from_slice(&self.buf[..came]);
-            self.buf.advance(came);
+            make_room(&mut bytes, received, whole);
+            bytes.extend_from_slice(&self.buf[..received]);
+            self.buf.advance(received);
             self.large = Some(Large { bytes, whole });
         }
         let complete = self.large.take_if(|large| large.bytes.len() == large.whole);

@@ -17,7 +17,7 @@ pub const LENGTH_BYTES: usize = 4;
 /// Initial buffer capacity, sufficient for most frames.
 const FRAME_BYTES_USUAL: usize = 256;
 /// Per-operation overhead in a frame: kind, sequence number and lengths.
-pub const OP_BYTES_BESIDES: usize = 64;
+pub const OP_OVERHEAD_BYTES: usize = 64;
 
 /// A protocol violation. The frame is ignored and the connection must be closed.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -70,7 +70,7 @@ impl Call {
 
     /// Operations to coordinate.
     pub fn forward(forward: &Forward<'_>) -> Self {
-        let room = |(_, op): &(u64, OpRef<'_>)| op.key.len() + op.value.len() + OP_BYTES_BESIDES;
+        let room = |(_, op): &(u64, OpRef<'_>)| op.key.len() + op.value.len() + OP_OVERHEAD_BYTES;
         let body = Vec::with_capacity(FRAME_BYTES_USUAL + forward.ops.iter().map(room).sum::<usize>());
         let body = postcard::to_extend(forward, body).expect("writing to a Vec cannot fail");
         Self { kind: FORWARD, body, begun_before: None }
@@ -168,7 +168,7 @@ pub fn try_to_bytes(message: &Message<'_>) -> Result<Bytes, FrameError> {
 /// # Errors
 /// [`FrameError::TooLong`] as soon as the length is known.
 pub fn cut(buf: &mut BytesMut, bytes_max: usize) -> Result<Option<Bytes>, FrameError> {
-    let Some(bytes) = announced(buf, bytes_max)? else { return Ok(None) };
+    let Some(bytes) = declared_length(buf, bytes_max)? else { return Ok(None) };
     if buf.len() < LENGTH_BYTES + bytes {
         return Ok(None);
     }
@@ -179,7 +179,7 @@ pub fn cut(buf: &mut BytesMut, bytes_max: usize) -> Result<Option<Bytes>, FrameE
 }
 
 /// Returns the declared payload length once the length prefix has arrived.
-pub(super) fn announced(buf: &[u8], bytes_max: usize) -> Result<Option<usize>, FrameError> {
+pub(super) fn declared_length(buf: &[u8], bytes_max: usize) -> Result<Option<usize>, FrameError> {
     let Some(head) = buf.first_chunk::<LENGTH_BYTES>() else { return Ok(None) };
     let bytes = u32::from_le_bytes(*head) as usize;
     if bytes <= bytes_max { Ok(Some(bytes)) } else { Err(FrameError::TooLong { bytes, max: bytes_max }) }
@@ -191,7 +191,7 @@ pub(super) fn announced(buf: &[u8], bytes_max: usize) -> Result<Option<usize>, F
 /// [`FrameError::Malformed`].
 pub fn decode(payload: &[u8]) -> Result<Message<'_>, FrameError> {
     match postcard::take_from_bytes(payload) {
-        Ok((message, [])) => bounded(&message).map(|()| message),
+        Ok((message, [])) => check_limits(&message).map(|()| message),
         Ok((_, rest)) => Err(FrameError::Malformed(format!("{} bytes left over", rest.len()))),
         Err(error) => Err(FrameError::Malformed(error.to_string())),
     }
@@ -205,7 +205,7 @@ pub fn answered_id(payload: &[u8]) -> Option<u64> {
 }
 
 /// Checks the size of every key, value, channel and membership.
-fn bounded(message: &Message<'_>) -> Result<(), FrameError> {
+fn check_limits(message: &Message<'_>) -> Result<(), FrameError> {
     match message {
         Message::Forward { forward, .. } | Message::Relay { forward, .. } => {
             forward.ops.iter().try_for_each(|(_, op)| key(op.key).and_then(|()| value(op.value)))
@@ -214,8 +214,10 @@ fn bounded(message: &Message<'_>) -> Result<(), FrameError> {
             RecordRef::Entry { key: of, entry: held, .. } => key(of).and_then(|()| entry(held)),
             RecordRef::Floor { .. } => Ok(()),
         }),
-        Message::Ask { ask: Ask::Entries(keys), .. } => keys.iter().try_for_each(|(asked, _)| key(asked.0)),
-        Message::Ask { ask: Ask::Survey { keys, .. }, .. } => keys.iter().try_for_each(|asked| key(asked.key.0)),
+        Message::Ask { ask: Ask::Entries(keys), .. } => keys.iter().try_for_each(|(requested, _)| key(requested.0)),
+        Message::Ask { ask: Ask::Survey { keys, .. }, .. } => {
+            keys.iter().try_for_each(|requested| key(requested.key.0))
+        }
         Message::Ask { ask: Ask::Membership(theirs), .. } => within("membership", theirs, MEMBERSHIP_BYTES_MAX),
         Message::Ask { ask: Ask::Interest(wanted), .. } => {
             wanted.added.iter().chain(&wanted.removed).try_for_each(|(_, wanted)| name(wanted.0))
@@ -223,7 +225,9 @@ fn bounded(message: &Message<'_>) -> Result<(), FrameError> {
         Message::Ask { ask: Ask::Publish(published), .. } => {
             published.iter().try_for_each(|message| name(message.channel.0).and_then(|()| value(message.payload.0)))
         }
-        Message::Ask { ask: Ask::Subscribers { names, .. }, .. } => names.iter().try_for_each(|asked| name(asked.0)),
+        Message::Ask { ask: Ask::Subscribers { names, .. }, .. } => {
+            names.iter().try_for_each(|requested| name(requested.0))
+        }
         Message::Answer { answer, .. } => match answer {
             Answer::Names(names) => names.iter().try_for_each(|found| name(found.0)),
             Answer::Membership(theirs) => within("membership", theirs, MEMBERSHIP_BYTES_MAX),
@@ -273,15 +277,20 @@ pub fn lend(frame: &Bytes, part: &[u8]) -> Bytes {
     if part.len() < LARGE_VALUE_BYTES { frame.slice_ref(part) } else { share(frame, part) }
 }
 
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::OP_OVERHEAD_BYTES as OP_BYTES_BESIDES;
+
 #[cfg(test)]
 mod tests {
-    use super::super::{Key, Page, Published, Replies, Surveyed, Wanted};
+    use super::super::{Key, Page, Published, QuorumReadKey, Replies, SubscriptionUpdate};
     use super::*;
     use crate::base::channel::Kind;
     use crate::base::hlc::Version;
     use crate::base::level::Level;
     use crate::base::notify::Classes;
-    use crate::base::op::{Act, OpRef};
+    use crate::base::op::{OpKind, OpRef};
     use crate::base::reply::{ReplyKind, Wire};
     use proptest::prelude::*;
 
@@ -313,7 +322,7 @@ mod tests {
             together: false,
             retry: false,
             begun_ms: 1,
-            ops: vec![(0, OpRef { key: b"k", act: Act::Get, value: b"" })],
+            ops: vec![(0, OpRef { key: b"k", act: OpKind::Get, value: b"" })],
         };
         let relay = Message::Relay { id: 2, start_by: 7, forward: forward.clone() };
         assert_eq!(Call::relay(&forward).frame(2, 7), to_bytes(&relay));
@@ -345,7 +354,7 @@ mod tests {
     }
 
     fn forward_of<'a>(key: &'a [u8], value: &'a [u8]) -> Message<'a> {
-        let op = OpRef { key, act: Act::Get, value };
+        let op = OpRef { key, act: OpKind::Get, value };
         let forward = Forward {
             epoch: 1,
             timeout_ms: 500,
@@ -363,22 +372,22 @@ mod tests {
     fn entry_of(value: &[u8]) -> EntryRef<'_> {
         EntryRef {
             version: Version::ZERO,
-            body: BodyRef::Live { value, deadline: None, marks: crate::base::marks::Marks::default() },
+            body: BodyRef::Live { value, deadline: None, marks: crate::base::metadata::ItemMetadata::default() },
         }
     }
 
     /// Returns one of each message type that carries a key.
     fn with_key(key: &[u8]) -> Vec<Message<'_>> {
         let record = RecordRef::Entry { key, entry: entry_of(b""), answered: None, counted: None };
-        let surveyed = Surveyed { key: Key(key), have: Version::ZERO, route: 0, lease: false };
-        let survey = Ask::Survey { ballot: Version::ZERO, keys: vec![surveyed], requests: vec![] };
+        let read_key = QuorumReadKey { key: Key(key), have: Version::ZERO, route: 0, lease: false };
+        let quorum_read = Ask::Survey { ballot: Version::ZERO, keys: vec![read_key], requests: vec![] };
         let page = Page { partition: 0, keys: vec![Key(key)], next: None };
         let answer = |answer| Message::Answer { id: 1, answer };
         vec![
             forward_of(key, b""),
             Message::Replicate { sequence: 1, records: vec![record] },
             Message::Ask { id: 1, ask: Ask::Entries(vec![(Key(key), Version::ZERO)]) },
-            Message::Ask { id: 1, ask: survey },
+            Message::Ask { id: 1, ask: quorum_read },
             answer(Answer::Keys(vec![Key(key)])),
             answer(Answer::Scanned(vec![page])),
             answer(Answer::Unmatched { versions: vec![(Key(key), Version::ZERO)], lacking: vec![], end: None }),
@@ -389,7 +398,7 @@ mod tests {
     fn with_name(name: &[u8]) -> Vec<Message<'_>> {
         let (kind, name) = (Kind::Channel, Key(name));
         let wanted = |added, removed| {
-            let wanted = Wanted {
+            let wanted = SubscriptionUpdate {
                 node: "n",
                 incarnation: 1,
                 base: 0,
@@ -446,9 +455,9 @@ mod tests {
             Message::Answer { id: 1, answer: Answer::Entries(holdings.clone()) },
             Message::Answer { id: 1, answer: Answer::Survey { holdings, answered: vec![], known: vec![] } },
         ] {
-            assert!(matches!(bounded(&too_long), Err(FrameError::Malformed(_))));
+            assert!(matches!(check_limits(&too_long), Err(FrameError::Malformed(_))));
         }
-        assert_eq!(bounded(&forward_of(b"k", &value[1..])), Ok(()));
+        assert_eq!(check_limits(&forward_of(b"k", &value[1..])), Ok(()));
     }
 
     #[test]
@@ -457,7 +466,7 @@ mod tests {
         for (theirs, is_refused) in [(&bytes[..], true), (&bytes[1..], false)] {
             let ask = Message::Ask { id: 1, ask: Ask::Membership(theirs) };
             let answer = Message::Answer { id: 1, answer: Answer::Membership(theirs) };
-            assert_eq!((bounded(&ask).is_err(), bounded(&answer).is_err()), (is_refused, is_refused));
+            assert_eq!((check_limits(&ask).is_err(), check_limits(&answer).is_err()), (is_refused, is_refused));
         }
     }
 

@@ -1,9 +1,9 @@
 //! Golden tests for native frames. Changing these bytes requires a new protocol version. Every variant needs a
 //! discriminant and an example, and the examples must match `docs/PROTOCOL.md`.
 
-mod acts;
+mod auth;
 mod numbers;
-mod provings;
+mod operations;
 mod repair;
 
 use std::collections::BTreeSet;
@@ -13,12 +13,12 @@ use super::frame::{LENGTH_BYTES, decode, to_bytes};
 use super::*;
 use crate::base::channel::Kind;
 use crate::base::entry::BodyRef;
-use crate::base::marks::Marks;
+use crate::base::metadata::ItemMetadata;
 use crate::base::notify::Classes;
-use crate::base::op::Act;
-use acts::*;
+use crate::base::op::OpKind;
+use auth::auth_messages;
 use numbers::*;
-use provings::provings;
+use operations::*;
 use repair::*;
 
 /// An example of one variant.
@@ -81,11 +81,14 @@ const VERSION_OF_7: Version = Version { time: 7 << 16, origin: 9 };
 const REQUEST: RequestId = RequestId { router: 1, sequence: 2 };
 
 fn live() -> EntryRef<'static> {
-    EntryRef { version: VERSION_OF_7, body: BodyRef::Live { value: b"v", deadline: None, marks: Marks::default() } }
+    EntryRef {
+        version: VERSION_OF_7,
+        body: BodyRef::Live { value: b"v", deadline: None, marks: ItemMetadata::default() },
+    }
 }
 
 fn forward() -> Forward<'static> {
-    let op = OpRef { key: b"k", act: Act::Incr { by: 1 }, value: b"" };
+    let op = OpRef { key: b"k", act: OpKind::Incr { by: 1 }, value: b"" };
     Forward {
         epoch: 5,
         timeout_ms: 500,
@@ -160,7 +163,7 @@ fn messages() -> Vec<Pin> {
         ),
         message(
             "Message::Proving",
-            Message::Proving(Proving::Login { user: "ada", password: b"pw" }),
+            Message::Proving(AuthMessage::Login { user: "ada", password: b"pw" }),
             "09 00 00 00 0a 01 03 61 64 61 02 70 77",
         ),
     ]
@@ -199,7 +202,7 @@ fn asks() -> Vec<Pin> {
             "Ask::Survey",
             Ask::Survey {
                 ballot: VERSION_OF_7,
-                keys: vec![Surveyed { key: Key(b"k"), have: Version::ZERO, route: 300, lease: true }],
+                keys: vec![QuorumReadKey { key: Key(b"k"), have: Version::ZERO, route: 300, lease: true }],
                 requests: vec![(0, REQUEST)],
             },
             "13 00 00 00 07 01 0e 80 80 1c 09 01 01 6b 00 00 ac 02 01 01 00 01 02",
@@ -224,8 +227,8 @@ fn asks() -> Vec<Pin> {
     ]
 }
 
-fn wanted() -> Wanted<'static> {
-    Wanted {
+fn wanted() -> SubscriptionUpdate<'static> {
+    SubscriptionUpdate {
         node: "n1",
         incarnation: 300,
         base: 4,
@@ -270,7 +273,7 @@ fn answers() -> Vec<Pin> {
             Answer::Survey {
                 holdings: vec![Holding::Same],
                 answered: vec![(
-                    Answered { request: REQUEST, kind: ReplyKind::Int(5), reply: b":5\r\n" },
+                    CachedReply { request: REQUEST, kind: ReplyKind::Int(5), reply: b":5\r\n" },
                     VERSION_OF_7,
                 )],
                 known: vec![(0, Version::ZERO)],
@@ -302,8 +305,8 @@ fn records() -> Vec<Pin> {
             RecordRef::Entry {
                 key: b"k",
                 entry: live(),
-                answered: Some(Answered { request: REQUEST, kind: ReplyKind::Int(5), reply: b":5\r\n" }),
-                counted: Some(Counted { route: 300, base: Version::ZERO, lease: Some(VERSION_OF_7) }),
+                answered: Some(CachedReply { request: REQUEST, kind: ReplyKind::Int(5), reply: b":5\r\n" }),
+                counted: Some(QuorumWriteMeta { route: 300, base: Version::ZERO, lease: Some(VERSION_OF_7) }),
             },
             record_ref_number,
             "00 01 6b 80 80 1c 09 01 01 76 00 00 01 01 02 00 0a 04 3a 35 0d 0a 01 ac 02 00 00 01 80 80 1c 09",
@@ -341,7 +344,7 @@ fn bodies() -> Vec<Pin> {
         part("BodyRef::Tombstone", BodyRef::Tombstone, body_ref_number, "00"),
         part(
             "BodyRef::Live",
-            BodyRef::Live { value: b"v", deadline: Some(1000), marks: Marks::of(7) },
+            BodyRef::Live { value: b"v", deadline: Some(1000), marks: ItemMetadata::of(7) },
             body_ref_number,
             "01 01 76 01 e8 07 07",
         ),
@@ -376,7 +379,7 @@ fn reply_kinds() -> Vec<Pin> {
 #[test]
 fn frames_keep_their_bytes() {
     check(&messages(), MESSAGES);
-    check(&provings(), PROVINGS);
+    check(&auth_messages(), PROVINGS);
 }
 
 #[test]
@@ -435,7 +438,7 @@ fn documented() -> BTreeSet<(usize, String, String)> {
 fn the_document_shows_these_bytes_and_no_others() {
     let families: [fn() -> Vec<Pin>; 25] = [
         messages,
-        provings,
+        auth_messages,
         asks,
         asks_of_repair,
         answers,

@@ -7,15 +7,16 @@ pub mod assembly;
 pub mod frame;
 #[cfg(test)]
 mod golden;
-mod greeting;
+mod handshake;
 mod partition;
 mod pubsub;
 
-pub use greeting::{Hello, Nonce, PeerHello, Proof, Proving, Welcome};
+pub use handshake::{AuthMessage, Hello, Nonce, PeerHello, Proof, Welcome};
 pub use partition::{
-    Digests, Page, PartitionDigest, PrintsOf, Roots, SUM_BYTES, Scope, SumsOf, apart, roots, shortened,
+    Digests, EntryFingerprints, Page, PartitionDigest, RangeDigests, Roots, SUM_BYTES, Scope, divergent_indices, roots,
+    shortened,
 };
-pub use pubsub::{Published, Wanted};
+pub use pubsub::{Published, SubscriptionUpdate};
 
 use serde::{Deserialize, Serialize};
 
@@ -113,7 +114,7 @@ pub enum Message<'a> {
         forward: Forward<'a>,
     },
     /// A step of the authentication exchange.
-    Proving(#[serde(borrow)] Proving<'a>),
+    Proving(#[serde(borrow)] AuthMessage<'a>),
 }
 
 /// Operations for their coordinator.
@@ -171,9 +172,9 @@ pub enum RecordRef<'a> {
         entry: EntryRef<'a>,
         /// The originating request and its reply, if retries must be deduplicated.
         #[serde(borrow)]
-        answered: Option<Answered<'a>>,
+        answered: Option<CachedReply<'a>>,
         /// Present for writes at `quorum` or `all`.
-        counted: Option<Counted>,
+        counted: Option<QuorumWriteMeta>,
     },
     /// A partition flush.
     Floor {
@@ -186,7 +187,7 @@ pub enum RecordRef<'a> {
 
 /// The route, base version and lease of a write at `quorum` or `all`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Counted {
+pub struct QuorumWriteMeta {
     /// The sender's route fingerprint, [`Route::mark`](crate::cluster::view::Route::mark).
     pub route: u32,
     /// The key's previous version on the coordinator, or [`Version::ZERO`] if unknown.
@@ -195,7 +196,7 @@ pub struct Counted {
     pub lease: Option<Version>,
 }
 
-impl Counted {
+impl QuorumWriteMeta {
     /// Returns the write's known predecessor. A replica that applied both has recorded every request between them. A
     /// write without a lease did not read the other replicas, so it returns [`Version::ZERO`].
     pub fn link(&self) -> Version {
@@ -218,7 +219,7 @@ pub enum Refusal {
 
 /// A cached reply, used to deduplicate retries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Answered<'a> {
+pub struct CachedReply<'a> {
     /// The request ID.
     pub request: RequestId,
     /// The type of the reply.
@@ -286,9 +287,9 @@ pub enum Ask<'a> {
     /// Requests partition digests.
     Digests(#[serde(borrow)] Digests<'a>),
     /// Compares range digests.
-    Sums(#[serde(borrow)] SumsOf<'a>),
+    Sums(#[serde(borrow)] RangeDigests<'a>),
     /// Compares entry fingerprints.
-    Prints(#[serde(borrow)] PrintsOf<'a>),
+    Prints(#[serde(borrow)] EntryFingerprints<'a>),
     /// A command of `trellis-cli`, as RESP would carry it; the answer is RESP3.
     Command {
         /// The consistency level, or `None` for the node's default.
@@ -306,14 +307,14 @@ pub enum Ask<'a> {
         ballot: Version,
         /// Keys.
         #[serde(borrow)]
-        keys: Vec<Surveyed<'a>>,
+        keys: Vec<QuorumReadKey<'a>>,
         /// Requests to look up, each with the index of its key.
         requests: Vec<(u32, RequestId)>,
     },
     /// Fetches the routing table unless its fingerprint ([`Routes::mark`]) equals this one. 0 always fetches.
     Routes(u64),
     /// Updates the sender's advertised subscriptions.
-    Interest(#[serde(borrow)] Wanted<'a>),
+    Interest(#[serde(borrow)] SubscriptionUpdate<'a>),
     /// Delivers messages to local subscribers, in order.
     Publish(#[serde(borrow)] Vec<Published<'a>>),
     /// Lists locally subscribed names.
@@ -380,7 +381,7 @@ pub enum Ask<'a> {
 
 /// One key of a quorum read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Surveyed<'a> {
+pub struct QuorumReadKey<'a> {
     /// The key.
     #[serde(borrow)]
     pub key: Key<'a>,
@@ -449,7 +450,7 @@ pub enum Answer<'a> {
         holdings: Vec<Holding<'a>>,
         /// Requests already executed, each with the version it wrote.
         #[serde(borrow)]
-        answered: Vec<(Answered<'a>, Version)>,
+        answered: Vec<(CachedReply<'a>, Version)>,
         /// Key indices, each with the version since which the responder has recorded every request that changed the
         /// key.
         known: Vec<(u32, Version)>,
@@ -531,3 +532,11 @@ pub fn decode_payload<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, fram
         Err(error) => Err(frame::FrameError::Malformed(error.to_string())),
     }
 }
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::{
+    AuthMessage as Proving, CachedReply as Answered, EntryFingerprints as PrintsOf, QuorumReadKey as Surveyed,
+    QuorumWriteMeta as Counted, RangeDigests as SumsOf, SubscriptionUpdate as Wanted, divergent_indices as apart,
+};

@@ -50,7 +50,7 @@ pub fn roots(digests: &[(u16, PartitionDigest)], width: usize, salt: u32) -> Vec
 }
 
 /// Compares the digests that both lists have. Returns their count and the indices that differ.
-pub fn apart(ours: &[u8], theirs: &[u8]) -> (usize, Vec<u32>) {
+pub fn divergent_indices(ours: &[u8], theirs: &[u8]) -> (usize, Vec<u32>) {
     let pairs = ours.as_chunks::<SUM_BYTES>().0.iter().zip(theirs.as_chunks::<SUM_BYTES>().0);
     let compared = pairs.len();
     (compared, (0..).zip(pairs).filter(|(_, (ours, theirs))| ours != theirs).map(|(n, _)| n).collect())
@@ -98,7 +98,7 @@ pub struct Digests<'a> {
 
 /// The sender's digests of key hash ranges in a partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SumsOf<'a> {
+pub struct RangeDigests<'a> {
     /// Partition number.
     pub partition: u16,
     /// The comparison parameters.
@@ -114,7 +114,7 @@ pub struct SumsOf<'a> {
 
 /// Fingerprints of the sender's entries in key hash ranges of a partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PrintsOf<'a> {
+pub struct EntryFingerprints<'a> {
     /// Partition number.
     pub partition: u16,
     /// The comparison parameters.
@@ -142,21 +142,21 @@ mod tests {
         let digest = |digest| PartitionDigest { digest, floor: zero, settled: zero, evicted: zero };
         let ours: Vec<_> = (0..10).map(|n| (n, digest(u64::from(n)))).collect();
         let mut theirs = ours.clone();
-        assert_eq!(apart(&roots(&ours, 4, 1), &roots(&theirs, 4, 1)), (3, vec![]));
+        assert_eq!(divergent_indices(&roots(&ours, 4, 1), &roots(&theirs, 4, 1)), (3, vec![]));
         theirs[9].1.digest = 0;
-        assert_eq!(apart(&roots(&ours, 4, 1), &roots(&theirs, 4, 1)), (3, vec![2]));
+        assert_eq!(divergent_indices(&roots(&ours, 4, 1), &roots(&theirs, 4, 1)), (3, vec![2]));
         theirs[0].1.evicted.time = 1;
         theirs[4].1.settled.time = 1;
-        assert_eq!(apart(&roots(&ours, 4, 1), &roots(&theirs, 4, 1)), (3, vec![1, 2]));
+        assert_eq!(divergent_indices(&roots(&ours, 4, 1), &roots(&theirs, 4, 1)), (3, vec![1, 2]));
         theirs[0].0 = 11;
-        assert_eq!(apart(&roots(&ours, 100, 1), &roots(&theirs, 100, 1)), (1, vec![0]));
+        assert_eq!(divergent_indices(&roots(&ours, 100, 1), &roots(&theirs, 100, 1)), (1, vec![0]));
         assert_ne!(roots(&ours, 4, 1), roots(&ours, 4, 2));
     }
 
     #[test]
     fn only_what_both_sides_have_is_compared() {
         let sums = |numbers: &[u64]| numbers.iter().flat_map(|n| shortened(*n)).collect::<Vec<u8>>();
-        assert_eq!(apart(&sums(&[1, 2, 3]), &sums(&[1, 3])), (2, vec![1]));
-        assert_eq!(apart(&sums(&[1]), &[]), (0, vec![]));
+        assert_eq!(divergent_indices(&sums(&[1, 2, 3]), &sums(&[1, 3])), (2, vec![1]));
+        assert_eq!(divergent_indices(&sums(&[1]), &[]), (0, vec![]));
     }
 }

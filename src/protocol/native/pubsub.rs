@@ -8,7 +8,7 @@ use crate::base::notify::Classes;
 
 /// An update to a member's advertised subscriptions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Wanted<'a> {
+pub struct SubscriptionUpdate<'a> {
     /// The member.
     pub node: &'a str,
     /// The member's incarnation.

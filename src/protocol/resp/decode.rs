@@ -10,7 +10,8 @@ use bytes::{Buf, Bytes, BytesMut};
 
 use super::{Args, inline, number, value::Value};
 use crate::base::limits::{
-    ARGS_MAX, COMMAND_BYTES_MAX, INLINE_BYTES_MAX, LARGE_VALUE_BYTES, STRANGER_ARG_BYTES_MAX, STRANGER_ARGS_MAX,
+    ARGS_MAX, COMMAND_BYTES_MAX, INLINE_BYTES_MAX, LARGE_VALUE_BYTES, UNAUTHENTICATED_ARG_BYTES_MAX,
+    UNAUTHENTICATED_ARGS_MAX,
 };
 
 #[cfg(test)]
@@ -138,9 +139,10 @@ impl Decoder {
     }
 
     /// Enables or disables the limits for unauthenticated clients. Call only between commands.
-    pub fn distrust(&mut self, is_stranger: bool) {
-        let few = (STRANGER_ARGS_MAX, STRANGER_ARG_BYTES_MAX.min(self.value_bytes_max));
-        (self.args_max, self.arg_bytes_max) = if is_stranger { few } else { (ARGS_MAX, self.value_bytes_max) };
+    pub fn set_unauthenticated(&mut self, unauthenticated: bool) {
+        let restricted = (UNAUTHENTICATED_ARGS_MAX, UNAUTHENTICATED_ARG_BYTES_MAX.min(self.value_bytes_max));
+        (self.args_max, self.arg_bytes_max) =
+            if unauthenticated { restricted } else { (ARGS_MAX, self.value_bytes_max) };
     }
 
     /// Appends to `out` the complete commands at the front of `buf`, at most `ops_max`, and takes their bytes out of
@@ -151,7 +153,7 @@ impl Decoder {
     pub fn decode(&mut self, buf: &mut BytesMut, ops_max: usize, out: &mut Vec<Args>) -> Result<(), ProtocolError> {
         if self.failed.is_none() {
             self.failed = self.scan(buf, ops_max).err();
-            self.hand_over(buf, out);
+            self.emit_commands(buf, out);
         }
         self.failed.map_or(Ok(()), Err)
     }
@@ -181,13 +183,13 @@ impl Decoder {
 
     fn scan(&mut self, buf: &mut BytesMut, ops_max: usize) -> Result<(), ProtocolError> {
         while self.ends.len() < ops_max {
-            let went_on = match self.state {
+            let progressed = match self.state {
                 State::Command => self.command(buf)?,
                 State::Header { left } => self.header(buf, left)?,
                 State::Body { left, len } => self.body(buf, left, len),
                 State::Large { .. } => self.large(buf),
             };
-            if !went_on {
+            if !progressed {
                 break;
             }
         }
@@ -227,8 +229,8 @@ impl Decoder {
     fn inline(&mut self, buf: &BytesMut) -> Result<bool, ProtocolError> {
         let from = self.searched.max(self.at);
         let found = memchr::memchr(b'\n', &buf[from..]).map(|offset| from + offset);
-        let most = if self.args_max < ARGS_MAX { STRANGER_ARG_BYTES_MAX } else { INLINE_BYTES_MAX };
-        if found.unwrap_or(buf.len()) - self.at > most {
+        let limit = if self.args_max < ARGS_MAX { UNAUTHENTICATED_ARG_BYTES_MAX } else { INLINE_BYTES_MAX };
+        if found.unwrap_or(buf.len()) - self.at > limit {
             return Err(ProtocolError::InlineTooBig);
         }
         let Some(end) = found else {
@@ -361,7 +363,7 @@ impl Decoder {
     }
 
     /// Cuts the complete commands off `buf` at once and slices them into arguments.
-    fn hand_over(&mut self, buf: &mut BytesMut, out: &mut Vec<Args>) {
+    fn emit_commands(&mut self, buf: &mut BytesMut, out: &mut Vec<Args>) {
         let cut = if matches!(self.state, State::Command) { self.at } else { self.start }.min(buf.len());
         if self.ends.is_empty() {
             buf.advance(cut);
@@ -407,5 +409,14 @@ fn make_room(bytes: &mut BytesMut, more: usize, whole: usize) {
         let mut larger = BytesMut::with_capacity(room);
         larger.extend_from_slice(bytes);
         *bytes = larger;
+    }
+}
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+impl Decoder {
+    #[deprecated(note = "renamed to `set_unauthenticated`")]
+    pub fn distrust(&mut self, unauthenticated: bool) {
+        Self::set_unauthenticated(self, unauthenticated)
     }
 }

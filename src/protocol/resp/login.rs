@@ -22,7 +22,7 @@ pub enum Login {
 
 /// The reason a command is not authorized.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Barred {
+pub enum Unauthorized {
     /// The client is not authenticated.
     Stranger,
     /// The user lacks permission.
@@ -31,7 +31,7 @@ pub enum Barred {
 
 impl Login {
     /// Returns true if the client must authenticate, including after its user was revoked.
-    pub fn is_stranger(&self) -> bool {
+    pub fn needs_auth(&self) -> bool {
         match self {
             Self::Open => false,
             Self::Stranger(_) => true,
@@ -41,16 +41,16 @@ impl Login {
 
     /// Returns true if the client has been unauthenticated for over `max_ms`, or is a subscriber whose user was
     /// revoked.
-    pub fn outstays(&self, now: UnixMs, max_ms: u64, listens: bool) -> bool {
+    pub fn auth_expired(&self, now: UnixMs, max_ms: u64, subscribed: bool) -> bool {
         match self {
             Self::Open => false,
             Self::Stranger(since) => now.saturating_sub(*since) > max_ms,
-            Self::User(user) => user.is_revoked() && listens,
+            Self::User(user) => user.is_revoked() && subscribed,
         }
     }
 
     /// Logs the user out. Does not extend an unauthenticated client's login deadline.
-    pub fn forget(&mut self, now: UnixMs) {
+    pub fn log_out(&mut self, now: UnixMs) {
         if matches!(self, Self::User(_)) {
             *self = Self::Stranger(now);
         }
@@ -72,19 +72,23 @@ impl Login {
     }
 
     /// Returns the reason and error reply if the command is not authorized. `parsed` is `None` if parsing failed.
-    pub fn bars(&self, command: &'static Command, parsed: Option<&Parsed>) -> Option<(Barred, ParseError)> {
-        let (barred, text) = match self {
+    pub fn check_access(
+        &self,
+        command: &'static Command,
+        parsed: Option<&Parsed>,
+    ) -> Option<(Unauthorized, ParseError)> {
+        let (reason, text) = match self {
             Self::Open => return None,
             Self::User(user) if !user.is_revoked() => {
                 let denied = access::command(user, command, parsed?).err()?;
-                (Barred::Denied(denied), access::text(denied, command.name))
+                (Unauthorized::Denied(denied), access::text(denied, command.name))
             }
             Self::User(_) | Self::Stranger(_) if command.has_flag("no_auth") => return None,
-            Self::User(_) | Self::Stranger(_) => (Barred::Stranger, NOAUTH.into()),
+            Self::User(_) | Self::Stranger(_) => (Unauthorized::Stranger, NOAUTH.into()),
         };
         let word = if command.name == "exec" { "EXECABORT Transaction discarded because of: " } else { "" };
         let text = format!("{word}{text}").into();
-        Some((barred, ParseError { command: Some(command), text, is_late: false }))
+        Some((reason, ParseError { command: Some(command), text, is_late: false }))
     }
 
     /// Returns the reply to `AUTH`; the caller has already verified the password. With authentication disabled, only
@@ -103,6 +107,31 @@ impl Login {
     }
 }
 
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::Unauthorized as Barred;
+
+#[doc(hidden)]
+impl Login {
+    #[deprecated(note = "renamed to `needs_auth`")]
+    pub fn is_stranger(&self) -> bool {
+        Self::needs_auth(self)
+    }
+    #[deprecated(note = "renamed to `auth_expired`")]
+    pub fn outstays(&self, now: UnixMs, max_ms: u64, subscribed: bool) -> bool {
+        Self::auth_expired(self, now, max_ms, subscribed)
+    }
+    #[deprecated(note = "renamed to `log_out`")]
+    pub fn forget(&mut self, now: UnixMs) {
+        Self::log_out(self, now)
+    }
+    #[deprecated(note = "renamed to `check_access`")]
+    pub fn bars(&self, command: &'static Command, parsed: Option<&Parsed>) -> Option<(Unauthorized, ParseError)> {
+        Self::check_access(self, command, parsed)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -112,7 +141,7 @@ mod tests {
     #[test]
     fn only_no_auth_commands_run_before_login() {
         let all = COMMANDS.iter().flat_map(|command| std::iter::once(command).chain(command.subcommands));
-        let allowed = all.filter(|command| Login::Stranger(0).bars(command, None).is_none());
+        let allowed = all.filter(|command| Login::Stranger(0).check_access(command, None).is_none());
         let allowed: Vec<&str> = allowed.map(|command| command.name).collect();
         assert_eq!(allowed, ["hello", "quit", "reset", "auth"]);
     }
@@ -121,24 +150,24 @@ mod tests {
     fn revoked_users_must_reauthenticate() {
         let user = Arc::new(User::new("u", Right::Admin, Vec::new()).unwrap());
         let login = Login::User(user.clone());
-        let is_barred = || COMMANDS.iter().filter(|command| login.bars(command, None).is_some()).count();
-        assert_eq!((is_barred(), login.is_stranger(), login.outstays(9, 1, true)), (0, false, false));
+        let is_barred = || COMMANDS.iter().filter(|command| login.check_access(command, None).is_some()).count();
+        assert_eq!((is_barred(), login.needs_auth(), login.auth_expired(9, 1, true)), (0, false, false));
         user.revoke();
-        assert_eq!((is_barred(), login.is_stranger()), (COMMANDS.len() - 4, true));
-        assert!(login.outstays(9, 1, true) && !login.outstays(9, 1, false));
+        assert_eq!((is_barred(), login.needs_auth()), (COMMANDS.len() - 4, true));
+        assert!(login.auth_expired(9, 1, true) && !login.auth_expired(9, 1, false));
     }
 
     #[test]
     fn login_has_a_deadline() {
         let mut login = Login::Stranger(1_000);
-        assert!(!login.outstays(2_000, 1_000, false) && login.outstays(2_001, 1_000, false));
-        login.forget(5_000);
-        assert!(login.outstays(2_001, 1_000, false), "logout must not extend the login deadline");
+        assert!(!login.auth_expired(2_000, 1_000, false) && login.auth_expired(2_001, 1_000, false));
+        login.log_out(5_000);
+        assert!(login.auth_expired(2_001, 1_000, false), "logout must not extend the login deadline");
         login = Login::User(Arc::new(User::new("u", Right::Read, Vec::new()).unwrap()));
-        login.forget(5_000);
-        assert!(!login.outstays(6_000, 1_000, false) && login.outstays(6_001, 1_000, false));
+        login.log_out(5_000);
+        assert!(!login.auth_expired(6_000, 1_000, false) && login.auth_expired(6_001, 1_000, false));
         login = Login::Open;
-        login.forget(5_000);
-        assert!(!login.is_stranger() && !login.outstays(u64::MAX, 0, true));
+        login.log_out(5_000);
+        assert!(!login.needs_auth() && !login.auth_expired(u64::MAX, 0, true));
     }
 }

@@ -8,8 +8,8 @@ use super::control::{ClientFilter, ClientKind, KillFilter, Pause, Replies};
 use super::info::Sections;
 use super::login::Login;
 use super::settings::{self, Change};
-use super::slowlog::SlowAsk;
-use super::topology::ClusterAsk;
+use super::slowlog::SlowLogCommand;
+use super::topology::ClusterQuery;
 use super::value::Value;
 use crate::base::hlc::UnixMs;
 use crate::base::level::Level;
@@ -25,7 +25,7 @@ mod tests;
 pub const REDIS_VERSION: &str = "7.2.0";
 
 /// Commands allowed on a subscribed RESP2 connection.
-const LISTENING: [&str; 9] =
+const SUBSCRIBER_COMMANDS: [&str; 9] =
     ["ping", "subscribe", "ssubscribe", "unsubscribe", "sunsubscribe", "psubscribe", "punsubscribe", "quit", "reset"];
 
 /// A command the connection answers itself.
@@ -78,7 +78,7 @@ pub enum SessionCommand {
     /// `TRELLIS CONSISTENCY`. `None` returns the current level.
     Consistency(Option<Level>),
     /// A `CLUSTER` topology query.
-    Cluster(ClusterAsk),
+    Cluster(ClusterQuery),
     /// `CLIENT KILL`.
     ClientKill(KillFilter),
     /// `CLIENT PAUSE`.
@@ -92,7 +92,7 @@ pub enum SessionCommand {
     /// `CONFIG RESETSTAT`.
     ResetStatistics,
     /// `SLOWLOG`.
-    SlowLog(SlowAsk),
+    SlowLog(SlowLogCommand),
     /// `LATENCY HISTOGRAM` of these commands, or of all.
     Histograms(Vec<Bytes>),
 }
@@ -151,7 +151,7 @@ pub enum Outcome {
     /// Answer the [`Session::line`]s of these connections, as [`Value::Verbatim`].
     Clients(ClientFilter),
     /// Answer this query from the [`Topology`](super::topology::Topology).
-    Cluster(ClusterAsk),
+    Cluster(ClusterQuery),
     /// List the users' rules or names.
     Users {
         /// `ACL USERS`.
@@ -168,7 +168,7 @@ pub enum Outcome {
     /// Reset the `INFO` statistics and reply `+OK`.
     ResetStatistics,
     /// Answer from the slow log.
-    SlowLog(SlowAsk),
+    SlowLog(SlowLogCommand),
     /// Answer the latencies of these commands, or of all.
     Histograms(Vec<Bytes>),
 }
@@ -230,8 +230,8 @@ impl Session {
     }
 
     /// Returns true if the login timeout `max` has passed, or a subscriber's user was revoked.
-    pub fn outstays(&self, now: UnixMs, max: Duration) -> bool {
-        self.login.outstays(now, max.as_millis() as u64, self.listens())
+    pub fn auth_expired(&self, now: UnixMs, max: Duration) -> bool {
+        self.login.auth_expired(now, max.as_millis() as u64, self.is_subscribed())
     }
 
     /// Its client's address.
@@ -241,7 +241,7 @@ impl Session {
 
     /// Returns true if commands need permission or subscriber-mode checks.
     pub fn is_restricted(&self) -> bool {
-        self.listens() || !matches!(self.login, Login::Open)
+        self.is_subscribed() || !matches!(self.login, Login::Open)
     }
 
     /// Returns the client ID, unique on this node.
@@ -255,7 +255,7 @@ impl Session {
     }
 
     /// Sets the encoding and consistency level for a command embedded in another protocol.
-    pub fn speak(&mut self, wire: Wire, level: Level) {
+    pub fn set_wire_and_level(&mut self, wire: Wire, level: Level) {
         self.wire = wire;
         self.level = level;
     }
@@ -277,11 +277,11 @@ impl Session {
 
     /// Returns the client type.
     pub fn kind(&self) -> ClientKind {
-        if self.listens() { ClientKind::PubSub } else { ClientKind::Normal }
+        if self.is_subscribed() { ClientKind::PubSub } else { ClientKind::Normal }
     }
 
     /// Whether it has subscribed to anything.
-    pub fn listens(&self) -> bool {
+    pub fn is_subscribed(&self) -> bool {
         self.subscribed != [0; 3]
     }
 
@@ -293,7 +293,7 @@ impl Session {
     /// Returns an error if the command is not allowed while subscribed. RESP2 clients cannot distinguish messages from
     /// replies.
     pub fn refuses(&self, command: &'static Command) -> Option<ParseError> {
-        if !self.listens() || self.wire != Wire::Resp2 || LISTENING.contains(&command.name) {
+        if !self.is_subscribed() || self.wire != Wire::Resp2 || SUBSCRIBER_COMMANDS.contains(&command.name) {
             return None;
         }
         let word = if command.name == "exec" { "EXECABORT Transaction discarded because of:" } else { "ERR" };
@@ -339,7 +339,7 @@ impl Session {
     pub fn execute(&mut self, command: SessionCommand, facts: &Facts<'_>) -> Outcome {
         Outcome::Reply(match command {
             SessionCommand::Answer(value) => value,
-            SessionCommand::Ping(text) if self.listens() && self.wire == Wire::Resp2 => {
+            SessionCommand::Ping(text) if self.is_subscribed() && self.wire == Wire::Resp2 => {
                 Value::Array(vec![Value::bulk("pong"), Value::Bulk(text.unwrap_or_default())])
             }
             SessionCommand::Ping(None) => Value::simple("PONG"),
@@ -354,7 +354,7 @@ impl Session {
                 self.name = Bytes::new();
                 self.wire = Wire::default();
                 self.level = self.level_default;
-                self.login.forget(facts.now());
+                self.login.log_out(facts.now());
                 Value::simple("RESET")
             }
             SessionCommand::ClientId => Value::Int(i64::try_from(self.id).unwrap_or(i64::MAX)),
@@ -415,7 +415,7 @@ impl Session {
             self.name.escape_ascii(),
             seconds(self.created),
             seconds(self.last_active),
-            match (self.listens(), self.queued.is_some()) {
+            match (self.is_subscribed(), self.queued.is_some()) {
                 (false, false) => "N",
                 (true, false) => "P",
                 (false, true) => "x",
@@ -444,7 +444,7 @@ impl Session {
                 return answer;
             }
         }
-        if self.login.is_stranger() {
+        if self.login.needs_auth() {
             return Value::error(NOAUTH_HELLO);
         }
         if let Some(wire) = hello.wire {
@@ -473,5 +473,22 @@ fn version(wire: Wire) -> i64 {
     match wire {
         Wire::Resp2 => 2,
         Wire::Resp3 | Wire::Item => 3,
+    }
+}
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+impl Session {
+    #[deprecated(note = "renamed to `auth_expired`")]
+    pub fn outstays(&self, now: UnixMs, max: Duration) -> bool {
+        Self::auth_expired(self, now, max)
+    }
+    #[deprecated(note = "renamed to `set_wire_and_level`")]
+    pub fn speak(&mut self, wire: Wire, level: Level) {
+        Self::set_wire_and_level(self, wire, level)
+    }
+    #[deprecated(note = "renamed to `is_subscribed`")]
+    pub fn listens(&self) -> bool {
+        Self::is_subscribed(self)
     }
 }

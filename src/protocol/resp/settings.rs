@@ -32,7 +32,7 @@ pub enum Change {
 /// Parses the value of a mutable setting.
 type Parse = fn(&[u8]) -> Result<Change, String>;
 
-const CHANGING: [(&str, Parse); 6] = [
+const MUTABLE_SETTINGS: [(&str, Parse); 6] = [
     ("maxmemory", |text| memory(text).map(Change::MaxMemory).ok_or_else(|| "argument must be a memory value".into())),
     ("maxmemory-policy", |text| {
         let refusal = "argument(s) must be one of the following: allkeys-lru, allkeys-lfu, noeviction";
@@ -77,7 +77,7 @@ pub fn changes(pairs: &[(Bytes, Bytes)], known: &[(String, String)]) -> Result<V
     for (name, value) in pairs {
         let lower = name.to_ascii_lowercase();
         let is = |setting: &str| setting.as_bytes() == lower;
-        let Some((setting, parse)) = CHANGING.iter().find(|(setting, _)| is(setting)) else {
+        let Some((setting, parse)) = MUTABLE_SETTINGS.iter().find(|(setting, _)| is(setting)) else {
             return Err(match known.iter().find(|(setting, _)| is(setting)) {
                 Some((setting, _)) => failed(setting, "can't set immutable config"),
                 None => {
@@ -127,7 +127,7 @@ fn memory(text: &[u8]) -> Option<u64> {
 mod tests {
     use super::*;
 
-    fn asked(words: &str) -> Result<Vec<Change>, String> {
+    fn parse_changes(words: &str) -> Result<Vec<Change>, String> {
         let words: Vec<Bytes> = words.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
         let pairs: Vec<(Bytes, Bytes)> = words.chunks(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect();
         let known = ["databases", "maxmemory", "port"].map(|name| (name.to_owned(), String::new()));
@@ -147,7 +147,7 @@ mod tests {
             ("notify-keyspace-events KEA", vec![Change::Notify(Classes::parse(b"AKE").unwrap())]),
             ("slowlog-log-slower-than -1 slowlog-max-len 0", vec![Change::SlowerThan(-1), Change::SlowLogLen(0)]),
         ] {
-            assert_eq!(asked(words), Ok(expected), "{words}");
+            assert_eq!(parse_changes(words), Ok(expected), "{words}");
         }
     }
 
@@ -190,7 +190,7 @@ mod tests {
                 ),
             ),
         ] {
-            assert_eq!(asked(words), expected, "{words}");
+            assert_eq!(parse_changes(words), expected, "{words}");
         }
     }
 }

@@ -21,7 +21,7 @@ const REDACTED: &[u8] = b"(redacted)";
 
 /// A `SLOWLOG` subcommand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SlowAsk {
+pub enum SlowLogCommand {
     /// `GET` with a count.
     Entries(usize),
     /// `LEN`.
@@ -32,12 +32,12 @@ pub enum SlowAsk {
 
 /// A command's leading arguments, retained until its duration is known.
 #[derive(Clone, Debug)]
-pub struct Told {
+pub struct CapturedArgs {
     args: SmallVec<[Bytes; 4]>,
     total: usize,
 }
 
-impl Told {
+impl CapturedArgs {
     /// Captures the arguments without copying.
     pub fn of(args: &Args) -> Self {
         Self { args: args.iter().take(ARGS_SHOWN_MAX).cloned().collect(), total: args.len() }
@@ -109,8 +109,8 @@ pub struct SlowLog {
 
 impl SlowLog {
     /// Adds an entry and drops the oldest beyond `len_max`.
-    pub fn note(&mut self, told: &Told, entry: SlowEntry, len_max: usize) {
-        self.entries.push_back(SlowEntry { args: told.shown(), ..entry });
+    pub fn note(&mut self, captured: &CapturedArgs, entry: SlowEntry, len_max: usize) {
+        self.entries.push_back(SlowEntry { args: captured.shown(), ..entry });
         self.entries.drain(..self.entries.len().saturating_sub(len_max));
     }
 
@@ -131,17 +131,22 @@ pub fn newest(mut entries: Vec<SlowEntry>, len_max: usize, count: usize) -> Valu
     Value::Array(entries.iter().take(len_max.min(count)).map(SlowEntry::value).collect())
 }
 
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::{CapturedArgs as Told, SlowLogCommand as SlowAsk};
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn told(args: &[&str]) -> Told {
+    fn captured(args: &[&str]) -> CapturedArgs {
         let args: Args = args.iter().map(|arg| Bytes::copy_from_slice(arg.as_bytes())).collect();
-        Told::of(&args)
+        CapturedArgs::of(&args)
     }
 
     fn shown(args: &[&str]) -> Vec<String> {
-        told(args).shown().iter().map(|arg| String::from_utf8(arg.to_vec()).unwrap()).collect()
+        captured(args).shown().iter().map(|arg| String::from_utf8(arg.to_vec()).unwrap()).collect()
     }
 
     fn entry(id: u64) -> SlowEntry {
@@ -171,7 +176,7 @@ mod tests {
     fn the_newest_come_first_and_the_oldest_go() {
         let mut log = SlowLog::default();
         for id in 0..5 {
-            log.note(&told(&["GET", "k"]), entry(id), 3);
+            log.note(&captured(&["GET", "k"]), entry(id), 3);
         }
         let ids: Vec<u64> = log.entries().iter().map(|entry| entry.id).collect();
         assert_eq!(ids, [2, 3, 4]);
@@ -183,7 +188,7 @@ mod tests {
         );
         log.clear();
         assert!(log.entries().is_empty());
-        log.note(&told(&["GET", "k"]), entry(9), 0);
+        log.note(&captured(&["GET", "k"]), entry(9), 0);
         assert!(log.entries().is_empty());
     }
 }

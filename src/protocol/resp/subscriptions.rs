@@ -39,7 +39,7 @@ pub enum PubSubCommand {
 
 impl PubSubCommand {
     /// Returns true if the reply is a push message, which is sent even with `CLIENT REPLY OFF`.
-    pub fn is_heard(&self) -> bool {
+    pub fn replies_with_push(&self) -> bool {
         matches!(self, Self::Subscribe(..) | Self::Unsubscribe(..))
     }
 }
@@ -115,23 +115,23 @@ impl Subscriptions {
     ///
     /// # Errors
     /// The error reply if a subscription limit would be exceeded.
-    pub fn news(&self, kind: Kind, names: &[Bytes]) -> Result<Vec<Bytes>, &'static str> {
+    pub fn new_names(&self, kind: Kind, names: &[Bytes]) -> Result<Vec<Bytes>, &'static str> {
         let known = &self.names[kind as usize];
-        let news: BTreeSet<&Bytes> = names.iter().filter(|name| !known.contains(*name)).collect();
-        let count: usize = self.counts().iter().sum::<usize>() + news.len();
-        let bytes = self.bytes + news.iter().map(|name| name.len()).sum::<usize>();
+        let new_names: BTreeSet<&Bytes> = names.iter().filter(|name| !known.contains(*name)).collect();
+        let count: usize = self.counts().iter().sum::<usize>() + new_names.len();
+        let bytes = self.bytes + new_names.iter().map(|name| name.len()).sum::<usize>();
         if count > SUBSCRIPTIONS_MAX || bytes > SUBSCRIPTIONS_BYTES_MAX {
             return Err(TOO_MANY);
         }
-        Ok(news.into_iter().map(|name| Bytes::copy_from_slice(name)).collect())
+        Ok(new_names.into_iter().map(|name| Bytes::copy_from_slice(name)).collect())
     }
 
     /// Adds the new subscriptions and confirms each of `names`. The confirmations count as one reply.
-    pub fn subscribe(&mut self, kind: Kind, names: &[Bytes], news: Vec<Bytes>, out: &mut ReplyBuf) {
-        let news: BTreeSet<Bytes> = news.into_iter().collect();
-        let mut told = Vec::new();
+    pub fn subscribe(&mut self, kind: Kind, names: &[Bytes], new_names: Vec<Bytes>, out: &mut ReplyBuf) {
+        let new_names: BTreeSet<Bytes> = new_names.into_iter().collect();
+        let mut confirmations = Vec::new();
         for name in names {
-            if let Some(new) = news.get(name)
+            if let Some(new) = new_names.get(name)
                 && self.names[kind as usize].insert(new.clone())
             {
                 self.bytes += name.len();
@@ -141,10 +141,10 @@ impl Subscriptions {
                 kind,
                 Some(name),
                 out.wire(),
-                &mut told,
+                &mut confirmations,
             );
         }
-        out.push_encoded(told.into(), ReplyKind::Value);
+        out.push_encoded(confirmations.into(), ReplyKind::Value);
     }
 
     /// Returns the subscribed subset of `names`, or all subscriptions if `names` is empty.
@@ -162,17 +162,17 @@ impl Subscriptions {
         let all = if names.is_empty() { self.known(kind, names) } else { Vec::new() };
         let names = if names.is_empty() { &all } else { names };
         let verb = ["unsubscribe", "punsubscribe", "sunsubscribe"][kind as usize];
-        let mut told = Vec::new();
+        let mut confirmations = Vec::new();
         for name in names {
             if self.names[kind as usize].remove(name) {
                 self.bytes -= name.len();
             }
-            self.confirm(verb, kind, Some(name), out.wire(), &mut told);
+            self.confirm(verb, kind, Some(name), out.wire(), &mut confirmations);
         }
         if names.is_empty() {
-            self.confirm(verb, kind, None, out.wire(), &mut told);
+            self.confirm(verb, kind, None, out.wire(), &mut confirmations);
         }
-        out.push_encoded(told.into(), ReplyKind::Value);
+        out.push_encoded(confirmations.into(), ReplyKind::Value);
     }
 
     /// Channels and patterns are counted together, and shard channels separately.
@@ -181,6 +181,23 @@ impl Subscriptions {
         let count = if kind == Kind::Shard { shards } else { channels + patterns };
         let name = name.map_or(Value::Null, |name| Value::Bulk(name.clone()));
         Value::Push(vec![Value::bulk(verb), name, Value::Int(count as i64)]).encode(wire, out);
+    }
+}
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+impl PubSubCommand {
+    #[deprecated(note = "renamed to `replies_with_push`")]
+    pub fn is_heard(&self) -> bool {
+        Self::replies_with_push(self)
+    }
+}
+
+#[doc(hidden)]
+impl Subscriptions {
+    #[deprecated(note = "renamed to `new_names`")]
+    pub fn news(&self, kind: Kind, names: &[Bytes]) -> Result<Vec<Bytes>, &'static str> {
+        Self::new_names(self, kind, names)
     }
 }
 
@@ -199,8 +216,8 @@ mod tests {
 
     fn subscribe(own: &mut Subscriptions, kind: Kind, words: &'static str) -> String {
         let (names, mut out) = (names(words), ReplyBuf::new(Wire::Resp2));
-        let news = own.news(kind, &names).unwrap();
-        own.subscribe(kind, &names, news, &mut out);
+        let new_names = own.new_names(kind, &names).unwrap();
+        own.subscribe(kind, &names, new_names, &mut out);
         assert_eq!(out.replies(), 1);
         text(out)
     }
@@ -236,12 +253,12 @@ mod tests {
     fn too_many_names_are_refused_and_none_is_added() {
         let mut own = Subscriptions::default();
         let many: Vec<Bytes> = (0..SUBSCRIPTIONS_MAX).map(|n| Bytes::from(n.to_string())).collect();
-        let news = own.news(Kind::Channel, &many).unwrap();
-        own.subscribe(Kind::Channel, &many, news, &mut ReplyBuf::new(Wire::Resp2));
-        assert_eq!(own.news(Kind::Pattern, &names("one")), Err(TOO_MANY));
-        assert_eq!(own.news(Kind::Channel, &many), Ok(vec![]));
+        let new_names = own.new_names(Kind::Channel, &many).unwrap();
+        own.subscribe(Kind::Channel, &many, new_names, &mut ReplyBuf::new(Wire::Resp2));
+        assert_eq!(own.new_names(Kind::Pattern, &names("one")), Err(TOO_MANY));
+        assert_eq!(own.new_names(Kind::Channel, &many), Ok(vec![]));
         let long = [Bytes::from(vec![b'x'; SUBSCRIPTIONS_BYTES_MAX + 1])];
-        assert_eq!(Subscriptions::default().news(Kind::Channel, &long), Err(TOO_MANY));
+        assert_eq!(Subscriptions::default().new_names(Kind::Channel, &long), Err(TOO_MANY));
     }
 
     #[test]

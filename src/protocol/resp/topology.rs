@@ -10,7 +10,7 @@ use crate::base::slot::SLOTS;
 
 /// A `CLUSTER` topology subcommand.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ClusterAsk {
+pub enum ClusterQuery {
     /// `SLOTS`.
     Slots,
     /// `SHARDS`.
@@ -119,8 +119,8 @@ impl Topology {
 
     /// `CLUSTER SLOTS`: the ranges with at least one serving member.
     pub fn slots(&self) -> Value {
-        let node = |place: &usize| {
-            let node = &self.nodes[*place];
+        let node = |index: &usize| {
+            let node = &self.nodes[*index];
             Value::Array(vec![text(&node.host), int(node.port), text(&node.id), Value::Map(Vec::new())])
         };
         let served = self.ranges.iter().filter(|range| !range.serving.is_empty());
@@ -141,23 +141,23 @@ impl Topology {
         for range in &self.ranges {
             let slots = shards.entry((&range.serving, &range.absent)).or_default();
             slots.extend([int(range.first), int(range.last)]);
-            range.serving.iter().chain(&range.absent).for_each(|place| in_none[*place] = false);
+            range.serving.iter().chain(&range.absent).for_each(|index| in_none[*index] = false);
         }
-        let alone: Vec<[usize; 1]> = (0..self.nodes.len()).filter(|place| in_none[*place]).map(|p| [p]).collect();
+        let alone: Vec<[usize; 1]> = (0..self.nodes.len()).filter(|index| in_none[*index]).map(|p| [p]).collect();
         let nodes = |serving: &[usize], absent: &[usize]| {
-            let serving = serving.iter().map(|place| (*place, true));
-            let all = serving.chain(absent.iter().map(|place| (*place, false)));
-            let nodes = all.enumerate().map(|(n, (place, serves))| self.shard_node(place, n == 0, serves));
+            let serving = serving.iter().map(|index| (*index, true));
+            let all = serving.chain(absent.iter().map(|index| (*index, false)));
+            let nodes = all.enumerate().map(|(n, (index, serves))| self.shard_node(index, n == 0, serves));
             nodes.collect::<Vec<_>>()
         };
         let shard = |slots, nodes| map([("slots", Value::Array(slots)), ("nodes", Value::Array(nodes))]);
         let shards = shards.into_iter().map(|((serving, absent), slots)| shard(slots, nodes(serving, absent)));
-        let alone = alone.iter().map(|place| shard(Vec::new(), nodes(place, &[])));
+        let alone = alone.iter().map(|index| shard(Vec::new(), nodes(index, &[])));
         Value::Array(shards.chain(alone).collect())
     }
 
-    fn shard_node(&self, place: usize, leads: bool, serves: bool) -> Value {
-        let node = &self.nodes[place];
+    fn shard_node(&self, index: usize, leads: bool, serves: bool) -> Value {
+        let node = &self.nodes[index];
         let health = match node.health {
             Health::Failed => "fail",
             Health::Online | Health::Suspected if serves => "online",
@@ -177,13 +177,13 @@ impl Topology {
 
     /// `CLUSTER NODES`. Every member is a master, of the slots that it leads.
     pub fn nodes(&self) -> Value {
-        let lines: String = (0..self.nodes.len()).map(|place| self.line(place) + "\n").collect();
+        let lines: String = (0..self.nodes.len()).map(|index| self.line(index) + "\n").collect();
         Value::Verbatim(lines.into())
     }
 
-    fn line(&self, place: usize) -> String {
-        let Node { id, host, port, health, leads } = &self.nodes[place];
-        let myself = if place == self.me { "myself," } else { "" };
+    fn line(&self, index: usize) -> String {
+        let Node { id, host, port, health, leads } = &self.nodes[index];
+        let myself = if index == self.me { "myself," } else { "" };
         let (flag, link) = match health {
             Health::Online => ("", "connected"),
             Health::Suspected => (",fail?", "connected"),
@@ -203,7 +203,7 @@ impl Topology {
 
     /// `CLUSTER COUNT-FAILURE-REPORTS`: 0 or 1, because gossip keeps one state per member.
     pub fn failure_reports(&self, id: &[u8]) -> Value {
-        let reports = |place: usize| int(u8::from(self.nodes[place].health != Health::Online));
+        let reports = |index: usize| int(u8::from(self.nodes[index].health != Health::Online));
         self.find(id).map_or_else(|| unknown_node(id), reports)
     }
 
@@ -259,6 +259,11 @@ fn unknown_node(id: &[u8]) -> Value {
     let id = id.split(|byte| *byte == 0).next().unwrap_or_default();
     Value::error([b"ERR Unknown node ", id].concat())
 }
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::ClusterQuery as ClusterAsk;
 
 #[cfg(test)]
 mod tests {
@@ -357,7 +362,7 @@ mod tests {
             String::from_utf8(text.to_vec()).unwrap().split_terminator("\r\n").map(str::to_owned).collect::<Vec<_>>()
         };
         let mut topology = topology();
-        let told = lines(&topology);
+        let info = lines(&topology);
         let expected = [
             "cluster_state:fail",
             "cluster_slots_assigned:16384",
@@ -367,8 +372,8 @@ mod tests {
             "cluster_known_nodes:4",
             "cluster_size:2",
         ];
-        assert_eq!(told[..7], expected);
-        assert_eq!(told[9..11], ["cluster_stats_messages_sent:5", "cluster_stats_messages_received:6"]);
+        assert_eq!(info[..7], expected);
+        assert_eq!(info[9..11], ["cluster_stats_messages_sent:5", "cluster_stats_messages_received:6"]);
         topology.ranges.truncate(3);
         assert_eq!(lines(&topology)[0], "cluster_state:ok");
     }

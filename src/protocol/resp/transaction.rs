@@ -6,11 +6,11 @@ use bytes::Bytes;
 
 use super::session::SessionCommand;
 use crate::base::limits::{
-    ONE_GO_BYTES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPS_MAX, WATCHED_BYTES_MAX, WATCHED_KEYS_MAX,
+    ATOMIC_BATCH_BYTES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPS_MAX, WATCHED_BYTES_MAX, WATCHED_KEYS_MAX,
 };
-use crate::base::op::{Act, Op};
-use crate::base::seen::Seen;
+use crate::base::op::{Op, OpKind};
 use crate::base::slot::Partition;
+use crate::base::watch::WatchedVersion;
 use crate::protocol::commands::{Command, ParseError, Parsed};
 
 #[cfg(test)]
@@ -22,7 +22,7 @@ const EXEC_WITHOUT: &str = "ERR EXEC without MULTI";
 const DISCARD_WITHOUT: &str = "ERR DISCARD without MULTI";
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
 const TOO_LARGE: &str = "ERR the transaction is too large, send it in parts; this command was not queued";
-const TOO_LARGE_FOR_ONE_GO: &str =
+const ATOMIC_BATCH_TOO_LARGE: &str =
     "EXECABORT Transaction discarded because of: too many bytes under one hash tag, send it in parts";
 const TOO_MANY_WATCHED: &str = "ERR too many keys are watched, none was added";
 
@@ -55,24 +55,24 @@ pub struct Queued {
 pub struct Transaction {
     is_open: bool,
     /// Set after a command is rejected. `EXEC` will abort, so further commands are dropped.
-    is_spoiled: bool,
+    is_aborted: bool,
     queue: Vec<Queued>,
     ops: usize,
     /// Size of all commands since `MULTI`, queued or not, because they share read buffers.
     bytes: usize,
-    watched: BTreeMap<Bytes, Seen>,
+    watched: BTreeMap<Bytes, WatchedVersion>,
     watched_bytes: usize,
 }
 
 /// A transaction ready for execution.
 #[derive(Debug)]
-pub struct Taken {
+pub struct ReadyTransaction {
     /// The commands, in order.
     pub queue: Vec<Queued>,
     /// Total size of the arguments.
     pub bytes: usize,
     /// The watched keys and their recorded versions.
-    pub watched: BTreeMap<Bytes, Seen>,
+    pub watched: BTreeMap<Bytes, WatchedVersion>,
 }
 
 impl Transaction {
@@ -115,7 +115,7 @@ impl Transaction {
     pub fn count(&mut self, bytes: usize) -> Result<(), &'static str> {
         self.bytes += bytes;
         if self.bytes > TRANSACTION_BYTES_MAX {
-            self.spoil();
+            self.mark_aborted();
             return Err(TOO_LARGE);
         }
         Ok(())
@@ -129,18 +129,18 @@ impl Transaction {
         let ops = if let Ok(Parsed::Request(request)) = &queued.parsed { request.ops() } else { 1 };
         self.ops += ops;
         if self.ops > TRANSACTION_OPS_MAX {
-            self.spoil();
+            self.mark_aborted();
             return Err(TOO_LARGE);
         }
-        if !self.is_spoiled {
+        if !self.is_aborted {
             self.queue.push(queued);
         }
         Ok(())
     }
 
     /// Marks the transaction as failed, so that `EXEC` aborts.
-    pub fn spoil(&mut self) {
-        self.is_spoiled = true;
+    pub fn mark_aborted(&mut self) {
+        self.is_aborted = true;
         self.queue = Vec::new();
         (self.ops, self.bytes) = (0, 0);
     }
@@ -153,14 +153,14 @@ impl Transaction {
         if self.is_open {
             return Err(WATCH_INSIDE);
         }
-        let news = keys.iter().filter(|key| !self.watched.contains_key(*key));
-        let (count, bytes) = news.fold((0, 0), |(count, bytes), key| (count + 1, bytes + key.len()));
+        let new_keys = keys.iter().filter(|key| !self.watched.contains_key(*key));
+        let (count, bytes) = new_keys.fold((0, 0), |(count, bytes), key| (count + 1, bytes + key.len()));
         let fits = self.watched.len() + count <= WATCHED_KEYS_MAX && self.watched_bytes + bytes <= WATCHED_BYTES_MAX;
         if fits { Ok(()) } else { Err(TOO_MANY_WATCHED) }
     }
 
     /// Watches a key. A key that is already watched keeps its original version.
-    pub fn watch(&mut self, key: &[u8], seen: Seen) {
+    pub fn watch(&mut self, key: &[u8], seen: WatchedVersion) {
         if !self.watched.contains_key(key) {
             self.watched_bytes += key.len();
             // Copy the key to avoid pinning the batch's buffer.
@@ -195,22 +195,22 @@ impl Transaction {
     ///
     /// # Errors
     /// The error reply, if there is no transaction or a command was refused.
-    pub fn take(&mut self) -> Result<Taken, &'static str> {
+    pub fn take(&mut self) -> Result<ReadyTransaction, &'static str> {
         if !self.is_open {
             return Err(EXEC_WITHOUT);
         }
-        let Self { is_spoiled, queue, bytes, watched, .. } = std::mem::take(self);
-        if is_spoiled { Err(ABORTED) } else { Ok(Taken { queue, bytes, watched }) }
+        let Self { is_aborted, queue, bytes, watched, .. } = std::mem::take(self);
+        if is_aborted { Err(ABORTED) } else { Ok(ReadyTransaction { queue, bytes, watched }) }
     }
 }
 
-impl Taken {
+impl ReadyTransaction {
     /// Checks the size limit for an atomic batch.
     ///
     /// # Errors
     /// The error reply.
-    pub fn fits_one_go(&self) -> Result<(), &'static str> {
-        if self.bytes > ONE_GO_BYTES_MAX && self.queue.len() > 1 { Err(TOO_LARGE_FOR_ONE_GO) } else { Ok(()) }
+    pub fn check_atomic_size(&self) -> Result<(), &'static str> {
+        if self.bytes > ATOMIC_BATCH_BYTES_MAX && self.queue.len() > 1 { Err(ATOMIC_BATCH_TOO_LARGE) } else { Ok(()) }
     }
 
     /// Returns the common partition if the transaction can run atomically. Cluster-wide commands and changes of
@@ -235,7 +235,29 @@ impl Taken {
 
     /// Returns the `WATCH` checks, split into those in `partition` and the rest.
     pub fn conditions(&self, partition: Option<Partition>) -> (Vec<Op>, Vec<Op>) {
-        let conditions = self.watched.iter().map(|(key, seen)| Op::new(key.clone(), Act::Unchanged { since: *seen }));
+        let conditions =
+            self.watched.iter().map(|(key, seen)| Op::new(key.clone(), OpKind::Unchanged { since: *seen }));
         conditions.partition(|op| Some(Partition::of(&op.key)) == partition)
+    }
+}
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+#[deprecated(note = "renamed")]
+pub use self::ReadyTransaction as Taken;
+
+#[doc(hidden)]
+impl Transaction {
+    #[deprecated(note = "renamed to `mark_aborted`")]
+    pub fn spoil(&mut self) {
+        Self::mark_aborted(self)
+    }
+}
+
+#[doc(hidden)]
+impl ReadyTransaction {
+    #[deprecated(note = "renamed to `check_atomic_size`")]
+    pub fn fits_one_go(&self) -> Result<(), &'static str> {
+        Self::check_atomic_size(self)
     }
 }

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use super::{Mutated, OUT_OF_MEMORY, Target, error};
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
-use crate::base::item::{ItemAct, ItemOutcome, ItemReply, ItemTerms, ItemValue, Mode, Only, cas_unique};
-use crate::base::marks::Marks;
+use crate::base::item::{ItemOpKind, ItemOptions, ItemOutcome, ItemReply, ItemValue, Mode, Precondition, cas_unique};
+use crate::base::metadata::ItemMetadata;
 use crate::base::number::{unsigned_prefix, unsigned_text};
 use crate::base::op::{Expiry, absolute};
 use crate::base::reply::{ReplyRef, ReplySink};
@@ -22,7 +22,7 @@ use crate::storage::store::{OutOfMemory, Store};
 const MALFORMED: &str = "ERR malformed item options";
 
 /// A copy of an item that is about to be modified.
-struct Present {
+struct ItemCopy {
     value: Bytes,
     was_hit: bool,
     state: State,
@@ -33,7 +33,7 @@ struct Present {
 struct State {
     version: Version,
     deadline: Option<UnixMs>,
-    marks: Marks,
+    marks: ItemMetadata,
 }
 
 impl State {
@@ -46,31 +46,31 @@ impl State {
     }
 
     /// Returns the metadata with the current CAS value stored explicitly.
-    fn with_its_cas(&self) -> Marks {
-        Marks { cas: NonZeroU64::new(self.cas()), ..self.marks }
+    fn with_explicit_cas(&self) -> ItemMetadata {
+        ItemMetadata { cas: NonZeroU64::new(self.cas()), ..self.marks }
     }
 
-    fn is(&self, only: Only) -> bool {
+    fn is(&self, only: Precondition) -> bool {
         match only {
-            Only::Cas(cas) => cas == self.cas(),
-            Only::Version(version) => version == self.version,
+            Precondition::Cas(cas) => cas == self.cas(),
+            Precondition::Version(version) => version == self.version,
         }
     }
 
     /// Returns true if a mismatched CAS value is older than the item's. A value derived from a version must come from
     /// an earlier version of this key. Client-assigned values are compared numerically.
-    fn is_newer_than(&self, only: Only) -> bool {
+    fn is_newer_than(&self, only: Precondition) -> bool {
         match (only, self.marks.cas) {
-            (Only::Cas(cas), Some(own)) if own.get() != self.version.cas_unique() => cas < own.get(),
-            (Only::Cas(cas), _) => cas >> 63 == 0,
-            (Only::Version(_), _) => true,
+            (Precondition::Cas(cas), Some(own)) if own.get() != self.version.cas_unique() => cas < own.get(),
+            (Precondition::Cas(cas), _) => cas >> 63 == 0,
+            (Precondition::Version(_), _) => true,
         }
     }
 
     /// Returns true if this request wins the recache token. `deadline` is the expiry time after the request.
-    fn is_won(&self, terms: &ItemTerms, deadline: Option<UnixMs>, now: UnixMs) -> bool {
-        let looked_at = if terms.recache_last { deadline } else { self.deadline };
-        let is_due = match (terms.recache, looked_at) {
+    fn wins_recache(&self, options: &ItemOptions, deadline: Option<UnixMs>, now: UnixMs) -> bool {
+        let checked_expiry = if options.recache_last { deadline } else { self.deadline };
+        let is_due = match (options.recache, checked_expiry) {
             (Some(before), Some(deadline)) => seconds_left(deadline, now) < seconds_left(absolute(before, now), now),
             _ => false,
         };
@@ -89,8 +89,8 @@ impl State {
 }
 
 /// Treats a CAS value of 0 as no condition, as memcached does.
-fn asked(only: Option<Only>) -> Option<Only> {
-    only.filter(|only| *only != Only::Cas(0))
+fn effective_condition(only: Option<Precondition>) -> Option<Precondition> {
+    only.filter(|only| *only != Precondition::Cas(0))
 }
 
 fn resolve(expiry: Expiry, present: Option<UnixMs>, now: UnixMs) -> Option<UnixMs> {
@@ -113,88 +113,88 @@ fn length(bytes: usize) -> u32 {
 impl Store {
     pub(super) fn item(
         &mut self,
-        to: Target<'_>,
-        act: ItemAct,
+        target: Target<'_>,
+        kind: ItemOpKind,
         value: &Bytes,
         sink: &mut impl ReplySink,
         mutated: &mut impl Mutated,
     ) {
-        match act {
-            ItemAct::Read => return self.item_read(to, (true, false), sink),
-            ItemAct::Peek => {
-                let bare = ItemTerms::split(value).is_some_and(|(_, terms)| terms.bare);
-                return self.item_read(to, (false, bare), sink);
+        match kind {
+            ItemOpKind::Read => return self.item_read(target, (true, false), sink),
+            ItemOpKind::Peek => {
+                let bare = ItemOptions::split(value).is_some_and(|(_, options)| options.bare);
+                return self.item_read(target, (false, bare), sink);
             }
             _ => {}
         }
-        let Some((data, terms)) = ItemTerms::split(value) else { return sink.reply(error(MALFORMED)) };
-        let done = match act {
-            ItemAct::Read | ItemAct::Peek => Ok(()),
-            ItemAct::Fetch => self.item_fetch(to, (&terms, true), sink, mutated),
-            ItemAct::Touch => self.item_fetch(to, (&terms, false), sink, mutated),
-            ItemAct::Put => self.item_put(to, &data, &terms, sink, mutated),
-            ItemAct::Store => self.item_store(to, &data, &terms, sink, mutated),
-            ItemAct::Remove => self.item_remove(to, &terms, sink, mutated),
-            ItemAct::Count => self.item_count(to, &terms, sink, mutated),
+        let Some((data, options)) = ItemOptions::split(value) else { return sink.reply(error(MALFORMED)) };
+        let done = match kind {
+            ItemOpKind::Read | ItemOpKind::Peek => Ok(()),
+            ItemOpKind::Fetch => self.item_fetch(target, (&options, true), sink, mutated),
+            ItemOpKind::Touch => self.item_fetch(target, (&options, false), sink, mutated),
+            ItemOpKind::Put => self.item_put(target, &data, &options, sink, mutated),
+            ItemOpKind::Store => self.item_store(target, &data, &options, sink, mutated),
+            ItemOpKind::Remove => self.item_remove(target, &options, sink, mutated),
+            ItemOpKind::Count => self.item_count(target, &options, sink, mutated),
         };
         if let Err(OutOfMemory) = done {
             sink.reply(error(OUT_OF_MEMORY));
         }
     }
 
-    fn item_read(&mut self, to: Target<'_>, (is_use, bare): (bool, bool), sink: &mut impl ReplySink) {
-        let at = self.locate(to.table, to.key, to.now, is_use);
+    fn item_read(&mut self, target: Target<'_>, (is_use, bare): (bool, bool), sink: &mut impl ReplySink) {
+        let at = self.locate(target.table, target.key, target.now, is_use);
         self.count_lookup(at.is_some());
-        let table = &mut self.tables[to.table];
+        let table = &mut self.tables[target.table];
         let Some((was_hit, live)) = at.and_then(|at| {
-            let was_hit = if is_use { table.note_hit(at) } else { table.at(at)?.was_hit() };
+            let was_hit = if is_use { table.mark_hit(at) } else { table.at(at)?.was_hit() };
             Some((was_hit, table.at(at)?))
         }) else {
             return sink.reply(ReplyRef::Null);
         };
         let value = || live.shared().map_or_else(|| ItemValue::Copied(live.value()), ItemValue::Shared);
-        let reply = State::of(live).reply(ItemOutcome::Done, to.now);
+        let reply = State::of(live).reply(ItemOutcome::Done, target.now);
         let (len, value) = (length(live.value_bytes()), (!bare).then(value));
         sink.reply(ReplyRef::Item(&ItemReply { was_hit, len, value, ..reply }));
     }
 
     fn item_fetch(
         &mut self,
-        to: Target<'_>,
-        (terms, promises): (&ItemTerms, bool),
+        target: Target<'_>,
+        (options, may_win): (&ItemOptions, bool),
         sink: &mut impl ReplySink,
         mutated: &mut impl Mutated,
     ) -> Result<(), OutOfMemory> {
-        let is_use = !terms.unseen;
-        let state = self.glance(to).map(State::of);
+        let is_use = !options.unseen;
+        let state = self.peek_value(target).map(State::of);
         let (deadline, won) = match state {
             Some(state) => {
-                let deadline = resolve(terms.expiry, state.deadline, to.now);
-                (deadline, promises && state.is_won(terms, deadline, to.now))
+                let deadline = resolve(options.expiry, state.deadline, target.now);
+                (deadline, may_win && state.wins_recache(options, deadline, target.now))
             }
             None => (None, false),
         };
-        match (state, terms.vivify) {
-            (None, Some(expiry)) => return self.item_vivify(to, expiry, terms, sink, mutated),
-            (Some(_), _) if won || terms.expiry != Expiry::Keep => {}
+        match (state, options.vivify) {
+            (None, Some(expiry)) => return self.item_vivify(target, expiry, options, sink, mutated),
+            (Some(_), _) if won || options.expiry != Expiry::Keep => {}
             _ => {
-                self.item_read(to, (is_use, terms.bare), sink);
+                self.item_read(target, (is_use, options.bare), sink);
                 return Ok(());
             }
         }
         if is_use {
-            self.value(to);
+            self.value(target);
         }
-        let Some(Present { value, was_hit, state }) = self.present(to) else {
+        let Some(ItemCopy { value, was_hit, state }) = self.present(target) else {
             unreachable!("the item was found above");
         };
         self.count_lookup(true);
-        let marks = state.with_its_cas();
-        let after = Marks { is_promised: marks.is_promised || won, ..marks };
-        let version = self.put_item(to, Value::Owned(&value), deadline, after, mutated)?;
-        self.keep_hit(to, was_hit || is_use);
-        let reply = ItemReply { version, marks, won, was_hit, ..state.reply(ItemOutcome::Done, to.now) };
-        let (len, value) = (length(value.len()), (!terms.bare).then_some(ItemValue::Shared(&value)));
+        let marks = state.with_explicit_cas();
+        let after = ItemMetadata { is_promised: marks.is_promised || won, ..marks };
+        let version = self.put_item(target, Value::Owned(&value), deadline, after, mutated)?;
+        self.keep_hit(target, was_hit || is_use);
+        let reply = ItemReply { version, marks, won, was_hit, ..state.reply(ItemOutcome::Done, target.now) };
+        let (len, value) = (length(value.len()), (!options.bare).then_some(ItemValue::Shared(&value)));
         sink.reply(ReplyRef::Item(&ItemReply { len, value, ..reply }));
         Ok(())
     }
@@ -202,186 +202,194 @@ impl Store {
     /// Creates an empty item on a miss and grants the client the recache token.
     fn item_vivify(
         &mut self,
-        to: Target<'_>,
+        target: Target<'_>,
         expiry: Expiry,
-        terms: &ItemTerms,
+        options: &ItemOptions,
         sink: &mut impl ReplySink,
         mutated: &mut impl Mutated,
     ) -> Result<(), OutOfMemory> {
         self.count_lookup(false);
-        let (deadline, marks) = (resolve(expiry, None, to.now), Marks { cas: terms.cas, ..Marks::default() });
-        let promised = Marks { is_promised: true, ..marks };
-        let version = self.put_item(to, Value::Copied(b""), deadline, promised, mutated)?;
-        self.keep_hit(to, !terms.unseen);
-        let reply = State { version, deadline, marks }.reply(ItemOutcome::Created, to.now);
-        let value = (!terms.bare).then_some(ItemValue::Copied(b""));
+        let (deadline, marks) =
+            (resolve(expiry, None, target.now), ItemMetadata { cas: options.cas, ..ItemMetadata::default() });
+        let promised = ItemMetadata { is_promised: true, ..marks };
+        let version = self.put_item(target, Value::Copied(b""), deadline, promised, mutated)?;
+        self.keep_hit(target, !options.unseen);
+        let reply = State { version, deadline, marks }.reply(ItemOutcome::Created, target.now);
+        let value = (!options.bare).then_some(ItemValue::Copied(b""));
         sink.reply(ReplyRef::Item(&ItemReply { won: true, value, ..reply }));
         Ok(())
     }
 
     fn item_put(
         &mut self,
-        to: Target<'_>,
+        target: Target<'_>,
         data: &Bytes,
-        terms: &ItemTerms,
+        options: &ItemOptions,
         sink: &mut impl ReplySink,
         mutated: &mut impl Mutated,
     ) -> Result<(), OutOfMemory> {
-        let deadline = resolve(terms.expiry, None, to.now);
-        let marks = Marks { cas: terms.cas, ..Marks::of(terms.flags) };
-        let version = self.put_item(to, Value::Owned(data), deadline, marks, mutated)?;
-        let reply = State { version, deadline, marks }.reply(ItemOutcome::Done, to.now);
+        let deadline = resolve(options.expiry, None, target.now);
+        let marks = ItemMetadata { cas: options.cas, ..ItemMetadata::of(options.flags) };
+        let version = self.put_item(target, Value::Owned(data), deadline, marks, mutated)?;
+        let reply = State { version, deadline, marks }.reply(ItemOutcome::Done, target.now);
         sink.reply(ReplyRef::Item(&ItemReply { len: length(data.len()), ..reply }));
         Ok(())
     }
 
     fn item_store(
         &mut self,
-        to: Target<'_>,
+        target: Target<'_>,
         data: &Bytes,
-        terms: &ItemTerms,
+        options: &ItemOptions,
         sink: &mut impl ReplySink,
         mutated: &mut impl Mutated,
     ) -> Result<(), OutOfMemory> {
-        let joins = matches!(terms.mode, Mode::Append | Mode::Prepend);
-        let marks = Marks { cas: terms.cas, ..Marks::of(terms.flags) };
-        let Some(state) = self.glance(to).map(State::of) else {
-            let expiry = match (terms.mode, terms.only, terms.vivify) {
-                (Mode::Set | Mode::Replace, Some(_), _) => return refuse(ItemOutcome::Missing, sink),
-                (Mode::Set | Mode::Add, ..) => terms.expiry,
+        let joins = matches!(options.mode, Mode::Append | Mode::Prepend);
+        let marks = ItemMetadata { cas: options.cas, ..ItemMetadata::of(options.flags) };
+        let Some(state) = self.peek_value(target).map(State::of) else {
+            let expiry = match (options.mode, options.only, options.vivify) {
+                (Mode::Set | Mode::Replace, Some(_), _) => return reply_outcome(ItemOutcome::Missing, sink),
+                (Mode::Set | Mode::Add, ..) => options.expiry,
                 (Mode::Append | Mode::Prepend, _, Some(expiry)) => expiry,
-                (Mode::Replace | Mode::Append | Mode::Prepend, ..) => return refuse(ItemOutcome::NotStored, sink),
+                (Mode::Replace | Mode::Append | Mode::Prepend, ..) => {
+                    return reply_outcome(ItemOutcome::NotStored, sink);
+                }
             };
-            let deadline = resolve(expiry, None, to.now);
-            let version = self.put_item(to, Value::Owned(data), deadline, marks, mutated)?;
-            let reply = State { version, deadline, marks }.reply(ItemOutcome::Created, to.now);
+            let deadline = resolve(expiry, None, target.now);
+            let version = self.put_item(target, Value::Owned(data), deadline, marks, mutated)?;
+            let reply = State { version, deadline, marks }.reply(ItemOutcome::Created, target.now);
             sink.reply(ReplyRef::Item(&ItemReply { len: length(data.len()), ..reply }));
             return Ok(());
         };
-        let (mut deadline, mut new_marks) = (resolve(terms.expiry, None, to.now), marks);
-        match (terms.mode, terms.only) {
+        let (mut deadline, mut new_marks) = (resolve(options.expiry, None, target.now), marks);
+        match (options.mode, options.only) {
             (Mode::Add, _) => {
                 // As in memcached, a failed `add` marks the item as recently used.
-                self.value(to);
-                return refuse(ItemOutcome::NotStored, sink);
+                self.value(target);
+                return reply_outcome(ItemOutcome::NotStored, sink);
             }
             (Mode::Set | Mode::Replace, Some(only)) if !state.is(only) => {
-                if !terms.stale || asked(terms.only).is_none() || !state.is_newer_than(only) {
-                    return differs(state, to.now, sink);
+                if !options.stale || effective_condition(options.only).is_none() || !state.is_newer_than(only) {
+                    return reply_mismatch(state, target.now, sink);
                 }
                 deadline = state.deadline;
-                new_marks = Marks { is_stale: true, is_promised: state.marks.is_promised, ..marks };
+                new_marks = ItemMetadata { is_stale: true, is_promised: state.marks.is_promised, ..marks };
             }
             (Mode::Append | Mode::Prepend, only) => {
-                if asked(only).is_some_and(|only| !state.is(only)) {
-                    return differs(state, to.now, sink);
+                if effective_condition(only).is_some_and(|only| !state.is(only)) {
+                    return reply_mismatch(state, target.now, sink);
                 }
                 deadline = state.deadline;
                 new_marks.flags = state.marks.flags;
             }
             (Mode::Set | Mode::Replace, _) => {}
         }
-        let joined = if joins { Some(self.joined(to, data, terms)) } else { None };
+        let joined = if joins { Some(self.joined(target, data, options)) } else { None };
         let value = match &joined {
-            Some(None) => return refuse(ItemOutcome::NotStored, sink),
+            Some(None) => return reply_outcome(ItemOutcome::NotStored, sink),
             Some(Some(joined)) => joined,
             None => data,
         };
-        let version = self.put_item(to, Value::Owned(value), deadline, new_marks, mutated)?;
-        let reply = State { version, deadline, marks: new_marks }.reply(ItemOutcome::Done, to.now);
+        let version = self.put_item(target, Value::Owned(value), deadline, new_marks, mutated)?;
+        let reply = State { version, deadline, marks: new_marks }.reply(ItemOutcome::Done, target.now);
         sink.reply(ReplyRef::Item(&ItemReply { len: length(value.len()), ..reply }));
         Ok(())
     }
 
     /// Returns the value with `data` appended or prepended, or `None` if the result is too long.
-    fn joined(&mut self, to: Target<'_>, data: &Bytes, terms: &ItemTerms) -> Option<Bytes> {
-        let limit = if terms.bytes_max > 0 { terms.bytes_max as usize } else { usize::MAX };
+    fn joined(&mut self, target: Target<'_>, data: &Bytes, options: &ItemOptions) -> Option<Bytes> {
+        let limit = if options.bytes_max > 0 { options.bytes_max as usize } else { usize::MAX };
         let limit = limit.min(self.config.value_bytes_max);
-        let live = self.glance(to)?;
+        let live = self.peek_value(target)?;
         let (first, last): (&[u8], &[u8]) =
-            if terms.mode == Mode::Append { (live.value(), data) } else { (data, live.value()) };
+            if options.mode == Mode::Append { (live.value(), data) } else { (data, live.value()) };
         (first.len() + last.len() <= limit).then(|| [first, last].concat().into())
     }
 
     fn item_remove(
         &mut self,
-        to: Target<'_>,
-        terms: &ItemTerms,
+        target: Target<'_>,
+        options: &ItemOptions,
         sink: &mut impl ReplySink,
         mutated: &mut impl Mutated,
     ) -> Result<(), OutOfMemory> {
-        let Some(state) = self.glance(to).map(State::of) else { return refuse(ItemOutcome::Missing, sink) };
-        if terms.only.is_some_and(|only| !state.is(only)) {
-            return differs(state, to.now, sink);
+        let Some(state) = self.peek_value(target).map(State::of) else {
+            return reply_outcome(ItemOutcome::Missing, sink);
+        };
+        if options.only.is_some_and(|only| !state.is(only)) {
+            return reply_mismatch(state, target.now, sink);
         }
-        if !terms.strip && !terms.stale {
-            self.remove(to, mutated);
-            return refuse(ItemOutcome::Done, sink);
+        if !options.strip && !options.stale {
+            self.remove(target, mutated);
+            return reply_outcome(ItemOutcome::Done, sink);
         }
-        let Some(present) = self.present(to) else { return refuse(ItemOutcome::Missing, sink) };
+        let Some(present) = self.present(target) else { return reply_outcome(ItemOutcome::Missing, sink) };
         let (mut deadline, mut marks) = (state.deadline, state.marks);
-        if terms.strip {
-            (deadline, marks) = (None, Marks { cas: state.with_its_cas().cas, ..Marks::of(terms.flags) });
+        if options.strip {
+            (deadline, marks) =
+                (None, ItemMetadata { cas: state.with_explicit_cas().cas, ..ItemMetadata::of(options.flags) });
         }
-        if terms.stale {
-            marks = Marks { is_stale: true, is_promised: false, cas: None, ..marks };
+        if options.stale {
+            marks = ItemMetadata { is_stale: true, is_promised: false, cas: None, ..marks };
         }
-        marks.cas = terms.cas.or(marks.cas);
-        deadline = resolve(terms.expiry, deadline, to.now);
-        let value = if terms.strip { Bytes::new() } else { present.value };
-        let version = self.put_item(to, Value::Owned(&value), deadline, marks, mutated)?;
-        self.keep_hit(to, present.was_hit && !terms.strip);
-        let reply = State { version, deadline, marks }.reply(ItemOutcome::Done, to.now);
+        marks.cas = options.cas.or(marks.cas);
+        deadline = resolve(options.expiry, deadline, target.now);
+        let value = if options.strip { Bytes::new() } else { present.value };
+        let version = self.put_item(target, Value::Owned(&value), deadline, marks, mutated)?;
+        self.keep_hit(target, present.was_hit && !options.strip);
+        let reply = State { version, deadline, marks }.reply(ItemOutcome::Done, target.now);
         sink.reply(ReplyRef::Item(&ItemReply { len: length(value.len()), ..reply }));
         Ok(())
     }
 
     fn item_count(
         &mut self,
-        to: Target<'_>,
-        terms: &ItemTerms,
+        target: Target<'_>,
+        options: &ItemOptions,
         sink: &mut impl ReplySink,
         mutated: &mut impl Mutated,
     ) -> Result<(), OutOfMemory> {
         let mut digits = [0; 20];
-        let Some(present) = self.present(to) else {
-            let Some(expiry) = terms.vivify else { return refuse(ItemOutcome::Missing, sink) };
-            let text = unsigned_text(terms.initial, &mut digits);
-            let (deadline, marks) = (resolve(expiry, None, to.now), Marks { cas: terms.cas, ..Marks::default() });
-            let version = self.put_item(to, Value::Copied(text), deadline, marks, mutated)?;
-            let reply = State { version, deadline, marks }.reply(ItemOutcome::Created, to.now);
-            let value = (!terms.bare).then_some(ItemValue::Copied(text));
+        let Some(present) = self.present(target) else {
+            let Some(expiry) = options.vivify else { return reply_outcome(ItemOutcome::Missing, sink) };
+            let text = unsigned_text(options.initial, &mut digits);
+            let (deadline, marks) =
+                (resolve(expiry, None, target.now), ItemMetadata { cas: options.cas, ..ItemMetadata::default() });
+            let version = self.put_item(target, Value::Copied(text), deadline, marks, mutated)?;
+            let reply = State { version, deadline, marks }.reply(ItemOutcome::Created, target.now);
+            let value = (!options.bare).then_some(ItemValue::Copied(text));
             sink.reply(ReplyRef::Item(&ItemReply { len: length(text.len()), value, ..reply }));
             return Ok(());
         };
         let state = present.state;
         if present.value.is_empty() {
-            return refuse(ItemOutcome::NotNumber, sink);
+            return reply_outcome(ItemOutcome::NotNumber, sink);
         }
-        if asked(terms.only).is_some_and(|only| !state.is(only)) {
-            return differs(state, to.now, sink);
+        if effective_condition(options.only).is_some_and(|only| !state.is(only)) {
+            return reply_mismatch(state, target.now, sink);
         }
-        let Some(number) = unsigned_prefix(&present.value) else { return refuse(ItemOutcome::NotNumber, sink) };
-        let counted = if terms.down { number.saturating_sub(terms.delta) } else { number.wrapping_add(terms.delta) };
+        let Some(number) = unsigned_prefix(&present.value) else { return reply_outcome(ItemOutcome::NotNumber, sink) };
+        let counted =
+            if options.down { number.saturating_sub(options.delta) } else { number.wrapping_add(options.delta) };
         let text = unsigned_text(counted, &mut digits);
         // A result that fits overwrites the old value in place, padded with spaces.
         let in_place = text.len() <= present.value.len();
         let mut padded = text.to_vec();
         padded.resize(text.len().max(present.value.len()), b' ');
-        let kept = if in_place { state.marks } else { Marks::of(state.marks.flags) };
-        let marks = Marks { cas: terms.cas, ..kept };
-        let deadline = resolve(terms.expiry, state.deadline, to.now);
-        let version = self.put_item(to, Value::Owned(&padded.into()), deadline, marks, mutated)?;
-        self.keep_hit(to, present.was_hit && in_place);
-        let reply = State { version, deadline: state.deadline, marks }.reply(ItemOutcome::Done, to.now);
-        let value = (!terms.bare).then_some(ItemValue::Copied(text));
+        let kept = if in_place { state.marks } else { ItemMetadata::of(state.marks.flags) };
+        let marks = ItemMetadata { cas: options.cas, ..kept };
+        let deadline = resolve(options.expiry, state.deadline, target.now);
+        let version = self.put_item(target, Value::Owned(&padded.into()), deadline, marks, mutated)?;
+        self.keep_hit(target, present.was_hit && in_place);
+        let reply = State { version, deadline: state.deadline, marks }.reply(ItemOutcome::Done, target.now);
+        let value = (!options.bare).then_some(ItemValue::Copied(text));
         sink.reply(ReplyRef::Item(&ItemReply { len: length(text.len()), value, ..reply }));
         Ok(())
     }
 
     /// Copies the current item. A large value is shared.
-    fn present(&mut self, to: Target<'_>) -> Option<Present> {
-        self.glance(to).map(|live| Present {
+    fn present(&mut self, target: Target<'_>) -> Option<ItemCopy> {
+        self.peek_value(target).map(|live| ItemCopy {
             value: live.shared().map_or_else(|| Bytes::copy_from_slice(live.value()), Bytes::clone),
             was_hit: live.was_hit(),
             state: State::of(live),
@@ -389,39 +397,39 @@ impl Store {
     }
 
     /// Preserves the hit flag for changes that memcached makes in place.
-    fn keep_hit(&mut self, to: Target<'_>, was_hit: bool) {
-        let table = &mut self.tables[to.table];
-        if let Some(at) = table.locate(to.key).filter(|_| was_hit) {
-            table.note_hit(at);
+    fn keep_hit(&mut self, target: Target<'_>, was_hit: bool) {
+        let table = &mut self.tables[target.table];
+        if let Some(at) = table.locate(target.key).filter(|_| was_hit) {
+            table.mark_hit(at);
         }
     }
 
     /// Stores an item and reports the change. An expiry time in the past deletes the key.
     fn put_item(
         &mut self,
-        to: Target<'_>,
+        target: Target<'_>,
         value: Value<'_>,
         deadline: Option<UnixMs>,
-        marks: Marks,
+        marks: ItemMetadata,
         mutated: &mut impl Mutated,
     ) -> Result<Version, OutOfMemory> {
-        if deadline.is_some_and(|deadline| deadline <= to.now) {
-            let version = self.delete(to.table, to.key, to.now);
-            mutated(to.key.bytes, EntryRef { version, body: BodyRef::Tombstone });
+        if deadline.is_some_and(|deadline| deadline <= target.now) {
+            let version = self.delete(target.table, target.key, target.now);
+            mutated(target.key.bytes, EntryRef { version, body: BodyRef::Tombstone });
             return Ok(version);
         }
-        let version = self.write(to.table, to.key, ContentBody::Live { value, deadline, marks }, to.now)?;
-        mutated(to.key.bytes, EntryRef { version, body: BodyRef::Live { value: value.bytes(), deadline, marks } });
+        let version = self.write(target.table, target.key, ContentBody::Live { value, deadline, marks }, target.now)?;
+        mutated(target.key.bytes, EntryRef { version, body: BodyRef::Live { value: value.bytes(), deadline, marks } });
         Ok(version)
     }
 }
 
-fn refuse(outcome: ItemOutcome, sink: &mut impl ReplySink) -> Result<(), OutOfMemory> {
+fn reply_outcome(outcome: ItemOutcome, sink: &mut impl ReplySink) -> Result<(), OutOfMemory> {
     sink.reply(ReplyRef::Item(&ItemReply::only(outcome)));
     Ok(())
 }
 
-fn differs(state: State, now: UnixMs, sink: &mut impl ReplySink) -> Result<(), OutOfMemory> {
+fn reply_mismatch(state: State, now: UnixMs, sink: &mut impl ReplySink) -> Result<(), OutOfMemory> {
     sink.reply(ReplyRef::Item(&state.reply(ItemOutcome::Differs, now)));
     Ok(())
 }

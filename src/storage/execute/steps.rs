@@ -4,18 +4,18 @@
 use bytes::Bytes;
 
 use super::{Mutated, OUT_OF_MEMORY, Target, error};
+use crate::base::full_value::FullValue;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::op::BitOp;
 use crate::base::reply::{ReplyRef, ReplySink};
-use crate::base::seen::Seen;
-use crate::base::whole::Whole;
+use crate::base::watch::WatchedVersion;
 use crate::storage::bitop::combine;
 use crate::storage::packed::Value;
 use crate::storage::store::{OutOfMemory, Store};
 
 /// The register that holds a value between the steps of a multi-key command.
 #[derive(Debug)]
-pub(in crate::storage) enum Hand {
+pub(in crate::storage) enum Register {
     Empty,
     /// A copy of a key's value and metadata.
     Loaded {
@@ -28,12 +28,12 @@ pub(in crate::storage) enum Hand {
 }
 
 /// The skip count that aborts the rest of a transaction.
-const TO_THE_END: usize = usize::MAX;
+const SKIP_ALL: usize = usize::MAX;
 
 impl Store {
     /// Clears the register at the end of a transaction.
-    pub fn let_go(&mut self) {
-        self.hand = Hand::Empty;
+    pub fn clear_register(&mut self) {
+        self.hand = Register::Empty;
     }
 
     /// Returns the number of following operations to skip, and resets it.
@@ -41,29 +41,29 @@ impl Store {
         std::mem::take(&mut self.skip)
     }
 
-    pub(super) fn look(&mut self, to: Target<'_>, sink: &mut impl ReplySink) {
-        let mut seen = self.seen(to);
+    pub(super) fn watch_key(&mut self, target: Target<'_>, sink: &mut impl ReplySink) {
+        let mut seen = self.seen(target);
         if !seen.live {
-            let version = self.watched.look(to.key.hash, seen.version(), to.now);
-            seen = Seen::new(version, false);
+            let version = self.watched.watch(target.key.hash, seen.version(), target.now);
+            seen = WatchedVersion::new(version, false);
         }
         sink.reply(ReplyRef::Bulk(seen.to_text().as_bytes()));
     }
 
-    pub(super) fn unchanged(&mut self, to: Target<'_>, since: Seen, sink: &mut impl ReplySink) {
-        let is_unchanged = since.still(self.seen(to));
-        self.go_on_if(is_unchanged, TO_THE_END, sink);
+    pub(super) fn unchanged(&mut self, target: Target<'_>, since: WatchedVersion, sink: &mut impl ReplySink) {
+        let is_unchanged = since.is_unchanged(self.seen(target));
+        self.continue_if(is_unchanged, SKIP_ALL, sink);
     }
 
-    pub(super) fn absent(&mut self, to: Target<'_>, skip: u32, sink: &mut impl ReplySink) {
-        let is_absent = self.glance(to).is_none();
-        self.go_on_if(is_absent, skip as usize, sink);
+    pub(super) fn absent(&mut self, target: Target<'_>, skip: u32, sink: &mut impl ReplySink) {
+        let is_absent = self.peek_value(target).is_none();
+        self.continue_if(is_absent, skip as usize, sink);
     }
 
-    pub(super) fn whole(&mut self, to: Target<'_>, sink: &mut impl ReplySink) {
-        let seen = self.seen(to);
-        let found = self.value(to).map(|live| {
-            let whole = Whole::to_bytes(seen, live.deadline(), live.client_flags(), live.value());
+    pub(super) fn whole(&mut self, target: Target<'_>, sink: &mut impl ReplySink) {
+        let seen = self.seen(target);
+        let found = self.value(target).map(|live| {
+            let whole = FullValue::to_bytes(seen, live.deadline(), live.client_flags(), live.value());
             sink.reply(ReplyRef::Shared(&Bytes::from(whole)));
         });
         self.count_lookup(found.is_some());
@@ -72,44 +72,50 @@ impl Store {
         }
     }
 
-    pub(super) fn load(&mut self, to: Target<'_>, skip: u32, sink: &mut impl ReplySink) {
-        let found = self.value(to).map(|live| Hand::Loaded {
+    pub(super) fn load(&mut self, target: Target<'_>, skip: u32, sink: &mut impl ReplySink) {
+        let found = self.value(target).map(|live| Register::Loaded {
             value: live.shared().cloned().unwrap_or_else(|| Bytes::copy_from_slice(live.value())),
             deadline: live.deadline(),
             flags: live.client_flags(),
         });
         self.count_lookup(found.is_some());
-        let is_there = found.is_some();
-        self.hand = found.unwrap_or(Hand::Empty);
-        self.go_on_if(is_there, skip as usize, sink);
+        let exists = found.is_some();
+        self.hand = found.unwrap_or(Register::Empty);
+        self.continue_if(exists, skip as usize, sink);
     }
 
-    pub(super) fn fold(&mut self, to: Target<'_>, how: BitOp, sink: &mut impl ReplySink) {
-        let at_hand = match std::mem::replace(&mut self.hand, Hand::Empty) {
-            Hand::Folded(bytes) => Some(bytes),
-            Hand::Loaded { .. } | Hand::Empty => None,
+    pub(super) fn fold(&mut self, target: Target<'_>, operator: BitOp, sink: &mut impl ReplySink) {
+        let accumulated = match std::mem::replace(&mut self.hand, Register::Empty) {
+            Register::Folded(bytes) => Some(bytes),
+            Register::Loaded { .. } | Register::Empty => None,
         };
-        let found = self.value(to);
-        let is_there = found.is_some();
-        let folded = combine(how, at_hand, found.map_or(&[][..], |live| live.value()));
-        self.count_lookup(is_there);
+        let found = self.value(target);
+        let exists = found.is_some();
+        let folded = combine(operator, accumulated, found.map_or(&[][..], |live| live.value()));
+        self.count_lookup(exists);
         sink.reply(ReplyRef::Int(folded.len() as i64));
-        self.hand = Hand::Folded(folded);
+        self.hand = Register::Folded(folded);
     }
 
-    pub(super) fn unload(&mut self, to: Target<'_>, skip: u32, sink: &mut impl ReplySink, mutated: &mut impl Mutated) {
-        let (value, deadline, flags) = match std::mem::replace(&mut self.hand, Hand::Empty) {
-            Hand::Loaded { value, deadline, flags } => (value, deadline, flags),
-            Hand::Folded(bytes) if !bytes.is_empty() => (Bytes::from(bytes), None, 0),
-            Hand::Folded(_) => {
-                if self.glance(to).is_some() {
-                    self.remove(to, mutated);
+    pub(super) fn unload(
+        &mut self,
+        target: Target<'_>,
+        skip: u32,
+        sink: &mut impl ReplySink,
+        mutated: &mut impl Mutated,
+    ) {
+        let (value, deadline, flags) = match std::mem::replace(&mut self.hand, Register::Empty) {
+            Register::Loaded { value, deadline, flags } => (value, deadline, flags),
+            Register::Folded(bytes) if !bytes.is_empty() => (Bytes::from(bytes), None, 0),
+            Register::Folded(_) => {
+                if self.peek_value(target).is_some() {
+                    self.remove(target, mutated);
                 }
                 return sink.reply(ReplyRef::Int(0));
             }
-            Hand::Empty => return sink.reply(ReplyRef::Null),
+            Register::Empty => return sink.reply(ReplyRef::Null),
         };
-        let stored = self.store(to, Value::Owned(&value), deadline, flags, mutated);
+        let stored = self.store(target, Value::Owned(&value), deadline, flags, mutated);
         sink.reply(match stored {
             Ok(()) => ReplyRef::Int(value.len() as i64),
             Err(OutOfMemory) => {
@@ -119,15 +125,24 @@ impl Store {
         });
     }
 
-    fn go_on_if(&mut self, holds: bool, skip: usize, sink: &mut impl ReplySink) {
+    fn continue_if(&mut self, holds: bool, skip: usize, sink: &mut impl ReplySink) {
         self.skip = if holds { 0 } else { skip };
         sink.reply(ReplyRef::Int(i64::from(holds)));
     }
 
-    fn seen(&mut self, to: Target<'_>) -> Seen {
+    fn seen(&mut self, target: Target<'_>) -> WatchedVersion {
         // Read the version first, because the lookup may remove an expired entry.
-        let version = self.tables[to.table].version(to.key).unwrap_or(Version::ZERO);
-        let live = self.glance(to).is_some();
-        Seen::new(if live { version } else { self.watched.newest(to.key.hash, version) }, live)
+        let version = self.tables[target.table].version(target.key).unwrap_or(Version::ZERO);
+        let live = self.peek_value(target).is_some();
+        WatchedVersion::new(if live { version } else { self.watched.newest(target.key.hash, version) }, live)
+    }
+}
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+impl Store {
+    #[deprecated(note = "renamed to `clear_register`")]
+    pub fn let_go(&mut self) {
+        Self::clear_register(self)
     }
 }

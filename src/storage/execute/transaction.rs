@@ -46,7 +46,7 @@ impl<M: Mutated> Transaction for KeyTransaction<'_, M> {
     }
 
     fn memory_bytes(&mut self) -> usize {
-        self.store.glance(self.target).map_or(0, |live| live.memory() + size_of::<Slot>())
+        self.store.peek_value(self.target).map_or(0, |live| live.memory() + size_of::<Slot>())
     }
 
     fn put(&mut self, value: NewValue<'_>, metadata: Metadata) -> Result<(), ErrorText> {
@@ -69,7 +69,7 @@ impl<M: Mutated> Transaction for KeyTransaction<'_, M> {
         }
         let table = &mut self.store.tables[table];
         let previous = table.version(key).unwrap_or(Version::ZERO);
-        table.restamp(key, self.store.hlc.stamp(now, previous), expires_at, &mut self.store.tally);
+        table.restamp(key, self.store.hlc.stamp(now, previous), expires_at, &mut self.store.usage);
         if let Some(live) = table.peek(key) {
             self.store.journal.entry(key.bytes, live.entry());
             (self.mutated)(key.bytes, live.entry());

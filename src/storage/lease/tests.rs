@@ -14,33 +14,33 @@ fn ballot(ms: u64, origin: u32) -> Version {
 fn a_lease_ends_and_the_next_holder_stamps_above_it() {
     let mut leases = Leases::new(7);
     let (ours, theirs) = (ballot(T0, 1), ballot(T0 + 10, 2));
-    assert_eq!(leases.ask(b"k", ours, T0), Ok(()));
-    assert_eq!(leases.ask(b"k", theirs, T0 + 10), Err(Leased { above: stamps_below(ours) }));
-    assert_eq!(leases.ask(b"other", theirs, T0 + 10), Ok(()));
+    assert_eq!(leases.acquire(b"k", ours, T0), Ok(()));
+    assert_eq!(leases.acquire(b"k", theirs, T0 + 10), Err(Leased { above: stamps_below(ours) }));
+    assert_eq!(leases.acquire(b"other", theirs, T0 + 10), Ok(()));
     assert!(leases.covers(b"k", ours, T0 + LEASE_MS - 1) && !leases.covers(b"k", ours, T0 + LEASE_MS));
-    assert_eq!(leases.ask(b"k", theirs, T0 + LEASE_MS), Err(Leased { above: stamps_below(ours) }));
+    assert_eq!(leases.acquire(b"k", theirs, T0 + LEASE_MS), Err(Leased { above: stamps_below(ours) }));
     let theirs = Version { origin: 2, ..stamps_below(ours) };
-    assert_eq!(leases.ask(b"k", theirs, T0 + LEASE_MS), Ok(()));
+    assert_eq!(leases.acquire(b"k", theirs, T0 + LEASE_MS), Ok(()));
     assert!(!leases.covers(b"k", ours, T0 + LEASE_MS) && leases.covers(b"k", theirs, T0 + LEASE_MS));
 }
 
 #[test]
 fn contended_lease_is_not_renewed() {
     let mut leases = Leases::new(7);
-    assert_eq!(leases.ask(b"k", ballot(T0, 1), T0), Ok(()));
-    assert_eq!(leases.ask(b"k", ballot(T0 + 300, 1), T0 + 300), Ok(()), "an uncontended lease is renewed");
-    assert!(leases.ask(b"k", ballot(T0 + 650, 2), T0 + 650).is_err());
-    assert_eq!(leases.ask(b"k", ballot(T0 + 660, 1), T0 + 660), Ok(()));
-    assert!(leases.ask(b"k", ballot(T0 + 710, 1), T0 + 710).is_err(), "the contended lease has expired");
-    assert_eq!(leases.ask(b"k", ballot(T0 + 1_000, 2), T0 + 1_000), Ok(()));
+    assert_eq!(leases.acquire(b"k", ballot(T0, 1), T0), Ok(()));
+    assert_eq!(leases.acquire(b"k", ballot(T0 + 300, 1), T0 + 300), Ok(()), "an uncontended lease is renewed");
+    assert!(leases.acquire(b"k", ballot(T0 + 650, 2), T0 + 650).is_err());
+    assert_eq!(leases.acquire(b"k", ballot(T0 + 660, 1), T0 + 660), Ok(()));
+    assert!(leases.acquire(b"k", ballot(T0 + 710, 1), T0 + 710).is_err(), "the contended lease has expired");
+    assert_eq!(leases.acquire(b"k", ballot(T0 + 1_000, 2), T0 + 1_000), Ok(()));
 }
 
 #[test]
 fn other_writes_wait_for_the_lease_and_stamp_above_it() {
     let mut leases = Leases::new(7);
     assert_eq!(leases.admits(b"k", ballot(T0, 2), T0), Ok(()));
-    leases.ask(b"k", ballot(T0, 1), T0).unwrap();
-    assert!(leases.is_anothers(b"k", 2, T0) && !leases.is_anothers(b"k", 1, T0));
+    leases.acquire(b"k", ballot(T0, 1), T0).unwrap();
+    assert!(leases.is_held_by_other(b"k", 2, T0) && !leases.is_held_by_other(b"k", 1, T0));
     assert_eq!(leases.admits(b"k", ballot(T0 + 1, 1), T0 + 1), Ok(()));
     let above = stamps_below(ballot(T0, 1));
     assert_eq!(leases.admits(b"k", ballot(T0 + 1, 2), T0 + 1), Err(Leased { above }));
@@ -53,16 +53,16 @@ fn table_is_bounded_and_discarded_leases_still_fence() {
     let mut leases = Leases::new(7);
     for n in 0..LEASES_MAX as u64 + 10 {
         let at = T0 + n / 20;
-        leases.ask(&n.to_le_bytes(), ballot(at, 1), at).unwrap();
+        leases.acquire(&n.to_le_bytes(), ballot(at, 1), at).unwrap();
     }
     assert_eq!(leases.held.len(), LEASES_MAX);
     let gone = 0u64.to_le_bytes();
     assert!(!leases.covers(&gone, ballot(T0, 1), T0), "a discarded lease is invalid");
     assert!(
-        leases.ask(&gone, ballot(T0 + 10, 2), T0 + 10).is_err() && leases.admits(&gone, ballot(T0, 2), T0).is_err()
+        leases.acquire(&gone, ballot(T0 + 10, 2), T0 + 10).is_err() && leases.admits(&gone, ballot(T0, 2), T0).is_err()
     );
-    leases.ask(b"later", ballot(T0 + 60_000, 1), T0 + 60_000).unwrap();
-    leases.ask(b"later still", ballot(T0 + 60_000, 1), T0 + 60_000).unwrap();
+    leases.acquire(b"later", ballot(T0 + 60_000, 1), T0 + 60_000).unwrap();
+    leases.acquire(b"later still", ballot(T0 + 60_000, 1), T0 + 60_000).unwrap();
     assert!(leases.held.len() < LEASES_MAX, "old ones make room for new ones");
 }
 
@@ -70,15 +70,15 @@ fn table_is_bounded_and_discarded_leases_still_fence() {
 fn a_chain_holds_while_no_link_is_missing() {
     let mut leases = Leases::new(7);
     let v = |n| ballot(T0 + n, 1);
-    leases.taken(b"k", v(0), v(1));
+    leases.record_write(b"k", v(0), v(1));
     assert_eq!(leases.known_since(b"k", v(1)), None, "never leased");
-    leases.ask(b"k", v(1), T0).unwrap();
-    leases.taken(b"k", Version::ZERO, v(2));
+    leases.acquire(b"k", v(1), T0).unwrap();
+    leases.record_write(b"k", Version::ZERO, v(2));
     assert_eq!(leases.known_since(b"k", v(2)), Some(v(2)), "the base is unknown");
-    leases.taken(b"k", v(2), v(3));
+    leases.record_write(b"k", v(2), v(3));
     assert_eq!(leases.known_since(b"k", v(3)), Some(v(2)));
     assert_eq!(leases.known_since(b"k", v(4)), None, "version 4 is not in the chain");
-    leases.taken(b"k", v(4), v(5));
+    leases.record_write(b"k", v(4), v(5));
     assert_eq!(leases.known_since(b"k", v(5)), Some(v(4)), "the chain restarts at version 4");
 }
 
@@ -88,7 +88,7 @@ struct Replica {
     hlc: Hlc,
     held: (Version, Vec<usize>),
     /// Ballot and time of the last successful prepare phase.
-    flow: Option<(Version, UnixMs)>,
+    prepared: Option<(Version, UnixMs)>,
     above: Version,
     skew_ms: u64,
 }
@@ -104,10 +104,10 @@ struct Append {
 
 #[derive(Clone, Debug)]
 enum Step {
-    Survey { by: usize, reaches: [bool; 3] },
+    Prepare { by: usize, reaches: [bool; 3] },
     Append { by: usize, reaches: [bool; 3] },
     Replace { by: usize, reaches: [bool; 3] },
-    Both { by: usize, surveys: [bool; 3], ms: u64, reaches: [bool; 3] },
+    Both { by: usize, prepares: [bool; 3], ms: u64, reaches: [bool; 3] },
     Arrive { which: usize, at: usize },
     Repair { from: usize, to: usize },
     Forget { at: usize },
@@ -116,11 +116,11 @@ enum Step {
 
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
-        1 => (0..3usize, any::<[bool; 3]>()).prop_map(|(by, reaches)| Step::Survey { by, reaches }),
+        1 => (0..3usize, any::<[bool; 3]>()).prop_map(|(by, reaches)| Step::Prepare { by, reaches }),
         1 => (0..3usize, any::<[bool; 3]>()).prop_map(|(by, reaches)| Step::Append { by, reaches }),
         2 => (0..3usize, any::<[bool; 3]>()).prop_map(|(by, reaches)| Step::Replace { by, reaches }),
         6 => (0..3usize, any::<[bool; 3]>(), 0..190u64, any::<[bool; 3]>())
-            .prop_map(|(by, surveys, ms, reaches)| Step::Both { by, surveys, ms, reaches }),
+            .prop_map(|(by, prepares, ms, reaches)| Step::Both { by, prepares, ms, reaches }),
         3 => (0..64usize, 0..3usize).prop_map(|(which, at)| Step::Arrive { which, at }),
         1 => (0..3usize, 0..3usize).prop_map(|(from, to)| Step::Repair { from, to }),
         1 => (0..3usize).prop_map(|at| Step::Forget { at }),
@@ -140,7 +140,7 @@ impl World {
             leases: Leases::new(1),
             hlc: Hlc::new(origin, 500),
             held: (Version::ZERO, Vec::new()),
-            flow: None,
+            prepared: None,
             above: Version::ZERO,
             skew_ms,
         };
@@ -148,9 +148,9 @@ impl World {
         Self { now: T0, replicas, appends: Vec::new() }
     }
 
-    fn survey(&mut self, by: usize, reaches: [bool; 3]) {
+    fn prepare(&mut self, by: usize, reaches: [bool; 3]) {
         let me = &mut self.replicas[by];
-        me.flow = None;
+        me.prepared = None;
         let at = self.now + me.skew_ms;
         if me.hlc.observe(at, me.above).is_err() {
             return;
@@ -160,7 +160,7 @@ impl World {
         let mut above = me.above;
         for (_, replica) in self.replicas.iter_mut().enumerate().filter(|(n, _)| *n == by || reaches[*n]) {
             let now = self.now + replica.skew_ms;
-            match replica.leases.ask(b"k", ballot, now) {
+            match replica.leases.acquire(b"k", ballot, now) {
                 Ok(()) => {
                     promised += 1;
                     newest = newest.max(replica.held.clone());
@@ -172,14 +172,14 @@ impl World {
         me.above = above;
         if promised >= 2 && me.leases.covers(b"k", ballot, at) && me.hlc.observe(at, newest.0).is_ok() {
             me.held = newest;
-            me.flow = Some((ballot, self.now));
+            me.prepared = Some((ballot, self.now));
         }
     }
 
     fn append(&mut self, by: usize, reaches: [bool; 3]) {
         let me = &mut self.replicas[by];
         let at = self.now + me.skew_ms;
-        let Some((ballot, begun)) = me.flow.take() else { return };
+        let Some((ballot, begun)) = me.prepared.take() else { return };
         let in_time = self.now <= begun + 200 && me.hlc.next(at) < stamps_below(ballot);
         if !in_time || !me.leases.covers(b"k", ballot, at) {
             return;
@@ -223,7 +223,7 @@ impl World {
         let (held, replica) = (self.replicas[from].held.clone(), &mut self.replicas[to]);
         let now = self.now + replica.skew_ms;
         if held > replica.held
-            && !replica.leases.is_anothers(b"k", held.0.origin, now)
+            && !replica.leases.is_held_by_other(b"k", held.0.origin, now)
             && replica.hlc.observe(now, held.0).is_ok()
         {
             replica.held = held;
@@ -232,11 +232,11 @@ impl World {
 
     fn take(&mut self, step: &Step) {
         match *step {
-            Step::Survey { by, reaches } => self.survey(by, reaches),
+            Step::Prepare { by, reaches } => self.prepare(by, reaches),
             Step::Append { by, reaches } => self.append(by, reaches),
             Step::Replace { by, reaches } => self.replace(by, reaches),
-            Step::Both { by, surveys, ms, reaches } => {
-                self.survey(by, surveys);
+            Step::Both { by, prepares, ms, reaches } => {
+                self.prepare(by, prepares);
                 self.now += ms;
                 self.append(by, reaches);
             }
@@ -274,14 +274,14 @@ fn lease_does_not_admit_holders_earlier_write() {
     let (nobody, last) = ([false; 3], [false, false, true]);
     for step in [
         Step::Replace { by: 0, reaches: nobody },
-        Step::Both { by: 1, surveys: last, ms: 0, reaches: nobody },
+        Step::Both { by: 1, prepares: last, ms: 0, reaches: nobody },
         Step::Sleep { ms: 400 },
-        Step::Both { by: 0, surveys: [false, true, false], ms: 141, reaches: nobody },
+        Step::Both { by: 0, prepares: [false, true, false], ms: 141, reaches: nobody },
         Step::Sleep { ms: 36 },
         Step::Replace { by: 2, reaches: nobody },
         Step::Sleep { ms: 65 },
-        Step::Both { by: 0, surveys: last, ms: 158, reaches: nobody },
-        Step::Survey { by: 2, reaches: [false, true, false] },
+        Step::Both { by: 0, prepares: last, ms: 158, reaches: nobody },
+        Step::Prepare { by: 2, reaches: [false, true, false] },
         Step::Arrive { which: 3, at: 1 },
     ] {
         world.take(&step);

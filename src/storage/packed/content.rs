@@ -22,7 +22,7 @@ use bytes::Bytes;
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::limits::{KEY_BYTES_MAX, LARGE_VALUE_BYTES};
-use crate::base::marks::Marks;
+use crate::base::metadata::ItemMetadata;
 use crate::storage::size;
 
 pub(super) const WIDE_KEY: u8 = 1;
@@ -81,7 +81,7 @@ pub(in crate::storage) struct Content<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(in crate::storage) enum ContentBody<'a> {
     Tombstone,
-    Live { value: Value<'a>, deadline: Option<UnixMs>, marks: Marks },
+    Live { value: Value<'a>, deadline: Option<UnixMs>, marks: ItemMetadata },
 }
 
 impl<'a> Content<'a> {
@@ -137,7 +137,7 @@ impl Shape {
             ContentBody::Live { value, deadline, marks } => {
                 flags |= if deadline.is_some() { DEADLINE } else { 0 };
                 flags |= if marks.flags != 0 { CLIENT_FLAGS } else { 0 };
-                flags |= if marks == Marks::of(marks.flags) { 0 } else { MARKED };
+                flags |= if marks == ItemMetadata::of(marks.flags) { 0 } else { MARKED };
                 value_len = value.bytes().len();
                 flags |= if value_len >= LARGE_VALUE_BYTES { SHARED } else { 0 };
                 flags |= if matches!(value, Value::Cold(_)) { COLD } else { 0 };

@@ -14,11 +14,11 @@ use std::ptr::NonNull;
 
 use bytes::Bytes;
 
-use super::cold::stubbed;
+use super::cold::stub_value_len;
 use super::{release, size};
 use crate::base::entry::EntryRef;
 use crate::base::hlc::{UnixMs, Version};
-use crate::base::marks::Marks;
+use crate::base::metadata::ItemMetadata;
 use content::{
     ALIGN, CLIENT_FLAGS, COLD, DEADLINE, FLAGS_AT, HIT, KEY_LEN_AT, MARKED, MARKED_BYTES, SHARED, Shape, TOMBSTONE,
     WIDE_KEY,
@@ -174,7 +174,7 @@ impl<'t> PackedRef<'t> {
     /// Length of the value, whether in memory or on disk.
     pub(super) fn value_bytes(self) -> usize {
         let value = self.value();
-        if self.is_cold() { stubbed(value) as usize } else { value.len() }
+        if self.is_cold() { stub_value_len(value) as usize } else { value.len() }
     }
 
     /// Flags of memcached clients.
@@ -190,8 +190,8 @@ impl<'t> PackedRef<'t> {
     }
 
     /// The memcached item metadata.
-    pub(super) fn marks(self) -> Marks {
-        let flags = Marks::of(self.client_flags());
+    pub(super) fn marks(self) -> ItemMetadata {
+        let flags = ItemMetadata::of(self.client_flags());
         if self.flags() & MARKED == 0 {
             return flags;
         }
@@ -202,7 +202,7 @@ impl<'t> PackedRef<'t> {
             + if self.flags() & CLIENT_FLAGS != 0 { 4 } else { 0 };
         // SAFETY: with MARKED they follow the key, the deadline and the client flags.
         let ([state], cas) = unsafe { (self.read::<1>(at), u64::from_le_bytes(self.read(at + 1))) };
-        Marks {
+        ItemMetadata {
             is_stale: state & STATE_STALE != 0,
             is_promised: state & STATE_PROMISED != 0,
             cas: NonZeroU64::new(cas),
@@ -268,7 +268,7 @@ impl Drop for Packed {
 unsafe fn drop_shared(at: NonNull<u8>, shape: &Shape) {
     if shape.flags & SHARED != 0 {
         // SAFETY: with SHARED this is an initialised, aligned `Bytes`. The caller guarantees it is not read again.
-        release::let_go(unsafe { at.add(shape.value_at).cast::<Bytes>().read() });
+        release::free(unsafe { at.add(shape.value_at).cast::<Bytes>().read() });
     }
 }
 

@@ -19,12 +19,12 @@ use crate::storage::defrag::PageUsage;
 use crate::storage::size;
 
 const TAG_MASK: usize = 0xff;
-const DEADLINE_BIT: usize = 1 << 8;
+const EXPIRY_BIT: usize = 1 << 8;
 const STAMP_AT: u32 = 9;
 const STAMP_MASK: usize = (Stamp::COUNT as usize - 1) << STAMP_AT;
 const ADDRESS_AT: u32 = 20;
 /// The deletion marker: the expiry bit with a null address. Probing continues past it.
-const ERASED: usize = DEADLINE_BIT;
+const ERASED: usize = EXPIRY_BIT;
 const ADDRESS_BITS: u32 = 48;
 /// Bytes of a cache line.
 const CACHE_LINE: usize = 64;
@@ -66,7 +66,7 @@ impl Slot {
     /// # Panics
     /// If the allocator gave an address of more than 48 bits.
     pub(in crate::storage) fn holding(entry: Packed, tag: u8, stamp: Stamp) -> Self {
-        let deadline = if entry.get().flags() & DEADLINE != 0 { DEADLINE_BIT } else { 0 };
+        let deadline = if entry.get().flags() & DEADLINE != 0 { EXPIRY_BIT } else { 0 };
         let low = usize::from(tag) | deadline | usize::from(stamp.0) << STAMP_AT;
         Self(packed_address(entry.into_raw()).map_addr(|address| address | low))
     }
@@ -97,8 +97,8 @@ impl Slot {
     }
 
     /// Returns true if the entry has an expiry time.
-    pub(in crate::storage) fn has_deadline(&self) -> bool {
-        self.is_full() && self.0.addr() & DEADLINE_BIT != 0
+    pub(in crate::storage) fn has_expiry(&self) -> bool {
+        self.is_full() && self.0.addr() & EXPIRY_BIT != 0
     }
 
     /// The entry's access stamp.
@@ -108,11 +108,11 @@ impl Slot {
 
     /// Sets the stamp and returns true if it changed. Skips redundant writes, so hot keys do not dirty the cache line.
     pub(in crate::storage) fn stamp_with(&mut self, stamp: Stamp) -> bool {
-        let news = self.stamp() != stamp;
-        if news {
+        let changed = self.stamp() != stamp;
+        if changed {
             self.0 = self.0.map_addr(|word| word & !STAMP_MASK | usize::from(stamp.0) << STAMP_AT);
         }
-        news
+        changed
     }
 
     /// Removes the entry and leaves the slot empty.
@@ -162,11 +162,11 @@ impl Slot {
             let replacement = Packed::new(entry.key(), content);
             self.replace(replacement);
         }
-        self.note_deadline(content.has_deadline());
+        self.set_expiry_bit(content.has_deadline());
     }
 
     /// Sets the memcached hit flag, if not yet set, and returns its previous value.
-    pub(in crate::storage) fn note_hit(&mut self) -> bool {
+    pub(in crate::storage) fn mark_hit(&mut self) -> bool {
         let Some(at) = self.entry_at() else { return false };
         // SAFETY: the slot owns the entry, which has a whole header, and `&mut self` ends every borrow from it.
         unsafe {
@@ -202,9 +202,9 @@ impl Slot {
             let replacement = Packed::new(entry.key(), &content);
             self.replace(replacement);
         }
-        self.note_deadline(deadline.is_some());
+        self.set_expiry_bit(deadline.is_some());
         if was_hit {
-            self.note_hit();
+            self.mark_hit();
         }
     }
 
@@ -229,7 +229,7 @@ impl Slot {
         }
         self.replace(Packed::new(entry.key(), &content));
         if was_hit {
-            self.note_hit();
+            self.mark_hit();
         }
         self.get().expect("the slot is full")
     }
@@ -242,9 +242,9 @@ impl Slot {
         drop(replaced);
     }
 
-    fn note_deadline(&mut self, is_some: bool) {
-        let bit = if is_some { DEADLINE_BIT } else { 0 };
-        self.0 = self.0.map_addr(|word| word & !DEADLINE_BIT | bit);
+    fn set_expiry_bit(&mut self, is_some: bool) {
+        let bit = if is_some { EXPIRY_BIT } else { 0 };
+        self.0 = self.0.map_addr(|word| word & !EXPIRY_BIT | bit);
     }
 }
 

@@ -6,7 +6,7 @@ use crate::base::limits::{KEY_BYTES_MAX, LARGE_VALUE_BYTES};
 fn live(value: Value<'_>, deadline: Option<UnixMs>, flags: u32) -> Content<'_> {
     Content {
         version: Version { time: 5_000 << 16 | 3, origin: 9 },
-        body: ContentBody::Live { value, deadline, marks: Marks::of(flags) },
+        body: ContentBody::Live { value, deadline, marks: ItemMetadata::of(flags) },
     }
 }
 
@@ -18,7 +18,7 @@ fn slot(key: &[u8], content: &Content<'_>) -> Slot {
 fn assert_beside(slot: &Slot, content: &Content<'_>) {
     assert!(slot.is_full() && !slot.is_empty() && slot.has_tag(0xa5) && !slot.has_tag(0xa4));
     assert_eq!(slot.stamp(), Stamp::default().after(Stamp::COUNT - 1));
-    assert_eq!(slot.has_deadline(), content.has_deadline());
+    assert_eq!(slot.has_expiry(), content.has_deadline());
 }
 
 #[test]
@@ -47,8 +47,13 @@ fn entries_read_back_as_written_around_every_boundary() {
 #[test]
 fn item_metadata_and_hit_flag_last_until_overwrite() {
     let large = Bytes::from(vec![b'L'; LARGE_VALUE_BYTES]);
-    let all = Marks { flags: 7, is_stale: true, is_promised: true, cas: NonZeroU64::new(u64::MAX) };
-    let some = [all, Marks { flags: 0, ..all }, Marks { is_stale: false, cas: None, ..all }, Marks::of(0)];
+    let all = ItemMetadata { flags: 7, is_stale: true, is_promised: true, cas: NonZeroU64::new(u64::MAX) };
+    let some = [
+        all,
+        ItemMetadata { flags: 0, ..all },
+        ItemMetadata { is_stale: false, cas: None, ..all },
+        ItemMetadata::of(0),
+    ];
     for value in [Value::Copied(b""), Value::Copied(b"v"), Value::Owned(&large)] {
         for (from, to) in some.iter().flat_map(|from| some.map(|to| (*from, to))) {
             let content = |marks| Content {
@@ -57,7 +62,7 @@ fn item_metadata_and_hit_flag_last_until_overwrite() {
             };
             let mut s = slot(b"key", &content(from));
             assert_eq!(s.get().unwrap().entry(), content(from).entry());
-            assert_eq!((s.note_hit(), s.note_hit(), s.get().unwrap().was_hit()), (false, true, true));
+            assert_eq!((s.mark_hit(), s.mark_hit(), s.get().unwrap().was_hit()), (false, true, true));
             assert_eq!(s.get().unwrap().memory(), content(from).memory(3));
             for deadline in [Some(8), None] {
                 s.restamp(Version { time: 2, origin: 1 }, deadline);
@@ -146,7 +151,7 @@ fn a_slot_without_an_entry_is_empty_or_marked() {
     assert!(cleared.clear().is_some() && erased.erase().is_some());
     assert!(cleared.is_empty() && !erased.is_empty() && Slot::EMPTY.is_empty());
     for mut vacant in [cleared, erased, Slot::EMPTY] {
-        assert!(!vacant.is_full() && !vacant.has_deadline() && vacant.get().is_none());
+        assert!(!vacant.is_full() && !vacant.has_expiry() && vacant.get().is_none());
         vacant.prefetch();
         assert!(vacant.clear().is_none());
     }

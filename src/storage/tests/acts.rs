@@ -3,127 +3,127 @@
 use super::*;
 
 fn until(ms: i64) -> Expiry {
-    Expiry::Until(Deadline::In(ms))
+    Expiry::Until(ExpiryTime::In(ms))
 }
 
 /// Runs rows of operation, argument and the reply that redis-server gives.
-pub(super) fn check(script: &[(Act, &str, &str)]) {
+pub(super) fn check(script: &[(OpKind, &str, &str)]) {
     let mut store = store();
     for (line, (act, value, expected)) in script.iter().enumerate() {
-        let (reply, told) = run(&mut store, &op("k", *act, value), T0);
+        let (reply, reported) = run(&mut store, &op("k", *act, value), T0);
         assert_eq!(reply, *expected, "line {line}: {act:?} {value}");
-        assert!(told.is_none() || act.writes());
+        assert!(reported.is_none() || act.writes());
         check_accounts(&mut store);
     }
 }
 
 #[test]
 fn set_and_its_conditions_answer_as_redis() {
-    use SetAnswer::{Done, Flag, Old};
+    use SetReply::{Done, Flag, Old};
     use When::{Absent, Always, Present};
     check(&[
-        (Act::Get, "", "nil"),
+        (OpKind::Get, "", "nil"),
         (set(Expiry::Clear, Present, Done), "a", "nil"),
         (set(Expiry::Clear, Absent, Done), "a", "+OK"),
         (set(Expiry::Clear, Absent, Done), "b", "nil"),
         (set(Expiry::Clear, Absent, Flag), "b", "0"),
         (set(Expiry::Clear, Absent, Old), "b", "\"a\""),
-        (Act::Get, "", "\"a\""),
+        (OpKind::Get, "", "\"a\""),
         (set(until(1_500), Always, Old), "c", "\"a\""),
-        (Act::Ttl { ms: false, absolute: false }, "", "2"),
+        (OpKind::Ttl { ms: false, absolute: false }, "", "2"),
         (set(Expiry::Keep, Always, Done), "d", "+OK"),
-        (Act::Ttl { ms: true, absolute: false }, "", "1500"),
+        (OpKind::Ttl { ms: true, absolute: false }, "", "1500"),
         (set(Expiry::Clear, Present, Done), "e", "+OK"),
-        (Act::Ttl { ms: true, absolute: false }, "", "-1"),
-        (set(Expiry::Until(Deadline::At(1)), Always, Done), "f", "+OK"),
-        (Act::Get, "", "nil"),
+        (OpKind::Ttl { ms: true, absolute: false }, "", "-1"),
+        (set(Expiry::Until(ExpiryTime::At(1)), Always, Done), "f", "+OK"),
+        (OpKind::Get, "", "nil"),
         (set(Expiry::Clear, Absent, Old), "g", "nil"),
-        (Act::GetDel, "", "\"g\""),
-        (Act::GetDel, "", "nil"),
-        (Act::Type, "", "+none"),
-        (Act::Ttl { ms: true, absolute: true }, "", "-2"),
-        (Act::Delete, "", "0"),
+        (OpKind::GetDel, "", "\"g\""),
+        (OpKind::GetDel, "", "nil"),
+        (OpKind::Type, "", "+none"),
+        (OpKind::Ttl { ms: true, absolute: true }, "", "-2"),
+        (OpKind::Delete, "", "0"),
     ]);
 }
 
 #[test]
 fn strings_change_as_in_redis() {
-    let range = |start, end| Act::GetRange { start, end };
+    let range = |start, end| OpKind::GetRange { start, end };
     check(&[
-        (Act::SetRange { offset: 5 }, "", "0"),
-        (Act::Exists, "", "0"),
-        (Act::SetRange { offset: 2 }, "ab", "4"),
-        (Act::Get, "", "\"\0\0ab\""),
+        (OpKind::SetRange { offset: 5 }, "", "0"),
+        (OpKind::Exists, "", "0"),
+        (OpKind::SetRange { offset: 2 }, "ab", "4"),
+        (OpKind::Get, "", "\"\0\0ab\""),
         (plain_set(), "Hello World", "+OK"),
-        (Act::Expire { at: Deadline::In(9_000), when: ExpireWhen::default() }, "", "1"),
-        (Act::SetRange { offset: 6 }, "Redis", "11"),
-        (Act::Append, "!", "12"),
-        (Act::Ttl { ms: false, absolute: false }, "", "9"),
+        (OpKind::Expire { at: ExpiryTime::In(9_000), when: ExpireWhen::default() }, "", "1"),
+        (OpKind::SetRange { offset: 6 }, "Redis", "11"),
+        (OpKind::Append, "!", "12"),
+        (OpKind::Ttl { ms: false, absolute: false }, "", "9"),
         (range(0, 4), "", "\"Hello\""),
         (range(-6, -2), "", "\"Redis\""),
         (range(50, 60), "", "\"\""),
-        (Act::Strlen, "", "12"),
-        (Act::SetRange { offset: 1 << 20 }, "x", "-ERR string exceeds maximum allowed size (proto-max-bulk-len)"),
-        (Act::SetRange { offset: u64::MAX }, "x", "-ERR string exceeds maximum allowed size (proto-max-bulk-len)"),
-        (Act::SetRange { offset: u64::MAX }, "", "12"),
-        (Act::Type, "", "+string"),
-        (Act::Delete, "", "1"),
-        (Act::Append, "new", "3"),
-        (Act::Touch, "", "1"),
+        (OpKind::Strlen, "", "12"),
+        (OpKind::SetRange { offset: 1 << 20 }, "x", "-ERR string exceeds maximum allowed size (proto-max-bulk-len)"),
+        (OpKind::SetRange { offset: u64::MAX }, "x", "-ERR string exceeds maximum allowed size (proto-max-bulk-len)"),
+        (OpKind::SetRange { offset: u64::MAX }, "", "12"),
+        (OpKind::Type, "", "+string"),
+        (OpKind::Delete, "", "1"),
+        (OpKind::Append, "new", "3"),
+        (OpKind::Touch, "", "1"),
     ]);
 }
 
 #[test]
 fn counters_count_as_in_redis() {
     check(&[
-        (Act::Incr { by: 5 }, "", "5"),
-        (Act::Incr { by: -7 }, "", "-2"),
-        (Act::Get, "", "\"-2\""),
+        (OpKind::Incr { by: 5 }, "", "5"),
+        (OpKind::Incr { by: -7 }, "", "-2"),
+        (OpKind::Get, "", "\"-2\""),
         (plain_set(), "9223372036854775807", "+OK"),
-        (Act::Incr { by: 1 }, "", "-ERR increment or decrement would overflow"),
+        (OpKind::Incr { by: 1 }, "", "-ERR increment or decrement would overflow"),
         (plain_set(), "01", "+OK"),
-        (Act::Incr { by: 1 }, "", "-ERR value is not an integer or out of range"),
+        (OpKind::Incr { by: 1 }, "", "-ERR value is not an integer or out of range"),
         (plain_set(), "10.5", "+OK"),
-        (Act::IncrFloat, "0.1", "\"10.6\""),
+        (OpKind::IncrFloat, "0.1", "\"10.6\""),
         (plain_set(), "5.0e3", "+OK"),
-        (Act::IncrFloat, "200.0", "\"5200\""),
+        (OpKind::IncrFloat, "200.0", "\"5200\""),
         (plain_set(), "abc", "+OK"),
-        (Act::IncrFloat, "1.0", "-ERR value is not a valid float"),
-        (Act::IncrFloat, "-inf", "-ERR value is not a valid float"),
+        (OpKind::IncrFloat, "1.0", "-ERR value is not a valid float"),
+        (OpKind::IncrFloat, "-inf", "-ERR value is not a valid float"),
         (plain_set(), "inf", "+OK"),
-        (Act::IncrFloat, "1.0", "-ERR increment would produce NaN or Infinity"),
-        (Act::Delete, "", "1"),
-        (Act::IncrFloat, "inf", "-ERR increment would produce NaN or Infinity"),
-        (Act::Exists, "", "0"),
-        (Act::IncrFloat, "-1.5", "\"-1.5\""),
+        (OpKind::IncrFloat, "1.0", "-ERR increment would produce NaN or Infinity"),
+        (OpKind::Delete, "", "1"),
+        (OpKind::IncrFloat, "inf", "-ERR increment would produce NaN or Infinity"),
+        (OpKind::Exists, "", "0"),
+        (OpKind::IncrFloat, "-1.5", "\"-1.5\""),
     ]);
 }
 
 #[test]
 fn expiry_matches_redis() {
-    let expire = |ms, when| Act::Expire { at: Deadline::In(ms), when };
+    let expire = |ms, when| OpKind::Expire { at: ExpiryTime::In(ms), when };
     let (any, gt) = (ExpireWhen::default(), ExpireWhen { later: true, ..ExpireWhen::default() });
     check(&[
         (expire(1_000, any), "", "0"),
         (plain_set(), "v", "+OK"),
-        (Act::Persist, "", "0"),
+        (OpKind::Persist, "", "0"),
         (expire(1_000, gt), "", "0"),
         (expire(1_000, any), "", "1"),
         (expire(999, gt), "", "0"),
         (expire(2_499, gt), "", "1"),
-        (Act::Ttl { ms: false, absolute: false }, "", "2"),
-        (Act::Ttl { ms: false, absolute: true }, "", "1700000002"),
-        (Act::GetEx { expiry: Expiry::Keep }, "", "\"v\""),
-        (Act::GetEx { expiry: Expiry::Clear }, "", "\"v\""),
-        (Act::Ttl { ms: true, absolute: false }, "", "-1"),
-        (Act::GetEx { expiry: until(70) }, "", "\"v\""),
-        (Act::Ttl { ms: true, absolute: false }, "", "70"),
-        (Act::Persist, "", "1"),
+        (OpKind::Ttl { ms: false, absolute: false }, "", "2"),
+        (OpKind::Ttl { ms: false, absolute: true }, "", "1700000002"),
+        (OpKind::GetEx { expiry: Expiry::Keep }, "", "\"v\""),
+        (OpKind::GetEx { expiry: Expiry::Clear }, "", "\"v\""),
+        (OpKind::Ttl { ms: true, absolute: false }, "", "-1"),
+        (OpKind::GetEx { expiry: until(70) }, "", "\"v\""),
+        (OpKind::Ttl { ms: true, absolute: false }, "", "70"),
+        (OpKind::Persist, "", "1"),
         (expire(-1, any), "", "1"),
-        (Act::Exists, "", "0"),
+        (OpKind::Exists, "", "0"),
         (plain_set(), "v", "+OK"),
-        (Act::GetEx { expiry: until(-5) }, "", "\"v\""),
-        (Act::GetEx { expiry: until(5) }, "", "nil"),
+        (OpKind::GetEx { expiry: until(-5) }, "", "\"v\""),
+        (OpKind::GetEx { expiry: until(5) }, "", "nil"),
     ]);
 }
 
@@ -142,7 +142,7 @@ fn a_large_value_is_never_copied() {
         }
     }
     let mut pointer = Pointer(None);
-    store.execute(&op("k", Act::Get, ""), T0, &mut pointer, &mut |_, _| {});
+    store.execute(&op("k", OpKind::Get, ""), T0, &mut pointer, &mut |_, _| {});
     assert_eq!(pointer.0, Some(value.as_ptr()));
     let Some(Entry { body: Body::Live { value: owned, .. }, .. }) = store.peek_owned(b"k") else { unreachable!() };
     assert_eq!(owned.as_ptr(), value.as_ptr());
@@ -155,34 +155,34 @@ fn a_large_value_is_never_copied() {
 #[derive(Clone, Debug)]
 struct Step {
     key: u8,
-    act: Act,
+    act: OpKind,
     value: Vec<u8>,
     wait_ms: u64,
 }
 
-fn act() -> impl Strategy<Value = Act> {
+fn act() -> impl Strategy<Value = OpKind> {
     let expiry = prop_oneof![
         Just(Expiry::Keep),
         Just(Expiry::Clear),
-        (-5i64..200).prop_map(|ms| Expiry::Until(Deadline::In(ms))),
+        (-5i64..200).prop_map(|ms| Expiry::Until(ExpiryTime::In(ms))),
     ];
     let when = prop_oneof![Just(When::Always), Just(When::Absent), Just(When::Present)];
-    let answer = prop_oneof![Just(SetAnswer::Done), Just(SetAnswer::Flag), Just(SetAnswer::Old)];
+    let answer = prop_oneof![Just(SetReply::Done), Just(SetReply::Flag), Just(SetReply::Old)];
     prop_oneof![
         3 => (expiry.clone(), when, answer, 0u32..2)
-            .prop_map(|(expiry, when, answer, flags)| Act::Set { expiry, when, answer, flags }),
-        2 => Just(Act::Get),
-        1 => Just(Act::Delete),
-        1 => Just(Act::Append),
-        1 => (0u64..40).prop_map(|offset| Act::SetRange { offset }),
-        1 => (-5i64..200, any::<bool>(), any::<bool>()).prop_map(|(ms, later, deadline)| Act::Expire {
-            at: Deadline::In(ms),
+            .prop_map(|(expiry, when, answer, flags)| OpKind::Set { expiry, when, answer, flags }),
+        2 => Just(OpKind::Get),
+        1 => Just(OpKind::Delete),
+        1 => Just(OpKind::Append),
+        1 => (0u64..40).prop_map(|offset| OpKind::SetRange { offset }),
+        1 => (-5i64..200, any::<bool>(), any::<bool>()).prop_map(|(ms, later, deadline)| OpKind::Expire {
+            at: ExpiryTime::In(ms),
             when: ExpireWhen { later, deadline, ..ExpireWhen::default() },
         }),
-        1 => Just(Act::Persist),
-        1 => expiry.prop_map(|expiry| Act::GetEx { expiry }),
-        1 => Just(Act::GetDel),
-        1 => (-9i64..9).prop_map(|by| Act::Incr { by }),
+        1 => Just(OpKind::Persist),
+        1 => expiry.prop_map(|expiry| OpKind::GetEx { expiry }),
+        1 => Just(OpKind::GetDel),
+        1 => (-9i64..9).prop_map(|by| OpKind::Incr { by }),
     ]
 }
 
@@ -213,11 +213,11 @@ impl Model {
         let of = |expiry, kept| match expiry {
             Expiry::Keep => kept,
             Expiry::Clear => None,
-            Expiry::Until(Deadline::In(ms)) => Some(now.saturating_add_signed(ms)),
-            Expiry::Until(Deadline::At(_)) => unreachable!(),
+            Expiry::Until(ExpiryTime::In(ms)) => Some(now.saturating_add_signed(ms)),
+            Expiry::Until(ExpiryTime::At(_)) => unreachable!(),
         };
         let next = match (step.act, old.clone()) {
-            (Act::Set { expiry, when, .. }, old)
+            (OpKind::Set { expiry, when, .. }, old)
                 if match when {
                     When::Always => true,
                     When::Absent => old.is_none(),
@@ -226,23 +226,23 @@ impl Model {
             {
                 Some((step.value.clone(), of(expiry, kept)))
             }
-            (Act::Delete | Act::GetDel, _) => None,
-            (Act::Append, old) => Some(([old.map_or(vec![], |o| o.0), step.value.clone()].concat(), kept)),
-            (Act::SetRange { offset }, old) if !step.value.is_empty() => {
+            (OpKind::Delete | OpKind::GetDel, _) => None,
+            (OpKind::Append, old) => Some(([old.map_or(vec![], |o| o.0), step.value.clone()].concat(), kept)),
+            (OpKind::SetRange { offset }, old) if !step.value.is_empty() => {
                 let mut value = old.map_or(vec![], |o| o.0);
                 let end = offset as usize + step.value.len();
                 value.resize(value.len().max(end), 0);
                 value[offset as usize..end].copy_from_slice(&step.value);
                 Some((value, kept))
             }
-            (Act::Expire { at: Deadline::In(ms), when }, Some((value, deadline))) => {
+            (OpKind::Expire { at: ExpiryTime::In(ms), when }, Some((value, deadline))) => {
                 let at = now.saturating_add_signed(ms);
                 let fails = when.deadline && deadline.is_none() || when.later && deadline.is_none_or(|d| at <= d);
                 Some((value, if fails { deadline } else { Some(at) }))
             }
-            (Act::Persist, Some((value, _))) => Some((value, None)),
-            (Act::GetEx { expiry }, Some((value, deadline))) => Some((value, of(expiry, deadline))),
-            (Act::Incr { by }, old) => {
+            (OpKind::Persist, Some((value, _))) => Some((value, None)),
+            (OpKind::GetEx { expiry }, Some((value, deadline))) => Some((value, of(expiry, deadline))),
+            (OpKind::Incr { by }, old) => {
                 let text = old.as_ref().map_or("0".into(), |o| String::from_utf8_lossy(&o.0).into_owned());
                 let number = text.parse::<i64>().ok().filter(|n| n.to_string() == text);
                 number.and_then(|n| n.checked_add(by)).map(|n| (n.to_string().into_bytes(), kept)).or(old)
@@ -272,15 +272,15 @@ proptest! {
         for step in &steps {
             now += step.wait_ms;
             if turns {
-                store.turn(now);
+                store.tick(now);
             }
             let key = format!("key{}", step.key);
             let op = Op { key: key.clone().into(), act: step.act, value: step.value.clone().into() };
             model.run(step, now);
-            if let (_, Some(told)) = run(&mut store, &op, now) {
-                prop_assert!(told.version > last, "versions rise");
-                last = told.version;
-                prop_assert_eq!(replica.apply(key.as_bytes(), &told, now), Applied::Newer);
+            if let (_, Some(reported)) = run(&mut store, &op, now) {
+                prop_assert!(reported.version > last, "versions rise");
+                last = reported.version;
+                prop_assert_eq!(replica.apply(key.as_bytes(), &reported, now), Applied::Newer);
             }
             for n in 0..5u8 {
                 let key = format!("key{n}");

@@ -8,9 +8,9 @@ fn a_value_larger_than_the_budget_is_refused_and_the_old_one_stays() {
         let mut store = store_of(1, 50_000, evict);
         put(&mut store, "k", "old", T0);
         put(&mut store, "other", "here", T0);
-        let (reply, told) = run(&mut store, &op("k", plain_set(), &"v".repeat(60_000)), T0);
+        let (reply, reported) = run(&mut store, &op("k", plain_set(), &"v".repeat(60_000)), T0);
         assert_eq!(reply, "-OOM command not allowed when used memory > 'maxmemory'.");
-        assert_eq!(told, None);
+        assert_eq!(reported, None);
         assert_eq!(get(&mut store, "k", T0), "\"old\"");
         assert_eq!(get(&mut store, "other", T0), "\"here\"");
         assert_eq!(store.counters().count(Counter::OutOfMemory), 1);
@@ -31,12 +31,12 @@ fn without_eviction_a_full_store_refuses_writes_but_deletes_and_shrinks() {
     assert!(full > 20);
     assert_eq!(store.len(), full);
     assert_eq!(run(&mut store, &op("k0", plain_set(), "small"), T0).0, "+OK");
-    assert_eq!(run(&mut store, &op("k1", Act::Delete, ""), T0).0, "1");
+    assert_eq!(run(&mut store, &op("k1", OpKind::Delete, ""), T0).0, "1");
     assert_eq!(run(&mut store, &op("k1", plain_set(), &"v".repeat(200)), T0).0, "+OK");
     assert_eq!(store.counters().count(Counter::Evicted), 0);
     let applied = Entry {
         version: Version { time: T0 << 16, origin: 9 },
-        body: Body::Live { value: vec![0; 9_000].into(), deadline: None, marks: Marks::default() },
+        body: Body::Live { value: vec![0; 9_000].into(), deadline: None, marks: ItemMetadata::default() },
     };
     assert_eq!(store.apply(b"from a replica", &applied, T0), Applied::Newer);
 }
@@ -66,9 +66,9 @@ fn flushed_entries_are_freed_before_evicting() {
         put(&mut store, &format!("{{b}}{n}"), &"v".repeat(200), T0);
     }
     assert_eq!((store.len(), store.counters().count(Counter::Evicted)), (200, 0));
-    while store.turn(T0).next.is_some() {}
+    while store.tick(T0).next.is_some() {}
     check_accounts(&mut store);
-    assert_eq!(store.memory_bytes(), store.tally.bytes());
+    assert_eq!(store.memory_bytes(), store.usage.bytes());
 }
 
 proptest! {
@@ -88,7 +88,7 @@ proptest! {
             now += wait_ms;
             let key = if tagged { format!("{{t}}{key}") } else { format!("k{key}") };
             if n % 9 == 8 {
-                run(&mut store, &op(&key, Act::Delete, ""), now);
+                run(&mut store, &op(&key, OpKind::Delete, ""), now);
             } else {
                 let (reply, _) = run(&mut store, &op(&key, plain_set(), &"v".repeat(len)), now);
                 if reply == "+OK" {
@@ -113,7 +113,7 @@ fn large_write_evicts_incrementally() {
         assert!(store.memory_bytes() <= budget + (1 << 20), "one value above the budget, no more");
     }
     assert!(held - store.len() < 25_000, "not all at once");
-    while store.turn(T0).next.is_some() {}
+    while store.tick(T0).next.is_some() {}
     assert!(store.memory_bytes() <= budget);
     assert!(["a", "b", "c"].iter().all(|large| store.peek(large.as_bytes()).is_some()), "recent values stay");
     check_accounts(&mut store);
@@ -131,13 +131,13 @@ fn lower_limit_evicts_incrementally() {
     let mut turns = 0;
     while store.memory_bytes() > before / 4 {
         let held = store.len();
-        store.turn(T0);
+        store.tick(T0);
         put(&mut store, "written meanwhile", "v", T0);
         assert!(held - store.len() <= 510, "a tick is bounded");
         turns += 1;
         assert!(turns < 100, "eviction must finish");
     }
-    assert!(turns > 3 && store.turn(T0).next.is_none_or(|next| next > T0 + 1));
+    assert!(turns > 3 && store.tick(T0).next.is_none_or(|next| next > T0 + 1));
     put(&mut store, "k", &"v".repeat(200), T0);
     assert!(store.memory_bytes() <= before / 4);
     check_accounts(&mut store);

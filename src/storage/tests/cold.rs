@@ -17,7 +17,7 @@ impl Tiered {
     fn new() -> Self {
         let mut store = store_with(1, BUDGET, Eviction::Disk);
         store.set_replicated(true);
-        store.keep_journal();
+        store.enable_journal();
         Self { store, disk: HashMap::new() }
     }
 
@@ -26,39 +26,39 @@ impl Tiered {
         let wanted = self.store.is_cold(&op.key).filter(|_| !is_blind(op));
         if let Some(version) = wanted {
             let value = self.disk.get(&(op.key.clone(), version)).expect("offloaded value is on disk");
-            assert!(self.store.warm(&op.key, version, value));
+            assert!(self.store.load_value(&op.key, version, value));
         }
         let answer = run(&mut self.store, op, now);
         self.store.take_journal();
         if let Some(version) = wanted {
-            self.store.chill(&op.key, version, true);
+            self.store.unload_value(&op.key, version, true);
         }
         self.cool();
         answer
     }
 
     fn cool(&mut self) {
-        for Cooled { key, version, value } in self.store.cool(true) {
+        for OffloadedValue { key, version, value } in self.store.offload(true) {
             self.disk.insert((key, version), value);
         }
         assert!(self.store.memory_bytes() <= BUDGET + BUDGET / 16, "{} bytes", self.store.memory_bytes());
     }
 }
 
-fn act() -> impl Strategy<Value = (Act, usize)> {
-    let keep = set(Expiry::Keep, When::Present, SetAnswer::Done);
-    let old = set(Expiry::Clear, When::Always, SetAnswer::Old);
+fn act() -> impl Strategy<Value = (OpKind, usize)> {
+    let keep = set(Expiry::Keep, When::Present, SetReply::Done);
+    let old = set(Expiry::Clear, When::Always, SetReply::Old);
     prop_oneof![
         4 => (0usize..1_800).prop_map(|len| (plain_set(), len)),
         1 => (0usize..1_800).prop_map(move |len| (keep, len)),
         1 => (0usize..1_800).prop_map(move |len| (old, len)),
-        6 => Just((Act::Get, 0)),
-        1 => Just((Act::Strlen, 0)),
-        1 => Just((Act::Exists, 0)),
-        1 => Just((Act::Delete, 0)),
-        1 => (0usize..40).prop_map(|len| (Act::Append, len)),
-        1 => Just((Act::Persist, 0)),
-        1 => Just((Act::Expire { at: Deadline::At((T0 + 300) as i64), when: ExpireWhen::default() }, 0)),
+        6 => Just((OpKind::Get, 0)),
+        1 => Just((OpKind::Strlen, 0)),
+        1 => Just((OpKind::Exists, 0)),
+        1 => Just((OpKind::Delete, 0)),
+        1 => (0usize..40).prop_map(|len| (OpKind::Append, len)),
+        1 => Just((OpKind::Persist, 0)),
+        1 => Just((OpKind::Expire { at: ExpiryTime::At((T0 + 300) as i64), when: ExpireWhen::default() }, 0)),
     ]
 }
 
@@ -78,20 +78,20 @@ proptest! {
         prop_assert_eq!(tiered.store.len(), whole.len());
 
         // Restoring a snapshot gives an equivalent store.
-        let (mut picture, mut next) = (Vec::new(), Some(tiered.store.first_place()));
+        let (mut snapshot, mut next) = (Vec::new(), Some(tiered.store.snapshot_start()));
         while let Some(from) = next {
-            next = tiered.store.portray(from, &mut picture);
+            next = tiered.store.snapshot_page(from, &mut snapshot);
         }
         let mut again = Tiered { store: store_with(2, BUDGET, Eviction::Disk), disk: tiered.disk };
         again.store.begin_replay();
-        let mut rest = &picture[..];
+        let mut rest = &snapshot[..];
         while let Some(change) = Change::take(&mut rest) {
             again.store.replay(&change, now);
         }
-        again.store.keep_journal();
+        again.store.enable_journal();
         again.cool();
         for key in 0..KEYS {
-            let get = op(&format!("key:{key}"), Act::Get, "");
+            let get = op(&format!("key:{key}"), OpKind::Get, "");
             prop_assert_eq!(again.run(&get, now), run(&mut whole, &get, now));
         }
     }
@@ -103,7 +103,7 @@ fn write_is_refused_when_nothing_can_be_offloaded() {
     let answers: Vec<String> = (0..2_000)
         .map(|n| {
             let answer = run(&mut tiered.store, &op(&format!("key:{n}"), plain_set(), "short"), T0).0;
-            tiered.store.cool(true);
+            tiered.store.offload(true);
             answer
         })
         .collect();
@@ -113,7 +113,7 @@ fn write_is_refused_when_nothing_can_be_offloaded() {
     let mut tiered = Tiered::new();
     for n in 0..40 {
         run(&mut tiered.store, &op(&format!("key:{n}"), plain_set(), &"v".repeat(1_000)), T0);
-        assert_eq!(tiered.store.cool(false), []);
+        assert_eq!(tiered.store.offload(false), []);
     }
     assert!(tiered.store.len() < 40 && tiered.store.memory_bytes() < BUDGET + 4 * 1024);
 }
@@ -124,7 +124,7 @@ fn writes_are_accepted_while_stubs_far_outnumber_values() {
     for n in 0..5_000 {
         assert_eq!(run(&mut store, &op(&format!("{n}"), plain_set(), &value), T0).0, "+OK", "{n}");
         if n % 20 == 0 {
-            store.cool(true);
+            store.offload(true);
         }
     }
 }

@@ -3,46 +3,46 @@
 use super::acts::check;
 use super::*;
 use Comparison::{Differs, DigestDiffers, DigestEqual, Equal};
-use SetAnswer::{Done, Old};
+use SetReply::{Done, Old};
 
-fn set_if(expiry: Expiry, comparison: Comparison, answer: SetAnswer, operand: &str) -> Act {
-    Act::SetIf { expiry, comparison, answer, operand_bytes: operand.len() as u32 }
+fn set_if(expiry: Expiry, comparison: Comparison, answer: SetReply, operand: &str) -> OpKind {
+    OpKind::SetIf { expiry, comparison, answer, operand_bytes: operand.len() as u32 }
 }
 
-fn delete_if(comparison: Comparison) -> Act {
-    Act::DeleteIf { comparison }
+fn delete_if(comparison: Comparison) -> OpKind {
+    OpKind::DeleteIf { comparison }
 }
 
 #[test]
 fn sets_compare_as_in_redis() {
     let clear = |comparison, answer, operand| set_if(Expiry::Clear, comparison, answer, operand);
-    let ttl = Act::Ttl { ms: false, absolute: false };
+    let ttl = OpKind::Ttl { ms: false, absolute: false };
     check(&[
         (clear(Equal, Done, "x"), "xv", "nil"),
         (clear(DigestEqual, Done, "short"), "shortv", "nil"),
-        (Act::Exists, "", "0"),
+        (OpKind::Exists, "", "0"),
         (clear(DigestDiffers, Done, "short"), "shortv", "+OK"),
-        (Act::Get, "", "\"v\""),
+        (OpKind::Get, "", "\"v\""),
         (clear(DigestDiffers, Done, "short"), "shortw", "-ERR must be exactly 16 hexadecimal characters"),
         (clear(DigestDiffers, Done, "zzzzzzzzzzzzzzzz"), "zzzzzzzzzzzzzzzzv2", "+OK"),
-        (Act::Digest, "", "\"2225df3932692638\""),
+        (OpKind::Digest, "", "\"2225df3932692638\""),
         (clear(DigestEqual, Done, "2225DF3932692638"), "2225DF3932692638v3", "+OK"),
         (clear(Equal, Old, "v2"), "v2v4", "\"v3\""),
         (clear(Equal, Old, "v3"), "v3v4", "\"v3\""),
         (clear(Differs, Done, "v4"), "v4v5", "nil"),
-        (set_if(Expiry::Until(Deadline::In(9_000)), Equal, Done, "v4"), "v4v5", "+OK"),
+        (set_if(Expiry::Until(ExpiryTime::In(9_000)), Equal, Done, "v4"), "v4v5", "+OK"),
         (set_if(Expiry::Keep, Equal, Done, "v5"), "v5v6", "+OK"),
         (ttl, "", "9"),
         (clear(Equal, Done, "no"), "nov7", "nil"),
         (ttl, "", "9"),
         (clear(Equal, Done, "v6"), "v6", "+OK"),
-        (Act::Get, "", "\"\""),
+        (OpKind::Get, "", "\"\""),
         (clear(Equal, Done, ""), "v8", "+OK"),
         (ttl, "", "-1"),
-        (set_if(Expiry::Until(Deadline::At(1)), Equal, Done, "v8"), "v8v9", "+OK"),
-        (Act::Get, "", "nil"),
+        (set_if(Expiry::Until(ExpiryTime::At(1)), Equal, Done, "v8"), "v8v9", "+OK"),
+        (OpKind::Get, "", "nil"),
         (clear(Differs, Old, "v8"), "v8v9", "nil"),
-        (Act::Get, "", "\"v9\""),
+        (OpKind::Get, "", "\"v9\""),
         (clear(Equal, Done, "longer than all"), "short", "-ERR malformed operation"),
     ]);
 }
@@ -57,7 +57,7 @@ fn deletes_compare_as_in_redis() {
         (delete_if(Differs), "5", "0"),
         (delete_if(DigestEqual), "short", "-ERR must be exactly 16 hexadecimal characters"),
         (delete_if(DigestDiffers), "zzzzzzzzzzzzzzzz", "1"),
-        (Act::Digest, "", "nil"),
+        (OpKind::Digest, "", "nil"),
         (plain_set(), "hello", "+OK"),
         (delete_if(DigestEqual), "9555E8555c62dcfd", "1"),
         (plain_set(), "token", "+OK"),

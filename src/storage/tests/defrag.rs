@@ -7,7 +7,7 @@ fn slots(store: &Store) -> Vec<impl PartialEq> {
     let segments = store.tables.iter().flat_map(|table| table.segments());
     let describe = |slot: &packed::Slot| {
         let entry = slot.get().map(|entry| (entry.key().to_vec(), entry.entry().to_entry(), entry.was_hit()));
-        (entry, slot.stamp(), slot.has_deadline())
+        (entry, slot.stamp(), slot.has_expiry())
     };
     segments.flat_map(|segment| segment.live().slots()).map(describe).collect()
 }
@@ -24,8 +24,8 @@ proptest! {
         let mut pass = DefragPass::default();
         for (kind, key, size_log) in steps {
             let act = match kind {
-                0 => Act::Delete,
-                1 | 2 => Act::Get,
+                0 => OpKind::Delete,
+                1 | 2 => OpKind::Get,
                 _ => plain_set(),
             };
             let op = op(&format!("{{{}}}{key}", key % 3), act, &kind.to_string().repeat(1 << size_log));
@@ -36,7 +36,7 @@ proptest! {
             }
         }
         prop_assert!(slots(&stores[0]) == slots(&stores[1]));
-        prop_assert_eq!(stores[0].tally, stores[1].tally);
+        prop_assert_eq!(stores[0].usage, stores[1].usage);
         check_accounts(&mut stores[0]);
     }
 }

@@ -5,8 +5,8 @@ use super::*;
 use crate::base::op::Aspect;
 use crate::protocol::dump;
 
-fn describe(aspect: Aspect) -> Act {
-    Act::Describe { aspect }
+fn describe(aspect: Aspect) -> OpKind {
+    OpKind::Describe { aspect }
 }
 
 #[test]
@@ -36,27 +36,27 @@ fn a_key_is_idle_since_its_last_change() {
     put(&mut store, "k", "v", T0);
     get(&mut store, "k", T0 + 5_000);
     assert_eq!(run(&mut store, &op("k", describe(Aspect::IdleSeconds), ""), T0 + 9_999).0, "9");
-    run(&mut store, &op("k", Act::Append, "w"), T0 + 10_000);
+    run(&mut store, &op("k", OpKind::Append, "w"), T0 + 10_000);
     assert_eq!(run(&mut store, &op("k", describe(Aspect::IdleSeconds), ""), T0 + 10_500).0, "0");
 }
 
 #[test]
 fn memory_usage_matches_accounting() {
     let mut store = store();
-    let mut told = 0;
+    let mut reported = 0;
     for (n, len) in [1, 60, 700, LARGE_VALUE_BYTES, 3 * LARGE_VALUE_BYTES].into_iter().enumerate() {
         let key = format!("{{tag}}{n}");
         put(&mut store, &key, &"x".repeat(len), T0);
-        told += run(&mut store, &op(&key, describe(Aspect::MemoryBytes), ""), T0).0.parse::<usize>().unwrap();
+        reported += run(&mut store, &op(&key, describe(Aspect::MemoryBytes), ""), T0).0.parse::<usize>().unwrap();
     }
     // Five of the eight slots of a line.
-    assert_eq!(store.memory_bytes(), told + 3 * 8);
+    assert_eq!(store.memory_bytes(), reported + 3 * 8);
 }
 
 #[test]
 fn dump_includes_flags_and_restore_needs_absent_key() {
     let mut store = store();
-    let flagged = Act::Set { expiry: until(9_000), when: When::Always, answer: SetAnswer::Done, flags: 7 };
+    let flagged = OpKind::Set { expiry: until(9_000), when: When::Always, answer: SetReply::Done, flags: 7 };
     run(&mut store, &op("k", flagged, "value"), T0);
     struct Payload(Bytes);
     impl ReplySink for Payload {
@@ -68,12 +68,12 @@ fn dump_includes_flags_and_restore_needs_absent_key() {
     let mut payload = Payload(Bytes::new());
     store.execute(&op("k", describe(Aspect::Dump), ""), T0, &mut payload, &mut |_, _| panic!("no change"));
     assert_eq!(dump::unpack(&payload.0), Some((Bytes::from_static(b"value"), 7)));
-    let restored = set(Expiry::Clear, When::Absent, SetAnswer::Restored);
+    let restored = set(Expiry::Clear, When::Absent, SetReply::Restored);
     assert_eq!(run(&mut store, &op("k", restored, "new"), T0).0, "-BUSYKEY Target key name already exists.");
     assert_eq!(run(&mut store, &op("l", restored, "new"), T0).0, "+OK");
     assert_eq!(get(&mut store, "k", T0) + &get(&mut store, "l", T0), "\"value\"\"new\"");
 }
 
 fn until(ms: i64) -> Expiry {
-    Expiry::Until(Deadline::In(ms))
+    Expiry::Until(ExpiryTime::In(ms))
 }

@@ -3,9 +3,9 @@
 use super::*;
 
 /// A deterministic random number generator.
-struct Draws(u64);
+struct Xorshift(u64);
 
-impl Draws {
+impl Xorshift {
     fn next(&mut self) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -121,8 +121,8 @@ fn hit_rates(capacity: usize, name: fn(usize) -> String, uses: impl Iterator<Ite
 fn skewed_load_approximates_exact_lru() {
     for (capacity, keys, exponent) in [(2_000, 20_000, 0.8), (2_000, 20_000, 1.1), (500, 2_000, 0.99), (60, 500, 0.9)] {
         for name in [spread, tagged] {
-            let (sums, mut draws) = (zipf_sums(keys, exponent), Draws(9));
-            let (ours, exact) = hit_rates(capacity, name, (0..120_000).map(|_| draws.zipf(&sums)));
+            let (sums, mut rng) = (zipf_sums(keys, exponent), Xorshift(9));
+            let (ours, exact) = hit_rates(capacity, name, (0..120_000).map(|_| rng.zipf(&sums)));
             assert!((exact - ours).abs() < 3.0, "{capacity} of {keys}, {exponent}: {ours} against {exact}");
         }
     }
@@ -131,8 +131,8 @@ fn skewed_load_approximates_exact_lru() {
 #[test]
 fn drifting_load_approximates_exact_lru() {
     // Popularity drifts, so formerly hot keys must be evicted.
-    let (sums, mut draws) = (zipf_sums(4_000, 0.9), Draws(5));
-    let uses = (0..120_000).map(|n| n / 20 + draws.zipf(&sums));
+    let (sums, mut rng) = (zipf_sums(4_000, 0.9), Xorshift(5));
+    let uses = (0..120_000).map(|n| n / 20 + rng.zipf(&sums));
     let (ours, exact) = hit_rates(1_500, spread, uses);
     assert!((exact - ours).abs() < 3.0, "{ours} against {exact}");
 }
@@ -155,10 +155,10 @@ fn by_order(capacity: usize, uses: impl Iterator<Item = usize>) -> (f64, f64) {
 
 #[test]
 fn lfu_beats_lru_on_skew_scans_and_loops() {
-    let (sums, mut draws) = (zipf_sums(50_000, 1.0), Draws(9));
-    let (lru, lfu) = by_order(500, (0..200_000).map(|_| draws.zipf(&sums)));
+    let (sums, mut rng) = (zipf_sums(50_000, 1.0), Xorshift(9));
+    let (lru, lfu) = by_order(500, (0..200_000).map(|_| rng.zipf(&sums)));
     assert!(lfu > lru + 40.0, "skewed: {lfu} against {lru}");
-    let (lru, lfu) = by_order(2_000, (0..200_000).map(|n| if n % 4 == 0 { 50_000 + n } else { draws.zipf(&sums) }));
+    let (lru, lfu) = by_order(2_000, (0..200_000).map(|n| if n % 4 == 0 { 50_000 + n } else { rng.zipf(&sums) }));
     assert!(lfu > lru + 30.0, "a quarter asked for once: {lfu} against {lru}");
     let (lru, lfu) = by_order(2_000, (0..100_000).map(|n| n % 2_500));
     assert!(lfu > lru + 300.0, "a loop a little longer than the cache: {lfu} against {lru}");
@@ -166,8 +166,8 @@ fn lfu_beats_lru_on_skew_scans_and_loops() {
 
 #[test]
 fn lfu_adapts_to_new_hot_keys() {
-    let (sums, mut draws) = (zipf_sums(4_000, 0.9), Draws(5));
-    let (lru, lfu) = by_order(1_500, (0..120_000).map(|n| n / 60_000 * 4_000 + draws.zipf(&sums)));
+    let (sums, mut rng) = (zipf_sums(4_000, 0.9), Xorshift(5));
+    let (lru, lfu) = by_order(1_500, (0..120_000).map(|n| n / 60_000 * 4_000 + rng.zipf(&sums)));
     assert!(lfu > lru - 30.0, "{lfu} against {lru}");
 }
 
@@ -242,7 +242,7 @@ fn sampling_is_proportional_to_partition_size() {
 fn write_older_than_eviction_is_rejected() {
     let entry = |time: u64| Entry {
         version: Version { time: (T0 << 16) + time, origin: 1 },
-        body: Body::Live { value: vec![b'v'; 100].into(), deadline: None, marks: Marks::default() },
+        body: Body::Live { value: vec![b'v'; 100].into(), deadline: None, marks: ItemMetadata::default() },
     };
     let mut full = store_of(2, 0, true);
     (0..1_000u64).for_each(|n| {
@@ -260,16 +260,16 @@ fn write_older_than_eviction_is_rejected() {
     assert_eq!(store.apply(b"elsewhere", &entry(9), T0), Applied::Newer, "nothing was evicted there");
     assert_eq!(store.apply(gone.as_bytes(), &entry(3_000), T0), Applied::Newer);
     // Evictions below the GC watermark are not reported.
-    store.settle(partition, entry(3_000).version, T0);
+    store.advance_watermark(partition, entry(3_000).version, T0);
     assert_eq!(store.evicted(partition), Version::ZERO);
 }
 
 #[test]
 fn eviction_is_deterministic() {
     let left = || {
-        let (mut cache, mut draws) = (Cache::new(300, spread), Draws(3));
+        let (mut cache, mut rng) = (Cache::new(300, spread), Xorshift(3));
         for _ in 0..5_000 {
-            cache.hit(draws.below(1_000) as usize);
+            cache.hit(rng.below(1_000) as usize);
         }
         (0..1_000).filter(|key| cache.store.peek(spread(*key).as_bytes()).is_some()).collect::<Vec<_>>()
     };

@@ -18,18 +18,18 @@ enum Event {
     /// Merges a replicated entry of the given age in milliseconds.
     Merge(u8, u64, bool),
     Flush(u8),
-    Give(u8),
+    DropPartition(u8),
     /// Advances the GC watermark to this many milliseconds ago.
-    Settle(u8, u64),
-    Guard(u8, u64),
-    Unsettle(u8),
-    Outlive(u8),
-    Turn,
+    AdvanceWatermark(u8, u64),
+    Fence(u8, u64),
+    ResetWatermark(u8),
+    Purge(u8),
+    Tick,
     Wait(u64),
     /// Drains the journal into the log.
     Take,
     /// Writes the next snapshot page.
-    Portray,
+    Snapshot,
 }
 
 fn event() -> impl Strategy<Value = Event> {
@@ -42,15 +42,15 @@ fn event() -> impl Strategy<Value = Event> {
         1 => key.clone().prop_map(Event::Persist),
         4 => (key.clone(), 0u64..300, any::<bool>()).prop_map(|(k, age, live)| Event::Merge(k, age, live)),
         1 => key.clone().prop_map(Event::Flush),
-        1 => key.clone().prop_map(Event::Give),
-        2 => (key.clone(), 0u64..300).prop_map(|(k, age)| Event::Settle(k, age)),
-        1 => (key.clone(), 0u64..300).prop_map(|(k, age)| Event::Guard(k, age)),
-        1 => key.clone().prop_map(Event::Unsettle),
-        1 => key.prop_map(Event::Outlive),
-        2 => Just(Event::Turn),
+        1 => key.clone().prop_map(Event::DropPartition),
+        2 => (key.clone(), 0u64..300).prop_map(|(k, age)| Event::AdvanceWatermark(k, age)),
+        1 => (key.clone(), 0u64..300).prop_map(|(k, age)| Event::Fence(k, age)),
+        1 => key.clone().prop_map(Event::ResetWatermark),
+        1 => key.prop_map(Event::Purge),
+        2 => Just(Event::Tick),
         3 => (0u64..80).prop_map(Event::Wait),
         6 => Just(Event::Take),
-        6 => Just(Event::Portray),
+        6 => Just(Event::Snapshot),
     ]
 }
 
@@ -60,54 +60,54 @@ fn name(key: u8) -> String {
 }
 
 /// A store with its log and snapshot.
-struct Kept {
+struct LoggedStore {
     store: Store,
     now: UnixMs,
     log: Vec<u8>,
     /// The log offset at which the snapshot started.
     since: usize,
-    picture: Vec<u8>,
+    snapshot: Vec<u8>,
     next: Option<(Partition, u64)>,
     complete: bool,
     /// The highest GC watermark that each partition has had.
     settled: BTreeMap<Partition, Version>,
 }
 
-impl Kept {
-    fn happen(&mut self, event: &Event) {
+impl LoggedStore {
+    fn apply(&mut self, event: &Event) {
         let (store, now) = (&mut self.store, self.now);
         let partition = |key: u8| Partition::of(name(key).as_bytes());
         let at = |age: u64| Version { time: (now - age) << 16, origin: 3 };
         match *event {
             Event::Set(key, len, ttl) => {
-                let expiry = ttl.map_or(Expiry::Clear, |ttl| Expiry::Until(Deadline::At((now + ttl) as i64)));
-                run(store, &op(&name(key), set(expiry, When::Always, SetAnswer::Done), &"v".repeat(len)), now);
+                let expiry = ttl.map_or(Expiry::Clear, |ttl| Expiry::Until(ExpiryTime::At((now + ttl) as i64)));
+                run(store, &op(&name(key), set(expiry, When::Always, SetReply::Done), &"v".repeat(len)), now);
             }
-            Event::Delete(key) => drop(run(store, &op(&name(key), Act::Delete, ""), now)),
-            Event::Append(key) => drop(run(store, &op(&name(key), Act::Append, "+"), now)),
-            Event::Persist(key) => drop(run(store, &op(&name(key), Act::Persist, ""), now)),
+            Event::Delete(key) => drop(run(store, &op(&name(key), OpKind::Delete, ""), now)),
+            Event::Append(key) => drop(run(store, &op(&name(key), OpKind::Append, "+"), now)),
+            Event::Persist(key) => drop(run(store, &op(&name(key), OpKind::Persist, ""), now)),
             Event::Merge(key, age, live) => {
-                let value = Body::Live { value: "theirs".into(), deadline: Some(now + 50), marks: Marks::of(2) };
+                let value = Body::Live { value: "theirs".into(), deadline: Some(now + 50), marks: ItemMetadata::of(2) };
                 let entry = Entry { version: at(age), body: if live { value } else { Body::Tombstone } };
                 store.apply(name(key).as_bytes(), &entry, now);
             }
             Event::Flush(key) => drop(store.flush(partition(key), now)),
-            Event::Give(key) => store.drop_partition(partition(key)),
-            Event::Settle(key, age) => {
-                store.settle(partition(key), at(age), now);
+            Event::DropPartition(key) => store.drop_partition(partition(key)),
+            Event::AdvanceWatermark(key, age) => {
+                store.advance_watermark(partition(key), at(age), now);
                 let settled = self.settled.entry(partition(key)).or_default();
-                *settled = store.settled(partition(key)).max(*settled);
+                *settled = store.gc_watermark(partition(key)).max(*settled);
             }
-            Event::Guard(key, age) => store.guard(partition(key), at(age)),
-            Event::Unsettle(key) => store.unsettle(partition(key)),
-            Event::Outlive(key) => {
+            Event::Fence(key, age) => store.raise_write_fence(partition(key), at(age)),
+            Event::ResetWatermark(key) => store.reset_watermark(partition(key)),
+            Event::Purge(key) => {
                 let version = store.version(name(key).as_bytes());
-                store.outlive(name(key).as_bytes(), version);
+                store.purge_stale(name(key).as_bytes(), version);
             }
-            Event::Turn => drop(store.turn(now)),
+            Event::Tick => drop(store.tick(now)),
             Event::Wait(ms) => self.now += ms,
             Event::Take => self.take(),
-            Event::Portray => self.portray(),
+            Event::Snapshot => self.snapshot_page(),
         }
     }
 
@@ -115,19 +115,19 @@ impl Kept {
         self.log.extend(self.store.take_journal());
     }
 
-    fn portray(&mut self) {
+    fn snapshot_page(&mut self) {
         if self.complete {
             return;
         }
         self.take();
         let from = *self.next.get_or_insert_with(|| {
             self.since = self.log.len();
-            self.store.first_place()
+            self.store.snapshot_start()
         });
         // Prefill the page, so that it ends in the middle of a partition.
         let mut page = vec![0; PAGE_BYTES - 300];
-        self.next = self.store.portray(from, &mut page);
-        self.picture.extend_from_slice(&page[PAGE_BYTES - 300..]);
+        self.next = self.store.snapshot_page(from, &mut page);
+        self.snapshot.extend_from_slice(&page[PAGE_BYTES - 300..]);
         self.complete = self.next.is_none();
     }
 
@@ -141,10 +141,10 @@ impl Kept {
             let dead = |entry: &EntryRef<'_>| {
                 let settled = self.settled.get(&partition).is_some_and(|settled| entry.version <= *settled);
                 entry.body == BodyRef::Tombstone
-                    && (!replicated || settled || entry.version <= store.settled(partition))
+                    && (!replicated || settled || entry.version <= store.gc_watermark(partition))
             };
-            let past = store.table(partition).settled;
-            let past = (past.up_to, past.guard, past.evicted, store.floor(partition));
+            let past = store.table(partition).gc;
+            let past = (past.up_to, past.write_fence, past.evicted, store.flush_version(partition));
             format!("{name}: {:?} {past:?}", entry.filter(|entry| !dead(entry)).map(abridged))
         };
         (0..KEYS).map(key).collect()
@@ -183,19 +183,19 @@ proptest! {
         let budget = evicts.unwrap_or(0);
         let mut store = store_of(1, budget, true);
         store.set_replicated(replicated);
-        store.keep_journal();
-        let (log, picture) = (Vec::new(), Vec::new());
-        let mut kept = Kept { store, now: T0, log, since: 0, picture, next: None, complete: false, settled: BTreeMap::new() };
+        store.enable_journal();
+        let (log, snapshot) = (Vec::new(), Vec::new());
+        let mut logged = LoggedStore { store, now: T0, log, since: 0, snapshot, next: None, complete: false, settled: BTreeMap::new() };
         for event in &events {
-            kept.happen(event);
+            logged.apply(event);
         }
-        kept.take();
-        let expected = kept.seen(&kept.store, replicated);
-        let from_log = replayed(0, &[&kept.log], kept.now);
-        prop_assert_eq!(&kept.seen(&from_log, replicated), &expected);
-        if kept.complete {
-            let from_picture = replayed(0, &[&kept.picture, &kept.log[kept.since..]], kept.now);
-            prop_assert_eq!(&kept.seen(&from_picture, replicated), &expected);
+        logged.take();
+        let expected = logged.seen(&logged.store, replicated);
+        let from_log = replayed(0, &[&logged.log], logged.now);
+        prop_assert_eq!(&logged.seen(&from_log, replicated), &expected);
+        if logged.complete {
+            let from_snapshot = replayed(0, &[&logged.snapshot, &logged.log[logged.since..]], logged.now);
+            prop_assert_eq!(&logged.seen(&from_snapshot, replicated), &expected);
         }
     }
 }
@@ -203,13 +203,13 @@ proptest! {
 #[test]
 fn evictions_after_replay_are_logged() {
     let mut large = store_of(1, 0, true);
-    large.keep_journal();
+    large.enable_journal();
     (0..100).for_each(|n| drop(put(&mut large, &format!("k{n}"), &"v".repeat(500), T0)));
     let log = large.take_journal();
     let mut small = replayed(20_000, &[&log], T0);
-    small.keep_journal();
+    small.enable_journal();
     for _ in 0..100 {
-        small.turn(T0);
+        small.tick(T0);
     }
     let gone = small.take_journal();
     assert!(small.len() < 50 && !gone.is_empty());
@@ -222,22 +222,22 @@ fn replayed_tombstones_do_not_evict_live_keys() {
     const BUDGET: usize = 100_000;
     let mut store = store_of(1, BUDGET, true);
     store.set_replicated(true);
-    store.keep_journal();
+    store.enable_journal();
     (0..300).for_each(|n| drop(put(&mut store, &format!("lasting{n}"), &"v".repeat(100), T0)));
     let mut log = store.take_journal();
     for n in 0..5_000 {
         let name = format!("lock{n}");
         put(&mut store, &name, "v", T0);
-        run(&mut store, &op(&name, Act::Delete, ""), T0);
-        store.settle_all(T0);
-        store.turn(T0);
+        run(&mut store, &op(&name, OpKind::Delete, ""), T0);
+        store.advance_all_watermarks(T0);
+        store.tick(T0);
         log.extend(store.take_journal());
     }
     assert!(store.len() == 300 && store.memory_bytes() < BUDGET, "{} bytes", store.memory_bytes());
     let mut read = replayed(BUDGET, &[&log], T0);
-    read.keep_journal();
+    read.enable_journal();
     for _ in 0..100 {
-        read.turn(T0);
+        read.tick(T0);
     }
     assert_eq!(read.len(), 300);
 }
@@ -245,11 +245,11 @@ fn replayed_tombstones_do_not_evict_live_keys() {
 #[test]
 fn large_value_is_logged_once_per_batch() {
     let mut store = store_of(1, 0, true);
-    store.keep_journal();
+    store.enable_journal();
     for at in (0..100).chain([1 << 22]).chain(100..200) {
-        run(&mut store, &op("bits", Act::SetBit { at, on: true }, ""), T0);
+        run(&mut store, &op("bits", OpKind::SetBit { at, on: true }, ""), T0);
     }
-    run(&mut store, &op("bits", Act::Expire { at: Deadline::In(1_000), when: ExpireWhen::default() }, ""), T0);
+    run(&mut store, &op("bits", OpKind::Expire { at: ExpiryTime::In(1_000), when: ExpireWhen::default() }, ""), T0);
     let log = store.take_journal();
     let large = (1 << 22) / 8;
     assert!((large..large + 10_000).contains(&log.len()), "{} bytes", log.len());

@@ -6,7 +6,7 @@ fn entry(time: u64, origin: u32, value: Option<u8>, deadline: Option<UnixMs>) ->
     let body = value.map_or(Body::Tombstone, |byte| Body::Live {
         value: vec![byte; usize::from(byte)].into(),
         deadline,
-        marks: Marks::default(),
+        marks: ItemMetadata::default(),
     });
     Entry { version: Version { time: (T0 << 16) + time, origin }, body }
 }
@@ -46,11 +46,11 @@ proptest! {
         }
         for (key, entry) in shuffled.iter().chain(&entries) {
             b.apply(&[*key], entry, T0 + later);
-            b.turn(T0 + later);
+            b.tick(T0 + later);
         }
         prop_assert_eq!(digests(&mut a), digests(&mut b));
-        a.turn(T0 + 1_000);
-        b.turn(T0 + 1_000);
+        a.tick(T0 + 1_000);
+        b.tick(T0 + 1_000);
         prop_assert_eq!(digests(&mut a), digests(&mut b));
         for (key, _) in &entries {
             prop_assert_eq!(a.peek(&[*key]), b.peek(&[*key]));
@@ -81,8 +81,8 @@ fn writes_and_deletes_exceed_seen_versions() {
     store.apply(b"k", &entry(400 << 16, 7, None, None), T0);
     let written = put(&mut store, "k", "v", T0);
     assert!(written.version > entry(400 << 16, 7, None, None).version);
-    let (_, told) = run(&mut store, &op("k", Act::Delete, ""), T0);
-    assert!(told.unwrap().version > written.version);
+    let (_, reported) = run(&mut store, &op("k", OpKind::Delete, ""), T0);
+    assert!(reported.unwrap().version > written.version);
     assert_eq!(store.tombstones(), 1);
     assert!(put(&mut store, "k", "v", T0).version > written.version);
     assert_eq!(store.tombstones(), 0);
@@ -109,12 +109,12 @@ fn a_restamp_rises_above_a_ballot_unless_the_key_moved() {
     let seen = entry(240 << 16, 9, None, None).version;
     let ballot = store.ballot(seen, T0).unwrap();
     assert!(ballot > seen && ballot > ours);
-    let mut told = None;
-    assert!(store.restamp(b"k", ours, T0, &mut |_, entry: EntryRef<'_>| told = Some(entry.to_entry())));
-    let told = told.unwrap();
-    assert!(told.version > ballot && matches!(&told.body, Body::Live { value, .. } if &value[..] == b"v"));
+    let mut reported = None;
+    assert!(store.restamp(b"k", ours, T0, &mut |_, entry: EntryRef<'_>| reported = Some(entry.to_entry())));
+    let reported = reported.unwrap();
+    assert!(reported.version > ballot && matches!(&reported.body, Body::Live { value, .. } if &value[..] == b"v"));
     assert!(!store.restamp(b"k", ours, T0, &mut |_, _: EntryRef<'_>| {}));
-    assert_eq!(store.version(b"k"), told.version);
+    assert_eq!(store.version(b"k"), reported.version);
     let edge = Version { time: (T0 + 260) << 16, origin: 1 };
     assert_eq!(store.ballot(edge, T0), None, "peers with slower clocks might reject later writes");
     assert!(store.ballot(edge, T0 + 10).is_some());
@@ -135,16 +135,16 @@ fn flush_deletes_existing_and_late_entries() {
     assert!(new.version > floor);
     // The replica receives the new value before the flush.
     replica.apply(b"k", &new, T0);
-    assert_eq!(replica.apply_floor(p, floor, T0), Applied::Stale(new.version), "the newer entry is reported");
-    assert_eq!(replica.apply_floor(p, floor, T0), Applied::Same);
+    assert_eq!(replica.apply_flush(p, floor, T0), Applied::Stale(new.version), "the newer entry is reported");
+    assert_eq!(replica.apply_flush(p, floor, T0), Applied::Same);
     assert_eq!(get(&mut replica, "k", T0), "\"w\"");
     assert_eq!(store.partition_digest(p), replica.partition_digest(p));
     for side in [&mut store, &mut replica] {
-        side.turn(T0);
+        side.tick(T0);
         check_accounts(side);
         side.drop_partition(p);
-        side.turn(T0);
-        assert_eq!((side.len(), side.memory_bytes(), side.floor(p)), (0, 0, Version::ZERO));
+        side.tick(T0);
+        assert_eq!((side.len(), side.memory_bytes(), side.flush_version(p)), (0, 0, Version::ZERO));
     }
 }
 
@@ -152,20 +152,20 @@ fn flush_deletes_existing_and_late_entries() {
 fn tombstones_are_kept_only_while_others_may_hold_copies() {
     let mut alone = store_of(1, 0, true);
     put(&mut alone, "k", "v", T0);
-    let (_, told) = run(&mut alone, &op("k", Act::Delete, ""), T0);
+    let (_, reported) = run(&mut alone, &op("k", OpKind::Delete, ""), T0);
     assert_eq!((alone.tombstones(), alone.memory_bytes()), (0, 0));
-    assert_eq!(told.unwrap().body, Body::Tombstone);
+    assert_eq!(reported.unwrap().body, Body::Tombstone);
     let mut store = store();
     put(&mut store, "k", "v", T0);
-    let (_, told) = run(&mut store, &op("k", Act::Delete, ""), T0);
-    let version = told.unwrap().version;
+    let (_, reported) = run(&mut store, &op("k", OpKind::Delete, ""), T0);
+    let version = reported.unwrap().version;
     let p = Partition::of(b"k");
     let older = Version { time: version.time - 1, ..version };
-    store.settle(p, older, T0);
-    store.turn(T0);
+    store.advance_watermark(p, older, T0);
+    store.tick(T0);
     assert_eq!(store.tombstones(), 1);
-    store.settle(p, version, T0);
-    store.turn(T0);
+    store.advance_watermark(p, version, T0);
+    store.tick(T0);
     assert_eq!((store.tombstones(), store.memory_bytes()), (0, 0));
 }
 
@@ -177,7 +177,7 @@ fn a_partition_of_tombstones_alone_is_filled_until_it_is_dropped() {
     assert!(!store.is_filled(p));
     put(&mut store, "k", "v", T0);
     assert!(store.is_filled(p));
-    run(&mut store, &op("k", Act::Delete, ""), T0);
+    run(&mut store, &op("k", OpKind::Delete, ""), T0);
     assert_eq!((store.len_of(p), store.is_filled(p)), (0, true));
     store.drop_partition(p);
     assert!(!store.is_filled(p));
@@ -201,7 +201,7 @@ proptest! {
             for _ in 0..churn {
                 step = step.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
                 let key = format!("{{t}}churn{}", step >> 52);
-                let act = if step >> 50 & 1 == 0 { plain_set() } else { Act::Delete };
+                let act = if step >> 50 & 1 == 0 { plain_set() } else { OpKind::Delete };
                 run(&mut store, &op(&key, act, "v"), T0);
             }
             let Some(next) = page.next else { break };
@@ -219,7 +219,7 @@ fn keys_and_random_keys_are_live_ones() {
     let any = |_| true;
     assert_eq!(store.random_key(any, 7, T0), None);
     put(&mut store, "b", "v", T0);
-    run(&mut store, &op("gone", set(Expiry::Until(Deadline::In(5)), When::Always, SetAnswer::Done), "v"), T0);
+    run(&mut store, &op("gone", set(Expiry::Until(ExpiryTime::In(5)), When::Always, SetReply::Done), "v"), T0);
     let mut keys = Vec::new();
     for p in store.partitions() {
         store.keys(p, b"*", T0 + 5, &mut keys);

@@ -3,17 +3,17 @@
 use super::*;
 
 fn put_for(store: &mut Store, key: &str, ms: i64, now: UnixMs) {
-    let act = set(Expiry::Until(Deadline::In(ms)), When::Always, SetAnswer::Done);
+    let act = set(Expiry::Until(ExpiryTime::In(ms)), When::Always, SetReply::Done);
     run(store, &op(key, act, "v"), now);
 }
 
 /// Runs due ticks up to `until`. Returns the longest expiry delay and the most keys expired in one tick.
-fn turns(store: &mut Store, from: UnixMs, until: UnixMs) -> (u64, usize) {
+fn run_ticks(store: &mut Store, from: UnixMs, until: UnixMs) -> (u64, usize) {
     let (mut now, mut worst) = (from, (0, 0));
     loop {
-        let turn = store.turn(now);
-        worst = (worst.0.max(turn.late_ms_max), worst.1.max(turn.expired));
-        match turn.next {
+        let tick = store.tick(now);
+        worst = (worst.0.max(tick.late_ms_max), worst.1.max(tick.expired));
+        match tick.next {
             Some(next) if next <= until => now = next.max(now + 1),
             _ => return worst,
         }
@@ -38,11 +38,11 @@ fn unread_keys_are_swept_within_a_second() {
         put(&mut store, &format!("stays{n}"), "v", T0);
     }
     assert_eq!(store.with_deadline(), 20_000);
-    let (late_ms, most) = turns(&mut store, T0, T0 + 6_000);
+    let (late_ms, most) = run_ticks(&mut store, T0, T0 + 6_000);
     assert_eq!((store.len(), store.with_deadline()), (20_000, 0));
     assert!(late_ms <= 1_000, "{late_ms}");
     assert!(most <= 500, "{most}");
-    assert_eq!(store.turn(T0 + 6_000).next, None);
+    assert_eq!(store.tick(T0 + 6_000).next, None);
     check_accounts(&mut store);
 }
 
@@ -52,7 +52,7 @@ fn mass_expiry_uses_bounded_ticks() {
     for n in 0..100_000 {
         put_for(&mut store, &format!("{{one}}{n}"), 5_000, T0);
     }
-    let (late_ms, most) = turns(&mut store, T0, T0 + 8_000);
+    let (late_ms, most) = run_ticks(&mut store, T0, T0 + 8_000);
     assert_eq!((store.len(), store.memory_bytes()), (0, 0));
     assert!(late_ms <= 1_000, "{late_ms}");
     assert!(most <= 500, "{most}");
@@ -66,10 +66,13 @@ fn distant_and_boundary_expiry_times_work() {
         let key = format!("k{n}");
         put_for(&mut store, &key, ms, T0);
         let deadline = T0 + ms as u64;
-        assert_eq!(run(&mut store, &op(&key, Act::Ttl { ms: true, absolute: true }, ""), T0).0, deadline.to_string());
-        store.turn(deadline - 1);
+        assert_eq!(
+            run(&mut store, &op(&key, OpKind::Ttl { ms: true, absolute: true }, ""), T0).0,
+            deadline.to_string()
+        );
+        store.tick(deadline - 1);
         assert_eq!(store.len(), 1, "{ms}");
-        store.turn(deadline + 1);
+        store.tick(deadline + 1);
         assert_eq!(store.len(), 0, "{ms}");
     }
 }

@@ -38,7 +38,7 @@ pub(crate) fn expect(output: &Output, code: i32, stdout: &str, stderr: &str) {
 
 /// Asserts success and returns standard output.
 #[track_caller]
-pub(crate) fn shown(output: &Output) -> String {
+pub(crate) fn stdout_of(output: &Output) -> String {
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert_eq!((output.status.code(), stderr.as_ref()), (Some(0), ""));
     String::from_utf8(output.stdout.clone()).expect("text")

@@ -17,7 +17,7 @@ use trellis::client::Client;
 /// Time limit for any wait. Reaching it fails the test.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
 /// Polling interval of [`until`].
-const LOOK_EVERY: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Builds a command without the caller's `TRELLIS_*` and `RUST_LOG` variables.
 pub(crate) fn program(path: &std::path::Path) -> Command {
@@ -147,17 +147,17 @@ impl Node {
 
     /// Waits for exit. Returns the exit code, the time waited and the output after the ready line.
     pub(crate) fn wait(&mut self) -> (Option<i32>, Duration, Vec<String>) {
-        let (began, mut said) = (Instant::now(), Vec::new());
+        let (began, mut stdout_lines) = (Instant::now(), Vec::new());
         // Standard output closes when the process exits.
         loop {
             match self.lines.recv_timeout(DEADLINE) {
-                Ok(line) => said.push(line),
+                Ok(line) => stdout_lines.push(line),
                 Err(RecvTimeoutError::Disconnected) => break,
                 Err(RecvTimeoutError::Timeout) => panic!("the node did not exit"),
             }
         }
         let code = self.child.wait().expect("it has ended").code();
-        (code, began.elapsed(), said)
+        (code, began.elapsed(), stdout_lines)
     }
 
     /// Returns the log. The process must have exited.
@@ -206,20 +206,20 @@ pub(crate) fn connect(address: &str) -> TcpStream {
 }
 
 /// Polls until the closure returns `Some`. Panics after [`DEADLINE`].
-pub(crate) fn until<T>(what: impl Display, mut look: impl FnMut() -> Option<T>) -> T {
+pub(crate) fn until<T>(what: impl Display, mut poll: impl FnMut() -> Option<T>) -> T {
     let (_quiet, pause) = channel::<()>();
     let began = Instant::now();
     loop {
-        if let Some(seen) = look() {
+        if let Some(seen) = poll() {
             return seen;
         }
         assert!(began.elapsed() < DEADLINE, "timed out waiting for: {what}");
-        let _ = pause.recv_timeout(LOOK_EVERY);
+        let _ = pause.recv_timeout(POLL_INTERVAL);
     }
 }
 
 /// Injects a fault through an admin request that exists only in test builds.
-pub(crate) fn harm(node: &Node, request: &'static [u8]) {
+pub(crate) fn inject_fault(node: &Node, request: &'static [u8]) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
         let client = Client::connect([&node.main]).await.expect("the node answers");
@@ -229,7 +229,7 @@ pub(crate) fn harm(node: &Node, request: &'static [u8]) {
 }
 
 /// Sends inline commands and returns the first `lines` lines of the replies.
-pub(crate) fn tell(address: &str, commands: &str, lines: usize) -> String {
+pub(crate) fn send_inline(address: &str, commands: &str, lines: usize) -> String {
     let mut client = BufReader::new(connect(address));
     client.get_mut().write_all(commands.as_bytes()).expect("the node reads");
     let mut answers = String::new();

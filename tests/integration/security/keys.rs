@@ -3,7 +3,7 @@
 use std::fs::{File, read_to_string};
 
 use super::{Secrets, count};
-use crate::running::{Node, tell, until};
+use crate::running::{Node, send_inline, until};
 
 #[test]
 fn key_rotation_keeps_members_connected() {
@@ -32,7 +32,7 @@ fn key_rotation_keeps_members_connected() {
                 let log = read_to_string(secrets.path(&format!("{file}.log"))).expect("text");
                 (log.matches("reloaded (SIGHUP)").count() > turn).then_some(())
             });
-            let written = tell(&node.main, "TRELLIS CONSISTENCY quorum\r\nSET k v\r\n", 2);
+            let written = send_inline(&node.main, "TRELLIS CONSISTENCY quorum\r\nSET k v\r\n", 2);
             assert_eq!(written, "+OK\r\n+OK\r\n");
         }
     }

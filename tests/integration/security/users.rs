@@ -3,13 +3,13 @@
 use std::io::{BufRead, BufReader, Read, Write};
 
 use trellis::base::level::Level;
-use trellis::base::op::{Act, OpRef};
+use trellis::base::op::{OpKind, OpRef};
 use trellis::base::reply::Wire;
-use trellis::protocol::native::{Forward, Hello, Message, Proving};
+use trellis::protocol::native::{AuthMessage, Forward, Hello, Message};
 
 use super::{Secrets, native};
 use crate::running::cli::cli_with;
-use crate::running::{Node, connect, tell, until};
+use crate::running::{Node, connect, send_inline, until};
 
 #[test]
 fn reload_revokes_permissions_of_open_connections() {
@@ -46,12 +46,12 @@ fn reload_revokes_permissions_of_open_connections() {
 #[test]
 fn an_entry_for_a_user_is_made_without_a_node() {
     let made = cli_with("user", &[b"shop", b"--right", b"read", b"--keys", b"shop:"], b"secret\n");
-    let entry = crate::running::cli::shown(&made);
+    let entry = crate::running::cli::stdout_of(&made);
     assert!(entry.starts_with("[shop]\n") && entry.contains("$argon2id$") && !entry.contains("secret"), "{entry}");
     let secrets = Secrets::new();
     secrets.write("users", &entry);
     let node = Node::start(&["0", "--users-file", &secrets.text("users")]);
-    assert_eq!(tell(&node.main, "AUTH shop secret\r\nACL WHOAMI\r\n", 3), "+OK\r\n$4\r\nshop\r\n");
+    assert_eq!(send_inline(&node.main, "AUTH shop secret\r\nACL WHOAMI\r\n", 3), "+OK\r\n$4\r\nshop\r\n");
     assert_eq!(cli_with("user", &[b"a b"], b"secret\n").status.code(), Some(2));
     assert_eq!(cli_with("user", &[b"a"], b"").status.code(), Some(2));
 }
@@ -90,11 +90,11 @@ fn cached_replies_are_isolated_per_user() {
     let secrets = Secrets::new();
     let node = secrets.node();
     let set = "AUTH hunter2\r\nMSET shop:1 mine other{shop:1} theirs\r\n";
-    assert_eq!(tell(&node.main, set, 2), "+OK\r\n+OK\r\n");
+    assert_eq!(send_inline(&node.main, set, 2), "+OK\r\n+OK\r\n");
     let takes = |user, password, key: &str, value: &str| {
         let now =
             std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("a time").as_millis() as u64;
-        let op = OpRef { key: key.as_bytes(), act: Act::GetDel, value: b"" };
+        let op = OpRef { key: key.as_bytes(), act: OpKind::GetDel, value: b"" };
         let forward = Forward {
             epoch: 0,
             timeout_ms: 5_000,
@@ -107,12 +107,12 @@ fn cached_replies_are_isolated_per_user() {
             ops: vec![(1, op)],
         };
         let then = [
-            Message::Proving(Proving::Login { user, password }),
+            Message::Proving(AuthMessage::Login { user, password }),
             Message::Forward { id: 1, start_by: now + 5_000, forward },
         ];
-        let told = native(&node, Hello { cluster: "trellis", peer: None }, &then);
+        let response = native(&node, Hello { cluster: "trellis", peer: None }, &then);
         let answer = format!("${}\r\n{value}\r\n", value.len());
-        assert!(told.contains(&format!("{:?}", answer.as_bytes())), "{value}: {told}");
+        assert!(response.contains(&format!("{:?}", answer.as_bytes())), "{value}: {response}");
     };
     takes("default", b"hunter2", "other{shop:1}", "theirs");
     // Another user reuses the same request ID.
@@ -133,7 +133,7 @@ fn read_only_user_cannot_store_long_names() {
         (format!("CLIENT SETINFO lib-name {name}"), "lib-name"),
         (format!("CLIENT SETINFO lib-ver {name}"), "lib-ver"),
     ] {
-        let told = tell(&node.main, &format!("AUTH auditor auditor-pw\r\n{command}\r\n"), 2);
-        assert_eq!(told, format!("+OK\r\n-ERR a {what} may have at most 1024 bytes, nothing was done\r\n"));
+        let response = send_inline(&node.main, &format!("AUTH auditor auditor-pw\r\n{command}\r\n"), 2);
+        assert_eq!(response, format!("+OK\r\n-ERR a {what} may have at most 1024 bytes, nothing was done\r\n"));
     }
 }

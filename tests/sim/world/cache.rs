@@ -10,10 +10,10 @@ use trellis::base::hlc::Version;
 use trellis::base::level::Level;
 
 use super::checks::{value_read, value_set};
-use super::client::{Connection, Load, Worker};
+use super::client::{Connection, Worker, Workload};
 use super::cluster::{self, NODES};
-use super::dice::Dice;
 use super::history::{Action, Event};
+use super::rng::SimRng;
 use super::run::{READER, Run};
 use super::scenario::{Fault, Plan};
 
@@ -29,28 +29,29 @@ const COLD_KEYS: usize = 30;
 
 impl Plan {
     /// The faults of `combined`, on full caches.
-    pub(super) fn cache(&mut self, seed: u64, dice: &mut Dice) {
-        self.combine(seed, dice);
-        self.seedless = dice.chance(50);
-        self.memory = Some((MEMORY_BYTES, dice.pick(&[Eviction::Lru, Eviction::Lru, Eviction::Lfu])));
+    pub(super) fn cache(&mut self, seed: u64, rng: &mut SimRng) {
+        self.combine(seed, rng);
+        self.seedless = rng.chance(50);
+        self.memory = Some((MEMORY_BYTES, rng.pick(&[Eviction::Lru, Eviction::Lru, Eviction::Lfu])));
         for _ in 0..3 {
-            self.faults.push((dice.of(0..self.load_ms), Fault::WriteColdKeys));
-            self.faults.push((dice.of(0..self.load_ms), Fault::ReadColdKeys(Level::Quorum, dice.order(NODES)[0])));
+            self.faults.push((rng.range(0..self.load_ms), Fault::WriteColdKeys));
+            self.faults
+                .push((rng.range(0..self.load_ms), Fault::ReadColdKeys(Level::Quorum, rng.permutation(NODES)[0])));
         }
     }
 
     /// One node is paused, cut off or restarted. With a single fault, reads at level one must be current too, and hot
     /// keys must stay cached.
-    pub(super) fn outage(&mut self, dice: &mut Dice) {
-        let order = dice.order(NODES);
+    pub(super) fn outage(&mut self, rng: &mut SimRng) {
+        let order = rng.permutation(NODES);
         let (away, healthy) = (order[0], order[1]);
         (self.tick_ms, self.pace_ms, self.seedless) = (5, 400, true);
-        self.memory = dice.chance(70).then_some((MEMORY_BYTES, Eviction::Lru));
-        let (start, end) = (10_000, 10_000 + dice.pick(&[4_000, 12_000, 60_000]));
-        let (fault, recovery, reader) = match dice.of(0..3) {
+        self.memory = rng.chance(70).then_some((MEMORY_BYTES, Eviction::Lru));
+        let (start, end) = (10_000, 10_000 + rng.pick(&[4_000, 12_000, 60_000]));
+        let (fault, recovery, reader) = match rng.range(0..3) {
             0 => (Fault::Freeze(away), Fault::Thaw(away), away),
-            1 => (Fault::Isolate(vec![away]), Fault::Mend, healthy),
-            _ => (Fault::Crash(away), Fault::Return(away, dice.chance(50)), away),
+            1 => (Fault::Isolate(vec![away]), Fault::HealNetwork, healthy),
+            _ => (Fault::Crash(away), Fault::Start(away, rng.chance(50)), away),
         };
         self.steady_node = Some(healthy);
         self.faults.extend([
@@ -68,7 +69,7 @@ impl Plan {
 
 impl Run {
     fn spawn(&mut self, client: impl Future<Output = ()> + 'static) {
-        self.sim.client(format!("client-{}", self.load.history.fresh()), async move {
+        self.sim.client(format!("client-{}", self.load.history.next_id()), async move {
             client.await;
             Ok(())
         });
@@ -89,7 +90,7 @@ impl Run {
         self.spawn(async move {
             writer.write_all(keys("ho", HOT_KEYS)).await;
             for key in keys("ho", HOT_KEYS).into_iter().cycle().take_while(|_| !load.stopped.get()) {
-                reader.act(key, Action::Get).await;
+                reader.execute(key, Action::Get).await;
                 sleep(Duration::from_millis(5)).await;
             }
             reader.finish();
@@ -107,7 +108,7 @@ impl Run {
                 if reader.is_stopped() {
                     break;
                 }
-                reader.act(key, Action::Get).await;
+                reader.execute(key, Action::Get).await;
                 sleep(Duration::from_millis(5)).await;
             }
             reader.finish();
@@ -120,17 +121,23 @@ fn keys(prefix: &str, count: usize) -> Vec<String> {
 }
 
 /// Writes large values and short-lived keys under ever new names. They are not recorded in the history.
-async fn churn(load: Rc<Load>, node: Option<std::net::SocketAddr>) {
-    let (mut dice, page) = (Dice::new(load.seed, "churn"), "x".repeat(PAGE_BYTES));
+async fn churn(load: Rc<Workload>, node: Option<std::net::SocketAddr>) {
+    let (mut rng, page) = (SimRng::new(load.seed, "churn"), "x".repeat(PAGE_BYTES));
     while !load.stopped.get() {
-        let to = node.unwrap_or_else(|| dice.pick(&load.targets.borrow()));
+        let to = node.unwrap_or_else(|| rng.pick(&load.targets.borrow()));
         let burst = async {
             let mut connection = Connection::open(to, Level::One).await?;
             for _ in 0..10 {
-                connection.call(&["SET", &format!("page{}", load.history.fresh()), &page]).await?;
+                connection.call(&["SET", &format!("page{}", load.history.next_id()), &page]).await?;
                 for _ in 0..2 {
                     connection
-                        .call(&["SET", &format!("{:0SHORT_LIVED_KEY_BYTES$}", load.history.fresh()), "1", "PX", "300"])
+                        .call(&[
+                            "SET",
+                            &format!("{:0SHORT_LIVED_KEY_BYTES$}", load.history.next_id()),
+                            "1",
+                            "PX",
+                            "300",
+                        ])
                         .await?;
                 }
             }
@@ -154,7 +161,7 @@ pub(super) fn never_stale(key: &str, events: &[&Event]) -> Vec<String> {
     let stale = |read: &&Event| {
         let value = value_read(read)??;
         let write = writes().find(|write| value_set(write) == Some(value))?;
-        let newer = writes().find(|newer| write.told_us < newer.asked_us && newer.told_us < read.asked_us)?;
+        let newer = writes().find(|newer| write.end_us < newer.start_us && newer.end_us < read.start_us)?;
         Some(format!("{key}: stale read: {read:?} after {newer:?}"))
     };
     events.iter().filter_map(stale).take(1).collect()

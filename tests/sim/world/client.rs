@@ -13,15 +13,15 @@ use trellis::protocol::resp::read::ReplyReader;
 use trellis::protocol::resp::value::Value;
 use turmoil::net::TcpStream;
 
-use super::dice::Dice;
-use super::history::{Action, Event, History, Told};
+use super::history::{Action, Event, History, Response};
+use super::rng::SimRng;
 
 /// Request timeout.
-const PATIENCE: Duration = Duration::from_millis(2_500);
-const DIAL_PATIENCE: Duration = Duration::from_millis(200);
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(2_500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// State shared by all clients of a run.
-pub(crate) struct Load {
+pub(crate) struct Workload {
     pub(crate) history: History,
     /// Nodes that clients may connect to.
     pub(crate) targets: RefCell<Vec<SocketAddr>>,
@@ -45,11 +45,12 @@ pub(super) struct Connection {
 
 impl Connection {
     pub(super) async fn open(to: SocketAddr, level: Level) -> io::Result<Self> {
-        let stream = tokio::time::timeout(DIAL_PATIENCE, TcpStream::connect(to)).await.map_err(|_| timed_out())??;
+        let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(to)).await.map_err(|_| timed_out())??;
         let mut connection = Self { stream, buf: BytesMut::new(), reader: ReplyReader::new(1 << 20) };
         let consistency = level.to_string();
-        let told = tokio::time::timeout(PATIENCE, connection.call(&["TRELLIS", "CONSISTENCY", &consistency])).await;
-        match told.map_err(|_| timed_out())?? {
+        let response =
+            tokio::time::timeout(REQUEST_TIMEOUT, connection.call(&["TRELLIS", "CONSISTENCY", &consistency])).await;
+        match response.map_err(|_| timed_out())?? {
             Value::Simple(_) => Ok(connection),
             other => Err(io::Error::other(format!("{other:?}"))),
         }
@@ -78,10 +79,10 @@ fn timed_out() -> io::Error {
 
 /// A simulated client.
 pub(crate) struct Worker {
-    load: Rc<Load>,
+    load: Rc<Workload>,
     number: usize,
     level: Level,
-    dice: Dice,
+    rng: SimRng,
     connection: Option<Connection>,
     /// The only node it connects to; any node if `None`.
     pub(super) node: Option<SocketAddr>,
@@ -90,17 +91,17 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
-    pub(crate) fn new(load: Rc<Load>, number: usize, level: Level) -> Self {
+    pub(crate) fn new(load: Rc<Workload>, number: usize, level: Level) -> Self {
         load.running.set(load.running.get() + 1);
-        let dice = Dice::new(load.seed, &format!("client {number}"));
-        Self { load, number, level, dice, connection: None, node: None, members: Vec::new() }
+        let rng = SimRng::new(load.seed, &format!("client {number}"));
+        Self { load, number, level, rng, connection: None, node: None, members: Vec::new() }
     }
 
     /// Runs random operations until the workload stops.
     pub(crate) async fn work(mut self, pace_ms: Rc<Cell<u64>>) {
         while !self.load.stopped.get() {
             let (key, action) = self.choose();
-            self.act(key, action).await;
+            self.execute(key, action).await;
             self.rest(pace_ms.get()).await;
         }
         self.finish();
@@ -117,14 +118,14 @@ impl Worker {
     /// Sets every key to a new value.
     pub(super) async fn write_all(mut self, keys: Vec<String>) {
         for key in keys {
-            self.act(key, Action::Set(format!("v{}", self.load.history.fresh()))).await;
+            self.execute(key, Action::Set(format!("v{}", self.load.history.next_id()))).await;
         }
         self.finish();
     }
 
     /// Sleeps for up to `longest_ms`, checking every second whether the workload has stopped.
     async fn rest(&mut self, longest_ms: u64) {
-        let mut left = self.dice.of(1..longest_ms + 1);
+        let mut left = self.rng.range(1..longest_ms + 1);
         while left > 0 && !self.load.stopped.get() {
             let step = left.min(1_000);
             tokio::time::sleep(Duration::from_millis(step)).await;
@@ -136,7 +137,7 @@ impl Worker {
     pub(crate) async fn read_all(mut self, keys: Vec<String>) {
         for key in keys {
             for _ in 0..20 {
-                if self.act(key.clone(), Action::Get).await {
+                if self.execute(key.clone(), Action::Get).await {
                     break;
                 }
                 tokio::time::sleep(Duration::from_millis(100)).await;
@@ -152,25 +153,25 @@ impl Worker {
     /// written at `one`.
     fn choose(&mut self) -> (String, Action) {
         let level = if self.level == Level::One { 'o' } else { 'q' };
-        let (kind, reads) = (self.dice.of(0..12), self.dice.chance(50));
-        let fresh = |load: &Load| format!("v{}", load.history.fresh());
+        let (kind, reads) = (self.rng.range(0..12), self.rng.chance(50));
+        let fresh = |load: &Workload| format!("v{}", load.history.next_id());
         match kind {
             0..5 => {
-                let key = format!("r{level}{}", self.dice.of(0..8));
+                let key = format!("r{level}{}", self.rng.range(0..8));
                 (key, if reads { Action::Get } else { Action::Set(fresh(&self.load)) })
             }
             5..7 => {
-                let key = format!("c{level}{}", self.dice.of(0..4));
-                (key, if self.dice.chance(20) { Action::Get } else { Action::Increment })
+                let key = format!("c{level}{}", self.rng.range(0..4));
+                (key, if self.rng.chance(20) { Action::Get } else { Action::Increment })
             }
             7..9 => {
-                let key = format!("d{level}{}", self.dice.of(0..40));
-                let act = self.dice.of(0..3);
+                let key = format!("d{level}{}", self.rng.range(0..40));
+                let act = self.rng.range(0..3);
                 let action = if act == 0 { Action::Set(fresh(&self.load)) } else { Action::Delete };
                 (key, if act == 2 { Action::Get } else { action })
             }
             9..11 if reads && !self.members.is_empty() => {
-                let member = self.dice.of(0..self.members.len() as u64) as usize;
+                let member = self.rng.range(0..self.members.len() as u64) as usize;
                 (self.members[member].clone(), Action::Get)
             }
             9..11 => {
@@ -179,41 +180,41 @@ impl Worker {
                 (format!("s{level}{value}"), Action::Set(value))
             }
             _ => {
-                let key = format!("e{level}{}", self.dice.of(0..20));
-                let ms = self.dice.of(100..8_000);
+                let key = format!("e{level}{}", self.rng.range(0..20));
+                let ms = self.rng.range(100..8_000);
                 (key, if reads { Action::Get } else { Action::SetFor(fresh(&self.load), ms) })
             }
         }
     }
 
     /// Runs and records one operation. Returns true if it succeeded.
-    pub(super) async fn act(&mut self, key: String, action: Action) -> bool {
-        let asked_us = now_us();
-        let told = match self.connected().await {
-            Ok(()) => self.ask(&key, &action).await,
-            Err(error) => Told::Refused(format!("no connection: {}", error.kind())),
+    pub(super) async fn execute(&mut self, key: String, action: Action) -> bool {
+        let start_us = now_us();
+        let response = match self.connected().await {
+            Ok(()) => self.send(&key, &action).await,
+            Err(error) => Response::Refused(format!("no connection: {}", error.kind())),
         };
-        let done = matches!(told, Told::Done(_));
-        self.load.history.push(Event { worker: self.number, key, action, asked_us, told_us: now_us(), told });
+        let done = matches!(response, Response::Done(_));
+        self.load.history.push(Event { worker: self.number, key, action, start_us, end_us: now_us(), response });
         done
     }
 
     async fn connected(&mut self) -> io::Result<()> {
         // Switch nodes occasionally, so that every node serves every key.
-        if self.connection.is_some() && self.dice.chance(95) {
+        if self.connection.is_some() && self.rng.chance(95) {
             return Ok(());
         }
         let targets = self.load.targets.borrow().clone();
         if targets.is_empty() {
             return Err(io::ErrorKind::NotFound.into());
         }
-        let to = self.node.unwrap_or_else(|| self.dice.pick(&targets));
+        let to = self.node.unwrap_or_else(|| self.rng.pick(&targets));
         self.connection = None;
         self.connection = Some(Connection::open(to, self.level).await?);
         Ok(())
     }
 
-    async fn ask(&mut self, key: &str, action: &Action) -> Told {
+    async fn send(&mut self, key: &str, action: &Action) -> Response {
         let connection = self.connection.as_mut().expect("just connected");
         let ms;
         let parts: Vec<&str> = match action {
@@ -226,23 +227,24 @@ impl Worker {
             Action::Delete => vec!["DEL", key],
             Action::Increment => vec!["INCR", key],
         };
-        let answer = tokio::time::timeout(PATIENCE, connection.call(&parts)).await.unwrap_or_else(|_| Err(timed_out()));
+        let answer =
+            tokio::time::timeout(REQUEST_TIMEOUT, connection.call(&parts)).await.unwrap_or_else(|_| Err(timed_out()));
         match answer {
             Ok(Value::Error(text)) => {
                 let text = String::from_utf8_lossy(&text).into_owned();
                 let unsure =
                     (text.starts_with("NOQUORUM") || text.starts_with("TIMEOUT")) && !text.ends_with("applied: no");
-                if unsure { Told::Unknown(text) } else { Told::Refused(text) }
+                if unsure { Response::Unknown(text) } else { Response::Refused(text) }
             }
-            Ok(Value::Null) => Told::Done(None),
-            Ok(Value::Int(n)) => Told::Done(Some(n.to_string())),
+            Ok(Value::Null) => Response::Done(None),
+            Ok(Value::Int(n)) => Response::Done(Some(n.to_string())),
             Ok(Value::Bulk(text) | Value::Simple(text)) => {
-                Told::Done(Some(String::from_utf8_lossy(&text).into_owned()))
+                Response::Done(Some(String::from_utf8_lossy(&text).into_owned()))
             }
-            Ok(other) => Told::Unknown(format!("{other:?}")),
+            Ok(other) => Response::Unknown(format!("{other:?}")),
             Err(error) => {
                 self.connection = None;
-                Told::Unknown(format!("no answer: {}", error.kind()))
+                Response::Unknown(format!("no answer: {}", error.kind()))
             }
         }
     }

@@ -24,7 +24,7 @@ use trellis::cluster::view::{Liveness, PeerIx, View};
 use trellis::config::{Advertise, Config, Replication};
 use trellis::net::Net;
 
-use super::dice::Dice;
+use super::rng::SimRng;
 use super::scenario::Plan;
 
 /// Initial cluster size.
@@ -33,11 +33,11 @@ pub(crate) const PORT: u16 = 5_000;
 /// Unix time at the start of every run.
 const EPOCH_MS: u64 = 1_700_000_000_000;
 /// How often a host polls for admin and inspection requests.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The result of inspecting a node.
 #[derive(Clone, Debug)]
-pub(crate) struct Held {
+pub(crate) struct Inspection {
     /// Entries for the requested keys, in order.
     pub(crate) entries: Vec<Option<Entry>>,
     /// Total number of entries, including tombstones.
@@ -49,9 +49,9 @@ pub(crate) struct Held {
 
 /// The state of a `safe_to_stop` query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Asked {
-    Open,
-    Told(bool),
+pub(crate) enum StopQuery {
+    Pending,
+    Answered(bool),
 }
 
 /// A simulated machine and the settings of its node.
@@ -63,7 +63,7 @@ pub(crate) struct Host {
     pub(crate) id: RefCell<String>,
     pub(crate) up: Cell<bool>,
     /// Number of starts so far.
-    pub(crate) lives: Cell<u64>,
+    pub(crate) starts: Cell<u64>,
     /// Wall clock offset for the next start. A running node ignores wall clock changes (ADR 0004).
     pub(crate) skew_ms: Cell<i64>,
     /// Ring weight for the next start.
@@ -72,7 +72,7 @@ pub(crate) struct Host {
     pub(crate) copies: Cell<Replication>,
     pub(crate) copies_wanted: Cell<Replication>,
     /// The current `safe_to_stop` query, if any.
-    pub(crate) may_stop: Cell<Option<Asked>>,
+    pub(crate) may_stop: Cell<Option<StopQuery>>,
     /// Pending requests to forget members.
     pub(crate) forgets: RefCell<Vec<String>>,
     /// Pending request to change the weight.
@@ -100,18 +100,18 @@ pub(crate) struct Host {
     thaw: Cell<Option<Waker>>,
     handles: RefCell<Option<Handles>>,
     wanted: RefCell<Option<Vec<String>>>,
-    shown: RefCell<Option<Held>>,
+    inspection: RefCell<Option<Inspection>>,
 }
 
 impl Host {
-    pub(crate) fn new(n: usize, seed: u64, plan: &Plan, dice: &mut Dice) -> Self {
+    pub(crate) fn new(n: usize, seed: u64, plan: &Plan, rng: &mut SimRng) -> Self {
         Self {
             name: format!("node-{n}"),
             seeds: RefCell::default(),
             id: RefCell::new(format!("n{n}")),
             up: Cell::new(false),
-            lives: Cell::new(0),
-            skew_ms: Cell::new(dice.of(0..100) as i64),
+            starts: Cell::new(0),
+            skew_ms: Cell::new(rng.range(0..100) as i64),
             weight: Cell::new(plan.weight(n)),
             copies: Cell::new(plan.copies),
             copies_wanted: Cell::new(plan.copies),
@@ -123,10 +123,10 @@ impl Host {
             left: Cell::new(false),
             is_gone: Cell::new(false),
             forget_after: plan.forget_after,
-            threads: dice.of(1..3) as usize,
+            threads: rng.range(1..3) as usize,
             outbox_bytes_max: plan.outbox_bytes_max,
             hints_bytes_max: plan.hints_bytes_max,
-            rounds: plan.rounds,
+            rounds: plan.periodic_repair,
             memory: plan.memory,
             seed,
             frozen: Cell::new(false),
@@ -134,7 +134,7 @@ impl Host {
             thaw: Cell::default(),
             handles: RefCell::default(),
             wanted: RefCell::default(),
-            shown: RefCell::default(),
+            inspection: RefCell::default(),
         }
     }
 
@@ -142,13 +142,13 @@ impl Host {
     /// advances, timers expire and socket buffers fill.
     pub(crate) async fn live(self: Rc<Self>) -> turmoil::Result {
         let tasks = LocalSet::new();
-        let mut life = pin!(tasks.run_until(self.clone().run()));
+        let mut node_task = pin!(tasks.run_until(self.clone().run()));
         poll_fn(|cx| {
             if self.frozen.get() {
                 self.thaw.set(Some(cx.waker().clone()));
                 return Poll::Pending;
             }
-            life.as_mut().poll(cx)
+            node_task.as_mut().poll(cx)
         })
         .await
     }
@@ -180,7 +180,7 @@ impl Host {
     }
 
     async fn run(self: Rc<Self>) -> turmoil::Result {
-        self.lives.set(self.lives.get() + 1);
+        self.starts.set(self.starts.get() + 1);
         self.is_gone.set(false);
         let address = turmoil::lookup(self.name.as_str());
         let mut config = Config::on_port(PORT);
@@ -202,7 +202,7 @@ impl Host {
         let world = World {
             net: Net::Sim,
             clock: Clock::starting_at(wall_ms),
-            seed: Dice::new(self.seed, &format!("{} {}", self.name, self.lives.get())).of(0..u64::MAX),
+            seed: SimRng::new(self.seed, &format!("{} {}", self.name, self.starts.get())).range(0..u64::MAX),
             outbox_bytes_max: self.outbox_bytes_max,
             rounds: self.rounds,
             threads: false,
@@ -211,7 +211,7 @@ impl Host {
         let node = node::start(bound, &config, world, None).await?;
         *self.handles.borrow_mut() = Some(node.handles.clone());
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             for id in self.forgets.take() {
                 // Rejected while the member appears alive; the run retries.
                 node.handles.admin(format!("POST v1/members/{id}/forget").as_bytes()).await;
@@ -229,9 +229,9 @@ impl Host {
                 // Has no effect once the node has left.
                 node.handles.admin(own("stay").as_bytes()).await;
             }
-            if self.may_stop.get() == Some(Asked::Open) {
+            if self.may_stop.get() == Some(StopQuery::Pending) {
                 let (_, status) = node.handles.admin(b"v1/status").await;
-                self.may_stop.set(Some(Asked::Told(status.contains("\"safe_to_stop\":true"))));
+                self.may_stop.set(Some(StopQuery::Answered(status.contains("\"safe_to_stop\":true"))));
             }
             if node.handles.departed.notified().now_or_never().is_some() {
                 node.stop().await?;
@@ -242,7 +242,7 @@ impl Host {
             }
             let wanted = self.wanted.borrow_mut().take();
             if let Some(keys) = wanted {
-                *self.shown.borrow_mut() = Some(held(&node.handles, &keys).await);
+                *self.inspection.borrow_mut() = Some(held(&node.handles, &keys).await);
             }
         }
     }
@@ -259,18 +259,18 @@ impl Host {
         self.may_stop.set(None);
         self.handles.take();
         self.wanted.take();
-        self.shown.take();
+        self.inspection.take();
     }
 
     /// Requests an inspection of `keys`.
-    pub(crate) fn want(&self, keys: &[String]) {
-        self.shown.take();
+    pub(crate) fn request_inspection(&self, keys: &[String]) {
+        self.inspection.take();
         *self.wanted.borrow_mut() = Some(keys.to_vec());
     }
 
     /// Returns the inspection result, once available.
-    pub(crate) fn shown(&self) -> Option<Held> {
-        self.shown.borrow().clone()
+    pub(crate) fn inspection(&self) -> Option<Inspection> {
+        self.inspection.borrow().clone()
     }
 
     /// Returns the node's cluster view.
@@ -279,7 +279,7 @@ impl Host {
     }
 }
 
-async fn held(handles: &Handles, keys: &[String]) -> Held {
+async fn held(handles: &Handles, keys: &[String]) -> Inspection {
     let mut entries = Vec::with_capacity(keys.len());
     for key in keys {
         let key = Bytes::copy_from_slice(key.as_bytes());
@@ -296,11 +296,11 @@ async fn held(handles: &Handles, keys: &[String]) -> Held {
         hints += stats.hints_pending;
         hints_bytes += stats.hints_bytes;
     }
-    Held { entries, count, hints, hints_bytes }
+    Inspection { entries, count, hints, hints_bytes }
 }
 
 /// Formats the state that all nodes must agree on: the epoch, member records and partition owners.
-pub(crate) fn picture(view: &View) -> String {
+pub(crate) fn format_view(view: &View) -> String {
     let name = |ix: &PeerIx| view.peer(*ix).map_or("?".to_owned(), |peer| peer.member.id.to_string());
     let mut members: BTreeMap<String, String> = BTreeMap::new();
     for (_, peer) in view.peers() {

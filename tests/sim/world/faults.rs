@@ -15,15 +15,15 @@ fn name(n: usize) -> String {
 }
 
 impl Run {
-    pub(super) fn happen(&mut self, fault: Fault) {
+    pub(super) fn apply_fault(&mut self, fault: Fault) {
         match fault {
             Fault::Crash(n) => self.kill(n),
             Fault::PowerOff(n) => self.power_off(n),
-            Fault::CrashIfWhole(n) => self.crash_if_whole(n),
-            Fault::Return(n, fresh) => self.come_back(n, fresh),
+            Fault::CrashIfHealthy(n) => self.crash_if_healthy(n),
+            Fault::Start(n, fresh) => self.restart(n, fresh),
             Fault::Freeze(n) if self.hosts[n].up.get() => self.hosts[n].freeze(),
             Fault::Suspend(n) if self.hosts[n].up.get() && !self.hosts[n].is_frozen() => {
-                self.note(&format!("node {n} is suspended"));
+                self.record(&format!("node {n} is suspended"));
                 self.hosts[n].suspend(self.sim.elapsed());
             }
             Fault::Freeze(_) | Fault::Suspend(_) => {}
@@ -35,7 +35,7 @@ impl Run {
             Fault::Copies(n, copies) => self.hosts[n].copies.set(copies),
             Fault::Roll(copies) => self.roll(copies),
             Fault::Skew(n, ms) => self.hosts[n].skew_ms.set(ms),
-            Fault::Forget => self.forget_the_gone(),
+            Fault::Forget => self.forget_replaced(),
             Fault::Isolate(away) => {
                 for n in &away {
                     for other in (0..self.hosts.len()).filter(|other| !away.contains(other)) {
@@ -46,9 +46,9 @@ impl Run {
             }
             Fault::CutOneWay(from, to) if from != to => self.cut(from, to),
             Fault::CutOneWay(..) => {}
-            Fault::Cut(ways) => ways.into_iter().for_each(|(from, to)| self.cut(from, to)),
-            Fault::Uncut(ways) => ways.into_iter().for_each(|(from, to)| self.uncut(from, to)),
-            Fault::Mend => self.mend(),
+            Fault::Cut(links) => links.into_iter().for_each(|(from, to)| self.cut(from, to)),
+            Fault::Uncut(links) => links.into_iter().for_each(|(from, to)| self.uncut(from, to)),
+            Fault::HealNetwork => self.heal_network(),
             Fault::Recover => self.recover(),
             Fault::LoseDatagrams(per_mille) => trellis::net::lose_datagrams(per_mille, self.seed),
             Fault::Latency(ms) => self.sim.set_max_message_latency(Duration::from_millis(ms)),
@@ -88,61 +88,61 @@ impl Run {
     fn power_off(&mut self, n: usize) {
         // Cut the links first, so that peers do not see the connections close.
         let others = (0..self.hosts.len()).filter(|other| *other != n);
-        let ways: Vec<(usize, usize)> = others.flat_map(|other| [(n, other), (other, n)]).collect();
-        for (from, to) in &ways {
+        let links: Vec<(usize, usize)> = others.flat_map(|other| [(n, other), (other, n)]).collect();
+        for (from, to) in &links {
             self.cut(*from, *to);
         }
         self.kill(n);
-        for (from, to) in &ways {
+        for (from, to) in &links {
             self.uncut(*from, *to);
         }
     }
 
     /// Crashes a node, unless the cluster is still recovering from an earlier crash. Simulated nodes have no disk, so
     /// quorum writes survive a further crash only after the nodes report full replication again.
-    fn crash_if_whole(&mut self, n: usize) {
-        if !self.hosts[n].up.get() || (self.losses > 0 && self.unwhole().is_some()) {
-            self.note(&format!("node {n} does not crash"));
+    fn crash_if_healthy(&mut self, n: usize) {
+        if !self.hosts[n].up.get() || (self.losses > 0 && self.health_problem().is_some()) {
+            self.record(&format!("node {n} does not crash"));
             return;
         }
         self.losses += 1;
-        self.note(&format!("node {n} crashes"));
+        self.record(&format!("node {n} crashes"));
         if self.losses.is_multiple_of(2) { self.kill(n) } else { self.power_off(n) }
     }
 
     /// Asks a node to leave. It remains a member if it crashes before handling the request.
     fn leave(&mut self, n: usize) {
         if self.hosts[n].up.get() {
-            self.note(&format!("node {n} is asked to leave"));
+            self.record(&format!("node {n} is asked to leave"));
             self.hosts[n].leaves.set(true);
         }
     }
 
     /// Shuts down the hosts whose nodes have left.
-    pub(super) fn let_go(&mut self) {
+    pub(super) fn stop_departed(&mut self) {
         for n in 0..self.hosts.len() {
             if self.hosts[n].left.take() {
-                self.note(&format!("node {n} has left"));
+                self.record(&format!("node {n} has left"));
                 self.left += 1;
                 self.kill(n);
             }
         }
     }
 
-    pub(super) fn come_back(&mut self, n: usize, fresh: bool) {
+    pub(super) fn restart(&mut self, n: usize, fresh: bool) {
         if self.hosts[n].up.get() {
             return;
         }
         let host = &self.hosts[n];
         if fresh {
-            let id = format!("n{n}-{}", host.lives.get());
-            self.gone.push(host.id.replace(id));
+            let id = format!("n{n}-{}", host.starts.get());
+            self.replaced.push(host.id.replace(id));
         }
-        if self.plan.seedless && host.lives.get() > 0 && !host.is_gone.get() && self.cuts.is_empty() {
+        if self.plan.seedless && host.starts.get() > 0 && !host.is_gone.get() && self.cuts.is_empty() {
             // A node that no member can reach during discovery cannot tell that it is not new, so the network is
             // healthy for that second.
             host.seeds.take();
-            self.mend();
+            self.heal_network();
             self.start(n);
             self.steps(Duration::from_secs(1));
             return;
@@ -154,22 +154,22 @@ impl Run {
     }
 
     /// An operator forgets members that will not return, through any one node.
-    pub(super) fn forget_the_gone(&mut self) {
+    pub(super) fn forget_replaced(&mut self) {
         if let Some(host) = self.hosts.iter().find(|host| host.up.get() && !host.is_frozen()) {
-            host.forgets.borrow_mut().clone_from(&self.gone);
+            host.forgets.borrow_mut().clone_from(&self.replaced);
         }
     }
 
     /// Repairs the network, resumes paused nodes, restarts crashed nodes and forgets replaced IDs.
     fn recover(&mut self) {
-        self.mend();
+        self.heal_network();
         for n in 0..self.hosts.len() {
             self.hosts[n].thaw(self.sim.elapsed());
-            if !self.hosts[n].up.get() && self.hosts[n].lives.get() > 0 && !self.hosts[n].is_gone.get() {
-                self.come_back(n, false);
+            if !self.hosts[n].up.get() && self.hosts[n].starts.get() > 0 && !self.hosts[n].is_gone.get() {
+                self.restart(n, false);
             }
         }
-        self.forget_the_gone();
+        self.forget_replaced();
     }
 
     fn fail_rate(&mut self, rate: f64) {
@@ -180,7 +180,7 @@ impl Run {
         }
     }
 
-    fn mend(&mut self) {
+    fn heal_network(&mut self) {
         trellis::net::lose_datagrams(0, self.seed);
         self.cuts.clear();
         self.fail_rate(0.0);

@@ -21,7 +21,7 @@ pub(crate) enum Action {
 
 /// The result of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Told {
+pub(crate) enum Response {
     /// The reply, `None` for null.
     Done(Option<String>),
     /// An error that guarantees the operation was not applied.
@@ -38,27 +38,27 @@ pub(crate) struct Event {
     pub(crate) key: String,
     pub(crate) action: Action,
     /// When the operation started.
-    pub(crate) asked_us: u64,
+    pub(crate) start_us: u64,
     /// When the reply arrived or the client timed out.
-    pub(crate) told_us: u64,
-    pub(crate) told: Told,
+    pub(crate) end_us: u64,
+    pub(crate) response: Response,
 }
 
 impl Event {
     /// Returns true if the operation was acknowledged.
     pub(crate) fn is_done(&self) -> bool {
-        matches!(self.told, Told::Done(_))
+        matches!(self.response, Response::Done(_))
     }
 
     /// Formats the event for the trace.
     pub(crate) fn line(&self) -> String {
-        let Self { worker, key, action, asked_us, told_us, told } = self;
-        format!("{asked_us:>11} {told_us:>11} client {worker} {key} {action:?} -> {told:?}")
+        let Self { worker, key, action, start_us, end_us, response } = self;
+        format!("{start_us:>11} {end_us:>11} client {worker} {key} {action:?} -> {response:?}")
     }
 
     /// Returns true if the operation may have been applied.
     pub(crate) fn may_be_done(&self) -> bool {
-        !matches!(self.told, Told::Refused(_))
+        !matches!(self.response, Response::Refused(_))
     }
 }
 
@@ -79,12 +79,12 @@ impl History {
 
     /// Records an operation.
     pub(crate) fn push(&self, event: Event) {
-        self.note(&event.line());
+        self.record(&event.line());
         self.events.borrow_mut().push(event);
     }
 
     /// Adds a line to the trace and the hash. The line must be deterministic.
-    pub(crate) fn note(&self, line: &str) {
+    pub(crate) fn record(&self, line: &str) {
         if self.trace {
             println!("{line}");
         }
@@ -104,7 +104,7 @@ impl History {
     }
 
     /// Returns a number that is unique within the run.
-    pub(crate) fn fresh(&self) -> u64 {
+    pub(crate) fn next_id(&self) -> u64 {
         self.values.set(self.values.get() + 1);
         self.values.get()
     }

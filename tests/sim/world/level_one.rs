@@ -3,7 +3,7 @@
 use std::ops::AddAssign;
 
 use super::checks::{self, value_read, value_set};
-use super::history::{Action, Event, Told};
+use super::history::{Action, Event, Response};
 
 /// Anomalies among keys written at level `one`. Losses are measured after convergence.
 #[derive(Clone, Copy, Debug, Default)]
@@ -51,7 +51,7 @@ impl Losses {
         let mut losses = Self::default();
         for (key, events) in checks::keys_at(events, 'o') {
             let last = events.iter().rev().find(|e| e.worker == reader && e.is_done());
-            let Some(Told::Done(found)) = last.map(|e| &e.told) else { continue };
+            let Some(Response::Done(found)) = last.map(|e| &e.response) else { continue };
             let rest: Vec<&Event> = events.iter().copied().filter(|e| e.worker != reader).collect();
             match key.chars().next() {
                 Some('s') => losses.member(&rest, found.as_deref()),
@@ -86,17 +86,17 @@ impl Losses {
         for read in events {
             if let Some(value) = value_read(read) {
                 self.reads += 1;
-                self.reads_stale += usize::from(is_older(events, value, read.asked_us));
+                self.reads_stale += usize::from(is_older(events, value, read.start_us));
             }
         }
     }
 
     fn deletion(&mut self, events: &[&Event], found: Option<&str>) {
-        let deleted = events.iter().filter(|e| e.action == Action::Delete && e.is_done()).map(|e| e.asked_us).max();
+        let deleted = events.iter().filter(|e| e.action == Action::Delete && e.is_done()).map(|e| e.start_us).max();
         let Some(deleted_us) = deleted else { return };
         let set = |e: &&&Event| value_set(e).is_some() && e.may_be_done();
         // A write with an unknown outcome may have been applied after the delete.
-        if events.iter().filter(set).all(|e| e.is_done() && e.told_us < deleted_us) {
+        if events.iter().filter(set).all(|e| e.is_done() && e.end_us < deleted_us) {
             self.deleted += 1;
             self.deleted_back += usize::from(found.is_some());
         }
@@ -108,10 +108,10 @@ fn is_older(events: &[&Event], value: Option<&str>, before_us: u64) -> bool {
     let ended_us = match value {
         None => 0,
         Some(value) => match events.iter().find(|e| value_set(e) == Some(value)) {
-            Some(write) if write.is_done() => write.told_us,
+            Some(write) if write.is_done() => write.end_us,
             // An unacknowledged write may have been applied at any time.
             _ => return false,
         },
     };
-    events.iter().any(|e| value_set(e).is_some() && e.is_done() && e.asked_us > ended_us && e.told_us < before_us)
+    events.iter().any(|e| value_set(e).is_some() && e.is_done() && e.start_us > ended_us && e.end_us < before_us)
 }

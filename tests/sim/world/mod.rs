@@ -6,14 +6,14 @@ pub(crate) mod checks;
 mod client;
 mod cluster;
 mod combined;
-mod copies;
-mod dice;
+mod convergence;
 mod faults;
 mod history;
 mod level_one;
+mod replication_factor;
+mod rng;
 mod run;
 mod scenario;
-mod settle;
 
 pub(crate) use level_one::Losses;
 pub(crate) use run::{Outcome, Task, run};

@@ -8,13 +8,13 @@ use std::time::Duration;
 use trellis::base::level::Level;
 use turmoil::Sim;
 
-use super::client::{Load, Worker};
+use super::client::{Worker, Workload};
 use super::cluster::{self, Host, NODES};
-use super::copies::Rolling;
-use super::dice::Dice;
 use super::faults::Cuts;
-use super::history::{Event, History, Told};
+use super::history::{Event, History, Response};
 use super::level_one::Losses;
+use super::replication_factor::RollingRestart;
+use super::rng::SimRng;
 use super::scenario::{Plan, Scenario};
 
 /// Time limit for the cluster to form after its last node starts.
@@ -41,7 +41,7 @@ pub(crate) struct Outcome {
     /// Violations, each prefixed with its checker or key. Empty if the run passed.
     pub(crate) failures: Vec<String>,
     /// History of the first key that failed a check.
-    pub(crate) story: Vec<String>,
+    pub(crate) key_history: Vec<String>,
     /// Time from the end of the last fault to convergence.
     pub(crate) converged: Duration,
     /// Anomalies at level `one`.
@@ -65,7 +65,7 @@ thread_local! {
 }
 
 /// Installs a hook that records panics. A panic in a node ends only one task and could otherwise go unnoticed.
-fn note_panics() {
+fn record_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         std::panic::set_hook(Box::new(|panic| PANICS.with_borrow_mut(|panics| panics.push(panic.to_string()))));
@@ -74,7 +74,7 @@ fn note_panics() {
 
 /// Runs one seed of a scenario.
 pub(crate) fn run(task: Task) -> Outcome {
-    note_panics();
+    record_panics();
     PANICS.take();
     let done = std::panic::catch_unwind(|| Run::new(task).run_to_end());
     let mut outcome = done.unwrap_or_default();
@@ -88,26 +88,26 @@ pub(super) struct Run {
     pub(super) plan: Plan,
     pub(super) seed: u64,
     pub(super) hosts: Vec<Rc<Host>>,
-    pub(super) load: Rc<Load>,
+    pub(super) load: Rc<Workload>,
     pub(super) pace: Rc<Cell<u64>>,
     pub(super) cuts: Cuts,
-    pub(super) rolling: Option<Rolling>,
-    /// Number of times a node lost its data through `CrashIfWhole` or a rolling restart.
+    pub(super) rolling: Option<RollingRestart>,
+    /// Number of times a node lost its data through `CrashIfHealthy` or a rolling restart.
     pub(super) losses: usize,
     /// Number of nodes that left gracefully.
     pub(super) left: usize,
     /// IDs of replaced nodes.
-    pub(super) gone: Vec<String>,
+    pub(super) replaced: Vec<String>,
     pub(super) converged: Duration,
     pub(super) failures: Vec<String>,
-    pub(super) story: Vec<String>,
+    pub(super) key_history: Vec<String>,
     level: Option<Level>,
 }
 
 impl Run {
     fn new(Task { scenario, seed, level, trace }: Task) -> Self {
-        let plan = Plan::draw(scenario, seed);
-        let mut dice = Dice::new(seed, "hosts");
+        let plan = Plan::generate(scenario, seed);
+        let mut rng = SimRng::new(seed, "hosts");
         let mut sim = turmoil::Builder::new()
             .rng_seed(seed)
             .tick_duration(Duration::from_millis(plan.tick_ms))
@@ -121,7 +121,7 @@ impl Run {
             .enable_random_order()
             .build();
         let hosts: Vec<Rc<Host>> =
-            (0..NODES + plan.joiners).map(|n| Rc::new(Host::new(n, seed, &plan, &mut dice))).collect();
+            (0..NODES + plan.joiners).map(|n| Rc::new(Host::new(n, seed, &plan, &mut rng))).collect();
         for host in &hosts {
             let life = host.clone();
             sim.host(host.name.as_str(), move || life.clone().live());
@@ -131,12 +131,12 @@ impl Run {
         for (n, host) in hosts.iter().enumerate().take(NODES) {
             let mut seeds: Vec<String> =
                 plan.seeds[n].iter().map(|seed| cluster::address(&sim, *seed).to_string()).collect();
-            if plan.misled[n] {
+            if plan.has_dead_seed[n] {
                 seeds.insert(0, "192.168.77.77:5000".to_owned());
             }
             *host.seeds.borrow_mut() = seeds;
         }
-        let load = Rc::new(Load {
+        let load = Rc::new(Workload {
             history: History::new(trace),
             targets: RefCell::default(),
             stopped: Cell::new(false),
@@ -156,28 +156,28 @@ impl Run {
             rolling: None,
             losses: 0,
             left: 0,
-            gone: Vec::new(),
+            replaced: Vec::new(),
             converged: Duration::ZERO,
             failures: Vec::new(),
-            story: Vec::new(),
+            key_history: Vec::new(),
             level,
         }
     }
 
     fn run_to_end(mut self) -> Outcome {
-        if self.form() && self.go_through() {
-            self.settle();
+        if self.form() && self.run_schedule() {
+            self.converge();
             self.check();
         }
         let events = self.load.history.events();
         let written =
             |e: &&Event| e.is_done() && e.action != super::history::Action::Get && e.key[1..].starts_with('q');
         let one = || events.iter().filter(|e| e.key[1..].starts_with('o') && e.worker != READER);
-        let latency = |e: &Event| Duration::from_micros(e.told_us - e.asked_us);
+        let latency = |e: &Event| Duration::from_micros(e.end_us - e.start_us);
         Outcome {
             losses: Losses::of(&events, READER),
             converged: self.converged,
-            story: self.story,
+            key_history: self.key_history,
             hash: self.load.history.hash(),
             simulated: self.sim.elapsed(),
             operations: events.len(),
@@ -197,8 +197,8 @@ impl Run {
     pub(super) fn step(&mut self) -> bool {
         match self.sim.step() {
             Ok(_) => {
-                self.let_go();
-                self.roll_on();
+                self.stop_departed();
+                self.advance_rolling_restart();
                 true
             }
             Err(error) => {
@@ -220,8 +220,8 @@ impl Run {
     }
 
     /// Adds a timestamped line to the trace. The text must be deterministic.
-    pub(super) fn note(&self, text: &str) {
-        self.load.history.note(&format!("{:>11} {text}", self.sim.elapsed().as_micros()));
+    pub(super) fn record(&self, text: &str) {
+        self.load.history.record(&format!("{:>11} {text}", self.sim.elapsed().as_micros()));
     }
 
     /// Starts a node.
@@ -229,7 +229,7 @@ impl Run {
         self.hosts[n].up.set(true);
         self.sim.bounce(self.hosts[n].name.as_str());
         self.load.targets.borrow_mut().push(cluster::address(&self.sim, n));
-        self.note(&format!("node {n} starts as {}", self.hosts[n].id.borrow()));
+        self.record(&format!("node {n} starts as {}", self.hosts[n].id.borrow()));
     }
 
     /// Starts the initial nodes and waits for the cluster to form.
@@ -247,7 +247,7 @@ impl Run {
             }
             self.start(n);
         }
-        let formed = self.await_equal(FORMING_MAX, &[]);
+        let formed = self.await_convergence(FORMING_MAX, &[]);
         if !self.plan.load_at_once {
             self.begin_load();
         }
@@ -274,7 +274,7 @@ impl Run {
     }
 
     /// Applies each fault at its scheduled time, then stops the workload.
-    fn go_through(&mut self) -> bool {
+    fn run_schedule(&mut self) -> bool {
         let begun = self.sim.elapsed();
         let faults = std::mem::take(&mut self.plan.faults);
         for (at, fault) in faults {
@@ -284,8 +284,8 @@ impl Run {
                     return false;
                 }
             }
-            self.note(&format!("{fault:?}"));
-            self.happen(fault);
+            self.record(&format!("{fault:?}"));
+            self.apply_fault(fault);
         }
         let done = self.finish_rolling();
         self.load.stopped.set(true);
@@ -295,9 +295,9 @@ impl Run {
 
 /// Returns true for an error reply, as opposed to a connection failure or client timeout.
 fn is_error_reply(event: &Event) -> bool {
-    match &event.told {
-        Told::Done(_) => false,
-        Told::Refused(text) => !text.starts_with("no connection"),
-        Told::Unknown(text) => !text.starts_with("no answer"),
+    match &event.response {
+        Response::Done(_) => false,
+        Response::Refused(text) => !text.starts_with("no connection"),
+        Response::Unknown(text) => !text.starts_with("no answer"),
     }
 }

@@ -8,7 +8,7 @@ use trellis::base::limits::{HINTS_BYTES_DEFAULT, OUTBOX_BYTES_MAX};
 use trellis::config::Replication;
 
 use super::cluster::NODES;
-use super::dice::Dice;
+use super::rng::SimRng;
 
 /// Longest pause of a client between two operations, unless the plan says otherwise.
 const PACE_MS: u64 = 80;
@@ -89,9 +89,9 @@ pub(crate) enum Fault {
     /// A node dies without closing its connections.
     PowerOff(usize),
     /// A node crashes, unless the cluster is still recovering from an earlier crash.
-    CrashIfWhole(usize),
+    CrashIfHealthy(usize),
     /// Starts a node that is down, with a new ID if the flag is set.
-    Return(usize, bool),
+    Start(usize, bool),
     /// Pauses a node's process.
     Freeze(usize),
     /// Pauses a node and its clock.
@@ -123,7 +123,7 @@ pub(crate) enum Fault {
     /// Undoes one `Cut`. Overlapping cuts remain in effect.
     Uncut(Vec<(usize, usize)>),
     /// Ends all network faults.
-    Mend,
+    HealNetwork,
     /// Ends all network faults, and resumes or restarts failed nodes.
     Recover,
     /// Sets the datagram loss rate, per thousand.
@@ -149,7 +149,7 @@ pub(crate) struct Plan {
     /// Each node's seed nodes.
     pub(crate) seeds: [Vec<usize>; NODES],
     /// Nodes that also get an unreachable seed address.
-    pub(crate) misled: [bool; NODES],
+    pub(crate) has_dead_seed: [bool; NODES],
     /// Clients begin before the cluster is complete.
     pub(crate) load_at_once: bool,
     /// Faults and their times, in milliseconds after the cluster has formed.
@@ -163,7 +163,7 @@ pub(crate) struct Plan {
     pub(crate) outbox_bytes_max: usize,
     pub(crate) hints_bytes_max: u64,
     /// Enables periodic anti-entropy. Without it, convergence depends on nodes tracking every missed write.
-    pub(crate) rounds: bool,
+    pub(crate) periodic_repair: bool,
     /// Longest pause of a client between two operations.
     pub(crate) pace_ms: u64,
     /// When the load ends.
@@ -184,40 +184,40 @@ pub(crate) struct Plan {
 
 impl Plan {
     /// Generates the plan for a scenario and seed.
-    pub(crate) fn draw(scenario: Scenario, seed: u64) -> Self {
-        let mut dice = Dice::new(seed, "plan");
-        let mut plan = Self::quiet(&mut dice);
-        plan.tick_ms = Dice::new(seed, "tick").pick(&TICKS_MS);
-        plan.hints_bytes_max = Dice::new(seed, "hints").pick(&HINTS_BYTES);
-        plan.rounds = Dice::new(seed, "rounds").chance(70);
+    pub(crate) fn generate(scenario: Scenario, seed: u64) -> Self {
+        let mut rng = SimRng::new(seed, "plan");
+        let mut plan = Self::quiet(&mut rng);
+        plan.tick_ms = SimRng::new(seed, "tick").pick(&TICKS_MS);
+        plan.hints_bytes_max = SimRng::new(seed, "hints").pick(&HINTS_BYTES);
+        plan.periodic_repair = SimRng::new(seed, "rounds").chance(70);
         match scenario {
             Scenario::Calm => {}
             Scenario::Form => plan.load_at_once = true,
-            Scenario::Crash => plan.crashes(&mut dice, false),
-            Scenario::Replace => plan.crashes(&mut dice, true),
-            Scenario::Leave => plan.leave(&mut dice),
-            Scenario::Partition => plan.partition(&mut dice),
-            Scenario::Asymmetric => plan.asymmetric(&mut dice),
+            Scenario::Crash => plan.crashes(&mut rng, false),
+            Scenario::Replace => plan.crashes(&mut rng, true),
+            Scenario::Leave => plan.leave(&mut rng),
+            Scenario::Partition => plan.partition(&mut rng),
+            Scenario::Asymmetric => plan.asymmetric(&mut rng),
             Scenario::Lossy => {
-                plan.faults.push((1_000, Fault::LoseDatagrams(dice.of(20..300))));
-                plan.faults.push((1_000, Fault::Latency(dice.of(10..60))));
+                plan.faults.push((1_000, Fault::LoseDatagrams(rng.range(20..300))));
+                plan.faults.push((1_000, Fault::Latency(rng.range(10..60))));
             }
-            Scenario::BrokenLinks => plan.faults.push((1_000, Fault::Break(dice.of(2..30)))),
+            Scenario::BrokenLinks => plan.faults.push((1_000, Fault::Break(rng.range(2..30)))),
             Scenario::Slow => {
-                let n = dice.of(0..NODES as u64) as usize;
-                plan.faults.push((dice.of(1_000..5_000), Fault::Slow(n, dice.of(20..600))));
+                let n = rng.range(0..NODES as u64) as usize;
+                plan.faults.push((rng.range(1_000..5_000), Fault::Slow(n, rng.range(20..600))));
             }
-            Scenario::Mixed => plan.mixed(&mut dice),
-            Scenario::Combined => plan.combine(seed, &mut dice),
-            Scenario::Clocks => plan.clocks(&mut dice),
+            Scenario::Mixed => plan.mixed(&mut rng),
+            Scenario::Combined => plan.combine(seed, &mut rng),
+            Scenario::Clocks => plan.clocks(&mut rng),
             Scenario::Seedless => {
-                plan.combine(seed, &mut dice);
+                plan.combine(seed, &mut rng);
                 plan.seedless = true;
             }
-            Scenario::Cache => plan.cache(seed, &mut dice),
-            Scenario::Outage => plan.outage(&mut dice),
+            Scenario::Cache => plan.cache(seed, &mut rng),
+            Scenario::Outage => plan.outage(&mut rng),
         }
-        plan.faults.push((plan.load_ms, Fault::Mend));
+        plan.faults.push((plan.load_ms, Fault::HealNetwork));
         plan.faults.sort_by_key(|(at, _)| *at);
         plan
     }
@@ -228,19 +228,19 @@ impl Plan {
     }
 
     /// Returns a plan without faults. Nodes start within a few seconds, with random seed lists that connect them all.
-    fn quiet(dice: &mut Dice) -> Self {
-        let order = dice.order(NODES);
+    fn quiet(rng: &mut SimRng) -> Self {
+        let order = rng.permutation(NODES);
         let mut seeds: [Vec<usize>; NODES] = Default::default();
         for (n, node) in order.iter().enumerate().skip(1) {
-            seeds[*node].push(order[dice.of(0..n as u64) as usize]);
-            if dice.chance(50) {
-                seeds[*node].push(dice.of(0..NODES as u64) as usize);
+            seeds[*node].push(order[rng.range(0..n as u64) as usize]);
+            if rng.chance(50) {
+                seeds[*node].push(rng.range(0..NODES as u64) as usize);
             }
         }
         Self {
-            starts_ms: std::array::from_fn(|_| dice.of(1..4_000)),
+            starts_ms: std::array::from_fn(|_| rng.range(1..4_000)),
             seeds,
-            misled: std::array::from_fn(|n| n != order[0] && dice.chance(30)),
+            has_dead_seed: std::array::from_fn(|n| n != order[0] && rng.chance(30)),
             load_at_once: false,
             faults: Vec::new(),
             joiners: 0,
@@ -248,7 +248,7 @@ impl Plan {
             gateway: None,
             outbox_bytes_max: OUTBOX_BYTES_MAX,
             hints_bytes_max: HINTS_BYTES_DEFAULT,
-            rounds: true,
+            periodic_repair: true,
             pace_ms: PACE_MS,
             load_ms: 20_000,
             tick_ms: TICKS_MS[0],
@@ -260,16 +260,16 @@ impl Plan {
         }
     }
 
-    fn crashes(&mut self, dice: &mut Dice, fresh: bool) {
+    fn crashes(&mut self, rng: &mut SimRng, fresh: bool) {
         let mut at = 2_000;
         if fresh {
             self.forget_after = Some(Duration::from_secs(15));
         }
-        for n in dice.order(NODES).into_iter().take(2) {
-            at += dice.of(0..2_000);
-            self.faults.push((at, if dice.chance(50) { Fault::Crash(n) } else { Fault::PowerOff(n) }));
-            at += dice.of(200..12_000);
-            self.faults.push((at, Fault::Return(n, fresh)));
+        for n in rng.permutation(NODES).into_iter().take(2) {
+            at += rng.range(0..2_000);
+            self.faults.push((at, if rng.chance(50) { Fault::Crash(n) } else { Fault::PowerOff(n) }));
+            at += rng.range(200..12_000);
+            self.faults.push((at, Fault::Start(n, fresh)));
             // Allow replication to recover before the next crash.
             at += 30_000;
         }
@@ -277,65 +277,65 @@ impl Plan {
     }
 
     /// One or two nodes leave. Each rejoins with a probability of 50%.
-    fn leave(&mut self, dice: &mut Dice) {
-        self.joiners = dice.of(0..3) as usize;
+    fn leave(&mut self, rng: &mut SimRng) {
+        self.joiners = rng.range(0..3) as usize;
         for n in NODES..NODES + self.joiners {
-            self.faults.push((dice.of(1_000..8_000), Fault::Return(n, false)));
+            self.faults.push((rng.range(1_000..8_000), Fault::Start(n, false)));
         }
-        for n in dice.order(NODES).into_iter().take(dice.of(1..3) as usize) {
-            self.faults.push((dice.of(1_000..8_000), Fault::Leave(n)));
-            if dice.chance(50) {
-                self.faults.push((dice.of(14_000..18_000), Fault::Return(n, dice.chance(30))));
+        for n in rng.permutation(NODES).into_iter().take(rng.range(1..3) as usize) {
+            self.faults.push((rng.range(1_000..8_000), Fault::Leave(n)));
+            if rng.chance(50) {
+                self.faults.push((rng.range(14_000..18_000), Fault::Start(n, rng.chance(30))));
             }
         }
     }
 
-    fn partition(&mut self, dice: &mut Dice) {
-        let away: Vec<usize> = dice.order(NODES).into_iter().take(dice.of(1..3) as usize).collect();
+    fn partition(&mut self, rng: &mut SimRng) {
+        let away: Vec<usize> = rng.permutation(NODES).into_iter().take(rng.range(1..3) as usize).collect();
         // Hours are slow to simulate, and most bugs appear within minutes.
-        let length = 60_000 * if dice.chance(3) { dice.of(60..150) } else { dice.of(2..15) };
-        let forgets = dice.chance(50);
+        let length = 60_000 * if rng.chance(3) { rng.range(60..150) } else { rng.range(2..15) };
+        let forgets = rng.chance(50);
         self.forget_after = forgets.then_some(Duration::from_secs(600));
         self.tick_ms = 10;
         self.faults.push((4_000, Fault::Isolate(away)));
         self.faults.push((20_000, Fault::Pace(120_000)));
         self.faults.push((length - 10_000, Fault::Pace(PACE_MS)));
-        self.faults.push((length, Fault::Mend));
+        self.faults.push((length, Fault::HealNetwork));
         self.load_ms = length + 20_000;
     }
 
-    fn asymmetric(&mut self, dice: &mut Dice) {
+    fn asymmetric(&mut self, rng: &mut SimRng) {
         let mut at = 2_000;
         for _ in 0..3 {
-            for _ in 0..dice.of(1..4) {
-                let order = dice.order(NODES);
+            for _ in 0..rng.range(1..4) {
+                let order = rng.permutation(NODES);
                 self.faults.push((at, Fault::CutOneWay(order[0], order[1])));
             }
-            at += dice.of(1_000..12_000);
-            self.faults.push((at, Fault::Mend));
-            at += dice.of(1_000..6_000);
+            at += rng.range(1_000..12_000);
+            self.faults.push((at, Fault::HealNetwork));
+            at += rng.range(1_000..6_000);
         }
         self.load_ms = at;
     }
 
-    fn mixed(&mut self, dice: &mut Dice) {
-        let n = dice.of(0..NODES as u64) as usize;
+    fn mixed(&mut self, rng: &mut SimRng) {
+        let n = rng.range(0..NODES as u64) as usize;
         self.load_ms = 45_000;
-        self.faults.push((dice.of(1_000..8_000), Fault::Crash(n)));
-        self.faults.push((dice.of(8_000..20_000), Fault::Return(n, false)));
-        for _ in 0..dice.of(1..5) {
-            let other = dice.of(0..NODES as u64) as usize;
-            let fault = match dice.of(0..6) {
+        self.faults.push((rng.range(1_000..8_000), Fault::Crash(n)));
+        self.faults.push((rng.range(8_000..20_000), Fault::Start(n, false)));
+        for _ in 0..rng.range(1..5) {
+            let other = rng.range(0..NODES as u64) as usize;
+            let fault = match rng.range(0..6) {
                 0 => Fault::Isolate(vec![other]),
                 1 => Fault::CutOneWay(n, other),
                 2 => Fault::CutOneWay(other, n),
-                3 => Fault::LoseDatagrams(dice.of(20..300)),
-                4 => Fault::Break(dice.of(2..20)),
-                _ => Fault::Latency(dice.of(5..80)),
+                3 => Fault::LoseDatagrams(rng.range(20..300)),
+                4 => Fault::Break(rng.range(2..20)),
+                _ => Fault::Latency(rng.range(5..80)),
             };
-            self.faults.push((dice.of(1_000..30_000), fault));
-            if dice.chance(60) {
-                self.faults.push((dice.of(5_000..45_000), Fault::Mend));
+            self.faults.push((rng.range(1_000..30_000), fault));
+            if rng.chance(60) {
+                self.faults.push((rng.range(5_000..45_000), Fault::HealNetwork));
             }
         }
     }

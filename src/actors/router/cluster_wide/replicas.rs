@@ -14,53 +14,55 @@ use crate::cluster::tally::{Progress, Tally};
 use crate::cluster::view::PeerIx;
 use crate::storage::position;
 
-use super::{ATTEMPTS_MAX, Desk, Found, PAUSE, Question, Terms, Unreachable, here, there};
+use super::{
+    ATTEMPTS_MAX, Query, QueryResult, RETRY_DELAY, RequestOptions, RouterContext, Unreachable, query_local, query_peer,
+};
 
 /// Queries all live replicas of `partitions`. Returns pages in order, stopping before the first partition without a
 /// quorum.
 pub(super) async fn pages(
-    desk: &Rc<Desk>,
+    router: &Rc<RouterContext>,
     partitions: PartitionSet,
-    question: &Question,
-    terms: Terms,
+    query: &Query,
+    options: RequestOptions,
 ) -> Result<Vec<ScannedPage>, Unreachable> {
     let first = partitions.iter().next();
     for attempt in 0..ATTEMPTS_MAX {
-        let view = desk.view.load_full();
+        let view = router.view.load_full();
         let mut groups: BTreeMap<PeerIx, PartitionSet> = BTreeMap::new();
         for partition in partitions.iter() {
             for peer in view.route(partition).replicas().filter(|peer| view.is_alive(*peer)) {
                 groups.entry(peer).or_insert(PartitionSet::EMPTY).insert(partition);
             }
         }
-        let asked = groups.into_iter().map(async |(peer, group)| {
-            let question = question.about(&group, first);
+        let calls = groups.into_iter().map(async |(peer, group)| {
+            let query = query.for_partitions(&group, first);
             let found = match peer == view.me {
-                true => here(desk, group, question, terms).await.ok(),
-                false => there(desk, peer, group, &question, terms).await,
+                true => query_local(router, group, query, options).await.ok(),
+                false => query_peer(router, peer, group, &query, options).await,
             };
-            (peer, found.map_or_else(Vec::new, Found::pages))
+            (peer, found.map_or_else(Vec::new, QueryResult::pages))
         });
-        let mut told: BTreeMap<Partition, Vec<(PeerIx, ScannedPage)>> = BTreeMap::new();
-        for (peer, pages) in join_all(asked).await {
-            pages.into_iter().for_each(|page| told.entry(page.partition).or_default().push((peer, page)));
+        let mut responses: BTreeMap<Partition, Vec<(PeerIx, ScannedPage)>> = BTreeMap::new();
+        for (peer, pages) in join_all(calls).await {
+            pages.into_iter().for_each(|page| responses.entry(page.partition).or_default().push((peer, page)));
         }
         let enough = |partition: Partition| {
-            let told = told.remove(&partition)?;
-            let mut tally = Tally::new(view.route(partition).required(terms.level));
-            for (peer, _) in &told {
+            let responses = responses.remove(&partition)?;
+            let mut tally = Tally::new(view.route(partition).required(options.level));
+            for (peer, _) in &responses {
                 tally.acknowledge(*peer);
             }
-            (tally.progress() == Progress::Met).then(|| merged(partition, told.into_iter().map(|(_, page)| page)))
+            (tally.progress() == Progress::Met).then(|| merged(partition, responses.into_iter().map(|(_, page)| page)))
         };
         let pages: Vec<ScannedPage> = partitions.iter().map_while(enough).collect();
         if !pages.is_empty() {
             return Ok(pages);
         }
-        if desk.clock.monotonic() >= terms.deadline {
+        if router.clock.monotonic() >= options.deadline {
             break;
         }
-        tokio::time::sleep(PAUSE * attempt).await;
+        tokio::time::sleep(RETRY_DELAY * attempt).await;
     }
     Err(Unreachable)
 }

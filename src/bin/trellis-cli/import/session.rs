@@ -8,7 +8,7 @@ use bytes::Bytes;
 use trellis::base::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPS_MAX};
 use trellis::protocol::commands::lookup;
 
-use super::Found;
+use super::Parsed;
 
 /// The connection state that the file has built up.
 #[derive(Default)]
@@ -17,13 +17,13 @@ pub(super) struct Session(Option<Transaction>);
 struct Transaction {
     /// The number of its `MULTI`.
     start: u64,
-    queued: Vec<Found>,
+    queued: Vec<Parsed>,
     bytes: usize,
 }
 
 impl Session {
     /// Takes the next command and appends those that may be sent to `ready`. An error must stop the import.
-    pub(super) fn take(&mut self, found: Found, ready: &mut Vec<Found>) -> Result<(), String> {
+    pub(super) fn take(&mut self, found: Parsed, ready: &mut Vec<Parsed>) -> Result<(), String> {
         let (number, args) = (found.number, found.command.as_deref().unwrap_or_default());
         let is = |name: &str| args.first().is_some_and(|first| first.eq_ignore_ascii_case(name.as_bytes()));
         let stop = |why: &str| Err(format!("at command {number}: {why}"));

@@ -11,7 +11,7 @@ use trellis::base::limits::{ARGS_MAX, COMMAND_BYTES_MAX, VALUE_BYTES_MAX};
 use trellis::options::text::{self, BINARY, BOM};
 use trellis::protocol::resp::inline;
 
-use super::{FileFormat, Found, command, lines};
+use super::{FileFormat, Parsed, command, lines};
 
 /// Longest line: the largest key and value in base64.
 const LINE_BYTES_MAX: usize = VALUE_BYTES_MAX / 3 * 4 + 1024 * 1024;
@@ -69,14 +69,14 @@ impl<R: BufRead> Source<R> {
     }
 
     /// Returns the next command, or `None` at the end. Nothing more may be read after an error.
-    pub(super) fn read(&mut self) -> Result<Option<Found>, String> {
+    pub(super) fn read(&mut self) -> Result<Option<Parsed>, String> {
         let command = match self.format {
             FileFormat::Json => self.json(),
             FileFormat::Resp => self.command().map(|command| command.map(Ok)),
         };
         let command = command.map_err(|why| format!("after {} {}: {why}", self.format.unit(), self.count))?;
         self.count += 1;
-        Ok(command.map(|command| Found { number: self.count, command }))
+        Ok(command.map(|command| Parsed { number: self.count, command }))
     }
 
     /// Reads a line, including its line end. Returns false at the end of the file.

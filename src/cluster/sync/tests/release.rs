@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn departure_waits_for_handoff() {
-    let mut world = World::founded(2);
+    let mut world = World::bootstrapped(2);
     ["b", "c"].iter().for_each(|name| world.start(name, true));
     world.run(15_000);
     (0..300).for_each(|n| world.write(n % 3));
@@ -16,23 +16,23 @@ fn departure_waits_for_handoff() {
     world.cut.clear();
     world.run(15_000);
     assert!(world.at("a").gone);
-    world.assert_settled();
+    world.assert_converged();
     // The node rejoins.
     world.start("a", true);
     world.run(15_000);
     assert!(!world.at("a").view.owned().is_empty());
-    world.assert_settled();
+    world.assert_converged();
 }
 
 #[test]
 fn missed_write_blocks_release() {
-    let mut world = World::founded(1);
+    let mut world = World::bootstrapped(1);
     world.start("b", true);
     while world.at("b").planner.held().is_empty() {
         world.run(TICK_MS);
     }
     // `b` has claimed partitions but misses a write from the former owner.
-    world.look(0);
+    world.refresh_view(0);
     let claimed = world.at("b").planner.held();
     let missed: PartitionSet = claimed.iter().take(1).collect();
     let b = world.at("a").view.find(&id("b")).unwrap().0;
@@ -59,7 +59,7 @@ fn surplus_replica_is_repaired_before_release() {
     let mut world = World::new(3);
     ["a", "b", "c"].iter().enumerate().for_each(|(n, name)| world.start(name, n > 0));
     world.run(21_000);
-    world.assert_settled();
+    world.assert_converged();
     let put = |world: &mut World, first: u32, written: u64| {
         for partition in Partition::all() {
             for n in [0, 2] {

@@ -15,12 +15,12 @@ impl World {
     }
 
     fn three() -> Self {
-        let mut world = Self::founded(3);
+        let mut world = Self::bootstrapped(3);
         world.start("b", true);
         world.start("c", true);
         world.run(10_000);
         (0..100).for_each(|n| world.write(n % 3));
-        world.assert_settled();
+        world.assert_converged();
         world
     }
 
@@ -41,7 +41,7 @@ fn single_restart_repairs_before_claiming() {
     assert!(world.at("c").planner.held().is_empty(), "others have what it missed");
     world.cut.clear();
     world.run(10_000);
-    world.assert_settled();
+    world.assert_converged();
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn joint_restart_reclaims_with_one_node_down() {
     assert_eq!(route.holders.len(), 3, "the one that is away counts");
     world.restart("c");
     world.run(10_000);
-    world.assert_settled();
+    world.assert_converged();
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn restart_repairs_with_live_minority() {
 
 #[test]
 fn joiner_waits_for_restarting_holder() {
-    let mut world = World::founded(1);
+    let mut world = World::bootstrapped(1);
     (0..100).for_each(|_| world.write(0));
     world.start("b", true);
     world.run(TICK_MS);
@@ -92,7 +92,7 @@ fn joiner_waits_for_restarting_holder() {
     world.run(1_000);
     assert!(world.at("b").planner.held().is_empty(), "a will say what it has kept");
     world.run(20_000);
-    world.assert_settled();
+    world.assert_converged();
 }
 
 #[test]
@@ -117,12 +117,12 @@ fn joiners_wait_for_restarting_majority() {
     }
     world.cut.clear();
     world.run(30_000);
-    world.assert_settled();
+    world.assert_converged();
 }
 
 #[test]
 fn standalone_node_reclaims_immediately() {
-    let mut world = World::founded(3);
+    let mut world = World::bootstrapped(3);
     (0..10).for_each(|_| world.write(0));
     world.restart("a");
     world.run(TICK_MS);
@@ -153,5 +153,5 @@ fn new_owners_claim_in_order() {
     assert!(!d.is_empty() && !e.is_empty() && d.intersection(&e).is_empty());
     deafen(&mut world, false);
     world.run(20_000);
-    world.assert_settled();
+    world.assert_converged();
 }

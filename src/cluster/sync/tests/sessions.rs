@@ -5,10 +5,10 @@ use crate::cluster::sync::sessions::RETRY_MS;
 
 #[test]
 fn failed_repair_is_retried_after_delay() {
-    let mut world = World::founded(2);
+    let mut world = World::bootstrapped(2);
     world.start("b", true);
     world.now += TICK_MS;
-    world.look(1);
+    world.refresh_view(1);
     let (now, node) = (world.now, &mut world.nodes[1]);
     let compare = |node: &mut Node, now| {
         let steps = node.planner.steps(&node.view, (&PartitionSet::EMPTY, &PartitionSet::EMPTY), now);
@@ -25,7 +25,7 @@ fn failed_repair_is_retried_after_delay() {
 
 #[test]
 fn sessions_skip_locked_partitions_and_pause() {
-    let mut world = World::founded(3);
+    let mut world = World::bootstrapped(3);
     world.start("b", true);
     world.start("c", true);
     world.run(15_000);

@@ -23,17 +23,17 @@ fn data_follows_a_share_that_changes_at_runtime() {
     let mut world = world(1, &["a", "b", "c"]);
     world.change("c", |c| c.weight = 2);
     world.run(15_000);
-    world.assert_settled();
+    world.assert_converged();
     assert!(world.at("c").planner.held().count() > 400, "half of all: {:?}", held(&world));
     world.change("a", |a| a.weight = 0);
     world.run(15_000);
-    world.assert_settled();
+    world.assert_converged();
     assert!(world.at("a").planner.held().is_empty(), "a gateway");
     // As many copies as zones: each zone has one.
     let mut world = self::world(2, &["a", "b", "c"]);
     world.change("c", |c| c.zone = Some("far".into()));
     world.run(15_000);
-    world.assert_settled();
+    world.assert_converged();
     assert_eq!(world.at("c").planner.held(), PartitionSet::FULL);
 }
 
@@ -45,7 +45,7 @@ fn highest_replication_factor_applies() {
         world.copies = 3;
         world.start(name, true);
         world.run(15_000);
-        world.assert_settled();
+        world.assert_converged();
         assert_eq!(held(&world).iter().sum::<u16>(), 3 * 1024);
     }
     // A lower one takes effect only after the last restart.
@@ -53,7 +53,7 @@ fn highest_replication_factor_applies() {
     for (name, copies) in [("a", 3), ("b", 3), ("c", 3), ("d", 2)] {
         world.start(name, true);
         world.run(15_000);
-        world.assert_settled();
+        world.assert_converged();
         assert_eq!(held(&world).iter().sum::<u16>(), copies * 1024, "after {name}");
     }
 }
@@ -63,11 +63,11 @@ fn full_replication_excludes_gateways() {
     let mut world = world(REPLICATE_TO_ALL, &["a", "b", "c", "d"]);
     world.start_as(Member { weight: 0, replication: REPLICATE_TO_ALL, ..member("gateway") }, true);
     world.run(15_000);
-    world.assert_settled();
+    world.assert_converged();
     assert_eq!(held(&world), [1024, 1024, 1024, 1024, 0]);
     world.write(4);
     world.run(1_000);
-    world.assert_settled();
+    world.assert_converged();
 }
 
 #[test]

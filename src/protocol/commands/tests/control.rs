@@ -3,22 +3,22 @@
 use super::*;
 use crate::base::slot::Slot;
 use crate::protocol::resp::control::{KillFilter, Pause, Replies};
-use crate::protocol::resp::slowlog::SlowAsk;
-use crate::protocol::resp::topology::ClusterAsk;
+use crate::protocol::resp::slowlog::SlowLogCommand;
+use crate::protocol::resp::topology::ClusterQuery;
 
 #[test]
 fn parses_cluster_queries() {
     for (line, ask) in [
-        ("CLUSTER SLOTS", ClusterAsk::Slots),
-        ("cluster shards", ClusterAsk::Shards),
-        ("CLUSTER NODES", ClusterAsk::Nodes),
-        ("CLUSTER INFO", ClusterAsk::Info),
-        ("CLUSTER MYID", ClusterAsk::MyId),
-        ("CLUSTER MYSHARDID", ClusterAsk::MyShardId),
-        ("CLUSTER LINKS", ClusterAsk::Links),
-        ("CLUSTER REPLICAS x", ClusterAsk::Replicas("x".into())),
-        ("CLUSTER SLAVES x", ClusterAsk::Replicas("x".into())),
-        ("CLUSTER COUNT-FAILURE-REPORTS x", ClusterAsk::FailureReports("x".into())),
+        ("CLUSTER SLOTS", ClusterQuery::Slots),
+        ("cluster shards", ClusterQuery::Shards),
+        ("CLUSTER NODES", ClusterQuery::Nodes),
+        ("CLUSTER INFO", ClusterQuery::Info),
+        ("CLUSTER MYID", ClusterQuery::MyId),
+        ("CLUSTER MYSHARDID", ClusterQuery::MyShardId),
+        ("CLUSTER LINKS", ClusterQuery::Links),
+        ("CLUSTER REPLICAS x", ClusterQuery::Replicas("x".into())),
+        ("CLUSTER SLAVES x", ClusterQuery::Replicas("x".into())),
+        ("CLUSTER COUNT-FAILURE-REPORTS x", ClusterQuery::FailureReports("x".into())),
     ] {
         assert_eq!(session(line), SessionCommand::Cluster(ask), "{line}");
     }
@@ -173,11 +173,11 @@ fn getkeysandflags_reports_flags() {
 #[test]
 fn parses_monitoring_commands() {
     for (line, ask) in [
-        ("SLOWLOG GET", SlowAsk::Entries(10)),
-        ("SLOWLOG GET -1", SlowAsk::Entries(usize::MAX)),
-        ("slowlog get 3", SlowAsk::Entries(3)),
-        ("SLOWLOG LEN", SlowAsk::Len),
-        ("SLOWLOG RESET", SlowAsk::Reset),
+        ("SLOWLOG GET", SlowLogCommand::Entries(10)),
+        ("SLOWLOG GET -1", SlowLogCommand::Entries(usize::MAX)),
+        ("slowlog get 3", SlowLogCommand::Entries(3)),
+        ("SLOWLOG LEN", SlowLogCommand::Len),
+        ("SLOWLOG RESET", SlowLogCommand::Reset),
     ] {
         assert_eq!(session(line), SessionCommand::SlowLog(ask), "{line}");
     }

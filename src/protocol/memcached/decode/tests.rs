@@ -1,8 +1,8 @@
 //! Decoder and reply tests. Expected results come from memcached 1.6.45.
 
 use super::*;
-use crate::base::item::{ItemAct, ItemTerms, Only};
-use crate::base::op::{Deadline, Expiry, When};
+use crate::base::item::{ItemOpKind, ItemOptions, Precondition};
+use crate::base::op::{Expiry, ExpiryTime, When};
 use crate::base::reply::{ReplyRef, ReplySink, Wire};
 use crate::protocol::resp::encode::ReplyBuf;
 use bytes::Buf;
@@ -21,31 +21,31 @@ fn all(bytes: &[u8]) -> Vec<Command> {
 }
 
 /// Returns the immediate replies, with `?` for commands that go to the router.
-fn said(text: &str) -> Vec<String> {
-    let said = |command: Command| match command.asked {
-        Asked::Say(line, _) => line.into_owned(),
-        Asked::Keys(..) | Asked::Stats(_) => "?".to_owned(),
-        Asked::Flush { after_s, quiet } => format!("flush {after_s} {quiet}"),
-        Asked::Quit => "quit".to_owned(),
-        Asked::HangUp => "hang up".to_owned(),
+fn immediate_replies(text: &str) -> Vec<String> {
+    let immediate_replies = |command: Command| match command.asked {
+        Action::Say(line, _) => line.into_owned(),
+        Action::Keys(..) | Action::Stats(_) => "?".to_owned(),
+        Action::Flush { after_s, quiet } => format!("flush {after_s} {quiet}"),
+        Action::Quit => "quit".to_owned(),
+        Action::HangUp => "hang up".to_owned(),
     };
-    all(text.as_bytes()).into_iter().map(said).collect()
+    all(text.as_bytes()).into_iter().map(immediate_replies).collect()
 }
 
 fn op(text: &str) -> Op {
     let mut commands = all(text.as_bytes());
     assert_eq!(commands.len(), 1, "{text:?}");
     match commands.remove(0).asked {
-        Asked::Keys(mut ops, _) if ops.len() == 1 => ops.remove(0),
+        Action::Keys(mut ops, _) if ops.len() == 1 => ops.remove(0),
         other => panic!("{text:?}: {other:?}"),
     }
 }
 
 const FORMAT: &str = "CLIENT_ERROR bad command line format";
 
-fn answered(cases: &[(&str, &[&str])]) {
+fn assert_replies(cases: &[(&str, &[&str])]) {
     for (text, expected) in cases {
-        assert_eq!(said(text), *expected, "{text:?}");
+        assert_eq!(immediate_replies(text), *expected, "{text:?}");
     }
 }
 
@@ -80,7 +80,7 @@ fn errors_match_memcached() {
         ("set big 0 0 1048576\r\n", &["?"]),
         ("add big 0 0 1048576\r\n", &["SERVER_ERROR object too large for cache"]),
     ];
-    answered(cases);
+    assert_replies(cases);
     let long = "k".repeat(251);
     for text in [
         "get a LONG b\r\n",
@@ -91,13 +91,13 @@ fn errors_match_memcached() {
         "delete LONG\r\n",
         "mg LONG\r\n",
     ] {
-        assert_eq!(said(&text.replace("LONG", &long)), [FORMAT], "{text:?}");
+        assert_eq!(immediate_replies(&text.replace("LONG", &long)), [FORMAT], "{text:?}");
     }
 }
 
 #[test]
 fn server_errors_match_memcached() {
-    answered(&[
+    assert_replies(&[
         ("version x\r\nverbosity 1 2 3\r\nverbosity 1 noreply\r\n", &["VERSION 1.6.45", "OK", ""]),
         ("shutdown\r\nquit 1\r\nget a\r\n", &["SERVER_ERROR: shutdown not enabled", "quit"]),
         (
@@ -121,7 +121,7 @@ fn server_errors_match_memcached() {
 #[test]
 fn meta_errors_match_memcached() {
     const BAD_TOKEN: &str = "CLIENT_ERROR bad token in command line format";
-    answered(&[
+    assert_replies(&[
         ("mn\r\nmn x\r\nmx\r\nmg\r\nms\r\nme\r\n", &["MN", "MN", "ERROR", FORMAT, FORMAT, FORMAT]),
         ("mg a \u{7f}\r\nmg a {\r\nmd a @\r\nme a !\r\n", &[FORMAT; 4]),
         ("ms a\r\nms a x\r\nms a -1\r\n", &[FORMAT; 3]),
@@ -138,15 +138,15 @@ fn meta_errors_match_memcached() {
         ("ms a -\r\n\r\nms a -0\r\n\r\n", &["?"; 2]),
     ]);
     let flags = "mg a 1 2 3 4 5 6 7 8 9 0 q w e r t y u i o\r\n";
-    assert_eq!(said(flags), ["CLIENT_ERROR options flags are too long"]);
-    assert_eq!(said(&format!("mg a O{}\r\n", "1".repeat(32))), ["CLIENT_ERROR opaque token too long"]);
+    assert_eq!(immediate_replies(flags), ["CLIENT_ERROR options flags are too long"]);
+    assert_eq!(immediate_replies(&format!("mg a O{}\r\n", "1".repeat(32))), ["CLIENT_ERROR opaque token too long"]);
 }
 
 #[test]
 fn overlong_lines_close_the_connection() {
     let mut decoder = Decoder::new(1 << 20);
     assert!(decoded(&mut decoder, &[b'x'; 2048]).is_empty());
-    let hang_up = |bytes: &[u8]| matches!(all(bytes)[..], [Command { asked: Asked::HangUp, .. }]);
+    let hang_up = |bytes: &[u8]| matches!(all(bytes)[..], [Command { asked: Action::HangUp, .. }]);
     assert!(hang_up(&[b'x'; 2049]) && hang_up(&[b' '; 2049]));
     let many = [b"get ".as_slice(), &b"key ".repeat(1_000)].concat();
     assert!(all(&many).is_empty() && hang_up(&many.repeat(3_000)));
@@ -155,53 +155,53 @@ fn overlong_lines_close_the_connection() {
 
 #[test]
 fn commands_ask_for_operations() {
-    let set = |when, expiry, flags| Act::Set { expiry, when, answer: SetAnswer::Done, flags };
+    let set = |when, expiry, flags| OpKind::Set { expiry, when, answer: SetReply::Done, flags };
     let plain = op("set a 7 0 3\r\nv\0\n\r\n");
     assert_eq!(
         (&plain.key[..], plain.act, &plain.value[..]),
         (&b"a"[..], set(When::Always, Expiry::Clear, 7), &b"v\0\n"[..])
     );
-    assert_eq!(op("add a 0 10 0\r\n\r\n").act, set(When::Absent, Expiry::Until(Deadline::In(10_000)), 0));
+    assert_eq!(op("add a 0 10 0\r\n\r\n").act, set(When::Absent, Expiry::Until(ExpiryTime::In(10_000)), 0));
     assert_eq!(
         op("ms a 1 MR T-1 F4294967295\r\nx\r\n").act,
-        set(When::Present, Expiry::Until(Deadline::At(0)), u32::MAX)
+        set(When::Present, Expiry::Until(ExpiryTime::At(0)), u32::MAX)
     );
     assert_eq!(op("get a\0b\r\n").key, "a\0b");
     assert_eq!((op("mg YWI= b\r\n").key, op("me YWI= b\r\n").key), ("ab".into(), "YWI=".into()));
     assert_eq!(op("me YWI= b b\r\n").key, "ab");
     let words = "x ".repeat(18);
     assert_eq!(op(&format!("set a 0 0 1 {words} noreply\r\nx\r\n")).key, "a", "tokens after the 23rd are ignored");
-    let (act, terms) = (op("mg a\r\n").act, ItemTerms::split(&op("mg a\r\n").value).unwrap().1);
-    assert_eq!((act, terms), (Act::Item(ItemAct::Fetch), ItemTerms { bare: true, ..ItemTerms::default() }));
+    let (act, options) = (op("mg a\r\n").act, ItemOptions::split(&op("mg a\r\n").value).unwrap().1);
+    assert_eq!((act, options), (OpKind::Item(ItemOpKind::Fetch), ItemOptions { bare: true, ..ItemOptions::default() }));
     assert!(op("mg a v\r\n").value.is_empty());
     let cas = op("cas a 1 0 2 99\r\nxy\r\n");
-    let (data, terms) = ItemTerms::split(&cas.value).unwrap();
-    assert_eq!((data, terms.only, terms.flags), (Bytes::from_static(b"xy"), Some(Only::Cas(99)), 1));
-    assert_eq!(op("ms a 1 c\r\nx\r\n").act, Act::Item(ItemAct::Put));
-    assert_eq!(op("ms a 1 C5 I\r\nx\r\n").act, Act::Item(ItemAct::Store));
-    assert_eq!((op("md a q\r\n").act, op("md a I\r\n").act), (Act::Delete, Act::Item(ItemAct::Remove)));
-    let recache = |text| ItemTerms::split(&op(text).value).unwrap().1;
-    let terms = recache("mg a N30 R60 T5 v\r\n");
-    assert_eq!((terms.vivify, terms.recache_last), (Some(Expiry::Until(Deadline::In(5_000))), false));
+    let (data, options) = ItemOptions::split(&cas.value).unwrap();
+    assert_eq!((data, options.only, options.flags), (Bytes::from_static(b"xy"), Some(Precondition::Cas(99)), 1));
+    assert_eq!(op("ms a 1 c\r\nx\r\n").act, OpKind::Item(ItemOpKind::Put));
+    assert_eq!(op("ms a 1 C5 I\r\nx\r\n").act, OpKind::Item(ItemOpKind::Store));
+    assert_eq!((op("md a q\r\n").act, op("md a I\r\n").act), (OpKind::Delete, OpKind::Item(ItemOpKind::Remove)));
+    let recache = |text| ItemOptions::split(&op(text).value).unwrap().1;
+    let options = recache("mg a N30 R60 T5 v\r\n");
+    assert_eq!((options.vivify, options.recache_last), (Some(Expiry::Until(ExpiryTime::In(5_000))), false));
     assert!(recache("mg a T5 R60\r\n").recache_last);
-    assert_eq!(op("set big 0 0 1048576\r\n").act, Act::Delete, "too large: the old value is deleted");
+    assert_eq!(op("set big 0 0 1048576\r\n").act, OpKind::Delete, "too large: the old value is deleted");
 }
 
 /// Returns the client's output for these router replies.
-fn dressed(text: &str, answers: &[ReplyRef<'_>]) -> String {
+fn encoded(text: &str, answers: &[ReplyRef<'_>]) -> String {
     let (mut from, mut out) = (ReplyBuf::new(Wire::Item), ReplyBuf::new(Wire::Item));
     answers.iter().for_each(|answer| from.reply(answer.clone()));
-    let Asked::Keys(ops, dress) = all(text.as_bytes()).remove(0).asked else { panic!("{text:?}") };
+    let Action::Keys(ops, format) = all(text.as_bytes()).remove(0).asked else { panic!("{text:?}") };
     assert_eq!(ops.len(), answers.len());
-    dress.put(&from, 0..answers.len(), &mut out);
+    format.put(&from, 0..answers.len(), &mut out);
     String::from_utf8(out.copy_to_bytes(out.remaining()).to_vec()).unwrap()
 }
 
 #[test]
 fn replies_match_memcached() {
     use crate::base::item::{ItemOutcome, ItemReply, ItemValue};
-    use crate::base::marks::Marks;
-    let marks = Marks { flags: 7, is_stale: true, is_promised: true, cas: std::num::NonZeroU64::new(42) };
+    use crate::base::metadata::ItemMetadata;
+    let marks = ItemMetadata { flags: 7, is_stale: true, is_promised: true, cas: std::num::NonZeroU64::new(42) };
     let item = ItemReply {
         marks,
         ttl_ms: Some(29_001),
@@ -219,8 +219,13 @@ fn replies_match_memcached() {
         not(ItemOutcome::NotStored),
         not(ItemOutcome::NotNumber),
     );
-    let made =
-        ItemReply { won: true, marks: Marks::default(), ttl_ms: None, outcome: ItemOutcome::Created, ..item.clone() };
+    let made = ItemReply {
+        won: true,
+        marks: ItemMetadata::default(),
+        ttl_ms: None,
+        outcome: ItemOutcome::Created,
+        ..item.clone()
+    };
     let busy = ReplyRef::Error("BUSY no room".into());
     let set = "set a 0 0 1\r\nx\r\n";
     for (text, answers, expected) in [
@@ -265,7 +270,7 @@ fn replies_match_memcached() {
         ("me a\r\n", vec![here.clone()], "ME a exp=30 la=1 cas=42 fetch=yes cls=1 size=66\r\n"),
         ("me a\r\n", vec![ReplyRef::Null], "EN\r\n"),
     ] {
-        assert_eq!(dressed(text, &answers), expected, "{text:?}");
+        assert_eq!(encoded(text, &answers), expected, "{text:?}");
     }
 }
 
@@ -280,8 +285,8 @@ fn large_values_are_not_copied() {
     };
     let (mut from, mut out) = (ReplyBuf::new(Wire::Item), ReplyBuf::new(Wire::Item));
     from.reply(ReplyRef::Item(&item));
-    let Asked::Keys(_, dress) = all(b"get a\r\n").remove(0).asked else { panic!() };
-    dress.put(&from, 0..1, &mut out);
+    let Action::Keys(_, format) = all(b"get a\r\n").remove(0).asked else { panic!() };
+    format.put(&from, 0..1, &mut out);
     let pieces: Vec<&[u8]> = out.slices(0..1).collect();
     assert_eq!((pieces.len(), pieces[1].as_ptr()), (3, value.as_ptr()));
 }

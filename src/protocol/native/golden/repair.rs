@@ -1,6 +1,6 @@
 //! Golden bytes of anti-entropy and tombstone GC messages.
 
-use super::super::{Answer, Ask, Digests, Key, PartitionDigest, PrintsOf, Roots, Scope, SumsOf};
+use super::super::{Answer, Ask, Digests, EntryFingerprints, Key, PartitionDigest, RangeDigests, Roots, Scope};
 use super::{Pin, VERSION_OF_7, answer, ask};
 use crate::base::hlc::Version;
 
@@ -15,12 +15,12 @@ pub(super) fn asks_of_repair() -> Vec<Pin> {
         ),
         ask(
             "Ask::Sums",
-            Ask::Sums(SumsOf { partition: 3, scope: SCOPE, depth: 6, ranges: vec![0, 9], sums: &[1, 2] }),
+            Ask::Sums(RangeDigests { partition: 3, scope: SCOPE, depth: 6, ranges: vec![0, 9], sums: &[1, 2] }),
             "11 00 00 00 07 01 0a 03 ac 02 80 80 1c 09 06 02 00 09 02 01 02",
         ),
         ask(
             "Ask::Prints",
-            Ask::Prints(PrintsOf {
+            Ask::Prints(EntryFingerprints {
                 partition: 3,
                 scope: SCOPE,
                 depth: 8,

@@ -56,21 +56,21 @@ fn in_pieces(bytes: &[u8], sizes: &[usize], ops_max: usize) -> (Vec<Vec<Vec<u8>>
 fn unauthenticated_input_is_bounded() {
     let first = |input: &[u8]| {
         let (mut decoder, mut buf, mut out) = (Decoder::new(VALUE_BYTES_DEFAULT), BytesMut::from(input), Vec::new());
-        decoder.distrust(true);
+        decoder.set_unauthenticated(true);
         decoder.decode(&mut buf, 1, &mut out).map(|()| out.len())
     };
     assert_eq!(first(b"*11\r\n"), Err(ProtocolError::StrangersMultibulkLength));
     assert_eq!(first(b"*2\r\n$4\r\nAUTH\r\n$16385\r\n"), Err(ProtocolError::StrangersBulkLength));
     assert_eq!(first(b"*2\r\n$4\r\nAUTH\r\n$99999999999\r\n"), Err(ProtocolError::BulkLength));
-    assert_eq!(first(&[b'a'; STRANGER_ARG_BYTES_MAX + 1]), Err(ProtocolError::InlineTooBig));
+    assert_eq!(first(&[b'a'; UNAUTHENTICATED_ARG_BYTES_MAX + 1]), Err(ProtocolError::InlineTooBig));
     // The limits do not apply to commands pipelined after `AUTH`.
     let large = vec![b'v'; 20_000];
     let sent =
         [multibulk(&[b"AUTH".to_vec(), b"pw".to_vec()]), multibulk(&[b"SET".to_vec(), b"k".to_vec(), large])].concat();
     let (mut decoder, mut buf, mut out) = (Decoder::new(VALUE_BYTES_DEFAULT), BytesMut::from(&sent[..]), Vec::new());
-    decoder.distrust(true);
+    decoder.set_unauthenticated(true);
     assert_eq!((decoder.decode(&mut buf, 1, &mut out), out.len()), (Ok(()), 1));
-    decoder.distrust(false);
+    decoder.set_unauthenticated(false);
     assert_eq!((decoder.decode(&mut buf, 9, &mut out), out.len()), (Ok(()), 2));
 }
 

@@ -3,7 +3,7 @@
 use super::*;
 use crate::base::hlc::Version;
 use crate::base::item::ItemOutcome;
-use crate::base::marks::Marks;
+use crate::base::metadata::ItemMetadata;
 use proptest::prelude::*;
 
 fn written(replies: &ReplyBuf) -> Vec<u8> {
@@ -187,7 +187,7 @@ fn item<'a>(value: Option<ItemValue<'a>>, len: usize) -> ItemReply<ItemValue<'a>
     ItemReply {
         outcome: ItemOutcome::Created,
         version: Version { time: 1 << 60, origin: u32::MAX },
-        marks: Marks { flags: 5, is_stale: true, is_promised: true, cas: std::num::NonZeroU64::new(9) },
+        marks: ItemMetadata { flags: 5, is_stale: true, is_promised: true, cas: std::num::NonZeroU64::new(9) },
         ttl_ms: Some(3),
         age_ms: 4,
         won: true,

@@ -135,7 +135,7 @@ fn resp2_subscribers_are_restricted() {
     assert!(session.refuses(ping).is_none());
     let pong = Value::Array(vec![Value::bulk("pong"), Value::bulk("")]);
     assert_eq!(reply(&mut session, SessionCommand::Ping(None)), pong);
-    session.speak(Wire::Resp3, Level::One);
+    session.set_wire_and_level(Wire::Resp3, Level::One);
     assert!(session.refuses(get).is_none());
     assert_eq!(reply(&mut session, SessionCommand::Ping(None)), Value::simple("PONG"));
 }

@@ -10,8 +10,8 @@ use crate::protocol::request::{ClusterOp, Gather, Request};
 use crate::protocol::resp::session::Hello;
 use crate::protocol::resp::value::Value;
 
-fn seen(time: u64) -> Seen {
-    Seen { time, origin: 1, live: true }
+fn seen(time: u64) -> WatchedVersion {
+    WatchedVersion { time, origin: 1, live: true }
 }
 
 fn queued(parsed: Parsed) -> Queued {
@@ -19,11 +19,11 @@ fn queued(parsed: Parsed) -> Queued {
 }
 
 fn get(key: &'static str) -> Parsed {
-    Parsed::Request(Request::One(Op::new(key.into(), Act::Get)))
+    Parsed::Request(Request::One(Op::new(key.into(), OpKind::Get)))
 }
 
-fn taken(parsed: Vec<Parsed>) -> Taken {
-    Taken { queue: parsed.into_iter().map(queued).collect(), bytes: 0, watched: BTreeMap::new() }
+fn taken(parsed: Vec<Parsed>) -> ReadyTransaction {
+    ReadyTransaction { queue: parsed.into_iter().map(queued).collect(), bytes: 0, watched: BTreeMap::new() }
 }
 
 /// A client action.
@@ -75,7 +75,7 @@ fn advance(transaction: &mut Transaction, model: &mut Model, step: Step) {
             model.queue.as_mut().unwrap().push(bytes);
         }
         Step::Wrong if model.queue.is_some() => {
-            transaction.spoil();
+            transaction.mark_aborted();
             model.refused = true;
         }
         Step::Command(_) | Step::Wrong => {}
@@ -140,7 +140,7 @@ proptest! {
 fn oversized_transactions_abort_and_free_memory() {
     let mut transaction = Transaction::default();
     transaction.open().unwrap();
-    let many = || Parsed::Request(Request::Many(Gather::Sum, vec![Op::new("k".into(), Act::Exists); 1 << 16]));
+    let many = || Parsed::Request(Request::Many(Gather::Sum, vec![Op::new("k".into(), OpKind::Exists); 1 << 16]));
     assert_eq!(transaction.queue(queued(many())), Ok(()));
     assert_eq!(transaction.queue(queued(many())), Ok(()));
     assert_eq!(transaction.queue(queued(get("k"))), Err(TOO_LARGE));
@@ -155,10 +155,10 @@ fn oversized_transactions_abort_and_free_memory() {
 
 #[test]
 fn atomic_size_limit_exempts_single_commands() {
-    let of = |count, bytes| Taken { bytes, ..taken(vec![get("k"); count]) };
-    assert_eq!(of(2, ONE_GO_BYTES_MAX).fits_one_go(), Ok(()));
-    assert_eq!(of(2, ONE_GO_BYTES_MAX + 1).fits_one_go(), Err(TOO_LARGE_FOR_ONE_GO));
-    assert_eq!(of(1, TRANSACTION_BYTES_MAX).fits_one_go(), Ok(()));
+    let of = |count, bytes| ReadyTransaction { bytes, ..taken(vec![get("k"); count]) };
+    assert_eq!(of(2, ATOMIC_BATCH_BYTES_MAX).check_atomic_size(), Ok(()));
+    assert_eq!(of(2, ATOMIC_BATCH_BYTES_MAX + 1).check_atomic_size(), Err(ATOMIC_BATCH_TOO_LARGE));
+    assert_eq!(of(1, TRANSACTION_BYTES_MAX).check_atomic_size(), Ok(()));
 }
 
 #[test]
@@ -182,7 +182,7 @@ fn atomic_execution_requires_one_partition() {
     let session = |command| Parsed::Session(command);
     let hello = |wire| session(SessionCommand::Hello(Hello { wire, ..Hello::default() }));
     let many = |keys: [&'static str; 2]| {
-        Parsed::Request(Request::Many(Gather::Sum, keys.map(|key| Op::new(key.into(), Act::Delete)).to_vec()))
+        Parsed::Request(Request::Many(Gather::Sum, keys.map(|key| Op::new(key.into(), OpKind::Delete)).to_vec()))
     };
     let here = Some(Partition::of(b"{a}1"));
     for (parsed, expected) in [
@@ -217,7 +217,7 @@ fn watch_checks_are_split_by_partition() {
     let keys = |ops: &[Op]| ops.iter().map(|op| op.key.clone()).collect::<Vec<_>>();
     let (inside, before) = taken.conditions(taken.partition());
     assert_eq!((keys(&inside), keys(&before)), (vec!["{a}x".into()], vec!["{b}x".into()]));
-    assert_eq!(inside[0].act, Act::Unchanged { since: seen(1) });
+    assert_eq!(inside[0].act, OpKind::Unchanged { since: seen(1) });
     let (inside, before) = taken.conditions(None);
     assert_eq!((inside.len(), before.len()), (0, 2));
 }

@@ -1,0 +1,117 @@
+//! Key requests from the HTTP API. They use the same admission control, errors and router as other client requests.
+
+use std::rc::Rc;
+
+use actix::prelude::*;
+
+use super::handles::Handles;
+use crate::actors::router::Batch;
+use crate::actors::store::shards::Gone;
+use crate::base::counters::Counter;
+use crate::base::level::Level;
+use crate::base::limits::REQUEST_TIMEOUT;
+use crate::base::op::Op;
+use crate::base::reply::{BUSY, ReplyRef, ReplySink, STOPPING, Wire};
+use crate::base::slot::Partition;
+use crate::protocol::request::{ClusterOp, Request};
+use crate::protocol::resp::encode::ReplyBuf;
+
+use super::{ConnectionContext, Connections, pause};
+
+/// An HTTP API request that produces one reply.
+#[derive(Message, Debug)]
+#[rtype(result = "ReplyBuf")]
+pub struct HttpKeyRequest {
+    /// The operation to execute.
+    pub wanted: HttpOperation,
+    /// The command name under which latency is recorded.
+    pub name: &'static str,
+    /// How to encode the reply.
+    pub wire: Wire,
+    /// The consistency level.
+    pub level: Level,
+}
+
+/// An operation available through the HTTP API.
+#[derive(Debug)]
+pub enum HttpOperation {
+    /// One operation on one key.
+    Key(Op),
+    /// One page of a cluster-wide key scan.
+    Scan(ClusterOp),
+}
+
+/// Increments a counter for a request that the HTTP layer rejected.
+#[derive(Message, Debug)]
+#[rtype(result = "()")]
+pub struct IncrementCounter(pub Counter);
+
+async fn answer(
+    context: Rc<ConnectionContext>,
+    HttpKeyRequest { wanted, name, wire, level }: HttpKeyRequest,
+) -> ReplyBuf {
+    let (writes, bytes, request) = match wanted {
+        HttpOperation::Key(op) => (op.act.writes(), op.key.len() + op.value.len(), Request::One(op)),
+        HttpOperation::Scan(scan) => (false, 0, Request::Cluster(scan)),
+    };
+    context.count(Counter::Commands);
+    let deadline = context.handles.clock.monotonic() + REQUEST_TIMEOUT;
+    if let Err(text) = pause::wait_out_until(&context, writes, deadline).await {
+        return error(text, wire);
+    }
+    if context.is_stopping() {
+        return refusal(&context, Counter::Shutdown, STOPPING, wire);
+    }
+    let room = if context.budget.is_overdrawn() { None } else { context.admission.admit(request.ops(), bytes) };
+    let Some(_permit) = room else { return refusal(&context, Counter::Busy, BUSY, wire) };
+    let started = context.handles.clock.monotonic();
+    let batch = Batch { requests: vec![request], together: false, wire, level, now: started, deadline };
+    let answered = context.router.answer(batch).await;
+    context.latencies.borrow_mut().entry(name).or_default().record(started.elapsed(), 1);
+    answered.unwrap_or_else(|_| refusal(&context, Counter::Shutdown, STOPPING, wire))
+}
+
+fn refusal(context: &ConnectionContext, counter: Counter, text: &'static str, wire: Wire) -> ReplyBuf {
+    context.count(counter);
+    error(text, wire)
+}
+
+fn error(text: &'static str, wire: Wire) -> ReplyBuf {
+    let mut replies = ReplyBuf::new(wire);
+    replies.reply(ReplyRef::Error(text.into()));
+    replies
+}
+
+impl Handler<HttpKeyRequest> for Connections {
+    type Result = ResponseFuture<ReplyBuf>;
+
+    fn handle(&mut self, request: HttpKeyRequest, _: &mut Self::Context) -> Self::Result {
+        Box::pin(answer(self.context.clone(), request))
+    }
+}
+
+impl Handler<IncrementCounter> for Connections {
+    type Result = ();
+
+    fn handle(&mut self, IncrementCounter(counter): IncrementCounter, _: &mut Self::Context) {
+        self.context.count(counter);
+    }
+}
+
+impl Handles {
+    /// Runs an HTTP key request on the data arbiter for `key` and returns its single reply.
+    ///
+    /// # Errors
+    /// Returns [`Gone`] if the arbiter has stopped. The outcome is then unknown.
+    pub async fn ask(&self, key: &[u8], request: HttpKeyRequest) -> Result<ReplyBuf, Gone> {
+        let context = self.connections.get().and_then(|actors| actors.get(self.local.shard_of(Partition::of(key))));
+        Ok(context.ok_or(Gone)?.send(request).await?)
+    }
+
+    /// Increments a counter from outside the actors.
+    pub fn note(&self, counter: Counter) {
+        if let Some(context) = self.connections.get().and_then(|actors| actors.first()) {
+            context.do_send(IncrementCounter(counter));
+        }
+    }
+}

@@ -1,0 +1,457 @@
+//! The send state of one peer: its outbox and pending calls. `link` performs the I/O, and `cluster::link` decides on
+//! timeouts.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
+
+use crate::base::hlc::Version;
+use crate::base::limits::LINK_BYTES_MAX;
+use crate::base::slot::Partition;
+use crate::cluster::link::{Link, LinkHealth, Moment, begins_until};
+use crate::cluster::outbox::{Lost, Outbox, Posted, Ticket};
+use crate::cluster::partition_set::PartitionSet;
+use crate::cluster::view::PeerIx;
+use crate::protocol::native::frame::{self, Call};
+use crate::protocol::native::{Ask, Refusal};
+
+use super::link::LinkActivity;
+use super::missed::Missed;
+use super::{LinkError, OpenLink};
+
+/// Maximum calls in flight per peer and data arbiter.
+pub(super) const CALLS_MAX: usize = 16 * 1024;
+/// With this many unacknowledged frames, records without a waiter are buffered until the next acknowledgement or link
+/// check. Larger frames save a seventh of the CPU time of a write at `one`.
+const FRAMES_MAX: usize = 1;
+/// Replaces `FRAMES_MAX` when a buffered record has a waiter.
+const AWAITED_FRAMES_MAX: usize = 64;
+
+/// A replica's result for one record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    /// The replica has the record.
+    Merged,
+    /// The replica has a newer version.
+    Newer(Version),
+    /// The replica has a different route fingerprint.
+    RouteMismatch,
+    /// The record was rejected, or its delivery is unknown.
+    Lost,
+}
+
+struct PendingCall {
+    answer: oneshot::Sender<Result<Bytes, LinkError>>,
+    /// The deadline for the peer to start the call; zero until the link opens.
+    begins_until: Moment,
+}
+
+/// The send queue and pending calls of one peer.
+pub(super) struct PeerChannel {
+    link: Link,
+    /// Frames for the link task. `CALLS_MAX`, `LINK_BYTES_MAX` and the outbox bound this channel.
+    frames: Option<mpsc::UnboundedSender<Bytes>>,
+    activity: Rc<LinkActivity>,
+    /// Bytes of frames given to the task, or to be given to it once the link opens.
+    queued_frame_bytes: u64,
+    outbox: Outbox,
+    pub(super) missed: Missed,
+    unacknowledged: usize,
+    calls: BTreeMap<u64, PendingCall>,
+    next_call: u64,
+    /// Calls that wait for the link to open.
+    queued: Vec<(u64, Call)>,
+    drained: Vec<(u64, oneshot::Sender<()>)>,
+}
+
+impl PeerChannel {
+    /// Creates a channel whose outbox rejects new batches at `outbox_bytes_max`.
+    pub(super) fn new(outbox_bytes_max: usize) -> Self {
+        Self {
+            link: Link::default(),
+            frames: None,
+            activity: Rc::default(),
+            queued_frame_bytes: 0,
+            outbox: Outbox::new(outbox_bytes_max),
+            missed: Missed::default(),
+            unacknowledged: 0,
+            calls: BTreeMap::new(),
+            next_call: 1,
+            queued: Vec::new(),
+            drained: Vec::new(),
+        }
+    }
+
+    pub(super) fn is_linked(&self) -> bool {
+        self.link.is_linked()
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.link.is_open()
+    }
+
+    /// Returns the link's statistics if it is open.
+    pub(super) fn open_link(&self, peer: PeerIx, now: Moment) -> Option<OpenLink> {
+        let age = now.saturating_sub(self.link.opened_at()?);
+        Some(OpenLink { peer, age, queued_bytes: self.outbox_bytes() })
+    }
+
+    /// Whether enough time has passed since the last failure.
+    pub(super) fn may_dial(&self, now: Moment) -> bool {
+        self.link.may_dial(now)
+    }
+
+    pub(super) fn is_generation(&self, generation: u64) -> bool {
+        self.link.is_current(generation)
+    }
+
+    /// Prepares a new link. Returns the generation, progress state and frame receiver for its task.
+    pub(super) fn dial(&mut self, now: Moment) -> (u64, Rc<LinkActivity>, mpsc::UnboundedReceiver<Bytes>) {
+        let (frames, receiver) = mpsc::unbounded_channel();
+        self.frames = Some(frames);
+        self.activity = Rc::default();
+        self.queued_frame_bytes = 0;
+        (self.link.dial(now), self.activity.clone(), receiver)
+    }
+
+    /// Marks the link as open and sends queued calls. Returns false if `generation` is stale.
+    pub(super) fn opened(&mut self, generation: u64, clock: (u64, Moment), now: Moment) -> bool {
+        let current = self.is_generation(generation);
+        if current {
+            self.link.opened(clock, now);
+            self.queued_frame_bytes =
+                self.queued_frame_bytes.saturating_sub(self.queued.iter().map(|(_, call)| call.bytes() as u64).sum());
+            for (id, call) in std::mem::take(&mut self.queued) {
+                let begins_until = self.send_call(id, &call, now);
+                if let Some(pending) = self.calls.get_mut(&id) {
+                    pending.begins_until = begins_until;
+                }
+            }
+        }
+        current
+    }
+
+    /// Records incoming traffic. Returns false if `generation` is stale.
+    pub(super) fn heard(&mut self, generation: u64) -> bool {
+        self.update_activity();
+        self.is_generation(generation)
+    }
+
+    fn update_activity(&mut self) {
+        self.link.record_activity(self.activity.alive_at());
+    }
+
+    fn send(&mut self, frame: Bytes) {
+        if let Some(frames) = &self.frames {
+            self.queued_frame_bytes += frame.len() as u64;
+            // If the task has ended, its `LinkDown` will fail the outstanding work.
+            let _ = frames.send(frame);
+        }
+    }
+
+    /// Sends a call and returns the deadline for the peer to start it.
+    fn send_call(&mut self, id: u64, call: &Call, now: Moment) -> Moment {
+        let begins_until = call.begins_until(begins_until(now, self.unwritten_bytes() + call.bytes() as u64));
+        self.send(call.frame(id, self.link.their_ms(begins_until)));
+        begins_until
+    }
+
+    fn unwritten_bytes(&self) -> u64 {
+        self.queued_frame_bytes.saturating_sub(self.activity.written())
+    }
+
+    /// Fails the calls that an unresponsive peer may no longer start, so that callers can retry elsewhere. New calls
+    /// are refused until it responds. Entries stay queued, so a slow peer loses none.
+    fn fail_expired_calls(&mut self, now: Moment) {
+        for (_, pending) in self.calls.extract_if(.., |_, pending| pending.begins_until <= now) {
+            let _ = pending.answer.send(Err(LinkError::Broken { within: Duration::ZERO }));
+        }
+    }
+
+    /// Closes the link, fails pending calls and returns the unacknowledged records.
+    pub(super) fn close(&mut self, now: Moment) -> Lost {
+        let was_open = self.is_open();
+        self.link.close(now);
+        self.frames = None;
+        for pending in std::mem::take(&mut self.calls).into_values() {
+            // If the link never opened, the call was not sent.
+            let broken = LinkError::Broken { within: pending.begins_until.saturating_sub(now) };
+            let _ = pending.answer.send(Err(if was_open { broken } else { LinkError::Unreachable }));
+        }
+        self.unacknowledged = 0;
+        self.queued.clear();
+        self.drained.clear();
+        let lost = self.outbox.lose_all();
+        self.take_diverged().iter().for_each(|partition| self.mark_diverged(partition));
+        lost
+    }
+
+    /// The records posted from now on belong to one batch.
+    pub(super) fn begin_batch(&mut self) {
+        self.outbox.begin_batch();
+    }
+
+    pub(super) fn post(&mut self, record: &[u8], posted: Posted, now: Moment) -> bool {
+        self.note_start(now);
+        if self.outbox.would_overflow(record) {
+            self.flush_now();
+        }
+        let taken = self.outbox.post(record, posted);
+        if self.outbox.should_flush() {
+            // Split large batches to bound the frame size.
+            self.flush_now();
+        }
+        taken
+    }
+
+    pub(super) fn mark_diverged(&mut self, partition: Partition) {
+        self.outbox.mark_diverged(partition);
+        self.missed.insert(partition);
+    }
+
+    pub(super) fn take_diverged(&mut self) -> PartitionSet {
+        self.outbox.take_diverged()
+    }
+
+    /// Starts the silence timer if the link was idle.
+    fn note_start(&mut self, now: Moment) {
+        if !self.is_waiting() {
+            self.link.awaits(now);
+        }
+    }
+
+    /// Sends the open frame, unless enough frames are in flight to keep buffering.
+    pub(super) fn flush(&mut self) {
+        let frames_max = if self.outbox.is_awaited() { AWAITED_FRAMES_MAX } else { FRAMES_MAX };
+        if self.unacknowledged < frames_max || self.outbox.should_flush() {
+            self.flush_now();
+        }
+    }
+
+    fn flush_now(&mut self) {
+        if self.is_linked()
+            && let Some(frame) = self.outbox.seal(frame::replicate)
+        {
+            self.unacknowledged += 1;
+            self.send(frame);
+        }
+    }
+
+    pub(super) fn acknowledged(
+        &mut self,
+        sequence: u64,
+        newer: &[(u32, Version)],
+        refused: &[(u32, Refusal)],
+    ) -> Vec<(Ticket, Verdict)> {
+        let posted = self.outbox.acknowledged(sequence);
+        self.unacknowledged = self.unacknowledged.saturating_sub(usize::from(!posted.is_empty()));
+        let divergent = newer.iter().map(|(n, _)| *n).chain(refused.iter().map(|(n, _)| *n));
+        for posted in divergent.filter_map(|n| posted.get(n as usize)) {
+            // The replica and the coordinator disagree on this key.
+            self.outbox.mark_diverged(posted.partition);
+        }
+        for posted in refused.iter().filter_map(|(n, _)| posted.get(*n as usize)) {
+            self.missed.insert(posted.partition);
+        }
+        for (sequence, sender) in std::mem::take(&mut self.drained) {
+            if self.outbox.is_acknowledged_to(sequence) {
+                let _ = sender.send(());
+            } else if !sender.is_closed() {
+                self.drained.push((sequence, sender));
+            }
+        }
+        let newer: BTreeMap<u32, Version> = newer.iter().copied().collect();
+        let refused: BTreeMap<u32, Refusal> = refused.iter().copied().collect();
+        let verdict = |n: u32| match (refused.get(&n), newer.get(&n)) {
+            (Some(Refusal::Route), _) => Verdict::RouteMismatch,
+            (Some(Refusal::FarFuture | Refusal::Lease | Refusal::Disk), _) => Verdict::Lost,
+            (None, Some(version)) => Verdict::Newer(*version),
+            (None, None) => Verdict::Merged,
+        };
+        (0u32..).zip(posted).filter_map(|(n, posted)| posted.ticket.map(|ticket| (ticket, verdict(n)))).collect()
+    }
+
+    /// Sends a call.
+    pub(super) fn call(
+        &mut self,
+        call: &Call,
+        now: Moment,
+    ) -> Result<oneshot::Receiver<Result<Bytes, LinkError>>, LinkError> {
+        self.update_activity();
+        if self.link.is_stalled() || !self.is_linked() {
+            return Err(LinkError::Unreachable);
+        }
+        if self.calls.len() >= CALLS_MAX || self.unwritten_bytes() > LINK_BYTES_MAX {
+            return Err(LinkError::Busy);
+        }
+        self.note_start(now);
+        let id = self.next_call;
+        self.next_call += 1;
+        let (answer, receiver) = oneshot::channel();
+        let begins_until = if self.is_open() {
+            self.send_call(id, call, now)
+        } else {
+            self.queued_frame_bytes += call.bytes() as u64;
+            self.queued.push((id, call.clone()));
+            Moment::ZERO
+        };
+        self.calls.insert(id, PendingCall { answer, begins_until });
+        Ok(receiver)
+    }
+
+    pub(super) fn answered(&mut self, id: u64, payload: Bytes) {
+        if let Some(pending) = self.calls.remove(&id) {
+            // The caller may have run into its deadline.
+            let _ = pending.answer.send(Ok(payload));
+        }
+    }
+
+    /// Whether something is outstanding on the link.
+    pub(super) fn is_waiting(&self) -> bool {
+        self.link.is_stalled()
+            || !self.calls.is_empty()
+            || self.outbox.is_waiting()
+            || self.is_linked() && !self.is_open()
+    }
+
+    /// Discounts a local pause from the peer's silence.
+    pub(super) fn discount_pause(&mut self, now: Moment) {
+        self.update_activity();
+        self.link.resume_after_pause(now);
+    }
+
+    /// Checks for an unresponsive peer, and sends a ping or fails calls as needed.
+    pub(super) fn check(&mut self, now: Moment) -> LinkHealth {
+        // A peer with a slow disk acknowledges late. Buffered writes must not stay unreplicated that long.
+        self.flush_now();
+        self.update_activity();
+        let finding = self.link.check(self.is_waiting(), now);
+        match finding {
+            // ID 0 has no waiter. The reply only shows that the peer is alive.
+            LinkHealth::Quiet => self.send(Call::ask(&Ask::Ping).frame(0, 0)),
+            LinkHealth::Silent | LinkHealth::Stalled => self.fail_expired_calls(now),
+            LinkHealth::Fine | LinkHealth::Lost => {}
+        }
+        finding
+    }
+
+    /// Completes once everything posted so far is acknowledged; fails if the link breaks before.
+    pub(super) fn drained(&mut self) -> oneshot::Receiver<()> {
+        self.flush_now();
+        let (sender, receiver) = oneshot::channel();
+        let sequence = self.outbox.last_sealed();
+        if self.outbox.is_acknowledged_to(sequence) {
+            let _ = sender.send(());
+        } else {
+            self.drained.push((sequence, sender));
+        }
+        receiver
+    }
+
+    pub(super) fn outbox_bytes(&self) -> usize {
+        self.outbox.bytes()
+    }
+
+    pub(super) fn calls(&self) -> usize {
+        self.calls.len()
+    }
+}
+
+/// Waits until `enough` members of every route have drained, or until `deadline`. Each of `waits` yields one drained
+/// peer. Returns the lowest count across `routes`.
+pub(super) async fn count_drained(
+    routes: Vec<Vec<PeerIx>>,
+    waits: Vec<impl Future<Output = Option<PeerIx>>>,
+    enough: usize,
+    deadline: Instant,
+) -> usize {
+    let mut done: Vec<PeerIx> = Vec::new();
+    let count = |done: &[PeerIx]| {
+        routes.iter().map(|route| route.iter().filter(|peer| done.contains(peer)).count()).min().unwrap_or(0)
+    };
+    let mut waits: FuturesUnordered<_> = waits.into_iter().collect();
+    while count(&done) < enough {
+        match tokio::time::timeout_at(deadline, waits.next()).await {
+            Ok(Some(drained)) => done.extend(drained),
+            Ok(None) | Err(_) => break,
+        }
+    }
+    count(&done)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::limits::OUTBOX_BYTES_MAX;
+    use crate::base::limits::{CALL_BEGINS_MAX, LINK_SILENCE_MAX};
+
+    fn open() -> PeerChannel {
+        let mut channel = PeerChannel::new(OUTBOX_BYTES_MAX);
+        let (generation, ..) = channel.dial(Moment::ZERO);
+        assert!(channel.opened(generation, (0, Moment::ZERO), Moment::ZERO));
+        channel
+    }
+
+    fn call(channel: &mut PeerChannel, now: Moment) -> oneshot::Receiver<Result<Bytes, LinkError>> {
+        channel.call(&Call::ask(&Ask::Ping), now).expect("the link is open and has room")
+    }
+
+    #[test]
+    fn call_to_silent_peer_fails_after_start_deadline() {
+        let mut channel = open();
+        let (begun, tick) = (Moment::from_millis(50), Duration::from_millis(1));
+        let mut early = call(&mut channel, Moment::ZERO);
+        let mut late = call(&mut channel, begun);
+        assert_eq!(channel.check(LINK_SILENCE_MAX + tick), LinkHealth::Silent);
+        let expected = Ok(Err(LinkError::Broken { within: Duration::ZERO }));
+        assert_eq!(early.try_recv(), expected, "200 ms are over");
+        assert!(late.try_recv().is_err(), "the peer may begin with it still");
+        assert_eq!(channel.call(&Call::ask(&Ask::Ping), LINK_SILENCE_MAX + tick).err(), Some(LinkError::Unreachable));
+        assert_eq!(channel.check(begun + CALL_BEGINS_MAX), LinkHealth::Stalled);
+        assert_eq!(late.try_recv(), expected);
+    }
+
+    #[test]
+    fn records_without_waiters_are_batched() {
+        let mut channel = open();
+        let post = |channel: &mut PeerChannel, ticket| {
+            channel.begin_batch();
+            assert!(channel.post(b"record", Posted { partition: Partition(1), ticket }, Moment::ZERO));
+            channel.flush();
+            channel.outbox.last_sealed()
+        };
+        assert_eq!([post(&mut channel, None), post(&mut channel, None)], [1, 1], "the second waits for the first");
+        assert_eq!(post(&mut channel, Some(Ticket { tally: 1, op: 0 })), 2, "and leaves with one that is waited for");
+        assert_eq!(post(&mut channel, None), 2);
+        channel.acknowledged(1, &[], &[]);
+        channel.acknowledged(2, &[], &[]);
+        channel.flush();
+        assert_eq!([channel.outbox.last_sealed(), post(&mut channel, None)], [3, 3]);
+        channel.check(Moment::ZERO);
+        assert_eq!(channel.outbox.last_sealed(), 4, "not for long");
+    }
+
+    #[test]
+    fn closed_link_reports_remaining_start_time() {
+        let mut channel = open();
+        let mut answer = call(&mut channel, Moment::ZERO);
+        channel.close(Moment::from_millis(30));
+        let within = CALL_BEGINS_MAX - Duration::from_millis(30);
+        assert_eq!(answer.try_recv(), Ok(Err(LinkError::Broken { within })));
+    }
+
+    #[test]
+    fn a_link_with_too_many_unsent_bytes_takes_no_further_call() {
+        let mut channel = PeerChannel::new(OUTBOX_BYTES_MAX);
+        channel.dial(Moment::ZERO);
+        channel.queued_frame_bytes = LINK_BYTES_MAX;
+        drop(call(&mut channel, Moment::ZERO));
+        assert_eq!(channel.call(&Call::ask(&Ask::Ping), Moment::ZERO).err(), Some(LinkError::Busy));
+    }
+}

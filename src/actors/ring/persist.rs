@@ -1,0 +1,50 @@
+//! Persists the membership, so that a restarted node can rejoin without its seeds.
+
+use actix::prelude::*;
+
+use super::{RingActor, exchange};
+use crate::actors::runtime::identity::Identity;
+use crate::cluster::membership::Membership;
+use crate::disk::Disk;
+use crate::protocol::journal::NodeRecord;
+use crate::protocol::native::encode_payload;
+
+/// Persists the current and all later memberships to this disk.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct PersistTo(pub Disk);
+
+/// Encodes the node record of a data directory.
+pub fn record(identity: &Identity, membership: &Membership) -> Vec<u8> {
+    encode_payload(&NodeRecord {
+        id: identity.node.to_string(),
+        cluster: identity.cluster.to_string(),
+        membership: exchange::encode(membership),
+    })
+}
+
+/// Decodes and validates the membership of a [`record`].
+///
+/// # Errors
+/// Returns the reason why it is invalid.
+pub fn read_membership(bytes: &[u8]) -> Result<Membership, String> {
+    let membership = exchange::decode(bytes)?;
+    membership.validate().map(|()| membership).map_err(|refused| refused.to_string())
+}
+
+impl RingActor {
+    pub(super) fn persist(&self) {
+        if let Some(disk) = &self.disk {
+            disk.save_node_record(record(&self.config.identity, &self.membership));
+        }
+    }
+}
+
+impl Handler<PersistTo> for RingActor {
+    type Result = ();
+
+    fn handle(&mut self, PersistTo(disk): PersistTo, _: &mut Self::Context) {
+        self.disk = Some(disk);
+        self.persist();
+    }
+}

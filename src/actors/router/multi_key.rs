@@ -1,0 +1,351 @@
+//! Commands whose result depends on multiple keys. If all keys are in one partition, the command runs as one atomic
+//! batch. Otherwise its operations run in sequence, without isolation.
+
+use std::ops::Range;
+use std::rc::Rc;
+
+use bytes::Bytes;
+
+use crate::base::error::{Kind, RequestError};
+use crate::base::full_value::FullValue;
+use crate::base::op::{BitOp, Expiry, ExpiryTime, Op, OpKind, RenameStep, SetReply, When};
+use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
+use crate::protocol::request::MultiKeyCommand;
+use crate::protocol::resp::encode::ReplyBuf;
+use crate::storage::combine;
+
+use super::gather::{execute, failed, partial_failure};
+use super::{Ops, RequestOptions, RouterContext, forward, lcs};
+
+const NO_SUCH_KEY: &str = "ERR no such key";
+/// Maximum attempts to rename a key that is being modified concurrently.
+const RENAMES_MAX: usize = 8;
+const STILL_CHANGING: RequestError<'_> =
+    Kind::NoQuorum.maybe_applied("the key kept changing during the rename and exists under both names");
+const CONCURRENT_SET: RequestError<'_> =
+    Kind::NoQuorum.maybe_applied("another client set some of the keys meanwhile, the others are set");
+
+/// Executes `MSETNX` across partitions: checks that all keys are absent, then sets them.
+pub(super) async fn set_all_cross_partition(
+    router: &Rc<RouterContext>,
+    sets: Vec<Op>,
+    options: RequestOptions,
+    out: &mut ReplyBuf,
+) {
+    let checks = sets.iter().map(|op| Op::new(op.key.clone(), OpKind::Absent { skip: 0 })).collect();
+    let found = execute(router, checks, options, 0).await;
+    if let Some(n) = failed(&found, 0..found.replies()) {
+        return out.append(&found, n..n + 1);
+    }
+    if (0..found.replies()).any(|n| found.kind(n) == Some(ReplyKind::Int(0))) {
+        return out.reply(ReplyRef::Int(0));
+    }
+    let count = sets.len();
+    let done = execute(router, sets, options, 0).await;
+    let set = (0..count).filter(|n| done.kind(*n) == Some(ReplyKind::Int(1))).count();
+    match failed(&done, 0..count) {
+        Some(n) if set > 0 => partial_failure(&done, n, out),
+        Some(n) => out.append(&done, n..n + 1),
+        // Another client set some of the keys after the check.
+        None if set > 0 && set < count => out.reply(ReplyRef::Error(CONCURRENT_SET.into())),
+        None => out.reply(ReplyRef::Int(i64::from(set == count))),
+    }
+}
+
+/// Returns the transaction steps for `MSETNX`: one absence check per key, then the writes. A failed check skips all
+/// remaining steps.
+pub(super) fn set_all_steps(sets: Vec<Op>) -> Vec<Op> {
+    let rest = |n: usize| u32::try_from(2 * sets.len() - n - 1).expect("arguments are bounded");
+    let conditions = sets.iter().enumerate().map(|(n, set)| Op::new(set.key.clone(), OpKind::Absent { skip: rest(n) }));
+    let mut steps: Vec<Op> = conditions.collect();
+    let act = OpKind::Set { expiry: Expiry::Clear, when: When::Always, answer: SetReply::Done, flags: 0 };
+    steps.extend(sets.into_iter().map(|set| Op { act, ..set }));
+    steps
+}
+
+/// Builds the `MSETNX` reply from the results of [`set_all_steps`] in `range`.
+pub(super) fn set_all_reply(replies: &ReplyBuf, mut range: Range<usize>, out: &mut ReplyBuf) {
+    let sets = range.start + range.len() / 2..range.end;
+    if !append_if_failed(replies, range.clone(), sets, out) {
+        let is_absent = |n| replies.kind(n) != Some(ReplyKind::Int(0));
+        out.reply(ReplyRef::Int(i64::from(range.all(is_absent))));
+    }
+}
+
+/// Executes operations on one partition as an atomic batch.
+async fn execute_atomic(router: &Rc<RouterContext>, ops: Vec<Op>, options: RequestOptions) -> ReplyBuf {
+    forward::execute(router, Ops { ops, atomic: true, ..Ops::default() }, options).await
+}
+
+/// Returns the transaction steps for a single-partition command. A step whose condition fails skips the remaining
+/// steps.
+pub(super) fn steps(command: &MultiKeyCommand) -> Vec<Op> {
+    let op = |key: &Bytes, act| Op::new(key.clone(), act);
+    let load = |skip| OpKind::Renaming(RenameStep::Load { skip });
+    let unload = || OpKind::Renaming(RenameStep::Unload { skip: 1 });
+    match command {
+        MultiKeyCommand::Copy { from, to, replace: true } => {
+            vec![op(from, OpKind::Load { skip: 1 }), op(to, OpKind::Unload { skip: 0 })]
+        }
+        MultiKeyCommand::Copy { from, to, replace: false } => {
+            vec![
+                op(from, OpKind::Load { skip: 2 }),
+                op(to, OpKind::Absent { skip: 1 }),
+                op(to, OpKind::Unload { skip: 0 }),
+            ]
+        }
+        MultiKeyCommand::Rename { from, to, .. } if from == to => vec![op(from, load(0))],
+        MultiKeyCommand::Rename { from, to, if_absent: false } => {
+            vec![op(from, load(2)), op(to, unload()), op(from, OpKind::Renaming(RenameStep::Delete))]
+        }
+        MultiKeyCommand::Rename { from, to, if_absent: true } => vec![
+            op(from, load(3)),
+            op(to, OpKind::Absent { skip: 2 }),
+            op(to, unload()),
+            op(from, OpKind::Renaming(RenameStep::Delete)),
+        ],
+        MultiKeyCommand::BitOp { how, to, from } => {
+            let fold = |key| op(key, OpKind::Fold(*how));
+            from.iter().map(fold).chain([op(to, OpKind::Unload { skip: 0 })]).collect()
+        }
+        MultiKeyCommand::Lcs { keys, .. } => keys.iter().map(|key| op(key, OpKind::Get)).collect(),
+    }
+}
+
+/// Builds a command's reply from the results of its [`steps`] in `range`.
+pub(super) fn reply(replies: &ReplyBuf, range: Range<usize>, command: &MultiKeyCommand, out: &mut ReplyBuf) {
+    let is = |n: usize, int| replies.kind(range.start + n) == Some(ReplyKind::Int(int));
+    // The steps that write come last.
+    let writes = match command {
+        MultiKeyCommand::Rename { from, to, .. } if from == to => 0,
+        MultiKeyCommand::Rename { .. } => 2,
+        MultiKeyCommand::Copy { .. } | MultiKeyCommand::BitOp { .. } => 1,
+        MultiKeyCommand::Lcs { .. } => 0,
+    };
+    if append_if_failed(replies, range.clone(), range.end - writes..range.end, out) {
+        return;
+    }
+    let answer = match command {
+        MultiKeyCommand::Copy { .. } => ReplyRef::Int(i64::from(!is(0, 0) && !is(range.len() - 2, 0))),
+        MultiKeyCommand::Rename { .. } if is(0, 0) => ReplyRef::Error(NO_SUCH_KEY.into()),
+        MultiKeyCommand::Rename { from, to, if_absent: true } => ReplyRef::Int(i64::from(from != to && !is(1, 0))),
+        MultiKeyCommand::Rename { if_absent: false, .. } => ReplyRef::Ok,
+        MultiKeyCommand::BitOp { .. } => return out.append(replies, range.end - 1..range.end),
+        MultiKeyCommand::Lcs { .. } => unreachable!("LCS is handled separately, see `lcs`"),
+    };
+    out.reply(answer);
+}
+
+/// Executes a cross-partition command as a sequence of operations.
+pub(super) async fn execute_cross_partition(
+    router: &Rc<RouterContext>,
+    command: MultiKeyCommand,
+    options: RequestOptions,
+    out: &mut ReplyBuf,
+) {
+    let done = match command {
+        MultiKeyCommand::Copy { from, to, replace } => copy(router, from, (to, replace), options).await,
+        MultiKeyCommand::Rename { from, to, if_absent } => rename(router, from, (to, if_absent), options).await,
+        MultiKeyCommand::BitOp { how, to, from } => bit_op(router, how, (to, from), options).await,
+        MultiKeyCommand::Lcs { keys, ask } => {
+            let reads = keys.into_iter().map(|key| Op::new(key, OpKind::Get)).collect();
+            let replies = execute(router, reads, options, 0).await;
+            return lcs::reply(router, &replies, 0..replies.replies(), ask, options, out).await;
+        }
+    };
+    match done {
+        Ok(reply) => out.reply(reply),
+        Err(error) => out.append_all(error),
+    }
+}
+
+/// A command's reply, or the encoded error of one of its operations.
+type CommandResult = Result<ReplyRef<'static>, ReplyBuf>;
+
+async fn copy(
+    router: &Rc<RouterContext>,
+    from: Bytes,
+    (to, replace): (Bytes, bool),
+    options: RequestOptions,
+) -> CommandResult {
+    let Some(whole) = fetch(router, from, options).await? else { return Ok(ReplyRef::Int(0)) };
+    let when = if replace { When::Always } else { When::Absent };
+    Ok(ReplyRef::Int(i64::from(put(router, to, whole, (when, SetReply::Copied), options).await?)))
+}
+
+/// Copies the value, then deletes the source if it is unchanged, and retries otherwise. The value always exists under
+/// at least one of the two keys.
+async fn rename(
+    router: &Rc<RouterContext>,
+    from: Bytes,
+    (to, if_absent): (Bytes, bool),
+    options: RequestOptions,
+) -> CommandResult {
+    let mut when = if if_absent { When::Absent } else { When::Always };
+    let done = if if_absent { ReplyRef::Int(1) } else { ReplyRef::Ok };
+    for attempt in 0..RENAMES_MAX {
+        let whole = match fetch(router, from.clone(), options).await {
+            Ok(Some(whole)) => whole,
+            Ok(None) if attempt == 0 => return Ok(ReplyRef::Error(NO_SUCH_KEY.into())),
+            // The source was deleted after it was copied.
+            Ok(None) => return Ok(done),
+            Err(error) if attempt == 0 => return Err(error),
+            Err(error) => return Err(partial_error(&error, options)),
+        };
+        let since = whole.seen;
+        match put(router, to.clone(), whole, (when, SetReply::Moved), options).await {
+            Ok(true) => when = When::Always,
+            Ok(false) => return Ok(ReplyRef::Int(0)),
+            Err(error) if attempt == 0 => return Err(error),
+            Err(error) => return Err(partial_error(&error, options)),
+        }
+        let depart = OpKind::Renaming(RenameStep::Depart);
+        let delete = vec![Op::new(from.clone(), OpKind::Unchanged { since }), Op::new(from.clone(), depart)];
+        let replies = execute_atomic(router, delete, options).await;
+        if failed(&replies, 0..2).is_some() {
+            return Err(partial_error(&replies, options));
+        }
+        if replies.kind(0) != Some(ReplyKind::Int(0)) {
+            return Ok(done);
+        }
+    }
+    Ok(ReplyRef::Error(STILL_CHANGING.into()))
+}
+
+async fn bit_op(
+    router: &Rc<RouterContext>,
+    how: BitOp,
+    (to, from): (Bytes, Vec<Bytes>),
+    options: RequestOptions,
+) -> CommandResult {
+    let mut accumulator = None;
+    // Read the keys in sequence, so that only two values are in memory at a time.
+    for key in from {
+        let replies = execute(router, vec![Op::new(key, OpKind::Get)], options, 0).await;
+        if replies.kind(0) == Some(ReplyKind::Error) {
+            return Err(replies);
+        }
+        accumulator = Some(combine(how, accumulator, &lcs::bulk(&replies, 0).unwrap_or_default()));
+    }
+    let result = Bytes::from(accumulator.unwrap_or_default());
+    let len = i64::try_from(result.len()).expect("values are bounded");
+    let act = OpKind::Set { expiry: Expiry::Clear, when: When::Always, answer: SetReply::Done, flags: 0 };
+    let write = if result.is_empty() { Op::new(to, OpKind::Delete) } else { Op { key: to, act, value: result } };
+    let replies = execute(router, vec![write], options, 0).await;
+    if replies.kind(0) == Some(ReplyKind::Error) { Err(replies) } else { Ok(ReplyRef::Int(len)) }
+}
+
+/// Reads a value with its metadata.
+async fn fetch(router: &Rc<RouterContext>, key: Bytes, options: RequestOptions) -> Result<Option<FullValue>, ReplyBuf> {
+    let replies = execute(router, vec![Op::new(key, OpKind::Whole)], options, 0).await;
+    if replies.kind(0) == Some(ReplyKind::Error) {
+        return Err(replies);
+    }
+    Ok(lcs::bulk(&replies, 0).and_then(|bytes| FullValue::from_bytes(&bytes)))
+}
+
+/// Writes a value with its metadata. Returns true if it was stored.
+async fn put(
+    router: &Rc<RouterContext>,
+    key: Bytes,
+    whole: FullValue,
+    (when, answer): (When, SetReply),
+    options: RequestOptions,
+) -> Result<bool, ReplyBuf> {
+    let at = |deadline| ExpiryTime::At(i64::try_from(deadline).unwrap_or(i64::MAX));
+    let expiry = whole.deadline.map_or(Expiry::Clear, |deadline| Expiry::Until(at(deadline)));
+    let act = OpKind::Set { expiry, when, answer, flags: whole.flags };
+    let replies = execute(router, vec![Op { key, act, value: whole.value }], options, 0).await;
+    if replies.kind(0) == Some(ReplyKind::Error) {
+        return Err(replies);
+    }
+    Ok(replies.kind(0) == Some(ReplyKind::Int(1)))
+}
+
+/// Builds the error reply for a partially applied command.
+fn partial_error(replies: &ReplyBuf, options: RequestOptions) -> ReplyBuf {
+    let mut out = ReplyBuf::new(options.wire);
+    partial_failure(replies, failed(replies, 0..replies.replies()).unwrap_or(0), &mut out);
+    out
+}
+
+/// If a step failed, appends an error and returns true. The error reports partial application if any write succeeded.
+fn append_if_failed(replies: &ReplyBuf, range: Range<usize>, mut writes: Range<usize>, out: &mut ReplyBuf) -> bool {
+    let Some(n) = failed(replies, range) else { return false };
+    // Skipped steps return null.
+    if writes.any(|n| matches!(replies.kind(n), Some(ReplyKind::Value | ReplyKind::Int(_)))) {
+        partial_failure(replies, n, out);
+    } else {
+        out.append(replies, n..n + 1);
+    }
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::reply::Wire;
+    use bytes::Buf;
+
+    fn text(mut out: ReplyBuf) -> String {
+        String::from_utf8(out.copy_to_bytes(out.remaining()).to_vec()).expect("replies are text")
+    }
+
+    fn replies(parts: &[ReplyRef<'_>]) -> ReplyBuf {
+        let mut replies = ReplyBuf::new(Wire::Resp2);
+        parts.iter().for_each(|part| replies.reply(part.clone()));
+        replies
+    }
+
+    fn answered(command: &MultiKeyCommand, parts: &[ReplyRef<'_>]) -> String {
+        assert_eq!(steps(command).len(), parts.len());
+        let mut out = ReplyBuf::new(Wire::Resp2);
+        reply(&replies(parts), 0..parts.len(), command, &mut out);
+        text(out)
+    }
+
+    #[test]
+    fn replies_reflect_skipped_and_failed_steps() {
+        let (go, stop, over, done) = (ReplyRef::Int(1), ReplyRef::Int(0), ReplyRef::Null, ReplyRef::Int(5));
+        let full = || ReplyRef::Error("OOM full".into());
+        let copy = |replace| MultiKeyCommand::Copy { from: "a".into(), to: "b".into(), replace };
+        let rename =
+            |to: &'static str, if_absent| MultiKeyCommand::Rename { from: "a".into(), to: to.into(), if_absent };
+        for (command, parts, expected) in [
+            (copy(true), vec![go.clone(), done.clone()], ":1\r\n"),
+            (copy(true), vec![stop.clone(), over.clone()], ":0\r\n"),
+            (copy(true), vec![go.clone(), full()], "-OOM full\r\n"),
+            (copy(false), vec![go.clone(), go.clone(), done.clone()], ":1\r\n"),
+            (copy(false), vec![go.clone(), stop.clone(), over.clone()], ":0\r\n"),
+            (copy(false), vec![stop.clone(), over.clone(), over.clone()], ":0\r\n"),
+            (rename("b", false), vec![go.clone(), done.clone(), go.clone()], "+OK\r\n"),
+            (rename("b", false), vec![stop.clone(), over.clone(), over.clone()], "-ERR no such key\r\n"),
+            (rename("b", false), vec![go.clone(), full(), over.clone()], "-OOM full\r\n"),
+            (rename("b", true), vec![go.clone(), go.clone(), done.clone(), go.clone()], ":1\r\n"),
+            (rename("b", true), vec![go.clone(), stop.clone(), over.clone(), over.clone()], ":0\r\n"),
+            (rename("b", true), vec![stop.clone(), over.clone(), over.clone(), over], "-ERR no such key\r\n"),
+            (rename("a", false), vec![go.clone()], "+OK\r\n"),
+            (rename("a", true), vec![go.clone()], ":0\r\n"),
+            (rename("a", true), vec![stop], "-ERR no such key\r\n"),
+        ] {
+            assert_eq!(answered(&command, &parts), expected, "{command:?} {parts:?}");
+        }
+        let in_part = answered(&rename("b", false), &[go, done, ReplyRef::Error("NOQUORUM x".into())]);
+        assert!(in_part.starts_with("-NOQUORUM done for some") && in_part.ends_with("applied: unknown\r\n"));
+    }
+
+    #[test]
+    fn msetnx_reports_partial_oom_as_unknown() {
+        let (absent, present, set) = (ReplyRef::Int(1), ReplyRef::Int(0), ReplyRef::Ok);
+        let full = || ReplyRef::Error("OOM full".into());
+        let answer = |parts: [ReplyRef<'_>; 4]| {
+            let mut out = ReplyBuf::new(Wire::Resp2);
+            set_all_reply(&replies(&parts), 0..4, &mut out);
+            text(out)
+        };
+        assert_eq!(answer([absent.clone(), absent.clone(), set.clone(), set.clone()]), ":1\r\n");
+        assert_eq!(answer([absent.clone(), present, ReplyRef::Null, ReplyRef::Null]), ":0\r\n");
+        assert_eq!(answer([absent.clone(), absent.clone(), full(), full()]), "-OOM full\r\n");
+        assert!(answer([absent.clone(), absent, set, full()]).ends_with("applied: unknown\r\n"));
+    }
+}

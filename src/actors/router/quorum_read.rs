@@ -1,0 +1,417 @@
+//! Quorum reads: the first phase of every operation at `quorum` or `all` that depends on the current value.
+//!
+//! The coordinator reads each key from enough replicas and acquires leases on the keys that it will modify. It then
+//! merges newer entries, repairs stale replicas and identifies requests that were already executed. The rules are in
+//! `storage::lease` and `cluster::quorum_read`.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+
+use crate::actors::replication::{CallPeer, LinkError, Outgoing, Push};
+use crate::actors::store::{Ballot, Held, KeyQuery, Merge, QuorumRead, Record};
+use crate::base::counters::Counter;
+use crate::base::entry::{Body, Entry};
+use crate::base::error::{BUSY, Kind, RequestError};
+use crate::base::hlc::{UnixMs, Version};
+use crate::base::id::RequestId;
+use crate::base::level::Level;
+use crate::base::limits::REQUEST_TIMEOUT;
+use crate::base::outcome::Outcome;
+use crate::base::reply::{self, ReplyKind};
+use crate::base::slot::Partition;
+use crate::cluster::quorum_read::{KeyRead, Verdict};
+use crate::cluster::tally::Progress;
+use crate::cluster::view::{PeerIx, Route, View};
+use crate::protocol::native::frame::{self, Call};
+use crate::protocol::native::{
+    Answer, Ask, CachedReply, Holding, Key, Message as Native, QuorumReadKey as KeyAsked, QuorumWriteMeta, RecordRef,
+    Refusal,
+};
+
+use super::{NO_QUORUM_BEFORE, Router, RouterContext, STOPPING};
+
+/// Keys that one [`Refill`] fetches.
+const REFILL_KEYS_MAX: usize = 256;
+const NO_DISK: RequestError<'_> =
+    Kind::NoQuorum.not_applied("the disk of this node has failed: cannot store replicated entries");
+const FAR_FUTURE: RequestError<'_> = Kind::NoQuorum.not_applied("a replica holds a version from the far future");
+const IN_DOUBT: &[u8] = b"-TIMEOUT an earlier attempt started and may have been superseded, applied: unknown\r\n";
+
+/// The parameters of a quorum read for one key.
+#[derive(Debug, Default)]
+pub(super) struct ReadRequest {
+    /// Whether to acquire a lease, because a write will depend on the result.
+    pub(super) lease: bool,
+    /// Requests on this key that may already have been executed.
+    pub(super) requests: Vec<RequestId>,
+    /// For a retry, the start of the first attempt in Unix milliseconds.
+    pub(super) begun_ms: Option<UnixMs>,
+}
+
+/// The result of a quorum read.
+#[derive(Debug, Default)]
+pub(super) struct QuorumReadResult {
+    /// The ballot under which the leases were granted.
+    pub(super) ballot: Version,
+    /// Per key, the newest version; enough replicas hold it now.
+    pub(super) newest: BTreeMap<Bytes, Version>,
+    /// Replies for requests that were, or may have been, executed already.
+    pub(super) resolved: BTreeMap<RequestId, Outcome>,
+}
+
+/// The reason a quorum read failed.
+#[derive(Debug)]
+pub(super) enum QuorumError {
+    /// A transient conflict: another coordinator holds a lease with this ballot, or cluster views differ.
+    Conflict(Version),
+    /// Too few replicas responded, although enough appear to be up.
+    NoResponse,
+    /// An error for the client.
+    Rejected(RequestError<'static>),
+}
+
+impl QuorumError {
+    /// Returns the version that the next ballot must exceed.
+    pub(super) fn above(&self) -> Version {
+        if let Self::Conflict(theirs) = self { *theirs } else { Version::ZERO }
+    }
+}
+
+impl From<actix::MailboxError> for QuorumError {
+    fn from(_: actix::MailboxError) -> Self {
+        Self::Rejected(STOPPING)
+    }
+}
+
+/// One key and the responses received for it.
+struct KeyState {
+    key: Bytes,
+    query: ReadRequest,
+    subject: KeyRead,
+    /// The GC watermark of the key's partition.
+    gc_watermark: Version,
+}
+
+impl KeyState {
+    fn route<'v>(&self, view: &'v View) -> &'v Route {
+        view.route(Partition::of(&self.key))
+    }
+
+    fn counted(&self, view: &View, ballot: Version) -> Option<QuorumWriteMeta> {
+        let route = self.route(view).mark;
+        // Responses do not include the base version of the newest entry.
+        self.query.lease.then_some(QuorumWriteMeta { route, base: Version::ZERO, lease: Some(ballot) })
+    }
+
+    /// Records one replica's response. Entries at or below the GC watermark count only from holders, which have the
+    /// complete partition. Another replica may still have keys that were deleted while it was offline.
+    fn receive(&mut self, view: &View, peer: PeerIx, holding: &Holding<'_>) {
+        match holding {
+            Holding::Nothing => self.subject.holds(peer, None),
+            Holding::Same => self.subject.holds(peer, self.subject.ours().cloned()),
+            Holding::Entry(entry) => {
+                let counts = entry.version > self.gc_watermark || self.route(view).holders.contains(&peer);
+                self.subject.holds(peer, counts.then(|| entry.to_entry()));
+            }
+            Holding::Leased { .. } | Holding::OtherRoute => self.subject.declines(peer),
+        }
+    }
+
+    fn resolve_requests(&self, view: &View, settled: &mut BTreeMap<RequestId, Outcome>) {
+        let (majority, version) = (self.route(view).required(Level::Quorum), self.subject.newest_version());
+        let doubt = || Outcome { kind: ReplyKind::Error, reply: Bytes::from_static(IN_DOUBT), version };
+        for (request, verdict) in self.subject.verdicts(&majority, &self.query.requests, self.query.begun_ms) {
+            let outcome = if let Verdict::Done(outcome) = verdict { outcome } else { doubt() };
+            settled.insert(request, outcome);
+        }
+    }
+}
+
+/// Performs a quorum read of keys in one shard, with this node as coordinator.
+///
+/// # Errors
+/// Returns [`QuorumError`] if the read or its repair fails. No operation has been executed.
+pub(super) async fn run(
+    router: &Rc<RouterContext>,
+    view: &View,
+    shard: usize,
+    queries: BTreeMap<Bytes, ReadRequest>,
+    (level, above): (Level, Version),
+) -> Result<QuorumReadResult, QuorumError> {
+    if queries.is_empty() {
+        return Ok(QuorumReadResult::default());
+    }
+    let (ballot, mut keys) = read_local(router, view, shard, queries, (level, above)).await?;
+    let received = receive(router, view, &mut keys, (ballot, above)).await;
+    // Merge even after a failure, so that the next round need not resend these entries and has space for the others.
+    merge(router, view, shard, &keys, ballot).await?;
+    received?;
+    let mut found = QuorumReadResult { ballot, ..QuorumReadResult::default() };
+    repair(router, view, shard, &keys, ballot).await?;
+    for queried in keys {
+        queried.resolve_requests(view, &mut found.resolved);
+        let newest = queried.subject.newest_version();
+        found.newest.insert(queried.key, newest);
+    }
+    Ok(found)
+}
+
+/// Fetches keys of one shard that this replica has evicted and that clients still read on another.
+#[derive(actix::Message)]
+#[rtype(result = "()")]
+pub(crate) struct Refill {
+    pub(crate) shard: usize,
+    pub(crate) keys: Vec<Bytes>,
+}
+
+impl actix::Handler<Refill> for Router {
+    type Result = actix::ResponseFuture<()>;
+
+    fn handle(&mut self, Refill { shard, keys }: Refill, _: &mut Self::Context) -> Self::Result {
+        let (router, view) = (self.router.clone(), self.router.view.load_full());
+        let held = keys.into_iter().filter(|key| view.route(Partition::of(key)).holders.contains(&view.me));
+        let queries = held.take(REFILL_KEYS_MAX).map(|key| (key, ReadRequest::default())).collect();
+        // The first replica to reply may have evicted the key too.
+        let level = if view.others().all(|(peer, _)| view.is_alive(peer)) { Level::All } else { Level::Quorum };
+        let refill = async move {
+            let (ballot, mut keys) = read_local(&router, &view, shard, queries, (level, Version::ZERO)).await?;
+            let _ = receive(&router, &view, &mut keys, (ballot, Version::ZERO)).await;
+            keys.retain(|key| key.subject.progress() == Progress::Met);
+            merge(&router, &view, shard, &keys, ballot).await
+        };
+        // After a failure, the next reported read of the key tries again.
+        Box::pin(async move { _ = tokio::time::timeout(REQUEST_TIMEOUT, refill).await })
+    }
+}
+
+/// Reads the local entries and chooses the ballot.
+async fn read_local(
+    router: &RouterContext,
+    view: &View,
+    shard: usize,
+    queries: BTreeMap<Bytes, ReadRequest>,
+    (level, above): (Level, Version),
+) -> Result<(Version, Vec<KeyState>), QuorumError> {
+    let question = |(key, query): (&Bytes, &ReadRequest)| {
+        let route = view.route(Partition::of(key)).mark;
+        KeyQuery { key: key.clone(), route, lease: query.lease }
+    };
+    let questions = queries.iter().map(question).collect();
+    let requests = queries.values().flat_map(|query| &query.requests).copied().collect();
+    let local_result =
+        router.local.stores[shard].send(QuorumRead { ballot: Ballot::Own { above }, questions, requests }).await?;
+    let remembered: BTreeMap<RequestId, Outcome> = local_result.answered.into_iter().collect();
+    let now = router.clock.unix_ms();
+    let mut keys = Vec::with_capacity(queries.len());
+    for (((key, query), held), known) in queries.into_iter().zip(local_result.held).zip(local_result.known) {
+        let (ours, settled) = match held {
+            Held::Entry(entry, settled) => (entry, settled),
+            Held::Leased(theirs) => return Err(QuorumError::Conflict(above.max(theirs))),
+            Held::OtherRoute => return Err(QuorumError::Conflict(above)),
+        };
+        let mut subject = KeyRead::new(view.route(Partition::of(&key)).required(level), view.me, ours, now);
+        for request in &query.requests {
+            if let Some(outcome) = remembered.get(request) {
+                subject.remembers(view.me, *request, outcome.clone());
+            }
+        }
+        if let Some(since) = known {
+            subject.knows_since(subject.newest_version(), since);
+        }
+        keys.push(KeyState { key, query, subject, gc_watermark: settled });
+    }
+    Ok((local_result.ballot, keys))
+}
+
+/// Queries the replicas and collects responses until each key's quorum is met or impossible.
+async fn receive(
+    router: &RouterContext,
+    view: &View,
+    keys: &mut [KeyState],
+    (ballot, mut above): (Version, Version),
+) -> Result<(), QuorumError> {
+    let mut queried: BTreeMap<PeerIx, Vec<usize>> = BTreeMap::new();
+    for (n, key) in keys.iter().enumerate() {
+        for peer in key.route(view).replicas().filter(|peer| *peer != view.me) {
+            queried.entry(peer).or_default().push(n);
+        }
+    }
+    let mut busy = false;
+    let asks = queried.into_iter().map(|(peer, queried)| ask(router, view, peer, queried, &*keys, ballot));
+    let mut asks: FuturesUnordered<_> = asks.collect::<Vec<_>>().into_iter().collect();
+    while keys.iter().any(|key| key.subject.progress() == Progress::Pending) {
+        let Some((peer, queried, payload)) = asks.next().await else { break };
+        let answer = match payload.as_ref().map(|payload| frame::decode(payload)) {
+            Ok(Ok(Native::Answer { answer: Answer::Survey { holdings, answered, known }, .. }))
+                if holdings.len() == queried.len() =>
+            {
+                Some((holdings, answered, known))
+            }
+            Ok(Ok(Native::Answer { answer: Answer::Failed(reply::BUSY), .. })) | Err(LinkError::Busy) => {
+                busy = true;
+                None
+            }
+            _ => None,
+        };
+        let Some((holdings, answered, known)) = answer else {
+            queried.iter().for_each(|n| keys[*n].subject.is_lost(peer));
+            continue;
+        };
+        for (n, holding) in queried.iter().zip(&holdings) {
+            keys[*n].receive(view, peer, holding);
+            if let Holding::Leased { above: theirs } = holding {
+                above = above.max(*theirs);
+            }
+        }
+        if holdings.iter().any(|holding| matches!(holding, Holding::OtherRoute)) {
+            router.pull_from(peer);
+        }
+        for (n, since) in known {
+            if let Some(subject) = queried.get(n as usize).map(|n| &mut keys[*n].subject)
+                && let Some(version) = subject.version_of(peer)
+            {
+                subject.knows_since(version, since);
+            }
+        }
+        for (CachedReply { request, kind, reply }, version) in answered {
+            let about = queried.iter().find(|n| keys[**n].query.requests.contains(&request));
+            if let Some(n) = about {
+                let outcome = Outcome { kind, reply: Bytes::copy_from_slice(reply), version };
+                keys[*n].subject.remembers(peer, request, outcome);
+            }
+        }
+    }
+    keys.iter_mut().for_each(|key| key.subject.apply_horizon());
+    check_quorums(view, keys, busy, above)
+}
+
+/// Returns an error with the cause if any key lacks a quorum.
+fn check_quorums(view: &View, keys: &[KeyState], busy: bool, above: Version) -> Result<(), QuorumError> {
+    let unmet: Vec<&KeyState> = keys.iter().filter(|key| key.subject.progress() != Progress::Met).collect();
+    let is_down = |peer| !view.may_answer(peer);
+    if unmet.is_empty() {
+        Ok(())
+    } else if !unmet.iter().all(|key| key.subject.may_be_met(is_down)) {
+        Err(QuorumError::Rejected(NO_QUORUM_BEFORE))
+    } else if busy {
+        Err(QuorumError::Rejected(BUSY))
+    } else if unmet.iter().any(|key| key.subject.is_retryable()) {
+        Err(QuorumError::Conflict(above))
+    } else {
+        Err(QuorumError::NoResponse)
+    }
+}
+
+/// Queries one replica. The request is encoded immediately, so the future does not borrow `keys`.
+fn ask<'d>(
+    router: &'d RouterContext,
+    view: &View,
+    peer: PeerIx,
+    queried: Vec<usize>,
+    keys: &[KeyState],
+    ballot: Version,
+) -> impl Future<Output = (PeerIx, Vec<usize>, Result<Bytes, LinkError>)> + use<'d> {
+    let question = |n: &usize| {
+        let KeyState { key, query, subject, .. } = &keys[*n];
+        let alive = subject.ours().filter(|entry| entry.body != Body::Tombstone);
+        let have = alive.map_or(Version::ZERO, |entry| entry.version);
+        KeyAsked { key: Key(key), have, route: keys[*n].route(view).mark, lease: query.lease }
+    };
+    let about = |(at, n): (u32, &usize)| keys[*n].query.requests.iter().map(move |request| (at, *request));
+    let requests = (0u32..).zip(&queried).flat_map(about).collect();
+    let call = Call::ask(&Ask::Survey { ballot, keys: queried.iter().map(question).collect(), requests });
+    let answer = router.replication.send(CallPeer { peer, call });
+    async move { (peer, queried, answer.await.unwrap_or(Err(LinkError::Unreachable))) }
+}
+
+/// Merges newer entries into the local store.
+async fn merge(
+    router: &RouterContext,
+    view: &View,
+    shard: usize,
+    keys: &[KeyState],
+    ballot: Version,
+) -> Result<(), QuorumError> {
+    let record = |(n, queried): (u32, &KeyState)| {
+        let entry = queried.subject.newer()?.clone();
+        let behind = queried.subject.behind_newest();
+        let answered = behind.map(|(request, outcome)| Box::new((request, outcome.kind, outcome.reply.clone())));
+        let key = queried.key.clone();
+        let record = match queried.counted(view, ballot) {
+            // Merge even if the key was evicted locally: the read must reflect the other replicas.
+            None => Record::Known { key, entry, answered },
+            counted => Record::Entry { key, entry, answered, counted },
+        };
+        Some((n, record))
+    };
+    let records: Vec<_> = (0u32..).zip(keys).filter_map(record).collect();
+    if records.is_empty() {
+        return Ok(());
+    }
+    let merged = router.local.stores[shard].send(Merge(records)).await?;
+    match merged.refused.first() {
+        Some((_, Refusal::FarFuture)) => Err(QuorumError::Rejected(FAR_FUTURE)),
+        Some((_, Refusal::Disk)) => Err(QuorumError::Rejected(NO_DISK)),
+        Some((_, Refusal::Lease | Refusal::Route)) => Err(QuorumError::Conflict(ballot)),
+        None => Ok(()),
+    }
+}
+
+/// Repair records for one replica, with the indexes of their keys.
+#[derive(Default)]
+struct RepairBatch {
+    bytes: Vec<u8>,
+    records: Vec<Outgoing>,
+    about: Vec<usize>,
+}
+
+/// Sends the newest version to stale replicas and checks that a quorum has it, so that later quorum reads cannot return
+/// an older one.
+///
+/// Repairs queue behind the shard's own writes. If they arrived first, those writes would appear to conflict with a
+/// newer write from another coordinator.
+async fn repair(
+    router: &Rc<RouterContext>,
+    view: &View,
+    shard: usize,
+    keys: &[KeyState],
+    ballot: Version,
+) -> Result<(), QuorumError> {
+    let mut batches: BTreeMap<PeerIx, RepairBatch> = BTreeMap::new();
+    for (n, queried) in keys.iter().enumerate() {
+        let KeyState { key, subject, .. } = queried;
+        let Some(entry) = subject.newest().map(Entry::as_ref) else { continue };
+        for peer in subject.heard().filter(|peer| subject.lacks(*peer)) {
+            let batch = batches.entry(peer).or_default();
+            let behind = subject.behind_newest();
+            let answered = behind.map(|(request, o)| CachedReply { request, kind: o.kind, reply: &o.reply });
+            let counted = queried.counted(view, ballot);
+            frame::encode_record(&RecordRef::Entry { key, entry, answered, counted }, &mut batch.bytes);
+            let (partition, route) = (Partition::of(key), counted.map(|counted| counted.route));
+            batch.records.push(Outgoing { end: batch.bytes.len(), partition, op: n as u32, route });
+            batch.about.push(n);
+        }
+    }
+    if batches.is_empty() {
+        return Ok(());
+    }
+    let pushed = join_all(batches.into_iter().map(async |(peer, RepairBatch { bytes, records, about })| {
+        router.count(Counter::ReadRepairs, records.len() as u64);
+        let taken = router.local.replications[shard].send(Push { peer, bytes, records }).await.unwrap_or(false);
+        (peer, about, taken)
+    }))
+    .await;
+    for (n, queried) in keys.iter().enumerate() {
+        let took = |peer| pushed.iter().find(|(to, about, _)| *to == peer && about.contains(&n)).map(|push| push.2);
+        if !queried.subject.is_settled(view.me, took) {
+            // A replica has granted another lease or is unreachable. The next round will determine which.
+            return Err(QuorumError::Conflict(ballot));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,67 @@
+//! Executes atomic batches, in which a failed condition can skip later operations. A retried batch is answered from the
+//! reply cache and never partly executed again.
+
+use crate::base::counters::Counter;
+use crate::base::hlc::UnixMs;
+use crate::base::id::RequestId;
+use crate::base::outcome::Outcome;
+use crate::base::reply::{ReplyRef, ReplySink};
+use crate::protocol::resp::encode::ReplyBuf;
+use crate::storage::{KeyLocation, PREFETCH_BATCH};
+
+use super::{Execute, Outbound, StoreActor};
+
+const REPLY_NOT_CACHED: &str =
+    "NOQUORUM the link broke, and this part of the transaction was not kept for a second attempt, applied: unknown";
+
+impl StoreActor {
+    /// Executes `batch` in order. Skipped operations reply with null.
+    pub(super) fn execute_atomic(&mut self, batch: &Execute, now: UnixMs, replies: &mut ReplyBuf, out: &mut Outbound) {
+        if batch.requests.iter().flatten().any(|request| self.earlier_result(batch, request, now).is_some()) {
+            return self.replay_replies(batch, now, replies);
+        }
+        // Clear the state left by earlier operations outside this batch.
+        self.core.take_skip();
+        self.core.clear_register();
+        let (mut skip, mut buffer) = (0, [KeyLocation::default(); PREFETCH_BATCH]);
+        for (n, ops) in batch.ops.chunks(PREFETCH_BATCH).enumerate() {
+            let locations = self.core.prefetch_keys(ops.iter().map(|op| &op.key), &mut buffer);
+            for (index, location) in (n * PREFETCH_BATCH..).zip(locations) {
+                if skip > 0 {
+                    skip -= 1;
+                    replies.reply(ReplyRef::Null);
+                } else {
+                    self.execute_one((index, *location), batch, now, replies, out);
+                    skip = self.core.take_skip();
+                }
+            }
+        }
+        self.core.clear_register();
+    }
+
+    /// Returns the earlier result of a request. At `quorum` or `all`, only the quorum read counts, because a local
+    /// result may have been overruled.
+    pub(super) fn earlier_result<'a>(
+        &'a self,
+        batch: &'a Execute,
+        request: &RequestId,
+        now: UnixMs,
+    ) -> Option<&'a Outcome> {
+        match &batch.grounds {
+            Some(quorum) => quorum.settled.get(request),
+            None => self.recent.recall(*request, now),
+        }
+    }
+
+    /// Answers a retried transaction. Only replies of operations that changed data are cached; the rest get an error.
+    fn replay_replies(&mut self, batch: &Execute, now: UnixMs, replies: &mut ReplyBuf) {
+        for n in 0..batch.ops.len() {
+            let request = batch.requests.get(n).and_then(Option::as_ref);
+            match request.and_then(|request| self.earlier_result(batch, request, now)) {
+                Some(earlier_result) => replies.push_encoded(earlier_result.reply.clone(), earlier_result.kind),
+                None => replies.reply(ReplyRef::Error(REPLY_NOT_CACHED.into())),
+            }
+        }
+        self.counters.add(Counter::OpsDeduplicated, batch.ops.len() as u64);
+    }
+}

@@ -1,0 +1,310 @@
+//! Persistence for one shard. Sends changes to the log writer, delays replies until those changes are persisted, and
+//! supplies snapshot pages.
+//!
+//! A reply waits for all earlier changes, including those of other clients, so that reads do not expose unpersisted
+//! values.
+
+pub(super) mod stall;
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use actix::dev::{MessageResponse, OneshotSender};
+use actix::prelude::*;
+use tokio::sync::oneshot;
+
+use self::stall::OnStall;
+use super::cold::{Fetch, NeedsValues};
+use super::{Executed, Held, Merged, QuorumReadReply, StoreActor, Unread};
+use crate::base::hlc::UnixMs;
+use crate::base::reply::{ReplyRef, ReplySink};
+use crate::base::slot::Partition;
+use crate::disk::{ColdStore, Disk, PersistCallback, PersistError};
+use crate::protocol::native::Refusal;
+use crate::protocol::resp::encode::ReplyBuf;
+use crate::storage::Store;
+
+/// The reply to writes while the disk has failed. The write was not applied.
+pub(super) const READ_ONLY: &str = "MISCONF the disk of this node has failed: writes are refused until it recovers";
+pub(super) const IN_DOUBT: &str =
+    "NOQUORUM the disk of this node failed before the write was persisted, applied: unknown";
+/// Pause between snapshot pages, which limits their CPU usage.
+const PAGE_PAUSE_MS: u64 = 2;
+
+/// The persistence state of one store. Changes from all queued messages form one commit batch, because waking the log
+/// writer costs more than a write.
+pub(super) struct Persistence {
+    disk: Disk,
+    /// The store for offloaded values, if any.
+    pub(super) cold: Option<ColdStore>,
+    me: Addr<StoreActor>,
+    /// Changes of the next commit batch.
+    gathered: Vec<u8>,
+    /// The number of commit batches with waiting replies that were submitted, and that have completed.
+    posted: u64,
+    persisted: u64,
+    waiting: Waiting,
+    snapshot: u64,
+    /// The position of the next snapshot page.
+    next: Option<(Partition, u64)>,
+    /// Set when the log writer has consumed the previous page.
+    taken: Arc<AtomicBool>,
+}
+
+/// Deferred replies by commit batch.
+type Waiting = Rc<RefCell<BTreeMap<u64, Vec<(OnStall, Respond)>>>>;
+type Respond = Box<dyn FnOnce(Result<(), PersistError>)>;
+
+/// Submits the commit batch after the messages queued ahead of this one.
+#[derive(Message)]
+#[rtype(result = "()")]
+struct SubmitBatch;
+
+/// The result of persisting a commit batch.
+#[derive(Message)]
+#[rtype(result = "()")]
+struct BatchPersisted(u64, Result<(), PersistError>);
+
+impl Persistence {
+    fn new(disk: Disk, me: Addr<StoreActor>) -> Self {
+        Self {
+            cold: disk.cold.clone(),
+            disk,
+            me,
+            gathered: Vec::new(),
+            posted: 0,
+            persisted: 0,
+            waiting: Waiting::default(),
+            snapshot: 0,
+            next: None,
+            taken: Arc::new(AtomicBool::new(true)),
+        }
+    }
+
+    /// Returns true if the disk rejects writes.
+    pub(super) fn is_failed(&self) -> bool {
+        self.disk.is_failed()
+    }
+
+    fn gather(&mut self, core: &mut Store) {
+        let bytes = core.take_journal();
+        if self.gathered.is_empty() {
+            self.gathered = bytes;
+        } else {
+            self.gathered.extend_from_slice(&bytes);
+        }
+    }
+
+    /// Returns the commit batch that a reply produced now must wait for, if any.
+    fn gate(&mut self, core: &mut Store) -> Option<Gate> {
+        let is_first = self.gathered.is_empty();
+        self.gather(core);
+        if self.gathered.is_empty() {
+            let deferred = self.persisted < self.posted && !self.disk.is_failed();
+            return deferred.then(|| self.gate_of(self.posted));
+        }
+        if is_first {
+            self.me.do_send(SubmitBatch);
+        }
+        Some(self.gate_of(self.posted + 1))
+    }
+
+    fn gate_of(&self, batch: u64) -> Gate {
+        Gate { waiting: self.waiting.clone(), batch, ignore_disk_failure: false, on_stall: OnStall::Wait }
+    }
+
+    /// Sends the pending changes to the log writer.
+    pub(super) fn post(&mut self, core: &mut Store) {
+        self.gather(core);
+        if self.gathered.is_empty() {
+            return;
+        }
+        let changes = std::mem::take(&mut self.gathered);
+        if !self.waiting.borrow().contains_key(&(self.posted + 1)) {
+            return self.disk.post(changes, None);
+        }
+        self.posted += 1;
+        let (batch, me, cold) = (self.posted, self.me.clone(), self.cold.clone());
+        let then: PersistCallback = Box::new(move |result| {
+            let notify = move || me.do_send(BatchPersisted(batch, result));
+            match cold {
+                Some(cold) => cold.when_caught_up(Box::new(notify)),
+                None => notify(),
+            }
+        });
+        self.disk.post(changes, Some(then));
+    }
+
+    /// Calls `then` when all submitted changes are on disk.
+    pub(super) fn sync(&self, then: PersistCallback) {
+        self.disk.sync(then);
+    }
+
+    /// Submits pending changes and, during a snapshot, one page. Returns when the next page is due.
+    pub(super) fn tick(&mut self, core: &mut Store, now: UnixMs) -> Option<UnixMs> {
+        self.post(core);
+        self.disk.report_memory(core.shard(), core.memory_bytes());
+        let wanted = self.disk.snapshot();
+        if wanted != self.snapshot {
+            self.snapshot = wanted;
+            self.next = Some(core.snapshot_start());
+        }
+        let from = self.next?;
+        if self.taken.load(Ordering::Acquire) {
+            let mut page = Vec::new();
+            self.next = core.snapshot_page(from, &mut page);
+            self.taken.store(false, Ordering::Release);
+            self.disk.write_snapshot_page(self.snapshot, page, self.next.is_none(), self.taken.clone());
+        }
+        self.next.map(|_| now + PAGE_PAUSE_MS)
+    }
+}
+
+/// Delays a reply until a commit batch is persisted.
+pub(super) struct Gate {
+    waiting: Waiting,
+    batch: u64,
+    /// The answer stays the same if the disk fails.
+    ignore_disk_failure: bool,
+    on_stall: OnStall,
+}
+
+impl Gate {
+    /// Queues `answer`. If the disk fails, an unknown outcome is reported instead, unless `ignore_disk_failure` is set.
+    pub(super) fn pass<T: FallibleReply>(self, answer: T, respond: impl FnOnce(T) + 'static) {
+        let ignore_disk_failure = self.ignore_disk_failure;
+        let then = move |result: Result<(), PersistError>| {
+            respond(if ignore_disk_failure || result.is_ok() { answer } else { answer.in_doubt() });
+        };
+        self.waiting.borrow_mut().entry(self.batch).or_default().push((self.on_stall, Box::new(then)));
+    }
+}
+
+impl Handler<SubmitBatch> for StoreActor {
+    type Result = ();
+
+    fn handle(&mut self, _: SubmitBatch, _: &mut Self::Context) {
+        if let Some(persistence) = &mut self.persistence {
+            persistence.post(&mut self.core);
+        }
+    }
+}
+
+impl Handler<BatchPersisted> for StoreActor {
+    type Result = ();
+
+    fn handle(&mut self, BatchPersisted(batch, result): BatchPersisted, _: &mut Self::Context) {
+        let Some(persistence) = &mut self.persistence else { return };
+        persistence.persisted = persistence.persisted.max(batch);
+        let answers = persistence.waiting.borrow_mut().remove(&batch);
+        answers.into_iter().flatten().for_each(|(_, respond)| respond(result));
+    }
+}
+
+/// A reply that can report a persistence failure.
+pub trait FallibleReply: Send + 'static {
+    /// Returns the reply to send when the changes may not have been persisted.
+    fn in_doubt(self) -> Self;
+}
+
+impl FallibleReply for Executed {
+    fn in_doubt(self) -> Self {
+        let mut replies = ReplyBuf::new(self.replies.wire());
+        (0..self.replies.replies()).for_each(|_| replies.reply(ReplyRef::Error(IN_DOUBT.into())));
+        // The dropped sender signals a missed consistency level to callers that ignore the replies.
+        let (_, commit) = oneshot::channel();
+        Self { replies, commit: Some(commit), late: self.late, ..Self::default() }
+    }
+}
+
+impl FallibleReply for Merged {
+    fn in_doubt(self) -> Self {
+        Self { newer: Vec::new(), refused: self.numbers.iter().map(|n| (*n, Refusal::Disk)).collect(), ..self }
+    }
+}
+
+/// These replies promise no durability to a client, so they stay unchanged.
+impl<T: Send + 'static> FallibleReply for Result<T, Unread> {
+    fn in_doubt(self) -> Self {
+        self
+    }
+}
+
+impl FallibleReply for QuorumReadReply {
+    fn in_doubt(self) -> Self {
+        // `OtherRoute` makes the coordinator discount this replica.
+        let held = self.held.iter().map(|_| Held::OtherRoute).collect();
+        Self { held, answered: Vec::new(), ..self }
+    }
+}
+
+/// A reply that may have to wait for persistence or for offloaded values.
+pub struct DeferredReply<M: Message>(pub(super) ReplyState<M>);
+
+/// The state of a deferred reply.
+pub(super) enum ReplyState<M: Message> {
+    /// The reply is computed, and may be waiting for a commit batch.
+    Answer(M::Result, Option<Gate>),
+    /// Values must be fetched first. Boxed to keep the common case cheap to move.
+    Cold(Box<Fetch<M>>),
+}
+
+impl<M: Message> DeferredReply<M> {
+    /// Creates a reply that is sent immediately.
+    pub(super) fn now(answer: M::Result) -> Self {
+        Self(ReplyState::Answer(answer, None))
+    }
+}
+
+impl<M: NeedsValues> DeferredReply<M> {
+    /// Marks a read-only reply, which is sent unchanged if the disk fails.
+    pub(super) fn ignore_disk_failure(mut self) -> Self {
+        if let ReplyState::Answer(_, Some(gate)) = &mut self.0 {
+            gate.ignore_disk_failure = true;
+        }
+        self
+    }
+
+    /// Calls `respond` with the reply once it is ready.
+    pub(super) fn deliver(self, respond: impl FnOnce(M::Result) + Send + 'static) {
+        match self.0 {
+            ReplyState::Answer(answer, None) => respond(answer),
+            ReplyState::Answer(answer, Some(gate)) => gate.pass(answer, respond),
+            ReplyState::Cold(fetch) => fetch.begin(respond),
+        }
+    }
+}
+
+impl<M: NeedsValues> MessageResponse<StoreActor, M> for DeferredReply<M> {
+    fn handle(self, _: &mut Context<StoreActor>, to: Option<OneshotSender<M::Result>>) {
+        // The caller may have disconnected.
+        self.deliver(move |answer| drop(to.map(|to| to.send(answer))));
+    }
+}
+
+impl StoreActor {
+    /// Enables persistence if `disk` is set. `me` is the actor's own address.
+    #[must_use]
+    pub fn with_disk(self, disk: Option<Disk>, me: Addr<Self>) -> Self {
+        Self { persistence: disk.map(|disk| Persistence::new(disk, me)), ..self }
+    }
+
+    /// Defers `answer` until all changes so far are persisted.
+    pub(super) fn after_persist<M: NeedsValues>(&mut self, answer: M::Result) -> DeferredReply<M> {
+        let gate = self.persistence.as_mut().and_then(|persistence| persistence.gate(&mut self.core));
+        self.offload();
+        DeferredReply(ReplyState::Answer(answer, gate))
+    }
+}
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+impl StoreActor {
+    #[deprecated(note = "renamed to `with_disk`")]
+    pub fn keeping(self, disk: Option<Disk>, me: Addr<Self>) -> Self {
+        Self::with_disk(self, disk, me)
+    }
+}

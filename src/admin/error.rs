@@ -1,0 +1,123 @@
+//! Errors of the HTTP key API, with their status codes and JSON bodies.
+
+use actix_web::http::StatusCode;
+use actix_web::{HttpResponse, ResponseError};
+
+use crate::base::error::{Applied, Kind, RequestError};
+use crate::base::limits::KEY_BYTES_MAX;
+
+/// A failed request. Only [`ApiError::Node`] and [`ApiError::Gone`] can follow a write that was applied.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ApiError {
+    /// The request is invalid.
+    #[error("{0}")]
+    Malformed(String),
+    /// The key does not exist.
+    #[error("no such key")]
+    NoKey,
+    /// A precondition failed.
+    #[error("precondition failed")]
+    Condition,
+    /// The key exceeds the size limit.
+    #[error("key exceeds the limit of {KEY_BYTES_MAX} bytes")]
+    LongKey,
+    /// The value exceeds this limit, in bytes.
+    #[error("value exceeds the limit of {0} bytes")]
+    LargeValue(usize),
+    /// The body has a content encoding, which would not be stored with the value.
+    #[error("Content-Encoding is not supported: values are stored as sent")]
+    Encoded,
+    /// The value did not arrive in time.
+    #[error("the value did not arrive in time")]
+    Slow,
+    /// The memory budget for request bodies is exhausted.
+    #[error("the node is overloaded, nothing was done")]
+    Busy,
+    /// An error reply from the router or the store.
+    #[error("{0}")]
+    Node(String),
+    /// The node stopped during the request.
+    #[error("the node stopped during the request")]
+    Gone,
+}
+
+impl ApiError {
+    /// Creates an error for an invalid request.
+    pub(super) fn malformed(why: impl Into<String>) -> Self {
+        Self::Malformed(why.into())
+    }
+
+    /// Returns true if the request was malformed, too large or too slow.
+    pub(super) fn is_invalid_request(&self) -> bool {
+        matches!(self, Self::Malformed(_) | Self::LongKey | Self::LargeValue(_) | Self::Encoded | Self::Slow)
+    }
+
+    fn status_and_code(&self) -> (StatusCode, &'static str) {
+        match self {
+            Self::Malformed(_) => (StatusCode::BAD_REQUEST, "bad_request"),
+            Self::NoKey => (StatusCode::NOT_FOUND, "not_found"),
+            Self::Condition => (StatusCode::PRECONDITION_FAILED, "precondition_failed"),
+            Self::LongKey => (StatusCode::URI_TOO_LONG, "too_large"),
+            Self::LargeValue(_) => (StatusCode::PAYLOAD_TOO_LARGE, "too_large"),
+            Self::Encoded => (StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported_encoding"),
+            Self::Slow => (StatusCode::REQUEST_TIMEOUT, "request_timeout"),
+            Self::Busy => (StatusCode::SERVICE_UNAVAILABLE, "busy"),
+            Self::Gone => (StatusCode::SERVICE_UNAVAILABLE, "shutdown"),
+            Self::Node(text) => match RequestError::parse(text.as_bytes()).kind {
+                Kind::Busy => (StatusCode::SERVICE_UNAVAILABLE, "busy"),
+                Kind::Shutdown => (StatusCode::SERVICE_UNAVAILABLE, "shutdown"),
+                Kind::NoQuorum => (StatusCode::SERVICE_UNAVAILABLE, "no_quorum"),
+                Kind::Timeout => (StatusCode::GATEWAY_TIMEOUT, "timeout"),
+                Kind::OutOfMemory => (StatusCode::INSUFFICIENT_STORAGE, "out_of_memory"),
+                Kind::DiskFailed => (StatusCode::SERVICE_UNAVAILABLE, "disk_failed"),
+                Kind::Denied(_) | Kind::Command(_) => (StatusCode::INTERNAL_SERVER_ERROR, "internal"),
+            },
+        }
+    }
+
+    /// Returns whether the request was applied.
+    fn applied(&self) -> Applied {
+        match self {
+            Self::Node(text) => RequestError::parse(text.as_bytes()).applied(),
+            Self::Gone => Applied::Unknown,
+            _ => Applied::No,
+        }
+    }
+}
+
+impl ResponseError for ApiError {
+    fn status_code(&self) -> StatusCode {
+        self.status_and_code().0
+    }
+
+    fn error_response(&self) -> HttpResponse {
+        let (status, code) = self.status_and_code();
+        super::error_response(status, code, &self.to_string(), self.applied().as_str())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::reply::{BUSY, STOPPING};
+
+    #[test]
+    fn node_errors_map_to_status_and_outcome() {
+        for (text, status, code, applied) in [
+            (BUSY, 503, "busy", "no"),
+            (STOPPING, 503, "shutdown", "no"),
+            ("NOQUORUM too few, applied: no", 503, "no_quorum", "no"),
+            ("NOQUORUM too few, applied: unknown", 503, "no_quorum", "unknown"),
+            ("NOQUORUM reply lost, applied: yes", 503, "no_quorum", "yes"),
+            ("TIMEOUT too late, applied: no", 504, "timeout", "no"),
+            ("TIMEOUT too late, applied: unknown", 504, "timeout", "unknown"),
+            ("OOM command not allowed", 507, "out_of_memory", "no"),
+            ("MISCONF the disk of this node has failed", 503, "disk_failed", "no"),
+            ("ERR unexpected", 500, "internal", "no"),
+        ] {
+            let refusal = ApiError::Node(text.into());
+            let (found, name) = refusal.status_and_code();
+            assert_eq!((found.as_u16(), name, refusal.applied().as_str()), (status, code, applied), "{text}");
+        }
+    }
+}

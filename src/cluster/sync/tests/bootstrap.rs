@@ -1,0 +1,52 @@
+//! Tests of bootstrapping and of merging separately bootstrapped clusters.
+
+use super::*;
+
+#[test]
+fn bootstrap_requires_reaching_seeds() {
+    let mut world = World::new(3);
+    world.start("a", true);
+    world.run(10 * BOOTSTRAP_AFTER_MS);
+    assert!(world.membership.member(&id("a")).unwrap().held_now().is_empty());
+    world.seeds_met = true;
+    world.start("b", true);
+    world.run(BOOTSTRAP_AFTER_MS - TICK_MS);
+    assert!(world.membership.member(&id("b")).unwrap().held_now().is_empty());
+    world.run(10_000);
+    world.assert_converged();
+}
+
+#[test]
+fn older_bootstrap_wins_without_data_loss() {
+    let mut world = World::new(3);
+    world.start("a", false);
+    let elder = world.now;
+    world.run(5_000);
+    (0..50).for_each(|_| world.write(0));
+    // `b` bootstrapped separately and has its own data.
+    world.start("b", false);
+    for key in 1_000..1_050 {
+        let (partition, key) = (Partition((key * 37 % 1024) as u16), (world.now, key));
+        world.nodes[1].data.entry(partition).or_default().insert(key);
+        world.written.insert(key);
+    }
+    world.refresh_view(1);
+    world.run(15_000);
+    world.assert_converged();
+    for name in ["a", "b"] {
+        let held = world.membership.member(&id(name)).unwrap().held;
+        assert_eq!((held.partitions, held.founding), (PartitionSet::FULL, elder), "{name}");
+        assert!(world.at(name).planner.foreign().is_empty(), "what {name} holds now descends from one founding");
+    }
+}
+
+#[test]
+fn mutual_seeds_bootstrap_one_cluster() {
+    let mut world = World::new(3);
+    world.seeds_met = true;
+    ["a", "b", "c"].iter().for_each(|name| world.start(name, true));
+    world.run(15_000);
+    world.assert_converged();
+    let foundings: BTreeSet<u64> = world.membership.iter().map(|member| member.held.founding).collect();
+    assert_eq!(foundings.len(), 1);
+}

@@ -1,0 +1,122 @@
+//! The file system interface of a data directory, which lets tests inject faults. The cold store does not use it.
+
+use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// A directory of files.
+pub trait FileSystem: Send + Sync {
+    /// The directory's path, for messages.
+    fn place(&self) -> String;
+    /// Lists the file names.
+    fn names(&self) -> io::Result<Vec<String>>;
+    /// Opens a file for reading.
+    fn open(&self, name: &str) -> io::Result<Box<dyn Read + Send>>;
+    /// Creates or truncates a file for appending.
+    fn create(&self, name: &str) -> io::Result<Arc<dyn Sink>>;
+    /// Truncates a file to `length` bytes and syncs it.
+    fn cut(&self, name: &str, length: u64) -> io::Result<()>;
+    /// Renames a file, replacing any existing target.
+    fn rename(&self, from: &str, to: &str) -> io::Result<()>;
+    /// Removes a file.
+    fn remove(&self, name: &str) -> io::Result<()>;
+    /// Syncs the directory entries.
+    fn sync_names(&self) -> io::Result<()>;
+}
+
+/// An append-only file.
+pub trait Sink: Send + Sync {
+    /// Appends `bytes`. An error may leave a partial write.
+    fn append(&self, bytes: &[u8]) -> io::Result<()>;
+    /// Syncs all appended data. After an error its durability is unknown, even if a retry succeeds.
+    fn sync(&self) -> io::Result<()>;
+}
+
+/// An exclusively locked directory on the real file system.
+pub struct OsFileSystem {
+    directory: PathBuf,
+    _lock: File,
+}
+
+/// Name of the lock file.
+pub(super) const LOCK: &str = "lock";
+/// Only the owner may access data files, regardless of the umask.
+const FILE_MODE: u32 = 0o600;
+const DIRECTORY_MODE: u32 = 0o700;
+
+/// Creates a directory and its missing parents, and syncs their directory entries.
+fn create_dir_synced(directory: &Path) -> io::Result<()> {
+    let directory = std::path::absolute(directory)?;
+    let missing: Vec<&Path> = directory.ancestors().take_while(|place| !place.exists()).collect();
+    DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(&directory)?;
+    missing.iter().filter_map(|made| made.parent()).try_for_each(|above| File::open(above)?.sync_all())
+}
+
+impl OsFileSystem {
+    /// Locks a directory, creating it if needed. Returns `None` if another process holds the lock.
+    ///
+    /// # Errors
+    /// The directory or lock file cannot be created or locked.
+    pub fn take(directory: &Path) -> io::Result<Option<Self>> {
+        create_dir_synced(directory)?;
+        let lock = OpenOptions::new().create(true).append(true).mode(FILE_MODE).open(directory.join(LOCK))?;
+        match lock.try_lock() {
+            Ok(()) => Ok(Some(Self { directory: directory.to_owned(), _lock: lock })),
+            Err(TryLockError::WouldBlock) => Ok(None),
+            Err(TryLockError::Error(error)) => Err(error),
+        }
+    }
+}
+
+impl FileSystem for OsFileSystem {
+    fn place(&self) -> String {
+        self.directory.display().to_string()
+    }
+
+    fn names(&self) -> io::Result<Vec<String>> {
+        let name = |entry: io::Result<std::fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into_owned());
+        std::fs::read_dir(&self.directory)?.map(name).collect()
+    }
+
+    fn open(&self, name: &str) -> io::Result<Box<dyn Read + Send>> {
+        Ok(Box::new(io::BufReader::with_capacity(256 * 1024, File::open(self.directory.join(name))?)))
+    }
+
+    fn create(&self, name: &str) -> io::Result<Arc<dyn Sink>> {
+        let mut options = OpenOptions::new();
+        options.create(true).write(true).truncate(true).mode(FILE_MODE);
+        Ok(Arc::new(options.open(self.directory.join(name))?))
+    }
+
+    fn cut(&self, name: &str, length: u64) -> io::Result<()> {
+        let file = OpenOptions::new().write(true).open(self.directory.join(name))?;
+        file.set_len(length)?;
+        file.sync_all()
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        std::fs::rename(self.directory.join(from), self.directory.join(to))
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        let place = self.directory.join(name);
+        if place.is_dir() { std::fs::remove_dir_all(place) } else { std::fs::remove_file(place) }
+    }
+
+    fn sync_names(&self) -> io::Result<()> {
+        File::open(&self.directory)?.sync_all()
+    }
+}
+
+impl Sink for File {
+    fn append(&self, bytes: &[u8]) -> io::Result<()> {
+        let mut file = self;
+        file.write_all(bytes)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.sync_data()
+    }
+}
