@@ -2,8 +2,8 @@
 //!
 //! The house has floors, each importing only lower ones; `tests/tidy` enforces it and `docs/ARCHITECTURE.md` explains it.
 
-/// Returns true if the simulator has enabled this deliberate bug, a variant of `base::plant::InjectedBug`. Without the `sim`
-/// feature it is the constant `false`.
+/// Returns true if the simulator has enabled this deliberate bug, a variant of `base::plant::InjectedBug`.
+/// Without the `sim` feature it is the constant `false`.
 macro_rules! injected_bug {
     ($bug:ident) => {{
         #[cfg(feature = "sim")]

@@ -1,5 +1,5 @@
 //! Keeps evidence of evicted and deleted entries in bounded memory, so that a stale replica cannot bring an older value
-//! back. Tested in `tests/integration/tombstone_gc.rs`.
+//! back.
 //!
 //! Evicting a value above the GC watermark leaves a tombstone just below its version. When tombstones exceed their
 //! bound, the oldest are replaced by one version per partition, the *horizon*: if a key is absent here, a copy below

@@ -1,5 +1,5 @@
 //! The per-partition GC watermark: the version up to which every replica has all writes. Tombstones up to it can be
-//! dropped, and late writes up to it are rejected. `cluster::advance_watermark` decides when it advances.
+//! dropped, and late writes up to it are rejected. `cluster::watermark` decides when it advances.
 
 use super::store::Store;
 use super::table::{GcState, Table};

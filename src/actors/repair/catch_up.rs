@@ -26,8 +26,8 @@ const REPAIR_DELAY: Duration = Duration::from_secs(1);
 pub(crate) struct AskBacklog(pub(crate) PeerIx);
 
 impl SyncActor {
-    /// How long repair must still wait. Before [`REPAIR_DELAY`] is over it could apply this cache's horizon to hot
-    /// keys.
+    /// How long repair must still wait. Before [`REPAIR_DELAY`] is over it could apply this cache's eviction
+    /// horizon (`storage::horizon`) to hot keys and discard them.
     pub(super) fn repair_delay(&self) -> Option<Duration> {
         self.view.standby.current().filter(|_| self.is_cache())?;
         REPAIR_DELAY

@@ -76,7 +76,7 @@ pub(super) struct LinkFrames {
 /// I/O progress shared with the replication actor.
 #[derive(Debug, Default)]
 pub(super) struct LinkActivity {
-    /// The last sign of life of the peer.
+    /// The last activity seen from the peer.
     alive_at: Cell<Moment>,
     /// Bytes of frames that the kernel has taken.
     written: Cell<u64>,

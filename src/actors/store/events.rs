@@ -1,4 +1,4 @@
-//! Sends keyspace events from `storage::event` to the pub/sub broker. Only a key's coordinator reports its expiry or
+//! Sends keyspace events from `storage::events` to the pub/sub broker. Only a key's coordinator reports its expiry or
 //! eviction.
 
 use std::sync::Arc;

@@ -95,15 +95,15 @@ impl Timing {
     /// Derives all timings. The defaults of 1000 and 5000 ms give probe 200, rtt 80, spread 100, suspect 1500, quiet
     /// 1000, backstop 2500 and stall 200.
     ///
-    /// - `probe` is 1/5 of the heartbeat, so up to six nodes all probe each other within one heartbeat. In SWIM a dead
-    ///   member is probed after about one period at any cluster size (Das et al. 2002, section 3.1). With 1/4, ten
+    /// - `probe_ms` is 1/5 of the heartbeat, so up to six nodes all probe each other within one heartbeat. In SWIM a
+    ///   dead member is probed after about one period at any cluster size (Das et al. 2002, section 3.1). With 1/4, ten
     ///   nodes miss the three-second goal in 1 of 200 runs. Capped at 1/25 of the timeout so that a long heartbeat
     ///   cannot exhaust it.
-    /// - `rtt` is 2/5 of `probe`, leaving 3/5 for the four hops of an indirect probe.
-    /// - `suspect` is 3/10 of the timeout, which gives a suspect seven periods to refute. With the wait for a probe (up
-    ///   to three periods among three nodes), the probe itself and dissemination, detection takes half the timeout.
-    /// - `quiet` is five periods, the longest silence in a small healthy cluster.
-    /// - `backstop` is half the timeout, measured from the arrival of the suspicion.
+    /// - `rtt_ms` is 2/5 of `probe_ms`, leaving 3/5 for the four hops of an indirect probe.
+    /// - `suspect_ms` is 3/10 of the timeout, which gives a suspect seven periods to refute. With the wait for a probe
+    ///   (up to three periods among three nodes), the probe itself and dissemination, detection takes half the timeout.
+    /// - `quiet_ms` is five periods, the longest silence in a small healthy cluster.
+    /// - `backstop_ms` is half the timeout, measured from the arrival of the suspicion.
     ///
     /// # Errors
     /// [`BadTiming`] if the settings are out of range or inconsistent.
