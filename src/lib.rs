@@ -1,6 +1,51 @@
 //! Trellis: a replicated cache and key-value store without a leader.
 //!
-//! The house has floors, each importing only lower ones; `tests/tidy` enforces it and `docs/ARCHITECTURE.md` explains it.
+//! # Using a cluster
+//!
+//! [`client::Client`] discovers the cluster from any node and sends each request to the key's coordinator.
+//!
+//! ```no_run
+//! # async fn example() -> Result<(), trellis::client::Error> {
+//! let client = trellis::client::Client::connect(["127.0.0.1:5000"]).await?;
+//! client.set("greeting", "hello").await?;
+//! assert_eq!(client.get("greeting").await?.as_deref(), Some(&b"hello"[..]));
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # Embedding a node
+//!
+//! [`actors::node`] runs a node inside your process. Set [`config::Config::seeds`] to join a cluster, and call
+//! [`admin::serve`] for the HTTP endpoint.
+//!
+//! ```
+//! use trellis::actors::node::{self, World};
+//! use trellis::actors::runtime::clock::Clock;
+//! use trellis::{client::Client, config::Config, net::Net};
+//!
+//! node::block_on(async {
+//!     let config = Config::on_port(0);
+//!     let world = World {
+//!         net: Net::Os,
+//!         clock: Clock::os(),
+//!         seed: rand::random(),
+//!         outbox_bytes_max: trellis::base::limits::OUTBOX_BYTES_MAX,
+//!         rounds: true,
+//!         threads: true,
+//!     };
+//!     let sockets = node::bind(&config, world.net).await?;
+//!     let node = node::start(sockets, &config, world, None).await?;
+//!
+//!     let client = Client::connect([node.address.to_string()]).await?;
+//!     assert_eq!(client.incr("visits", 1).await?, 1);
+//!
+//!     node.stop().await?;
+//!     Ok::<(), Box<dyn std::error::Error>>(())
+//! })?;
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! The other modules are the layers of a node. `docs/ARCHITECTURE.md` describes them.
 
 /// Returns true if the simulator has enabled this deliberate bug, a variant of `base::plant::InjectedBug`.
 /// Without the `sim` feature it is the constant `false`.

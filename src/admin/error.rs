@@ -75,10 +75,10 @@ impl ApiError {
         }
     }
 
-    /// Returns whether the request was applied.
+    /// Returns whether the request was applied. The HTTP API reports only `no` and `unknown`.
     fn applied(&self) -> Applied {
         match self {
-            Self::Node(text) => RequestError::parse(text.as_bytes()).applied(),
+            Self::Node(text) => RequestError::parse(text.as_bytes()).applied().min(Applied::Unknown),
             Self::Gone => Applied::Unknown,
             _ => Applied::No,
         }
@@ -108,7 +108,7 @@ mod tests {
             (STOPPING, 503, "shutdown", "no"),
             ("NOQUORUM too few, applied: no", 503, "no_quorum", "no"),
             ("NOQUORUM too few, applied: unknown", 503, "no_quorum", "unknown"),
-            ("NOQUORUM reply lost, applied: yes", 503, "no_quorum", "yes"),
+            ("NOQUORUM reply lost, applied: yes", 503, "no_quorum", "unknown"),
             ("TIMEOUT too late, applied: no", 504, "timeout", "no"),
             ("TIMEOUT too late, applied: unknown", 504, "timeout", "unknown"),
             ("OOM command not allowed", 507, "out_of_memory", "no"),

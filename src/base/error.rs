@@ -6,6 +6,8 @@
 use std::borrow::Cow;
 use std::fmt;
 
+// Peers and released clients match these three texts exactly. Do not reword them.
+
 /// The node is overloaded.
 pub(crate) const BUSY: RequestError<'_> = Kind::Busy.error("the node is overloaded, nothing was done");
 /// The node is shutting down.
@@ -80,7 +82,7 @@ impl<'a> Kind<'a> {
         }
     }
 
-    /// Returns true if the error comes from the state of the cluster, so another attempt may have succeeded.
+    /// Returns true if the error depends on the state of the node or cluster rather than on the command.
     pub(crate) fn is_transient(self) -> bool {
         !matches!(self, Self::Denied(_) | Self::Command(_))
     }

@@ -32,15 +32,15 @@ impl Request {
     pub fn partition(&self) -> Option<Partition> {
         match self {
             Self::One(op) => Some(Partition::of(&op.key)),
-            Self::Many(_, ops) => common_partition(ops.iter().map(|op| &op.key)),
-            Self::Several(command) => common_partition(command.keys()),
+            Self::Many(_, ops) => shared_partition(ops.iter().map(|op| &op.key)),
+            Self::Several(command) => shared_partition(command.keys()),
             Self::Cluster(_) => None,
         }
     }
 }
 
 /// Returns the partition if all keys share one.
-fn common_partition<'a>(keys: impl IntoIterator<Item = &'a Bytes>) -> Option<Partition> {
+fn shared_partition<'a>(keys: impl IntoIterator<Item = &'a Bytes>) -> Option<Partition> {
     let mut partitions = keys.into_iter().map(|key| Partition::of(key));
     let first = partitions.next()?;
     partitions.all(|partition| partition == first).then_some(first)

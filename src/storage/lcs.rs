@@ -146,7 +146,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn result_is_a_longest_common_subsequence(
+        fn result_is_an_lcs(
             a in prop::collection::vec(0u8..4, 0..90),
             b in prop::collection::vec(0u8..4, 0..90),
             pairs in 1usize..500,

@@ -1,4 +1,5 @@
-//! Both sides of the backlog poll that ends a standby (`cluster::standby`). The rules are in `cluster::sync::catch_up`.
+//! Both sides of the poll by which a node learns which writes it missed while it was paused or cut off. Until it has
+//! them it is in *standby*: it forwards requests instead of coordinating them. The rules are in `cluster::sync::catch_up`.
 
 use std::time::Duration;
 
@@ -26,8 +27,8 @@ const REPAIR_DELAY: Duration = Duration::from_secs(1);
 pub(crate) struct AskBacklog(pub(crate) PeerIx);
 
 impl SyncActor {
-    /// How long repair must still wait. Before [`REPAIR_DELAY`] is over it could apply this cache's eviction
-    /// horizon (`storage::horizon`) to hot keys and discard them.
+    /// How long repair must still wait. A returning cache may evict hot keys, and an early repair would make the other
+    /// replicas drop those keys too (see `storage::horizon`).
     pub(super) fn repair_delay(&self) -> Option<Duration> {
         self.view.standby.current().filter(|_| self.is_cache())?;
         REPAIR_DELAY

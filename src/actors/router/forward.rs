@@ -372,9 +372,9 @@ fn timely_replies(late: &[bool], replies: &ReplyBuf, indexes: &[usize]) -> Vec<(
 
 /// Changes a rejection to `applied: unknown` if an earlier attempt may have been applied.
 fn mark_unknown(replies: ReplyBuf, doubtful: impl Fn(usize) -> bool, wire: Wire) -> ReplyBuf {
-    // `applied: yes` reports the outcome of the earlier attempt, so it is passed on.
+    // A retried RESTORE may find the key that its first attempt wrote.
     let refused =
-        |n| replies.error(n).is_some_and(|error| error.kind.is_transient() && error.applied() != Applied::Yes);
+        |n| replies.error(n).is_some_and(|error| error.kind.is_transient() || error.kind == Kind::Command("BUSYKEY"));
     if !(0..replies.replies()).any(|n| doubtful(n) && refused(n)) {
         return replies;
     }
@@ -491,9 +491,9 @@ mod tests {
 
     #[test]
     fn a_failed_retry_is_unknown_unless_the_outcome_is_certain() {
-        let applied = Kind::NoQuorum.error("reply lost").with_outcome(Applied::Yes);
+        let exists = Kind::Command("BUSYKEY").error("Target key name already exists.");
         let invalid = Kind::Command("ERR").error("not an integer");
-        for (error, expected) in [(BUSY, IN_DOUBT), (applied, applied), (invalid, invalid)] {
+        for (error, expected) in [(BUSY, IN_DOUBT), (exists, IN_DOUBT), (invalid, invalid)] {
             let replies = mark_unknown(errors(Wire::Resp2, 1, error), |_| true, Wire::Resp2);
             assert_eq!(replies.error(0), Some(expected));
         }

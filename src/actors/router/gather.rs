@@ -262,7 +262,7 @@ async fn gathered(
     }
 }
 
-/// Returns the index of the error to report, if any. An error with an unknown outcome takes precedence.
+/// Returns the index of the error to report, if any. An error that may have been applied takes precedence.
 pub(super) fn failed(replies: &ReplyBuf, mut range: Range<usize>) -> Option<usize> {
     let first = range.clone().find(|n| replies.kind(*n) == Some(ReplyKind::Error))?;
     Some(range.find(|n| replies.may_be_applied(*n)).unwrap_or(first))
@@ -271,7 +271,7 @@ pub(super) fn failed(replies: &ReplyBuf, mut range: Range<usize>) -> Option<usiz
 /// Appends the error for a partially applied request. `failed` is the index of the failed operation.
 pub(super) fn partial_failure(replies: &ReplyBuf, failed: usize, out: &mut ReplyBuf) {
     let word = replies.error(failed).map_or("", |error| error.kind.word());
-    let message = format!("done for some of the keys, for another there was {word}");
+    let message = format!("done for some of the keys, another failed with {word}");
     out.reply(ReplyRef::Error(Kind::NoQuorum.maybe_applied(&message).into()));
 }
 

@@ -115,13 +115,13 @@ fn authority(key: &KeyPair) -> CertificateParams {
     let mut params = CertificateParams::default();
     // Skip the first byte, which identifies the key's encoding.
     let part: String = key.public_key_raw().iter().skip(1).take(4).map(|byte| format!("{byte:02x}")).collect();
-    params.distinguished_name = common_name(&format!("{AUTHORITY} {part}"));
+    params.distinguished_name = subject_name(&format!("{AUTHORITY} {part}"));
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params
 }
 
-fn common_name(name: &str) -> DistinguishedName {
+fn subject_name(name: &str) -> DistinguishedName {
     let mut common_name = DistinguishedName::new();
     common_name.push(DnType::CommonName, name);
     common_name
@@ -147,7 +147,7 @@ fn issue(
     let key = KeyPair::from_pem(&text).map_err(|error| failed(&error))?;
     let issuer = Issuer::new(authority(&key), key);
     let mut params = CertificateParams::default();
-    params.distinguished_name = common_name(file);
+    params.distinguished_name = subject_name(file);
     set_validity(&mut params, validity.days);
     params.subject_alt_names = names;
     params.use_authority_key_identifier_extension = true;

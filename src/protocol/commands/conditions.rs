@@ -16,7 +16,7 @@ const DIGEST_DIGITS: usize = 16;
 const BAD_DIGEST: &str = "ERR must be exactly 16 hexadecimal characters";
 const BAD_CONDITION: &str = "ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE";
 const TOO_LONG_TOGETHER: &str =
-    "ERR the value and what to compare with exceed the maximum allowed size together (proto-max-bulk-len)";
+    "ERR the value and the comparison operand exceed the maximum allowed size together (proto-max-bulk-len)";
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("delex", -2, delex)

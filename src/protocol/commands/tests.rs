@@ -315,7 +315,9 @@ fn operand_precedes_value() {
     }
     let mut args: Args = ["SET", "k", "five5", "IFEQ", "six666"].into_iter().map(Bytes::from).collect();
     let context = Context { value_bytes_max: 10, ..CONTEXT };
-    assert!(parse(&mut args, &context).unwrap_err().text.starts_with(b"ERR the value and what to compare with exceed"));
+    assert!(
+        parse(&mut args, &context).unwrap_err().text.starts_with(b"ERR the value and the comparison operand exceed")
+    );
 }
 
 #[test]

@@ -53,7 +53,7 @@ impl Store {
         self.execute_at(KeyLocation { table: table as u32, hash: key.hash }, op, now, sink, mutated);
     }
 
-    /// Like [`Store::execute`], with the key location precomputed by [`Store::location`].
+    /// Like [`Store::execute`], with the key location precomputed by [`Store::prefetch_keys`].
     pub fn execute_at(
         &mut self,
         location: KeyLocation,
@@ -80,19 +80,7 @@ impl Store {
         mutated: &mut impl FnMut(&[u8], EntryRef<'_>),
     ) {
         let target = Target { table: location.table as usize, key: Key { bytes: &op.key, hash: location.hash }, now };
-        // Another replica may still have a key that this cache has evicted. Its copy must not survive the invalidation.
-        let may_be_evicted =
-            (self.replicated && self.is_cache() && invalidates(op) && self.peek_value(target).is_none())
-                .then(|| self.tables[target.table].version(target.key));
-        self.dispatch(target, op, sink, mutated);
-        if may_be_evicted.is_some_and(|version| version == self.tables[target.table].version(target.key)) {
-            self.remove(target, mutated);
-        }
-    }
-
-    /// Runs `GET` and unconditional `SET` directly: one table lookup, and no intermediate reply.
-    #[inline]
-    fn dispatch(&mut self, target: Target<'_>, op: &Op, sink: &mut impl ReplySink, mutated: &mut impl Mutated) {
+        // GET and unconditional SET run directly: one table lookup, and no intermediate reply.
         match op.act {
             OpKind::Get => self.get(target, sink),
             OpKind::Set { expiry, when: When::Always, answer: SetReply::Done, flags }
@@ -108,9 +96,28 @@ impl Store {
         }
     }
 
-    /// Maps each operation kind to its implementation. New commands use [`OpKind::Command`] and need no entry here.
     #[inline(never)]
-    fn run_command(&mut self, to: Target<'_>, op: &Op, sink: &mut impl ReplySink, mutated: &mut impl Mutated) {
+    fn run_command(&mut self, target: Target<'_>, op: &Op, sink: &mut impl ReplySink, mutated: &mut impl Mutated) {
+        // Another replica may still have a key that this cache has evicted. Its copy must not survive the invalidation.
+        let may_be_evicted = self.replicated && self.is_cache() && invalidates(op) && self.peek_value(target).is_none();
+        let before = may_be_evicted.then(|| self.tables[target.table].version(target.key));
+        let mut failed = false;
+        self.dispatch(target, op, sink, mutated, &mut failed);
+        if !failed && before.is_some_and(|version| version == self.tables[target.table].version(target.key)) {
+            self.remove(target, mutated);
+        }
+    }
+
+    /// Maps each operation kind to its implementation. New commands use [`OpKind::Command`] and need no entry here.
+    /// Sets `failed` if a command returns an error.
+    fn dispatch(
+        &mut self,
+        to: Target<'_>,
+        op: &Op,
+        sink: &mut impl ReplySink,
+        mutated: &mut impl Mutated,
+        failed: &mut bool,
+    ) {
         let tx = &mut KeyTransaction { store: self, target: to, mutated };
         let result = match op.act {
             OpKind::Command { .. } => generic::run(tx, op),
@@ -158,6 +165,7 @@ impl Store {
             }
             OpKind::Item(kind) => return self.item(to, kind, &op.value, sink, mutated),
         };
+        *failed = result.is_err();
         send(&result, sink);
     }
 
@@ -218,7 +226,7 @@ fn invalidates(op: &Op) -> bool {
         }
         OpKind::Set { when, .. } => when == When::Present,
         OpKind::Item(kind) => matches!(kind, ItemOpKind::Remove | ItemOpKind::Store | ItemOpKind::Count),
-        OpKind::Command { writes } => writes && generic::resolve(op).is_ok(),
+        OpKind::Command { writes } => writes,
         _ => false,
     }
 }
