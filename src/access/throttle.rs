@@ -67,7 +67,7 @@ impl Throttle {
     ///
     /// # Errors
     /// [`TooMany`]; nothing is reserved.
-    pub fn turn(&mut self, from: Origin, now_ms: u64) -> Result<Option<u64>, TooMany> {
+    pub fn reserve_attempt(&mut self, from: Origin, now_ms: u64) -> Result<Option<u64>, TooMany> {
         let Some(failures) = self.0.get_mut(&from).filter(|failures| !failures.allows_free_attempt(now_ms)) else {
             return Ok(None);
         };
@@ -85,6 +85,15 @@ impl Throttle {
         // Track twice the allowance, so that a short pause does not restore free attempts.
         let max_ms = now_ms + 2 * MISTAKES_FREE * ATTEMPT_EVERY_MS;
         failures.forgotten_ms = (failures.forgotten_ms.max(now_ms) + ATTEMPT_EVERY_MS).min(max_ms);
+    }
+}
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+impl Throttle {
+    #[deprecated(note = "renamed to `reserve_attempt`")]
+    pub fn turn(&mut self, from: Origin, now_ms: u64) -> Result<Option<u64>, TooMany> {
+        Self::reserve_attempt(self, from, now_ms)
     }
 }
 
@@ -110,7 +119,7 @@ mod tests {
                 throttle.failed(origin(1), now);
             }
             for _ in 0..10 {
-                match throttle.turn(origin(1), now) {
+                match throttle.reserve_attempt(origin(1), now) {
                     Ok(None | Some(0)) => {
                         tried += 1;
                         throttle.failed(origin(1), now);
@@ -119,7 +128,7 @@ mod tests {
                     Err(TooMany) => refused += 1,
                 }
             }
-            assert_eq!(throttle.turn(origin(2), now), Ok(None));
+            assert_eq!(throttle.reserve_attempt(origin(2), now), Ok(None));
         }
         assert!((60..=60 + 2 * MISTAKES_FREE).contains(&tried), "{tried}");
         assert!(refused > 500_000, "{refused}");
@@ -140,7 +149,7 @@ mod tests {
             let (mut throttle, mut now) = (Throttle::default(), 0);
             for (ms, fails) in steps {
                 now += ms;
-                if let Ok(wait) = throttle.turn(origin(1), now) {
+                if let Ok(wait) = throttle.reserve_attempt(origin(1), now) {
                     prop_assert!(wait.unwrap_or(0) <= TURN_MS_MAX);
                     if fails {
                         throttle.failed(origin(1), now);

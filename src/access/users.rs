@@ -159,7 +159,7 @@ impl Users {
 
     /// Replaces `before`. Users that were changed or removed are revoked; the others stay logged in.
     #[must_use]
-    pub fn succeed(mut self, before: &Self) -> Self {
+    pub fn inherit_from(mut self, before: &Self) -> Self {
         for (name, old) in &before.0 {
             match self.0.get_mut(name) {
                 Some(new) if new.user == old.user && new.token == old.token && new.hashes == old.hashes => {
@@ -208,6 +208,15 @@ pub fn hash(password: &[u8], salt: [u8; 16]) -> String {
         .hash_password_customized(password, &salt, None, None, Params::DEFAULT)
         .expect("the salt length is valid");
     hashed.to_string()
+}
+
+// Aliases for names of release 0.1.0.
+#[doc(hidden)]
+impl Users {
+    #[deprecated(note = "renamed to `inherit_from`")]
+    pub fn succeed(self, before: &Self) -> Self {
+        Self::inherit_from(self, before)
+    }
 }
 
 #[cfg(test)]
@@ -283,7 +292,7 @@ mod tests {
         let before = Users::new(&before, &key()).unwrap();
         let held: Vec<Arc<User>> = before.all().cloned().collect();
         let after = secrets(Some("x"), &[("same", read(&one)), ("moved", read(&two))]);
-        let after = Users::new(&after, &key()).unwrap().succeed(&before);
+        let after = Users::new(&after, &key()).unwrap().inherit_from(&before);
         let revoked: Vec<(&str, bool)> = held.iter().map(|user| (user.name(), user.is_revoked())).collect();
         assert_eq!(revoked, [("default", false), ("gone", true), ("moved", true), ("same", false)]);
         assert!(after.all().all(|user| !user.is_revoked()));

@@ -122,8 +122,8 @@ mod tests {
             membership.set_held(&id(name), 10, PartitionSet::FULL, 1, &PartitionSet::FULL).unwrap();
         }
         let address = "10.0.0.1:5000".parse().unwrap();
-        let sighting = LivenessReport { liveness: Liveness::Alive, incarnation: 10, address };
-        let seen: BTreeMap<NodeId, LivenessReport> = alive.iter().map(|name| (id(name), sighting)).collect();
+        let liveness_report = LivenessReport { liveness: Liveness::Alive, incarnation: 10, address };
+        let seen: BTreeMap<NodeId, LivenessReport> = alive.iter().map(|name| (id(name), liveness_report)).collect();
         ViewBuilder::new(id("a")).build(&membership, Arc::new(Ring::build(&membership)), &seen)
     }
 

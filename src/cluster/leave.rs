@@ -117,14 +117,14 @@ mod tests {
         membership
     }
 
-    fn sighting() -> LivenessReport {
+    fn liveness_report() -> LivenessReport {
         LivenessReport { liveness: Liveness::Alive, incarnation: 10, address: "10.0.0.1:5000".parse().unwrap() }
     }
 
     /// The membership and view of `me`.
     fn seen_by(me: &str, members: &[(&str, u16)], alive: &[&str]) -> (Membership, View) {
         let membership = membership(members, &[]);
-        let seen: BTreeMap<NodeId, LivenessReport> = alive.iter().map(|name| (id(name), sighting())).collect();
+        let seen: BTreeMap<NodeId, LivenessReport> = alive.iter().map(|name| (id(name), liveness_report())).collect();
         let view = ViewBuilder::new(id(me)).build(&membership, Arc::new(Ring::build(&membership)), &seen);
         (membership, view)
     }
@@ -165,7 +165,7 @@ mod tests {
             membership.join(Member { replication: 1, ..member }).unwrap();
         }
         let waits = |alive: &[&str]| {
-            let seen = alive.iter().map(|name| (id(name), sighting())).collect();
+            let seen = alive.iter().map(|name| (id(name), liveness_report())).collect();
             let view = ViewBuilder::new(id("b")).build(&membership, Arc::new(Ring::build(&membership)), &seen);
             let a = view.find(&id("a")).unwrap().0;
             let waits: Vec<_> = waits_for(&view, a).into_iter().map(|(id, n)| (id.to_string(), n)).collect();

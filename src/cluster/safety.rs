@@ -95,9 +95,9 @@ mod tests {
             let held = if weight > 0 { PartitionSet::FULL } else { PartitionSet::EMPTY };
             membership.set_held(&id(name), 10, held, 1, &PartitionSet::FULL).unwrap();
         }
-        let sighting =
+        let liveness_report =
             LivenessReport { liveness: Liveness::Alive, incarnation: 10, address: "10.0.0.1:5000".parse().unwrap() };
-        let seen = BTreeMap::from([(id("b"), sighting)]);
+        let seen = BTreeMap::from([(id("b"), liveness_report)]);
         let view = ViewBuilder::new(id("a")).build(&membership, Arc::new(Ring::build(&membership)), &seen);
         assert_eq!(not_safe_to_stop(&view, Own::default()), None);
         for name in ["a", "b"] {

@@ -161,17 +161,17 @@ mod tests {
     /// The view of `a`. Members in `late` hold nothing; the others hold everything.
     fn drawn(names: &[&str], late: &[&str], down: &[&str], replication: u16) -> View {
         let mut membership = Membership::default();
-        let mut sightings = BTreeMap::new();
+        let mut liveness_reports = BTreeMap::new();
         for name in names.iter().chain(late) {
             membership.join(Member { replication, ..member(name) }).unwrap();
             let held = if late.contains(name) { PartitionSet::EMPTY } else { PartitionSet::FULL };
             membership.set_held(&id(name), 10, held, 1, &PartitionSet::FULL).unwrap();
             let liveness = if down.contains(name) { Liveness::Down } else { Liveness::Alive };
             let address = "10.0.0.1:5000".parse().unwrap();
-            sightings.insert(id(name), LivenessReport { liveness, incarnation: 10, address });
+            liveness_reports.insert(id(name), LivenessReport { liveness, incarnation: 10, address });
         }
         let ring = Arc::new(Ring::build(&membership));
-        ViewBuilder::new(id("a")).build(&membership, ring, &sightings)
+        ViewBuilder::new(id("a")).build(&membership, ring, &liveness_reports)
     }
 
     /// The ranges when every member holds exactly its own partitions.
@@ -181,15 +181,15 @@ mod tests {
             membership.join(Member { replication, ..member(name) }).unwrap();
         }
         let ring = Arc::new(Ring::build(&membership));
-        let mut sightings = BTreeMap::new();
+        let mut liveness_reports = BTreeMap::new();
         for name in names {
             let owns = |p: &Partition| ring.owners(*p).any(|owner| owner.id == id(name));
             let held: PartitionSet = Partition::all().filter(owns).collect();
             membership.set_held(&id(name), 10, held, 1, &PartitionSet::FULL).unwrap();
             let address = "10.0.0.1:5000".parse().unwrap();
-            sightings.insert(id(name), LivenessReport { liveness: Liveness::Alive, incarnation: 10, address });
+            liveness_reports.insert(id(name), LivenessReport { liveness: Liveness::Alive, incarnation: 10, address });
         }
-        ranges(&ViewBuilder::new(id(&names[0])).build(&membership, ring, &sightings))
+        ranges(&ViewBuilder::new(id(&names[0])).build(&membership, ring, &liveness_reports))
     }
 
     fn peer(view: &View, name: &str) -> PeerIx {

@@ -401,10 +401,10 @@ fn directory_lock_is_exclusive() {
 fn files_are_private_and_lost_found_is_ignored() {
     let place = tempfile::tempdir().unwrap();
     let path = place.path().join("new/data");
-    let medium = OsFileSystem::take(&path).unwrap().unwrap();
-    medium.create("node.new").unwrap();
+    let file_system = OsFileSystem::take(&path).unwrap().unwrap();
+    file_system.create("node.new").unwrap();
     let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
     assert_eq!((mode(&path), mode(&path.join("lock")), mode(&path.join("node.new"))), (0o700, 0o600, 0o600));
     std::fs::create_dir(path.join("lost+found")).unwrap();
-    assert!(Directory::open(Arc::new(medium)).is_ok());
+    assert!(Directory::open(Arc::new(file_system)).is_ok());
 }

@@ -94,7 +94,7 @@ pub(super) struct Writer {
     next_time_ms: UnixMs,
     node: Vec<u8>,
     /// The node record has unwritten changes.
-    node_is_due: bool,
+    node_record_dirty: bool,
     /// Number and minimum length of the log that recovery must find.
     needed: (u64, u64),
     log_bytes_min: u64,
@@ -142,7 +142,7 @@ impl Directory {
             next_sync_ms: 0,
             next_time_ms: 0,
             node,
-            node_is_due: false,
+            node_record_dirty: false,
             needed: self.last_log,
             log_bytes_min,
         };
@@ -327,12 +327,12 @@ impl Writer {
     fn run_timers(&mut self) {
         let now = self.now();
         // Completing a snapshot requires a synced log. Syncing in the meantime keeps that wait short.
-        let by_seconds = match self.config.fsync {
+        let sync_periodically = match self.config.fsync {
             Fsync::Always => false,
             Fsync::EverySec => true,
             Fsync::Os => self.snapshot.is_some(),
         };
-        if by_seconds && now >= self.next_sync_ms && self.syncing_since_ms.is_none() {
+        if sync_periodically && now >= self.next_sync_ms && self.syncing_since_ms.is_none() {
             self.next_sync_ms = now + SYNC_EVERY_MS;
             if !self.is_quiet() && !self.broken {
                 let sinks = self.unsynced.drain(..).chain([self.log.sink.clone()]).collect();
@@ -404,11 +404,11 @@ impl Writer {
         let before = snapshot.bytes;
         snapshot.bytes += block.len() as u64;
         snapshot.stores -= usize::from(last);
-        let (sink, is_whole) = (snapshot.sink.clone(), snapshot.stores == 0);
+        let (sink, is_complete) = (snapshot.sink.clone(), snapshot.stores == 0);
         if snapshot.bytes / SNAPSHOT_SYNC_BYTES > before / SNAPSHOT_SYNC_BYTES {
             self.submit(Job::Advance { snapshot: number, sink: sink.clone() });
         }
-        if is_whole {
+        if is_complete {
             // The snapshot includes concurrent changes, which must be synced in the log before it is installed.
             self.write();
             if self.broken {
@@ -433,7 +433,7 @@ impl Writer {
             self.snapshot_at_ms = 0;
         }
         // Retry a failed write of the node record.
-        if !self.broken && self.node_is_due && !self.save_node_record() {
+        if !self.broken && self.node_record_dirty && !self.save_node_record() {
             return;
         }
         if !self.broken && self.state.failed.swap(false, Ordering::Relaxed) {
@@ -468,7 +468,7 @@ impl Writer {
         if node == self.node {
             return;
         }
-        (self.node, self.node_is_due) = (node, true);
+        (self.node, self.node_record_dirty) = (node, true);
         self.write();
         // If the log is broken, the record is written after the recovery snapshot.
         if self.broken {
@@ -486,7 +486,7 @@ impl Writer {
             self.needed = (self.log.number, self.log.synced);
         }
         let written = write_node(&*self.fs, &self.node, self.now(), self.needed);
-        self.node_is_due = written.is_err();
+        self.node_record_dirty = written.is_err();
         if let Err(error) = &written {
             self.fail(error);
         }

@@ -27,7 +27,7 @@ const SEARCHES_MAX: usize = 32;
 const OFFLOAD_BATCH_MAX: usize = 200;
 const OFFLOAD_BYTES_MAX: usize = 1024 * 1024;
 /// Writes are refused if memory exceeds the limit by `1 / ABOVE_PART` and no value can be offloaded.
-const ABOVE_PART: usize = 16;
+const OVERSHOOT_DIVISOR: usize = 16;
 /// Longest key that the cold store accepts. Values of longer keys stay in memory.
 const COLD_KEY_BYTES_MAX: usize = 32 * 1024;
 
@@ -69,7 +69,7 @@ pub fn is_blind(op: &Op) -> bool {
     match op.act {
         OpKind::Set { answer, .. } => answer != SetReply::Old,
         OpKind::Exists | OpKind::Touch | OpKind::Type | OpKind::Ttl { .. } | OpKind::Delete | OpKind::Strlen => true,
-        OpKind::Item(ItemOpKind::Peek) => ItemOptions::split(&op.value).is_some_and(|(_, terms)| terms.bare),
+        OpKind::Item(ItemOpKind::Peek) => ItemOptions::split(&op.value).is_some_and(|(_, options)| options.bare),
         _ => false,
     }
 }
@@ -121,7 +121,7 @@ impl Store {
             return offloaded;
         }
         self.free_slice(OFFLOAD_BATCH_MAX);
-        let is_far_above = |store: &Self| store.memory_bytes() > max + max / ABOVE_PART;
+        let is_far_above = |store: &Self| store.memory_bytes() > max + max / OVERSHOOT_DIVISOR;
         let mut examined =
             if can_offload && (!self.cold.search_paused || is_far_above(self)) { 0 } else { CANDIDATES_MAX };
         while self.memory_bytes() > max && offloaded.len() < OFFLOAD_BATCH_MAX && bytes < OFFLOAD_BYTES_MAX {
@@ -149,9 +149,9 @@ impl Store {
     fn offload_one(&mut self, EntryLocation { table, segment, slot }: EntryLocation) -> Option<OffloadedValue> {
         let live = self.tables[table].at((segment, slot))?;
         if live.is_cold() || live.value().len() < COLD_BYTES_MIN || live.key().len() > COLD_KEY_BYTES_MAX {
-            let again = self.uses.again();
-            let news = self.tables[table].touch((segment, slot), again);
-            self.count_use(news);
+            let access = self.uses.repeat_access();
+            let stamp_changed = self.tables[table].touch((segment, slot), access);
+            self.count_use(stamp_changed);
             return None;
         }
         let value = live.shared().cloned().unwrap_or_else(|| Bytes::copy_from_slice(live.value()));
@@ -201,7 +201,7 @@ impl Store {
         let was_hit = live.was_hit();
         self.cold.any |= matches!(value, Value::Cold(_));
         let body = ContentBody::Live { value, deadline, marks };
-        let put = self.tables[table].put(key, self.uses.again(), body, |_| version, &mut self.usage);
+        let put = self.tables[table].put(key, self.uses.repeat_access(), body, |_| version, &mut self.usage);
         self.count_use(put.stamp_changed);
         if let Some(at) = self.tables[table].locate(key).filter(|_| was_hit) {
             self.tables[table].mark_hit(at);

@@ -47,7 +47,7 @@ struct Lease {
     /// The holder's first ballot in this lease.
     since: Version,
     /// Exclusive upper bound of the holder's versions.
-    stamps_below: Version,
+    version_limit: Version,
     until: UnixMs,
     /// When another coordinator last requested the lease.
     wanted: Option<UnixMs>,
@@ -61,7 +61,7 @@ impl Lease {
         Self {
             holder: ballot.origin,
             since: ballot,
-            stamps_below: stamps_below(ballot),
+            version_limit: version_limit(ballot),
             until: now + LEASE_MS,
             wanted: None,
             chain: (Version::ZERO, Version::ZERO),
@@ -79,7 +79,7 @@ impl Lease {
 }
 
 /// Exclusive upper bound of the versions written under a ballot.
-pub fn stamps_below(ballot: Version) -> Version {
+pub fn version_limit(ballot: Version) -> Version {
     Version::earliest_at(ballot.unix_ms() + STAMPS_MS)
 }
 
@@ -118,13 +118,13 @@ impl Leases {
             self.held.put(id, Lease::new(ballot, now));
             return Ok(());
         };
-        let refused = Err(Leased { above: lease.stamps_below });
+        let refused = Err(Leased { above: lease.version_limit });
         let (active, wanted) = (lease.is_active(now), lease.is_contended(now));
         if lease.holder == ballot.origin {
             if ballot < lease.since || wanted && !active {
                 return refused;
             }
-            lease.stamps_below = lease.stamps_below.max(stamps_below(ballot));
+            lease.version_limit = lease.version_limit.max(version_limit(ballot));
             if !wanted {
                 lease.until = now + LEASE_MS;
             }
@@ -133,7 +133,7 @@ impl Leases {
         if active {
             lease.wanted = Some(now);
         }
-        if active || ballot < lease.stamps_below {
+        if active || ballot < lease.version_limit {
             return refused;
         }
         *lease = Lease { chain: lease.chain, ..Lease::new(ballot, now) };
@@ -185,8 +185,8 @@ impl Leases {
         match self.held.peek(&self.hash.hash_one(key)) {
             // The holder's writes from before the lease get no special treatment.
             Some(lease) if lease.holder == version.origin && version >= lease.since => Ok(()),
-            Some(lease) if lease.is_active(now) || version < lease.stamps_below => {
-                Err(Leased { above: lease.stamps_below })
+            Some(lease) if lease.is_active(now) || version < lease.version_limit => {
+                Err(Leased { above: lease.version_limit })
             }
             None if version < self.forgotten => Err(Leased { above: self.forgotten }),
             Some(_) | None => Ok(()),
@@ -205,7 +205,7 @@ impl Leases {
             if self.held.len() < LEASES_MAX && now < oldest.until.saturating_add(RETENTION_MS) {
                 return;
             }
-            self.forgotten = self.forgotten.max(oldest.stamps_below);
+            self.forgotten = self.forgotten.max(oldest.version_limit);
             self.held.pop_lru();
         }
     }

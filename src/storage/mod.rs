@@ -39,7 +39,7 @@ pub(crate) use defrag::{DefragPass, DefragStep};
 pub use digest::PartitionDigest;
 pub use events::KeyspaceEvent;
 pub use lcs::{Lcs, Match};
-pub use lease::{Leased, Leases, stamps_below};
+pub use lease::{Leased, Leases, version_limit};
 pub use pages::KeyPage;
 pub use prefetch::{KeyLocation, PREFETCH_BATCH};
 pub use ranges::{DEPTH_MAX, RANGES_MAX, Ranges};
@@ -57,5 +57,5 @@ mod tests;
 #[deprecated(note = "renamed")]
 pub use self::{
     FingerprintPage as Printed, KeyLocation as Aim, KeyspaceEvent as Notice, OffloadedValue as Cooled,
-    PREFETCH_BATCH as OPS_AHEAD, RangeDigests as Sums, TickResult as Turn,
+    PREFETCH_BATCH as OPS_AHEAD, RangeDigests as Sums, TickResult as Turn, version_limit as stamps_below,
 };

@@ -43,7 +43,7 @@ impl Store {
     pub(super) fn log_read(&mut self, table: usize, (segment, slot): (usize, usize), key: &[u8]) {
         let Some(slot) = self.tables[table].segments()[segment].live().slot(slot) else { return };
         let period = |stamp| Stamp::default().age(stamp) / PERIOD_TICKS;
-        if period(slot.stamp()) == period(self.uses.again().again(slot.stamp())) {
+        if period(slot.stamp()) == period(self.uses.repeat_access().repeat_access(slot.stamp())) {
             return;
         }
         let log = &mut self.reads;
@@ -75,7 +75,7 @@ impl Store {
         let Some(at) = self.tables[table].locate(found) else {
             return self.is_cache() && !self.supersedes(key, Version::ZERO);
         };
-        let changed = self.tables[table].touch(at, self.uses.again());
+        let changed = self.tables[table].touch(at, self.uses.repeat_access());
         self.count_use(changed);
         false
     }

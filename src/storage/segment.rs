@@ -53,7 +53,7 @@ pub(super) struct Put {
 /// The live entries and tombstones of one key hash range, in separate hash tables.
 pub(super) struct Segment {
     live: Entries,
-    buried: Entries,
+    tombstone_entries: Entries,
     hash: KeyHash,
     /// Usage, excluding the two hash tables themselves.
     usage: Usage,
@@ -67,7 +67,7 @@ impl Segment {
     pub(super) fn new(hash: &KeyHash, depth: u8) -> Self {
         Self {
             live: Entries::default(),
-            buried: Entries::default(),
+            tombstone_entries: Entries::default(),
             hash: hash.clone(),
             usage: Usage::default(),
             earliest: UnixMs::MAX,
@@ -85,16 +85,16 @@ impl Segment {
     }
 
     pub(super) fn tombstone_count(&self) -> usize {
-        self.buried.len()
+        self.tombstone_entries.len()
     }
 
     /// Entry counts and total memory usage.
     pub(super) fn usage(&self) -> Usage {
         Usage {
             live: self.live.len(),
-            tombstones: self.buried.len(),
+            tombstones: self.tombstone_entries.len(),
             live_bytes: self.usage.live_bytes + self.live.bytes(),
-            tombstone_bytes: self.usage.tombstone_bytes + self.buried.bytes(),
+            tombstone_bytes: self.usage.tombstone_bytes + self.tombstone_entries.bytes(),
             ..self.usage
         }
     }
@@ -111,7 +111,7 @@ impl Segment {
 
     /// Records an access to a slot. Returns true if its stamp changed.
     pub(super) fn touch(&mut self, place: usize, used: Access) -> bool {
-        self.live.slot_mut(place).is_some_and(|slot| slot.stamp_with(used.again(slot.stamp())))
+        self.live.slot_mut(place).is_some_and(|slot| slot.stamp_with(used.repeat_access(slot.stamp())))
     }
 
     /// Sets an entry's memcached hit flag and returns its previous value.
@@ -120,8 +120,8 @@ impl Segment {
     }
 
     /// The version the tombstone of `key` has, if there is one.
-    pub(super) fn buried(&self, key: Key<'_>) -> Option<Version> {
-        Some(self.buried.get(self.buried.find(key)?)?.version())
+    pub(super) fn tombstone_entries(&self, key: Key<'_>) -> Option<Version> {
+        Some(self.tombstone_entries.get(self.tombstone_entries.find(key)?)?.version())
     }
 
     /// Live entries.
@@ -131,7 +131,7 @@ impl Segment {
 
     /// Tombstones.
     pub(super) fn iter_tombstones(&self) -> impl Iterator<Item = PackedRef<'_>> {
-        self.buried.iter()
+        self.tombstone_entries.iter()
     }
 
     /// Stores a value. `stamp` derives its version from that of the previous value or tombstone.
@@ -149,7 +149,7 @@ impl Segment {
             let old = version_in(slot);
             let version = stamp(old);
             update_slot(&mut self.usage, slot, |slot| slot.overwrite(&Content { version, body }));
-            return Put { old: Some(old), version, stamp_changed: slot.stamp_with(used.again(slot.stamp())) };
+            return Put { old: Some(old), version, stamp_changed: slot.stamp_with(used.repeat_access(slot.stamp())) };
         }
         let old = self.remove_tombstone(key);
         let version = stamp(old.unwrap_or(Version::ZERO));
@@ -172,7 +172,7 @@ impl Segment {
         let old = self.remove_key(key);
         let tombstone = Packed::new(key.bytes, &Content { version, body: ContentBody::Tombstone });
         self.usage.tombstone_bytes += tombstone.get().memory();
-        self.buried.insert(&self.hash, key, tombstone, Stamp::default());
+        self.tombstone_entries.insert(&self.hash, key, tombstone, Stamp::default());
         old
     }
 
@@ -184,9 +184,9 @@ impl Segment {
 
     /// Removes the tombstone of `key` and returns its version.
     fn remove_tombstone(&mut self, key: Key<'_>) -> Option<Version> {
-        let tombstone = self.buried.take(self.buried.find(key)?)?;
+        let tombstone = self.tombstone_entries.take(self.tombstone_entries.find(key)?)?;
         self.usage.tombstone_bytes -= tombstone.get().memory();
-        self.buried.fit(&self.hash);
+        self.tombstone_entries.fit(&self.hash);
         Some(tombstone.get().version())
     }
 
@@ -203,7 +203,7 @@ impl Segment {
         for freed in 0..count {
             if let Some(packed) = self.live.pop() {
                 self.account_removal(packed.get());
-            } else if let Some(tombstone) = self.buried.pop() {
+            } else if let Some(tombstone) = self.tombstone_entries.pop() {
                 self.usage.tombstone_bytes -= tombstone.get().memory();
             } else {
                 return freed;
@@ -221,7 +221,7 @@ impl Segment {
         // About half goes to each side.
         for side in [&mut low, &mut high] {
             side.live = Entries::with_capacity(self.live.len() / 2);
-            side.buried = Entries::with_capacity(self.buried.len() / 2);
+            side.tombstone_entries = Entries::with_capacity(self.tombstone_entries.len() / 2);
         }
         let mut sort = |full: Slot, live: bool| {
             let Some(entry) = full.get() else { return };
@@ -233,11 +233,11 @@ impl Segment {
                 side.live.adopt(&self.hash, key_hash, full);
             } else {
                 side.usage.tombstone_bytes += memory;
-                side.buried.adopt(&self.hash, key_hash, full);
+                side.tombstone_entries.adopt(&self.hash, key_hash, full);
             }
         };
         std::mem::take(&mut self.live).into_slots().for_each(|full| sort(full, true));
-        std::mem::take(&mut self.buried).into_slots().for_each(|full| sort(full, false));
+        std::mem::take(&mut self.tombstone_entries).into_slots().for_each(|full| sort(full, false));
         *self = low;
         high
     }
@@ -260,12 +260,12 @@ impl Segment {
 
     /// Removes and returns up to `limit` tombstones with versions up to `up_to`.
     pub(super) fn collect(&mut self, up_to: Version, limit: usize) -> Vec<Packed> {
-        if self.buried.is_empty() {
+        if self.tombstone_entries.is_empty() {
             return Vec::new();
         }
-        let collected = self.buried.extract(limit, Slot::is_full, |tombstone| tombstone.version() <= up_to);
+        let collected = self.tombstone_entries.extract(limit, Slot::is_full, |tombstone| tombstone.version() <= up_to);
         self.usage.tombstone_bytes -= collected.iter().map(|tombstone| tombstone.get().memory()).sum::<usize>();
-        self.buried.fit(&self.hash);
+        self.tombstone_entries.fit(&self.hash);
         collected
     }
 
@@ -279,7 +279,7 @@ impl Segment {
 
     /// Offers one line of entries and one of tombstones for relocation. False if neither table has that line.
     pub(super) fn defragment(&mut self, line: usize, pages: &mut PageUsage) -> bool {
-        self.live.defragment(line, pages) | self.buried.defragment(line, pages)
+        self.live.defragment(line, pages) | self.tombstone_entries.defragment(line, pages)
     }
 
     /// Accounts for an entry just taken out.
@@ -304,7 +304,8 @@ impl Segment {
             with_deadline: self.iter().filter(|entry| entry.deadline().is_some()).count(),
             tombstones: self.iter_tombstones().count(),
             live_bytes: self.iter().map(PackedRef::memory).sum::<usize>() + self.live.bytes(),
-            tombstone_bytes: self.iter_tombstones().map(PackedRef::memory).sum::<usize>() + self.buried.bytes(),
+            tombstone_bytes: self.iter_tombstones().map(PackedRef::memory).sum::<usize>()
+                + self.tombstone_entries.bytes(),
         }
     }
 }

@@ -206,7 +206,7 @@ impl Store {
             if self.reads.is_open {
                 self.log_read(table, at, key.bytes);
             }
-            let stamp_changed = self.tables[table].touch(at, self.uses.again());
+            let stamp_changed = self.tables[table].touch(at, self.uses.repeat_access());
             self.count_use(stamp_changed);
         }
         Some(at)

@@ -174,14 +174,14 @@ impl Table {
         let segment = &self.segments[self.segment_of(key)];
         match segment.peek(key) {
             Some(live) => Some(live.entry()),
-            None => segment.buried(key).map(|version| EntryRef { version, body: BodyRef::Tombstone }),
+            None => segment.tombstone_entries(key).map(|version| EntryRef { version, body: BodyRef::Tombstone }),
         }
     }
 
     /// The version of the key's value or tombstone.
     pub(super) fn version(&self, key: Key<'_>) -> Option<Version> {
         let segment = &self.segments[self.segment_of(key)];
-        segment.peek(key).map(PackedRef::version).or_else(|| segment.buried(key))
+        segment.peek(key).map(PackedRef::version).or_else(|| segment.tombstone_entries(key))
     }
 
     /// Stores a value. `stamp` derives its version from the previous one.
@@ -305,8 +305,8 @@ impl Table {
             let segment = &self.segments[usize::from(self.directory[at])];
             let start = held.len();
             let live = segment.iter().map(|packed| (packed, true));
-            let buried = segment.iter_tombstones().map(|packed| (packed, false));
-            held.extend(live.chain(buried).filter_map(|(packed, live)| {
+            let tombstone_entries = segment.iter_tombstones().map(|packed| (packed, false));
+            held.extend(live.chain(tombstone_entries).filter_map(|(packed, live)| {
                 let place = stable_hash(packed.key());
                 (from..=last).contains(&place).then_some(PageEntry { place, packed, live })
             }));

@@ -60,11 +60,11 @@ impl AccessClock {
     /// An access that may create an entry.
     pub(super) fn first(&mut self) -> Access {
         self.rng = self.rng.wrapping_add(WEYL_STEP);
-        self.again()
+        self.repeat_access()
     }
 
     /// An access to an existing entry.
-    pub(super) fn again(&self) -> Access {
+    pub(super) fn repeat_access(&self) -> Access {
         Access { now: self.now, is_lfu: self.is_lfu && !self.is_paused, rng: self.rng }
     }
 
@@ -98,7 +98,7 @@ impl Access {
     }
 
     /// The updated stamp of an existing entry.
-    pub(super) fn again(self, before: Stamp) -> Stamp {
+    pub(super) fn repeat_access(self, before: Stamp) -> Stamp {
         if self.is_lfu { self.now.after(ahead(before.age(self.now))) } else { self.now }
     }
 }
@@ -144,10 +144,10 @@ mod tests {
             let of = |age: u16| youngest.after(Stamp::COUNT - age);
             let age = |stamp: Stamp| stamp.age(youngest);
             let (old, young) = (ages.0.max(ages.1), ages.0.min(ages.1));
-            let again = |age| used.again(of(age));
-            prop_assert!(age(again(old)) <= old.max(AHEAD_MAX));
-            prop_assert!(age(again(young)) <= age(again(old)));
-            prop_assert!(age(again(old)) <= age(used.first()), "used again is worth no less than new");
+            let repeat_access = |age| used.repeat_access(of(age));
+            prop_assert!(age(repeat_access(old)) <= old.max(AHEAD_MAX));
+            prop_assert!(age(repeat_access(young)) <= age(repeat_access(old)));
+            prop_assert!(age(repeat_access(old)) <= age(used.first()), "used again is worth no less than new");
         }
     }
 }

@@ -197,14 +197,14 @@ fn usage_error_exits_with_2() {
 fn an_unreachable_server_is_one_line_and_exit_code_3() {
     let free = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a free port");
     // A server that speaks another protocol and closes the connection.
-    let stranger = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let at_stranger = stranger.local_addr().expect("bound");
+    let foreign_node = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let foreign_address = foreign_node.local_addr().expect("bound");
     let hang_up = std::thread::spawn(move || {
-        let (mut stream, _) = stranger.accept().expect("a connection");
+        let (mut stream, _) = foreign_node.accept().expect("a connection");
         let _ = stream.read(&mut [0; 512]);
         let _ = stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n");
     });
-    for server in [free.to_string(), at_stranger.to_string(), "host.invalid:5000".to_owned()] {
+    for server in [free.to_string(), foreign_address.to_string(), "host.invalid:5000".to_owned()] {
         let output = cli(&server, "get k");
         let line = String::from_utf8_lossy(&output.stderr).into_owned();
         assert_eq!((output.status.code(), output.stdout.len(), line.lines().count()), (Some(3), 0, 1), "{line}");

@@ -422,9 +422,9 @@ fn a_node_without_the_key_does_not_join_and_says_why() {
     for (options, reason) in
         [(vec![], "has a key"), (vec!["--cluster-key-file", other.as_str()], "cluster key mismatch")]
     {
-        let stranger = Node::start(&[&["0", nodes[0].main.as_str()], &options[..]].concat());
+        let foreign_node = Node::start(&[&["0", nodes[0].main.as_str()], &options[..]].concat());
         until(format!("the reason: {reason}"), || {
-            let (status, answer) = stranger.http("GET", "/health/ready");
+            let (status, answer) = foreign_node.http("GET", "/health/ready");
             (status == 503 && answer.contains(reason)).then_some(())
         });
         assert_eq!(nodes[0].json("/v1/members")["members"].as_array().map(Vec::len), Some(2));

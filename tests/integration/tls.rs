@@ -146,15 +146,15 @@ fn invalid_member_certificate_is_rejected_and_logged() {
     assert!(String::from_utf8_lossy(&refused.stderr).contains("must name `b.member.trellis`"), "{refused:?}");
     let mut a = ours.start("a", "a", &[]);
     // This node has the cluster key, but a certificate from another CA.
-    let stranger = other.start("x", "x", &[&a.main]);
+    let foreign_node = other.start("x", "x", &[&a.main]);
     until("the refusal", || {
-        let (status, page) = https(&stranger, "GET /health/ready");
+        let (status, page) = https(&foreign_node, "GET /health/ready");
         (status == 503 && page.contains("ertificate")).then_some(())
     });
     let expired = format!("health --tls-cert {} --tls-key {}", ours.text("old.pem"), ours.text("old-key.pem"));
     assert!(!ours.ask(&a, &expired).status.success());
     assert_eq!(ours.members(&a), 1);
-    drop(stranger);
+    drop(foreign_node);
     a.signal("TERM");
     a.wait();
     let log = a.log();

@@ -108,15 +108,15 @@ impl World {
 
     fn deliver(&mut self, n: usize) {
         if !self.in_flight.is_empty() {
-            let parcel = self.in_flight.remove(n % self.in_flight.len());
-            self.replicas[parcel.to].store.apply(parcel.key.as_bytes(), &parcel.entry, self.now);
+            let delivery = self.in_flight.remove(n % self.in_flight.len());
+            self.replicas[delivery.to].store.apply(delivery.key.as_bytes(), &delivery.entry, self.now);
         }
     }
 
     fn lose(&mut self, n: usize) {
         if !self.in_flight.is_empty() {
-            let parcel = self.in_flight.remove(n % self.in_flight.len());
-            self.replicas[parcel.from].in_sync[parcel.to] = false;
+            let delivery = self.in_flight.remove(n % self.in_flight.len());
+            self.replicas[delivery.from].in_sync[delivery.to] = false;
         }
     }
 
@@ -151,7 +151,7 @@ impl World {
 
     /// Restarts a replica as a new incarnation, dropping its data and in-flight writes.
     fn restart(&mut self, n: usize) {
-        self.in_flight.retain(|parcel| parcel.from != n && parcel.to != n);
+        self.in_flight.retain(|delivery| delivery.from != n && delivery.to != n);
         self.replicas[n].store = store(self.past.len() as u32 + 100 + n as u32, self.budget);
         self.replicas.iter_mut().for_each(|replica| replica.in_sync = [false; REPLICAS]);
         // The replica counts only after repair.
@@ -307,8 +307,8 @@ impl World {
     fn settle(&mut self, hear: [bool; REPLICAS]) {
         let up_to = watermark::up_to(self.now);
         let here: Vec<usize> = (0..REPLICAS).filter(|n| self.away != Some(*n)).collect();
-        let vouches = |n: &usize| here.iter().all(|peer| peer == n || self.replicas[*n].in_sync[*peer]);
-        let proven = self.in_flight.is_empty() && here.iter().all(vouches);
+        let is_in_sync = |n: &usize| here.iter().all(|peer| peer == n || self.replicas[*n].in_sync[*peer]);
+        let proven = self.in_flight.is_empty() && here.iter().all(is_in_sync);
         for n in here {
             let (replica, hears) = (&mut self.replicas[n], hear[n]);
             assert!(replica.store.stamps_above(up_to, self.now));

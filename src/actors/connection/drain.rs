@@ -54,13 +54,13 @@ impl Drain {
 
 /// Drains the node's clients, then the requests of its peers. Takes at most `NOTICE + CLOSE_MAX + REQUEST_TIMEOUT`.
 pub(in crate::actors) async fn drain(handles: &Handles, close_listeners: impl FnOnce()) {
-    let census = &handles.census;
-    census.drain.begun.store(true, Relaxed);
+    let tracker = &handles.census;
+    tracker.drain.begun.store(true, Relaxed);
     sleep(NOTICE).await;
     close_listeners();
-    census.drain.closing.store(true, Relaxed);
+    tracker.drain.closing.store(true, Relaxed);
     wait_for_clients(handles).await;
-    census.stopping.store(true, Relaxed);
+    tracker.stopping.store(true, Relaxed);
     let finished = async {
         while inflight_ops(handles).await > 0 {
             sleep(POLL_EVERY).await;

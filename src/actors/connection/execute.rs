@@ -76,46 +76,45 @@ impl PendingBatch {
 
 /// Executes `commands` and appends their replies. Returns false if the connection must close.
 pub(super) async fn batch(
-    door: &Rc<ConnectionContext>,
+    context: &Rc<ConnectionContext>,
     entry: &Rc<ConnectionState>,
     commands: &mut Vec<Args>,
     out: &mut ReplyBuf,
 ) -> bool {
-    let (begun, now) = door.handles.clock.both();
-    let parse_context = Context { now, value_bytes_max: door.handles.settings.value_bytes_max };
-    // Reuse the time only for a single command. While parsing many, the process may be suspended and its keys fail
-    // over.
+    let (begun, now) = context.handles.clock.both();
+    let parse_context = Context { now, value_bytes_max: context.handles.settings.value_bytes_max };
+    // Reuse the time only for a single command. The process may be paused while it parses many.
     let fresh = (commands.len() == 1).then_some(begun);
     let mut run = PendingBatch {
         level: Some(entry.session.borrow().level()),
         now: fresh,
         ..PendingBatch::with_capacity(commands.len())
     };
-    let slowlog_enabled = door.handles.live.slower_than().is_some();
+    let slowlog_enabled = context.handles.live.slower_than().is_some();
     let mut replies = entry.session.borrow().replies();
     // Collects the replies suppressed by `CLIENT REPLY`.
     let mut suppressed = ReplyBuf::new(out.wire());
     let mut was_replying = replies == Replies::On;
-    door.counters.borrow_mut().add(Counter::Commands, commands.len() as u64);
+    context.counters.borrow_mut().add(Counter::Commands, commands.len() as u64);
     for mut args in commands.drain(..) {
         let bytes: usize = args.iter().map(Bytes::len).sum();
         let summary = if slowlog_enabled { run.summarize(&args) } else { None };
-        let parsed = parse_allowed(door, entry, &mut args, &parse_context);
+        let parsed = parse_allowed(context, entry, &mut args, &parse_context);
         let is_replying = replies == Replies::On || unmutes(entry, &parsed);
         if is_replying != std::mem::replace(&mut was_replying, is_replying) {
-            flush(door, entry, &mut run, if is_replying { &mut suppressed } else { &mut *out }).await;
+            flush(context, entry, &mut run, if is_replying { &mut suppressed } else { &mut *out }).await;
             suppressed.clear();
         }
         let out = if is_replying { &mut *out } else { &mut suppressed };
-        if let Some(writes) = paused(door, entry, &parsed) {
-            flush(door, entry, &mut run, out).await;
-            pause::wait_out(door, writes).await;
-            if drain::must_close(door, entry) {
+        if let Some(writes) = paused(context, entry, &parsed) {
+            flush(context, entry, &mut run, out).await;
+            pause::wait_out(context, writes).await;
+            if drain::must_close(context, entry) {
                 return false;
             }
         }
         let is_open = entry.transaction.borrow().is_open();
-        let at_once = if is_open { transaction::queue(door, entry, parsed, bytes, out) } else { Some(parsed) };
+        let at_once = if is_open { transaction::queue(context, entry, parsed, bytes, out) } else { Some(parsed) };
         match at_once {
             None => {}
             Some(Ok((command, Parsed::Request(request)))) => {
@@ -123,14 +122,16 @@ pub(super) async fn batch(
                 entry.session.borrow_mut().note(command.name, now);
             }
             Some(Ok((command, action))) => {
-                flush(door, entry, &mut run, out).await;
+                flush(context, entry, &mut run, out).await;
                 entry.session.borrow_mut().note(command.name, now);
                 let skips = skips_next(&action, replies);
-                let started = door.handles.clock.monotonic();
-                if !execute_local(door, entry, command, action, out).await || enforce_output_limit(door, entry, out) {
+                let started = context.handles.clock.monotonic();
+                if !execute_local(context, entry, command, action, out).await
+                    || enforce_output_limit(context, entry, out)
+                {
                     return false;
                 }
-                observe::record_slow(door, entry, summary.as_slice(), started.elapsed());
+                observe::record_slow(context, entry, summary.as_slice(), started.elapsed());
                 // The command may have changed the session's consistency level.
                 run.level = None;
                 replies = entry.session.borrow().replies();
@@ -139,8 +140,8 @@ pub(super) async fn batch(
                 }
             }
             Some(Err(error)) => {
-                flush(door, entry, &mut run, out).await;
-                door.count(Counter::CommandErrors);
+                flush(context, entry, &mut run, out).await;
+                context.count(Counter::CommandErrors);
                 transaction::refused(entry, &error);
                 out.push_value(&error.reply());
             }
@@ -150,7 +151,7 @@ pub(super) async fn batch(
             entry.session.borrow_mut().skipped();
         }
     }
-    flush(door, entry, &mut run, if was_replying { &mut *out } else { &mut suppressed }).await;
+    flush(context, entry, &mut run, if was_replying { &mut *out } else { &mut suppressed }).await;
     out.set_wire(entry.session.borrow().wire());
     true
 }
@@ -158,15 +159,15 @@ pub(super) async fn batch(
 /// Parses a command, and rejects it if the user lacks permission or if some member could not decode it.
 #[inline]
 fn parse_allowed(
-    door: &ConnectionContext,
+    context: &ConnectionContext,
     entry: &ConnectionState,
     args: &mut Args,
     parse_context: &Context,
 ) -> Incoming {
-    let parsed = login::permitted(door, entry, parse(args, parse_context));
+    let parsed = login::permitted(context, entry, parse(args, parse_context));
     if let Ok((command, _)) = parsed
         && command.is_generic()
-        && let Err(text) = direct::require_generic_commands(door)
+        && let Err(text) = direct::require_generic_commands(context)
     {
         return Err(ParseError { command: Some(command), text: text.into(), is_late: false });
     }

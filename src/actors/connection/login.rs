@@ -72,8 +72,8 @@ pub(super) fn ops_max(entry: &ConnectionState, decoder: &mut Decoder) -> usize {
     if is_unauthenticated { 1 } else { BATCH_OPS_MAX }
 }
 
-fn count(context: &ConnectionContext, barred: Unauthorized) {
-    context.count(match barred {
+fn count(context: &ConnectionContext, denial: Unauthorized) {
+    context.count(match denial {
         Unauthorized::Stranger => Counter::Unauthenticated,
         Unauthorized::Denied(_) => Counter::Denied,
     });
@@ -99,9 +99,9 @@ pub(super) fn permitted(context: &ConnectionContext, entry: &ConnectionState, pa
             None => return parsed,
         },
     };
-    let barred = entry.session.borrow().login().check_access(command, request);
-    if let Some((barred, refusal)) = barred {
-        count(context, barred);
+    let denial = entry.session.borrow().login().check_access(command, request);
+    if let Some((denial, refusal)) = denial {
+        count(context, denial);
         audit_rejection(context, entry, None, &String::from_utf8_lossy(&refusal.text));
         return Err(refusal);
     }
@@ -248,9 +248,9 @@ pub(super) fn frame_is_denied(
         _ => return Err(FrameError::PeersOnly),
     };
     drop(session);
-    Ok(decision.err().map(|barred| {
-        count(context, barred);
-        let text = match barred {
+    Ok(decision.err().map(|denial| {
+        count(context, denial);
+        let text = match denial {
             Unauthorized::Stranger => NOAUTH.to_owned(),
             Unauthorized::Denied(denied) => access::text(denied, name).into_owned(),
         };

@@ -74,7 +74,7 @@ pub(super) async fn serve(context: &Rc<ConnectionContext>, entry: &Rc<Connection
     let Some(settings) = &context.handles.settings.memcached else { return };
     let decoder = Decoder::new(settings.item_bytes_max);
     let mut state = IoState::new(context, entry, decoder, BytesMut::new(), ReplyBuf::new(Wire::Item)).await;
-    while turn(context, entry, &mut state).await {
+    while execute_buffered(context, entry, &mut state).await {
         match wait_for_io(context, entry, &mut stream, &mut state).await {
             Ok(true) => {}
             Ok(false) => break,
@@ -85,7 +85,11 @@ pub(super) async fn serve(context: &Rc<ConnectionContext>, entry: &Rc<Connection
 }
 
 /// Executes the complete commands in the buffer. Returns false if the connection must close.
-async fn turn(context: &Rc<ConnectionContext>, entry: &Rc<ConnectionState>, state: &mut IoState<Decoder>) -> bool {
+async fn execute_buffered(
+    context: &Rc<ConnectionContext>,
+    entry: &Rc<ConnectionState>,
+    state: &mut IoState<Decoder>,
+) -> bool {
     if state.has_deferred && !state.has_room() {
         return true;
     }
@@ -251,7 +255,7 @@ fn enforce_output_limit(context: &ConnectionContext, out: &mut ReplyBuf) -> bool
 /// Schedules a `flush_all`, replacing any delayed one on this node, as memcached does. Returns true if the caller must
 /// flush immediately.
 fn schedule_flush(context: &Rc<ConnectionContext>, entry: &ConnectionState, after_s: u64) -> bool {
-    let turn = context.handles.census.next_flush();
+    let execute_buffered = context.handles.census.next_flush();
     if let Some(before) = context.flush.borrow_mut().take() {
         before.abort();
     }
@@ -262,7 +266,7 @@ fn schedule_flush(context: &Rc<ConnectionContext>, entry: &ConnectionState, afte
     let task_context = context.clone();
     let task = tokio::task::spawn_local(async move {
         tokio::time::sleep(Duration::from_secs(after_s)).await;
-        if !task_context.handles.census.is_last_flush(turn) || task_context.is_stopping() {
+        if !task_context.handles.census.is_last_flush(execute_buffered) || task_context.is_stopping() {
             return;
         }
         let now = task_context.handles.clock.monotonic();

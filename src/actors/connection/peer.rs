@@ -309,7 +309,9 @@ async fn answer(
             Err(_) => reply(Answer::Failed(STOPPING)),
         },
         Ask::Entries(keys) => entries(context, &keys, payload, &reply).await,
-        Ask::Survey { ballot, keys, requests } => match survey(context, payload, (ballot, &keys), &requests).await {
+        Ask::Survey { ballot, keys, requests } => match serve_quorum_read(context, payload, (ballot, &keys), &requests)
+            .await
+        {
             Ok(store::QuorumReadReply { held, answered, known, .. }) => {
                 let answered = answered.iter().map(|(request, outcome)| {
                     let answered = CachedReply { request: *request, kind: outcome.kind, reply: &outcome.reply };
@@ -481,7 +483,7 @@ async fn about(context: &Rc<ConnectionContext>, ask: Ask<'_>, payload: &Bytes, r
 
 /// Serves the replica side of a quorum read: returns each key's entry or lease conflict, and the known results of
 /// `requests`. Each request is paired with the index of its key.
-async fn survey(
+async fn serve_quorum_read(
     context: &ConnectionContext,
     payload: &Bytes,
     (ballot, keys): (Version, &[QuorumReadKey<'_>]),
@@ -502,8 +504,8 @@ async fn survey(
     }
     let asked = shards.into_iter().enumerate().filter(|(_, (asked, ..))| !asked.is_empty());
     let found = join_all(asked.map(async |(shard, (questions, indexes, requests))| {
-        let survey = store::QuorumRead { ballot: store::Ballot::Of(ballot), questions, requests };
-        (local.stores[shard].send(survey).await, indexes)
+        let serve_quorum_read = store::QuorumRead { ballot: store::Ballot::Of(ballot), questions, requests };
+        (local.stores[shard].send(serve_quorum_read).await, indexes)
     }));
     let mut all = store::QuorumReadReply {
         ballot,
@@ -511,12 +513,12 @@ async fn survey(
         answered: Vec::new(),
         known: vec![None; keys.len()],
     };
-    for (surveyed, indexes) in found.await {
-        let surveyed = surveyed?;
-        for ((held, known), index) in surveyed.held.into_iter().zip(surveyed.known).zip(indexes) {
+    for (read_reply, indexes) in found.await {
+        let read_reply = read_reply?;
+        for ((held, known), index) in read_reply.held.into_iter().zip(read_reply.known).zip(indexes) {
             (all.held[index], all.known[index]) = (held, known);
         }
-        all.answered.extend(surveyed.answered);
+        all.answered.extend(read_reply.answered);
     }
     Ok(all)
 }

@@ -264,12 +264,12 @@ pub(super) async fn answer(
         return reply(MEMBERS_ONLY);
     }
     let gone = || reply(Answer::Failed(STOPPING));
-    let hub = &context.handles.hub;
+    let broker = &context.handles.hub;
     match ask {
         Ask::Interest(wanted) => {
             let Ok(node) = wanted.node.parse() else { return reply(Answer::Failed("ERR invalid node ID")) };
             let request = UpdateInterest { node, incarnation: wanted.incarnation, change: hub::change(&wanted) };
-            match hub.send(request).await {
+            match broker.send(request).await {
                 Ok(true) => reply(Answer::Done),
                 Ok(false) => reply(Answer::Failed("ERR full subscription state required")),
                 Err(_) => gone(),
@@ -277,24 +277,24 @@ pub(super) async fn answer(
         }
         Ask::Publish(published) => {
             let share = |key: &Key<'_>| frame::share(payload, key.0);
-            let parcel = published.iter().map(|message| QueuedMessage {
+            let outgoing = published.iter().map(|message| QueuedMessage {
                 kind: message.kind,
                 channel: share(&message.channel),
                 payload: share(&message.payload),
                 ticket: None,
             });
-            match hub.send(Deliver(parcel.collect())).await {
+            match broker.send(Deliver(outgoing.collect())).await {
                 Ok(counts) => reply(Answer::Counts(counts)),
                 Err(_) => gone(),
             }
         }
-        Ask::Channels { kind, pattern } => match hub.send(Names(kind, Bytes::copy_from_slice(pattern))).await {
+        Ask::Channels { kind, pattern } => match broker.send(Names(kind, Bytes::copy_from_slice(pattern))).await {
             Ok(names) => reply(Answer::Names(names.iter().map(|name| Key(name)).collect())),
             Err(_) => gone(),
         },
         Ask::Subscribers { kind, names } => {
             let names = names.iter().map(|Key(name)| Bytes::copy_from_slice(name)).collect();
-            match hub.send(Counts(kind, names)).await {
+            match broker.send(Counts(kind, names)).await {
                 Ok(counts) => reply(Answer::Counts(counts)),
                 Err(_) => gone(),
             }

@@ -54,7 +54,7 @@ impl Report {
     async fn gather(handles: &Handles) -> Self {
         let local = &handles.local;
         let connection_shards = handles.connections.get().map_or(&[][..], Vec::as_slice);
-        let (stores, replications, routers, connection_shards, ring, gossip, sync, hub) = tokio::join!(
+        let (stores, replications, routers, connection_shards, ring, gossip, sync, broker) = tokio::join!(
             ask(&local.stores, || store::AskStats),
             ask(&local.replications, || replication::AskStats),
             ask(&handles.routers, || router::AskStats),
@@ -72,7 +72,7 @@ impl Report {
             ("ring", !ring.is_empty()),
             ("gossip", !gossip.is_empty()),
             ("sync", !sync.is_empty()),
-            ("hub", !hub.is_empty()),
+            ("hub", !broker.is_empty()),
         ];
         let silent = complete.iter().filter(|(_, complete)| !complete).map(|(name, _)| *name).collect();
         let mut counters = Counters::default();
@@ -85,8 +85,8 @@ impl Report {
         others.chain(gossip.into_iter().map(|stats| stats.counters)).for_each(|own| counters.merge(&own));
         let sync = sync.into_iter().next().unwrap_or_default();
         counters.merge(&sync.counters);
-        let hub = hub.into_iter().next().unwrap_or_default();
-        counters.merge(&hub.counters);
+        let broker = broker.into_iter().next().unwrap_or_default();
+        counters.merge(&broker.counters);
         counters.add(Counter::AcceptsFailed, handles.census.accepts_failed.load(Ordering::Relaxed));
         counters
             .add(Counter::LogLinesDropped, crate::actors::runtime::process::LOG_LINES_DROPPED.load(Ordering::Relaxed));
@@ -97,7 +97,7 @@ impl Report {
             replication,
             connections,
             sync,
-            hub,
+            hub: broker,
             disk: handles.disk.as_ref().map(|disk| disk.status(handles.clock.unix_ms())),
             uptime_ms: u64::try_from(handles.clock.uptime().as_millis()).unwrap_or(u64::MAX),
             alone,

@@ -236,7 +236,7 @@ pub async fn start(
     }
 
     actix::spawn(time::track_cluster_time(identity.clone(), world.clock, view.clone(), local.replications.clone()));
-    let hub = start_broker((world.clock, config.notify), &data, &identity, &view, &local, &ring);
+    let broker = start_broker((world.clock, config.notify), &data, &identity, &view, &local, &ring);
     let handles = Handles {
         identity,
         settings: Arc::new(settings::settings(config, address, memcached.as_ref())),
@@ -249,7 +249,7 @@ pub async fn start(
         ring,
         gossip,
         sync,
-        hub,
+        hub: broker,
         waiting: Waiting::default(),
         departed,
         census: Arc::new(ConnectionTracker::new(config.connections_max)),
@@ -430,9 +430,9 @@ fn start_broker(
     ring: &Addr<RingActor>,
 ) -> Addr<Broker> {
     let (identity, initial_view, local) = (identity.clone(), view.load_full(), local.clone());
-    let hub = placements[0].start(move |_| Broker::new(identity, clock, initial_view, local, classes));
-    subscribe(ring, &hub);
-    hub
+    let broker = placements[0].start(move |_| Broker::new(identity, clock, initial_view, local, classes));
+    subscribe(ring, &broker);
+    broker
 }
 
 /// Hands connections to the data arbiters in turn.

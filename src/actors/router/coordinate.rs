@@ -217,8 +217,8 @@ async fn prepare_and_execute(
         all |= retry;
         let key_queries = key_queries(router, &view, ops, (options.level, all, retry))?;
         let with_quorum = !key_queries.is_empty();
-        let survey = quorum_read::run(router, &view, shard, key_queries, (options.level, above));
-        let found = match tokio::time::timeout_at(options.deadline, survey).await {
+        let pending_read = quorum_read::run(router, &view, shard, key_queries, (options.level, above));
+        let found = match tokio::time::timeout_at(options.deadline, pending_read).await {
             Ok(Ok(found)) => found,
             Ok(Err(error)) => {
                 if !backoff.wait_for_retry(router, &error).await {

@@ -72,9 +72,9 @@ pub(super) fn check(router: &Rc<RouterContext>, op: &Op) {
     router.count(Counter::ReadsChecked, 1);
     let router = router.clone();
     actix::spawn(async move {
-        let survey = quorum_read::run(&router, &view, shard, queries, (level, Version::ZERO));
+        let pending_read = quorum_read::run(&router, &view, shard, queries, (level, Version::ZERO));
         // Anti-entropy eventually repairs any replica that this check misses.
-        let _ = tokio::time::timeout(REQUEST_TIMEOUT, survey).await;
+        let _ = tokio::time::timeout(REQUEST_TIMEOUT, pending_read).await;
         router.read_sampler.next_check.set(Some(router.clock.monotonic() + CHECK_EVERY));
     });
 }
@@ -87,8 +87,8 @@ mod tests {
     #[test]
     fn one_operation_in_a_hundred_is_chosen_whatever_the_batches() {
         for batch in [1, 7, 1_000] {
-            let spots = ReadSampler::new(3, Clock::os().monotonic());
-            let chosen = (0..700_000 / batch).filter_map(|_| spots.choose(batch));
+            let sampler = ReadSampler::new(3, Clock::os().monotonic());
+            let chosen = (0..700_000 / batch).filter_map(|_| sampler.choose(batch));
             let chosen: Vec<usize> = chosen.inspect(|at| assert!(*at < batch)).collect();
             let expected = if batch < 200 { 6_500..7_500 } else { 700..701 };
             assert!(expected.contains(&chosen.len()), "{} of batches of {batch}", chosen.len());

@@ -106,7 +106,7 @@ impl Authenticator {
             return Ok(None);
         }
         let token_key = hmac::Key::new(hmac::HMAC_SHA256, &rand::random::<[u8; 32]>());
-        let guard = Self {
+        let authenticator = Self {
             users: ArcSwap::from_pointee(Users::new(secrets, &token_key)?),
             keys: ArcSwap::from_pointee(ClusterKeys::new(secrets, cluster, rand::random())?),
             requires_login: secrets.requires_client_auth(),
@@ -116,7 +116,7 @@ impl Authenticator {
             refusals: Mutex::default(),
             verifications: Arc::new(Semaphore::new(VERIFICATIONS_MAX)),
         };
-        Ok(Some(Arc::new(guard)))
+        Ok(Some(Arc::new(authenticator)))
     }
 
     /// Reloads the secrets. Changed or removed users must log in again. A cluster key derived from the password is not
@@ -131,7 +131,7 @@ impl Authenticator {
         let users = Users::new(secrets, &self.token_key)?;
         let keys = ClusterKeys::given(secrets)?;
         let before = self.users.load_full();
-        self.users.store(Arc::new(users.succeed(&before)));
+        self.users.store(Arc::new(users.inherit_from(&before)));
         let is_default = |user: &&Arc<User>| user.name() == DEFAULT_USER;
         if let Some(keys) = keys {
             self.keys.store(Arc::new(keys));
@@ -174,8 +174,10 @@ impl Authenticator {
         if let Some(user) = cached() {
             return Ok(user);
         }
-        let turn = locked(&self.throttle).turn(from.into(), uptime_ms(clock)).map_err(|TooMany| LoginError::TooMany)?;
-        if let Some(wait_ms) = turn {
+        let reservation = locked(&self.throttle)
+            .reserve_attempt(from.into(), uptime_ms(clock))
+            .map_err(|TooMany| LoginError::TooMany)?;
+        if let Some(wait_ms) = reservation {
             tokio::time::sleep(Duration::from_millis(wait_ms)).await;
         }
         let permit = self.verifications.clone().acquire_owned().await.expect("the semaphore is never closed");
@@ -183,14 +185,14 @@ impl Authenticator {
         if let Some(user) = cached() {
             return Ok(user);
         }
-        if turn.is_none() && !locked(&self.throttle).is_free(from.into(), uptime_ms(clock)) {
+        if reservation.is_none() && !locked(&self.throttle).is_free(from.into(), uptime_ms(clock)) {
             return Err(LoginError::TooMany);
         }
-        let (guard, clock) = (self.clone(), *clock);
+        let (authenticator, clock) = (self.clone(), *clock);
         // A disconnect drops this future but not the blocking task, so the task holds the permit and records the
         // failure.
         let verified = tokio::task::spawn_blocking(move || {
-            let answer = guard.verify(credentials.as_ref(), from, &clock);
+            let answer = authenticator.verify(credentials.as_ref(), from, &clock);
             drop(permit);
             answer
         });
@@ -270,31 +272,31 @@ mod tests {
         Secrets { password: Some(password.to_owned().into()), cluster_keys, ..Secrets::default() }
     }
 
-    fn guard(secrets: &Secrets) -> Arc<Authenticator> {
+    fn authenticator(secrets: &Secrets) -> Arc<Authenticator> {
         Authenticator::new(secrets, &"a".parse().unwrap()).unwrap().unwrap()
     }
 
     #[tokio::test(start_paused = true)]
     async fn abandoned_login_counts_as_failure() {
-        let (guard, clock) = (guard(&secrets("right", &[])), Clock::os());
+        let (authenticator, clock) = (authenticator(&secrets("right", &[])), Clock::os());
         for _ in 0..MISTAKES_FREE + 2 + TURN_MS_MAX / 1_000 {
             // Poll once and drop, like an HTTP request whose connection closes.
-            let _ = guard.log_in(&clock, FROM, WRONG).now_or_never();
-            let _all_permits = guard.verifications.acquire_many(VERIFICATIONS_MAX as u32).await.unwrap();
+            let _ = authenticator.log_in(&clock, FROM, WRONG).now_or_never();
+            let _all_permits = authenticator.verifications.acquire_many(VERIFICATIONS_MAX as u32).await.unwrap();
         }
-        assert_eq!(guard.log_in(&clock, FROM, WRONG).await, Err(LoginError::TooMany));
+        assert_eq!(authenticator.log_in(&clock, FROM, WRONG).await, Err(LoginError::TooMany));
     }
 
     #[tokio::test(start_paused = true)]
     async fn concurrent_logins_do_not_bypass_throttle() {
-        let (guard, clock) = (guard(&secrets("right", &[])), Clock::os());
+        let (authenticator, clock) = (authenticator(&secrets("right", &[])), Clock::os());
         // Queue all attempts first, then verify them one at a time.
-        let _other = guard.verifications.acquire().await.unwrap();
-        let turn = guard.verifications.acquire().await.unwrap();
+        let _other = authenticator.verifications.acquire().await.unwrap();
+        let reservation = authenticator.verifications.acquire().await.unwrap();
         let wrong = std::iter::repeat_n(WRONG, 2 * MISTAKES_FREE as usize);
         let all = std::iter::once(RIGHT).chain(wrong).chain([RIGHT]);
-        let all = join_all(all.map(|credentials| guard.log_in(&clock, FROM, credentials)));
-        let (answers, ()) = join(all, async { drop(turn) }).await;
+        let all = join_all(all.map(|credentials| authenticator.log_in(&clock, FROM, credentials)));
+        let (answers, ()) = join(all, async { drop(reservation) }).await;
         let count = |wanted| answers.iter().filter(|answer| answer.as_ref().err() == wanted).count();
         assert_eq!(count(Some(&LoginError::Wrong)), MISTAKES_FREE as usize);
         assert_eq!(count(Some(&LoginError::TooMany)), MISTAKES_FREE as usize);
@@ -303,23 +305,23 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn password_cache_is_per_address() {
-        let (guard, clock) = (guard(&secrets("right", &[])), Clock::os());
-        assert!(guard.log_in(&clock, Some([127, 0, 0, 2].into()), RIGHT).await.is_ok());
+        let (authenticator, clock) = (authenticator(&secrets("right", &[])), Clock::os());
+        assert!(authenticator.log_in(&clock, Some([127, 0, 0, 2].into()), RIGHT).await.is_ok());
         for _ in 0..MISTAKES_FREE {
-            assert_eq!(guard.log_in(&clock, FROM, WRONG).await, Err(LoginError::Wrong));
+            assert_eq!(authenticator.log_in(&clock, FROM, WRONG).await, Err(LoginError::Wrong));
         }
         let waits = std::iter::repeat_n(WRONG, 2 * TURN_MS_MAX as usize / 1_000).chain([RIGHT]);
-        let answers = join_all(waits.map(|credentials| guard.log_in(&clock, FROM, credentials))).await;
+        let answers = join_all(waits.map(|credentials| authenticator.log_in(&clock, FROM, credentials))).await;
         assert_eq!(answers.last(), Some(&Err(LoginError::TooMany)));
     }
 
     #[test]
     fn password_change_keeps_cluster_key() {
         let changed = |before: &Secrets, after: &Secrets| {
-            let guard = guard(before);
-            let keys = guard.keys();
-            guard.change(after).unwrap();
-            guard.keys().first().id() != keys.first().id()
+            let authenticator = authenticator(before);
+            let keys = authenticator.keys();
+            authenticator.change(after).unwrap();
+            authenticator.keys().first().id() != keys.first().id()
         };
         assert!(!changed(&secrets("one", &[]), &secrets("two", &[])));
         assert!(changed(&secrets("one", &["one"]), &secrets("one", &["two"])));

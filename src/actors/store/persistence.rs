@@ -42,16 +42,16 @@ pub(super) struct Persistence {
     pub(super) cold: Option<ColdStore>,
     me: Addr<StoreActor>,
     /// Changes of the next commit batch.
-    gathered: Vec<u8>,
+    pending_changes: Vec<u8>,
     /// The number of commit batches with waiting replies that were submitted, and that have completed.
-    posted: u64,
+    submitted: u64,
     persisted: u64,
     waiting: Waiting,
     snapshot: u64,
     /// The position of the next snapshot page.
     next: Option<(Partition, u64)>,
     /// Set when the log writer has consumed the previous page.
-    taken: Arc<AtomicBool>,
+    page_consumed: Arc<AtomicBool>,
 }
 
 /// Deferred replies by commit batch.
@@ -74,13 +74,13 @@ impl Persistence {
             cold: disk.cold.clone(),
             disk,
             me,
-            gathered: Vec::new(),
-            posted: 0,
+            pending_changes: Vec::new(),
+            submitted: 0,
             persisted: 0,
             waiting: Waiting::default(),
             snapshot: 0,
             next: None,
-            taken: Arc::new(AtomicBool::new(true)),
+            page_consumed: Arc::new(AtomicBool::new(true)),
         }
     }
 
@@ -91,25 +91,25 @@ impl Persistence {
 
     fn gather(&mut self, core: &mut Store) {
         let bytes = core.take_journal();
-        if self.gathered.is_empty() {
-            self.gathered = bytes;
+        if self.pending_changes.is_empty() {
+            self.pending_changes = bytes;
         } else {
-            self.gathered.extend_from_slice(&bytes);
+            self.pending_changes.extend_from_slice(&bytes);
         }
     }
 
     /// Returns the commit batch that a reply produced now must wait for, if any.
     fn gate(&mut self, core: &mut Store) -> Option<Gate> {
-        let is_first = self.gathered.is_empty();
+        let is_first = self.pending_changes.is_empty();
         self.gather(core);
-        if self.gathered.is_empty() {
-            let deferred = self.persisted < self.posted && !self.disk.is_failed();
-            return deferred.then(|| self.gate_of(self.posted));
+        if self.pending_changes.is_empty() {
+            let deferred = self.persisted < self.submitted && !self.disk.is_failed();
+            return deferred.then(|| self.gate_of(self.submitted));
         }
         if is_first {
             self.me.do_send(SubmitBatch);
         }
-        Some(self.gate_of(self.posted + 1))
+        Some(self.gate_of(self.submitted + 1))
     }
 
     fn gate_of(&self, batch: u64) -> Gate {
@@ -119,15 +119,15 @@ impl Persistence {
     /// Sends the pending changes to the log writer.
     pub(super) fn post(&mut self, core: &mut Store) {
         self.gather(core);
-        if self.gathered.is_empty() {
+        if self.pending_changes.is_empty() {
             return;
         }
-        let changes = std::mem::take(&mut self.gathered);
-        if !self.waiting.borrow().contains_key(&(self.posted + 1)) {
+        let changes = std::mem::take(&mut self.pending_changes);
+        if !self.waiting.borrow().contains_key(&(self.submitted + 1)) {
             return self.disk.post(changes, None);
         }
-        self.posted += 1;
-        let (batch, me, cold) = (self.posted, self.me.clone(), self.cold.clone());
+        self.submitted += 1;
+        let (batch, me, cold) = (self.submitted, self.me.clone(), self.cold.clone());
         let then: PersistCallback = Box::new(move |result| {
             let notify = move || me.do_send(BatchPersisted(batch, result));
             match cold {
@@ -153,11 +153,11 @@ impl Persistence {
             self.next = Some(core.snapshot_start());
         }
         let from = self.next?;
-        if self.taken.load(Ordering::Acquire) {
+        if self.page_consumed.load(Ordering::Acquire) {
             let mut page = Vec::new();
             self.next = core.snapshot_page(from, &mut page);
-            self.taken.store(false, Ordering::Release);
-            self.disk.write_snapshot_page(self.snapshot, page, self.next.is_none(), self.taken.clone());
+            self.page_consumed.store(false, Ordering::Release);
+            self.disk.write_snapshot_page(self.snapshot, page, self.next.is_none(), self.page_consumed.clone());
         }
         self.next.map(|_| now + PAGE_PAUSE_MS)
     }

@@ -16,7 +16,7 @@ use crate::base::outcome::Outcome;
 use crate::base::slot::Partition;
 use crate::protocol::native::{QuorumWriteMeta, Refusal};
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::storage::{Leased, stamps_below};
+use crate::storage::{Leased, version_limit};
 
 impl QuorumContext {
     /// Returns the quorum metadata for operation `n`, which overwrites version `base`.
@@ -31,7 +31,7 @@ impl StoreActor {
         let Some(quorum) = &batch.grounds else { return true };
         let view = self.view.load();
         let stamp = self.core.next_stamp(now);
-        let in_time = !quorum.leased.contains(&true) || stamp < stamps_below(quorum.ballot);
+        let in_time = !quorum.leased.contains(&true) || stamp < version_limit(quorum.ballot);
         // A duplicate of the request may have been executed here since this quorum read.
         let done_since = |request: &RequestId| {
             !quorum.settled.contains_key(request) && self.recent.recall(*request, now).is_some_and(Outcome::has_changed)
@@ -106,14 +106,14 @@ impl StoreActor {
 impl Handler<QuorumRead> for StoreActor {
     type Result = DeferredReply<QuorumRead>;
 
-    fn handle(&mut self, survey: QuorumRead, ctx: &mut Self::Context) -> Self::Result {
-        let survey = match self.with_values(survey, ctx) {
-            Ok(survey) => survey,
+    fn handle(&mut self, read_request: QuorumRead, ctx: &mut Self::Context) -> Self::Result {
+        let read_request = match self.with_values(read_request, ctx) {
+            Ok(read_request) => read_request,
             Err(deferred) => return deferred,
         };
         let now = self.clock.unix_ms();
-        let leases = survey.questions.iter().any(|question| question.lease);
-        let (ballot, above) = match survey.ballot {
+        let leases = read_request.questions.iter().any(|question| question.lease);
+        let (ballot, above) = match read_request.ballot {
             Ballot::Of(ballot) if ballot.unix_ms() > now + CLOCK_AHEAD_MAX.as_millis() as u64 => {
                 self.counters.inc(Counter::EntriesFarFuture);
                 self.clock.request_check();
@@ -124,12 +124,12 @@ impl Handler<QuorumRead> for StoreActor {
             Ballot::Own { above } => (None, above),
         };
         let held: Vec<Held> =
-            survey.questions.iter().map(|question| self.read_and_lease(question, ballot, above, now)).collect();
+            read_request.questions.iter().map(|question| self.read_and_lease(question, ballot, above, now)).collect();
         // An operation that changed nothing is safe to repeat.
         let done = |request: &RequestId| self.recent.recall(*request, now).filter(|outcome| outcome.has_changed());
         let recall = |request: &RequestId| Some((*request, done(request)?.clone()));
-        let answered = survey.requests.iter().filter_map(recall).collect();
-        let known = survey.questions.iter().zip(&held).map(|(question, held)| match held {
+        let answered = read_request.requests.iter().filter_map(recall).collect();
+        let known = read_request.questions.iter().zip(&held).map(|(question, held)| match held {
             Held::Entry(Some(entry), _) => {
                 let since = self.leases.known_since(&question.key, entry.version)?;
                 Some(since.max(self.recent.forgotten()))
@@ -156,7 +156,7 @@ impl Handler<Restamp> for StoreActor {
         for (at, (n, key, ours)) in restamp.keys.iter().enumerate() {
             let counted = restamp.grounds.counted(at, *ours);
             let is_still_valid = self.leases.covers(key, restamp.grounds.ballot, now)
-                && self.core.next_stamp(now) < stamps_below(restamp.grounds.ballot)
+                && self.core.next_stamp(now) < version_limit(restamp.grounds.ballot)
                 && view.route(Partition::of(key)).mark == counted.route;
             if is_still_valid {
                 let mut stamped = Version::ZERO;

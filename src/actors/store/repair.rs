@@ -107,8 +107,8 @@ impl Handler<MarkStale> for StoreActor {
 
     fn handle(&mut self, MarkStale(partitions): MarkStale, _: &mut Self::Context) {
         let now = self.clock.unix_ms();
-        let lapsed = self.core.partitions().filter(|partition| partitions.contains(*partition));
-        lapsed.for_each(|partition| self.core.mark_stale(partition, now));
+        let stale_partitions = self.core.partitions().filter(|partition| partitions.contains(*partition));
+        stale_partitions.for_each(|partition| self.core.mark_stale(partition, now));
     }
 }
 

@@ -57,8 +57,8 @@ impl Fixture {
         let ring = Arc::new(Ring::build(&membership));
         let address = "127.0.0.1:1".parse().expect("an address");
         let alive = LivenessReport { incarnation: 10, liveness: Liveness::Alive, address };
-        let sightings = BTreeMap::from([(id("b"), alive), (id("c"), alive)]);
-        let view = Arc::new(ViewBuilder::new(id("a")).build(&membership, ring, &sightings));
+        let liveness_reports = BTreeMap::from([(id("b"), alive), (id("c"), alive)]);
+        let view = Arc::new(ViewBuilder::new(id("a")).build(&membership, ring, &liveness_reports));
         let identity = Identity {
             net: Net::Os,
             cluster: "c".parse().expect("a name"),

@@ -86,7 +86,7 @@ pub(crate) struct Worker<'a> {
     /// Arrival time of the last reply.
     last_reply_at: u64,
     /// The next connection in the open loop's round robin.
-    turn: usize,
+    on_ready: usize,
     /// Connections with newly queued requests.
     filled: Vec<usize>,
 }
@@ -122,7 +122,7 @@ impl<'a> Worker<'a> {
             tally,
             started: 0,
             last_reply_at: clock.now(),
-            turn: 0,
+            on_ready: 0,
             filled,
         })
     }
@@ -143,7 +143,7 @@ impl<'a> Worker<'a> {
             // Skip the timer's event, which only wakes the poll.
             let count = self.connections.len();
             for event in events.iter().filter(|event| event.token().0 < count) {
-                self.turn(event.token().0, &mut buffer);
+                self.on_ready(event.token().0, &mut buffer);
             }
             self.reconnect();
         }
@@ -182,7 +182,7 @@ impl<'a> Worker<'a> {
     }
 
     /// Handles a readiness event on connection `n`.
-    fn turn(&mut self, n: usize, buffer: &mut [u8]) {
+    fn on_ready(&mut self, n: usize, buffer: &mut [u8]) {
         let connection = &mut self.connections[n];
         let Some(stream) = &mut connection.stream else { return };
         if !connection.is_up {
@@ -283,8 +283,8 @@ impl<'a> Worker<'a> {
         let (count, depth) = (self.connections.len(), self.task.depth);
         let free =
             |connection: &Connection| connection.is_up && !connection.is_done && connection.pipe.pending() < depth;
-        let n = (self.turn..self.turn + count).map(|n| n % count).find(|n| free(&self.connections[*n]))?;
-        self.turn = n + 1;
+        let n = (self.on_ready..self.on_ready + count).map(|n| n % count).find(|n| free(&self.connections[*n]))?;
+        self.on_ready = n + 1;
         Some(n)
     }
 

@@ -79,8 +79,8 @@ fn parse_event(parts: &[Value]) -> Option<(Bytes, Bytes)> {
 fn show(key: &Bytes, event: &Bytes, as_json: bool) -> Result<(), Failure> {
     let event = String::from_utf8_lossy(event);
     if as_json {
-        let told = Map::from_iter([("event".to_owned(), json!(event)), ("key".to_owned(), json_of(key))]);
-        return line(&serde_json::Value::from(told).to_string());
+        let event_json = Map::from_iter([("event".to_owned(), json!(event)), ("key".to_owned(), json_of(key))]);
+        return line(&serde_json::Value::from(event_json).to_string());
     }
     line(&format!("{event:WORD_WIDTH$} {}", quoted(key)))
 }

@@ -111,35 +111,35 @@ mod tests {
 
     use super::*;
 
-    fn life(incarnation: u64, bump: u32) -> Identity {
+    fn identity_at(incarnation: u64, bump: u32) -> Identity {
         let address = "10.0.0.1:5000".parse().unwrap();
         Identity { node: "a".parse().unwrap(), address, incarnation, bump, left: false }
     }
 
     #[test]
     fn restart_or_rejoin_wins_conflict() {
-        assert!(life(2, 0).win_addr_conflict(&life(1, 0)));
-        assert!(life(1, 1).win_addr_conflict(&life(1, 0)));
-        assert!(Identity { left: true, ..life(1, 1) }.win_addr_conflict(&life(1, 1)));
-        assert!(!life(1, 0).win_addr_conflict(&life(1, 0)));
+        assert!(identity_at(2, 0).win_addr_conflict(&identity_at(1, 0)));
+        assert!(identity_at(1, 1).win_addr_conflict(&identity_at(1, 0)));
+        assert!(Identity { left: true, ..identity_at(1, 1) }.win_addr_conflict(&identity_at(1, 1)));
+        assert!(!identity_at(1, 0).win_addr_conflict(&identity_at(1, 0)));
     }
 
     #[test]
     fn rejoins_overcome_clock_regression() {
-        let mut last = life(1_700_000_000_000, 0);
+        let mut last = identity_at(1_700_000_000_000, 0);
         for _ in 0..200 {
             let next = last.next();
             assert!(next.win_addr_conflict(&last));
             last = next;
         }
-        let (former, mut behind) = (life(1_700_003_600_000, 0), life(1_700_000_000_000, 0));
+        let (former, mut behind) = (identity_at(1_700_003_600_000, 0), identity_at(1_700_000_000_000, 0));
         let returns = std::iter::repeat_with(|| behind = behind.next()).take(22).count();
         assert!(behind.win_addr_conflict(&former), "an hour is overtaken in {returns} returns");
     }
 
     #[test]
     fn encoding_matches_golden_bytes() {
-        let (src, dst) = (life(300, 1), Identity { left: true, ..life(7, 0) });
+        let (src, dst) = (identity_at(300, 1), Identity { left: true, ..identity_at(7, 0) });
         let header = Header { src: src.clone(), src_incarnation: 2, dst, message: Message::Announce };
         let mut bytes = Vec::new();
         Wire.encode_header(&header, &mut bytes).unwrap();
@@ -154,7 +154,7 @@ mod tests {
     #[test]
     fn invalid_addresses_are_rejected() {
         for bad in ["0.0.0.0:5000", "10.0.0.1:0", "224.0.0.1:5000", "[::]:5000"] {
-            let id = Identity { address: bad.parse().unwrap(), ..life(1, 0) };
+            let id = Identity { address: bad.parse().unwrap(), ..identity_at(1, 0) };
             let mut bytes = Vec::new();
             Wire.encode_member(&Member::alive(id), &mut bytes).unwrap();
             assert!(matches!(Wire.decode_member(&bytes[..]), Err(BadPacket::Address)), "{bad}");

@@ -29,7 +29,7 @@ impl Announcing {
     }
 
     /// Resets the backoff.
-    pub(super) fn again(&mut self) {
+    pub(super) fn reset_backoff(&mut self) {
         self.search_ms = None;
     }
 }

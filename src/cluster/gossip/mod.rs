@@ -208,8 +208,8 @@ impl Gossip {
         let stamp = Stamp { digest, epoch, ..self.buffer.stamp };
         if self.buffer.stamp != stamp && !self.has_left {
             self.buffer.stamp = stamp;
-            let told = self.foca.gossip(&mut self.buffer);
-            self.count_error(told);
+            let gossip_result = self.foca.gossip(&mut self.buffer);
+            self.count_error(gossip_result);
         }
     }
 
@@ -219,15 +219,15 @@ impl Gossip {
         if self.has_left {
             return;
         }
-        let farewell = Identity { left: true, ..self.foca.identity().next() };
-        let changed = self.foca.change_identity(farewell, &mut self.buffer);
+        let departed_identity = Identity { left: true, ..self.foca.identity().next() };
+        let changed = self.foca.change_identity(departed_identity, &mut self.buffer);
         self.count_error(changed);
         let left = self.foca.leave_cluster(&mut self.buffer);
         self.count_error(left);
         // Repeat in case of loss. Each round reaches three members, which forward it.
         for _ in 0..2 {
-            let told = self.foca.gossip(&mut self.buffer);
-            self.count_error(told);
+            let gossip_result = self.foca.gossip(&mut self.buffer);
+            self.count_error(gossip_result);
         }
         self.has_left = true;
         self.buffer.alarms.clear();
@@ -297,7 +297,7 @@ impl Gossip {
         self.refresh();
         // Other members know only the previous identity, so announce the new one soon.
         if std::mem::take(&mut self.buffer.returned) {
-            self.announcing.again();
+            self.announcing.reset_backoff();
         }
         if !self.buffer.connected {
             self.search();

@@ -76,8 +76,8 @@ impl Gossip {
         let suspect = Member::new(probe.target, refuted, State::Suspect);
         let raised = self.foca.apply_many(std::iter::once(suspect), true, &mut self.buffer);
         self.count_error(raised);
-        let told = self.foca.gossip(&mut self.buffer);
-        self.count_error(told);
+        let gossip_result = self.foca.gossip(&mut self.buffer);
+        self.count_error(gossip_result);
         self.refresh();
         // The originator of a suspicion uses the same timeout as foca.
         let down_at = self.clock.awake_ms() + self.timing.suspect_ms;

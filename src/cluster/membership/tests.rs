@@ -204,8 +204,8 @@ fn unknown_member_is_rejected() {
 
 #[test]
 fn invalid_record_rejects_whole_merge() {
-    type Spoil = fn(&mut Member);
-    let spoils: [(Spoil, Refused); 12] = [
+    type Corruption = fn(&mut Member);
+    let corruptions: [(Corruption, Refused); 12] = [
         (|m| m.id = id("z"), Refused::WrongId(id("b"))),
         (|m| m.revision = 0, Refused::BadRevision(id("b"))),
         (|m| m.revision = REVISION_MAX + 1, Refused::BadRevision(id("b"))),
@@ -219,7 +219,7 @@ fn invalid_record_rejects_whole_merge() {
         (|m| m.replication = 0, Refused::BadShare(id("b"))),
         (|m| m.ended_epoch = 4, Refused::BadEnd(id("b"))),
     ];
-    for (spoil, refused) in spoils {
+    for (spoil, refused) in corruptions {
         let mut hostile = of(&["a", "b", "c"]);
         spoil(hostile.members.get_mut(&id("b")).unwrap());
         let mut ours = of(&["a"]);

@@ -11,9 +11,9 @@ const PEER: PeerIx = PeerIx(1);
 /// An advertising node and its peer.
 #[derive(Default)]
 struct Pair {
-    roster: SubscriptionTable<()>,
-    ledger: AdvertisedSubscriptions,
-    told: Interest,
+    subscription_table: SubscriptionTable<()>,
+    advertised: AdvertisedSubscriptions,
+    peer_interest: Interest,
     incarnation: u64,
 }
 
@@ -50,32 +50,32 @@ fn name(n: u8) -> Bytes {
 
 impl Pair {
     fn follow(&mut self, alive: bool) {
-        self.ledger.follow([(PEER, self.incarnation, alive)].into_iter());
+        self.advertised.follow([(PEER, self.incarnation, alive)].into_iter());
     }
 
     fn tell(&mut self, arrives: bool, answered: bool) {
-        let Some((incarnation, change)) = self.ledger.next(PEER, &self.roster) else { return };
+        let Some((incarnation, change)) = self.advertised.next(PEER, &self.subscription_table) else { return };
         assert_eq!(incarnation, self.incarnation);
-        let taken = arrives && self.told.take(change).is_ok();
-        self.ledger.answered(PEER, incarnation, taken && answered);
+        let taken = arrives && self.peer_interest.take(change).is_ok();
+        self.advertised.answered(PEER, incarnation, taken && answered);
     }
 
     fn step(&mut self, step: &Step) {
         match *step {
             Step::Subscribe(kind, n, id) => {
-                if self.roster.add((kind, &name(n)), id, ()) {
-                    self.ledger.changed(&[(kind, name(n))], &self.roster, Classes::NONE);
+                if self.subscription_table.add((kind, &name(n)), id, ()) {
+                    self.advertised.changed(&[(kind, name(n))], &self.subscription_table, Classes::NONE);
                 }
             }
             Step::Unsubscribe(kind, n, id) => {
-                if self.roster.remove((kind, &name(n)), id) {
-                    self.ledger.changed(&[(kind, name(n))], &self.roster, Classes::NONE);
+                if self.subscription_table.remove((kind, &name(n)), id) {
+                    self.advertised.changed(&[(kind, name(n))], &self.subscription_table, Classes::NONE);
                 }
             }
             Step::Tell { arrives, answered } => self.tell(arrives, answered),
             Step::Restart => {
                 self.incarnation += 1;
-                self.told = Interest::default();
+                self.peer_interest = Interest::default();
                 self.follow(true);
             }
             Step::Dies(alive) => self.follow(alive),
@@ -92,16 +92,16 @@ proptest! {
             pair.step(step);
         }
         pair.follow(true);
-        let version = pair.ledger.changed(&[], &pair.roster, Classes::NONE);
+        let version = pair.advertised.changed(&[], &pair.subscription_table, Classes::NONE);
         for _ in 0..3 {
             pair.tell(true, true);
         }
-        prop_assert_eq!(pair.ledger.known(), version);
-        prop_assert_eq!(pair.ledger.next(PEER, &pair.roster), None);
+        prop_assert_eq!(pair.advertised.known(), version);
+        prop_assert_eq!(pair.advertised.next(PEER, &pair.subscription_table), None);
         for n in 0..6 {
             for kind in [Kind::Channel, Kind::Shard] {
-                let wanted = pair.roster.matching(kind, &name(n)).next().is_some();
-                prop_assert_eq!(pair.told.wants(kind, &name(n)), wanted, "{:?} {}", kind, n);
+                let wanted = pair.subscription_table.matching(kind, &name(n)).next().is_some();
+                prop_assert_eq!(pair.peer_interest.wants(kind, &name(n)), wanted, "{:?} {}", kind, n);
             }
         }
     }
@@ -113,10 +113,10 @@ proptest! {
         for step in &steps {
             pair.step(step);
             // A peer that acknowledged the latest version must have the exact state.
-            if pair.ledger.known() == pair.ledger.changed(&[], &pair.roster, Classes::NONE) {
+            if pair.advertised.known() == pair.advertised.changed(&[], &pair.subscription_table, Classes::NONE) {
                 for n in 0..6 {
-                    let wanted = pair.roster.matching(Kind::Channel, &name(n)).next().is_some();
-                    prop_assert_eq!(pair.told.wants(Kind::Channel, &name(n)), wanted);
+                    let wanted = pair.subscription_table.matching(Kind::Channel, &name(n)).next().is_some();
+                    prop_assert_eq!(pair.peer_interest.wants(Kind::Channel, &name(n)), wanted);
                 }
             }
         }
@@ -130,25 +130,32 @@ fn name_limit_has_hysteresis() {
     let long = |n: usize| (Kind::Channel, Bytes::from(format!("channel {n}")));
     let change = |pair: &mut Pair, n: usize, on: bool| {
         let name = long(n);
-        let changed =
-            if on { pair.roster.add((name.0, &name.1), 1, ()) } else { pair.roster.remove((name.0, &name.1), 1) };
+        let changed = if on {
+            pair.subscription_table.add((name.0, &name.1), 1, ())
+        } else {
+            pair.subscription_table.remove((name.0, &name.1), 1)
+        };
         assert!(changed);
-        pair.ledger.changed(&[name], &pair.roster, Classes::NONE);
+        pair.advertised.changed(&[name], &pair.subscription_table, Classes::NONE);
         pair.tell(true, true);
     };
     for n in 0..INTEREST_NAMES_MAX {
         change(&mut pair, n, true);
     }
-    assert!(!pair.told.wants(Kind::Channel, b"another") && pair.told.wants(Kind::Channel, b"channel 7"));
+    assert!(
+        !pair.peer_interest.wants(Kind::Channel, b"another") && pair.peer_interest.wants(Kind::Channel, b"channel 7")
+    );
     change(&mut pair, INTEREST_NAMES_MAX, true);
-    assert!(pair.told.wants(Kind::Channel, b"another") && pair.told.wants(Kind::Shard, b"another"));
+    assert!(pair.peer_interest.wants(Kind::Channel, b"another") && pair.peer_interest.wants(Kind::Shard, b"another"));
     for n in INTEREST_NAMES_MAX / 2 + 1..=INTEREST_NAMES_MAX {
-        assert!(pair.told.wants(Kind::Channel, b"another"));
+        assert!(pair.peer_interest.wants(Kind::Channel, b"another"));
         change(&mut pair, n, false);
     }
     change(&mut pair, 0, false);
-    assert!(!pair.told.wants(Kind::Channel, b"another") && pair.told.wants(Kind::Channel, b"channel 7"));
-    assert!(!pair.told.wants(Kind::Channel, b"channel 0"));
+    assert!(
+        !pair.peer_interest.wants(Kind::Channel, b"another") && pair.peer_interest.wants(Kind::Channel, b"channel 7")
+    );
+    assert!(!pair.peer_interest.wants(Kind::Channel, b"channel 0"));
 }
 
 #[test]
@@ -160,12 +167,12 @@ fn delta_for_absent_peer_is_bounded() {
     let bytes = 64 * 1024;
     for n in 0..2 * INTEREST_BYTES_MAX / bytes {
         let name = (Kind::Channel, Bytes::from(vec![n as u8; bytes]));
-        assert!(pair.roster.add((name.0, &name.1), 1, ()));
-        pair.ledger.changed(std::slice::from_ref(&name), &pair.roster, Classes::NONE);
-        assert!(pair.roster.remove((name.0, &name.1), 1));
-        pair.ledger.changed(&[name], &pair.roster, Classes::NONE);
+        assert!(pair.subscription_table.add((name.0, &name.1), 1, ()));
+        pair.advertised.changed(std::slice::from_ref(&name), &pair.subscription_table, Classes::NONE);
+        assert!(pair.subscription_table.remove((name.0, &name.1), 1));
+        pair.advertised.changed(&[name], &pair.subscription_table, Classes::NONE);
     }
     pair.follow(true);
-    let (_, change) = pair.ledger.next(PEER, &pair.roster).expect("an update is pending");
+    let (_, change) = pair.advertised.next(PEER, &pair.subscription_table).expect("an update is pending");
     assert_eq!((change.base, change.added.len(), change.removed.len()), (0, 0, 0), "expected an empty full state");
 }

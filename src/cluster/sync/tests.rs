@@ -135,16 +135,16 @@ impl World {
             return;
         }
         let address = "10.0.0.1:5000".parse().unwrap();
-        let sighting = |node: &Node| {
+        let liveness_report = |node: &Node| {
             let liveness = if node.up && !node.gone { Liveness::Alive } else { Liveness::Down };
             let incarnation = self.membership.member(&node.id)?.incarnation;
             Some((node.id.clone(), LivenessReport { liveness, incarnation, address }))
         };
         // Isolation is symmetric.
-        let sightings =
-            if self.nodes[n].up { self.nodes.iter().filter_map(sighting).collect() } else { BTreeMap::new() };
+        let liveness_reports =
+            if self.nodes[n].up { self.nodes.iter().filter_map(liveness_report).collect() } else { BTreeMap::new() };
         let node = &mut self.nodes[n];
-        node.view = node.builder.build(&self.membership, Arc::new(Ring::build(&self.membership)), &sightings);
+        node.view = node.builder.build(&self.membership, Arc::new(Ring::build(&self.membership)), &liveness_reports);
         node.view.seeds_met = self.seeds_met;
         node.drawn_from = from;
         node.planner.view_changed(&node.view, self.now);

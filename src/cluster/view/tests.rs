@@ -30,17 +30,18 @@ fn membership(of: &[Seen], replication: u16) -> Membership {
     membership
 }
 
-fn sightings(of: &[Seen]) -> BTreeMap<NodeId, LivenessReport> {
+fn liveness_reports(of: &[Seen]) -> BTreeMap<NodeId, LivenessReport> {
     let address = "10.0.0.1:5000".parse().unwrap();
-    let sighting = |seen: &Seen| (id(seen.name), LivenessReport { liveness: seen.liveness, incarnation: 10, address });
-    of.iter().map(sighting).collect()
+    let liveness_report =
+        |seen: &Seen| (id(seen.name), LivenessReport { liveness: seen.liveness, incarnation: 10, address });
+    of.iter().map(liveness_report).collect()
 }
 
 /// Builds the view of `me`.
 fn draw(me: &str, of: &[Seen], replication: u16) -> View {
     let membership = membership(of, replication);
     let ring = Arc::new(Ring::build(&membership));
-    ViewBuilder::new(id(me)).build(&membership, ring, &sightings(of))
+    ViewBuilder::new(id(me)).build(&membership, ring, &liveness_reports(of))
 }
 
 fn names(view: &View, peers: &[PeerIx]) -> Vec<String> {
@@ -110,7 +111,8 @@ fn holders_suffice_without_owners() {
         membership.join(Member { weight: 0, ..member }).unwrap();
     }
     let ring = Arc::new(Ring::build(&membership));
-    let view = ViewBuilder::new(id("b")).build(&membership, ring, &sightings(&[seen("a", Alive, PartitionSet::FULL)]));
+    let view =
+        ViewBuilder::new(id("b")).build(&membership, ring, &liveness_reports(&[seen("a", Alive, PartitionSet::FULL)]));
     let route = view.route(FIRST);
     assert_eq!((route.owners.len(), names(&view, &route.serving)), (0, vec!["a".to_owned()]));
     let required = route.required(Level::Quorum);
@@ -126,7 +128,7 @@ fn a_member_whose_address_was_taken_over_holds_nothing() {
     let heir = Member { address: member("a").address, incarnation: 11, ..member("heir") };
     membership.join(heir).unwrap();
     let ring = Arc::new(Ring::build(&membership));
-    let view = ViewBuilder::new(id("me")).build(&membership, ring, &sightings(&[seen("b", Alive, all)]));
+    let view = ViewBuilder::new(id("me")).build(&membership, ring, &liveness_reports(&[seen("b", Alive, all)]));
     let mut route = [&view.route(FIRST).owners, &view.route(FIRST).holders].map(|peers| names(&view, peers));
     route.iter_mut().for_each(|names| names.sort());
     assert_eq!(route, [vec!["b", "heir", "me"], vec!["b", "me"]]);
@@ -135,17 +137,21 @@ fn a_member_whose_address_was_taken_over_holds_nothing() {
 
 #[test]
 fn larger_then_older_bootstrap_wins() {
-    let founder = |name, founding| Seen { founding, ..seen(name, Alive, PartitionSet::FULL) };
+    let bootstrap_node = |name, founding| Seen { founding, ..seen(name, Alive, PartitionSet::FULL) };
     let holders = |all: &[Seen]| {
         let view = draw(all[0].name, all, 3);
         let mut names = names(&view, &view.route(FIRST).holders);
         names.sort();
         names.join(" ")
     };
-    assert_eq!(holders(&[founder("a", 7), founder("b", 5)]), "b", "the older of two");
-    assert_eq!(holders(&[founder("a", 7), founder("b", 5), founder("c", 7)]), "a c", "two against one");
+    assert_eq!(holders(&[bootstrap_node("a", 7), bootstrap_node("b", 5)]), "b", "the older of two");
+    assert_eq!(
+        holders(&[bootstrap_node("a", 7), bootstrap_node("b", 5), bootstrap_node("c", 7)]),
+        "a c",
+        "two against one"
+    );
     let bystander = seen("c", Alive, PartitionSet::EMPTY);
-    assert_eq!(holders(&[founder("a", 7), founder("b", 5), Seen { founding: 7, ..bystander }]), "b");
+    assert_eq!(holders(&[bootstrap_node("a", 7), bootstrap_node("b", 5), Seen { founding: 7, ..bystander }]), "b");
 }
 
 #[test]
@@ -153,25 +159,25 @@ fn liveness_is_per_incarnation() {
     let all = [seen("a", Alive, PartitionSet::FULL), seen("b", Alive, PartitionSet::FULL)];
     let mut membership = membership(&all, 2);
     membership.join(Member { incarnation: 11, replication: 2, ..member("b") }).unwrap();
-    let mut drawer = ViewBuilder::new(id("a"));
+    let mut view_builder = ViewBuilder::new(id("a"));
     let ring = Arc::new(Ring::build(&membership));
-    let mut known = sightings(&all);
+    let mut known = liveness_reports(&all);
     known.remove(&id("a"));
-    let view = drawer.build(&membership, ring.clone(), &known);
+    let view = view_builder.build(&membership, ring.clone(), &known);
     let liveness = |view: &View, name| view.find(&id(name)).unwrap().1.liveness;
     assert_eq!((liveness(&view, "a"), liveness(&view, "b")), (Alive, Down));
     assert_eq!(names(&view, &view.route(FIRST).holders), ["a"], "the new incarnation holds nothing yet");
     known.get_mut(&id("b")).unwrap().incarnation = 11;
-    assert_eq!(liveness(&drawer.build(&membership, ring, &known), "b"), Alive);
+    assert_eq!(liveness(&view_builder.build(&membership, ring, &known), "b"), Alive);
 }
 
 #[test]
 fn peer_indices_are_stable() {
     let [a, b, c] = ["a", "b", "c"].map(|name| seen(name, Alive, PartitionSet::FULL));
-    let mut drawer = ViewBuilder::new(id("b"));
+    let mut view_builder = ViewBuilder::new(id("b"));
     let mut view = |of: &[Seen]| {
         let membership = membership(of, 2);
-        drawer.build(&membership, Arc::new(Ring::build(&membership)), &sightings(of))
+        view_builder.build(&membership, Arc::new(Ring::build(&membership)), &liveness_reports(of))
     };
     let number = |view: &View, name| view.find(&id(name)).map(|(ix, _)| ix);
     let before = view(&[a.clone(), b.clone(), c.clone()]);
@@ -215,8 +221,8 @@ proptest! {
             prop_assert!(living.is_empty() || route.serving == living);
             let theirs = other.route(partition);
             prop_assert_eq!(names(&view, &route.owners), names(&other, &theirs.owners));
-            let in_their_eyes: std::collections::BTreeSet<_> = names(&other, &theirs.serving).into_iter().collect();
-            prop_assert_eq!(names(&view, &route.serving).into_iter().collect::<std::collections::BTreeSet<_>>(), in_their_eyes);
+            let their_serving: std::collections::BTreeSet<_> = names(&other, &theirs.serving).into_iter().collect();
+            prop_assert_eq!(names(&view, &route.serving).into_iter().collect::<std::collections::BTreeSet<_>>(), their_serving);
         }
         let places: usize = view.peers().map(|(_, peer)| usize::from(peer.partitions)).sum();
         prop_assert_eq!(places, usize::from(PARTITIONS) * usize::from(copies));

@@ -15,11 +15,11 @@ fn a_lease_ends_and_the_next_holder_stamps_above_it() {
     let mut leases = Leases::new(7);
     let (ours, theirs) = (ballot(T0, 1), ballot(T0 + 10, 2));
     assert_eq!(leases.acquire(b"k", ours, T0), Ok(()));
-    assert_eq!(leases.acquire(b"k", theirs, T0 + 10), Err(Leased { above: stamps_below(ours) }));
+    assert_eq!(leases.acquire(b"k", theirs, T0 + 10), Err(Leased { above: version_limit(ours) }));
     assert_eq!(leases.acquire(b"other", theirs, T0 + 10), Ok(()));
     assert!(leases.covers(b"k", ours, T0 + LEASE_MS - 1) && !leases.covers(b"k", ours, T0 + LEASE_MS));
-    assert_eq!(leases.acquire(b"k", theirs, T0 + LEASE_MS), Err(Leased { above: stamps_below(ours) }));
-    let theirs = Version { origin: 2, ..stamps_below(ours) };
+    assert_eq!(leases.acquire(b"k", theirs, T0 + LEASE_MS), Err(Leased { above: version_limit(ours) }));
+    let theirs = Version { origin: 2, ..version_limit(ours) };
     assert_eq!(leases.acquire(b"k", theirs, T0 + LEASE_MS), Ok(()));
     assert!(!leases.covers(b"k", ours, T0 + LEASE_MS) && leases.covers(b"k", theirs, T0 + LEASE_MS));
 }
@@ -42,7 +42,7 @@ fn other_writes_wait_for_the_lease_and_stamp_above_it() {
     leases.acquire(b"k", ballot(T0, 1), T0).unwrap();
     assert!(leases.is_held_by_other(b"k", 2, T0) && !leases.is_held_by_other(b"k", 1, T0));
     assert_eq!(leases.admits(b"k", ballot(T0 + 1, 1), T0 + 1), Ok(()));
-    let above = stamps_below(ballot(T0, 1));
+    let above = version_limit(ballot(T0, 1));
     assert_eq!(leases.admits(b"k", ballot(T0 + 1, 2), T0 + 1), Err(Leased { above }));
     assert_eq!(leases.admits(b"k", ballot(T0 + 1, 2), T0 + LEASE_MS), Err(Leased { above }), "stamped too low");
     assert_eq!(leases.admits(b"k", ballot(T0 + LEASE_MS, 2), T0 + LEASE_MS), Ok(()));
@@ -99,7 +99,7 @@ struct Append {
     list: Vec<usize>,
     /// `None` for a blind write.
     ballot: Option<Version>,
-    taken: Vec<usize>,
+    accepted_by: Vec<usize>,
 }
 
 #[derive(Clone, Debug)]
@@ -107,7 +107,7 @@ enum Step {
     Prepare { by: usize, reaches: [bool; 3] },
     Append { by: usize, reaches: [bool; 3] },
     Replace { by: usize, reaches: [bool; 3] },
-    Both { by: usize, prepares: [bool; 3], ms: u64, reaches: [bool; 3] },
+    PrepareAndAppend { by: usize, prepares: [bool; 3], ms: u64, reaches: [bool; 3] },
     Arrive { which: usize, at: usize },
     Repair { from: usize, to: usize },
     Forget { at: usize },
@@ -120,7 +120,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => (0..3usize, any::<[bool; 3]>()).prop_map(|(by, reaches)| Step::Append { by, reaches }),
         2 => (0..3usize, any::<[bool; 3]>()).prop_map(|(by, reaches)| Step::Replace { by, reaches }),
         6 => (0..3usize, any::<[bool; 3]>(), 0..190u64, any::<[bool; 3]>())
-            .prop_map(|(by, prepares, ms, reaches)| Step::Both { by, prepares, ms, reaches }),
+            .prop_map(|(by, prepares, ms, reaches)| Step::PrepareAndAppend { by, prepares, ms, reaches }),
         3 => (0..64usize, 0..3usize).prop_map(|(which, at)| Step::Arrive { which, at }),
         1 => (0..3usize, 0..3usize).prop_map(|(from, to)| Step::Repair { from, to }),
         1 => (0..3usize).prop_map(|at| Step::Forget { at }),
@@ -180,7 +180,7 @@ impl World {
         let me = &mut self.replicas[by];
         let at = self.now + me.skew_ms;
         let Some((ballot, begun)) = me.prepared.take() else { return };
-        let in_time = self.now <= begun + 200 && me.hlc.next(at) < stamps_below(ballot);
+        let in_time = self.now <= begun + 200 && me.hlc.next(at) < version_limit(ballot);
         if !in_time || !me.leases.covers(b"k", ballot, at) {
             return;
         }
@@ -188,7 +188,7 @@ impl World {
         me.held.0 = me.hlc.stamp(at, me.held.0);
         me.held.1.push(which);
         let (version, list) = me.held.clone();
-        self.appends.push(Append { version, list, ballot: Some(ballot), taken: vec![by] });
+        self.appends.push(Append { version, list, ballot: Some(ballot), accepted_by: vec![by] });
         (0..3).filter(|n| reaches[*n]).for_each(|n| self.arrive(which, n));
     }
 
@@ -201,7 +201,7 @@ impl World {
         let which = self.appends.len();
         me.held = (me.hlc.stamp(at, me.held.0), vec![which]);
         let (version, list) = me.held.clone();
-        self.appends.push(Append { version, list, ballot: None, taken: vec![by] });
+        self.appends.push(Append { version, list, ballot: None, accepted_by: vec![by] });
         (0..3).filter(|n| reaches[*n]).for_each(|n| self.arrive(which, n));
     }
 
@@ -215,7 +215,7 @@ impl World {
         };
         if admitted && append.version > replica.held.0 && replica.hlc.observe(now, append.version).is_ok() {
             replica.held = (append.version, append.list.clone());
-            append.taken.push(at);
+            append.accepted_by.push(at);
         }
     }
 
@@ -235,7 +235,7 @@ impl World {
             Step::Prepare { by, reaches } => self.prepare(by, reaches),
             Step::Append { by, reaches } => self.append(by, reaches),
             Step::Replace { by, reaches } => self.replace(by, reaches),
-            Step::Both { by, prepares, ms, reaches } => {
+            Step::PrepareAndAppend { by, prepares, ms, reaches } => {
                 self.prepare(by, prepares);
                 self.now += ms;
                 self.append(by, reaches);
@@ -245,7 +245,7 @@ impl World {
             Step::Forget { at } => {
                 let leases = &mut self.replicas[at].leases;
                 if let Some((_, lease)) = leases.held.pop_lru() {
-                    leases.forgotten = leases.forgotten.max(lease.stamps_below);
+                    leases.forgotten = leases.forgotten.max(lease.version_limit);
                 }
             }
             Step::Sleep { ms } => self.now += ms,
@@ -258,9 +258,13 @@ impl World {
     fn check(&self) -> Result<(), TestCaseError> {
         let (_, list) = self.replicas.iter().map(|replica| &replica.held).max().unwrap();
         let replaced = list.first().map(|n| &self.appends[*n]).filter(|first| first.ballot.is_none());
-        for (n, append) in self.appends.iter().enumerate().filter(|(_, append)| append.taken.len() >= 2) {
+        for (n, append) in self.appends.iter().enumerate().filter(|(_, append)| append.accepted_by.len() >= 2) {
             let overwritten = replaced.is_some_and(|by| by.version > append.version);
-            prop_assert!(list.contains(&n) || overwritten, "{n}, taken by {:?}, is not in {list:?}", append.taken);
+            prop_assert!(
+                list.contains(&n) || overwritten,
+                "{n}, taken by {:?}, is not in {list:?}",
+                append.accepted_by
+            );
         }
         Ok(())
     }
@@ -274,13 +278,13 @@ fn lease_does_not_admit_holders_earlier_write() {
     let (nobody, last) = ([false; 3], [false, false, true]);
     for step in [
         Step::Replace { by: 0, reaches: nobody },
-        Step::Both { by: 1, prepares: last, ms: 0, reaches: nobody },
+        Step::PrepareAndAppend { by: 1, prepares: last, ms: 0, reaches: nobody },
         Step::Sleep { ms: 400 },
-        Step::Both { by: 0, prepares: [false, true, false], ms: 141, reaches: nobody },
+        Step::PrepareAndAppend { by: 0, prepares: [false, true, false], ms: 141, reaches: nobody },
         Step::Sleep { ms: 36 },
         Step::Replace { by: 2, reaches: nobody },
         Step::Sleep { ms: 65 },
-        Step::Both { by: 0, prepares: last, ms: 158, reaches: nobody },
+        Step::PrepareAndAppend { by: 0, prepares: last, ms: 158, reaches: nobody },
         Step::Prepare { by: 2, reaches: [false, true, false] },
         Step::Arrive { which: 3, at: 1 },
     ] {

@@ -39,8 +39,8 @@ fn entries_read_back_as_written_around_every_boundary() {
                 }
             }
         }
-        let buried = Content { version: Version { time: 1, origin: 2 }, body: ContentBody::Tombstone };
-        assert_eq!(Packed::new(&vec![1; key_len], &buried).get().entry(), buried.entry());
+        let tombstone = Content { version: Version { time: 1, origin: 2 }, body: ContentBody::Tombstone };
+        assert_eq!(Packed::new(&vec![1; key_len], &tombstone).get().entry(), tombstone.entry());
     }
 }
 

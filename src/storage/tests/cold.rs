@@ -33,11 +33,11 @@ impl Tiered {
         if let Some(version) = wanted {
             self.store.unload_value(&op.key, version, true);
         }
-        self.cool();
+        self.offload_values();
         answer
     }
 
-    fn cool(&mut self) {
+    fn offload_values(&mut self) {
         for OffloadedValue { key, version, value } in self.store.offload(true) {
             self.disk.insert((key, version), value);
         }
@@ -89,7 +89,7 @@ proptest! {
             again.store.replay(&change, now);
         }
         again.store.enable_journal();
-        again.cool();
+        again.offload_values();
         for key in 0..KEYS {
             let get = op(&format!("key:{key}"), OpKind::Get, "");
             prop_assert_eq!(again.run(&get, now), run(&mut whole, &get, now));

@@ -44,7 +44,7 @@ fn key_rotation_keeps_members_connected() {
     let late = Node::start(&["0", &nodes[2].main, "--cluster-key-file", &secrets.text("d")]);
     until("a fourth member", || all_alive(&late, 4));
     secrets.write("e", &old);
-    let stranger = Node::start(&["0", &nodes[0].main, "--cluster-key-file", &secrets.text("e")]);
+    let foreign_node = Node::start(&["0", &nodes[0].main, "--cluster-key-file", &secrets.text("e")]);
     until("a refusal", || (count(&nodes[0], "gossip_refused_foreign") > 0.0).then_some(()));
-    assert_eq!(stranger.http("GET", "/health/ready").0, 503);
+    assert_eq!(foreign_node.http("GET", "/health/ready").0, 503);
 }

@@ -55,7 +55,7 @@ impl Handler<DiskStalled> for StoreActor {
 
     fn handle(&mut self, _: DiskStalled, ctx: &mut Self::Context) {
         let Some(persistence) = &self.persistence else { return };
-        let (last, failed) = (persistence.posted, persistence.is_failed());
+        let (last, failed) = (persistence.submitted, persistence.is_failed());
         persistence.release(last, Err(PersistError), |action| failed || action == OnStall::Decline);
         let view = self.view.load_full();
         let partitions: PartitionSet = self.core.partitions().filter(|partition| view.serves(*partition)).collect();

@@ -30,9 +30,9 @@ fn is_refusal(effect: &Effect, wanted: Refusal) -> bool {
 fn joins_through_the_only_usable_seed() {
     for seed in 0..seeds(50) {
         let mut network = Network::new(seed);
-        let mut stranger = config(8, &[]);
-        stranger.cluster = "other".parse().unwrap();
-        network.start(stranger);
+        let mut foreign_config = config(8, &[]);
+        foreign_config.cluster = "other".parse().unwrap();
+        network.start(foreign_config);
         network.start(config(0, &[0, 8, 9]));
         network.start(config(1, &[1, 8, 9, 0]));
         network.run_until_agreed(&[0, 1], 5_000);
@@ -90,10 +90,10 @@ fn member_table_is_bounded() {
     let mut network = Network::new(1);
     network.start(config(0, &[]));
     for n in 1..=1_500 {
-        let mut stranger = alone(n);
-        stranger.seeds(0, vec![address(0)]);
-        stranger.tick(0);
-        for (_, bytes) in sends(&mut stranger) {
+        let mut foreign_config = alone(n);
+        foreign_config.seeds(0, vec![address(0)]);
+        foreign_config.tick(0);
+        for (_, bytes) in sends(&mut foreign_config) {
             network.with(&name(0), |gossip, now| gossip.receive(now, address(n), &bytes));
         }
     }

@@ -51,8 +51,11 @@ fn crashed_member_rejoins() {
         let took_ms = network.run_until_agreed(&[0, 1, 2, 3, 4], AGREED_MS_MAX);
         network.run(10_000);
         network.assert_agreed(&[0, 1, 2, 3, 4]);
-        let life = |n: N| network.gossip(n).member(&name(2)).map(|m| m.incarnation);
-        assert!([0, 1, 3, 4].iter().all(|&n| life(n) == Some(again(2, &[], away_ms).incarnation)), "seed {seed}");
+        let incarnation_of = |n: N| network.gossip(n).member(&name(2)).map(|m| m.incarnation);
+        assert!(
+            [0, 1, 3, 4].iter().all(|&n| incarnation_of(n) == Some(again(2, &[], away_ms).incarnation)),
+            "seed {seed}"
+        );
         took_ms
     });
 }

@@ -38,10 +38,10 @@ fn large_cluster_is_introduced_within_a_second() {
     let mut times: Vec<u64> = (0..seeds(5))
         .map(|seed| {
             let mut network = Network::new(seed);
-            let life = |n: usize| config(n, &[0]).incarnation + n as u64;
+            let incarnation_of = |n: usize| config(n, &[0]).incarnation + n as u64;
             for n in 0..MEMBERS {
-                network.start(GossipConfig { incarnation: life(n), ..config(n, &[0]) });
-                let members = (0..n).map(|other| (name(other), life(other), address(other))).collect();
+                network.start(GossipConfig { incarnation: incarnation_of(n), ..config(n, &[0]) });
+                let members = (0..n).map(|other| (name(other), incarnation_of(other), address(other))).collect();
                 network.with(&name(n), |gossip, now| gossip.introduce(now, members));
                 network.run(20);
             }

@@ -20,7 +20,7 @@ fn bootstrap_requires_reaching_seeds() {
 fn older_bootstrap_wins_without_data_loss() {
     let mut world = World::new(3);
     world.start("a", false);
-    let elder = world.now;
+    let older_bootstrap = world.now;
     world.run(5_000);
     (0..50).for_each(|_| world.write(0));
     // `b` bootstrapped separately and has its own data.
@@ -35,7 +35,7 @@ fn older_bootstrap_wins_without_data_loss() {
     world.assert_converged();
     for name in ["a", "b"] {
         let held = world.membership.member(&id(name)).unwrap().held;
-        assert_eq!((held.partitions, held.founding), (PartitionSet::FULL, elder), "{name}");
+        assert_eq!((held.partitions, held.founding), (PartitionSet::FULL, older_bootstrap), "{name}");
         assert!(world.at(name).planner.foreign().is_empty(), "what {name} holds now descends from one founding");
     }
 }
@@ -47,6 +47,6 @@ fn mutual_seeds_bootstrap_one_cluster() {
     ["a", "b", "c"].iter().for_each(|name| world.start(name, true));
     world.run(15_000);
     world.assert_converged();
-    let foundings: BTreeSet<u64> = world.membership.iter().map(|member| member.held.founding).collect();
-    assert_eq!(foundings.len(), 1);
+    let bootstrap_ids: BTreeSet<u64> = world.membership.iter().map(|member| member.held.founding).collect();
+    assert_eq!(bootstrap_ids.len(), 1);
 }
