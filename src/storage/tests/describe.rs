@@ -61,8 +61,8 @@ fn dump_includes_flags_and_restore_needs_absent_key() {
     struct Payload(Bytes);
     impl ReplySink for Payload {
         fn reply(&mut self, reply: ReplyRef<'_>) {
-            let ReplyRef::Shared(bytes) = reply else { panic!("{reply:?}") };
-            self.0 = bytes.clone();
+            let ReplyRef::Bulk(bytes) = reply else { panic!("{reply:?}") };
+            self.0 = Bytes::copy_from_slice(bytes);
         }
     }
     let mut payload = Payload(Bytes::new());
