@@ -232,49 +232,55 @@ fn op_bytes(op: &Op) -> usize {
     op.key.len() + op.value.len() + OP_OVERHEAD_BYTES
 }
 
-async fn send(desk: &RouterContext, view: &View, peer: PeerIx, group: &Ops, options: RequestOptions) -> AttemptOutcome {
-    let left = options.deadline.saturating_duration_since(desk.clock.monotonic());
+async fn send(
+    router: &RouterContext,
+    view: &View,
+    peer: PeerIx,
+    group: &Ops,
+    options: RequestOptions,
+) -> AttemptOutcome {
+    let left = options.deadline.saturating_duration_since(router.clock.monotonic());
     let sequence = |request: &Option<RequestId>| request.map_or(0, |request| request.sequence);
     let forward = Forward {
         epoch: view.epoch,
         timeout_ms: u32::try_from(left.as_millis()).unwrap_or(u32::MAX),
         level: options.level,
         wire: options.wire,
-        router: group.requests.iter().flatten().next().map_or(desk.id, |request| request.router),
+        router: group.requests.iter().flatten().next().map_or(router.id, |request| request.router),
         together: group.atomic,
         retry: group.retry,
         begun_ms: group.begun_ms,
         ops: group.ops.iter().zip(&group.requests).map(|(op, request)| (sequence(request), borrow(op))).collect(),
     };
-    desk.count(Counter::OpsForwarded, group.ops.len() as u64);
-    let sent = desk.clock.monotonic();
+    router.count(Counter::OpsForwarded, group.ops.len() as u64);
+    let sent = router.clock.monotonic();
     // Preserve a relayed request's start deadline, after which its sender may try another node.
-    let wait = |start_by: Instant| start_by.saturating_duration_since(desk.clock.monotonic());
-    let begun_before = options.start_by.map(|start_by| desk.clock.uptime() + wait(start_by));
+    let wait = |start_by: Instant| start_by.saturating_duration_since(router.clock.monotonic());
+    let begun_before = options.start_by.map(|start_by| router.clock.uptime() + wait(start_by));
     let call = CallPeer { peer, call: Call::forward(&forward).begun_before(begun_before) };
-    let answer = tokio::time::timeout_at(options.deadline, desk.replication.send(call)).await;
+    let answer = tokio::time::timeout_at(options.deadline, router.replication.send(call)).await;
     match answer {
         Ok(Ok(Ok(payload))) => {
-            let outcome = read(desk, view, peer, &payload, (group.ops.len(), options));
+            let outcome = read(router, view, peer, &payload, (group.ops.len(), options));
             let is_late = matches!(&outcome, AttemptOutcome::Replies(replies) if !late_mask(replies).is_empty());
-            let had_time = options.start_by.is_none() && desk.clock.monotonic() < sent + CALL_BEGINS_MAX;
+            let had_time = options.start_by.is_none() && router.clock.monotonic() < sent + CALL_BEGINS_MAX;
             if is_late && had_time && options.level == Level::One {
                 // The call arrived in time, so the estimate of the peer's clock used for its start deadline is wrong.
-                desk.replication.do_send(ClockDrifted(Some(peer)));
+                router.replication.do_send(ClockDrifted(Some(peer)));
             }
             outcome
         }
         Ok(Ok(Err(LinkError::Broken { within }))) => {
-            desk.avoid(peer);
-            AttemptOutcome::Unknown { until: desk.clock.monotonic() + within }
+            router.avoid(peer);
+            AttemptOutcome::Unknown { until: router.clock.monotonic() + within }
         }
         Ok(Ok(Err(LinkError::Unreachable))) => {
-            desk.avoid(peer);
+            router.avoid(peer);
             AttemptOutcome::NotApplied
         }
         // Congestion does not justify failing over to a second coordinator.
         Ok(Ok(Err(LinkError::Busy))) => {
-            desk.count(Counter::Busy, group.ops.len() as u64);
+            router.count(Counter::Busy, group.ops.len() as u64);
             AttemptOutcome::Replies(errors(options.wire, group.ops.len(), BUSY))
         }
         Ok(Err(_)) => AttemptOutcome::NotApplied,
