@@ -2,7 +2,7 @@
 //! this layer uses actix.
 //!
 //! Each module imports only those before it: [`runtime`], [`ring`], [`gossip`], [`replication`], [`store`], [`router`],
-//! [`repair`], [`pubsub`], [`connection`], [`control`], [`node`].
+//! [`repair`], [`pubsub`], [`connection`], `scheduler`, [`control`], [`node`].
 
 pub mod connection;
 pub mod control;
@@ -14,6 +14,7 @@ pub mod replication;
 pub mod ring;
 pub mod router;
 pub mod runtime;
+pub(crate) mod scheduler;
 pub mod store;
 
 /// Mailbox size at which senders are parked. It does not bound memory (see ADR 1); admission control does.

@@ -14,6 +14,8 @@ pub(crate) enum Feature {
     SharedReads = 2,
     /// `OpKind::Command`: a command travels to its coordinator as a name and arguments.
     Commands = 3,
+    /// System keys, `OpKind::System`, `Ask::Jobs` and `Ask::Watch`.
+    Jobs = 4,
 }
 
 impl Feature {
@@ -23,6 +25,7 @@ impl Feature {
         (Self::Horizons, "horizons"),
         (Self::SharedReads, "shared-reads"),
         (Self::Commands, "commands"),
+        (Self::Jobs, "jobs"),
     ];
 }
 

@@ -57,6 +57,11 @@ impl Version {
         self.origin == u32::MAX
     }
 
+    /// The text form used in ETags and events.
+    pub(crate) fn to_text(self) -> String {
+        format!("{:x}-{:x}", self.time, self.origin)
+    }
+
     /// The wall clock part.
     pub fn unix_ms(self) -> UnixMs {
         self.time >> COUNTER_BITS

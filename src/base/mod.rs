@@ -23,6 +23,7 @@ pub mod outcome;
 pub mod plant;
 pub mod reply;
 pub mod slot;
+pub(crate) mod system_key;
 pub mod user;
 pub mod watch;
 

@@ -214,6 +214,11 @@ pub enum OpKind {
         /// Whether the command may change the key. The coordinator rejects a flag that differs from its own table.
         writes: bool,
     },
+    /// An operation of the scheduler, encoded in `Op::value`. Only members may send it. Requires the feature `jobs`.
+    System {
+        /// Whether the operation may change the key.
+        writes: bool,
+    },
 }
 
 /// The steps of `RENAME`.
@@ -377,6 +382,7 @@ impl OpKind {
                 | Self::Load { .. }
                 | Self::Fold(_)
                 | Self::Command { writes: false }
+                | Self::System { writes: false }
                 | Self::Renaming(RenameStep::Load { .. })
         )
     }

@@ -14,7 +14,7 @@ use crate::base::id::NodeId;
 pub(crate) struct FeatureTable(BTreeMap<NodeId, (u64, Features)>);
 
 /// A feature is disabled because of this member.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Unsupported {
     #[error("member `{0}` runs an older release; upgrade it")]
     OlderRelease(NodeId),

@@ -227,6 +227,11 @@ impl View {
         self.current_members().try_for_each(|(_, peer)| self.features.check(&peer.member, feature))
     }
 
+    /// Like [`Self::require`], for a feature that stores data and must stay available while members restart.
+    pub(crate) fn require_stored(&self, feature: Feature) -> Result<(), Unsupported> {
+        self.require(feature)
+    }
+
     /// Returns true if every member supports a feature.
     pub(crate) fn supports(&self, feature: Feature) -> bool {
         self.require(feature).is_ok()

@@ -114,6 +114,15 @@ pub struct RepairRules {
 }
 
 impl RepairRules {
+    /// The rules for keys that are never evicted.
+    pub(crate) fn without_eviction(self) -> Self {
+        Self {
+            standing: Watermarks { evicts: false, evicted: Default::default(), ..self.standing },
+            backfills: false,
+            ..self
+        }
+    }
+
     /// The version below which local entries that the peer lacks are discarded.
     pub fn peer_horizon(&self) -> Version {
         let counts = self.standing.evicts && self.peer_is_witness && !injected_bug!(StaleAfterEviction);

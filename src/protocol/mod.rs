@@ -6,6 +6,7 @@ pub mod commands;
 pub mod datagram;
 pub mod dump;
 pub mod item;
+pub(crate) mod jobs;
 pub mod journal;
 pub mod memcached;
 pub mod native;

@@ -103,6 +103,11 @@ impl Store {
     pub fn drop_partition(&mut self, partition: Partition) {
         self.table_mut(partition).flush_version = Version::ZERO;
         self.reset_watermark(partition);
+        let index = self.index(partition);
+        for segment in self.tables[index].take_system_keys(&mut self.usage) {
+            self.pending_free_usage.update(Usage::default(), segment.usage());
+            self.pending_free.push(segment);
+        }
         self.detach_segments(partition);
         self.journal.dropped(partition);
     }
@@ -154,7 +159,7 @@ impl Store {
         self.watched.tick(now);
         let unbuilt = self.build_digests();
         let shrinks = self.shrink();
-        let collects = self.collect() || self.bound_tombstones();
+        let collects = self.collect() || self.bound_tombstones() || self.sweep_system(EXPIRY_KEYS_PER_TICK, now);
         let mut tick = self.sweep(now);
         if unbuilt || shrinks || collects || !self.pending_free.is_empty() {
             let soon = now + TICK_PAUSE_MS;
@@ -196,8 +201,21 @@ impl Store {
     pub(super) fn expire(&mut self, table: usize, key: Key<'_>) {
         self.counters.inc(Counter::Expired);
         self.notices.record(Classes::EXPIRED, "expired", key.bytes);
+        if let Some(entry) = self.tables[table].peek(key) {
+            self.observers.expired(entry);
+        }
         let version = self.tables[table].version(key).unwrap_or(Version::ZERO);
         self.end(table, key, version);
+    }
+
+    /// Removes the values that had expired when they were replayed. Until then, a later change may have extended them.
+    pub(super) fn expire_replayed(&mut self, now: UnixMs) {
+        for table in &mut self.tables {
+            for segment in 0..table.segments().len() {
+                table
+                    .sweep(segment, (now, usize::MAX, true), &mut self.usage, |entry, _| self.observers.expired(entry));
+            }
+        }
     }
 
     /// Sweeps due segments round-robin, up to the work limit of one tick.
@@ -237,8 +255,9 @@ impl Store {
         let how = (now, EXPIRED_PER_TICK - tick.expired, self.replicated);
         let mut late_ms_max = tick.late_ms_max;
         let notices = &mut self.notices;
-        let expired = self.tables[table].sweep(segment, how, &mut self.usage, |key, late_ms| {
-            notices.record(Classes::EXPIRED, "expired", key);
+        let expired = self.tables[table].sweep(segment, how, &mut self.usage, |entry, late_ms| {
+            notices.record(Classes::EXPIRED, "expired", entry.key());
+            self.observers.expired(entry);
             late_ms_max = late_ms_max.max(late_ms);
         });
         self.counters.add(Counter::Expired, expired as u64);

@@ -80,7 +80,7 @@ impl Store {
         let (mut entries, mut scanned, mut summed) = (0, 0, 0);
         for (segment, first, last) in self.table(partition).segments_from(0) {
             if ranges.overlaps(first, last) {
-                scanned += segment.len() + segment.tombstone_count();
+                scanned += segment.len_all();
                 for (hash, entry) in self.comparable_entries(partition, segment, scope, now) {
                     if let Some(range) = ranges.find(hash) {
                         sums[range] = sums[range].wrapping_add(digest::entry_hash(hash, entry.version()));
@@ -99,7 +99,7 @@ impl Store {
 
     fn leaf_digests(&mut self, partition: Partition, scope: Scope, ranges: &Ranges) -> RangeDigests {
         let table = self.table_mut(partition);
-        let all: usize = table.segments().iter().map(|segment| segment.len() + segment.tombstone_count()).sum();
+        let all: usize = table.segments().iter().map(|segment| segment.len_all()).sum();
         let width = LEAVES >> ranges.depth();
         let leaves = table.digest().leaves();
         let sum = |number: &u32| {
@@ -163,8 +163,7 @@ impl Store {
         now: UnixMs,
     ) -> impl Iterator<Item = (u64, PackedRef<'s>)> {
         let settled = self.table(partition).gc.up_to;
-        let live = segment.iter().map(move |entry| (entry, !entry.expired(now)));
-        let all = live.chain(segment.iter_tombstones().map(|entry| (entry, false)));
+        let all = segment.iter_all().map(move |(entry, is_value)| (entry, is_value && !entry.expired(now)));
         let counts = move |(entry, lives): &(PackedRef<'s>, bool)| {
             (*lives || entry.version() > settled) && entry.version() > scope.above
         };
@@ -187,7 +186,7 @@ impl Store {
                 break;
             }
             if ranges.overlaps(first, last) {
-                scanned += segment.len() + segment.tombstone_count();
+                scanned += segment.len_all();
                 let start = entries.len();
                 let found = self.comparable_entries(partition, segment, scope, now);
                 entries.extend(found.filter(|(hash, _)| within(*hash)));

@@ -6,6 +6,7 @@ use super::Store;
 use crate::base::entry::Entry;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::slot::Partition;
+use crate::base::system_key::is_system;
 
 /// A demoted entry whose value is only on disk, stored under the version it had before.
 pub(crate) struct Offloaded {
@@ -19,10 +20,11 @@ impl Store {
     /// Drops a partition's tombstones and flush, and gives its values versions below those of all regular writes.
     /// Returns the entries that the caller must read from disk and merge.
     pub(crate) fn demote(&mut self, partition: Partition, now: UnixMs) -> Vec<Offloaded> {
-        let mut keys = Vec::new();
-        self.keys(partition, b"*", now, &mut keys);
-        let entries: Vec<_> =
-            keys.into_iter().filter_map(|key| Some((self.peek_owned(&key)?, self.is_cold(&key), key))).collect();
+        let stored = self.table(partition).segments().iter().flat_map(|segment| segment.iter_all());
+        let keys = stored
+            .filter(|(entry, is_value)| *is_value && !entry.expired(now))
+            .map(|(entry, _)| Bytes::copy_from_slice(entry.key()));
+        let entries: Vec<_> = keys.filter_map(|key| Some((self.peek_owned(&key)?, self.is_cold(&key), key))).collect();
         self.drop_partition(partition);
         self.free_slice(entries.len());
         let mut offloaded = Vec::new();
@@ -41,7 +43,7 @@ impl Store {
     /// cluster's GC watermark so that any later write wins. A cache drops the key, since the peer may have evicted it.
     pub(crate) fn adopt_demoted(&mut self, key: &[u8], version: Version, now: UnixMs) -> Option<Entry> {
         let mut entry = self.peek_owned(key).filter(|entry| entry.version == version)?;
-        if self.evicting() && self.config.eviction.evicts() {
+        if self.evicting() && self.config.eviction.evicts() && !is_system(key) {
             self.purge_stale(key, version);
             return None;
         }

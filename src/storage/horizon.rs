@@ -13,6 +13,7 @@ use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::Version;
 use crate::base::notify::Classes;
 use crate::base::slot::Partition;
+use crate::base::system_key::is_system;
 
 /// Tombstones are bounded by the memory limit divided by this.
 const TOMBSTONE_SHARE: usize = 8;
@@ -44,16 +45,26 @@ impl Store {
         }
     }
 
+    /// The horizon that applies to `key`. Evictions do not raise that of a system key.
+    pub(crate) fn horizon_for(&self, key: &[u8]) -> Version {
+        let partition = Partition::of(key);
+        match self.gc_watermark(partition) {
+            _ if !is_system(key) => self.horizon(partition),
+            settled if settled.is_horizon() => settled,
+            _ => Version::ZERO,
+        }
+    }
+
     /// Returns true if another replica's copy of `key` may be older than an entry that was dropped here.
     #[doc(hidden)]
     pub fn supersedes(&self, key: &[u8], copy: Version) -> bool {
-        copy < self.horizon(Partition::of(key)) && self.peek(key).is_none()
+        copy < self.horizon_for(key) && self.peek(key).is_none()
     }
 
     /// Evicts `key` if it still has a version that another replica supersedes. Only a cache does so.
     #[doc(hidden)]
     pub fn discard(&mut self, key: &[u8], version: Version) {
-        if self.is_cache() && self.version(key) == version {
+        if self.is_cache() && !is_system(key) && self.version(key) == version {
             self.raise_horizon(Partition::of(key), version);
             self.purge_stale(key, version);
         }

@@ -13,6 +13,7 @@ use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::limits::LARGE_VALUE_BYTES;
 use crate::base::slot::Partition;
+use crate::base::system_key::is_system;
 use crate::protocol::journal::Change;
 
 /// Keys per page of [`Store::snapshot_page`], encoded in a few hundred microseconds.
@@ -36,6 +37,8 @@ enum Mode {
 #[derive(Debug, Default)]
 pub(super) struct Journal {
     mode: Mode,
+    /// When the log was replayed.
+    replayed_at: UnixMs,
     bytes: Vec<u8>,
     /// Keys with large values, and their latest versions. These are encoded when the journal is drained, to avoid
     /// copying intermediate versions.
@@ -127,6 +130,7 @@ impl Store {
     /// background.
     pub fn enable_journal(&mut self) {
         self.journal.mode = Mode::On;
+        self.expire_replayed(self.journal.replayed_at);
         while self.collect() {}
         self.set_budget(self.budget, self.config.eviction);
     }
@@ -188,10 +192,11 @@ impl Store {
         // An entry with a far-future version is restored, but does not advance the clock.
         let _ = self.hlc.observe(now, entry.version);
         let (table, key) = self.find(key);
-        if entry.version <= self.tables[table].flush_version {
+        if entry.version <= self.tables[table].flush_version && !is_system(key.bytes) {
             return;
         }
-        match entry.as_of(now).body {
+        self.journal.replayed_at = now;
+        match entry.body {
             BodyRef::Live { value, deadline, marks } => {
                 let body = ContentBody::Live { value: stub.map_or(Value::Copied(value), Value::Cold), deadline, marks };
                 self.insert_versioned(table, key, body, entry.version);

@@ -6,6 +6,7 @@ use super::entries::{Entries, Key, KeyHash, LINE_BYTES};
 use super::packed::{Content, ContentBody, Packed, PackedRef, Slot, Stamp};
 use super::uses::Access;
 use crate::base::hlc::{UnixMs, Version};
+use crate::base::system_key::is_system;
 
 /// Entry counts and memory usage of a segment or shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -20,10 +21,12 @@ pub(super) struct Usage {
     pub(super) live_bytes: usize,
     /// Memory of tombstones and their tables.
     pub(super) tombstone_bytes: usize,
+    /// Memory of system keys, their tombstones and their index. The other fields exclude them.
+    pub(super) system_bytes: usize,
 }
 
 impl Usage {
-    /// Adjusts the totals for a part that changed from `before` to `now`.
+    /// Adjusts the totals of users' keys for a part that changed from `before` to `now`.
     pub(super) fn update(&mut self, before: Self, now: Self) {
         let change = |total: &mut usize, before: usize, now: usize| *total = *total + now - before;
         change(&mut self.live, before.live, now.live);
@@ -35,7 +38,7 @@ impl Usage {
 
     /// Total memory used.
     pub(super) fn bytes(&self) -> usize {
-        self.live_bytes + self.tombstone_bytes
+        self.live_bytes + self.tombstone_bytes + self.system_bytes
     }
 }
 
@@ -61,6 +64,8 @@ pub(super) struct Segment {
     pub(super) earliest: UnixMs,
     /// Length in bits of the hash prefix shared by all keys.
     pub(super) depth: u8,
+    /// The system keys of the same hash range. Eviction, flushes and key counts do not look here.
+    pub(super) system: Option<Box<Segment>>,
 }
 
 impl Segment {
@@ -72,6 +77,7 @@ impl Segment {
             usage: Usage::default(),
             earliest: UnixMs::MAX,
             depth,
+            system: None,
         }
     }
 
@@ -97,6 +103,29 @@ impl Segment {
             tombstone_bytes: self.usage.tombstone_bytes + self.tombstone_entries.bytes(),
             ..self.usage
         }
+    }
+
+    /// The part that stores `key`: this segment, or its system keys.
+    #[inline]
+    pub(super) fn part(&self, key: Key<'_>) -> &Self {
+        self.system.as_deref().filter(|_| is_system(key.bytes)).unwrap_or(self)
+    }
+
+    /// All values and tombstones, including system keys. The flag is true for a value.
+    pub(super) fn iter_all(&self) -> impl Iterator<Item = (PackedRef<'_>, bool)> {
+        std::iter::once(self).chain(self.system.as_deref()).flat_map(|part| {
+            part.iter().map(|entry| (entry, true)).chain(part.iter_tombstones().map(|entry| (entry, false)))
+        })
+    }
+
+    /// The length of [`Self::iter_all`].
+    pub(super) fn len_all(&self) -> usize {
+        self.len() + self.tombstone_count() + self.system.as_ref().map_or(0, |part| part.len() + part.tombstone_count())
+    }
+
+    /// Memory used by the system keys.
+    pub(super) fn system_bytes(&self) -> usize {
+        self.system.as_ref().map_or(0, |part| part.usage().bytes())
     }
 
     /// The table of live entries.
@@ -213,7 +242,7 @@ impl Segment {
     }
 
     /// Moves the entries whose key hash has the next bit set into a new segment.
-    pub(super) fn split(&mut self, place: impl Fn(&[u8]) -> u64) -> Self {
+    pub(super) fn split(&mut self, place: fn(&[u8]) -> u64) -> Self {
         let bit = 1u64 << (u64::BITS - 1 - u32::from(self.depth));
         let mut low = Self::new(&self.hash, self.depth + 1);
         let mut high = Self::new(&self.hash, self.depth + 1);
@@ -238,6 +267,8 @@ impl Segment {
         };
         std::mem::take(&mut self.live).into_slots().for_each(|full| sort(full, true));
         std::mem::take(&mut self.tombstone_entries).into_slots().for_each(|full| sort(full, false));
+        low.system = self.system.take();
+        high.system = low.system.as_mut().map(|part| Box::new(part.split(place)));
         *self = low;
         high
     }
@@ -279,7 +310,9 @@ impl Segment {
 
     /// Offers one line of entries and one of tombstones for relocation. False if neither table has that line.
     pub(super) fn defragment(&mut self, line: usize, pages: &mut PageUsage) -> bool {
-        self.live.defragment(line, pages) | self.tombstone_entries.defragment(line, pages)
+        self.system.as_mut().is_some_and(|part| part.defragment(line, pages))
+            | self.live.defragment(line, pages)
+            | self.tombstone_entries.defragment(line, pages)
     }
 
     /// Accounts for an entry just taken out.
@@ -301,6 +334,7 @@ impl Segment {
     pub(super) fn recount(&self) -> Usage {
         Usage {
             live: self.iter().count(),
+            system_bytes: 0,
             with_deadline: self.iter().filter(|entry| entry.deadline().is_some()).count(),
             tombstones: self.iter_tombstones().count(),
             live_bytes: self.iter().map(PackedRef::memory).sum::<usize>() + self.live.bytes(),

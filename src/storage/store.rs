@@ -8,6 +8,7 @@ use super::events::EventQueue;
 use super::eviction::{EntryLocation, Evictor};
 use super::execute::Register;
 use super::journal::Journal;
+use super::observers::Observers;
 use super::packed::{ContentBody, PackedRef, Value};
 use super::reads::ReadLog;
 use super::segment::{Segment, Usage};
@@ -21,6 +22,7 @@ use crate::base::hlc::{Hlc, UnixMs, Version};
 use crate::base::limits::CLOCK_AHEAD_MAX;
 use crate::base::notify::Classes;
 use crate::base::slot::{PARTITIONS, Partition};
+use crate::base::system_key::is_system;
 
 /// Entries that a write evicts, in a few hundred microseconds, before deferring to background eviction.
 const EVICTED_PER_WRITE: usize = 200;
@@ -90,6 +92,9 @@ pub struct Store {
     /// The table whose tombstones were trimmed last.
     pub(super) trim_cursor: usize,
     pub(super) reads: ReadLog,
+    pub(super) observers: Observers,
+    /// See [`Store::take_new_due`].
+    pub(super) new_due: UnixMs,
 }
 
 /// A write that did not fit the memory budget. Nothing was changed.
@@ -128,6 +133,8 @@ impl Store {
             eviction_tombstones: false,
             trim_cursor: 0,
             reads: ReadLog::default(),
+            observers: Observers::default(),
+            new_due: UnixMs::MAX,
         }
     }
 
@@ -282,7 +289,7 @@ impl Store {
             return Applied::FarFuture;
         }
         let (table, key) = self.find(key);
-        if entry.version <= self.tables[table].flush_version {
+        if entry.version <= self.tables[table].flush_version && !is_system(key.bytes) {
             self.counters.inc(Counter::EntriesStale);
             return Applied::Stale(self.tables[table].flush_version);
         }
@@ -305,7 +312,7 @@ impl Store {
         } else if effective.body == BodyRef::Tombstone && entry.version <= self.tables[table].gc.up_to {
             // The key is already absent, and no replica needs the tombstone.
             return Applied::Same;
-        } else if check_fence && entry.version <= self.tables[table].gc.write_fence {
+        } else if check_fence && entry.version <= self.tables[table].gc.write_fence_for(key.bytes) {
             self.counters.inc(Counter::EntriesOutlived);
             return Applied::Stale(self.tables[table].gc.write_fence);
         }
@@ -328,7 +335,11 @@ impl Store {
     /// Stores a value that already has a version.
     pub(super) fn insert_versioned(&mut self, table: usize, key: Key<'_>, body: ContentBody<'_>, version: Version) {
         let put = self.tables[table].put(key, self.uses.first(), body, |_| version, &mut self.usage);
-        self.count_use(put.stamp_changed);
+        if is_system(key.bytes) {
+            self.system_key_stored(table, key);
+        } else {
+            self.count_use(put.stamp_changed);
+        }
         self.stay_within_budget(table, key);
     }
 
@@ -389,7 +400,8 @@ impl Store {
         }
         let needed = Segment::bytes_of(key.bytes, body);
         if self.config.eviction.evicts() {
-            return needed + self.usage.tombstone_bytes.min(self.tombstone_bytes_max()) <= max;
+            return needed + self.usage.system_bytes + self.usage.tombstone_bytes.min(self.tombstone_bytes_max())
+                <= max;
         }
         if self.config.eviction == Eviction::Disk {
             // Offloading runs after the write, so refuse only if no value can be offloaded.
@@ -416,8 +428,8 @@ impl Store {
             if self.free_slice(1) > 0 {
                 continue;
             }
-            let Some((segment, slot)) = self.tables[table].locate(key) else { break };
-            if !self.evict_one(EntryLocation { table, segment, slot }) {
+            let spared = self.tables[table].locate(key).map(|(segment, slot)| EntryLocation { table, segment, slot });
+            if !self.evict_one(spared.unwrap_or(EntryLocation::NOWHERE)) {
                 break;
             }
         }
@@ -470,13 +482,13 @@ impl Store {
 
     /// A partition's number of live keys, and its memory usage including tombstones.
     pub fn size_of(&self, partition: Partition) -> (usize, usize) {
-        let tallies = self.table(partition).segments().iter().map(Segment::usage);
-        tallies.fold((0, 0), |(keys, bytes), usage| (keys + usage.live, bytes + usage.bytes()))
+        let segments = self.table(partition).segments().iter();
+        segments.fold((0, 0), |(keys, bytes), s| (keys + s.len(), bytes + s.usage().bytes() + s.system_bytes()))
     }
 
     /// Returns true if the partition has any value or tombstone.
     pub fn is_filled(&self, partition: Partition) -> bool {
-        self.table(partition).segments().iter().map(Segment::usage).any(|usage| usage.live + usage.tombstones > 0)
+        self.table(partition).segments().iter().any(|segment| segment.len_all() > 0)
     }
 
     /// Number of tombstones.

@@ -11,6 +11,9 @@ use super::segment::{Put, Segment, Usage};
 use super::uses::Access;
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
+use crate::base::system_key::is_system;
+
+mod system;
 
 /// A segment with more keys than this splits, which takes well under a millisecond.
 const SEGMENT_KEYS_MAX: usize = 3_584;
@@ -31,6 +34,8 @@ pub(super) struct Table {
     /// The flush version. Entries at or below it are deleted, and ignored if they arrive late.
     pub(super) flush_version: Version,
     pub(super) gc: GcState,
+    /// Present once the partition has had a system key.
+    system: Option<Box<system::SystemKeys>>,
 }
 
 /// A partition's garbage collection state.
@@ -47,6 +52,13 @@ pub(super) struct GcState {
     pub(super) newest: Version,
     /// Tombstones up to `up_to` wait to be dropped.
     pub(super) collects: bool,
+}
+
+impl GcState {
+    /// The write fence for `key`. System keys are never evicted, so evictions do not raise theirs.
+    pub(super) fn write_fence_for(&self, key: &[u8]) -> Version {
+        if self.write_fence == self.evicted && is_system(key) { self.up_to } else { self.write_fence }
+    }
 }
 
 /// An entry in a page.
@@ -89,6 +101,7 @@ impl Table {
             digest: None,
             flush_version: Version::ZERO,
             gc: GcState::default(),
+            system: None,
         }
     }
 
@@ -166,12 +179,12 @@ impl Table {
 
     /// The live entry under `key`, expired or not.
     pub(super) fn peek(&self, key: Key<'_>) -> Option<PackedRef<'_>> {
-        self.segments[self.segment_of(key)].peek(key)
+        self.segments[self.segment_of(key)].part(key).peek(key)
     }
 
     /// The value or tombstone of `key`.
     pub(super) fn entry(&self, key: Key<'_>) -> Option<EntryRef<'_>> {
-        let segment = &self.segments[self.segment_of(key)];
+        let segment = self.segments[self.segment_of(key)].part(key);
         match segment.peek(key) {
             Some(live) => Some(live.entry()),
             None => segment.tombstone_entries(key).map(|version| EntryRef { version, body: BodyRef::Tombstone }),
@@ -180,7 +193,7 @@ impl Table {
 
     /// The version of the key's value or tombstone.
     pub(super) fn version(&self, key: Key<'_>) -> Option<Version> {
-        let segment = &self.segments[self.segment_of(key)];
+        let segment = self.segments[self.segment_of(key)].part(key);
         segment.peek(key).map(PackedRef::version).or_else(|| segment.tombstone_entries(key))
     }
 
@@ -193,6 +206,9 @@ impl Table {
         stamp: impl FnOnce(Version) -> Version,
         usage: &mut Usage,
     ) -> Put {
+        if is_system(key.bytes) {
+            return self.change_system(key, usage, |s| s.put(key, used, body, stamp));
+        }
         let (segment, place) = self.find(key);
         let put = self.change(segment, usage, |s| s.put(key, used, body, stamp));
         self.update_digest(place, put.old, Some(put.version));
@@ -203,6 +219,9 @@ impl Table {
 
     /// Sets the version and expiry time of a live entry.
     pub(super) fn restamp(&mut self, key: Key<'_>, version: Version, deadline: Option<UnixMs>, usage: &mut Usage) {
+        if is_system(key.bytes) {
+            return self.change_system(key, usage, |s| s.restamp(key, version, deadline));
+        }
         let (segment, place) = self.find(key);
         let Some(old) = self.segments[segment].peek(key).map(PackedRef::version) else { return };
         self.change(segment, usage, |s| s.restamp(key, version, deadline));
@@ -212,6 +231,9 @@ impl Table {
 
     /// Inserts a tombstone, replacing any entry.
     pub(super) fn insert_tombstone(&mut self, key: Key<'_>, version: Version, usage: &mut Usage) {
+        if is_system(key.bytes) {
+            return self.change_system(key, usage, |s| _ = s.insert_tombstone(key, version));
+        }
         let (segment, place) = self.find(key);
         let old = self.change(segment, usage, |s| s.insert_tombstone(key, version));
         self.update_digest(place, old, Some(version));
@@ -225,6 +247,9 @@ impl Table {
 
     /// Removes the value or tombstone of `key`.
     pub(super) fn remove_key(&mut self, key: Key<'_>, usage: &mut Usage) {
+        if is_system(key.bytes) {
+            return self.change_system(key, usage, |s| _ = s.remove_key(key));
+        }
         let (segment, place) = self.find(key);
         let old = self.change(segment, usage, |s| s.remove_key(key));
         self.update_digest(place, old, None);
@@ -247,19 +272,19 @@ impl Table {
         }
     }
 
-    /// Removes up to `limit` expired values from a segment and returns their number. The callback receives each key and
+    /// Removes up to `limit` expired values from a segment and returns their number. The callback receives each one and
     /// the milliseconds since it expired. With `keep`, values above the GC watermark leave tombstones.
     pub(super) fn sweep(
         &mut self,
         segment: usize,
         (now, limit, keep): (UnixMs, usize, bool),
         usage: &mut Usage,
-        mut on_expired: impl FnMut(&[u8], u64),
+        mut on_expired: impl FnMut(PackedRef<'_>, u64),
     ) -> usize {
         let expired = self.change(segment, usage, |s| s.sweep(now, limit));
         for packed in &expired {
             let entry = packed.get();
-            on_expired(entry.key(), entry.deadline().map_or(0, |deadline| now - deadline));
+            on_expired(entry, entry.deadline().map_or(0, |deadline| now - deadline));
             if keep && entry.version() > self.gc.up_to {
                 let key = self.hash.of(entry.key());
                 self.change(segment, usage, |s| s.insert_tombstone(key, entry.version()));
@@ -275,7 +300,8 @@ impl Table {
         let up_to = self.gc.up_to;
         let early = injected_bug!(EarlyTombstone);
         let up_to = if early { Version { time: u64::MAX, origin: u32::MAX } } else { up_to };
-        let collected = self.drop_tombstones(up_to, limit, usage);
+        let mut collected = self.drop_tombstones(up_to, limit, usage);
+        collected += self.drop_system_tombstones(up_to, limit - collected, usage);
         self.gc.collects &= collected == limit;
         collected
     }
@@ -304,9 +330,7 @@ impl Table {
         while at <= end {
             let segment = &self.segments[usize::from(self.directory[at])];
             let start = held.len();
-            let live = segment.iter().map(|packed| (packed, true));
-            let tombstone_entries = segment.iter_tombstones().map(|packed| (packed, false));
-            held.extend(live.chain(tombstone_entries).filter_map(|(packed, live)| {
+            held.extend(segment.iter_all().filter_map(|(packed, live)| {
                 let place = stable_hash(packed.key());
                 (from..=last).contains(&place).then_some(PageEntry { place, packed, live })
             }));
@@ -367,15 +391,18 @@ impl Table {
     pub(super) fn digest_from_scratch(&self) -> Digest {
         let mut digest = Digest::default();
         for segment in &self.segments {
-            for packed in segment.iter().chain(segment.iter_tombstones()) {
+            for (packed, _) in segment.iter_all() {
                 digest.change(stable_hash(packed.key()), None, Some(packed.version()));
             }
         }
         digest
     }
 
-    /// Empties the table and returns its segments for the caller to free.
+    /// Removes all users' keys and returns their segments for the caller to free.
     pub(super) fn take_segments(&mut self) -> Vec<Segment> {
+        if let Some(segments) = self.take_around_system_keys() {
+            return segments;
+        }
         self.directory = vec![0];
         self.depth = 0;
         self.live = 0;
@@ -411,11 +438,13 @@ impl Table {
     fn split_if_large(&mut self, index: usize, key: Key<'_>, usage: &mut Usage) {
         let segment = &mut self.segments[index];
         let depth = segment.depth;
-        if segment.len() + segment.tombstone_count() <= SEGMENT_KEYS_MAX || depth == DEPTH_MAX {
+        if segment.len_all() <= SEGMENT_KEYS_MAX || depth == DEPTH_MAX {
             return;
         }
         let before = segment.usage();
+        usage.system_bytes -= segment.system_bytes();
         let high = segment.split(stable_hash);
+        usage.system_bytes += segment.system_bytes() + high.system_bytes();
         usage.update(before, segment.usage());
         usage.update(Usage::default(), high.usage());
         let new = u16::try_from(self.segments.len()).expect("a directory of 16 bits has at most 65536 segments");

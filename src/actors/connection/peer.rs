@@ -22,9 +22,11 @@ use crate::base::id::RequestId;
 use crate::base::level::Level;
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::base::op::Op;
+use crate::base::op::OpKind;
 use crate::base::reply::{BUSY, ReplyRef, ReplySink, STOPPING, Wire};
 use crate::base::slot::{PARTITIONS, Partition};
 use crate::cluster::partition_set::{PARTITION_SET_BYTES, PartitionSet};
+use crate::protocol::jobs;
 use crate::protocol::native::frame::{self, FrameError};
 use crate::protocol::native::{
     Answer, Ask, CATCHING_UP, CachedReply, Forward, Holding, Key, Message, Misdirected, Page, QuorumReadKey, RecordRef,
@@ -59,7 +61,8 @@ pub(super) fn handle_frame(
     match message {
         Message::Replicate { .. } if !entry.is_peer() => return Err(FrameError::PeersOnly),
         Message::Forward { ref forward, .. } | Message::Relay { ref forward, .. }
-            if !entry.is_peer() && forward.together =>
+            if !entry.is_peer()
+                && (forward.together || forward.ops.iter().any(|(_, op)| matches!(op.act, OpKind::System { .. }))) =>
         {
             return Err(FrameError::PeersOnly);
         }
@@ -338,6 +341,7 @@ async fn answer(
             let replies = command(context, entry, level, args).await;
             reply(Answer::Reply(&replies));
         }
+        Ask::Jobs(query) => list_jobs(context, query, &reply).await,
         Ask::Backlog(node) => backlog(context, node, &reply).await,
         Ask::Routes(known) => direct::routes(&handles.view.load(), &handles.settings, known, &reply),
         Ask::Admin(path) => {
@@ -378,6 +382,14 @@ async fn entries(
             reply(Answer::Entries(holdings));
         }
         Ok(Err(store::Unread)) => reply(Answer::Failed("ERR values can't be fetched from disk now")),
+        Err(Gone) => reply(Answer::Failed(STOPPING)),
+    }
+}
+
+async fn list_jobs(context: &ConnectionContext, query: &[u8], reply: &impl Fn(Answer<'_>)) {
+    let Some(query) = jobs::decode(query) else { return reply(Answer::Failed("ERR invalid job query")) };
+    match context.handles.local.list_jobs(&query).await {
+        Ok(page) => reply(Answer::Reply(&jobs::encode(&page))),
         Err(Gone) => reply(Answer::Failed(STOPPING)),
     }
 }

@@ -18,6 +18,7 @@ use crate::base::entry::Entry;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::limits::{SYNC_BYTES_PER_FRAME, SYNC_ENTRIES_PER_FRAME};
 use crate::base::slot::Partition;
+use crate::base::system_key::is_system;
 use crate::cluster::sync::Compared;
 use crate::cluster::watermark::{Difference, RepairRules, UnsharedWrites};
 use crate::protocol::native::frame;
@@ -50,6 +51,7 @@ impl Plan {
         let mut plan = Self::default();
         for Differing { key, ours, theirs } in differing {
             let own = ours.unwrap_or(Version::ZERO);
+            let rules = if is_system(&key) { rules.without_eviction() } else { rules };
             match rules.difference(ours, theirs) {
                 _ if rules.discards(ours, theirs) => plan.discarded.push((key, own)),
                 Difference::Wanted => plan.wanted.push((key, own)),
@@ -80,9 +82,10 @@ impl Reconciler<'_> {
     pub(super) async fn reconcile(&self, differing: Vec<Differing>) -> Result<Compared, RepairAborted> {
         // Full caches keep evicting different keys. Counting those would prevent them from ever being in sync.
         let is_conflict = |key: &Differing| {
-            key.ours.is_some()
-                && key.theirs.is_some()
-                && self.rules.difference(key.ours, key.theirs) != Difference::Left
+            is_system(&key.key)
+                || key.ours.is_some()
+                    && key.theirs.is_some()
+                    && self.rules.difference(key.ours, key.theirs) != Difference::Left
         };
         let only_evictions = self.rules.standing.evicts && !self.rules.backfills && !differing.iter().any(is_conflict);
         let plan = Plan::of(differing, self.rules);

@@ -4,6 +4,7 @@ pub mod admission;
 pub mod auth;
 pub mod clock;
 pub mod identity;
+pub(crate) mod job_metrics;
 pub mod latency;
 pub mod lazy_free;
 pub mod process;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 
+use super::job_metrics::JobMetrics;
 use crate::base::counters::Counters;
 use crate::base::eviction::Eviction;
 use crate::protocol::resp::settings::Change;
@@ -41,6 +42,7 @@ pub struct RuntimeSettings {
     slowlog_len: AtomicU64,
     slow_commands: AtomicU64,
     baseline: ArcSwap<Baseline>,
+    pub(crate) jobs: JobMetrics,
 }
 
 impl RuntimeSettings {
@@ -61,6 +63,7 @@ impl RuntimeSettings {
             slowlog_len: AtomicU64::new(SLOWLOG_LEN),
             slow_commands: AtomicU64::new(0),
             baseline: ArcSwap::default(),
+            jobs: JobMetrics::default(),
         };
         live.show("timeout", timeout.as_secs());
         for change in [

@@ -13,6 +13,7 @@ use crate::base::hlc::{UnixMs, Version};
 use crate::base::level::Level;
 use crate::base::limits::{CLOCK_AHEAD_MAX, LEASE_MAX, SYNC_BYTES_PER_FRAME};
 use crate::base::op::Op;
+use crate::base::op::OpKind;
 use crate::base::outcome::Outcome;
 use crate::base::reply::{LATE, ReplyRef, ReplySink};
 use crate::base::slot::Partition;
@@ -29,6 +30,7 @@ mod cold_gc;
 mod defrag;
 mod events;
 mod eviction;
+pub(crate) mod jobs;
 mod messages;
 mod outbound;
 mod persistence;
@@ -87,6 +89,8 @@ pub struct StoreActor {
     has_fetched_values: bool,
     /// Bytes of values that are being fetched.
     fetched_bytes: usize,
+    /// Wakes the scheduler if a job is stored that is due before its next poll.
+    scheduler_alarm: Option<jobs::Alarm>,
 }
 
 /// The result of merging one record.
@@ -130,6 +134,7 @@ impl StoreActor {
             defrag: Defrag::default(),
             has_fetched_values: false,
             fetched_bytes: 0,
+            scheduler_alarm: None,
         }
     }
 
@@ -174,6 +179,11 @@ impl StoreActor {
         if self.read_only && op.act.writes() {
             return replies.reply(ReplyRef::Error(persistence::READ_ONLY.into()));
         }
+        let is_observed = self.core.is_observed(&op.key) && op.act.writes();
+        let existed = match if is_observed { self.core.begin_observed(op, now) } else { Ok(false) } {
+            Ok(existed) => existed,
+            Err(error) => return replies.reply(ReplyRef::Error(error.into())),
+        };
         let base = if batch.grounds.is_some() { self.core.version(&op.key) } else { Version::ZERO };
         let counted = batch.grounds.as_ref().map(|quorum| quorum.counted(n, base));
         let replicated = self.replicated;
@@ -181,12 +191,26 @@ impl StoreActor {
         let mut mutated = false;
         self.core.execute_at(location, op, now, replies, &mut |key, entry| {
             mutated = true;
-            let sent = replicated && request.is_none();
+            let sent = replicated && request.is_none() && !is_observed;
             // Quorum writes are acknowledged individually, so they cannot be coalesced.
             if sent && (counted.is_some() || !out.defer_if_large(number, &op.key, entry)) {
                 out.entry(number, key, entry, None, counted);
             }
         });
+        // Copy the entry, because storing its events may evict it.
+        let observed = (is_observed && mutated).then(|| self.core.peek_owned(&op.key));
+        if let Some(entry) = &observed {
+            // Events precede their write, so that a replica with the write also has them.
+            let runs_hooks = !matches!(op.act, OpKind::System { .. });
+            self.core.report_write(&op.key, existed, runs_hooks, now, &mut |key, job| {
+                if replicated {
+                    out.side_effect(number, key, job);
+                }
+            });
+            if let Some(entry) = entry.as_ref().filter(|_| replicated && request.is_none()) {
+                out.entry(number, &op.key, entry.as_ref(), None, counted);
+            }
+        }
         // An operation that changed nothing is safe to repeat.
         if let Some(request) = request.filter(|_| mutated) {
             let kind = replies.kind(reply_at).expect("every operation has one reply");
@@ -194,7 +218,8 @@ impl StoreActor {
             let mut outcome = Outcome::new(kind, &reply, Version::ZERO);
             if replicated {
                 // Replicate the reply with the entry, so that the next coordinator can answer a retry.
-                let entry = self.core.peek(&op.key).expect("a write leaves a value or a tombstone");
+                let copied = observed.iter().flatten().next().map(|entry| entry.as_ref());
+                let entry = copied.or_else(|| self.core.peek(&op.key)).expect("a write leaves a value or a tombstone");
                 outcome.version = entry.version;
                 let answered = CachedReply { request, kind: outcome.kind, reply: &outcome.reply };
                 out.entry(number, &op.key, entry, Some(answered), counted);
@@ -255,6 +280,7 @@ impl StoreActor {
     fn tick(&mut self, ctx: &mut Context<Self>) {
         let tick = self.core.tick(self.clock.unix_ms());
         self.recent.tick(self.clock.unix_ms());
+        self.update_jobs(self.clock.unix_ms());
         self.notify();
         self.expiry_late_ms = tick.late_ms_max;
         let now = self.clock.unix_ms();
@@ -262,7 +288,7 @@ impl StoreActor {
         self.offload();
         self.collect_cold_garbage(now, ctx);
         let defrag = self.defrag.tick(&mut self.core, now);
-        match tick.next.into_iter().chain(page).chain(defrag).min() {
+        match tick.next.into_iter().chain(page).chain(defrag).chain(self.core.has_expiries(now).then_some(now)).min() {
             Some(at) if at < now + TICK_EVERY_MS => {
                 let pause = std::time::Duration::from_millis(at.saturating_sub(now).max(1));
                 ctx.run_later(pause, |actor, ctx| actor.tick(ctx));
@@ -336,6 +362,7 @@ impl Handler<Execute> for StoreActor {
                 }
             }
         }
+        self.update_jobs(now);
         self.notify();
         let executed = self.replicate(out, batch.level, replies);
         self.share_due_reads();
@@ -385,6 +412,7 @@ impl Handler<Merge> for StoreActor {
             }
         }
         self.share_due_reads();
+        self.update_jobs(now);
         self.notify();
         self.after_persist(merged)
     }

@@ -52,6 +52,12 @@ impl Outbound {
         self.written.push((op, entry.version));
     }
 
+    /// Adds an entry that must reach the same level as operation `op`, but is not that operation's own write.
+    pub(super) fn side_effect(&mut self, op: u32, key: &[u8], entry: EntryRef<'_>) {
+        self.entry(op, key, entry, None, None);
+        self.written.pop();
+    }
+
     /// Defers a large value to the end of the batch, so that only its last version is copied. Returns true if deferred.
     pub(super) fn defer_if_large(&mut self, op: u32, key: &Bytes, entry: EntryRef<'_>) -> bool {
         let large = value_len(entry) >= LARGE_VALUE_BYTES;

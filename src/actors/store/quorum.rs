@@ -96,7 +96,7 @@ impl StoreActor {
             }
         }
         // Report the flush version for every absent key, because another replica may have missed the flush.
-        let absent = || self.absent(Partition::of(&question.key));
+        let absent = || self.absent(&question.key);
         let settled = self.core.gc_watermark(Partition::of(&question.key));
         // Report expiry, so that a replica with a slower clock cannot make the key reappear.
         Held::Entry(self.core.entry_at(&question.key, now).or_else(absent), settled)
@@ -166,6 +166,10 @@ impl Handler<Restamp> for StoreActor {
                 });
                 if changed {
                     self.leases.record_write(key, *ours, stamped);
+                    if self.core.is_observed(key) {
+                        // The first event names a version that no longer exists, so a transient key would stay.
+                        self.core.report_write(key, false, true, now, &mut |key, job| out.side_effect(*n, key, job));
+                    }
                 }
             }
         }

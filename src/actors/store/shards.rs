@@ -66,7 +66,7 @@ impl Local {
         &self.stores[self.shard_of(partition)]
     }
 
-    async fn ask_all<M>(&self, ask: impl Fn() -> M) -> Result<Vec<M::Result>, Gone>
+    pub(crate) async fn ask_all<M>(&self, ask: impl Fn() -> M) -> Result<Vec<M::Result>, Gone>
     where
         M: Message + Send + 'static,
         M::Result: Send,

@@ -377,6 +377,8 @@ pub enum Ask<'a> {
         /// Counts from 0 until a reply is empty.
         page: u16,
     },
+    /// Lists the receiver's jobs or routes. The query and `Answer::Reply` are postcard. Requires the feature `jobs`.
+    Jobs(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
 }
 
 /// One key of a quorum read.

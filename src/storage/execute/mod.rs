@@ -14,6 +14,7 @@ use crate::base::item::ItemOpKind;
 use crate::base::metadata::ItemMetadata;
 use crate::base::op::{Expiry, Op, OpKind, RenameStep, SetReply, When, absolute};
 use crate::base::reply::{ReplyRef, ReplySink};
+use crate::base::system_key::is_system;
 use crate::protocol::commands::store::send;
 use crate::protocol::commands::strings::Set;
 use crate::protocol::commands::{bits, conditions, expiry, generic, keys, numbers, objects, strings};
@@ -25,7 +26,8 @@ use super::store::{OutOfMemory, Store};
 pub(super) use steps::Register;
 use transaction::KeyTransaction;
 
-const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+const RESERVED_KEY: &str = "ERR the key starts with a prefix that is reserved for internal use";
+pub(super) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
 /// A callback that receives the key and its new entry after every change.
 pub(super) trait Mutated: FnMut(&[u8], EntryRef<'_>) {}
@@ -62,7 +64,7 @@ impl Store {
         sink: &mut impl ReplySink,
         mutated: &mut impl FnMut(&[u8], EntryRef<'_>),
     ) {
-        if self.notices.is_enabled() {
+        if self.notices.is_enabled() && !matches!(op.act, OpKind::System { .. }) {
             self.execute_with_events(location, op, now, sink, mutated);
         } else {
             self.execute_without_events(location, op, now, sink, mutated);
@@ -83,6 +85,7 @@ impl Store {
         // GET and unconditional SET run directly: one table lookup, and no intermediate reply.
         match op.act {
             OpKind::Get => self.get(target, sink),
+            _ if is_system(&op.key) && !matches!(op.act, OpKind::System { .. }) => sink.reply(error(RESERVED_KEY)),
             OpKind::Set { expiry, when: When::Always, answer: SetReply::Done, flags }
                 if !matches!(expiry, Expiry::Keep) && !self.notices.is_enabled() =>
             {
@@ -121,6 +124,7 @@ impl Store {
         let tx = &mut KeyTransaction { store: self, target: to, mutated };
         let result = match op.act {
             OpKind::Command { .. } => generic::run(tx, op),
+            OpKind::System { .. } => self.execute_system(op, to.now, mutated),
             OpKind::Set { expiry, when, answer, flags } => {
                 strings::run_set(tx, Set { expiry, answer, flags }, when, &op.value)
             }

@@ -1,0 +1,129 @@
+//! The scheduler actor, one per node. It polls the stores for due jobs and starts an attempt for each.
+//!
+//! It keeps no durable state. Jobs are replicated records, and the rules are in `protocol::jobs::job`, `storage::jobs`
+//! and `slots`.
+
+mod attempt;
+pub(crate) mod delivery;
+pub(crate) mod records;
+mod slots;
+mod writer;
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix::prelude::*;
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
+use tokio::sync::Notify;
+
+use self::delivery::Transport;
+use self::slots::Slots;
+use self::writer::Writer;
+use crate::actors::connection::handles::Handles;
+use crate::actors::store::jobs::{PollJobs, role};
+use crate::actors::store::shards::Gone;
+use crate::base::hlc::UnixMs;
+use crate::base::slot::Partition;
+use crate::storage::jobs::{DueJob, DuePolicy};
+
+/// Bounds of the pause between polls. A new job or a freed slot ends the pause early. The maximum bounds the
+/// reaction to a change of the cluster view.
+const PAUSE_MIN: Duration = Duration::from_millis(8);
+const PAUSE_MAX: Duration = Duration::from_millis(200);
+/// Interval at which unused routes leave the cache.
+const PRUNE_EVERY: Duration = Duration::from_secs(60);
+
+/// Stops claiming jobs. Completes when the attempts in progress have ended.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct Drain;
+
+/// State shared by the polling loop and all attempts.
+struct Shared {
+    handles: Handles,
+    transport: Box<dyn Transport>,
+    writer: Writer,
+    slots: RefCell<Slots>,
+    rng: RefCell<SmallRng>,
+    /// Notified when a route that was at its limit can start more attempts.
+    slot_freed: Notify,
+}
+
+pub(crate) struct Scheduler {
+    shared: Rc<Shared>,
+    polling: SpawnHandle,
+}
+
+impl Scheduler {
+    /// `seed` must differ between nodes and between restarts.
+    pub(crate) fn new(handles: Handles, transport: Box<dyn Transport>, seed: u64) -> Self {
+        let (writer, rng) = (Writer::start(handles.clone()), RefCell::new(SmallRng::seed_from_u64(seed)));
+        let shared = Shared { handles, transport, writer, slots: RefCell::default(), rng, slot_freed: Notify::new() };
+        Self { shared: Rc::new(shared), polling: SpawnHandle::default() }
+    }
+}
+
+impl Actor for Scheduler {
+    type Context = Context<Self>;
+
+    fn started(&mut self, ctx: &mut Self::Context) {
+        self.polling = ctx.spawn(poll(self.shared.clone()).into_actor(self).map(|_, _, _| ()));
+        ctx.run_interval(PRUNE_EVERY, |scheduler, _| scheduler.shared.slots.borrow_mut().prune());
+    }
+}
+
+impl Handler<Drain> for Scheduler {
+    type Result = ResponseFuture<()>;
+
+    fn handle(&mut self, _: Drain, ctx: &mut Self::Context) -> Self::Result {
+        ctx.cancel_future(self.polling);
+        let shared = self.shared.clone();
+        Box::pin(async move {
+            while !shared.slots.borrow().is_idle() {
+                tokio::time::sleep(PAUSE_MIN).await;
+            }
+        })
+    }
+}
+
+/// Polls the stores until they stop.
+async fn poll(shared: Rc<Shared>) -> Result<(), Gone> {
+    let (handles, new_job) = (&shared.handles, Arc::new(Notify::new()));
+    let mut roles_of = None;
+    loop {
+        let view = handles.view.load_full();
+        // Roles change without a new view only during standby.
+        let is_standby = view.standby.current().is_some();
+        if is_standby || !roles_of.is_some_and(|old| Arc::ptr_eq(&old, &view)) {
+            shared.slots.borrow_mut().roles = Partition::all().map(|partition| role(&view, partition)).collect();
+        }
+        roles_of = (!is_standby).then_some(view);
+
+        let slots = Arc::new(shared.slots.borrow().clone());
+        let (mut due, mut next) = (BTreeMap::<String, Vec<DueJob>>::new(), UnixMs::MAX);
+        for (routes, time) in handles.local.ask_all(|| PollJobs(slots.clone(), new_job.clone())).await? {
+            routes.into_iter().for_each(|(route, jobs)| due.entry(route).or_default().extend(jobs));
+            next = next.min(time);
+        }
+        due.into_iter().for_each(|(route, jobs)| start_attempts(&shared, route, jobs));
+
+        if tokio::time::timeout(PAUSE_MIN, shared.slot_freed.notified()).await.is_err() {
+            let pause = Duration::from_millis(next.saturating_sub(handles.clock.unix_ms()));
+            let _ = tokio::time::timeout(pause.min(PAUSE_MAX), new_job.notified()).await;
+        }
+    }
+}
+
+fn start_attempts(shared: &Rc<Shared>, route: String, mut jobs: Vec<DueJob>) {
+    let mut slots = shared.slots.borrow_mut();
+    jobs.sort_unstable();
+    jobs.truncate(slots.capacity(&route));
+    jobs.iter().for_each(|job| slots.reserve(&route, job.key.clone()));
+    if !jobs.is_empty() {
+        actix::spawn(attempt::start_all(shared.clone(), route, jobs));
+    }
+}

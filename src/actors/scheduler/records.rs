@@ -1,0 +1,213 @@
+//! Reads and changes jobs, routes and hooks at `quorum`. Callers validate names and check permissions.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use serde::de::DeserializeOwned;
+
+use crate::actors::connection::handles::Handles;
+use crate::actors::replication::CallPeer;
+use crate::actors::router::Batch;
+use crate::base::error::{Kind, RequestError, STOPPING};
+use crate::base::feature::Feature;
+use crate::base::level::Level;
+use crate::base::limits::REQUEST_TIMEOUT;
+use crate::base::op::Op;
+use crate::base::reply::Wire;
+use crate::base::slot::Partition;
+use crate::cluster::features::Unsupported;
+use crate::cluster::view::PeerIx;
+use crate::protocol::jobs::hook::{self, HOOKS_MAX, Hook, HookTable};
+use crate::protocol::jobs::job::{self, Job};
+use crate::protocol::jobs::list::{Filter, PAGE_MAX, Position, Query, Subject};
+use crate::protocol::jobs::op::{SystemOp, SystemReply};
+use crate::protocol::jobs::route::{self, Route};
+use crate::protocol::jobs::{decode, encode};
+use crate::protocol::native::frame::{self, Call};
+use crate::protocol::native::{Answer, Ask, Message};
+use crate::protocol::request::Request;
+use crate::protocol::resp::encode::ReplyBuf;
+
+/// Operations per batch. Larger batches would delay clients' requests.
+const BATCH_MAX: usize = 256;
+/// Records that a listing reads at once, and the bytes after which its page ends.
+const READS_MAX: usize = 64;
+const PAGE_BYTES: usize = 8 << 20;
+/// Attempts to copy the hook table to a partition.
+const COPY_ATTEMPTS: usize = 3;
+const UNREADABLE: RequestError<'_> = Kind::Command("ERR").maybe_applied("unreadable record; upgrade every member");
+
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum RecordError {
+    /// An error line of the router or store, for [`RequestError::parse`].
+    #[error("{0}")]
+    Request(String),
+    #[error("jobs, routes and hooks are unavailable: {0}")]
+    Unsupported(#[from] Unsupported),
+    #[error("a cluster can have at most {HOOKS_MAX} hooks")]
+    TooManyHooks,
+}
+
+impl From<RequestError<'_>> for RecordError {
+    fn from(error: RequestError<'_>) -> Self {
+        Self::Request(error.to_string())
+    }
+}
+
+pub(crate) type RecordResult<T = SystemReply> = Result<T, RecordError>;
+
+/// A page of a listing. It can be short, or even empty, although more follow.
+pub(crate) struct Page<T> {
+    pub(crate) records: Vec<(Position, T)>,
+    pub(crate) next: Option<Position>,
+}
+
+/// Access to the scheduler's records from any thread.
+#[derive(Clone, Copy)]
+pub(crate) struct Records<'a>(pub(crate) &'a Handles);
+
+impl Records<'_> {
+    /// Executes operations built by [`SystemOp::on`], in order per key, and returns a result for each.
+    pub(crate) async fn execute_all(self, ops: &[Op]) -> Vec<RecordResult> {
+        let (handles, mut results) = (self.0, Vec::with_capacity(ops.len()));
+        if let Err(error) = handles.view.load().require_stored(Feature::Jobs) {
+            return vec![Err(error.into()); ops.len()];
+        }
+        for ops in ops.chunks(BATCH_MAX) {
+            let (requests, now) = (ops.iter().cloned().map(Request::One).collect(), handles.clock.monotonic());
+            let batch = Batch {
+                requests,
+                together: false,
+                wire: Wire::Resp3,
+                level: Level::Quorum,
+                now,
+                deadline: now + REQUEST_TIMEOUT,
+            };
+            let replies = handles.routers[handles.local.shard_of(Partition::of(&ops[0].key))].send(batch).await;
+            results.extend((0..ops.len()).map(|n| read_reply(replies.as_ref().map_err(|_| STOPPING)?, n)));
+        }
+        results
+    }
+
+    pub(crate) async fn execute(self, key: Bytes, op: &SystemOp) -> RecordResult {
+        self.execute_all(&[op.on(key)]).await.remove(0)
+    }
+
+    async fn get<T: DeserializeOwned>(self, key: Bytes) -> RecordResult<Option<T>> {
+        let record = self.execute(key, &SystemOp::Get).await?.record;
+        Ok(record.map(|record| decode(&record).ok_or(UNREADABLE)).transpose()?)
+    }
+
+    pub(crate) async fn job(self, collection: &str, id: &str) -> RecordResult<Option<Job>> {
+        self.get(job::key(collection, id)).await
+    }
+
+    pub(crate) async fn route(self, id: &str) -> RecordResult<Option<Route>> {
+        self.get(route::key(id)).await
+    }
+
+    pub(crate) async fn hooks(self) -> RecordResult<HookTable> {
+        Ok(self.get(hook::table_key(hook::PRIMARY)).await?.unwrap_or_default())
+    }
+
+    /// Sets or removes a hook and returns whether it existed. On success every coordinator applies the change. After
+    /// an error some may, and repeating the call completes it.
+    pub(crate) async fn set_hook(self, id: &str, hook: Option<Hook>) -> RecordResult<bool> {
+        let reply = self.execute(hook::table_key(hook::PRIMARY), &SystemOp::SetHook { id: id.into(), hook }).await?;
+        let copy = SystemOp::CopyHooks(reply.record.ok_or(RecordError::TooManyHooks)?).on(Bytes::new());
+        let mut copies: Vec<Op> = Partition::all().map(|p| Op { key: hook::table_key(p), ..copy.clone() }).collect();
+        for _ in 0..COPY_ATTEMPTS {
+            let mut results = self.execute_all(&copies).await.into_iter();
+            copies.retain(|_| matches!(results.next(), Some(Err(_))));
+        }
+        match copies.is_empty() {
+            true => Ok(reply.existed),
+            false => Err(Kind::NoQuorum.maybe_applied("the change did not reach every partition; repeat it").into()),
+        }
+    }
+
+    /// Lists jobs by trigger time, then ID.
+    pub(crate) async fn list_jobs(self, filter: Filter, after: Position, limit: usize) -> RecordResult<Page<Job>> {
+        let query = Query { subject: Subject::Jobs(filter.clone()), after, limit: limit.clamp(1, PAGE_MAX) };
+        let mut page = self.list(query, |position| job::key(&position.collection, &position.id)).await?;
+        page.records.retain(|(_, job)| filter.matches(job));
+        Ok(page)
+    }
+
+    /// Lists routes by ID.
+    pub(crate) async fn list_routes(self, after: Position, limit: usize) -> RecordResult<Page<Route>> {
+        self.list(Query { subject: Subject::Routes, after, limit: limit.clamp(1, PAGE_MAX) }, |position| {
+            route::key(&position.id)
+        })
+        .await
+    }
+
+    /// Finds candidates in the replicas' indexes, then reads their current records.
+    async fn list<T: DeserializeOwned>(
+        self,
+        mut query: Query,
+        key: impl Fn(&Position) -> Bytes,
+    ) -> RecordResult<Page<T>> {
+        let limit = query.limit;
+        query.limit += 1;
+        let positions = self.positions(&query).await?;
+        let (mut page, mut seen, mut bytes) = (Page { records: Vec::new(), next: None }, BTreeSet::new(), 0);
+        for chunk in positions[..limit.min(positions.len())].chunks(READS_MAX) {
+            let reads: Vec<Op> = chunk.iter().map(|position| SystemOp::Get.on(key(position))).collect();
+            for (position, reply) in chunk.iter().zip(self.execute_all(&reads).await) {
+                // Replicas that disagree list a job at two times.
+                if let Some(record) = reply?.record.filter(|_| seen.insert((&position.collection, &position.id))) {
+                    bytes += record.len();
+                    page.records.push((position.clone(), decode(&record).ok_or(UNREADABLE)?));
+                }
+            }
+            page.next = chunk.last().filter(|last| Some(*last) != positions.last()).cloned();
+            if bytes >= PAGE_BYTES {
+                break;
+            }
+        }
+        Ok(page)
+    }
+
+    /// Merges the pages of all live members. Fails unless they include a quorum of every partition.
+    async fn positions(self, query: &Query) -> RecordResult<Vec<Position>> {
+        let view = self.0.view.load_full();
+        view.require_stored(Feature::Jobs)?;
+        let members = view.peers().map(|(peer, _)| peer).filter(|peer| view.may_answer(*peer));
+        let pages =
+            join_all(members.map(|peer| async move { Some((peer, self.positions_on(peer, query).await?)) })).await;
+        let (answered, pages): (BTreeSet<PeerIx>, Vec<Vec<Position>>) = pages.into_iter().flatten().unzip();
+        let has_quorum = |partition: Partition| {
+            let required = view.route(partition).required(Level::Quorum);
+            required
+                .sets
+                .iter()
+                .all(|(set, needed)| set.iter().filter(|peer| answered.contains(peer)).count() >= *needed)
+        };
+        if !Partition::all().all(has_quorum) {
+            return Err(Kind::NoQuorum.not_applied("too few replicas answered").into());
+        }
+        Ok(pages.into_iter().flatten().collect::<BTreeSet<_>>().into_iter().take(query.limit).collect())
+    }
+
+    async fn positions_on(self, peer: PeerIx, query: &Query) -> Option<Vec<Position>> {
+        if peer == self.0.view.load().me {
+            return self.0.local.list_jobs(query).await.ok();
+        }
+        let call = self.0.local.replications[0].send(CallPeer { peer, call: Call::ask(&Ask::Jobs(&encode(query))) });
+        let payload = tokio::time::timeout(REQUEST_TIMEOUT, call).await.ok()?.ok()?.ok()?;
+        match frame::decode(&payload).ok()? {
+            Message::Answer { answer: Answer::Reply(page), .. } => decode(page),
+            _ => None,
+        }
+    }
+}
+
+fn read_reply(replies: &ReplyBuf, n: usize) -> RecordResult {
+    if let Some(error) = replies.error(n) {
+        return Err(error.into());
+    }
+    let bulk = replies.slices(n..n + 1).collect::<Vec<_>>().concat();
+    Ok(memchr::memchr(b'\n', &bulk).and_then(|header| decode(&bulk[header + 1..])).ok_or(UNREADABLE)?)
+}

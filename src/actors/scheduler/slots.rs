@@ -1,0 +1,102 @@
+//! Decides which due jobs this node may claim. It performs no I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::base::slot::Partition;
+use crate::protocol::jobs::route::Route;
+use crate::storage::jobs::DuePolicy;
+use crate::storage::observers::Role;
+
+/// Jobs in progress per node, from their claim until their result is stored.
+const JOBS_MAX: usize = 4_096;
+/// How overdue a job must be before a replica other than its coordinator claims it. This covers a coordinator that has
+/// stalled or has missed the job.
+const TAKEOVER_MS: u64 = 1_000;
+
+/// The work in progress on a node.
+#[derive(Clone, Default)]
+pub(super) struct Slots {
+    /// This node's role in each partition.
+    pub(super) roles: Arc<[Role]>,
+    routes: BTreeMap<String, RouteSlots>,
+    claiming: BTreeSet<Bytes>,
+    jobs: usize,
+}
+
+#[derive(Clone, Default)]
+struct RouteSlots {
+    /// The route as last read.
+    cached: Option<Arc<Route>>,
+    attempts: usize,
+}
+
+impl RouteSlots {
+    /// One attempt may start before the route has been read.
+    fn limit(&self) -> usize {
+        self.cached.as_ref().map_or(1, |route| route.policy.concurrency as usize)
+    }
+}
+
+impl Slots {
+    /// Reserves a slot for a job that is about to be claimed.
+    pub(super) fn reserve(&mut self, route: &str, key: Bytes) {
+        self.routes.entry(route.to_owned()).or_default().attempts += 1;
+        self.claiming.insert(key);
+        self.jobs += 1;
+    }
+
+    /// Lets polls select the job again.
+    pub(super) fn end_claim(&mut self, key: &[u8]) {
+        self.claiming.remove(key);
+    }
+
+    /// Frees the route's slot. Returns true if half of its slots are free now, which is worth an immediate poll.
+    pub(super) fn end_attempt(&mut self, route: &str) -> bool {
+        self.routes.get_mut(route).is_some_and(|slots| {
+            slots.attempts -= 1;
+            slots.attempts == slots.limit() / 2
+        })
+    }
+
+    /// Frees the node's slot.
+    pub(super) fn end_job(&mut self) {
+        self.jobs -= 1;
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.jobs == 0
+    }
+
+    pub(super) fn cached_route(&mut self, id: &str) -> &mut Option<Arc<Route>> {
+        &mut self.routes.entry(id.to_owned()).or_default().cached
+    }
+
+    /// Drops the cached routes that have no attempt in progress.
+    pub(super) fn prune(&mut self) {
+        self.routes.retain(|_, slots| slots.attempts > 0);
+    }
+}
+
+impl DuePolicy for Slots {
+    fn delay_ms(&self, partition: Partition) -> Option<u64> {
+        match self.roles[partition.index()] {
+            Role::Coordinator => Some(0),
+            Role::Replica => Some(TAKEOVER_MS),
+            Role::Behind | Role::None => None,
+        }
+    }
+
+    fn capacity(&self, route: &str) -> usize {
+        let slots = self.routes.get(route);
+        let limit = slots.map_or(1, RouteSlots::limit);
+        // A route holds no more than half as many slots as are free, so unresponsive routes leave room for others.
+        limit.min((JOBS_MAX - self.jobs).div_ceil(2)).saturating_sub(slots.map_or(0, |slots| slots.attempts))
+    }
+
+    fn skips(&self, key: &[u8]) -> bool {
+        self.claiming.contains(key)
+    }
+}

@@ -1,0 +1,114 @@
+//! The store actor's messages for the scheduler, and the reporting of expired keys.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use actix::prelude::*;
+use tokio::sync::Notify;
+
+use super::shards::{Gone, Local};
+use super::{Outbound, StoreActor};
+use crate::base::hlc::UnixMs;
+use crate::base::level::Level;
+use crate::base::slot::Partition;
+use crate::cluster::view::View;
+use crate::protocol::jobs::list::{Position, Query};
+use crate::protocol::resp::encode::ReplyBuf;
+use crate::storage::jobs::{DueJob, DuePolicy, JobStats};
+use crate::storage::observers::Role;
+
+/// Wakes the scheduler once, for a job that is due before the given time.
+pub(super) struct Alarm(UnixMs, Arc<Notify>);
+
+/// Selects due jobs, as `Store::due_jobs` does, and sets the alarm.
+pub(crate) struct PollJobs<P>(pub(crate) Arc<P>, pub(crate) Arc<Notify>);
+
+impl<P> Message for PollJobs<P> {
+    type Result = (Vec<(String, Vec<DueJob>)>, UnixMs);
+}
+
+#[derive(Message)]
+#[rtype(result = "BTreeSet<Position>")]
+struct ListJobs(Query);
+
+#[derive(Message)]
+#[rtype(result = "JobStats")]
+struct CountJobs;
+
+/// This node's current part in a partition.
+pub(crate) fn role(view: &View, partition: Partition) -> Role {
+    let route = view.route(partition);
+    let has_quorum = || {
+        let required = route.required(Level::Quorum);
+        required.sets.iter().all(|(set, needed)| set.iter().filter(|peer| view.is_alive(**peer)).count() >= *needed)
+    };
+    if !route.replicas().any(|peer| peer == view.me) {
+        Role::None
+    } else if !route.holders.contains(&view.me) || view.standby.yields(view.me, route) || !has_quorum() {
+        Role::Behind
+    } else if route.serving.first() == Some(&view.me) {
+        Role::Coordinator
+    } else {
+        Role::Replica
+    }
+}
+
+impl StoreActor {
+    /// Reports expired keys and wakes the scheduler if necessary.
+    #[inline]
+    pub(super) fn update_jobs(&mut self, now: UnixMs) {
+        if self.core.has_expiries(now) {
+            self.report_expiries(now);
+        }
+        let due = self.core.take_new_due();
+        if let Some(Alarm(_, wake)) = self.scheduler_alarm.take_if(|Alarm(before, _)| due < *before) {
+            wake.notify_one();
+        }
+    }
+
+    fn report_expiries(&mut self, now: UnixMs) {
+        let (view, mut out) = (self.view.load(), Outbound::default());
+        self.core.report_expiries(|p| role(&view, p), now, &mut |key, job| out.side_effect(0, key, job));
+        self.replicate(out, Level::One, ReplyBuf::default());
+    }
+}
+
+impl<P: DuePolicy + 'static> Handler<PollJobs<P>> for StoreActor {
+    type Result = MessageResult<PollJobs<P>>;
+
+    fn handle(&mut self, PollJobs(policy, wake): PollJobs<P>, _: &mut Self::Context) -> Self::Result {
+        let (jobs, next) = self.core.due_jobs(&*policy, self.clock.unix_ms());
+        self.scheduler_alarm = Some(Alarm(next, wake));
+        MessageResult((jobs, next))
+    }
+}
+
+impl Handler<ListJobs> for StoreActor {
+    type Result = MessageResult<ListJobs>;
+
+    fn handle(&mut self, ListJobs(query): ListJobs, _: &mut Self::Context) -> Self::Result {
+        MessageResult(self.core.list_jobs(&query))
+    }
+}
+
+impl Handler<CountJobs> for StoreActor {
+    type Result = MessageResult<CountJobs>;
+
+    fn handle(&mut self, _: CountJobs, _: &mut Self::Context) -> Self::Result {
+        let view = self.view.load();
+        MessageResult(self.core.job_stats(|p| view.route(p).serving.first() == Some(&view.me), self.clock.unix_ms()))
+    }
+}
+
+impl Local {
+    /// One page of the jobs or routes on this node.
+    pub(crate) async fn list_jobs(&self, query: &Query) -> Result<Vec<Position>, Gone> {
+        let all: BTreeSet<Position> = self.ask_all(|| ListJobs(query.clone())).await?.into_iter().flatten().collect();
+        Ok(all.into_iter().take(query.limit).collect())
+    }
+
+    /// Counts the jobs that this node coordinates, so that the sum over all nodes counts each job once.
+    pub(crate) async fn job_stats(&self) -> Result<JobStats, Gone> {
+        Ok(self.ask_all(|| CountJobs).await?.into_iter().fold(JobStats::default(), JobStats::merged))
+    }
+}

@@ -1,0 +1,184 @@
+//! Cron schedules and RFC 3339 times.
+//!
+//! Daylight saving follows Vixie cron. A fixed time fires once: right after a gap that skips it, and in the first pass
+//! of a repeated hour. A schedule with `*` in its hour or minute fires whenever the local clock matches.
+
+use std::sync::LazyLock;
+
+use croner::parser::{CronParser, Year};
+use jiff::Timestamp;
+use jiff::tz::{TimeZone, TimeZoneDatabase};
+use serde::{Deserialize, Serialize};
+
+use crate::base::hlc::UnixMs;
+
+/// The bundled database, so that the result does not depend on a node's operating system.
+static ZONES: LazyLock<TimeZoneDatabase> = LazyLock::new(TimeZoneDatabase::bundled);
+const EXPRESSION_MAX: usize = 512;
+/// A time in the year 4961. `croner` searches until 5000, so a search from here is short, yet covers the calendar's
+/// 28-year cycle.
+const PROBE_MS: UnixMs = 94_400_000_000_000;
+
+/// A recurring schedule.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Cron {
+    pub(crate) expression: String,
+    /// An IANA time zone name.
+    pub(crate) timezone: String,
+    pub(crate) missed: Missed,
+}
+
+/// What to do with occurrences that could not start on time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Missed {
+    /// Deliver the first of them.
+    #[default]
+    Once,
+    /// Deliver each of them, in order.
+    All,
+    /// Deliver none that is over a minute late.
+    Skip,
+}
+
+impl Cron {
+    /// Validates a schedule. An error has the name of the field and a message.
+    pub(crate) fn new(expression: &str, timezone: &str, missed: Missed) -> Result<Self, (&'static str, String)> {
+        parse(expression).map_err(|reason| ("cron", format!("invalid cron expression: {reason}")))?;
+        let zone = ZONES.get(timezone).ok();
+        let Some(name) = zone.as_ref().and_then(TimeZone::iana_name) else {
+            return Err(("timezone", "unknown time zone: use an IANA name such as Europe/London".into()));
+        };
+        let cron = Self { expression: expression.into(), timezone: name.into(), missed };
+        cron.next_after(PROBE_MS).map(|_| cron).ok_or_else(|| ("cron", "the cron expression never fires".into()))
+    }
+
+    /// The first occurrence strictly after `time`, if there is one.
+    pub(crate) fn next_after(&self, time: UnixMs) -> Option<UnixMs> {
+        let (schedule, zone) = (parse(&self.expression).ok()?, ZONES.get(&self.timezone).ok()?);
+        let start = Timestamp::from_second(i64::try_from(time / 1000).ok()?).ok()?;
+        let next = if schedule.pattern.hours.from_wildcard || schedule.pattern.minutes.from_wildcard {
+            schedule.find_next_occurrence(&start.to_zoned(zone), false).ok()?.timestamp()
+        } else {
+            next_fixed_time(&schedule, &zone, start)?
+        };
+        next.as_millisecond().try_into().ok()
+    }
+}
+
+fn parse(expression: &str) -> Result<croner::Cron, String> {
+    if expression.len() > EXPRESSION_MAX {
+        return Err(format!("longer than {EXPRESSION_MAX} bytes"));
+    }
+    if expression.split_whitespace().any(|field| field.split(',').any(str::is_empty)) {
+        return Err("a list has an empty item".into());
+    }
+    let parser = CronParser::builder().year(Year::Disallowed).sloppy_ranges(true).build();
+    parser.parse(expression).map_err(|error| match expression.split_whitespace().count() {
+        5 | 6 => error.to_string(),
+        _ => "expected five fields, six with leading seconds, or a name such as @daily".into(),
+    })
+}
+
+/// Searches in local time, because `croner` drops an occurrence in a gap that ends on another day.
+fn next_fixed_time(schedule: &croner::Cron, zone: &TimeZone, start: Timestamp) -> Option<Timestamp> {
+    let mut local = zone.to_datetime(start);
+    loop {
+        local = schedule.find_next_occurrence(&local, false).ok()?;
+        let earlier = zone.to_ambiguous_timestamp(local).earlier().ok()?;
+        let is_in_gap = zone.to_datetime(earlier) != local;
+        let next = if is_in_gap { zone.following(earlier).next()?.timestamp() } else { earlier };
+        if next > start {
+            return Some(next);
+        }
+    }
+}
+
+/// Parses a time with an offset, rounding up so that a job is never early. A time before 1970 becomes 0.
+pub(crate) fn parse_rfc3339(text: &str) -> Result<UnixMs, String> {
+    let time: Timestamp =
+        text.parse().map_err(|_| "expected an RFC 3339 time with an offset, such as 2030-01-31T09:00:00Z")?;
+    Ok(u128::try_from(time.as_nanosecond()).map_or(0, |nanos| nanos.div_ceil(1_000_000) as UnixMs))
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::StdRng;
+    use rand::{RngExt, SeedableRng};
+
+    use super::*;
+
+    const NEW_YORK: &str = "America/New_York";
+    const LORD_HOWE: &str = "Australia/Lord_Howe";
+
+    #[test]
+    fn occurrences_follow_the_calendar_and_daylight_saving() {
+        // Each time is the first occurrence after the one before it.
+        for (expression, zone, times) in [
+            ("@daily", "utc", "2026-01-01T23:59:59.999Z 2026-01-02T00:00Z 2026-01-03T00:00Z"),
+            ("*/20 * * * * *", "UTC", "2026-01-01T00:00:00.5Z 2026-01-01T00:00:20Z 2026-01-01T00:00:40Z"),
+            ("0 0 29 2 *", "UTC", "2095-01-01T00:00Z 2096-02-29T00:00Z 2104-02-29T00:00Z"),
+            ("0 0 13 * fri", "UTC", "2026-01-08T00:00Z 2026-01-09T00:00Z 2026-01-13T00:00Z"),
+            ("0,30 2 * * *", NEW_YORK, "2026-03-08T01:59:59-05 2026-03-08T03:00-04 2026-03-09T02:00-04"),
+            ("30 1 * * *", NEW_YORK, "2026-11-01T00:00-04 2026-11-01T01:30-04 2026-11-02T01:30-05"),
+            ("30 1 * * *", NEW_YORK, "2026-11-01T01:10-05 2026-11-02T01:30-05"),
+            ("30 * * * *", NEW_YORK, "2026-03-08T01:30-05 2026-03-08T03:30-04"),
+            ("@hourly", NEW_YORK, "2026-11-01T01:00-04 2026-11-01T01:00-05 2026-11-01T02:00-05"),
+            ("15 2 * * *", LORD_HOWE, "2026-10-04T00:00+10:30 2026-10-04T02:30+11 2026-10-05T02:15+11"),
+            ("45 1 * * *", LORD_HOWE, "2026-04-05T00:00+11 2026-04-05T01:45+11 2026-04-06T01:45+10:30"),
+            ("30 23 * * sat", "America/Nuuk", "2026-03-28T12:00-02 2026-03-29T00:00-01 2026-04-04T23:30-01"),
+        ] {
+            let cron = Cron::new(expression, zone, Missed::Once).unwrap();
+            let times: Vec<_> = times.split(' ').map(|time| parse_rfc3339(time).unwrap()).collect();
+            for pair in times.windows(2) {
+                assert_eq!(cron.next_after(pair[0]), Some(pair[1]), "{expression} in {zone}");
+            }
+            assert_eq!(cron.next_after(UnixMs::MAX), None);
+        }
+    }
+
+    /// The model is a daemon that wakes each minute and runs the fixed times that its clock has newly passed.
+    #[test]
+    fn occurrences_near_transitions_match_a_model() {
+        for seed in 0..400 {
+            let mut rng = StdRng::seed_from_u64(seed);
+            let name = [NEW_YORK, LORD_HOWE, "America/Santiago", "Antarctica/Troll"][rng.random_range(0..4)];
+            let zone = ZONES.get(name).unwrap();
+            let mut transitions = zone.following("2025-01-01T00:00Z".parse().unwrap());
+            let transition = transitions.nth(rng.random_range(0..40)).unwrap().timestamp().as_second() / 60;
+            let start_ms = transition * 60_000 + rng.random_range(-7_200_000..7_200_000);
+            let minute: i64 = rng.random_range(0..60);
+            let hour = [None, None, Some(23), Some(0), Some(1), Some(2)][rng.random_range(0..6)];
+            let mut latest = 0;
+            let expected = (transition - 200..).find(|now| {
+                let local = now + i64::from(zone.to_offset(Timestamp::from_second(now * 60).unwrap()).seconds()) / 60;
+                let mut passed = latest + 1..=local;
+                latest = local.max(latest);
+                let fires_at = |hour: i64| passed.any(|time| time % 1440 == hour * 60 + minute);
+                now * 60_000 > start_ms && hour.map_or(local % 60 == minute, fires_at)
+            });
+            let expression = format!("{minute} {} * * *", hour.map_or("*".into(), |hour| hour.to_string()));
+            let next = Cron::new(&expression, name, Missed::Once).unwrap().next_after(start_ms as UnixMs);
+            assert_eq!(next, expected.map(|minute| minute as UnixMs * 60_000), "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn errors_name_the_field() {
+        let long = format!("{}1 * * * *", "1,".repeat(300));
+        let malformed = ["", "* * * *", "* * * * * * *", "61 * * * *", "*/0 * * * *", ", * * * *", "@reboot", &long];
+        for expression in malformed.into_iter().chain(["0 0 30 2 *", "* 2 * 3 0#2"]) {
+            assert_eq!(Cron::new(expression, NEW_YORK, Missed::Once).unwrap_err().0, "cron", "{expression}");
+        }
+        for zone in ["", "Mars/Olympus", "+02:00", "Etc/Unknown"] {
+            assert_eq!(Cron::new("@daily", zone, Missed::Once).unwrap_err().0, "timezone", "{zone}");
+        }
+    }
+
+    #[test]
+    fn times_need_an_offset_and_round_up() {
+        assert_eq!(parse_rfc3339("1970-01-01T01:00:01.0001+01:00"), Ok(1001));
+        assert_eq!(parse_rfc3339("1969-01-01T00:00:00Z"), Ok(0));
+        assert!(parse_rfc3339("2030-01-01T00:00:00").is_err());
+    }
+}

@@ -1,0 +1,142 @@
+//! Operations on the scheduler's records. The key's coordinator evaluates each one atomically.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::hook::{HOOKS_MAX, Hook, HookTable};
+use super::job::{AttemptResult, Header, Job, Next, State};
+use super::route::Route;
+use super::{decode, encode};
+use crate::base::hlc::{UnixMs, Version};
+use crate::base::op::{Op, OpKind};
+
+/// The operand of [`OpKind::System`]. Variants are encoded by position, so only append.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum SystemOp {
+    Get,
+    PutRoute(Box<Route>),
+    DeleteRoute,
+    /// Sets `created` unless the job has it already, as one from a backup does.
+    PutJob(Box<Job>),
+    CancelJob,
+    RetryJob,
+    /// Returns the job if it was claimed. It must still belong to `route`.
+    Claim {
+        token: u64,
+        route: String,
+    },
+    Renew {
+        token: u64,
+    },
+    Finish {
+        token: u64,
+        result: AttemptResult,
+        next: Next,
+    },
+    /// Sets or removes a hook, and returns the new table.
+    SetHook {
+        id: String,
+        hook: Option<Hook>,
+    },
+    /// Stores an encoded hook table unless a later revision is present.
+    CopyHooks(Bytes),
+    /// Deletes a user's key if it still has this version. Hooks do not report the deletion.
+    DeleteTransient(Version),
+}
+
+/// The reply to a [`SystemOp`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct SystemReply {
+    /// The job, route or hook existed before the operation.
+    pub(crate) existed: bool,
+    /// The job had been claimed for an attempt.
+    pub(crate) was_running: bool,
+    pub(crate) changed: bool,
+    /// The encoded record, for operations that return it.
+    pub(crate) record: Option<Bytes>,
+}
+
+/// The change that an operation makes to its key.
+pub(crate) enum Effect {
+    /// Stores a record with an optional expiry time.
+    Put(Vec<u8>, Option<UnixMs>),
+    Delete,
+}
+
+impl Effect {
+    fn put_job(job: &Job, now: UnixMs) -> Self {
+        if job.expires_at().is_some_and(|at| at <= now) {
+            Self::Delete
+        } else {
+            Self::Put(encode(job), job.expires_at())
+        }
+    }
+}
+
+impl SystemOp {
+    pub(crate) fn on(&self, key: Bytes) -> Op {
+        Op { key, act: OpKind::System { writes: !matches!(self, Self::Get) }, value: encode(self).into() }
+    }
+
+    /// Returns true if the operation is refused when memory is full. Stored jobs must be able to run and end.
+    pub(crate) fn needs_memory(&self) -> bool {
+        matches!(self, Self::PutJob(_))
+    }
+
+    /// Evaluates the operation against the key's value and version. `next_version` is unique to this write.
+    pub(crate) fn evaluate(
+        self,
+        stored: Option<(&[u8], Version)>,
+        next_version: Version,
+        now: UnixMs,
+    ) -> (Option<Effect>, SystemReply) {
+        let (value, version) = stored.unzip();
+        let mut reply = SystemReply { existed: value.is_some(), ..SystemReply::default() };
+        if matches!(self, Self::PutJob(_) | Self::CancelJob) {
+            reply.was_running = value.and_then(decode::<Header<'_>>).is_some_and(|job| job.state == State::Running);
+        }
+        let effect = match self {
+            Self::Get => {
+                reply.record = value.map(Bytes::copy_from_slice);
+                None
+            }
+            Self::PutRoute(route) => Some(Effect::Put(encode(&route), None)),
+            Self::DeleteRoute | Self::CancelJob => value.map(|_| Effect::Delete),
+            Self::PutJob(mut job) => {
+                if job.created == Version::ZERO {
+                    // A job created with a time in the past is not overdue yet.
+                    (job.created, job.due_ms) = (next_version, job.due_ms.max(now));
+                }
+                Some(Effect::put_job(&job, now))
+            }
+            Self::RetryJob => update(value, now, |job| job.retry(now)),
+            Self::Claim { token, route } => update(value, now, |job| {
+                let changed = job.route == route && job.claim(token, now);
+                reply.record = job.is_claimed_by(token).then(|| encode(job).into());
+                changed
+            }),
+            Self::Renew { token } => update(value, now, |job| job.renew(token, now)),
+            Self::Finish { token, result, next } => update(value, now, |job| job.finish(token, result, next, now)),
+            Self::SetHook { id, hook } => {
+                let mut table: HookTable = value.and_then(decode).unwrap_or_default();
+                reply.existed = table.hooks.remove(&id).is_some();
+                table.hooks.extend(hook.map(|hook| (id, hook)));
+                table.revision = next_version.max(table.revision.successor());
+                reply.record = (table.hooks.len() <= HOOKS_MAX).then(|| encode(&table).into());
+                reply.record.as_ref().map(|table| Effect::Put(table.to_vec(), None))
+            }
+            Self::CopyHooks(table) => {
+                let revision = decode::<Version>;
+                (revision(&table) > value.and_then(revision)).then(|| Effect::Put(table.to_vec(), None))
+            }
+            Self::DeleteTransient(delivered) => (version == Some(delivered)).then_some(Effect::Delete),
+        };
+        reply.changed = effect.is_some();
+        (effect, reply)
+    }
+}
+
+fn update(value: Option<&[u8]>, now: UnixMs, transition: impl FnOnce(&mut Job) -> bool) -> Option<Effect> {
+    let mut job = decode(value?)?;
+    transition(&mut job).then(|| Effect::put_job(&job, now))
+}

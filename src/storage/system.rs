@@ -1,0 +1,95 @@
+//! Executes operations on system keys, and limits their memory.
+
+use super::entries::Key;
+use super::execute::{Mutated, OUT_OF_MEMORY};
+use super::packed::{ContentBody, Value};
+use super::store::Store;
+use crate::base::entry::{BodyRef, EntryRef};
+use crate::base::eviction::Eviction;
+use crate::base::hlc::UnixMs;
+use crate::base::metadata::ItemMetadata;
+use crate::base::notify::Classes;
+use crate::base::op::Op;
+use crate::base::system_key::{self, Kind, is_system};
+use crate::protocol::commands::store::{CommandResult, Reply};
+use crate::protocol::jobs::op::{Effect, SystemOp};
+use crate::protocol::jobs::{decode, encode};
+
+impl Store {
+    pub(super) fn execute_system(&mut self, op: &Op, now: UnixMs, mutated: &mut impl Mutated) -> CommandResult {
+        let system_op: SystemOp = decode(&op.value).ok_or("ERR unknown system operation; upgrade every member")?;
+        if system_op.needs_memory() && !self.has_system_room(op.key.len() + op.value.len()) {
+            return Err(OUT_OF_MEMORY.into());
+        }
+        let (table, key) = self.find(&op.key);
+        let stored = self.tables[table].peek(key).filter(|entry| !entry.expired(now));
+        let stored = stored.map(|entry| (entry.value(), entry.version()));
+        let (effect, reply) = system_op.evaluate(stored, self.hlc.next(now), now);
+        match effect {
+            Some(Effect::Put(record, expires_at)) => {
+                mutated(&op.key, self.put_system(&op.key, &record, expires_at, now))
+            }
+            Some(Effect::Delete) => {
+                mutated(&op.key, EntryRef { version: self.delete(table, key, now), body: BodyRef::Tombstone });
+                if !is_system(&op.key) {
+                    self.notices.record(Classes::GENERIC, "del", &op.key);
+                }
+            }
+            None => {}
+        }
+        Ok(Reply::Bulk(encode(&reply).into()))
+    }
+
+    /// Stores a record as this node's own write, regardless of the memory limit.
+    pub(super) fn put_system<'a>(
+        &mut self,
+        key: &[u8],
+        record: &'a [u8],
+        deadline: Option<UnixMs>,
+        now: UnixMs,
+    ) -> EntryRef<'a> {
+        let (version, marks) = (self.hlc.stamp(now, self.version(key)), ItemMetadata::default());
+        let entry = EntryRef { version, body: BodyRef::Live { value: record, deadline, marks } };
+        self.journal.entry(key, entry);
+        let (table, key) = self.find(key);
+        self.insert_versioned(table, key, ContentBody::Live { value: Value::Copied(record), deadline, marks }, version);
+        entry
+    }
+
+    /// Returns true if a new record fits. Records displace cached keys up to three quarters of the memory limit. The
+    /// rest is left for attempt histories and for the cache.
+    pub(super) fn has_system_room(&self, bytes: usize) -> bool {
+        let fits = match self.config.eviction {
+            Eviction::Disk => !self.cold.is_full,
+            policy => policy.evicts() || self.memory_bytes() + bytes <= self.budget,
+        };
+        self.budget == 0 || fits && self.usage.system_bytes + bytes <= self.budget / 4 * 3
+    }
+
+    /// Updates the state that depends on a record, after a write, a merge or a replay.
+    pub(super) fn system_key_stored(&mut self, table: usize, key: Key<'_>) {
+        let table = &self.tables[table];
+        if system_key::name(Kind::Hooks, key.bytes).is_some()
+            && let Some(entry) = table.peek(key)
+        {
+            self.observers.adopt_hooks(entry.value());
+        } else if let Some(due) = table.job_index().and_then(|index| index.next_due()) {
+            self.new_due = self.new_due.min(due);
+        }
+    }
+
+    /// Returns a lower bound of the due times that were stored since the last call.
+    pub(crate) fn take_new_due(&mut self) -> UnixMs {
+        std::mem::replace(&mut self.new_due, UnixMs::MAX)
+    }
+
+    /// Removes records whose retention has ended. Returns true if it reached `limit` examined records.
+    pub(super) fn sweep_system(&mut self, limit: usize, now: UnixMs) -> bool {
+        let mut examined = 0;
+        self.usage.system_bytes > 0
+            && self.tables.iter_mut().any(|table| {
+                examined += table.sweep_system(now, self.replicated, &mut self.usage);
+                examined >= limit
+            })
+    }
+}
