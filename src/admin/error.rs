@@ -3,7 +3,8 @@
 use actix_web::http::StatusCode;
 use actix_web::{HttpResponse, ResponseError};
 
-use crate::base::error::{Applied, Kind, RequestError};
+use crate::actors::control::pages::status_and_code;
+use crate::base::error::{Applied, RequestError};
 use crate::base::limits::KEY_BYTES_MAX;
 
 /// A failed request. Only [`ApiError::Node`] and [`ApiError::Gone`] can follow a write that was applied.
@@ -63,15 +64,10 @@ impl ApiError {
             Self::Slow => (StatusCode::REQUEST_TIMEOUT, "request_timeout"),
             Self::Busy => (StatusCode::SERVICE_UNAVAILABLE, "busy"),
             Self::Gone => (StatusCode::SERVICE_UNAVAILABLE, "shutdown"),
-            Self::Node(text) => match RequestError::parse(text.as_bytes()).kind {
-                Kind::Busy => (StatusCode::SERVICE_UNAVAILABLE, "busy"),
-                Kind::Shutdown => (StatusCode::SERVICE_UNAVAILABLE, "shutdown"),
-                Kind::NoQuorum => (StatusCode::SERVICE_UNAVAILABLE, "no_quorum"),
-                Kind::Timeout => (StatusCode::GATEWAY_TIMEOUT, "timeout"),
-                Kind::OutOfMemory => (StatusCode::INSUFFICIENT_STORAGE, "out_of_memory"),
-                Kind::DiskFailed => (StatusCode::SERVICE_UNAVAILABLE, "disk_failed"),
-                Kind::Denied(_) | Kind::Command(_) => (StatusCode::INTERNAL_SERVER_ERROR, "internal"),
-            },
+            Self::Node(text) => {
+                let (status, code) = status_and_code(RequestError::parse(text.as_bytes()).kind);
+                (StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), code)
+            }
         }
     }
 

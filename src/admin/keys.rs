@@ -164,7 +164,7 @@ async fn store_item(
 }
 
 /// Returns the `Content-Length`, if present. Rejects partial and encoded bodies.
-fn content_length(headers: &HeaderMap) -> Result<Option<u64>, ApiError> {
+pub(super) fn content_length(headers: &HeaderMap) -> Result<Option<u64>, ApiError> {
     if headers.contains_key(CONTENT_RANGE) {
         return Err(ApiError::malformed("Content-Range is not supported: send the whole value"));
     }

@@ -21,6 +21,7 @@ use crate::base::error::RequestError;
 use crate::base::user::{DEFAULT_USER, Denied, Right, User};
 use crate::protocol::access;
 use crate::protocol::base64;
+use crate::protocol::jobs::endpoint::Endpoint;
 
 /// Paths that need no authentication.
 const PUBLIC_PATHS: [&str; 3] = ["/health/live", "/health/ready", "/openapi.json"];
@@ -94,10 +95,19 @@ async fn admit(
         note(user.name().as_bytes(), &format!("{} {}", request.method(), request.path()));
         error_response(StatusCode::FORBIDDEN, "forbidden", "permission denied", "no")
     })?;
-    if !request.method().is_safe() && !request.path().starts_with(PREFIX) {
+    if is_audited(request) {
         authenticator.audit_action(&from, user.name(), &format!("{} {}", request.method(), request.path()));
     }
     Ok(())
+}
+
+/// Returns true for an administrative change.
+fn is_audited(request: &ServiceRequest) -> bool {
+    if request.method().is_safe() || request.path().starts_with(PREFIX) {
+        return false;
+    }
+    let endpoint = Endpoint::parse(request.uri().path());
+    endpoint.is_ok_and(|endpoint| endpoint.is_none_or(|endpoint| endpoint.is_audited(request.method().as_str())))
 }
 
 fn unauthorized(message: &str) -> HttpResponse {
@@ -106,13 +116,17 @@ fn unauthorized(message: &str) -> HttpResponse {
     refusal
 }
 
-/// Checks the user's permissions. Keys are decoded as in the `keys` module. A write to any other path needs admin
-/// rights.
+/// Checks the user's permissions. Keys are decoded as in the `keys` module. A write to anything but a key or a
+/// job needs admin rights.
 fn authorize(user: &User, request: &ServiceRequest) -> Result<(), Denied> {
     let (path, reads) = (request.uri().path(), [Method::GET, Method::HEAD].contains(request.method()));
     if let Some(text) = path.strip_prefix(PREFIX) {
         // The handler rejects a malformed key with a more specific error.
         return query::key(text).map_or(Ok(()), |key| access::key(user, &key, !reads));
+    }
+    if let Some(endpoint) = Endpoint::parse(path).transpose() {
+        // The handler also rejects an invalid name.
+        return endpoint.map_or(Ok(()), |endpoint| endpoint.authorize(user, request.method().as_str()));
     }
     user.needs(if reads { Right::Read } else { Right::Admin })?;
     // Compare the decoded path, so that percent-encoding cannot bypass the prefix check on key listings.

@@ -6,6 +6,7 @@ mod body;
 mod condition;
 mod drain;
 mod error;
+mod jobs;
 mod keys;
 mod list;
 mod login;
@@ -14,6 +15,7 @@ mod query;
 mod response_body;
 #[cfg(test)]
 mod tests;
+mod watch;
 
 use std::io;
 
@@ -77,6 +79,10 @@ fn post(path: &'static str, route: Route) -> Page {
     Page { path, routes: vec![(Method::POST, route)] }
 }
 
+fn jobs_page(path: &'static str, methods: &[Method]) -> Page {
+    Page { path, routes: methods.iter().map(|method| (method.clone(), web::to(jobs::serve))).collect() }
+}
+
 /// Returns every path of the endpoint.
 fn pages() -> Vec<Page> {
     let json_of =
@@ -106,6 +112,14 @@ fn pages() -> Vec<Page> {
         post("/v1/members/{id}/forget", web::to(forget)),
         post("/v1/members/{id}/leave", web::to(leave)),
         post("/v1/members/{id}/stay", web::to(stay)),
+        jobs_page("/v1/jobs/{collection}", &[Method::GET, Method::POST]),
+        jobs_page("/v1/jobs/{collection}/{id}", &[Method::GET, Method::PUT, Method::DELETE]),
+        jobs_page("/v1/jobs/{collection}/{id}/retry", &[Method::POST]),
+        jobs_page("/v1/routes", &[Method::GET]),
+        jobs_page("/v1/routes/{id}", &[Method::GET, Method::PUT, Method::DELETE]),
+        jobs_page("/v1/hooks", &[Method::GET]),
+        jobs_page("/v1/hooks/{id}", &[Method::GET, Method::PUT, Method::DELETE]),
+        get("/v1/watch", web::to(watch::watch)),
         get(keys::LIST, web::to(list::list)),
         Page { path: "/v1/kv/{key:.*}", routes: key },
     ]
@@ -185,7 +199,8 @@ async fn metrics_page(handles: web::Data<Handles>) -> HttpResponse {
     let report = handles.report().await;
     match report.not_live() {
         None => {
-            let page = metrics::render(&report, handles.live.memory_bytes_max());
+            let jobs = tokio::time::timeout(metrics::JOB_STATS_WAIT, handles.local.job_stats()).await;
+            let page = metrics::render(&report, &handles.live, jobs.ok().and_then(Result::ok));
             HttpResponse::Ok().content_type("text/plain; version=0.0.4; charset=utf-8").body(page)
         }
         // Totals that omit an unresponsive actor would look like counter resets.

@@ -15,6 +15,7 @@ use crate::base::user::{DEFAULT_USER, Denied, Right, User};
 use crate::net::Stream;
 use crate::net::tls::{MEMBER, USER, is_for};
 use crate::protocol::access::{self, NOAUTH, TOO_MANY, WRONGPASS};
+use crate::protocol::jobs::endpoint::{Endpoint, split_request};
 use crate::protocol::memcached::login::{self as items, LoginInput};
 use crate::protocol::memcached::{self, Action};
 use crate::protocol::native::frame::{self, FrameError};
@@ -281,10 +282,20 @@ pub(super) fn authorize_admin(
     user: &User,
     request: &[u8],
 ) -> Result<(), Denied> {
-    let changes = request.starts_with(b"POST ");
-    user.needs(if changes { Right::Admin } else { Right::Read })?;
-    if let Some(authenticator) = context.handles.identity.guard.as_ref().filter(|_| changes) {
-        authenticator.audit_action(from, user.name(), &String::from_utf8_lossy(request));
+    let is_audited = if let Some((method, target, _)) = split_request(request) {
+        // The handler rejects an invalid name with a more specific error.
+        let Ok(Some(endpoint)) = Endpoint::parse(target) else { return Ok(()) };
+        endpoint.authorize(user, method)?;
+        endpoint.is_audited(method)
+    } else {
+        let changes = request.starts_with(b"POST ");
+        user.needs(if changes { Right::Admin } else { Right::Read })?;
+        changes
+    };
+    if let Some(authenticator) = context.handles.identity.guard.as_ref().filter(|_| is_audited) {
+        // The body that follows the first line can hold secrets.
+        let line = request.split(|byte| *byte == b'\n').next().unwrap_or_default();
+        authenticator.audit_action(from, user.name(), &String::from_utf8_lossy(line));
     }
     Ok(())
 }

@@ -75,6 +75,13 @@ pub(super) fn blocks(context: &ConnectionContext, writes: bool) -> bool {
     context.handles.census.pause_state.blocks(writes, context.now())
 }
 
+impl Handles {
+    /// Returns true if a client's request must wait. `writes` says whether it is a write.
+    pub(crate) fn is_paused(&self, writes: bool) -> bool {
+        self.census.pause_state.blocks(writes, self.clock.unix_ms())
+    }
+}
+
 /// Waits until the pause no longer applies or the node stops.
 pub(super) async fn wait_out(context: &ConnectionContext, writes: bool) {
     while blocks(context, writes) && !context.is_stopping() {

@@ -3,11 +3,13 @@
 use serde_json::{Value, json};
 
 use crate::actors::connection::handles::Handles;
+use crate::base::error::Kind;
 use crate::base::feature::Feature;
 use crate::base::slot::{Partition, Slot};
 use crate::cluster::leave::waits_for;
 use crate::cluster::membership::MemberState;
 use crate::cluster::view::{Liveness, Peer, PeerIx, View};
+use crate::protocol::jobs::endpoint::split_request;
 
 use super::membership;
 use super::plan;
@@ -15,6 +17,9 @@ use super::report::Report;
 
 /// Answers a path such as `v1/status`, or a change such as `POST v1/members/ID/forget`.
 async fn answer(handles: &Handles, request: &[u8]) -> (u16, String) {
+    if let Some((method, target, body)) = split_request(request) {
+        return Box::pin(handles.jobs_api(None, method, target, body)).await;
+    }
     let (status, body) = match std::str::from_utf8(request) {
         Ok(text) => match text.strip_prefix("POST ") {
             Some(path) => membership::change(handles, path).await,
@@ -48,6 +53,19 @@ async fn page(handles: &Handles, path: &str) -> (u16, Value) {
 /// Builds an error body for a request that was not applied.
 pub fn error(code: &str, message: &str) -> Value {
     json!({ "error": { "code": code, "message": message, "applied": "no" } })
+}
+
+/// The HTTP status and error code for an error of the router or the store.
+pub(crate) fn status_and_code(kind: Kind<'_>) -> (u16, &'static str) {
+    match kind {
+        Kind::Busy => (503, "busy"),
+        Kind::Shutdown => (503, "shutdown"),
+        Kind::NoQuorum => (503, "no_quorum"),
+        Kind::Timeout => (504, "timeout"),
+        Kind::OutOfMemory => (507, "out_of_memory"),
+        Kind::DiskFailed => (503, "disk_failed"),
+        Kind::Denied(_) | Kind::Command(_) => (500, "internal"),
+    }
 }
 
 /// `/health/ready`.

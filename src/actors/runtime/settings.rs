@@ -4,10 +4,13 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use tokio::sync::Semaphore;
 
 use super::job_metrics::JobMetrics;
 use crate::base::counters::Counters;
 use crate::base::eviction::Eviction;
+use crate::config::Commands;
+use crate::config::address_policy::AddressPolicy;
 use crate::protocol::resp::settings::Change;
 
 use super::latency::Latencies;
@@ -16,6 +19,8 @@ use super::latency::Latencies;
 const SLOWER_THAN_US: i64 = 10_000;
 /// Entries the slow log keeps, as in Redis.
 const SLOWLOG_LEN: u64 = 128;
+/// Total cost of the requests in flight to the jobs API.
+const JOB_REQUESTS_BYTES_MAX: usize = 256 << 20;
 
 /// Statistics at the time of the last reset.
 #[derive(Debug, Clone, Default)]
@@ -43,6 +48,11 @@ pub struct RuntimeSettings {
     slow_commands: AtomicU64,
     baseline: ArcSwap<Baseline>,
     pub(crate) jobs: JobMetrics,
+    /// The budget for requests in flight to the jobs API, with one permit per byte.
+    pub(crate) job_requests: Semaphore,
+    /// The addresses and commands that routes may use. Both are fixed at startup.
+    pub(crate) address_policy: AddressPolicy,
+    pub(crate) commands: Commands,
 }
 
 impl RuntimeSettings {
@@ -64,6 +74,9 @@ impl RuntimeSettings {
             slow_commands: AtomicU64::new(0),
             baseline: ArcSwap::default(),
             jobs: JobMetrics::default(),
+            job_requests: Semaphore::new(JOB_REQUESTS_BYTES_MAX),
+            address_policy: AddressPolicy::default(),
+            commands: Commands::new(),
         };
         live.show("timeout", timeout.as_secs());
         for change in [

@@ -16,9 +16,10 @@ pub(crate) enum SystemOp {
     Get,
     PutRoute(Box<Route>),
     DeleteRoute,
-    /// Sets `created` unless the job has it already, as one from a backup does.
+    /// Sets `created` unless the job has it already, as one from a backup does. Returns `(created, due_ms)`.
     PutJob(Box<Job>),
     CancelJob,
+    /// Returns the job if it was dead.
     RetryJob,
     /// Returns the job if it was claimed. It must still belong to `route`.
     Claim {
@@ -96,6 +97,9 @@ impl SystemOp {
             reply.was_running = value.and_then(decode::<Header<'_>>).is_some_and(|job| job.state == State::Running);
         }
         let effect = match self {
+            Self::CancelJob if injected_bug!(IgnoredCancel) => None,
+            Self::DeleteTransient(_) if injected_bug!(KeptTransient) => None,
+            Self::DeleteTransient(_) if injected_bug!(UnversionedTransient) => Some(Effect::Delete),
             Self::Get => {
                 reply.record = value.map(Bytes::copy_from_slice);
                 None
@@ -107,9 +111,13 @@ impl SystemOp {
                     // A job created with a time in the past is not overdue yet.
                     (job.created, job.due_ms) = (next_version, job.due_ms.max(now));
                 }
+                reply.record = Some(encode(&(job.created, job.due_ms)).into());
                 Some(Effect::put_job(&job, now))
             }
-            Self::RetryJob => update(value, now, |job| job.retry(now)),
+            Self::RetryJob => update(value, now, |job| {
+                reply.record = job.retry(now).then(|| encode(job).into());
+                reply.record.is_some()
+            }),
             Self::Claim { token, route } => update(value, now, |job| {
                 let changed = job.route == route && job.claim(token, now);
                 reply.record = job.is_claimed_by(token).then(|| encode(job).into());

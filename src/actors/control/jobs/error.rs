@@ -1,0 +1,99 @@
+//! Errors of the jobs API. A message may quote a name, but no other value from a request.
+
+use std::fmt::Display;
+
+use serde::Serialize;
+use serde_json::json;
+
+use crate::actors::control::pages::status_and_code;
+use crate::actors::scheduler::records::RecordError;
+use crate::base::error::{Applied, RequestError};
+use crate::protocol::jobs::endpoint::FieldError;
+
+/// Longest field name that an error repeats.
+const FIELD_CHARS_MAX: usize = 64;
+
+pub(super) type Result<T> = std::result::Result<T, Error>;
+
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct Error {
+    #[serde(skip)]
+    pub(super) status: u16,
+    code: &'static str,
+    message: String,
+    applied: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    field: Option<String>,
+    /// The position of the job in an array.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    index: Option<usize>,
+}
+
+impl Error {
+    pub(super) fn new(status: u16, code: &'static str, message: impl Display) -> Self {
+        Self { status, code, message: message.to_string(), applied: Applied::No.as_str(), field: None, index: None }
+    }
+
+    pub(super) fn invalid(field: &str, reason: impl Display) -> Self {
+        let field: String = field.escape_debug().take(FIELD_CHARS_MAX).collect();
+        let error = Self::new(400, "bad_request", format!("`{field}`: {reason}"));
+        Self { field: Some(field), ..error }
+    }
+
+    pub(super) fn too_large(field: &str, limit: usize, unit: &str) -> Self {
+        Self { status: 413, code: "too_large", ..Self::invalid(field, format!("exceeds the limit of {limit} {unit}")) }
+    }
+
+    pub(super) fn not_found(what: &str) -> Self {
+        Self::new(404, "not_found", format!("no such {what}"))
+    }
+
+    pub(super) fn conflict(message: impl Display) -> Self {
+        Self::new(409, "conflict", message)
+    }
+
+    /// Attributes the error to one job of an array.
+    pub(super) fn at(self, index: usize) -> Self {
+        Self { message: format!("job at index {index}: {}", self.message), index: Some(index), ..self }
+    }
+
+    pub(super) fn may_be_applied(&self) -> bool {
+        self.applied != Applied::No.as_str()
+    }
+
+    pub(super) fn with_applied(self, applied: Applied) -> Self {
+        Self { applied: applied.min(Applied::Unknown).as_str(), ..self }
+    }
+
+    /// Converts the error of a read that precedes the request's write.
+    pub(super) fn before_write(error: RecordError) -> Self {
+        Self::from(error).with_applied(Applied::No)
+    }
+
+    pub(super) fn into_response(self) -> super::Response {
+        super::respond(self.status, &json!({ "error": self }))
+    }
+}
+
+impl From<FieldError> for Error {
+    fn from((field, reason): FieldError) -> Self {
+        Self::invalid(field, reason)
+    }
+}
+
+impl From<RequestError<'_>> for Error {
+    fn from(error: RequestError<'_>) -> Self {
+        let (status, code) = status_and_code(error.kind);
+        Self::new(status, code, error.message).with_applied(error.applied())
+    }
+}
+
+impl From<RecordError> for Error {
+    fn from(error: RecordError) -> Self {
+        match &error {
+            RecordError::Request(line) => RequestError::parse(line.as_bytes()).into(),
+            RecordError::Unsupported(_) => Self::new(503, "unsupported", error),
+            RecordError::TooManyHooks => Self::conflict(error),
+        }
+    }
+}
