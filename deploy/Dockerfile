@@ -2,7 +2,8 @@
 # To run it, set TRELLIS_ADVERTISE, and either provide certificates or set TRELLIS_INSECURE=true.
 FROM rust:1.95-slim-trixie AS build
 WORKDIR /trellis
-COPY Cargo.toml Cargo.lock ./
+COPY Cargo.toml Cargo.lock build.rs ./
+COPY proto proto
 COPY benches benches
 COPY examples examples
 COPY src src
@@ -14,6 +15,8 @@ RUN for program in trellis trellis-cli; do cargo rustc --release --locked --bin 
 # Kubernetes needs a shell for the preStop hook and to send SIGHUP.
 FROM debian:trixie-slim
 COPY --from=build /trellis/target/release/trellis /trellis/target/release/trellis-cli /usr/local/bin/
+# HTTPS routes need the CA certificates.
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 # An empty volume mounted here inherits this owner.
 RUN install -d -o 10001 -g 10001 -m 700 /var/lib/trellis
 USER 10001:10001

@@ -77,3 +77,20 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} refuses nodes of another key, cluster name or version"}
+      - alert: TrellisJobsLate
+        expr: histogram_quantile(0.99, rate(trellis_job_lateness_seconds_bucket[5m])) > 3
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} starts 1% of its jobs over {{ $value | humanizeDuration }} late"}
+      - alert: TrellisJobBacklog
+        expr: trellis_jobs_overdue > 0 and trellis_jobs_overdue_seconds > 60
+        for: 5m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} has {{ $value }} overdue jobs, the oldest by over a minute"}
+      - alert: TrellisDeadJobs
+        # A cron job is rescheduled after its last attempt, so only the counter shows its failure.
+        expr: >-
+          sum by (job) (trellis_jobs{state="dead"}) > 0
+          or sum by (job) (increase(trellis_jobs_exhausted_total[1h])) > 0
+        labels: {severity: warning}
+        annotations: {summary: "{{ $value | humanize }} jobs have failed their last attempt"}

@@ -13,16 +13,21 @@ use crate::base::limits;
 use crate::base::notify::Classes;
 
 mod address;
+pub(crate) mod address_policy;
 mod memcached;
 pub mod quantity;
 #[doc(hidden)]
 pub mod redact;
 pub mod secrets;
+mod services;
 mod settings;
 #[cfg(test)]
 mod tests;
 
 pub use memcached::Memcached;
+pub use services::Services;
+pub(crate) use services::{Commands, ServiceSettings};
+pub(crate) use settings::FileSettings;
 pub use settings::Settings;
 
 use address::{advertise, host};

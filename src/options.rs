@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory, Parser};
 
-use crate::config::{Config, ConfigError, Settings, redact};
+use crate::config::{Config, ConfigError, FileSettings, Services, Settings, redact};
 
 pub mod secrets;
 #[doc(hidden)]
@@ -46,6 +46,13 @@ struct Flags {
     /// Maximum memcached item size, including key and overhead, like `memcached -I` [default: 1mb]
     #[arg(long, value_name = "SIZE", env = "TRELLIS_MEMCACHED_MAX_ITEM_SIZE")]
     memcached_max_item_size: Option<String>,
+    /// Port for gRPC clients; 0 picks a free port [default: none]
+    #[arg(long, value_name = "PORT", env = "TRELLIS_GRPC_PORT")]
+    grpc_port: Option<String>,
+    /// Hosts and networks that HTTP routes may call, such as api.example.com,10.0.0.0/8 [default: all except link-local
+    /// addresses; loopback only if the node listens on loopback]
+    #[arg(long, value_name = "LIST", env = "TRELLIS_WEBHOOK_ALLOW")]
+    webhook_allow: Option<Vec<String>>,
     /// Cluster name; must match on all members [default: trellis]
     #[arg(long, value_name = "NAME", env = "TRELLIS_CLUSTER_NAME")]
     cluster_name: Option<String>,
@@ -213,16 +220,17 @@ impl OptionsError {
 /// # Errors
 /// Returns the first invalid setting or file. [`OptionsError::report`] prints it.
 pub fn from_process() -> Result<(Config, bool), OptionsError> {
-    from_process_with_warnings(&mut Vec::new())
+    from_process_with_warnings(&mut Vec::new()).map(|(config, _, only_check)| (config, only_check))
 }
 
-/// Like [`from_process`], but also collects warnings about settings that are valid and probably unintended.
+/// Like [`from_process`], but also returns the [`Services`] and collects warnings about probable mistakes.
 #[doc(hidden)]
-pub fn from_process_with_warnings(warnings: &mut Vec<String>) -> Result<(Config, bool), OptionsError> {
+pub fn from_process_with_warnings(warnings: &mut Vec<String>) -> Result<(Config, Services, bool), OptionsError> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let flags: Flags = parse_redacted(std::env::args_os())?;
     let only_check = flags.check_config;
-    Ok((from_flags(flags, cores, warnings)?, only_check))
+    let (config, services) = from_flags(flags, cores, warnings)?;
+    Ok((config, services, only_check))
 }
 
 /// Parses a command line. A usage error quotes arguments without credentials or control characters.
@@ -247,11 +255,14 @@ pub fn parse_redacted<P: Parser>(args: impl IntoIterator<Item = OsString>) -> Re
 /// # Errors
 /// See [`from_process`].
 pub fn from_args(args: impl IntoIterator<Item = OsString>, cores: usize) -> Result<Config, OptionsError> {
-    from_flags(parse_redacted(args)?, cores, &mut Vec::new())
+    from_flags(parse_redacted(args)?, cores, &mut Vec::new()).map(|(config, _)| config)
 }
 
-fn from_flags(flags: Flags, cores: usize, warnings: &mut Vec<String>) -> Result<Config, OptionsError> {
-    let file = flags.config.as_deref().map(toml_file::read).transpose()?.unwrap_or_default();
+fn from_flags(mut flags: Flags, cores: usize, warnings: &mut Vec<String>) -> Result<(Config, Services), OptionsError> {
+    let file: FileSettings = flags.config.as_deref().map(toml_file::read).transpose()?.unwrap_or_default();
+    let (file, mut services) = file.split();
+    services.grpc_port = flags.grpc_port.take().or(services.grpc_port);
+    services.webhook_allow = flags.webhook_allow.take().or(services.webhook_allow);
     let settings = Settings::from(flags).over(file);
     let mut config = Config::new(&settings, cores)?;
     config.guard.secrets = secrets::read(&config)?;
@@ -261,7 +272,8 @@ fn from_flags(flags: Flags, cores: usize, warnings: &mut Vec<String>) -> Result<
         warnings.push("fsync has no effect without data-dir: this node keeps nothing on disk".into());
     }
     warnings.extend(secrets::warnings(&config.guard.secrets));
-    Ok(config)
+    let services = Services::new(services, &config)?;
+    Ok((config, services))
 }
 
 /// Returns up to eight `TRELLIS_*` variables that match no setting and are probably typos.

@@ -3,6 +3,7 @@
 //! Actors own their counters, so each scrape builds a registry of constant values from one report.
 
 use std::fmt;
+use std::time::Duration;
 
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet, prometheus_text};
 use prometheus_client::metrics::MetricType;
@@ -12,22 +13,29 @@ use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 
 use crate::actors::control::report::Report;
+use crate::actors::runtime::job_metrics::JobMetrics;
 use crate::actors::runtime::latency::{BUCKETS, Histogram, Latencies};
 use crate::actors::runtime::process;
+use crate::actors::runtime::settings::RuntimeSettings;
 use crate::base::counters::Counter;
 use crate::cluster::sync::Moving;
 use crate::cluster::view::Liveness;
+use crate::storage::jobs::JobStats;
 
-/// Renders all metrics. `memory_bytes_max` is the memory limit, or 0 if there is none.
-pub(super) fn render(report: &Report, memory_bytes_max: u64) -> String {
+/// Maximum wait for the stores to count their jobs.
+pub(super) const JOB_STATS_WAIT: Duration = Duration::from_secs(1);
+
+/// Renders all metrics. The job counts are omitted if the stores did not report them.
+pub(super) fn render(report: &Report, live: &RuntimeSettings, jobs: Option<JobStats>) -> String {
     let mut page = Page(Registry::with_prefix("trellis"));
     for counter in Counter::ALL {
         page.counter(counter.metric(), counter.help(), report.counters.count(*counter));
     }
-    page.gauge("memory_max_bytes", "Memory limit, or 0 if there is none", memory_bytes_max);
+    page.gauge("memory_max_bytes", "Memory limit, or 0 if there is none", live.memory_bytes_max());
     page.add_node(report);
     page.add_cluster(report);
     page.add_disk(report);
+    page.add_jobs(&live.jobs, jobs);
     page.add_latencies(report.connections.latencies.clone());
     page.encode()
 }
@@ -105,6 +113,22 @@ impl Page {
         self.gauge("disk_errors", "Deprecated: use trellis_disk_errors_total", disk.errors);
     }
 
+    fn add_jobs(&mut self, metrics: &JobMetrics, stats: Option<JobStats>) {
+        self.counter("jobs_delivered", "Successful delivery attempts", metrics.delivered.get());
+        self.counter("job_attempts_failed", "Failed delivery attempts", metrics.failed.get());
+        self.counter("jobs_exhausted", "Job occurrences whose last attempt failed", metrics.exhausted.get());
+        self.0.register("job_lateness_seconds", "Delay of first attempts", metrics.lateness_seconds.clone());
+
+        let Some(stats) = stats else { return };
+        let jobs = Family::<[(&str, &str); 1], Gauge>::default();
+        for (state, count) in ["scheduled", "running", "done", "dead"].into_iter().zip(stats.by_state) {
+            jobs.get_or_create(&[("state", state)]).set(count as i64);
+        }
+        self.0.register("jobs", "Jobs that this node coordinates, by state", jobs);
+        self.gauge("jobs_overdue", "Jobs that are due and have not started", stats.overdue);
+        self.seconds("jobs_overdue_seconds", "How long the oldest overdue job has been due", stats.overdue_ms);
+    }
+
     fn add_latencies(&mut self, latencies: Latencies) {
         self.0.register("command_duration_seconds", "Latency of client commands", CommandLatencies(latencies));
     }
@@ -149,7 +173,6 @@ impl EncodeMetric for CommandLatencies {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
 
     #[test]
     fn histogram_buckets_are_cumulative_with_decimal_bounds() {

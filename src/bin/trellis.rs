@@ -14,7 +14,7 @@ use trellis::actors::node::{self, Node, World};
 use trellis::actors::runtime::clock::Clock;
 use trellis::actors::runtime::identity::Identity;
 use trellis::base::limits::OUTBOX_BYTES_MAX;
-use trellis::config::{AdminPort, CONNECTIONS_DEFAULT, Config};
+use trellis::config::{AdminPort, CONNECTIONS_DEFAULT, Config, Services};
 use trellis::net::descriptors::{self, TooFew};
 use trellis::net::tls::Tls;
 use trellis::net::{Net, PlainListener};
@@ -44,7 +44,7 @@ static FAULT: OnceLock<Notify> = OnceLock::new();
 
 fn main() -> ExitCode {
     let mut warnings = Vec::new();
-    let (mut config, only_check) = match options::from_process_with_warnings(&mut warnings) {
+    let (mut config, services, only_check) = match options::from_process_with_warnings(&mut warnings) {
         Ok(read) => read,
         Err(error) => return ExitCode::from(error.report()),
     };
@@ -92,7 +92,7 @@ fn main() -> ExitCode {
         // Flush now, because a panic on the main thread ends the process.
         telemetry::flush(LOG_FLUSH_MAX);
     }));
-    let code = node::block_on(run(config, fault));
+    let code = node::block_on(run(config, services, fault));
     telemetry::flush(LOG_FLUSH_MAX);
     code
 }
@@ -139,7 +139,7 @@ fn fit_connections(config: &mut Config) -> Result<(), TooFew> {
     Ok(())
 }
 
-async fn run(config: Config, fault: &Notify) -> ExitCode {
+async fn run(config: Config, services: Services, fault: &Notify) -> ExitCode {
     // Always handle SIGHUP, because its default action terminates the process.
     let hangup = signal(SignalKind::hangup());
     let started = async {
@@ -154,7 +154,7 @@ async fn run(config: Config, fault: &Notify) -> ExitCode {
             rounds: true,
             threads: true,
         };
-        let node = node::start(bound, &config, world, port).await.map_err(io::Error::other)?;
+        let node = node::start_with(bound, &config, world, port, services.clone()).await.map_err(io::Error::other)?;
         let admin = listener.map(|listener| admin::serve(listener, node.handles.clone())).transpose()?;
         announce(&config, &node, port)?;
         Ok::<_, io::Error>((node, admin))

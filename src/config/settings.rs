@@ -6,6 +6,8 @@ use std::fmt;
 use serde::Deserialize;
 use serde::de::{Deserializer, Error, Visitor};
 
+use super::{Commands, ServiceSettings};
+
 macro_rules! settings {
     ($($(#[$doc:meta])* $field:ident => $name:literal,)*) => {
         /// Unparsed settings. A field that is `None` takes its default.
@@ -20,6 +22,29 @@ macro_rules! settings {
             /// Members to join through, `host:port`.
             #[serde(default)]
             pub seeds: Option<Vec<String>>,
+        }
+
+        /// The configuration file. Serde's `flatten` would lose the line numbers of errors.
+        #[derive(Default, Deserialize)]
+        #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+        pub(crate) struct FileSettings {
+            $(
+                #[serde(deserialize_with = "scalar")]
+                $field: Option<String>,
+            )*
+            seeds: Option<Vec<String>>,
+            #[serde(deserialize_with = "scalar")]
+            grpc_port: Option<String>,
+            #[serde(deserialize_with = "list")]
+            webhook_allow: Option<Vec<String>>,
+            commands: Commands,
+        }
+
+        impl FileSettings {
+            pub(crate) fn split(self) -> (Settings, ServiceSettings) {
+                let Self { $($field,)* seeds, grpc_port, webhook_allow, commands } = self;
+                (Settings { $($field,)* seeds }, ServiceSettings { grpc_port, webhook_allow, commands })
+            }
         }
 
         impl Settings {
@@ -110,6 +135,20 @@ settings! {
     cluster_key_file => "cluster-key-file",
     /// Accept unencrypted connections from other machines.
     insecure => "insecure",
+}
+
+/// Deserializes a string or an array of strings.
+fn list<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Vec<String>>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged, expecting = "expected a string or an array of strings")]
+    enum List {
+        One(String),
+        Many(Vec<String>),
+    }
+    Ok(Some(match List::deserialize(from)? {
+        List::One(text) => vec![text],
+        List::Many(texts) => texts,
+    }))
 }
 
 /// Deserializes a string, integer or boolean as text, so that TOML values need no quotes.

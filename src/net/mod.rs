@@ -3,6 +3,7 @@
 pub mod client;
 pub mod descriptors;
 pub mod handshake;
+pub(crate) mod http_client;
 mod stream;
 pub mod tls;
 mod udp;

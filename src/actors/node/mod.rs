@@ -1,11 +1,14 @@
 //! Node startup and shutdown, and the placement of actors on arbiters.
 //!
 //! Startup order: listeners, data directory, clock, ring, replication and store per data arbiter, repair, routers,
-//! gossip, connections, accept loops. Shutdown drains clients, announces itself over gossip, drains the outboxes and
-//! closes the log.
+//! gossip, connections, accept loops, scheduler. Shutdown drains clients and deliveries, announces itself over gossip,
+//! drains the outboxes and closes the log.
 
 mod disk;
 mod identity;
+#[cfg(feature = "sim")]
+mod receiver;
+mod scheduler;
 mod settings;
 mod time;
 
@@ -35,6 +38,7 @@ use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::identity::Identity;
 use crate::actors::runtime::settings::RuntimeSettings;
 use crate::actors::runtime::view::ViewChanged;
+use crate::actors::scheduler::delivery::{OsTransport, Transport};
 use crate::actors::store::StoreActor;
 use crate::actors::store::shards::Local;
 use crate::base::notify::Classes;
@@ -42,7 +46,7 @@ use crate::base::slot::Partition;
 use crate::cluster::gossip::{BadTiming, Gossip, GossipConfig};
 use crate::cluster::membership::{Held, Membership};
 use crate::cluster::sync::Planner;
-use crate::config::Config;
+use crate::config::{Config, Services};
 use crate::disk::Disk;
 use crate::net::tls::BadTls;
 use crate::net::{self, Listener, Net, SocketFile, Stream, Udp};
@@ -50,6 +54,9 @@ use crate::storage::{Leases, Store};
 
 pub use disk::DiskError;
 use disk::Recovered;
+#[cfg(feature = "sim")]
+pub use receiver::{Delivered, start_with_receiver};
+use scheduler::RunningScheduler;
 
 /// Maximum wait at shutdown for outboxes and hints to reach live members.
 const HAND_OFF_MAX: Duration = Duration::from_millis(750);
@@ -135,6 +142,7 @@ pub struct Node {
     /// The listening address for clients and peers.
     pub address: SocketAddr,
     arbiters: Vec<Arbiter>,
+    scheduler: RunningScheduler,
     /// The tasks that own the listeners.
     acceptors: Vec<JoinHandle<()>>,
     unix: Option<SocketFile>,
@@ -166,11 +174,31 @@ pub fn block_on<F: Future>(program: F) -> F::Output {
 ///
 /// # Errors
 /// Returns [`StartError`] and leaves nothing running.
-pub async fn start(
+pub async fn start(bound: Bound, config: &Config, world: World, admin_port: Option<u16>) -> Result<Node, StartError> {
+    start_with(bound, config, world, admin_port, Services::default()).await
+}
+
+/// Like [`start`], with the addresses and commands that routes may use. The caller serves HTTP and gRPC.
+///
+/// # Errors
+/// Returns [`StartError`] and leaves nothing running.
+pub async fn start_with(
+    bound: Bound,
+    config: &Config,
+    world: World,
+    admin_port: Option<u16>,
+    services: Services,
+) -> Result<Node, StartError> {
+    start_actors(bound, config, world, admin_port, services, OsTransport::new).await
+}
+
+async fn start_actors<T: Transport + 'static>(
     Bound { listener, udp, memcached, address }: Bound,
     config: &Config,
     world: World,
     admin_port: Option<u16>,
+    services: Services,
+    transport: impl FnOnce(Handles) -> T + Send + 'static,
 ) -> Result<Node, StartError> {
     let unix = bind_unix(config)?;
     let recovered = Recovered::open(config)?;
@@ -188,11 +216,12 @@ pub async fn start(
         // nodes without persistence.
         me.held.incarnation = incarnation;
     }
-    let known = recovered.as_ref().map_or_else(Membership::default, |recovered| recovered.membership.clone());
-    let (membership, view_builder, view) = ring::initial_view(&me, known);
+    let (membership, view_builder, view) = recovered
+        .as_ref()
+        .map_or_else(|| ring::initial_view(&me, Membership::default()), |disk| disk.initial_view(&me));
     let has_seeds = settings::seeds_name_others(config, world.net, [address, reachable]).await;
     let mut cores = settings::stores(config, threads, &identity, &draw);
-    let record = || ring::record(&identity, &membership);
+    let record = || ring::record_with_features(&identity, &membership, &view.features);
     let disk = recovered
         .map(|recovered| recovered.load(&mut cores, world.clock, config, record()))
         .transpose()
@@ -221,7 +250,7 @@ pub async fn start(
     let shared = view.clone();
     let ring = liveness.start(move |_| RingActor::new(ring_config, membership, view_builder, shared));
     disk.iter().for_each(|disk| ring.do_send(PersistTo(disk.clone())));
-    let live = Arc::new(settings::live(config, address));
+    let live = Arc::new(settings::live(config, services, address));
     let (local, sync) =
         start_data(config, (world, &live), (&data, cores), &identity, (&view, planner, &disk), &ring, &draw);
     let routers = start_routers(world.clock, &data, &view, &local, &ring, &draw);
@@ -255,19 +284,25 @@ pub async fn start(
         census: Arc::new(ConnectionTracker::new(config.connections_max)),
         disk,
     };
+    let (unix, file) = unix.unzip();
+    let acceptors =
+        serve(&handles, [(Some(listener), Port::Main), (unix, Port::Main), (memcached, Port::Memcached)]).await;
+    let scheduler = RunningScheduler::start(handles.clone(), world, transport);
+    Ok(Node { handles, address, arbiters, scheduler, acceptors, unix: file })
+}
+
+/// Starts the connection actors, and returns the accept loops.
+async fn serve(handles: &Handles, listeners: [(Option<Listener>, Port); 3]) -> Vec<JoinHandle<()>> {
     let mut connections = Vec::new();
     for router in &handles.routers {
         connections.push(router.send(Open(handles.clone())).await.expect("it has just been started"));
     }
     handles.connections.set(connections.clone()).unwrap_or_else(|_| unreachable!("the value is set only once"));
-    pause_until_connected(&handles);
-    let (unix, file) = unix.unzip();
-    let listeners = [(Some(listener), Port::Main), (unix, Port::Main), (memcached, Port::Memcached)];
+    pause_until_connected(handles);
     let spawn = |(listener, port): (Option<Listener>, Port)| {
         Some(actix::spawn(accept(listener?, port, connections.clone(), handles.census.clone())))
     };
-    let acceptors = listeners.into_iter().filter_map(spawn).collect();
-    Ok(Node { handles, address, arbiters, acceptors, unix: file })
+    listeners.into_iter().filter_map(spawn).collect()
 }
 
 /// The repair planner of a starting node. `held` is its claim from the data directory.
@@ -485,7 +520,7 @@ impl Node {
             }
             self.acceptors.iter().for_each(JoinHandle::abort);
         };
-        drain(&self.handles, close_listeners).await;
+        futures_util::future::join(drain(&self.handles, close_listeners), self.scheduler.stop()).await;
         if tokio::time::timeout(PART_STOP_MAX, self.handles.gossip.send(SayGoodbye)).await.is_err() {
             parts.push("gossip".to_owned());
         }

@@ -10,7 +10,7 @@ use crate::base::id::NodeId;
 use crate::base::limits::CLOCK_AHEAD_MAX;
 use crate::cluster::hints::Hints;
 use crate::cluster::membership::{Member, REPLICATE_TO_ALL};
-use crate::config::{Config, Fsync, Replication as Copies};
+use crate::config::{Config, Fsync, Replication as Copies, Services};
 use crate::net::{Listener, Net};
 use crate::protocol::resp::settings::Change;
 use crate::storage::{Store, StoreConfig};
@@ -35,7 +35,7 @@ pub(super) fn hints(config: &Config, shards: u16, hash_seed: u64) -> Hints {
 }
 
 /// Builds the runtime settings, including the fixed values for `CONFIG GET`.
-pub(super) fn live(config: &Config, address: SocketAddr) -> RuntimeSettings {
+pub(super) fn live(config: &Config, services: Services, address: SocketAddr) -> RuntimeSettings {
     let fixed = [
         ("appendfsync", if config.fsync == Fsync::Os { "no" } else { config.fsync.name() }.to_owned()),
         ("appendonly", if config.data_dir.is_some() { "yes" } else { "no" }.to_owned()),
@@ -49,8 +49,10 @@ pub(super) fn live(config: &Config, address: SocketAddr) -> RuntimeSettings {
         ("unixsocket", config.unix.as_ref().map_or_else(String::new, |path| path.display().to_string())),
     ];
     let fixed = fixed.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
-    let live =
+    let mut live =
         RuntimeSettings::new(config.client_timeout, config.memory_bytes_max.unwrap_or(0), config.eviction, fixed);
+    live.address_policy = services.address_policy(config);
+    live.commands = services.commands;
     live.apply(Change::Notify(config.notify));
     live
 }

@@ -60,7 +60,16 @@ impl Node {
 
     /// Like [`Node::start`], but sends standard error to `log` instead of [`Node::log`].
     pub(crate) fn start_logging_to(log: impl Into<Stdio>, args: &[&str]) -> Self {
-        let mut child = trellis(args).stdout(Stdio::piped()).stderr(log).spawn().expect("the node can be started");
+        Self::spawn(trellis(args).stderr(log), args)
+    }
+
+    /// Like [`Node::start`], with additional environment variables.
+    pub(crate) fn start_with_env(env: &[(&str, &str)], args: &[&str]) -> Self {
+        Self::spawn(trellis(args).envs(env.iter().copied()).stderr(Stdio::piped()), args)
+    }
+
+    fn spawn(command: &mut Command, args: &[&str]) -> Self {
+        let mut child = command.stdout(Stdio::piped()).spawn().expect("the node can be started");
         let (out, err) = (child.stdout.take().expect("piped"), child.stderr.take());
         let (to, lines) = channel();
         std::thread::spawn(move || {

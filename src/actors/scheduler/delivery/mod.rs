@@ -1,10 +1,21 @@
 //! Sends a job's payload to its route's target.
 
+mod exec;
+mod webhook;
+
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 
+pub(crate) use self::webhook::parse_secret;
+use crate::actors::connection::handles::Handles;
+use crate::actors::pubsub::Publish;
+use crate::base::channel::Kind;
 use crate::base::hlc::UnixMs;
+use crate::net::http_client::HttpClient;
 use crate::protocol::jobs::route::Target;
+
+const CHANNEL_BYTES_MAX: usize = 1024;
+const UNDECLARED: &str = "the command is not declared under [commands] in this node's configuration file";
 
 /// What one attempt sends.
 #[derive(Clone, Copy)]
@@ -30,6 +41,15 @@ pub(crate) struct Response {
 }
 
 impl Response {
+    pub(crate) fn http(status: u16) -> Self {
+        let error = match status {
+            200..300 => None,
+            300..400 => Some(format!("HTTP {status}: redirects are not followed")),
+            _ => Some(format!("HTTP {status}")),
+        };
+        Self { status: Some(status), error, retry_after_ms: None }
+    }
+
     pub(crate) fn failed(error: impl Into<String>) -> Self {
         Self { error: Some(error.into()), ..Self::default() }
     }
@@ -39,4 +59,61 @@ impl Response {
 pub(crate) trait Transport {
     /// Dropping the future aborts the delivery.
     fn send<'a>(&'a self, target: &'a Target, delivery: Delivery<'a>) -> LocalBoxFuture<'a, Response>;
+}
+
+/// Checks a target against this node's settings. An error has the name of the invalid field and the reason.
+pub(crate) fn check_target(handles: &Handles, target: &Target) -> Result<(), (&'static str, String)> {
+    match target {
+        Target::Http { url, headers, .. } => {
+            let (uri, _) = webhook::parse_url(url).map_err(|reason| ("url", reason))?;
+            let host = uri.host().unwrap_or_default();
+            handles.live.address_policy.check_host(host).map_err(|refused| ("url", refused.to_string()))?;
+            webhook::parse_headers(headers).map(drop).map_err(|reason| ("headers", reason))
+        }
+        Target::Publish { channel } if channel.is_empty() || channel.len() > CHANNEL_BYTES_MAX => {
+            Err(("channel", format!("must have 1 to {CHANNEL_BYTES_MAX} bytes")))
+        }
+        Target::Exec { command } if !handles.live.commands.contains_key(command) => Err(("command", UNDECLARED.into())),
+        Target::Publish { .. } | Target::Exec { .. } => Ok(()),
+    }
+}
+
+/// Delivers to real servers, subscribers and processes.
+pub(crate) struct OsTransport {
+    handles: Handles,
+    client: HttpClient,
+}
+
+impl OsTransport {
+    pub(crate) fn new(handles: Handles) -> Self {
+        Self { client: HttpClient::new(handles.live.address_policy.clone()), handles }
+    }
+
+    async fn deliver(&self, target: &Target, delivery: Delivery<'_>) -> Response {
+        match target {
+            Target::Http { url, secret, headers } => {
+                match webhook::request(url, secret.as_deref(), headers, delivery) {
+                    Ok(request) => webhook::send(&self.client, request, || self.handles.clock.unix_ms()).await,
+                    Err(error) => Response::failed(format!("invalid route: {error}")),
+                }
+            }
+            Target::Publish { channel } => {
+                let (channel, payload) = (channel.clone().into(), delivery.payload.clone());
+                match self.handles.hub.send(Publish { kind: Kind::Channel, channel, payload }).await {
+                    Ok(_subscribers) => Response::default(),
+                    Err(_) => Response::failed("the node is stopping"),
+                }
+            }
+            Target::Exec { command } => match self.handles.live.commands.get(command) {
+                Some(argv) => exec::run(command, argv, delivery).await,
+                None => Response::failed(UNDECLARED),
+            },
+        }
+    }
+}
+
+impl Transport for OsTransport {
+    fn send<'a>(&'a self, target: &'a Target, delivery: Delivery<'a>) -> LocalBoxFuture<'a, Response> {
+        Box::pin(self.deliver(target, delivery))
+    }
 }

@@ -1,0 +1,40 @@
+//! Starts and stops the scheduler. It has its own arbiter, so that deliveries do not delay requests.
+
+use std::time::Duration;
+
+use actix::prelude::*;
+
+use super::{Placement, World, identity, join};
+use crate::actors::connection::handles::Handles;
+use crate::actors::scheduler::delivery::Transport;
+use crate::actors::scheduler::{Drain, Scheduler};
+
+/// Maximum wait at shutdown for attempts in progress. Clients drain at the same time, and may take longer.
+const DRAIN_MAX: Duration = Duration::from_secs(5);
+
+pub(super) struct RunningScheduler {
+    actor: Addr<Scheduler>,
+    arbiter: Option<Arbiter>,
+}
+
+impl RunningScheduler {
+    pub(super) fn start<T: Transport + 'static>(
+        handles: Handles,
+        world: World,
+        transport: impl FnOnce(Handles) -> T + Send + 'static,
+    ) -> Self {
+        let seed = identity::derive_seed(world, 4) ^ handles.identity.incarnation;
+        let arbiter = world.threads.then(Arbiter::new);
+        let placement = Placement { arbiter: arbiter.as_ref().map(Arbiter::handle) };
+        let actor = placement.start(move |_| Scheduler::new(handles.clone(), Box::new(transport(handles)), seed));
+        Self { actor, arbiter }
+    }
+
+    pub(super) async fn stop(self) {
+        if tokio::time::timeout(DRAIN_MAX, self.actor.send(Drain)).await.is_err() {
+            tracing::warn!("aborting unfinished deliveries; they will be repeated");
+        }
+        // A DNS lookup cannot be cancelled and may keep the thread alive, which is not a fault.
+        join(self.arbiter.into_iter().collect()).await;
+    }
+}

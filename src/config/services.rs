@@ -1,0 +1,75 @@
+//! Settings for job delivery and gRPC.
+
+use std::collections::BTreeMap;
+
+use super::address_policy::{AddressPolicy, Allowed};
+use super::{AdminPort, Config, ConfigError, bad, number};
+
+const ALLOWED: &str = "a host name, *.domain, IP address or network such as 10.0.0.0/8, without a scheme or port";
+
+/// The program and arguments of each command that `exec` routes may run, by name.
+pub(crate) type Commands = BTreeMap<String, Vec<String>>;
+
+/// The unparsed form of [`Services`].
+#[derive(Debug)]
+pub(crate) struct ServiceSettings {
+    pub(crate) grpc_port: Option<String>,
+    pub(crate) webhook_allow: Option<Vec<String>>,
+    pub(crate) commands: Commands,
+}
+
+/// Validated settings that supplement [`Config`]. Unlike `Config`, this type can gain fields.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Services {
+    /// The gRPC port, if gRPC is enabled. 0 picks a free port.
+    pub grpc_port: Option<u16>,
+    webhook_allow: Vec<Allowed>,
+    pub(crate) commands: Commands,
+}
+
+impl Services {
+    pub(crate) fn new(settings: ServiceSettings, config: &Config) -> Result<Self, ConfigError> {
+        let grpc_port = settings.grpc_port.map(|text| number("grpc-port", &text, 0..=u16::MAX)).transpose()?;
+        if let Some(port @ 1..) = grpc_port
+            && (port == config.port
+                || config.admin == AdminPort::At(port)
+                || config.memcached.as_ref().is_some_and(|memcached| memcached.port == port))
+        {
+            return Err(ConfigError::SamePort { name: "grpc-port", port });
+        }
+        let mut services = Self { grpc_port, ..Self::default() };
+        if let Some(lists) = settings.webhook_allow {
+            services = services.allow_webhooks(&lists.join(","))?;
+        }
+        settings.commands.into_iter().try_fold(services, |services, (name, argv)| services.command(name, argv))
+    }
+
+    /// Adds comma-separated hosts and networks to those that HTTP routes may call, like `--webhook-allow`.
+    ///
+    /// # Errors
+    /// An entry is empty or invalid.
+    pub fn allow_webhooks(mut self, list: &str) -> Result<Self, ConfigError> {
+        for entry in list.split(',').map(str::trim) {
+            self.webhook_allow.push(Allowed::parse(entry).ok_or_else(|| bad("webhook-allow", entry, ALLOWED))?);
+        }
+        Ok(self)
+    }
+
+    /// Declares a command for `exec` routes. `argv` is the program followed by its arguments.
+    ///
+    /// # Errors
+    /// The program is missing or starts with `~` or `$`, or an argument contains NUL.
+    pub fn command(mut self, name: String, argv: Vec<String>) -> Result<Self, ConfigError> {
+        let has_program = argv.first().is_some_and(|program| !program.is_empty() && !program.starts_with(['~', '$']));
+        if !has_program || argv.iter().any(|argument| argument.contains('\0')) {
+            return Err(bad("commands", &name, r#"a program and its arguments, such as ["/bin/prog", "arg"]"#));
+        }
+        self.commands.insert(name, argv);
+        Ok(self)
+    }
+
+    pub(crate) fn address_policy(&self, config: &Config) -> AddressPolicy {
+        AddressPolicy { allowed: self.webhook_allow.clone(), listens_on_loopback: !config.is_exposed() }
+    }
+}
