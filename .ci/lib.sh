@@ -52,7 +52,8 @@ install_packages() {
 install_clients() {
     python3 -m venv "$TARGET/clients-venv"
     "$TARGET/clients-venv/bin/pip" install --quiet --disable-pip-version-check \
-        'redis==8.*' 'pymemcache==4.*' 'pylibmc==1.6.*' 'ruff==0.17.*' "$@"
+        'redis==8.*' 'pymemcache==4.*' 'pylibmc==1.6.*' 'standardwebhooks==1.*' 'grpcio==1.*' 'grpcio-tools==1.*' \
+        'ruff==0.17.*' 'mypy==2.*' "$@"
     hash -r
     if command -v npm >/dev/null; then
         npm install --prefix "$TARGET/npm" --silent --no-audit --no-fund ioredis@5 redis@6 eslint@9 @eslint/js@9

@@ -7,25 +7,25 @@ DOCS = Path(__file__).resolve().parents[1] / "docs"
 COLOURS = {"redis": "#d55e00", "memcached": "#999999", "trellis": "#0072b2"}
 
 
-def read_rows():
+def read_rows() -> list[dict[str, str]]:
     """Returns the GET and SET rows of the first table, keyed by column name."""
     blocks = (DOCS / "data" / "compare.md").read_text().split("\n\n")
     table = next(block for block in blocks if block.startswith("| threads"))
     header, _, *body = (line.strip("| ").split(" | ") for line in table.splitlines())
-    rows = (dict(zip(header, cells, strict=True)) for cells in body)
+    rows = [dict(zip(header, cells, strict=True)) for cells in body]
     rows = [row for row in rows if (row["threads"], row["connections"]) == ("1", "50") and row["load"] != "90/10"]
     return sorted(rows, key=lambda row: row["load"])
 
 
-def text(x, y, label, size=13):
+def text(x: int, y: int, label: str | int, size: int = 13) -> str:
     return f'<text x="{x}" y="{y}" font-size="{size}" text-anchor="middle">{label}</text>'
 
 
-def rect(x, y, width, height, colour):
+def rect(x: int, y: int, width: int, height: int, colour: str) -> str:
     return f'<rect x="{x}" y="{y}" width="{width}" height="{height}" fill="{colour}"/>'
 
 
-def main():
+def main() -> None:
     rows = read_rows()
     servers = [name for name in COLOURS if f"{name} /s" in rows[0]]
     rates = [[int(row[f"{name} /s"].replace(",", "")) for name in servers] for row in rows]
