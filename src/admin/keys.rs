@@ -56,14 +56,14 @@ pub(super) fn count_rejection<T>(handles: &Handles, result: Result<T, ApiError>)
 }
 
 /// An item operation with its consistency level.
-struct KeyRequest {
-    name: &'static str,
-    op: Op,
-    level: Level,
+pub(super) struct KeyRequest {
+    pub(super) name: &'static str,
+    pub(super) op: Op,
+    pub(super) level: Level,
 }
 
 impl KeyRequest {
-    async fn send(self, handles: &Handles) -> Result<ReplyBuf, ApiError> {
+    pub(super) async fn send(self, handles: &Handles) -> Result<ReplyBuf, ApiError> {
         let key = self.op.key.clone();
         let request = HttpKeyRequest {
             wanted: HttpOperation::Key(self.op),
@@ -76,7 +76,7 @@ impl KeyRequest {
 }
 
 /// Extracts the item from a reply. Returns `None` if the key does not exist.
-fn item(reply: &ReplyBuf) -> Result<Option<Item<'_>>, ApiError> {
+pub(super) fn item(reply: &ReplyBuf) -> Result<Option<Item<'_>>, ApiError> {
     match reply.answer(0) {
         Answer::Item(item) => Ok(Some(item)),
         Answer::Null => Ok(None),

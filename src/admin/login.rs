@@ -1,7 +1,7 @@
 //! HTTP authentication and authorization with `Basic` or `Bearer` credentials, checked before a request is handled.
 //! Cross-origin browser requests are rejected first. Health checks are public, because probes have no password.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use actix_web::body::{EitherBody, MessageBody};
@@ -9,7 +9,7 @@ use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::http::header::{AUTHORIZATION, HOST, HeaderValue, ORIGIN, WWW_AUTHENTICATE};
 use actix_web::http::{Method, StatusCode};
 use actix_web::middleware::Next;
-use actix_web::{Error, HttpResponse, web};
+use actix_web::{Error, HttpMessage, HttpResponse, web};
 
 use super::error_response;
 use super::keys::{LIST, PREFIX};
@@ -64,21 +64,22 @@ fn is_cross_origin(request: &ServiceRequest, has_users: bool) -> bool {
     header(ORIGIN).is_some_and(is_other) || is_rebinding
 }
 
-async fn admit(
+/// Verifies the `Authorization` header of an HTTP or gRPC request.
+pub(super) async fn authenticate(
     handles: &Handles,
     authenticator: &Arc<Authenticator>,
-    request: &ServiceRequest,
-) -> Result<(), HttpResponse> {
-    let peer = request.peer_addr();
+    peer: Option<SocketAddr>,
+    header: Option<&HeaderValue>,
+) -> Result<Arc<User>, HttpResponse> {
     let from = peer.map_or_else(String::new, |address| address.to_string());
     let note = |user: &[u8], reason: &str| authenticator.audit_refusal(&handles.clock, &from, user, reason);
-    let Some((name, password)) = request.headers().get(AUTHORIZATION).and_then(credentials) else {
+    let Some((name, password)) = header.and_then(credentials) else {
         handles.note(Counter::Unauthenticated);
         note(b"", "HTTP request without credentials");
         return Err(unauthorized("authentication required: send a user name and password, or a token"));
     };
     let found = authenticator.log_in(&handles.clock, peer.map(|peer| peer.ip()), (&name, &password)).await;
-    let user = found.map_err(|refused| {
+    found.map_err(|refused| {
         handles.note(refused.counter());
         let reason = refused.to_string();
         note(&name, &reason);
@@ -89,10 +90,26 @@ async fn admit(
                 error_response(StatusCode::TOO_MANY_REQUESTS, "too_many_attempts", message, "no")
             }
         }
-    })?;
+    })
+}
+
+/// Authenticates and authorizes a request, and stores its user in the request's extensions.
+async fn admit(
+    handles: &Handles,
+    authenticator: &Arc<Authenticator>,
+    request: &ServiceRequest,
+) -> Result<(), HttpResponse> {
+    let user = authenticate(handles, authenticator, request.peer_addr(), request.headers().get(AUTHORIZATION)).await?;
+    request.extensions_mut().insert(user.clone());
+    let from = request.peer_addr().map_or_else(String::new, |address| address.to_string());
     authorize(&user, request).map_err(|_| {
         handles.note(Counter::Denied);
-        note(user.name().as_bytes(), &format!("{} {}", request.method(), request.path()));
+        authenticator.audit_refusal(
+            &handles.clock,
+            &from,
+            user.name().as_bytes(),
+            &format!("{} {}", request.method(), request.path()),
+        );
         error_response(StatusCode::FORBIDDEN, "forbidden", "permission denied", "no")
     })?;
     if is_audited(request) {

@@ -6,6 +6,7 @@ mod body;
 mod condition;
 mod drain;
 mod error;
+mod grpc;
 mod jobs;
 mod keys;
 mod list;
@@ -30,6 +31,8 @@ use crate::actors::connection::handles::Handles;
 use crate::actors::control::pages;
 use crate::base::limits::CLIENT_STALL_TIMEOUT;
 use crate::net::{PlainListener, end_stalled, set_keepalive};
+
+pub use grpc::serve_grpc;
 
 /// One worker is enough for operators and scrapers, and can saturate several data arbiters with key requests.
 const WORKERS: usize = 1;

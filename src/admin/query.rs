@@ -18,13 +18,19 @@ pub(super) fn decoded(text: &str) -> Result<Vec<u8>, ApiError> {
 /// Decodes the rest of a path, including slashes, as a key.
 pub(super) fn key(text: &str) -> Result<Bytes, ApiError> {
     let key = decoded(text)?;
+    check_key(&key)?;
+    Ok(key.into())
+}
+
+/// Checks the length of a key.
+pub(super) fn check_key(key: &[u8]) -> Result<(), ApiError> {
     if key.is_empty() {
         return Err(ApiError::malformed("the key must not be empty"));
     }
     if key.len() > KEY_BYTES_MAX {
         return Err(ApiError::LongKey);
     }
-    Ok(key.into())
+    Ok(())
 }
 
 /// The form-encoded query parameters of a request.

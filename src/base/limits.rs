@@ -112,6 +112,9 @@ pub const UNAUTHENTICATED_OUTPUT_BYTES_MAX: usize = 64 * 1024;
 /// requests. Clients stay below it so that their pings are still read.
 pub const CLIENT_INFLIGHT_FRAMES_MAX: usize = 256;
 
+/// Watch streams that a node serves at once. They can take half of the admin port's connections.
+pub(crate) const WATCHES_MAX: usize = 128;
+
 /// Maximum bytes of partly received commands per data arbiter: 16 values of the default maximum size. At the limit,
 /// large commands get `BUSY`.
 pub const CONNECTIONS_BYTES_MAX: usize = 1024 * 1024 * 1024;

@@ -15,6 +15,7 @@ use trellis::actors::runtime::clock::Clock;
 use trellis::actors::runtime::identity::Identity;
 use trellis::base::limits::OUTBOX_BYTES_MAX;
 use trellis::config::{AdminPort, CONNECTIONS_DEFAULT, Config, Services};
+use trellis::net::Listener;
 use trellis::net::descriptors::{self, TooFew};
 use trellis::net::tls::Tls;
 use trellis::net::{Net, PlainListener};
@@ -145,6 +146,8 @@ async fn run(config: Config, services: Services, fault: &Notify) -> ExitCode {
     let started = async {
         let bound = node::bind(&config, Net::Os).await.map_err(io::Error::other)?;
         let listener = admin_listener(&config)?;
+        let grpc = grpc_listener(&config, &services).await?;
+        let grpc_address = grpc.as_ref().map_or(Ok(None), Listener::address)?;
         let port = listener.as_ref().map(PlainListener::local_addr).transpose()?.map(|address| address.port());
         let world = World {
             net: Net::Os,
@@ -156,7 +159,10 @@ async fn run(config: Config, services: Services, fault: &Notify) -> ExitCode {
         };
         let node = node::start_with(bound, &config, world, port, services.clone()).await.map_err(io::Error::other)?;
         let admin = listener.map(|listener| admin::serve(listener, node.handles.clone())).transpose()?;
-        announce(&config, &node, port)?;
+        if let Some(listener) = grpc {
+            admin::serve_grpc(listener, node.handles.clone());
+        }
+        announce(&config, &node, port, grpc_address)?;
         Ok::<_, io::Error>((node, admin))
     };
     let (node, admin) = match started.await {
@@ -199,8 +205,14 @@ fn admin_listener(config: &Config) -> io::Result<Option<PlainListener>> {
     bound.map(Some).map_err(|error| io::Error::other(reason(error)))
 }
 
+async fn grpc_listener(config: &Config, services: &Services) -> io::Result<Option<Listener>> {
+    let Some(address) = services.grpc_port.map(|port| SocketAddr::new(config.host, port)) else { return Ok(None) };
+    let failed = |error| io::Error::other(format!("cannot listen on gRPC {address}: {error}; change --grpc-port"));
+    Net::Os.listen(address).await.map(Some).map_err(failed)
+}
+
 /// Logs security warnings and prints the ready line to standard output.
-fn announce(config: &Config, node: &Node, admin_port: Option<u16>) -> io::Result<()> {
+fn announce(config: &Config, node: &Node, admin_port: Option<u16>, grpc: Option<SocketAddr>) -> io::Result<()> {
     if config.is_exposed() && config.guard.insecure {
         if config.guard.tls.is_some() {
             tracing::warn!(host = %config.host, "this node accepts plain text as well as TLS (--insecure): that traffic can be intercepted");
@@ -222,6 +234,9 @@ fn announce(config: &Config, node: &Node, admin_port: Option<u16>) -> io::Result
     }
     if let Some(path) = &config.unix {
         line.push_str(&format!(" unix={}", path.display()));
+    }
+    if let Some(address) = grpc {
+        line.push_str(&format!(" grpc={address}"));
     }
     let print_ready = move || {
         let mut out = io::stdout().lock();

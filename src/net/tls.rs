@@ -250,6 +250,15 @@ impl Tls {
         Err(why)
     }
 
+    /// Performs the server side of a handshake that negotiates HTTP/2.
+    pub(crate) async fn accept_http2(&self, stream: Stream) -> io::Result<Stream> {
+        let Stream::Tcp(tcp) = stream else { return Ok(stream) };
+        let mut config = self.for_http();
+        config.alpn_protocols = vec![b"h2".to_vec()];
+        let accepted = tokio::time::timeout(HANDSHAKE_MAX, TlsAcceptor::from(Arc::new(config)).accept(tcp)).await??;
+        Ok(Stream::secured(accepted.into()))
+    }
+
     async fn handshake(&self, mut tcp: TcpStream) -> Result<Stream, (io::Error, TcpStream)> {
         let mut first = [0];
         match tcp.peek(&mut first).await {

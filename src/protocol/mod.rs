@@ -1,6 +1,8 @@
 //! Layer 1: encoders and decoders for network protocols and files. Validates all input and performs no I/O.
 
 pub mod access;
+#[doc(hidden)]
+pub mod backup;
 pub mod base64;
 pub mod commands;
 pub mod datagram;
@@ -12,3 +14,4 @@ pub mod memcached;
 pub mod native;
 pub mod request;
 pub mod resp;
+pub(crate) mod watch;

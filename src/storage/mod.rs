@@ -32,6 +32,7 @@ mod system;
 mod table;
 mod uses;
 mod walk;
+mod watch_log;
 mod watched;
 mod watermark;
 

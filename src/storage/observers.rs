@@ -1,19 +1,21 @@
-//! Turns changes of users' keys into jobs for write hooks.
+//! Turns changes of users' keys into jobs for write hooks and entries of the watch log.
 //!
 //! The coordinator creates the jobs of a write together with it. Expiry is not a write: each replica notices it by
 //! itself. The coordinator reports it at once, and another replica does so later if no job has arrived.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
 use super::execute::{Mutated, OUT_OF_MEMORY};
 use super::packed::PackedRef;
 use super::store::Store;
+use super::watch_log::WatchLog;
+use crate::base::counters::Counter;
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::item::ItemOpKind;
-use crate::base::op::{Op, OpKind};
+use crate::base::op::{Op, OpKind, RenameStep};
 use crate::base::slot::Partition;
 use crate::base::system_key::is_system;
 use crate::protocol::jobs::hook::{EventKind, HookTable, KeyEvent};
@@ -36,24 +38,74 @@ pub(crate) enum Role {
     None,
 }
 
+#[derive(Clone)]
 struct Expiry {
     key: Bytes,
     version: Version,
     deadline: UnixMs,
+    is_in_watch_log: bool,
+}
+
+impl Expiry {
+    fn event(&self) -> KeyEvent<'_> {
+        let Self { ref key, version, deadline, .. } = *self;
+        KeyEvent { kind: EventKind::Expired, key, version, time_ms: deadline, value: None, expires_ms: None }
+    }
+}
+
+/// A partition with expiries that wait for this node to catch up.
+#[derive(Default)]
+struct CatchUp {
+    expiries: usize,
+    /// The GC watermark adopted meanwhile. The peer that had it knows what became of the versions up to it.
+    adopted: Version,
 }
 
 /// The hooks of a shard, and the expiries that have yet to be reported.
 #[derive(Default)]
 pub(super) struct Observers {
+    pub(super) watch_log: WatchLog,
     table: HookTable,
     /// The hooks' prefixes, sorted, without those that extend another.
     prefixes: Vec<Box<[u8]>>,
     new_expiries: Vec<Expiry>,
     /// Each with the time of its next check, and this node's role at the last.
     waiting: VecDeque<(UnixMs, Role, Expiry)>,
+    catching_up: BTreeMap<Partition, CatchUp>,
 }
 
 impl Observers {
+    /// Returns true if the partition's tombstones are still needed to tell which expiries other replicas reported.
+    pub(super) fn needs_tombstones(&self, partition: Partition) -> bool {
+        self.catching_up.contains_key(&partition)
+    }
+
+    pub(super) fn watermark_adopted(&mut self, partition: Partition, up_to: Version) {
+        if let Some(catch_up) = self.catching_up.get_mut(&partition) {
+            catch_up.adopted = up_to;
+        }
+    }
+
+    /// Ends an expiry's wait in [`Role::Behind`]. Returns true if an adopted watermark covers its version.
+    fn end_wait(&mut self, partition: Partition, version: Version) -> bool {
+        let catch_up = self.catching_up.entry(partition).or_default();
+        catch_up.expiries -= 1;
+        let is_covered = version <= catch_up.adopted;
+        if catch_up.expiries == 0 {
+            self.catching_up.remove(&partition);
+        }
+        is_covered
+    }
+
+    /// Lowers the revision of a hook table that was written under a losing bootstrap, so that the winner's replaces it.
+    pub(super) fn demote_hooks(&mut self, record: &mut Bytes) {
+        if let Some(mut table) = decode::<HookTable>(record) {
+            table.revision.time = table.revision.unix_ms().max(1);
+            *record = encode(&table).into();
+            self.table.revision = Version::ZERO;
+        }
+    }
+
     pub(super) fn adopt_hooks(&mut self, record: &[u8]) {
         if decode::<Version>(record) > Some(self.table.revision)
             && let Some(table) = decode::<HookTable>(record)
@@ -68,13 +120,19 @@ impl Observers {
     #[inline]
     fn matches(&self, key: &[u8]) -> bool {
         let candidates = &self.prefixes[..self.prefixes.partition_point(|prefix| **prefix <= *key)];
-        candidates.last().is_some_and(|prefix| key.starts_with(prefix)) && !is_system(key)
+        (candidates.last().is_some_and(|prefix| key.starts_with(prefix)) || self.watch_log.matches(key))
+            && !is_system(key)
     }
 
     pub(super) fn expired(&mut self, entry: PackedRef<'_>) {
         if self.matches(entry.key()) {
             let (key, version) = (Bytes::copy_from_slice(entry.key()), entry.version());
-            self.new_expiries.push(Expiry { key, version, deadline: entry.deadline().unwrap_or(0) });
+            self.new_expiries.push(Expiry {
+                key,
+                version,
+                deadline: entry.deadline().unwrap_or(0),
+                is_in_watch_log: false,
+            });
         }
     }
 }
@@ -95,10 +153,16 @@ impl Store {
                 | OpKind::GetDel
                 | OpKind::DeleteIf { .. }
                 | OpKind::Item(ItemOpKind::Remove)
+                | OpKind::Renaming(RenameStep::Delete | RenameStep::Depart)
                 | OpKind::System { .. }
         );
         let is_hooked = self.observers.table.hooks.values().any(|hook| op.key.starts_with(hook.prefix.as_bytes()));
         if is_hooked && !deletes && !self.has_system_room(op.key.len() + op.value.len()) {
+            if let OpKind::Unload { skip } | OpKind::Renaming(RenameStep::Unload { skip }) = op.act {
+                // A refused `RENAME` must keep its source.
+                self.skip = skip as usize;
+            }
+            self.counters.inc(Counter::OutOfMemory);
             return Err(OUT_OF_MEMORY);
         }
         let (table, key) = self.find(&op.key);
@@ -123,8 +187,41 @@ impl Store {
             _ => return,
         };
         let event = KeyEvent { kind, key, version, time_ms: now, value, expires_ms };
+        if !existed {
+            // The expiry of the previous value precedes this write.
+            self.watch_expiries(|expired| expired == key);
+        }
+        self.observers.watch_log.push(&event);
         if runs_hooks {
             self.create_jobs(&event, now, mutated);
+        }
+    }
+
+    /// Reports that the write with version `old` has a new version, and passes the new jobs to `mutated`.
+    pub(crate) fn report_restamp(
+        &mut self,
+        key: &[u8],
+        old: Version,
+        now: UnixMs,
+        mutated: &mut impl FnMut(&[u8], EntryRef<'_>),
+    ) {
+        if self.peek(key).is_some_and(|entry| entry.body != BodyRef::Tombstone) {
+            // The first event names a version that no longer exists, so a transient key would stay.
+            return self.report_write(key, false, true, now, mutated);
+        }
+        // If the value has expired meanwhile, the waiting expiry would take the new version for an overwrite.
+        let mut waiting = self.observers.waiting.iter().rev().map(|(.., expiry)| expiry);
+        if let Some(expiry) = waiting.find(|expiry| expiry.version == old && expiry.key == key).cloned() {
+            self.create_jobs(&expiry.event(), now, mutated);
+        }
+    }
+
+    /// Adds the new expiries of the selected keys to the watch log.
+    pub(crate) fn watch_expiries(&mut self, selects: impl Fn(&[u8]) -> bool) {
+        let Observers { new_expiries, watch_log, .. } = &mut self.observers;
+        for expiry in new_expiries.iter_mut().filter(|expiry| !expiry.is_in_watch_log && selects(&expiry.key)) {
+            expiry.is_in_watch_log = true;
+            watch_log.push(&expiry.event());
         }
     }
 
@@ -133,6 +230,19 @@ impl Store {
             if self.peek(&key).is_none() {
                 mutated(&key, self.put_system(&key, &encode(&job), None, now));
             }
+        }
+    }
+
+    /// Returns true if the jobs of an expiry, or their tombstones, have arrived from another replica.
+    fn has_jobs_for(&self, expiry: &Expiry) -> bool {
+        let jobs = self.observers.table.jobs_for(&expiry.event(), expiry.deadline);
+        !jobs.is_empty() && jobs.iter().all(|(key, _)| self.peek(key).is_some())
+    }
+
+    /// Keeps a replay of the log from reporting the expiry again.
+    fn log_reported(&mut self, expiry: &Expiry) {
+        if self.version(&expiry.key) <= expiry.version {
+            self.journal.entry(&expiry.key, EntryRef { version: expiry.version, body: BodyRef::Tombstone });
         }
     }
 
@@ -154,28 +264,28 @@ impl Store {
         let waited = waiting.drain(..due).map(|(_, role, expiry)| (Some(role), expiry));
         let expiries: Vec<_> = waited.chain(new_expiries.drain(..).map(|expiry| (None, expiry))).collect();
         for (previous_role, expiry) in expiries {
-            let Expiry { ref key, version, deadline } = expiry;
+            let Expiry { ref key, version, .. } = expiry;
             let is_overwritten = self.version(key) > version;
-            match (previous_role, role(Partition::of(key))) {
+            let partition = Partition::of(key);
+            if previous_role == Some(Role::Behind)
+                && (self.observers.end_wait(partition, version) || self.has_jobs_for(&expiry))
+            {
+                self.log_reported(&expiry);
+                continue;
+            }
+            match (previous_role, role(partition)) {
                 (_, Role::None) => {}
                 // The write may have preceded the expiry and reached this node late.
                 (Some(_), _) if is_overwritten => {}
                 (_, Role::Coordinator) | (Some(Role::Replica), Role::Replica) => {
-                    let event = KeyEvent {
-                        kind: EventKind::Expired,
-                        key,
-                        version,
-                        time_ms: deadline,
-                        value: None,
-                        expires_ms: None,
-                    };
+                    let event = expiry.event();
                     self.create_jobs(&event, now, mutated);
-                    if !is_overwritten {
-                        // Replaying the log must not report the expiry again.
-                        self.journal.entry(key, EntryRef { version, body: BodyRef::Tombstone });
-                    }
+                    self.log_reported(&expiry);
                 }
                 (_, role) if self.observers.waiting.len() < EXPIRIES_MAX => {
+                    if role == Role::Behind {
+                        self.observers.catching_up.entry(partition).or_default().expiries += 1;
+                    }
                     self.observers.waiting.push_back((now + EXPIRY_TAKEOVER_MS, role, expiry));
                 }
                 _ => {}

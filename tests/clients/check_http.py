@@ -229,9 +229,12 @@ def judged_by_schemathesis(node, examples):
     with tempfile.TemporaryDirectory(prefix="trellis-") as folder:
         # A condition that does not hold is no mistake of the request. That one of two parameters must be there OpenAPI can't say.
         Path(folder, "schemathesis.toml").write_text('[checks.positive_data_acceptance]\nexpected-statuses = ["2xx", "3xx", 404, 409, 412, "5xx"]\n'
+            # A generated route could deliver to any host. Without routes, well-formed jobs and hooks get 400.
+            '[[operations]]\ninclude-operation-id = "putRoute"\nenabled = false\n'
+            '[[operations]]\ninclude-tag = "jobs"\n[operations.checks.positive_data_acceptance]\nexpected-statuses = ["2xx", 400, 404, 409, "5xx"]\n'
             '[[operations]]\ninclude-path = "/v1/members/{id}/share"\n[operations.checks.positive_data_acceptance]\nexpected-statuses = ["2xx", 400, 404, 409, "5xx"]\n')
         judged = subprocess.run(
-            [tool, "run", f"http://{node.admin}/openapi.json", "--url", f"http://{node.admin}", "--phases", "examples,coverage,fuzzing", "--max-examples", examples, "--seed", "1", "--no-color", "--checks", "all"],
+            [tool, "run", f"http://{node.admin}/openapi.json", "--url", f"http://{node.admin}", "--phases", "examples,coverage,fuzzing", "--max-examples", examples, "--seed", "1", "--exclude-path", "/v1/watch", "--no-color", "--checks", "all"],
             capture_output=True, text=True, timeout=600, cwd=folder,
         )
     if judged.returncode != 0:

@@ -25,7 +25,9 @@ use crate::base::op::Op;
 use crate::base::op::OpKind;
 use crate::base::reply::{BUSY, ReplyRef, ReplySink, STOPPING, Wire};
 use crate::base::slot::{PARTITIONS, Partition};
+use crate::cluster::features::NEEDS_FORMAT_4;
 use crate::cluster::partition_set::{PARTITION_SET_BYTES, PartitionSet};
+use crate::protocol::backup;
 use crate::protocol::jobs;
 use crate::protocol::native::frame::{self, FrameError};
 use crate::protocol::native::{
@@ -308,6 +310,7 @@ async fn answer(
     match ask {
         Ask::Ping => reply(Answer::Pong),
         Ask::Membership(theirs) => match handles.ring.send(Exchange(theirs.to_vec())).await {
+            Ok(ours) if ours.is_empty() => send(work, &Message::Refused { reason: NEEDS_FORMAT_4 }),
             Ok(ours) => reply(Answer::Membership(&ours)),
             Err(_) => reply(Answer::Failed(STOPPING)),
         },
@@ -342,10 +345,18 @@ async fn answer(
             reply(Answer::Reply(&replies));
         }
         Ask::Jobs(query) => list_jobs(context, query, &reply).await,
+        Ask::Watch(poll) => poll_watch(context, poll, &reply).await,
+        Ask::Admin(request) if request.starts_with(backup::PREFIX) => {
+            super::backup::answer(context, entry, request, &reply).await;
+        }
         Ask::Backlog(node) => backlog(context, node, &reply).await,
         Ask::Routes(known) => direct::routes(&handles.view.load(), &handles.settings, known, &reply),
         Ask::Admin(path) => {
-            let (status, body) = handles.admin(path).await;
+            let user = entry.session.borrow().login().user().cloned();
+            let (status, body) = match path.strip_prefix(b"GET v1/watch") {
+                Some([b'?', query @ ..] | query @ []) => handles.watch_batch(user, query).await,
+                _ => handles.admin(path).await,
+            };
             reply(Answer::Admin { status, body: body.as_bytes() });
         }
         Ask::Interest(_) | Ask::Publish(_) | Ask::Channels { .. } | Ask::Subscribers { .. } => {
@@ -390,6 +401,14 @@ async fn list_jobs(context: &ConnectionContext, query: &[u8], reply: &impl Fn(An
     let Some(query) = jobs::decode(query) else { return reply(Answer::Failed("ERR invalid job query")) };
     match context.handles.local.list_jobs(&query).await {
         Ok(page) => reply(Answer::Reply(&jobs::encode(&page))),
+        Err(Gone) => reply(Answer::Failed(STOPPING)),
+    }
+}
+
+async fn poll_watch(context: &ConnectionContext, poll: &[u8], reply: &impl Fn(Answer<'_>)) {
+    let Some(poll) = jobs::decode(poll) else { return reply(Answer::Failed("ERR invalid watch poll")) };
+    match context.handles.local.poll_watch(&poll).await {
+        Ok(pages) => reply(Answer::Reply(&jobs::encode(&pages))),
         Err(Gone) => reply(Answer::Failed(STOPPING)),
     }
 }

@@ -4,9 +4,12 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
+use tokio::sync::Semaphore;
+
 use super::drain::Drain;
 use super::pause::PauseState;
 use super::reply_budget::ReplyBudget;
+use crate::base::limits::WATCHES_MAX;
 use crate::base::limits::{PEER_CONNECTIONS_MAX, UNDECIDED_CONNECTIONS_MAX};
 
 /// The role of the remote end.
@@ -34,6 +37,8 @@ pub struct ConnectionTracker {
     pub(crate) drain: Drain,
     /// Replies that clients have not read yet.
     pub(crate) replies: Arc<ReplyBudget>,
+    /// A permit per watch stream.
+    pub(crate) watches: Arc<Semaphore>,
     /// The client pause state.
     pub(super) pause_state: PauseState,
 }
@@ -59,8 +64,14 @@ impl ConnectionTracker {
             stopping: AtomicBool::new(false),
             drain: Drain::default(),
             replies: Arc::default(),
+            watches: Arc::new(Semaphore::new(WATCHES_MAX)),
             pause_state: PauseState::default(),
         }
+    }
+
+    /// Counts a client connection until the result is dropped. Returns `None` at the limit.
+    pub(crate) fn admit_client(self: Arc<Self>) -> Option<impl Sized> {
+        ConnectionPermit::acquire(self).filter(|permit| permit.set_role(Role::Client))
     }
 
     /// Allocates a connection ID.

@@ -54,12 +54,13 @@ pub(crate) fn role(view: &View, partition: Partition) -> Role {
 }
 
 impl StoreActor {
-    /// Reports expired keys and wakes the scheduler if necessary.
+    /// Reports expired keys and wakes watchers and the scheduler if necessary.
     #[inline]
     pub(super) fn update_jobs(&mut self, now: UnixMs) {
         if self.core.has_expiries(now) {
             self.report_expiries(now);
         }
+        self.wake_watchers();
         let due = self.core.take_new_due();
         if let Some(Alarm(_, wake)) = self.scheduler_alarm.take_if(|Alarm(before, _)| due < *before) {
             wake.notify_one();
@@ -68,6 +69,7 @@ impl StoreActor {
 
     fn report_expiries(&mut self, now: UnixMs) {
         let (view, mut out) = (self.view.load(), Outbound::default());
+        self.core.watch_expiries(|key| view.route(Partition::of(key)).serving.first() == Some(&view.me));
         self.core.report_expiries(|p| role(&view, p), now, &mut |key, job| out.side_effect(0, key, job));
         self.replicate(out, Level::One, ReplyBuf::default());
     }

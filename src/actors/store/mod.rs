@@ -39,6 +39,7 @@ mod repair;
 pub mod shards;
 #[cfg(test)]
 mod tests;
+mod watch;
 
 use cold_gc::ColdGc;
 use defrag::Defrag;
@@ -91,6 +92,7 @@ pub struct StoreActor {
     fetched_bytes: usize,
     /// Wakes the scheduler if a job is stored that is due before its next poll.
     scheduler_alarm: Option<jobs::Alarm>,
+    watchers: watch::Waiters,
 }
 
 /// The result of merging one record.
@@ -135,6 +137,7 @@ impl StoreActor {
             has_fetched_values: false,
             fetched_bytes: 0,
             scheduler_alarm: None,
+            watchers: watch::Waiters::default(),
         }
     }
 
@@ -203,7 +206,7 @@ impl StoreActor {
             // Events precede their write, so that a replica with the write also has them.
             let runs_hooks = !matches!(op.act, OpKind::System { .. });
             self.core.report_write(&op.key, existed, runs_hooks, now, &mut |key, job| {
-                if replicated {
+                if replicated && !injected_bug!(UnreplicatedEvent) {
                     out.side_effect(number, key, job);
                 }
             });
@@ -280,6 +283,7 @@ impl StoreActor {
     fn tick(&mut self, ctx: &mut Context<Self>) {
         let tick = self.core.tick(self.clock.unix_ms());
         self.recent.tick(self.clock.unix_ms());
+        self.core.watch_log().tick(self.clock.unix_ms());
         self.update_jobs(self.clock.unix_ms());
         self.notify();
         self.expiry_late_ms = tick.late_ms_max;
@@ -458,6 +462,7 @@ impl Handler<Flush> for StoreActor {
                 out.floor(partition, floor);
             }
         }
+        self.core.watch_log().record_flush();
         let executed = self.replicate(out, flush.level, ReplyBuf::default());
         self.after_persist(executed)
     }

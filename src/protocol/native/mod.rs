@@ -379,6 +379,8 @@ pub enum Ask<'a> {
     },
     /// Lists the receiver's jobs or routes. The query and `Answer::Reply` are postcard. Requires the feature `jobs`.
     Jobs(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
+    /// Polls the receiver's watch logs. The poll and `Answer::Reply` are postcard. Requires the feature `jobs`.
+    Watch(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
 }
 
 /// One key of a quorum read.

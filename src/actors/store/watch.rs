@@ -1,0 +1,96 @@
+//! Answers long polls of this node's watch logs.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use actix::prelude::*;
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+
+use super::StoreActor;
+use super::shards::{Gone, Local};
+use crate::protocol::watch::{Gap, Page, Poll};
+
+/// Longest delay of an empty answer. Meanwhile, pings keep the sender's link from stalling.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+/// Maximum waiting polls, which occupy peer links. Further ones are answered at once.
+const WAITERS_MAX: usize = 128;
+/// The pause after a poll was woken by a change under another prefix.
+const REREAD_DELAY: Duration = Duration::from_millis(10);
+
+/// The polls that wait for a log to grow beyond `end`.
+#[derive(Default)]
+pub(super) struct Waiters {
+    polls: Vec<Weak<Notify>>,
+    end: u64,
+}
+
+/// Returns a page, and whether `wake` will be notified when the log grows.
+#[derive(Message)]
+#[rtype(result = "(Page, bool)")]
+struct ReadLog {
+    prefix: Bytes,
+    from: Option<u64>,
+    wake: Weak<Notify>,
+}
+
+impl StoreActor {
+    #[inline]
+    pub(super) fn wake_watchers(&mut self) {
+        if !self.watchers.polls.is_empty() && self.watchers.end != self.core.watch_log().end() {
+            self.watchers.polls.drain(..).filter_map(|wake| wake.upgrade()).for_each(|wake| wake.notify_one());
+        }
+    }
+}
+
+impl Handler<ReadLog> for StoreActor {
+    type Result = MessageResult<ReadLog>;
+
+    fn handle(&mut self, ReadLog { prefix, from, wake }: ReadLog, _: &mut Self::Context) -> Self::Result {
+        let page = self.core.read_watch_log(&prefix, from, self.clock.unix_ms());
+        self.wake_watchers();
+        self.watchers.end = self.core.watch_log().end();
+        self.watchers.polls.retain(|wake| wake.strong_count() > 0);
+        let waits = page.is_empty() && self.watchers.polls.len() < WAITERS_MAX;
+        self.watchers.polls.extend(waits.then_some(wake));
+        MessageResult((page, waits))
+    }
+}
+
+impl Local {
+    /// Answers a poll with a page per shard.
+    pub(crate) async fn poll_watch(&self, Poll { prefix, from, waits }: &Poll) -> Result<Vec<Page>, Gone> {
+        let Some(from) = from else { return Ok(self.read_logs(prefix, &[]).await?.0) };
+        let (mut pages, mut wake) = self.read_logs(prefix, &from.next).await?;
+        if pages[0].origin != from.origin || pages.len() != from.next.len() {
+            (pages, wake) = (self.read_logs(prefix, &[]).await?.0, None);
+            pages[0].gap = Some(Gap::MemberRestarted);
+        }
+        let wait = async {
+            while let Some(grown) = wake.take().filter(|_| *waits) {
+                grown.notified().await;
+                let next: Vec<u64> = pages.iter().map(|page| page.end).collect();
+                (pages, wake) = self.read_logs(prefix, &next).await?;
+                if wake.is_some() {
+                    sleep(REREAD_DELAY).await;
+                }
+            }
+            Ok::<_, Gone>(())
+        };
+        timeout(WAIT_MAX, wait).await.unwrap_or(Ok(()))?;
+        Ok(pages)
+    }
+
+    /// Returns a page per shard and, if all are empty and the caller may wait, a signal that a log has grown.
+    async fn read_logs(&self, prefix: &Bytes, next: &[u64]) -> Result<(Vec<Page>, Option<Arc<Notify>>), Gone> {
+        let wake = Arc::new(Notify::new());
+        let read = |shard: usize| {
+            let (prefix, from, wake) = (prefix.clone(), next.get(shard).copied(), Arc::downgrade(&wake));
+            self.stores[shard].send(ReadLog { prefix, from, wake })
+        };
+        let (pages, waits): (_, Vec<bool>) = try_join_all((0..self.stores.len()).map(read)).await?.into_iter().unzip();
+        Ok((pages, (!waits.contains(&false)).then_some(wake)))
+    }
+}

@@ -1,0 +1,185 @@
+//! The gRPC endpoint: accepts HTTP/2 connections, and applies authentication and limits before a call is decoded.
+
+mod json;
+mod service;
+
+/// The code generated from `proto/trellis.proto`.
+#[allow(unreachable_pub, clippy::all)]
+mod proto {
+    tonic::include_proto!("trellis.v1");
+}
+
+use std::cell::Cell;
+use std::convert::Infallible;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::{Pin, pin};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix_web::body::MessageBody;
+use actix_web::error::PayloadError;
+use actix_web::http::header::HeaderValue;
+use bytes::Bytes;
+use futures_util::stream::{self, LocalBoxStream, StreamExt, TryStreamExt};
+use http_body_util::{BodyExt, BodyStream, Full, StreamBody};
+use hyper::body::{Body as _, Frame, Incoming};
+use hyper::server::conn::http2;
+use hyper::service::service_fn;
+use hyper::{Request, Response};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::task::spawn_local;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
+use tower_service::Service as _;
+
+use self::proto::trellis_server::TrellisServer;
+use self::service::Service;
+use super::body::BodyBudget;
+use super::response_body::ResponseBody;
+use super::{keys, login};
+use crate::actors::connection::handles::Handles;
+use crate::actors::control::jobs::BODY_BYTES_MAX;
+use crate::base::counters::Counter;
+use crate::base::limits::{CLIENT_REQUEST_TIMEOUT, CLIENT_STALL_TIMEOUT, KEY_BYTES_MAX};
+use crate::base::user::User;
+use crate::net::tls::{USER, is_for};
+use crate::net::{Listener, Stream};
+
+/// Concurrent calls per connection. It exceeds `WATCHES_MAX`, so that watches cannot block other calls.
+const CALLS_MAX: u32 = 256;
+
+/// How often the accept loop checks whether the node is stopping, and its pause after an error.
+const ACCEPT_TICK: Duration = Duration::from_millis(100);
+
+/// Serves gRPC on a new arbiter until the node stops.
+pub fn serve_grpc(listener: Listener, handles: Handles) {
+    actix::Arbiter::new().spawn_fn(move || {
+        let server =
+            Server { handles: handles.into(), budget: BodyBudget::default(), stopping: CancellationToken::new() };
+        spawn_local(Rc::new(server).accept(listener));
+    });
+}
+
+#[derive(Clone)]
+struct LocalExecutor;
+
+impl<F: Future + 'static> hyper::rt::Executor<F> for LocalExecutor {
+    fn execute(&self, future: F) {
+        spawn_local(future);
+    }
+}
+
+struct Server {
+    handles: Arc<Handles>,
+    budget: BodyBudget,
+    stopping: CancellationToken,
+}
+
+/// The remote end of a connection.
+struct Client {
+    address: Option<SocketAddr>,
+    /// The user named by the client's certificate.
+    certified: Option<Arc<User>>,
+    has_authenticated: Cell<bool>,
+}
+
+impl Server {
+    async fn accept(self: Rc<Self>, listener: Listener) {
+        while !self.handles.census.drain.has_begun() {
+            match timeout(ACCEPT_TICK, listener.accept()).await {
+                Ok(Ok(stream)) => drop(spawn_local(self.clone().serve(stream))),
+                Ok(Err(error)) => {
+                    tracing::debug!(%error, "cannot accept a gRPC connection");
+                    sleep(ACCEPT_TICK).await;
+                }
+                Err(_) => {}
+            }
+        }
+        self.stopping.cancel();
+    }
+
+    async fn serve(self: Rc<Self>, mut stream: Stream) {
+        let Some(_permit) = self.handles.census.clone().admit_client() else {
+            return self.handles.note(Counter::ConnectionsRefused);
+        };
+        if let Some(tls) = &self.handles.identity.tls {
+            let Ok(secured) = tls.accept_http2(stream).await else { return self.handles.note(Counter::TlsRefused) };
+            stream = secured;
+        }
+        let certified = stream.peer_certificate().and_then(|certificate| {
+            let users = self.handles.identity.client_authenticator()?.users();
+            users.into_iter().find(|user| is_for(&certificate, &format!("{}.{USER}", user.name())))
+        });
+        let client = Rc::new(Client { address: stream.peer_address(), certified, has_authenticated: Cell::new(false) });
+        let service = service_fn(|request| {
+            let (server, client) = (self.clone(), client.clone());
+            async move {
+                let response = server.call(&client, request).await.unwrap_or_else(Status::into_http);
+                Ok::<_, Infallible>(response.map(|body| counted(server.handles.clone(), body)))
+            }
+        });
+        let mut builder = http2::Builder::new(LocalExecutor);
+        builder.timer(TokioTimer::new()).keep_alive_interval(CLIENT_STALL_TIMEOUT).max_concurrent_streams(CALLS_MAX);
+        let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
+        let must_close = async {
+            let _ = timeout(CLIENT_REQUEST_TIMEOUT, self.stopping.cancelled()).await;
+            if client.has_authenticated.get() {
+                self.stopping.cancelled().await;
+            }
+        };
+        tokio::select! {
+            biased;
+            _ = &mut connection => return,
+            () = must_close => connection.as_mut().graceful_shutdown(),
+        }
+        let _ = timeout(CLIENT_REQUEST_TIMEOUT, connection).await;
+    }
+
+    async fn call(&self, client: &Client, request: Request<Incoming>) -> Result<Response<tonic::body::Body>, Status> {
+        let (handles, (head, body)) = (&self.handles, request.into_parts());
+        let _in_flight = handles.census.drain.track_http_request();
+        let header = head.headers.get("authorization").and_then(|value| HeaderValue::from_bytes(value.as_bytes()).ok());
+        let user = match (handles.identity.client_authenticator(), &client.certified) {
+            (None, _) => None,
+            (_, Some(user)) if header.is_none() && !user.is_revoked() => Some(user.clone()),
+            (Some(authenticator), _) => {
+                let user = login::authenticate(handles, authenticator, client.address, header.as_ref()).await;
+                Some(user.map_err(json::status_of_response)?)
+            }
+        };
+        client.has_authenticated.set(true);
+        // Every call has one request message, so the whole body can be read first.
+        let bytes_max = BODY_BYTES_MAX.max(handles.settings.value_bytes_max + 2 * KEY_BYTES_MAX);
+        let chunks = body.into_data_stream().map_err(|error| PayloadError::Io(io::Error::other(error)));
+        let read = self.budget.read(chunks, None, bytes_max, handles.clock.monotonic()).await;
+        let (body, _share) = keys::count_rejection(handles, read)?;
+        // The decoder allocates the length that a message announces, so it must not exceed what has arrived.
+        let mut service = TrellisServer::new(Service { handles: handles.clone(), user, address: client.address })
+            .max_decoding_message_size(body.len());
+        let Ok(response) = service.call(Request::from_parts(head, Full::new(Bytes::from(body)))).await;
+        Ok(response)
+    }
+}
+
+type CountedBody =
+    http_body_util::Either<tonic::body::Body, StreamBody<LocalBoxStream<'static, io::Result<Frame<Bytes>>>>>;
+
+/// Makes a response count towards the node's bound on unread replies.
+fn counted(handles: Arc<Handles>, body: tonic::body::Body) -> CountedBody {
+    if body.is_end_stream() {
+        // The headers of an error must end the stream.
+        return CountedBody::Left(body);
+    }
+    let pieces = move |frame: Frame<Bytes>| match frame.into_data() {
+        Ok(data) => {
+            let mut data = ResponseBody::new(&handles, data);
+            stream::poll_fn(move |context| Pin::new(&mut data).poll_next(context)).map_ok(Frame::data).left_stream()
+        }
+        Err(trailers) => stream::iter([Ok(trailers)]).right_stream(),
+    };
+    let frames = BodyStream::new(body.map_err(io::Error::other)).map_ok(pieces).try_flatten();
+    CountedBody::Right(StreamBody::new(frames.boxed_local()))
+}
