@@ -233,7 +233,8 @@ fn http_requires_authentication_except_health_and_openapi() {
             // A read-only user cannot make changes.
             let reads = ["get", "head"].contains(&method.as_str());
             let (status, answer) = http(&node, "Authorization: Bearer auditor:auditor-pw\r\n", &request);
-            assert_eq!(status == 403, !reads, "{request}: {answer}");
+            let is_for_admins = path.starts_with("/v1/routes") || path.starts_with("/v1/hooks");
+            assert_eq!(status == 403, !reads || is_for_admins, "{request}: {answer}");
         }
     }
     open.sort();
