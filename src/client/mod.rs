@@ -52,6 +52,8 @@
 //! # }
 //! ```
 //!
+//! See [`scheduler`] for jobs, routes and hooks.
+//!
 //! # Errors
 //!
 //! Each [`Error`] has a kind and reports whether the request was [`Applied`]. If a node is unreachable or overloaded,
@@ -81,6 +83,7 @@ mod requests;
 mod retry;
 mod routes;
 mod scan;
+pub mod scheduler;
 #[cfg(test)]
 mod tests;
 
@@ -171,7 +174,8 @@ impl Client {
     pub async fn admin(&self, node: Option<&str>, path: impl AsRef<[u8]>) -> Result<(u16, Json)> {
         let deadline = self.deadline(RequestOverrides::default());
         let _permit = self.inner.reserve(1, path.as_ref().len(), deadline).await?;
-        let (node, is_retryable) = (node.map(Address::from), !path.as_ref().starts_with(b"POST "));
+        let is_change = ["POST ", "PUT ", "DELETE "].iter().any(|method| path.as_ref().starts_with(method.as_bytes()));
+        let (node, is_retryable) = (node.map(Address::from), !is_change);
         let read = |answer: Answer<'_>| match answer {
             Answer::Admin { status, body } => Some(Ok((status, serde_json::from_slice(body).ok()?))),
             _ => None,

@@ -29,6 +29,12 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
     scaled(text, &DURATION_UNITS).map(Duration::from_millis)
 }
 
+/// Reads a duration of the jobs API, which also has the unit `d`. Public only for `trellis-cli`.
+#[doc(hidden)]
+pub fn parse_duration_or_days(text: &str) -> Option<Duration> {
+    scaled(text, &[("d", 86_400_000)]).map(Duration::from_millis).or_else(|| parse_duration(text))
+}
+
 /// Reads a duration whose unit may be left out for milliseconds, as in `--heartbeat-interval 500`.
 pub fn parse_duration_or_ms(text: &str) -> Option<Duration> {
     scaled(text, &[("", 1)]).map(Duration::from_millis).or_else(|| parse_duration(text))

@@ -13,6 +13,8 @@ use trellis::config::quantity::parse_duration;
 use trellis::config::redact::NOT_A_URL;
 use trellis::options::parse_redacted;
 
+use super::scheduler::arguments::{HookFields, JobCommand, Manage, RouteFields};
+
 /// Command-line client for Trellis. Any node serves any key.
 #[derive(Debug, Parser)]
 #[command(name = "trellis-cli", version, max_term_width = 110, arg_required_else_help = true, after_help = AFTER_HELP)]
@@ -93,12 +95,27 @@ pub(crate) enum Command {
     },
     /// Print keyspace events, one per line, until the connection is lost
     ///
-    /// The node must run with --notify-keyspace-events KA. It reports events from the whole cluster.
+    /// Reports events from the whole cluster. Without --prefix, the node must run with --notify-keyspace-events KA.
     Watch {
         /// Glob: `*` `?` `[a-z]` `\`
         #[arg(default_value = "*", allow_hyphen_values = true)]
         pattern: OsString,
+        /// Follow the resumable stream of changes to keys that start with this
+        #[arg(long, conflicts_with = "pattern")]
+        prefix: Option<String>,
+        /// Continue an earlier watch of the prefix
+        #[arg(long, requires = "prefix", conflicts_with = "pattern", allow_hyphen_values = true)]
+        cursor: Option<String>,
     },
+    /// Schedule, inspect and cancel jobs
+    #[command(subcommand)]
+    Job(JobCommand),
+    /// Manage routes, the destinations of jobs and hook events
+    #[command(subcommand)]
+    Route(Manage<RouteFields>),
+    /// Manage hooks, which deliver changes of keys to a route
+    #[command(subcommand)]
+    Hook(Manage<HookFields>),
     /// Check whether the node is ready; exits 1 if it is not
     Health,
     /// Show the node's status and the cluster's members
@@ -154,6 +171,7 @@ pub(crate) enum Command {
     ///
     /// Includes every key that a quorum acknowledged before the backup, with its expiry time and flags. A key that
     /// changes during the backup is saved in one of its states. Reads at quorum unless --consistency is given.
+    /// An admin's backup also includes jobs, hooks and routes with their secrets.
     Backup {
         /// A new or empty directory
         dir: PathBuf,

@@ -15,7 +15,7 @@ use trellis::client::{Error, Value};
 use super::arguments::{Arguments, Command};
 use super::cluster::Cluster;
 use super::terminal::line;
-use super::{Failure, backup, export, import, lines, members, show, terminal, watch};
+use super::{Failure, backup, changes, export, import, lines, members, show, terminal, watch};
 
 /// Runs the command in `arguments`.
 pub(crate) async fn run(arguments: Arguments) -> Result<(), Failure> {
@@ -60,7 +60,11 @@ impl Cluster {
             Command::Get { key, newline } => self.get(key.as_bytes(), newline).await,
             Command::Delete { key } => self.delete(key.as_bytes()).await,
             Command::Keys { pattern } => self.keys(pattern.as_bytes()).await,
-            Command::Watch { pattern } => watch::run(self, pattern.as_bytes()).await,
+            Command::Watch { prefix: Some(prefix), cursor, .. } => changes::run(self, &prefix, cursor).await,
+            Command::Watch { pattern, .. } => watch::run(self, pattern.as_bytes()).await,
+            Command::Job(command) => self.job(command).await,
+            Command::Route(command) => self.route(command).await,
+            Command::Hook(command) => self.hook(command).await,
             Command::Health => self.health().await,
             Command::Status => self.status().await,
             Command::Ring { key } => self.ring(key.as_deref()).await,

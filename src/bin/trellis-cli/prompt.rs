@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
+use clap::CommandFactory;
 use futures_util::TryStreamExt;
 use rustyline::completion::Completer;
 use rustyline::error::ReadlineError;
@@ -28,6 +29,7 @@ use trellis::protocol::resp::inline;
 use super::arguments::{self, Arguments, Command};
 use super::cluster::Cluster;
 use super::replies::{json, quoted, show};
+use super::scheduler::arguments::JobCommand;
 use super::terminal::line;
 use super::{Failure, terminal};
 
@@ -37,8 +39,10 @@ const HISTORY_LINES_MAX: usize = 1000;
 const COMPLETIONS_MAX: usize = 100;
 const COMPLETION_TIMEOUT: Duration = Duration::from_millis(300);
 /// Built-in commands available at the prompt. Others, such as `get` and `keys`, are sent as Redis commands.
-const BUILT_IN: [&str; 11] =
-    ["put", "delete", "health", "status", "ring", "plan", "leave", "share", "forget", "import", "export"];
+const BUILT_IN: [&str; 14] = [
+    "put", "delete", "health", "status", "ring", "plan", "leave", "share", "forget", "import", "export", "job",
+    "route", "hook",
+];
 
 /// Runs commands until the end of input. Command errors are printed and do not end the session.
 ///
@@ -118,10 +122,12 @@ fn readline_failure(error: ReadlineError) -> Failure {
     }
 }
 
-/// Returns true if a line looks like a login, ignoring case and quotes. Such lines are excluded from the history.
+/// Returns true if a line looks like a login or an HTTP route, ignoring case and quotes. Such lines are excluded from
+/// the history.
 fn may_hold_password(typed: &str) -> bool {
     let typed = typed.trim_start_matches(|c: char| c.is_whitespace() || c == '"' || c == '\'').to_ascii_lowercase();
     ["auth", "hello"].iter().any(|name| typed.starts_with(name))
+        || (typed.starts_with("route") && ["://", "--header", "--secret"].iter().any(|part| typed.contains(part)))
 }
 
 /// Returns the history path in the XDG state directory, if there is one.
@@ -164,6 +170,9 @@ impl Prompt {
         if matches!(&command, Command::Put { value, .. } if value == "-") {
             let message = "cannot read a value from standard input at the prompt; `set KEY -` stores a `-`";
             return Err(Failure::Usage(message.into()));
+        }
+        if matches!(&command, Command::Job(JobCommand::Put(job)) if job.file == Some("-".into())) {
+            return Err(Failure::Usage("cannot read jobs from standard input at the prompt".into()));
         }
         self.handle.block_on(cluster.execute(command, None))
     }
@@ -224,7 +233,6 @@ fn help(about: Option<&Bytes>) -> String {
     };
     let text = String::from_utf8_lossy(name).to_lowercase();
     if BUILT_IN.contains(&text.as_str()) {
-        use clap::CommandFactory;
         let mut command = Arguments::command();
         return command
             .find_subcommand_mut(&text)
@@ -256,6 +264,7 @@ impl Completer for Prompt {
         let before = line[..start].trim();
         let mut found = match word {
             _ if before.is_empty() || before.eq_ignore_ascii_case("help") => commands(word),
+            _ if ["job", "route", "hook"].contains(&before) => subcommands(before, word),
             _ if word.starts_with(['"', '\'']) => Vec::new(),
             _ => self.keys(word),
         };
@@ -265,6 +274,14 @@ impl Completer for Prompt {
         }
         Ok((start, found))
     }
+}
+
+/// Returns the subcommands of a built-in command that start with a prefix.
+fn subcommands(command: &str, prefix: &str) -> Vec<String> {
+    let root = Arguments::command();
+    let subcommands = root.find_subcommand(command).into_iter().flat_map(clap::Command::get_subcommands);
+    let names = subcommands.flat_map(clap::Command::get_name_and_visible_aliases);
+    names.filter(|name| name.starts_with(prefix)).map(str::to_owned).collect()
 }
 
 /// Returns the commands that start with a prefix, matching its case.
@@ -286,6 +303,7 @@ mod tests {
     #[test]
     fn commands_are_completed_in_the_case_they_are_typed_in() {
         assert_eq!(commands("stat"), ["status"]);
+        assert_eq!(subcommands("job", "c"), ["create", "cancel"]);
         assert_eq!(commands("HEAL"), ["HEALTH"]);
         assert!(commands("inc").contains(&"incrbyfloat".to_owned()));
         assert!(commands("").len() > 50 && commands("nosuch").is_empty());

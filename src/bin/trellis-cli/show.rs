@@ -131,7 +131,7 @@ pub(crate) fn plan(page: &Json) -> String {
 }
 
 /// Creates a table that right-aligns the columns from index `numbers` on.
-fn table(header: &[&str], numbers: usize) -> Table {
+pub(crate) fn table(header: &[&str], numbers: usize) -> Table {
     let mut table = Table::new();
     table.load_style(NOTHING).set_header(header.to_vec());
     for column in table.column_iter_mut() {
@@ -143,7 +143,7 @@ fn table(header: &[&str], numbers: usize) -> Table {
     table
 }
 
-fn lines(table: &Table) -> String {
+pub(crate) fn lines(table: &Table) -> String {
     table.to_string().lines().map(str::trim_end).collect::<Vec<_>>().join("\n")
 }
 
@@ -152,11 +152,11 @@ fn state(member: &Json) -> String {
     if member["leaving"] == true && member["state"] == "alive" { "leaving".into() } else { text(&member["state"]) }
 }
 
-fn list(value: &Json) -> &[Json] {
+pub(crate) fn list(value: &Json) -> &[Json] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
 
-fn text(value: &Json) -> String {
+pub(crate) fn text(value: &Json) -> String {
     match value {
         Json::Null => "-".into(),
         Json::String(text) => text.clone(),

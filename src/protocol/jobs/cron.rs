@@ -58,7 +58,7 @@ impl Cron {
         let (schedule, zone) = (parse(&self.expression).ok()?, ZONES.get(&self.timezone).ok()?);
         let start = Timestamp::from_second(i64::try_from(time / 1000).ok()?).ok()?;
         let next = if schedule.pattern.hours.from_wildcard || schedule.pattern.minutes.from_wildcard {
-            schedule.find_next_occurrence(&start.to_zoned(zone), false).ok()?.timestamp()
+            schedule.find_next_occurrence(&start.to_zoned_datetime(zone), false).ok()?.timestamp()
         } else {
             next_fixed_time(&schedule, &zone, start)?
         };
@@ -95,7 +95,8 @@ fn next_fixed_time(schedule: &croner::Cron, zone: &TimeZone, start: Timestamp) -
 }
 
 /// Parses a time with an offset, rounding up so that a job is never early. A time before 1970 becomes 0.
-pub(crate) fn parse_rfc3339(text: &str) -> Result<UnixMs, String> {
+#[doc(hidden)]
+pub fn parse_rfc3339(text: &str) -> Result<UnixMs, String> {
     let time: Timestamp =
         text.parse().map_err(|_| "expected an RFC 3339 time with an offset, such as 2030-01-31T09:00:00Z")?;
     Ok(u128::try_from(time.as_nanosecond()).map_or(0, |nanos| nanos.div_ceil(1_000_000) as UnixMs))
