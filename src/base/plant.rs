@@ -37,11 +37,25 @@ pub enum InjectedBug {
     UnboundedTombstones = 14,
     /// Replicas do not learn which keys are read.
     UnsharedReads = 15,
+    /// The claim of a job never expires.
+    EndlessClaim = 16,
+    /// A hook event is not replicated with its write.
+    UnreplicatedEvent = 17,
+    /// Cancelling a job is acknowledged but not applied.
+    IgnoredCancel = 18,
+    /// A job is due 300 ms before its trigger time.
+    EarlyJob = 19,
+    /// Each attempt has its own delivery ID.
+    UnstableDeliveryId = 20,
+    /// A transient key is not deleted after delivery.
+    KeptTransient = 21,
+    /// Delivery deletes a transient key even if it has been overwritten.
+    UnversionedTransient = 22,
 }
 
 impl InjectedBug {
     /// All bugs with their names.
-    pub const ALL: [(&'static str, Self); 15] = [
+    pub const ALL: [(&'static str, Self); 22] = [
         ("lost-acknowledgement", Self::LostAcknowledgement),
         ("origin-blind-merge", Self::OriginBlindMerge),
         ("ignored-lease", Self::IgnoredLease),
@@ -57,6 +71,13 @@ impl InjectedBug {
         ("stale-after-eviction", Self::StaleAfterEviction),
         ("unbounded-tombstones", Self::UnboundedTombstones),
         ("unshared-reads", Self::UnsharedReads),
+        ("endless-claim", Self::EndlessClaim),
+        ("unreplicated-event", Self::UnreplicatedEvent),
+        ("ignored-cancel", Self::IgnoredCancel),
+        ("early-job", Self::EarlyJob),
+        ("unstable-delivery-id", Self::UnstableDeliveryId),
+        ("kept-transient", Self::KeptTransient),
+        ("unversioned-transient", Self::UnversionedTransient),
     ];
 
     /// Enables the bug for the whole process.

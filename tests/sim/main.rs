@@ -22,7 +22,7 @@ fn assert_passed(scenario: Scenario, seed: u64, outcome: &Outcome) {
 
 #[test]
 fn runs_are_deterministic() {
-    for scenario in [Scenario::Calm, Scenario::Crash, Scenario::Combined] {
+    for scenario in [Scenario::Calm, Scenario::Crash, Scenario::Combined, Scenario::Jobs] {
         assert_eq!(run(scenario, 1).hash, run(scenario, 1).hash, "{scenario:?}");
     }
     assert_ne!(run(Scenario::Calm, 1).hash, run(Scenario::Calm, 2).hash);
@@ -50,6 +50,7 @@ scenarios! {
     restarts_without_seeds_lose_nothing => Seedless,
     full_caches_never_return_overwritten_values => Cache,
     a_node_catches_up_after_an_outage => Outage,
+    jobs_and_hook_events_survive_faults => Jobs,
 }
 
 /// A quorum read must retry when the links to two live replicas fail silently.
@@ -88,4 +89,10 @@ fn paused_node_does_not_forget_peers() {
 #[test]
 fn replica_missing_a_leased_key_is_incomplete() {
     check_seed(Scenario::Combined, 3782);
+}
+
+/// A value that expires before its quorum write gets a new version must still cause an `expired` event.
+#[test]
+fn expiry_during_a_quorum_write_is_reported() {
+    check_seed(Scenario::Jobs, 3);
 }

@@ -167,8 +167,7 @@ impl Handler<Restamp> for StoreActor {
                 if changed {
                     self.leases.record_write(key, *ours, stamped);
                     if self.core.is_observed(key) {
-                        // The first event names a version that no longer exists, so a transient key would stay.
-                        self.core.report_write(key, false, true, now, &mut |key, job| out.side_effect(*n, key, job));
+                        self.core.report_restamp(key, *ours, now, &mut |key, job| out.side_effect(*n, key, job));
                     }
                 }
             }

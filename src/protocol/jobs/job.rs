@@ -107,7 +107,7 @@ impl Job {
         Self {
             state: State::Scheduled,
             trigger_ms,
-            due_ms: trigger_ms,
+            due_ms: if injected_bug!(EarlyJob) { trigger_ms - 300 } else { trigger_ms },
             route,
             payload,
             cron,
@@ -121,6 +121,9 @@ impl Job {
 
     /// The ID that all attempts of the current occurrence share.
     pub(crate) fn delivery_id(&self, key: &[u8]) -> String {
+        if injected_bug!(UnstableDeliveryId) {
+            return self.token.to_string();
+        }
         let identity = super::encode(&(key, self.created, self.trigger_ms));
         format!("msg_{:032x}", xxhash_rust::xxh3::xxh3_128(&identity))
     }
@@ -140,7 +143,10 @@ impl Job {
         if self.renew(token, now) {
             return true;
         }
-        if self.expires_at().is_some() || now < self.due_ms {
+        if self.expires_at().is_some()
+            || now < self.due_ms
+            || (injected_bug!(EndlessClaim) && self.state == State::Running)
+        {
             return false;
         }
         let is_missed = self.state == State::Scheduled && self.failures == 0 && now - self.due_ms > SKIP_AFTER_MS;

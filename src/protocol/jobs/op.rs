@@ -43,6 +43,14 @@ pub(crate) enum SystemOp {
     CopyHooks(Bytes),
     /// Deletes a user's key if it still has this version. Hooks do not report the deletion.
     DeleteTransient(Version),
+    /// Stores a job or route from a backup, unless it has expired.
+    Restore {
+        record: Bytes,
+        expires_at: Option<UnixMs>,
+        replace: bool,
+    },
+    /// Returns the version of a user's key if it has this value.
+    VersionOf(Bytes),
 }
 
 /// The reply to a [`SystemOp`].
@@ -76,12 +84,16 @@ impl Effect {
 
 impl SystemOp {
     pub(crate) fn on(&self, key: Bytes) -> Op {
-        Op { key, act: OpKind::System { writes: !matches!(self, Self::Get) }, value: encode(self).into() }
+        Op {
+            key,
+            act: OpKind::System { writes: !matches!(self, Self::Get | Self::VersionOf(_)) },
+            value: encode(self).into(),
+        }
     }
 
     /// Returns true if the operation is refused when memory is full. Stored jobs must be able to run and end.
     pub(crate) fn needs_memory(&self) -> bool {
-        matches!(self, Self::PutJob(_))
+        matches!(self, Self::PutJob(_) | Self::Restore { .. })
     }
 
     /// Evaluates the operation against the key's value and version. `next_version` is unique to this write.
@@ -132,6 +144,14 @@ impl SystemOp {
                 table.revision = next_version.max(table.revision.successor());
                 reply.record = (table.hooks.len() <= HOOKS_MAX).then(|| encode(&table).into());
                 reply.record.as_ref().map(|table| Effect::Put(table.to_vec(), None))
+            }
+            Self::Restore { record, expires_at, replace } => {
+                let is_stored = (replace || value.is_none()) && expires_at.is_none_or(|at| at > now);
+                is_stored.then(|| Effect::Put(record.into(), expires_at))
+            }
+            Self::VersionOf(expected) => {
+                reply.record = version.filter(|_| value == Some(&expected[..])).map(|found| encode(&found).into());
+                None
             }
             Self::CopyHooks(table) => {
                 let revision = decode::<Version>;

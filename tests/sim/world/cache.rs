@@ -18,7 +18,7 @@ use super::run::{READER, Run};
 use super::scenario::{Fault, Plan};
 
 /// The churn replaces a node's contents in about five seconds.
-const MEMORY_BYTES: u64 = 1 << 20;
+pub(super) const MEMORY_BYTES: u64 = 1 << 20;
 const PAGE_BYTES: usize = 8_000;
 /// Long keys make large tombstones, so that few operations reach the limit.
 const SHORT_LIVED_KEY_BYTES: usize = 1_000;
@@ -68,7 +68,7 @@ impl Plan {
 }
 
 impl Run {
-    fn spawn(&mut self, client: impl Future<Output = ()> + 'static) {
+    pub(super) fn spawn(&mut self, client: impl Future<Output = ()> + 'static) {
         self.sim.client(format!("client-{}", self.load.history.next_id()), async move {
             client.await;
             Ok(())
@@ -121,7 +121,7 @@ fn keys(prefix: &str, count: usize) -> Vec<String> {
 }
 
 /// Writes large values and short-lived keys under ever new names. They are not recorded in the history.
-async fn churn(load: Rc<Workload>, node: Option<std::net::SocketAddr>) {
+pub(super) async fn churn(load: Rc<Workload>, node: Option<std::net::SocketAddr>) {
     let (mut rng, page) = (SimRng::new(load.seed, "churn"), "x".repeat(PAGE_BYTES));
     while !load.stopped.get() {
         let to = node.unwrap_or_else(|| rng.pick(&load.targets.borrow()));

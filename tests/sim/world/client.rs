@@ -14,15 +14,17 @@ use trellis::protocol::resp::value::Value;
 use turmoil::net::TcpStream;
 
 use super::history::{Action, Event, History, Response};
+use super::jobs::JobHistory;
 use super::rng::SimRng;
 
 /// Request timeout.
-const REQUEST_TIMEOUT: Duration = Duration::from_millis(2_500);
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_millis(2_500);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// State shared by all clients of a run.
 pub(crate) struct Workload {
     pub(crate) history: History,
+    pub(crate) jobs: JobHistory,
     /// Nodes that clients may connect to.
     pub(crate) targets: RefCell<Vec<SocketAddr>>,
     /// Set to stop clients from starting operations.

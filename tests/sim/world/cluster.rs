@@ -31,7 +31,9 @@ use super::scenario::Plan;
 pub(crate) const NODES: usize = 5;
 pub(crate) const PORT: u16 = 5_000;
 /// Unix time at the start of every run.
-const EPOCH_MS: u64 = 1_700_000_000_000;
+pub(super) const EPOCH_MS: u64 = 1_700_000_000_000;
+/// How far a host's clock is ahead at most, unless a fault changes it.
+pub(super) const INITIAL_SKEW_MS_MAX: u64 = 100;
 /// How often a host polls for admin and inspection requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -111,7 +113,7 @@ impl Host {
             id: RefCell::new(format!("n{n}")),
             up: Cell::new(false),
             starts: Cell::new(0),
-            skew_ms: Cell::new(rng.range(0..100) as i64),
+            skew_ms: Cell::new(rng.range(0..INITIAL_SKEW_MS_MAX) as i64),
             weight: Cell::new(plan.weight(n)),
             copies: Cell::new(plan.copies),
             copies_wanted: Cell::new(plan.copies),
@@ -208,7 +210,7 @@ impl Host {
             threads: false,
         };
         let bound = node::bind(&config, world.net).await?;
-        let node = node::start(bound, &config, world, None).await?;
+        let node = node::start_with_receiver(bound, &config, world, None, super::jobs::receive).await?;
         *self.handles.borrow_mut() = Some(node.handles.clone());
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;

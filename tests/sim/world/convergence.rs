@@ -154,6 +154,9 @@ impl Run {
 
     /// Runs the consistency checkers on the history.
     pub(super) fn check(&mut self) {
+        if self.plan.has_jobs {
+            self.check_jobs();
+        }
         let events = self.load.history.events();
         self.failures.extend(checks::reads_match_writes(&events));
         type Checker<'a> = (&'a str, &'a dyn Fn(&str, &[&Event]) -> Vec<String>);

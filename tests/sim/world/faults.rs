@@ -60,6 +60,7 @@ impl Run {
             Fault::Break(per_ten_thousand) => self.fail_rate(per_ten_thousand as f64 / 10_000.0),
             Fault::WriteColdKeys => self.write_cold_keys(),
             Fault::ReadColdKeys(level, node) => self.read_cold_keys(level, node),
+            Fault::Flush => self.flush(),
             Fault::Pace(ms) => self.pace.set(ms),
         }
     }

@@ -9,6 +9,7 @@ mod combined;
 mod convergence;
 mod faults;
 mod history;
+mod jobs;
 mod level_one;
 mod replication_factor;
 mod rng;

@@ -138,6 +138,7 @@ impl Run {
         }
         let load = Rc::new(Workload {
             history: History::new(trace),
+            jobs: Default::default(),
             targets: RefCell::default(),
             stopped: Cell::new(false),
             running: Cell::new(0),
@@ -166,6 +167,9 @@ impl Run {
 
     fn run_to_end(mut self) -> Outcome {
         if self.form() && self.run_schedule() {
+            if self.plan.has_jobs {
+                self.await_deliveries();
+            }
             self.converge();
             self.check();
         }
@@ -255,6 +259,9 @@ impl Run {
     }
 
     fn begin_load(&mut self) {
+        if self.plan.has_jobs {
+            return self.begin_jobs();
+        }
         if self.plan.memory.is_some() {
             self.begin_churn();
         }

@@ -53,10 +53,12 @@ pub(crate) enum Scenario {
     Cache,
     /// One node of a cache is away and returns. Also checks reads at level one and the hot set.
     Outage,
+    /// Jobs and write hooks during a crash, a partition and membership changes, with an unreliable receiver.
+    Jobs,
 }
 
 impl Scenario {
-    pub(crate) const ALL: [Self; 16] = [
+    pub(crate) const ALL: [Self; 17] = [
         Self::Calm,
         Self::Form,
         Self::Crash,
@@ -73,6 +75,7 @@ impl Scenario {
         Self::Seedless,
         Self::Cache,
         Self::Outage,
+        Self::Jobs,
     ];
 
     /// Returns the name used by `--scenario`.
@@ -140,6 +143,8 @@ pub(crate) enum Fault {
     WriteColdKeys,
     /// A client reads them several times through this node.
     ReadColdKeys(Level, usize),
+    /// A client sends `FLUSHALL`.
+    Flush,
 }
 
 /// The cluster configuration and fault schedule of a run.
@@ -180,6 +185,8 @@ pub(crate) struct Plan {
     pub(crate) seedless: bool,
     /// A node that no fault affects. The cache's clients use it, and must keep their hot keys.
     pub(crate) steady_node: Option<usize>,
+    /// Clients use jobs and hooks instead of the usual workload.
+    pub(crate) has_jobs: bool,
 }
 
 impl Plan {
@@ -216,6 +223,7 @@ impl Plan {
             }
             Scenario::Cache => plan.cache(seed, &mut rng),
             Scenario::Outage => plan.outage(&mut rng),
+            Scenario::Jobs => plan.jobs(&mut rng),
         }
         plan.faults.push((plan.load_ms, Fault::HealNetwork));
         plan.faults.sort_by_key(|(at, _)| *at);
@@ -257,6 +265,7 @@ impl Plan {
             memory: None,
             seedless: false,
             steady_node: None,
+            has_jobs: false,
         }
     }
 
