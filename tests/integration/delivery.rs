@@ -361,6 +361,8 @@ fn a_stopping_node_finishes_deliveries_and_aborts_those_that_hang() {
     fire(&node, "slow", &server.route());
     let (stream, _) = server.request();
     let mut client = connect(&node.main);
+    client.write_all(b"PING\r\n").unwrap();
+    client.read_exact(&mut [0; b"+PONG\r\n".len()]).unwrap();
     node.signal("TERM");
     assert_eq!(client.read(&mut [0]).unwrap_or(0), 0, "clients are disconnected first");
     respond(stream, "200 OK");
