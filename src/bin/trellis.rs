@@ -160,7 +160,7 @@ async fn run(config: Config, services: Services, fault: &Notify) -> ExitCode {
         let node = node::start_with(bound, &config, world, port, services.clone()).await.map_err(io::Error::other)?;
         let admin = listener.map(|listener| admin::serve(listener, node.handles.clone())).transpose()?;
         if let Some(listener) = grpc {
-            admin::serve_grpc(listener, node.handles.clone());
+            admin::serve_grpc(listener, node.handles.clone())?;
         }
         announce(&config, &node, port, grpc_address)?;
         Ok::<_, io::Error>((node, admin))

@@ -12,8 +12,8 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import grpc
-
 from checked import passed, same
+
 from cluster import cli_bin, cluster, eventually
 
 sys.path.append(str(Path(__file__).resolve().parents[2] / "proto"))

@@ -54,13 +54,19 @@ const CALLS_MAX: u32 = 256;
 /// How often the accept loop checks whether the node is stopping, and its pause after an error.
 const ACCEPT_TICK: Duration = Duration::from_millis(100);
 
-/// Serves gRPC on a new arbiter until the node stops.
-pub fn serve_grpc(listener: Listener, handles: Handles) {
-    actix::Arbiter::new().spawn_fn(move || {
+/// Serves gRPC on a new thread, which runs until the process exits.
+#[doc(hidden)]
+pub fn serve_grpc(listener: Listener, handles: Handles) -> io::Result<()> {
+    std::thread::Builder::new().name("grpc".into()).spawn(move || {
         let server =
             Server { handles: handles.into(), budget: BodyBudget::default(), stopping: CancellationToken::new() };
-        spawn_local(Rc::new(server).accept(listener));
-    });
+        actix_web::rt::System::new().block_on(async {
+            Rc::new(server).accept(listener).await;
+            // Open connections finish their calls while the node stops.
+            std::future::pending::<()>().await;
+        });
+    })?;
+    Ok(())
 }
 
 #[derive(Clone)]
