@@ -150,7 +150,8 @@ impl RepairRules {
 
     /// See [`Watermarks::compared_above`]. A horizon on either side can invalidate entries of any age.
     pub fn compared_above(&self) -> Version {
-        let has_horizon = self.standing.evicted != (Version::ZERO, Version::ZERO);
+        let Watermarks { ours, theirs, evicted, .. } = self.standing;
+        let has_horizon = evicted != (Version::ZERO, Version::ZERO) || ours.is_horizon() && ours > theirs;
         if self.backfills || has_horizon { Version::ZERO } else { self.standing.compared_above() }
     }
 }

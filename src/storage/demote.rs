@@ -3,10 +3,10 @@
 use bytes::Bytes;
 
 use super::Store;
-use crate::base::entry::Entry;
+use crate::base::entry::{Body, Entry};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::slot::Partition;
-use crate::base::system_key::is_system;
+use crate::base::system_key::{self, Kind, is_system};
 
 /// A demoted entry whose value is only on disk, stored under the version it had before.
 pub(crate) struct Offloaded {
@@ -31,6 +31,9 @@ impl Store {
         for (mut entry, stored_as, key) in entries {
             // A time in 1970 that keeps demoted versions in order and is the same on every replica.
             entry.version.time = entry.version.unix_ms().max(1);
+            if let (Some(_), Body::Live { value, .. }) = (system_key::name(Kind::Hooks, &key), &mut entry.body) {
+                self.observers.demote_hooks(value);
+            }
             match stored_as {
                 Some(stored_as) => offloaded.push(Offloaded { key, stored_as, entry }),
                 None => _ = self.restore(&key, &entry, now),

@@ -7,6 +7,7 @@
 
 use super::eviction::EntryLocation;
 use super::packed::PackedRef;
+use super::segment::Segment;
 use super::store::Store;
 use crate::base::counters::Counter;
 use crate::base::entry::{BodyRef, EntryRef};
@@ -37,22 +38,20 @@ impl Store {
     /// The horizon of a partition, or [`Version::ZERO`] if every replica has the writes that were dropped here.
     #[doc(hidden)]
     pub fn horizon(&self, partition: Partition) -> Version {
-        let settled = self.gc_watermark(partition);
-        match self.is_cache() {
-            true if !injected_bug!(StaleAfterEviction) => self.evicted(partition),
-            false if settled.is_horizon() => settled,
-            _ => Version::ZERO,
-        }
+        let evicts = self.is_cache() && !injected_bug!(StaleAfterEviction);
+        self.gc_horizon(partition).max(if evicts { self.evicted(partition) } else { Version::ZERO })
+    }
+
+    /// The GC watermark if it was set without one of the replicas, and otherwise [`Version::ZERO`].
+    fn gc_horizon(&self, partition: Partition) -> Version {
+        let watermark = self.gc_watermark(partition);
+        if watermark.is_horizon() { watermark } else { Version::ZERO }
     }
 
     /// The horizon that applies to `key`. Evictions do not raise that of a system key.
     pub(crate) fn horizon_for(&self, key: &[u8]) -> Version {
         let partition = Partition::of(key);
-        match self.gc_watermark(partition) {
-            _ if !is_system(key) => self.horizon(partition),
-            settled if settled.is_horizon() => settled,
-            _ => Version::ZERO,
-        }
+        if is_system(key) { self.gc_horizon(partition) } else { self.horizon(partition) }
     }
 
     /// Returns true if another replica's copy of `key` may be older than an entry that was dropped here.
@@ -64,7 +63,10 @@ impl Store {
     /// Evicts `key` if it still has a version that another replica supersedes. Only a cache does so.
     #[doc(hidden)]
     pub fn discard(&mut self, key: &[u8], version: Version) {
-        if self.is_cache() && !is_system(key) && self.version(key) == version {
+        if is_system(key) {
+            // The other replica cannot have evicted it, so it was deleted.
+            self.purge_stale(key, version);
+        } else if self.is_cache() && self.version(key) == version {
             self.raise_horizon(Partition::of(key), version);
             self.purge_stale(key, version);
         }
@@ -109,8 +111,17 @@ impl Store {
 
     /// The partitions that have tombstones, if this store is above the bound and cannot drop them by itself.
     pub(crate) fn needing_gc(&self) -> impl Iterator<Item = Partition> + '_ {
-        let is_due = !self.is_cache() && self.usage.tombstone_bytes > self.tombstone_bytes_max();
-        self.partitions().filter(move |p| is_due && self.table(*p).segments().iter().any(|s| s.tombstone_count() > 0))
+        let segments = |partition| self.table(partition).segments().iter();
+        // A cache trims the tombstones of users' keys, but not those of system keys.
+        let bytes = |segment: &Segment| {
+            let users = if self.is_cache() { 0 } else { segment.usage().tombstone_bytes };
+            users + segment.system.as_ref().map_or(0, |part| part.usage().tombstone_bytes)
+        };
+        let is_due = self.partitions().flat_map(segments).map(bytes).sum::<usize>() > self.tombstone_bytes_max();
+        let has_tombstones = |segment: &Segment| {
+            std::iter::once(segment).chain(segment.system.as_deref()).any(|part| part.tombstone_count() > 0)
+        };
+        self.partitions().filter(move |partition| is_due && segments(*partition).any(has_tombstones))
     }
 
     /// One tick of bounding the tombstones of a cache. They may use twice their share while no value needs the room.

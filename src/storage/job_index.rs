@@ -16,7 +16,7 @@ use crate::protocol::jobs::list::{Filter, Position, Query, Subject};
 
 /// Estimated memory of a queue entry without its ID, in a half-full B-tree node.
 const ENTRY_BYTES: usize = 48;
-/// Estimated memory of an empty queue.
+/// Estimated memory of an empty queue without its name.
 const QUEUE_BYTES: usize = 512;
 
 /// What a queue is used for. A job that waits for its first attempt needs only one entry for both uses.
@@ -60,7 +60,7 @@ fn lanes(job: Header<'_>) -> impl Iterator<Item = (Lane, UnixMs)> {
 
 impl JobIndex {
     pub(super) fn bytes(&self) -> usize {
-        self.bytes + self.queues.len() * QUEUE_BYTES
+        self.bytes
     }
 
     pub(super) fn insert(&mut self, key: &[u8], record: &[u8]) {
@@ -93,7 +93,12 @@ impl JobIndex {
         let old = queue.first().map(|(time, _)| *time);
         change(queue);
         let new = queue.first().map(|(time, _)| *time);
+        let queue_bytes = QUEUE_BYTES + collection.len() + route.len();
+        if old.is_none() {
+            self.bytes += queue_bytes;
+        }
         if new.is_none() {
+            self.bytes -= queue_bytes;
             self.queues.remove(&name);
         }
         if lane.fires && old != new {
@@ -123,6 +128,7 @@ impl JobIndex {
     pub(super) fn list(&self, query: &Query, page: &mut BTreeSet<Position>) {
         let filter = match &query.subject {
             Subject::Jobs(filter) => filter,
+            Subject::AllJobs => &Filter::default(),
             Subject::Routes => {
                 let routes = self.routes.range(query.after.id.clone()..);
                 return merge(routes.map(|id| Position { id: id.clone(), ..Position::default() }), query, page);

@@ -37,6 +37,9 @@ enum Mode {
 #[derive(Debug, Default)]
 pub(super) struct Journal {
     mode: Mode,
+    /// Set by any code that stores a record that release 0.1.0 would misread, with or without persistence. The data
+    /// directory and the cluster then refuse that release.
+    pub(super) uses_format_4: bool,
     /// When the log was replayed.
     replayed_at: UnixMs,
     bytes: Vec<u8>,
@@ -147,6 +150,11 @@ impl Store {
         std::mem::take(&mut self.journal.bytes)
     }
 
+    /// Returns true once the shard has held a record that needs format 4.
+    pub(crate) fn uses_format_4(&self) -> bool {
+        self.journal.uses_format_4
+    }
+
     /// Whether the next [`Store::take_journal`] looks values up.
     pub(super) fn has_deferred_values(&self) -> bool {
         !self.journal.large.is_empty()
@@ -196,7 +204,13 @@ impl Store {
             return;
         }
         self.journal.replayed_at = now;
+        let entry = if is_system(key.bytes) { entry.as_of(now) } else { entry };
         match entry.body {
+            // An expired key stays, without its value, until `expire_replayed` reports it.
+            BodyRef::Live { deadline: deadline @ Some(at), marks, .. } if at <= now => {
+                let body = ContentBody::Live { value: Value::Copied(b""), deadline, marks };
+                self.insert_versioned(table, key, body, entry.version);
+            }
             BodyRef::Live { value, deadline, marks } => {
                 let body = ContentBody::Live { value: stub.map_or(Value::Copied(value), Value::Cold), deadline, marks };
                 self.insert_versioned(table, key, body, entry.version);

@@ -86,6 +86,15 @@ impl Observers {
         }
     }
 
+    /// Queues the expiry of a replicated value that arrived too late to be stored. A later write may still follow it.
+    pub(super) fn arrived_expired(&mut self, key: &[u8], version: Version, deadline: UnixMs, now: UnixMs) {
+        let is_hooked = !is_system(key) && self.table.matching(key, EventKind::Expired).next().is_some();
+        if is_hooked && self.waiting.len() < EXPIRIES_MAX {
+            let expiry = Expiry { key: Bytes::copy_from_slice(key), version, deadline, is_in_watch_log: true };
+            self.waiting.push_back((now + EXPIRY_TAKEOVER_MS, Role::Replica, expiry));
+        }
+    }
+
     /// Ends an expiry's wait in [`Role::Behind`]. Returns true if an adopted watermark covers its version.
     fn end_wait(&mut self, partition: Partition, version: Version) -> bool {
         let catch_up = self.catching_up.entry(partition).or_default();

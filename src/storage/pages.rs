@@ -10,7 +10,6 @@ use super::table::{Table, first_hash_at, position_of};
 use crate::base::glob;
 use crate::base::hlc::UnixMs;
 use crate::base::slot::Partition;
-use crate::base::system_key::is_system;
 
 /// A page of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,9 +38,13 @@ impl Store {
         pattern: Option<&[u8]>,
         now: UnixMs,
     ) -> KeyPage {
-        let page = self.table(partition).page(first_hash_at(position), u64::MAX, count.max(SCAN_KEYS_MIN));
-        let live =
-            page.held.iter().filter(|held| held.live && !is_system(held.packed.key()) && !held.packed.expired(now));
+        let page = self.table(partition).page_of(
+            first_hash_at(position),
+            u64::MAX,
+            count.max(SCAN_KEYS_MIN),
+            Segment::iter_own,
+        );
+        let live = page.held.iter().filter(|held| held.live && !held.packed.expired(now));
         let keys = live.map(|held| held.packed.key()).filter(|key| pattern.is_none_or(|p| glob::matches(p, key)));
         let keys = keys.map(Bytes::copy_from_slice).collect();
         KeyPage { keys, next: page.next.map(position_of), looked: page.held.len() }

@@ -113,9 +113,12 @@ impl Segment {
 
     /// All values and tombstones, including system keys. The flag is true for a value.
     pub(super) fn iter_all(&self) -> impl Iterator<Item = (PackedRef<'_>, bool)> {
-        std::iter::once(self).chain(self.system.as_deref()).flat_map(|part| {
-            part.iter().map(|entry| (entry, true)).chain(part.iter_tombstones().map(|entry| (entry, false)))
-        })
+        std::iter::once(self).chain(self.system.as_deref()).flat_map(Self::iter_own)
+    }
+
+    /// Like [`Self::iter_all`], without the system keys.
+    pub(super) fn iter_own(&self) -> impl Iterator<Item = (PackedRef<'_>, bool)> {
+        self.iter().map(|entry| (entry, true)).chain(self.iter_tombstones().map(|entry| (entry, false)))
     }
 
     /// The length of [`Self::iter_all`].

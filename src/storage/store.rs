@@ -326,6 +326,9 @@ impl Store {
             // Keep the tombstone even if no peer is known yet: the sender is one.
             Body::Live { .. } | Body::Tombstone if entry.version > self.tables[table].gc.up_to => {
                 self.tables[table].insert_tombstone(key, entry.version, &mut self.usage);
+                if let Body::Live { deadline: Some(deadline), .. } = entry.body {
+                    self.observers.arrived_expired(key.bytes, entry.version, deadline, now);
+                }
             }
             Body::Live { .. } | Body::Tombstone => self.tables[table].remove_key(key, &mut self.usage),
         }
@@ -444,6 +447,10 @@ impl Store {
     pub(super) fn evict_one(&mut self, spared: EntryLocation) -> bool {
         if self.trim_tombstones(self.tombstone_bytes_max()) {
             return true;
+        }
+        if self.is_empty() {
+            // System keys fill the memory. A search would visit every partition on each write.
+            return false;
         }
         let Some(oldest) = self.evictor.next(&self.tables, self.uses.youngest(), spared) else { return false };
         if self.evict_to_tombstone(oldest) {

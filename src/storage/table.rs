@@ -324,13 +324,24 @@ impl Table {
 
     /// Up to `limit` entries with hashes in `from..=last`, or more if they share a cursor position.
     pub(super) fn page(&self, from: u64, last: u64, limit: usize) -> Page<'_> {
+        self.page_of(from, last, limit, Segment::iter_all)
+    }
+
+    /// Like [`Self::page`], for the entries that `entries` selects from each segment.
+    pub(super) fn page_of<'t, I: Iterator<Item = (PackedRef<'t>, bool)>>(
+        &'t self,
+        from: u64,
+        last: u64,
+        limit: usize,
+        entries: impl Fn(&'t Segment) -> I,
+    ) -> Page<'t> {
         let mut held: Vec<PageEntry<'_>> = Vec::new();
         let mut at = self.slot_of(from);
         let end = self.slot_of(last);
         while at <= end {
             let segment = &self.segments[usize::from(self.directory[at])];
             let start = held.len();
-            held.extend(segment.iter_all().filter_map(|(packed, live)| {
+            held.extend(entries(segment).filter_map(|(packed, live)| {
                 let place = stable_hash(packed.key());
                 (from..=last).contains(&place).then_some(PageEntry { place, packed, live })
             }));

@@ -27,6 +27,7 @@ mod defrag;
 mod describe;
 mod eviction;
 mod items;
+mod jobs;
 mod journal;
 mod notices;
 mod replicas;
@@ -114,7 +115,9 @@ fn check_accounts(store: &mut Store) {
         for segment in table.segments() {
             assert_eq!(segment.usage(), segment.recount());
             total.update(Usage::default(), segment.recount());
+            total.system_bytes += segment.system.as_ref().map_or(0, |part| part.recount().bytes());
         }
+        total.system_bytes += table.job_index().map_or(0, |index| index.bytes());
     }
     assert_eq!(store.usage, total);
     for table in &mut store.tables {

@@ -44,6 +44,7 @@ impl Store {
     /// Raises the write fence to `up_to`, so that late writes are rejected while the partition is copied from a replica
     /// with that GC watermark.
     pub fn raise_write_fence(&mut self, partition: Partition, up_to: Version) {
+        self.observers.watermark_adopted(partition, up_to);
         let settled = &mut self.table_mut(partition).gc;
         settled.write_fence = settled.write_fence.max(up_to);
         self.journal.gc_state(partition, self.table(partition).gc);
@@ -101,8 +102,10 @@ impl Store {
     /// Drops a batch of tombstones up to the GC watermark. Returns true if more may remain.
     pub(super) fn collect(&mut self) -> bool {
         let mut remaining = COLLECTED_PER_TICK;
-        let due = |table: &&mut Table| table.gc.collects || injected_bug!(EarlyTombstone);
-        for table in self.tables.iter_mut().filter(due) {
+        let due = |(partition, table): &(Partition, &mut Table)| {
+            (table.gc.collects || injected_bug!(EarlyTombstone)) && !self.observers.needs_tombstones(*partition)
+        };
+        for (_, table) in self.partitions().zip(&mut self.tables).filter(due) {
             let collected = table.collect(remaining, &mut self.usage);
             self.counters.add(Counter::TombstonesCollected, collected as u64);
             remaining -= collected;

@@ -100,3 +100,52 @@ impl DuePolicy for Slots {
         self.claiming.contains(key)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::SmallRng;
+    use rand::{RngExt, SeedableRng};
+
+    use super::*;
+    use crate::protocol::jobs::route::{Policy, Target};
+
+    fn cache(slots: &mut Slots, id: &str, concurrency: usize) {
+        let policy = Policy { concurrency: concurrency as u32, ..Policy::default() };
+        *slots.cached_route(id) = Some(Arc::new(Route { target: Target::Publish { channel: id.into() }, policy }));
+    }
+
+    #[test]
+    fn each_route_gets_exactly_its_concurrency() {
+        let (mut rng, mut slots) = (SmallRng::seed_from_u64(1), Slots::default());
+        let mut running: [Vec<Bytes>; 3] = Default::default();
+        for step in 0..10_000 {
+            let n = rng.random_range(0..running.len());
+            let (route, key, limit) = (n.to_string(), Bytes::from(step.to_string()), rng.random_range(1..8));
+            cache(&mut slots, &route, limit);
+            assert_eq!(slots.capacity(&route), limit.saturating_sub(running[n].len()));
+            if rng.random_bool(0.6) && slots.capacity(&route) > 0 {
+                slots.reserve(&route, key.clone());
+                running[n].push(key);
+            } else if let Some(key) = running[n].pop() {
+                assert!(slots.skips(&key));
+                slots.end_claim(&key);
+                slots.end_attempt(&route);
+                slots.end_job();
+                assert!(!slots.skips(&key));
+            }
+            slots.prune();
+            assert_eq!(slots.is_idle(), running.iter().all(Vec::is_empty));
+        }
+    }
+
+    #[test]
+    fn unresponsive_routes_leave_room_for_another() {
+        let mut slots = Slots::default();
+        for route in (0..60).map(|n| n.to_string()) {
+            cache(&mut slots, &route, if route == "0" { JOBS_MAX } else { 32 });
+            (0..slots.capacity(&route)).for_each(|_| slots.reserve(&route, Bytes::new()));
+        }
+        cache(&mut slots, "healthy", 64);
+        assert_eq!(slots.capacity("healthy"), 64);
+    }
+}
