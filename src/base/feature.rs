@@ -14,7 +14,7 @@ pub(crate) enum Feature {
     SharedReads = 2,
     /// `OpKind::Command`: a command travels to its coordinator as a name and arguments.
     Commands = 3,
-    /// System keys, `OpKind::System`, `Ask::Jobs` and `Ask::Watch`.
+    /// System keys, `OpKind::System`, `Ask::Jobs` and `Ask::Watch`; format 4; feature tables in membership exchanges.
     Jobs = 4,
 }
 
@@ -34,6 +34,9 @@ impl Feature {
 pub(crate) struct Features(u64);
 
 impl Features {
+    /// Not a feature: the member knows that the cluster has stored records of format 4.
+    pub(crate) const FORMAT_4_IN_USE: Self = Self(1 << 63);
+
     /// The features of this release.
     pub(crate) fn supported() -> Self {
         Self(Feature::ALL.iter().fold(0, |bits, (feature, _)| bits | 1 << *feature as u32))
@@ -41,5 +44,17 @@ impl Features {
 
     pub(crate) fn contains(self, feature: Feature) -> bool {
         self.0 >> feature as u32 & 1 == 1
+    }
+
+    pub(crate) fn uses_format_4(self) -> bool {
+        self.intersection(Self::FORMAT_4_IN_USE).0 != 0
+    }
+
+    pub(crate) fn union(self, other: Self) -> Self {
+        Self(self.0 | other.0)
+    }
+
+    pub(crate) fn intersection(self, other: Self) -> Self {
+        Self(self.0 & other.0)
     }
 }

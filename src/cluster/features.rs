@@ -8,8 +8,12 @@ use super::membership::{Member, Membership};
 use crate::base::feature::{Feature, Features};
 use crate::base::id::NodeId;
 
+/// Why a node of an older release is refused.
+pub(crate) const NEEDS_FORMAT_4: &str =
+    "the cluster stores format 4 records, such as jobs, which release 0.1.0 cannot read; upgrade the node";
+
 /// The incarnation and features of each member. An entry holds for one incarnation, because a restart may be a
-/// rollback.
+/// rollback. The table is exchanged and persisted with the membership, so an entry arrives with its member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FeatureTable(BTreeMap<NodeId, (u64, Features)>);
 
@@ -30,13 +34,27 @@ impl FeatureTable {
 
     /// The features of the member's current incarnation, if known.
     pub(crate) fn get(&self, member: &Member) -> Option<Features> {
-        self.0.get(&member.id).filter(|(incarnation, _)| *incarnation == member.incarnation).map(|entry| entry.1)
+        self.of_incarnation(&member.id, member.incarnation)
+    }
+
+    pub(crate) fn of_incarnation(&self, id: &NodeId, incarnation: u64) -> Option<Features> {
+        self.0.get(id).filter(|entry| entry.0 == incarnation).map(|entry| entry.1)
+    }
+
+    /// Returns true if any member reports that the cluster has stored records of format 4.
+    pub(crate) fn uses_format_4(&self) -> bool {
+        self.0.values().any(|(_, features)| features.uses_format_4())
+    }
+
+    /// Returns true if this incarnation is known to read format 4.
+    pub(crate) fn reads_format_4(&self, id: &NodeId, incarnation: u64) -> bool {
+        self.of_incarnation(id, incarnation).is_some_and(|features| features.contains(Feature::Jobs))
     }
 
     /// The entries of both tables that describe a current member.
     pub(crate) fn merged(&self, other: &Self, membership: &Membership) -> Self {
         let entry = |member: &Member| {
-            let features = self.get(member).or_else(|| other.get(member))?;
+            let features = self.get(member).into_iter().chain(other.get(member)).reduce(Features::union)?;
             Some((member.id.clone(), (member.incarnation, features)))
         };
         Self(membership.iter().filter_map(entry).collect())

@@ -6,13 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap}; // looked up, never walked
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use foldhash::fast::FixedState;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
-use crate::base::feature::Feature;
+use crate::base::feature::{Feature, Features};
 use crate::base::id::NodeId;
 use crate::base::level::Level;
 use crate::base::slot::Partition;
@@ -178,10 +179,14 @@ pub struct View {
     pub seeds_met: bool,
     /// How many times this incarnation was forgotten. Each time invalidates its claims.
     pub lapses: u32,
-    /// Whether this node is catching up. The only mutable part, shared by all views of a node.
+    /// Whether this node is catching up. Mutable, and shared by all views of a node.
     pub(crate) standby: Arc<Standby>,
     /// The features that each member supports.
     pub(crate) features: Arc<FeatureTable>,
+    /// The features that all members support.
+    common_features: Features,
+    /// Shared by all views of a node, and never reset.
+    uses_format_4: Arc<AtomicBool>,
     /// The ID of the bootstrap that this node's data descends from, if another bootstrap has won over it.
     pub(crate) lost_bootstrap: Option<u64>,
     /// Memory-only members whose address a later process has taken. They cannot return.
@@ -224,17 +229,37 @@ impl View {
 
     /// Checks that every member, alive or not, supports a feature. The error is meant for the user.
     pub(crate) fn require(&self, feature: Feature) -> Result<(), Unsupported> {
-        self.current_members().try_for_each(|(_, peer)| self.features.check(&peer.member, feature))
+        let errors = self.current_members().filter_map(|(_, peer)| self.features.check(&peer.member, feature).err());
+        errors.min_by_key(|error| matches!(error, Unsupported::Unknown(_))).map_or(Ok(()), Err)
     }
 
-    /// Like [`Self::require`], for a feature that stores data and must stay available while members restart.
+    /// [`Self::require`] for the data path: success takes constant time. Restarts and joins do not interrupt it.
+    #[inline]
     pub(crate) fn require_stored(&self, feature: Feature) -> Result<(), Unsupported> {
-        self.require(feature)
+        if self.common_features.contains(feature) { Ok(()) } else { self.require(feature) }
+    }
+
+    pub(crate) fn set_features(&mut self, table: Arc<FeatureTable>) {
+        let of_members = self.current_members().map(|(_, peer)| table.get(&peer.member).unwrap_or_default());
+        self.common_features = of_members.fold(Features::supported(), Features::intersection);
+        self.features = table;
+    }
+
+    /// Returns true if the cluster is known to have stored records of format 4. It then refuses older releases.
+    pub(crate) fn uses_format_4(&self) -> bool {
+        self.uses_format_4.load(Ordering::Relaxed)
+    }
+
+    /// Sets [`Self::uses_format_4`]. The ring actor informs the other members.
+    pub(crate) fn use_format_4(&self) {
+        if !self.uses_format_4() {
+            self.uses_format_4.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Returns true if every member supports a feature.
     pub(crate) fn supports(&self, feature: Feature) -> bool {
-        self.require(feature).is_ok()
+        self.common_features.contains(feature)
     }
 
     /// Returns true if one member supports a feature. That is enough for a message that concerns only its receiver.
@@ -345,6 +370,7 @@ impl View {
 /// Assigns member indices and builds views. One per node.
 #[derive(Debug)]
 pub struct ViewBuilder {
+    uses_format_4: Arc<AtomicBool>,
     me: NodeId,
     numbers: BTreeMap<NodeId, PeerIx>,
     standby: Arc<Standby>,
@@ -353,7 +379,12 @@ pub struct ViewBuilder {
 impl ViewBuilder {
     /// Creates a builder in which `me` has index 0.
     pub fn new(me: NodeId) -> Self {
-        Self { numbers: BTreeMap::from([(me.clone(), PeerIx(0))]), me, standby: Arc::default() }
+        Self {
+            numbers: BTreeMap::from([(me.clone(), PeerIx(0))]),
+            me,
+            standby: Arc::default(),
+            uses_format_4: Arc::default(),
+        }
     }
 
     /// Builds a view.
@@ -420,6 +451,8 @@ impl ViewBuilder {
             lapses: 0,
             standby: self.standby.clone(),
             features: Arc::default(),
+            common_features: Features::default(),
+            uses_format_4: self.uses_format_4.clone(),
             lost_bootstrap: lost_bootstrap(&peers, &superseded, me),
             superseded,
             peers,

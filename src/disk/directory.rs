@@ -86,6 +86,10 @@ pub struct Directory {
     parts: Vec<Part>,
     /// The stored node record, if any.
     pub node: Option<NodeRecord>,
+    /// The bytes that followed the node record when it was saved.
+    pub(crate) node_extension: Vec<u8>,
+    /// The directory has held records that older releases would misread.
+    pub(crate) uses_format_4: bool,
     /// The latest timestamp in the logs and snapshot.
     pub last_ms: UnixMs,
     /// The number of the next log.
@@ -105,6 +109,7 @@ struct ScannedLog {
 #[derive(Default)]
 struct Extent {
     head: Option<FileHead>,
+    is_format_4: bool,
     /// Length of the valid prefix.
     valid_len: u64,
     /// True if the entire file is valid.
@@ -139,7 +144,16 @@ impl Directory {
         let data = numbered("data").last().copied();
         let logs: Vec<u64> = numbered("log").into_iter().filter(|number| Some(*number) >= data).collect();
         let last = logs.last().copied().max(data).unwrap_or(0);
-        let mut directory = Self { fs, parts: Vec::new(), node: None, last_ms: 0, next: last + 1, last_log: (0, 0) };
+        let mut directory = Self {
+            fs,
+            parts: Vec::new(),
+            node: None,
+            node_extension: Vec::new(),
+            uses_format_4: false,
+            last_ms: 0,
+            next: last + 1,
+            last_log: (0, 0),
+        };
         let mut needed = (0, 0);
         if names.iter().any(|name| name == NODE) {
             let (node, head) = directory.read_node()?;
@@ -165,9 +179,11 @@ impl Directory {
         OpenError::Unreadable { place: self.fs.place(), name: name.to_owned(), why }
     }
 
-    fn read_node(&self) -> Result<(NodeRecord, FileHead), OpenError> {
-        let mut record = None;
-        let extent = self.scan(NODE, |content| record = decode_payload(content).ok())?;
+    fn read_node(&mut self) -> Result<(NodeRecord, FileHead), OpenError> {
+        let mut blocks = Vec::new();
+        let extent = self.scan(NODE, |content| blocks.push(content.to_vec()))?;
+        let record = blocks.pop().and_then(|last| decode_payload(&last).ok());
+        (self.node_extension, self.uses_format_4) = (blocks.pop().unwrap_or_default(), extent.is_format_4);
         // The file is renamed only after a sync, so a crash cannot leave it incomplete.
         record.zip(extent.head).filter(|_| extent.whole).ok_or_else(|| self.damaged(NODE, extent.valid_len))
     }
@@ -267,6 +283,7 @@ impl Directory {
             Err(why) => return Err(self.unreadable(name, why)),
         };
         let mut extent = Extent { head: Some(head), valid_len: FILE_HEAD_BYTES as u64, ..Extent::default() };
+        extent.is_format_4 = FileHead::is_format_4(&bytes);
         let mut content = Vec::new();
         loop {
             let mut bytes = Vec::with_capacity(BLOCK_HEAD_BYTES);

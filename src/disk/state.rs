@@ -46,6 +46,8 @@ pub(super) struct State {
     pub(super) heartbeats: AtomicU64,
     pub(super) stalled: AtomicBool,
     pub(super) hung: AtomicBool,
+    /// Queued changes may need format 4.
+    pub(super) needs_format_4: AtomicBool,
     pub(super) reason: Mutex<String>,
     /// Number of the latest snapshot requested from the shards, or 0.
     pub(super) snapshot: AtomicU64,
@@ -103,6 +105,13 @@ impl Disk {
     /// Syncs all queued changes regardless of `--fsync`, then runs the callback.
     pub fn sync(&self, callback: PersistCallback) {
         self.send(WriterMessage::Sync(callback));
+    }
+
+    /// Raises the directory to format 4 before any change that is queued later is written.
+    pub(crate) fn use_format_4(&self) {
+        if !self.state.needs_format_4.load(Ordering::Relaxed) {
+            self.state.needs_format_4.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Persists the node record: identity and known members.

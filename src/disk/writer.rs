@@ -21,7 +21,7 @@ use super::state::{Disk, PersistCallback, PersistError, State, WriterMessage};
 use super::syncer::{Job, do_jobs};
 use crate::base::hlc::UnixMs;
 use crate::config::Fsync;
-use crate::protocol::journal::{BLOCK_HEAD_BYTES, FileHead, Kind, close_block, open_block};
+use crate::protocol::journal::{BLOCK_HEAD_BYTES, FileHead, Kind, NodeRecord, close_block, open_block};
 
 /// Soft size limit of a block, which takes a few milliseconds to write.
 const BLOCK_BYTES: usize = 4 * 1024 * 1024;
@@ -95,6 +95,8 @@ pub(super) struct Writer {
     node: Vec<u8>,
     /// The node record has unwritten changes.
     node_record_dirty: bool,
+    /// The node file has format 4.
+    uses_format_4: bool,
     /// Number and minimum length of the log that recovery must find.
     needed: (u64, u64),
     log_bytes_min: u64,
@@ -112,7 +114,7 @@ impl Directory {
 
     pub(super) fn begin_with(self, config: WriterConfig, node: Vec<u8>, log_bytes_min: u64) -> Result<Disk, OpenError> {
         let refused = |error| OpenError::Io { place: self.fs.place(), error };
-        write_node(&*self.fs, &node, (config.now)(), self.last_log).map_err(refused)?;
+        write_node(&*self.fs, &node, (config.now)(), self.last_log, self.uses_format_4).map_err(refused)?;
         let (follows, length) = self.last_log;
         let log = Log::begin(&*self.fs, self.next, (follows, length, length)).map_err(refused)?;
         let memory_bytes = (0..config.stores).map(|_| AtomicU64::new(u64::MAX)).collect();
@@ -143,6 +145,7 @@ impl Directory {
             next_time_ms: 0,
             node,
             node_record_dirty: false,
+            uses_format_4: self.uses_format_4,
             needed: self.last_log,
             log_bytes_min,
         };
@@ -157,14 +160,23 @@ impl Directory {
 }
 
 /// Atomically replaces the node file. It records the synced log position, so that recovery can detect missing data.
-fn write_node(fs: &dyn FileSystem, node: &[u8], now: UnixMs, (log, synced): (u64, u64)) -> io::Result<()> {
+fn write_node(
+    fs: &dyn FileSystem,
+    node: &[u8],
+    now: UnixMs,
+    (log, synced): (u64, u64),
+    uses_format_4: bool,
+) -> io::Result<()> {
     let (unfinished, nonce, mut block) = (format!("{NODE}{UNFINISHED}"), rand::random(), Vec::new());
-    open_block(&mut block);
-    block.extend_from_slice(node);
-    close_block(&mut block, nonce, now, 0);
     let sink = fs.create(&unfinished)?;
-    sink.append(&FileHead { follows: log, before_synced: synced, ..FileHead::of(Kind::Node, nonce) }.encode())?;
-    sink.append(&block)?;
+    let head = FileHead { follows: log, before_synced: synced, ..FileHead::of(Kind::Node, nonce) };
+    sink.append(&head.encode_with(uses_format_4))?;
+    for content in NodeRecord::blocks(node) {
+        open_block(&mut block);
+        block.extend_from_slice(content);
+        close_block(&mut block, nonce, now, 0);
+        sink.append(&block)?;
+    }
     sink.sync()?;
     fs.rename(&unfinished, NODE)?;
     fs.sync_names()
@@ -227,7 +239,8 @@ impl Writer {
 
     /// Appends the current block and runs its callbacks.
     fn write(&mut self) {
-        let result = if self.block.len() > BLOCK_HEAD_BYTES { self.append() } else { Ok(()) };
+        let has_changes = self.block.len() > BLOCK_HEAD_BYTES;
+        let result = self.raise_format().and_then(|()| if has_changes { self.append() } else { Ok(()) });
         let result = result.and_then(|()| self.sync_if_due_now());
         open_block(&mut self.block);
         // Release the excess capacity left by a large value.
@@ -239,6 +252,15 @@ impl Writer {
         for callback in std::mem::take(&mut self.waiting) {
             callback(persisted);
         }
+    }
+
+    /// Rewrites the node file in format 4 before the log or a snapshot gets the first record that needs it.
+    fn raise_format(&mut self) -> io::Result<()> {
+        if !self.uses_format_4 && !self.broken && self.state.needs_format_4.load(Ordering::Relaxed) {
+            write_node(&*self.fs, &self.node, self.now(), self.needed, true)?;
+            self.uses_format_4 = true;
+        }
+        Ok(())
     }
 
     /// Whether recovery would find the written changes. After a gap in the log it would not, until a snapshot
@@ -468,8 +490,8 @@ impl Writer {
         if node == self.node {
             return;
         }
-        (self.node, self.node_record_dirty) = (node, true);
         self.write();
+        (self.node, self.node_record_dirty) = (node, true);
         // If the log is broken, the record is written after the recovery snapshot.
         if self.broken {
             return;
@@ -485,7 +507,7 @@ impl Writer {
         if !self.broken && !self.state.failed.load(Ordering::Relaxed) {
             self.needed = (self.log.number, self.log.synced);
         }
-        let written = write_node(&*self.fs, &self.node, self.now(), self.needed);
+        let written = write_node(&*self.fs, &self.node, self.now(), self.needed, self.uses_format_4);
         self.node_record_dirty = written.is_err();
         if let Err(error) = &written {
             self.fail(error);

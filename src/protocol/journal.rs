@@ -17,8 +17,10 @@ use crate::base::hlc::{UnixMs, Version};
 use crate::base::metadata::ItemMetadata;
 use crate::base::slot::{PARTITIONS, Partition};
 
-/// The format version. Incremented for any change that an older node cannot read.
+/// The format version of new files.
 pub const FORMAT: u32 = 3;
+/// The version of the `node` file or backup manifest once there are records that release 0.1.0 would misread.
+const FORMAT_4: u32 = 4;
 /// The oldest readable version. Later versions only add change types.
 const FORMAT_MIN: u32 = 2;
 /// Bytes of a file's header.
@@ -69,7 +71,7 @@ pub enum BadFile {
     #[error("not a Trellis data file")]
     Foreign,
     /// Unsupported format version.
-    #[error("another version of Trellis wrote it (format {0}, this version reads {FORMAT})")]
+    #[error("another version of Trellis wrote it (format {0}, this version reads up to {FORMAT_4})")]
     Other(u32),
 }
 
@@ -95,9 +97,21 @@ impl FileHead {
 
     /// Encodes the header.
     pub fn encode(self) -> [u8; FILE_HEAD_BYTES] {
+        self.encode_with(false)
+    }
+
+    /// Returns true if an encoded header has format 4.
+    pub(crate) fn is_format_4(bytes: &[u8]) -> bool {
+        bytes.get(8..12) == Some(&FORMAT_4.to_le_bytes()[..])
+    }
+
+    /// Encodes the header, with a version that older releases refuse if `uses_format_4` is set.
+    #[doc(hidden)]
+    pub fn encode_with(self, uses_format_4: bool) -> [u8; FILE_HEAD_BYTES] {
+        let format = if uses_format_4 { FORMAT_4 } else { FORMAT };
         let mut head = [0; FILE_HEAD_BYTES];
         head[..8].copy_from_slice(FILE_MAGIC);
-        head[8..12].copy_from_slice(&FORMAT.to_le_bytes());
+        head[8..12].copy_from_slice(&format.to_le_bytes());
         head[12..16].copy_from_slice(&(self.kind as u32).to_le_bytes());
         for (at, number) in [(16, self.follows), (24, self.before), (32, self.before_synced), (40, self.nonce)] {
             head[at..at + 8].copy_from_slice(&number.to_le_bytes());
@@ -120,7 +134,7 @@ impl FileHead {
         }
         let format = if bytes.len() < 12 { 0 } else { read_u32(bytes, 8) };
         // Format 0 indicates a torn write.
-        if format != 0 && !(FORMAT_MIN..=FORMAT).contains(&format) {
+        if format != 0 && !(FORMAT_MIN..=FORMAT_4).contains(&format) {
             return Err(BadFile::Other(format));
         }
         if bytes.len() < FILE_HEAD_BYTES || number(bytes, 48) != xxh3_64(&bytes[..48]) {
@@ -277,6 +291,17 @@ pub struct NodeRecord {
     pub membership: Vec<u8>,
 }
 
+impl NodeRecord {
+    /// Splits an encoded record and the extension that may follow it into the blocks of the `node` file. The extension
+    /// comes first, because older releases use only the last block.
+    pub(crate) fn blocks(bytes: &[u8]) -> Vec<&[u8]> {
+        match postcard::take_from_bytes::<Self>(bytes) {
+            Ok((_, extension)) if !extension.is_empty() => vec![extension, &bytes[..bytes.len() - extension.len()]],
+            _ => vec![bytes],
+        }
+    }
+}
+
 // Aliases for names of release 0.1.0.
 #[doc(hidden)]
 impl BlockHead {
@@ -333,7 +358,7 @@ mod tests {
             other[8] = format;
             FileHead::decode(&other)
         };
-        assert_eq!([0, 1, 4].map(of_format), [BadFile::Torn, BadFile::Other(1), BadFile::Other(4)].map(Err));
+        assert_eq!([0, 1, 5].map(of_format), [BadFile::Torn, BadFile::Other(1), BadFile::Other(5)].map(Err));
     }
 
     /// Existing data directories depend on this encoding.

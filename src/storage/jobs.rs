@@ -9,7 +9,7 @@ use super::store::Store;
 use crate::base::hlc::UnixMs;
 use crate::base::slot::Partition;
 use crate::protocol::jobs::job;
-use crate::protocol::jobs::list::{Position, Query};
+use crate::protocol::jobs::list::{Position, Query, Subject};
 
 /// Overdue jobs counted per partition, which bounds the cost of a scrape.
 const OVERDUE_COUNTED_MAX: usize = 1_000;
@@ -100,9 +100,23 @@ impl Store {
 
     /// One page of this shard's jobs or routes.
     pub(crate) fn list_jobs(&self, query: &Query) -> BTreeSet<Position> {
+        if matches!(query.subject, Subject::AllJobs) {
+            return self.list_by_partition(query);
+        }
         let mut page = BTreeSet::new();
         self.job_indexes().for_each(|(_, index)| index.list(query, &mut page));
         page
+    }
+
+    fn list_by_partition(&self, query: &Query) -> BTreeSet<Position> {
+        let all = Query { subject: Subject::AllJobs, after: Position::default(), limit: usize::MAX };
+        let positions = |(partition, index): (Partition, &JobIndex)| {
+            let mut jobs = BTreeSet::new();
+            index.list(&all, &mut jobs);
+            jobs.into_iter().map(|job| Position { trigger_ms: partition.0.into(), ..job }).collect::<BTreeSet<_>>()
+        };
+        let remaining = self.job_indexes().filter(|(partition, _)| u64::from(partition.0) >= query.after.trigger_ms);
+        remaining.flat_map(positions).filter(|position| *position > query.after).take(query.limit).collect()
     }
 
     /// Counts the jobs in the partitions selected by `among`.

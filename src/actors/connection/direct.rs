@@ -36,7 +36,7 @@ pub(super) async fn admit(context: &ConnectionContext, ops: &[Op], deadline: Ins
 
 /// Returns an error line unless every member supports [`OpKind::Command`].
 pub(super) fn require_generic_commands(context: &ConnectionContext) -> Result<(), String> {
-    let supported = context.handles.view.load().require(Feature::Commands);
+    let supported = context.handles.view.load().require_stored(Feature::Commands);
     supported.map_err(|reason| format!("ERR this command is disabled until every member supports it: {reason}"))
 }
 

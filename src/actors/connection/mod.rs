@@ -4,6 +4,7 @@
 //! `Admission` bounds requests in flight. `connections_max` bounds clients across the node; peers have a separate pool.
 //! The limits for each phase of a connection are in `base::limits`.
 
+mod backup;
 mod direct;
 mod drain;
 mod execute;

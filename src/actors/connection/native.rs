@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use crate::base::counters::Counter;
 use crate::base::id::ClusterName;
 use crate::base::limits::{CLIENT_INFLIGHT_FRAMES_MAX, FRAME_BYTES_MAX, HELLO_MAX, LOGIN_MAX, PASSWORD_BYTES_MAX};
+use crate::cluster::features::NEEDS_FORMAT_4;
 use crate::net::Stream;
 use crate::net::write::write_chunks_noting;
 use crate::protocol::native::assembly::Assembly;
@@ -31,6 +32,10 @@ const HELLO_BYTES_MAX: usize = 1024 + PASSWORD_BYTES_MAX;
 const REFUSAL_LOG_EVERY: Duration = Duration::from_secs(10);
 /// Maximum frames in flight from one peer. Reading stops at this limit.
 const PEER_INFLIGHT_FRAMES_MAX: usize = 64 * 1024;
+
+/// How long and how often to check for the features of a peer that has just started.
+const FEATURES_WAIT_MAX: Duration = Duration::from_millis(500);
+const FEATURES_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The reason for closing a connection early.
 enum CloseReason {
@@ -139,6 +144,9 @@ async fn handshake(
             .await
             .map_err(|why| CloseReason::Rejected(why.into()))?
     };
+    if let Some(peer) = &hello.peer {
+        check_release(context, peer.node, peer.incarnation).await?;
+    }
     // Assign the role after authentication, so that unauthenticated connections cannot use up peer permits.
     let role = if hello.peer.is_some() { Role::Peer } else { Role::Client };
     if !entry.permit.set_role(role) {
@@ -148,6 +156,22 @@ async fn handshake(
     stream.write_all(&bytes).await?;
     entry.wait_state.set(WaitState::Processing);
     Ok(())
+}
+
+/// Rejects a peer that may misread the cluster's records.
+async fn check_release(context: &ConnectionContext, node: &str, incarnation: u64) -> Result<(), CloseReason> {
+    let is_admitted = || {
+        let view = context.handles.view.load();
+        !view.uses_format_4() || node.parse().is_ok_and(|id| view.features.reads_format_4(&id, incarnation))
+    };
+    let admitted = async {
+        while !is_admitted() {
+            tokio::time::sleep(FEATURES_POLL_INTERVAL).await;
+        }
+    };
+    let rejected =
+        |_| CloseReason::Rejected(format!("the peer has not reported its features: {NEEDS_FORMAT_4}").into());
+    tokio::time::timeout(FEATURES_WAIT_MAX, admitted).await.map_err(rejected)
 }
 
 /// Reads one handshake frame.

@@ -10,9 +10,11 @@ use crate::actors::runtime::clock::Clock;
 use crate::base::eviction::Eviction;
 use crate::base::id::NodeId;
 use crate::cluster::membership::{Held, Member, Membership};
+use crate::cluster::view::{View, ViewBuilder};
 use crate::config::{Config, SEEDS_MAX};
 use crate::disk::{ColdStore, Directory, Disk, OpenError, OsFileSystem, WriterConfig};
 use crate::protocol::journal::Change;
+use crate::protocol::native::decode_payload;
 use crate::storage::Store;
 
 /// Maximum wait for the final sync. Acknowledged writes are already as durable as `--fsync` requires.
@@ -82,6 +84,18 @@ impl Recovered {
         let id = record.id.parse().map_err(|_| wrong(format!("`{}` is not a node id", record.id)))?;
         let membership = ring::read_membership(&record.membership).map_err(wrong)?;
         Ok(Self { directory, id: Some(id), membership })
+    }
+
+    /// Builds the initial view from the stored members and their features.
+    pub(super) fn initial_view(&self, me: &Member) -> (Membership, ViewBuilder, View) {
+        let (membership, view_builder, mut view) = ring::initial_view(me, self.membership.clone());
+        if self.directory.uses_format_4 {
+            view.use_format_4();
+        }
+        // An older release stores no features.
+        let stored = decode_payload(&self.directory.node_extension).unwrap_or_default();
+        view.set_features(ring::learn_features(&view, me, &membership, &stored));
+        (membership, view_builder, view)
     }
 
     /// This node's stored member record.

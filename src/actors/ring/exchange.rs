@@ -6,7 +6,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::base::feature::Features;
+use crate::base::id::NodeId;
 use crate::base::limits::MEMBERSHIP_BYTES_MAX;
+use crate::cluster::features::{FeatureTable, NEEDS_FORMAT_4};
 use crate::cluster::membership::Membership;
 use crate::net::client::ClientError;
 use crate::protocol::native::{Answer, Ask, decode_payload, encode_payload};
@@ -66,14 +69,48 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Membership, String> {
     decode_payload(bytes).map_err(|error| error.to_string())
 }
 
-/// Sends `ours` to `to` and returns the peer's membership. The peer may have merged `ours` even on error.
-pub(super) async fn exchange(identity: &Identity, to: SocketAddr, ours: &[u8]) -> Result<Vec<u8>, ClientError> {
-    let theirs = |answer: Answer<'_>| match answer {
-        Answer::Membership(theirs) => Some(theirs.to_vec()),
-        _ => None,
-    };
+/// Decodes a membership and the feature table that follows it, unless the sender runs an older release.
+pub(super) fn decode_with_features(bytes: &[u8]) -> Result<(Membership, Option<FeatureTable>), String> {
+    let (membership, rest) = postcard::take_from_bytes(bytes).map_err(|error| error.to_string())?;
+    let features = (!rest.is_empty()).then(|| decode_payload(rest)).transpose().map_err(|error| error.to_string())?;
+    Ok((membership, features))
+}
+
+/// Sends `ours` to `to` and returns the peer's membership and feature table. The peer may have merged `ours` even on
+/// error.
+pub(super) async fn exchange(
+    identity: &Identity,
+    to: SocketAddr,
+    ours: &[u8],
+    features: &FeatureTable,
+) -> Result<(Membership, FeatureTable), ClientError> {
     let exchange = async {
-        identity.dial(to).await?.with_frame_limit(MEMBERSHIP_BYTES_MAX).ask(Ask::Membership(ours), theirs).await
+        let mut client = identity.dial(to).await?.with_frame_limit(MEMBERSHIP_BYTES_MAX);
+        let id: NodeId = client.welcomed.node.parse().map_err(|_| ClientError::Protocol("invalid node ID".into()))?;
+        let incarnation = client.welcomed.incarnation;
+        let only_peer = |features| FeatureTable::of(id.clone(), incarnation, features);
+        let read_table = |answer: Answer<'_>| match answer {
+            Answer::Admin { status: 200, body } => serde_json::from_slice(body).ok(),
+            Answer::Admin { status: 404, .. } => Some(only_peer(Features::default())),
+            _ => None,
+        };
+        let reported = match features.of_incarnation(&id, incarnation) {
+            Some(known) => only_peer(known),
+            // An older release answers an unknown page with 404, but closes the connection on an unknown message.
+            None => client.ask(Ask::Admin(b"features"), read_table).await?,
+        };
+        let mut request = ours.to_vec();
+        if reported.reads_format_4(&id, incarnation) {
+            request.extend(encode_payload(features));
+        } else if features.uses_format_4() {
+            return Err(ClientError::Refused(format!("`{id}`: {NEEDS_FORMAT_4}")));
+        }
+        let read_membership = |answer: Answer<'_>| match answer {
+            Answer::Membership(theirs) => decode_with_features(theirs).ok(),
+            _ => None,
+        };
+        let (membership, table) = client.ask(Ask::Membership(&request), read_membership).await?;
+        Ok((membership, table.unwrap_or(reported)))
     };
     tokio::time::timeout(EXCHANGE_TIMEOUT, exchange).await?
 }

@@ -1,56 +1,71 @@
-//! Feature negotiation: asks members for their feature tables.
+//! Maintains the feature table, and excludes older releases from a cluster that stores format 4.
 //!
-//! The request is an admin page, because a node without negotiation answers an unknown page with 404 but closes the
-//! connection on an unknown message. One request is in flight at a time; each reply covers all known members.
+//! Features normally arrive with the membership. Members that were learned from an older release have to be asked.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
+use actix::{AsyncContext, Context};
 
-use super::{Identity, RingActor};
+use super::RingActor;
 use crate::base::feature::Features;
-use crate::base::limits::MEMBERSHIP_BYTES_MAX;
+use crate::base::id::NodeId;
 use crate::cluster::features::FeatureTable;
-use crate::cluster::view::Liveness;
-use crate::protocol::native::{Answer, Ask};
+use crate::cluster::membership::{Member, Membership};
+use crate::cluster::view::{Liveness, LivenessReport, View};
 
 /// Pause between two checks for members with unknown features.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
-const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl RingActor {
-    /// Asks one live member whose features are unknown, then schedules the next round. Members take turns, so that an
-    /// unreachable one does not block the others.
-    pub(super) fn negotiate_features(&mut self, round: usize, ctx: &mut Context<Self>) {
-        let view = self.view.load();
-        let unknown = view.others().map(|(_, peer)| peer).filter(|peer| self.features.get(&peer.member).is_none());
-        let addresses: Vec<SocketAddr> =
-            unknown.filter(|peer| peer.liveness == Liveness::Alive).filter_map(|peer| peer.address).collect();
-        let next = move |ring: &mut Self, ctx: &mut Context<Self>| ring.negotiate_features(round.wrapping_add(1), ctx);
-        if addresses.is_empty() {
-            ctx.run_later(CHECK_EVERY, next);
-            return;
-        }
-        let request = fetch(self.config.identity.clone(), addresses[round % addresses.len()]);
-        ctx.spawn(tokio::time::timeout(FETCH_TIMEOUT, request).into_actor(self).map(move |table, ring, ctx| {
-            if let Ok(Some(table)) = table {
-                ring.features = Arc::new(ring.features.merged(&table, &ring.membership));
-                ring.publish(false);
-            }
-            ctx.run_later(CHECK_EVERY, next);
-        }));
+/// Returns the view's table with the entries of `learned` and this node's own.
+pub(crate) fn learn_features(
+    view: &View,
+    me: &Member,
+    membership: &Membership,
+    learned: &FeatureTable,
+) -> Arc<FeatureTable> {
+    if learned.uses_format_4() {
+        view.use_format_4();
     }
+    let format = if view.uses_format_4() { Features::FORMAT_4_IN_USE } else { Features::default() };
+    let own = FeatureTable::of(me.id.clone(), me.incarnation, Features::supported().union(format));
+    Arc::new(view.features.merged(learned, membership).merged(&own, membership))
 }
 
-async fn fetch(identity: Identity, address: SocketAddr) -> Option<FeatureTable> {
-    let mut client = identity.dial(address).await.ok()?.with_frame_limit(MEMBERSHIP_BYTES_MAX);
-    let (id, incarnation) = (client.welcomed.node.parse().ok()?, client.welcomed.incarnation);
-    let table = |answer: Answer<'_>| match answer {
-        Answer::Admin { status: 200, body } => serde_json::from_slice(body).ok(),
-        Answer::Admin { status: 404, .. } => Some(FeatureTable::of(id, incarnation, Features::default())),
-        _ => None,
-    };
-    client.ask(Ask::Admin(b"features"), table).await.ok()
+impl RingActor {
+    /// Updates the feature table. Returns true if it changed, in which case the caller must publish a view.
+    pub(super) fn merge_features(&mut self, learned: &FeatureTable) -> bool {
+        let merged = learn_features(&self.view.load(), &self.config.me, &self.membership, learned);
+        std::mem::replace(&mut self.features, merged) != self.features
+    }
+
+    /// Starts an exchange with one live member whose features are unknown, or that is unaware of format 4 records.
+    /// Members take turns, so that an unreachable one does not block the others.
+    pub(super) fn negotiate_features(&mut self, round: usize, ctx: &mut Context<Self>) {
+        let view = self.view.load_full();
+        let is_outdated =
+            |known: Option<Features>| known.is_none_or(|known| view.uses_format_4() && !known.uses_format_4());
+        if is_outdated(self.features.get(&self.config.me)) && self.merge_features(&FeatureTable::default()) {
+            self.publish(false);
+        }
+        let outdated = view.others().map(|(_, peer)| peer).filter(|peer| is_outdated(self.features.get(&peer.member)));
+        let addresses: Vec<SocketAddr> =
+            outdated.filter(|peer| peer.liveness == Liveness::Alive).filter_map(|peer| peer.address).collect();
+        if !addresses.is_empty() {
+            self.pull(addresses[round % addresses.len()], ctx);
+        }
+        ctx.run_later(CHECK_EVERY, move |ring, ctx| ring.negotiate_features(round.wrapping_add(1), ctx));
+    }
+
+    /// The liveness reports of members that may receive data. An older release that joined just as the first format 4
+    /// record was stored has none, so it counts as down.
+    pub(super) fn admitted_reports(&self) -> BTreeMap<NodeId, LivenessReport> {
+        let mut reports = self.liveness_reports.clone();
+        if self.view.load().uses_format_4() {
+            reports.retain(|id, report| self.features.reads_format_4(id, report.incarnation));
+        }
+        reports
+    }
 }

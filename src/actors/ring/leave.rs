@@ -90,11 +90,11 @@ impl RingActor {
     fn announce_departure(&mut self, ctx: &mut Context<Self>) {
         let others: Vec<_> = self.view.load().others().filter_map(|(_, peer)| peer.address).collect();
         let (identity, ours) = (self.config.identity.clone(), exchange::encode(&self.membership));
-        let me = ctx.address();
+        let (me, features) = (ctx.address(), self.features.clone());
         actix::spawn(async move {
-            let (identity, ours, notified) = (&identity, &ours, &Cell::new(0));
+            let (identity, ours, features, notified) = (&identity, &ours, &features, &Cell::new(0));
             let announcements = others.into_iter().map(async |to| {
-                if exchange::exchange(identity, to, ours).await.is_ok() {
+                if exchange::exchange(identity, to, ours, features).await.is_ok() {
                     notified.update(|notified| notified + 1);
                 }
             });

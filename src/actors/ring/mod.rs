@@ -33,10 +33,13 @@ use crate::cluster::view::{Liveness, LivenessReport, PeerIx, View, ViewBuilder};
 use crate::disk::Disk;
 use crate::net::Net;
 use crate::net::client::ClientError;
+use crate::protocol::native::encode_payload;
 
 use self::exchange::Refusals;
+pub(crate) use self::features::learn_features;
 use self::leave::LeaveState;
 pub use self::leave::{Depart, Leave, Reshare, Stay};
+pub(crate) use self::persist::record_with_features;
 pub use self::persist::{PersistTo, read_membership, record};
 
 /// Maximum concurrent exchanges. A skipped one is triggered again by the next datagram with a different digest.
@@ -56,7 +59,7 @@ pub enum PullFrom {
     Address(SocketAddr),
 }
 
-/// A membership from another node; answered with the merged one.
+/// A membership from another node; answered with the merged one, or with nothing if the node's release is too old.
 #[derive(Message, Debug)]
 #[rtype(result = "Vec<u8>")]
 pub struct Exchange(pub Vec<u8>);
@@ -116,7 +119,7 @@ pub struct RingStats {
 #[rtype(result = "()")]
 struct Pulled {
     from: SocketAddr,
-    membership: Result<Vec<u8>, ClientError>,
+    membership: Result<(Membership, FeatureTable), ClientError>,
 }
 
 /// The ring actor's configuration.
@@ -193,7 +196,7 @@ pub fn initial_view(me: &Member, mut membership: Membership) -> (Membership, Vie
     membership.join(me.clone()).expect("a checked configuration makes a valid member");
     let mut view_builder = ViewBuilder::new(me.id.clone());
     let mut view = view_builder.build(&membership, Arc::new(Ring::build(&membership)), &BTreeMap::new());
-    view.features = Arc::new(FeatureTable::of(me.id.clone(), me.incarnation, Features::supported()));
+    view.set_features(Arc::new(FeatureTable::of(me.id.clone(), me.incarnation, Features::supported())));
     (membership, view_builder, view)
 }
 
@@ -225,27 +228,27 @@ impl RingActor {
         }
     }
 
-    /// Merges a membership. False if it was refused.
-    fn merge(&mut self, bytes: &[u8], from: Option<SocketAddr>) -> bool {
-        let merged = exchange::decode(bytes)
-            .and_then(|theirs| self.membership.merge(&theirs).map_err(|refused| refused.to_string()));
-        match merged {
+    /// Merges a membership and the features of its members.
+    fn merge(&mut self, theirs: &Membership, features: &FeatureTable, from: Option<SocketAddr>) {
+        match self.membership.merge(theirs) {
             Ok(changes) => {
                 self.counters.inc(Counter::MembershipPulls);
                 if !changes.is_empty() {
                     self.restore_own_record();
+                }
+                if self.merge_features(features) || !changes.is_empty() {
                     // The epoch may be unchanged: an incarnation that is unaware of its predecessor starts at the same
                     // revision.
                     self.publish(!changes.records.is_empty() || changes.floor);
                 }
-                true
             }
-            Err(reason) => {
-                self.counters.inc(Counter::NativeErrors);
-                tracing::warn!(from = from.map(tracing::field::display), reason, "membership refused");
-                false
-            }
+            Err(refused) => self.log_refused(&refused.to_string(), from),
         }
+    }
+
+    fn log_refused(&mut self, reason: &str, from: Option<SocketAddr>) {
+        self.counters.inc(Counter::NativeErrors);
+        tracing::warn!(from = from.map(tracing::field::display), reason, "membership refused");
     }
 
     fn publish(&mut self, ring_changed: bool) {
@@ -253,10 +256,11 @@ impl RingActor {
         if ring_changed {
             self.ring = Arc::new(Ring::build(&self.membership));
         }
-        let mut view = self.view_builder.build(&self.membership, self.ring.clone(), &self.liveness_reports);
+        let reports = self.admitted_reports();
+        let mut view = self.view_builder.build(&self.membership, self.ring.clone(), &reports);
         view.seeds_met = self.seeds_met;
         view.lapses = self.lapses;
-        view.features = self.features.clone();
+        view.set_features(self.features.clone());
         self.returned.iter().for_each(|id| view.ask_last(id));
         let view = Arc::new(view);
         self.view.store(view.clone());
@@ -290,9 +294,9 @@ impl RingActor {
         self.pulling.insert(from);
         let identity = self.config.identity.clone();
         let ours = exchange::encode(&self.membership);
-        let me = ctx.address();
+        let (me, features) = (ctx.address(), self.features.clone());
         actix::spawn(async move {
-            me.do_send(Pulled { from, membership: exchange::exchange(&identity, from, &ours).await });
+            me.do_send(Pulled { from, membership: exchange::exchange(&identity, from, &ours, &features).await });
         });
     }
 
@@ -417,8 +421,8 @@ impl Handler<Pulled> for RingActor {
     fn handle(&mut self, pulled: Pulled, _: &mut Self::Context) {
         self.pulling.remove(&pulled.from);
         self.refusals.note(pulled.from, pulled.membership.as_ref().err(), self.config.clock.monotonic());
-        if let Ok(bytes) = pulled.membership {
-            self.merge(&bytes, Some(pulled.from));
+        if let Ok((theirs, features)) = pulled.membership {
+            self.merge(&theirs, &features, Some(pulled.from));
         }
     }
 }
@@ -427,7 +431,15 @@ impl Handler<Exchange> for RingActor {
     type Result = MessageResult<Exchange>;
 
     fn handle(&mut self, Exchange(bytes): Exchange, _: &mut Self::Context) -> Self::Result {
-        self.merge(&bytes, None);
+        match exchange::decode_with_features(&bytes) {
+            Ok((theirs, Some(features))) => {
+                self.merge(&theirs, &features, None);
+                return MessageResult(encode_payload(&(&self.membership, &*self.features)));
+            }
+            Ok((_, None)) if self.view.load().uses_format_4() => return MessageResult(Vec::new()),
+            Ok((theirs, None)) => self.merge(&theirs, &FeatureTable::default(), None),
+            Err(reason) => self.log_refused(&reason, None),
+        }
         MessageResult(exchange::encode(&self.membership))
     }
 }

@@ -4,6 +4,7 @@ use actix::prelude::*;
 
 use super::{RingActor, exchange};
 use crate::actors::runtime::identity::Identity;
+use crate::cluster::features::FeatureTable;
 use crate::cluster::membership::Membership;
 use crate::disk::Disk;
 use crate::protocol::journal::NodeRecord;
@@ -23,6 +24,11 @@ pub fn record(identity: &Identity, membership: &Membership) -> Vec<u8> {
     })
 }
 
+/// A [`record`] with the feature table as its extension.
+pub(crate) fn record_with_features(identity: &Identity, membership: &Membership, features: &FeatureTable) -> Vec<u8> {
+    [record(identity, membership), encode_payload(features)].concat()
+}
+
 /// Decodes and validates the membership of a [`record`].
 ///
 /// # Errors
@@ -35,7 +41,7 @@ pub fn read_membership(bytes: &[u8]) -> Result<Membership, String> {
 impl RingActor {
     pub(super) fn persist(&self) {
         if let Some(disk) = &self.disk {
-            disk.save_node_record(record(&self.config.identity, &self.membership));
+            disk.save_node_record(record_with_features(&self.config.identity, &self.membership, &self.features));
         }
     }
 }

@@ -4,6 +4,7 @@
 //! and `slots`.
 
 mod attempt;
+mod backup;
 pub(crate) mod delivery;
 pub(crate) mod records;
 mod slots;

@@ -144,7 +144,7 @@ impl Records<'_> {
     }
 
     /// Finds candidates in the replicas' indexes, then reads their current records.
-    async fn list<T: DeserializeOwned>(
+    pub(super) async fn list<T: DeserializeOwned>(
         self,
         mut query: Query,
         key: impl Fn(&Position) -> Bytes,

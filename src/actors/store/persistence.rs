@@ -91,6 +91,9 @@ impl Persistence {
 
     fn gather(&mut self, core: &mut Store) {
         let bytes = core.take_journal();
+        if core.uses_format_4() {
+            self.disk.use_format_4();
+        }
         if self.pending_changes.is_empty() {
             self.pending_changes = bytes;
         } else {
@@ -294,6 +297,9 @@ impl StoreActor {
 
     /// Defers `answer` until all changes so far are persisted.
     pub(super) fn after_persist<M: NeedsValues>(&mut self, answer: M::Result) -> DeferredReply<M> {
+        if self.core.uses_format_4() {
+            self.view.load().use_format_4();
+        }
         let gate = self.persistence.as_mut().and_then(|persistence| persistence.gate(&mut self.core));
         self.offload();
         DeferredReply(ReplyState::Answer(answer, gate))

@@ -1,23 +1,24 @@
 //! Reads and writes the files of a backup.
 //!
 //! ```text
-//! entries   all keys and values, in checksummed blocks
+//! entries   all keys and values, then jobs, hooks and routes, in checksummed blocks of one kind each
 //! manifest  written last: the size and entry count of `entries`
 //! ```
 //!
 //! Both use the data directory's format, `protocol::journal`. Keys are never used as file names.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
-use std::io::{self, Read, Write};
+use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
 use trellis::base::entry::{BodyRef, EntryRef};
-use trellis::base::hlc::UnixMs;
+use trellis::base::hlc::{UnixMs, Version};
 use trellis::base::metadata::ItemMetadata;
 use trellis::client::Item;
+use trellis::protocol::backup::{Record, Section};
 use trellis::protocol::journal::{
     BLOCK_HEAD_BYTES, BlockHead, Change, FILE_HEAD_BYTES, FileHead, Kind, close_block, open_block,
 };
@@ -45,6 +46,8 @@ pub(crate) struct Writer {
     entries: File,
     /// The manifest so far: `before` counts bytes and `follows` counts entries.
     summary: FileHead,
+    /// Older releases would misread an entry.
+    uses_format_4: bool,
 }
 
 impl Writer {
@@ -65,6 +68,7 @@ impl Writer {
             entries: create(&dir.join(ENTRIES))?,
             dir: dir.to_owned(),
             summary: FileHead::of(Kind::Finished, nonce),
+            uses_format_4: false,
         };
         writer.append(&FileHead::of(Kind::Backup, nonce).encode())?;
         Ok(writer)
@@ -77,7 +81,7 @@ impl Writer {
     }
 
     /// Appends a block of items that were read at time `at`. An error discards the backup.
-    pub(crate) fn add(mut self, items: &[(Bytes, Item)], at: UnixMs) -> io::Result<Self> {
+    pub(crate) fn add(self, items: &[(Bytes, Item)], at: UnixMs) -> io::Result<Self> {
         let bytes = items.iter().map(|(key, item)| key.len() + item.value.len() + ENTRY_OVERHEAD_BYTES).sum::<usize>();
         let mut block = Vec::with_capacity(BLOCK_HEAD_BYTES + bytes);
         open_block(&mut block);
@@ -89,9 +93,28 @@ impl Writer {
             let body = BodyRef::Live { value: &item.value, deadline, marks };
             Change::Entry { key, entry: EntryRef { version: item.version, body } }.encode(&mut block);
         }
+        self.append_block(block, items.len(), at)
+    }
+
+    /// Appends a block of records from one section. An error discards the backup.
+    pub(crate) fn add_records(mut self, records: &[Record]) -> io::Result<Self> {
+        if records.is_empty() {
+            return Ok(self);
+        }
+        self.uses_format_4 = true;
+        let mut block = Vec::new();
+        open_block(&mut block);
+        for (key, value) in records {
+            let body = BodyRef::Live { value, deadline: None, marks: ItemMetadata::default() };
+            Change::Entry { key, entry: EntryRef { version: Version::ZERO, body } }.encode(&mut block);
+        }
+        self.append_block(block, records.len(), 0)
+    }
+
+    fn append_block(mut self, mut block: Vec<u8>, entries: usize, at: UnixMs) -> io::Result<Self> {
         close_block(&mut block, self.summary.nonce, at, 0);
         self.append(&block)?;
-        self.summary.follows += items.len() as u64;
+        self.summary.follows += entries as u64;
         Ok(self)
     }
 
@@ -100,7 +123,7 @@ impl Writer {
         let (unfinished, manifest) = (self.dir.join(UNFINISHED), self.dir.join(MANIFEST));
         self.entries.sync_all().map_err(|error| path_error(&self.dir.join(ENTRIES), error))?;
         let mut file = create(&unfinished)?;
-        let written = file.write_all(&self.summary.encode()).and_then(|()| file.sync_all());
+        let written = file.write_all(&self.summary.encode_with(self.uses_format_4)).and_then(|()| file.sync_all());
         written.and_then(|()| fs::rename(&unfinished, &manifest)).map_err(|error| path_error(&manifest, error))?;
         File::open(&self.dir).and_then(|dir| dir.sync_all()).map_err(|error| path_error(&self.dir, error))
     }
@@ -131,6 +154,9 @@ pub(crate) struct Reader {
     entries: File,
     summary: FileHead,
     at: u64,
+    keys: u64,
+    /// The offsets of the blocks that hold records.
+    record_blocks: Vec<(Section, u64)>,
 }
 
 impl Reader {
@@ -147,9 +173,39 @@ impl Reader {
         let mut reader = Self::open_entries(dir, summary)?;
         let mut found = 0;
         while let Some(block) = reader.next_block()? {
-            found += reader.read(&block)?.len() as u64;
+            let (at, entries) = (reader.at, reader.read(&block)?);
+            found += entries.len() as u64;
+            match entries.first().and_then(|entry| Section::of(&entry.key)) {
+                Some(section) => reader.record_blocks.push((section, at)),
+                None => reader.keys += entries.len() as u64,
+            }
         }
-        if found == summary.follows { Self::open_entries(dir, summary) } else { Err(reader.damaged()) }
+        if found == summary.follows {
+            reader.seek(FILE_HEAD_BYTES as u64).map(|()| reader)
+        } else {
+            Err(reader.damaged())
+        }
+    }
+
+    fn seek(&mut self, offset: u64) -> io::Result<()> {
+        self.at = self.entries.seek(SeekFrom::Start(offset)).map_err(|error| path_error(&self.path, error))?;
+        Ok(())
+    }
+
+    /// Opens a second reader, without verifying the backup again.
+    pub(crate) fn reopen(&self, dir: &Path) -> io::Result<Self> {
+        Self::open_entries(dir, self.summary)
+    }
+
+    /// The offsets of a section's blocks, for [`Self::read_records`].
+    pub(crate) fn blocks_of(&self, section: Section) -> Vec<u64> {
+        self.record_blocks.iter().filter(|(of, _)| *of == section).map(|(_, offset)| *offset).collect()
+    }
+
+    pub(crate) fn read_records(&mut self, offset: u64) -> io::Result<Vec<Record>> {
+        self.seek(offset)?;
+        let block = self.next_block()?.ok_or_else(|| self.damaged())?;
+        Ok(self.read(&block)?.into_iter().map(|entry| (entry.key, entry.value)).collect())
     }
 
     fn open_entries(dir: &Path, summary: FileHead) -> io::Result<Self> {
@@ -160,12 +216,12 @@ impl Reader {
                 format!("is damaged: it is not the file of {} bytes that the manifest describes", summary.before);
             return Err(path_error(&path, reason));
         }
-        Ok(Self { path, entries, summary, at: FILE_HEAD_BYTES as u64 })
+        Ok(Self { path, entries, summary, at: FILE_HEAD_BYTES as u64, keys: 0, record_blocks: Vec::new() })
     }
 
-    /// Returns the number of entries.
+    /// Returns the number of users' keys.
     pub(crate) fn count(&self) -> u64 {
-        self.summary.follows
+        self.keys
     }
 
     fn damaged(&self) -> io::Error {

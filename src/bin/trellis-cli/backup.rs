@@ -1,5 +1,7 @@
 //! Online backup and restore through ordinary reads and writes, at quorum by default. `archive` has the file format.
 
+mod records;
+
 use std::io::{self, Write};
 use std::path::Path;
 
@@ -9,6 +11,7 @@ use serde_json::Value as Json;
 
 use trellis::base::hlc::UnixMs;
 use trellis::client::{Applied, Error, Level};
+use trellis::protocol::backup::Section;
 use trellis::protocol::dump;
 
 use super::Failure;
@@ -46,14 +49,16 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
-/// Copies all keys into a new directory.
+/// Copies all keys, jobs, routes and hooks into a new directory.
 pub(crate) async fn save(cluster: &Cluster, dir: &Path) -> Result<(), Failure> {
     let (cluster, level) = at_quorum(cluster);
     let writer = Writer::create(dir).map_err(usage_error)?;
     let mut progress = Progress::of("saved", items::count(&cluster).await, false);
     let copied = copy(&cluster, level, writer, &mut progress).await;
-    let (summary, json) = progress.finish();
-    copied?.finish()?;
+    let (mut summary, mut json) = progress.finish();
+    let mut counts = records::Counts::default();
+    records::save(&cluster, copied?, &mut counts).await?.finish()?;
+    counts.describe(&mut summary, &mut json);
     print_summary(&cluster, &summary, &json)
 }
 
@@ -79,15 +84,18 @@ struct BlockResult {
     failed: Vec<(Bytes, Error)>,
 }
 
-/// Restores all unexpired keys. Overwrites existing keys only if `replaces` is set.
+/// Restores routes, unexpired keys, jobs and hooks. Overwrites existing ones only if `replaces` is set. In this order,
+/// jobs find their routes and keys, and the keys trigger no restored hook.
 pub(crate) async fn restore(cluster: &Cluster, dir: &Path, replaces: bool) -> Result<(), Failure> {
     let (cluster, _) = at_quorum(cluster);
     let from = dir.to_owned();
     // Verify the whole backup before writing any key.
-    let reader = blocking(move || Reader::open(&from)).await.map_err(usage_error)?;
+    let mut reader = blocking(move || Reader::open(&from)).await.map_err(usage_error)?;
+    let mut counts = records::Counts::default();
+    records::restore(&cluster, &mut reader, Section::Routes, replaces, &mut counts).await?;
     let now = cluster.client.time().await.map_err(|error| cluster.failure(&error))?;
     let mut progress = Progress::of("restored", Some(reader.count()), false);
-    let blocks = stream::try_unfold((reader, Budget::new()), async |(mut reader, room)| {
+    let blocks = stream::try_unfold((reader.reopen(dir)?, Budget::new()), async |(mut reader, room)| {
         let Some(block) = reader.next_block()? else { return Ok(None) };
         let taken = room.take(usize::try_from(block.length).unwrap_or(usize::MAX)).await;
         let (entries, reader) = blocking(move || Ok((reader.read(&block)?, reader))).await?;
@@ -115,14 +123,26 @@ pub(crate) async fn restore(cluster: &Cluster, dir: &Path, replaces: bool) -> Re
             Err(error) => ended = Err(error.into()),
         }
     }
+    if ended.is_ok() {
+        ended = records::restore(&cluster, &mut reader, Section::Jobs, replaces, &mut counts).await;
+    }
     let has_failed = progress.failed > 0;
+    // Restoring the failed keys later must not trigger hooks.
+    if ended.is_ok() && !has_failed {
+        ended = records::restore(&cluster, &mut reader, Section::Hooks, replaces, &mut counts).await;
+    } else if !reader.blocks_of(Section::Hooks).is_empty() {
+        progress.print("hooks are not restored until everything else is; run the restore again");
+    }
     let (summary, mut json) = progress.finish();
     (json["kept"], json["expired"]) = (existing.into(), expired.into());
-    print_summary(&cluster, &format!("{summary}, {existing} already existed, {expired} had expired"), &json)?;
+    let mut summary = format!("{summary}, {existing} already existed, {expired} had expired");
+    counts.describe(&mut summary, &mut json);
+    print_summary(&cluster, &summary, &json)?;
     ended.and(if has_failed { Err(Failure::Reported) } else { Ok(()) })
 }
 
-async fn store(cluster: &Cluster, entries: Vec<Entry>, now: UnixMs, replaces: bool) -> BlockResult {
+async fn store(cluster: &Cluster, mut entries: Vec<Entry>, now: UnixMs, replaces: bool) -> BlockResult {
+    entries.retain(|entry| Section::of(&entry.key).is_none());
     let all = entries.len();
     let is_live = |entry: &Entry| entry.deadline.is_none_or(|deadline| deadline > now);
     // The flag records whether an earlier attempt may have stored the entry.

@@ -102,6 +102,15 @@ impl HookTable {
     }
 }
 
+/// The value in the payload of a `set` event.
+pub(crate) fn event_value(payload: &[u8]) -> Option<Bytes> {
+    let body: Value = serde_json::from_slice(payload).ok()?;
+    match body["value"].as_str() {
+        Some(text) => Some(text.to_owned().into()),
+        None => base64::decode(body["value_base64"].as_str()?.as_bytes()).map(Bytes::from),
+    }
+}
+
 /// A change of a user's key.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct KeyEvent<'a> {

@@ -38,6 +38,8 @@ impl Filter {
 pub(crate) enum Subject {
     Jobs(Filter),
     Routes,
+    /// Positions have the partition in place of the time, so that a listing finds a job that is rescheduled meanwhile.
+    AllJobs,
 }
 
 /// Requests the first `limit` positions that follow `after`.

@@ -80,6 +80,7 @@ pub(super) fn acts() -> Vec<Pin> {
         part("Act::Item", OpKind::Item(ItemOpKind::Fetch), act_number, "22 02"),
         part("Act::Renaming", OpKind::Renaming(RenameStep::Unload { skip: 1 }), act_number, "23 01 01"),
         part("Act::Command", OpKind::Command { writes: true }, act_number, "24 01"),
+        part("Act::System", OpKind::System { writes: true }, act_number, "25 01"),
     ]
 }
 

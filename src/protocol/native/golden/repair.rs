@@ -62,6 +62,8 @@ pub(super) fn asks_of_repair() -> Vec<Pin> {
         ask("Ask::CheckClock", Ask::CheckClock(300), "05 00 00 00 07 01 19 ac 02"),
         ask("Ask::Reads", Ask::Reads(vec![Key(b"k")]), "06 00 00 00 07 01 1a 01 01 6b"),
         ask("Ask::Ages", Ask::Ages { partition: 3, page: 1 }, "05 00 00 00 07 01 1b 03 01"),
+        ask("Ask::Jobs", Ask::Jobs(b"q"), "05 00 00 00 07 01 1c 01 71"),
+        ask("Ask::Watch", Ask::Watch(b"q"), "05 00 00 00 07 01 1d 01 71"),
     ]
 }
 
