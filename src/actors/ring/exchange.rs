@@ -12,7 +12,7 @@ use crate::base::limits::MEMBERSHIP_BYTES_MAX;
 use crate::cluster::features::{FeatureTable, NEEDS_FORMAT_4};
 use crate::cluster::membership::Membership;
 use crate::net::client::ClientError;
-use crate::protocol::native::{Answer, Ask, decode_payload, encode_payload};
+use crate::protocol::native::{Answer, Ask, decode_extended, decode_payload, encode_payload};
 
 use super::Identity;
 
@@ -71,9 +71,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Membership, String> {
 
 /// Decodes a membership and the feature table that follows it, unless the sender runs an older release.
 pub(super) fn decode_with_features(bytes: &[u8]) -> Result<(Membership, Option<FeatureTable>), String> {
-    let (membership, rest) = postcard::take_from_bytes(bytes).map_err(|error| error.to_string())?;
-    let features = (!rest.is_empty()).then(|| decode_payload(rest)).transpose().map_err(|error| error.to_string())?;
-    Ok((membership, features))
+    decode_extended(bytes).map_err(|error| error.to_string())
 }
 
 /// Sends `ours` to `to` and returns the peer's membership and feature table. The peer may have merged `ours` even on

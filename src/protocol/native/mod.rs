@@ -525,6 +525,15 @@ pub fn encode_payload(payload: &impl Serialize) -> Vec<u8> {
     postcard::to_allocvec(payload).expect("writing to a Vec cannot fail")
 }
 
+/// Decodes a nested payload and the extension that may follow it.
+pub(crate) fn decode_extended<'a, T: Deserialize<'a>, E: Deserialize<'a>>(
+    bytes: &'a [u8],
+) -> Result<(T, Option<E>), frame::FrameError> {
+    let (payload, rest) =
+        postcard::take_from_bytes(bytes).map_err(|error| frame::FrameError::Malformed(error.to_string()))?;
+    Ok((payload, (!rest.is_empty()).then(|| decode_payload(rest)).transpose()?))
+}
+
 /// Decodes a nested payload, rejecting trailing bytes.
 ///
 /// # Errors

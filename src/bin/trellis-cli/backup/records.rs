@@ -5,11 +5,11 @@ use serde_json::Value as Json;
 use trellis::client::Level;
 use trellis::protocol::backup::{Page, Request, Section};
 
+use super::super::archive::{Reader, Writer};
+use super::super::cluster::Cluster;
+use super::super::items::{ATTEMPTS_MAX, RETRY_DELAY, is_transient};
+use super::super::{Failure, terminal};
 use super::blocking;
-use crate::archive::{Reader, Writer};
-use crate::cluster::Cluster;
-use crate::items::{ATTEMPTS_MAX, RETRY_DELAY, is_transient};
-use crate::{Failure, terminal};
 
 /// The numbers of records that were saved or restored.
 #[derive(Default)]
