@@ -225,6 +225,8 @@ fn http_requires_authentication_except_health_and_openapi() {
     for (path, methods) in description["paths"].as_object().expect("paths") {
         for method in methods.as_object().expect("methods").keys().filter(|method| *method != "parameters") {
             let path = path.replace("{id}", "x").replace("{key}", "shop%3A1");
+            // A valid watch would never end.
+            let path = path.replace("/watch", "/watch?cursor=invalid");
             let request = format!("{} {path}", method.to_uppercase());
             match http(&node, "", &request) {
                 (401, answer) => assert!(answer.to_lowercase().contains("www-authenticate: basic"), "{answer}"),

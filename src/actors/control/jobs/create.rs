@@ -1,6 +1,7 @@
 //! Validates and stores new jobs, singly and in bulk.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -29,7 +30,12 @@ const TRIGGER_MS_MAX: UnixMs = 253_402_300_799_999;
 const DELAY_MS_MAX: u64 = 36_500 * DAY_MS;
 /// Jobs that are parsed without yielding, and stored in one batch.
 const BATCH_JOBS: usize = 256;
-const BATCHES_IN_FLIGHT: usize = 4;
+/// Bounds of the number of jobs that a request has in flight.
+const WINDOW_MIN: usize = 32;
+const WINDOW_MAX: usize = 4 * BATCH_JOBS;
+/// The window shrinks when a group of jobs takes this much longer than the fastest one. On a slow node, the quorum
+/// reads of a large group would expire before its writes run.
+const QUEUE_DELAY_MAX: Duration = Duration::from_millis(40);
 /// Fields that are ignored when a response is sent back as a request.
 const OUTPUT_FIELDS: [&str; 6] = ["collection", "state", "next_attempt_ms", "attempts", "replaced", "running"];
 
@@ -118,7 +124,9 @@ async fn create_all(records: Records<'_>, collection: &str, array: &RawValue) ->
 /// Returns a result for each operation. After a failure it starts no more batches, since each could time out.
 async fn store(records: Records<'_>, ops: &[Op]) -> Vec<Result<SystemReply>> {
     let mut results = Vec::with_capacity(ops.len());
-    for group in ops.chunks(BATCHES_IN_FLIGHT * BATCH_JOBS) {
+    let (mut window, mut fastest) = (WINDOW_MIN, Duration::MAX);
+    while let Some(group) = ops[results.len()..].chunks(window).next() {
+        let started = records.0.clock.monotonic();
         // Jobs with the same ID must be stored in order.
         let are_distinct = group.iter().map(|op| &op.key).collect::<BTreeSet<_>>().len() == group.len();
         let batches = group.chunks(if are_distinct { BATCH_JOBS } else { group.len() });
@@ -126,8 +134,11 @@ async fn store(records: Records<'_>, ops: &[Op]) -> Vec<Result<SystemReply>> {
         results.extend(replies.into_iter().flatten().map(|reply| reply.map_err(Error::from)));
         if let Some(error) = first_error(&results) {
             results.resize(ops.len(), Err(error.with_applied(Applied::No)));
-            break;
         }
+        let elapsed = records.0.clock.monotonic() - started;
+        fastest = fastest.min(elapsed);
+        window =
+            if elapsed - fastest < QUEUE_DELAY_MAX { window * 2 } else { window / 2 }.clamp(WINDOW_MIN, WINDOW_MAX);
     }
     results
 }
