@@ -68,6 +68,10 @@ impl Plan {
                 self.faults.extend(recovery.map(|recovery| (end, recovery)));
             }
         }
+        // A leave is refused while a member is down, so some start before the other faults.
+        if rng.chance(40) {
+            self.faults.push((rng.range(500..1_500), Fault::Leave(leaving)));
+        }
         self.faults.push((self.load_ms, Fault::Recover));
     }
 }
