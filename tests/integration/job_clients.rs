@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
 use std::process::{Command, Output, Stdio};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use serde_json::Value as Json;
 use trellis::client::scheduler::{HookEvent, JobFilter, JobState, Missed, NewHook, NewJob, NewRoute, RouteTarget};
@@ -50,11 +50,11 @@ async fn client_manages_jobs() {
     let error = client.put_job("c", &NewJob::cron("r", "@daily", "Mars")).await.unwrap_err();
     assert!(error.applied() == Applied::No && error.to_string().contains("timezone"), "{error}");
 
-    let now = SystemTime::now();
-    let jobs = [3, 4, 5, 7].map(|hours| NewJob::at("r", now + hours * HOUR).id(&hours.to_string()));
+    let future_ms = 4_000_000_000_000;
+    let jobs = [3, 4, 5, 7].map(|ms: u64| NewJob::at("r", future_ms + ms).id(&ms.to_string()));
     assert_eq!(client.put_jobs("c", &jobs).await.unwrap().len(), 4);
     assert_eq!(client.put_jobs("c", &[]).await, Ok(Vec::new()));
-    let filter = JobFilter::default().state(JobState::Scheduled).since(now + 2 * HOUR).until(now + 6 * HOUR).limit(2);
+    let filter = JobFilter::default().state(JobState::Scheduled).since(future_ms + 3).until(future_ms + 5).limit(2);
     let page = client.list_jobs("c", &filter, None).await.unwrap();
     let rest = client.list_jobs("c", &filter, page.cursor.as_deref()).await.unwrap();
     assert_eq!(page.items.iter().chain(&rest.items).map(|job| job.id.as_str()).collect::<String>(), "345");

@@ -1,12 +1,12 @@
 //! Creates, reads, lists and cancels jobs.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Value as Json, json};
 
-use super::{Page, duration_json, invalid, millis};
+use super::{Page, duration_json, invalid};
 use crate::client::{Client, Result};
 
 /// A job to store. It gets a random ID when it is built, so storing it twice leaves one job.
@@ -20,9 +20,9 @@ pub struct NewJob {
 }
 
 impl NewJob {
-    /// A job that is delivered to `route` at `time`, or at once if that is in the past.
-    pub fn at(route: &str, time: SystemTime) -> Self {
-        Self::new(json!({ "route": route, "trigger_ms": unix_ms(time) }))
+    /// A job that is delivered to `route` at a time in Unix milliseconds, or at once if that is in the past.
+    pub fn at(route: &str, unix_ms: u64) -> Self {
+        Self::new(json!({ "route": route, "trigger_ms": unix_ms }))
     }
 
     /// A job that is delivered to `route` this long after a node receives it.
@@ -169,14 +169,14 @@ impl JobFilter {
     }
 
     /// Selects jobs scheduled at or after this time.
-    pub fn since(mut self, time: SystemTime) -> Self {
-        self.0["from"] = unix_ms(time).into();
+    pub fn since(mut self, unix_ms: u64) -> Self {
+        self.0["from"] = unix_ms.into();
         self
     }
 
-    /// Selects jobs scheduled up to this time.
-    pub fn until(mut self, time: SystemTime) -> Self {
-        self.0["to"] = unix_ms(time).into();
+    /// Selects jobs scheduled at or before this time.
+    pub fn until(mut self, unix_ms: u64) -> Self {
+        self.0["to"] = unix_ms.into();
         self
     }
 
@@ -185,10 +185,6 @@ impl JobFilter {
         self.0["limit"] = limit.into();
         self
     }
-}
-
-fn unix_ms(time: SystemTime) -> u64 {
-    time.duration_since(UNIX_EPOCH).map_or(0, millis)
 }
 
 impl Client {

@@ -165,10 +165,6 @@ fn invalid(reason: impl std::fmt::Display) -> Error {
 }
 
 /// Rounds up, so that a job is never early.
-fn millis(duration: Duration) -> u64 {
-    duration.as_nanos().div_ceil(1_000_000).try_into().unwrap_or(u64::MAX)
-}
-
 fn duration_json(duration: Duration) -> Json {
-    format!("{}ms", millis(duration)).into()
+    format!("{}ms", duration.as_nanos().div_ceil(1_000_000)).into()
 }

@@ -3,9 +3,9 @@
 use serde_json::Value as Json;
 use serde_json::value::RawValue;
 
+use super::super::show;
+use super::super::terminal::escape;
 use super::input::Fields;
-use crate::show;
-use crate::terminal::escape;
 
 /// Formats a list of `jobs`, `routes`, `hooks` or `attempts`.
 pub(super) fn table(kind: &str, rows: &[Box<RawValue>]) -> String {

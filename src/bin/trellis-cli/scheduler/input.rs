@@ -10,8 +10,8 @@ use serde_json::{Deserializer, Value as Json, json};
 
 use trellis::options::text::{self, BINARY, BOM, Text};
 
+use super::super::Failure;
 use super::arguments::{HookFields, PutJob, RouteFields};
-use crate::Failure;
 
 /// Largest file of jobs. The whole file is parsed before any job is sent.
 const FILE_BYTES_MAX: u64 = 256 << 20;

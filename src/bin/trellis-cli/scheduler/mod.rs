@@ -10,9 +10,9 @@ use serde_json::{Value as Json, json};
 
 use trellis::client::scheduler::{Cancelled, Page, Response, StoredJob, target};
 
-use crate::cluster::Cluster;
-use crate::terminal::{escape, line, report};
-use crate::{Failure, show};
+use super::cluster::Cluster;
+use super::terminal::{escape, line, report};
+use super::{Failure, show};
 use arguments::{HookFields, JobCommand, JobName, Manage, Paging, RouteFields};
 
 /// Limits of one request of a bulk creation.
@@ -71,6 +71,9 @@ impl Cluster {
 
     /// Sends jobs in batches until one fails. It prints only at the end, so that a closed pipe cannot stop it early.
     async fn put_jobs(&self, path: &[&str], jobs: &[String]) -> Result<(), Failure> {
+        if jobs.is_empty() {
+            report("the input has no jobs");
+        }
         let (mut results, mut outcome, mut sent) = (Vec::<Json>::new(), Ok(()), 0);
         while sent < jobs.len() && outcome.is_ok() {
             let batch = first_batch(&jobs[sent..]);
