@@ -5,10 +5,12 @@ use std::num::NonZeroU64;
 use serde::de::{Deserialize, Deserializer, Error};
 use serde::ser::{Serialize, Serializer};
 
+use super::encoding::Encoding;
+
 /// Memcached metadata stored with a value. Other protocols write the default.
 ///
 /// Encoded as one integer: 32 bits of flags, one bit each for `is_stale`, `is_promised` and the presence of `cas`, then
-/// `cas`.
+/// `cas`. An entry that is not a string has only the code of its encoding, in the place of `cas`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ItemMetadata {
     /// Opaque client flags.
@@ -34,6 +36,9 @@ impl ItemMetadata {
     }
 
     fn to_number(self) -> u128 {
+        if self.encoding() != Encoding::String {
+            return u128::from(self.encoding().code()) << CAS_AT;
+        }
         let bit = |is_set, bit| if is_set { bit } else { 0 };
         let cas = self.cas.map_or(0, |cas| OWN_CAS | u128::from(cas.get()) << CAS_AT);
         u128::from(self.flags) | bit(self.is_stale, STALE) | bit(self.is_promised, PROMISED) | cas
@@ -47,6 +52,8 @@ impl ItemMetadata {
             is_promised: number & PROMISED != 0,
             cas: cas.and_then(NonZeroU64::new),
         };
+        let encoding = Encoding::from_code((number >> CAS_AT) as u8).filter(|_| cas.is_none());
+        let metadata = encoding.map_or(metadata, Encoding::metadata);
         // Reject non-canonical encodings.
         (metadata.to_number() == number).then_some(metadata)
     }

@@ -3,6 +3,8 @@
 pub mod bitfield;
 pub mod channel;
 pub mod counters;
+pub(crate) mod database;
+pub(crate) mod encoding;
 pub mod entry;
 pub(crate) mod error;
 pub mod eviction;
@@ -22,6 +24,7 @@ pub mod outcome;
 #[cfg(feature = "sim")]
 pub mod plant;
 pub mod reply;
+pub(crate) mod size;
 pub mod slot;
 pub(crate) mod system_key;
 pub mod user;

@@ -85,4 +85,14 @@ pub enum Wire {
 pub trait ReplySink {
     /// Receives the reply to the next operation.
     fn reply(&mut self, reply: ReplyRef<'_>);
+
+    /// The encoding that [`Self::reply_encoded`] expects.
+    fn encoding(&self) -> Wire {
+        Wire::Resp2
+    }
+
+    /// Receives a reply that is already encoded, as those of collection commands are. By default it becomes a bulk reply.
+    fn reply_encoded(&mut self, encoded: &[u8], _kind: ReplyKind) {
+        self.reply(ReplyRef::Bulk(encoded));
+    }
 }

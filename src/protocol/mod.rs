@@ -4,8 +4,10 @@ pub mod access;
 #[doc(hidden)]
 pub mod backup;
 pub mod base64;
+pub(crate) mod collection;
 pub mod commands;
 pub mod datagram;
+pub(crate) mod delta;
 pub mod dump;
 pub mod item;
 pub(crate) mod jobs;

@@ -12,7 +12,7 @@ use foldhash::fast::FixedState;
 
 use super::defrag::PageUsage;
 use super::packed::{Packed, PackedRef, Slot, Stamp, prefetch};
-use super::size;
+use crate::base::size;
 
 /// Slots in a line.
 const LINE_SLOTS: usize = 8;

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::size;
 use crate::base::hlc::UnixMs;
+use crate::base::size;
 use crate::base::system_key::{self, Kind};
 use crate::protocol::jobs::decode;
 use crate::protocol::jobs::job::{self, Header, State};

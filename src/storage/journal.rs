@@ -9,6 +9,7 @@ use super::cold::{stub, stub_value_len};
 use super::packed::{ContentBody, Value};
 use super::store::Store;
 use super::table::GcState;
+use crate::base::encoding::Encoding;
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::limits::LARGE_VALUE_BYTES;
@@ -63,8 +64,19 @@ impl Journal {
             return;
         }
         match entry.body {
-            BodyRef::Live { value, .. } if value.len() >= LARGE_VALUE_BYTES => self.defer(key, entry.version),
-            _ => Change::Entry { key, entry }.encode(&mut self.bytes),
+            BodyRef::Live { value, marks, .. }
+                if value.len() >= LARGE_VALUE_BYTES && marks.encoding() == Encoding::String =>
+            {
+                self.defer(key, entry.version)
+            }
+            // The delta's base is not in the log yet.
+            BodyRef::Live { marks, .. } if marks.encoding() == Encoding::Delta && self.large.contains_key(key) => {
+                self.defer(key, entry.version)
+            }
+            _ => {
+                self.large.remove(key);
+                Change::Entry { key, entry }.encode(&mut self.bytes);
+            }
         }
     }
 
@@ -92,6 +104,10 @@ impl Journal {
         if self.mode == Mode::On {
             Change::Gone { key, version, evicted: false }.encode(&mut self.bytes);
         }
+    }
+
+    pub(super) fn is_enabled(&self) -> bool {
+        self.mode == Mode::On
     }
 
     pub(super) fn is_replaying(&self) -> bool {
@@ -206,6 +222,9 @@ impl Store {
         self.journal.replayed_at = now;
         let entry = if is_system(key.bytes) { entry.as_of(now) } else { entry };
         match entry.body {
+            BodyRef::Live { marks, .. } if marks.encoding() == Encoding::Delta => {
+                _ = self.apply_delta(table, key, entry)
+            }
             // An expired key stays, without its value, until `expire_replayed` reports it.
             BodyRef::Live { deadline: deadline @ Some(at), marks, .. } if at <= now => {
                 let body = ContentBody::Live { value: Value::Copied(b""), deadline, marks };

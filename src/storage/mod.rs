@@ -3,6 +3,7 @@
 mod background;
 mod bitop;
 mod cold;
+mod collections;
 mod compare;
 mod defrag;
 pub(crate) mod demote;
@@ -26,7 +27,6 @@ mod reads;
 mod recent;
 mod release;
 mod segment;
-mod size;
 mod store;
 mod system;
 mod table;

@@ -12,6 +12,7 @@ use super::packed::PackedRef;
 use super::store::Store;
 use super::watch_log::WatchLog;
 use crate::base::counters::Counter;
+use crate::base::encoding::Encoding;
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::item::ItemOpKind;
@@ -153,6 +154,13 @@ impl Store {
         self.observers.matches(key)
     }
 
+    /// Returns true if the operation may write an observed key. A generic command can write keys other than its first.
+    #[inline]
+    pub(crate) fn may_be_observed(&self, op: &Op) -> bool {
+        let has_observers = !self.observers.prefixes.is_empty() || self.observers.watch_log.is_active();
+        has_observers && op.act.writes() && (matches!(op.act, OpKind::Command { .. }) || self.is_observed(&op.key))
+    }
+
     /// Prepares a write to an observed key and returns whether the key exists. Fails if there is no memory for the
     /// event, except for deletes, which must work when memory is full.
     pub(crate) fn begin_observed(&mut self, op: &Op, now: UnixMs) -> Result<bool, &'static str> {
@@ -191,7 +199,9 @@ impl Store {
         // A standalone node keeps no tombstone.
         let version = entry.as_ref().map_or_else(|| self.hlc.stamp(now, Version::ZERO), |entry| entry.version);
         let (kind, value, expires_ms) = match entry.as_ref().map(|entry| entry.as_ref().body) {
-            Some(BodyRef::Live { value, deadline, .. }) => (EventKind::Set, Some(value), deadline),
+            Some(BodyRef::Live { value, deadline, marks }) => {
+                (EventKind::Set, (marks.encoding() == Encoding::String).then_some(value), deadline)
+            }
             _ if existed => (EventKind::Del, None, None),
             _ => return,
         };

@@ -4,6 +4,8 @@ use std::sync::OnceLock;
 
 use bytes::Bytes;
 
+use crate::protocol::collection::Collection;
+
 /// Smallest value passed to the hook.
 const LARGE_BYTES_MIN: usize = 1 << 20;
 
@@ -19,6 +21,22 @@ pub fn release_large_by(release: fn(Bytes)) {
 /// Drops the store's reference to a value.
 pub(super) fn free(value: Bytes) {
     free_with(value, RELEASE.get().copied());
+}
+
+/// Drops the store's reference to a collection, which may consist of many allocations.
+pub(super) fn free_collection(collection: Collection) {
+    /// Lets a collection pass through the hook, which takes `Bytes`.
+    struct Owner {
+        _collection: Collection,
+    }
+    impl AsRef<[u8]> for Owner {
+        fn as_ref(&self) -> &[u8] {
+            &[]
+        }
+    }
+    if let Some(release) = RELEASE.get().filter(|_| collection.memory() >= LARGE_BYTES_MIN) {
+        release(Bytes::from_owner(Owner { _collection: collection }));
+    }
 }
 
 fn free_with(value: Bytes, release: Option<fn(Bytes)>) {

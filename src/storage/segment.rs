@@ -7,6 +7,7 @@ use super::packed::{Content, ContentBody, Packed, PackedRef, Slot, Stamp};
 use super::uses::Access;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::system_key::is_system;
+use crate::protocol::collection::Collection;
 
 /// Entry counts and memory usage of a segment or shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -197,6 +198,17 @@ impl Segment {
         let Some(slot) = self.live.find(key).and_then(|place| self.live.slot_mut(place)) else { return };
         update_slot(&mut self.usage, slot, |slot| slot.restamp(version, deadline));
         self.earliest = self.earliest.min(deadline.unwrap_or(UnixMs::MAX));
+    }
+
+    /// See [`Slot::edit_collection`].
+    pub(super) fn edit_collection(&mut self, place: usize, edit: impl FnOnce(&mut Collection) -> Option<Version>) {
+        let Some(slot) = self.live.slot_mut(place) else { return };
+        slot.edit_collection(|collection| {
+            self.usage.live_bytes -= collection.memory();
+            let version = edit(collection);
+            self.usage.live_bytes += collection.memory();
+            version
+        });
     }
 
     /// Inserts a tombstone and returns the version that it replaces.

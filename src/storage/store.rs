@@ -1,8 +1,11 @@
 //! The core of a shard's store: reads, writes, merging of replicated entries and enforcement of the memory limit.
 
 use bytes::Bytes;
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
 
 use super::cold::Cold;
+use super::collections::{body_of, decode_large};
 use super::entries::{Key, KeyHash};
 use super::events::EventQueue;
 use super::eviction::{EntryLocation, Evictor};
@@ -16,6 +19,7 @@ use super::table::Table;
 use super::uses::AccessClock;
 use super::watched::Watched;
 use crate::base::counters::{Counter, Counters};
+use crate::base::encoding::Encoding;
 use crate::base::entry::{Body, BodyRef, Entry, EntryRef};
 use crate::base::eviction::Eviction;
 use crate::base::hlc::{Hlc, UnixMs, Version};
@@ -92,6 +96,10 @@ pub struct Store {
     /// The table whose tombstones were trimmed last.
     pub(super) trim_cursor: usize,
     pub(super) reads: ReadLog,
+    /// Reused for the replies of generic commands.
+    pub(super) reply_buffer: Vec<u8>,
+    /// For commands that pick random elements.
+    pub(super) rng: SmallRng,
     pub(super) observers: Observers,
     /// See [`Store::take_new_due`].
     pub(super) new_due: UnixMs,
@@ -108,7 +116,7 @@ impl Store {
     /// If `shard` is not below `shards`, or `shards` is above the number of partitions.
     pub fn new(config: StoreConfig, hlc: Hlc) -> Self {
         assert!(config.shard < config.shards && config.shards <= PARTITIONS, "every shard holds a partition");
-        let hash = KeyHash::new(config.hash_seed);
+        let (hash, origin) = (KeyHash::new(config.hash_seed), hlc.origin());
         let held = (config.shard..PARTITIONS).step_by(usize::from(config.shards)).count();
         Self {
             config,
@@ -133,6 +141,8 @@ impl Store {
             eviction_tombstones: false,
             trim_cursor: 0,
             reads: ReadLog::default(),
+            reply_buffer: Vec::new(),
+            rng: SmallRng::seed_from_u64(u64::from(origin)),
             observers: Observers::default(),
             new_due: UnixMs::MAX,
         }
@@ -188,6 +198,7 @@ impl Store {
         let content = live.content();
         let ContentBody::Live { value, deadline, marks } = content.body else { return None };
         let value = match value {
+            Value::Collection(_) => return Some(content.entry().to_entry()),
             Value::Owned(bytes) => bytes.clone(),
             Value::Copied(bytes) | Value::Cold(bytes) => Bytes::copy_from_slice(bytes),
         };
@@ -275,50 +286,68 @@ impl Store {
     /// eviction, the caller must enforce the limit. A write to an absent key at or below the write fence is rejected as
     /// stale (see [`Store::settle`]).
     pub fn apply(&mut self, key: &[u8], entry: &Entry, now: UnixMs) -> Applied {
-        self.merge(key, entry, true, now)
+        self.merge(key, entry, true, now).unwrap_or(Applied::Stale(Version::ZERO))
     }
 
     /// Like [`Store::apply`], but bypasses the write fence. The entry must be known to be current.
     pub fn restore(&mut self, key: &[u8], entry: &Entry, now: UnixMs) -> Applied {
-        self.merge(key, entry, false, now)
+        self.merge(key, entry, false, now).unwrap_or(Applied::Stale(Version::ZERO))
     }
 
-    fn merge(&mut self, key: &[u8], entry: &Entry, check_fence: bool, now: UnixMs) -> Applied {
+    /// Returns `None` for a newer delta or reference whose value this store must fetch.
+    pub(crate) fn merge(&mut self, key: &[u8], entry: &Entry, check_fence: bool, now: UnixMs) -> Option<Applied> {
         if self.hlc.observe(now, entry.version).is_err() {
             self.counters.inc(Counter::EntriesFarFuture);
-            return Applied::FarFuture;
+            return Some(Applied::FarFuture);
         }
         let (table, key) = self.find(key);
         if entry.version <= self.tables[table].flush_version && !is_system(key.bytes) {
             self.counters.inc(Counter::EntriesStale);
-            return Applied::Stale(self.tables[table].flush_version);
+            return Some(Applied::Stale(self.tables[table].flush_version));
         }
         let effective = entry.as_ref().as_of(now);
         if self.cold.any
             && self.tables[table].peek(key).is_some_and(|live| live.is_cold() && live.version() == entry.version)
         {
             // Equal versions have equal values, so the offloaded value need not be compared.
-            return Applied::Same;
+            return Some(Applied::Same);
         }
         if let Some(present) = self.tables[table].entry(key) {
             match effective.merge_order_at(&present, now) {
+                // One version can arrive in several encodings.
+                _ if entry.version == present.version
+                    && present.encoding().is_some()
+                    && effective.encoding().is_some_and(|encoding| encoding != Encoding::String) =>
+                {
+                    return Some(Applied::Same);
+                }
                 std::cmp::Ordering::Greater => {}
-                _ if entry.version == present.version => return Applied::Same,
+                _ if entry.version == present.version => return Some(Applied::Same),
                 _ => {
                     self.counters.inc(Counter::EntriesStale);
-                    return Applied::Stale(present.version);
+                    return Some(Applied::Stale(present.version));
                 }
             }
         } else if effective.body == BodyRef::Tombstone && entry.version <= self.tables[table].gc.up_to {
             // The key is already absent, and no replica needs the tombstone.
-            return Applied::Same;
+            return Some(Applied::Same);
         } else if check_fence && entry.version <= self.tables[table].gc.write_fence_for(key.bytes) {
             self.counters.inc(Counter::EntriesOutlived);
-            return Applied::Stale(self.tables[table].gc.write_fence);
+            return Some(Applied::Stale(self.tables[table].gc.write_fence));
+        }
+        let encoding = effective.encoding();
+        match encoding {
+            Some(Encoding::Reference) => return None,
+            Some(Encoding::Delta) => self.apply_delta(table, key, effective)?,
+            Some(Encoding::String | Encoding::Collection(_)) | None => {}
         }
         self.counters.inc(Counter::EntriesApplied);
-        self.journal.entry(key.bytes, entry.as_ref());
+        self.journal.entry(
+            key.bytes,
+            if entry.as_ref().encoding() == Some(Encoding::String) { entry.as_ref() } else { effective },
+        );
         match &entry.body {
+            _ if encoding == Some(Encoding::Delta) => {}
             Body::Live { value, deadline, marks } if effective.body != BodyRef::Tombstone => {
                 let body = ContentBody::Live { value: Value::Owned(value), deadline: *deadline, marks: *marks };
                 self.insert_versioned(table, key, body, entry.version);
@@ -332,11 +361,15 @@ impl Store {
             }
             Body::Live { .. } | Body::Tombstone => self.tables[table].remove_key(key, &mut self.usage),
         }
-        Applied::Newer
+        Some(Applied::Newer)
     }
 
     /// Stores a value that already has a version.
     pub(super) fn insert_versioned(&mut self, table: usize, key: Key<'_>, body: ContentBody<'_>, version: Version) {
+        self.journal.uses_format_4 |=
+            matches!(body, ContentBody::Live { marks, .. } if marks.encoding() != Encoding::String);
+        let large = decode_large(body);
+        let body = large.as_ref().map_or(body, |(collection, deadline)| body_of(collection, *deadline));
         let put = self.tables[table].put(key, self.uses.first(), body, |_| version, &mut self.usage);
         if is_system(key.bytes) {
             self.system_key_stored(table, key);
@@ -362,10 +395,7 @@ impl Store {
             BodyRef::Tombstone => self.tables[table].insert_tombstone(key, version, &mut self.usage),
             BodyRef::Live { deadline, .. } => self.tables[table].restamp(key, version, deadline, &mut self.usage),
         }
-        if let Some(entry) = self.tables[table].entry(key) {
-            self.journal.entry(key.bytes, entry);
-            mutated(key.bytes, entry);
-        }
+        self.record_restamp(table, key, ours, mutated);
         true
     }
 
@@ -415,9 +445,22 @@ impl Store {
         needed <= present || self.memory_bytes() + needed - present <= max
     }
 
+    /// Returns true if the value of `key` may grow by about `bytes`, possibly after eviction.
+    pub(super) fn may_grow(&self, table: usize, key: Key<'_>, bytes: usize) -> bool {
+        let max = self.config.memory_bytes_max;
+        match self.config.eviction {
+            _ if max == 0 => true,
+            Eviction::Disk => !self.cold.is_full,
+            policy if policy.evicts() => {
+                self.tables[table].peek(key).map_or(0, PackedRef::memory) + bytes + self.usage.system_bytes <= max
+            }
+            _ => self.memory_bytes() + bytes <= max,
+        }
+    }
+
     /// Evicts down to the memory limit, sparing the key just written. Work beyond [`EVICTED_PER_WRITE`] entries is left
     /// to background ticks, so the store may temporarily exceed the limit by one value.
-    fn stay_within_budget(&mut self, table: usize, key: Key<'_>) {
+    pub(super) fn stay_within_budget(&mut self, table: usize, key: Key<'_>) {
         let mut evicted = 0;
         if self.journal.is_replaying() {
             return;

@@ -12,6 +12,7 @@ use super::uses::Access;
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::system_key::is_system;
+use crate::protocol::collection::Collection;
 
 mod system;
 
@@ -227,6 +228,27 @@ impl Table {
         self.change(segment, usage, |s| s.restamp(key, version, deadline));
         self.update_digest(place, Some(old), Some(version));
         self.written(version);
+    }
+
+    /// Changes the large collection of `key` at a location. `edit` returns its new version, if it gets one.
+    pub(super) fn edit_collection(
+        &mut self,
+        key: Key<'_>,
+        at: (usize, usize),
+        usage: &mut Usage,
+        edit: impl FnOnce(&mut Collection) -> Option<Version>,
+    ) {
+        let (old, mut new) = (self.at(at).map(PackedRef::version), None);
+        self.change(at.0, usage, |s| {
+            s.edit_collection(at.1, |collection| {
+                new = edit(collection);
+                new
+            })
+        });
+        if let Some(version) = new {
+            self.update_digest(self.find(key).1, old, new);
+            self.written(version);
+        }
     }
 
     /// Inserts a tombstone, replacing any entry.

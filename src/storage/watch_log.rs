@@ -48,6 +48,11 @@ impl WatchLog {
         !self.interests.is_empty() && self.longest_prefix(key).is_some()
     }
 
+    #[inline]
+    pub(super) fn is_active(&self) -> bool {
+        !self.interests.is_empty()
+    }
+
     /// The longest watched prefix of `key`.
     fn longest_prefix<'a>(&self, mut key: &'a [u8]) -> Option<&'a [u8]> {
         loop {

@@ -12,14 +12,13 @@ use crate::base::counters::{Counter, Counters};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::level::Level;
 use crate::base::limits::{CLOCK_AHEAD_MAX, LEASE_MAX, SYNC_BYTES_PER_FRAME};
-use crate::base::op::Op;
-use crate::base::op::OpKind;
+
 use crate::base::outcome::Outcome;
 use crate::base::reply::{LATE, ReplyRef, ReplySink};
 use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::View;
-use crate::protocol::native::{CachedReply, QuorumWriteMeta, Refusal};
+use crate::protocol::native::Refusal;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::{Applied, KeyLocation, Leases, PREFETCH_BATCH, RecentRequests, Store};
 
@@ -30,6 +29,7 @@ mod cold_gc;
 mod defrag;
 mod events;
 mod eviction;
+mod execute;
 pub(crate) mod jobs;
 mod messages;
 mod outbound;
@@ -160,90 +160,6 @@ impl StoreActor {
         Executed { replies, commit: committed, written, read, late: false }
     }
 
-    /// Executes operation `n` of `batch`.
-    fn execute_one(
-        &mut self,
-        (n, location): (usize, KeyLocation),
-        batch: &Execute,
-        now: UnixMs,
-        replies: &mut ReplyBuf,
-        out: &mut Outbound,
-    ) {
-        let (op, number) = (&batch.ops[n], u32::try_from(n).expect("batches are bounded"));
-        let request = batch.requests.get(n).copied().flatten();
-        if let Some(done) = request.and_then(|request| self.earlier_result(batch, &request, now)) {
-            if self.read_only {
-                return replies.reply(ReplyRef::Error(persistence::IN_DOUBT.into()));
-            }
-            replies.push_encoded(done.reply.clone(), done.kind);
-            self.counters.inc(Counter::OpsDeduplicated);
-            return;
-        }
-        if self.read_only && op.act.writes() {
-            return replies.reply(ReplyRef::Error(persistence::READ_ONLY.into()));
-        }
-        let is_observed = self.core.is_observed(&op.key) && op.act.writes();
-        let existed = match if is_observed { self.core.begin_observed(op, now) } else { Ok(false) } {
-            Ok(existed) => existed,
-            Err(error) => return replies.reply(ReplyRef::Error(error.into())),
-        };
-        let base = if batch.grounds.is_some() { self.core.version(&op.key) } else { Version::ZERO };
-        let counted = batch.grounds.as_ref().map(|quorum| quorum.counted(n, base));
-        let replicated = self.replicated;
-        let reply_at = replies.replies();
-        let mut mutated = false;
-        self.core.execute_at(location, op, now, replies, &mut |key, entry| {
-            mutated = true;
-            let sent = replicated && request.is_none() && !is_observed;
-            // Quorum writes are acknowledged individually, so they cannot be coalesced.
-            if sent && (counted.is_some() || !out.defer_if_large(number, &op.key, entry)) {
-                out.entry(number, key, entry, None, counted);
-            }
-        });
-        // Copy the entry, because storing its events may evict it.
-        let observed = (is_observed && mutated).then(|| self.core.peek_owned(&op.key));
-        if let Some(entry) = &observed {
-            // Events precede their write, so that a replica with the write also has them.
-            let runs_hooks = !matches!(op.act, OpKind::System { .. });
-            self.core.report_write(&op.key, existed, runs_hooks, now, &mut |key, job| {
-                if replicated && !injected_bug!(UnreplicatedEvent) {
-                    out.side_effect(number, key, job);
-                }
-            });
-            if let Some(entry) = entry.as_ref().filter(|_| replicated && request.is_none()) {
-                out.entry(number, &op.key, entry.as_ref(), None, counted);
-            }
-        }
-        // An operation that changed nothing is safe to repeat.
-        if let Some(request) = request.filter(|_| mutated) {
-            let kind = replies.kind(reply_at).expect("every operation has one reply");
-            let reply: Vec<&[u8]> = replies.slices(reply_at..reply_at + 1).collect();
-            let mut outcome = Outcome::new(kind, &reply, Version::ZERO);
-            if replicated {
-                // Replicate the reply with the entry, so that the next coordinator can answer a retry.
-                let copied = observed.iter().flatten().next().map(|entry| entry.as_ref());
-                let entry = copied.or_else(|| self.core.peek(&op.key)).expect("a write leaves a value or a tombstone");
-                outcome.version = entry.version;
-                let answered = CachedReply { request, kind: outcome.kind, reply: &outcome.reply };
-                out.entry(number, &op.key, entry, Some(answered), counted);
-            }
-            self.recent.remember(request, outcome, now);
-        }
-        if let Some(counted) = counted {
-            self.record_quorum_op(number, op, counted, mutated, out);
-        }
-    }
-
-    /// Records an operation at `quorum` or `all`: extends the key's write chain, or saves the version read.
-    fn record_quorum_op(&mut self, n: u32, op: &Op, counted: QuorumWriteMeta, mutated: bool, out: &mut Outbound) {
-        let version = self.core.version(&op.key);
-        if mutated {
-            self.leases.record_write(&op.key, counted.link(), version);
-        } else {
-            out.read.push((n, version));
-        }
-    }
-
     fn merge_one(&mut self, record: &Record, now: UnixMs) -> MergeResult {
         let (key, entry, answered, counted, known) = match record {
             Record::Entry { key, entry, answered, counted } => (key, entry, answered, *counted, false),
@@ -258,10 +174,9 @@ impl StoreActor {
         // A coordinator with a recent lease has just read a quorum, so its write may bypass the GC watermark. Other
         // writes may be delayed and could resurrect a deleted key.
         let is_recent = |ballot: Version| ballot.unix_ms() + RECENT_LEASE_MS > now;
-        let applied = if known || counted.and_then(|counted| counted.lease).is_some_and(is_recent) {
-            self.core.restore(key, entry, now)
-        } else {
-            self.core.apply(key, entry, now)
+        let check_fence = !(known || counted.and_then(|counted| counted.lease).is_some_and(is_recent));
+        let Some(applied) = self.core.merge(key, entry, check_fence, now) else {
+            return MergeResult::Refused(Refusal::Lease);
         };
         if let (Applied::Newer, Some(counted)) = (applied, counted) {
             self.leases.record_write(key, counted.link(), entry.version);

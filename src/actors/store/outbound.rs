@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::actors::replication::Outgoing;
+use crate::base::encoding::Encoding;
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::Version;
 use crate::base::limits::{LARGE_VALUE_BYTES, OUTBOX_BYTES_MAX};
@@ -59,10 +60,15 @@ impl Outbound {
     }
 
     /// Defers a large value to the end of the batch, so that only its last version is copied. Returns true if deferred.
-    pub(super) fn defer_if_large(&mut self, op: u32, key: &Bytes, entry: EntryRef<'_>) -> bool {
-        let large = value_len(entry) >= LARGE_VALUE_BYTES;
+    pub(super) fn defer_if_large(&mut self, op: u32, key: &[u8], entry: EntryRef<'_>) -> bool {
+        let large = match entry.encoding() {
+            Some(Encoding::String) => value_len(entry) >= LARGE_VALUE_BYTES,
+            // A delta cannot be sent before its base.
+            Some(Encoding::Delta) => self.deferred.contains_key(key),
+            _ => false,
+        };
         if large {
-            self.deferred.insert(key.clone(), op);
+            self.deferred.insert(Bytes::copy_from_slice(key), op);
         }
         large
     }

@@ -143,5 +143,5 @@ pub(crate) fn run_touch(tx: &mut dyn Transaction) -> CommandResult {
 }
 
 pub(crate) fn run_type(tx: &mut dyn Transaction) -> CommandResult {
-    Ok(Reply::Status(if tx.get(Access::Inspect).is_some() { "string" } else { "none" }))
+    Ok(Reply::Status(tx.get(Access::Inspect).map_or("none", |stored| stored.kind.map_or("string", |kind| kind.name()))))
 }

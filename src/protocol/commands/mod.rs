@@ -21,8 +21,7 @@ mod client;
 mod cluster;
 pub(crate) mod conditions;
 mod connection;
-#[cfg(feature = "sim")]
-mod example;
+
 pub(crate) mod expiry;
 mod expiry_args;
 mod float;
@@ -134,7 +133,7 @@ pub fn parse(args: &mut Args, context: &Context) -> Result<(&'static Command, Pa
 }
 
 fn parse_any(args: &mut Args, context: &Context) -> Result<(&'static Command, Parsed), ParseError> {
-    let Some(mut command) = table::lookup_executable(&args[0]) else {
+    let Some(mut command) = table::lookup(&args[0]) else {
         return Err(ParseError { command: None, text: table::unknown_command(args), is_late: false });
     };
     let fail = |command, text| Err(ParseError { command: Some(command), text, is_late: false });

@@ -1,6 +1,7 @@
 //! The interface between commands and the store: a transaction on one key, and the typed reply.
 
 use bytes::Bytes;
+use rand::rngs::SmallRng;
 
 use super::ErrorText;
 use crate::base::eviction::Eviction;
@@ -8,6 +9,11 @@ use crate::base::hlc::{UnixMs, Version};
 use crate::base::limits::LARGE_VALUE_BYTES;
 use crate::base::notify::Classes;
 use crate::base::reply::{ReplyRef, ReplySink};
+use crate::protocol::collection::{Collection, CollectionRef, CollectionType, Editor};
+
+pub(crate) const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
+pub(crate) const CROSS_SLOT: &str =
+    "CROSSSLOT Keys in request don't hash to the same slot; give them a common {hash tag}";
 
 /// Exclusive access to one key for the duration of a command.
 ///
@@ -32,6 +38,54 @@ pub(crate) trait Transaction {
     fn set_expiry(&mut self, expires_at: Option<UnixMs>);
     /// Emits a keyspace event. The store adds `keymiss` and `new` itself.
     fn notify(&mut self, class: Classes, event: &'static str);
+
+    /// A random number generator for this command.
+    fn rng(&mut self) -> SmallRng;
+
+    /// Returns the collection, which is empty if the key is absent. Fails if the key has another type.
+    fn read(&mut self, kind: CollectionType, access: Access) -> Result<CollectionRef<'_>, ErrorText>;
+
+    /// Replaces a value of any type. An empty collection deletes the key. Emits no event but `new`.
+    fn put_collection(&mut self, collection: &Collection, expires_at: Option<UnixMs>) -> Result<(), ErrorText>;
+
+    /// The object-safe form of `update`.
+    fn update_with(&mut self, kind: CollectionType, edit: &mut dyn FnMut(&mut Editor<'_>)) -> Result<(), ErrorText>;
+
+    /// The object-safe form of `on`.
+    fn on_with(&mut self, key: &[u8], run: &mut dyn FnMut(&mut dyn Transaction)) -> Result<(), ErrorText>;
+}
+
+impl dyn Transaction + '_ {
+    /// Edits the collection, starting from an empty one if the key is absent, and deletes it if it ends up empty. Fails if
+    /// the key has another type. The edits stay even if `edit` fails.
+    #[inline]
+    pub(crate) fn update<R>(
+        &mut self,
+        kind: CollectionType,
+        edit: impl FnOnce(&mut Editor<'_>) -> Result<R, ErrorText>,
+    ) -> Result<R, ErrorText> {
+        let (mut edit, mut result) = (Some(edit), None);
+        self.update_with(kind, &mut |editor| result = edit.take().map(|edit| edit(editor)))?;
+        result.expect("the store calls the closure once")
+    }
+
+    /// Runs part of a command on another key of the same database and partition.
+    pub(crate) fn on<R>(
+        &mut self,
+        key: &[u8],
+        run: impl FnOnce(&mut dyn Transaction) -> Result<R, ErrorText>,
+    ) -> Result<R, ErrorText> {
+        let (mut run, mut result) = (Some(run), None);
+        self.on_with(key, &mut |tx| result = run.take().map(|run| run(tx)))?;
+        result.expect("the store calls the closure once")
+    }
+
+    /// Like `get`, but fails if the value is not a string.
+    pub(crate) fn string(&mut self, access: Access) -> Result<Option<Stored<'_>>, ErrorText> {
+        self.get(access)
+            .map(|stored| if stored.kind.is_none() { Ok(stored) } else { Err(WRONG_TYPE.into()) })
+            .transpose()
+    }
 }
 
 /// How a lookup affects statistics and eviction.
@@ -62,6 +116,8 @@ pub(crate) struct Stored<'a> {
     pub(crate) shared: Option<&'a Bytes>,
     /// The length of the value, even if it is on disk.
     pub(crate) len: usize,
+    /// The type of a collection, or `None` for a string.
+    pub(crate) kind: Option<CollectionType>,
     pub(crate) version: Version,
     pub(crate) metadata: Metadata,
 }

@@ -2,25 +2,30 @@
 
 use bytes::Bytes;
 
-use super::store::{CommandResult, Transaction};
+use super::store::Transaction;
 use super::{
     Context, ErrorText, Parsed, acl, bits, client, cluster, conditions, connection, expiry, keys, multi_key, numbers,
     objects, observe, pubsub, server, strings, transaction,
 };
 use crate::protocol::resp::Args;
+use crate::protocol::resp::writer::ReplyWriter;
 
 /// Parses arguments whose count and key lengths are already checked. May move them out.
 pub(super) type Parse = fn(&mut Args, &Context) -> Result<Parsed, ErrorText>;
 
 /// Executes a generic command on the coordinator. Receives all arguments, starting with the name; arity is checked.
-pub(crate) type Run = fn(&mut dyn Transaction, &[Bytes]) -> CommandResult;
+/// The transaction is on the first key. An error replaces whatever was written to the reply.
+pub(crate) type Run = fn(&mut dyn Transaction, &[&[u8]], &mut ReplyWriter<'_>) -> Result<(), ErrorText>;
+
+/// Returns the indices of the keys, at least one, for a command whose other arguments determine them.
+pub(super) type FindKeys = fn(&[&[u8]]) -> Result<Vec<usize>, ErrorText>;
 
 /// How a command's arguments are processed.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Handler {
     /// The receiving node parses them into a request.
     Parse(Parse),
-    /// They travel unparsed to the coordinator of the command's only key.
+    /// They travel unparsed to the coordinator of the command's first key.
     Generic(Run),
 }
 
@@ -50,6 +55,11 @@ pub struct Command {
     /// The subcommands of a container command.
     pub subcommands: &'static [Command],
     pub(super) handler: Handler,
+    /// Overrides `keys`.
+    pub(super) find_keys: Option<FindKeys>,
+    /// The flags `write` and `denyoom`, which every call needs.
+    writes: bool,
+    pub(crate) needs_memory: bool,
 }
 
 /// The positions of a command's keys among its arguments.
@@ -72,8 +82,7 @@ impl Command {
         Self::with_handler(name, arity, Handler::Parse(parse))
     }
 
-    /// Defines a single-key command that needs no operation kind of its own. It must declare its key and its flags.
-    #[cfg_attr(not(feature = "sim"), expect(dead_code, reason = "only the example family is generic"))]
+    /// Defines a command that needs no operation kind of its own. It must declare its key and its flags.
     pub(super) const fn generic(name: &'static str, arity: i32, run: Run) -> Self {
         Self::with_handler(name, arity, Handler::Generic(run))
     }
@@ -96,17 +105,26 @@ impl Command {
             summary: "",
             subcommands: &[],
             handler,
+            find_keys: None,
+            writes: false,
+            needs_memory: false,
         }
     }
 
     pub(super) const fn flags(mut self, flags: &'static str, categories: &'static str) -> Self {
         self.flags = flags;
+        (self.writes, self.needs_memory) = (contains(flags, "write"), contains(flags, "denyoom"));
         self.categories = categories;
         self
     }
 
     pub(super) const fn keys(mut self, first: usize, last: isize, step: usize, flags: &'static str) -> Self {
         self.keys = Some(Keys { first, last, step, flags, notes: "" });
+        self
+    }
+
+    pub(super) const fn find_keys(mut self, find: FindKeys) -> Self {
+        self.find_keys = Some(find);
         self
     }
 
@@ -167,7 +185,7 @@ impl Command {
 
     /// Returns true if the command may change keys.
     pub fn writes(&self) -> bool {
-        self.has_flag("write")
+        self.writes
     }
 
     /// Returns true if the command requires admin rights.
@@ -185,6 +203,18 @@ impl Command {
         let own = self.name.len() + 1;
         self.subcommands.iter().find(|sub| sub.name.as_bytes()[own..].eq_ignore_ascii_case(name))
     }
+}
+
+/// `str::contains` for constants.
+const fn contains(text: &str, word: &str) -> bool {
+    let mut rest = text.as_bytes();
+    while let Some((start, _)) = rest.split_at_checked(word.len()) {
+        if start.eq_ignore_ascii_case(word.as_bytes()) {
+            return true;
+        }
+        rest = rest.split_at(1).1;
+    }
+    false
 }
 
 const FAMILIES: &[&[Command]] = &[
@@ -232,13 +262,13 @@ pub static COMMANDS: [Command; COUNT] = {
 };
 
 /// Size of the name index: a power of two, large enough that most lookups need one probe.
-const INDEX_SLOTS: usize = 512;
-const EMPTY: u8 = u8::MAX;
+const INDEX_SLOTS: usize = 1024;
+const EMPTY: u16 = u16::MAX;
 /// An upper bound on the length of a command name.
 const NAME_BYTES_MAX: usize = 32;
 
 /// An open-addressing index of [`COMMANDS`], built at compile time.
-static INDEX: [u8; INDEX_SLOTS] = {
+static INDEX: [u16; INDEX_SLOTS] = {
     assert!(COUNT < EMPTY as usize && COUNT * 2 < INDEX_SLOTS);
     let mut index = [EMPTY; INDEX_SLOTS];
     let mut command = 0;
@@ -247,7 +277,7 @@ static INDEX: [u8; INDEX_SLOTS] = {
         while index[slot] != EMPTY {
             slot = (slot + 1) % INDEX_SLOTS;
         }
-        index[slot] = command as u8;
+        index[slot] = command as u16;
         command += 1;
     }
     index
@@ -277,15 +307,6 @@ pub fn lookup(name: &[u8]) -> Option<&'static Command> {
         }
         slot = (slot + 1) % INDEX_SLOTS;
     }
-}
-
-/// Like [`lookup`], but also finds the test commands that `COMMAND` does not list.
-pub(super) fn lookup_executable(name: &[u8]) -> Option<&'static Command> {
-    #[cfg(feature = "sim")]
-    if let Some(command) = super::example::COMMANDS.iter().find(|command| super::is(name, command.name)) {
-        return Some(command);
-    }
-    lookup(name)
 }
 
 /// Finds a command, or a subcommand written as `container|name`.

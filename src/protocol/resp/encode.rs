@@ -385,6 +385,15 @@ impl ReplyBuf {
 }
 
 impl ReplySink for ReplyBuf {
+    fn encoding(&self) -> Wire {
+        self.wire
+    }
+
+    fn reply_encoded(&mut self, encoded: &[u8], kind: ReplyKind) {
+        self.write(encoded);
+        self.close(kind);
+    }
+
     #[inline]
     fn reply(&mut self, reply: ReplyRef<'_>) {
         let kind = reply.kind();

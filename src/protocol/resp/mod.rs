@@ -18,6 +18,7 @@ pub mod subscriptions;
 pub mod topology;
 pub mod transaction;
 pub mod value;
+pub(crate) mod writer;
 
 /// A raw command: its name followed by its arguments. Never empty.
 pub type Args = SmallVec<[Bytes; 4]>;

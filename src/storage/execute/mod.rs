@@ -15,9 +15,11 @@ use crate::base::metadata::ItemMetadata;
 use crate::base::op::{Expiry, Op, OpKind, RenameStep, SetReply, When, absolute};
 use crate::base::reply::{ReplyRef, ReplySink};
 use crate::base::system_key::is_system;
+use crate::protocol::commands::store::WRONG_TYPE;
 use crate::protocol::commands::store::send;
 use crate::protocol::commands::strings::Set;
 use crate::protocol::commands::{bits, conditions, expiry, generic, keys, numbers, objects, strings};
+use crate::protocol::resp::writer::ReplyWriter;
 
 use super::entries::Key;
 use super::packed::{ContentBody, PackedRef, Value};
@@ -64,7 +66,7 @@ impl Store {
         sink: &mut impl ReplySink,
         mutated: &mut impl FnMut(&[u8], EntryRef<'_>),
     ) {
-        if self.notices.is_enabled() && !matches!(op.act, OpKind::System { .. }) {
+        if self.notices.is_enabled() && !matches!(op.act, OpKind::System { .. } | OpKind::Command { .. }) {
             self.execute_with_events(location, op, now, sink, mutated);
         } else {
             self.execute_without_events(location, op, now, sink, mutated);
@@ -95,12 +97,20 @@ impl Store {
                     Err(OutOfMemory) => error(OUT_OF_MEMORY),
                 });
             }
+            OpKind::Command { .. } => self.run_generic(target, op, sink, mutated),
             _ => self.run_command(target, op, sink, mutated),
         }
     }
 
     #[inline(never)]
     fn run_command(&mut self, target: Target<'_>, op: &Op, sink: &mut impl ReplySink, mutated: &mut impl Mutated) {
+        if needs_string(op)
+            && self.tables[target.table]
+                .peek(target.key)
+                .is_some_and(|entry| entry.collection_type().is_some() && !entry.expired(target.now))
+        {
+            return sink.reply(error(WRONG_TYPE));
+        }
         // Another replica may still have a key that this cache has evicted. Its copy must not survive the invalidation.
         let may_be_evicted = self.replicated && self.is_cache() && invalidates(op) && self.peek_value(target).is_none();
         let before = may_be_evicted.then(|| self.tables[target.table].version(target.key));
@@ -108,6 +118,26 @@ impl Store {
         self.dispatch(target, op, sink, mutated, &mut failed);
         if !failed && before.is_some_and(|version| version == self.tables[target.table].version(target.key)) {
             self.remove(target, mutated);
+        }
+    }
+
+    #[inline(never)]
+    fn run_generic(&mut self, target: Target<'_>, op: &Op, sink: &mut impl ReplySink, mutated: &mut impl Mutated) {
+        let (mut buffer, mut args) = (std::mem::take(&mut self.reply_buffer), generic::ArgRefs::new());
+        let mut out = ReplyWriter::new(&mut buffer, sink.encoding());
+        let result = generic::resolve(op, &mut args).and_then(|(command, run)| {
+            if command.needs_memory && !self.may_grow(target.table, target.key, op.value.len()) {
+                self.counters.inc(Counter::OutOfMemory);
+                return Err(OUT_OF_MEMORY.into());
+            }
+            run(&mut KeyTransaction { store: self, target, mutated, is_generic: true }, &args, &mut out)
+        });
+        match result {
+            Ok(()) => sink.reply_encoded(out.bytes(), out.kind()),
+            Err(error) => send(&Err(error), sink),
+        }
+        if buffer.capacity() <= crate::base::limits::LARGE_VALUE_BYTES {
+            self.reply_buffer = buffer;
         }
     }
 
@@ -121,9 +151,9 @@ impl Store {
         mutated: &mut impl Mutated,
         failed: &mut bool,
     ) {
-        let tx = &mut KeyTransaction { store: self, target: to, mutated };
+        let tx = &mut KeyTransaction { store: self, target: to, mutated, is_generic: false };
         let result = match op.act {
-            OpKind::Command { .. } => generic::run(tx, op),
+            OpKind::Command { .. } => return self.run_generic(to, op, sink, mutated),
             OpKind::System { .. } => self.execute_system(op, to.now, mutated),
             OpKind::Set { expiry, when, answer, flags } => {
                 strings::run_set(tx, Set { expiry, answer, flags }, when, &op.value)
@@ -230,13 +260,61 @@ fn invalidates(op: &Op) -> bool {
         }
         OpKind::Set { when, .. } => when == When::Present,
         OpKind::Item(kind) => matches!(kind, ItemOpKind::Remove | ItemOpKind::Store | ItemOpKind::Count),
-        OpKind::Command { writes } => writes,
+
         _ => false,
+    }
+}
+
+/// Returns true for operations that fail on a collection.
+fn needs_string(op: &Op) -> bool {
+    use OpKind::*;
+    match op.act {
+        Set { answer, .. } => answer == SetReply::Old,
+        Get
+        | Strlen
+        | GetRange { .. }
+        | GetDel
+        | GetEx { .. }
+        | Append
+        | SetRange { .. }
+        | Incr { .. }
+        | IncrFloat
+        | SetIf { .. }
+        | DeleteIf { .. }
+        | Digest
+        | GetBit { .. }
+        | SetBit { .. }
+        | BitCount { .. }
+        | BitPos { .. }
+        | BitField
+        | BitFieldGet
+        | Fold(_) => true,
+        Exists
+        | Type
+        | Touch
+        | Ttl { .. }
+        | Delete
+        | Expire { .. }
+        | Persist
+        | Describe { .. }
+        | Look
+        | Unchanged { .. }
+        | Absent { .. }
+        | Whole
+        | Load { .. }
+        | Unload { .. }
+        | Item(_)
+        | Renaming(_)
+        | Command { .. }
+        | System { .. } => false,
     }
 }
 
 /// The reply that carries a value, shared when it is large.
 fn bulk(live: PackedRef<'_>) -> ReplyRef<'_> {
+    if live.collection_type().is_some() {
+        return error(WRONG_TYPE);
+    }
     live.shared().map_or_else(|| ReplyRef::Bulk(live.value()), ReplyRef::Shared)
 }
 

@@ -1,12 +1,23 @@
 //! The store's implementation of the transaction interface that commands run against.
 
-use super::{Mutated, OUT_OF_MEMORY, Target};
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
+
+use super::{Mutated, OUT_OF_MEMORY, RESERVED_KEY, Target};
+use crate::base::database;
+use crate::base::encoding::Encoding;
 use crate::base::eviction::Eviction;
-use crate::base::hlc::{UnixMs, Version};
+use crate::base::hlc::UnixMs;
+use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::notify::Classes;
+use crate::base::slot::Partition;
+use crate::base::system_key::is_system;
+use crate::protocol::collection::{Collection, CollectionRef, CollectionType, Editor};
 use crate::protocol::commands::ErrorText;
-use crate::protocol::commands::store::{Access, Metadata, NewValue, Stored, Transaction};
-use crate::storage::packed::{Slot, Value};
+use crate::protocol::commands::store::{Access, CROSS_SLOT, Metadata, NewValue, Stored, Transaction, WRONG_TYPE};
+use crate::protocol::delta::{Delta, DeltaChange};
+use crate::storage::collections::collection_of;
+use crate::storage::packed::{PackedRef, Slot, Value};
 use crate::storage::store::{OutOfMemory, Store};
 
 /// A transaction that applies each write immediately and reports the new entry to `mutated`.
@@ -14,6 +25,50 @@ pub(super) struct KeyTransaction<'a, M> {
     pub(super) store: &'a mut Store,
     pub(super) target: Target<'a>,
     pub(super) mutated: &'a mut M,
+    /// Events are queued directly, because a generic command can change several keys.
+    pub(super) is_generic: bool,
+}
+
+const ON_DISK: &str = "BUSY the value is on disk, nothing was done";
+
+impl<M: Mutated> KeyTransaction<'_, M> {
+    #[inline]
+    fn lookup(&mut self, access: Access) -> Option<PackedRef<'_>> {
+        let Target { table, key, now } = self.target;
+        let position = self.store.locate(table, key, now, access == Access::Read);
+        if access != Access::Update {
+            self.store.count_lookup(position.is_some());
+            if position.is_none() && self.is_generic {
+                self.notify(Classes::MISS, "keymiss");
+            }
+        }
+        self.store.tables[table].at(position?)
+    }
+
+    fn notify_if_new(&mut self) {
+        if self.is_generic && self.store.notices.is_enabled() && self.lookup(Access::Update).is_none() {
+            self.notify(Classes::NEW, "new");
+        }
+    }
+
+    fn create(&mut self, kind: CollectionType, edit: &mut dyn FnMut(&mut Editor<'_>)) {
+        let Target { table, key, now } = self.target;
+        let mut collection = Collection::new(kind);
+        let mut editor = collection.edit(None);
+        edit(&mut editor);
+        let events = editor.events;
+        if !collection.view().is_empty() {
+            self.notify_if_new();
+            self.store.write_collection((table, key), &collection, None, now, self.mutated);
+            events.into_iter().for_each(|(class, event)| self.notify(class, event));
+        }
+    }
+}
+
+#[inline]
+fn typed(entry: PackedRef<'_>, kind: CollectionType) -> Result<CollectionRef<'_>, ErrorText> {
+    let error = || if entry.collection_type() == Some(kind) { ON_DISK } else { WRONG_TYPE }.into();
+    collection_of(entry).filter(|collection| collection.kind == kind).ok_or_else(error)
 }
 
 impl<M: Mutated> Transaction for KeyTransaction<'_, M> {
@@ -30,16 +85,12 @@ impl<M: Mutated> Transaction for KeyTransaction<'_, M> {
     }
 
     fn get(&mut self, access: Access) -> Option<Stored<'_>> {
-        let Target { table, key, now } = self.target;
-        let position = self.store.locate(table, key, now, access == Access::Read);
-        if access != Access::Update {
-            self.store.count_lookup(position.is_some());
-        }
-        let live = self.store.tables[table].at(position?)?;
+        let live = self.lookup(access)?;
         Some(Stored {
             value: live.value(),
             shared: live.shared(),
             len: live.value_bytes(),
+            kind: live.collection_type(),
             version: live.version(),
             metadata: Metadata { expires_at: live.deadline(), flags: live.client_flags() },
         })
@@ -54,6 +105,7 @@ impl<M: Mutated> Transaction for KeyTransaction<'_, M> {
             NewValue::Copied(bytes) => Value::Copied(bytes),
             NewValue::Owned(bytes) => Value::Owned(bytes),
         };
+        self.notify_if_new();
         let stored = self.store.store(self.target, value, metadata.expires_at, metadata.flags, self.mutated);
         stored.map_err(|OutOfMemory| OUT_OF_MEMORY.into())
     }
@@ -67,16 +119,92 @@ impl<M: Mutated> Transaction for KeyTransaction<'_, M> {
         if expires_at.is_some_and(|at| at <= now) {
             return self.delete();
         }
-        let table = &mut self.store.tables[table];
-        let previous = table.version(key).unwrap_or(Version::ZERO);
-        table.restamp(key, self.store.hlc.stamp(now, previous), expires_at, &mut self.store.usage);
-        if let Some(live) = table.peek(key) {
-            self.store.journal.entry(key.bytes, live.entry());
-            (self.mutated)(key.bytes, live.entry());
-        }
+        let Some(previous) = self.store.tables[table].peek(key).map(PackedRef::version) else { return };
+        self.store.tables[table].restamp(key, self.store.hlc.stamp(now, previous), expires_at, &mut self.store.usage);
+        self.store.record_restamp(table, key, previous, self.mutated);
     }
 
     fn notify(&mut self, class: Classes, event: &'static str) {
-        self.store.notices.emit(class, event);
+        if self.is_generic {
+            self.store.notices.record(class, event, self.target.key.bytes);
+        } else {
+            self.store.notices.emit(class, event);
+        }
+    }
+
+    fn rng(&mut self) -> SmallRng {
+        SmallRng::from_rng(&mut self.store.rng)
+    }
+
+    fn read(&mut self, kind: CollectionType, access: Access) -> Result<CollectionRef<'_>, ErrorText> {
+        self.lookup(access).map_or(Ok(CollectionRef::packed(kind, &[])), |entry| typed(entry, kind))
+    }
+
+    fn put_collection(&mut self, collection: &Collection, expires_at: Option<UnixMs>) -> Result<(), ErrorText> {
+        let Target { table, key, now } = self.target;
+        let old_bytes = self.memory_bytes();
+        if collection.view().is_empty() || expires_at.is_some_and(|at| at <= now) {
+            // Another replica may have a value that this cache has evicted.
+            if old_bytes > 0 || self.store.is_cache() {
+                self.delete();
+            }
+        } else if self.store.may_grow(table, key, collection.memory().saturating_sub(old_bytes)) {
+            self.notify_if_new();
+            self.store.write_collection((table, key), collection, expires_at, now, self.mutated);
+        } else {
+            return Err(OUT_OF_MEMORY.into());
+        }
+        Ok(())
+    }
+
+    fn update_with(&mut self, kind: CollectionType, edit: &mut dyn FnMut(&mut Editor<'_>)) -> Result<(), ErrorText> {
+        let Target { table, key, now } = self.target;
+        let found = self.store.locate(table, key, now, true);
+        let Some((at, entry)) = found.and_then(|at| Some((at, self.store.tables[table].at(at)?))) else {
+            self.create(kind, edit);
+            return Ok(());
+        };
+        typed(entry, kind)?;
+        let (base, deadline) = (entry.version(), entry.deadline());
+        let version = self.store.hlc.stamp(now, base);
+        let mut log = self.store.records_changes().then(|| Vec::with_capacity(128));
+        let (mut changed, mut is_empty, mut events, mut checksum) = (false, false, Default::default(), 0);
+        self.store.edit_collection((table, key), at, |collection| {
+            let mut editor = collection.edit(log.as_mut());
+            edit(&mut editor);
+            (changed, events) = (editor.changed, editor.events);
+            is_empty = collection.view().is_empty();
+            if changed && log.is_some() {
+                checksum = collection.view().checksum();
+            }
+            (changed && !is_empty).then_some(version)
+        });
+        events.into_iter().for_each(|(class, event)| self.notify(class, event));
+        if is_empty {
+            self.delete();
+            self.notify(Classes::GENERIC, "del");
+        } else if changed {
+            let delta = log.map_or_else(Vec::new, |edits| {
+                Delta { base, change: DeltaChange::Edits { edits: &edits, checksum } }.encode()
+            });
+            self.store.record_change(key.bytes, (version, deadline), (Encoding::Delta, &delta), self.mutated);
+        }
+        Ok(())
+    }
+
+    fn on_with(&mut self, key: &[u8], run: &mut dyn FnMut(&mut dyn Transaction)) -> Result<(), ErrorText> {
+        if is_system(key) || database::split(key).1.len() < key.len() {
+            return Err(RESERVED_KEY.into());
+        }
+        if key.len() > KEY_BYTES_MAX {
+            return Err(format!("ERR key exceeds the limit of {KEY_BYTES_MAX} bytes").into());
+        }
+        let key = database::stored_key(database::split(self.target.key.bytes).0, key);
+        if Partition::of(&key) != Partition::of(self.target.key.bytes) {
+            return Err(CROSS_SLOT.into());
+        }
+        let target = Target { key: self.store.hash.of(&key), ..self.target };
+        run(&mut KeyTransaction { store: self.store, target, mutated: self.mutated, is_generic: true });
+        Ok(())
     }
 }

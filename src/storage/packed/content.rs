@@ -19,11 +19,13 @@
 
 use bytes::Bytes;
 
+use crate::base::encoding::Encoding;
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::limits::{KEY_BYTES_MAX, LARGE_VALUE_BYTES};
 use crate::base::metadata::ItemMetadata;
-use crate::storage::size;
+use crate::base::size;
+use crate::protocol::collection::Collection;
 
 pub(super) const WIDE_KEY: u8 = 1;
 pub(super) const DEADLINE: u8 = 2;
@@ -36,6 +38,8 @@ pub(super) const MARKED: u8 = 32;
 pub(super) const HIT: u8 = 64;
 /// The value is on disk and the entry holds a stub.
 pub(super) const COLD: u8 = 128;
+/// Together, these two flags mean that the entry holds a large [`Collection`] in the place of the `Bytes`.
+pub(super) const LARGE_COLLECTION: u8 = SHARED | COLD;
 /// Size of the fields present with `MARKED`.
 pub(super) const MARKED_BYTES: usize = 9;
 
@@ -48,6 +52,7 @@ const BYTES_ALIGN: usize = align_of::<Bytes>();
 // Inline value lengths must fit in 2 bytes and key lengths in 3.
 const _: () = assert!(LARGE_VALUE_BYTES <= 1 << 16 && KEY_BYTES_MAX < 1 << 24);
 const _: () = assert!(BYTES_ALIGN <= ALIGN);
+const _: () = assert!(size_of::<Collection>() <= size_of::<Bytes>() && align_of::<Collection>() <= BYTES_ALIGN);
 
 /// A value to store.
 #[derive(Clone, Copy, Debug)]
@@ -58,6 +63,8 @@ pub(in crate::storage) enum Value<'a> {
     Owned(&'a Bytes),
     /// The stub of an offloaded value. Must be small enough to store inline.
     Cold(&'a [u8]),
+    /// A large collection. A small one is stored as its bytes.
+    Collection(&'a Collection),
 }
 
 impl<'a> Value<'a> {
@@ -66,6 +73,7 @@ impl<'a> Value<'a> {
         match self {
             Self::Copied(bytes) | Self::Cold(bytes) => bytes,
             Self::Owned(bytes) => bytes,
+            Self::Collection(_) => &[],
         }
     }
 }
@@ -89,6 +97,9 @@ impl<'a> Content<'a> {
     pub(in crate::storage) fn entry(&self) -> EntryRef<'a> {
         let body = match self.body {
             ContentBody::Tombstone => BodyRef::Tombstone,
+            ContentBody::Live { value: Value::Collection(_), deadline, .. } => {
+                BodyRef::Live { value: &[], deadline, marks: Encoding::Reference.metadata() }
+            }
             ContentBody::Live { value, deadline, marks } => BodyRef::Live { value: value.bytes(), deadline, marks },
         };
         EntryRef { version: self.version, body }
@@ -108,6 +119,7 @@ impl<'a> Content<'a> {
 
     fn shared_len(&self) -> usize {
         match self.body {
+            ContentBody::Live { value: Value::Collection(collection), .. } => collection.memory(),
             ContentBody::Live { value, .. } => value.bytes().len(),
             ContentBody::Tombstone => 0,
         }
@@ -140,7 +152,11 @@ impl Shape {
                 flags |= if marks == ItemMetadata::of(marks.flags) { 0 } else { MARKED };
                 value_len = value.bytes().len();
                 flags |= if value_len >= LARGE_VALUE_BYTES { SHARED } else { 0 };
-                flags |= if matches!(value, Value::Cold(_)) { COLD } else { 0 };
+                flags |= match value {
+                    Value::Cold(_) => COLD,
+                    Value::Collection(_) => LARGE_COLLECTION,
+                    Value::Copied(_) | Value::Owned(_) => 0,
+                };
             }
         }
         Self::lay_out(flags, key_len, value_len)

@@ -15,13 +15,16 @@ use std::ptr::NonNull;
 use bytes::Bytes;
 
 use super::cold::stub_value_len;
-use super::{release, size};
+use super::release;
+use crate::base::encoding::Encoding;
 use crate::base::entry::EntryRef;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::metadata::ItemMetadata;
+use crate::base::size;
+use crate::protocol::collection::{Collection, CollectionType};
 use content::{
-    ALIGN, CLIENT_FLAGS, COLD, DEADLINE, FLAGS_AT, HIT, KEY_LEN_AT, MARKED, MARKED_BYTES, SHARED, Shape, TOMBSTONE,
-    WIDE_KEY,
+    ALIGN, CLIENT_FLAGS, COLD, DEADLINE, FLAGS_AT, HIT, KEY_LEN_AT, LARGE_COLLECTION, MARKED, MARKED_BYTES, SHARED,
+    Shape, TOMBSTONE, WIDE_KEY,
 };
 pub(super) use content::{Content, ContentBody, Value};
 pub(super) use prefetch::prefetch;
@@ -34,7 +37,7 @@ const STATE_PROMISED: u8 = 2;
 /// An entry, owned.
 pub(super) struct Packed(NonNull<u8>);
 
-// SAFETY: the allocation belongs to this value alone, and `Bytes` may be sent.
+// SAFETY: the allocation belongs to this value alone, and `Bytes` and `Collection` may be sent.
 unsafe impl Send for Packed {}
 
 impl Packed {
@@ -139,7 +142,7 @@ impl<'t> PackedRef<'t> {
     /// The value when it is large enough to be shared.
     pub(super) fn shared(self) -> Option<&'t Bytes> {
         let flags = self.flags();
-        if flags & SHARED == 0 {
+        if flags & LARGE_COLLECTION != SHARED {
             return None;
         }
         let shape = self.shape();
@@ -147,7 +150,27 @@ impl<'t> PackedRef<'t> {
         Some(unsafe { self.at.add(shape.value_at).cast::<Bytes>().as_ref() })
     }
 
-    /// The value; empty for a tombstone.
+    /// The value if it is a large collection.
+    #[inline]
+    pub(super) fn large_collection(self) -> Option<&'t Collection> {
+        // SAFETY: with these flags the offset holds an initialised `Collection`, aligned by `lay_out` and valid for `'t`.
+        (self.flags() & LARGE_COLLECTION == LARGE_COLLECTION)
+            .then(|| unsafe { self.at.add(self.shape().value_at).cast().as_ref() })
+    }
+
+    /// The type of the value, or `None` for a string.
+    #[inline]
+    pub(super) fn collection_type(self) -> Option<CollectionType> {
+        if self.flags() & MARKED != 0
+            && let Encoding::Collection(kind) = self.marks().encoding()
+        {
+            Some(kind)
+        } else {
+            None
+        }
+    }
+
+    /// The value; empty for a tombstone or a large collection.
     pub(super) fn value(self) -> &'t [u8] {
         if let Some(bytes) = self.shared() {
             return bytes;
@@ -162,13 +185,13 @@ impl<'t> PackedRef<'t> {
         match self.shared() {
             Some(bytes) => Value::Owned(bytes),
             None if self.is_cold() => Value::Cold(self.value()),
-            None => Value::Copied(self.value()),
+            None => self.large_collection().map_or_else(|| Value::Copied(self.value()), Value::Collection),
         }
     }
 
     /// Returns true if the value is on disk. The stub must never be sent to a client or peer.
     pub(super) fn is_cold(self) -> bool {
-        self.flags() & COLD != 0
+        self.flags() & LARGE_COLLECTION == COLD
     }
 
     /// Length of the value, whether in memory or on disk.
@@ -247,7 +270,11 @@ impl<'t> PackedRef<'t> {
 
     /// Memory used, including a shared value.
     pub(super) fn memory(self) -> usize {
-        self.shape().memory() + size::allocation(self.shared().map_or(0, Bytes::len))
+        if self.flags() & SHARED == 0 {
+            return self.shape().memory();
+        }
+        self.shape().memory()
+            + self.large_collection().map_or_else(|| size::allocation(self.value().len()), Collection::memory)
     }
 }
 
@@ -266,7 +293,10 @@ impl Drop for Packed {
 /// # Safety
 /// `at` is an allocation of this shape whose body is initialised and unborrowed, and will be overwritten or freed.
 unsafe fn drop_shared(at: NonNull<u8>, shape: &Shape) {
-    if shape.flags & SHARED != 0 {
+    if shape.flags & LARGE_COLLECTION == LARGE_COLLECTION {
+        // SAFETY: with these flags this is an initialised, aligned `Collection`, which is not read again.
+        release::free_collection(unsafe { at.add(shape.value_at).cast::<Collection>().read() });
+    } else if shape.flags & SHARED != 0 {
         // SAFETY: with SHARED this is an initialised, aligned `Bytes`. The caller guarantees it is not read again.
         release::free(unsafe { at.add(shape.value_at).cast::<Bytes>().read() });
     }
@@ -315,6 +345,7 @@ unsafe fn write_body(at: NonNull<u8>, shape: &Shape, content: &Content<'_>) {
         }
         if shape.flags & SHARED != 0 {
             let bytes = match value {
+                Value::Collection(collection) => return at.add(shape.value_at).cast().write(collection.clone()),
                 Value::Owned(bytes) => bytes.clone(),
                 Value::Copied(bytes) | Value::Cold(bytes) => Bytes::copy_from_slice(bytes),
             };

@@ -15,8 +15,9 @@ use super::content::{ALIGN, Content, ContentBody, DEADLINE, FLAGS_AT, HIT, Shape
 use super::prefetch::prefetch;
 use super::{Packed, PackedRef, drop_shared, write_body, write_header};
 use crate::base::hlc::{UnixMs, Version};
+use crate::base::size;
+use crate::protocol::collection::Collection;
 use crate::storage::defrag::PageUsage;
-use crate::storage::size;
 
 const TAG_MASK: usize = 0xff;
 const EXPIRY_BIT: usize = 1 << 8;
@@ -163,6 +164,21 @@ impl Slot {
             self.replace(replacement);
         }
         self.set_expiry_bit(content.has_deadline());
+    }
+
+    /// Changes a large collection in place. `edit` returns the entry's new version, if it gets one.
+    ///
+    /// # Panics
+    /// If the slot holds no large collection.
+    pub(in crate::storage) fn edit_collection(&mut self, edit: impl FnOnce(&mut Collection) -> Option<Version>) {
+        let entry =
+            self.get().filter(|entry| entry.large_collection().is_some()).expect("the caller has checked the value");
+        let (at, shape) = (entry.at, entry.shape());
+        // SAFETY: the offset holds a `Collection`, as checked above, and `&mut self` excludes other borrows of it.
+        if let Some(version) = edit(unsafe { at.add(shape.value_at).cast().as_mut() }) {
+            // SAFETY: as in `restamp`.
+            unsafe { write_header(at, &shape, &Content { version, body: ContentBody::Tombstone }) };
+        }
     }
 
     /// Sets the memcached hit flag, if not yet set, and returns its previous value.

@@ -8,7 +8,7 @@ const CLASS_BYTES_MAX: usize = 128 * 1024;
 const PAGE_BYTES: usize = 4096;
 
 /// Bytes the allocator sets aside for an allocation of `bytes`.
-pub(super) fn allocation(bytes: usize) -> usize {
+pub(crate) fn allocation(bytes: usize) -> usize {
     match bytes {
         0 => 0,
         1..=64 => bytes.next_multiple_of(16),

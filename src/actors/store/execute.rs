@@ -1,0 +1,126 @@
+//! Executes one operation of a batch, and queues its writes, hook events and reply for replication.
+
+use bytes::Bytes;
+
+use super::{Execute, Outbound, StoreActor, persistence};
+use crate::base::counters::Counter;
+use crate::base::entry::Entry;
+use crate::base::hlc::{UnixMs, Version};
+use crate::base::op::{Op, OpKind};
+use crate::base::outcome::Outcome;
+use crate::base::reply::{ReplyRef, ReplySink};
+use crate::protocol::native::{CachedReply, QuorumWriteMeta};
+use crate::protocol::resp::encode::ReplyBuf;
+use crate::storage::KeyLocation;
+
+impl StoreActor {
+    /// Executes operation `n` of `batch`.
+    #[inline]
+    pub(super) fn execute_one(
+        &mut self,
+        (n, location): (usize, KeyLocation),
+        batch: &Execute,
+        now: UnixMs,
+        replies: &mut ReplyBuf,
+        out: &mut Outbound,
+    ) {
+        let op = &batch.ops[n];
+        let has_id = batch.requests.get(n).is_some_and(Option::is_some);
+        if has_id || batch.grounds.is_some() || self.read_only || self.core.may_be_observed(op) {
+            return self.execute_tracked((n, location), batch, now, replies, out);
+        }
+        self.core.execute_at(location, op, now, replies, &mut |key, entry| {
+            if self.replicated && !out.defer_if_large(n as u32, key, entry) {
+                out.entry(n as u32, key, entry, None, None);
+            }
+        });
+    }
+
+    /// Executes an operation whose writes are sent with its reply, its quorum metadata or its events.
+    fn execute_tracked(
+        &mut self,
+        (n, location): (usize, KeyLocation),
+        batch: &Execute,
+        now: UnixMs,
+        replies: &mut ReplyBuf,
+        out: &mut Outbound,
+    ) {
+        let (op, number, request) = (&batch.ops[n], n as u32, batch.requests.get(n).copied().flatten());
+        if let Some(done) = request.and_then(|request| self.earlier_result(batch, &request, now)) {
+            if self.read_only {
+                return replies.reply(ReplyRef::Error(persistence::IN_DOUBT.into()));
+            }
+            replies.push_encoded(done.reply.clone(), done.kind);
+            return self.counters.inc(Counter::OpsDeduplicated);
+        }
+        if self.read_only && op.act.writes() {
+            return replies.reply(ReplyRef::Error(persistence::READ_ONLY.into()));
+        }
+        let is_observed = self.core.may_be_observed(op);
+        let existed = match if is_observed { self.core.begin_observed(op, now) } else { Ok(false) } {
+            Ok(existed) => existed,
+            Err(error) => return replies.reply(ReplyRef::Error(error.into())),
+        };
+        let mut counted = batch.grounds.as_ref().map(|quorum| quorum.counted(n, self.core.version(&op.key)));
+        let (reply_at, mut writes) = (replies.replies(), smallvec::SmallVec::<[(Bytes, Entry); 1]>::new());
+        self.core.execute_at(location, op, now, replies, &mut |key, entry| {
+            writes.push((share(&op.key, key), entry.to_entry_with(|value| share(&op.value, value))));
+        });
+        let Some((_, last)) = writes.last() else {
+            // An operation that changed nothing is safe to repeat.
+            return out.read.extend(counted.map(|_| (number, self.core.version(&op.key))));
+        };
+        if is_observed {
+            self.report_writes((number, op), &writes, existed, now, out);
+        }
+        let outcome = request.map(|request| {
+            let kind = replies.kind(reply_at).expect("every operation has one reply");
+            let reply: Vec<&[u8]> = replies.slices(reply_at..reply_at + 1).collect();
+            (request, Outcome::new(kind, &reply, if self.replicated { last.version } else { Version::ZERO }))
+        });
+        for (key, entry) in writes.iter().filter(|_| self.replicated) {
+            // Replicate the reply with the last entry, so that the next coordinator can answer a retry.
+            let answered = outcome.as_ref().filter(|_| entry.version == last.version);
+            let answered =
+                answered.map(|(request, done)| CachedReply { request: *request, kind: done.kind, reply: &done.reply });
+            let counted = counted.as_mut().map(|counted| {
+                let base =
+                    if *key == op.key { std::mem::replace(&mut counted.base, entry.version) } else { Version::ZERO };
+                QuorumWriteMeta { base, ..*counted }
+            });
+            out.entry(number, key, entry.as_ref(), answered, counted);
+            if let Some(counted) = counted {
+                self.leases.record_write(key, counted.link(), entry.version);
+            }
+        }
+        if let Some((request, outcome)) = outcome {
+            self.recent.remember(request, outcome, now);
+        }
+    }
+
+    /// Reports each changed key once. Events precede their writes, so that a replica with the write also has them.
+    fn report_writes(
+        &mut self,
+        (number, op): (u32, &Op),
+        writes: &[(Bytes, Entry)],
+        existed: bool,
+        now: UnixMs,
+        out: &mut Outbound,
+    ) {
+        let runs_hooks = !matches!(op.act, OpKind::System { .. });
+        let keys: std::collections::BTreeSet<&Bytes> =
+            writes.iter().map(|(key, _)| key).filter(|key| self.core.is_observed(key)).collect();
+        for key in keys {
+            self.core.report_write(key, existed || *key != op.key, runs_hooks, now, &mut |key, job| {
+                if self.replicated && !injected_bug!(UnreplicatedEvent) {
+                    out.side_effect(number, key, job);
+                }
+            });
+        }
+    }
+}
+
+/// Avoids a copy if `bytes` is `owner`.
+fn share(owner: &Bytes, bytes: &[u8]) -> Bytes {
+    if std::ptr::eq(&owner[..], bytes) { owner.clone() } else { Bytes::copy_from_slice(bytes) }
+}

@@ -1,0 +1,221 @@
+//! The one representation of hashes, lists, sets, sorted sets and streams.
+//!
+//! A collection is a few numbered **sections**, each a sequence of key-value pairs. A command family decides what its
+//! sections mean. Storage, replication and the log see only pairs and positional edits.
+//!
+//! A small collection is one byte string: for each section, its pair count, its length in bytes and its pairs. The same
+//! encoding carries a whole collection of any size. A large one has a tree per section. Commands cannot tell them
+//! apart.
+
+pub(crate) mod dict;
+mod editor;
+pub(crate) mod pair;
+mod section;
+#[cfg(test)]
+mod tests;
+mod tree;
+
+pub(crate) use self::editor::{Edit, Editor};
+pub(crate) use self::pair::Pair;
+use self::pair::{put_varint, take_bytes, take_varint};
+pub(crate) use self::section::Section;
+use self::tree::Tree;
+pub(crate) use crate::base::encoding::CollectionType;
+
+/// Largest collection that is kept as one byte string.
+pub(crate) const PACKED_BYTES_MAX: usize = 2_048;
+pub(crate) const SECTIONS_MAX: usize = 8;
+
+/// An owned collection. Cloning takes constant time.
+#[derive(Clone, Debug)]
+pub(crate) struct Collection {
+    kind: CollectionType,
+    content: Content,
+}
+
+#[derive(Clone, Debug)]
+enum Content {
+    Packed(Vec<u8>),
+    Trees(Box<Trees>),
+}
+
+#[derive(Clone, Debug, Default)]
+struct Trees {
+    sections: Vec<Tree>,
+    checksum: u64,
+}
+
+/// A borrowed collection. An absent key reads as an empty one.
+#[derive(Clone, Copy)]
+pub(crate) struct CollectionRef<'a> {
+    pub(crate) kind: CollectionType,
+    packed: &'a [u8],
+    trees: Option<&'a Trees>,
+}
+
+#[inline]
+fn take_section<'a>(input: &mut &'a [u8]) -> Option<Section<'a>> {
+    Some(Section { len: take_varint(input)?, packed: take_bytes(input)?, tree: None })
+}
+
+impl<'a> CollectionRef<'a> {
+    /// Wraps bytes that are known to be well formed.
+    pub(crate) fn packed(kind: CollectionType, packed: &'a [u8]) -> Self {
+        Self { kind, packed, trees: None }
+    }
+
+    /// Checks the structure of an encoded collection, but not the rules of its type.
+    pub(crate) fn decode(kind: CollectionType, bytes: &'a [u8]) -> Option<Self> {
+        let mut rest = bytes;
+        for _ in 0..SECTIONS_MAX {
+            if !rest.is_empty() {
+                take_section(&mut rest).filter(|section| pair::count(section.packed) == Some(section.len))?;
+            }
+        }
+        rest.is_empty().then_some(Self::packed(kind, bytes))
+    }
+
+    #[inline]
+    pub(crate) fn section(self, number: usize) -> Section<'a> {
+        let mut rest = self.packed;
+        let section = match self.trees {
+            Some(trees) => {
+                trees.sections.get(number).map(|tree| Section { len: tree.len, packed: &[], tree: Some(tree) })
+            }
+            None => std::iter::from_fn(|| take_section(&mut rest)).nth(number),
+        };
+        section.unwrap_or_default()
+    }
+
+    /// Returns true if no section has a pair. Such a collection is never stored.
+    #[inline]
+    pub(crate) fn is_empty(self) -> bool {
+        (0..SECTIONS_MAX).all(|number| self.section(number).is_empty())
+    }
+
+    /// A checksum of the pairs, regardless of their order. It is maintained incrementally for a large collection.
+    pub(crate) fn checksum(self) -> u64 {
+        let add = |sum: u64, number: usize| sum.wrapping_add(pair::checksum(number, self.section(number).packed));
+        self.trees.map_or_else(|| (0..SECTIONS_MAX).fold(0, add), |trees| trees.checksum)
+    }
+
+    pub(crate) fn encode(self) -> Vec<u8> {
+        let mut out = self.packed.to_vec();
+        for number in 0..self.trees.map_or(0, |trees| trees.sections.len()) {
+            let leaves: Vec<&[u8]> =
+                self.edits_from(number, 0).take_while(|edit| edit.section == number).map(|edit| edit.insert).collect();
+            put_varint(&mut out, self.section(number).len);
+            put_varint(&mut out, leaves.iter().map(|leaf| leaf.len()).sum());
+            leaves.iter().for_each(|leaf| out.extend_from_slice(leaf));
+        }
+        out
+    }
+
+    /// Small edits that append the collection's pairs from a position onwards, for copying it in parts.
+    pub(crate) fn edits_from(self, mut section: usize, mut index: usize) -> impl Iterator<Item = Edit<'a>> {
+        std::iter::from_fn(move || {
+            while index >= self.section(section).len {
+                (section, index) = (Some(section + 1).filter(|next| *next < SECTIONS_MAX)?, 0);
+            }
+            let insert = self.section(section).packed_from(index);
+            let edit = Edit { section, index, remove: 0, insert, inserted: pair::count(insert)? };
+            index += edit.inserted;
+            Some(edit)
+        })
+    }
+
+    pub(crate) fn to_collection(self) -> Collection {
+        let content = match self.trees {
+            Some(trees) => Content::Trees(Box::new(trees.clone())),
+            None if self.packed.len() <= PACKED_BYTES_MAX => Content::Packed(self.packed.to_vec()),
+            None => {
+                let mut trees = Box::<Trees>::default();
+                self.edits_from(0, 0).for_each(|edit| trees.apply(edit));
+                Content::Trees(trees)
+            }
+        };
+        Collection { kind: self.kind, content }
+    }
+}
+
+impl Trees {
+    fn apply(&mut self, Edit { section, index, remove, insert, inserted }: Edit<'_>) {
+        if self.sections.len() <= section {
+            self.sections.resize_with(section + 1, Tree::default);
+        }
+        self.checksum = self.checksum.wrapping_add(pair::checksum(section, insert));
+        self.sections[section].splice(index, remove, insert, inserted, |removed| {
+            self.checksum = self.checksum.wrapping_sub(pair::checksum(section, removed));
+        });
+    }
+}
+
+impl Collection {
+    pub(crate) fn new(kind: CollectionType) -> Self {
+        Self { kind, content: Content::Packed(Vec::new()) }
+    }
+
+    #[inline]
+    pub(crate) fn view(&self) -> CollectionRef<'_> {
+        match &self.content {
+            Content::Packed(bytes) => CollectionRef::packed(self.kind, bytes),
+            Content::Trees(trees) => CollectionRef { kind: self.kind, packed: &[], trees: Some(trees) },
+        }
+    }
+
+    /// The encoded bytes, if the collection is small.
+    pub(crate) fn as_packed(&self) -> Option<&[u8]> {
+        if let Content::Packed(bytes) = &self.content { Some(bytes) } else { None }
+    }
+
+    /// Bytes of heap memory.
+    pub(crate) fn memory(&self) -> usize {
+        match &self.content {
+            Content::Packed(bytes) => bytes.len(),
+            Content::Trees(trees) => size_of::<Trees>() + trees.sections.iter().map(|tree| tree.memory).sum::<usize>(),
+        }
+    }
+
+    /// Applies encoded edits. Returns `None`, possibly after applying some, if one is malformed or out of range.
+    pub(crate) fn apply_encoded(&mut self, mut edits: &[u8]) -> Option<()> {
+        while !edits.is_empty() {
+            let edit = Edit::take(&mut edits)?;
+            let fits = edit.section < SECTIONS_MAX
+                && edit.index.checked_add(edit.remove)? <= self.view().section(edit.section).len;
+            fits.then(|| self.apply(edit))?;
+        }
+        Some(())
+    }
+
+    fn apply(&mut self, edit: Edit<'_>) {
+        match &mut self.content {
+            Content::Trees(trees) => trees.apply(edit),
+            Content::Packed(bytes) => {
+                apply_packed(bytes, edit);
+                if bytes.len() > PACKED_BYTES_MAX {
+                    *self = self.view().to_collection();
+                }
+            }
+        }
+    }
+}
+
+fn apply_packed(bytes: &mut Vec<u8>, edit: Edit<'_>) {
+    let (mut header, mut pairs, mut len) = (0, 0..0, 0);
+    for _ in 0..=edit.section {
+        header = pairs.end;
+        if header == bytes.len() {
+            bytes.extend([0, 0]);
+        }
+        let mut rest = &bytes[header..];
+        let section = take_section(&mut rest).unwrap_or_default();
+        let end = bytes.len() - rest.len();
+        (pairs, len) = (end - section.packed.len()..end, section.len);
+    }
+    let range = pair::byte_range(&bytes[pairs.clone()], len, edit.index, edit.remove);
+    let mut new_header = Vec::with_capacity(8);
+    put_varint(&mut new_header, len - edit.remove + edit.inserted);
+    put_varint(&mut new_header, pairs.len() - range.len() + edit.insert.len());
+    pair::replace(bytes, pairs.start + range.start..pairs.start + range.end, edit.insert);
+    pair::replace(bytes, header..pairs.start, &new_header);
+}

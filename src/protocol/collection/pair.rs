@@ -1,0 +1,133 @@
+//! Packed key-value pairs, the content of small collections and of tree leaves.
+//!
+//! A pair is a varint of twice the key length, plus 1 if a value follows; the key; and, unless the value is empty, its
+//! length as a varint and its bytes.
+
+use xxhash_rust::xxh3::xxh3_64;
+
+/// An element of a section. Either part may be empty.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Pair<'a> {
+    pub(crate) key: &'a [u8],
+    pub(crate) value: &'a [u8],
+}
+
+/// Appends an unsigned LEB128 number.
+#[inline]
+pub(crate) fn put_varint(out: &mut Vec<u8>, mut number: usize) {
+    while number >= 0x80 {
+        out.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    out.push(number as u8);
+}
+
+#[inline]
+pub(crate) fn take_varint(input: &mut &[u8]) -> Option<usize> {
+    let first = *input.split_off_first()?;
+    if first < 0x80 {
+        return Some(first.into());
+    }
+    let (mut number, mut shift) = (usize::from(first & 0x7f), 7);
+    loop {
+        let byte = *input.split_off_first()?;
+        number |= usize::from(byte & 0x7f).checked_shl(shift)?;
+        if byte < 0x80 {
+            return Some(number);
+        }
+        shift += 7;
+    }
+}
+
+/// Appends bytes after their length.
+#[inline]
+pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+    put_varint(out, bytes.len());
+    out.extend_from_slice(bytes);
+}
+
+#[inline]
+pub(crate) fn take_bytes<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let len = take_varint(input)?;
+    input.split_off(..len)
+}
+
+impl<'a> Pair<'a> {
+    #[inline]
+    pub(super) fn encode(self, out: &mut Vec<u8>) {
+        put_varint(out, self.key.len() << 1 | usize::from(!self.value.is_empty()));
+        out.extend_from_slice(self.key);
+        if !self.value.is_empty() {
+            put_bytes(out, self.value);
+        }
+    }
+
+    #[inline]
+    pub(super) fn take(input: &mut &'a [u8]) -> Option<Self> {
+        let header = take_varint(input)?;
+        let key = input.split_off(..header >> 1)?;
+        Some(Self { key, value: if header & 1 == 1 { take_bytes(input)? } else { &[] } })
+    }
+}
+
+/// The bytes that follow the first `count` pairs.
+#[inline]
+pub(super) fn skip(mut pairs: &[u8], count: usize) -> &[u8] {
+    for _ in 0..count {
+        Pair::take(&mut pairs);
+    }
+    pairs
+}
+
+/// The encoded bytes of each pair.
+#[inline]
+pub(super) fn split(mut pairs: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let before = pairs;
+        Pair::take(&mut pairs).map(|_| &before[..before.len() - pairs.len()])
+    })
+}
+
+/// The number of pairs, or `None` if the bytes are malformed.
+pub(super) fn count(pairs: &[u8]) -> Option<usize> {
+    let (count, bytes) = split(pairs).fold((0, 0), |(count, bytes), pair| (count + 1, bytes + pair.len()));
+    (bytes == pairs.len()).then_some(count)
+}
+
+/// The sum of the pairs' hashes, which can be updated without reading the other pairs.
+#[inline]
+pub(super) fn checksum(section: usize, pairs: &[u8]) -> u64 {
+    split(pairs).fold(0, |sum, pair| sum.wrapping_add(xxh3_64(pair).rotate_left(section as u32)))
+}
+
+/// The first eight bytes of a key, padded with zeros. Keys with different prefixes compare as their prefixes do.
+#[inline]
+pub(super) fn prefix(key: &[u8]) -> u64 {
+    match key.first_chunk() {
+        Some(first) => u64::from_be_bytes(*first),
+        None => key.iter().zip((0..8).rev()).fold(0, |prefix, (byte, at)| prefix | u64::from(*byte) << (8 * at)),
+    }
+}
+
+/// The bytes occupied by `count` pairs from `index`, among `len` pairs.
+#[inline]
+pub(super) fn byte_range(pairs: &[u8], len: usize, index: usize, count: usize) -> std::ops::Range<usize> {
+    let from = if index == len { &[] } else { skip(pairs, index) };
+    let after = if index + count == len { &[] } else { skip(from, count) };
+    pairs.len() - from.len()..pairs.len() - after.len()
+}
+
+/// Like `Vec::splice`, but copies in bulk and grows by allocator size classes instead of doubling.
+#[inline]
+pub(super) fn replace(bytes: &mut Vec<u8>, range: std::ops::Range<usize>, with: &[u8]) {
+    let (old_len, new_len) = (bytes.len(), bytes.len() - range.len() + with.len());
+    if new_len > bytes.capacity() {
+        bytes.reserve_exact(crate::base::size::allocation(new_len) - old_len);
+    }
+    if new_len != old_len {
+        bytes.resize(old_len.max(new_len), 0);
+        bytes.copy_within(range.end..old_len, range.start + with.len());
+        bytes.truncate(new_len);
+    }
+    bytes[range.start..][..with.len()].copy_from_slice(with);
+}

@@ -1,0 +1,111 @@
+//! Read access to one section of a collection.
+
+use std::cmp::Ordering;
+use std::ops::Range;
+
+use super::pair::{self, Pair};
+use super::tree::Tree;
+
+/// A sequence of pairs. Access by index or by key takes logarithmic time.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Section<'a> {
+    pub(super) len: usize,
+    /// The pairs, unless they are in a tree.
+    pub(super) packed: &'a [u8],
+    pub(super) tree: Option<&'a Tree>,
+}
+
+impl<'a> Section<'a> {
+    pub(crate) fn len(self) -> usize {
+        self.len
+    }
+
+    pub(crate) fn is_empty(self) -> bool {
+        self.len == 0
+    }
+
+    #[inline]
+    fn leaf_at(self, index: usize) -> (&'a [u8], usize) {
+        self.tree.map_or((self.packed, 0), |tree| tree.leaf_at(index))
+    }
+
+    /// The packed pairs from `index` to the end of their leaf.
+    #[inline]
+    pub(super) fn packed_from(self, index: usize) -> &'a [u8] {
+        let (pairs, start) = self.leaf_at(index);
+        pair::skip(pairs, index - start)
+    }
+
+    #[inline]
+    pub(crate) fn get(self, index: usize) -> Option<Pair<'a>> {
+        if index < self.len { Pair::take(&mut self.packed_from(index)) } else { None }
+    }
+
+    pub(crate) fn last(self) -> Option<Pair<'a>> {
+        self.get(self.len.checked_sub(1)?)
+    }
+
+    /// In a section with sorted, distinct keys: the number of keys below `key`, and its value if it is present.
+    pub(crate) fn search(self, key: &[u8]) -> (usize, Option<&'a [u8]>) {
+        let (mut pairs, mut index) = self.tree.map_or((self.packed, 0), |tree| tree.leaf_for(key));
+        let prefix = pair::prefix(key);
+        while let Some(pair) = Pair::take(&mut pairs) {
+            match pair::prefix(pair.key).cmp(&prefix).then_with(|| pair.key.cmp(key)) {
+                Ordering::Less => index += 1,
+                Ordering::Equal => return (index, Some(pair.value)),
+                Ordering::Greater => break,
+            }
+        }
+        (index, None)
+    }
+
+    pub(crate) fn iter(self) -> Iter<'a> {
+        self.range(0..self.len)
+    }
+
+    /// The pairs in `range`, which is clamped to the section.
+    pub(crate) fn range(self, range: Range<usize>) -> Iter<'a> {
+        Iter { section: self, range: range.start..range.end.min(self.len), front: &[], back: Vec::new() }
+    }
+}
+
+#[derive(Clone)]
+pub(crate) struct Iter<'a> {
+    section: Section<'a>,
+    range: Range<usize>,
+    /// The rest of the current leaf at each end.
+    front: &'a [u8],
+    back: Vec<Pair<'a>>,
+}
+
+impl<'a> Iterator for Iter<'a> {
+    type Item = Pair<'a>;
+
+    #[inline]
+    fn next(&mut self) -> Option<Pair<'a>> {
+        let index = self.range.next()?;
+        if self.front.is_empty() {
+            self.front = self.section.packed_from(index);
+        }
+        Pair::take(&mut self.front)
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        self.range.size_hint()
+    }
+}
+
+impl DoubleEndedIterator for Iter<'_> {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        let index = self.range.next_back()?;
+        if self.back.is_empty() {
+            let (pairs, start) = self.section.leaf_at(index);
+            let first = start.max(self.range.start);
+            let mut pairs = pair::skip(pairs, first - start);
+            self.back.extend((first..=index).map(|_| Pair::take(&mut pairs).unwrap_or_default()));
+        }
+        self.back.pop()
+    }
+}
+
+impl ExactSizeIterator for Iter<'_> {}

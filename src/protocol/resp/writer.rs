@@ -1,0 +1,85 @@
+//! Writes one reply piece by piece, in RESP2 or RESP3, without building it in memory first.
+
+use super::encode::{bulk, header, integer, line, null};
+use crate::base::number;
+use crate::base::reply::{ReplyKind, Wire};
+
+/// The reply of a generic command. An aggregate's header must be followed by its elements.
+pub(crate) struct ReplyWriter<'a> {
+    bytes: &'a mut Vec<u8>,
+    wire: Wire,
+}
+
+impl<'a> ReplyWriter<'a> {
+    /// Clears `bytes` and writes to it.
+    pub(crate) fn new(bytes: &'a mut Vec<u8>, wire: Wire) -> Self {
+        bytes.clear();
+        Self { bytes, wire }
+    }
+
+    pub(crate) fn is_resp3(&self) -> bool {
+        self.wire != Wire::Resp2
+    }
+
+    pub(crate) fn bytes(&self) -> &[u8] {
+        self.bytes
+    }
+
+    pub(crate) fn kind(&self) -> ReplyKind {
+        match &self.bytes[..] {
+            [b':', digits @ .., _, _] => number::integer(digits).map_or(ReplyKind::Value, ReplyKind::Int),
+            [b'_', ..] | [b'$' | b'*', b'-', ..] => ReplyKind::Null,
+            [b'-', ..] => ReplyKind::Error,
+            _ => ReplyKind::Value,
+        }
+    }
+
+    pub(crate) fn ok(&mut self) {
+        self.status(b"OK");
+    }
+
+    /// `text` must not contain a line end.
+    pub(crate) fn status(&mut self, text: &[u8]) {
+        line(self.bytes, b'+', text);
+    }
+
+    pub(crate) fn null(&mut self) {
+        self.bytes.extend_from_slice(null(self.wire));
+    }
+
+    pub(crate) fn null_array(&mut self) {
+        if self.is_resp3() { self.null() } else { line(self.bytes, b'*', b"-1") }
+    }
+
+    pub(crate) fn int(&mut self, number: impl TryInto<i64>) {
+        integer(self.bytes, number.try_into().unwrap_or(i64::MAX));
+    }
+
+    pub(crate) fn bulk(&mut self, value: &[u8]) {
+        bulk(self.bytes, value);
+    }
+
+    pub(crate) fn bulk_or_null(&mut self, value: Option<&[u8]>) {
+        match value {
+            Some(value) => self.bulk(value),
+            None => self.null(),
+        }
+    }
+
+    /// A floating-point number that is already formatted.
+    pub(crate) fn double(&mut self, text: &[u8]) {
+        if self.is_resp3() { line(self.bytes, b',', text) } else { self.bulk(text) }
+    }
+
+    pub(crate) fn array(&mut self, len: usize) {
+        header(self.bytes, b'*', len);
+    }
+
+    pub(crate) fn set(&mut self, len: usize) {
+        if self.is_resp3() { header(self.bytes, b'~', len) } else { self.array(len) }
+    }
+
+    pub(crate) fn map(&mut self, pairs: usize) {
+        if self.is_resp3() { header(self.bytes, b'%', pairs) } else { self.array(2 * pairs) }
+    }
+}
