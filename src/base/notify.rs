@@ -14,8 +14,8 @@ const LETTERS: [(u8, Classes); 14] = [
     (b'g', Classes::GENERIC),
     (b'$', Classes::STRING),
     (b'l', Classes(1 << 2)),
-    (b's', Classes(1 << 3)),
-    (b'h', Classes(1 << 4)),
+    (b's', Classes::SET),
+    (b'h', Classes::HASH),
     (b'z', Classes(1 << 5)),
     (b'x', Classes::EXPIRED),
     (b'e', Classes::EVICTED),
@@ -27,9 +27,12 @@ const LETTERS: [(u8, Classes); 14] = [
     (b'm', Classes::MISS),
 ];
 
-/// Prefix of per-key channels.
+/// The parts of the two channel prefixes that precede the database.
+pub(crate) const ANY_KEYSPACE: &[u8] = b"__keyspace@";
+pub(crate) const ANY_KEYEVENT: &[u8] = b"__keyevent@";
+/// Prefix of per-key channels in database 0.
 pub const KEYSPACE: &[u8] = b"__keyspace@0__:";
-/// Prefix of per-event channels.
+/// Prefix of per-event channels in database 0.
 pub const KEYEVENT: &[u8] = b"__keyevent@0__:";
 
 impl Classes {
@@ -39,6 +42,14 @@ impl Classes {
     pub const GENERIC: Self = Self(1);
     /// `$`: commands on strings.
     pub const STRING: Self = Self(1 << 1);
+    /// `l`: commands on lists.
+    pub(crate) const LIST: Self = Self(1 << 2);
+    /// `z`: commands on sorted sets.
+    pub(crate) const SORTED_SET: Self = Self(1 << 5);
+    /// `s`: commands on sets.
+    pub(crate) const SET: Self = Self(1 << 3);
+    /// `h`: commands on hashes.
+    pub(crate) const HASH: Self = Self(1 << 4);
     /// `x`: a key expired.
     pub const EXPIRED: Self = Self(1 << 6);
     /// `e`: a key was evicted.

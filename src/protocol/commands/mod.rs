@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::resp::subscriptions::PubSubCommand;
 use super::resp::{Args, session::SessionCommand, transaction::TransactionCommand, value::Value};
+use crate::base::database::{RESERVED_KEY, is_reserved};
 use crate::base::hlc::UnixMs;
 use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::number::{self, NOT_AN_INTEGER};
@@ -17,15 +18,22 @@ use crate::protocol::request::Request;
 mod acl;
 mod bitmap;
 pub(crate) mod bits;
+pub(crate) mod blocking;
 mod client;
 mod cluster;
 pub(crate) mod conditions;
 mod connection;
+pub(crate) mod database;
+pub(crate) mod double;
+pub(crate) mod list;
+mod sequence;
 
+mod elements;
 pub(crate) mod expiry;
 mod expiry_args;
 mod float;
 pub(crate) mod generic;
+pub(crate) mod hash;
 pub mod introspect;
 pub(crate) mod keys;
 mod multi_key;
@@ -34,6 +42,7 @@ pub(crate) mod objects;
 mod observe;
 mod pubsub;
 mod server;
+pub(crate) mod set;
 pub(crate) mod store;
 pub(crate) mod strings;
 mod table;
@@ -118,10 +127,10 @@ pub fn parse(args: &mut Args, context: &Context) -> Result<(&'static Command, Pa
     if let &[a, b, c] = &name[..] {
         // Fast path for `GET` and for `SET` without options.
         match ([a | 0x20, b | 0x20, c | 0x20], args.len()) {
-            ([b'g', b'e', b't'], 2) if args[1].len() <= KEY_BYTES_MAX => {
+            ([b'g', b'e', b't'], 2) if args[1].len() <= KEY_BYTES_MAX && !is_reserved(&args[1]) => {
                 return Ok((&COMMANDS[strings::GET], one(take(args, 1), OpKind::Get)));
             }
-            ([b's', b'e', b't'], 3) if args[1].len() <= KEY_BYTES_MAX => {
+            ([b's', b'e', b't'], 3) if args[1].len() <= KEY_BYTES_MAX && !is_reserved(&args[1]) => {
                 let act = strings::set(Expiry::Clear, When::Always, SetReply::Done);
                 let op = Op { key: take(args, 1), act, value: take(args, 2) };
                 return Ok((&COMMANDS[strings::SET], Parsed::Request(Request::One(op))));
@@ -148,6 +157,9 @@ fn parse_any(args: &mut Args, context: &Context) -> Result<(&'static Command, Pa
     }
     if command.key_indices(args.len()).any(|index| args[index].len() > KEY_BYTES_MAX) {
         return fail(command, format!("ERR key exceeds the limit of {KEY_BYTES_MAX} bytes").into());
+    }
+    if command.key_indices(args.len()).any(|index| is_reserved(&args[index])) {
+        return fail(command, RESERVED_KEY.into());
     }
     let parsed = match command.handler {
         Handler::Parse(parse) => parse(args, context),

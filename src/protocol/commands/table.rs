@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use super::store::Transaction;
 use super::{
-    Context, ErrorText, Parsed, acl, bits, client, cluster, conditions, connection, expiry, keys, multi_key, numbers,
-    objects, observe, pubsub, server, strings, transaction,
+    Context, ErrorText, Parsed, acl, bits, client, cluster, conditions, connection, expiry, hash, keys, multi_key,
+    numbers, objects, observe, pubsub, server, set, strings, transaction,
 };
 use crate::protocol::resp::Args;
 use crate::protocol::resp::writer::ReplyWriter;
@@ -234,6 +234,10 @@ const FAMILIES: &[&[Command]] = &[
     observe::COMMANDS,
     pubsub::COMMANDS,
     acl::COMMANDS,
+    hash::COMMANDS,
+    hash::expiry::COMMANDS,
+    set::COMMANDS,
+    super::list::COMMANDS,
 ];
 
 const COUNT: usize = {
