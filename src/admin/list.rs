@@ -20,6 +20,7 @@ use crate::actors::router::cursor_at;
 use crate::base::level::Level;
 use crate::base::limits::{COMMAND_BYTES_MAX, KEY_BYTES_MAX};
 use crate::base::reply::Wire;
+use crate::protocol::key_query::KeyQuery;
 use crate::protocol::request::ClusterOp;
 use crate::protocol::resp::read::ReplyReader;
 use crate::protocol::resp::value::Value;
@@ -134,7 +135,7 @@ async fn step(
     let count = if params.pattern.is_some() { SEARCH_STEP_KEYS.max(wanted) } else { wanted };
     let scan = ClusterOp::Scan {
         cursor,
-        pattern: params.pattern.clone(),
+        pattern: params.pattern.as_deref().map(|glob| KeyQuery::matching(glob).encode()),
         count: count as u64,
         nothing: false,
         replicas: false,

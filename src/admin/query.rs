@@ -22,10 +22,13 @@ pub(super) fn key(text: &str) -> Result<Bytes, ApiError> {
     Ok(key.into())
 }
 
-/// Checks the length of a key.
+/// Checks the length and the prefix of a key.
 pub(super) fn check_key(key: &[u8]) -> Result<(), ApiError> {
     if key.is_empty() {
         return Err(ApiError::malformed("the key must not be empty"));
+    }
+    if crate::base::database::is_reserved(key) {
+        return Err(ApiError::malformed("the key starts with a prefix that is reserved for internal use"));
     }
     if key.len() > KEY_BYTES_MAX {
         return Err(ApiError::LongKey);

@@ -3,7 +3,8 @@
 pub mod bitfield;
 pub mod channel;
 pub mod counters;
-pub(crate) mod database;
+#[doc(hidden)]
+pub mod database;
 pub(crate) mod encoding;
 pub mod entry;
 pub(crate) mod error;

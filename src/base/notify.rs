@@ -54,6 +54,8 @@ impl Classes {
     pub const EXPIRED: Self = Self(1 << 6);
     /// `e`: a key was evicted.
     pub const EVICTED: Self = Self(1 << 7);
+    /// `t`: commands on streams.
+    pub(crate) const STREAM: Self = Self(1 << 8);
     /// `A`: alias for `g$lshzxetd`.
     pub const ALL: Self = Self((1 << 10) - 1);
     /// `n`: a key was added.

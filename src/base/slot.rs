@@ -20,7 +20,7 @@ pub struct Partition(pub u16);
 impl Slot {
     /// The slot of `key`.
     pub fn of(key: &[u8]) -> Self {
-        super::system_key::slot(key).unwrap_or_else(|| Self(crc16(hash_tag(key)) % SLOTS))
+        super::system_key::slot(key).unwrap_or_else(|| Self(crc16(hash_tag(super::database::split(key).1)) % SLOTS))
     }
 
     /// The partition this slot belongs to.

@@ -18,6 +18,8 @@ pub(crate) enum Kind {
     Job = b'j',
     Route = b'r',
     Hooks = b'h',
+    /// The last `FLUSHDB` of a partition. The name is the database.
+    Flush = b'f',
 }
 
 #[inline]

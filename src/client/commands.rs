@@ -1,15 +1,18 @@
 //! Runs arbitrary Redis commands given as argument lists.
 //!
 //! A single-key command goes to the key's coordinator with a request ID, like the typed calls. Other commands go to any
-//! node. Commands that change connection state are rejected, because callers share connections.
+//! node. Commands that change connection state are rejected, because callers share connections. A database's key prefix
+//! before the name of a command takes the place of `SELECT`.
 
 use bytes::Bytes;
 
+use crate::base::database;
 use crate::base::hlc::UnixMs;
 use crate::base::level::Level;
 use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::number::integer;
 use crate::base::op::Op;
+use crate::protocol::commands::database::{scope_command, selected};
 use crate::protocol::commands::{Context, Parsed, lookup, parse};
 use crate::protocol::native::{Answer, Ask, Key};
 use crate::protocol::request::Request;
@@ -43,6 +46,7 @@ enum Dispatch {
 
 fn dispatch(args: &[Bytes], value_bytes_max: usize) -> Dispatch {
     let Some(name) = args.first() else { return Dispatch::Refused(refused("ERR empty command")) };
+    let (database, name) = database::split(name);
     let needs_connection = CONNECTION_COMMANDS.iter().any(|of| name.eq_ignore_ascii_case(of.as_bytes()));
     // A newer node may support a command that this client does not know.
     let Some(command) = lookup(name).filter(|_| !needs_connection) else {
@@ -53,7 +57,10 @@ fn dispatch(args: &[Bytes], value_bytes_max: usize) -> Dispatch {
         };
     };
     let mut parsed: Args = args.iter().cloned().collect();
-    match parse(&mut parsed, &Context { now: clock::unix_ms(), value_bytes_max }) {
+    parsed[0] = args[0].slice_ref(name);
+    let parsed = parse(&mut parsed, &Context { now: clock::unix_ms(), value_bytes_max })
+        .and_then(|(command, mut parsed)| scope_command(command, &mut parsed, database).map(|()| (command, parsed)));
+    match parsed {
         // Send it as text, because an older node cannot decode the generic operation.
         Ok((command, _)) if command.is_generic() => Dispatch::Any { is_retryable: !command.writes() },
         // Validate each command separately, so that an invalid one does not fail the rest of its batch.
@@ -63,7 +70,9 @@ fn dispatch(args: &[Bytes], value_bytes_max: usize) -> Dispatch {
         },
         Ok((command, Parsed::Request(_))) => Dispatch::Any { is_retryable: !command.writes() },
         Ok((_, Parsed::Transaction(_))) => Dispatch::Refused(connection_command_error(name)),
-        Ok((_, Parsed::Session(requested))) if changes_connection(&requested) => {
+        Ok((command, Parsed::Session(requested)))
+            if changes_connection(&requested) || selected(command, &requested) > Some(0) =>
+        {
             Dispatch::Refused(connection_command_error(name))
         }
         Ok((_, Parsed::Session(_))) => Dispatch::Any { is_retryable: !command.writes() },
@@ -120,9 +129,19 @@ impl Client {
         let requested = RequestOverrides { level, timeout: None };
         let value_bytes_max = self.inner.table().value_bytes_max;
         let mut results: Vec<Result<Value>> = Vec::with_capacity(commands.len());
+        // An older node would store a prefixed key in database 0.
+        let is_prefixed = |args: &Vec<Bytes>| args.first().is_some_and(|name| database::is_reserved(name));
+        let refusal = match commands.iter().any(is_prefixed) {
+            true => self.databases().await.map_or_else(Some, |count| (count == 1).then(|| refused(database::DISABLED))),
+            false => None,
+        };
         let mut run = Vec::new();
         let mut indices = Vec::new();
         for args in commands {
+            if let Some(error) = refusal.as_ref().filter(|_| is_prefixed(&args)) {
+                results.push(Err(error.clone()));
+                continue;
+            }
             match dispatch(&args, value_bytes_max) {
                 Dispatch::Direct(op) => {
                     run.push(op);

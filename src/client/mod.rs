@@ -206,7 +206,9 @@ impl Client {
 fn check(Op { key, act, value }: &Op, value_bytes_max: usize) -> Result<()> {
     let overhead = if matches!(act, OpKind::Item(_)) { crate::base::item::OPTIONS_BYTES_MAX } else { 0 };
     let message = match () {
-        () if key.len() > KEY_BYTES_MAX => format!("ERR key exceeds the limit of {KEY_BYTES_MAX} bytes"),
+        () if crate::base::database::split(key).1.len() > KEY_BYTES_MAX => {
+            format!("ERR key exceeds the limit of {KEY_BYTES_MAX} bytes")
+        }
         () if value.len() > value_bytes_max.saturating_add(overhead) => {
             format!("ERR a value may have at most {value_bytes_max} bytes, nothing was done")
         }

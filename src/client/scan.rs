@@ -6,8 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::{self, Stream};
 
+use crate::base::database::{DATABASES, DISABLED, stored_key};
 use crate::base::level::Level;
 use crate::protocol::resp::value::Value;
+use futures_util::{StreamExt, TryStreamExt};
 
 use super::clock;
 use super::error::{Error, ErrorKind};
@@ -31,18 +33,43 @@ impl Client {
     /// Streams the keys that match a Redis glob pattern, in no particular order. A key that exists throughout the scan
     /// is returned at least once, and may be repeated if the cluster changes.
     pub fn scan<P: AsRef<[u8]>>(&self, pattern: P) -> impl Stream<Item = Result<Bytes>> + Send + use<P> {
-        self.scan_stream(Bytes::copy_from_slice(pattern.as_ref()), None)
+        self.scan_stream(0, Bytes::copy_from_slice(pattern.as_ref()), None)
     }
 
     /// Streams all keys, reading as many replicas as `level` requires. A key written at that level is never missed,
     /// even if its coordinator has just failed. The result may include deleted keys.
     pub fn scan_replicas(&self, level: Level) -> impl Stream<Item = Result<Bytes>> + Send + use<> {
         // At level one a coordinator is enough.
-        self.scan_stream(Bytes::from_static(b"*"), Some(level).filter(|level| *level != Level::One))
+        self.scan_stream(0, Bytes::from_static(b"*"), Some(level).filter(|level| *level != Level::One))
+    }
+
+    /// Streams the stored keys of all databases whose user's key matches, reading as many replicas as `level` requires.
+    #[doc(hidden)]
+    pub fn scan_databases(&self, pattern: &[u8], level: Level) -> impl Stream<Item = Result<Bytes>> + Send + use<> {
+        let (client, pattern) = (self.clone(), Bytes::copy_from_slice(pattern));
+        let level = Some(level).filter(|level| *level != Level::One);
+        let counted = async move {
+            let databases = stream::iter(0..client.databases().await?);
+            Ok::<_, Error>(databases.flat_map(move |database| client.scan_stream(database, pattern.clone(), level)))
+        };
+        stream::once(counted).try_flatten()
+    }
+
+    /// The number of databases, which is 1 while a member runs an older release.
+    #[doc(hidden)]
+    pub async fn databases(&self) -> Result<u8> {
+        match self.send_to_any(&[stored_key(1, b"PING")], true, RequestOverrides { level: None, timeout: None }).await {
+            Ok(_) => Ok(DATABASES),
+            Err(error) if [DISABLED, "ERR unknown command"].iter().any(|text| error.to_string().starts_with(text)) => {
+                Ok(1)
+            }
+            Err(error) => Err(error),
+        }
     }
 
     fn scan_stream(
         &self,
+        database: u8,
         pattern: Bytes,
         replica_level: Option<Level>,
     ) -> impl Stream<Item = Result<Bytes>> + Send + use<> {
@@ -54,14 +81,27 @@ impl Client {
                     return Ok(Some((key, (client, pattern, state))));
                 }
                 let Some(cursor) = state.cursor.take() else { return Ok(None) };
-                state = client.page(cursor, &pattern, replica_level).await?;
+                state = client.page(database, cursor, &pattern, replica_level).await?;
             }
         })
     }
 
-    async fn page(&self, cursor: Bytes, pattern: &Bytes, replica_level: Option<Level>) -> Result<ScanState> {
+    async fn page(
+        &self,
+        database: u8,
+        cursor: Bytes,
+        pattern: &Bytes,
+        replica_level: Option<Level>,
+    ) -> Result<ScanState> {
         let fixed = |text: &'static str| Bytes::from_static(text.as_bytes());
-        let mut args = vec![fixed("SCAN"), cursor, fixed("MATCH"), pattern.clone(), fixed("COUNT"), fixed(PAGE_KEYS)];
+        let mut args = vec![
+            stored_key(database, b"SCAN"),
+            cursor,
+            fixed("MATCH"),
+            pattern.clone(),
+            fixed("COUNT"),
+            fixed(PAGE_KEYS),
+        ];
         if replica_level.is_some() {
             args.extend([fixed("FROM"), fixed("REPLICAS")]);
         }
@@ -80,7 +120,9 @@ impl Client {
         };
         let Value::Array(parts) = &page else { return Err(Error::unexpected(page)) };
         let [Value::Bulk(cursor), Value::Array(keys)] = &parts[..] else { return Err(Error::unexpected(page)) };
-        let key = |key: &Value| if let Value::Bulk(key) = key { Ok(key.clone()) } else { Err(Error::unexpected(key)) };
+        let key = |key: &Value| {
+            if let Value::Bulk(key) = key { Ok(stored_key(database, key)) } else { Err(Error::unexpected(key)) }
+        };
         let cursor = (cursor != "0").then(|| cursor.clone());
         Ok(ScanState { cursor, page: keys.iter().map(key).collect::<Result<_>>()? })
     }

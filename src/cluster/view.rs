@@ -239,6 +239,11 @@ impl View {
         if self.common_features.contains(feature) { Ok(()) } else { self.require(feature) }
     }
 
+    /// Fails only if no database but 0 can have keys, and a member may not support the others.
+    pub(crate) fn require_databases(&self) -> Result<(), Unsupported> {
+        if self.uses_format_4() { Ok(()) } else { self.require_stored(Feature::Commands) }
+    }
+
     pub(crate) fn set_features(&mut self, table: Arc<FeatureTable>) {
         let of_members = self.current_members().map(|(_, peer)| table.get(&peer.member).unwrap_or_default());
         self.common_features = of_members.fold(Features::supported(), Features::intersection);
@@ -248,6 +253,11 @@ impl View {
     /// Returns true if the cluster is known to have stored records of format 4. It then refuses older releases.
     pub(crate) fn uses_format_4(&self) -> bool {
         self.uses_format_4.load(Ordering::Relaxed)
+    }
+
+    /// Returns true if a string may be sent as a reference. An older release would store that as an empty value.
+    pub(crate) fn accepts_references(&self) -> bool {
+        self.uses_format_4() && self.supports(Feature::Commands)
     }
 
     /// Sets [`Self::uses_format_4`]. The ring actor informs the other members.

@@ -3,8 +3,11 @@
 use std::borrow::Cow;
 
 use crate::base::channel::Kind;
+use crate::base::database;
 use crate::base::op::Op;
 use crate::base::user::{Denied, Right, User};
+use crate::protocol::commands::generic;
+use crate::protocol::key_query::KeyQuery;
 
 use super::commands::{Command, Parsed};
 use super::memcached::{self, Action};
@@ -28,11 +31,13 @@ pub const TOO_MANY: &str = "BUSY too many wrong passwords came from this address
 /// [`Denied`].
 pub fn key(user: &User, key: &[u8], writes: bool) -> Result<(), Denied> {
     user.needs(if writes { Right::Write } else { Right::Read })?;
-    if user.has(key) { Ok(()) } else { Err(Denied::Key) }
+    if user.has(database::split(key).1) { Ok(()) } else { Err(Denied::Key) }
 }
 
 fn op(user: &User, op: &Op) -> Result<(), Denied> {
-    key(user, &op.key, op.act.writes())
+    key(user, &op.key, op.act.writes())?;
+    generic::other_stored_keys(op).try_for_each(|other| key(user, &other, op.act.writes()))?;
+    generic::pattern_prefixes(op).into_iter().try_for_each(|prefix| key(user, prefix, false))
 }
 
 /// Checks that `user` may make this request.
@@ -54,7 +59,7 @@ pub fn request(user: &User, request: &Request) -> Result<(), Denied> {
                 // These return a count and reveal no keys.
                 ClusterOp::DbSize | ClusterOp::Wait { .. } => Ok(()),
                 ClusterOp::Keys { pattern } | ClusterOp::Scan { pattern: Some(pattern), .. }
-                    if user.has_all_of(pattern) =>
+                    if user.has_all_of(KeyQuery::decode(pattern).glob) =>
                 {
                     Ok(())
                 }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use crate::base::op::{BitOp, Op};
 use crate::base::slot::{Partition, Slot};
+use crate::protocol::commands::generic;
 
 /// A request the router answers.
 #[derive(Clone, Debug, PartialEq)]
@@ -31,7 +32,7 @@ impl Request {
     /// Returns the partition if all keys share one.
     pub fn partition(&self) -> Option<Partition> {
         match self {
-            Self::One(op) => Some(Partition::of(&op.key)),
+            Self::One(op) => (!generic::spans_partitions(op)).then(|| Partition::of(&op.key)),
             Self::Many(_, ops) => shared_partition(ops.iter().map(|op| &op.key)),
             Self::Several(command) => shared_partition(command.keys()),
             Self::Cluster(_) => None,
@@ -153,7 +154,7 @@ pub enum ClusterOp {
         pattern: Option<Bytes>,
         /// Approximate page size.
         count: u64,
-        /// `TYPE` filter that excludes strings: the page is walked and nothing is returned.
+        /// `TYPE` filter that names no type: the page is walked and nothing is returned.
         nothing: bool,
         /// Query as many replicas as the consistency level requires. The result includes every key written at that
         /// level and may include deleted keys.

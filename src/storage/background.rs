@@ -112,7 +112,7 @@ impl Store {
         self.journal.dropped(partition);
     }
 
-    fn detach_segments(&mut self, partition: Partition) {
+    pub(super) fn detach_segments(&mut self, partition: Partition) {
         let index = self.index(partition);
         for segment in self.tables[index].take_segments() {
             let taken = segment.usage();

@@ -22,9 +22,11 @@ impl Store {
     pub(crate) fn demote(&mut self, partition: Partition, now: UnixMs) -> Vec<Offloaded> {
         let stored = self.table(partition).segments().iter().flat_map(|segment| segment.iter_all());
         let keys = stored
-            .filter(|(entry, is_value)| *is_value && !entry.expired(now))
+            .filter(|(entry, is_value)| {
+                *is_value && !entry.expired(now) && system_key::name(Kind::Flush, entry.key()).is_none()
+            })
             .map(|(entry, _)| Bytes::copy_from_slice(entry.key()));
-        let entries: Vec<_> = keys.filter_map(|key| Some((self.peek_owned(&key)?, self.is_cold(&key), key))).collect();
+        let entries: Vec<_> = keys.filter_map(|key| Some((self.whole_entry(&key)?, self.is_cold(&key), key))).collect();
         self.drop_partition(partition);
         self.free_slice(entries.len());
         let mut offloaded = Vec::new();
@@ -45,7 +47,7 @@ impl Store {
     /// Handles a demoted key that the winning cluster lacks. Returns the entry to replicate, versioned just above the
     /// cluster's GC watermark so that any later write wins. A cache drops the key, since the peer may have evicted it.
     pub(crate) fn adopt_demoted(&mut self, key: &[u8], version: Version, now: UnixMs) -> Option<Entry> {
-        let mut entry = self.peek_owned(key).filter(|entry| entry.version == version)?;
+        let mut entry = self.whole_entry(key).filter(|entry| entry.version == version)?;
         if self.evicting() && self.config.eviction.evicts() && !is_system(key) {
             self.purge_stale(key, version);
             return None;

@@ -8,6 +8,7 @@ use super::entries::Key;
 use super::execute::Register;
 use super::prefetch::KeyLocation;
 use super::store::Store;
+use crate::base::database;
 use crate::base::entry::EntryRef;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::item::{ItemOpKind, ItemOptions, Mode};
@@ -101,8 +102,10 @@ impl Store {
             OpKind::Renaming(RenameStep::Unload { .. }) if after != before => {
                 let from = std::mem::take(&mut self.notices.rename_source);
                 self.queue_events([(Classes::NEW, "new")], &op.key);
-                self.queue_events([(Classes::GENERIC, "rename_from")], &from);
-                self.queue_events([(Classes::GENERIC, "rename_to")], &op.key);
+                let is_move = database::split(&from).0 != database::split(&op.key).0;
+                let (left, arrived) = if is_move { ("move_from", "move_to") } else { ("rename_from", "rename_to") };
+                self.queue_events([(Classes::GENERIC, left)], &from);
+                self.queue_events([(Classes::GENERIC, arrived)], &op.key);
             }
             _ => self.queue_events(events(op, folded, (before, after), emitted), &op.key),
         }

@@ -5,8 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use super::cold::{stub, stub_value_len};
+use super::cold::stub;
+use super::field_expiry::FieldExpiry;
 use super::packed::{ContentBody, Value};
+use super::recovery::{ColdBases, Recovery};
+use super::snapshot::{SnapshotCursor, encode_entry};
 use super::store::Store;
 use super::table::GcState;
 use crate::base::encoding::Encoding;
@@ -15,6 +18,7 @@ use crate::base::hlc::{UnixMs, Version};
 use crate::base::limits::LARGE_VALUE_BYTES;
 use crate::base::slot::Partition;
 use crate::base::system_key::is_system;
+use crate::protocol::change_batch::ChangeBatch;
 use crate::protocol::journal::Change;
 
 /// Keys per page of [`Store::snapshot_page`], encoded in a few hundred microseconds.
@@ -47,6 +51,8 @@ pub(super) struct Journal {
     /// Keys with large values, and their latest versions. These are encoded when the journal is drained, to avoid
     /// copying intermediate versions.
     large: BTreeMap<Box<[u8]>, Version>,
+    pub(super) cold_bases: ColdBases,
+    pub(super) recovery: Recovery,
 }
 
 impl Journal {
@@ -69,12 +75,14 @@ impl Journal {
             {
                 self.defer(key, entry.version)
             }
+            BodyRef::Live { marks, .. } if marks.encoding() == Encoding::Reference => self.defer(key, entry.version),
             // The delta's base is not in the log yet.
             BodyRef::Live { marks, .. } if marks.encoding() == Encoding::Delta && self.large.contains_key(key) => {
                 self.defer(key, entry.version)
             }
             _ => {
                 self.large.remove(key);
+                self.cold_bases.keep_base_of(entry);
                 Change::Entry { key, entry }.encode(&mut self.bytes);
             }
         }
@@ -149,6 +157,7 @@ impl Store {
     /// background.
     pub fn enable_journal(&mut self) {
         self.journal.mode = Mode::On;
+        self.finish_recovery();
         self.expire_replayed(self.journal.replayed_at);
         while self.collect() {}
         self.set_budget(self.budget, self.config.eviction);
@@ -156,14 +165,39 @@ impl Store {
 
     /// Returns the encoded [`Change`]s since the last call.
     pub fn take_journal(&mut self) -> Vec<u8> {
-        for (key, version) in std::mem::take(&mut self.journal.large) {
-            // If the key has since expired or been dropped, record its removal: the log may hold an older value.
-            let gone = Change::Gone { key: &key, version, evicted: false };
-            let (table, found) = self.find(&key);
-            let change = self.tables[table].entry(found).map_or(gone, |entry| Change::Entry { key: &key, entry });
-            change.encode(&mut self.journal.bytes);
+        let (mut batch, mut bytes) = (ChangeBatch::default(), Vec::new());
+        self.drain_journal(&mut batch);
+        batch.encode(&mut bytes);
+        bytes
+    }
+
+    /// Moves the recorded changes to the end of `batch`.
+    pub(crate) fn drain_journal(&mut self, batch: &mut ChangeBatch) {
+        let bytes = std::mem::take(&mut self.journal.bytes);
+        if batch.bytes.is_empty() {
+            batch.bytes = bytes;
+        } else {
+            batch.bytes.extend_from_slice(&bytes);
         }
-        std::mem::take(&mut self.journal.bytes)
+        for (key, version) in std::mem::take(&mut self.journal.large) {
+            let (table, found) = self.find(&key);
+            if let Some(stored) = self.tables[table].peek(found) {
+                let collection = encode_entry(stored, &mut batch.bytes);
+                batch.collections.extend(collection.map(|collection| (batch.bytes.len(), collection)));
+            } else {
+                // The key has since expired or been dropped. Record its removal, because the log may hold an older value.
+                let gone = Change::Gone { key: &key, version, evicted: false };
+                let change = self.tables[table].entry(found).map_or(gone, |entry| Change::Entry { key: &key, entry });
+                change.encode(&mut batch.bytes);
+            }
+        }
+    }
+
+    /// Logs the whole current value of `key`. This takes constant time for a collection of any size.
+    pub(crate) fn log_value(&mut self, key: &[u8]) {
+        if self.journal.is_enabled() {
+            self.journal.defer(key, self.version(key));
+        }
     }
 
     /// Returns true once the shard has held a record that needs format 4.
@@ -181,15 +215,19 @@ impl Store {
     pub fn replay(&mut self, change: &Change<'_>, now: UnixMs) {
         let ours = |partition: &Partition| partition.0 % self.config.shards == self.config.shard;
         let Some(partition) = change.partition().filter(ours) else { return };
+        self.journal.replayed_at = now;
         match *change {
+            Change::Part { key, entry, checksum } => self.replay_part(key, entry, checksum, now),
             Change::Entry { key, entry } => self.replay_entry(key, entry, (None, now)),
             Change::Cold { key, version, deadline, marks, bytes } => {
                 let (stub, value) = (stub(bytes as usize), b"".as_slice());
                 let entry = EntryRef { version, body: BodyRef::Live { value, deadline, marks } };
                 self.cold.any = true;
+                self.journal.cold_bases.referenced(version);
                 self.replay_entry(key, entry, (Some(&stub), now));
             }
             Change::Gone { key, version, evicted } => {
+                self.journal.recovery.lost.remove(key);
                 let (table, key) = self.find(key);
                 let settled = &mut self.tables[table].gc;
                 if evicted {
@@ -208,6 +246,9 @@ impl Store {
                 let settled = &mut self.table_mut(partition).gc;
                 *settled = GcState { up_to, write_fence: guard, evicted, newest: settled.newest, collects: true };
             }
+            Change::FieldExpiry { key, version, first, last } => {
+                self.replay_field_expiry(key, version, FieldExpiry { first, last })
+            }
             Change::Given { .. } => self.drop_partition(partition),
         }
     }
@@ -216,20 +257,17 @@ impl Store {
         // An entry with a far-future version is restored, but does not advance the clock.
         let _ = self.hlc.observe(now, entry.version);
         let (table, key) = self.find(key);
-        if entry.version <= self.tables[table].flush_version && !is_system(key.bytes) {
+        if entry.version <= self.tables[table].flush_version_for(key.bytes) {
             return;
         }
-        self.journal.replayed_at = now;
+
         let entry = if is_system(key.bytes) { entry.as_of(now) } else { entry };
+        if entry.encoding() == Some(Encoding::Delta) {
+            return self.replay_delta(table, key, entry);
+        }
+        self.journal.recovery.lost.remove(key.bytes);
         match entry.body {
-            BodyRef::Live { marks, .. } if marks.encoding() == Encoding::Delta => {
-                _ = self.apply_delta(table, key, entry)
-            }
-            // An expired key stays, without its value, until `expire_replayed` reports it.
-            BodyRef::Live { deadline: deadline @ Some(at), marks, .. } if at <= now => {
-                let body = ContentBody::Live { value: Value::Copied(b""), deadline, marks };
-                self.insert_versioned(table, key, body, entry.version);
-            }
+            // An expired value stays until `expire_replayed`, because a later delta may extend it.
             BodyRef::Live { value, deadline, marks } => {
                 let body = ContentBody::Live { value: stub.map_or(Value::Copied(value), Value::Cold), deadline, marks };
                 self.insert_versioned(table, key, body, entry.version);
@@ -244,14 +282,22 @@ impl Store {
     /// Appends one snapshot page, encoded as changes. Start at [`Store::snapshot_start`]. Returns the next cursor, or
     /// `None` at the end.
     pub fn snapshot_page(&self, from: (Partition, u64), out: &mut Vec<u8>) -> Option<(Partition, u64)> {
-        let mut next = Some(from);
-        while let Some((partition, from)) = next.filter(|_| out.len() < PAGE_BYTES) {
-            next = match self.snapshot_partition(partition, from, out) {
+        let mut cursor = SnapshotCursor::at(from);
+        self.snapshot_entries(&mut cursor, out);
+        cursor.collections.iter().for_each(|collection| collection.encode(out));
+        cursor.next
+    }
+
+    /// Appends entries until the page is full or the cursor has a collection that is larger than a page.
+    pub(super) fn snapshot_entries(&self, cursor: &mut SnapshotCursor, out: &mut Vec<u8>) {
+        while let Some((partition, from)) =
+            cursor.next.filter(|_| out.len() < PAGE_BYTES && cursor.collections.is_empty())
+        {
+            cursor.next = match self.snapshot_partition(partition, from, cursor, out) {
                 Some(place) => Some((partition, place)),
                 None => self.partitions().find(|other| *other > partition).map(|other| (other, 0)),
             };
         }
-        next
     }
 
     /// The index of this shard.
@@ -264,7 +310,13 @@ impl Store {
         (Partition(self.config.shard), 0)
     }
 
-    fn snapshot_partition(&self, partition: Partition, from: u64, out: &mut Vec<u8>) -> Option<u64> {
+    fn snapshot_partition(
+        &self,
+        partition: Partition,
+        from: u64,
+        cursor: &mut SnapshotCursor,
+        out: &mut Vec<u8>,
+    ) -> Option<u64> {
         let table = self.table(partition);
         if from == 0 {
             if table.flush_version > Version::ZERO {
@@ -277,16 +329,15 @@ impl Store {
         let page = table.page(from, u64::MAX, PAGE_KEYS);
         for held in &page.held {
             // Keys with equal hashes stay on one page.
-            if out.len() >= PAGE_BYTES && held.place > from {
+            if (out.len() >= PAGE_BYTES || !cursor.collections.is_empty()) && held.place > from {
                 return Some(held.place);
             }
-            let (key, entry) = (held.packed.key(), held.packed.entry());
-            match entry.body {
-                BodyRef::Live { value, deadline, marks } if held.packed.is_cold() => {
-                    Change::Cold { key, version: entry.version, deadline, marks, bytes: stub_value_len(value) }
-                        .encode(out);
-                }
-                _ => Change::Entry { key, entry }.encode(out),
+            if held.packed.is_cold() {
+                cursor.newest_cold = cursor.newest_cold.max(held.packed.version());
+            }
+            match encode_entry(held.packed, out) {
+                Some(entry) if entry.collection.memory() <= PAGE_BYTES => entry.encode(out),
+                larger => cursor.collections.extend(larger),
             }
         }
         page.next

@@ -12,6 +12,7 @@ use super::packed::PackedRef;
 use super::store::Store;
 use super::watch_log::WatchLog;
 use crate::base::counters::Counter;
+use crate::base::database::is_reserved;
 use crate::base::encoding::Encoding;
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
@@ -19,6 +20,7 @@ use crate::base::item::ItemOpKind;
 use crate::base::op::{Op, OpKind, RenameStep};
 use crate::base::slot::Partition;
 use crate::base::system_key::is_system;
+use crate::protocol::commands::generic;
 use crate::protocol::jobs::hook::{EventKind, HookTable, KeyEvent};
 use crate::protocol::jobs::{decode, encode};
 
@@ -89,7 +91,8 @@ impl Observers {
 
     /// Queues the expiry of a replicated value that arrived too late to be stored. A later write may still follow it.
     pub(super) fn arrived_expired(&mut self, key: &[u8], version: Version, deadline: UnixMs, now: UnixMs) {
-        let is_hooked = !is_system(key) && self.table.matching(key, EventKind::Expired).next().is_some();
+        let is_hooked =
+            !is_system(key) && !is_reserved(key) && self.table.matching(key, EventKind::Expired).next().is_some();
         if is_hooked && self.waiting.len() < EXPIRIES_MAX {
             let expiry = Expiry { key: Bytes::copy_from_slice(key), version, deadline, is_in_watch_log: true };
             self.waiting.push_back((now + EXPIRY_TAKEOVER_MS, Role::Replica, expiry));
@@ -132,6 +135,7 @@ impl Observers {
         let candidates = &self.prefixes[..self.prefixes.partition_point(|prefix| **prefix <= *key)];
         (candidates.last().is_some_and(|prefix| key.starts_with(prefix)) || self.watch_log.matches(key))
             && !is_system(key)
+            && !is_reserved(key)
     }
 
     pub(super) fn expired(&mut self, entry: PackedRef<'_>) {
@@ -172,8 +176,10 @@ impl Store {
                 | OpKind::Item(ItemOpKind::Remove)
                 | OpKind::Renaming(RenameStep::Delete | RenameStep::Depart)
                 | OpKind::System { .. }
-        );
-        let is_hooked = self.observers.table.hooks.values().any(|hook| op.key.starts_with(hook.prefix.as_bytes()));
+        ) || generic::only_removes(op);
+        let hooks = &self.observers.table.hooks;
+        let is_hooked =
+            generic::stored_keys(op).any(|key| hooks.values().any(|hook| key.starts_with(hook.prefix.as_bytes())));
         if is_hooked && !deletes && !self.has_system_room(op.key.len() + op.value.len()) {
             if let OpKind::Unload { skip } | OpKind::Renaming(RenameStep::Unload { skip }) = op.act {
                 // A refused `RENAME` must keep its source.

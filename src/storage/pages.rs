@@ -7,9 +7,11 @@ use super::packed::PackedRef;
 use super::segment::Segment;
 use super::store::Store;
 use super::table::{Table, first_hash_at, position_of};
+use crate::base::database;
 use crate::base::glob;
 use crate::base::hlc::UnixMs;
 use crate::base::slot::Partition;
+use crate::protocol::key_query::{Action, KeyQuery};
 
 /// A page of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,6 +27,15 @@ pub struct KeyPage {
 /// Minimum keys examined per page, since every page costs a full segment scan.
 const SCAN_KEYS_MIN: usize = 128;
 
+fn selects(query: KeyQuery<'_>, entry: PackedRef<'_>) -> bool {
+    let (database, key) = database::split(entry.key());
+    let has_type = match query.action {
+        Action::ListType(name) => name == entry.collection_type().map_or("string", |kind| kind.name()),
+        _ => true,
+    };
+    database == query.database && has_type && (query.glob == b"*" || glob::matches(query.glob, key))
+}
+
 impl Store {
     // ---- pages of keys ----
 
@@ -38,40 +49,58 @@ impl Store {
         pattern: Option<&[u8]>,
         now: UnixMs,
     ) -> KeyPage {
+        let query = KeyQuery::decode(pattern.unwrap_or(b"*"));
+        if self.count_in(query.database, partition).keys == 0 {
+            return KeyPage { keys: Vec::new(), next: None, looked: 0 };
+        }
         let page = self.table(partition).page_of(
             first_hash_at(position),
             u64::MAX,
             count.max(SCAN_KEYS_MIN),
             Segment::iter_own,
         );
-        let live = page.held.iter().filter(|held| held.live && !held.packed.expired(now));
-        let keys = live.map(|held| held.packed.key()).filter(|key| pattern.is_none_or(|p| glob::matches(p, key)));
+        let live = page.held.iter().filter(|held| held.live && held.packed.is_visible(now));
+        let keys = live.filter(|held| selects(query, held.packed)).map(|held| held.packed.key());
         let keys = keys.map(Bytes::copy_from_slice).collect();
         KeyPage { keys, next: page.next.map(position_of), looked: page.held.len() }
     }
 
     /// Appends every key of a partition that matches.
     pub fn keys(&self, partition: Partition, pattern: &[u8], now: UnixMs, out: &mut Vec<Bytes>) {
-        for segment in self.table(partition).segments() {
-            let live = segment.iter().filter(|live| !live.expired(now)).map(PackedRef::key);
-            out.extend(live.filter(|key| glob::matches(pattern, key)).map(Bytes::copy_from_slice));
+        let query = KeyQuery::decode(pattern);
+        for segment in self.table(partition).segments().iter().filter(|s| s.count(query.database).keys > 0) {
+            let live = segment.iter().filter(|live| live.is_visible(now) && selects(query, *live));
+            out.extend(live.map(PackedRef::key).map(Bytes::copy_from_slice));
         }
     }
 
     /// Picks a live key, about uniformly, from the partitions selected by `among`. `draw` is a random number.
     pub fn random_key(&self, among: impl Fn(Partition) -> bool, draw: u64, now: UnixMs) -> Option<Bytes> {
+        self.random_key_in(0, among, draw, now)
+    }
+
+    pub(crate) fn random_key_in(
+        &self,
+        database: u8,
+        among: impl Fn(Partition) -> bool,
+        draw: u64,
+        now: UnixMs,
+    ) -> Option<Bytes> {
+        let len = |segment: &Segment| segment.count(database).keys;
         let tables = self.partitions().filter(|p| among(*p)).map(|p| self.table(p));
-        let segments: Vec<&Segment> = tables.flat_map(Table::segments).filter(|s| s.len() > 0).collect();
-        let live: usize = segments.iter().map(|segment| segment.len()).sum();
+        let segments: Vec<&Segment> = tables.flat_map(Table::segments).filter(|s| len(s) > 0).collect();
+        let live: usize = segments.iter().map(|segment| len(segment)).sum();
         let mut nth = (draw % (live as u64).max(1)) as usize;
         let start = segments.iter().position(|segment| {
-            let here = nth < segment.len();
-            nth -= if here { 0 } else { segment.len() };
+            let here = nth < len(segment);
+            nth -= if here { 0 } else { len(segment) };
             here
         })?;
         // Skip expired keys, wrapping around once.
         let around = segments[start..].iter().chain(&segments[..=start]);
-        let mut keys = around.flat_map(|segment| segment.iter()).skip(nth).filter(|live| !live.expired(now));
+        let entries =
+            around.flat_map(|segment| segment.iter()).filter(|live| database::split(live.key()).0 == database);
+        let mut keys = entries.skip(nth).filter(|live| live.is_visible(now));
         keys.next().map(|live| Bytes::copy_from_slice(live.key()))
     }
 

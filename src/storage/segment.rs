@@ -1,13 +1,20 @@
 //! A size-limited part of a partition. Expiry, scans and rehashing process one segment at a time, which bounds their
 //! latency.
 
+use bytes::Bytes;
+
 use super::defrag::PageUsage;
 use super::entries::{Entries, Key, KeyHash, LINE_BYTES};
+use super::field_expiry::FieldExpiry;
 use super::packed::{Content, ContentBody, Packed, PackedRef, Slot, Stamp};
 use super::uses::Access;
+use crate::base::database::{self, DATABASES, KeyCount};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::system_key::is_system;
 use crate::protocol::collection::Collection;
+
+/// Freeing this much of a collection takes about as long as freeing an entry.
+const COLLECTION_BYTES_PER_ENTRY: usize = 512;
 
 /// Entry counts and memory usage of a segment or shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -43,6 +50,32 @@ impl Usage {
     }
 }
 
+/// The live entries of databases 1 and up. Database 0 has the rest, so that it needs no counting.
+#[derive(Default)]
+struct DatabaseCounts(Option<Box<[KeyCount; DATABASES as usize]>>);
+
+impl DatabaseCounts {
+    #[inline]
+    fn of(&mut self, entry: PackedRef<'_>) -> Option<&mut KeyCount> {
+        let database = usize::from(database::split(entry.key()).0);
+        (database != 0).then(|| &mut self.0.get_or_insert_default()[database])
+    }
+
+    fn add(&mut self, entry: PackedRef<'_>) {
+        if let Some(count) = self.of(entry) {
+            count.keys += 1;
+            count.expiring += usize::from(entry.deadline().is_some());
+        }
+    }
+
+    fn remove(&mut self, entry: PackedRef<'_>) {
+        if let Some(count) = self.of(entry) {
+            count.keys -= 1;
+            count.expiring -= usize::from(entry.deadline().is_some());
+        }
+    }
+}
+
 /// The result of [`Segment::put`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Put {
@@ -61,8 +94,11 @@ pub(super) struct Segment {
     hash: KeyHash,
     /// Usage, excluding the two hash tables themselves.
     usage: Usage,
+    databases: DatabaseCounts,
     /// Lower bound of the entries' expiry times.
     pub(super) earliest: UnixMs,
+    /// Lower bound of the expiry times of hash fields.
+    pub(super) earliest_field: UnixMs,
     /// Length in bits of the hash prefix shared by all keys.
     pub(super) depth: u8,
     /// The system keys of the same hash range. Eviction, flushes and key counts do not look here.
@@ -76,7 +112,9 @@ impl Segment {
             tombstone_entries: Entries::default(),
             hash: hash.clone(),
             usage: Usage::default(),
+            databases: DatabaseCounts::default(),
             earliest: UnixMs::MAX,
+            earliest_field: UnixMs::MAX,
             depth,
             system: None,
         }
@@ -89,6 +127,31 @@ impl Segment {
 
     pub(super) fn len(&self) -> usize {
         self.live.len()
+    }
+
+    /// The live entries of one database.
+    pub(super) fn count(&self, database: u8) -> KeyCount {
+        let counts = self.databases.0.as_deref();
+        if database != 0 {
+            return counts.map_or_else(KeyCount::default, |counts| counts[usize::from(database)]);
+        }
+        let others: KeyCount = counts.into_iter().flatten().copied().sum();
+        KeyCount { keys: self.len() - others.keys, expiring: self.usage.with_deadline - others.expiring }
+    }
+
+    /// Removes and returns a database's values and tombstones with versions up to `up_to`.
+    pub(super) fn flush_database(&mut self, database: u8, up_to: Version) -> Vec<Packed> {
+        let is_flushed = |entry: PackedRef<'_>| database::split(entry.key()).0 == database && entry.version() <= up_to;
+        let mut removed = self.tombstone_entries.extract(usize::MAX, Slot::is_full, is_flushed);
+        self.usage.tombstone_bytes -= removed.iter().map(|tombstone| tombstone.get().memory()).sum::<usize>();
+        self.tombstone_entries.fit(&self.hash);
+        if self.count(database).keys > 0 {
+            let values = self.live.extract(usize::MAX, Slot::is_full, is_flushed);
+            values.iter().for_each(|packed| self.account_removal(packed.get()));
+            self.fit();
+            removed.extend(values);
+        }
+        removed
     }
 
     pub(super) fn tombstone_count(&self) -> usize {
@@ -175,13 +238,16 @@ impl Segment {
         body: ContentBody<'_>,
         stamp: impl FnOnce(Version) -> Version,
     ) -> Put {
+        if let Some(expiry) = FieldExpiry::of_body(body) {
+            self.earliest_field = self.earliest_field.min(expiry.first);
+        }
         if let ContentBody::Live { deadline: Some(deadline), .. } = body {
             self.earliest = self.earliest.min(deadline);
         }
         if let Some(slot) = self.live.find(key).and_then(|place| self.live.slot_mut(place)) {
             let old = version_in(slot);
             let version = stamp(old);
-            update_slot(&mut self.usage, slot, |slot| slot.overwrite(&Content { version, body }));
+            update_slot(&mut self.usage, &mut self.databases, slot, |slot| slot.overwrite(&Content { version, body }));
             return Put { old: Some(old), version, stamp_changed: slot.stamp_with(used.repeat_access(slot.stamp())) };
         }
         let old = self.remove_tombstone(key);
@@ -189,6 +255,7 @@ impl Segment {
         let packed = Packed::new(key.bytes, &Content { version, body });
         self.usage.live_bytes += packed.get().memory();
         self.usage.with_deadline += usize::from(packed.get().deadline().is_some());
+        self.databases.add(packed.get());
         self.live.insert(&self.hash, key, packed, used.first());
         Put { old, version, stamp_changed: true }
     }
@@ -196,7 +263,7 @@ impl Segment {
     /// Sets the version and expiry time of a live entry.
     pub(super) fn restamp(&mut self, key: Key<'_>, version: Version, deadline: Option<UnixMs>) {
         let Some(slot) = self.live.find(key).and_then(|place| self.live.slot_mut(place)) else { return };
-        update_slot(&mut self.usage, slot, |slot| slot.restamp(version, deadline));
+        update_slot(&mut self.usage, &mut self.databases, slot, |slot| slot.restamp(version, deadline));
         self.earliest = self.earliest.min(deadline.unwrap_or(UnixMs::MAX));
     }
 
@@ -207,8 +274,20 @@ impl Segment {
             self.usage.live_bytes -= collection.memory();
             let version = edit(collection);
             self.usage.live_bytes += collection.memory();
+            if let Some(expiry) = FieldExpiry::of(collection.view()) {
+                self.earliest_field = self.earliest_field.min(expiry.first);
+            }
             version
         });
+    }
+
+    /// See [`Slot::take_shared`].
+    pub(super) fn take_shared(&mut self, place: usize) -> Option<Bytes> {
+        let mut taken = None;
+        update_slot(&mut self.usage, &mut self.databases, self.live.slot_mut(place)?, |slot| {
+            taken = slot.take_shared()
+        });
+        taken
     }
 
     /// Inserts a tombstone and returns the version that it replaces.
@@ -242,18 +321,22 @@ impl Segment {
         Some(packed)
     }
 
-    /// Frees up to `count` entries and tombstones of a dropped segment. Returns the number freed.
+    /// Frees up to `count` entries and tombstones of a dropped segment. Returns the number freed. A large collection
+    /// counts as many entries, because it has many allocations.
     pub(super) fn free_entries(&mut self, count: usize) -> usize {
-        for freed in 0..count {
+        let mut freed = 0;
+        while freed < count {
             if let Some(packed) = self.live.pop() {
                 self.account_removal(packed.get());
+                freed += packed.get().large_collection().map_or(0, Collection::memory) / COLLECTION_BYTES_PER_ENTRY;
             } else if let Some(tombstone) = self.tombstone_entries.pop() {
                 self.usage.tombstone_bytes -= tombstone.get().memory();
             } else {
-                return freed;
+                break;
             }
+            freed += 1;
         }
-        count
+        freed
     }
 
     /// Moves the entries whose key hash has the next bit set into a new segment.
@@ -261,6 +344,7 @@ impl Segment {
         let bit = 1u64 << (u64::BITS - 1 - u32::from(self.depth));
         let mut low = Self::new(&self.hash, self.depth + 1);
         let mut high = Self::new(&self.hash, self.depth + 1);
+        (low.earliest_field, high.earliest_field) = (self.earliest_field, self.earliest_field);
         (low.earliest, high.earliest) = (self.earliest, self.earliest);
         // About half goes to each side.
         for side in [&mut low, &mut high] {
@@ -273,6 +357,7 @@ impl Segment {
             let (key_hash, memory) = (self.hash.of(entry.key()).hash, entry.memory());
             if live {
                 side.usage.live_bytes += memory;
+                side.databases.add(entry);
                 side.usage.with_deadline += usize::from(full.has_expiry());
                 side.live.adopt(&self.hash, key_hash, full);
             } else {
@@ -333,6 +418,7 @@ impl Segment {
     /// Accounts for an entry just taken out.
     fn account_removal(&mut self, entry: PackedRef<'_>) {
         self.usage.live_bytes -= entry.memory();
+        self.databases.remove(entry);
         self.usage.with_deadline -= usize::from(entry.deadline().is_some());
     }
 
@@ -364,11 +450,16 @@ fn version_in(slot: &Slot) -> Version {
 }
 
 /// Changes a live entry and accounts for it.
-fn update_slot(usage: &mut Usage, slot: &mut Slot, change: impl FnOnce(&mut Slot)) {
+fn update_slot(usage: &mut Usage, databases: &mut DatabaseCounts, slot: &mut Slot, change: impl FnOnce(&mut Slot)) {
     let weigh = |slot: &Slot| (slot.get().map_or(0, PackedRef::memory), usize::from(slot.has_expiry()));
     let before = weigh(slot);
     change(slot);
     let after = weigh(slot);
     usage.live_bytes = usage.live_bytes - before.0 + after.0;
     usage.with_deadline = usage.with_deadline - before.1 + after.1;
+    if before.1 != after.1
+        && let Some(count) = slot.get().and_then(|entry| databases.of(entry))
+    {
+        count.expiring = count.expiring - before.1 + after.1;
+    }
 }

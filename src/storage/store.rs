@@ -8,6 +8,7 @@ use super::cold::Cold;
 use super::collections::{body_of, decode_large};
 use super::entries::{Key, KeyHash};
 use super::events::EventQueue;
+use super::evicted::EvictionGuard;
 use super::eviction::{EntryLocation, Evictor};
 use super::execute::Register;
 use super::journal::Journal;
@@ -16,9 +17,11 @@ use super::packed::{ContentBody, PackedRef, Value};
 use super::reads::ReadLog;
 use super::segment::{Segment, Usage};
 use super::table::Table;
+use super::transfer::is_well_formed;
 use super::uses::AccessClock;
 use super::watched::Watched;
 use crate::base::counters::{Counter, Counters};
+use crate::base::database::is_reserved;
 use crate::base::encoding::Encoding;
 use crate::base::entry::{Body, BodyRef, Entry, EntryRef};
 use crate::base::eviction::Eviction;
@@ -71,7 +74,8 @@ pub struct Store {
     pub(super) counters: Counters,
     pub(super) hash: KeyHash,
     pub(super) uses: AccessClock,
-    evictor: Evictor,
+    pub(super) evictor: Evictor,
+    pub(super) guard: EvictionGuard,
     /// The target memory limit. `config.memory_bytes_max` exceeds it until background eviction catches up.
     pub(super) budget: usize,
     /// Dropped segments waiting to be freed incrementally.
@@ -91,6 +95,8 @@ pub struct Store {
     /// Changes waiting to be logged.
     pub(super) journal: Journal,
     pub(super) cold: Cold,
+    /// See [`Store::set_string_deltas`].
+    pub(super) string_deltas: bool,
     /// See [`Store::set_eviction_tombstones`].
     pub(super) eviction_tombstones: bool,
     /// The table whose tombstones were trimmed last.
@@ -126,6 +132,7 @@ impl Store {
             counters: Counters::default(),
             hash,
             uses: AccessClock::new(config.eviction),
+            guard: EvictionGuard::default(),
             evictor: Evictor::new(config.hash_seed),
             budget: config.memory_bytes_max,
             pending_free: Vec::new(),
@@ -138,6 +145,7 @@ impl Store {
             notices: EventQueue::default(),
             journal: Journal::default(),
             cold: Cold::default(),
+            string_deltas: false,
             eviction_tombstones: false,
             trim_cursor: 0,
             reads: ReadLog::default(),
@@ -216,8 +224,12 @@ impl Store {
     #[inline]
     pub(super) fn locate(&mut self, table: usize, key: Key<'_>, now: UnixMs, is_use: bool) -> Option<(usize, usize)> {
         let at = self.tables[table].locate(key)?;
-        if self.tables[table].at(at)?.expired(now) {
+        let entry = self.tables[table].at(at)?;
+        if entry.expired(now) {
             self.expire(table, key);
+            return None;
+        }
+        if entry.all_fields_expired(now) {
             return None;
         }
         if is_use && self.evicting() {
@@ -262,6 +274,7 @@ impl Store {
         let stamp = |seen| hlc.stamp(now, seen);
         let put = self.tables[table].put(key, self.uses.first(), body, stamp, &mut self.usage);
         self.count_use(put.stamp_changed);
+        self.journal.uses_format_4 |= is_reserved(key.bytes);
         self.journal.written(key.bytes, put.version, body);
         self.watched.written(key.hash, put.version);
         self.stay_within_budget(table, key);
@@ -301,9 +314,9 @@ impl Store {
             return Some(Applied::FarFuture);
         }
         let (table, key) = self.find(key);
-        if entry.version <= self.tables[table].flush_version && !is_system(key.bytes) {
+        if entry.version <= self.tables[table].flush_version_for(key.bytes) {
             self.counters.inc(Counter::EntriesStale);
-            return Some(Applied::Stale(self.tables[table].flush_version));
+            return Some(Applied::Stale(self.tables[table].flush_version_for(key.bytes)));
         }
         let effective = entry.as_ref().as_of(now);
         if self.cold.any
@@ -338,6 +351,10 @@ impl Store {
         let encoding = effective.encoding();
         match encoding {
             Some(Encoding::Reference) => return None,
+            Some(Encoding::Collection(_)) if !is_well_formed(effective) => {
+                self.counters.inc(Counter::ChecksumMismatches);
+                return None;
+            }
             Some(Encoding::Delta) => self.apply_delta(table, key, effective)?,
             Some(Encoding::String | Encoding::Collection(_)) | None => {}
         }
@@ -374,6 +391,7 @@ impl Store {
         if is_system(key.bytes) {
             self.system_key_stored(table, key);
         } else {
+            self.journal.uses_format_4 |= is_reserved(key.bytes);
             self.count_use(put.stamp_changed);
         }
         self.stay_within_budget(table, key);
@@ -426,7 +444,7 @@ impl Store {
     // ---- memory ----
 
     /// Returns true if the value fits, possibly after eviction.
-    fn has_room(&self, table: usize, key: Key<'_>, body: ContentBody<'_>) -> bool {
+    pub(super) fn has_room(&self, table: usize, key: Key<'_>, body: ContentBody<'_>) -> bool {
         let max = self.config.memory_bytes_max;
         if max == 0 {
             return true;
@@ -495,7 +513,7 @@ impl Store {
             // System keys fill the memory. A search would visit every partition on each write.
             return false;
         }
-        let Some(oldest) = self.evictor.next(&self.tables, self.uses.youngest(), spared) else { return false };
+        let Some(oldest) = self.pick_victim(spared) else { return false };
         if self.evict_to_tombstone(oldest) {
             return true;
         }

@@ -69,6 +69,7 @@ impl Store {
     /// Updates the state that depends on a record, after a write, a merge or a replay.
     pub(super) fn system_key_stored(&mut self, table: usize, key: Key<'_>) {
         self.journal.uses_format_4 = true;
+        self.apply_database_flush(key.bytes);
         let table = &self.tables[table];
         if system_key::name(Kind::Hooks, key.bytes).is_some()
             && let Some(entry) = table.peek(key)

@@ -35,7 +35,7 @@ CONFIG RESETSTAT x|CONFIG REWRITE|CONFIG HELP|CONFIG SET maxmemory 100mb|CONFIG 
 CONFIG SET maxmemory 0|CONFIG SET timeout 7|CONFIG GET timeout|CONFIG SET TIMEOUT 0|CONFIG GET slowlog-log-slower-than|CONFIG GET slowlog-max-len
 CONFIG SET slowlog-max-len 5 slowlog-log-slower-than -1|CONFIG GET slowlog-max-len|CONFIG SET slowlog-max-len 128 slowlog-log-slower-than 10000
 CONFIG SET maxmemory-policy allkeys-lru|CONFIG GET maxmemory-policy|CONFIG SET maxmemory-policy noeviction|CONFIG GET maxmemory-policy
-CONFIG GET latency-monitor-threshold|DEBUG|DEBUG SLEEP 0|DEBUG HELP|SELECT 0|SELECT 1|SELECT -1|SELECT x|SWAPDB|SWAPDB 0 0|SWAPDB 0 1|SWAPDB x 0|SWAPDB 0 x
+CONFIG GET latency-monitor-threshold|DEBUG|DEBUG SLEEP 0|DEBUG HELP|SELECT 1|SELECT 0|SELECT 16|SELECT -1|SELECT x|SWAPDB|SWAPDB 0 0|SWAPDB 0 16|SWAPDB x 0|SWAPDB 0 x
 MOVE|MOVE k 0|MOVE k 1|MOVE k x|COMMAND GETKEYSANDFLAGS set a b|COMMAND GETKEYSANDFLAGS set a b get|COMMAND GETKEYS get|COMMAND GETKEYSANDFLAGS mset a b c d|COMMAND GETKEYSANDFLAGS ping x|COMMAND GETKEYSANDFLAGS
 COMMAND GETKEYSANDFLAGS rename a b|COMMAND GETKEYSANDFLAGS renamenx a b|COMMAND GETKEYSANDFLAGS copy a b|COMMAND GETKEYSANDFLAGS bitop and a b c
 COMMAND GETKEYSANDFLAGS lcs a b|COMMAND GETKEYSANDFLAGS bitfield a get u8 0|COMMAND GETKEYSANDFLAGS bitfield a set u8 0 1|COMMAND GETKEYSANDFLAGS bitfield a
@@ -83,7 +83,7 @@ def like_redis(node):
         print("redis-server is not installed: replies are not compared")
         return
     port, folder = free_port(), Path(tempfile.mkdtemp(prefix="trellis-"))
-    arguments = ["redis-server", "--port", str(port), "--databases", "1", "--save", "", "--appendonly", "no"]
+    arguments = ["redis-server", "--port", str(port), "--databases", "16", "--save", "", "--appendonly", "no"]
     server = Process(arguments, folder / "log", cwd=folder, stdout=(folder / "out").open("wb"))
     try:
         eventually(lambda: responds(port), "redis-server answers")

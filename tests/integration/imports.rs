@@ -59,14 +59,15 @@ fn foreign_and_damaged_files_execute_nothing() {
 }
 
 #[test]
-fn other_databases_and_uncommitted_transactions_are_not_imported() {
+fn invalid_databases_and_uncommitted_transactions_are_not_imported() {
     let node = Node::start(&["0"]);
     for (file, keys, error) in [
-        ("SELECT 0\nSET a 1\nselect 1\nFLUSHDB\nSET b 1", "a", "at command 3: only database 0"),
+        ("SELECT 0\nSET a 1\nselect 16\nFLUSHDB\nSET b 1", "a", "at command 3: SELECT needs a database"),
         ("MULTI\nSET a 1\nDISCARD\nMULTI\nSET b 1\nEXEC\nSET c 1", "b c", ""),
         ("SET a 1\nMULTI\nSET b 1", "a", "MULTI has no EXEC"),
         ("MULTI\nSET a 1\nSET b\nEXEC", "", "not imported"),
-        ("MULTI\nSET a 1\nSELECT 1\nEXEC", "", "only database 0"),
+        ("MULTI\nSET a 1\nSWAPDB 0 1\nEXEC", "", "SWAPDB is not supported"),
+        ("MULTI\nSELECT 1\nDISCARD\nSET a 1\nSELECT 2\nFLUSHDB\nSET b 1", "a", ""),
         ("WATCH a\nMULTI\nSET a 1\nEXEC", "", "WATCH"),
     ] {
         expect_import(&node, file.as_bytes(), keys, error);

@@ -27,8 +27,10 @@ const ROUTE_MEMBERS_MAX: usize = 8;
 pub(super) async fn admit(context: &ConnectionContext, ops: &[Op], deadline: Instant) -> Result<(), String> {
     context.counters.borrow_mut().add(Counter::Commands, ops.len() as u64);
     check_value_sizes(ops, context.handles.settings.value_bytes_max)?;
+    super::database::check_stored_keys(context, ops)?;
     if ops.iter().any(|op| matches!(op.act, OpKind::Command { .. })) {
-        require_generic_commands(context)?;
+        // Permissions and leases rely on the declared keys, which only a node may derive.
+        return Err("ERR clients must send this operation as a Redis command, nothing was done".into());
     }
     let writes = ops.iter().any(|op| op.act.writes());
     Ok(pause::wait_out_until(context, writes, deadline).await?)

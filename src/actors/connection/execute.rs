@@ -7,11 +7,14 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
+use super::blocking::{self, Socket};
+use super::database;
 use crate::actors::router::Batch;
 use crate::base::counters::Counter;
 use crate::base::level::Level;
 use crate::base::limits::{BATCH_INFLIGHT_OPS_MAX, OUTPUT_BYTES_CUT, REQUEST_TIMEOUT};
 use crate::base::reply::{BUSY, ReplyKind, ReplyRef, ReplySink, STOPPING};
+use crate::protocol::commands::database::selected;
 use crate::protocol::commands::{Command, Context, ParseError, Parsed, parse};
 use crate::protocol::request::Request;
 use crate::protocol::resp::control::{ClientFilter, KillFilter, Replies};
@@ -80,8 +83,9 @@ pub(super) async fn batch(
     entry: &Rc<ConnectionState>,
     commands: &mut Vec<Args>,
     out: &mut ReplyBuf,
+    mut socket: Option<Socket<'_>>,
 ) -> bool {
-    let (begun, now) = context.handles.clock.both();
+    let (begun, mut now) = context.handles.clock.both();
     let parse_context = Context { now, value_bytes_max: context.handles.settings.value_bytes_max };
     // Reuse the time only for a single command. The process may be paused while it parses many.
     let fresh = (commands.len() == 1).then_some(begun);
@@ -105,6 +109,16 @@ pub(super) async fn batch(
             flush(context, entry, &mut run, if is_replying { &mut suppressed } else { &mut *out }).await;
             suppressed.clear();
         }
+        if let Some((command, op)) = blocking::of(entry, &parsed) {
+            flush(context, entry, &mut run, if is_replying { &mut *out } else { &mut suppressed }).await;
+            run.push(Request::One(op.clone()), (command, bytes), summary);
+            let client = blocking::Client { context, entry, socket: socket.as_mut(), out };
+            if !Box::pin(client.execute(command, op, &mut run)).await {
+                return false;
+            }
+            (replies, now) = (entry.session.borrow().replies(), context.now());
+            continue;
+        }
         let out = if is_replying { &mut *out } else { &mut suppressed };
         if let Some(writes) = paused(context, entry, &parsed) {
             flush(context, entry, &mut run, out).await;
@@ -124,6 +138,7 @@ pub(super) async fn batch(
             Some(Ok((command, action))) => {
                 flush(context, entry, &mut run, out).await;
                 entry.session.borrow_mut().note(command.name, now);
+                let action = if command.name == "client|unblock" { blocking::unblock(context, &args) } else { action };
                 let skips = skips_next(&action, replies);
                 let started = context.handles.clock.monotonic();
                 if !execute_local(context, entry, command, action, out).await
@@ -164,7 +179,9 @@ fn parse_allowed(
     args: &mut Args,
     parse_context: &Context,
 ) -> Incoming {
-    let parsed = login::permitted(context, entry, parse(args, parse_context));
+    let database = database::take(entry, args);
+    let mut parsed = login::permitted(context, entry, parse(args, parse_context));
+    database::apply(context, database, &mut parsed);
     if let Ok((command, _)) = parsed
         && command.is_generic()
         && let Err(text) = direct::require_generic_commands(context)
@@ -324,7 +341,10 @@ pub(super) async fn session(
         out.push_value(&refusal);
         return true;
     }
-    let outcome = {
+    let outcome = if let Some(database) = selected(command, &action) {
+        entry.session.borrow_mut().select(database);
+        Outcome::Reply(Value::OK)
+    } else {
         let shown = context.handles.live.shown();
         let facts = Facts { now_us: context.handles.clock.unix_us(), config: &shown };
         entry.session.borrow_mut().execute(action, &facts)
@@ -340,7 +360,14 @@ pub(super) async fn session(
         }
         Outcome::Info(sections) => {
             let report = context.handles.report().await;
-            out.push_value(&Value::Verbatim(info::render(&report.info(&context.handles), sections).into()));
+            let databases = context.handles.local.database_sizes().await.unwrap_or_default();
+            let text = info::render_with_databases(
+                report.info(&context.handles),
+                &databases,
+                context.handles.census.blocked.count(),
+                sections,
+            );
+            out.push_value(&Value::Verbatim(text.into()));
         }
         Outcome::Clients(filter) => {
             let lines = clients(context, &filter).await;

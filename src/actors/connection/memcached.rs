@@ -10,15 +10,17 @@ use smallvec::SmallVec;
 use crate::actors::router::Batch;
 use crate::actors::runtime::process;
 use crate::base::counters::Counter;
+use crate::base::database::is_reserved;
 use crate::base::limits::{BATCH_INFLIGHT_OPS_MAX, OUTPUT_BYTES_CUT, REQUEST_TIMEOUT};
 use crate::base::op::Op;
 use crate::base::reply::{BUSY, ReplyKind, ReplyRef, ReplySink, STOPPING, Wire};
 use crate::net::Stream;
+use crate::protocol::key_query;
 use crate::protocol::memcached::decode::Decoder;
 use crate::protocol::memcached::encode::{ReplyFormat, put_error, put_line};
 use crate::protocol::memcached::stats::StatsFacts;
 use crate::protocol::memcached::{Action, Command};
-use crate::protocol::request::{ClusterOp, Request};
+use crate::protocol::request::Request;
 use crate::protocol::resp::encode::ReplyBuf;
 
 use super::resp::{IoState, StreamDecoder, finish, wait_for_io};
@@ -143,6 +145,10 @@ async fn execute(
         entry.session.borrow_mut().note(command.name, now);
         run.names.push(command.name);
         match command.asked {
+            Action::Keys(ops, _) if ops.iter().any(|op| is_reserved(&op.key)) => {
+                context.count(Counter::CommandErrors);
+                run.pending.push(PendingReply::Line("CLIENT_ERROR the key starts with a reserved prefix".into()));
+            }
             Action::Keys(ops, format) => run.keys(ops, format),
             Action::Say(line, is_refusal) => {
                 if is_refusal {
@@ -153,7 +159,7 @@ async fn execute(
             Action::Flush { after_s, quiet } => {
                 let at_once = schedule_flush(context, entry, after_s);
                 if at_once {
-                    run.requests.push(Request::Cluster(ClusterOp::Flush));
+                    run.requests.push(Request::Cluster(key_query::Action::Flush.on(0)));
                 }
                 run.pending.push(PendingReply::Answers(ReplyFormat::Line { line: "OK", quiet }, usize::from(at_once)));
             }
@@ -270,7 +276,7 @@ fn schedule_flush(context: &Rc<ConnectionContext>, entry: &ConnectionState, afte
             return;
         }
         let now = task_context.handles.clock.monotonic();
-        let requests = vec![Request::Cluster(ClusterOp::Flush)];
+        let requests = vec![Request::Cluster(key_query::Action::Flush.on(0))];
         let batch = Batch { requests, together: false, wire: Wire::Item, level, now, deadline: now + REQUEST_TIMEOUT };
         let done = task_context.router.answer(batch).await;
         if !done.is_ok_and(|replies| replies.kind(0) == Some(ReplyKind::Value)) {

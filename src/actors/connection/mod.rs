@@ -5,6 +5,8 @@
 //! The limits for each phase of a connection are in `base::limits`.
 
 mod backup;
+mod blocking;
+mod database;
 mod direct;
 mod drain;
 mod execute;
@@ -27,6 +29,7 @@ pub mod subscriptions;
 pub mod topology;
 mod tracker;
 mod transaction;
+mod waiters;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
@@ -335,6 +338,7 @@ impl Actor for Connections {
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.set_mailbox_capacity(super::MAILBOX);
         ctx.run_interval(TIMEOUT_CHECK_INTERVAL, |actor, _| enforce_timeouts(&actor.context));
+        ctx.run_interval(waiters::RENEW_EVERY, |actor, _| waiters::renew(&actor.context));
         ctx.run_interval(Backlog::TICK, |actor, _| enforce_reply_budget(&actor.context));
     }
 }

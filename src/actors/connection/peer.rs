@@ -15,6 +15,7 @@ use crate::actors::runtime::admission::Permit;
 use crate::actors::store::shards::Gone;
 use crate::actors::store::{self, Held, KeyQuery, Merge, Merged, Record};
 use crate::base::counters::Counter;
+use crate::base::database::DATABASES;
 use crate::base::entry::{Body, Entry as Stored};
 use crate::base::feature::Feature;
 use crate::base::hlc::Version;
@@ -27,6 +28,7 @@ use crate::base::reply::{BUSY, ReplyRef, ReplySink, STOPPING, Wire};
 use crate::base::slot::{PARTITIONS, Partition};
 use crate::cluster::features::NEEDS_FORMAT_4;
 use crate::cluster::partition_set::{PARTITION_SET_BYTES, PartitionSet};
+use crate::cluster::quorum_read::abbreviate;
 use crate::protocol::backup;
 use crate::protocol::jobs;
 use crate::protocol::native::frame::{self, FrameError};
@@ -324,7 +326,7 @@ async fn answer(
                     (answered, outcome.version)
                 });
                 let holdings = keys.iter().zip(&held).map(|(asked, held)| match held {
-                    Held::Entry(entry, _) => holding((&asked.have, entry)),
+                    Held::Entry(entry, _) => quorum_holding(context, asked, entry),
                     Held::Leased(above) => Holding::Leased { above: *above },
                     Held::OtherRoute => Holding::OtherRoute,
                 });
@@ -345,6 +347,7 @@ async fn answer(
             reply(Answer::Reply(&replies));
         }
         Ask::Jobs(query) => list_jobs(context, query, &reply).await,
+        Ask::Waiters(message) if entry.is_peer() => reply(super::waiters::answer(handles, message)),
         Ask::Watch(poll) => poll_watch(context, poll, &reply).await,
         Ask::Admin(request) if request.starts_with(backup::PREFIX) => {
             super::backup::answer(context, entry, request, &reply).await;
@@ -370,6 +373,7 @@ async fn answer(
         | Ask::Discard { .. }
         | Ask::CheckClock(_)
         | Ask::Reads(_)
+        | Ask::Chunk(_)
         | Ask::Ages { .. } => {
             repair::answer(context, entry, ask, payload, &reply).await;
         }
@@ -462,6 +466,10 @@ async fn about(context: &Rc<ConnectionContext>, ask: Ask<'_>, payload: &Bytes, r
         | Ask::Wait { partitions, .. } => partitions,
         _ => &PartitionSet::EMPTY.to_bytes(),
     };
+    let (bits, database) = match bits.split_at_checked(PARTITION_SET_BYTES) {
+        Some((bits, [database @ 0..DATABASES])) => (bits, Some(*database)),
+        _ => (bits, None),
+    };
     let Some(partitions) = partitions(bits) else { return reply(NOT_PARTITIONS) };
     // Older releases would not turn to another replica after this refusal.
     let reads = !matches!(ask, Ask::Flush { .. } | Ask::Wait { .. });
@@ -470,10 +478,10 @@ async fn about(context: &Rc<ConnectionContext>, ask: Ask<'_>, payload: &Bytes, r
     }
     let done: Result<(), Gone> = async {
         match ask {
-            Ask::Count(_) => reply(Answer::Count(local.count(partitions).await?)),
+            Ask::Count(_) => reply(Answer::Count(local.count_in(database.unwrap_or(0), partitions).await?)),
             Ask::RandomKey(_) => {
                 let draw = xxhash_rust::xxh3::xxh3_64(payload) ^ context.now();
-                let key = local.random_key(partitions, draw).await?;
+                let key = local.random_key_in(database.unwrap_or(0), partitions, draw).await?;
                 reply(Answer::Keys(key.iter().map(|key| Key(key)).collect()));
             }
             Ask::Keys { pattern, .. } => {
@@ -491,7 +499,7 @@ async fn about(context: &Rc<ConnectionContext>, ask: Ask<'_>, payload: &Bytes, r
                 reply(Answer::Scanned(pages.collect()));
             }
             Ask::Flush { level, begin_by, .. } => {
-                let met = local.flush(partitions, level, begin_by).await?;
+                let met = local.flush_in(database, partitions, level, begin_by).await?;
                 reply(if met {
                     Answer::Done
                 } else {
@@ -563,6 +571,16 @@ fn holding<'a>((have, held): (&Version, &'a Option<Stored>)) -> Holding<'a> {
     }
 }
 
+/// Like [`holding`], but may leave out the value. No release stores an entry that is older than its own.
+fn quorum_holding<'a>(context: &ConnectionContext, asked: &QuorumReadKey<'_>, held: &'a Option<Stored>) -> Holding<'a> {
+    match holding((&asked.have, held)) {
+        Holding::Entry(entry) if entry.version < asked.have || context.handles.view.load().accepts_references() => {
+            Holding::Entry(abbreviate(asked.key.0, entry, asked.have))
+        }
+        holding => holding,
+    }
+}
+
 /// Executes a `trellis-cli` command and returns its RESP3 reply.
 async fn command(
     context: &Rc<ConnectionContext>,
@@ -579,7 +597,7 @@ async fn command(
         // Apply the same size limit as the RESP decoder.
         out.push_error(format!("ERR a value may have at most {value_bytes_max} bytes, nothing was done").as_bytes());
     } else {
-        execute::batch(context, entry, &mut vec![args], &mut out).await;
+        execute::batch(context, entry, &mut vec![args], &mut out, None).await;
     }
     out.copy_to_bytes(out.remaining())
 }

@@ -40,7 +40,7 @@ pub(super) fn live(config: &Config, services: Services, address: SocketAddr) -> 
         ("appendfsync", if config.fsync == Fsync::Os { "no" } else { config.fsync.name() }.to_owned()),
         ("appendonly", if config.data_dir.is_some() { "yes" } else { "no" }.to_owned()),
         ("bind", config.host.to_string()),
-        ("databases", "1".to_owned()),
+        ("databases", crate::base::database::DATABASES.to_string()),
         ("latency-monitor-threshold", "0".to_owned()),
         ("maxclients", config.connections_max.to_string()),
         ("port", address.port().to_string()),

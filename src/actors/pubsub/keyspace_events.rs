@@ -9,7 +9,8 @@ use bytes::Bytes;
 use super::{Broker, peers};
 use crate::actors::store::KeyspaceEvents;
 use crate::base::channel::Kind;
-use crate::base::notify::{Classes, KEYEVENT, KEYSPACE};
+use crate::base::database;
+use crate::base::notify::{ANY_KEYEVENT, ANY_KEYSPACE, Classes};
 use crate::cluster::pubsub::QueuedMessage;
 use crate::cluster::view::PeerIx;
 use crate::storage::KeyspaceEvent;
@@ -22,8 +23,16 @@ impl Handler<KeyspaceEvents> for Broker {
         for notice in notices {
             let KeyspaceEvent { class, event, key } = notice;
             let event_name = Bytes::from_static(event.as_bytes());
-            self.publish_event(class | Classes::BY_KEY, [KEYSPACE, &key].concat().into(), event_name, ctx);
-            self.publish_event(class | Classes::BY_EVENT, [KEYEVENT, event.as_bytes()].concat().into(), key, ctx);
+            let (database, name) = database::split(&key);
+            let infix = format!("{database}__:");
+            let channel = |prefix: &[u8], name: &[u8]| Bytes::from([prefix, infix.as_bytes(), name].concat());
+            self.publish_event(class | Classes::BY_KEY, channel(ANY_KEYSPACE, name), event_name, ctx);
+            self.publish_event(
+                class | Classes::BY_EVENT,
+                channel(ANY_KEYEVENT, event.as_bytes()),
+                key.slice_ref(name),
+                ctx,
+            );
         }
     }
 }

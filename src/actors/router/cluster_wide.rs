@@ -1,6 +1,7 @@
 //! Cluster-wide commands such as `SCAN`, `DBSIZE` and `FLUSHALL`. Queries each partition's coordinator and combines the
 //! results, failing over to the next replica if a coordinator is unreachable.
 
+mod database;
 mod replicas;
 
 use std::collections::BTreeMap;
@@ -14,12 +15,13 @@ use crate::actors::replication::{CallPeer, LinkError};
 use crate::actors::store::shards::{Gone, remix, weighted};
 use crate::actors::store::{SCAN_BYTES_MAX, ScannedPage};
 use crate::base::counters::Counter;
+use crate::base::database::split;
 use crate::base::error::{Kind, RequestError};
 use crate::base::hlc::UnixMs;
 use crate::base::limits::{CLOCK_AHEAD_MAX, REQUEST_TIMEOUT};
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
 use crate::base::slot::{PARTITIONS, Partition, Slot};
-use crate::cluster::partition_set::{PARTITION_SET_BYTES, PartitionSet};
+use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::PeerIx;
 use crate::protocol::native::CATCHING_UP;
 use crate::protocol::native::frame::{self, Call};
@@ -27,6 +29,7 @@ use crate::protocol::native::{Answer, Ask, Key, Message as Native, Page};
 use crate::protocol::request::ClusterOp;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::position;
+use database::resolve;
 
 use super::{RequestOptions, RouterContext};
 
@@ -54,12 +57,24 @@ const FLUSH_SHORT: RequestError<'_> = Kind::NoQuorum.maybe_applied("too few repl
 /// A request sent to each coordinator.
 #[derive(Clone, Debug)]
 enum Query {
-    Count,
+    /// The size of a database.
+    Count(u8),
     Keys(Bytes),
-    Scan { from: u64, count: usize, pattern: Bytes },
-    RandomKey(u64),
-    Flush,
-    Wait { replicas: usize, timeout: Duration },
+    Scan {
+        from: u64,
+        count: usize,
+        pattern: Bytes,
+    },
+    RandomKey {
+        database: u8,
+        draw: u64,
+    },
+    /// Flushes one database, or all.
+    Flush(Option<u8>),
+    Wait {
+        replicas: usize,
+        timeout: Duration,
+    },
 }
 
 impl Query {
@@ -97,11 +112,12 @@ struct Unreachable;
 
 /// Answers one request.
 pub(super) async fn answer(router: &Rc<RouterContext>, op: ClusterOp, options: RequestOptions, out: &mut ReplyBuf) {
+    let (op, database) = resolve(op, router.view.load().require_databases().is_ok());
     let unreachable = if matches!(op, ClusterOp::Flush) { FLUSH_UNREACHABLE } else { READ_UNREACHABLE };
     let answered = match op {
-        ClusterOp::DbSize => {
-            query_all(router, &Query::Count, options).await.map(|found| out.reply(ReplyRef::Int(sum(&found))))
-        }
+        ClusterOp::DbSize => query_all(router, &Query::Count(database.unwrap_or(0)), options)
+            .await
+            .map(|found| out.reply(ReplyRef::Int(sum(&found)))),
         ClusterOp::Keys { pattern } => {
             query_all(router, &Query::Keys(pattern), options).await.map(|found| array(&keys_of(found), out))
         }
@@ -111,16 +127,16 @@ pub(super) async fn answer(router: &Rc<RouterContext>, op: ClusterOp, options: R
                 page(cursor, if nothing { &none } else { &keys }, out);
             })
         }
-        ClusterOp::Flush => query_all(router, &Query::Flush, options).await.map(|found| {
+        ClusterOp::Flush => query_all(router, &Query::Flush(database), options).await.map(|found| {
             if found.iter().any(|found| matches!(found, QueryResult::FlushUnconfirmed)) {
                 refuse(router, FLUSH_SHORT, out);
             } else {
                 out.reply(ReplyRef::Ok);
             }
         }),
-        ClusterOp::RandomKey => random_key(router, options)
+        ClusterOp::RandomKey => random_key(router, database.unwrap_or(0), options)
             .await
-            .map(|key| out.reply(key.as_ref().map_or(ReplyRef::Null, |k| ReplyRef::Bulk(k)))),
+            .map(|key| out.reply(key.as_ref().map_or(ReplyRef::Null, |k| ReplyRef::Bulk(split(k).1)))),
         ClusterOp::Wait { replicas, timeout_ms } => {
             let replicas = usize::try_from(replicas.max(0)).unwrap_or(usize::MAX);
             let timeout = if timeout_ms == 0 { WAIT_MAX } else { Duration::from_millis(timeout_ms).min(WAIT_MAX) };
@@ -164,7 +180,7 @@ fn keys_of(found: Vec<QueryResult>) -> Vec<Bytes> {
 fn array(keys: &[Bytes], out: &mut ReplyBuf) {
     let mut elements = ReplyBuf::new(out.wire());
     for key in keys {
-        elements.reply(ReplyRef::Bulk(key));
+        elements.reply(ReplyRef::Bulk(split(key).1));
     }
     out.open_array(keys.len());
     (0..keys.len()).for_each(|n| out.element(&elements, n));
@@ -286,16 +302,22 @@ async fn keys_of_slot(
 }
 
 /// Returns an approximately uniform random key, or `None` if there are no keys. Coordinators are weighted by key count.
-async fn random_key(router: &Rc<RouterContext>, options: RequestOptions) -> Result<Option<Bytes>, Unreachable> {
+async fn random_key(
+    router: &Rc<RouterContext>,
+    database: u8,
+    options: RequestOptions,
+) -> Result<Option<Bytes>, Unreachable> {
     let id = router.request_id();
     let draw = xxhash_rust::xxh3::xxh3_64_with_seed(&id.sequence.to_le_bytes(), id.router);
-    let counted = by_coordinator(router, PartitionSet::FULL, &Query::Count, options).await?;
+    let counted = by_coordinator(router, PartitionSet::FULL, &Query::Count(database), options).await?;
     let counts: Vec<u64> =
         counted.iter().map(|(_, found)| if let QueryResult::Count(n) = found { *n } else { 0 }).collect();
     let Some((drawn, _)) = counted.get(weighted(&counts, draw)) else { return Ok(None) };
     // Fall back to all partitions if the chosen coordinator's keys have expired.
     for partitions in [*drawn, PartitionSet::FULL] {
-        let keys = keys_of(query_partitions(router, partitions, &Query::RandomKey(remix(draw)), options).await?);
+        let keys = keys_of(
+            query_partitions(router, partitions, &Query::RandomKey { database, draw: remix(draw) }, options).await?,
+        );
         if !keys.is_empty() {
             return Ok(keys.get((draw % keys.len() as u64) as usize).cloned());
         }
@@ -371,14 +393,16 @@ async fn query_local(
 ) -> Result<QueryResult, Gone> {
     let local = &router.local;
     Ok(match query {
-        Query::Count => QueryResult::Count(local.count(partitions).await?),
+        Query::Count(database) => QueryResult::Count(local.count_in(database, partitions).await?),
         Query::Keys(pattern) => QueryResult::Keys(local.keys(partitions, &pattern).await?),
         Query::Scan { from, count, pattern } => {
             QueryResult::Pages(local.scan(partitions, from, count, &pattern).await?)
         }
-        Query::RandomKey(draw) => QueryResult::Keys(local.random_key(partitions, draw).await?.into_iter().collect()),
-        Query::Flush => {
-            if local.flush(partitions, options.level, UnixMs::MAX).await? {
+        Query::RandomKey { database, draw } => {
+            QueryResult::Keys(local.random_key_in(database, partitions, draw).await?.into_iter().collect())
+        }
+        Query::Flush(database) => {
+            if local.flush_in(database, partitions, options.level, UnixMs::MAX).await? {
                 QueryResult::Flushed
             } else {
                 QueryResult::FlushUnconfirmed
@@ -397,16 +421,22 @@ async fn query_peer(
     query: &Query,
     options: RequestOptions,
 ) -> Option<QueryResult> {
-    let bits: [u8; PARTITION_SET_BYTES] = partitions.to_bytes();
+    let mut bits = partitions.to_bytes().to_vec();
+    if let Query::Count(database @ 1..)
+    | Query::RandomKey { database: database @ 1.., .. }
+    | Query::Flush(Some(database)) = query
+    {
+        bits.push(*database);
+    }
     let bits = &bits[..];
     let ask = match query {
-        Query::Count => Ask::Count(bits),
+        Query::Count(_) => Ask::Count(bits),
         Query::Keys(pattern) => Ask::Keys { partitions: bits, pattern },
         Query::Scan { from, count, pattern } => {
             Ask::Scan { partitions: bits, from: *from, count: u32::try_from(*count).unwrap_or(u32::MAX), pattern }
         }
-        Query::RandomKey(_) => Ask::RandomKey(bits),
-        Query::Flush => {
+        Query::RandomKey { .. } => Ask::RandomKey(bits),
+        Query::Flush(_) => {
             let begin_by = router.clock.unix_ms() + FLUSH_BEGINS_WITHIN.as_millis() as UnixMs;
             Ask::Flush { partitions: bits, level: options.level, begin_by }
         }
@@ -438,7 +468,7 @@ async fn query_peer(
 /// Returns the result to assume after a link error, or `None` to retry. A flush that may have been applied is not
 /// retried, because that would delete later writes.
 fn unanswered(query: &Query, error: &LinkError) -> Option<QueryResult> {
-    (matches!(query, Query::Flush) && matches!(error, LinkError::Broken { .. }))
+    (matches!(query, Query::Flush(_)) && matches!(error, LinkError::Broken { .. }))
         .then_some(QueryResult::FlushUnconfirmed)
 }
 
@@ -482,8 +512,8 @@ mod tests {
         ));
         assert!(decode(Answer::Failed(STOPPING)).is_none());
         let broken = LinkError::Broken { within: Duration::ZERO };
-        assert!(matches!(unanswered(&Query::Flush, &broken), Some(QueryResult::FlushUnconfirmed)));
-        assert!(unanswered(&Query::Flush, &LinkError::Unreachable).is_none(), "it was never asked");
+        assert!(matches!(unanswered(&Query::Flush(None), &broken), Some(QueryResult::FlushUnconfirmed)));
+        assert!(unanswered(&Query::Flush(None), &LinkError::Unreachable).is_none(), "it was never asked");
         assert!(unanswered(&Query::Count, &broken).is_none());
         assert!(matches!(decode(Answer::Keys(vec![Key(b"k")])), Some(QueryResult::Keys(keys)) if keys == ["k"]));
     }

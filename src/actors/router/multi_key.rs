@@ -6,6 +6,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
+use crate::base::database::split;
 use crate::base::error::{Kind, RequestError};
 use crate::base::full_value::FullValue;
 use crate::base::op::{BitOp, Expiry, ExpiryTime, Op, OpKind, RenameStep, SetReply, When};
@@ -127,6 +128,8 @@ pub(super) fn reply(replies: &ReplyBuf, range: Range<usize>, command: &MultiKeyC
     }
     let answer = match command {
         MultiKeyCommand::Copy { .. } => ReplyRef::Int(i64::from(!is(0, 0) && !is(range.len() - 2, 0))),
+        // `MOVE` of a missing key.
+        MultiKeyCommand::Rename { from, to, .. } if is(0, 0) && split(from).0 != split(to).0 => ReplyRef::Int(0),
         MultiKeyCommand::Rename { .. } if is(0, 0) => ReplyRef::Error(NO_SUCH_KEY.into()),
         MultiKeyCommand::Rename { from, to, if_absent: true } => ReplyRef::Int(i64::from(from != to && !is(1, 0))),
         MultiKeyCommand::Rename { if_absent: false, .. } => ReplyRef::Ok,

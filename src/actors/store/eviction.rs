@@ -12,7 +12,7 @@ use crate::base::entry::{Body, Entry};
 use crate::base::feature::Feature;
 use crate::base::hlc::Version;
 use crate::base::slot::Partition;
-use crate::base::system_key::is_system;
+
 use crate::cluster::view::PeerIx;
 use crate::cluster::watermark::is_witness;
 use crate::protocol::native::frame::Call;
@@ -99,7 +99,7 @@ impl StoreActor {
     /// The reply to a quorum read of an absent key: a tombstone at the flush version or the horizon, if there is one.
     pub(super) fn absent(&self, key: &[u8]) -> Option<Entry> {
         let (partition, horizon, view) = (Partition::of(key), self.core.horizon_for(key), self.view.load());
-        let floor = if is_system(key) { Version::ZERO } else { self.core.flush_version(partition) };
+        let floor = self.core.flush_version_for(key);
         let version =
             if horizon > floor && is_witness(&view, partition, view.me) { horizon.to_horizon() } else { floor };
         (version > Version::ZERO).then_some(Entry { version, body: Body::Tombstone })

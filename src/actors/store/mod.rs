@@ -9,9 +9,12 @@ use crate::actors::replication::{Replicate, Replication};
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::view::{SharedView, ViewChanged};
 use crate::base::counters::{Counter, Counters};
+use crate::base::feature::Feature;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::level::Level;
 use crate::base::limits::{CLOCK_AHEAD_MAX, LEASE_MAX, SYNC_BYTES_PER_FRAME};
+use crate::cluster::view::PeerIx;
+use crate::storage::waiters::WaitQueues;
 
 use crate::base::outcome::Outcome;
 use crate::base::reply::{LATE, ReplyRef, ReplySink};
@@ -23,13 +26,16 @@ use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::{Applied, KeyLocation, Leases, PREFETCH_BATCH, RecentRequests, Store};
 
 mod atomic;
+mod blocking;
 mod bootstrap;
 mod cold;
 mod cold_gc;
+mod databases;
 mod defrag;
 mod events;
 mod eviction;
 mod execute;
+pub(crate) mod field_expiry;
 pub(crate) mod jobs;
 mod messages;
 mod outbound;
@@ -39,8 +45,10 @@ mod repair;
 pub mod shards;
 #[cfg(test)]
 mod tests;
+mod transfer;
 mod watch;
 
+pub(crate) use blocking::{UpdateWaits, WakeWaits};
 use cold_gc::ColdGc;
 use defrag::Defrag;
 #[doc(hidden)]
@@ -50,7 +58,8 @@ pub(crate) use eviction::{Ages, ApplyReads, Backfill, Discard, NeedingGc, RaiseH
 pub use messages::*;
 use outbound::Outbound;
 pub use persistence::DeferredReply;
-use persistence::FallibleReply;
+pub(crate) use transfer::ReadChunk;
+
 use persistence::Persistence;
 pub(crate) use persistence::stall::DiskStalled;
 use persistence::stall::OnStall;
@@ -85,6 +94,7 @@ pub struct StoreActor {
     /// The disk has failed, so writes are rejected.
     read_only: bool,
     cold_gc: ColdGc,
+    merges: cold::MergeQueue,
     defrag: Defrag,
     /// Offloaded values are temporarily in memory for the current message.
     has_fetched_values: bool,
@@ -93,6 +103,9 @@ pub struct StoreActor {
     /// Wakes the scheduler if a job is stored that is due before its next poll.
     scheduler_alarm: Option<jobs::Alarm>,
     watchers: watch::Waiters,
+    blocked: WaitQueues<PeerIx>,
+    blocked_waker: Option<Recipient<WakeWaits>>,
+    transfers: transfer::Transfers,
 }
 
 /// The result of merging one record.
@@ -133,11 +146,15 @@ impl StoreActor {
             persistence: None,
             read_only: false,
             cold_gc: ColdGc::default(),
+            merges: cold::MergeQueue::default(),
             defrag: Defrag::default(),
             has_fetched_values: false,
             fetched_bytes: 0,
             scheduler_alarm: None,
             watchers: watch::Waiters::default(),
+            blocked: WaitQueues::new(),
+            blocked_waker: None,
+            transfers: transfer::Transfers::default(),
         }
     }
 
@@ -176,12 +193,20 @@ impl StoreActor {
         let is_recent = |ballot: Version| ballot.unix_ms() + RECENT_LEASE_MS > now;
         let check_fence = !(known || counted.and_then(|counted| counted.lease).is_some_and(is_recent));
         let Some(applied) = self.core.merge(key, entry, check_fence, now) else {
-            return MergeResult::Refused(Refusal::Lease);
+            return MergeResult::Refused(Refusal::Missing);
         };
+        self.note_merge_for_blocked(key);
         if let (Applied::Newer, Some(counted)) = (applied, counted) {
             self.leases.record_write(key, counted.link(), entry.version);
         }
-        let result = MergeResult::of(applied);
+        if applied == Applied::Newer
+            && !known
+            && let Some(newest) = self.core.newer_than_flush(key)
+        {
+            return MergeResult::Newer(newest);
+        }
+        let is_included = matches!(applied, Applied::Stale(_)) && self.was_overtaken(key, entry, counted);
+        let result = if is_included { MergeResult::Accepted } else { MergeResult::of(applied) };
         if let (MergeResult::Accepted, Some((request, kind, reply))) = (&result, answered.as_deref()) {
             // The peer's reply may exceed the local size limit for cached replies.
             let outcome = Outcome::new(*kind, &[reply], entry.version);
@@ -223,6 +248,8 @@ impl Actor for StoreActor {
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.set_mailbox_capacity(super::MAILBOX);
         ctx.run_interval(eviction::TICK, Self::tick_eviction);
+        ctx.run_interval(blocking::SWEEP_EVERY, Self::sweep_blocked);
+        ctx.run_interval(eviction::TICK, Self::tick_transfers);
         crate::storage::release_large_by(crate::actors::runtime::lazy_free::release);
         if self.persistence.is_some() {
             // Recovered data may have other replicas, so deletes must leave tombstones from the start.
@@ -236,6 +263,12 @@ impl Handler<Execute> for StoreActor {
     type Result = DeferredReply<Execute>;
 
     fn handle(&mut self, batch: Execute, ctx: &mut Self::Context) -> Self::Result {
+        self.fetch_and_execute(batch, ctx)
+    }
+}
+
+impl StoreActor {
+    fn execute_batch(&mut self, batch: Execute, ctx: &mut Context<Self>) -> DeferredReply<Execute> {
         let batch = match self.with_values(batch, ctx) {
             Ok(batch) => batch,
             Err(deferred) => return deferred,
@@ -304,7 +337,11 @@ impl Handler<Answer> for StoreActor {
 impl Handler<Merge> for StoreActor {
     type Result = DeferredReply<Merge>;
 
-    fn handle(&mut self, Merge(records): Merge, _: &mut Self::Context) -> Self::Result {
+    fn handle(&mut self, merge: Merge, ctx: &mut Self::Context) -> Self::Result {
+        let Merge(records) = match self.with_bases(merge, ctx) {
+            Ok(merge) => merge,
+            Err(deferred) => return deferred,
+        };
         let now = self.clock.unix_ms();
         let mut merged = Merged::default();
         if let Some(persistence) = &self.persistence {
@@ -318,7 +355,7 @@ impl Handler<Merge> for StoreActor {
         for records in records.chunks(PREFETCH_BATCH) {
             self.core.prefetch_keys(records.iter().filter_map(|(_, record)| record.key()), &mut buffer);
             for (n, record) in records {
-                match self.merge_one(record, now) {
+                match self.merge_or_fetch(record, now) {
                     MergeResult::Accepted => {}
                     MergeResult::Newer(version) => merged.newer.push((*n, version)),
                     MergeResult::Refused(reason) => {
@@ -333,7 +370,7 @@ impl Handler<Merge> for StoreActor {
         self.share_due_reads();
         self.update_jobs(now);
         self.notify();
-        self.after_persist(merged)
+        self.finish_merge(records, merged, ctx)
     }
 }
 
@@ -343,7 +380,9 @@ impl Handler<Peek> for StoreActor {
     fn handle(&mut self, Peek(mut keys): Peek, ctx: &mut Self::Context) -> Self::Result {
         keys.truncate(self.core.fitting(&keys, SYNC_BYTES_PER_FRAME));
         match self.with_values(Peek(keys), ctx) {
-            Ok(Peek(keys)) => DeferredReply::now(Ok(keys.iter().map(|key| self.core.peek_owned(key)).collect())),
+            Ok(Peek(keys)) => {
+                DeferredReply::now(Ok(self.core.entries_to_send(&keys, self.view.load().accepts_references())))
+            }
             Err(deferred) => deferred,
         }
     }
@@ -354,32 +393,6 @@ impl Handler<SetBudget> for StoreActor {
 
     fn handle(&mut self, budget: SetBudget, _: &mut Self::Context) {
         self.core.set_budget(budget.bytes_max, budget.eviction);
-    }
-}
-
-impl Handler<Flush> for StoreActor {
-    type Result = DeferredReply<Flush>;
-
-    fn handle(&mut self, flush: Flush, _: &mut Self::Context) -> Self::Result {
-        let now = self.clock.unix_ms();
-        let is_too_late = now > flush.begin_by;
-        if is_too_late
-            || self.lost_bootstrap.is_some()
-            || self.persistence.as_ref().is_some_and(Persistence::is_failed)
-            || !self.core.stamps_above(flush.above, now)
-        {
-            return DeferredReply::now(Executed::default().in_doubt());
-        }
-        let mut out = Outbound::default();
-        for partition in self.core.partitions().filter(|p| flush.partitions.contains(*p)).collect::<Vec<_>>() {
-            let floor = self.core.flush(partition, now);
-            if self.replicated {
-                out.floor(partition, floor);
-            }
-        }
-        self.core.watch_log().record_flush();
-        let executed = self.replicate(out, flush.level, ReplyBuf::default());
-        self.after_persist(executed)
     }
 }
 
@@ -395,6 +408,7 @@ impl Handler<ViewChanged> for StoreActor {
 impl StoreActor {
     /// Updates the replication mode and GC watermarks for a new view.
     fn apply_view(&mut self, view: &View) {
+        self.core.set_string_deltas(view.require_stored(Feature::Commands).is_ok());
         if self.replicated != view.is_replicated() {
             self.replicated = view.is_replicated();
             self.core.set_replicated(self.replicated);

@@ -6,9 +6,11 @@ use actix::{Addr, Message};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 
+use super::databases::{CountIn, FlushIn, RandomKeyIn};
 use crate::actors::replication::{AwaitReplicas, HandOver, Replication};
 use crate::actors::runtime::clock::Clock;
 use crate::actors::store::{self, ScannedPage, StoreActor, within_scan_bytes};
+use crate::base::database::{DATABASES, KeyCount};
 use crate::base::entry::Entry;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::level::Level;
@@ -17,6 +19,13 @@ use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::PeerIx;
 use crate::protocol::native::{PartitionDigest, roots};
+
+/// Keys per shard that one step of `FLUSHDB` examines.
+const FLUSH_STEP_KEYS: usize = 8_192;
+/// Bounds the steps, because each may wait for the disk.
+const FLUSH_STEPS_MAX: usize = 256;
+/// The longest step that counts as progress.
+const FLUSH_STEP_MAX: Duration = Duration::from_millis(100);
 
 /// An actor has stopped because the node is shutting down. The request's outcome is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -80,6 +89,17 @@ impl Local {
         Ok(self.ask_all(|| store::Count(partitions)).await?.into_iter().sum())
     }
 
+    /// Live keys of one database in these partitions.
+    pub(crate) async fn count_in(&self, database: u8, partitions: PartitionSet) -> Result<u64, Gone> {
+        Ok(self.ask_all(|| CountIn(database, partitions)).await?.iter().map(|count| count.keys as u64).sum())
+    }
+
+    /// The size of each database on this node.
+    pub(crate) async fn database_sizes(&self) -> Result<Vec<KeyCount>, Gone> {
+        let sizes = (0..DATABASES).map(|database| self.ask_all(move || CountIn(database, PartitionSet::FULL)));
+        Ok(try_join_all(sizes).await?.into_iter().map(|shards| shards.into_iter().sum()).collect())
+    }
+
     /// Keys and bytes of each of these partitions.
     pub async fn sizes(&self, partitions: PartitionSet) -> Result<Vec<(Partition, u64, u64)>, Gone> {
         Ok(self.ask_all(|| store::Sizes(partitions)).await?.into_iter().flatten().collect())
@@ -138,11 +158,21 @@ impl Local {
 
     /// A key of these partitions, each with about the same chance.
     pub async fn random_key(&self, partitions: PartitionSet, draw: u64) -> Result<Option<Bytes>, Gone> {
-        let counts = self.ask_all(|| store::Count(partitions)).await?;
+        self.random_key_in(0, partitions, draw).await
+    }
+
+    pub(crate) async fn random_key_in(
+        &self,
+        database: u8,
+        partitions: PartitionSet,
+        draw: u64,
+    ) -> Result<Option<Bytes>, Gone> {
+        let counts = self.ask_all(|| CountIn(database, partitions)).await?;
+        let counts: Vec<u64> = counts.iter().map(|count| count.keys as u64).collect();
         let first = weighted(&counts, draw);
         // Fall back to other shards, because all keys of the chosen one may have expired.
         for store in self.stores[first..].iter().chain(&self.stores[..first]) {
-            if let Some(key) = store.send(store::RandomKey(partitions, remix(draw))).await? {
+            if let Some(key) = store.send(RandomKeyIn(database, partitions, remix(draw))).await? {
                 return Ok(Some(key));
             }
         }
@@ -151,19 +181,30 @@ impl Local {
 
     /// Deletes all keys in `partitions`. Returns false if the consistency level was not met or `begin_by` had passed.
     pub async fn flush(&self, partitions: PartitionSet, level: Level, begin_by: UnixMs) -> Result<bool, Gone> {
+        self.flush_in(None, partitions, level, begin_by).await
+    }
+
+    /// Like [`Self::flush`], for one database or all.
+    pub(crate) async fn flush_in(
+        &self,
+        database: Option<u8>,
+        partitions: PartitionSet,
+        level: Level,
+        begin_by: UnixMs,
+    ) -> Result<bool, Gone> {
         let flush = |above| store::Flush { partitions, level, begin_by, above };
-        match self.flush_once(flush(Version::ZERO)).await? {
+        match self.flush_once(database, flush(Version::ZERO)).await? {
             // A coordinator with a faster clock may have acknowledged this write before the flush was requested, so
             // flush again above it. Any still newer write came after the request.
-            (true, newest) if newest > Version::ZERO => Ok(self.flush_once(flush(newest)).await?.0),
+            (true, newest) if newest > Version::ZERO => Ok(self.flush_once(database, flush(newest)).await?.0),
             (met, _) => Ok(met),
         }
     }
 
     /// Whether the level was met everywhere, and the newest version that replicas have above the flush.
-    async fn flush_once(&self, flush: store::Flush) -> Result<(bool, Version), Gone> {
+    async fn flush_once(&self, database: Option<u8>, flush: store::Flush) -> Result<(bool, Version), Gone> {
         let (mut met, mut newest) = (true, Version::ZERO);
-        for executed in self.ask_all(|| flush).await? {
+        for executed in self.flush_in_steps(database, flush).await? {
             let Some(commit) = executed.commit else { continue };
             let Ok(Ok(outcome)) = tokio::time::timeout(REQUEST_TIMEOUT, commit).await else {
                 return Ok((false, newest));
@@ -172,6 +213,29 @@ impl Local {
             newest = outcome.newer.iter().map(|(_, version)| *version).fold(newest, Version::max);
         }
         Ok((met, newest))
+    }
+
+    /// Flushing one database may scan its partitions, so other requests run between groups of them.
+    async fn flush_in_steps(
+        &self,
+        database: Option<u8>,
+        mut flush: store::Flush,
+    ) -> Result<Vec<store::Executed>, Gone> {
+        let keys = if database.is_some() { self.count(flush.partitions).await? as usize } else { 0 };
+        let partitions: Vec<Partition> = flush.partitions.iter().collect();
+        let steps = (1 + keys / self.stores.len() / FLUSH_STEP_KEYS).min(FLUSH_STEPS_MAX);
+        let mut executed = Vec::new();
+        for group in partitions.chunks(partitions.len().div_ceil(steps).max(1)) {
+            let started = tokio::time::Instant::now();
+            flush.partitions = group.iter().copied().collect();
+            let step = self.ask_all(|| FlushIn(database, flush)).await?;
+            executed.extend(step);
+            tokio::task::yield_now().await;
+            // Progress extends the deadline, but a pause of the process does not.
+            flush.begin_by =
+                flush.begin_by.saturating_add(started.elapsed().min(FLUSH_STEP_MAX).as_millis() as u64 + 1);
+        }
+        Ok(executed)
     }
 
     /// Waits for `replicas` peers to have all writes so far. Returns the lowest count reached across `partitions`.

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use serde_json::Value as Json;
 
+use trellis::base::database::{split, stored_key};
 use trellis::base::hlc::UnixMs;
 use trellis::client::{Applied, Error, Level};
 use trellis::protocol::backup::Section;
@@ -63,7 +64,7 @@ pub(crate) async fn save(cluster: &Cluster, dir: &Path) -> Result<(), Failure> {
 }
 
 async fn copy(cluster: &Cluster, level: Level, mut to: Writer, progress: &mut Progress) -> Result<Writer, Failure> {
-    let mut groups = std::pin::pin!(items::of_keys(cluster, cluster.client.scan_replicas(level)));
+    let mut groups = std::pin::pin!(items::of_keys(cluster, cluster.client.scan_databases(b"*", level)));
     while let Some(group) = groups.next().await {
         let mut group = group.map_err(|error| cluster.failure(&error))?;
         // Skip memcached placeholders: the client that was to fill one will not do so after a restore.
@@ -115,7 +116,10 @@ pub(crate) async fn restore(cluster: &Cluster, dir: &Path, replaces: bool) -> Re
                 progress.step((block.existing + block.expired + block.failed.len()) as u64);
                 progress.advance(block.stored);
                 for (key, error) in block.failed {
-                    progress.fail(&format!("{}: {error}", quoted(&key)));
+                    progress.fail(&match split(&key) {
+                        (0, key) => format!("{}: {error}", quoted(key)),
+                        (database, key) => format!("{} in database {database}: {error}", quoted(key)),
+                    });
                     let failure = cluster.failure(&error);
                     ended = ended.and(if matches!(failure, Failure::Unreachable(_)) { Err(failure) } else { Ok(()) });
                 }
@@ -186,6 +190,7 @@ fn command(entry: &Entry, replaces: bool) -> Vec<Bytes> {
         false => (entry.deadline.unwrap_or(0), Some(fixed("ABSTTL"))),
     };
     let payload = dump::pack(&entry.value, entry.marks.flags);
-    let command = [fixed("RESTORE"), entry.key.clone(), deadline.to_string().into(), payload];
+    let (database, key) = split(&entry.key);
+    let command = [stored_key(database, b"RESTORE"), entry.key.slice_ref(key), deadline.to_string().into(), payload];
     command.into_iter().chain(form).chain(replaces.then(|| fixed("REPLACE"))).collect()
 }

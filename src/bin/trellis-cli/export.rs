@@ -6,7 +6,9 @@ use std::path::Path;
 use bytes::Bytes;
 use futures_util::StreamExt;
 
+use trellis::base::database::split;
 use trellis::base::reply::Wire;
+use trellis::client::Level;
 use trellis::client::{Item, Value};
 
 use super::arguments::FileFormat;
@@ -23,13 +25,13 @@ pub(crate) async fn run(cluster: &Cluster, file: &Path, format: FileFormat, patt
     let mut out = BufWriter::new(output.file());
     let total = if pattern == b"*" { items::count(cluster).await } else { None };
     let mut progress = Progress::of("exported", total, false);
-    let mut groups = std::pin::pin!(items::of_keys(cluster, cluster.client.scan(pattern)));
-    let mut written = Ok(());
+    let mut groups = std::pin::pin!(items::of_keys(cluster, cluster.client.scan_databases(pattern, Level::One)));
+    let (mut written, mut selected) = (Ok(()), 0);
     while let Some(group) = groups.next().await {
         match group {
             Ok(group) => {
                 written = group.items.iter().try_for_each(|(key, item)| {
-                    let record = encode(format, key, item);
+                    let record = encode(format, key, item, &mut selected);
                     out.write_all(&if is_terminal { terminal::escape_text(&record).into_bytes() } else { record })
                 });
                 progress.advance(group.items.len());
@@ -55,17 +57,23 @@ pub(crate) async fn run(cluster: &Cluster, file: &Path, format: FileFormat, patt
     }
 }
 
-fn encode(format: FileFormat, key: &Bytes, item: &Item) -> Vec<u8> {
+/// `selected` is the database of the previous command in the file.
+fn encode(format: FileFormat, key: &Bytes, item: &Item, selected: &mut u8) -> Vec<u8> {
     match format {
         FileFormat::Json => (lines::of_item(key, item) + "\n").into_bytes(),
         FileFormat::Resp => {
+            let ((database, name), mut command) = (split(key), Vec::new());
+            if std::mem::replace(selected, database) != database {
+                Value::Array(vec![Value::bulk("SELECT"), Value::Bulk(database.to_string().into())])
+                    .encode(Wire::Resp2, &mut command);
+            }
             // `SET` works on any Redis server, but cannot carry flags.
-            let mut args = vec![Value::bulk("SET"), Value::Bulk(key.clone()), Value::Bulk(item.value.clone())];
+            let mut args = vec![Value::bulk("SET"), Value::Bulk(key.slice_ref(name)), Value::Bulk(item.value.clone())];
             if let Some(ttl) = item.ttl {
                 let ms = ttl.as_millis().max(1).to_string();
                 args.extend([Value::bulk("PX"), Value::Bulk(ms.into())]);
             }
-            let mut command = Vec::new();
+
             Value::Array(args).encode(Wire::Resp2, &mut command);
             command
         }

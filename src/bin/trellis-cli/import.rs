@@ -10,6 +10,7 @@ use futures_util::future::LocalBoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::mpsc;
 
+use trellis::base::database::{split, stored_key};
 use trellis::base::slot::Slot;
 use trellis::client::{Error, Value};
 use trellis::options::text::Text;
@@ -47,19 +48,21 @@ struct Parsed {
 
 /// The command that stores an entry.
 fn command(lines::Entry { key, value, ttl, flags }: lines::Entry) -> Vec<Bytes> {
+    let (database, name) = split(&key);
+    let key = key.slice_ref(name);
     let ttl_ms = ttl.map(|ttl| Bytes::from(ttl.as_millis().to_string()));
     if flags == 0 {
-        let set = [Bytes::from_static(b"SET"), key, value].into_iter();
+        let set = [stored_key(database, b"SET"), key, value].into_iter();
         return set.chain(ttl_ms.into_iter().flat_map(|ms| [Bytes::from_static(b"PX"), ms])).collect();
     }
     // Only `RESTORE` can carry flags. A TTL of 0 means no expiry.
     let ttl_ms = ttl_ms.unwrap_or(Bytes::from_static(b"0"));
-    vec![Bytes::from_static(b"RESTORE"), key, ttl_ms, dump::pack(&value, flags), Bytes::from_static(b"REPLACE")]
+    vec![stored_key(database, b"RESTORE"), key, ttl_ms, dump::pack(&value, flags), Bytes::from_static(b"REPLACE")]
 }
 
 /// Returns the lane of a single-key command. Other commands return `None` and must wait for all earlier ones.
 fn lane(command: &[Bytes]) -> Option<usize> {
-    let mut keys = lookup(command.first()?)?.key_indices(command.len());
+    let mut keys = lookup(split(command.first()?).1)?.key_indices(command.len());
     let key = command.get(keys.next()?)?;
     keys.next().is_none().then(|| usize::from(Slot::of(key).0) % LANES)
 }

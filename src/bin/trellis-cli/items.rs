@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures_util::stream::{self, Stream, TryStreamExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use trellis::base::database::stored_key;
 use trellis::base::hlc::UnixMs;
 use trellis::client::{Error, ErrorKind, Item, Level, Value};
 
@@ -106,8 +107,10 @@ async fn read(cluster: &Cluster, budget: Budget, keys: Vec<Bytes>, bytes: usize)
 
 /// Returns the cluster's key count, if available.
 pub(crate) async fn count(cluster: &Cluster) -> Option<u64> {
-    match cluster.client.command(["DBSIZE"]).await {
-        Ok(Value::Int(keys)) => u64::try_from(keys).ok(),
-        _ => None,
+    let mut total = 0;
+    for database in 0..cluster.client.databases().await.ok()? {
+        let Ok(Value::Int(keys)) = cluster.client.command([stored_key(database, b"DBSIZE")]).await else { return None };
+        total += u64::try_from(keys).ok()?;
     }
+    Some(total)
 }

@@ -1,5 +1,5 @@
 //! The JSON lines format: `{"key":"k","value":"v","ttl_ms":1000,"flags":1}`. Data that is not UTF-8, or is shorter in
-//! base64, uses `key_base64` or `value_base64`.
+//! base64, uses `key_base64` or `value_base64`. A key outside database 0 has a `db` field.
 
 use std::time::Duration;
 
@@ -7,6 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
+use trellis::base::database::{DATABASES, is_reserved, split, stored_key};
 use trellis::client::Item;
 use trellis::options::text;
 use trellis::protocol::base64;
@@ -16,6 +17,7 @@ const ONE_PER_LINE: &str = "expected one JSON object per line";
 /// A decoded line.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
+    /// The stored key, which includes the database.
     pub(crate) key: Bytes,
     pub(crate) value: Bytes,
     pub(crate) ttl: Option<Duration>,
@@ -24,6 +26,8 @@ pub(crate) struct Entry {
 
 #[derive(Debug, Default, Serialize)]
 struct Line<'a> {
+    #[serde(skip_serializing_if = "is_zero")]
+    db: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<std::borrow::Cow<'a, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -48,18 +52,20 @@ struct Fields {
     value_base64: Json,
     ttl_ms: Json,
     flags: Json,
+    db: Json,
 }
 
-fn is_zero(flags: &u32) -> bool {
-    *flags == 0
+fn is_zero(number: &u32) -> bool {
+    *number == 0
 }
 
 /// Encodes an item as a line, without the newline.
 pub(crate) fn of_item(key: &[u8], item: &Item) -> String {
+    let (db, key) = split(key);
     let (key, key_base64) = text_or_base64(key);
     let (value, value_base64) = text_or_base64(&item.value);
     let ttl_ms = item.ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1));
-    let line = Line { key, key_base64, value, value_base64, ttl_ms, flags: item.flags };
+    let line = Line { db: db.into(), key, key_base64, value, value_base64, ttl_ms, flags: item.flags };
     serde_json::to_string(&line).expect("strings and numbers serialize as JSON")
 }
 
@@ -97,8 +103,15 @@ pub(crate) fn read(line: &[u8]) -> Result<Entry, String> {
         Some(ms) if i64::try_from(ms).is_err() => return Err("`ttl_ms` is too large".into()),
         ttl_ms => ttl_ms.map(Duration::from_millis),
     };
+    let Ok(db @ 0..DATABASES) = u8::try_from(whole_number("db", &line.db)?.unwrap_or(0)) else {
+        return Err(format!("`db` must be below {DATABASES}"));
+    };
+    let key = bytes("key", line.key, line.key_base64)?;
+    if is_reserved(&key) {
+        return Err("the key starts with a prefix that is reserved for internal use".into());
+    }
     Ok(Entry {
-        key: bytes("key", line.key, line.key_base64)?,
+        key: stored_key(db, &key),
         value: bytes("value", line.value, line.value_base64)?,
         ttl,
         flags: flags.try_into().map_err(|_| "`flags` is too large")?,

@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 
 use crate::base::channel::Kind;
 use crate::base::glob;
-use crate::base::notify::{Classes, KEYEVENT, KEYSPACE};
+use crate::base::notify::{ANY_KEYEVENT, ANY_KEYSPACE, Classes};
 
 /// Subscribers of one name, sorted by ID. Most names have one.
 type Subscribers<S> = SmallVec<[(u64, S); 1]>;
@@ -44,8 +44,8 @@ impl<S> SubscriptionTable<S> {
         }
         if is_first {
             self.bytes += name.len();
-            self.keyspace_names += usize::from(may_name(kind, name, KEYSPACE));
-            self.keyevent_names += usize::from(may_name(kind, name, KEYEVENT));
+            self.keyspace_names += usize::from(may_name(kind, name, ANY_KEYSPACE));
+            self.keyevent_names += usize::from(may_name(kind, name, ANY_KEYEVENT));
         }
         is_first
     }
@@ -60,8 +60,8 @@ impl<S> SubscriptionTable<S> {
         if is_last {
             self.names[kind as usize].remove(name);
             self.bytes -= name.len();
-            self.keyspace_names -= usize::from(may_name(kind, name, KEYSPACE));
-            self.keyevent_names -= usize::from(may_name(kind, name, KEYEVENT));
+            self.keyspace_names -= usize::from(may_name(kind, name, ANY_KEYSPACE));
+            self.keyevent_names -= usize::from(may_name(kind, name, ANY_KEYEVENT));
         }
         is_last
     }

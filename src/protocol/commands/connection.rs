@@ -1,6 +1,7 @@
 //! Parses connection commands such as `PING`, `HELLO` and `AUTH`, which the session executes.
 
 use super::client::client_name;
+use super::database::select;
 use super::table::{Command, c_text};
 use super::{Context, ErrorText, Parsed, SYNTAX, is, session, take, wrong_arity};
 use crate::base::reply::Wire;
@@ -77,20 +78,6 @@ fn hello(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
         }
     }
     session(SessionCommand::Hello(hello))
-}
-
-fn select(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    database(&args[1])?;
-    session(SessionCommand::Answer(Value::OK))
-}
-
-/// Validates a database index. Only database 0 exists.
-pub(super) fn database(number: &[u8]) -> Result<(), ErrorText> {
-    match i32::try_from(super::integer(number)?) {
-        Ok(0) => Ok(()),
-        Ok(_) => Err("ERR DB index is out of range".into()),
-        Err(_) => Err("ERR value is out of range, value must between -2147483648 and 2147483647".into()),
-    }
 }
 
 fn quit(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {

@@ -6,6 +6,7 @@ use super::{Context, ErrorText, Parsed, SYNTAX, check_length, integer, is, one, 
 use crate::base::limits::PATTERN_BYTES_MAX;
 use crate::base::notify::Classes;
 use crate::base::op::{Op, OpKind};
+use crate::protocol::key_query::{Action, KeyQuery};
 use crate::protocol::request::{ClusterOp, Gather, Request};
 use crate::protocol::resp::{Args, number};
 
@@ -84,12 +85,13 @@ fn key_type(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
 
 fn keys_matching(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     check_length("pattern", &args[1], PATTERN_BYTES_MAX)?;
-    Ok(Parsed::Request(Request::Cluster(ClusterOp::Keys { pattern: take(args, 1) })))
+    Ok(Parsed::Request(Request::Cluster(ClusterOp::Keys { pattern: KeyQuery::matching(&args[1]).encode() })))
 }
 
 fn scan(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     let cursor = number::cursor(&args[1]).ok_or("ERR invalid cursor")?;
     let (mut pattern, mut count, mut nothing, mut replicas) = (None, SCAN_COUNT_DEFAULT, false, false);
+    let mut action = Action::List;
     let mut at = 2;
     while at < args.len() {
         if at + 1 == args.len() {
@@ -100,10 +102,11 @@ fn scan(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
             count = u64::try_from(requested).ok().filter(|count| *count > 0).ok_or(SYNTAX)?;
         } else if is(&args[at], "match") {
             check_length("pattern", &args[at + 1], PATTERN_BYTES_MAX)?;
-            let requested = take(args, at + 1);
-            pattern = (requested != "*").then_some(requested);
+            pattern = Some(take(args, at + 1));
         } else if is(&args[at], "type") {
-            nothing = !is(&args[at + 1], "string");
+            let name =
+                ["string", "hash", "list", "set", "zset", "stream"].into_iter().find(|name| is(&args[at + 1], name));
+            (action, nothing) = (name.map_or(Action::List, Action::ListType), name.is_none());
         } else if is(&args[at], "from") && is(&args[at + 1], "replicas") {
             replicas = true;
         } else {
@@ -111,6 +114,8 @@ fn scan(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
         }
         at += 2;
     }
+    let query = KeyQuery { action, ..KeyQuery::matching(pattern.as_deref().unwrap_or(b"*")) };
+    let pattern = Some(query.encode()).filter(|pattern| pattern != "*");
     Ok(Parsed::Request(Request::Cluster(ClusterOp::Scan { cursor, pattern, count, nothing, replicas })))
 }
 

@@ -13,7 +13,9 @@ use crate::base::hlc::UnixMs;
 use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::number::{self, NOT_AN_INTEGER};
 use crate::base::op::{Expiry, Op, OpKind, SetReply, When};
+use crate::base::reply::ReplyKind;
 use crate::protocol::request::Request;
+use crate::protocol::resp::encode::ReplyBuf;
 
 mod acl;
 mod bitmap;
@@ -27,6 +29,8 @@ pub(crate) mod database;
 pub(crate) mod double;
 pub(crate) mod list;
 mod sequence;
+pub(crate) mod sort;
+pub(crate) mod sorted_set;
 
 mod elements;
 pub(crate) mod expiry;
@@ -34,16 +38,21 @@ mod expiry_args;
 mod float;
 pub(crate) mod generic;
 pub(crate) mod hash;
+mod hyperloglog;
+pub(crate) mod internal;
 pub mod introspect;
 pub(crate) mod keys;
 mod multi_key;
 pub(crate) mod numbers;
 pub(crate) mod objects;
 mod observe;
+pub(crate) mod overlay;
+pub(crate) mod per_key;
 mod pubsub;
 mod server;
 pub(crate) mod set;
 pub(crate) mod store;
+pub(crate) mod stream;
 pub(crate) mod strings;
 mod table;
 #[cfg(test)]
@@ -97,6 +106,17 @@ pub struct Context {
 /// An error line, including its code.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ErrorText(Bytes);
+
+impl ErrorText {
+    /// Returns the first error among the replies.
+    pub(crate) fn check(replies: &ReplyBuf) -> Result<(), Self> {
+        let Some(n) = (0..replies.replies()).find(|n| replies.kind(*n) == Some(ReplyKind::Error)) else {
+            return Ok(());
+        };
+        let line = replies.slices(n..n + 1).flatten().skip(1).copied().take_while(|byte| *byte != b'\r');
+        Err(Self(line.collect()))
+    }
+}
 
 impl From<&'static str> for ErrorText {
     fn from(text: &'static str) -> Self {

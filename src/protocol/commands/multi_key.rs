@@ -1,8 +1,9 @@
 //! Parses commands whose result depends on multiple keys. The router splits them into single-key operations.
 
-use super::connection::database;
+use super::database;
 use super::table::Command;
 use super::{Context, ErrorText, Parsed, SYNTAX, integer, is, take};
+use crate::base::database::with_prefix;
 use crate::base::op::BitOp;
 use crate::protocol::request::{LcsOptions, LcsOutput, MultiKeyCommand, Request};
 use crate::protocol::resp::Args;
@@ -44,22 +45,22 @@ fn multi_key(multi_key: MultiKeyCommand) -> Result<Parsed, ErrorText> {
 }
 
 fn copy(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    let (mut replace, mut at) = (false, 3);
+    let (mut replace, mut to, mut at) = (false, args[2].clone(), 3);
     while let Some(option) = args.get(at) {
         if is(option, "replace") {
             replace = true;
         } else if is(option, "db") && at + 1 < args.len() {
             at += 1;
-            database(&args[at])?;
+            to = with_prefix(database::index(&args[at])?, &args[2]);
         } else {
             return Err(SYNTAX.into());
         }
         at += 1;
     }
-    if args[1] == args[2] {
-        return Err("ERR source and destination objects are the same".into());
+    if args[1] == to {
+        return Err(database::SAME_OBJECT.into());
     }
-    multi_key(MultiKeyCommand::Copy { from: take(args, 1), to: take(args, 2), replace })
+    multi_key(MultiKeyCommand::Copy { from: take(args, 1), to, replace })
 }
 
 fn rename(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {

@@ -1,7 +1,8 @@
-//! Parses `SLOWLOG`, `LATENCY`, `DEBUG`, `SWAPDB` and `MOVE`.
+//! Parses `SLOWLOG`, `LATENCY` and `DEBUG`.
 
+use super::database::{move_key, swapdb};
 use super::table::{Command, Parse};
-use super::{Context, ErrorText, Parsed, answer, container, integer, introspect, session};
+use super::{Context, ErrorText, Parsed, answer, container, introspect, session};
 use crate::protocol::resp::session::SessionCommand;
 use crate::protocol::resp::slowlog::{SLOWLOG_SHOWN_DEFAULT, SlowLogCommand};
 use crate::protocol::resp::value::Value;
@@ -10,7 +11,7 @@ use crate::protocol::resp::{Args, number};
 const NO_DEBUG: &str = "ERR DEBUG command not allowed. If the enable-debug-command option is set to \"local\", you can run it from \
                         a local connection, otherwise you need to set this option in the configuration file, and then restart the \
                         server.";
-const NO_DATABASE: &str = "ERR DB index is out of range";
+
 /// The reply to `LATENCY DOCTOR`.
 const DOCTOR: &str = "I'm sorry, Dave, I can't do that. Trellis does not sample latency events. LATENCY HISTOGRAM, SLOWLOG GET and \
                       the metrics page of the admin endpoint say how long commands take.\n";
@@ -57,12 +58,12 @@ pub(super) const COMMANDS: &[Command] = &[
         "server",
         "4.0.0",
         "O(1)",
-        "Swaps two databases; only database 0 exists",
+        "Refused: a cluster cannot swap databases atomically",
     ),
     Command::new("move", 3, move_key)
         .flags("write fast", "@keyspace @write @fast")
         .keys(1, 1, 1, "RW access update")
-        .about("generic", "1.0.0", "O(1)", "Moves a key to another database; only database 0 exists"),
+        .about("generic", "1.0.0", "O(1)", "Moves a key to another database"),
 ];
 
 const fn latency(name: &'static str, arity: i32, parse: Parse, summary: &'static str) -> Command {
@@ -129,24 +130,6 @@ fn histogram(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
 
 fn debug(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     Err(NO_DEBUG.into())
-}
-
-/// Replies as a Redis server with one database does.
-fn swapdb(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    let database = |arg: &[u8], error: &'static str| -> Result<i32, ErrorText> {
-        number::integer(arg).and_then(|number| i32::try_from(number).ok()).ok_or_else(|| error.into())
-    };
-    let first = database(&args[1], "ERR invalid first DB index")?;
-    let second = database(&args[2], "ERR invalid second DB index")?;
-    if (first, second) == (0, 0) { answer(Value::OK) } else { Err(NO_DATABASE.into()) }
-}
-
-fn move_key(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    match i32::try_from(integer(&args[2])?) {
-        Ok(0) => Err("ERR source and destination objects are the same".into()),
-        Ok(_) => Err(NO_DATABASE.into()),
-        Err(_) => Err("ERR value is out of range, value must between -2147483648 and 2147483647".into()),
-    }
 }
 
 fn slowlog_help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {

@@ -231,7 +231,7 @@ fn flushall(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     }
 }
 
-/// Equivalent to `FLUSHALL`, because there is only one database.
+/// `database::scope_command` narrows the request to the selected database.
 fn flushdb(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
     flushall(args, context)
 }

@@ -197,7 +197,7 @@ fn parses_multi_key_commands() {
     };
     let copy = |replace| MultiKeyCommand::Copy { from: "a".into(), to: "b".into(), replace };
     assert_eq!(several("COPY a b"), copy(false));
-    assert_eq!(several("copy a b DB 0 replace REPLACE"), copy(true));
+    assert_eq!(several("copy a b replace REPLACE"), copy(true));
     let rename = |if_absent| MultiKeyCommand::Rename { from: "a".into(), to: "a".into(), if_absent };
     assert_eq!((several("RENAME a a"), several("RENAMENX a a")), (rename(false), rename(true)));
     let from = vec!["a".into(), "b".into()];
@@ -414,8 +414,8 @@ fn commands_on_all_keys_go_to_the_cluster() {
         ("KEYS a*", ClusterOp::Keys { pattern: "a*".into() }),
         ("SCAN 0", scan(0, None, 10, false)),
         ("SCAN 1 FROM REPLICAS", of_replicas),
-        ("SCAN 7 MATCH a* COUNT 50 TYPE STRING", scan(7, Some("a*"), 50, false)),
-        ("SCAN 0 MATCH * TYPE hash", scan(0, None, 10, true)),
+        ("SCAN 7 MATCH a* COUNT 50", scan(7, Some("a*"), 50, false)),
+        ("SCAN 0 MATCH * TYPE other", scan(0, None, 10, true)),
         ("WAIT -1 0", ClusterOp::Wait { replicas: -1, timeout_ms: 0 }),
     ] {
         assert_eq!(request(line), Request::Cluster(expected), "{line}");
@@ -429,7 +429,7 @@ fn commands_of_the_connection_go_to_the_session() {
         ("PING", SessionCommand::Ping(None)),
         ("ping hi", SessionCommand::Ping(Some("hi".into()))),
         ("ECHO hi", SessionCommand::Answer(Value::bulk("hi"))),
-        ("SELECT 0", SessionCommand::Answer(Value::OK)),
+        ("SELECT 3", SessionCommand::Answer(Value::Int(3))),
         ("HELLO", SessionCommand::Hello(Hello::default())),
         ("HELLO 3 auth u p SETNAME n", SessionCommand::Hello(hello)),
         ("QUIT", SessionCommand::Quit),

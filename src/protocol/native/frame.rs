@@ -242,7 +242,7 @@ fn check_limits(message: &Message<'_>) -> Result<(), FrameError> {
 }
 
 fn key(key: &[u8]) -> Result<(), FrameError> {
-    within("key", key, KEY_BYTES_MAX)
+    within("key", crate::base::database::split(key).1, KEY_BYTES_MAX)
 }
 
 fn name(name: &[u8]) -> Result<(), FrameError> {

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use bytes::Bytes;
 
 use super::session::REDIS_VERSION;
+use crate::base::database::KeyCount;
 
 /// The values reported by `INFO`, in Redis's units.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -245,12 +246,31 @@ fn cluster(_: &InfoFacts, out: &mut String) {
     lines!(out, "Cluster", "cluster_enabled" => 0,);
 }
 
-/// An empty database is omitted, as in Redis.
+/// Like [`render`], with the size of each database in place of the totals in `facts`.
+pub(crate) fn render_with_databases(
+    facts: InfoFacts,
+    databases: &[KeyCount],
+    blocked_clients: usize,
+    sections: Sections,
+) -> String {
+    const HEADING: &str = "# Keyspace\r\n";
+    let mut section = HEADING.to_owned();
+    for (database, count) in databases.iter().enumerate() {
+        database_line(database, count.keys as u64, count.expiring as u64, &mut section);
+    }
+    render(&InfoFacts { keys: 0, ..facts }, sections).replace(HEADING, &section)
+}
+
 fn keyspace(facts: &InfoFacts, out: &mut String) {
     lines!(out, "Keyspace",);
-    if facts.keys > 0 {
-        let (keys, expires) = (facts.keys, facts.expires);
-        write!(out, "db0:keys={keys},expires={expires},avg_ttl=0\r\n").expect("writing to a String cannot fail");
+    database_line(0, facts.keys, facts.expires, out);
+}
+
+/// An empty database is omitted, as in Redis.
+fn database_line(database: usize, keys: u64, expires: u64, out: &mut String) {
+    if keys > 0 {
+        write!(out, "db{database}:keys={keys},expires={expires},avg_ttl=0\r\n")
+            .expect("writing to a String cannot fail");
     }
 }
 

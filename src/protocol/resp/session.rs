@@ -185,9 +185,11 @@ pub struct Session {
     wire: Wire,
     level: Level,
     level_default: Level,
+    database: u8,
     created: UnixMs,
     last_active: UnixMs,
     last_command: &'static str,
+    pub(crate) is_blocked: bool,
     /// Commands queued since `MULTI`.
     queued: Option<usize>,
     /// Subscription counts by kind.
@@ -209,8 +211,10 @@ impl Session {
             wire: Wire::default(),
             level,
             level_default: level,
+            database: 0,
             created: now,
             last_active: now,
+            is_blocked: false,
             last_command: "NULL",
             queued: None,
             subscribed: [0; 3],
@@ -304,6 +308,15 @@ impl Session {
         Some(ParseError { command: Some(command), text: text.into(), is_late: false })
     }
 
+    /// The selected database.
+    pub(crate) fn database(&self) -> u8 {
+        self.database
+    }
+
+    pub(crate) fn select(&mut self, database: u8) {
+        self.database = database;
+    }
+
     /// The level of its requests.
     pub fn level(&self) -> Level {
         self.level
@@ -354,6 +367,7 @@ impl Session {
                 self.name = Bytes::new();
                 self.wire = Wire::default();
                 self.level = self.level_default;
+                self.database = 0;
                 self.login.log_out(facts.now());
                 Value::simple("RESET")
             }
@@ -406,7 +420,7 @@ impl Session {
     pub fn line(&self, now: UnixMs) -> String {
         let seconds = |since: UnixMs| now.saturating_sub(since) / 1000;
         format!(
-            "id={} addr={} laddr={} fd=-1 name={} age={} idle={} flags={} db=0 sub={} psub={} ssub={} multi={} qbuf=0 qbuf-free=0 \
+            "id={} addr={} laddr={} fd=-1 name={} age={} idle={} flags={} db={} sub={} psub={} ssub={} multi={} qbuf=0 qbuf-free=0 \
              argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0 events=r cmd={} user={} redir=-1 resp={} \
              lib-name={} lib-ver={}\n",
             self.id,
@@ -416,11 +430,13 @@ impl Session {
             seconds(self.created),
             seconds(self.last_active),
             match (self.is_subscribed(), self.queued.is_some()) {
+                _ if self.is_blocked => "b",
                 (false, false) => "N",
                 (true, false) => "P",
                 (false, true) => "x",
                 (true, true) => "Px",
             },
+            self.database,
             self.subscribed[0],
             self.subscribed[1],
             self.subscribed[2],

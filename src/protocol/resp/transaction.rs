@@ -11,6 +11,7 @@ use crate::base::limits::{
 use crate::base::op::{Op, OpKind};
 use crate::base::slot::Partition;
 use crate::base::watch::WatchedVersion;
+use crate::protocol::commands::database::selected;
 use crate::protocol::commands::{Command, ParseError, Parsed};
 
 #[cfg(test)]
@@ -62,6 +63,8 @@ pub struct Transaction {
     bytes: usize,
     watched: BTreeMap<Bytes, WatchedVersion>,
     watched_bytes: usize,
+    /// The database of the last queued `SELECT`, which applies to the commands queued after it.
+    pub(crate) database: Option<u8>,
 }
 
 /// A transaction ready for execution.
@@ -131,6 +134,9 @@ impl Transaction {
         if self.ops > TRANSACTION_OPS_MAX {
             self.mark_aborted();
             return Err(TOO_LARGE);
+        }
+        if let Ok(Parsed::Session(action)) = &queued.parsed {
+            self.database = selected(queued.command, action).or(self.database);
         }
         if !self.is_aborted {
             self.queue.push(queued);

@@ -8,6 +8,7 @@ mod transaction;
 use std::borrow::Cow;
 
 use crate::base::counters::Counter;
+use crate::base::database::RESERVED_KEY;
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::UnixMs;
 use crate::base::item::ItemOpKind;
@@ -28,7 +29,6 @@ use super::store::{OutOfMemory, Store};
 pub(super) use steps::Register;
 use transaction::KeyTransaction;
 
-const RESERVED_KEY: &str = "ERR the key starts with a prefix that is reserved for internal use";
 pub(super) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
 /// A callback that receives the key and its new entry after every change.
@@ -107,7 +107,7 @@ impl Store {
         if needs_string(op)
             && self.tables[target.table]
                 .peek(target.key)
-                .is_some_and(|entry| entry.collection_type().is_some() && !entry.expired(target.now))
+                .is_some_and(|entry| entry.collection_type().is_some() && entry.is_visible(target.now))
         {
             return sink.reply(error(WRONG_TYPE));
         }

@@ -141,7 +141,7 @@ pub(super) struct Shape {
 
 impl Shape {
     pub(super) fn of(key_len: usize, content: &Content<'_>) -> Self {
-        assert!(key_len <= KEY_BYTES_MAX, "key length is checked during parsing");
+        assert!(key_len <= KEY_BYTES_MAX + crate::base::database::PREFIX_BYTES, "key length is checked during parsing");
         let mut flags = if key_len > usize::from(u8::MAX) { WIDE_KEY } else { 0 };
         let mut value_len = 0;
         match content.body {

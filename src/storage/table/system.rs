@@ -1,7 +1,9 @@
 //! Changes to a partition's system keys, which also maintain the job index.
 
 use super::Table;
+use crate::base::database::{self, DATABASES};
 use crate::base::hlc::{UnixMs, Version};
+use crate::base::system_key::is_system;
 use crate::storage::digest::{Digest, stable_hash};
 use crate::storage::entries::Key;
 use crate::storage::job_index::JobIndex;
@@ -19,11 +21,34 @@ pub(super) struct SystemKeys {
     digest: Digest,
     /// Lower bound of the records' expiry times.
     earliest: Option<UnixMs>,
+    /// The flush version of each database.
+    flushed: [Version; DATABASES as usize],
 }
 
 impl Table {
     pub(in crate::storage) fn job_index(&self) -> Option<&JobIndex> {
         self.system.as_ref().map(|system| &system.index)
+    }
+
+    /// The version up to which `FLUSHALL` or `FLUSHDB` has deleted `key`.
+    #[inline]
+    pub(in crate::storage) fn flush_version_for(&self, key: &[u8]) -> Version {
+        match &self.system {
+            _ if is_system(key) => Version::ZERO,
+            Some(system) => self.flush_version.max(system.flushed[usize::from(database::split(key).0)]),
+            None => self.flush_version,
+        }
+    }
+
+    /// Raises the flush version of a database, and removes the entries that it covers.
+    pub(in crate::storage) fn flush_database(&mut self, database: u8, version: Version, usage: &mut Usage) {
+        let flushed = &mut self.system.get_or_insert_default().flushed[usize::from(database)];
+        *flushed = version.max(*flushed);
+        for segment in 0..self.segments.len() {
+            for entry in self.change(segment, usage, |s| s.flush_database(database, version)) {
+                self.remove_from_digest(entry.get());
+            }
+        }
     }
 
     /// Applies `change`, which may affect only `key`.

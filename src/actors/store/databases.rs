@@ -1,0 +1,111 @@
+//! Counts, samples and flushes databases.
+
+use actix::{Context, Handler, Message, MessageResult};
+use bytes::Bytes;
+
+use super::cold::NeedsValues;
+use super::outbound::Outbound;
+use super::persistence::{FallibleReply, Persistence};
+use super::{DeferredReply, Executed, Flush, StoreActor};
+use crate::base::database::KeyCount;
+use crate::cluster::partition_set::PartitionSet;
+use crate::protocol::resp::encode::ReplyBuf;
+
+/// The size of a database in these partitions.
+#[derive(Message)]
+#[rtype(result = "KeyCount")]
+pub(super) struct CountIn(pub(super) u8, pub(super) PartitionSet);
+
+/// A stored key of a database, picked by a random number.
+#[derive(Message)]
+#[rtype(result = "Option<Bytes>")]
+pub(super) struct RandomKeyIn(pub(super) u8, pub(super) PartitionSet, pub(super) u64);
+
+/// Flushes one database, or all.
+#[derive(Message)]
+#[rtype(result = "Executed")]
+pub(super) struct FlushIn(pub(super) Option<u8>, pub(super) Flush);
+
+impl Handler<CountIn> for StoreActor {
+    type Result = MessageResult<CountIn>;
+
+    fn handle(&mut self, CountIn(database, partitions): CountIn, _: &mut Self::Context) -> Self::Result {
+        let own = self.core.partitions().filter(|p| partitions.contains(*p));
+        MessageResult(own.map(|partition| self.core.count_in(database, partition)).sum())
+    }
+}
+
+impl Handler<RandomKeyIn> for StoreActor {
+    type Result = Option<Bytes>;
+
+    fn handle(&mut self, RandomKeyIn(database, partitions, draw): RandomKeyIn, _: &mut Self::Context) -> Self::Result {
+        self.core.random_key_in(database, |p| partitions.contains(p), draw, self.clock.unix_ms())
+    }
+}
+
+impl Handler<Flush> for StoreActor {
+    type Result = DeferredReply<Flush>;
+
+    fn handle(&mut self, flush: Flush, _: &mut Self::Context) -> Self::Result {
+        let executed = self.flush(None, flush);
+        executed.map_or_else(|| DeferredReply::now(Executed::default().in_doubt()), |done| self.after_persist(done))
+    }
+}
+
+impl Handler<FlushIn> for StoreActor {
+    type Result = DeferredReply<FlushIn>;
+
+    fn handle(&mut self, FlushIn(database, flush): FlushIn, _: &mut Self::Context) -> Self::Result {
+        let executed = self.flush(database, flush);
+        executed.map_or_else(|| DeferredReply::now(Executed::default().in_doubt()), |done| self.after_persist(done))
+    }
+}
+
+impl NeedsValues for FlushIn {
+    fn keys(&self) -> impl Iterator<Item = &Bytes> {
+        std::iter::empty()
+    }
+
+    fn give(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> DeferredReply<Self> {
+        store.handle(self, ctx)
+    }
+
+    fn refused(&self, text: &'static str) -> Executed {
+        self.1.refused(text)
+    }
+}
+
+impl StoreActor {
+    /// Returns `None` if the flush is refused.
+    fn flush(&mut self, database: Option<u8>, flush: Flush) -> Option<Executed> {
+        let now = self.clock.unix_ms();
+        if now > flush.begin_by
+            || self.lost_bootstrap.is_some()
+            || self.persistence.as_ref().is_some_and(Persistence::is_failed)
+            || !self.core.stamps_above(flush.above, now)
+        {
+            return None;
+        }
+        // Before format 4 is used there is only database 0, and flushing whole partitions keeps a rollback possible.
+        let has_databases = self.core.uses_format_4() || self.view.load().uses_format_4();
+        let database = database.filter(|database| has_databases || *database != 0);
+        let mut out = Outbound::default();
+        for partition in self.core.partitions().filter(|p| flush.partitions.contains(*p)) {
+            if let Some(database) = database {
+                let (key, record) = self.core.flush_database(database, partition, now);
+                if self.replicated {
+                    out.entry(partition.0.into(), &key, record, None, None);
+                }
+            } else {
+                let floor = self.core.flush(partition, now);
+                if self.replicated {
+                    out.floor(partition, floor);
+                }
+            }
+        }
+        if matches!(database, None | Some(0)) {
+            self.core.watch_log().record_flush();
+        }
+        Some(self.replicate(out, flush.level, ReplyBuf::default()))
+    }
+}

@@ -1,0 +1,113 @@
+//! Counts and flushes single databases.
+//!
+//! `FLUSHDB` writes an empty system key in each partition, whose version is the database's flush version. The key is
+//! replicated, repaired and logged like any other, and every store that receives it deletes the older entries.
+
+use bytes::Bytes;
+
+use super::segment::Segment;
+use super::store::Store;
+use crate::base::database::{self, DATABASES, KeyCount};
+use crate::base::entry::EntryRef;
+use crate::base::hlc::{UnixMs, Version};
+use crate::base::slot::Partition;
+use crate::base::system_key::{self, Kind};
+
+/// The database and partition, if `key` is the record of a flush.
+fn flushed_by(key: &[u8]) -> Option<(u8, Partition)> {
+    let [database @ 0..DATABASES] = system_key::name(Kind::Flush, key)? else { return None };
+    Some((*database, Partition::of(key)))
+}
+
+impl Store {
+    pub(crate) fn count_in(&self, database: u8, partition: Partition) -> KeyCount {
+        self.table(partition).segments().iter().map(|segment| segment.count(database)).sum()
+    }
+
+    /// The version up to which `FLUSHALL` or `FLUSHDB` has deleted `key`.
+    pub(crate) fn flush_version_for(&self, key: &[u8]) -> Version {
+        self.table(Partition::of(key)).flush_version_for(key)
+    }
+
+    /// Deletes a database's keys in one partition. Returns the record to replicate.
+    pub(crate) fn flush_database(
+        &mut self,
+        database: u8,
+        partition: Partition,
+        now: UnixMs,
+    ) -> (Bytes, EntryRef<'static>) {
+        let key = system_key::new(Kind::Flush, partition.first_slot(), &[database]);
+        let entry = self.put_system(&key, b"", None, now);
+        (key, entry)
+    }
+
+    /// If `key` is the record of a flush that left newer keys, returns an upper bound of their versions.
+    pub(crate) fn newer_than_flush(&self, key: &[u8]) -> Option<Version> {
+        let (database, partition) = flushed_by(key)?;
+        (self.count_in(database, partition).keys > 0).then(|| self.table(partition).gc.newest)
+    }
+
+    /// Deletes the entries that a newly stored system key covers, if it is the record of a flush.
+    pub(super) fn apply_database_flush(&mut self, key: &[u8]) {
+        let Some((database, partition)) = flushed_by(key) else { return };
+        let (version, index) = (self.version(key), self.index(partition));
+        let table = &self.tables[index];
+        let tombstones = || table.segments().iter().flat_map(Segment::iter_tombstones);
+        if table.gc.newest <= version
+            && self.count_in(database, partition).keys == table.len()
+            && tombstones().all(|tombstone| database::split(tombstone.key()).0 == database)
+        {
+            // Nothing remains, so the entries can be freed in the background.
+            self.detach_segments(partition);
+        }
+        self.tables[index].flush_database(database, version, &mut self.usage);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::SeedableRng;
+    use rand::rngs::SmallRng;
+    use rand::seq::SliceRandom;
+
+    use super::*;
+    use crate::base::entry::{Body, Entry};
+    use crate::base::eviction::Eviction;
+    use crate::base::hlc::Hlc;
+    use crate::storage::StoreConfig;
+
+    #[test]
+    fn writes_and_flushes_converge_in_any_order() {
+        let config = StoreConfig {
+            shard: 0,
+            shards: 1,
+            memory_bytes_max: 0,
+            eviction: Eviction::Disk,
+            value_bytes_max: 64,
+            hash_seed: 1,
+        };
+        let partition = Partition::of(b"t");
+        let entry = |time, is_live| {
+            let value = Body::Live { value: Bytes::new(), deadline: None, marks: Default::default() };
+            Entry { version: Version { time, origin: 1 }, body: if is_live { value } else { Body::Tombstone } }
+        };
+        let write = |n: u8| {
+            (database::stored_key(n % 3, format!("{{t}}{n}").as_bytes()), entry(n.into(), !n.is_multiple_of(2)))
+        };
+        let flush =
+            |database, time| (system_key::new(Kind::Flush, partition.first_slot(), &[database]), entry(time, true));
+        let mut records: Vec<_> = (1..=60).map(write).chain([flush(0, 12), flush(0, 30), flush(1, 48)]).collect();
+        let mut first = None;
+        for seed in 0..50 {
+            records.shuffle(&mut SmallRng::seed_from_u64(seed));
+            let mut store = Store::new(config, Hlc::new(2, 500));
+            store.partition_digest(partition);
+            for (key, entry) in &records {
+                store.apply(key, entry, 1);
+            }
+            assert_eq!([0, 1, 2].map(|database| store.count_in(database, partition).keys), [5, 2, 10], "seed {seed}");
+            let digest = store.partition_digest(partition);
+            assert_eq!(*first.get_or_insert(digest), digest, "seed {seed}");
+        }
+    }
+}

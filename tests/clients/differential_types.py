@@ -1,0 +1,285 @@
+"""Sends random commands on the data types to Trellis (TRELLIS_BIN) and Redis 7.4 (REDIS_SERVER), and compares replies.
+
+Each module in `families/` defines the first of these, and may define the others:
+
+    generate(rng, key)             a command; `key(kind)` names a key that usually has that type
+    normalize(args, reply)         the reply without what may differ; not called for errors
+    follow_up(args, ours, theirs)  commands that make both servers equal after a write with a random effect
+    accepts(args)                  false for a mutated command whose result cannot be compared
+
+These receive arguments as bytes. Replies have their RESP2 form: maps are flat lists, and doubles are bytes.
+Blocking commands run inside MULTI, where they do not wait.
+"""
+
+import argparse
+import contextlib
+import importlib
+import os
+import random
+import subprocess
+import sys
+import tempfile
+from collections import Counter, namedtuple
+from pathlib import Path
+
+from cluster import Process, cluster, eventually, free_port
+from resp import Connection, Refusal, command
+
+SEQUENCE_COMMANDS = 500
+PIPELINE_COMMANDS = 100
+ODD_ARGUMENTS = ["", "x", "0", "1", "-1", "2", "1.5", "01", "+1", " 1", "nan", "inf", "(", b"\xff", 2**63 - 1, -2**63, 2**64]
+# Commands that write a random or time-dependent result, which `follow_up` must see before the next command.
+RANDOM_WRITES = {"spop", "xadd", "xtrim", "xclaim", "xautoclaim"}
+
+Step = namedtuple("Step", "args family", defaults=[None])
+# `types` has the markers that `value` does not show.
+Reply = namedtuple("Reply", "value types")
+
+
+class Difference(Exception):
+    """Carries the command and both results."""
+
+
+class Server(Connection):
+    """A connection that also reads RESP3."""
+
+    def __init__(self, port, protocol=2):
+        super().__init__("127.0.0.1", port, 60)
+        self.types = set()
+        self.ask("HELLO", protocol)
+
+    def read(self):
+        kind = self.file.peek(1)[:1]
+        if kind not in (b"*", b"~", b"%", b",", b"_"):
+            return super().read()
+        rest = self.file.readline()[1:-2]
+        if kind != b"*" or rest == b"-1":
+            self.types.add(kind)
+        if kind == b",":
+            return rest
+        if kind == b"_" or rest == b"-1":
+            return None
+        return [self.read() for _ in range(int(rest) * (2 if kind == b"%" else 1))]
+
+    def reply(self):
+        self.types = set()
+        return Reply(self.read(), self.types)
+
+
+def encoded(*args):
+    return [arg if isinstance(arg, bytes) else str(arg).encode() for arg in args]
+
+
+def name_of(args):
+    return args[0].decode().lower()
+
+
+def has_random_effect(step):
+    return hasattr(step.family, "follow_up") and name_of(step.args) in RANDOM_WRITES
+
+
+def normalized(step, value):
+    if isinstance(value, Refusal) or not hasattr(step.family, "normalize"):
+        return value
+    return step.family.normalize(step.args, value)
+
+
+class Generator:
+    """The commands of one sequence. Its keys share a hash tag that no other sequence uses."""
+
+    def __init__(self, seed, families, redis):
+        self.rng, self.redis, self.tag = random.Random(seed), redis, f"{{{seed}}}".encode()
+        self.families = self.rng.sample(families, self.rng.randint(1, len(families)))
+        self.keys = [self.tag + b"string0"]
+        self.blocking = {name.decode() for name in redis.ask("ACL", "CAT", "blocking")}
+
+    def key(self, kind):
+        key = self.tag + f"{kind}{self.rng.randrange(3)}".encode()
+        if key not in self.keys:
+            self.keys.append(key)
+        return (self.rng.choice(self.keys) if self.rng.random() < 0.02 else key).decode()
+
+    def key_command(self):
+        key = self.rng.choice(self.keys)
+        return self.rng.choice([
+            ["DEL", key], ["EXISTS", key], ["TYPE", key], ["TOUCH", key], ["PERSIST", key], ["PEXPIRETIME", key],
+            ["EXPIREAT", key, self.rng.choice([1, 2**33, 2**34])], ["SET", self.key("string"), "text"], ["INCR", key],
+        ])
+
+    def mutated(self, args, family):
+        rng, changed = self.rng, list(args)
+        at = rng.randint(1, len(args))
+        changed[at : at + rng.randint(0, 1)] = rng.choice([[], encoded(rng.choice(ODD_ARGUMENTS)), [rng.choice(args)]])
+        with contextlib.suppress(Refusal):
+            if not all(key.startswith(self.tag) for key in self.redis.ask("COMMAND", "GETKEYS", *changed)):
+                return args
+        return changed if not hasattr(family, "accepts") or family.accepts(changed) else args
+
+    def step(self):
+        if self.rng.random() < 0.06:
+            return Step(encoded(*self.key_command()))
+        family = self.rng.choice(self.families)
+        args = encoded(*family.generate(self.rng, self.key))
+        return Step(self.mutated(args, family) if self.rng.random() < 0.1 else args, family)
+
+    def pipeline(self):
+        steps = []
+        while len(steps) < PIPELINE_COMMANDS:
+            step = self.step()
+            if has_random_effect(step):
+                return [*steps, step]
+            if name_of(step.args) in self.blocking or self.rng.random() < 0.02:
+                more = [self.step() for _ in range(self.rng.randrange(4))]
+                steps += [Step([b"MULTI"]), step, *(s for s in more if not has_random_effect(s)), Step([b"EXEC"])]
+            else:
+                steps.append(step)
+        return steps
+
+
+def exchange(servers, commands):
+    """Returns both servers' replies to each command."""
+    data = b"".join(command(*args) for args in commands)
+    for server in servers:
+        server.send(data)
+    return list(zip(*([server.reply() for _ in commands] for server in servers), strict=True))
+
+
+def compare_replies(servers, steps, history):
+    queued = []
+    for step, (ours, theirs) in zip(steps, exchange(servers, [step.args for step in steps]), strict=True):
+        history.append(step.args)
+        results = [(step, ours.value, theirs.value)]
+        if step.args == [b"MULTI"]:
+            queued = []
+        elif ours.value == theirs.value == "QUEUED":
+            queued.append(step)
+        elif step.args == [b"EXEC"] and isinstance(ours.value, list) and isinstance(theirs.value, list):
+            results = zip(queued, ours.value, theirs.value, strict=True)
+        for each, our, their in results:
+            if repr(our) != repr(their) and repr(normalized(each, our)) != repr(normalized(each, their)):
+                raise Difference(each.args, our, their)
+        if ours.types != theirs.types:
+            raise Difference(step.args, ours, theirs)
+    if has_random_effect(step) and not isinstance(theirs.value, Refusal):
+        return step.family.follow_up(step.args, ours.value, theirs.value)
+    return []
+
+
+def take_events(servers, subscribers, tag):
+    """Returns each server's events since the last call. A write in the same partition marks their end."""
+    marker, found = tag + b"marker", []
+    exchange(servers, [["SET", marker, 1]])
+    for subscriber in subscribers:
+        found.append([])
+        while (event := subscriber.read()[2:])[1] != marker or not event[0].endswith(b":set"):
+            if event[1].startswith(tag):
+                found[-1].append(event[0].partition(b"@")[2] + b" " + event[1])
+    return found
+
+
+def run_sequence(generator, servers, subscribers, history):
+    while len(history) < SEQUENCE_COMMANDS:
+        follow_up = compare_replies(servers, generator.pipeline(), history)
+        if subscribers:
+            ours, theirs = take_events(servers, subscribers, generator.tag)
+            if ours != theirs:
+                start = max(len(os.path.commonprefix([ours, theirs])) - 2, 0)
+                raise Difference([b"events"], ours[start:], theirs[start:])
+        if follow_up:
+            exchange(servers, follow_up)
+            if subscribers:
+                take_events(servers, subscribers, generator.tag)
+
+
+def report(difference, history, tag, context):
+    args, ours, theirs = difference.args
+    keys = {arg for arg in args if arg.startswith(tag)}
+    related = [earlier for earlier in history if earlier is not args and (not keys or keys.intersection(earlier))]
+    for each in [*related[-context:], args]:
+        print("   ", " ".join(repr(arg)[2:-1] or "''" for arg in each)[:200])
+    print(f"  Trellis {ours!r:.400}\n  Redis   {theirs!r:.400}", flush=True)
+
+
+def check_coverage(redis, trellis, seen):
+    """Reports commands of the tested groups that were never generated, and counts differences in COMMAND INFO."""
+    docs = redis.ask("COMMAND", "DOCS")
+    group_of = {name.decode(): doc[doc.index(b"group") + 1] for name, doc in zip(docs[::2], docs[1::2], strict=True)}
+    groups = {group_of.get(name) for name in seen} & {b"hash", b"set", b"list", b"sorted-set", b"stream", b"hyperloglog"}
+    problems = 0
+    for name in sorted(name for name, group in group_of.items() if group in groups):
+        ours, theirs = ((server.ask("COMMAND", "INFO", name)[0] or [])[:8] for server in (trellis, redis))
+        if name not in seen:
+            print(f"never generated: {name}")
+        elif ours != theirs:
+            print(f"COMMAND INFO differs:\n  Trellis {ours}\n  Redis   {theirs}")
+            problems += 1
+    return problems
+
+
+def subscribe(ports, redis_port):
+    for port in [*ports, redis_port]:
+        with contextlib.closing(Server(port)) as server:
+            server.ask("CONFIG", "SET", "notify-keyspace-events", "EAn")
+    subscribers = [Server(ports[0]), Server(redis_port)]
+    for subscriber in subscribers:
+        subscriber.ask("PSUBSCRIBE", "__keyevent@*")
+    return subscribers
+
+
+def compare(ports, redis_port, options):
+    families = [importlib.import_module(f"families.{name}") for name in options.families.split(",")]
+    redis, subscribers = Server(redis_port), subscribe(ports, redis_port) if options.events else []
+    seen, differences, number = Counter(), 0, 0
+    while seen.total() < options.commands and differences < options.differences_max:
+        generator, protocol, history = Generator(f"{options.seed}.{number}", families, redis), 2 + number % 2, []
+        servers = [Server(ports[number % len(ports)], protocol), Server(redis_port, protocol)]
+        servers[0].ask("TRELLIS", "CONSISTENCY", options.level)
+        try:
+            run_sequence(generator, servers, subscribers, history)
+        except Difference as difference:
+            differences += 1
+            print(f"sequence {number} of seed {options.seed}, RESP{protocol}:")
+            report(difference, history, generator.tag, options.context)
+        for server in servers:
+            server.close()
+        seen.update(map(name_of, history))
+        number += 1
+    differences += check_coverage(redis, Server(ports[0]), seen)
+    print(f"{seen.total()} commands compared, {differences} differences")
+    return differences
+
+
+def has_types(port):
+    with contextlib.suppress(OSError, Refusal), contextlib.closing(Server(port)) as server:
+        return server.ask("HDEL", "absent", "field") == 0
+    return False
+
+
+def main():
+    families = sorted(path.stem for path in Path(__file__).with_name("families").glob("[a-z]*.py"))
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--families", default=",".join(families), help="default: %(default)s")
+    parser.add_argument("--commands", type=int, default=200_000)
+    parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--nodes", type=int, default=1)
+    parser.add_argument("--level", choices=["one", "quorum", "all"], default="one")
+    parser.add_argument("--events", action="store_true", help="also compare keyspace events")
+    parser.add_argument("--differences-max", type=int, default=10, help="stop after this many")
+    parser.add_argument("--context", type=int, default=4, help="earlier commands to show with a difference")
+    options = parser.parse_args()
+    with tempfile.TemporaryDirectory() as folder, cluster(options.nodes, "--threads", "1") as nodes:
+        port, ports = free_port(), [node.port for node in nodes]
+        arguments = [os.environ.get("REDIS_SERVER", "redis-server"), "--bind", "127.0.0.1", "--port", str(port)]
+        redis = Process([*arguments, "--save", ""], Path(folder, "log"), cwd=folder, stdout=subprocess.DEVNULL)
+        try:
+            eventually(lambda: all(map(has_types, [port, *ports])), "every server accepts hash commands", 30)
+            return 1 if compare(ports, port, options) else 0
+        except OSError:
+            print(*(node.log_tail() for node in nodes), sep="\n")
+            raise
+        finally:
+            redis.kill()
+
+
+if __name__ == "__main__":
+    sys.exit(main())
