@@ -49,7 +49,7 @@ impl<'a> Dict<'a> {
         }
     }
 
-    fn find_small(self, key: &[u8]) -> Option<(usize, Pair<'a>)> {
+    pub(crate) fn find_small(self, key: &[u8]) -> Option<(usize, Pair<'a>)> {
         // Keys tend to differ at the end, and comparing one byte avoids a call.
         self.section.iter().enumerate().find(|(_, pair)| pair.key.last() == key.last() && pair.key == key)
     }
@@ -121,4 +121,17 @@ pub(crate) fn delete(editor: &mut Editor<'_>, key: &[u8]) -> bool {
     let Some((index, _)) = dict.find_small(key) else { return false };
     editor.remove(SMALL, index..index + 1);
     true
+}
+
+/// Returns true if sections 0 and 1 hold a well-formed map that is not empty.
+pub(crate) fn is_valid(collection: CollectionRef<'_>) -> bool {
+    let dict = Dict::of(collection);
+    if dict.is_large {
+        collection.section(SMALL).is_empty()
+            && dict.section.iter().is_sorted_by(|a, b| a.key < b.key)
+            && dict.section.iter().all(|pair| *pair.key == *hashed(dict.without_hash(pair).key))
+    } else {
+        (1..=SMALL_LEN_MAX).contains(&dict.len())
+            && dict.iter().enumerate().all(|(index, pair)| dict.iter().take(index).all(|other| other.key != pair.key))
+    }
 }

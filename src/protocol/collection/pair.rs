@@ -102,7 +102,7 @@ pub(super) fn checksum(section: usize, pairs: &[u8]) -> u64 {
 
 /// The first eight bytes of a key, padded with zeros. Keys with different prefixes compare as their prefixes do.
 #[inline]
-pub(super) fn prefix(key: &[u8]) -> u64 {
+pub(crate) fn prefix(key: &[u8]) -> u64 {
     match key.first_chunk() {
         Some(first) => u64::from_be_bytes(*first),
         None => key.iter().zip((0..8).rev()).fold(0, |prefix, (byte, at)| prefix | u64::from(*byte) << (8 * at)),

@@ -3,8 +3,9 @@
 use std::ops::Range;
 
 use super::blocking::timeout_ms;
+use super::elements::sample_count;
 use super::store::{Access, Transaction};
-use super::{ErrorText, SYNTAX, integer, is};
+use super::{ErrorText, SYNTAX, is};
 use crate::base::notify::Classes;
 use crate::protocol::collection::{Collection, CollectionType, Editor};
 use crate::protocol::resp::number;
@@ -55,10 +56,7 @@ pub(super) fn at_least(arg: &[u8], min: i64, error: &'static str) -> Result<usiz
 
 /// Parses a count whose sign selects an end.
 pub(super) fn signed_count(arg: &[u8]) -> Result<(End, usize), ErrorText> {
-    match integer(arg)? {
-        i64::MIN => Err(format!("ERR value is out of range, value must between -{0} and {0}", i64::MAX).into()),
-        count => Ok((if count < 0 { End::Back } else { End::Front }, count.unsigned_abs() as usize)),
-    }
+    sample_count(arg).map(|count| (if count < 0 { End::Back } else { End::Front }, count.unsigned_abs() as usize))
 }
 
 /// The arguments of `LMPOP`, `ZMPOP` and their blocking forms: `[timeout] numkeys key... end [COUNT count]`.

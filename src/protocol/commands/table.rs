@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use super::store::Transaction;
 use super::{
-    Context, ErrorText, Parsed, acl, bits, client, cluster, conditions, connection, expiry, hash, keys, multi_key,
-    numbers, objects, observe, pubsub, server, set, strings, transaction,
+    Context, ErrorText, Parsed, acl, bits, client, cluster, conditions, connection, expiry, hash, hyperloglog, keys,
+    multi_key, numbers, objects, observe, pubsub, server, set, stream, strings, transaction,
 };
 use crate::protocol::resp::Args;
 use crate::protocol::resp::writer::ReplyWriter;
@@ -60,6 +60,8 @@ pub struct Command {
     /// The flags `write` and `denyoom`, which every call needs.
     writes: bool,
     pub(crate) needs_memory: bool,
+    /// The flag `blocking`.
+    pub(crate) may_block: bool,
 }
 
 /// The positions of a command's keys among its arguments.
@@ -108,12 +110,14 @@ impl Command {
             find_keys: None,
             writes: false,
             needs_memory: false,
+            may_block: false,
         }
     }
 
     pub(super) const fn flags(mut self, flags: &'static str, categories: &'static str) -> Self {
         self.flags = flags;
         (self.writes, self.needs_memory) = (contains(flags, "write"), contains(flags, "denyoom"));
+        self.may_block = contains(flags, "blocking");
         self.categories = categories;
         self
     }
@@ -178,6 +182,11 @@ impl Command {
         range.step_by(step)
     }
 
+    /// The indices of the keys, including those whose positions depend on other arguments.
+    pub(super) fn all_key_indices(&self, args: &[&[u8]]) -> Result<Vec<usize>, ErrorText> {
+        self.find_keys.map_or_else(|| Ok(self.key_indices(args.len()).collect()), |find| find(args))
+    }
+
     /// Returns true if the command has this Redis flag.
     pub fn has_flag(&self, flag: &str) -> bool {
         self.flags.split(' ').any(|own| own == flag)
@@ -234,10 +243,14 @@ const FAMILIES: &[&[Command]] = &[
     observe::COMMANDS,
     pubsub::COMMANDS,
     acl::COMMANDS,
+    stream::COMMANDS,
+    hyperloglog::COMMANDS,
     hash::COMMANDS,
     hash::expiry::COMMANDS,
     set::COMMANDS,
     super::list::COMMANDS,
+    super::sorted_set::COMMANDS,
+    super::sort::COMMANDS,
 ];
 
 const COUNT: usize = {
