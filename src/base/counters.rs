@@ -212,6 +212,16 @@ counters! {
     SubscriptionsRefused => "subscriptions_refused",
     /// Subscriptions confirmed before all members knew of them.
     SubscriptionsUnconfirmed => "subscriptions_unconfirmed",
+    /// Values fetched from another replica because this one lacked them.
+    ValuesFetched => "values_fetched",
+    /// Attempts to fetch a value that failed.
+    FetchesFailed => "value_fetches_failed",
+    /// Deltas and references left to repair because too many were waiting for their values.
+    FetchRecordsDropped => "value_fetch_records_dropped",
+    /// Bytes of large values sent in chunks to other replicas.
+    ChunkBytes => "value_chunk_bytes",
+    /// Deltas and values from other replicas that were malformed or had a wrong checksum.
+    ChecksumMismatches => "checksum_mismatches",
 }
 
 /// One owner's counts.

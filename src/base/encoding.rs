@@ -81,6 +81,16 @@ impl ItemMetadata {
 }
 
 impl EntryRef<'_> {
+    pub(crate) fn value_len(&self) -> usize {
+        if let BodyRef::Live { value, .. } = self.body { value.len() } else { 0 }
+    }
+
+    /// The entry without its value. A tombstone is unchanged.
+    pub(crate) fn to_reference(self) -> Self {
+        let BodyRef::Live { deadline, .. } = self.body else { return self };
+        Self { body: BodyRef::Live { value: &[], deadline, marks: Encoding::Reference.metadata() }, ..self }
+    }
+
     /// Returns `None` for a tombstone.
     #[inline]
     pub(crate) fn encoding(&self) -> Option<Encoding> {

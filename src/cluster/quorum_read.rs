@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::entry::{Body, Entry};
+use crate::base::entry::{Body, Entry, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::id::RequestId;
-use crate::base::limits::{CLOCK_AHEAD_MAX, RECENT_REQUEST_TTL};
+use crate::base::limits::{CLOCK_AHEAD_MAX, LARGE_VALUE_BYTES, RECENT_REQUEST_TTL};
 use crate::base::outcome::Outcome;
+use crate::base::system_key::is_system;
 
 use super::tally::{Progress, Tally};
 use super::view::{PeerIx, Required};
@@ -37,6 +38,16 @@ fn split_horizon(entry: Option<Entry>) -> (Option<Entry>, Version) {
         Some(Entry { version, body: Body::Tombstone }) if version.is_horizon() => (None, version),
         entry => (entry, Version::ZERO),
     }
+}
+
+/// Values up to this size are always sent with their versions.
+const INLINE_BYTES_MAX: usize = 128;
+
+/// Replaces a value with a reference if it is large, or if a replica that reported version `theirs` probably does not
+/// need it: two versions from one coordinator usually differ by writes that are in flight.
+pub(crate) fn abbreviate<'a>(key: &[u8], entry: EntryRef<'a>, theirs: Version) -> EntryRef<'a> {
+    let bytes_max = if entry.version.origin == theirs.origin { INLINE_BYTES_MAX } else { LARGE_VALUE_BYTES };
+    if entry.value_len() > bytes_max && !is_system(key) { entry.to_reference() } else { entry }
 }
 
 /// Age at which a request may have left every retry cache: the cache lifetime minus the skew of two clocks.

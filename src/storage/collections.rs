@@ -4,8 +4,9 @@ use super::entries::Key;
 use super::execute::Mutated;
 use super::packed::{ContentBody, PackedRef, Value};
 use super::store::Store;
+use crate::base::counters::Counter;
 use crate::base::encoding::Encoding;
-use crate::base::entry::{BodyRef, EntryRef};
+use crate::base::entry::{Body, BodyRef, Entry, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
 use crate::protocol::collection::{Collection, CollectionRef, PACKED_BYTES_MAX};
 use crate::protocol::delta::{Delta, DeltaChange};
@@ -41,6 +42,18 @@ impl Store {
         self.replicated || self.journal.is_enabled()
     }
 
+    /// Like [`Store::peek_owned`], but encodes a large collection, which takes time in proportion to its size.
+    pub(crate) fn whole_entry(&self, key: &[u8]) -> Option<Entry> {
+        let (mut entry, (table, key)) = (self.peek_owned(key)?, self.find(key));
+        if let Some(collection) = self.tables[table].peek(key).and_then(PackedRef::large_collection)
+            && let Body::Live { value, marks, .. } = &mut entry.body
+        {
+            (*value, *marks) =
+                (collection.view().encode().into(), Encoding::Collection(collection.view().kind).metadata());
+        }
+        Some(entry)
+    }
+
     /// Logs and reports a write in the given encoding.
     pub(super) fn record_change(
         &mut self,
@@ -50,6 +63,7 @@ impl Store {
         mutated: &mut impl Mutated,
     ) {
         let entry = EntryRef { version, body: BodyRef::Live { value, deadline, marks: encoding.metadata() } };
+        self.journal.uses_format_4 |= encoding != Encoding::String;
         self.journal.entry(key, entry);
         mutated(key, entry);
     }
@@ -101,6 +115,12 @@ impl Store {
         let Some(entry) = self.tables[table].at(at) else { return };
         if entry.large_collection().is_some() {
             self.tables[table].edit_collection(key, at, &mut self.usage, edit);
+            if let Some(entry) = self.tables[table].at(at)
+                && let Some(packed) = entry.large_collection().and_then(Collection::repacked)
+            {
+                let (deadline, version) = (entry.deadline(), entry.version());
+                self.insert_versioned(table, key, body_of(&packed, deadline), version);
+            }
             self.stay_within_budget(table, key);
         } else if let Some(mut collection) = collection_of(entry).map(CollectionRef::to_collection)
             && let Some(version) = edit(&mut collection)
@@ -121,15 +141,20 @@ impl Store {
             let stamp_changed = self.tables[table].touch(at, self.uses.repeat_access());
             self.count_use(stamp_changed);
         }
+        self.journal.uses_format_4 = true;
         let mut is_valid = false;
         match delta.change {
             DeltaChange::Restamp => is_valid = true,
+            DeltaChange::Patch { splices, len, marks } => {
+                is_valid = self.apply_patch((table, key), (splices, len), (deadline, marks), entry.version).is_some();
+            }
             DeltaChange::Edits { edits, checksum } => self.edit_collection((table, key), at, |collection| {
                 is_valid = collection.apply_encoded(edits).is_some() && collection.view().checksum() == checksum;
                 is_valid.then_some(entry.version)
             }),
         }
         if !is_valid {
+            self.counters.inc(Counter::ChecksumMismatches);
             self.purge_stale(key.bytes, delta.base);
         } else if old_deadline != deadline || matches!(delta.change, DeltaChange::Restamp) {
             self.tables[table].restamp(key, entry.version, deadline, &mut self.usage);

@@ -6,13 +6,15 @@ use bytes::Bytes;
 use crate::actors::repair::LockForRepair;
 use crate::actors::router::Refill;
 use crate::actors::store::shards::{Gone, Local};
-use crate::actors::store::{Ages, ApplyReads, AskRangeDigests, Discard, Match};
+use crate::actors::store::{Ages, ApplyReads, AskRangeDigests, Discard, Match, ReadChunk};
 use crate::base::hlc::Version;
 use crate::base::limits::{CLOCK_AHEAD_MAX, SYNC_ENTRIES_PER_FRAME};
 use crate::base::reply::STOPPING;
 use crate::base::slot::{PARTITIONS, Partition};
+use crate::protocol::chunk::ChunkRequest;
 use crate::protocol::native::{
-    Answer, Ask, Digests, EntryFingerprints, Key, PartitionDigest, RangeDigests, Roots, SUM_BYTES, divergent_indices,
+    Answer, Ask, Digests, EntryFingerprints, Key, PartitionDigest, RangeDigests, Roots, SUM_BYTES, decode_payload,
+    divergent_indices,
 };
 use crate::storage::Ranges;
 
@@ -46,6 +48,7 @@ pub(super) async fn answer(
         }
         Ask::Reads(keys) => reads(context, &keys, payload).await.map(|()| reply(Answer::Done)),
         Ask::Ages { partition, page } => ages(local, Partition(partition), page, reply).await,
+        Ask::Chunk(request) => chunk(local, request, reply).await,
         _ => unreachable!("not an anti-entropy request"),
     };
     if answered.is_err() {
@@ -146,6 +149,17 @@ async fn reads(context: &ConnectionContext, keys: &[Key<'_>], payload: &Bytes) -
         if !keys.is_empty() {
             context.handles.routers[shard].do_send(Refill { shard, keys });
         }
+    }
+    Ok(())
+}
+
+async fn chunk(local: &Local, request: &[u8], reply: &impl Fn(Answer<'_>)) -> Result<(), Gone> {
+    let Ok(ChunkRequest { key, cursor }) = decode_payload(request) else {
+        return refused(reply, Answer::Failed("ERR invalid chunk request"));
+    };
+    match local.store_of(Partition::of(key)).send(ReadChunk { key: Bytes::copy_from_slice(key), cursor }).await? {
+        Ok(Some(chunk)) => reply(Answer::Reply(&chunk)),
+        Ok(None) | Err(_) => reply(Answer::Failed("ERR the value is not available")),
     }
     Ok(())
 }

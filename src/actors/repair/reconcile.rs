@@ -14,6 +14,7 @@ use crate::actors::runtime::clock::Clock;
 use crate::actors::store::shards::Local;
 use crate::actors::store::{self, Merge, Peek, Record};
 use crate::base::counters::Counter;
+use crate::base::encoding::Encoding;
 use crate::base::entry::Entry;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::limits::{SYNC_BYTES_PER_FRAME, SYNC_ENTRIES_PER_FRAME};
@@ -119,7 +120,7 @@ impl Reconciler<'_> {
             outcome.add(pulled);
         }
         for page in plan.offered.chunks(ENTRIES_AT_ONCE) {
-            self.paced(is_bulk, self.offer(page)).await?;
+            outcome.incomplete |= !self.paced(is_bulk, self.offer(page)).await?;
         }
         Ok(if only_evictions { Compared { pulled_old: 0, pushed_old: 0, ..outcome } } else { outcome })
     }
@@ -175,23 +176,27 @@ impl Reconciler<'_> {
             true => store.send(store::Backfill(Merge(records))).await?.ok_or(RepairAborted)?,
             false => store.send(Merge(records)).await?,
         };
-        // Rejected entries must not count as repaired. Leased keys are fetched in a later session.
+        // Rejected entries must not count as repaired. A later session checks leased keys and running fetches.
         match merged.refused.iter().any(|(_, refusal)| *refusal == Refusal::FarFuture) {
             true => Err(RepairAborted),
             false => Ok((answered, Compared { incomplete: !merged.refused.is_empty(), ..pulled })),
         }
     }
 
-    /// Sends entries the peer lacks.
-    async fn offer(&self, mut keys: &[(Bytes, Version)]) -> Result<(), RepairAborted> {
+    /// Sends entries the peer lacks. Returns false if it may still be fetching a large value.
+    async fn offer(&self, mut keys: &[(Bytes, Version)]) -> Result<bool, RepairAborted> {
+        let mut is_complete = true;
         while !keys.is_empty() {
             let requested = keys.iter().map(|(key, _)| key.clone()).collect();
-            let held = self.local.store_of(self.partition).send(Peek(requested)).await??;
+            let mut held = self.local.store_of(self.partition).send(Peek(requested)).await??;
             let (now, later) = keys.split_at(held.len());
+            let is_reference = |entry: &mut Entry| entry.as_ref().encoding() == Some(Encoding::Reference);
+            let references: Vec<_> = held.iter_mut().map(|entry| entry.take_if(is_reference)).collect();
             self.send(now, &held).await?;
+            is_complete &= self.send(now, &references).await.is_ok();
             keys = later;
         }
-        Ok(())
+        Ok(is_complete)
     }
 
     async fn send(&self, keys: &[(Bytes, Version)], held: &[Option<Entry>]) -> Result<(), RepairAborted> {

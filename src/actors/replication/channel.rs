@@ -40,8 +40,8 @@ pub(super) enum Verdict {
     Merged,
     /// The replica has a newer version.
     Newer(Version),
-    /// The replica has a different route fingerprint.
-    RouteMismatch,
+    /// The replica has a different route fingerprint or is fetching the value, so the write may succeed later.
+    Retry,
     /// The record was rejected, or its delivery is unknown.
     Lost,
 }
@@ -269,7 +269,7 @@ impl PeerChannel {
         let newer: BTreeMap<u32, Version> = newer.iter().copied().collect();
         let refused: BTreeMap<u32, Refusal> = refused.iter().copied().collect();
         let verdict = |n: u32| match (refused.get(&n), newer.get(&n)) {
-            (Some(Refusal::Route), _) => Verdict::RouteMismatch,
+            (Some(Refusal::Route | Refusal::Missing), _) => Verdict::Retry,
             (Some(Refusal::FarFuture | Refusal::Lease | Refusal::Disk), _) => Verdict::Lost,
             (None, Some(version)) => Verdict::Newer(*version),
             (None, None) => Verdict::Merged,

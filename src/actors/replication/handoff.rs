@@ -230,7 +230,7 @@ impl Handler<Part> for Replication {
     fn handle(&mut self, Part(push): Part, ctx: &mut Self::Context) -> Self::Result {
         let all: Vec<u32> = push.records.iter().map(|record| record.op).collect();
         let committed = self.push(&push, ctx);
-        Box::pin(async move { committed.await.map_or(all, |outcome| outcome.short) })
+        Box::pin(async move { committed.await.map_or(all, |outcome| [outcome.short, outcome.astray].concat()) })
     }
 }
 

@@ -68,7 +68,7 @@ pub struct Committed {
     pub short: Vec<u32>,
     /// Operations superseded by a replica's entry or lease, with the version to exceed.
     pub newer: Vec<(u32, Version)>,
-    /// Operations whose route fingerprint did not match on enough replicas.
+    /// Operations whose route fingerprint did not match on enough replicas, or whose base those are fetching.
     pub astray: Vec<u32>,
 }
 

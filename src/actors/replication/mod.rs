@@ -154,7 +154,7 @@ impl Replication {
                 pending.outcome.newer.push((*op, version));
                 tally.acknowledge(peer)
             }
-            Verdict::RouteMismatch => {
+            Verdict::Retry => {
                 pending.outcome.astray.push(*op);
                 tally.fail(peer)
             }

@@ -24,7 +24,7 @@ use crate::base::limits::REQUEST_TIMEOUT;
 use crate::base::outcome::Outcome;
 use crate::base::reply::{self, ReplyKind};
 use crate::base::slot::Partition;
-use crate::cluster::quorum_read::{KeyRead, Verdict};
+use crate::cluster::quorum_read::{KeyRead, Verdict, abbreviate};
 use crate::cluster::tally::Progress;
 use crate::cluster::view::{PeerIx, Route, View};
 use crate::protocol::native::frame::{self, Call};
@@ -126,8 +126,12 @@ impl KeyState {
         let (majority, version) = (self.route(view).required(Level::Quorum), self.subject.newest_version());
         let doubt = || Outcome { kind: ReplyKind::Error, reply: Bytes::from_static(IN_DOUBT), version };
         for (request, verdict) in self.subject.verdicts(&majority, &self.query.requests, self.query.begun_ms) {
-            let outcome = if let Verdict::Done(outcome) = verdict { outcome } else { doubt() };
-            settled.insert(request, outcome);
+            // A request with several keys is in doubt if it is so for any of them.
+            if let Verdict::Done(outcome) = verdict {
+                settled.entry(request).or_insert(outcome);
+            } else {
+                settled.insert(request, doubt());
+            }
         }
     }
 }
@@ -279,10 +283,11 @@ async fn receive(
             }
         }
         for (CachedReply { request, kind, reply }, version) in answered {
-            let about = queried.iter().find(|n| keys[**n].query.requests.contains(&request));
-            if let Some(n) = about {
-                let outcome = Outcome { kind, reply: Bytes::copy_from_slice(reply), version };
-                keys[*n].subject.remembers(peer, request, outcome);
+            let outcome = Outcome { kind, reply: Bytes::copy_from_slice(reply), version };
+            for n in &queried {
+                if keys[*n].query.requests.contains(&request) {
+                    keys[*n].subject.remembers(peer, request, outcome.clone());
+                }
             }
         }
     }
@@ -357,7 +362,7 @@ async fn merge(
     match merged.refused.first() {
         Some((_, Refusal::FarFuture)) => Err(QuorumError::Rejected(FAR_FUTURE)),
         Some((_, Refusal::Disk)) => Err(QuorumError::Rejected(NO_DISK)),
-        Some((_, Refusal::Lease | Refusal::Route)) => Err(QuorumError::Conflict(ballot)),
+        Some((_, Refusal::Lease | Refusal::Route | Refusal::Missing)) => Err(QuorumError::Conflict(ballot)),
         None => Ok(()),
     }
 }
@@ -388,6 +393,8 @@ async fn repair(
         let Some(entry) = subject.newest().map(Entry::as_ref) else { continue };
         for peer in subject.heard().filter(|peer| subject.lacks(*peer)) {
             let batch = batches.entry(peer).or_default();
+            let theirs = subject.version_of(peer).unwrap_or_default();
+            let entry = if view.accepts_references() { abbreviate(key, entry, theirs) } else { entry };
             let behind = subject.behind_newest();
             let answered = behind.map(|(request, o)| CachedReply { request, kind: o.kind, reply: &o.reply });
             let counted = queried.counted(view, ballot);

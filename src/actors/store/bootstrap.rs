@@ -5,6 +5,7 @@ use tokio::sync::oneshot;
 
 use super::{Merge, Record, StoreActor};
 use crate::base::entry::Body;
+use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::View;
 use crate::disk::ColdStore;
 use crate::storage::demote::Offloaded;
@@ -22,6 +23,7 @@ impl StoreActor {
         if !self.core.is_empty() {
             tracing::warn!(keys = self.core.len(), "joined an existing cluster; its values replace local ones");
         }
+        self.transfers.cancel(PartitionSet::FULL);
         let now = self.clock.unix_ms();
         let offloaded = self.core.partitions().flat_map(|partition| self.core.demote(partition, now)).collect();
         if let Some(cold) = self.persistence.as_ref().and_then(|persistence| persistence.cold.clone()) {

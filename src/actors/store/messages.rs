@@ -80,14 +80,14 @@ pub struct Executed {
     pub commit: Option<oneshot::Receiver<Committed>>,
     /// The index and new version of each write, at `quorum` or `all`.
     pub written: Vec<(u32, Version)>,
-    /// The index and observed version of each operation that wrote nothing, at `quorum` or `all`.
+    /// The index and observed version for every key of each operation that left a key unchanged, at `quorum` or `all`.
     pub read: Vec<(u32, Version)>,
     /// Nothing was executed, because `start_by` had passed or the prepare phase was no longer valid.
     pub late: bool,
 }
 
 /// A replicated change.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub enum Record {
     /// A key's entry.
     Entry {

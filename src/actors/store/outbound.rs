@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::actors::replication::Outgoing;
 use crate::base::encoding::Encoding;
-use crate::base::entry::{BodyRef, EntryRef};
+use crate::base::entry::EntryRef;
 use crate::base::hlc::Version;
 use crate::base::limits::{LARGE_VALUE_BYTES, OUTBOX_BYTES_MAX};
 use crate::base::slot::Partition;
@@ -24,7 +24,7 @@ pub(super) struct Outbound {
     /// Keys with large values, sent once at the end of the batch, and the last operation that changed each.
     pub(super) deferred: BTreeMap<Bytes, u32>,
     pub(super) written: Vec<(u32, Version)>,
-    /// Versions observed by operations that wrote nothing.
+    /// Versions observed by operations, in the order of their keys. Zero for a key that was written.
     pub(super) read: Vec<(u32, Version)>,
 }
 
@@ -45,7 +45,7 @@ impl Outbound {
         self.deferred.remove(key);
         // Records beyond the outbox size stay empty. They are counted as dropped and left to repair.
         if !self.is_full() {
-            self.bytes.reserve(key.len() + value_len(entry) + RECORD_HEAD_BYTES);
+            self.bytes.reserve(key.len() + entry.value_len() + RECORD_HEAD_BYTES);
             frame::encode_record(&RecordRef::Entry { key, entry, answered, counted }, &mut self.bytes);
         }
         let route = counted.map(|counted| counted.route);
@@ -62,7 +62,7 @@ impl Outbound {
     /// Defers a large value to the end of the batch, so that only its last version is copied. Returns true if deferred.
     pub(super) fn defer_if_large(&mut self, op: u32, key: &[u8], entry: EntryRef<'_>) -> bool {
         let large = match entry.encoding() {
-            Some(Encoding::String) => value_len(entry) >= LARGE_VALUE_BYTES,
+            Some(Encoding::String) => entry.value_len() >= LARGE_VALUE_BYTES,
             // A delta cannot be sent before its base.
             Some(Encoding::Delta) => self.deferred.contains_key(key),
             _ => false,
@@ -78,12 +78,5 @@ impl Outbound {
         let op = u32::from(partition.0);
         self.records.push(Outgoing { end: self.bytes.len(), partition, op, route: None });
         self.written.push((op, version));
-    }
-}
-
-fn value_len(entry: EntryRef<'_>) -> usize {
-    match entry.body {
-        BodyRef::Live { value, .. } => value.len(),
-        BodyRef::Tombstone => 0,
     }
 }

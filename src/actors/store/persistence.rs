@@ -17,15 +17,15 @@ use actix::prelude::*;
 use tokio::sync::oneshot;
 
 use self::stall::OnStall;
-use super::cold::{Fetch, NeedsValues};
+use super::cold::{Fetch, NeedsValues, Queue};
 use super::{Executed, Held, Merged, QuorumReadReply, StoreActor, Unread};
 use crate::base::hlc::UnixMs;
 use crate::base::reply::{ReplyRef, ReplySink};
-use crate::base::slot::Partition;
 use crate::disk::{ColdStore, Disk, PersistCallback, PersistError};
+use crate::protocol::change_batch::ChangeBatch;
 use crate::protocol::native::Refusal;
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::storage::Store;
+use crate::storage::{SnapshotCursor, Store};
 
 /// The reply to writes while the disk has failed. The write was not applied.
 pub(super) const READ_ONLY: &str = "MISCONF the disk of this node has failed: writes are refused until it recovers";
@@ -42,14 +42,14 @@ pub(super) struct Persistence {
     pub(super) cold: Option<ColdStore>,
     me: Addr<StoreActor>,
     /// Changes of the next commit batch.
-    pending_changes: Vec<u8>,
+    pending_changes: ChangeBatch,
     /// The number of commit batches with waiting replies that were submitted, and that have completed.
     submitted: u64,
     persisted: u64,
     waiting: Waiting,
     snapshot: u64,
     /// The position of the next snapshot page.
-    next: Option<(Partition, u64)>,
+    cursor: SnapshotCursor,
     /// Set when the log writer has consumed the previous page.
     page_consumed: Arc<AtomicBool>,
 }
@@ -74,12 +74,12 @@ impl Persistence {
             cold: disk.cold.clone(),
             disk,
             me,
-            pending_changes: Vec::new(),
+            pending_changes: ChangeBatch::default(),
             submitted: 0,
             persisted: 0,
             waiting: Waiting::default(),
             snapshot: 0,
-            next: None,
+            cursor: SnapshotCursor::default(),
             page_consumed: Arc::new(AtomicBool::new(true)),
         }
     }
@@ -90,14 +90,9 @@ impl Persistence {
     }
 
     fn gather(&mut self, core: &mut Store) {
-        let bytes = core.take_journal();
+        core.drain_journal(&mut self.pending_changes);
         if core.uses_format_4() {
             self.disk.use_format_4();
-        }
-        if self.pending_changes.is_empty() {
-            self.pending_changes = bytes;
-        } else {
-            self.pending_changes.extend_from_slice(&bytes);
         }
     }
 
@@ -127,7 +122,7 @@ impl Persistence {
         }
         let changes = std::mem::take(&mut self.pending_changes);
         if !self.waiting.borrow().contains_key(&(self.submitted + 1)) {
-            return self.disk.post(changes, None);
+            return self.disk.post_batch(changes, None);
         }
         self.submitted += 1;
         let (batch, me, cold) = (self.submitted, self.me.clone(), self.cold.clone());
@@ -138,7 +133,7 @@ impl Persistence {
                 None => notify(),
             }
         });
-        self.disk.post(changes, Some(then));
+        self.disk.post_batch(changes, Some(then));
     }
 
     /// Calls `then` when all submitted changes are on disk.
@@ -150,19 +145,19 @@ impl Persistence {
     pub(super) fn tick(&mut self, core: &mut Store, now: UnixMs) -> Option<UnixMs> {
         self.post(core);
         self.disk.report_memory(core.shard(), core.memory_bytes());
+        core.release_cold_bases(self.disk.installed_snapshot());
         let wanted = self.disk.snapshot();
         if wanted != self.snapshot {
             self.snapshot = wanted;
-            self.next = Some(core.snapshot_start());
+            self.cursor = core.begin_snapshot(wanted);
         }
-        let from = self.next?;
-        if self.page_consumed.load(Ordering::Acquire) {
+        if !self.cursor.is_done() && self.page_consumed.load(Ordering::Acquire) {
             let mut page = Vec::new();
-            self.next = core.snapshot_page(from, &mut page);
+            core.continue_snapshot(&mut self.cursor, &mut page);
             self.page_consumed.store(false, Ordering::Release);
-            self.disk.write_snapshot_page(self.snapshot, page, self.next.is_none(), self.page_consumed.clone());
+            self.disk.write_snapshot_page(self.snapshot, page, self.cursor.is_done(), self.page_consumed.clone());
         }
-        self.next.map(|_| now + PAGE_PAUSE_MS)
+        (!self.cursor.is_done()).then_some(now + PAGE_PAUSE_MS)
     }
 }
 
@@ -253,6 +248,10 @@ pub(super) enum ReplyState<M: Message> {
     Answer(M::Result, Option<Gate>),
     /// Values must be fetched first. Boxed to keep the common case cheap to move.
     Cold(Box<Fetch<M>>),
+    /// The message waits for values from other replicas.
+    Later(oneshot::Receiver<M::Result>),
+    /// The message must wait behind one that is fetching values.
+    Queued(Box<M>, Queue<M>),
 }
 
 impl<M: Message> DeferredReply<M> {
@@ -277,6 +276,8 @@ impl<M: NeedsValues> DeferredReply<M> {
             ReplyState::Answer(answer, None) => respond(answer),
             ReplyState::Answer(answer, Some(gate)) => gate.pass(answer, respond),
             ReplyState::Cold(fetch) => fetch.begin(respond),
+            ReplyState::Later(answer) => drop(actix::spawn(async { answer.await.map(respond) })),
+            ReplyState::Queued(message, queue) => queue.borrow_mut().push_back((*message, Box::new(respond))),
         }
     }
 }

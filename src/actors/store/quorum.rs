@@ -14,6 +14,7 @@ use crate::base::id::RequestId;
 use crate::base::limits::CLOCK_AHEAD_MAX;
 use crate::base::outcome::Outcome;
 use crate::base::slot::Partition;
+use crate::protocol::commands::generic;
 use crate::protocol::native::{QuorumWriteMeta, Refusal};
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::{Leased, version_limit};
@@ -40,7 +41,7 @@ impl StoreActor {
             && !batch.requests.iter().flatten().any(done_since)
             && batch.ops.iter().enumerate().all(|(n, op)| {
                 let ours = if quorum.leased[n] {
-                    self.leases.covers(&op.key, quorum.ballot, now)
+                    generic::stored_keys(op).all(|key| self.leases.covers(&key, quorum.ballot, now))
                 } else {
                     !op.act.writes() || self.leases.admits(&op.key, stamp, now).is_ok()
                 };
@@ -123,8 +124,13 @@ impl Handler<QuorumRead> for StoreActor {
             Ballot::Own { above } if leases => (self.core.ballot(above, now), above),
             Ballot::Own { above } => (None, above),
         };
-        let held: Vec<Held> =
-            read_request.questions.iter().map(|question| self.read_and_lease(question, ballot, above, now)).collect();
+        // During a long fetch, the coordinator should form its quorum from other replicas.
+        let is_remote = matches!(read_request.ballot, Ballot::Of(_));
+        let read = |question: &KeyQuery| match is_remote && self.transfers.is_slow(&question.key, now) {
+            true => Held::Leased(Version::ZERO),
+            false => self.read_and_lease(question, ballot, above, now),
+        };
+        let held: Vec<Held> = read_request.questions.iter().map(read).collect();
         // An operation that changed nothing is safe to repeat.
         let done = |request: &RequestId| self.recent.recall(*request, now).filter(|outcome| outcome.has_changed());
         let recall = |request: &RequestId| Some((*request, done(request)?.clone()));

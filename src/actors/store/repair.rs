@@ -60,6 +60,7 @@ impl Handler<Drop> for StoreActor {
     type Result = ();
 
     fn handle(&mut self, Drop(partitions): Drop, _: &mut Self::Context) {
+        self.transfers.cancel(partitions);
         for partition in self.core.partitions().filter(|p| partitions.contains(*p)).collect::<Vec<_>>() {
             self.core.drop_partition(partition);
         }

@@ -336,6 +336,7 @@ fn refusals() -> Vec<Pin> {
         part("Refusal::Lease", Refusal::Lease, refusal_number, "01"),
         part("Refusal::Route", Refusal::Route, refusal_number, "02"),
         part("Refusal::Disk", Refusal::Disk, refusal_number, "03"),
+        part("Refusal::Missing", Refusal::Missing, refusal_number, "04"),
     ]
 }
 

@@ -215,6 +215,8 @@ pub enum Refusal {
     Route,
     /// The receiver could not persist the record.
     Disk,
+    /// The receiver lacks the base of a delta or the value of a reference. Requires the feature `commands`.
+    Missing,
 }
 
 /// A cached reply, used to deduplicate retries.
@@ -381,6 +383,10 @@ pub enum Ask<'a> {
     Jobs(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
     /// Polls the receiver's watch logs. The poll and `Answer::Reply` are postcard. Requires the feature `jobs`.
     Watch(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
+    /// Asks for a part of a large value. The request and `Answer::Reply` are postcard. Requires the feature `commands`.
+    Chunk(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
+    /// Registers, ends or wakes the waits of blocked clients. The message is postcard. Requires the feature `commands`.
+    Waiters(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
 }
 
 /// One key of a quorum read.

@@ -64,6 +64,8 @@ pub(super) fn asks_of_repair() -> Vec<Pin> {
         ask("Ask::Ages", Ask::Ages { partition: 3, page: 1 }, "05 00 00 00 07 01 1b 03 01"),
         ask("Ask::Jobs", Ask::Jobs(b"q"), "05 00 00 00 07 01 1c 01 71"),
         ask("Ask::Watch", Ask::Watch(b"q"), "05 00 00 00 07 01 1d 01 71"),
+        ask("Ask::Chunk", Ask::Chunk(b"q"), "05 00 00 00 07 01 1e 01 71"),
+        ask("Ask::Waiters", Ask::Waiters(b"q"), "05 00 00 00 07 01 1f 01 71"),
     ]
 }
 

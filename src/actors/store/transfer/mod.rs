@@ -1,0 +1,310 @@
+//! Fetches values that this replica lacks: the base of a delta, the value of a reference, or a key that it may have
+//! evicted. Records that arrive meanwhile are kept in a backlog and applied afterwards. See ADR 0028.
+
+mod client;
+mod source;
+mod waiting;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use actix::prelude::*;
+use bytes::Bytes;
+
+pub(crate) use self::source::ReadChunk;
+use super::{MergeResult, Persistence, Record, StoreActor};
+use crate::base::counters::Counter;
+use crate::base::encoding::Encoding;
+use crate::base::entry::Entry;
+use crate::base::hlc::{UnixMs, Version};
+use crate::base::slot::Partition;
+use crate::cluster::partition_set::PartitionSet;
+use crate::protocol::native::{QuorumWriteMeta, Refusal};
+use crate::storage::Snapshot;
+
+/// Bounds per store. Records beyond them are refused and left to repair.
+const FETCHES_MAX: usize = 16 * 1024;
+const BACKLOG_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Records applied per message.
+const REPLAYED_MAX: usize = 128;
+/// Acknowledgements wait for a fetch until it has this age. After that, its records are refused at once.
+const SLOW_AFTER_MS: u64 = 100;
+/// A failed fetch is repeated until it has this age, which exceeds the request timeout.
+const RETRY_FOR_MS: u64 = 30_000;
+
+/// The transfers of one store.
+#[derive(Default)]
+pub(super) struct Transfers {
+    fetches: BTreeMap<Bytes, Fetch>,
+    /// Keys whose fetch has not started.
+    queued: Vec<Bytes>,
+    last_id: u64,
+    backlog_bytes: usize,
+    permits: Rc<client::Permits>,
+    waiting: VecDeque<waiting::Waiter>,
+    snapshots: source::Snapshots,
+}
+
+struct Fetch {
+    id: u64,
+    begun: UnixMs,
+    /// A command needs the newest value, if any replica has one.
+    for_command: bool,
+    backlog: BTreeMap<Version, Record>,
+}
+
+impl Transfers {
+    fn fetch(&mut self, key: &[u8], now: UnixMs) -> &mut Fetch {
+        self.fetches.entry(Bytes::copy_from_slice(key)).or_insert_with_key(|key| {
+            self.queued.push(key.clone());
+            self.last_id += 1;
+            Fetch { id: self.last_id, begun: now, for_command: false, backlog: BTreeMap::new() }
+        })
+    }
+
+    fn remove(&mut self, key: &[u8]) {
+        if let Some(fetch) = self.fetches.remove(key) {
+            self.backlog_bytes -= fetch.backlog.values().map(Record::memory).sum::<usize>();
+        }
+    }
+
+    /// Abandons the fetches of partitions whose data is dropped.
+    pub(super) fn cancel(&mut self, partitions: PartitionSet) {
+        let keys = self.fetches.keys().filter(|key| partitions.contains(Partition::of(key)));
+        keys.cloned().collect::<Vec<_>>().iter().for_each(|key| self.remove(key));
+    }
+
+    pub(super) fn is_slow(&self, key: &[u8], now: UnixMs) -> bool {
+        self.fetches.get(key).is_some_and(|fetch| !fetch.backlog.is_empty() && fetch.begun + SLOW_AFTER_MS <= now)
+    }
+}
+
+impl Record {
+    fn entry(&self) -> Option<&Entry> {
+        match self {
+            Self::Entry { entry, .. } | Self::Known { entry, .. } => Some(entry),
+            Self::Floor { .. } => None,
+        }
+    }
+
+    fn quorum_meta(&self) -> Option<QuorumWriteMeta> {
+        if let Self::Entry { counted, .. } = self { *counted } else { None }
+    }
+
+    fn is_delta(&self) -> bool {
+        self.entry().is_some_and(|entry| entry.as_ref().encoding() == Some(Encoding::Delta))
+    }
+
+    fn memory(&self) -> usize {
+        let (Self::Entry { key, entry, answered, .. } | Self::Known { key, entry, answered }) = self else { return 0 };
+        let reply_bytes = answered.as_ref().map_or(0, |answered| answered.2.len());
+        2 * size_of::<Self>() + key.len() + entry.as_ref().value_len() + reply_bytes
+    }
+
+    /// A copy that does not keep the received frame in memory.
+    fn detached(&self) -> Self {
+        let mut copy = self.clone();
+        if let Self::Entry { key, entry, answered, .. } | Self::Known { key, entry, answered } = &mut copy {
+            (*key, *entry) = (Bytes::copy_from_slice(key), entry.as_ref().to_entry());
+            answered.iter_mut().for_each(|answered| answered.2 = Bytes::copy_from_slice(&answered.2));
+        }
+        copy
+    }
+}
+
+impl StoreActor {
+    /// Merges a record, or keeps it until the value that it needs has been fetched.
+    #[inline]
+    pub(super) fn merge_or_fetch(&mut self, record: &Record, now: UnixMs) -> MergeResult {
+        let result = self.merge_one(record, now);
+        match result {
+            MergeResult::Refused(Refusal::Missing) => self.add_to_backlog(record, now),
+            // Without this delta, the next one would need the whole value.
+            MergeResult::Refused(Refusal::Lease | Refusal::Route) if record.is_delta() => {
+                self.add_to_backlog(record, now)
+            }
+            _ => {}
+        }
+        if let Some(key) = record.key().filter(|_| !self.transfers.fetches.is_empty()) {
+            // Applying more records than arrive lets a busy key catch up.
+            self.replay(key, 2, now);
+        }
+        result
+    }
+
+    /// Returns true if the key has a later write of the coordinator of `entry`. That is no conflict: a fetched value
+    /// can overtake the records that led to it.
+    pub(super) fn was_overtaken(&self, key: &[u8], entry: &Entry, meta: Option<QuorumWriteMeta>) -> bool {
+        let (version, present) = (entry.version, self.core.version(key));
+        let is_leased = meta.and_then(|meta| meta.lease).is_some_and(|ballot| ballot.origin == version.origin);
+        let is_partial = matches!(entry.as_ref().encoding(), Some(Encoding::Delta | Encoding::Reference));
+        present > version && present.origin == version.origin && (is_leased || is_partial)
+    }
+
+    fn add_to_backlog(&mut self, record: &Record, now: UnixMs) {
+        let (Some(key), Some(entry), transfers) = (record.key(), record.entry(), &mut self.transfers) else { return };
+        let has_room = transfers.fetches.len() < FETCHES_MAX || transfers.fetches.contains_key(key);
+        if !has_room || transfers.backlog_bytes >= BACKLOG_BYTES_MAX {
+            return self.counters.inc(Counter::FetchRecordsDropped);
+        }
+        let backlog = &mut transfers.fetch(key, now).backlog;
+        match (backlog.get_mut(&entry.version), record.quorum_meta()) {
+            (Some(kept), meta) if kept.is_delta() || !record.is_delta() && meta.is_none() => {
+                // The latest lease decides whether the value may be installed.
+                if let Record::Entry { counted, .. } = kept {
+                    *counted = meta.or(*counted);
+                }
+            }
+            _ => {
+                let replaced = backlog.insert(entry.version, record.detached());
+                transfers.backlog_bytes += record.memory();
+                transfers.backlog_bytes -= replaced.as_ref().map_or(0, Record::memory);
+            }
+        }
+    }
+
+    /// Applies up to `limit` records of the backlog, and ends the fetch after the last. Returns true at the limit.
+    fn replay(&mut self, key: &Bytes, limit: usize, now: UnixMs) -> bool {
+        for _ in 0..limit {
+            let first = self.transfers.fetches.get(key).and_then(|fetch| fetch.backlog.first_key_value());
+            let Some((version, mut record)) = first.map(|(version, record)| (*version, record.clone())) else {
+                return false;
+            };
+            let bytes = record.memory();
+            if let Record::Entry { counted: counted @ Some(_), answered, .. } = &mut record
+                && self.check_merge(key, version, *counted, now).is_err()
+            {
+                // The write no longer counts towards its quorum, so it is merged as repair would merge it.
+                (*counted, *answered) = (None, None);
+            }
+            if self.core.version(key) <= version && matches!(self.merge_one(&record, now), MergeResult::Refused(_)) {
+                return false;
+            }
+            self.transfers.backlog_bytes -= bytes;
+            let Some(fetch) = self.transfers.fetches.get_mut(key) else { return false };
+            fetch.backlog.pop_first();
+            if fetch.backlog.is_empty() && !(fetch.for_command && self.core.is_unknown(key)) {
+                self.transfers.remove(key);
+            }
+        }
+        true
+    }
+
+    /// Starts the queued fetches.
+    fn start_fetches(&mut self, ctx: &Context<Self>) {
+        for keys in std::mem::take(&mut self.transfers.queued).chunks(client::LOOKUP_KEYS_MAX) {
+            let wanted = keys.iter().filter_map(|key| {
+                let fetch = self.transfers.fetches.get(key)?;
+                let (at_least, watermark) =
+                    (fetch.backlog.keys().next().copied(), self.core.gc_watermark(Partition::of(key)));
+                Some(client::Wanted { key: key.clone(), id: fetch.id, at_least, watermark })
+            });
+            let client = client::Client {
+                store: ctx.address(),
+                replication: self.replication.clone(),
+                view: self.view.load_full(),
+                permits: self.transfers.permits.clone(),
+            };
+            actix::spawn(client.run(wanted.collect()));
+        }
+    }
+
+    /// Installs a fetched value. Returns true if another coordinator's lease prevents that for now.
+    fn install(&mut self, key: &Bytes, snapshot: &Snapshot, now: UnixMs) -> bool {
+        let (Some(fetch), version) = (self.transfers.fetches.get(key), snapshot.entry.version) else { return false };
+        // Records in the backlog have passed the write fence, so any later version passes it too.
+        let is_current = match fetch.backlog.keys().next() {
+            Some(first) => *first <= version,
+            None => !self.core.supersedes(key, version),
+        };
+        // The lease holder may have asked for this version, although another coordinator wrote it.
+        let meta = fetch.backlog.range(version..).next_back().and_then(|(_, record)| record.quorum_meta());
+        if [meta, None].into_iter().all(|meta| self.check_merge(key, version, meta, now).is_err()) {
+            return true;
+        }
+        if is_current && self.core.install(key, snapshot, now) {
+            self.counters.inc(Counter::ValuesFetched);
+        }
+        false
+    }
+
+    /// Ends a fetch, or repeats it if that may help. Senders repair the records that are dropped here.
+    fn end_fetch(&mut self, key: Bytes, ending: Ending, now: UnixMs) {
+        let Some(fetch) = self.transfers.fetches.get(&key) else { return };
+        let repeats = match ending {
+            Ending::NotFound(version) => fetch.backlog.keys().next().is_some_and(|first| Some(*first) != version),
+            Ending::Installed => !fetch.backlog.is_empty(),
+            Ending::Failed | Ending::Corrupt => true,
+        };
+        self.counters.add(Counter::FetchesFailed, matches!(ending, Ending::Failed | Ending::Corrupt).into());
+        self.counters.add(Counter::ChecksumMismatches, matches!(ending, Ending::Corrupt).into());
+        if repeats && now < fetch.begun + RETRY_FOR_MS {
+            self.transfers.queued.push(key);
+        } else {
+            self.transfers.remove(&key);
+        }
+    }
+
+    /// Repeats failed fetches, and expires waiting messages and unused snapshots.
+    pub(super) fn tick_transfers(&mut self, ctx: &mut Context<Self>) {
+        self.transfers.snapshots.expire(self.clock.unix_ms());
+        self.start_fetches(ctx);
+        self.resume_waiters(ctx);
+    }
+}
+
+/// A step of a running fetch. Returns true if the fetch must continue with the same step.
+#[derive(Message)]
+#[rtype(result = "bool")]
+struct Advance {
+    key: Bytes,
+    id: u64,
+    step: Step,
+}
+
+enum Step {
+    /// Checks that the version being copied, if known, is still needed.
+    Copy(Option<Version>),
+    Install(Arc<Snapshot>),
+    Replay,
+    End(Ending),
+}
+
+#[derive(Clone, Copy)]
+enum Ending {
+    Installed,
+    /// No replica has the key, or none has at least this version.
+    NotFound(Option<Version>),
+    Failed,
+    Corrupt,
+}
+
+impl Handler<Advance> for StoreActor {
+    type Result = bool;
+
+    fn handle(&mut self, Advance { key, id, step }: Advance, ctx: &mut Self::Context) -> bool {
+        if self.persistence.as_ref().is_some_and(Persistence::is_failed) {
+            self.transfers.remove(&key);
+        }
+        if self.transfers.fetches.get(&key).is_none_or(|fetch| fetch.id != id) {
+            return false;
+        }
+        let now = self.clock.unix_ms();
+        let has_more = self.replay(&key, REPLAYED_MAX, now);
+        let continues = match step {
+            Step::Copy(version) => version.is_none_or(|version| self.core.version(&key) <= version),
+            Step::Install(snapshot) => self.install(&key, &snapshot, now),
+            Step::Replay => has_more,
+            Step::End(ending) => {
+                self.end_fetch(key, ending, now);
+                false
+            }
+        };
+        self.update_jobs(now);
+        self.notify();
+        self.after_persist::<super::Merge>(super::Merged::default());
+        self.resume_waiters(ctx);
+        continues
+    }
+}

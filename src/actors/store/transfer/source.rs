@@ -1,0 +1,86 @@
+//! Serves chunks of values to replicas that fetch them.
+
+use std::collections::BTreeMap;
+
+use actix::prelude::*;
+use bytes::Bytes;
+
+use crate::actors::store::cold::NeedsValues;
+use crate::actors::store::{DeferredReply, StoreActor, Unread};
+use crate::base::counters::Counter;
+use crate::base::hlc::UnixMs;
+use crate::protocol::chunk::Cursor;
+use crate::storage::Snapshot;
+
+/// Open snapshots per store. A further one replaces the least recently used.
+const SNAPSHOTS_MAX: usize = 64;
+const IDLE_MS_MAX: u64 = 3_000;
+
+#[derive(Default)]
+pub(super) struct Snapshots {
+    /// By key and number, with the time of the last use.
+    open: BTreeMap<(Bytes, u64), (Snapshot, UnixMs)>,
+    last_number: u64,
+}
+
+impl Snapshots {
+    pub(super) fn expire(&mut self, now: UnixMs) {
+        self.open.retain(|_, (_, used)| now < *used + IDLE_MS_MAX);
+    }
+}
+
+/// Returns an encoded chunk, or `None` if the value or the snapshot is gone.
+#[derive(Message)]
+#[rtype(result = "Result<Option<Vec<u8>>, Unread>")]
+pub(crate) struct ReadChunk {
+    pub(crate) key: Bytes,
+    pub(crate) cursor: Cursor,
+}
+
+impl NeedsValues for ReadChunk {
+    fn keys(&self) -> impl Iterator<Item = &Bytes> {
+        (self.cursor.snapshot == 0).then_some(&self.key).into_iter()
+    }
+
+    fn give(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> DeferredReply<Self> {
+        store.handle(self, ctx)
+    }
+
+    fn refused(&self, _: &'static str) -> Self::Result {
+        Err(Unread)
+    }
+}
+
+impl Handler<ReadChunk> for StoreActor {
+    type Result = DeferredReply<ReadChunk>;
+
+    fn handle(&mut self, read: ReadChunk, ctx: &mut Self::Context) -> Self::Result {
+        match self.with_values(read, ctx) {
+            Ok(read) => DeferredReply::now(Ok(self.read_chunk(read))),
+            Err(deferred) => deferred,
+        }
+    }
+}
+
+impl StoreActor {
+    fn read_chunk(&mut self, ReadChunk { key, mut cursor }: ReadChunk) -> Option<Vec<u8>> {
+        let Snapshots { open, last_number } = &mut self.transfers.snapshots;
+        let snapshot = if cursor.snapshot == 0 {
+            *last_number += 1;
+            cursor.snapshot = *last_number;
+            self.core.snapshot_value(&key)?
+        } else {
+            open.remove(&(key.clone(), cursor.snapshot))?.0
+        };
+        let (chunk, is_last) = snapshot.chunk(cursor)?;
+        if !is_last {
+            if open.len() == SNAPSHOTS_MAX {
+                let oldest = open.iter().min_by_key(|(_, (_, used))| *used)?.0.clone();
+                open.remove(&oldest);
+            }
+            open.insert((key, cursor.snapshot), (snapshot, self.clock.unix_ms()));
+        }
+        self.counters.add(Counter::ChunkBytes, chunk.len() as u64);
+        Some(chunk)
+    }
+}

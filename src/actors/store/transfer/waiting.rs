@@ -1,0 +1,176 @@
+//! Holds back batches and acknowledgements until the values that they need have been fetched. Admission control and
+//! the senders' outboxes bound their number.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use actix::prelude::*;
+use bytes::Bytes;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::SLOW_AFTER_MS;
+use crate::actors::store::persistence::ReplyState;
+use crate::actors::store::{DeferredReply, Execute, Executed, Merge, MergeResult, Merged, Record, StoreActor};
+use crate::base::op::{Op, OpKind};
+use crate::base::slot::Partition;
+use crate::protocol::commands::generic::stored_keys;
+use crate::protocol::native::Refusal;
+
+/// Lookups of one key for one batch. The values of a batch may not fit in memory together.
+const LOOKUPS_MAX: u8 = 3;
+
+/// How often each key of a batch has been looked up. A key that no replica has counts as [`LOOKUPS_MAX`].
+type Lookups = BTreeMap<Bytes, u8>;
+
+pub(super) struct Waiter {
+    keys: Vec<Bytes>,
+    until: Instant,
+    work: Work,
+}
+
+enum Work {
+    Execute(Execute, Lookups, oneshot::Sender<Executed>),
+    /// The records to merge again, and the result of the others.
+    Merge(Vec<(u32, Record)>, Merged, oneshot::Sender<Merged>),
+}
+
+/// Returns true for operations on a part of a value, which must not mistake an evicted value for an empty one.
+fn is_partial(op: &Op) -> bool {
+    matches!(
+        op.act,
+        OpKind::Command { .. } | OpKind::Append | OpKind::SetRange { .. } | OpKind::SetBit { .. } | OpKind::BitField
+    )
+}
+
+impl StoreActor {
+    /// Executes a batch once it has the values that other replicas may hold. It waits as a whole, to keep its order.
+    #[inline]
+    pub(in crate::actors::store) fn fetch_and_execute(
+        &mut self,
+        batch: Execute,
+        ctx: &mut Context<Self>,
+    ) -> DeferredReply<Execute> {
+        if self.replicated && batch.ops.iter().any(is_partial) {
+            // A batch that returns from the disk has been here before.
+            return self.execute_or_wait(batch, (!self.has_fetched_values).then(Lookups::new), ctx);
+        }
+        self.execute_batch(batch, ctx)
+    }
+
+    fn execute_or_wait(
+        &mut self,
+        mut batch: Execute,
+        lookups: Option<Lookups>,
+        ctx: &mut Context<Self>,
+    ) -> DeferredReply<Execute> {
+        // A quorum read has already asked the other replicas.
+        if let Some(lookups) = lookups.filter(|_| batch.grounds.is_none()) {
+            let keys = self.fetch_unknown(&batch, &lookups);
+            if !keys.is_empty() {
+                let (reply, executed) = oneshot::channel();
+                let until = batch.deadline;
+                self.transfers.waiting.push_back(Waiter { keys, until, work: Work::Execute(batch, lookups, reply) });
+                self.start_fetches(ctx);
+                return DeferredReply(ReplyState::Later(executed));
+            }
+        }
+        if self.core.is_cache() {
+            for key in batch.ops.iter().filter(|op| is_partial(op) && op.act.writes()).flat_map(stored_keys) {
+                self.core.pin(&key);
+                if batch.grounds.as_ref().is_some_and(|quorum| self.core.was_evicted_since(&key, quorum.ballot))
+                    && self.core.is_unknown(&key)
+                {
+                    // The coordinator repeats the quorum read of a late batch.
+                    batch.start_by = Some(self.clock.monotonic());
+                }
+            }
+        }
+        let executed = self.execute_batch(batch, ctx);
+        self.core.unpin_all();
+        executed
+    }
+
+    /// Queues fetches for the absent keys that other replicas may have. Returns the keys to wait for.
+    fn fetch_unknown(&mut self, batch: &Execute, lookups: &Lookups) -> Vec<Bytes> {
+        let (view, mut keys) = (self.view.load(), Vec::new());
+        for key in batch.ops.iter().filter(|op| is_partial(op)).flat_map(stored_keys) {
+            let partition = Partition::of(&key);
+            let is_behind = view.standby.current().is_some() || !view.route(partition).holders.contains(&view.me);
+            let may_lack = self.core.has_partition(partition) && (is_behind || self.core.has_evicted(partition));
+            if may_lack && self.core.is_unknown(&key) && lookups.get(&key).is_none_or(|count| *count < LOOKUPS_MAX) {
+                self.transfers.fetch(&key, self.clock.unix_ms()).for_command = true;
+                keys.push(key);
+            } else if self.transfers.fetches.get(&key).is_some_and(|fetch| !fetch.backlog.is_empty()) {
+                keys.push(key);
+            }
+        }
+        keys.sort_unstable();
+        keys.dedup();
+        keys
+    }
+
+    /// Replies to a merge, after a short wait if that may turn refusals into acknowledgements.
+    pub(in crate::actors::store) fn finish_merge(
+        &mut self,
+        mut records: Vec<(u32, Record)>,
+        mut merged: Merged,
+        ctx: &mut Context<Self>,
+    ) -> DeferredReply<Merge> {
+        self.resume_waiters(ctx);
+        if merged.refused.is_empty() {
+            return self.after_persist(merged);
+        }
+        self.start_fetches(ctx);
+        let now = self.clock.unix_ms();
+        let missing = merged.refused.extract_if(.., |(_, reason)| *reason == Refusal::Missing);
+        let missing: BTreeSet<u32> = missing.map(|(n, _)| n).collect();
+        if missing.is_empty() {
+            return self.after_persist(merged);
+        }
+        records.retain(|(n, _)| missing.contains(n));
+        let keys = records.iter().filter_map(|(_, record)| record.key());
+        let keys = keys.filter(|key| !self.transfers.is_slow(key, now)).cloned().collect();
+        let (reply, result) = oneshot::channel();
+        let until = self.clock.monotonic() + Duration::from_millis(SLOW_AFTER_MS);
+        self.transfers.waiting.push_back(Waiter { keys, until, work: Work::Merge(records, merged, reply) });
+        self.resume_waiters(ctx);
+        DeferredReply(ReplyState::Later(result))
+    }
+
+    /// Continues the work that has its values or has run out of time, in the order of arrival.
+    pub(super) fn resume_waiters(&mut self, ctx: &mut Context<Self>) {
+        for mut waiter in std::mem::take(&mut self.transfers.waiting) {
+            while let Some(key) = waiter.keys.pop_if(|key| !self.transfers.fetches.contains_key(key)) {
+                if let Work::Execute(_, lookups, _) = &mut waiter.work {
+                    let is_absent = self.core.is_unknown(&key);
+                    let count = lookups.entry(key).or_default();
+                    *count = if is_absent { LOOKUPS_MAX } else { count.saturating_add(1) };
+                }
+            }
+            let in_time = self.clock.monotonic() < waiter.until;
+            match waiter.work {
+                _ if in_time && !waiter.keys.is_empty() => self.transfers.waiting.push_back(waiter),
+                Work::Execute(batch, lookups, reply) => {
+                    self.execute_or_wait(batch, in_time.then_some(lookups), ctx)
+                        .deliver(|executed| drop(reply.send(executed)));
+                }
+                Work::Merge(records, merged, reply) => {
+                    self.merge_again(&records, merged).deliver(|merged| drop(reply.send(merged)))
+                }
+            }
+        }
+    }
+
+    fn merge_again(&mut self, records: &[(u32, Record)], mut merged: Merged) -> DeferredReply<Merge> {
+        let now = self.clock.unix_ms();
+        for (n, record) in records {
+            match self.merge_one(record, now) {
+                MergeResult::Accepted => {}
+                MergeResult::Newer(version) => merged.newer.push((*n, version)),
+                MergeResult::Refused(reason) => merged.refused.push((*n, reason)),
+            }
+        }
+        self.after_persist(merged)
+    }
+}

@@ -1,0 +1,127 @@
+//! Replication of collections and large strings: deltas, and fetches by replicas that lack their base.
+
+use std::ops::Range;
+
+use crate::running::{Node, parse_metrics, send_inline, until};
+
+const OPTIONS: [&str; 4] = ["--threads", "1", "--failure-timeout", "2000"];
+/// Enough for several chunks.
+const FIELDS: usize = 3_000;
+
+fn count(nodes: &[Node], counter: &str) -> f64 {
+    nodes.iter().map(|node| parse_metrics(&node.http("GET", "/metrics").1)[&format!("trellis_{counter}_total")]).sum()
+}
+
+/// Pipelines idempotent commands with one-line replies until none fails. Returns the last reply.
+fn run(node: &Node, level: &str, commands: &str) -> String {
+    let input = format!("TRELLIS CONSISTENCY {level}\n{commands}\n");
+    until(format!("{commands:.40} succeeds"), || {
+        let replies = send_inline(&node.main, &input, input.lines().count());
+        replies.lines().last().filter(|_| !replies.contains("\n-")).map(str::to_owned)
+    })
+}
+
+fn add_fields(node: &Node, level: &str, key: &str, fields: Range<usize>) {
+    let pairs: Vec<_> = fields.map(|n| format!("f{n} {n:0100}")).collect();
+    for pairs in pairs.chunks(250) {
+        run(node, level, &format!("HSET {key} {}", pairs.join(" ")));
+    }
+}
+
+fn await_complete(nodes: &[Node]) {
+    for node in nodes {
+        until("every replica is complete", || {
+            let status = node.json("/v1/status");
+            (status["members"].as_array()?.len() == nodes.len() && status["safe_to_stop"] == true).then_some(())
+        });
+    }
+}
+
+/// Kills all nodes but the last, which then answers from its own copies.
+fn keep_last(mut nodes: Vec<Node>) -> Node {
+    assert_eq!(count(&nodes, "checksum_mismatches"), 0.0);
+    let last = nodes.pop().expect("a node");
+    nodes.iter().for_each(|node| node.signal("KILL"));
+    last
+}
+
+#[test]
+fn writes_replicate_only_their_changes() {
+    let nodes = Node::cluster_with(3, &OPTIONS);
+    add_fields(&nodes[0], "all", "h", 0..FIELDS);
+    run(&nodes[0], "all", "SETRANGE s 2000000 x");
+    let sent = || count(&nodes, "replication_bytes") + count(&nodes, "value_chunk_bytes");
+    for level in ["one", "quorum"] {
+        // A stall of the machine can cause a failover, and with it a fetch.
+        until("a write costs less than 300 bytes per replica", || {
+            let before = sent();
+            std::thread::scope(|scope| {
+                for node in &nodes {
+                    let write =
+                        move |n| run(node, level, &format!("HSET h f{n} {}\nSETRANGE s {n} {before}", node.main));
+                    scope.spawn(move || (0..20).map(write).for_each(drop));
+                }
+            });
+            ((sent() - before) / (3.0 * 40.0 * 2.0) < 300.0).then_some(())
+        });
+    }
+}
+
+#[test]
+fn paused_replica_fetches_the_values_it_missed() {
+    let nodes = Node::cluster_with(3, &OPTIONS);
+    add_fields(&nodes[0], "all", "h", 0..FIELDS);
+    run(&nodes[0], "all", "SETRANGE s 2000000 x");
+    nodes[2].signal("STOP");
+    for node in &nodes[..2] {
+        until("the node is down", || {
+            node.json("/v1/status")["members"].as_array()?.iter().any(|member| member["state"] == "down").then_some(())
+        });
+    }
+    run(&nodes[0], "quorum", "HDEL h f0 f1 f2\nSETBIT s 7 1");
+    nodes[2].signal("CONT");
+    run(&nodes[0], "all", "HSET h new 1\nSETBIT s 8 1");
+    assert!(count(&nodes[2..], "values_fetched") >= 2.0);
+
+    let last = keep_last(nodes);
+    assert_eq!(run(&last, "one", "HLEN h"), format!(":{}", FIELDS - 2));
+    assert_eq!(run(&last, "one", "BITCOUNT s"), ":6");
+}
+
+#[test]
+fn joining_node_catches_up_with_a_busy_key() {
+    let mut nodes = Node::cluster_with(2, &OPTIONS);
+    add_fields(&nodes[0], "all", "h", 0..FIELDS);
+    (0..50).for_each(|n| add_fields(&nodes[0], "all", &format!("medium{n}"), 0..50));
+    nodes.push(Node::start(&[&["0", nodes[0].main.as_str()], &OPTIONS[..]].concat()));
+    let mut fields = FIELDS;
+    std::thread::scope(|scope| {
+        let join = scope.spawn(|| await_complete(&nodes));
+        while !join.is_finished() {
+            add_fields(&nodes[0], "quorum", "h", fields..fields + 1);
+            fields += 1;
+        }
+    });
+    run(&nodes[0], "all", "HDEL h f0");
+
+    let last = keep_last(nodes);
+    assert_eq!(run(&last, "one", "HLEN h"), format!(":{}", fields - 1));
+    (0..50).for_each(|n| assert_eq!(run(&last, "one", &format!("HLEN medium{n}")), ":50"));
+}
+
+#[test]
+fn write_to_an_evicted_collection_keeps_its_elements() {
+    let mut nodes = Node::cluster_with(2, &OPTIONS);
+    nodes.push(Node::start(&[&["0", nodes[0].main.as_str(), "--max-memory", "2mb"], &OPTIONS[..]].concat()));
+    await_complete(&nodes);
+    let size = |n: usize| [5, 50, 700][n % 3];
+    (0..18).for_each(|n| add_fields(&nodes[0], "all", &format!("h{n}"), 0..size(n)));
+    for (added, level) in [(1, "one"), (2, "quorum")] {
+        (0..150).for_each(|n| drop(run(&nodes[0], "all", &format!("SET {level}{n} {n:030000}"))));
+        for n in 0..18 {
+            let length = run(&nodes[2], level, &format!("HSET h{n} {level} 1\nHLEN h{n}"));
+            assert_eq!(length, format!(":{}", size(n) + added), "h{n} at {level}");
+        }
+    }
+    assert!(count(&nodes[2..], "values_fetched") > 0.0);
+}
