@@ -253,13 +253,40 @@ pub enum Change<'a> {
         /// Bytes of the value.
         bytes: u32,
     },
+    /// A part of a large collection in a snapshot. The parts of one key are in order.
+    Part {
+        /// The key.
+        #[serde(borrow, with = "serde_bytes")]
+        key: &'a [u8],
+        /// The collection's entry. Its value holds the edits that append this part.
+        #[serde(borrow)]
+        entry: EntryRef<'a>,
+        /// The checksum of the collection, in the last part only.
+        checksum: Option<u64>,
+    },
+    /// The expiry times of an offloaded hash's fields. Follows its [`Change::Cold`].
+    FieldExpiry {
+        /// The key.
+        #[serde(borrow, with = "serde_bytes")]
+        key: &'a [u8],
+        /// The version.
+        version: Version,
+        /// When the first field expires.
+        first: UnixMs,
+        /// When the last field expires, or the maximum value if one never does.
+        last: UnixMs,
+    },
 }
 
 impl Change<'_> {
     /// Returns the affected partition, or `None` if it is out of range.
     pub fn partition(&self) -> Option<Partition> {
         match self {
-            Self::Entry { key, .. } | Self::Gone { key, .. } | Self::Cold { key, .. } => Some(Partition::of(key)),
+            Self::Entry { key, .. }
+            | Self::Gone { key, .. }
+            | Self::Cold { key, .. }
+            | Self::FieldExpiry { key, .. }
+            | Self::Part { key, .. } => Some(Partition::of(key)),
             Self::Floor { partition, .. } | Self::Past { partition, .. } | Self::Given { partition } => {
                 (*partition < PARTITIONS).then_some(Partition(*partition))
             }
@@ -366,7 +393,7 @@ mod tests {
     fn change_encoding_is_stable() {
         let version = Version { time: 300, origin: 7 };
         let live = BodyRef::Live { value: b"v", deadline: Some(9), marks: ItemMetadata::of(1) };
-        let golden: [(Change<'_>, &[u8]); 7] = [
+        let golden: [(Change<'_>, &[u8]); 8] = [
             (
                 Change::Entry { key: b"k", entry: EntryRef { version, body: live } },
                 &[0, 1, b'k', 0xac, 2, 7, 1, 1, b'v', 1, 9, 1],
@@ -382,9 +409,14 @@ mod tests {
                 &[3, 5, 0xac, 2, 7, 0xac, 2, 7, 0, 0],
             ),
             (Change::Given { partition: 5 }, &[4, 5]),
+            (Change::FieldExpiry { key: b"k", version, first: 8, last: 9 }, &[7, 1, b'k', 0xac, 2, 7, 8, 9]),
             (
                 Change::Cold { key: b"k", version, deadline: Some(9), marks: ItemMetadata::of(1), bytes: 200 },
                 &[5, 1, b'k', 0xac, 2, 7, 1, 9, 1, 0xc8, 1],
+            ),
+            (
+                Change::Part { key: b"k", entry: EntryRef { version, body: live }, checksum: Some(3) },
+                &[6, 1, b'k', 0xac, 2, 7, 1, 1, b'v', 1, 9, 1, 1, 3],
             ),
         ];
         for (change, bytes) in golden {

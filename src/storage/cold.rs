@@ -7,6 +7,7 @@
 use bytes::Bytes;
 
 use super::eviction::EntryLocation;
+use super::field_expiry::stub_with;
 use super::packed::{ContentBody, PackedRef, Value};
 use super::store::Store;
 use crate::base::counters::Counter;
@@ -14,9 +15,12 @@ use crate::base::eviction::Eviction;
 use crate::base::hlc::Version;
 use crate::base::item::{ItemOpKind, ItemOptions};
 use crate::base::op::{Op, OpKind, SetReply};
+use crate::protocol::collection::{Collection, CollectionRef, CollectionType, PACKED_BYTES_MAX};
 
 /// Smallest value worth offloading.
 const COLD_BYTES_MIN: usize = 64;
+/// The cold store has 32-bit lengths, so a larger collection stays in memory.
+const COLD_BYTES_MAX: usize = 1 << 31;
 /// One in this many fetched values stays in memory.
 const ADMITTED_ONE_IN: u64 = 4;
 /// Candidates examined per search. Many old entries are already cold or too small.
@@ -40,6 +44,27 @@ pub struct OffloadedValue {
     pub version: Version,
     /// The value.
     pub value: Bytes,
+}
+
+/// A value from the cold store, in the form in which a table holds it.
+pub(crate) enum LoadedValue {
+    Bytes(Bytes),
+    Collection(Collection),
+}
+
+impl LoadedValue {
+    /// `kind` is `None` for a string.
+    pub(crate) fn decode(kind: Option<CollectionType>, bytes: Bytes) -> Self {
+        match kind.filter(|_| bytes.len() > PACKED_BYTES_MAX) {
+            Some(kind) => Self::Collection(CollectionRef::packed(kind, &bytes).to_collection()),
+            None => Self::Bytes(bytes),
+        }
+    }
+}
+
+/// The size of a value that is in memory.
+fn loaded_bytes(live: PackedRef<'_>) -> usize {
+    live.large_collection().map_or(live.value().len(), Collection::memory)
 }
 
 /// The offloading state of a store.
@@ -113,7 +138,10 @@ impl Store {
     /// Offloads one batch of least recently used values, stopping at the memory limit. The caller must store them on
     /// disk. If offloading is disallowed or finds no candidate while well above the limit, later writes are refused.
     pub fn offload(&mut self, can_offload: bool) -> Vec<OffloadedValue> {
-        debug_assert!(!self.has_deferred_values(), "the journal must be drained before offloading");
+        if self.has_deferred_values() {
+            // The journal still needs the values in memory.
+            return Vec::new();
+        }
         let (max, mut offloaded, mut bytes) = (self.config.memory_bytes_max, Vec::new(), 0);
         let was_full = std::mem::take(&mut self.cold.is_full);
         let mut searches = if can_offload && !was_full { SEARCHES_MAX } else { 0 };
@@ -148,21 +176,45 @@ impl Store {
     /// sampled first.
     fn offload_one(&mut self, EntryLocation { table, segment, slot }: EntryLocation) -> Option<OffloadedValue> {
         let live = self.tables[table].at((segment, slot))?;
-        if live.is_cold() || live.value().len() < COLD_BYTES_MIN || live.key().len() > COLD_KEY_BYTES_MAX {
+        if live.is_cold()
+            || !(COLD_BYTES_MIN..=COLD_BYTES_MAX).contains(&loaded_bytes(live))
+            || live.key().len() > COLD_KEY_BYTES_MAX
+        {
             let access = self.uses.repeat_access();
             let stamp_changed = self.tables[table].touch((segment, slot), access);
             self.count_use(stamp_changed);
             return None;
         }
-        let value = live.shared().cloned().unwrap_or_else(|| Bytes::copy_from_slice(live.value()));
+        let value = match live.stored_value() {
+            Value::Collection(collection) => collection.view().encode().into(),
+            Value::Owned(bytes) => bytes.clone(),
+            Value::Copied(bytes) | Value::Cold(bytes) => Bytes::copy_from_slice(bytes),
+        };
         let offloaded = OffloadedValue { key: Bytes::copy_from_slice(live.key()), version: live.version(), value };
-        self.replace_value(&offloaded.key, offloaded.version, Value::Cold(&stub(offloaded.value.len())));
+        let stub = stub_with(offloaded.value.len(), live.field_expiry());
+        self.replace_value(&offloaded.key, offloaded.version, Value::Cold(&stub));
         Some(offloaded)
     }
 
     /// Restores a fetched value. Returns false and does nothing if the key has changed.
     pub fn load_value(&mut self, key: &[u8], version: Version, value: &Bytes) -> bool {
-        self.is_cold(key) == Some(version) && self.replace_value(key, version, Value::Owned(value))
+        self.is_cold(key) == Some(version)
+            && self.load_decoded(key, version, &LoadedValue::decode(self.stored_type(key), value.clone()))
+    }
+
+    /// Like [`Store::load_value`], for a value that another thread has decoded.
+    pub(crate) fn load_decoded(&mut self, key: &[u8], version: Version, value: &LoadedValue) -> bool {
+        let value = match value {
+            LoadedValue::Bytes(bytes) => Value::Owned(bytes),
+            LoadedValue::Collection(collection) => Value::Collection(collection),
+        };
+        self.is_cold(key) == Some(version) && self.replace_value(key, version, value)
+    }
+
+    /// The type of the key's collection, whether in memory or on disk.
+    pub(crate) fn stored_type(&self, key: &[u8]) -> Option<CollectionType> {
+        let (table, key) = self.find(key);
+        self.tables[table].peek(key)?.collection_type()
     }
 
     /// Drops a fetched value from memory again, unless it has changed, or `may_stay` is set and it is randomly
@@ -177,8 +229,10 @@ impl Store {
             return;
         }
         let same = self.tables[table].peek(found).filter(|live| live.version() == version && !live.is_cold());
-        if let Some(bytes) = same.map(|live| live.value().len()) {
-            self.replace_value(key, version, Value::Cold(&stub(bytes)));
+        // Loading a large collection costs far more than the command that needed it, so it is always admitted.
+        let same = same.filter(|live| !stays || live.large_collection().is_none());
+        if let Some(stub) = same.map(|live| stub_with(loaded_bytes(live).min(COLD_BYTES_MAX), live.field_expiry())) {
+            self.replace_value(key, version, Value::Cold(&stub));
         }
     }
 
@@ -194,7 +248,7 @@ impl Store {
     }
 
     /// Swaps a value and its stub, preserving the entry's metadata.
-    fn replace_value(&mut self, key: &[u8], version: Version, value: Value<'_>) -> bool {
+    pub(super) fn replace_value(&mut self, key: &[u8], version: Version, value: Value<'_>) -> bool {
         let (table, key) = self.find(key);
         let Some(live) = self.tables[table].peek(key) else { return false };
         let ContentBody::Live { deadline, marks, .. } = live.content().body else { return false };

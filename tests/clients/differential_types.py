@@ -5,6 +5,7 @@ Each module in `families/` defines the first of these, and may define the others
     generate(rng, key)             a command; `key(kind)` names a key that usually has that type
     normalize(args, reply)         the reply without what may differ; not called for errors
     follow_up(args, ours, theirs)  commands that make both servers equal after a write with a random effect
+    prepare(args)                  commands to send just before this one
     accepts(args)                  false for a mutated command whose result cannot be compared
 
 These receive arguments as bytes. Replies have their RESP2 form: maps are flat lists, and doubles are bytes.
@@ -82,6 +83,13 @@ def normalized(step, value):
     if isinstance(value, Refusal) or not hasattr(step.family, "normalize"):
         return value
     return step.family.normalize(step.args, value)
+
+
+def prepared(steps):
+    for step in steps:
+        if hasattr(step.family, "prepare"):
+            yield from (Step(encoded(*args)) for args in step.family.prepare(step.args))
+        yield step
 
 
 class Generator:
@@ -179,7 +187,7 @@ def take_events(servers, subscribers, tag):
 
 def run_sequence(generator, servers, subscribers, history):
     while len(history) < SEQUENCE_COMMANDS:
-        follow_up = compare_replies(servers, generator.pipeline(), history)
+        follow_up = compare_replies(servers, list(prepared(generator.pipeline())), history)
         if subscribers:
             ours, theirs = take_events(servers, subscribers, generator.tag)
             if ours != theirs:

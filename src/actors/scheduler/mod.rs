@@ -1,11 +1,12 @@
 //! The scheduler actor, one per node. It polls the stores for due jobs and starts an attempt for each.
 //!
 //! It keeps no durable state. Jobs are replicated records, and the rules are in `protocol::jobs::job`, `storage::jobs`
-//! and `slots`.
+//! and `slots`. It also runs the removal of expired hash fields.
 
 mod attempt;
 mod backup;
 pub(crate) mod delivery;
+mod field_expiry;
 pub(crate) mod records;
 mod slots;
 mod writer;
@@ -72,7 +73,9 @@ impl Actor for Scheduler {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        self.polling = ctx.spawn(poll(self.shared.clone()).into_actor(self).map(|_, _, _| ()));
+        let loops =
+            futures_util::future::join(poll(self.shared.clone()), field_expiry::run(self.shared.handles.clone()));
+        self.polling = ctx.spawn(loops.into_actor(self).map(|_, _, _| ()));
         ctx.run_interval(PRUNE_EVERY, |scheduler, _| scheduler.shared.slots.borrow_mut().prune());
     }
 }

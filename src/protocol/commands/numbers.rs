@@ -9,9 +9,9 @@ use crate::base::notify::Classes;
 use crate::base::op::OpKind;
 use crate::protocol::resp::{Args, number};
 
-const OVERFLOW: &str = "ERR increment or decrement would overflow";
-const NOT_A_FLOAT: &str = "ERR value is not a valid float";
-const NOT_FINITE: &str = "ERR increment would produce NaN or Infinity";
+pub(super) const OVERFLOW: &str = "ERR increment or decrement would overflow";
+pub(super) const NOT_A_FLOAT: &str = "ERR value is not a valid float";
+pub(super) const NOT_FINITE: &str = "ERR increment would produce NaN or Infinity";
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("incr", 2, incr)

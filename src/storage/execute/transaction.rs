@@ -9,6 +9,7 @@ use crate::base::encoding::Encoding;
 use crate::base::eviction::Eviction;
 use crate::base::hlc::UnixMs;
 use crate::base::limits::KEY_BYTES_MAX;
+use crate::base::metadata::ItemMetadata;
 use crate::base::notify::Classes;
 use crate::base::slot::Partition;
 use crate::base::system_key::is_system;
@@ -16,6 +17,7 @@ use crate::protocol::collection::{Collection, CollectionRef, CollectionType, Edi
 use crate::protocol::commands::ErrorText;
 use crate::protocol::commands::store::{Access, CROSS_SLOT, Metadata, NewValue, Stored, Transaction, WRONG_TYPE};
 use crate::protocol::delta::{Delta, DeltaChange};
+use crate::protocol::patch::{self, Splice};
 use crate::storage::collections::collection_of;
 use crate::storage::packed::{PackedRef, Slot, Value};
 use crate::storage::store::{OutOfMemory, Store};
@@ -45,6 +47,22 @@ impl<M: Mutated> KeyTransaction<'_, M> {
         self.store.tables[table].at(position?)
     }
 
+    /// The patch from the current string to `new`, if it should be recorded as a delta.
+    fn diff<'v>(&self, new: &'v [u8]) -> Option<Vec<Splice<'v>>> {
+        let Target { table, key, now } = self.target;
+        let old = self.store.tables[table]
+            .peek(key)
+            .filter(|old| !old.expired(now) && self.store.uses_delta(*old, new.len()))?;
+        patch::diff(old.value(), new)
+    }
+
+    fn write_patch(&mut self, patch: &[Splice<'_>], metadata: Metadata) -> Result<(), ErrorText> {
+        let Target { table, key, now } = self.target;
+        let metadata = (metadata.expires_at, ItemMetadata::of(metadata.flags));
+        let written = self.store.write_patch((table, key), patch, metadata, now, self.mutated);
+        written.map(drop).map_err(|OutOfMemory| OUT_OF_MEMORY.into())
+    }
+
     fn notify_if_new(&mut self) {
         if self.is_generic && self.store.notices.is_enabled() && self.lookup(Access::Update).is_none() {
             self.notify(Classes::NEW, "new");
@@ -53,6 +71,11 @@ impl<M: Mutated> KeyTransaction<'_, M> {
 
     fn create(&mut self, kind: CollectionType, edit: &mut dyn FnMut(&mut Editor<'_>)) {
         let Target { table, key, now } = self.target;
+        if self.store.tables[table].peek(key).is_some_and(|old| old.all_fields_expired(now)) {
+            self.delete();
+            self.notify(Classes::HASH, "hexpired");
+            self.notify(Classes::GENERIC, "del");
+        }
         let mut collection = Collection::new(kind);
         let mut editor = collection.edit(None);
         edit(&mut editor);
@@ -105,9 +128,21 @@ impl<M: Mutated> Transaction for KeyTransaction<'_, M> {
             NewValue::Copied(bytes) => Value::Copied(bytes),
             NewValue::Owned(bytes) => Value::Owned(bytes),
         };
+        if self.is_generic
+            && let Some(patch) = self.diff(value.bytes())
+        {
+            return self.write_patch(&patch, metadata);
+        }
         self.notify_if_new();
         let stored = self.store.store(self.target, value, metadata.expires_at, metadata.flags, self.mutated);
         stored.map_err(|OutOfMemory| OUT_OF_MEMORY.into())
+    }
+
+    fn patch(&mut self, patch: &[Splice<'_>]) -> Result<usize, ErrorText> {
+        self.notify_if_new();
+        let (len, metadata) = self.get(Access::Update).map(|stored| (stored.len, stored.metadata)).unwrap_or_default();
+        self.write_patch(patch, metadata)?;
+        Ok(patch::len_after(len, patch))
     }
 
     fn delete(&mut self) {
@@ -121,7 +156,7 @@ impl<M: Mutated> Transaction for KeyTransaction<'_, M> {
         }
         let Some(previous) = self.store.tables[table].peek(key).map(PackedRef::version) else { return };
         self.store.tables[table].restamp(key, self.store.hlc.stamp(now, previous), expires_at, &mut self.store.usage);
-        self.store.record_restamp(table, key, previous, self.mutated);
+        self.store.record_expiry(table, key, previous, self.mutated);
     }
 
     fn notify(&mut self, class: Classes, event: &'static str) {

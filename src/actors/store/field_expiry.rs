@@ -1,0 +1,22 @@
+//! The store actor's message for the removal of expired hash fields.
+
+use actix::prelude::*;
+
+use super::StoreActor;
+use super::jobs::role;
+use crate::storage::field_expiry::{Cursor, ExpiredFields};
+use crate::storage::observers::Role;
+
+/// Continues a search of the partitions that this node coordinates.
+#[derive(Message)]
+#[rtype(result = "ExpiredFields")]
+pub(crate) struct FindExpiredFields(pub(crate) Cursor);
+
+impl Handler<FindExpiredFields> for StoreActor {
+    type Result = MessageResult<FindExpiredFields>;
+
+    fn handle(&mut self, FindExpiredFields(from): FindExpiredFields, _: &mut Self::Context) -> Self::Result {
+        let view = self.view.load();
+        MessageResult(self.core.expired_fields(from, |p| role(&view, p) == Role::Coordinator, self.clock.unix_ms()))
+    }
+}
