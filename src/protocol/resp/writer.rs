@@ -34,6 +34,13 @@ impl<'a> ReplyWriter<'a> {
         }
     }
 
+    /// Writes at the start of the reply, for a header whose length is known only after its elements.
+    pub(crate) fn prepend(&mut self, write: impl FnOnce(&mut Self)) {
+        let len = self.bytes.len();
+        write(self);
+        self.bytes.rotate_left(len);
+    }
+
     pub(crate) fn ok(&mut self) {
         self.status(b"OK");
     }
