@@ -1,4 +1,4 @@
-//! List commands.
+//! Commands on lists, including the single attempt of each blocking command.
 //!
 //! Stored format: the elements are the keys of section 0, head first. Values are empty.
 
