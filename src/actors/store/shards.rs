@@ -24,8 +24,8 @@ use crate::protocol::native::{PartitionDigest, roots};
 const FLUSH_STEP_KEYS: usize = 8_192;
 /// Bounds the steps, because each may wait for the disk.
 const FLUSH_STEPS_MAX: usize = 256;
-/// The longest step that counts as progress.
-const FLUSH_STEP_MAX: Duration = Duration::from_millis(100);
+/// Each completed step extends the deadline for starting the next by this much.
+const FLUSH_STEP_MS: u64 = 20;
 
 /// An actor has stopped because the node is shutting down. The request's outcome is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -226,14 +226,10 @@ impl Local {
         let steps = (1 + keys / self.stores.len() / FLUSH_STEP_KEYS).min(FLUSH_STEPS_MAX);
         let mut executed = Vec::new();
         for group in partitions.chunks(partitions.len().div_ceil(steps).max(1)) {
-            let started = tokio::time::Instant::now();
             flush.partitions = group.iter().copied().collect();
-            let step = self.ask_all(|| FlushIn(database, flush)).await?;
-            executed.extend(step);
+            executed.extend(self.ask_all(|| FlushIn(database, flush)).await?);
             tokio::task::yield_now().await;
-            // Progress extends the deadline, but a pause of the process does not.
-            flush.begin_by =
-                flush.begin_by.saturating_add(started.elapsed().min(FLUSH_STEP_MAX).as_millis() as u64 + 1);
+            flush.begin_by = flush.begin_by.saturating_add(FLUSH_STEP_MS);
         }
         Ok(executed)
     }
