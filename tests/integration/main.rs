@@ -3,11 +3,13 @@
 mod adversity;
 mod backup;
 mod bench;
+mod blocking;
 mod cli;
 mod cli_files;
 mod client;
 mod commands;
 mod copies;
+mod cross_partition;
 mod databases;
 mod delivery;
 mod durable;

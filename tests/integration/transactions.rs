@@ -29,9 +29,14 @@ impl Client {
 
     /// Pipelines the commands and returns their replies.
     pub(crate) fn pipeline(&mut self, commands: &[&str]) -> Vec<String> {
+        self.send(commands);
+        commands.iter().map(|_| self.reply()).collect()
+    }
+
+    /// Writes the commands without waiting for replies.
+    pub(crate) fn send(&mut self, commands: &[&str]) {
         let lines: String = commands.iter().map(|command| format!("{command}\r\n")).collect();
         self.0.get_mut().write_all(lines.as_bytes()).expect("the node reads");
-        commands.iter().map(|_| self.reply()).collect()
     }
 
     pub(crate) fn reply(&mut self) -> String {

@@ -9,12 +9,14 @@ use tokio::time::Instant;
 
 use super::blocking::{self, Socket};
 use super::database;
+use super::scripts;
 use crate::actors::router::Batch;
 use crate::base::counters::Counter;
 use crate::base::level::Level;
 use crate::base::limits::{BATCH_INFLIGHT_OPS_MAX, OUTPUT_BYTES_CUT, REQUEST_TIMEOUT};
 use crate::base::reply::{BUSY, ReplyKind, ReplyRef, ReplySink, STOPPING};
 use crate::protocol::commands::database::selected;
+use crate::protocol::commands::scripting::{may_write, take_deferred};
 use crate::protocol::commands::{Command, Context, ParseError, Parsed, parse};
 use crate::protocol::request::Request;
 use crate::protocol::resp::control::{ClientFilter, KillFilter, Replies};
@@ -128,7 +130,12 @@ pub(super) async fn batch(
             }
         }
         let is_open = entry.transaction.borrow().is_open();
-        let at_once = if is_open { transaction::queue(context, entry, parsed, bytes, out) } else { Some(parsed) };
+        let mut at_once = if is_open { transaction::queue(context, entry, parsed, bytes, out) } else { Some(parsed) };
+        if let Some(Ok((command, parsed))) = &mut at_once
+            && let Some(deferred) = take_deferred(parsed)
+        {
+            at_once = Some(scripts::resolve_next(context, entry, (command, deferred), &mut run, out).await);
+        }
         match at_once {
             None => {}
             Some(Ok((command, Parsed::Request(request)))) => {
@@ -239,7 +246,7 @@ fn paused(context: &ConnectionContext, entry: &ConnectionState, parsed: &Incomin
 
 /// Returns whether `CLIENT PAUSE` treats the command as a write, or `None` for `CLIENT UNPAUSE`, which is never paused.
 fn writes(entry: &ConnectionState, command: &Command) -> Option<bool> {
-    let writes = command.writes() || command.name == "exec" && entry.transaction.borrow().writes();
+    let writes = may_write(command) || command.name == "exec" && entry.transaction.borrow().writes();
     (command.name != "client|unpause").then_some(writes)
 }
 

@@ -25,6 +25,8 @@ mod repair;
 mod reply_budget;
 mod resp;
 mod response_queue;
+mod script_cache;
+mod scripts;
 pub mod subscriptions;
 pub mod topology;
 mod tracker;
@@ -190,6 +192,7 @@ struct ConnectionContext {
     counters: RefCell<Counters>,
     latencies: RefCell<Latencies>,
     slow: RefCell<SlowLog>,
+    scripts: RefCell<script_cache::LocalScripts>,
     clients: RefCell<BTreeMap<u64, Rc<ConnectionState>>>,
     bytes_in: Cell<u64>,
     bytes_out: Cell<u64>,
@@ -231,6 +234,7 @@ impl Connections {
             counters: RefCell::default(),
             latencies: RefCell::default(),
             slow: RefCell::default(),
+            scripts: RefCell::default(),
             clients: RefCell::default(),
             bytes_in: Cell::new(0),
             bytes_out: Cell::new(0),

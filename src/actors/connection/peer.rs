@@ -346,6 +346,7 @@ async fn answer(
             let replies = command(context, entry, level, args).await;
             reply(Answer::Reply(&replies));
         }
+        Ask::Script(request) => super::scripts::answer(context, entry, request, &reply),
         Ask::Jobs(query) => list_jobs(context, query, &reply).await,
         Ask::Waiters(message) if entry.is_peer() => reply(super::waiters::answer(handles, message)),
         Ask::Watch(poll) => poll_watch(context, poll, &reply).await,

@@ -12,6 +12,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::Instant;
 use tokio_util::io::{poll_read_buf, poll_write_buf};
 
+use super::blocking::Socket;
 use crate::actors::runtime::admission::Share;
 use crate::base::counters::Counter;
 use crate::base::limits::{OUTPUT_BYTES_MAX, PUSH_BYTES_AHEAD, READ_CHUNK_BYTES, UNAUTHENTICATED_OUTPUT_BYTES_MAX};
@@ -143,7 +144,7 @@ pub(super) async fn serve(
     let decoder = Decoder::new(context.handles.settings.value_bytes_max);
     let out = ReplyBuf::new(entry.session.borrow().wire());
     let mut state = IoState::new(context, entry, decoder, buf, out).await;
-    while process_input(context, entry, &mut state).await {
+    while process_input(context, entry, &mut stream, &mut state).await {
         match wait_for_io(context, entry, &mut stream, &mut state).await {
             Ok(true) => {}
             Ok(false) => break,
@@ -182,6 +183,7 @@ pub(super) async fn finish<D: StreamDecoder>(
 async fn process_input(
     context: &Rc<ConnectionContext>,
     entry: &Rc<ConnectionState>,
+    stream: &mut Stream,
     state: &mut IoState<Decoder>,
 ) -> bool {
     let mut commands = Vec::new();
@@ -194,11 +196,12 @@ async fn process_input(
         }
         let ops_max = login::ops_max(entry, &mut state.decoder).min(state.batch_size.get());
         let decoded = state.decoder.decode(&mut state.buf, ops_max, &mut commands);
-        let found = commands.len();
+        let (found, buffered) = (commands.len(), state.buf.len());
         if found > 0 {
             entry.wait_state.set(WaitState::Processing);
             let before = state.out.remaining();
-            let open = execute::batch(context, entry, &mut commands, &mut state.out).await;
+            let socket = Socket { stream, input: &mut state.buf, share: &state.share };
+            let open = execute::batch(context, entry, &mut commands, &mut state.out, Some(socket)).await;
             state.batch_size.adapt(found, state.out.remaining().saturating_sub(before));
             state.queued = entry.transaction.borrow().held_bytes() + entry.subscriber.held_bytes();
             if !open {
@@ -211,7 +214,8 @@ async fn process_input(
             state.out.push_value(&error.reply());
             return false;
         }
-        state.has_deferred = found == ops_max;
+        // A blocking command may have read more input.
+        state.has_deferred = found == ops_max || state.buf.len() > buffered;
         if !state.has_deferred || !state.has_room() {
             return true;
         }

@@ -9,6 +9,8 @@ use tokio::sync::Semaphore;
 use super::drain::Drain;
 use super::pause::PauseState;
 use super::reply_budget::ReplyBudget;
+use super::script_cache::ScriptCache;
+use super::waiters::BlockedClients;
 use crate::base::limits::WATCHES_MAX;
 use crate::base::limits::{PEER_CONNECTIONS_MAX, UNDECIDED_CONNECTIONS_MAX};
 
@@ -41,6 +43,9 @@ pub struct ConnectionTracker {
     pub(crate) watches: Arc<Semaphore>,
     /// The client pause state.
     pub(super) pause_state: PauseState,
+    pub(super) scripts: ScriptCache,
+    pub(super) blocked: BlockedClients,
+    tickets: AtomicU64,
 }
 
 #[derive(Debug)]
@@ -66,12 +71,20 @@ impl ConnectionTracker {
             replies: Arc::default(),
             watches: Arc::new(Semaphore::new(WATCHES_MAX)),
             pause_state: PauseState::default(),
+            scripts: ScriptCache::default(),
+            blocked: BlockedClients::default(),
+            tickets: AtomicU64::new(0),
         }
     }
 
     /// Counts a client connection until the result is dropped. Returns `None` at the limit.
     pub(crate) fn admit_client(self: Arc<Self>) -> Option<impl Sized> {
         ConnectionPermit::acquire(self).filter(|permit| permit.set_role(Role::Client))
+    }
+
+    /// Allocates a sequence number for a blocked command.
+    pub(super) fn next_ticket(&self) -> u64 {
+        self.tickets.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Allocates a connection ID.

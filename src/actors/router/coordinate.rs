@@ -24,6 +24,7 @@ use crate::base::op::Op;
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
 use crate::base::slot::Partition;
 use crate::cluster::view::{Required, View};
+use crate::protocol::commands::generic;
 use crate::protocol::resp::encode::ReplyBuf;
 
 use super::quorum_read::{self, QuorumError, QuorumReadResult, ReadRequest};
@@ -296,13 +297,15 @@ fn key_queries(
             return Err(NO_QUORUM_BEFORE);
         }
         if op.act.reads() || depends_on_reads || all {
-            let query = key_queries.entry(op.key.clone()).or_default();
-            query.requests.extend(ops.requests.get(n).copied().flatten());
-            query.begun_ms = retry.then_some(ops.begun_ms);
+            for key in generic::stored_keys(op) {
+                let query = key_queries.entry(key).or_default();
+                query.requests.extend(ops.requests.get(n).copied().flatten());
+                query.begun_ms = retry.then_some(ops.begun_ms);
+            }
         }
     }
-    for op in ops.ops.iter().filter(|op| op.act.writes() || depends_on_reads) {
-        key_queries.entry(op.key.clone()).and_modify(|query| query.lease = true);
+    for key in ops.ops.iter().filter(|op| op.act.writes() || depends_on_reads).flat_map(generic::stored_keys) {
+        key_queries.entry(key).and_modify(|query| query.lease = true);
     }
     Ok(key_queries)
 }
@@ -334,6 +337,8 @@ async fn await_commit(
     let mut failed: BTreeMap<u32, RequestError<'static>> = BTreeMap::new();
     if !confirm_reads(router, shard, &executed, ops, (&found, options)).await {
         failed.extend(executed.read.iter().map(|(n, _)| (*n, NOT_CONFIRMED)));
+        // A write that depends on an unconfirmed read of another key stays in doubt.
+        executed.written.retain(|(n, _)| failed.get_mut(n).map(|error| *error = NO_QUORUM_AFTER).is_none());
     }
     for proposal in 0..PROPOSALS_MAX {
         let Some(commit) = executed.commit.take() else { break };
@@ -342,12 +347,12 @@ async fn await_commit(
             break;
         };
         failed.extend(short.into_iter().map(|n| (n, NO_QUORUM_AFTER)));
-        let mut again: BTreeMap<u32, Version> = executed.written.iter().copied().collect();
-        again.retain(|n, _| astray.contains(n) || newer.iter().any(|(lost, _)| lost == n));
+        let mut again = std::mem::take(&mut executed.written);
+        again.retain(|(n, _)| astray.contains(n) || newer.iter().any(|(lost, _)| lost == n));
         if again.is_empty() {
             break;
         }
-        failed.extend(again.keys().map(|n| (*n, TIMEOUT_AFTER)));
+        failed.extend(again.iter().map(|(n, _)| (*n, TIMEOUT_AFTER)));
         if proposal + 1 < PROPOSALS_MAX {
             let above = newer.iter().map(|(_, version)| *version).max().unwrap_or(Version::ZERO);
             let proposed = propose_again(router, shard, ops, &again, (options, above));
@@ -368,11 +373,12 @@ async fn confirm_reads(
     ops: &Ops,
     (found, options): (&QuorumReadResult, RequestOptions),
 ) -> bool {
-    let is_newer = |(n, version): &&(u32, Version)| {
-        let key = &ops.ops[*n as usize].key;
-        found.newest.get(key).is_none_or(|with_quorum| version > with_quorum)
-    };
-    let newer: Vec<&Bytes> = executed.read.iter().filter(is_newer).map(|(n, _)| &ops.ops[*n as usize].key).collect();
+    let by_op = executed.read.chunk_by(|a, b| a.0 == b.0);
+    let newer: Vec<Bytes> = by_op
+        .flat_map(|reads| generic::stored_keys(&ops.ops[reads[0].0 as usize]).zip(reads))
+        .filter(|(key, (_, version))| found.newest.get(key).is_none_or(|with_quorum| version > with_quorum))
+        .map(|(key, _)| key)
+        .collect();
     if newer.is_empty() {
         return true;
     }
@@ -380,7 +386,7 @@ async fn confirm_reads(
     let reread = async {
         loop {
             let view = router.view.load_full();
-            let key_queries = newer.iter().map(|key| ((*key).clone(), ReadRequest::default())).collect();
+            let key_queries = newer.iter().map(|key| (key.clone(), ReadRequest::default())).collect();
             match quorum_read::run(router, &view, shard, key_queries, (options.level, Version::ZERO)).await {
                 Ok(_) => return true,
                 Err(_) if yields_for_disk(&view, ops) => return false,
@@ -393,32 +399,40 @@ async fn confirm_reads(
 }
 
 /// Proposes writes again, under a lease, if their version was too low or their route changed. Only writes that are
-/// still the newest qualify: raising the version of a superseded write would undo its successor.
+/// still the newest qualify: raising the version of a superseded write would undo its successor. An operation
+/// that wrote several keys counts as written only if all of them were proposed.
 async fn propose_again(
     router: &Rc<RouterContext>,
     shard: usize,
     ops: &Ops,
-    again: &BTreeMap<u32, Version>,
+    again: &[(u32, Version)],
     (options, mut above): (RequestOptions, Version),
 ) -> Option<Executed> {
-    let key = |n: &u32| ops.ops.get(*n as usize).map(|op| op.key.clone());
+    let by_op = || again.chunk_by(|a, b| a.0 == b.0);
+    let keys_of = |writes: &[(u32, Version)]| generic::stored_keys(&ops.ops[writes[0].0 as usize]);
     let mut backoff = Backoff::new(router, options.deadline);
     loop {
         let view = router.view.load_full();
         let query = || ReadRequest { lease: true, ..ReadRequest::default() };
-        let key_queries = again.keys().filter_map(key).map(|key| (key, query())).collect();
+        let key_queries = by_op().flat_map(keys_of).map(|key| (key, query())).collect();
         match quorum_read::run(router, &view, shard, key_queries, (options.level, above)).await {
             Ok(found) => {
-                let newest = |(n, ours): (&u32, &Version)| {
-                    let key = key(n)?;
-                    (found.newest.get(&key) == Some(ours)).then_some((*n, key, *ours))
+                let all_newest = |writes: &[(u32, Version)]| -> Option<Vec<_>> {
+                    let mut newest: BTreeMap<Version, Bytes> =
+                        keys_of(writes).filter_map(|key| Some((*found.newest.get(&key)?, key))).collect();
+                    writes.iter().map(|(n, ours)| Some((*n, newest.remove(ours)?, *ours))).collect()
                 };
-                let keys: Vec<(u32, Bytes, Version)> = again.iter().filter_map(newest).collect();
+                let keys: Vec<(u32, Bytes, Version)> = by_op().filter_map(all_newest).flatten().collect();
                 let routes = keys.iter().map(|(_, key, _)| view.route(Partition::of(key)).mark).collect();
                 let leased = vec![true; keys.len()];
                 let quorum_context = QuorumContext { routes, leased, ballot: found.ballot, settled: BTreeMap::new() };
                 let restamp = Restamp { keys, grounds: quorum_context, level: options.level };
-                return router.local.stores[shard].send(restamp).await.ok();
+                let mut proposed = router.local.stores[shard].send(restamp).await.ok()?;
+                let is_complete =
+                    |done: &&[(u32, Version)]| by_op().any(|all| all[0].0 == done[0].0 && all.len() == done.len());
+                proposed.written =
+                    proposed.written.chunk_by(|a, b| a.0 == b.0).filter(is_complete).flatten().copied().collect();
+                return Some(proposed);
             }
             Err(error) if backoff.wait_for_retry(router, &error).await => above = above.max(error.above()),
             Err(_) => return None,
@@ -435,7 +449,8 @@ fn with_errors(
     let mut out = ReplyBuf::new(options.wire);
     for n in 0..replies.replies() {
         match failed.get(&(n as u32)) {
-            Some(error) if replies.kind(n) != Some(ReplyKind::Error) => {
+            // A script can write and then reply with an error.
+            Some(error) if replies.kind(n) != Some(ReplyKind::Error) || *error != NOT_CONFIRMED => {
                 router.count(if error.kind == Kind::Timeout { Counter::Timeout } else { Counter::NoQuorum }, 1);
                 out.reply(ReplyRef::Error((*error).into()));
             }

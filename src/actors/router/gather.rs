@@ -5,15 +5,18 @@ use std::rc::Rc;
 
 use bytes::Buf;
 
+use super::cross_partition;
 use crate::base::counters::Counter;
 use crate::base::error::{Kind, RequestError};
 use crate::base::limits::{BATCH_INFLIGHT_OPS_MAX, BATCH_OPS_MAX, BATCH_REPLY_BYTES_MAX};
 use crate::base::op::Op;
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
+use crate::protocol::commands::generic;
 use crate::protocol::request::{ClusterOp, Gather, MultiKeyCommand, Request};
 use crate::protocol::resp::encode::ReplyBuf;
+pub(super) use crate::protocol::steps::{failed, partial_failure};
 
-use super::{Ops, RequestOptions, RouterContext, cluster_wide, errors, forward, lcs, multi_key};
+use super::{Ops, RequestOptions, RouterContext, cluster_wide, errors, lcs, multi_key, scripts};
 
 const TOO_LARGE: RequestError<'_> =
     Kind::Busy.error("the replies to one batch are too large, ask for fewer keys at a time, nothing was done");
@@ -82,7 +85,8 @@ fn reject_if_over_limit(router: &RouterContext, options: RequestOptions, out: &m
 async fn answer_run(router: &Rc<RouterContext>, requests: Vec<Request>, options: RequestOptions, out: &mut ReplyBuf) {
     let mut work = Work { ops: Vec::with_capacity(requests.len()), shapes: Vec::with_capacity(requests.len()) };
     for request in requests {
-        if !matches!(request, Request::Many(Gather::SetAllIfAbsent, _) | Request::Several(_)) {
+        let spans = matches!(&request, Request::One(op) if generic::spans_partitions(op));
+        if !spans && !matches!(request, Request::Many(Gather::SetAllIfAbsent, _) | Request::Several(_)) {
             work.add(request);
             continue;
         }
@@ -95,7 +99,8 @@ async fn answer_run(router: &Rc<RouterContext>, requests: Vec<Request>, options:
             request if request.partition().is_some() => transaction(router, vec![request], options, out).await,
             Request::Many(_, sets) => multi_key::set_all_cross_partition(router, sets, options, out).await,
             Request::Several(command) => multi_key::execute_cross_partition(router, *command, options, out).await,
-            Request::One(_) | Request::Cluster(_) => unreachable!("handled above"),
+            Request::One(op) => Box::pin(cross_partition::answer(router, &op, options, out)).await,
+            Request::Cluster(_) => unreachable!("handled above"),
         }
     }
     answer_work(router, work, options, out).await;
@@ -115,7 +120,7 @@ async fn transaction(router: &Rc<RouterContext>, requests: Vec<Request>, options
     let mut work = Work::default();
     requests.into_iter().for_each(|request| work.add(request));
     let ops = Ops { ops: work.ops, atomic: true, ..Ops::default() };
-    assemble(router, &forward::execute(router, ops, options).await, &work.shapes, options, out).await;
+    assemble(router, &scripts::execute(router, ops, options).await, &work.shapes, options, out).await;
 }
 
 /// Executes operations in order, in chunks so that the store can serve other clients in between. Each chunk is sized
@@ -136,7 +141,7 @@ pub(super) async fn execute(
             break;
         }
         let ops = left.by_ref().take(chunk_size).collect();
-        let done = forward::execute(router, Ops { ops, ..Ops::default() }, options).await;
+        let done = scripts::execute(router, Ops { ops, ..Ops::default() }, options).await;
         chunk_size = next_chunk_size(chunk_size, done.remaining());
         replies.append_all(done);
     }
@@ -260,19 +265,6 @@ async fn gathered(
         }
         (Gather::AllOk, None) => out.reply(ReplyRef::Ok),
     }
-}
-
-/// Returns the index of the error to report, if any. An error that may have been applied takes precedence.
-pub(super) fn failed(replies: &ReplyBuf, mut range: Range<usize>) -> Option<usize> {
-    let first = range.clone().find(|n| replies.kind(*n) == Some(ReplyKind::Error))?;
-    Some(range.find(|n| replies.may_be_applied(*n)).unwrap_or(first))
-}
-
-/// Appends the error for a partially applied request. `failed` is the index of the failed operation.
-pub(super) fn partial_failure(replies: &ReplyBuf, failed: usize, out: &mut ReplyBuf) {
-    let word = replies.error(failed).map_or("", |error| error.kind.word());
-    let message = format!("done for some of the keys, another failed with {word}");
-    out.reply(ReplyRef::Error(Kind::NoQuorum.maybe_applied(&message).into()));
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use actix::prelude::*;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
+use super::scripts;
 use crate::actors::store::{Answer, Execute};
 use crate::base::counters::Counter;
 use crate::base::level::Level;
@@ -14,6 +15,7 @@ use crate::base::op::Op;
 use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::View;
+use crate::protocol::lua::script::{is_keyless, is_script};
 use crate::protocol::native::Misdirected;
 use crate::protocol::request::Request;
 use crate::protocol::resp::encode::ReplyBuf;
@@ -42,9 +44,25 @@ impl RouterHandle {
     /// Fails if the node is stopping.
     pub async fn answer(&self, batch: Batch) -> Result<ReplyBuf, MailboxError> {
         match self.shards(&batch) {
+            Some(shards)
+                if batch.requests.iter().any(|request| matches!(request, Request::One(op) if is_script(op))) =>
+            {
+                Box::pin(self.execute_scripts(batch, shards)).await
+            }
             Some(shards) => self.execute_local(batch, shards).await,
             None => self.router.send(batch).await,
         }
+    }
+
+    /// Like [`Self::execute_local`], but keeps the operations in case a script must run again.
+    async fn execute_scripts(&self, batch: Batch, shards: Shards) -> Result<ReplyBuf, MailboxError> {
+        let options = RequestOptions { wire: batch.wire, level: batch.level, deadline: batch.deadline, start_by: None };
+        let ops = batch
+            .requests
+            .iter()
+            .filter_map(|request| if let Request::One(op) = request { Some(op.clone()) } else { None });
+        let ops = Ops { ops: ops.collect(), atomic: batch.together, ..Ops::default() };
+        Ok(scripts::finish(&self.context, ops, self.execute_local(batch, shards).await?, options).await)
     }
 
     /// Executes operations forwarded to this node. The future must be polled to completion.
@@ -99,7 +117,7 @@ impl RouterHandle {
 
     fn shard(&self, view: &View, request: &Request) -> Option<u16> {
         let Request::One(op) = request else { return None };
-        let partition = Partition::of(&op.key);
+        let partition = request.partition().filter(|_| !is_keyless(op))?;
         let ours = self.context.coordinator(view.route(partition)) == Some(view.me);
         ours.then(|| u16::try_from(self.context.local.shard_of(partition)).expect("fewer shards than partitions"))
     }

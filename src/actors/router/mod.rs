@@ -6,6 +6,7 @@
 
 mod cluster_wide;
 mod coordinate;
+mod cross_partition;
 mod forward;
 mod gather;
 mod handle;
@@ -14,6 +15,7 @@ mod multi_key;
 mod pauses;
 mod quorum_read;
 mod read_repair;
+mod scripts;
 
 pub use cluster_wide::cursor_at;
 pub use handle::RouterHandle;

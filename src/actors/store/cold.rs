@@ -1,24 +1,30 @@
 //! Offloads values to disk and fetches them on demand. A message that needs an offloaded value waits while the store
 //! serves others. The rules are in `storage::cold` and the I/O in `disk::cold`.
 
+use std::cell::RefCell;
+use std::collections::VecDeque;
 use std::io;
+use std::rc::Rc;
 
 use actix::prelude::*;
 use bytes::Bytes;
 
+use super::Record;
 use super::persistence::{FallibleReply, ReplyState};
 use super::{
     DeferredReply, Execute, Executed, Flush, Held, Merge, Merged, Peek, PurgeStale, QuorumRead, QuorumReadReply,
     Restamp, StoreActor, Unread,
 };
 use crate::base::counters::Counter;
+use crate::base::encoding::{CollectionType, Encoding};
 use crate::base::entry::Entry;
 use crate::base::hlc::Version;
 use crate::base::limits::BATCH_REPLY_BYTES_MAX;
 use crate::base::reply::{ReplyRef, ReplySink};
 use crate::disk::ColdStore;
+use crate::protocol::commands::generic;
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::storage::is_blind;
+use crate::storage::{LoadedValue, is_blind};
 
 const UNREADABLE: &str = "MISCONF the disk of this node can't be read, applied: no";
 const TOO_MUCH: &str = "BUSY too much is being read from disk, ask for fewer keys at a time, applied: no";
@@ -27,8 +33,16 @@ const FETCHED_BYTES_MAX: usize = BATCH_REPLY_BYTES_MAX;
 
 /// A message that may need offloaded values.
 pub trait NeedsValues: Message<Result: FallibleReply> + Send + 'static {
+    /// Messages of this type wait in the [`MergeQueue`] while one of them fetches values.
+    const IS_MERGE: bool = false;
+
     /// The keys whose values must be in memory.
     fn keys(&self) -> impl Iterator<Item = &Bytes>;
+    /// Further such keys, which the message does not hold in stored form.
+    fn other_keys(&self) -> impl Iterator<Item = Bytes> {
+        std::iter::empty()
+    }
+
     /// Dispatches the message to its handler.
     fn give(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> DeferredReply<Self>
     where
@@ -38,6 +52,10 @@ pub trait NeedsValues: Message<Result: FallibleReply> + Send + 'static {
 }
 
 impl NeedsValues for Execute {
+    fn other_keys(&self) -> impl Iterator<Item = Bytes> {
+        self.ops.iter().flat_map(generic::other_stored_keys)
+    }
+
     fn keys(&self) -> impl Iterator<Item = &Bytes> {
         self.ops.iter().filter(|op| !is_blind(op)).map(|op| &op.key)
     }
@@ -112,10 +130,19 @@ impl NeedsValues for PurgeStale {
     }
 }
 
-/// A merge replaces values without reading them.
+/// A merge reads only the bases of deltas.
 impl NeedsValues for Merge {
+    const IS_MERGE: bool = true;
+
     fn keys(&self) -> impl Iterator<Item = &Bytes> {
-        std::iter::empty()
+        self.0.iter().filter_map(|(_, record)| match record {
+            Record::Entry { key, entry, .. } | Record::Known { key, entry, .. }
+                if entry.as_ref().encoding() == Some(Encoding::Delta) =>
+            {
+                Some(key)
+            }
+            _ => None,
+        })
     }
 
     fn give(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> DeferredReply<Self> {
@@ -123,7 +150,7 @@ impl NeedsValues for Merge {
     }
 
     fn refused(&self, _: &'static str) -> Merged {
-        unreachable!("the message needs no offloaded values")
+        Merged { numbers: self.0.iter().map(|(n, _)| *n).collect(), ..Merged::default() }.in_doubt()
     }
 }
 
@@ -141,11 +168,24 @@ impl NeedsValues for Flush {
     }
 }
 
+type Respond<M> = Box<dyn FnOnce(<M as Message>::Result) + Send>;
+pub(super) type Queue<M> = Rc<RefCell<VecDeque<(M, Respond<M>)>>>;
+
+/// Keeps merges in order while one of them fetches values, so that no delta overtakes its base. The peers' limits on
+/// unacknowledged records bound it.
+#[derive(Default)]
+pub(super) struct MergeQueue {
+    is_fetching: bool,
+    waiting: Queue<Merge>,
+}
+
 /// A message that waits for values.
 pub(super) struct Fetch<M> {
     message: M,
     wanted: Vec<(Bytes, Version)>,
     bytes: usize,
+    /// The type of each wanted value, so that the reader thread can decode it.
+    kinds: Vec<Option<CollectionType>>,
     from: ColdStore,
     me: Addr<StoreActor>,
 }
@@ -153,10 +193,13 @@ pub(super) struct Fetch<M> {
 impl<M: NeedsValues> Fetch<M> {
     /// Fetches the values, then dispatches the message.
     pub(super) fn begin(self, respond: impl FnOnce(M::Result) + Send + 'static) {
-        let Self { message, wanted, bytes, from, me } = self;
+        let Self { message, wanted, bytes, kinds, from, me } = self;
         let requested = wanted.clone();
-        let then =
-            move |values| me.do_send(Fetched { message, wanted: requested, bytes, values, respond: Box::new(respond) });
+        let then = move |values: Vec<io::Result<Option<Bytes>>>| {
+            let values = values.into_iter().zip(kinds);
+            let values = values.map(|(value, kind)| Ok(value?.map(|bytes| LoadedValue::decode(kind, bytes)))).collect();
+            me.do_send(Fetched { message, wanted: requested, bytes, values, respond: Box::new(respond) });
+        };
         from.fetch(wanted, Box::new(then));
     }
 }
@@ -168,14 +211,25 @@ struct Fetched<M: NeedsValues> {
     message: M,
     wanted: Vec<(Bytes, Version)>,
     bytes: usize,
-    values: Vec<io::Result<Option<Bytes>>>,
-    respond: Box<dyn FnOnce(M::Result) + Send>,
+    values: Vec<io::Result<Option<LoadedValue>>>,
+    respond: Respond<M>,
 }
 
 impl<M: NeedsValues> Handler<Fetched<M>> for StoreActor {
     type Result = ();
 
     fn handle(&mut self, fetched: Fetched<M>, ctx: &mut Self::Context) {
+        self.merges.is_fetching &= !M::IS_MERGE;
+        self.dispatch_fetched(fetched, ctx);
+        while !self.merges.is_fetching {
+            let Some((merge, respond)) = self.merges.waiting.borrow_mut().pop_front() else { break };
+            merge.give(self, ctx).deliver(respond);
+        }
+    }
+}
+
+impl StoreActor {
+    fn dispatch_fetched<M: NeedsValues>(&mut self, fetched: Fetched<M>, ctx: &mut Context<Self>) {
         let Fetched { message, wanted, bytes, values, respond } = fetched;
         self.fetched_bytes -= bytes;
         let mut warm = Vec::new();
@@ -183,7 +237,7 @@ impl<M: NeedsValues> Handler<Fetched<M>> for StoreActor {
             match value {
                 Ok(Some(value)) => {
                     self.counters.inc(Counter::ColdReads);
-                    warm.extend(self.core.load_value(&key, version, &value).then_some((key, version)));
+                    warm.extend(self.core.load_decoded(&key, version, &value).then_some((key, version)));
                 }
                 // The key was overwritten or dropped meanwhile. The message sees its current state.
                 _ if self.core.is_cold(&key) != Some(version) => {}
@@ -197,7 +251,7 @@ impl<M: NeedsValues> Handler<Fetched<M>> for StoreActor {
                 }
             }
         }
-        if message.keys().any(|key| self.core.is_cold(key).is_some()) {
+        if message.keys().cloned().chain(message.other_keys()).any(|key| self.core.is_cold(&key).is_some()) {
             // Other required values were offloaded meanwhile. Fetch all of them together to avoid a livelock.
             warm.drain(..).for_each(|(key, version)| self.core.unload_value(&key, version, false));
         }
@@ -212,9 +266,15 @@ impl<M: NeedsValues> Handler<Fetched<M>> for StoreActor {
         warm.iter().for_each(|(key, version)| self.core.unload_value(key, *version, may_stay));
         self.offload();
     }
-}
 
-impl StoreActor {
+    /// Like [`Self::with_values`], but keeps the merge behind earlier ones.
+    pub(super) fn with_bases(&mut self, merge: Merge, ctx: &Context<Self>) -> Result<Merge, DeferredReply<Merge>> {
+        if self.merges.is_fetching {
+            return Err(DeferredReply(ReplyState::Queued(Box::new(merge), self.merges.waiting.clone())));
+        }
+        self.with_values(merge, ctx)
+    }
+
     /// Returns the message if its values are in memory, or else a reply that is deferred or refuses it.
     pub(super) fn with_values<M: NeedsValues>(
         &mut self,
@@ -226,6 +286,7 @@ impl StoreActor {
         }
         let mut wanted: Vec<(Bytes, Version)> =
             message.keys().filter_map(|key| Some((key.clone(), self.core.is_cold(key)?))).collect();
+        wanted.extend(message.other_keys().filter_map(|key| Some((key.clone(), self.core.is_cold(&key)?))));
         wanted.sort_unstable();
         wanted.dedup();
         let from = self.persistence.as_ref().and_then(|persistence| persistence.cold.clone());
@@ -237,7 +298,9 @@ impl StoreActor {
             return Err(DeferredReply::now(message.refused(TOO_MUCH)));
         }
         self.fetched_bytes += bytes;
-        Err(DeferredReply(ReplyState::Cold(Box::new(Fetch { message, wanted, bytes, from, me: ctx.address() }))))
+        self.merges.is_fetching |= M::IS_MERGE;
+        let kinds = wanted.iter().map(|(key, _)| self.core.stored_type(key)).collect();
+        Err(DeferredReply(ReplyState::Cold(Box::new(Fetch { message, wanted, bytes, kinds, from, me: ctx.address() }))))
     }
 
     /// Offloads values if the store is over its memory budget.

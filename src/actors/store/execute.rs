@@ -9,9 +9,13 @@ use crate::base::hlc::{UnixMs, Version};
 use crate::base::op::{Op, OpKind};
 use crate::base::outcome::Outcome;
 use crate::base::reply::{ReplyRef, ReplySink};
+use crate::base::slot::Partition;
+use crate::protocol::commands::generic;
+use crate::protocol::lua::script::RERUN;
 use crate::protocol::native::{CachedReply, QuorumWriteMeta};
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::KeyLocation;
+use std::collections::BTreeMap;
 
 impl StoreActor {
     /// Executes operation `n` of `batch`.
@@ -25,11 +29,15 @@ impl StoreActor {
         out: &mut Outbound,
     ) {
         let op = &batch.ops[n];
+        if self.core.scripts.postponed.iter().any(|partition| *partition == Partition::of(&op.key)) {
+            return replies.reply(ReplyRef::Error(RERUN.into()));
+        }
         let has_id = batch.requests.get(n).is_some_and(Option::is_some);
-        if has_id || batch.grounds.is_some() || self.read_only || self.core.may_be_observed(op) {
+        if has_id || self.must_queue(op) || batch.grounds.is_some() || self.read_only || self.core.may_be_observed(op) {
             return self.execute_tracked((n, location), batch, now, replies, out);
         }
         self.core.execute_at(location, op, now, replies, &mut |key, entry| {
+            self.blocked.note_write(key);
             if self.replicated && !out.defer_if_large(n as u32, key, entry) {
                 out.entry(n as u32, key, entry, None, None);
             }
@@ -56,6 +64,9 @@ impl StoreActor {
         if self.read_only && op.act.writes() {
             return replies.reply(ReplyRef::Error(persistence::READ_ONLY.into()));
         }
+        if !batch.together && self.must_queue(op) {
+            return replies.push_null_array();
+        }
         let is_observed = self.core.may_be_observed(op);
         let existed = match if is_observed { self.core.begin_observed(op, now) } else { Ok(false) } {
             Ok(existed) => existed,
@@ -64,12 +75,18 @@ impl StoreActor {
         let mut counted = batch.grounds.as_ref().map(|quorum| quorum.counted(n, self.core.version(&op.key)));
         let (reply_at, mut writes) = (replies.replies(), smallvec::SmallVec::<[(Bytes, Entry); 1]>::new());
         self.core.execute_at(location, op, now, replies, &mut |key, entry| {
+            self.blocked.note_write(key);
             writes.push((share(&op.key, key), entry.to_entry_with(|value| share(&op.value, value))));
         });
-        let Some((_, last)) = writes.last() else {
-            // An operation that changed nothing is safe to repeat.
-            return out.read.extend(counted.map(|_| (number, self.core.version(&op.key))));
-        };
+        // The final version of each written key, if the operation needs a quorum.
+        let written: BTreeMap<&[u8], Version> =
+            writes.iter().filter(|_| counted.is_some()).map(|(key, entry)| (&key[..], entry.version)).collect();
+        if counted.is_some() && generic::stored_keys(op).any(|key| !written.contains_key(&key[..])) {
+            let read = |key: &[u8]| if written.contains_key(key) { Version::ZERO } else { self.core.version(key) };
+            out.read.extend(generic::stored_keys(op).map(|key| (number, read(&key))));
+        }
+        // An operation that changed nothing is safe to repeat.
+        let Some((_, last)) = writes.last() else { return };
         if is_observed {
             self.report_writes((number, op), &writes, existed, now, out);
         }
@@ -91,6 +108,7 @@ impl StoreActor {
             out.entry(number, key, entry.as_ref(), answered, counted);
             if let Some(counted) = counted {
                 self.leases.record_write(key, counted.link(), entry.version);
+                out.written.pop_if(|_| written[&key[..]] != entry.version);
             }
         }
         if let Some((request, outcome)) = outcome {

@@ -61,6 +61,7 @@ impl StoreActor {
             self.report_expiries(now);
         }
         self.wake_watchers();
+        self.wake_blocked(now);
         let due = self.core.take_new_due();
         if let Some(Alarm(_, wake)) = self.scheduler_alarm.take_if(|Alarm(before, _)| due < *before) {
             wake.notify_one();

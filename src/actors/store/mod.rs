@@ -42,6 +42,7 @@ mod outbound;
 mod persistence;
 mod quorum;
 mod repair;
+pub(crate) mod scripts;
 pub mod shards;
 #[cfg(test)]
 mod tests;
@@ -89,6 +90,7 @@ pub struct StoreActor {
     expiry_late_ms: u64,
     /// The recipient of keyspace events.
     event_sink: Option<EventSink>,
+    message_sink: Option<scripts::MessageSink>,
     /// Persistence state, if there is a data directory.
     persistence: Option<Persistence>,
     /// The disk has failed, so writes are rejected.
@@ -143,6 +145,7 @@ impl StoreActor {
             counters: Counters::default(),
             expiry_late_ms: 0,
             event_sink: None,
+            message_sink: None,
             persistence: None,
             read_only: false,
             cold_gc: ColdGc::default(),
@@ -247,6 +250,8 @@ impl Actor for StoreActor {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.set_mailbox_capacity(super::MAILBOX);
+        let clock = self.clock;
+        self.core.scripts.clock = Some(Box::new(move || clock.unix_us()));
         ctx.run_interval(eviction::TICK, Self::tick_eviction);
         ctx.run_interval(blocking::SWEEP_EVERY, Self::sweep_blocked);
         ctx.run_interval(eviction::TICK, Self::tick_transfers);
@@ -298,6 +303,7 @@ impl StoreActor {
         }
         self.read_only = self.persistence.as_ref().is_some_and(Persistence::is_failed);
         let mut out = Outbound::default();
+        self.prepare_scripts(&batch, monotonic, now);
         if batch.together {
             self.execute_atomic(&batch, now, &mut replies, &mut out);
         } else {
@@ -317,6 +323,7 @@ impl StoreActor {
         self.update_jobs(now);
         self.notify();
         let executed = self.replicate(out, batch.level, replies);
+        self.publish_script_messages();
         self.share_due_reads();
         let answer = self.after_persist(executed).on_stall(OnStall::UseReplicas(batch.level));
         let reads = self.persistence.is_some() && batch.ops.iter().all(|op| !op.act.writes());

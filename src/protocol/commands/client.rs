@@ -328,7 +328,7 @@ fn client_caching(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     Err(NOT_TRACKING.into())
 }
 
-/// Always returns 0. Only `WAIT` blocks, and its wait is bounded.
+/// Checks the arguments. The connection replaces the reply if the client is blocked.
 fn client_unblock(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     match &args[3..] {
         [] => {}

@@ -2,7 +2,7 @@
 //!
 //! The operation's key is the command's first key. Its value holds the number of further keys, those keys, and then
 //! every argument, starting with the name. Keys and arguments follow their lengths, and all numbers are varints. Keys
-//! in the value have no database prefix.
+//! in the value have no database prefix, except those that a script has reported.
 
 use smallvec::SmallVec;
 
@@ -22,7 +22,7 @@ use bytes::Bytes;
 
 pub(crate) type ArgRefs<'a> = SmallVec<[&'a [u8]; 8]>;
 
-const TOO_LARGE: &str = "ERR the arguments together exceed the maximum allowed size";
+pub(crate) const TOO_LARGE: &str = "ERR the arguments together exceed the maximum allowed size";
 
 /// Builds the operation.
 pub(super) fn encode(command: &Command, args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
@@ -64,10 +64,12 @@ pub(crate) fn stored_keys(op: &Op) -> impl Iterator<Item = Bytes> {
 #[inline]
 pub(crate) fn other_stored_keys(op: &Op) -> impl Iterator<Item = Bytes> {
     let value = if matches!(op.act, OpKind::Command { .. }) { &op.value[..] } else { &[] };
-    other_keys(value).map(|key| database::stored_key(database::split(&op.key).0, key))
+    other_keys(value).map(|key| {
+        database::stored_key(database::split(if is_reserved(key) { key } else { &op.key }).0, database::split(key).1)
+    })
 }
 
-/// Declares further keys, without database prefix, so that the operation can run again with the keys that it found.
+/// Declares further keys, so that the operation can run again with the keys that it found.
 pub(crate) fn with_keys(op: &Op, keys: &[Bytes]) -> Op {
     let (mut rest, mut value) = (&op.value[..], Vec::new());
     put_varint(&mut value, take_varint(&mut rest).unwrap_or(0) + keys.len());

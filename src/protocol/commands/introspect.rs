@@ -56,13 +56,13 @@ pub(super) fn list(filter: &Filter<'_>) -> Value {
 
 /// `COMMAND GETKEYS` for the command in `args`.
 pub(super) fn keys_of(args: &[Bytes]) -> Result<Value, ErrorText> {
-    let (command, _) = command_with_keys(args)?;
-    Ok(Value::Array(command.key_indices(args.len()).map(|index| Value::Bulk(args[index].clone())).collect()))
+    let (_, indices) = command_with_keys(args)?;
+    Ok(Value::Array(indices.into_iter().map(|index| Value::Bulk(args[index].clone())).collect()))
 }
 
 /// `COMMAND GETKEYSANDFLAGS` for the command in `args`.
 pub(super) fn keys_and_flags_of(args: &[Bytes]) -> Result<Value, ErrorText> {
-    let (command, keys) = command_with_keys(args)?;
+    let (command, indices) = command_with_keys(args)?;
     let key = |index: usize| {
         let flags = match (command.name, index) {
             // `SET` reads its key only with the `GET` option.
@@ -72,13 +72,21 @@ pub(super) fn keys_and_flags_of(args: &[Bytes]) -> Result<Value, ErrorText> {
             ("rename" | "renamenx", _) => "RW access delete",
             ("copy" | "bitop", _) => "RO access",
             ("bitfield", _) if bitfield_reads(args) => "RO access",
-            _ => keys.flags,
+            ("sort" | "sort_ro", 1) | ("pfmerge", 2..) => "RO access",
+            ("sort", _) => "OW update",
+            (name, 2..) if name.ends_with("store") => "RO access",
+            ("lmove" | "blmove" | "rpoplpush" | "brpoplpush" | "smove", 2) => "RW insert",
+            (name, _) if name.ends_with("mpop") => "RW access delete",
+            _ => command.keys.map_or(
+                if matches!(command.name, "eval" | "evalsha") { "RW access update" } else { "RO access" },
+                |keys| keys.flags,
+            ),
         };
         // The flags are already resolved for these arguments.
         let flags = words(flags).filter(|flag| *flag != "variable_flags").map(Value::simple).collect();
         Value::Array(vec![Value::Bulk(args[index].clone()), Value::Set(flags)])
     };
-    Ok(Value::Array(command.key_indices(args.len()).map(key).collect()))
+    Ok(Value::Array(indices.into_iter().map(key).collect()))
 }
 
 /// Returns true if the well-formed operations of a `BITFIELD` are all `GET`.
@@ -97,16 +105,21 @@ fn bitfield_reads(args: &[Bytes]) -> bool {
 }
 
 /// Looks up the command in `args` and its key positions. Fails if it takes no keys.
-fn command_with_keys(args: &[Bytes]) -> Result<(&'static Command, &'static Keys), ErrorText> {
+fn command_with_keys(args: &[Bytes]) -> Result<(&'static Command, Vec<usize>), ErrorText> {
     let mut command = args.first().and_then(|name| lookup(name)).ok_or("ERR Invalid command specified")?;
     if let Some(sub) = args.get(1).and_then(|name| command.subcommand(name)) {
         command = sub;
     }
-    let keys = command.keys.as_ref().ok_or("ERR The command has no key arguments")?;
+    if command.keys.is_none() && command.find_keys.is_none() {
+        return Err("ERR The command has no key arguments".into());
+    }
     if !command.takes(args.len()) {
         return Err("ERR Invalid number of arguments specified for command".into());
     }
-    Ok((command, keys))
+    let args: Vec<&[u8]> = args.iter().map(|arg| &arg[..]).collect();
+    let mut indices = command.all_key_indices(&args).map_err(|_| "ERR Invalid arguments specified for command")?;
+    indices.sort_unstable();
+    Ok((command, indices))
 }
 
 /// Builds the `HELP` reply of a container command.

@@ -49,6 +49,7 @@ mod observe;
 pub(crate) mod overlay;
 pub(crate) mod per_key;
 mod pubsub;
+pub(crate) mod scripting;
 mod server;
 pub(crate) mod set;
 pub(crate) mod store;
@@ -105,7 +106,7 @@ pub struct Context {
 
 /// An error line, including its code.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct ErrorText(Bytes);
+pub(crate) struct ErrorText(pub(crate) Bytes);
 
 impl ErrorText {
     /// Returns the first error among the replies.

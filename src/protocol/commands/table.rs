@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::store::Transaction;
 use super::{
     Context, ErrorText, Parsed, acl, bits, client, cluster, conditions, connection, expiry, hash, hyperloglog, keys,
-    multi_key, numbers, objects, observe, pubsub, server, set, stream, strings, transaction,
+    multi_key, numbers, objects, observe, pubsub, scripting, server, set, stream, strings, transaction,
 };
 use crate::protocol::resp::Args;
 use crate::protocol::resp::writer::ReplyWriter;
@@ -243,6 +243,7 @@ const FAMILIES: &[&[Command]] = &[
     observe::COMMANDS,
     pubsub::COMMANDS,
     acl::COMMANDS,
+    scripting::COMMANDS,
     stream::COMMANDS,
     hyperloglog::COMMANDS,
     hash::COMMANDS,

@@ -387,6 +387,8 @@ pub enum Ask<'a> {
     Chunk(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
     /// Registers, ends or wakes the waits of blocked clients. The message is postcard. Requires the feature `commands`.
     Waiters(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
+    /// Loads, fetches or flushes scripts. Answered by `Answer::Reply`. Requires the feature `commands`.
+    Script(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
 }
 
 /// One key of a quorum read.

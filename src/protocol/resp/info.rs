@@ -246,7 +246,7 @@ fn cluster(_: &InfoFacts, out: &mut String) {
     lines!(out, "Cluster", "cluster_enabled" => 0,);
 }
 
-/// Like [`render`], with the size of each database in place of the totals in `facts`.
+/// Like [`render`], with the blocked clients, and the size of each database in place of the totals in `facts`.
 pub(crate) fn render_with_databases(
     facts: InfoFacts,
     databases: &[KeyCount],
@@ -258,7 +258,9 @@ pub(crate) fn render_with_databases(
     for (database, count) in databases.iter().enumerate() {
         database_line(database, count.keys as u64, count.expiring as u64, &mut section);
     }
-    render(&InfoFacts { keys: 0, ..facts }, sections).replace(HEADING, &section)
+    render(&InfoFacts { keys: 0, ..facts }, sections)
+        .replace(HEADING, &section)
+        .replace("\nblocked_clients:0", &format!("\nblocked_clients:{blocked_clients}"))
 }
 
 fn keyspace(facts: &InfoFacts, out: &mut String) {

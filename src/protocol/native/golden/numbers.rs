@@ -72,6 +72,7 @@ numbers!(ask_number, ASKS, Ask<'_>,
     Ask::Watch(..) => 29,
     Ask::Chunk(..) => 30,
     Ask::Waiters(..) => 31,
+    Ask::Script(..) => 32,
 );
 numbers!(answer_number, ANSWERS, Answer<'_>,
     Answer::Pong => 0,

@@ -1,0 +1,207 @@
+//! Executes generic commands whose keys span partitions, without isolation.
+//!
+//! Pops and stream reads go key by key. A command that combines its keys runs in the partition with the most data, on
+//! copies of the other keys. Any other command needs atomicity and is refused.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use bytes::Bytes;
+
+use super::{RequestOptions, RouterContext, gather, lcs};
+use crate::base::database;
+use crate::base::op::Op;
+use crate::base::reply::{ReplyKind, Wire};
+use crate::base::slot::Partition;
+use crate::protocol::collection::CollectionType;
+use crate::protocol::commands::generic::{self, ArgRefs};
+use crate::protocol::commands::internal::{COMPUTE, FETCH, STORE, UPDATE};
+use crate::protocol::commands::overlay::{COPIED_BYTES_MAX, Computed, Source, TOO_LARGE};
+use crate::protocol::commands::per_key::PerKey;
+use crate::protocol::commands::store::{CROSS_SLOT, send};
+use crate::protocol::commands::{Command, ErrorText};
+use crate::protocol::jobs::{decode, encode};
+use crate::protocol::resp::encode::ReplyBuf;
+
+/// Values up to this size are copied before it is known where the command runs, which saves a round trip.
+const SMALL_VALUE_BYTES: usize = 16 * 1024;
+/// `SORT` runs once to find its `BY` keys, once to find its `GET` keys, and once for the result.
+const RUNS_MAX: usize = 3;
+/// Reading a consumer's history after this ID checks the group and delivers nothing.
+const HIGHEST_ID: &[u8] = b"18446744073709551615-18446744073709551613";
+const UNREADABLE: &str = "ERR unexpected reply from the key's coordinator";
+
+/// Appends the reply to an operation for which [`generic::spans_partitions`] is true.
+pub(super) async fn answer(router: &Rc<RouterContext>, op: &Op, options: RequestOptions, out: &mut ReplyBuf) {
+    let mut args = ArgRefs::new();
+    let result = async {
+        let (command, _) = generic::resolve(op, &mut args)?;
+        let (database, first_key) = database::split(&op.key);
+        let keys: Vec<&[u8]> = std::iter::once(first_key).chain(generic::other_keys(&op.value)).collect();
+        keys.iter().try_for_each(|key| generic::check_key(key))?;
+        let call = Call { router, options, database, command, args: &args };
+        match PerKey::parse(command, &args).filter(|split| split.keys().len() == keys.len()) {
+            Some(split) if split.kind == CollectionType::Stream => call.read_streams(&split, out).await,
+            Some(split) => call.pop_first(&split, out).await,
+            None if combines_keys(command) => call.combine(&keys, generic::pattern_prefixes(op).is_empty(), out).await,
+            None => Err(CROSS_SLOT.into()),
+        }
+    };
+    if let Err(error) = result.await {
+        send(&Err(error), out);
+    }
+}
+
+/// Returns true if the command writes no key but its first.
+fn combines_keys(command: &Command) -> bool {
+    let operation = command.name.trim_end_matches("store").trim_end_matches("card");
+    matches!(operation, "sinter" | "sunion" | "sdiff" | "zinter" | "zunion" | "zdiff" | "zrange")
+        || matches!(operation, "pfcount" | "pfmerge" | "sort" | "sort_ro")
+}
+
+struct Call<'a> {
+    router: &'a Rc<RouterContext>,
+    options: RequestOptions,
+    database: u8,
+    command: &'static Command,
+    args: &'a [&'a [u8]],
+}
+
+/// The source of each key, without database prefix.
+type Sources = BTreeMap<Bytes, Source>;
+
+impl Call<'_> {
+    /// Executes operations, and fails if any of them fails.
+    async fn execute(&self, ops: Vec<Op>) -> Result<ReplyBuf, ErrorText> {
+        let replies = gather::execute(self.router, ops, self.options, 0).await;
+        ErrorText::check(&replies).map(|()| replies)
+    }
+
+    fn internal(&self, command: &Command, keys: &[&[u8]], args: &[&[u8]]) -> Op {
+        generic::build(self.database, command.writes(), keys, &[&[command.name.as_bytes()], args].concat())
+    }
+
+    fn for_key(&self, split: &PerKey<'_>, n: usize, id: Option<&'static [u8]>) -> Op {
+        generic::build(self.database, self.command.writes(), &[split.keys()[n]], &split.args_for(n, id))
+    }
+
+    async fn pop_first(&self, split: &PerKey<'_>, out: &mut ReplyBuf) -> Result<(), ErrorText> {
+        for n in 0..split.keys().len() {
+            let reply = self.execute(vec![self.for_key(split, n, None)]).await?;
+            if reply.kind(0) != Some(ReplyKind::Null) || n + 1 == split.keys().len() {
+                out.append_all(reply);
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks every stream before it takes new entries from any, so that a bad argument consumes nothing.
+    async fn read_streams(&self, split: &PerKey<'_>, out: &mut ReplyBuf) -> Result<(), ErrorText> {
+        let all = 0..split.keys().len();
+        let consumes = |n: &usize| split.group.is_some() && split.id(*n) == Some(b">");
+        let checks = all.clone().map(|n| self.for_key(split, n, consumes(&n).then_some(HIGHEST_ID)));
+        let checked = self.execute(checks.collect()).await?;
+        let consuming: Vec<usize> = all.clone().filter(consumes).collect();
+        let reads = consuming.iter().map(|n| self.for_key(split, *n, None)).collect();
+        let consumed = gather::execute(self.router, reads, self.options, 0).await;
+        let replies = all.map(|n| consuming.binary_search(&n).map_or((&checked, n), |at| (&consumed, at)));
+        let found: Vec<_> = replies.filter(|(replies, n)| replies.kind(*n) == Some(ReplyKind::Value)).collect();
+        if found.is_empty() {
+            return ErrorText::check(&consumed).map(|()| out.push_null_array());
+        }
+        let aggregate = if self.options.wire == Wire::Resp2 { '*' } else { '%' };
+        out.write(format!("{aggregate}{}\r\n", found.len()).as_bytes());
+        for (replies, n) in found {
+            let reply = replies.slices(n..n + 1).collect::<Vec<_>>().concat();
+            out.write(reply.get("*1\r\n".len()..).unwrap_or_default());
+        }
+        out.close(ReplyKind::Value);
+        Ok(())
+    }
+
+    async fn combine(&self, keys: &[&[u8]], declares_all: bool, out: &mut ReplyBuf) -> Result<(), ErrorText> {
+        let stores = self.command.writes() && keys.len() > 1 && self.command.name != "pfcount";
+        let first = Bytes::copy_from_slice(keys[0]);
+        let mut inputs: BTreeSet<Bytes> =
+            keys[usize::from(stores)..].iter().map(|key| Bytes::copy_from_slice(key)).collect();
+        inputs.extend((self.command.name == "pfmerge").then(|| first.clone()));
+        let mut sources = Sources::from([(first.clone(), Source::Copy(Bytes::new()))]);
+        let home = match () {
+            // Every run must see the same values, or it could keep finding new keys.
+            () if !declares_all => None,
+            // A destination that is also an input must not lose concurrent writes.
+            () if stores && inputs.contains(&first) => Some(Partition::of(&first)),
+            () => Some(self.largest_partition(&mut inputs, &mut sources).await?.unwrap_or(Partition::of(&first))),
+        };
+        let writes = stores && home == Some(Partition::of(&first));
+        let (mut local, mut needed): (BTreeSet<_>, _) =
+            inputs.into_iter().partition(|key| Some(Partition::of(key)) == home);
+        local.extend(writes.then_some(first));
+        sources.extend(local.iter().map(|key| (key.clone(), Source::Local)));
+        let local: Vec<&[u8]> = local.iter().map(|key| &key[..]).chain(local.is_empty().then_some(keys[0])).collect();
+        for _ in 0..RUNS_MAX {
+            let too_large = self.fetch(needed, COPIED_BYTES_MAX, &mut sources).await?;
+            let encoded = encode(&Vec::from_iter(&sources));
+            if !too_large.is_empty() || encoded.len() > COPIED_BYTES_MAX {
+                return Err(TOO_LARGE.into());
+            }
+            let op =
+                self.internal(if writes { &UPDATE } else { &COMPUTE }, &local, &[&[&encoded[..]], self.args].concat());
+            let computed = lcs::bulk(&self.execute(vec![op]).await?, 0);
+            match computed.and_then(|bytes| decode(&bytes)).ok_or(UNREADABLE)? {
+                Computed::Needs(keys) => needed = keys,
+                Computed::Done { reply, kind, result } => {
+                    if stores && !writes {
+                        self.execute(vec![self.internal(&STORE, &keys[..1], &[self.args[0], &result])]).await?;
+                    }
+                    out.push_encoded(reply, kind);
+                    return Ok(());
+                }
+            }
+        }
+        Err(UNREADABLE.into())
+    }
+
+    /// Returns the partition whose keys would cost most to copy. May move small keys from `inputs` to `sources`.
+    async fn largest_partition(
+        &self,
+        inputs: &mut BTreeSet<Bytes>,
+        sources: &mut Sources,
+    ) -> Result<Option<Partition>, ErrorText> {
+        let first = inputs.first().map(|key| Partition::of(key));
+        if inputs.iter().all(|key| Some(Partition::of(key)) == first) {
+            return Ok(first);
+        }
+        let mut sizes: BTreeMap<Partition, i64> = BTreeMap::new();
+        for (key, bytes) in self.fetch(std::mem::take(inputs), SMALL_VALUE_BYTES, sources).await? {
+            *sizes.entry(Partition::of(&key)).or_default() += bytes;
+            inputs.insert(key);
+        }
+        Ok(sizes.into_iter().max_by_key(|(_, bytes)| *bytes).map(|(partition, _)| partition))
+    }
+
+    /// Copies the values up to `bytes_max` into `sources`, and returns the other keys with their sizes.
+    async fn fetch(
+        &self,
+        keys: BTreeSet<Bytes>,
+        bytes_max: usize,
+        sources: &mut Sources,
+    ) -> Result<Vec<(Bytes, i64)>, ErrorText> {
+        // A pattern can produce a key that no client could have written.
+        let (keys, invalid): (Vec<_>, _) = keys.into_iter().partition(|key| generic::check_key(key).is_ok());
+        sources.extend(invalid.into_iter().map(|key| (key, Source::Copy(Bytes::new()))));
+        let limit = bytes_max.to_string();
+        let replies =
+            self.execute(keys.iter().map(|key| self.internal(&FETCH, &[key], &[limit.as_bytes()])).collect()).await?;
+        let mut large = Vec::new();
+        for (n, key) in keys.into_iter().enumerate() {
+            if let Some(ReplyKind::Int(bytes)) = replies.kind(n) {
+                large.push((key, bytes));
+            } else {
+                sources.insert(key, Source::Copy(lcs::bulk(&replies, n).unwrap_or_default()));
+            }
+        }
+        Ok(large)
+    }
+}

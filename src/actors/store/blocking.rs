@@ -1,0 +1,73 @@
+//! Registers and wakes the clients that are blocked on this shard's keys. The rules are in `storage::waiters`.
+
+use std::time::Duration;
+
+use actix::prelude::*;
+
+use super::StoreActor;
+use crate::base::op::Op;
+use crate::base::slot::Partition;
+use crate::cluster::view::PeerIx;
+use crate::protocol::commands::blocking;
+use crate::protocol::waiters::{Wait, WaitEvent};
+
+pub(super) const SWEEP_EVERY: Duration = Duration::from_millis(500);
+
+/// Reports an event for waits of one node's clients.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct UpdateWaits {
+    pub(crate) node: PeerIx,
+    pub(crate) event: WaitEvent,
+    pub(crate) waits: Vec<Wait>,
+    pub(crate) waker: Recipient<WakeWaits>,
+}
+
+/// Wakes clients of a node.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct WakeWaits(pub(crate) PeerIx, pub(crate) Vec<Wait>);
+
+impl Handler<UpdateWaits> for StoreActor {
+    type Result = ();
+
+    fn handle(&mut self, UpdateWaits { node, event, waits, waker }: UpdateWaits, _: &mut Self::Context) {
+        let now = self.clock.unix_ms();
+        waits.into_iter().for_each(|wait| self.blocked.update(node, event, wait, now));
+        self.blocked_waker = Some(waker);
+        self.wake_blocked(now);
+    }
+}
+
+impl StoreActor {
+    #[inline]
+    pub(super) fn wake_blocked(&mut self, now: u64) {
+        let Some(waker) = self.blocked_waker.as_ref().filter(|_| !self.blocked.is_empty()) else { return };
+        for (node, waits) in self.blocked.take_ready(now, |key| self.core.describe_collection(key)) {
+            waker.do_send(WakeWaits(node, waits));
+        }
+    }
+
+    /// Only the coordinator reacts at once. Other replicas would repeat the wake-ups that it sends for its writes.
+    #[inline]
+    pub(super) fn note_merge_for_blocked(&mut self, key: &[u8]) {
+        if !self.blocked.is_empty() {
+            let view = self.view.load();
+            if view.route(Partition::of(key)).serving.first() == Some(&view.me) {
+                self.blocked.note_write(key);
+            }
+        }
+    }
+
+    pub(super) fn sweep_blocked(&mut self, _: &mut Context<Self>) {
+        let now = self.clock.unix_ms();
+        self.blocked.sweep(now);
+        self.wake_blocked(now);
+    }
+
+    /// Returns true for a new blocking pop that would take an element from a client that arrived earlier.
+    #[inline]
+    pub(super) fn must_queue(&self, op: &Op) -> bool {
+        !self.blocked.is_empty() && blocking::pops_from(op, |key| self.blocked.reserves(&self.core, key))
+    }
+}
