@@ -23,12 +23,15 @@ import tempfile
 from collections import Counter, namedtuple
 from pathlib import Path
 
-from cluster import Process, cluster, eventually, free_port
 from resp import Connection, Refusal, command
+
+from cluster import Process, cluster, eventually, free_port
 
 SEQUENCE_COMMANDS = 500
 PIPELINE_COMMANDS = 100
-ODD_ARGUMENTS = ["", "x", "0", "1", "-1", "2", "1.5", "01", "+1", " 1", "nan", "inf", "(", b"\xff", 2**63 - 1, -2**63, 2**64]
+TYPE_GROUPS = {b"hash", b"set", b"list", b"sorted-set", b"stream", b"hyperloglog"}
+ODD_ARGUMENTS = ["", "x", "0", "1", "-1", "2", "1.5", "01", "+1", " 1", "nan", "inf", "(", b"\xff"]
+ODD_ARGUMENTS += [2**63 - 1, -2**63, 2**64]
 # Commands that write a random or time-dependent result, which `follow_up` must see before the next command.
 RANDOM_WRITES = {"spop", "xadd", "xtrim", "xclaim", "xautoclaim"}
 
@@ -212,7 +215,7 @@ def check_coverage(redis, trellis, seen):
     """Reports commands of the tested groups that were never generated, and counts differences in COMMAND INFO."""
     docs = redis.ask("COMMAND", "DOCS")
     group_of = {name.decode(): doc[doc.index(b"group") + 1] for name, doc in zip(docs[::2], docs[1::2], strict=True)}
-    groups = {group_of.get(name) for name in seen} & {b"hash", b"set", b"list", b"sorted-set", b"stream", b"hyperloglog"}
+    groups = {group_of.get(name) for name in seen} & TYPE_GROUPS
     problems = 0
     for name in sorted(name for name, group in group_of.items() if group in groups):
         ours, theirs = ((server.ask("COMMAND", "INFO", name)[0] or [])[:8] for server in (trellis, redis))

@@ -290,7 +290,7 @@ impl Operands {
         std::iter::once(&self.first).chain(&self.others).map(|set| Dict::of(set.view()))
     }
 
-    fn common_members(&self) -> impl Iterator<Item = &[u8]> {
+    fn members_of_all(&self) -> impl Iterator<Item = &[u8]> {
         let mut sets: Vec<_> = self.all().collect();
         sets.sort_by_key(|set| set.len());
         members(sets[0]).filter(move |member| sets[1..].iter().all(|set| set.get(member).is_some()))
@@ -300,7 +300,7 @@ impl Operands {
 type Operation = fn(&Operands) -> Vec<&[u8]>;
 
 fn intersection(sets: &Operands) -> Vec<&[u8]> {
-    sets.common_members().collect()
+    sets.members_of_all().collect()
 }
 
 fn union(sets: &Operands) -> Vec<&[u8]> {
@@ -367,5 +367,5 @@ fn sintercard_args(args: &[&[u8]]) -> Result<(Range<usize>, usize), ErrorText> {
 
 fn sintercard(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
     let (keys, limit) = sintercard_args(args)?;
-    Operands::read(tx, &args[keys]).map(|sets| out.int(sets.common_members().take(limit).count()))
+    Operands::read(tx, &args[keys]).map(|sets| out.int(sets.members_of_all().take(limit).count()))
 }
