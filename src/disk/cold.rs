@@ -163,6 +163,11 @@ impl ColdStore {
         let _ = self.readers.send(ReadRequest::Values(wanted, callback));
     }
 
+    /// Blocking version of [`Self::fetch`], for one value.
+    pub(crate) fn read(&self, key: &[u8], version: Version) -> io::Result<Option<Bytes>> {
+        self.shared.value(key, version)
+    }
+
     /// Lists a page of a partition's stored keys and versions in order, following `after`. Used for garbage collection.
     pub fn page(&self, partition: Partition, after: Option<(Bytes, Version)>, callback: PageCallback) {
         self.scan(vec![partition], after, callback);

@@ -167,7 +167,7 @@ impl Directory {
         Ok(directory)
     }
 
-    fn io(&self, error: io::Error) -> OpenError {
+    pub(crate) fn io(&self, error: io::Error) -> OpenError {
         OpenError::Io { place: self.fs.place(), error }
     }
 

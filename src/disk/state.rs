@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use super::cold::ColdStore;
 use crate::base::hlc::UnixMs;
 use crate::config::Fsync;
+use crate::protocol::change_batch::ChangeBatch;
 
 /// The status error when the log works but the cold store has failed.
 const COLD_FAILED: &str = "cannot offload values: see the server log";
@@ -22,7 +23,7 @@ pub type PersistCallback = Box<dyn FnOnce(Result<(), PersistError>) + Send>;
 /// A message to the log writer.
 pub(super) enum WriterMessage {
     /// Encoded changes and an optional completion callback.
-    Changes { bytes: Vec<u8>, callback: Option<PersistCallback> },
+    Changes { batch: ChangeBatch, callback: Option<PersistCallback> },
     /// A snapshot page. `last` marks the shard's final page.
     Page { snapshot: u64, bytes: Vec<u8>, last: bool, taken: Arc<AtomicBool> },
     /// The encoded node record: identity and known members.
@@ -51,6 +52,7 @@ pub(super) struct State {
     pub(super) reason: Mutex<String>,
     /// Number of the latest snapshot requested from the shards, or 0.
     pub(super) snapshot: AtomicU64,
+    pub(super) installed_snapshot: AtomicU64,
     /// Bytes written but not synced.
     pub(super) unsynced_bytes: AtomicU64,
     /// When the oldest unsynced bytes were written, or 0 if there are none.
@@ -99,7 +101,17 @@ pub struct Disk {
 impl Disk {
     /// Queues changes for the log, in order. The callback runs on the writer thread.
     pub fn post(&self, bytes: Vec<u8>, callback: Option<PersistCallback>) {
-        self.send(WriterMessage::Changes { bytes, callback });
+        self.post_batch(ChangeBatch { bytes, collections: Vec::new() }, callback);
+    }
+
+    /// Like [`Self::post`], for changes that may include large collections.
+    pub(crate) fn post_batch(&self, batch: ChangeBatch, callback: Option<PersistCallback>) {
+        self.send(WriterMessage::Changes { batch, callback });
+    }
+
+    /// Number of the latest snapshot that was installed since the node started, or 0.
+    pub(crate) fn installed_snapshot(&self) -> u64 {
+        self.state.installed_snapshot.load(Ordering::Acquire)
     }
 
     /// Syncs all queued changes regardless of `--fsync`, then runs the callback.

@@ -208,8 +208,8 @@ impl Writer {
 
     fn handle(&mut self, item: WriterMessage) {
         match item {
-            WriterMessage::Changes { bytes, callback } => {
-                self.block.extend_from_slice(&bytes);
+            WriterMessage::Changes { batch, callback } => {
+                batch.encode(&mut self.block);
                 self.waiting.extend(callback);
             }
             WriterMessage::Page { snapshot, bytes, last, taken } => {
@@ -448,6 +448,7 @@ impl Writer {
         if let Err(error) = result {
             return self.abort_snapshot(&error);
         }
+        self.state.installed_snapshot.store(number, Ordering::Release);
         self.state.data_bytes.store(snapshot.bytes, Ordering::Relaxed);
         self.state.log_bytes.store(self.log.written, Ordering::Relaxed);
         if self.config.cold.is_some() {

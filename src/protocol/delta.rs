@@ -5,6 +5,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::base::hlc::Version;
+use crate::base::metadata::ItemMetadata;
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Delta<'a> {
@@ -24,6 +25,13 @@ pub(crate) enum DeltaChange<'a> {
         #[serde(with = "serde_bytes")]
         edits: &'a [u8],
         checksum: u64,
+    },
+    /// Encoded splices of a string (`protocol::patch`), and its length and metadata afterwards.
+    Patch {
+        #[serde(with = "serde_bytes")]
+        splices: &'a [u8],
+        len: usize,
+        marks: ItemMetadata,
     },
 }
 

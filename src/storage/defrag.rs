@@ -44,6 +44,8 @@ impl Page {
 #[derive(Default)]
 pub(super) struct PageUsage {
     used: HashMap<Page, usize, FixedState>,
+    /// Keys of large collections whose buffers have yet to be visited, each with the position of the next one.
+    pub(super) collections: Vec<(Box<[u8]>, (usize, usize))>,
     is_moving: bool,
     work: usize,
 }
@@ -62,6 +64,31 @@ impl PageUsage {
             self.add(relocate(), size);
             self.work += MOVE_WORK + size / COPY_BYTES_PER_WORK;
         }
+    }
+
+    /// Visits the buffers of a large collection, until the work of one step is done.
+    fn visit_collection(&mut self, store: &mut Store, key: Box<[u8]>, from: (usize, usize)) {
+        let (table, found) = store.find(&key);
+        let table = &mut store.tables[table];
+        let is_large = |at: &(usize, usize)| table.at(*at).is_some_and(|entry| entry.large_collection().is_some());
+        let Some(at) = table.locate(found).filter(is_large) else { return };
+        let mut next = Some(from);
+        table.edit_collection(found, at, &mut store.usage, |collection| {
+            while let Some(position) = next.filter(|_| self.work < STEP_WORK) {
+                self.work += 1;
+                next = collection.visit_buffer(position, |buffer| self.visit_buffer(buffer));
+            }
+            None
+        });
+        self.collections.extend(next.map(|next| (key, next)));
+    }
+
+    fn visit_buffer(&mut self, buffer: &mut Vec<u8>) {
+        self.visit(buffer.as_ptr().addr(), buffer.capacity(), || {
+            let old = std::mem::replace(buffer, Vec::with_capacity(buffer.capacity()));
+            buffer.extend_from_slice(&old);
+            buffer.as_ptr().addr()
+        });
     }
 
     fn add(&mut self, address: usize, size: usize) {
@@ -105,6 +132,10 @@ impl DefragPass {
         self.pages.work = 0;
         while self.pages.work < STEP_WORK {
             self.pages.work += 1;
+            if let Some((key, from)) = self.pages.collections.pop() {
+                self.pages.visit_collection(store, key, from);
+                continue;
+            }
             let Some(table) = store.tables.get_mut(self.table) else { return self.end_walk(store.memory_bytes()) };
             match table.segment_mut(self.segment).map(|segment| segment.defragment(self.line, &mut self.pages)) {
                 Some(true) => self.line += 1,

@@ -55,7 +55,23 @@ pub(super) struct Journal {
     pub(super) recovery: Recovery,
 }
 
+/// The state of a [`Journal`] before changes that may be undone.
+pub(super) struct Checkpoint {
+    len: usize,
+    large: BTreeMap<Box<[u8]>, Version>,
+}
+
 impl Journal {
+    pub(super) fn checkpoint(&self) -> Checkpoint {
+        Checkpoint { len: self.bytes.len(), large: self.large.clone() }
+    }
+
+    /// Discards the changes since the checkpoint. The journal must not have been drained in between.
+    pub(super) fn roll_back(&mut self, to: Checkpoint) {
+        self.bytes.truncate(to.len);
+        self.large = to.large;
+    }
+
     #[inline]
     fn record(&mut self, change: impl FnOnce() -> Change<'static>) {
         if self.mode == Mode::On {

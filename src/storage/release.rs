@@ -8,6 +8,8 @@ use crate::protocol::collection::Collection;
 
 /// Smallest value passed to the hook.
 const LARGE_BYTES_MIN: usize = 1 << 20;
+/// The same for a collection, which takes longer to free.
+const COLLECTION_BYTES_MIN: usize = 64 * 1024;
 
 static RELEASE: OnceLock<fn(Bytes)> = OnceLock::new();
 
@@ -34,7 +36,7 @@ pub(super) fn free_collection(collection: Collection) {
             &[]
         }
     }
-    if let Some(release) = RELEASE.get().filter(|_| collection.memory() >= LARGE_BYTES_MIN) {
+    if let Some(release) = RELEASE.get().filter(|_| collection.memory() >= COLLECTION_BYTES_MIN) {
         release(Bytes::from_owner(Owner { _collection: collection }));
     }
 }

@@ -11,6 +11,7 @@ use super::events::EventQueue;
 use super::evicted::EvictionGuard;
 use super::eviction::{EntryLocation, Evictor};
 use super::execute::Register;
+use super::execute::Scripts;
 use super::journal::Journal;
 use super::observers::Observers;
 use super::packed::{ContentBody, PackedRef, Value};
@@ -107,6 +108,7 @@ pub struct Store {
     /// For commands that pick random elements.
     pub(super) rng: SmallRng,
     pub(super) observers: Observers,
+    pub(crate) scripts: Scripts,
     /// See [`Store::take_new_due`].
     pub(super) new_due: UnixMs,
 }
@@ -152,6 +154,7 @@ impl Store {
             reply_buffer: Vec::new(),
             rng: SmallRng::seed_from_u64(u64::from(origin)),
             observers: Observers::default(),
+            scripts: Scripts::default(),
             new_due: UnixMs::MAX,
         }
     }
@@ -480,7 +483,7 @@ impl Store {
     /// to background ticks, so the store may temporarily exceed the limit by one value.
     pub(super) fn stay_within_budget(&mut self, table: usize, key: Key<'_>) {
         let mut evicted = 0;
-        if self.journal.is_replaying() {
+        if self.scripts.is_running || self.journal.is_replaying() {
             return;
         }
         while self.evicting() && self.config.eviction.evicts() && self.memory_bytes() > self.config.memory_bytes_max {

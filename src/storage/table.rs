@@ -4,6 +4,8 @@
 //! scan step and rehash, however many keys share a hash tag. A typical partition has one segment and needs no directory
 //! lookup.
 
+use bytes::Bytes;
+
 use super::digest::{Digest, stable_hash};
 use super::entries::{Key, KeyHash};
 use super::packed::{ContentBody, PackedRef};
@@ -249,6 +251,11 @@ impl Table {
             self.update_digest(self.find(key).1, old, new);
             self.written(version);
         }
+    }
+
+    /// Takes the buffer of the large string at a location, and leaves an empty string.
+    pub(super) fn take_shared(&mut self, at: (usize, usize), usage: &mut Usage) -> Option<Bytes> {
+        self.change(at.0, usage, |s| s.take_shared(at.1))
     }
 
     /// Inserts a tombstone, replacing any entry.

@@ -24,6 +24,7 @@ mod cold;
 mod compare;
 mod conditions;
 mod defrag;
+mod deltas;
 mod describe;
 mod eviction;
 mod items;

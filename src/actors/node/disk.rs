@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::replay::Replay;
 use super::time::LastRun;
 use crate::actors::ring;
 use crate::actors::runtime::clock::Clock;
@@ -151,24 +152,15 @@ impl Recovered {
         let had_cold = config.data_dir.as_deref().is_some_and(ColdStore::is_in);
         let cold = Self::cold(config)?;
         let read = |store: &mut Store| {
-            store.begin_replay();
-            let mut lacks = false;
+            let (mut replay, mut lacks) = (Replay::begin(store, cold.as_ref()), false);
             directory.replay(|change| {
-                store.replay(change, now);
+                replay.apply(change, now);
                 lacks |= matches!(change, Change::Cold { .. }) && !had_cold;
-                let offloaded = cold.as_ref().map_or_else(Vec::new, |cold| store.offload(!cold.is_failed()));
-                if let Some(cold) = cold.as_ref().filter(|_| !offloaded.is_empty()) {
-                    cold.insert(
-                        offloaded.into_iter().map(|offloaded| (offloaded.key, offloaded.version, offloaded.value)),
-                    );
-                    cold.catch_up();
-                }
             })?;
             if lacks {
                 return Err(directory.lacks_cold());
             }
-            store.enable_journal();
-            Ok(())
+            replay.finish().map_err(|error| directory.io(error))
         };
         std::thread::scope(|scope| {
             let reading: Vec<_> = stores.iter_mut().map(|store| scope.spawn(|| read(store))).collect();

@@ -8,6 +8,7 @@ mod disk;
 mod identity;
 #[cfg(feature = "sim")]
 mod receiver;
+mod replay;
 mod scheduler;
 mod settings;
 mod time;

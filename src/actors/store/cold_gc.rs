@@ -24,6 +24,7 @@ type ColdKey = (Bytes, Version);
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Activity {
     keys: usize,
+    bases: usize,
     /// Advances with every write.
     newest: Version,
     written_bytes: u64,
@@ -60,7 +61,7 @@ impl Handler<Scanned> for StoreActor {
     fn handle(&mut self, Scanned(keys): Scanned, ctx: &mut Self::Context) {
         let (Some(persistence), Ok(keys)) = (&mut self.persistence, keys) else { return self.abort_scan() };
         let (gc, last) = (&mut self.cold_gc, keys.last().cloned());
-        for (key, version) in keys.into_iter().filter(|(key, version)| !self.core.holds_value(key, *version)) {
+        for (key, version) in keys.into_iter().filter(|(key, version)| !self.core.needs_cold_value(key, *version)) {
             gc.garbage_bytes += size_of::<ColdKey>() + key.len();
             gc.garbage.push((key, version));
         }
@@ -84,7 +85,7 @@ impl Handler<LogSynced> for StoreActor {
             return self.abort_scan();
         };
         // Repair may have restored a version meanwhile.
-        garbage.retain(|(key, version)| !self.core.holds_value(key, *version));
+        garbage.retain(|(key, version)| !self.core.needs_cold_value(key, *version));
         cold.delete(garbage);
         self.resume_scan(last, ctx);
     }
@@ -95,8 +96,12 @@ impl StoreActor {
     pub(super) fn collect_cold_garbage(&mut self, now: UnixMs, ctx: &Context<Self>) {
         let gc = &self.cold_gc;
         let Some(cold) = self.cold_store().filter(|_| gc.started.is_none()) else { return };
-        let activity =
-            Activity { keys: self.core.len(), newest: self.core.next_stamp(0), written_bytes: cold.written_bytes() };
+        let activity = Activity {
+            keys: self.core.len(),
+            bases: self.core.cold_bases(),
+            newest: self.core.next_stamp(0),
+            written_bytes: cold.written_bytes(),
+        };
         let is_urgent = gc.scanned.is_some_and(|before| {
             let written = activity.written_bytes - before.written_bytes;
             activity.keys < before.keys / 2 || written * 100 > cold.disk_bytes() * WRITTEN_PERCENT

@@ -168,6 +168,27 @@ impl Collection {
         if let Content::Packed(bytes) = &self.content { Some(bytes) } else { None }
     }
 
+    /// The packed form of a large collection that has shrunk well below [`PACKED_BYTES_MAX`].
+    #[inline]
+    pub(crate) fn repacked(&self) -> Option<Self> {
+        let Content::Trees(trees) = &self.content else { return None };
+        let is_small = self.memory() <= 4 * PACKED_BYTES_MAX
+            && trees.sections.iter().map(Tree::pair_bytes).sum::<usize>() <= PACKED_BYTES_MAX / 2;
+        is_small.then(|| Self { kind: self.kind, content: Content::Packed(self.view().encode()) })
+    }
+
+    /// Passes the buffer that holds the pair at a section and index to `visit`, which may move it but must keep its content
+    /// and capacity. Returns the position of the next buffer, or `None` at the end.
+    pub(crate) fn visit_buffer(
+        &mut self,
+        (section, index): (usize, usize),
+        visit: impl FnOnce(&mut Vec<u8>),
+    ) -> Option<(usize, usize)> {
+        let Content::Trees(trees) = &mut self.content else { return None };
+        let tree = trees.sections.get_mut(section)?;
+        Some(if index < tree.len { (section, tree.visit_leaf(index, visit)) } else { (section + 1, 0) })
+    }
+
     /// Bytes of heap memory.
     pub(crate) fn memory(&self) -> usize {
         match &self.content {

@@ -123,6 +123,27 @@ impl Tree {
         }
     }
 
+    /// The encoded size of all pairs.
+    pub(super) fn pair_bytes(&self) -> usize {
+        match &*self.node {
+            Node::Leaf(pairs) => pairs.len(),
+            Node::Branch(children) => children.iter().map(Self::pair_bytes).sum(),
+        }
+    }
+
+    /// Visits the leaf that holds `index`, and returns the index after it. Skips a subtree that a clone shares.
+    pub(super) fn visit_leaf(&mut self, index: usize, visit: impl FnOnce(&mut Vec<u8>)) -> usize {
+        match Arc::get_mut(&mut self.node) {
+            Some(Node::Branch(children)) => {
+                let (at, within) = child_at(children, self.len, index);
+                return index - within + children[at].visit_leaf(within, visit);
+            }
+            Some(Node::Leaf(pairs)) => visit(pairs),
+            None => {}
+        }
+        self.len
+    }
+
     /// The leaf in which `key` belongs, and the index of its first pair.
     #[inline]
     pub(super) fn leaf_for(&self, key: &[u8]) -> (&[u8], usize) {

@@ -1,9 +1,11 @@
 //! Bitmap commands: `SETBIT`, `GETBIT`, `BITCOUNT`, `BITPOS` and `BITFIELD`.
 
-use bytes::Bytes;
+use std::collections::BTreeMap;
 
-use super::store::{Access, CommandResult, NewValue, Reply, Transaction};
-use super::strings::padded_copy;
+use bytes::Bytes;
+use smallvec::SmallVec;
+
+use super::store::{Access, CommandResult, Reply, Transaction};
 use super::table::{Command, c_text};
 use super::{Context, ErrorText, MALFORMED, Parsed, SYNTAX, bitmap, integer, is, one, take};
 use crate::base::bitfield::{self, Field, Overflow, Verb};
@@ -12,6 +14,7 @@ use crate::base::notify::Classes;
 use crate::base::number;
 use crate::base::op::{BitUnit, Op, OpKind};
 use crate::base::reply::TOO_LONG;
+use crate::protocol::patch::Splice;
 use crate::protocol::request::Request;
 use crate::protocol::resp::Args;
 
@@ -200,9 +203,9 @@ pub(crate) fn run_setbit(tx: &mut dyn Transaction, at: u64, on: bool) -> Command
     let stored = tx.get(Access::Update);
     let previous = stored.is_some_and(|stored| bitmap::bit(stored.value, at));
     if previous != on || stored.is_none_or(|stored| stored.len < end) {
-        let (mut value, metadata) = padded_copy(tx, end);
-        bitmap::set_bit(&mut value, at, on);
-        tx.put(NewValue::Owned(&value.into()), metadata)?;
+        let mut byte = [stored.and_then(|stored| stored.value.get(end - 1).copied()).unwrap_or(0)];
+        bitmap::set_bit(&mut byte, at % 8, on);
+        tx.patch(&[Splice::overwrite(end - 1, &byte)])?;
         tx.notify(Classes::STRING, "setbit");
     }
     Ok(Reply::Int(previous.into()))
@@ -242,16 +245,24 @@ pub(crate) fn run_bitfield(tx: &mut dyn Transaction, operations: &[u8], may_writ
     };
     let end = checked_len(end, tx.value_bytes_max() + FIELD_BYTES_MAX)?;
     // As in Redis, the string grows to cover the farthest write, even if that write fails.
-    let mut changed = tx.get(Access::Update).is_none_or(|stored| stored.len < end);
-    let (mut value, metadata) = padded_copy(tx, end);
+    let value = tx.get(Access::Update).map_or(&[][..], |stored| stored.value);
+    let (mut changed, mut written) = (value.len() < end, BTreeMap::new());
     let mut results = Vec::with_capacity(fields.len());
     for field in &fields {
-        let (result, changes) = bitmap::apply(field, &mut value);
+        // Work on a copy of the field's bytes, which includes the writes of earlier operations.
+        let offsets = (field.offset / 8) as usize..field.end_bytes() as usize;
+        let byte = |at: usize| written.get(&at).or(value.get(at)).copied().unwrap_or(0);
+        let mut bytes: SmallVec<[u8; 16]> = offsets.clone().map(byte).collect();
+        let (result, changes) = bitmap::apply(&Field { offset: field.offset % 8, ..*field }, &mut bytes);
+        if field.writes() {
+            written.extend(offsets.zip(bytes));
+        }
         results.push(result);
         changed |= changes;
     }
     if changed {
-        tx.put(NewValue::Owned(&value.into()), metadata)?;
+        let splices = written.iter().map(|(at, byte)| Splice::overwrite(*at, std::slice::from_ref(byte)));
+        tx.patch(&splices.collect::<Vec<_>>())?;
         tx.notify(Classes::STRING, "setbit");
     }
     Ok(Reply::Ints(results))

@@ -10,6 +10,7 @@ use crate::base::limits::LARGE_VALUE_BYTES;
 use crate::base::notify::Classes;
 use crate::base::reply::{ReplyRef, ReplySink};
 use crate::protocol::collection::{Collection, CollectionRef, CollectionType, Editor};
+use crate::protocol::patch::Splice;
 
 pub(crate) const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 pub(crate) const CROSS_SLOT: &str =
@@ -32,6 +33,10 @@ pub(crate) trait Transaction {
     fn memory_bytes(&mut self) -> usize;
     /// Stores a value. An expiry time in the past deletes the key. Fails without a change if memory is full.
     fn put(&mut self, value: NewValue<'_>, metadata: Metadata) -> Result<(), ErrorText>;
+    /// Changes a string in place, and keeps its metadata. An absent key counts as empty. Returns the new length. Fails
+    /// without a change if memory is full.
+    fn patch(&mut self, patch: &[Splice<'_>]) -> Result<usize, ErrorText>;
+
     /// Deletes the key.
     fn delete(&mut self);
     /// Changes the expiry time of an existing key. A time in the past deletes it.

@@ -16,6 +16,7 @@ use crate::base::limits::LARGE_VALUE_BYTES;
 use crate::base::notify::Classes;
 use crate::base::op::{Comparison, Expiry, Op, OpKind, SetReply, When, absolute};
 use crate::base::reply::TOO_LONG;
+use crate::protocol::patch::Splice;
 use crate::protocol::request::{Gather, Request};
 use crate::protocol::resp::Args;
 
@@ -394,17 +395,13 @@ pub(crate) fn run_getex(tx: &mut dyn Transaction, expiry: Expiry) -> CommandResu
 
 pub(crate) fn run_append(tx: &mut dyn Transaction, suffix: &Bytes) -> CommandResult {
     let bytes_max = tx.value_bytes_max();
-    let stored = tx.get(Access::Update);
-    if stored.map_or(0, |stored| stored.len) + suffix.len() > bytes_max {
+    let end = tx.get(Access::Update).map_or(0, |stored| stored.len);
+    if end + suffix.len() > bytes_max {
         return Err(TOO_LONG.into());
     }
-    let (value, metadata) = match stored {
-        Some(stored) => (Bytes::from([stored.value, &suffix[..]].concat()), stored.metadata),
-        None => (suffix.clone(), Metadata::default()),
-    };
-    tx.put(NewValue::Owned(&value), metadata)?;
+    let len = tx.patch(&[Splice::insert(end, suffix)])?;
     tx.notify(Classes::STRING, "append");
-    Ok(Reply::Int(value.len() as i64))
+    Ok(Reply::Int(len as i64))
 }
 
 pub(crate) fn run_strlen(tx: &mut dyn Transaction) -> CommandResult {
@@ -427,22 +424,9 @@ pub(crate) fn run_setrange(tx: &mut dyn Transaction, offset: u64, part: &[u8]) -
     }
     let end = usize::try_from(offset).ok().and_then(|offset| offset.checked_add(part.len()));
     let end = end.filter(|end| *end <= tx.value_bytes_max()).ok_or(TOO_LONG)?;
-    let (mut value, metadata) = padded_copy(tx, end);
-    value[end - part.len()..end].copy_from_slice(part);
-    let len = value.len();
-    tx.put(NewValue::Owned(&value.into()), metadata)?;
+    let len = tx.patch(&[Splice::overwrite(end - part.len(), part)])?;
     tx.notify(Classes::STRING, "setrange");
     Ok(Reply::Int(len as i64))
-}
-
-/// Copies the value and pads it with zeros to at least `len` bytes. An absent key counts as empty.
-pub(super) fn padded_copy(tx: &mut dyn Transaction, len: usize) -> (Vec<u8>, Metadata) {
-    let (old, metadata) = tx.get(Access::Update).map(|stored| (stored.value, stored.metadata)).unwrap_or_default();
-    let len = len.max(old.len());
-    let mut value = Vec::with_capacity(len);
-    value.extend_from_slice(old);
-    value.resize(len, 0);
-    (value, metadata)
 }
 
 /// Resolves inclusive offsets as Redis's `getrangeCommand` does. Negative offsets count from the end.

@@ -16,6 +16,7 @@ use crate::base::metadata::ItemMetadata;
 use crate::base::number::{unsigned_prefix, unsigned_text};
 use crate::base::op::{Expiry, absolute};
 use crate::base::reply::{ReplyRef, ReplySink};
+use crate::protocol::patch::Splice;
 use crate::storage::packed::{ContentBody, PackedRef, Value};
 use crate::storage::store::{OutOfMemory, Store};
 
@@ -191,7 +192,7 @@ impl Store {
         self.count_lookup(true);
         let marks = state.with_explicit_cas();
         let after = ItemMetadata { is_promised: marks.is_promised || won, ..marks };
-        let version = self.put_item(target, Value::Owned(&value), deadline, after, mutated)?;
+        let version = self.write_patch((target.table, target.key), &[], (deadline, after), target.now, mutated)?;
         self.keep_hit(target, was_hit || is_use);
         let reply = ItemReply { version, marks, won, was_hit, ..state.reply(ItemOutcome::Done, target.now) };
         let (len, value) = (length(value.len()), (!options.bare).then_some(ItemValue::Shared(&value)));
@@ -284,26 +285,26 @@ impl Store {
             }
             (Mode::Set | Mode::Replace, _) => {}
         }
-        let joined = if joins { Some(self.joined(target, data, options)) } else { None };
-        let value = match &joined {
-            Some(None) => return reply_outcome(ItemOutcome::NotStored, sink),
-            Some(Some(joined)) => joined,
-            None => data,
+        let (version, len) = if joins {
+            let Some((splice, len)) = self.join(target, data, options) else {
+                return reply_outcome(ItemOutcome::NotStored, sink);
+            };
+            (self.write_patch((target.table, target.key), &[splice], (deadline, new_marks), target.now, mutated)?, len)
+        } else {
+            (self.put_item(target, Value::Owned(data), deadline, new_marks, mutated)?, data.len())
         };
-        let version = self.put_item(target, Value::Owned(value), deadline, new_marks, mutated)?;
         let reply = State { version, deadline, marks: new_marks }.reply(ItemOutcome::Done, target.now);
-        sink.reply(ReplyRef::Item(&ItemReply { len: length(value.len()), ..reply }));
+        sink.reply(ReplyRef::Item(&ItemReply { len: length(len), ..reply }));
         Ok(())
     }
 
-    /// Returns the value with `data` appended or prepended, or `None` if the result is too long.
-    fn joined(&mut self, target: Target<'_>, data: &Bytes, options: &ItemOptions) -> Option<Bytes> {
+    /// Returns the splice that appends or prepends `data` and the resulting length, or `None` if that is too long.
+    fn join<'d>(&mut self, target: Target<'_>, data: &'d [u8], options: &ItemOptions) -> Option<(Splice<'d>, usize)> {
         let limit = if options.bytes_max > 0 { options.bytes_max as usize } else { usize::MAX };
         let limit = limit.min(self.config.value_bytes_max);
-        let live = self.peek_value(target)?;
-        let (first, last): (&[u8], &[u8]) =
-            if options.mode == Mode::Append { (live.value(), data) } else { (data, live.value()) };
-        (first.len() + last.len() <= limit).then(|| [first, last].concat().into())
+        let len = self.peek_value(target)?.value().len();
+        let offset = if options.mode == Mode::Append { len } else { 0 };
+        (len + data.len() <= limit).then(|| (Splice::insert(offset, data), len + data.len()))
     }
 
     fn item_remove(
@@ -335,7 +336,11 @@ impl Store {
         marks.cas = options.cas.or(marks.cas);
         deadline = resolve(options.expiry, deadline, target.now);
         let value = if options.strip { Bytes::new() } else { present.value };
-        let version = self.put_item(target, Value::Owned(&value), deadline, marks, mutated)?;
+        let version = if options.strip {
+            self.put_item(target, Value::Owned(&value), deadline, marks, mutated)?
+        } else {
+            self.write_patch((target.table, target.key), &[], (deadline, marks), target.now, mutated)?
+        };
         self.keep_hit(target, present.was_hit && !options.strip);
         let reply = State { version, deadline, marks }.reply(ItemOutcome::Done, target.now);
         sink.reply(ReplyRef::Item(&ItemReply { len: length(value.len()), ..reply }));

@@ -235,6 +235,7 @@ impl<M: Mutated> Transaction for KeyTransaction<'_, M> {
             return Err(format!("ERR key exceeds the limit of {KEY_BYTES_MAX} bytes").into());
         }
         let key = database::stored_key(database::split(self.target.key.bytes).0, key);
+        self.store.scripts.visited.iter_mut().for_each(|visited| visited.push(key.clone()));
         if Partition::of(&key) != Partition::of(self.target.key.bytes) {
             return Err(CROSS_SLOT.into());
         }

@@ -11,6 +11,8 @@
 
 use std::ptr::{self, NonNull};
 
+use bytes::Bytes;
+
 use super::content::{ALIGN, Content, ContentBody, DEADLINE, FLAGS_AT, HIT, Shape, Value};
 use super::prefetch::prefetch;
 use super::{Packed, PackedRef, drop_shared, write_body, write_header};
@@ -181,6 +183,13 @@ impl Slot {
         }
     }
 
+    /// Takes the buffer of a large string, and leaves an empty string.
+    pub(in crate::storage) fn take_shared(&mut self) -> Option<Bytes> {
+        let entry = self.get().filter(|entry| entry.shared().is_some())?;
+        // SAFETY: the offset holds a `Bytes`, as checked above, and `&mut self` excludes other borrows of it.
+        Some(unsafe { entry.at.add(entry.shape().value_at).cast::<Bytes>().replace(Bytes::new()) })
+    }
+
     /// Sets the memcached hit flag, if not yet set, and returns its previous value.
     pub(in crate::storage) fn mark_hit(&mut self) -> bool {
         let Some(at) = self.entry_at() else { return false };
@@ -231,6 +240,7 @@ impl Slot {
             pages.visit(address, bytes, || self.reallocate(true).value().as_ptr().addr());
         }
         if let Some(entry) = self.get() {
+            pages.collections.extend(entry.large_collection().map(|_| (entry.key().into(), (0, 0))));
             let (address, bytes) = (entry.at.addr().get(), entry.shape().memory());
             pages.visit(address, bytes, || self.reallocate(false).at.addr().get());
         }

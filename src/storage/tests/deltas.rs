@@ -1,0 +1,191 @@
+//! Tests that deltas reproduce a store on a replica and in a replay, with concurrent snapshots and offloading.
+
+use std::collections::BTreeMap;
+
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
+
+use super::super::collections::collection_of;
+use super::super::journal::PAGE_BYTES;
+use super::*;
+use crate::protocol::commands::{self, Context, Parsed};
+use crate::protocol::journal::Change;
+use crate::protocol::request::Request;
+
+const KEYS: [&str; 6] = ["{a}s", "{b}s", "{a}l", "{b}l", "{a}h", "{b}h"];
+
+type Content = (Version, Option<UnixMs>, Vec<u8>);
+type ColdValues = BTreeMap<(Bytes, Version), Bytes>;
+
+fn logged_store() -> Store {
+    let mut store = store_with(1, 1, Eviction::Disk);
+    store.set_replicated(true);
+    store.set_string_deltas(true);
+    store.enable_journal();
+    store
+}
+
+/// Runs a command on one key, and returns the entry to replicate.
+fn call(store: &mut Store, command: &str, now: UnixMs) -> Option<Entry> {
+    let mut args = command.split(' ').map(|arg| Bytes::copy_from_slice(arg.as_bytes())).collect();
+    let context = Context { now, value_bytes_max: 1 << 20 };
+    let Ok((_, Parsed::Request(Request::One(op)))) = commands::parse(&mut args, &context) else { panic!("{command}") };
+    let (reply, entry) = run(store, &op, now);
+    assert!(!reply.starts_with('-'), "{reply}");
+    entry
+}
+
+fn random_command(rng: &mut SmallRng, key: &str) -> String {
+    let (number, len) = (rng.random_range(1..300u32), [1, 40, 900, 50_000][rng.random_range(0..4usize)]);
+    let text = (number % 10).to_string().repeat(len);
+    match (rng.random_range(0..24u32), &key[3..]) {
+        (0, _) => format!("DEL {key}"),
+        (1 | 2, _) => format!("PEXPIRE {key} {number}"),
+        (3..=5, _) => format!("PERSIST {key}"),
+        (6..=9, "s") => format!("SETBIT {key} {} 1", number * 50),
+        (10..=14, "s") => format!("SETRANGE {key} {number} {text}"),
+        (_, "s") => format!("APPEND {key} {text}"),
+        (6..=9, "l") => format!("LPOP {key} 2"),
+        (_, "l") => format!("RPUSH {key} {text} {text}"),
+        (6..=9, _) => format!("HDEL {key} {}", number % 8),
+        _ => format!("HSET {key} {} {text}", number % 8),
+    }
+}
+
+fn offload(store: &mut Store, cold: &mut ColdValues) {
+    cold.extend(store.offload(true).into_iter().map(|value| ((value.key, value.version), value.value)));
+    store.cold.is_full = false;
+}
+
+fn load(store: &mut Store, cold: &ColdValues, key: &[u8]) {
+    if let Some(version) = store.is_cold(key) {
+        assert!(store.load_value(key, version, &cold[&(Bytes::copy_from_slice(key), version)]));
+    }
+}
+
+/// The version, expiry time and content of each live key.
+fn contents(store: &mut Store, cold: &ColdValues, now: UnixMs) -> [Option<Content>; 6] {
+    check_accounts(store);
+    KEYS.map(|key| {
+        load(store, cold, key.as_bytes());
+        let (table, key) = store.find(key.as_bytes());
+        let entry = store.tables[table].peek(key).filter(|entry| !entry.expired(now))?;
+        let value = collection_of(entry).map_or_else(|| entry.value().to_vec(), |collection| collection.encode());
+        Some((entry.version(), entry.deadline(), value))
+    })
+}
+
+/// Without `cold`, offloaded values are missing.
+fn replayed(mut changes: &[u8], cold: Option<&ColdValues>, now: UnixMs) -> Store {
+    let mut store = store_of(2, 0, true);
+    store.begin_replay();
+    while !changes.is_empty() {
+        let change = Change::take(&mut changes).unwrap();
+        if let (Some((key, _)), Some(cold)) = (store.cold_base(&change), cold) {
+            load(&mut store, cold, key);
+        }
+        store.replay(&change, now);
+    }
+    store.enable_journal();
+    store
+}
+
+/// Encodes about `bytes` of a snapshot.
+fn page(store: &mut Store, cursor: &mut SnapshotCursor, bytes: usize) -> Vec<u8> {
+    let mut page = vec![0; PAGE_BYTES - bytes];
+    store.continue_snapshot(cursor, &mut page);
+    page.split_off(PAGE_BYTES - bytes)
+}
+
+#[test]
+fn replay_of_a_log_and_a_concurrent_snapshot_reproduces_the_store() {
+    for seed in 0..60 {
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let (mut store, mut cold, mut now) = (logged_store(), ColdValues::new(), T0);
+        let (mut log, mut snapshot, mut since, mut cursor) = (Vec::new(), Vec::new(), 0, SnapshotCursor::default());
+        for step in 0..100 {
+            for _ in 0..rng.random_range(1..4u32) {
+                let key = KEYS[rng.random_range(0..KEYS.len())];
+                now += rng.random_range(0..6u64);
+                load(&mut store, &cold, key.as_bytes());
+                call(&mut store, &random_command(&mut rng, key), now);
+                if rng.random_ratio(1, 20) {
+                    store.log_value(key.as_bytes());
+                }
+            }
+            log.extend(store.take_journal());
+            if step == 50 {
+                (since, cursor) = (log.len(), store.begin_snapshot(1));
+            }
+            snapshot.extend(page(&mut store, &mut cursor, if step < 70 { 100 } else { PAGE_BYTES }));
+            if rng.random_ratio(1, 10) {
+                store.tick(now);
+                offload(&mut store, &mut cold);
+            }
+            cold.retain(|(key, version), _| store.needs_cold_value(key, *version));
+        }
+        assert!(cursor.is_done());
+        snapshot.extend_from_slice(&log[since..]);
+        let expected = contents(&mut store, &cold, now);
+        for changes in [log, snapshot] {
+            assert!(contents(&mut replayed(&changes, Some(&cold), now), &cold, now) == expected, "seed {seed}");
+        }
+        store.release_cold_bases(2);
+        assert_eq!(store.cold_bases(), 0);
+    }
+}
+
+#[test]
+fn a_small_change_to_a_large_string_is_a_small_delta_that_applies_in_place() {
+    let (mut primary, mut replica) = (logged_store(), store_of(2, 0, true));
+    replica.apply(b"k", &call(&mut primary, "SETRANGE k 500000 x", T0).unwrap(), T0);
+    replica.apply(b"k", &call(&mut primary, "APPEND k x", T0).unwrap(), T0);
+    primary.take_journal();
+    let address = |store: &Store| match store.peek(b"k").unwrap().body {
+        BodyRef::Live { value, .. } => value.as_ptr(),
+        BodyRef::Tombstone => unreachable!(),
+    };
+    let before = [address(&primary), address(&replica)];
+    let bitfield = "BITFIELD k SET u9 3 7 INCRBY u8 3000000 1";
+    for command in
+        ["SETBIT k 9 1", bitfield, "SETRANGE k 7 abc", "APPEND k z", "EXPIRE k 9", "PERSIST k", "GETEX k EX 5"]
+    {
+        assert_eq!(replica.apply(b"k", &call(&mut primary, command, T0).unwrap(), T0), Applied::Newer);
+        assert!(primary.take_journal().len() < 100 && primary.peek(b"k") == replica.peek(b"k"), "{command}");
+        assert_eq!([address(&primary), address(&replica)], before, "{command}");
+    }
+    check_accounts(&mut replica);
+}
+
+#[test]
+fn a_value_that_cannot_be_rebuilt_counts_as_evicted() {
+    let mut store = logged_store();
+    call(&mut store, &format!("RPUSH k{}", " element".repeat(30_000)), T0);
+    let whole = store.take_journal();
+    let mut cursor = store.begin_snapshot(1);
+    let incomplete = page(&mut store, &mut cursor, 1_000);
+    let mut cold = ColdValues::new();
+    offload(&mut store, &mut cold);
+    cursor = store.begin_snapshot(2);
+    let offloaded = page(&mut store, &mut cursor, 1_000);
+    load(&mut store, &cold, b"k");
+    let [first, second] = [(); 2].map(|()| call(&mut store, "LPOP k", T0).map(|_| store.take_journal()).unwrap());
+    for start in [whole, [incomplete, first.clone()].concat(), [offloaded, first].concat()] {
+        let recovered = replayed(&[start, second.clone()].concat(), None, T0);
+        assert!(recovered.is_empty());
+        assert_eq!(recovered.table(Partition::of(b"k")).gc.evicted, store.version(b"k"));
+    }
+}
+
+#[test]
+fn a_collection_survives_defragmentation_and_is_packed_again_when_it_shrinks() {
+    let (mut store, cold) = (store(), ColdValues::new());
+    call(&mut store, "RPUSH {a}l element", T0);
+    let small = store.memory_bytes();
+    call(&mut store, &format!("RPUSH {{a}}l{}", " element".repeat(10_000)), T0);
+    let (before, mut pass) = (contents(&mut store, &cold, T0), DefragPass::default());
+    while pass.step(&mut store) == DefragStep::Pending {}
+    assert!(contents(&mut store, &cold, T0) == before);
+    call(&mut store, "LTRIM {a}l 0 0", T0);
+    assert_eq!(store.memory_bytes(), small);
+}
