@@ -1,6 +1,6 @@
 //! Numbered databases: isolation, flushes, events and files.
 
-use crate::running::cli::{cli, cli_with, stdout_of};
+use crate::running::cli::{cli, cli_with};
 use crate::running::{Node, send_inline, until};
 use crate::transactions::Client;
 
@@ -8,6 +8,11 @@ use crate::transactions::Client;
 #[track_caller]
 fn check(client: &mut Client, commands: &str, replies: &str) {
     assert_eq!(client.pipeline(&commands.split('|').collect::<Vec<_>>()).join("|"), replies, "{commands:.200}");
+}
+
+#[track_caller]
+fn assert_success(output: &std::process::Output) {
+    assert!(output.status.success(), "{output:?}");
 }
 
 fn in_database(node: &Node, database: u8, level: &str) -> Client {
@@ -58,8 +63,8 @@ fn other_protocols_and_the_prefix_do_not_reach_other_databases() {
     for action in 0..5 {
         check(client, &format!("KEYS \"{PREFIX}\\x0{action}*\""), "[]");
     }
-    assert_eq!(node.http("GET", "/v1/keys/%FF%F5TRL%00%C0d%01k").0, 400);
-    assert_eq!(node.http("GET", "/v1/keys/k").0, 404);
+    assert_eq!(node.http("GET", "/v1/kv/%FF%F5TRL%00%C0d%01k").0, 400);
+    assert_eq!(node.http("GET", "/v1/kv/k").0, 404);
     assert!(send_inline(&node.memcached, "mg //VUUkwAwGQBaw== b v\r\n", 1).contains("reserved"));
     assert_eq!(send_inline(&node.memcached, "flush_all\r\n", 1), "OK\r\n");
     check(client, "DBSIZE|SELECT 1|GET k", ":0|+OK|1");
@@ -111,13 +116,13 @@ fn backups_and_exports_carry_the_database() {
     let client = &mut in_database(&node, 0, "one");
     let longest = "k".repeat(trellis::base::limits::KEY_BYTES_MAX);
     let file = format!("SET k 0\nSELECT 7\nMSET k 7 {longest} 7\nSELECT 15\nSET k 15\n");
-    stdout_of(&cli_with(&node.main, &[b"import", b"-"], file.as_bytes()));
+    assert_success(&cli_with(&node.main, &[b"import", b"-"], file.as_bytes()));
     let formats = [("backup", "restore"), ("export --format json", "import"), ("export --format resp", "import")];
     for (n, (save, load)) in formats.into_iter().enumerate() {
         let path = dir.path().join(n.to_string());
-        stdout_of(&cli(&node.main, &format!("{save} {}", path.display())));
+        assert_success(&cli(&node.main, &format!("{save} {}", path.display())));
         check(client, "FLUSHALL", "+OK");
-        stdout_of(&cli(&node.main, &format!("{load} {}", path.display())));
+        assert_success(&cli(&node.main, &format!("{load} {}", path.display())));
         check(client, "SELECT 0|GET k|DBSIZE|SELECT 7|GET k|DBSIZE|SELECT 15|GET k", "+OK|0|:1|+OK|7|:2|+OK|15");
     }
 }
