@@ -48,7 +48,7 @@ pub(crate) struct Node {
     pub(crate) memcached: String,
     /// The default user's `Authorization` header, including CRLF. Empty if no password is set.
     pub(crate) authorization: String,
-    lines: Receiver<String>,
+    lines: std::sync::Mutex<Receiver<String>>,
     log: Option<JoinHandle<String>>,
 }
 
@@ -97,7 +97,7 @@ impl Node {
             authorization: authorization(args),
             child,
             ready,
-            lines,
+            lines: lines.into(),
             log: Some(log),
         }
     }
@@ -159,7 +159,7 @@ impl Node {
         let (began, mut stdout_lines) = (Instant::now(), Vec::new());
         // Standard output closes when the process exits.
         loop {
-            match self.lines.recv_timeout(DEADLINE) {
+            match self.lines.get_mut().unwrap().recv_timeout(DEADLINE) {
                 Ok(line) => stdout_lines.push(line),
                 Err(RecvTimeoutError::Disconnected) => break,
                 Err(RecvTimeoutError::Timeout) => panic!("the node did not exit"),
