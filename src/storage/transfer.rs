@@ -164,3 +164,55 @@ impl Store {
         entries
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::encoding::CollectionType;
+    use crate::protocol::native::decode_payload;
+
+    fn copy(snapshot: &Snapshot, checksum_error: u64) -> Option<Snapshot> {
+        let (mut assembler, mut next) = (Assembler::default(), Some(Cursor::default()));
+        while let Some(cursor) = next {
+            let (bytes, _) = snapshot.chunk(cursor).unwrap();
+            let mut chunk: Chunk<'_> = decode_payload(&bytes).unwrap();
+            chunk.checksum ^= checksum_error;
+            assembler.add(&chunk)?;
+            next = chunk.next;
+        }
+        assembler.finish()
+    }
+
+    fn entry(value: Vec<u8>, encoding: Encoding) -> Entry {
+        let body = Body::Live { value: value.into(), deadline: Some(7), marks: encoding.metadata() };
+        Entry { version: Version { time: 1, origin: 2 }, body }
+    }
+
+    #[test]
+    fn strings_are_copied_and_verified() {
+        for len in [0, 1, STRING_CHUNK_BYTES, STRING_CHUNK_BYTES + 1] {
+            let snapshot = Snapshot::from(entry((0..len).map(|n| (n % 251) as u8).collect(), Encoding::String));
+            assert!(copy(&snapshot, 0).unwrap().entry == snapshot.entry, "{len}");
+            assert!(copy(&snapshot, 1).is_none());
+        }
+    }
+
+    #[test]
+    fn collections_are_copied_and_verified() {
+        for len in [1usize, 100, 5_000] {
+            let mut collection = Collection::new(CollectionType::Hash);
+            for n in 0..len {
+                collection.edit(None).push(n % 2 * 2, &n.to_be_bytes(), &[0; 50]);
+            }
+            let encoded = collection.view().encode();
+            let snapshot = Snapshot { entry: entry(Vec::new(), Encoding::Reference), collection: Some(collection) };
+            assert!(copy(&snapshot, 0).unwrap().collection.as_ref().unwrap().view().encode() == encoded, "{len}");
+            assert!(copy(&snapshot, 1).is_none());
+
+            let is_accepted = |bytes: &[u8]| {
+                is_well_formed(entry(bytes.to_vec(), Encoding::Collection(CollectionType::Hash)).as_ref())
+            };
+            assert!(is_accepted(&encoded) && !is_accepted(&encoded[..encoded.len() - 1]) && !is_accepted(&[]));
+        }
+    }
+}
