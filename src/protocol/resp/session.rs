@@ -22,7 +22,7 @@ use crate::protocol::commands::{Command, ParseError};
 mod tests;
 
 /// The advertised Redis version, which clients use to detect features. `INFO` also reports `trellis_version`.
-pub const REDIS_VERSION: &str = "7.2.0";
+pub const REDIS_VERSION: &str = "7.4.0";
 
 /// Commands allowed on a subscribed RESP2 connection.
 const SUBSCRIBER_COMMANDS: [&str; 9] =
