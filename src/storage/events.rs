@@ -39,6 +39,15 @@ pub(super) struct EventQueue {
 }
 
 impl EventQueue {
+    pub(super) fn position(&self) -> usize {
+        self.queued.len()
+    }
+
+    /// Discards the events since `position`, except expiries, which are not undone.
+    pub(super) fn roll_back(&mut self, position: usize) {
+        self.queued.extract_if(position.., |event| event.class != Classes::EXPIRED).for_each(drop);
+    }
+
     /// Returns true if any event class is enabled.
     #[inline]
     pub(super) fn is_enabled(&self) -> bool {

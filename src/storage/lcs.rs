@@ -1,6 +1,9 @@
 //! Longest common subsequence, with the same tie-breaking and match ranges as Redis's `LCS`. The table uses one bit per
 //! pair of bytes and is filled incrementally.
 
+use crate::protocol::request::LcsOutput;
+use crate::protocol::resp::value::Value;
+
 /// A matching substring, as inclusive byte ranges.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Match {
@@ -107,6 +110,38 @@ impl<'a> Lcs<'a> {
 /// Words of bits in a row.
 fn words(columns: usize) -> usize {
     columns.div_ceil(64)
+}
+
+impl Lcs<'_> {
+    /// The reply of `LCS`, once the table is filled.
+    pub(crate) fn reply(&self, want: LcsOutput) -> Value {
+        match want {
+            LcsOutput::Length => int(self.bytes()),
+            LcsOutput::Text => Value::Bulk(self.trace().0.into()),
+            LcsOutput::Matches { shortest, with_length } => {
+                let (_, matches) = self.trace();
+                let long = matches.iter().filter(|found| found.bytes() >= shortest);
+                let matches = long.map(|found| encode_match(found, with_length)).collect();
+                Value::Map(vec![
+                    (Value::bulk("matches"), Value::Array(matches)),
+                    (Value::bulk("len"), int(self.bytes())),
+                ])
+            }
+        }
+    }
+}
+
+fn encode_match(found: &Match, with_length: bool) -> Value {
+    let span = |(first, last)| Value::Array(vec![int(first), int(last)]);
+    let mut parts = vec![span(found.a), span(found.b)];
+    if with_length {
+        parts.push(int(found.bytes()));
+    }
+    Value::Array(parts)
+}
+
+fn int(number: usize) -> Value {
+    Value::Int(i64::try_from(number).unwrap_or(i64::MAX))
 }
 
 #[cfg(test)]

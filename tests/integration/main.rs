@@ -33,6 +33,7 @@ mod ordered_types;
 mod process;
 mod restarts;
 mod running;
+mod scripts;
 mod security;
 mod stock_clients;
 mod streams;

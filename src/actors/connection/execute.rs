@@ -53,8 +53,15 @@ const SLOWLOG_SAMPLES_MAX: usize = 8;
 
 impl PendingBatch {
     /// Creates an empty batch with capacity for `requests` requests.
-    fn with_capacity(requests: usize) -> Self {
-        Self { requests: Vec::with_capacity(requests), commands: SmallVec::with_capacity(requests), ..Self::default() }
+    fn new(requests: usize, level: Level, now: Instant) -> Self {
+        Self {
+            level: Some(level),
+            // Reuse the time only for a single command. The process may be paused while it parses many.
+            now: (requests == 1).then_some(now),
+            requests: Vec::with_capacity(requests),
+            commands: SmallVec::with_capacity(requests),
+            ..Self::default()
+        }
     }
 
     /// Returns a slow log summary if one should be kept. Simple commands such as `GET` and `SET` are common and never
@@ -89,13 +96,7 @@ pub(super) async fn batch(
 ) -> bool {
     let (begun, mut now) = context.handles.clock.both();
     let parse_context = Context { now, value_bytes_max: context.handles.settings.value_bytes_max };
-    // Reuse the time only for a single command. The process may be paused while it parses many.
-    let fresh = (commands.len() == 1).then_some(begun);
-    let mut run = PendingBatch {
-        level: Some(entry.session.borrow().level()),
-        now: fresh,
-        ..PendingBatch::with_capacity(commands.len())
-    };
+    let mut run = PendingBatch::new(commands.len(), entry.session.borrow().level(), begun);
     let slowlog_enabled = context.handles.live.slower_than().is_some();
     let mut replies = entry.session.borrow().replies();
     // Collects the replies suppressed by `CLIENT REPLY`.
@@ -124,8 +125,7 @@ pub(super) async fn batch(
         let out = if is_replying { &mut *out } else { &mut suppressed };
         if let Some(writes) = paused(context, entry, &parsed) {
             flush(context, entry, &mut run, out).await;
-            pause::wait_out(context, writes).await;
-            if drain::must_close(context, entry) {
+            if !outlasts_pause(context, entry, writes).await {
                 return false;
             }
         }
@@ -142,40 +142,63 @@ pub(super) async fn batch(
                 run.push(request, (command, bytes), summary);
                 entry.session.borrow_mut().note(command.name, now);
             }
-            Some(Ok((command, action))) => {
+            Some(other) => {
                 flush(context, entry, &mut run, out).await;
-                entry.session.borrow_mut().note(command.name, now);
-                let action = if command.name == "client|unblock" { blocking::unblock(context, &args) } else { action };
-                let skips = skips_next(&action, replies);
-                let started = context.handles.clock.monotonic();
-                if !execute_local(context, entry, command, action, out).await
-                    || enforce_output_limit(context, entry, out)
-                {
+                let skips = other.as_ref().is_ok_and(|(_, action)| skips_next(action, replies));
+                if !answer_locally(context, entry, other, (&args, summary), out).await {
                     return false;
                 }
-                observe::record_slow(context, entry, summary.as_slice(), started.elapsed());
                 // The command may have changed the session's consistency level.
-                run.level = None;
-                replies = entry.session.borrow().replies();
+                (run.level, replies) = (None, entry.session.borrow().replies());
                 if skips && replies == Replies::SkipNext {
                     continue;
                 }
             }
-            Some(Err(error)) => {
-                flush(context, entry, &mut run, out).await;
-                context.count(Counter::CommandErrors);
-                transaction::refused(entry, &error);
-                out.push_value(&error.reply());
-            }
         }
-        if replies == Replies::SkipNext {
-            replies = Replies::On;
-            entry.session.borrow_mut().skipped();
-        }
+        end_skip(entry, &mut replies);
     }
     flush(context, entry, &mut run, if was_replying { &mut *out } else { &mut suppressed }).await;
     out.set_wire(entry.session.borrow().wire());
     true
+}
+
+/// Answers a command that does not go to the router. Returns false if the connection must close.
+async fn answer_locally(
+    context: &Rc<ConnectionContext>,
+    entry: &ConnectionState,
+    parsed: Incoming,
+    (args, summary): (&Args, Option<CapturedArgs>),
+    out: &mut ReplyBuf,
+) -> bool {
+    let (command, action) = match parsed {
+        Ok((command, _)) if command.name == "client|unblock" => (command, blocking::unblock(context, args)),
+        Ok(parsed) => parsed,
+        Err(error) => {
+            context.count(Counter::CommandErrors);
+            transaction::refused(entry, &error);
+            out.push_value(&error.reply());
+            return true;
+        }
+    };
+    let (started, now) = context.handles.clock.both();
+    entry.session.borrow_mut().note(command.name, now);
+    let open = execute_local(context, entry, command, action, out).await && !enforce_output_limit(context, entry, out);
+    observe::record_slow(context, entry, summary.as_slice(), started.elapsed());
+    open
+}
+
+/// Waits until a pause ends. Returns false if the connection must close.
+async fn outlasts_pause(context: &ConnectionContext, entry: &ConnectionState, writes: bool) -> bool {
+    pause::wait_out(context, writes).await;
+    !drain::must_close(context, entry)
+}
+
+/// Turns replies on again after the one that `CLIENT REPLY SKIP` suppressed.
+fn end_skip(entry: &ConnectionState, replies: &mut Replies) {
+    if *replies == Replies::SkipNext {
+        *replies = Replies::On;
+        entry.session.borrow_mut().skipped();
+    }
 }
 
 /// Parses a command, and rejects it if the user lacks permission or if some member could not decode it.

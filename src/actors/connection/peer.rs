@@ -355,14 +355,7 @@ async fn answer(
         }
         Ask::Backlog(node) => backlog(context, node, &reply).await,
         Ask::Routes(known) => direct::routes(&handles.view.load(), &handles.settings, known, &reply),
-        Ask::Admin(path) => {
-            let user = entry.session.borrow().login().user().cloned();
-            let (status, body) = match path.strip_prefix(b"GET v1/watch") {
-                Some([b'?', query @ ..] | query @ []) => handles.watch_batch(user, query).await,
-                _ => handles.admin(path).await,
-            };
-            reply(Answer::Admin { status, body: body.as_bytes() });
-        }
+        Ask::Admin(path) => admin(context, entry, path, &reply).await,
         Ask::Interest(_) | Ask::Publish(_) | Ask::Channels { .. } | Ask::Subscribers { .. } => {
             pubsub::answer(context, entry, ask, payload, &reply).await;
         }
@@ -400,6 +393,15 @@ async fn entries(
         Ok(Err(store::Unread)) => reply(Answer::Failed("ERR values can't be fetched from disk now")),
         Err(Gone) => reply(Answer::Failed(STOPPING)),
     }
+}
+
+async fn admin(context: &ConnectionContext, entry: &ConnectionState, path: &[u8], reply: &impl Fn(Answer<'_>)) {
+    let user = entry.session.borrow().login().user().cloned();
+    let (status, body) = match path.strip_prefix(b"GET v1/watch") {
+        Some([b'?', query @ ..] | query @ []) => context.handles.watch_batch(user, query).await,
+        _ => context.handles.admin(path).await,
+    };
+    reply(Answer::Admin { status, body: body.as_bytes() });
 }
 
 async fn list_jobs(context: &ConnectionContext, query: &[u8], reply: &impl Fn(Answer<'_>)) {

@@ -118,7 +118,8 @@ async fn dispatch(
             return Ok(true);
         }
         TransactionCommand::Exec => {
-            let taken = entry.transaction.borrow_mut().take()?;
+            let mut taken = entry.transaction.borrow_mut().take()?;
+            super::scripts::resolve_queued(context, entry, &mut taken).await?;
             return Ok(exec(context, entry, taken, out).await);
         }
     }

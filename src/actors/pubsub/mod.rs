@@ -19,9 +19,12 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use tokio::sync::Semaphore;
+
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::identity::Identity;
 use crate::actors::runtime::view::ViewChanged;
+use crate::actors::store::scripts::{MessageSink, ScriptMessage};
 use crate::actors::store::shards::Local;
 use crate::actors::store::{EventSink, Notify};
 use crate::base::channel::Kind;
@@ -205,6 +208,8 @@ impl Actor for Broker {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.set_mailbox_capacity(super::MAILBOX);
+        let sink = MessageSink { to: ctx.address().recipient(), room: Arc::new(Semaphore::new(PUBLISH_BYTES_MAX)) };
+        self.local.stores.iter().for_each(|store| store.do_send(sink.clone()));
     }
 }
 
@@ -263,6 +268,15 @@ impl Handler<SetClasses> for Broker {
         Box::pin(async move {
             let _ = confirmed.await;
         })
+    }
+}
+
+impl Handler<ScriptMessage> for Broker {
+    type Result = ();
+
+    fn handle(&mut self, ScriptMessage { kind, channel, payload, .. }: ScriptMessage, ctx: &mut Self::Context) {
+        // The future only counts the receivers.
+        drop(self.handle(Publish { kind, channel, payload }, ctx));
     }
 }
 

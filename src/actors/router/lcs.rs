@@ -8,10 +8,10 @@ use bytes::Bytes;
 use crate::base::counters::Counter;
 use crate::base::error::{Kind, RequestError};
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
-use crate::protocol::request::{LcsOptions, LcsOutput};
+use crate::protocol::request::LcsOptions;
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::protocol::resp::value::Value;
-use crate::storage::{Lcs, Match};
+pub(super) use crate::protocol::steps::bulk;
+use crate::storage::Lcs;
 
 use super::{RequestOptions, RouterContext};
 
@@ -46,37 +46,5 @@ pub(super) async fn reply(
     while lcs.fill(PAIRS_PER_YIELD) {
         tokio::task::yield_now().await;
     }
-    out.push_value(&match ask.want {
-        LcsOutput::Length => int(lcs.bytes()),
-        LcsOutput::Text => Value::Bulk(lcs.trace().0.into()),
-        LcsOutput::Matches { shortest, with_length } => {
-            let (_, matches) = lcs.trace();
-            let long = matches.iter().filter(|found| found.bytes() >= shortest);
-            let matches = long.map(|found| encode_match(found, with_length)).collect();
-            Value::Map(vec![(Value::bulk("matches"), Value::Array(matches)), (Value::bulk("len"), int(lcs.bytes()))])
-        }
-    });
-}
-
-fn encode_match(found: &Match, with_length: bool) -> Value {
-    let span = |(first, last)| Value::Array(vec![int(first), int(last)]);
-    let mut parts = vec![span(found.a), span(found.b)];
-    if with_length {
-        parts.push(int(found.bytes()));
-    }
-    Value::Array(parts)
-}
-
-fn int(number: usize) -> Value {
-    Value::Int(i64::try_from(number).unwrap_or(i64::MAX))
-}
-
-/// The bytes of a bulk reply.
-pub(super) fn bulk(replies: &ReplyBuf, n: usize) -> Option<Bytes> {
-    if replies.kind(n) != Some(ReplyKind::Value) {
-        return None;
-    }
-    let encoded = Bytes::from(replies.slices(n..n + 1).collect::<Vec<_>>().concat());
-    let head = memchr::memchr(b'\n', &encoded)? + 1;
-    (encoded.first() == Some(&b'$') && encoded.len() >= head + 2).then(|| encoded.slice(head..encoded.len() - 2))
+    out.push_value(&lcs.reply(ask.want));
 }

@@ -1,24 +1,23 @@
 //! Commands whose result depends on multiple keys. If all keys are in one partition, the command runs as one atomic
 //! batch. Otherwise its operations run in sequence, without isolation.
 
-use std::ops::Range;
 use std::rc::Rc;
 
 use bytes::Bytes;
 
-use crate::base::database::split;
 use crate::base::error::{Kind, RequestError};
 use crate::base::full_value::FullValue;
 use crate::base::op::{BitOp, Expiry, ExpiryTime, Op, OpKind, RenameStep, SetReply, When};
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
 use crate::protocol::request::MultiKeyCommand;
 use crate::protocol::resp::encode::ReplyBuf;
+use crate::protocol::steps::NO_SUCH_KEY;
+pub(super) use crate::protocol::steps::{reply, set_all_reply, set_all_steps, steps};
 use crate::storage::combine;
 
 use super::gather::{execute, failed, partial_failure};
 use super::{Ops, RequestOptions, RouterContext, forward, lcs};
 
-const NO_SUCH_KEY: &str = "ERR no such key";
 /// Maximum attempts to rename a key that is being modified concurrently.
 const RENAMES_MAX: usize = 8;
 const STILL_CHANGING: RequestError<'_> =
@@ -53,90 +52,9 @@ pub(super) async fn set_all_cross_partition(
     }
 }
 
-/// Returns the transaction steps for `MSETNX`: one absence check per key, then the writes. A failed check skips all
-/// remaining steps.
-pub(super) fn set_all_steps(sets: Vec<Op>) -> Vec<Op> {
-    let rest = |n: usize| u32::try_from(2 * sets.len() - n - 1).expect("arguments are bounded");
-    let conditions = sets.iter().enumerate().map(|(n, set)| Op::new(set.key.clone(), OpKind::Absent { skip: rest(n) }));
-    let mut steps: Vec<Op> = conditions.collect();
-    let act = OpKind::Set { expiry: Expiry::Clear, when: When::Always, answer: SetReply::Done, flags: 0 };
-    steps.extend(sets.into_iter().map(|set| Op { act, ..set }));
-    steps
-}
-
-/// Builds the `MSETNX` reply from the results of [`set_all_steps`] in `range`.
-pub(super) fn set_all_reply(replies: &ReplyBuf, mut range: Range<usize>, out: &mut ReplyBuf) {
-    let sets = range.start + range.len() / 2..range.end;
-    if !append_if_failed(replies, range.clone(), sets, out) {
-        let is_absent = |n| replies.kind(n) != Some(ReplyKind::Int(0));
-        out.reply(ReplyRef::Int(i64::from(range.all(is_absent))));
-    }
-}
-
 /// Executes operations on one partition as an atomic batch.
 async fn execute_atomic(router: &Rc<RouterContext>, ops: Vec<Op>, options: RequestOptions) -> ReplyBuf {
     forward::execute(router, Ops { ops, atomic: true, ..Ops::default() }, options).await
-}
-
-/// Returns the transaction steps for a single-partition command. A step whose condition fails skips the remaining
-/// steps.
-pub(super) fn steps(command: &MultiKeyCommand) -> Vec<Op> {
-    let op = |key: &Bytes, act| Op::new(key.clone(), act);
-    let load = |skip| OpKind::Renaming(RenameStep::Load { skip });
-    let unload = || OpKind::Renaming(RenameStep::Unload { skip: 1 });
-    match command {
-        MultiKeyCommand::Copy { from, to, replace: true } => {
-            vec![op(from, OpKind::Load { skip: 1 }), op(to, OpKind::Unload { skip: 0 })]
-        }
-        MultiKeyCommand::Copy { from, to, replace: false } => {
-            vec![
-                op(from, OpKind::Load { skip: 2 }),
-                op(to, OpKind::Absent { skip: 1 }),
-                op(to, OpKind::Unload { skip: 0 }),
-            ]
-        }
-        MultiKeyCommand::Rename { from, to, .. } if from == to => vec![op(from, load(0))],
-        MultiKeyCommand::Rename { from, to, if_absent: false } => {
-            vec![op(from, load(2)), op(to, unload()), op(from, OpKind::Renaming(RenameStep::Delete))]
-        }
-        MultiKeyCommand::Rename { from, to, if_absent: true } => vec![
-            op(from, load(3)),
-            op(to, OpKind::Absent { skip: 2 }),
-            op(to, unload()),
-            op(from, OpKind::Renaming(RenameStep::Delete)),
-        ],
-        MultiKeyCommand::BitOp { how, to, from } => {
-            let fold = |key| op(key, OpKind::Fold(*how));
-            from.iter().map(fold).chain([op(to, OpKind::Unload { skip: 0 })]).collect()
-        }
-        MultiKeyCommand::Lcs { keys, .. } => keys.iter().map(|key| op(key, OpKind::Get)).collect(),
-    }
-}
-
-/// Builds a command's reply from the results of its [`steps`] in `range`.
-pub(super) fn reply(replies: &ReplyBuf, range: Range<usize>, command: &MultiKeyCommand, out: &mut ReplyBuf) {
-    let is = |n: usize, int| replies.kind(range.start + n) == Some(ReplyKind::Int(int));
-    // The steps that write come last.
-    let writes = match command {
-        MultiKeyCommand::Rename { from, to, .. } if from == to => 0,
-        MultiKeyCommand::Rename { .. } => 2,
-        MultiKeyCommand::Copy { .. } | MultiKeyCommand::BitOp { .. } => 1,
-        MultiKeyCommand::Lcs { .. } => 0,
-    };
-    if append_if_failed(replies, range.clone(), range.end - writes..range.end, out) {
-        return;
-    }
-    let answer = match command {
-        MultiKeyCommand::Copy { .. } => ReplyRef::Int(i64::from(!is(0, 0) && !is(range.len() - 2, 0))),
-        // `MOVE` of a missing key.
-        MultiKeyCommand::Rename { from, to, .. } if is(0, 0) && split(from).0 != split(to).0 => ReplyRef::Int(0),
-        MultiKeyCommand::Rename { .. } if is(0, 0) => ReplyRef::Error(NO_SUCH_KEY.into()),
-        MultiKeyCommand::Rename { from, to, if_absent: true } => ReplyRef::Int(i64::from(from != to && !is(1, 0))),
-        MultiKeyCommand::Rename { if_absent: false, .. } => ReplyRef::Ok,
-        MultiKeyCommand::BitOp { .. } => return out.append(replies, range.end - 1..range.end),
-        MultiKeyCommand::Lcs { .. } => unreachable!("LCS is handled separately, see `lcs`"),
-    };
-    out.reply(answer);
 }
 
 /// Executes a cross-partition command as a sequence of operations.
@@ -270,18 +188,6 @@ fn partial_error(replies: &ReplyBuf, options: RequestOptions) -> ReplyBuf {
     let mut out = ReplyBuf::new(options.wire);
     partial_failure(replies, failed(replies, 0..replies.replies()).unwrap_or(0), &mut out);
     out
-}
-
-/// If a step failed, appends an error and returns true. The error reports partial application if any write succeeded.
-fn append_if_failed(replies: &ReplyBuf, range: Range<usize>, mut writes: Range<usize>, out: &mut ReplyBuf) -> bool {
-    let Some(n) = failed(replies, range) else { return false };
-    // Skipped steps return null.
-    if writes.any(|n| matches!(replies.kind(n), Some(ReplyKind::Value | ReplyKind::Int(_)))) {
-        partial_failure(replies, n, out);
-    } else {
-        out.append(replies, n..n + 1);
-    }
-    true
 }
 
 #[cfg(test)]

@@ -23,6 +23,9 @@ impl StoreActor {
         // Clear the state left by earlier operations outside this batch.
         self.core.take_skip();
         self.core.clear_register();
+        if self.postpone_transaction(batch, now, replies) {
+            return;
+        }
         let (mut skip, mut buffer) = (0, [KeyLocation::default(); PREFETCH_BATCH]);
         for (n, ops) in batch.ops.chunks(PREFETCH_BATCH).enumerate() {
             let locations = self.core.prefetch_keys(ops.iter().map(|op| &op.key), &mut buffer);

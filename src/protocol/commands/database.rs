@@ -65,7 +65,8 @@ pub(crate) fn scope_command(command: &'static Command, parsed: &mut Parsed, data
             is_late: true,
         })?,
         Parsed::Transaction(TransactionCommand::Watch(keys)) => scope_keys(keys, database),
-        Parsed::Transaction(_) | Parsed::Session(_) | Parsed::PubSub(_) => {}
+        Parsed::Session(_) => super::scripting::set_database(parsed, database),
+        Parsed::Transaction(_) | Parsed::PubSub(_) => {}
     }
     Ok(())
 }

@@ -460,7 +460,7 @@ impl Buf for ReplyBuf {
 }
 
 /// No value.
-pub(super) fn null(wire: Wire) -> &'static [u8] {
+pub(crate) fn null(wire: Wire) -> &'static [u8] {
     match wire {
         Wire::Resp2 => b"$-1\r\n",
         Wire::Resp3 | Wire::Item => b"_\r\n",
@@ -469,19 +469,19 @@ pub(super) fn null(wire: Wire) -> &'static [u8] {
 
 /// `:n`.
 #[inline]
-pub(super) fn integer(out: &mut Vec<u8>, n: i64) {
+pub(crate) fn integer(out: &mut Vec<u8>, n: i64) {
     line(out, b':', itoa::Buffer::new().format(n).as_bytes());
 }
 
 /// A type byte, a length, a line end.
 #[inline]
-pub(super) fn header(out: &mut Vec<u8>, kind: u8, len: usize) {
+pub(crate) fn header(out: &mut Vec<u8>, kind: u8, len: usize) {
     line(out, kind, itoa::Buffer::new().format(len).as_bytes());
 }
 
 /// `$len`, then the bytes.
 #[inline]
-pub(super) fn bulk(out: &mut Vec<u8>, value: &[u8]) {
+pub(crate) fn bulk(out: &mut Vec<u8>, value: &[u8]) {
     // The longest header is `$`, twenty digits and two line ends.
     out.reserve(value.len() + 25);
     header(out, b'$', value.len());
@@ -491,7 +491,7 @@ pub(super) fn bulk(out: &mut Vec<u8>, value: &[u8]) {
 
 /// A type byte, text, a line end.
 #[inline]
-pub(super) fn line(out: &mut Vec<u8>, kind: u8, text: &[u8]) {
+pub(crate) fn line(out: &mut Vec<u8>, kind: u8, text: &[u8]) {
     out.reserve(text.len() + 3);
     out.push(kind);
     out.extend_from_slice(text);

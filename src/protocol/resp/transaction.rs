@@ -12,7 +12,10 @@ use crate::base::op::{Op, OpKind};
 use crate::base::slot::Partition;
 use crate::base::watch::WatchedVersion;
 use crate::protocol::commands::database::selected;
+use crate::protocol::commands::scripting::may_write;
 use crate::protocol::commands::{Command, ParseError, Parsed};
+use crate::protocol::lua::script::is_keyless;
+use crate::protocol::request::Request;
 
 #[cfg(test)]
 mod tests;
@@ -91,7 +94,7 @@ impl Transaction {
 
     /// Whether a command that is queued changes keys.
     pub fn writes(&self) -> bool {
-        self.queue.iter().any(|queued| queued.command.writes())
+        self.queue.iter().any(|queued| may_write(queued.command))
     }
 
     /// Returns the memory held, in bytes.
@@ -225,6 +228,7 @@ impl ReadyTransaction {
         let mut all = None;
         for queued in &self.queue {
             match &queued.parsed {
+                Ok(Parsed::Request(Request::One(op))) if is_keyless(op) => return None,
                 Ok(Parsed::Request(request)) => {
                     let partition = request.partition()?;
                     if *all.get_or_insert(partition) != partition {

@@ -26,12 +26,7 @@ impl<'a> ReplyWriter<'a> {
     }
 
     pub(crate) fn kind(&self) -> ReplyKind {
-        match &self.bytes[..] {
-            [b':', digits @ .., _, _] => number::integer(digits).map_or(ReplyKind::Value, ReplyKind::Int),
-            [b'_', ..] | [b'$' | b'*', b'-', ..] => ReplyKind::Null,
-            [b'-', ..] => ReplyKind::Error,
-            _ => ReplyKind::Value,
-        }
+        kind_of(self.bytes)
     }
 
     /// Writes at the start of the reply, for a header whose length is known only after its elements.
@@ -88,5 +83,15 @@ impl<'a> ReplyWriter<'a> {
 
     pub(crate) fn map(&mut self, pairs: usize) {
         if self.is_resp3() { header(self.bytes, b'%', pairs) } else { self.array(2 * pairs) }
+    }
+}
+
+/// The kind of an encoded reply.
+pub(crate) fn kind_of(reply: &[u8]) -> ReplyKind {
+    match reply {
+        [b':', digits @ .., _, _] => number::integer(digits).map_or(ReplyKind::Value, ReplyKind::Int),
+        [b'_', ..] | [b'$' | b'*', b'-', ..] => ReplyKind::Null,
+        [b'-', ..] => ReplyKind::Error,
+        _ => ReplyKind::Value,
     }
 }

@@ -2,6 +2,7 @@
 //! `transaction`.
 
 mod item;
+mod script;
 mod steps;
 mod transaction;
 
@@ -20,12 +21,14 @@ use crate::protocol::commands::store::WRONG_TYPE;
 use crate::protocol::commands::store::send;
 use crate::protocol::commands::strings::Set;
 use crate::protocol::commands::{bits, conditions, expiry, generic, keys, numbers, objects, strings};
+use crate::protocol::lua::script::is_script;
 use crate::protocol::resp::writer::ReplyWriter;
 
 use super::entries::Key;
 use super::packed::{ContentBody, PackedRef, Value};
 use super::prefetch::KeyLocation;
 use super::store::{OutOfMemory, Store};
+pub(super) use script::Scripts;
 pub(super) use steps::Register;
 use transaction::KeyTransaction;
 
@@ -97,6 +100,7 @@ impl Store {
                     Err(OutOfMemory) => error(OUT_OF_MEMORY),
                 });
             }
+            OpKind::Command { .. } if is_script(op) => self.run_script(target, op, sink, mutated),
             OpKind::Command { .. } => self.run_generic(target, op, sink, mutated),
             _ => self.run_command(target, op, sink, mutated),
         }

@@ -137,3 +137,44 @@ fn read_only_user_cannot_store_long_names() {
         assert_eq!(response, format!("+OK\r\n-ERR a {what} may have at most 1024 bytes, nothing was done\r\n"));
     }
 }
+
+#[test]
+fn rights_cover_every_key_and_end_a_blocked_command() {
+    let secrets = Secrets::new();
+    let node = secrets.node();
+    for command in ["SUNION shop:a other", "BLPOP shop:a other 0", "SORT shop:a GET sho*", "SORT other STORE shop:a"] {
+        let replies = send_inline(&node.main, &format!("AUTH shop shop-pw\r\n{command}\r\n"), 2);
+        assert!(replies.contains("-NOPERM"), "{command}: {replies}");
+    }
+    let (mut shop, mut replies) = (connect(&node.main), [0; 9]);
+    shop.write_all(b"AUTH shop shop-pw\r\nSORT shop:a GET shop:*\r\nBLPOP shop:a 0\r\n").expect("the node reads");
+    shop.read_exact(&mut replies).expect("the node answers");
+    assert_eq!(&replies, b"+OK\r\n*0\r\n");
+    secrets.write_users("read");
+    node.signal("HUP");
+    assert_eq!(shop.read(&mut replies).ok(), Some(0));
+}
+
+#[test]
+fn permissions_apply_to_every_call_of_a_script() {
+    let secrets = Secrets::new();
+    for (right, write_reply) in [("write", ":1"), ("read", "-NOPERM")] {
+        secrets.write_users(right);
+        let node = secrets.node();
+        for (rest, expected) in [
+            ("0 exists shop:1", ":0"),
+            ("1 shop:1 incr shop:1", write_reply),
+            ("1 other ping", "-NOPERM"),
+            ("1 shop:{t} get {t}", "-NOPERM"),
+            ("0 publish other x", "-NOPERM"),
+            ("0 sort_ro shop:{t} get {t}*", "-NOPERM"),
+        ] {
+            let replies = send_inline(
+                &node.main,
+                &format!("AUTH shop shop-pw\r\nEVAL 'return redis.call(unpack(ARGV))' {rest}\r\n"),
+                2,
+            );
+            assert!(replies.contains(expected), "{right}, {rest}: {replies}");
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Gives scripts the limits of their batch, and publishes their messages.
+
+use std::sync::Arc;
+
+use actix::{Handler, Message, Recipient};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
+
+use super::{Execute, StoreActor};
+use crate::base::channel::Kind;
+use crate::base::counters::Counter;
+use crate::base::hlc::UnixMs;
+use crate::protocol::commands::store::send;
+use crate::protocol::lua::script::RERUN;
+use crate::protocol::resp::encode::ReplyBuf;
+use crate::protocol::resp::subscriptions::PubSubCommand;
+use crate::storage::version_limit;
+
+/// A message that a script has published.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct ScriptMessage {
+    pub(crate) kind: Kind,
+    pub(crate) channel: bytes::Bytes,
+    pub(crate) payload: bytes::Bytes,
+    _room: OwnedSemaphorePermit,
+}
+
+/// The destination of script messages.
+#[derive(Message, Clone)]
+#[rtype(result = "()")]
+pub(crate) struct MessageSink {
+    pub(crate) to: Recipient<ScriptMessage>,
+    /// The bytes that may wait in its mailbox.
+    pub(crate) room: Arc<Semaphore>,
+}
+
+impl Handler<MessageSink> for StoreActor {
+    type Result = ();
+
+    fn handle(&mut self, sink: MessageSink, _: &mut Self::Context) {
+        self.message_sink = Some(sink);
+    }
+}
+
+impl StoreActor {
+    /// A script must end while replicas still accept writes under its lease.
+    pub(super) fn prepare_scripts(&mut self, batch: &Execute, monotonic: Instant, now: UnixMs) {
+        let lease = batch.grounds.as_ref().filter(|quorum| quorum.leased.contains(&true));
+        let timeout = || now + batch.deadline.saturating_duration_since(monotonic).as_millis() as u64;
+        let scripts = &mut self.core.scripts;
+        scripts.deadline = Some(lease.map_or_else(timeout, |quorum| version_limit(quorum.ballot).unix_ms()));
+        scripts.needs_quorum = batch.grounds.is_some();
+        scripts.postponed.clear();
+    }
+
+    /// Asks for the whole transaction again, and returns true, if one of its scripts needs undeclared keys.
+    pub(super) fn postpone_transaction(&mut self, batch: &Execute, now: UnixMs, replies: &mut ReplyBuf) -> bool {
+        let Some((script, error)) = self.core.find_undeclared(&batch.ops, now) else { return false };
+        let (with_keys, unchanged) = (Err(error), Err(RERUN.into()));
+        (0..batch.ops.len()).for_each(|n| send(if n == script { &with_keys } else { &unchanged }, replies));
+        true
+    }
+
+    pub(super) fn publish_script_messages(&mut self) {
+        for message in std::mem::take(&mut self.core.scripts.messages) {
+            if let PubSubCommand::Publish { kind, channel, payload } = message
+                && let Some(sink) = &self.message_sink
+                && let bytes = channel.len() + payload.len() + size_of::<ScriptMessage>()
+                && let Ok(room) = sink.room.clone().try_acquire_many_owned(bytes as u32)
+            {
+                sink.to.do_send(ScriptMessage { kind, channel, payload, _room: room });
+            } else {
+                self.counters.inc(Counter::NoticesDropped);
+            }
+        }
+    }
+}

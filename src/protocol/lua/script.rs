@@ -1,0 +1,171 @@
+//! A script, and the generic operation that takes it to a coordinator.
+//!
+//! The operation's arguments are `eval`, the SHA-1, the source, the user's rights, the number of `KEYS`, and then `KEYS`
+//! and `ARGV`. Only nodes build such operations, so the coordinator trusts the SHA-1 and the rights.
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use bytes::Bytes;
+use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+
+use super::{Failure, execute};
+use crate::base::database;
+use crate::base::op::{Op, OpKind};
+use crate::base::reply::Wire;
+use crate::base::slot::Partition;
+use crate::base::user::{DEFAULT_USER, Right, User};
+use crate::protocol::collection::pair::{put_bytes, put_varint, take_bytes, take_varint};
+use crate::protocol::commands::ErrorText;
+use crate::protocol::commands::generic::{self, ArgRefs};
+
+pub(super) const SOURCE_BYTES_MAX: usize = 1024 * 1024;
+const NAME: &[u8] = b"eval";
+/// Starts the internal error for an operation that had no effect and must be sent again, with the keys that follow in
+/// Base64. A script cannot forge it, because its errors end at a NUL.
+pub(crate) const RERUN: &str = "RERUN \0";
+
+/// A SHA-1 in lower-case hexadecimal.
+pub(crate) type Sha = [u8; 40];
+
+pub(crate) fn sha1_hex(bytes: &[u8]) -> Sha {
+    let sum = digest(&SHA1_FOR_LEGACY_USE_ONLY, bytes);
+    std::array::from_fn(|n| b"0123456789abcdef"[usize::from(sum.as_ref()[n / 2] >> (4 - n % 2 * 4) & 15)])
+}
+
+/// A script that is known to compile.
+#[derive(Debug)]
+pub(crate) struct Script {
+    pub(crate) sha: Sha,
+    pub(crate) source: Box<[u8]>,
+    /// Whether the flags allow writes, if there is a `#!` line.
+    pub(crate) declares_writes: Option<bool>,
+}
+
+impl Script {
+    pub(crate) fn compile(source: &[u8]) -> Result<Self, ErrorText> {
+        if source.len() > SOURCE_BYTES_MAX {
+            return Err(format!("ERR a script may have at most {SOURCE_BYTES_MAX} bytes").into());
+        }
+        let (sha, declares_writes) =
+            (sha1_hex(source), source.starts_with(b"#!").then(|| parse_shebang(source)).transpose()?);
+        let call = Call { sha: &sha, source, user: None, key_count: 0, args: Vec::new() };
+        execute(&call, None, Wire::Resp2, &mut Vec::new())
+            .map_err(|(Failure::Raised(text) | Failure::Stopped(text))| text)?;
+        Ok(Self { sha, source: source.into(), declares_writes })
+    }
+
+    /// Builds the operation, without database prefix. It declares the keys in the partition of the first; the others
+    /// are an error only if the script accesses them.
+    pub(crate) fn to_op(&self, (keys, args): (&[Bytes], &[Bytes]), user: Option<&User>, writes: bool) -> Op {
+        let key = keys.first().cloned().unwrap_or_default();
+        let others = keys.iter().skip(1).filter(|other| Partition::of(other) == Partition::of(&key));
+        let mut rights = Vec::new();
+        if let Some(user) = user {
+            rights.push(user.right() as u8);
+            user.prefixes().iter().for_each(|prefix| put_bytes(&mut rights, prefix));
+        }
+        let key_count = (keys.len() as u32).to_le_bytes();
+        let mut parts: ArgRefs<'_> = others.map(|key| &key[..]).collect();
+        let declared = parts.len();
+        parts.extend([NAME, &self.sha, &self.source, &rights, &key_count]);
+        parts.extend(keys.iter().chain(args).map(|arg| &arg[..]));
+        let mut value = Vec::with_capacity(parts.iter().map(|part| part.len() + 5).sum());
+        put_varint(&mut value, declared);
+        parts.iter().for_each(|part| put_bytes(&mut value, part));
+        Op { key, act: OpKind::Command { writes }, value: value.into() }
+    }
+}
+
+/// Returns true unless the flags include `no-writes`.
+fn parse_shebang(source: &[u8]) -> Result<bool, ErrorText> {
+    let line = String::from_utf8_lossy(&source[..memchr::memchr(b'\n', source).ok_or("ERR Invalid script shebang")?]);
+    let (mut words, mut writes) = (line.split_ascii_whitespace(), true);
+    if let Some(engine) = words.next().filter(|engine| *engine != "#!lua") {
+        return Err(format!("ERR Unexpected engine in script shebang: {engine}").into());
+    }
+    for word in words {
+        for flag in word
+            .strip_prefix("flags=")
+            .ok_or_else(|| format!("ERR Unknown lua shebang option: {word}"))?
+            .split_terminator(',')
+        {
+            match flag {
+                "no-writes" => writes = false,
+                "allow-oom" | "allow-stale" | "no-cluster" | "allow-cross-slot-keys" => {}
+                _ => return Err(format!("ERR Unexpected flag in script shebang: {flag}").into()),
+            }
+        }
+    }
+    Ok(writes)
+}
+
+/// A decoded script operation.
+pub(crate) struct Call<'a> {
+    pub(super) sha: &'a [u8],
+    pub(super) source: &'a [u8],
+    /// `None` if authentication is disabled.
+    pub(crate) user: Option<User>,
+    pub(super) key_count: usize,
+    /// `KEYS`, then `ARGV`.
+    pub(super) args: Vec<&'a [u8]>,
+}
+
+fn parts(mut encoded: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || take_bytes(&mut encoded))
+}
+
+/// The arguments after the name, if the value is that of a script operation.
+#[inline]
+fn arguments(mut value: &[u8]) -> Option<impl Iterator<Item = &[u8]>> {
+    let declared = take_varint(&mut value)?;
+    let mut rest = parts(value);
+    (rest.nth(declared)? == NAME).then_some(rest)
+}
+
+impl<'a> Call<'a> {
+    pub(crate) fn decode(op: &'a Op) -> Option<Self> {
+        let mut rest = arguments(&op.value)?;
+        let (sha, source) = (rest.next().filter(|sha| sha.len() == size_of::<Sha>())?, rest.next()?);
+        let user = match rest.next()? {
+            [] => None,
+            [right, prefixes @ ..] => {
+                let right = *[Right::Read, Right::Write, Right::Admin].get(usize::from(*right))?;
+                Some(User::new(DEFAULT_USER, right, parts(prefixes).map(<[u8]>::to_vec).collect()).ok()?)
+            }
+        };
+        let key_count = u32::from_le_bytes(rest.next()?.try_into().ok()?) as usize;
+        Some(Self { sha, source, user, key_count, args: rest.collect() }).filter(|call| key_count <= call.args.len())
+    }
+}
+
+#[inline]
+pub(crate) fn is_script(op: &Op) -> bool {
+    matches!(op.act, OpKind::Command { .. }) && arguments(&op.value).is_some()
+}
+
+/// Returns true for a script that declares no key. The first key that it accesses selects its partition.
+#[inline]
+pub(crate) fn is_keyless(op: &Op) -> bool {
+    is_script(op) && database::split(&op.key).1.is_empty() && generic::other_keys(&op.value).next().is_none()
+}
+
+/// The error that asks the router to declare these stored keys.
+pub(crate) fn rerun_with<'k>(keys: impl IntoIterator<Item = &'k Bytes>) -> ErrorText {
+    let mut encoded = Vec::new();
+    for (database, key) in keys.into_iter().map(|key| database::split(key)) {
+        put_bytes(&mut encoded, &database::with_prefix(database, key));
+    }
+    format!("{RERUN}{}", BASE64_STANDARD.encode(encoded)).into()
+}
+
+/// Returns the operation to send again, if its encoded reply asks for that.
+pub(crate) fn next_attempt(op: &Op, reply: &[u8]) -> Option<Op> {
+    let encoded =
+        BASE64_STANDARD.decode(reply.strip_prefix(b"-")?.strip_prefix(RERUN.as_bytes())?.trim_ascii_end()).ok()?;
+    let keys: Vec<_> = parts(&encoded).map(Bytes::copy_from_slice).collect();
+    let Some(first) = keys.first() else { return Some(op.clone()) };
+    let mut next = generic::with_keys(op, &keys);
+    if is_keyless(op) {
+        next.key = database::stored_key(database::split(&op.key).0, database::split(first).1);
+    }
+    Some(next)
+}

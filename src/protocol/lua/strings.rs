@@ -1,0 +1,140 @@
+//! The functions of the `string` library that search for patterns.
+
+use super::pattern::{Capture, Matcher};
+use super::state::{Index, Stack, Value};
+use super::values::bad_argument;
+use super::{Error, Library, Returned};
+
+pub(super) const LIBRARY: Library = &[("find", find), ("match", first_match), ("gsub", gsub)];
+
+/// The text, the pattern and the starting offset.
+fn search_args<'a>(stack: &mut Stack<'a>, name: &str) -> Result<(&'a [u8], &'a [u8], usize), Error> {
+    let (text, pattern) = (stack.string_arg(1, name)?, stack.string_arg(2, name)?);
+    let (position, len) = (stack.integer_arg_or(3, name, 1)?, text.len() as i64);
+    Ok((text, pattern, if position < 0 { len + position } else { position - 1 }.clamp(0, len) as usize))
+}
+
+fn strip_anchor(pattern: &[u8]) -> (&[u8], bool) {
+    pattern.strip_prefix(b"^").map_or((pattern, false), |rest| (rest, true))
+}
+
+fn push_captures(stack: &mut Stack<'_>, captures: &[Capture<'_>]) -> Returned {
+    for capture in captures {
+        stack.push(match capture {
+            Capture::Open(_) => return Err("unfinished capture".into()),
+            Capture::Text(text) => Value::String(text),
+            Capture::Position(offset) => Value::Number((offset + 1) as f64),
+        });
+    }
+    Ok(captures.len() as Index)
+}
+
+/// A pattern without captures captures the whole match.
+fn captures_or<'m, 'a>(matcher: &'m mut Matcher<'a>, whole: &'a [u8]) -> &'m [Capture<'a>] {
+    if matcher.captures.is_empty() {
+        matcher.captures.push(Capture::Text(whole));
+    }
+    &matcher.captures
+}
+
+fn find(stack: &mut Stack<'_>) -> Returned {
+    let (text, pattern, from) = search_args(stack, "find")?;
+    let mut matcher = Matcher::new(text);
+    let found = if stack.arg(4).is_true() || !pattern.iter().any(|byte| b"^$*+?.([%-".contains(byte)) {
+        stack.run().work(text.len() + pattern.len())?;
+        memchr::memmem::find(&text[from..], pattern).map(|at| from + at..from + at + pattern.len())
+    } else {
+        let (pattern, is_anchored) = strip_anchor(pattern);
+        matcher.find(stack.run(), pattern, from, is_anchored)?
+    };
+    let Some(found) = found else { return stack.result(Value::Nil) };
+    stack.push(Value::Number((found.start + 1) as f64));
+    stack.push(Value::Number(found.end as f64));
+    Ok(2 + push_captures(stack, &matcher.captures)?)
+}
+
+fn first_match(stack: &mut Stack<'_>) -> Returned {
+    let (text, pattern, from) = search_args(stack, "match")?;
+    let (mut matcher, (pattern, is_anchored)) = (Matcher::new(text), strip_anchor(pattern));
+    match matcher.find(stack.run(), pattern, from, is_anchored)? {
+        Some(found) => push_captures(stack, captures_or(&mut matcher, &text[found])),
+        None => stack.result(Value::Nil),
+    }
+}
+
+/// One step of `gmatch`: returns the position of the next search, and the captures.
+pub(super) fn next_match(stack: &mut Stack<'_>) -> Returned {
+    let (text, pattern) = (stack.string_arg(1, "gmatch")?, stack.string_arg(2, "gmatch")?);
+    let (mut matcher, from) = (Matcher::new(text), stack.number_arg(3, "gmatch")? as usize - 1);
+    let Some(found) = matcher.find(stack.run(), pattern, from, false)? else { return Ok(0) };
+    stack.push(Value::Number((found.end + 1 + usize::from(found.is_empty())) as f64));
+    Ok(1 + push_captures(stack, captures_or(&mut matcher, &text[found]))?)
+}
+
+fn gsub(stack: &mut Stack<'_>) -> Returned {
+    let (text, (pattern, is_anchored)) = (stack.string_arg(1, "gsub")?, strip_anchor(stack.string_arg(2, "gsub")?));
+    let count_max = stack.integer_arg_or(4, "gsub", i64::MAX)?.min(if is_anchored { 1 } else { i64::MAX });
+    if stack.text(3).is_none() && !matches!(stack.arg(3), Value::Table | Value::Function) {
+        return Err(bad_argument(3, "gsub", "string/function/table expected"));
+    }
+    // The output is kept in the Lua heap during callbacks, so that nested calls stay within the memory limit.
+    const CHUNK_BYTES: usize = 32 * 1024;
+    let (mut matcher, mut out, base) = (Matcher::new(text), Vec::new(), stack.top());
+    let (mut count, mut copied, mut from, mut spilled) = (0, 0, 0, 0);
+    while count < count_max
+        && let Some(found) = matcher.find(stack.run(), pattern, from, is_anchored)?
+    {
+        out.extend_from_slice(&text[copied..found.start]);
+        if out.len() > CHUNK_BYTES {
+            spilled += out.len();
+            stack.push_bytes(&std::mem::take(&mut out));
+        }
+        (count, copied, from) = (count + 1, found.end, found.end + usize::from(found.is_empty()));
+        let whole = &text[found];
+        replace(stack, whole, captures_or(&mut matcher, whole), &mut out)?;
+        stack.check_buffer(spilled + out.len())?;
+    }
+    let mut result = Vec::with_capacity(spilled + out.len() + text.len() - copied);
+    for chunk in base + 1..=stack.top() {
+        result.extend_from_slice(stack.text(chunk).unwrap_or_default());
+    }
+    result.extend_from_slice(&out);
+    result.extend_from_slice(&text[copied..]);
+    stack.push_bytes(&result);
+    stack.push(Value::Number(count as f64));
+    Ok(2)
+}
+
+/// Appends the replacement for one match.
+fn replace(stack: &mut Stack<'_>, whole: &[u8], captures: &[Capture<'_>], out: &mut Vec<u8>) -> Result<(), Error> {
+    if let Value::String(template) = stack.arg(3) {
+        let mut bytes = template.iter().copied();
+        while let Some(byte) = bytes.next() {
+            match (byte == b'%').then(|| bytes.next().unwrap_or(0)) {
+                Some(b'0') => out.extend_from_slice(whole),
+                Some(digit @ b'1'..=b'9') => {
+                    push_captures(stack, &[*captures.get(usize::from(digit - b'1')).ok_or("invalid capture index")?])?;
+                    out.extend_from_slice(stack.text(-1).unwrap_or_default());
+                    stack.pop(1);
+                }
+                escaped => out.push(escaped.unwrap_or(byte)),
+            }
+            stack.check_buffer(out.len())?;
+        }
+        return Ok(());
+    }
+    stack.check_limits()?;
+    if stack.arg(3) == Value::Table {
+        push_captures(stack, &captures[..1])?;
+        stack.lookup(3);
+    } else {
+        stack.push_copy(3);
+        let args = push_captures(stack, captures)?;
+        stack.call(args);
+    }
+    let (keeps_match, kind) = (!stack.get(-1).is_true(), stack.get(-1).type_name());
+    let replacement = if keeps_match { Some(whole) } else { stack.text(-1) };
+    out.extend_from_slice(replacement.ok_or_else(|| format!("invalid replacement value (a {kind})"))?);
+    stack.pop(1);
+    Ok(())
+}

@@ -1,0 +1,346 @@
+//! Executes the commands that a script calls, and holds their effects until it ends.
+
+use std::collections::BTreeSet;
+
+use bytes::{Buf, Bytes};
+use rand::RngExt;
+use smallvec::SmallVec;
+
+use super::undo::UndoLog;
+use crate::base::database;
+use crate::base::entry::Entry;
+use crate::base::limits::ATOMIC_BATCH_BYTES_MAX;
+use crate::base::op::Op;
+use crate::base::reply::{ReplyKind, TOO_LONG, Wire};
+use crate::base::slot::Partition;
+use crate::base::system_key::is_system;
+use crate::base::user::User;
+use crate::protocol::commands::database::{scope, selected};
+use crate::protocol::commands::generic;
+use crate::protocol::commands::{Command, Context, ErrorText, Parsed, parse};
+use crate::protocol::lua::script::{RERUN, is_keyless};
+use crate::protocol::lua::{Host, MEMORY_LIMIT};
+use crate::protocol::request::{ClusterOp, Gather, LcsOptions, MultiKeyCommand, Request};
+use crate::protocol::resp::Args;
+use crate::protocol::resp::encode::{ReplyBuf, header};
+use crate::protocol::resp::session::SessionCommand;
+use crate::protocol::resp::subscriptions::PubSubCommand;
+use crate::protocol::resp::value::Value;
+use crate::protocol::{access, steps};
+use crate::storage::Lcs;
+use crate::storage::execute::{OUT_OF_MEMORY, Target};
+use crate::storage::store::Store;
+
+/// A script blocks its whole shard.
+const TIME_MAX_MS: u64 = 1_000;
+/// A script whose lease ends sooner than this runs again with a new one.
+const TIME_MIN_MS: u64 = 100;
+/// Bounds a script even if the clock stands still, as in the simulator.
+const CHECKS_MAX: u32 = 10_000_000;
+/// The memory for a script's undo log, its growth of the store and one command's reply.
+const HELD_BYTES_MAX: usize = 256 * 1024 * 1024;
+/// Each undeclared key may need a lease.
+const UNDECLARED_MAX: usize = 16 * 1024;
+
+const TIME_LIMIT: &str = "ERR the script exceeded its time limit, nothing was done";
+const CROSS_SLOT: &str = "CROSSSLOT the script accessed keys that don't hash to the same slot, nothing was done; \
+    give them a common {hash tag}";
+const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
+
+pub(super) struct ScriptHost<'a> {
+    pub(super) store: &'a mut Store,
+    pub(super) undo: UndoLog,
+    pub(super) writes: SmallVec<[(Bytes, Entry); 2]>,
+    pub(super) messages: Vec<PubSubCommand>,
+    /// Keys that the coordinator must read or lease first. The run continues, to find all of them at once.
+    pub(super) undeclared: BTreeSet<Bytes>,
+    pub(super) needs_new_lease: bool,
+    target: Target<'a>,
+    op: &'a Op,
+    user: Option<&'a User>,
+    database: u8,
+    /// Built on first use.
+    declared: Option<BTreeSet<Bytes>>,
+    /// The size of `writes` and `messages`.
+    effect_bytes: usize,
+    initial_bytes: usize,
+    started_ms: Option<u64>,
+    checks: u32,
+}
+
+impl Host for ScriptHost<'_> {
+    fn call(&mut self, args: &mut Args, wire: Wire, reply: &mut Vec<u8>) -> Result<(), ErrorText> {
+        let value = match self.parse(args) {
+            Err(text) => Value::error(text),
+            Ok((_, Parsed::Request(request))) => {
+                let mut replies = std::mem::take(&mut self.store.scripts.replies);
+                replies.set_wire(wire);
+                self.request(request, &mut replies, reply)?;
+                replies.clear();
+                self.store.scripts.replies = replies;
+                return Ok(());
+            }
+            Ok((_, Parsed::PubSub(PubSubCommand::Publish { kind, channel, payload }))) => {
+                self.effect_bytes += channel.len() + payload.len() + size_of::<PubSubCommand>();
+                self.messages.push(PubSubCommand::Publish { kind, channel, payload });
+                Value::Int(0)
+            }
+            Ok((command, Parsed::Session(action))) => self.session(command, action),
+            Ok((_, Parsed::PubSub(_) | Parsed::Transaction(_))) => Value::error(NOT_ALLOWED),
+        };
+        value.encode(wire, reply);
+        self.check_memory(0)
+    }
+
+    fn permits(&self, args: &mut Args) -> bool {
+        self.user.is_none_or(|user| {
+            parse(args, &self.context()).is_ok_and(|(command, parsed)| access::command(user, command, &parsed).is_ok())
+        })
+    }
+
+    fn check_time(&mut self) -> Result<(), ErrorText> {
+        let (now, scripts) = (self.now_us() / 1_000, &self.store.scripts);
+        let started = *self.started_ms.get_or_insert(now);
+        self.checks += 1;
+        if let Some(deadline) = scripts.deadline.filter(|deadline| now >= *deadline) {
+            self.needs_new_lease = scripts.needs_quorum && deadline < started + TIME_MIN_MS;
+            return Err(TIME_LIMIT.into());
+        }
+        if now < started + TIME_MAX_MS && self.checks < CHECKS_MAX { Ok(()) } else { Err(TIME_LIMIT.into()) }
+    }
+
+    fn now_us(&self) -> u64 {
+        self.store.scripts.clock.as_ref().map_or(self.target.now * 1_000, |clock| clock())
+    }
+
+    fn random_seed(&mut self) -> u64 {
+        self.store.rng.random()
+    }
+}
+
+impl<'a> ScriptHost<'a> {
+    pub(super) fn new(store: &'a mut Store, target: Target<'a>, op: &'a Op, user: Option<&'a User>) -> Self {
+        Self {
+            undo: UndoLog::new(store, target.table),
+            initial_bytes: store.memory_bytes(),
+            store,
+            writes: SmallVec::new(),
+            messages: Vec::new(),
+            undeclared: BTreeSet::new(),
+            needs_new_lease: false,
+            target,
+            op,
+            user,
+            database: database::split(&op.key).0,
+            declared: None,
+            effect_bytes: 0,
+            started_ms: None,
+            checks: 0,
+        }
+    }
+
+    fn context(&self) -> Context {
+        Context { now: self.target.now, value_bytes_max: self.store.config.value_bytes_max }
+    }
+
+    /// Parses and authorizes a command, or returns its error reply.
+    fn parse(&self, args: &mut Args) -> Result<(&'static Command, Parsed), Bytes> {
+        let (count, context) = (args.len(), self.context());
+        if args.iter().any(|arg| arg.len() > context.value_bytes_max) {
+            return Err(TOO_LONG.into());
+        }
+        let (command, mut parsed) = parse(args, &context).map_err(|error| match error.command {
+            None => "ERR Unknown Redis command called from script".into(),
+            Some(command) if !command.takes(count) => {
+                "ERR Wrong number of args calling Redis command from script".into()
+            }
+            Some(_) => error.text,
+        })?;
+        if let Some(user) = self.user {
+            access::command(user, command, &parsed)
+                .map_err(|denied| access::text(denied, command.name).into_owned())?;
+        }
+        if !self.op.act.writes()
+            && (command.writes() || matches!(parsed, Parsed::PubSub(PubSubCommand::Publish { .. })))
+        {
+            return Err("ERR Write commands are not allowed from read-only scripts.".into());
+        }
+        if let Parsed::Request(request) = &mut parsed {
+            scope(request, self.database).map_err(|text| text.0)?;
+        }
+        Ok((command, parsed))
+    }
+
+    fn session(&mut self, command: &Command, action: SessionCommand) -> Value {
+        if let Some(database) = selected(command, &action) {
+            self.database = database;
+            return Value::OK;
+        }
+        match action {
+            SessionCommand::Answer(value) if !command.has_flag("noscript") => value,
+            SessionCommand::Ping(text) => text.map_or(Value::simple("PONG"), Value::Bulk),
+            SessionCommand::Time => {
+                let now = self.now_us();
+                Value::Array([now / 1_000_000, now % 1_000_000].map(|part| Value::Bulk(part.to_string().into())).into())
+            }
+            _ => Value::error(NOT_ALLOWED),
+        }
+    }
+
+    fn request(&mut self, request: Request, replies: &mut ReplyBuf, out: &mut Vec<u8>) -> Result<(), ErrorText> {
+        let mut combined = ReplyBuf::new(replies.wire());
+        match request {
+            Request::One(op) => return self.execute(&op, replies).map(|()| copy_reply(replies, 0, out)),
+            Request::Many(Gather::SetAllIfAbsent, sets) => {
+                self.execute_steps(&steps::set_all_steps(sets), replies)?;
+                steps::set_all_reply(replies, 0..replies.replies(), &mut combined);
+            }
+            Request::Many(gather, ops) => {
+                return self.execute_steps(&ops, replies).map(|()| combine(gather, replies, out));
+            }
+            Request::Several(command) => {
+                self.execute_steps(&steps::steps(&command), replies)?;
+                match *command {
+                    MultiKeyCommand::Lcs { ask, .. } => combined.push_value(&self.lcs(replies, ask)?),
+                    _ => steps::reply(replies, 0..replies.replies(), &command, &mut combined),
+                }
+            }
+            Request::Cluster(ClusterOp::Wait { .. }) => combined.push_value(&Value::Int(0)),
+            Request::Cluster(_) => {
+                return Err("CROSSSLOT a script cannot list or flush all keys, nothing was done; \
+                it can access keys with a common {hash tag}"
+                    .into());
+            }
+        }
+        copy_reply(&combined, 0, out);
+        Ok(())
+    }
+
+    fn lcs(&mut self, replies: &ReplyBuf, options: LcsOptions) -> Result<Value, ErrorText> {
+        const PAIRS_PER_CHECK: usize = 64 * 1024;
+        if steps::failed(replies, 0..2).is_some() {
+            return Ok(Value::error("ERR The specified keys must contain string values"));
+        }
+        let [a, b] = [0, 1].map(|n| steps::bulk(replies, n).unwrap_or_default());
+        Lcs::table_bytes(a.len(), b.len()).filter(|bytes| *bytes <= options.table_bytes_max).ok_or(MEMORY_LIMIT)?;
+        let mut lcs = Lcs::new(&a, &b);
+        while lcs.fill(PAIRS_PER_CHECK) {
+            self.check_time()?;
+        }
+        Ok(lcs.reply(options.want))
+    }
+
+    /// Executes operations of which one can skip the next ones.
+    fn execute_steps(&mut self, ops: &[Op], replies: &mut ReplyBuf) -> Result<(), ErrorText> {
+        let mut next = 0;
+        self.store.take_skip();
+        let result = ops.iter().enumerate().try_for_each(|(n, op)| {
+            if n < next {
+                replies.push_value(&Value::Null);
+                return Ok(());
+            }
+            let result = self.execute(op, replies);
+            next = self.store.take_skip().saturating_add(n + 1);
+            result.and_then(|()| self.check_time())
+        });
+        self.store.clear_register();
+        result
+    }
+
+    fn execute(&mut self, op: &Op, replies: &mut ReplyBuf) -> Result<(), ErrorText> {
+        for key in generic::stored_keys(op) {
+            self.admit(&key)?;
+            if op.act.writes() {
+                self.undo.save(self.store, self.target, key);
+            }
+        }
+        self.store.scripts.visited = Some(Vec::new());
+        self.store.execute_nested(op, self.target.now, replies, &mut |key, entry| {
+            self.effect_bytes += key.len() + size_of::<(Bytes, Entry)>();
+            let entry = entry.to_entry_with(|value| {
+                self.effect_bytes += value.len();
+                Bytes::copy_from_slice(value)
+            });
+            self.writes.push((if key == op.key { op.key.clone() } else { Bytes::copy_from_slice(key) }, entry));
+        });
+        self.store.scripts.visited.take().iter().flatten().try_for_each(|key| self.admit(key))?;
+        // Redis never fails for lack of memory after a script's first write, so scripts do not expect to end halfway.
+        if !self.writes.is_empty()
+            && replies.error(replies.replies() - 1).is_some_and(|error| error.kind.word() == "OOM")
+        {
+            return Err(OUT_OF_MEMORY.into());
+        }
+        self.check_memory(replies.remaining())
+    }
+
+    /// Checks that the script can access a stored key here.
+    fn admit(&mut self, key: &Bytes) -> Result<(), ErrorText> {
+        if is_system(key) {
+            return Err(database::RESERVED_KEY.into());
+        }
+        if is_keyless(self.op) {
+            self.undeclared.insert(key.clone());
+            return Err(RERUN.into());
+        }
+        if *key == self.op.key {
+            return Ok(());
+        }
+        let (store, partition) = (&*self.store, Partition::of(key));
+        if partition != Partition::of(&self.op.key) {
+            return Err(CROSS_SLOT.into());
+        }
+        let is_cold = store.has_cold() && store.is_cold(key).is_some();
+        if is_cold || store.scripts.needs_quorum || store.may_lack_values(partition) && store.is_unknown(key) {
+            let declared = self.declared.get_or_insert_with(|| generic::stored_keys(self.op).collect());
+            if is_cold || !declared.contains(key) {
+                if declared.len() + self.undeclared.len() >= UNDECLARED_MAX {
+                    self.undeclared.clear();
+                    return Err(format!(
+                        "ERR the script exceeded the limit of {UNDECLARED_MAX} keys, nothing was done"
+                    )
+                    .into());
+                }
+                self.effect_bytes += key.len();
+                self.undeclared.insert(key.clone());
+            }
+        }
+        if is_cold { Err(RERUN.into()) } else { Ok(()) }
+    }
+
+    fn check_memory(&self, reply_bytes: usize) -> Result<(), ErrorText> {
+        let held = self.store.memory_bytes().saturating_sub(self.initial_bytes) + self.undo.bytes + reply_bytes;
+        if held <= HELD_BYTES_MAX && self.effect_bytes <= ATOMIC_BATCH_BYTES_MAX {
+            Ok(())
+        } else {
+            Err(MEMORY_LIMIT.into())
+        }
+    }
+}
+
+fn copy_reply(replies: &ReplyBuf, n: usize, out: &mut Vec<u8>) {
+    replies.slices(n..n + 1).for_each(|slice| out.extend_from_slice(slice));
+}
+
+/// Builds the reply of a command such as `DEL` or `MGET` from those of its operations.
+fn combine(gather: Gather, replies: &ReplyBuf, out: &mut Vec<u8>) {
+    let (all, wire) = (0..replies.replies(), replies.wire());
+    match (gather, steps::failed(replies, all.clone())) {
+        (Gather::Array, _) => {
+            header(out, b'*', all.len());
+            for n in all {
+                // `MGET` treats a key of another type as absent.
+                if replies.kind(n) == Some(ReplyKind::Error) {
+                    Value::Null.encode(wire, out)
+                } else {
+                    copy_reply(replies, n, out)
+                }
+            }
+        }
+        (_, Some(n)) => copy_reply(replies, n, out),
+        (Gather::Sum, None) => {
+            let count = |n| if let Some(ReplyKind::Int(count)) = replies.kind(n) { count } else { 0 };
+            Value::Int(all.map(count).sum()).encode(wire, out);
+        }
+        (Gather::AllOk | Gather::SetAllIfAbsent, None) => Value::OK.encode(wire, out),
+    }
+}

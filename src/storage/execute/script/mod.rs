@@ -1,0 +1,138 @@
+//! Runs a script against the store, and commits or undoes its effects.
+
+mod host;
+mod undo;
+
+use bytes::Bytes;
+
+use super::{Mutated, Target};
+use crate::base::entry::EntryRef;
+use crate::base::hlc::UnixMs;
+use crate::base::limits::LARGE_VALUE_BYTES;
+use crate::base::op::Op;
+use crate::base::reply::{ReplySink, Wire};
+use crate::base::slot::Partition;
+use crate::protocol::commands::store::send;
+use crate::protocol::commands::{ErrorText, generic};
+use crate::protocol::lua::script::{Call, is_script, rerun_with};
+use crate::protocol::lua::{self, Failure, Host};
+use crate::protocol::resp::encode::ReplyBuf;
+use crate::protocol::resp::subscriptions::PubSubCommand;
+use crate::protocol::resp::writer::kind_of;
+use crate::storage::store::Store;
+use host::ScriptHost;
+use undo::UndoLog;
+
+/// What the store's owner and its scripts exchange.
+#[derive(Default)]
+pub(crate) struct Scripts {
+    /// Returns Unix microseconds. Without it, only the number of steps limits a script.
+    pub(crate) clock: Option<Box<dyn Fn() -> u64 + Send + Sync>>,
+    /// When the scripts of the current batch must have finished.
+    pub(crate) deadline: Option<UnixMs>,
+    /// The batch follows a quorum read, so every key must be declared.
+    pub(crate) needs_quorum: bool,
+    /// Partitions with a script that must run again. Their later operations in the batch must wait for it.
+    pub(crate) postponed: Vec<Partition>,
+    /// The `PUBLISH` commands of committed scripts.
+    pub(crate) messages: Vec<PubSubCommand>,
+    /// Suspends eviction, which cannot be undone.
+    pub(in crate::storage) is_running: bool,
+    /// Collects the keys that `SORT` derives from its patterns.
+    pub(super) visited: Option<Vec<Bytes>>,
+    /// Reused for the replies of a command's operations.
+    replies: ReplyBuf,
+    /// Reused for the reply of a script.
+    buffer: Vec<u8>,
+}
+
+impl Store {
+    #[inline(never)]
+    pub(super) fn run_script(
+        &mut self,
+        target: Target<'_>,
+        op: &Op,
+        sink: &mut impl ReplySink,
+        mutated: &mut impl Mutated,
+    ) {
+        let Some(call) = Call::decode(op) else { return send(&Err("ERR malformed operation".into()), sink) };
+        let mut buffer = std::mem::take(&mut self.scripts.buffer);
+        self.scripts.is_running = true;
+        let mut host = ScriptHost::new(self, target, op, call.user.as_ref());
+        let mut result = lua::execute(&call, Some(&mut host), sink.encoding(), &mut buffer);
+        if host.store.scripts.needs_quorum
+            && let Err(late) = host.check_time()
+        {
+            result = Err(Failure::Stopped(late));
+        }
+        let ScriptHost { undo, writes, messages, undeclared, needs_new_lease, .. } = host;
+        if needs_new_lease || !undeclared.is_empty() {
+            self.scripts.postponed.push(Partition::of(&op.key));
+            result = Err(Failure::Stopped(rerun_with(&undeclared)));
+        }
+        if let Err(Failure::Stopped(_)) = result {
+            undo.roll_back(self);
+        } else {
+            writes.iter().for_each(|(key, entry)| mutated(key, entry.as_ref()));
+            self.scripts.messages.extend(messages);
+        }
+        self.scripts.is_running = false;
+        self.stay_within_budget(target.table, target.key);
+        match result {
+            Ok(()) => sink.reply_encoded(&buffer, kind_of(&buffer)),
+            Err(Failure::Raised(text) | Failure::Stopped(text)) => send(&Err(text), sink),
+        }
+        if buffer.capacity() <= LARGE_VALUE_BYTES {
+            self.scripts.buffer = buffer;
+        }
+    }
+
+    /// Runs a transaction up to its last script and undoes it, to learn whether it could stop halfway for an undeclared
+    /// key. If so, returns the index and the reply of that script.
+    pub(crate) fn find_undeclared(&mut self, ops: &[Op], now: UnixMs) -> Option<(usize, ErrorText)> {
+        let last = ops.iter().rposition(is_script).filter(|last| *last > 0)?;
+        if !self.scripts.needs_quorum && !self.has_cold() && !self.may_lack_values(Partition::of(&ops[last].key)) {
+            return None;
+        }
+        let (mut logs, mut found, mut n) = (Vec::new(), None, 0);
+        self.scripts.is_running = true;
+        while n <= last && found.is_none() {
+            let (op, (table, key)) = (&ops[n], self.find(&ops[n].key));
+            let target = Target { table, key, now };
+            if is_script(op)
+                && let Some(call) = Call::decode(op)
+            {
+                let mut host = ScriptHost::new(self, target, op, call.user.as_ref());
+                _ = lua::execute(&call, Some(&mut host), Wire::Resp2, &mut Vec::new());
+                found = (!host.undeclared.is_empty()).then(|| (n, rerun_with(&host.undeclared)));
+                logs.push(host.undo);
+            } else {
+                let mut undo = UndoLog::new(self, table);
+                generic::stored_keys(op).filter(|_| op.act.writes()).for_each(|key| undo.save(self, target, key));
+                self.execute_nested(op, now, &mut ReplyBuf::default(), &mut |_, _| {});
+                logs.push(undo);
+            }
+            n = self.take_skip().saturating_add(n + 1);
+        }
+        logs.into_iter().rev().for_each(|undo| undo.roll_back(self));
+        self.clear_register();
+        self.scripts.is_running = false;
+        found
+    }
+
+    /// [`Store::execute`], compiled once for all uses in scripts.
+    fn execute_nested(
+        &mut self,
+        op: &Op,
+        now: UnixMs,
+        replies: &mut ReplyBuf,
+        mut mutated: &mut dyn FnMut(&[u8], EntryRef<'_>),
+    ) {
+        self.execute(op, now, replies, &mut mutated);
+    }
+
+    /// Returns true if another replica may have values that were evicted here.
+    fn may_lack_values(&self, partition: Partition) -> bool {
+        self.replicated && self.has_evicted(partition)
+    }
+}

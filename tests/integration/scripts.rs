@@ -1,0 +1,171 @@
+//! Lua scripts: the cluster-wide cache, undeclared keys, limits and the sandbox.
+
+use crate::running::{Node, until};
+use crate::transactions::Client;
+
+fn eval(source: &str, rest: &str) -> String {
+    format!("EVAL {source:?} {rest}")
+}
+
+fn connect(node: &Node, level: &str) -> Client {
+    let mut client = Client::at(&node.main, level);
+    until("scripts are enabled", || (client.ask(&eval("return 1", "1 {t}")) == ":1").then_some(()));
+    client
+}
+
+#[test]
+fn every_node_knows_a_script_until_it_is_flushed() {
+    let nodes = Node::cluster(3);
+    let mut clients: Vec<_> = nodes.iter().map(|node| connect(node, "quorum")).collect();
+    let loaded = clients[0].ask("SCRIPT LOAD \"return redis.call('incr', KEYS[1])\"");
+    let source = "return redis.sha1hex(ARGV[1])";
+    let evaluated = clients[0].ask(&eval(source, &format!("0 {source:?}")));
+    for (n, client) in (1..).zip(&mut clients) {
+        assert_eq!(client.ask(&format!("EVALSHA {loaded} 1 k")), format!(":{n}"));
+        assert_eq!(client.ask(&format!("EVALSHA {evaluated} 0 {source:?}")), evaluated);
+    }
+    assert_eq!(
+        clients[1].pipeline(&["MULTI", "SCRIPT FLUSH", "DISCARD", &format!("SCRIPT EXISTS {loaded}")])[3],
+        "[:1]"
+    );
+    assert_eq!(clients[1].ask("SCRIPT FLUSH"), "+OK");
+    for client in &mut clients {
+        assert!(client.ask(&format!("EVALSHA {loaded} 1 k")).starts_with("-NOSCRIPT"));
+    }
+}
+
+#[test]
+fn undeclared_keys_keep_the_order_of_pipelines_and_transactions() {
+    let nodes = Node::cluster(3);
+    let mut subscriber = connect(&nodes[0], "one");
+    subscriber.ask("SUBSCRIBE news");
+    let source = "redis.call('publish', 'news', ARGV[1]) return redis.call('append', '{t}log', ARGV[1])";
+    for (node, level) in nodes.iter().zip(["one", "quorum", "all"]) {
+        let mut client = connect(node, level);
+        let [a, c, e] = ["1 {t} a", "0 c", "1 {t} e"].map(|rest| eval(source, rest));
+        let replies = client.pipeline(&[
+            "SELECT 2",
+            &a,
+            "APPEND {t}log b",
+            &c,
+            "MULTI",
+            "APPEND {t}log d",
+            &e,
+            "GETDEL {t}log",
+            "EXEC",
+        ]);
+        assert_eq!(replies[8], "[:4 :5 abcde]", "{level}: {replies:?}");
+        for letter in ["a", "c", "e"] {
+            assert_eq!(subscriber.reply(), format!("[message news {letter}]"));
+        }
+    }
+    let mut client = connect(&nodes[0], "quorum");
+    assert!(client.ask(&eval("redis.call('set', KEYS[1], 1) while true do end", "1 k")).starts_with('-'));
+    assert_eq!(until("a read", || Some(client.ask("EXISTS k")).filter(|reply| reply.starts_with(':'))), ":0");
+}
+
+#[test]
+fn a_stopped_script_leaves_nothing_in_memory_or_the_log() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let args = ["0", "--data-dir", directory.path().to_str().expect("a UTF-8 path")];
+    let mut node = Node::start(&args);
+    let mut client = connect(&node, "one");
+    let fields: String = (0..2000).map(|n| format!(" {n} v")).collect();
+    client.pipeline(&[&format!("HSET {{t}}h{fields}"), "SETRANGE {t}s 50000 x", "SET {t}d v"]);
+    let reads = ["HGET {t}h 1", "STRLEN {t}s", "TTL {t}s", "GET {t}d", "EXISTS {t}n"];
+    let expected = ["v", ":50001", ":-1", "v", ":0"];
+    let writes = "redis.call('hdel', '{t}h', 1) redis.call('append', '{t}s', 'y') redis.call('expire', '{t}s', 99) \
+        redis.call('rename', '{t}d', '{t}n')";
+    for (ending, error) in [
+        ("redis.pcall('get', 'elsewhere')", "CROSSSLOT"),
+        ("local function f() while true do end end while true do xpcall(f, f) end", "time limit"),
+        ("while true do coroutine.resume(coroutine.create(function() while true do end end)) end", "time limit"),
+        ("pcall(string.find, ('a'):rep(99), ('a*'):rep(30) .. 'b')", "time limit"),
+        ("tostring(setmetatable({}, {__tostring = tostring}))", "time limit"),
+        ("pcall(string.rep, 'x', 5e8)", "memory limit"),
+        ("pcall(string.rep, 'xx', 2^31 - 1)", "memory limit"),
+        ("local function f() coroutine.wrap(f)() end pcall(f)", "stack limit"),
+        ("local function f() string.gsub('a', 'a', f) end pcall(f)", "stack limit"),
+        ("local t = {} t[1] = t return t", "stack limit"),
+    ] {
+        let reply = client.ask(&eval(&format!("{writes} {ending}"), "1 {t}"));
+        assert!(reply.contains(error), "{ending}: {reply}");
+        assert_eq!(client.pipeline(&reads), expected, "{ending}");
+    }
+    assert!(client.ask(&eval("redis.call('set', KEYS[1], 1) error('late')", "1 kept")).contains("late"));
+    node.signal("TERM");
+    node.wait();
+    let node = Node::start(&args);
+    let mut client = connect(&node, "one");
+    assert_eq!(client.pipeline(&reads), expected);
+    assert_eq!(client.ask("GET kept"), "1");
+}
+
+#[test]
+fn scripts_cannot_leave_or_change_the_sandbox() {
+    let node = Node::start(&["0"]);
+    let mut client = connect(&node, "one");
+    for name in ["io", "require", "debug", "jit", "ffi", "dofile", "loadfile", "getfenv", "newproxy", "internal"] {
+        let source = format!("return coroutine.wrap(function() return loadstring('return {name}')() end)()");
+        assert!(client.ask(&eval(&source, "0")).contains("nonexistent global"), "{name}");
+    }
+    for (source, error) in [
+        ("getmetatable('').__index.len = nil", "readonly"),
+        ("table.insert(math, 1)", "readonly"),
+        ("select(2, pairs(redis)).call = nil", "readonly"),
+        ("string.dump(pairs)", "nil value"),
+        (r"assert(loadstring('#\n\27LJ'))", "-ERR"),
+        (r"assert(loadstring('\27LJ'))", "wrong mode"),
+        ("return 1LL", "malformed number"),
+        ("cjson.decode(('['):rep(1e5))", "too many nested"),
+        ("local t = {} t.t = t cjson.encode(t)", "-ERR"),
+        (r"cmsgpack.unpack(('\145'):rep(1e5))", "Too many nested"),
+        (r"cmsgpack.unpack(('\1'):rep(1e5))", "stack overflow"),
+        ("local function f() f() end f()", "stack overflow"),
+    ] {
+        let reply = client.ask(&eval(source, "0"));
+        assert!(reply.contains(error), "{source}: {reply}");
+    }
+    client.ask(&eval("cjson.encode_number_precision(1)", "0"));
+    assert_eq!(client.ask(&eval("return cjson.encode({b = 1.25, a = {}})", "0")), r#"{"a":{},"b":1.25}"#);
+}
+
+#[test]
+fn libraries_survive_random_input_and_decode_their_own_output() {
+    let source = r#"
+        math.randomseed(ARGV[1])
+        local function text()
+          return (('.'):rep(math.random(0, 12)):gsub('.', function()
+            local at = math.random(45)
+            return at > 36 and string.char(math.random(0, 255)) or ([[%[]()^$*+-?.bfcsi!<>0129{}":,\ud8 ae]]):sub(at, at)
+          end))
+        end
+        for _ = 1, 20 do
+          for _, f in ipairs({cjson.decode, cmsgpack.unpack, struct.pack, struct.unpack, string.find, string.gsub}) do
+            pcall(f, text(), text(), ({1, -2^63, 2^63, 0/0, text()})[math.random(5)])
+          end
+          local key, n = text(), math.random(-1e9, 1e9) / 4
+          assert(cjson.decode(cjson.encode({[key] = {n}}))[key][1] == n)
+          assert(cmsgpack.unpack(cmsgpack.pack({[key] = {n}}))[key][1] == n)
+          assert(struct.unpack('>Hc0', struct.pack('>Hc0', #key, key)) == key)
+        end
+        return 1"#;
+    let node = Node::start(&["0"]);
+    let mut client = connect(&node, "one");
+    for seed in 0..100 {
+        assert_eq!(client.ask(&eval(source, &format!("0 {seed}"))), ":1", "seed {seed}");
+    }
+}
+
+#[test]
+fn undeclared_keys_are_read_from_disk() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = directory.path().to_str().expect("a UTF-8 path");
+    let node = Node::start(&["0", "--data-dir", path, "--eviction", "disk", "--max-memory", "4mb"]);
+    let mut client = connect(&node, "one");
+    for n in 1..=600 {
+        assert_eq!(client.ask(&format!("SETRANGE {{t}}{n} 19999 x")), ":20000");
+    }
+    let source = "local n = 0 for i = 1, 20 do n = n + #redis.call('get', '{t}' .. i) end return n";
+    assert_eq!(client.ask(&eval(source, "1 {t}")), ":400000");
+}
