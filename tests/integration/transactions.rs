@@ -43,7 +43,7 @@ impl Client {
         let mut line = String::new();
         self.0.read_line(&mut line).expect("the node answers");
         let line = line.trim_end().to_owned();
-        let count = || line[1..].parse::<usize>().ok();
+        let count = || line.get(1..)?.parse::<usize>().ok();
         match (line.chars().next(), count()) {
             (Some('*'), Some(count)) => {
                 let elements: Vec<String> = (0..count).map(|_| self.reply()).collect();

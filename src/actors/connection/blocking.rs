@@ -45,7 +45,7 @@ const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 enum Interrupted {
     TimedOut,
     Failed(ErrorText),
-    /// The client has gone, or must reconnect because the node is stopping.
+    /// The client has gone, or must reconnect because the node is stopping or its user was revoked.
     Closed,
 }
 
@@ -213,7 +213,7 @@ impl Client<'_, '_> {
             }
             let is_open = self.context.clients.borrow().contains_key(&self.entry.session.borrow().id());
             match &mut self.socket {
-                _ if !is_open => Interrupted::Closed.into(),
+                _ if !is_open || self.entry.session.borrow().login().needs_auth() => Interrupted::Closed.into(),
                 Some(socket) => socket.poll(cx, self.context, self.entry, self.out),
                 None => Poll::Pending,
             }

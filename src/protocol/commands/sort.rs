@@ -97,11 +97,6 @@ fn keys(args: &[&[u8]]) -> Result<Vec<usize>, ErrorText> {
     Ok(Options::parse(args)?.store.into_iter().chain([1]).collect())
 }
 
-/// Returns true if a `SORT` or `SORT_RO` command reads keys whose names depend on the elements.
-pub(crate) fn uses_patterns(args: &[&[u8]]) -> bool {
-    !pattern_prefixes(args).is_empty()
-}
-
 /// The text before the wildcard of each pattern.
 pub(super) fn pattern_prefixes<'a>(args: &[&'a [u8]]) -> Vec<&'a [u8]> {
     let patterns = Options::parse(args).into_iter().flat_map(|options| options.by.into_iter().chain(options.get));

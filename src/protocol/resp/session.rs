@@ -233,9 +233,9 @@ impl Session {
         &self.login
     }
 
-    /// Returns true if the login timeout `max` has passed, or a subscriber's user was revoked.
+    /// Returns true if the login timeout `max` has passed, or a subscribed or blocked client's user was revoked.
     pub fn auth_expired(&self, now: UnixMs, max: Duration) -> bool {
-        self.login.auth_expired(now, max.as_millis() as u64, self.is_subscribed())
+        self.login.auth_expired(now, max.as_millis() as u64, self.is_subscribed() || self.is_blocked)
     }
 
     /// Its client's address.
