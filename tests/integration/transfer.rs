@@ -111,8 +111,11 @@ fn joining_node_catches_up_with_a_busy_key() {
 
 #[test]
 fn write_to_an_evicted_collection_keeps_its_elements() {
-    let mut nodes = Node::cluster_with(2, &OPTIONS);
-    nodes.push(Node::start(&[&["0", nodes[0].main.as_str(), "--max-memory", "2mb"], &OPTIONS[..]].concat()));
+    // A majority evicts the values, and the first node keeps them.
+    let mut nodes = Node::cluster_with(1, &OPTIONS);
+    for _ in 0..2 {
+        nodes.push(Node::start(&[&["0", nodes[0].main.as_str(), "--max-memory", "2mb"], &OPTIONS[..]].concat()));
+    }
     await_complete(&nodes);
     let size = |n: usize| [5, 50, 700][n % 3];
     (0..18).for_each(|n| add_fields(&nodes[0], "all", &format!("h{n}"), 0..size(n)));

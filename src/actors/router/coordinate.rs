@@ -14,7 +14,7 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use crate::actors::replication::{Committed, WATCH_EVERY};
-use crate::actors::store::{Execute, Executed, QuorumContext, Restamp};
+use crate::actors::store::{Execute, Executed, QuorumContext, Restamp, is_partial};
 use crate::base::counters::Counter;
 use crate::base::error::{BUSY, Kind, RequestError};
 use crate::base::hlc::Version;
@@ -300,6 +300,7 @@ fn key_queries(
             for key in generic::stored_keys(op) {
                 let query = key_queries.entry(key).or_default();
                 query.requests.extend(ops.requests.get(n).copied().flatten());
+                query.is_partial |= is_partial(op);
                 query.begun_ms = retry.then_some(ops.begun_ms);
             }
         }

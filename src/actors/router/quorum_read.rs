@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 
 use crate::actors::replication::{CallPeer, LinkError, Outgoing, Push};
-use crate::actors::store::{Ballot, Held, KeyQuery, Merge, QuorumRead, Record};
+use crate::actors::store::{Ballot, Held, KeyQuery, MayHaveEvicted, Merge, QuorumRead, Record};
 use crate::base::counters::Counter;
 use crate::base::entry::{Body, Entry};
 use crate::base::error::{BUSY, Kind, RequestError};
@@ -47,6 +47,8 @@ const IN_DOUBT: &[u8] = b"-TIMEOUT an earlier attempt started and may have been 
 pub(super) struct ReadRequest {
     /// Whether to acquire a lease, because a write will depend on the result.
     pub(super) lease: bool,
+    /// An operation uses a part of the value, so it must not mistake an evicted value for an empty one.
+    pub(super) is_partial: bool,
     /// Requests on this key that may already have been executed.
     pub(super) requests: Vec<RequestId>,
     /// For a retry, the start of the first attempt in Unix milliseconds.
@@ -98,6 +100,10 @@ struct KeyState {
 }
 
 impl KeyState {
+    fn needs_value(&self) -> bool {
+        self.query.is_partial && self.subject.newest().is_none_or(|entry| entry.body == Body::Tombstone)
+    }
+
     fn route<'v>(&self, view: &'v View) -> &'v Route {
         view.route(Partition::of(&self.key))
     }
@@ -245,11 +251,16 @@ async fn receive(
             queried.entry(peer).or_default().push(n);
         }
     }
+    // A whole quorum may have evicted a value that another replica still has.
+    let asks_all = may_have_evicted(router, keys).await?;
+    let mut awaited: Vec<PeerIx> = queried.keys().copied().filter(|peer| asks_all && view.is_alive(*peer)).collect();
     let mut busy = false;
     let asks = queried.into_iter().map(|(peer, queried)| ask(router, view, peer, queried, &*keys, ballot));
     let mut asks: FuturesUnordered<_> = asks.collect::<Vec<_>>().into_iter().collect();
-    while keys.iter().any(|key| key.subject.progress() == Progress::Pending) {
+    while keys.iter().any(|key| key.subject.progress() == Progress::Pending || !awaited.is_empty() && key.needs_value())
+    {
         let Some((peer, queried, payload)) = asks.next().await else { break };
+        awaited.retain(|other| *other != peer);
         let answer = match payload.as_ref().map(|payload| frame::decode(payload)) {
             Ok(Ok(Native::Answer { answer: Answer::Survey { holdings, answered, known }, .. }))
                 if holdings.len() == queried.len() =>
@@ -293,6 +304,12 @@ async fn receive(
     }
     keys.iter_mut().for_each(|key| key.subject.apply_horizon());
     check_quorums(view, keys, busy, above)
+}
+
+async fn may_have_evicted(router: &RouterContext, keys: &[KeyState]) -> Result<bool, actix::MailboxError> {
+    let absent: Vec<Bytes> = keys.iter().filter(|key| key.needs_value()).map(|key| key.key.clone()).collect();
+    let Some(partition) = absent.first().map(|key| Partition::of(key)) else { return Ok(false) };
+    router.local.store_of(partition).send(MayHaveEvicted(absent)).await
 }
 
 /// Returns an error with the cause if any key lacks a quorum.

@@ -59,7 +59,7 @@ pub(crate) use eviction::{Ages, ApplyReads, Backfill, Discard, NeedingGc, RaiseH
 pub use messages::*;
 use outbound::Outbound;
 pub use persistence::DeferredReply;
-pub(crate) use transfer::ReadChunk;
+pub(crate) use transfer::{MayHaveEvicted, ReadChunk, is_partial};
 
 use persistence::Persistence;
 pub(crate) use persistence::stall::DiskStalled;
@@ -448,6 +448,22 @@ impl Handler<Panic> for StoreActor {
 
     fn handle(&mut self, _: Panic, _: &mut Self::Context) {
         panic!("asked for by a test");
+    }
+}
+
+/// Returns a key's entry with its whole value, however large, for tests. Release builds omit it.
+#[cfg(feature = "sim")]
+#[doc(hidden)]
+#[derive(Message, Debug)]
+#[rtype(result = "Option<crate::base::entry::Entry>")]
+pub struct PeekWhole(pub Bytes);
+
+#[cfg(feature = "sim")]
+impl Handler<PeekWhole> for StoreActor {
+    type Result = MessageResult<PeekWhole>;
+
+    fn handle(&mut self, PeekWhole(key): PeekWhole, _: &mut Self::Context) -> Self::Result {
+        MessageResult(self.core.whole_entry(&key))
     }
 }
 

@@ -13,6 +13,7 @@ use actix::prelude::*;
 use bytes::Bytes;
 
 pub(crate) use self::source::ReadChunk;
+pub(crate) use self::waiting::{MayHaveEvicted, is_partial};
 use super::{MergeResult, Persistence, Record, StoreActor};
 use crate::base::counters::Counter;
 use crate::base::encoding::Encoding;

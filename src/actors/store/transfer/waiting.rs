@@ -36,11 +36,24 @@ enum Work {
 }
 
 /// Returns true for operations on a part of a value, which must not mistake an evicted value for an empty one.
-fn is_partial(op: &Op) -> bool {
+pub(crate) fn is_partial(op: &Op) -> bool {
     matches!(
         op.act,
         OpKind::Command { .. } | OpKind::Append | OpKind::SetRange { .. } | OpKind::SetBit { .. } | OpKind::BitField
     )
+}
+
+/// Asks whether this store may have evicted any of these keys.
+#[derive(Message)]
+#[rtype(result = "bool")]
+pub(crate) struct MayHaveEvicted(pub(crate) Vec<Bytes>);
+
+impl Handler<MayHaveEvicted> for StoreActor {
+    type Result = bool;
+
+    fn handle(&mut self, MayHaveEvicted(keys): MayHaveEvicted, _: &mut Self::Context) -> bool {
+        keys.iter().any(|key| self.core.has_evicted(Partition::of(key)) && self.core.is_unknown(key))
+    }
 }
 
 impl StoreActor {
