@@ -52,6 +52,10 @@ class Connection:
             return None if rest == b"-1" else self.exactly(int(rest))
         if kind == b"*":
             return [self.read() for _ in range(int(rest))]
+        if kind == b"#":
+            return rest == b"t"
+        if kind == b"=":
+            return self.exactly(int(rest))[4:]
         raise ConnectionError(f"not a reply: {line!r}")
 
     def exactly(self, size):

@@ -51,6 +51,7 @@ impl StoreActor {
         let scripts = &mut self.core.scripts;
         scripts.deadline = Some(lease.map_or_else(timeout, |quorum| version_limit(quorum.ballot).unix_ms()));
         scripts.needs_quorum = batch.grounds.is_some();
+        scripts.may_renew_lease = lease.is_some() && !batch.together;
         scripts.postponed.clear();
     }
 

@@ -5,7 +5,7 @@ use std::cell::Cell;
 
 use super::script::{Call, SOURCE_BYTES_MAX};
 use super::state::{GLOBALS, REGISTRY, Stack, State, Value};
-use super::{Error, Library, Returned, json, msgpack, pack, redis, reply, strings};
+use super::{Error, Library, Returned, escapes, json, msgpack, pack, redis, reply, strings};
 use crate::base::reply::Wire;
 use crate::protocol::commands::ErrorText;
 use crate::protocol::resp::Args;
@@ -202,7 +202,7 @@ fn compile(stack: &mut Stack<'_>, source: &[u8]) -> Result<bool, Error> {
     if source.len() > SOURCE_BYTES_MAX {
         return Err(stack.run().out_of_memory());
     }
-    let is_valid = stack.compile(source, true);
+    let is_valid = stack.compile(&escapes::normalize(source), true);
     // A literal such as `1LL`, which is not Lua 5.1, makes LuaJIT load its FFI.
     stack.push_field(REGISTRY, b"_LOADED");
     if stack.push_field(stack.top(), b"ffi") != Value::Nil {

@@ -17,8 +17,10 @@ end
 -- Maps each read-only proxy to its contents.
 local contents = {}
 
+local READ_ONLY = "Attempt to modify a readonly table"
+
 local function refuse_write()
-  fail("Attempt to modify a readonly table")
+  fail(READ_ONLY)
 end
 
 local function read_only(t)
@@ -32,7 +34,7 @@ globals.loadstring = internal.loadstring
 
 for name, write in pairs(pick(_G, "rawset setmetatable")) do
   globals[name] = function(t, ...)
-    if contents[t] then refuse_write() end
+    if contents[t] then error(READ_ONLY, 0) end
     return write(t, ...)
   end
 end
@@ -95,7 +97,7 @@ for name, create in pairs(pick(coroutine, "create wrap")) do
 end
 
 function table.insert(t, ...)
-  if contents[t] then refuse_write() end
+  if contents[t] then error(READ_ONLY, 0) end
   if select("#", ...) == 2 then
     local position = tonumber((...)) or 0
     if not (position >= 0 and position < 2 ^ 31) then fail("bad argument #2 to 'insert' (position out of bounds)") end

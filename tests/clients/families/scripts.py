@@ -16,6 +16,7 @@ SCALARS = [
     "''", "'a b'", r"'\0\1\n/\"\127\255'", "('x'):rep(300)", "cjson.null", "{}",
 ]
 STATEMENTS = [
+    r"""--[[ ' ]] return {'\.\x41\\.\'', [=[\.]]']=], "'\%\65"} -- '""",
     "return {KEYS, ARGV}", "x = 1", "return x", "redis.call = nil", "rawset(_G, 'x', 1)", "setmetatable(_G, {})",
     "error('text')", "error({err = 'CODE text'})", "error({})", "error()", "return (", "return io", "redis.call()",
     "redis.call('nothing')", "redis.call('get')", "redis.call('get', {})", "redis.call('multi')", "redis.setresp(4)",

@@ -45,6 +45,7 @@ const UNDECLARED_MAX: usize = 16 * 1024;
 const TIME_LIMIT: &str = "ERR the script exceeded its time limit, nothing was done";
 const CROSS_SLOT: &str = "CROSSSLOT the script accessed keys that don't hash to the same slot, nothing was done; \
     give them a common {hash tag}";
+const READ_ONLY: &str = "ERR Write commands are not allowed from read-only scripts.";
 const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
 
 pub(super) struct ScriptHost<'a> {
@@ -103,7 +104,7 @@ impl Host for ScriptHost<'_> {
         let started = *self.started_ms.get_or_insert(now);
         self.checks += 1;
         if let Some(deadline) = scripts.deadline.filter(|deadline| now >= *deadline) {
-            self.needs_new_lease = scripts.needs_quorum && deadline < started + TIME_MIN_MS;
+            self.needs_new_lease = scripts.may_renew_lease && deadline < started + TIME_MIN_MS;
             return Err(TIME_LIMIT.into());
         }
         if now < started + TIME_MAX_MS && self.checks < CHECKS_MAX { Ok(()) } else { Err(TIME_LIMIT.into()) }
@@ -154,6 +155,7 @@ impl<'a> ScriptHost<'a> {
             Some(command) if !command.takes(count) => {
                 "ERR Wrong number of args calling Redis command from script".into()
             }
+            Some(command) if command.writes() && !self.op.act.writes() => READ_ONLY.into(),
             Some(_) => error.text,
         })?;
         if let Some(user) = self.user {
@@ -163,7 +165,7 @@ impl<'a> ScriptHost<'a> {
         if !self.op.act.writes()
             && (command.writes() || matches!(parsed, Parsed::PubSub(PubSubCommand::Publish { .. })))
         {
-            return Err("ERR Write commands are not allowed from read-only scripts.".into());
+            return Err(READ_ONLY.into());
         }
         if let Parsed::Request(request) = &mut parsed {
             scope(request, self.database).map_err(|text| text.0)?;

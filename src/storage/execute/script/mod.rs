@@ -32,13 +32,15 @@ pub(crate) struct Scripts {
     pub(crate) deadline: Option<UnixMs>,
     /// The batch follows a quorum read, so every key must be declared.
     pub(crate) needs_quorum: bool,
+    /// The deadline is that of a lease, and the batch is not a transaction, so its rest can run under a new one.
+    pub(crate) may_renew_lease: bool,
     /// Partitions with a script that must run again. Their later operations in the batch must wait for it.
     pub(crate) postponed: Vec<Partition>,
     /// The `PUBLISH` commands of committed scripts.
     pub(crate) messages: Vec<PubSubCommand>,
     /// Suspends eviction, which cannot be undone.
     pub(in crate::storage) is_running: bool,
-    /// Collects the keys that `SORT` derives from its patterns.
+    /// Collects the further keys that a command accesses, which include those that `SORT` derives from patterns.
     pub(super) visited: Option<Vec<Bytes>>,
     /// Reused for the replies of a command's operations.
     replies: ReplyBuf,
