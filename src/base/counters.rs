@@ -222,6 +222,8 @@ counters! {
     ChunkBytes => "value_chunk_bytes",
     /// Deltas and values from other replicas that were malformed or had a wrong checksum.
     ChecksumMismatches => "checksum_mismatches",
+    /// Deltas applied from other replicas or the log.
+    DeltasApplied => "deltas_applied",
 }
 
 /// One owner's counts.

@@ -51,11 +51,15 @@ pub enum InjectedBug {
     KeptTransient = 21,
     /// Delivery deletes a transient key even if it has been overwritten.
     UnversionedTransient = 22,
+    /// A replica takes the version of a string delta without its change, if the length stays the same.
+    IgnoredPatch = 23,
+    /// A replica applies a delta to any version of a collection, and ignores the checksum.
+    WrongDeltaBase = 24,
 }
 
 impl InjectedBug {
     /// All bugs with their names.
-    pub const ALL: [(&'static str, Self); 22] = [
+    pub const ALL: [(&'static str, Self); 24] = [
         ("lost-acknowledgement", Self::LostAcknowledgement),
         ("origin-blind-merge", Self::OriginBlindMerge),
         ("ignored-lease", Self::IgnoredLease),
@@ -78,6 +82,8 @@ impl InjectedBug {
         ("unstable-delivery-id", Self::UnstableDeliveryId),
         ("kept-transient", Self::KeptTransient),
         ("unversioned-transient", Self::UnversionedTransient),
+        ("ignored-patch", Self::IgnoredPatch),
+        ("wrong-delta-base", Self::WrongDeltaBase),
     ];
 
     /// Enables the bug for the whole process.

@@ -135,8 +135,10 @@ impl Store {
     pub(super) fn apply_delta(&mut self, table: usize, key: Key<'_>, entry: EntryRef<'_>) -> Option<()> {
         let BodyRef::Live { value, deadline, .. } = entry.body else { return None };
         let (delta, at) = (Delta::decode(value)?, self.tables[table].locate(key)?);
-        let old_deadline =
-            self.tables[table].at(at).filter(|base| base.version() == delta.base && !base.is_cold())?.deadline();
+        let old_deadline = self.tables[table]
+            .at(at)
+            .filter(|base| (base.version() == delta.base || injected_bug!(WrongDeltaBase)) && !base.is_cold())?
+            .deadline();
         if self.evicting() {
             let stamp_changed = self.tables[table].touch(at, self.uses.repeat_access());
             self.count_use(stamp_changed);
@@ -149,7 +151,8 @@ impl Store {
                 is_valid = self.apply_patch((table, key), (splices, len), (deadline, marks), entry.version).is_some();
             }
             DeltaChange::Edits { edits, checksum } => self.edit_collection((table, key), at, |collection| {
-                is_valid = collection.apply_encoded(edits).is_some() && collection.view().checksum() == checksum;
+                is_valid = collection.apply_encoded(edits).is_some()
+                    && (collection.view().checksum() == checksum || injected_bug!(WrongDeltaBase));
                 is_valid.then_some(entry.version)
             }),
         }
@@ -159,6 +162,7 @@ impl Store {
         } else if old_deadline != deadline || matches!(delta.change, DeltaChange::Restamp) {
             self.tables[table].restamp(key, entry.version, deadline, &mut self.usage);
         }
+        self.counters.add(Counter::DeltasApplied, is_valid.into());
         is_valid.then_some(())
     }
 }

@@ -96,7 +96,8 @@ impl Store {
         {
             return None;
         }
-        let value = self.take_patched(table, key, &patch);
+        let is_ignored = injected_bug!(IgnoredPatch) && old.value().len() == len;
+        let value = self.take_patched(table, key, if is_ignored { &[] } else { &patch });
         self.insert_versioned(table, key, ContentBody::Live { value: Value::Owned(&value), deadline, marks }, version);
         Some(())
     }

@@ -22,7 +22,7 @@ fn assert_passed(scenario: Scenario, seed: u64, outcome: &Outcome) {
 
 #[test]
 fn runs_are_deterministic() {
-    for scenario in [Scenario::Calm, Scenario::Crash, Scenario::Combined, Scenario::Jobs] {
+    for scenario in [Scenario::Calm, Scenario::Crash, Scenario::Combined, Scenario::Jobs, Scenario::Collections] {
         assert_eq!(run(scenario, 1).hash, run(scenario, 1).hash, "{scenario:?}");
     }
     assert_ne!(run(Scenario::Calm, 1).hash, run(Scenario::Calm, 2).hash);
@@ -51,6 +51,7 @@ scenarios! {
     full_caches_never_return_overwritten_values => Cache,
     a_node_catches_up_after_an_outage => Outage,
     jobs_and_hook_events_survive_faults => Jobs,
+    collections_lose_no_elements => Collections,
 }
 
 /// A quorum read must retry when the links to two live replicas fail silently.

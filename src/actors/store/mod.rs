@@ -36,6 +36,7 @@ mod events;
 mod eviction;
 mod execute;
 pub(crate) mod field_expiry;
+mod invalidations;
 pub(crate) mod jobs;
 mod messages;
 mod outbound;

@@ -13,6 +13,7 @@ use trellis::protocol::resp::read::ReplyReader;
 use trellis::protocol::resp::value::Value;
 use turmoil::net::TcpStream;
 
+use super::collections::CollectionHistory;
 use super::history::{Action, Event, History, Response};
 use super::jobs::JobHistory;
 use super::rng::SimRng;
@@ -25,6 +26,7 @@ pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
 pub(crate) struct Workload {
     pub(crate) history: History,
     pub(crate) jobs: JobHistory,
+    pub(crate) collections: CollectionHistory,
     /// Nodes that clients may connect to.
     pub(crate) targets: RefCell<Vec<SocketAddr>>,
     /// Set to stop clients from starting operations.
@@ -73,6 +75,22 @@ impl Connection {
             }
         }
     }
+}
+
+/// Counts `client` as running from now until it ends.
+pub(super) fn counted(load: Rc<Workload>, client: impl Future<Output = ()>) -> impl Future<Output = ()> {
+    load.running.set(load.running.get() + 1);
+    async move {
+        client.await;
+        load.running.set(load.running.get() - 1);
+    }
+}
+
+/// Classifies an error reply by whether the request may have been applied.
+pub(super) fn error_response(text: &[u8]) -> Response {
+    let text = String::from_utf8_lossy(text).into_owned();
+    let unsure = (text.starts_with("NOQUORUM") || text.starts_with("TIMEOUT")) && !text.ends_with("applied: no");
+    if unsure { Response::Unknown(text) } else { Response::Refused(text) }
 }
 
 fn timed_out() -> io::Error {
@@ -232,12 +250,7 @@ impl Worker {
         let answer =
             tokio::time::timeout(REQUEST_TIMEOUT, connection.call(&parts)).await.unwrap_or_else(|_| Err(timed_out()));
         match answer {
-            Ok(Value::Error(text)) => {
-                let text = String::from_utf8_lossy(&text).into_owned();
-                let unsure =
-                    (text.starts_with("NOQUORUM") || text.starts_with("TIMEOUT")) && !text.ends_with("applied: no");
-                if unsure { Response::Unknown(text) } else { Response::Refused(text) }
-            }
+            Ok(Value::Error(text)) => error_response(&text),
             Ok(Value::Null) => Response::Done(None),
             Ok(Value::Int(n)) => Response::Done(Some(n.to_string())),
             Ok(Value::Bulk(text) | Value::Simple(text)) => {

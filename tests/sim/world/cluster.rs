@@ -16,8 +16,10 @@ use trellis::actors::connection::handles::Handles;
 use trellis::actors::node::{self, World};
 use trellis::actors::replication;
 use trellis::actors::runtime::clock::Clock;
-use trellis::actors::store::{AskStats, Peek};
-use trellis::base::entry::Entry;
+use trellis::actors::store::{AskStats, PeekWhole};
+use trellis::base::counters::Counters;
+use trellis::base::database;
+use trellis::base::entry::{Body, Entry};
 use trellis::base::eviction::Eviction;
 use trellis::base::slot::Partition;
 use trellis::cluster::view::{Liveness, PeerIx, View};
@@ -37,6 +39,11 @@ pub(super) const INITIAL_SKEW_MS_MAX: u64 = 100;
 /// How often a host polls for admin and inspection requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Precedes the name of a key of database 1 in its label.
+pub(super) const SECOND_DATABASE: &str = "1/";
+/// An inspection reports the length and hash of a longer value.
+const INSPECTED_BYTES_MAX: usize = 64;
+
 /// The result of inspecting a node.
 #[derive(Clone, Debug)]
 pub(crate) struct Inspection {
@@ -47,6 +54,8 @@ pub(crate) struct Inspection {
     /// Number of pending hints.
     pub(crate) hints: usize,
     pub(crate) hints_bytes: usize,
+    /// The stores' counters.
+    pub(crate) counters: Counters,
 }
 
 /// The state of a `safe_to_stop` query.
@@ -281,16 +290,33 @@ impl Host {
     }
 }
 
+/// The stored form of the key with this label.
+pub(super) fn stored_key(label: &str) -> Bytes {
+    let (number, name) = label.strip_prefix(SECOND_DATABASE).map_or((0, label), |name| (1, name));
+    database::stored_key(number, name.as_bytes())
+}
+
+fn abbreviate(mut entry: Entry) -> Entry {
+    if let Body::Live { value, .. } = &mut entry.body
+        && value.len() > INSPECTED_BYTES_MAX
+    {
+        *value = format!("{} bytes with hash {:x}", value.len(), xxhash_rust::xxh3::xxh3_64(value)).into();
+    }
+    entry
+}
+
 async fn held(handles: &Handles, keys: &[String]) -> Inspection {
     let mut entries = Vec::with_capacity(keys.len());
     for key in keys {
-        let key = Bytes::copy_from_slice(key.as_bytes());
+        let key = stored_key(key);
         let store = handles.local.store_of(Partition::of(&key)).clone();
-        entries.push(store.send(Peek(vec![key])).await.ok().and_then(|held| held.ok()?.pop().flatten()));
+        entries.push(store.send(PeekWhole(key)).await.ok().flatten().map(abbreviate));
     }
-    let mut count = 0;
+    let (mut count, mut counters) = (0, Counters::default());
     for store in &handles.local.stores {
-        count += store.send(AskStats).await.map_or(0, |stats| stats.keys + stats.tombstones);
+        let Ok(stats) = store.send(AskStats).await else { continue };
+        count += stats.keys + stats.tombstones;
+        counters.merge(&stats.counters);
     }
     let (mut hints, mut hints_bytes) = (0, 0);
     for sender in &handles.local.replications {
@@ -298,7 +324,7 @@ async fn held(handles: &Handles, keys: &[String]) -> Inspection {
         hints += stats.hints_pending;
         hints_bytes += stats.hints_bytes;
     }
-    Inspection { entries, count, hints, hints_bytes }
+    Inspection { entries, count, hints, hints_bytes, counters }
 }
 
 /// Formats the state that all nodes must agree on: the epoch, member records and partition owners.

@@ -35,7 +35,7 @@ impl Run {
         }
         let keys: BTreeSet<String> = self.load.history.events().into_iter().map(|event| event.key).collect();
         let keys: Vec<String> = keys.into_iter().collect();
-        if !self.await_convergence(CONVERGENCE_TIMEOUT, &keys) {
+        if !self.await_convergence(CONVERGENCE_TIMEOUT, &[keys.clone(), self.collection_keys()].concat()) {
             return;
         }
         self.converged = self.sim.elapsed() - begun;
@@ -125,7 +125,7 @@ impl Run {
         let inspections: Option<Vec<_>> = self.up().map(|host| Some((host.view()?, host.inspection()?))).collect();
         let Some(inspections) = inspections else { return Some("a node did not answer the inspection".to_owned()) };
         for (k, key) in keys.iter().enumerate() {
-            let partition = Partition::of(key.as_bytes());
+            let partition = Partition::of(&cluster::stored_key(key));
             let (owners, others): (Vec<_>, Vec<_>) =
                 inspections.iter().partition(|(view, _)| view.route(partition).owners.contains(&view.me));
             let line =
@@ -156,6 +156,9 @@ impl Run {
     pub(super) fn check(&mut self) {
         if self.plan.has_jobs {
             self.check_jobs();
+        }
+        if self.plan.has_collections {
+            self.check_collections();
         }
         let events = self.load.history.events();
         self.failures.extend(checks::reads_match_writes(&events));

@@ -149,7 +149,8 @@ impl Run {
             return;
         }
         // Use all other initial nodes as seeds.
-        let seeds = (0..NODES).filter(|other| *other != n).map(|n| cluster::address(&self.sim, n).to_string());
+        let seeds =
+            (0..self.plan.nodes).filter(|other| *other != n).map(|n| cluster::address(&self.sim, n).to_string());
         *host.seeds.borrow_mut() = seeds.collect();
         self.start(n);
     }

@@ -1,10 +1,11 @@
-//! The simulator: five or more nodes and their clients on a simulated network and clock, determined by one seed. Shared
+//! The simulator: four or more nodes and their clients on a simulated network and clock, determined by one seed. Shared
 //! by `tests/sim` and `examples/simulate.rs`.
 
 mod cache;
 pub(crate) mod checks;
 mod client;
 mod cluster;
+mod collections;
 mod combined;
 mod convergence;
 mod faults;

@@ -139,6 +139,7 @@ impl Run {
         let load = Rc::new(Workload {
             history: History::new(trace),
             jobs: Default::default(),
+            collections: Default::default(),
             targets: RefCell::default(),
             stopped: Cell::new(false),
             running: Cell::new(0),
@@ -184,8 +185,8 @@ impl Run {
             key_history: self.key_history,
             hash: self.load.history.hash(),
             simulated: self.sim.elapsed(),
-            operations: events.len(),
-            quorum_writes: events.iter().filter(written).count(),
+            operations: events.len() + self.load.collections.operations(),
+            quorum_writes: events.iter().filter(written).count() + self.load.collections.acknowledged_writes(),
             errors_one: one().filter(|e| is_error_reply(e)).count(),
             slowest_one: one().filter(|e| e.is_done()).map(latency).max().unwrap_or_default(),
             failures: self.failures,
@@ -238,7 +239,7 @@ impl Run {
 
     /// Starts the initial nodes and waits for the cluster to form.
     fn form(&mut self) -> bool {
-        let mut starts: Vec<(u64, usize)> = self.plan.starts_ms.iter().copied().zip(0..).collect();
+        let mut starts: Vec<(u64, usize)> = self.plan.starts_ms.iter().copied().zip(0..self.plan.nodes).collect();
         starts.sort_unstable();
         if self.plan.load_at_once {
             self.begin_load();
@@ -261,6 +262,9 @@ impl Run {
     fn begin_load(&mut self) {
         if self.plan.has_jobs {
             return self.begin_jobs();
+        }
+        if self.plan.has_collections {
+            return self.begin_collections();
         }
         if self.plan.memory.is_some() {
             self.begin_churn();

@@ -55,10 +55,12 @@ pub(crate) enum Scenario {
     Outage,
     /// Jobs and write hooks during a crash, a partition and membership changes, with an unreliable receiver.
     Jobs,
+    /// Collections, scripts and blocking pops at quorum, with faults as in `Jobs`.
+    Collections,
 }
 
 impl Scenario {
-    pub(crate) const ALL: [Self; 17] = [
+    pub(crate) const ALL: [Self; 18] = [
         Self::Calm,
         Self::Form,
         Self::Crash,
@@ -76,6 +78,7 @@ impl Scenario {
         Self::Cache,
         Self::Outage,
         Self::Jobs,
+        Self::Collections,
     ];
 
     /// Returns the name used by `--scenario`.
@@ -149,6 +152,8 @@ pub(crate) enum Fault {
 
 /// The cluster configuration and fault schedule of a run.
 pub(crate) struct Plan {
+    /// Initial cluster size, at most `NODES`.
+    pub(crate) nodes: usize,
     /// When each node starts.
     pub(crate) starts_ms: [u64; NODES],
     /// Each node's seed nodes.
@@ -187,6 +192,8 @@ pub(crate) struct Plan {
     pub(crate) steady_node: Option<usize>,
     /// Clients use jobs and hooks instead of the usual workload.
     pub(crate) has_jobs: bool,
+    /// Clients use collections instead of the usual workload.
+    pub(crate) has_collections: bool,
 }
 
 impl Plan {
@@ -224,6 +231,7 @@ impl Plan {
             Scenario::Cache => plan.cache(seed, &mut rng),
             Scenario::Outage => plan.outage(&mut rng),
             Scenario::Jobs => plan.jobs(&mut rng),
+            Scenario::Collections => plan.collections(&mut rng),
         }
         plan.faults.push((plan.load_ms, Fault::HealNetwork));
         plan.faults.sort_by_key(|(at, _)| *at);
@@ -246,6 +254,7 @@ impl Plan {
             }
         }
         Self {
+            nodes: NODES,
             starts_ms: std::array::from_fn(|_| rng.range(1..4_000)),
             seeds,
             has_dead_seed: std::array::from_fn(|n| n != order[0] && rng.chance(30)),
@@ -266,6 +275,7 @@ impl Plan {
             seedless: false,
             steady_node: None,
             has_jobs: false,
+            has_collections: false,
         }
     }
 

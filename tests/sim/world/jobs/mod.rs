@@ -12,7 +12,7 @@ use trellis::base::entry::Body;
 use trellis::base::eviction::Eviction;
 
 use super::cache;
-use super::client::Workload;
+use super::client::counted;
 use super::cluster::NODES;
 use super::rng::SimRng;
 use super::run::Run;
@@ -47,7 +47,7 @@ impl Plan {
         self.starts_ms = self.starts_ms.map(|at| at / 10);
         self.memory = rng.chance(25).then_some((cache::MEMORY_BYTES, Eviction::Lru));
         self.joiners = usize::from(rng.chance(50));
-        let [crashed, isolated, paused, leaving] = std::array::from_fn(|_| rng.permutation(NODES)[0]);
+        let [crashed, isolated, paused, leaving] = std::array::from_fn(|_| rng.permutation(self.nodes)[0]);
         let others = (0..NODES + self.joiners).filter(|other| *other != isolated);
         let is_one_way = rng.chance(25);
         let links = others.flat_map(|other| [(isolated, other), (other, isolated)]);
@@ -123,14 +123,5 @@ impl Run {
 
     pub(super) fn check_jobs(&mut self) {
         self.failures.extend(Checker::new(&self.load, &self.plan).violations());
-    }
-}
-
-/// Counts `client` as running from now until it ends.
-fn counted(load: Rc<Workload>, client: impl Future<Output = ()>) -> impl Future<Output = ()> {
-    load.running.set(load.running.get() + 1);
-    async move {
-        client.await;
-        load.running.set(load.running.get() - 1);
     }
 }
