@@ -120,8 +120,8 @@ fn scripts_cannot_leave_or_change_the_sandbox() {
         ("cjson.decode(('['):rep(1e5))", "too many nested"),
         ("local t = {} t.t = t cjson.encode(t)", "-ERR"),
         (r"cmsgpack.unpack(('\145'):rep(1e5))", "Too many nested"),
-        (r"cmsgpack.unpack(('\1'):rep(1e5))", "memory limit"),
-        ("local function f() f() end f()", "stack overflow"),
+        (r"cmsgpack.unpack(('\1'):rep(1e5))", "stack"),
+        ("local function f() f() end f()", "stack"),
     ] {
         let reply = client.ask(&eval(source, "0"));
         assert!(reply.contains(error), "{source}: {reply}");

@@ -147,7 +147,7 @@ pub(crate) fn execute<'a>(
     }
     // LuaJIT bypasses the error handler only when it is out of memory or stack.
     if state.is_exhausted() || !returned && run.error.is_none() && run.stop.is_none() {
-        return Err(Failure::Stopped(MEMORY_LIMIT.into()));
+        return Err(Failure::Stopped(if state.is_exhausted() { MEMORY_LIMIT } else { STACK_LIMIT }.into()));
     }
     if run.is_sandboxed && state.used_bytes() <= IDLE_BYTES_MAX {
         STATE.set(Some(state));
