@@ -10,7 +10,7 @@ use crate::protocol::commands::generic;
 use crate::protocol::key_query::KeyQuery;
 
 use super::commands::{Command, Parsed};
-use super::memcached::{self, Action};
+use super::memcached::{self, Action, binary};
 use super::request::{ClusterOp, MultiKeyCommand, Request};
 use super::resp::subscriptions::PubSubCommand;
 use super::resp::transaction::TransactionCommand;
@@ -110,6 +110,22 @@ pub fn item(user: &User, command: &memcached::Command) -> Result<(), Denied> {
         Action::Keys(ops, _) => ops.iter().try_for_each(|one| op(user, one)),
         Action::Flush { .. } => request(user, &Request::Cluster(ClusterOp::Flush)),
         Action::Say(..) | Action::Stats(_) | Action::Quit | Action::HangUp => Ok(()),
+    }
+}
+
+/// Checks that `user` may perform this action of the memcached binary protocol.
+pub(crate) fn binary_item(user: &User, action: &binary::Action) -> Result<(), Denied> {
+    use binary::Action;
+    match action {
+        Action::Key(one) => op(user, one),
+        Action::Flush { .. } => request(user, &Request::Cluster(ClusterOp::Flush)),
+        Action::Stats(_)
+        | Action::Reply(_)
+        | Action::ListMechanisms
+        | Action::LogIn(_)
+        | Action::Refuse(_)
+        | Action::Quit
+        | Action::HangUp(_) => Ok(()),
     }
 }
 

@@ -141,9 +141,9 @@ def sessions(ports):
         pool.close()
 
 
-def pylibmc_basics(ports):
-    for behaviors in ({"tcp_nodelay": True}, {"cas": True, "verify_keys": True}):
-        client = pylibmc.Client([f"127.0.0.1:{port}" for port in ports[:1]], behaviors=behaviors)
+def pylibmc_basics(ports, binary=False):
+    for behaviors in ({"tcp_nodelay": True}, {"cas": True, "verify_keys": not binary}):
+        client = pylibmc.Client([f"127.0.0.1:{port}" for port in ports[:1]], behaviors=behaviors, binary=binary)
         client.flush_all()
         for value in (1, 1 << 70, 1.5, "text", "schlüssel", b"\0bytes", {"a": [1, 2]}, True):
             same(client.set("v", value), True, "set of a Python value")
@@ -185,7 +185,7 @@ def capable(port):
     if not shutil.which("memccapable"):
         print("check_memcached: no memccapable here, left out")
         return
-    judged = subprocess.run(["memccapable", "-h", "127.0.0.1", "-p", str(port), "-a"], capture_output=True, text=True, timeout=60)
+    judged = subprocess.run(["memccapable", "-h", "127.0.0.1", "-p", str(port)], capture_output=True, text=True, timeout=60)
     tests = judged.stdout.splitlines()
     same((judged.returncode, [line for line in tests if "[pass]" not in line and line != "All tests passed"]), (0, []), "memccapable")
 
@@ -197,6 +197,7 @@ def everything(ports):
     compare_and_set(ports)
     sessions(ports)
     pylibmc_basics(ports)
+    pylibmc_basics(ports, binary=True)
     capable(ports[0])
 
 

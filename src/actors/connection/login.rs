@@ -81,7 +81,7 @@ fn count(context: &ConnectionContext, denial: Unauthorized) {
 }
 
 /// Records a rejection in the audit log.
-fn audit_rejection(context: &ConnectionContext, entry: &ConnectionState, user: Option<&[u8]>, reason: &str) {
+pub(super) fn audit_rejection(context: &ConnectionContext, entry: &ConnectionState, user: Option<&[u8]>, reason: &str) {
     let Some(authenticator) = &context.handles.identity.guard else { return };
     let session = entry.session.borrow();
     let user = user.unwrap_or(session.login().name().as_bytes());
@@ -130,7 +130,7 @@ pub(super) async fn check_credentials(
 }
 
 /// Verifies the credentials and logs the user in, or returns the error reply.
-async fn log_in(
+pub(super) async fn log_in(
     context: &ConnectionContext,
     entry: &ConnectionState,
     authenticator: &Arc<Authenticator>,
@@ -341,24 +341,34 @@ pub(super) fn authorize_memcached(
     entry: &ConnectionState,
     commands: &mut [memcached::Command],
 ) {
-    let session = entry.session.borrow();
-    let Some(user) = session.login().user() else { return };
+    if entry.session.borrow().login().user().is_none() {
+        return;
+    }
     for command in commands {
-        if let Err(denied) = access::item(user, command) {
-            count(context, Unauthorized::Denied(denied));
-            if let Some(authenticator) = &context.handles.identity.guard {
-                authenticator.audit_refusal(
-                    &context.handles.clock,
-                    session.address(),
-                    user.name().as_bytes(),
-                    command.name,
-                );
-            }
+        if !permits_memcached(context, entry, command.name, |user| access::item(user, command)) {
             command.asked = Action::Say("CLIENT_ERROR this user has no permission for that".into(), true);
-        } else if command.name == "memcached_flush_all"
-            && let Some(authenticator) = &context.handles.identity.guard
-        {
-            authenticator.audit_action(session.address(), user.name(), command.name);
         }
     }
+}
+
+/// Returns false if `check` denies the connection's user a memcached command. Audits denials and flushes.
+pub(super) fn permits_memcached(
+    context: &ConnectionContext,
+    entry: &ConnectionState,
+    name: &'static str,
+    check: impl FnOnce(&User) -> Result<(), Denied>,
+) -> bool {
+    let session = entry.session.borrow();
+    let Some(user) = session.login().user() else { return true };
+    if let Err(denied) = check(user) {
+        count(context, Unauthorized::Denied(denied));
+        audit_rejection(context, entry, None, name);
+        return false;
+    }
+    if name == "memcached_flush_all"
+        && let Some(authenticator) = &context.handles.identity.guard
+    {
+        authenticator.audit_action(session.address(), user.name(), name);
+    }
+    true
 }

@@ -16,15 +16,18 @@ use crate::base::op::Op;
 use crate::base::reply::{BUSY, ReplyKind, ReplyRef, ReplySink, STOPPING, Wire};
 use crate::net::Stream;
 use crate::protocol::key_query;
+use crate::protocol::memcached::binary::{Decoder as BinaryDecoder, REQUEST_MAGIC};
 use crate::protocol::memcached::decode::Decoder;
 use crate::protocol::memcached::encode::{ReplyFormat, put_error, put_line};
-use crate::protocol::memcached::stats::StatsFacts;
+use crate::protocol::memcached::stats::{Lines, Stats, StatsFacts, render_lines};
 use crate::protocol::memcached::{Action, Command};
 use crate::protocol::request::Request;
 use crate::protocol::resp::encode::ReplyBuf;
 
 use super::resp::{IoState, StreamDecoder, finish, wait_for_io};
 use super::{ConnectionContext, ConnectionState, WaitState, drain, login, multi_get, pause};
+
+mod binary;
 
 impl StreamDecoder for Decoder {
     fn held_bytes(&self) -> usize {
@@ -76,6 +79,18 @@ pub(super) async fn serve(context: &Rc<ConnectionContext>, entry: &Rc<Connection
     let Some(settings) = &context.handles.settings.memcached else { return };
     let decoder = Decoder::new(settings.item_bytes_max);
     let mut state = IoState::new(context, entry, decoder, BytesMut::new(), ReplyBuf::new(Wire::Item)).await;
+    while state.buf.is_empty() {
+        match wait_for_io(context, entry, &mut stream, &mut state).await {
+            Ok(true) => {}
+            Ok(false) => return finish(context, entry, stream, state).await,
+            Err(_) => return,
+        }
+    }
+    // The first byte selects the protocol for the whole connection.
+    if state.buf[0] == REQUEST_MAGIC {
+        let state = state.with_decoder(BinaryDecoder::new(settings.item_bytes_max));
+        return Box::pin(binary::serve(context, entry, stream, state)).await;
+    }
     while execute_buffered(context, entry, &mut state).await {
         match wait_for_io(context, entry, &mut stream, &mut state).await {
             Ok(true) => {}
@@ -165,7 +180,7 @@ async fn execute(
             }
             Action::Stats(stats) => {
                 flush(context, entry, &mut run, out).await;
-                put_text(&stats.render(&facts(context).await), out);
+                put_text(&render_lines(&statistics(context, stats).await), out);
             }
             Action::Quit => {
                 flush(context, entry, &mut run, out).await;
@@ -197,7 +212,11 @@ async fn flush(context: &Rc<ConnectionContext>, entry: &ConnectionState, run: &m
             PendingReply::Line(line) => put_text(&line, out),
         }
     }
-    let latency = started.elapsed();
+    record_latency(context, &names, started.elapsed());
+}
+
+/// Records the latency of a batch for each of its commands.
+fn record_latency(context: &ConnectionContext, names: &[&'static str], latency: Duration) {
     let mut latencies = context.latencies.borrow_mut();
     for same in names.chunk_by(|a, b| a == b) {
         latencies.entry(same[0]).or_default().record(latency, same.len() as u64);
@@ -285,6 +304,11 @@ fn schedule_flush(context: &Rc<ConnectionContext>, entry: &ConnectionState, afte
     });
     context.flush.replace(Some(task.abort_handle()));
     false
+}
+
+/// Returns the names and values of a group of statistics.
+async fn statistics(context: &ConnectionContext, stats: Stats) -> Lines {
+    stats.lines(&facts(context).await, context.handles.identity.client_authenticator().is_some())
 }
 
 /// Collects the values reported by `stats`.

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use tokio_util::io::{poll_read_buf, poll_write_buf};
 
 use super::blocking::Socket;
+use super::mailbox;
 use crate::actors::runtime::admission::Share;
 use crate::base::counters::Counter;
 use crate::base::limits::{OUTPUT_BYTES_MAX, PUSH_BYTES_AHEAD, READ_CHUNK_BYTES, UNAUTHENTICATED_OUTPUT_BYTES_MAX};
@@ -103,6 +104,14 @@ impl<D: StreamDecoder> IoState<D> {
             unread_max: OUTPUT_BYTES_MAX,
             unread_since: None,
         }
+    }
+
+    /// Switches to another protocol before any input has been decoded.
+    pub(super) fn with_decoder<E>(self, decoder: E) -> IoState<E> {
+        let Self {
+            buf, out, chunk, share, backlog, batch_size, queued, has_deferred, unread_max, unread_since, ..
+        } = self;
+        IoState { decoder, buf, out, chunk, share, backlog, batch_size, queued, has_deferred, unread_max, unread_since }
     }
 
     /// Bytes of commands that are not complete.
@@ -261,6 +270,9 @@ pub(super) async fn wait_for_io<D: StreamDecoder>(
         let mut pushed = pin!(entry.subscriber.next());
         // Poll manually, because a split stream takes a lock on every call.
         let first = poll_fn(|cx| {
+            if state.out.remaining() < PUSH_BYTES_AHEAD {
+                mailbox::deliver(entry, &mut state.out);
+            }
             if state.out.has_remaining()
                 && let Poll::Ready(written) = poll_write(stream, cx, &mut state.out)
             {

@@ -3,7 +3,7 @@
 use bytes::{Buf, BytesMut};
 
 /// Maximum line and value length before authentication.
-const BYTES_MAX: usize = 2048;
+pub(super) const BYTES_MAX: usize = 2048;
 
 /// The result of decoding an unauthenticated client's input.
 #[derive(Debug, PartialEq, Eq)]

@@ -1,5 +1,5 @@
-//! Server side of the memcached 1.6 text and meta protocols. `tests/clients/differential_memcached.py` compares it with
-//! memcached.
+//! Server side of the memcached 1.6 text, meta and binary protocols. `tests/clients/differential_memcached.py` compares
+//! the first two with memcached.
 
 use std::borrow::Cow;
 
@@ -8,6 +8,7 @@ use smallvec::SmallVec;
 
 use crate::base::op::{Expiry, Op};
 
+pub(crate) mod binary;
 pub mod decode;
 pub mod encode;
 pub mod login;
@@ -137,14 +138,19 @@ enum Store {
 }
 
 /// Converts a memcached exptime to an expiry.
-fn expiry(seconds: i32) -> Expiry {
+fn expiry(seconds: impl Into<i64>) -> Expiry {
     use crate::base::op::ExpiryTime;
-    match i64::from(seconds) {
+    match seconds.into() {
         0 => Expiry::Clear,
         ..0 => Expiry::Until(ExpiryTime::At(0)),
-        1..=RELATIVE_SECONDS_MAX => Expiry::Until(ExpiryTime::In(i64::from(seconds) * 1_000)),
-        _ => Expiry::Until(ExpiryTime::At(i64::from(seconds) * 1_000)),
+        seconds @ 1..=RELATIVE_SECONDS_MAX => Expiry::Until(ExpiryTime::In(seconds * 1_000)),
+        seconds => Expiry::Until(ExpiryTime::At(seconds * 1_000)),
     }
+}
+
+/// Converts the exptime of a flush to a delay.
+fn flush_delay_s(seconds: i64, now_s: i64) -> u64 {
+    u64::try_from(if seconds > RELATIVE_SECONDS_MAX { seconds - now_s } else { seconds }).unwrap_or(0)
 }
 
 /// Whether memcached would have room for such an item; `item_bytes_max` is its `-I`.

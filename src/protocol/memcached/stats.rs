@@ -118,20 +118,30 @@ impl Stats {
         Command { name, asked: Action::Stats(stats) }
     }
 
-    /// Renders the reply.
+    /// Renders the text reply of a node that requires no login.
     pub fn render(self, facts: &StatsFacts) -> String {
-        let lines = match self {
+        render_lines(&self.lines(facts, false))
+    }
+
+    /// Returns the names and values of the group.
+    pub(crate) fn lines(self, facts: &StatsFacts, requires_login: bool) -> Lines {
+        match self {
             Self::General => general(facts),
-            Self::Settings => settings(facts),
+            Self::Settings => settings(facts, requires_login),
             Self::Nothing => Vec::new(),
-        };
-        let mut text: String = lines.iter().map(|(name, value)| format!("STAT {name} {value}\r\n")).collect();
-        text.push_str("END\r\n");
-        text
+        }
     }
 }
 
-type Lines = Vec<(&'static str, String)>;
+/// Names and values of statistics.
+pub(crate) type Lines = Vec<(&'static str, String)>;
+
+/// Renders statistics in the text protocol.
+pub(crate) fn render_lines(lines: &[(&str, String)]) -> String {
+    let mut text: String = lines.iter().map(|(name, value)| format!("STAT {name} {value}\r\n")).collect();
+    text.push_str("END\r\n");
+    text
+}
 
 fn general(facts: &StatsFacts) -> Lines {
     let line = |name, value: u64| (name, value.to_string());
@@ -169,7 +179,8 @@ fn general(facts: &StatsFacts) -> Lines {
     ]
 }
 
-fn settings(facts: &StatsFacts) -> Lines {
+fn settings(facts: &StatsFacts, requires_login: bool) -> Lines {
+    let auth = if requires_login { "yes" } else { "no" };
     let switch = |on| if on { "on" } else { "off" }.to_owned();
     vec![
         ("maxbytes", facts.memory_bytes_max.to_string()),
@@ -184,9 +195,9 @@ fn settings(facts: &StatsFacts) -> Lines {
         ("num_threads", facts.threads.to_string()),
         ("detail_enabled", "no".to_owned()),
         ("cas_enabled", "yes".to_owned()),
-        ("binding_protocol", "ascii".to_owned()),
-        ("auth_enabled_sasl", "no".to_owned()),
-        ("auth_enabled_ascii", "no".to_owned()),
+        ("binding_protocol", "auto-negotiate".to_owned()),
+        ("auth_enabled_sasl", auth.to_owned()),
+        ("auth_enabled_ascii", auth.to_owned()),
         ("item_size_max", facts.item_bytes_max.to_string()),
         ("flush_enabled", "yes".to_owned()),
         ("dump_enabled", "no".to_owned()),

@@ -8,8 +8,8 @@ use super::encode::ReplyFormat;
 use super::number::{i32_of, loose_i32, loose_u32, u32_of, u64_of};
 use super::stats::Stats;
 use super::{
-    Action, BAD_FORMAT, Command, KEY_BYTES_MAX, MEMCACHED_VERSION, Parsed, PendingStore, RELATIVE_SECONDS_MAX, Store,
-    TOO_LARGE, WORDS_MAX, expiry, fits, meta, value_bytes_max,
+    Action, BAD_FORMAT, Command, KEY_BYTES_MAX, MEMCACHED_VERSION, Parsed, PendingStore, Store, TOO_LARGE, WORDS_MAX,
+    expiry, fits, flush_delay_s, meta, value_bytes_max,
 };
 use crate::base::item::{ItemOpKind, ItemOptions, Mode, Precondition};
 use crate::base::op::{Op, OpKind, When};
@@ -259,6 +259,5 @@ fn flush_all(words: &[&[u8]], context: Context) -> Command {
             None => return Command::refuse(name, BAD_TIME, quiet),
         }
     }
-    let after = if seconds > RELATIVE_SECONDS_MAX { seconds - context.now_s } else { seconds };
-    Command { name, asked: Action::Flush { after_s: u64::try_from(after).unwrap_or(0), quiet } }
+    Command { name, asked: Action::Flush { after_s: flush_delay_s(seconds, context.now_s), quiet } }
 }
