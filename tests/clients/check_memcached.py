@@ -142,7 +142,7 @@ def sessions(ports):
 
 
 def pylibmc_basics(ports, binary=False):
-    for behaviors in ({"tcp_nodelay": True}, {"cas": True, "verify_keys": not binary}):
+    for behaviors in ({"tcp_nodelay": True}, {"cas": True} if binary else {"cas": True, "verify_keys": True}):
         client = pylibmc.Client([f"127.0.0.1:{port}" for port in ports[:1]], behaviors=behaviors, binary=binary)
         client.flush_all()
         for value in (1, 1 << 70, 1.5, "text", "schlüssel", b"\0bytes", {"a": [1, 2]}, True):
