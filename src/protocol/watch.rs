@@ -10,10 +10,13 @@ use serde_json::{Value, json};
 
 use super::jobs::hook::{EventKind, KeyEvent};
 use super::jobs::{decode, encode};
+use crate::base::encoding::CollectionType;
 use crate::base::hlc::{UnixMs, Version};
 
 /// Longest prefix that can be watched.
 pub(crate) const PREFIX_BYTES_MAX: usize = 1024;
+/// As the prefix of a [`Poll`], selects the log for `CLIENT TRACKING`. No user's key starts with it.
+pub(crate) const INVALIDATIONS: &[u8] = b"\xff\xf5TRL\0\xc0d\0";
 /// Longest value that an event carries. Longer ones would quickly displace other events from the log.
 const VALUE_BYTES_MAX: usize = 64 * 1024;
 
@@ -25,13 +28,14 @@ pub(crate) struct Change {
     pub(crate) version: Version,
     pub(crate) time_ms: UnixMs,
     pub(crate) value: Option<Bytes>,
+    pub(crate) collection: Option<CollectionType>,
     pub(crate) expires_ms: Option<UnixMs>,
 }
 
 impl Change {
-    pub(crate) fn new(&KeyEvent { kind, key, version, time_ms, value, expires_ms }: &KeyEvent<'_>) -> Self {
+    pub(crate) fn new(&KeyEvent { kind, key, version, time_ms, value, collection, expires_ms }: &KeyEvent<'_>) -> Self {
         let value = value.filter(|value| value.len() <= VALUE_BYTES_MAX).map(Bytes::copy_from_slice);
-        Self { kind, key: Bytes::copy_from_slice(key), version, time_ms, value, expires_ms }
+        Self { kind, key: Bytes::copy_from_slice(key), version, time_ms, value, collection, expires_ms }
     }
 
     /// Approximate memory use.
@@ -79,8 +83,8 @@ impl Event {
     /// The event's name and JSON form, if it has any.
     pub(crate) fn to_json(&self) -> Option<(&'static str, Value)> {
         match *self {
-            Self::Change(Change { kind, ref key, version, time_ms, ref value, expires_ms }) => {
-                let event = KeyEvent { kind, key, version, time_ms, value: value.as_deref(), expires_ms };
+            Self::Change(Change { kind, ref key, version, time_ms, ref value, collection, expires_ms }) => {
+                let event = KeyEvent { kind, key, version, time_ms, value: value.as_deref(), collection, expires_ms };
                 Some((kind.name(), event.to_json()))
             }
             Self::Gap(gap) => Some(("gap", json!({ "event": "gap", "reason": gap.name() }))),

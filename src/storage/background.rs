@@ -201,6 +201,7 @@ impl Store {
     pub(super) fn expire(&mut self, table: usize, key: Key<'_>) {
         self.counters.inc(Counter::Expired);
         self.notices.record(Classes::EXPIRED, "expired", key.bytes);
+        self.journal.invalidated.key(key.bytes);
         if let Some(entry) = self.tables[table].peek(key) {
             self.observers.expired(entry);
         }
@@ -257,6 +258,7 @@ impl Store {
         let notices = &mut self.notices;
         let expired = self.tables[table].sweep(segment, how, &mut self.usage, |entry, late_ms| {
             notices.record(Classes::EXPIRED, "expired", entry.key());
+            self.journal.invalidated.key(entry.key());
             self.observers.expired(entry);
             late_ms_max = late_ms_max.max(late_ms);
         });

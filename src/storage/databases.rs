@@ -14,7 +14,7 @@ use crate::base::slot::Partition;
 use crate::base::system_key::{self, Kind};
 
 /// The database and partition, if `key` is the record of a flush.
-fn flushed_by(key: &[u8]) -> Option<(u8, Partition)> {
+pub(super) fn flushed_by(key: &[u8]) -> Option<(u8, Partition)> {
     let [database @ 0..DATABASES] = system_key::name(Kind::Flush, key)? else { return None };
     Some((*database, Partition::of(key)))
 }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use super::cold::stub;
 use super::field_expiry::FieldExpiry;
+use super::invalidated::Invalidated;
 use super::packed::{ContentBody, Value};
 use super::recovery::{ColdBases, Recovery};
 use super::snapshot::{SnapshotCursor, encode_entry};
@@ -53,6 +54,8 @@ pub(super) struct Journal {
     large: BTreeMap<Box<[u8]>, Version>,
     pub(super) cold_bases: ColdBases,
     pub(super) recovery: Recovery,
+    /// Collected with or without persistence.
+    pub(super) invalidated: Invalidated,
 }
 
 /// The state of a [`Journal`] before changes that may be undone.
@@ -82,6 +85,7 @@ impl Journal {
     /// Records a key's new entry.
     #[inline]
     pub(super) fn entry(&mut self, key: &[u8], entry: EntryRef<'_>) {
+        self.invalidated.key(key);
         if self.mode != Mode::On {
             return;
         }
@@ -120,11 +124,14 @@ impl Journal {
                 ContentBody::Live { value, deadline, marks } => BodyRef::Live { value: value.bytes(), deadline, marks },
             };
             self.entry(key, EntryRef { version, body });
+        } else {
+            self.invalidated.key(key);
         }
     }
 
     /// Records that a stale entry was purged.
     pub(super) fn purged(&mut self, key: &[u8], version: Version) {
+        self.invalidated.key(key);
         if self.mode == Mode::On {
             Change::Gone { key, version, evicted: false }.encode(&mut self.bytes);
         }
@@ -140,12 +147,14 @@ impl Journal {
 
     /// Records an eviction.
     pub(super) fn evicted(&mut self, key: &[u8], version: Version) {
+        self.invalidated.key(key);
         if self.mode == Mode::On {
             Change::Gone { key, version, evicted: true }.encode(&mut self.bytes);
         }
     }
 
     pub(super) fn floor(&mut self, partition: Partition, version: Version) {
+        self.invalidated.partition(partition);
         self.record(|| Change::Floor { partition: partition.0, version });
     }
 
@@ -154,6 +163,7 @@ impl Journal {
     }
 
     pub(super) fn dropped(&mut self, partition: Partition) {
+        self.invalidated.partition(partition);
         self.record(|| Change::Given { partition: partition.0 });
     }
 }
@@ -211,6 +221,7 @@ impl Store {
 
     /// Logs the whole current value of `key`. This takes constant time for a collection of any size.
     pub(crate) fn log_value(&mut self, key: &[u8]) {
+        self.journal.invalidated.key(key);
         if self.journal.is_enabled() {
             self.journal.defer(key, self.version(key));
         }

@@ -16,6 +16,7 @@ mod eviction;
 mod execute;
 pub(crate) mod field_expiry;
 mod horizon;
+mod invalidated;
 mod job_index;
 pub(crate) mod jobs;
 mod journal;
@@ -40,7 +41,7 @@ mod transfer;
 mod uses;
 pub(crate) mod waiters;
 mod walk;
-mod watch_log;
+pub(crate) mod watch_log;
 mod watched;
 mod watermark;
 

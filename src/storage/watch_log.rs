@@ -6,8 +6,9 @@ use std::ops::Bound::{Included, Unbounded};
 use bytes::Bytes;
 
 use super::store::Store;
-use crate::base::hlc::UnixMs;
-use crate::protocol::jobs::hook::KeyEvent;
+use crate::base::database;
+use crate::base::hlc::{UnixMs, Version};
+use crate::protocol::jobs::hook::{EventKind, KeyEvent};
 use crate::protocol::watch::{Change, Gap, Page};
 
 /// Maximum size of the log. The oldest changes are dropped.
@@ -49,7 +50,7 @@ impl WatchLog {
     }
 
     #[inline]
-    pub(super) fn is_active(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         !self.interests.is_empty()
     }
 
@@ -76,6 +77,20 @@ impl WatchLog {
         while self.bytes > LOG_BYTES_MAX {
             self.drop_oldest();
         }
+    }
+
+    /// Logs only the name of a stored key.
+    pub(crate) fn push_key(&mut self, key: &[u8]) {
+        let (kind, key) = (EventKind::Del, database::split(key).1);
+        self.push(&KeyEvent {
+            kind,
+            key,
+            version: Version::ZERO,
+            time_ms: 0,
+            value: None,
+            collection: None,
+            expires_ms: None,
+        });
     }
 
     /// Causes a gap only for the prefixes of the dropped key.
@@ -127,7 +142,7 @@ impl WatchLog {
         interest
     }
 
-    fn read(&mut self, origin: u32, prefix: &Bytes, from: Option<u64>, now: UnixMs) -> Page {
+    pub(crate) fn read(&mut self, origin: u32, prefix: &Bytes, from: Option<u64>, now: UnixMs) -> Page {
         let &Interest { since, gap, .. } = self.register(prefix, now);
         let from = from.unwrap_or(self.next);
         let start = from.clamp(since, self.next);
@@ -146,6 +161,11 @@ impl WatchLog {
 }
 
 impl Store {
+    /// Identifies this shard's logs. It changes with each restart.
+    pub(crate) fn watch_origin(&self) -> u32 {
+        self.hlc.origin()
+    }
+
     pub(crate) fn watch_log(&mut self) -> &mut WatchLog {
         &mut self.observers.watch_log
     }
@@ -166,7 +186,7 @@ mod tests {
 
     fn write(log: &mut WatchLog, key: &str, time_ms: UnixMs) {
         let (kind, key, version) = (EventKind::Set, key.as_bytes(), Version::ZERO);
-        log.push(&KeyEvent { kind, key, version, time_ms, value: Some(b"v"), expires_ms: None });
+        log.push(&KeyEvent { kind, key, version, time_ms, value: Some(b"v"), collection: None, expires_ms: None });
     }
 
     #[test]

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use crate::running::{Node, connect, until};
 
-/// A connection that speaks RESP2.
+/// A connection that speaks RESP.
 pub(crate) struct Client(BufReader<TcpStream>);
 
 impl Client {
-    fn of(address: &str) -> Self {
+    pub(crate) fn of(address: &str) -> Self {
         Self(BufReader::new(connect(address)))
     }
 
@@ -45,7 +45,8 @@ impl Client {
         let line = line.trim_end().to_owned();
         let count = || line.get(1..)?.parse::<usize>().ok();
         match (line.chars().next(), count()) {
-            (Some('*'), Some(count)) => {
+            (Some(kind @ ('*' | '>' | '~' | '%')), Some(count)) => {
+                let count = if kind == '%' { 2 * count } else { count };
                 let elements: Vec<String> = (0..count).map(|_| self.reply()).collect();
                 format!("[{}]", elements.join(" "))
             }

@@ -190,6 +190,7 @@ impl Client<'_, '_> {
     }
 
     async fn attempt(&self, op: Op) -> ReplyBuf {
+        super::tracking::repeat_read(self.context, self.entry, &op);
         self.flush(&mut PendingBatch { requests: vec![Request::One(op)], ..PendingBatch::default() }).await
     }
 
@@ -210,6 +211,9 @@ impl Client<'_, '_> {
                 push.put(self.out);
                 pushed.set(subscriber.next());
                 cx.waker().wake_by_ref();
+            }
+            if self.out.remaining() < PUSH_BYTES_AHEAD {
+                super::mailbox::deliver(self.entry, self.out);
             }
             let is_open = self.context.clients.borrow().contains_key(&self.entry.session.borrow().id());
             match &mut self.socket {

@@ -10,21 +10,24 @@ use tokio::time::Instant;
 use super::blocking::{self, Socket};
 use super::database;
 use super::scripts;
+use super::{monitor, statistics, tracking};
 use crate::actors::router::Batch;
 use crate::base::counters::Counter;
 use crate::base::level::Level;
 use crate::base::limits::{BATCH_INFLIGHT_OPS_MAX, OUTPUT_BYTES_CUT, REQUEST_TIMEOUT};
 use crate::base::reply::{BUSY, ReplyKind, ReplyRef, ReplySink, STOPPING};
 use crate::protocol::commands::database::selected;
+use crate::protocol::commands::restore;
 use crate::protocol::commands::scripting::{may_write, take_deferred};
+use crate::protocol::commands::tracking::arguments;
 use crate::protocol::commands::{Command, Context, ParseError, Parsed, parse};
 use crate::protocol::request::Request;
+use crate::protocol::resp::Args;
 use crate::protocol::resp::control::{ClientFilter, KillFilter, Replies};
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::resp::session::{Facts, Outcome, SessionCommand};
 use crate::protocol::resp::slowlog::CapturedArgs;
 use crate::protocol::resp::value::Value;
-use crate::protocol::resp::{Args, info};
 
 use super::topology;
 use super::transaction::{self, Incoming};
@@ -98,6 +101,7 @@ pub(super) async fn batch(
     let parse_context = Context { now, value_bytes_max: context.handles.settings.value_bytes_max };
     let mut run = PendingBatch::new(commands.len(), entry.session.borrow().level(), begun);
     let slowlog_enabled = context.handles.live.slower_than().is_some();
+    let is_monitored = context.handles.census.monitors.any();
     let mut replies = entry.session.borrow().replies();
     // Collects the replies suppressed by `CLIENT REPLY`.
     let mut suppressed = ReplyBuf::new(out.wire());
@@ -106,7 +110,7 @@ pub(super) async fn batch(
     for mut args in commands.drain(..) {
         let bytes: usize = args.iter().map(Bytes::len).sum();
         let summary = if slowlog_enabled { run.summarize(&args) } else { None };
-        let parsed = parse_allowed(context, entry, &mut args, &parse_context);
+        let parsed = parse_allowed(context, entry, &mut args, &parse_context, is_monitored);
         let is_replying = replies == Replies::On || unmutes(entry, &parsed);
         if is_replying != std::mem::replace(&mut was_replying, is_replying) {
             flush(context, entry, &mut run, if is_replying { &mut suppressed } else { &mut *out }).await;
@@ -176,13 +180,20 @@ async fn answer_locally(
         Err(error) => {
             context.count(Counter::CommandErrors);
             transaction::refused(entry, &error);
+            statistics::count_parse_error(context, &error);
+            tracking::after_local(entry, "");
             out.push_value(&error.reply());
             return true;
         }
     };
     let (started, now) = context.handles.clock.both();
     entry.session.borrow_mut().note(command.name, now);
+    let before = out.replies();
     let open = execute_local(context, entry, command, action, out).await && !enforce_output_limit(context, entry, out);
+    if out.replies() > before {
+        statistics::count_failures(context, &[command], out);
+    }
+    tracking::after_local(entry, command.name);
     observe::record_slow(context, entry, summary.as_slice(), started.elapsed());
     open
 }
@@ -208,12 +219,17 @@ fn parse_allowed(
     entry: &ConnectionState,
     args: &mut Args,
     parse_context: &Context,
+    is_monitored: bool,
 ) -> Incoming {
     let database = database::take(entry, args);
+    let shown = is_monitored.then(|| Box::new(CapturedArgs::of(args)));
     let mut parsed = login::permitted(context, entry, parse(args, parse_context));
+    if let (Some(args), Ok((command, _))) = (shown, &parsed) {
+        monitor::show(context, entry, command, database, &args);
+    }
     database::apply(context, database, &mut parsed);
     if let Ok((command, _)) = parsed
-        && command.is_generic()
+        && (command.is_generic() || matches!(&parsed, Ok((_, Parsed::Request(Request::One(op)))) if restore::is_op(op)))
         && let Err(text) = direct::require_generic_commands(context)
     {
         return Err(ParseError { command: Some(command), text: text.into(), is_late: false });
@@ -293,13 +309,16 @@ pub(super) async fn flush(
     }
     let room = if context.budget.is_overdrawn() { None } else { context.admission.admit(ops, bytes) };
     let Some(_permit) = room else {
-        return refuse(context, Counter::Busy, BUSY, count, out);
+        refuse(context, Counter::Busy, BUSY, count, out);
+        tracking::after_local(entry, "");
+        return statistics::count_failures(context, &commands, out);
     };
     let (wire, level) = {
         let session = entry.session.borrow();
         (session.wire(), level.unwrap_or(session.level()))
     };
     let started = now.unwrap_or_else(|| context.handles.clock.monotonic());
+    let tracked_writes = tracking::begin(context, entry, &requests, &commands);
     let batch = Batch { requests, together: atomic, wire, level, now: started, deadline: started + REQUEST_TIMEOUT };
     let answered = if !atomic && batch.requests.iter().any(|request| multi_get::needs_parts(entry, request)) {
         Box::pin(multi_get::answer(context, entry, batch)).await
@@ -310,6 +329,10 @@ pub(super) async fn flush(
         Ok(replies) => out.append_all(replies),
         Err(_) => refuse(context, Counter::Shutdown, STOPPING, count, out),
     }
+    if !tracked_writes.is_empty() {
+        tracking::finish(context, entry, tracked_writes, out);
+    }
+    statistics::count_failures(context, &commands, out);
     let took = started.elapsed();
     record(context, &commands, took);
     observe::record_slow(context, entry, &summary, took);
@@ -365,20 +388,15 @@ pub(super) async fn session(
         entry.transaction.borrow_mut().reset();
         entry.session.borrow_mut().note_queued(None);
         pubsub::reset(context, entry, out).await;
+        tracking::stop(context, entry);
+        monitor::stop(context, entry);
     }
     if let Err(refusal) = login::check_credentials(context, entry, &action).await {
         context.count(Counter::CommandErrors);
         out.push_value(&refusal);
         return true;
     }
-    let outcome = if let Some(database) = selected(command, &action) {
-        entry.session.borrow_mut().select(database);
-        Outcome::Reply(Value::OK)
-    } else {
-        let shown = context.handles.live.shown();
-        let facts = Facts { now_us: context.handles.clock.unix_us(), config: &shown };
-        entry.session.borrow_mut().execute(action, &facts)
-    };
+    let outcome = session_outcome(context, entry, command, action).await;
     out.set_wire(entry.session.borrow().wire());
     let mut open = true;
     let before = out.replies();
@@ -388,17 +406,7 @@ pub(super) async fn session(
             out.push_value(&value);
             open = false;
         }
-        Outcome::Info(sections) => {
-            let report = context.handles.report().await;
-            let databases = context.handles.local.database_sizes().await.unwrap_or_default();
-            let text = info::render_with_databases(
-                report.info(&context.handles),
-                &databases,
-                context.handles.census.blocked.count(),
-                sections,
-            );
-            out.push_value(&Value::Verbatim(text.into()));
-        }
+        Outcome::Info(sections) => out.push_value(&statistics::info(context, sections).await),
         Outcome::Clients(filter) => {
             let lines = clients(context, &filter).await;
             out.push_value(&Value::Verbatim(lines));
@@ -428,6 +436,39 @@ pub(super) async fn session(
     }
     record(context, &[command], started.elapsed());
     open
+}
+
+async fn session_outcome(
+    context: &ConnectionContext,
+    entry: &ConnectionState,
+    command: &Command,
+    action: SessionCommand,
+) -> Outcome {
+    if let Some(database) = selected(command, &action) {
+        entry.session.borrow_mut().select(database);
+        return Outcome::Reply(Value::OK);
+    }
+    if action.credentials().is_some()
+        && let Some(mailbox) = entry.mailbox.get()
+    {
+        // The new user may have other rights.
+        monitor::stop(context, entry);
+        mailbox.post(|mail| mail.own.add_all());
+    }
+    let reply = match command.name {
+        "client|tracking" => Box::pin(tracking::switch(context, entry, &arguments(&action))).await,
+        "client|caching" | "client|getredir" | "client|trackinginfo" => {
+            tracking::query(entry, command, &arguments(&action))
+        }
+        "monitor" => monitor::start(context, entry),
+        "lastsave" => Ok(statistics::last_save(context).await),
+        _ => {
+            let shown = context.handles.live.shown();
+            let facts = Facts { now_us: context.handles.clock.unix_us(), config: &shown };
+            return entry.session.borrow_mut().execute(action, &facts);
+        }
+    };
+    Outcome::Reply(reply.unwrap_or_else(|error| Value::error(error.0)))
 }
 
 /// Executes `CLIENT KILL`. Returns false if the calling connection is among those killed.

@@ -14,7 +14,9 @@ mod frame_limits;
 pub mod handles;
 mod http;
 mod login;
+mod mailbox;
 mod memcached;
+mod monitor;
 mod multi_get;
 mod native;
 mod observe;
@@ -27,11 +29,14 @@ mod resp;
 mod response_queue;
 mod script_cache;
 mod scripts;
+mod statistics;
 pub mod subscriptions;
 pub mod topology;
 mod tracker;
+mod tracking;
 mod transaction;
 mod waiters;
+mod watch;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
@@ -63,6 +68,7 @@ use crate::protocol::resp::control::{ClientKind, KillFilter};
 use crate::protocol::resp::session::Session;
 use crate::protocol::resp::slowlog::SlowLog;
 use crate::protocol::resp::transaction::Transaction;
+use std::sync::Arc;
 
 use self::handles::Handles;
 
@@ -145,6 +151,8 @@ struct ConnectionState {
     session: RefCell<Session>,
     transaction: RefCell<Transaction>,
     subscriber: Subscriber,
+    tracking: RefCell<Option<Box<tracking::TrackingClient>>>,
+    mailbox: OnceCell<Arc<mailbox::Mailbox>>,
     wait_state: Cell<WaitState>,
     /// When a pending write last made progress. Used by native connections, which read and write concurrently.
     stalled: Cell<Option<Instant>>,
@@ -192,6 +200,7 @@ struct ConnectionContext {
     counters: RefCell<Counters>,
     latencies: RefCell<Latencies>,
     slow: RefCell<SlowLog>,
+    errors: RefCell<statistics::ErrorCounts>,
     scripts: RefCell<script_cache::LocalScripts>,
     clients: RefCell<BTreeMap<u64, Rc<ConnectionState>>>,
     bytes_in: Cell<u64>,
@@ -205,6 +214,11 @@ struct ConnectionContext {
 impl ConnectionContext {
     fn count(&self, counter: Counter) {
         self.counters.borrow_mut().inc(counter);
+    }
+
+    /// The connection actors of all arbiters.
+    fn actors(&self) -> &[Addr<Connections>] {
+        self.handles.connections.get().map_or(&[], Vec::as_slice)
     }
 
     fn is_stopping(&self) -> bool {
@@ -234,6 +248,7 @@ impl Connections {
             counters: RefCell::default(),
             latencies: RefCell::default(),
             slow: RefCell::default(),
+            errors: RefCell::default(),
             scripts: RefCell::default(),
             clients: RefCell::default(),
             bytes_in: Cell::new(0),
@@ -261,7 +276,8 @@ fn enforce_timeouts(context: &ConnectionContext) {
             WaitState::Processing => None,
             WaitState::Idle => {
                 // Peers have no idle timeout. Neither do subscribers, as in Redis.
-                let is_exempt = entry.is_peer() || entry.session.borrow().is_subscribed();
+                let is_exempt =
+                    entry.is_peer() || entry.session.borrow().is_subscribed() || entry.session.borrow().is_monitor;
                 let idle = idle_max.is_some_and(|max| idle_ms > max) && !is_exempt;
                 idle.then_some(Counter::ConnectionsIdle)
             }
@@ -332,7 +348,11 @@ struct Registration {
 impl Drop for Registration {
     fn drop(&mut self) {
         let entry = self.context.clients.borrow_mut().remove(&self.id);
-        entry.iter().for_each(|entry| pubsub::end(&self.context, entry));
+        if let Some(entry) = entry {
+            pubsub::end(&self.context, &entry);
+            tracking::stop(&self.context, &entry);
+            monitor::stop(&self.context, &entry);
+        }
     }
 }
 
@@ -375,6 +395,8 @@ impl Handler<Accepted> for Connections {
             session: RefCell::new(session),
             transaction: RefCell::default(),
             subscriber: Subscriber::default(),
+            tracking: RefCell::default(),
+            mailbox: OnceCell::new(),
             wait_state: Cell::new(WaitState::Idle),
             stalled: Cell::new(None),
             is_counted: Cell::new(false),

@@ -70,7 +70,7 @@ pub(super) fn record_slow(
 
 /// Answers `SLOWLOG`, over all arbiters.
 pub(super) async fn slow_log(context: &ConnectionContext, request: SlowLogCommand) -> Value {
-    let actors = context.handles.connections.get().map_or(&[][..], Vec::as_slice);
+    let actors = context.actors();
     if request == SlowLogCommand::Reset {
         ask(actors, || ClearSlowLog).await;
         return Value::OK;
@@ -140,6 +140,7 @@ pub(super) async fn change(context: &ConnectionContext, changes: &[Change]) -> V
 
 /// Resets the statistics reported by `INFO`.
 pub(super) async fn reset_statistics(context: &ConnectionContext) -> Value {
+    super::statistics::reset(context).await;
     let report = context.handles.report().await;
     context.handles.live.reset_statistics(Baseline {
         counters: report.counters,

@@ -7,9 +7,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use tokio::sync::Semaphore;
 
 use super::drain::Drain;
+use super::monitor::Monitors;
 use super::pause::PauseState;
 use super::reply_budget::ReplyBudget;
 use super::script_cache::ScriptCache;
+use super::tracking::Tracking;
 use super::waiters::BlockedClients;
 use crate::base::limits::WATCHES_MAX;
 use crate::base::limits::{PEER_CONNECTIONS_MAX, UNDECIDED_CONNECTIONS_MAX};
@@ -45,6 +47,8 @@ pub struct ConnectionTracker {
     pub(super) pause_state: PauseState,
     pub(super) scripts: ScriptCache,
     pub(super) blocked: BlockedClients,
+    pub(super) tracking: Tracking,
+    pub(super) monitors: Monitors,
     tickets: AtomicU64,
 }
 
@@ -73,6 +77,8 @@ impl ConnectionTracker {
             pause_state: PauseState::default(),
             scripts: ScriptCache::default(),
             blocked: BlockedClients::default(),
+            tracking: Tracking::default(),
+            monitors: Monitors::default(),
             tickets: AtomicU64::new(0),
         }
     }

@@ -45,6 +45,7 @@ pub(super) fn queue(
             None => return Some(parsed),
         },
     };
+    super::tracking::after_local(entry, queued.command.name);
     // Small transactions are exempt from the shared budget.
     let has_room = transaction.held_bytes() <= Share::FREE_BYTES || !context.budget.is_used_up();
     let mut session = entry.session.borrow_mut();
@@ -350,6 +351,7 @@ async fn answer(
         Ok(Parsed::Request(_)) => unreachable!("the router handles these requests"),
         Err(error) => {
             context.count(Counter::CommandErrors);
+            super::statistics::count_parse_error(context, &error);
             answers.push_value(&error.reply());
         }
     }

@@ -17,17 +17,13 @@ use tokio::time::{sleep, sleep_until, timeout};
 
 use super::pages;
 use crate::actors::connection::handles::Handles;
-use crate::actors::replication::CallPeer;
 use crate::base::counters::Counter;
 use crate::base::feature::Feature;
-use crate::base::limits::{LINK_RETRY_AFTER, REQUEST_TIMEOUT, WATCHES_MAX};
+use crate::base::limits::{LINK_RETRY_AFTER, WATCHES_MAX};
 use crate::base::user::User;
 use crate::cluster::features::Unsupported;
 use crate::cluster::view::PeerIx;
-use crate::protocol::jobs::{decode, encode};
-use crate::protocol::native::frame::{self, Call};
-use crate::protocol::native::{Answer, Ask, Message};
-use crate::protocol::watch::{Cursor, Event, Gap, MemberCursor, PREFIX_BYTES_MAX, Page, Poll, Position};
+use crate::protocol::watch::{Cursor, Event, Gap, INVALIDATIONS, MemberCursor, PREFIX_BYTES_MAX, Page, Poll, Position};
 
 /// The interval of progress events on an idle stream.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
@@ -77,6 +73,9 @@ impl Watcher {
         }
         if prefix.len() > PREFIX_BYTES_MAX {
             return Err(refusal(400, "bad_request", &format!("`prefix` exceeds {PREFIX_BYTES_MAX} bytes")));
+        }
+        if prefix == INVALIDATIONS {
+            return Err(refusal(400, "bad_request", "`prefix` is reserved for internal use"));
         }
         let is_new = cursor.is_empty();
         let cursor = if is_new { Some(Cursor::default()) } else { Cursor::parse(cursor) };
@@ -155,13 +154,13 @@ impl Watcher {
         let (handles, poll) = (self.handles.clone(), Poll { prefix: self.prefix.clone(), from: position, waits });
         Box::pin(async move {
             let started = handles.clock.monotonic();
-            let mut pages = ask(&handles, peer, &poll).await;
+            let mut pages = handles.poll_member(peer, &poll, Feature::Jobs).await;
             for _ in 0..RETRIES_MAX {
                 if pages.is_some() || is_unreachable || !handles.view.load().may_answer(peer) {
                     break;
                 }
                 sleep(LINK_RETRY_AFTER).await;
-                pages = ask(&handles, peer, &poll).await;
+                pages = handles.poll_member(peer, &poll, Feature::Jobs).await;
             }
             if waits && pages.iter().flatten().all(Page::is_empty) {
                 sleep_until(started + POLL_INTERVAL).await;
@@ -194,21 +193,6 @@ impl Watcher {
             self.cursor.advance(member, shard, page.end);
         }
     }
-}
-
-/// Sends one poll. Returns at least one page, or `None` on failure.
-async fn ask(handles: &Handles, peer: PeerIx, poll: &Poll) -> Option<Vec<Page>> {
-    let view = handles.view.load_full();
-    if peer == view.me {
-        return handles.local.poll_watch(poll).await.ok();
-    }
-    if !view.may_answer(peer) || !view.peer_supports(peer, Feature::Jobs) {
-        return None;
-    }
-    let call = handles.local.replications[0].send(CallPeer { peer, call: Call::ask(&Ask::Watch(&encode(poll))) });
-    let payload = timeout(REQUEST_TIMEOUT, call).await.ok()?.ok()?.ok()?;
-    let Ok(Message::Answer { answer: Answer::Reply(pages), .. }) = frame::decode(&payload) else { return None };
-    decode::<Vec<Page>>(pages).filter(|pages| !pages.is_empty())
 }
 
 impl Handles {

@@ -7,7 +7,6 @@ use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 
 use crate::actors::connection::handles::Handles;
-use crate::actors::replication::CallPeer;
 use crate::actors::router::Batch;
 use crate::base::error::{Kind, RequestError, STOPPING};
 use crate::base::feature::Feature;
@@ -24,8 +23,8 @@ use crate::protocol::jobs::list::{Filter, PAGE_MAX, Position, Query, Subject};
 use crate::protocol::jobs::op::{SystemOp, SystemReply};
 use crate::protocol::jobs::route::{self, Route};
 use crate::protocol::jobs::{decode, encode};
-use crate::protocol::native::frame::{self, Call};
-use crate::protocol::native::{Answer, Ask, Message};
+use crate::protocol::native::Ask;
+use crate::protocol::native::frame::Call;
 use crate::protocol::request::Request;
 use crate::protocol::resp::encode::ReplyBuf;
 
@@ -195,12 +194,7 @@ impl Records<'_> {
         if peer == self.0.view.load().me {
             return self.0.local.list_jobs(query).await.ok();
         }
-        let call = self.0.local.replications[0].send(CallPeer { peer, call: Call::ask(&Ask::Jobs(&encode(query))) });
-        let payload = tokio::time::timeout(REQUEST_TIMEOUT, call).await.ok()?.ok()?.ok()?;
-        match frame::decode(&payload).ok()? {
-            Message::Answer { answer: Answer::Reply(page), .. } => decode(page),
-            _ => None,
-        }
+        self.0.ask_peer(peer, Call::ask(&Ask::Jobs(&encode(query)))).await
     }
 }
 

@@ -86,8 +86,9 @@ impl StoreActor {
         {
             return None;
         }
-        // Before format 4 is used there is only database 0, and flushing whole partitions keeps a rollback possible.
-        let has_databases = self.core.uses_format_4() || self.view.load().uses_format_4();
+        // Flushing whole partitions keeps a rollback possible. That is safe only on a single node, because another
+        // replica may already have keys in other databases.
+        let has_databases = self.replicated || self.core.uses_format_4() || self.view.load().uses_format_4();
         let database = database.filter(|database| has_databases || *database != 0);
         let mut out = Outbound::default();
         for partition in self.core.partitions().filter(|p| flush.partitions.contains(*p)) {
@@ -106,6 +107,7 @@ impl StoreActor {
         if matches!(database, None | Some(0)) {
             self.core.watch_log().record_flush();
         }
+        self.wake_watchers();
         Some(self.replicate(out, flush.level, ReplyBuf::default()))
     }
 }

@@ -32,6 +32,9 @@ impl StoreActor {
         if self.core.scripts.postponed.iter().any(|partition| *partition == Partition::of(&op.key)) {
             return replies.reply(ReplyRef::Error(RERUN.into()));
         }
+        if self.core.invalidated().is_enabled {
+            self.invalidate_if_failed_over(op);
+        }
         let has_id = batch.requests.get(n).is_some_and(Option::is_some);
         if has_id || self.must_queue(op) || batch.grounds.is_some() || self.read_only || self.core.may_be_observed(op) {
             return self.execute_tracked((n, location), batch, now, replies, out);

@@ -10,8 +10,9 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::StoreActor;
+use super::invalidations::Invalidations;
 use super::shards::{Gone, Local};
-use crate::protocol::watch::{Gap, Page, Poll};
+use crate::protocol::watch::{Gap, INVALIDATIONS, Page, Poll};
 
 /// Longest delay of an empty answer. Meanwhile, pings keep the sender's link from stalling.
 const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -22,9 +23,25 @@ const REREAD_DELAY: Duration = Duration::from_millis(10);
 
 /// The polls that wait for a log to grow beyond `end`.
 #[derive(Default)]
-pub(super) struct Waiters {
+struct Polls {
     polls: Vec<Weak<Notify>>,
     end: u64,
+}
+
+impl Polls {
+    #[inline]
+    fn wake(&mut self, end: u64) {
+        if std::mem::replace(&mut self.end, end) != end {
+            self.polls.drain(..).filter_map(|wake| wake.upgrade()).for_each(|wake| wake.notify_one());
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Waiters {
+    watching: Polls,
+    tracking: Polls,
+    pub(super) invalidations: Invalidations,
 }
 
 /// Returns a page, and whether `wake` will be notified when the log grows.
@@ -39,8 +56,10 @@ struct ReadLog {
 impl StoreActor {
     #[inline]
     pub(super) fn wake_watchers(&mut self) {
-        if !self.watchers.polls.is_empty() && self.watchers.end != self.core.watch_log().end() {
-            self.watchers.polls.drain(..).filter_map(|wake| wake.upgrade()).for_each(|wake| wake.notify_one());
+        self.watchers.watching.wake(self.core.watch_log().end());
+        if self.watchers.invalidations.log.is_active() {
+            self.log_invalidations();
+            self.watchers.tracking.wake(self.watchers.invalidations.log.end());
         }
     }
 }
@@ -49,12 +68,21 @@ impl Handler<ReadLog> for StoreActor {
     type Result = MessageResult<ReadLog>;
 
     fn handle(&mut self, ReadLog { prefix, from, wake }: ReadLog, _: &mut Self::Context) -> Self::Result {
-        let page = self.core.read_watch_log(&prefix, from, self.clock.unix_ms());
+        let (is_tracking, now) = (prefix == INVALIDATIONS, self.clock.unix_ms());
+        let page = if is_tracking {
+            self.log_invalidations();
+            self.watchers.invalidations.log.read(self.core.watch_origin(), &Bytes::new(), from, now)
+        } else {
+            self.core.read_watch_log(&prefix, from, now)
+        };
+        let waiting = if is_tracking { &mut self.watchers.tracking } else { &mut self.watchers.watching };
+        waiting.polls.retain(|wake| wake.strong_count() > 0);
+        let waits = page.is_empty() && waiting.polls.len() < WAITERS_MAX;
+        if waits {
+            waiting.wake(page.end);
+            waiting.polls.push(wake);
+        }
         self.wake_watchers();
-        self.watchers.end = self.core.watch_log().end();
-        self.watchers.polls.retain(|wake| wake.strong_count() > 0);
-        let waits = page.is_empty() && self.watchers.polls.len() < WAITERS_MAX;
-        self.watchers.polls.extend(waits.then_some(wake));
         MessageResult((page, waits))
     }
 }

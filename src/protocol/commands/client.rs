@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::table::{Command, Parse, c_text};
+use super::tracking::{Options, defer};
 use super::{
     Context, ErrorText, Parsed, SYNTAX, answer, check_length, container, integer, introspect, is, session, take,
 };
@@ -13,10 +14,6 @@ use crate::protocol::resp::value::Value;
 use crate::protocol::resp::{Args, number};
 
 const BAD_NAME: &str = "ERR Client names cannot contain spaces, newlines or special characters.";
-
-const NO_TRACKING: &str = "ERR CLIENT TRACKING is not supported: the server sends no invalidation messages";
-const NOT_TRACKING: &str =
-    "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled";
 
 pub(super) const COMMANDS: &[Command] =
     &[Command::new("client", -2, container)
@@ -95,11 +92,18 @@ pub(super) const COMMANDS: &[Command] =
                 "O(1)",
                 "Only OFF is supported: every command counts as a use",
             ),
-            connection_subcommand("client|tracking", -3, client_tracking, "6.0.0", "O(1)", "Only OFF is supported"),
+            connection_subcommand(
+                "client|tracking",
+                -3,
+                client_tracking,
+                "6.0.0",
+                "O(1)",
+                "Turn invalidation messages on or off",
+            ),
             connection_subcommand(
                 "client|trackinginfo",
                 2,
-                client_tracking_info,
+                defer,
                 "6.2.0",
                 "O(1)",
                 "Return information about server assisted caching",
@@ -107,7 +111,7 @@ pub(super) const COMMANDS: &[Command] =
             connection_subcommand(
                 "client|getredir",
                 2,
-                client_getredir,
+                defer,
                 "6.0.0",
                 "O(1)",
                 "Get tracking notifications redirection client ID if any",
@@ -115,10 +119,10 @@ pub(super) const COMMANDS: &[Command] =
             connection_subcommand(
                 "client|caching",
                 3,
-                client_caching,
+                defer,
                 "6.0.0",
                 "O(1)",
-                "Refused: client tracking is not supported",
+                "Choose whether the keys of the next command are tracked",
             ),
             Command::new("client|help", 2, client_help).flags("loading stale", "@slow @connection").about(
                 "connection",
@@ -273,7 +277,7 @@ fn client_reply(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     session(SessionCommand::ClientReply(mode.1))
 }
 
-fn switch(arg: &[u8]) -> Result<bool, ErrorText> {
+pub(super) fn switch(arg: &[u8]) -> Result<bool, ErrorText> {
     match arg {
         arg if is(arg, "on") => Ok(true),
         arg if is(arg, "off") => Ok(false),
@@ -293,39 +297,9 @@ fn client_no_touch(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     answer(Value::OK)
 }
 
-fn client_tracking(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    let mut at = 3;
-    while at < args.len() {
-        let takes_one = is(&args[at], "redirect") || is(&args[at], "prefix");
-        if takes_one && at + 1 < args.len() {
-            if is(&args[at], "redirect") {
-                integer(&args[at + 1])?;
-            }
-            at += 2;
-        } else if ["bcast", "optin", "optout", "noloop"].iter().any(|name| is(&args[at], name)) {
-            at += 1;
-        } else {
-            return Err(SYNTAX.into());
-        }
-    }
-    if switch(&args[2])? { Err(NO_TRACKING.into()) } else { answer(Value::OK) }
-}
-
-fn client_tracking_info(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    let fields = [
-        ("flags", Value::Set(vec![Value::bulk("off")])),
-        ("redirect", Value::Int(-1)),
-        ("prefixes", Value::Array(Vec::new())),
-    ];
-    answer(Value::Map(fields.into_iter().map(|(name, value)| (Value::bulk(name), value)).collect()))
-}
-
-fn client_getredir(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    answer(Value::Int(-1))
-}
-
-fn client_caching(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Err(NOT_TRACKING.into())
+fn client_tracking(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
+    Options::parse(&args[2..])?;
+    defer(args, context)
 }
 
 /// Checks the arguments. The connection replaces the reply if the client is blocked.

@@ -49,6 +49,7 @@ mod observe;
 pub(crate) mod overlay;
 pub(crate) mod per_key;
 mod pubsub;
+pub(crate) mod restore;
 pub(crate) mod scripting;
 mod server;
 pub(crate) mod set;
@@ -58,6 +59,7 @@ pub(crate) mod strings;
 mod table;
 #[cfg(test)]
 mod tests;
+pub(crate) mod tracking;
 mod transaction;
 
 use table::Handler;

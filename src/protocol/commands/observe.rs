@@ -1,7 +1,8 @@
-//! Parses `SLOWLOG`, `LATENCY` and `DEBUG`.
+//! Parses `SLOWLOG`, `LATENCY`, `MONITOR`, `ROLE`, `LASTSAVE` and `DEBUG`.
 
 use super::database::{move_key, swapdb};
 use super::table::{Command, Parse};
+use super::tracking::defer;
 use super::{Context, ErrorText, Parsed, answer, container, introspect, session};
 use crate::protocol::resp::session::SessionCommand;
 use crate::protocol::resp::slowlog::{SLOWLOG_SHOWN_DEFAULT, SlowLogCommand};
@@ -17,6 +18,21 @@ const DOCTOR: &str = "I'm sorry, Dave, I can't do that. Trellis does not sample 
                       the metrics page of the admin endpoint say how long commands take.\n";
 
 pub(super) const COMMANDS: &[Command] = &[
+    Command::new("monitor", 1, defer).flags("admin noscript loading stale", "@admin @slow @dangerous").about(
+        "server",
+        "1.0.0",
+        "O(1)",
+        "Stream the commands that this node receives",
+    ),
+    Command::new("role", 1, |_, _| {
+        answer(Value::Array(vec![Value::bulk("master"), Value::Int(0), Value::Array(Vec::new())]))
+    })
+    .flags("noscript loading stale fast", "@admin @fast @dangerous")
+    .about("server", "2.8.12", "O(1)", "Report that this node accepts writes"),
+    Command::new("lastsave", 1, defer)
+        .flags("loading stale fast", "@admin @fast @dangerous")
+        .tips("nondeterministic_output")
+        .about("server", "1.0.0", "O(1)", "Get the time at which data was last saved"),
     Command::new("slowlog", -2, container)
         .flags("", "@slow")
         .about("server", "2.2.12", "Depends on subcommand.", "A container for slow log commands")

@@ -106,25 +106,33 @@ const SECTIONS: [(&str, Section); 9] = [
 
 /// A choice of sections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sections([bool; SECTIONS.len()]);
+pub struct Sections {
+    standard: [bool; SECTIONS.len()],
+    /// `commandstats`, which the connection appends.
+    pub(crate) commands: bool,
+    /// `errorstats`, which the connection appends.
+    pub(crate) errors: bool,
+}
 
 impl Sections {
-    /// Selects sections by name, ignoring case and unknown names. An empty list, `default`, `all` or `everything`
-    /// selects all.
+    /// Selects sections by name, ignoring case and unknown names. `all` or `everything` selects all. An empty list or
+    /// `default` omits `commandstats`.
     pub fn named(names: &[Bytes]) -> Self {
-        let is = |name: &Bytes, wanted: &str| name.eq_ignore_ascii_case(wanted.as_bytes());
-        let whole = |name| ["default", "all", "everything"].into_iter().any(|group| is(name, group));
-        if names.is_empty() || names.iter().any(whole) {
-            return Self([true; SECTIONS.len()]);
+        let has = |wanted: &str| names.iter().any(|name| name.eq_ignore_ascii_case(wanted.as_bytes()));
+        let all = has("all") || has("everything");
+        let default = all || names.is_empty() || has("default");
+        Self {
+            standard: SECTIONS.map(|(section, _)| default || has(section)),
+            commands: all || has("commandstats"),
+            errors: default || has("errorstats"),
         }
-        Self(SECTIONS.map(|(section, _)| names.iter().any(|name| is(name, section))))
     }
 }
 
 /// Renders the sections, separated by empty lines.
 pub fn render(facts: &InfoFacts, sections: Sections) -> String {
     let mut out = String::new();
-    for ((_, section), wanted) in SECTIONS.iter().zip(sections.0) {
+    for ((_, section), wanted) in SECTIONS.iter().zip(sections.standard) {
         if wanted {
             if !out.is_empty() {
                 out.push_str("\r\n");

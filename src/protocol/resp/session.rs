@@ -190,6 +190,9 @@ pub struct Session {
     last_active: UnixMs,
     last_command: &'static str,
     pub(crate) is_blocked: bool,
+    pub(crate) is_monitor: bool,
+    /// While tracking is on, the client that gets the invalidations, or 0 for this one.
+    pub(crate) redirect: Option<i64>,
     /// Commands queued since `MULTI`.
     queued: Option<usize>,
     /// Subscription counts by kind.
@@ -215,6 +218,8 @@ impl Session {
             created: now,
             last_active: now,
             is_blocked: false,
+            is_monitor: false,
+            redirect: None,
             last_command: "NULL",
             queued: None,
             subscribed: [0; 3],
@@ -235,7 +240,8 @@ impl Session {
 
     /// Returns true if the login timeout `max` has passed, or a subscribed or blocked client's user was revoked.
     pub fn auth_expired(&self, now: UnixMs, max: Duration) -> bool {
-        self.login.auth_expired(now, max.as_millis() as u64, self.is_subscribed() || self.is_blocked)
+        let is_waiting = self.is_subscribed() || self.is_blocked || self.is_monitor || self.redirect.is_some();
+        self.login.auth_expired(now, max.as_millis() as u64, is_waiting)
     }
 
     /// Its client's address.
@@ -306,6 +312,11 @@ impl Session {
             command.name
         );
         Some(ParseError { command: Some(command), text: text.into(), is_late: false })
+    }
+
+    /// Returns true from `MULTI` until `EXEC` has finished.
+    pub(crate) fn is_in_transaction(&self) -> bool {
+        self.queued.is_some()
     }
 
     /// The selected database.
@@ -419,9 +430,12 @@ impl Session {
     /// The connection's line in `CLIENT LIST`, line end included.
     pub fn line(&self, now: UnixMs) -> String {
         let seconds = |since: UnixMs| now.saturating_sub(since) / 1000;
+        let states =
+            [self.is_monitor, self.is_subscribed(), self.queued.is_some(), self.is_blocked, self.redirect.is_some()];
+        let flags: String = "OPxbt".chars().zip(states).filter_map(|(flag, is_set)| is_set.then_some(flag)).collect();
         format!(
             "id={} addr={} laddr={} fd=-1 name={} age={} idle={} flags={} db={} sub={} psub={} ssub={} multi={} qbuf=0 qbuf-free=0 \
-             argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0 events=r cmd={} user={} redir=-1 resp={} \
+             argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0 events=r cmd={} user={} redir={} resp={} \
              lib-name={} lib-ver={}\n",
             self.id,
             self.addr,
@@ -429,13 +443,7 @@ impl Session {
             self.name.escape_ascii(),
             seconds(self.created),
             seconds(self.last_active),
-            match (self.is_subscribed(), self.queued.is_some()) {
-                _ if self.is_blocked => "b",
-                (false, false) => "N",
-                (true, false) => "P",
-                (false, true) => "x",
-                (true, true) => "Px",
-            },
+            if flags.is_empty() { "N" } else { &flags },
             self.database,
             self.subscribed[0],
             self.subscribed[1],
@@ -443,6 +451,7 @@ impl Session {
             self.queued.map_or(-1, |queued| i64::try_from(queued).unwrap_or(i64::MAX)),
             self.last_command,
             self.login.name(),
+            self.redirect.unwrap_or(-1),
             version(self.wire),
             self.lib_name.escape_ascii(),
             self.lib_version.escape_ascii(),

@@ -44,7 +44,7 @@ impl CapturedArgs {
     }
 
     /// Returns the arguments truncated and with passwords redacted. Copies them to avoid pinning the read buffer.
-    fn shown(&self) -> Vec<Bytes> {
+    pub(crate) fn shown(&self) -> Vec<Bytes> {
         let secret_from = match self.args.first().map(|name| name.to_ascii_lowercase()) {
             Some(name) if name == b"auth" => 1,
             Some(name) if name == b"hello" => 2,

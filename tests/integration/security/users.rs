@@ -178,3 +178,34 @@ fn permissions_apply_to_every_call_of_a_script() {
         }
     }
 }
+
+#[test]
+fn key_prefixes_apply_in_every_database() {
+    let secrets = Secrets::new();
+    let node = secrets.node();
+    let script = "EVAL 'return redis.call(unpack(ARGV))' 0 incr #";
+    for command in ["INCR #", "MOVE # 0", "COPY shop:a # DB 3", "SUNION shop:a #", "SORT shop:a GET #*", script] {
+        for (key, is_allowed) in [("shop:k", true), ("other", false)] {
+            let command = command.replace('#', key);
+            let replies = send_inline(&node.main, &format!("AUTH shop shop-pw\r\nSELECT 9\r\n{command}\r\n"), 3);
+            assert!(
+                if is_allowed { !replies.contains('-') } else { replies.contains("-NOPERM") },
+                "{command}: {replies}"
+            );
+        }
+    }
+}
+
+#[test]
+fn tracking_and_monitor_respect_rights() {
+    let secrets = Secrets::new();
+    let node = secrets.node();
+    let [mut shop, mut admin] = [(); 2].map(|()| crate::transactions::Client::of(&node.main));
+    let id = admin.pipeline(&["AUTH hunter2", "GET k", "CLIENT ID"]).remove(2);
+    shop.ask("HELLO 3 AUTH shop shop-pw");
+    assert!(shop.ask("MONITOR").starts_with("-NOPERM"));
+    assert!(shop.ask(&format!("CLIENT TRACKING ON REDIRECT {}", &id[1..])).starts_with("-ERR"));
+    assert_eq!(shop.ask("CLIENT TRACKING ON BCAST"), "+OK");
+    admin.pipeline(&["SET a{t} 1", "SET shop:{t} 1"]);
+    assert_eq!(shop.reply(), "[invalidate [shop:{t}]]");
+}

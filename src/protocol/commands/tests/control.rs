@@ -90,15 +90,8 @@ fn clients_are_killed_paused_and_muted_by_the_arguments_of_redis() {
     for (line, reply) in [
         ("CLIENT NO-EVICT on", "+OK\r\n"),
         ("CLIENT NO-TOUCH off", "+OK\r\n"),
-        ("CLIENT TRACKING off", "+OK\r\n"),
-        ("CLIENT TRACKING off OPTIN OPTOUT", "+OK\r\n"),
-        ("CLIENT GETREDIR", ":-1\r\n"),
         ("CLIENT UNBLOCK 1", ":0\r\n"),
         ("CLIENT UNBLOCK 1 error", ":0\r\n"),
-        (
-            "CLIENT TRACKINGINFO",
-            "%3\r\n$5\r\nflags\r\n~1\r\n$3\r\noff\r\n$8\r\nredirect\r\n:-1\r\n$8\r\nprefixes\r\n*0\r\n",
-        ),
     ] {
         assert_eq!(answer(line, Wire::Resp3), reply, "{line}");
     }
@@ -129,11 +122,6 @@ fn errors_about_clients_are_those_of_redis() {
         ("CLIENT TRACKING on foo", SYNTAX),
         ("CLIENT TRACKING off FOO", SYNTAX),
         ("CLIENT TRACKING on REDIRECT x", INTEGER),
-        ("CLIENT TRACKING on", "ERR CLIENT TRACKING is not supported: the server sends no invalidation messages"),
-        (
-            "CLIENT CACHING yes",
-            "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",
-        ),
         ("CLIENT UNBLOCK x", INTEGER),
         ("CLIENT UNBLOCK 1 FOO", "ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"),
         ("CLIENT UNBLOCK 1 ERROR x", &unfit("UNBLOCK")),
@@ -248,17 +236,10 @@ fn acl_is_read_only() {
     assert!(answer("ACL CAT transaction", Wire::Resp2).contains("$7\r\nunwatch\r\n"));
 }
 
-/// Unsupported Redis 7 commands: other data types, scripts, persistence, replication and modules.
-const ABSENT: &str = "bgrewriteaof bgsave blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpopmin eval eval_ro evalsha evalsha_ro \
-    failover fcall fcall_ro function geoadd geodist geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch \
-    geosearchstore hdel hexists hget hgetall hincrby hincrbyfloat hkeys hlen hmget hmset hrandfield hscan hset hsetnx hstrlen hvals \
-    lastsave lindex linsert llen lmove lmpop lolwut lpop lpos lpush lpushx lrange lrem lset ltrim migrate module monitor pfadd pfcount \
-    pfdebug pfmerge pfselftest psync replconf replicaof restore-asking role rpop rpoplpush rpush rpushx sadd save scard script sdiff \
-    sdiffstore shutdown sinter sintercard sinterstore sismember slaveof smembers smismember smove sort sort_ro spop srandmember \
-    srem sscan sunion sunionstore sync xack xadd xautoclaim xclaim xdel xgroup xinfo xlen xpending xrange xread \
-    xreadgroup xrevrange xsetid xtrim zadd zcard zcount zdiff zdiffstore zincrby zinter zintercard zinterstore zlexcount zmpop zmscore \
-    zpopmax zpopmin zrandmember zrange zrangebylex zrangebyscore zrangestore zrank zrem zremrangebylex zremrangebyrank zremrangebyscore \
-    zrevrange zrevrangebylex zrevrangebyscore zrevrank zscan zscore zunion zunionstore";
+/// Unsupported Redis 7 commands: geospatial indexes, functions, persistence, replication and modules.
+const ABSENT: &str = "bgrewriteaof bgsave failover fcall fcall_ro function geoadd geodist geohash geopos georadius \
+    georadius_ro georadiusbymember georadiusbymember_ro geosearch geosearchstore lolwut migrate module pfdebug \
+    pfselftest psync replconf replicaof restore-asking save shutdown slaveof sync";
 
 #[test]
 fn unsupported_commands_are_unknown() {

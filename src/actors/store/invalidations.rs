@@ -1,0 +1,62 @@
+//! Fills the watch log that `CLIENT TRACKING` reads: the changed keys of all databases, without values.
+//!
+//! A node logs every change to the partitions that it coordinates, and a gap when that set of partitions changes.
+
+use std::sync::{Arc, Weak};
+
+use super::StoreActor;
+use crate::base::op::Op;
+use crate::base::slot::Partition;
+use crate::base::system_key::is_system;
+use crate::cluster::view::View;
+use crate::protocol::commands::generic;
+use crate::storage::watch_log::WatchLog;
+
+#[derive(Default)]
+pub(super) struct Invalidations {
+    pub(super) log: WatchLog,
+    /// The partitions that this shard coordinates in `view`.
+    coordinated: Vec<Partition>,
+    view: Weak<View>,
+}
+
+fn coordinates(view: &View, partition: Partition) -> bool {
+    let route = view.route(partition);
+    route.serving.first() == Some(&view.me) && !view.standby.yields(view.me, route)
+}
+
+impl StoreActor {
+    /// Moves the store's changes to the log, and stops collecting them once nobody reads it.
+    pub(super) fn log_invalidations(&mut self) {
+        self.follow_coordinated();
+        let (view, log, changes) = (self.view.load(), &mut self.watchers.invalidations.log, self.core.invalidated());
+        let keys = changes.keys.drain(..).filter(|key| coordinates(&view, Partition::of(key)));
+        keys.for_each(|key| log.push_key(&key));
+        if changes.flushed.drain(..).any(|partition| coordinates(&view, partition)) {
+            log.record_flush();
+        }
+        log.tick(self.clock.unix_ms());
+        changes.is_enabled = log.is_active();
+    }
+
+    fn follow_coordinated(&mut self) {
+        let (view, state) = (self.view.load(), &mut self.watchers.invalidations);
+        if state.view.as_ptr() != Arc::as_ptr(&view) {
+            state.view = Arc::downgrade(&view);
+            let coordinated = self.core.partitions().filter(|partition| coordinates(&view, *partition)).collect();
+            if std::mem::replace(&mut state.coordinated, coordinated) != state.coordinated {
+                state.log.record_flush();
+            }
+        }
+    }
+
+    /// Invalidates the keys of an operation that this node executes in place of their coordinator. That includes reads,
+    /// because later changes to this copy are not logged.
+    #[cold]
+    pub(super) fn invalidate_if_failed_over(&mut self, op: &Op) {
+        self.follow_coordinated();
+        if !is_system(&op.key) && !coordinates(&self.view.load(), Partition::of(&op.key)) {
+            generic::stored_keys(op).for_each(|key| self.watchers.invalidations.log.push_key(&key));
+        }
+    }
+}
