@@ -11,8 +11,12 @@ use super::metadata::ItemMetadata;
 /// The upper 56 bits of the reserved CAS uniques. Generated ones are below 2^63, and clients may not set these.
 const RESERVED: u64 = 0xf5c0_11ec_7105_a700;
 
+pub(crate) fn is_reserved_cas(cas: u64) -> bool {
+    cas & !0xff == RESERVED
+}
+
 /// The type of a collection. The discriminants are stored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) enum CollectionType {
     Hash = 0,
     List = 1,
@@ -75,7 +79,7 @@ impl Encoding {
 impl ItemMetadata {
     #[inline]
     pub(crate) fn encoding(self) -> Encoding {
-        let reserved = self.cas.filter(|cas| cas.get() & !0xff == RESERVED);
+        let reserved = self.cas.filter(|cas| is_reserved_cas(cas.get()));
         reserved.and_then(|cas| Encoding::from_code(cas.get() as u8)).unwrap_or(Encoding::String)
     }
 }

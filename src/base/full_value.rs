@@ -13,6 +13,9 @@ const SEEN_BYTES: usize = 25;
 /// Encodes "no expiry".
 const NEVER: UnixMs = UnixMs::MAX;
 
+/// Precedes an encoded [`FullValue`] whose value is the `DUMP` payload of a collection.
+pub(crate) const COLLECTION_PREFIX: &[u8] = b"#";
+
 /// A value with the metadata needed to copy it to another key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FullValue {

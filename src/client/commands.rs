@@ -13,6 +13,7 @@ use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::number::integer;
 use crate::base::op::Op;
 use crate::protocol::commands::database::{scope_command, selected};
+use crate::protocol::commands::restore;
 use crate::protocol::commands::{Context, Parsed, lookup, parse};
 use crate::protocol::native::{Answer, Ask, Key};
 use crate::protocol::request::Request;
@@ -32,6 +33,8 @@ const CONNECTION_COMMANDS: [&str; 2] = ["monitor", "sync"];
 /// Upper bounds on the encoding overhead of a frame and of each argument.
 const HEAD_BYTES: usize = 64;
 const ARG_OVERHEAD_BYTES: usize = 8;
+
+const NEEDS_UPGRADE: &str = "ERR databases and collections are disabled until every member supports them";
 
 /// Where a command is sent.
 #[derive(Debug)]
@@ -129,16 +132,18 @@ impl Client {
         let requested = RequestOverrides { level, timeout: None };
         let value_bytes_max = self.inner.table().value_bytes_max;
         let mut results: Vec<Result<Value>> = Vec::with_capacity(commands.len());
-        // An older node would store a prefixed key in database 0.
-        let is_prefixed = |args: &Vec<Bytes>| args.first().is_some_and(|name| database::is_reserved(name));
-        let refusal = match commands.iter().any(is_prefixed) {
-            true => self.databases().await.map_or_else(Some, |count| (count == 1).then(|| refused(database::DISABLED))),
+        // An older node would store a prefixed key in database 0, and cannot decode a collection.
+        let needs_upgrade = |args: &Vec<Bytes>| {
+            args.first().is_some_and(|name| database::is_reserved(name)) || restore::is_command(args)
+        };
+        let refusal = match commands.iter().any(needs_upgrade) {
+            true => self.databases().await.map_or_else(Some, |count| (count == 1).then(|| refused(NEEDS_UPGRADE))),
             false => None,
         };
         let mut run = Vec::new();
         let mut indices = Vec::new();
         for args in commands {
-            if let Some(error) = refusal.as_ref().filter(|_| is_prefixed(&args)) {
+            if let Some(error) = refusal.as_ref().filter(|_| needs_upgrade(&args)) {
                 results.push(Err(error.clone()));
                 continue;
             }
@@ -167,7 +172,7 @@ impl Client {
         }
         let value = |reply: Result<Reply>| match reply? {
             Reply::Value(value) => Ok(value),
-            Reply::Item(..) => Err(Error::unexpected("an item")),
+            Reply::Item(..) | Reply::Collection(_) => Err(Error::unexpected("an item")),
         };
         match self.execute(ops, requested).await {
             Ok(replies) => {

@@ -97,6 +97,7 @@ pub use crate::base::id::ClusterName;
 pub use crate::base::level::Level;
 use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::op::{Op, OpKind};
+use crate::protocol::commands::restore;
 use crate::protocol::native::{Answer, Ask};
 pub use crate::protocol::resp::value::Value;
 pub use error::{Applied, Error, ErrorKind};
@@ -203,13 +204,13 @@ impl Client {
 }
 
 /// Rejects an oversized key or value, which could make the node close a shared connection.
-fn check(Op { key, act, value }: &Op, value_bytes_max: usize) -> Result<()> {
+fn check(op @ Op { key, act, value }: &Op, value_bytes_max: usize) -> Result<()> {
     let overhead = if matches!(act, OpKind::Item(_)) { crate::base::item::OPTIONS_BYTES_MAX } else { 0 };
     let message = match () {
         () if crate::base::database::split(key).1.len() > KEY_BYTES_MAX => {
             format!("ERR key exceeds the limit of {KEY_BYTES_MAX} bytes")
         }
-        () if value.len() > value_bytes_max.saturating_add(overhead) => {
+        () if value.len() > value_bytes_max.saturating_add(overhead) && !restore::is_op(op) => {
             format!("ERR a value may have at most {value_bytes_max} bytes, nothing was done")
         }
         () => return Ok(()),

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
+use crate::base::encoding::Encoding;
 use crate::base::hlc::Version;
 use crate::base::item::{ItemOutcome, ItemReply};
 use crate::base::limits::{FRAME_BYTES_MAX, LARGE_VALUE_BYTES};
@@ -38,6 +39,8 @@ pub(super) enum Reply {
     Value(Value),
     /// The outcome of an item operation, the length of the value, and the item if the reply includes it.
     Item(ItemOutcome, u32, Option<Item>),
+    /// An item whose value is the `DUMP` payload of a collection.
+    Collection(Item),
 }
 
 impl Reply {
@@ -57,7 +60,10 @@ impl Reply {
                     let ItemMetadata { flags, is_stale, is_promised, .. } = marks;
                     Item { value, version, ttl, flags, is_stale, is_promised }
                 });
-                Ok(Self::Item(outcome, len, item))
+                Ok(match (item, marks.encoding()) {
+                    (Some(item), Encoding::Collection(_)) => Self::Collection(item),
+                    (item, _) => Self::Item(outcome, len, item),
+                })
             }
             Answer::Error(line) => Err(Error::from_line(line)),
             Answer::Ok | Answer::Null | Answer::Int(_) | Answer::Strange => value(encoded).map(Self::Value),
@@ -101,7 +107,7 @@ mod tests {
     fn read(encoded: &'static [u8]) -> Result<Value, Error> {
         match Reply::read(&Bytes::from_static(encoded))? {
             Reply::Value(value) => Ok(value),
-            Reply::Item(..) => panic!("an item"),
+            Reply::Item(..) | Reply::Collection(_) => panic!("an item"),
         }
     }
 

@@ -264,9 +264,24 @@ impl Client {
         Request::new(self, ops, |replies| replies.into_iter().map(|reply| item(reply?)).collect())
     }
 
-    /// Returns the value lengths of several keys. Does not count as an access for eviction.
+    /// Like [`get_items`](Self::get_items) for keys of any type. The flag marks a collection, whose value is its `DUMP`
+    /// payload.
+    #[doc(hidden)]
+    pub fn dump_items(&self, keys: &[Bytes]) -> Request<Vec<Option<(Item, bool)>>> {
+        let value = ItemOptions { unseen: true, ..Default::default() }.alone();
+        let peek = |key: &Bytes| Op { key: key.clone(), act: OpKind::Item(ItemOpKind::Peek), value: value.clone() };
+        Request::new(self, keys.iter().map(peek).collect(), |replies| {
+            let read = |reply: Result<Reply>| match reply? {
+                Reply::Collection(item) => Ok(Some((item, true))),
+                other => Ok(item(other)?.map(|item| (item, false))),
+            };
+            replies.into_iter().map(read).collect()
+        })
+    }
+
+    /// Returns the value lengths of several keys, estimated for collections. Does not count as an access for eviction.
     pub fn lengths<K: AsRef<[u8]>>(&self, keys: impl IntoIterator<Item = K>) -> Request<Vec<Option<usize>>> {
-        let value = ItemOptions { bare: true, ..Default::default() }.alone();
+        let value = ItemOptions { bare: true, unseen: true, ..Default::default() }.alone();
         let peek = |key: K| Op { key: bytes(key), act: OpKind::Item(ItemOpKind::Peek), value: value.clone() };
         Request::new(self, keys.into_iter().map(peek).collect(), |replies| {
             replies.into_iter().map(|reply| len(reply?)).collect()

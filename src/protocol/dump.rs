@@ -7,12 +7,21 @@
 //!    XXH3-64 of all the above, little endian   8
 //! ```
 //!
+//! The payload of a collection has version 0x55, its type in the place of the flags, and its encoding as the value.
+//!
 //! Redis's own payloads begin with the type of an object, all below 0x20, and end in a different checksum.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::collection::{CollectionRef, CollectionType};
+use crate::base::limits::VALUE_BYTES_MAX;
+
 const VERSION: u8 = 0x54;
+const COLLECTION_VERSION: u8 = 0x55;
+/// Longest payload of a collection. It leaves room for the rest of an operation.
+pub(crate) const COLLECTION_BYTES_MAX: usize = VALUE_BYTES_MAX - 1024;
+pub(crate) const TOO_LARGE: &str = "ERR a collection of 512 MiB or more cannot be serialized";
 const HEAD_BYTES: usize = 5;
 const SUM_BYTES: usize = 8;
 /// Bytes of a payload besides the value.
@@ -20,8 +29,17 @@ pub const DUMP_BYTES: usize = HEAD_BYTES + SUM_BYTES;
 
 /// The payload of a value.
 pub fn pack(value: &[u8], flags: u32) -> Bytes {
+    pack_as(VERSION, value, flags)
+}
+
+pub(crate) fn pack_collection(collection: CollectionRef<'_>) -> Result<Bytes, &'static str> {
+    let encoded = Some(collection.encode()).filter(|bytes| bytes.len() + DUMP_BYTES <= COLLECTION_BYTES_MAX);
+    Ok(pack_as(COLLECTION_VERSION, &encoded.ok_or(TOO_LARGE)?, collection.kind as u32))
+}
+
+fn pack_as(version: u8, value: &[u8], flags: u32) -> Bytes {
     let mut payload = Vec::with_capacity(DUMP_BYTES + value.len());
-    payload.push(VERSION);
+    payload.push(version);
     payload.extend_from_slice(&flags.to_le_bytes());
     payload.extend_from_slice(value);
     payload.extend_from_slice(&xxh3_64(&payload).to_le_bytes());
@@ -30,11 +48,24 @@ pub fn pack(value: &[u8], flags: u32) -> Bytes {
 
 /// Returns the value, without copying, and the flags. Returns `None` for an unknown version or a corrupt payload.
 pub fn unpack(payload: &Bytes) -> Option<(Bytes, u32)> {
+    unpack_as(VERSION, payload).map(|(value, flags)| (payload.slice_ref(value), flags))
+}
+
+/// The type that the payload of a collection declares.
+pub(crate) fn collection_type(payload: &[u8]) -> Option<CollectionType> {
+    let [COLLECTION_VERSION, kind, 0, 0, 0, ..] = *payload else { return None };
+    CollectionType::ALL.get(usize::from(kind)).copied()
+}
+
+/// Checks the checksum and the structure of a collection, but not the rules of its type.
+pub(crate) fn unpack_collection(payload: &[u8]) -> Option<CollectionRef<'_>> {
+    CollectionRef::decode(collection_type(payload)?, unpack_as(COLLECTION_VERSION, payload)?.0)
+}
+
+fn unpack_as(version: u8, payload: &[u8]) -> Option<(&[u8], u32)> {
     let (rest, sum) = payload.split_last_chunk::<SUM_BYTES>()?;
-    let (head, _) = rest.split_first_chunk::<HEAD_BYTES>()?;
-    let [VERSION, a, b, c, d] = *head else { return None };
-    let intact = xxh3_64(rest) == u64::from_le_bytes(*sum);
-    intact.then(|| (payload.slice(HEAD_BYTES..rest.len()), u32::from_le_bytes([a, b, c, d])))
+    let (&[found, flags @ ..], value) = rest.split_first_chunk::<HEAD_BYTES>()?;
+    (found == version && xxh3_64(rest) == u64::from_le_bytes(*sum)).then_some((value, u32::from_le_bytes(flags)))
 }
 
 #[cfg(test)]

@@ -11,6 +11,8 @@ pub mod commands;
 pub mod datagram;
 pub(crate) mod delta;
 pub mod dump;
+#[doc(hidden)]
+pub mod export;
 pub mod item;
 pub(crate) mod jobs;
 pub mod journal;

@@ -7,10 +7,11 @@ use bytes::Bytes;
 use crate::base::database::split;
 use crate::base::error::Kind;
 use crate::base::op::{Expiry, Op, OpKind, RenameStep, SetReply, When};
-use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
+use crate::base::reply::{ReplyKind, ReplyRef, ReplySink, Wire};
 use crate::protocol::request::MultiKeyCommand;
 use crate::protocol::resp::encode::ReplyBuf;
 
+pub(crate) const LCS_WRONG_TYPE: &str = "ERR The specified keys must contain string values";
 pub(crate) const NO_SUCH_KEY: &str = "ERR no such key";
 
 /// Returns the transaction steps for `MSETNX`: one absence check per key, then the writes. A failed check skips all
@@ -110,6 +111,20 @@ fn append_if_failed(replies: &ReplyBuf, range: Range<usize>, mut writes: Range<u
 pub(crate) fn failed(replies: &ReplyBuf, mut range: Range<usize>) -> Option<usize> {
     let first = range.clone().find(|n| replies.kind(*n) == Some(ReplyKind::Error))?;
     Some(range.find(|n| replies.may_be_applied(*n)).unwrap_or(first))
+}
+
+/// Returns the index of the first error among reads that treat a collection as a missing key.
+pub(crate) fn failed_read(replies: &ReplyBuf, mut range: Range<usize>) -> Option<usize> {
+    range.find(|n| replies.kind(*n) == Some(ReplyKind::Error) && !replies.is_wrong_type(*n))
+}
+
+/// Appends reply `n` as an element of the reply to `MGET`, which has null for a collection.
+pub(crate) fn mget_element(replies: &ReplyBuf, n: usize, out: &mut ReplyBuf) {
+    if replies.is_wrong_type(n) {
+        out.write(if out.wire() == Wire::Resp2 { b"$-1\r\n" } else { b"_\r\n" });
+    } else {
+        out.element(replies, n);
+    }
 }
 
 /// Appends the error for a partially applied request. `failed` is the index of the failed operation.

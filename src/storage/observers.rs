@@ -52,7 +52,15 @@ struct Expiry {
 impl Expiry {
     fn event(&self) -> KeyEvent<'_> {
         let Self { ref key, version, deadline, .. } = *self;
-        KeyEvent { kind: EventKind::Expired, key, version, time_ms: deadline, value: None, expires_ms: None }
+        KeyEvent {
+            kind: EventKind::Expired,
+            key,
+            version,
+            time_ms: deadline,
+            value: None,
+            collection: None,
+            expires_ms: None,
+        }
     }
 }
 
@@ -211,7 +219,9 @@ impl Store {
             _ if existed => (EventKind::Del, None, None),
             _ => return,
         };
-        let event = KeyEvent { kind, key, version, time_ms: now, value, expires_ms };
+        let (table, hashed) = self.find(key);
+        let collection = self.tables[table].peek(hashed).and_then(PackedRef::collection_type);
+        let event = KeyEvent { kind, key, version, time_ms: now, value, collection, expires_ms };
         if !existed {
             // The expiry of the previous value precedes this write.
             self.watch_expiries(|expired| expired == key);
@@ -300,7 +310,7 @@ impl Store {
             }
             match (previous_role, role(partition)) {
                 (_, Role::None) => {}
-                // The write may have preceded the expiry and reached this node late.
+                // Even a write after the deadline proves nothing: it may hide an earlier one that this node missed.
                 (Some(_), _) if is_overwritten => {}
                 (_, Role::Coordinator) | (Some(Role::Replica), Role::Replica) => {
                     let event = expiry.event();

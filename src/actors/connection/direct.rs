@@ -12,6 +12,7 @@ use crate::base::item::OPTIONS_BYTES_MAX;
 use crate::base::op::{Op, OpKind};
 use crate::base::slot::Partition;
 use crate::cluster::view::{PeerIx, View};
+use crate::protocol::commands::restore;
 use crate::protocol::native::{Answer, Routes, encode_payload};
 
 use super::handles::Settings;
@@ -28,9 +29,12 @@ pub(super) async fn admit(context: &ConnectionContext, ops: &[Op], deadline: Ins
     context.counters.borrow_mut().add(Counter::Commands, ops.len() as u64);
     check_value_sizes(ops, context.handles.settings.value_bytes_max)?;
     super::database::check_stored_keys(context, ops)?;
-    if ops.iter().any(|op| matches!(op.act, OpKind::Command { .. })) {
-        // Permissions and leases rely on the declared keys, which only a node may derive.
-        return Err("ERR clients must send this operation as a Redis command, nothing was done".into());
+    for op in ops.iter().filter(|op| matches!(op.act, OpKind::Command { .. })) {
+        if !restore::is_op(op) {
+            // Permissions and leases rely on the declared keys, which only a node may derive.
+            return Err("ERR clients must send this operation as a Redis command, nothing was done".into());
+        }
+        require_generic_commands(context)?;
     }
     let writes = ops.iter().any(|op| op.act.writes());
     Ok(pause::wait_out_until(context, writes, deadline).await?)
@@ -44,7 +48,7 @@ pub(super) fn require_generic_commands(context: &ConnectionContext) -> Result<()
 
 fn check_value_sizes(ops: &[Op], value_bytes_max: usize) -> Result<(), String> {
     let overhead = |op: &Op| if matches!(op.act, OpKind::Item(_)) { OPTIONS_BYTES_MAX } else { 0 };
-    match ops.iter().any(|op| op.value.len() > value_bytes_max + overhead(op)) {
+    match ops.iter().any(|op| op.value.len() > value_bytes_max + overhead(op) && !restore::is_op(op)) {
         true => Err(format!("ERR a value may have at most {value_bytes_max} bytes, nothing was done")),
         false => Ok(()),
     }

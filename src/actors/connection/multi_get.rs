@@ -9,6 +9,7 @@ use crate::base::limits::{BATCH_REPLY_BYTES_MAX, REQUEST_TIMEOUT};
 use crate::base::reply::{ReplyKind, STOPPING};
 use crate::protocol::request::{Gather, Request};
 use crate::protocol::resp::encode::ReplyBuf;
+use crate::protocol::steps::{failed_read, mget_element};
 
 use super::execute::refuse;
 use super::{Backlog, ConnectionContext, ConnectionState};
@@ -50,12 +51,12 @@ pub(super) async fn answer(
 /// Appends `values` as one array, or the first error among them.
 async fn push_array(values: &ReplyBuf, out: &mut ReplyBuf) {
     let count = values.replies();
-    if let Some(failed) = (0..count).find(|n| values.kind(*n) == Some(ReplyKind::Error)) {
+    if let Some(failed) = failed_read(values, 0..count) {
         return out.append(values, failed..failed + 1);
     }
     out.open_array(count);
     for start in (0..count).step_by(ELEMENTS_PER_YIELD) {
-        out.elements(values, start..count.min(start + ELEMENTS_PER_YIELD));
+        (start..count.min(start + ELEMENTS_PER_YIELD)).for_each(|n| mget_element(values, n, out));
         tokio::task::yield_now().await;
     }
     out.close(ReplyKind::Value);

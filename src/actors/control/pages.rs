@@ -64,6 +64,7 @@ pub(crate) fn status_and_code(kind: Kind<'_>) -> (u16, &'static str) {
         Kind::Timeout => (504, "timeout"),
         Kind::OutOfMemory => (507, "out_of_memory"),
         Kind::DiskFailed => (503, "disk_failed"),
+        Kind::Command("WRONGTYPE") => (409, "wrong_type"),
         Kind::Denied(_) | Kind::Command(_) => (500, "internal"),
     }
 }

@@ -15,6 +15,7 @@ use crate::protocol::commands::generic;
 use crate::protocol::request::{ClusterOp, Gather, MultiKeyCommand, Request};
 use crate::protocol::resp::encode::ReplyBuf;
 pub(super) use crate::protocol::steps::{failed, partial_failure};
+use crate::protocol::steps::{failed_read, mget_element};
 
 use super::{Ops, RequestOptions, RouterContext, cluster_wide, errors, lcs, multi_key, scripts};
 
@@ -243,7 +244,8 @@ async fn gathered(
     out: &mut ReplyBuf,
     yielded_at: &mut usize,
 ) {
-    match (gather, failed(replies, range.clone())) {
+    let find_error = if gather == Gather::Array { failed_read } else { failed };
+    match (gather, find_error(replies, range.clone())) {
         (Gather::SetAllIfAbsent, _) => multi_key::set_all_reply(replies, range, out),
         // Another write succeeded, so the reply must not claim that nothing was applied.
         (_, Some(failed)) if writes && range.clone().any(|n| replies.kind(n) != Some(ReplyKind::Error)) => {
@@ -258,7 +260,7 @@ async fn gathered(
         (Gather::Array, None) => {
             out.open_array(range.len());
             for n in range {
-                out.element(replies, n);
+                mget_element(replies, n, out);
                 maybe_yield(out, yielded_at).await;
             }
             out.close(ReplyKind::Value);

@@ -10,6 +10,7 @@ use crate::base::error::{Kind, RequestError};
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
 use crate::protocol::request::LcsOptions;
 use crate::protocol::resp::encode::ReplyBuf;
+use crate::protocol::steps::LCS_WRONG_TYPE;
 pub(super) use crate::protocol::steps::bulk;
 use crate::storage::Lcs;
 
@@ -30,6 +31,9 @@ pub(super) async fn reply(
     options: RequestOptions,
     out: &mut ReplyBuf,
 ) {
+    if range.clone().any(|n| replies.is_wrong_type(n)) {
+        return out.reply(ReplyRef::Error(LCS_WRONG_TYPE.into()));
+    }
     let values: Vec<Bytes> = range.clone().map(|n| bulk(replies, n).unwrap_or_default()).collect();
     if let Some(n) = range.find(|n| replies.kind(*n) == Some(ReplyKind::Error)) {
         return out.append(replies, n..n + 1);

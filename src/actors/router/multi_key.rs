@@ -6,9 +6,10 @@ use std::rc::Rc;
 use bytes::Bytes;
 
 use crate::base::error::{Kind, RequestError};
-use crate::base::full_value::FullValue;
+use crate::base::full_value::{COLLECTION_PREFIX, FullValue};
 use crate::base::op::{BitOp, Expiry, ExpiryTime, Op, OpKind, RenameStep, SetReply, When};
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
+use crate::protocol::commands::restore;
 use crate::protocol::request::MultiKeyCommand;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::steps::NO_SUCH_KEY;
@@ -105,16 +106,16 @@ async fn rename(
     let mut when = if if_absent { When::Absent } else { When::Always };
     let done = if if_absent { ReplyRef::Int(1) } else { ReplyRef::Ok };
     for attempt in 0..RENAMES_MAX {
-        let whole = match fetch(router, from.clone(), options).await {
-            Ok(Some(whole)) => whole,
+        let fetched = match fetch(router, from.clone(), options).await {
+            Ok(Some(fetched)) => fetched,
             Ok(None) if attempt == 0 => return Ok(ReplyRef::Error(NO_SUCH_KEY.into())),
             // The source was deleted after it was copied.
             Ok(None) => return Ok(done),
             Err(error) if attempt == 0 => return Err(error),
             Err(error) => return Err(partial_error(&error, options)),
         };
-        let since = whole.seen;
-        match put(router, to.clone(), whole, (when, SetReply::Moved), options).await {
+        let since = fetched.whole.seen;
+        match put(router, to.clone(), fetched, (when, SetReply::Moved), options).await {
             Ok(true) => when = When::Always,
             Ok(false) => return Ok(ReplyRef::Int(0)),
             Err(error) if attempt == 0 => return Err(error),
@@ -156,27 +157,41 @@ async fn bit_op(
     if replies.kind(0) == Some(ReplyKind::Error) { Err(replies) } else { Ok(ReplyRef::Int(len)) }
 }
 
+/// A string, or the `DUMP` payload of a collection.
+struct Fetched {
+    whole: FullValue,
+    is_collection: bool,
+}
+
 /// Reads a value with its metadata.
-async fn fetch(router: &Rc<RouterContext>, key: Bytes, options: RequestOptions) -> Result<Option<FullValue>, ReplyBuf> {
+async fn fetch(router: &Rc<RouterContext>, key: Bytes, options: RequestOptions) -> Result<Option<Fetched>, ReplyBuf> {
     let replies = execute(router, vec![Op::new(key, OpKind::Whole)], options, 0).await;
     if replies.kind(0) == Some(ReplyKind::Error) {
         return Err(replies);
     }
-    Ok(lcs::bulk(&replies, 0).and_then(|bytes| FullValue::from_bytes(&bytes)))
+    Ok(lcs::bulk(&replies, 0).and_then(|bytes| {
+        let collection = bytes.strip_prefix(COLLECTION_PREFIX);
+        let whole = FullValue::from_bytes(&bytes.slice_ref(collection.unwrap_or(&bytes)))?;
+        Some(Fetched { whole, is_collection: collection.is_some() })
+    }))
 }
 
 /// Writes a value with its metadata. Returns true if it was stored.
 async fn put(
     router: &Rc<RouterContext>,
     key: Bytes,
-    whole: FullValue,
+    Fetched { whole, is_collection }: Fetched,
     (when, answer): (When, SetReply),
     options: RequestOptions,
 ) -> Result<bool, ReplyBuf> {
     let at = |deadline| ExpiryTime::At(i64::try_from(deadline).unwrap_or(i64::MAX));
     let expiry = whole.deadline.map_or(Expiry::Clear, |deadline| Expiry::Until(at(deadline)));
-    let act = OpKind::Set { expiry, when, answer, flags: whole.flags };
-    let replies = execute(router, vec![Op { key, act, value: whole.value }], options, 0).await;
+    let op = if is_collection {
+        restore::op(key, (expiry, when, answer), &whole.value)
+    } else {
+        Op { key, act: OpKind::Set { expiry, when, answer, flags: whole.flags }, value: whole.value }
+    };
+    let replies = execute(router, vec![op], options, 0).await;
     if replies.kind(0) == Some(ReplyKind::Error) {
         return Err(replies);
     }

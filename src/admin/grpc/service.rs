@@ -19,10 +19,12 @@ use crate::admin::error::ApiError;
 use crate::admin::keys::{KeyRequest, item};
 use crate::admin::query;
 use crate::base::counters::Counter;
+use crate::base::encoding::CollectionType;
 use crate::base::item::{ItemOpKind, ItemOptions, ItemOutcome};
 use crate::base::op::{Expiry, ExpiryTime, Op, OpKind};
 use crate::base::user::User;
 use crate::protocol::access;
+use crate::protocol::jobs::hook::EventKind;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::watch::Event;
 
@@ -196,6 +198,10 @@ fn watch_event((event, cursor): (Event, String)) -> proto::WatchEvent {
             version: change.version.to_text(),
             time_ms: change.time_ms,
             value: change.value,
+            r#type: match change.kind {
+                EventKind::Set => change.collection.map_or("string", CollectionType::name).into(),
+                _ => String::new(),
+            },
             expires_ms: change.expires_ms,
             ..empty
         },

@@ -5,7 +5,8 @@
 //! manifest  written last: the size and entry count of `entries`
 //! ```
 //!
-//! Both use the data directory's format, `protocol::journal`. Keys are never used as file names.
+//! Both use the data directory's format, `protocol::journal`. Keys are never used as file names. The value of a
+//! collection is its `DUMP` payload.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -14,11 +15,13 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
+use trellis::base::database::split;
 use trellis::base::entry::{BodyRef, EntryRef};
 use trellis::base::hlc::{UnixMs, Version};
 use trellis::base::metadata::ItemMetadata;
 use trellis::client::Item;
 use trellis::protocol::backup::{Record, Section};
+use trellis::protocol::export;
 use trellis::protocol::journal::{
     BLOCK_HEAD_BYTES, BlockHead, Change, FILE_HEAD_BYTES, FileHead, Kind, close_block, open_block,
 };
@@ -82,15 +85,37 @@ impl Writer {
 
     /// Appends a block of items that were read at time `at`. An error discards the backup.
     pub(crate) fn add(self, items: &[(Bytes, Item)], at: UnixMs) -> io::Result<Self> {
+        self.add_with(items, at, |&Item { flags, is_stale, is_promised, .. }| ItemMetadata {
+            flags,
+            is_stale,
+            is_promised,
+            cas: None,
+        })
+    }
+
+    /// Like [`Self::add`], for the `DUMP` payloads of collections.
+    pub(crate) fn add_collections(mut self, items: &[(Bytes, Item)], at: UnixMs) -> io::Result<Self> {
+        if items.is_empty() {
+            return Ok(self);
+        }
+        self.uses_format_4 = true;
+        self.add_with(items, at, |item| export::metadata(&item.value))
+    }
+
+    fn add_with(
+        mut self,
+        items: &[(Bytes, Item)],
+        at: UnixMs,
+        metadata: fn(&Item) -> ItemMetadata,
+    ) -> io::Result<Self> {
+        self.uses_format_4 |= items.iter().any(|(key, _)| split(key).0 != 0);
         let bytes = items.iter().map(|(key, item)| key.len() + item.value.len() + ENTRY_OVERHEAD_BYTES).sum::<usize>();
         let mut block = Vec::with_capacity(BLOCK_HEAD_BYTES + bytes);
         open_block(&mut block);
         for (key, item) in items {
             let left = item.ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
             let deadline = left.map(|ms| at.saturating_add(ms));
-            let &Item { flags, is_stale, is_promised, .. } = item;
-            let marks = ItemMetadata { flags, is_stale, is_promised, cas: None };
-            let body = BodyRef::Live { value: &item.value, deadline, marks };
+            let body = BodyRef::Live { value: &item.value, deadline, marks: metadata(item) };
             Change::Entry { key, entry: EntryRef { version: item.version, body } }.encode(&mut block);
         }
         self.append_block(block, items.len(), at)

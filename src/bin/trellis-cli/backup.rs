@@ -69,8 +69,8 @@ async fn copy(cluster: &Cluster, level: Level, mut to: Writer, progress: &mut Pr
         let mut group = group.map_err(|error| cluster.failure(&error))?;
         // Skip memcached placeholders: the client that was to fill one will not do so after a restore.
         group.items.retain(|(_, item)| !(item.is_promised && item.value.is_empty()));
-        let count = group.items.len();
-        to = blocking(move || to.add(&group.items, group.at)).await?;
+        let count = group.items.len() + group.collections.len();
+        to = blocking(move || to.add(&group.items, group.at)?.add_collections(&group.collections, group.at)).await?;
         progress.advance(count);
     }
     Ok(to)
@@ -189,7 +189,9 @@ fn command(entry: &Entry, replaces: bool) -> Vec<Bytes> {
         true => (UNMARKED_MS, None),
         false => (entry.deadline.unwrap_or(0), Some(fixed("ABSTTL"))),
     };
-    let payload = dump::pack(&entry.value, entry.marks.flags);
+    // In a backup, only collections have a CAS unique.
+    let payload =
+        if entry.marks.cas.is_some() { entry.value.clone() } else { dump::pack(&entry.value, entry.marks.flags) };
     let (database, key) = split(&entry.key);
     let command = [stored_key(database, b"RESTORE"), entry.key.slice_ref(key), deadline.to_string().into(), payload];
     command.into_iter().chain(form).chain(replaces.then(|| fixed("REPLACE"))).collect()

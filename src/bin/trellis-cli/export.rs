@@ -10,6 +10,7 @@ use trellis::base::database::split;
 use trellis::base::reply::Wire;
 use trellis::client::Level;
 use trellis::client::{Item, Value};
+use trellis::protocol::export;
 
 use super::arguments::FileFormat;
 use super::cluster::Cluster;
@@ -30,11 +31,13 @@ pub(crate) async fn run(cluster: &Cluster, file: &Path, format: FileFormat, patt
     while let Some(group) = groups.next().await {
         match group {
             Ok(group) => {
-                written = group.items.iter().try_for_each(|(key, item)| {
-                    let record = encode(format, key, item, &mut selected);
+                let strings = group.items.iter().map(|entry| (entry, false));
+                let mut entries = strings.chain(group.collections.iter().map(|entry| (entry, true)));
+                written = entries.try_for_each(|((key, item), is_collection)| {
+                    let record = encode(format, key, item, is_collection, &mut selected);
                     out.write_all(&if is_terminal { terminal::escape_text(&record).into_bytes() } else { record })
                 });
-                progress.advance(group.items.len());
+                progress.advance(group.items.len() + group.collections.len());
                 if written.is_err() {
                     break;
                 }
@@ -58,8 +61,9 @@ pub(crate) async fn run(cluster: &Cluster, file: &Path, format: FileFormat, patt
 }
 
 /// `selected` is the database of the previous command in the file.
-fn encode(format: FileFormat, key: &Bytes, item: &Item, selected: &mut u8) -> Vec<u8> {
+fn encode(format: FileFormat, key: &Bytes, item: &Item, is_collection: bool, selected: &mut u8) -> Vec<u8> {
     match format {
+        FileFormat::Json if is_collection => (lines::of_collection(key, item) + "\n").into_bytes(),
         FileFormat::Json => (lines::of_item(key, item) + "\n").into_bytes(),
         FileFormat::Resp => {
             let ((database, name), mut command) = (split(key), Vec::new());
@@ -67,15 +71,23 @@ fn encode(format: FileFormat, key: &Bytes, item: &Item, selected: &mut u8) -> Ve
                 Value::Array(vec![Value::bulk("SELECT"), Value::Bulk(database.to_string().into())])
                     .encode(Wire::Resp2, &mut command);
             }
-            // `SET` works on any Redis server, but cannot carry flags.
-            let mut args = vec![Value::bulk("SET"), Value::Bulk(key.slice_ref(name)), Value::Bulk(item.value.clone())];
-            if let Some(ttl) = item.ttl {
-                let ms = ttl.as_millis().max(1).to_string();
-                args.extend([Value::bulk("PX"), Value::Bulk(ms.into())]);
+            for args in commands(key.slice_ref(name), item, is_collection) {
+                Value::Array(args.into_iter().map(Value::Bulk).collect()).encode(Wire::Resp2, &mut command);
             }
-
-            Value::Array(args).encode(Wire::Resp2, &mut command);
             command
         }
+    }
+}
+
+/// The commands that store an item. They work on any Redis server, except that of a stream, but cannot carry flags.
+fn commands(key: Bytes, item: &Item, is_collection: bool) -> Vec<Vec<Bytes>> {
+    let (value, ttl_ms) = (item.value.clone(), item.ttl.map(|ttl| Bytes::from(ttl.as_millis().max(1).to_string())));
+    if !is_collection {
+        let expiry = ttl_ms.into_iter().flat_map(|ms| ["PX".into(), ms]);
+        return vec![["SET".into(), key, value].into_iter().chain(expiry).collect()];
+    }
+    match export::to_commands(&key, &value) {
+        Some(commands) => commands.into_iter().chain(ttl_ms.map(|ms| vec!["PEXPIRE".into(), key, ms])).collect(),
+        None => vec![vec!["RESTORE".into(), key, ttl_ms.unwrap_or("0".into()), value, "REPLACE".into()]],
     }
 }

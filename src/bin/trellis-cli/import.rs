@@ -47,22 +47,24 @@ struct Parsed {
 }
 
 /// The command that stores an entry.
-fn command(lines::Entry { key, value, ttl, flags }: lines::Entry) -> Vec<Bytes> {
+fn command(lines::Entry { key, value, ttl, flags, is_collection }: lines::Entry) -> Vec<Bytes> {
     let (database, name) = split(&key);
     let key = key.slice_ref(name);
     let ttl_ms = ttl.map(|ttl| Bytes::from(ttl.as_millis().to_string()));
-    if flags == 0 {
+    if flags == 0 && !is_collection {
         let set = [stored_key(database, b"SET"), key, value].into_iter();
         return set.chain(ttl_ms.into_iter().flat_map(|ms| [Bytes::from_static(b"PX"), ms])).collect();
     }
     // Only `RESTORE` can carry flags. A TTL of 0 means no expiry.
     let ttl_ms = ttl_ms.unwrap_or(Bytes::from_static(b"0"));
-    vec![stored_key(database, b"RESTORE"), key, ttl_ms, dump::pack(&value, flags), Bytes::from_static(b"REPLACE")]
+    let payload = if is_collection { value } else { dump::pack(&value, flags) };
+    vec![stored_key(database, b"RESTORE"), key, ttl_ms, payload, Bytes::from_static(b"REPLACE")]
 }
 
 /// Returns the lane of a single-key command. Other commands return `None` and must wait for all earlier ones.
 fn lane(command: &[Bytes]) -> Option<usize> {
-    let mut keys = lookup(split(command.first()?).1)?.key_indices(command.len());
+    let mut keys =
+        lookup(split(command.first()?).1).filter(|known| !known.has_movable_keys())?.key_indices(command.len());
     let key = command.get(keys.next()?)?;
     keys.next().is_none().then(|| usize::from(Slot::of(key).0) % LANES)
 }
@@ -295,7 +297,7 @@ mod tests {
     fn uses_restore_only_for_entries_with_flags() {
         let of = |ttl_ms: Option<u64>, flags| {
             let ttl = ttl_ms.map(std::time::Duration::from_millis);
-            command(lines::Entry { key: "k".into(), value: "v".into(), ttl, flags })
+            command(lines::Entry { key: "k".into(), value: "v".into(), ttl, flags, is_collection: false })
         };
         let words = |line: &str| line.split(' ').map(|word| word.to_owned().into()).collect::<Vec<Bytes>>();
         assert_eq!(of(None, 0), words("SET k v"));

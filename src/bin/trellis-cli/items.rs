@@ -56,6 +56,8 @@ pub(crate) struct Group {
     /// A node's time just before the read.
     pub(crate) at: UnixMs,
     pub(crate) items: Vec<(Bytes, Item)>,
+    /// Their values are `DUMP` payloads.
+    pub(crate) collections: Vec<(Bytes, Item)>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -94,15 +96,22 @@ async fn read(cluster: &Cluster, budget: Budget, keys: Vec<Bytes>, bytes: usize)
     let mut attempt = 1;
     let (at, found) = loop {
         let at = cluster.client.time().await?;
-        match cluster.at_level(cluster.client.get_items(&keys)).await {
+        match cluster.at_level(cluster.client.dump_items(&keys)).await {
             Ok(found) => break (at, found),
             Err(error) if attempt < ATTEMPTS_MAX && is_transient(&error) => tokio::time::sleep(RETRY_DELAY).await,
             Err(error) => return Err(error),
         }
         attempt += 1;
     };
-    let items = keys.into_iter().zip(found).filter_map(|(key, item)| Some((key, item?))).collect();
-    Ok(Group { at, items, _permit: budget })
+    let mut group = Group { at, items: Vec::new(), collections: Vec::new(), _permit: budget };
+    for (key, found) in keys.into_iter().zip(found) {
+        match found {
+            Some((item, false)) => group.items.push((key, item)),
+            Some((item, true)) => group.collections.push((key, item)),
+            None => {}
+        }
+    }
+    Ok(group)
 }
 
 /// Returns the cluster's key count, if available.

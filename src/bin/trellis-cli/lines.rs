@@ -1,16 +1,19 @@
 //! The JSON lines format: `{"key":"k","value":"v","ttl_ms":1000,"flags":1}`. Data that is not UTF-8, or is shorter in
-//! base64, uses `key_base64` or `value_base64`. A key outside database 0 has a `db` field.
+//! base64, uses `key_base64` or `value_base64`. A key outside database 0 has a `db` field. A collection has a `type`, and
+//! either a `value` (see `protocol::export`) or its `DUMP` payload in `dump_base64`.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 use serde_json::{Value as Json, json};
 
 use trellis::base::database::{DATABASES, is_reserved, split, stored_key};
 use trellis::client::Item;
 use trellis::options::text;
 use trellis::protocol::base64;
+use trellis::protocol::export;
 
 const ONE_PER_LINE: &str = "expected one JSON object per line";
 
@@ -22,6 +25,8 @@ pub(crate) struct Entry {
     pub(crate) value: Bytes,
     pub(crate) ttl: Option<Duration>,
     pub(crate) flags: u32,
+    /// The value is the `DUMP` payload of a collection.
+    pub(crate) is_collection: bool,
 }
 
 #[derive(Debug, Default, Serialize)]
@@ -32,6 +37,12 @@ struct Line<'a> {
     key: Option<std::borrow::Cow<'a, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     key_base64: Option<String>,
+    #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
+    type_name: Option<&'a str>,
+    #[serde(rename = "value", skip_serializing_if = "Option::is_none")]
+    elements: Option<Box<RawValue>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    dump_base64: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<std::borrow::Cow<'a, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -45,10 +56,14 @@ struct Line<'a> {
 /// A line as read. Types are checked afterwards, so that errors can name the field.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-struct Fields {
+struct Fields<'a> {
     key: Json,
     key_base64: Json,
-    value: Json,
+    #[serde(rename = "type")]
+    type_name: Json,
+    #[serde(borrow)]
+    value: Option<&'a RawValue>,
+    dump_base64: Json,
     value_base64: Json,
     ttl_ms: Json,
     flags: Json,
@@ -61,11 +76,22 @@ fn is_zero(number: &u32) -> bool {
 
 /// Encodes an item as a line, without the newline.
 pub(crate) fn of_item(key: &[u8], item: &Item) -> String {
+    let (value, value_base64) = text_or_base64(&item.value);
+    encode(key, item, Line { value, value_base64, ..Line::default() })
+}
+
+/// Like [`of_item`], for the `DUMP` payload of a collection.
+pub(crate) fn of_collection(key: &[u8], item: &Item) -> String {
+    let elements = export::to_json(&item.value);
+    let dump_base64 = elements.is_none().then(|| base64::encode(&item.value));
+    encode(key, item, Line { type_name: export::type_name(&item.value), elements, dump_base64, ..Line::default() })
+}
+
+fn encode(key: &[u8], item: &Item, content: Line<'_>) -> String {
     let (db, key) = split(key);
     let (key, key_base64) = text_or_base64(key);
-    let (value, value_base64) = text_or_base64(&item.value);
     let ttl_ms = item.ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1));
-    let line = Line { db: db.into(), key, key_base64, value, value_base64, ttl_ms, flags: item.flags };
+    let line = Line { db: db.into(), key, key_base64, ttl_ms, flags: item.flags, ..content };
     serde_json::to_string(&line).expect("strings and numbers serialize as JSON")
 }
 
@@ -96,7 +122,7 @@ pub(crate) fn read(line: &[u8]) -> Result<Entry, String> {
     if !line.starts_with(b"{") {
         return Err(text::hint(line).unwrap_or(ONE_PER_LINE).into());
     }
-    let line: Fields = serde_json::from_slice(line).map_err(|error| describe(line, &error))?;
+    let mut line: Fields<'_> = serde_json::from_slice(line).map_err(|error| describe(line, &error))?;
     let flags = whole_number("flags", &line.flags)?.unwrap_or(0);
     let ttl = match whole_number("ttl_ms", &line.ttl_ms)? {
         Some(0) => return Err("`ttl_ms` must be positive".into()),
@@ -106,16 +132,38 @@ pub(crate) fn read(line: &[u8]) -> Result<Entry, String> {
     let Ok(db @ 0..DATABASES) = u8::try_from(whole_number("db", &line.db)?.unwrap_or(0)) else {
         return Err(format!("`db` must be below {DATABASES}"));
     };
-    let key = bytes("key", line.key, line.key_base64)?;
+    let key = bytes("key", line.key.take(), line.key_base64.take())?;
     if is_reserved(&key) {
         return Err("the key starts with a prefix that is reserved for internal use".into());
     }
+    let is_collection = !line.dump_base64.is_null() || !(line.type_name.is_null() || line.type_name == "string");
+    if is_collection && (flags != 0 || !line.value_base64.is_null()) {
+        return Err("only a string can have `flags` or `value_base64`".into());
+    }
     Ok(Entry {
         key: stored_key(db, &key),
-        value: bytes("value", line.value, line.value_base64)?,
+        value: if is_collection { collection(line)? } else { string(line)? },
+        is_collection,
         ttl,
         flags: flags.try_into().map_err(|_| "`flags` is too large")?,
     })
+}
+
+fn string(line: Fields<'_>) -> Result<Bytes, String> {
+    let text = serde_json::from_str(line.value.map_or("null", RawValue::get));
+    bytes("value", text.map_err(|error| format!("invalid `value`: {error}"))?, line.value_base64)
+}
+
+/// Returns the `DUMP` payload.
+fn collection(line: Fields<'_>) -> Result<Bytes, String> {
+    let type_name = line.type_name.as_str().unwrap_or_default();
+    match (line.value, line.dump_base64) {
+        (Some(value), Json::Null) => export::from_json(type_name, value),
+        (Some(_), _) | (None, Json::Null) => Err("a collection needs either `value` or `dump_base64`".into()),
+        (None, encoded) => Some(bytes("dump", Json::Null, encoded)?)
+            .filter(|payload| export::type_name(payload) == Some(type_name))
+            .ok_or_else(|| "`dump_base64` is not a Trellis dump of this `type`".into()),
+    }
 }
 
 /// Describes a parse error without the parser's line number, which is always 1.
@@ -181,7 +229,11 @@ mod tests {
                     assert!(!line.contains('\n'), "{line}");
                     let ttl = ttl_ms.map(Duration::from_millis);
                     let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
-                    assert_eq!(read(line.as_bytes()), Ok(Entry { key, value, ttl, flags }), "{line}");
+                    assert_eq!(
+                        read(line.as_bytes()),
+                        Ok(Entry { key, value, ttl, flags, is_collection: false }),
+                        "{line}"
+                    );
                 }
             }
         }

@@ -9,7 +9,7 @@ use super::table::c_text;
 type Text = SmallVec<[u8; 32]>;
 
 /// Parses a score. Rejects empty text, spaces, NaN, overflow and underflow to zero.
-pub(super) fn parse(text: &[u8]) -> Option<f64> {
+pub(crate) fn parse(text: &[u8]) -> Option<f64> {
     convert(text).and_then(|(number, in_range)| in_range.then_some(number))
 }
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::hash::expiry::PURGE;
 use super::overlay::{self, Copied, Source};
+use super::restore::RESTORE;
 use super::store::{Access, Transaction};
 use super::{Command, ErrorText, MALFORMED, generic, integer};
 use crate::base::notify::Classes;
@@ -29,7 +30,9 @@ pub(crate) const RESUME: Command =
         .flags("write", "");
 
 pub(super) fn lookup(name: &[u8]) -> Option<&'static Command> {
-    [&FETCH, &COMPUTE, &UPDATE, &STORE, &RESUME, &PURGE].into_iter().find(|command| command.name.as_bytes() == name)
+    [&FETCH, &COMPUTE, &UPDATE, &STORE, &RESUME, &PURGE, &RESTORE]
+        .into_iter()
+        .find(|command| command.name.as_bytes() == name)
 }
 
 fn fetch(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {

@@ -1,11 +1,14 @@
 //! Commands that inspect or serialize a value: `OBJECT`, `MEMORY`, `DUMP` and `RESTORE`.
 
 use super::expiry_args::{self, ExpiryFormat};
+use super::restore::{self, BAD_PAYLOAD};
 use super::store::{Access, CommandResult, Reply, Transaction};
 use super::table::Command;
 use super::{Context, ErrorText, Parsed, SYNTAX, container, integer, introspect, is, one, take};
+use super::{hash, list, set, sorted_set, stream};
 use crate::base::eviction::Eviction;
 use crate::base::op::{Aspect, Expiry, Op, OpKind, SetReply, When};
+use crate::protocol::collection::{CollectionRef, CollectionType};
 use crate::protocol::dump;
 use crate::protocol::request::Request;
 use crate::protocol::resp::Args;
@@ -18,7 +21,6 @@ const EMBEDDED_BYTES_MAX: usize = 44;
 const NO_FREQUENCY: &str = "ERR the access frequency of a key is not available";
 const NOT_LFU: &str = "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when switching between \
                        policies at runtime LRU and LFU data will take some time to adjust.";
-const BAD_PAYLOAD: &str = "ERR DUMP payload version or checksum are wrong";
 const BAD_TTL: &str = "ERR Invalid TTL value, must be >= 0";
 const BAD_IDLE_TIME: &str = "ERR Invalid IDLETIME value, must be >= 0";
 const BAD_FREQUENCY: &str = "ERR Invalid FREQ value, must be >= 0 and <= 255";
@@ -158,8 +160,15 @@ fn restore(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
         0 => Expiry::Clear,
         _ => Expiry::Until(expiry_args::any(&args[2], form, "restore", context)?),
     };
-    let (value, flags) = dump::unpack(&args[3]).ok_or(BAD_PAYLOAD)?;
     let (when, answer) = if replaces { (When::Always, SetReply::Done) } else { (When::Absent, SetReply::Restored) };
+    if dump::collection_type(&args[3]).is_some() {
+        if args[3].len() > dump::COLLECTION_BYTES_MAX {
+            return Err(dump::TOO_LARGE.into());
+        }
+        let op = restore::op(take(args, 1), (expiry, when, SetReply::Restored), &args[3]);
+        return Ok(Parsed::Request(Request::One(op)));
+    }
+    let (value, flags) = dump::unpack(&args[3]).ok_or(BAD_PAYLOAD)?;
     let act = OpKind::Set { expiry, when, answer, flags };
     Ok(Parsed::Request(Request::One(Op { key: take(args, 1), act, value })))
 }
@@ -200,7 +209,7 @@ fn object_help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     ))))
 }
 
-/// `SAMPLES` is validated, but has no effect on strings.
+/// `SAMPLES` is validated, but has no effect: sizes are known without sampling.
 fn memory_usage(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     for option in args[3..].chunks(2) {
         match option {
@@ -235,13 +244,29 @@ pub(crate) fn run_describe(tx: &mut dyn Transaction, aspect: Aspect) -> CommandR
     let (now, is_lfu) = (tx.now(), tx.eviction() == Eviction::Lfu);
     let Some(stored) = tx.get(Access::Inspect) else { return Ok(Reply::Null) };
     Ok(match aspect {
-        Aspect::Encoding => Reply::Bulk(encoding(stored.value).into()),
+        Aspect::Encoding => match stored.kind {
+            Some(kind) => Reply::Bulk(collection_encoding(tx.read(kind, Access::Update)?).into()),
+            None => Reply::Bulk(encoding(stored.value).into()),
+        },
         Aspect::Frequency => return Err(if is_lfu { NO_FREQUENCY } else { NOT_LFU }.into()),
         Aspect::IdleSeconds => Reply::Int((now.saturating_sub(stored.version.unix_ms()) / 1_000).cast_signed()),
         Aspect::References => Reply::Int(1),
         Aspect::MemoryBytes => Reply::Int(tx.memory_bytes() as i64),
-        Aspect::Dump => Reply::Bulk(dump::pack(stored.value, stored.metadata.flags)),
+        Aspect::Dump => match stored.kind {
+            Some(kind) => Reply::Bulk(dump::pack_collection(tx.read(kind, Access::Update)?)?),
+            None => Reply::Bulk(dump::pack(stored.value, stored.metadata.flags)),
+        },
     })
+}
+
+fn collection_encoding(collection: CollectionRef<'_>) -> &'static str {
+    match collection.kind {
+        CollectionType::Hash => hash::encoding_name(collection),
+        CollectionType::List => list::encoding_name(collection),
+        CollectionType::Set => set::encoding_name(collection),
+        CollectionType::SortedSet => sorted_set::encoding_name(collection),
+        CollectionType::Stream => stream::encoding_name(collection),
+    }
 }
 
 /// The encoding that Redis would report after a `SET` of this value.

@@ -20,7 +20,7 @@ use crate::protocol::patch::Splice;
 use crate::protocol::request::{Gather, Request};
 use crate::protocol::resp::Args;
 
-const BUSY_KEY: &str = "BUSYKEY Target key name already exists.";
+pub(super) const BUSY_KEY: &str = "BUSYKEY Target key name already exists.";
 
 /// The index of `GET` in the command table.
 pub(super) const GET: usize = 0;

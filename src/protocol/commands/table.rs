@@ -80,6 +80,12 @@ pub struct Keys {
 }
 
 impl Command {
+    /// Returns true if the arguments decide which of them are keys.
+    #[doc(hidden)]
+    pub fn has_movable_keys(&self) -> bool {
+        self.find_keys.is_some()
+    }
+
     pub(super) const fn new(name: &'static str, arity: i32, parse: Parse) -> Self {
         Self::with_handler(name, arity, Handler::Parse(parse))
     }

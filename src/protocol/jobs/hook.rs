@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::job::{self, Job};
+use crate::base::encoding::CollectionType;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::slot::{Partition, SLOTS, Slot};
 use crate::base::system_key::{self, Kind};
@@ -121,6 +122,8 @@ pub(crate) struct KeyEvent<'a> {
     pub(crate) time_ms: UnixMs,
     /// The new value of a `set` event.
     pub(crate) value: Option<&'a [u8]>,
+    /// Set if the new value is a collection, which events do not carry.
+    pub(crate) collection: Option<CollectionType>,
     pub(crate) expires_ms: Option<UnixMs>,
 }
 
@@ -141,6 +144,9 @@ impl KeyEvent<'_> {
         }
         if self.kind == EventKind::Set && self.carried_value().is_none() {
             body["value_omitted"] = true.into();
+        }
+        if self.kind == EventKind::Set {
+            body["type"] = self.collection.map_or("string", CollectionType::name).into();
         }
         if let Some(expires_ms) = self.expires_ms {
             body["expires_ms"] = expires_ms.into();

@@ -11,6 +11,7 @@ use crate::base::item::ItemOutcome;
 use crate::base::reply::ReplyKind;
 use crate::protocol::item::{Answer, Content, Item};
 use crate::protocol::resp::encode::ReplyBuf;
+use crate::protocol::steps::failed_read;
 
 /// The reply format of a command.
 #[derive(Debug)]
@@ -119,8 +120,8 @@ impl ReplyFormat {
     /// # Panics
     /// If `range` is out of bounds.
     pub fn put(&self, answers: &ReplyBuf, range: Range<usize>, out: &mut ReplyBuf) -> bool {
-        let failed = range.clone().find(|n| answers.kind(*n) == Some(ReplyKind::Error));
-        if let Some(failed) = failed {
+        // Every format reports a wrong-type error as a miss.
+        if let Some(failed) = failed_read(answers, range.clone()) {
             if let Answer::Error(text) = answers.answer(failed)
                 && !self.is_silent()
             {

@@ -278,6 +278,11 @@ impl ReplyBuf {
         Some(RequestError::parse(line.trim_ascii_end()))
     }
 
+    /// Returns true if the reply at `index` is a `WRONGTYPE` error.
+    pub(crate) fn is_wrong_type(&self, index: usize) -> bool {
+        self.error(index).is_some_and(|error| error.kind.word() == "WRONGTYPE")
+    }
+
     /// Length in bytes of the replies `range`.
     ///
     /// # Panics

@@ -9,6 +9,7 @@ use std::num::NonZeroU64;
 use bytes::Bytes;
 
 use super::{Mutated, OUT_OF_MEMORY, Target, error};
+use crate::base::encoding::is_reserved_cas;
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::item::{ItemOpKind, ItemOptions, ItemOutcome, ItemReply, ItemValue, Mode, Precondition, cas_unique};
@@ -16,11 +17,16 @@ use crate::base::metadata::ItemMetadata;
 use crate::base::number::{unsigned_prefix, unsigned_text};
 use crate::base::op::{Expiry, absolute};
 use crate::base::reply::{ReplyRef, ReplySink};
+use crate::protocol::commands::store::WRONG_TYPE;
+use crate::protocol::dump;
 use crate::protocol::patch::Splice;
+use crate::storage::collections::collection_of;
 use crate::storage::packed::{ContentBody, PackedRef, Value};
 use crate::storage::store::{OutOfMemory, Store};
 
 const MALFORMED: &str = "ERR malformed item options";
+
+const RESERVED_CAS: &str = "ERR this CAS value is reserved for internal use";
 
 /// A copy of an item that is about to be modified.
 struct ItemCopy {
@@ -123,12 +129,21 @@ impl Store {
         match kind {
             ItemOpKind::Read => return self.item_read(target, (true, false), sink),
             ItemOpKind::Peek => {
-                let bare = ItemOptions::split(value).is_some_and(|(_, options)| options.bare);
+                let ItemOptions { bare, unseen, .. } = ItemOptions::split(value).unwrap_or_default().1;
+                if unseen && let Some(live) = self.peek_value(target).filter(|live| live.collection_type().is_some()) {
+                    return reply_dump(live, bare, target.now, sink);
+                }
                 return self.item_read(target, (false, bare), sink);
             }
             _ => {}
         }
         let Some((data, options)) = ItemOptions::split(value) else { return sink.reply(error(MALFORMED)) };
+        if options.cas.is_some_and(|cas| is_reserved_cas(cas.get())) {
+            return sink.reply(error(RESERVED_CAS));
+        }
+        if needs_string(kind, &options) && self.holds_collection(target) {
+            return sink.reply(error(WRONG_TYPE));
+        }
         let done = match kind {
             ItemOpKind::Read | ItemOpKind::Peek => Ok(()),
             ItemOpKind::Fetch => self.item_fetch(target, (&options, true), sink, mutated),
@@ -153,6 +168,9 @@ impl Store {
         }) else {
             return sink.reply(ReplyRef::Null);
         };
+        if live.collection_type().is_some() {
+            return sink.reply(error(WRONG_TYPE));
+        }
         let value = || live.shared().map_or_else(|| ItemValue::Copied(live.value()), ItemValue::Shared);
         let reply = State::of(live).reply(ItemOutcome::Done, target.now);
         let (len, value) = (length(live.value_bytes()), (!bare).then(value));
@@ -427,6 +445,31 @@ impl Store {
         mutated(target.key.bytes, EntryRef { version, body: BodyRef::Live { value: value.bytes(), deadline, marks } });
         Ok(version)
     }
+}
+
+/// Returns false if the operation only replaces or deletes the value, and so also applies to a collection.
+fn needs_string(kind: ItemOpKind, options: &ItemOptions) -> bool {
+    match kind {
+        ItemOpKind::Put => false,
+        ItemOpKind::Store | ItemOpKind::Remove => {
+            options.stale
+                || options.strip
+                || matches!(options.mode, Mode::Append | Mode::Prepend)
+                || matches!(options.only, Some(Precondition::Cas(_)))
+        }
+        ItemOpKind::Read | ItemOpKind::Peek | ItemOpKind::Fetch | ItemOpKind::Touch | ItemOpKind::Count => true,
+    }
+}
+
+/// Replies with a collection's `DUMP` payload, or only with an estimate of its length.
+fn reply_dump(live: PackedRef<'_>, bare: bool, now: UnixMs, sink: &mut impl ReplySink) {
+    let payload = match collection_of(live).filter(|_| !bare).map(dump::pack_collection).transpose() {
+        Ok(payload) => payload,
+        Err(text) => return sink.reply(error(text)),
+    };
+    let estimate = live.memory().max(live.value_bytes()).min(dump::COLLECTION_BYTES_MAX);
+    let (len, value) = (length(payload.as_ref().map_or(estimate, Bytes::len)), payload.as_ref().map(ItemValue::Shared));
+    sink.reply(ReplyRef::Item(&ItemReply { len, value, ..State::of(live).reply(ItemOutcome::Done, now) }));
 }
 
 fn reply_outcome(outcome: ItemOutcome, sink: &mut impl ReplySink) -> Result<(), OutOfMemory> {

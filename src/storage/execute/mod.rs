@@ -108,11 +108,7 @@ impl Store {
 
     #[inline(never)]
     fn run_command(&mut self, target: Target<'_>, op: &Op, sink: &mut impl ReplySink, mutated: &mut impl Mutated) {
-        if needs_string(op)
-            && self.tables[target.table]
-                .peek(target.key)
-                .is_some_and(|entry| entry.collection_type().is_some() && entry.is_visible(target.now))
-        {
+        if needs_string(op) && self.holds_collection(target) {
             return sink.reply(error(WRONG_TYPE));
         }
         // Another replica may still have a key that this cache has evicted. Its copy must not survive the invalidation.
@@ -226,6 +222,11 @@ impl Store {
         self.read(target.table, target.key, target.now, false)
     }
 
+    fn holds_collection(&self, target: Target<'_>) -> bool {
+        let entry = self.tables[target.table].peek(target.key);
+        entry.is_some_and(|entry| entry.collection_type().is_some() && entry.is_visible(target.now))
+    }
+
     fn count_lookup(&mut self, hit: bool) {
         self.counters.inc(if hit { Counter::Hits } else { Counter::Misses });
     }
@@ -291,8 +292,9 @@ fn needs_string(op: &Op) -> bool {
         | BitCount { .. }
         | BitPos { .. }
         | BitField
-        | BitFieldGet
-        | Fold(_) => true,
+        | BitFieldGet => true,
+        // These check the type themselves.
+        Fold(_) | Item(_) => false,
         Exists
         | Type
         | Touch
@@ -307,7 +309,6 @@ fn needs_string(op: &Op) -> bool {
         | Whole
         | Load { .. }
         | Unload { .. }
-        | Item(_)
         | Renaming(_)
         | Command { .. }
         | System { .. } => false,

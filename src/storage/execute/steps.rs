@@ -3,13 +3,18 @@
 
 use bytes::Bytes;
 
+use super::transaction::KeyTransaction;
 use super::{Mutated, OUT_OF_MEMORY, Target, error};
-use crate::base::full_value::FullValue;
+use crate::base::full_value::{COLLECTION_PREFIX, FullValue};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::op::BitOp;
 use crate::base::reply::{ReplyRef, ReplySink};
 use crate::base::watch::WatchedVersion;
+use crate::protocol::collection::Collection;
+use crate::protocol::commands::store::{Transaction, WRONG_TYPE};
+use crate::protocol::dump;
 use crate::storage::bitop::combine;
+use crate::storage::collections::collection_of;
 use crate::storage::packed::Value;
 use crate::storage::store::{OutOfMemory, Store};
 
@@ -25,6 +30,10 @@ pub(in crate::storage) enum Register {
     },
     /// An intermediate result of `BITOP`.
     Folded(Vec<u8>),
+    /// A source of `BITOP` was not a string, so nothing is stored.
+    WrongType,
+    /// A collection and its expiry time.
+    Collection(Collection, Option<UnixMs>),
 }
 
 /// The skip count that aborts the rest of a transaction.
@@ -63,7 +72,12 @@ impl Store {
     pub(super) fn whole(&mut self, target: Target<'_>, sink: &mut impl ReplySink) {
         let seen = self.seen(target);
         let found = self.value(target).map(|live| {
-            let whole = FullValue::to_bytes(seen, live.deadline(), live.client_flags(), live.value());
+            let encode = |value: &[u8]| FullValue::to_bytes(seen, live.deadline(), live.client_flags(), value);
+            let whole = match collection_of(live).map(dump::pack_collection) {
+                None => encode(live.value()),
+                Some(Ok(payload)) => [COLLECTION_PREFIX, &encode(&payload)].concat(),
+                Some(Err(text)) => return sink.reply(error(text)),
+            };
             sink.reply(ReplyRef::Shared(&Bytes::from(whole)));
         });
         self.count_lookup(found.is_some());
@@ -73,10 +87,13 @@ impl Store {
     }
 
     pub(super) fn load(&mut self, target: Target<'_>, skip: u32, sink: &mut impl ReplySink) {
-        let found = self.value(target).map(|live| Register::Loaded {
-            value: live.shared().cloned().unwrap_or_else(|| Bytes::copy_from_slice(live.value())),
-            deadline: live.deadline(),
-            flags: live.client_flags(),
+        let found = self.value(target).map(|live| match collection_of(live) {
+            Some(collection) => Register::Collection(collection.to_collection(), live.deadline()),
+            None => Register::Loaded {
+                value: live.shared().cloned().unwrap_or_else(|| Bytes::copy_from_slice(live.value())),
+                deadline: live.deadline(),
+                flags: live.client_flags(),
+            },
         });
         self.count_lookup(found.is_some());
         let exists = found.is_some();
@@ -85,9 +102,13 @@ impl Store {
     }
 
     pub(super) fn fold(&mut self, target: Target<'_>, operator: BitOp, sink: &mut impl ReplySink) {
+        if matches!(self.hand, Register::WrongType) || self.holds_collection(target) {
+            self.hand = Register::WrongType;
+            return sink.reply(error(WRONG_TYPE));
+        }
         let accumulated = match std::mem::replace(&mut self.hand, Register::Empty) {
             Register::Folded(bytes) => Some(bytes),
-            Register::Loaded { .. } | Register::Empty => None,
+            Register::Loaded { .. } | Register::Empty | Register::Collection(..) | Register::WrongType => None,
         };
         let found = self.value(target);
         let exists = found.is_some();
@@ -113,11 +134,20 @@ impl Store {
                 }
                 return sink.reply(ReplyRef::Int(0));
             }
-            Register::Empty => return sink.reply(ReplyRef::Null),
+            Register::Collection(collection, deadline) => {
+                let mut tx = KeyTransaction { store: self, target, mutated, is_generic: false };
+                let stored = tx.put_collection(&collection, deadline).map_err(|_| OutOfMemory);
+                return self.reply_unloaded(stored.map(|()| 1), skip, sink);
+            }
+            Register::WrongType | Register::Empty => return sink.reply(ReplyRef::Null),
         };
         let stored = self.store(target, Value::Owned(&value), deadline, flags, mutated);
+        self.reply_unloaded(stored.map(|()| value.len()), skip, sink);
+    }
+
+    fn reply_unloaded(&mut self, stored: Result<usize, OutOfMemory>, skip: u32, sink: &mut impl ReplySink) {
         sink.reply(match stored {
-            Ok(()) => ReplyRef::Int(value.len() as i64),
+            Ok(len) => ReplyRef::Int(len as i64),
             Err(OutOfMemory) => {
                 self.skip = skip as usize;
                 error(OUT_OF_MEMORY)

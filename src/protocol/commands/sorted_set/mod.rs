@@ -8,7 +8,7 @@ mod range;
 mod reply;
 
 use self::algebra::Operation::{Difference, Intersection, Union};
-pub(crate) use self::layout::{Ranking, encoding_name, is_valid};
+pub(crate) use self::layout::{Ranking, build, encoding_name, is_valid};
 use self::range::By;
 use super::sequence::End::{Back, Front};
 use super::table::Command;

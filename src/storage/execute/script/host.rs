@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use bytes::{Buf, Bytes};
-use rand::RngExt;
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
 use smallvec::SmallVec;
 
 use super::undo::UndoLog;
@@ -14,11 +15,11 @@ use crate::base::op::Op;
 use crate::base::reply::{ReplyKind, TOO_LONG, Wire};
 use crate::base::slot::Partition;
 use crate::base::system_key::is_system;
-use crate::base::user::User;
+
 use crate::protocol::commands::database::{scope, selected};
 use crate::protocol::commands::generic;
 use crate::protocol::commands::{Command, Context, ErrorText, Parsed, parse};
-use crate::protocol::lua::script::{RERUN, is_keyless};
+use crate::protocol::lua::script::{Call, RERUN, RunInputs, is_keyless, rerun_with};
 use crate::protocol::lua::{Host, MEMORY_LIMIT};
 use crate::protocol::request::{ClusterOp, Gather, LcsOptions, MultiKeyCommand, Request};
 use crate::protocol::resp::Args;
@@ -54,11 +55,13 @@ pub(super) struct ScriptHost<'a> {
     pub(super) writes: SmallVec<[(Bytes, Entry); 2]>,
     pub(super) messages: Vec<PubSubCommand>,
     /// Keys that the coordinator must read or lease first. The run continues, to find all of them at once.
-    pub(super) undeclared: BTreeSet<Bytes>,
-    pub(super) needs_new_lease: bool,
+    undeclared: BTreeSet<Bytes>,
+    needs_new_lease: bool,
     target: Target<'a>,
     op: &'a Op,
-    user: Option<&'a User>,
+    call: &'a Call<'a>,
+    inputs: RunInputs,
+    rng: SmallRng,
     database: u8,
     /// Built on first use.
     declared: Option<BTreeSet<Bytes>>,
@@ -94,7 +97,7 @@ impl Host for ScriptHost<'_> {
     }
 
     fn permits(&self, args: &mut Args) -> bool {
-        self.user.is_none_or(|user| {
+        self.call.user.as_ref().is_none_or(|user| {
             parse(args, &self.context()).is_ok_and(|(command, parsed)| access::command(user, command, &parsed).is_ok())
         })
     }
@@ -115,12 +118,13 @@ impl Host for ScriptHost<'_> {
     }
 
     fn random_seed(&mut self) -> u64 {
-        self.store.rng.random()
+        self.rng.random()
     }
 }
 
 impl<'a> ScriptHost<'a> {
-    pub(super) fn new(store: &'a mut Store, target: Target<'a>, op: &'a Op, user: Option<&'a User>) -> Self {
+    pub(super) fn new(store: &'a mut Store, target: Target<'a>, op: &'a Op, call: &'a Call<'a>) -> Self {
+        let inputs = call.inputs.unwrap_or_else(|| RunInputs { seed: store.rng.random(), time_us: None });
         Self {
             undo: UndoLog::new(store, target.table),
             initial_bytes: store.memory_bytes(),
@@ -131,13 +135,22 @@ impl<'a> ScriptHost<'a> {
             needs_new_lease: false,
             target,
             op,
-            user,
+            call,
+            inputs,
+            rng: SmallRng::seed_from_u64(inputs.seed),
             database: database::split(&op.key).0,
             declared: None,
             effect_bytes: 0,
             started_ms: None,
             checks: 0,
         }
+    }
+
+    /// The error that asks for another run, if one is needed.
+    pub(super) fn rerun(&self) -> Option<ErrorText> {
+        // Most key names do not depend on the time, so the second run still gets the current one.
+        let inputs = RunInputs { time_us: self.call.inputs.and(self.inputs.time_us), ..self.inputs };
+        (self.needs_new_lease || !self.undeclared.is_empty()).then(|| rerun_with(inputs, &self.undeclared))
     }
 
     fn context(&self) -> Context {
@@ -158,7 +171,7 @@ impl<'a> ScriptHost<'a> {
             Some(command) if command.writes() && !self.op.act.writes() => READ_ONLY.into(),
             Some(_) => error.text,
         })?;
-        if let Some(user) = self.user {
+        if let Some(user) = &self.call.user {
             access::command(user, command, &parsed)
                 .map_err(|denied| access::text(denied, command.name).into_owned())?;
         }
@@ -182,7 +195,9 @@ impl<'a> ScriptHost<'a> {
             SessionCommand::Answer(value) if !command.has_flag("noscript") => value,
             SessionCommand::Ping(text) => text.map_or(Value::simple("PONG"), Value::Bulk),
             SessionCommand::Time => {
-                let now = self.now_us();
+                // As in Redis, the time stands still during a script.
+                let now = self.inputs.time_us.or(self.store.scripts.trial_us).unwrap_or_else(|| self.now_us());
+                self.inputs.time_us = Some(now);
                 Value::Array([now / 1_000_000, now % 1_000_000].map(|part| Value::Bulk(part.to_string().into())).into())
             }
             _ => Value::error(NOT_ALLOWED),
@@ -221,7 +236,7 @@ impl<'a> ScriptHost<'a> {
     fn lcs(&mut self, replies: &ReplyBuf, options: LcsOptions) -> Result<Value, ErrorText> {
         const PAIRS_PER_CHECK: usize = 64 * 1024;
         if steps::failed(replies, 0..2).is_some() {
-            return Ok(Value::error("ERR The specified keys must contain string values"));
+            return Ok(Value::error(steps::LCS_WRONG_TYPE));
         }
         let [a, b] = [0, 1].map(|n| steps::bulk(replies, n).unwrap_or_default());
         Lcs::table_bytes(a.len(), b.len()).filter(|bytes| *bytes <= options.table_bytes_max).ok_or(MEMORY_LIMIT)?;
@@ -256,7 +271,12 @@ impl<'a> ScriptHost<'a> {
                 self.undo.save(self.store, self.target, key);
             }
         }
+        // An undeclared key can have a hook, whose event needs memory too.
+        if self.store.may_be_observed(op) {
+            self.store.begin_observed(op, self.target.now)?;
+        }
         self.store.scripts.visited = Some(Vec::new());
+        std::mem::swap(&mut self.rng, &mut self.store.rng);
         self.store.execute_nested(op, self.target.now, replies, &mut |key, entry| {
             self.effect_bytes += key.len() + size_of::<(Bytes, Entry)>();
             let entry = entry.to_entry_with(|value| {
@@ -265,6 +285,7 @@ impl<'a> ScriptHost<'a> {
             });
             self.writes.push((if key == op.key { op.key.clone() } else { Bytes::copy_from_slice(key) }, entry));
         });
+        std::mem::swap(&mut self.rng, &mut self.store.rng);
         self.store.scripts.visited.take().iter().flatten().try_for_each(|key| self.admit(key))?;
         // Redis never fails for lack of memory after a script's first write, so scripts do not expect to end halfway.
         if !self.writes.is_empty()
@@ -310,7 +331,7 @@ impl<'a> ScriptHost<'a> {
     }
 
     fn check_memory(&self, reply_bytes: usize) -> Result<(), ErrorText> {
-        let held = self.store.memory_bytes().saturating_sub(self.initial_bytes) + self.undo.bytes + reply_bytes;
+        let held = (self.store.memory_bytes() + self.undo.bytes).saturating_sub(self.initial_bytes) + reply_bytes;
         if held <= HELD_BYTES_MAX && self.effect_bytes <= ATOMIC_BATCH_BYTES_MAX {
             Ok(())
         } else {

@@ -1,0 +1,88 @@
+//! The operation that stores a collection from its `DUMP` payload, for `RESTORE` and for copies between partitions.
+
+use bytes::Bytes;
+
+use super::store::{Access, Transaction};
+use super::strings::BUSY_KEY;
+use super::{Command, ErrorText, MALFORMED, generic, hash, is, list, set, sorted_set, stream};
+use crate::base::database;
+use crate::base::notify::Classes;
+use crate::base::op::{Expiry, Op, SetReply, When, absolute};
+use crate::protocol::collection::{CollectionRef, CollectionType};
+use crate::protocol::dump;
+use crate::protocol::jobs::{decode, encode};
+use crate::protocol::resp::writer::ReplyWriter;
+
+pub(super) const BAD_PAYLOAD: &str = "ERR DUMP payload version or checksum are wrong";
+
+/// `options payload`
+pub(super) const RESTORE: Command = Command::generic("trellis.restore", 3, run).flags("write denyoom", "");
+
+/// These mean the same as in `OpKind::Set`.
+type Options = (Expiry, When, SetReply);
+
+pub(crate) fn op(key: Bytes, options: Options, payload: &[u8]) -> Op {
+    Op { key, ..generic::build(0, true, &[b""], &[RESTORE.name.as_bytes(), &encode(&options), payload]) }
+}
+
+/// Returns true for the result of [`op`]. It uses only its own key, so native clients may send it. The value size limit
+/// does not apply, because a collection can grow beyond it.
+pub(crate) fn is_op(op: &Op) -> bool {
+    generic::name(op) == Some(RESTORE.name.as_bytes()) && generic::other_keys(&op.value).next().is_none()
+}
+
+/// Returns true for a native client's `RESTORE` of a collection.
+pub(crate) fn is_command(args: &[Bytes]) -> bool {
+    matches!(args, [name, _, _, payload, ..]
+        if is(database::split(name).1, "restore") && dump::collection_type(payload).is_some())
+}
+
+fn is_valid(collection: CollectionRef<'_>) -> bool {
+    let follows_layout = match collection.kind {
+        CollectionType::Hash => hash::is_valid,
+        CollectionType::List => list::is_valid,
+        CollectionType::Set => set::is_valid,
+        CollectionType::SortedSet => sorted_set::is_valid,
+        CollectionType::Stream => stream::is_valid,
+    };
+    !collection.is_empty() && follows_layout(collection)
+}
+
+fn run(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
+    let (expiry, when, answer): Options = decode(args[1]).ok_or(MALFORMED)?;
+    let existed = tx.get(Access::Update).is_some();
+    let stores = !existed || when == When::Always;
+    if stores {
+        // Validation searches the collection, which takes linear time while it is encoded.
+        let collection = dump::unpack_collection(args[2]).ok_or(BAD_PAYLOAD)?.to_collection();
+        if !is_valid(collection.view()) {
+            return Err("ERR Bad data format".into());
+        }
+        let expires_at = if let Expiry::Until(at) = expiry { Some(absolute(at, tx.now())) } else { None };
+        tx.put_collection(&collection, expires_at)?;
+        if expires_at.is_none_or(|at| at > tx.now()) {
+            notify(tx, answer, existed);
+        } else if existed {
+            tx.notify(Classes::GENERIC, "del");
+        }
+    }
+    match answer {
+        SetReply::Restored if stores => out.ok(),
+        SetReply::Restored => return Err(BUSY_KEY.into()),
+        _ => out.int(stores),
+    }
+    Ok(())
+}
+
+fn notify(tx: &mut dyn Transaction, answer: SetReply, existed: bool) {
+    if existed {
+        // Redis deletes the destination first, so it is always new.
+        tx.notify(Classes::NEW, "new");
+    }
+    let event = match answer {
+        SetReply::Copied => "copy_to",
+        SetReply::Moved => "rename_to",
+        _ => "restore",
+    };
+    tx.notify(Classes::GENERIC, event);
+}
