@@ -10,6 +10,7 @@ use crate::base::metadata::ItemMetadata;
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Delta<'a> {
     /// The version that the change applies to. A replica with another version must fetch the whole value.
+    /// [`Version::ZERO`] marks a patch of the empty string, which replaces any value.
     pub(crate) base: Version,
     #[serde(borrow)]
     pub(crate) change: DeltaChange<'a>,

@@ -60,6 +60,10 @@ pub(crate) fn len_after(len: usize, patch: &[Splice<'_>]) -> usize {
     patch.iter().fold(len, |len, splice| splice.len_after(len))
 }
 
+pub(crate) fn inserted_bytes(patch: &[Splice<'_>]) -> usize {
+    patch.iter().map(|splice| splice.insert.len()).sum()
+}
+
 /// Applies a patch. The buffer is reused unless it is shared or too small.
 pub(crate) fn apply(value: Bytes, patch: &[Splice<'_>]) -> Bytes {
     if patch.is_empty() {

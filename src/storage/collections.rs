@@ -134,7 +134,11 @@ impl Store {
     /// checksum afterwards is dropped, so that it is fetched again.
     pub(super) fn apply_delta(&mut self, table: usize, key: Key<'_>, entry: EntryRef<'_>) -> Option<()> {
         let BodyRef::Live { value, deadline, .. } = entry.body else { return None };
-        let (delta, at) = (Delta::decode(value)?, self.tables[table].locate(key)?);
+        let delta = Delta::decode(value)?;
+        if delta.base == Version::ZERO {
+            return self.create_from_delta((table, key), delta.change, (entry.version, deadline));
+        }
+        let at = self.tables[table].locate(key)?;
         let old_deadline = self.tables[table]
             .at(at)
             .filter(|base| (base.version() == delta.base || injected_bug!(WrongDeltaBase)) && !base.is_cold())?

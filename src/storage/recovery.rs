@@ -42,7 +42,7 @@ impl ColdBases {
     #[inline]
     pub(super) fn keep_base_of(&mut self, entry: EntryRef<'_>) {
         if self.newest > Version::ZERO
-            && let Some(base) = base_of(entry).filter(|base| *base <= self.newest)
+            && let Some(base) = base_of(entry).filter(|base| *base > Version::ZERO && *base <= self.newest)
         {
             self.needed.insert(base, self.snapshot);
         }
@@ -87,6 +87,10 @@ impl Store {
 
     /// Applies a logged delta, unless the snapshot has a later state of the key, which may be its absence.
     pub(super) fn replay_delta(&mut self, table: usize, key: Key<'_>, entry: EntryRef<'_>) {
+        if base_of(entry) == Some(Version::ZERO) && self.apply_delta(table, key, entry).is_some() {
+            self.journal.recovery.lost.remove(key.bytes);
+            return;
+        }
         self.journal.cold_bases.keep_base_of(entry);
         let is_behind = self.tables[table].peek(key).is_some_and(|stored| stored.version() < entry.version);
         if (is_behind && self.apply_delta(table, key, entry).is_none())

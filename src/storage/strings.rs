@@ -20,6 +20,13 @@ use crate::protocol::patch::{self, Splice};
 /// A shorter string is always replicated and logged whole.
 const DELTA_BYTES_MIN: usize = 256;
 
+/// Decodes splices, if they turn a string of `old_len` bytes into one of `len` bytes.
+fn checked_patch(splices: &[u8], (old_len, len): (usize, usize), marks: ItemMetadata) -> Option<Vec<Splice<'_>>> {
+    let patch = patch::decode(splices, FRAME_BYTES_MAX)?;
+    (patch::len_after(old_len, &patch) == len && len <= FRAME_BYTES_MAX && marks.encoding() == Encoding::String)
+        .then_some(patch)
+}
+
 impl Store {
     /// Sets whether changes to strings are recorded as deltas, which older releases cannot read. False initially.
     pub(crate) fn set_string_deltas(&mut self, enabled: bool) {
@@ -49,7 +56,14 @@ impl Store {
         let old = self.locate(table, key, now, false).and_then(|at| self.tables[table].at(at));
         let old_len = old.map_or(0, |old| old.value().len());
         let len = patch::len_after(old_len, patch);
-        let is_delta = old.is_some_and(|old| self.uses_delta(old, len));
+        let base = match old {
+            Some(old) => self.uses_delta(old, len).then(|| old.version()),
+            // The delta of a new string omits its padding.
+            None => {
+                (self.string_deltas && len >= patch::inserted_bytes(patch) + DELTA_BYTES_MIN && self.records_changes())
+                    .then_some(Version::ZERO)
+            }
+        };
         let value = if old.and_then(PackedRef::shared).is_some() {
             // A change in place cannot be undone, so check the memory limit first.
             let growth = size::allocation(len).saturating_sub(size::allocation(old_len));
@@ -63,9 +77,8 @@ impl Store {
             self.counters.inc(Counter::OutOfMemory);
             return Err(OutOfMemory);
         };
-        let base = self.tables[table].version(key).unwrap_or_default();
-        let version = self.hlc.stamp(now, base);
-        if is_delta {
+        let version = self.hlc.stamp(now, self.tables[table].version(key).unwrap_or_default());
+        if let Some(base) = base {
             let delta =
                 Delta { base, change: DeltaChange::Patch { splices: &patch::encode(patch), len, marks } }.encode();
             self.record_change(key.bytes, (version, deadline), (Encoding::Delta, &delta), mutated);
@@ -88,16 +101,24 @@ impl Store {
         (deadline, marks): (Option<UnixMs>, ItemMetadata),
         version: Version,
     ) -> Option<()> {
-        let patch = patch::decode(splices, FRAME_BYTES_MAX)?;
         let old = self.tables[table].peek(key).filter(|old| old.collection_type().is_none())?;
-        if patch::len_after(old.value().len(), &patch) != len
-            || len > FRAME_BYTES_MAX
-            || marks.encoding() != Encoding::String
-        {
-            return None;
-        }
+        let patch = checked_patch(splices, (old.value().len(), len), marks)?;
         let is_ignored = injected_bug!(IgnoredPatch) && old.value().len() == len;
         let value = self.take_patched(table, key, if is_ignored { &[] } else { &patch });
+        self.insert_versioned(table, key, ContentBody::Live { value: Value::Owned(&value), deadline, marks }, version);
+        Some(())
+    }
+
+    /// Applies a delta that has no base. Returns `None`, and changes nothing, if it is malformed.
+    pub(super) fn create_from_delta(
+        &mut self,
+        (table, key): (usize, Key<'_>),
+        change: DeltaChange<'_>,
+        (version, deadline): (Version, Option<UnixMs>),
+    ) -> Option<()> {
+        let DeltaChange::Patch { splices, len, marks } = change else { return None };
+        let value = patch::apply(Bytes::new(), &checked_patch(splices, (0, len), marks)?);
+        self.journal.uses_format_4 = true;
         self.insert_versioned(table, key, ContentBody::Live { value: Value::Owned(&value), deadline, marks }, version);
         Some(())
     }

@@ -126,3 +126,23 @@ fn backups_and_exports_carry_the_database() {
         check(client, "SELECT 0|GET k|DBSIZE|SELECT 7|GET k|DBSIZE|SELECT 15|GET k", "+OK|0|:1|+OK|7|:2|+OK|15");
     }
 }
+
+#[test]
+fn the_prompt_follows_select() {
+    let node = Node::start(&["0"]);
+    let lines = b"set k 0\nselect 4\nselect 16\nrpush k 4\ndelete k\nselect 0\nappend k !\n";
+    assert_success(&cli_with(&node.main, &[], lines));
+    check(&mut in_database(&node, 4, "one"), "LPOP k|SELECT 0|GET k", "4|+OK|0!");
+}
+
+#[test]
+fn scripts_and_commands_across_partitions_stay_in_their_database() {
+    for (node, level) in Node::cluster_with(3, &["--threads", "2"]).iter().zip(["one", "quorum", "all"]) {
+        let client = &mut in_database(node, 5, level);
+        check(client, r#"EVAL "return redis.call('sadd', KEYS[1], KEYS[1])" 1 a"#, ":1");
+        check(client, r#"EVAL "return redis.call('sadd', 'b', 'b')" 0"#, ":1");
+        check(client, "ZUNIONSTORE z 2 a b|BZPOPMIN none z 0|SORT a ALPHA STORE l", ":2|[z a 1]|:1");
+        check(client, r#"EVAL "redis.call('select', 6) return redis.call('incr', KEYS[1])" 1 a"#, ":1");
+        check(client, "DBSIZE|FLUSHDB|SELECT 6|GETDEL a|SELECT 0|DBSIZE", ":4|+OK|+OK|1|+OK|:0");
+    }
+}

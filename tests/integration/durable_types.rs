@@ -58,7 +58,7 @@ fn contents(node: &Node) -> String {
 
 /// Writes about 2 MB, which pushes other values out of memory.
 fn fill(node: &Node) {
-    call(node, &(0..32).map(|n| format!("DEL filler{n}\nSETRANGE filler{n} 65000 x\n")).collect::<String>());
+    call(node, &(0..32).map(|n| format!("SET filler{n} {}\n", "x".repeat(65_000))).collect::<String>());
 }
 
 fn file_sizes(dir: &Path, prefix: &str) -> u64 {

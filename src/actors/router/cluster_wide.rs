@@ -514,7 +514,7 @@ mod tests {
         let broken = LinkError::Broken { within: Duration::ZERO };
         assert!(matches!(unanswered(&Query::Flush(None), &broken), Some(QueryResult::FlushUnconfirmed)));
         assert!(unanswered(&Query::Flush(None), &LinkError::Unreachable).is_none(), "it was never asked");
-        assert!(unanswered(&Query::Count, &broken).is_none());
+        assert!(unanswered(&Query::Count(0), &broken).is_none());
         assert!(matches!(decode(Answer::Keys(vec![Key(b"k")])), Some(QueryResult::Keys(keys)) if keys == ["k"]));
     }
 }

@@ -21,6 +21,7 @@ use rustyline::validate::Validator;
 use rustyline::{CompletionType, Config, Editor, Helper};
 use tokio::runtime::{Handle, Runtime};
 
+use trellis::base::database::{DATABASES, stored_key};
 use trellis::config::redact;
 use trellis::options::text::BOM;
 use trellis::protocol::commands::{COMMANDS, lookup};
@@ -53,7 +54,7 @@ pub(crate) fn run(runtime: Runtime, arguments: &Arguments) -> Result<(), Failure
     let handle = runtime.handle().clone();
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let driver = std::thread::spawn(move || runtime.block_on(async { stopped.await.is_ok() }));
-    let result = repl(&Prompt { cluster, handle });
+    let result = repl(Prompt { cluster, handle, database: 0 });
     // These fail only if the driver panicked, which has already been reported.
     let _ = stop.send(());
     let _ = driver.join();
@@ -65,9 +66,11 @@ pub(crate) fn run(runtime: Runtime, arguments: &Arguments) -> Result<(), Failure
 struct Prompt {
     cluster: Cluster,
     handle: Handle,
+    /// The database that `SELECT` chose.
+    database: u8,
 }
 
-fn repl(prompt: &Prompt) -> Result<(), Failure> {
+fn repl(mut prompt: Prompt) -> Result<(), Failure> {
     let config = Config::builder()
         .completion_type(CompletionType::List)
         .max_history_size(HISTORY_LINES_MAX)
@@ -75,7 +78,6 @@ fn repl(prompt: &Prompt) -> Result<(), Failure> {
         .map_err(readline_failure)?
         .build();
     let mut editor: Editor<Prompt, DefaultHistory> = Editor::with_config(config).map_err(readline_failure)?;
-    editor.set_helper(Some(prompt.clone()));
     let history = history_file().filter(|_| std::io::stdin().is_terminal());
     if let Some(file) = &history {
         // The file does not exist on first use.
@@ -84,8 +86,12 @@ fn repl(prompt: &Prompt) -> Result<(), Failure> {
     if std::io::stdin().is_terminal() {
         line("Type `help` for commands, Ctrl-D to exit.")?;
     }
-    let prompt_text = format!("{}> ", prompt.cluster.server);
     loop {
+        editor.set_helper(Some(prompt.clone()));
+        let prompt_text = match prompt.database {
+            0 => format!("{}> ", prompt.cluster.server),
+            database => format!("{}[{database}]> ", prompt.cluster.server),
+        };
         let typed = match editor.readline(&prompt_text) {
             Ok(typed) => typed,
             Err(ReadlineError::Interrupted) => continue,
@@ -139,7 +145,7 @@ fn history_file() -> Option<PathBuf> {
 
 impl Prompt {
     /// Runs one line. Returns false to exit.
-    fn run_line(&self, typed: &str) -> Result<bool, Failure> {
+    fn run_line(&mut self, typed: &str) -> Result<bool, Failure> {
         let args = inline::split(typed.trim_start_matches(BOM).as_bytes())
             .map_err(|_| Failure::Usage("unbalanced quotes".into()))?
             .into_vec();
@@ -147,6 +153,11 @@ impl Prompt {
         match name.as_str() {
             "exit" | "quit" => return Ok(false),
             "help" => line(&help(args.get(1)))?,
+            "put" | "delete" | "import" if self.database != 0 => {
+                return Err(Failure::Usage(format!(
+                    "`{name}` does not use the selected database; run `select 0` first"
+                )));
+            }
             built_in if BUILT_IN.contains(&built_in) => self.built_in(args)?,
             _ => self.redis(args)?,
         }
@@ -178,9 +189,22 @@ impl Prompt {
     }
 
     /// Runs a Redis command.
-    fn redis(&self, args: Vec<Bytes>) -> Result<(), Failure> {
+    fn redis(&mut self, mut args: Vec<Bytes>) -> Result<(), Failure> {
+        let mut database = self.database;
+        if let [name, index] = &mut args[..]
+            && name.eq_ignore_ascii_case(b"select")
+            && let Ok(selected @ 0..DATABASES) = String::from_utf8_lossy(index).parse()
+        {
+            // The shared connection stays in database 0. The prefix below checks that the database is available.
+            (database, *index) = (selected, Bytes::from_static(b"0"));
+        }
+        args[0] = stored_key(database, &args[0]);
         let (client, level) = (&self.cluster.client, self.cluster.level);
-        match self.handle.block_on(client.pipeline(vec![args], level)).pop() {
+        let result = self.handle.block_on(client.pipeline(vec![args], level)).pop();
+        if matches!(result, Some(Ok(_))) {
+            self.database = database;
+        }
+        match result {
             Some(Ok(reply)) if self.cluster.json => line(&json(&reply).to_string()),
             Some(Ok(reply)) => line(&show(&reply)),
             Some(Err(error)) => match self.cluster.failure(&error) {
@@ -265,6 +289,8 @@ impl Completer for Prompt {
         let mut found = match word {
             _ if before.is_empty() || before.eq_ignore_ascii_case("help") => commands(word),
             _ if ["job", "route", "hook"].contains(&before) => subcommands(before, word),
+            // The client scans database 0.
+            _ if self.database != 0 => Vec::new(),
             _ if word.starts_with(['"', '\'']) => Vec::new(),
             _ => self.keys(word),
         };

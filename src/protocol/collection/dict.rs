@@ -54,7 +54,7 @@ impl<'a> Dict<'a> {
         self.section.iter().enumerate().find(|(_, pair)| pair.key.last() == key.last() && pair.key == key)
     }
 
-    fn without_hash(self, pair: Pair<'a>) -> Pair<'a> {
+    pub(crate) fn without_hash(self, pair: Pair<'a>) -> Pair<'a> {
         if self.is_large { Pair { key: pair.key.get(HASH_BYTES..).unwrap_or_default(), ..pair } } else { pair }
     }
 
@@ -69,6 +69,12 @@ impl<'a> Dict<'a> {
 
     /// Returns about `count` pairs from `cursor`, and the next cursor or 0. A small map is returned whole.
     pub(crate) fn scan(self, cursor: u64, count: usize) -> (Vec<Pair<'a>>, u64) {
+        let (pairs, cursor) = self.scan_with_hashes(cursor, count);
+        (pairs.into_iter().map(|pair| self.without_hash(pair)).collect(), cursor)
+    }
+
+    /// Like [`Self::scan`], but returns the keys as they are stored.
+    pub(crate) fn scan_with_hashes(self, cursor: u64, count: usize) -> (Vec<Pair<'a>>, u64) {
         if !self.is_large {
             return (self.iter().collect(), 0);
         }
@@ -79,7 +85,7 @@ impl<'a> Dict<'a> {
             if pairs.len() >= count && hash != last {
                 return (pairs, hash.into());
             }
-            pairs.push(self.without_hash(pair));
+            pairs.push(pair);
             last = hash;
         }
         (pairs, 0)

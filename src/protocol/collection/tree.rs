@@ -10,6 +10,9 @@ use crate::base::size;
 const CHILDREN_MAX: usize = 32;
 /// A leaf splits above this size, because a lookup scans it.
 const LEAF_BYTES: usize = 512;
+/// Long pairs raise that size, so that up to this many share the overhead of a node.
+const LONG_LEAF_PAIRS: usize = 16;
+const LONG_LEAF_BYTES: usize = 4_096;
 /// Limits of a leaf that is filled at an end of the tree. Lists and streams are rarely searched, and need less memory
 /// with larger leaves.
 const END_LEAF_BYTES: usize = 2_048;
@@ -209,7 +212,10 @@ impl Tree {
                 pair::replace(pairs, range, splice.insert);
                 (splice.remove, self.len) = (splice.remove - removed, self.len - removed + splice.inserted);
                 if self.len > 1 && pairs.len() > LEAF_BYTES && splice.inserted > 0 && !splice.is_push {
-                    return Some(leaves(pairs, LEAF_BYTES.min(pairs.len() * 5 / 8)));
+                    let bytes_max = (pairs.len() * LONG_LEAF_PAIRS / self.len).clamp(LEAF_BYTES, LONG_LEAF_BYTES);
+                    if pairs.len() > bytes_max {
+                        return Some(leaves(pairs, bytes_max.min(pairs.len() * 5 / 8)));
+                    }
                 }
                 if pairs.len() < pairs.capacity() / 4 {
                     pairs.shrink_to(size::allocation(pairs.len()));

@@ -158,6 +158,18 @@ fn a_small_change_to_a_large_string_is_a_small_delta_that_applies_in_place() {
 }
 
 #[test]
+fn the_delta_of_a_new_string_omits_its_padding_and_replaces_any_value() {
+    let (mut primary, mut replica) = (logged_store(), store_of(2, 0, true));
+    call(&mut replica, "RPUSH k stale", T0);
+    let entry = call(&mut primary, "SETBIT k 4000000 1", T0 + 1).unwrap();
+    assert_eq!(replica.apply(b"k", &entry, T0 + 1), Applied::Newer);
+    let log = primary.take_journal();
+    assert!(log.len() < 100 && entry.as_ref().value_len() < 100);
+    assert!(primary.peek(b"k") == replica.peek(b"k"));
+    assert!(primary.peek(b"k") == replayed(&log, None, T0 + 1).peek(b"k"));
+}
+
+#[test]
 fn a_value_that_cannot_be_rebuilt_counts_as_evicted() {
     let mut store = logged_store();
     call(&mut store, &format!("RPUSH k{}", " element".repeat(30_000)), T0);

@@ -11,7 +11,9 @@ def score(rng):
 
 
 def member(rng, spread=12):
-    return rng.choice(["", "long" * 20, "m1\0"]) if rng.random() < 0.02 else f"m{rng.randrange(spread)}"
+    number = rng.randrange(spread)
+    usual = f"m{number}" if number % 4 else f"m{number:x^50}"
+    return rng.choice(["", "long" * 20, "m1\0"]) if rng.random() < 0.02 else usual
 
 
 def pairs(rng, make_score):

@@ -34,20 +34,24 @@ impl Input {
         Ok(Self { snapshot: tx.read(if is_set { Set } else { SortedSet }, Access::Read)?.to_collection(), weight: 1.0 })
     }
 
-    fn members(&self) -> Dict<'_> {
-        Dict::of(self.snapshot.view())
-    }
-
-    fn weighted(&self, value: &[u8]) -> f64 {
-        if self.snapshot.view().kind == Set { self.weight } else { self.weight * layout::decode_score(value) }
+    fn len(&self) -> usize {
+        Dict::of(self.snapshot.view()).len()
     }
 
     fn score(&self, member: &[u8]) -> Option<f64> {
-        self.members().get(member).map(|value| self.weighted(value))
+        let view = self.snapshot.view();
+        let score =
+            if view.kind == Set { Dict::of(view).get(member).map(|_| 1.0) } else { layout::score(view, member) };
+        score.map(|score| self.weight * score)
     }
 
-    fn iter(&self) -> impl Iterator<Item = Scored<'_>> {
-        self.members().iter().map(|pair| (zero_if_nan(self.weighted(pair.value)), pair.key))
+    fn iter(&self) -> Box<dyn Iterator<Item = Scored<'_>> + '_> {
+        let view = self.snapshot.view();
+        if view.kind == Set {
+            Box::new(Dict::of(view).iter().map(|pair| (self.weight, pair.key)))
+        } else {
+            Box::new(layout::Ranking::of(view).iter().map(|(score, member)| (zero_if_nan(self.weight * score), member)))
+        }
     }
 }
 
@@ -127,7 +131,7 @@ impl Query {
         }
         if combines_scores {
             // This is the fastest order for an intersection, and it rounds sums as Redis does.
-            inputs.sort_by_key(|input| input.members().len());
+            inputs.sort_by_key(Input::len);
         }
         Ok(Self { operation, inputs, aggregate, with_scores })
     }
@@ -149,13 +153,13 @@ impl Query {
 
     fn difference(&self) -> Vec<Scored<'_>> {
         let mut kept: HashMap<_, _> = self.inputs[0].iter().map(|(score, member)| (member, score)).collect();
-        for other in self.inputs[1..].iter().map(Input::members) {
+        for other in &self.inputs[1..] {
             if other.len() < kept.len() {
-                for pair in other.iter() {
-                    kept.remove(pair.key);
+                for (_, member) in other.iter() {
+                    kept.remove(member);
                 }
             } else {
-                kept.retain(|member, _| other.get(member).is_none());
+                kept.retain(|member, _| other.score(member).is_none());
             }
         }
         kept.into_iter().map(|(member, score)| (score, member)).collect()

@@ -6,7 +6,6 @@ use super::layout::{self, Entry, Ranking};
 use super::reply::{Scores, write_score};
 use crate::base::notify::Classes;
 use crate::protocol::collection::CollectionType::SortedSet;
-use crate::protocol::collection::dict::Dict;
 use crate::protocol::commands::elements::{
     ScanOptions, check_reply_size, sample, sample_count, scan_cursor, scan_header,
 };
@@ -191,12 +190,12 @@ pub(super) fn zscan(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWri
     let set = tx.read(SortedSet, Access::Read)?;
     // Redis ignores the options if the key is absent.
     let options = ScanOptions::parse(if set.is_empty() { &[] } else { &args[3..] }, SortedSet)?;
-    let (mut pairs, cursor) = Dict::of(set).scan(cursor, options.count);
-    pairs.retain(|pair| options.matches(pair.key));
-    scan_header(out, cursor, 2 * pairs.len());
-    for pair in pairs {
-        out.bulk(pair.key);
-        out.bulk(&double::format(layout::decode_score(pair.value)));
+    let (mut members, cursor) = layout::scan(set, cursor, options.count);
+    members.retain(|(_, member)| options.matches(member));
+    scan_header(out, cursor, 2 * members.len());
+    for (score, member) in members {
+        out.bulk(member);
+        out.bulk(&double::format(score));
     }
     Ok(())
 }
