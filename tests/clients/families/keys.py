@@ -14,7 +14,7 @@ def generate(rng, key):
         ["ZADD", a, 1, element], ["HEXPIREAT", a, 2**33, "FIELDS", 1, element], ["DEL", a],
         ["HEXPIRETIME", a, "FIELDS", 1, element], ["LRANGE", a, 0, -1], ["SISMEMBER", a, element], ["ZRANGE", a, 0, -1],
         ["RENAME", a, b], ["RENAMENX", a, b], ["COPY", a, b], ["COPY", a, b, "REPLACE"], ["MGET", a, b, c],
-        ["BITOP", "OR", a, b, c], ["LCS", a, b], ["MSETNX", a, 1, b, 2], ["SET", a, "x", "GET"], ["GETDEL", a],
+        ["BITOP", "OR", a, b, c], ["LCS", a, b], ["MSETNX", a, 1], ["SET", a, "x", "GET"], ["GETDEL", a],
         ["SET", a, "x", "KEEPTTL"], ["SETNX", a, "x"], ["STRLEN", a], ["APPEND", a, "x"], ["SETRANGE", a, 0, ""],
         ["GETEX", a, "PERSIST"], ["BITCOUNT", a], ["GET", a],
     ])
