@@ -37,15 +37,24 @@ summary() {
     ((failed == 0))
 }
 
-# install_packages PROGRAM:PACKAGE...: installs the Debian packages of missing programs, if run as root.
+# is_installed [PROGRAM:]PACKAGE: looks for the program if one is named, and otherwise for the Debian package.
+is_installed() {
+    if [[ $1 == *:* ]]; then
+        command -v "${1%:*}" >/dev/null
+    else
+        [[ $(dpkg-query --show --showformat '${db:Status-Status}' "$1" 2>/dev/null) == installed ]]
+    fi
+}
+
+# install_packages [PROGRAM:]PACKAGE...: installs missing Debian packages, if run as root.
 install_packages() {
     local pair missing=()
-    for pair; do command -v "${pair%:*}" >/dev/null || missing+=("${pair#*:}"); done
+    for pair; do is_installed "$pair" || missing+=("${pair#*:}"); done
     if ((${#missing[@]})) && [[ $(id -u) == 0 ]] && command -v apt-get >/dev/null; then
         apt-get update -qq || true
         DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null || true
     fi
-    for pair; do command -v "${pair%:*}" >/dev/null || skip "${pair#*:}" 'cannot be installed'; done
+    for pair; do is_installed "$pair" || skip "${pair#*:}" 'cannot be installed'; done
 }
 
 # install_clients [PYTHON-PACKAGE...]: installs client libraries and linters under the target directory.
@@ -56,7 +65,8 @@ install_clients() {
         'ruff==0.17.*' 'mypy==2.*' "$@"
     hash -r
     if command -v npm >/dev/null; then
-        npm install --prefix "$TARGET/npm" --silent --no-audit --no-fund ioredis@5 redis@6 eslint@9 @eslint/js@9
+        npm install --prefix "$TARGET/npm" --silent --no-audit --no-fund ioredis@5 redis@6 eslint@9 @eslint/js@9 \
+            rate-limiter-flexible@11 redlock@4
         export IOREDIS=$TARGET/npm NODE_PATH=$TARGET/npm/node_modules
     else
         skip 'ioredis and node-redis' 'Node.js is not installed'

@@ -1,0 +1,97 @@
+"""Runs applications built on common libraries against one three-node cluster (TRELLIS_BIN) with default settings.
+
+Each application is a program that finds three ports in REDIS_PORTS or MEMCACHED_PORTS, spreads its clients over them,
+and fails if its result is wrong. `.ci/full` installs the libraries; NODE_PATH locates those for Node.js.
+"""
+
+import argparse
+import contextlib
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+from support import background, cluster, free_port
+
+APPLICATIONS = {
+    "redis-py-lock": [sys.executable, "redis_py_lock.py"],
+    "redis-py-cache": [sys.executable, "redis_py_cache.py"],
+    "consumer-group": [sys.executable, "consumer_group.py"],
+    "django-redis": [sys.executable, "django_cache.py"],
+    "flask-limiter-fixed": [sys.executable, "flask_limits.py", "fixed-window"],
+    "flask-limiter-moving": [sys.executable, "flask_limits.py", "moving-window"],
+    "huey": [sys.executable, "huey_tasks.py"],
+    "rate-limiter-flexible": ["node", "node_libraries.mjs", "limiter"],
+    "redlock": ["node", "node_libraries.mjs", "lock"],
+    "sidekiq": ["ruby", "sidekiq_jobs.rb"],
+    "dalli": ["ruby", "dalli_cache.rb"],
+    "php-redis": [sys.executable, "php_sessions.py", "redis"],
+    "php-memcached": [sys.executable, "php_sessions.py", "memcached"],
+    "redis-exporter": [sys.executable, "exporter_metrics.py"],
+}
+APPLICATION_SECONDS_MAX = 120
+
+
+@contextlib.contextmanager
+def trellis_servers():
+    with cluster(3, "--memcached-port", "0") as nodes:
+        yield [node.port for node in nodes], [node.memcached for node in nodes]
+        for node in nodes:
+            assert node.alive(), f"a node stopped:\n{node.log_tail()}"
+
+
+@contextlib.contextmanager
+def reference_servers():
+    redis_port = free_port()
+    memcached_port = free_port([redis_port])
+    redis = [os.environ.get("REDIS_SERVER", "redis-server"), "--bind", "127.0.0.1", "--port", redis_port, "--save", ""]
+    memcached = ["memcached", "-u", "nobody", "-l", "127.0.0.1", "-p", memcached_port]
+    with background(*redis, "--loglevel", "warning", port=redis_port), background(*memcached, port=memcached_port):
+        yield [redis_port] * 3, [memcached_port] * 3
+
+
+def run(name):
+    """Returns whether the application passed, and prints its output if it did not."""
+    start = time.monotonic()
+    with tempfile.TemporaryFile("w+", errors="replace") as log:
+        process = subprocess.Popen(
+            APPLICATIONS[name], cwd=Path(__file__).parent, stdout=log, stderr=log, start_new_session=True
+        )
+        try:
+            result = "failed" if process.wait(APPLICATION_SECONDS_MAX) else "passed"
+        except subprocess.TimeoutExpired:
+            result = "timed out"
+        finally:
+            # The process group includes the application's workers.
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+            process.wait()
+        print(f"{name:24}{time.monotonic() - start:6.1f} s  {result}", flush=True)
+        if result != "passed":
+            log.seek(0)
+            shutil.copyfileobj(log, sys.stdout)
+    return result == "passed"
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("names", nargs="*", metavar="NAME", help=f"default: {', '.join(APPLICATIONS)}")
+    parser.add_argument("--reference", action="store_true", help="use Redis (REDIS_SERVER) and memcached instead")
+    parser.add_argument("--skip", action="append", default=[], choices=APPLICATIONS, metavar="NAME", help="leave out")
+    options = parser.parse_args()
+    if unknown := [name for name in options.names if name not in APPLICATIONS]:
+        parser.error(f"unknown application: {', '.join(unknown)}")
+    with reference_servers() if options.reference else trellis_servers() as (redis_ports, memcached_ports):
+        os.environ["REDIS_PORTS"] = " ".join(map(str, redis_ports))
+        os.environ["MEMCACHED_PORTS"] = " ".join(map(str, memcached_ports))
+        failed = [name for name in options.names or APPLICATIONS if name not in options.skip and not run(name)]
+    if failed:
+        sys.exit(f"failed: {', '.join(failed)}")
+
+
+if __name__ == "__main__":
+    main()
