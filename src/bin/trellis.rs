@@ -45,7 +45,7 @@ static FAULT: OnceLock<Notify> = OnceLock::new();
 
 fn main() -> ExitCode {
     let mut warnings = Vec::new();
-    let (mut config, services, only_check) = match options::from_process_with_warnings(&mut warnings) {
+    let (mut config, mut services, only_check) = match options::from_process_with_warnings(&mut warnings) {
         Ok(read) => read,
         Err(error) => return ExitCode::from(error.report()),
     };
@@ -71,7 +71,7 @@ fn main() -> ExitCode {
         tracing::warn!(%error, "cannot disable huge pages: the node will use more memory than it accounts for");
     }
     trellis::actors::store::enable_defrag(|| mi_collect(true));
-    if let Err(error) = fit_connections(&mut config) {
+    if let Err(error) = fit_connections(&mut config, &mut services) {
         telemetry::write_line(format_args!("trellis: {error}"));
         telemetry::flush(LOG_FLUSH_MAX);
         return ExitCode::from(COULD_NOT_START);
@@ -115,15 +115,16 @@ fn check(config: &Config) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Raises the open file limit and caps client connections to fit, reserving descriptors for peers.
-fn fit_connections(config: &mut Config) -> Result<(), TooFew> {
-    let fit = match descriptors::raise() {
-        Ok(limit) => descriptors::clients(limit, config.threads)?,
+/// Raises the open file limit and caps client connections and job deliveries to fit, reserving descriptors for peers.
+fn fit_connections(config: &mut Config, services: &mut Services) -> Result<(), TooFew> {
+    let (fit, deliveries) = match descriptors::raise() {
+        Ok(limit) => descriptors::divide(descriptors::clients(limit, config.threads)?, config.connections_max),
         Err(error) => {
             tracing::warn!(%error, "cannot raise the limit on open files");
             return Ok(());
         }
     };
+    services.deliveries_max = Some(deliveries);
     if fit < config.connections_max {
         let wanted = std::mem::replace(&mut config.connections_max, fit);
         if wanted == CONNECTIONS_DEFAULT {

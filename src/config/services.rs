@@ -24,6 +24,9 @@ pub(crate) struct ServiceSettings {
 pub struct Services {
     /// The gRPC port, if gRPC is enabled. 0 picks a free port.
     pub grpc_port: Option<u16>,
+    /// The number of simultaneous deliveries that the limit on open files allows, if it is known.
+    #[doc(hidden)]
+    pub deliveries_max: Option<usize>,
     webhook_allow: Vec<Allowed>,
     pub(crate) commands: Commands,
 }

@@ -1,4 +1,4 @@
-//! Raises the file descriptor limit and derives the maximum number of clients from it.
+//! Raises the file descriptor limit and divides it among peers, clients and job deliveries.
 
 use std::io;
 
@@ -13,6 +13,9 @@ const OWN_PER_THREAD: u64 = 4;
 const OTHERS_PER_THREAD: u64 = 8;
 /// The reserve when the limit is high.
 const OTHERS: u64 = 1024;
+/// Descriptors per job delivery. A command has two pipes and a process handle. A webhook has one connection, and may
+/// leave it in the pool.
+const PER_DELIVERY: usize = 4;
 
 /// The file descriptor limit is too low to run a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -55,6 +58,14 @@ pub fn clients(limit: u64, threads: usize) -> Result<usize, TooFew> {
     Ok(usize::try_from(clients).unwrap_or(usize::MAX))
 }
 
+/// Divides the result of [`clients`] into a maximum of clients and a maximum of simultaneous job deliveries. Deliveries
+/// get an eighth of the descriptors, and any others that `wanted_clients` leaves.
+#[doc(hidden)]
+pub fn divide(available: usize, wanted_clients: usize) -> (usize, usize) {
+    let clients = wanted_clients.min(available - available / 8);
+    (clients, ((available - clients) / PER_DELIVERY).max(1))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -66,5 +77,10 @@ mod tests {
         assert_eq!(clients(1024, 64), Ok(1024 - 32 - 64 * 12));
         assert_eq!(clients(56, 2), Err(TooFew { limit: 56, threads: 2, least: 57 }));
         assert!(clients(0, 256).is_err());
+    }
+
+    #[test]
+    fn deliveries_have_a_reserve_and_get_what_clients_leave() {
+        assert_eq!([divide(800, 20_000), divide(800, 400), divide(1, 20_000)], [(700, 25), (400, 100), (1, 1)]);
     }
 }

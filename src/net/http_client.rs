@@ -5,6 +5,7 @@ use std::error::Error;
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::connect::dns::Name;
 use hyper_util::client::legacy::connect::{HttpConnector, HttpInfo};
 use hyper_util::client::legacy::{self, Client};
-use hyper_util::rt::{TokioExecutor, TokioTimer};
+use hyper_util::rt::TokioTimer;
 use lru::LruCache;
 use rustls::{ClientConfig, RootCertStore};
 use tokio::sync::{OnceCell, Semaphore};
@@ -44,6 +45,24 @@ pub(crate) struct HttpClient {
     /// Identifies reused connections, which hyper does not report.
     used: RefCell<LruCache<[SocketAddr; 2], ()>>,
     drains: Arc<Semaphore>,
+    tasks: Tasks,
+    /// While more connections than this are open, new ones are closed after one request. hyper's own limit is per host.
+    pooled_max: usize,
+}
+
+/// Runs and counts hyper's background tasks, of which each open connection has at least one.
+#[derive(Clone, Default)]
+struct Tasks(Arc<AtomicUsize>);
+
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Tasks {
+    fn execute(&self, task: F) {
+        let count = self.0.clone();
+        count.fetch_add(1, Ordering::Relaxed);
+        tokio::spawn(async move {
+            task.await;
+            count.fetch_sub(1, Ordering::Relaxed);
+        });
+    }
 }
 
 struct Clients {
@@ -52,12 +71,20 @@ struct Clients {
 }
 
 impl HttpClient {
-    pub(crate) fn new(policy: AddressPolicy) -> Self {
+    pub(crate) fn new(policy: AddressPolicy, pooled_max: usize) -> Self {
         // `LruCache::new` would allocate the whole table, even on a node without routes.
         let mut used = LruCache::unbounded();
         used.resize(USED_MAX);
-        let (policy, drains) = (Arc::new(policy), Arc::new(Semaphore::new(DRAINS_MAX)));
-        Self { policy, http: OnceCell::new(), https: OnceCell::new(), used: RefCell::new(used), drains }
+        let (policy, drains) = (Arc::new(policy), Arc::new(Semaphore::new(DRAINS_MAX.min(pooled_max))));
+        Self {
+            policy,
+            http: OnceCell::new(),
+            https: OnceCell::new(),
+            used: RefCell::new(used),
+            drains,
+            tasks: Tasks::default(),
+            pooled_max,
+        }
     }
 
     /// Returns as soon as the head of the response arrives. The caller sets the deadline.
@@ -72,7 +99,9 @@ impl HttpClient {
         } else {
             self.http.get_or_try_init(async || self.clients(RootCertStore::empty())).await?
         };
-        let response = match clients.pooled.request(request.clone()).await {
+        let is_pool_full = self.tasks.0.load(Ordering::Relaxed) > self.pooled_max;
+        let client = if is_pool_full { &clients.unpooled } else { &clients.pooled };
+        let response = match client.request(request.clone()).await {
             Err(error) if self.was_reused(&error) => clients.unpooled.request(request).await?,
             result => result?,
         };
@@ -92,7 +121,7 @@ impl HttpClient {
         tcp.set_nodelay(true);
         tcp.set_connect_timeout(Some(CONNECT_MAX));
         let connector = HttpsConnector::from((tcp, tls));
-        let mut builder = Client::builder(TokioExecutor::new());
+        let mut builder = Client::builder(self.tasks.clone());
         let pooled = builder.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_MAX).build(connector.clone());
         Ok(Clients { pooled, unpooled: builder.pool_max_idle_per_host(0).build(connector) })
     }

@@ -211,6 +211,7 @@ fn https_verifies_the_server() {
         ("misnamed", &misnamed, &TLS13, false),
     ] {
         let key = PrivateKeyDer::Pkcs8(identity.signing_key.serialize_der().into());
+        #[expect(deprecated, reason = "the tests use the same provider as the node")]
         let config = rustls::ServerConfig::builder_with_protocol_versions(&[version]).with_no_client_auth();
         let config = config.with_single_cert(vec![identity.cert.der().clone()], key).unwrap();
         fire(&node, id, &route);
@@ -236,6 +237,7 @@ fn the_nodes_own_ports_refuse_tls_1_2() {
     for (version, is_accepted) in [(&TLS12, false), (&TLS13, true)] {
         let mut roots = rustls::RootCertStore::empty();
         roots.add(identity.cert.der().clone()).unwrap();
+        #[expect(deprecated, reason = "the tests use the same provider as the node")]
         let config = rustls::ClientConfig::builder_with_protocol_versions(&[version]);
         let config = Arc::new(config.with_root_certificates(roots).with_no_client_auth());
         for address in [&node.main, &node.admin] {
@@ -370,4 +372,23 @@ fn a_stopping_node_finishes_deliveries_and_aborts_those_that_hang() {
     wait_until_killed(&pid);
     let job = attempted(&Node::start(&args[..3]), "slow", "done");
     assert_eq!(job["attempts"].as_array().unwrap().len(), 1);
+}
+
+#[test]
+fn deliveries_to_many_servers_stay_within_the_limit_on_open_files() {
+    let node = Node::start_with_files(100, &["0", "--threads", "1"]);
+    let servers: Vec<_> = (0..100).map(|_| Server::new()).collect();
+    for server in &servers {
+        fire(&node, &server.port.to_string(), &server.route());
+    }
+    let mut kept_open = Vec::new();
+    until("every server is called", || {
+        for (stream, _) in servers.iter().filter_map(|server| server.listener.accept().ok()) {
+            stream.set_nonblocking(false).unwrap();
+            read(&stream);
+            respond(&stream, "200 OK");
+            kept_open.push(stream);
+        }
+        (kept_open.len() == servers.len()).then_some(())
+    });
 }

@@ -304,3 +304,20 @@ async fn both_protocols_check_rights_and_keep_secrets() {
         "{log}"
     );
 }
+
+#[test]
+fn deleting_a_route_and_creating_its_hook_never_both_succeed() {
+    let node = Node::start(&["0"]);
+    let status = |request: String, body: &str| send(&node, "", &request, body).0;
+    for n in 0..10 {
+        let (route, hook) = (format!("/v1/routes/{n}"), format!("/v1/hooks/{n}"));
+        call(&node, &format!("PUT {route}"), PUBLISH, 201);
+        let body = json!({"route": n.to_string(), "prefix": "k"}).to_string();
+        let (is_created, is_deleted) = std::thread::scope(|scope| {
+            let deletion = scope.spawn(|| status(format!("DELETE {route}"), ""));
+            (status(format!("PUT {hook}"), &body) == 201, deletion.join().unwrap() == 200)
+        });
+        assert!(!(is_created && is_deleted));
+        assert_eq!([hook, route].map(|path| node.http("GET", &path).0 == 200), [is_created, !is_deleted]);
+    }
+}

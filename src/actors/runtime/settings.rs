@@ -21,6 +21,8 @@ const SLOWER_THAN_US: i64 = 10_000;
 const SLOWLOG_LEN: u64 = 128;
 /// Total cost of the requests in flight to the jobs API.
 const JOB_REQUESTS_BYTES_MAX: usize = 256 << 20;
+/// Simultaneous job deliveries per node, unless the limit on open files allows fewer.
+const DELIVERIES_MAX: usize = 4_096;
 
 /// Statistics at the time of the last reset.
 #[derive(Debug, Clone, Default)]
@@ -53,6 +55,7 @@ pub struct RuntimeSettings {
     /// The addresses and commands that routes may use. Both are fixed at startup.
     pub(crate) address_policy: AddressPolicy,
     pub(crate) commands: Commands,
+    pub(crate) deliveries_max: usize,
 }
 
 impl RuntimeSettings {
@@ -77,6 +80,7 @@ impl RuntimeSettings {
             job_requests: Semaphore::new(JOB_REQUESTS_BYTES_MAX),
             address_policy: AddressPolicy::default(),
             commands: Commands::new(),
+            deliveries_max: DELIVERIES_MAX,
         };
         live.show("timeout", timeout.as_secs());
         for change in [

@@ -64,7 +64,8 @@ impl Scheduler {
     /// `seed` must differ between nodes and between restarts.
     pub(crate) fn new(handles: Handles, transport: Box<dyn Transport>, seed: u64) -> Self {
         let (writer, rng) = (Writer::start(handles.clone()), RefCell::new(SmallRng::seed_from_u64(seed)));
-        let shared = Shared { handles, transport, writer, slots: RefCell::default(), rng, slot_freed: Notify::new() };
+        let slots = RefCell::new(Slots::new(handles.live.deliveries_max));
+        let shared = Shared { handles, transport, writer, slots, rng, slot_freed: Notify::new() };
         Self { shared: Rc::new(shared), polling: SpawnHandle::default() }
     }
 }

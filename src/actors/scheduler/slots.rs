@@ -10,20 +10,20 @@ use crate::protocol::jobs::route::Route;
 use crate::storage::jobs::DuePolicy;
 use crate::storage::observers::Role;
 
-/// Jobs in progress per node, from their claim until their result is stored.
-const JOBS_MAX: usize = 4_096;
 /// How overdue a job must be before a replica other than its coordinator claims it. This covers a coordinator that has
 /// stalled or has missed the job.
 const TAKEOVER_MS: u64 = 1_000;
 
 /// The work in progress on a node.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(super) struct Slots {
     /// This node's role in each partition.
     pub(super) roles: Arc<[Role]>,
     routes: BTreeMap<String, RouteSlots>,
     claiming: BTreeSet<Bytes>,
+    /// Jobs in progress, from their claim until their result is stored.
     jobs: usize,
+    jobs_max: usize,
 }
 
 #[derive(Clone, Default)]
@@ -41,6 +41,10 @@ impl RouteSlots {
 }
 
 impl Slots {
+    pub(super) fn new(jobs_max: usize) -> Self {
+        Self { roles: Arc::default(), routes: BTreeMap::new(), claiming: BTreeSet::new(), jobs: 0, jobs_max }
+    }
+
     /// Reserves a slot for a job that is about to be claimed.
     pub(super) fn reserve(&mut self, route: &str, key: Bytes) {
         self.routes.entry(route.to_owned()).or_default().attempts += 1;
@@ -93,7 +97,7 @@ impl DuePolicy for Slots {
         let slots = self.routes.get(route);
         let limit = slots.map_or(1, RouteSlots::limit);
         // A route holds no more than half as many slots as are free, so unresponsive routes leave room for others.
-        limit.min((JOBS_MAX - self.jobs).div_ceil(2)).saturating_sub(slots.map_or(0, |slots| slots.attempts))
+        limit.min((self.jobs_max - self.jobs).div_ceil(2)).saturating_sub(slots.map_or(0, |slots| slots.attempts))
     }
 
     fn skips(&self, key: &[u8]) -> bool {
@@ -109,6 +113,8 @@ mod tests {
     use super::*;
     use crate::protocol::jobs::route::{Policy, Target};
 
+    const JOBS_MAX: usize = 4_096;
+
     fn cache(slots: &mut Slots, id: &str, concurrency: usize) {
         let policy = Policy { concurrency: concurrency as u32, ..Policy::default() };
         *slots.cached_route(id) = Some(Arc::new(Route { target: Target::Publish { channel: id.into() }, policy }));
@@ -116,7 +122,7 @@ mod tests {
 
     #[test]
     fn each_route_gets_exactly_its_concurrency() {
-        let (mut rng, mut slots) = (SmallRng::seed_from_u64(1), Slots::default());
+        let (mut rng, mut slots) = (SmallRng::seed_from_u64(1), Slots::new(JOBS_MAX));
         let mut running: [Vec<Bytes>; 3] = Default::default();
         for step in 0..10_000 {
             let n = rng.random_range(0..running.len());
@@ -140,7 +146,7 @@ mod tests {
 
     #[test]
     fn unresponsive_routes_leave_room_for_another() {
-        let mut slots = Slots::default();
+        let mut slots = Slots::new(JOBS_MAX);
         for route in (0..60).map(|n| n.to_string()) {
             cache(&mut slots, &route, if route == "0" { JOBS_MAX } else { 32 });
             (0..slots.capacity(&route)).for_each(|_| slots.reserve(&route, Bytes::new()));

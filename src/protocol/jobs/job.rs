@@ -151,9 +151,11 @@ impl Job {
         }
         let is_missed = self.state == State::Scheduled && self.failures == 0 && now - self.due_ms > SKIP_AFTER_MS;
         let skipping = self.cron.as_ref().filter(|cron| is_missed && cron.missed == Missed::Skip);
-        if let Some(next) = skipping.and_then(|cron| cron.next_after(now)) {
+        if let Some(next) = skipping.and_then(|cron| cron.next_after(now - SKIP_AFTER_MS)) {
             (self.trigger_ms, self.due_ms) = (next, next);
-            return true;
+            if now < next {
+                return true;
+            }
         }
         if self.history.len() >= HISTORY_MAX {
             self.history.remove(0);

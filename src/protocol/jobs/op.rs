@@ -15,6 +15,7 @@ use crate::base::op::{Op, OpKind};
 pub(crate) enum SystemOp {
     Get,
     PutRoute(Box<Route>),
+    /// Returns the route.
     DeleteRoute,
     /// Sets `created` unless the job has it already, as one from a backup does. Returns `(created, due_ms)`.
     PutJob(Box<Job>),
@@ -117,7 +118,11 @@ impl SystemOp {
                 None
             }
             Self::PutRoute(route) => Some(Effect::Put(encode(&route), None)),
-            Self::DeleteRoute | Self::CancelJob => value.map(|_| Effect::Delete),
+            Self::DeleteRoute => {
+                reply.record = value.map(Bytes::copy_from_slice);
+                value.map(|_| Effect::Delete)
+            }
+            Self::CancelJob => value.map(|_| Effect::Delete),
             Self::PutJob(mut job) => {
                 if job.created == Version::ZERO {
                     // A job created with a time in the past is not overdue yet.

@@ -99,6 +99,13 @@ fn missed_occurrences_follow_the_policy() {
 }
 
 #[test]
+fn skipping_keeps_an_occurrence_that_is_less_than_a_minute_late() {
+    let mut job = Job::new("r".into(), "1".into(), 0, Some(Cron::new("0 * * * *", "UTC", Missed::Skip).unwrap()));
+    assert!(job.claim(1, 3_620_000) && job.is_claimed_by(1));
+    assert_eq!(job.trigger_ms, 3_600_000);
+}
+
+#[test]
 fn backoff_doubles_up_to_an_hour_and_honours_retry_after() {
     let mut rng = SmallRng::seed_from_u64(1);
     for _ in 0..200 {

@@ -35,6 +35,13 @@ fn trellis(args: &[&str]) -> Command {
     command
 }
 
+fn trellis_with_files(limit: u32, args: &[&str]) -> Command {
+    let mut command = program("sh".as_ref());
+    let node = assert_cmd::cargo::cargo_bin!("trellis");
+    command.args(["-c", &format!("ulimit -n {limit}; exec \"$0\" \"$@\"")]).arg(node).args(args);
+    command
+}
+
 /// A running node process.
 pub(crate) struct Node {
     child: Child,
@@ -66,6 +73,11 @@ impl Node {
     /// Like [`Node::start`], with additional environment variables.
     pub(crate) fn start_with_env(env: &[(&str, &str)], args: &[&str]) -> Self {
         Self::spawn(trellis(args).envs(env.iter().copied()).stderr(Stdio::piped()), args)
+    }
+
+    /// Like [`Node::start`], with a limit on open files.
+    pub(crate) fn start_with_files(limit: u32, args: &[&str]) -> Self {
+        Self::spawn(trellis_with_files(limit, args).stderr(Stdio::piped()), args)
     }
 
     fn spawn(command: &mut Command, args: &[&str]) -> Self {
@@ -196,10 +208,7 @@ pub(crate) fn refused(args: &[&str]) -> Output {
 
 /// Like [`refused`], with a limit on open files.
 pub(crate) fn refused_with_files(limit: u32, args: &[&str]) -> Output {
-    let mut command = program("sh".as_ref());
-    let node = assert_cmd::cargo::cargo_bin!("trellis");
-    command.args(["-c", &format!("ulimit -n {limit}; exec \"$0\" \"$@\"")]).arg(node).args(args);
-    command.output().expect("a shell")
+    trellis_with_files(limit, args).output().expect("a shell")
 }
 
 /// Like [`refused`], but sends standard error to `log`.

@@ -70,6 +70,11 @@ impl Error {
         Self::from(error).with_applied(Applied::No)
     }
 
+    /// Converts an error that follows the request's write.
+    pub(super) fn after_write(error: RecordError) -> Self {
+        Self::from(error).with_applied(Applied::Unknown)
+    }
+
     pub(super) fn into_response(self) -> super::Response {
         super::respond(self.status, &json!({ "error": self }))
     }

@@ -23,8 +23,13 @@ pub(super) async fn put(records: Records<'_>, id: &str, body: &[u8]) -> Result<R
     if let Some(old) = table.hooks.get(id).filter(|old| old.events.contains(&EventKind::Expired)) {
         hook.created_ms = old.created_ms;
     }
-    let body = to_json(id, &hook);
-    Ok(respond(put_status(records.set_hook(id, Some(hook)).await?), &body))
+    let replaced = records.set_hook(id, Some(hook.clone())).await?;
+    // See `route::delete` for this second check.
+    if records.route(&hook.route).await.map_err(Error::after_write)?.is_none() {
+        records.set_hook(id, table.hooks.get(id).cloned()).await.map_err(Error::after_write)?;
+        return Err(Error::invalid("route", format!("`{}` was deleted during this request", hook.route)));
+    }
+    Ok(respond(put_status(replaced), &to_json(id, &hook)))
 }
 
 pub(super) async fn get(records: Records<'_>, id: &str) -> Result<Response> {

@@ -8,6 +8,7 @@ use super::query::{Query, cursor};
 use super::{Response, put_status, respond};
 use crate::actors::scheduler::delivery::{check_target, parse_secret};
 use crate::actors::scheduler::records::Records;
+use crate::protocol::jobs::hook::HookTable;
 use crate::protocol::jobs::op::SystemOp;
 use crate::protocol::jobs::route::{self, Policy, Route, Target};
 
@@ -51,15 +52,23 @@ pub(super) async fn list(records: Records<'_>, query: Query) -> Result<Response>
     Ok(respond(200, &json!({ "routes": routes, "cursor": page.next.map(cursor) })))
 }
 
+/// Routes and hooks are in different partitions, so no operation covers both. Deleting a route and storing a hook each
+/// repeat their check after their write. If they race, at least one sees the other and undoes its own write.
 pub(super) async fn delete(records: Records<'_>, id: &str) -> Result<Response> {
-    let table = records.hooks().await.map_err(Error::before_write)?;
-    if let Some((hook, _)) = table.hooks.iter().find(|(_, hook)| hook.route == id) {
-        return Err(Error::conflict(format!("hook `{hook}` uses this route; delete or change the hook first")));
-    }
-    if !records.execute(route::key(id), &SystemOp::DeleteRoute).await?.existed {
-        return Err(Error::not_found("route"));
+    check_unused(&records.hooks().await.map_err(Error::before_write)?, id)?;
+    let deleted = records.execute(route::key(id), &SystemOp::DeleteRoute).await?.record;
+    let record = deleted.ok_or_else(|| Error::not_found("route"))?;
+    if let Err(conflict) = check_unused(&records.hooks().await.map_err(Error::after_write)?, id) {
+        let restore = SystemOp::Restore { record, expires_at: None, replace: false };
+        records.execute(route::key(id), &restore).await.map_err(Error::after_write)?;
+        return Err(conflict);
     }
     Ok(respond(200, &json!({ "deleted": true })))
+}
+
+fn check_unused(table: &HookTable, id: &str) -> Result<()> {
+    let Some((hook, _)) = table.hooks.iter().find(|(_, hook)| hook.route == id) else { return Ok(()) };
+    Err(Error::conflict(format!("hook `{hook}` uses this route; delete or change the hook first")))
 }
 
 /// Checks that the route of a job or hook exists.

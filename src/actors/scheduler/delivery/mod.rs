@@ -86,7 +86,7 @@ pub(crate) struct OsTransport {
 
 impl OsTransport {
     pub(crate) fn new(handles: Handles) -> Self {
-        Self { client: HttpClient::new(handles.live.address_policy.clone()), handles }
+        Self { client: HttpClient::new(handles.live.address_policy.clone(), handles.live.deliveries_max), handles }
     }
 
     async fn deliver(&self, target: &Target, delivery: Delivery<'_>) -> Response {

@@ -175,6 +175,6 @@ fn duration(text: &str) -> Result<String, &'static str> {
     parse_duration_or_days(text).map(|_| text.to_owned()).ok_or("a duration is a whole number and ms, s, m, h or d")
 }
 
-fn json(text: &str) -> serde_json::Result<Box<RawValue>> {
-    serde_json::from_str(text)
+fn json(text: &str) -> Result<Box<RawValue>, String> {
+    serde_json::from_str(text).map_err(|error| format!("not JSON ({error}); text needs double quotes"))
 }
