@@ -393,7 +393,7 @@ mod tests {
     fn change_encoding_is_stable() {
         let version = Version { time: 300, origin: 7 };
         let live = BodyRef::Live { value: b"v", deadline: Some(9), marks: ItemMetadata::of(1) };
-        let golden: [(Change<'_>, &[u8]); 8] = [
+        let golden: [(Change<'_>, &[u8]); 9] = [
             (
                 Change::Entry { key: b"k", entry: EntryRef { version, body: live } },
                 &[0, 1, b'k', 0xac, 2, 7, 1, 1, b'v', 1, 9, 1],

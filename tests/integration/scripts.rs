@@ -169,3 +169,17 @@ fn undeclared_keys_are_read_from_disk() {
     let source = "local n = 0 for i = 1, 20 do n = n + #redis.call('get', '{t}' .. i) end return n";
     assert_eq!(client.ask(&eval(source, "1 {t}")), ":400000");
 }
+
+#[test]
+fn undeclared_key_names_can_depend_on_time_and_chance() {
+    let nodes = Node::cluster(3);
+    let mut client = connect(&nodes[0], "quorum");
+    let members: String = (0..1000).map(|n| format!(" {n}")).collect();
+    client.ask(&format!("SADD {{t}}{members}"));
+    let source = "local key = '{t}' .. redis.call('time')[2] .. math.random(1e9) .. redis.call('spop', '{t}') \
+                  redis.call('incr', key) return key";
+    let script = eval(source, "1 {t}");
+    let replies = client.pipeline(&[&script, &eval(source, "0"), "MULTI", &script, &script, "EXEC"]);
+    let keys = format!("{} {} {}", replies[0], replies[1], replies[5].trim_matches(['[', ']']));
+    assert_eq!(client.pipeline(&[&format!("MGET {keys}"), "SCARD {t}"]), ["[1 1 1 1]", ":996"], "{keys}");
+}

@@ -53,6 +53,7 @@ impl StoreActor {
         scripts.needs_quorum = batch.grounds.is_some();
         scripts.may_renew_lease = lease.is_some() && !batch.together;
         scripts.postponed.clear();
+        scripts.trial_us = None;
     }
 
     /// Asks for the whole transaction again, and returns true, if one of its scripts needs undeclared keys.

@@ -17,7 +17,7 @@ use crate::base::hlc::Hlc;
 use crate::base::id::RequestId;
 use crate::base::limits::OUTBOX_BYTES_MAX;
 use crate::base::metadata::ItemMetadata;
-use crate::base::op::{ExpireWhen, ExpiryTime, OpKind};
+use crate::base::op::{ExpireWhen, ExpiryTime, Op, OpKind};
 use crate::base::reply::Wire;
 use crate::cluster::fixtures::{id, member};
 use crate::cluster::hints::Hints;
@@ -29,6 +29,7 @@ use crate::config::Fsync;
 use crate::disk::tests::faulty_fs::{Fault, FaultyFileSystem};
 use crate::disk::{Directory, Disk, WriterConfig};
 use crate::net::Net;
+use crate::protocol::native::QuorumWriteMeta;
 use crate::storage::StoreConfig;
 
 const KEY: &[u8] = b"counter";

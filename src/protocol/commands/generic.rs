@@ -69,15 +69,6 @@ pub(crate) fn other_stored_keys(op: &Op) -> impl Iterator<Item = Bytes> {
     })
 }
 
-/// Declares further keys, so that the operation can run again with the keys that it found.
-pub(crate) fn with_keys(op: &Op, keys: &[Bytes]) -> Op {
-    let (mut rest, mut value) = (&op.value[..], Vec::new());
-    put_varint(&mut value, take_varint(&mut rest).unwrap_or(0) + keys.len());
-    keys.iter().for_each(|key| put_bytes(&mut value, key));
-    value.extend_from_slice(rest);
-    Op { key: op.key.clone(), act: op.act, value: value.into() }
-}
-
 /// Returns true if the operation declares keys in several partitions, or finds keys through patterns.
 #[inline]
 pub(crate) fn spans_partitions(op: &Op) -> bool {

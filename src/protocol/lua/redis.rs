@@ -13,6 +13,8 @@ use crate::protocol::commands::{double, lookup};
 use crate::protocol::resp::Args;
 
 const LOG_BYTES_MAX: usize = 1024;
+/// Further lines of a run are logged at debug level.
+const LOG_LINES_MAX: usize = 1000;
 const WRONG_ARGUMENTS: &[u8] = b"ERR wrong number or type of arguments";
 
 pub(super) const LIBRARY: Library = &[
@@ -126,10 +128,12 @@ fn log(stack: &mut Stack<'_>) -> Returned {
         line.extend(stack.text(at).unwrap_or_default().iter().chain(b" ").take(LOG_BYTES_MAX - line.len()));
     }
     let text = String::from_utf8_lossy(line.trim_ascii_end());
+    stack.run().log_lines += 1;
+    let is_within_limit = stack.run().log_lines <= LOG_LINES_MAX;
     match stack.number(1).map(|level| level as i64) {
-        Some(0 | 1) => tracing::debug!(?text, "script log"),
-        Some(2) => tracing::info!(?text, "script log"),
-        Some(3) => tracing::warn!(?text, "script log"),
+        Some(2) if is_within_limit => tracing::info!(?text, "script log"),
+        Some(3) if is_within_limit => tracing::warn!(?text, "script log"),
+        Some(0..=3) => tracing::debug!(?text, "script log"),
         Some(_) => return fail(stack, "ERR Invalid log level."),
         None => return fail(stack, "ERR First argument must be a number (log level)."),
     }

@@ -19,6 +19,8 @@ const IDLE_BYTES_MAX: usize = 16 * 1024 * 1024;
 const STACK_BYTES_MAX: usize = 1024 * 1024;
 /// Steps of library code between two checks of the limits.
 const WORK_PER_CHECK: usize = 256;
+/// A longer error message is truncated.
+const ERROR_BYTES_MAX: usize = 64 * 1024;
 
 pub(crate) const MEMORY_LIMIT: &str = "ERR the script exceeded its memory limit, nothing was done";
 const STACK_LIMIT: &str = "ERR the script exceeded its stack limit, nothing was done";
@@ -61,6 +63,7 @@ pub(super) struct Run<'a> {
     pub(super) script_wire: Wire,
     pub(super) json: json::Settings,
     pub(super) random: Option<u64>,
+    pub(super) log_lines: usize,
     pub(super) stop: Option<ErrorText>,
     /// A panic of the host, which must not unwind through the interpreter.
     pub(super) panic: Option<Box<dyn Any + Send>>,
@@ -131,6 +134,7 @@ pub(crate) fn execute<'a>(
         script_wire: Wire::Resp2,
         json: json::Settings::default(),
         random: None,
+        log_lines: 0,
         stop: None,
         panic: None,
         error: None,
@@ -266,13 +270,14 @@ fn build_sandbox(stack: &mut Stack<'_>) -> Result<(), Error> {
 
 /// Formats an error that the script did not catch.
 fn record_error(stack: &mut Stack<'_>) -> Returned {
+    let readable = |text: &[u8]| String::from_utf8_lossy(&text[..text.len().min(ERROR_BYTES_MAX)]).into_owned();
     let message = match stack.arg(1) {
         Value::Table => {
             stack.push_field(1, b"err");
-            String::from_utf8_lossy(stack.text(-1).unwrap_or(b"ERR unknown error")).into_owned()
+            readable(stack.text(-1).unwrap_or(b"ERR unknown error"))
         }
         Value::Bool(truth) => format!("ERR {truth}"),
-        other => format!("ERR {}", stack.text(1).map_or(other.type_name().into(), String::from_utf8_lossy)),
+        other => format!("ERR {}", stack.text(1).map_or(other.type_name().into(), readable)),
     };
     let line = stack.line().map(|line| format!(":{line}")).unwrap_or_default();
     let (run, message) = (stack.run(), message.split('\0').next().unwrap_or_default());

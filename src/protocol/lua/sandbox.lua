@@ -66,6 +66,7 @@ function globals.load(read)
 end
 
 function globals.collectgarbage(option)
+  if is_stopped() then return 0 end
   if option == nil or option == "collect" or option == "count" or option == "step" then
     return collectgarbage(option)
   end
@@ -101,6 +102,8 @@ function table.insert(t, ...)
   if select("#", ...) == 2 then
     local position = tonumber((...)) or 0
     if not (position >= 0 and position < 2 ^ 31) then fail("bad argument #2 to 'insert' (position out of bounds)") end
+    -- The length of a sparse table can exceed what fits in memory.
+    if type(t) == "table" and #t - position > 2 ^ 25 then internal.out_of_memory() end
   end
   return insert(t, ...)
 end

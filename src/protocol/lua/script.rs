@@ -1,7 +1,7 @@
 //! A script, and the generic operation that takes it to a coordinator.
 //!
-//! The operation's arguments are `eval`, the SHA-1, the source, the user's rights, the number of `KEYS`, and then `KEYS`
-//! and `ARGV`. Only nodes build such operations, so the coordinator trusts the SHA-1 and the rights.
+//! The operation's arguments are `eval`, the optional [`RunInputs`], the SHA-1, the source, the user's rights, the number
+//! of `KEYS`, and then `KEYS` and `ARGV`. Only nodes build such operations, so the coordinator trusts them.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
@@ -19,8 +19,8 @@ use crate::protocol::commands::generic::{self, ArgRefs};
 
 pub(super) const SOURCE_BYTES_MAX: usize = 1024 * 1024;
 const NAME: &[u8] = b"eval";
-/// Starts the internal error for an operation that had no effect and must be sent again, with the keys that follow in
-/// Base64. A script cannot forge it, because its errors end at a NUL.
+/// Starts the internal error for an operation that had no effect and must be sent again. The [`RunInputs`] and the keys
+/// to declare may follow in Base64. A script cannot forge it, because its errors end at a NUL.
 pub(crate) const RERUN: &str = "RERUN \0";
 
 /// A SHA-1 in lower-case hexadecimal.
@@ -47,7 +47,7 @@ impl Script {
         }
         let (sha, declares_writes) =
             (sha1_hex(source), source.starts_with(b"#!").then(|| parse_shebang(source)).transpose()?);
-        let call = Call { sha: &sha, source, user: None, key_count: 0, args: Vec::new() };
+        let call = Call { inputs: None, sha: &sha, source, user: None, key_count: 0, args: Vec::new() };
         execute(&call, None, Wire::Resp2, &mut Vec::new())
             .map_err(|(Failure::Raised(text) | Failure::Stopped(text))| text)?;
         Ok(Self { sha, source: source.into(), declares_writes })
@@ -66,13 +66,18 @@ impl Script {
         let key_count = (keys.len() as u32).to_le_bytes();
         let mut parts: ArgRefs<'_> = others.map(|key| &key[..]).collect();
         let declared = parts.len();
-        parts.extend([NAME, &self.sha, &self.source, &rights, &key_count]);
+        parts.extend([NAME, &[], &self.sha, &self.source, &rights, &key_count]);
         parts.extend(keys.iter().chain(args).map(|arg| &arg[..]));
-        let mut value = Vec::with_capacity(parts.iter().map(|part| part.len() + 5).sum());
-        put_varint(&mut value, declared);
-        parts.iter().for_each(|part| put_bytes(&mut value, part));
-        Op { key, act: OpKind::Command { writes }, value: value.into() }
+        Op { key, act: OpKind::Command { writes }, value: encode(declared, &parts) }
     }
+}
+
+/// The value of an operation whose first `declared` parts are keys.
+fn encode(declared: usize, parts: &[&[u8]]) -> Bytes {
+    let mut value = Vec::with_capacity(parts.iter().map(|part| part.len() + 5).sum());
+    put_varint(&mut value, declared);
+    parts.iter().for_each(|part| put_bytes(&mut value, part));
+    value.into()
 }
 
 /// Returns true unless the flags include `no-writes`.
@@ -98,8 +103,19 @@ fn parse_shebang(source: &[u8]) -> Result<bool, ErrorText> {
     Ok(writes)
 }
 
+/// What a script keeps when it runs again, so that it derives the same key names.
+#[derive(Clone, Copy, serde::Serialize, serde::Deserialize)]
+pub(crate) struct RunInputs {
+    /// For `math.random` and commands such as `SPOP`.
+    pub(crate) seed: u64,
+    /// The reply of `TIME`.
+    pub(crate) time_us: Option<u64>,
+}
+
 /// A decoded script operation.
 pub(crate) struct Call<'a> {
+    /// `None` in the first run.
+    pub(crate) inputs: Option<RunInputs>,
     pub(super) sha: &'a [u8],
     pub(super) source: &'a [u8],
     /// `None` if authentication is disabled.
@@ -124,6 +140,7 @@ fn arguments(mut value: &[u8]) -> Option<impl Iterator<Item = &[u8]>> {
 impl<'a> Call<'a> {
     pub(crate) fn decode(op: &'a Op) -> Option<Self> {
         let mut rest = arguments(&op.value)?;
+        let inputs = postcard::from_bytes(rest.next()?).ok();
         let (sha, source) = (rest.next().filter(|sha| sha.len() == size_of::<Sha>())?, rest.next()?);
         let user = match rest.next()? {
             [] => None,
@@ -133,7 +150,8 @@ impl<'a> Call<'a> {
             }
         };
         let key_count = u32::from_le_bytes(rest.next()?.try_into().ok()?) as usize;
-        Some(Self { sha, source, user, key_count, args: rest.collect() }).filter(|call| key_count <= call.args.len())
+        Some(Self { inputs, sha, source, user, key_count, args: rest.collect() })
+            .filter(|call| key_count <= call.args.len())
     }
 }
 
@@ -149,8 +167,9 @@ pub(crate) fn is_keyless(op: &Op) -> bool {
 }
 
 /// The error that asks the router to declare these stored keys.
-pub(crate) fn rerun_with<'k>(keys: impl IntoIterator<Item = &'k Bytes>) -> ErrorText {
+pub(crate) fn rerun_with<'k>(inputs: RunInputs, keys: impl IntoIterator<Item = &'k Bytes>) -> ErrorText {
     let mut encoded = Vec::new();
+    put_bytes(&mut encoded, &postcard::to_extend(&inputs, Vec::new()).expect("writing to a Vec cannot fail"));
     for (database, key) in keys.into_iter().map(|key| database::split(key)) {
         put_bytes(&mut encoded, &database::with_prefix(database, key));
     }
@@ -161,9 +180,14 @@ pub(crate) fn rerun_with<'k>(keys: impl IntoIterator<Item = &'k Bytes>) -> Error
 pub(crate) fn next_attempt(op: &Op, reply: &[u8]) -> Option<Op> {
     let encoded =
         BASE64_STANDARD.decode(reply.strip_prefix(b"-")?.strip_prefix(RERUN.as_bytes())?.trim_ascii_end()).ok()?;
-    let keys: Vec<_> = parts(&encoded).map(Bytes::copy_from_slice).collect();
-    let Some(first) = keys.first() else { return Some(op.clone()) };
-    let mut next = generic::with_keys(op, &keys);
+    let mut found = parts(&encoded);
+    let (inputs, mut all) = (found.next(), found.collect::<Vec<_>>());
+    let Some((inputs, &first)) = inputs.zip(all.first()) else { return Some(op.clone()) };
+    let mut rest = &op.value[..];
+    let declared = all.len() + take_varint(&mut rest)?;
+    all.extend(parts(rest));
+    *all.get_mut(declared + 1)? = inputs;
+    let mut next = Op { value: encode(declared, &all), ..op.clone() };
     if is_keyless(op) {
         next.key = database::stored_key(database::split(&op.key).0, database::split(first).1);
     }

@@ -100,6 +100,7 @@ fn gsub(stack: &mut Stack<'_>) -> Returned {
     }
     result.extend_from_slice(&out);
     result.extend_from_slice(&text[copied..]);
+    stack.run().work(result.len())?;
     stack.push_bytes(&result);
     stack.push(Value::Number(count as f64));
     Ok(2)

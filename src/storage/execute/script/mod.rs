@@ -14,7 +14,7 @@ use crate::base::reply::{ReplySink, Wire};
 use crate::base::slot::Partition;
 use crate::protocol::commands::store::send;
 use crate::protocol::commands::{ErrorText, generic};
-use crate::protocol::lua::script::{Call, is_script, rerun_with};
+use crate::protocol::lua::script::{Call, is_script};
 use crate::protocol::lua::{self, Failure, Host};
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::resp::subscriptions::PubSubCommand;
@@ -36,6 +36,8 @@ pub(crate) struct Scripts {
     pub(crate) may_renew_lease: bool,
     /// Partitions with a script that must run again. Their later operations in the batch must wait for it.
     pub(crate) postponed: Vec<Partition>,
+    /// The time of the current batch's trial run, if it has one.
+    pub(crate) trial_us: Option<u64>,
     /// The `PUBLISH` commands of committed scripts.
     pub(crate) messages: Vec<PubSubCommand>,
     /// Suspends eviction, which cannot be undone.
@@ -60,17 +62,17 @@ impl Store {
         let Some(call) = Call::decode(op) else { return send(&Err("ERR malformed operation".into()), sink) };
         let mut buffer = std::mem::take(&mut self.scripts.buffer);
         self.scripts.is_running = true;
-        let mut host = ScriptHost::new(self, target, op, call.user.as_ref());
+        let mut host = ScriptHost::new(self, target, op, &call);
         let mut result = lua::execute(&call, Some(&mut host), sink.encoding(), &mut buffer);
         if host.store.scripts.needs_quorum
             && let Err(late) = host.check_time()
         {
             result = Err(Failure::Stopped(late));
         }
-        let ScriptHost { undo, writes, messages, undeclared, needs_new_lease, .. } = host;
-        if needs_new_lease || !undeclared.is_empty() {
+        let (rerun, ScriptHost { undo, writes, messages, .. }) = (host.rerun(), host);
+        if let Some(rerun) = rerun {
             self.scripts.postponed.push(Partition::of(&op.key));
-            result = Err(Failure::Stopped(rerun_with(&undeclared)));
+            result = Err(Failure::Stopped(rerun));
         }
         if let Err(Failure::Stopped(_)) = result {
             undo.roll_back(self);
@@ -96,6 +98,9 @@ impl Store {
         if !self.scripts.needs_quorum && !self.has_cold() && !self.may_lack_values(Partition::of(&ops[last].key)) {
             return None;
         }
+        // The real run must see the same time and make the same random choices.
+        self.scripts.trial_us = self.scripts.clock.as_ref().map(|clock| clock());
+        let rng = self.rng.clone();
         let (mut logs, mut found, mut n) = (Vec::new(), None, 0);
         self.scripts.is_running = true;
         while n <= last && found.is_none() {
@@ -104,10 +109,14 @@ impl Store {
             if is_script(op)
                 && let Some(call) = Call::decode(op)
             {
-                let mut host = ScriptHost::new(self, target, op, call.user.as_ref());
-                _ = lua::execute(&call, Some(&mut host), Wire::Resp2, &mut Vec::new());
-                found = (!host.undeclared.is_empty()).then(|| (n, rerun_with(&host.undeclared)));
-                logs.push(host.undo);
+                let mut host = ScriptHost::new(self, target, op, &call);
+                let result = lua::execute(&call, Some(&mut host), Wire::Resp2, &mut Vec::new());
+                found = host.rerun().map(|error| (n, error));
+                if let Err(Failure::Stopped(_)) = result {
+                    host.undo.roll_back(host.store);
+                } else {
+                    logs.push(host.undo);
+                }
             } else {
                 let mut undo = UndoLog::new(self, table);
                 generic::stored_keys(op).filter(|_| op.act.writes()).for_each(|key| undo.save(self, target, key));
@@ -118,6 +127,7 @@ impl Store {
         }
         logs.into_iter().rev().for_each(|undo| undo.roll_back(self));
         self.clear_register();
+        self.rng = rng;
         self.scripts.is_running = false;
         found
     }

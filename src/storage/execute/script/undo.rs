@@ -1,16 +1,14 @@
 //! An undo log for writes to one partition. Copies of large values and collections share their memory.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
-use smallvec::SmallVec;
 
 use crate::base::hlc::Version;
 use crate::storage::execute::Target;
 use crate::storage::journal::Checkpoint;
 use crate::storage::packed::Packed;
 use crate::storage::store::Store;
-
-/// The latest entries searched for a key before it is saved again. A duplicate costs only memory.
-const SEARCHED_MAX: usize = 32;
 
 enum Saved {
     Value(Packed),
@@ -21,7 +19,7 @@ enum Saved {
 pub(super) struct UndoLog {
     table: usize,
     /// Each key, its entry, and its last write as `WATCH` knows it.
-    entries: SmallVec<[(Bytes, Saved, Version); 2]>,
+    entries: BTreeMap<Bytes, (Saved, Version)>,
     journal: Checkpoint,
     events: usize,
     /// The memory of the copies.
@@ -32,7 +30,7 @@ impl UndoLog {
     pub(super) fn new(store: &Store, table: usize) -> Self {
         Self {
             table,
-            entries: SmallVec::new(),
+            entries: BTreeMap::new(),
             journal: store.journal.checkpoint(),
             events: store.notices.position(),
             bytes: 0,
@@ -41,7 +39,7 @@ impl UndoLog {
 
     /// Saves a key of the target's partition before it is written.
     pub(super) fn save(&mut self, store: &mut Store, target: Target<'_>, stored: Bytes) {
-        if self.entries.iter().rev().take(SEARCHED_MAX).any(|(key, ..)| *key == stored) {
+        if self.entries.contains_key(&stored) {
             return;
         }
         let key = store.hash.of(&stored);
@@ -57,12 +55,12 @@ impl UndoLog {
         };
         self.bytes += stored.len() + size_of::<(Bytes, Saved)>();
         let watched = store.watched.newest(key.hash, Version::ZERO);
-        self.entries.push((stored, saved, watched));
+        self.entries.insert(stored, (saved, watched));
     }
 
     /// Restores the saved entries with their versions, and discards the log records and events of the writes.
     pub(super) fn roll_back(self, store: &mut Store) {
-        for (key, saved, watched) in self.entries.into_iter().rev() {
+        for (key, (saved, watched)) in self.entries {
             let key = store.hash.of(&key);
             store.watched.written(key.hash, watched);
             match saved {
