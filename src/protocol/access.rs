@@ -255,6 +255,7 @@ mod tests {
             "CLIENT PAUSE 1",
             "SLOWLOG GET",
             "ACL LIST",
+            "ROLE",
         ] {
             assert_eq!((check(&writes, line), check(&admin, line)), (Err(Denied::Command), Ok(())), "{line}");
         }
@@ -268,9 +269,9 @@ mod tests {
     }
 
     #[test]
-    fn admin_commands_match_the_redis_category() {
+    fn commands_with_the_admin_flag_need_admin_rights() {
         for command in COMMANDS.iter().flat_map(|command| std::iter::once(command).chain(command.subcommands)) {
-            assert_eq!(command.is_for_admins(), command.categories.contains("@admin"), "{}", command.name);
+            assert!(command.is_for_admins() || !command.has_flag("admin"), "{}", command.name);
         }
     }
 }

@@ -65,7 +65,7 @@ pub(super) fn show(
     database: u8,
     args: &CapturedArgs,
 ) {
-    let Some(monitors) = context.handles.census.monitors.0.load_full().filter(|_| !command.is_for_admins()) else {
+    let Some(monitors) = context.handles.census.monitors.0.load_full().filter(|_| !command.has_flag("admin")) else {
         return;
     };
     let (now, session) = (context.handles.clock.unix_us(), entry.session.borrow());

@@ -205,12 +205,12 @@ impl Command {
 
     /// Returns true if the command requires admin rights.
     pub fn is_for_admins(&self) -> bool {
-        self.has_flag("admin")
+        self.categories.contains("@admin")
     }
 
     /// Returns true if the audit log records the command: admin commands and flushes.
     pub fn is_audited(&self) -> bool {
-        self.is_for_admins() || matches!(self.name, "flushall" | "flushdb")
+        self.has_flag("admin") || matches!(self.name, "flushall" | "flushdb")
     }
 
     /// Finds a subcommand by name, ignoring case.
