@@ -45,6 +45,11 @@ impl Standby {
         self.held.load(Ordering::SeqCst)
     }
 
+    /// The number of the latest standby, even if it has ended.
+    pub(crate) fn latest(&self) -> u64 {
+        self.begun.load(Ordering::SeqCst)
+    }
+
     /// The number of the current standby, if there is one.
     pub(crate) fn current(&self) -> Option<u64> {
         let begun = self.begun.load(Ordering::SeqCst);

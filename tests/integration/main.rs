@@ -19,6 +19,7 @@ mod eviction;
 mod faults;
 mod field_expiry;
 mod gateways;
+mod handover;
 mod hints;
 mod hooks;
 mod imports;

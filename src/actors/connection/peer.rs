@@ -154,6 +154,8 @@ fn admit(
         Ask::Ping | Ask::Membership(_) | Ask::Routes(_) | Ask::Interest(_) | Ask::Admin(_) | Ask::Command { .. } => {
             return Ok(None);
         }
+        // A refusal would leave two nodes with a write token. Each store has few of these requests in flight.
+        Ask::Release(_) if entry.is_peer() => return Ok(None),
         Ask::Entries(keys) => keys.len(),
         Ask::Survey { keys, .. } => keys.len(),
         _ => 1,
@@ -368,6 +370,7 @@ async fn answer(
         | Ask::CheckClock(_)
         | Ask::Reads(_)
         | Ask::Chunk(_)
+        | Ask::Release(_)
         | Ask::Ages { .. } => {
             repair::answer(context, entry, ask, payload, &reply).await;
         }

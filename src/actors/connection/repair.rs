@@ -6,7 +6,7 @@ use bytes::Bytes;
 use crate::actors::repair::LockForRepair;
 use crate::actors::router::Refill;
 use crate::actors::store::shards::{Gone, Local};
-use crate::actors::store::{Ages, ApplyReads, AskRangeDigests, Discard, Match, ReadChunk};
+use crate::actors::store::{Ages, ApplyReads, AskRangeDigests, Discard, Match, ReadChunk, ReleaseTokens};
 use crate::base::hlc::Version;
 use crate::base::limits::{CLOCK_AHEAD_MAX, SYNC_ENTRIES_PER_FRAME};
 use crate::base::reply::STOPPING;
@@ -49,6 +49,10 @@ pub(super) async fn answer(
         Ask::Reads(keys) => reads(context, &keys, payload).await.map(|()| reply(Answer::Done)),
         Ask::Ages { partition, page } => ages(local, Partition(partition), page, reply).await,
         Ask::Chunk(request) => chunk(local, request, reply).await,
+        Ask::Release(request) => match decode_payload::<ReleaseTokens>(request) {
+            Ok(request) => local.ask_all(|| request.clone()).await.map(|_| reply(Answer::Done)),
+            Err(_) => refused(reply, Answer::Failed("ERR invalid request for write tokens")),
+        },
         _ => unreachable!("not an anti-entropy request"),
     };
     if answered.is_err() {

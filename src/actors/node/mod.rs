@@ -508,8 +508,8 @@ async fn join(arbiters: Vec<Arbiter>) -> Vec<String> {
 }
 
 impl Node {
-    /// Stops gracefully: readiness fails, client connections close between requests, the other nodes are informed, and
-    /// outboxes and hints have `HAND_OFF_MAX` to be sent. Takes less than 10 s, whatever hangs.
+    /// Stops gracefully: readiness fails, client connections close between requests, outboxes and hints have
+    /// `HAND_OFF_MAX` to be sent, and the other nodes are informed. Takes less than 10 s, whatever hangs.
     ///
     /// # Errors
     /// [`Hung`] names what is still running then.
@@ -522,13 +522,13 @@ impl Node {
             self.acceptors.iter().for_each(JoinHandle::abort);
         };
         futures_util::future::join(drain(&self.handles, close_listeners), self.scheduler.stop()).await;
-        if tokio::time::timeout(PART_STOP_MAX, self.handles.gossip.send(SayGoodbye)).await.is_err() {
-            parts.push("gossip".to_owned());
-        }
-        // Deliver the writes acknowledged at `one` to the other replicas before exiting.
+        // Deliver the writes acknowledged at `one` first: no member waits for those of a node that is down.
         let leaving = self.handles.local.hand_off(self.handles.clock, HAND_OFF_MAX);
         if tokio::time::timeout(HAND_OFF_MAX + PART_STOP_MAX, leaving).await.is_err() {
             parts.push("replication".to_owned());
+        }
+        if tokio::time::timeout(PART_STOP_MAX, self.handles.gossip.send(SayGoodbye)).await.is_err() {
+            parts.push("gossip".to_owned());
         }
         tokio::time::sleep(GRACE).await;
         parts.extend(join(self.arbiters).await);

@@ -47,6 +47,7 @@ pub(crate) mod scripts;
 pub mod shards;
 #[cfg(test)]
 mod tests;
+mod tokens;
 mod transfer;
 mod watch;
 
@@ -60,6 +61,7 @@ pub(crate) use eviction::{Ages, ApplyReads, Backfill, Discard, NeedingGc, RaiseH
 pub use messages::*;
 use outbound::Outbound;
 pub use persistence::DeferredReply;
+pub(crate) use tokens::ReleaseTokens;
 pub(crate) use transfer::{MayHaveEvicted, ReadChunk, is_partial};
 
 use persistence::Persistence;
@@ -109,6 +111,7 @@ pub struct StoreActor {
     blocked: WaitQueues<PeerIx>,
     blocked_waker: Option<Recipient<WakeWaits>>,
     transfers: transfer::Transfers,
+    tokens: tokens::Tokens,
 }
 
 /// The result of merging one record.
@@ -159,6 +162,7 @@ impl StoreActor {
             blocked: WaitQueues::new(),
             blocked_waker: None,
             transfers: transfer::Transfers::default(),
+            tokens: tokens::Tokens::default(),
         }
     }
 
@@ -256,6 +260,7 @@ impl Actor for StoreActor {
         ctx.run_interval(eviction::TICK, Self::tick_eviction);
         ctx.run_interval(blocking::SWEEP_EVERY, Self::sweep_blocked);
         ctx.run_interval(eviction::TICK, Self::tick_transfers);
+        ctx.run_interval(eviction::TICK, Self::tick_tokens);
         crate::storage::release_large_by(crate::actors::runtime::lazy_free::release);
         if self.persistence.is_some() {
             // Recovered data may have other replicas, so deletes must leave tombstones from the start.

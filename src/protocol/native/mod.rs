@@ -389,6 +389,8 @@ pub enum Ask<'a> {
     Waiters(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
     /// Loads, fetches or flushes scripts. Answered by `Answer::Reply`. Requires the feature `commands`.
     Script(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
+    /// Asks the receiver to give up write tokens. The request is postcard. Requires the feature `commands`.
+    Release(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
 }
 
 /// One key of a quorum read.

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::SLOW_AFTER_MS;
 use crate::actors::store::persistence::ReplyState;
+use crate::actors::store::tokens::needs_token;
 use crate::actors::store::{DeferredReply, Execute, Executed, Merge, MergeResult, Merged, Record, StoreActor};
 use crate::base::op::{Op, OpKind};
 use crate::base::slot::Partition;
@@ -57,14 +58,14 @@ impl Handler<MayHaveEvicted> for StoreActor {
 }
 
 impl StoreActor {
-    /// Executes a batch once it has the values that other replicas may hold. It waits as a whole, to keep its order.
+    /// Executes a batch once it has its write tokens and values. It waits as a whole, to keep its order.
     #[inline]
     pub(in crate::actors::store) fn fetch_and_execute(
         &mut self,
         batch: Execute,
         ctx: &mut Context<Self>,
     ) -> DeferredReply<Execute> {
-        if self.replicated && batch.ops.iter().any(is_partial) {
+        if self.replicated && batch.ops.iter().any(|op| is_partial(op) || needs_token(&batch, op)) {
             // A batch that returns from the disk has been here before.
             return self.execute_or_wait(batch, (!self.has_fetched_values).then(Lookups::new), ctx);
         }
@@ -77,6 +78,9 @@ impl StoreActor {
         lookups: Option<Lookups>,
         ctx: &mut Context<Self>,
     ) -> DeferredReply<Execute> {
+        if self.lacks_tokens(&batch) {
+            return self.wait_for_tokens(batch, ctx);
+        }
         // A quorum read has already asked the other replicas.
         if let Some(lookups) = lookups.filter(|_| batch.grounds.is_none()) {
             let keys = self.fetch_unknown(&batch, &lookups);

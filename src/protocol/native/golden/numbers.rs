@@ -73,6 +73,7 @@ numbers!(ask_number, ASKS, Ask<'_>,
     Ask::Chunk(..) => 30,
     Ask::Waiters(..) => 31,
     Ask::Script(..) => 32,
+    Ask::Release(..) => 33,
 );
 numbers!(answer_number, ANSWERS, Answer<'_>,
     Answer::Pong => 0,

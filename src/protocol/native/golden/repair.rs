@@ -67,6 +67,7 @@ pub(super) fn asks_of_repair() -> Vec<Pin> {
         ask("Ask::Chunk", Ask::Chunk(b"q"), "05 00 00 00 07 01 1e 01 71"),
         ask("Ask::Waiters", Ask::Waiters(b"q"), "05 00 00 00 07 01 1f 01 71"),
         ask("Ask::Script", Ask::Script(b"\x02"), "05 00 00 00 07 01 20 01 02"),
+        ask("Ask::Release", Ask::Release(b"q"), "05 00 00 00 07 01 21 01 71"),
     ]
 }
 

@@ -1,0 +1,223 @@
+//! Write tokens keep two coordinators from modifying a partition at once at level `one`. See ADR 0028.
+//!
+//! This is Ricart-Agrawala mutual exclusion, except that a store keeps a token until it is asked for it, and does not
+//! wait for unreachable members.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use actix::prelude::*;
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
+
+use super::cold::NeedsValues;
+use super::persistence::ReplyState;
+use super::{DeferredReply, Execute, Executed, StoreActor};
+use crate::actors::replication::{AwaitDelivery, CallPeer};
+use crate::base::feature::Feature;
+use crate::base::id::NodeId;
+use crate::base::op::Op;
+use crate::base::reply::LATE;
+use crate::base::slot::Partition;
+use crate::cluster::partition_set::PartitionSet;
+use crate::cluster::view::{PeerIx, View};
+use crate::protocol::lua::script::is_keyless;
+use crate::protocol::native::frame::{self, Call};
+use crate::protocol::native::{Answer, Ask, Message as Native, encode_payload};
+
+/// How long a store waits for its writes to reach the member that asked for its tokens.
+const DELIVERY_MAX: Duration = Duration::from_secs(1);
+/// How long to wait for a member that still answers pings. A call to a silent one fails after `LINK_SILENCE_MAX`.
+const RELEASE_MAX: Duration = Duration::from_secs(2);
+
+/// Asks a store to give up tokens and deliver its writes to `node`. This is also the payload of `Ask::Release`.
+#[derive(Message, Clone, Serialize, Deserialize)]
+#[rtype(result = "()")]
+pub(crate) struct ReleaseTokens {
+    /// A Lamport timestamp.
+    time: u64,
+    node: NodeId,
+    partitions: PartitionSet,
+}
+
+impl ReleaseTokens {
+    fn must_precede(&self, other: &Self) -> bool {
+        (self.time, &self.node) < (other.time, &other.node)
+            && !self.partitions.intersection(&other.partitions).is_empty()
+    }
+}
+
+/// The write tokens of one store.
+#[derive(Default)]
+pub(super) struct Tokens {
+    held: PartitionSet,
+    /// The highest timestamp sent or received.
+    time: u64,
+    /// The last standby for which the tokens were dropped.
+    standby: u64,
+    /// This store's request in flight.
+    request: Option<ReleaseTokens>,
+    /// Batches that wait for tokens. Admission control bounds their number.
+    waiting: Vec<(Execute, oneshot::Sender<Executed>)>,
+    /// Other members' requests that wait for `request`.
+    deferred: Vec<(ReleaseTokens, oneshot::Sender<()>)>,
+    /// Tokens that were taken without a member's answer, so it may hold them too.
+    skipped: BTreeMap<PeerIx, PartitionSet>,
+}
+
+/// Returns true for a write that may depend on an earlier one.
+#[inline]
+pub(super) fn needs_token(batch: &Execute, op: &Op) -> bool {
+    op.act.writes() && (batch.together || op.act.reads()) && batch.grounds.is_none() && !is_keyless(op)
+}
+
+fn needed(batch: &Execute) -> impl Iterator<Item = Partition> {
+    batch.ops.iter().filter(|op| needs_token(batch, op)).map(|op| Partition::of(&op.key))
+}
+
+fn is_replica(view: &View, partition: Partition) -> bool {
+    view.route(partition).replicas().any(|peer| peer == view.me)
+}
+
+impl StoreActor {
+    /// Returns true if the batch has to wait for tokens. One that is past its deadline fails without them.
+    pub(super) fn lacks_tokens(&mut self, batch: &Execute) -> bool {
+        let view = self.view.load();
+        let standby = view.standby.latest();
+        if std::mem::replace(&mut self.tokens.standby, standby) != standby {
+            self.tokens.held = PartitionSet::EMPTY;
+        }
+        view.supports(Feature::Commands)
+            && needed(batch).any(|partition| !self.tokens.held.contains(partition))
+            && self.clock.monotonic() < batch.deadline
+    }
+
+    pub(super) fn wait_for_tokens(&mut self, batch: Execute, ctx: &mut Context<Self>) -> DeferredReply<Execute> {
+        let view = self.view.load();
+        if !needed(&batch).all(|partition| is_replica(&view, partition)) {
+            // The partition has moved, so this copy no longer receives writes. The router tries again.
+            return DeferredReply::now(batch.refused(LATE));
+        }
+        let (reply, executed) = oneshot::channel();
+        self.tokens.waiting.push((batch, reply));
+        self.request_tokens(ctx);
+        DeferredReply(ReplyState::Later(executed))
+    }
+
+    /// Requests the tokens for the waiting batches, and for all other partitions that this store coordinates.
+    fn request_tokens(&mut self, ctx: &mut Context<Self>) {
+        if self.tokens.request.is_some() || self.tokens.waiting.is_empty() {
+            return;
+        }
+        let view = self.view.load_full();
+        let coordinated = self.core.partitions().filter(|partition| {
+            !self.tokens.held.contains(*partition) && view.route(*partition).serving.first() == Some(&view.me)
+        });
+        let partitions = self.tokens.waiting.iter().flat_map(|(batch, _)| needed(batch)).chain(coordinated).collect();
+        let Some(request) = self.new_request(&view, partitions) else { return };
+        // A member that is no replica in this view may be one in its own.
+        let answers = join_all(view.others().map(|(peer, _)| self.ask_to_release(&view, peer, &request)));
+        self.tokens.request = Some(request);
+        ctx.spawn(answers.into_actor(self).map(move |answers, store, ctx| {
+            answers.into_iter().filter_map(Result::err).for_each(|peer| store.note_skipped(peer, partitions));
+            store.take_tokens(partitions, ctx);
+        }));
+    }
+
+    fn new_request(&mut self, view: &View, partitions: PartitionSet) -> Option<ReleaseTokens> {
+        self.tokens.time = self.tokens.time.saturating_add(1);
+        Some(ReleaseTokens { time: self.tokens.time, node: view.peer(view.me)?.member.id.clone(), partitions })
+    }
+
+    /// Fails with `peer` unless it confirms the release.
+    fn ask_to_release(
+        &self,
+        view: &View,
+        peer: PeerIx,
+        request: &ReleaseTokens,
+    ) -> impl Future<Output = Result<(), PeerIx>> + use<> {
+        // A late release is harmless, so the call may fail as soon as the link is silent.
+        let call = Call::ask(&Ask::Release(&encode_payload(request))).begun_before(Some(Duration::ZERO));
+        let answer = (view.may_answer(peer) && view.peer_supports(peer, Feature::Commands))
+            .then(|| self.replication.send(CallPeer { peer, call }));
+        async move {
+            let Ok(Ok(Ok(payload))) = tokio::time::timeout(RELEASE_MAX, answer.ok_or(peer)?).await else {
+                return Err(peer);
+            };
+            matches!(frame::decode(&payload), Ok(Native::Answer { answer: Answer::Done, .. })).then_some(()).ok_or(peer)
+        }
+    }
+
+    fn note_skipped(&mut self, peer: PeerIx, partitions: PartitionSet) {
+        let skipped = self.tokens.skipped.entry(peer).or_default();
+        *skipped = skipped.union(&partitions);
+    }
+
+    /// Runs the waiting batches before it releases any token, so that competing coordinators all make progress.
+    fn take_tokens(&mut self, partitions: PartitionSet, ctx: &mut Context<Self>) {
+        let view = self.view.load_full();
+        let taken = partitions.iter().filter(|partition| is_replica(&view, *partition)).collect();
+        self.tokens.held = self.tokens.held.union(&taken);
+        self.retry_batches(ctx);
+        self.tokens.request = None;
+        for (request, done) in std::mem::take(&mut self.tokens.deferred) {
+            self.release_tokens(&request, done);
+        }
+        self.request_tokens(ctx);
+    }
+
+    fn retry_batches(&mut self, ctx: &mut Context<Self>) {
+        for (batch, reply) in std::mem::take(&mut self.tokens.waiting) {
+            self.fetch_and_execute(batch, ctx).deliver(|executed| drop(reply.send(executed)));
+        }
+    }
+
+    fn release_tokens(&mut self, request: &ReleaseTokens, done: oneshot::Sender<()>) {
+        let partitions: PartitionSet = self.core.partitions().filter(|p| request.partitions.contains(*p)).collect();
+        self.tokens.held = self.tokens.held.difference(&partitions);
+        let peer = self.view.load().find(&request.node).map(|(peer, _)| peer);
+        let Some(peer) = peer.filter(|_| !partitions.is_empty()) else { return };
+        // Open a link for asking the tokens back. A stopping node accepts no new one.
+        self.replication.do_send(CallPeer { peer, call: Call::ask(&Ask::Ping) });
+        let delivery = self.replication.send(AwaitDelivery { peers: vec![peer], partitions, timeout: DELIVERY_MAX });
+        actix::spawn(async move {
+            let _ = delivery.await;
+            drop(done);
+        });
+    }
+
+    /// Fails expired batches, and asks skipped members again. Once one answers, neither side has the tokens.
+    pub(super) fn tick_tokens(&mut self, ctx: &mut Context<Self>) {
+        if self.tokens.waiting.iter().any(|(batch, _)| batch.deadline <= self.clock.monotonic()) {
+            self.retry_batches(ctx);
+        }
+        let view = self.view.load_full();
+        self.tokens.skipped.retain(|peer, _| view.peer(*peer).is_some());
+        let alive: Vec<_> = self.tokens.skipped.extract_if(.., |peer, _| view.is_alive(*peer)).collect();
+        for (peer, partitions) in alive {
+            let Some(request) = self.new_request(&view, partitions) else { return };
+            let answer = self.ask_to_release(&view, peer, &request);
+            ctx.spawn(answer.into_actor(self).map(move |answer, store, _| match answer {
+                Ok(()) => store.tokens.held = store.tokens.held.difference(&partitions),
+                Err(peer) => store.note_skipped(peer, partitions),
+            }));
+        }
+    }
+}
+
+impl Handler<ReleaseTokens> for StoreActor {
+    type Result = ResponseFuture<()>;
+
+    fn handle(&mut self, request: ReleaseTokens, _: &mut Self::Context) -> Self::Result {
+        // Dropping `done` sends the reply.
+        let (done, released) = oneshot::channel();
+        self.tokens.time = self.tokens.time.max(request.time);
+        if self.tokens.request.as_ref().is_some_and(|own| own.must_precede(&request)) {
+            self.tokens.deferred.push((request, done));
+        } else {
+            self.release_tokens(&request, done);
+        }
+        Box::pin(async move { released.await.unwrap_or_default() })
+    }
+}

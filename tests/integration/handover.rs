@@ -1,0 +1,119 @@
+//! Queues at level `one` while their coordinators change.
+
+use std::collections::BTreeSet;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+
+use crate::running::cli::{cli, expect};
+use crate::running::{Node, connect, parse_metrics, until};
+
+const OPTIONS: [&str; 4] = ["--threads", "2", "--failure-timeout", "5000"];
+const QUEUES: usize = 16;
+
+struct Worker {
+    stream: BufReader<TcpStream>,
+    pushed: Vec<String>,
+    popped: Vec<String>,
+}
+
+impl Worker {
+    fn new(node: &Node) -> Self {
+        Self { stream: BufReader::new(connect(&node.main)), pushed: Vec::new(), popped: Vec::new() }
+    }
+
+    fn line(&mut self) -> String {
+        let mut line = String::new();
+        self.stream.read_line(&mut line).unwrap();
+        line.trim_end().to_owned()
+    }
+
+    fn send_to_all(&mut self, command: impl Fn(usize) -> String) {
+        self.stream.get_mut().write_all((0..QUEUES).map(command).collect::<String>().as_bytes()).unwrap();
+    }
+
+    fn push(&mut self, prefix: &str) {
+        self.send_to_all(|queue| format!("RPUSH q{queue} {prefix}.{queue}\r\n"));
+        for queue in 0..QUEUES {
+            if self.line().starts_with(':') {
+                self.pushed.push(format!("{prefix}.{queue}"));
+            }
+        }
+    }
+
+    /// Pops from each queue. Returns false if all were empty.
+    fn pop(&mut self) -> bool {
+        self.send_to_all(|queue| format!("LPOP q{queue}\r\n"));
+        let mut empty = 0;
+        for _ in 0..QUEUES {
+            let reply = self.line();
+            if reply == "$-1" {
+                empty += 1;
+            } else if reply.starts_with('$') {
+                let element = self.line();
+                self.popped.push(element);
+            } else {
+                assert!(reply.contains("applied:"), "{reply}");
+            }
+        }
+        empty < QUEUES
+    }
+}
+
+fn join(nodes: &[Node]) -> Node {
+    let joined = Node::start(&[&["0", &nodes[0].main, "--node-id", "third"], &OPTIONS[..]].concat());
+    for node in nodes.iter().chain([&joined]) {
+        until("every replica is complete", || {
+            let status = node.json("/v1/status");
+            (status["members"].as_array()?.len() == 3 && status["safe_to_stop"] == true).then_some(())
+        });
+    }
+    joined
+}
+
+/// Runs `change` while each of `nodes` has a client that pushes and pops, then checks every element.
+fn under_load<T: Send>(name: &str, nodes: &[Node], change: impl FnOnce() -> T + Send) -> T {
+    let stalls = || -> f64 {
+        nodes.iter().map(|node| parse_metrics(&node.http("GET", "/metrics").1)["trellis_links_silent_total"]).sum()
+    };
+    let stalls_before = stalls();
+    let mut workers: Vec<_> = nodes.iter().map(Worker::new).collect();
+    let result = std::thread::scope(|scope| {
+        let change = scope.spawn(change);
+        std::thread::scope(|scope| {
+            for (n, worker) in workers.iter_mut().enumerate() {
+                let change = &change;
+                scope.spawn(move || {
+                    for round in (0u64..).take_while(|_| !change.is_finished()) {
+                        worker.push(&format!("{name}.{n}.{round}"));
+                        worker.pop();
+                    }
+                });
+            }
+        });
+        change.join().unwrap()
+    });
+    while workers[0].pop() {}
+    let mut popped = BTreeSet::new();
+    let twice = workers.iter().flat_map(|worker| &worker.popped).filter(|element| !popped.insert(*element)).count();
+    let lost = workers.iter().flat_map(|worker| &worker.pushed).filter(|element| !popped.contains(element)).count();
+    assert!(!popped.is_empty());
+    // A node that the machine stalls counts as failed, and a failure may lose writes at this level.
+    if stalls() == stalls_before {
+        assert_eq!((lost, twice), (0, 0), "{name}: elements lost and popped twice, of {}", popped.len());
+    } else {
+        eprintln!("{name}: a node stalled; {lost} lost, {twice} popped twice");
+    }
+    result
+}
+
+#[test]
+fn queues_stay_exact_through_a_join_a_restart_and_a_leave() {
+    let nodes = Node::cluster_with(2, &OPTIONS);
+    let mut third = under_load("join", &nodes, || join(&nodes));
+    under_load("stop", &nodes, || {
+        third.signal("TERM");
+        assert_eq!(third.wait().0, Some(0));
+    });
+    let third = under_load("return", &nodes, || join(&nodes));
+    under_load("leave", &nodes, || expect(&cli(&third.main, "leave"), 0, "left\n", ""));
+}
