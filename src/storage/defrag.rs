@@ -10,6 +10,9 @@ use foldhash::fast::FixedState;
 
 use super::store::Store;
 
+/// A section of a collection, and an index in it.
+type PairPosition = (usize, usize);
+
 /// Work in one step, in units of one visited allocation.
 const STEP_WORK: usize = 8_192;
 /// A move costs this much work, plus one unit for every `COPY_BYTES_PER_WORK` bytes.
@@ -45,7 +48,7 @@ impl Page {
 pub(super) struct PageUsage {
     used: HashMap<Page, usize, FixedState>,
     /// Keys of large collections whose buffers have yet to be visited, each with the position of the next one.
-    pub(super) collections: Vec<(Box<[u8]>, (usize, usize))>,
+    pub(super) collections: Vec<(Box<[u8]>, PairPosition)>,
     is_moving: bool,
     work: usize,
 }

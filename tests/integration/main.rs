@@ -1,5 +1,8 @@
 //! Integration tests, linked as one executable. Most of them start real processes through `running`.
 
+// Lets clippy treat shared functions as test code too.
+#![cfg(test)]
+
 mod adversity;
 mod backup;
 mod bench;

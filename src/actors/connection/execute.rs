@@ -67,13 +67,16 @@ impl PendingBatch {
         }
     }
 
-    /// Returns a slow log summary if one should be kept. Simple commands such as `GET` and `SET` are common and never
-    /// slow on their own, so they are recorded only at the start of a batch.
+    /// Returns a slow log summary if one should be kept. `GET`, `SET` and short repeats of a constant-time command are
+    /// common and never slow on their own, so they are recorded only at the start of a batch.
     fn summarize(&self, args: &Args) -> Option<CapturedArgs> {
-        let plain = args[0].len() == 3 && args.len() <= 3;
+        let repeats = |last: &&Command| last.is_fast && last.name.as_bytes().eq_ignore_ascii_case(&args[0]);
+        let plain =
+            args[0].len() == 3 && args.len() <= 3 || args.len() <= 5 && self.commands.last().is_some_and(repeats);
         (self.told.is_empty() || !plain && self.told.len() < SLOWLOG_SAMPLES_MAX).then(|| CapturedArgs::of(args))
     }
 
+    #[inline(always)]
     fn push(&mut self, request: Request, (command, bytes): (&'static Command, usize), summary: Option<CapturedArgs>) {
         self.requests.push(request);
         self.commands.push(command);
@@ -111,6 +114,16 @@ pub(super) async fn batch(
         let bytes: usize = args.iter().map(Bytes::len).sum();
         let summary = if slowlog_enabled { run.summarize(&args) } else { None };
         let parsed = parse_allowed(context, entry, &mut args, &parse_context, is_monitored);
+        if let Ok((command, Parsed::Request(_))) = parsed
+            && was_replying
+            && replies == Replies::On
+            && is_immediate(context, entry, command)
+            && let Ok((_, Parsed::Request(request))) = parsed
+        {
+            run.push(request, (command, bytes), summary);
+            entry.session.borrow_mut().note(command.name, now);
+            continue;
+        }
         let is_replying = replies == Replies::On || unmutes(entry, &parsed);
         if is_replying != std::mem::replace(&mut was_replying, is_replying) {
             flush(context, entry, &mut run, if is_replying { &mut suppressed } else { &mut *out }).await;
@@ -133,14 +146,7 @@ pub(super) async fn batch(
                 return false;
             }
         }
-        let is_open = entry.transaction.borrow().is_open();
-        let mut at_once = if is_open { transaction::queue(context, entry, parsed, bytes, out) } else { Some(parsed) };
-        if let Some(Ok((command, parsed))) = &mut at_once
-            && let Some(deferred) = take_deferred(parsed)
-        {
-            at_once = Some(scripts::resolve_next(context, entry, (command, deferred), &mut run, out).await);
-        }
-        match at_once {
+        match queue_or_resolve(context, entry, (parsed, bytes), &mut run, out).await {
             None => {}
             Some(Ok((command, Parsed::Request(request)))) => {
                 run.push(request, (command, bytes), summary);
@@ -164,6 +170,30 @@ pub(super) async fn batch(
     flush(context, entry, &mut run, if was_replying { &mut *out } else { &mut suppressed }).await;
     out.set_wire(entry.session.borrow().wire());
     true
+}
+
+/// Queues a command if a transaction is open. Otherwise returns it, with its script looked up if it has one.
+async fn queue_or_resolve(
+    context: &Rc<ConnectionContext>,
+    entry: &Rc<ConnectionState>,
+    (parsed, bytes): (Incoming, usize),
+    run: &mut PendingBatch,
+    out: &mut ReplyBuf,
+) -> Option<Incoming> {
+    let is_open = entry.transaction.borrow().is_open();
+    let mut incoming = if is_open { transaction::queue(context, entry, parsed, bytes, out)? } else { parsed };
+    if let Ok((command, parsed)) = &mut incoming
+        && let Some(deferred) = take_deferred(parsed)
+    {
+        return Some(scripts::resolve_next(context, entry, (command, deferred), run, out).await);
+    }
+    Some(incoming)
+}
+
+/// Returns true in the common case that a request is not blocked, paused or queued in a transaction.
+#[inline]
+fn is_immediate(context: &ConnectionContext, entry: &ConnectionState, command: &Command) -> bool {
+    !command.may_block && !context.handles.census.pause_state.is_set() && !entry.transaction.borrow().is_open()
 }
 
 /// Answers a command that does not go to the router. Returns false if the connection must close.

@@ -15,6 +15,7 @@ use crate::base::op::Op;
 use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::View;
+use crate::protocol::commands::generic::spans_partitions;
 use crate::protocol::lua::script::{is_keyless, is_script};
 use crate::protocol::native::Misdirected;
 use crate::protocol::request::Request;
@@ -112,12 +113,19 @@ impl RouterHandle {
         if batch.level != Level::One && !view.is_standalone() {
             return None;
         }
-        batch.requests.iter().map(|request| self.shard(&view, request)).collect()
+        let mut shards = Shards::with_capacity(batch.requests.len());
+        for request in &batch.requests {
+            shards.push(self.shard(&view, request)?);
+        }
+        Some(shards)
     }
 
     fn shard(&self, view: &View, request: &Request) -> Option<u16> {
         let Request::One(op) = request else { return None };
-        let partition = request.partition().filter(|_| !is_keyless(op))?;
+        if spans_partitions(op) || is_keyless(op) {
+            return None;
+        }
+        let partition = Partition::of(&op.key);
         let ours = self.context.coordinator(view.route(partition)) == Some(view.me);
         ours.then(|| u16::try_from(self.context.local.shard_of(partition)).expect("fewer shards than partitions"))
     }

@@ -201,8 +201,12 @@ impl RouterContext {
 
     /// Returns the first serving member that was not recently unreachable, or else the first. Skips this node while it
     /// defers to another replica.
+    #[inline]
     fn coordinator(&self, route: &Route) -> Option<PeerIx> {
         let avoided = self.avoided.borrow();
+        if avoided.is_empty() && self.standby.current().is_none() {
+            return route.serving.first().copied();
+        }
         let reachable = |peer: &&PeerIx| avoided.is_empty() || !avoided.contains_key(peer);
         let yields = self.standby.yields(self.me, route);
         let candidates = || route.serving.iter().filter(|peer| !yields || **peer != self.me);

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 
 impl StoreActor {
     /// Executes operation `n` of `batch`.
-    #[inline]
+    #[inline(always)]
     pub(super) fn execute_one(
         &mut self,
         (n, location): (usize, KeyLocation),
@@ -48,6 +48,7 @@ impl StoreActor {
     }
 
     /// Executes an operation whose writes are sent with its reply, its quorum metadata or its events.
+    #[inline(never)]
     fn execute_tracked(
         &mut self,
         (n, location): (usize, KeyLocation),

@@ -22,18 +22,24 @@ pub(crate) fn put_varint(out: &mut Vec<u8>, mut number: usize) {
     out.push(number as u8);
 }
 
-#[inline]
+#[inline(always)]
 pub(crate) fn take_varint(input: &mut &[u8]) -> Option<usize> {
-    let first = *input.split_off_first()?;
-    if first < 0x80 {
-        return Some(first.into());
-    }
-    let (mut number, mut shift) = (usize::from(first & 0x7f), 7);
+    let number;
+    (number, *input) = match *input {
+        [first @ ..0x80, rest @ ..] => (usize::from(*first), rest),
+        longer => split_long_varint(longer)?,
+    };
+    Some(number)
+}
+
+#[inline(never)]
+fn split_long_varint(mut input: &[u8]) -> Option<(usize, &[u8])> {
+    let (mut number, mut shift) = (0, 0);
     loop {
         let byte = *input.split_off_first()?;
         number |= usize::from(byte & 0x7f).checked_shl(shift)?;
         if byte < 0x80 {
-            return Some(number);
+            return Some((number, input));
         }
         shift += 7;
     }
@@ -46,7 +52,7 @@ pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-#[inline]
+#[inline(always)]
 pub(crate) fn take_bytes<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
     let len = take_varint(input)?;
     input.split_off(..len)
@@ -62,7 +68,7 @@ impl<'a> Pair<'a> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn take(input: &mut &'a [u8]) -> Option<Self> {
         let header = take_varint(input)?;
         let key = input.split_off(..header >> 1)?;

@@ -151,15 +151,27 @@ impl Tree {
     #[inline]
     pub(super) fn leaf_for(&self, key: &[u8]) -> (&[u8], usize) {
         let (mut tree, mut start, prefix) = (self, 0, pair::prefix(key));
-        let starts_by_key = |tree: &Self| {
-            if tree.prefix == prefix { first_key(tree.leaf_at(0).0) <= key } else { tree.prefix < prefix }
-        };
         loop {
             match &*tree.node {
-                Node::Leaf(pairs) => return (pairs, start),
+                Node::Leaf(pairs) => {
+                    // Load the cache lines together. The scan that follows would miss them one after another.
+                    std::hint::black_box(
+                        pairs.iter().step_by(64).take(LEAF_BYTES / 64).fold(0, |all, byte| all | byte),
+                    );
+                    return (pairs, start);
+                }
                 Node::Branch(children) => {
-                    let at = children[1..].partition_point(starts_by_key);
-                    start += children[..at].iter().map(|child| child.len).sum::<usize>();
+                    // A linear scan beats a binary search here, because it must add up the lengths anyway.
+                    let mut at = 0;
+                    while children.get(at + 1).is_some_and(|next| next.prefix < prefix) {
+                        (at, start) = (at + 1, start + children[at].len);
+                    }
+                    if children.get(at + 1).is_some_and(|next| next.prefix == prefix) {
+                        let ties = children[at + 1..]
+                            .partition_point(|next| next.prefix == prefix && first_key(next.leaf_at(0).0) <= key);
+                        start += children[at..at + ties].iter().map(|child| child.len).sum::<usize>();
+                        at += ties;
+                    }
                     tree = &children[at];
                 }
             }

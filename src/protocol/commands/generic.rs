@@ -28,7 +28,10 @@ pub(crate) const TOO_LARGE: &str = "ERR the arguments together exceed the maximu
 pub(super) fn encode(command: &Command, args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     let keys: SmallVec<[usize; 4]> = match command.find_keys {
         Some(find) => find(&args.iter().map(|arg| &arg[..]).collect::<ArgRefs<'_>>())?.into(),
-        None => command.key_indices(args.len()).collect(),
+        None => match command.keys {
+            Some(keys) if keys.last == keys.first as isize => SmallVec::from_buf_and_len([keys.first; 4], 1),
+            _ => command.key_indices(args.len()).collect(),
+        },
     };
     if keys.iter().any(|index| is_reserved(&args[*index])) {
         return Err(RESERVED_KEY.into());
@@ -78,6 +81,7 @@ pub(crate) fn spans_partitions(op: &Op) -> bool {
 }
 
 /// The prefixes of the keys that `SORT` reads through `BY` and `GET`.
+#[inline]
 pub(crate) fn pattern_prefixes(op: &Op) -> Vec<&[u8]> {
     let mut args = ArgRefs::new();
     let is_sort = name(op).is_some_and(|name| super::is(name, "sort") || super::is(name, "sort_ro"));

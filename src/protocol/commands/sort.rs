@@ -9,7 +9,7 @@ use super::sequence::{End, store_result};
 use super::sorted_set::Ranking;
 use super::store::{Access, Transaction};
 use super::table::{Command, c_text};
-use super::{ErrorText, SYNTAX, double, integer, is};
+use super::{ErrorText, double, integer, is};
 use crate::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::base::notify::Classes;
 use crate::protocol::collection::CollectionType::{Hash, List, Set, SortedSet};

@@ -60,6 +60,8 @@ pub struct Command {
     /// The flags `write` and `denyoom`, which every call needs.
     writes: bool,
     pub(crate) needs_memory: bool,
+    /// The flag `fast`.
+    pub(crate) is_fast: bool,
     /// The flag `blocking`.
     pub(crate) may_block: bool,
 }
@@ -116,12 +118,14 @@ impl Command {
             find_keys: None,
             writes: false,
             needs_memory: false,
+            is_fast: false,
             may_block: false,
         }
     }
 
     pub(super) const fn flags(mut self, flags: &'static str, categories: &'static str) -> Self {
         self.flags = flags;
+        self.is_fast = contains(flags, "fast");
         (self.writes, self.needs_memory) = (contains(flags, "write"), contains(flags, "denyoom"));
         self.may_block = contains(flags, "blocking");
         self.categories = categories;

@@ -184,7 +184,7 @@ impl Decoder {
     fn scan(&mut self, buf: &mut BytesMut, ops_max: usize) -> Result<(), ProtocolError> {
         while self.ends.len() < ops_max {
             let progressed = match self.state {
-                State::Command => self.command(buf)?,
+                State::Command => self.short_command(buf) || self.command(buf)?,
                 State::Header { left } => self.header(buf, left)?,
                 State::Body { left, len } => self.body(buf, left, len),
                 State::Large { .. } => self.large(buf),
@@ -194,6 +194,33 @@ impl Decoder {
             }
         }
         Ok(())
+    }
+
+    /// Parses a complete command of up to nine arguments below 100 bytes in one pass. For any other input it returns
+    /// false and changes nothing.
+    #[inline]
+    fn short_command(&mut self, buf: &[u8]) -> bool {
+        let Some([b'*', count @ b'1'..=b'9', b'\r', _, ..]) = buf.get(self.at..) else { return false };
+        let (mut at, parts) = (self.at + 4, self.parts.len());
+        let is_complete = (b'0'..*count).all(|_| {
+            let (start, len) = match buf[at..] {
+                [b'$', a @ b'0'..=b'9', b'\r', ..] => (at + 4, usize::from(a - b'0')),
+                [b'$', a @ b'1'..=b'9', b @ b'0'..=b'9', b'\r', ..] => {
+                    (at + 5, usize::from((a - b'0') * 10 + (b - b'0')))
+                }
+                _ => return false,
+            };
+            self.parts.push(Part::Span { start, end: start + len });
+            at = start + len + LINE_END;
+            at <= buf.len() && len <= self.arg_bytes_max
+        });
+        if is_complete {
+            self.ends.push(self.parts.len());
+            (self.start, self.at) = (self.at, at);
+        } else {
+            self.parts.truncate(parts);
+        }
+        is_complete
     }
 
     /// Parses a command's first line. Returns false if more input is needed.

@@ -203,11 +203,15 @@ impl<M: Mutated> Transaction for KeyTransaction<'_, M> {
         let (base, deadline) = (entry.version(), entry.deadline());
         let version = self.store.hlc.stamp(now, base);
         let mut log = self.store.records_changes().then(|| Vec::with_capacity(128));
-        let (mut changed, mut is_empty, mut events, mut checksum) = (false, false, Default::default(), 0);
+        let (mut changed, mut is_empty, mut events, mut checksum) = (false, false, Vec::new(), 0);
+        let has_listeners = self.store.notices.is_enabled();
         self.store.edit_collection((table, key), at, |collection| {
             let mut editor = collection.edit(log.as_mut());
             edit(&mut editor);
-            (changed, events) = (editor.changed, editor.events);
+            changed = editor.changed;
+            if has_listeners {
+                events = editor.events.into_vec();
+            }
             is_empty = collection.view().is_empty();
             if changed && log.is_some() {
                 checksum = collection.view().checksum();

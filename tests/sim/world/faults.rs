@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::cluster::{self, NODES};
+use super::cluster;
 use super::run::Run;
 use super::scenario::Fault;
 
