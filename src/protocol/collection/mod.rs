@@ -42,6 +42,8 @@ enum Content {
 #[derive(Clone, Debug, Default)]
 struct Trees {
     sections: Vec<Tree>,
+    /// The section and size of the pair that the last edit appended, which can then be read without a scan.
+    appended: Option<(usize, usize)>,
     checksum: u64,
 }
 
@@ -55,7 +57,7 @@ pub(crate) struct CollectionRef<'a> {
 
 #[inline]
 fn take_section<'a>(input: &mut &'a [u8]) -> Option<Section<'a>> {
-    Some(Section { len: take_varint(input)?, packed: take_bytes(input)?, tree: None })
+    Some(Section { len: take_varint(input)?, packed: take_bytes(input)?, ..Section::default() })
 }
 
 impl<'a> CollectionRef<'a> {
@@ -80,7 +82,13 @@ impl<'a> CollectionRef<'a> {
         let mut rest = self.packed;
         let section = match self.trees {
             Some(trees) => {
-                trees.sections.get(number).map(|tree| Section { len: tree.len, packed: &[], tree: Some(tree) })
+                let last_bytes = trees.appended.filter(|(section, _)| *section == number).map_or(0, |(_, bytes)| bytes);
+                trees.sections.get(number).map(|tree| Section {
+                    len: tree.len,
+                    packed: &[],
+                    tree: Some(tree),
+                    last_bytes,
+                })
             }
             None => std::iter::from_fn(|| take_section(&mut rest)).nth(number),
         };
@@ -143,6 +151,7 @@ impl Trees {
         if self.sections.len() <= section {
             self.sections.resize_with(section + 1, Tree::default);
         }
+        self.appended = (inserted == 1 && index == self.sections[section].len).then_some((section, insert.len()));
         self.checksum = self.checksum.wrapping_add(pair::checksum(section, insert));
         self.sections[section].splice(index, remove, insert, inserted, |removed| {
             self.checksum = self.checksum.wrapping_sub(pair::checksum(section, removed));

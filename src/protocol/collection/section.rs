@@ -13,6 +13,8 @@ pub(crate) struct Section<'a> {
     /// The pairs, unless they are in a tree.
     pub(super) packed: &'a [u8],
     pub(super) tree: Option<&'a Tree>,
+    /// The size of the last pair, or 0 if it is unknown.
+    pub(super) last_bytes: usize,
 }
 
 impl<'a> Section<'a> {
@@ -33,7 +35,11 @@ impl<'a> Section<'a> {
     #[inline]
     pub(super) fn packed_from(self, index: usize) -> &'a [u8] {
         let (pairs, start) = self.leaf_at(index);
-        pair::skip(pairs, index - start)
+        if self.last_bytes > 0 && index + 1 == self.len {
+            &pairs[pairs.len() - self.last_bytes..]
+        } else {
+            pair::skip(pairs, index - start)
+        }
     }
 
     #[inline]

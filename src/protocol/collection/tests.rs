@@ -32,6 +32,7 @@ fn positional_edits_match_a_vector_on_the_original_a_replica_and_a_snapshot() {
                     model.drain(index..end.min(model.len()));
                     editor.remove(2, index..end);
                 }
+                assert_eq!(editor.section(2).last().map(|pair| pair.key), model.last().map(Vec::as_slice));
             }
             replica.apply_encoded(&log).unwrap();
             let encoded = list.view().encode();
