@@ -97,3 +97,8 @@ fn replica_missing_a_leased_key_is_incomplete() {
 fn expiry_during_a_quorum_write_is_reported() {
     check_seed(Scenario::Jobs, 3);
 }
+
+#[test]
+fn a_transient_key_is_deleted_although_a_quorum_has_evicted_it() {
+    check_seed(Scenario::Jobs, 53);
+}

@@ -265,7 +265,8 @@ fn invalidates(op: &Op) -> bool {
         }
         OpKind::Set { when, .. } => when == When::Present,
         OpKind::Item(kind) => matches!(kind, ItemOpKind::Remove | ItemOpKind::Store | ItemOpKind::Count),
-
+        // The deletion of a transient key.
+        OpKind::System { .. } => !is_system(&op.key),
         _ => false,
     }
 }
