@@ -30,6 +30,7 @@ PAUSE_SECONDS = 0.03
 EXCLUDED = {
     "time": "is another moment on each",
     "randomkey": "is drawn by lot",
+    "swapdb": "is not supported",
     "info": "describes the server",
     "hello": "describes the server; the version of the protocol is set by it before each sequence",
     "auth": "no password is configured; the session's own tests hold its replies",
@@ -313,6 +314,10 @@ def compare(servers, options):
     table = {name: info for name, info in tables[0].items() if name in tables[1]}
     containers = {name.split("|")[0] for name in table if "|" in name}
     named = {name for name in table if name not in EXCLUDED and name.split("|")[0] not in EXCLUDED and name not in containers}
+    # differential_types.py compares these with Redis 7.4.
+    elsewhere = ("@hash", "@list", "@set", "@sortedset", "@stream", "@hyperloglog", "@scripting")
+    named = {name for name in named if not any(category in repr(table[name][6]) for category in elsewhere)}
+    named -= {"monitor", "role", "lastsave"}
     if options.commands:
         named &= set(options.commands.split(","))
     print(f"{len(named)} commands: {' '.join(sorted(named))}")

@@ -82,10 +82,17 @@ def has_random_effect(step):
     return hasattr(step.family, "follow_up") and name_of(step.args) in RANDOM_WRITES
 
 
+def without_cached_counts(value):
+    """Removes the count that Redis's PFCOUNT stores in a HyperLogLog, which any string command can return."""
+    if isinstance(value, list):
+        return [without_cached_counts(element) for element in value]
+    return value[:8] + value[16:] if isinstance(value, bytes) and value.startswith(b"HYLL") else value
+
+
 def normalized(step, value):
     if isinstance(value, Refusal) or not hasattr(step.family, "normalize"):
-        return value
-    return step.family.normalize(step.args, value)
+        return without_cached_counts(value)
+    return without_cached_counts(step.family.normalize(step.args, value))
 
 
 def prepared(steps):
