@@ -370,7 +370,8 @@ fn words<'a>(text: &'a str, start: &'a str) -> impl Iterator<Item = &'a str> {
 #[test]
 fn deploy_files_use_existing_metrics_and_options() {
     /// Flags of other programs.
-    const FOREIGN: [&str; 6] = ["--bin", "--from", "--from-file", "--json", "--locked", "--release"];
+    const FOREIGN: [&str; 7] =
+        ["--bin", "--from", "--from-file", "--json", "--locked", "--no-install-recommends", "--release"];
     let dir = tempfile::tempdir().expect("a directory");
     let node = Node::start(&["0", "--data-dir", dir.path().to_str().expect("a UTF-8 path")]);
     assert_eq!(send_inline(&node.main, "GET k\r\n", 1), "$-1\r\n");
