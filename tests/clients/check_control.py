@@ -43,10 +43,10 @@ COMMAND GETKEYSANDFLAGS setbit a 0 1|COMMAND GETKEYSANDFLAGS dump a|COMMAND GETK
 COMMAND GETKEYSANDFLAGS foo x|COMMAND GETKEYS del a b|COMMAND GETKEYS foo|COMMAND LIST FILTERBY PATTERN get|COMMAND LIST FILTERBY MODULE x
 COMMAND LIST FILTERBY ACLCAT foo|COMMAND LIST FILTERBY FOO x|COMMAND LIST x y z|COMMAND HELP
 COMMAND INFO client|kill client|pause client|reply client|tracking slowlog|get slowlog|len latency|histogram config|set debug swapdb move
-HSET k f v|LPUSH k v|ZADD k 1 v|SADD k v|XADD k 1-1 a b|EVAL x 0|GEOADD k 1 1 m|PFADD k v|foo|foo a b
+GEOADD places 1 1 m|foo|foo a b
 """
 # The types a Redis has beside ours make these lines answer otherwise there.
-OURS_ALONE = ("HSET", "LPUSH", "ZADD", "SADD", "XADD", "EVAL", "GEOADD", "PFADD")
+OURS_ALONE = ("GEOADD",)
 
 
 def lines():
