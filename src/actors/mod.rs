@@ -1,8 +1,8 @@
 //! The actors of a node. Each passes messages to an I/O-free core, performs the resulting effects and sets timers. Only
 //! this layer uses actix.
 //!
-//! Each module imports only those before it: [`runtime`], [`ring`], [`gossip`], [`replication`], [`store`], [`router`],
-//! [`repair`], [`pubsub`], [`connection`], `scheduler`, [`control`], [`node`].
+//! Each module imports only those before it: [`runtime`], [`ring`], [`gossip`], [`replication`], [`store`], `strong`,
+//! [`router`],  [`repair`], [`pubsub`], [`connection`], `scheduler`, [`control`], [`node`].
 
 pub mod connection;
 pub mod control;
@@ -16,6 +16,7 @@ pub mod router;
 pub mod runtime;
 pub(crate) mod scheduler;
 pub mod store;
+pub(crate) mod strong;
 
 /// Mailbox size at which senders are parked. It does not bound memory (see ADR 1); admission control does.
 const MAILBOX: usize = 1024;

@@ -16,6 +16,8 @@ pub(crate) enum Feature {
     Commands = 3,
     /// System keys, `OpKind::System`, `Ask::Jobs` and `Ask::Watch`; format 4; feature tables in membership exchanges.
     Jobs = 4,
+    /// Keyspace rules, `Ask::Raft` and `Ask::Group`.
+    Keyspaces = 5,
 }
 
 impl Feature {
@@ -26,6 +28,7 @@ impl Feature {
         (Self::SharedReads, "shared-reads"),
         (Self::Commands, "commands"),
         (Self::Jobs, "jobs"),
+        (Self::Keyspaces, "keyspaces"),
     ];
 }
 

@@ -8,7 +8,7 @@ use super::item::ItemOpKind;
 use super::watch::WatchedVersion;
 
 /// One operation on one key.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Op {
     /// The target key.
     pub key: Bytes,

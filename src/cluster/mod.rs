@@ -18,6 +18,7 @@ pub mod placement;
 pub mod plan;
 pub mod pubsub;
 pub mod quorum_read;
+pub(crate) mod raft;
 pub mod ring;
 pub mod safety;
 pub mod slots;

@@ -17,6 +17,7 @@ use crate::base::feature::{Feature, Features};
 use crate::base::id::NodeId;
 use crate::base::level::Level;
 use crate::base::slot::Partition;
+use crate::protocol::keyspace::Keyspaces;
 
 use super::features::{FeatureTable, Unsupported};
 use super::membership::{Member, MemberState, Membership};
@@ -183,6 +184,7 @@ pub struct View {
     pub(crate) standby: Arc<Standby>,
     /// The features that each member supports.
     pub(crate) features: Arc<FeatureTable>,
+    pub(crate) keyspaces: Arc<Keyspaces>,
     /// The features that all members support.
     common_features: Features,
     /// Shared by all views of a node, and never reset.
@@ -461,6 +463,7 @@ impl ViewBuilder {
             lapses: 0,
             standby: self.standby.clone(),
             features: Arc::default(),
+            keyspaces: Arc::default(),
             common_features: Features::default(),
             uses_format_4: self.uses_format_4.clone(),
             lost_bootstrap: lost_bootstrap(&peers, &superseded, me),

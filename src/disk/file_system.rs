@@ -37,7 +37,8 @@ pub trait Sink: Send + Sync {
 /// An exclusively locked directory on the real file system.
 pub struct OsFileSystem {
     directory: PathBuf,
-    _lock: File,
+    /// `None` for a subdirectory, which its parent's lock covers.
+    lock: Option<File>,
 }
 
 /// Name of the lock file.
@@ -55,6 +56,16 @@ fn create_dir_synced(directory: &Path) -> io::Result<()> {
 }
 
 impl OsFileSystem {
+    /// A subdirectory of a locked directory. It is created with its first file, because older releases refuse a data
+    /// directory with unknown entries.
+    pub(crate) fn subdirectory(directory: PathBuf) -> Self {
+        Self { directory, lock: None }
+    }
+
+    fn is_unused(&self) -> io::Result<bool> {
+        Ok(self.lock.is_none() && !self.directory.try_exists()?)
+    }
+
     /// Locks a directory, creating it if needed. Returns `None` if another process holds the lock.
     ///
     /// # Errors
@@ -63,7 +74,7 @@ impl OsFileSystem {
         create_dir_synced(directory)?;
         let lock = OpenOptions::new().create(true).append(true).mode(FILE_MODE).open(directory.join(LOCK))?;
         match lock.try_lock() {
-            Ok(()) => Ok(Some(Self { directory: directory.to_owned(), _lock: lock })),
+            Ok(()) => Ok(Some(Self { directory: directory.to_owned(), lock: Some(lock) })),
             Err(TryLockError::WouldBlock) => Ok(None),
             Err(TryLockError::Error(error)) => Err(error),
         }
@@ -76,6 +87,9 @@ impl FileSystem for OsFileSystem {
     }
 
     fn names(&self) -> io::Result<Vec<String>> {
+        if self.is_unused()? {
+            return Ok(Vec::new());
+        }
         let name = |entry: io::Result<std::fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into_owned());
         std::fs::read_dir(&self.directory)?.map(name).collect()
     }
@@ -85,6 +99,9 @@ impl FileSystem for OsFileSystem {
     }
 
     fn create(&self, name: &str) -> io::Result<Arc<dyn Sink>> {
+        if self.is_unused()? {
+            create_dir_synced(&self.directory)?;
+        }
         let mut options = OpenOptions::new();
         options.create(true).write(true).truncate(true).mode(FILE_MODE);
         Ok(Arc::new(options.open(self.directory.join(name))?))
@@ -106,7 +123,7 @@ impl FileSystem for OsFileSystem {
     }
 
     fn sync_names(&self) -> io::Result<()> {
-        File::open(&self.directory)?.sync_all()
+        if self.is_unused()? { Ok(()) } else { File::open(&self.directory)?.sync_all() }
     }
 }
 

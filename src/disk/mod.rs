@@ -3,6 +3,7 @@
 mod cold;
 mod directory;
 mod file_system;
+pub(crate) mod raft;
 mod state;
 mod syncer;
 mod tables;

@@ -197,6 +197,30 @@ impl Store {
         bytes
     }
 
+    /// Like [`Store::take_journal`], but reuses both buffers.
+    pub(super) fn append_journal(&mut self, out: &mut Vec<u8>) {
+        if self.has_deferred_values() || self.journal.bytes.len() > PAGE_BYTES {
+            out.extend(self.take_journal());
+        } else {
+            out.append(&mut self.journal.bytes);
+        }
+    }
+
+    /// Applies changes from a Raft log or snapshot. Nothing expires, and no tombstones are kept.
+    pub(crate) fn replay_committed(&mut self, mut changes: &[u8]) -> Option<()> {
+        self.journal.mode = Mode::Replaying;
+        while let Some(change) = Change::take(&mut changes) {
+            if let Change::Entry { key, entry: EntryRef { version, body: BodyRef::Tombstone } } = change {
+                self.stamps_above(version, 0);
+                self.replay(&Change::Gone { key, version, evicted: false }, 0);
+            } else {
+                self.replay(&change, 0);
+            }
+        }
+        self.journal.mode = Mode::On;
+        changes.is_empty().then_some(())
+    }
+
     /// Moves the recorded changes to the end of `batch`.
     pub(crate) fn drain_journal(&mut self, batch: &mut ChangeBatch) {
         let bytes = std::mem::take(&mut self.journal.bytes);

@@ -35,6 +35,7 @@ mod segment;
 mod snapshot;
 mod store;
 mod strings;
+pub(crate) mod strong;
 mod system;
 mod table;
 mod transfer;

@@ -76,6 +76,8 @@ struct CatchUp {
 #[derive(Default)]
 pub(super) struct Observers {
     pub(super) watch_log: WatchLog,
+    /// In a Raft group: the expired keys that have yet to be logged. Undoing a script does not affect them.
+    pub(super) unlogged_expiries: Option<Vec<(Bytes, Version)>>,
     table: HookTable,
     /// The hooks' prefixes, sorted, without those that extend another.
     prefixes: Vec<Box<[u8]>>,
@@ -147,6 +149,9 @@ impl Observers {
     }
 
     pub(super) fn expired(&mut self, entry: PackedRef<'_>) {
+        if let Some(keys) = &mut self.unlogged_expiries {
+            keys.push((Bytes::copy_from_slice(entry.key()), entry.version()));
+        }
         if self.matches(entry.key()) {
             let (key, version) = (Bytes::copy_from_slice(entry.key()), entry.version());
             self.new_expiries.push(Expiry {

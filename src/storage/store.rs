@@ -31,6 +31,8 @@ use crate::base::limits::CLOCK_AHEAD_MAX;
 use crate::base::notify::Classes;
 use crate::base::slot::{PARTITIONS, Partition};
 use crate::base::system_key::is_system;
+use crate::protocol::keyspace::Keyspaces;
+use std::sync::Arc;
 
 /// Entries that a write evicts, in a few hundred microseconds, before deferring to background eviction.
 const EVICTED_PER_WRITE: usize = 200;
@@ -109,6 +111,7 @@ pub struct Store {
     pub(super) rng: SmallRng,
     pub(super) observers: Observers,
     pub(crate) scripts: Scripts,
+    pub(crate) keyspaces: Arc<Keyspaces>,
     /// See [`Store::take_new_due`].
     pub(super) new_due: UnixMs,
 }
@@ -155,6 +158,7 @@ impl Store {
             rng: SmallRng::seed_from_u64(u64::from(origin)),
             observers: Observers::default(),
             scripts: Scripts::default(),
+            keyspaces: Arc::default(),
             new_due: UnixMs::MAX,
         }
     }

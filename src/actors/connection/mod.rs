@@ -11,6 +11,7 @@ mod direct;
 mod drain;
 mod execute;
 mod frame_limits;
+mod groups;
 pub mod handles;
 mod http;
 mod login;

@@ -63,7 +63,9 @@ pub(super) fn handle_frame(
         return refuse(&work, &message, &text);
     }
     match message {
-        Message::Replicate { .. } if !entry.is_peer() => return Err(FrameError::PeersOnly),
+        Message::Replicate { .. } | Message::Ask { ask: Ask::Raft(_) | Ask::Group(_), .. } if !entry.is_peer() => {
+            return Err(FrameError::PeersOnly);
+        }
         Message::Forward { ref forward, .. } | Message::Relay { ref forward, .. }
             if !entry.is_peer()
                 && (forward.together || forward.ops.iter().any(|(_, op)| matches!(op.act, OpKind::System { .. }))) =>
@@ -99,6 +101,12 @@ pub(super) fn handle_frame(
                     send(&work, &acknowledge(sequence, merged));
                 }
             });
+        }
+        Message::Ask { ask: Ask::Raft(message), id } => {
+            super::groups::deliver(&context.handles, message)?;
+            if id != 0 {
+                send(&work, &Message::Answer { id, answer: Answer::Done });
+            }
         }
         Message::Ask { ask: Ask::Ping, id } => send(&work, &Message::Answer { id, answer: Answer::Pong }),
         Message::Ask { id, ask } => {
@@ -349,6 +357,7 @@ async fn answer(
             reply(Answer::Reply(&replies));
         }
         Ask::Script(request) => super::scripts::answer(context, entry, request, &reply),
+        Ask::Group(request) => super::groups::answer(handles, request, &reply).await,
         Ask::Jobs(query) => list_jobs(context, query, &reply).await,
         Ask::Waiters(message) if entry.is_peer() => reply(super::waiters::answer(handles, message)),
         Ask::Watch(poll) => poll_watch(context, poll, &reply).await,

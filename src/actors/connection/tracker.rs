@@ -39,6 +39,8 @@ pub struct ConnectionTracker {
     pub stopping: AtomicBool,
     /// The steps of a graceful stop that precede `stopping`.
     pub(crate) drain: Drain,
+    /// This node's Raft replicas.
+    pub(crate) groups: std::sync::OnceLock<Arc<crate::actors::strong::Groups>>,
     /// Replies that clients have not read yet.
     pub(crate) replies: Arc<ReplyBudget>,
     /// A permit per watch stream.
@@ -72,6 +74,7 @@ impl ConnectionTracker {
             accepts_failed,
             stopping: AtomicBool::new(false),
             drain: Drain::default(),
+            groups: Default::default(),
             replies: Arc::default(),
             watches: Arc::new(Semaphore::new(WATCHES_MAX)),
             pause_state: PauseState::default(),

@@ -185,15 +185,16 @@ async fn exec(
     taken: ReadyTransaction,
     out: &mut ReplyBuf,
 ) -> bool {
-    let partition = taken.partition();
+    let keyspaces = context.handles.view.load().keyspaces.clone();
+    let scope = taken.scope(&keyspaces);
     if let Err(text) = taken.check_atomic_size()
-        && partition.is_some()
+        && scope.is_some()
     {
         context.count(Counter::TransactionsRefused);
         out.push_error(text.as_bytes());
         return true;
     }
-    let (inside, before) = taken.conditions(partition);
+    let (inside, before) = taken.conditions_in(scope, &keyspaces);
     let checks = read_watched(context, entry, before).await;
     match verdict(&checks, checks.replies()) {
         WatchResult::Unchanged => {}
@@ -204,7 +205,7 @@ async fn exec(
         }
     }
     let mut answers = ReplyBuf::new(entry.session.borrow().wire());
-    let (open, first) = if partition.is_some() {
+    let (open, first) = if scope.is_some() {
         let conditions = inside.len();
         let (replies, local_commands) = execute_atomic(context, entry, taken, inside).await;
         let done =

@@ -5,6 +5,7 @@
 //! drains the outboxes and closes the log.
 
 mod disk;
+mod groups;
 mod identity;
 #[cfg(feature = "sim")]
 mod receiver;
@@ -42,6 +43,7 @@ use crate::actors::runtime::view::ViewChanged;
 use crate::actors::scheduler::delivery::{OsTransport, Transport};
 use crate::actors::store::StoreActor;
 use crate::actors::store::shards::Local;
+use crate::actors::strong::Groups;
 use crate::base::notify::Classes;
 use crate::base::slot::Partition;
 use crate::cluster::gossip::{BadTiming, Gossip, GossipConfig};
@@ -52,6 +54,7 @@ use crate::disk::Disk;
 use crate::net::tls::BadTls;
 use crate::net::{self, Listener, Net, SocketFile, Stream, Udp};
 use crate::storage::{Leases, Store};
+use futures_util::future::OptionFuture;
 
 pub use disk::DiskError;
 use disk::Recovered;
@@ -202,7 +205,7 @@ async fn start_actors<T: Transport + 'static>(
     transport: impl FnOnce(Handles) -> T + Send + 'static,
 ) -> Result<Node, StartError> {
     let unix = bind_unix(config)?;
-    let recovered = Recovered::open(config)?;
+    let (recovered, raft) = (Recovered::open(config)?, groups::RaftDirectory::open(config)?);
     let config = &recovered.as_ref().map_or_else(|| config.clone(), |recovered| recovered.seeded(config));
     let (advertised, reachable) = advertised(config, world.net, address).await?;
     let identity = identity::of(config, world, [address, reachable], recovered.as_ref()).await?;
@@ -254,7 +257,8 @@ async fn start_actors<T: Transport + 'static>(
     let live = Arc::new(settings::live(config, services, address));
     let (local, sync) =
         start_data(config, (world, &live), (&data, cores), &identity, (&view, planner, &disk), &ring, &draw);
-    let routers = start_routers(world.clock, &data, &view, &local, &ring, &draw);
+    let groups = raft.start((config, world, &identity), &data, &view, &local, &ring);
+    let routers = start_routers(&groups, &data, &ring, &|salt| draw(salt) ^ incarnation);
     let (seeds, to, time) = (config.seeds.clone(), ring.clone(), (world.clock, world.clock.monotonic()));
     let own = identity.clone();
     let gossip = liveness.start(move |_| GossipActor::new(gossip, time, own, udp, to, seeds));
@@ -285,6 +289,7 @@ async fn start_actors<T: Transport + 'static>(
         census: Arc::new(ConnectionTracker::new(config.connections_max)),
         disk,
     };
+    handles.census.groups.get_or_init(|| groups);
     let (unix, file) = unix.unzip();
     let acceptors =
         serve(&handles, [(Some(listener), Port::Main), (unix, Port::Main), (memcached, Port::Memcached)]).await;
@@ -441,17 +446,15 @@ fn start_data(
 }
 
 fn start_routers(
-    clock: Clock,
+    groups: &Arc<Groups>,
     placements: &[Placement],
-    view: &Arc<ArcSwap<crate::cluster::view::View>>,
-    local: &Local,
     ring: &Addr<RingActor>,
     draw: &impl Fn(u64) -> u64,
 ) -> Vec<Addr<Router>> {
     let start = |(shard, placement): (usize, &Placement)| {
-        let (view, local, ring) = (view.clone(), local.clone(), ring.clone());
+        let (view, local, ring, groups) = (groups.view.clone(), groups.local.clone(), ring.clone(), groups.clone());
         let (replication, id) = (local.replications[shard].clone(), draw(1_000 + shard as u64));
-        placement.start(move |_| Router::new(clock, view, local, replication, ring, id))
+        placement.start(move |_| Router::new(groups.clock, view, local, replication, ring, id).with_groups(groups))
     };
     placements.iter().enumerate().map(start).collect()
 }
@@ -521,7 +524,8 @@ impl Node {
             }
             self.acceptors.iter().for_each(JoinHandle::abort);
         };
-        futures_util::future::join(drain(&self.handles, close_listeners), self.scheduler.stop()).await;
+        let hand_over = OptionFuture::from(self.handles.groups().map(|groups| groups.hand_over()));
+        futures_util::future::join3(hand_over, drain(&self.handles, close_listeners), self.scheduler.stop()).await;
         // Deliver the writes acknowledged at `one` first: no member waits for those of a node that is down.
         let leaving = self.handles.local.hand_off(self.handles.clock, HAND_OFF_MAX);
         if tokio::time::timeout(HAND_OFF_MAX + PART_STOP_MAX, leaving).await.is_err() {
@@ -530,7 +534,8 @@ impl Node {
         if tokio::time::timeout(PART_STOP_MAX, self.handles.gossip.send(SayGoodbye)).await.is_err() {
             parts.push("gossip".to_owned());
         }
-        tokio::time::sleep(GRACE).await;
+        let close = OptionFuture::from(self.handles.groups().map(|groups| groups.close()));
+        futures_util::future::join(close, tokio::time::sleep(GRACE)).await;
         parts.extend(join(self.arbiters).await);
         if let Some(disk) = &self.handles.disk {
             disk::close(disk).await;

@@ -305,6 +305,13 @@ impl PeerChannel {
         Ok(receiver)
     }
 
+    /// Sends a call with ID 0, or drops it if the link is congested.
+    pub(super) fn send_unanswered(&mut self, call: &Call) {
+        if self.unwritten_bytes() <= LINK_BYTES_MAX {
+            self.send(call.frame(0, 0));
+        }
+    }
+
     pub(super) fn answered(&mut self, id: u64, payload: Bytes) {
         if let Some(pending) = self.calls.remove(&id) {
             // The caller may have run into its deadline.

@@ -101,6 +101,16 @@ pub struct CallPeer {
     pub call: Call,
 }
 
+/// Sends a one-way message, which may be lost.
+#[derive(Message, Debug)]
+#[rtype(result = "()")]
+pub(crate) struct SendToPeer {
+    pub(crate) peer: PeerIx,
+    pub(crate) call: Call,
+    /// Asks for an answer, so that a dead link is noticed.
+    pub(crate) checks_link: bool,
+}
+
 /// Reports that the clock offset to a peer, or to all peers if `None`, has changed since the handshake.
 #[derive(Message, Clone, Copy, Debug)]
 #[rtype(result = "()")]

@@ -404,6 +404,19 @@ impl Handler<CallPeer> for Replication {
     }
 }
 
+impl Handler<SendToPeer> for Replication {
+    type Result = ();
+
+    fn handle(&mut self, SendToPeer { peer, call, checks_link }: SendToPeer, ctx: &mut Self::Context) {
+        let now = self.clock.uptime();
+        match self.channel(peer, ctx) {
+            Some(channel) if channel.is_open() && !checks_link => channel.send_unanswered(&call),
+            Some(channel) => drop(channel.call(&call, now)),
+            None => {}
+        }
+    }
+}
+
 impl Handler<ClockDrifted> for Replication {
     type Result = ();
 

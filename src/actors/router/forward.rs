@@ -40,7 +40,7 @@ const CALL_OPS_MAX: usize = 4 * BATCH_OPS_MAX;
 const GROUP_OPS_USUAL: usize = 16;
 /// Maximum size of an atomic batch: one frame, less space for its header.
 const ATOMIC_BYTES_MAX: usize = FRAME_BYTES_MAX - 4 * 1024;
-const ATOMIC_TOO_LARGE: RequestError<'_> =
+pub(super) const ATOMIC_TOO_LARGE: RequestError<'_> =
     Kind::Command("ERR").error("the keys and values exceed the size limit of an atomic batch, nothing was done");
 
 const IN_DOUBT: RequestError<'_> =
@@ -58,7 +58,14 @@ enum AttemptOutcome {
 }
 
 /// Executes the operations and returns one reply for each.
-pub(super) async fn execute(router: &Rc<RouterContext>, mut ops: Ops, options: RequestOptions) -> ReplyBuf {
+pub(super) async fn execute(router: &Rc<RouterContext>, ops: Ops, options: RequestOptions) -> ReplyBuf {
+    if router.view.load().keyspaces.select_any(&ops.ops) {
+        return Box::pin(super::keyspaces::execute(router, ops, options)).await;
+    }
+    execute_leaderless(router, ops, options).await
+}
+
+pub(super) async fn execute_leaderless(router: &Rc<RouterContext>, mut ops: Ops, options: RequestOptions) -> ReplyBuf {
     let total = ops.ops.len();
     let atomic = ops.atomic;
     // A relayed request may have been attempted elsewhere. The client tracks that uncertainty itself.
@@ -193,7 +200,7 @@ async fn send_chunked(
 ) -> Vec<(AttemptOutcome, Ops, Vec<usize>)> {
     let (atomic, retry, begun_ms) = (group.atomic, group.retry, group.begun_ms);
     let lengths = if atomic { vec![group.ops.len()] } else { call_lengths(&group.ops) };
-    if atomic && group.ops.iter().map(op_bytes).sum::<usize>() > ATOMIC_BYTES_MAX {
+    if atomic && !fits_frame(&group.ops) {
         let refusals = errors(options.wire, group.ops.len(), ATOMIC_TOO_LARGE);
         return vec![(AttemptOutcome::Replies(refusals), group, indexes)];
     }
@@ -225,6 +232,10 @@ pub(super) fn call_lengths(ops: &[Op]) -> Vec<usize> {
     }
     lengths.push(length);
     lengths
+}
+
+pub(super) fn fits_frame(ops: &[Op]) -> bool {
+    ops.iter().map(op_bytes).sum::<usize>() <= ATOMIC_BYTES_MAX
 }
 
 /// Returns an upper bound on an operation's encoded size.

@@ -11,7 +11,7 @@ use crate::base::error::{Kind, RequestError};
 use crate::base::limits::{BATCH_INFLIGHT_OPS_MAX, BATCH_OPS_MAX, BATCH_REPLY_BYTES_MAX};
 use crate::base::op::Op;
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
-use crate::protocol::commands::generic;
+
 use crate::protocol::request::{ClusterOp, Gather, MultiKeyCommand, Request};
 use crate::protocol::resp::encode::ReplyBuf;
 pub(super) use crate::protocol::steps::{failed, partial_failure};
@@ -85,9 +85,16 @@ fn reject_if_over_limit(router: &RouterContext, options: RequestOptions, out: &m
 /// Executes key requests and assembles their replies.
 async fn answer_run(router: &Rc<RouterContext>, requests: Vec<Request>, options: RequestOptions, out: &mut ReplyBuf) {
     let mut work = Work { ops: Vec::with_capacity(requests.len()), shapes: Vec::with_capacity(requests.len()) };
+    let keyspaces = router.view.load().keyspaces.clone();
     for request in requests {
-        let spans = matches!(&request, Request::One(op) if generic::spans_partitions(op));
-        if !spans && !matches!(request, Request::Many(Gather::SetAllIfAbsent, _) | Request::Several(_)) {
+        let runs_alone = match &request {
+            Request::One(op) => keyspaces.spans_scopes(op),
+            Request::Many(Gather::SetAllIfAbsent, _) | Request::Several(_) | Request::Cluster(_) => true,
+            Request::Many(_, ops) => {
+                ops.len() > 1 && keyspaces.group_of(&ops[0].key).is_some() && keyspaces.common_scope(&request).is_some()
+            }
+        };
+        if !runs_alone {
             work.add(request);
             continue;
         }
@@ -97,7 +104,9 @@ async fn answer_run(router: &Rc<RouterContext>, requests: Vec<Request>, options:
             continue;
         }
         match request {
-            request if request.partition().is_some() => transaction(router, vec![request], options, out).await,
+            request if keyspaces.common_scope(&request).is_some() => {
+                transaction(router, vec![request], options, out).await
+            }
             Request::Many(_, sets) => multi_key::set_all_cross_partition(router, sets, options, out).await,
             Request::Several(command) => multi_key::execute_cross_partition(router, *command, options, out).await,
             Request::One(op) => Box::pin(cross_partition::answer(router, &op, options, out)).await,

@@ -15,7 +15,7 @@ use crate::base::op::Op;
 use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::View;
-use crate::protocol::commands::generic::spans_partitions;
+
 use crate::protocol::lua::script::{is_keyless, is_script};
 use crate::protocol::native::Misdirected;
 use crate::protocol::request::Request;
@@ -122,7 +122,7 @@ impl RouterHandle {
 
     fn shard(&self, view: &View, request: &Request) -> Option<u16> {
         let Request::One(op) = request else { return None };
-        if spans_partitions(op) || is_keyless(op) {
+        if view.keyspaces.spans_scopes(op) || is_keyless(op) || view.keyspaces.of(&op.key).is_some() {
             return None;
         }
         let partition = Partition::of(&op.key);

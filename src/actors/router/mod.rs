@@ -10,6 +10,7 @@ mod cross_partition;
 mod forward;
 mod gather;
 mod handle;
+mod keyspaces;
 mod lcs;
 mod multi_key;
 mod pauses;
@@ -36,6 +37,7 @@ use crate::actors::ring::{PullFrom, RingActor};
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::view;
 use crate::actors::store::shards::{Local, remix};
+use crate::actors::strong::{GroupClient, Groups};
 use crate::base::counters::{Counter, Counters};
 use crate::base::error::{Kind, LATE, RequestError, STOPPING};
 use crate::base::hlc::UnixMs;
@@ -156,6 +158,7 @@ struct RouterContext {
     pauses: RefCell<pauses::Pauses>,
     /// Samples reads at `one` for read repair.
     read_sampler: read_repair::ReadSampler,
+    groups: std::cell::OnceCell<GroupClient>,
 }
 
 /// The request router actor.
@@ -188,9 +191,16 @@ impl Router {
             lcs_permit: Semaphore::new(1),
             last_run: Cell::new(clock.monotonic()),
             pauses: RefCell::default(),
+            groups: Default::default(),
             read_sampler: read_repair::ReadSampler::new(remix(id), clock.monotonic()),
         };
         Self { router: Rc::new(router) }
+    }
+
+    /// Enables requests to strong keyspaces.
+    pub(crate) fn with_groups(self, groups: Arc<Groups>) -> Self {
+        self.router.groups.get_or_init(|| GroupClient::new(groups, self.router.replication.clone(), self.router.id));
+        self
     }
 }
 

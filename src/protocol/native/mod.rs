@@ -391,6 +391,10 @@ pub enum Ask<'a> {
     Script(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
     /// Asks the receiver to give up write tokens. The request is postcard. Requires the feature `commands`.
     Release(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
+    /// A postcard message between the replicas of a Raft group. ID 0 gets no answer. Requires the feature `keyspaces`.
+    Raft(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
+    /// A request to a Raft group. The request and `Answer::Reply` are postcard. Requires the feature `keyspaces`.
+    Group(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
 }
 
 /// One key of a quorum read.

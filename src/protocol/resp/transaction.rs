@@ -14,6 +14,7 @@ use crate::base::watch::WatchedVersion;
 use crate::protocol::commands::database::selected;
 use crate::protocol::commands::scripting::may_write;
 use crate::protocol::commands::{Command, ParseError, Parsed};
+use crate::protocol::keyspace::{Keyspaces, Scope};
 use crate::protocol::lua::script::is_keyless;
 use crate::protocol::request::Request;
 
@@ -225,13 +226,18 @@ impl ReadyTransaction {
     /// Returns the common partition if the transaction can run atomically. Cluster-wide commands and changes of
     /// protocol or consistency level prevent that.
     pub fn partition(&self) -> Option<Partition> {
+        if let Scope::Partition(partition) = self.scope(&Keyspaces::default())? { Some(partition) } else { None }
+    }
+
+    /// Like [`Self::partition`], in a cluster with keyspaces.
+    pub(crate) fn scope(&self, keyspaces: &Keyspaces) -> Option<Scope> {
         let mut all = None;
         for queued in &self.queue {
             match &queued.parsed {
                 Ok(Parsed::Request(Request::One(op))) if is_keyless(op) => return None,
                 Ok(Parsed::Request(request)) => {
-                    let partition = request.partition()?;
-                    if *all.get_or_insert(partition) != partition {
+                    let scope = keyspaces.common_scope(request)?;
+                    if *all.get_or_insert(scope) != scope {
                         return None;
                     }
                 }
@@ -245,9 +251,13 @@ impl ReadyTransaction {
 
     /// Returns the `WATCH` checks, split into those in `partition` and the rest.
     pub fn conditions(&self, partition: Option<Partition>) -> (Vec<Op>, Vec<Op>) {
+        self.conditions_in(partition.map(Scope::Partition), &Keyspaces::default())
+    }
+
+    pub(crate) fn conditions_in(&self, scope: Option<Scope>, keyspaces: &Keyspaces) -> (Vec<Op>, Vec<Op>) {
         let conditions =
             self.watched.iter().map(|(key, seen)| Op::new(key.clone(), OpKind::Unchanged { since: *seen }));
-        conditions.partition(|op| Some(Partition::of(&op.key)) == partition)
+        conditions.partition(|op| Some(keyspaces.scope(&op.key)) == scope)
     }
 }
 

@@ -11,7 +11,7 @@ use crate::base::hlc::UnixMs;
 use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::metadata::ItemMetadata;
 use crate::base::notify::Classes;
-use crate::base::slot::Partition;
+
 use crate::base::system_key::is_system;
 use crate::protocol::collection::{Collection, CollectionRef, CollectionType, Editor};
 use crate::protocol::commands::ErrorText;
@@ -240,10 +240,11 @@ impl<M: Mutated> Transaction for KeyTransaction<'_, M> {
         }
         let key = database::stored_key(database::split(self.target.key.bytes).0, key);
         self.store.scripts.visited.iter_mut().for_each(|visited| visited.push(key.clone()));
-        if Partition::of(&key) != Partition::of(self.target.key.bytes) {
+        if self.store.keyspaces.scope(&key) != self.store.keyspaces.scope(self.target.key.bytes) {
             return Err(CROSS_SLOT.into());
         }
-        let target = Target { key: self.store.hash.of(&key), ..self.target };
+        let (table, key) = self.store.find(&key);
+        let target = Target { table, key, ..self.target };
         run(&mut KeyTransaction { store: self.store, target, mutated: self.mutated, is_generic: true });
         Ok(())
     }

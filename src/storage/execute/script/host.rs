@@ -126,7 +126,7 @@ impl<'a> ScriptHost<'a> {
     pub(super) fn new(store: &'a mut Store, target: Target<'a>, op: &'a Op, call: &'a Call<'a>) -> Self {
         let inputs = call.inputs.unwrap_or_else(|| RunInputs { seed: store.rng.random(), time_us: None });
         Self {
-            undo: UndoLog::new(store, target.table),
+            undo: UndoLog::new(store),
             initial_bytes: store.memory_bytes(),
             store,
             writes: SmallVec::new(),
@@ -309,7 +309,7 @@ impl<'a> ScriptHost<'a> {
             return Ok(());
         }
         let (store, partition) = (&*self.store, Partition::of(key));
-        if partition != Partition::of(&self.op.key) {
+        if store.keyspaces.scope(key) != store.keyspaces.scope(&self.op.key) {
             return Err(CROSS_SLOT.into());
         }
         let is_cold = store.has_cold() && store.is_cold(key).is_some();

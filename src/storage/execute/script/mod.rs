@@ -118,7 +118,7 @@ impl Store {
                     logs.push(host.undo);
                 }
             } else {
-                let mut undo = UndoLog::new(self, table);
+                let mut undo = UndoLog::new(self);
                 generic::stored_keys(op).filter(|_| op.act.writes()).for_each(|key| undo.save(self, target, key));
                 self.execute_nested(op, now, &mut ReplyBuf::default(), &mut |_, _| {});
                 logs.push(undo);

@@ -1,4 +1,4 @@
-//! An undo log for writes to one partition. Copies of large values and collections share their memory.
+//! An undo log for a script's writes. Copies of large values and collections share their memory.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,6 @@ enum Saved {
 }
 
 pub(super) struct UndoLog {
-    table: usize,
     /// Each key, its entry, and its last write as `WATCH` knows it.
     entries: BTreeMap<Bytes, (Saved, Version)>,
     journal: Checkpoint,
@@ -27,9 +26,8 @@ pub(super) struct UndoLog {
 }
 
 impl UndoLog {
-    pub(super) fn new(store: &Store, table: usize) -> Self {
+    pub(super) fn new(store: &Store) -> Self {
         Self {
-            table,
             entries: BTreeMap::new(),
             journal: store.journal.checkpoint(),
             events: store.notices.position(),
@@ -37,15 +35,15 @@ impl UndoLog {
         }
     }
 
-    /// Saves a key of the target's partition before it is written.
+    /// Saves a key before it is written.
     pub(super) fn save(&mut self, store: &mut Store, target: Target<'_>, stored: Bytes) {
         if self.entries.contains_key(&stored) {
             return;
         }
-        let key = store.hash.of(&stored);
+        let (table, key) = store.find(&stored);
         // An expiry is reported once, so it must not be undone.
-        store.locate(self.table, key, target.now, false);
-        let table = &store.tables[self.table];
+        store.locate(table, key, target.now, false);
+        let table = &store.tables[table];
         let saved = match table.peek(key) {
             Some(live) => {
                 self.bytes += live.value().len();
@@ -61,14 +59,14 @@ impl UndoLog {
     /// Restores the saved entries with their versions, and discards the log records and events of the writes.
     pub(super) fn roll_back(self, store: &mut Store) {
         for (key, (saved, watched)) in self.entries {
-            let key = store.hash.of(&key);
+            let (table, key) = store.find(&key);
             store.watched.written(key.hash, watched);
             match saved {
                 Saved::Value(packed) => {
-                    store.insert_versioned(self.table, key, packed.get().content().body, packed.get().version())
+                    store.insert_versioned(table, key, packed.get().content().body, packed.get().version())
                 }
-                Saved::Tombstone(version) => store.tables[self.table].insert_tombstone(key, version, &mut store.usage),
-                Saved::Absent => store.tables[self.table].remove_key(key, &mut store.usage),
+                Saved::Tombstone(version) => store.tables[table].insert_tombstone(key, version, &mut store.usage),
+                Saved::Absent => store.tables[table].remove_key(key, &mut store.usage),
             }
         }
         store.journal.roll_back(self.journal);

@@ -1,0 +1,58 @@
+//! Opens the Raft directory and starts the supervisor of this node's replicas.
+
+use std::sync::Arc;
+
+use actix::Addr;
+
+use super::{DiskError, Placement, World, identity, subscribe};
+use crate::actors::ring::RingActor;
+use crate::actors::runtime::identity::Identity;
+use crate::actors::runtime::view::SharedView;
+use crate::actors::store::shards::Local;
+use crate::actors::strong::{COMPACTION_BYTES, Groups, Running, Supervisor};
+use crate::config::Config;
+use crate::disk::{FileSystem, OpenError, OsFileSystem, raft};
+use crate::protocol::keyspace::GroupId;
+
+#[derive(Default)]
+pub(super) struct RaftDirectory {
+    files: Option<Arc<dyn FileSystem>>,
+    stored: Vec<GroupId>,
+}
+
+impl RaftDirectory {
+    pub(super) fn open(config: &Config) -> Result<Self, DiskError> {
+        let Some(path) = config.data_dir.as_ref().map(|path| path.join(raft::DIRECTORY)) else {
+            return Ok(Self::default());
+        };
+        let files = OsFileSystem::subdirectory(path);
+        let stored = raft::stored_groups(&files).map_err(|error| OpenError::Io { place: files.place(), error })?;
+        Ok(Self { stored, files: Some(Arc::new(files)) })
+    }
+
+    pub(super) fn start(
+        self,
+        (config, world, identity): (&Config, World, &Identity),
+        data: &[Placement],
+        view: &SharedView,
+        local: &Local,
+        ring: &Addr<RingActor>,
+    ) -> Arc<Groups> {
+        let groups = Arc::new(Groups {
+            node: identity.node.clone(),
+            clock: world.clock,
+            view: view.clone(),
+            local: local.clone(),
+            files: self.files,
+            fsync: config.fsync,
+            compaction_bytes: COMPACTION_BYTES,
+            value_bytes_max: config.value_bytes_max,
+            arbiters: data.iter().filter_map(|placement| placement.arbiter.clone()).collect(),
+            running: Running::default(),
+        });
+        let seed = identity::derive_seed(world, 5) ^ identity.incarnation;
+        let supervisor = Supervisor { groups: groups.clone(), stored: self.stored, seed };
+        subscribe(ring, &data[0].start(|_| supervisor));
+        groups
+    }
+}

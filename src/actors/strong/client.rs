@@ -1,0 +1,168 @@
+//! Finds a group's leader and sends it calls. A retry keeps its ID, so the call is applied once.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix::Addr;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::Groups;
+use crate::actors::replication::{CallPeer, LinkError, Replication};
+use crate::base::error::{Applied, Kind};
+use crate::base::id::{NodeId, RequestId};
+use crate::cluster::raft::TICK;
+use crate::cluster::raft::placement::wanted_nodes;
+use crate::protocol::keyspace::GroupId;
+use crate::protocol::native::{Answer, Ask, Message, decode_payload, encode_payload, frame};
+use crate::protocol::strong::call::{Call, EncodedReplies, GroupRequest, GroupResponse, Task};
+
+/// The delay between attempts grows by one step each time.
+const RETRY_STEP: Duration = Duration::from_millis(2);
+const RETRY_DELAY_MAX: Duration = Duration::from_millis(25);
+/// No attempt starts this close to the deadline, where a timeout would leave its outcome unknown.
+const ATTEMPT_MIN: Duration = Duration::from_millis(250);
+
+impl Groups {
+    /// Sends a request to one node's replica. The caller sets the deadline.
+    pub(crate) async fn ask(&self, node: &NodeId, group: GroupId, request: &Arc<GroupRequest>) -> GroupResponse {
+        let links = &self.local.replications;
+        self.ask_through(&links[group.spread(links.len())], node, group, request).await
+    }
+
+    async fn ask_through(
+        &self,
+        links: &Addr<Replication>,
+        node: &NodeId,
+        group: GroupId,
+        request: &Arc<GroupRequest>,
+    ) -> GroupResponse {
+        if *node == self.node {
+            return self.ask_local(group, request.clone()).await;
+        }
+        let Some(peer) = self.view.load().find(node).map(|(peer, _)| peer) else { return GroupResponse::Refused(None) };
+        // A late attempt is harmless, so the call may fail as soon as the link is silent.
+        let call =
+            frame::Call::ask(&Ask::Group(&encode_payload(&(group, &**request)))).begun_before(Some(Duration::ZERO));
+        match links.send(CallPeer { peer, call }).await {
+            Ok(Ok(payload)) => match frame::decode(&payload) {
+                Ok(Message::Answer { answer: Answer::Reply(reply), .. }) => {
+                    decode_payload(reply).unwrap_or(GroupResponse::Unknown)
+                }
+                Ok(Message::Answer { answer: Answer::Failed(crate::base::reply::BUSY), .. }) => {
+                    GroupResponse::Refused(None)
+                }
+                _ => GroupResponse::Unknown,
+            },
+            Ok(Err(LinkError::Unreachable | LinkError::Busy)) => GroupResponse::Refused(None),
+            Ok(Err(LinkError::Broken { .. })) | Err(_) => GroupResponse::Unknown,
+        }
+    }
+
+    /// Starts a new group and waits until it has all its voters. Call it at most once per group, with a deadline.
+    pub(crate) async fn bootstrap(&self, group: GroupId) {
+        let wanted = || wanted_nodes(&self.view.load(), group);
+        let mut founder = wanted().into_iter().next();
+        let mut request = Arc::new(if founder.is_some() { GroupRequest::Bootstrap } else { GroupRequest::Status });
+        loop {
+            for node in founder.clone().map_or_else(wanted, |founder| vec![founder]) {
+                match self.ask(&node, group, &request).await {
+                    GroupResponse::Status(status) if status.is_placed => return,
+                    GroupResponse::Refused(_) => {}
+                    _ => (founder, request) = (None, Arc::new(GroupRequest::Status)),
+                }
+            }
+            sleep(TICK).await;
+        }
+    }
+}
+
+/// One router's session with all groups.
+pub(crate) struct GroupClient {
+    groups: Arc<Groups>,
+    links: Addr<Replication>,
+    router: u64,
+    sequence: Cell<u64>,
+    unfinished: RefCell<BTreeSet<(GroupId, u64)>>,
+    leaders: RefCell<BTreeMap<GroupId, NodeId>>,
+}
+
+/// Marks a call as finished when it ends or is cancelled.
+struct Unfinished<'a>(&'a GroupClient, (GroupId, u64));
+
+impl Drop for Unfinished<'_> {
+    fn drop(&mut self) {
+        self.0.unfinished.borrow_mut().remove(&self.1);
+    }
+}
+
+impl GroupClient {
+    /// `router` must be unique among all routers and incarnations.
+    pub(crate) fn new(groups: Arc<Groups>, links: Addr<Replication>, router: u64) -> Self {
+        Self {
+            groups,
+            links,
+            router,
+            sequence: Cell::new(0),
+            unfinished: RefCell::default(),
+            leaders: RefCell::default(),
+        }
+    }
+
+    /// Runs a task on the group's leader. The error is a reply line that says whether the task was applied.
+    pub(crate) async fn call(&self, group: GroupId, task: Task, deadline: Instant) -> Result<EncodedReplies, String> {
+        let sequence = self.sequence.replace(self.sequence.get() + 1);
+        self.unfinished.borrow_mut().insert((group, sequence));
+        let _unfinished = Unfinished(self, (group, sequence));
+        let finished_below = self.unfinished.borrow().range((group, 0)..).next().map_or(sequence, |(_, first)| *first);
+        let (id, writes, mut applied) = (RequestId { router: self.router, sequence }, task.writes(), Applied::No);
+        let mut request = Arc::new(GroupRequest::Call(Call { id, finished_below, is_retry: false, task }));
+        let (mut next, mut untried) = (self.leaders.borrow().get(&group).cloned(), Vec::new());
+        for attempt in 0.. {
+            if self.groups.view.load().keyspaces.is_dropped(group.keyspace) {
+                return Err(Kind::NoQuorum.error("the keyspace was dropped").with_outcome(applied).to_string());
+            }
+            if next.is_none() && untried.is_empty() {
+                untried = self.candidates(group);
+            }
+            let Some(node) = next.take().or_else(|| untried.pop()) else { break };
+            match timeout_at(deadline, self.groups.ask_through(&self.links, &node, group, &request)).await {
+                Ok(GroupResponse::Replies(replies)) => {
+                    self.leaders.borrow_mut().insert(group, node);
+                    return Ok(replies);
+                }
+                Ok(GroupResponse::Failed(error)) => return Err(error),
+                Ok(GroupResponse::Refused(leader)) => next = leader.filter(|leader| *leader != node),
+                _ if writes => {
+                    applied = Applied::Unknown;
+                    if let GroupRequest::Call(call) = Arc::make_mut(&mut request) {
+                        call.is_retry = true;
+                    }
+                }
+                _ => {}
+            }
+            if self.groups.clock.monotonic() + ATTEMPT_MIN >= deadline {
+                break;
+            } else if attempt > 0 {
+                sleep(RETRY_DELAY_MAX.min(RETRY_STEP * attempt)).await;
+            }
+        }
+        let error = Kind::NoQuorum.error("no leader of the strong keyspace can reach a majority");
+        Err(error.with_outcome(applied).to_string())
+    }
+
+    /// The nodes to ask, most likely last. The group may still be on nodes that the ring no longer chooses; those that
+    /// it chooses soon learn the leader, so one other node per round is enough.
+    fn candidates(&self, group: GroupId) -> Vec<NodeId> {
+        let view = self.groups.view.load();
+        let mut nodes = wanted_nodes(&view, group);
+        nodes.sort_by_key(|node| !view.find(node).is_some_and(|(peer, _)| view.is_alive(peer)));
+        let others: Vec<_> =
+            view.peers().filter(|(ix, peer)| view.may_answer(*ix) && !nodes.contains(&peer.member.id)).collect();
+        let turn = self.sequence.replace(self.sequence.get() + 1) as usize % others.len().max(1);
+        nodes.extend(others.get(turn).map(|(_, peer)| peer.member.id.clone()));
+        nodes.reverse();
+        nodes
+    }
+}

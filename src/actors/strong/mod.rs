@@ -1,0 +1,199 @@
+//! Runs this node's replicas of the Raft groups behind strong keyspaces. Each replica is a task with a mailbox on one
+//! data arbiter. The rules are in `cluster::raft` and `storage::strong`.
+
+mod client;
+mod group;
+mod lifecycle;
+mod snapshots;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use actix::{Actor, ArbiterHandle, AsyncContext, Context, Handler};
+use arc_swap::ArcSwap;
+use futures_util::future::join_all;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{sleep, timeout};
+
+pub(crate) use self::client::GroupClient;
+use self::group::{Group, Input};
+use crate::actors::runtime::clock::Clock;
+use crate::actors::runtime::view::{SharedView, ViewChanged};
+use crate::actors::store::shards::{Local, remix};
+use crate::base::id::NodeId;
+use crate::cluster::raft::TICK;
+use crate::cluster::raft::placement::wanted_nodes;
+use crate::config::Fsync;
+use crate::disk::FileSystem;
+use crate::protocol::keyspace::GroupId;
+use crate::protocol::strong::call::{GroupRequest, GroupResponse};
+use crate::protocol::strong::message::Envelope;
+
+/// The log size below which a group takes no snapshot.
+pub(crate) const COMPACTION_BYTES: u64 = 64 << 20;
+/// How long a stopping node tries to transfer its leaderships, and then to sync its logs.
+const HAND_OVER_MAX: Duration = Duration::from_secs(2);
+const CLOSE_MAX: Duration = Duration::from_millis(500);
+const SUPERVISE_EVERY: Duration = Duration::from_secs(1);
+
+/// What the replicas of one node share.
+pub(crate) struct Groups {
+    pub(crate) node: NodeId,
+    pub(crate) clock: Clock,
+    pub(crate) view: SharedView,
+    pub(crate) local: Local,
+    /// `None` without a data directory.
+    pub(crate) files: Option<Arc<dyn FileSystem>>,
+    pub(crate) fsync: Fsync,
+    pub(crate) compaction_bytes: u64,
+    pub(crate) value_bytes_max: usize,
+    /// The data arbiters. Empty in the simulator, which has no threads.
+    pub(crate) arbiters: Vec<ArbiterHandle>,
+    pub(crate) running: Running,
+}
+
+#[derive(Default)]
+pub(crate) struct Running {
+    /// Admission control and Raft's flow control bound the mailboxes.
+    mailboxes: ArcSwap<BTreeMap<GroupId, mpsc::UnboundedSender<Input>>>,
+    is_stopping: AtomicBool,
+}
+
+impl std::fmt::Debug for Groups {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_list().entries(self.hosted()).finish()
+    }
+}
+
+impl Groups {
+    /// The groups that have a replica on this node.
+    pub(crate) fn hosted(&self) -> Vec<GroupId> {
+        self.running.mailboxes.load().keys().copied().collect()
+    }
+
+    fn post(&self, group: GroupId, input: Input) -> bool {
+        self.running.mailboxes.load().get(&group).is_some_and(|mailbox| mailbox.send(input).is_ok())
+    }
+
+    pub(crate) fn deliver(&self, group: GroupId, envelope: Envelope) {
+        self.post(group, Input::Message(envelope));
+    }
+
+    /// Sends a request to this node's replica.
+    pub(crate) async fn ask_local(&self, group: GroupId, request: Arc<GroupRequest>) -> GroupResponse {
+        let (respond, response) = oneshot::channel();
+        if !self.post(group, Input::Request(request, respond)) {
+            return GroupResponse::Refused(None);
+        }
+        response.await.unwrap_or(GroupResponse::Unknown)
+    }
+
+    /// Runs `visit` on this node's replica. Returns `None` if there is none or it is loading.
+    async fn with<T: Send + 'static>(
+        &self,
+        group: GroupId,
+        visit: impl FnOnce(&mut Group) -> T + Send + 'static,
+    ) -> Option<T> {
+        let (send, result) = oneshot::channel();
+        self.post(group, Input::Visit(Box::new(move |group| drop(send.send(visit(group))))));
+        result.await.ok()
+    }
+
+    /// Transfers this node's leaderships before it stops.
+    pub(crate) async fn hand_over(&self) {
+        self.running.is_stopping.store(true, Ordering::Relaxed);
+        let still_leads = |Group { replica, .. }: &mut Group| {
+            replica.begin_stop();
+            replica.is_leader() && replica.members().voters.len() > 1
+        };
+        let transfers = self.hosted().into_iter().map(async |group| {
+            while self.with(group, still_leads).await == Some(true) {
+                sleep(TICK).await;
+            }
+        });
+        if timeout(HAND_OVER_MAX, join_all(transfers)).await.is_err() {
+            tracing::warn!("stopping as the leader of a Raft group: no other voter is ready");
+        }
+    }
+
+    /// Stops the replicas and syncs their logs.
+    pub(crate) async fn close(&self) {
+        let mailboxes = self.running.mailboxes.load_full();
+        let closing = mailboxes.values().filter(|mailbox| mailbox.send(Input::Close).is_ok());
+        if timeout(CLOSE_MAX, join_all(closing.map(|mailbox| mailbox.closed()))).await.is_err() {
+            tracing::warn!("final sync of the Raft logs timed out");
+        }
+    }
+
+    /// Starts disk work on another thread.
+    fn blocking<T: Send + 'static, F: FnOnce() -> io::Result<T> + Send + 'static>(
+        &self,
+        work: F,
+    ) -> futures_util::future::LocalBoxFuture<'static, io::Result<T>> {
+        if self.arbiters.is_empty() {
+            // The delay lets a simulated crash fall between a write's start and its end.
+            return Box::pin(async {
+                sleep(Duration::from_millis(1)).await;
+                work()
+            });
+        }
+        let task = tokio::task::spawn_blocking(work);
+        Box::pin(async { task.await? })
+    }
+}
+
+/// Starts a replica for each group that has files on this node or that the ring places on it.
+pub(crate) struct Supervisor {
+    pub(crate) groups: Arc<Groups>,
+    /// Groups found on disk and not yet started.
+    pub(crate) stored: Vec<GroupId>,
+    pub(crate) seed: u64,
+}
+
+impl Supervisor {
+    fn start_missing(&mut self) {
+        let (groups, view) = (&self.groups, self.groups.view.load());
+        let Some(files) = groups.files.as_ref().filter(|_| !groups.running.is_stopping.load(Ordering::Relaxed)) else {
+            return;
+        };
+        let mut mailboxes = BTreeMap::clone(&groups.running.mailboxes.load());
+        mailboxes.retain(|_, mailbox| !mailbox.is_closed());
+        let placed = view
+            .keyspaces
+            .groups()
+            .filter(|id| !mailboxes.contains_key(id) && wanted_nodes(&view, *id).contains(&groups.node));
+        for id in placed.chain(self.stored.drain(..)).collect::<BTreeSet<_>>() {
+            let (mailbox, inbox) = mpsc::unbounded_channel();
+            mailboxes.insert(id, mailbox);
+            self.seed = remix(self.seed);
+            let (shared, files, seed) = (groups.clone(), files.clone(), self.seed);
+            let start = move || drop(actix::spawn(lifecycle::run(shared, id, files, seed, inbox)));
+            match groups.arbiters.get(id.spread(groups.arbiters.len())) {
+                Some(arbiter) => _ = arbiter.spawn_fn(start),
+                None => start(),
+            }
+        }
+        groups.running.mailboxes.store(Arc::new(mailboxes));
+    }
+}
+
+impl Actor for Supervisor {
+    type Context = Context<Self>;
+
+    fn started(&mut self, ctx: &mut Self::Context) {
+        self.start_missing();
+        ctx.run_interval(SUPERVISE_EVERY, |supervisor, _| supervisor.start_missing());
+    }
+}
+
+impl Handler<ViewChanged> for Supervisor {
+    type Result = ();
+
+    fn handle(&mut self, _: ViewChanged, _: &mut Self::Context) {
+        self.start_missing();
+        self.groups.hosted().into_iter().for_each(|group| _ = self.groups.post(group, Input::ViewChanged));
+    }
+}

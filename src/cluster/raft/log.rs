@@ -1,0 +1,137 @@
+//! The recent part of a group's log, held in memory for the Raft library.
+
+use std::cell::Cell;
+use std::collections::VecDeque;
+
+use raft::eraftpb::{self, Entry, Snapshot};
+use raft::{GetEntriesContext, RaftState, Storage, StorageError};
+
+use crate::protocol::native::decode_payload;
+use crate::protocol::strong::log::{Checkpoint, HardState, LogBlock, LogEntry, MemberChange};
+
+/// Applied entries kept after a restart, so that a follower that is slightly behind needs no snapshot.
+const RECOVERED_BYTES_MAX: usize = 8 << 20;
+
+#[derive(Debug, Default)]
+pub(crate) struct Log {
+    /// The state that was last written.
+    pub(crate) state: HardState,
+    /// The snapshot on disk. Its index is 0 if the replica has no data yet.
+    pub(super) snapshot: Checkpoint,
+    /// A follower needs a newer snapshot.
+    pub(super) wants_snapshot: Cell<bool>,
+    pub(super) applied: Checkpoint,
+    /// The index and term of the entry before `entries`.
+    base: (u64, u64),
+    entries: VecDeque<LogEntry>,
+    bytes: usize,
+}
+
+fn size(entry: &LogEntry) -> usize {
+    entry.data.len() + size_of::<LogEntry>()
+}
+
+impl Log {
+    pub(crate) fn new(snapshot: Checkpoint) -> Self {
+        Self { base: (snapshot.index, snapshot.term), applied: snapshot.clone(), snapshot, ..Self::default() }
+    }
+
+    /// Adds a block read from disk, and passes the effects that it commits to `apply`. Fails if entries are missing.
+    pub(crate) fn recover(&mut self, block: LogBlock, mut apply: impl FnMut(&[u8]) -> Option<()>) -> Option<()> {
+        self.state = block.state;
+        let applied = self.applied.index;
+        for entry in block.entries.into_iter().filter(|entry| entry.index > applied) {
+            (entry.index <= self.last() + 1).then(|| self.append(entry))?;
+        }
+        for index in applied + 1..=self.state.commit {
+            let entry = self.after(index - 1).next()?.clone();
+            if self.mark_applied(&entry).is_none() {
+                apply(&entry.data)?;
+            }
+        }
+        self.trim(0, RECOVERED_BYTES_MAX);
+        Some(())
+    }
+
+    /// Advances the applied position. Returns the entry's membership changes, if it is of that type.
+    pub(super) fn mark_applied(&mut self, entry: &LogEntry) -> Option<Vec<MemberChange>> {
+        (self.applied.index, self.applied.term) = (entry.index, entry.term);
+        let changes: Vec<MemberChange> = entry.changes_members.then(|| decode_payload(&entry.data).ok())??;
+        super::members::apply(&mut self.applied.members, &changes);
+        Some(changes)
+    }
+
+    pub(super) fn last(&self) -> u64 {
+        self.base.0 + self.entries.len() as u64
+    }
+
+    pub(super) fn after(&self, index: u64) -> impl Iterator<Item = &LogEntry> {
+        self.entries.range((index - self.base.0) as usize..)
+    }
+
+    pub(super) fn append(&mut self, entry: LogEntry) {
+        self.entries.drain((entry.index - self.base.0 - 1) as usize..).for_each(|old| self.bytes -= size(&old));
+        self.bytes += size(&entry);
+        self.entries.push_back(entry);
+    }
+
+    /// Frees the applied entries up to `index`, and further ones while there are more than `bytes_max`.
+    pub(super) fn trim(&mut self, index: u64, bytes_max: usize) {
+        while self.base.0 < self.applied.index
+            && (self.base.0 < index || self.bytes > bytes_max)
+            && let Some(entry) = self.entries.pop_front()
+        {
+            self.bytes -= size(&entry);
+            self.base = (entry.index, entry.term);
+        }
+    }
+}
+
+impl Storage for Log {
+    fn initial_state(&self) -> raft::Result<RaftState> {
+        let HardState { term, vote, .. } = self.state;
+        let state = eraftpb::HardState { term, vote, commit: self.applied.index, ..Default::default() };
+        Ok(RaftState::new(state, self.applied.members.conf_state()))
+    }
+
+    fn entries(
+        &self,
+        low: u64,
+        high: u64,
+        bytes_max: impl Into<Option<u64>>,
+        _: GetEntriesContext,
+    ) -> raft::Result<Vec<Entry>> {
+        if low <= self.base.0 {
+            return Err(StorageError::Compacted.into());
+        }
+        let (bytes_max, mut bytes) = (bytes_max.into().unwrap_or(u64::MAX), 0);
+        let fitting = self.after(low - 1).take_while(|entry| {
+            bytes += size(entry) as u64;
+            entry.index < high && (entry.index == low || bytes <= bytes_max)
+        });
+        Ok(fitting.cloned().map(Entry::from).collect())
+    }
+
+    fn term(&self, index: u64) -> raft::Result<u64> {
+        match index.checked_sub(self.base.0).ok_or(StorageError::Compacted)? {
+            0 => Ok(self.base.1),
+            offset => Ok(self.entries.get(offset as usize - 1).ok_or(StorageError::Unavailable)?.term),
+        }
+    }
+
+    fn first_index(&self) -> raft::Result<u64> {
+        Ok(self.base.0 + 1)
+    }
+
+    fn last_index(&self) -> raft::Result<u64> {
+        Ok(self.last())
+    }
+
+    fn snapshot(&self, _: u64, to: u64) -> raft::Result<Snapshot> {
+        if self.snapshot.index >= self.base.0 && self.snapshot.members.nodes.contains_key(&to) {
+            return Ok(self.snapshot.to_snapshot());
+        }
+        self.wants_snapshot.set(true);
+        Err(StorageError::SnapshotTemporarilyUnavailable.into())
+    }
+}

@@ -1,0 +1,154 @@
+//! Moves a group's members and its leadership to the nodes that the ring chooses.
+//!
+//! A new replica catches up as a learner, and then replaces a voter through joint consensus. A leader never removes
+//! itself: it transfers leadership first.
+
+use std::collections::BTreeSet;
+
+use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2};
+
+use super::{ELECTION_TICKS, Replica};
+use crate::base::id::NodeId;
+use crate::protocol::native::encode_payload;
+use crate::protocol::strong::log::{MemberChange, Members, ReplicaId};
+use crate::protocol::strong::message::Body;
+
+/// How long a node must be responsive before leadership returns to it, and the pause between attempts.
+const REBALANCE_TICKS: u64 = 60;
+
+pub(super) fn apply(members: &mut Members, changes: &[MemberChange]) {
+    let previous = if changes.len() > 1 { members.voters.clone() } else { Vec::new() };
+    let mut removed = std::mem::replace(&mut members.outgoing, previous);
+    for change in changes {
+        match change {
+            MemberChange::AddLearner(id, node) => drop(members.nodes.insert(*id, node.clone())),
+            MemberChange::Promote(id) => members.voters.push(*id),
+            MemberChange::Remove(id) => {
+                members.voters.retain(|voter| voter != id);
+                removed.push(*id);
+            }
+        }
+    }
+    removed.retain(|id| !members.is_voter(*id));
+    members.nodes.retain(|id, _| !removed.contains(id));
+}
+
+pub(super) fn conf_change(changes: &[MemberChange]) -> ConfChangeV2 {
+    let single = |change: &MemberChange| {
+        let (change_type, node_id) = match *change {
+            MemberChange::AddLearner(id, _) => (ConfChangeType::AddLearnerNode, id),
+            MemberChange::Promote(id) => (ConfChangeType::AddNode, id),
+            MemberChange::Remove(id) => (ConfChangeType::RemoveNode, id),
+        };
+        ConfChangeSingle { change_type, node_id, ..ConfChangeSingle::default() }
+    };
+    let transition = if changes.len() > 1 { ConfChangeTransition::Explicit } else { ConfChangeTransition::Auto };
+    ConfChangeV2 { transition, changes: changes.iter().map(single).collect(), ..ConfChangeV2::default() }
+}
+
+impl Replica {
+    /// Takes the leader's next step towards the placement.
+    pub(super) fn follow_placement(&mut self) {
+        if !self.is_serving() || self.node.raft.has_pending_conf() {
+            return;
+        }
+        for node in self.placement.wanted.clone() {
+            if self.replica_on(&node).is_none() && self.placement.is_alive(&node) {
+                self.send(node, Body::Identify);
+            }
+        }
+        if let Some(successor) = self.successor() {
+            self.transferred_at = self.ticks;
+            self.node.transfer_leader(successor);
+        } else if let Some(changes) = self.next_changes() {
+            // A dropped proposal is repeated on the next tick.
+            let _ = self.node.propose_conf_change(encode_payload(&changes), conf_change(&changes));
+        }
+    }
+
+    /// The node's current replica, as far as it is known.
+    fn replica_on(&self, node: &NodeId) -> Option<ReplicaId> {
+        let member = || self.members().nodes.iter().find(|(_, other)| *other == node).map(|(id, _)| *id);
+        if *node == self.me {
+            Some(self.id())
+        } else {
+            self.contacts.get(node).map(|contact| contact.id).or_else(member)
+        }
+    }
+
+    /// Returns true if the member answers and has nearly the whole log.
+    fn is_current(&self, id: ReplicaId) -> bool {
+        id == self.id()
+            || self.contacts.values().any(|contact| contact.id == id && self.ticks < contact.last + ELECTION_TICKS)
+                && self.node.raft.prs().get(id).is_some_and(|progress| progress.matched >= self.commit_at_tick.max(1))
+    }
+
+    fn next_changes(&self) -> Option<Vec<MemberChange>> {
+        let (members, nodes) = (self.members(), &self.placement.wanted);
+        if !members.outgoing.is_empty() {
+            return Some(Vec::new());
+        }
+        let wanted: Vec<_> = nodes.iter().filter_map(|node| Some((self.replica_on(node)?, node))).collect();
+        if let Some((id, node)) = wanted.iter().find(|(id, _)| !members.nodes.contains_key(id)) {
+            return Some(vec![MemberChange::AddLearner(*id, (*node).clone())]);
+        }
+        let mut voters: BTreeSet<ReplicaId> = wanted.iter().map(|(id, _)| *id).collect();
+        if let Some(id) = members.nodes.keys().find(|id| !members.is_voter(**id) && !voters.contains(id)) {
+            return Some(vec![MemberChange::Remove(*id)]);
+        }
+        voters.retain(|id| members.is_voter(*id) || self.is_current(*id));
+        if voters.len() < nodes.len().max(1) {
+            // The old voters stay until all their replacements are ready.
+            voters.extend(&members.voters);
+        }
+        voters.insert(self.id());
+        let promoted = voters.iter().copied().filter(|id| !members.is_voter(*id)).map(MemberChange::Promote);
+        let removed = members.voters.iter().copied().filter(|id| !voters.contains(id)).map(MemberChange::Remove);
+        let has_majority = 2 * voters.iter().filter(|id| self.is_current(**id)).count() > voters.len();
+        Some(promoted.chain(removed).collect::<Vec<_>>()).filter(|changes| has_majority && !changes.is_empty())
+    }
+
+    /// The voter that should take over now, if any.
+    fn successor(&self) -> Option<ReplicaId> {
+        let ready = |node: &NodeId| {
+            let contact = self.contacts.get(node).filter(|contact| contact.may_lead)?;
+            (self.members().voters.contains(&contact.id) && self.is_current(contact.id)).then_some(contact)
+        };
+        let mut wanted = self.placement.wanted.iter();
+        if !self.may_lead() {
+            return Some(wanted.chain(self.members().nodes.values()).find_map(ready)?.id);
+        }
+        let contact = if self.is_wanted() { ready(wanted.next()?) } else { wanted.find_map(ready) }?;
+        (self.ticks >= contact.since.max(self.transferred_at) + REBALANCE_TICKS).then_some(contact.id)
+    }
+
+    pub(super) fn is_wanted(&self) -> bool {
+        self.placement.wanted.contains(&self.me)
+    }
+
+    pub(super) fn has_voter_on(&self, node: &NodeId) -> bool {
+        self.replica_on(node).is_some_and(|id| self.members().voters.contains(&id))
+    }
+
+    /// Returns true if every member on a live node knows that `index` is committed.
+    pub(super) fn all_committed(&self, index: u64) -> bool {
+        self.members().nodes.iter().filter(|(id, node)| **id != self.id() && self.placement.is_alive(node)).all(
+            |(id, _)| {
+                self.node
+                    .raft
+                    .prs()
+                    .get(*id)
+                    .is_some_and(|progress| progress.committed_index.min(progress.matched) >= index)
+            },
+        )
+    }
+
+    /// Tells a former member to delete its data, once no voter can still need its vote.
+    pub(super) fn release(&mut self, node: NodeId, replica: ReplicaId) {
+        let is_needed = self.members().nodes.contains_key(&replica) || self.placement.wanted.contains(&node);
+        if !is_needed && self.is_serving() && !self.writes.awaits_sync() && self.all_committed(self.members_changed_at)
+        {
+            self.send(node, Body::Removed { replica, term: self.term(), index: self.applied().index });
+        }
+    }
+}

@@ -1,0 +1,282 @@
+//! One replica of a Raft group. The `raft` crate provides the consensus algorithm; this module connects it to the ring,
+//! the disk and the peer links, without doing I/O itself. See ADR 0030.
+
+mod log;
+mod members;
+pub(crate) mod placement;
+mod receive;
+mod timer;
+mod writes;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use raft::eraftpb::{Message, MessageType};
+use raft::{Config, RawNode, StateRole};
+
+pub(crate) use self::log::Log;
+use self::placement::Placement;
+pub(crate) use self::receive::SnapshotOffer;
+pub(crate) use self::writes::LogWrite;
+use self::writes::Writes;
+use crate::base::id::NodeId;
+use crate::protocol::strong::call::{MemberStatus, ReplicaStatus};
+use crate::protocol::strong::log::{Checkpoint, HardState, LogEntry, Members, ReplicaId};
+use crate::protocol::strong::message::{Body, Envelope, RaftMessage};
+
+pub(crate) const TICK: Duration = Duration::from_millis(50);
+/// A leader that hears from no majority for this long steps down. Elections start slightly later.
+const ELECTION_TICKS: u64 = 10;
+const HEARTBEAT_TICKS: usize = 2;
+/// The bytes of entries in one message, and the unacknowledged messages per follower.
+const MESSAGE_BYTES_TARGET: u64 = 1 << 20;
+const INFLIGHT_MESSAGES_MAX: usize = 32;
+
+/// Why a replica cannot continue with its state in memory.
+#[derive(Debug)]
+pub(crate) enum Reset {
+    /// It executed entries that another leader has replaced, and must reload its data from disk.
+    Reload,
+    /// It must replace its files with the downloaded snapshot.
+    Install(HardState),
+    /// It is no member any more.
+    Removed,
+    /// Its data contradicts the leader's log, because other voters lost unsynced writes in a power failure.
+    Diverged,
+}
+
+/// The latest message from a node.
+struct Contact {
+    id: ReplicaId,
+    may_lead: bool,
+    /// The ticks of the last message, and of the first one after a silence.
+    last: u64,
+    since: u64,
+}
+
+/// What must happen before the replies to a batch may be sent.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Barrier {
+    term: u64,
+    index: u64,
+    read: u64,
+}
+
+pub(crate) struct Replica {
+    node: RawNode<Log>,
+    me: NodeId,
+    placement: Placement,
+    contacts: BTreeMap<NodeId, Contact>,
+    writes: Writes,
+    /// The messages to send, with their receivers.
+    pub(crate) outbox: Vec<(NodeId, Envelope)>,
+    /// The index and term of the last entry that this replica executed as leader.
+    executed: (u64, u64),
+    reads_started: u64,
+    reads_confirmed: u64,
+    /// Every member has the log up to this index.
+    replicated: u64,
+    members_changed_at: u64,
+    commit_at_tick: u64,
+    ticks: u64,
+    active_at: u64,
+    transferred_at: u64,
+    is_idle: bool,
+    is_stopping: bool,
+}
+
+impl Replica {
+    pub(crate) fn new(me: NodeId, log: Log, placement: Placement) -> raft::Result<Self> {
+        let config = Config {
+            id: log.state.replica,
+            applied: log.applied.index,
+            election_tick: ELECTION_TICKS as usize,
+            max_election_tick: usize::MAX,
+            heartbeat_tick: HEARTBEAT_TICKS,
+            max_size_per_msg: MESSAGE_BYTES_TARGET,
+            max_inflight_msgs: INFLIGHT_MESSAGES_MAX,
+            check_quorum: true,
+            pre_vote: true,
+            skip_bcast_commit: true,
+            ..Config::default()
+        };
+        let mut replica = Self {
+            node: RawNode::new(&config, log, &slog::Logger::root(slog::Discard, slog::o!()))?,
+            me,
+            placement,
+            contacts: BTreeMap::new(),
+            writes: Writes::default(),
+            outbox: Vec::new(),
+            executed: (0, 0),
+            reads_started: 0,
+            reads_confirmed: 0,
+            replicated: 0,
+            members_changed_at: config.applied,
+            commit_at_tick: config.applied,
+            ticks: 0,
+            active_at: 0,
+            transferred_at: 0,
+            is_idle: false,
+            is_stopping: false,
+        };
+        if replica.members().voters == [config.id] {
+            replica.node.campaign()?;
+        }
+        replica.broadcast(&Body::Hello);
+        Ok(replica)
+    }
+
+    pub(crate) fn id(&self) -> ReplicaId {
+        self.node.raft.id
+    }
+
+    pub(crate) fn term(&self) -> u64 {
+        self.node.raft.term
+    }
+
+    pub(crate) fn applied(&self) -> &Checkpoint {
+        &self.node.store().applied
+    }
+
+    /// The last entry whose effects are in the data. It may be uncommitted.
+    pub(crate) fn executed(&self) -> u64 {
+        self.executed.0.max(self.applied().index)
+    }
+
+    pub(crate) fn members(&self) -> &Members {
+        &self.applied().members
+    }
+
+    pub(crate) fn is_leader(&self) -> bool {
+        self.node.raft.state == StateRole::Leader
+    }
+
+    pub(crate) fn leader(&self) -> Option<&NodeId> {
+        self.node_of(self.node.raft.leader_id)
+    }
+
+    /// Returns true if the replica leads and its data reflects its whole log, so that it may execute calls.
+    pub(crate) fn is_serving(&self) -> bool {
+        self.is_leader() && self.applied().term == self.term() && self.node.raft.lead_transferee.is_none()
+    }
+
+    pub(crate) fn set_placement(&mut self, placement: Placement) {
+        if self.placement != placement {
+            self.contacts.retain(|node, _| placement.alive.contains_key(node));
+            self.placement = placement;
+            self.wake();
+        }
+    }
+
+    /// Hands leadership over, and declines it from now on.
+    pub(crate) fn begin_stop(&mut self) {
+        self.is_stopping = true;
+        self.wake();
+        self.follow_placement();
+    }
+
+    /// Proposes the effects of an executed batch. For a batch without effects, confirms leadership instead.
+    pub(crate) fn propose(&mut self, effects: Option<Vec<u8>>) -> Result<Barrier, Reset> {
+        self.wake();
+        let mut read = 0;
+        if let Some(effects) = effects {
+            self.node.propose(Vec::new(), effects).map_err(|_| Reset::Reload)?;
+            self.executed = (self.node.raft.raft_log.last_index(), self.term());
+        } else {
+            self.reads_started += 1;
+            read = self.reads_started;
+            self.node.read_index(read.to_le_bytes().into());
+        }
+        Ok(Barrier { term: self.term(), index: self.executed.0, read })
+    }
+
+    /// Returns whether a batch is committed, or `None` if this replica has lost the leadership meanwhile.
+    pub(crate) fn has_passed(&self, barrier: Barrier) -> Option<bool> {
+        let is_committed = barrier.index <= self.node.raft.raft_log.committed && barrier.read <= self.reads_confirmed;
+        (self.is_leader() && barrier.term == self.term()).then_some(is_committed)
+    }
+
+    /// Collects the library's output. `apply` receives the committed effects that this replica did not execute.
+    pub(crate) fn advance(&mut self, mut apply: impl FnMut(&[u8]) -> Option<()>) -> Result<(), Reset> {
+        let (index, term) = self.executed;
+        if index > self.applied().index && !self.node.raft.raft_log.match_term(index, term) {
+            return Err(Reset::Reload);
+        }
+        while self.node.has_ready() {
+            let mut ready = self.node.ready();
+            self.queue_write(&mut ready);
+            for read in ready.take_read_states() {
+                self.reads_confirmed =
+                    self.reads_confirmed.max(read.request_ctx.try_into().map_or(0, u64::from_le_bytes));
+            }
+            let committed = ready.take_committed_entries();
+            self.node.advance_append_async(ready);
+            for entry in committed.into_iter().map(LogEntry::from) {
+                if let Some(changes) = self.node.mut_store().mark_applied(&entry) {
+                    self.node.apply_conf_change(&members::conf_change(&changes)).map_err(|_| Reset::Reload)?;
+                    self.members_changed_at = entry.index;
+                    // A restart must not bring back voters that have deleted their data.
+                    self.request_sync();
+                } else if entry.index > self.executed.0 {
+                    apply(&entry.data).ok_or(Reset::Reload)?;
+                }
+            }
+            self.node.advance_apply();
+            self.finish_empty_write();
+        }
+        Ok(())
+    }
+
+    pub(crate) fn status(&self) -> ReplicaStatus {
+        let (log, members, wanted) = (&self.node.raft.raft_log, self.members(), &self.placement.wanted);
+        let member = |(id, node): (&ReplicaId, &NodeId)| {
+            let progress = self.node.raft.prs().get(*id).filter(|_| self.is_leader());
+            let lag = progress.map(|progress| log.last_index().saturating_sub(progress.matched));
+            MemberStatus { node: node.clone(), is_voter: members.is_voter(*id), lag }
+        };
+        ReplicaStatus {
+            leader: self.leader().cloned(),
+            term: self.term(),
+            last_term: log.last_term(),
+            last_index: log.last_index(),
+            commit_index: log.committed,
+            applied_index: log.applied,
+            members: members.nodes.iter().map(member).collect(),
+            is_placed: self.is_serving()
+                && members.outgoing.is_empty()
+                && members.nodes.len() == wanted.len()
+                && wanted.iter().all(|node| self.has_voter_on(node))
+                && self.all_committed(self.members_changed_at),
+            is_idle: self.is_idle,
+        }
+    }
+
+    fn node_of(&self, id: ReplicaId) -> Option<&NodeId> {
+        let contact = || self.contacts.iter().find(|(_, contact)| contact.id == id).map(|(node, _)| node);
+        self.members().nodes.get(&id).or_else(contact)
+    }
+
+    fn send(&mut self, to: NodeId, body: Body) {
+        if to != self.me {
+            self.outbox
+                .push((to, Envelope { node: self.me.clone(), from: self.id(), may_lead: self.may_lead(), body }));
+        }
+    }
+
+    fn broadcast(&mut self, body: &Body) {
+        let nodes = self.members().nodes.values().chain(&self.placement.wanted).cloned();
+        for node in nodes.collect::<std::collections::BTreeSet<_>>() {
+            self.send(node, body.clone());
+        }
+    }
+
+    fn send_raft(&mut self, mut message: Message) {
+        if self.writes.awaits_sync() && message.msg_type == MessageType::MsgHeartbeatResponse {
+            // The leader takes the commit index as proof that a membership change is on disk.
+            message.commit = 0;
+        }
+        if let Some(node) = self.node_of(message.to).cloned() {
+            self.send(node, Body::Raft(Box::new(RaftMessage::new(message, self.replicated))));
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! Drives a replica's elections and heartbeats, and suspends both while its group is idle.
+//!
+//! A request to any replica, a restart or a change in the cluster wakes the group. Safety does not depend on timers.
+
+use raft::SnapshotStatus;
+
+use super::{ELECTION_TICKS, Replica, Reset};
+use crate::protocol::strong::message::Body;
+
+const IDLE_AFTER_TICKS: u64 = 20;
+/// Applied entries kept for a member that is down, and by the leader for one that is catching up.
+const KEPT_BYTES_MAX: usize = 32 << 20;
+const CATCH_UP_BYTES_MAX: usize = 512 << 20;
+
+impl Replica {
+    /// An idle replica ignores ticks.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.is_idle
+    }
+
+    pub(crate) fn wake(&mut self) {
+        self.active_at = self.ticks;
+        if std::mem::take(&mut self.is_idle) {
+            self.broadcast(&Body::Hello);
+        }
+    }
+
+    pub(crate) fn tick(&mut self) -> Result<(), Reset> {
+        if self.is_idle {
+            return Ok(());
+        } else if self.is_empty() && !self.is_wanted() {
+            return Err(Reset::Removed);
+        }
+        self.ticks += 1;
+        // Distinct timeouts avoid split votes, and keep the library's own randomness out of the simulator.
+        let rank = self.members().nodes.range(..self.id()).count()
+            + usize::from(self.is_stopping) * self.members().nodes.len();
+        self.node.raft.set_randomized_election_timeout(ELECTION_TICKS as usize + 2 * (rank + 1));
+        // A candidate's log must be on disk.
+        if self.is_leader() || self.writes.is_empty() {
+            self.node.tick();
+        }
+        let mut kept_bytes = KEPT_BYTES_MAX;
+        if self.is_leader() {
+            self.tick_leader();
+            if !self.all_committed(self.replicated + 1) {
+                kept_bytes = CATCH_UP_BYTES_MAX;
+            }
+        } else if self.ticks.is_multiple_of(ELECTION_TICKS) && !self.is_wanted() {
+            self.broadcast(&Body::Hello);
+        }
+        self.node.mut_store().trim(self.replicated, kept_bytes);
+        self.commit_at_tick = self.node.raft.raft_log.committed;
+        Ok(())
+    }
+
+    fn tick_leader(&mut self) {
+        self.replicated = self.node.raft.prs().iter().map(|(_, progress)| progress.matched).min().unwrap_or(0);
+        if self.ticks.is_multiple_of(ELECTION_TICKS) {
+            // Repeats any snapshot offer. A follower ignores it while it downloads.
+            for id in Vec::from_iter(self.members().nodes.keys().copied()) {
+                self.node.report_snapshot(id, SnapshotStatus::Failure);
+            }
+        }
+        self.follow_placement();
+        if self.ticks >= self.active_at + IDLE_AFTER_TICKS && self.has_nothing_to_do() {
+            self.is_idle = true;
+            self.broadcast(&Body::Idle { term: self.term(), commit: self.applied().index });
+        }
+    }
+
+    fn has_nothing_to_do(&self) -> bool {
+        let (last, placement) = (self.node.raft.raft_log.last_index(), &self.placement);
+        self.is_serving()
+            && self.is_wanted()
+            && !self.is_stopping
+            && !self.node.has_ready()
+            && self.node.raft.pending_read_count() == 0
+            && self.applied().index == last
+            && self.all_committed(last)
+            && placement.wanted.iter().all(|node| self.has_voter_on(node) || !placement.is_alive(node))
+            && placement.wanted.first().is_none_or(|preferred| *preferred == self.me || !placement.is_alive(preferred))
+    }
+}

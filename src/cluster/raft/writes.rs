@@ -1,0 +1,154 @@
+//! Batches a replica's log writes, and holds back the messages that depend on them. One write is in flight at a time.
+
+use raft::Ready;
+use raft::eraftpb::{Message, MessageType};
+
+use super::Replica;
+use crate::protocol::strong::log::{Checkpoint, HardState, LogBlock, LogEntry};
+
+/// A leader whose write takes longer hands its leadership over.
+const SLOW_WRITE_TICKS: u64 = 40;
+/// Bytes waiting for the disk at which a replica takes no more entries.
+const BACKLOG_BYTES_MAX: usize = 64 << 20;
+
+#[derive(Debug, Default)]
+pub(crate) struct LogWrite {
+    pub(crate) block: LogBlock,
+    /// The block must be synced whatever `--fsync` says.
+    pub(crate) must_sync: bool,
+    /// The block starts the log file that follows a new snapshot.
+    pub(crate) starts_file: bool,
+}
+
+/// What waits for one write.
+#[derive(Default)]
+struct Waiting {
+    ready: u64,
+    messages: Vec<Message>,
+    bytes: usize,
+    must_sync: bool,
+    started_at: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Writes {
+    next: Option<LogWrite>,
+    waiting: Waiting,
+    in_flight: Option<Waiting>,
+}
+
+impl Writes {
+    pub(super) fn is_empty(&self) -> bool {
+        self.next.is_none() && self.in_flight.is_none()
+    }
+
+    pub(super) fn awaits_sync(&self) -> bool {
+        self.waiting.must_sync || self.in_flight.as_ref().is_some_and(|write| write.must_sync)
+    }
+}
+
+impl Replica {
+    pub(super) fn may_lead(&self) -> bool {
+        !self.is_stopping
+            && self.writes.in_flight.as_ref().is_none_or(|write| self.ticks < write.started_at + SLOW_WRITE_TICKS)
+    }
+
+    pub(crate) fn is_backlogged(&self) -> bool {
+        self.writes.waiting.bytes >= BACKLOG_BYTES_MAX
+    }
+
+    /// Returns true until the replica has its first snapshot. It has no files and no vote until then.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.applied().index == 0
+    }
+
+    pub(super) fn hard_state(&self) -> HardState {
+        let raft = &self.node.raft;
+        HardState { replica: raft.id, term: raft.term, vote: raft.vote, commit: raft.raft_log.committed }
+    }
+
+    pub(crate) fn request_sync(&mut self) {
+        if !self.is_empty() {
+            self.writes.next.get_or_insert_default();
+            self.writes.waiting.must_sync = true;
+        }
+    }
+
+    pub(super) fn queue_write(&mut self, ready: &mut Ready) {
+        let (new, log) = (self.hard_state(), self.node.mut_store());
+        let old = std::mem::replace(&mut log.state, new);
+        // With truncations synced, a power failure can only shorten the log.
+        let truncates = ready.entries().first().is_some_and(|entry| entry.index <= log.last());
+        for entry in ready.take_entries().into_iter().map(LogEntry::from) {
+            log.append(entry.clone());
+            self.writes.waiting.bytes += entry.data.len();
+            self.writes.waiting.must_sync |= entry.changes_members;
+            self.writes.next.get_or_insert_default().block.entries.push(entry);
+        }
+        if truncates || (old.term, old.vote) != (new.term, new.vote) {
+            self.request_sync();
+        }
+        self.writes.waiting.ready = ready.number();
+        // A sole voter leads before its term is on disk.
+        let term_is_stored = self.applied().term == new.term || !self.writes.awaits_sync();
+        for message in ready.take_messages() {
+            if term_is_stored { self.send_raft(message) } else { self.writes.waiting.messages.push(message) }
+        }
+        for message in ready.take_persisted_messages() {
+            match message.msg_type {
+                // This promises nothing about the disk, and a delay would depose the leader.
+                MessageType::MsgHeartbeatResponse => self.send_raft(message),
+                _ => self.writes.waiting.messages.push(message),
+            }
+        }
+    }
+
+    /// Returns the next write, unless one is in flight. Report its completion to [`Self::finish_write`].
+    pub(crate) fn take_write(&mut self) -> Option<LogWrite> {
+        let mut write = self.writes.next.take_if(|_| self.writes.in_flight.is_none())?;
+        (write.block.state, write.must_sync) = (self.node.store().state, self.writes.waiting.must_sync);
+        self.writes.in_flight = Some(Waiting { started_at: self.ticks, ..std::mem::take(&mut self.writes.waiting) });
+        Some(write)
+    }
+
+    pub(crate) fn finish_write(&mut self) {
+        if let Some(waiting) = self.writes.in_flight.take() {
+            self.resume(waiting);
+        }
+        self.finish_empty_write();
+    }
+
+    pub(super) fn finish_empty_write(&mut self) {
+        if self.writes.is_empty() {
+            let waiting = std::mem::take(&mut self.writes.waiting);
+            self.resume(waiting);
+        }
+    }
+
+    fn resume(&mut self, waiting: Waiting) {
+        self.node.on_persist_ready(waiting.ready);
+        waiting.messages.into_iter().for_each(|message| self.send_raft(message));
+    }
+
+    /// Returns true if a follower waits for a snapshot that is newer than the one on disk.
+    pub(crate) fn wants_snapshot(&self) -> bool {
+        self.node.store().wants_snapshot.get()
+    }
+
+    pub(crate) fn request_snapshot(&self) {
+        self.node.store().wants_snapshot.set(!self.is_empty());
+    }
+
+    /// Returns the position of a new snapshot, and starts a log file with the entries after it.
+    pub(crate) fn begin_snapshot(&mut self) -> Checkpoint {
+        let (log, write) = (self.node.store(), self.writes.next.get_or_insert_default());
+        write.block.entries = log.after(log.applied.index).cloned().collect();
+        write.starts_file = true;
+        log.applied.clone()
+    }
+
+    pub(crate) fn finish_snapshot(&mut self, snapshot: Checkpoint) {
+        self.node.mut_store().snapshot = snapshot;
+        self.node.store().wants_snapshot.set(false);
+    }
+}

@@ -1,0 +1,177 @@
+//! Keyspaces: named rules that select keys by database and prefix, and set their policy.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::commands::generic;
+use super::request::Request;
+use crate::base::database;
+use crate::base::level::Level;
+use crate::base::op::Op;
+use crate::base::slot::{Partition, Slot};
+use crate::base::system_key::is_system;
+
+/// How a keyspace is replicated. Append only.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Mode {
+    #[default]
+    Lww,
+    Strong,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Keyspace {
+    /// Never reused, so a request or file of a dropped keyspace cannot affect a later one of the same name.
+    pub(crate) id: u64,
+    pub(crate) name: String,
+    /// False while the keyspace is being created. Requests for its keys wait.
+    pub(crate) is_active: bool,
+    pub(crate) database: u8,
+    pub(crate) prefix: Bytes,
+    pub(crate) mode: Mode,
+    /// The level of requests that name none.
+    pub(crate) consistency: Option<Level>,
+    pub(crate) evict: bool,
+    /// The number of Raft groups; 0 unless the mode is strong.
+    pub(crate) shards: u16,
+    /// The transactions kept per key: 0 for no history, `u64::MAX` for all.
+    pub(crate) history: u64,
+    /// Ed25519 public keys. If there are any, every write must be signed by one.
+    pub(crate) signers: Vec<[u8; 32]>,
+}
+
+impl Keyspace {
+    pub(crate) fn groups(&self) -> impl Iterator<Item = GroupId> {
+        (0..self.shards).map(|shard| GroupId { keyspace: self.id, shard })
+    }
+
+    /// Keys with the same hash tag share a group.
+    pub(crate) fn group_of(&self, key: &[u8]) -> Option<GroupId> {
+        let shard = if self.shards == 1 { 0 } else { Slot::of(key).0.checked_rem(self.shards)? };
+        Some(GroupId { keyspace: self.id, shard })
+    }
+}
+
+/// One shard of a strong keyspace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct GroupId {
+    pub(crate) keyspace: u64,
+    pub(crate) shard: u16,
+}
+
+impl GroupId {
+    /// Picks one of `count` choices. Consecutive shards get consecutive choices.
+    pub(crate) fn spread(self, count: usize) -> usize {
+        (self.keyspace.wrapping_add(self.shard.into()) % count.max(1) as u64) as usize
+    }
+
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let (keyspace, shard) = text.split_once('-')?;
+        Some(Self { keyspace: u64::from_str_radix(keyspace, 16).ok()?, shard: shard.parse().ok()? })
+    }
+}
+
+impl fmt::Display for GroupId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}-{}", self.keyspace, self.shard)
+    }
+}
+
+/// A set of keys that one operation can access atomically.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Scope {
+    Partition(Partition),
+    Group(GroupId),
+}
+
+/// The keyspaces of a cluster, indexed for lookups.
+#[derive(Debug, Default)]
+pub(crate) struct Keyspaces {
+    /// Longest prefix first.
+    rules: Vec<Arc<Keyspace>>,
+    dropped: BTreeSet<u64>,
+}
+
+impl Keyspaces {
+    pub(crate) fn new(rules: impl IntoIterator<Item = Keyspace>, dropped: BTreeSet<u64>) -> Self {
+        let mut rules: Vec<_> = rules.into_iter().map(Arc::new).collect();
+        rules.sort_by_key(|rule| (Reverse(rule.prefix.len()), !rule.is_active, rule.id));
+        Self { rules, dropped }
+    }
+
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.rules.is_empty()
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<Keyspace>> {
+        self.rules.iter()
+    }
+
+    pub(crate) fn groups(&self) -> impl Iterator<Item = GroupId> {
+        self.iter().flat_map(|rule| rule.groups())
+    }
+
+    pub(crate) fn get(&self, id: u64) -> Option<&Arc<Keyspace>> {
+        self.iter().find(|rule| rule.id == id)
+    }
+
+    pub(crate) fn is_dropped(&self, id: u64) -> bool {
+        self.dropped.contains(&id)
+    }
+
+    /// The keyspace of a stored key.
+    #[inline]
+    pub(crate) fn of(&self, stored: &[u8]) -> Option<&Arc<Keyspace>> {
+        if self.is_empty() || is_system(stored) {
+            return None;
+        }
+        let (database, key) = database::split(stored);
+        self.iter().find(|rule| rule.database == database && key.starts_with(&rule.prefix))
+    }
+
+    #[inline]
+    pub(crate) fn group_of(&self, stored: &[u8]) -> Option<GroupId> {
+        self.of(stored)?.group_of(stored)
+    }
+
+    /// Returns true if the key of any operation is in a keyspace.
+    #[inline]
+    pub(crate) fn select_any(&self, ops: &[Op]) -> bool {
+        !self.is_empty() && ops.iter().any(|op| self.of(&op.key).is_some())
+    }
+
+    pub(crate) fn scope(&self, stored: &[u8]) -> Scope {
+        self.group_of(stored).map_or_else(|| Scope::Partition(Partition::of(stored)), Scope::Group)
+    }
+
+    /// Returns true if the operation may access keys in several scopes.
+    #[inline]
+    pub(crate) fn spans_scopes(&self, op: &Op) -> bool {
+        if self.is_empty() {
+            return generic::spans_partitions(op);
+        }
+        generic::other_stored_keys(op).any(|key| self.scope(&key) != self.scope(&op.key))
+            || !generic::pattern_prefixes(op).is_empty() && self.group_of(&op.key).is_none()
+    }
+
+    /// The scope of a request, if all its keys share one.
+    pub(crate) fn common_scope(&self, request: &Request) -> Option<Scope> {
+        let common = |keys: &mut dyn Iterator<Item = &Bytes>| {
+            let mut scopes = keys.map(|key| self.scope(key));
+            scopes.next().filter(|first| scopes.all(|scope| scope == *first))
+        };
+        match request {
+            Request::One(op) => (!self.spans_scopes(op)).then(|| self.scope(&op.key)),
+            Request::Many(_, ops) => common(&mut ops.iter().map(|op| &op.key)),
+            Request::Several(command) => common(&mut command.keys().into_iter()),
+            Request::Cluster(_) => None,
+        }
+    }
+}

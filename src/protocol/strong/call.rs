@@ -1,0 +1,121 @@
+//! Requests to a Raft group, sent as `Ask::Group`, and their responses.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::base::id::{NodeId, RequestId};
+use crate::base::op::Op;
+use crate::base::reply::{ReplyKind, Wire};
+use crate::protocol::resp::encode::ReplyBuf;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum GroupRequest {
+    /// Work for the leader.
+    Call(Call),
+    /// Makes an empty replica the first voter of a new group. Sent to one node only.
+    Bootstrap,
+    Status,
+    /// Reads the blocks of the snapshot at `index` in order, for the replica `reader`.
+    ReadSnapshot {
+        reader: u64,
+        index: u64,
+        block: u64,
+    },
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Call {
+    pub(crate) id: RequestId,
+    /// The sender will not repeat any call below this sequence number.
+    pub(crate) finished_below: u64,
+    /// An earlier attempt may have arrived, or may still arrive.
+    pub(crate) is_retry: bool,
+    pub(crate) task: Task,
+}
+
+/// Linearizable work on a group's data. Its effects commit together.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Task {
+    /// In a transaction, a failed condition skips later operations.
+    Ops { ops: Vec<Op>, is_transaction: bool, wire: Wire },
+}
+
+impl Task {
+    pub(crate) fn writes(&self) -> bool {
+        match self {
+            Self::Ops { ops, .. } => ops.iter().any(|op| op.act.writes()),
+        }
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum GroupResponse {
+    Replies(EncodedReplies),
+    /// This attempt was not executed. Names the leader if it is known.
+    Refused(Option<NodeId>),
+    /// The call may still commit.
+    Unknown,
+    /// An error line. The call must not be repeated.
+    Failed(String),
+    Status(Box<ReplicaStatus>),
+    Block(Bytes),
+}
+
+/// A group as one replica sees it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ReplicaStatus {
+    pub(crate) leader: Option<NodeId>,
+    pub(crate) term: u64,
+    pub(crate) last_term: u64,
+    pub(crate) last_index: u64,
+    pub(crate) commit_index: u64,
+    pub(crate) applied_index: u64,
+    pub(crate) members: Vec<MemberStatus>,
+    /// The replica leads, and the voters are the nodes that the ring chooses.
+    pub(crate) is_placed: bool,
+    pub(crate) is_idle: bool,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct MemberStatus {
+    pub(crate) node: NodeId,
+    pub(crate) is_voter: bool,
+    /// Log entries that the member lacks. Only the leader knows this.
+    pub(crate) lag: Option<u64>,
+}
+
+/// Replies in their client's encoding.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct EncodedReplies {
+    /// The length and type of each reply.
+    marks: Vec<(usize, ReplyKind)>,
+    pub(crate) bytes: Bytes,
+}
+
+impl EncodedReplies {
+    /// Replies that would exceed `bytes_max` are replaced by errors.
+    pub(crate) fn new(replies: &ReplyBuf, bytes_max: usize) -> Self {
+        const TOO_LONG: &[u8] = b"-ERR the replies to one batch are too large, applied: yes\r\n";
+        let mut bytes = Vec::with_capacity(replies.copied_bytes().min(bytes_max));
+        let mark = |n| match (replies.slices_len(n..n + 1), replies.kind(n)) {
+            (len, Some(kind)) if bytes.len() + len <= bytes_max || kind == ReplyKind::Error => {
+                replies.slices(n..n + 1).for_each(|slice| bytes.extend_from_slice(slice));
+                (len, kind)
+            }
+            _ => {
+                bytes.extend_from_slice(TOO_LONG);
+                (TOO_LONG.len(), ReplyKind::Error)
+            }
+        };
+        Self { marks: (0..replies.replies()).map(mark).collect(), bytes: bytes.into() }
+    }
+
+    pub(crate) fn decode(&self, wire: Wire) -> Option<ReplyBuf> {
+        let (mut replies, mut rest) = (ReplyBuf::with_room(wire, self.marks.len()), &self.bytes[..]);
+        for (len, kind) in &self.marks {
+            replies.write(rest.split_off(..*len)?);
+            replies.close(*kind);
+        }
+        Some(replies)
+    }
+}

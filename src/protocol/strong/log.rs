@@ -1,0 +1,117 @@
+//! The records in a Raft group's log and snapshot files.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use raft::eraftpb::{ConfState, Entry, EntryType};
+use serde::{Deserialize, Serialize};
+
+use super::call::EncodedReplies;
+use crate::base::id::{NodeId, RequestId};
+
+/// A replica's Raft ID. It is random and lasts as long as the replica's files, so a node that has lost them cannot
+/// vote under its former ID.
+pub(crate) type ReplicaId = u64;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LogEntry {
+    pub(crate) term: u64,
+    pub(crate) index: u64,
+    /// The data is a list of [`MemberChange`]. Otherwise it is [`Effects`], or empty at the start of a term.
+    pub(crate) changes_members: bool,
+    pub(crate) data: Bytes,
+}
+
+impl From<Entry> for LogEntry {
+    fn from(entry: Entry) -> Self {
+        let changes_members = entry.entry_type != EntryType::EntryNormal;
+        let data = if changes_members { entry.context } else { entry.data };
+        Self { term: entry.term, index: entry.index, changes_members, data }
+    }
+}
+
+impl From<LogEntry> for Entry {
+    fn from(LogEntry { term, index, changes_members, data }: LogEntry) -> Self {
+        match changes_members {
+            true => Self { term, index, entry_type: EntryType::EntryConfChangeV2, context: data, ..Self::default() },
+            false => Self { term, index, data, ..Self::default() },
+        }
+    }
+}
+
+/// A list with more than one change enters a joint configuration, and an empty list leaves it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum MemberChange {
+    AddLearner(ReplicaId, NodeId),
+    Promote(ReplicaId),
+    Remove(ReplicaId),
+}
+
+/// The result of executing a batch of calls.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Effects<'a> {
+    pub(crate) calls: Vec<FinishedCall>,
+    /// Encoded `journal::Change`s.
+    #[serde(with = "serde_bytes")]
+    pub(crate) changes: &'a [u8],
+}
+
+/// What any later leader needs to answer a retry.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct FinishedCall {
+    pub(crate) id: RequestId,
+    pub(crate) finished_below: u64,
+    pub(crate) replies: EncodedReplies,
+}
+
+/// A group's configuration.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Members {
+    /// Voters and learners.
+    pub(crate) nodes: BTreeMap<ReplicaId, NodeId>,
+    pub(crate) voters: Vec<ReplicaId>,
+    /// The previous voters, in a joint configuration.
+    pub(crate) outgoing: Vec<ReplicaId>,
+}
+
+impl Members {
+    pub(crate) fn only(id: ReplicaId, node: NodeId) -> Self {
+        Self { nodes: [(id, node)].into(), voters: vec![id], outgoing: Vec::new() }
+    }
+
+    pub(crate) fn is_voter(&self, id: ReplicaId) -> bool {
+        self.voters.contains(&id) || self.outgoing.contains(&id)
+    }
+
+    pub(crate) fn conf_state(&self) -> ConfState {
+        ConfState {
+            voters: self.voters.clone(),
+            voters_outgoing: self.outgoing.clone(),
+            learners: self.nodes.keys().copied().filter(|id| !self.is_voter(*id)).collect(),
+            ..ConfState::default()
+        }
+    }
+}
+
+/// A position in the log and the configuration at it. It is the first block of a snapshot.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Checkpoint {
+    pub(crate) index: u64,
+    pub(crate) term: u64,
+    pub(crate) members: Members,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct HardState {
+    pub(crate) replica: ReplicaId,
+    pub(crate) term: u64,
+    pub(crate) vote: ReplicaId,
+    pub(crate) commit: u64,
+}
+
+/// One block of a log file. An entry replaces all earlier ones from its index on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LogBlock {
+    pub(crate) state: HardState,
+    pub(crate) entries: Vec<LogEntry>,
+}

@@ -1,0 +1,77 @@
+//! Executes calls on the leader's state machine.
+
+use bytes::Buf;
+
+use super::StateMachine;
+use crate::base::hlc::UnixMs;
+use crate::base::limits::{BATCH_REPLY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::base::op::Op;
+use crate::base::reply::{ReplyRef, ReplySink};
+use crate::protocol::resp::encode::ReplyBuf;
+use crate::protocol::strong::call::{Call, EncodedReplies, GroupResponse, Task};
+use crate::protocol::strong::log::FinishedCall;
+use crate::storage::{KeyLocation, PREFETCH_BATCH};
+
+/// The replies to one call that are logged for a retry.
+const LOGGED_REPLY_BYTES_MAX: usize = 16 << 20;
+/// The scripts of one call must end before the followers start an election.
+const SCRIPTS_MS_MAX: u64 = 500;
+const TOO_LARGE: &str = "BUSY the replies to one batch are too large, ask for fewer keys at a time, nothing was done";
+
+impl StateMachine {
+    /// Adds a call to the current batch. Its response is valid only once the batch has committed.
+    pub(crate) fn execute(&mut self, call: &Call, now: UnixMs) -> GroupResponse {
+        if let Some(response) = self.sessions.recall(call.id) {
+            return response;
+        }
+        let replies = match &call.task {
+            Task::Ops { ops, .. } if !ops.iter().all(|op| self.holds(&op.key)) => return GroupResponse::Refused(None),
+            Task::Ops { ops, is_transaction, wire } => {
+                let mut replies = ReplyBuf::with_room(*wire, ops.len());
+                self.execute_ops(ops, *is_transaction, now, &mut replies);
+                replies
+            }
+        };
+        let encoded = EncodedReplies::new(&replies, VALUE_BYTES_MAX);
+        // A retry is logged even without changes, because the first attempt may still arrive and make some.
+        if (self.collect_changes() || call.is_retry) && call.task.writes() {
+            let replies = match encoded.bytes.len() {
+                ..=LOGGED_REPLY_BYTES_MAX => encoded.clone(),
+                _ => EncodedReplies::new(&replies, LOGGED_REPLY_BYTES_MAX),
+            };
+            let finished = FinishedCall { id: call.id, finished_below: call.finished_below, replies };
+            self.sessions.record(finished.clone());
+            self.calls.push(finished);
+        }
+        GroupResponse::Replies(encoded)
+    }
+
+    /// Returns false if the sender's keyspace rules differ from this node's.
+    fn holds(&self, key: &[u8]) -> bool {
+        self.store.keyspaces.group_of(key) == Some(self.group)
+    }
+
+    fn execute_ops(&mut self, ops: &[Op], is_transaction: bool, now: UnixMs, replies: &mut ReplyBuf) {
+        self.store.scripts.deadline = Some(now + SCRIPTS_MS_MAX);
+        self.store.scripts.postponed.clear();
+        let (mut skip, mut buffer) = (0, [KeyLocation::default(); PREFETCH_BATCH]);
+        for ops in ops.chunks(PREFETCH_BATCH) {
+            for (op, location) in ops.iter().zip(self.store.prefetch_keys(ops.iter().map(|op| &op.key), &mut buffer)) {
+                if is_transaction && skip > 0 {
+                    skip -= 1;
+                    replies.reply(ReplyRef::Null);
+                } else if !is_transaction && replies.remaining() > BATCH_REPLY_BYTES_MAX {
+                    replies.reply(ReplyRef::Error(TOO_LARGE.into()));
+                } else {
+                    self.execute_op(op, *location, now, replies);
+                    skip = self.store.take_skip();
+                }
+            }
+        }
+        self.store.clear_register();
+    }
+
+    fn execute_op(&mut self, op: &Op, location: KeyLocation, now: UnixMs, replies: &mut ReplyBuf) {
+        self.store.execute_at(location, op, now, replies, &mut |_, _| {});
+    }
+}

@@ -1,0 +1,107 @@
+//! The state machine of a Raft group: a store of its own, and the replies to recent calls.
+//!
+//! The leader executes commands and logs their effects. Followers apply the effects and never read the clock.
+
+mod execute;
+mod sessions;
+
+use self::sessions::Sessions;
+use super::{SnapshotCursor, Store, StoreConfig};
+use crate::base::eviction::Eviction;
+use crate::base::hlc::{Hlc, UnixMs, Version};
+use crate::protocol::journal::Change;
+use crate::protocol::keyspace::GroupId;
+use crate::protocol::native::{decode_payload, encode_payload};
+use crate::protocol::strong::log::{Effects, FinishedCall};
+
+/// Entries of flushed partitions that are freed per step.
+const FREED_PER_STEP: usize = 10_000;
+
+pub(crate) struct StateMachine {
+    pub(crate) store: Store,
+    group: GroupId,
+    sessions: Sessions,
+    /// The effects of the batch that is being executed.
+    calls: Vec<FinishedCall>,
+    changes: Vec<u8>,
+}
+
+impl StateMachine {
+    pub(crate) fn new(group: GroupId, value_bytes_max: usize, hash_seed: u64, origin: u32) -> Self {
+        let config = StoreConfig {
+            shard: 0,
+            shards: 1,
+            memory_bytes_max: 0,
+            eviction: Eviction::Refuse,
+            value_bytes_max,
+            hash_seed,
+        };
+        // Versions must rise along the log, however far ahead the clock of an earlier leader was.
+        let mut store = Store::new(config, Hlc::new(origin, u64::MAX));
+        store.enable_journal();
+        store.set_string_deltas(true);
+        store.observers.unlogged_expiries = Some(Vec::new());
+        Self { store, group, sessions: Sessions::default(), calls: Vec::new(), changes: Vec::new() }
+    }
+
+    /// Removes expired keys on the leader. Returns when to call it again.
+    pub(crate) fn expire(&mut self, now: UnixMs) -> Option<UnixMs> {
+        let next = (self.store.with_deadline() > 0).then(|| self.store.tick(now))?.next;
+        self.collect_changes();
+        next
+    }
+
+    /// Frees part of the flushed data. Returns true if it freed any.
+    pub(crate) fn free_flushed(&mut self) -> bool {
+        self.store.free_slice(FREED_PER_STEP) > 0
+    }
+
+    /// Frees old replies. Call it about once a second.
+    pub(crate) fn sweep(&mut self, now: UnixMs) {
+        self.sessions.sweep();
+        self.store.watched.tick(now);
+    }
+
+    /// Moves the store's changes to the batch. Returns true if there were any.
+    fn collect_changes(&mut self) -> bool {
+        let before = self.changes.len();
+        self.store.append_journal(&mut self.changes);
+        for (key, version) in self.store.observers.unlogged_expiries.iter_mut().flat_map(|keys| keys.drain(..)) {
+            Change::Gone { key: &key, version, evicted: false }.encode(&mut self.changes);
+        }
+        self.changes.len() > before
+    }
+
+    pub(crate) fn batch_bytes(&self) -> usize {
+        self.changes.len()
+    }
+
+    /// Ends a batch, and returns its log entry if it had effects.
+    pub(crate) fn take_effects(&mut self) -> Option<Vec<u8>> {
+        let (calls, changes) = (std::mem::take(&mut self.calls), std::mem::take(&mut self.changes));
+        (!calls.is_empty() || !changes.is_empty()).then(|| encode_payload(&Effects { calls, changes: &changes }))
+    }
+
+    /// Applies a committed log entry. Returns `None` if it is malformed.
+    pub(crate) fn apply(&mut self, entry: &[u8]) -> Option<()> {
+        if entry.is_empty() {
+            return Some(());
+        }
+        let Effects { calls, changes } = decode_payload(entry).ok()?;
+        calls.into_iter().for_each(|call| self.sessions.record(call));
+        self.store.replay_committed(changes)
+    }
+
+    /// Returns the first block of a snapshot. The store's pages follow it, and may include later changes, because
+    /// applying a log entry again is harmless.
+    pub(crate) fn begin_snapshot(&mut self) -> (Vec<u8>, SnapshotCursor) {
+        (encode_payload(&(self.store.next_stamp(0), &self.sessions)), self.store.begin_snapshot(0))
+    }
+
+    /// Loads the first block of a snapshot.
+    pub(crate) fn restore(&mut self, block: &[u8]) -> Option<()> {
+        let newest: Version;
+        (newest, self.sessions) = decode_payload(block).ok()?;
+        self.store.hlc.observe(0, newest).ok()
+    }
+}
