@@ -163,14 +163,14 @@ impl Keyspaces {
 
     /// The scope of a request, if all its keys share one.
     pub(crate) fn common_scope(&self, request: &Request) -> Option<Scope> {
-        let common = |keys: &mut dyn Iterator<Item = &Bytes>| {
+        let scope_of = |keys: &mut dyn Iterator<Item = &Bytes>| {
             let mut scopes = keys.map(|key| self.scope(key));
             scopes.next().filter(|first| scopes.all(|scope| scope == *first))
         };
         match request {
             Request::One(op) => (!self.spans_scopes(op)).then(|| self.scope(&op.key)),
-            Request::Many(_, ops) => common(&mut ops.iter().map(|op| &op.key)),
-            Request::Several(command) => common(&mut command.keys().into_iter()),
+            Request::Many(_, ops) => scope_of(&mut ops.iter().map(|op| &op.key)),
+            Request::Several(command) => scope_of(&mut command.keys().into_iter()),
             Request::Cluster(_) => None,
         }
     }
