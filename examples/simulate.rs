@@ -5,6 +5,8 @@
 mod world;
 
 use std::collections::BTreeMap;
+use std::error::Error;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,7 +19,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 use clap::Parser;
 use trellis::base::level::Level;
 use trellis::base::plant::InjectedBug;
-use world::{Losses, Outcome, Scenario, Task, run};
+use world::{Losses, Outcome, Scenario, Task, checker, run};
 
 /// Simulate five-node clusters under load and faults.
 #[derive(Parser)]
@@ -46,6 +48,9 @@ struct Arguments {
     /// Threads; each runs one seed at a time.
     #[arg(long, default_value_t = std::thread::available_parallelism().map_or(1, usize::from))]
     threads: usize,
+    /// Check a history from tests/show/strong_history.py, and simulate nothing.
+    #[arg(long, value_name = "FILE")]
+    history: Option<PathBuf>,
 }
 
 /// Failures printed per seed. One bug often causes many.
@@ -158,8 +163,26 @@ fn run_seed(arguments: &Arguments, seed: u64) -> (Scenario, Outcome) {
     (scenario, outcome)
 }
 
+fn check_history(path: &Path) -> Result<(), Box<dyn Error>> {
+    let history: Vec<checker::Record> =
+        serde_json::Deserializer::from_slice(&std::fs::read(path)?).into_iter().collect::<Result<_, _>>()?;
+    let violations = checker::violations(&history);
+    if history.is_empty() {
+        return Err("the history is empty".into());
+    } else if !violations.is_empty() {
+        return Err(violations.join("\n").into());
+    }
+    println!("{} operations are linearizable", history.len());
+    Ok(())
+}
+
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
+    if let Some(path) = &arguments.history {
+        let Err(error) = check_history(path) else { return ExitCode::SUCCESS };
+        println!("FAILED {}: {error}", path.display());
+        return ExitCode::FAILURE;
+    }
     if let Some(plant) = arguments.plant {
         plant.enable();
     }

@@ -55,11 +55,15 @@ pub enum InjectedBug {
     IgnoredPatch = 23,
     /// A replica applies a delta to any version of a collection, and ignores the checksum.
     WrongDeltaBase = 24,
+    /// A Raft leader answers a read without confirming that it still leads.
+    UnconfirmedRead = 25,
+    /// A Raft leader executes a retried call again.
+    RepeatedCall = 26,
 }
 
 impl InjectedBug {
     /// All bugs with their names.
-    pub const ALL: [(&'static str, Self); 24] = [
+    pub const ALL: [(&'static str, Self); 26] = [
         ("lost-acknowledgement", Self::LostAcknowledgement),
         ("origin-blind-merge", Self::OriginBlindMerge),
         ("ignored-lease", Self::IgnoredLease),
@@ -84,6 +88,8 @@ impl InjectedBug {
         ("unversioned-transient", Self::UnversionedTransient),
         ("ignored-patch", Self::IgnoredPatch),
         ("wrong-delta-base", Self::WrongDeltaBase),
+        ("unconfirmed-read", Self::UnconfirmedRead),
+        ("repeated-call", Self::RepeatedCall),
     ];
 
     /// Enables the bug for the whole process.

@@ -55,13 +55,26 @@ fn create_dir_synced(directory: &Path) -> io::Result<()> {
     missing.iter().filter_map(|made| made.parent()).try_for_each(|above| File::open(above)?.sync_all())
 }
 
-impl OsFileSystem {
-    /// A subdirectory of a locked directory. It is created with its first file, because older releases refuse a data
-    /// directory with unknown entries.
-    pub(crate) fn subdirectory(directory: PathBuf) -> Self {
-        Self { directory, lock: None }
+/// Opens a data directory. Returns `None` if another process holds its lock.
+pub(crate) fn lock_directory(directory: &Path) -> io::Result<Option<Arc<dyn FileSystem>>> {
+    #[cfg(feature = "sim")]
+    if let Some(files) = super::simulated::directory(directory) {
+        return Ok(Some(files));
     }
+    Ok(OsFileSystem::take(directory)?.map(|files| Arc::new(files) as _))
+}
 
+/// A subdirectory of a locked directory. It is created with its first file, because older releases refuse a data
+/// directory with unknown entries.
+pub(crate) fn subdirectory(directory: PathBuf) -> Arc<dyn FileSystem> {
+    #[cfg(feature = "sim")]
+    if let Some(files) = super::simulated::directory(&directory) {
+        return files;
+    }
+    Arc::new(OsFileSystem { directory, lock: None })
+}
+
+impl OsFileSystem {
     fn is_unused(&self) -> io::Result<bool> {
         Ok(self.lock.is_none() && !self.directory.try_exists()?)
     }

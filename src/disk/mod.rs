@@ -2,8 +2,12 @@
 
 mod cold;
 mod directory;
+#[cfg(any(test, feature = "sim"))]
+pub(crate) mod faulty_fs;
 mod file_system;
 pub(crate) mod raft;
+#[cfg(feature = "sim")]
+mod simulated;
 mod state;
 mod syncer;
 mod tables;
@@ -15,6 +19,10 @@ mod writer;
 pub use cold::ColdStore;
 pub use directory::{Directory, OpenError};
 pub use file_system::{FileSystem, OsFileSystem, Sink};
+pub(crate) use file_system::{lock_directory, subdirectory};
+#[cfg(feature = "sim")]
+#[doc(hidden)]
+pub use simulated::SimulatedDisks;
 pub use state::{Disk, PersistCallback, PersistError, Status};
 pub(crate) use watchdog::Watchdog;
 pub use writer::WriterConfig;

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, Sender};
+use std::sync::mpsc::Sender;
 
 use super::cold::ColdStore;
 use super::directory::{UNFINISHED, data_name, number_of};
@@ -20,7 +20,7 @@ pub(super) enum Job {
 }
 
 /// Runs jobs in order and reports the results to the writer.
-pub(super) fn do_jobs(fs: &dyn FileSystem, jobs: &Receiver<Job>, to: &Sender<WriterMessage>) {
+pub(super) fn do_jobs(fs: &dyn FileSystem, jobs: impl IntoIterator<Item = Job>, to: &Sender<WriterMessage>) {
     // Remember a failed snapshot: the sync may have lost data, and the next sync will not report the error again.
     let mut failed = None;
     for job in jobs {
@@ -66,7 +66,7 @@ mod tests {
     use std::sync::mpsc::channel;
 
     use super::*;
-    use crate::disk::tests::faulty_fs::{Fault, FaultyFileSystem};
+    use crate::disk::faulty_fs::{Fault, FaultyFileSystem};
 
     #[test]
     fn snapshot_is_not_installed_after_failed_sync() {

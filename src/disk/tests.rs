@@ -16,9 +16,7 @@ use crate::config::Fsync;
 use crate::protocol::journal::{Change, NodeRecord, close_block, open_block};
 use crate::protocol::native::encode_payload;
 
-pub(crate) mod faulty_fs;
-
-use faulty_fs::{Fault, FaultyFileSystem};
+use super::faulty_fs::{Fault, FaultyFileSystem};
 
 const KEYS: u64 = 7;
 /// Small enough to trigger frequent snapshots.

@@ -149,6 +149,11 @@ impl Directory {
             needed: self.last_log,
             log_bytes_min,
         };
+        #[cfg(feature = "sim")]
+        if super::simulated::is_mounted() {
+            tokio::task::spawn_local(writer.run_simulated([taken, snapshots], to));
+            return Ok(disk);
+        }
         let spawn = |name: &str| std::thread::Builder::new().name(name.into());
         spawn("disk").spawn(move || writer.run()).map_err(refused)?;
         for (name, jobs) in [("disk sync", taken), ("disk snapshot", snapshots)] {
@@ -185,21 +190,36 @@ fn write_node(
 impl Writer {
     fn run(mut self) {
         open_block(&mut self.block);
-        loop {
-            let mut next = self.deferred.pop_front().or_else(|| self.from.recv_timeout(TICK_INTERVAL).ok());
-            self.state.heartbeats.fetch_add(1, Ordering::Relaxed);
-            while let Some(item) = next {
-                if let WriterMessage::Close(callback) = item {
-                    return self.close(callback);
-                }
-                self.handle(item);
-                let more = self.block.len() < BLOCK_BYTES;
-                next = if more { self.deferred.pop_front().or_else(|| self.from.try_recv().ok()) } else { None };
-            }
-            self.write();
-            self.run_timers();
-            self.state.heartbeats.fetch_add(1, Ordering::Relaxed);
+        while self.step(TICK_INTERVAL) {}
+    }
+
+    /// Does the work of all three threads, on simulated time.
+    #[cfg(feature = "sim")]
+    async fn run_simulated(mut self, jobs: [Receiver<Job>; 2], to: Sender<WriterMessage>) {
+        open_block(&mut self.block);
+        while self.step(Duration::ZERO) {
+            do_jobs(&*self.fs, jobs.iter().flat_map(Receiver::try_iter), &to);
+            tokio::time::sleep(Duration::from_millis(10)).await;
         }
+    }
+
+    /// Waits for messages and writes one block. Returns false once the log is closed.
+    fn step(&mut self, wait: Duration) -> bool {
+        let mut next = self.deferred.pop_front().or_else(|| self.from.recv_timeout(wait).ok());
+        self.state.heartbeats.fetch_add(1, Ordering::Relaxed);
+        while let Some(item) = next {
+            if let WriterMessage::Close(callback) = item {
+                self.close(callback);
+                return false;
+            }
+            self.handle(item);
+            let more = self.block.len() < BLOCK_BYTES;
+            next = if more { self.deferred.pop_front().or_else(|| self.from.try_recv().ok()) } else { None };
+        }
+        self.write();
+        self.run_timers();
+        self.state.heartbeats.fetch_add(1, Ordering::Relaxed);
+        true
     }
 
     fn now(&self) -> UnixMs {
@@ -233,7 +253,7 @@ impl Writer {
                 }
                 callback(self.persisted());
             }
-            WriterMessage::Close(_) => unreachable!("handled in run"),
+            WriterMessage::Close(_) => unreachable!("handled in step"),
         }
     }
 
@@ -526,7 +546,7 @@ impl Writer {
         }
     }
 
-    fn close(mut self, callback: PersistCallback) {
+    fn close(&mut self, callback: PersistCallback) {
         self.write();
         let synced = if self.broken { Err(io::ErrorKind::Other.into()) } else { self.sync() };
         if synced.is_ok() {

@@ -22,7 +22,9 @@ fn assert_passed(scenario: Scenario, seed: u64, outcome: &Outcome) {
 
 #[test]
 fn runs_are_deterministic() {
-    for scenario in [Scenario::Calm, Scenario::Crash, Scenario::Combined, Scenario::Jobs, Scenario::Collections] {
+    for scenario in
+        [Scenario::Calm, Scenario::Crash, Scenario::Combined, Scenario::Jobs, Scenario::Collections, Scenario::Strong]
+    {
         assert_eq!(run(scenario, 1).hash, run(scenario, 1).hash, "{scenario:?}");
     }
     assert_ne!(run(Scenario::Calm, 1).hash, run(Scenario::Calm, 2).hash);
@@ -52,6 +54,7 @@ scenarios! {
     a_node_catches_up_after_an_outage => Outage,
     jobs_and_hook_events_survive_faults => Jobs,
     collections_lose_no_elements => Collections,
+    strong_keyspaces_are_linearizable => Strong,
 }
 
 /// A quorum read must retry when the links to two live replicas fail silently.

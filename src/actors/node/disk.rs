@@ -1,7 +1,6 @@
 //! Recovers a node's identity, membership, data and last known time from its data directory.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::replay::Replay;
@@ -13,9 +12,9 @@ use crate::base::id::NodeId;
 use crate::cluster::membership::{Held, Member, Membership};
 use crate::cluster::view::{View, ViewBuilder};
 use crate::config::{Config, SEEDS_MAX};
-use crate::disk::{ColdStore, Directory, Disk, OpenError, OsFileSystem, WriterConfig};
+use crate::disk::{ColdStore, Directory, Disk, OpenError, WriterConfig, lock_directory};
 use crate::protocol::journal::Change;
-use crate::protocol::native::decode_payload;
+
 use crate::storage::Store;
 
 /// Maximum wait for the final sync. Acknowledged writes are already as durable as `--fsync` requires.
@@ -66,8 +65,8 @@ impl Recovered {
 
     fn of(path: &Path, config: &Config) -> Result<Self, DiskError> {
         let place = path.display().to_string();
-        let taken = OsFileSystem::take(path).map_err(|error| OpenError::Io { place: place.clone(), error })?;
-        let directory = Directory::open(Arc::new(taken.ok_or_else(|| OpenError::Locked(place.clone()))?))?;
+        let taken = lock_directory(path).map_err(|error| OpenError::Io { place: place.clone(), error })?;
+        let directory = Directory::open(taken.ok_or_else(|| OpenError::Locked(place.clone()))?)?;
         let Some(record) = &directory.node else {
             return Ok(Self { directory, id: None, membership: Membership::default() });
         };
@@ -83,6 +82,7 @@ impl Recovered {
         }
         let wrong = |why: String| DiskError::Members { place: place.clone(), why };
         let id = record.id.parse().map_err(|_| wrong(format!("`{}` is not a node id", record.id)))?;
+        ring::decode_tables(&directory.node_extension).map_err(wrong)?;
         let membership = ring::read_membership(&record.membership).map_err(wrong)?;
         Ok(Self { directory, id: Some(id), membership })
     }
@@ -90,12 +90,12 @@ impl Recovered {
     /// Builds the initial view from the stored members and their features.
     pub(super) fn initial_view(&self, me: &Member) -> (Membership, ViewBuilder, View) {
         let (membership, view_builder, mut view) = ring::initial_view(me, self.membership.clone());
-        if self.directory.uses_format_4 {
+        let (features, rules) = ring::decode_tables(&self.directory.node_extension).expect("checked when opened");
+        if self.directory.uses_format_4 || !rules.is_empty() {
             view.use_format_4();
         }
-        // An older release stores no features.
-        let stored = decode_payload(&self.directory.node_extension).unwrap_or_default();
-        view.set_features(ring::learn_features(&view, me, &membership, &stored));
+        view.set_features(ring::learn_features(&view, me, &membership, &features.unwrap_or_default()));
+        view.set_rules(rules.into());
         (membership, view_builder, view)
     }
 

@@ -5,14 +5,18 @@ use std::sync::Arc;
 use actix::Addr;
 
 use super::{DiskError, Placement, World, identity, subscribe};
-use crate::actors::ring::RingActor;
+use crate::actors::ring::{RingActor, SetGroupChecks};
 use crate::actors::runtime::identity::Identity;
 use crate::actors::runtime::view::SharedView;
 use crate::actors::store::shards::Local;
 use crate::actors::strong::{COMPACTION_BYTES, Groups, Running, Supervisor};
 use crate::config::Config;
-use crate::disk::{FileSystem, OpenError, OsFileSystem, raft};
+use crate::disk::{FileSystem, OpenError, raft, subdirectory};
+use crate::net::Net;
 use crate::protocol::keyspace::GroupId;
+
+/// Small, so that simulated faults often interrupt a snapshot.
+const SIMULATED_COMPACTION_BYTES: u64 = 2_048;
 
 #[derive(Default)]
 pub(super) struct RaftDirectory {
@@ -25,9 +29,9 @@ impl RaftDirectory {
         let Some(path) = config.data_dir.as_ref().map(|path| path.join(raft::DIRECTORY)) else {
             return Ok(Self::default());
         };
-        let files = OsFileSystem::subdirectory(path);
-        let stored = raft::stored_groups(&files).map_err(|error| OpenError::Io { place: files.place(), error })?;
-        Ok(Self { stored, files: Some(Arc::new(files)) })
+        let files = subdirectory(path);
+        let stored = raft::stored_groups(&*files).map_err(|error| OpenError::Io { place: files.place(), error })?;
+        Ok(Self { stored, files: Some(files) })
     }
 
     pub(super) fn start(
@@ -45,12 +49,13 @@ impl RaftDirectory {
             local: local.clone(),
             files: self.files,
             fsync: config.fsync,
-            compaction_bytes: COMPACTION_BYTES,
+            compaction_bytes: if matches!(world.net, Net::Os) { COMPACTION_BYTES } else { SIMULATED_COMPACTION_BYTES },
             value_bytes_max: config.value_bytes_max,
             arbiters: data.iter().filter_map(|placement| placement.arbiter.clone()).collect(),
             running: Running::default(),
         });
         let seed = identity::derive_seed(world, 5) ^ identity.incarnation;
+        ring.do_send(SetGroupChecks(groups.clone()));
         let supervisor = Supervisor { groups: groups.clone(), stored: self.stored, seed };
         subscribe(ring, &data[0].start(|_| supervisor));
         groups

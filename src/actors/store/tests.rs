@@ -26,7 +26,7 @@ use crate::cluster::ring::Ring;
 use crate::cluster::view::{Liveness, LivenessReport, ViewBuilder};
 use crate::cluster::watermark::UnsharedWrites;
 use crate::config::Fsync;
-use crate::disk::tests::faulty_fs::{Fault, FaultyFileSystem};
+use crate::disk::faulty_fs::{Fault, FaultyFileSystem};
 use crate::disk::{Directory, Disk, WriterConfig};
 use crate::net::Net;
 use crate::protocol::native::QuorumWriteMeta;

@@ -16,9 +16,11 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
 use super::Groups;
+use super::events::HeldEvents;
 use super::lifecycle::Exit;
 use super::snapshots::Snapshots;
 use crate::actors::replication::SendToPeer;
+use crate::actors::store::WakeWaits;
 use crate::base::hlc::UnixMs;
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::cluster::raft::placement::Placement;
@@ -32,6 +34,8 @@ use crate::protocol::strong::call::{GroupRequest, GroupResponse};
 use crate::protocol::strong::log::{Checkpoint, Members};
 use crate::protocol::strong::message::{Body, Envelope};
 use crate::storage::strong::StateMachine;
+use crate::storage::strong::events::Listeners;
+use arc_swap::ArcSwap;
 
 /// Uncommitted batches. Calls that arrive meanwhile form the next one.
 const BATCHES_MAX: usize = 2;
@@ -57,6 +61,7 @@ pub(super) enum Input {
 /// Executed calls that wait for their commit. Dropping a batch answers them with [`GroupResponse::Unknown`].
 struct Batch {
     barrier: Barrier,
+    events: Option<HeldEvents>,
     responses: Vec<(Respond, GroupResponse)>,
 }
 
@@ -67,6 +72,9 @@ pub(super) struct Group {
     pub(super) machine: StateMachine,
     pub(super) files: ReplicaFiles,
     pub(super) snapshots: Snapshots,
+    /// This replica's part of the node's total memory.
+    pub(super) reported_bytes: Option<usize>,
+    pub(super) blocked_waker: Option<actix::Recipient<WakeWaits>>,
     queue: VecDeque<(Arc<GroupRequest>, Respond)>,
     batches: VecDeque<Batch>,
     /// The log write in flight. Only it changes `files`.
@@ -75,6 +83,11 @@ pub(super) struct Group {
     ticked_at: Instant,
     swept_at: Instant,
     is_syncing: bool,
+    listeners: Arc<ArcSwap<Listeners>>,
+    /// The last term in which this replica announced its hook jobs.
+    pub(super) announced_term: u64,
+    /// The term of the leader that was last logged, or `None` if there was no leader.
+    logged_term: Option<u64>,
     /// When the leader next looks for expired keys.
     expire_at: UnixMs,
 }
@@ -96,6 +109,8 @@ impl Group {
             machine,
             files,
             snapshots: Snapshots::default(),
+            reported_bytes: None,
+            blocked_waker: None,
             queue: VecDeque::new(),
             batches: VecDeque::new(),
             write: None,
@@ -103,11 +118,15 @@ impl Group {
             ticked_at: clock.monotonic(),
             swept_at: clock.monotonic(),
             is_syncing: false,
+            listeners: Arc::default(),
+            announced_term: 0,
+            logged_term: None,
             expire_at: 0,
         }
     }
 
     pub(super) async fn run(&mut self, inbox: &mut mpsc::UnboundedReceiver<Input>) -> Result<Infallible, Exit> {
+        self.listeners = self.groups.listeners(self.id).await.map_err(|_| Exit::Closed)?;
         self.handle(Input::ViewChanged)?;
         let (mut timer, mut inputs) = (std::pin::pin!(sleep_until(self.ticked_at)), Vec::new());
         loop {
@@ -140,6 +159,7 @@ impl Group {
 
     /// Answers the remaining calls and waits for the log write.
     pub(super) async fn finish(&mut self) -> io::Result<()> {
+        self.release_memory();
         self.batches.clear();
         self.refuse_queued();
         if let Some(write) = self.write.take() {
@@ -181,6 +201,7 @@ impl Group {
             Input::ViewChanged => {
                 let view = self.groups.view.load();
                 if view.keyspaces.is_dropped(self.id.keyspace) {
+                    self.report_dropped();
                     return Err(Reset::Removed.into());
                 }
                 self.machine.store.keyspaces = view.keyspaces.clone();
@@ -195,6 +216,7 @@ impl Group {
         let now;
         (self.ticked_at, now) = self.groups.clock.both();
         self.replica.tick()?;
+        self.log_leader_change();
         if self.machine.free_flushed() {
             self.replica.wake();
         }
@@ -206,6 +228,7 @@ impl Group {
         if self.ticked_at >= self.swept_at + SWEEP_EVERY {
             self.swept_at = self.ticked_at;
             self.machine.sweep(now);
+            self.sweep_blocked(now);
             self.snapshots.close_unused(self.ticked_at);
             self.queue.retain(|(_, respond)| !respond.is_closed());
             self.sync_in_background();
@@ -215,13 +238,23 @@ impl Group {
 
     fn step(&mut self) -> Result<(), Exit> {
         self.advance()?;
+        if let Some(start) = self.replica.begin_epoch(|effects| self.machine.apply(effects))? {
+            tracing::warn!(group = %self.id, index = start.index, "recovering the Raft group from this replica");
+            return Err(Exit::Bootstrap(start));
+        }
         if !self.replica.is_leader() {
             self.refuse_queued();
         } else if self.may_execute() && (!self.queue.is_empty() || self.expire_at == 0) {
+            self.report_memory();
             self.execute_batch()?;
             self.advance()?;
         }
         self.send_messages();
+        if self.replica.is_serving() {
+            self.wake_blocked();
+        }
+        self.announce_hook_jobs();
+        self.report_memory();
         self.begin_snapshot_if_due();
         self.start_write();
         Ok(())
@@ -233,10 +266,22 @@ impl Group {
         while let Some(batch) = self.batches.pop_front_if(|batch| self.replica.has_passed(batch.barrier) != Some(false))
         {
             if self.replica.has_passed(batch.barrier).is_some() {
+                batch.events.into_iter().for_each(HeldEvents::release);
                 batch.responses.into_iter().for_each(|(respond, response)| drop(respond.send(response)));
             }
         }
         Ok(())
+    }
+
+    fn log_leader_change(&mut self) {
+        let term = self.replica.leader().map(|_| self.replica.term());
+        if std::mem::replace(&mut self.logged_term, term) != term {
+            let keyspace = self.machine.store.keyspaces.get(self.id.keyspace).map(|rule| rule.name.as_str());
+            match self.replica.leader() {
+                Some(leader) => tracing::info!(keyspace, group = %self.id, %leader, term, "Raft leader elected"),
+                None => tracing::info!(keyspace, group = %self.id, "Raft group has no leader"),
+            }
+        }
     }
 
     fn refuse_queued(&mut self) {
@@ -253,6 +298,7 @@ impl Group {
         let (clock, mut responses, mut reply_bytes) = (self.groups.clock, Vec::with_capacity(self.queue.len()), 0);
         let now = clock.unix_ms();
         self.machine.store.keyspaces = self.groups.view.load().keyspaces.clone();
+        self.machine.begin_events(&self.listeners.load(), now);
         if self.expire_at == 0 {
             let next = self.machine.expire(now).unwrap_or(UnixMs::MAX);
             // A backlog of expired keys continues with the next batch.
@@ -264,6 +310,10 @@ impl Group {
             if let GroupResponse::Replies(replies) = &response {
                 reply_bytes += replies.bytes.len();
             }
+            if injected_bug!(UnconfirmedRead) && !call.task.writes() {
+                let _ = respond.send(response);
+                continue;
+            }
             responses.push((respond, response));
             if self.machine.batch_bytes() + reply_bytes >= BATCH_BYTES_TARGET
                 || clock.unix_ms() >= now + BATCH_MS_TARGET
@@ -271,6 +321,7 @@ impl Group {
                 break;
             }
         }
+        let events = self.hold_events(now);
         let effects = self.machine.take_effects();
         if effects.as_ref().is_some_and(|effects| effects.len() > VALUE_BYTES_MAX) {
             responses
@@ -280,7 +331,7 @@ impl Group {
             return Err(Reset::Reload);
         }
         if effects.is_some() || !responses.is_empty() {
-            self.batches.push_back(Batch { barrier: self.replica.propose(effects)?, responses });
+            self.batches.push_back(Batch { barrier: self.replica.propose(effects)?, events, responses });
         }
         Ok(())
     }

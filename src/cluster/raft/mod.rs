@@ -5,6 +5,8 @@ mod log;
 mod members;
 pub(crate) mod placement;
 mod receive;
+mod recovery;
+pub(crate) mod survey;
 mod timer;
 mod writes;
 
@@ -21,7 +23,7 @@ pub(crate) use self::writes::LogWrite;
 use self::writes::Writes;
 use crate::base::id::NodeId;
 use crate::protocol::strong::call::{MemberStatus, ReplicaStatus};
-use crate::protocol::strong::log::{Checkpoint, HardState, LogEntry, Members, ReplicaId};
+use crate::protocol::strong::log::{Checkpoint, Epoch, HardState, LogEntry, Members, ReplicaId};
 use crate::protocol::strong::message::{Body, Envelope, RaftMessage};
 
 pub(crate) const TICK: Duration = Duration::from_millis(50);
@@ -43,6 +45,8 @@ pub(crate) enum Reset {
     Removed,
     /// Its data contradicts the leader's log, because other voters lost unsynced writes in a power failure.
     Diverged,
+    /// The group was recovered from another replica.
+    Superseded,
 }
 
 /// The latest message from a node.
@@ -64,6 +68,9 @@ pub(crate) struct Barrier {
 
 pub(crate) struct Replica {
     node: RawNode<Log>,
+    epoch: Epoch,
+    /// The highest epoch in the keyspace rule or in any message.
+    latest_epoch: Epoch,
     me: NodeId,
     placement: Placement,
     contacts: BTreeMap<NodeId, Contact>,
@@ -101,6 +108,8 @@ impl Replica {
             ..Config::default()
         };
         let mut replica = Self {
+            epoch: log.applied.members.epoch,
+            latest_epoch: log.applied.members.epoch.max(placement.epoch),
             node: RawNode::new(&config, log, &slog::Logger::root(slog::Discard, slog::o!()))?,
             me,
             placement,
@@ -148,11 +157,11 @@ impl Replica {
     }
 
     pub(crate) fn is_leader(&self) -> bool {
-        self.node.raft.state == StateRole::Leader
+        self.node.raft.state == StateRole::Leader && !self.is_fenced()
     }
 
     pub(crate) fn leader(&self) -> Option<&NodeId> {
-        self.node_of(self.node.raft.leader_id)
+        self.node_of(self.node.raft.leader_id).filter(|_| !self.is_fenced())
     }
 
     /// Returns true if the replica leads and its data reflects its whole log, so that it may execute calls.
@@ -163,6 +172,7 @@ impl Replica {
     pub(crate) fn set_placement(&mut self, placement: Placement) {
         if self.placement != placement {
             self.contacts.retain(|node, _| placement.alive.contains_key(node));
+            self.latest_epoch = self.latest_epoch.max(placement.epoch);
             self.placement = placement;
             self.wake();
         }
@@ -215,6 +225,10 @@ impl Replica {
                 if let Some(changes) = self.node.mut_store().mark_applied(&entry) {
                     self.node.apply_conf_change(&members::conf_change(&changes)).map_err(|_| Reset::Reload)?;
                     self.members_changed_at = entry.index;
+                    if self.is_leader() && !self.node.raft.promotable() {
+                        // It was elected during its own removal. The library would keep it leading, and then panic.
+                        self.node.raft.become_follower(self.term(), raft::INVALID_ID);
+                    }
                     // A restart must not bring back voters that have deleted their data.
                     self.request_sync();
                 } else if entry.index > self.executed.0 {
@@ -232,9 +246,14 @@ impl Replica {
         let member = |(id, node): (&ReplicaId, &NodeId)| {
             let progress = self.node.raft.prs().get(*id).filter(|_| self.is_leader());
             let lag = progress.map(|progress| log.last_index().saturating_sub(progress.matched));
-            MemberStatus { node: node.clone(), is_voter: members.is_voter(*id), lag }
+            MemberStatus { replica: *id, node: node.clone(), is_voter: members.is_voter(*id), lag }
         };
         ReplicaStatus {
+            replica: self.id(),
+            epoch: self.epoch,
+            is_fenced: self.is_fenced(),
+            voters: members.voters.clone(),
+            outgoing: members.outgoing.clone(),
             leader: self.leader().cloned(),
             term: self.term(),
             last_term: log.last_term(),
@@ -258,8 +277,10 @@ impl Replica {
 
     fn send(&mut self, to: NodeId, body: Body) {
         if to != self.me {
-            self.outbox
-                .push((to, Envelope { node: self.me.clone(), from: self.id(), may_lead: self.may_lead(), body }));
+            self.outbox.push((
+                to,
+                Envelope { node: self.me.clone(), from: self.id(), epoch: self.epoch, may_lead: self.may_lead(), body },
+            ));
         }
     }
 

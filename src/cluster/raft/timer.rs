@@ -7,6 +7,8 @@ use raft::SnapshotStatus;
 use super::{ELECTION_TICKS, Replica, Reset};
 use crate::protocol::strong::message::Body;
 
+/// The largest multiple of the election timeout.
+const BACKOFF_MAX: u64 = 8;
 const IDLE_AFTER_TICKS: u64 = 20;
 /// Applied entries kept for a member that is down, and by the leader for one that is catching up.
 const KEPT_BYTES_MAX: usize = 32 << 20;
@@ -35,9 +37,11 @@ impl Replica {
         // Distinct timeouts avoid split votes, and keep the library's own randomness out of the simulator.
         let rank = self.members().nodes.range(..self.id()).count()
             + usize::from(self.is_stopping) * self.members().nodes.len();
-        self.node.raft.set_randomized_election_timeout(ELECTION_TICKS as usize + 2 * (rank + 1));
+        // Repeated elections wait longer, because slow disks can delay every vote beyond the timeout.
+        let backoff = self.term().saturating_sub(self.node.raft.raft_log.last_term() + 1).clamp(1, BACKOFF_MAX);
+        self.node.raft.set_randomized_election_timeout(backoff as usize * (ELECTION_TICKS as usize + 2 * (rank + 1)));
         // A candidate's log must be on disk.
-        if self.is_leader() || self.writes.is_empty() {
+        if self.is_leader() || self.writes.is_empty() && !self.is_fenced() {
             self.node.tick();
         }
         let mut kept_bytes = KEPT_BYTES_MAX;
@@ -46,7 +50,7 @@ impl Replica {
             if !self.all_committed(self.replicated + 1) {
                 kept_bytes = CATCH_UP_BYTES_MAX;
             }
-        } else if self.ticks.is_multiple_of(ELECTION_TICKS) && !self.is_wanted() {
+        } else if self.ticks.is_multiple_of(ELECTION_TICKS) && (!self.is_wanted() || self.is_fenced()) {
             self.broadcast(&Body::Hello);
         }
         self.node.mut_store().trim(self.replicated, kept_bytes);

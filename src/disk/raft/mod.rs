@@ -4,6 +4,8 @@
 //! block. Each file gets its name only after it has been synced, so only the end of the last log can be torn.
 
 mod blocks;
+#[cfg(test)]
+mod tests;
 
 use std::io;
 use std::sync::Arc;

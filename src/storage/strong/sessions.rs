@@ -34,7 +34,7 @@ struct Session {
 impl Sessions {
     /// The response to a call that must not be executed.
     pub(super) fn recall(&self, id: RequestId) -> Option<GroupResponse> {
-        let session = self.by_router.get(&id.router)?;
+        let session = self.by_router.get(&id.router).filter(|_| !injected_bug!(RepeatedCall))?;
         if id.sequence < session.finished_below {
             return Some(GroupResponse::Unknown);
         }

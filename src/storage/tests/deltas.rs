@@ -1,5 +1,7 @@
 //! Tests that deltas reproduce a store on a replica and in a replay, with concurrent snapshots and offloading.
 
+mod strong;
+
 use std::collections::BTreeMap;
 
 use rand::rngs::SmallRng;
@@ -25,12 +27,16 @@ fn logged_store() -> Store {
     store
 }
 
-/// Runs a command on one key, and returns the entry to replicate.
-fn call(store: &mut Store, command: &str, now: UnixMs) -> Option<Entry> {
+fn parse(command: &str, now: UnixMs) -> Op {
     let mut args = command.split(' ').map(|arg| Bytes::copy_from_slice(arg.as_bytes())).collect();
     let context = Context { now, value_bytes_max: 1 << 20 };
     let Ok((_, Parsed::Request(Request::One(op)))) = commands::parse(&mut args, &context) else { panic!("{command}") };
-    let (reply, entry) = run(store, &op, now);
+    op
+}
+
+/// Runs a command on one key, and returns the entry to replicate.
+fn call(store: &mut Store, command: &str, now: UnixMs) -> Option<Entry> {
+    let (reply, entry) = run(store, &parse(command, now), now);
     assert!(!reply.starts_with('-'), "{reply}");
     entry
 }

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::strong::StrongHistory;
 use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use trellis::base::level::Level;
@@ -27,6 +28,7 @@ pub(crate) struct Workload {
     pub(crate) history: History,
     pub(crate) jobs: JobHistory,
     pub(crate) collections: CollectionHistory,
+    pub(crate) strong: StrongHistory,
     /// Nodes that clients may connect to.
     pub(crate) targets: RefCell<Vec<SocketAddr>>,
     /// Set to stop clients from starting operations.

@@ -23,7 +23,7 @@ use trellis::base::entry::{Body, Entry};
 use trellis::base::eviction::Eviction;
 use trellis::base::slot::Partition;
 use trellis::cluster::view::{Liveness, PeerIx, View};
-use trellis::config::{Advertise, Config, Replication};
+use trellis::config::{Advertise, Config, Fsync, Replication};
 use trellis::net::Net;
 
 use super::rng::SimRng;
@@ -90,6 +90,10 @@ pub(crate) struct Host {
     pub(crate) reweighs: Cell<Option<u16>>,
     /// Pending request to leave.
     pub(crate) leaves: Cell<bool>,
+    /// Pending request to stop gracefully and start again.
+    pub(crate) restarts: Cell<bool>,
+    /// The node has just stopped for a restart.
+    pub(crate) stopped: Cell<bool>,
     /// Pending request to cancel leaving.
     pub(crate) stays: Cell<bool>,
     /// The node has just left and stopped. Cleared when the host is shut down.
@@ -105,6 +109,7 @@ pub(crate) struct Host {
     /// See [`Plan::rounds`].
     pub(crate) rounds: bool,
     memory: Option<(u64, Eviction)>,
+    has_disk: bool,
     seed: u64,
     frozen: Cell<bool>,
     suspended_at: Cell<Option<Duration>>,
@@ -131,6 +136,8 @@ impl Host {
             reweighs: Cell::new(None),
             leaves: Cell::new(false),
             stays: Cell::new(false),
+            restarts: Cell::new(false),
+            stopped: Cell::new(false),
             left: Cell::new(false),
             is_gone: Cell::new(false),
             forget_after: plan.forget_after,
@@ -139,6 +146,7 @@ impl Host {
             hints_bytes_max: plan.hints_bytes_max,
             rounds: plan.periodic_repair,
             memory: plan.memory,
+            has_disk: plan.is_strong,
             seed,
             frozen: Cell::new(false),
             suspended_at: Cell::default(),
@@ -186,6 +194,11 @@ impl Host {
         }
     }
 
+    pub(crate) fn jump_clock(&self, ms: i64) {
+        self.skew_ms.set(self.skew_ms.get() + ms);
+        self.handles.borrow().iter().for_each(|handles| handles.clock.move_by(ms));
+    }
+
     pub(crate) fn is_frozen(&self) -> bool {
         self.frozen.get()
     }
@@ -203,6 +216,9 @@ impl Host {
         config.threads = self.threads;
         if let Some((bytes, eviction)) = self.memory {
             (config.memory_bytes_max, config.eviction) = (Some(bytes), eviction);
+        }
+        if self.has_disk {
+            (config.data_dir, config.fsync) = (Some(self.name.clone().into()), Fsync::Always);
         }
         config.weight = self.weight.get();
         self.copies_wanted.set(self.copies.get());
@@ -249,6 +265,11 @@ impl Host {
                 self.is_gone.set(true);
                 self.left.set(true);
                 // `Run` shuts the host down.
+                return std::future::pending().await;
+            }
+            if self.restarts.take() {
+                node.stop().await?;
+                self.stopped.set(true);
                 return std::future::pending().await;
             }
             let wanted = self.wanted.borrow_mut().take();

@@ -157,6 +157,9 @@ impl Run {
         if self.plan.has_jobs {
             self.check_jobs();
         }
+        if self.plan.is_strong {
+            self.check_strong();
+        }
         if self.plan.has_collections {
             self.check_collections();
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::cluster;
+use super::rng::SimRng;
 use super::run::Run;
 use super::scenario::Fault;
 
@@ -21,6 +22,15 @@ impl Run {
             Fault::PowerOff(n) => self.power_off(n),
             Fault::CrashIfHealthy(n) => self.crash_if_healthy(n),
             Fault::Start(n, fresh) => self.restart(n, fresh),
+            Fault::Restart(n) => self.hosts[n].restarts.set(true),
+            Fault::LoseDisk(n, fresh) => {
+                self.kill(n);
+                self.disks.erase(self.hosts[n].name.as_ref());
+                if fresh {
+                    self.replace_id(n);
+                }
+            }
+            Fault::JumpClock(n, ms) => self.hosts[n].jump_clock(ms),
             Fault::Freeze(n) if self.hosts[n].up.get() => self.hosts[n].freeze(),
             Fault::Suspend(n) if self.hosts[n].up.get() && !self.hosts[n].is_frozen() => {
                 self.record(&format!("node {n} is suspended"));
@@ -94,6 +104,8 @@ impl Run {
             self.cut(*from, *to);
         }
         self.kill(n);
+        let draw = SimRng::new(self.seed, &format!("power {n} {:?}", self.sim.elapsed())).range(0..u64::MAX);
+        self.disks.cut_power(self.hosts[n].name.as_ref(), draw);
         for (from, to) in &links {
             self.uncut(*from, *to);
         }
@@ -119,26 +131,33 @@ impl Run {
         }
     }
 
-    /// Shuts down the hosts whose nodes have left.
+    /// Shuts down the hosts whose nodes have left, and restarts those that have stopped.
     pub(super) fn stop_departed(&mut self) {
         for n in 0..self.hosts.len() {
             if self.hosts[n].left.take() {
                 self.record(&format!("node {n} has left"));
                 self.left += 1;
                 self.kill(n);
+            } else if self.hosts[n].stopped.take() {
+                self.kill(n);
+                self.restart(n, false);
             }
         }
+    }
+
+    fn replace_id(&mut self, n: usize) {
+        let host = &self.hosts[n];
+        self.replaced.push(host.id.replace(format!("n{n}-{}", host.starts.get())));
     }
 
     pub(super) fn restart(&mut self, n: usize, fresh: bool) {
         if self.hosts[n].up.get() {
             return;
         }
-        let host = &self.hosts[n];
         if fresh {
-            let id = format!("n{n}-{}", host.starts.get());
-            self.replaced.push(host.id.replace(id));
+            self.replace_id(n);
         }
+        let host = &self.hosts[n];
         if self.plan.seedless && host.starts.get() > 0 && !host.is_gone.get() && self.cuts.is_empty() {
             // A node that no member can reach during discovery cannot tell that it is not new, so the network is
             // healthy for that second.

@@ -16,7 +16,9 @@ mod replication_factor;
 mod rng;
 mod run;
 mod scenario;
+mod strong;
 
 pub(crate) use level_one::Losses;
 pub(crate) use run::{Outcome, Task, run};
 pub(crate) use scenario::Scenario;
+pub(crate) use strong::checker;

@@ -6,6 +6,7 @@ use std::sync::Once;
 use std::time::Duration;
 
 use trellis::base::level::Level;
+use trellis::disk::SimulatedDisks;
 use turmoil::Sim;
 
 use super::client::{Worker, Workload};
@@ -85,6 +86,7 @@ pub(crate) fn run(task: Task) -> Outcome {
 /// A run in progress.
 pub(super) struct Run {
     pub(super) sim: Sim<'static>,
+    pub(super) disks: SimulatedDisks,
     pub(super) plan: Plan,
     pub(super) seed: u64,
     pub(super) hosts: Vec<Rc<Host>>,
@@ -140,6 +142,7 @@ impl Run {
             history: History::new(trace),
             jobs: Default::default(),
             collections: Default::default(),
+            strong: Default::default(),
             targets: RefCell::default(),
             stopped: Cell::new(false),
             running: Cell::new(0),
@@ -149,6 +152,7 @@ impl Run {
         let pace = Rc::new(Cell::new(plan.pace_ms));
         Self {
             sim,
+            disks: SimulatedDisks::mount(),
             plan,
             seed,
             hosts,
@@ -185,8 +189,10 @@ impl Run {
             key_history: self.key_history,
             hash: self.load.history.hash(),
             simulated: self.sim.elapsed(),
-            operations: events.len() + self.load.collections.operations(),
-            quorum_writes: events.iter().filter(written).count() + self.load.collections.acknowledged_writes(),
+            operations: events.len() + self.load.collections.operations() + self.load.strong.operations(),
+            quorum_writes: events.iter().filter(written).count()
+                + self.load.collections.acknowledged_writes()
+                + self.load.strong.acknowledged_writes(),
             errors_one: one().filter(|e| is_error_reply(e)).count(),
             slowest_one: one().filter(|e| e.is_done()).map(latency).max().unwrap_or_default(),
             failures: self.failures,
@@ -262,6 +268,9 @@ impl Run {
     fn begin_load(&mut self) {
         if self.plan.has_jobs {
             return self.begin_jobs();
+        }
+        if self.plan.is_strong {
+            return self.begin_strong();
         }
         if self.plan.has_collections {
             return self.begin_collections();

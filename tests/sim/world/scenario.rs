@@ -57,10 +57,12 @@ pub(crate) enum Scenario {
     Jobs,
     /// Collections, scripts and blocking pops at quorum, with faults as in `Jobs`.
     Collections,
+    /// A strong keyspace on nodes with disks, during overlapping faults of all kinds.
+    Strong,
 }
 
 impl Scenario {
-    pub(crate) const ALL: [Self; 18] = [
+    pub(crate) const ALL: [Self; 19] = [
         Self::Calm,
         Self::Form,
         Self::Crash,
@@ -79,6 +81,7 @@ impl Scenario {
         Self::Outage,
         Self::Jobs,
         Self::Collections,
+        Self::Strong,
     ];
 
     /// Returns the name used by `--scenario`.
@@ -98,6 +101,12 @@ pub(crate) enum Fault {
     CrashIfHealthy(usize),
     /// Starts a node that is down, with a new ID if the flag is set.
     Start(usize, bool),
+    /// Stops a node gracefully and starts it again.
+    Restart(usize),
+    /// A node dies and loses its disk. It gets a new ID if the flag is set.
+    LoseDisk(usize, bool),
+    /// Moves the clock of a host and of its running node, in milliseconds.
+    JumpClock(usize, i64),
     /// Pauses a node's process.
     Freeze(usize),
     /// Pauses a node and its clock.
@@ -194,6 +203,8 @@ pub(crate) struct Plan {
     pub(crate) has_jobs: bool,
     /// Clients use collections instead of the usual workload.
     pub(crate) has_collections: bool,
+    /// Nodes have disks, and clients use a strong keyspace instead of the usual workload.
+    pub(crate) is_strong: bool,
 }
 
 impl Plan {
@@ -232,6 +243,7 @@ impl Plan {
             Scenario::Outage => plan.outage(&mut rng),
             Scenario::Jobs => plan.jobs(&mut rng),
             Scenario::Collections => plan.collections(&mut rng),
+            Scenario::Strong => plan.strong(&mut rng),
         }
         plan.faults.push((plan.load_ms, Fault::HealNetwork));
         plan.faults.sort_by_key(|(at, _)| *at);
@@ -276,6 +288,7 @@ impl Plan {
             steady_node: None,
             has_jobs: false,
             has_collections: false,
+            is_strong: false,
         }
     }
 

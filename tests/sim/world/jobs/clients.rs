@@ -25,7 +25,7 @@ use crate::world::run::READER;
 
 /// The outcome of a request.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Reply {
+pub(crate) enum Reply {
     Done {
         body: Value,
         at_us: u64,
@@ -53,7 +53,7 @@ async fn sleep_ms(ms: u64) {
 }
 
 /// Sends an API request to a random node.
-async fn request(load: &Workload, rng: &mut SimRng, request: &str) -> Reply {
+pub(crate) async fn request(load: &Workload, rng: &mut SimRng, request: &str) -> Reply {
     let (to, start_us) = (rng.pick(&load.targets.borrow()), now_us());
     let connect = Client::connect(Net::Sim, to, (AuthMethod::None, "trellis"), CONNECT_TIMEOUT);
     let Ok(Ok(mut client)) = timeout(CONNECT_TIMEOUT, connect).await else { return Reply::Refused };

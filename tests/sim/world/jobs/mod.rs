@@ -38,6 +38,7 @@ pub(crate) struct JobHistory {
     flushes: RefCell<Vec<(u64, u64)>>,
 }
 
+pub(super) use clients::{Reply, request};
 pub(super) use receiver::receive;
 
 impl Plan {

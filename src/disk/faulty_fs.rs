@@ -1,5 +1,7 @@
 //! An in-memory file system that models the page cache, power failures and I/O errors.
 
+#![cfg_attr(not(test), allow(dead_code, reason = "the simulator uses only power failures"))]
+
 use std::collections::BTreeMap;
 use std::io::{self, Cursor, Read};
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -1,0 +1,58 @@
+//! In-memory data directories for the simulator, which runs a whole cluster on one thread.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::FileSystem;
+use super::faulty_fs::FaultyFileSystem;
+
+thread_local! {
+    static DIRECTORIES: RefCell<Option<BTreeMap<PathBuf, FaultyFileSystem>>> = const { RefCell::new(None) };
+}
+
+/// While this exists, nodes that start on this thread keep their data directories in memory, and start no disk threads.
+#[non_exhaustive]
+pub struct SimulatedDisks;
+
+impl SimulatedDisks {
+    /// Starts with all directories empty.
+    pub fn mount() -> Self {
+        DIRECTORIES.set(Some(BTreeMap::new()));
+        Self
+    }
+
+    /// Loses unsynced data of a stopped node. `draw` selects which part of it survives.
+    pub fn cut_power(&self, data_dir: &Path, draw: u64) {
+        replace(data_dir, |files| files.after_power_cut(draw));
+    }
+
+    /// Deletes all data of a stopped node.
+    pub fn erase(&self, data_dir: &Path) {
+        replace(data_dir, |_| FaultyFileSystem::default());
+    }
+}
+
+impl Drop for SimulatedDisks {
+    fn drop(&mut self) {
+        DIRECTORIES.take();
+    }
+}
+
+fn replace(data_dir: &Path, with: impl Fn(&FaultyFileSystem) -> FaultyFileSystem) {
+    DIRECTORIES.with_borrow_mut(|directories| {
+        for (_, files) in directories.iter_mut().flatten().filter(|(path, _)| path.starts_with(data_dir)) {
+            *files = with(files);
+        }
+    });
+}
+
+pub(super) fn is_mounted() -> bool {
+    DIRECTORIES.with_borrow(Option::is_some)
+}
+
+pub(super) fn directory(path: &Path) -> Option<Arc<dyn FileSystem>> {
+    let files = DIRECTORIES.with_borrow_mut(|all| Some(all.as_mut()?.entry(path.to_owned()).or_default().clone()))?;
+    Some(Arc::new(files))
+}

@@ -1,0 +1,183 @@
+//! Clients that use the strong keyspace through any node and record the results.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::{sleep, timeout};
+use trellis::base::level::Level;
+use trellis::protocol::resp::value::Value;
+
+use super::PREFIX;
+use super::checker::{ACCOUNTS, Action, Record};
+use crate::world::client::{Connection, Workload, error_response, now_us};
+use crate::world::history::Response;
+use crate::world::rng::SimRng;
+
+const WRITERS: usize = 8;
+const READERS: usize = 4;
+/// Objects that take writes. An object's number modulo 3 makes it a register, a queue or a set of accounts.
+const OBJECTS: usize = 6;
+/// Each unknown outcome can double the checker's work, so an object is replaced after this many.
+const UNKNOWN_MAX: usize = 4;
+/// Most clients soon try another node. Others wait for the server's own timeout.
+const TIMEOUTS_MS: [u64; 4] = [400, 400, 1_500, 6_000];
+/// The receiving account is not declared as a key.
+const TRANSFER: &str = "return{redis.call('DECRBY',KEYS[1],ARGV[2]),redis.call('INCRBY',ARGV[1],ARGV[2])}";
+
+fn name(object: usize) -> String {
+    format!("{PREFIX}{{{object}}}")
+}
+
+fn read(object: usize) -> Action {
+    [Action::Get, Action::Range, Action::Balances][object % 3]
+}
+
+/// Sends random requests until the workload stops.
+pub(super) async fn work(load: Rc<Workload>, pause_ms_max: u64) {
+    let work = async |number| {
+        let mut client = Client::new(&load);
+        while !load.stopped.get() {
+            let mut object = client.rng.range(0..OBJECTS as u64) as usize;
+            while load.strong.unknown.borrow().get(&object) >= Some(&UNKNOWN_MAX) {
+                object += OBJECTS;
+            }
+            let action = if number < WRITERS { client.choose_write(object) } else { read(object) };
+            let timeout_ms = client.rng.pick(&TIMEOUTS_MS);
+            client.execute(object, action, timeout_ms).await;
+            sleep(Duration::from_millis(client.rng.range(1..pause_ms_max))).await;
+        }
+    };
+    join_all((0..WRITERS + READERS).map(work)).await;
+}
+
+/// Reads and writes every object. Nothing may fail.
+pub(super) async fn use_each_object(load: Rc<Workload>) {
+    let objects: Vec<usize> = load.strong.unknown.borrow().keys().copied().collect();
+    let check = async |object| {
+        let mut client = Client::new(&load);
+        for action in [read(object), client.choose_write(object), read(object)] {
+            if let Some(error) = client.execute(object, action, TIMEOUTS_MS[3]).await {
+                load.strong.fail(format!("{}: {action:?} failed on a healthy cluster: {error:?}", name(object)));
+            }
+        }
+    };
+    join_all(objects.into_iter().map(check)).await;
+}
+
+struct Client<'a> {
+    load: &'a Workload,
+    rng: SimRng,
+    connection: Option<Connection>,
+    /// The command that makes the current operation take effect has been sent.
+    is_sent: bool,
+}
+
+impl<'a> Client<'a> {
+    fn new(load: &'a Workload) -> Self {
+        let rng = SimRng::new(load.seed, &format!("client {}", load.history.next_id()));
+        Self { load, rng, connection: None, is_sent: false }
+    }
+
+    fn choose_write(&mut self, object: usize) -> Action {
+        let (value, accounts) = (self.load.history.next_id() as i64, self.rng.permutation(ACCOUNTS));
+        match object % 3 {
+            0 => self.rng.pick(&[Action::Set(value), Action::Add(value)]),
+            1 => self.rng.pick(&[Action::Push(value), Action::Pop]),
+            _ => Action::Transfer { from: accounts[0], to: accounts[1], amount: value, watched: None },
+        }
+    }
+
+    /// Runs and records one operation. Returns its failure, if any.
+    async fn execute(&mut self, number: usize, mut action: Action, timeout_ms: u64) -> Option<Response> {
+        let (object, start_us, history) = (name(number), now_us() as i64, &self.load.strong);
+        self.is_sent = false;
+        let result = timeout(Duration::from_millis(timeout_ms), self.send(&object, &mut action)).await;
+        let result = result.unwrap_or_else(|_| Err(Response::Unknown("no answer".to_owned())));
+        let is_unknown = self.is_sent && action.writes() && matches!(result, Err(Response::Unknown(_)));
+        *history.unknown.borrow_mut().entry(number).or_default() += usize::from(is_unknown);
+        let record = Record { object, start_us, end_us: now_us() as i64, action, reply: result.clone().ok() };
+        self.load.history.record(&format!("{} {:?}", record.line(), result.as_ref().err()));
+        if result.is_ok() || is_unknown {
+            history.records.borrow_mut().push(record);
+        }
+        if result.is_err() || self.rng.chance(5) {
+            self.connection = None;
+        }
+        result.err()
+    }
+
+    async fn send(&mut self, key: &str, action: &mut Action) -> Result<Vec<i64>, Response> {
+        if self.connection.is_none() {
+            let (targets, refused) = (self.load.targets.borrow().clone(), || Response::Refused("no connection".into()));
+            let to = (!targets.is_empty()).then(|| self.rng.pick(&targets)).ok_or_else(refused)?;
+            self.connection = Some(Connection::open(to, Level::One).await.map_err(|_| refused())?);
+        }
+        let command = match action {
+            Action::Get => format!("GET {key}"),
+            Action::Set(value) => format!("SET {key} {value}"),
+            Action::Add(amount) => format!("INCRBY {key} {amount}"),
+            Action::Push(value) => format!("RPUSH {key} {value}"),
+            Action::Pop if self.rng.chance(30) => format!("BLPOP {key} 0.1"),
+            Action::Pop => format!("LPOP {key}"),
+            Action::Range => format!("LRANGE {key} 0 -1"),
+            Action::Balances => format!("MGET {key}0 {key}1 {key}2"),
+            Action::Transfer { from, to, amount, watched } => {
+                self.prepare_transfer(&format!("{key}{from}"), &format!("{key}{to}"), *amount, watched).await?
+            }
+        };
+        self.is_sent = true;
+        match self.call(&command).await? {
+            Value::Null if command == "EXEC" => Err(Response::Refused("aborted".to_owned())),
+            reply => self.numbers(&reply),
+        }
+    }
+
+    /// Chooses a script, a transaction or a watched transaction. Returns the command that completes it.
+    async fn prepare_transfer(
+        &mut self,
+        from: &str,
+        to: &str,
+        amount: i64,
+        watched: &mut Option<[i64; 2]>,
+    ) -> Result<String, Response> {
+        let [debit, credit] = match self.rng.range(0..3) {
+            0 => return Ok(format!("EVAL {TRANSFER} 1 {from} {to} {amount}")),
+            1 => [format!("DECRBY {from} {amount}"), format!("INCRBY {to} {amount}")],
+            _ => {
+                self.call(&format!("WATCH {from} {to}")).await?;
+                let reply = self.call(&format!("MGET {from} {to}")).await?;
+                let old = watched.insert(self.numbers(&reply)?.try_into().expect("MGET returns two values"));
+                [format!("SET {from} {}", old[0] - amount), format!("SET {to} {}", old[1] + amount)]
+            }
+        };
+        for command in ["MULTI", &debit, &credit] {
+            self.call(command).await?;
+        }
+        Ok("EXEC".to_owned())
+    }
+
+    async fn call(&mut self, command: &str) -> Result<Value, Response> {
+        let args: Vec<&str> = command.split(' ').collect();
+        let reply = self.connection.as_mut().expect("the client is connected").call(&args).await;
+        let reply = reply.map_err(|_| Response::Unknown("connection lost".to_owned()))?;
+        self.numbers(&reply).map(|_| reply)
+    }
+
+    /// The numbers in a reply, or its first error.
+    fn numbers(&self, reply: &Value) -> Result<Vec<i64>, Response> {
+        Ok(match reply {
+            Value::Null => vec![0],
+            Value::Int(number) => vec![*number],
+            Value::Bulk(text) => String::from_utf8_lossy(text).parse().into_iter().collect(),
+            Value::Array(items) => items.iter().map(|item| self.numbers(item)).collect::<Result<Vec<_>, _>>()?.concat(),
+            Value::Error(text) => {
+                if ["ERR", "WRONGTYPE", "CROSSSLOT"].iter().any(|code| text.starts_with(code.as_bytes())) {
+                    self.load.strong.fail(format!("a valid request was rejected: {text:?}"));
+                }
+                return Err(error_response(text));
+            }
+            _ => Vec::new(),
+        })
+    }
+}

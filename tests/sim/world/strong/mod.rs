@@ -1,0 +1,148 @@
+//! The `strong` scenario: registers, queues and transfers in a strong keyspace, on nodes with disks.
+
+pub(crate) mod checker;
+mod clients;
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use super::client::{Workload, counted};
+use super::cluster::NODES;
+use super::jobs::{Reply, request};
+use super::rng::SimRng;
+use super::run::Run;
+use super::scenario::{Fault, Plan};
+use checker::Record;
+
+const PREFIX: &str = "s:";
+const PATH: &str = "v1/keyspaces/strong";
+/// How often, and at which interval, an API request is sent until it has the expected result.
+const ATTEMPTS_MAX: usize = 40;
+const ATTEMPT_EVERY: Duration = Duration::from_millis(500);
+
+#[derive(Default)]
+pub(crate) struct StrongHistory {
+    records: RefCell<Vec<Record>>,
+    /// The number of unknown outcomes of each object that was used.
+    unknown: RefCell<BTreeMap<usize, usize>>,
+    failures: RefCell<Vec<String>>,
+}
+
+impl StrongHistory {
+    pub(super) fn operations(&self) -> usize {
+        self.records.borrow().len()
+    }
+
+    pub(super) fn acknowledged_writes(&self) -> usize {
+        self.records.borrow().iter().filter(|record| record.action.writes() && record.reply.is_some()).count()
+    }
+
+    fn fail(&self, failure: String) {
+        self.failures.borrow_mut().push(failure);
+    }
+}
+
+impl Plan {
+    /// Overlapping faults of all kinds. At most one disk is lost, so every group keeps a majority.
+    pub(super) fn strong(&mut self, rng: &mut SimRng) {
+        (self.is_strong, self.load_ms, self.tick_ms) = (true, 16_000, rng.pick(&[5, 10, 10]));
+        (self.nodes, self.has_dead_seed) = (rng.pick(&[3, 4, 4]), Default::default());
+        self.starts_ms = std::array::from_fn(|n| 50 * n as u64);
+        self.seeds = std::array::from_fn(|n| if n == 0 { Vec::new() } else { vec![0] });
+        // Long pauses let the groups become idle.
+        self.pace_ms = if rng.chance(10) { 6_000 } else { 80 };
+        let [crashed, unplugged, isolated, paused, stopped, erased, leaving, skewed] =
+            std::array::from_fn(|_| rng.permutation(self.nodes)[0]);
+        let links = |n| (0..NODES).filter(move |other| *other != n).flat_map(move |other| [(n, other), (other, n)]);
+        let cut_percent = rng.pick(&[50, 100]);
+        let cut: Vec<_> = links(isolated).filter(|_| rng.chance(cut_percent)).collect();
+        let pause = if rng.chance(50) { Fault::Freeze(paused) } else { Fault::Suspend(paused) };
+        let jump_ms = rng.pick(&[300, 5_000, 3_600_000]) * rng.pick(&[-1, 1]);
+        let episodes = [
+            (100, vec![vec![Fault::Crash(crashed)], vec![Fault::Start(crashed, false)]]),
+            (50, vec![vec![Fault::PowerOff(unplugged)], vec![Fault::Start(unplugged, false)]]),
+            (40, vec![(0..NODES).map(Fault::PowerOff).collect(), vec![Fault::Recover]]),
+            (100, vec![vec![Fault::Cut(cut.clone())], vec![Fault::Uncut(cut)]]),
+            // A leader resumes without learning that it was replaced.
+            (
+                60,
+                vec![
+                    vec![pause, Fault::Cut(links(paused).collect())],
+                    vec![Fault::Thaw(paused)],
+                    vec![Fault::Uncut(links(paused).collect())],
+                ],
+            ),
+            (25, vec![vec![Fault::Break(rng.range(10..100))], vec![Fault::Break(0)]]),
+            (100, vec![vec![Fault::JumpClock(skewed, jump_ms)]]),
+            (50, vec![vec![Fault::Restart(stopped)]]),
+            (70, vec![vec![Fault::Start(self.nodes, false)]]),
+            (if self.nodes > 3 { 70 } else { 0 }, vec![vec![Fault::Leave(leaving)]; 2]),
+            (
+                50,
+                vec![
+                    vec![Fault::LoseDisk(erased, rng.chance(70))],
+                    vec![Fault::Start(erased, false)],
+                    vec![Fault::Forget],
+                ],
+            ),
+        ];
+        for (percent, steps) in episodes {
+            if rng.chance(percent) {
+                let mut at = rng.range(500..self.load_ms - 3_000);
+                for step in steps {
+                    self.faults.extend(step.into_iter().map(|fault| (at.min(self.load_ms), fault)));
+                    at += rng.range(100..3_000);
+                }
+            }
+        }
+        self.faults.push((self.load_ms, Fault::Recover));
+    }
+}
+
+/// Repeats an API request until its reply is as expected.
+async fn expect(load: Rc<Workload>, line: String, is_expected: impl Fn(&Value) -> bool) {
+    let (mut rng, mut reply) = (SimRng::new(load.seed, &line), Reply::Unknown);
+    for _ in 0..ATTEMPTS_MAX {
+        reply = request(&load, &mut rng, &line).await;
+        if matches!(&reply, Reply::Done { body, .. } if is_expected(body)) {
+            return;
+        }
+        sleep(ATTEMPT_EVERY).await;
+    }
+    load.strong.fail(format!("unexpected reply to {line}: {reply:?}"));
+}
+
+impl Run {
+    /// Creates the keyspace, then starts the clients.
+    pub(super) fn begin_strong(&mut self) {
+        let rule = json!({ "prefix": PREFIX, "mode": "strong", "shards": 1 + self.seed % 3 });
+        self.run_client(expect(self.load.clone(), format!("PUT {PATH}\n{rule}"), |_| true));
+        self.spawn(counted(self.load.clone(), clients::work(self.load.clone(), self.plan.pace_ms)));
+    }
+
+    fn run_client(&mut self, client: impl Future<Output = ()> + 'static) {
+        self.spawn(counted(self.load.clone(), client));
+        while self.load.running.get() > 0 && self.step() {}
+    }
+
+    /// Checks that every group has a leader and three current voters, that service has resumed, and the history.
+    pub(super) fn check_strong(&mut self) {
+        let nodes: Vec<Value> = self.up().map(|host| host.id.borrow().as_str().into()).collect();
+        let is_current =
+            move |member: &Value| member["voter"] == true && member["lag"] == 0 && nodes.contains(&member["node"]);
+        let is_placed = move |group: &Value| {
+            group["members"].as_array().is_some_and(|members| members.len() == 3 && members.iter().all(&is_current))
+        };
+        self.run_client(expect(self.load.clone(), format!("GET {PATH}"), move |body| {
+            body["groups"].as_array().is_some_and(|groups| !groups.is_empty() && groups.iter().all(&is_placed))
+        }));
+        self.run_client(clients::use_each_object(self.load.clone()));
+        self.failures.extend(checker::violations(&self.load.strong.records.borrow()));
+        self.failures.extend(self.load.strong.failures.take());
+    }
+}
