@@ -53,7 +53,7 @@ impl Partition {
 
 /// Returns the bytes between the first `{` and the next `}` if non-empty, otherwise the whole key (Redis Cluster
 /// specification, "Hash tags").
-fn hash_tag(key: &[u8]) -> &[u8] {
+pub(crate) fn hash_tag(key: &[u8]) -> &[u8] {
     let Some(open) = memchr::memchr(b'{', key) else { return key };
     let rest = &key[open + 1..];
     match memchr::memchr(b'}', rest) {

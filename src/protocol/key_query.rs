@@ -10,6 +10,9 @@ use super::native::encode_payload;
 use super::request::ClusterOp;
 use crate::base::database;
 
+/// The low bits of a `SCAN` cursor, which hold the position within a partition.
+pub(crate) const POSITION_BITS: u32 = 48;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Action<'a> {
     List,
@@ -38,6 +41,17 @@ impl<'a> KeyQuery<'a> {
     /// Lists database 0. Every pattern from a user must pass through here, because it may look like an encoded query.
     pub(crate) fn matching(glob: &'a [u8]) -> Self {
         Self { database: 0, action: Action::List, glob }
+    }
+
+    /// The text that every matching key starts with.
+    pub(crate) fn literal_prefix(self) -> Vec<u8> {
+        let mut rest = self.glob.iter().copied();
+        let literals = std::iter::from_fn(|| match rest.next()? {
+            b'*' | b'?' | b'[' => None,
+            b'\\' => rest.next(),
+            byte => Some(byte),
+        });
+        literals.collect()
     }
 
     pub(crate) fn encode(self) -> Bytes {

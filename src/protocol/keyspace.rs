@@ -1,7 +1,7 @@
 //! Keyspaces: named rules that select keys by database and prefix, and set their policy.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
@@ -13,8 +13,9 @@ use super::request::Request;
 use crate::base::database;
 use crate::base::level::Level;
 use crate::base::op::Op;
-use crate::base::slot::{Partition, Slot};
+use crate::base::slot::{Partition, Slot, hash_tag};
 use crate::base::system_key::is_system;
+use crate::protocol::strong::log::Epoch;
 
 /// How a keyspace is replicated. Append only.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,11 +45,18 @@ pub(crate) struct Keyspace {
     pub(crate) history: u64,
     /// Ed25519 public keys. If there are any, every write must be signed by one.
     pub(crate) signers: Vec<[u8; 32]>,
+    /// The epoch of each shard that was recovered.
+    pub(crate) epochs: BTreeMap<u16, Epoch>,
 }
 
 impl Keyspace {
     pub(crate) fn groups(&self) -> impl Iterator<Item = GroupId> {
         (0..self.shards).map(|shard| GroupId { keyspace: self.id, shard })
+    }
+
+    /// Returns true if the other rule's range is the same as this one's, or inside it.
+    pub(crate) fn covers(&self, other: &Self) -> bool {
+        self.database == other.database && other.prefix.starts_with(&self.prefix)
     }
 
     /// Keys with the same hash tag share a group.
@@ -93,7 +101,7 @@ pub(crate) enum Scope {
 /// The keyspaces of a cluster, indexed for lookups.
 #[derive(Debug, Default)]
 pub(crate) struct Keyspaces {
-    /// Longest prefix first.
+    /// Longest prefix first. A pending rule precedes an active one, whose range it locks.
     rules: Vec<Arc<Keyspace>>,
     dropped: BTreeSet<u64>,
 }
@@ -101,7 +109,7 @@ pub(crate) struct Keyspaces {
 impl Keyspaces {
     pub(crate) fn new(rules: impl IntoIterator<Item = Keyspace>, dropped: BTreeSet<u64>) -> Self {
         let mut rules: Vec<_> = rules.into_iter().map(Arc::new).collect();
-        rules.sort_by_key(|rule| (Reverse(rule.prefix.len()), !rule.is_active, rule.id));
+        rules.sort_by_key(|rule| (Reverse(rule.prefix.len()), rule.is_active, rule.id));
         Self { rules, dropped }
     }
 
@@ -120,6 +128,20 @@ impl Keyspaces {
 
     pub(crate) fn get(&self, id: u64) -> Option<&Arc<Keyspace>> {
         self.iter().find(|rule| rule.id == id)
+    }
+
+    pub(crate) fn named(&self, name: &str) -> Option<&Arc<Keyspace>> {
+        self.active().chain(self.iter()).find(|rule| rule.name == name)
+    }
+
+    pub(crate) fn active(&self) -> impl Iterator<Item = &Arc<Keyspace>> {
+        self.iter().filter(|rule| rule.is_active)
+    }
+
+    /// Returns true if no operation's key is in a strong or pending keyspace.
+    #[inline]
+    pub(crate) fn are_leaderless(&self, ops: &[Op]) -> bool {
+        self.is_empty() || ops.iter().filter_map(|op| self.of(&op.key)).all(|rule| rule.is_active && rule.shards == 0)
     }
 
     pub(crate) fn is_dropped(&self, id: u64) -> bool {
@@ -141,10 +163,33 @@ impl Keyspaces {
         self.of(stored)?.group_of(stored)
     }
 
+    /// The group that holds every key with this prefix, if there is one.
+    pub(crate) fn group_of_prefix(&self, database: u8, prefix: &[u8]) -> Option<GroupId> {
+        let mut rules = self.iter().filter(|rule| rule.database == database);
+        let longest = rules.find(|rule| prefix.starts_with(&rule.prefix) || rule.prefix.starts_with(prefix))?;
+        let is_one_shard = longest.shards == 1 || hash_tag(prefix) != prefix;
+        longest.group_of(prefix).filter(|_| is_one_shard && longest.prefix.len() <= prefix.len())
+    }
+
     /// Returns true if the key of any operation is in a keyspace.
     #[inline]
     pub(crate) fn select_any(&self, ops: &[Op]) -> bool {
         !self.is_empty() && ops.iter().any(|op| self.of(&op.key).is_some())
+    }
+
+    /// Returns true for keys that are never evicted: system keys, and those of keyspaces without eviction.
+    #[inline]
+    pub(crate) fn protects(&self, stored: &[u8]) -> bool {
+        is_system(stored) || self.of(stored).is_some_and(|rule| !rule.evict)
+    }
+
+    /// The consistency level of a key, if its keyspace sets one.
+    pub(crate) fn level_of(&self, stored: &[u8]) -> Option<Level> {
+        self.of(stored)?.consistency
+    }
+
+    pub(crate) fn sets_levels(&self) -> bool {
+        self.iter().any(|rule| rule.consistency.is_some())
     }
 
     pub(crate) fn scope(&self, stored: &[u8]) -> Scope {
@@ -158,7 +203,9 @@ impl Keyspaces {
             return generic::spans_partitions(op);
         }
         generic::other_stored_keys(op).any(|key| self.scope(&key) != self.scope(&op.key))
-            || !generic::pattern_prefixes(op).is_empty() && self.group_of(&op.key).is_none()
+            || generic::pattern_prefixes(op).into_iter().any(|prefix| {
+                self.group_of_prefix(database::split(&op.key).0, prefix).map(Scope::Group) != Some(self.scope(&op.key))
+            })
     }
 
     /// The scope of a request, if all its keys share one.

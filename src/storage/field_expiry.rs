@@ -125,6 +125,12 @@ impl ExpiredFields {
 }
 
 impl Store {
+    /// A lower bound of the expiry times of all hash fields.
+    pub(super) fn earliest_field_expiry(&self) -> Option<UnixMs> {
+        let segments = self.tables.iter().flat_map(|table| table.segments());
+        segments.map(|segment| segment.earliest_field).min().filter(|time| *time < UnixMs::MAX)
+    }
+
     /// Continues a search for hashes with expired fields in the partitions that `among` selects.
     pub(crate) fn expired_fields(
         &mut self,

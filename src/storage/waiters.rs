@@ -10,8 +10,11 @@ use bytes::Bytes;
 
 use super::Store;
 use super::collections::collection_of;
+use super::packed::PackedRef;
 use crate::base::hlc::{UnixMs, Version};
+use crate::base::op::Op;
 use crate::protocol::collection::{CollectionType, SECTIONS_MAX};
+use crate::protocol::commands::blocking::find_in_popped_keys;
 use crate::protocol::waiters::{Ticket, Wait, WaitEvent, Wanted};
 
 /// A wait that its node has not renewed for this long is dropped.
@@ -103,11 +106,20 @@ impl<N: Copy + Ord> WaitQueues<N> {
         ready
     }
 
-    /// Returns true if the key is a list or sorted set with no more elements than blocked clients.
-    pub(crate) fn reserves(&self, store: &Store, key: &[u8]) -> bool {
-        let Some(queues) = self.keys.get(key) else { return false };
-        let (table, key) = store.find(key);
-        let Some(collection) = store.tables[table].peek(key).and_then(collection_of) else { return false };
+    /// Returns true for a new blocking pop that would take an element from a client that arrived earlier. A pop uses
+    /// only the first of its keys that exists.
+    #[inline]
+    pub(crate) fn must_queue(&self, store: &Store, op: &Op) -> bool {
+        let is_reserved = |key: &[u8]| {
+            let (table, key) = store.find(key);
+            store.tables[table].peek(key).map(|entry| self.reserves(entry))
+        };
+        !self.is_empty() && find_in_popped_keys(op, is_reserved) == Some(true)
+    }
+
+    /// Returns true for a list or sorted set with no more elements than blocked clients.
+    fn reserves(&self, entry: PackedRef<'_>) -> bool {
+        let Some((queues, collection)) = self.keys.get(entry.key()).zip(collection_of(entry)) else { return false };
         let wanted = [Wanted::ListElement, Wanted::SortedSetMember]
             .into_iter()
             .find(|wanted| may_end_wait(wanted, Some(collection.kind)));

@@ -24,6 +24,7 @@ from collections import Counter, namedtuple
 from pathlib import Path
 
 from resp import Connection, Refusal, command
+from strong_cluster import strong_cluster
 
 from cluster import Process, cluster, eventually, free_port
 
@@ -103,10 +104,11 @@ def prepared(steps):
 
 
 class Generator:
-    """The commands of one sequence. Its keys share a hash tag that no other sequence uses."""
+    """The commands of one sequence. Its keys share a hash tag, or with `--strong` a prefix, of their own."""
 
-    def __init__(self, seed, families, redis):
-        self.rng, self.redis, self.tag = random.Random(seed), redis, f"{{{seed}}}".encode()
+    def __init__(self, seed, families, redis, strong=False):
+        self.rng, self.redis = random.Random(seed), redis
+        self.tag = (f"<{seed}>" if strong else f"{{{seed}}}").encode()
         self.families = self.rng.sample(families, self.rng.randint(1, len(families)))
         self.keys = [self.tag + b"string0"]
         self.blocking = {name.decode() for name in redis.ask("ACL", "CAT", "blocking")}
@@ -249,7 +251,8 @@ def compare(ports, redis_port, options):
     redis, subscribers = Server(redis_port), subscribe(ports, redis_port) if options.events else []
     seen, differences, number = Counter(), 0, 0
     while seen.total() < options.commands and differences < options.differences_max:
-        generator, protocol, history = Generator(f"{options.seed}.{number}", families, redis), 2 + number % 2, []
+        generator = Generator(f"{options.seed}.{number}", families, redis, options.strong)
+        protocol, history = 2 + number % 2, []
         servers = [Server(ports[number % len(ports)], protocol), Server(redis_port, protocol)]
         servers[0].ask("TRELLIS", "CONSISTENCY", options.level)
         try:
@@ -273,6 +276,26 @@ def has_types(port):
     return False
 
 
+def contents(port):
+    with contextlib.closing(Server(port)) as server:
+        return {key: (server.ask("DUMP", key), server.ask("PEXPIRETIME", key)) for key in server.ask("KEYS", "*")}
+
+
+@contextlib.contextmanager
+def strong_nodes():
+    """Makes database 0 a strong keyspace. Afterwards, checks that a restart of every node changes no key."""
+    with strong_cluster("--threads", "1", prefix="") as strong:
+        yield strong.nodes
+        before = contents(strong.nodes[0].port)
+        for index, node in enumerate(strong.nodes):
+            node.kill()
+            strong.restart(index)
+        after = contents(strong.nodes[0].port)
+        if changed := {key for key, _ in before.items() ^ after.items()}:
+            raise AssertionError(f"a restart changed {sorted(changed)}")
+        print(f"{len(after)} keys are identical after a restart")
+
+
 def main():
     families = sorted(path.stem for path in Path(__file__).with_name("families").glob("[a-z]*.py"))
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
@@ -281,11 +304,13 @@ def main():
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--nodes", type=int, default=1)
     parser.add_argument("--level", choices=["one", "quorum", "all"], default="one")
+    parser.add_argument("--strong", action="store_true", help="use a strong keyspace on three nodes, and restart them")
     parser.add_argument("--events", action="store_true", help="also compare keyspace events")
     parser.add_argument("--differences-max", type=int, default=10, help="stop after this many")
     parser.add_argument("--context", type=int, default=4, help="earlier commands to show with a difference")
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory() as folder, cluster(options.nodes, "--threads", "1") as nodes:
+    trellis = strong_nodes() if options.strong else cluster(options.nodes, "--threads", "1")
+    with tempfile.TemporaryDirectory() as folder, trellis as nodes:
         port, ports = free_port(), [node.port for node in nodes]
         arguments = [os.environ.get("REDIS_SERVER", "redis-server"), "--bind", "127.0.0.1", "--port", str(port)]
         redis = Process([*arguments, "--save", ""], Path(folder, "log"), cwd=folder, stdout=subprocess.DEVNULL)

@@ -17,7 +17,7 @@ pub(crate) fn cluster() -> Vec<Node> {
 }
 
 /// Returns a client once it is blocked in `command`. The reply before the command must arrive meanwhile.
-fn block(node: &Node, level: &str, command: &str) -> Client {
+pub(crate) fn block(node: &Node, level: &str, command: &str) -> Client {
     let (mut client, mut observer) = (Client::at(&node.main, level), connect(node));
     client.send(&["CLIENT ID", command]);
     let list = format!("CLIENT LIST ID {}", &client.reply()[1..]);
@@ -101,4 +101,12 @@ fn waits_end_on_unblock_kill_and_shutdown() {
     node.signal("TERM");
     assert_eq!(client.reply(), "");
     assert_eq!(node.wait().0, Some(0));
+}
+
+#[test]
+fn a_pop_does_not_queue_for_a_key_that_it_would_not_use() {
+    let node = Node::start(&["0"]);
+    let mut earlier = block(&node, "one", "BRPOP {q}low 0");
+    let replies = connect(&node).pipeline(&["RPUSH {q}high h", "RPUSH {q}low l", "BRPOP {q}high {q}low 0.001"]);
+    assert_eq!([&replies[2], &earlier.reply()], ["[{q}high h]", "[{q}low l]"]);
 }

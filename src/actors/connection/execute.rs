@@ -45,6 +45,8 @@ pub(super) struct PendingBatch {
     /// The consistency level at arrival, or `None` for the session's level. On a native connection, a later command can
     /// change the session while this one waits.
     pub(super) level: Option<Level>,
+    /// Whether the client chose `level`.
+    pub(super) names_level: bool,
     /// Command summaries for the slow log.
     pub(super) told: SmallVec<[CapturedArgs; 1]>,
     /// The cached current time. Cleared before waiting.
@@ -103,6 +105,7 @@ pub(super) async fn batch(
     let (begun, mut now) = context.handles.clock.both();
     let parse_context = Context { now, value_bytes_max: context.handles.settings.value_bytes_max };
     let mut run = PendingBatch::new(commands.len(), entry.session.borrow().level(), begun);
+    run.names_level = entry.session.borrow().names_level;
     let slowlog_enabled = context.handles.live.slower_than().is_some();
     let is_monitored = context.handles.census.monitors.any();
     let mut replies = entry.session.borrow().replies();
@@ -331,6 +334,7 @@ pub(super) async fn flush(
         return;
     }
     let ops = run.ops();
+    let names_level = if run.level.is_some() { run.names_level } else { entry.session.borrow().names_level };
     let PendingBatch { requests, commands, bytes, together: atomic, level, told: summary, .. } = std::mem::take(run);
     let count = requests.len();
     // A stock client's batch began before the node stopped taking requests, and is completed.
@@ -350,10 +354,10 @@ pub(super) async fn flush(
     let started = now.unwrap_or_else(|| context.handles.clock.monotonic());
     let tracked_writes = tracking::begin(context, entry, &requests, &commands);
     let batch = Batch { requests, together: atomic, wire, level, now: started, deadline: started + REQUEST_TIMEOUT };
-    let answered = if !atomic && batch.requests.iter().any(|request| multi_get::needs_parts(entry, request)) {
-        Box::pin(multi_get::answer(context, entry, batch)).await
+    let answered = if !atomic && batch.requests.iter().any(|request| multi_get::needs_parts(context, entry, request)) {
+        Box::pin(multi_get::answer(context, entry, batch, names_level)).await
     } else {
-        context.router.answer(batch).await
+        context.router.answer_client(batch, names_level).await
     };
     match answered {
         Ok(replies) => out.append_all(replies),

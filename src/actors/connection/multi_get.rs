@@ -18,10 +18,10 @@ const TOO_LARGE: &str = "BUSY the replies are too large, ask for fewer keys at a
 /// Array elements copied before other tasks get to run: at most 4 MiB, because large values are shared.
 const ELEMENTS_PER_YIELD: usize = 128;
 
-/// Returns true for an `MGET` that is too long for one part. Keys of a single partition are still read together.
-pub(super) fn needs_parts(entry: &ConnectionState, request: &Request) -> bool {
+/// Returns true for an `MGET` that is too long for one part. Keys of a single scope are still read together.
+pub(super) fn needs_parts(context: &ConnectionContext, entry: &ConnectionState, request: &Request) -> bool {
     matches!(request, Request::Many(Gather::Array, ops) if ops.len() > entry.part_size.borrow().get())
-        && request.partition().is_none()
+        && context.handles.view.load().keyspaces.common_scope(request).is_none()
 }
 
 /// Answers a RESP batch in order, executing each long `MGET` in parts.
@@ -29,6 +29,7 @@ pub(super) async fn answer(
     context: &ConnectionContext,
     entry: &ConnectionState,
     batch: Batch,
+    names_level: bool,
 ) -> Result<ReplyBuf, MailboxError> {
     let Batch { requests, wire, level, .. } = batch;
     let batch_of = |requests| {
@@ -38,13 +39,14 @@ pub(super) async fn answer(
     let mut out = ReplyBuf::new(wire);
     let mut requests = requests.into_iter().peekable();
     loop {
-        let short: Vec<Request> = std::iter::from_fn(|| requests.next_if(|next| !needs_parts(entry, next))).collect();
+        let short: Vec<Request> =
+            std::iter::from_fn(|| requests.next_if(|next| !needs_parts(context, entry, next))).collect();
         if !short.is_empty() {
-            out.append_all(context.router.answer(batch_of(short)).await?);
+            out.append_all(context.router.answer_client(batch_of(short), names_level).await?);
         }
         let Some(Request::Many(_, ops)) = requests.next() else { return Ok(out) };
         let reads = batch_of(ops.into_iter().map(Request::One).collect());
-        push_array(&in_parts(context, entry, reads, out.remaining()).await, &mut out).await;
+        push_array(&in_parts(context, entry, reads, names_level, out.remaining()).await, &mut out).await;
     }
 }
 
@@ -68,6 +70,7 @@ pub(super) async fn in_parts(
     context: &ConnectionContext,
     entry: &ConnectionState,
     batch: Batch,
+    names_level: bool,
     held_bytes: usize,
 ) -> ReplyBuf {
     let backlog = Backlog::new(context.handles.census.replies.clone());
@@ -81,7 +84,8 @@ pub(super) async fn in_parts(
         }
         let requests: Vec<Request> = left.by_ref().take(entry.part_size.borrow().get()).collect();
         let count = requests.len();
-        match context.router.answer(Batch { requests, now: context.handles.clock.monotonic(), ..batch }).await {
+        let part = Batch { requests, now: context.handles.clock.monotonic(), ..batch };
+        match context.router.answer_client(part, names_level).await {
             Ok(part) => {
                 entry.part_size.borrow_mut().adapt(count, part.remaining());
                 replies.append_all(part);

@@ -6,21 +6,25 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use smallvec::SmallVec;
 
 use super::execute::{self, PendingBatch};
 use super::transaction::Incoming;
 use super::{ConnectionContext, ConnectionState, direct, login, pubsub};
 use crate::actors::pubsub::{decode_response, members};
 use crate::actors::replication::CallPeer;
-use crate::base::database::{RESERVED_KEY, is_reserved};
+use crate::actors::store::shards::remix;
+use crate::base::database::{RESERVED_KEY, is_reserved, stored_key};
 use crate::base::feature::Feature;
 use crate::base::limits::{KEY_BYTES_MAX, LINK_STALL_MAX, TRANSACTION_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::base::op::Op;
 use crate::base::user::{Denied, Right};
 use crate::protocol::access;
 use crate::protocol::commands::database::scope;
 use crate::protocol::commands::generic::TOO_LARGE;
 use crate::protocol::commands::scripting::{key_count, may_write, take_deferred};
 use crate::protocol::commands::{Command, ErrorText, ParseError, Parsed};
+use crate::protocol::keyspace::{Keyspaces, Scope};
 use crate::protocol::lua::script::{Script, Sha, sha1_hex};
 use crate::protocol::native::frame::Call;
 use crate::protocol::native::{Answer, Ask};
@@ -30,6 +34,7 @@ use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::resp::session::SessionCommand;
 use crate::protocol::resp::transaction::ReadyTransaction;
 use crate::protocol::resp::value::Value;
+use crate::storage::Store;
 
 /// A batch is sent early at this size, because each `EVALSHA` grows by the source of its script.
 const BATCH_BYTES_MAX: usize = 8 * 1024 * 1024;
@@ -120,12 +125,46 @@ async fn eval(
     let writes = may_write(command)
         && script.declares_writes != Some(false)
         && user.is_none_or(|user| user.right() >= Right::Write);
-    let mut request = Request::One(script.to_op((keys, values), user, writes));
+    let keyspaces = &context.handles.view.load().keyspaces;
+    let (home, declared) = declared_keys(keyspaces, database, keys);
+    let mut request = Request::One(script.to_op(&declared, (keys, values), user, writes));
     if user.is_some() && !keys.is_empty() {
         login::permitted(context, entry, Ok((command, Parsed::Request(request.clone()))))
             .map_err(|error| ErrorText(error.text))?;
     }
+    // `KEYS` may hold other names, such as a namespace. Next to a strong keyspace, the first key accessed decides.
+    let is_strong = |scope| matches!(scope, Scope::Group(_));
+    let is_in_one_group = home.is_some_and(is_strong) && declared.len() == keys.len();
+    if !is_in_one_group && keyspaces.iter().any(|rule| rule.shards > 0 && (rule.database == database || home.is_none()))
+    {
+        let keyless = Op { key: stored_key(database, b""), ..script.to_op(&[], (keys, values), user, writes) };
+        let clock = context.handles.clock;
+        let seed = remix(clock.unix_us()) ^ context.handles.census.next_ticket();
+        if let Some(op) = Store::locate_script(&keyless, keyspaces.clone(), seed, move || clock.unix_us())
+            && let found = keyspaces.scope(&op.key)
+            && home.is_none_or(|home| home != found && (is_strong(home) || is_strong(found)))
+        {
+            return Ok(Request::One(op));
+        }
+    }
     scope(&mut request, database).map(|()| request)
+}
+
+/// Returns the scope of the first key, and the keys in it. The others are an error only if the script accesses them.
+fn declared_keys<'a>(
+    keyspaces: &Keyspaces,
+    database: u8,
+    keys: &'a [Bytes],
+) -> (Option<Scope>, SmallVec<[&'a Bytes; 8]>) {
+    let scope_of = |key: &Bytes| {
+        if database == 0 || keyspaces.is_empty() {
+            keyspaces.scope(key)
+        } else {
+            keyspaces.scope(&stored_key(database, key))
+        }
+    };
+    let home = keys.first().map(scope_of);
+    (home, keys.iter().filter(|key| Some(scope_of(key)) == home).collect())
 }
 
 async fn manage(

@@ -96,7 +96,10 @@ pub(super) async fn reset(context: &ConnectionContext) {
 pub(super) async fn info(context: &ConnectionContext, sections: Sections) -> Value {
     let handles = &context.handles;
     let report = handles.report().await;
-    let databases = handles.local.database_sizes().await.unwrap_or_default();
+    let mut databases = handles.local.database_sizes().await.unwrap_or_default();
+    if let Some(groups) = handles.groups() {
+        groups.add_database_sizes(&mut databases).await;
+    }
     let errors = ask(context.actors(), || GetErrors { resets: false }).await;
     let errors = errors.into_iter().fold(ErrorCounts::default(), ErrorCounts::merge);
     let (clients, items) = handles.census.tracking.table().sizes();

@@ -1,5 +1,5 @@
 //! Executes `MULTI`, `EXEC` and `WATCH` for one connection. A transaction runs as an atomic batch if all its keys are
-//! in one partition. The queueing rules are in `resp::transaction`.
+//! in one partition or Raft group. The queueing rules are in `resp::transaction`.
 
 use std::rc::Rc;
 
@@ -12,6 +12,7 @@ use crate::base::op::{Op, OpKind};
 use crate::base::reply::{BUSY, ReplyKind, ReplyRef, ReplySink};
 use crate::base::watch::WatchedVersion;
 use crate::protocol::commands::{Command, ParseError, Parsed};
+use crate::protocol::keyspace::Scope;
 use crate::protocol::request::{ClusterOp, Request};
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::resp::session::SessionCommand;
@@ -121,6 +122,9 @@ async fn dispatch(
         TransactionCommand::Exec => {
             let mut taken = entry.transaction.borrow_mut().take()?;
             super::scripts::resolve_queued(context, entry, &mut taken).await?;
+            taken
+                .confine_to_group(&context.handles.view.load().keyspaces)
+                .inspect_err(|_| context.count(Counter::TransactionsRefused))?;
             return Ok(exec(context, entry, taken, out).await);
         }
     }
@@ -208,6 +212,10 @@ async fn exec(
     let (open, first) = if scope.is_some() {
         let conditions = inside.len();
         let (replies, local_commands) = execute_atomic(context, entry, taken, inside).await;
+        if matches!(scope, Some(Scope::Group(_))) && has_failed_as_a_whole(&replies) {
+            out.append(&replies, 0..1);
+            return true;
+        }
         let done =
             |n| replies.may_be_applied(n) || !matches!(replies.kind(n), Some(ReplyKind::Error | ReplyKind::Null));
         match verdict(&replies, conditions) {
@@ -228,6 +236,13 @@ async fn exec(
     out.elements(&answers, first..answers.replies());
     out.close(ReplyKind::Value);
     open
+}
+
+/// Returns true if the batch itself failed, as opposed to its commands.
+fn has_failed_as_a_whole(replies: &ReplyBuf) -> bool {
+    (0..replies.replies()).all(|n| {
+        replies.error(n).is_some_and(|error| error.kind.is_transient() || error.message.ends_with("nothing was done"))
+    })
 }
 
 /// Replies to a transaction that was aborted because a watched key changed.

@@ -13,9 +13,10 @@ use super::{ConnectionContext, ConnectionState, Connections};
 use crate::actors::replication::CallPeer;
 use crate::actors::store::{UpdateWaits, WakeWaits};
 use crate::base::feature::Feature;
-use crate::base::slot::Partition;
+use crate::cluster::raft::placement::wanted_nodes;
 use crate::cluster::view::PeerIx;
 use crate::protocol::jobs::{decode, encode};
+use crate::protocol::keyspace::{GroupId, Scope};
 use crate::protocol::native::frame::Call;
 use crate::protocol::native::{Answer, Ask};
 use crate::protocol::waiters::{Ticket, Wait, WaitEvent, WaitMessage, Wanted};
@@ -132,8 +133,12 @@ fn tell_replicas(handles: &Handles, event: WaitEvent, waits: Vec<Wait>) {
     let view = handles.view.load();
     let mut by_peer: BTreeMap<PeerIx, Vec<Wait>> = BTreeMap::new();
     for wait in waits {
-        for peer in view.route(Partition::of(&wait.key)).replicas() {
-            by_peer.entry(peer).or_default().push(wait.clone());
+        let add = |peer| by_peer.entry(peer).or_default().push(wait.clone());
+        match view.keyspaces.scope(&wait.key) {
+            Scope::Partition(partition) => view.route(partition).replicas().for_each(add),
+            Scope::Group(group) => {
+                wanted_nodes(&view, group).iter().filter_map(|node| Some(view.find(node)?.0)).for_each(add)
+            }
         }
     }
     by_peer.iter().for_each(|(peer, waits)| send(handles, *peer, event, waits));
@@ -168,13 +173,23 @@ fn receive(handles: &Handles, node: PeerIx, event: WaitEvent, mut waits: Vec<Wai
         return send(handles, node, WaitEvent::Ended, &waits);
     }
     let Some(connections) = handles.connections.get() else { return };
+    let view = handles.view.load();
     let mut by_shard: BTreeMap<usize, Vec<Wait>> = BTreeMap::new();
+    let mut by_group: BTreeMap<GroupId, Vec<Wait>> = BTreeMap::new();
     for wait in waits {
-        by_shard.entry(handles.local.shard_of(Partition::of(&wait.key))).or_default().push(wait);
+        match view.keyspaces.scope(&wait.key) {
+            Scope::Partition(partition) => by_shard.entry(handles.local.shard_of(partition)).or_default().push(wait),
+            Scope::Group(group) => by_group.entry(group).or_default().push(wait),
+        }
     }
     for (shard, waits) in by_shard {
         let waker = connections[shard].clone().recipient();
         handles.local.stores[shard].do_send(UpdateWaits { node, event, waits, waker });
+    }
+    let Some(groups) = handles.groups() else { return };
+    for (group, waits) in by_group {
+        let waker = connections[group.spread(connections.len())].clone().recipient();
+        groups.update_waits(group, UpdateWaits { node, event, waits, waker });
     }
 }
 

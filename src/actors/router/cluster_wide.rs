@@ -1,7 +1,9 @@
 //! Cluster-wide commands such as `SCAN`, `DBSIZE` and `FLUSHALL`. Queries each partition's coordinator and combines the
 //! results, failing over to the next replica if a coordinator is unreachable.
 
+mod combined;
 mod database;
+mod groups;
 mod replicas;
 
 use std::collections::BTreeMap;
@@ -12,17 +14,18 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 
 use crate::actors::replication::{CallPeer, LinkError};
-use crate::actors::store::shards::{Gone, remix, weighted};
+use crate::actors::store::shards::Gone;
 use crate::actors::store::{SCAN_BYTES_MAX, ScannedPage};
 use crate::base::counters::Counter;
 use crate::base::database::split;
 use crate::base::error::{Kind, RequestError};
 use crate::base::hlc::UnixMs;
-use crate::base::limits::{CLOCK_AHEAD_MAX, REQUEST_TIMEOUT};
+use crate::base::limits::CLOCK_AHEAD_MAX;
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
 use crate::base::slot::{PARTITIONS, Partition, Slot};
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::PeerIx;
+use crate::protocol::key_query::POSITION_BITS;
 use crate::protocol::native::CATCHING_UP;
 use crate::protocol::native::frame::{self, Call};
 use crate::protocol::native::{Answer, Ask, Key, Message as Native, Page};
@@ -38,8 +41,6 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// A flush that cannot start within this time is dropped, because the client may have received `applied: unknown` and
 /// written new data. Includes the allowed clock skew.
 const FLUSH_BEGINS_WITHIN: Duration = CLOCK_AHEAD_MAX.saturating_add(Duration::from_millis(200));
-/// The low bits of a cursor, which hold the position within a partition.
-const POSITION_BITS: u32 = 48;
 /// Time after which a `SCAN` with few matches returns its results so far.
 const SCAN_MAX: Duration = Duration::from_millis(100);
 /// Maximum duration of `WAIT`. Unlike in Redis, a timeout of 0 is also capped, because the command holds an admission
@@ -101,6 +102,10 @@ enum QueryResult {
 }
 
 impl QueryResult {
+    fn count(&self) -> u64 {
+        if let Self::Count(count) = self { *count } else { 0 }
+    }
+
     fn pages(self) -> Vec<ScannedPage> {
         if let Self::Pages(pages) = self { pages } else { Vec::new() }
     }
@@ -115,36 +120,22 @@ pub(super) async fn answer(router: &Rc<RouterContext>, op: ClusterOp, options: R
     let (op, database) = resolve(op, router.view.load().require_databases().is_ok());
     let unreachable = if matches!(op, ClusterOp::Flush) { FLUSH_UNREACHABLE } else { READ_UNREACHABLE };
     let answered = match op {
-        ClusterOp::DbSize => query_all(router, &Query::Count(database.unwrap_or(0)), options)
-            .await
-            .map(|found| out.reply(ReplyRef::Int(sum(&found)))),
-        ClusterOp::Keys { pattern } => {
-            query_all(router, &Query::Keys(pattern), options).await.map(|found| array(&keys_of(found), out))
+        ClusterOp::DbSize => {
+            combined::count(router, database.unwrap_or(0), options).await.map(|count| integer(count, out))
         }
+        ClusterOp::Keys { pattern } => combined::keys(router, pattern, options).await.map(|keys| array(&keys, out)),
         ClusterOp::Scan { cursor, pattern, count, nothing, replicas } => {
             scan(router, (cursor, replicas), pattern.unwrap_or_default(), count, options).await.map(|(cursor, keys)| {
                 let none = Vec::new();
                 page(cursor, if nothing { &none } else { &keys }, out);
             })
         }
-        ClusterOp::Flush => query_all(router, &Query::Flush(database), options).await.map(|found| {
-            if found.iter().any(|found| matches!(found, QueryResult::FlushUnconfirmed)) {
-                refuse(router, FLUSH_SHORT, out);
-            } else {
-                out.reply(ReplyRef::Ok);
-            }
-        }),
-        ClusterOp::RandomKey => random_key(router, database.unwrap_or(0), options)
+        ClusterOp::Flush => combined::flush(router, database, options, out).await,
+        ClusterOp::RandomKey => combined::random_key(router, database.unwrap_or(0), options)
             .await
             .map(|key| out.reply(key.as_ref().map_or(ReplyRef::Null, |k| ReplyRef::Bulk(split(k).1)))),
         ClusterOp::Wait { replicas, timeout_ms } => {
-            let replicas = usize::try_from(replicas.max(0)).unwrap_or(usize::MAX);
-            let timeout = if timeout_ms == 0 { WAIT_MAX } else { Duration::from_millis(timeout_ms).min(WAIT_MAX) };
-            let options = RequestOptions { deadline: router.clock.monotonic() + timeout + REQUEST_TIMEOUT, ..options };
-            query_all(router, &Query::Wait { replicas, timeout }, options).await.map(|found| {
-                let least = found.iter().map(|found| if let QueryResult::Count(n) = found { *n } else { 0 }).min();
-                out.reply(ReplyRef::Int(i64::try_from(least.unwrap_or(0)).unwrap_or(i64::MAX)));
-            })
+            combined::wait(router, replicas, timeout_ms, options).await.map(|count| integer(count, out))
         }
         ClusterOp::CountInSlot(slot) => {
             let mut count = 0;
@@ -168,9 +159,8 @@ fn refuse(router: &RouterContext, error: RequestError<'_>, out: &mut ReplyBuf) {
     out.reply(ReplyRef::Error(error.into()));
 }
 
-fn sum(found: &[QueryResult]) -> i64 {
-    let total: u64 = found.iter().map(|found| if let QueryResult::Count(n) = found { *n } else { 0 }).sum();
-    i64::try_from(total).unwrap_or(i64::MAX)
+fn integer(count: u64, out: &mut ReplyBuf) {
+    out.reply(ReplyRef::Int(i64::try_from(count).unwrap_or(i64::MAX)));
 }
 
 fn keys_of(found: Vec<QueryResult>) -> Vec<Bytes> {
@@ -222,14 +212,7 @@ async fn scan(
         let last = next.saturating_add(window).min(PARTITIONS);
         let partitions: PartitionSet = (next..last).map(Partition).collect();
         let query = Query::Scan { from, count, pattern: pattern.clone() };
-        let mut pages = match of_replicas {
-            true => replicas::pages(router, partitions, &query, options).await?,
-            false => query_partitions(router, partitions, &query, options)
-                .await?
-                .into_iter()
-                .flat_map(QueryResult::pages)
-                .collect(),
-        };
+        let mut pages = scan_pages(router, (partitions, &query), of_replicas, options).await?;
         pages.sort_by_key(|page: &ScannedPage| page.partition);
         for page in pages {
             // A response was truncated. The next query resumes at the missing partition.
@@ -257,6 +240,21 @@ async fn scan(
     Ok((if next < PARTITIONS { u64::from(next) << POSITION_BITS } else { 0 }, keys))
 }
 
+/// Returns pages of consecutive partitions, in any order. Later partitions may be missing.
+async fn scan_pages(
+    router: &Rc<RouterContext>,
+    (partitions, query): (PartitionSet, &Query),
+    of_replicas: bool,
+    options: RequestOptions,
+) -> Result<Vec<ScannedPage>, Unreachable> {
+    let pages = if of_replicas {
+        replicas::pages(router, partitions, query, options).await?
+    } else {
+        query_partitions(router, partitions, query, options).await?.into_iter().flat_map(QueryResult::pages).collect()
+    };
+    groups::add_to_pages(router, pages, (partitions, query), options).await
+}
+
 /// Passes a slot's keys to `more`, one page of its partition at a time, until `more` returns false.
 async fn scan_slot(
     router: &Rc<RouterContext>,
@@ -269,12 +267,9 @@ async fn scan_slot(
     while let Some(from) = next {
         let query = Query::Scan { from, count: SCAN_COUNT_MAX, pattern: Bytes::new() };
         next = None;
-        for found in query_partitions(router, partitions, &query, options).await? {
-            let QueryResult::Pages(pages) = found else { continue };
-            for page in pages {
-                let goes_on = more(&mut page.keys.iter().filter(|key| Slot::of(key) == slot));
-                next = page.next.filter(|_| goes_on);
-            }
+        for page in scan_pages(router, (partitions, &query), false, options).await? {
+            let goes_on = more(&mut page.keys.iter().filter(|key| Slot::of(key) == slot));
+            next = page.next.filter(|_| goes_on);
         }
     }
     Ok(())
@@ -299,30 +294,6 @@ async fn keys_of_slot(
     })
     .await?;
     Ok(keys)
-}
-
-/// Returns an approximately uniform random key, or `None` if there are no keys. Coordinators are weighted by key count.
-async fn random_key(
-    router: &Rc<RouterContext>,
-    database: u8,
-    options: RequestOptions,
-) -> Result<Option<Bytes>, Unreachable> {
-    let id = router.request_id();
-    let draw = xxhash_rust::xxh3::xxh3_64_with_seed(&id.sequence.to_le_bytes(), id.router);
-    let counted = by_coordinator(router, PartitionSet::FULL, &Query::Count(database), options).await?;
-    let counts: Vec<u64> =
-        counted.iter().map(|(_, found)| if let QueryResult::Count(n) = found { *n } else { 0 }).collect();
-    let Some((drawn, _)) = counted.get(weighted(&counts, draw)) else { return Ok(None) };
-    // Fall back to all partitions if the chosen coordinator's keys have expired.
-    for partitions in [*drawn, PartitionSet::FULL] {
-        let keys = keys_of(
-            query_partitions(router, partitions, &Query::RandomKey { database, draw: remix(draw) }, options).await?,
-        );
-        if !keys.is_empty() {
-            return Ok(keys.get((draw % keys.len() as u64) as usize).cloned());
-        }
-    }
-    Ok(None)
 }
 
 async fn query_all(

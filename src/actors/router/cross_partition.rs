@@ -1,4 +1,4 @@
-//! Executes generic commands whose keys span partitions, without isolation.
+//! Executes generic commands whose keys span partitions or Raft groups, without isolation.
 //!
 //! Pops and stream reads go key by key. A command that combines its keys runs in the partition with the most data, on
 //! copies of the other keys. Any other command needs atomicity and is refused.
@@ -12,7 +12,6 @@ use super::{RequestOptions, RouterContext, gather, lcs};
 use crate::base::database;
 use crate::base::op::Op;
 use crate::base::reply::{ReplyKind, Wire};
-use crate::base::slot::Partition;
 use crate::protocol::collection::CollectionType;
 use crate::protocol::commands::generic::{self, ArgRefs};
 use crate::protocol::commands::internal::{COMPUTE, FETCH, STORE, UPDATE};
@@ -21,6 +20,7 @@ use crate::protocol::commands::per_key::PerKey;
 use crate::protocol::commands::store::{CROSS_SLOT, send};
 use crate::protocol::commands::{Command, ErrorText};
 use crate::protocol::jobs::{decode, encode};
+use crate::protocol::keyspace::{Keyspaces, Scope};
 use crate::protocol::resp::encode::ReplyBuf;
 
 /// Values up to this size are copied before it is known where the command runs, which saves a round trip.
@@ -31,7 +31,7 @@ const RUNS_MAX: usize = 3;
 const HIGHEST_ID: &[u8] = b"18446744073709551615-18446744073709551613";
 const UNREADABLE: &str = "ERR unexpected reply from the key's coordinator";
 
-/// Appends the reply to an operation for which [`generic::spans_partitions`] is true.
+/// Appends the reply to an operation for which [`Keyspaces::spans_scopes`] is true.
 pub(super) async fn answer(router: &Rc<RouterContext>, op: &Op, options: RequestOptions, out: &mut ReplyBuf) {
     let mut args = ArgRefs::new();
     let result = async {
@@ -39,7 +39,8 @@ pub(super) async fn answer(router: &Rc<RouterContext>, op: &Op, options: Request
         let (database, first_key) = database::split(&op.key);
         let keys: Vec<&[u8]> = std::iter::once(first_key).chain(generic::other_keys(&op.value)).collect();
         keys.iter().try_for_each(|key| generic::check_key(key))?;
-        let call = Call { router, options, database, command, args: &args };
+        let keyspaces = router.view.load().keyspaces.clone();
+        let call = Call { router, keyspaces: &keyspaces, options, database, command, args: &args };
         match PerKey::parse(command, &args).filter(|split| split.keys().len() == keys.len()) {
             Some(split) if split.kind == CollectionType::Stream => call.read_streams(&split, out).await,
             Some(split) => call.pop_first(&split, out).await,
@@ -61,6 +62,7 @@ fn combines_keys(command: &Command) -> bool {
 
 struct Call<'a> {
     router: &'a Rc<RouterContext>,
+    keyspaces: &'a Keyspaces,
     options: RequestOptions,
     database: u8,
     command: &'static Command,
@@ -71,6 +73,10 @@ struct Call<'a> {
 type Sources = BTreeMap<Bytes, Source>;
 
 impl Call<'_> {
+    fn scope(&self, key: &[u8]) -> Scope {
+        self.keyspaces.scope(&database::stored_key(self.database, key))
+    }
+
     /// Executes operations, and fails if any of them fails.
     async fn execute(&self, ops: Vec<Op>) -> Result<ReplyBuf, ErrorText> {
         let replies = gather::execute(self.router, ops, self.options, 0).await;
@@ -131,12 +137,12 @@ impl Call<'_> {
             // Every run must see the same values, or it could keep finding new keys.
             () if !declares_all => None,
             // A destination that is also an input must not lose concurrent writes.
-            () if stores && inputs.contains(&first) => Some(Partition::of(&first)),
-            () => Some(self.largest_partition(&mut inputs, &mut sources).await?.unwrap_or(Partition::of(&first))),
+            () if stores && inputs.contains(&first) => Some(self.scope(&first)),
+            () => Some(self.largest_scope(&mut inputs, &mut sources).await?.unwrap_or(self.scope(&first))),
         };
-        let writes = stores && home == Some(Partition::of(&first));
+        let writes = stores && home == Some(self.scope(&first));
         let (mut local, mut needed): (BTreeSet<_>, _) =
-            inputs.into_iter().partition(|key| Some(Partition::of(key)) == home);
+            inputs.into_iter().partition(|key| Some(self.scope(key)) == home);
         local.extend(writes.then_some(first));
         sources.extend(local.iter().map(|key| (key.clone(), Source::Local)));
         let local: Vec<&[u8]> = local.iter().map(|key| &key[..]).chain(local.is_empty().then_some(keys[0])).collect();
@@ -163,22 +169,22 @@ impl Call<'_> {
         Err(UNREADABLE.into())
     }
 
-    /// Returns the partition whose keys would cost most to copy. May move small keys from `inputs` to `sources`.
-    async fn largest_partition(
+    /// Returns the scope whose keys would cost most to copy. May move small keys from `inputs` to `sources`.
+    async fn largest_scope(
         &self,
         inputs: &mut BTreeSet<Bytes>,
         sources: &mut Sources,
-    ) -> Result<Option<Partition>, ErrorText> {
-        let first = inputs.first().map(|key| Partition::of(key));
-        if inputs.iter().all(|key| Some(Partition::of(key)) == first) {
+    ) -> Result<Option<Scope>, ErrorText> {
+        let first = inputs.first().map(|key| self.scope(key));
+        if inputs.iter().all(|key| Some(self.scope(key)) == first) {
             return Ok(first);
         }
-        let mut sizes: BTreeMap<Partition, i64> = BTreeMap::new();
+        let mut sizes: BTreeMap<Scope, i64> = BTreeMap::new();
         for (key, bytes) in self.fetch(std::mem::take(inputs), SMALL_VALUE_BYTES, sources).await? {
-            *sizes.entry(Partition::of(&key)).or_default() += bytes;
+            *sizes.entry(self.scope(&key)).or_default() += bytes;
             inputs.insert(key);
         }
-        Ok(sizes.into_iter().max_by_key(|(_, bytes)| *bytes).map(|(partition, _)| partition))
+        Ok(sizes.into_iter().max_by_key(|(_, bytes)| *bytes).map(|(scope, _)| scope))
     }
 
     /// Copies the values up to `bytes_max` into `sources`, and returns the other keys with their sizes.

@@ -8,7 +8,6 @@ use super::StoreActor;
 use crate::base::op::Op;
 use crate::base::slot::Partition;
 use crate::cluster::view::PeerIx;
-use crate::protocol::commands::blocking;
 use crate::protocol::waiters::{Wait, WaitEvent};
 
 pub(super) const SWEEP_EVERY: Duration = Duration::from_millis(500);
@@ -68,6 +67,6 @@ impl StoreActor {
     /// Returns true for a new blocking pop that would take an element from a client that arrived earlier.
     #[inline]
     pub(super) fn must_queue(&self, op: &Op) -> bool {
-        !self.blocked.is_empty() && blocking::pops_from(op, |key| self.blocked.reserves(&self.core, key))
+        self.blocked.must_queue(&self.core, op)
     }
 }

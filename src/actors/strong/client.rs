@@ -12,6 +12,7 @@ use super::Groups;
 use crate::actors::replication::{CallPeer, LinkError, Replication};
 use crate::base::error::{Applied, Kind};
 use crate::base::id::{NodeId, RequestId};
+use crate::base::op::Op;
 use crate::cluster::raft::TICK;
 use crate::cluster::raft::placement::wanted_nodes;
 use crate::protocol::keyspace::GroupId;
@@ -80,12 +81,19 @@ impl Groups {
 
 /// One router's session with all groups.
 pub(crate) struct GroupClient {
-    groups: Arc<Groups>,
+    pub(crate) groups: Arc<Groups>,
     links: Addr<Replication>,
     router: u64,
     sequence: Cell<u64>,
     unfinished: RefCell<BTreeSet<(GroupId, u64)>>,
     leaders: RefCell<BTreeMap<GroupId, NodeId>>,
+}
+
+pub(crate) enum CallError {
+    /// A reply line that says whether the task was applied.
+    Failed(String),
+    /// Nothing was applied, and the rules no longer assign all these operations to the group.
+    Moved(Vec<Op>),
 }
 
 /// Marks a call as finished when it ends or is cancelled.
@@ -112,6 +120,19 @@ impl GroupClient {
 
     /// Runs a task on the group's leader. The error is a reply line that says whether the task was applied.
     pub(crate) async fn call(&self, group: GroupId, task: Task, deadline: Instant) -> Result<EncodedReplies, String> {
+        self.try_call(group, task, deadline).await.map_err(|error| match error {
+            CallError::Failed(line) => line,
+            CallError::Moved(_) => Kind::Timeout.not_applied("a keyspace was created or dropped").to_string(),
+        })
+    }
+
+    /// Like [`Self::call`], but returns operations that must be routed again.
+    pub(crate) async fn try_call(
+        &self,
+        group: GroupId,
+        task: Task,
+        deadline: Instant,
+    ) -> Result<EncodedReplies, CallError> {
         let sequence = self.sequence.replace(self.sequence.get() + 1);
         self.unfinished.borrow_mut().insert((group, sequence));
         let _unfinished = Unfinished(self, (group, sequence));
@@ -120,8 +141,15 @@ impl GroupClient {
         let mut request = Arc::new(GroupRequest::Call(Call { id, finished_below, is_retry: false, task }));
         let (mut next, mut untried) = (self.leaders.borrow().get(&group).cloned(), Vec::new());
         for attempt in 0.. {
+            if let GroupRequest::Call(Call { task: Task::Ops { ops, .. }, is_retry: false, .. }) = &*request
+                && attempt > 0
+                && ops.iter().any(|op| self.groups.view.load().keyspaces.group_of(&op.key) != Some(group))
+            {
+                return Err(CallError::Moved(ops.clone()));
+            }
             if self.groups.view.load().keyspaces.is_dropped(group.keyspace) {
-                return Err(Kind::NoQuorum.error("the keyspace was dropped").with_outcome(applied).to_string());
+                let error = Kind::NoQuorum.error("the keyspace was dropped").with_outcome(applied);
+                return Err(CallError::Failed(error.to_string()));
             }
             if next.is_none() && untried.is_empty() {
                 untried = self.candidates(group);
@@ -132,7 +160,7 @@ impl GroupClient {
                     self.leaders.borrow_mut().insert(group, node);
                     return Ok(replies);
                 }
-                Ok(GroupResponse::Failed(error)) => return Err(error),
+                Ok(GroupResponse::Failed(error)) => return Err(CallError::Failed(error)),
                 Ok(GroupResponse::Refused(leader)) => next = leader.filter(|leader| *leader != node),
                 _ if writes => {
                     applied = Applied::Unknown;
@@ -149,7 +177,7 @@ impl GroupClient {
             }
         }
         let error = Kind::NoQuorum.error("no leader of the strong keyspace can reach a majority");
-        Err(error.with_outcome(applied).to_string())
+        Err(CallError::Failed(error.with_outcome(applied).to_string()))
     }
 
     /// The nodes to ask, most likely last. The group may still be on nodes that the ring no longer chooses; those that

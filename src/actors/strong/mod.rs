@@ -1,9 +1,14 @@
 //! Runs this node's replicas of the Raft groups behind strong keyspaces. Each replica is a task with a mailbox on one
 //! data arbiter. The rules are in `cluster::raft` and `storage::strong`.
 
+mod blocking;
 mod client;
+mod counts;
+mod events;
 mod group;
+mod health;
 mod lifecycle;
+mod memory;
 mod snapshots;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,8 +23,10 @@ use futures_util::future::join_all;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
-pub(crate) use self::client::GroupClient;
+pub(crate) use self::client::{CallError, GroupClient};
 use self::group::{Group, Input};
+pub(crate) use self::health::LocalGroup;
+pub(crate) use self::lifecycle::DISK_ERROR;
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::view::{SharedView, ViewChanged};
 use crate::actors::store::shards::{Local, remix};
@@ -60,6 +67,11 @@ pub(crate) struct Running {
     /// Admission control and Raft's flow control bound the mailboxes.
     mailboxes: ArcSwap<BTreeMap<GroupId, mpsc::UnboundedSender<Input>>>,
     is_stopping: AtomicBool,
+    totals: memory::Totals,
+    outboxes: events::Outboxes,
+    /// Every replica found on disk has a mailbox.
+    has_started: AtomicBool,
+    has_caught_up: AtomicBool,
 }
 
 impl std::fmt::Debug for Groups {
@@ -74,6 +86,11 @@ impl Groups {
         self.running.mailboxes.load().keys().copied().collect()
     }
 
+    fn lacks_replica(&self, group: GroupId) -> bool {
+        self.files.is_none()
+            || self.running.has_started.load(Ordering::Acquire) && !self.running.mailboxes.load().contains_key(&group)
+    }
+
     fn post(&self, group: GroupId, input: Input) -> bool {
         self.running.mailboxes.load().get(&group).is_some_and(|mailbox| mailbox.send(input).is_ok())
     }
@@ -84,6 +101,9 @@ impl Groups {
 
     /// Sends a request to this node's replica.
     pub(crate) async fn ask_local(&self, group: GroupId, request: Arc<GroupRequest>) -> GroupResponse {
+        if matches!(*request, GroupRequest::Status) && self.lacks_replica(group) {
+            return GroupResponse::NoReplica;
+        }
         let (respond, response) = oneshot::channel();
         if !self.post(group, Input::Request(request, respond)) {
             return GroupResponse::Refused(None);
@@ -177,6 +197,7 @@ impl Supervisor {
             }
         }
         groups.running.mailboxes.store(Arc::new(mailboxes));
+        groups.running.has_started.store(true, Ordering::Release);
     }
 }
 
@@ -185,6 +206,7 @@ impl Actor for Supervisor {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         self.start_missing();
+        ctx.spawn(actix::fut::wrap_future(self.groups.clone().keep_memory_reserved()));
         ctx.run_interval(SUPERVISE_EVERY, |supervisor, _| supervisor.start_missing());
     }
 }

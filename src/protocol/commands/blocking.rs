@@ -23,11 +23,11 @@ pub(crate) fn timeout_ms(arg: &[u8]) -> Result<u64, ErrorText> {
     }
 }
 
-/// Returns true if the operation is a blocking pop and `test` accepts one of the stored keys that it pops from.
-pub(crate) fn pops_from(op: &Op, test: impl Fn(&[u8]) -> bool) -> bool {
+/// If the operation is a blocking pop, returns the first result of `test` for the stored keys that it pops from.
+pub(crate) fn find_in_popped_keys<T>(op: &Op, test: impl Fn(&[u8]) -> Option<T>) -> Option<T> {
     // The names of all blocking pops start with this letter.
-    matches!(generic::name(op), Some([b'b' | b'B', ..]))
-        && Blocking::parse(op, &mut ArgRefs::new()).is_some_and(|pop| pop.stored_keys().any(|key| test(&key)))
+    generic::name(op).filter(|name| matches!(name, [b'b' | b'B', ..]))?;
+    Blocking::parse(op, &mut ArgRefs::new())?.stored_keys().find_map(|key| test(&key))
 }
 
 /// A command that waits for its keys.

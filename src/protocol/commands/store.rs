@@ -14,7 +14,7 @@ use crate::protocol::patch::Splice;
 
 pub(crate) const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 pub(crate) const CROSS_SLOT: &str =
-    "CROSSSLOT Keys in request don't hash to the same slot; give them a common {hash tag}";
+    "CROSSSLOT Keys in request don't hash to the same slot; give them a common {hash tag} or use a strong keyspace";
 
 /// Exclusive access to one key for the duration of a command.
 ///

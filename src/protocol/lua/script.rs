@@ -11,7 +11,6 @@ use super::{Failure, execute};
 use crate::base::database;
 use crate::base::op::{Op, OpKind};
 use crate::base::reply::Wire;
-use crate::base::slot::Partition;
 use crate::base::user::{DEFAULT_USER, Right, User};
 use crate::protocol::collection::pair::{put_bytes, put_varint, take_bytes, take_varint};
 use crate::protocol::commands::ErrorText;
@@ -53,11 +52,15 @@ impl Script {
         Ok(Self { sha, source: source.into(), declares_writes })
     }
 
-    /// Builds the operation, without database prefix. It declares the keys in the partition of the first; the others
-    /// are an error only if the script accesses them.
-    pub(crate) fn to_op(&self, (keys, args): (&[Bytes], &[Bytes]), user: Option<&User>, writes: bool) -> Op {
-        let key = keys.first().cloned().unwrap_or_default();
-        let others = keys.iter().skip(1).filter(|other| Partition::of(other) == Partition::of(&key));
+    /// Builds the operation, without database prefix. The first of the `declared` keys decides where it runs.
+    pub(crate) fn to_op(
+        &self,
+        declared: &[&Bytes],
+        (keys, args): (&[Bytes], &[Bytes]),
+        user: Option<&User>,
+        writes: bool,
+    ) -> Op {
+        let (key, others) = (declared.first().copied().cloned().unwrap_or_default(), declared.iter().skip(1));
         let mut rights = Vec::new();
         if let Some(user) = user {
             rights.push(user.right() as u8);
@@ -164,6 +167,15 @@ pub(crate) fn is_script(op: &Op) -> bool {
 #[inline]
 pub(crate) fn is_keyless(op: &Op) -> bool {
     is_script(op) && database::split(&op.key).1.is_empty() && generic::other_keys(&op.value).next().is_none()
+}
+
+/// Makes a script without keys run in the scope of a stored key.
+pub(crate) fn run_beside(op: &mut Op, key: &Bytes) {
+    let (database, name) = database::split(key);
+    if is_keyless(op) && database == database::split(&op.key).0 {
+        let value = encode(1, &[name].into_iter().chain(parts(&op.value[1..])).collect::<ArgRefs<'_>>());
+        (op.key, op.value) = (key.clone(), value);
+    }
 }
 
 /// The error that asks the router to declare these stored keys.

@@ -12,10 +12,11 @@ use crate::base::op::{Op, OpKind};
 use crate::base::slot::Partition;
 use crate::base::watch::WatchedVersion;
 use crate::protocol::commands::database::selected;
+use crate::protocol::commands::generic;
 use crate::protocol::commands::scripting::may_write;
 use crate::protocol::commands::{Command, ParseError, Parsed};
 use crate::protocol::keyspace::{Keyspaces, Scope};
-use crate::protocol::lua::script::is_keyless;
+use crate::protocol::lua::script::{is_keyless, run_beside};
 use crate::protocol::request::Request;
 
 #[cfg(test)]
@@ -29,6 +30,8 @@ const ABORTED: &str = "EXECABORT Transaction discarded because of previous error
 const TOO_LARGE: &str = "ERR the transaction is too large, send it in parts; this command was not queued";
 const ATOMIC_BATCH_TOO_LARGE: &str =
     "EXECABORT Transaction discarded because of: too many bytes under one hash tag, send it in parts";
+const LEAVES_SHARD: &str = "CROSSSLOT a transaction that writes to a strong keyspace must keep its commands and \
+    watched keys within one shard of it, nothing was done";
 const TOO_MANY_WATCHED: &str = "ERR too many keys are watched, none was added";
 
 /// A command about the transaction.
@@ -227,6 +230,35 @@ impl ReadyTransaction {
     /// protocol or consistency level prevent that.
     pub fn partition(&self) -> Option<Partition> {
         if let Scope::Partition(partition) = self.scope(&Keyspaces::default())? { Some(partition) } else { None }
+    }
+
+    /// Assigns scripts without keys to the transaction's Raft group. Fails if it writes to a group and is not atomic.
+    pub(crate) fn confine_to_group(&mut self, keyspaces: &Keyspaces) -> Result<(), &'static str> {
+        let Some(key) = self.strong_keys(keyspaces).map(|(key, _)| key).next() else { return Ok(()) };
+        let writes = self.strong_keys(keyspaces).any(|(_, writes)| writes);
+        for queued in &mut self.queue {
+            if let Ok(Parsed::Request(Request::One(op))) = &mut queued.parsed {
+                run_beside(op, &key);
+            }
+        }
+        let home = keyspaces.scope(&key);
+        let is_atomic =
+            self.scope(keyspaces) == Some(home) && self.watched.keys().all(|key| keyspaces.scope(key) == home);
+        if writes && !is_atomic { Err(LEAVES_SHARD) } else { Ok(()) }
+    }
+
+    /// The commands' keys in strong keyspaces, and whether each command may write.
+    fn strong_keys(&self, keyspaces: &Keyspaces) -> impl Iterator<Item = (Bytes, bool)> {
+        let keys = self.queue.iter().take_while(|_| !keyspaces.is_empty()).flat_map(|queued| {
+            let keys = match &queued.parsed {
+                Ok(Parsed::Request(Request::One(op))) if !is_keyless(op) => generic::stored_keys(op).collect(),
+                Ok(Parsed::Request(Request::Many(_, ops))) => ops.iter().map(|op| op.key.clone()).collect(),
+                Ok(Parsed::Request(Request::Several(command))) => command.keys().into_iter().cloned().collect(),
+                _ => Vec::new(),
+            };
+            keys.into_iter().map(|key| (key, may_write(queued.command)))
+        });
+        keys.filter(|(key, _)| keyspaces.group_of(key).is_some())
     }
 
     /// Like [`Self::partition`], in a cluster with keyspaces.

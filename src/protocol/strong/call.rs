@@ -3,10 +3,15 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::listing::KeysTask;
 use crate::base::id::{NodeId, RequestId};
 use crate::base::op::Op;
 use crate::base::reply::{ReplyKind, Wire};
+use crate::protocol::backup::ShardTask;
+use crate::protocol::jobs::hook::HookTable;
+use crate::protocol::key_range::{KeyRange, SearchCursor};
 use crate::protocol::resp::encode::ReplyBuf;
+use crate::protocol::strong::log::{Epoch, ReplicaId};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum GroupRequest {
@@ -37,13 +42,41 @@ pub(crate) struct Call {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Task {
     /// In a transaction, a failed condition skips later operations.
-    Ops { ops: Vec<Op>, is_transaction: bool, wire: Wire },
+    Ops {
+        ops: Vec<Op>,
+        is_transaction: bool,
+        wire: Wire,
+    },
+    /// Lists, counts or flushes the keys.
+    Keys(KeysTask),
+    /// Looks for any key of a range. The reply is a postcard `Search`.
+    Search {
+        range: KeyRange,
+        from: SearchCursor,
+    },
+    Hooks(HookTask),
+    /// The reply is a postcard `ShardPage` for a read, and otherwise a number of keys.
+    Backup(ShardTask),
+}
+
+/// The reply is a bulk string that encodes a list of job keys and records. Only `ReadOutbox` fills it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum HookTask {
+    /// Stores the hook table unless a later revision is present.
+    SetTable(HookTable),
+    /// Returns the oldest jobs.
+    ReadOutbox,
+    RemoveJobs(Vec<Bytes>),
 }
 
 impl Task {
     pub(crate) fn writes(&self) -> bool {
         match self {
+            Self::Hooks(task) => !matches!(task, HookTask::ReadOutbox),
             Self::Ops { ops, .. } => ops.iter().any(|op| op.act.writes()),
+            Self::Backup(task) => matches!(task, ShardTask::Write(_)),
+            Self::Keys(task) => matches!(task, KeysTask::Flush),
+            Self::Search { .. } => false,
         }
     }
 }
@@ -59,11 +92,20 @@ pub(crate) enum GroupResponse {
     Failed(String),
     Status(Box<ReplicaStatus>),
     Block(Bytes),
+    /// The answer to `Status` from a node that has no data of the group.
+    NoReplica,
 }
 
 /// A group as one replica sees it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ReplicaStatus {
+    pub(crate) replica: ReplicaId,
+    pub(crate) epoch: Epoch,
+    /// The replica knows of a later epoch.
+    pub(crate) is_fenced: bool,
+    pub(crate) voters: Vec<ReplicaId>,
+    /// The previous voters, in a joint configuration.
+    pub(crate) outgoing: Vec<ReplicaId>,
     pub(crate) leader: Option<NodeId>,
     pub(crate) term: u64,
     pub(crate) last_term: u64,
@@ -78,6 +120,7 @@ pub(crate) struct ReplicaStatus {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct MemberStatus {
+    pub(crate) replica: ReplicaId,
     pub(crate) node: NodeId,
     pub(crate) is_voter: bool,
     /// Log entries that the member lacks. Only the leader knows this.

@@ -7,9 +7,12 @@ use crate::base::hlc::UnixMs;
 use crate::base::limits::{BATCH_REPLY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::base::op::Op;
 use crate::base::reply::{ReplyRef, ReplySink};
+use crate::protocol::commands::hash::expiry::purge_op;
+use crate::protocol::native::encode_payload;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::strong::call::{Call, EncodedReplies, GroupResponse, Task};
 use crate::protocol::strong::log::FinishedCall;
+use crate::storage::field_expiry::Cursor;
 use crate::storage::{KeyLocation, PREFETCH_BATCH};
 
 /// The replies to one call that are logged for a retry.
@@ -25,6 +28,17 @@ impl StateMachine {
             return response;
         }
         let replies = match &call.task {
+            Task::Keys(task) => self.execute_on_all_keys(task, now),
+            Task::Search { range, from } => {
+                let mut reply = EncodedReplies::default();
+                reply.bytes = encode_payload(&self.store.search(range, *from, now)).into();
+                return GroupResponse::Replies(reply);
+            }
+            Task::Backup(task) => match self.execute_backup_task(task, now) {
+                Ok(replies) => replies,
+                Err(error) => return GroupResponse::Failed(error.into()),
+            },
+            Task::Hooks(task) => self.execute_hook_task(task, now),
             Task::Ops { ops, .. } if !ops.iter().all(|op| self.holds(&op.key)) => return GroupResponse::Refused(None),
             Task::Ops { ops, is_transaction, wire } => {
                 let mut replies = ReplyBuf::with_room(*wire, ops.len());
@@ -46,12 +60,26 @@ impl StateMachine {
         GroupResponse::Replies(encoded)
     }
 
+    /// Removes some expired hash fields. Returns a lower bound of the next field's expiry time.
+    pub(super) fn purge_fields(&mut self, now: UnixMs) -> Option<UnixMs> {
+        let earliest = self.store.earliest_field_expiry()?;
+        if earliest <= now {
+            let found = self.store.expired_fields(Cursor::default(), |_| true, now);
+            let ops: Vec<Op> = found.keys.into_iter().map(purge_op).collect();
+            self.execute_ops(&ops, false, now, &mut ReplyBuf::default());
+        }
+        Some(earliest)
+    }
+
     /// Returns false if the sender's keyspace rules differ from this node's.
-    fn holds(&self, key: &[u8]) -> bool {
+    pub(super) fn holds(&self, key: &[u8]) -> bool {
         self.store.keyspaces.group_of(key) == Some(self.group)
     }
 
     fn execute_ops(&mut self, ops: &[Op], is_transaction: bool, now: UnixMs, replies: &mut ReplyBuf) {
+        if is_transaction && !self.admit(ops, replies) {
+            return;
+        }
         self.store.scripts.deadline = Some(now + SCRIPTS_MS_MAX);
         self.store.scripts.postponed.clear();
         let (mut skip, mut buffer) = (0, [KeyLocation::default(); PREFETCH_BATCH]);
@@ -62,7 +90,9 @@ impl StateMachine {
                     replies.reply(ReplyRef::Null);
                 } else if !is_transaction && replies.remaining() > BATCH_REPLY_BYTES_MAX {
                     replies.reply(ReplyRef::Error(TOO_LARGE.into()));
-                } else {
+                } else if !is_transaction && self.blocked.must_queue(&self.store, op) {
+                    replies.push_null_array();
+                } else if is_transaction || self.admit(std::slice::from_ref(op), replies) {
                     self.execute_op(op, *location, now, replies);
                     skip = self.store.take_skip();
                 }
@@ -72,6 +102,6 @@ impl StateMachine {
     }
 
     fn execute_op(&mut self, op: &Op, location: KeyLocation, now: UnixMs, replies: &mut ReplyBuf) {
-        self.store.execute_at(location, op, now, replies, &mut |_, _| {});
+        self.store.execute_with_history(location, op, now, replies, &mut |key, _| self.blocked.note_write(key));
     }
 }

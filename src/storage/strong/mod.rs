@@ -2,10 +2,17 @@
 //!
 //! The leader executes commands and logs their effects. Followers apply the effects and never read the clock.
 
+mod backup;
+pub(crate) mod events;
 mod execute;
+mod hooks;
+pub(super) mod image;
+mod listing;
+mod memory;
 mod sessions;
 
 use self::sessions::Sessions;
+use super::waiters::WaitQueues;
 use super::{SnapshotCursor, Store, StoreConfig};
 use crate::base::eviction::Eviction;
 use crate::base::hlc::{Hlc, UnixMs, Version};
@@ -13,14 +20,21 @@ use crate::protocol::journal::Change;
 use crate::protocol::keyspace::GroupId;
 use crate::protocol::native::{decode_payload, encode_payload};
 use crate::protocol::strong::log::{Effects, FinishedCall};
+use std::sync::Arc;
 
 /// Entries of flushed partitions that are freed per step.
 const FREED_PER_STEP: usize = 10_000;
 
 pub(crate) struct StateMachine {
     pub(crate) store: Store,
+    /// What the node's memory limit leaves for `store`.
+    pub(crate) memory_bytes_max: Option<usize>,
+    /// The blocked clients, by the peer index of their node. They are not part of the log.
+    pub(crate) blocked: WaitQueues<u32>,
     group: GroupId,
     sessions: Sessions,
+    copies: backup::Copies,
+    listeners: Arc<events::Listeners>,
     /// The effects of the batch that is being executed.
     calls: Vec<FinishedCall>,
     changes: Vec<u8>,
@@ -41,12 +55,23 @@ impl StateMachine {
         store.enable_journal();
         store.set_string_deltas(true);
         store.observers.unlogged_expiries = Some(Vec::new());
-        Self { store, group, sessions: Sessions::default(), calls: Vec::new(), changes: Vec::new() }
+        Self {
+            store,
+            group,
+            memory_bytes_max: None,
+            sessions: Sessions::default(),
+            copies: backup::Copies::default(),
+            blocked: WaitQueues::new(),
+            listeners: Arc::default(),
+            calls: Vec::new(),
+            changes: Vec::new(),
+        }
     }
 
-    /// Removes expired keys on the leader. Returns when to call it again.
+    /// Removes expired keys and hash fields on the leader. Returns when to call it again.
     pub(crate) fn expire(&mut self, now: UnixMs) -> Option<UnixMs> {
-        let next = (self.store.with_deadline() > 0).then(|| self.store.tick(now))?.next;
+        let next_key = (self.store.with_deadline() > 0).then(|| self.store.tick(now).next).flatten();
+        let next = next_key.into_iter().chain(self.purge_fields(now)).min();
         self.collect_changes();
         next
     }
@@ -59,12 +84,14 @@ impl StateMachine {
     /// Frees old replies. Call it about once a second.
     pub(crate) fn sweep(&mut self, now: UnixMs) {
         self.sessions.sweep();
+        self.copies.sweep(now);
         self.store.watched.tick(now);
     }
 
     /// Moves the store's changes to the batch. Returns true if there were any.
     fn collect_changes(&mut self) -> bool {
         let before = self.changes.len();
+        self.store.complete_history();
         self.store.append_journal(&mut self.changes);
         for (key, version) in self.store.observers.unlogged_expiries.iter_mut().flat_map(|keys| keys.drain(..)) {
             Change::Gone { key: &key, version, evicted: false }.encode(&mut self.changes);
@@ -79,6 +106,7 @@ impl StateMachine {
     /// Ends a batch, and returns its log entry if it had effects.
     pub(crate) fn take_effects(&mut self) -> Option<Vec<u8>> {
         let (calls, changes) = (std::mem::take(&mut self.calls), std::mem::take(&mut self.changes));
+        self.copies.record(&changes);
         (!calls.is_empty() || !changes.is_empty()).then(|| encode_payload(&Effects { calls, changes: &changes }))
     }
 
@@ -87,6 +115,7 @@ impl StateMachine {
         if entry.is_empty() {
             return Some(());
         }
+        self.copies.clear();
         let Effects { calls, changes } = decode_payload(entry).ok()?;
         calls.into_iter().for_each(|call| self.sessions.record(call));
         self.store.replay_committed(changes)

@@ -69,7 +69,7 @@ pub(super) async fn pages(
 
 /// Merges pages that start at the same position. The result ends with the page that ends first, because later keys have
 /// not been reported by every replica.
-fn merged(partition: Partition, pages: impl Iterator<Item = ScannedPage>) -> ScannedPage {
+pub(super) fn merged(partition: Partition, pages: impl Iterator<Item = ScannedPage>) -> ScannedPage {
     let pages: Vec<ScannedPage> = pages.collect();
     let next = pages.iter().filter_map(|page| page.next).min();
     let is_before = |key: &Bytes| next.is_none_or(|next| position(key) < next);

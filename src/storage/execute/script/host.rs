@@ -7,6 +7,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use smallvec::SmallVec;
 
+use super::listing;
 use super::undo::UndoLog;
 use crate::base::database;
 use crate::base::entry::Entry;
@@ -45,7 +46,9 @@ const UNDECLARED_MAX: usize = 16 * 1024;
 
 const TIME_LIMIT: &str = "ERR the script exceeded its time limit, nothing was done";
 const CROSS_SLOT: &str = "CROSSSLOT the script accessed keys that don't hash to the same slot, nothing was done; \
-    give them a common {hash tag}";
+    give them a common {hash tag} or use a strong keyspace";
+const CANNOT_LIST: &str = "CROSSSLOT a script cannot list or flush all keys, nothing was done; \
+    it can list the keys under a prefix in one shard of a strong keyspace";
 const READ_ONLY: &str = "ERR Write commands are not allowed from read-only scripts.";
 const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
 
@@ -223,14 +226,20 @@ impl<'a> ScriptHost<'a> {
                 }
             }
             Request::Cluster(ClusterOp::Wait { .. }) => combined.push_value(&Value::Int(0)),
-            Request::Cluster(_) => {
-                return Err("CROSSSLOT a script cannot list or flush all keys, nothing was done; \
-                it can access keys with a common {hash tag}"
-                    .into());
-            }
+            Request::Cluster(op) => combined.push_value(&self.list(&op)?),
         }
         copy_reply(&combined, 0, out);
         Ok(())
+    }
+
+    fn list(&mut self, op: &ClusterOp) -> Result<Value, ErrorText> {
+        let query = listing::query_of(op).ok_or(CANNOT_LIST)?;
+        let prefix = query.literal_prefix();
+        self.store.keyspaces.group_of_prefix(query.database, &prefix).ok_or(CANNOT_LIST)?;
+        generic::check_key(&prefix)?;
+        self.admit(&database::stored_key(query.database, &prefix))?;
+        self.check_time()?;
+        Ok(listing::answer(self.store, op, query, self.rng.random(), self.target.now))
     }
 
     fn lcs(&mut self, replies: &ReplyBuf, options: LcsOptions) -> Result<Value, ErrorText> {

@@ -1,11 +1,14 @@
 //! Runs a script against the store, and commits or undoes its effects.
 
 mod host;
+mod listing;
+mod locate;
 mod undo;
 
 use bytes::Bytes;
 
 use super::{Mutated, Target};
+use crate::base::counters::Counter;
 use crate::base::entry::EntryRef;
 use crate::base::hlc::UnixMs;
 use crate::base::limits::LARGE_VALUE_BYTES;
@@ -40,6 +43,8 @@ pub(crate) struct Scripts {
     pub(crate) trial_us: Option<u64>,
     /// The `PUBLISH` commands of committed scripts.
     pub(crate) messages: Vec<PubSubCommand>,
+    /// A script that grows the store beyond this size is undone.
+    pub(in crate::storage) memory_bytes_max: Option<usize>,
     /// Suspends eviction, which cannot be undone.
     pub(in crate::storage) is_running: bool,
     /// Collects the further keys that a command accesses, which include those that `SORT` derives from patterns.
@@ -61,6 +66,7 @@ impl Store {
     ) {
         let Some(call) = Call::decode(op) else { return send(&Err("ERR malformed operation".into()), sink) };
         let mut buffer = std::mem::take(&mut self.scripts.buffer);
+        let bytes_max = self.scripts.memory_bytes_max.map(|max| max.max(self.memory_bytes()));
         self.scripts.is_running = true;
         let mut host = ScriptHost::new(self, target, op, &call);
         let mut result = lua::execute(&call, Some(&mut host), sink.encoding(), &mut buffer);
@@ -73,6 +79,9 @@ impl Store {
         if let Some(rerun) = rerun {
             self.scripts.postponed.push(Partition::of(&op.key));
             result = Err(Failure::Stopped(rerun));
+        } else if bytes_max.is_some_and(|max| self.memory_bytes() > max) {
+            self.counters.inc(Counter::OutOfMemory);
+            result = Err(Failure::Stopped(super::OUT_OF_MEMORY.into()));
         }
         if let Err(Failure::Stopped(_)) = result {
             undo.roll_back(self);

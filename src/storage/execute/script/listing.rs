@@ -1,0 +1,44 @@
+//! Lists keys for a script. That is possible when one Raft group holds every key that can match.
+
+use bytes::Bytes;
+
+use crate::base::database;
+use crate::base::hlc::UnixMs;
+use crate::base::slot::PARTITIONS;
+use crate::protocol::key_query::{Action, KeyQuery, POSITION_BITS};
+use crate::protocol::request::ClusterOp;
+use crate::protocol::resp::value::Value;
+use crate::storage::Store;
+
+/// The query of `KEYS`, `SCAN`, `DBSIZE` or `RANDOMKEY`.
+pub(super) fn query_of(op: &ClusterOp) -> Option<KeyQuery<'_>> {
+    match op {
+        ClusterOp::Keys { pattern } => Some(KeyQuery::decode(pattern)),
+        ClusterOp::Scan { pattern, .. } => Some(KeyQuery::decode(pattern.as_deref().unwrap_or(b"*"))),
+        ClusterOp::DbSize => Some(KeyQuery { action: Action::Count, ..KeyQuery::matching(b"*") }),
+        ClusterOp::RandomKey => Some(KeyQuery { action: Action::RandomKey, ..KeyQuery::matching(b"*") }),
+        _ => None,
+    }
+}
+
+/// Answers from a group's store. `draw` is a random number.
+pub(super) fn answer(store: &Store, op: &ClusterOp, query: KeyQuery<'_>, draw: u64, now: UnixMs) -> Value {
+    let name = |key: Bytes| Value::Bulk(key.slice_ref(database::split(&key).1));
+    match (op, query.action) {
+        (&ClusterOp::Scan { cursor, count, nothing, .. }, _) => {
+            let (first, from) = ((cursor >> POSITION_BITS) as u16, cursor & ((1 << POSITION_BITS) - 1));
+            let pages = store.scan_range(first..PARTITIONS, from, count as usize, &query.encode(), now);
+            let (partition, position) = match pages.last() {
+                Some((partition, _, Some(next))) => (partition.0, *next),
+                Some((partition, _, None)) => ((partition.0 + 1) % PARTITIONS, 0),
+                None => (0, 0),
+            };
+            let cursor = (u64::from(partition) << POSITION_BITS) | position;
+            let keys = pages.into_iter().filter(|_| !nothing).flat_map(|(_, keys, _)| keys).map(name);
+            Value::Array(vec![Value::Bulk(cursor.to_string().into()), Value::Array(keys.collect())])
+        }
+        (_, Action::Count) => Value::Int(store.count_all(query.database).keys as i64),
+        (_, Action::RandomKey) => store.random_key_in(query.database, |_| true, draw, now).map_or(Value::Null, name),
+        _ => Value::Array(store.all_keys(&query.encode(), now).into_iter().map(name).collect()),
+    }
+}

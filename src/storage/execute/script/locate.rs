@@ -1,0 +1,48 @@
+//! Finds the first key that a script accesses. Until then it depends on no data, so it can run on an empty store.
+
+use std::sync::Arc;
+
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
+
+use crate::base::eviction::Eviction;
+use crate::base::hlc::Hlc;
+use crate::base::limits::VALUE_BYTES_MAX;
+use crate::base::op::Op;
+use crate::base::slot::{PARTITIONS, Partition};
+use crate::protocol::commands::generic;
+use crate::protocol::keyspace::Keyspaces;
+use crate::protocol::lua::script::next_attempt;
+use crate::protocol::resp::encode::ReplyBuf;
+use crate::storage::{Store, StoreConfig};
+
+const TIME_MAX_MS: u64 = 250;
+
+impl Store {
+    /// Given a script that declares no key, returns one that declares the first key it accesses. `clock` returns Unix
+    /// microseconds.
+    pub(crate) fn locate_script(
+        op: &Op,
+        keyspaces: Arc<Keyspaces>,
+        seed: u64,
+        clock: impl Fn() -> u64 + Send + Sync + 'static,
+    ) -> Option<Op> {
+        let config = StoreConfig {
+            shard: Partition::of(&op.key).0,
+            shards: PARTITIONS,
+            memory_bytes_max: 0,
+            eviction: Eviction::Refuse,
+            value_bytes_max: VALUE_BYTES_MAX,
+            hash_seed: 0,
+        };
+        let (mut store, mut reply, now) = (Self::new(config, Hlc::new(1, 0)), ReplyBuf::default(), clock() / 1_000);
+        (store.keyspaces, store.rng) = (keyspaces, SmallRng::seed_from_u64(seed));
+        store.scripts.clock = Some(Box::new(clock));
+        store.scripts.deadline = Some(now + TIME_MAX_MS);
+        store.execute_nested(op, now, &mut reply, &mut |_, _| {});
+        let located = next_attempt(op, reply.slices(0..1).next()?)?;
+        // The script may have selected another database.
+        let key = generic::other_stored_keys(&located).next()?;
+        Some(Op { key, ..located })
+    }
+}
