@@ -1,4 +1,4 @@
-"""Runs applications built on common libraries against one three-node cluster (TRELLIS_BIN) with default settings.
+"""Runs applications built on common libraries against three-node clusters (TRELLIS_BIN) with default settings.
 
 Each application is a program that finds three ports in REDIS_PORTS or MEMCACHED_PORTS, spreads its clients over them,
 and fails if its result is wrong. `.ci/full` installs the libraries; NODE_PATH locates those for Node.js.
@@ -6,6 +6,7 @@ and fails if its result is wrong. `.ci/full` installs the libraries; NODE_PATH l
 
 import argparse
 import contextlib
+import itertools
 import os
 import shutil
 import signal
@@ -15,7 +16,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from support import background, cluster, free_port
+from support import background, cluster, free_port, strong_cluster
 
 APPLICATIONS = {
     "redis-py-lock": [sys.executable, "redis_py_lock.py"],
@@ -32,13 +33,24 @@ APPLICATIONS = {
     "php-redis": [sys.executable, "php_sessions.py", "redis"],
     "php-memcached": [sys.executable, "php_sessions.py", "memcached"],
     "redis-exporter": [sys.executable, "exporter_metrics.py"],
+    "bullmq": ["node", "bullmq_jobs.mjs"],
+    "celery": [sys.executable, "celery_tasks.py"],
+    "rq": [sys.executable, "rq_jobs.py"],
+    "dramatiq": [sys.executable, "dramatiq_actors.py"],
+    "django-channels": [sys.executable, "django_channels.py"],
 }
+# Each of these gets its own cluster, with a strong keyspace for the prefix. The others share one without keyspaces.
+STRONG_PREFIXES = {"bullmq": "bull:", "celery": "", "rq": "rq:", "dramatiq": "dramatiq", "django-channels": "asgi"}
 APPLICATION_SECONDS_MAX = 120
 
 
 @contextlib.contextmanager
-def trellis_servers():
-    with cluster(3, "--memcached-port", "0") as nodes:
+def trellis_servers(prefix):
+    with contextlib.ExitStack() as stack:
+        if prefix is None:
+            nodes = stack.enter_context(cluster(3, "--memcached-port", "0"))
+        else:
+            nodes = stack.enter_context(strong_cluster("--memcached-port", "0", prefix=prefix)).nodes
         yield [node.port for node in nodes], [node.memcached for node in nodes]
         for node in nodes:
             assert node.alive(), f"a node stopped:\n{node.log_tail()}"
@@ -85,10 +97,13 @@ def main():
     options = parser.parse_args()
     if unknown := [name for name in options.names if name not in APPLICATIONS]:
         parser.error(f"unknown application: {', '.join(unknown)}")
-    with reference_servers() if options.reference else trellis_servers() as (redis_ports, memcached_ports):
-        os.environ["REDIS_PORTS"] = " ".join(map(str, redis_ports))
-        os.environ["MEMCACHED_PORTS"] = " ".join(map(str, memcached_ports))
-        failed = [name for name in options.names or APPLICATIONS if name not in options.skip and not run(name)]
+    selected = [name for name in options.names or APPLICATIONS if name not in options.skip]
+    failed = []
+    for prefix, names in itertools.groupby(selected, STRONG_PREFIXES.get):
+        with reference_servers() if options.reference else trellis_servers(prefix) as (redis_ports, memcached_ports):
+            os.environ["REDIS_PORTS"] = " ".join(map(str, redis_ports))
+            os.environ["MEMCACHED_PORTS"] = " ".join(map(str, memcached_ports))
+            failed += [name for name in names if not run(name)]
     if failed:
         sys.exit(f"failed: {', '.join(failed)}")
 

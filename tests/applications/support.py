@@ -11,10 +11,21 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parents[1] / "clients"))
 
 from checked import same
+from strong_cluster import strong_cluster
 
 from cluster import cluster, eventually, free_port
 
-__all__ = ["addresses", "background", "cluster", "eventually", "free_port", "in_parallel", "redis_urls", "same"]
+__all__ = [
+    "addresses",
+    "background",
+    "cluster",
+    "eventually",
+    "free_port",
+    "in_parallel",
+    "redis_urls",
+    "same",
+    "strong_cluster",
+]
 
 
 def addresses(protocol):
