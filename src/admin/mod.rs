@@ -7,6 +7,7 @@ mod condition;
 mod drain;
 mod error;
 mod grpc;
+mod history;
 mod jobs;
 mod keys;
 mod list;
@@ -122,6 +123,10 @@ fn pages() -> Vec<Page> {
         jobs_page("/v1/routes/{id}", &[Method::GET, Method::PUT, Method::DELETE]),
         jobs_page("/v1/hooks", &[Method::GET]),
         jobs_page("/v1/hooks/{id}", &[Method::GET, Method::PUT, Method::DELETE]),
+        jobs_page("/v1/keyspaces", &[Method::GET]),
+        jobs_page("/v1/keyspaces/{name}", &[Method::GET, Method::PUT, Method::DELETE]),
+        jobs_page("/v1/keyspaces/{name}/recover", &[Method::POST]),
+        get("/v1/history/{key:.*}", web::to(history::list)),
         get("/v1/watch", web::to(watch::watch)),
         get(keys::LIST, web::to(list::list)),
         Page { path: "/v1/kv/{key:.*}", routes: key },
@@ -138,6 +143,9 @@ fn routes(app: &mut web::ServiceConfig) {
         let refused = move || std::future::ready(not_allowed(&allowed));
         let mut resource = web::resource(path).default_service(web::to(refused));
         for (method, route) in routes {
+            if path.starts_with(keys::PREFIX) {
+                resource = resource.route(history::key_route().method(method.clone()));
+            }
             resource = resource.route(route.method(method));
         }
         app.service(resource);
@@ -203,7 +211,8 @@ async fn metrics_page(handles: web::Data<Handles>) -> HttpResponse {
     match report.not_live() {
         None => {
             let jobs = tokio::time::timeout(metrics::JOB_STATS_WAIT, handles.local.job_stats()).await;
-            let page = metrics::render(&report, &handles.live, jobs.ok().and_then(Result::ok));
+            let page =
+                metrics::render(&report, &handles, &handles.local_groups().await, jobs.ok().and_then(Result::ok));
             HttpResponse::Ok().content_type("text/plain; version=0.0.4; charset=utf-8").body(page)
         }
         // Totals that omit an unresponsive actor would look like counter resets.

@@ -305,7 +305,7 @@ fn every_route_is_in_the_document_and_every_route_of_the_document_is_served() {
     assert_eq!(documented, served);
     with_node!(Settings::default(), node, {
         for (path, method) in &documented {
-            let path = path.replace("{key}", "nobody").replace("{id}", "nobody");
+            let path = path.replace("{key}", "nobody").replace("{id}", "nobody").replace("{name}", "nobody");
             // A valid watch would never end.
             let path = path.replace("/watch", "/watch?cursor=invalid");
             let answer = ask(&node, &format!("{method} {path}"), &[], b"").await;

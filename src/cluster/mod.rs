@@ -20,6 +20,7 @@ pub mod pubsub;
 pub mod quorum_read;
 pub(crate) mod raft;
 pub mod ring;
+pub(crate) mod rules;
 pub mod safety;
 pub mod slots;
 pub(crate) mod standby;

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
+use super::rules::RuleTable;
 use crate::base::feature::{Feature, Features};
 use crate::base::id::NodeId;
 use crate::base::level::Level;
@@ -184,6 +185,8 @@ pub struct View {
     pub(crate) standby: Arc<Standby>,
     /// The features that each member supports.
     pub(crate) features: Arc<FeatureTable>,
+    pub(crate) rules: Arc<RuleTable>,
+    /// The index of `rules`.
     pub(crate) keyspaces: Arc<Keyspaces>,
     /// The features that all members support.
     common_features: Features,
@@ -244,6 +247,10 @@ impl View {
     /// Fails only if no database but 0 can have keys, and a member may not support the others.
     pub(crate) fn require_databases(&self) -> Result<(), Unsupported> {
         if self.uses_format_4() { Ok(()) } else { self.require_stored(Feature::Commands) }
+    }
+
+    pub(crate) fn set_rules(&mut self, rules: Arc<RuleTable>) {
+        (self.keyspaces, self.rules) = (Arc::new(rules.keyspaces()), rules);
     }
 
     pub(crate) fn set_features(&mut self, table: Arc<FeatureTable>) {
@@ -463,6 +470,7 @@ impl ViewBuilder {
             lapses: 0,
             standby: self.standby.clone(),
             features: Arc::default(),
+            rules: Arc::default(),
             keyspaces: Arc::default(),
             common_features: Features::default(),
             uses_format_4: self.uses_format_4.clone(),

@@ -13,11 +13,15 @@ pub(crate) mod delta;
 pub mod dump;
 #[doc(hidden)]
 pub mod export;
+#[doc(hidden)]
+pub mod history;
 pub mod item;
 pub(crate) mod jobs;
 pub mod journal;
 pub(crate) mod key_query;
+pub(crate) mod key_range;
 pub(crate) mod keyspace;
+pub(crate) mod levels;
 pub(crate) mod lua;
 pub mod memcached;
 pub mod native;

@@ -380,6 +380,18 @@ fn relayed_requests_are_applied_once() {
     assert_eq!(wire.receive(), None);
 }
 
+#[test]
+fn a_retry_on_a_strong_key_is_not_applied_again() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = Node::start(&["0", "--threads", "1", "--data-dir", directory.path().to_str().unwrap()]);
+    assert!(crate::running::cli::cli(&node.main, "keyspace create all --mode strong").status.success());
+    let (mut wire, start_by) = (Wire::to(&node.main), u64::MAX / 2);
+    let relay = |sequence, retry| Message::Relay { id: 1, start_by, forward: incr(b"k", sequence, retry) };
+    assert_eq!(wire.response(&Message::Forward { id: 1, start_by, forward: incr(b"k", 1, false) }).unwrap(), ":1\r\n");
+    assert!(wire.response(&relay(1, true)).unwrap().contains("applied: unknown"));
+    assert_eq!(wire.response(&relay(2, false)).unwrap(), ":2\r\n");
+}
+
 /// Accepts a client connection and performs the node's side of the handshake.
 fn accept_handshake(listener: &TcpListener) -> Wire {
     let (mut stream, _) = listener.accept().expect("a connection");

@@ -30,6 +30,7 @@ mod inputs;
 mod job_backup;
 mod job_clients;
 mod jobs;
+mod keyspace_policy;
 mod keyspaces;
 mod limits;
 mod members;

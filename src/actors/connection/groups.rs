@@ -33,3 +33,11 @@ pub(super) async fn answer(handles: &Handles, request: &[u8], reply: &impl Fn(An
     let response = tokio::time::timeout(REQUEST_TIMEOUT, groups.ask_local(group, Arc::new(request))).await;
     reply(Answer::Reply(&encode_payload(&response.unwrap_or(GroupResponse::Unknown))));
 }
+
+/// Handles `Ask::Rules`.
+pub(super) async fn answer_rules(handles: &Handles, request: &[u8], reply: &impl Fn(Answer<'_>)) {
+    match handles.answer_rules(request).await {
+        Ok(response) => reply(Answer::Reply(&response)),
+        Err(line) => reply(Answer::Failed(line)),
+    }
+}

@@ -63,7 +63,9 @@ pub(super) fn handle_frame(
         return refuse(&work, &message, &text);
     }
     match message {
-        Message::Replicate { .. } | Message::Ask { ask: Ask::Raft(_) | Ask::Group(_), .. } if !entry.is_peer() => {
+        Message::Replicate { .. } | Message::Ask { ask: Ask::Raft(_) | Ask::Group(_) | Ask::Rules(_), .. }
+            if !entry.is_peer() =>
+        {
             return Err(FrameError::PeersOnly);
         }
         Message::Forward { ref forward, .. } | Message::Relay { ref forward, .. }
@@ -236,6 +238,9 @@ async fn coordinate(
     if context.is_stopping() {
         // Make the sender try another replica instead of waiting for this node.
         return Err(Misdirected { epoch: 0 });
+    } else if is_peer && !context.handles.view.load().keyspaces.are_leaderless(&batch.ops) {
+        // A higher epoch makes the sender exchange rules with this node and route again.
+        return Err(Misdirected { epoch: u64::MAX });
     }
     let room = if is_peer { &context.peer_admission } else { &context.admission };
     let Some(_permit) = room.admit(count, bytes) else {
@@ -358,6 +363,7 @@ async fn answer(
         }
         Ask::Script(request) => super::scripts::answer(context, entry, request, &reply),
         Ask::Group(request) => super::groups::answer(handles, request, &reply).await,
+        Ask::Rules(request) => super::groups::answer_rules(handles, request, &reply).await,
         Ask::Jobs(query) => list_jobs(context, query, &reply).await,
         Ask::Waiters(message) if entry.is_peer() => reply(super::waiters::answer(handles, message)),
         Ask::Watch(poll) => poll_watch(context, poll, &reply).await,
@@ -605,6 +611,7 @@ async fn command(
 ) -> Bytes {
     let mut out = ReplyBuf::new(Wire::Resp3);
     entry.session.borrow_mut().set_wire_and_level(Wire::Resp3, level.unwrap_or(context.handles.settings.consistency));
+    entry.session.borrow_mut().names_level = level.is_some();
     let value_bytes_max = context.handles.settings.value_bytes_max;
     if args.is_empty() {
         out.push_error(b"ERR an empty command");

@@ -2,7 +2,9 @@
 //!
 //! Connections call this module only through `Handles::report` and `Handles::admin`.
 
+mod groups;
 pub(crate) mod jobs;
+pub(crate) mod keyspaces;
 mod membership;
 pub mod pages;
 mod plan;

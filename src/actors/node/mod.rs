@@ -29,6 +29,7 @@ use tokio::task::JoinHandle;
 
 use crate::actors::connection::handles::Handles;
 use crate::actors::connection::{Accepted, ConnectionTracker, Connections, Open, Port, drain, pause_until_connected};
+use crate::actors::control::keyspaces::resolve_abandoned;
 use crate::actors::gossip::{GossipActor, SayGoodbye};
 use crate::actors::pubsub::{Broker, Waiting};
 use crate::actors::repair::SyncActor;
@@ -225,7 +226,7 @@ async fn start_actors<T: Transport + 'static>(
         .map_or_else(|| ring::initial_view(&me, Membership::default()), |disk| disk.initial_view(&me));
     let has_seeds = settings::seeds_name_others(config, world.net, [address, reachable]).await;
     let mut cores = settings::stores(config, threads, &identity, &draw);
-    let record = || ring::record_with_features(&identity, &membership, &view.features);
+    let record = || ring::extended_record(&identity, &membership, &view);
     let disk = recovered
         .map(|recovered| recovered.load(&mut cores, world.clock, config, record()))
         .transpose()
@@ -297,7 +298,7 @@ async fn start_actors<T: Transport + 'static>(
     Ok(Node { handles, address, arbiters, scheduler, acceptors, unix: file })
 }
 
-/// Starts the connection actors, and returns the accept loops.
+/// Starts the connection actors, and returns the accept loops and the task that resolves keyspace changes.
 async fn serve(handles: &Handles, listeners: [(Option<Listener>, Port); 3]) -> Vec<JoinHandle<()>> {
     let mut connections = Vec::new();
     for router in &handles.routers {
@@ -308,7 +309,7 @@ async fn serve(handles: &Handles, listeners: [(Option<Listener>, Port); 3]) -> V
     let spawn = |(listener, port): (Option<Listener>, Port)| {
         Some(actix::spawn(accept(listener?, port, connections.clone(), handles.census.clone())))
     };
-    listeners.into_iter().filter_map(spawn).collect()
+    listeners.into_iter().filter_map(spawn).chain([actix::spawn(resolve_abandoned(handles.clone()))]).collect()
 }
 
 /// The repair planner of a starting node. `held` is its claim from the data directory.

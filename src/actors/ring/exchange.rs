@@ -11,6 +11,7 @@ use crate::base::id::NodeId;
 use crate::base::limits::MEMBERSHIP_BYTES_MAX;
 use crate::cluster::features::{FeatureTable, NEEDS_FORMAT_4};
 use crate::cluster::membership::Membership;
+use crate::cluster::rules::RuleTable;
 use crate::net::client::ClientError;
 use crate::protocol::native::{Answer, Ask, decode_extended, decode_payload, encode_payload};
 
@@ -69,19 +70,29 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Membership, String> {
     decode_payload(bytes).map_err(|error| error.to_string())
 }
 
-/// Decodes a membership and the feature table that follows it, unless the sender runs an older release.
-pub(super) fn decode_with_features(bytes: &[u8]) -> Result<(Membership, Option<FeatureTable>), String> {
-    decode_extended(bytes).map_err(|error| error.to_string())
+/// Decodes a membership and the tables that follow it, unless the sender runs an older release.
+pub(super) fn decode_with_tables(bytes: &[u8]) -> Result<(Membership, Option<FeatureTable>, RuleTable), String> {
+    let (membership, tables) = postcard::take_from_bytes(bytes).map_err(|error| error.to_string())?;
+    decode_tables(tables).map(|(features, rules)| (membership, features, rules))
 }
 
-/// Sends `ours` to `to` and returns the peer's membership and feature table. The peer may have merged `ours` even on
-/// error.
+/// Decodes the feature table and the keyspace rules. An older release has neither.
+pub(crate) fn decode_tables(bytes: &[u8]) -> Result<(Option<FeatureTable>, RuleTable), String> {
+    if bytes.is_empty() {
+        return Ok(Default::default());
+    }
+    let (features, rules) = decode_extended(bytes).map_err(|error| error.to_string())?;
+    Ok((Some(features), rules.unwrap_or_default()))
+}
+
+/// Sends `ours` to `to` and returns the peer's membership and tables. The peer may have merged `ours` even on error.
 pub(super) async fn exchange(
     identity: &Identity,
     to: SocketAddr,
     ours: &[u8],
     features: &FeatureTable,
-) -> Result<(Membership, FeatureTable), ClientError> {
+    rules: &RuleTable,
+) -> Result<(Membership, FeatureTable, RuleTable), ClientError> {
     let exchange = async {
         let mut client = identity.dial(to).await?.with_frame_limit(MEMBERSHIP_BYTES_MAX);
         let id: NodeId = client.welcomed.node.parse().map_err(|_| ClientError::Protocol("invalid node ID".into()))?;
@@ -100,15 +111,16 @@ pub(super) async fn exchange(
         let mut request = ours.to_vec();
         if reported.reads_format_4(&id, incarnation) {
             request.extend(encode_payload(features));
+            request.extend(rules.encode());
         } else if features.uses_format_4() {
             return Err(ClientError::Refused(format!("`{id}`: {NEEDS_FORMAT_4}")));
         }
         let read_membership = |answer: Answer<'_>| match answer {
-            Answer::Membership(theirs) => decode_with_features(theirs).ok(),
+            Answer::Membership(theirs) => decode_with_tables(theirs).ok(),
             _ => None,
         };
-        let (membership, table) = client.ask(Ask::Membership(&request), read_membership).await?;
-        Ok((membership, table.unwrap_or(reported)))
+        let (membership, table, rules) = client.ask(Ask::Membership(&request), read_membership).await?;
+        Ok((membership, table.unwrap_or(reported), rules))
     };
     tokio::time::timeout(EXCHANGE_TIMEOUT, exchange).await?
 }

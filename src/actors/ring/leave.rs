@@ -13,6 +13,7 @@ use super::{PULLS_MAX, RingActor, exchange};
 use crate::cluster::leave::{has_successor, may_give_up_share, may_leave};
 use crate::cluster::membership::{Member, MemberState};
 use crate::cluster::plan::Share;
+use crate::cluster::rules::RuleTable;
 use crate::config::{ConfigError, TOKENS_PER_MEMBER_MAX};
 
 /// Timeout for announcing the departure. Members that miss it learn of it from the others.
@@ -94,7 +95,7 @@ impl RingActor {
         actix::spawn(async move {
             let (identity, ours, features, notified) = (&identity, &ours, &features, &Cell::new(0));
             let announcements = others.into_iter().map(async |to| {
-                if exchange::exchange(identity, to, ours, features).await.is_ok() {
+                if exchange::exchange(identity, to, ours, features, &RuleTable::default()).await.is_ok() {
                     notified.update(|notified| notified + 1);
                 }
             });
@@ -114,6 +115,7 @@ impl Handler<Leave> for RingActor {
         }
         let id = &self.config.me.id;
         may_leave(&self.view.load(), &self.membership, id).map_err(|stays| stays.to_string())?;
+        self.check_replicas_can_move()?;
         self.membership.leave(id).map_err(|refused| refused.to_string())?;
         self.leave_state = LeaveState::Leave;
         tracing::info!("leaving: transferring data to other members");
@@ -152,6 +154,7 @@ impl Handler<Reshare> for RingActor {
         }
         if me.weight == 0 && self.config.me.weight > 0 {
             may_give_up_share(&self.view.load(), &self.membership, &me.id).map_err(|stays| stays.to_string())?;
+            self.check_replicas_can_move()?;
         }
         let changed = self.membership.join(me.clone()).map_err(|refused| refused.to_string())?;
         self.config.me = me;
@@ -170,8 +173,8 @@ impl Handler<Depart> for RingActor {
     fn handle(&mut self, _: Depart, ctx: &mut Self::Context) {
         let id = &self.config.me.id;
         let holds = self.membership.member(id).is_some_and(|me| !me.held_now().is_empty());
-        if self.leave_state != LeaveState::Leave || holds {
-            // The leave was cancelled, or the node holds a partition again.
+        if self.leave_state != LeaveState::Leave || holds || self.hosts_replicas() {
+            // The leave was cancelled, or the node still has data.
             return;
         }
         if let Err(error) = self.membership.left(id) {

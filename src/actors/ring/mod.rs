@@ -4,8 +4,10 @@
 
 mod exchange;
 mod features;
+mod groups;
 mod leave;
 mod persist;
+mod rules;
 #[cfg(test)]
 mod tests;
 
@@ -29,6 +31,7 @@ use crate::cluster::forget::{Absences, may_forget};
 use crate::cluster::membership::{Member, Membership};
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::ring::Ring;
+use crate::cluster::rules::RuleTable;
 use crate::cluster::view::{Liveness, LivenessReport, PeerIx, View, ViewBuilder};
 use crate::disk::Disk;
 use crate::net::Net;
@@ -36,11 +39,14 @@ use crate::net::client::ClientError;
 use crate::protocol::native::encode_payload;
 
 use self::exchange::Refusals;
+pub(crate) use self::exchange::decode_tables;
 pub(crate) use self::features::learn_features;
+pub(crate) use self::groups::{GroupChecks, SetGroupChecks};
 use self::leave::LeaveState;
 pub use self::leave::{Depart, Leave, Reshare, Stay};
-pub(crate) use self::persist::record_with_features;
+pub(crate) use self::persist::extended_record;
 pub use self::persist::{PersistTo, read_membership, record};
+pub(crate) use self::rules::ChangeRules;
 
 /// Maximum concurrent exchanges. A skipped one is triggered again by the next datagram with a different digest.
 const PULLS_MAX: usize = 8;
@@ -119,7 +125,7 @@ pub struct RingStats {
 #[rtype(result = "()")]
 struct Pulled {
     from: SocketAddr,
-    membership: Result<(Membership, FeatureTable), ClientError>,
+    membership: Result<(Membership, FeatureTable, RuleTable), ClientError>,
 }
 
 /// The ring actor's configuration.
@@ -142,6 +148,7 @@ pub struct RingActor {
     membership: Membership,
     liveness_reports: BTreeMap<NodeId, LivenessReport>,
     features: Arc<FeatureTable>,
+    rules: Arc<RuleTable>,
     absences: Absences,
     /// Members within their [`RETURN_GRACE`].
     returned: BTreeSet<NodeId>,
@@ -158,6 +165,7 @@ pub struct RingActor {
     /// How often others have forgotten this node.
     lapses: u32,
     leave_state: LeaveState,
+    groups: Option<Arc<dyn GroupChecks>>,
     /// Incarnations that are past `forget_after` but cannot be forgotten safely.
     held_back: BTreeSet<(NodeId, u64)>,
     /// Persists the membership, if there is a data directory.
@@ -204,11 +212,13 @@ impl RingActor {
     /// Creates the actor from the results of [`initial_view`].
     pub fn new(config: RingConfig, membership: Membership, view_builder: ViewBuilder, view: SharedView) -> Self {
         let (ring, features) = (view.load().ring.clone(), view.load().features.clone());
+        let rules = view.load().rules.clone();
         Self {
             config,
             membership,
             liveness_reports: BTreeMap::new(),
             features,
+            rules,
             absences: Absences::default(),
             returned: BTreeSet::new(),
             view_builder,
@@ -222,21 +232,23 @@ impl RingActor {
             seeds_met: false,
             lapses: 0,
             leave_state: LeaveState::Stay,
+            groups: None,
             held_back: BTreeSet::new(),
             disk: None,
             counters: Counters::default(),
         }
     }
 
-    /// Merges a membership and the features of its members.
-    fn merge(&mut self, theirs: &Membership, features: &FeatureTable, from: Option<SocketAddr>) {
+    /// Merges a membership, the features of its members and the keyspace rules.
+    fn merge(&mut self, theirs: &Membership, features: &FeatureTable, rules: &RuleTable, from: Option<SocketAddr>) {
         match self.membership.merge(theirs) {
             Ok(changes) => {
                 self.counters.inc(Counter::MembershipPulls);
                 if !changes.is_empty() {
                     self.restore_own_record();
                 }
-                if self.merge_features(features) || !changes.is_empty() {
+                let rules_changed = self.merge_rules(rules);
+                if self.merge_features(features) || rules_changed || !changes.is_empty() {
                     // The epoch may be unchanged: an incarnation that is unaware of its predecessor starts at the same
                     // revision.
                     self.publish(!changes.records.is_empty() || changes.floor);
@@ -261,6 +273,7 @@ impl RingActor {
         view.seeds_met = self.seeds_met;
         view.lapses = self.lapses;
         view.set_features(self.features.clone());
+        view.set_rules(self.rules.clone());
         self.returned.iter().for_each(|id| view.ask_last(id));
         let view = Arc::new(view);
         self.view.store(view.clone());
@@ -277,7 +290,7 @@ impl RingActor {
         let there = self.membership.iter().filter(|member| !member.is_tombstone());
         let named = |member: &Member| Some((member.id.clone(), member.incarnation, member.address.parse().ok()?));
         OwnMembership {
-            digest: self.membership.digest(),
+            digest: self.membership.digest() ^ self.rules.digest(),
             epoch: self.membership.epoch(),
             members: there.filter_map(named).collect(),
         }
@@ -294,16 +307,19 @@ impl RingActor {
         self.pulling.insert(from);
         let identity = self.config.identity.clone();
         let ours = exchange::encode(&self.membership);
-        let (me, features) = (ctx.address(), self.features.clone());
+        let (me, features, rules) = (ctx.address(), self.features.clone(), self.rules.clone());
         actix::spawn(async move {
-            me.do_send(Pulled { from, membership: exchange::exchange(&identity, from, &ours, &features).await });
+            me.do_send(Pulled {
+                from,
+                membership: exchange::exchange(&identity, from, &ours, &features, &rules).await,
+            });
         });
     }
 
     /// Forgets one member that has been down too long. Only the live node with the lowest ID does this, so that delayed
     /// decisions cannot repeatedly undo a rejoin. Forgetting one per tick gives repair a second before quorums shrink
     /// again.
-    fn forget_down_member(&mut self, _: &mut Context<Self>) {
+    fn forget_down_member(&mut self, ctx: &mut Context<Self>) {
         let Some(after) = self.config.forget_after else { return };
         let (view, uptime) = (self.view.load_full(), self.config.clock.uptime());
         self.absences.tick(&view, uptime, self.wall_ms());
@@ -322,14 +338,7 @@ impl RingActor {
             }
         }
         if let Some((_, peer)) = gone.first() {
-            let id = &peer.member.id;
-            tracing::warn!(node = %id, "member forgotten: down for too long");
-            if self.membership.forget(id).is_err() {
-                tracing::error!(node = %id, "failed to forget member");
-            }
-            self.absences.forget(id);
-            self.held_back.retain(|(known, _)| known != id);
-            self.publish(true);
+            self.forget_unless_needed(&peer.member, ctx);
         }
     }
 
@@ -421,8 +430,8 @@ impl Handler<Pulled> for RingActor {
     fn handle(&mut self, pulled: Pulled, _: &mut Self::Context) {
         self.pulling.remove(&pulled.from);
         self.refusals.note(pulled.from, pulled.membership.as_ref().err(), self.config.clock.monotonic());
-        if let Ok((theirs, features)) = pulled.membership {
-            self.merge(&theirs, &features, Some(pulled.from));
+        if let Ok((theirs, features, rules)) = pulled.membership {
+            self.merge(&theirs, &features, &rules, Some(pulled.from));
         }
     }
 }
@@ -431,13 +440,15 @@ impl Handler<Exchange> for RingActor {
     type Result = MessageResult<Exchange>;
 
     fn handle(&mut self, Exchange(bytes): Exchange, _: &mut Self::Context) -> Self::Result {
-        match exchange::decode_with_features(&bytes) {
-            Ok((theirs, Some(features))) => {
-                self.merge(&theirs, &features, None);
-                return MessageResult(encode_payload(&(&self.membership, &*self.features)));
+        match exchange::decode_with_tables(&bytes) {
+            Ok((theirs, Some(features), rules)) => {
+                self.merge(&theirs, &features, &rules, None);
+                return MessageResult(
+                    [encode_payload(&(&self.membership, &*self.features)), self.rules.encode()].concat(),
+                );
             }
-            Ok((_, None)) if self.view.load().uses_format_4() => return MessageResult(Vec::new()),
-            Ok((theirs, None)) => self.merge(&theirs, &FeatureTable::default(), None),
+            Ok((_, None, _)) if self.view.load().uses_format_4() => return MessageResult(Vec::new()),
+            Ok((theirs, None, rules)) => self.merge(&theirs, &FeatureTable::default(), &rules, None),
             Err(reason) => self.log_refused(&reason, None),
         }
         MessageResult(exchange::encode(&self.membership))

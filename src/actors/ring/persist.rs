@@ -4,8 +4,8 @@ use actix::prelude::*;
 
 use super::{RingActor, exchange};
 use crate::actors::runtime::identity::Identity;
-use crate::cluster::features::FeatureTable;
 use crate::cluster::membership::Membership;
+use crate::cluster::view::View;
 use crate::disk::Disk;
 use crate::protocol::journal::NodeRecord;
 use crate::protocol::native::encode_payload;
@@ -24,9 +24,9 @@ pub fn record(identity: &Identity, membership: &Membership) -> Vec<u8> {
     })
 }
 
-/// A [`record`] with the feature table as its extension.
-pub(crate) fn record_with_features(identity: &Identity, membership: &Membership, features: &FeatureTable) -> Vec<u8> {
-    [record(identity, membership), encode_payload(features)].concat()
+/// A [`record`] with the feature table and the keyspace rules as its extension.
+pub(crate) fn extended_record(identity: &Identity, membership: &Membership, view: &View) -> Vec<u8> {
+    [record(identity, membership), encode_payload(&*view.features), view.rules.encode()].concat()
 }
 
 /// Decodes and validates the membership of a [`record`].
@@ -41,7 +41,10 @@ pub fn read_membership(bytes: &[u8]) -> Result<Membership, String> {
 impl RingActor {
     pub(super) fn persist(&self) {
         if let Some(disk) = &self.disk {
-            disk.save_node_record(record_with_features(&self.config.identity, &self.membership, &self.features));
+            if !self.rules.is_empty() {
+                disk.use_format_4();
+            }
+            disk.save_node_record(extended_record(&self.config.identity, &self.membership, &self.view.load()));
         }
     }
 }

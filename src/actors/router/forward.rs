@@ -78,6 +78,11 @@ pub(super) async fn execute_leaderless(router: &Rc<RouterContext>, mut ops: Ops,
     let mut done: Vec<(ReplyBuf, Vec<usize>)> = Vec::new();
     for attempt in 0..ATTEMPTS_MAX {
         let view = router.view.load_full();
+        if attempt > 0 && !view.keyspaces.are_leaderless(&ops.ops) {
+            let replies = Box::pin(super::keyspaces::execute(router, ops, options)).await;
+            done.push((mark_unknown(replies, |n| unknown[indexes[n]], options.wire), indexes));
+            return in_order(done, total, options);
+        }
         let mut begins_until = router.clock.monotonic();
         let mut groups = split(router, &view, std::mem::take(&mut ops), std::mem::take(&mut indexes), options.level);
         for (_, group, indexes) in &mut groups {

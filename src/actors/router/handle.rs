@@ -7,6 +7,7 @@ use actix::prelude::*;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
+use super::levels::AtKeyspaceLevels;
 use super::scripts;
 use crate::actors::store::{Answer, Execute};
 use crate::base::counters::Counter;
@@ -44,6 +45,11 @@ impl RouterHandle {
     /// # Errors
     /// Fails if the node is stopping.
     pub async fn answer(&self, batch: Batch) -> Result<ReplyBuf, MailboxError> {
+        self.answer_client(batch, true).await
+    }
+
+    /// Like [`Self::answer`]. Unless the client `names_level`, the levels of keyspaces override that of the batch.
+    pub(crate) async fn answer_client(&self, batch: Batch, names_level: bool) -> Result<ReplyBuf, MailboxError> {
         match self.shards(&batch) {
             Some(shards)
                 if batch.requests.iter().any(|request| matches!(request, Request::One(op) if is_script(op))) =>
@@ -51,6 +57,9 @@ impl RouterHandle {
                 Box::pin(self.execute_scripts(batch, shards)).await
             }
             Some(shards) => self.execute_local(batch, shards).await,
+            None if !names_level && self.context.view.load().keyspaces.sets_levels() => {
+                self.router.send(AtKeyspaceLevels(batch)).await
+            }
             None => self.router.send(batch).await,
         }
     }
@@ -76,8 +85,10 @@ impl RouterHandle {
         let view = router.view.load_full();
         router.refresh(&view, router.clock.monotonic());
         let refuses = |partition| !view.serves(partition) || router.defers_coordination(&view, partition);
-        let is_elsewhere = batch.ops.iter().any(|op| refuses(Partition::of(&op.key)));
-        if is_elsewhere && !batch.anywhere {
+        // Native clients route by the ring alone, so any node relays their requests for strong keys.
+        let is_leaderless = view.keyspaces.are_leaderless(&batch.ops);
+        let is_elsewhere = !is_leaderless || batch.ops.iter().any(|op| refuses(Partition::of(&op.key)));
+        if is_elsewhere && is_leaderless && !batch.anywhere {
             router.count(Counter::OpsMisdirected, batch.ops.len() as u64);
             return Err(Misdirected { epoch: view.epoch });
         }

@@ -5,6 +5,7 @@ use actix::prelude::*;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
+pub(crate) use self::key_range::SearchRange;
 use crate::actors::replication::{Replicate, Replication};
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::view::{SharedView, ViewChanged};
@@ -36,8 +37,10 @@ mod events;
 mod eviction;
 mod execute;
 pub(crate) mod field_expiry;
+pub(crate) mod group_events;
 mod invalidations;
 pub(crate) mod jobs;
+mod key_range;
 mod messages;
 mod outbound;
 mod persistence;
@@ -57,7 +60,9 @@ use defrag::Defrag;
 #[doc(hidden)]
 pub use defrag::enable_defrag;
 pub use events::{EventSink, KeyspaceEvents, Notify};
-pub(crate) use eviction::{Ages, ApplyReads, Backfill, Discard, NeedingGc, RaiseHorizon, SetAges, Superseded};
+pub(crate) use eviction::{
+    Ages, ApplyReads, Backfill, Discard, NeedingGc, RaiseHorizon, ReserveForStrong, SetAges, Superseded,
+};
 pub use messages::*;
 use outbound::Outbound;
 pub use persistence::DeferredReply;
@@ -295,6 +300,8 @@ impl StoreActor {
         }
         if self.lost_bootstrap.is_some() {
             return self.after_persist(cold::NeedsValues::refused(&batch, bootstrap::JOINING));
+        } else if self.is_misrouted(&batch.ops) {
+            return self.after_persist(cold::NeedsValues::refused(&batch, LATE));
         }
         if batch.deadline <= monotonic {
             self.counters.add(Counter::Abandoned, batch.ops.len() as u64);
@@ -421,6 +428,7 @@ impl Handler<ViewChanged> for StoreActor {
 impl StoreActor {
     /// Updates the replication mode and GC watermarks for a new view.
     fn apply_view(&mut self, view: &View) {
+        self.core.keyspaces = self.view.load().keyspaces.clone();
         self.core.set_string_deltas(view.require_stored(Feature::Commands).is_ok());
         if self.replicated != view.is_replicated() {
             self.replicated = view.is_replicated();
@@ -488,7 +496,7 @@ impl Handler<AskStats> for StoreActor {
             keys: self.core.len(),
             with_deadline: self.core.with_deadline(),
             tombstones: self.core.tombstones(),
-            memory_bytes: self.core.memory_bytes() + self.recent.bytes(),
+            memory_bytes: self.core.memory_bytes() - self.core.strong_bytes() + self.recent.bytes(),
             expiry_late_ms: self.expiry_late_ms,
             filled,
             unsettled: self.core.unsettled().collect(),

@@ -7,6 +7,8 @@ use std::time::Duration;
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser, Subcommand};
 
+use super::history::{self, History, WriteOptions};
+use super::keyspace::KeyspaceCommand;
 use trellis::base::id::{ClusterName, NodeId, Zone};
 use trellis::base::level::Level;
 use trellis::config::quantity::parse_duration;
@@ -52,7 +54,7 @@ pub(crate) struct Arguments {
 
 const AFTER_HELP: &str = "Without a command, starts an interactive prompt that also accepts Redis commands.\n\
 Durations: 500ms 60s 10m 2h.\n\
-Offline commands: `trellis-cli user --help` for users and their passwords, `trellis-cli certs --help` for TLS.\n\
+Offline commands, without HOST:PORT and each with --help: user, certs, keygen, history.\n\
 Exit codes: 0 success, 1 request failed or key not found, 2 usage error, 3 node unreachable.";
 
 #[derive(Debug, Subcommand)]
@@ -69,8 +71,10 @@ pub(crate) enum Command {
         #[arg(long, value_name = "DURATION", value_parser = lifetime)]
         ttl: Option<Duration>,
         /// Store only if the key does not exist; exits 1 if it does
-        #[arg(long)]
+        #[arg(long, conflicts_with = "chained")]
         if_absent: bool,
+        #[command(flatten)]
+        chain: WriteOptions,
     },
     /// Print the value of a key; exits 1 if the key does not exist
     Get {
@@ -80,13 +84,23 @@ pub(crate) enum Command {
         /// End the value with a newline, as on a terminal
         #[arg(long)]
         newline: bool,
+        /// Read the value at this height of the key's history
+        #[arg(long, value_name = "N")]
+        height: Option<u64>,
+        /// Database of the key, with --height
+        #[arg(long, value_name = "N", requires = "height", default_value_t = 0, value_parser = history::database())]
+        db: u8,
     },
     /// Delete a key; exits 1 if it does not exist
     Delete {
         /// Any bytes
         #[arg(allow_negative_numbers = true)]
         key: OsString,
+        #[command(flatten)]
+        chain: WriteOptions,
     },
+    /// List, verify or export the transactions of a key
+    History(History),
     /// List keys, one per line
     Keys {
         /// Glob: `*` `?` `[a-z]` `\`
@@ -116,6 +130,9 @@ pub(crate) enum Command {
     /// Manage hooks, which deliver changes of keys to a route
     #[command(subcommand)]
     Hook(Manage<HookFields>),
+    /// Manage keyspaces, which set the replication and policy of the keys under a prefix
+    #[command(subcommand)]
+    Keyspace(KeyspaceCommand),
     /// Check whether the node is ready; exits 1 if it is not
     Health,
     /// Show the node's status and the cluster's members
@@ -344,7 +361,7 @@ mod tests {
         ] {
             let Arguments { consistency, command, .. } = parse(line).unwrap();
             assert_eq!(consistency, Some(Level::Quorum), "{line}");
-            let Some(Command::Put { key, value, ttl, if_absent }) = command else { panic!("{line}: {command:?}") };
+            let Some(Command::Put { key, value, ttl, if_absent, .. }) = command else { panic!("{line}: {command:?}") };
             assert_eq!((key, value, ttl, if_absent), ("k".into(), "v".into(), Some(Duration::from_secs(5)), true));
         }
     }

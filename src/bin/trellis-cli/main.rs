@@ -10,8 +10,10 @@ mod changes;
 mod cluster;
 mod commands;
 mod export;
+mod history;
 mod import;
 mod items;
+mod keyspace;
 mod lines;
 mod members;
 mod offline;
@@ -21,6 +23,7 @@ mod prompt;
 mod replies;
 mod scheduler;
 mod show;
+mod signing;
 mod terminal;
 mod watch;
 

@@ -40,9 +40,9 @@ const HISTORY_LINES_MAX: usize = 1000;
 const COMPLETIONS_MAX: usize = 100;
 const COMPLETION_TIMEOUT: Duration = Duration::from_millis(300);
 /// Built-in commands available at the prompt. Others, such as `get` and `keys`, are sent as Redis commands.
-const BUILT_IN: [&str; 14] = [
+const BUILT_IN: [&str; 16] = [
     "put", "delete", "health", "status", "ring", "plan", "leave", "share", "forget", "import", "export", "job",
-    "route", "hook",
+    "route", "hook", "history", "keyspace",
 ];
 
 /// Runs commands until the end of input. Command errors are printed and do not end the session.
@@ -153,7 +153,7 @@ impl Prompt {
         match name.as_str() {
             "exit" | "quit" => return Ok(false),
             "help" => line(&help(args.get(1)))?,
-            "put" | "delete" | "import" if self.database != 0 => {
+            "put" | "delete" | "import" | "history" if self.database != 0 => {
                 return Err(Failure::Usage(format!(
                     "`{name}` does not use the selected database; run `select 0` first"
                 )));
@@ -288,7 +288,7 @@ impl Completer for Prompt {
         let before = line[..start].trim();
         let mut found = match word {
             _ if before.is_empty() || before.eq_ignore_ascii_case("help") => commands(word),
-            _ if ["job", "route", "hook"].contains(&before) => subcommands(before, word),
+            _ if ["job", "route", "hook", "keyspace"].contains(&before) => subcommands(before, word),
             // The client scans database 0.
             _ if self.database != 0 => Vec::new(),
             _ if word.starts_with(['"', '\'']) => Vec::new(),

@@ -19,6 +19,10 @@ pub(crate) enum Endpoint {
     Route(String),
     Hooks,
     Hook(String),
+    /// One keyspace, or all.
+    Keyspaces(Option<String>),
+    /// The recovery of a keyspace.
+    Recovery(String),
 }
 
 /// The name of an invalid field, and the reason.
@@ -40,6 +44,9 @@ impl Endpoint {
             ["v1", "routes", id] => Self::Route(decode_name("id", id)?),
             ["v1", "hooks"] => Self::Hooks,
             ["v1", "hooks", id] => Self::Hook(decode_name("id", id)?),
+            ["v1", "keyspaces", name, "recover"] => Self::Recovery(decode_name("name", name)?),
+            ["v1", "keyspaces"] => Self::Keyspaces(None),
+            ["v1", "keyspaces", name] => Self::Keyspaces(Some(decode_name("name", name)?)),
             _ => return Ok(None),
         }))
     }
@@ -48,7 +55,9 @@ impl Endpoint {
     fn user_collection(&self) -> Option<&str> {
         match self {
             Self::Jobs(name) | Self::Job(name, _) | Self::Retry(name, _) => (name != hook::COLLECTION).then_some(name),
-            Self::Routes | Self::Route(_) | Self::Hooks | Self::Hook(_) => None,
+            Self::Routes | Self::Route(_) | Self::Hooks | Self::Hook(_) | Self::Keyspaces(_) | Self::Recovery(_) => {
+                None
+            }
         }
     }
 
@@ -56,6 +65,7 @@ impl Endpoint {
     pub(crate) fn authorize(&self, user: &User, method: &str) -> Result<(), Denied> {
         match self.user_collection() {
             Some(name) => access::key(user, name.as_bytes(), method != "GET"),
+            None if method == "GET" && matches!(self, Self::Keyspaces(_)) => user.needs(Right::Read),
             None => user.needs(Right::Admin),
         }
     }

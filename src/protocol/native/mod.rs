@@ -395,6 +395,8 @@ pub enum Ask<'a> {
     Raft(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
     /// A request to a Raft group. The request and `Answer::Reply` are postcard. Requires the feature `keyspaces`.
     Group(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
+    /// Stores keyspace rules or searches their range. The request is postcard. Requires the feature `keyspaces`.
+    Rules(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
 }
 
 /// One key of a quorum read.

@@ -13,12 +13,12 @@ use crate::protocol::jobs::endpoint::FieldError;
 /// Longest field name that an error repeats.
 const FIELD_CHARS_MAX: usize = 64;
 
-pub(super) type Result<T> = std::result::Result<T, Error>;
+pub(crate) type Result<T> = std::result::Result<T, Error>;
 
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Error {
+pub(crate) struct Error {
     #[serde(skip)]
-    pub(super) status: u16,
+    pub(crate) status: u16,
     code: &'static str,
     message: String,
     applied: &'static str,
@@ -30,52 +30,52 @@ pub(super) struct Error {
 }
 
 impl Error {
-    pub(super) fn new(status: u16, code: &'static str, message: impl Display) -> Self {
+    pub(crate) fn new(status: u16, code: &'static str, message: impl Display) -> Self {
         Self { status, code, message: message.to_string(), applied: Applied::No.as_str(), field: None, index: None }
     }
 
-    pub(super) fn invalid(field: &str, reason: impl Display) -> Self {
+    pub(crate) fn invalid(field: &str, reason: impl Display) -> Self {
         let field: String = field.escape_debug().take(FIELD_CHARS_MAX).collect();
         let error = Self::new(400, "bad_request", format!("`{field}`: {reason}"));
         Self { field: Some(field), ..error }
     }
 
-    pub(super) fn too_large(field: &str, limit: usize, unit: &str) -> Self {
+    pub(crate) fn too_large(field: &str, limit: usize, unit: &str) -> Self {
         Self { status: 413, code: "too_large", ..Self::invalid(field, format!("exceeds the limit of {limit} {unit}")) }
     }
 
-    pub(super) fn not_found(what: &str) -> Self {
+    pub(crate) fn not_found(what: &str) -> Self {
         Self::new(404, "not_found", format!("no such {what}"))
     }
 
-    pub(super) fn conflict(message: impl Display) -> Self {
+    pub(crate) fn conflict(message: impl Display) -> Self {
         Self::new(409, "conflict", message)
     }
 
     /// Attributes the error to one job of an array.
-    pub(super) fn at(self, index: usize) -> Self {
+    pub(crate) fn at(self, index: usize) -> Self {
         Self { message: format!("job at index {index}: {}", self.message), index: Some(index), ..self }
     }
 
-    pub(super) fn may_be_applied(&self) -> bool {
+    pub(crate) fn may_be_applied(&self) -> bool {
         self.applied != Applied::No.as_str()
     }
 
-    pub(super) fn with_applied(self, applied: Applied) -> Self {
+    pub(crate) fn with_applied(self, applied: Applied) -> Self {
         Self { applied: applied.min(Applied::Unknown).as_str(), ..self }
     }
 
     /// Converts the error of a read that precedes the request's write.
-    pub(super) fn before_write(error: RecordError) -> Self {
+    pub(crate) fn before_write(error: RecordError) -> Self {
         Self::from(error).with_applied(Applied::No)
     }
 
     /// Converts an error that follows the request's write.
-    pub(super) fn after_write(error: RecordError) -> Self {
+    pub(crate) fn after_write(error: RecordError) -> Self {
         Self::from(error).with_applied(Applied::Unknown)
     }
 
-    pub(super) fn into_response(self) -> super::Response {
+    pub(crate) fn into_response(self) -> super::Response {
         super::respond(self.status, &json!({ "error": self }))
     }
 }

@@ -12,26 +12,26 @@ use crate::config::quantity::parse_duration_or_days;
 use crate::config::secrets::BOM;
 use crate::protocol::jobs::endpoint::check_name;
 
-pub(super) const HOUR_MS: u64 = 3_600_000;
-pub(super) const DAY_MS: u64 = 24 * HOUR_MS;
+pub(crate) const HOUR_MS: u64 = 3_600_000;
+pub(crate) const DAY_MS: u64 = 24 * HOUR_MS;
 /// Maximum fields of one object.
 const FIELDS_MAX: usize = 64;
 
 /// Checks the syntax of a request body.
-pub(super) fn parse_body(body: &[u8]) -> Result<&RawValue> {
+pub(crate) fn parse_body(body: &[u8]) -> Result<&RawValue> {
     serde_json::from_slice(body.strip_prefix(BOM.as_bytes()).unwrap_or(body))
         .map_err(|error| Error::invalid("body", format!("must be JSON in UTF-8: {error}")))
 }
 
 /// The fields of an object that have not been read yet. The typed methods treat `null` as absent.
-pub(super) struct Fields<'a> {
+pub(crate) struct Fields<'a> {
     /// The enclosing field, if the object is nested.
     parent: Option<&'static str>,
     unread: BTreeMap<String, &'a RawValue>,
 }
 
 impl<'a> Fields<'a> {
-    pub(super) fn new(object: &'a RawValue, parent: Option<&'static str>) -> Result<Self> {
+    pub(crate) fn new(object: &'a RawValue, parent: Option<&'static str>) -> Result<Self> {
         let entries = object.deserialize_map(Entries).map_err(|_| {
             Error::invalid(parent.unwrap_or("body"), format!("must be an object with at most {FIELDS_MAX} fields"))
         })?;
@@ -50,12 +50,12 @@ impl<'a> Fields<'a> {
     }
 
     /// Takes a field's text as it was sent.
-    pub(super) fn raw(&mut self, name: &str) -> Option<&'a RawValue> {
+    pub(crate) fn raw(&mut self, name: &str) -> Option<&'a RawValue> {
         self.unread.remove(name)
     }
 
     /// Takes a field and converts it. If that fails, the error says that the field must be `expected`.
-    pub(super) fn read<T: Deserialize<'a>, U>(
+    pub(crate) fn read<T: Deserialize<'a>, U>(
         &mut self,
         name: &str,
         expected: impl fmt::Display,
@@ -66,30 +66,30 @@ impl<'a> Fields<'a> {
         value.map(Some).ok_or_else(|| self.invalid(name, format!("must be {expected}")))
     }
 
-    pub(super) fn text(&mut self, name: &str, bytes_max: usize) -> Result<Option<String>> {
+    pub(crate) fn text(&mut self, name: &str, bytes_max: usize) -> Result<Option<String>> {
         let fits = |text: String| (text.len() <= bytes_max).then_some(text);
         self.read(name, format_args!("a string of at most {bytes_max} bytes"), fits)
     }
 
     /// Takes the ID of a job, route or hook.
-    pub(super) fn id(&mut self, name: &str) -> Result<Option<String>> {
+    pub(crate) fn id(&mut self, name: &str) -> Result<Option<String>> {
         let id: Option<String> = self.read(name, "a string", Some)?;
         id.as_deref().map_or(Ok(()), check_name).map_err(|reason| self.invalid(name, reason))?;
         Ok(id)
     }
 
     /// Takes a field that may only repeat a name from the path.
-    pub(super) fn same_as_path(&mut self, name: &str, expected: &str) -> Result<()> {
+    pub(crate) fn same_as_path(&mut self, name: &str, expected: &str) -> Result<()> {
         self.read(name, "the same as in the path", |text: String| (text == expected).then_some(())).map(drop)
     }
 
     /// Takes a whole number in any notation, such as `5.0` or `1e3`. `range` must end below 2^53.
-    pub(super) fn integer(&mut self, name: &str, range: RangeInclusive<u64>) -> Result<Option<u64>> {
+    pub(crate) fn integer(&mut self, name: &str, range: RangeInclusive<u64>) -> Result<Option<u64>> {
         let whole = |number: f64| Some(number as u64).filter(|n| *n as f64 == number && range.contains(n));
         self.read(name, format_args!("an integer from {} to {}", range.start(), range.end()), whole)
     }
 
-    pub(super) fn duration_ms(&mut self, name: &str, range: RangeInclusive<u64>) -> Result<Option<u64>> {
+    pub(crate) fn duration_ms(&mut self, name: &str, range: RangeInclusive<u64>) -> Result<Option<u64>> {
         let (min, max) = (Millis(*range.start()), Millis(*range.end()));
         self.read(
             name,
@@ -99,7 +99,7 @@ impl<'a> Fields<'a> {
     }
 
     /// Takes a nested object, which is empty if the field is absent.
-    pub(super) fn object(&mut self, name: &'static str) -> Result<Self> {
+    pub(crate) fn object(&mut self, name: &'static str) -> Result<Self> {
         match self.read(name, "an object", Some)? {
             Some(object) => Self::new(object, Some(name)),
             None => Ok(Self { parent: Some(name), unread: BTreeMap::new() }),
@@ -107,12 +107,12 @@ impl<'a> Fields<'a> {
     }
 
     /// Fails if a field was not read.
-    pub(super) fn finish(self) -> Result<()> {
+    pub(crate) fn finish(self) -> Result<()> {
         self.unread.keys().next().map_or(Ok(()), |name| Err(self.invalid(name, "unknown field")))
     }
 }
 
-pub(super) fn required<T>(name: &str, value: Option<T>) -> Result<T> {
+pub(crate) fn required<T>(name: &str, value: Option<T>) -> Result<T> {
     value.ok_or_else(|| Error::invalid(name, "is required"))
 }
 
@@ -121,7 +121,7 @@ fn parse_ms(text: &str) -> Option<u64> {
 }
 
 /// Displays a duration in the largest unit that divides it.
-pub(super) struct Millis(pub(super) u64);
+pub(crate) struct Millis(pub(super) u64);
 
 impl fmt::Display for Millis {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -150,7 +150,7 @@ impl<'a> Visitor<'a> for Entries {
 }
 
 /// Splits an array, and fails as soon as it has more than this many elements.
-pub(super) struct Elements(pub(super) usize);
+pub(crate) struct Elements(pub(super) usize);
 
 impl<'a> Visitor<'a> for Elements {
     type Value = Vec<&'a RawValue>;

@@ -3,8 +3,8 @@
 //! A request is validated completely before anything is stored. Bodies can hold secrets and are never logged.
 
 mod create;
-mod error;
-mod fields;
+pub(super) mod error;
+pub(super) mod fields;
 mod hook;
 mod job;
 mod query;
@@ -59,13 +59,18 @@ async fn serve(handles: &Handles, user: Option<&User>, method: &str, target: &st
         ("GET", Endpoint::Routes | Endpoint::Hooks) => (&["cursor", "limit"], LISTING_COST_BYTES),
         _ => (&[], REQUEST_COST_BYTES),
     };
-    let query = Query::parse(target, parameters)?;
+
     let Ok(_permit) = handles.live.job_requests.try_acquire_many((cost + body.len()) as u32) else {
         handles.note(Counter::Busy);
         return Err(BUSY.into());
     };
     wait_until_ready(handles, method != "GET").await?;
-    let records = Records(handles);
+    if let Endpoint::Keyspaces(name) = &endpoint {
+        return super::keyspaces::serve(handles, method, name.as_deref(), target, body).await;
+    } else if let ("POST", Endpoint::Recovery(name)) = (method, &endpoint) {
+        return super::keyspaces::serve_recovery(handles, name, target).await;
+    }
+    let (records, query) = (Records(handles), Query::parse(target, parameters)?);
     match (method, &endpoint) {
         ("GET", Endpoint::Jobs(collection)) => job::list(records, collection, query).await,
         ("POST", Endpoint::Jobs(collection)) => create::create(records, collection, None, body).await,

@@ -1,4 +1,4 @@
-//! Formats jobs, routes and hooks. Every value is escaped, so that it stays in its cell.
+//! Formats jobs, routes, hooks and keyspaces. Every value is escaped, so that it stays in its cell.
 
 use serde_json::Value as Json;
 use serde_json::value::RawValue;
@@ -7,12 +7,14 @@ use super::super::show;
 use super::super::terminal::escape;
 use super::input::Fields;
 
-/// Formats a list of `jobs`, `routes`, `hooks` or `attempts`.
-pub(super) fn table(kind: &str, rows: &[Box<RawValue>]) -> String {
+/// Formats a list of `jobs`, `routes`, `hooks`, `keyspaces`, `groups` or `attempts`.
+pub(crate) fn table(kind: &str, rows: &[Box<RawValue>]) -> String {
     let columns: &[&str] = match kind {
         "jobs" => &["id", "state", "route", "trigger_ms", "cron"],
         "routes" => &["id", "type", "target", "signed"],
         "hooks" => &["id", "prefix", "events", "route", "transient"],
+        "keyspaces" => &["name", "state", "db", "prefix", "mode", "shards", "consistency", "evict", "history"],
+        "groups" => &["shard", "leader", "term", "commit_index", "members"],
         _ => &["started_ms", "duration_ms", "status", "error"],
     };
     let header: Vec<_> = columns.iter().map(|name| label(name).to_uppercase()).collect();
@@ -28,14 +30,15 @@ pub(super) fn table(kind: &str, rows: &[Box<RawValue>]) -> String {
     show::lines(&table)
 }
 
-/// Formats one record with a line for each field, followed by a job's attempts.
+/// Formats one record with a line for each field, followed by a job's attempts or a keyspace's groups.
 pub(super) fn record(record: &RawValue) -> String {
     let mut fields = fields(record);
-    let attempts = fields.remove("attempts").and_then(|list| serde_json::from_str::<Vec<_>>(list.get()).ok());
-    let ordered = fields.remove_entry("id").into_iter().chain(fields);
+    let kind = if fields.contains_key("groups") { "groups" } else { "attempts" };
+    let rows = fields.remove(kind).and_then(|list| serde_json::from_str::<Vec<_>>(list.get()).ok());
+    let ordered = fields.remove_entry("id").or_else(|| fields.remove_entry("name")).into_iter().chain(fields);
     let mut lines: Vec<_> =
         ordered.map(|(name, value)| format!("{:<14}{}", label(&name), cell(&name, value))).collect();
-    lines.extend(attempts.filter(|rows| !rows.is_empty()).map(|rows| format!("\n{}", table("attempts", &rows))));
+    lines.extend(rows.filter(|rows| !rows.is_empty()).map(|rows| format!("\n{}", table(kind, &rows))));
     lines.join("\n")
 }
 
@@ -62,6 +65,7 @@ fn cell(name: &str, raw: &RawValue) -> String {
         ("meta", ..) => json(raw.get()),
         ("duration_ms", ..) => format!("{raw}ms"),
         (_, _, Some(Ok(time))) => time.to_string(),
+        ("members", Json::Array(members), _) => members.iter().map(show::group_member).collect::<Vec<_>>().join(", "),
         (_, Json::Array(items), _) => items.iter().map(show::text).collect::<Vec<_>>().join(","),
         (_, Json::Object(fields), _) => {
             fields.iter().map(|(name, value)| format!("{name} {}", show::text(value))).collect::<Vec<_>>().join(", ")

@@ -1,7 +1,7 @@
 //! The `job`, `route` and `hook` commands. With `--json` they print the bodies of the HTTP API.
 
 pub(crate) mod arguments;
-mod display;
+pub(crate) mod display;
 mod input;
 
 use serde::de::DeserializeOwned;
@@ -125,12 +125,12 @@ impl Cluster {
         Ok(())
     }
 
-    async fn print_record(&self, path: &[&str]) -> Result<(), Failure> {
+    pub(crate) async fn print_record(&self, path: &[&str]) -> Result<(), Failure> {
         self.print_reply("GET", path, "", |record: Box<RawValue>| display::record(&record)).await
     }
 
     /// Sends a request and prints its reply, as JSON or through `text`.
-    async fn print_reply<T: DeserializeOwned>(
+    pub(crate) async fn print_reply<T: DeserializeOwned>(
         &self,
         method: &str,
         path: &[&str],
@@ -142,17 +142,17 @@ impl Cluster {
         line(&if self.json { display::json(&response.body) } else { text(reply) })
     }
 
-    async fn request(&self, method: &str, target: &str, body: &str) -> Result<Response, Failure> {
+    pub(crate) async fn request(&self, method: &str, target: &str, body: &str) -> Result<Response, Failure> {
         self.client.json_request(Some(&self.server), method, target, body).await.map_err(|error| self.failure(&error))
     }
 }
 
-fn parse<T: DeserializeOwned>(response: &Response) -> Result<T, Failure> {
+pub(crate) fn parse<T: DeserializeOwned>(response: &Response) -> Result<T, Failure> {
     response.parse().map_err(|error| Failure::Request(error.to_string()))
 }
 
 /// Formats any reply as `text`.
-fn word(text: &'static str) -> impl FnOnce(Box<RawValue>) -> String {
+pub(crate) fn word(text: &'static str) -> impl FnOnce(Box<RawValue>) -> String {
     move |_| text.into()
 }
 

@@ -68,6 +68,9 @@ pub(super) fn asks_of_repair() -> Vec<Pin> {
         ask("Ask::Waiters", Ask::Waiters(b"q"), "05 00 00 00 07 01 1f 01 71"),
         ask("Ask::Script", Ask::Script(b"\x02"), "05 00 00 00 07 01 20 01 02"),
         ask("Ask::Release", Ask::Release(b"q"), "05 00 00 00 07 01 21 01 71"),
+        ask("Ask::Raft", Ask::Raft(b"q"), "05 00 00 00 07 01 22 01 71"),
+        ask("Ask::Group", Ask::Group(b"q"), "05 00 00 00 07 01 23 01 71"),
+        ask("Ask::Rules", Ask::Rules(b"q"), "05 00 00 00 07 01 24 01 71"),
     ]
 }
 

@@ -1,0 +1,218 @@
+//! Creates, updates and drops keyspaces.
+//!
+//! A pending rule on every member locks its range: requests wait, and so do changes of overlapping keyspaces. Of two
+//! concurrent changes at least one sees the other's rule. The higher ID then starts again, and the lower one waits.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::definition::{check_new, check_update, to_json};
+use super::members::{change_rules, exchange, has_keys, push};
+use crate::actors::connection::handles::Handles;
+use crate::actors::control::jobs::error::{Error, Result};
+use crate::base::error::{Applied, STOPPING};
+use crate::base::feature::Feature;
+use crate::cluster::rules::Stage;
+use crate::protocol::keyspace::{Keyspace, Mode};
+use crate::protocol::native::encode_payload;
+
+/// How long a change may keep a rule pending, and when other members take over.
+const CHANGE_MAX: Duration = Duration::from_secs(20);
+const ABANDONED_AFTER: Duration = Duration::from_secs(25);
+const RESOLVE_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+pub(super) async fn put(handles: Handles, rule: Keyspace) -> Result<(u16, Value)> {
+    handles.view.load().require(Feature::Keyspaces).map_err(|error| Error::new(503, "unsupported", error))?;
+    let change = Change::new(&handles);
+    let body = to_json(&Keyspace { is_active: true, ..rule.clone() });
+    loop {
+        if let Some(old) = change.existing(&rule) {
+            if to_json(&old) != body {
+                update(&handles, &old, rule).await?;
+            }
+            return Ok((200, body));
+        }
+        match change.create(&rule).await {
+            Ok(()) => return Ok((201, body)),
+            Err(error) if error.status == 409 && change.existing(&rule).is_some() => {}
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+async fn update(handles: &Handles, old: &Keyspace, new: Keyspace) -> Result<()> {
+    check_update(old, &new)?;
+    // Learn the latest revision, and change nothing if a member is down.
+    push(handles).await?;
+    let id = old.id;
+    let set_options = move |rule: &mut Keyspace| {
+        (rule.consistency, rule.evict) = (new.consistency, new.evict);
+        (rule.history, rule.signers) = (new.history, new.signers);
+    };
+    change_rules(handles, move |rules| rules.update(id, set_options)).await?.then_some(()).ok_or_else(dropped)?;
+    push(handles).await.map_err(in_doubt)
+}
+
+pub(super) async fn delete(handles: Handles, rule: Arc<Keyspace>, force: bool) -> Result<(u16, Value)> {
+    let (change, id) = (Change::new(&handles), rule.id);
+    if force && (rule.mode == Mode::Strong || !rule.is_active) {
+        change_rules(&handles, move |rules| rules.remove(id)).await?;
+    } else {
+        change.check_droppable(&rule).await?;
+        let lock = Keyspace { shards: 0, ..Keyspace::clone(&rule) };
+        let lock = change.lock(lock, async |_| change.check_droppable(&rule).await).await?;
+        let remove = change_rules(&handles, move |rules| {
+            rules.stage(lock).map(|_| [id, lock].into_iter().for_each(|id| rules.remove(id)))
+        });
+        remove.await?.ok_or_else(dropped)?;
+    }
+    exchange(&handles).await;
+    tracing::info!(keyspace = rule.name, "keyspace dropped");
+    Ok((200, json!({ "deleted": true })))
+}
+
+struct Change<'a> {
+    handles: &'a Handles,
+    deadline: Instant,
+}
+
+impl<'a> Change<'a> {
+    fn new(handles: &'a Handles) -> Self {
+        Self { handles, deadline: handles.clock.monotonic() + CHANGE_MAX }
+    }
+
+    async fn in_time<T>(&self, step: &str, work: impl Future<Output = T>) -> Result<T> {
+        timeout_at(self.deadline, work).await.map_err(|_| Error::new(504, "timeout", format!("timed out {step}")))
+    }
+
+    fn existing(&self, rule: &Keyspace) -> Option<Arc<Keyspace>> {
+        self.handles.view.load().keyspaces.named(&rule.name).filter(|old| old.is_active).cloned()
+    }
+
+    async fn create(&self, rule: &Keyspace) -> Result<()> {
+        // The first check keeps a mistaken request from delaying the users of existing keys.
+        self.check_creatable(rule).await?;
+        let prepare = async |rule: &Keyspace| {
+            self.check_creatable(rule).await?;
+            let groups = self.handles.groups().ok_or(STOPPING)?;
+            let bootstraps = join_all(rule.groups().map(|group| groups.bootstrap(group)));
+            self.in_time("starting the Raft groups", bootstraps).await.map(drop)
+        };
+        let id = self.lock(rule.clone(), prepare).await?;
+        advance(self.handles, id, Stage::Prepared).await?;
+        activate(self.handles, id).await?;
+        tracing::info!(keyspace = rule.name, "keyspace created");
+        Ok(())
+    }
+
+    async fn check_creatable(&self, rule: &Keyspace) -> Result<()> {
+        if self.existing(rule).is_some() {
+            return Err(Error::conflict("the keyspace was created by another request"));
+        }
+        check_new(&self.handles.view.load(), rule)?;
+        self.require_empty(rule, "keys exist with this database and prefix; a keyspace must start empty").await
+    }
+
+    async fn check_droppable(&self, rule: &Keyspace) -> Result<()> {
+        let keyspaces = self.handles.view.load().keyspaces.clone();
+        let reason = match keyspaces.active().find(|outer| outer.id != rule.id && outer.covers(rule)) {
+            _ if rule.mode == Mode::Strong => "the keyspace has keys; use `force` to delete them with it".to_owned(),
+            Some(outer) if outer.mode == Mode::Strong => {
+                format!("the keyspace has keys that the strong keyspace `{}` would hide; delete them first", outer.name)
+            }
+            _ => return push(self.handles).await,
+        };
+        self.require_empty(rule, &reason).await
+    }
+
+    async fn require_empty(&self, rule: &Keyspace, reason: &str) -> Result<()> {
+        let found = self.in_time("searching the range for keys", has_keys(self.handles, rule)).await??;
+        if found { Err(Error::conflict(reason)) } else { Ok(()) }
+    }
+
+    /// Adds `rule` as pending on every member and runs `work`. Returns the rule's ID, or drops the rule on failure.
+    async fn lock(&self, mut rule: Keyspace, work: impl AsyncFn(&Keyspace) -> Result<()>) -> Result<u64> {
+        let (handles, identity) = (self.handles, &self.handles.identity);
+        loop {
+            rule.id = 0;
+            self.wait_for_turn(&rule).await?;
+            let (pending, origin) = (rule.clone(), encode_payload(&(&identity.node, identity.incarnation)));
+            let id = change_rules(handles, move |rules| rules.add(pending, &origin)).await?;
+            rule.id = id;
+            let attempt = async {
+                self.in_time("storing the rule", push(handles)).await??;
+                if self.wait_for_turn(&rule).await? { work(&rule).await.map(|()| true) } else { Ok(false) }
+            };
+            let result = attempt.await;
+            if let Ok(true) = result {
+                return Ok(id);
+            }
+            change_rules(handles, move |rules| rules.abort(id)).await?;
+            exchange(handles).await;
+            result?;
+        }
+    }
+
+    /// Waits until no conflicting rule is pending. Returns false at once if one has a lower ID.
+    async fn wait_for_turn(&self, rule: &Keyspace) -> Result<bool> {
+        let conflicts = |other: &Keyspace| other.name == rule.name || other.covers(rule) || rule.covers(other);
+        loop {
+            let keyspaces = self.handles.view.load().keyspaces.clone();
+            let others = keyspaces.iter().filter(|other| !other.is_active && other.id != rule.id && conflicts(other));
+            let Some(first) = others.min_by_key(|other| other.id) else { return Ok(true) };
+            if first.id < rule.id {
+                return Ok(false);
+            }
+            self.in_time(&format!("waiting for a change of keyspace `{}`", first.name), sleep(POLL_INTERVAL)).await?;
+        }
+    }
+}
+
+async fn advance(handles: &Handles, id: u64, stage: Stage) -> Result<()> {
+    change_rules(handles, move |rules| rules.advance(id, stage)).await?.then_some(()).ok_or_else(dropped)
+}
+
+/// Activates a prepared rule. A member that misses the last step delays its requests until gossip informs it.
+async fn activate(handles: &Handles, id: u64) -> Result<()> {
+    push(handles).await.map_err(in_doubt)?;
+    advance(handles, id, Stage::Active).await?;
+    exchange(handles).await;
+    Ok(())
+}
+
+fn dropped() -> Error {
+    Error::conflict("the rule was dropped during this request")
+}
+
+fn in_doubt(error: Error) -> Error {
+    error.with_applied(Applied::Unknown)
+}
+
+/// Completes or drops the rules of interrupted changes, for as long as the node runs.
+pub(crate) async fn resolve_abandoned(handles: Handles) {
+    let mut first_seen = BTreeMap::new();
+    loop {
+        sleep(RESOLVE_EVERY).await;
+        let (view, now) = (handles.view.load_full(), handles.clock.monotonic());
+        let inactive = view.keyspaces.iter().filter(|rule| !rule.is_active);
+        first_seen = inactive.map(|rule| (rule.id, *first_seen.get(&rule.id).unwrap_or(&now))).collect();
+        for (&id, &since) in &first_seen {
+            // A failed step is repeated in the next round.
+            if view.rules.stage(id) == Some(Stage::Prepared) {
+                let _ = activate(&handles, id).await;
+            } else if now >= since + ABANDONED_AFTER {
+                // A node that joined during the change may have missed its later steps, so it consults a majority.
+                let results = exchange(&handles).await;
+                if 2 * results.iter().flatten().count() > results.len() {
+                    let _ = change_rules(&handles, move |rules| rules.abort(id)).await;
+                }
+            }
+        }
+    }
+}

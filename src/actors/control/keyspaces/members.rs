@@ -1,0 +1,166 @@
+//! Both sides of `Ask::Rules`: stores the rules on every member, and searches the members for keys.
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::time::Duration;
+
+use futures_util::future::{join_all, try_join_all};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+
+use crate::actors::connection::handles::Handles;
+use crate::actors::control::jobs::error::{Error, Result};
+use crate::actors::replication::CallPeer;
+use crate::actors::ring::ChangeRules;
+use crate::actors::store::SearchRange;
+use crate::actors::strong::GroupClient;
+use crate::base::error::{RequestError, STOPPING};
+use crate::base::feature::Feature;
+use crate::base::id::NodeId;
+use crate::base::limits::REQUEST_TIMEOUT;
+use crate::cluster::rules::RuleTable;
+use crate::cluster::view::Liveness;
+use crate::protocol::key_range::{KeyRange, Search, SearchCursor};
+use crate::protocol::keyspace::{GroupId, Keyspace};
+use crate::protocol::native::frame::{self, Call};
+use crate::protocol::native::{Answer, Ask, Message, decode_payload, encode_payload};
+use crate::protocol::strong::call::Task;
+
+const RETRY_DELAY: Duration = Duration::from_millis(25);
+
+#[derive(Serialize, Deserialize)]
+enum Request {
+    /// Answered with the merged rules, once they are on disk, and the IDs of the members.
+    Merge(RuleTable),
+    /// Answered with a [`Search`], or with `None` if there is no such store.
+    Search { range: KeyRange, store: usize, from: SearchCursor },
+}
+
+impl Handles {
+    /// Handles `Ask::Rules`. The error is a reply line.
+    pub(crate) async fn answer_rules(&self, request: &[u8]) -> std::result::Result<Vec<u8>, &'static str> {
+        use crate::base::reply::STOPPING;
+        match decode_payload(request).map_err(|_| "ERR invalid rules request")? {
+            Request::Merge(theirs) => {
+                change_rules(self, move |rules| rules.merge(&theirs)).await.map_err(|_| STOPPING)?;
+                let reply = encode_payload(&(&*self.view.load().rules, members(self)));
+                let Some(disk) = &self.disk else { return Ok(reply) };
+                let (done, synced) = oneshot::channel();
+                disk.sync(Box::new(move |result| _ = done.send(result.is_ok())));
+                if synced.await == Ok(true) { Ok(reply) } else { Err("ERR cannot write to the data directory") }
+            }
+            Request::Search { range, store, from } => Ok(encode_payload(&match self.local.stores.get(store) {
+                Some(store) => Some(store.send(SearchRange(range, from)).await.map_err(|_| STOPPING)?),
+                None => None,
+            })),
+        }
+    }
+}
+
+/// Changes this node's rules. Gossip spreads the change, and [`push`] waits for it.
+pub(super) async fn change_rules<T: Send + 'static>(
+    handles: &Handles,
+    change: impl FnOnce(&mut RuleTable) -> T + Send + 'static,
+) -> Result<T> {
+    Ok(handles.ring.send(ChangeRules(Box::new(change))).await.map_err(|_| STOPPING)?)
+}
+
+fn members(handles: &Handles) -> BTreeSet<NodeId> {
+    let view = handles.view.load();
+    view.current_members().map(|(_, peer)| &peer.member).filter(|m| !m.is_tombstone()).map(|m| m.id.clone()).collect()
+}
+
+fn unavailable(node: &NodeId, reason: impl Display) -> Error {
+    Error::new(503, "unavailable", format!("changing a keyspace needs every member, but `{node}` {reason}"))
+}
+
+/// Sends a request until the member answers it or is known to be down.
+async fn ask<T: DeserializeOwned>(handles: &Handles, node: &NodeId, request: &Request) -> Result<T> {
+    let (request, failed) = (encode_payload(request), |line: &str| unavailable(node, format!("failed: {line}")));
+    let attempts = async {
+        while *node != handles.identity.node {
+            let view = handles.view.load_full();
+            if let Some((peer, member)) = view.find(node) {
+                if member.liveness == Liveness::Down {
+                    return Err(unavailable(node, "is down; start it or forget it"));
+                }
+                let call = CallPeer { peer, call: Call::ask(&Ask::Rules(&request)) };
+                if view.peer_supports(peer, Feature::Keyspaces)
+                    && let Ok(Ok(payload)) = handles.local.replications[0].send(call).await
+                {
+                    match frame::decode(&payload) {
+                        Ok(Message::Answer { answer: Answer::Reply(reply), .. }) => return Ok(reply.to_vec()),
+                        Ok(Message::Answer { answer: Answer::Failed(line), .. }) => return Err(failed(line)),
+                        _ => {}
+                    }
+                }
+            }
+            sleep(RETRY_DELAY).await;
+        }
+        handles.answer_rules(&request).await.map_err(failed)
+    };
+    let reply = timeout(REQUEST_TIMEOUT, attempts).await.map_err(|_| unavailable(node, "does not answer"))??;
+    decode_payload(&reply).map_err(|_| failed("invalid response"))
+}
+
+/// Merges the rules with each member, including those that only other members know yet. Returns a result for each.
+pub(super) async fn exchange(handles: &Handles) -> Vec<Result<()>> {
+    let request = Request::Merge(RuleTable::clone(&handles.view.load().rules));
+    let (mut known, mut asked, mut results) = (members(handles), BTreeSet::new(), Vec::new());
+    while asked != known {
+        let calls = known.difference(&asked).map(async |node| {
+            let (theirs, members): (RuleTable, BTreeSet<NodeId>) = ask(handles, node, &request).await?;
+            change_rules(handles, move |rules| rules.merge(&theirs)).await.map(|()| members)
+        });
+        let replies = join_all(calls).await;
+        asked.clone_from(&known);
+        results.extend(replies.into_iter().map(|reply| reply.map(|members| known.extend(members))));
+    }
+    results
+}
+
+/// An [`exchange`] that must reach every member.
+pub(super) async fn push(handles: &Handles) -> Result<()> {
+    exchange(handles).await.into_iter().collect()
+}
+
+/// Returns true if there is a key that `rule` selects or would select.
+pub(super) async fn has_keys(handles: &Handles, rule: &Keyspace) -> Result<bool> {
+    let keyspaces = handles.view.load().keyspaces.clone();
+    let range = KeyRange::of(rule, &keyspaces);
+    let found = match keyspaces.active().find(|owner| owner.covers(rule)).filter(|owner| owner.shards > 0) {
+        Some(owner) => try_join_all(owner.groups().map(|group| search_group(handles, group, &range))).await,
+        None => try_join_all(members(handles).iter().map(|node| search_member(handles, node, &range))).await,
+    };
+    Ok(found?.contains(&true))
+}
+
+async fn search_member(handles: &Handles, node: &NodeId, range: &KeyRange) -> Result<bool> {
+    let (mut store, mut from) = (0, SearchCursor::default());
+    while let Some(search) = ask(handles, node, &Request::Search { range: range.clone(), store, from }).await? {
+        match search {
+            Search::Found => return Ok(true),
+            Search::NotFound => (store, from) = (store + 1, SearchCursor::default()),
+            Search::Continue(next) => from = next,
+        }
+    }
+    Ok(false)
+}
+
+async fn search_group(handles: &Handles, group: GroupId, range: &KeyRange) -> Result<bool> {
+    // Reads leave no session, so the router ID does not matter.
+    let client = GroupClient::new(handles.groups().ok_or(STOPPING)?.clone(), handles.local.replications[0].clone(), 0);
+    let mut from = SearchCursor::default();
+    loop {
+        let (task, deadline) =
+            (Task::Search { range: range.clone(), from }, handles.clock.monotonic() + REQUEST_TIMEOUT);
+        let reply = client.call(group, task, deadline).await;
+        let reply = reply.map_err(|line| Error::from(RequestError::parse(line.as_bytes())))?;
+        match decode_payload(&reply.bytes).map_err(|error| Error::new(500, "internal", error))? {
+            Search::Continue(next) => from = next,
+            search => return Ok(matches!(search, Search::Found)),
+        }
+    }
+}

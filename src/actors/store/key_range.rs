@@ -1,0 +1,32 @@
+//! Checks that a range is empty, and keeps leaderless writes out of pending and strong keyspaces.
+
+use actix::prelude::*;
+
+use super::StoreActor;
+use crate::base::op::Op;
+use crate::protocol::key_range::{KeyRange, Search, SearchCursor};
+
+#[derive(Message)]
+#[rtype(result = "Search")]
+pub(crate) struct SearchRange(pub(crate) KeyRange, pub(crate) SearchCursor);
+
+impl Handler<SearchRange> for StoreActor {
+    type Result = MessageResult<SearchRange>;
+
+    fn handle(&mut self, SearchRange(range, from): SearchRange, _: &mut Self::Context) -> Self::Result {
+        MessageResult(self.core.search(&range, from, self.clock.unix_ms()))
+    }
+}
+
+impl StoreActor {
+    /// Returns true if the operations were routed by outdated rules.
+    #[inline]
+    pub(super) fn is_misrouted(&mut self, ops: &[Op]) -> bool {
+        if self.core.keyspaces.are_leaderless(ops) {
+            return false;
+        }
+        // The router may have seen a view whose `ViewChanged` is still queued.
+        self.apply_view(&self.view.load_full());
+        !self.core.keyspaces.are_leaderless(ops)
+    }
+}

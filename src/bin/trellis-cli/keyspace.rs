@@ -1,0 +1,140 @@
+//! The `keyspace` commands. With `--json` they print the bodies of the HTTP API.
+
+use std::num::NonZeroU64;
+
+use clap::{Args, Subcommand};
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use serde_json::{Value as Json, json};
+
+use trellis::client::scheduler::target;
+
+use super::Failure;
+use super::cluster::Cluster;
+use super::scheduler::{display, parse, word};
+use super::show;
+use super::terminal::{line, report};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum KeyspaceCommand {
+    /// Create a keyspace for a range that has no keys, or replace the options of an existing one
+    ///
+    /// --consistency sets the level of requests that name none.
+    Create(Definition),
+    /// List the keyspaces
+    List,
+    /// Show a keyspace; exits 1 if it does not exist
+    Get {
+        /// Name of the keyspace
+        name: String,
+    },
+    /// Drop a keyspace. The keys of an lww keyspace remain
+    #[command(alias = "delete")]
+    Drop {
+        /// Name of the keyspace
+        name: String,
+        /// Drop a strong keyspace even if it has keys, and delete them
+        #[arg(long)]
+        force: bool,
+    },
+    /// Restart the shards that have lost their majority for good. This can lose acknowledged writes
+    Recover {
+        /// Name of the keyspace
+        name: String,
+        /// Restart a shard without data if none of its replicas has survived
+        #[arg(long)]
+        empty: bool,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Definition {
+    /// Name of the keyspace
+    name: String,
+    /// Select the keys that start with this [default: the whole database]
+    #[arg(long)]
+    prefix: Option<String>,
+    /// Database of the keys
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    db: u8,
+    /// Replication: lww is leaderless, strong uses Raft
+    #[arg(long, default_value = "lww", value_parser = ["lww", "strong"])]
+    mode: String,
+    /// Whether keys may be evicted [default: true for lww, false for strong]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    evict: Option<bool>,
+    /// Number of Raft groups [default: 1]
+    #[arg(long, value_name = "N")]
+    shards: Option<u16>,
+    /// Keep a hash-chained history of each key
+    #[arg(long)]
+    history: bool,
+    /// Keep only this many entries per key; implies --history
+    #[arg(long, value_name = "N")]
+    history_keep: Option<NonZeroU64>,
+    /// Accept only writes signed by this Ed25519 public key; repeatable; implies --history
+    #[arg(long, value_name = "HEX")]
+    signer: Vec<String>,
+}
+
+#[derive(Deserialize)]
+struct List {
+    keyspaces: Vec<Box<RawValue>>,
+}
+
+impl Cluster {
+    pub(crate) async fn keyspace(&self, command: KeyspaceCommand) -> Result<(), Failure> {
+        match command {
+            KeyspaceCommand::Create(rule) => {
+                let body = json!({
+                    "db": rule.db,
+                    "prefix": rule.prefix,
+                    "mode": rule.mode,
+                    "consistency": self.level.map(|level| level.to_string()),
+                    "evict": rule.evict,
+                    "shards": rule.shards,
+                    "history": rule.history_keep.map(|keep| json!(keep)).or(rule.history.then_some(Json::Bool(true))),
+                    "signers": rule.signer,
+                });
+                self.print_reply("PUT", &["keyspaces", &rule.name], &body.to_string(), word("OK")).await
+            }
+            KeyspaceCommand::List => {
+                let table = |list: List| display::table("keyspaces", &list.keyspaces);
+                self.print_reply("GET", &["keyspaces"], "", table).await
+            }
+            KeyspaceCommand::Get { name } => self.print_record(&["keyspaces", &name]).await,
+            KeyspaceCommand::Recover { name, empty, yes } => {
+                if !yes {
+                    confirm_recovery(&name)?;
+                }
+                let target = target(&["keyspaces", &name, "recover"], &json!({ "empty": empty }));
+                let reply: Json = parse(&self.request("POST", &target, "").await?)?;
+                line(&if self.json { reply.to_string() } else { recovered(&reply) })
+            }
+            KeyspaceCommand::Drop { name, force } => {
+                let target = target(&["keyspaces", &name], &json!({ "force": force }));
+                let reply: Box<RawValue> = parse(&self.request("DELETE", &target, "").await?)?;
+                line(if self.json { reply.get() } else { "dropped" })
+            }
+        }
+    }
+}
+
+fn confirm_recovery(name: &str) -> Result<(), Failure> {
+    report("recovery loses the writes that no surviving replica has; type the name of the keyspace to continue");
+    match std::io::stdin().lines().next() {
+        Some(Ok(answer)) if answer.trim() == name => Ok(()),
+        _ => Err(Failure::Request("not confirmed, nothing was done; --yes skips the question".into())),
+    }
+}
+
+fn recovered(reply: &Json) -> String {
+    let describe = |shard: &Json| {
+        let outcome = if shard["empty"] == true { "restarted empty on" } else { "recovered from" };
+        format!("shard {} {outcome} {}", shard["shard"], show::text(&shard["node"]))
+    };
+    show::list(&reply["recovered"]).iter().map(describe).collect::<Vec<_>>().join("\n")
+}

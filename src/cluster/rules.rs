@@ -1,0 +1,178 @@
+//! The keyspace rules of a cluster: a CRDT that is exchanged and persisted with the membership.
+//!
+//! A rule only advances, from pending through prepared and active to dropped. It is activated once every member has
+//! stored it as prepared, so a member that still has it as pending knows that it has never been used.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::protocol::keyspace::{Keyspace, Keyspaces};
+use crate::protocol::native::encode_payload;
+
+/// A multiple of every number of voters.
+const ID_STEP: u64 = 840;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Stage {
+    /// Requests for the rule's keys wait.
+    Pending,
+    /// The range is empty and the groups run. Requests still wait.
+    Prepared,
+    Active,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Rule {
+    stage: Stage,
+    revision: u64,
+    keyspace: Keyspace,
+}
+
+impl Rule {
+    fn merge(&mut self, other: &Self) {
+        let order = |rule: &Self| {
+            (rule.revision, encode_payload(&Keyspace { epochs: BTreeMap::new(), ..rule.keyspace.clone() }))
+        };
+        // A concurrent change of options must not undo a recovery.
+        let mut epochs = std::mem::take(&mut self.keyspace.epochs);
+        for (&shard, &theirs) in &other.keyspace.epochs {
+            epochs.entry(shard).and_modify(|ours| *ours = theirs.max(*ours)).or_insert(theirs);
+        }
+        self.stage = self.stage.max(other.stage);
+        if order(other) > order(self) {
+            (self.revision, self.keyspace) = (other.revision, other.keyspace.clone());
+        }
+        self.keyspace.epochs = epochs;
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RuleTable {
+    rules: BTreeMap<u64, Rule>,
+    dropped: BTreeSet<u64>,
+}
+
+impl RuleTable {
+    /// The number of rules, including dropped ones.
+    pub(crate) fn len(&self) -> usize {
+        self.rules.len() + self.dropped.len()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// An empty table has no bytes, so a cluster without keyspaces keeps its formats.
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        if self.is_empty() { Vec::new() } else { encode_payload(self) }
+    }
+
+    pub(crate) fn digest(&self) -> u64 {
+        if self.is_empty() { 0 } else { xxh3_64(&self.encode()) }
+    }
+
+    pub(crate) fn keyspaces(&self) -> Keyspaces {
+        let publish = |rule: &Rule| Keyspace { is_active: rule.stage == Stage::Active, ..rule.keyspace.clone() };
+        Keyspaces::new(self.rules.values().map(publish), self.dropped.clone())
+    }
+
+    /// `None` if the rule is unknown or dropped.
+    pub(crate) fn stage(&self, id: u64) -> Option<Stage> {
+        self.rules.get(&id).map(|rule| rule.stage)
+    }
+
+    /// Adds a pending rule and returns its ID, which continues the rotation of leaders. `origin` must be unique to the
+    /// node's incarnation.
+    pub(crate) fn add(&mut self, keyspace: Keyspace, origin: &[u8]) -> u64 {
+        let groups: u64 = self.rules.values().map(|rule| u64::from(rule.keyspace.shards)).sum();
+        let id = (xxh3_64(&encode_payload(&(origin, self.len()))) >> 10) * ID_STEP + groups;
+        self.rules.insert(id, Rule { stage: Stage::Pending, revision: 0, keyspace: Keyspace { id, ..keyspace } });
+        id
+    }
+
+    /// Returns false if the rule was dropped.
+    pub(crate) fn advance(&mut self, id: u64, stage: Stage) -> bool {
+        self.rules.get_mut(&id).map(|rule| rule.stage = rule.stage.max(stage)).is_some()
+    }
+
+    /// Changes a rule's options. Of two concurrent changes, one wins. Returns false if the rule was dropped.
+    pub(crate) fn update(&mut self, id: u64, change: impl FnOnce(&mut Keyspace)) -> bool {
+        let Some(rule) = self.rules.get_mut(&id) else { return false };
+        rule.revision += 1;
+        change(&mut rule.keyspace);
+        true
+    }
+
+    pub(crate) fn remove(&mut self, id: u64) {
+        self.rules.remove(&id);
+        self.dropped.insert(id);
+    }
+
+    /// Drops a rule unless it may have been activated.
+    pub(crate) fn abort(&mut self, id: u64) {
+        if self.stage(id) == Some(Stage::Pending) {
+            self.remove(id);
+        }
+    }
+
+    pub(crate) fn merge(&mut self, other: &Self) {
+        for (id, theirs) in &other.rules {
+            self.rules.entry(*id).and_modify(|ours| ours.merge(theirs)).or_insert_with(|| theirs.clone());
+        }
+        self.dropped.extend(&other.dropped);
+        self.rules.retain(|id, _| !self.dropped.contains(id));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn merged(a: &RuleTable, b: &RuleTable) -> RuleTable {
+        let mut merged = a.clone();
+        merged.merge(b);
+        merged
+    }
+
+    proptest! {
+        #[test]
+        fn tables_converge(steps in prop::collection::vec((0..3usize, 0..9u8, 0..6usize), 0..80)) {
+            let mut tables = <[RuleTable; 3]>::default();
+            for (node, action, choice) in steps {
+                let (before, other) = (tables[node].clone(), tables[choice % 3].clone());
+                let (table, id) = (&mut tables[node], before.rules.keys().nth(choice % 2).copied().unwrap_or(0));
+                match action {
+                    0 => _ = table.add(Keyspace::default(), &[node as u8]),
+                    1 => _ = table.advance(id, Stage::Prepared),
+                    2 => _ = table.advance(id, Stage::Active),
+                    3 | 4 => _ = table.update(id, |rule| rule.history = choice as u64),
+                    5 => table.abort(id),
+                    6 => table.remove(id),
+                    _ => table.merge(&other),
+                }
+                prop_assert_eq!(&merged(table, &before), &*table, "an older table undid a change");
+                prop_assert!(action != 5 || before.stage(id) == Some(Stage::Pending) || *table == before);
+            }
+            let [a, b, c] = &tables;
+            prop_assert_eq!(merged(a, b), merged(b, a));
+            prop_assert_eq!(merged(&merged(a, b), c), merged(a, &merged(b, c)));
+            prop_assert_eq!(a.digest() == b.digest(), a == b);
+        }
+    }
+
+    #[test]
+    fn leaders_rotate_across_keyspaces() {
+        let (mut table, mut groups) = (RuleTable::default(), Vec::new());
+        for shards in [1, 0, 1, 4, 1] {
+            let id = table.add(Keyspace { shards, ..Keyspace::default() }, b"node");
+            groups.extend(table.rules[&id].keyspace.groups());
+        }
+        for voters in 1..=7 {
+            assert!(groups.iter().enumerate().all(|(n, group)| group.spread(voters) == n % voters));
+        }
+    }
+}
