@@ -33,13 +33,22 @@ pub(super) const PREFIX: &str = "/v1/kv/";
 /// Response header with the remaining time to live, in milliseconds.
 const TTL_HEADER: &str = "trellis-ttl-ms";
 
-/// Returns the requested consistency level, or the node's default.
-pub(super) fn level(query: &Query, handles: &Handles) -> Result<Level, ApiError> {
-    let named = query.read("consistency", "one, quorum or all", |text| text.parse().ok())?;
-    Ok(named.unwrap_or(handles.settings.consistency))
+/// Returns the consistency level that the request names.
+pub(super) fn level(query: &Query) -> Result<Option<Level>, ApiError> {
+    query.read("consistency", "one, quorum or all", |text| text.parse().ok())
 }
 
-fn key(request: &HttpRequest) -> Result<Bytes, ApiError> {
+/// Returns the requested time to live in milliseconds.
+pub(super) fn ttl(query: &Query, handles: &Handles) -> Result<Option<i64>, ApiError> {
+    query.read("ttl", "a positive duration such as 500ms, 60s, 10m or 2h", |text| {
+        let ms = parse_duration(text).filter(|ttl| *ttl > Duration::ZERO)?.as_millis();
+        // As in Redis, the expiry time must fit in an `i64`.
+        let ms = i64::try_from(ms).ok()?;
+        ms.checked_add(i64::try_from(handles.clock.unix_ms()).ok()?).and(Some(ms))
+    })
+}
+
+pub(super) fn key(request: &HttpRequest) -> Result<Bytes, ApiError> {
     query::key(request.uri().path().strip_prefix(PREFIX).unwrap_or_default())
 }
 
@@ -59,17 +68,18 @@ pub(super) fn count_rejection<T>(handles: &Handles, result: Result<T, ApiError>)
 pub(super) struct KeyRequest {
     pub(super) name: &'static str,
     pub(super) op: Op,
-    pub(super) level: Level,
+    pub(super) level: Option<Level>,
 }
 
 impl KeyRequest {
     pub(super) async fn send(self, handles: &Handles) -> Result<ReplyBuf, ApiError> {
         let key = self.op.key.clone();
+        let level = self.level.or_else(|| handles.view.load().keyspaces.level_of(&key));
         let request = HttpKeyRequest {
             wanted: HttpOperation::Key(self.op),
             name: self.name,
             wire: Wire::Item,
-            level: self.level,
+            level: level.unwrap_or(handles.settings.consistency),
         };
         handles.ask(&key, request).await.map_err(|_| ApiError::Gone)
     }
@@ -98,7 +108,7 @@ pub(super) async fn read(
 async fn read_item(handles: &Handles, budget: &BodyBudget, request: &HttpRequest) -> Result<HttpResponse, ApiError> {
     let key = key(request)?;
     let query = Query::parse(request.query_string(), &["consistency"])?;
-    let (level, preconditions) = (level(&query, handles)?, ReadPreconditions::from_headers(request.headers())?);
+    let (level, preconditions) = (level(&query)?, ReadPreconditions::from_headers(request.headers())?);
     budget.check()?;
     let op = Op::new(key, OpKind::Item(ItemOpKind::Read));
     let reply = KeyRequest { name: "http_get", op, level }.send(handles).await?;
@@ -141,13 +151,8 @@ async fn store_item(
     let since = handles.clock.monotonic();
     let key = key(request)?;
     let query = Query::parse(request.query_string(), &["ttl", "consistency"])?;
-    let level = level(&query, handles)?;
-    let ttl = query.read("ttl", "a positive duration such as 500ms, 60s, 10m or 2h", |text| {
-        let ms = parse_duration(text).filter(|ttl| *ttl > Duration::ZERO)?.as_millis();
-        // As in Redis, the expiry time must fit in an `i64`.
-        let ms = i64::try_from(ms).ok()?;
-        ms.checked_add(i64::try_from(handles.clock.unix_ms()).ok()?).and(Some(ms))
-    })?;
+    let level = level(&query)?;
+    let ttl = ttl(&query, handles)?;
     let precondition = write_precondition(request.headers())?;
     let announced = content_length(request.headers())?;
     let (data, share) = budget.read(body, announced, handles.settings.value_bytes_max, since).await?;
@@ -183,7 +188,7 @@ pub(super) async fn delete(handles: web::Data<Handles>, request: HttpRequest) ->
 async fn delete_item(handles: &Handles, request: &HttpRequest) -> Result<HttpResponse, ApiError> {
     let key = key(request)?;
     let query = Query::parse(request.query_string(), &["consistency"])?;
-    let level = level(&query, handles)?;
+    let level = level(&query)?;
     let precondition = match write_precondition(request.headers())? {
         // `If-Match: *` adds nothing, because a delete already requires the key to exist.
         WritePrecondition::Mode(Mode::Replace) => WritePrecondition::Nothing,
@@ -206,7 +211,7 @@ struct Change {
     key: Bytes,
     data: Vec<u8>,
     options: ItemOptions,
-    level: Level,
+    level: Option<Level>,
 }
 
 impl Change {

@@ -137,7 +137,7 @@ fn unauthorized(message: &str) -> HttpResponse {
 /// job needs admin rights.
 fn authorize(user: &User, request: &ServiceRequest) -> Result<(), Denied> {
     let (path, reads) = (request.uri().path(), [Method::GET, Method::HEAD].contains(request.method()));
-    if let Some(text) = path.strip_prefix(PREFIX) {
+    if let Some(text) = path.strip_prefix(PREFIX).or_else(|| path.strip_prefix(super::history::PREFIX)) {
         // The handler rejects a malformed key with a more specific error.
         return query::key(text).map_or(Ok(()), |key| access::key(user, &key, !reads));
     }

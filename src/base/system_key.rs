@@ -20,6 +20,12 @@ pub(crate) enum Kind {
     Hooks = b'h',
     /// The last `FLUSHDB` of a partition. The name is the database.
     Flush = b'f',
+    /// A record of a key's history. The name is the key's SHA-256 and a height.
+    History = b'c',
+    /// Only in backups: the definition of the named keyspace.
+    Keyspace = b'k',
+    /// Only in backups: entries of the named keyspace. The slot is the shard.
+    Shard = b's',
 }
 
 #[inline]
@@ -38,6 +44,6 @@ pub(crate) fn name(kind: Kind, key: &[u8]) -> Option<&[u8]> {
 
 /// Returns the slot if `key` is a system key.
 #[inline]
-pub(super) fn slot(key: &[u8]) -> Option<Slot> {
+pub(crate) fn slot(key: &[u8]) -> Option<Slot> {
     is_system(key).then(|| Slot(u16::from_be_bytes([key[NAME_AT - 2], key[NAME_AT - 1]]) % SLOTS))
 }

@@ -11,6 +11,7 @@ use crate::base::item::{ItemOpKind, ItemOptions, ItemOutcome, Precondition};
 use crate::base::level::Level;
 use crate::base::op::{Expiry, ExpiryTime, Op, OpKind, SetReply, When};
 use crate::protocol::resp::value::Value;
+use crate::protocol::{commands, history, jobs};
 
 use super::error::{Applied, Error, ErrorKind};
 use super::reply::{Item, Reply};
@@ -174,6 +175,21 @@ impl Client {
     /// Returns the value of a key.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Request<Option<Bytes>> {
         Request::new(self, vec![Op::new(bytes(key), OpKind::Get)], |replies| bulk(one(replies)?))
+    }
+
+    /// Sends a history request, whose result must be a `T`. Public only for `trellis-cli`.
+    #[doc(hidden)]
+    pub fn history<T: serde::de::DeserializeOwned>(
+        &self,
+        db: u8,
+        key: &[u8],
+        request: &history::Request,
+    ) -> Request<T> {
+        Request::new(self, vec![commands::history::op(db, key, request)], |replies| {
+            bulk(one(replies)?)?
+                .and_then(|bytes| jobs::decode(&bytes))
+                .ok_or_else(|| Error::unexpected("malformed history"))
+        })
     }
 
     /// Returns the value of a key with its version and remaining time to live.

@@ -3,10 +3,11 @@
 //! The coordinator creates the jobs of a write together with it. Expiry is not a write: each replica notices it by
 //! itself. The coordinator reports it at once, and another replica does so later if no job has arrived.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
+use super::KeyLocation;
 use super::execute::{Mutated, OUT_OF_MEMORY};
 use super::packed::PackedRef;
 use super::store::Store;
@@ -18,6 +19,7 @@ use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::item::ItemOpKind;
 use crate::base::op::{Op, OpKind, RenameStep};
+use crate::base::reply::{ReplyRef, ReplySink};
 use crate::base::slot::Partition;
 use crate::base::system_key::is_system;
 use crate::protocol::commands::generic;
@@ -78,6 +80,8 @@ pub(super) struct Observers {
     pub(super) watch_log: WatchLog,
     /// In a Raft group: the expired keys that have yet to be logged. Undoing a script does not affect them.
     pub(super) unlogged_expiries: Option<Vec<(Bytes, Version)>>,
+    /// In a Raft group: the size of the history records of the current call.
+    pub(super) unlogged_history_bytes: usize,
     table: HookTable,
     /// The hooks' prefixes, sorted, without those that extend another.
     prefixes: Vec<Box<[u8]>>,
@@ -165,6 +169,10 @@ impl Observers {
 }
 
 impl Store {
+    pub(crate) fn hooks(&self) -> &HookTable {
+        &self.observers.table
+    }
+
     /// Returns true if writes to `key` must be reported.
     #[inline]
     pub(crate) fn is_observed(&self, key: &[u8]) -> bool {
@@ -203,6 +211,43 @@ impl Store {
         }
         let (table, key) = self.find(&op.key);
         Ok(self.read(table, key, now, false).is_some())
+    }
+
+    /// Like [`Store::execute_at`], but also reports the writes. For a Raft group, whose journal replicates the new jobs.
+    pub(super) fn execute_observed(
+        &mut self,
+        location: KeyLocation,
+        op: &Op,
+        now: UnixMs,
+        sink: &mut impl ReplySink,
+        mutated: &mut impl FnMut(&[u8], EntryRef<'_>),
+    ) {
+        if !self.may_be_observed(op) {
+            return self.execute_at(location, op, now, sink, mutated);
+        }
+        let existed = match self.begin_observed(op, now) {
+            Ok(existed) => existed,
+            Err(error) => return sink.reply(ReplyRef::Error(error.into())),
+        };
+        let mut written = BTreeSet::new();
+        self.execute_at(location, op, now, sink, &mut |key, entry| {
+            written.insert(key.to_vec());
+            mutated(key, entry);
+        });
+        written.retain(|key| self.is_observed(key));
+        self.report_new_expiries(now);
+        let runs_hooks = !matches!(op.act, OpKind::System { .. });
+        for key in written {
+            self.report_write(&key, existed || key != op.key, runs_hooks, now, &mut |_, _| {});
+        }
+    }
+
+    /// Reports expiries in a Raft group, where keys expire only on the leader.
+    pub(super) fn report_new_expiries(&mut self, now: UnixMs) {
+        self.watch_expiries(|_| true);
+        for expiry in std::mem::take(&mut self.observers.new_expiries) {
+            self.create_jobs(&expiry.event(), now, &mut |_: &[u8], _: EntryRef<'_>| {});
+        }
     }
 
     /// Reports the write that has just changed `key`, and passes the new jobs to `mutated`.

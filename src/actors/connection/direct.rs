@@ -12,7 +12,9 @@ use crate::base::item::OPTIONS_BYTES_MAX;
 use crate::base::op::{Op, OpKind};
 use crate::base::slot::Partition;
 use crate::cluster::view::{PeerIx, View};
+use crate::protocol::commands::history;
 use crate::protocol::commands::restore;
+use crate::protocol::levels::{HAS_LEVELS, Levels};
 use crate::protocol::native::{Answer, Routes, encode_payload};
 
 use super::handles::Settings;
@@ -30,7 +32,7 @@ pub(super) async fn admit(context: &ConnectionContext, ops: &[Op], deadline: Ins
     check_value_sizes(ops, context.handles.settings.value_bytes_max)?;
     super::database::check_stored_keys(context, ops)?;
     for op in ops.iter().filter(|op| matches!(op.act, OpKind::Command { .. })) {
-        if !restore::is_op(op) {
+        if !restore::is_op(op) && !history::is_op(op) {
             // Permissions and leases rely on the declared keys, which only a node may derive.
             return Err("ERR clients must send this operation as a Redis command, nothing was done".into());
         }
@@ -56,6 +58,10 @@ fn check_value_sizes(ops: &[Op], value_bytes_max: usize) -> Result<(), String> {
 
 /// Replies with the routing table, unless its fingerprint equals `known`.
 pub(super) fn routes(view: &View, settings: &Settings, known: u64, reply: &impl Fn(Answer<'_>)) {
+    let levels = encode_payload(&Levels::new(&view.keyspaces));
+    if known == HAS_LEVELS {
+        return reply(Answer::Reply(&levels));
+    }
     let mut indexes: BTreeMap<PeerIx, u16> = BTreeMap::new();
     let mut routes = Routes {
         mark: 0,
@@ -76,6 +82,9 @@ pub(super) fn routes(view: &View, settings: &Settings, known: u64, reply: &impl 
     routes.serving = Partition::all().map(members_for).collect();
     // Fingerprint 0 means that the client has no table.
     routes.mark = xxh3_64(&encode_payload(&routes)).max(1);
+    if view.keyspaces.sets_levels() {
+        routes.mark = (routes.mark ^ xxh3_64(&levels)) | HAS_LEVELS | 1;
+    }
     if routes.mark == known { reply(Answer::Done) } else { reply(Answer::Routes(routes)) }
 }
 

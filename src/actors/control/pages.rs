@@ -3,6 +3,8 @@
 use serde_json::{Value, json};
 
 use crate::actors::connection::handles::Handles;
+use crate::actors::control::groups;
+use crate::actors::strong::LocalGroup;
 use crate::base::error::Kind;
 use crate::base::feature::Feature;
 use crate::base::slot::{Partition, Slot};
@@ -27,7 +29,7 @@ async fn answer(handles: &Handles, request: &[u8]) -> (u16, String) {
         },
         // A key need not be text.
         Err(_) => match request.strip_prefix(b"v1/ring/") {
-            Some(key) => (200, ring_of(&handles.view.load(), key)),
+            Some(key) => (200, replicas_of(handles, key).await),
             None => (404, error("not_found", "no such page")),
         },
     };
@@ -36,14 +38,14 @@ async fn answer(handles: &Handles, request: &[u8]) -> (u16, String) {
 
 async fn page(handles: &Handles, path: &str) -> (u16, Value) {
     match path {
-        "v1/status" => (200, status(handles, &handles.report().await)),
+        "v1/status" => (200, status(handles, &handles.report().await).await),
         "v1/members" => (200, json!({ "members": members(&handles.view.load()) })),
         "v1/ring" => (200, ring(&handles.view.load())),
         "features" => (200, json!(*handles.view.load().features)),
-        "health" => health(&handles.report().await),
+        "health" => health(handles, &handles.report().await).await,
         "health/live" => live(&handles.report().await),
         _ => match (path.strip_prefix("v1/ring/"), path.strip_prefix("v1/plan")) {
-            (Some(key), _) => (200, ring_of(&handles.view.load(), key.as_bytes())),
+            (Some(key), _) => (200, replicas_of(handles, key.as_bytes()).await),
             (_, Some(rest)) => plan::plan(handles, rest).await,
             _ => (404, error("not_found", "no such page")),
         },
@@ -65,13 +67,25 @@ pub(crate) fn status_and_code(kind: Kind<'_>) -> (u16, &'static str) {
         Kind::OutOfMemory => (507, "out_of_memory"),
         Kind::DiskFailed => (503, "disk_failed"),
         Kind::Command("WRONGTYPE") => (409, "wrong_type"),
+        Kind::Command("NOHISTORY") => (404, "no_history"),
+        Kind::Command("NOTFOUND") => (404, "not_found"),
+        Kind::Command("TRIMMED") => (410, "trimmed"),
+        Kind::Command("HEADMISMATCH") => (412, "precondition_failed"),
+        Kind::Command("SIGNATURE") => (403, "bad_signature"),
         Kind::Denied(_) | Kind::Command(_) => (500, "internal"),
     }
 }
 
-/// `/health/ready`.
-fn health(report: &Report) -> (u16, Value) {
+async fn not_ready(handles: &Handles, report: &Report) -> Option<String> {
     match report.not_ready() {
+        None => handles.groups()?.not_ready().await,
+        reason => reason,
+    }
+}
+
+/// `/health/ready`.
+async fn health(handles: &Handles, report: &Report) -> (u16, Value) {
+    match not_ready(handles, report).await {
         None => (200, json!({ "ready": true, "state": report.state() })),
         Some(reason) => (503, json!({ "ready": false, "state": report.state(), "reason": reason })),
     }
@@ -86,9 +100,10 @@ fn live(report: &Report) -> (u16, Value) {
 }
 
 /// `/v1/status`.
-fn status(handles: &Handles, report: &Report) -> Value {
+async fn status(handles: &Handles, report: &Report) -> Value {
     let last_round = report.sync.last_round_age_ms;
-    let not_safe_to_stop = report.not_safe_to_stop();
+    let (local, not_ready) = tokio::join!(handles.local_groups(), not_ready(handles, report));
+    let not_safe_to_stop = report.not_safe_to_stop().or_else(|| local.iter().find_map(LocalGroup::not_safe_to_stop));
     let rebalance = report.sync.moving.map(|moving| {
         json!({
             "partitions_left": moving.left,
@@ -115,7 +130,7 @@ fn status(handles: &Handles, report: &Report) -> Value {
         "catching_up": report.view.standby.current().is_some(),
         "uptime_ms": report.uptime_ms,
         "state": report.state(),
-        "not_ready": report.not_ready(),
+        "not_ready": not_ready,
         "ring_epoch": report.view.epoch,
         "members": members(&report.view),
         "keys": report.store.keys,
@@ -129,6 +144,7 @@ fn status(handles: &Handles, report: &Report) -> Value {
         "not_safe_to_stop": not_safe_to_stop,
         "silent": report.silent,
         "disk": disk,
+        "groups": local.iter().map(|group| groups::describe_local(group, &handles.identity.node)).collect::<Value>(),
         "anti_entropy": { "last_round_ms": last_round, "divergent_keys": report.sync.divergent_keys },
     })
 }
@@ -191,21 +207,30 @@ fn ring(view: &View) -> Value {
 }
 
 /// `/v1/ring/{key}`. `holds` is null for a replica that is not alive, because its last claim may be stale.
-fn ring_of(view: &View, key: &[u8]) -> Value {
-    let slot = Slot::of(key);
-    let route = view.route(slot.partition());
-    let replica = |ix| {
-        let peer = view.peer(ix)?;
-        let holds = (peer.liveness == Liveness::Alive).then(|| route.holders.contains(&ix));
-        Some(json!({
+async fn replicas_of(handles: &Handles, key: &[u8]) -> Value {
+    let (view, slot) = (handles.view.load_full(), Slot::of(key));
+    let replica = |peer: &Peer, holds: bool| {
+        json!({
             "id": peer.member.id.as_str(),
             "address": peer.member.address,
             "state": state(peer),
-            "holds": holds,
-        }))
+            "holds": (peer.liveness == Liveness::Alive).then_some(holds),
+        })
     };
-    let replicas: Vec<Value> = route.owners.iter().filter_map(|ix| replica(*ix)).collect();
-    json!({ "slot": slot.0, "partition": slot.partition().0, "replicas": replicas })
+    let mut page = json!({ "slot": slot.0, "partition": slot.partition().0 });
+    if let Some((id, groups)) = view.keyspaces.group_of(key).zip(handles.groups()) {
+        let survey = groups.survey(id).await;
+        let mut members: Vec<_> = survey.status().iter().flat_map(|status| &status.members).collect();
+        members.sort_by_key(|member| survey.leader().is_none_or(|leader| leader.replica != member.replica));
+        page["replicas"] =
+            members.iter().filter_map(|member| Some(replica(view.find(&member.node)?.1, member.is_voter))).collect();
+        page["group"] = groups::describe(id, &survey);
+    } else {
+        let route = view.route(slot.partition());
+        page["replicas"] =
+            route.owners.iter().filter_map(|ix| Some(replica(view.peer(*ix)?, route.holders.contains(ix)))).collect();
+    }
+    page
 }
 
 impl Handles {

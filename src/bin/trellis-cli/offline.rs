@@ -1,7 +1,8 @@
-//! Commands that need no node: `user` and `certs`.
+//! Commands that need no node.
 
 use std::ffi::OsString;
 use std::io::{self, BufRead, IsTerminal, Read, Write};
+use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
 
@@ -12,10 +13,12 @@ use trellis::options::text::Text;
 use trellis::options::{parse_redacted, secrets};
 
 use super::certs::Certs;
+use super::history::{self, Trust};
+use super::signing::SigningKey;
 use super::terminal::line;
 use super::{Failure, terminal};
 
-/// Generates files for nodes without connecting to one.
+/// Creates and checks files without connecting to a node.
 #[derive(Debug, Parser)]
 #[command(name = "trellis-cli", version, max_term_width = 110)]
 pub(crate) struct Offline {
@@ -28,6 +31,26 @@ enum Command {
     /// Create a CA and TLS certificates for nodes and clients
     #[command(subcommand)]
     Certs(Certs),
+    /// Create an Ed25519 key for signed writes, and print its public key
+    Keygen {
+        /// File for the private key; it must not exist
+        file: PathBuf,
+        /// Print the public key of an existing file instead
+        #[arg(long)]
+        show: bool,
+    },
+    /// Verify an exported history; exits 1 at the first fault
+    #[command(override_usage = "trellis-cli history --verify FILE [OPTIONS]\n       trellis-cli HOST:PORT history KEY")]
+    History {
+        /// File written by `history KEY --export`; `-` reads standard input
+        #[arg(long, value_name = "FILE")]
+        verify: PathBuf,
+        #[command(flatten)]
+        trust: Trust,
+        /// Print the result as JSON
+        #[arg(long)]
+        json: bool,
+    },
     /// Print an entry for --users-file; reads the password from standard input
     User {
         /// User name
@@ -52,6 +75,11 @@ impl Offline {
     pub(crate) fn run(self) -> Result<(), Failure> {
         match self.command {
             Command::Certs(certs) => certs.run(),
+            Command::Keygen { file, show } => {
+                let key = if show { SigningKey::read(&file) } else { SigningKey::create(&file) };
+                line(&key?.public_key().to_string())
+            }
+            Command::History { verify, trust, json } => trust.verify(&history::load(&verify)?, json),
             Command::User { name, right, keys } => user(&name, &right.to_ascii_lowercase(), keys),
         }
     }

@@ -5,6 +5,7 @@
 use bytes::Bytes;
 
 use super::hash::expiry::PURGE;
+use super::history;
 use super::overlay::{self, Copied, Source};
 use super::restore::RESTORE;
 use super::store::{Access, Transaction};
@@ -30,7 +31,7 @@ pub(crate) const RESUME: Command =
         .flags("write", "");
 
 pub(super) fn lookup(name: &[u8]) -> Option<&'static Command> {
-    [&FETCH, &COMPUTE, &UPDATE, &STORE, &RESUME, &PURGE, &RESTORE]
+    [&FETCH, &COMPUTE, &UPDATE, &STORE, &RESUME, &PURGE, &RESTORE, &history::READ, &history::SET, &history::DELETE]
         .into_iter()
         .find(|command| command.name.as_bytes() == name)
 }

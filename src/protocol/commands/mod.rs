@@ -38,6 +38,7 @@ mod expiry_args;
 mod float;
 pub(crate) mod generic;
 pub(crate) mod hash;
+pub(crate) mod history;
 mod hyperloglog;
 pub(crate) mod internal;
 pub mod introspect;

@@ -1,0 +1,71 @@
+//! Refuses growing writes at the memory limit. Only the leader does so, and never for part of a transaction or script.
+
+use super::StateMachine;
+use crate::base::counters::{Counter, Counters};
+use crate::base::item::ItemOpKind;
+use crate::base::op::{Op, OpKind};
+use crate::base::reply::{ReplyRef, ReplySink};
+use crate::protocol::commands::generic;
+use crate::protocol::lua::script::is_script;
+use crate::protocol::resp::encode::ReplyBuf;
+use crate::storage::execute::OUT_OF_MEMORY;
+
+impl StateMachine {
+    pub(crate) fn take_counters(&mut self) -> Counters {
+        std::mem::take(&mut self.store.counters)
+    }
+
+    /// Returns false, and counts the refusal, if `bytes` more do not fit.
+    pub(super) fn has_room(&mut self, bytes: usize) -> bool {
+        let fits = bytes == 0 || self.memory_bytes_max.is_none_or(|max| self.store.memory_bytes() + bytes <= max);
+        self.store.counters.add(Counter::OutOfMemory, u64::from(!fits));
+        fits
+    }
+
+    /// Checks that operations fit in memory together. If they do not, answers each with an error.
+    pub(super) fn admit(&mut self, ops: &[Op], replies: &mut ReplyBuf) -> bool {
+        // A script on its own can be undone, so one that frees memory still runs.
+        let is_undoable = matches!(ops, [op] if is_script(op));
+        self.store.scripts.memory_bytes_max = self.memory_bytes_max.filter(|_| is_undoable);
+        let fits =
+            self.memory_bytes_max.is_none() || is_undoable || self.has_room(ops.iter().map(|op| self.growth(op)).sum());
+        if !fits {
+            ops.iter().for_each(|_| replies.reply(ReplyRef::Error(OUT_OF_MEMORY.into())));
+        }
+        fits
+    }
+
+    /// Estimates the memory that an operation adds. Returns 0 for those that Redis allows at its memory limit.
+    fn growth(&self, op: &Op) -> usize {
+        use OpKind::*;
+        let padding = |offset: usize| {
+            offset.min(self.store.config.value_bytes_max).saturating_sub(self.store.value_bytes(&op.key))
+        };
+        let extra = match op.act {
+            _ if !op.act.writes() => return 0,
+            SetRange { offset } => padding(offset as usize),
+            SetBit { at, .. } => padding(at as usize / 8),
+            Command { .. } if is_script(op) || needs_memory(op) => 0,
+            Set { .. }
+            | SetIf { .. }
+            | Append
+            | Incr { .. }
+            | IncrFloat
+            | BitField
+            | Unload { .. }
+            | Item(ItemOpKind::Put | ItemOpKind::Store | ItemOpKind::Count) => 0,
+            // A history stores the whole string again when its expiry time changes.
+            Expire { .. } | Persist | GetEx { .. }
+                if self.store.keyspaces.of(&op.key).is_some_and(|rule| rule.history > 0) =>
+            {
+                0
+            }
+            _ => return 0,
+        };
+        (op.key.len() + op.value.len() + extra).max(1)
+    }
+}
+
+fn needs_memory(op: &Op) -> bool {
+    generic::resolve(op, &mut generic::ArgRefs::new()).is_ok_and(|(command, _)| command.needs_memory)
+}
