@@ -68,7 +68,9 @@ impl ListParams {
             pattern: prefix.map(glob),
             cursor: cursor.unwrap_or(0),
             limit: limit.unwrap_or(LIMIT_DEFAULT),
-            level: level(&query, handles)?,
+            level: level(&query)?
+                .or_else(|| handles.view.load().keyspaces.level_of(prefix.unwrap_or_default()))
+                .unwrap_or(handles.settings.consistency),
         })
     }
 }

@@ -71,8 +71,21 @@ type Target = Option<Address>;
 
 /// Executes operations and returns one result for each, in order.
 pub(super) async fn execute(inner: &Inner, ops: Vec<Op>, options: CallOptions) -> Vec<Result<Reply, Error>> {
+    let table = inner.table();
+    if options.level.is_some() || table.keyspace_levels.is_empty() {
+        return execute_at(inner, ops, options.level.unwrap_or(table.level), options).await;
+    }
+    let mut parts = [Level::One, Level::Quorum, Level::All].map(|level| (level, Vec::new()));
+    let part_of = |op: &Op| table.keyspace_levels.of(&op.key).unwrap_or(table.level) as usize;
+    let order: Vec<usize> = ops.iter().map(part_of).collect();
+    ops.into_iter().zip(&order).for_each(|(op, part)| parts[*part].1.push(op));
+    let results = join_all(parts.map(|(level, ops)| execute_at(inner, ops, level, options))).await;
+    let mut results: Vec<_> = results.into_iter().map(Vec::into_iter).collect();
+    order.into_iter().filter_map(|part| results[part].next()).collect()
+}
+
+async fn execute_at(inner: &Inner, ops: Vec<Op>, level: Level, options: CallOptions) -> Vec<Result<Reply, Error>> {
     let mut results: Vec<Option<Result<Reply, Error>>> = ops.iter().map(|_| None).collect();
-    let level = options.level.unwrap_or(inner.table().level);
     let mut left = begin(inner, ops, level);
     for attempt in 0..retry::ATTEMPTS_MAX {
         let table = inner.table();

@@ -13,6 +13,8 @@ use tokio::sync::{AcquireError, Notify, Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
 use crate::net::client::ClientError;
+use crate::protocol::levels::{HAS_LEVELS, Levels};
+use crate::protocol::native::decode_payload;
 use crate::protocol::native::frame::{self, Call};
 use crate::protocol::native::{Answer, Ask, Message};
 
@@ -141,15 +143,13 @@ impl Inner {
     async fn refresh(&self) -> Result<(), Error> {
         for node in self.candidates().into_iter().take(ROUTES_NODES_MAX.max(self.seeds.len())) {
             let known = self.table().fingerprint;
-            let call = Call::ask(&Ask::Routes(known));
-            let fetch = async {
-                let link = node.link(&self.options).await.ok()?;
-                link.ask(link.reserve().await.ok()?, &call).await.ok()
-            };
-            let answer = tokio::time::timeout(ROUTES_ANSWER_MAX, fetch).await.ok().flatten();
+            let answer = self.ask_routes(&node, known).await;
             match answer.as_deref().map(frame::decode) {
                 Some(Ok(Message::Answer { answer: Answer::Routes(response), .. })) => {
-                    if let Some(table) = Table::from_routes(&response) {
+                    if let Some(mut table) = Table::from_routes(&response)
+                        && let Some(levels) = self.keyspace_levels(&node, table.fingerprint).await
+                    {
+                        table.keyspace_levels = levels;
                         self.adopt(table);
                         return Ok(());
                     }
@@ -159,6 +159,27 @@ impl Inner {
             }
         }
         Err(self.unreachable(Applied::No))
+    }
+
+    async fn ask_routes(&self, node: &Arc<Node>, known: u64) -> Option<bytes::Bytes> {
+        let call = Call::ask(&Ask::Routes(known));
+        let fetch = async {
+            let link = node.link(&self.options).await.ok()?;
+            link.ask(link.reserve().await.ok()?, &call).await.ok()
+        };
+        tokio::time::timeout(ROUTES_ANSWER_MAX, fetch).await.ok().flatten()
+    }
+
+    async fn keyspace_levels(&self, node: &Arc<Node>, fingerprint: u64) -> Option<Levels> {
+        if fingerprint & HAS_LEVELS != HAS_LEVELS {
+            return Some(Levels::default());
+        }
+        match frame::decode(&self.ask_routes(node, HAS_LEVELS).await?).ok()? {
+            Message::Answer { answer: Answer::Reply(levels), .. } => decode_payload(levels).ok(),
+            // An older release set the bits by chance.
+            Message::Answer { answer: Answer::Routes(_), .. } => Some(Levels::default()),
+            _ => None,
+        }
     }
 
     /// Installs a table and drops nodes that are neither members nor seeds.

@@ -73,7 +73,7 @@ impl Options {
         Self { connector: Connector { tls: Some(tls), ..self.connector }, ..self }
     }
 
-    /// Sets the default consistency level. If unset, the nodes' setting applies.
+    /// Sets the default consistency level. If unset, that of the key's keyspace or of the nodes applies.
     #[must_use]
     pub fn consistency(self, level: Level) -> Self {
         Self { consistency: Some(level), ..self }

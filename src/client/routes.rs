@@ -7,6 +7,7 @@ use smallvec::SmallVec;
 use crate::base::level::Level;
 use crate::base::slot::{PARTITIONS, Partition};
 use crate::cluster::membership::{ADDRESS_BYTES_MAX, MEMBERS_MAX, TOMBSTONES_MAX};
+use crate::protocol::levels::Levels;
 use crate::protocol::native::Routes;
 
 /// The `host:port` of a node, as given in the seeds or advertised by the node.
@@ -18,6 +19,7 @@ pub(super) struct Table {
     pub(super) fingerprint: u64,
     pub(super) epoch: u64,
     pub(super) level: Level,
+    pub(super) keyspace_levels: Levels,
     pub(super) value_bytes_max: usize,
     members: Vec<Address>,
     serving: Vec<SmallVec<[u16; 4]>>,
@@ -39,6 +41,7 @@ impl Table {
             fingerprint: routes.mark,
             epoch: routes.epoch,
             level: routes.level,
+            keyspace_levels: Levels::default(),
             value_bytes_max: usize::try_from(routes.value_bytes_max).unwrap_or(usize::MAX),
             members: routes.members.iter().map(|member| Address::from(*member)).collect(),
             serving: routes.serving.iter().map(|indices| SmallVec::from_slice(indices)).collect(),

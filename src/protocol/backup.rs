@@ -1,5 +1,5 @@
-//! The requests with which `trellis-cli` saves and restores routes, jobs and hooks. They travel in `Ask::Admin`, and
-//! have no HTTP equivalent because routes hold secrets.
+//! The requests with which `trellis-cli` saves and restores routes, jobs, hooks and strong data. They travel in
+//! `Ask::Admin`, and have no HTTP equivalent because routes hold secrets.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -7,6 +7,7 @@ use serde_json::{Value as Json, json};
 
 use super::base64;
 use super::native::{decode_payload, encode_payload};
+use crate::base::slot::Slot;
 use crate::base::system_key::{self, Kind};
 
 /// Precedes an encoded [`Request`].
@@ -24,12 +25,22 @@ pub enum Section {
     Jobs,
     /// Write hooks.
     Hooks,
+    /// The definitions of keyspaces, in JSON.
+    Keyspaces,
+    /// The entries of keyspaces with history, for [`ShardTask::Write`].
+    Shards,
 }
 
 impl Section {
     /// The section of a key, or `None` for a user's key.
     pub fn of(key: &[u8]) -> Option<Self> {
-        let sections = [(Kind::Route, Self::Routes), (Kind::Job, Self::Jobs), (Kind::Hooks, Self::Hooks)];
+        let sections = [
+            (Kind::Route, Self::Routes),
+            (Kind::Job, Self::Jobs),
+            (Kind::Hooks, Self::Hooks),
+            (Kind::Keyspace, Self::Keyspaces),
+            (Kind::Shard, Self::Shards),
+        ];
         sections.into_iter().find_map(|(kind, section)| system_key::name(kind, key).map(|_| section))
     }
 }
@@ -46,6 +57,62 @@ pub enum Request {
         /// Overwrites existing records.
         replace: bool,
     },
+    /// Runs a task on one shard of a strong keyspace.
+    Shard(Shard, ShardTask),
+}
+
+/// The key of a record in [`Section::Keyspaces`].
+pub fn keyspace_key(name: &str) -> Bytes {
+    system_key::new(Kind::Keyspace, Slot(0), name.as_bytes())
+}
+
+/// One shard of a strong keyspace.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Shard {
+    /// The name of the keyspace.
+    pub keyspace: String,
+    /// Counts from 0.
+    pub number: u16,
+}
+
+impl Shard {
+    /// The key of this shard's records in [`Section::Shards`].
+    pub fn key(&self) -> Bytes {
+        system_key::new(Kind::Shard, Slot(self.number), self.keyspace.as_bytes())
+    }
+
+    /// The inverse of [`Self::key`].
+    pub fn from_key(key: &[u8]) -> Option<Self> {
+        let keyspace = str::from_utf8(system_key::name(Kind::Shard, key)?).ok()?.to_owned();
+        Some(Self { keyspace, number: system_key::slot(key)?.0 })
+    }
+}
+
+/// Work for the leader of a shard. A refusal has status 409.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum ShardTask {
+    /// Reads the next page of a copy. After a refusal, the reader must start a new copy.
+    Read {
+        /// Chosen at random by the reader.
+        copy: u64,
+        /// Counts from 0.
+        page: u64,
+    },
+    /// Is refused if the shard has keys or history.
+    CheckEmpty,
+    /// Stores encoded entries without adding to their history. The reply has the number of keys that were `stored`.
+    Write(Bytes),
+}
+
+/// The reply to [`ShardTask::Read`]. Both byte strings continue those of the previous page.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ShardPage {
+    pub(crate) snapshot: Bytes,
+    /// The snapshot so far ends with a whole change.
+    pub(crate) is_aligned: bool,
+    /// What was committed while the snapshot was read. It applies after the whole snapshot.
+    pub(crate) changes: Bytes,
+    pub(crate) is_last: bool,
 }
 
 impl Request {

@@ -122,6 +122,7 @@ impl Store {
                 self.pending_free.push(segment);
             }
         }
+        self.tables[index].protect(&self.protection, &mut self.usage);
     }
 
     /// Sets the memory limit (0 for none) and eviction policy. Eviction down to a lower limit runs in the background,
@@ -158,7 +159,7 @@ impl Store {
         self.cold.search_paused = false;
         self.watched.tick(now);
         let unbuilt = self.build_digests();
-        let shrinks = self.shrink();
+        let shrinks = self.count_protected() || self.shrink();
         let collects = self.collect() || self.bound_tombstones() || self.sweep_system(EXPIRY_KEYS_PER_TICK, now);
         let mut tick = self.sweep(now);
         if unbuilt || shrinks || collects || !self.pending_free.is_empty() {

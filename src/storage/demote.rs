@@ -6,7 +6,7 @@ use super::Store;
 use crate::base::entry::{Body, Entry};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::slot::Partition;
-use crate::base::system_key::{self, Kind, is_system};
+use crate::base::system_key::{self, Kind};
 
 /// A demoted entry whose value is only on disk, stored under the version it had before.
 pub(crate) struct Offloaded {
@@ -48,7 +48,7 @@ impl Store {
     /// cluster's GC watermark so that any later write wins. A cache drops the key, since the peer may have evicted it.
     pub(crate) fn adopt_demoted(&mut self, key: &[u8], version: Version, now: UnixMs) -> Option<Entry> {
         let mut entry = self.whole_entry(key).filter(|entry| entry.version == version)?;
-        if self.evicting() && self.config.eviction.evicts() && !is_system(key) {
+        if self.may_evict(key) {
             self.purge_stale(key, version);
             return None;
         }

@@ -62,8 +62,9 @@ impl Store {
 
     /// Picks the entry to evict, avoiding pinned ones.
     pub(super) fn pick_victim(&mut self, spared: EntryLocation) -> Option<EntryLocation> {
+        let rules = Some(&*self.keyspaces).filter(|rules| !rules.is_empty());
         for skipped in 0..=SKIPPED_MAX {
-            let victim = self.evictor.next(&self.tables, self.uses.youngest(), spared)?;
+            let victim = self.evictor.next(&self.tables, self.uses.youngest(), spared, rules)?;
             let at = (victim.segment, victim.slot);
             let entry = self.tables[victim.table].at(at)?;
             let hash = || self.hash.of(entry.key()).hash;

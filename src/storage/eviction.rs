@@ -6,6 +6,7 @@
 
 use super::packed::{Slot, Stamp};
 use super::table::Table;
+use crate::protocol::keyspace::Keyspaces;
 
 /// Ages are clamped to this many ticks: about seven cache turnovers with `lru` and sixty with `lfu`.
 pub(super) const AGE_MAX: u16 = Stamp::COUNT / 2;
@@ -101,22 +102,33 @@ impl Evictor {
         }
     }
 
-    /// Picks a victim other than `spared`, or `None` if there is no other entry.
-    pub(super) fn next(&mut self, tables: &[Table], now: Stamp, spared: EntryLocation) -> Option<EntryLocation> {
+    /// Picks a victim that is neither `spared` nor protected by `rules`.
+    pub(super) fn next(
+        &mut self,
+        tables: &[Table],
+        now: Stamp,
+        spared: EntryLocation,
+        rules: Option<&Keyspaces>,
+    ) -> Option<EntryLocation> {
         for _ in 0..2 {
-            self.sample(tables, now);
-            if let Some(oldest) = self.take_oldest(tables, spared) {
+            self.sample(tables, now, rules);
+            if let Some(oldest) = self.take_oldest(tables, spared, rules) {
                 return Some(oldest);
             }
             // The segment list is stale. Force a rebuild.
             self.draws_left = 0;
         }
-        any_entry(tables, spared)
+        any_entry(tables, spared, rules)
     }
 
-    fn take_oldest(&mut self, tables: &[Table], spared: EntryLocation) -> Option<EntryLocation> {
+    fn take_oldest(
+        &mut self,
+        tables: &[Table],
+        spared: EntryLocation,
+        rules: Option<&Keyspaces>,
+    ) -> Option<EntryLocation> {
         while let Some(oldest) = self.pool.pop() {
-            if oldest.slot(tables).is_some() && oldest.location != spared {
+            if oldest.slot(tables).is_some_and(|slot| is_evictable(slot, rules)) && oldest.location != spared {
                 // Prefetch the likely next victim.
                 if let Some(slot) = self.pool.last().and_then(|next| next.slot(tables)) {
                     slot.prefetch();
@@ -128,7 +140,7 @@ impl Evictor {
     }
 
     /// Samples the prefetched lines and selects their replacements.
-    fn sample(&mut self, tables: &[Table], now: Stamp) {
+    fn sample(&mut self, tables: &[Table], now: Stamp, rules: Option<&Keyspaces>) {
         if self.draws_left == 0 {
             self.list_segments(tables);
         }
@@ -140,8 +152,10 @@ impl Evictor {
             }
             let Some(drawn) = self.draw(tables) else { break };
             let SampledLine { table, segment, line } = std::mem::replace(&mut self.drawn[n % LINES_DRAWN], drawn);
-            let slots = tables.get(table).and_then(|table| table.segment(segment)).map(|s| s.live().line(line));
-            for (slot, full) in slots.into_iter().flatten() {
+            let Some(sampled) = tables.get(table).and_then(|table| table.segment(segment)) else { continue };
+            // Reading a key costs a cache miss.
+            let rules = rules.filter(|_| sampled.usage().protected > 0);
+            for (slot, full) in sampled.live().line(line).filter(|(_, full)| is_evictable(full, rules)) {
                 seen += 1;
                 let location = EntryLocation { table, segment, slot };
                 self.consider(Candidate { location, stamp: full.stamp() }, now);
@@ -163,16 +177,14 @@ impl Evictor {
         Some(SampledLine { table, segment, line })
     }
 
-    /// Lists the non-empty segments. The cost is amortised to four segments per eviction.
+    /// Lists the segments with evictable entries. The cost is amortised to four segments per eviction.
     fn list_segments(&mut self, tables: &[Table]) {
         self.list.clear();
         let mut up_to = 0;
         for (n, table) in tables.iter().enumerate().filter(|(_, table)| !table.is_empty()) {
-            for (segment, lines) in table.segments().iter().map(|segment| segment.live().lines()).enumerate() {
-                up_to += lines as u64;
-                if lines > 0 {
-                    self.list.push(WeightedSegment { up_to, table: n, segment });
-                }
+            for (segment, listed) in table.segments().iter().enumerate().filter(|(_, s)| s.usage().has_evictable()) {
+                up_to += listed.live().lines() as u64;
+                self.list.push(WeightedSegment { up_to, table: n, segment });
             }
         }
         self.draws_left = (self.list.len() / 4).max(DRAWS_MIN);
@@ -212,13 +224,20 @@ impl Evictor {
     }
 }
 
-/// Returns any entry other than `spared`. The fallback when sampling finds none.
-fn any_entry(tables: &[Table], spared: EntryLocation) -> Option<EntryLocation> {
+#[inline]
+fn is_evictable(slot: &Slot, rules: Option<&Keyspaces>) -> bool {
+    rules.is_none_or(|rules| slot.get().is_some_and(|entry| !rules.protects(entry.key())))
+}
+
+/// Returns any evictable entry other than `spared`. The fallback when sampling finds none.
+fn any_entry(tables: &[Table], spared: EntryLocation, rules: Option<&Keyspaces>) -> Option<EntryLocation> {
     let filled = tables.iter().enumerate().filter(|(_, table)| !table.is_empty());
     let mut locations = filled.flat_map(|(n, table)| {
-        let segments = table.segments().iter().enumerate();
-        segments
-            .flat_map(move |(segment, s)| s.live().indices().map(move |slot| EntryLocation { table: n, segment, slot }))
+        let segments = table.segments().iter().enumerate().filter(|(_, s)| s.usage().has_evictable());
+        segments.flat_map(move |(segment, s)| {
+            let may_go = move |slot: &usize| s.live().slot(*slot).is_some_and(|slot| is_evictable(slot, rules));
+            s.live().indices().filter(may_go).map(move |slot| EntryLocation { table: n, segment, slot })
+        })
     });
     locations.find(|location| *location != spared)
 }

@@ -48,10 +48,10 @@ impl Store {
         if watermark.is_horizon() { watermark } else { Version::ZERO }
     }
 
-    /// The horizon that applies to `key`. Evictions do not raise that of a system key.
+    /// The horizon that applies to `key`. Evictions do not raise that of a key that is never evicted.
     pub(crate) fn horizon_for(&self, key: &[u8]) -> Version {
         let partition = Partition::of(key);
-        if is_system(key) { self.gc_horizon(partition) } else { self.horizon(partition) }
+        if self.keyspaces.protects(key) { self.gc_horizon(partition) } else { self.horizon(partition) }
     }
 
     /// Returns true if another replica's copy of `key` may be older than an entry that was dropped here.
@@ -66,7 +66,7 @@ impl Store {
         if is_system(key) {
             // The other replica cannot have evicted it, so it was deleted.
             self.purge_stale(key, version);
-        } else if self.is_cache() && self.version(key) == version {
+        } else if self.may_evict(key) && self.version(key) == version {
             self.raise_horizon(Partition::of(key), version);
             self.purge_stale(key, version);
         }
@@ -109,12 +109,21 @@ impl Store {
         }
     }
 
+    /// The bound on a full cache's tombstones. They leave half of the evictable memory to values.
+    pub(super) fn trimmed_bytes_max(&self) -> usize {
+        if injected_bug!(UnboundedTombstones) {
+            return usize::MAX;
+        }
+        self.tombstone_bytes_max().min(self.budget.saturating_sub(self.unevictable_bytes()) / 2)
+    }
+
     /// The partitions that have tombstones, if this store is above the bound and cannot drop them by itself.
     pub(crate) fn needing_gc(&self) -> impl Iterator<Item = Partition> + '_ {
         let segments = |partition| self.table(partition).segments().iter();
-        // A cache trims the tombstones of users' keys, but not those of system keys.
+        // A cache trims the tombstones of evictable keys only.
         let bytes = |segment: &Segment| {
-            let users = if self.is_cache() { 0 } else { segment.usage().tombstone_bytes };
+            let usage = segment.usage();
+            let users = if self.is_cache() { usage.protected_tombstone_bytes } else { usage.tombstone_bytes };
             users + segment.system.as_ref().map_or(0, |part| part.usage().tombstone_bytes)
         };
         let is_due = self.partitions().flat_map(segments).map(bytes).sum::<usize>() > self.tombstone_bytes_max();
@@ -138,16 +147,20 @@ impl Store {
 
     /// If tombstones use more than `bytes_max`, drops the older half of the next partition's and returns true.
     pub(super) fn trim_tombstones(&mut self, bytes_max: usize) -> bool {
-        if self.usage.tombstone_bytes <= bytes_max {
+        if self.usage.evictable_tombstone_bytes() <= bytes_max {
             return false;
         }
+        let is_evictable = |tombstone: &PackedRef<'_>| !self.keyspaces.protects(tombstone.key());
         for _ in 0..self.tables.len() {
             self.trim_cursor = (self.trim_cursor + 1) % self.tables.len();
             let table = &mut self.tables[self.trim_cursor];
-            let Some(sample) = table.segments().iter().find(|segment| segment.tombstone_count() > 0) else { continue };
-            let mut versions: Vec<Version> = sample.iter_tombstones().map(PackedRef::version).collect();
-            let median = *versions.select_nth_unstable((sample.tombstone_count() - 1) / 2).1;
-            let dropped = table.drop_tombstones(median, TRIMMED_MAX, &mut self.usage);
+            let sample = table.segments().iter().find(|segment| segment.usage().evictable_tombstone_bytes() > 0);
+            let tombstones = sample.into_iter().flat_map(Segment::iter_tombstones).filter(is_evictable);
+            let mut versions: Vec<Version> = tombstones.map(PackedRef::version).collect();
+            let Some(last) = versions.len().checked_sub(1) else { continue };
+            let median = *versions.select_nth_unstable(last / 2).1;
+            let is_due = |tombstone: PackedRef<'_>| tombstone.version() <= median && is_evictable(&tombstone);
+            let dropped = table.drop_tombstones(is_due, TRIMMED_MAX, &mut self.usage);
             self.counters.add(Counter::TombstonesCollected, dropped as u64);
             self.raise_horizon(Partition(self.trim_cursor as u16 * self.config.shards + self.config.shard), median);
             return true;

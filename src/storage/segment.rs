@@ -7,6 +7,7 @@ use super::defrag::PageUsage;
 use super::entries::{Entries, Key, KeyHash, LINE_BYTES};
 use super::field_expiry::FieldExpiry;
 use super::packed::{Content, ContentBody, Packed, PackedRef, Slot, Stamp};
+use super::protected::Protection;
 use super::uses::Access;
 use crate::base::database::{self, DATABASES, KeyCount};
 use crate::base::hlc::{UnixMs, Version};
@@ -31,6 +32,10 @@ pub(super) struct Usage {
     pub(super) tombstone_bytes: usize,
     /// Memory of system keys, their tombstones and their index. The other fields exclude them.
     pub(super) system_bytes: usize,
+    /// The parts of `live`, `live_bytes` and `tombstone_bytes` that may not be evicted.
+    pub(super) protected: usize,
+    pub(super) protected_bytes: usize,
+    pub(super) protected_tombstone_bytes: usize,
 }
 
 impl Usage {
@@ -42,6 +47,17 @@ impl Usage {
         change(&mut self.tombstones, before.tombstones, now.tombstones);
         change(&mut self.live_bytes, before.live_bytes, now.live_bytes);
         change(&mut self.tombstone_bytes, before.tombstone_bytes, now.tombstone_bytes);
+        change(&mut self.protected, before.protected, now.protected);
+        change(&mut self.protected_bytes, before.protected_bytes, now.protected_bytes);
+        change(&mut self.protected_tombstone_bytes, before.protected_tombstone_bytes, now.protected_tombstone_bytes);
+    }
+
+    pub(super) fn has_evictable(&self) -> bool {
+        self.live > self.protected
+    }
+
+    pub(super) fn evictable_tombstone_bytes(&self) -> usize {
+        self.tombstone_bytes - self.protected_tombstone_bytes
     }
 
     /// Total memory used.
@@ -95,6 +111,7 @@ pub(super) struct Segment {
     /// Usage, excluding the two hash tables themselves.
     usage: Usage,
     databases: DatabaseCounts,
+    protection: Protection,
     /// Lower bound of the entries' expiry times.
     pub(super) earliest: UnixMs,
     /// Lower bound of the expiry times of hash fields.
@@ -113,6 +130,7 @@ impl Segment {
             hash: hash.clone(),
             usage: Usage::default(),
             databases: DatabaseCounts::default(),
+            protection: Protection::default(),
             earliest: UnixMs::MAX,
             earliest_field: UnixMs::MAX,
             depth,
@@ -143,7 +161,7 @@ impl Segment {
     pub(super) fn flush_database(&mut self, database: u8, up_to: Version) -> Vec<Packed> {
         let is_flushed = |entry: PackedRef<'_>| database::split(entry.key()).0 == database && entry.version() <= up_to;
         let mut removed = self.tombstone_entries.extract(usize::MAX, Slot::is_full, is_flushed);
-        self.usage.tombstone_bytes -= removed.iter().map(|tombstone| tombstone.get().memory()).sum::<usize>();
+        removed.iter().for_each(|tombstone| self.account_tombstone_removal(tombstone.get()));
         self.tombstone_entries.fit(&self.hash);
         if self.count(database).keys > 0 {
             let values = self.live.extract(usize::MAX, Slot::is_full, is_flushed);
@@ -160,13 +178,31 @@ impl Segment {
 
     /// Entry counts and total memory usage.
     pub(super) fn usage(&self) -> Usage {
+        // Eviction cannot free a hash table that holds a protected key.
+        let with_table = |bytes: usize, table: &Entries| if bytes > 0 { bytes + table.bytes() } else { 0 };
         Usage {
             live: self.live.len(),
             tombstones: self.tombstone_entries.len(),
             live_bytes: self.usage.live_bytes + self.live.bytes(),
             tombstone_bytes: self.usage.tombstone_bytes + self.tombstone_entries.bytes(),
+            protected_bytes: with_table(self.usage.protected_bytes, &self.live),
+            protected_tombstone_bytes: with_table(self.usage.protected_tombstone_bytes, &self.tombstone_entries),
             ..self.usage
         }
+    }
+
+    /// Counts the protected keys by these rules from now on.
+    pub(super) fn protect(&mut self, protection: &Protection) {
+        if protection.is_empty() && self.protection.is_empty() {
+            return;
+        }
+        let count = |table: &Entries| {
+            let covered = table.iter().filter(|entry| protection.covers(entry.key()));
+            covered.fold((0, 0), |(count, bytes), entry| (count + 1, bytes + entry.memory()))
+        };
+        (self.usage.protected, self.usage.protected_bytes) = count(&self.live);
+        self.usage.protected_tombstone_bytes = count(&self.tombstone_entries).1;
+        self.protection = protection.clone();
     }
 
     /// The part that stores `key`: this segment, or its system keys.
@@ -247,7 +283,9 @@ impl Segment {
         if let Some(slot) = self.live.find(key).and_then(|place| self.live.slot_mut(place)) {
             let old = version_in(slot);
             let version = stamp(old);
-            update_slot(&mut self.usage, &mut self.databases, slot, |slot| slot.overwrite(&Content { version, body }));
+            update_slot(&mut self.usage, &mut self.databases, &self.protection, slot, |slot| {
+                slot.overwrite(&Content { version, body })
+            });
             return Put { old: Some(old), version, stamp_changed: slot.stamp_with(used.repeat_access(slot.stamp())) };
         }
         let old = self.remove_tombstone(key);
@@ -256,6 +294,10 @@ impl Segment {
         self.usage.live_bytes += packed.get().memory();
         self.usage.with_deadline += usize::from(packed.get().deadline().is_some());
         self.databases.add(packed.get());
+        if self.protection.covers(key.bytes) {
+            self.usage.protected += 1;
+            self.usage.protected_bytes += packed.get().memory();
+        }
         self.live.insert(&self.hash, key, packed, used.first());
         Put { old, version, stamp_changed: true }
     }
@@ -263,17 +305,23 @@ impl Segment {
     /// Sets the version and expiry time of a live entry.
     pub(super) fn restamp(&mut self, key: Key<'_>, version: Version, deadline: Option<UnixMs>) {
         let Some(slot) = self.live.find(key).and_then(|place| self.live.slot_mut(place)) else { return };
-        update_slot(&mut self.usage, &mut self.databases, slot, |slot| slot.restamp(version, deadline));
+        update_slot(&mut self.usage, &mut self.databases, &self.protection, slot, |slot| {
+            slot.restamp(version, deadline)
+        });
         self.earliest = self.earliest.min(deadline.unwrap_or(UnixMs::MAX));
     }
 
     /// See [`Slot::edit_collection`].
     pub(super) fn edit_collection(&mut self, place: usize, edit: impl FnOnce(&mut Collection) -> Option<Version>) {
         let Some(slot) = self.live.slot_mut(place) else { return };
+        let is_protected = slot.get().is_some_and(|entry| self.protection.covers(entry.key()));
         slot.edit_collection(|collection| {
-            self.usage.live_bytes -= collection.memory();
+            let before = collection.memory();
             let version = edit(collection);
-            self.usage.live_bytes += collection.memory();
+            self.usage.live_bytes = self.usage.live_bytes - before + collection.memory();
+            if is_protected {
+                self.usage.protected_bytes = self.usage.protected_bytes - before + collection.memory();
+            }
             if let Some(expiry) = FieldExpiry::of(collection.view()) {
                 self.earliest_field = self.earliest_field.min(expiry.first);
             }
@@ -284,7 +332,7 @@ impl Segment {
     /// See [`Slot::take_shared`].
     pub(super) fn take_shared(&mut self, place: usize) -> Option<Bytes> {
         let mut taken = None;
-        update_slot(&mut self.usage, &mut self.databases, self.live.slot_mut(place)?, |slot| {
+        update_slot(&mut self.usage, &mut self.databases, &self.protection, self.live.slot_mut(place)?, |slot| {
             taken = slot.take_shared()
         });
         taken
@@ -295,6 +343,9 @@ impl Segment {
         let old = self.remove_key(key);
         let tombstone = Packed::new(key.bytes, &Content { version, body: ContentBody::Tombstone });
         self.usage.tombstone_bytes += tombstone.get().memory();
+        if self.protection.covers(key.bytes) {
+            self.usage.protected_tombstone_bytes += tombstone.get().memory();
+        }
         self.tombstone_entries.insert(&self.hash, key, tombstone, Stamp::default());
         old
     }
@@ -308,7 +359,7 @@ impl Segment {
     /// Removes the tombstone of `key` and returns its version.
     fn remove_tombstone(&mut self, key: Key<'_>) -> Option<Version> {
         let tombstone = self.tombstone_entries.take(self.tombstone_entries.find(key)?)?;
-        self.usage.tombstone_bytes -= tombstone.get().memory();
+        self.account_tombstone_removal(tombstone.get());
         self.tombstone_entries.fit(&self.hash);
         Some(tombstone.get().version())
     }
@@ -330,7 +381,7 @@ impl Segment {
                 self.account_removal(packed.get());
                 freed += packed.get().large_collection().map_or(0, Collection::memory) / COLLECTION_BYTES_PER_ENTRY;
             } else if let Some(tombstone) = self.tombstone_entries.pop() {
-                self.usage.tombstone_bytes -= tombstone.get().memory();
+                self.account_tombstone_removal(tombstone.get());
             } else {
                 break;
             }
@@ -369,6 +420,8 @@ impl Segment {
         std::mem::take(&mut self.tombstone_entries).into_slots().for_each(|full| sort(full, false));
         low.system = self.system.take();
         high.system = low.system.as_mut().map(|part| Box::new(part.split(place)));
+        low.protect(&self.protection);
+        high.protect(&self.protection);
         *self = low;
         high
     }
@@ -389,13 +442,13 @@ impl Segment {
         expired
     }
 
-    /// Removes and returns up to `limit` tombstones with versions up to `up_to`.
-    pub(super) fn collect(&mut self, up_to: Version, limit: usize) -> Vec<Packed> {
+    /// Removes and returns up to `limit` tombstones that are due.
+    pub(super) fn collect(&mut self, is_due: impl Fn(PackedRef<'_>) -> bool, limit: usize) -> Vec<Packed> {
         if self.tombstone_entries.is_empty() {
             return Vec::new();
         }
-        let collected = self.tombstone_entries.extract(limit, Slot::is_full, |tombstone| tombstone.version() <= up_to);
-        self.usage.tombstone_bytes -= collected.iter().map(|tombstone| tombstone.get().memory()).sum::<usize>();
+        let collected = self.tombstone_entries.extract(limit, Slot::is_full, is_due);
+        collected.iter().for_each(|tombstone| self.account_tombstone_removal(tombstone.get()));
         self.tombstone_entries.fit(&self.hash);
         collected
     }
@@ -419,7 +472,18 @@ impl Segment {
     fn account_removal(&mut self, entry: PackedRef<'_>) {
         self.usage.live_bytes -= entry.memory();
         self.databases.remove(entry);
+        if self.protection.covers(entry.key()) {
+            self.usage.protected -= 1;
+            self.usage.protected_bytes -= entry.memory();
+        }
         self.usage.with_deadline -= usize::from(entry.deadline().is_some());
+    }
+
+    fn account_tombstone_removal(&mut self, tombstone: PackedRef<'_>) {
+        self.usage.tombstone_bytes -= tombstone.memory();
+        if self.protection.covers(tombstone.key()) {
+            self.usage.protected_tombstone_bytes -= tombstone.memory();
+        }
     }
 
     /// Shrinks the table of live entries if it is sparse.
@@ -441,6 +505,7 @@ impl Segment {
             live_bytes: self.iter().map(PackedRef::memory).sum::<usize>() + self.live.bytes(),
             tombstone_bytes: self.iter_tombstones().map(PackedRef::memory).sum::<usize>()
                 + self.tombstone_entries.bytes(),
+            ..self.usage()
         }
     }
 }
@@ -450,12 +515,21 @@ fn version_in(slot: &Slot) -> Version {
 }
 
 /// Changes a live entry and accounts for it.
-fn update_slot(usage: &mut Usage, databases: &mut DatabaseCounts, slot: &mut Slot, change: impl FnOnce(&mut Slot)) {
+fn update_slot(
+    usage: &mut Usage,
+    databases: &mut DatabaseCounts,
+    protection: &Protection,
+    slot: &mut Slot,
+    change: impl FnOnce(&mut Slot),
+) {
     let weigh = |slot: &Slot| (slot.get().map_or(0, PackedRef::memory), usize::from(slot.has_expiry()));
     let before = weigh(slot);
     change(slot);
     let after = weigh(slot);
     usage.live_bytes = usage.live_bytes - before.0 + after.0;
+    if before.0 != after.0 && slot.get().is_some_and(|entry| protection.covers(entry.key())) {
+        usage.protected_bytes = usage.protected_bytes - before.0 + after.0;
+    }
     usage.with_deadline = usage.with_deadline - before.1 + after.1;
     if before.1 != after.1
         && let Some(count) = slot.get().and_then(|entry| databases.of(entry))

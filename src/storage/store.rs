@@ -15,6 +15,7 @@ use super::execute::Scripts;
 use super::journal::Journal;
 use super::observers::Observers;
 use super::packed::{ContentBody, PackedRef, Value};
+use super::protected::Protection;
 use super::reads::ReadLog;
 use super::segment::{Segment, Usage};
 use super::table::Table;
@@ -79,6 +80,11 @@ pub struct Store {
     pub(super) uses: AccessClock,
     pub(super) evictor: Evictor,
     pub(super) guard: EvictionGuard,
+    pub(super) protection: Protection,
+    /// The number of leading tables that still count by earlier rules than `protection`.
+    pub(super) uncounted_tables: usize,
+    /// See [`Store::reserve_for_strong`].
+    pub(super) strong_bytes: usize,
     /// The target memory limit. `config.memory_bytes_max` exceeds it until background eviction catches up.
     pub(super) budget: usize,
     /// Dropped segments waiting to be freed incrementally.
@@ -138,6 +144,9 @@ impl Store {
             hash,
             uses: AccessClock::new(config.eviction),
             guard: EvictionGuard::default(),
+            protection: Protection::default(),
+            uncounted_tables: 0,
+            strong_bytes: 0,
             evictor: Evictor::new(config.hash_seed),
             budget: config.memory_bytes_max,
             pending_free: Vec::new(),
@@ -351,7 +360,9 @@ impl Store {
         } else if effective.body == BodyRef::Tombstone && entry.version <= self.tables[table].gc.up_to {
             // The key is already absent, and no replica needs the tombstone.
             return Some(Applied::Same);
-        } else if check_fence && entry.version <= self.tables[table].gc.write_fence_for(key.bytes) {
+        } else if check_fence
+            && entry.version <= self.tables[table].gc.write_fence_for(self.keyspaces.protects(key.bytes))
+        {
             self.counters.inc(Counter::EntriesOutlived);
             return Some(Applied::Stale(self.tables[table].gc.write_fence));
         }
@@ -458,16 +469,22 @@ impl Store {
         }
         let needed = Segment::bytes_of(key.bytes, body);
         if self.config.eviction.evicts() {
-            return needed + self.usage.system_bytes + self.usage.tombstone_bytes.min(self.tombstone_bytes_max())
-                <= max;
+            if self.keyspaces.protects(key.bytes) {
+                return self.has_protected_room(table, key, needed);
+            }
+            let tombstones = self.usage.evictable_tombstone_bytes().min(self.trimmed_bytes_max());
+            return needed + self.unevictable_bytes() + tombstones <= max;
         }
         if self.config.eviction == Eviction::Disk {
             // Offloading runs after the write, so refuse only if no value can be offloaded.
             return !self.cold.is_full;
         }
-        let present = self.tables[table].peek(key);
-        let present = present.map_or(0, |live| Segment::bytes_of(key.bytes, live.content().body));
+        let present = self.entry_bytes(table, key);
         needed <= present || self.memory_bytes() + needed - present <= max
+    }
+
+    pub(super) fn entry_bytes(&self, table: usize, key: Key<'_>) -> usize {
+        self.tables[table].peek(key).map_or(0, |live| Segment::bytes_of(key.bytes, live.content().body))
     }
 
     /// Returns true if the value of `key` may grow by about `bytes`, possibly after eviction.
@@ -476,8 +493,9 @@ impl Store {
         match self.config.eviction {
             _ if max == 0 => true,
             Eviction::Disk => !self.cold.is_full,
+            policy if policy.evicts() && self.keyspaces.protects(key.bytes) => bytes <= self.unevictable_room(),
             policy if policy.evicts() => {
-                self.tables[table].peek(key).map_or(0, PackedRef::memory) + bytes + self.usage.system_bytes <= max
+                self.tables[table].peek(key).map_or(0, PackedRef::memory) + bytes + self.unevictable_bytes() <= max
             }
             _ => self.memory_bytes() + bytes <= max,
         }
@@ -508,16 +526,16 @@ impl Store {
 
     /// Returns approximately the oldest entry.
     pub(super) fn oldest(&mut self) -> Option<EntryLocation> {
-        self.evictor.next(&self.tables, self.uses.youngest(), EntryLocation::NOWHERE)
+        self.evictor.next(&self.tables, self.uses.youngest(), EntryLocation::NOWHERE, None)
     }
 
     /// Drops excess tombstones, or else evicts one entry, but not that at `spared`. False if there is none.
     pub(super) fn evict_one(&mut self, spared: EntryLocation) -> bool {
-        if self.trim_tombstones(self.tombstone_bytes_max()) {
+        if self.trim_tombstones(self.trimmed_bytes_max()) {
             return true;
         }
-        if self.is_empty() {
-            // System keys fill the memory. A search would visit every partition on each write.
+        if !self.usage.has_evictable() {
+            // Unevictable data fills the memory. A search would visit every partition on each write.
             return false;
         }
         let Some(oldest) = self.pick_victim(spared) else { return false };
@@ -537,7 +555,7 @@ impl Store {
 
     /// Memory used by entries, tombstones, hash tables and segments waiting to be freed.
     pub fn memory_bytes(&self) -> usize {
-        self.usage.bytes() + self.pending_free_usage.bytes()
+        self.usage.bytes() + self.pending_free_usage.bytes() + self.strong_bytes
     }
 
     /// Live keys, expired ones included until they are swept.

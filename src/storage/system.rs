@@ -4,9 +4,9 @@ use super::entries::Key;
 use super::execute::{Mutated, OUT_OF_MEMORY};
 use super::packed::{ContentBody, Value};
 use super::store::Store;
-use crate::base::entry::{BodyRef, EntryRef};
+use crate::base::entry::{Body, BodyRef, Entry, EntryRef};
 use crate::base::eviction::Eviction;
-use crate::base::hlc::UnixMs;
+use crate::base::hlc::{UnixMs, Version};
 use crate::base::metadata::ItemMetadata;
 use crate::base::notify::Classes;
 use crate::base::op::Op;
@@ -20,6 +20,9 @@ impl Store {
         let system_op: SystemOp = decode(&op.value).ok_or("ERR unknown system operation; upgrade every member")?;
         if system_op.needs_memory() && !self.has_system_room(op.key.len() + op.value.len()) {
             return Err(OUT_OF_MEMORY.into());
+        }
+        if let SystemOp::DeleteTransient(delivered) = system_op {
+            self.delete_in_advance(&op.key, delivered, now, mutated);
         }
         let (table, key) = self.find(&op.key);
         let stored = self.tables[table].peek(key).filter(|entry| !entry.expired(now));
@@ -38,6 +41,16 @@ impl Store {
             None => {}
         }
         Ok(Reply::Bulk(encode(&reply).into()))
+    }
+
+    /// Deletes a write that has yet to arrive, and no later one. A hook's event can reach a quorum before its write.
+    fn delete_in_advance(&mut self, key: &[u8], version: Version, now: UnixMs, mutated: &mut impl Mutated) {
+        // A tombstone at the direct successor would mean an eviction, which repair does not spread.
+        let tombstone = Entry { version: version.successor().successor(), body: Body::Tombstone };
+        if self.replicated && self.version(key) < version && self.restore(key, &tombstone, now) == super::Applied::Newer
+        {
+            mutated(key, tombstone.as_ref());
+        }
     }
 
     /// Stores a record as this node's own write, regardless of the memory limit.
@@ -61,7 +74,8 @@ impl Store {
     pub(super) fn has_system_room(&self, bytes: usize) -> bool {
         let fits = match self.config.eviction {
             Eviction::Disk => !self.cold.is_full,
-            policy => policy.evicts() || self.memory_bytes() + bytes <= self.budget,
+            policy if policy.evicts() => self.unevictable_bytes() + bytes <= self.budget,
+            _ => self.memory_bytes() + bytes <= self.budget,
         };
         self.budget == 0 || fits && self.usage.system_bytes + bytes <= self.budget / 4 * 3
     }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use super::digest::{Digest, stable_hash};
 use super::entries::{Key, KeyHash};
 use super::packed::{ContentBody, PackedRef};
+use super::protected::Protection;
 use super::segment::{Put, Segment, Usage};
 use super::uses::Access;
 use crate::base::entry::{BodyRef, EntryRef};
@@ -58,9 +59,9 @@ pub(super) struct GcState {
 }
 
 impl GcState {
-    /// The write fence for `key`. System keys are never evicted, so evictions do not raise theirs.
-    pub(super) fn write_fence_for(&self, key: &[u8]) -> Version {
-        if self.write_fence == self.evicted && is_system(key) { self.up_to } else { self.write_fence }
+    /// The write fence for a key. Evictions do not raise that of a key that is never evicted.
+    pub(super) fn write_fence_for(&self, is_protected: bool) -> Version {
+        if self.write_fence == self.evicted && is_protected { self.up_to } else { self.write_fence }
     }
 }
 
@@ -329,17 +330,22 @@ impl Table {
         let up_to = self.gc.up_to;
         let early = injected_bug!(EarlyTombstone);
         let up_to = if early { Version { time: u64::MAX, origin: u32::MAX } } else { up_to };
-        let mut collected = self.drop_tombstones(up_to, limit, usage);
+        let mut collected = self.drop_tombstones(|tombstone| tombstone.version() <= up_to, limit, usage);
         collected += self.drop_system_tombstones(up_to, limit - collected, usage);
         self.gc.collects &= collected == limit;
         collected
     }
 
-    /// Drops up to `limit` tombstones with versions up to `up_to`, and returns their number.
-    pub(super) fn drop_tombstones(&mut self, up_to: Version, limit: usize, usage: &mut Usage) -> usize {
+    /// Drops up to `limit` tombstones that are due, and returns their number.
+    pub(super) fn drop_tombstones(
+        &mut self,
+        is_due: impl Fn(PackedRef<'_>) -> bool,
+        limit: usize,
+        usage: &mut Usage,
+    ) -> usize {
         let mut collected = 0;
         for segment in 0..self.segments.len() {
-            let tombstones = self.change(segment, usage, |s| s.collect(up_to, limit - collected));
+            let tombstones = self.change(segment, usage, |s| s.collect(&is_due, limit - collected));
             collected += tombstones.len();
             for tombstone in &tombstones {
                 self.remove_from_digest(tombstone.get());
@@ -450,6 +456,11 @@ impl Table {
             **digest = Digest::default();
         }
         std::mem::replace(&mut self.segments, vec![Segment::new(&self.hash, 0)])
+    }
+
+    /// See [`Segment::protect`].
+    pub(super) fn protect(&mut self, protection: &Protection, usage: &mut Usage) {
+        (0..self.segments.len()).for_each(|segment| self.change(segment, usage, |s| s.protect(protection)));
     }
 
     fn change<R>(&mut self, segment: usize, usage: &mut Usage, change: impl FnOnce(&mut Segment) -> R) -> R {

@@ -1,11 +1,11 @@
-//! Authorizes and audits the requests that save and restore routes, jobs and hooks.
+//! Authorizes and audits the requests that save and restore routes, jobs, hooks and strong data.
 
 use serde_json::{Value as Json, json};
 
 use super::{ConnectionContext, ConnectionState};
 use crate::base::counters::Counter;
 use crate::base::user::{Right, User};
-use crate::protocol::backup::Request;
+use crate::protocol::backup::{Request, ShardTask};
 use crate::protocol::native::Answer;
 
 pub(super) async fn answer(
@@ -32,7 +32,11 @@ fn authorize(context: &ConnectionContext, entry: &ConnectionState, request: &[u8
     }
     let request = Request::decode(request).ok_or_else(|| error(400, "invalid backup request"))?;
     if let Some(authenticator) = &context.handles.identity.guard {
-        let action = if matches!(request, Request::Read(..)) { "backup" } else { "restore" };
+        let action = match request {
+            Request::Shard(_, ShardTask::Read { page: 1.., .. }) => return Ok(request),
+            Request::Read(..) | Request::Shard(_, ShardTask::Read { .. }) => "backup",
+            Request::Write { .. } | Request::Shard(..) => "restore",
+        };
         authenticator.audit_action(session.address(), login.name(), action);
     }
     Ok(request)

@@ -244,9 +244,13 @@ async fn answer(
     let now = context.handles.clock.monotonic();
     let batch = Batch { requests, together: false, wire: Wire::Item, level, now, deadline: now + REQUEST_TIMEOUT };
     if count > entry.part_size.borrow().get() {
-        return Box::pin(multi_get::in_parts(context, entry, batch, 0)).await;
+        return Box::pin(multi_get::in_parts(context, entry, batch, false, 0)).await;
     }
-    context.router.answer(batch).await.unwrap_or_else(|_| refusals(context, Counter::Shutdown, STOPPING, count))
+    context
+        .router
+        .answer_client(batch, false)
+        .await
+        .unwrap_or_else(|_| refusals(context, Counter::Shutdown, STOPPING, count))
 }
 
 fn refusals(context: &ConnectionContext, counter: Counter, text: &'static str, count: usize) -> ReplyBuf {

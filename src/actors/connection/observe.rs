@@ -125,6 +125,9 @@ pub(super) async fn change(context: &ConnectionContext, changes: &[Change]) -> V
             bytes => usize::try_from(bytes / stores.len() as u64).unwrap_or(usize::MAX).max(1),
         };
         ask(stores, || SetBudget { bytes_max: share, eviction: live.eviction() }).await;
+        if let Some(groups) = handles.groups() {
+            groups.reserve_memory().await;
+        }
     }
     for change in changes {
         if let Change::Notify(classes) = change {

@@ -18,6 +18,7 @@ use crate::cluster::safety::{Own, not_safe_to_stop};
 use crate::cluster::view::{Liveness, View};
 use crate::disk::Status;
 use crate::protocol::resp::info::InfoFacts;
+use futures_util::future::OptionFuture;
 
 /// The statistics and health of a node.
 #[derive(Debug, Clone)]
@@ -54,8 +55,9 @@ impl Report {
     async fn gather(handles: &Handles) -> Self {
         let local = &handles.local;
         let connection_shards = handles.connections.get().map_or(&[][..], Vec::as_slice);
-        let (stores, replications, routers, connection_shards, ring, gossip, sync, broker) = tokio::join!(
+        let (stores, strong, replications, routers, connection_shards, ring, gossip, sync, broker) = tokio::join!(
             ask(&local.stores, || store::AskStats),
+            OptionFuture::from(handles.groups().map(|groups| groups.store_stats())),
             ask(&local.replications, || replication::AskStats),
             ask(&handles.routers, || router::AskStats),
             ask(connection_shards, || connection::AskStats),
@@ -76,7 +78,7 @@ impl Report {
         ];
         let silent = complete.iter().filter(|(_, complete)| !complete).map(|(name, _)| *name).collect();
         let mut counters = Counters::default();
-        let store = add_stores(stores.into_iter(), &mut counters);
+        let store = add_stores(stores.into_iter().chain(strong), &mut counters);
         let replication = add_replications(replications.into_iter(), &mut counters);
         let connections = add_connections(connection_shards.into_iter(), &mut counters);
         let refused = ring.first().and_then(|stats| stats.refused.clone());

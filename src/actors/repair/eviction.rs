@@ -33,8 +33,12 @@ impl Session {
         if !agreed || !is_supported {
             return Ok(false);
         }
-        let keys = stale.iter().map(|(key, version)| (Key(key), *version)).collect();
-        self.client.confirm(&Ask::Discard { keys, deleted: !self.evicts }).await?;
+        let keys = stale.iter().map(|(key, version)| (Key(key), *version));
+        let (deleted, evicted): (Vec<_>, Vec<_>) =
+            keys.partition(|(key, _)| !self.evicts || self.view.keyspaces.protects(key.0));
+        for (keys, deleted) in [(deleted, true), (evicted, false)].into_iter().filter(|(keys, _)| !keys.is_empty()) {
+            self.client.confirm(&Ask::Discard { keys, deleted }).await?;
+        }
         Ok(true)
     }
 

@@ -19,9 +19,9 @@ use crate::base::entry::Entry;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::limits::{SYNC_BYTES_PER_FRAME, SYNC_ENTRIES_PER_FRAME};
 use crate::base::slot::Partition;
-use crate::base::system_key::is_system;
 use crate::cluster::sync::Compared;
 use crate::cluster::watermark::{Difference, RepairRules, UnsharedWrites};
+use crate::protocol::keyspace::Keyspaces;
 use crate::protocol::native::frame;
 use crate::protocol::native::{Answer, Ask, Holding, Key, Message as Native, RecordRef, Refusal};
 use crate::storage::Differing;
@@ -48,11 +48,11 @@ struct Plan {
 }
 
 impl Plan {
-    fn of(differing: Vec<Differing>, rules: RepairRules) -> Self {
+    fn of(differing: Vec<Differing>, rules: RepairRules, keyspaces: &Keyspaces) -> Self {
         let mut plan = Self::default();
         for Differing { key, ours, theirs } in differing {
             let own = ours.unwrap_or(Version::ZERO);
-            let rules = if is_system(&key) { rules.without_eviction() } else { rules };
+            let rules = if keyspaces.protects(&key) { rules.without_eviction() } else { rules };
             match rules.difference(ours, theirs) {
                 _ if rules.discards(ours, theirs) => plan.discarded.push((key, own)),
                 Difference::Wanted => plan.wanted.push((key, own)),
@@ -72,6 +72,7 @@ pub(super) struct Reconciler<'s> {
     pub(super) local: &'s Local,
     pub(super) partition: Partition,
     pub(super) rules: RepairRules,
+    pub(super) keyspaces: &'s Keyspaces,
     /// The local data has a different bootstrap ID.
     pub(super) is_foreign: bool,
     /// The node-wide permit for bulk transfers.
@@ -83,13 +84,13 @@ impl Reconciler<'_> {
     pub(super) async fn reconcile(&self, differing: Vec<Differing>) -> Result<Compared, RepairAborted> {
         // Full caches keep evicting different keys. Counting those would prevent them from ever being in sync.
         let is_conflict = |key: &Differing| {
-            is_system(&key.key)
+            self.keyspaces.protects(&key.key)
                 || key.ours.is_some()
                     && key.theirs.is_some()
                     && self.rules.difference(key.ours, key.theirs) != Difference::Left
         };
         let only_evictions = self.rules.standing.evicts && !self.rules.backfills && !differing.iter().any(is_conflict);
-        let plan = Plan::of(differing, self.rules);
+        let plan = Plan::of(differing, self.rules, self.keyspaces);
         let now = self.clock.unix_ms();
         let is_old = |version: Version| version.unix_ms() + IN_FLIGHT_MS < now;
         let mut outcome = Compared {

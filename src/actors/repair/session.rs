@@ -266,6 +266,7 @@ impl Session {
             local: &self.local,
             partition,
             rules,
+            keyspaces: &self.view.keyspaces,
             is_foreign: self.foreign.contains(partition),
             pace: &self.pace,
         };

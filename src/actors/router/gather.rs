@@ -69,7 +69,7 @@ async fn one_by_one(router: Rc<RouterContext>, requests: Vec<Request>, mut optio
 }
 
 /// If the batch has exceeded its reply size limit or deadline, appends an error for the next request and returns true.
-fn reject_if_over_limit(router: &RouterContext, options: RequestOptions, out: &mut ReplyBuf) -> bool {
+pub(super) fn reject_if_over_limit(router: &RouterContext, options: RequestOptions, out: &mut ReplyBuf) -> bool {
     let (counter, text) = if out.remaining() > BATCH_REPLY_BYTES_MAX {
         (Counter::Busy, TOO_LARGE)
     } else if router.clock.monotonic() >= options.deadline {

@@ -4,6 +4,7 @@
 //! Routes come from the cluster view, and quorum rules from `cluster::tally`. Admission control in the connections
 //! bounds the requests in flight.
 
+mod call_group;
 mod cluster_wide;
 mod coordinate;
 mod cross_partition;
@@ -12,6 +13,7 @@ mod gather;
 mod handle;
 mod keyspaces;
 mod lcs;
+mod levels;
 mod multi_key;
 mod pauses;
 mod quorum_read;
@@ -32,6 +34,7 @@ use actix::prelude::*;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+pub(crate) use self::call_group::CallGroup;
 use crate::actors::replication::Replication;
 use crate::actors::ring::{PullFrom, RingActor};
 use crate::actors::runtime::clock::Clock;

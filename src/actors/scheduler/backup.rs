@@ -1,4 +1,4 @@
-//! Serves the requests that save and restore routes, jobs and hooks.
+//! Serves the requests that save and restore routes, jobs, hooks and strong data.
 
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
@@ -8,16 +8,21 @@ use serde_json::{Value as Json, json};
 
 use super::records::{RecordError, Records};
 use crate::actors::connection::handles::Handles;
+use crate::actors::router::CallGroup;
 use crate::base::op::Op;
+use crate::base::reply::ReplyKind;
+use crate::base::reply::{STOPPING, Wire};
 use crate::base::slot::Slot;
 use crate::base::system_key::{self, Kind};
-use crate::protocol::backup::{Page, Record, Request, Section};
+use crate::protocol::backup::{Page, Record, Request, Section, Shard, ShardTask};
+use crate::protocol::base64;
 use crate::protocol::jobs::hook::{self, Hook};
 use crate::protocol::jobs::job::{self, Job};
 use crate::protocol::jobs::list::{PAGE_MAX, Position, Query, Subject};
 use crate::protocol::jobs::op::SystemOp;
 use crate::protocol::jobs::route::{self, Route};
 use crate::protocol::jobs::{decode, encode};
+use crate::protocol::strong::call::Task;
 
 /// Transient keys that a restore looks up concurrently.
 const LOOKUPS_MAX: usize = 64;
@@ -26,6 +31,8 @@ const LOOKUPS_MAX: usize = 64;
 enum BackupError {
     #[error("unreadable record or cursor; use the release that wrote the backup")]
     Unreadable,
+    #[error("{0}")]
+    Refused(String),
     #[error(transparent)]
     Record(#[from] RecordError),
 }
@@ -39,6 +46,7 @@ impl Handles {
                 Err(BackupError::Record(_)) if !self.view.load().uses_format_4() => Ok(Page::default().to_json()),
                 page => page.map(|page| page.to_json()),
             },
+            Request::Shard(shard, task) => call_shard(self, &shard, task).await,
             Request::Write { records, replace } => {
                 write(Records(self), records, replace).await.map(|stored| json!({ "stored": stored }))
             }
@@ -46,10 +54,31 @@ impl Handles {
         match result {
             Ok(body) => (200, body),
             Err(error) => {
-                let status = if matches!(error, BackupError::Record(RecordError::Request(_))) { 503 } else { 400 };
+                let status = match error {
+                    BackupError::Record(RecordError::Request(_)) => 503,
+                    BackupError::Refused(_) => 409,
+                    _ => 400,
+                };
                 (status, json!({ "error": { "message": error.to_string() } }))
             }
         }
+    }
+}
+
+async fn call_shard(handles: &Handles, shard: &Shard, task: ShardTask) -> Result<Json, BackupError> {
+    let group =
+        handles.view.load().keyspaces.named(&shard.keyspace).and_then(|rule| rule.groups().nth(shard.number.into()));
+    let group = group.ok_or_else(|| BackupError::Refused("the keyspace was dropped".into()))?;
+    let call = handles.routers[group.spread(handles.routers.len())].send(CallGroup(group, Task::Backup(task)));
+    match call.await.unwrap_or_else(|_| Err(STOPPING.into())) {
+        Ok(replies) => Ok(match replies.decode(Wire::Resp3).and_then(|replies| replies.kind(0)) {
+            Some(ReplyKind::Int(stored)) => json!({ "stored": stored }),
+            _ => json!({ "page": base64::encode(&replies.bytes) }),
+        }),
+        Err(line) if line.starts_with("ERR ") || line.starts_with("OOM ") => {
+            Err(BackupError::Refused(line.trim_start_matches("ERR ").into()))
+        }
+        Err(line) => Err(RecordError::Request(line).into()),
     }
 }
 
@@ -63,6 +92,7 @@ async fn read(records: Records<'_>, section: Section, cursor: Option<Bytes>) -> 
     match section {
         Section::Routes => list::<Route>(records, query(Subject::Routes), |at| route::key(&at.id)).await,
         Section::Jobs => list::<Job>(records, query(Subject::AllJobs), |at| job::key(&at.collection, &at.id)).await,
+        Section::Keyspaces | Section::Shards => Err(BackupError::Unreadable),
         Section::Hooks => {
             let record = |(id, hook): (String, Hook)| {
                 (system_key::new(Kind::Hooks, Slot(0), id.as_bytes()), encode(&hook).into())
@@ -112,15 +142,15 @@ async fn restore_op(records: Records<'_>, (key, value): Record, replace: bool) -
         Some(Section::Jobs) => {
             let mut job: Job = parse(&value)?;
             // A restored key has a new version, which its event needs in order to delete it.
-            if let Some((transient_key, version)) = &mut job.transient
+            if let Some((transient_key, _)) = job.transient.take()
                 && let Some(value) = hook::event_value(&job.payload)
                 && let Some(found) = records.execute(transient_key.clone(), &SystemOp::VersionOf(value)).await?.record
             {
-                *version = parse(&found)?;
+                job.transient = Some((transient_key, parse(&found)?));
             }
             (encode(&job), job.expires_at())
         }
-        Some(Section::Hooks) | None => return Err(BackupError::Unreadable),
+        Some(Section::Hooks | Section::Keyspaces | Section::Shards) | None => return Err(BackupError::Unreadable),
     };
     Ok(SystemOp::Restore { record: record.into(), expires_at, replace }.on(key))
 }

@@ -40,6 +40,11 @@ pub(crate) struct Discard {
 #[rtype(result = "()")]
 pub(crate) struct RaiseHorizon(pub(crate) Partition, pub(crate) Version);
 
+/// See `Store::reserve_for_strong`.
+#[derive(Message)]
+#[rtype(result = "Option<usize>")]
+pub(crate) struct ReserveForStrong(pub(crate) usize);
+
 /// Asks which partitions need a later GC watermark to stay within the tombstone bound.
 #[derive(Message)]
 #[rtype(result = "Vec<Partition>")]
@@ -130,6 +135,14 @@ impl Handler<RaiseHorizon> for StoreActor {
 
     fn handle(&mut self, RaiseHorizon(partition, version): RaiseHorizon, _: &mut Self::Context) {
         self.core.raise_horizon(partition, version);
+    }
+}
+
+impl Handler<ReserveForStrong> for StoreActor {
+    type Result = Option<usize>;
+
+    fn handle(&mut self, ReserveForStrong(bytes): ReserveForStrong, _: &mut Self::Context) -> Self::Result {
+        self.core.reserve_for_strong(bytes)
     }
 }
 

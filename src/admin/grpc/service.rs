@@ -60,8 +60,8 @@ impl Service {
             return Err(json::status(403, pages::error("forbidden", "permission denied").to_string().as_bytes()));
         }
         let level = match consistency {
-            "" => self.handles.settings.consistency,
-            text => text.parse().map_err(|_| ApiError::malformed("`consistency` must be one, quorum or all"))?,
+            "" => None,
+            text => Some(text.parse().map_err(|_| ApiError::malformed("`consistency` must be one, quorum or all"))?),
         };
         Ok(KeyRequest { name, op, level }.send(&self.handles).await?)
     }

@@ -1,7 +1,7 @@
 //! Reads and writes the files of a backup.
 //!
 //! ```text
-//! entries   all keys and values, then jobs, hooks and routes, in checksummed blocks of one kind each
+//! entries   keyspaces, keys and values, then jobs, hooks and routes, in checksummed blocks of one kind each
 //! manifest  written last: the size and entry count of `entries`
 //! ```
 //!
@@ -134,6 +134,14 @@ impl Writer {
             Change::Entry { key, entry: EntryRef { version: Version::ZERO, body } }.encode(&mut block);
         }
         self.append_block(block, records.len(), 0)
+    }
+
+    /// Appends a block of `count` encoded entries. An error discards the backup.
+    pub(crate) fn add_encoded(self, entries: &[u8], count: usize) -> io::Result<Self> {
+        let mut block = Vec::new();
+        open_block(&mut block);
+        block.extend_from_slice(entries);
+        self.append_block(block, count, 0)
     }
 
     fn append_block(mut self, mut block: Vec<u8>, entries: usize, at: UnixMs) -> io::Result<Self> {

@@ -1,5 +1,6 @@
 //! Online backup and restore through ordinary reads and writes, at quorum by default. `archive` has the file format.
 
+mod keyspaces;
 mod records;
 
 use std::io::{self, Write};
@@ -50,21 +51,32 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
-/// Copies all keys, jobs, routes and hooks into a new directory.
+/// Copies all keyspaces, keys, jobs, routes and hooks into a new directory.
 pub(crate) async fn save(cluster: &Cluster, dir: &Path) -> Result<(), Failure> {
     let (cluster, level) = at_quorum(cluster);
     let writer = Writer::create(dir).map_err(usage_error)?;
     let mut progress = Progress::of("saved", items::count(&cluster).await, false);
-    let copied = copy(&cluster, level, writer, &mut progress).await;
-    let (mut summary, mut json) = progress.finish();
     let mut counts = records::Counts::default();
+    let copied = copy(&cluster, level, writer, &mut progress, &mut counts).await;
+    let (mut summary, mut json) = progress.finish();
     records::save(&cluster, copied?, &mut counts).await?.finish()?;
     counts.describe(&mut summary, &mut json);
     print_summary(&cluster, &summary, &json)
 }
 
-async fn copy(cluster: &Cluster, level: Level, mut to: Writer, progress: &mut Progress) -> Result<Writer, Failure> {
-    let mut groups = std::pin::pin!(items::of_keys(cluster, cluster.client.scan_databases(b"*", level)));
+async fn copy(
+    cluster: &Cluster,
+    level: Level,
+    to: Writer,
+    progress: &mut Progress,
+    counts: &mut records::Counts,
+) -> Result<Writer, Failure> {
+    let (mut to, saved) = keyspaces::save(cluster, to, progress, counts).await?;
+    let keys = cluster
+        .client
+        .scan_databases(b"*", level)
+        .try_filter(|key| std::future::ready(!keyspaces::is_saved(&saved, key)));
+    let mut groups = std::pin::pin!(items::of_keys(cluster, keys));
     while let Some(group) = groups.next().await {
         let mut group = group.map_err(|error| cluster.failure(&error))?;
         // Skip memcached placeholders: the client that was to fill one will not do so after a restore.
@@ -85,17 +97,21 @@ struct BlockResult {
     failed: Vec<(Bytes, Error)>,
 }
 
-/// Restores routes, unexpired keys, jobs and hooks. Overwrites existing ones only if `replaces` is set. In this order,
-/// jobs find their routes and keys, and the keys trigger no restored hook.
+/// Restores keyspaces, routes, unexpired keys, jobs and hooks. Overwrites existing ones only if `replaces` is set. In
+/// this order, jobs find their routes and keys, and the keys trigger no restored hook.
 pub(crate) async fn restore(cluster: &Cluster, dir: &Path, replaces: bool) -> Result<(), Failure> {
     let (cluster, _) = at_quorum(cluster);
     let from = dir.to_owned();
     // Verify the whole backup before writing any key.
     let mut reader = blocking(move || Reader::open(&from)).await.map_err(usage_error)?;
     let mut counts = records::Counts::default();
+    let created = keyspaces::create(&cluster, &mut reader, replaces).await?;
+    counts.keyspaces = created.len();
     records::restore(&cluster, &mut reader, Section::Routes, replaces, &mut counts).await?;
     let now = cluster.client.time().await.map_err(|error| cluster.failure(&error))?;
-    let mut progress = Progress::of("restored", Some(reader.count()), false);
+    let total = reader.blocks_of(Section::Shards).is_empty().then(|| reader.count());
+    let mut progress = Progress::of("restored", total, false);
+    let has_histories = keyspaces::restore_histories(&cluster, &mut reader, &created, &mut progress).await?;
     let blocks = stream::try_unfold((reader.reopen(dir)?, Budget::new()), async |(mut reader, room)| {
         let Some(block) = reader.next_block()? else { return Ok(None) };
         let taken = room.take(usize::try_from(block.length).unwrap_or(usize::MAX)).await;
@@ -142,7 +158,7 @@ pub(crate) async fn restore(cluster: &Cluster, dir: &Path, replaces: bool) -> Re
     let mut summary = format!("{summary}, {existing} already existed, {expired} had expired");
     counts.describe(&mut summary, &mut json);
     print_summary(&cluster, &summary, &json)?;
-    ended.and(if has_failed { Err(Failure::Reported) } else { Ok(()) })
+    ended.and(if has_failed || !has_histories { Err(Failure::Reported) } else { Ok(()) })
 }
 
 async fn store(cluster: &Cluster, mut entries: Vec<Entry>, now: UnixMs, replaces: bool) -> BlockResult {

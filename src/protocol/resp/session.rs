@@ -185,6 +185,8 @@ pub struct Session {
     wire: Wire,
     level: Level,
     level_default: Level,
+    /// The client has chosen `level`, so it overrides the levels of keyspaces.
+    pub(crate) names_level: bool,
     database: u8,
     created: UnixMs,
     last_active: UnixMs,
@@ -214,6 +216,7 @@ impl Session {
             wire: Wire::default(),
             level,
             level_default: level,
+            names_level: false,
             database: 0,
             created: now,
             last_active: now,
@@ -378,6 +381,7 @@ impl Session {
                 self.name = Bytes::new();
                 self.wire = Wire::default();
                 self.level = self.level_default;
+                self.names_level = false;
                 self.database = 0;
                 self.login.log_out(facts.now());
                 Value::simple("RESET")
@@ -413,6 +417,7 @@ impl Session {
             SessionCommand::ClientReply(replies) => return self.reply(replies),
             SessionCommand::Cluster(ask) => return Outcome::Cluster(ask),
             SessionCommand::Consistency(Some(level)) => {
+                self.names_level = true;
                 self.level = level;
                 Value::OK
             }

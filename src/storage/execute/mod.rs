@@ -112,7 +112,8 @@ impl Store {
             return sink.reply(error(WRONG_TYPE));
         }
         // Another replica may still have a key that this cache has evicted. Its copy must not survive the invalidation.
-        let may_be_evicted = self.replicated && self.is_cache() && invalidates(op) && self.peek_value(target).is_none();
+        let may_be_evicted =
+            self.replicated && self.may_evict(&op.key) && invalidates(op) && self.peek_value(target).is_none();
         let before = may_be_evicted.then(|| self.tables[target.table].version(target.key));
         let mut failed = false;
         self.dispatch(target, op, sink, mutated, &mut failed);

@@ -180,7 +180,7 @@ impl<M: Mutated> Transaction for KeyTransaction<'_, M> {
         let old_bytes = self.memory_bytes();
         if collection.view().is_empty() || expires_at.is_some_and(|at| at <= now) {
             // Another replica may have a value that this cache has evicted.
-            if old_bytes > 0 || self.store.is_cache() {
+            if old_bytes > 0 || self.store.may_evict(key.bytes) {
                 self.delete();
             }
         } else if self.store.may_grow(table, key, collection.memory().saturating_sub(old_bytes)) {

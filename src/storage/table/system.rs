@@ -106,7 +106,9 @@ impl Table {
         let mut dropped = 0;
         for segment in 0..self.segments.len() {
             if self.segments[segment].system.is_some() && dropped < limit {
-                for tombstone in self.with_system_part(segment, usage, |part, _| part.collect(up_to, limit - dropped)) {
+                let is_due = |tombstone: PackedRef<'_>| tombstone.version() <= up_to;
+                for tombstone in self.with_system_part(segment, usage, |part, _| part.collect(is_due, limit - dropped))
+                {
                     self.update_system_digests(tombstone.get().key(), Some(tombstone.get().version()), None);
                     dropped += 1;
                 }

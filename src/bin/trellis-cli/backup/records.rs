@@ -18,13 +18,18 @@ pub(super) struct Counts {
     copied: [u64; 3],
     /// Records that already existed, or whose retention had ended.
     skipped: u64,
-    omitted: bool,
+    pub(super) omitted: bool,
+    pub(super) keyspaces: usize,
 }
 
 impl Counts {
     /// Adds the counts to a command's summary.
     pub(super) fn describe(&self, summary: &mut String, json: &mut Json) {
-        let Self { copied: [routes, jobs, hooks], skipped, omitted } = *self;
+        let Self { copied: [routes, jobs, hooks], skipped, omitted, keyspaces } = *self;
+        if keyspaces > 0 {
+            json["keyspaces"] = keyspaces.into();
+            *summary += &format!("; {keyspaces} keyspaces");
+        }
         (json["routes"], json["jobs"], json["hooks"]) = (routes.into(), jobs.into(), hooks.into());
         (json["records_skipped"], json["records_omitted"]) = (skipped.into(), omitted.into());
         if routes + jobs + hooks + skipped > 0 {
@@ -34,7 +39,7 @@ impl Counts {
 }
 
 /// Sends a request to any node, and repeats it after a transient error.
-async fn send(cluster: &Cluster, request: &Request) -> Result<(u16, Json), Failure> {
+pub(super) async fn send(cluster: &Cluster, request: &Request) -> Result<(u16, Json), Failure> {
     let request = request.encode();
     let mut result = cluster.client.admin(None, &request).await;
     for _ in 1..ATTEMPTS_MAX {
@@ -47,7 +52,7 @@ async fn send(cluster: &Cluster, request: &Request) -> Result<(u16, Json), Failu
     result.map_err(|error| cluster.failure(&error))
 }
 
-fn reason(status: u16, body: &Json) -> &str {
+pub(super) fn reason(status: u16, body: &Json) -> &str {
     match status {
         404 => "the node runs an older release; upgrade it",
         _ => body["error"]["message"].as_str().unwrap_or("unexpected reply"),

@@ -1,0 +1,108 @@
+//! Rebuilds a shard from the pages of a copy, and converts it to the blocks of a backup. Runs in `trellis-cli`.
+
+use bytes::Bytes;
+use serde_json::Value as Json;
+
+use super::StateMachine;
+use super::backup::is_history;
+use crate::base::entry::{Body, Entry};
+use crate::base::limits::VALUE_BYTES_MAX;
+use crate::base::system_key::is_system;
+use crate::protocol::backup::{Section, ShardPage};
+use crate::protocol::journal::Change;
+use crate::protocol::keyspace::GroupId;
+use crate::protocol::native::decode_payload;
+use crate::protocol::{base64, dump};
+use crate::storage::Store;
+use crate::storage::collections::collection_of;
+
+/// A block ends once it has this many bytes or entries.
+const BLOCK_BYTES: usize = 1 << 20;
+const BLOCK_ENTRIES: usize = 1_000;
+
+/// One shard of a strong keyspace at one point in time.
+pub struct ShardImage {
+    store: Store,
+    snapshot: Vec<u8>,
+    changes: Vec<u8>,
+}
+
+/// Encoded entries of one kind.
+pub enum ImageBlock {
+    /// Users' keys or hook events, in the form in which a backup holds all others, and their number.
+    Entries(Vec<u8>, usize),
+    /// The value of a record in [`Section::Shards`].
+    Verbatim(Vec<u8>),
+}
+
+impl ShardImage {
+    /// `hash_seed` must be random.
+    pub fn new(hash_seed: u64) -> Self {
+        let store = StateMachine::new(GroupId { keyspace: 0, shard: 0 }, VALUE_BYTES_MAX, hash_seed, 0).store;
+        Self { store, snapshot: Vec::new(), changes: Vec::new() }
+    }
+
+    /// Adds the reply to a read. Returns whether the image is complete, or `None` if the reply is malformed.
+    pub fn add(&mut self, reply: &Json) -> Option<bool> {
+        let page: ShardPage = decode_payload(&base64::decode(reply["page"].as_str()?.as_bytes())?).ok()?;
+        self.snapshot.extend_from_slice(&page.snapshot);
+        self.changes.extend_from_slice(&page.changes);
+        if page.is_aligned {
+            self.store.replay_committed(&std::mem::take(&mut self.snapshot))?;
+        }
+        if page.is_last {
+            self.store.replay_committed(&std::mem::take(&mut self.changes))?;
+        }
+        (!page.is_last || self.store.lost_keys() == 0).then_some(page.is_last)
+    }
+
+    /// The number of users' keys.
+    pub fn key_count(&self) -> usize {
+        self.store.len()
+    }
+
+    /// Converts a complete image. Chains precede their keys, which may expire as soon as they are restored.
+    pub fn blocks(&self, has_history: bool) -> impl Iterator<Item = Result<ImageBlock, &'static str>> {
+        let events = self.blocks_of(|key| Section::of(key) == Some(Section::Jobs), false);
+        events.chain(self.blocks_of(is_history, true)).chain(self.blocks_of(|key| !is_system(key), has_history))
+    }
+
+    fn blocks_of(
+        &self,
+        selects: fn(&[u8]) -> bool,
+        is_verbatim: bool,
+    ) -> impl Iterator<Item = Result<ImageBlock, &'static str>> {
+        let segments = self.store.tables.iter().flat_map(|table| table.segments());
+        let mut entries =
+            segments.flat_map(|segment| segment.iter_all()).filter(move |(entry, _)| selects(entry.key()));
+        let mut next_block = move || {
+            let (mut block, mut count) = (Vec::new(), 0);
+            while block.len() < BLOCK_BYTES
+                && count < BLOCK_ENTRIES
+                && let Some((stored, _)) = entries.next()
+            {
+                let Some(mut entry) = self.store.whole_entry(stored.key()) else { continue };
+                // Packing also refuses a collection that is too large to restore.
+                let payload = collection_of(stored).map(dump::pack_collection).transpose()?;
+                if !is_verbatim {
+                    prepare_for_restore(&mut entry, payload);
+                }
+                Change::Entry { key: stored.key(), entry: entry.as_ref() }.encode(&mut block);
+                count += 1;
+            }
+            let block = if is_verbatim { ImageBlock::Verbatim(block) } else { ImageBlock::Entries(block, count) };
+            Ok((count > 0).then_some(block))
+        };
+        std::iter::from_fn(move || next_block().transpose())
+    }
+}
+
+/// A backup holds a collection as its `DUMP` payload, and a string without its CAS unique.
+fn prepare_for_restore(entry: &mut Entry, payload: Option<Bytes>) {
+    if let Body::Live { value, marks, .. } = &mut entry.body {
+        match payload {
+            Some(payload) => *value = payload,
+            None => marks.cas = None,
+        }
+    }
+}
