@@ -94,3 +94,12 @@ groups:
           or sum by (job) (increase(trellis_jobs_exhausted_total[1h])) > 0
         labels: {severity: warning}
         annotations: {summary: "{{ $value | humanize }} jobs have failed their last attempt"}
+      - alert: TrellisGroupLeaderless
+        expr: max by (job, keyspace, shard) (trellis_group_has_leader) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "Shard {{ $labels.shard }} of keyspace {{ $labels.keyspace }} has no leader"}
+      - alert: TrellisGroupDiskFailed
+        expr: max_over_time(trellis_group_disk_failed[1m]) == 1
+        labels: {severity: critical}
+        annotations: {summary: "A disk error has stopped a replica of {{ $labels.keyspace }} on {{ $labels.instance }}"}

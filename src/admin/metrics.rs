@@ -12,11 +12,15 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 
+use crate::actors::connection::handles::Handles;
 use crate::actors::control::report::Report;
 use crate::actors::runtime::job_metrics::JobMetrics;
 use crate::actors::runtime::latency::{BUCKETS, Histogram, Latencies};
 use crate::actors::runtime::process;
-use crate::actors::runtime::settings::RuntimeSettings;
+use crate::actors::strong::{DISK_ERROR, LocalGroup};
+use crate::base::id::NodeId;
+use crate::cluster::raft::survey::Survey;
+
 use crate::base::counters::Counter;
 use crate::cluster::sync::Moving;
 use crate::cluster::view::Liveness;
@@ -26,7 +30,8 @@ use crate::storage::jobs::JobStats;
 pub(super) const JOB_STATS_WAIT: Duration = Duration::from_secs(1);
 
 /// Renders all metrics. The job counts are omitted if the stores did not report them.
-pub(super) fn render(report: &Report, live: &RuntimeSettings, jobs: Option<JobStats>) -> String {
+pub(super) fn render(report: &Report, handles: &Handles, groups: &[LocalGroup], jobs: Option<JobStats>) -> String {
+    let live = &handles.live;
     let mut page = Page(Registry::with_prefix("trellis"));
     for counter in Counter::ALL {
         page.counter(counter.metric(), counter.help(), report.counters.count(*counter));
@@ -34,6 +39,9 @@ pub(super) fn render(report: &Report, live: &RuntimeSettings, jobs: Option<JobSt
     page.gauge("memory_max_bytes", "Memory limit, or 0 if there is none", live.memory_bytes_max());
     page.add_node(report);
     page.add_cluster(report);
+    let is_safe = report.not_safe_to_stop().or_else(|| groups.iter().find_map(LocalGroup::not_safe_to_stop)).is_none();
+    page.gauge("safe_to_stop", "1 if this node can stop without data loss", is_safe);
+    page.add_groups(groups, &handles.identity.node);
     page.add_disk(report);
     page.add_jobs(&live.jobs, jobs);
     page.add_latencies(report.connections.latencies.clone());
@@ -80,7 +88,6 @@ impl Page {
         self.gauge("links", "Links to other members", replication.links.len());
         self.gauge("peer_calls", "Requests in flight to other members", replication.calls);
         self.gauge("partitions_syncing", "Owned partitions that are not yet complete", sync.syncing);
-        self.gauge("safe_to_stop", "1 if this node can stop without data loss", report.not_safe_to_stop().is_none());
         self.gauge("under_replicated_partitions", "Partitions missing a live, complete copy", view.under_replicated());
         self.gauge("ring_epoch", "Epoch of the ring", view.epoch);
 
@@ -98,6 +105,33 @@ impl Page {
             members.get_or_create(&[("state", state)]).set(count as i64);
         }
         self.0.register("members", "Cluster members by liveness", members);
+    }
+
+    fn add_groups(&mut self, groups: &[LocalGroup], me: &NodeId) {
+        let mut add = |name: &str, help: &str, value: &dyn Fn(&Survey) -> Option<u64>| {
+            let family = Family::<[(&str, String); 2], Gauge>::default();
+            for (group, value) in groups.iter().filter_map(|group| Some((group, value(&group.survey)?))) {
+                let labels = [("keyspace", group.keyspace.clone()), ("shard", group.id.shard.to_string())];
+                family.get_or_create(&labels).set(value as i64);
+            }
+            self.0.register(name, help, family);
+        };
+        add("group_has_leader", "1 if the Raft group has a reachable leader", &|survey| {
+            Some(survey.leader().is_some().into())
+        });
+        add("group_is_leader", "1 if this node leads the Raft group", &|survey| {
+            Some(survey.leader().is_some_and(|status| status.leader.as_ref() == Some(me)).into())
+        });
+        add("group_term", "Raft term of this replica", &|survey| Some(survey.replicas.get(me)?.term));
+        add("group_commit_index", "Commit index of this replica", &|survey| {
+            Some(survey.replicas.get(me)?.commit_index)
+        });
+        add("group_lag_entries", "Log entries that this replica lacks", &|survey| {
+            survey.leader()?.members.iter().filter(|member| member.node == *me).map(|member| member.lag).max()?
+        });
+        add("group_disk_failed", "1 if a disk error has stopped this replica", &|survey| {
+            Some(survey.errors.get(me).is_some_and(|error| error.starts_with(DISK_ERROR)).into())
+        });
     }
 
     fn add_disk(&mut self, report: &Report) {

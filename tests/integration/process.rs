@@ -7,6 +7,7 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::time::Duration;
 
+use crate::running::cli::{cli, stdout_of};
 use crate::running::{DEADLINE, Node, connect, inject_fault, parse_metrics, refused, send_inline, until};
 use serde_json::Value as Json;
 use trellis::base::id::NodeId;
@@ -375,6 +376,7 @@ fn deploy_files_use_existing_metrics_and_options() {
     let dir = tempfile::tempdir().expect("a directory");
     let node = Node::start(&["0", "--data-dir", dir.path().to_str().expect("a UTF-8 path")]);
     assert_eq!(send_inline(&node.main, "GET k\r\n", 1), "$-1\r\n");
+    stdout_of(&cli(&node.main, "keyspace create q --prefix q: --mode strong"));
     let samples = parse_metrics(&node.http("GET", "/metrics").1);
     let metrics: BTreeSet<&str> = samples.keys().filter_map(|series| series.split('{').next()).collect();
     let settings = [Settings::NAMES, &["config", "check-config", "help"]].concat();

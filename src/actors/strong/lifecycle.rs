@@ -17,10 +17,12 @@ use crate::disk::FileSystem;
 use crate::disk::raft::{BlockWriter, ReplicaFiles, damaged};
 use crate::protocol::keyspace::GroupId;
 use crate::protocol::native::{decode_payload, encode_payload};
-use crate::protocol::strong::call::GroupResponse;
+use crate::protocol::strong::call::{GroupRequest, GroupResponse};
 use crate::protocol::strong::log::{Checkpoint, HardState, LogBlock};
 use crate::storage::strong::StateMachine;
 
+/// The start of the status of a replica whose disk has failed.
+pub(crate) const DISK_ERROR: &str = "disk error";
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 /// Why a replica stopped running.
@@ -52,6 +54,8 @@ struct Lifecycle {
     inbox: UnboundedReceiver<Input>,
     /// A snapshot that was installed and has yet to be acknowledged.
     installed: Option<SnapshotOffer>,
+    /// The error that stopped the replica, until it has loaded again.
+    disk_error: Option<String>,
 }
 
 pub(super) async fn run(
@@ -61,11 +65,13 @@ pub(super) async fn run(
     seed: u64,
     inbox: UnboundedReceiver<Input>,
 ) {
-    let mut lifecycle = Lifecycle { groups, id, files, rng: SmallRng::seed_from_u64(seed), inbox, installed: None };
+    let mut lifecycle =
+        Lifecycle { groups, id, files, rng: SmallRng::seed_from_u64(seed), inbox, installed: None, disk_error: None };
     loop {
         let mut result = lifecycle.run_once().await;
         if let Err(Exit::Disk(error)) = result {
             tracing::error!(group = %id, %error, "Raft replica stopped by a disk error; retrying");
+            lifecycle.disk_error = Some(format!("{DISK_ERROR}: {error}"));
             result = lifecycle.refuse_during(sleep(RETRY_AFTER)).await;
         }
         if let Err(Exit::Closed) = result {
@@ -75,6 +81,15 @@ pub(super) async fn run(
 }
 
 impl Lifecycle {
+    fn refusal(&self, request: &GroupRequest) -> GroupResponse {
+        match request {
+            GroupRequest::Status => {
+                GroupResponse::Failed(self.disk_error.as_deref().unwrap_or("the replica is loading").into())
+            }
+            _ => GroupResponse::Refused(None),
+        }
+    }
+
     async fn refuse_during<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Exit> {
         let mut work = std::pin::pin!(work);
         loop {
@@ -82,7 +97,7 @@ impl Lifecycle {
                 biased;
                 result = &mut work => return Ok(result),
                 input = self.inbox.recv() => match input {
-                    Some(Input::Request(_, respond)) => drop(respond.send(GroupResponse::Refused(None))),
+                    Some(Input::Request(request, respond)) => drop(respond.send(self.refusal(&request))),
                     Some(Input::Close) | None => return Err(Exit::Closed),
                     Some(_) => {}
                 },
@@ -112,6 +127,7 @@ impl Lifecycle {
         let placement = Placement::new(&groups.view.load(), id);
         let mut replica = Replica::new(groups.node.clone(), log, placement).map_err(io::Error::other)?;
         self.installed.take().map(|offer| replica.accept_snapshot(offer)).transpose()?;
+        self.disk_error = None;
         let mut group = Group::new(groups, id, replica, machine, files);
         let Err(exit) = group.run(&mut self.inbox).await;
         self.refuse_during(group.finish()).await??;
@@ -129,6 +145,10 @@ impl Lifecycle {
             Exit::Disk(error) => Err(error),
             Exit::Closed | Exit::Reset(Reset::Reload) => files.log.map_or(Ok(()), |log| log.sync()),
             Exit::Reset(Reset::Removed) => files.remove_all(),
+            Exit::Reset(Reset::Superseded) => {
+                tracing::warn!(group = %id, "the Raft group was recovered from another replica; deleting this one");
+                files.remove_all()
+            }
             Exit::Reset(Reset::Diverged) => {
                 tracing::error!(group = %id, "other voters lost committed writes; copying the leader's data");
                 files.remove_all()

@@ -55,7 +55,25 @@ pub(crate) fn status(page: &Json, keys: Option<i64>) -> String {
             owns,
         ]);
     }
-    format!("{out}\n{}", lines(&table))
+    format!("{out}\n{}{}", lines(&table), groups(page))
+}
+
+pub(crate) fn group_member(member: &Json) -> String {
+    let role = if member["voter"] == true { "" } else { "learner, " };
+    let state = member["error"].as_str().map_or_else(|| format!("lag {}", text(&member["lag"])), str::to_owned);
+    format!("{} ({role}{state})", text(&member["node"]))
+}
+
+/// Formats a node's Raft groups, if there are any, after an empty line.
+fn groups(page: &Json) -> String {
+    let mut table = table(&["KEYSPACE", "SHARD", "LEADER", "TERM", "COMMITTED", "MEMBERS"], 6);
+    for group in list(&page["groups"]) {
+        let cells = ["keyspace", "shard", "leader", "term", "commit_index"].map(|name| text(&group[name]));
+        let members: Vec<_> = list(&group["members"]).iter().map(group_member).collect();
+        let members = if members.is_empty() { text(&group["error"]) } else { members.join(", ") };
+        table.add_row(cells.into_iter().chain([members]));
+    }
+    if list(&page["groups"]).is_empty() { String::new() } else { format!("\n\n{}", lines(&table)) }
 }
 
 /// Formats `/v1/ring`: each member's share of all replicas, and how often it is the first replica.
@@ -101,7 +119,11 @@ pub(crate) fn replicas(page: &Json) -> String {
         };
         table.add_row([text(&replica["id"]), text(&replica["address"]), text(&replica["state"]), holds.into()]);
     }
-    format!("slot {}, partition {}\n\n{}", text(&page["slot"]), text(&page["partition"]), lines(&table))
+    let place = match page.get("group") {
+        Some(group) => format!("shard {}, leader {}", text(&group["shard"]), text(&group["leader"])),
+        None => format!("partition {}", text(&page["partition"])),
+    };
+    format!("slot {}, {place}\n\n{}", text(&page["slot"]), lines(&table))
 }
 
 /// Formats `/v1/plan`.

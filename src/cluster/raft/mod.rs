@@ -7,6 +7,8 @@ pub(crate) mod placement;
 mod receive;
 mod recovery;
 pub(crate) mod survey;
+#[cfg(test)]
+mod tests;
 mod timer;
 mod writes;
 

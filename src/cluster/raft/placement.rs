@@ -6,6 +6,7 @@ use crate::base::id::NodeId;
 use crate::base::slot::{PARTITIONS, Partition};
 use crate::cluster::view::View;
 use crate::protocol::keyspace::GroupId;
+use crate::protocol::strong::log::Epoch;
 
 /// More voters would slow writes and add little safety.
 const VOTERS_MAX: usize = 7;
@@ -13,6 +14,8 @@ const VOTERS_MAX: usize = 7;
 /// What a replica needs to know about the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Placement {
+    /// The epoch in the keyspace rule.
+    pub(crate) epoch: Epoch,
     /// The nodes that should vote, with the preferred leader first.
     pub(crate) wanted: Vec<NodeId>,
     /// Whether each member of the cluster is alive.
@@ -22,7 +25,8 @@ pub(crate) struct Placement {
 impl Placement {
     pub(crate) fn new(view: &View, group: GroupId) -> Self {
         let alive = view.peers().map(|(ix, peer)| (peer.member.id.clone(), view.is_alive(ix))).collect();
-        Self { wanted: wanted_nodes(view, group), alive }
+        let epoch = view.keyspaces.get(group.keyspace).and_then(|rule| rule.epochs.get(&group.shard));
+        Self { epoch: epoch.copied().unwrap_or_default(), wanted: wanted_nodes(view, group), alive }
     }
 
     pub(super) fn is_alive(&self, node: &NodeId) -> bool {

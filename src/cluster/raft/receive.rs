@@ -21,7 +21,10 @@ pub(crate) struct SnapshotOffer {
 
 impl Replica {
     pub(crate) fn receive(&mut self, envelope: Envelope) -> Result<Option<SnapshotOffer>, Reset> {
-        let Envelope { node, from, may_lead, body } = envelope;
+        if !self.check_epoch(&envelope)? {
+            return Ok(None);
+        }
+        let Envelope { node, from, may_lead, body, .. } = envelope;
         let recent = self.contacts.get(&node).filter(|old| old.may_lead && self.ticks < old.last + ELECTION_TICKS);
         let since = recent.map_or(self.ticks, |old| old.since);
         self.contacts.insert(node.clone(), Contact { id: from, may_lead, last: self.ticks, since });

@@ -97,7 +97,7 @@ pub(crate) enum GroupResponse {
 }
 
 /// A group as one replica sees it.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ReplicaStatus {
     pub(crate) replica: ReplicaId,
     pub(crate) epoch: Epoch,

@@ -64,9 +64,18 @@ pub(crate) struct FinishedCall {
     pub(crate) replies: EncodedReplies,
 }
 
+/// Identifies a recovery from a lost majority. Replicas of different epochs share no log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Epoch {
+    pub(crate) number: u64,
+    /// The survivor whose data the epoch starts with. It also orders concurrent recoveries.
+    pub(crate) first_voter: ReplicaId,
+}
+
 /// A group's configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Members {
+    pub(crate) epoch: Epoch,
     /// Voters and learners.
     pub(crate) nodes: BTreeMap<ReplicaId, NodeId>,
     pub(crate) voters: Vec<ReplicaId>,
@@ -76,7 +85,7 @@ pub(crate) struct Members {
 
 impl Members {
     pub(crate) fn only(id: ReplicaId, node: NodeId) -> Self {
-        Self { nodes: [(id, node)].into(), voters: vec![id], outgoing: Vec::new() }
+        Self { nodes: [(id, node)].into(), voters: vec![id], ..Self::default() }
     }
 
     pub(crate) fn is_voter(&self, id: ReplicaId) -> bool {

@@ -5,7 +5,7 @@ use protobuf::ProtobufEnum;
 use raft::eraftpb::{Message, MessageType, Snapshot};
 use serde::{Deserialize, Serialize};
 
-use super::log::{Checkpoint, LogEntry, ReplicaId};
+use super::log::{Checkpoint, Epoch, LogEntry, ReplicaId};
 use crate::base::id::NodeId;
 use crate::protocol::native::{decode_payload, encode_payload};
 
@@ -13,6 +13,7 @@ use crate::protocol::native::{decode_payload, encode_payload};
 pub(crate) struct Envelope {
     pub(crate) node: NodeId,
     pub(crate) from: ReplicaId,
+    pub(crate) epoch: Epoch,
     /// False if the sender is stopping or its disk is slow.
     pub(crate) may_lead: bool,
     pub(crate) body: Body,
@@ -21,7 +22,7 @@ pub(crate) struct Envelope {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Body {
     Raft(Box<RaftMessage>),
-    /// Asks for a `Hello`.
+    /// The leader asks for a `Hello`. A replica of an earlier epoch deletes its data.
     Identify,
     /// Tells the receiver the sender's replica ID, and ends idleness.
     Hello,

@@ -1,0 +1,73 @@
+//! Keeps membership changes from harming the Raft groups of strong keyspaces.
+
+use std::sync::Arc;
+
+use actix::{ActorFutureExt, AsyncContext, Context, Handler, Message, WrapFuture};
+use futures_util::future::LocalBoxFuture;
+
+use super::RingActor;
+use crate::base::id::NodeId;
+use crate::cluster::membership::{Member, MemberState};
+
+/// What the ring needs to know about the groups.
+pub(crate) trait GroupChecks: Send + Sync {
+    fn hosts_replicas(&self) -> bool;
+    /// Whether a majority of the voters answers in every group of the cluster.
+    fn all_have_majority(self: Arc<Self>) -> LocalBoxFuture<'static, bool>;
+}
+
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct SetGroupChecks(pub(crate) Arc<dyn GroupChecks>);
+
+impl Handler<SetGroupChecks> for RingActor {
+    type Result = ();
+
+    fn handle(&mut self, SetGroupChecks(checks): SetGroupChecks, _: &mut Self::Context) {
+        self.groups = Some(checks);
+    }
+}
+
+impl RingActor {
+    pub(super) fn hosts_replicas(&self) -> bool {
+        self.groups.as_ref().is_some_and(|groups| groups.hosts_replicas())
+    }
+
+    /// Fails if no other member could take over this node's replicas.
+    pub(super) fn check_replicas_can_move(&self) -> Result<(), String> {
+        let can_host = |member: &Member| member.durable && member.weight > 0 && member.state == MemberState::Joined;
+        if self.hosts_replicas() && !self.view.load().others().any(|(_, peer)| can_host(&peer.member)) {
+            return Err("no other member with --data-dir can take over this node's strong keyspaces".into());
+        }
+        Ok(())
+    }
+
+    /// Forgets a member that has been down too long, unless a group may need it to regain its majority.
+    pub(super) fn forget_unless_needed(&mut self, member: &Member, ctx: &mut Context<Self>) {
+        let has_groups = self.view.load().keyspaces.groups().next().is_some();
+        let Some(groups) = self.groups.clone().filter(|_| has_groups && member.durable) else {
+            return self.forget_absent(&member.id);
+        };
+        let (id, incarnation) = (member.id.clone(), member.incarnation);
+        ctx.spawn(groups.all_have_majority().into_actor(self).map(move |is_safe, ring, _| {
+            let view = ring.view.load_full();
+            let is_down =
+                view.find(&id).is_some_and(|(ix, peer)| !view.is_alive(ix) && peer.member.incarnation == incarnation);
+            if is_down && is_safe {
+                ring.forget_absent(&id);
+            } else if is_down && ring.held_back.insert((id.clone(), incarnation)) {
+                tracing::warn!(node = %id, "not forgotten: a strong keyspace has no majority");
+            }
+        }));
+    }
+
+    fn forget_absent(&mut self, id: &NodeId) {
+        tracing::warn!(node = %id, "member forgotten: down for too long");
+        if self.membership.forget(id).is_err() {
+            tracing::error!(node = %id, "failed to forget member");
+        }
+        self.absences.forget(id);
+        self.held_back.retain(|(known, _)| known != id);
+        self.publish(true);
+    }
+}

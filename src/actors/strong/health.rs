@@ -1,0 +1,126 @@
+//! Asks replicas for their status, and derives readiness and the safety of membership changes from it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::{LocalBoxFuture, join_all};
+use tokio::time::timeout;
+
+use super::Groups;
+use crate::actors::ring::GroupChecks;
+use crate::base::id::NodeId;
+use crate::cluster::raft::placement::wanted_nodes;
+use crate::cluster::raft::survey::Survey;
+use crate::protocol::keyspace::GroupId;
+use crate::protocol::strong::call::{GroupRequest, GroupResponse};
+
+const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// A group that has, or should have, a replica on this node.
+pub(crate) struct LocalGroup {
+    pub(crate) keyspace: String,
+    pub(crate) id: GroupId,
+    pub(crate) survey: Survey,
+    wanted: Vec<NodeId>,
+}
+
+impl LocalGroup {
+    fn problem(&self, problem: &str) -> String {
+        format!("shard {} of keyspace `{}`: {problem}", self.id.shard, self.keyspace)
+    }
+
+    pub(crate) fn not_safe_to_stop(&self) -> Option<String> {
+        match self.survey.leader() {
+            None => Some(self.problem("there is no leader")),
+            Some(leader) if leader.voters.len() == 1 => Some(self.problem("there is only one voter")),
+            Some(_) => {
+                let behind = self.wanted.iter().find(|node| !self.survey.is_current(node))?;
+                Some(self.problem(&format!("`{behind}` has not caught up")))
+            }
+        }
+    }
+
+    /// A node does not wait for a group without a majority: the other voters may start only once it is ready.
+    fn not_ready(&self, me: &NodeId) -> Option<String> {
+        let survey = &self.survey;
+        let is_behind = self.wanted.contains(me) && survey.has_majority() && !survey.is_current(me);
+        let error = survey.errors.get(me).map(String::as_str);
+        error.or(is_behind.then_some("the replica is catching up")).map(|problem| self.problem(problem))
+    }
+}
+
+impl Groups {
+    /// Asks the group's members, or every durable node if none of those that the ring chooses leads.
+    pub(crate) async fn survey(&self, group: GroupId) -> Survey {
+        let (view, mut survey) = (self.view.load_full(), Survey::default());
+        let likely: BTreeSet<_> = wanted_nodes(&view, group).into_iter().chain([self.node.clone()]).collect();
+        self.extend_survey(&mut survey, group, likely.iter()).await;
+        let others: BTreeSet<_> = match survey.leader() {
+            Some(leader) => leader.members.iter().map(|member| member.node.clone()).collect(),
+            None => {
+                let members = view.current_members().map(|(_, peer)| &peer.member);
+                members
+                    .filter(|member| member.durable && !member.is_tombstone())
+                    .map(|member| member.id.clone())
+                    .collect()
+            }
+        };
+        self.extend_survey(&mut survey, group, others.difference(&likely)).await;
+        survey
+    }
+
+    async fn extend_survey(&self, survey: &mut Survey, group: GroupId, nodes: impl Iterator<Item = &NodeId>) {
+        let (view, request) = (self.view.load_full(), Arc::new(GroupRequest::Status));
+        let ask = async |node| {
+            view.find(node).filter(|(peer, _)| view.may_answer(*peer))?;
+            timeout(STATUS_TIMEOUT, self.ask(node, group, &request)).await.ok()
+        };
+        for (node, response) in join_all(nodes.map(async |node| (node.clone(), ask(node).await))).await {
+            match response {
+                Some(GroupResponse::NoReplica) => {}
+                Some(GroupResponse::Status(status)) => drop(survey.replicas.insert(node, *status)),
+                Some(GroupResponse::Failed(error)) => drop(survey.errors.insert(node, error)),
+                _ => drop(survey.errors.insert(node, "the node does not answer".into())),
+            }
+        }
+    }
+
+    pub(crate) async fn local_groups(&self) -> Vec<LocalGroup> {
+        let (view, hosted) = (self.view.load_full(), self.hosted());
+        let surveys = view.keyspaces.groups().filter_map(|id| {
+            let (keyspace, wanted) = (view.keyspaces.get(id.keyspace)?.name.clone(), wanted_nodes(&view, id));
+            (hosted.contains(&id) || wanted.contains(&self.node))
+                .then_some(async move { LocalGroup { keyspace, id, survey: self.survey(id).await, wanted } })
+        });
+        join_all(surveys).await
+    }
+
+    /// Why this node's replicas are not ready. Once all have caught up, the node stays ready, because an election or
+    /// a failed group must not take every node out of a load balancer.
+    pub(crate) async fn not_ready(&self) -> Option<String> {
+        if self.running.has_caught_up.load(Ordering::Relaxed) {
+            return None;
+        }
+        let groups = self.local_groups().await;
+        if groups.iter().all(|group| group.survey.is_current(&self.node)) {
+            self.running.has_caught_up.store(true, Ordering::Relaxed);
+        }
+        groups.iter().find_map(|group| group.not_ready(&self.node))
+    }
+}
+
+impl GroupChecks for Groups {
+    fn hosts_replicas(&self) -> bool {
+        !self.hosted().is_empty()
+    }
+
+    fn all_have_majority(self: Arc<Self>) -> LocalBoxFuture<'static, bool> {
+        Box::pin(async move {
+            let keyspaces = self.view.load().keyspaces.clone();
+            let groups = keyspaces.iter().filter(|rule| rule.is_active).flat_map(|rule| rule.groups());
+            join_all(groups.map(|group| self.survey(group))).await.iter().all(Survey::has_majority)
+        })
+    }
+}

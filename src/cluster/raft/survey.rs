@@ -1,0 +1,83 @@
+//! Judges the health of a group from the status of its replicas.
+
+use std::collections::BTreeMap;
+
+use crate::base::id::NodeId;
+use crate::protocol::strong::call::ReplicaStatus;
+use crate::protocol::strong::log::ReplicaId;
+
+/// A member that lacks at most this many log entries has caught up.
+const CURRENT_LAG_MAX: u64 = 16;
+
+/// The answers of some nodes about one group. A node without a replica is in neither map.
+#[derive(Debug, Default)]
+pub(crate) struct Survey {
+    pub(crate) replicas: BTreeMap<NodeId, ReplicaStatus>,
+    pub(crate) errors: BTreeMap<NodeId, String>,
+}
+
+impl Survey {
+    pub(crate) fn leader(&self) -> Option<&ReplicaStatus> {
+        let leaders = self.replicas.iter().filter(|(node, status)| status.leader.as_ref() == Some(node));
+        leaders.map(|(_, status)| status).max_by_key(|status| (status.epoch, status.term))
+    }
+
+    /// The group as its leader sees it, or else as the best replica does.
+    pub(crate) fn status(&self) -> Option<&ReplicaStatus> {
+        self.leader().or_else(|| Some(self.best()?.1))
+    }
+
+    /// The replica with the most recent log.
+    pub(crate) fn best(&self) -> Option<(&NodeId, &ReplicaStatus)> {
+        self.replicas.iter().max_by_key(|(_, status)| {
+            (status.last_index > 0, status.epoch, status.last_term, status.last_index, status.applied_index)
+        })
+    }
+
+    /// Returns true if the replicas that answered can elect a leader.
+    pub(crate) fn has_majority(&self) -> bool {
+        let can_vote =
+            |id: &&ReplicaId| self.replicas.values().any(|status| status.replica == **id && !status.is_fenced);
+        let is_majority = |voters: &[ReplicaId]| 2 * voters.iter().filter(can_vote).count() > voters.len();
+        self.best().is_some_and(|(_, best)| {
+            is_majority(&best.voters) && (best.outgoing.is_empty() || is_majority(&best.outgoing))
+        })
+    }
+
+    /// Returns true if the node's replica votes and has nearly all of the leader's log.
+    pub(crate) fn is_current(&self, node: &NodeId) -> bool {
+        self.leader().zip(self.replicas.get(node)).is_some_and(|(leader, status)| {
+            let member = leader.members.iter().find(|member| member.replica == status.replica);
+            status.term == leader.term
+                && member.is_some_and(|member| member.is_voter && member.lag.is_some_and(|lag| lag <= CURRENT_LAG_MAX))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each replica is given by its ID and the term and index of its last entry. The voters are 1, 2 and 3.
+    fn survey(replicas: &[(ReplicaId, u64, u64)], outgoing: &[ReplicaId]) -> Survey {
+        let mut survey = Survey::default();
+        for &(replica, last_term, last_index) in replicas {
+            let (voters, outgoing) = (vec![1, 2, 3], outgoing.to_vec());
+            let status = ReplicaStatus { replica, last_term, last_index, voters, outgoing, ..ReplicaStatus::default() };
+            survey.replicas.insert(format!("n{replica}").parse().unwrap(), status);
+        }
+        survey
+    }
+
+    #[test]
+    fn best_log_has_the_latest_term_and_then_the_most_entries() {
+        assert_eq!(survey(&[(1, 2, 90), (2, 3, 11), (3, 3, 10)], &[]).best().unwrap().1.replica, 2);
+    }
+
+    #[test]
+    fn majority_counts_only_voters_and_needs_both_halves_of_a_joint_configuration() {
+        assert!(!survey(&[(1, 1, 5), (9, 1, 5)], &[]).has_majority());
+        assert!(survey(&[(1, 1, 5), (2, 1, 5)], &[1, 2, 4]).has_majority());
+        assert!(!survey(&[(1, 1, 5), (2, 1, 5)], &[1, 4, 5]).has_majority());
+    }
+}
