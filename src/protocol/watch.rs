@@ -54,6 +54,7 @@ pub(crate) enum Gap {
     MemberJoined,
     MemberLeft,
     MemberUnreachable,
+    LeaderChanged,
 }
 
 impl Gap {
@@ -66,6 +67,7 @@ impl Gap {
             Self::MemberJoined => "member_joined",
             Self::MemberLeft => "member_left",
             Self::MemberUnreachable => "member_unreachable",
+            Self::LeaderChanged => "leader_changed",
         }
     }
 }

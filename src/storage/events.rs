@@ -84,6 +84,10 @@ impl Store {
         self.notices = EventQueue { enabled, ..EventQueue::default() };
     }
 
+    pub(crate) fn event_classes(&self) -> Classes {
+        self.notices.enabled
+    }
+
     /// Takes the queued events, oldest first.
     pub fn take_events(&mut self) -> Vec<KeyspaceEvent> {
         std::mem::take(&mut self.notices.queued)

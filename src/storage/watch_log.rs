@@ -31,6 +31,8 @@ struct Interest {
 #[derive(Default)]
 pub(crate) struct WatchLog {
     interests: BTreeMap<Bytes, Interest>,
+    /// Set when a prefix is added or removed.
+    pub(crate) prefixes_changed: bool,
     /// No interest ends before this time.
     next_expiry: UnixMs,
     changes: VecDeque<(u64, Change)>,
@@ -67,10 +69,12 @@ impl WatchLog {
 
     /// Logs an event if its key is watched.
     pub(super) fn push(&mut self, event: &KeyEvent<'_>) {
-        if !self.matches(event.key) {
-            return;
+        if self.matches(event.key) {
+            self.push_change(Change::new(event));
         }
-        let change = Change::new(event);
+    }
+
+    pub(crate) fn push_change(&mut self, change: Change) {
         self.bytes += change.bytes();
         self.changes.push_back((self.next, change));
         self.next += 1;
@@ -108,10 +112,31 @@ impl WatchLog {
 
     /// Reports a gap to every reader, because a flush has no event per key.
     pub(crate) fn record_flush(&mut self) {
+        self.record_gap(Gap::Flush);
+    }
+
+    pub(crate) fn record_gap(&mut self, gap: Gap) {
         self.next += 1;
         for interest in self.interests.values_mut() {
-            (interest.since, interest.gap) = (self.next, Gap::Flush);
+            (interest.since, interest.gap) = (self.next, gap);
         }
+    }
+
+    pub(crate) fn prefixes(&self) -> Vec<Bytes> {
+        self.interests.keys().cloned().collect()
+    }
+
+    /// Sets the prefixes of a Raft group's log, which has no readers and holds the changes of one batch.
+    pub(super) fn set_prefixes<'a>(&mut self, prefixes: impl Iterator<Item = &'a Bytes>) {
+        self.interests =
+            prefixes.map(|prefix| (prefix.clone(), Interest { since: 0, gap: Gap::Overflow, until: 0 })).collect();
+    }
+
+    /// Empties a Raft group's log. Returns its changes, and a gap if it has dropped any.
+    pub(super) fn take_changes(&mut self) -> (Vec<Change>, Option<Gap>) {
+        let gap = (self.next > self.changes.len() as u64).then_some(Gap::Overflow);
+        (self.next, self.bytes) = (0, 0);
+        (self.changes.drain(..).map(|(_, change)| change).collect(), gap)
     }
 
     /// Stops logging the prefixes that are no longer read.
@@ -119,7 +144,7 @@ impl WatchLog {
         if now < self.next_expiry {
             return;
         }
-        self.interests.retain(|_, interest| now < interest.until);
+        self.prefixes_changed |= self.interests.extract_if(.., |_, interest| interest.until <= now).count() > 0;
         self.next_expiry = self.interests.values().map(|interest| interest.until).min().unwrap_or(now + INTEREST_MS);
         if self.interests.is_empty() {
             (self.changes, self.bytes) = (VecDeque::new(), 0);
@@ -136,6 +161,7 @@ impl WatchLog {
         let interest = self.interests.entry(prefix.clone()).or_insert_with(|| {
             // Skipping a number invalidates all earlier positions, even if nothing was logged since.
             self.next += 1;
+            self.prefixes_changed = true;
             Interest { since: self.next, gap: Gap::CursorExpired, until: 0 }
         });
         interest.until = now + INTEREST_MS;

@@ -15,7 +15,7 @@ fn start(args: &str) -> Node {
 }
 
 /// Sends a request with a body and returns the response without the protocol version.
-fn request(node: &Node, line: &str, body: &Value) -> String {
+pub(crate) fn request(node: &Node, line: &str, body: &Value) -> String {
     let (mut stream, body, mut response) = (connect(&node.admin), body.to_string(), String::new());
     let headers = "Host: localhost\r\nContent-Type: application/json\r\nConnection: close";
     write!(stream, "{line} HTTP/1.1\r\n{headers}\r\nContent-Length: {}\r\n\r\n{body}", body.len())
@@ -24,20 +24,20 @@ fn request(node: &Node, line: &str, body: &Value) -> String {
     response.split_off("HTTP/1.1 ".len())
 }
 
-fn create(node: &Node, line: &str, body: &Value) {
+pub(crate) fn create(node: &Node, line: &str, body: &Value) {
     let response = request(node, line, body);
     assert!(response.starts_with("201"), "{line}: {response}");
 }
 
-fn command(node: &Node, line: &str) -> String {
+pub(crate) fn command(node: &Node, line: &str) -> String {
     send_inline(&node.main, &format!("{line}\r\n"), 1).trim_end().to_owned()
 }
 
 /// The endpoint of the route `r`. It answers a delivery only when the test takes it.
-struct Receiver(mpsc::Receiver<Value>);
+pub(crate) struct Receiver(mpsc::Receiver<Value>);
 
 impl Receiver {
-    fn start(node: &Node) -> Self {
+    pub(crate) fn start(node: &Node) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let url = format!("http://{}/", listener.local_addr().expect("it is bound"));
         create(node, "PUT /v1/routes/r", &json!({"type": "http", "url": url, "timeout": "30s"}));
@@ -56,12 +56,12 @@ impl Receiver {
         Self(bodies)
     }
 
-    fn take(&self) -> Value {
+    pub(crate) fn take(&self) -> Value {
         self.0.recv_timeout(DEADLINE).expect("a delivery")
     }
 
     /// Takes these events in any order. Each is written as its kind, key and value.
-    fn expect(&self, events: &[&str]) {
+    pub(crate) fn expect(&self, events: &[&str]) {
         let text = |event: Value| {
             ["event", "key", "value"].iter().filter_map(|field| event[field].as_str()).collect::<Vec<_>>().join(" ")
         };

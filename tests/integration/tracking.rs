@@ -6,7 +6,7 @@ use crate::transactions::Client;
 
 const ALL: &str = "[invalidate _]";
 
-fn tracker(node: &Node, options: &str) -> Client {
+pub(crate) fn tracker(node: &Node, options: &str) -> Client {
     let mut client = Client::of(&node.main);
     client.ask("HELLO 3");
     assert_eq!(client.ask(&format!("CLIENT TRACKING ON {options}")), "+OK");
@@ -14,7 +14,7 @@ fn tracker(node: &Node, options: &str) -> Client {
 }
 
 /// Runs a command and skips the invalidations that precede its reply.
-fn read(client: &mut Client, command: &str) -> String {
+pub(crate) fn read(client: &mut Client, command: &str) -> String {
     client.send(&[command]);
     std::iter::repeat_with(|| client.reply()).find(|reply| !reply.starts_with("[invalidate")).expect("a reply")
 }

@@ -10,13 +10,13 @@ use trellis::client::Client;
 
 use crate::running::{DEADLINE, Node, connect, send_inline, until};
 
-struct Watch {
+pub(crate) struct Watch {
     lines: Lines<BufReader<TcpStream>>,
     last_id: String,
 }
 
 impl Watch {
-    fn open(node: &Node, prefix: &str, last_id: &str) -> Self {
+    pub(crate) fn open(node: &Node, prefix: &str, last_id: &str) -> Self {
         let mut stream = connect(&node.admin);
         write!(stream, "GET /v1/watch?prefix={prefix} HTTP/1.1\r\nHost: test\r\nLast-Event-ID: {last_id}\r\n\r\n")
             .unwrap();
@@ -26,7 +26,7 @@ impl Watch {
     }
 
     /// The next event's name, followed by its key or reason.
-    fn next(&mut self) -> String {
+    pub(crate) fn next(&mut self) -> String {
         let began = Instant::now();
         loop {
             assert!(began.elapsed() < DEADLINE, "no event");

@@ -63,6 +63,19 @@ fn quorum_read_retries_after_link_failure() {
     check_seed(Scenario::BrokenLinks, 487);
 }
 
+/// Refused claims of a job must not keep its key leased, which would block the repair of its partition.
+#[test]
+fn refused_claims_do_not_block_repair() {
+    check_seed(Scenario::Jobs, 167);
+}
+
+/// The event of a transient key can be delivered before its write reaches a quorum.
+#[test]
+fn transient_key_is_deleted_although_its_write_is_late() {
+    check_seed(Scenario::Jobs, 194);
+    check_seed(Scenario::Jobs, 205);
+}
+
 /// A rolling restart that changes the replication factor must finish despite other faults.
 #[test]
 fn rolling_restart_changes_replication_factor() {

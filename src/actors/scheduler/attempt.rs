@@ -94,10 +94,26 @@ impl Attempt {
             tokio::time::sleep(CLAIM_PAUSE).await;
             return None;
         }
+        // A claim leases the key, and repair skips leased keys. Repeated claims would keep the copies different forever.
+        let was_refused = self.shared.refused.borrow().contains(&self.key);
+        if was_refused && !self.is_due_at_quorum().await {
+            return None;
+        }
         let claim = SystemOp::Claim { token: self.token, route: self.route_id.clone() };
-        let job: Job = decode(&self.shared.writer.execute(&self.key, &claim).await?.record?)?;
+        let Some(record) = self.shared.writer.execute(&self.key, &claim).await?.record else {
+            self.shared.refused.borrow_mut().insert(self.key.clone());
+            return None;
+        };
+        self.shared.refused.borrow_mut().remove(&self.key);
+        let job: Job = decode(&record)?;
         // After a pause of this process, the job may have been claimed by another node and then cancelled.
         (self.shared.handles.clock.unix_ms() + (CLOCK_AHEAD_MAX.as_millis() as u64) < job.due_ms).then_some(job)
+    }
+
+    async fn is_due_at_quorum(&self) -> bool {
+        let reply = self.shared.writer.execute(&self.key, &SystemOp::Get).await;
+        let job = reply.and_then(|reply| decode::<Job>(&reply.record?));
+        job.is_some_and(|job| job.route == self.route_id && job.due_ms <= self.shared.handles.clock.unix_ms())
     }
 
     async fn renew_lease(&self) -> ! {

@@ -7,12 +7,13 @@ mod attempt;
 mod backup;
 pub(crate) mod delivery;
 mod field_expiry;
+mod outbox;
 pub(crate) mod records;
 mod slots;
 mod writer;
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,12 +32,13 @@ use crate::actors::store::shards::Gone;
 use crate::base::hlc::UnixMs;
 use crate::base::slot::Partition;
 use crate::storage::jobs::{DueJob, DuePolicy};
+use bytes::Bytes;
 
 /// Bounds of the pause between polls. A new job or a freed slot ends the pause early. The maximum bounds the
 /// reaction to a change of the cluster view.
 const PAUSE_MIN: Duration = Duration::from_millis(8);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
-/// Interval at which unused routes leave the cache.
+/// Interval at which unused routes and refused claims are forgotten.
 const PRUNE_EVERY: Duration = Duration::from_secs(60);
 
 /// Stops claiming jobs. Completes when the attempts in progress have ended.
@@ -51,6 +53,8 @@ struct Shared {
     writer: Writer,
     slots: RefCell<Slots>,
     rng: RefCell<SmallRng>,
+    /// Jobs that were due in the local copy, and whose last claim was refused.
+    refused: RefCell<BTreeSet<Bytes>>,
     /// Notified when a route that was at its limit can start more attempts.
     slot_freed: Notify,
 }
@@ -65,7 +69,8 @@ impl Scheduler {
     pub(crate) fn new(handles: Handles, transport: Box<dyn Transport>, seed: u64) -> Self {
         let (writer, rng) = (Writer::start(handles.clone()), RefCell::new(SmallRng::seed_from_u64(seed)));
         let slots = RefCell::new(Slots::new(handles.live.deliveries_max));
-        let shared = Shared { handles, transport, writer, slots, rng, slot_freed: Notify::new() };
+        let shared =
+            Shared { handles, transport, writer, slots, rng, refused: RefCell::default(), slot_freed: Notify::new() };
         Self { shared: Rc::new(shared), polling: SpawnHandle::default() }
     }
 }
@@ -74,10 +79,17 @@ impl Actor for Scheduler {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        let loops =
-            futures_util::future::join(poll(self.shared.clone()), field_expiry::run(self.shared.handles.clone()));
+        let handles = || self.shared.handles.clone();
+        let loops = futures_util::future::join3(
+            poll(self.shared.clone()),
+            field_expiry::run(handles()),
+            outbox::run(handles()),
+        );
         self.polling = ctx.spawn(loops.into_actor(self).map(|_, _, _| ()));
-        ctx.run_interval(PRUNE_EVERY, |scheduler, _| scheduler.shared.slots.borrow_mut().prune());
+        ctx.run_interval(PRUNE_EVERY, |scheduler, _| {
+            scheduler.shared.slots.borrow_mut().prune();
+            scheduler.shared.refused.take();
+        });
     }
 }
 

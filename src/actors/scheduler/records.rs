@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 
 use crate::actors::connection::handles::Handles;
-use crate::actors::router::Batch;
+use crate::actors::router::{Batch, CallGroup};
 use crate::base::error::{Kind, RequestError, STOPPING};
 use crate::base::feature::Feature;
 use crate::base::level::Level;
@@ -23,10 +23,12 @@ use crate::protocol::jobs::list::{Filter, PAGE_MAX, Position, Query, Subject};
 use crate::protocol::jobs::op::{SystemOp, SystemReply};
 use crate::protocol::jobs::route::{self, Route};
 use crate::protocol::jobs::{decode, encode};
+use crate::protocol::keyspace::GroupId;
 use crate::protocol::native::Ask;
 use crate::protocol::native::frame::Call;
 use crate::protocol::request::Request;
 use crate::protocol::resp::encode::ReplyBuf;
+use crate::protocol::strong::call::{HookTask, Task};
 
 /// Operations per batch. Larger batches would delay clients' requests.
 const BATCH_MAX: usize = 256;
@@ -114,16 +116,37 @@ impl Records<'_> {
     /// an error some may, and repeating the call completes it.
     pub(crate) async fn set_hook(self, id: &str, hook: Option<Hook>) -> RecordResult<bool> {
         let reply = self.execute(hook::table_key(hook::PRIMARY), &SystemOp::SetHook { id: id.into(), hook }).await?;
-        let copy = SystemOp::CopyHooks(reply.record.ok_or(RecordError::TooManyHooks)?).on(Bytes::new());
+        let record = reply.record.ok_or(RecordError::TooManyHooks)?;
+        let table: HookTable = decode(&record).ok_or(UNREADABLE)?;
+        let copy = SystemOp::CopyHooks(record).on(Bytes::new());
         let mut copies: Vec<Op> = Partition::all().map(|p| Op { key: hook::table_key(p), ..copy.clone() }).collect();
         for _ in 0..COPY_ATTEMPTS {
             let mut results = self.execute_all(&copies).await.into_iter();
             copies.retain(|_| matches!(results.next(), Some(Err(_))));
         }
+        // A group that starts later takes the table from its leader's node.
+        let keyspaces = self.0.view.load().keyspaces.clone();
+        let groups = keyspaces.iter().filter(|keyspace| keyspace.is_active).flat_map(|keyspace| keyspace.groups());
+        let calls: Vec<_> = groups.map(|group| self.call_group(group, HookTask::SetTable(table.clone()))).collect();
+        if join_all(calls).await.iter().any(Result::is_err) {
+            return Err(Kind::NoQuorum
+                .maybe_applied("the change did not reach every strong keyspace; repeat it")
+                .into());
+        }
         match copies.is_empty() {
             true => Ok(reply.existed),
             false => Err(Kind::NoQuorum.maybe_applied("the change did not reach every partition; repeat it").into()),
         }
+    }
+
+    pub(super) async fn call_group(self, group: GroupId, task: HookTask) -> RecordResult<Vec<(Bytes, Bytes)>> {
+        let router = &self.0.routers[group.spread(self.0.routers.len())];
+        let replies = router
+            .send(CallGroup(group, Task::Hooks(task)))
+            .await
+            .map_err(|_| STOPPING)?
+            .map_err(RecordError::Request)?;
+        read_reply(&replies.decode(Wire::Resp3).ok_or(UNREADABLE)?, 0)
     }
 
     /// Lists jobs by trigger time, then ID.
@@ -198,7 +221,7 @@ impl Records<'_> {
     }
 }
 
-fn read_reply(replies: &ReplyBuf, n: usize) -> RecordResult {
+fn read_reply<T: DeserializeOwned>(replies: &ReplyBuf, n: usize) -> RecordResult<T> {
     if let Some(error) = replies.error(n) {
         return Err(error.into());
     }

@@ -35,7 +35,9 @@ pub struct Notify(pub Classes, pub EventSink);
 impl StoreActor {
     /// Sends the pending keyspace events.
     pub(super) fn notify(&mut self) {
-        let Some(sink) = &self.event_sink else { return };
+        if self.event_sink.is_none() {
+            return;
+        }
         let mut events = self.core.take_events();
         if events.is_empty() {
             return;
@@ -45,6 +47,11 @@ impl StoreActor {
         // Events caused by a command are reported by the node that executed it.
         let background = Classes::EXPIRED | Classes::EVICTED;
         events.retain(|event| !event.class.intersects(background) || coordinates(&event.key));
+        self.send_events(events);
+    }
+
+    pub(super) fn send_events(&mut self, events: Vec<KeyspaceEvent>) {
+        let Some(sink) = &self.event_sink else { return };
         if sink.under_way.load(Ordering::Relaxed) + events.len() > KEYSPACE_EVENTS_MAX {
             self.counters.add(Counter::NoticesDropped, events.len() as u64);
         } else if !events.is_empty() {
@@ -61,5 +68,6 @@ impl Handler<Notify> for StoreActor {
         self.notify();
         self.core.set_event_classes(classes);
         self.event_sink = (classes != Classes::NONE).then_some(sink);
+        self.update_listeners();
     }
 }

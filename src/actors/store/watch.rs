@@ -13,6 +13,8 @@ use super::StoreActor;
 use super::invalidations::Invalidations;
 use super::shards::{Gone, Local};
 use crate::protocol::watch::{Gap, INVALIDATIONS, Page, Poll};
+use crate::storage::strong::events::Listeners;
+use arc_swap::ArcSwap;
 
 /// Longest delay of an empty answer. Meanwhile, pings keep the sender's link from stalling.
 const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -42,6 +44,8 @@ pub(super) struct Waiters {
     watching: Polls,
     tracking: Polls,
     pub(super) invalidations: Invalidations,
+    /// Present once a Raft group has started on this arbiter.
+    pub(super) listeners: Option<Arc<ArcSwap<Listeners>>>,
 }
 
 /// Returns a page, and whether `wake` will be notified when the log grows.
@@ -56,6 +60,7 @@ struct ReadLog {
 impl StoreActor {
     #[inline]
     pub(super) fn wake_watchers(&mut self) {
+        self.update_listeners();
         self.watchers.watching.wake(self.core.watch_log().end());
         if self.watchers.invalidations.log.is_active() {
             self.log_invalidations();

@@ -195,3 +195,13 @@ fn replica_reports_a_value_that_expired_in_transit() {
     replica.report_expiries(|_| Role::Coordinator, T0 + 10_000, &mut |_, _| jobs += 1);
     assert_eq!(jobs, 1);
 }
+
+#[test]
+fn transient_write_that_arrives_after_its_delivery_is_deleted() {
+    let (mut origin, mut replica) = (store(), store());
+    let write = op("t", set(Expiry::Keep, When::Always, SetReply::Done), "v");
+    let [delivered, later] = [(); 2].map(|()| run(&mut origin, &write, T0).1.unwrap());
+    let tombstone = run(&mut replica, &SystemOp::DeleteTransient(delivered.version).on(write.key), T0 + 9).1.unwrap();
+    assert_eq!(replica.apply(b"t", &delivered, T0 + 9), Applied::Stale(tombstone.version));
+    assert_eq!(replica.apply(b"t", &later, T0 + 9), Applied::Newer);
+}

@@ -1,0 +1,62 @@
+//! Tells the Raft groups on this arbiter which events are wanted, and adds theirs to this shard's logs and sinks.
+
+use std::sync::Arc;
+
+use actix::prelude::*;
+use arc_swap::ArcSwap;
+
+use super::StoreActor;
+use crate::storage::strong::events::{BatchEvents, Listeners};
+
+#[derive(Message)]
+#[rtype(result = "Arc<ArcSwap<Listeners>>")]
+pub(crate) struct ShareListeners;
+
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct GroupEvents(pub(crate) BatchEvents);
+
+impl StoreActor {
+    /// Must run before a new listener is confirmed, so that the groups collect its events from their next batch on.
+    pub(super) fn update_listeners(&mut self) {
+        let Some(shared) = &self.watchers.listeners else { return };
+        let (classes, is_tracking) = (self.core.event_classes(), self.watchers.invalidations.log.is_active());
+        let old = shared.load();
+        if std::mem::take(&mut self.core.watch_log().prefixes_changed)
+            || (classes, is_tracking, self.core.hooks().revision) != (old.classes, old.is_tracking, old.hooks.revision)
+        {
+            let (watched, hooks) = (self.core.watch_log().prefixes(), self.core.hooks().clone());
+            shared.store(Arc::new(Listeners { classes, watched, is_tracking, hooks }));
+        }
+    }
+}
+
+impl Handler<ShareListeners> for StoreActor {
+    type Result = MessageResult<ShareListeners>;
+
+    fn handle(&mut self, _: ShareListeners, _: &mut Self::Context) -> Self::Result {
+        let shared = self.watchers.listeners.get_or_insert_default().clone();
+        self.update_listeners();
+        MessageResult(shared)
+    }
+}
+
+impl Handler<GroupEvents> for StoreActor {
+    type Result = ();
+
+    fn handle(&mut self, GroupEvents(events): GroupEvents, _: &mut Self::Context) {
+        let (watching, tracking) = (self.core.watch_log(), &mut self.watchers.invalidations.log);
+        events.changes.into_iter().for_each(|change| watching.push_change(change));
+        if let Some(gap) = events.gap {
+            watching.record_gap(gap);
+        }
+        events.invalidated.iter().for_each(|key| tracking.push_key(key));
+        if events.invalidates_all {
+            tracking.record_flush();
+        }
+        self.wake_watchers();
+        self.send_events(events.notifications);
+        self.core.scripts.messages.extend(events.messages);
+        self.publish_script_messages();
+    }
+}

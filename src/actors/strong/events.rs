@@ -1,0 +1,90 @@
+//! Releases a group's events through the store actor on its arbiter, and announces its hook jobs to the scheduler.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use actix::{Addr, MailboxError};
+use arc_swap::ArcSwap;
+use tokio::sync::Notify;
+
+use super::Groups;
+use super::group::Group;
+use crate::actors::store::StoreActor;
+use crate::actors::store::group_events::{GroupEvents, ShareListeners};
+use crate::base::hlc::UnixMs;
+use crate::protocol::keyspace::GroupId;
+use crate::protocol::watch::Gap;
+use crate::storage::strong::events::{BatchEvents, Listeners};
+
+/// The events of an uncommitted batch. Dropping them reports a gap, because another leader may commit the batch.
+pub(super) struct HeldEvents {
+    events: BatchEvents,
+    store: Addr<StoreActor>,
+}
+
+impl HeldEvents {
+    pub(super) fn release(mut self) {
+        self.store.do_send(GroupEvents(std::mem::take(&mut self.events)));
+    }
+}
+
+impl Drop for HeldEvents {
+    fn drop(&mut self) {
+        if !self.events.is_empty() {
+            self.store.do_send(GroupEvents(std::mem::take(&mut self.events).in_doubt()));
+        }
+    }
+}
+
+/// The groups that this node leads and that have new hook jobs.
+#[derive(Default)]
+pub(super) struct Outboxes {
+    filled: ArcSwap<BTreeSet<GroupId>>,
+    changed: Notify,
+}
+
+impl Groups {
+    fn event_store(&self, group: GroupId) -> &Addr<StoreActor> {
+        &self.local.stores[group.spread(self.local.stores.len())]
+    }
+
+    pub(super) async fn listeners(&self, group: GroupId) -> Result<Arc<ArcSwap<Listeners>>, MailboxError> {
+        self.event_store(group).send(ShareListeners).await
+    }
+
+    /// Waits for groups with new hook jobs. Safe to cancel.
+    pub(crate) async fn filled_outboxes(&self) -> Arc<BTreeSet<GroupId>> {
+        self.running.outboxes.changed.notified().await;
+        self.running.outboxes.filled.swap(Arc::default())
+    }
+
+    pub(crate) async fn leads_with_hook_jobs(&self, group: GroupId) -> bool {
+        self.with(group, |group| group.replica.is_leader() && group.machine.has_hook_jobs()).await == Some(true)
+    }
+}
+
+impl Group {
+    pub(super) fn hold_events(&mut self, now: UnixMs) -> Option<HeldEvents> {
+        let events = self.machine.take_events(now);
+        (!events.is_empty()).then(|| HeldEvents { events, store: self.groups.event_store(self.id).clone() })
+    }
+
+    /// A new leader also announces the jobs that its predecessor may have left.
+    pub(super) fn announce_hook_jobs(&mut self) {
+        let term = self.replica.term();
+        if self.replica.is_serving()
+            && (std::mem::replace(&mut self.announced_term, term) != term
+                || self.machine.store.take_new_due() < UnixMs::MAX)
+        {
+            let outboxes = &self.groups.running.outboxes;
+            outboxes.filled.rcu(|filled| filled.iter().copied().chain([self.id]).collect::<BTreeSet<_>>());
+            outboxes.changed.notify_one();
+        }
+    }
+
+    /// Reports that the keys are gone with their keyspace.
+    pub(super) fn report_dropped(&self) {
+        let events = BatchEvents { gap: Some(Gap::Flush), invalidates_all: true, ..BatchEvents::default() };
+        self.groups.event_store(self.id).do_send(GroupEvents(events));
+    }
+}

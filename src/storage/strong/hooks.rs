@@ -1,0 +1,77 @@
+//! A group's copy of the hook table, and its outbox: the hook jobs that were committed with their writes and have yet
+//! to reach the scheduler.
+
+use bytes::Bytes;
+
+use super::StateMachine;
+use crate::base::hlc::UnixMs;
+use crate::base::reply::{ReplyRef, ReplySink, Wire};
+use crate::base::slot::Partition;
+use crate::protocol::jobs::encode;
+use crate::protocol::jobs::hook::{self, HookTable};
+use crate::protocol::resp::encode::ReplyBuf;
+use crate::protocol::strong::call::HookTask;
+use crate::storage::jobs::DuePolicy;
+
+/// A page of the outbox has at most this many jobs per route, and ends once it has reached this size.
+const PAGE_JOBS_MAX: usize = 1_024;
+const PAGE_BYTES: usize = 1 << 20;
+
+struct Oldest;
+
+impl DuePolicy for Oldest {
+    fn delay_ms(&self, _: Partition) -> Option<u64> {
+        Some(0)
+    }
+
+    fn capacity(&self, _: &str) -> usize {
+        PAGE_JOBS_MAX
+    }
+
+    fn skips(&self, _: &[u8]) -> bool {
+        false
+    }
+}
+
+impl StateMachine {
+    pub(super) fn execute_hook_task(&mut self, task: &HookTask, now: UnixMs) -> ReplyBuf {
+        let (mut jobs, mut replies) = (Vec::new(), ReplyBuf::new(Wire::Resp3));
+        match task {
+            HookTask::SetTable(table) => self.store_hooks(table, now),
+            HookTask::ReadOutbox => jobs = self.outbox_page(),
+            HookTask::RemoveJobs(keys) => {
+                for key in keys {
+                    let (table, key) = self.store.find(key);
+                    self.store.delete(table, key, now);
+                }
+            }
+        }
+        replies.reply(ReplyRef::Bulk(&encode(&jobs)));
+        replies
+    }
+
+    /// Logs a newer hook table, so that every later leader has it.
+    pub(super) fn store_hooks(&mut self, table: &HookTable, now: UnixMs) {
+        if table.revision > self.store.hooks().revision {
+            self.store.put_system(&hook::table_key(hook::PRIMARY), &encode(table), None, now);
+        }
+    }
+
+    pub(crate) fn has_hook_jobs(&self) -> bool {
+        self.store.due_jobs(&Oldest, 0).1 < UnixMs::MAX
+    }
+
+    fn outbox_page(&self) -> Vec<(Bytes, Bytes)> {
+        let mut jobs: Vec<_> =
+            self.store.due_jobs(&Oldest, UnixMs::MAX).0.into_iter().flat_map(|(_, jobs)| jobs).collect();
+        jobs.sort_unstable();
+        let mut bytes = 0;
+        let records = jobs.into_iter().map_while(|job| {
+            let (table, key) = self.store.find(&job.key);
+            let record = self.store.tables[table].peek(key).filter(|_| bytes < PAGE_BYTES)?.value();
+            bytes += record.len();
+            Some((job.key, Bytes::copy_from_slice(record)))
+        });
+        records.collect()
+    }
+}
