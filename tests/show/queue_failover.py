@@ -118,7 +118,7 @@ LIBRARIES = {
 }
 
 
-def report(clients, contents, kills, has_goals):
+def report(clients, contents, lost_pops_max, has_goals):
     def row(what, count, limit=None):
         goal = f"at most {limit}" if has_goals and limit is not None else None
         stage.say(f"  {what}", count, goal, not goal or count <= limit)
@@ -132,8 +132,7 @@ def report(clients, contents, kills, has_goals):
     row("  completed (of which more than once)", f"{len(acknowledged & ran)} ({duplicates})")
     row("  in the store, unacked or stalled", len(pending & claimed))
     row("  in the store, waiting", len((pending & waiting) - claimed), 0)
-    # Each kill disconnects one worker, so the library cannot explain more than this.
-    row("  lost by the library: popped as a connection broke", len(removed - received), kills)
+    row("  lost by the library: popped as a connection broke", len(removed - received), lost_pops_max)
     row("  lost by the library: received, then dropped", len(removed & received))
     row("  lost by the store", len(acknowledged - ran - added), 0)
     row("acknowledged writes lost, even if the job ran", len(acknowledged - added), 0)
@@ -163,7 +162,9 @@ def run_queue(library, store, options):
         clients.drain(options.quiet_seconds)
         summary = f"{options.jobs} jobs, {options.kills} kills, {time.monotonic() - start:.0f} s"
         stage.say(f"{library} on {store}", f"{summary}; logs in {clients.folder}")
-        report(clients, read_contents(connect(cluster.nodes[cluster.leader()])), options.kills, store == "trellis")
+        # Each kill disconnects one worker, so Celery cannot explain more. BullMQ claims jobs without removing them.
+        lost_pops_max = options.kills if library == "celery" else 0
+        report(clients, read_contents(connect(cluster.nodes[cluster.leader()])), lost_pops_max, store == "trellis")
 
 
 def main():

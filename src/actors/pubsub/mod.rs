@@ -154,6 +154,9 @@ impl Broker {
 
     /// Advertises added or removed names to peers. Returns the version that they must acknowledge.
     fn changed(&mut self, names: &[Name], ctx: &mut Context<Self>) -> u64 {
+        // Celery subscribes to a result and then reads its key, without waiting for the confirmation. It would miss a
+        // result published before the peers know the subscription.
+        self.advertised.wants_broadcast = self.view.keyspaces.groups().next().is_some();
         let version = self.advertised.changed(names, &self.subscriptions, self.classes);
         self.update_store_classes(ctx);
         for peer in self.advertised.peers() {
@@ -322,10 +325,7 @@ impl Handler<ViewChanged> for Broker {
     fn handle(&mut self, ViewChanged(view): ViewChanged, ctx: &mut Self::Context) {
         self.view = view;
         self.follow_members();
-        self.update_store_classes(ctx);
-        for peer in self.advertised.peers() {
-            self.advertise(peer, ctx);
-        }
+        self.changed(&[], ctx);
         self.confirm();
     }
 }

@@ -13,6 +13,9 @@ use crate::cluster::view::PeerIx;
 pub struct AdvertisedSubscriptions {
     version: u64,
     everything: bool,
+    /// Asks for every message, so that a new subscription takes effect without a round trip to the peers. Applies from
+    /// the next call of [`Self::changed`].
+    pub(crate) wants_broadcast: bool,
     classes: Classes,
     peers: BTreeMap<PeerIx, PeerState>,
 }
@@ -20,7 +23,7 @@ pub struct AdvertisedSubscriptions {
 impl Default for AdvertisedSubscriptions {
     fn default() -> Self {
         // Version 1 advertises no subscriptions. A peer forwards everything until it receives a version.
-        Self { version: 1, everything: false, classes: Classes::NONE, peers: BTreeMap::new() }
+        Self { version: 1, everything: false, wants_broadcast: false, classes: Classes::NONE, peers: BTreeMap::new() }
     }
 }
 
@@ -72,16 +75,16 @@ impl AdvertisedSubscriptions {
     /// Records added or removed names and the current event classes. Returns the resulting version.
     pub fn changed<S>(&mut self, names: &[Name], subscriptions: &SubscriptionTable<S>, classes: Classes) -> u64 {
         let classes = subscriptions.heard(classes);
-        if names.is_empty() && classes == self.classes {
+        let (count, bytes) = (subscriptions.names_len(), subscriptions.bytes());
+        let too_many = |share: usize| count > INTEREST_NAMES_MAX / share || bytes > INTEREST_BYTES_MAX / share;
+        // Hysteresis: keep asking for everything until usage falls to half the limit.
+        let everything = self.wants_broadcast || too_many(if self.everything { 2 } else { 1 });
+        let turned = everything != std::mem::replace(&mut self.everything, everything);
+        if !turned && classes == self.classes && (names.is_empty() || self.wants_broadcast) {
             return self.version;
         }
         self.version += 1;
         self.classes = classes;
-        let (count, bytes) = (subscriptions.names_len(), subscriptions.bytes());
-        let too_many = |share: usize| count > INTEREST_NAMES_MAX / share || bytes > INTEREST_BYTES_MAX / share;
-        // Hysteresis: keep asking for everything until usage falls to half the limit.
-        let everything = too_many(if self.everything { 2 } else { 1 });
-        let turned = everything != std::mem::replace(&mut self.everything, everything);
         for state in self.peers.values_mut() {
             state.needs_full_sync |= turned;
             if !everything && !state.needs_full_sync {

@@ -176,3 +176,21 @@ fn delta_for_absent_peer_is_bounded() {
     let (_, change) = pair.advertised.next(PEER, &pair.subscription_table).expect("an update is pending");
     assert_eq!((change.base, change.added.len(), change.removed.len()), (0, 0, 0), "expected an empty full state");
 }
+
+#[test]
+fn broadcast_makes_subscriptions_effective_without_an_update() {
+    let Pair { subscription_table: mut table, mut advertised, mut peer_interest, .. } = Pair::default();
+    advertised.follow([(PEER, 0, true)].into_iter());
+    for (n, wants_broadcast) in [(0, false), (1, true), (2, false)] {
+        advertised.wants_broadcast = wants_broadcast;
+        advertised.changed(&[], &table, Classes::NONE);
+        peer_interest.take(advertised.next(PEER, &table).unwrap().1).unwrap();
+        advertised.answered(PEER, 0, true);
+        assert!((0..n).all(|earlier| peer_interest.wants(Kind::Channel, &name(earlier))));
+
+        table.add((Kind::Channel, &name(n)), 1, ());
+        let version = advertised.changed(&[(Kind::Channel, name(n))], &table, Classes::NONE);
+        assert_eq!(advertised.known() >= version, wants_broadcast);
+        assert_eq!(peer_interest.wants(Kind::Channel, &name(n)), wants_broadcast);
+    }
+}
