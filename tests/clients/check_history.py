@@ -104,7 +104,7 @@ def check_every_change_is_recorded(node):
     client.hpexpire("h:hash", 20, "a")
     eventually(lambda: not client.exists("h:renamed"), "the key expires")
     eventually(lambda: operations(node, "h:hash") == "store edit edit", "the field expires")
-    client.eval("redis.call('set', KEYS[1], 1); redis.call('incr', KEYS[1]); redis.call('set', 'h:renamed', 1)", 1, "h:n")
+    client.eval("redis.call('incr', KEYS[1]); redis.call('incr', KEYS[1]); redis.call('set', 'h:renamed', 1)", 1, "h:n")
     for undone in (("FLUSHALL",), ("EVAL", "redis.call('incr', KEYS[1]); redis.call('get', 'outside')", 1, "h:n")):
         with contextlib.suppress(redis.ResponseError):
             client.execute_command(*undone)
@@ -173,7 +173,7 @@ def check_signatures(node, key_file, signer):
         same(http(node, *request)[0], 403, request)
     same([http(node, "PUT", path, b"1")[0] for _ in range(2)], [200, 412], "a replay")
     pipeline = client.pipeline(transaction=False).set("s:k", 2).delete("s:k").expire("s:k", 1).rename("s:k", "s:to")
-    pipeline.sadd("s:set", 1).eval("redis.call('del', 's:k')", 0)
+    pipeline.sadd("s:set", 1).rename("s:k", "outside").eval("redis.call('del', 's:k')", 0)
     for reply in pipeline.execute(raise_on_error=False):
         same("only signed writes" in str(reply), True, reply)
     with socket.create_connection((node.host, node.memcached), 30) as memcached:
@@ -254,7 +254,8 @@ def check_permissions(start, folder):
     (folder / "password").write_text("secret")
     node = start("secured", "--users-file", folder / "users")
     create(node, "a", "root:secret")
-    for path, status in (("history/a:own", 200), ("history/a:k", 403), ("kv/a:k?height=1", 403), ("%68istory/a:k", 400)):
+    statuses = {"history/a:own": 200, "history/a:k": 403, "kv/a:k?height=1": 403, "%68istory/a:k": 400}
+    for path, status in statuses.items():
         same(http(node, "GET", f"/v1/{path}", login="reader:secret")[0], status, path)
     for args in (("history", "a:k"), ("put", "a:own", "1", "--if-head", ZERO)):
         error = cli(node, *args, "--user", "reader", "--password-file", folder / "password", code=1)

@@ -5,11 +5,13 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
+use crate::base::database::split;
 use crate::base::error::{Kind, RequestError};
 use crate::base::full_value::{COLLECTION_PREFIX, FullValue};
 use crate::base::op::{BitOp, Expiry, ExpiryTime, Op, OpKind, RenameStep, SetReply, When};
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
 use crate::protocol::commands::restore;
+use crate::protocol::history::UNSIGNED;
 use crate::protocol::request::MultiKeyCommand;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::steps::NO_SUCH_KEY;
@@ -103,11 +105,17 @@ async fn rename(
     (to, if_absent): (Bytes, bool),
     options: RequestOptions,
 ) -> CommandResult {
+    // The delete would be refused only after the copy has replaced the destination.
+    if router.view.load().keyspaces.of(&from).is_some_and(|rule| !rule.signers.is_empty()) {
+        return Ok(ReplyRef::Error(UNSIGNED.into()));
+    }
     let mut when = if if_absent { When::Absent } else { When::Always };
     let done = if if_absent { ReplyRef::Int(1) } else { ReplyRef::Ok };
     for attempt in 0..RENAMES_MAX {
         let fetched = match fetch(router, from.clone(), options).await {
             Ok(Some(fetched)) => fetched,
+            // `MOVE` of a missing key.
+            Ok(None) if attempt == 0 && split(&from).0 != split(&to).0 => return Ok(ReplyRef::Int(0)),
             Ok(None) if attempt == 0 => return Ok(ReplyRef::Error(NO_SUCH_KEY.into())),
             // The source was deleted after it was copied.
             Ok(None) => return Ok(done),

@@ -8,7 +8,7 @@ use ring::signature::{ED25519, UnparsedPublicKey};
 use serde::{Deserialize, Serialize};
 
 pub use self::fields::{Data, Hash, Hex, PublicKey};
-pub(crate) use self::request::NO_HISTORY;
+pub(crate) use self::request::{NO_HISTORY, UNSIGNED};
 pub use self::request::{PAGE_ENTRIES_MAX, Request, Write};
 pub use self::verify::BrokenChain;
 

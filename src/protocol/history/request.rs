@@ -7,6 +7,7 @@ use super::{Chain, Data, Hash, Hex, Operation, PublicKey, Transaction};
 /// The most entries on one page.
 pub const PAGE_ENTRIES_MAX: usize = 1_000;
 pub(crate) const NO_HISTORY: &str = "NOHISTORY the key is not in a keyspace with history";
+pub(crate) const UNSIGNED: &str = "SIGNATURE this keyspace accepts only signed writes, nothing was done";
 
 /// A request about one key. Append only.
 #[derive(Debug, Serialize, Deserialize)]

@@ -15,7 +15,7 @@ use crate::base::op::{Op, OpKind, RenameStep};
 use crate::base::reply::{ReplyRef, ReplySink};
 use crate::protocol::commands::history;
 use crate::protocol::delta::{Delta, DeltaChange};
-use crate::protocol::history::{Data, Operation};
+use crate::protocol::history::{Data, Operation, UNSIGNED};
 use crate::protocol::jobs::op::SystemOp;
 use crate::protocol::keyspace::Keyspace;
 use crate::protocol::resp::encode::ReplyBuf;
@@ -26,7 +26,6 @@ use crate::protocol::resp::value::Value;
 const BYTES_MAX: usize = 64 << 20;
 const TOO_LARGE: &str = "ERR a write to a keyspace with history may have at most 64 MiB, nothing was done";
 const BATCH_FULL: &str = "BUSY this batch has added 64 MiB of history, send fewer writes at a time, nothing was done";
-const UNSIGNED: &str = "SIGNATURE this keyspace accepts only signed writes, nothing was done";
 
 type OnChange<'a> = &'a mut dyn FnMut(&[u8], EntryRef<'_>);
 

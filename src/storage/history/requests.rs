@@ -2,12 +2,14 @@
 
 use bytes::Bytes;
 
+use super::OnChange;
 use super::chain::StoredChain;
-use super::{OnChange, UNSIGNED};
 use crate::base::hlc::UnixMs;
 use crate::base::op::{Expiry, ExpiryTime, Op, OpKind, SetReply, When};
 use crate::protocol::commands::ErrorText;
-use crate::protocol::history::{Chain, Data, Operation, PAGE_ENTRIES_MAX, Position, Request, Transaction, Write};
+use crate::protocol::history::{
+    Chain, Data, Operation, PAGE_ENTRIES_MAX, Position, Request, Transaction, UNSIGNED, Write,
+};
 use crate::protocol::jobs::encode;
 use crate::protocol::keyspace::Keyspace;
 use crate::protocol::resp::encode::ReplyBuf;
