@@ -43,6 +43,17 @@ impl<'a> KeyQuery<'a> {
         Self { database: 0, action: Action::List, glob }
     }
 
+    /// The query of `KEYS`, `SCAN`, `DBSIZE` or `RANDOMKEY`.
+    pub(crate) fn of_read(op: &'a ClusterOp) -> Option<Self> {
+        match op {
+            ClusterOp::Keys { pattern } => Some(Self::decode(pattern)).filter(|query| query.action != Action::Flush),
+            ClusterOp::Scan { pattern, .. } => Some(Self::decode(pattern.as_deref().unwrap_or(b"*"))),
+            ClusterOp::DbSize => Some(Self { action: Action::Count, ..Self::matching(b"*") }),
+            ClusterOp::RandomKey => Some(Self { action: Action::RandomKey, ..Self::matching(b"*") }),
+            _ => None,
+        }
+    }
+
     /// The text that every matching key starts with.
     pub(crate) fn literal_prefix(self) -> Vec<u8> {
         let mut rest = self.glob.iter().copied();

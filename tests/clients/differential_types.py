@@ -107,8 +107,8 @@ class Generator:
     """The commands of one sequence. Its keys share a hash tag, or with `--strong` a prefix, of their own."""
 
     def __init__(self, seed, families, redis, strong=False):
-        self.rng, self.redis = random.Random(seed), redis
-        self.tag = (f"<{seed}>" if strong else f"{{{seed}}}").encode()
+        self.rng, self.redis, self.strong = random.Random(seed), redis, strong
+        self.tag = f"{'<' if strong else '{'}{seed}}}".encode()
         self.families = self.rng.sample(families, self.rng.randint(1, len(families)))
         self.keys = [self.tag + b"string0"]
         self.blocking = {name.decode() for name in redis.ask("ACL", "CAT", "blocking")}
@@ -140,7 +140,13 @@ class Generator:
             return Step(encoded(*self.key_command()))
         family = self.rng.choice(self.families)
         args = encoded(*family.generate(self.rng, self.key))
+        if self.strong and (args[0] == b"FLUSHDB" or b"MOVE" in args[1:] or b"select" in b" ".join(args).lower()):
+            return self.step()
         return Step(self.mutated(args, family) if self.rng.random() < 0.1 else args, family)
+
+    def fits_transaction(self, step):
+        leaves_shard = self.strong and (step.args[0] == b"MOVE" or b"DB" in step.args)
+        return not leaves_shard and not has_random_effect(step)
 
     def pipeline(self):
         steps = []
@@ -148,9 +154,9 @@ class Generator:
             step = self.step()
             if has_random_effect(step):
                 return [*steps, step]
-            if name_of(step.args) in self.blocking or self.rng.random() < 0.02:
+            if name_of(step.args) in self.blocking or (self.rng.random() < 0.02 and self.fits_transaction(step)):
                 more = [self.step() for _ in range(self.rng.randrange(4))]
-                steps += [Step([b"MULTI"]), step, *(s for s in more if not has_random_effect(s)), Step([b"EXEC"])]
+                steps += [Step([b"MULTI"]), step, *filter(self.fits_transaction, more), Step([b"EXEC"])]
             else:
                 steps.append(step)
         return steps
@@ -248,6 +254,9 @@ def subscribe(ports, redis_port):
 
 def compare(ports, redis_port, options):
     families = [importlib.import_module(f"families.{name}") for name in options.families.split(",")]
+    if options.strong and options.events:
+        # Events of different keyspaces have no common order.
+        families = [family for family in families if family.__name__ != "families.database"]
     redis, subscribers = Server(redis_port), subscribe(ports, redis_port) if options.events else []
     seen, differences, number = Counter(), 0, 0
     while seen.total() < options.commands and differences < options.differences_max:

@@ -131,6 +131,9 @@ fn multi_key_commands_follow_scopes() {
         RENAME s:{t} {t}; COPY {t} s:c; MOVE s:c 1; EXISTS s:{t} s:c => :0
         SELECT 1; MOVE s:c 0; SELECT 0; LPOP s:c => 3
         MSETNX s:{v} 1 {v} 2; BITOP OR s:or s:{v} {v}; MGET s:or {v} => [3 2]
+        MOVE s:missing 1 => :0
+        MULTI; SET s:k 1; KEYS s:k*; SCAN 0 MATCH s:k* TYPE hash; EXEC => [+OK [s:k] [0 []]]
+        MULTI; SET s:{x} 1; DBSIZE; EXEC => -CROSSSLOT
         MULTI; SET s:{x} 1; SET {x} 1; EXEC => -CROSSSLOT
         WATCH {x}; MULTI; SET s:{x} 1; EXEC => -CROSSSLOT
         WATCH s:y; SET s:y 1; MULTI; SET s:{x} 1; EXEC => *-1

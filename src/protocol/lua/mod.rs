@@ -2,6 +2,7 @@
 
 mod escapes;
 mod json;
+pub(crate) mod listing;
 mod msgpack;
 mod pack;
 mod pattern;

@@ -16,6 +16,7 @@ use crate::protocol::commands::generic;
 use crate::protocol::commands::scripting::may_write;
 use crate::protocol::commands::{Command, ParseError, Parsed};
 use crate::protocol::keyspace::{Keyspaces, Scope};
+use crate::protocol::lua::listing;
 use crate::protocol::lua::script::{is_keyless, run_beside};
 use crate::protocol::request::Request;
 
@@ -232,16 +233,23 @@ impl ReadyTransaction {
         if let Scope::Partition(partition) = self.scope(&Keyspaces::default())? { Some(partition) } else { None }
     }
 
-    /// Assigns scripts without keys to the transaction's Raft group. Fails if it writes to a group and is not atomic.
+    /// Assigns listings and scripts without keys to the transaction's Raft group. Fails if the transaction writes to a
+    /// group and is not atomic.
     pub(crate) fn confine_to_group(&mut self, keyspaces: &Keyspaces) -> Result<(), &'static str> {
         let Some(key) = self.strong_keys(keyspaces).map(|(key, _)| key).next() else { return Ok(()) };
         let writes = self.strong_keys(keyspaces).any(|(_, writes)| writes);
+        let home = keyspaces.scope(&key);
         for queued in &mut self.queue {
-            if let Ok(Parsed::Request(Request::One(op))) = &mut queued.parsed {
+            let Ok(Parsed::Request(request)) = &mut queued.parsed else { continue };
+            if let Request::Cluster(op) = request
+                && let Some(script) = listing::as_script(op, keyspaces, home)
+            {
+                *request = Request::One(script);
+            }
+            if let Request::One(op) = request {
                 run_beside(op, &key);
             }
         }
-        let home = keyspaces.scope(&key);
         let is_atomic =
             self.scope(keyspaces) == Some(home) && self.watched.keys().all(|key| keyspaces.scope(key) == home);
         if writes && !is_atomic { Err(LEAVES_SHARD) } else { Ok(()) }

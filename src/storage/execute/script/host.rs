@@ -16,6 +16,7 @@ use crate::base::op::Op;
 use crate::base::reply::{ReplyKind, TOO_LONG, Wire};
 use crate::base::slot::Partition;
 use crate::base::system_key::is_system;
+use crate::protocol::key_query::KeyQuery;
 
 use crate::protocol::commands::database::{scope, selected};
 use crate::protocol::commands::generic;
@@ -233,7 +234,7 @@ impl<'a> ScriptHost<'a> {
     }
 
     fn list(&mut self, op: &ClusterOp) -> Result<Value, ErrorText> {
-        let query = listing::query_of(op).ok_or(CANNOT_LIST)?;
+        let query = KeyQuery::of_read(op).ok_or(CANNOT_LIST)?;
         let prefix = query.literal_prefix();
         self.store.keyspaces.group_of_prefix(query.database, &prefix).ok_or(CANNOT_LIST)?;
         generic::check_key(&prefix)?;

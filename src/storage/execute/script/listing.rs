@@ -10,17 +10,6 @@ use crate::protocol::request::ClusterOp;
 use crate::protocol::resp::value::Value;
 use crate::storage::Store;
 
-/// The query of `KEYS`, `SCAN`, `DBSIZE` or `RANDOMKEY`.
-pub(super) fn query_of(op: &ClusterOp) -> Option<KeyQuery<'_>> {
-    match op {
-        ClusterOp::Keys { pattern } => Some(KeyQuery::decode(pattern)),
-        ClusterOp::Scan { pattern, .. } => Some(KeyQuery::decode(pattern.as_deref().unwrap_or(b"*"))),
-        ClusterOp::DbSize => Some(KeyQuery { action: Action::Count, ..KeyQuery::matching(b"*") }),
-        ClusterOp::RandomKey => Some(KeyQuery { action: Action::RandomKey, ..KeyQuery::matching(b"*") }),
-        _ => None,
-    }
-}
-
 /// Answers from a group's store. `draw` is a random number.
 pub(super) fn answer(store: &Store, op: &ClusterOp, query: KeyQuery<'_>, draw: u64, now: UnixMs) -> Value {
     let name = |key: Bytes| Value::Bulk(key.slice_ref(database::split(&key).1));
