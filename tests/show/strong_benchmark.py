@@ -26,13 +26,16 @@ from resp import Connection, Refusal
 from strong_cluster import strong_cluster
 
 from cluster import cluster as leaderless_cluster
+from cluster import eventually
 
 CONNECTIONS = 50
 KEYS = 100_000
 # Each is added to the leader's index.
 ENTRY_NODES = {"the leader": 0, "a follower": 1}
-# Long enough for a group to stop its heartbeats.
-IDLE_SECONDS = 2
+
+
+def wait_until_idle(cluster):
+    eventually(lambda: all(group["idle"] for group in cluster.groups()), "all groups are idle", 30, 0.25)
 
 
 def connect(node):
@@ -74,8 +77,11 @@ def check_counter(cluster, outcomes):
     stage.say("  increments applied", value, f"{low} to {high}", low <= value <= high)
 
 
-def time_failover(cluster, delay):
-    time.sleep(delay)
+def time_failover(cluster, is_idle):
+    if is_idle:
+        wait_until_idle(cluster)
+    else:
+        time.sleep(0.5)
     leader = cluster.leader()
     with connect(cluster.nodes[leader - 1]) as connection:
         start = time.monotonic()
@@ -91,9 +97,9 @@ def time_failover(cluster, delay):
 
 def failover(stack, options):
     cluster, outcomes = stack.enter_context(strong_cluster(*options.node, prefix="key:")), Counter()
-    times = {"idle": [time_failover(cluster, IDLE_SECONDS) for _ in range(options.rounds)]}
+    times = {"idle": [time_failover(cluster, is_idle=True) for _ in range(options.rounds)]}
     with writers(cluster.nodes, outcomes):
-        times["busy"] = [time_failover(cluster, 0.5) for _ in range(options.rounds)]
+        times["busy"] = [time_failover(cluster, is_idle=False) for _ in range(options.rounds)]
     for state, seconds in times.items():
         listed = ", ".join(f"{each:.2f} s" for each in seconds)
         stage.say(f"writes resume after kill -9, {state} group", listed, "1.5 s", max(seconds) <= 1.5)
@@ -114,15 +120,13 @@ def restart(stack, options):
 
 
 def idle(stack, options):
-    clusters = {
-        "no groups": stack.enter_context(strong_cluster(*options.node)),
-        "64 groups": stack.enter_context(strong_cluster(*options.node, prefix="key:", shards=64)),
-    }
+    strong = stack.enter_context(strong_cluster(*options.node, prefix="key:", shards=options.groups))
+    clusters = {"no groups": stack.enter_context(strong_cluster(*options.node)), f"{options.groups} groups": strong}
 
     def cpu_seconds():
         return {name: statistics.mean(node.cpu_seconds() for node in each.nodes) for name, each in clusters.items()}
 
-    time.sleep(IDLE_SECONDS)
+    wait_until_idle(strong)
     before, seconds = cpu_seconds(), 5 * options.seconds
     time.sleep(seconds)
     for name, after in cpu_seconds().items():
@@ -201,6 +205,7 @@ def main():
     parser.add_argument("--parts", nargs="+", choices=parts, default=list(parts), help="measurements to run")
     parser.add_argument("--rounds", type=int, default=3, help="runs per measurement")
     parser.add_argument("--seconds", type=int, default=1, help="duration of a run")
+    parser.add_argument("--groups", type=int, default=64, help="groups for the idle measurement")
     parser.add_argument("--threads", default="1", help="data threads per node")
     parser.add_argument("--valkey", default="valkey-server", help="the Valkey binary")
     parser.add_argument("--etcd", default="etcd", help="the etcd binary")
