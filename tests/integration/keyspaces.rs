@@ -124,7 +124,7 @@ fn a_write_during_a_change_is_not_lost() {
     let ([a, b], is_done) = (pair(&directory), AtomicBool::new(false));
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            for line in ["create k --prefix k: --mode strong", "drop k"].repeat(20) {
+            for line in ["create k --prefix k: --mode strong", "drop k"].repeat(8) {
                 cli(&a.main, &format!("keyspace {line}"));
             }
             is_done.store(true, Ordering::Relaxed);

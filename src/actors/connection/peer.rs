@@ -52,8 +52,7 @@ pub(super) fn handle_frame(
     payload: Bytes,
     answers: &Rc<ResponseQueue>,
 ) -> Result<(), FrameError> {
-    let context = context.clone();
-    let message = frame::decode(&payload)?;
+    let (context, message) = (context.clone(), frame::decode(&payload)?);
     // Requests that wait for other nodes are bounded by permits instead. They must not block reading those nodes'
     // frames.
     let work = answers.begin(if matches!(message, Message::Replicate { .. }) { payload.len() } else { 0 });
@@ -86,11 +85,8 @@ pub(super) fn handle_frame(
             let is_peer = entry.is_peer();
             spawn_local(async move {
                 let result = coordinate(&context, is_peer, batch, bytes).await;
-                send_forwarded(
-                    &work,
-                    id,
-                    result.map(|all| frame_limits::replies(all, &writes, frame_limits::REPLIES_BYTES_MAX)),
-                );
+                let limit = |all| frame_limits::replies(all, &writes, frame_limits::REPLIES_BYTES_MAX);
+                send_forwarded(&work, id, result.map(limit));
             });
         }
         Message::Replicate { sequence, records } => {

@@ -13,7 +13,7 @@ use crate::cluster::features::{FeatureTable, NEEDS_FORMAT_4};
 use crate::cluster::membership::Membership;
 use crate::cluster::rules::RuleTable;
 use crate::net::client::ClientError;
-use crate::protocol::native::{Answer, Ask, decode_extended, decode_payload, encode_payload};
+use crate::protocol::native::{Answer, Ask, decode_extended, decode_payload, decode_prefix, encode_payload};
 
 use super::Identity;
 
@@ -72,7 +72,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Membership, String> {
 
 /// Decodes a membership and the tables that follow it, unless the sender runs an older release.
 pub(super) fn decode_with_tables(bytes: &[u8]) -> Result<(Membership, Option<FeatureTable>, RuleTable), String> {
-    let (membership, tables) = postcard::take_from_bytes(bytes).map_err(|error| error.to_string())?;
+    let (membership, tables) = decode_prefix(bytes).map_err(|error| error.to_string())?;
     decode_tables(tables).map(|(features, rules)| (membership, features, rules))
 }
 

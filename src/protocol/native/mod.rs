@@ -545,9 +545,13 @@ pub fn encode_payload(payload: &impl Serialize) -> Vec<u8> {
 pub(crate) fn decode_extended<'a, T: Deserialize<'a>, E: Deserialize<'a>>(
     bytes: &'a [u8],
 ) -> Result<(T, Option<E>), frame::FrameError> {
-    let (payload, rest) =
-        postcard::take_from_bytes(bytes).map_err(|error| frame::FrameError::Malformed(error.to_string()))?;
+    let (payload, rest) = decode_prefix(bytes)?;
     Ok((payload, (!rest.is_empty()).then(|| decode_payload(rest)).transpose()?))
+}
+
+/// Decodes a nested payload and returns the bytes that follow it.
+pub(crate) fn decode_prefix<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<(T, &'a [u8]), frame::FrameError> {
+    postcard::take_from_bytes(bytes).map_err(|error| frame::FrameError::Malformed(error.to_string()))
 }
 
 /// Decodes a nested payload, rejecting trailing bytes.
