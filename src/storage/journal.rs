@@ -17,7 +17,7 @@ use crate::base::encoding::Encoding;
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::limits::LARGE_VALUE_BYTES;
-use crate::base::slot::Partition;
+use crate::base::slot::{PARTITIONS, Partition};
 use crate::base::system_key::is_system;
 use crate::protocol::change_batch::ChangeBatch;
 use crate::protocol::journal::Change;
@@ -346,7 +346,9 @@ impl Store {
         {
             cursor.next = match self.snapshot_partition(partition, from, cursor, out) {
                 Some(place) => Some((partition, place)),
-                None => self.partitions().find(|other| *other > partition).map(|other| (other, 0)),
+                None => Some(partition.0 + self.config.shards)
+                    .filter(|next| *next < PARTITIONS)
+                    .map(|next| (Partition(next), 0)),
             };
         }
     }

@@ -70,7 +70,7 @@ impl Plan {
             (100, vec![vec![Fault::Cut(cut.clone())], vec![Fault::Uncut(cut)]]),
             // A leader resumes without learning that it was replaced.
             (
-                60,
+                100,
                 vec![
                     vec![pause, Fault::Cut(links(paused).collect())],
                     vec![Fault::Thaw(paused)],
@@ -136,7 +136,11 @@ impl Run {
         let is_current =
             move |member: &Value| member["voter"] == true && member["lag"] == 0 && nodes.contains(&member["node"]);
         let is_placed = move |group: &Value| {
-            group["members"].as_array().is_some_and(|members| members.len() == 3 && members.iter().all(&is_current))
+            // A group is idle only if its leader and voters are those that the ring chooses.
+            group["idle"] == true
+                && group["members"]
+                    .as_array()
+                    .is_some_and(|members| members.len() == 3 && members.iter().all(&is_current))
         };
         self.run_client(expect(self.load.clone(), format!("GET {PATH}"), move |body| {
             body["groups"].as_array().is_some_and(|groups| !groups.is_empty() && groups.iter().all(&is_placed))
