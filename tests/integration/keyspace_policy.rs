@@ -157,6 +157,18 @@ fn a_full_strong_keyspace_refuses_whole_transactions_and_scripts() {
 }
 
 #[test]
+fn history_obeys_the_memory_limit_and_is_dropped_only_by_force() {
+    let dir = tempdir().expect("a directory");
+    let node = start(dir.path(), &LIMIT);
+    create(&node, "h", json!({ "mode": "strong", "history": true }));
+    let overwrite = "EVAL \"return redis.call('set', KEYS[1], string.rep('v', 200000))\" 1 h:k";
+    until("the history is full", || send(&node, overwrite).starts_with("-OOM").then_some(()));
+    assert_eq!(send(&node, "DEL h:k"), ":1");
+    assert!(String::from_utf8_lossy(&cli(&node.main, "keyspace drop h").stderr).contains("keys or history"));
+    stdout_of(&cli(&node.main, "keyspace drop h --force"));
+}
+
+#[test]
 fn a_backup_has_each_strong_shard_at_one_point_in_time() {
     let dir = tempdir().expect("a directory");
     let [source, target] = ["source", "target"].map(|name| start(&dir.path().join(name), &[]));

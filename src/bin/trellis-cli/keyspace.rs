@@ -33,7 +33,7 @@ pub(crate) enum KeyspaceCommand {
     Drop {
         /// Name of the keyspace
         name: String,
-        /// Drop a strong keyspace even if it has keys, and delete them
+        /// Drop a strong keyspace even if it has keys or history, and delete them
         #[arg(long)]
         force: bool,
     },

@@ -104,7 +104,7 @@ impl StateMachine {
         Ok(ShardPage { snapshot, is_aligned, changes, is_last })
     }
 
-    fn has_history(&self) -> bool {
+    pub(super) fn has_history(&self) -> bool {
         let segments = self.store.tables.iter().flat_map(|table| table.segments());
         segments.flat_map(|segment| segment.iter_all()).any(|(entry, _)| is_history(entry.key()))
     }

@@ -8,6 +8,7 @@ use crate::base::limits::{BATCH_REPLY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::base::op::Op;
 use crate::base::reply::{ReplyRef, ReplySink};
 use crate::protocol::commands::hash::expiry::purge_op;
+use crate::protocol::key_range::{KeyRange, Search, SearchCursor};
 use crate::protocol::native::encode_payload;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::strong::call::{Call, EncodedReplies, GroupResponse, Task};
@@ -31,7 +32,7 @@ impl StateMachine {
             Task::Keys(task) => self.execute_on_all_keys(task, now),
             Task::Search { range, from } => {
                 let mut reply = EncodedReplies::default();
-                reply.bytes = encode_payload(&self.store.search(range, *from, now)).into();
+                reply.bytes = encode_payload(&self.search(range, *from, now)).into();
                 return GroupResponse::Replies(reply);
             }
             Task::Backup(task) => match self.execute_backup_task(task, now) {
@@ -58,6 +59,15 @@ impl StateMachine {
             self.calls.push(finished);
         }
         GroupResponse::Replies(encoded)
+    }
+
+    /// A search of the whole keyspace, which precedes a drop, also finds the history of deleted keys.
+    fn search(&self, range: &KeyRange, from: SearchCursor, now: UnixMs) -> Search {
+        let rule = self.store.keyspaces.get(self.group.keyspace);
+        if rule.is_some_and(|rule| rule.history > 0 && rule.prefix == range.prefix) && self.has_history() {
+            return Search::Found;
+        }
+        self.store.search(range, from, now)
     }
 
     /// Removes some expired hash fields. Returns a lower bound of the next field's expiry time.

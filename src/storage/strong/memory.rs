@@ -24,8 +24,8 @@ impl StateMachine {
 
     /// Checks that operations fit in memory together. If they do not, answers each with an error.
     pub(super) fn admit(&mut self, ops: &[Op], replies: &mut ReplyBuf) -> bool {
-        // A script on its own can be undone, so one that frees memory still runs.
-        let is_undoable = matches!(ops, [op] if is_script(op));
+        // A script on its own can be undone, so one that frees memory still runs. History grows after that check.
+        let is_undoable = matches!(ops, [op] if is_script(op) && !self.records_history(op));
         self.store.scripts.memory_bytes_max = self.memory_bytes_max.filter(|_| is_undoable);
         let fits =
             self.memory_bytes_max.is_none() || is_undoable || self.has_room(ops.iter().map(|op| self.growth(op)).sum());
@@ -33,6 +33,10 @@ impl StateMachine {
             ops.iter().for_each(|_| replies.reply(ReplyRef::Error(OUT_OF_MEMORY.into())));
         }
         fits
+    }
+
+    fn records_history(&self, op: &Op) -> bool {
+        self.store.keyspaces.of(&op.key).is_some_and(|rule| rule.history > 0)
     }
 
     /// Estimates the memory that an operation adds. Returns 0 for those that Redis allows at its memory limit.
@@ -55,11 +59,7 @@ impl StateMachine {
             | Unload { .. }
             | Item(ItemOpKind::Put | ItemOpKind::Store | ItemOpKind::Count) => 0,
             // A history stores the whole string again when its expiry time changes.
-            Expire { .. } | Persist | GetEx { .. }
-                if self.store.keyspaces.of(&op.key).is_some_and(|rule| rule.history > 0) =>
-            {
-                0
-            }
+            Expire { .. } | Persist | GetEx { .. } if self.records_history(op) => 0,
             _ => return 0,
         };
         (op.key.len() + op.value.len() + extra).max(1)

@@ -122,6 +122,7 @@ impl<'a> Change<'a> {
     async fn check_droppable(&self, rule: &Keyspace) -> Result<()> {
         let keyspaces = self.handles.view.load().keyspaces.clone();
         let reason = match keyspaces.active().find(|outer| outer.id != rule.id && outer.covers(rule)) {
+            _ if rule.history > 0 => "the keyspace has keys or history; use `force` to delete them with it".to_owned(),
             _ if rule.mode == Mode::Strong => "the keyspace has keys; use `force` to delete them with it".to_owned(),
             Some(outer) if outer.mode == Mode::Strong => {
                 format!("the keyspace has keys that the strong keyspace `{}` would hide; delete them first", outer.name)

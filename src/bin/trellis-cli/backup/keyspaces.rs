@@ -129,6 +129,8 @@ pub(super) async fn create(cluster: &Cluster, from: &mut Reader, replace: bool) 
             let keyspace = Keyspace::parse(&definition)?;
             let (_, present) = cluster.page(format!("GET v1/keyspaces/{}", keyspace.name).as_bytes()).await?;
             let layout = |of: &Keyspace| (of.db, of.prefix.clone(), of.mode.clone(), of.shards, of.has_history());
+            // Old options could trim the existing history, or bring back a removed signer.
+            let replace = replace && !keyspace.has_history();
             if replace || !Keyspace::deserialize(&present).is_ok_and(|present| layout(&present) == layout(&keyspace)) {
                 let request = [format!("PUT v1/keyspaces/{}\n", keyspace.name).as_bytes(), &definition].concat();
                 if let (status @ 300.., body) = cluster.page(&request).await? {
