@@ -235,3 +235,16 @@ fn restored_chains_verify_and_continue() {
         stdout_of(&cli(&target.main, &format!("history {key} --verify")));
     }
 }
+
+#[test]
+fn a_transaction_past_the_history_limit_changes_nothing() {
+    let dir = tempdir().expect("a directory");
+    let node = start(dir.path(), &[]);
+    create(&node, "h", json!({ "mode": "strong", "history": true }));
+    assert_eq!(send(&node, "SETRANGE h:a 999999 x"), ":1000000");
+    let replies = send(&node, &format!("MULTI;{}EXEC", "APPEND h:a x;".repeat(70)));
+    assert!(replies.ends_with("64 MiB of history, nothing was done"), "{replies}");
+    assert_eq!(send(&node, "STRLEN h:a"), ":1000000");
+    let nested = cli(&node.main, "keyspace create inner --prefix h:inner:");
+    assert!(String::from_utf8_lossy(&nested.stderr).contains("whose history it would hide"));
+}

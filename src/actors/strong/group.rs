@@ -45,7 +45,8 @@ const BATCH_MS_TARGET: u64 = 10;
 const INPUTS_PER_STEP: usize = 1_024;
 /// The interval of background syncs, and of an idle replica's timer.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
-const ENTRY_TOO_LARGE: &str = "ERR the changes exceed the 512 MiB limit of a Raft log entry, nothing was done";
+const ENTRY_TOO_LARGE: &str =
+    "ERR a transaction may change 512 MiB of data and add 64 MiB of history, nothing was done";
 
 pub(super) type Respond = oneshot::Sender<GroupResponse>;
 type Continuation = Box<dyn FnOnce(&mut Group) -> Result<(), Exit>>;
@@ -315,7 +316,8 @@ impl Group {
                 continue;
             }
             responses.push((respond, response));
-            if self.machine.batch_bytes() + reply_bytes >= BATCH_BYTES_TARGET
+            if self.machine.is_incomplete
+                || self.machine.batch_bytes() + reply_bytes >= BATCH_BYTES_TARGET
                 || clock.unix_ms() >= now + BATCH_MS_TARGET
             {
                 break;
@@ -323,7 +325,7 @@ impl Group {
         }
         let events = self.hold_events(now);
         let effects = self.machine.take_effects();
-        if effects.as_ref().is_some_and(|effects| effects.len() > VALUE_BYTES_MAX) {
+        if self.machine.is_incomplete || effects.as_ref().is_some_and(|effects| effects.len() > VALUE_BYTES_MAX) {
             responses
                 .pop()
                 .into_iter()

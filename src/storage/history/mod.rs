@@ -23,9 +23,10 @@ use crate::protocol::resp::value::Value;
 
 /// Limits a string, and the transactions of one call. A short command can copy a long string to the history, and all
 /// copies must fit in one log entry.
-const BYTES_MAX: usize = 64 << 20;
+pub(super) const BYTES_MAX: usize = 64 << 20;
 const TOO_LARGE: &str = "ERR a write to a keyspace with history may have at most 64 MiB, nothing was done";
-const BATCH_FULL: &str = "BUSY this batch has added 64 MiB of history, send fewer writes at a time, nothing was done";
+pub(super) const BATCH_FULL: &str =
+    "BUSY this batch has added 64 MiB of history, send fewer writes at a time, nothing was done";
 
 type OnChange<'a> = &'a mut dyn FnMut(&[u8], EntryRef<'_>);
 

@@ -14,6 +14,7 @@ use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::strong::call::{Call, EncodedReplies, GroupResponse, Task};
 use crate::protocol::strong::log::FinishedCall;
 use crate::storage::field_expiry::Cursor;
+use crate::storage::history::{BATCH_FULL, BYTES_MAX as HISTORY_BYTES_MAX};
 use crate::storage::{KeyLocation, PREFETCH_BATCH};
 
 /// The replies to one call that are logged for a retry.
@@ -44,6 +45,10 @@ impl StateMachine {
             Task::Ops { ops, is_transaction, wire } => {
                 let mut replies = ReplyBuf::with_room(*wire, ops.len());
                 self.execute_ops(ops, *is_transaction, now, &mut replies);
+                let is_refused = |n| replies.error(n).is_some_and(|error| error.to_string() == BATCH_FULL);
+                self.is_incomplete |= *is_transaction
+                    && self.store.observers.unlogged_history_bytes > HISTORY_BYTES_MAX
+                    && (0..ops.len()).any(is_refused);
                 replies
             }
         };
@@ -61,10 +66,12 @@ impl StateMachine {
         GroupResponse::Replies(encoded)
     }
 
-    /// A search of the whole keyspace, which precedes a drop, also finds the history of deleted keys.
+    /// A search of the whole keyspace, which precedes a drop, also finds histories and waiting hook events.
     fn search(&self, range: &KeyRange, from: SearchCursor, now: UnixMs) -> Search {
         let rule = self.store.keyspaces.get(self.group.keyspace);
-        if rule.is_some_and(|rule| rule.history > 0 && rule.prefix == range.prefix) && self.has_history() {
+        if rule.is_some_and(|rule| {
+            rule.prefix == range.prefix && (rule.history > 0 && self.has_history() || !self.outbox_page().is_empty())
+        }) {
             return Search::Found;
         }
         self.store.search(range, from, now)

@@ -61,7 +61,7 @@ impl StateMachine {
         self.store.due_jobs(&Oldest, 0).1 < UnixMs::MAX
     }
 
-    fn outbox_page(&self) -> Vec<(Bytes, Bytes)> {
+    pub(super) fn outbox_page(&self) -> Vec<(Bytes, Bytes)> {
         let mut jobs: Vec<_> =
             self.store.due_jobs(&Oldest, UnixMs::MAX).0.into_iter().flat_map(|(_, jobs)| jobs).collect();
         jobs.sort_unstable();

@@ -38,6 +38,8 @@ pub(crate) struct StateMachine {
     /// The effects of the batch that is being executed.
     calls: Vec<FinishedCall>,
     changes: Vec<u8>,
+    /// A transaction ran into the size limit of histories, so the batch must be discarded.
+    pub(crate) is_incomplete: bool,
 }
 
 impl StateMachine {
@@ -65,6 +67,7 @@ impl StateMachine {
             listeners: Arc::default(),
             calls: Vec::new(),
             changes: Vec::new(),
+            is_incomplete: false,
         }
     }
 

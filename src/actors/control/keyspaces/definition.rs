@@ -77,6 +77,8 @@ pub(super) fn check_new(view: &View, rule: &Keyspace) -> Result<()> {
     let memory_only = view.current_members().find(|(_, peer)| peer.partitions > 0 && !peer.member.durable);
     let reason = if let Some(other) = view.keyspaces.active().find(|other| other.covers(rule) && rule.covers(other)) {
         format!("keyspace `{}` has the same database and prefix", other.name)
+    } else if let Some(outer) = view.keyspaces.active().find(|outer| outer.history > 0 && outer.covers(rule)) {
+        format!("the range is part of keyspace `{}`, whose history it would hide", outer.name)
     } else if others().count() >= KEYSPACES_MAX {
         format!("a cluster can have at most {KEYSPACES_MAX} keyspaces")
     } else if others().flat_map(|other| other.groups()).chain(rule.groups()).count() > GROUPS_MAX {
@@ -99,6 +101,7 @@ pub(super) fn check_update(old: &Keyspace, new: &Keyspace) -> Result<()> {
         ("`mode`", old.mode != new.mode),
         ("`shards`", old.shards != new.shards),
         ("whether it has `history`", (old.history == 0) != (new.history == 0)),
+        ("whether it has `signers`", old.signers.is_empty() != new.signers.is_empty()),
     ]);
     let conflict = |what| Err(Error::conflict(format!("keyspace `{}` exists, and {what} cannot change", old.name)));
     changed.map_or(Ok(()), conflict)
