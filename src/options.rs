@@ -49,6 +49,10 @@ struct Flags {
     /// Port for gRPC clients; 0 picks a free port [default: none]
     #[arg(long, value_name = "PORT", env = "TRELLIS_GRPC_PORT")]
     grpc_port: Option<String>,
+    /// Refuse key requests until a new node has joined its cluster; use it with keyspaces
+    #[arg(long, value_name = "BOOL", env = "TRELLIS_REQUIRE_JOIN", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true")]
+    require_join: Option<String>,
     /// Hosts and networks that HTTP routes may call, such as api.example.com,10.0.0.0/8 [default: all except link-local
     /// addresses; loopback only if the node listens on loopback]
     #[arg(long, value_name = "LIST", env = "TRELLIS_WEBHOOK_ALLOW")]
@@ -262,6 +266,7 @@ fn from_flags(mut flags: Flags, cores: usize, warnings: &mut Vec<String>) -> Res
     let file: FileSettings = flags.config.as_deref().map(toml_file::read).transpose()?.unwrap_or_default();
     let (file, mut services) = file.split();
     services.grpc_port = flags.grpc_port.take().or(services.grpc_port);
+    services.require_join = flags.require_join.take().or(services.require_join);
     services.webhook_allow = flags.webhook_allow.take().or(services.webhook_allow);
     let settings = Settings::from(flags).over(file);
     let mut config = Config::new(&settings, cores)?;

@@ -1,4 +1,4 @@
-//! Settings for job delivery and gRPC.
+//! Settings for job delivery, gRPC and joining.
 
 use std::collections::BTreeMap;
 
@@ -14,6 +14,7 @@ pub(crate) type Commands = BTreeMap<String, Vec<String>>;
 #[derive(Debug)]
 pub(crate) struct ServiceSettings {
     pub(crate) grpc_port: Option<String>,
+    pub(crate) require_join: Option<String>,
     pub(crate) webhook_allow: Option<Vec<String>>,
     pub(crate) commands: Commands,
 }
@@ -27,6 +28,8 @@ pub struct Services {
     /// The number of simultaneous deliveries that the limit on open files allows, if it is known.
     #[doc(hidden)]
     pub deliveries_max: Option<usize>,
+    /// Refuse key requests until the node has joined a cluster and knows its keyspaces.
+    pub require_join: bool,
     webhook_allow: Vec<Allowed>,
     pub(crate) commands: Commands,
 }
@@ -41,7 +44,10 @@ impl Services {
         {
             return Err(ConfigError::SamePort { name: "grpc-port", port });
         }
-        let mut services = Self { grpc_port, ..Self::default() };
+        let require_join = settings.require_join.map_or(Ok(false), |text| {
+            text.to_ascii_lowercase().parse().map_err(|_| bad("require-join", &text, "true or false"))
+        })?;
+        let mut services = Self { grpc_port, require_join, ..Self::default() };
         if let Some(lists) = settings.webhook_allow {
             services = services.allow_webhooks(&lists.join(","))?;
         }

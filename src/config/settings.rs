@@ -35,6 +35,8 @@ macro_rules! settings {
             seeds: Option<Vec<String>>,
             #[serde(deserialize_with = "scalar")]
             grpc_port: Option<String>,
+            #[serde(deserialize_with = "scalar")]
+            require_join: Option<String>,
             #[serde(deserialize_with = "list")]
             webhook_allow: Option<Vec<String>>,
             commands: Commands,
@@ -42,8 +44,8 @@ macro_rules! settings {
 
         impl FileSettings {
             pub(crate) fn split(self) -> (Settings, ServiceSettings) {
-                let Self { $($field,)* seeds, grpc_port, webhook_allow, commands } = self;
-                (Settings { $($field,)* seeds }, ServiceSettings { grpc_port, webhook_allow, commands })
+                let Self { $($field,)* seeds, grpc_port, require_join, webhook_allow, commands } = self;
+                (Settings { $($field,)* seeds }, ServiceSettings { grpc_port, require_join, webhook_allow, commands })
             }
         }
 

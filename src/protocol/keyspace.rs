@@ -209,7 +209,7 @@ impl Keyspaces {
     }
 
     /// The scope of a request, if all its keys share one.
-    pub(crate) fn common_scope(&self, request: &Request) -> Option<Scope> {
+    pub(crate) fn request_scope(&self, request: &Request) -> Option<Scope> {
         let scope_of = |keys: &mut dyn Iterator<Item = &Bytes>| {
             let mut scopes = keys.map(|key| self.scope(key));
             scopes.next().filter(|first| scopes.all(|scope| scope == *first))

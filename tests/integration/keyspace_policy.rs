@@ -248,3 +248,13 @@ fn a_transaction_past_the_history_limit_changes_nothing() {
     let nested = cli(&node.main, "keyspace create inner --prefix h:inner:");
     assert!(String::from_utf8_lossy(&nested.stderr).contains("whose history it would hide"));
 }
+
+#[test]
+fn a_node_that_must_join_refuses_keys_until_it_has() {
+    let (dir, silent) = (tempdir().expect("a directory"), std::net::TcpListener::bind("127.0.0.1:0").expect("a port"));
+    let node = start(dir.path(), &["--require-join", &silent.local_addr().expect("an address").to_string()]);
+    assert_eq!(send(&node, "PING;SET k v"), "+PONG;-NOQUORUM the node has not joined its cluster yet, applied: no");
+    let seed = Node::start(&["0", "--threads", "1"]);
+    let joiner = Node::start(&["0", &seed.main, "--threads", "1", "--require-join"]);
+    until("the node has joined", || (send(&joiner, "SET k v") == "+OK").then_some(()));
+}

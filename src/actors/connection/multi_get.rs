@@ -21,7 +21,7 @@ const ELEMENTS_PER_YIELD: usize = 128;
 /// Returns true for an `MGET` that is too long for one part. Keys of a single scope are still read together.
 pub(super) fn needs_parts(context: &ConnectionContext, entry: &ConnectionState, request: &Request) -> bool {
     matches!(request, Request::Many(Gather::Array, ops) if ops.len() > entry.part_size.borrow().get())
-        && context.handles.view.load().keyspaces.common_scope(request).is_none()
+        && context.handles.view.load().keyspaces.request_scope(request).is_none()
 }
 
 /// Answers a RESP batch in order, executing each long `MGET` in parts.

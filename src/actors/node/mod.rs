@@ -255,11 +255,11 @@ async fn start_actors<T: Transport + 'static>(
     let shared = view.clone();
     let ring = liveness.start(move |_| RingActor::new(ring_config, membership, view_builder, shared));
     disk.iter().for_each(|disk| ring.do_send(PersistTo(disk.clone())));
-    let live = Arc::new(settings::live(config, services, address));
+    let (require_join, live) = (services.require_join, Arc::new(settings::live(config, services, address)));
     let (local, sync) =
         start_data(config, (world, &live), (&data, cores), &identity, (&view, planner, &disk), &ring, &draw);
     let groups = raft.start((config, world, &identity), &data, &view, &local, &ring);
-    let routers = start_routers(&groups, &data, &ring, &|salt| draw(salt) ^ incarnation);
+    let routers = start_routers(&groups, require_join, &data, &ring, &|salt| draw(salt) ^ incarnation);
     let (seeds, to, time) = (config.seeds.clone(), ring.clone(), (world.clock, world.clock.monotonic()));
     let own = identity.clone();
     let gossip = liveness.start(move |_| GossipActor::new(gossip, time, own, udp, to, seeds));
@@ -448,6 +448,7 @@ fn start_data(
 
 fn start_routers(
     groups: &Arc<Groups>,
+    require_join: bool,
     placements: &[Placement],
     ring: &Addr<RingActor>,
     draw: &impl Fn(u64) -> u64,
@@ -455,7 +456,9 @@ fn start_routers(
     let start = |(shard, placement): (usize, &Placement)| {
         let (view, local, ring, groups) = (groups.view.clone(), groups.local.clone(), ring.clone(), groups.clone());
         let (replication, id) = (local.replications[shard].clone(), draw(1_000 + shard as u64));
-        placement.start(move |_| Router::new(groups.clock, view, local, replication, ring, id).with_groups(groups))
+        placement.start(move |_| {
+            Router::new(groups.clock, view, local, replication, ring, id).with_groups(groups, require_join)
+        })
     };
     placements.iter().enumerate().map(start).collect()
 }

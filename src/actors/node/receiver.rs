@@ -20,7 +20,8 @@ pub struct Delivered {
     pub payload: Bytes,
 }
 
-/// Like [`super::start`], but every route delivers to `receiver`, which returns an HTTP status.
+/// Like [`super::start`], but every route delivers to `receiver`, which returns an HTTP status. A node with a data
+/// directory runs with `--require-join`.
 #[doc(hidden)]
 pub async fn start_with_receiver<F: Future<Output = u16> + 'static>(
     bound: Bound,
@@ -29,7 +30,9 @@ pub async fn start_with_receiver<F: Future<Output = u16> + 'static>(
     admin_port: Option<u16>,
     receiver: impl Fn(Delivered) -> F + Send + 'static,
 ) -> Result<Node, StartError> {
-    start_actors(bound, config, world, admin_port, Services::default(), |_| Receiver(receiver)).await
+    let mut services = Services::default();
+    services.require_join = config.data_dir.is_some();
+    start_actors(bound, config, world, admin_port, services, |_| Receiver(receiver)).await
 }
 
 struct Receiver<R>(R);

@@ -59,7 +59,9 @@ enum AttemptOutcome {
 
 /// Executes the operations and returns one reply for each.
 pub(super) async fn execute(router: &Rc<RouterContext>, ops: Ops, options: RequestOptions) -> ReplyBuf {
-    if router.view.load().keyspaces.select_any(&ops.ops) {
+    if router.awaits_join() {
+        return errors(options.wire, ops.ops.len(), super::NOT_JOINED);
+    } else if router.view.load().keyspaces.select_any(&ops.ops) {
         return Box::pin(super::keyspaces::execute(router, ops, options)).await;
     }
     execute_leaderless(router, ops, options).await

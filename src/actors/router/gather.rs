@@ -91,7 +91,9 @@ async fn answer_run(router: &Rc<RouterContext>, requests: Vec<Request>, options:
             Request::One(op) => keyspaces.spans_scopes(op),
             Request::Many(Gather::SetAllIfAbsent, _) | Request::Several(_) | Request::Cluster(_) => true,
             Request::Many(_, ops) => {
-                ops.len() > 1 && keyspaces.group_of(&ops[0].key).is_some() && keyspaces.common_scope(&request).is_some()
+                ops.len() > 1
+                    && keyspaces.group_of(&ops[0].key).is_some()
+                    && keyspaces.request_scope(&request).is_some()
             }
         };
         if !runs_alone {
@@ -104,7 +106,7 @@ async fn answer_run(router: &Rc<RouterContext>, requests: Vec<Request>, options:
             continue;
         }
         match request {
-            request if keyspaces.common_scope(&request).is_some() => {
+            request if keyspaces.request_scope(&request).is_some() => {
                 transaction(router, vec![request], options, out).await
             }
             Request::Many(_, sets) => multi_key::set_all_cross_partition(router, sets, options, out).await,

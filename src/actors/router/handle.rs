@@ -86,7 +86,7 @@ impl RouterHandle {
         router.refresh(&view, router.clock.monotonic());
         let refuses = |partition| !view.serves(partition) || router.defers_coordination(&view, partition);
         // Native clients route by the ring alone, so any node relays their requests for strong keys.
-        let is_leaderless = view.keyspaces.are_leaderless(&batch.ops);
+        let is_leaderless = view.keyspaces.are_leaderless(&batch.ops) && !router.awaits_join();
         let is_elsewhere = !is_leaderless || batch.ops.iter().any(|op| refuses(Partition::of(&op.key)));
         if is_elsewhere && is_leaderless && !batch.anywhere {
             router.count(Counter::OpsMisdirected, batch.ops.len() as u64);
@@ -121,7 +121,7 @@ impl RouterHandle {
         let router = &self.context;
         let view = router.view.load();
         router.refresh(&view, batch.now);
-        if batch.level != Level::One && !view.is_standalone() {
+        if batch.level != Level::One && !view.is_standalone() || router.awaits_join() {
             return None;
         }
         let mut shards = Shards::with_capacity(batch.requests.len());

@@ -55,6 +55,7 @@ use crate::cluster::view::{PeerIx, Route, View};
 use crate::protocol::request::Request;
 use crate::protocol::resp::encode::ReplyBuf;
 
+const NOT_JOINED: RequestError<'_> = Kind::NoQuorum.not_applied("the node has not joined its cluster yet");
 const NO_QUORUM_BEFORE: RequestError<'_> = Kind::NoQuorum.not_applied("too few replicas of the key can be reached");
 
 /// Requests of one connection, to be answered in order.
@@ -161,6 +162,8 @@ struct RouterContext {
     pauses: RefCell<pauses::Pauses>,
     /// Samples reads at `one` for read repair.
     read_sampler: read_repair::ReadSampler,
+    /// Set by `--require-join` until the node has joined.
+    awaits_join: Cell<bool>,
     groups: std::cell::OnceCell<GroupClient>,
 }
 
@@ -194,6 +197,7 @@ impl Router {
             lcs_permit: Semaphore::new(1),
             last_run: Cell::new(clock.monotonic()),
             pauses: RefCell::default(),
+            awaits_join: Cell::new(false),
             groups: Default::default(),
             read_sampler: read_repair::ReadSampler::new(remix(id), clock.monotonic()),
         };
@@ -201,7 +205,8 @@ impl Router {
     }
 
     /// Enables requests to strong keyspaces.
-    pub(crate) fn with_groups(self, groups: Arc<Groups>) -> Self {
+    pub(crate) fn with_groups(self, groups: Arc<Groups>, require_join: bool) -> Self {
+        self.router.awaits_join.set(require_join);
         self.router.groups.get_or_init(|| GroupClient::new(groups, self.router.replication.clone(), self.router.id));
         self
     }
@@ -224,6 +229,15 @@ impl RouterContext {
         let yields = self.standby.yields(self.me, route);
         let candidates = || route.serving.iter().filter(|peer| !yields || **peer != self.me);
         candidates().find(reachable).or_else(|| candidates().next()).copied()
+    }
+
+    /// Returns true while the node knows no member with data, and so may lack the keyspace rules.
+    #[inline]
+    fn awaits_join(&self) -> bool {
+        if self.awaits_join.get() {
+            self.awaits_join.set(self.view.load().peers().all(|(_, peer)| peer.member.held.partitions.is_empty()));
+        }
+        self.awaits_join.get()
     }
 
     /// Temporarily skips a member when choosing coordinators.

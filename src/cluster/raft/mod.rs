@@ -21,7 +21,7 @@ use raft::{Config, RawNode, StateRole};
 pub(crate) use self::log::Log;
 use self::placement::Placement;
 pub(crate) use self::receive::SnapshotOffer;
-pub(crate) use self::writes::LogWrite;
+
 use self::writes::Writes;
 use crate::base::id::NodeId;
 use crate::protocol::strong::call::{MemberStatus, ReplicaStatus};

@@ -276,7 +276,7 @@ impl ReadyTransaction {
             match &queued.parsed {
                 Ok(Parsed::Request(Request::One(op))) if is_keyless(op) => return None,
                 Ok(Parsed::Request(request)) => {
-                    let scope = keyspaces.common_scope(request)?;
+                    let scope = keyspaces.request_scope(request)?;
                     if *all.get_or_insert(scope) != scope {
                         return None;
                     }

@@ -196,7 +196,11 @@ impl Host {
 
     pub(crate) fn jump_clock(&self, ms: i64) {
         self.skew_ms.set(self.skew_ms.get() + ms);
-        self.handles.borrow().iter().for_each(|handles| handles.clock.move_by(ms));
+        if let Some(handles) = &*self.handles.borrow() {
+            handles.clock.move_by(ms);
+            // A real node does this when it notices a step of the wall clock.
+            handles.clock.request_check();
+        }
     }
 
     pub(crate) fn is_frozen(&self) -> bool {

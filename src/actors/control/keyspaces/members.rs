@@ -80,7 +80,10 @@ fn unavailable(node: &NodeId, reason: impl Display) -> Error {
 async fn ask<T: DeserializeOwned>(handles: &Handles, node: &NodeId, request: &Request) -> Result<T> {
     let (request, failed) = (encode_payload(request), |line: &str| unavailable(node, format!("failed: {line}")));
     let attempts = async {
-        while *node != handles.identity.node {
+        if *node == handles.identity.node {
+            return handles.answer_rules(&request).await.map_err(failed);
+        }
+        loop {
             let view = handles.view.load_full();
             if let Some((peer, member)) = view.find(node) {
                 if member.liveness == Liveness::Down {
@@ -99,7 +102,6 @@ async fn ask<T: DeserializeOwned>(handles: &Handles, node: &NodeId, request: &Re
             }
             sleep(RETRY_DELAY).await;
         }
-        handles.answer_rules(&request).await.map_err(failed)
     };
     let reply = timeout(REQUEST_TIMEOUT, attempts).await.map_err(|_| unavailable(node, "does not answer"))??;
     decode_payload(&reply).map_err(|_| failed("invalid response"))
