@@ -118,3 +118,15 @@ fn expiry_during_a_quorum_write_is_reported() {
 fn a_transient_key_is_deleted_although_a_quorum_has_evicted_it() {
     check_seed(Scenario::Jobs, 53);
 }
+
+/// The node's previous incarnation started with a fast clock, and its disk is gone.
+#[test]
+fn a_node_with_a_fast_clock_rejoins_after_losing_its_disk() {
+    check_seed(Scenario::Strong, 219);
+}
+
+/// The pop waits behind a client of a crashed node.
+#[test]
+fn a_blocking_pop_of_a_strong_key_times_out_only_on_an_empty_list() {
+    check_seed(Scenario::Strong, 261);
+}

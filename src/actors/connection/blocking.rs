@@ -168,7 +168,11 @@ impl Client<'_, '_> {
         }
         let waiter = Waiter::register(&context.handles, self.entry, ticket, waits.clone());
         loop {
-            let n = match self.wait(poll_fn(|cx| waiter.poll(cx.waker())), deadline).await? {
+            let signal = match self.wait(poll_fn(|cx| waiter.poll(cx.waker())), deadline).await {
+                Err(Interrupted::TimedOut) => break,
+                signal => signal?,
+            };
+            let n = match signal {
                 Signal::Ready(n) => n,
                 Signal::Unblocked { with_error: true } => return Err(Interrupted::Failed(UNBLOCKED.into())),
                 Signal::Unblocked { with_error: false } => return Err(Interrupted::TimedOut),
@@ -184,9 +188,24 @@ impl Client<'_, '_> {
                     return Ok(reply);
                 }
             }
-            self.wait(sleep(RETRY_DELAY), deadline).await?;
+            self.wait(sleep(RETRY_DELAY), None).await?;
             waiter.repeat(&waits[n]);
         }
+        // The command may have waited behind a client that never took its element. For a strong key, a null reply must
+        // mean that the key was empty.
+        for (n, id) in ids.iter().enumerate() {
+            let op = command.attempt(n, id.as_deref())?;
+            if context.handles.view.load().keyspaces.group_of(&op.key).is_some()
+                && op.act.writes()
+                && !pause::blocks(context, true)
+            {
+                let reply = self.attempt(op).await;
+                if reply.kind(0) != Some(ReplyKind::Null) {
+                    return Ok(reply);
+                }
+            }
+        }
+        Err(Interrupted::TimedOut)
     }
 
     async fn attempt(&self, op: Op) -> ReplyBuf {

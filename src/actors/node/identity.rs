@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use ring::hmac;
 
+use crate::actors::ring::known_incarnation;
 use crate::actors::runtime::auth::Authenticator;
 use crate::actors::runtime::identity::Identity;
 use crate::config::Config;
 use crate::net::tls::Tls;
+use futures_util::future::join_all;
 
 use super::disk::Recovered;
 use super::{StartError, World, settings, time};
@@ -40,6 +42,16 @@ pub(super) async fn of(
     .await;
     // The previous incarnation's clock may have been ahead.
     identity.incarnation = recovered.map_or(0, Recovered::next_incarnation).max(world.clock.unix_ms());
+    if world.clock.moved_ms() < 0 && recovered.is_none_or(|disk| disk.id.is_none()) {
+        // This machine's clock is ahead, and only the other members know whether an earlier incarnation used it.
+        let ask = async |seed: &str| {
+            known_incarnation(&identity, *world.net.resolve_for(own[0], seed).await.ok()?.first()?).await
+        };
+        let known =
+            join_all(config.seeds.iter().map(|seed| tokio::time::timeout(time::QUERY_TIMEOUT, ask(seed)))).await;
+        identity.incarnation =
+            known.into_iter().flatten().flatten().map(|last| last + 1).fold(identity.incarnation, u64::max);
+    }
     Ok(identity)
 }
 

@@ -20,7 +20,7 @@ use crate::cluster::view::Liveness;
 use crate::net::Net;
 
 /// Timeout for resolving a seed, and again for reading its time.
-const QUERY_TIMEOUT: Duration = Duration::from_millis(400);
+pub(super) const QUERY_TIMEOUT: Duration = Duration::from_millis(400);
 /// Maximum members queried per round.
 const QUERIED_MAX: usize = 16;
 /// Maximum tolerated clock skew.

@@ -85,6 +85,13 @@ pub(crate) fn decode_tables(bytes: &[u8]) -> Result<(Option<FeatureTable>, RuleT
     Ok((Some(features), rules.unwrap_or_default()))
 }
 
+/// Asks the member at `to` for this node's latest incarnation.
+pub(crate) async fn known_incarnation(identity: &Identity, to: SocketAddr) -> Option<u64> {
+    let nothing = encode(&Membership::default());
+    let (theirs, ..) = exchange(identity, to, &nothing, &FeatureTable::default(), &RuleTable::default()).await.ok()?;
+    theirs.member(&identity.node).map(|me| me.incarnation.max(me.held.incarnation))
+}
+
 /// Sends `ours` to `to` and returns the peer's membership and tables. The peer may have merged `ours` even on error.
 pub(super) async fn exchange(
     identity: &Identity,

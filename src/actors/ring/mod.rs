@@ -40,6 +40,7 @@ use crate::protocol::native::encode_payload;
 
 use self::exchange::Refusals;
 pub(crate) use self::exchange::decode_tables;
+pub(crate) use self::exchange::known_incarnation;
 pub(crate) use self::features::learn_features;
 pub(crate) use self::groups::{GroupChecks, SetGroupChecks};
 use self::leave::LeaveState;
