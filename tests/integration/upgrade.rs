@@ -70,3 +70,14 @@ fn a_backup_and_an_export_load_with_all_their_keys() {
         assert_complete(&node);
     }
 }
+
+#[test]
+fn raft_files_open_with_their_keys_and_history() {
+    let copy = tempfile::tempdir().expect("a directory");
+    let dir = copy.path().to_str().expect("a UTF-8 path");
+    assert!(Command::new("cp").args(["-R", "tests/data/strong/.", dir]).status().expect("cp").success());
+    let node = Node::start(&["0", "--threads", "1", "--data-dir", dir]);
+    assert_eq!(number(&node, "LLEN h:l"), 2);
+    let head = "9aa9ee04f1f85f11abccdd3ba07f6ba30ec6d496df8882571bf8418c7e1a0ff4";
+    assert!(cli(&node.main, &format!("history h:a --verify --head {head}")).status.success());
+}
