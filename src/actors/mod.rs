@@ -2,8 +2,10 @@
 //! this layer uses actix.
 //!
 //! Each module imports only those before it: [`runtime`], [`ring`], [`gossip`], [`replication`], [`store`], `strong`,
-//! [`router`],  [`repair`], [`pubsub`], [`connection`], `scheduler`, [`control`], [`node`].
+//! [`router`],  [`repair`], [`pubsub`], [`connection`], `scheduler`, `blobs`, [`control`], [`node`].
 
+#[doc(hidden)]
+pub mod blobs;
 pub mod connection;
 pub mod control;
 pub mod gossip;

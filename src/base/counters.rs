@@ -224,6 +224,24 @@ counters! {
     ChecksumMismatches => "checksum_mismatches",
     /// Deltas applied from other replicas or the log.
     DeltasApplied => "deltas_applied",
+    /// Writes refused because they would change or delete an immutable key.
+    ImmutableRefused => "immutable_writes_refused",
+    /// Values of immutable keys that were proposed again, because they were not known to be decided.
+    ImmutableProposals => "immutable_proposals_repeated",
+    /// Causal writes that were stored beside a concurrent value.
+    SiblingsAdded => "causal_siblings_added",
+    /// Causal writes refused at the sibling limit.
+    SiblingsRefused => "causal_writes_refused",
+    /// Blob chunks stored on this node.
+    BlobChunksStored => "blob_chunks_stored",
+    /// Copies of blob chunks that were not sent, because the replica had them.
+    BlobChunksDeduplicated => "blob_chunks_deduplicated",
+    /// Blob chunks that failed verification.
+    BlobChunksCorrupt => "blob_chunks_corrupt",
+    /// Missing or corrupt blob chunks fetched from other members.
+    BlobChunksRepaired => "blob_chunks_repaired",
+    /// Blob chunks removed because they were unused or had moved.
+    BlobChunksCollected => "blob_chunks_collected",
 }
 
 /// One owner's counts.

@@ -22,10 +22,14 @@ pub(crate) enum Kind {
     Flush = b'f',
     /// A record of a key's history. The name is the key's SHA-256 and a height.
     History = b'c',
+    /// A record of a blob, a chunk or an upload.
+    Blob = b'b',
     /// Only in backups: the definition of the named keyspace.
     Keyspace = b'k',
     /// Only in backups: entries of the named keyspace. The slot is the shard.
     Shard = b's',
+    /// Only in backups: a blob whose content is in a separate file.
+    BlobFile = b'F',
 }
 
 #[inline]

@@ -128,7 +128,9 @@ impl Directory {
         let place = fs.place();
         let io = |error| OpenError::Io { place: place.clone(), error };
         let mut names = fs.names().map_err(io)?;
-        names.retain(|name| name != LOST_AND_FOUND && name != super::raft::DIRECTORY);
+        names.retain(|name| {
+            name != LOST_AND_FOUND && name != super::raft::DIRECTORY && name != super::chunks::DIRECTORY
+        });
         let unfinished = |name: &&String| name.ends_with(UNFINISHED) && is_ours(name.trim_end_matches(UNFINISHED));
         if let Some(name) = names.iter().find(|name| !is_ours(name) && !unfinished(name)) {
             return Err(OpenError::Foreign { place, name: name.clone() });

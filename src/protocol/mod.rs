@@ -4,6 +4,11 @@ pub mod access;
 #[doc(hidden)]
 pub mod backup;
 pub mod base64;
+pub(crate) mod blob;
+#[doc(hidden)]
+pub mod blob_request;
+#[doc(hidden)]
+pub mod causal;
 pub(crate) mod change_batch;
 pub(crate) mod chunk;
 pub(crate) mod collection;

@@ -46,6 +46,7 @@ pub(super) struct JobIndex {
     /// The first time in `heads`, cached because every poll reads it.
     next_due: Option<UnixMs>,
     routes: BTreeSet<String>,
+    blobs: BTreeSet<String>,
     /// Jobs by [`State`].
     pub(super) counts: [u64; 4],
     bytes: usize,
@@ -66,6 +67,9 @@ impl JobIndex {
     pub(super) fn insert(&mut self, key: &[u8], record: &[u8]) {
         if let Some(id) = system_key::name(Kind::Route, key) {
             self.routes.insert(String::from_utf8_lossy(id).into_owned());
+        } else if let Some(name) = system_key::name(Kind::Blob, key) {
+            self.bytes += ENTRY_BYTES + size::allocation(name.len());
+            self.blobs.insert(String::from_utf8_lossy(name).into_owned());
         } else if let Some(((collection, id), job)) = job::split_key(key).zip(decode::<Header<'_>>(record)) {
             self.counts[job.state as usize] += 1;
             for (lane, time) in lanes(job) {
@@ -78,6 +82,9 @@ impl JobIndex {
     pub(super) fn remove(&mut self, key: &[u8], record: &[u8]) {
         if let Some(id) = system_key::name(Kind::Route, key) {
             self.routes.remove(&*String::from_utf8_lossy(id));
+        } else if let Some(name) = system_key::name(Kind::Blob, key) {
+            self.bytes -= ENTRY_BYTES + size::allocation(name.len());
+            self.blobs.remove(&*String::from_utf8_lossy(name));
         } else if let Some(((collection, id), job)) = job::split_key(key).zip(decode::<Header<'_>>(record)) {
             self.counts[job.state as usize] -= 1;
             for (lane, time) in lanes(job) {
@@ -129,9 +136,10 @@ impl JobIndex {
         let filter = match &query.subject {
             Subject::Jobs(filter) => filter,
             Subject::AllJobs => &Filter::default(),
-            Subject::Routes => {
-                let routes = self.routes.range(query.after.id.clone()..);
-                return merge(routes.map(|id| Position { id: id.clone(), ..Position::default() }), query, page);
+            Subject::Routes | Subject::Blobs => {
+                let ids = if matches!(query.subject, Subject::Blobs) { &self.blobs } else { &self.routes };
+                let ids = ids.range(query.after.id.clone()..);
+                return merge(ids.map(|id| Position { id: id.clone(), ..Position::default() }), query, page);
             }
         };
         let start = (query.after.trigger_ms, Box::from(query.after.id.as_str())).max((filter.from, Box::default()));

@@ -30,6 +30,7 @@ use crate::cluster::features::NEEDS_FORMAT_4;
 use crate::cluster::partition_set::{PARTITION_SET_BYTES, PartitionSet};
 use crate::cluster::quorum_read::abbreviate;
 use crate::protocol::backup;
+use crate::protocol::blob_request;
 use crate::protocol::jobs;
 use crate::protocol::native::frame::{self, FrameError};
 use crate::protocol::native::{
@@ -62,7 +63,8 @@ pub(super) fn handle_frame(
         return refuse(&work, &message, &text);
     }
     match message {
-        Message::Replicate { .. } | Message::Ask { ask: Ask::Raft(_) | Ask::Group(_) | Ask::Rules(_), .. }
+        Message::Replicate { .. }
+        | Message::Ask { ask: Ask::Raft(_) | Ask::Group(_) | Ask::Rules(_) | Ask::Blob(_), .. }
             if !entry.is_peer() =>
         {
             return Err(FrameError::PeersOnly);
@@ -156,6 +158,7 @@ fn admit(
     bytes: usize,
 ) -> Result<Option<Permit>, Busy> {
     let keys = match ask {
+        Ask::Admin(request) if request.starts_with(blob_request::PREFIX) => 1,
         // Liveness, membership and admin queries must work under any load. A command acquires its own permit.
         Ask::Ping | Ask::Membership(_) | Ask::Routes(_) | Ask::Interest(_) | Ask::Admin(_) | Ask::Command { .. } => {
             return Ok(None);
@@ -360,6 +363,7 @@ async fn answer(
         Ask::Script(request) => super::scripts::answer(context, entry, request, &reply),
         Ask::Group(request) => super::groups::answer(handles, request, &reply).await,
         Ask::Rules(request) => super::groups::answer_rules(handles, request, &reply).await,
+        Ask::Blob(request) => reply(Answer::Reply(&handles.blobs().answer_peer(request).await)),
         Ask::Jobs(query) => list_jobs(context, query, &reply).await,
         Ask::Waiters(message) if entry.is_peer() => reply(super::waiters::answer(handles, message)),
         Ask::Watch(poll) => poll_watch(context, poll, &reply).await,
@@ -411,9 +415,12 @@ async fn entries(
 
 async fn admin(context: &ConnectionContext, entry: &ConnectionState, path: &[u8], reply: &impl Fn(Answer<'_>)) {
     let user = entry.session.borrow().login().user().cloned();
+    if path.starts_with(blob_request::PREFIX) {
+        return super::blob_requests::answer(context, entry, path, reply).await;
+    }
     let (status, body) = match path.strip_prefix(b"GET v1/watch") {
         Some([b'?', query @ ..] | query @ []) => context.handles.watch_batch(user, query).await,
-        _ => context.handles.admin(path).await,
+        _ => context.handles.admin_as(user.as_deref(), path).await,
     };
     reply(Answer::Admin { status, body: body.as_bytes() });
 }

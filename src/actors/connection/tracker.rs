@@ -13,6 +13,7 @@ use super::reply_budget::ReplyBudget;
 use super::script_cache::ScriptCache;
 use super::tracking::Tracking;
 use super::waiters::BlockedClients;
+use crate::actors::runtime::blob_state::BlobState;
 use crate::base::limits::WATCHES_MAX;
 use crate::base::limits::{PEER_CONNECTIONS_MAX, UNDECIDED_CONNECTIONS_MAX};
 
@@ -41,6 +42,7 @@ pub struct ConnectionTracker {
     pub(crate) drain: Drain,
     /// This node's Raft replicas.
     pub(crate) groups: std::sync::OnceLock<Arc<crate::actors::strong::Groups>>,
+    pub(crate) blobs: std::sync::OnceLock<Arc<BlobState>>,
     /// Replies that clients have not read yet.
     pub(crate) replies: Arc<ReplyBudget>,
     /// A permit per watch stream.
@@ -75,6 +77,7 @@ impl ConnectionTracker {
             stopping: AtomicBool::new(false),
             drain: Drain::default(),
             groups: Default::default(),
+            blobs: Default::default(),
             replies: Arc::default(),
             watches: Arc::new(Semaphore::new(WATCHES_MAX)),
             pause_state: PauseState::default(),

@@ -89,6 +89,7 @@ impl Report {
         counters.merge(&sync.counters);
         let broker = broker.into_iter().next().unwrap_or_default();
         counters.merge(&broker.counters);
+        counters.merge(&handles.census.blobs.get().map(|blobs| blobs.counters()).unwrap_or_default());
         counters.add(Counter::AcceptsFailed, handles.census.accepts_failed.load(Ordering::Relaxed));
         counters
             .add(Counter::LogLinesDropped, crate::actors::runtime::process::LOG_LINES_DROPPED.load(Ordering::Relaxed));

@@ -37,6 +37,7 @@ use crate::actors::replication::{Replication, ReportTo};
 use crate::actors::ring::{self, AnnounceThrough, PersistTo, RingActor, RingConfig, Subscribe};
 use crate::actors::router::Router;
 use crate::actors::runtime::auth::BadSecrets;
+use crate::actors::runtime::blob_state::BlobState;
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::identity::Identity;
 use crate::actors::runtime::settings::RuntimeSettings;
@@ -148,6 +149,7 @@ pub struct Node {
     pub address: SocketAddr,
     arbiters: Vec<Arbiter>,
     scheduler: RunningScheduler,
+    blob_task: JoinHandle<()>,
     /// The tasks that own the listeners.
     acceptors: Vec<JoinHandle<()>>,
     unix: Option<SocketFile>,
@@ -212,6 +214,7 @@ async fn start_actors<T: Transport + 'static>(
     let identity = identity::of(config, world, [address, reachable], recovered.as_ref()).await?;
     let incarnation = identity.incarnation;
     let draw = |salt: u64| identity::derive_seed(world, salt);
+    let blobs = BlobState::open(config, !matches!(world.net, Net::Os), draw(27)).map_err(DiskError::from)?;
     let gossip = detector(config, &identity, reachable, draw(3))?;
     let threads = if world.threads { config.threads.max(1) } else { config.threads.clamp(1, SIMULATED_SHARDS_MAX) };
     let mut me = settings::member(config, &identity, &advertised, admin_port);
@@ -291,11 +294,12 @@ async fn start_actors<T: Transport + 'static>(
         disk,
     };
     handles.census.groups.get_or_init(|| groups);
+    let blob_task = crate::actors::blobs::start(&handles, blobs);
     let (unix, file) = unix.unzip();
     let acceptors =
         serve(&handles, [(Some(listener), Port::Main), (unix, Port::Main), (memcached, Port::Memcached)]).await;
     let scheduler = RunningScheduler::start(handles.clone(), world, transport);
-    Ok(Node { handles, address, arbiters, scheduler, acceptors, unix: file })
+    Ok(Node { handles, address, arbiters, scheduler, blob_task, acceptors, unix: file })
 }
 
 /// Starts the connection actors, and returns the accept loops and the task that resolves keyspace changes.
@@ -528,6 +532,7 @@ impl Node {
             }
             self.acceptors.iter().for_each(JoinHandle::abort);
         };
+        self.blob_task.abort();
         let hand_over = OptionFuture::from(self.handles.groups().map(|groups| groups.hand_over()));
         futures_util::future::join3(hand_over, drain(&self.handles, close_listeners), self.scheduler.stop()).await;
         // Deliver the writes acknowledged at `one` first: no member waits for those of a node that is down.

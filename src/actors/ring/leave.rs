@@ -10,6 +10,7 @@ use actix::prelude::*;
 use futures_util::StreamExt;
 
 use super::{PULLS_MAX, RingActor, exchange};
+use crate::actors::runtime::blob_state::BlobState;
 use crate::cluster::leave::{has_successor, may_give_up_share, may_leave};
 use crate::cluster::membership::{Member, MemberState};
 use crate::cluster::plan::Share;
@@ -45,6 +46,19 @@ struct DepartureAnnounced(usize);
 #[derive(Message, Debug, Clone)]
 #[rtype(result = "Result<(), String>")]
 pub struct Reshare(pub Share);
+
+/// Makes a leave wait until this node has handed over its blob chunks.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct SetBlobState(pub(crate) std::sync::Arc<BlobState>);
+
+impl Handler<SetBlobState> for RingActor {
+    type Result = ();
+
+    fn handle(&mut self, SetBlobState(state): SetBlobState, _: &mut Self::Context) {
+        self.blobs = Some(state);
+    }
+}
 
 /// The progress of a leave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -173,7 +187,8 @@ impl Handler<Depart> for RingActor {
     fn handle(&mut self, _: Depart, ctx: &mut Self::Context) {
         let id = &self.config.me.id;
         let holds = self.membership.member(id).is_some_and(|me| !me.held_now().is_empty());
-        if self.leave_state != LeaveState::Leave || holds || self.hosts_replicas() {
+        let has_chunks = self.blobs.as_ref().is_some_and(|blobs| !blobs.chunks.is_empty());
+        if self.leave_state != LeaveState::Leave || holds || has_chunks || self.hosts_replicas() {
             // The leave was cancelled, or the node still has data.
             return;
         }

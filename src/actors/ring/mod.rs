@@ -19,6 +19,7 @@ use std::time::Duration;
 use actix::prelude::*;
 use tokio::sync::Notify;
 
+use crate::actors::runtime::blob_state::BlobState;
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::identity::Identity;
 use crate::actors::runtime::view::{SharedView, ViewChanged};
@@ -44,6 +45,7 @@ pub(crate) use self::exchange::known_incarnation;
 pub(crate) use self::features::learn_features;
 pub(crate) use self::groups::{GroupChecks, SetGroupChecks};
 use self::leave::LeaveState;
+pub(crate) use self::leave::SetBlobState;
 pub use self::leave::{Depart, Leave, Reshare, Stay};
 pub(crate) use self::persist::extended_record;
 pub use self::persist::{PersistTo, read_membership, record};
@@ -167,6 +169,7 @@ pub struct RingActor {
     lapses: u32,
     leave_state: LeaveState,
     groups: Option<Arc<dyn GroupChecks>>,
+    blobs: Option<Arc<BlobState>>,
     /// Incarnations that are past `forget_after` but cannot be forgotten safely.
     held_back: BTreeSet<(NodeId, u64)>,
     /// Persists the membership, if there is a data directory.
@@ -234,6 +237,7 @@ impl RingActor {
             lapses: 0,
             leave_state: LeaveState::Stay,
             groups: None,
+            blobs: None,
             held_back: BTreeSet::new(),
             disk: None,
             counters: Counters::default(),

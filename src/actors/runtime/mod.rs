@@ -2,6 +2,7 @@
 
 pub mod admission;
 pub mod auth;
+pub(crate) mod blob_state;
 pub mod clock;
 pub mod identity;
 pub(crate) mod job_metrics;

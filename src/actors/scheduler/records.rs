@@ -193,7 +193,7 @@ impl Records<'_> {
     }
 
     /// Merges the pages of all live members. Fails unless they include a quorum of every partition.
-    async fn positions(self, query: &Query) -> RecordResult<Vec<Position>> {
+    pub(crate) async fn positions(self, query: &Query) -> RecordResult<Vec<Position>> {
         let view = self.0.view.load_full();
         view.require_stored(Feature::Jobs)?;
         let members = view.peers().map(|(peer, _)| peer).filter(|peer| view.may_answer(*peer));

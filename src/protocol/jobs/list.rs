@@ -40,6 +40,8 @@ pub(crate) enum Subject {
     Routes,
     /// Positions have the partition in place of the time, so that a listing finds a job that is rescheduled meanwhile.
     AllJobs,
+    /// The records of blobs, chunks and uploads, by name.
+    Blobs,
 }
 
 /// Requests the first `limit` positions that follow `after`.

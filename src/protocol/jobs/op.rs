@@ -9,6 +9,7 @@ use super::route::Route;
 use super::{decode, encode};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::op::{Op, OpKind};
+use crate::protocol::blob::{References, UploadId};
 
 /// The operand of [`OpKind::System`]. Variants are encoded by position, so only append.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -52,6 +53,16 @@ pub(crate) enum SystemOp {
     },
     /// Returns the version of a user's key if it has this value.
     VersionOf(Bytes),
+    /// Replaces or deletes a record whose XXH3 is `old`. It also succeeds if the record is already `new`.
+    Swap {
+        old: Option<u128>,
+        new: Option<Bytes>,
+    },
+    /// Adds an upload to the references of a chunk or blob, or removes it.
+    SetReference {
+        upload: UploadId,
+        is_present: bool,
+    },
 }
 
 /// The reply to a [`SystemOp`].
@@ -94,7 +105,13 @@ impl SystemOp {
 
     /// Returns true if the operation is refused when memory is full. Stored jobs must be able to run and end.
     pub(crate) fn needs_memory(&self) -> bool {
-        matches!(self, Self::PutJob(_) | Self::Restore { .. })
+        matches!(
+            self,
+            Self::PutJob(_)
+                | Self::Restore { .. }
+                | Self::Swap { old: None, .. }
+                | Self::SetReference { is_present: true, .. }
+        )
     }
 
     /// Evaluates the operation against the key's value and version. `next_version` is unique to this write.
@@ -162,11 +179,28 @@ impl SystemOp {
                 let revision = decode::<Version>;
                 (revision(&table) > value.and_then(revision)).then(|| Effect::Put(table.to_vec(), None))
             }
+            Self::Swap { old, new } => swap(value, old, new),
+            Self::SetReference { upload, is_present } => set_reference(value, upload, is_present),
             Self::DeleteTransient(delivered) => (version == Some(delivered)).then_some(Effect::Delete),
         };
         reply.changed = effect.is_some();
         (effect, reply)
     }
+}
+
+fn swap(value: Option<&[u8]>, old: Option<u128>, new: Option<Bytes>) -> Option<Effect> {
+    if value.map(xxhash_rust::xxh3::xxh3_128) != old && value != new.as_deref() {
+        return None;
+    }
+    new.map(|new| Effect::Put(new.into(), None)).or(value.map(|_| Effect::Delete))
+}
+
+/// Writes even an unchanged set, because an earlier attempt may not have reached a quorum.
+fn set_reference(value: Option<&[u8]>, upload: UploadId, is_present: bool) -> Option<Effect> {
+    let mut uploads: References = value.and_then(decode).unwrap_or_default();
+    uploads.remove(&upload);
+    uploads.extend(is_present.then_some(upload));
+    if uploads.is_empty() { value.map(|_| Effect::Delete) } else { Some(Effect::Put(encode(&uploads), None)) }
 }
 
 fn update(value: Option<&[u8]>, now: UnixMs, transition: impl FnOnce(&mut Job) -> bool) -> Option<Effect> {

@@ -397,6 +397,8 @@ pub enum Ask<'a> {
     Group(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
     /// Stores keyspace rules or searches their range. The request is postcard. Requires the feature `keyspaces`.
     Rules(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
+    /// Checks, reads or stores a blob chunk. Answered by `Answer::Reply`. Requires the feature `keyspaces`.
+    Blob(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
 }
 
 /// One key of a quorum read.

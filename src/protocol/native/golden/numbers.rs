@@ -77,6 +77,7 @@ numbers!(ask_number, ASKS, Ask<'_>,
     Ask::Raft(..) => 34,
     Ask::Group(..) => 35,
     Ask::Rules(..) => 36,
+    Ask::Blob(..) => 37,
 );
 numbers!(answer_number, ANSWERS, Answer<'_>,
     Answer::Pong => 0,

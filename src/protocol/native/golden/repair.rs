@@ -71,6 +71,7 @@ pub(super) fn asks_of_repair() -> Vec<Pin> {
         ask("Ask::Raft", Ask::Raft(b"q"), "05 00 00 00 07 01 22 01 71"),
         ask("Ask::Group", Ask::Group(b"q"), "05 00 00 00 07 01 23 01 71"),
         ask("Ask::Rules", Ask::Rules(b"q"), "05 00 00 00 07 01 24 01 71"),
+        ask("Ask::Blob", Ask::Blob(b"q"), "05 00 00 00 07 01 25 01 71"),
     ]
 }
 

@@ -1,0 +1,92 @@
+//! Both sides of `Ask::Blob`: copies chunks to and from their replicas.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+
+use super::{BlobError, Blobs, Hash, Result};
+use crate::base::counters::Counter;
+use crate::base::feature::Feature;
+use crate::base::level::Level;
+use crate::cluster::view::PeerIx;
+use crate::protocol::blob::{ChunkReply, ChunkRequest, Name};
+use crate::protocol::jobs::{decode, encode};
+use crate::protocol::native::Ask;
+use crate::protocol::native::frame::Call;
+
+impl Blobs {
+    /// Handles `Ask::Blob`.
+    pub(crate) async fn answer_peer(&self, request: &[u8]) -> Vec<u8> {
+        let Some(request) = decode(request) else { return encode(&ChunkReply::Failed) };
+        encode(&self.state.answer(request).await)
+    }
+
+    async fn ask(&self, peer: PeerIx, request: ChunkRequest) -> ChunkReply {
+        let view = self.handles.view.load_full();
+        if peer == view.me {
+            return self.state.answer(request).await;
+        } else if !view.may_answer(peer) || !view.peer_supports(peer, Feature::Keyspaces) {
+            return ChunkReply::Failed;
+        }
+        let call = Call::ask(&Ask::Blob(&encode(&request)));
+        self.handles.ask_peer(peer, call).await.unwrap_or(ChunkReply::Failed)
+    }
+
+    /// A member that misses the request catches up in its periodic sweep.
+    pub(super) async fn request_sweeps(&self) {
+        let view = self.handles.view.load_full();
+        join_all(view.peers().map(|(peer, _)| self.ask(peer, ChunkRequest::Sweep))).await;
+    }
+
+    /// Sends a chunk to a member unless it has an intact copy.
+    pub(super) async fn copy_to(&self, peer: PeerIx, hash: Hash, data: &Bytes) -> ChunkReply {
+        match self.ask(peer, ChunkRequest::Has(hash)).await {
+            ChunkReply::Missing => self.ask(peer, ChunkRequest::Put(hash, data.clone())).await,
+            ChunkReply::Done => {
+                self.state.count(Counter::BlobChunksDeduplicated);
+                ChunkReply::Done
+            }
+            failure => failure,
+        }
+    }
+
+    /// Succeeds if a quorum has the chunk. Waits for all reachable replicas, so that no backlog builds up.
+    pub(super) async fn replicate(&self, hash: Hash, data: &Bytes) -> Result<()> {
+        let view = self.handles.view.load_full();
+        let route = view.route(Name::Chunk(hash).partition());
+        let replies = join_all(route.replicas().map(|peer| self.copy_to(peer, hash, data))).await;
+        let stored: BTreeSet<PeerIx> = route
+            .replicas()
+            .zip(&replies)
+            .filter(|(_, reply)| **reply == ChunkReply::Done)
+            .map(|(peer, _)| peer)
+            .collect();
+        let sets = route.required(Level::Quorum).sets;
+        if !stored.is_empty()
+            && sets.iter().all(|(set, needed)| set.iter().filter(|peer| stored.contains(peer)).count() >= *needed)
+        {
+            Ok(())
+        } else if replies.contains(&ChunkReply::NoSpace) {
+            Err(BlobError::NoSpace)
+        } else {
+            Err(BlobError::Unavailable(format!("too few replicas stored chunk {hash}")))
+        }
+    }
+
+    /// Returns a verified chunk. After its replicas it tries the other members, which may not have handed it over yet.
+    pub(super) async fn fetch(&self, hash: Hash) -> Result<Bytes> {
+        let view = self.handles.view.load_full();
+        let route = view.route(Name::Chunk(hash).partition());
+        let mut peers: Vec<PeerIx> = view.peers().map(|(peer, _)| peer).collect();
+        peers.sort_by_key(|peer| (*peer != view.me, !route.replicas().any(|replica| replica == *peer)));
+        for peer in peers {
+            let ChunkReply::Data(data) = self.ask(peer, ChunkRequest::Get(hash)).await else { continue };
+            let received = data.clone();
+            if peer == view.me || self.state.run(move |_| Hash::of(&received)).await? == hash {
+                return Ok(data);
+            }
+        }
+        Err(BlobError::Unavailable(format!("no reachable member has an intact copy of chunk {hash}")))
+    }
+}

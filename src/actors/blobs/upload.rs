@@ -1,0 +1,258 @@
+//! Uploads: splits a stream into chunks, stores them and records the progress.
+
+use std::fmt::Display;
+use std::pin::pin;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use fastcdc::v2020::FastCDC;
+use futures_util::future::{try_join, try_join_all};
+use futures_util::{Stream, StreamExt};
+use ring::digest::{Context, SHA256};
+
+use super::{BLOB_BYTES_MAX, BlobError, Blobs, Hash, Result, WAIT_MAX, admit, retry};
+use crate::disk::chunks::lock;
+use crate::protocol::blob::{Name, State, Upload, UploadId};
+use crate::protocol::history::Hex;
+
+/// Average chunk size. Chunks have between half and twice this size. A change would defeat deduplication.
+const CHUNK_BYTES: usize = 1 << 20;
+const SIMULATED_CHUNK_BYTES: usize = 1 << 10;
+/// Average chunks per batch. One batch is stored while the next is received.
+const BATCH_CHUNKS: usize = 4;
+/// How often a long append records its progress.
+const CHECKPOINT_MS: u64 = 1_000;
+const HASHERS_MAX: usize = 1_024;
+
+/// Splits a request body into chunks.
+struct Splitter<S> {
+    body: S,
+    /// Received bytes that did not fit in the last batch.
+    unread: Bytes,
+    /// The start of the next chunk. `hasher` and `size` include it.
+    tail: Bytes,
+    hasher: Option<Context>,
+    size: u64,
+    /// Set when the body has ended or failed.
+    end: Option<Result<()>>,
+}
+
+impl<S: Stream<Item = Result<Bytes>> + Unpin> Splitter<S> {
+    /// Returns no chunks only at the end.
+    async fn next_batch(&mut self, blobs: &Blobs) -> Result<Vec<Bytes>> {
+        if self.end.is_some() {
+            return Ok(Vec::new());
+        }
+        let average = if blobs.state.is_simulated { SIMULATED_CHUNK_BYTES } else { CHUNK_BYTES };
+        let (hashed, buffer) = (self.tail.len(), self.receive(BATCH_CHUNKS * average).await);
+        self.size += (buffer.len() - hashed) as u64;
+        if self.size > BLOB_BYTES_MAX {
+            return Err(BlobError::TooLarge);
+        }
+        let mut hasher = self.hasher.take();
+        let split = blobs.state.run(move |_| {
+            if let Some(hasher) = &mut hasher {
+                hasher.update(&buffer[hashed..]);
+            }
+            let cuts = FastCDC::new(&buffer, average / 2, average, average * 2);
+            let chunks: Vec<Bytes> = cuts.map(|cut| buffer.slice(cut.offset..cut.offset + cut.length)).collect();
+            (hasher, chunks)
+        });
+        let (hasher, mut chunks) = split.await?;
+        self.hasher = hasher;
+        if self.end.is_none() {
+            self.tail = chunks.pop().unwrap_or_default();
+        }
+        Ok(chunks)
+    }
+
+    /// Returns the tail and what follows it, up to `limit` bytes.
+    async fn receive(&mut self, limit: usize) -> Bytes {
+        let mut buffer = Vec::with_capacity(limit);
+        buffer.extend_from_slice(&self.tail);
+        while buffer.len() < limit && self.end.is_none() {
+            if self.unread.is_empty() {
+                match tokio::time::timeout(WAIT_MAX, self.body.next()).await {
+                    Ok(Some(Ok(bytes))) => self.unread = bytes,
+                    Ok(Some(Err(error))) => self.end = Some(Err(error)),
+                    Ok(None) => self.end = Some(Ok(())),
+                    Err(_) => self.end = Some(Err(BlobError::Interrupted(format!("no data for {WAIT_MAX:?}")))),
+                }
+            }
+            buffer.extend_from_slice(&self.unread.split_to(self.unread.len().min(limit - buffer.len())));
+        }
+        buffer.into()
+    }
+}
+
+impl Blobs {
+    /// Stores a whole blob, and returns its hash and size.
+    pub async fn put<E: Display>(
+        &self,
+        body: impl Stream<Item = std::result::Result<Bytes, E>>,
+    ) -> Result<(Hash, u64)> {
+        let id = self.begin(None).await?;
+        if let Err(error) = self.append(id, 0, body).await {
+            // If this fails too, the upload expires.
+            let _ = self.abort(id).await;
+            return Err(error);
+        }
+        self.finish(id, None).await
+    }
+
+    /// Starts an upload, which any node can continue.
+    pub async fn begin(&self, size: Option<u64>) -> Result<UploadId> {
+        if size.is_some_and(|size| size > BLOB_BYTES_MAX) {
+            return Err(BlobError::TooLarge);
+        }
+        let (active_ms, identity) = (self.handles.clock.unix_ms(), &self.handles.identity);
+        let sequence = self.state.next_upload.fetch_add(1, Ordering::Relaxed);
+        let unique = Hash::of(format!("{} {} {active_ms} {sequence}", identity.node, identity.incarnation).as_bytes());
+        let mut id: UploadId = Hex(std::array::from_fn(|n| unique.0[n]));
+        // Later uploads get higher IDs.
+        id.0[..6].copy_from_slice(&active_ms.to_be_bytes()[2..]);
+        self.swap(id, None, Some(&Upload { state: State::Open { active_ms }, chunks: Vec::new() })).await?;
+        Ok(id)
+    }
+
+    /// Returns the number of bytes that an upload has stored.
+    pub async fn offset(&self, id: UploadId) -> Result<u64> {
+        let upload = self.upload(id).await?.filter(|upload| upload.state != State::Discarded);
+        Ok(upload.ok_or(BlobError::UnknownUpload)?.size())
+    }
+
+    async fn open_upload(&self, id: UploadId) -> Result<Upload> {
+        self.upload(id)
+            .await?
+            .filter(|upload| matches!(upload.state, State::Open { .. }))
+            .ok_or(BlobError::UnknownUpload)
+    }
+
+    /// Adds content and returns the new offset. `NoSpace` and `TooLarge` abort the upload. After other errors, it
+    /// continues at [`Self::offset`].
+    pub async fn append<E: Display>(
+        &self,
+        id: UploadId,
+        offset: u64,
+        body: impl Stream<Item = std::result::Result<Bytes, E>>,
+    ) -> Result<u64> {
+        let body = pin!(body.map(|part| part.map_err(|error| BlobError::Interrupted(error.to_string()))));
+        let result = Box::pin(self.store_body(id, offset, body)).await;
+        if matches!(result, Err(BlobError::NoSpace | BlobError::TooLarge)) {
+            let _ = self.abort(id).await;
+        }
+        result
+    }
+
+    async fn store_body(
+        &self,
+        id: UploadId,
+        offset: u64,
+        body: impl Stream<Item = Result<Bytes>> + Unpin,
+    ) -> Result<u64> {
+        let _permit = admit(&self.state.uploads).await?;
+        let mut saved = self.open_upload(id).await?;
+        if saved.size() != offset {
+            return Err(BlobError::WrongOffset(saved.size()));
+        }
+        // The last chunk is split again, so that boundaries depend only on the content.
+        let mut upload = saved.clone();
+        let tail = match upload.chunks.pop() {
+            Some((hash, _)) => retry(|| self.fetch(hash)).await?,
+            None => Bytes::new(),
+        };
+        let mut splitter = Splitter {
+            body,
+            unread: Bytes::new(),
+            tail,
+            hasher: self.take_hasher(id, offset),
+            size: offset,
+            end: None,
+        };
+        let (mut batch, mut saved_ms) = (splitter.next_batch(self).await?, self.handles.clock.unix_ms());
+        while !batch.is_empty() {
+            let stores = try_join_all(batch.into_iter().map(|data| self.store_chunk(id, data)));
+            let (stored, next) = try_join(stores, splitter.next_batch(self)).await?;
+            upload.chunks.extend(stored);
+            batch = next;
+            let active_ms = self.handles.clock.unix_ms();
+            if (batch.is_empty() || active_ms >= saved_ms + CHECKPOINT_MS) && upload.size() >= offset {
+                upload.state = State::Open { active_ms };
+                self.swap(id, Some(&saved), Some(&upload)).await?;
+                (saved, saved_ms) = (upload.clone(), active_ms);
+            }
+        }
+        if let Some(hasher) = splitter.hasher {
+            let mut hashers = lock(&self.state.hashers);
+            hashers.push_front((id, splitter.size, hasher));
+            hashers.truncate(HASHERS_MAX);
+        }
+        splitter.end.transpose()?;
+        Ok(splitter.size)
+    }
+
+    async fn store_chunk(&self, id: UploadId, data: Bytes) -> Result<(Hash, u64)> {
+        let (hash, data) = self.state.run(move |_| (Hash::of(&data), data)).await?;
+        // The reference comes first, so that no sweep removes a copy that this upload counts.
+        self.set_reference(Name::Chunk(hash), id, true).await?;
+        retry(|| self.replicate(hash, &data)).await?;
+        Ok((hash, data.len() as u64))
+    }
+
+    /// Returns the hash state after `size` bytes, if they all passed through this node.
+    fn take_hasher(&self, id: UploadId, size: u64) -> Option<Context> {
+        if size == 0 {
+            return Some(Context::new(&SHA256));
+        }
+        let mut hashers = lock(&self.state.hashers);
+        let index = hashers.iter().position(|(upload, hashed, _)| (*upload, *hashed) == (id, size))?;
+        hashers.remove(index).map(|(_, _, hasher)| hasher)
+    }
+
+    async fn content_hash(&self, id: UploadId, upload: &Upload) -> Result<Hash> {
+        let finish =
+            |hasher: Context| -> Hash { Hex(hasher.finish().as_ref().try_into().expect("SHA-256 has 32 bytes")) };
+        if let Some(hasher) = self.take_hasher(id, upload.size()) {
+            return Ok(finish(hasher));
+        }
+        let (mut hasher, mut parts) =
+            (Context::new(&SHA256), self.read_chunks(upload.chunks.clone(), 0..u64::MAX).await?);
+        while let Some(part) = parts.next().await.transpose()? {
+            let update = self.state.run(move |_| {
+                hasher.update(&part);
+                hasher
+            });
+            hasher = update.await?;
+        }
+        Ok(finish(hasher))
+    }
+
+    /// Makes an upload a blob, and returns its hash and size. The call can be repeated.
+    pub async fn finish(&self, id: UploadId, expected: Option<Hash>) -> Result<(Hash, u64)> {
+        let upload = self.upload(id).await?.ok_or(BlobError::UnknownUpload)?;
+        let hash = match upload.state {
+            State::Open { .. } => self.content_hash(id, &upload).await?,
+            State::Finished(hash) => hash,
+            State::Discarded => return Err(BlobError::UnknownUpload),
+        };
+        if expected.is_some_and(|expected| expected != hash) {
+            return Err(BlobError::HashMismatch);
+        }
+        self.set_reference(Name::Blob(hash), id, true).await?;
+        self.swap(id, Some(&upload), Some(&Upload { state: State::Finished(hash), ..upload.clone() })).await?;
+        // One manifest is enough. Any that remain are removed with the blob.
+        let _ = self.discard_manifests(hash, Some(id)).await;
+        // Frees the chunks that were split again. For a small blob, the periodic sweep is enough.
+        if upload.chunks.len() > BATCH_CHUNKS {
+            self.request_sweeps().await;
+        }
+        Ok((hash, upload.size()))
+    }
+
+    /// Discards an unfinished upload.
+    pub async fn abort(&self, id: UploadId) -> Result<()> {
+        self.discard(id, &self.open_upload(id).await?).await?;
+        self.request_sweeps().await;
+        Ok(())
+    }
+}
