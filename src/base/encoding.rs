@@ -49,6 +49,8 @@ pub(crate) enum Encoding {
     Delta,
     /// Stands for a value that is too large to send with its version. A replica that lacks it must fetch it.
     Reference,
+    /// The concurrent values of a causal key (`protocol::causal::set`).
+    Siblings,
 }
 
 impl Encoding {
@@ -57,6 +59,7 @@ impl Encoding {
             Self::String => 0,
             Self::Delta => 1,
             Self::Reference => 2,
+            Self::Siblings => 8,
             Self::Collection(kind) => 16 + kind as u8,
         }
     }
@@ -65,6 +68,7 @@ impl Encoding {
         match code {
             1 => Some(Self::Delta),
             2 => Some(Self::Reference),
+            8 => Some(Self::Siblings),
             _ => CollectionType::ALL.get(usize::from(code.checked_sub(16)?)).copied().map(Self::Collection),
         }
     }
@@ -89,8 +93,11 @@ impl EntryRef<'_> {
         if let BodyRef::Live { value, .. } = self.body { value.len() } else { 0 }
     }
 
-    /// The entry without its value. A tombstone is unchanged.
+    /// The entry without its value. A tombstone is unchanged, and so is a sibling set, which must be joined.
     pub(crate) fn to_reference(self) -> Self {
+        if self.encoding() == Some(Encoding::Siblings) {
+            return self;
+        }
         let BodyRef::Live { deadline, .. } = self.body else { return self };
         Self { body: BodyRef::Live { value: &[], deadline, marks: Encoding::Reference.metadata() }, ..self }
     }

@@ -9,6 +9,7 @@ use crate::base::id::RequestId;
 use crate::base::limits::{CLOCK_AHEAD_MAX, LARGE_VALUE_BYTES, RECENT_REQUEST_TTL};
 use crate::base::outcome::Outcome;
 use crate::base::system_key::is_system;
+use crate::protocol::causal::set::join_entries;
 
 use super::tally::{Progress, Tally};
 use super::view::{PeerIx, Required};
@@ -117,6 +118,7 @@ impl KeyRead {
         self.theirs.insert(peer, state(entry.as_ref()));
         if let Some(entry) = entry {
             let best = self.newest().map(Entry::as_ref);
+            let entry = best.and_then(|best| join_entries(best, entry.as_ref())).unwrap_or(entry);
             if best.is_none_or(|best| entry.as_ref().merge_order_at(&best, self.now).is_gt()) {
                 self.newer = Some(entry.as_of(self.now));
             }

@@ -11,11 +11,14 @@ use serde::{Deserialize, Serialize};
 use super::commands::generic;
 use super::request::Request;
 use crate::base::database;
+use crate::base::hlc::Version;
 use crate::base::level::Level;
 use crate::base::op::Op;
 use crate::base::slot::{Partition, Slot, hash_tag};
 use crate::base::system_key::is_system;
 use crate::protocol::strong::log::Epoch;
+
+pub(crate) const IMMUTABLE: &str = "IMMUTABLE the key is in an immutable keyspace and cannot be changed or deleted";
 
 /// How a keyspace is replicated. Append only.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,6 +27,7 @@ pub(crate) enum Mode {
     #[default]
     Lww,
     Strong,
+    Causal,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,11 +51,22 @@ pub(crate) struct Keyspace {
     pub(crate) signers: Vec<[u8; 32]>,
     /// The epoch of each shard that was recovered.
     pub(crate) epochs: BTreeMap<u16, Epoch>,
+    /// Set if the first write of each key is final. All writes to the keyspace have higher versions.
+    pub(crate) immutable_since: Option<Version>,
 }
 
 impl Keyspace {
+    pub(crate) fn is_immutable(&self) -> bool {
+        self.immutable_since.is_some()
+    }
+
     pub(crate) fn groups(&self) -> impl Iterator<Item = GroupId> {
         (0..self.shards).map(|shard| GroupId { keyspace: self.id, shard })
+    }
+
+    /// Returns true if dropping the keyspace deletes its keys.
+    pub(crate) fn owns_keys(&self) -> bool {
+        self.mode != Mode::Lww || self.is_immutable()
     }
 
     /// Returns true if the other rule's range is the same as this one's, or inside it.
@@ -103,6 +118,7 @@ pub(crate) enum Scope {
 pub(crate) struct Keyspaces {
     /// Longest prefix first. A pending rule precedes an active one, whose range it locks.
     rules: Vec<Arc<Keyspace>>,
+    has_immutable: bool,
     dropped: BTreeSet<u64>,
 }
 
@@ -110,7 +126,7 @@ impl Keyspaces {
     pub(crate) fn new(rules: impl IntoIterator<Item = Keyspace>, dropped: BTreeSet<u64>) -> Self {
         let mut rules: Vec<_> = rules.into_iter().map(Arc::new).collect();
         rules.sort_by_key(|rule| (Reverse(rule.prefix.len()), rule.is_active, rule.id));
-        Self { rules, dropped }
+        Self { has_immutable: rules.iter().any(|rule| rule.is_immutable()), rules, dropped }
     }
 
     #[inline]
@@ -181,6 +197,42 @@ impl Keyspaces {
     #[inline]
     pub(crate) fn protects(&self, stored: &[u8]) -> bool {
         is_system(stored) || self.of(stored).is_some_and(|rule| !rule.evict)
+    }
+
+    /// Like [`Self::of`], but ignores pending rules.
+    pub(crate) fn active_of(&self, stored: &[u8]) -> Option<&Arc<Keyspace>> {
+        let (database, key) = database::split(stored);
+        self.active().find(|rule| !is_system(stored) && rule.database == database && key.starts_with(&rule.prefix))
+    }
+
+    #[inline]
+    pub(crate) fn has_immutable(&self) -> bool {
+        self.has_immutable
+    }
+
+    /// The keyspace of a stored key, if it is immutable. A pending rule does not hide it.
+    #[inline]
+    pub(crate) fn immutable(&self, stored: &[u8]) -> Option<&Arc<Keyspace>> {
+        if !self.has_immutable {
+            return None;
+        }
+        self.active_of(stored).into_iter().chain(self.of(stored)).find(|rule| rule.is_immutable())
+    }
+
+    #[inline]
+    pub(crate) fn uses_immutable(&self, op: &Op) -> bool {
+        self.has_immutable && generic::stored_keys(op).any(|key| self.immutable(&key).is_some())
+    }
+
+    /// The version up to which a flush deletes a key. In an immutable keyspace it covers only entries that predate the
+    /// keyspace, which the log may still have.
+    #[inline]
+    pub(crate) fn flushed_up_to(&self, stored: &[u8], flush: Version) -> Version {
+        self.immutable(stored).and_then(|rule| rule.immutable_since).map_or(flush, |since| since.min(flush))
+    }
+
+    pub(crate) fn is_causal(&self, stored: &[u8]) -> bool {
+        self.of(stored).is_some_and(|rule| rule.mode == Mode::Causal)
     }
 
     /// The consistency level of a key, if its keyspace sets one.

@@ -49,6 +49,10 @@ impl Store {
     /// Deletes all entries of a partition and returns the flush version. Late writes up to that version are ignored.
     pub fn flush(&mut self, partition: Partition, now: UnixMs) -> Version {
         let floor = self.hlc.stamp(now, self.flush_version(partition));
+        if self.has_immutable_entries(partition) {
+            self.flush_up_to(partition, floor);
+            return floor;
+        }
         self.table_mut(partition).flush_version = floor;
         self.journal.floor(partition, floor);
         self.detach_segments(partition);
@@ -72,10 +76,15 @@ impl Store {
         if floor <= present {
             return if floor == present { Applied::Same } else { Applied::Stale(present) };
         }
+        self.flush_up_to(partition, floor)
+    }
+
+    fn flush_up_to(&mut self, partition: Partition, floor: Version) -> Applied {
+        let (index, has_immutable) = (self.index(partition), self.has_immutable_entries(partition));
         self.journal.floor(partition, floor);
         let table = &mut self.tables[index];
         table.flush_version = floor;
-        if table.gc.newest <= floor {
+        if table.gc.newest <= floor && !has_immutable {
             // No write is newer than the flush, so no scan is needed.
             self.detach_segments(partition);
             return Applied::Newer;
@@ -84,7 +93,7 @@ impl Store {
             .segments()
             .iter()
             .flat_map(|segment| segment.iter().chain(segment.iter_tombstones()))
-            .filter(|packed| packed.version() <= floor)
+            .filter(|packed| packed.version() <= self.keyspaces.flushed_up_to(packed.key(), floor))
             .map(|packed| packed.key().to_vec())
             .collect();
         let held: usize = table.segments().iter().map(|s| s.len() + s.tombstone_count()).sum();
@@ -96,7 +105,7 @@ impl Store {
         for key in dead {
             table.remove_key(self.hash.of(&key), &mut self.usage);
         }
-        Applied::Stale(newest)
+        if newest > floor { Applied::Stale(newest) } else { Applied::Newer }
     }
 
     /// Drops a partition that moved to other nodes, including its flush version.
@@ -158,6 +167,7 @@ impl Store {
         self.free_slice(FREE_ENTRIES_PER_TICK);
         self.cold.search_paused = false;
         self.watched.tick(now);
+        self.collect_sibling_sets(now);
         let unbuilt = self.build_digests();
         let shrinks = self.count_protected() || self.shrink();
         let collects = self.collect() || self.bound_tombstones() || self.sweep_system(EXPIRY_KEYS_PER_TICK, now);

@@ -179,6 +179,7 @@ impl Store {
         if live.is_cold()
             || !(COLD_BYTES_MIN..=COLD_BYTES_MAX).contains(&loaded_bytes(live))
             || live.key().len() > COLD_KEY_BYTES_MAX
+            || live.last_sibling_expiry().is_some()
         {
             let access = self.uses.repeat_access();
             let stamp_changed = self.tables[table].touch((segment, slot), access);

@@ -72,7 +72,9 @@ impl Store {
     pub(super) fn record_restamp(&mut self, table: usize, key: Key<'_>, base: Version, mutated: &mut impl Mutated) {
         let Some(entry) = self.tables[table].entry(key) else { return };
         match entry.body {
-            BodyRef::Live { deadline, marks, .. } if marks.encoding() != Encoding::String => {
+            BodyRef::Live { deadline, marks, .. }
+                if !matches!(marks.encoding(), Encoding::String | Encoding::Siblings) =>
+            {
                 let delta = Delta { base, change: DeltaChange::Restamp }.encode();
                 self.record_change(key.bytes, (entry.version, deadline), (Encoding::Delta, &delta), mutated);
             }

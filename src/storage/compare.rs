@@ -163,7 +163,9 @@ impl Store {
         now: UnixMs,
     ) -> impl Iterator<Item = (u64, PackedRef<'s>)> {
         let settled = self.table(partition).gc.up_to;
-        let all = segment.iter_all().map(move |(entry, is_value)| (entry, is_value && !entry.expired(now)));
+        let all = segment
+            .iter_all()
+            .map(move |(entry, is_value)| (entry, is_value && !entry.expired(now) && !entry.is_empty_set(now)));
         let counts = move |(entry, lives): &(PackedRef<'s>, bool)| {
             (*lives || entry.version() > settled) && entry.version() > scope.above
         };

@@ -7,6 +7,7 @@ use crate::base::entry::{Body, Entry};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::slot::Partition;
 use crate::base::system_key::{self, Kind};
+use crate::protocol::causal::set::SiblingSet;
 
 /// A demoted entry whose value is only on disk, stored under the version it had before.
 pub(crate) struct Offloaded {
@@ -35,6 +36,12 @@ impl Store {
             entry.version.time = entry.version.unix_ms().max(1);
             if let (Some(_), Body::Live { value, .. }) = (system_key::name(Kind::Hooks, &key), &mut entry.body) {
                 self.observers.demote_hooks(value);
+            }
+            if let Some(mut set) = SiblingSet::of(entry.as_ref()) {
+                // The floor must not cover the winning cluster's writes.
+                set.seen.floor = Version::ZERO;
+                set.siblings.keys().for_each(|dot| set.seen.add(*dot));
+                entry = set.to_entry(entry.version);
             }
             match stored_as {
                 Some(stored_as) => offloaded.push(Offloaded { key, stored_as, entry }),

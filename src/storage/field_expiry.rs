@@ -74,7 +74,7 @@ impl PackedRef<'_> {
     /// Returns true for a hash whose fields have all expired. It stays stored until its coordinator deletes it.
     #[inline]
     pub(super) fn all_fields_expired(self, now: UnixMs) -> bool {
-        self.field_expiry().is_some_and(|expiry| expiry.last <= now)
+        self.is_empty_set(now) || self.field_expiry().is_some_and(|expiry| expiry.last <= now)
     }
 
     /// Returns true if the key exists for clients.

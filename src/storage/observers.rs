@@ -259,7 +259,8 @@ impl Store {
         now: UnixMs,
         mutated: &mut impl FnMut(&[u8], EntryRef<'_>),
     ) {
-        let entry = self.peek_owned(key);
+        let entry =
+            if self.keyspaces.is_causal(key) { Some(self.newest_sibling(key, now)) } else { self.peek_owned(key) };
         // A standalone node keeps no tombstone.
         let version = entry.as_ref().map_or_else(|| self.hlc.stamp(now, Version::ZERO), |entry| entry.version);
         let (kind, value, expires_ms) = match entry.as_ref().map(|entry| entry.as_ref().body) {

@@ -18,6 +18,7 @@ use super::packed::{ContentBody, PackedRef, Value};
 use super::protected::Protection;
 use super::reads::ReadLog;
 use super::segment::{Segment, Usage};
+use super::siblings::ExpiringSets;
 use super::table::Table;
 use super::transfer::is_well_formed;
 use super::uses::AccessClock;
@@ -116,8 +117,11 @@ pub struct Store {
     /// For commands that pick random elements.
     pub(super) rng: SmallRng,
     pub(super) observers: Observers,
+    pub(super) expiring_sets: ExpiringSets,
     pub(crate) scripts: Scripts,
     pub(crate) keyspaces: Arc<Keyspaces>,
+    /// The clock's value when `keyspaces` last changed.
+    pub(super) rules_changed_at: Version,
     /// See [`Store::take_new_due`].
     pub(super) new_due: UnixMs,
 }
@@ -166,8 +170,10 @@ impl Store {
             reply_buffer: Vec::new(),
             rng: SmallRng::seed_from_u64(u64::from(origin)),
             observers: Observers::default(),
+            expiring_sets: ExpiringSets::default(),
             scripts: Scripts::default(),
             keyspaces: Arc::default(),
+            rules_changed_at: Version::ZERO,
             new_due: UnixMs::MAX,
         }
     }
@@ -330,9 +336,13 @@ impl Store {
             return Some(Applied::FarFuture);
         }
         let (table, key) = self.find(key);
-        if entry.version <= self.tables[table].flush_version_for(key.bytes) {
+        let flushed = self.tables[table].flush_version_for(key.bytes, &self.keyspaces);
+        if entry.version <= flushed {
             self.counters.inc(Counter::EntriesStale);
-            return Some(Applied::Stale(self.tables[table].flush_version_for(key.bytes)));
+            return Some(Applied::Stale(flushed));
+        }
+        if let Some(applied) = self.join_siblings(key.bytes, entry) {
+            return Some(applied);
         }
         let effective = entry.as_ref().as_of(now);
         if self.cold.any
@@ -374,7 +384,7 @@ impl Store {
                 return None;
             }
             Some(Encoding::Delta) => self.apply_delta(table, key, effective)?,
-            Some(Encoding::String | Encoding::Collection(_)) | None => {}
+            Some(Encoding::String | Encoding::Collection(_) | Encoding::Siblings) | None => {}
         }
         self.counters.inc(Counter::EntriesApplied);
         self.journal.entry(
@@ -403,6 +413,7 @@ impl Store {
     pub(super) fn insert_versioned(&mut self, table: usize, key: Key<'_>, body: ContentBody<'_>, version: Version) {
         self.journal.uses_format_4 |=
             matches!(body, ContentBody::Live { marks, .. } if marks.encoding() != Encoding::String);
+        self.expiring_sets.track(key.bytes, body);
         let large = decode_large(body);
         let body = large.as_ref().map_or(body, |(collection, deadline)| body_of(collection, *deadline));
         let put = self.tables[table].put(key, self.uses.first(), body, |_| version, &mut self.usage);

@@ -100,7 +100,7 @@ impl Assembler {
                 }
                 (xxh3_64(value) == chunk.checksum && (left == 0) == chunk.next.is_none()).then_some(())
             }
-            Encoding::Delta | Encoding::Reference => None,
+            Encoding::Delta | Encoding::Reference | Encoding::Siblings => None,
         }
     }
 

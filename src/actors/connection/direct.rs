@@ -12,6 +12,7 @@ use crate::base::item::OPTIONS_BYTES_MAX;
 use crate::base::op::{Op, OpKind};
 use crate::base::slot::Partition;
 use crate::cluster::view::{PeerIx, View};
+use crate::protocol::commands::causal;
 use crate::protocol::commands::history;
 use crate::protocol::commands::restore;
 use crate::protocol::levels::{HAS_LEVELS, Levels};
@@ -32,7 +33,7 @@ pub(super) async fn admit(context: &ConnectionContext, ops: &[Op], deadline: Ins
     check_value_sizes(ops, context.handles.settings.value_bytes_max)?;
     super::database::check_stored_keys(context, ops)?;
     for op in ops.iter().filter(|op| matches!(op.act, OpKind::Command { .. })) {
-        if !restore::is_op(op) && !history::is_op(op) {
+        if !restore::is_op(op) && !history::is_op(op) && !causal::is_op(op) {
             // Permissions and leases rely on the declared keys, which only a node may derive.
             return Err("ERR clients must send this operation as a Redis command, nothing was done".into());
         }

@@ -54,6 +54,11 @@ impl Plan {
             let own = ours.unwrap_or(Version::ZERO);
             let rules = if keyspaces.protects(&key) { rules.without_eviction() } else { rules };
             match rules.difference(ours, theirs) {
+                // Either set may have siblings that the other lacks.
+                _ if ours.is_some() && theirs.is_some() && keyspaces.is_causal(&key) => {
+                    plan.wanted.push((key.clone(), own));
+                    plan.offered.push((key, own));
+                }
                 _ if rules.discards(ours, theirs) => plan.discarded.push((key, own)),
                 Difference::Wanted => plan.wanted.push((key, own)),
                 Difference::Offered => plan.offered.push((key, own)),

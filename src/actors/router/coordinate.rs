@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
+use super::immutable;
 use crate::actors::replication::{Committed, WATCH_EVERY};
 use crate::actors::store::{Execute, Executed, QuorumContext, Restamp, is_partial};
 use crate::base::counters::Counter;
@@ -45,6 +46,7 @@ const NO_RESPONSE_MAX: Duration = LINK_STALL_MAX
 const NO_QUORUM_AFTER: RequestError<'_> = Kind::NoQuorum.maybe_applied("too few replicas took the write");
 const TIMEOUT_BEFORE: RequestError<'_> = Kind::Timeout.not_applied("replicas did not answer in time");
 const TIMEOUT_AFTER: RequestError<'_> = Kind::Timeout.maybe_applied("replicas did not acknowledge the write in time");
+const UNDECIDED: RequestError<'_> = Kind::NoQuorum.maybe_applied("the first write of the key was not confirmed");
 const NOT_CONFIRMED: RequestError<'_> =
     Kind::NoQuorum.not_applied("what was read could not be confirmed by enough replicas");
 
@@ -86,6 +88,10 @@ async fn on_shard(
     ops: Ops,
     options: RequestOptions,
 ) -> ReplyBuf {
+    if !view.keyspaces.is_empty() && ops.ops.iter().any(|op| view.keyspaces.is_causal(&op.key)) {
+        Box::pin(super::causal::catch_up(router, shard, &ops.ops)).await;
+    }
+    let options = immutable::raise_level(view, &ops.ops, options);
     if options.level == Level::One || view.is_standalone() {
         if let Some(op) = router.read_sampler.choose(ops.ops.len()).and_then(|at| ops.ops.get(at)) {
             read_repair::check(router, op);
@@ -218,7 +224,7 @@ async fn prepare_and_execute(
         all |= retry;
         let key_queries = key_queries(router, &view, ops, (options.level, all, retry))?;
         let with_quorum = !key_queries.is_empty();
-        let pending_read = quorum_read::run(router, &view, shard, key_queries, (options.level, above));
+        let pending_read = immutable::read_decided(router, &view, shard, key_queries, (options.level, above));
         let found = match tokio::time::timeout_at(options.deadline, pending_read).await {
             Ok(Ok(found)) => found,
             Ok(Err(error)) => {
@@ -243,10 +249,8 @@ async fn prepare_and_execute(
             ..options
         };
         let quorum_context = quorum_context(&view, ops, &found, all);
-        let executed = router.local.stores[shard]
-            .send(execute(ops.clone(), options, Some(quorum_context)))
-            .await
-            .map_err(|_| STOPPING)?;
+        let batch = execute(ops.clone(), options, Some(quorum_context));
+        let executed = immutable::execute(router, &view, shard, batch, &found).await.ok_or(STOPPING)?;
         if !executed.late {
             return Ok((executed, found));
         }
@@ -296,7 +300,7 @@ fn key_queries(
             router.count(Counter::NoQuorum, 1);
             return Err(NO_QUORUM_BEFORE);
         }
-        if op.act.reads() || depends_on_reads || all {
+        if op.act.reads() || depends_on_reads || all || view.keyspaces.uses_immutable(op) {
             for key in generic::stored_keys(op) {
                 let query = key_queries.entry(key).or_default();
                 query.requests.extend(ops.requests.get(n).copied().flatten());
@@ -336,6 +340,7 @@ async fn await_commit(
 ) -> ReplyBuf {
     let replies = std::mem::take(&mut executed.replies);
     let mut failed: BTreeMap<u32, RequestError<'static>> = BTreeMap::new();
+    let dependent = immutable::dependent_reads(&router.view.load(), &ops.ops, &executed, &found);
     if !confirm_reads(router, shard, &executed, ops, (&found, options)).await {
         failed.extend(executed.read.iter().map(|(n, _)| (*n, NOT_CONFIRMED)));
         // A write that depends on an unconfirmed read of another key stays in doubt.
@@ -360,6 +365,11 @@ async fn await_commit(
             let Ok(Some(proposed)) = tokio::time::timeout_at(options.deadline, proposed).await else { break };
             failed.retain(|n, _| proposed.written.iter().all(|(written, _)| written != n));
             executed = proposed;
+        }
+    }
+    for (n, writer) in dependent {
+        if writer.is_none_or(|writer| failed.contains_key(&writer)) {
+            failed.insert(n, UNDECIDED);
         }
     }
     if failed.is_empty() { replies } else { with_errors(router, replies, &failed, options) }

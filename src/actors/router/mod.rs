@@ -5,12 +5,14 @@
 //! bounds the requests in flight.
 
 mod call_group;
+mod causal;
 mod cluster_wide;
 mod coordinate;
 mod cross_partition;
 mod forward;
 mod gather;
 mod handle;
+mod immutable;
 mod keyspaces;
 mod lcs;
 mod levels;
@@ -160,6 +162,7 @@ struct RouterContext {
     /// When this arbiter last ran.
     last_run: Cell<Instant>,
     pauses: RefCell<pauses::Pauses>,
+    decisions: RefCell<immutable::Decisions>,
     /// Samples reads at `one` for read repair.
     read_sampler: read_repair::ReadSampler,
     /// Set by `--require-join` until the node has joined.
@@ -197,6 +200,7 @@ impl Router {
             lcs_permit: Semaphore::new(1),
             last_run: Cell::new(clock.monotonic()),
             pauses: RefCell::default(),
+            decisions: RefCell::default(),
             awaits_join: Cell::new(false),
             groups: Default::default(),
             read_sampler: read_repair::ReadSampler::new(remix(id), clock.monotonic()),

@@ -5,7 +5,9 @@ use actix::prelude::*;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
+pub(crate) use self::immutable::ExecuteDecided;
 pub(crate) use self::key_range::SearchRange;
+pub(crate) use self::key_state::GetKeyState;
 use crate::actors::replication::{Replicate, Replication};
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::view::{SharedView, ViewChanged};
@@ -29,6 +31,7 @@ use crate::storage::{Applied, KeyLocation, Leases, PREFETCH_BATCH, RecentRequest
 mod atomic;
 mod blocking;
 mod bootstrap;
+pub(crate) mod causal;
 mod cold;
 mod cold_gc;
 mod databases;
@@ -38,9 +41,11 @@ mod eviction;
 mod execute;
 pub(crate) mod field_expiry;
 pub(crate) mod group_events;
+mod immutable;
 mod invalidations;
 pub(crate) mod jobs;
 mod key_range;
+mod key_state;
 mod messages;
 mod outbound;
 mod persistence;
@@ -428,7 +433,7 @@ impl Handler<ViewChanged> for StoreActor {
 impl StoreActor {
     /// Updates the replication mode and GC watermarks for a new view.
     fn apply_view(&mut self, view: &View) {
-        self.core.keyspaces = self.view.load().keyspaces.clone();
+        self.core.set_keyspaces(self.view.load().keyspaces.clone(), self.clock.unix_ms());
         self.core.set_string_deltas(view.require_stored(Feature::Commands).is_ok());
         if self.replicated != view.is_replicated() {
             self.replicated = view.is_replicated();

@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 
+use super::causal;
 use super::hash::expiry::PURGE;
 use super::history;
 use super::overlay::{self, Copied, Source};
@@ -31,9 +32,23 @@ pub(crate) const RESUME: Command =
         .flags("write", "");
 
 pub(super) fn lookup(name: &[u8]) -> Option<&'static Command> {
-    [&FETCH, &COMPUTE, &UPDATE, &STORE, &RESUME, &PURGE, &RESTORE, &history::READ, &history::SET, &history::DELETE]
-        .into_iter()
-        .find(|command| command.name.as_bytes() == name)
+    [
+        &FETCH,
+        &COMPUTE,
+        &UPDATE,
+        &STORE,
+        &RESUME,
+        &PURGE,
+        &RESTORE,
+        &history::READ,
+        &history::SET,
+        &history::DELETE,
+        &causal::GET,
+        &causal::PUT,
+        &causal::DELETE,
+    ]
+    .into_iter()
+    .find(|command| command.name.as_bytes() == name)
 }
 
 fn fetch(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {

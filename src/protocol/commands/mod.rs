@@ -32,6 +32,7 @@ mod sequence;
 pub(crate) mod sort;
 pub(crate) mod sorted_set;
 
+pub(crate) mod causal;
 mod elements;
 pub(crate) mod expiry;
 mod expiry_args;

@@ -1,6 +1,8 @@
 //! Executes operations on the store. Redis commands are implemented in `protocol::commands` and run through
 //! `transaction`.
 
+mod causal;
+mod immutable;
 mod item;
 mod script;
 mod steps;
@@ -68,6 +70,40 @@ impl Store {
         now: UnixMs,
         sink: &mut impl ReplySink,
         mutated: &mut impl FnMut(&[u8], EntryRef<'_>),
+    ) {
+        if self.needs_guard(op) {
+            return self.execute_guarded(op, now, sink, mutated);
+        }
+        self.execute_unguarded(location, op, now, sink, mutated);
+    }
+
+    #[inline(always)]
+    fn execute_unguarded(
+        &mut self,
+        location: KeyLocation,
+        op: &Op,
+        now: UnixMs,
+        sink: &mut impl ReplySink,
+        mutated: &mut impl FnMut(&[u8], EntryRef<'_>),
+    ) {
+        if !self.keyspaces.is_empty()
+            && generic::stored_keys(op).any(|key| self.keyspaces.is_causal(&key))
+            && !is_script(op)
+        {
+            self.execute_causal(op, now, sink, mutated);
+        } else {
+            self.execute_plain(location, op, now, sink, mutated);
+        }
+    }
+
+    #[inline]
+    fn execute_plain(
+        &mut self,
+        location: KeyLocation,
+        op: &Op,
+        now: UnixMs,
+        sink: &mut impl ReplySink,
+        mutated: &mut impl Mutated,
     ) {
         if self.notices.is_enabled() && !matches!(op.act, OpKind::System { .. } | OpKind::Command { .. }) {
             self.execute_with_events(location, op, now, sink, mutated);

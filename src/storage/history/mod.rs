@@ -124,7 +124,7 @@ fn describe(entry: EntryRef<'_>, now: UnixMs) -> (Operation, Data, u64) {
         return (Operation::Delete, Data::default(), 0);
     };
     let (operation, value) = match marks.encoding() {
-        Encoding::String => (Operation::Set, Bytes::copy_from_slice(value)),
+        Encoding::String | Encoding::Siblings => (Operation::Set, Bytes::copy_from_slice(value)),
         Encoding::Collection(kind) => (Operation::Store, [&[kind as u8], value].concat().into()),
         Encoding::Delta | Encoding::Reference => match Delta::decode(value).map(|delta| delta.change) {
             Some(DeltaChange::Edits { edits, .. } | DeltaChange::Patch { splices: edits, .. }) => {

@@ -21,6 +21,7 @@ use crate::base::entry::EntryRef;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::metadata::ItemMetadata;
 use crate::base::size;
+use crate::protocol::causal::set::SiblingSet;
 use crate::protocol::collection::{Collection, CollectionType};
 use content::{
     ALIGN, CLIENT_FLAGS, COLD, DEADLINE, FLAGS_AT, HIT, KEY_LEN_AT, LARGE_COLLECTION, MARKED, MARKED_BYTES, SHARED,
@@ -168,6 +169,19 @@ impl<'t> PackedRef<'t> {
         } else {
             None
         }
+    }
+
+    /// For a sibling set, see [`SiblingSet::last_expiry`].
+    #[inline]
+    pub(super) fn last_sibling_expiry(self) -> Option<UnixMs> {
+        (self.flags() & MARKED != 0 && self.marks().encoding() == Encoding::Siblings)
+            .then(|| SiblingSet::last_expiry(self.value()))
+    }
+
+    /// Returns true for a sibling set without a live sibling.
+    #[inline]
+    pub(super) fn is_empty_set(self, now: UnixMs) -> bool {
+        self.last_sibling_expiry().is_some_and(|at| at <= now)
     }
 
     /// The value; empty for a tombstone or a large collection.

@@ -121,7 +121,7 @@ impl StateMachine {
             let is_valid = match marks.encoding() {
                 Encoding::String => self.holds(key) || is_history(key),
                 Encoding::Collection(_) => self.holds(key) && is_well_formed(entry),
-                Encoding::Delta | Encoding::Reference => false,
+                Encoding::Delta | Encoding::Reference | Encoding::Siblings => false,
             };
             match self.store.whole_entry(key) {
                 _ if !is_valid => return Err(INVALID),

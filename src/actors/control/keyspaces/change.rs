@@ -17,6 +17,8 @@ use crate::actors::connection::handles::Handles;
 use crate::actors::control::jobs::error::{Error, Result};
 use crate::base::error::{Applied, STOPPING};
 use crate::base::feature::Feature;
+use crate::base::hlc::Version;
+use crate::base::limits::CLOCK_AHEAD_MAX;
 use crate::cluster::rules::Stage;
 use crate::protocol::keyspace::{Keyspace, Mode};
 use crate::protocol::native::encode_payload;
@@ -64,9 +66,9 @@ pub(super) async fn delete(handles: Handles, rule: Arc<Keyspace>, force: bool) -
     if force && (rule.mode == Mode::Strong || !rule.is_active) {
         change_rules(&handles, move |rules| rules.remove(id)).await?;
     } else {
-        change.check_droppable(&rule).await?;
+        change.check_droppable(&rule, force).await?;
         let lock = Keyspace { shards: 0, ..Keyspace::clone(&rule) };
-        let lock = change.lock(lock, async |_| change.check_droppable(&rule).await).await?;
+        let lock = change.lock(lock, async |_| change.check_droppable(&rule, force).await).await?;
         let remove = change_rules(&handles, move |rules| {
             rules.stage(lock).map(|_| [id, lock].into_iter().for_each(|id| rules.remove(id)))
         });
@@ -104,7 +106,15 @@ impl<'a> Change<'a> {
             let bootstraps = join_all(rule.groups().map(|group| groups.bootstrap(group)));
             self.in_time("starting the Raft groups", bootstraps).await.map(drop)
         };
-        let id = self.lock(rule.clone(), prepare).await?;
+        let mut pending = rule.clone();
+        if let Some(since) = &mut pending.immutable_since {
+            if !self.handles.view.load().is_standalone() {
+                // Keys that were flushed from the range may have versions from a faster clock.
+                sleep(CLOCK_AHEAD_MAX).await;
+            }
+            *since = Version::earliest_at(self.handles.clock.unix_ms() + 1);
+        }
+        let id = self.lock(pending, prepare).await?;
         advance(self.handles, id, Stage::Prepared).await?;
         activate(self.handles, id).await?;
         tracing::info!(keyspace = rule.name, "keyspace created");
@@ -119,13 +129,21 @@ impl<'a> Change<'a> {
         self.require_empty(rule, "keys exist with this database and prefix; a keyspace must start empty").await
     }
 
-    async fn check_droppable(&self, rule: &Keyspace) -> Result<()> {
+    async fn check_droppable(&self, rule: &Keyspace, force: bool) -> Result<()> {
         let keyspaces = self.handles.view.load().keyspaces.clone();
         let reason = match keyspaces.active().find(|outer| outer.id != rule.id && outer.covers(rule)) {
             _ if rule.history > 0 => "the keyspace has keys or history; use `force` to delete them with it".to_owned(),
-            _ if rule.mode == Mode::Strong => "the keyspace has keys; use `force` to delete them with it".to_owned(),
+            _ if rule.owns_keys() && force => return push(self.handles).await,
+            _ if rule.owns_keys() => "the keyspace has keys; use `force` to delete them with it".to_owned(),
             Some(outer) if outer.mode == Mode::Strong => {
                 format!("the keyspace has keys that the strong keyspace `{}` would hide; delete them first", outer.name)
+            }
+            Some(outer) if outer.is_immutable() => {
+                format!("the keyspace has keys that would become immutable in `{}`; delete them first", outer.name)
+            }
+            Some(outer) if outer.mode == Mode::Causal => {
+                "the keyspace has keys, which cannot move into the enclosing causal keyspace; delete them first"
+                    .to_owned()
             }
             _ => return push(self.handles).await,
         };

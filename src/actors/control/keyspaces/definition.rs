@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use crate::actors::control::jobs::error::{Error, Result};
 use crate::actors::control::jobs::fields::{Fields, parse_body};
 use crate::base::database::DATABASES;
+use crate::base::hlc::Version;
 use crate::cluster::view::View;
 use crate::protocol::keyspace::{Keyspace, Mode};
 
@@ -30,8 +31,9 @@ pub(super) fn parse(name: &str, body: &[u8]) -> Result<Keyspace> {
     fields.same_as_path("name", name)?;
     // The response to a GET is a valid definition.
     let _ = (fields.raw("state"), fields.raw("groups"));
-    let mode = fields.read("mode", "lww or strong", Some)?.unwrap_or_default();
+    let mode = fields.read("mode", "lww, causal or strong", Some)?.unwrap_or_default();
     let is_strong = mode == Mode::Strong;
+    let is_immutable = fields.read("immutable", "true or false", Some)?.unwrap_or(false);
     let keys = format!("an array of at most {SIGNERS_MAX} Ed25519 public keys, each of 64 hexadecimal digits");
     let signers = fields.read("signers", keys, public_keys)?.unwrap_or_default();
     let history = fields.read("history", "true, false or the number of entries to keep", history)?;
@@ -41,18 +43,26 @@ pub(super) fn parse(name: &str, body: &[u8]) -> Result<Keyspace> {
         prefix: fields.text("prefix", PREFIX_BYTES_MAX)?.unwrap_or_default().into(),
         mode,
         consistency: fields.read("consistency", "one, quorum or all", |text: String| text.parse().ok())?,
-        evict: fields.read("evict", "true or false", Some)?.unwrap_or(!is_strong),
+        evict: fields.read("evict", "true or false", Some)?.unwrap_or(!is_immutable && mode == Mode::Lww),
         shards: fields.integer("shards", 1..=SHARDS_MAX)?.unwrap_or(is_strong.into()) as u16,
         history: history.unwrap_or(if signers.is_empty() { 0 } else { u64::MAX }),
         signers,
+        immutable_since: is_immutable.then_some(Version::ZERO),
         ..Keyspace::default()
     };
     fields.finish()?;
+    if is_immutable && !is_strong && mode != Mode::Lww {
+        return Err(Error::invalid("immutable", "requires the mode `lww` or `strong`"));
+    } else if is_immutable && rule.evict {
+        return Err(Error::invalid("evict", "the keys of an immutable keyspace are never evicted"));
+    }
     let options = [("shards", rule.shards > 0), ("signers", !rule.signers.is_empty()), ("history", rule.history > 0)];
     if let Some(field) = first_true(options).filter(|_| !is_strong) {
         return Err(Error::invalid(field, "requires the mode `strong`"));
     } else if rule.history == 0 && !rule.signers.is_empty() {
         return Err(Error::invalid("signers", "requires `history`"));
+    } else if mode == Mode::Causal && rule.evict {
+        return Err(Error::invalid("evict", "the keys of a causal keyspace are never evicted"));
     } else if is_strong && rule.evict {
         return Err(Error::invalid("evict", "the keys of a strong keyspace are never evicted"));
     }
@@ -99,6 +109,7 @@ pub(super) fn check_update(old: &Keyspace, new: &Keyspace) -> Result<()> {
         ("`db`", old.database != new.database),
         ("`prefix`", old.prefix != new.prefix),
         ("`mode`", old.mode != new.mode),
+        ("`immutable`", old.is_immutable() != new.is_immutable()),
         ("`shards`", old.shards != new.shards),
         ("whether it has `history`", (old.history == 0) != (new.history == 0)),
         ("whether it has `signers`", old.signers.is_empty() != new.signers.is_empty()),
@@ -116,6 +127,7 @@ pub(super) fn to_json(rule: &Keyspace) -> Value {
         "mode": rule.mode,
         "consistency": rule.consistency.map(|level| level.to_string()),
         "evict": rule.evict,
+        "immutable": rule.is_immutable(),
         "shards": (rule.shards > 0).then_some(rule.shards),
         "history": if matches!(rule.history, 0 | u64::MAX) { json!(rule.history > 0) } else { json!(rule.history) },
         "signers": rule.signers.iter().map(hex::encode).collect::<Value>(),

@@ -24,7 +24,7 @@ use crate::protocol::resp::subscriptions::PubSubCommand;
 use crate::protocol::resp::writer::kind_of;
 use crate::storage::store::Store;
 use host::ScriptHost;
-use undo::UndoLog;
+pub(super) use undo::UndoLog;
 
 /// What the store's owner and its scripts exchange.
 #[derive(Default)]
@@ -104,7 +104,8 @@ impl Store {
     /// key. If so, returns the index and the reply of that script.
     pub(crate) fn find_undeclared(&mut self, ops: &[Op], now: UnixMs) -> Option<(usize, ErrorText)> {
         let last = ops.iter().rposition(is_script).filter(|last| *last > 0)?;
-        if !self.scripts.needs_quorum && !self.has_cold() && !self.may_lack_values(Partition::of(&ops[last].key)) {
+        let may_need_quorum = self.scripts.needs_quorum || self.replicated && self.keyspaces.has_immutable();
+        if !may_need_quorum && !self.has_cold() && !self.may_lack_values(Partition::of(&ops[last].key)) {
             return None;
         }
         // The real run must see the same time and make the same random choices.

@@ -16,17 +16,18 @@ enum Saved {
     Absent,
 }
 
-pub(super) struct UndoLog {
+pub(in crate::storage::execute) struct UndoLog {
     /// Each key, its entry, and its last write as `WATCH` knows it.
     entries: BTreeMap<Bytes, (Saved, Version)>,
     journal: Checkpoint,
-    events: usize,
+    /// The number of queued events to keep.
+    pub(in crate::storage) events: usize,
     /// The memory of the copies.
     pub(super) bytes: usize,
 }
 
 impl UndoLog {
-    pub(super) fn new(store: &Store) -> Self {
+    pub(in crate::storage::execute) fn new(store: &Store) -> Self {
         Self {
             entries: BTreeMap::new(),
             journal: store.journal.checkpoint(),
@@ -36,7 +37,7 @@ impl UndoLog {
     }
 
     /// Saves a key before it is written.
-    pub(super) fn save(&mut self, store: &mut Store, target: Target<'_>, stored: Bytes) {
+    pub(in crate::storage::execute) fn save(&mut self, store: &mut Store, target: Target<'_>, stored: Bytes) {
         if self.entries.contains_key(&stored) {
             return;
         }
@@ -57,7 +58,7 @@ impl UndoLog {
     }
 
     /// Restores the saved entries with their versions, and discards the log records and events of the writes.
-    pub(super) fn roll_back(self, store: &mut Store) {
+    pub(in crate::storage::execute) fn roll_back(self, store: &mut Store) {
         for (key, (saved, watched)) in self.entries {
             let (table, key) = store.find(&key);
             store.watched.written(key.hash, watched);

@@ -1,0 +1,21 @@
+//! Tells the router which causal keys it must fetch from other replicas.
+
+use actix::{Handler, Message};
+use bytes::Bytes;
+
+use super::StoreActor;
+use crate::protocol::causal::set::Context;
+
+/// Returns the keys whose context covers a write that this store lacks, with those contexts.
+#[derive(Message)]
+#[rtype(result = "Vec<(Bytes, Context)>")]
+pub(crate) struct FindBehind(pub(crate) Vec<(Bytes, Context)>);
+
+impl Handler<FindBehind> for StoreActor {
+    type Result = Vec<(Bytes, Context)>;
+
+    fn handle(&mut self, FindBehind(mut keys): FindBehind, _: &mut Self::Context) -> Self::Result {
+        keys.retain(|(key, context)| self.core.is_behind(key, context));
+        keys
+    }
+}

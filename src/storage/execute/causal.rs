@@ -1,0 +1,225 @@
+//! Executes operations on causal keys. An ordinary command runs on the newest sibling, and its result replaces the set.
+
+use bytes::Bytes;
+
+use super::script::UndoLog;
+use super::{OUT_OF_MEMORY, Target, error};
+use crate::base::counters::Counter;
+use crate::base::encoding::Encoding;
+use crate::base::entry::{Body, Entry, EntryRef};
+use crate::base::hlc::{UnixMs, Version};
+use crate::base::limits::FRAME_BYTES_MAX;
+use crate::base::metadata::ItemMetadata;
+use crate::base::notify::Classes;
+use crate::base::op::{Op, OpKind, RenameStep};
+use crate::base::reply::{ReplyRef, ReplySink};
+use crate::protocol::causal::SET_BYTES_MAX;
+use crate::protocol::causal::set::{Context, Item, SiblingSet};
+use crate::protocol::causal::{Reply, Request, SIBLINGS_MAX, Sibling};
+use crate::protocol::commands::{causal, generic};
+use crate::protocol::jobs::encode;
+use crate::protocol::resp::encode::ReplyBuf;
+use crate::storage::{KeyLocation, Store};
+
+const _: () = assert!(5 * SET_BYTES_MAX < FRAME_BYTES_MAX);
+
+const BAD_CONTEXT: &str = "BADCONTEXT the context is malformed or belongs to another key";
+const BEHIND: &str = "NOQUORUM no reachable replica has the writes that the context covers, applied: no";
+const TOO_MANY: &str = "SIBLINGS the key is at its limit of 64 siblings or 8 MiB; read it and write with its context";
+const TOO_LARGE: &str = "ERR the value exceeds the node's size limit or the 8 MiB limit of a causal key";
+const ONLY_STRINGS: &str = "WRONGTYPE a causal keyspace holds only strings";
+
+type OnChange<'a> = &'a mut dyn FnMut(&[u8], EntryRef<'_>);
+
+impl Store {
+    #[inline(never)]
+    pub(super) fn execute_causal(&mut self, op: &Op, now: UnixMs, sink: &mut impl ReplySink, mutated: OnChange<'_>) {
+        let mut replies = ReplyBuf::new(sink.encoding());
+        let result = match causal::request(op) {
+            Some(request) => self
+                .run_causal_request(&op.key, request, now, mutated)
+                .map(|reply| replies.reply(ReplyRef::Bulk(&encode(&reply)))),
+            None => self.run_on_newest(op, now, &mut replies, mutated),
+        };
+        if let Err(text) = result {
+            if let OpKind::Unload { skip } | OpKind::Renaming(RenameStep::Unload { skip }) = op.act {
+                // A refused `RENAME` must keep its source.
+                self.skip = skip as usize;
+            }
+            return sink.reply(error(text));
+        }
+        let kind = replies.kind(0).expect("every operation has one reply");
+        sink.reply_encoded(&replies.slices(0..1).collect::<Vec<_>>().concat(), kind);
+    }
+
+    fn run_causal_request(
+        &mut self,
+        key: &[u8],
+        request: Request,
+        now: UnixMs,
+        mutated: OnChange<'_>,
+    ) -> Result<Reply, &'static str> {
+        let context = request.context().map(|text| Context::parse(text, key).ok_or(BAD_CONTEXT)).transpose()?;
+        if context.as_ref().is_some_and(|context| self.is_behind(key, context)) {
+            return Err(BEHIND);
+        }
+        let mut set = self.sibling_set(key, now);
+        let before = set.siblings.len();
+        let item = match request {
+            Request::Get { .. } => {
+                self.count_lookup(before > 0);
+                return Ok(read_reply(key, set));
+            }
+            Request::Put { value, ttl_ms, flags, .. } => {
+                Some(Item { value, deadline: ttl_ms.map(|ms| now.saturating_add(ms)), marks: ItemMetadata::of(flags) })
+            }
+            Request::Delete { .. } => None,
+        };
+        let is_replaced = |dot| context.as_ref().map_or(item.is_none(), |context| context.covers(dot));
+        set.siblings.retain(|dot, _| !is_replaced(*dot));
+        if injected_bug!(DroppedSibling) {
+            set.siblings.clear();
+        }
+        let unread: Vec<Version> = set.siblings.keys().copied().collect();
+        let replaced = before - unread.len();
+        if let Some(item) = &item {
+            self.check_sibling_limits(key, &set, item.value.len())?;
+            self.counters.add(Counter::SiblingsAdded, u64::from(!unread.is_empty()));
+            self.notices.record(Classes::STRING, "set", key);
+        } else if replaced > 0 && unread.is_empty() {
+            self.notices.record(Classes::GENERIC, "del", key);
+        }
+        if item.is_some() || replaced > 0 {
+            let dot = self.hlc.stamp(now, self.version(key));
+            self.write_siblings(key, &mut set, (dot, item), mutated);
+        }
+        let context = Context { seen: set.seen, unread }.to_text(key);
+        Ok(Reply { siblings: Vec::new(), count: set.siblings.len(), replaced, context })
+    }
+
+    fn check_sibling_limits(&mut self, key: &[u8], kept: &SiblingSet, bytes: usize) -> Result<(), &'static str> {
+        let total = bytes + kept.siblings.values().map(|item| item.value.len()).sum::<usize>();
+        let growth = (total + 1).saturating_sub(self.value_bytes(key));
+        let (table, key) = self.find(key);
+        if bytes > SET_BYTES_MAX.min(self.config.value_bytes_max) {
+            Err(TOO_LARGE)
+        } else if kept.siblings.len() >= SIBLINGS_MAX || total > SET_BYTES_MAX {
+            self.counters.inc(Counter::SiblingsRefused);
+            Err(TOO_MANY)
+        } else if growth > 0 && !self.may_grow(table, key, growth) {
+            self.counters.inc(Counter::OutOfMemory);
+            Err(OUT_OF_MEMORY)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Adds a write to `set`, then stores, logs and reports it. A delete also has a dot, so that contexts include it.
+    fn write_siblings(
+        &mut self,
+        key: &[u8],
+        set: &mut SiblingSet,
+        (dot, item): (Version, Option<Item>),
+        mutated: OnChange<'_>,
+    ) {
+        set.seen.raise_floor(self.causal_floor(key));
+        set.seen.add(dot);
+        set.siblings.extend(item.map(|item| (dot, item)));
+        let entry = set.to_entry(dot);
+        self.journal.entry(key, entry.as_ref());
+        self.watched.written(self.hash.of(key).hash, dot);
+        self.replace_entry(key, &entry);
+        mutated(key, entry.as_ref());
+    }
+
+    /// Runs a command with each set replaced by its newest sibling, undoes it, and then applies its results.
+    fn run_on_newest(
+        &mut self,
+        op: &Op,
+        now: UnixMs,
+        replies: &mut ReplyBuf,
+        mutated: OnChange<'_>,
+    ) -> Result<(), &'static str> {
+        let (table, key) = self.find(&op.key);
+        let was_running = std::mem::replace(&mut self.scripts.is_running, true);
+        let mut undo = UndoLog::new(self);
+        for stored in generic::stored_keys(op) {
+            undo.save(self, Target { table, key, now }, stored.clone());
+            if self.peek(&stored).is_some_and(|entry| entry.encoding() == Some(Encoding::Siblings)) {
+                self.replace_entry(&stored, &self.newest_sibling(&stored, now));
+            }
+        }
+        let mut written = std::collections::BTreeMap::new();
+        let mut on_change: OnChange<'_> =
+            &mut |key, entry| _ = written.insert(Bytes::copy_from_slice(key), entry.version);
+        let location = KeyLocation { table: table as u32, hash: key.hash };
+        self.execute_plain(location, op, now, replies, &mut on_change);
+        let result_of = |(key, version): (Bytes, Version)| {
+            (self.whole_entry(&key).unwrap_or(Entry { version, body: Body::Tombstone }), key)
+        };
+        let results: Vec<_> = written.into_iter().map(result_of).collect();
+        let mut causal = results.iter().filter(|(_, key)| self.keyspaces.is_causal(key));
+        let checked = causal.try_for_each(|(entry, _)| check_string(entry.as_ref()));
+        if checked.is_ok() {
+            undo.events = self.notices.position();
+        }
+        undo.roll_back(self);
+        self.scripts.is_running = was_running;
+        checked?;
+        for (entry, key) in results {
+            self.apply_result(&key, entry, now, mutated);
+        }
+        Ok(())
+    }
+
+    fn apply_result(&mut self, key: &[u8], entry: Entry, now: UnixMs, mutated: OnChange<'_>) {
+        if !self.keyspaces.is_causal(key) {
+            self.journal.entry(key, entry.as_ref());
+            self.watched.written(self.hash.of(key).hash, entry.version);
+            self.replace_entry(key, &entry);
+            return mutated(key, entry.as_ref());
+        }
+        let item = match entry.body {
+            Body::Live { value, deadline, marks } => Some(Item { value, deadline, marks }),
+            Body::Tombstone => None,
+        };
+        let mut set = self.sibling_set(key, now);
+        set.siblings.clear();
+        self.write_siblings(key, &mut set, (entry.version, item), mutated);
+    }
+
+    /// The newest sibling as a string with the version of its set, or a tombstone.
+    pub(in crate::storage) fn newest_sibling(&self, key: &[u8], now: UnixMs) -> Entry {
+        let newest = self.sibling_set(key, now).siblings.pop_last();
+        let body = newest.map_or(Body::Tombstone, |(_, Item { value, deadline, marks })| Body::Live {
+            value,
+            deadline,
+            marks,
+        });
+        Entry { version: self.version(key), body }
+    }
+}
+
+fn check_string(entry: EntryRef<'_>) -> Result<(), &'static str> {
+    match entry.encoding() {
+        Some(Encoding::Collection(_)) => Err(ONLY_STRINGS),
+        _ if entry.value_len() > SET_BYTES_MAX => Err(TOO_LARGE),
+        _ => Ok(()),
+    }
+}
+
+fn read_reply(key: &[u8], set: SiblingSet) -> Reply {
+    let sibling = |(version, Item { value, deadline, marks })| Sibling {
+        version,
+        value,
+        expires_ms: deadline,
+        flags: marks.flags,
+    };
+    let context = Context { seen: set.seen, unread: Vec::new() }.to_text(key);
+    Reply {
+        count: set.siblings.len(),
+        siblings: set.siblings.into_iter().rev().map(sibling).collect(),
+        replaced: 0,
+        context,
+    }
+}
