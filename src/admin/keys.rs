@@ -31,7 +31,7 @@ pub(super) const LIST: &str = "/v1/kv";
 /// Path prefix of individual keys.
 pub(super) const PREFIX: &str = "/v1/kv/";
 /// Response header with the remaining time to live, in milliseconds.
-const TTL_HEADER: &str = "trellis-ttl-ms";
+pub(super) const TTL_HEADER: &str = "trellis-ttl-ms";
 
 /// Returns the consistency level that the request names.
 pub(super) fn level(query: &Query) -> Result<Option<Level>, ApiError> {

@@ -2,7 +2,9 @@
 //!
 //! Handlers reach actors only through `Handles`. `openapi.json` documents the routes, and a test keeps the two in step.
 
+mod blobs;
 mod body;
+mod causal;
 mod condition;
 mod drain;
 mod error;
@@ -25,13 +27,15 @@ use actix_web::dev::ServerHandle;
 use actix_web::http::header::{ALLOW, ContentType, HeaderValue};
 use actix_web::http::{Method, StatusCode};
 use actix_web::middleware::from_fn;
-use actix_web::{App, HttpRequest, HttpResponse, HttpServer, Route, web};
+use actix_web::{App, HttpMessage, HttpRequest, HttpResponse, HttpServer, Route, web};
 use percent_encoding::percent_decode_str;
 
 use crate::actors::connection::handles::Handles;
 use crate::actors::control::pages;
 use crate::base::limits::CLIENT_STALL_TIMEOUT;
+use crate::base::user::User;
 use crate::net::{PlainListener, end_stalled, set_keepalive};
+use std::sync::Arc;
 
 pub use grpc::serve_grpc;
 
@@ -127,6 +131,10 @@ fn pages() -> Vec<Page> {
         jobs_page("/v1/keyspaces/{name}", &[Method::GET, Method::PUT, Method::DELETE]),
         jobs_page("/v1/keyspaces/{name}/recover", &[Method::POST]),
         get("/v1/history/{key:.*}", web::to(history::list)),
+        blobs::collection(),
+        blobs::blob(),
+        blobs::uploads(),
+        blobs::upload(),
         get("/v1/watch", web::to(watch::watch)),
         get(keys::LIST, web::to(list::list)),
         Page { path: "/v1/kv/{key:.*}", routes: key },
@@ -145,6 +153,7 @@ fn routes(app: &mut web::ServiceConfig) {
         for (method, route) in routes {
             if path.starts_with(keys::PREFIX) {
                 resource = resource.route(history::key_route().method(method.clone()));
+                resource = resource.route(causal::key_route().method(method.clone()));
             }
             resource = resource.route(route.method(method));
         }
@@ -181,7 +190,10 @@ async fn page(handles: &Handles, path: &[u8]) -> HttpResponse {
 
 /// Reads the key from the raw path, because actix-web's decoding would corrupt a key that is not UTF-8.
 async fn ring_of(handles: web::Data<Handles>, request: HttpRequest) -> HttpResponse {
-    page(&handles, &percent_decode_str(request.uri().path().trim_start_matches('/')).collect::<Vec<u8>>()).await
+    let path: Vec<u8> = percent_decode_str(request.uri().path().trim_start_matches('/')).collect();
+    let user = request.extensions().get::<Arc<User>>().cloned();
+    let (status, body) = handles.admin_as(user.as_deref(), &path).await;
+    json(status, body)
 }
 
 async fn forget(handles: web::Data<Handles>, id: web::Path<String>) -> HttpResponse {

@@ -58,7 +58,8 @@ impl Version {
     }
 
     /// The text form used in ETags and events.
-    pub(crate) fn to_text(self) -> String {
+    #[doc(hidden)]
+    pub fn to_text(self) -> String {
         format!("{:x}-{:x}", self.time, self.origin)
     }
 

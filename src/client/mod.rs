@@ -52,7 +52,7 @@
 //! # }
 //! ```
 //!
-//! See [`scheduler`] for jobs, routes and hooks.
+//! See [`scheduler`] for jobs, routes and hooks, and [`blob`] for large files.
 //!
 //! # Errors
 //!
@@ -69,11 +69,14 @@
 //!
 //! Use [`Options::user`] to authenticate and [`Options::tls`] to enable TLS.
 
+pub mod blob;
 mod call;
+pub mod causal;
 mod clock;
 mod commands;
 mod error;
 mod inner;
+pub mod keyspace;
 mod link;
 mod node;
 mod options;

@@ -48,7 +48,7 @@ pub(super) struct RequestOverrides {
 }
 
 impl<T> Request<T> {
-    fn new(client: &Client, ops: Vec<Op>, read: fn(Vec<Result<Reply>>) -> Result<T>) -> Self {
+    pub(super) fn new(client: &Client, ops: Vec<Op>, read: fn(Vec<Result<Reply>>) -> Result<T>) -> Self {
         Self { client: client.clone(), ops, options: RequestOverrides::default(), read }
     }
 
@@ -323,7 +323,7 @@ impl Client {
     }
 }
 
-fn one(replies: Vec<Result<Reply>>) -> Result<Reply> {
+pub(super) fn one(replies: Vec<Result<Reply>>) -> Result<Reply> {
     replies.into_iter().next().unwrap_or_else(|| Err(Error::unexpected("nothing")))
 }
 
@@ -344,7 +344,7 @@ fn all(replies: &[Result<Reply>]) -> Result<()> {
     }
 }
 
-fn bulk(reply: Reply) -> Result<Option<Bytes>> {
+pub(super) fn bulk(reply: Reply) -> Result<Option<Bytes>> {
     match reply {
         Reply::Value(Value::Bulk(value)) => Ok(Some(value)),
         Reply::Value(Value::Null) => Ok(None),

@@ -6,7 +6,9 @@
 mod adversity;
 mod backup;
 mod bench;
+mod blob_api;
 mod blocking;
+mod causal_api;
 mod cli;
 mod cli_files;
 mod client;
@@ -25,6 +27,7 @@ mod gateways;
 mod handover;
 mod hints;
 mod hooks;
+mod immutable;
 mod imports;
 mod inputs;
 mod job_backup;

@@ -118,9 +118,7 @@ pub(super) fn handle_frame(
             let entry = entry.clone();
             spawn_local(async move {
                 let _permit = permit;
-                let Ok(Message::Ask { ask, .. }) = frame::decode(&payload) else {
-                    unreachable!("the same bytes decoded a moment ago");
-                };
+                let Ok(Message::Ask { ask, .. }) = frame::decode(&payload) else { unreachable!("decoded above") };
                 answer(&context, &entry, id, ask, &payload, &work).await;
             });
         }

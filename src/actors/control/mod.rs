@@ -9,4 +9,5 @@ mod membership;
 pub mod pages;
 mod plan;
 pub mod report;
+mod versions;
 pub(crate) mod watch;

@@ -2,36 +2,40 @@
 
 use serde_json::{Value, json};
 
+use super::versions::copy_on;
 use crate::actors::connection::handles::Handles;
 use crate::actors::control::groups;
 use crate::actors::strong::LocalGroup;
 use crate::base::error::Kind;
 use crate::base::feature::Feature;
 use crate::base::slot::{Partition, Slot};
+use crate::base::system_key::is_system;
+use crate::base::user::User;
 use crate::cluster::leave::waits_for;
 use crate::cluster::membership::MemberState;
 use crate::cluster::view::{Liveness, Peer, PeerIx, View};
+use crate::protocol::access;
 use crate::protocol::jobs::endpoint::split_request;
+use futures_util::future::join_all;
 
 use super::membership;
 use super::plan;
 use super::report::Report;
 
 /// Answers a path such as `v1/status`, or a change such as `POST v1/members/ID/forget`.
-async fn answer(handles: &Handles, request: &[u8]) -> (u16, String) {
+async fn answer(handles: &Handles, user: Option<&User>, request: &[u8]) -> (u16, String) {
     if let Some((method, target, body)) = split_request(request) {
         return Box::pin(handles.jobs_api(None, method, target, body)).await;
+    }
+    if let Some(key) = request.strip_prefix(b"v1/ring/") {
+        return (200, replicas_of(handles, user, key).await.to_string());
     }
     let (status, body) = match std::str::from_utf8(request) {
         Ok(text) => match text.strip_prefix("POST ") {
             Some(path) => membership::change(handles, path).await,
             None => page(handles, text).await,
         },
-        // A key need not be text.
-        Err(_) => match request.strip_prefix(b"v1/ring/") {
-            Some(key) => (200, replicas_of(handles, key).await),
-            None => (404, error("not_found", "no such page")),
-        },
+        Err(_) => (404, error("not_found", "no such page")),
     };
     (status, body.to_string())
 }
@@ -44,10 +48,9 @@ async fn page(handles: &Handles, path: &str) -> (u16, Value) {
         "features" => (200, json!(*handles.view.load().features)),
         "health" => health(handles, &handles.report().await).await,
         "health/live" => live(&handles.report().await),
-        _ => match (path.strip_prefix("v1/ring/"), path.strip_prefix("v1/plan")) {
-            (Some(key), _) => (200, replicas_of(handles, key.as_bytes()).await),
-            (_, Some(rest)) => plan::plan(handles, rest).await,
-            _ => (404, error("not_found", "no such page")),
+        _ => match path.strip_prefix("v1/plan") {
+            Some(rest) => plan::plan(handles, rest).await,
+            None => (404, error("not_found", "no such page")),
         },
     }
 }
@@ -67,6 +70,9 @@ pub(crate) fn status_and_code(kind: Kind<'_>) -> (u16, &'static str) {
         Kind::OutOfMemory => (507, "out_of_memory"),
         Kind::DiskFailed => (503, "disk_failed"),
         Kind::Command("WRONGTYPE") => (409, "wrong_type"),
+        Kind::Command("IMMUTABLE") => (409, "immutable"),
+        Kind::Command("SIBLINGS") => (409, "too_many_siblings"),
+        Kind::Command("BADCONTEXT" | "NOTCAUSAL") => (400, "bad_request"),
         Kind::Command("NOHISTORY") => (404, "no_history"),
         Kind::Command("NOTFOUND") => (404, "not_found"),
         Kind::Command("TRIMMED") => (410, "trimmed"),
@@ -207,35 +213,45 @@ fn ring(view: &View) -> Value {
 }
 
 /// `/v1/ring/{key}`. `holds` is null for a replica that is not alive, because its last claim may be stale.
-async fn replicas_of(handles: &Handles, key: &[u8]) -> Value {
+/// Versions are shown only to a user who may read the key.
+async fn replicas_of(handles: &Handles, user: Option<&User>, key: &[u8]) -> Value {
     let (view, slot) = (handles.view.load_full(), Slot::of(key));
-    let replica = |peer: &Peer, holds: bool| {
-        json!({
+    let may_read = !is_system(key) && user.is_none_or(|user| access::key(user, key, false).is_ok());
+    let replica = async |(ix, holds): (PeerIx, bool)| {
+        let peer = view.peer(ix)?;
+        let (copy, version) = if may_read { copy_on(handles, &view, ix, key).await } else { ("forbidden", None) };
+        Some(json!({
             "id": peer.member.id.as_str(),
             "address": peer.member.address,
             "state": state(peer),
             "holds": (peer.liveness == Liveness::Alive).then_some(holds),
-        })
+            "copy": copy,
+            "version": version.map(|version| version.to_text()),
+        }))
     };
     let mut page = json!({ "slot": slot.0, "partition": slot.partition().0 });
-    if let Some((id, groups)) = view.keyspaces.group_of(key).zip(handles.groups()) {
+    let replicas: Vec<_> = if let Some((id, groups)) = view.keyspaces.group_of(key).zip(handles.groups()) {
         let survey = groups.survey(id).await;
         let mut members: Vec<_> = survey.status().iter().flat_map(|status| &status.members).collect();
         members.sort_by_key(|member| survey.leader().is_none_or(|leader| leader.replica != member.replica));
-        page["replicas"] =
-            members.iter().filter_map(|member| Some(replica(view.find(&member.node)?.1, member.is_voter))).collect();
         page["group"] = groups::describe(id, &survey);
+        members.iter().filter_map(|member| Some((view.find(&member.node)?.0, member.is_voter))).collect()
     } else {
         let route = view.route(slot.partition());
-        page["replicas"] =
-            route.owners.iter().filter_map(|ix| Some(replica(view.peer(*ix)?, route.holders.contains(ix)))).collect();
-    }
+        route.owners.iter().map(|ix| (*ix, route.holders.contains(ix))).collect()
+    };
+    page["replicas"] = join_all(replicas.into_iter().map(&replica)).await.into_iter().flatten().collect();
     page
 }
 
 impl Handles {
     /// Serves an admin page (a path) or action (`POST` and a path). Returns the HTTP status and JSON body.
     pub async fn admin(&self, request: &[u8]) -> (u16, String) {
-        answer(self, request).await
+        answer(self, None, request).await
+    }
+
+    /// Like [`Self::admin`], but omits what `user` may not see.
+    pub(crate) async fn admin_as(&self, user: Option<&User>, request: &[u8]) -> (u16, String) {
+        answer(self, user, request).await
     }
 }

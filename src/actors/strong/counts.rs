@@ -1,4 +1,4 @@
-//! Counts keys for `INFO` and replicas for `WAIT`. Neither wakes an idle group.
+//! Counts keys for `INFO` and replicas for `WAIT`, and reports key versions. None of this wakes an idle group.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +15,8 @@ use crate::cluster::raft::TICK;
 use crate::cluster::raft::placement::wanted_nodes;
 use crate::protocol::keyspace::GroupId;
 use crate::protocol::strong::call::{GroupRequest, GroupResponse, ReplicaStatus};
+use crate::storage::key_state::KeyState;
+use bytes::Bytes;
 
 impl Groups {
     /// Adds the keys of this node's replicas to the size of each database.
@@ -27,6 +29,12 @@ impl Groups {
                 *size = [*size, count].into_iter().sum();
             }
         }
+    }
+
+    /// Describes this node's copy of a key. A leader's copy includes changes that are not committed yet.
+    pub(crate) async fn key_state(&self, group: GroupId, key: Bytes) -> Option<KeyState> {
+        let now = self.clock.unix_ms();
+        self.with(group, move |group| group.machine.store.inspect(&key, now)).await
     }
 
     /// Waits for `wanted` followers to have all writes so far, and returns how many do.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser, Subcommand};
 
+use super::blob::BlobCommand;
 use super::history::{self, History, WriteOptions};
 use super::keyspace::KeyspaceCommand;
 use trellis::base::id::{ClusterName, NodeId, Zone};
@@ -73,6 +74,9 @@ pub(crate) enum Command {
         /// Store only if the key does not exist; exits 1 if it does
         #[arg(long, conflicts_with = "chained")]
         if_absent: bool,
+        /// Replace only the siblings of a causal key that this context covers; '' adds a sibling
+        #[arg(long, allow_hyphen_values = true, conflicts_with_all = ["chained", "if_absent"])]
+        context: Option<String>,
         #[command(flatten)]
         chain: WriteOptions,
     },
@@ -84,6 +88,12 @@ pub(crate) enum Command {
         /// End the value with a newline, as on a terminal
         #[arg(long)]
         newline: bool,
+        /// Print the context of a causal key, then its values, newest first
+        #[arg(long, conflicts_with = "height")]
+        siblings: bool,
+        /// Read nothing older than this context; implies --siblings
+        #[arg(long, allow_hyphen_values = true, conflicts_with = "height")]
+        context: Option<String>,
         /// Read the value at this height of the key's history
         #[arg(long, value_name = "N")]
         height: Option<u64>,
@@ -96,6 +106,9 @@ pub(crate) enum Command {
         /// Any bytes
         #[arg(allow_negative_numbers = true)]
         key: OsString,
+        /// Delete only the siblings of a causal key that this context covers
+        #[arg(long, allow_hyphen_values = true, conflicts_with = "chained")]
+        context: Option<String>,
         #[command(flatten)]
         chain: WriteOptions,
     },
@@ -133,6 +146,9 @@ pub(crate) enum Command {
     /// Manage keyspaces, which set the replication and policy of the keys under a prefix
     #[command(subcommand)]
     Keyspace(KeyspaceCommand),
+    /// Store and fetch large files by their SHA-256
+    #[command(subcommand)]
+    Blob(BlobCommand),
     /// Check whether the node is ready; exits 1 if it is not
     Health,
     /// Show the node's status and the cluster's members

@@ -1,7 +1,11 @@
 //! Online backup and restore through ordinary reads and writes, at quorum by default. `archive` has the file format.
 
+mod blobs;
 mod keyspaces;
 mod records;
+mod siblings;
+
+pub(crate) use self::siblings::CausalKeys;
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -59,7 +63,9 @@ pub(crate) async fn save(cluster: &Cluster, dir: &Path) -> Result<(), Failure> {
     let mut counts = records::Counts::default();
     let copied = copy(&cluster, level, writer, &mut progress, &mut counts).await;
     let (mut summary, mut json) = progress.finish();
-    records::save(&cluster, copied?, &mut counts).await?.finish()?;
+    let writer = records::save(&cluster, copied?, &mut counts).await?;
+    // Blobs come last, so that they include those that the saved keys refer to.
+    blobs::save(&cluster, dir, writer, &mut counts).await?.finish()?;
     counts.describe(&mut summary, &mut json);
     print_summary(&cluster, &summary, &json)
 }
@@ -76,12 +82,15 @@ async fn copy(
         .client
         .scan_databases(b"*", level)
         .try_filter(|key| std::future::ready(!keyspaces::is_saved(&saved, key)));
+    let causal = CausalKeys::load(cluster).await?;
     let mut groups = std::pin::pin!(items::of_keys(cluster, keys));
     while let Some(group) = groups.next().await {
         let mut group = group.map_err(|error| cluster.failure(&error))?;
         // Skip memcached placeholders: the client that was to fill one will not do so after a restore.
         group.items.retain(|(_, item)| !(item.is_promised && item.value.is_empty()));
         let count = group.items.len() + group.collections.len();
+        let keys = group.items.extract_if(.., |(key, _)| causal.contains(key)).map(|(key, _)| key).collect();
+        to = siblings::save(cluster, to, keys, group.at).await?;
         to = blocking(move || to.add(&group.items, group.at)?.add_collections(&group.collections, group.at)).await?;
         progress.advance(count);
     }
@@ -105,8 +114,10 @@ pub(crate) async fn restore(cluster: &Cluster, dir: &Path, replaces: bool) -> Re
     // Verify the whole backup before writing any key.
     let mut reader = blocking(move || Reader::open(&from)).await.map_err(usage_error)?;
     let mut counts = records::Counts::default();
+    counts.blobs = blobs::restore(&cluster, dir, &mut reader).await?;
     let created = keyspaces::create(&cluster, &mut reader, replaces).await?;
     counts.keyspaces = created.len();
+    let causal = CausalKeys::load(&cluster).await?;
     records::restore(&cluster, &mut reader, Section::Routes, replaces, &mut counts).await?;
     let now = cluster.client.time().await.map_err(|error| cluster.failure(&error))?;
     let total = reader.blocks_of(Section::Shards).is_empty().then(|| reader.count());
@@ -118,8 +129,8 @@ pub(crate) async fn restore(cluster: &Cluster, dir: &Path, replaces: bool) -> Re
         let (entries, reader) = blocking(move || Ok((reader.read(&block)?, reader))).await?;
         Ok(Some(((entries, taken), (reader, room))))
     });
-    let stored =
-        blocks.map_ok(async |(entries, _taken)| Ok::<_, io::Error>(store(&cluster, entries, now, replaces).await));
+    let stored = blocks
+        .map_ok(async |(entries, _taken)| Ok::<_, io::Error>(store(&cluster, &causal, entries, now, replaces).await));
     let mut stored = std::pin::pin!(stored.try_buffer_unordered(GROUPS_AT_ONCE));
     let (mut existing, mut expired, mut ended) = (0, 0, Ok(()));
     while ended.is_ok()
@@ -161,13 +172,21 @@ pub(crate) async fn restore(cluster: &Cluster, dir: &Path, replaces: bool) -> Re
     ended.and(if has_failed || !has_histories { Err(Failure::Reported) } else { Ok(()) })
 }
 
-async fn store(cluster: &Cluster, mut entries: Vec<Entry>, now: UnixMs, replaces: bool) -> BlockResult {
+async fn store(
+    cluster: &Cluster,
+    causal: &CausalKeys,
+    mut entries: Vec<Entry>,
+    now: UnixMs,
+    replaces: bool,
+) -> BlockResult {
     entries.retain(|entry| Section::of(&entry.key).is_none());
     let all = entries.len();
     let is_live = |entry: &Entry| entry.deadline.is_none_or(|deadline| deadline > now);
     // The flag records whether an earlier attempt may have stored the entry.
     let mut left: Vec<(Entry, bool)> = entries.into_iter().filter(is_live).map(|entry| (entry, false)).collect();
     let mut summary = BlockResult { expired: all - left.len(), ..BlockResult::default() };
+    let with_siblings = left.extract_if(.., |(entry, _)| entry.marks.cas.is_none() && causal.contains(&entry.key));
+    siblings::restore(cluster, with_siblings.map(|(entry, _)| entry).collect(), replaces, &mut summary).await;
     let mut stored = Vec::new();
     for attempt in 1..=ATTEMPTS_MAX {
         let commands = left.iter().map(|(entry, _)| command(entry, replaces)).collect();
@@ -188,7 +207,7 @@ async fn store(cluster: &Cluster, mut entries: Vec<Entry>, now: UnixMs, replaces
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
-    summary.stored = stored.len();
+    summary.stored += stored.len();
     for Entry { key, deadline, .. } in stored.into_iter().filter(|entry| entry.marks.is_stale) {
         if let Err(error) = cluster.at_level(cluster.client.invalidate(&key, deadline)).await {
             summary.stored -= 1;

@@ -53,18 +53,26 @@ impl Cluster {
     /// Runs a command. `input` is the value of a `put` that reads standard input.
     pub(crate) async fn execute(&self, command: Command, input: Option<Vec<u8>>) -> Result<(), Failure> {
         match command {
-            Command::Put { key, value, ttl, if_absent, chain } => {
+            Command::Put { key, value, ttl, if_absent, context, chain } => {
                 let value = input.unwrap_or_else(|| value.as_bytes().to_vec());
                 if chain.is_used() {
                     return self.write_at_head(key.as_bytes(), Some(value), ttl, chain).await;
+                } else if let Some(context) = context {
+                    return self.write_causal(key.as_bytes(), Some(value), &context, ttl).await;
                 }
                 self.put(key.as_bytes(), value, ttl, if_absent).await
             }
-            Command::Get { key, newline, height: Some(height), db } => {
+            Command::Get { key, siblings, context, .. } if siblings || context.is_some() => {
+                self.get_siblings(key.as_bytes(), context.as_deref()).await
+            }
+            Command::Get { key, newline, height: Some(height), db, .. } => {
                 self.get_at(db, key.as_bytes(), height, newline).await
             }
             Command::Get { key, newline, .. } => self.get(key.as_bytes(), newline).await,
-            Command::Delete { key, chain } if chain.is_used() => {
+            Command::Delete { key, context: Some(context), .. } => {
+                self.write_causal(key.as_bytes(), None, &context, None).await
+            }
+            Command::Delete { key, chain, .. } if chain.is_used() => {
                 self.write_at_head(key.as_bytes(), None, None, chain).await
             }
             Command::Delete { key, .. } => self.delete(key.as_bytes()).await,
@@ -76,6 +84,7 @@ impl Cluster {
             Command::Route(command) => self.route(command).await,
             Command::Hook(command) => self.hook(command).await,
             Command::Keyspace(command) => self.keyspace(command).await,
+            Command::Blob(command) => self.blob(command).await,
             Command::Health => self.health().await,
             Command::Status => self.status().await,
             Command::Ring { key } => self.ring(key.as_deref()).await,

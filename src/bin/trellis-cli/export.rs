@@ -6,6 +6,7 @@ use std::path::Path;
 use bytes::Bytes;
 use futures_util::StreamExt;
 
+use super::backup::CausalKeys;
 use trellis::base::database::split;
 use trellis::base::reply::Wire;
 use trellis::client::Level;
@@ -25,12 +26,16 @@ pub(crate) async fn run(cluster: &Cluster, file: &Path, format: FileFormat, patt
     let is_terminal = output.file().is_terminal();
     let mut out = BufWriter::new(output.file());
     let total = if pattern == b"*" { items::count(cluster).await } else { None };
+    let mut causal = Some(CausalKeys::load(cluster).await?);
     let mut progress = Progress::of("exported", total, false);
     let mut groups = std::pin::pin!(items::of_keys(cluster, cluster.client.scan_databases(pattern, Level::One)));
     let (mut written, mut selected) = (Ok(()), 0);
     while let Some(group) = groups.next().await {
         match group {
             Ok(group) => {
+                if causal.take_if(|causal| group.items.iter().any(|(key, _)| causal.contains(key))).is_some() {
+                    progress.print("warning: only the newest sibling of each causal key is exported; use `backup`");
+                }
                 let strings = group.items.iter().map(|entry| (entry, false));
                 let mut entries = strings.chain(group.collections.iter().map(|entry| (entry, true)));
                 written = entries.try_for_each(|((key, item), is_collection)| {

@@ -19,7 +19,7 @@ const PAGE_KEYS: usize = 1000;
 /// Pages whose value lengths are fetched concurrently.
 const PAGES_AT_ONCE: usize = 4;
 /// Maximum size of a group, unless a single value is larger.
-const GROUP_BYTES: usize = 8 * 1024 * 1024;
+pub(crate) const GROUP_BYTES: usize = 8 * 1024 * 1024;
 /// Maximum groups in flight.
 pub(crate) const GROUPS_AT_ONCE: usize = 4;
 /// Maximum bytes in flight.

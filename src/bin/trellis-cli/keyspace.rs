@@ -28,12 +28,12 @@ pub(crate) enum KeyspaceCommand {
         /// Name of the keyspace
         name: String,
     },
-    /// Drop a keyspace. The keys of an lww keyspace remain
+    /// Drop a keyspace. The keys of a mutable lww keyspace remain
     #[command(alias = "delete")]
     Drop {
         /// Name of the keyspace
         name: String,
-        /// Drop a strong keyspace even if it has keys or history, and delete them
+        /// Drop a strong, causal or immutable keyspace even if it has keys or history, and delete them
         #[arg(long)]
         force: bool,
     },
@@ -60,12 +60,15 @@ pub(crate) struct Definition {
     /// Database of the keys
     #[arg(long, value_name = "N", default_value_t = 0)]
     db: u8,
-    /// Replication: lww is leaderless, strong uses Raft
-    #[arg(long, default_value = "lww", value_parser = ["lww", "strong"])]
+    /// Replication: lww is leaderless, strong uses Raft, causal keeps concurrent writes
+    #[arg(long, default_value = "lww", value_parser = ["lww", "strong", "causal"])]
     mode: String,
-    /// Whether keys may be evicted [default: true for lww, false for strong]
+    /// Whether keys may be evicted [default: true for lww, otherwise false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     evict: Option<bool>,
+    /// Make the first write of each key final; such keys are never evicted
+    #[arg(long)]
+    immutable: bool,
     /// Number of Raft groups [default: 1]
     #[arg(long, value_name = "N")]
     shards: Option<u16>,
@@ -95,6 +98,7 @@ impl Cluster {
                     "mode": rule.mode,
                     "consistency": self.level.map(|level| level.to_string()),
                     "evict": rule.evict,
+                    "immutable": rule.immutable,
                     "shards": rule.shards,
                     "history": rule.history_keep.map(|keep| json!(keep)).or(rule.history.then_some(Json::Bool(true))),
                     "signers": rule.signer,

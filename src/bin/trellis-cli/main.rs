@@ -5,6 +5,8 @@
 mod archive;
 mod arguments;
 mod backup;
+mod blob;
+mod causal;
 mod certs;
 mod changes;
 mod cluster;

@@ -110,6 +110,7 @@ pub(crate) fn shares(page: &Json) -> String {
 
 /// Formats `/v1/ring/{key}`.
 pub(crate) fn replicas(page: &Json) -> String {
+    let mut copies = table(&["REPLICA", "COPY", "VERSION"], 3);
     let mut table = table(&["REPLICA", "ADDRESS", "STATE", "HOLDS"], 4);
     for replica in list(&page["replicas"]) {
         let holds = match replica["holds"].as_bool() {
@@ -118,12 +119,15 @@ pub(crate) fn replicas(page: &Json) -> String {
             None => "unknown",
         };
         table.add_row([text(&replica["id"]), text(&replica["address"]), text(&replica["state"]), holds.into()]);
+        copies.add_row(["id", "copy", "version"].map(|field| text(&replica[field])));
     }
     let place = match page.get("group") {
         Some(group) => format!("shard {}, leader {}", text(&group["shard"]), text(&group["leader"])),
         None => format!("partition {}", text(&page["partition"])),
     };
-    format!("slot {}, {place}\n\n{}", text(&page["slot"]), lines(&table))
+    // An older release reports no versions.
+    let copies = page["replicas"][0].get("copy").map(|_| format!("\n\n{}", lines(&copies))).unwrap_or_default();
+    format!("slot {}, {place}\n\n{}{copies}", text(&page["slot"]), lines(&table))
 }
 
 /// Formats `/v1/plan`.

@@ -111,7 +111,7 @@ impl Response {
         Err(if self.was_resent { error.in_doubt() } else { error })
     }
 
-    fn optional<T: DeserializeOwned>(&self) -> Result<Option<T>> {
+    pub(super) fn optional<T: DeserializeOwned>(&self) -> Result<Option<T>> {
         (self.status != 404).then(|| self.parse()).transpose()
     }
 }

@@ -14,12 +14,14 @@ use crate::actors::connection::handles::Handles;
 use crate::actors::control::jobs::error::{Error, Result};
 use crate::actors::replication::CallPeer;
 use crate::actors::ring::ChangeRules;
+use crate::actors::store::GetKeyState;
 use crate::actors::store::SearchRange;
 use crate::actors::strong::GroupClient;
 use crate::base::error::{RequestError, STOPPING};
 use crate::base::feature::Feature;
 use crate::base::id::NodeId;
 use crate::base::limits::REQUEST_TIMEOUT;
+use crate::base::slot::Partition;
 use crate::cluster::rules::RuleTable;
 use crate::cluster::view::Liveness;
 use crate::protocol::key_range::{KeyRange, Search, SearchCursor};
@@ -27,6 +29,8 @@ use crate::protocol::keyspace::{GroupId, Keyspace};
 use crate::protocol::native::frame::{self, Call};
 use crate::protocol::native::{Answer, Ask, Message, decode_payload, encode_payload};
 use crate::protocol::strong::call::Task;
+use crate::storage::key_state::KeyState;
+use bytes::Bytes;
 
 const RETRY_DELAY: Duration = Duration::from_millis(25);
 
@@ -36,6 +40,8 @@ enum Request {
     Merge(RuleTable),
     /// Answered with a [`Search`], or with `None` if there is no such store.
     Search { range: KeyRange, store: usize, from: SearchCursor },
+    /// Answered with a [`KeyState`], or with `None` if the Raft replica is not running.
+    KeyState(Bytes),
 }
 
 impl Handles {
@@ -50,6 +56,14 @@ impl Handles {
                 let (done, synced) = oneshot::channel();
                 disk.sync(Box::new(move |result| _ = done.send(result.is_ok())));
                 if synced.await == Ok(true) { Ok(reply) } else { Err("ERR cannot write to the data directory") }
+            }
+            Request::KeyState(key) => {
+                let group = self.view.load().keyspaces.group_of(&key);
+                let store = self.local.store_of(Partition::of(&key));
+                Ok(encode_payload(&match group.zip(self.groups()) {
+                    Some((group, groups)) => groups.key_state(group, key).await,
+                    None => store.send(GetKeyState(key)).await.ok(),
+                }))
             }
             Request::Search { range, store, from } => Ok(encode_payload(&match self.local.stores.get(store) {
                 Some(store) => Some(store.send(SearchRange(range, from)).await.map_err(|_| STOPPING)?),
@@ -165,4 +179,9 @@ async fn search_group(handles: &Handles, group: GroupId, range: &KeyRange) -> Re
             search => return Ok(matches!(search, Search::Found)),
         }
     }
+}
+
+/// Asks a member about its copy of a key.
+pub(crate) async fn key_state(handles: &Handles, node: &NodeId, key: &[u8]) -> Result<Option<KeyState>> {
+    ask(handles, node, &Request::KeyState(Bytes::copy_from_slice(key))).await
 }

@@ -12,6 +12,7 @@ use tokio::task::JoinHandle;
 
 pub(crate) use self::change::resolve_abandoned;
 use self::definition::to_json;
+pub(super) use self::members::key_state;
 use super::jobs::error::{Error, Result};
 use crate::actors::connection::handles::Handles;
 use crate::base::error::{Applied, STOPPING};
