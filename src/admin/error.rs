@@ -3,11 +3,12 @@
 use actix_web::http::StatusCode;
 use actix_web::{HttpResponse, ResponseError};
 
+use crate::actors::blobs::BlobError;
 use crate::actors::control::pages::status_and_code;
 use crate::base::error::{Applied, RequestError};
 use crate::base::limits::KEY_BYTES_MAX;
 
-/// A failed request. Only [`ApiError::Node`] and [`ApiError::Gone`] can follow a write that was applied.
+/// A failed request. Only `Node`, `Blob` and `Gone` can follow a write that was applied.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ApiError {
     /// The request is invalid.
@@ -37,6 +38,9 @@ pub(super) enum ApiError {
     /// An error reply from the router or the store.
     #[error("{0}")]
     Node(String),
+    /// A blob request failed.
+    #[error(transparent)]
+    Blob(#[from] BlobError),
     /// The node stopped during the request.
     #[error("the node stopped during the request")]
     Gone,
@@ -63,6 +67,7 @@ impl ApiError {
             Self::Encoded => (StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported_encoding"),
             Self::Slow => (StatusCode::REQUEST_TIMEOUT, "request_timeout"),
             Self::Busy => (StatusCode::SERVICE_UNAVAILABLE, "busy"),
+            Self::Blob(error) => super::blobs::status_and_code(error),
             Self::Gone => (StatusCode::SERVICE_UNAVAILABLE, "shutdown"),
             Self::Node(text) => {
                 let (status, code) = status_and_code(RequestError::parse(text.as_bytes()).kind);
@@ -75,7 +80,7 @@ impl ApiError {
     fn applied(&self) -> Applied {
         match self {
             Self::Node(text) => RequestError::parse(text.as_bytes()).applied().min(Applied::Unknown),
-            Self::Gone => Applied::Unknown,
+            Self::Gone | Self::Blob(BlobError::Unavailable(_) | BlobError::Interrupted(_)) => Applied::Unknown,
             _ => Applied::No,
         }
     }

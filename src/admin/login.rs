@@ -120,7 +120,8 @@ async fn admit(
 
 /// Returns true for an administrative change.
 fn is_audited(request: &ServiceRequest) -> bool {
-    if request.method().is_safe() || request.path().starts_with(PREFIX) {
+    let is_blob = super::blobs::action(request.method(), request.path()).is_some();
+    if is_blob || request.method().is_safe() || request.path().starts_with(PREFIX) {
         return false;
     }
     let endpoint = Endpoint::parse(request.uri().path());
@@ -140,6 +141,9 @@ fn authorize(user: &User, request: &ServiceRequest) -> Result<(), Denied> {
     if let Some(text) = path.strip_prefix(PREFIX).or_else(|| path.strip_prefix(super::history::PREFIX)) {
         // The handler rejects a malformed key with a more specific error.
         return query::key(text).map_or(Ok(()), |key| access::key(user, &key, !reads));
+    }
+    if let Some(action) = super::blobs::action(request.method(), path) {
+        return action.authorize(user);
     }
     if let Some(endpoint) = Endpoint::parse(path).transpose() {
         // The handler also rejects an invalid name.

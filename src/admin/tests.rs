@@ -306,6 +306,7 @@ fn every_route_is_in_the_document_and_every_route_of_the_document_is_served() {
     with_node!(Settings::default(), node, {
         for (path, method) in &documented {
             let path = path.replace("{key}", "nobody").replace("{id}", "nobody").replace("{name}", "nobody");
+            let path = path.replace("{hash}", "nobody");
             // A valid watch would never end.
             let path = path.replace("/watch", "/watch?cursor=invalid");
             let answer = ask(&node, &format!("{method} {path}"), &[], b"").await;

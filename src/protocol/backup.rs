@@ -29,6 +29,8 @@ pub enum Section {
     Keyspaces,
     /// The entries of keyspaces with history, for [`ShardTask::Write`].
     Shards,
+    /// The hashes of blobs, in hexadecimal.
+    Blobs,
 }
 
 impl Section {
@@ -40,6 +42,7 @@ impl Section {
             (Kind::Hooks, Self::Hooks),
             (Kind::Keyspace, Self::Keyspaces),
             (Kind::Shard, Self::Shards),
+            (Kind::BlobFile, Self::Blobs),
         ];
         sections.into_iter().find_map(|(kind, section)| system_key::name(kind, key).map(|_| section))
     }
@@ -59,6 +62,11 @@ pub enum Request {
     },
     /// Runs a task on one shard of a strong keyspace.
     Shard(Shard, ShardTask),
+}
+
+/// A record in [`Section::Blobs`].
+pub fn blob_record(hash: super::history::Hash) -> Record {
+    (system_key::new(Kind::BlobFile, Slot(0), &hash.0), hash.to_string().into())
 }
 
 /// The key of a record in [`Section::Keyspaces`].

@@ -2,6 +2,7 @@
 
 mod records;
 mod replicas;
+mod requests;
 mod sweep;
 mod upload;
 

@@ -5,6 +5,7 @@
 //! The limits for each phase of a connection are in `base::limits`.
 
 mod backup;
+mod blob_requests;
 mod blocking;
 mod database;
 mod direct;

@@ -92,7 +92,7 @@ async fn read(records: Records<'_>, section: Section, cursor: Option<Bytes>) -> 
     match section {
         Section::Routes => list::<Route>(records, query(Subject::Routes), |at| route::key(&at.id)).await,
         Section::Jobs => list::<Job>(records, query(Subject::AllJobs), |at| job::key(&at.collection, &at.id)).await,
-        Section::Keyspaces | Section::Shards => Err(BackupError::Unreadable),
+        Section::Keyspaces | Section::Shards | Section::Blobs => Err(BackupError::Unreadable),
         Section::Hooks => {
             let record = |(id, hook): (String, Hook)| {
                 (system_key::new(Kind::Hooks, Slot(0), id.as_bytes()), encode(&hook).into())
@@ -150,7 +150,9 @@ async fn restore_op(records: Records<'_>, (key, value): Record, replace: bool) -
             }
             (encode(&job), job.expires_at())
         }
-        Some(Section::Hooks | Section::Keyspaces | Section::Shards) | None => return Err(BackupError::Unreadable),
+        Some(Section::Hooks | Section::Keyspaces | Section::Shards | Section::Blobs) | None => {
+            return Err(BackupError::Unreadable);
+        }
     };
     Ok(SystemOp::Restore { record: record.into(), expires_at, replace }.on(key))
 }

@@ -2,11 +2,12 @@
 //!
 //! ```text
 //! entries   keyspaces, keys and values, then jobs, hooks and routes, in checksummed blocks of one kind each
+//! blobs/    one file for each blob, named after its SHA-256
 //! manifest  written last: the size and entry count of `entries`
 //! ```
 //!
-//! Both use the data directory's format, `protocol::journal`. Keys are never used as file names. The value of a
-//! collection is its `DUMP` payload.
+//! `entries` and `manifest` use the data directory's format, `protocol::journal`. Keys are never used as file names.
+//! The value of a collection is its `DUMP` payload.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -26,6 +27,7 @@ use trellis::protocol::journal::{
     BLOCK_HEAD_BYTES, BlockHead, Change, FILE_HEAD_BYTES, FileHead, Kind, close_block, open_block,
 };
 
+pub(crate) const BLOBS: &str = "blobs";
 const ENTRIES: &str = "entries";
 const MANIFEST: &str = "manifest";
 const UNFINISHED: &str = "manifest.new";
@@ -168,6 +170,7 @@ impl Drop for Writer {
             // Empty the directory for a retry. If this fails, a restore still rejects the unfinished backup.
             let _ = fs::remove_file(self.dir.join(UNFINISHED));
             let _ = fs::remove_file(self.dir.join(ENTRIES));
+            let _ = fs::remove_dir_all(self.dir.join(BLOBS));
         }
     }
 }

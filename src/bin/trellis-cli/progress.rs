@@ -33,6 +33,13 @@ impl Progress {
         Self { bar, verb, done: 0, failed: 0 }
     }
 
+    /// Creates a bar for a transfer of `size` bytes, if known.
+    pub(crate) fn of_bytes(label: &'static str, size: Option<u64>) -> Self {
+        let progress = Self::of(label, size, true);
+        progress.bar.set_message(label);
+        progress
+    }
+
     /// Advances the bar.
     pub(crate) fn step(&self, steps: u64) {
         self.bar.inc(steps);

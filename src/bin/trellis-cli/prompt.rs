@@ -21,6 +21,7 @@ use rustyline::validate::Validator;
 use rustyline::{CompletionType, Config, Editor, Helper};
 use tokio::runtime::{Handle, Runtime};
 
+use super::blob::BlobCommand;
 use trellis::base::database::{DATABASES, stored_key};
 use trellis::config::redact;
 use trellis::options::text::BOM;
@@ -40,9 +41,9 @@ const HISTORY_LINES_MAX: usize = 1000;
 const COMPLETIONS_MAX: usize = 100;
 const COMPLETION_TIMEOUT: Duration = Duration::from_millis(300);
 /// Built-in commands available at the prompt. Others, such as `get` and `keys`, are sent as Redis commands.
-const BUILT_IN: [&str; 16] = [
+const BUILT_IN: [&str; 17] = [
     "put", "delete", "health", "status", "ring", "plan", "leave", "share", "forget", "import", "export", "job",
-    "route", "hook", "history", "keyspace",
+    "route", "hook", "history", "keyspace", "blob",
 ];
 
 /// Runs commands until the end of input. Command errors are printed and do not end the session.
@@ -185,6 +186,9 @@ impl Prompt {
         if matches!(&command, Command::Job(JobCommand::Put(job)) if job.file == Some("-".into())) {
             return Err(Failure::Usage("cannot read jobs from standard input at the prompt".into()));
         }
+        if matches!(&command, Command::Blob(BlobCommand::Put { file, .. }) if file.as_os_str() == "-") {
+            return Err(Failure::Usage("cannot read a blob from standard input at the prompt".into()));
+        }
         self.handle.block_on(cluster.execute(command, None))
     }
 
@@ -288,7 +292,7 @@ impl Completer for Prompt {
         let before = line[..start].trim();
         let mut found = match word {
             _ if before.is_empty() || before.eq_ignore_ascii_case("help") => commands(word),
-            _ if ["job", "route", "hook", "keyspace"].contains(&before) => subcommands(before, word),
+            _ if ["job", "route", "hook", "keyspace", "blob"].contains(&before) => subcommands(before, word),
             // The client scans database 0.
             _ if self.database != 0 => Vec::new(),
             _ if word.starts_with(['"', '\'']) => Vec::new(),

@@ -20,12 +20,17 @@ pub(super) struct Counts {
     skipped: u64,
     pub(super) omitted: bool,
     pub(super) keyspaces: usize,
+    pub(super) blobs: usize,
 }
 
 impl Counts {
     /// Adds the counts to a command's summary.
     pub(super) fn describe(&self, summary: &mut String, json: &mut Json) {
-        let Self { copied: [routes, jobs, hooks], skipped, omitted, keyspaces } = *self;
+        let Self { copied: [routes, jobs, hooks], skipped, omitted, keyspaces, blobs } = *self;
+        if blobs > 0 {
+            json["blobs"] = blobs.into();
+            *summary += &format!("; {blobs} blobs");
+        }
         if keyspaces > 0 {
             json["keyspaces"] = keyspaces.into();
             *summary += &format!("; {keyspaces} keyspaces");
