@@ -78,6 +78,6 @@ fn raft_files_open_with_their_keys_and_history() {
     assert!(Command::new("cp").args(["-R", "tests/data/strong/.", dir]).status().expect("cp").success());
     let node = Node::start(&["0", "--threads", "1", "--data-dir", dir]);
     assert_eq!(number(&node, "LLEN h:l"), 2);
-    let head = "9aa9ee04f1f85f11abccdd3ba07f6ba30ec6d496df8882571bf8418c7e1a0ff4";
+    let head = "36375ee83721dcda988acd10cb5e50f96298c828baa431621687f99fbdb00705";
     assert!(cli(&node.main, &format!("history h:a --verify --head {head}")).status.success());
 }

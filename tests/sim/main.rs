@@ -55,6 +55,7 @@ scenarios! {
     jobs_and_hook_events_survive_faults => Jobs,
     collections_lose_no_elements => Collections,
     strong_keyspaces_are_linearizable => Strong,
+    causal_keys_immutable_keys_and_blobs_survive_faults => Objects,
 }
 
 /// A quorum read must retry when the links to two live replicas fail silently.
