@@ -12,11 +12,11 @@ use trellis::client::keyspace::{Keyspace, Mode};
 use trellis::client::{Error, Item};
 use trellis::protocol::causal::{Reply, Request, Sibling};
 
+use super::super::Failure;
+use super::super::archive::{Entry, Writer};
+use super::super::cluster::Cluster;
+use super::super::items::{ATTEMPTS_MAX, GROUP_BYTES, RETRY_DELAY, is_transient};
 use super::{BlockResult, blocking};
-use crate::Failure;
-use crate::archive::{Entry, Writer};
-use crate::cluster::Cluster;
-use crate::items::{ATTEMPTS_MAX, GROUP_BYTES, RETRY_DELAY, is_transient};
 
 const KEYS_AT_ONCE: usize = 8;
 
