@@ -2,9 +2,8 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::pin::pin;
 
-use futures_util::StreamExt;
+use futures_util::TryStreamExt;
 
 use super::super::archive::{BLOBS, Reader, Writer};
 use super::super::blob::{Checksum, file_error};
@@ -12,12 +11,24 @@ use super::super::cluster::Cluster;
 use super::super::progress::Progress;
 use super::super::{Failure, terminal};
 use super::records::Counts;
-use trellis::client::blob::{BlobHash, UNSUPPORTED};
-use trellis::client::{ErrorKind, Level};
+use super::{ATTEMPTS_MAX, RETRY_DELAY, is_transient};
+use trellis::client::blob::{Blob, BlobHash, UNSUPPORTED};
+use trellis::client::{Error, ErrorKind, Level};
 use trellis::protocol::backup::{Section, blob_record};
 
 fn path_of(dir: &Path, hash: BlobHash) -> PathBuf {
     dir.join(BLOBS).join(hash.to_string())
+}
+
+/// Lists all blobs, and starts again after a transient error.
+async fn list(cluster: &Cluster) -> Result<Vec<Blob>, Error> {
+    for _ in 1..ATTEMPTS_MAX {
+        match cluster.client.list_blobs().try_collect::<Vec<_>>().await {
+            Err(error) if is_transient(&error) => tokio::time::sleep(RETRY_DELAY).await,
+            result => return result,
+        }
+    }
+    cluster.client.list_blobs().try_collect().await
 }
 
 pub(super) async fn save(
@@ -26,18 +37,17 @@ pub(super) async fn save(
     mut to: Writer,
     counts: &mut Counts,
 ) -> Result<Writer, Failure> {
-    let mut blobs = pin!(cluster.client.list_blobs());
-    while let Some(blob) = blobs.next().await {
-        let blob = match blob {
-            Ok(blob) => blob,
-            Err(error) if error.to_string() == UNSUPPORTED => break,
-            Err(error) if error.kind() == ErrorKind::Denied || cluster.level == Some(Level::One) => {
-                terminal::report(format!("warning: this backup omits blobs: {error}"));
-                counts.omitted = true;
-                break;
-            }
-            Err(error) => return Err(cluster.failure(&error)),
-        };
+    let blobs = match list(cluster).await {
+        Ok(blobs) => blobs,
+        Err(error) if error.to_string() == UNSUPPORTED => return Ok(to),
+        Err(error) if error.kind() == ErrorKind::Denied || cluster.level == Some(Level::One) => {
+            terminal::report(format!("warning: this backup omits blobs: {error}"));
+            counts.omitted = true;
+            return Ok(to);
+        }
+        Err(error) => return Err(cluster.failure(&error)),
+    };
+    for blob in blobs {
         fs::create_dir_all(dir.join(BLOBS))?;
         match cluster.download(blob, &path_of(dir, blob.hash)).await {
             // The blob was deleted after it was listed.
