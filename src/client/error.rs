@@ -99,6 +99,11 @@ impl Error {
         self
     }
 
+    /// Returns true if the request was refused because it would change or delete a key of an immutable keyspace.
+    pub fn is_immutable(&self) -> bool {
+        self.parsed().kind == Kind::Command("IMMUTABLE")
+    }
+
     /// Returns the category of the error.
     pub fn kind(&self) -> ErrorKind {
         self.kind

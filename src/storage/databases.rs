@@ -26,7 +26,7 @@ impl Store {
 
     /// The version up to which `FLUSHALL` or `FLUSHDB` has deleted `key`.
     pub(crate) fn flush_version_for(&self, key: &[u8]) -> Version {
-        self.table(Partition::of(key)).flush_version_for(key)
+        self.table(Partition::of(key)).flush_version_for(key, &self.keyspaces)
     }
 
     /// Deletes a database's keys in one partition. Returns the record to replicate.
@@ -44,7 +44,8 @@ impl Store {
     /// If `key` is the record of a flush that left newer keys, returns an upper bound of their versions.
     pub(crate) fn newer_than_flush(&self, key: &[u8]) -> Option<Version> {
         let (database, partition) = flushed_by(key)?;
-        (self.count_in(database, partition).keys > 0).then(|| self.table(partition).gc.newest)
+        let newest = self.table(partition).gc.newest;
+        (self.count_in(database, partition).keys > 0 && newest > self.version(key)).then_some(newest)
     }
 
     /// Deletes the entries that a newly stored system key covers, if it is the record of a flush.
@@ -54,13 +55,14 @@ impl Store {
         let table = &self.tables[index];
         let tombstones = || table.segments().iter().flat_map(Segment::iter_tombstones);
         if table.gc.newest <= version
+            && !self.has_immutable_entries(partition)
             && self.count_in(database, partition).keys == table.len()
             && tombstones().all(|tombstone| database::split(tombstone.key()).0 == database)
         {
             // Nothing remains, so the entries can be freed in the background.
             self.detach_segments(partition);
         }
-        self.tables[index].flush_database(database, version, &mut self.usage);
+        self.tables[index].flush_database(database, version, &self.keyspaces, &mut self.usage);
     }
 }
 

@@ -308,7 +308,7 @@ impl Store {
         // An entry with a far-future version is restored, but does not advance the clock.
         let _ = self.hlc.observe(now, entry.version);
         let (table, key) = self.find(key);
-        if entry.version <= self.tables[table].flush_version_for(key.bytes) {
+        if entry.version <= self.tables[table].flush_version_for(key.bytes, &self.keyspaces) {
             return;
         }
 

@@ -158,8 +158,9 @@ impl Segment {
     }
 
     /// Removes and returns a database's values and tombstones with versions up to `up_to`.
-    pub(super) fn flush_database(&mut self, database: u8, up_to: Version) -> Vec<Packed> {
-        let is_flushed = |entry: PackedRef<'_>| database::split(entry.key()).0 == database && entry.version() <= up_to;
+    pub(super) fn flush_database(&mut self, database: u8, up_to: impl Fn(&[u8]) -> Version) -> Vec<Packed> {
+        let is_flushed =
+            |entry: PackedRef<'_>| database::split(entry.key()).0 == database && entry.version() <= up_to(entry.key());
         let mut removed = self.tombstone_entries.extract(usize::MAX, Slot::is_full, is_flushed);
         removed.iter().for_each(|tombstone| self.account_tombstone_removal(tombstone.get()));
         self.tombstone_entries.fit(&self.hash);

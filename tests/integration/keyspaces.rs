@@ -61,7 +61,7 @@ fn definitions_are_validated() {
     ] {
         refused(&node, line, reason);
     }
-    assert_eq!(row(&keyspace(&node, "list"), "a").join(" "), "a active 0 a: lww - all false false");
+    assert_eq!(row(&keyspace(&node, "list"), "a").join(" "), "a active 0 a: lww - all false false false");
     assert_eq!(keyspace(&node, "list --json").trim_end(), node.http("GET", "/v1/keyspaces").1);
 }
 

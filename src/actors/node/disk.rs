@@ -151,7 +151,11 @@ impl Recovered {
         let (directory, now) = (&self.directory, clock.unix_ms());
         let had_cold = config.data_dir.as_deref().is_some_and(ColdStore::is_in);
         let cold = Self::cold(config)?;
+        let (_, rules) = ring::decode_tables(&directory.node_extension).expect("checked when opened");
+        let keyspaces = std::sync::Arc::new(rules.keyspaces());
         let read = |store: &mut Store| {
+            // A logged flush must spare immutable keys.
+            store.keyspaces = keyspaces.clone();
             let (mut replay, mut lacks) = (Replay::begin(store, cold.as_ref()), false);
             directory.replay(|change| {
                 replay.apply(change, now);

@@ -68,6 +68,7 @@ pub(super) async fn execute(router: &Rc<RouterContext>, ops: Ops, options: Reque
 }
 
 pub(super) async fn execute_leaderless(router: &Rc<RouterContext>, mut ops: Ops, options: RequestOptions) -> ReplyBuf {
+    let options = super::immutable::raise_level(&router.view.load(), &ops.ops, options);
     let total = ops.ops.len();
     let atomic = ops.atomic;
     // A relayed request may have been attempted elsewhere. The client tracks that uncertainty itself.

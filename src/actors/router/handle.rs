@@ -133,7 +133,11 @@ impl RouterHandle {
 
     fn shard(&self, view: &View, request: &Request) -> Option<u16> {
         let Request::One(op) = request else { return None };
-        if view.keyspaces.spans_scopes(op) || is_keyless(op) || view.keyspaces.of(&op.key).is_some() {
+        if view.keyspaces.spans_scopes(op)
+            || is_keyless(op)
+            || view.keyspaces.uses_immutable(op)
+            || view.keyspaces.of(&op.key).is_some()
+        {
             return None;
         }
         let partition = Partition::of(&op.key);

@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
+use crate::base::counters::Counter;
 use crate::base::database::split;
 use crate::base::error::{Kind, RequestError};
 use crate::base::full_value::{COLLECTION_PREFIX, FullValue};
@@ -12,6 +13,7 @@ use crate::base::op::{BitOp, Expiry, ExpiryTime, Op, OpKind, RenameStep, SetRepl
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
 use crate::protocol::commands::restore;
 use crate::protocol::history::UNSIGNED;
+use crate::protocol::keyspace::IMMUTABLE;
 use crate::protocol::request::MultiKeyCommand;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::steps::NO_SUCH_KEY;
@@ -122,6 +124,10 @@ async fn rename(
             Err(error) if attempt == 0 => return Err(error),
             Err(error) => return Err(partial_error(&error, options)),
         };
+        if router.view.load().keyspaces.immutable(&from).is_some() {
+            router.count(Counter::ImmutableRefused, 1);
+            return Ok(ReplyRef::Error(IMMUTABLE.into()));
+        }
         let since = fetched.whole.seen;
         match put(router, to.clone(), fetched, (when, SetReply::Moved), options).await {
             Ok(true) => when = When::Always,

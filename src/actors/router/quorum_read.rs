@@ -12,6 +12,7 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 
+use super::immutable::Candidate;
 use crate::actors::replication::{CallPeer, LinkError, Outgoing, Push};
 use crate::actors::store::{Ballot, Held, KeyQuery, MayHaveEvicted, Merge, QuorumRead, Record};
 use crate::base::counters::Counter;
@@ -64,6 +65,8 @@ pub(super) struct QuorumReadResult {
     pub(super) newest: BTreeMap<Bytes, Version>,
     /// Replies for requests that were, or may have been, executed already.
     pub(super) resolved: BTreeMap<RequestId, Outcome>,
+    /// The values of immutable keys that another write could still replace.
+    pub(super) undecided: Vec<Candidate>,
 }
 
 /// The reason a quorum read failed.
@@ -133,7 +136,10 @@ impl KeyState {
         let doubt = || Outcome { kind: ReplyKind::Error, reply: Bytes::from_static(IN_DOUBT), version };
         for (request, verdict) in self.subject.verdicts(&majority, &self.query.requests, self.query.begun_ms) {
             // A request with several keys is in doubt if it is so for any of them.
-            if let Verdict::Done(outcome) = verdict {
+            // A superseded write of an immutable key may have lost to another value.
+            if let Verdict::Done(outcome) = verdict
+                && (outcome.version == version || view.keyspaces.immutable(&self.key).is_none())
+            {
                 settled.entry(request).or_insert(outcome);
             } else {
                 settled.insert(request, doubt());
@@ -165,6 +171,7 @@ pub(super) async fn run(
     repair(router, view, shard, &keys, ballot).await?;
     for queried in keys {
         queried.resolve_requests(view, &mut found.resolved);
+        found.undecided.extend(Candidate::of(router, view, &queried.key, &queried.subject));
         let newest = queried.subject.newest_version();
         found.newest.insert(queried.key, newest);
     }

@@ -43,6 +43,11 @@ pub trait NeedsValues: Message<Result: FallibleReply> + Send + 'static {
         std::iter::empty()
     }
 
+    /// The keys of blind writes, whose values are needed only if they are immutable.
+    fn overwritten_keys(&self) -> impl Iterator<Item = &Bytes> {
+        std::iter::empty()
+    }
+
     /// Dispatches the message to its handler.
     fn give(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> DeferredReply<Self>
     where
@@ -52,6 +57,10 @@ pub trait NeedsValues: Message<Result: FallibleReply> + Send + 'static {
 }
 
 impl NeedsValues for Execute {
+    fn overwritten_keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.ops.iter().filter(|op| is_blind(op)).map(|op| &op.key)
+    }
+
     fn other_keys(&self) -> impl Iterator<Item = Bytes> {
         self.ops.iter().flat_map(generic::other_stored_keys)
     }
@@ -287,6 +296,8 @@ impl StoreActor {
         let mut wanted: Vec<(Bytes, Version)> =
             message.keys().filter_map(|key| Some((key.clone(), self.core.is_cold(key)?))).collect();
         wanted.extend(message.other_keys().filter_map(|key| Some((key.clone(), self.core.is_cold(&key)?))));
+        let immutable = message.overwritten_keys().filter(|key| self.core.keyspaces.immutable(key).is_some());
+        wanted.extend(immutable.filter_map(|key| Some((key.clone(), self.core.is_cold(key)?))));
         wanted.sort_unstable();
         wanted.dedup();
         let from = self.persistence.as_ref().and_then(|persistence| persistence.cold.clone());

@@ -158,7 +158,7 @@ impl Store {
         }
     }
 
-    fn item_read(&mut self, target: Target<'_>, (is_use, bare): (bool, bool), sink: &mut impl ReplySink) {
+    pub(super) fn item_read(&mut self, target: Target<'_>, (is_use, bare): (bool, bool), sink: &mut impl ReplySink) {
         let at = self.locate(target.table, target.key, target.now, is_use);
         self.count_lookup(at.is_some());
         let table = &mut self.tables[target.table];

@@ -31,7 +31,7 @@ pub(super) struct KeyTransaction<'a, M> {
     pub(super) is_generic: bool,
 }
 
-const ON_DISK: &str = "BUSY the value is on disk, nothing was done";
+pub(super) const ON_DISK: &str = "BUSY the value is on disk, nothing was done";
 
 impl<M: Mutated> KeyTransaction<'_, M> {
     #[inline]

@@ -42,9 +42,12 @@ impl Store {
                     None => return Err("NOTFOUND key not found".into()),
                 };
                 let mut reply = ReplyBuf::default();
+                let is_repeat = self.has_immutable_value(&op.key, now);
                 self.execute_dyn(&op, now, &mut reply, mutated);
                 ErrorText::check(&reply)?;
-                stored.append(self, entry, now);
+                if !is_repeat {
+                    stored.append(self, entry, now);
+                }
                 Ok(encode(&stored.chain.head))
             }
         }

@@ -40,7 +40,7 @@ impl StateMachine {
     /// Returns the number of keys that remain.
     fn flush(&mut self, now: UnixMs) -> usize {
         let (database, rule) = (self.database(), self.store.keyspaces.get(self.group.keyspace));
-        if rule.is_some_and(|rule| rule.history == 0 && rule.signers.is_empty()) {
+        if rule.is_some_and(|rule| rule.history == 0 && rule.signers.is_empty() && !rule.is_immutable()) {
             for partition in Partition::all() {
                 if self.store.count_in(database, partition).keys > 0 {
                     self.store.flush(partition, now);

@@ -4,6 +4,7 @@ use super::Table;
 use crate::base::database::{self, DATABASES};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::system_key::is_system;
+use crate::protocol::keyspace::Keyspaces;
 use crate::storage::digest::{Digest, stable_hash};
 use crate::storage::entries::Key;
 use crate::storage::job_index::JobIndex;
@@ -32,20 +33,29 @@ impl Table {
 
     /// The version up to which `FLUSHALL` or `FLUSHDB` has deleted `key`.
     #[inline]
-    pub(in crate::storage) fn flush_version_for(&self, key: &[u8]) -> Version {
-        match &self.system {
+    pub(in crate::storage) fn flush_version_for(&self, key: &[u8], keyspaces: &Keyspaces) -> Version {
+        let flush = match &self.system {
             _ if is_system(key) => Version::ZERO,
             Some(system) => self.flush_version.max(system.flushed[usize::from(database::split(key).0)]),
             None => self.flush_version,
-        }
+        };
+        keyspaces.flushed_up_to(key, flush)
     }
 
     /// Raises the flush version of a database, and removes the entries that it covers.
-    pub(in crate::storage) fn flush_database(&mut self, database: u8, version: Version, usage: &mut Usage) {
+    pub(in crate::storage) fn flush_database(
+        &mut self,
+        database: u8,
+        version: Version,
+        keyspaces: &Keyspaces,
+        usage: &mut Usage,
+    ) {
         let flushed = &mut self.system.get_or_insert_default().flushed[usize::from(database)];
         *flushed = version.max(*flushed);
         for segment in 0..self.segments.len() {
-            for entry in self.change(segment, usage, |s| s.flush_database(database, version)) {
+            for entry in
+                self.change(segment, usage, |s| s.flush_database(database, |key| keyspaces.flushed_up_to(key, version)))
+            {
                 self.remove_from_digest(entry.get());
             }
         }

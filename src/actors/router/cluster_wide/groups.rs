@@ -56,12 +56,14 @@ impl<'a> Selection<'a> {
         try_join_all(calls).await
     }
 
-    /// Returns the name of a keyspace that kept its keys, if any did.
+    /// Returns the name of a mutable keyspace that kept its keys, if any did.
     pub(super) async fn flush(&self) -> Result<Option<String>, Unreachable> {
         let remaining = self.ask::<u64>(KeysTask::Flush).await?;
         let view = self.router.view.load();
         let mut kept = self.groups.iter().zip(remaining).filter(|(_, keys)| *keys > 0);
-        Ok(kept.find_map(|(group, _)| Some(view.keyspaces.get(group.keyspace)?.name.clone())))
+        Ok(kept.find_map(|(group, _)| {
+            Some(view.keyspaces.get(group.keyspace).filter(|rule| !rule.is_immutable())?.name.clone())
+        }))
     }
 
     /// Returns a random key of each group that has one, with the size of the group.

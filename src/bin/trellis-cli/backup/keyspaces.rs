@@ -26,6 +26,8 @@ pub(super) struct Keyspace {
     /// `None` unless the data is copied by shard.
     shards: Option<u16>,
     history: Json,
+    #[serde(default)]
+    immutable: bool,
 }
 
 impl Keyspace {
@@ -128,7 +130,8 @@ pub(super) async fn create(cluster: &Cluster, from: &mut Reader, replace: bool) 
         for (_, definition) in from.read_records(offset)? {
             let keyspace = Keyspace::parse(&definition)?;
             let (_, present) = cluster.page(format!("GET v1/keyspaces/{}", keyspace.name).as_bytes()).await?;
-            let layout = |of: &Keyspace| (of.db, of.prefix.clone(), of.mode.clone(), of.shards, of.has_history());
+            let layout =
+                |of: &Keyspace| (of.db, of.prefix.clone(), of.mode.clone(), of.shards, of.has_history(), of.immutable);
             // Old options could trim the existing history, or bring back a removed signer.
             let replace = replace && !keyspace.has_history();
             if replace || !Keyspace::deserialize(&present).is_ok_and(|present| layout(&present) == layout(&keyspace)) {

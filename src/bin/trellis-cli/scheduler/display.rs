@@ -13,7 +13,9 @@ pub(crate) fn table(kind: &str, rows: &[Box<RawValue>]) -> String {
         "jobs" => &["id", "state", "route", "trigger_ms", "cron"],
         "routes" => &["id", "type", "target", "signed"],
         "hooks" => &["id", "prefix", "events", "route", "transient"],
-        "keyspaces" => &["name", "state", "db", "prefix", "mode", "shards", "consistency", "evict", "history"],
+        "keyspaces" => {
+            &["name", "state", "db", "prefix", "mode", "shards", "consistency", "evict", "history", "immutable"]
+        }
         "groups" => &["shard", "leader", "term", "commit_index", "members"],
         _ => &["started_ms", "duration_ms", "status", "error"],
     };

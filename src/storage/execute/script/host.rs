@@ -323,7 +323,8 @@ impl<'a> ScriptHost<'a> {
             return Err(CROSS_SLOT.into());
         }
         let is_cold = store.has_cold() && store.is_cold(key).is_some();
-        if is_cold || store.scripts.needs_quorum || store.may_lack_values(partition) && store.is_unknown(key) {
+        let needs_quorum = store.scripts.needs_quorum || store.replicated && store.keyspaces.immutable(key).is_some();
+        if is_cold || needs_quorum || store.may_lack_values(partition) && store.is_unknown(key) {
             let declared = self.declared.get_or_insert_with(|| generic::stored_keys(self.op).collect());
             if is_cold || !declared.contains(key) {
                 if declared.len() + self.undeclared.len() >= UNDECLARED_MAX {

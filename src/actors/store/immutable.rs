@@ -1,0 +1,33 @@
+//! Keeps operations from seeing a value of an immutable key that a quorum has not decided.
+
+use actix::prelude::*;
+use bytes::Bytes;
+use tokio::sync::oneshot;
+
+use super::{DeferredReply, Execute, Executed, StoreActor};
+use crate::base::hlc::Version;
+
+/// Executes a batch, or reports it as late if an immutable key has a value with another version than the decided one.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct ExecuteDecided {
+    pub(crate) batch: Execute,
+    pub(crate) decided: Vec<(Bytes, Version)>,
+    pub(crate) to: oneshot::Sender<Executed>,
+}
+
+impl Handler<ExecuteDecided> for StoreActor {
+    type Result = ();
+
+    fn handle(&mut self, ExecuteDecided { batch, decided, to }: ExecuteDecided, ctx: &mut Self::Context) {
+        let now = self.clock.unix_ms();
+        let has_changed = decided
+            .iter()
+            .any(|(key, version)| self.core.has_immutable_value(key, now) && self.core.version(key) != *version);
+        let executed: DeferredReply<Execute> = match has_changed {
+            true => DeferredReply::now(Executed { late: true, ..Executed::default() }),
+            false => self.handle(batch, ctx),
+        };
+        executed.deliver(move |executed| drop(to.send(executed)));
+    }
+}

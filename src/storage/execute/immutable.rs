@@ -1,0 +1,140 @@
+//! Guards the keys of immutable keyspaces. A write to an existing key runs as usual and is then undone, so that no
+//! command needs a check of its own, and a condition that fails keeps its usual reply.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::script::UndoLog;
+use super::transaction::ON_DISK;
+use super::{Target, error};
+use crate::base::counters::Counter;
+use crate::base::entry::{Body, Entry, EntryRef};
+use crate::base::hlc::UnixMs;
+use crate::base::item::ItemOpKind;
+use crate::base::op::{Op, OpKind, RenameStep};
+use crate::base::reply::{ReplyKind, ReplySink};
+use crate::protocol::commands::hash::expiry::purge_op;
+use crate::protocol::commands::{generic, restore};
+use crate::protocol::jobs::op::SystemOp;
+use crate::protocol::keyspace::IMMUTABLE;
+use crate::protocol::lua::script::is_script;
+use crate::protocol::resp::encode::ReplyBuf;
+use crate::storage::prefetch::KeyLocation;
+use crate::storage::store::Store;
+
+type OnChange<'a> = &'a mut dyn FnMut(&[u8], EntryRef<'_>);
+
+impl Store {
+    /// Returns true if `op` may change an immutable key. The commands of a script are guarded one by one.
+    #[inline]
+    pub(super) fn needs_guard(&self, op: &Op) -> bool {
+        self.keyspaces.uses_immutable(op)
+            && (op.act.writes() || matches!(op.act, OpKind::Renaming(_)))
+            && !is_script(op)
+            && *op != purge_op(op.key.clone())
+    }
+
+    #[inline(never)]
+    pub(super) fn execute_guarded(&mut self, op: &Op, now: UnixMs, sink: &mut impl ReplySink, mutated: OnChange<'_>) {
+        let mut reply = ReplyBuf::new(sink.encoding());
+        match self.try_write(op, now, &mut reply, mutated) {
+            Ok(()) => {
+                let encoded = reply.slices(0..1).collect::<Vec<_>>().concat();
+                sink.reply_encoded(&encoded, reply.kind(0).unwrap_or(ReplyKind::Value));
+            }
+            Err(text) => {
+                if let OpKind::Unload { skip }
+                | OpKind::Renaming(RenameStep::Load { skip } | RenameStep::Unload { skip }) = op.act
+                {
+                    // A refused `RENAME` must keep both keys.
+                    self.skip = skip as usize;
+                }
+                self.counters.add(Counter::ImmutableRefused, u64::from(text == IMMUTABLE));
+                sink.reply(error(text));
+            }
+        }
+    }
+
+    fn try_write(
+        &mut self,
+        op: &Op,
+        now: UnixMs,
+        reply: &mut ReplyBuf,
+        mutated: OnChange<'_>,
+    ) -> Result<(), &'static str> {
+        let existing: BTreeMap<Bytes, Entry> = generic::stored_keys(op)
+            .filter(|key| self.has_immutable_value(key, now))
+            .filter_map(|key| Some((key.clone(), self.whole_entry(&key)?)))
+            .collect();
+        match op.act {
+            // A transient hook gets the reply to a read, since it would retry an error.
+            OpKind::System { .. } => {
+                self.run_unguarded(&SystemOp::VersionOf(Bytes::new()).on(op.key.clone()), now, reply, mutated)
+            }
+            _ if existing.is_empty() => self.run_unguarded(op, now, reply, mutated),
+            OpKind::Renaming(RenameStep::Load { .. }) => return Err(IMMUTABLE),
+            _ if existing.keys().any(|key| self.is_cold(key).is_some()) => return Err(ON_DISK),
+            _ => return self.run_preserving(&existing, op, now, reply, mutated),
+        }
+        Ok(())
+    }
+
+    /// Executes `op`, and undoes it if it wrote an `existing` key.
+    fn run_preserving(
+        &mut self,
+        existing: &BTreeMap<Bytes, Entry>,
+        op: &Op,
+        now: UnixMs,
+        reply: &mut ReplyBuf,
+        mutated: OnChange<'_>,
+    ) -> Result<(), &'static str> {
+        let (table, key) = self.find(&op.key);
+        let (target, mut undo, mut writes) = (Target { table, key, now }, UndoLog::new(self), Vec::new());
+        generic::stored_keys(op).for_each(|key| undo.save(self, target, key));
+        let was_running = std::mem::replace(&mut self.scripts.is_running, true);
+        self.run_unguarded(op, now, reply, &mut |key, entry| {
+            writes.push((Bytes::copy_from_slice(key), entry.to_entry()))
+        });
+        let mut result = Ok(());
+        if writes.iter().any(|(key, _)| existing.contains_key(key)) {
+            let is_unchanged = |key: &Bytes| {
+                existing.get(key).zip(self.whole_entry(key)).is_some_and(|(old, new)| is_repeat(op, old, &new))
+            };
+            result = writes.iter().all(|(key, _)| is_unchanged(key)).then_some(()).ok_or(IMMUTABLE);
+            undo.roll_back(self);
+            if result.is_ok() && matches!(op.act, OpKind::Item(_)) {
+                // The reply must have the version and expiry time that remain.
+                *reply = ReplyBuf::new(reply.wire());
+                self.item_read(target, (false, true), reply);
+            }
+        } else {
+            writes.iter().for_each(|(key, entry)| mutated(key, entry.as_ref()));
+        }
+        self.scripts.is_running = was_running;
+        self.stay_within_budget(table, key);
+        result
+    }
+
+    fn run_unguarded(&mut self, op: &Op, now: UnixMs, reply: &mut ReplyBuf, mut mutated: OnChange<'_>) {
+        let (table, key) = self.find(&op.key);
+        self.execute_unguarded(KeyLocation { table: table as u32, hash: key.hash }, op, now, reply, &mut mutated);
+    }
+}
+
+/// Returns true if `op` wrote the same value again. One that stores a whole value may name any expiry time.
+fn is_repeat(op: &Op, old: &Entry, new: &Entry) -> bool {
+    let (
+        Body::Live { value, deadline, marks },
+        Body::Live { value: new_value, deadline: new_deadline, marks: new_marks },
+    ) = (&old.body, &new.body)
+    else {
+        return false;
+    };
+    (value, marks) == (new_value, new_marks)
+        && match op.act {
+            OpKind::Set { .. } | OpKind::SetIf { .. } | OpKind::Unload { .. } | OpKind::Renaming(_) => true,
+            OpKind::Item(kind) => matches!(kind, ItemOpKind::Put | ItemOpKind::Store),
+            _ => deadline == new_deadline || restore::is_op(op),
+        }
+}
