@@ -68,11 +68,15 @@ impl ChunkStore {
 
     /// Reads, verifies and unmarks a chunk. A corrupt copy is removed and reported as `InvalidData`.
     pub(crate) fn get(&self, hash: Hash) -> io::Result<Option<Bytes>> {
+        self.get_into(hash, Vec::new())
+    }
+
+    /// [`Self::get`] with an empty buffer from the caller.
+    pub(crate) fn get_into(&self, hash: Hash, mut data: Vec<u8>) -> io::Result<Option<Bytes>> {
         let mut stripe = self.stripe(hash);
         let Some(chunk) = stripe.get_mut(&hash) else { return Ok(None) };
         chunk.is_marked = false;
         let Some(files) = &self.files else { return Ok(Some(chunk.data.clone())) };
-        let mut data = Vec::new();
         ignore_missing(files.open(&hash.to_string()).and_then(|mut file| file.read_to_end(&mut data)).map(drop))?;
         if Hash::of(&data) != hash {
             self.remove(&mut stripe, hash)?;

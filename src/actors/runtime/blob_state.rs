@@ -17,6 +17,10 @@ use crate::protocol::blob::{ChunkReply, ChunkRequest, UploadId};
 /// Concurrent transfers. Each buffers a few chunks, so these limits bound the memory of all transfers.
 const UPLOADS_MAX: usize = 16;
 const DOWNLOADS_MAX: usize = 64;
+/// Concurrent blocking tasks. The allocator retains memory for each thread that runs one.
+const WORKERS_MAX: usize = 4;
+/// Fits the largest chunk.
+const READ_BUFFER_BYTES: usize = 2 << 20;
 /// Space for chunks on a node that has neither a data directory nor a memory limit.
 const MEMORY_BYTES_DEFAULT: u64 = 1 << 30;
 
@@ -30,6 +34,7 @@ pub(crate) struct BlobState {
     pub(crate) hashers: Mutex<VecDeque<(UploadId, u64, Context)>>,
     pub(crate) needs_sweep: AtomicBool,
     counters: Mutex<Counters>,
+    workers: Arc<Semaphore>,
 }
 
 impl std::fmt::Debug for BlobState {
@@ -52,6 +57,7 @@ impl BlobState {
             hashers: Mutex::default(),
             needs_sweep: false.into(),
             counters: Mutex::default(),
+            workers: Arc::new(Semaphore::new(WORKERS_MAX)),
         }))
     }
 
@@ -71,12 +77,19 @@ impl BlobState {
         if self.is_simulated {
             return Ok(work(self));
         }
-        let state = self.clone();
-        Ok(tokio::task::spawn_blocking(move || work(&state)).await?)
+        let (state, permit) = (self.clone(), self.workers.clone().acquire_owned().await);
+        let task = move || {
+            let _permit = permit;
+            work(&state)
+        };
+        Ok(tokio::task::spawn_blocking(task).await?)
     }
 
     pub(crate) async fn answer(self: &Arc<Self>, request: ChunkRequest) -> ChunkReply {
-        let error = match self.run(|state| state.execute(request)).await {
+        // The allocator is slow to reuse memory that another thread frees, so the reply is allocated here.
+        let is_read = matches!(request, ChunkRequest::Get(_)) && !self.is_simulated;
+        let buffer = Vec::with_capacity(if is_read { READ_BUFFER_BYTES } else { 0 });
+        let error = match self.run(|state| state.execute(request, buffer)).await {
             Ok(Ok(reply)) => return reply,
             Ok(Err(error)) | Err(error) => error,
         };
@@ -92,12 +105,14 @@ impl BlobState {
         }
     }
 
-    fn execute(&self, request: ChunkRequest) -> io::Result<ChunkReply> {
+    fn execute(&self, request: ChunkRequest, buffer: Vec<u8>) -> io::Result<ChunkReply> {
         match request {
             ChunkRequest::Has(hash) => {
                 return Ok(self.chunks.get(hash)?.map_or(ChunkReply::Missing, |_| ChunkReply::Done));
             }
-            ChunkRequest::Get(hash) => return Ok(self.chunks.get(hash)?.map_or(ChunkReply::Missing, ChunkReply::Data)),
+            ChunkRequest::Get(hash) => {
+                return Ok(self.chunks.get_into(hash, buffer)?.map_or(ChunkReply::Missing, ChunkReply::Data));
+            }
             ChunkRequest::Put(hash, data) => {
                 self.chunks.put(hash, &data)?;
                 self.count(Counter::BlobChunksStored);
