@@ -59,11 +59,17 @@ pub enum InjectedBug {
     UnconfirmedRead = 25,
     /// A Raft leader executes a retried call again.
     RepeatedCall = 26,
+    /// A causal write also replaces siblings that its context does not cover.
+    DroppedSibling = 27,
+    /// Writes of immutable keys are decided without a quorum.
+    LocalFirstWrite = 28,
+    /// Garbage collection ignores the chunks of uploads in progress.
+    CollectedUpload = 29,
 }
 
 impl InjectedBug {
     /// All bugs with their names.
-    pub const ALL: [(&'static str, Self); 26] = [
+    pub const ALL: [(&'static str, Self); 29] = [
         ("lost-acknowledgement", Self::LostAcknowledgement),
         ("origin-blind-merge", Self::OriginBlindMerge),
         ("ignored-lease", Self::IgnoredLease),
@@ -90,6 +96,9 @@ impl InjectedBug {
         ("wrong-delta-base", Self::WrongDeltaBase),
         ("unconfirmed-read", Self::UnconfirmedRead),
         ("repeated-call", Self::RepeatedCall),
+        ("dropped-sibling", Self::DroppedSibling),
+        ("local-first-write", Self::LocalFirstWrite),
+        ("collected-upload", Self::CollectedUpload),
     ];
 
     /// Enables the bug for the whole process.

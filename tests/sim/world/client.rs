@@ -17,6 +17,7 @@ use turmoil::net::TcpStream;
 use super::collections::CollectionHistory;
 use super::history::{Action, Event, History, Response};
 use super::jobs::JobHistory;
+use super::objects::ObjectHistory;
 use super::rng::SimRng;
 
 /// Request timeout.
@@ -29,6 +30,7 @@ pub(crate) struct Workload {
     pub(crate) jobs: JobHistory,
     pub(crate) collections: CollectionHistory,
     pub(crate) strong: StrongHistory,
+    pub(crate) objects: ObjectHistory,
     /// Nodes that clients may connect to.
     pub(crate) targets: RefCell<Vec<SocketAddr>>,
     /// Set to stop clients from starting operations.

@@ -146,7 +146,7 @@ impl Host {
             hints_bytes_max: plan.hints_bytes_max,
             rounds: plan.periodic_repair,
             memory: plan.memory,
-            has_disk: plan.is_strong,
+            has_disk: plan.is_strong || plan.has_objects,
             seed,
             frozen: Cell::new(false),
             suspended_at: Cell::default(),

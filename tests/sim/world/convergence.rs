@@ -17,7 +17,7 @@ use super::history::Event;
 use super::run::{READER, Run};
 
 /// Time limit for convergence after the last fault.
-const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(90);
+pub(super) const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Maximum lines of key history in a failure report.
 const HISTORY_LINES_MAX: usize = 60;
 
@@ -144,7 +144,8 @@ impl Run {
         if let Some((view, held)) = inspections.iter().find(|(_, held)| held.hints > 0) {
             return Some(format!("hints: a node at epoch {} has {} pending for live members", view.epoch, held.hints));
         }
-        let more = |held: &Inspection| held.count > held.entries.iter().flatten().count();
+        // Blobs are described by system keys, which the history does not list.
+        let more = |held: &Inspection| !self.plan.has_objects && held.count > held.entries.iter().flatten().count();
         let more = inspections.iter().find(|(_, held)| !keys.is_empty() && self.plan.memory.is_none() && more(held));
         more.map(|(view, held)| {
             let known = held.entries.iter().flatten().count();
@@ -156,6 +157,9 @@ impl Run {
     pub(super) fn check(&mut self) {
         if self.plan.has_jobs {
             self.check_jobs();
+        }
+        if self.plan.has_objects {
+            self.check_objects();
         }
         if self.plan.is_strong {
             self.check_strong();

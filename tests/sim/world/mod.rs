@@ -12,6 +12,7 @@ mod faults;
 mod history;
 mod jobs;
 mod level_one;
+mod objects;
 mod replication_factor;
 mod rng;
 mod run;

@@ -143,6 +143,7 @@ impl Run {
             jobs: Default::default(),
             collections: Default::default(),
             strong: Default::default(),
+            objects: Default::default(),
             targets: RefCell::default(),
             stopped: Cell::new(false),
             running: Cell::new(0),
@@ -189,10 +190,14 @@ impl Run {
             key_history: self.key_history,
             hash: self.load.history.hash(),
             simulated: self.sim.elapsed(),
-            operations: events.len() + self.load.collections.operations() + self.load.strong.operations(),
+            operations: events.len()
+                + self.load.collections.operations()
+                + self.load.strong.operations()
+                + self.load.objects.operations.get(),
             quorum_writes: events.iter().filter(written).count()
                 + self.load.collections.acknowledged_writes()
-                + self.load.strong.acknowledged_writes(),
+                + self.load.strong.acknowledged_writes()
+                + self.load.objects.acknowledged_writes.get(),
             errors_one: one().filter(|e| is_error_reply(e)).count(),
             slowest_one: one().filter(|e| e.is_done()).map(latency).max().unwrap_or_default(),
             failures: self.failures,
@@ -268,6 +273,9 @@ impl Run {
     fn begin_load(&mut self) {
         if self.plan.has_jobs {
             return self.begin_jobs();
+        }
+        if self.plan.has_objects {
+            return self.begin_objects();
         }
         if self.plan.is_strong {
             return self.begin_strong();

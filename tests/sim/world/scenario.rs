@@ -59,10 +59,12 @@ pub(crate) enum Scenario {
     Collections,
     /// A strong keyspace on nodes with disks, during overlapping faults of all kinds.
     Strong,
+    /// Causal keys, immutable keys and blobs, with faults as in `Strong`.
+    Objects,
 }
 
 impl Scenario {
-    pub(crate) const ALL: [Self; 19] = [
+    pub(crate) const ALL: [Self; 20] = [
         Self::Calm,
         Self::Form,
         Self::Crash,
@@ -82,6 +84,7 @@ impl Scenario {
         Self::Jobs,
         Self::Collections,
         Self::Strong,
+        Self::Objects,
     ];
 
     /// Returns the name used by `--scenario`.
@@ -205,6 +208,8 @@ pub(crate) struct Plan {
     pub(crate) has_collections: bool,
     /// Nodes have disks, and clients use a strong keyspace instead of the usual workload.
     pub(crate) is_strong: bool,
+    /// Nodes have disks, and clients use causal keys, immutable keys and blobs instead of the usual workload.
+    pub(crate) has_objects: bool,
 }
 
 impl Plan {
@@ -244,6 +249,7 @@ impl Plan {
             Scenario::Jobs => plan.jobs(&mut rng),
             Scenario::Collections => plan.collections(&mut rng),
             Scenario::Strong => plan.strong(&mut rng),
+            Scenario::Objects => plan.objects(&mut rng),
         }
         plan.faults.push((plan.load_ms, Fault::HealNetwork));
         plan.faults.sort_by_key(|(at, _)| *at);
@@ -289,6 +295,7 @@ impl Plan {
             has_jobs: false,
             has_collections: false,
             is_strong: false,
+            has_objects: false,
         }
     }
 

@@ -30,7 +30,7 @@ pub(crate) struct StrongHistory {
     records: RefCell<Vec<Record>>,
     /// The number of unknown outcomes of each object that was used.
     unknown: RefCell<BTreeMap<usize, usize>>,
-    failures: RefCell<Vec<String>>,
+    pub(super) failures: RefCell<Vec<String>>,
 }
 
 impl StrongHistory {
@@ -105,7 +105,7 @@ impl Plan {
 }
 
 /// Repeats an API request until its reply is as expected.
-async fn expect(load: Rc<Workload>, line: String, is_expected: impl Fn(&Value) -> bool) {
+pub(super) async fn expect(load: Rc<Workload>, line: String, is_expected: impl Fn(&Value) -> bool) {
     let (mut rng, mut reply) = (SimRng::new(load.seed, &line), Reply::Unknown);
     for _ in 0..ATTEMPTS_MAX {
         reply = request(&load, &mut rng, &line).await;
@@ -125,7 +125,7 @@ impl Run {
         self.spawn(counted(self.load.clone(), clients::work(self.load.clone(), self.plan.pace_ms)));
     }
 
-    fn run_client(&mut self, client: impl Future<Output = ()> + 'static) {
+    pub(super) fn run_client(&mut self, client: impl Future<Output = ()> + 'static) {
         self.spawn(counted(self.load.clone(), client));
         while self.load.running.get() > 0 && self.step() {}
     }
