@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use futures_util::stream::{self, StreamExt};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::{BlobError, Blobs, Hash, Result, records};
 use crate::base::counters::Counter;
@@ -42,13 +42,13 @@ impl Blobs {
     }
 
     async fn sweep_when_needed(&self) {
-        let (mut swept_view, mut swept_at) = (self.handles.view.load_full(), Instant::now());
+        let (mut swept_view, mut swept_at) = (self.handles.view.load_full(), self.handles.clock.monotonic());
         loop {
             sleep(TICK).await;
             let view = self.handles.view.load_full();
             let is_due = self.state.is_simulated || swept_at.elapsed() >= PERIOD || !Arc::ptr_eq(&view, &swept_view);
             if self.state.needs_sweep.swap(false, Ordering::Relaxed) || is_due {
-                (swept_view, swept_at) = (view, Instant::now());
+                (swept_view, swept_at) = (view, self.handles.clock.monotonic());
                 if let Err(error) = self.sweep().await {
                     tracing::debug!(%error, "the blob sweep will be repeated");
                     self.state.needs_sweep.store(true, Ordering::Relaxed);
@@ -106,12 +106,11 @@ impl Blobs {
         let idle_ms = if self.state.is_simulated { SIMULATED_IDLE_MS } else { IDLE_MS };
         names.retain(|name| !matches!(name, Name::Upload(_)));
         match self.upload(id).await? {
+            Some(Upload { state: State::Open { .. }, .. }) if injected_bug!(CollectedUpload) => {}
             Some(Upload { state: State::Open { active_ms }, .. })
                 if self.handles.clock.unix_ms() < active_ms + idle_ms =>
             {
-                if !injected_bug!(CollectedUpload) {
-                    return Ok(false);
-                }
+                return Ok(false);
             }
             Some(upload @ Upload { state: State::Finished(_), .. }) => {
                 let needed: BTreeSet<Hash> = upload.chunks.iter().map(|(hash, _)| *hash).collect();

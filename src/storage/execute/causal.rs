@@ -8,6 +8,7 @@ use crate::base::counters::Counter;
 use crate::base::encoding::Encoding;
 use crate::base::entry::{Body, Entry, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
+use crate::base::item::ItemOpKind;
 use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::metadata::ItemMetadata;
 use crate::base::notify::Classes;
@@ -27,6 +28,7 @@ const BAD_CONTEXT: &str = "BADCONTEXT the context is malformed or belongs to ano
 const BEHIND: &str = "NOQUORUM no reachable replica has the writes that the context covers, applied: no";
 const TOO_MANY: &str = "SIBLINGS the key is at its limit of 64 siblings or 8 MiB; read it and write with its context";
 const TOO_LARGE: &str = "ERR the value exceeds the node's size limit or the 8 MiB limit of a causal key";
+const UNRESOLVED: &str = "SIBLINGS the key has several values; resolve them before renaming it or changing its expiry";
 const ONLY_STRINGS: &str = "WRONGTYPE a causal keyspace holds only strings";
 
 type OnChange<'a> = &'a mut dyn FnMut(&[u8], EntryRef<'_>);
@@ -42,7 +44,9 @@ impl Store {
             None => self.run_on_newest(op, now, &mut replies, mutated),
         };
         if let Err(text) = result {
-            if let OpKind::Unload { skip } | OpKind::Renaming(RenameStep::Unload { skip }) = op.act {
+            if let OpKind::Unload { skip } | OpKind::Renaming(RenameStep::Load { skip } | RenameStep::Unload { skip }) =
+                op.act
+            {
                 // A refused `RENAME` must keep its source.
                 self.skip = skip as usize;
             }
@@ -141,6 +145,10 @@ impl Store {
         mutated: OnChange<'_>,
     ) -> Result<(), &'static str> {
         let (table, key) = self.find(&op.key);
+        let would_drop_siblings = keeps_value(op.act) && self.sibling_set(&op.key, now).siblings.len() > 1;
+        if would_drop_siblings && matches!(op.act, OpKind::Renaming(_)) {
+            return Err(UNRESOLVED);
+        }
         let was_running = std::mem::replace(&mut self.scripts.is_running, true);
         let mut undo = UndoLog::new(self);
         for stored in generic::stored_keys(op) {
@@ -159,7 +167,10 @@ impl Store {
         };
         let results: Vec<_> = written.into_iter().map(result_of).collect();
         let mut causal = results.iter().filter(|(_, key)| self.keyspaces.is_causal(key));
-        let checked = causal.try_for_each(|(entry, _)| check_string(entry.as_ref()));
+        let checked =
+            causal.try_for_each(
+                |(entry, _)| if would_drop_siblings { Err(UNRESOLVED) } else { check_string(entry.as_ref()) },
+            );
         if checked.is_ok() {
             undo.events = self.notices.position();
         }
@@ -197,6 +208,15 @@ impl Store {
             marks,
         });
         Entry { version: self.version(key), body }
+    }
+}
+
+/// Returns true for a write that the client does not expect to replace or delete the value.
+fn keeps_value(kind: OpKind) -> bool {
+    match kind {
+        OpKind::Item(ItemOpKind::Put | ItemOpKind::Store | ItemOpKind::Count | ItemOpKind::Remove) => false,
+        OpKind::Item(_) | OpKind::Expire { .. } | OpKind::Persist | OpKind::GetEx { .. } => kind.writes(),
+        _ => matches!(kind, OpKind::Renaming(RenameStep::Load { .. } | RenameStep::Depart)),
     }
 }
 

@@ -243,6 +243,11 @@ impl<M: Mutated> Transaction for KeyTransaction<'_, M> {
         if self.store.keyspaces.scope(&key) != self.store.keyspaces.scope(self.target.key.bytes) {
             return Err(CROSS_SLOT.into());
         }
+        if self.store.keyspaces.is_causal(&key)
+            && self.store.peek(&key).is_some_and(|entry| entry.encoding() == Some(Encoding::Siblings))
+        {
+            return Err("ERR a SORT pattern in a script cannot read a causal key".into());
+        }
         let (table, key) = self.store.find(&key);
         let target = Target { table, key, ..self.target };
         run(&mut KeyTransaction { store: self.store, target, mutated: self.mutated, is_generic: true });
