@@ -110,3 +110,21 @@ fn ring_shows_the_copy_of_each_replica() {
         (copies(&nodes[0], "copy") == ["deleted", "unreachable"]).then_some(())
     });
 }
+
+#[test]
+fn commands_that_keep_the_value_drop_no_sibling() {
+    let node = Node::start(&["0", "--threads", "1", "--memcached-port", "0"]);
+    run(&node, CREATE);
+    let send = |command: &str| send_inline(&node.main, &format!("{command}\r\n"), 1);
+    http(&node, "PUT", "c:1", "", "a");
+    assert_eq!(send("EXPIRE c:1 1000"), ":1\r\n");
+    http(&node, "PUT", "c:1", "", "b");
+    for command in ["EXPIRE c:1 1000", "GETEX c:1 EX 1000", "RENAME c:1 c:{c:1}", "RENAME c:1 c:2"] {
+        assert!(send(command).contains("SIBLINGS"), "{command}");
+    }
+    send_inline(&node.memcached, "touch c:1 1000\r\n", 1);
+    assert_eq!(siblings(&node, "c:1"), ["b", "a"]);
+
+    send("RPUSH {c:1}list 1");
+    assert!(send("EVAL \"return redis.call('sort', KEYS[1], 'get', 'c:*')\" 1 {c:1}list").contains("causal key"));
+}
