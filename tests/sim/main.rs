@@ -131,3 +131,9 @@ fn a_node_with_a_fast_clock_rejoins_after_losing_its_disk() {
 fn a_blocking_pop_of_a_strong_key_times_out_only_on_an_empty_list() {
     check_seed(Scenario::Strong, 261);
 }
+
+/// The coordinator is cut off just after it has applied the write.
+#[test]
+fn a_failover_does_not_duplicate_a_sibling() {
+    check_seed(Scenario::Objects, 45);
+}

@@ -46,6 +46,7 @@ const NO_RESPONSE_MAX: Duration = LINK_STALL_MAX
 const NO_QUORUM_AFTER: RequestError<'_> = Kind::NoQuorum.maybe_applied("too few replicas took the write");
 const TIMEOUT_BEFORE: RequestError<'_> = Kind::Timeout.not_applied("replicas did not answer in time");
 const TIMEOUT_AFTER: RequestError<'_> = Kind::Timeout.maybe_applied("replicas did not acknowledge the write in time");
+const NOT_REPEATED: RequestError<'_> = Kind::NoQuorum.maybe_applied("the link broke during a causal write");
 const UNDECIDED: RequestError<'_> = Kind::NoQuorum.maybe_applied("the first write of the key was not confirmed");
 const NOT_CONFIRMED: RequestError<'_> =
     Kind::NoQuorum.not_applied("what was read could not be confirmed by enough replicas");
@@ -89,6 +90,10 @@ async fn on_shard(
     options: RequestOptions,
 ) -> ReplyBuf {
     if !view.keyspaces.is_empty() && ops.ops.iter().any(|op| view.keyspaces.is_causal(&op.key)) {
+        if ops.retry && ops.ops.iter().any(|op| op.act.writes() && view.keyspaces.is_causal(&op.key)) {
+            // The first attempt may exist on one replica. A second would not replace it, but become its sibling.
+            return errors(options.wire, ops.ops.len(), NOT_REPEATED);
+        }
         Box::pin(super::causal::catch_up(router, shard, &ops.ops)).await;
     }
     let options = immutable::raise_level(view, &ops.ops, options);
