@@ -236,7 +236,8 @@ fn http_requires_authentication_except_health_and_openapi() {
             let reads = ["get", "head"].contains(&method.as_str());
             let (status, answer) = http(&node, "Authorization: Bearer auditor:auditor-pw\r\n", &request);
             let is_for_admins = path.starts_with("/v1/routes") || path.starts_with("/v1/hooks");
-            assert_eq!(status == 403, !reads || is_for_admins, "{request}: {answer}");
+            let is_for_writers = !reads || path.starts_with("/v1/uploads");
+            assert_eq!(status == 403, is_for_writers || is_for_admins, "{request}: {answer}");
         }
     }
     open.sort();
