@@ -69,7 +69,7 @@ struct LoggedStore {
     snapshot: Vec<u8>,
     next: Option<(Partition, u64)>,
     complete: bool,
-    /// The highest GC watermark that each partition has had.
+    /// The highest GC watermark or horizon that each partition has had.
     settled: BTreeMap<Partition, Version>,
 }
 
@@ -93,11 +93,7 @@ impl LoggedStore {
             }
             Event::Flush(key) => drop(store.flush(partition(key), now)),
             Event::DropPartition(key) => store.drop_partition(partition(key)),
-            Event::AdvanceWatermark(key, age) => {
-                store.advance_watermark(partition(key), at(age), now);
-                let settled = self.settled.entry(partition(key)).or_default();
-                *settled = store.gc_watermark(partition(key)).max(*settled);
-            }
+            Event::AdvanceWatermark(key, age) => _ = store.advance_watermark(partition(key), at(age), now),
             Event::Fence(key, age) => store.raise_write_fence(partition(key), at(age)),
             Event::ResetWatermark(key) => store.reset_watermark(partition(key)),
             Event::Purge(key) => {
@@ -108,6 +104,10 @@ impl LoggedStore {
             Event::Wait(ms) => self.now += ms,
             Event::Take => self.take(),
             Event::Snapshot => self.snapshot_page(),
+        }
+        for partition in (0..KEYS).map(partition) {
+            let (gc, settled) = (self.store.table(partition).gc, self.settled.entry(partition).or_default());
+            *settled = gc.up_to.max(gc.evicted).max(*settled);
         }
     }
 
