@@ -2,7 +2,7 @@
 
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -22,6 +22,11 @@ pub trait FileSystem: Send + Sync {
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     /// Removes a file.
     fn remove(&self, name: &str) -> io::Result<()>;
+    /// Removes a file that nothing reads any more. Its space may be freed in steps, each followed by `pause`.
+    #[doc(hidden)]
+    fn remove_gradually(&self, name: &str, _pause: &mut dyn FnMut()) -> io::Result<()> {
+        self.remove(name)
+    }
     /// Syncs the directory entries.
     fn sync_names(&self) -> io::Result<()>;
 }
@@ -46,6 +51,8 @@ pub(super) const LOCK: &str = "lock";
 /// Only the owner may access data files, regardless of the umask.
 const FILE_MODE: u32 = 0o600;
 const DIRECTORY_MODE: u32 = 0o700;
+/// Bytes freed per step of [`FileSystem::remove_gradually`], which occupies the disk for a few milliseconds.
+pub(super) const REMOVAL_STEP_BYTES: u64 = 4 * 1024 * 1024;
 
 /// Creates a directory and its missing parents, and syncs their directory entries.
 fn create_dir_synced(directory: &Path) -> io::Result<()> {
@@ -133,6 +140,20 @@ impl FileSystem for OsFileSystem {
     fn remove(&self, name: &str) -> io::Result<()> {
         let place = self.directory.join(name);
         if place.is_dir() { std::fs::remove_dir_all(place) } else { std::fs::remove_file(place) }
+    }
+
+    fn remove_gradually(&self, name: &str, pause: &mut dyn FnMut()) -> io::Result<()> {
+        let file = OpenOptions::new().write(true).open(self.directory.join(name));
+        self.remove(name)?;
+        // The rest is optional: closing the file frees whatever is left.
+        let Ok(file) = file else { return Ok(()) };
+        // Another link, such as a user's backup, must keep the contents.
+        let mut length = file.metadata().ok().filter(|found| found.nlink() == 0).map_or(0, |found| found.len());
+        while length > REMOVAL_STEP_BYTES && file.set_len(length - REMOVAL_STEP_BYTES).is_ok() {
+            length -= REMOVAL_STEP_BYTES;
+            pause();
+        }
+        Ok(())
     }
 
     fn sync_names(&self) -> io::Result<()> {

@@ -25,8 +25,8 @@ use crate::protocol::journal::{BLOCK_HEAD_BYTES, FileHead, Kind, NodeRecord, clo
 
 /// Soft size limit of a block, which takes a few milliseconds to write.
 const BLOCK_BYTES: usize = 4 * 1024 * 1024;
-/// Snapshots are synced in increments of this size, since one large sync would delay log syncs.
-const SNAPSHOT_SYNC_BYTES: u64 = 32 * 1024 * 1024;
+/// Snapshots are synced in increments of this size, since one large sync would delay log syncs and cold reads.
+const SNAPSHOT_SYNC_BYTES: u64 = 4 * 1024 * 1024;
 /// Interval between timer checks when idle.
 const TICK_INTERVAL: Duration = Duration::from_millis(200);
 /// Sync interval with `everysec`.
