@@ -18,6 +18,8 @@ pub(crate) enum Feature {
     Jobs = 4,
     /// Keyspace rules, `Ask::Raft` and `Ask::Group`.
     Keyspaces = 5,
+    /// `Ask::Slice`: a new owner copies whole partitions.
+    Slices = 6,
 }
 
 impl Feature {
@@ -29,6 +31,7 @@ impl Feature {
         (Self::Commands, "commands"),
         (Self::Jobs, "jobs"),
         (Self::Keyspaces, "keyspaces"),
+        (Self::Slices, "slices"),
     ];
 }
 

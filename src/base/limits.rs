@@ -155,8 +155,12 @@ pub const LEASE_MAX: Duration = Duration::from_millis(400);
 pub const QUORUM_READ_AGE_MAX: Duration = Duration::from_millis(200);
 /// Versions written under a lease are within this time of its ballot, which gives the next lease holder a lower bound.
 pub const LEASE_STAMPS_MAX: Duration = Duration::from_millis(300);
-/// Maximum leases per store. At the limit the oldest is dropped, and its holder must repeat the prepare phase.
+/// Leases per store beyond which expired ones are dropped at once.
 pub const LEASES_MAX: usize = 64 * 1024;
+/// Leases per store at which the oldest is dropped even if it is active. This delays all new leases.
+pub(crate) const ACTIVE_LEASES_MAX: usize = 4 * LEASES_MAX;
+/// How long after the start of a quorum read later requests may write under its leases.
+pub(crate) const LEASE_REUSE_MAX: Duration = Duration::from_millis(50);
 
 /// A link with outstanding requests is stalled after this long without input. Requests then go to the next replica,
 /// which keeps failover within 300 ms.
@@ -194,6 +198,10 @@ pub const EXPIRY_KEYS_PER_TICK: usize = 2_000;
 pub const SYNC_ENTRIES_PER_FRAME: usize = 256;
 /// Size at which a repair reply or push is ended.
 pub const SYNC_BYTES_PER_FRAME: usize = 16 * 1024 * 1024;
+/// Entries per slice of a streamed partition, few enough not to delay clients on either node.
+pub(crate) const SLICE_ENTRIES_MAX: u16 = 400;
+/// A slice ends once its keys or its values reach this size.
+pub(crate) const SLICE_BYTES_TARGET: usize = 256 * 1024;
 /// Maximum gossip datagram size. Fits an Ethernet frame with common tunnel headers.
 pub const DATAGRAM_BYTES_MAX: usize = 1_200;
 

@@ -13,8 +13,9 @@ use super::packed::PackedRef;
 use super::ranges::Ranges;
 use super::segment::Segment;
 use super::store::Store;
+use super::table::{first_hash_at, position_of};
 use crate::base::hlc::{UnixMs, Version};
-use crate::base::limits::SYNC_ENTRIES_PER_FRAME;
+use crate::base::limits::{SLICE_BYTES_TARGET, SYNC_ENTRIES_PER_FRAME};
 use crate::base::slot::Partition;
 use crate::protocol::native::{SUM_BYTES, Scope};
 
@@ -154,6 +155,34 @@ impl Store {
         Unmatched { entries: unmatched, lacking, end }
     }
 
+    /// Examines up to `count` entries from the scan position `from`. Returns the keys that a new replica needs, and the
+    /// next position.
+    pub(crate) fn slice_keys(
+        &self,
+        partition: Partition,
+        from: u64,
+        count: usize,
+        now: UnixMs,
+    ) -> (Vec<Bytes>, Option<u64>) {
+        let table = self.table(partition);
+        let page = table.page(first_hash_at(from), u64::MAX, count);
+        let mut needed = page.held.iter().filter(|held| !is_collectable(held.packed, held.live, table.gc.up_to, now));
+        // All keys share one allocation.
+        let (mut buffer, mut lengths) = (Vec::new(), Vec::with_capacity(page.held.len()));
+        while buffer.len() < SLICE_BYTES_TARGET
+            && let Some(held) = needed.next()
+        {
+            buffer.extend_from_slice(held.packed.key());
+            lengths.push(held.packed.key().len());
+        }
+        let mut buffer = Bytes::from(buffer);
+        let mut keys: Vec<Bytes> = lengths.into_iter().map(|len| buffer.split_to(len)).collect();
+        let fitting = self.fitting(&keys, SLICE_BYTES_TARGET);
+        let next = keys.get(fitting).map(|key| stable_hash(key)).or(needed.next().map(|held| held.place)).or(page.next);
+        keys.truncate(fitting);
+        (keys, next.map(position_of))
+    }
+
     /// The entries to compare. Skips dead entries up to the GC watermark, which replicas collect independently.
     fn comparable_entries<'s>(
         &'s self,
@@ -163,13 +192,10 @@ impl Store {
         now: UnixMs,
     ) -> impl Iterator<Item = (u64, PackedRef<'s>)> {
         let settled = self.table(partition).gc.up_to;
-        let all = segment
-            .iter_all()
-            .map(move |(entry, is_value)| (entry, is_value && !entry.expired(now) && !entry.is_empty_set(now)));
-        let counts = move |(entry, lives): &(PackedRef<'s>, bool)| {
-            (*lives || entry.version() > settled) && entry.version() > scope.above
+        let counts = move |&(entry, is_value): &(PackedRef<'s>, bool)| {
+            !is_collectable(entry, is_value, settled, now) && entry.version() > scope.above
         };
-        all.filter(counts).map(|(entry, _)| (stable_hash(entry.key()), entry))
+        segment.iter_all().filter(counts).map(|(entry, _)| (stable_hash(entry.key()), entry))
     }
 
     fn listed(
@@ -210,6 +236,11 @@ impl Store {
         }
         Listed { entries, end }
     }
+}
+
+/// Returns true for a deleted or expired entry that the GC watermark covers.
+fn is_collectable(entry: PackedRef<'_>, is_value: bool, watermark: Version, now: UnixMs) -> bool {
+    entry.version() <= watermark && (!is_value || entry.expired(now) || entry.is_empty_set(now))
 }
 
 /// Truncates an overfull page whose retained part is sorted. Returns the first hash of the next page. Keys with equal

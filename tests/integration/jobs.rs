@@ -28,7 +28,7 @@ fn send(node: &Node, headers: &str, request: &str, body: &str) -> (u16, Value) {
 }
 
 #[track_caller]
-fn call(node: &Node, request: &str, body: impl ToString, expected: u16) -> Value {
+pub(crate) fn call(node: &Node, request: &str, body: impl ToString, expected: u16) -> Value {
     let (status, body) = send(node, &node.authorization, request, &body.to_string());
     assert_eq!(status, expected, "{request}: {:.500}", body.to_string());
     body

@@ -1,7 +1,9 @@
-//! Replication of collections and large strings: deltas, and fetches by replicas that lack their base.
+//! Replication of collections and large strings: deltas, and fetches by replicas that lack their base. Also the
+//! streaming of partitions to a new owner.
 
 use std::ops::Range;
 
+use crate::jobs::call;
 use crate::running::{Node, parse_metrics, send_inline, until};
 
 const OPTIONS: [&str; 4] = ["--threads", "1", "--failure-timeout", "2000"];
@@ -127,4 +129,73 @@ fn write_to_an_evicted_collection_keeps_its_elements() {
         }
     }
     assert!(count(&nodes[2..], "values_fetched") > 0.0);
+}
+
+/// Runs `command KEY rest` for long keys that fill `partitions` partitions.
+fn for_keys(node: &Node, (command, rest): (&str, &str), numbers: Range<usize>, partitions: usize) {
+    let commands: Vec<_> = numbers.map(|n| format!("{command} {{{}}}{n:0200} {rest}", n % partitions)).collect();
+    commands.chunks(250).for_each(|commands| drop(run(node, "all", &commands.join("\n"))));
+}
+
+fn join(seed: &Node, options: &[&str]) -> Node {
+    Node::start(&[&["0", seed.main.as_str()], options].concat())
+}
+
+#[test]
+fn new_owner_receives_each_key_once() {
+    // The second node's arrival puts the first keys below a GC watermark. Their partition has several segments.
+    let mut nodes = Node::cluster_with(1, &OPTIONS);
+    for_keys(&nodes[0], ("SET", "v"), 0..8_000, 1);
+    nodes.push(join(&nodes[0], &OPTIONS));
+    await_complete(&nodes);
+    assert_eq!(count(&nodes[1..], "sync_entries"), 8_000.0);
+    // A comparison would send each key in both directions.
+    assert!(count(&nodes[1..], "sync_bytes") < 8_000.0 * 300.0);
+    assert_eq!(run(&keep_last(nodes), "one", "DBSIZE"), ":8000");
+}
+
+#[test]
+fn new_owner_receives_every_kind_of_entry() {
+    let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let options = directories.each_ref().map(|directory| {
+        [&OPTIONS[..], &["--eviction=disk", "--max-memory=4mb", "--data-dir", directory.path().to_str().unwrap()]]
+            .concat()
+    });
+    let mut nodes = Node::cluster_with(1, &options[0]);
+    nodes.push(join(&nodes[0], &options[1]));
+    await_complete(&nodes);
+    run(&nodes[0], "all", "SET {0}flushed v\nFLUSHALL\nSET {0}expiring v EXAT 99999999999");
+    call(&nodes[0], "PUT /v1/routes/r", r#"{"type":"publish","channel":"news"}"#, 201);
+    call(&nodes[0], "POST /v1/jobs/c", r#"[{"id":"j","route":"r","delay":"7d"}]"#, 201);
+    // Most of these values are offloaded.
+    for_keys(&nodes[0], ("SETRANGE", "9999 x"), 0..800, 1);
+    for_keys(&nodes[0], ("DEL", ""), 0..100, 1);
+    add_fields(&nodes[0], "all", "{0}h", 0..FIELDS);
+    run(&nodes[0], "all", "SETRANGE {0}s 2000000 x");
+    nodes.push(join(&nodes[0], &OPTIONS));
+    await_complete(&nodes);
+    assert!(count(&nodes[..2], "cold_values_written") > 0.0);
+    // 703 values, the route and the job.
+    assert!(count(&nodes[2..], "sync_entries") >= 705.0);
+
+    let last = keep_last(nodes);
+    assert_eq!(run(&last, "one", "DBSIZE"), ":703");
+    assert_eq!(run(&last, "one", "EXPIRETIME {0}expiring"), ":99999999999");
+    assert_eq!(run(&last, "one", "HLEN {0}h"), format!(":{FIELDS}"));
+    assert_eq!(run(&last, "one", "STRLEN {0}s"), ":2000001");
+    (100..800).step_by(20).for_each(|n| assert_eq!(run(&last, "one", &format!("BITPOS {{0}}{n:0200} 1")), ":79993"));
+}
+
+#[test]
+fn new_owner_completes_its_copy_after_a_source_dies() {
+    let mut nodes = Node::cluster_with(3, &OPTIONS);
+    for_keys(&nodes[0], ("SET", "v"), 0..20_000, 40);
+    nodes.push(join(&nodes[0], &[&OPTIONS[..], &["--replication-factor", "4"]].concat()));
+    until("the first slice arrives", || (count(&nodes[3..], "sync_entries") > 0.0).then_some(()));
+    nodes.remove(0).signal("KILL");
+    until("the node holds every partition", || {
+        let metrics = parse_metrics(&nodes[2].http("GET", "/metrics").1);
+        (metrics["trellis_partitions_syncing"] == 0.0).then_some(())
+    });
+    assert_eq!(run(&keep_last(nodes), "one", "DBSIZE"), ":20000");
 }

@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::join_all;
 use tokio::task::spawn_local;
 
 use crate::actors::repair::AskBacklog;
@@ -13,7 +13,7 @@ use crate::actors::ring::Exchange;
 use crate::actors::router::PeerBatch;
 use crate::actors::runtime::admission::Permit;
 use crate::actors::store::shards::Gone;
-use crate::actors::store::{self, Held, KeyQuery, Merge, Merged, Record};
+use crate::actors::store::{self, Held, KeyQuery};
 use crate::base::counters::Counter;
 use crate::base::database::DATABASES;
 use crate::base::entry::{Body, Entry as Stored};
@@ -25,7 +25,7 @@ use crate::base::limits::REQUEST_TIMEOUT;
 use crate::base::op::Op;
 use crate::base::op::OpKind;
 use crate::base::reply::{BUSY, ReplyRef, ReplySink, STOPPING, Wire};
-use crate::base::slot::{PARTITIONS, Partition};
+use crate::base::slot::Partition;
 use crate::cluster::features::NEEDS_FORMAT_4;
 use crate::cluster::partition_set::{PARTITION_SET_BYTES, PartitionSet};
 use crate::cluster::quorum_read::abbreviate;
@@ -34,8 +34,7 @@ use crate::protocol::blob_request;
 use crate::protocol::jobs;
 use crate::protocol::native::frame::{self, FrameError};
 use crate::protocol::native::{
-    Answer, Ask, CATCHING_UP, CachedReply, Forward, Holding, Key, Message, Misdirected, Page, QuorumReadKey, RecordRef,
-    Replies,
+    Answer, Ask, CATCHING_UP, CachedReply, Forward, Holding, Key, Message, Misdirected, Page, QuorumReadKey, Replies,
 };
 use crate::protocol::resp::Args;
 use crate::protocol::resp::encode::ReplyBuf;
@@ -91,17 +90,7 @@ pub(super) fn handle_frame(
                 send_forwarded(&work, id, result.map(limit));
             });
         }
-        Message::Replicate { sequence, records } => {
-            let shards = by_shard(&context, &payload, &records)?;
-            spawn_local(async move {
-                let merges = shards.into_iter().enumerate().filter(|(_, records)| !records.is_empty());
-                let merges = merges.map(|(shard, records)| context.handles.local.stores[shard].send(Merge(records)));
-                // If a store has stopped, the node is shutting down and must not acknowledge.
-                if let Ok(merged) = try_join_all(merges).await {
-                    send(&work, &acknowledge(sequence, merged));
-                }
-            });
-        }
+        Message::Replicate { sequence, records } => super::replica::merge(context, &payload, sequence, &records, work)?,
         Message::Ask { ask: Ask::Raft(message), id } => {
             super::groups::deliver(&context.handles, message)?;
             if id != 0 {
@@ -248,60 +237,12 @@ async fn coordinate(
 }
 
 fn send_forwarded(work: &InFlightFrame, id: u64, result: Result<ReplyBuf, Misdirected>) {
-    let mut replies = match result {
-        Ok(replies) => replies,
+    let (marks, bytes) = match result {
+        Ok(replies) => replies.into_encoded(),
         Err(misdirected) => return send(work, &Message::Forwarded { id, result: Err(misdirected) }),
     };
-    let mut end = 0u32;
-    let marks = (0..replies.replies())
-        .map(|n| {
-            end += u32::try_from(replies.slices_len(n..n + 1)).expect("frames are bounded below 4 GiB");
-            (end, replies.kind(n).expect("reply index is in range"))
-        })
-        .collect();
-    let bytes = replies.copy_to_bytes(replies.remaining());
+
     send(work, &Message::Forwarded { id, result: Ok(Replies { marks, bytes: &bytes }) });
-}
-
-fn by_shard(
-    context: &ConnectionContext,
-    payload: &Bytes,
-    records: &[RecordRef<'_>],
-) -> Result<Vec<Vec<(u32, Record)>>, FrameError> {
-    let local = &context.handles.local;
-    let mut shards: Vec<Vec<(u32, Record)>> = (0..local.stores.len()).map(|_| Vec::new()).collect();
-    for (n, record) in (0u32..).zip(records) {
-        let (partition, record) = match record {
-            RecordRef::Entry { key, entry, answered, counted } => {
-                let answered = answered.map(|a| Box::new((a.request, a.kind, frame::lend(payload, a.reply))));
-                let entry = entry.to_entry_with(|value| frame::lend(payload, value));
-                (
-                    Partition::of(key),
-                    Record::Entry { key: frame::lend(payload, key), entry, answered, counted: *counted },
-                )
-            }
-            RecordRef::Floor { partition, version } if *partition < PARTITIONS => {
-                let partition = Partition(*partition);
-                (partition, Record::Floor { partition, version: *version })
-            }
-            RecordRef::Floor { .. } => return Err(FrameError::Malformed("no such partition".into())),
-        };
-        let shard = &mut shards[local.shard_of(partition)];
-        if shard.is_empty() {
-            shard.reserve(records.len() - n as usize);
-        }
-        shard.push((n, record));
-    }
-    Ok(shards)
-}
-
-fn acknowledge(sequence: u64, merged: Vec<Merged>) -> Message<'static> {
-    let (mut newer, mut refused) = (Vec::new(), Vec::new());
-    for merged in merged {
-        newer.extend(merged.newer);
-        refused.extend(merged.refused);
-    }
-    Message::Acknowledge { sequence, newer, refused }
 }
 
 pub(super) fn partitions(bits: &[u8]) -> Option<PartitionSet> {
@@ -329,30 +270,12 @@ async fn answer(
             Err(_) => reply(Answer::Failed(STOPPING)),
         },
         Ask::Entries(keys) => entries(context, &keys, payload, &reply).await,
-        Ask::Survey { ballot, keys, requests } => match serve_quorum_read(context, payload, (ballot, &keys), &requests)
-            .await
-        {
-            Ok(store::QuorumReadReply { held, answered, known, .. }) => {
-                let answered = answered.iter().map(|(request, outcome)| {
-                    let answered = CachedReply { request: *request, kind: outcome.kind, reply: &outcome.reply };
-                    (answered, outcome.version)
-                });
-                let holdings = keys.iter().zip(&held).map(|(asked, held)| match held {
-                    Held::Entry(entry, _) => quorum_holding(context, asked, entry),
-                    Held::Leased(above) => Holding::Leased { above: *above },
-                    Held::OtherRoute => Holding::OtherRoute,
-                });
-                let mut holdings: Vec<_> = holdings.collect();
-                // Decline the keys that do not fit, so that they do not count towards the quorum.
-                let fitting = frame_limits::page(&holdings, frame_limits::QUORUM_READ_BYTES_TARGET);
-                holdings[fitting..].fill(Holding::OtherRoute);
-                // Only retried requests need this history.
-                let asked = |n: u32| requests.iter().any(|(about, _)| *about == n);
-                let known = (0u32..).zip(known).filter_map(|(n, since)| Some((n, since?))).filter(|(n, _)| asked(*n));
-                reply(Answer::Survey { holdings, answered: answered.collect(), known: known.collect() });
+        Ask::Survey { ballot, keys, requests } => {
+            match serve_quorum_read(context, payload, (ballot, &keys), &requests).await {
+                Ok(read) => reply(quorum_answer(context, &keys, &requests, &read)),
+                Err(Gone) => reply(Answer::Failed(STOPPING)),
             }
-            Err(Gone) => reply(Answer::Failed(STOPPING)),
-        },
+        }
         Ask::Command { level, args } => {
             let args = args.into_iter().map(|Key(arg)| frame::share(payload, arg)).collect();
             let replies = command(context, entry, level, args).await;
@@ -379,11 +302,13 @@ async fn answer(
         | Ask::Digests(_)
         | Ask::Sums(_)
         | Ask::Prints(_)
+        | Ask::Slice { .. }
         | Ask::Discard { .. }
         | Ask::CheckClock(_)
         | Ask::Reads(_)
         | Ask::Chunk(_)
         | Ask::Release(_)
+        | Ask::Delivered(_)
         | Ask::Ages { .. } => {
             repair::answer(context, entry, ask, payload, &reply).await;
         }
@@ -552,10 +477,21 @@ async fn serve_quorum_read(
 ) -> Result<store::QuorumReadReply, Gone> {
     let local = &context.handles.local;
     let shard = |key: &[u8]| local.shard_of(Partition::of(key));
+    let question = |asked: &QuorumReadKey<'_>| KeyQuery {
+        key: frame::lend(payload, asked.key.0),
+        route: asked.route,
+        lease: asked.lease,
+    };
+    let first = keys.first().map_or(0, |asked| shard(asked.key.0));
+    if local.stores.len() == 1 || keys.iter().all(|asked| shard(asked.key.0) == first) {
+        let (questions, requests) = (keys.iter().map(question).collect(), requests.iter().map(|(_, id)| *id).collect());
+        let read = store::QuorumRead { ballot: store::Ballot::Of(ballot), questions, requests };
+        return Ok(local.stores[first].send(read).await?);
+    }
     let mut shards: Vec<(Vec<KeyQuery>, Vec<usize>, Vec<RequestId>)> = vec![Default::default(); local.stores.len()];
-    for (n, QuorumReadKey { key: Key(key), route, lease, .. }) in keys.iter().enumerate() {
-        let (asked, indexes, _) = &mut shards[shard(key)];
-        asked.push(KeyQuery { key: frame::lend(payload, key), route: *route, lease: *lease });
+    for (n, asked) in keys.iter().enumerate() {
+        let (questions, indexes, _) = &mut shards[shard(asked.key.0)];
+        questions.push(question(asked));
         indexes.push(n);
     }
     for (n, request) in requests {
@@ -582,6 +518,34 @@ async fn serve_quorum_read(
         all.answered.extend(read_reply.answered);
     }
     Ok(all)
+}
+
+fn quorum_answer<'a>(
+    context: &ConnectionContext,
+    keys: &[QuorumReadKey<'_>],
+    requests: &[(u32, RequestId)],
+    read: &'a store::QuorumReadReply,
+) -> Answer<'a> {
+    let store::QuorumReadReply { held, answered, known, .. } = read;
+    let answered = answered.iter().map(|(request, outcome)| {
+        let answered = CachedReply { request: *request, kind: outcome.kind, reply: &outcome.reply };
+        (answered, outcome.version)
+    });
+    let holdings = keys.iter().zip(held).map(|(asked, held)| match held {
+        Held::Entry(entry, _) => quorum_holding(context, asked, entry),
+        Held::Leased(above) => Holding::Leased { above: *above },
+        Held::OtherRoute => Holding::OtherRoute,
+    });
+    let mut holdings: Vec<_> = holdings.collect();
+    // Decline the keys that do not fit, so that they do not count towards the quorum.
+    let fitting = frame_limits::page(&holdings, frame_limits::QUORUM_READ_BYTES_TARGET);
+    holdings[fitting..].fill(Holding::OtherRoute);
+    // Only retried requests need this history.
+    let mut about: Vec<u32> = requests.iter().map(|(n, _)| *n).collect();
+    about.sort_unstable();
+    let asked = |n: u32| about.binary_search(&n).is_ok();
+    let known = (0u32..).zip(known).filter_map(|(n, since)| Some((n, (*since)?))).filter(|(n, _)| asked(*n));
+    Answer::Survey { holdings, answered: answered.collect(), known: known.collect() }
 }
 
 /// Describes the local entry to a peer that has the live version `have`.

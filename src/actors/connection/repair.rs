@@ -6,9 +6,11 @@ use bytes::Bytes;
 use crate::actors::repair::LockForRepair;
 use crate::actors::router::Refill;
 use crate::actors::store::shards::{Gone, Local};
-use crate::actors::store::{Ages, ApplyReads, AskRangeDigests, Discard, Match, ReadChunk, ReleaseTokens};
+use crate::actors::store::{
+    Ages, ApplyReads, AskRangeDigests, Discard, Match, Peek, ReadChunk, ReleaseTokens, SliceKeys,
+};
 use crate::base::hlc::Version;
-use crate::base::limits::{CLOCK_AHEAD_MAX, SYNC_ENTRIES_PER_FRAME};
+use crate::base::limits::{CLOCK_AHEAD_MAX, SLICE_ENTRIES_MAX, SYNC_ENTRIES_PER_FRAME};
 use crate::base::reply::STOPPING;
 use crate::base::slot::{PARTITIONS, Partition};
 use crate::protocol::chunk::ChunkRequest;
@@ -16,7 +18,7 @@ use crate::protocol::native::{
     Answer, Ask, Digests, EntryFingerprints, Key, PartitionDigest, RangeDigests, Roots, SUM_BYTES, decode_payload,
     divergent_indices,
 };
-use crate::storage::Ranges;
+use crate::storage::{Ranges, position};
 
 use super::peer::{NOT_PARTITIONS, partitions};
 use super::pubsub::MEMBERS_ONLY;
@@ -41,6 +43,7 @@ pub(super) async fn answer(
         Ask::Digests(request) => digests(context, &request, reply).await,
         Ask::Sums(request) => sums(local, request, reply).await,
         Ask::Prints(request) => prints(local, request, payload, reply).await,
+        Ask::Slice { partition, from, count } => slice(local, Partition(partition), from, count, reply).await,
         Ask::Discard { keys, deleted } => discard(local, &keys, deleted, payload).await.map(|()| reply(Answer::Done)),
         Ask::CheckClock(theirs) => {
             let is_ahead = theirs > context.now() + CLOCK_AHEAD_MAX.as_millis() as u64;
@@ -48,6 +51,10 @@ pub(super) async fn answer(
         }
         Ask::Reads(keys) => reads(context, &keys, payload).await.map(|()| reply(Answer::Done)),
         Ask::Ages { partition, page } => ages(local, Partition(partition), page, reply).await,
+        Ask::Delivered(node) => {
+            let partitions = super::local_reads::delivered(&context.handles, node).await.unwrap_or_default();
+            return reply(Answer::Partitions(&partitions.to_bytes()));
+        }
         Ask::Chunk(request) => chunk(local, request, reply).await,
         Ask::Release(request) => match decode_payload::<ReleaseTokens>(request) {
             Ok(request) => local.ask_all(|| request.clone()).await.map(|_| reply(Answer::Done)),
@@ -128,6 +135,29 @@ async fn prints(
     let found = local.store_of(partition).send(ask).await?;
     let versions = found.entries.iter().map(|(key, version)| (Key(key), *version)).collect();
     reply(Answer::Unmatched { versions, lacking: found.lacking, end: found.end });
+    Ok(())
+}
+
+async fn slice(
+    local: &Local,
+    partition: Partition,
+    from: u64,
+    count: u16,
+    reply: &impl Fn(Answer<'_>),
+) -> Result<(), Gone> {
+    if partition.0 >= PARTITIONS {
+        return refused(reply, NOT_PARTITIONS);
+    }
+    let (store, count) = (local.store_of(partition), count.clamp(1, SLICE_ENTRIES_MAX).into());
+    let (keys, next) = store.send(SliceKeys { partition, from, count }).await?;
+    let Ok(held) = store.send(Peek(keys.clone())).await? else {
+        return refused(reply, Answer::Failed("ERR values can't be fetched from disk now"));
+    };
+    let next = keys.get(held.len()).map(|unread| position(unread)).or(next);
+    let mut entries = Vec::with_capacity(held.len());
+    entries.extend(keys.iter().zip(&held).filter_map(|(key, entry)| Some((Key(key), entry.as_ref()?.as_ref()))));
+    // If the keys of one position do not fit in a slice, the comparison finds the rest.
+    reply(Answer::Slice { entries, next: next.map(|next| next.max(from.saturating_add(1))) });
     Ok(())
 }
 

@@ -8,6 +8,7 @@ mod eviction;
 mod quorum_gc;
 mod reconcile;
 mod session;
+mod stream;
 mod watermark;
 
 use std::cell::RefCell;
@@ -126,6 +127,7 @@ pub struct SyncActor {
     pace: Rc<Semaphore>,
     /// See [`Session::copied`].
     copied: Rc<RefCell<PartitionSet>>,
+    streams: Rc<stream::Streams>,
     gc: quorum_gc::QuorumGc,
     counters: Rc<RefCell<Counters>>,
 }
@@ -160,6 +162,7 @@ impl SyncActor {
             departing: false,
             pace: Rc::new(Semaphore::new(1)),
             copied: Rc::default(),
+            streams: Rc::default(),
             gc: quorum_gc::QuorumGc::default(),
             counters: Rc::default(),
         }
@@ -167,6 +170,10 @@ impl SyncActor {
 
     fn is_cache(&self) -> bool {
         self.live.memory_bytes_max() > 0 && self.live.evicts()
+    }
+
+    fn awaited(&self) -> PartitionSet {
+        self.streams.awaited(&self.view, self.planner.missing(&self.view))
     }
 
     fn tick(&mut self, ctx: &mut Context<Self>) {
@@ -228,6 +235,8 @@ impl SyncActor {
                     pace: self.pace.clone(),
                     view: self.view.clone(),
                     copied: self.copied.clone(),
+                    streams: self.streams.clone(),
+                    awaited: self.awaited(),
                 };
                 let (me, local, delay) = (ctx.address(), self.local.clone(), self.repair_delay());
                 actix::spawn(async move {
@@ -265,6 +274,7 @@ impl Handler<ViewChanged> for SyncActor {
         // A partition that this node no longer owns, or no longer holds, has to be copied again.
         let lost = self.view.claimed().difference(&view.claimed());
         self.copied.replace_with(|copied| copied.intersection(&view.owned()).difference(&lost));
+        self.streams.retain(self.planner.missing(&view));
         self.view = view;
     }
 }
@@ -303,6 +313,7 @@ impl Handler<LockForRepair> for SyncActor {
 
     fn handle(&mut self, visit: LockForRepair, _: &mut Self::Context) -> Self::Result {
         let partitions = if self.repair_delay().is_some() { PartitionSet::EMPTY } else { visit.partitions };
+        let partitions = partitions.difference(&self.awaited());
         MessageResult(self.planner.visited(&self.view, &visit.node, partitions, self.clock.unix_ms()))
     }
 }

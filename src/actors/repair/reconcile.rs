@@ -15,7 +15,7 @@ use crate::actors::store::shards::Local;
 use crate::actors::store::{self, Merge, Peek, Record};
 use crate::base::counters::Counter;
 use crate::base::encoding::Encoding;
-use crate::base::entry::Entry;
+use crate::base::entry::{Entry, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::limits::{SYNC_BYTES_PER_FRAME, SYNC_ENTRIES_PER_FRAME};
 use crate::base::slot::Partition;
@@ -32,7 +32,7 @@ const IN_FLIGHT_MS: u64 = 2_000;
 /// Entries per page, small enough not to delay clients on either node.
 const ENTRIES_AT_ONCE: usize = 64;
 /// Up to this many entries are transferred without throttling, so that small gaps close at once.
-const UNPACED_MAX: usize = 64;
+pub(super) const UNPACED_MAX: usize = 64;
 /// Ratio of pause to transfer time, which limits bulk transfers to a tenth of the time.
 const PAUSE_FACTOR: u32 = 9;
 /// Maximum pause between pages.
@@ -160,21 +160,37 @@ impl Reconciler<'_> {
             return Err(RepairAborted);
         }
         let answered = found.len();
+        let entries = wanted.iter().zip(found).filter_map(|((key, _), holding)| match holding {
+            Holding::Entry(entry) => Some((key.clone(), entry)),
+            _ => None,
+        });
+        Ok((answered, self.merge(&payload, entries).await?))
+    }
+
+    /// Returns true if repair fetches this version of a key that is absent here.
+    pub(super) fn wants_if_absent(&self, key: &[u8], version: Version) -> bool {
+        let rules = if self.keyspaces.protects(key) { self.rules.without_eviction() } else { self.rules };
+        rules.difference(None, Some(version)) == Difference::Wanted
+    }
+
+    /// Merges entries that the peer has sent in `payload`.
+    pub(super) async fn merge<'p>(
+        &self,
+        payload: &'p Bytes,
+        entries: impl Iterator<Item = (Bytes, EntryRef<'p>)>,
+    ) -> Result<Compared, RepairAborted> {
         let now: UnixMs = self.clock.unix_ms();
         let mut pulled = Compared::default();
-        let mut records = Vec::new();
-        for (n, ((key, _), holding)) in (0u32..).zip(wanted.iter().zip(found)) {
-            if let Holding::Entry(entry) = holding {
-                pulled.pulled_old += usize::from(entry.version.unix_ms() + IN_FLIGHT_MS < now);
-                let entry = entry.to_entry_with(|value| frame::share(&payload, value));
-                let key = key.clone();
-                let record = if self.rules.backfills || self.rules.standing.vouched(entry.version) {
-                    Record::Known { key, entry, answered: None }
-                } else {
-                    Record::Entry { key, entry, answered: None, counted: None }
-                };
-                records.push((n, record));
-            }
+        let mut records = Vec::with_capacity(entries.size_hint().1.unwrap_or(0));
+        for (n, (key, entry)) in (0u32..).zip(entries) {
+            pulled.pulled_old += usize::from(entry.version.unix_ms() + IN_FLIGHT_MS < now);
+            let entry = entry.to_entry_with(|value| frame::share(payload, value));
+            let record = if self.rules.backfills || self.rules.standing.vouched(entry.version) {
+                Record::Known { key, entry, answered: None }
+            } else {
+                Record::Entry { key, entry, answered: None, counted: None }
+            };
+            records.push((n, record));
         }
         self.client.count(Counter::SyncEntries, records.len());
         let store = self.local.store_of(self.partition);
@@ -185,7 +201,7 @@ impl Reconciler<'_> {
         // Rejected entries must not count as repaired. A later session checks leased keys and running fetches.
         match merged.refused.iter().any(|(_, refusal)| *refusal == Refusal::FarFuture) {
             true => Err(RepairAborted),
-            false => Ok((answered, Compared { incomplete: !merged.refused.is_empty(), ..pulled })),
+            false => Ok(Compared { incomplete: !merged.refused.is_empty(), ..pulled }),
         }
     }
 

@@ -16,11 +16,13 @@ use tokio::sync::Semaphore;
 
 use super::client::{RepairAborted, RepairClient};
 use super::reconcile::Reconciler;
+use super::stream::Streams;
 use super::{Choose, SyncActor};
 use crate::actors::runtime::clock::Clock;
 use crate::actors::store::shards::{Local, remix};
 use crate::actors::store::{self, AskFingerprints, AskRangeDigests};
 use crate::base::counters::Counter;
+use crate::base::feature::Feature;
 use crate::base::hlc::Version;
 use crate::base::id::NodeId;
 use crate::base::slot::{PARTITIONS, Partition};
@@ -61,6 +63,9 @@ pub(super) struct Session {
     pub(super) view: Arc<View>,
     /// Partitions that this node does not hold yet and has copied from one holder. Shared by all sessions.
     pub(super) copied: Rc<RefCell<PartitionSet>>,
+    pub(super) streams: Rc<Streams>,
+    /// See [`Streams::awaited`].
+    pub(super) awaited: PartitionSet,
 }
 
 /// Both replicas' digests of one partition.
@@ -111,8 +116,16 @@ impl Session {
         let took = self.clock.uptime().saturating_sub(begun);
         found.end.took_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
         found.end.refused |= !found.agreed;
+        let compared: PartitionSet = found.compared.iter().map(|(partition, _)| *partition).collect();
+        self.streams.finish(compared.intersection(&self.streamed()));
         found.compared.iter_mut().for_each(|(_, outcome)| outcome.agreed = found.agreed);
         (found.compared, found.end)
+    }
+
+    /// The partitions that this session's peer can stream to this node.
+    fn streamed(&self) -> PartitionSet {
+        let is_source = self.view.peer_supports(self.client.peer(), Feature::Slices);
+        if is_source { self.awaited.intersection(&self.holds) } else { PartitionSet::EMPTY }
     }
 
     async fn repair(&self, partitions: PartitionSet, found: &mut Found) -> Result<(), RepairAborted> {
@@ -133,7 +146,8 @@ impl Session {
         if divergent.is_empty() {
             return Ok(());
         }
-        let chosen = self.me.0.send(Choose { peer: self.client.peer(), divergent }).await?;
+        let ready = divergent.difference(&self.awaited.difference(&self.streamed()));
+        let chosen = self.me.0.send(Choose { peer: self.client.peer(), divergent: ready }).await?;
         found.end.put_off = divergent.difference(&chosen);
         found.end.failed = chosen;
         found.end.refused = chosen.is_empty();
@@ -271,7 +285,11 @@ impl Session {
             pace: &self.pace,
         };
         reconciler.reconcile_flushes(ours.floor, theirs.floor).await?;
-        let mut outcome = self.walk(&reconciler, agreed).await?;
+        let mut outcome = Compared::default();
+        if self.streamed().contains(partition) {
+            outcome = self.streams.copy(&reconciler).await?;
+        }
+        outcome.add(self.walk(&reconciler, agreed).await?);
         if !outcome.incomplete && is_first_copy {
             store.send(store::RaiseHorizon(partition, rules.peer_horizon())).await?;
             if outcome.differing > 0 {

@@ -8,25 +8,27 @@ use tokio::sync::oneshot;
 pub(crate) use self::immutable::ExecuteDecided;
 pub(crate) use self::key_range::SearchRange;
 pub(crate) use self::key_state::GetKeyState;
+pub(crate) use self::local_reads::{ReadReplica, ReplicaReplies};
+pub(crate) use self::quorum::ExecuteLeased;
+pub(crate) use self::repair::SliceKeys;
 use crate::actors::replication::{Replicate, Replication};
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::view::{SharedView, ViewChanged};
 use crate::base::counters::{Counter, Counters};
 use crate::base::feature::Feature;
-use crate::base::hlc::{UnixMs, Version};
+use crate::base::hlc::Version;
 use crate::base::level::Level;
-use crate::base::limits::{CLOCK_AHEAD_MAX, LEASE_MAX, SYNC_BYTES_PER_FRAME};
+use crate::base::limits::SYNC_BYTES_PER_FRAME;
 use crate::cluster::view::PeerIx;
 use crate::storage::waiters::WaitQueues;
 
-use crate::base::outcome::Outcome;
 use crate::base::reply::{LATE, ReplyRef, ReplySink};
 use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::View;
 use crate::protocol::native::Refusal;
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::storage::{Applied, KeyLocation, Leases, PREFETCH_BATCH, RecentRequests, Store};
+use crate::storage::{Applied, Arena, KeyLocation, Leases, PREFETCH_BATCH, RecentRequests, Store};
 
 mod atomic;
 mod blocking;
@@ -46,6 +48,9 @@ mod invalidations;
 pub(crate) mod jobs;
 mod key_range;
 mod key_state;
+mod local_reads;
+mod merge;
+mod merge_frame;
 mod messages;
 mod outbound;
 mod persistence;
@@ -68,6 +73,7 @@ pub use events::{EventSink, KeyspaceEvents, Notify};
 pub(crate) use eviction::{
     Ages, ApplyReads, Backfill, Discard, NeedingGc, RaiseHorizon, ReserveForStrong, SetAges, Superseded,
 };
+pub(crate) use merge_frame::MergeFrame;
 pub use messages::*;
 use outbound::Outbound;
 pub use persistence::DeferredReply;
@@ -81,13 +87,12 @@ use persistence::stall::OnStall;
 /// Maximum interval between background ticks.
 const TICK_EVERY_MS: u64 = 100;
 
-/// How long a lease counts as recent, allowing for clock skew.
-const RECENT_LEASE_MS: u64 = LEASE_MAX.saturating_add(CLOCK_AHEAD_MAX).as_millis() as u64;
-
 /// Executes operations and merges replicated entries for one shard.
 pub struct StoreActor {
     core: Store,
     recent: RecentRequests,
+    /// Holds copies of values for the duration of a request.
+    arena: Arena,
     leases: Leases,
     clock: Clock,
     view: SharedView,
@@ -148,6 +153,7 @@ impl StoreActor {
         Self {
             core,
             recent: RecentRequests::default(),
+            arena: Arena::default(),
             leases,
             clock,
             view,
@@ -193,44 +199,6 @@ impl StoreActor {
         let written = if counts { out.written } else { Vec::new() };
         self.replication.do_send(Replicate { bytes: out.bytes, records: out.records, level, commit });
         Executed { replies, commit: committed, written, read, late: false }
-    }
-
-    fn merge_one(&mut self, record: &Record, now: UnixMs) -> MergeResult {
-        let (key, entry, answered, counted, known) = match record {
-            Record::Entry { key, entry, answered, counted } => (key, entry, answered, *counted, false),
-            Record::Known { key, entry, answered } => (key, entry, answered, None, true),
-            Record::Floor { partition, version } => {
-                return MergeResult::of(self.core.apply_flush(*partition, *version, now));
-            }
-        };
-        if let Err(result) = self.check_merge(key, entry.version, counted, now) {
-            return result;
-        }
-        // A coordinator with a recent lease has just read a quorum, so its write may bypass the GC watermark. Other
-        // writes may be delayed and could resurrect a deleted key.
-        let is_recent = |ballot: Version| ballot.unix_ms() + RECENT_LEASE_MS > now;
-        let check_fence = !(known || counted.and_then(|counted| counted.lease).is_some_and(is_recent));
-        let Some(applied) = self.core.merge(key, entry, check_fence, now) else {
-            return MergeResult::Refused(Refusal::Missing);
-        };
-        self.note_merge_for_blocked(key);
-        if let (Applied::Newer, Some(counted)) = (applied, counted) {
-            self.leases.record_write(key, counted.link(), entry.version);
-        }
-        if applied == Applied::Newer
-            && !known
-            && let Some(newest) = self.core.newer_than_flush(key)
-        {
-            return MergeResult::Newer(newest);
-        }
-        let is_included = matches!(applied, Applied::Stale(_)) && self.was_overtaken(key, entry, counted);
-        let result = if is_included { MergeResult::Accepted } else { MergeResult::of(applied) };
-        if let (MergeResult::Accepted, Some((request, kind, reply))) = (&result, answered.as_deref()) {
-            // The peer's reply may exceed the local size limit for cached replies.
-            let outcome = Outcome::new(*kind, &[reply], entry.version);
-            self.recent.remember(*request, outcome, now);
-        }
-        result
     }
 
     fn schedule_tick(&self, ctx: &mut Context<Self>) {
@@ -320,7 +288,7 @@ impl StoreActor {
             self.apply_view(&self.view.load_full());
         }
         self.read_only = self.persistence.as_ref().is_some_and(Persistence::is_failed);
-        let mut out = Outbound::default();
+        let mut out = Outbound::for_ops(batch.ops.len());
         self.prepare_scripts(&batch, monotonic, now);
         if batch.together {
             self.execute_atomic(&batch, now, &mut replies, &mut out);
@@ -328,6 +296,7 @@ impl StoreActor {
             let mut buffer = [KeyLocation::default(); PREFETCH_BATCH];
             for (n, ops) in batch.ops.chunks(PREFETCH_BATCH).enumerate() {
                 let locations = self.core.prefetch_keys(ops.iter().map(|op| &op.key), &mut buffer);
+                self.core.prefetch_digests(ops, locations);
                 for (index, location) in (n * PREFETCH_BATCH..).zip(locations) {
                     if batch.grounds.is_some() && out.is_full() {
                         // The outbox cannot take this write. The sender retries it.
@@ -356,46 +325,6 @@ impl Handler<Answer> for StoreActor {
         let executed: DeferredReply<Execute> = self.handle(batch, ctx);
         // The caller may have disconnected.
         executed.deliver(move |executed| drop(to.send(executed.replies)));
-    }
-}
-
-impl Handler<Merge> for StoreActor {
-    type Result = DeferredReply<Merge>;
-
-    fn handle(&mut self, merge: Merge, ctx: &mut Self::Context) -> Self::Result {
-        let Merge(records) = match self.with_bases(merge, ctx) {
-            Ok(merge) => merge,
-            Err(deferred) => return deferred,
-        };
-        let now = self.clock.unix_ms();
-        let mut merged = Merged::default();
-        if let Some(persistence) = &self.persistence {
-            merged.numbers = records.iter().map(|(n, _)| *n).collect();
-            if persistence.is_failed() {
-                merged.refused = merged.numbers.iter().map(|n| (*n, Refusal::Disk)).collect();
-                return self.after_persist(merged);
-            }
-        }
-        let mut buffer = [KeyLocation::default(); PREFETCH_BATCH];
-        for records in records.chunks(PREFETCH_BATCH) {
-            self.core.prefetch_keys(records.iter().filter_map(|(_, record)| record.key()), &mut buffer);
-            for (n, record) in records {
-                match self.merge_or_fetch(record, now) {
-                    MergeResult::Accepted => {}
-                    MergeResult::Newer(version) => merged.newer.push((*n, version)),
-                    MergeResult::Refused(reason) => {
-                        if reason == Refusal::FarFuture {
-                            self.clock.request_check();
-                        }
-                        merged.refused.push((*n, reason));
-                    }
-                }
-            }
-        }
-        self.share_due_reads();
-        self.update_jobs(now);
-        self.notify();
-        self.finish_merge(records, merged, ctx)
     }
 }
 

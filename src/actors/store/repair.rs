@@ -1,6 +1,7 @@
 //! The store actor's handlers for anti-entropy repair and GC watermarks.
 
 use actix::prelude::*;
+use bytes::Bytes;
 
 use super::{
     AdvanceWatermark, AskFingerprints, AskRangeDigests, DeferredReply, Digests, Drop, MarkStale, Match, Outbound,
@@ -53,6 +54,23 @@ impl Handler<Match> for StoreActor {
     fn handle(&mut self, ask: Match, _: &mut Self::Context) -> Self::Result {
         let now = self.clock.unix_ms();
         MessageResult(self.core.unmatched(ask.partition, ask.scope, &ask.ranges, ask.within, &ask.prints, now))
+    }
+}
+
+/// Lists the keys of one slice of a partition, and the position of the next.
+#[derive(Message)]
+#[rtype(result = "(Vec<Bytes>, Option<u64>)")]
+pub(crate) struct SliceKeys {
+    pub(crate) partition: Partition,
+    pub(crate) from: u64,
+    pub(crate) count: usize,
+}
+
+impl Handler<SliceKeys> for StoreActor {
+    type Result = MessageResult<SliceKeys>;
+
+    fn handle(&mut self, ask: SliceKeys, _: &mut Self::Context) -> Self::Result {
+        MessageResult(self.core.slice_keys(ask.partition, ask.from, ask.count, self.clock.unix_ms()))
     }
 }
 

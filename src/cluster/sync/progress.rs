@@ -2,6 +2,7 @@
 
 use super::Planner;
 use crate::base::hlc::UnixMs;
+use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::View;
 use crate::cluster::watermark;
 
@@ -32,6 +33,11 @@ impl Planner {
         let (moved, elapsed_ms) = (begun.all.saturating_sub(left), now.saturating_sub(begun.at_ms));
         let left_ms = (elapsed_ms * left as u64).checked_div(moved as u64);
         Some(Moving { left, moved, elapsed_ms, left_ms })
+    }
+
+    /// The owned partitions of which this node has no copy, not even an outdated one.
+    pub(crate) fn missing(&self, view: &View) -> PartitionSet {
+        view.owned().difference(&self.held.union(&self.recovered).union(&self.foreign))
     }
 
     /// Updates the progress.

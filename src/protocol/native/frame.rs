@@ -232,6 +232,9 @@ fn check_limits(message: &Message<'_>) -> Result<(), FrameError> {
             Answer::Names(names) => names.iter().try_for_each(|found| name(found.0)),
             Answer::Membership(theirs) => within("membership", theirs, MEMBERSHIP_BYTES_MAX),
             Answer::Entries(holdings) | Answer::Survey { holdings, .. } => holdings.iter().try_for_each(holding),
+            Answer::Slice { entries, .. } => {
+                entries.iter().try_for_each(|(of, held)| key(of.0).and_then(|()| entry(held)))
+            }
             Answer::Keys(keys) => keys.iter().try_for_each(|found| key(found.0)),
             Answer::Scanned(pages) => pages.iter().flat_map(|page| &page.keys).try_for_each(|found| key(found.0)),
             Answer::Unmatched { versions, .. } => versions.iter().try_for_each(|(found, _)| key(found.0)),

@@ -38,6 +38,8 @@ pub const OTHER_CLUSTER: &str = "another cluster name";
 
 /// The `Answer::Failed` of a node in standby to a read of whole partitions. The requester turns to the next replica.
 pub(crate) const CATCHING_UP: &str = "BUSY the node is catching up, applied: no";
+/// The reply to a forwarded read whose value does not fit in the frame beside the earlier replies.
+pub(crate) const READ_TOO_LARGE: &str = "ERR the replies are too large for one answer, applied: no";
 
 /// One frame. Append-only: postcard numbers the variants, and golden tests hold the numbers.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -399,6 +401,18 @@ pub enum Ask<'a> {
     Rules(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
     /// Checks, reads or stores a blob chunk. Answered by `Answer::Reply`. Requires the feature `keyspaces`.
     Blob(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
+    /// Fetches the next entries of a partition, in the order of a scan. Requires the feature `slices`.
+    Slice {
+        /// The partition.
+        partition: u16,
+        /// The scan position, initially 0.
+        from: u64,
+        /// The number of entries to examine. The responder may lower it.
+        count: u16,
+    },
+    /// Waits until the member with this ID has the receiver's writes. `Answer::Partitions` lists the partitions in
+    /// which it does. Requires the feature `keyspaces`.
+    Delivered(&'a str),
 }
 
 /// One key of a quorum read.
@@ -494,6 +508,14 @@ pub enum Answer<'a> {
         drained: bool,
         /// The answering node has missed writes itself.
         behind: bool,
+    },
+    /// Consecutive entries of a partition.
+    Slice {
+        /// Keys with their values or tombstones.
+        #[serde(borrow)]
+        entries: Vec<(Key<'a>, EntryRef<'a>)>,
+        /// The position of the next slice, or `None` after the last.
+        next: Option<u64>,
     },
 }
 

@@ -1,7 +1,7 @@
 //! Golden bytes of anti-entropy and tombstone GC messages.
 
 use super::super::{Answer, Ask, Digests, EntryFingerprints, Key, PartitionDigest, RangeDigests, Roots, Scope};
-use super::{Pin, VERSION_OF_7, answer, ask};
+use super::{Pin, VERSION_OF_7, answer, ask, live};
 use crate::base::hlc::Version;
 
 const SCOPE: Scope = Scope { salt: 300, above: VERSION_OF_7 };
@@ -72,6 +72,8 @@ pub(super) fn asks_of_repair() -> Vec<Pin> {
         ask("Ask::Group", Ask::Group(b"q"), "05 00 00 00 07 01 23 01 71"),
         ask("Ask::Rules", Ask::Rules(b"q"), "05 00 00 00 07 01 24 01 71"),
         ask("Ask::Blob", Ask::Blob(b"q"), "05 00 00 00 07 01 25 01 71"),
+        ask("Ask::Slice", Ask::Slice { partition: 3, from: 300, count: 64 }, "07 00 00 00 07 01 26 03 ac 02 40"),
+        ask("Ask::Delivered", Ask::Delivered("q"), "05 00 00 00 07 01 27 01 71"),
     ]
 }
 
@@ -97,6 +99,11 @@ pub(super) fn answers_of_repair() -> Vec<Pin> {
             "Answer::Backlog",
             Answer::Backlog { missed: &[1, 0x80], drained: true, behind: false },
             "08 00 00 00 08 01 12 02 01 80 01 00",
+        ),
+        answer(
+            "Answer::Slice",
+            Answer::Slice { entries: vec![(Key(b"k"), live())], next: Some(300) },
+            "12 00 00 00 08 01 13 01 01 6b 80 80 1c 09 01 01 76 00 00 01 ac 02",
         ),
     ]
 }
