@@ -242,6 +242,10 @@ counters! {
     BlobChunksRepaired => "blob_chunks_repaired",
     /// Blob chunks removed because they were unused or had moved.
     BlobChunksCollected => "blob_chunks_collected",
+    /// Reads that this node answered from its own replica for connections that use local reads.
+    LocalReads => "local_reads",
+    /// Operations that skipped their quorum read, because an earlier one had leased the key.
+    LeasesReused => "leases_reused",
 }
 
 /// One owner's counts.

@@ -27,11 +27,25 @@ impl Outcome {
     /// Creates an outcome from the chunks of an encoded reply. A reply longer than [`RECENT_REPLY_BYTES_MAX`] is
     /// replaced by an error.
     pub fn new(kind: ReplyKind, reply: &[&[u8]], version: Version) -> Self {
+        Self::copied_with(kind, reply, version, Bytes::copy_from_slice)
+    }
+
+    /// Like [`Self::new`], with the function that copies a reply of one chunk.
+    pub(crate) fn copied_with(
+        kind: ReplyKind,
+        reply: &[&[u8]],
+        version: Version,
+        copy: impl FnOnce(&[u8]) -> Bytes,
+    ) -> Self {
         if reply.iter().map(|piece| piece.len()).sum::<usize>() > RECENT_REPLY_BYTES_MAX {
             return Self { kind: ReplyKind::Error, reply: Bytes::from_static(REPLY_GONE), version };
         }
         // Avoid allocating for the most common reply; tens of thousands are cached.
-        let reply = if reply == [OK] { Bytes::from_static(OK) } else { reply.concat().into() };
+        let reply = match reply {
+            [OK] => Bytes::from_static(OK),
+            [whole] => copy(whole),
+            _ => reply.concat().into(),
+        };
         Self { kind, reply, version }
     }
 

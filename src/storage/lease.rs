@@ -15,11 +15,12 @@
 //! leases.
 
 use foldhash::fast::FixedState;
-use lru::LruCache;
 use std::hash::BuildHasher;
 
+use super::fifo_map::FifoMap;
+use super::prefetch::PREFETCH_BATCH;
 use crate::base::hlc::{UnixMs, Version};
-use crate::base::limits::{LEASE_MAX, LEASE_STAMPS_MAX, LEASES_MAX};
+use crate::base::limits::{ACTIVE_LEASES_MAX, LEASE_MAX, LEASE_STAMPS_MAX, LEASES_MAX};
 
 #[cfg(test)]
 mod tests;
@@ -32,6 +33,8 @@ const CONTENDED_MS: u64 = 100;
 const RETENTION_MS: u64 = 5_000;
 /// Maximum leases purged per insert, which bounds latency after an idle period.
 const PURGED_PER_LEASE: usize = 2;
+/// A requested lease is copied to the back of the queue once this many newer ones exist.
+const REQUEUE_AFTER: usize = LEASES_MAX / 4;
 
 /// The key is leased to another coordinator. No lease was granted and no write applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,9 +45,9 @@ pub struct Leased {
 
 #[derive(Clone, Copy, Debug)]
 struct Lease {
-    /// [`Version::origin`] of the coordinator.
-    holder: u32,
-    /// The holder's first ballot in this lease.
+    /// The hash of the key.
+    id: u64,
+    /// The holder's first ballot in this lease. Its origin identifies the holder.
     since: Version,
     /// Exclusive upper bound of the holder's versions.
     version_limit: Version,
@@ -57,9 +60,9 @@ struct Lease {
 }
 
 impl Lease {
-    fn new(ballot: Version, now: UnixMs) -> Self {
+    fn new(id: u64, ballot: Version, now: UnixMs) -> Self {
         Self {
-            holder: ballot.origin,
+            id,
             since: ballot,
             version_limit: version_limit(ballot),
             until: now + LEASE_MS,
@@ -83,11 +86,11 @@ pub fn version_limit(ballot: Version) -> Version {
     Version::earliest_at(ballot.unix_ms() + STAMPS_MS)
 }
 
-/// The leases granted by one store, at most [`LEASES_MAX`].
+/// The leases granted by one store, in a bounded table.
 #[derive(Debug)]
 pub struct Leases {
     /// Indexed by key hash. Colliding keys share a lease, which only causes a delay.
-    held: LruCache<u64, Lease, FixedState>,
+    held: FifoMap<Lease>,
     hash: FixedState,
     /// Exclusive upper bound of the versions written under discarded leases.
     forgotten: Version,
@@ -96,12 +99,7 @@ pub struct Leases {
 impl Leases {
     /// Creates an empty table. `seed` must be secret, so that clients cannot craft collisions.
     pub fn new(seed: u64) -> Self {
-        let hash = FixedState::with_seed(seed);
-        Self {
-            held: LruCache::unbounded_with_hasher(hash),
-            hash: FixedState::with_seed(!seed),
-            forgotten: Version::ZERO,
-        }
+        Self { held: FifoMap::new(ACTIVE_LEASES_MAX, 0), hash: FixedState::with_seed(!seed), forgotten: Version::ZERO }
     }
 
     /// Grants the lease on `key` to the ballot's coordinator, or renews it if uncontended.
@@ -110,17 +108,17 @@ impl Leases {
     /// [`Leased`] if another coordinator holds or awaits it, or `ballot` is below the previous lease's version bound.
     pub fn acquire(&mut self, key: &[u8], ballot: Version, now: UnixMs) -> Result<(), Leased> {
         let id = self.hash.hash_one(key);
-        let Some(lease) = self.held.get_mut(&id) else {
+        let Some(lease) = self.touch(id, now) else {
             if ballot < self.forgotten {
                 return Err(Leased { above: self.forgotten });
             }
             self.make_room(now);
-            self.held.put(id, Lease::new(ballot, now));
+            self.held.push(id, Lease::new(id, ballot, now));
             return Ok(());
         };
         let refused = Err(Leased { above: lease.version_limit });
         let (active, wanted) = (lease.is_active(now), lease.is_contended(now));
-        if lease.holder == ballot.origin {
+        if lease.since.origin == ballot.origin {
             if ballot < lease.since || wanted && !active {
                 return refused;
             }
@@ -136,7 +134,7 @@ impl Leases {
         if active || ballot < lease.version_limit {
             return refused;
         }
-        *lease = Lease { chain: lease.chain, ..Lease::new(ballot, now) };
+        *lease = Lease { chain: lease.chain, ..Lease::new(id, ballot, now) };
         Ok(())
     }
 
@@ -146,7 +144,7 @@ impl Leases {
         if self.held.is_empty() {
             return;
         }
-        if let Some(lease) = self.held.peek_mut(&self.hash.hash_one(key)) {
+        if let Some(lease) = self.index_of(self.hash.hash_one(key)).and_then(|index| self.held.get_mut(index)) {
             let follows = base > Version::ZERO && lease.chain.1 == base;
             // The lease holder read a quorum, so no other write lies between the base and this one.
             let first = match base {
@@ -160,7 +158,7 @@ impl Leases {
 
     /// The version after which this replica accepted every write leading to `held`.
     pub fn known_since(&self, key: &[u8], held: Version) -> Option<Version> {
-        let lease = self.held.peek(&self.hash.hash_one(key))?;
+        let lease = self.get(key)?;
         (lease.chain.1 == held && held > Version::ZERO).then_some(lease.chain.0)
     }
 
@@ -169,8 +167,8 @@ impl Leases {
         if injected_bug!(IgnoredLease) {
             return true;
         }
-        let lease = self.held.peek(&self.hash.hash_one(key));
-        lease.is_some_and(|l| l.holder == ballot.origin && l.since <= ballot && l.is_active(now))
+        let lease = self.get(key);
+        lease.is_some_and(|l| l.since.origin == ballot.origin && l.since <= ballot && l.is_active(now))
     }
 
     /// Checks whether a write without a lease may be accepted.
@@ -182,9 +180,9 @@ impl Leases {
         if self.held.is_empty() && version >= self.forgotten {
             return Ok(());
         }
-        match self.held.peek(&self.hash.hash_one(key)) {
+        match self.get(key) {
             // The holder's writes from before the lease get no special treatment.
-            Some(lease) if lease.holder == version.origin && version >= lease.since => Ok(()),
+            Some(lease) if lease.since.origin == version.origin && version >= lease.since => Ok(()),
             Some(lease) if lease.is_active(now) || version < lease.version_limit => {
                 Err(Leased { above: lease.version_limit })
             }
@@ -195,18 +193,60 @@ impl Leases {
 
     /// Returns true if the key is leased to a coordinator other than `origin`.
     pub fn is_held_by_other(&self, key: &[u8], origin: u32, now: UnixMs) -> bool {
-        let lease = self.held.peek(&self.hash.hash_one(key));
-        lease.is_some_and(|lease| lease.holder != origin && lease.is_active(now))
+        let lease = self.get(key);
+        lease.is_some_and(|lease| lease.since.origin != origin && lease.is_active(now))
+    }
+
+    /// Prefetches the leases of up to [`PREFETCH_BATCH`] keys.
+    pub(crate) fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+        if self.held.is_empty() {
+            return;
+        }
+        let ids: smallvec::SmallVec<[u64; PREFETCH_BATCH]> = keys.map(|key| self.hash.hash_one(key)).collect();
+        for id in &ids {
+            self.held.prefetch_bucket(*id);
+        }
+        for id in &ids {
+            self.held.prefetch_item(*id);
+        }
+    }
+
+    fn index_of(&self, id: u64) -> Option<usize> {
+        self.held.find(id, |lease| lease.id == id)
+    }
+
+    fn get(&self, key: &[u8]) -> Option<&Lease> {
+        if self.held.is_empty() {
+            return None;
+        }
+        self.held.get(self.index_of(self.hash.hash_one(key))?)
+    }
+
+    /// Returns a lease, and keeps it from being dropped soon. A copy hides the original, which is dropped first.
+    fn touch(&mut self, id: u64, now: UnixMs) -> Option<&mut Lease> {
+        let mut index = self.index_of(id)?;
+        if self.held.len() - index > REQUEUE_AFTER {
+            let lease = *self.held.get(index)?;
+            self.make_room(now);
+            index = self.held.len();
+            self.held.push(id, lease);
+        }
+        self.held.get_mut(index)
     }
 
     fn make_room(&mut self, now: UnixMs) {
         for _ in 0..PURGED_PER_LEASE {
-            let Some((_, oldest)) = self.held.peek_lru() else { return };
-            if self.held.len() < LEASES_MAX && now < oldest.until.saturating_add(RETENTION_MS) {
+            let Some(oldest) = self.held.get(0) else { return };
+            let is_kept = match self.held.len() {
+                ..LEASES_MAX => now < oldest.until.saturating_add(RETENTION_MS),
+                LEASES_MAX..ACTIVE_LEASES_MAX => oldest.is_active(now),
+                _ => false,
+            };
+            if is_kept {
                 return;
             }
             self.forgotten = self.forgotten.max(oldest.version_limit);
-            self.held.pop_lru();
+            self.held.pop();
         }
     }
 }

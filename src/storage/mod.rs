@@ -1,5 +1,6 @@
 //! The in-memory storage engine of one shard. It performs no I/O and takes the current time as an argument.
 
+mod arena;
 mod background;
 mod bitop;
 mod cold;
@@ -15,6 +16,7 @@ mod evicted;
 mod eviction;
 mod execute;
 pub(crate) mod field_expiry;
+mod fifo_map;
 mod history;
 mod horizon;
 mod immutable;
@@ -52,6 +54,7 @@ pub(crate) mod watch_log;
 mod watched;
 mod watermark;
 
+pub(crate) use arena::Arena;
 pub use background::TickResult;
 pub use bitop::combine;
 pub(crate) use cold::LoadedValue;
@@ -63,6 +66,7 @@ pub use events::KeyspaceEvent;
 pub use lcs::{Lcs, Match};
 pub use lease::{Leased, Leases, version_limit};
 pub use pages::KeyPage;
+pub(crate) use prefetch::Incoming;
 pub use prefetch::{KeyLocation, PREFETCH_BATCH};
 pub use ranges::{DEPTH_MAX, RANGES_MAX, Ranges};
 pub use recent::RecentRequests;

@@ -3,8 +3,14 @@
 
 use bytes::Bytes;
 
+use super::arena::Arena;
 use super::entries::Key;
 use super::store::Store;
+use crate::base::entry::Entry;
+use crate::base::entry::EntryRef;
+use crate::base::hlc::Version;
+use crate::base::op::Op;
+use crate::base::slot::Partition;
 
 /// Prefetch batch size: more than a core's outstanding cache misses, but small enough to fit in L1.
 pub const PREFETCH_BATCH: usize = 16;
@@ -16,7 +22,49 @@ pub struct KeyLocation {
     pub(super) hash: u64,
 }
 
+/// A replicated entry whose key has been located.
+pub(crate) struct Incoming<'a> {
+    pub(crate) key: &'a [u8],
+    pub(crate) location: KeyLocation,
+    pub(crate) entry: EntryRef<'a>,
+    /// The entry's value, if the store may share it instead of copying it.
+    pub(crate) owner: Option<&'a Bytes>,
+}
+
 impl Store {
+    /// Locates a key of `partition`.
+    pub(crate) fn location(&self, partition: Partition, key: &[u8]) -> KeyLocation {
+        KeyLocation { table: self.index(partition) as u32, hash: self.hash.of(key).hash }
+    }
+
+    /// Prefetches the entries that `incoming` would replace.
+    pub(crate) fn prefetch_incoming(&self, incoming: &[Incoming<'_>]) {
+        let keys = incoming.iter().map(|Incoming { key, location, .. }| {
+            (&self.tables[location.table as usize], Key { bytes: key, hash: location.hash })
+        });
+        keys.clone().for_each(|(table, key)| table.prefetch_line(key));
+        keys.clone().for_each(|(table, key)| table.prefetch_digest(key.bytes));
+        keys.for_each(|(table, key)| table.prefetch_entry(key));
+    }
+
+    /// Like [`Store::peek_owned`], for a located key.
+    #[inline]
+    pub(crate) fn peek_located(&self, at: KeyLocation, bytes: &[u8], arena: &mut Arena) -> Option<Entry> {
+        self.peek_with(at.table as usize, Key { bytes, hash: at.hash }, |value| arena.copy(value))
+    }
+
+    /// Like [`Store::version`], for a located key.
+    pub(crate) fn version_located(&self, at: KeyLocation, bytes: &[u8]) -> Version {
+        self.tables[at.table as usize].version(Key { bytes, hash: at.hash }).unwrap_or(Version::ZERO)
+    }
+
+    /// Prefetches the digest leaves that the writes among `ops` change.
+    pub(crate) fn prefetch_digests(&self, ops: &[Op], locations: &[KeyLocation]) {
+        for (op, at) in ops.iter().zip(locations).filter(|(op, _)| op.act.writes()) {
+            self.tables[at.table as usize].prefetch_digest(&op.key);
+        }
+    }
+
     /// Locates and prefetches up to [`PREFETCH_BATCH`] keys. Writes the locations to the caller's buffer to avoid a copy.
     ///
     /// # Panics
@@ -30,13 +78,16 @@ impl Store {
         for bytes in keys.clone() {
             let (table, key) = self.find(bytes);
             buffer[count] = KeyLocation { table: table as u32, hash: key.hash };
-            self.tables[table].prefetch_line(key);
+
             count += 1;
         }
         let locations = &buffer[..count];
-        for (aim, bytes) in locations.iter().zip(keys) {
-            self.tables[aim.table as usize].prefetch_entry(Key { bytes, hash: aim.hash });
-        }
+        let keys = locations
+            .iter()
+            .zip(keys)
+            .map(|(at, bytes)| (&self.tables[at.table as usize], Key { bytes, hash: at.hash }));
+        keys.clone().for_each(|(table, key)| table.prefetch_line(key));
+        keys.for_each(|(table, key)| table.prefetch_entry(key));
         locations
     }
 }

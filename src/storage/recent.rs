@@ -1,16 +1,19 @@
 //! Caches recent replies, so that a retried request is not executed twice.
 //!
-//! All replies have the same lifetime, so the cache is a FIFO queue with an index by request ID. Both are preallocated
-//! to avoid resize pauses. Once the queue has wrapped around, all of its 9 MB stay resident.
+//! All replies have the same lifetime, so the cache is a FIFO queue with an index by request ID. The queue is
+//! preallocated to avoid resize pauses. Once it has wrapped around, all of its 7 MB stay resident.
 
-use std::collections::{HashMap, VecDeque}; // the map is looked up, never walked
+use std::hash::BuildHasher;
 
 use foldhash::fast::FixedState;
 
+use super::arena::Arena;
+use super::fifo_map::FifoMap;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::id::RequestId;
 use crate::base::limits::{RECENT_REPLIES_BYTES_MAX, RECENT_REQUEST_TTL, RECENT_REQUESTS_MAX};
 use crate::base::outcome::Outcome;
+use crate::base::reply::ReplyKind;
 
 /// Maximum replies purged per insert, which bounds latency after an idle period.
 const PURGED_PER_INSERT: usize = 4;
@@ -26,11 +29,8 @@ struct CachedReply {
 /// Replies by request ID, retained for [`RECENT_REQUEST_TTL`] within the limits [`RECENT_REQUESTS_MAX`] and
 /// [`RECENT_REPLIES_BYTES_MAX`].
 pub struct RecentRequests {
-    queue: VecDeque<CachedReply>,
-    /// Total replies removed from the queue.
-    removed: u64,
-    /// Absolute queue position of each request's latest reply.
-    positions: HashMap<RequestId, u64, FixedState>,
+    queue: FifoMap<CachedReply>,
+    replies: Arena,
     /// Bytes of all replies in the queue.
     bytes: usize,
     /// The newest version among removed replies.
@@ -40,9 +40,8 @@ pub struct RecentRequests {
 impl Default for RecentRequests {
     fn default() -> Self {
         Self {
-            queue: VecDeque::with_capacity(RECENT_REQUESTS_MAX),
-            removed: 0,
-            positions: HashMap::with_capacity_and_hasher(RECENT_REQUESTS_MAX, FixedState::default()),
+            queue: FifoMap::new(2 * RECENT_REQUESTS_MAX, RECENT_REQUESTS_MAX),
+            replies: Arena::default(),
             bytes: 0,
             forgotten: Version::ZERO,
         }
@@ -52,8 +51,13 @@ impl Default for RecentRequests {
 impl RecentRequests {
     /// Returns the outcome of `id`, unless it has expired.
     pub fn recall(&self, id: RequestId, now: UnixMs) -> Option<&Outcome> {
-        let position = usize::try_from(self.positions.get(&id)? - self.removed).ok()?;
+        let position = self.queue.find(hash(id), |cached| cached.id == id)?;
         self.queue.get(position).filter(|cached| !is_expired(cached, now)).map(|cached| &cached.outcome)
+    }
+
+    /// Creates an outcome for [`Self::remember`], usually without allocating.
+    pub(crate) fn outcome(&mut self, kind: ReplyKind, reply: &[&[u8]], version: Version) -> Outcome {
+        Outcome::copied_with(kind, reply, version, |reply| self.replies.copy(reply))
     }
 
     /// Stores the outcome of `id`, evicting the oldest replies if full.
@@ -63,8 +67,7 @@ impl RecentRequests {
             self.forget_oldest();
         }
         self.bytes += outcome.reply.len();
-        self.positions.insert(id, self.removed + self.queue.len() as u64);
-        self.queue.push_back(CachedReply { id, at: now, outcome });
+        self.queue.push(hash(id), CachedReply { id, at: now, outcome });
     }
 
     /// Purges a batch of expired replies.
@@ -84,7 +87,7 @@ impl RecentRequests {
 
     fn purge(&mut self, count_max: usize, now: UnixMs) {
         for _ in 0..count_max {
-            if !self.queue.front().is_some_and(|oldest| is_expired(oldest, now)) {
+            if !self.queue.get(0).is_some_and(|oldest| is_expired(oldest, now)) {
                 break;
             }
             self.forget_oldest();
@@ -92,15 +95,15 @@ impl RecentRequests {
     }
 
     fn forget_oldest(&mut self) {
-        let Some(oldest) = self.queue.pop_front() else { return };
-        // The index may point to a later reply to the same request.
-        if self.positions.get(&oldest.id) == Some(&self.removed) {
-            self.positions.remove(&oldest.id);
-        }
-        self.removed += 1;
+        let Some(oldest) = self.queue.pop() else { return };
         self.bytes -= oldest.outcome.reply.len();
         self.forgotten = self.forgotten.max(oldest.outcome.version);
     }
+}
+
+/// Consecutive requests of a router get consecutive buckets, which share cache lines.
+fn hash(id: RequestId) -> u64 {
+    FixedState::default().hash_one((id.router, id.sequence >> 16)).wrapping_add(id.sequence)
 }
 
 fn is_expired(cached: &CachedReply, now: UnixMs) -> bool {
@@ -120,7 +123,6 @@ impl RecentRequests {
 mod tests {
     use super::*;
     use crate::base::limits::RECENT_REPLY_BYTES_MAX;
-    use crate::base::reply::ReplyKind;
     use bytes::Bytes;
 
     const LIFETIME_MS: u64 = RECENT_REQUEST_TTL.as_millis() as u64;
@@ -155,7 +157,7 @@ mod tests {
         for sequence in 0..RECENT_REQUESTS_MAX as u64 + 10 {
             recent.remember(id(100 + sequence), one(0), LIFETIME_MS);
         }
-        assert_eq!((recent.queue.len(), recent.positions.len()), (RECENT_REQUESTS_MAX, RECENT_REQUESTS_MAX));
+        assert_eq!(recent.queue.len(), RECENT_REQUESTS_MAX);
         assert_eq!(recent.recall(id(12), LIFETIME_MS), None);
     }
 
@@ -178,7 +180,7 @@ mod tests {
         assert_eq!(recent.recall(id(2), 0), Some(&one(2)));
         assert_eq!(recent.bytes(), RECENT_REPLIES_BYTES_MAX - 2 * RECENT_REPLY_BYTES_MAX + 2 * one(1).reply.len());
         recent.tick(LIFETIME_MS);
-        assert_eq!((recent.bytes(), recent.positions.len()), (0, 0));
+        assert_eq!((recent.bytes(), recent.queue.len()), (0, 0));
     }
 
     #[test]

@@ -15,6 +15,7 @@ use super::execute::Scripts;
 use super::journal::Journal;
 use super::observers::Observers;
 use super::packed::{ContentBody, PackedRef, Value};
+use super::prefetch::Incoming;
 use super::protected::Protection;
 use super::reads::ReadLog;
 use super::segment::{Segment, Usage};
@@ -223,6 +224,11 @@ impl Store {
     /// As [`Store::peek`], owned; a large value is shared, not copied.
     pub fn peek_owned(&self, key: &[u8]) -> Option<Entry> {
         let (table, key) = self.find(key);
+        self.peek_with(table, key, Bytes::copy_from_slice)
+    }
+
+    #[inline]
+    pub(super) fn peek_with(&self, table: usize, key: Key<'_>, copy: impl FnOnce(&[u8]) -> Bytes) -> Option<Entry> {
         let table = &self.tables[table];
         let Some(live) = table.peek(key) else { return table.entry(key).map(EntryRef::to_entry) };
         let content = live.content();
@@ -230,7 +236,7 @@ impl Store {
         let value = match value {
             Value::Collection(_) => return Some(content.entry().to_entry()),
             Value::Owned(bytes) => bytes.clone(),
-            Value::Copied(bytes) | Value::Cold(bytes) => Bytes::copy_from_slice(bytes),
+            Value::Copied(bytes) | Value::Cold(bytes) => copy(bytes),
         };
         Some(Entry { version: content.version, body: Body::Live { value, deadline, marks } })
     }
@@ -331,11 +337,28 @@ impl Store {
 
     /// Returns `None` for a newer delta or reference whose value this store must fetch.
     pub(crate) fn merge(&mut self, key: &[u8], entry: &Entry, check_fence: bool, now: UnixMs) -> Option<Applied> {
+        self.merge_incoming(&self.incoming(key, entry), check_fence, now)
+    }
+
+    /// Locates an owned entry for merging.
+    pub(crate) fn incoming<'a>(&self, key: &'a [u8], entry: &'a Entry) -> Incoming<'a> {
+        let owner = if let Body::Live { value, .. } = &entry.body { Some(value) } else { None };
+        Incoming { key, location: self.location(Partition::of(key), key), entry: entry.as_ref(), owner }
+    }
+
+    /// Like [`Self::merge`], for a borrowed entry.
+    pub(crate) fn merge_incoming(
+        &mut self,
+        incoming: &Incoming<'_>,
+        check_fence: bool,
+        now: UnixMs,
+    ) -> Option<Applied> {
+        let Incoming { key, location, entry, owner } = *incoming;
         if self.hlc.observe(now, entry.version).is_err() {
             self.counters.inc(Counter::EntriesFarFuture);
             return Some(Applied::FarFuture);
         }
-        let (table, key) = self.find(key);
+        let (table, key) = (location.table as usize, Key { bytes: key, hash: location.hash });
         let flushed = self.tables[table].flush_version_for(key.bytes, &self.keyspaces);
         if entry.version <= flushed {
             self.counters.inc(Counter::EntriesStale);
@@ -344,7 +367,7 @@ impl Store {
         if let Some(applied) = self.join_siblings(key.bytes, entry) {
             return Some(applied);
         }
-        let effective = entry.as_ref().as_of(now);
+        let effective = entry.as_of(now);
         if self.cold.any
             && self.tables[table].peek(key).is_some_and(|live| live.is_cold() && live.version() == entry.version)
         {
@@ -387,24 +410,22 @@ impl Store {
             Some(Encoding::String | Encoding::Collection(_) | Encoding::Siblings) | None => {}
         }
         self.counters.inc(Counter::EntriesApplied);
-        self.journal.entry(
-            key.bytes,
-            if entry.as_ref().encoding() == Some(Encoding::String) { entry.as_ref() } else { effective },
-        );
-        match &entry.body {
+        self.journal.entry(key.bytes, if entry.encoding() == Some(Encoding::String) { entry } else { effective });
+        match entry.body {
             _ if encoding == Some(Encoding::Delta) => {}
-            Body::Live { value, deadline, marks } if effective.body != BodyRef::Tombstone => {
-                let body = ContentBody::Live { value: Value::Owned(value), deadline: *deadline, marks: *marks };
+            BodyRef::Live { value, deadline, marks } if effective.body != BodyRef::Tombstone => {
+                let body =
+                    ContentBody::Live { value: owner.map_or(Value::Copied(value), Value::Owned), deadline, marks };
                 self.insert_versioned(table, key, body, entry.version);
             }
             // Keep the tombstone even if no peer is known yet: the sender is one.
-            Body::Live { .. } | Body::Tombstone if entry.version > self.tables[table].gc.up_to => {
+            BodyRef::Live { .. } | BodyRef::Tombstone if entry.version > self.tables[table].gc.up_to => {
                 self.tables[table].insert_tombstone(key, entry.version, &mut self.usage);
-                if let Body::Live { deadline: Some(deadline), .. } = entry.body {
+                if let BodyRef::Live { deadline: Some(deadline), .. } = entry.body {
                     self.observers.arrived_expired(key.bytes, entry.version, deadline, now);
                 }
             }
-            Body::Live { .. } | Body::Tombstone => self.tables[table].remove_key(key, &mut self.usage),
+            BodyRef::Live { .. } | BodyRef::Tombstone => self.tables[table].remove_key(key, &mut self.usage),
         }
         Some(Applied::Newer)
     }

@@ -5,6 +5,7 @@
 
 mod adversity;
 mod backup;
+mod batching;
 mod bench;
 mod blob_api;
 mod blocking;
@@ -35,7 +36,9 @@ mod job_clients;
 mod jobs;
 mod keyspace_policy;
 mod keyspaces;
+mod lease_reuse;
 mod limits;
+mod local_reads;
 mod members;
 mod memcached;
 mod memcached_binary;

@@ -4,7 +4,7 @@
 //! needed, executes the operations and waits for acknowledgements. See `cluster::tally` for the quorum rules and
 //! `storage::lease` for conflicts between coordinators.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,8 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
-use super::immutable;
+use super::key_map::KeyMap;
+use super::{immutable, lease_reuse};
 use crate::actors::replication::{Committed, WATCH_EVERY};
 use crate::actors::store::{Execute, Executed, QuorumContext, Restamp, is_partial};
 use crate::base::counters::Counter;
@@ -24,9 +25,10 @@ use crate::base::limits::{CLOCK_AHEAD_MAX, DIAL_TIMEOUT, LINK_RETRY_AFTER, LINK_
 use crate::base::op::Op;
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
 use crate::base::slot::Partition;
-use crate::cluster::view::{Required, View};
+use crate::cluster::view::{Route, View};
 use crate::protocol::commands::generic;
 use crate::protocol::resp::encode::ReplyBuf;
+use crate::storage::version_limit;
 
 use super::quorum_read::{self, QuorumError, QuorumReadResult, ReadRequest};
 use super::{LATE, NO_QUORUM_BEFORE, Ops, RequestOptions, RouterContext, STOPPING, errors, forward, read_repair};
@@ -48,6 +50,7 @@ const TIMEOUT_BEFORE: RequestError<'_> = Kind::Timeout.not_applied("replicas did
 const TIMEOUT_AFTER: RequestError<'_> = Kind::Timeout.maybe_applied("replicas did not acknowledge the write in time");
 const NOT_REPEATED: RequestError<'_> = Kind::NoQuorum.maybe_applied("the link broke during a causal write");
 const UNDECIDED: RequestError<'_> = Kind::NoQuorum.maybe_applied("the first write of the key was not confirmed");
+const LEASE_LOST: RequestError<'_> = Kind::NoQuorum.not_applied("the lease on the key could not be confirmed");
 const NOT_CONFIRMED: RequestError<'_> =
     Kind::NoQuorum.not_applied("what was read could not be confirmed by enough replicas");
 
@@ -142,7 +145,7 @@ fn late(router: &RouterContext, count: usize, options: RequestOptions) -> ReplyB
     errors(options.wire, count, LATE)
 }
 
-fn execute(ops: Ops, options: RequestOptions, quorum_context: Option<QuorumContext>) -> Execute {
+pub(super) fn execute(ops: Ops, options: RequestOptions, quorum_context: Option<QuorumContext>) -> Execute {
     Execute {
         ops: ops.ops,
         requests: ops.requests,
@@ -214,25 +217,37 @@ async fn prepare_and_execute(
     let mut above = if ops.retry { above_first_attempt(router, ops) } else { Version::ZERO };
     // Blind writes skip the quorum read on the first attempt.
     let mut all = false;
+    let mut may_reuse = true;
     let mut backoff = Backoff::new(router, options.deadline);
     loop {
         // Reload the view, since a mismatch may have been resolved.
         let view = router.view.load_full();
-        if ops.ops.iter().any(|op| !view.serves(Partition::of(&op.key))) || yields_for_disk(&view, ops) {
+        let routes: Vec<&Route> = ops.ops.iter().map(|op| view.route(Partition::of(&op.key))).collect();
+        if routes.iter().any(|route| !route.serving.contains(&view.me)) || yields_for_disk(&view, ops) {
             // Another node now coordinates the key, and the local copy may be stale.
             router.count(Counter::OpsLate, ops.ops.len() as u64);
             return Err(LATE);
+        }
+        if !can_meet(&view, ops, &routes, options.level) {
+            router.count(Counter::NoQuorum, 1);
+            return Err(NO_QUORUM_BEFORE);
+        }
+        if std::mem::take(&mut may_reuse)
+            && let Some(done) = lease_reuse::try_execute(router, &view, shard, (ops, &routes), options).await?
+        {
+            return Ok(done);
         }
         let begun = router.clock.monotonic();
         // After the start deadline, the sender may have failed over to another coordinator.
         let retry = ops.retry || options.start_by.is_some_and(|start_by| start_by <= begun);
         all |= retry;
-        let key_queries = key_queries(router, &view, ops, (options.level, all, retry))?;
+        let key_queries = key_queries(&view, ops, all, retry);
         let with_quorum = !key_queries.is_empty();
         let pending_read = immutable::read_decided(router, &view, shard, key_queries, (options.level, above));
         let found = match tokio::time::timeout_at(options.deadline, pending_read).await {
             Ok(Ok(found)) => found,
             Ok(Err(error)) => {
+                router.leased_reads.borrow_mut().clear();
                 if !backoff.wait_for_retry(router, &error).await {
                     return Err(refusal(router, &error));
                 }
@@ -253,10 +268,11 @@ async fn prepare_and_execute(
             start_by: if all { fresh } else { options.start_by.into_iter().chain(fresh).min() },
             ..options
         };
-        let quorum_context = quorum_context(&view, ops, &found, all);
+        let quorum_context = quorum_context(&routes, ops, &found, all);
         let batch = execute(ops.clone(), options, Some(quorum_context));
         let executed = immutable::execute(router, &view, shard, batch, &found).await.ok_or(STOPPING)?;
         if !executed.late {
+            router.leased_reads.borrow_mut().remember(&ops.ops, &routes, &found, begun);
             return Ok((executed, found));
         }
         all = true;
@@ -287,48 +303,52 @@ fn above_first_attempt(router: &RouterContext, ops: &Ops) -> Version {
     if blind { Version::earliest_at(latest_ms) } else { Version::ZERO }
 }
 
-/// Returns the keys that need a quorum read before execution. Fails if the consistency level cannot be met.
-fn key_queries(
-    router: &RouterContext,
-    view: &View,
-    ops: &Ops,
-    (level, all, retry): (Level, bool, bool),
-) -> Result<BTreeMap<Bytes, ReadRequest>, RequestError<'static>> {
-    let mut key_queries: BTreeMap<Bytes, ReadRequest> = BTreeMap::new();
+/// Returns the keys that need a quorum read before execution.
+fn key_queries(view: &View, ops: &Ops, all: bool, retry: bool) -> KeyMap<ReadRequest> {
+    let mut key_queries = KeyMap::<ReadRequest>::default();
     let depends_on_reads = ops.depends_on_reads();
-    for (n, op) in ops.ops.iter().enumerate() {
-        let route = view.route(Partition::of(&op.key));
-        // The coordinator must hold the complete partition. A node that has not joined, was forgotten or is stale does
-        // not, and receives requests only when it knows no live holder.
-        let holds = route.holders.contains(&view.me);
-        if !holds || op.act.writes() && !reachable(view, route.required(level)) {
-            router.count(Counter::NoQuorum, 1);
-            return Err(NO_QUORUM_BEFORE);
-        }
-        if op.act.reads() || depends_on_reads || all || view.keyspaces.uses_immutable(op) {
-            for key in generic::stored_keys(op) {
-                let query = key_queries.entry(key).or_default();
-                query.requests.extend(ops.requests.get(n).copied().flatten());
-                query.is_partial |= is_partial(op);
-                query.begun_ms = retry.then_some(ops.begun_ms);
-            }
+    let needs_read = |op: &Op| op.act.reads() || depends_on_reads || all || view.keyspaces.uses_immutable(op);
+    key_queries.reserve(ops.ops.iter().filter(|op| needs_read(op)).count());
+    for (n, op) in ops.ops.iter().enumerate().filter(|(_, op)| needs_read(op)) {
+        generic::stored_keys(op).for_each(|key| {
+            let query = key_queries.get_or_default(key);
+            query.requests.extend(ops.requests.get(n).copied().flatten());
+            query.is_partial |= is_partial(op);
+            query.lease |= op.act.writes() || depends_on_reads;
+            query.begun_ms = retry.then_some(ops.begun_ms);
+        });
+    }
+    // A blind write needs the lease only if its key is read.
+    for op in ops.ops.iter().filter(|op| !needs_read(op)) {
+        if let Some(query) = key_queries.get_mut(&op.key) {
+            query.lease |= op.act.writes();
         }
     }
-    for key in ops.ops.iter().filter(|op| op.act.writes() || depends_on_reads).flat_map(generic::stored_keys) {
-        key_queries.entry(key).and_modify(|query| query.lease = true);
-    }
-    Ok(key_queries)
+    key_queries
 }
 
-fn reachable(view: &View, required: Required) -> bool {
-    required.sets.iter().all(|(set, needed)| set.iter().filter(|peer| view.may_answer(**peer)).count() >= *needed)
+/// Returns false if the consistency level cannot be met.
+fn can_meet(view: &View, ops: &Ops, routes: &[&Route], level: Level) -> bool {
+    let has = |set: &[_], needed| set.iter().filter(|peer| view.may_answer(**peer)).count() >= needed;
+    let is_reachable = |route: &Route| match route.holders == route.owners {
+        true => has(&route.owners, level.required(route.owners.len())),
+        false => route.required(level).sets.iter().all(|(set, needed)| has(set, *needed)),
+    };
+    // The coordinator must hold the complete partition. A node that has not joined, was forgotten or is stale does
+    // not, and receives requests only when it knows no live holder.
+    ops.ops
+        .iter()
+        .zip(routes)
+        .all(|(op, route)| route.holders.contains(&view.me) && (!op.act.writes() || is_reachable(route)))
 }
 
-fn quorum_context(view: &View, ops: &Ops, found: &QuorumReadResult, all: bool) -> QuorumContext {
+fn quorum_context(routes: &[&Route], ops: &Ops, found: &QuorumReadResult, all: bool) -> QuorumContext {
     let depends_on_reads = ops.depends_on_reads();
-    let leased = |op: &Op| (all || found.newest.contains_key(&op.key)) && (op.act.writes() || depends_on_reads);
+    let leased = |op: &Op| {
+        (op.act.writes() || depends_on_reads) && (all || op.act.reads() || found.newest.get(&op.key).is_some())
+    };
     QuorumContext {
-        routes: ops.ops.iter().map(|op| view.route(Partition::of(&op.key)).mark).collect(),
+        routes: routes.iter().map(|route| route.mark).collect(),
         leased: ops.ops.iter().map(leased).collect(),
         ballot: found.ballot,
         settled: found.resolved.clone(),
@@ -347,7 +367,8 @@ async fn await_commit(
     let mut failed: BTreeMap<u32, RequestError<'static>> = BTreeMap::new();
     let dependent = immutable::dependent_reads(&router.view.load(), &ops.ops, &executed, &found);
     if !confirm_reads(router, shard, &executed, ops, (&found, options)).await {
-        failed.extend(executed.read.iter().map(|(n, _)| (*n, NOT_CONFIRMED)));
+        let error = if found.is_reused { LEASE_LOST } else { NOT_CONFIRMED };
+        failed.extend(executed.read.iter().map(|(n, _)| (*n, error)));
         // A write that depends on an unconfirmed read of another key stays in doubt.
         executed.written.retain(|(n, _)| failed.get_mut(n).map(|error| *error = NO_QUORUM_AFTER).is_none());
     }
@@ -359,10 +380,12 @@ async fn await_commit(
         };
         failed.extend(short.into_iter().map(|n| (n, NO_QUORUM_AFTER)));
         let mut again = std::mem::take(&mut executed.written);
-        again.retain(|(n, _)| astray.contains(n) || newer.iter().any(|(lost, _)| lost == n));
+        let refused: BTreeSet<u32> = astray.into_iter().chain(newer.iter().map(|(n, _)| *n)).collect();
+        again.retain(|(n, _)| refused.contains(n));
         if again.is_empty() {
             break;
         }
+        router.leased_reads.borrow_mut().clear();
         failed.extend(again.iter().map(|(n, _)| (*n, TIMEOUT_AFTER)));
         if proposal + 1 < PROPOSALS_MAX {
             let above = newer.iter().map(|(_, version)| *version).max().unwrap_or(Version::ZERO);
@@ -377,7 +400,11 @@ async fn await_commit(
             failed.insert(n, UNDECIDED);
         }
     }
-    if failed.is_empty() { replies } else { with_errors(router, replies, &failed, options) }
+    if failed.is_empty() {
+        return replies;
+    }
+    router.leased_reads.borrow_mut().clear();
+    with_errors(router, replies, &failed, options)
 }
 
 /// Returns true once enough replicas have every version that was read. An operation may have seen a local write newer
@@ -404,6 +431,10 @@ async fn confirm_reads(
             let view = router.view.load_full();
             let key_queries = newer.iter().map(|key| (key.clone(), ReadRequest::default())).collect();
             match quorum_read::run(router, &view, shard, key_queries, (options.level, Version::ZERO)).await {
+                Ok(read) if found.is_reused => {
+                    // Whoever wrote after the lease ended had to exceed its versions.
+                    return read.newest.entries.iter().all(|(_, newest)| *newest < version_limit(found.ballot));
+                }
                 Ok(_) => return true,
                 Err(_) if yields_for_disk(&view, ops) => return false,
                 Err(error) if backoff.wait_for_retry(router, &error).await => {}

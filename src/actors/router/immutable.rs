@@ -11,6 +11,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::key_map::KeyMap;
 use super::quorum_read::{self, QuorumError, QuorumReadResult, ReadRequest};
 use super::{RequestOptions, RouterContext};
 use crate::actors::store::{Execute, ExecuteDecided, Executed, QuorumContext, Restamp};
@@ -95,7 +96,7 @@ pub(super) async fn read_decided(
     router: &Rc<RouterContext>,
     view: &View,
     shard: usize,
-    queries: BTreeMap<Bytes, ReadRequest>,
+    queries: KeyMap<ReadRequest>,
     (level, above): (Level, Version),
 ) -> Result<QuorumReadResult, QuorumError> {
     let mut found = quorum_read::run(router, view, shard, queries, (level, above)).await?;
@@ -142,7 +143,7 @@ pub(super) async fn execute(
     batch: Execute,
     found: &QuorumReadResult,
 ) -> Option<Executed> {
-    let immutable = found.newest.iter().filter(|(key, _)| view.keyspaces.immutable(key).is_some());
+    let immutable = found.newest.entries.iter().filter(|(key, _)| view.keyspaces.immutable(key).is_some());
     let decided: Vec<_> = immutable.map(|(key, version)| (key.clone(), *version)).collect();
     if decided.is_empty() {
         return router.local.stores[shard].send(batch).await.ok();

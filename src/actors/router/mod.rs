@@ -10,12 +10,18 @@ mod cluster_wide;
 mod coordinate;
 mod cross_partition;
 mod forward;
+mod freshness;
 mod gather;
 mod handle;
 mod immutable;
+mod key_map;
+mod key_replies;
 mod keyspaces;
+mod lanes;
 mod lcs;
+mod lease_reuse;
 mod levels;
+mod local_reads;
 mod multi_key;
 mod pauses;
 mod quorum_read;
@@ -153,6 +159,9 @@ struct RouterContext {
     id: u64,
     next_sequence: Cell<u64>,
     me: PeerIx,
+    /// The shard on this arbiter.
+    shard: usize,
+    lanes: lanes::Lanes,
     standby: Arc<Standby>,
     /// Members to skip as coordinators, each until the given time.
     avoided: RefCell<BTreeMap<PeerIx, Instant>>,
@@ -162,7 +171,9 @@ struct RouterContext {
     /// When this arbiter last ran.
     last_run: Cell<Instant>,
     pauses: RefCell<pauses::Pauses>,
+    freshness: freshness::Freshness,
     decisions: RefCell<immutable::Decisions>,
+    leased_reads: RefCell<lease_reuse::LeasedReads>,
     /// Samples reads at `one` for read repair.
     read_sampler: read_repair::ReadSampler,
     /// Set by `--require-join` until the node has joined.
@@ -187,6 +198,8 @@ impl Router {
     ) -> Self {
         let router = RouterContext {
             me: view.load().me,
+            shard: local.replications.iter().position(|own| *own == replication).unwrap_or(0),
+            lanes: lanes::Lanes::default(),
             standby: view.load().standby.clone(),
             clock,
             view,
@@ -200,7 +213,9 @@ impl Router {
             lcs_permit: Semaphore::new(1),
             last_run: Cell::new(clock.monotonic()),
             pauses: RefCell::default(),
+            freshness: freshness::Freshness::default(),
             decisions: RefCell::default(),
+            leased_reads: RefCell::default(),
             awaits_join: Cell::new(false),
             groups: Default::default(),
             read_sampler: read_repair::ReadSampler::new(remix(id), clock.monotonic()),

@@ -11,8 +11,11 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
+use smallvec::SmallVec;
 
 use super::immutable::Candidate;
+use super::key_map::KeyMap;
+use super::key_replies::KeyReplies;
 use crate::actors::replication::{CallPeer, LinkError, Outgoing, Push};
 use crate::actors::store::{Ballot, Held, KeyQuery, MayHaveEvicted, Merge, QuorumRead, Record};
 use crate::base::counters::Counter;
@@ -25,9 +28,9 @@ use crate::base::limits::REQUEST_TIMEOUT;
 use crate::base::outcome::Outcome;
 use crate::base::reply::{self, ReplyKind};
 use crate::base::slot::Partition;
-use crate::cluster::quorum_read::{KeyRead, Verdict, abbreviate};
+use crate::cluster::quorum_read::{Verdict, abbreviate};
 use crate::cluster::tally::Progress;
-use crate::cluster::view::{PeerIx, Route, View};
+use crate::cluster::view::{PeerIx, View};
 use crate::protocol::native::frame::{self, Call};
 use crate::protocol::native::{
     Answer, Ask, CachedReply, Holding, Key, Message as Native, QuorumReadKey as KeyAsked, QuorumWriteMeta, RecordRef,
@@ -51,7 +54,7 @@ pub(super) struct ReadRequest {
     /// An operation uses a part of the value, so it must not mistake an evicted value for an empty one.
     pub(super) is_partial: bool,
     /// Requests on this key that may already have been executed.
-    pub(super) requests: Vec<RequestId>,
+    pub(super) requests: SmallVec<[RequestId; 1]>,
     /// For a retry, the start of the first attempt in Unix milliseconds.
     pub(super) begun_ms: Option<UnixMs>,
 }
@@ -62,7 +65,9 @@ pub(super) struct QuorumReadResult {
     /// The ballot under which the leases were granted.
     pub(super) ballot: Version,
     /// Per key, the newest version; enough replicas hold it now.
-    pub(super) newest: BTreeMap<Bytes, Version>,
+    pub(super) newest: KeyMap<Version>,
+    /// No replica was asked: the ballot is that of an earlier read, and `newest` is empty.
+    pub(super) is_reused: bool,
     /// Replies for requests that were, or may have been, executed already.
     pub(super) resolved: BTreeMap<RequestId, Outcome>,
     /// The values of immutable keys that another write could still replace.
@@ -94,47 +99,30 @@ impl From<actix::MailboxError> for QuorumError {
 }
 
 /// One key and the responses received for it.
-struct KeyState {
+struct KeyState<'v> {
     key: Bytes,
     query: ReadRequest,
-    subject: KeyRead,
+    replies: KeyReplies<'v>,
     /// The GC watermark of the key's partition.
     gc_watermark: Version,
 }
 
-impl KeyState {
+impl KeyState<'_> {
     fn needs_value(&self) -> bool {
-        self.query.is_partial && self.subject.newest().is_none_or(|entry| entry.body == Body::Tombstone)
+        self.query.is_partial && self.replies.newest().is_none_or(|entry| entry.body == Body::Tombstone)
     }
 
-    fn route<'v>(&self, view: &'v View) -> &'v Route {
-        view.route(Partition::of(&self.key))
-    }
-
-    fn counted(&self, view: &View, ballot: Version) -> Option<QuorumWriteMeta> {
-        let route = self.route(view).mark;
+    fn counted(&self, ballot: Version) -> Option<QuorumWriteMeta> {
+        let route = self.replies.route.mark;
         // Responses do not include the base version of the newest entry.
         self.query.lease.then_some(QuorumWriteMeta { route, base: Version::ZERO, lease: Some(ballot) })
     }
 
-    /// Records one replica's response. Entries at or below the GC watermark count only from holders, which have the
-    /// complete partition. Another replica may still have keys that were deleted while it was offline.
-    fn receive(&mut self, view: &View, peer: PeerIx, holding: &Holding<'_>) {
-        match holding {
-            Holding::Nothing => self.subject.holds(peer, None),
-            Holding::Same => self.subject.holds(peer, self.subject.ours().cloned()),
-            Holding::Entry(entry) => {
-                let counts = entry.version > self.gc_watermark || self.route(view).holders.contains(&peer);
-                self.subject.holds(peer, counts.then(|| entry.to_entry()));
-            }
-            Holding::Leased { .. } | Holding::OtherRoute => self.subject.declines(peer),
-        }
-    }
-
     fn resolve_requests(&self, view: &View, settled: &mut BTreeMap<RequestId, Outcome>) {
-        let (majority, version) = (self.route(view).required(Level::Quorum), self.subject.newest_version());
+        let Some(read) = self.replies.full() else { return };
+        let (majority, version) = (self.replies.route.required(Level::Quorum), read.newest_version());
         let doubt = || Outcome { kind: ReplyKind::Error, reply: Bytes::from_static(IN_DOUBT), version };
-        for (request, verdict) in self.subject.verdicts(&majority, &self.query.requests, self.query.begun_ms) {
+        for (request, verdict) in read.verdicts(&majority, &self.query.requests, self.query.begun_ms) {
             // A request with several keys is in doubt if it is so for any of them.
             // A superseded write of an immutable key may have lost to another value.
             if let Verdict::Done(outcome) = verdict
@@ -156,24 +144,27 @@ pub(super) async fn run(
     router: &Rc<RouterContext>,
     view: &View,
     shard: usize,
-    queries: BTreeMap<Bytes, ReadRequest>,
+    queries: KeyMap<ReadRequest>,
     (level, above): (Level, Version),
 ) -> Result<QuorumReadResult, QuorumError> {
     if queries.is_empty() {
         return Ok(QuorumReadResult::default());
     }
-    let (ballot, mut keys) = read_local(router, view, shard, queries, (level, above)).await?;
+    let (ballot, mut keys) = read_local(router, view, shard, queries.entries, (level, above)).await?;
     let received = receive(router, view, &mut keys, (ballot, above)).await;
     // Merge even after a failure, so that the next round need not resend these entries and has space for the others.
-    merge(router, view, shard, &keys, ballot).await?;
+    merge(router, shard, &keys, ballot).await?;
     received?;
     let mut found = QuorumReadResult { ballot, ..QuorumReadResult::default() };
     repair(router, view, shard, &keys, ballot).await?;
-    for queried in keys {
+    found.newest = KeyMap { entries: Vec::with_capacity(keys.len()), index: queries.index };
+    for queried in &mut keys {
         queried.resolve_requests(view, &mut found.resolved);
-        found.undecided.extend(Candidate::of(router, view, &queried.key, &queried.subject));
-        let newest = queried.subject.newest_version();
-        found.newest.insert(queried.key, newest);
+        if let Some(read) = queried.replies.full() {
+            found.undecided.extend(Candidate::of(router, view, &queried.key, read));
+        }
+        let newest = queried.replies.newest().map_or(Version::ZERO, |entry| entry.version);
+        found.newest.entries.push((std::mem::take(&mut queried.key), newest));
     }
     Ok(found)
 }
@@ -198,8 +189,8 @@ impl actix::Handler<Refill> for Router {
         let refill = async move {
             let (ballot, mut keys) = read_local(&router, &view, shard, queries, (level, Version::ZERO)).await?;
             let _ = receive(&router, &view, &mut keys, (ballot, Version::ZERO)).await;
-            keys.retain(|key| key.subject.progress() == Progress::Met);
-            merge(&router, &view, shard, &keys, ballot).await
+            keys.retain(|key| key.replies.progress() == Progress::Met);
+            merge(&router, shard, &keys, ballot).await
         };
         // After a failure, the next reported read of the key tries again.
         Box::pin(async move { _ = tokio::time::timeout(REQUEST_TIMEOUT, refill).await })
@@ -207,40 +198,44 @@ impl actix::Handler<Refill> for Router {
 }
 
 /// Reads the local entries and chooses the ballot.
-async fn read_local(
+async fn read_local<'v>(
     router: &RouterContext,
-    view: &View,
+    view: &'v View,
     shard: usize,
-    queries: BTreeMap<Bytes, ReadRequest>,
+    queries: Vec<(Bytes, ReadRequest)>,
     (level, above): (Level, Version),
-) -> Result<(Version, Vec<KeyState>), QuorumError> {
-    let question = |(key, query): (&Bytes, &ReadRequest)| {
-        let route = view.route(Partition::of(key)).mark;
-        KeyQuery { key: key.clone(), route, lease: query.lease }
-    };
-    let questions = queries.iter().map(question).collect();
-    let requests = queries.values().flat_map(|query| &query.requests).copied().collect();
+) -> Result<(Version, Vec<KeyState<'v>>), QuorumError> {
+    let routes: Vec<_> = queries.iter().map(|(key, _)| view.route(Partition::of(key))).collect();
+    let (mut questions, mut requests) = (Vec::with_capacity(queries.len()), Vec::with_capacity(queries.len()));
+    for ((key, query), route) in queries.iter().zip(&routes) {
+        questions.push(KeyQuery { key: key.clone(), route: route.mark, lease: query.lease });
+        requests.extend(query.requests.iter().copied());
+    }
     let local_result =
         router.local.stores[shard].send(QuorumRead { ballot: Ballot::Own { above }, questions, requests }).await?;
     let remembered: BTreeMap<RequestId, Outcome> = local_result.answered.into_iter().collect();
     let now = router.clock.unix_ms();
     let mut keys = Vec::with_capacity(queries.len());
-    for (((key, query), held), known) in queries.into_iter().zip(local_result.held).zip(local_result.known) {
+    for (n, ((key, query), held)) in queries.into_iter().zip(local_result.held).enumerate() {
         let (ours, settled) = match held {
             Held::Entry(entry, settled) => (entry, settled),
             Held::Leased(theirs) => return Err(QuorumError::Conflict(above.max(theirs))),
             Held::OtherRoute => return Err(QuorumError::Conflict(above)),
         };
-        let mut subject = KeyRead::new(view.route(Partition::of(&key)).required(level), view.me, ours, now);
+        let mut replies = KeyReplies::new(routes[n], level, view.me, ours, now);
         for request in &query.requests {
             if let Some(outcome) = remembered.get(request) {
-                subject.remembers(view.me, *request, outcome.clone());
+                replies.evaluate().remembers(view.me, *request, outcome.clone());
             }
         }
-        if let Some(since) = known {
-            subject.knows_since(subject.newest_version(), since);
+        // Retries and immutable keys depend on more than the newest version.
+        if query.begun_ms.is_some() || view.keyspaces.immutable(&key).is_some() {
+            let read = replies.evaluate();
+            if let Some(since) = local_result.known[n] {
+                read.knows_since(read.newest_version(), since);
+            }
         }
-        keys.push(KeyState { key, query, subject, gc_watermark: settled });
+        keys.push(KeyState { key, query, replies, gc_watermark: settled });
     }
     Ok((local_result.ballot, keys))
 }
@@ -249,22 +244,22 @@ async fn read_local(
 async fn receive(
     router: &RouterContext,
     view: &View,
-    keys: &mut [KeyState],
+    keys: &mut [KeyState<'_>],
     (ballot, mut above): (Version, Version),
 ) -> Result<(), QuorumError> {
     let mut queried: BTreeMap<PeerIx, Vec<usize>> = BTreeMap::new();
     for (n, key) in keys.iter().enumerate() {
-        for peer in key.route(view).replicas().filter(|peer| *peer != view.me) {
-            queried.entry(peer).or_default().push(n);
+        for peer in key.replies.route.replicas().filter(|peer| *peer != view.me) {
+            queried.entry(peer).or_insert_with(|| Vec::with_capacity(keys.len() - n)).push(n);
         }
     }
     // A whole quorum may have evicted a value that another replica still has.
     let asks_all = may_have_evicted(router, keys).await?;
     let mut awaited: Vec<PeerIx> = queried.keys().copied().filter(|peer| asks_all && view.is_alive(*peer)).collect();
     let mut busy = false;
-    let asks = queried.into_iter().map(|(peer, queried)| ask(router, view, peer, queried, &*keys, ballot));
+    let asks = queried.into_iter().map(|(peer, queried)| ask(router, peer, queried, &*keys, ballot));
     let mut asks: FuturesUnordered<_> = asks.collect::<Vec<_>>().into_iter().collect();
-    while keys.iter().any(|key| key.subject.progress() == Progress::Pending || !awaited.is_empty() && key.needs_value())
+    while keys.iter().any(|key| key.replies.progress() == Progress::Pending || !awaited.is_empty() && key.needs_value())
     {
         let Some((peer, queried, payload)) = asks.next().await else { break };
         awaited.retain(|other| *other != peer);
@@ -281,11 +276,11 @@ async fn receive(
             _ => None,
         };
         let Some((holdings, answered, known)) = answer else {
-            queried.iter().for_each(|n| keys[*n].subject.is_lost(peer));
+            queried.iter().for_each(|n| keys[*n].replies.evaluate().is_lost(peer));
             continue;
         };
         for (n, holding) in queried.iter().zip(&holdings) {
-            keys[*n].receive(view, peer, holding);
+            keys[*n].replies.receive(peer, holding, keys[*n].gc_watermark);
             if let Holding::Leased { above: theirs } = holding {
                 above = above.max(*theirs);
             }
@@ -294,7 +289,7 @@ async fn receive(
             router.pull_from(peer);
         }
         for (n, since) in known {
-            if let Some(subject) = queried.get(n as usize).map(|n| &mut keys[*n].subject)
+            if let Some(subject) = queried.get(n as usize).and_then(|n| keys[*n].replies.full_mut())
                 && let Some(version) = subject.version_of(peer)
             {
                 subject.knows_since(version, since);
@@ -304,32 +299,35 @@ async fn receive(
             let outcome = Outcome { kind, reply: Bytes::copy_from_slice(reply), version };
             for n in &queried {
                 if keys[*n].query.requests.contains(&request) {
-                    keys[*n].subject.remembers(peer, request, outcome.clone());
+                    keys[*n].replies.evaluate().remembers(peer, request, outcome.clone());
                 }
             }
         }
     }
-    keys.iter_mut().for_each(|key| key.subject.apply_horizon());
+    for read in keys.iter_mut().filter_map(|key| key.replies.full_mut()) {
+        read.apply_horizon();
+    }
     check_quorums(view, keys, busy, above)
 }
 
-async fn may_have_evicted(router: &RouterContext, keys: &[KeyState]) -> Result<bool, actix::MailboxError> {
+async fn may_have_evicted(router: &RouterContext, keys: &[KeyState<'_>]) -> Result<bool, actix::MailboxError> {
     let absent: Vec<Bytes> = keys.iter().filter(|key| key.needs_value()).map(|key| key.key.clone()).collect();
     let Some(partition) = absent.first().map(|key| Partition::of(key)) else { return Ok(false) };
     router.local.store_of(partition).send(MayHaveEvicted(absent)).await
 }
 
 /// Returns an error with the cause if any key lacks a quorum.
-fn check_quorums(view: &View, keys: &[KeyState], busy: bool, above: Version) -> Result<(), QuorumError> {
-    let unmet: Vec<&KeyState> = keys.iter().filter(|key| key.subject.progress() != Progress::Met).collect();
+fn check_quorums(view: &View, keys: &mut [KeyState<'_>], busy: bool, above: Version) -> Result<(), QuorumError> {
+    let unmet = keys.iter_mut().filter(|key| key.replies.progress() != Progress::Met);
+    let unmet: Vec<_> = unmet.map(|key| key.replies.evaluate()).collect();
     let is_down = |peer| !view.may_answer(peer);
     if unmet.is_empty() {
         Ok(())
-    } else if !unmet.iter().all(|key| key.subject.may_be_met(is_down)) {
+    } else if !unmet.iter().all(|read| read.may_be_met(is_down)) {
         Err(QuorumError::Rejected(NO_QUORUM_BEFORE))
     } else if busy {
         Err(QuorumError::Rejected(BUSY))
-    } else if unmet.iter().any(|key| key.subject.is_retryable()) {
+    } else if unmet.iter().any(|read| read.is_retryable()) {
         Err(QuorumError::Conflict(above))
     } else {
         Err(QuorumError::NoResponse)
@@ -339,20 +337,18 @@ fn check_quorums(view: &View, keys: &[KeyState], busy: bool, above: Version) -> 
 /// Queries one replica. The request is encoded immediately, so the future does not borrow `keys`.
 fn ask<'d>(
     router: &'d RouterContext,
-    view: &View,
     peer: PeerIx,
     queried: Vec<usize>,
-    keys: &[KeyState],
+    keys: &[KeyState<'_>],
     ballot: Version,
 ) -> impl Future<Output = (PeerIx, Vec<usize>, Result<Bytes, LinkError>)> + use<'d> {
     let question = |n: &usize| {
-        let KeyState { key, query, subject, .. } = &keys[*n];
-        let alive = subject.ours().filter(|entry| entry.body != Body::Tombstone);
-        let have = alive.map_or(Version::ZERO, |entry| entry.version);
-        KeyAsked { key: Key(key), have, route: keys[*n].route(view).mark, lease: query.lease }
+        let KeyState { key, query, replies, .. } = &keys[*n];
+        KeyAsked { key: Key(key), have: replies.live_version(), route: replies.route.mark, lease: query.lease }
     };
     let about = |(at, n): (u32, &usize)| keys[*n].query.requests.iter().map(move |request| (at, *request));
-    let requests = (0u32..).zip(&queried).flat_map(about).collect();
+    let mut requests = Vec::with_capacity(queried.len());
+    requests.extend((0u32..).zip(&queried).flat_map(about));
     let call = Call::ask(&Ask::Survey { ballot, keys: queried.iter().map(question).collect(), requests });
     let answer = router.replication.send(CallPeer { peer, call });
     async move { (peer, queried, answer.await.unwrap_or(Err(LinkError::Unreachable))) }
@@ -361,17 +357,17 @@ fn ask<'d>(
 /// Merges newer entries into the local store.
 async fn merge(
     router: &RouterContext,
-    view: &View,
     shard: usize,
-    keys: &[KeyState],
+    keys: &[KeyState<'_>],
     ballot: Version,
 ) -> Result<(), QuorumError> {
-    let record = |(n, queried): (u32, &KeyState)| {
-        let entry = queried.subject.newer()?.clone();
-        let behind = queried.subject.behind_newest();
+    let record = |(n, queried): (u32, &KeyState<'_>)| {
+        let read = queried.replies.full()?;
+        let entry = read.newer()?.clone();
+        let behind = read.behind_newest();
         let answered = behind.map(|(request, outcome)| Box::new((request, outcome.kind, outcome.reply.clone())));
         let key = queried.key.clone();
-        let record = match queried.counted(view, ballot) {
+        let record = match queried.counted(ballot) {
             // Merge even if the key was evicted locally: the read must reflect the other replicas.
             None => Record::Known { key, entry, answered },
             counted => Record::Entry { key, entry, answered, counted },
@@ -408,12 +404,12 @@ async fn repair(
     router: &Rc<RouterContext>,
     view: &View,
     shard: usize,
-    keys: &[KeyState],
+    keys: &[KeyState<'_>],
     ballot: Version,
 ) -> Result<(), QuorumError> {
     let mut batches: BTreeMap<PeerIx, RepairBatch> = BTreeMap::new();
     for (n, queried) in keys.iter().enumerate() {
-        let KeyState { key, subject, .. } = queried;
+        let (key, Some(subject)) = (&queried.key, queried.replies.full()) else { continue };
         let Some(entry) = subject.newest().map(Entry::as_ref) else { continue };
         for peer in subject.heard().filter(|peer| subject.lacks(*peer)) {
             let batch = batches.entry(peer).or_default();
@@ -421,7 +417,7 @@ async fn repair(
             let entry = if view.accepts_references() { abbreviate(key, entry, theirs) } else { entry };
             let behind = subject.behind_newest();
             let answered = behind.map(|(request, o)| CachedReply { request, kind: o.kind, reply: &o.reply });
-            let counted = queried.counted(view, ballot);
+            let counted = queried.counted(ballot);
             frame::encode_record(&RecordRef::Entry { key, entry, answered, counted }, &mut batch.bytes);
             let (partition, route) = (Partition::of(key), counted.map(|counted| counted.route));
             batch.records.push(Outgoing { end: batch.bytes.len(), partition, op: n as u32, route });
@@ -438,8 +434,10 @@ async fn repair(
     }))
     .await;
     for (n, queried) in keys.iter().enumerate() {
-        let took = |peer| pushed.iter().find(|(to, about, _)| *to == peer && about.contains(&n)).map(|push| push.2);
-        if !queried.subject.is_settled(view.me, took) {
+        let took = |peer| {
+            pushed.iter().find(|(to, about, _)| *to == peer && about.binary_search(&n).is_ok()).map(|push| push.2)
+        };
+        if queried.replies.full().is_some_and(|read| !read.is_settled(view.me, took)) {
             // A replica has granted another lease or is unreachable. The next round will determine which.
             return Err(QuorumError::Conflict(ballot));
         }

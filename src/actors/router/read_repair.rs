@@ -4,7 +4,6 @@
 //! Each router runs one check at a time, at least [`CHECK_EVERY`] apart.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -20,6 +19,7 @@ use crate::base::op::Op;
 use crate::base::slot::Partition;
 
 use super::RouterContext;
+use super::key_map::KeyMap;
 use super::quorum_read::{self, ReadRequest};
 
 /// Average number of operations per sample.
@@ -54,7 +54,7 @@ impl ReadSampler {
     }
 }
 
-/// Starts background read repair for `op`, which this node coordinates at `one`.
+/// Starts background read repair for `op`, which this node executes at `one`.
 pub(super) fn check(router: &Rc<RouterContext>, op: &Op) {
     let (view, partition) = (router.view.load_full(), Partition::of(&op.key));
     let route = view.route(partition);
@@ -67,7 +67,7 @@ pub(super) fn check(router: &Rc<RouterContext>, op: &Op) {
     // Read all replicas if they are up, and a quorum otherwise.
     let level = if others().all(|peer| view.is_alive(*peer)) { Level::All } else { Level::Quorum };
     let (shard, queries) =
-        (router.local.shard_of(partition), BTreeMap::from([(op.key.clone(), ReadRequest::default())]));
+        (router.local.shard_of(partition), KeyMap::from_iter([(op.key.clone(), ReadRequest::default())]));
     router.read_sampler.next_check.set(None);
     router.count(Counter::ReadsChecked, 1);
     let router = router.clone();

@@ -1,20 +1,20 @@
 //! Executes one operation of a batch, and queues its writes, hook events and reply for replication.
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use super::{Execute, Outbound, StoreActor, persistence};
 use crate::base::counters::Counter;
 use crate::base::entry::Entry;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::op::{Op, OpKind};
-use crate::base::outcome::Outcome;
 use crate::base::reply::{ReplyRef, ReplySink};
 use crate::base::slot::Partition;
 use crate::protocol::commands::generic;
 use crate::protocol::lua::script::RERUN;
 use crate::protocol::native::{CachedReply, QuorumWriteMeta};
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::storage::KeyLocation;
+use crate::storage::{Arena, KeyLocation};
 use std::collections::BTreeMap;
 
 impl StoreActor {
@@ -76,18 +76,24 @@ impl StoreActor {
             Ok(existed) => existed,
             Err(error) => return replies.reply(ReplyRef::Error(error.into())),
         };
-        let mut counted = batch.grounds.as_ref().map(|quorum| quorum.counted(n, self.core.version(&op.key)));
-        let (reply_at, mut writes) = (replies.replies(), smallvec::SmallVec::<[(Bytes, Entry); 1]>::new());
+        let mut counted =
+            batch.grounds.as_ref().map(|quorum| quorum.counted(n, self.core.version_located(location, &op.key)));
+        let (reply_at, mut writes) = (replies.replies(), SmallVec::<[(Bytes, Entry); 1]>::new());
         self.core.execute_at(location, op, now, replies, &mut |key, entry| {
             self.blocked.note_write(key);
-            writes.push((share(&op.key, key), entry.to_entry_with(|value| share(&op.value, value))));
+            let key = share(&op.key, key, &mut self.arena);
+            writes.push((key, entry.to_entry_with(|value| share(&op.value, value, &mut self.arena))));
         });
-        // The final version of each written key, if the operation needs a quorum.
-        let written: BTreeMap<&[u8], Version> =
-            writes.iter().filter(|_| counted.is_some()).map(|(key, entry)| (&key[..], entry.version)).collect();
-        if counted.is_some() && generic::stored_keys(op).any(|key| !written.contains_key(&key[..])) {
-            let read = |key: &[u8]| if written.contains_key(key) { Version::ZERO } else { self.core.version(key) };
-            out.read.extend(generic::stored_keys(op).map(|key| (number, read(&key))));
+        let is_single_write =
+            matches!(&writes[..], [(key, _)] if *key == op.key) && generic::other_stored_keys(op).next().is_none();
+        // The final version of each written key, unless that is obvious or the operation needs no quorum.
+        let mut written: BTreeMap<&[u8], Version> = BTreeMap::new();
+        if counted.is_some() && !is_single_write {
+            written.extend(writes.iter().map(|(key, entry)| (&key[..], entry.version)));
+            if generic::stored_keys(op).any(|key| !written.contains_key(&key[..])) {
+                let read = |key: &[u8]| if written.contains_key(key) { Version::ZERO } else { self.core.version(key) };
+                out.read.extend(generic::stored_keys(op).map(|key| (number, read(&key))));
+            }
         }
         // An operation that changed nothing is safe to repeat.
         let Some((_, last)) = writes.last() else { return };
@@ -96,8 +102,8 @@ impl StoreActor {
         }
         let outcome = request.map(|request| {
             let kind = replies.kind(reply_at).expect("every operation has one reply");
-            let reply: Vec<&[u8]> = replies.slices(reply_at..reply_at + 1).collect();
-            (request, Outcome::new(kind, &reply, if self.replicated { last.version } else { Version::ZERO }))
+            let reply: SmallVec<[&[u8]; 2]> = replies.slices(reply_at..reply_at + 1).collect();
+            (request, self.recent.outcome(kind, &reply, if self.replicated { last.version } else { Version::ZERO }))
         });
         for (key, entry) in writes.iter().filter(|_| self.replicated) {
             // Replicate the reply with the last entry, so that the next coordinator can answer a retry.
@@ -112,7 +118,7 @@ impl StoreActor {
             out.entry(number, key, entry.as_ref(), answered, counted);
             if let Some(counted) = counted {
                 self.leases.record_write(key, counted.link(), entry.version);
-                out.written.pop_if(|_| written[&key[..]] != entry.version);
+                out.written.pop_if(|_| !is_single_write && written[&key[..]] != entry.version);
             }
         }
         if let Some((request, outcome)) = outcome {
@@ -143,6 +149,6 @@ impl StoreActor {
 }
 
 /// Avoids a copy if `bytes` is `owner`.
-fn share(owner: &Bytes, bytes: &[u8]) -> Bytes {
-    if std::ptr::eq(&owner[..], bytes) { owner.clone() } else { Bytes::copy_from_slice(bytes) }
+fn share(owner: &Bytes, bytes: &[u8], arena: &mut Arena) -> Bytes {
+    if std::ptr::eq(&owner[..], bytes) { owner.clone() } else { arena.copy(bytes) }
 }

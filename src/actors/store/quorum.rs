@@ -2,22 +2,25 @@
 //! rules are in `storage::lease` and `cluster::view`; the coordinator is in `router::coordinate`.
 
 use actix::prelude::*;
+use tokio::sync::oneshot;
 
 use super::persistence::stall::OnStall;
 use super::{
-    Ballot, DeferredReply, Execute, Held, KeyQuery, MergeResult, Outbound, QuorumContext, QuorumRead, QuorumReadReply,
-    Restamp, StoreActor,
+    Ballot, DeferredReply, Execute, Executed, Held, KeyQuery, MergeResult, Outbound, QuorumContext, QuorumRead,
+    QuorumReadReply, Restamp, StoreActor,
 };
 use crate::base::counters::Counter;
+use crate::base::entry::BodyRef;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::id::RequestId;
 use crate::base::limits::CLOCK_AHEAD_MAX;
 use crate::base::outcome::Outcome;
 use crate::base::slot::Partition;
+use crate::cluster::view::View;
 use crate::protocol::commands::generic;
 use crate::protocol::native::{QuorumWriteMeta, Refusal};
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::storage::{Leased, version_limit};
+use crate::storage::{KeyLocation, Leased, PREFETCH_BATCH, version_limit};
 
 impl QuorumContext {
     /// Returns the quorum metadata for operation `n`, which overwrites version `base`.
@@ -40,8 +43,12 @@ impl StoreActor {
         in_time
             && !batch.requests.iter().flatten().any(done_since)
             && batch.ops.iter().enumerate().all(|(n, op)| {
+                if n % PREFETCH_BATCH == 0 {
+                    self.leases.prefetch(batch.ops[n..].iter().take(PREFETCH_BATCH).map(|op| &op.key[..]));
+                }
                 let ours = if quorum.leased[n] {
-                    generic::stored_keys(op).all(|key| self.leases.covers(&key, quorum.ballot, now))
+                    self.leases.covers(&op.key, quorum.ballot, now)
+                        && generic::other_stored_keys(op).all(|key| self.leases.covers(&key, quorum.ballot, now))
                 } else {
                     !op.act.writes() || self.leases.admits(&op.key, stamp, now).is_ok()
                 };
@@ -82,8 +89,15 @@ impl StoreActor {
         admitted
     }
 
-    fn read_and_lease(&mut self, question: &KeyQuery, ballot: Option<Version>, above: Version, now: UnixMs) -> Held {
-        if self.view.load().route(Partition::of(&question.key)).mark != question.route {
+    fn read_and_lease(
+        &mut self,
+        view: &View,
+        (question, location): (&KeyQuery, KeyLocation),
+        (ballot, above): (Option<Version>, Version),
+        now: UnixMs,
+    ) -> Held {
+        let partition = Partition::of(&question.key);
+        if view.route(partition).mark != question.route {
             self.counters.inc(Counter::RoutesRefused);
             return Held::OtherRoute;
         }
@@ -96,11 +110,48 @@ impl StoreActor {
                 return Held::Leased(above);
             }
         }
-        // Report the flush version for every absent key, because another replica may have missed the flush.
-        let absent = || self.absent(&question.key);
-        let settled = self.core.gc_watermark(Partition::of(&question.key));
         // Report expiry, so that a replica with a slower clock cannot make the key reappear.
-        Held::Entry(self.core.entry_at(&question.key, now).or_else(absent), settled)
+        let entry = self.core.peek_located(location, &question.key, &mut self.arena).map(|entry| entry.as_of(now));
+        // Report the flush version for every absent key, because another replica may have missed the flush.
+        Held::Entry(entry.or_else(|| self.absent(&question.key)), self.core.gc_watermark(partition))
+    }
+
+    /// The version since which this store remembers every request that led to `held`.
+    fn known_since(&self, key: &[u8], held: &Held) -> Option<Version> {
+        let Held::Entry(Some(entry), _) = held else { return None };
+        Some(self.leases.known_since(key, entry.version)?.max(self.recent.forgotten()))
+    }
+
+    /// Returns true if the key has the value of its last quorum write, and that write followed `ballot`.
+    fn has_last_write(&self, key: &[u8], ballot: Version) -> bool {
+        self.core.peek(key).is_some_and(|entry| {
+            !matches!(entry.body, BodyRef::Tombstone)
+                && entry.version > ballot
+                && self.leases.known_since(key, entry.version).is_some()
+        })
+    }
+}
+
+/// Executes a batch under the leases of an earlier one. Reports it as late if anything but a quorum write, such as
+/// eviction or a flush, has changed a key.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct ExecuteLeased {
+    pub(crate) batch: Execute,
+    pub(crate) to: oneshot::Sender<Executed>,
+}
+
+impl Handler<ExecuteLeased> for StoreActor {
+    type Result = ();
+
+    fn handle(&mut self, ExecuteLeased { batch, to }: ExecuteLeased, ctx: &mut Self::Context) {
+        let is_current =
+            |quorum: &QuorumContext| batch.ops.iter().all(|op| self.has_last_write(&op.key, quorum.ballot));
+        let executed: DeferredReply<Execute> = match batch.grounds.as_deref().is_some_and(is_current) {
+            true => self.handle(batch, ctx),
+            false => DeferredReply::now(Executed { late: true, ..Executed::default() }),
+        };
+        executed.deliver(move |executed| drop(to.send(executed)));
     }
 }
 
@@ -126,23 +177,25 @@ impl Handler<QuorumRead> for StoreActor {
         };
         // During a long fetch, the coordinator should form its quorum from other replicas.
         let is_remote = matches!(read_request.ballot, Ballot::Of(_));
-        let read = |question: &KeyQuery| match is_remote && self.transfers.is_slow(&question.key, now) {
-            true => Held::Leased(Version::ZERO),
-            false => self.read_and_lease(question, ballot, above, now),
-        };
-        let held: Vec<Held> = read_request.questions.iter().map(read).collect();
+        let (view, count) = (self.view.load_full(), read_request.questions.len());
+        let (mut held, mut known) = (Vec::with_capacity(count), Vec::with_capacity(count));
+        let mut buffer = [KeyLocation::default(); PREFETCH_BATCH];
+        for questions in read_request.questions.chunks(PREFETCH_BATCH) {
+            self.leases.prefetch(questions.iter().map(|question| &question.key[..]));
+            let locations = self.core.prefetch_keys(questions.iter().map(|question| &question.key), &mut buffer);
+            for (question, location) in questions.iter().zip(locations) {
+                let found = match is_remote && self.transfers.is_slow(&question.key, now) {
+                    true => Held::Leased(Version::ZERO),
+                    false => self.read_and_lease(&view, (question, *location), (ballot, above), now),
+                };
+                known.push(self.known_since(&question.key, &found));
+                held.push(found);
+            }
+        }
         // An operation that changed nothing is safe to repeat.
         let done = |request: &RequestId| self.recent.recall(*request, now).filter(|outcome| outcome.has_changed());
         let recall = |request: &RequestId| Some((*request, done(request)?.clone()));
         let answered = read_request.requests.iter().filter_map(recall).collect();
-        let known = read_request.questions.iter().zip(&held).map(|(question, held)| match held {
-            Held::Entry(Some(entry), _) => {
-                let since = self.leases.known_since(&question.key, entry.version)?;
-                Some(since.max(self.recent.forgotten()))
-            }
-            Held::Entry(None, _) | Held::Leased(_) | Held::OtherRoute => None,
-        });
-        let known = known.collect();
         self.after_persist(QuorumReadReply { ballot: ballot.unwrap_or(Version::ZERO), held, answered, known })
             .on_stall(OnStall::Decline)
     }

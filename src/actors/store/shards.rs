@@ -14,7 +14,7 @@ use crate::base::database::{DATABASES, KeyCount};
 use crate::base::entry::Entry;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::level::Level;
-use crate::base::limits::REQUEST_TIMEOUT;
+use crate::base::limits::{LEASE_REUSE_MAX, REQUEST_TIMEOUT};
 use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::PeerIx;
@@ -203,14 +203,20 @@ impl Local {
 
     /// Whether the level was met everywhere, and the newest version that replicas have above the flush.
     async fn flush_once(&self, database: Option<u8>, flush: store::Flush) -> Result<(bool, Version), Gone> {
-        let (mut met, mut newest) = (true, Version::ZERO);
+        let (mut met, mut newest, mut has_quorum) = (true, Version::ZERO, false);
         for executed in self.flush_in_steps(database, flush).await? {
             let Some(commit) = executed.commit else { continue };
             let Ok(Ok(outcome)) = tokio::time::timeout(REQUEST_TIMEOUT, commit).await else {
                 return Ok((false, newest));
             };
             met &= outcome.is_met();
+            has_quorum = true;
             newest = outcome.newer.iter().map(|(_, version)| *version).fold(newest, Version::max);
+        }
+        // The caller repeats a flush that found newer versions, and must not be delayed before that.
+        if has_quorum && (newest == Version::ZERO || flush.above > Version::ZERO) {
+            // Another coordinator may still write without a quorum read, which would show it the flush.
+            tokio::time::sleep(LEASE_REUSE_MAX).await;
         }
         Ok((met, newest))
     }

@@ -67,6 +67,28 @@ fn table_is_bounded_and_discarded_leases_still_fence() {
 }
 
 #[test]
+fn burst_keeps_active_leases_up_to_the_limit() {
+    let mut leases = Leases::new(7);
+    for n in 0..ACTIVE_LEASES_MAX {
+        leases.acquire(&n.to_le_bytes(), ballot(T0, 1), T0).unwrap();
+    }
+    assert!(leases.covers(&0usize.to_le_bytes(), ballot(T0, 1), T0));
+    leases.acquire(b"k", ballot(T0, 1), T0).unwrap();
+    assert_eq!(leases.held.len(), ACTIVE_LEASES_MAX);
+}
+
+#[test]
+fn renewed_lease_outlives_newer_ones() {
+    let mut leases = Leases::new(7);
+    for n in 0..2 * LEASES_MAX as u64 {
+        let at = T0 + n / 20;
+        leases.acquire(b"hot", ballot(at, 1), at).unwrap();
+        leases.acquire(&n.to_le_bytes(), ballot(at, 1), at).unwrap();
+        assert!(leases.covers(b"hot", ballot(T0, 1), at) && leases.held.len() <= LEASES_MAX);
+    }
+}
+
+#[test]
 fn a_chain_holds_while_no_link_is_missing() {
     let mut leases = Leases::new(7);
     let v = |n| ballot(T0 + n, 1);
@@ -179,7 +201,7 @@ impl World {
     fn append(&mut self, by: usize, reaches: [bool; 3]) {
         let me = &mut self.replicas[by];
         let at = self.now + me.skew_ms;
-        let Some((ballot, begun)) = me.prepared.take() else { return };
+        let Some((ballot, begun)) = me.prepared else { return }; // several appends may share one prepare phase
         let in_time = self.now <= begun + 200 && me.hlc.next(at) < version_limit(ballot);
         if !in_time || !me.leases.covers(b"k", ballot, at) {
             return;
@@ -244,7 +266,7 @@ impl World {
             Step::Repair { from, to } => self.repair(from, to),
             Step::Forget { at } => {
                 let leases = &mut self.replicas[at].leases;
-                if let Some((_, lease)) = leases.held.pop_lru() {
+                if let Some(lease) = leases.held.pop() {
                     leases.forgotten = leases.forgotten.max(lease.version_limit);
                 }
             }
