@@ -25,8 +25,8 @@ mod settings;
 mod tests;
 
 pub use memcached::Memcached;
-pub use services::Services;
 pub(crate) use services::{Commands, ServiceSettings};
+pub use services::{ReadFrom, Services};
 pub(crate) use settings::FileSettings;
 pub use settings::Settings;
 
@@ -137,7 +137,7 @@ pub struct Config {
     pub client_timeout: Option<Duration>,
     /// Keyspace events sent to this node's subscribers. Default: none, as in Redis, because they slow down writes.
     pub notify: Classes,
-    /// Data threads, each with a router and a store shard. Default: the number of cores.
+    /// Data threads, each with a router and a store shard. Default: one fewer than the available cores, at least 1.
     pub threads: usize,
     /// Virtual nodes per unit of weight. Default: 128. More improve balance but make the ring slower to build.
     pub vnodes: u16,

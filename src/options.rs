@@ -53,6 +53,9 @@ struct Flags {
     #[arg(long, value_name = "BOOL", env = "TRELLIS_REQUIRE_JOIN", num_args = 0..=1, require_equals = true,
           default_missing_value = "true")]
     require_join: Option<String>,
+    /// Where reads at level one are answered: coordinator, or local for this node's replica [default: coordinator]
+    #[arg(long, value_name = "SOURCE", env = "TRELLIS_READ_FROM")]
+    read_from: Option<String>,
     /// Hosts and networks that HTTP routes may call, such as api.example.com,10.0.0.0/8 [default: all except link-local
     /// addresses; loopback only if the node listens on loopback]
     #[arg(long, value_name = "LIST", env = "TRELLIS_WEBHOOK_ALLOW")]
@@ -97,7 +100,7 @@ struct Flags {
     /// When to sync writes to disk: always (before replying), everysec or os [default: everysec]
     #[arg(long, value_name = "WHEN", env = "TRELLIS_FSYNC")]
     fsync: Option<String>,
-    /// Data threads, each with one shard of the store [default: cores]
+    /// Data threads, each with one shard of the store [default: available cores - 1, at least 1]
     #[arg(long, value_name = "N", env = "TRELLIS_THREADS")]
     threads: Option<String>,
     /// Virtual nodes per unit of weight [default: 128]
@@ -230,7 +233,8 @@ pub fn from_process() -> Result<(Config, bool), OptionsError> {
 /// Like [`from_process`], but also returns the [`Services`] and collects warnings about probable mistakes.
 #[doc(hidden)]
 pub fn from_process_with_warnings(warnings: &mut Vec<String>) -> Result<(Config, Services, bool), OptionsError> {
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    // This respects the CPU affinity and the cgroup's CPU limit. One core is left to the kernel and the other threads.
+    let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() - 1);
     let flags: Flags = parse_redacted(std::env::args_os())?;
     let only_check = flags.check_config;
     let (config, services) = from_flags(flags, cores, warnings)?;
@@ -267,6 +271,7 @@ fn from_flags(mut flags: Flags, cores: usize, warnings: &mut Vec<String>) -> Res
     let (file, mut services) = file.split();
     services.grpc_port = flags.grpc_port.take().or(services.grpc_port);
     services.require_join = flags.require_join.take().or(services.require_join);
+    services.read_from = flags.read_from.take().or(services.read_from);
     services.webhook_allow = flags.webhook_allow.take().or(services.webhook_allow);
     let settings = Settings::from(flags).over(file);
     let mut config = Config::new(&settings, cores)?;

@@ -13,6 +13,7 @@ pub mod leave;
 pub mod link;
 pub mod membership;
 pub mod outbox;
+pub(crate) mod own_writes;
 pub mod partition_set;
 pub mod placement;
 pub mod plan;

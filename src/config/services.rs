@@ -1,4 +1,4 @@
-//! Settings for job delivery, gRPC and joining.
+//! Settings for job delivery, gRPC, joining and local reads.
 
 use std::collections::BTreeMap;
 
@@ -10,11 +10,36 @@ const ALLOWED: &str = "a host name, *.domain, IP address or network such as 10.0
 /// The program and arguments of each command that `exec` routes may run, by name.
 pub(crate) type Commands = BTreeMap<String, Vec<String>>;
 
+/// The node that answers reads at level `one`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ReadFrom {
+    /// The key's coordinator.
+    #[default]
+    Coordinator,
+    /// The node that the client is connected to, if it has an up-to-date replica.
+    Local,
+}
+
+impl ReadFrom {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Coordinator => "coordinator",
+            Self::Local => "local",
+        }
+    }
+
+    pub(crate) fn parse(name: &[u8]) -> Option<Self> {
+        [Self::Coordinator, Self::Local].into_iter().find(|from| name.eq_ignore_ascii_case(from.name().as_bytes()))
+    }
+}
+
 /// The unparsed form of [`Services`].
 #[derive(Debug)]
 pub(crate) struct ServiceSettings {
     pub(crate) grpc_port: Option<String>,
     pub(crate) require_join: Option<String>,
+    pub(crate) read_from: Option<String>,
     pub(crate) webhook_allow: Option<Vec<String>>,
     pub(crate) commands: Commands,
 }
@@ -30,6 +55,8 @@ pub struct Services {
     pub deliveries_max: Option<usize>,
     /// Refuse key requests until the node has joined a cluster and knows its keyspaces.
     pub require_join: bool,
+    /// The default for RESP and memcached connections.
+    pub read_from: ReadFrom,
     webhook_allow: Vec<Allowed>,
     pub(crate) commands: Commands,
 }
@@ -47,7 +74,10 @@ impl Services {
         let require_join = settings.require_join.map_or(Ok(false), |text| {
             text.to_ascii_lowercase().parse().map_err(|_| bad("require-join", &text, "true or false"))
         })?;
-        let mut services = Self { grpc_port, require_join, ..Self::default() };
+        let read_from = settings.read_from.map_or(Ok(ReadFrom::default()), |text| {
+            ReadFrom::parse(text.as_bytes()).ok_or_else(|| bad("read-from", &text, "coordinator or local"))
+        })?;
+        let mut services = Self { grpc_port, require_join, read_from, ..Self::default() };
         if let Some(lists) = settings.webhook_allow {
             services = services.allow_webhooks(&lists.join(","))?;
         }

@@ -37,6 +37,8 @@ macro_rules! settings {
             grpc_port: Option<String>,
             #[serde(deserialize_with = "scalar")]
             require_join: Option<String>,
+            #[serde(deserialize_with = "scalar")]
+            read_from: Option<String>,
             #[serde(deserialize_with = "list")]
             webhook_allow: Option<Vec<String>>,
             commands: Commands,
@@ -44,8 +46,9 @@ macro_rules! settings {
 
         impl FileSettings {
             pub(crate) fn split(self) -> (Settings, ServiceSettings) {
-                let Self { $($field,)* seeds, grpc_port, require_join, webhook_allow, commands } = self;
-                (Settings { $($field,)* seeds }, ServiceSettings { grpc_port, require_join, webhook_allow, commands })
+                let Self { $($field,)* seeds, grpc_port, require_join, read_from, webhook_allow, commands } = self;
+                let services = ServiceSettings { grpc_port, require_join, read_from, webhook_allow, commands };
+                (Settings { $($field,)* seeds }, services)
             }
         }
 

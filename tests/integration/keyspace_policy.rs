@@ -16,7 +16,7 @@ fn start(dir: &Path, options: &[&str]) -> Node {
     Node::start(&[&["0", "--threads", "1", "--data-dir", dir.to_str().expect("a UTF-8 path")], options].concat())
 }
 
-fn create(node: &Node, name: &str, mut definition: Json) {
+pub(crate) fn create(node: &Node, name: &str, mut definition: Json) {
     definition["prefix"] = format!("{name}:").into();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     until("the keyspace is created", || {

@@ -215,6 +215,7 @@ impl Client<'_, '_> {
 
     async fn flush(&self, batch: &mut PendingBatch) -> ReplyBuf {
         let mut reply = ReplyBuf::new(self.entry.session.borrow().wire());
+        self.entry.local_reads.suspend();
         execute::flush(self.context, self.entry, batch, &mut reply).await;
         reply
     }

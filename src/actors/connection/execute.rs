@@ -31,7 +31,7 @@ use crate::protocol::resp::value::Value;
 
 use super::topology;
 use super::transaction::{self, Incoming};
-use super::{ConnectionContext, ConnectionState, direct, drain, login, multi_get, observe, pause, pubsub};
+use super::{ConnectionContext, ConnectionState, direct, drain, local_reads, login, multi_get, observe, pause, pubsub};
 
 /// Requests waiting to go to the router together, and the commands they came from.
 #[derive(Default)]
@@ -357,7 +357,7 @@ pub(super) async fn flush(
     let answered = if !atomic && batch.requests.iter().any(|request| multi_get::needs_parts(context, entry, request)) {
         Box::pin(multi_get::answer(context, entry, batch, names_level)).await
     } else {
-        context.router.answer_client(batch, names_level).await
+        local_reads::answer(context, entry, batch, names_level).await
     };
     match answered {
         Ok(replies) => out.append_all(replies),
@@ -423,6 +423,7 @@ pub(super) async fn session(
         entry.session.borrow_mut().note_queued(None);
         pubsub::reset(context, entry, out).await;
         tracking::stop(context, entry);
+        entry.local_reads.set(context.handles.live.read_from);
         monitor::stop(context, entry);
     }
     if let Err(refusal) = login::check_credentials(context, entry, &action).await {
@@ -494,6 +495,7 @@ async fn session_outcome(
         "client|caching" | "client|getredir" | "client|trackinginfo" => {
             tracking::query(entry, command, &arguments(&action))
         }
+        "trellis|readfrom" => local_reads::read_from(entry, &arguments(&action)),
         "monitor" => monitor::start(context, entry),
         "lastsave" => Ok(statistics::last_save(context).await),
         _ => {

@@ -246,9 +246,7 @@ async fn answer(
     if count > entry.part_size.borrow().get() {
         return Box::pin(multi_get::in_parts(context, entry, batch, false, 0)).await;
     }
-    context
-        .router
-        .answer_client(batch, false)
+    super::local_reads::answer(context, entry, batch, false)
         .await
         .unwrap_or_else(|_| refusals(context, Counter::Shutdown, STOPPING, count))
 }

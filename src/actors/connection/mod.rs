@@ -15,6 +15,7 @@ mod frame_limits;
 mod groups;
 pub mod handles;
 mod http;
+mod local_reads;
 mod login;
 mod mailbox;
 mod memcached;
@@ -26,6 +27,7 @@ mod pause;
 mod peer;
 mod pubsub;
 mod repair;
+mod replica;
 mod reply_budget;
 mod resp;
 mod response_queue;
@@ -152,6 +154,7 @@ enum WaitState {
 struct ConnectionState {
     session: RefCell<Session>,
     transaction: RefCell<Transaction>,
+    local_reads: local_reads::LocalReads,
     subscriber: Subscriber,
     tracking: RefCell<Option<Box<tracking::TrackingClient>>>,
     mailbox: OnceCell<Arc<mailbox::Mailbox>>,
@@ -397,6 +400,7 @@ impl Handler<Accepted> for Connections {
             session: RefCell::new(session),
             transaction: RefCell::default(),
             subscriber: Subscriber::default(),
+            local_reads: local_reads::LocalReads::new(self.context.handles.live.read_from),
             tracking: RefCell::default(),
             mailbox: OnceCell::new(),
             wait_state: Cell::new(WaitState::Idle),
@@ -488,7 +492,8 @@ impl Handler<Open> for Router {
     type Result = Addr<Connections>;
 
     fn handle(&mut self, Open(handles): Open, ctx: &mut Self::Context) -> Self::Result {
-        Connections::new(handles, RouterHandle::new(self, ctx)).start()
+        let router = RouterHandle::new(self, ctx, handles.live.eviction());
+        Connections::new(handles, router).start()
     }
 }
 

@@ -12,7 +12,7 @@ use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::steps::{failed_read, mget_element};
 
 use super::execute::refuse;
-use super::{Backlog, ConnectionContext, ConnectionState};
+use super::{Backlog, ConnectionContext, ConnectionState, local_reads};
 
 const TOO_LARGE: &str = "BUSY the replies are too large, ask for fewer keys at a time, nothing was done";
 /// Array elements copied before other tasks get to run: at most 4 MiB, because large values are shared.
@@ -42,7 +42,7 @@ pub(super) async fn answer(
         let short: Vec<Request> =
             std::iter::from_fn(|| requests.next_if(|next| !needs_parts(context, entry, next))).collect();
         if !short.is_empty() {
-            out.append_all(context.router.answer_client(batch_of(short), names_level).await?);
+            out.append_all(local_reads::answer(context, entry, batch_of(short), names_level).await?);
         }
         let Some(Request::Many(_, ops)) = requests.next() else { return Ok(out) };
         let reads = batch_of(ops.into_iter().map(Request::One).collect());
@@ -85,7 +85,7 @@ pub(super) async fn in_parts(
         let requests: Vec<Request> = left.by_ref().take(entry.part_size.borrow().get()).collect();
         let count = requests.len();
         let part = Batch { requests, now: context.handles.clock.monotonic(), ..batch };
-        match context.router.answer_client(part, names_level).await {
+        match local_reads::answer(context, entry, part, names_level).await {
             Ok(part) => {
                 entry.part_size.borrow_mut().adapt(count, part.remaining());
                 replies.append_all(part);

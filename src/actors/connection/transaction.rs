@@ -135,6 +135,8 @@ async fn dispatch(
 /// Records the current versions of `keys`. If any read fails, replies with an error and watches none of them.
 async fn watch(context: &Rc<ConnectionContext>, entry: &ConnectionState, keys: Vec<Bytes>, out: &mut ReplyBuf) {
     let reads = keys.iter().map(|key| Op::new(key.clone(), OpKind::Look)).collect();
+    // Later reads must not be older than the watched versions.
+    entry.local_reads.suspend();
     let replies = read_watched(context, entry, reads).await;
     let error = (0..replies.replies()).find(|n| replies.kind(*n) == Some(ReplyKind::Error));
     if let Some(n) = error {

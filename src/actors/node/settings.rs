@@ -53,6 +53,7 @@ pub(super) fn live(config: &Config, services: Services, address: SocketAddr) -> 
         RuntimeSettings::new(config.client_timeout, config.memory_bytes_max.unwrap_or(0), config.eviction, fixed);
     live.address_policy = services.address_policy(config);
     live.commands = services.commands;
+    live.read_from = services.read_from;
     live.deliveries_max = live.deliveries_max.min(services.deliveries_max.unwrap_or(usize::MAX));
     live.apply(Change::Notify(config.notify));
     live

@@ -248,7 +248,7 @@ async fn maybe_yield(out: &ReplyBuf, yielded_at: &mut usize) {
     }
 }
 
-async fn gathered(
+pub(super) async fn gathered(
     replies: &ReplyBuf,
     range: Range<usize>,
     (gather, writes): (Gather, bool),

@@ -1,5 +1,5 @@
-//! A connection's handle to its router. In the common case, a batch needs only local stores and goes directly to them,
-//! which saves a message. Other batches go to the router actor and complete even if the client disconnects.
+//! A connection's handle to its router. A batch of single-key requests goes directly to its store or into `lanes`, and
+//! any other batch to the router actor. Either completes even if the client disconnects.
 
 use std::rc::Rc;
 
@@ -7,11 +7,14 @@ use actix::prelude::*;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
+use super::lanes::{self, Destination};
 use super::levels::AtKeyspaceLevels;
 use super::scripts;
 use crate::actors::store::{Answer, Execute};
 use crate::base::counters::Counter;
+use crate::base::eviction::Eviction;
 use crate::base::level::Level;
+use crate::base::limits::BATCH_OPS_MAX;
 use crate::base::op::Op;
 use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;
@@ -22,21 +25,20 @@ use crate::protocol::native::Misdirected;
 use crate::protocol::request::Request;
 use crate::protocol::resp::encode::ReplyBuf;
 
-use super::{
-    Batch, Ops, PeerBatch, RequestOptions, Router, RouterContext, STOPPING, coordinate, errors, forward, read_repair,
-};
+use super::{Batch, Ops, PeerBatch, RequestOptions, Router, RouterContext, coordinate, forward, read_repair};
 
-/// The local shard of each request of a batch.
-type Shards = SmallVec<[u16; 32]>;
+/// The destination of each request of a batch.
+type Destinations = SmallVec<[Destination; 16]>;
 
 /// A handle to the router on the same arbiter.
 pub struct RouterHandle {
-    context: Rc<RouterContext>,
+    pub(super) context: Rc<RouterContext>,
     router: Addr<Router>,
 }
 
 impl RouterHandle {
-    pub(crate) fn new(actor: &Router, ctx: &Context<Router>) -> Self {
+    pub(crate) fn new(actor: &Router, ctx: &Context<Router>, eviction: Eviction) -> Self {
+        actor.router.lanes.are_shared.set(eviction != Eviction::Disk);
         Self { context: actor.router.clone(), router: ctx.address() }
     }
 
@@ -50,29 +52,38 @@ impl RouterHandle {
 
     /// Like [`Self::answer`]. Unless the client `names_level`, the levels of keyspaces override that of the batch.
     pub(crate) async fn answer_client(&self, batch: Batch, names_level: bool) -> Result<ReplyBuf, MailboxError> {
-        match self.shards(&batch) {
-            Some(shards)
-                if batch.requests.iter().any(|request| matches!(request, Request::One(op) if is_script(op))) =>
-            {
-                Box::pin(self.execute_scripts(batch, shards)).await
+        let Some(destinations) = self.destinations(&batch) else { return self.send(batch, names_level).await };
+        let options = RequestOptions { wire: batch.wire, level: batch.level, deadline: batch.deadline, start_by: None };
+        let has_scripts = batch.requests.iter().any(|request| matches!(request, Request::One(op) if is_script(op)));
+        match self.only_shard(&destinations, batch.level) {
+            Some(shard) if has_scripts => Box::pin(self.execute_scripts(shard, batch, options)).await,
+            Some(shard) if shard == self.context.shard || batch.together => {
+                self.execute_local(shard, into_ops(batch.requests), batch.together, options).await
             }
-            Some(shards) => self.execute_local(batch, shards).await,
-            None if !names_level && self.context.view.load().keyspaces.sets_levels() => {
-                self.router.send(AtKeyspaceLevels(batch)).await
-            }
-            None => self.router.send(batch).await,
+            _ if has_scripts || batch.together => self.send(batch, names_level).await,
+            _ => Ok(lanes::execute(&self.context, into_ops(batch.requests), &destinations, options).await),
+        }
+    }
+
+    /// Sends a batch to the router actor.
+    async fn send(&self, batch: Batch, names_level: bool) -> Result<ReplyBuf, MailboxError> {
+        if !names_level && self.context.view.load().keyspaces.sets_levels() {
+            self.router.send(AtKeyspaceLevels(batch)).await
+        } else {
+            self.router.send(batch).await
         }
     }
 
     /// Like [`Self::execute_local`], but keeps the operations in case a script must run again.
-    async fn execute_scripts(&self, batch: Batch, shards: Shards) -> Result<ReplyBuf, MailboxError> {
-        let options = RequestOptions { wire: batch.wire, level: batch.level, deadline: batch.deadline, start_by: None };
-        let ops = batch
-            .requests
-            .iter()
-            .filter_map(|request| if let Request::One(op) = request { Some(op.clone()) } else { None });
-        let ops = Ops { ops: ops.collect(), atomic: batch.together, ..Ops::default() };
-        Ok(scripts::finish(&self.context, ops, self.execute_local(batch, shards).await?, options).await)
+    async fn execute_scripts(
+        &self,
+        shard: usize,
+        batch: Batch,
+        options: RequestOptions,
+    ) -> Result<ReplyBuf, MailboxError> {
+        let ops = Ops { ops: into_ops(batch.requests), atomic: batch.together, ..Ops::default() };
+        let replies = self.execute_local(shard, ops.ops.clone(), ops.atomic, options).await?;
+        Ok(scripts::finish(&self.context, ops, replies, options).await)
     }
 
     /// Executes operations forwarded to this node. The future must be polled to completion.
@@ -115,23 +126,25 @@ impl RouterHandle {
         partitions.iter().any(|partition| view.standby.yields(view.me, view.route(partition)))
     }
 
-    /// Returns each request's shard if the fast path applies: all requests are single-key, are coordinated locally and
-    /// need no other replica.
-    fn shards(&self, batch: &Batch) -> Option<Shards> {
+    /// Returns the destination of each request, or `None` if the batch needs the router actor.
+    fn destinations(&self, batch: &Batch) -> Option<Destinations> {
         let router = &self.context;
         let view = router.view.load();
         router.refresh(&view, batch.now);
-        if batch.level != Level::One && !view.is_standalone() || router.awaits_join() {
+        // One key without a quorum fails its whole lane, so lanes are used only while all members are alive.
+        let may_lack_quorum = batch.level != Level::One && !view.others().all(|(peer, _)| view.is_alive(peer));
+        if may_lack_quorum || router.awaits_join() || batch.requests.len() > BATCH_OPS_MAX && !batch.together {
             return None;
         }
-        let mut shards = Shards::with_capacity(batch.requests.len());
+        let mut destinations = Destinations::with_capacity(batch.requests.len());
         for request in &batch.requests {
-            shards.push(self.shard(&view, request)?);
+            destinations.push(self.destination(&view, request)?);
         }
-        Some(shards)
+        Some(destinations)
     }
 
-    fn shard(&self, view: &View, request: &Request) -> Option<u16> {
+    #[inline]
+    fn destination(&self, view: &View, request: &Request) -> Option<Destination> {
         let Request::One(op) = request else { return None };
         if view.keyspaces.spans_scopes(op)
             || is_keyless(op)
@@ -141,60 +154,51 @@ impl RouterHandle {
             return None;
         }
         let partition = Partition::of(&op.key);
-        let ours = self.context.coordinator(view.route(partition)) == Some(view.me);
-        ours.then(|| u16::try_from(self.context.local.shard_of(partition)).expect("fewer shards than partitions"))
+        Some(match self.context.coordinator(view.route(partition))? {
+            peer if peer == view.me => Destination::Shard(self.context.local.shard_of(partition) as u16),
+            peer => Destination::Peer(peer),
+        })
     }
 
-    /// Executes a batch on the local stores. All operations are sent before the first await, so they complete even if
-    /// the future is dropped.
-    async fn execute_local(&self, batch: Batch, shards: Shards) -> Result<ReplyBuf, MailboxError> {
-        let Batch { requests, together, wire, deadline, .. } = batch;
+    /// Returns the local shard that can answer a whole batch alone.
+    fn only_shard(&self, destinations: &[Destination], level: Level) -> Option<usize> {
+        let [first @ Destination::Shard(shard), rest @ ..] = destinations else { return None };
+        let is_alone =
+            rest.iter().all(|to| to == first) && (level == Level::One || self.context.view.load().is_standalone());
+        is_alone.then_some(usize::from(*shard))
+    }
+
+    /// Executes operations on a local store. They are sent before the first await.
+    async fn execute_local(
+        &self,
+        shard: usize,
+        ops: Vec<Op>,
+        together: bool,
+        RequestOptions { wire, deadline, .. }: RequestOptions,
+    ) -> Result<ReplyBuf, MailboxError> {
         let router = &self.context;
-        router.count(Counter::OpsLocal, requests.len() as u64);
-        if let Some(Request::One(op)) = router.read_sampler.choose(requests.len()).and_then(|at| requests.get(at)) {
+        router.count(Counter::OpsLocal, ops.len() as u64);
+        if let Some(op) = router.read_sampler.choose(ops.len()).and_then(|at| ops.get(at)) {
             read_repair::check(router, op);
         }
-        let ask = |shard: usize, ops: Vec<Op>| {
-            let (to, replies) = oneshot::channel();
-            let batch = Execute {
-                ops,
-                requests: Vec::new(),
-                together,
-                wire,
-                level: Level::One,
-                deadline,
-                start_by: None,
-                grounds: None,
-            };
-            // Admission control bounds these messages. A stopped store drops `to`, which fails the receiver.
-            router.local.stores[shard].do_send(Answer { batch, to });
-            replies
+        let (to, replies) = oneshot::channel();
+        let batch = Execute {
+            ops,
+            requests: Vec::new(),
+            together,
+            wire,
+            level: Level::One,
+            deadline,
+            start_by: None,
+            grounds: None,
         };
-        let mut ops = requests.into_iter().filter_map(|r| if let Request::One(op) = r { Some(op) } else { None });
-        let first = shards.first().map_or(0, |shard| usize::from(*shard));
-        if shards.iter().all(|shard| usize::from(*shard) == first) {
-            return ask(first, ops.collect()).await.map_err(|_| MailboxError::Closed);
-        }
-        let mut batches: Vec<Vec<Op>> = router.local.stores.iter().map(|_| Vec::with_capacity(shards.len())).collect();
-        for shard in &shards {
-            batches[usize::from(*shard)].extend(ops.next());
-        }
-        let sent = batches.into_iter().enumerate().map(|(shard, ops)| {
-            let count = ops.len();
-            (count, (count > 0).then(|| ask(shard, ops)))
-        });
-        let sent: Vec<_> = sent.collect();
-        let mut done = Vec::with_capacity(sent.len());
-        for (count, sent) in sent {
-            let replies = if let Some(sent) = sent { sent.await.ok() } else { None };
-            done.push((replies.unwrap_or_else(|| errors(wire, count, STOPPING)), 0));
-        }
-        let mut out = ReplyBuf::with_room(wire, shards.len());
-        for shard in shards {
-            let (replies, next) = &mut done[usize::from(shard)];
-            out.append(replies, *next..*next + 1);
-            *next += 1;
-        }
-        Ok(out)
+        // Admission control bounds these messages. A stopped store drops `to`, which fails the receiver.
+        router.local.stores[shard].do_send(Answer { batch, to });
+        replies.await.map_err(|_| MailboxError::Closed)
     }
+}
+
+/// Unwraps single-key requests.
+fn into_ops(requests: Vec<Request>) -> Vec<Op> {
+    requests.into_iter().filter_map(|request| if let Request::One(op) = request { Some(op) } else { None }).collect()
 }

@@ -9,8 +9,8 @@ use tokio::sync::Semaphore;
 use super::job_metrics::JobMetrics;
 use crate::base::counters::Counters;
 use crate::base::eviction::Eviction;
-use crate::config::Commands;
 use crate::config::address_policy::AddressPolicy;
+use crate::config::{Commands, ReadFrom};
 use crate::protocol::resp::settings::Change;
 
 use super::latency::Latencies;
@@ -56,6 +56,7 @@ pub struct RuntimeSettings {
     pub(crate) address_policy: AddressPolicy,
     pub(crate) commands: Commands,
     pub(crate) deliveries_max: usize,
+    pub(crate) read_from: ReadFrom,
 }
 
 impl RuntimeSettings {
@@ -81,6 +82,7 @@ impl RuntimeSettings {
             address_policy: AddressPolicy::default(),
             commands: Commands::new(),
             deliveries_max: DELIVERIES_MAX,
+            read_from: ReadFrom::default(),
         };
         live.show("timeout", timeout.as_secs());
         for change in [

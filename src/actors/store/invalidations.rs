@@ -18,6 +18,8 @@ pub(super) struct Invalidations {
     /// The partitions that this shard coordinates in `view`.
     coordinated: Vec<Partition>,
     view: Weak<View>,
+    /// Set during local reads, which tracking clients never use.
+    pub(super) is_local_read: bool,
 }
 
 fn coordinates(view: &View, partition: Partition) -> bool {
@@ -54,6 +56,9 @@ impl StoreActor {
     /// because later changes to this copy are not logged.
     #[cold]
     pub(super) fn invalidate_if_failed_over(&mut self, op: &Op) {
+        if self.watchers.invalidations.is_local_read {
+            return;
+        }
         self.follow_coordinated();
         if !is_system(&op.key) && !coordinates(&self.view.load(), Partition::of(&op.key)) {
             generic::stored_keys(op).for_each(|key| self.watchers.invalidations.log.push_key(&key));

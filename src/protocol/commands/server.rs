@@ -103,6 +103,9 @@ pub(super) const COMMANDS: &[Command] = &[
             Command::new("trellis|consistency", -2, trellis_consistency)
                 .flags("noscript loading stale fast", "@fast @connection")
                 .about("server", "7.0.0", "O(1)", "Show or set the acknowledgement level of the connection"),
+            Command::new("trellis|readfrom", -2, super::tracking::defer)
+                .flags("noscript loading stale fast", "@fast @connection")
+                .about("server", "7.0.0", "O(1)", "Show or set the node that answers the connection's reads"),
             Command::new("trellis|help", 2, trellis_help).flags("loading stale", "@slow @connection").about(
                 "server",
                 "7.0.0",
@@ -261,6 +264,11 @@ const BAD_LEVEL: &str = "ERR a consistency level is one, quorum or all";
 fn trellis_help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     answer(introspect::help(
         "TRELLIS",
-        &["CONSISTENCY [ONE|QUORUM|ALL]", "    Show or set the consistency level of this connection."],
+        &[
+            "CONSISTENCY [ONE|QUORUM|ALL]",
+            "    Show or set the consistency level of this connection.",
+            "READFROM [COORDINATOR|LOCAL]",
+            "    Show or set the node that answers reads at level one.",
+        ],
     ))
 }

@@ -12,6 +12,7 @@ mod faults;
 mod history;
 mod jobs;
 mod level_one;
+mod local_reads;
 mod objects;
 mod replication_factor;
 mod rng;

@@ -286,6 +286,9 @@ impl Run {
         if self.plan.memory.is_some() {
             self.begin_churn();
         }
+        if self.plan.faults.is_empty() && !self.plan.load_at_once && self.plan.memory.is_none() {
+            self.sim.client("local-reader", super::local_reads::read_own_writes(self.load.clone()));
+        }
         let levels = [Level::Quorum, Level::One].into_iter().zip([0, CLIENTS]);
         let workers: Vec<Worker> = levels
             .filter(|(level, _)| self.level.is_none_or(|only| only == *level))

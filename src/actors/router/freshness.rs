@@ -1,0 +1,104 @@
+//! Finds the partitions in which this node's replica is up to date. While clients use local reads, the router asks the
+//! other members in rounds to confirm that their writes have arrived here.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::Instant;
+
+use super::RouterContext;
+use crate::actors::replication::CallPeer;
+use crate::base::feature::Feature;
+use crate::base::slot::Partition;
+use crate::cluster::own_writes::OwnWrites;
+use crate::cluster::partition_set::PartitionSet;
+use crate::cluster::view::{PeerIx, View};
+use crate::protocol::native::frame::{self, Call};
+use crate::protocol::native::{Answer, Ask, Message};
+
+/// The pause between rounds.
+const ROUND_INTERVAL: Duration = Duration::from_millis(50);
+/// How long after its start a round permits local reads. This bounds their staleness.
+const STALENESS_MAX: Duration = Duration::from_secs(1);
+/// The rounds stop after this many without a read.
+const IDLE_ROUNDS_MAX: u32 = 100;
+
+/// The rounds of one router.
+#[derive(Default)]
+pub(super) struct Freshness {
+    /// The number of the latest round that has begun.
+    pub(super) begun: Cell<u64>,
+    /// Zero if the task is not running.
+    rounds_left: Cell<u32>,
+    latest: RefCell<Option<Round>>,
+}
+
+/// A finished round. It is valid until the view changes, a standby begins or it expires.
+struct Round {
+    number: u64,
+    confirmed: PartitionSet,
+    view: Arc<View>,
+    standby: u64,
+    expires: Instant,
+}
+
+/// Returns the partitions that a connection may read locally, if there are any, and keeps the rounds running.
+pub(super) fn readable(router: &Rc<RouterContext>, own: &mut OwnWrites, now: Instant) -> Option<PartitionSet> {
+    let view = router.view.load();
+    if !view.is_replicated() {
+        return None;
+    }
+    router.refresh(&view, now);
+    if router.freshness.rounds_left.replace(IDLE_ROUNDS_MAX) == 0 {
+        actix::spawn(run(router.clone()));
+    }
+    let latest = router.freshness.latest.borrow();
+    let round = latest.as_ref().filter(|round| {
+        now < round.expires && Arc::ptr_eq(&round.view, &view) && round.standby == view.standby.latest()
+    })?;
+    let readable = own.readable(&round.confirmed, round.number);
+    (!readable.is_empty()).then_some(readable)
+}
+
+async fn run(router: Rc<RouterContext>) {
+    let Freshness { begun, rounds_left, latest } = &router.freshness;
+    while rounds_left.get() > 0 {
+        begun.set(begun.get() + 1);
+        latest.replace(round(&router, begun.get()).await);
+        tokio::time::sleep(ROUND_INTERVAL).await;
+        rounds_left.set(rounds_left.get() - 1);
+    }
+}
+
+async fn round(router: &RouterContext, number: u64) -> Option<Round> {
+    let view = router.view.load_full();
+    let (standby, expires) = (view.standby.latest(), router.clock.monotonic() + STALENESS_MAX);
+    let mut confirmed: PartitionSet = view.owned().iter().filter(|partition| is_stable(&view, *partition)).collect();
+    if confirmed.is_empty() || view.standby.current().is_some() || !view.supports(Feature::Keyspaces) {
+        return None;
+    }
+    // A member that is no longer a replica may still have writes to deliver.
+    let peers = view.others().map(|(peer, _)| peer).filter(|peer| view.may_answer(*peer));
+    let answers = join_all(peers.map(|peer| delivered(router, &view, peer)));
+    for answer in tokio::time::timeout_at(expires, answers).await.ok()? {
+        confirmed = confirmed.intersection(&answer?);
+    }
+    Some(Round { number, confirmed, view, standby, expires })
+}
+
+/// Returns true if all replicas are alive and complete. One that failed may have sent a write to only some others.
+fn is_stable(view: &View, partition: Partition) -> bool {
+    let route = view.route(partition);
+    route.holders == route.owners && route.holders.iter().all(|peer| view.is_alive(*peer))
+}
+
+/// Returns the partitions in which this node has all the writes that `peer` has coordinated so far.
+async fn delivered(router: &RouterContext, view: &View, peer: PeerIx) -> Option<PartitionSet> {
+    let call = Call::ask(&Ask::Delivered(view.peer(view.me)?.member.id.as_str()));
+    let payload = router.replication.send(CallPeer { peer, call }).await.ok()?.ok()?;
+    let Ok(Message::Answer { answer: Answer::Partitions(bits), .. }) = frame::decode(&payload) else { return None };
+    Some(PartitionSet::from_bytes(bits.try_into().ok()?))
+}
