@@ -110,6 +110,11 @@ impl Outbox {
         self.open.len() >= FRAME_BYTES_TARGET
     }
 
+    /// Returns true if the open frame has records.
+    pub(crate) fn has_unsent(&self) -> bool {
+        !self.open_records.is_empty()
+    }
+
     /// Returns true if a request is waiting for an unsent record.
     pub fn is_awaited(&self) -> bool {
         self.open_awaited
@@ -123,7 +128,8 @@ impl Outbox {
         }
         let sequence = self.next_sequence;
         self.next_sequence += 1;
-        let records = std::mem::take(&mut self.open_records);
+        let next = Vec::with_capacity(self.open_records.len());
+        let records = std::mem::replace(&mut self.open_records, next);
         self.open_awaited = false;
         let frame = frame(sequence, records.len(), &self.open);
         // Share the frame's buffer to avoid a second copy.

@@ -70,6 +70,47 @@ impl Tally {
     }
 }
 
+/// The counts of a batch. Writes with the same requirement and the same answers share one [`Tally`], by its index.
+#[derive(Debug, Default)]
+pub(crate) struct SharedTallies(Vec<SharedTally>);
+
+#[derive(Debug)]
+struct SharedTally {
+    tally: Tally,
+    progress: Progress,
+    /// The tally that follows each answer seen so far.
+    next: SmallVec<[((PeerIx, bool), usize); 2]>,
+}
+
+impl SharedTallies {
+    /// Adds a tally and returns its index.
+    pub(crate) fn insert(&mut self, tally: Tally) -> usize {
+        self.0.push(SharedTally { progress: tally.progress(), tally, next: SmallVec::new() });
+        self.0.len() - 1
+    }
+
+    pub(crate) fn progress(&self, index: usize) -> Progress {
+        self.0[index].progress
+    }
+
+    /// Returns the index of the tally that follows from `peer`'s answer. The tally at `index` does not change.
+    pub(crate) fn after(&mut self, index: usize, peer: PeerIx, acknowledged: bool) -> usize {
+        let answer = (peer, acknowledged);
+        if let Some((_, next)) = self.0[index].next.iter().find(|(seen, _)| *seen == answer) {
+            return *next;
+        }
+        let mut tally = self.0[index].tally.clone();
+        if acknowledged {
+            tally.acknowledge(peer)
+        } else {
+            tally.fail(peer)
+        };
+        let next = self.insert(tally);
+        self.0[index].next.push((answer, next));
+        next
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -100,6 +141,21 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn shared_tallies_match_separate_ones(
+            answers in prop::collection::vec((0usize..4, 0u32..4, any::<bool>()), 0..40),
+        ) {
+            let route = Route { owners: peers(&[1, 2, 3]), holders: peers(&[1, 2, 0]), ..Route::default() };
+            let (tally, mut shared) = (Tally::new(route.required(Level::Quorum)), SharedTallies::default());
+            let mut writes = vec![(shared.insert(tally.clone()), tally); 4];
+            for (write, peer, yes) in answers {
+                let ((index, tally), peer) = (&mut writes[write], PeerIx(peer));
+                *index = shared.after(*index, peer, yes);
+                let expected = if yes { tally.acknowledge(peer) } else { tally.fail(peer) };
+                prop_assert_eq!(shared.progress(*index), expected);
+            }
+        }
+
         #[test]
         fn every_set_must_be_met(
             owners in prop::collection::btree_set(0u32..6, 1..5),

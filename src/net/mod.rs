@@ -4,6 +4,7 @@ pub mod client;
 pub mod descriptors;
 pub mod handshake;
 pub(crate) mod http_client;
+pub(crate) mod shard_port;
 mod stream;
 pub mod tls;
 mod udp;
@@ -15,11 +16,12 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tokio::sync::oneshot;
 
 use crate::base::id::NodeId;
 
+use shard_port::Shard;
 pub use stream::{Handover, Stream};
 use tls::TlsClientConfig;
 pub use udp::Udp;
@@ -95,7 +97,18 @@ impl Connector {
     /// # Errors
     /// Connecting or the TLS handshake failed, or either took longer than `timeout` (`TimedOut`).
     pub async fn connect(&self, address: SocketAddr, node: Option<&NodeId>, timeout: Duration) -> io::Result<Stream> {
-        let stream = self.net.connect(address, timeout).await?;
+        self.connect_from(Shard::ONLY, address, node, timeout).await
+    }
+
+    /// Like [`Self::connect`], but asks for the thread of the same `shard` on the other node.
+    pub(crate) async fn connect_from(
+        &self,
+        shard: Shard,
+        address: SocketAddr,
+        node: Option<&NodeId>,
+        timeout: Duration,
+    ) -> io::Result<Stream> {
+        let stream = self.net.connect_from(shard, address, timeout).await?;
         let Some(tls) = &self.tls else { return Ok(stream) };
         let secured = tokio::time::timeout(timeout, tls.secure(stream, node)).await;
         secured.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
@@ -155,9 +168,13 @@ impl Net {
     /// # Errors
     /// Any error from `connect`; `TimedOut` after `timeout`.
     pub async fn connect(self, address: SocketAddr, timeout: Duration) -> io::Result<Stream> {
+        self.connect_from(Shard::ONLY, address, timeout).await
+    }
+
+    async fn connect_from(self, shard: Shard, address: SocketAddr, timeout: Duration) -> io::Result<Stream> {
         let dial = async {
             match self {
-                Self::Os => TcpStream::connect(address).await.and_then(Stream::tcp),
+                Self::Os => shard.connect(address).await.and_then(Stream::tcp),
                 #[cfg(feature = "sim")]
                 Self::Sim => turmoil::net::TcpStream::connect(address).await.map(Stream::Sim),
             }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::packed::{ContentBody, Value};
 use super::{Applied, Store};
 use crate::base::encoding::Encoding;
-use crate::base::entry::{Body, Entry};
+use crate::base::entry::{Body, Entry, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::slot::Partition;
 use crate::protocol::causal::set::{Context, SiblingSet, join_entries};
@@ -58,8 +58,8 @@ impl Store {
 
     /// Merges a replicated entry if both it and the stored entry are sibling sets.
     #[inline]
-    pub(super) fn join_siblings(&mut self, key: &[u8], entry: &Entry) -> Option<Applied> {
-        let theirs = Some(entry.as_ref()).filter(|entry| entry.encoding() == Some(Encoding::Siblings))?;
+    pub(super) fn join_siblings(&mut self, key: &[u8], entry: EntryRef<'_>) -> Option<Applied> {
+        let theirs = Some(entry).filter(|entry| entry.encoding() == Some(Encoding::Siblings))?;
         let joined = join_entries(self.peek(key)?, theirs)?;
         if joined.version == self.version(key) {
             return Some(Applied::Same);

@@ -81,6 +81,10 @@ impl ResponseQueue {
             }
             self.queued.notified().await;
         }
+        if self.backlog.is_none() && self.frames.get() > 0 {
+            // Let a peer's other frames complete in this turn, so that replies and acknowledgements share a write.
+            tokio::task::yield_now().await;
+        }
         std::mem::swap(chunks, &mut self.waiting.borrow_mut());
         true
     }

@@ -53,8 +53,9 @@ use crate::cluster::membership::{Held, Membership};
 use crate::cluster::sync::Planner;
 use crate::config::{Config, Services};
 use crate::disk::Disk;
+use crate::net::shard_port::{self, Shard};
 use crate::net::tls::BadTls;
-use crate::net::{self, Listener, Net, SocketFile, Stream, Udp};
+use crate::net::{self, Listener, Net, SocketFile, Udp};
 use crate::storage::{Leases, Store};
 use futures_util::future::OptionFuture;
 
@@ -423,10 +424,13 @@ fn start_data(
 ) -> (Local, Addr<SyncActor>) {
     let shards = u16::try_from(placements.len()).expect("fewer threads than partitions");
     let mut local = Local { stores: Vec::new(), replications: Vec::new() };
-    for placement in placements {
+    for (index, placement) in placements.iter().enumerate() {
+        let shard = Shard { index, count: placements.len() };
         let (identity, initial_view) = (identity.clone(), view.load_full());
         let hints = settings::hints(config, shards, draw(102));
-        let new = move |_: &mut _| Replication::new(identity, world.clock, initial_view, world.outbox_bytes_max, hints);
+        let new = move |_: &mut _| {
+            Replication::new(identity, world.clock, initial_view, world.outbox_bytes_max, hints).for_shard(shard)
+        };
         local.replications.push(placement.start(new));
     }
     for ((shard, placement), core) in placements.iter().enumerate().zip(cores) {
@@ -482,11 +486,18 @@ fn start_broker(
     broker
 }
 
-/// Hands connections to the data arbiters in turn.
+/// Hands connections to the data arbiter that their source port selects, or else to each in turn.
 async fn accept(listener: Listener, port: Port, connections: Vec<Addr<Connections>>, tracker: Arc<ConnectionTracker>) {
-    for to in connections.iter().cycle() {
-        match listener.accept().await.and_then(Stream::hand_over) {
-            Ok(stream) => to.do_send(Accepted(stream, port)),
+    let mut next = 0;
+    loop {
+        match listener.accept().await.and_then(|stream| Ok((stream.peer_address(), stream.hand_over()?))) {
+            Ok((from, stream)) => {
+                let selected = from.and_then(|from| shard_port::selected_by(from.port(), connections.len()));
+                connections[selected.unwrap_or(next)].do_send(Accepted(stream, port));
+                if selected.is_none() {
+                    next = (next + 1) % connections.len();
+                }
+            }
             Err(error) => {
                 tracker.accepts_failed.fetch_add(1, Ordering::Relaxed);
                 tracing::warn!(%error, "accept failed");

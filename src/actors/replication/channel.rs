@@ -32,6 +32,23 @@ pub(super) const CALLS_MAX: usize = 16 * 1024;
 const FRAMES_MAX: usize = 1;
 /// Replaces `FRAMES_MAX` when a buffered record has a waiter.
 const AWAITED_FRAMES_MAX: usize = 64;
+/// Replaces `FRAMES_MAX` when the records can share a socket write with another frame.
+const SHARED_FRAMES_MAX: usize = 8;
+/// Under sustained load, records without a waiter get one socket write of their own per interval.
+pub(super) const FRAME_INTERVAL: Duration = Duration::from_millis(1);
+/// Frames that a link may send after an idle period before `FRAME_INTERVAL` applies.
+const BURST_FRAMES: u32 = 16;
+
+/// When buffered records should be sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Due {
+    /// As soon as the actor's mailbox is empty.
+    Now,
+    /// After other tasks have run, so that replies at `one` precede the socket writes to replicas.
+    AfterTurn,
+    /// After `FRAME_INTERVAL`.
+    AfterInterval,
+}
 
 /// A replica's result for one record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +80,8 @@ pub(super) struct PeerChannel {
     outbox: Outbox,
     pub(super) missed: Missed,
     unacknowledged: usize,
+    /// When the whole burst is available again. Each frame adds `FRAME_INTERVAL`.
+    burst_restored_at: Moment,
     calls: BTreeMap<u64, PendingCall>,
     next_call: u64,
     /// Calls that wait for the link to open.
@@ -81,6 +100,7 @@ impl PeerChannel {
             outbox: Outbox::new(outbox_bytes_max),
             missed: Missed::default(),
             unacknowledged: 0,
+            burst_restored_at: Moment::ZERO,
             calls: BTreeMap::new(),
             next_call: 1,
             queued: Vec::new(),
@@ -193,12 +213,12 @@ impl PeerChannel {
     }
 
     /// The records posted from now on belong to one batch.
-    pub(super) fn begin_batch(&mut self) {
+    pub(super) fn begin_batch(&mut self, now: Moment) {
+        self.note_start(now);
         self.outbox.begin_batch();
     }
 
-    pub(super) fn post(&mut self, record: &[u8], posted: Posted, now: Moment) -> bool {
-        self.note_start(now);
+    pub(super) fn post(&mut self, record: &[u8], posted: Posted) -> bool {
         if self.outbox.would_overflow(record) {
             self.flush_now();
         }
@@ -226,12 +246,37 @@ impl PeerChannel {
         }
     }
 
-    /// Sends the open frame, unless enough frames are in flight to keep buffering.
-    pub(super) fn flush(&mut self) {
-        let frames_max = if self.outbox.is_awaited() { AWAITED_FRAMES_MAX } else { FRAMES_MAX };
-        if self.unacknowledged < frames_max || self.outbox.should_flush() {
-            self.flush_now();
+    /// Returns when to send the open frame, or `None` if it is empty or must wait for an acknowledgement.
+    pub(super) fn due(&self, now: Moment) -> Option<Due> {
+        self.due_if(self.unwritten_bytes() > 0, now)
+    }
+
+    fn due_if(&self, shares_write: bool, now: Moment) -> Option<Due> {
+        let (frames_max, due) = if !self.outbox.has_unsent() || !self.is_linked() {
+            return None;
+        } else if self.outbox.is_awaited() {
+            (AWAITED_FRAMES_MAX, Due::Now)
+        } else if shares_write {
+            (SHARED_FRAMES_MAX, Due::Now)
+        } else if self.burst_restored_at <= now + FRAME_INTERVAL * (BURST_FRAMES - 1) {
+            (FRAMES_MAX, Due::AfterTurn)
+        } else {
+            (FRAMES_MAX, Due::AfterInterval)
+        };
+        (self.unacknowledged < frames_max).then_some(due)
+    }
+
+    /// Sends the open frame if it is due no later than `reached`.
+    pub(super) fn flush(&mut self, reached: Due, now: Moment) {
+        if self.due(now).is_some_and(|due| due <= reached) {
+            self.flush_paced(now);
         }
+    }
+
+    fn flush_paced(&mut self, now: Moment) {
+        self.burst_restored_at =
+            (self.burst_restored_at.max(now) + FRAME_INTERVAL).min(now + FRAME_INTERVAL * BURST_FRAMES);
+        self.flush_now();
     }
 
     fn flush_now(&mut self) {
@@ -291,6 +336,10 @@ impl PeerChannel {
             return Err(LinkError::Busy);
         }
         self.note_start(now);
+        // Records go first, so that a request for a new lease does not overtake the writes of the previous one.
+        if self.due_if(true, now).is_some() {
+            self.flush_paced(now);
+        }
         let id = self.next_call;
         self.next_call += 1;
         let (answer, receiver) = oneshot::channel();
@@ -424,21 +473,45 @@ mod tests {
         assert_eq!(late.try_recv(), expected);
     }
 
+    /// Posts a record and ends the turn. Returns the number of frames sent so far.
+    fn post(channel: &mut PeerChannel, ticket: Option<Ticket>) -> u64 {
+        channel.begin_batch(Moment::ZERO);
+        assert!(channel.post(b"record", Posted { partition: Partition(1), ticket }));
+        channel.queued_frame_bytes = 0;
+        channel.flush(Due::AfterTurn, Moment::ZERO);
+        channel.outbox.last_sealed()
+    }
+
+    #[test]
+    fn only_sustained_writes_are_paced() {
+        let (mut channel, burst) = (open(), u64::from(BURST_FRAMES));
+        for sequence in 1..=burst {
+            assert_eq!(post(&mut channel, None), sequence);
+            channel.acknowledged(sequence, &[], &[]);
+        }
+        assert_eq!(post(&mut channel, None), burst);
+        assert_eq!(channel.due(Moment::ZERO), Some(Due::AfterInterval));
+        assert_eq!(channel.due(FRAME_INTERVAL), Some(Due::AfterTurn));
+        assert_eq!(post(&mut channel, Some(Ticket { tally: 1, op: 0 })), burst + 1);
+    }
+
+    #[test]
+    fn buffered_records_leave_with_a_call() {
+        let mut channel = open();
+        assert_eq!([post(&mut channel, None), post(&mut channel, None)], [1, 1]);
+        drop(call(&mut channel, Moment::ZERO));
+        assert_eq!(channel.outbox.last_sealed(), 2);
+    }
+
     #[test]
     fn records_without_waiters_are_batched() {
         let mut channel = open();
-        let post = |channel: &mut PeerChannel, ticket| {
-            channel.begin_batch();
-            assert!(channel.post(b"record", Posted { partition: Partition(1), ticket }, Moment::ZERO));
-            channel.flush();
-            channel.outbox.last_sealed()
-        };
         assert_eq!([post(&mut channel, None), post(&mut channel, None)], [1, 1], "the second waits for the first");
         assert_eq!(post(&mut channel, Some(Ticket { tally: 1, op: 0 })), 2, "and leaves with one that is waited for");
         assert_eq!(post(&mut channel, None), 2);
         channel.acknowledged(1, &[], &[]);
         channel.acknowledged(2, &[], &[]);
-        channel.flush();
+        channel.flush(Due::AfterTurn, Moment::ZERO);
         assert_eq!([channel.outbox.last_sealed(), post(&mut channel, None)], [3, 3]);
         channel.check(Moment::ZERO);
         assert_eq!(channel.outbox.last_sealed(), 4, "not for long");

@@ -21,6 +21,7 @@ use crate::cluster::link::Moment;
 use crate::cluster::view::PeerIx;
 use crate::net::Stream;
 use crate::net::handshake::{HandshakeFailure, handshake};
+use crate::net::shard_port::Shard;
 use crate::net::write::write_chunks;
 use crate::protocol::native::PeerHello;
 use crate::protocol::native::assembly::Assembly;
@@ -35,6 +36,7 @@ const FRAMES_PER_WRITE: usize = 256;
 #[derive(Clone, Debug)]
 pub(super) struct Dial {
     pub(super) identity: Identity,
+    pub(super) shard: Shard,
     pub(super) clock: Clock,
     pub(super) address: SocketAddr,
     pub(super) expects: NodeId,
@@ -146,7 +148,7 @@ fn timed_out() -> LinkEnd {
 
 async fn open(dial: &Dial) -> Result<(Stream, Assembly, u64), LinkEnd> {
     let me = &dial.identity;
-    let mut stream = me.connector().connect(dial.address, Some(&dial.expects), DIAL_TIMEOUT).await?;
+    let mut stream = me.connector().connect_from(dial.shard, dial.address, Some(&dial.expects), DIAL_TIMEOUT).await?;
     let peer = PeerHello { node: me.node.as_str(), incarnation: me.incarnation, expects: Some(dial.expects.as_str()) };
     let mut rest = BytesMut::new();
     let hello = (me.pass(), me.cluster.as_str(), Some(peer));

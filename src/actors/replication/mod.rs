@@ -10,13 +10,15 @@ mod handoff;
 mod link;
 mod messages;
 mod missed;
+mod pending;
 
-use std::collections::BTreeMap;
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
 use bytes::Bytes;
+use smallvec::{SmallVec, smallvec};
 use tokio::sync::oneshot;
 
 use crate::actors::gossip::ProbeMember;
@@ -30,30 +32,23 @@ use crate::cluster::hints::Hints;
 use crate::cluster::link::{LinkHealth, Moment};
 use crate::cluster::outbox::{Posted, Ticket};
 use crate::cluster::partition_set::PartitionSet;
-use crate::cluster::tally::{Progress, Tally};
-use crate::cluster::view::{Liveness, Peer, PeerIx, Required, View};
+use crate::cluster::view::{Liveness, Peer, PeerIx, View};
+use crate::net::shard_port::Shard;
 use crate::protocol::native::Message as Native;
 use crate::protocol::native::frame;
 
-use self::channel::{PeerChannel, Verdict};
+use self::channel::{Due, FRAME_INTERVAL, PeerChannel, Verdict};
 pub(crate) use self::drain::AwaitDelivery;
 pub use self::handoff::HandOver;
 use self::link::{LinkDown, LinkFrames, LinkUp};
 pub use self::messages::*;
 pub(crate) use self::missed::Repair;
+use self::pending::Pending;
 
 /// Minimum age of a link before clock drift may close it.
 const RECONNECT_AGE_MIN: Duration = Duration::from_secs(1);
 /// Interval between link checks while work is outstanding.
 pub(super) const WATCH_EVERY: Duration = Duration::from_millis(40);
-
-/// One [`Replicate`] or [`Push`] whose acknowledgements are counted.
-struct Pending {
-    tallies: Vec<(Tally, u32)>,
-    open: usize,
-    outcome: Committed,
-    commit: Option<oneshot::Sender<Committed>>,
-}
 
 /// Sends one shard's writes and calls to peers.
 pub struct Replication {
@@ -71,7 +66,9 @@ pub struct Replication {
     probes: Option<Recipient<ProbeMember>>,
     store: Option<(Recipient<Peek>, PartitionSet)>,
     watching: bool,
-    flushes_soon: bool,
+    /// Whether a flush is scheduled, for each [`Due`].
+    flushes: [bool; 3],
+    shard: Shard,
 }
 
 impl Replication {
@@ -92,8 +89,14 @@ impl Replication {
             probes: None,
             store: None,
             watching: false,
-            flushes_soon: false,
+            flushes: [false; 3],
+            shard: Shard::ONLY,
         }
+    }
+
+    /// Connects the links to the same shard on each peer.
+    pub(crate) fn for_shard(self, shard: Shard) -> Self {
+        Self { shard, ..self }
     }
 
     /// Returns the channel to a peer, dialling if necessary, or `None` if the peer is unreachable.
@@ -109,6 +112,7 @@ impl Replication {
             let (generation, activity, frames) = channel.dial(now);
             let dial = link::Dial {
                 identity: self.identity.clone(),
+                shard: self.shard,
                 clock: self.clock,
                 address,
                 expects: known.member.id.clone(),
@@ -122,102 +126,93 @@ impl Replication {
         self.channels.get_mut(&peer)
     }
 
-    fn post(&mut self, peer: PeerIx, record: &[u8], posted: Posted, now: Moment, ctx: &mut Context<Self>) -> bool {
-        // An empty record was omitted because its batch exceeded the outbox size.
-        let takes = self.view.may_answer(peer) && !record.is_empty();
-        let taken = takes && self.channel(peer, ctx).is_some_and(|channel| channel.post(record, posted, now));
-        if taken {
-            self.counters.inc(Counter::EntriesSent);
-            self.counters.add(Counter::ReplicationBytes, record.len() as u64);
+    /// Queues one batch for `peer`, and returns the records that could not be queued.
+    fn post<'a>(
+        &mut self,
+        peer: PeerIx,
+        records: impl Iterator<Item = (&'a [u8], Posted)>,
+        now: Moment,
+        ctx: &mut Context<Self>,
+    ) -> Vec<(&'a [u8], Posted)> {
+        let (mut sent, mut bytes, mut dropped) = (0, 0, Vec::new());
+        if self.view.may_answer(peer)
+            && let Some(channel) = self.channel(peer, ctx)
+        {
+            channel.begin_batch(now);
+            for (record, posted) in records {
+                // An empty record was omitted because its batch exceeded the outbox size.
+                if !record.is_empty() && channel.post(record, posted) {
+                    sent += 1;
+                    bytes += record.len() as u64;
+                } else {
+                    dropped.push((record, posted));
+                }
+            }
         } else {
-            self.counters.inc(Counter::EntriesDropped);
-            self.mark_diverged(peer, posted.partition);
+            dropped.extend(records);
             self.watch(ctx);
         }
-        taken
+        self.counters.add(Counter::EntriesSent, sent);
+        self.counters.add(Counter::ReplicationBytes, bytes);
+        self.counters.add(Counter::EntriesDropped, dropped.len() as u64);
+        dropped.iter().for_each(|(_, posted)| self.mark_diverged(peer, posted.partition));
+        dropped
     }
 
     fn mark_diverged(&mut self, peer: PeerIx, partition: Partition) {
         self.channels.entry(peer).or_insert_with(|| PeerChannel::new(self.outbox_bytes_max)).mark_diverged(partition);
     }
 
-    /// Records one replica's result, and notifies the waiter once all records are decided.
-    fn record_verdict(&mut self, ticket: Ticket, peer: PeerIx, verdict: Verdict) {
-        let Some(pending) = self.pending.get_mut(&ticket.tally) else { return };
-        let Some((tally, op)) = pending.tallies.get_mut(ticket.op as usize) else { return };
-        if tally.progress() != Progress::Pending {
-            return;
-        }
-        let progress = match verdict {
-            Verdict::Merged => tally.acknowledge(peer),
-            Verdict::Newer(version) => {
-                pending.outcome.newer.push((*op, version));
-                tally.acknowledge(peer)
+    /// Counts one replica's results, and notifies the waiters of the batches that they decide.
+    fn record_verdicts(&mut self, peer: PeerIx, verdicts: &[(Ticket, Verdict)]) {
+        for batch in verdicts.chunk_by(|(a, _), (b, _)| a.tally == b.tally) {
+            let Entry::Occupied(mut pending) = self.pending.entry(batch[0].0.tally) else { continue };
+            batch.iter().for_each(|(ticket, verdict)| pending.get_mut().record(ticket.op, peer, *verdict));
+            if pending.get().is_decided() {
+                pending.remove().finish();
             }
-            Verdict::Retry => {
-                pending.outcome.astray.push(*op);
-                tally.fail(peer)
-            }
-            Verdict::Lost => tally.fail(peer),
-        };
-        pending.open -= usize::from(progress != Progress::Pending);
-        match progress {
-            Progress::Unmeetable if !pending.outcome.astray.contains(op) => pending.outcome.short.push(*op),
-            // The other replicas satisfied the level.
-            Progress::Met => pending.outcome.astray.retain(|astray| astray != op),
-            Progress::Unmeetable | Progress::Pending => {}
-        }
-        self.conclude(ticket.tally);
-    }
-
-    fn conclude(&mut self, id: u64) {
-        if self.pending.get(&id).is_some_and(|pending| pending.open == 0)
-            && let Some(mut pending) = self.pending.remove(&id)
-            && let Some(commit) = pending.commit.take()
-        {
-            // The waiter may have run into its deadline.
-            let _ = commit.send(pending.outcome);
         }
     }
 
     /// Fails records that may not have reached `peer`. Hints never count towards a consistency level.
     fn fail_tickets(&mut self, peer: PeerIx, tickets: impl IntoIterator<Item = Ticket>) {
         let verdict = if injected_bug!(CountedHint) { Verdict::Merged } else { Verdict::Lost };
-        for ticket in tickets {
-            self.record_verdict(ticket, peer, verdict);
-        }
+        self.record_verdicts(peer, &Vec::from_iter(tickets.into_iter().map(|ticket| (ticket, verdict))));
     }
 
-    /// Starts tracking one tally and operation index per record. `astray` lists operations whose route has changed.
-    fn count(&mut self, tallies: Vec<(Tally, u32)>, astray: Vec<u32>, commit: oneshot::Sender<Committed>) -> u64 {
+    /// Starts tracking a batch, and returns the ID for its tickets.
+    fn track(&mut self, pending: Pending) -> u64 {
         let id = self.next_pending;
         self.next_pending += 1;
-        let open = tallies.iter().filter(|(tally, _)| tally.progress() == Progress::Pending).count();
-        let short = tallies.iter().filter(|(t, _)| t.progress() == Progress::Unmeetable).map(|(_, op)| *op).collect();
-        let outcome = Committed { short, newer: Vec::new(), astray };
-        self.pending.insert(id, Pending { tallies, open, outcome, commit: Some(commit) });
+        if pending.is_decided() {
+            pending.finish();
+        } else {
+            self.pending.insert(id, pending);
+        }
         id
     }
 
-    fn begin_batch(&mut self) {
-        self.channels.values_mut().for_each(PeerChannel::begin_batch);
-    }
-
-    fn flush(&mut self) {
-        for channel in self.channels.values_mut() {
-            channel.flush();
+    /// Schedules a flush for the most urgent of the buffered records.
+    fn schedule_flush(&mut self, now: Moment, ctx: &mut Context<Self>) {
+        let Some(due) = self.channels.values().filter_map(|channel| channel.due(now)).min() else { return };
+        if std::mem::replace(&mut self.flushes[due as usize], true) {
+            return;
         }
-    }
-
-    /// Flushes after other tasks have run, so that replies at `one` precede the expensive socket writes to replicas.
-    fn flush_soon(&mut self, ctx: &mut Context<Self>) {
-        if !std::mem::replace(&mut self.flushes_soon, true) {
-            // Yield in a separate task, because the actor's task may be polled again immediately.
-            ctx.spawn(actix::spawn(tokio::task::yield_now()).into_actor(self).map(|_, actor, _| {
-                actor.flushes_soon = false;
-                actor.flush();
-            }));
-        }
+        let flush = move |actor: &mut Self, ctx: &mut Context<Self>| {
+            actor.flushes[due as usize] = false;
+            let now = actor.clock.uptime();
+            actor.channels.values_mut().for_each(|channel| channel.flush(due, now));
+            actor.schedule_flush(now, ctx);
+        };
+        match due {
+            Due::Now => ctx.spawn(fut::ready(()).map(move |(), actor, ctx| flush(actor, ctx))),
+            Due::AfterTurn => {
+                // Yield in a separate task, because the actor's task may be polled again immediately.
+                let turn = actix::spawn(tokio::task::yield_now());
+                ctx.spawn(turn.into_actor(self).map(move |_, actor, ctx| flush(actor, ctx)))
+            }
+            Due::AfterInterval => ctx.run_later(FRAME_INTERVAL, flush),
+        };
     }
 
     /// Schedules link checks and divergence reports while work is outstanding.
@@ -293,17 +288,15 @@ impl Replication {
     }
 
     fn frame(&mut self, peer: PeerIx, payload: Bytes) {
+        let Some(channel) = self.channels.get_mut(&peer) else { return };
+        if let Some(id) = frame::answered_id(&payload) {
+            // The caller decodes and validates the rest.
+            return channel.answered(id, payload);
+        }
         match frame::decode(&payload) {
             Ok(Native::Acknowledge { sequence, newer, refused }) => {
-                let Some(channel) = self.channels.get_mut(&peer) else { return };
-                for (ticket, verdict) in channel.acknowledged(sequence, &newer, &refused) {
-                    self.record_verdict(ticket, peer, verdict);
-                }
-            }
-            Ok(Native::Answer { id, .. } | Native::Forwarded { id, .. }) => {
-                if let Some(channel) = self.channels.get_mut(&peer) {
-                    channel.answered(id, payload);
-                }
+                let verdicts = channel.acknowledged(sequence, &newer, &refused);
+                self.record_verdicts(peer, &verdicts);
             }
             Ok(_) | Err(_) => {
                 self.counters.inc(Counter::NativeErrors);
@@ -316,23 +309,22 @@ impl Replication {
     /// the caller handles the failure.
     fn push(&mut self, push: &Push, ctx: &mut Context<Self>) -> oneshot::Receiver<Committed> {
         let (commit, committed) = oneshot::channel();
-        let alone = || Tally::new(Required::one_of(push.peer));
-        let id = self.count(push.records.iter().map(|record| (alone(), record.op)).collect(), Vec::new(), commit);
-        self.begin_batch();
+        let id = self.track(Pending::for_peer(push.peer, &push.records, commit));
         let now = self.clock.uptime();
-        let mut start = 0;
-        for (n, record) in push.records.iter().enumerate() {
-            let ticket = Ticket { tally: id, op: u32::try_from(n).expect("pages are bounded") };
-            let posted = Posted { partition: record.partition, ticket: Some(ticket) };
-            if !self.post(push.peer, &push.bytes[start..record.end], posted, now, ctx) {
-                self.record_verdict(ticket, push.peer, Verdict::Lost);
-            }
-            start = record.end;
+        let records = (0..push.records.len()).map(|n| record_at(&push.bytes, &push.records, n, Some(id)));
+        for ticket in self.post(push.peer, records, now, ctx).into_iter().filter_map(|(_, posted)| posted.ticket) {
+            self.record_verdicts(push.peer, &[(ticket, Verdict::Lost)]);
         }
-        self.conclude(id);
-        self.flush();
+        self.schedule_flush(now, ctx);
         committed
     }
+}
+
+/// Returns record `n` of a batch, with a ticket if the batch is tracked as `id`.
+fn record_at<'a>(bytes: &'a [u8], records: &[Outgoing], n: usize, id: Option<u64>) -> (&'a [u8], Posted) {
+    let start = n.checked_sub(1).map_or(0, |previous| records[previous].end);
+    let ticket = id.map(|tally| Ticket { tally, op: u32::try_from(n).expect("batches are bounded") });
+    (&bytes[start..records[n].end], Posted { partition: records[n].partition, ticket })
 }
 
 impl Actor for Replication {
@@ -347,42 +339,26 @@ impl Handler<Replicate> for Replication {
     type Result = ();
 
     fn handle(&mut self, sent: Replicate, ctx: &mut Self::Context) {
-        let view = self.view.clone();
-        let pending = sent.commit.map(|commit| {
-            let current = |record: &Outgoing| record.route.is_none_or(|mark| mark == view.route(record.partition).mark);
-            let tally = |record: &Outgoing| {
-                let required = view.route(record.partition).required(sent.level);
-                let mut tally = Tally::new(if current(record) { required } else { Required::one_of(view.me) });
-                tally.acknowledge(view.me);
-                (tally, record.op)
-            };
-            // Records whose route has changed cannot meet their level, but are still sent to the new replicas.
-            let astray = sent.records.iter().filter(|record| !current(record)).map(|record| record.op).collect();
-            self.count(sent.records.iter().map(tally).collect(), astray, commit)
-        });
-        self.begin_batch();
-        let now = self.clock.uptime();
-        let mut start = 0;
+        let id =
+            sent.commit.map(|commit| self.track(Pending::for_level(sent.level, &self.view, &sent.records, commit)));
+        let mut by_peer = SmallVec::<[(PeerIx, SmallVec<[usize; 16]>); 2]>::new();
         for (n, record) in sent.records.iter().enumerate() {
-            let ticket = pending.map(|tally| Ticket { tally, op: u32::try_from(n).expect("batches are bounded") });
-            for peer in view.route(record.partition).replicas().filter(|peer| *peer != view.me) {
-                let (encoded, posted) =
-                    (&sent.bytes[start..record.end], Posted { partition: record.partition, ticket });
-                if self.post(peer, encoded, posted, now, ctx) {
-                    continue;
+            for peer in self.view.route(record.partition).replicas().filter(|peer| *peer != self.view.me) {
+                match by_peer.iter_mut().find(|(known, _)| *known == peer) {
+                    Some((_, indexes)) => indexes.push(n),
+                    None => by_peer.push((peer, smallvec![n])),
                 }
-                self.fail_tickets(peer, ticket);
-                self.hint_missed(peer, encoded);
             }
-            start = record.end;
         }
-        match pending {
-            Some(id) => {
-                self.conclude(id);
-                self.flush();
+        let now = self.clock.uptime();
+        for (peer, indexes) in &by_peer {
+            let records = indexes.iter().map(|n| record_at(&sent.bytes, &sent.records, *n, id));
+            for (record, posted) in self.post(*peer, records, now, ctx) {
+                self.fail_tickets(*peer, posted.ticket);
+                self.hint_missed(*peer, record);
             }
-            None => self.flush_soon(ctx),
         }
+        self.schedule_flush(now, ctx);
     }
 }
 
@@ -513,7 +489,7 @@ impl Handler<LinkDown> for Replication {
 impl Handler<LinkFrames> for Replication {
     type Result = ();
 
-    fn handle(&mut self, sent: LinkFrames, _: &mut Self::Context) {
+    fn handle(&mut self, sent: LinkFrames, ctx: &mut Self::Context) {
         if !self.channels.get_mut(&sent.peer).is_some_and(|channel| channel.heard(sent.generation)) {
             return;
         }
@@ -521,7 +497,7 @@ impl Handler<LinkFrames> for Replication {
             self.frame(sent.peer, payload);
         }
         // Acknowledgements may allow buffered records to be sent.
-        self.flush();
+        self.schedule_flush(self.clock.uptime(), ctx);
     }
 }
 

@@ -184,7 +184,7 @@ pub(super) type Queue<M> = Rc<RefCell<VecDeque<(M, Respond<M>)>>>;
 /// unacknowledged records bound it.
 #[derive(Default)]
 pub(super) struct MergeQueue {
-    is_fetching: bool,
+    pub(super) is_fetching: bool,
     waiting: Queue<Merge>,
 }
 

@@ -15,10 +15,14 @@ use crate::protocol::native::{CachedReply, QuorumWriteMeta, RecordRef};
 
 /// Typical size of a record without its key and value.
 const RECORD_HEAD_BYTES: usize = 64;
+/// Maximum bytes reserved on the assumption that all records of a batch resemble the first.
+const RESERVED_BYTES_MAX: usize = 32 * 1024;
 
 /// Encoded records on their way to replicas. Bound: `OUTBOX_BYTES_MAX` and one record.
 #[derive(Default)]
 pub(super) struct Outbound {
+    /// The number of records to allocate for at the first write.
+    expected: usize,
     pub(super) bytes: Vec<u8>,
     pub(super) records: Vec<Outgoing>,
     /// Keys with large values, sent once at the end of the batch, and the last operation that changed each.
@@ -29,6 +33,10 @@ pub(super) struct Outbound {
 }
 
 impl Outbound {
+    pub(super) fn for_ops(expected: usize) -> Self {
+        Self { expected, ..Self::default() }
+    }
+
     /// Returns true if the batch already fills an outbox.
     pub(super) fn is_full(&self) -> bool {
         self.bytes.len() >= OUTBOX_BYTES_MAX
@@ -43,9 +51,15 @@ impl Outbound {
         counted: Option<QuorumWriteMeta>,
     ) {
         self.deferred.remove(key);
+        let size = key.len() + entry.value_len() + RECORD_HEAD_BYTES;
+        if self.records.is_empty() {
+            self.bytes.reserve(size.saturating_mul(self.expected).min(RESERVED_BYTES_MAX).max(size));
+            self.records.reserve(self.expected);
+            self.written.reserve(self.expected);
+        }
         // Records beyond the outbox size stay empty. They are counted as dropped and left to repair.
         if !self.is_full() {
-            self.bytes.reserve(key.len() + entry.value_len() + RECORD_HEAD_BYTES);
+            self.bytes.reserve(size);
             frame::encode_record(&RecordRef::Entry { key, entry, answered, counted }, &mut self.bytes);
         }
         let route = counted.map(|counted| counted.route);

@@ -17,7 +17,7 @@ pub(crate) use self::waiting::{MayHaveEvicted, is_partial};
 use super::{MergeResult, Persistence, Record, StoreActor};
 use crate::base::counters::Counter;
 use crate::base::encoding::Encoding;
-use crate::base::entry::Entry;
+use crate::base::entry::{Entry, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;
@@ -56,6 +56,10 @@ struct Fetch {
 }
 
 impl Transfers {
+    pub(super) fn is_fetching(&self) -> bool {
+        !self.fetches.is_empty()
+    }
+
     fn fetch(&mut self, key: &[u8], now: UnixMs) -> &mut Fetch {
         self.fetches.entry(Bytes::copy_from_slice(key)).or_insert_with_key(|key| {
             self.queued.push(key.clone());
@@ -136,10 +140,10 @@ impl StoreActor {
 
     /// Returns true if the key has a later write of the coordinator of `entry`. That is no conflict: a fetched value
     /// can overtake the records that led to it.
-    pub(super) fn was_overtaken(&self, key: &[u8], entry: &Entry, meta: Option<QuorumWriteMeta>) -> bool {
+    pub(super) fn was_overtaken(&self, key: &[u8], entry: EntryRef<'_>, meta: Option<QuorumWriteMeta>) -> bool {
         let (version, present) = (entry.version, self.core.version(key));
         let is_leased = meta.and_then(|meta| meta.lease).is_some_and(|ballot| ballot.origin == version.origin);
-        let is_partial = matches!(entry.as_ref().encoding(), Some(Encoding::Delta | Encoding::Reference));
+        let is_partial = matches!(entry.encoding(), Some(Encoding::Delta | Encoding::Reference));
         present > version && present.origin == version.origin && (is_leased || is_partial)
     }
 

@@ -1,0 +1,156 @@
+//! Merges the records that replication and repair deliver.
+
+use actix::dev::{MessageResponse, OneshotSender};
+use actix::prelude::*;
+
+use super::persistence::Persistence;
+use super::{DeferredReply, Merge, MergeFrame, MergeResult, Merged, Record, StoreActor};
+use crate::base::hlc::{UnixMs, Version};
+use crate::base::limits::{CLOCK_AHEAD_MAX, LEASE_MAX};
+use crate::protocol::native::{CachedReply, QuorumWriteMeta, Refusal};
+use crate::storage::{Applied, Incoming, KeyLocation, PREFETCH_BATCH};
+
+/// How long a lease counts as recent, allowing for clock skew.
+const RECENT_LEASE_MS: u64 = LEASE_MAX.saturating_add(CLOCK_AHEAD_MAX).as_millis() as u64;
+
+impl StoreActor {
+    pub(super) fn merge_one(&mut self, record: &Record, now: UnixMs) -> MergeResult {
+        let (key, entry, answered, counted, known) = match record {
+            Record::Entry { key, entry, answered, counted } => (key, entry, answered, *counted, false),
+            Record::Known { key, entry, answered } => (key, entry, answered, None, true),
+            Record::Floor { partition, version } => {
+                return MergeResult::of(self.core.apply_flush(*partition, *version, now));
+            }
+        };
+        let answered =
+            answered.as_deref().map(|(request, kind, reply)| CachedReply { request: *request, kind: *kind, reply });
+        self.merge_entry(&self.core.incoming(key, entry), answered, counted, known, now)
+    }
+
+    fn merge_entry(
+        &mut self,
+        incoming: &Incoming<'_>,
+        answered: Option<CachedReply<'_>>,
+        counted: Option<QuorumWriteMeta>,
+        known: bool,
+        now: UnixMs,
+    ) -> MergeResult {
+        let Incoming { key, entry, .. } = *incoming;
+        if let Err(result) = self.check_merge(key, entry.version, counted, now) {
+            return result;
+        }
+        // A coordinator with a recent lease has just read a quorum, so its write may bypass the GC watermark. Other
+        // writes may be delayed and could resurrect a deleted key.
+        let is_recent = |ballot: Version| ballot.unix_ms() + RECENT_LEASE_MS > now;
+        let check_fence = !(known || counted.and_then(|counted| counted.lease).is_some_and(is_recent));
+        let Some(applied) = self.core.merge_incoming(incoming, check_fence, now) else {
+            return MergeResult::Refused(Refusal::Missing);
+        };
+        self.note_merge_for_blocked(key);
+        if let (Applied::Newer, Some(counted)) = (applied, counted) {
+            self.leases.record_write(key, counted.link(), entry.version);
+        }
+        if applied == Applied::Newer
+            && !known
+            && let Some(newest) = self.core.newer_than_flush(key)
+        {
+            return MergeResult::Newer(newest);
+        }
+        let is_included = matches!(applied, Applied::Stale(_)) && self.was_overtaken(key, entry, counted);
+        let result = if is_included { MergeResult::Accepted } else { MergeResult::of(applied) };
+        if let (MergeResult::Accepted, Some(CachedReply { request, kind, reply })) = (&result, answered) {
+            // The peer's reply may exceed the local size limit for cached replies.
+            let outcome = self.recent.outcome(kind, &[reply], entry.version);
+            self.recent.remember(request, outcome, now);
+        }
+        result
+    }
+
+    fn note_result(&self, number: u32, result: MergeResult, merged: &mut Merged) {
+        match result {
+            MergeResult::Accepted => {}
+            MergeResult::Newer(version) => merged.newer.push((number, version)),
+            MergeResult::Refused(reason) => {
+                if reason == Refusal::FarFuture {
+                    self.clock.request_check();
+                }
+                merged.refused.push((number, reason));
+            }
+        }
+    }
+
+    fn after_merge(&mut self, now: UnixMs) {
+        self.share_due_reads();
+        self.update_jobs(now);
+        self.notify();
+    }
+}
+
+impl Handler<Merge> for StoreActor {
+    type Result = DeferredReply<Merge>;
+
+    fn handle(&mut self, merge: Merge, ctx: &mut Self::Context) -> Self::Result {
+        let Merge(records) = match self.with_bases(merge, ctx) {
+            Ok(merge) => merge,
+            Err(deferred) => return deferred,
+        };
+        let now = self.clock.unix_ms();
+        let mut merged = Merged::default();
+        if let Some(persistence) = &self.persistence {
+            merged.numbers = records.iter().map(|(n, _)| *n).collect();
+            if persistence.is_failed() {
+                merged.refused = merged.numbers.iter().map(|n| (*n, Refusal::Disk)).collect();
+                return self.after_persist(merged);
+            }
+        }
+        let mut buffer = [KeyLocation::default(); PREFETCH_BATCH];
+        for records in records.chunks(PREFETCH_BATCH) {
+            self.core.prefetch_keys(records.iter().filter_map(|(_, record)| record.key()), &mut buffer);
+            for (n, record) in records {
+                let result = self.merge_or_fetch(record, now);
+                self.note_result(*n, result, &mut merged);
+            }
+        }
+        self.after_merge(now);
+        self.finish_merge(records, merged, ctx)
+    }
+}
+
+impl Handler<MergeFrame> for StoreActor {
+    type Result = DeferredReply<Merge>;
+
+    fn handle(&mut self, frame: MergeFrame, ctx: &mut Self::Context) -> Self::Result {
+        let is_fetching = self.merges.is_fetching || self.transfers.is_fetching();
+        if !frame.owned.is_empty() || is_fetching || self.persistence.as_ref().is_some_and(Persistence::is_failed) {
+            return Handler::<Merge>::handle(self, frame.into_owned(), ctx);
+        }
+        let (now, payload) = (self.clock.unix_ms(), &frame.payload[..]);
+        let mut merged = Merged::default();
+        if self.persistence.is_some() {
+            merged.numbers = frame.plain.iter().map(|record| record.number).collect();
+        }
+        let mut located = smallvec::SmallVec::<[Incoming<'_>; PREFETCH_BATCH]>::new();
+        for records in frame.plain.chunks(PREFETCH_BATCH) {
+            located.clear();
+            located.extend(records.iter().map(|record| {
+                let (key, entry) = (record.key(payload), record.entry(payload));
+                Incoming { key, location: self.core.location(record.partition, key), entry, owner: None }
+            }));
+            self.leases.prefetch(located.iter().map(|incoming| incoming.key));
+            self.core.prefetch_incoming(&located);
+            for (record, incoming) in records.iter().zip(&located) {
+                let result = self.merge_entry(incoming, record.answered(payload), record.counted, false, now);
+                self.note_result(record.number, result, &mut merged);
+            }
+        }
+        self.after_merge(now);
+        // A plain record needs no base, so none has to be kept for a second attempt.
+        self.finish_merge(Vec::new(), merged, ctx)
+    }
+}
+
+impl MessageResponse<StoreActor, MergeFrame> for DeferredReply<Merge> {
+    fn handle(self, ctx: &mut Context<StoreActor>, to: Option<OneshotSender<Merged>>) {
+        MessageResponse::<StoreActor, Merge>::handle(self, ctx, to);
+    }
+}
