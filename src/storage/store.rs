@@ -347,13 +347,8 @@ impl Store {
     }
 
     /// Like [`Self::merge`], for a borrowed entry.
-    pub(crate) fn merge_incoming(
-        &mut self,
-        incoming: &Incoming<'_>,
-        check_fence: bool,
-        now: UnixMs,
-    ) -> Option<Applied> {
-        let Incoming { key, location, entry, owner } = *incoming;
+    pub(crate) fn merge_incoming(&mut self, new: &Incoming<'_>, check_fence: bool, now: UnixMs) -> Option<Applied> {
+        let Incoming { key, location, entry, owner } = *new;
         if self.hlc.observe(now, entry.version).is_err() {
             self.counters.inc(Counter::EntriesFarFuture);
             return Some(Applied::FarFuture);
