@@ -234,10 +234,10 @@ pub fn from_process() -> Result<(Config, bool), OptionsError> {
 #[doc(hidden)]
 pub fn from_process_with_warnings(warnings: &mut Vec<String>) -> Result<(Config, Services, bool), OptionsError> {
     // This respects the CPU affinity and the cgroup's CPU limit. One core is left to the kernel and the other threads.
-    let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() - 1);
+    let default_threads = std::thread::available_parallelism().map_or(1, |cores| cores.get() - 1);
     let flags: Flags = parse_redacted(std::env::args_os())?;
     let only_check = flags.check_config;
-    let (config, services) = from_flags(flags, cores, warnings)?;
+    let (config, services) = from_flags(flags, default_threads, warnings)?;
     Ok((config, services, only_check))
 }
 

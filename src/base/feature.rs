@@ -18,7 +18,7 @@ pub(crate) enum Feature {
     Jobs = 4,
     /// Keyspace rules, `Ask::Raft` and `Ask::Group`.
     Keyspaces = 5,
-    /// `Ask::Slice`: a new owner copies whole partitions.
+    /// `Ask::Slice`: a new owner copies whole partitions. Also `Ask::Delivered` and lease reuse.
     Slices = 6,
 }
 

@@ -68,15 +68,15 @@ const SLICE: usize = 8;
 /// CRC16/XMODEM, polynomial 0x1021, eight bytes a step (Kounavis and Berry, "Novel Table Lookup-Based Algorithms for
 /// High-Performance CRC Generation", 2008).
 fn crc16(bytes: &[u8]) -> u16 {
-    let mut slices = bytes.chunks_exact(SLICE);
-    let mut crc = 0u16;
-    for slice in &mut slices {
+    // The initial value is zero, so a short first slice needs no padding.
+    let (head, slices) = bytes.as_rchunks::<SLICE>();
+    let mut crc = head.iter().rev().zip(&CRC16).fold(0, |crc, (byte, row)| crc ^ row[usize::from(*byte)]);
+    for slice in slices {
         let [high, low] = crc.to_be_bytes();
         let first = CRC16[7][usize::from(slice[0] ^ high)] ^ CRC16[6][usize::from(slice[1] ^ low)];
         crc = (2..SLICE).fold(first, |crc, n| crc ^ CRC16[SLICE - 1 - n][usize::from(slice[n])]);
     }
-    let one = |crc: u16, byte: &u8| (crc << 8) ^ CRC16[0][usize::from((crc >> 8) as u8 ^ byte)];
-    slices.remainder().iter().fold(crc, one)
+    crc
 }
 
 /// Lookup tables. Row `n` is for a byte followed by `n` more in its slice.

@@ -121,15 +121,21 @@ impl Entries {
         }
     }
 
-    /// Prefetches the first line probed for this hash.
+    /// Prefetches the first two lines probed for this hash.
     pub(super) fn prefetch_line(&self, hash: u64) {
-        self.prefetch_slots(self.home(hash));
+        let home = self.home(hash);
+        self.prefetch_slots(home);
+        self.prefetch_slots(home + 1);
     }
 
-    /// Prefetches the entries with a matching tag in the first line probed for `key`.
+    /// Prefetches the entries with a matching tag in the first two lines probed for `key`.
     pub(super) fn prefetch_entry(&self, key: Key<'_>) {
-        let Some(line) = self.lines.get(self.home(key.hash)) else { return };
-        let mut tagged = line.tagged(key.tag());
+        let lines = self.lines.iter().skip(self.home(key.hash)).take(2);
+        let Some((line, mut tagged)) =
+            lines.map(|line| (line, line.tagged(key.tag()))).find(|(_, tagged)| *tagged != 0)
+        else {
+            return;
+        };
         while tagged != 0 {
             line.0[tagged.trailing_zeros() as usize].prefetch();
             tagged &= tagged - 1;

@@ -43,7 +43,7 @@ impl Store {
             (&self.tables[location.table as usize], Key { bytes: key, hash: location.hash })
         });
         keys.clone().for_each(|(table, key)| table.prefetch_line(key));
-        keys.clone().for_each(|(table, key)| table.prefetch_digest(key.bytes));
+        keys.clone().for_each(|(table, key)| table.prefetch_for_write(key.bytes));
         keys.for_each(|(table, key)| table.prefetch_entry(key));
     }
 
@@ -59,9 +59,9 @@ impl Store {
     }
 
     /// Prefetches the digest leaves that the writes among `ops` change.
-    pub(crate) fn prefetch_digests(&self, ops: &[Op], locations: &[KeyLocation]) {
+    pub(crate) fn prefetch_for_writes(&self, ops: &[Op], locations: &[KeyLocation]) {
         for (op, at) in ops.iter().zip(locations).filter(|(op, _)| op.act.writes()) {
-            self.tables[at.table as usize].prefetch_digest(&op.key);
+            self.tables[at.table as usize].prefetch_for_write(&op.key);
         }
     }
 

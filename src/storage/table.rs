@@ -6,8 +6,12 @@
 
 use bytes::Bytes;
 
+use smallvec::SmallVec;
+
 use super::digest::{Digest, stable_hash};
+use super::entries::LINE_BYTES;
 use super::entries::{Key, KeyHash};
+use super::packed::prefetch;
 use super::packed::{ContentBody, PackedRef};
 use super::protected::Protection;
 use super::segment::{Put, Segment, Usage};
@@ -29,7 +33,8 @@ pub(super) struct Table {
     /// Maps the first `depth` bits of a key hash to a segment index.
     directory: Vec<u16>,
     depth: u8,
-    segments: Vec<Segment>,
+    /// A single segment is inline, which saves a cache miss per lookup.
+    segments: SmallVec<[Segment; 1]>,
     /// Live entries in all segments.
     live: usize,
     hash: KeyHash,
@@ -99,7 +104,7 @@ impl Table {
         Self {
             directory: vec![0],
             depth: 0,
-            segments: vec![Segment::new(hash, 0)],
+            segments: [Segment::new(hash, 0)].into(),
             live: 0,
             hash: hash.clone(),
             digest: None,
@@ -146,12 +151,20 @@ impl Table {
         self.live == 0
     }
 
-    /// Prefetches the key's first table line and its digest leaf.
+    /// Prefetches the key's first table line.
+    #[inline]
     pub(super) fn prefetch_line(&self, key: Key<'_>) {
-        let (segment, place) = self.find(key);
-        self.segments[segment].live().prefetch_line(key.hash);
-        if let (Some(digest), Some(place)) = (&self.digest, place) {
-            digest.prefetch(place);
+        self.segments[self.segment_of(key)].live().prefetch_line(key.hash);
+    }
+
+    /// Prefetches the digest leaf and the counters that a write of the key changes.
+    #[inline]
+    pub(super) fn prefetch_for_write(&self, key: &[u8]) {
+        (0..size_of::<Self>())
+            .step_by(LINE_BYTES)
+            .for_each(|at| prefetch(std::ptr::from_ref(self).wrapping_byte_add(at)));
+        if let Some(digest) = &self.digest {
+            digest.prefetch(stable_hash(key));
         }
     }
 
@@ -455,7 +468,7 @@ impl Table {
         if let Some(digest) = &mut self.digest {
             **digest = Digest::default();
         }
-        std::mem::replace(&mut self.segments, vec![Segment::new(&self.hash, 0)])
+        std::mem::replace(&mut self.segments, [Segment::new(&self.hash, 0)].into()).into_vec()
     }
 
     /// See [`Segment::protect`].

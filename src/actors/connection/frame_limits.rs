@@ -4,6 +4,7 @@ use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::reply::{ReplyRef, ReplySink};
 use crate::protocol::native::Holding;
+use crate::protocol::native::READ_TOO_LARGE;
 use crate::protocol::resp::encode::ReplyBuf;
 
 /// Bytes reserved per reply for its metadata and a possible replacement error.
@@ -20,7 +21,6 @@ pub(super) const ENTRIES_BYTES_TARGET: usize = 8 * 1024 * 1024;
 /// Target size of a quorum read response. It is larger because quorum reads are not paginated.
 pub(super) const QUORUM_READ_BYTES_TARGET: usize = FRAME_BYTES_MAX / 2;
 
-const READ_TOO_LARGE: &str = "ERR the replies are too large for one answer, applied: no";
 const WRITE_TOO_LARGE: &str = "ERR the replies are too large for one answer, applied: unknown";
 
 /// Replaces replies that do not fit in `bytes_max` with errors. `writes` marks the operations that can modify a key.

@@ -2,7 +2,7 @@
 //!
 //! A stream proves nothing: the ordinary comparison follows it, and repairs whatever it has missed.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -37,6 +37,8 @@ pub(super) struct Streams {
     positions: RefCell<BTreeMap<Partition, Option<u64>>>,
     /// The uptime at which the next slice may start. Locked while one is in flight.
     next_slice: Mutex<Duration>,
+    /// Whether a partition has needed more than one slice. From then on, all slices are throttled.
+    is_large: Cell<bool>,
 }
 
 impl Streams {
@@ -67,7 +69,7 @@ impl Streams {
     pub(super) async fn copy(&self, reconciler: &Reconciler<'_>) -> Result<Compared, RepairAborted> {
         let (partition, rules) = (reconciler.partition, reconciler.rules);
         let mut outcome = Compared::default();
-        // A watermark or a horizon shows that this node has had the partition, and needs only the differences.
+        // A node with a watermark, or a cache past its first copy, needs only the differences.
         if rules.standing.ours > Version::ZERO || rules.standing.evicts && !rules.backfills {
             return Ok(outcome);
         }
@@ -75,10 +77,12 @@ impl Streams {
         while let Some(from) = next {
             let slice;
             // Small partitions are not throttled, as in ordinary repair.
-            (slice, next) = match UNPACED_MAX.saturating_sub(outcome.differing) {
-                0 => self.paced(reconciler.clock, copy_slice(reconciler, from, SLICE_ENTRIES_MAX)).await?,
-                count => copy_slice(reconciler, from, count as u16).await?,
+            (slice, next) = if self.is_large.get() {
+                self.paced(reconciler.clock, copy_slice(reconciler, from, SLICE_ENTRIES_MAX)).await?
+            } else {
+                copy_slice(reconciler, from, UNPACED_MAX as u16).await?
             };
+            self.is_large.update(|is_large| is_large || next.is_some());
             outcome.add(slice);
             self.positions.borrow_mut().insert(partition, next);
         }

@@ -85,7 +85,7 @@ pub(super) async fn execute_local(
     forward::in_order(done.await, total, options)
 }
 
-async fn on_shard(
+pub(super) async fn on_shard(
     router: &Rc<RouterContext>,
     view: &Arc<View>,
     shard: usize,

@@ -67,17 +67,53 @@ pub(super) async fn execute(router: &Rc<RouterContext>, ops: Ops, options: Reque
     execute_leaderless(router, ops, options).await
 }
 
-pub(super) async fn execute_leaderless(router: &Rc<RouterContext>, mut ops: Ops, options: RequestOptions) -> ReplyBuf {
+pub(super) async fn execute_leaderless(router: &Rc<RouterContext>, ops: Ops, options: RequestOptions) -> ReplyBuf {
+    execute_from(router, None, ops, options).await
+}
+
+/// Like [`execute_leaderless`], for operations that the caller has routed to one peer or one local shard. Returns them
+/// with their replies.
+pub(super) async fn execute_on(
+    router: &Rc<RouterContext>,
+    to: PeerIx,
+    ops: Vec<Op>,
+    options: RequestOptions,
+) -> (Vec<Op>, ReplyBuf) {
+    let view = router.view.load_full();
+    let mut ops = Ops { ops, begun_ms: router.clock.unix_ms(), ..Ops::default() };
+    let needs_id = needs_id(&ops, options.level);
+    ops.requests = ops.ops.iter().map(|op| (to != view.me && needs_id(op)).then(|| router.request_id())).collect();
+    let first = if to == view.me {
+        let shard = router.local.shard_of(Partition::of(&ops.ops[0].key));
+        router.count(Counter::OpsLocal, ops.ops.len() as u64);
+        Some(AttemptOutcome::Replies(coordinate::on_shard(router, &view, shard, ops.clone(), options).await))
+    } else if call_lengths(&ops.ops).len() == 1 {
+        Some(send(router, &view, to, &ops, options).await)
+    } else {
+        None
+    };
+    let replies = match first {
+        Some(AttemptOutcome::Replies(replies)) if late_mask(&replies).is_empty() => replies,
+        first => Box::pin(execute_from(router, first, ops.clone(), options)).await,
+    };
+    (ops.ops, replies)
+}
+
+/// Makes attempts until each operation has a reply. `first` is the outcome of one that the caller has made.
+async fn execute_from(
+    router: &Rc<RouterContext>,
+    mut first: Option<AttemptOutcome>,
+    mut ops: Ops,
+    options: RequestOptions,
+) -> ReplyBuf {
     let options = super::immutable::raise_level(&router.view.load(), &ops.ops, options);
-    let total = ops.ops.len();
-    let atomic = ops.atomic;
+    let (total, atomic) = (ops.ops.len(), ops.atomic);
     // A relayed request may have been attempted elsewhere. The client tracks that uncertainty itself.
     let relayed_retry = ops.retry;
-    let begun_ms = if options.start_by.is_some() { ops.begun_ms } else { router.clock.unix_ms() };
+    let begun_ms = if options.start_by.is_some() || first.is_some() { ops.begun_ms } else { router.clock.unix_ms() };
     ops.begun_ms = begun_ms;
     // The original index of each pending operation, and whether it may already have been applied.
-    let mut indexes: Vec<usize> = (0..total).collect();
-    let mut unknown = vec![false; total];
+    let (mut indexes, mut unknown) = (Vec::from_iter(0..total), vec![false; total]);
     let mut done: Vec<(ReplyBuf, Vec<usize>)> = Vec::new();
     for attempt in 0..ATTEMPTS_MAX {
         let view = router.view.load_full();
@@ -87,13 +123,13 @@ pub(super) async fn execute_leaderless(router: &Rc<RouterContext>, mut ops: Ops,
             return in_order(done, total, options);
         }
         let mut begins_until = router.clock.monotonic();
-        let mut groups = split(router, &view, std::mem::take(&mut ops), std::mem::take(&mut indexes), options.level);
-        for (_, group, indexes) in &mut groups {
-            group.retry &= relayed_retry || indexes.iter().any(|index| unknown[*index]);
-        }
-        let calls =
-            groups.into_iter().map(|(to, group, indexes)| execute_group(router, &view, to, (group, indexes), options));
-        let results = join_all(calls).await;
+        let pending = (std::mem::take(&mut ops), std::mem::take(&mut indexes));
+        let results = if let Some(outcome) = first.take() {
+            vec![vec![(outcome, pending.0, pending.1)]]
+        } else {
+            let is_retry = |index: &usize| relayed_retry || unknown[*index];
+            execute_groups(router, &view, pending, is_retry, options).await
+        };
         let is_last = attempt + 1 == ATTEMPTS_MAX || router.clock.monotonic() + RETRY_DELAY >= options.deadline;
         for (outcome, mut group, mut group_indexes) in results.into_iter().flatten() {
             match outcome {
@@ -143,6 +179,21 @@ pub(super) async fn execute_leaderless(router: &Rc<RouterContext>, mut ops: Ops,
     in_order(done, total, options)
 }
 
+/// Routes the operations and executes their groups concurrently.
+async fn execute_groups(
+    router: &Rc<RouterContext>,
+    view: &Arc<View>,
+    (ops, indexes): (Ops, Vec<usize>),
+    is_retry: impl Fn(&usize) -> bool,
+    options: RequestOptions,
+) -> Vec<Vec<(AttemptOutcome, Ops, Vec<usize>)>> {
+    let calls = split(router, view, ops, indexes, options.level).into_iter().map(|(to, mut group, indexes)| {
+        group.retry &= indexes.iter().any(&is_retry);
+        execute_group(router, view, to, (group, indexes), options)
+    });
+    join_all(calls).await
+}
+
 /// Executes a group on its local or remote coordinator.
 async fn execute_group(
     router: &Rc<RouterContext>,
@@ -161,6 +212,14 @@ async fn execute_group(
     }
 }
 
+/// Returns a predicate for the operations that need a request ID when they are forwarded.
+fn needs_id(ops: &Ops, level: Level) -> impl Fn(&Op) -> bool + use<> {
+    // A transaction's reads cannot be repeated. At `quorum` or `all`, a blind write needs an ID too, because repeating
+    // it could overwrite a later write that clients have seen.
+    let all_writes = level != Level::One || ops.depends_on_reads();
+    move |op| if all_writes { op.act.writes() } else { !op.act.repeats_safely() }
+}
+
 /// Groups operations by coordinator, and local ones also by shard. Keeps the order within each group.
 fn split(
     router: &RouterContext,
@@ -170,9 +229,7 @@ fn split(
     level: Level,
 ) -> Vec<(Option<PeerIx>, Ops, Vec<usize>)> {
     let mut groups: BTreeMap<(Option<PeerIx>, usize), (Ops, Vec<usize>)> = BTreeMap::new();
-    // A transaction's reads cannot be repeated. At `quorum` or `all`, a blind write needs an ID too, because repeating
-    // it could overwrite a later write that clients have seen.
-    let all_writes = level != Level::One || ops.depends_on_reads();
+    let needs_id = needs_id(&ops, level);
     let (total, mut requests) = (ops.ops.len(), ops.requests.into_iter());
     for (op, index) in ops.ops.into_iter().zip(indexes) {
         let partition = Partition::of(&op.key);
@@ -180,8 +237,8 @@ fn split(
         let here = to == Some(view.me);
         let shard = if here { router.local.shard_of(partition) } else { 0 };
         // Local operations need no ID until they are forwarded.
-        let repeats = if all_writes { !op.act.writes() } else { op.act.repeats_safely() };
-        let request = requests.next().flatten().or_else(|| (!here && !repeats).then(|| router.request_id()));
+
+        let request = requests.next().flatten().or_else(|| (!here && needs_id(&op)).then(|| router.request_id()));
         let (group, group_indexes) = groups.entry((to, shard)).or_insert_with(|| {
             let capacity = total.min(GROUP_OPS_USUAL);
             let (ops, requests) = (Vec::with_capacity(capacity), Vec::with_capacity(capacity));
@@ -211,6 +268,8 @@ async fn send_chunked(
     if atomic && !fits_frame(&group.ops) {
         let refusals = errors(options.wire, group.ops.len(), ATOMIC_TOO_LARGE);
         return vec![(AttemptOutcome::Replies(refusals), group, indexes)];
+    } else if lengths.len() == 1 {
+        return vec![(send(router, view, peer, &group, options).await, group, indexes)];
     }
     let (mut ops, mut requests, mut indexes) = (group.ops.into_iter(), group.requests.into_iter(), indexes.into_iter());
     let mut done = Vec::with_capacity(lengths.len());
@@ -323,14 +382,8 @@ fn read(
     let unreadable = || AttemptOutcome::Unknown { until: router.clock.monotonic() };
     match frame::decode(payload) {
         Ok(Native::Forwarded { result: Ok(Replies { marks, bytes }), .. }) if marks.len() == wanted => {
-            let mut replies = ReplyBuf::with_room(options.wire, wanted);
-            let mut start = 0;
-            for (end, kind) in marks {
-                let Some(reply) = bytes.get(start..end as usize) else { return unreadable() };
-                replies.push_encoded(frame::lend(payload, reply), kind);
-                start = end as usize;
-            }
-            AttemptOutcome::Replies(replies)
+            ReplyBuf::from_encoded(options.wire, &marks, bytes, |large| frame::share(payload, large))
+                .map_or_else(unreadable, AttemptOutcome::Replies)
         }
         Ok(Native::Forwarded { result: Err(misdirected), .. }) => {
             if misdirected.epoch >= view.epoch {
@@ -374,8 +427,8 @@ fn is_late(replies: &ReplyBuf, n: usize) -> bool {
 
 /// Marks the operations that missed their start deadline; empty if none did. A transaction is late as a whole.
 fn late_mask(replies: &ReplyBuf) -> Vec<bool> {
-    let late: Vec<bool> = (0..replies.replies()).map(|n| is_late(replies, n)).collect();
-    if late.contains(&true) { late } else { Vec::new() }
+    let late = || (0..replies.replies()).map(|n| is_late(replies, n));
+    if late().any(|late| late) { late().collect() } else { Vec::new() }
 }
 
 /// Retains the elements that correspond to late operations.

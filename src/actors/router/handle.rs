@@ -52,7 +52,9 @@ impl RouterHandle {
 
     /// Like [`Self::answer`]. Unless the client `names_level`, the levels of keyspaces override that of the batch.
     pub(crate) async fn answer_client(&self, batch: Batch, names_level: bool) -> Result<ReplyBuf, MailboxError> {
-        let Some(destinations) = self.destinations(&batch) else { return self.send(batch, names_level).await };
+        let Some(destinations) = self.destinations(&batch) else {
+            return Box::pin(self.send(batch, names_level)).await;
+        };
         let options = RequestOptions { wire: batch.wire, level: batch.level, deadline: batch.deadline, start_by: None };
         let has_scripts = batch.requests.iter().any(|request| matches!(request, Request::One(op) if is_script(op)));
         match self.only_shard(&destinations, batch.level) {
@@ -60,7 +62,7 @@ impl RouterHandle {
             Some(shard) if shard == self.context.shard || batch.together => {
                 self.execute_local(shard, into_ops(batch.requests), batch.together, options).await
             }
-            _ if has_scripts || batch.together => self.send(batch, names_level).await,
+            _ if has_scripts || batch.together => Box::pin(self.send(batch, names_level)).await,
             _ => Ok(lanes::execute(&self.context, into_ops(batch.requests), &destinations, options).await),
         }
     }

@@ -108,7 +108,7 @@ fn is_allowed(router: &RouterContext, view: &View, (ops, routes): (&Ops, &[&Rout
     let is_stable = |route: &&Route| route.holders == route.owners && route.serving.first() == Some(&view.me);
     let is_plain = |op: &Op| view.keyspaces.immutable(&op.key).is_none() && !view.keyspaces.is_causal(&op.key);
     // Release 0.1.0 acknowledges a flush without waiting for reuse to end.
-    let flushes_wait = view.supports(Feature::Commands);
+    let flushes_wait = view.supports(Feature::Slices);
     options.level == Level::Quorum
         && is_first
         && !ops.atomic

@@ -296,7 +296,7 @@ impl StoreActor {
             let mut buffer = [KeyLocation::default(); PREFETCH_BATCH];
             for (n, ops) in batch.ops.chunks(PREFETCH_BATCH).enumerate() {
                 let locations = self.core.prefetch_keys(ops.iter().map(|op| &op.key), &mut buffer);
-                self.core.prefetch_digests(ops, locations);
+                self.core.prefetch_for_writes(ops, locations);
                 for (index, location) in (n * PREFETCH_BATCH..).zip(locations) {
                     if batch.grounds.is_some() && out.is_full() {
                         // The outbox cannot take this write. The sender retries it.

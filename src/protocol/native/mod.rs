@@ -411,7 +411,7 @@ pub enum Ask<'a> {
         count: u16,
     },
     /// Waits until the member with this ID has the receiver's writes. `Answer::Partitions` lists the partitions in
-    /// which it does. Requires the feature `keyspaces`.
+    /// which it does. Requires the feature `slices`.
     Delivered(&'a str),
 }
 

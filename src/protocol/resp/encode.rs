@@ -23,7 +23,7 @@ const RELEASED_MIN: usize = 4 * 1024;
 /// Size of a short reply: a 64-byte value with the longest header.
 const SHORT_REPLY_BYTES: usize = 96;
 /// Maximum replies to preallocate for.
-const ROOM_REPLIES_MAX: usize = 64;
+const ROOM_REPLIES_MAX: usize = 320;
 
 /// A buffer of encoded replies, with large values spliced in without copying. As a [`Buf`], it yields the unwritten
 /// bytes and frees memory as it advances.
@@ -70,6 +70,55 @@ impl ReplyBuf {
     pub fn with_room(wire: Wire, replies: usize) -> Self {
         let bytes = Vec::with_capacity(replies.min(ROOM_REPLIES_MAX) * SHORT_REPLY_BYTES);
         Self { wire, bytes, marks: Vec::with_capacity(replies), ..Self::default() }
+    }
+
+    /// Takes over replies that a peer has encoded, given the end offset and type of each. Large ones are passed to
+    /// `share`; the rest is copied in bulk. Returns `None` if the offsets are invalid.
+    pub(crate) fn from_encoded(
+        wire: Wire,
+        marks: &[(u32, ReplyKind)],
+        bytes: &[u8],
+        share: impl Fn(&[u8]) -> Bytes,
+    ) -> Option<Self> {
+        let mut out = Self { wire, marks: Vec::with_capacity(marks.len()), ..Self::default() };
+        let (mut copied, mut start) = (0, 0);
+        for &(end, kind) in marks {
+            let reply = bytes.get(start..end as usize)?;
+            if reply.len() >= LARGE_VALUE_BYTES {
+                out.write(&bytes[copied..start]);
+                out.splice(share(reply));
+                copied = end as usize;
+            }
+            start = end as usize;
+            out.marks.push(Mark {
+                end: Position { bytes: start - out.spliced_bytes, splices: out.splices.len(), into: 0 },
+                kind,
+            });
+        }
+        out.write(&bytes[copied..start]);
+        Some(out)
+    }
+
+    /// The inverse of [`Self::from_encoded`], for an unwritten buffer below 4 GiB.
+    pub(crate) fn into_encoded(self) -> (Vec<(u32, ReplyKind)>, Vec<u8>) {
+        let (mut splices, mut spliced) = (0, 0);
+        let marks = self
+            .marks
+            .iter()
+            .map(|Mark { end, kind }| {
+                spliced += self.splices[splices..end.splices].iter().map(|splice| splice.value.len()).sum::<usize>();
+                splices = end.splices;
+                ((end.bytes + spliced) as u32, *kind)
+            })
+            .collect();
+        (
+            marks,
+            if self.splices.is_empty() {
+                self.bytes
+            } else {
+                self.slices(0..self.replies()).collect::<Vec<_>>().concat()
+            },
+        )
     }
 
     /// Returns the reply encoding.
@@ -269,6 +318,7 @@ impl ReplyBuf {
     }
 
     /// Parses a reply if it is an error.
+    #[inline]
     pub(crate) fn error(&self, index: usize) -> Option<RequestError<'_>> {
         if self.kind(index) != Some(ReplyKind::Error) {
             return None;

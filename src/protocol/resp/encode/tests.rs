@@ -246,3 +246,20 @@ fn resp_clients_never_get_the_item_encoding() {
     buf.reply(ReplyRef::Item(&ItemReply::only(ItemOutcome::Missing)));
     assert_eq!(written(&buf), b"$1\r\nv\r\n$-1\r\n");
 }
+
+proptest! {
+    #[test]
+    fn forwarded_replies_keep_their_boundaries(
+        lengths in prop::collection::vec(prop_oneof![0usize..100, Just(LARGE_VALUE_BYTES)], 1..8),
+    ) {
+        let values: Vec<Bytes> = (0u8..).zip(lengths).map(|(byte, length)| vec![byte; length].into()).collect();
+        let replies: Vec<_> = values.iter().map(ReplyRef::Shared).collect();
+        let (marks, bytes) = filled(&replies).into_encoded();
+        let receive = |bytes| ReplyBuf::from_encoded(Wire::Resp2, &marks, bytes, Bytes::copy_from_slice);
+        let received = receive(&bytes).unwrap();
+        for n in 0..replies.len() {
+            prop_assert_eq!(received.slices(n..n + 1).collect::<Vec<_>>().concat(), written(&filled(&replies[n..=n])));
+        }
+        prop_assert!(receive(&bytes[1..]).is_none());
+    }
+}
