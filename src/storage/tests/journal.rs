@@ -93,7 +93,7 @@ impl LoggedStore {
             }
             Event::Flush(key) => drop(store.flush(partition(key), now)),
             Event::DropPartition(key) => store.drop_partition(partition(key)),
-            Event::AdvanceWatermark(key, age) => _ = store.advance_watermark(partition(key), at(age), now),
+            Event::AdvanceWatermark(key, age) => store.advance_watermark(partition(key), at(age), now),
             Event::Fence(key, age) => store.raise_write_fence(partition(key), at(age)),
             Event::ResetWatermark(key) => store.reset_watermark(partition(key)),
             Event::Purge(key) => {
