@@ -102,13 +102,19 @@ fn a_replica_applies_deltas_to_offloaded_values_without_fetching_them() {
         };
         (is_complete(&first) && is_complete(&second)).then_some(())
     });
-    for round in 0..3 {
+    call(&first, &random_writes(0));
+    let counters = || ["deltas_applied", "cold_values_read", "values_fetched"].map(|name| metric(&second, name));
+    // A stalled link causes a failover or repair, which may fetch values. Otherwise, a round must need no fetch.
+    let mut round = 0;
+    until("a round of deltas without a fetch", || {
+        round += 1;
         fill(&first);
-        call(&first, &random_writes(round));
-    }
-    until("equal replicas", || (contents(&first) == contents(&second)).then_some(()));
-    assert!(metric(&second, "cold_values_read") > 0.0);
-    assert_eq!(metric(&second, "values_fetched"), 0.0);
+        let before = counters();
+        call(&first, &(random_writes(round) + "WAIT 1 0"));
+        let after = counters();
+        until("equal replicas", || (contents(&first) == contents(&second)).then_some(()));
+        (after[0] > before[0] && after[1] > before[1] && after[2] == before[2]).then_some(())
+    });
 }
 
 #[test]

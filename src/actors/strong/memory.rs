@@ -50,13 +50,14 @@ impl Groups {
     pub(super) async fn keep_memory_reserved(self: Arc<Self>) {
         let totals = &self.running.totals;
         loop {
+            // This comes first, so that the limit is known before a replica takes its first write.
+            self.reserve_memory().await;
+            sleep(RESERVE_PAUSE).await;
             if self.hosted().is_empty() {
                 totals.resized.notified().await;
             } else {
                 let _ = timeout(RESERVE_EVERY, totals.resized.notified()).await;
             }
-            self.reserve_memory().await;
-            sleep(RESERVE_PAUSE).await;
         }
     }
 
