@@ -370,7 +370,7 @@ impl Config {
 
 const NAME: &str = "a name: 1 to 64 of a-z A-Z 0-9 . _ -";
 const SIZE: &str = "a size: bytes, or a whole number with kb, mb, gb or tb (1024s), k, m or g (1000s), such as 1536mb";
-const DURATION: &str = "a duration: 0, or a whole number with ms, s, m or h";
+const DURATION: &str = "a duration: 0, or a whole number with ms, s, m, h or d";
 const EVICTION: &str = "lru, lfu, none or disk, by Redis's names allkeys-lru, allkeys-lfu or noeviction";
 const CLASSES: &str = "letters of Ag$lshzxeKEtmdn";
 const REPLICATION: &str = "a number of copies from 1 to 255, or `all`";
@@ -430,7 +430,7 @@ fn milliseconds(
     default_ms: u64,
     range_ms: RangeInclusive<u64>,
 ) -> Result<Duration, ConfigError> {
-    let expected = "milliseconds, or a whole number with ms, s, m or h";
+    let expected = "milliseconds, or a whole number with ms, s, m, h or d";
     let duration = parse_or(name, text, Duration::from_millis(default_ms), expected, parse_duration_or_ms)?;
     let value = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let (min, max) = (*range_ms.start(), *range_ms.end());

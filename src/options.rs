@@ -10,6 +10,8 @@ use clap::{CommandFactory, Parser};
 
 use crate::config::{Config, ConfigError, FileSettings, Services, Settings, redact};
 
+#[doc(hidden)]
+pub mod dev;
 pub mod secrets;
 #[doc(hidden)]
 pub mod text;
@@ -28,6 +30,9 @@ struct Flags {
     /// Addresses of existing members; without any, the node starts a new cluster
     #[arg(value_name = "SEED", env = "TRELLIS_SEEDS", hide_env_values = true, value_delimiter = ',')]
     seeds: Option<Vec<String>>,
+    /// The main port, if it is not the first argument
+    #[arg(long = "port", short = 'p', value_name = "PORT")]
+    port_flag: Option<String>,
     /// Configuration file in TOML
     #[arg(long, value_name = "FILE", env = "TRELLIS_CONFIG")]
     config: Option<PathBuf>,
@@ -46,6 +51,9 @@ struct Flags {
     /// Maximum memcached item size, including key and overhead, like `memcached -I` [default: 1mb]
     #[arg(long, value_name = "SIZE", env = "TRELLIS_MEMCACHED_MAX_ITEM_SIZE")]
     memcached_max_item_size: Option<String>,
+    /// Size of memcached CAS tokens: 64, or 32 for clients that cannot read more, such as meta-memcache [default: 64]
+    #[arg(long, value_name = "BITS", env = "TRELLIS_MEMCACHED_CAS_BITS")]
+    memcached_cas_bits: Option<String>,
     /// Port for gRPC clients; 0 picks a free port [default: none]
     #[arg(long, value_name = "PORT", env = "TRELLIS_GRPC_PORT")]
     grpc_port: Option<String>,
@@ -155,8 +163,8 @@ struct Flags {
     check_config: bool,
 }
 
-const AFTER_HELP: &str = "Each option is also an environment variable (--node-id: TRELLIS_NODE_ID) and a key of the --config file \
-(node-id = \"a\");\nflags come first, then the environment, then the file. Durations: 500ms 60s 10m 2h. Sizes: bytes, 512kb 64mb 1gb.";
+const AFTER_HELP: &str = "`trellis dev` runs a local three-node cluster.\n\nEach option is also an environment variable (--node-id: TRELLIS_NODE_ID) and a key of the --config file \
+(node-id = \"a\");\nflags come first, then the environment, then the file. Durations: 500ms 60s 10m 2h 7d. Sizes: bytes, 512kb 64mb 1gb.";
 
 /// Limits on the number and length of unknown variable names that are reported.
 const UNKNOWN_MAX: usize = 8;
@@ -241,6 +249,12 @@ pub fn from_process_with_warnings(warnings: &mut Vec<String>) -> Result<(Config,
     Ok((config, services, only_check))
 }
 
+/// The server's command line, for completions and the man page.
+#[doc(hidden)]
+pub fn command() -> clap::Command {
+    Flags::command()
+}
+
 /// Parses a command line. A usage error quotes arguments without credentials or control characters.
 #[doc(hidden)]
 pub fn parse_redacted<P: Parser>(args: impl IntoIterator<Item = OsString>) -> Result<P, clap::Error> {
@@ -267,11 +281,18 @@ pub fn from_args(args: impl IntoIterator<Item = OsString>, cores: usize) -> Resu
 }
 
 fn from_flags(mut flags: Flags, cores: usize, warnings: &mut Vec<String>) -> Result<(Config, Services), OptionsError> {
+    if let Some(port) = flags.port_flag.take() {
+        // With `--port`, the first argument is a seed. A number there is a port, which the flag overrides.
+        if let Some(seed) = flags.port.replace(port).filter(|first| first.parse::<u16>().is_err()) {
+            flags.seeds.get_or_insert_default().splice(..0, seed.split(',').map(str::to_owned));
+        }
+    }
     let file: FileSettings = flags.config.as_deref().map(toml_file::read).transpose()?.unwrap_or_default();
     let (file, mut services) = file.split();
     services.grpc_port = flags.grpc_port.take().or(services.grpc_port);
     services.require_join = flags.require_join.take().or(services.require_join);
     services.read_from = flags.read_from.take().or(services.read_from);
+    services.memcached_cas_bits = flags.memcached_cas_bits.take().or(services.memcached_cas_bits);
     services.webhook_allow = flags.webhook_allow.take().or(services.webhook_allow);
     let settings = Settings::from(flags).over(file);
     let mut config = Config::new(&settings, cores)?;
@@ -293,7 +314,8 @@ pub fn unknown_variables() -> Vec<String> {
 
 fn unknown_among(names: impl Iterator<Item = OsString>) -> Vec<String> {
     let known = Flags::command();
-    let known: Vec<_> = known.get_arguments().filter_map(clap::Arg::get_env).collect();
+    // `TRELLIS_URL` is for the CLI. So is `TRELLIS_PASSWORD`, but it could be mistaken for the node's password.
+    let known: Vec<_> = known.get_arguments().filter_map(clap::Arg::get_env).chain(["TRELLIS_URL".as_ref()]).collect();
     let unknown = names.filter(|name| !known.contains(&name.as_os_str())).filter_map(|name| {
         let name = name.to_string_lossy();
         name.starts_with("TRELLIS_").then(|| name.escape_debug().take(UNKNOWN_CHARS_MAX).collect())
@@ -364,7 +386,10 @@ mod tests {
     fn the_command_is_well_formed_and_every_option_has_its_variable() {
         Flags::command().debug_assert();
         // `--check-config` has no variable, because leaving it set would prevent nodes from starting.
-        for arg in Flags::command().get_arguments().filter(|arg| arg.get_id() != "check_config") {
+        for arg in Flags::command()
+            .get_arguments()
+            .filter(|arg| !["check_config", "port_flag"].contains(&arg.get_id().as_str()))
+        {
             let variable = format!("TRELLIS_{}", arg.get_id().as_str().to_uppercase());
             assert_eq!(arg.get_env().and_then(|name| name.to_str()), Some(variable.as_str()));
         }
@@ -374,6 +399,11 @@ mod tests {
     fn one_argument_starts_a_node_and_a_second_joins_it() {
         assert_eq!(parse(&["5000"]).unwrap(), Config { threads: 2, ..Config::on_port(5000) });
         assert_eq!(parse(&["5001", "localhost:5000", "b:1"]).unwrap().seeds, ["localhost:5000", "b:1"]);
+        assert_eq!(
+            parse(&["--port", "5001", "a:1,b:2", "c:3"]).unwrap(),
+            parse(&["5001", "a:1", "b:2", "c:3"]).unwrap()
+        );
+        assert_eq!(parse(&["5000", "--port", "5001"]).unwrap(), parse(&["5001"]).unwrap());
     }
 
     #[test]
@@ -381,7 +411,7 @@ mod tests {
         let all: Vec<String> =
             Flags::command().get_arguments().map(|arg| arg.get_id().as_str().replace('_', "-")).collect();
         // An empty `notify-keyspace-events` is valid.
-        let others = ["config", "check-config", "seeds", "port", "notify-keyspace-events"];
+        let others = ["config", "check-config", "seeds", "port", "port-flag", "notify-keyspace-events"];
         for name in all.iter().filter(|name| !others.contains(&name.as_str())) {
             match with_file(&format!("{name} = \"\""), &["1"]) {
                 Err(OptionsError::Config(_)) => {}

@@ -67,7 +67,7 @@ pub enum Mode {
 /// The precondition of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Precondition {
-    /// The item must have this CAS unique.
+    /// The item must have this CAS unique, in its full or its 32-bit form.
     Cas(u64),
     /// The item must have this version.
     Version(Version),
@@ -354,6 +354,12 @@ impl<V> ItemReply<V> {
     pub fn cas_unique(&self) -> u64 {
         cas_unique(self.version, self.marks)
     }
+}
+
+/// Maps a CAS unique to 32 bits, for clients that cannot read more. A small number stays as it is, and none becomes 0.
+pub(crate) fn short_cas(cas: u64) -> u64 {
+    let max = u64::from(u32::MAX);
+    if cas <= max { cas } else { xxhash_rust::xxh3::xxh3_64(&cas.to_le_bytes()) % max + 1 }
 }
 
 /// Returns the explicit CAS unique if there is one, otherwise derives it from the version.

@@ -1,9 +1,9 @@
-//! Parses durations (`500ms`, `60s`, `10m`, `2h`) and sizes (`512kb`, `64mb`, `1gb` or bytes). Size units match
+//! Parses durations (`500ms`, `60s`, `10m`, `2h`, `7d`) and sizes (`512kb`, `64mb`, `1gb` or bytes). Size units match
 //! `redis.conf`. Only whole numbers are accepted, to avoid ambiguity.
 
 use std::time::Duration;
 
-const DURATION_UNITS: [(&str, u64); 4] = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000)];
+const DURATION_UNITS: [(&str, u64); 5] = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
 /// Redis's units (`k` is 1000, `kb` is 1024), plus `tb` and the IEC units.
 const SIZE_UNITS: [(&str, u64); 13] = [
     ("", 1),
@@ -27,12 +27,6 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
         return Some(Duration::ZERO);
     }
     scaled(text, &DURATION_UNITS).map(Duration::from_millis)
-}
-
-/// Reads a duration of the jobs API, which also has the unit `d`. Public only for `trellis-cli`.
-#[doc(hidden)]
-pub fn parse_duration_or_days(text: &str) -> Option<Duration> {
-    scaled(text, &[("d", 86_400_000)]).map(Duration::from_millis).or_else(|| parse_duration(text))
 }
 
 /// Reads a duration whose unit may be left out for milliseconds, as in `--heartbeat-interval 500`.
@@ -60,9 +54,16 @@ mod tests {
 
     #[test]
     fn durations_have_a_unit() {
-        for (text, ms) in
-            [("500ms", 500), ("60s", 60_000), ("10m", 600_000), ("2h", 7_200_000), ("0", 0), ("0s", 0), ("5S", 5_000)]
-        {
+        for (text, ms) in [
+            ("500ms", 500),
+            ("60s", 60_000),
+            ("10m", 600_000),
+            ("2h", 7_200_000),
+            ("7d", 604_800_000),
+            ("0", 0),
+            ("0s", 0),
+            ("5S", 5_000),
+        ] {
             assert_eq!(parse_duration(text), Some(Duration::from_millis(ms)), "{text}");
         }
         for bad in [
@@ -74,7 +75,7 @@ mod tests {
             "1 s",
             " 1s",
             "1s ",
-            "1d",
+            "1w",
             "1sec",
             "+1s",
             "99999999999999999999ms",

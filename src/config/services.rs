@@ -1,4 +1,4 @@
-//! Settings for job delivery, gRPC, joining and local reads.
+//! Settings for job delivery, gRPC, joining, local reads and memcached CAS tokens.
 
 use std::collections::BTreeMap;
 
@@ -40,6 +40,7 @@ pub(crate) struct ServiceSettings {
     pub(crate) grpc_port: Option<String>,
     pub(crate) require_join: Option<String>,
     pub(crate) read_from: Option<String>,
+    pub(crate) memcached_cas_bits: Option<String>,
     pub(crate) webhook_allow: Option<Vec<String>>,
     pub(crate) commands: Commands,
 }
@@ -57,6 +58,8 @@ pub struct Services {
     pub require_join: bool,
     /// The default for RESP and memcached connections.
     pub read_from: ReadFrom,
+    /// Memcached clients get CAS tokens of 32 bits instead of 64.
+    pub has_short_cas: bool,
     webhook_allow: Vec<Allowed>,
     pub(crate) commands: Commands,
 }
@@ -77,7 +80,12 @@ impl Services {
         let read_from = settings.read_from.map_or(Ok(ReadFrom::default()), |text| {
             ReadFrom::parse(text.as_bytes()).ok_or_else(|| bad("read-from", &text, "coordinator or local"))
         })?;
-        let mut services = Self { grpc_port, require_join, read_from, ..Self::default() };
+        let has_short_cas = match settings.memcached_cas_bits.as_deref() {
+            Some("32") => true,
+            Some("64") | None => false,
+            Some(text) => return Err(bad("memcached-cas-bits", text, "32 or 64")),
+        };
+        let mut services = Self { grpc_port, require_join, read_from, has_short_cas, ..Self::default() };
         if let Some(lists) = settings.webhook_allow {
             services = services.allow_webhooks(&lists.join(","))?;
         }

@@ -39,6 +39,8 @@ macro_rules! settings {
             require_join: Option<String>,
             #[serde(deserialize_with = "scalar")]
             read_from: Option<String>,
+            #[serde(deserialize_with = "scalar")]
+            memcached_cas_bits: Option<String>,
             #[serde(deserialize_with = "list")]
             webhook_allow: Option<Vec<String>>,
             commands: Commands,
@@ -46,9 +48,10 @@ macro_rules! settings {
 
         impl FileSettings {
             pub(crate) fn split(self) -> (Settings, ServiceSettings) {
-                let Self { $($field,)* seeds, grpc_port, require_join, read_from, webhook_allow, commands } = self;
-                let services = ServiceSettings { grpc_port, require_join, read_from, webhook_allow, commands };
-                (Settings { $($field,)* seeds }, services)
+                let Self { grpc_port, require_join, read_from, memcached_cas_bits, webhook_allow, commands, .. } = self;
+                let services =
+                    ServiceSettings { grpc_port, require_join, read_from, memcached_cas_bits, webhook_allow, commands };
+                (Settings { $($field: self.$field,)* seeds: self.seeds }, services)
             }
         }
 

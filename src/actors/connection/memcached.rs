@@ -243,12 +243,14 @@ async fn answer(
     let level = entry.session.borrow().level();
     let now = context.handles.clock.monotonic();
     let batch = Batch { requests, together: false, wire: Wire::Item, level, now, deadline: now + REQUEST_TIMEOUT };
-    if count > entry.part_size.borrow().get() {
-        return Box::pin(multi_get::in_parts(context, entry, batch, false, 0)).await;
-    }
-    super::local_reads::answer(context, entry, batch, false)
-        .await
-        .unwrap_or_else(|_| refusals(context, Counter::Shutdown, STOPPING, count))
+    let mut answers = if count > entry.part_size.borrow().get() {
+        Box::pin(multi_get::in_parts(context, entry, batch, false, 0)).await
+    } else {
+        let answers = super::local_reads::answer(context, entry, batch, false).await;
+        answers.unwrap_or_else(|_| refusals(context, Counter::Shutdown, STOPPING, count))
+    };
+    answers.has_short_cas = context.handles.live.has_short_cas;
+    answers
 }
 
 fn refusals(context: &ConnectionContext, counter: Counter, text: &'static str, count: usize) -> ReplyBuf {

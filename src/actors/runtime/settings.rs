@@ -57,6 +57,7 @@ pub struct RuntimeSettings {
     pub(crate) commands: Commands,
     pub(crate) deliveries_max: usize,
     pub(crate) read_from: ReadFrom,
+    pub(crate) has_short_cas: bool,
 }
 
 impl RuntimeSettings {
@@ -83,6 +84,7 @@ impl RuntimeSettings {
             commands: Commands::new(),
             deliveries_max: DELIVERIES_MAX,
             read_from: ReadFrom::default(),
+            has_short_cas: false,
         };
         live.show("timeout", timeout.as_secs());
         for change in [

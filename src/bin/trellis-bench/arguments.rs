@@ -150,7 +150,7 @@ fn exponent(text: &str) -> Result<f64, String> {
 fn duration(text: &str) -> Result<Duration, String> {
     const MAX: Duration = Duration::from_secs(7 * 24 * 3600);
     let duration = parse_duration(text).filter(|duration| *duration <= MAX);
-    duration.ok_or_else(|| "a duration is a number and ms, s, m or h, up to 168h".into())
+    duration.ok_or_else(|| "a duration is a number and ms, s, m, h or d, up to 168h".into())
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use serde_json::{Value as Json, json};
 
 use super::{Page, duration_json};
 use crate::client::{Client, Result};
-use crate::config::quantity::parse_duration_or_days;
+use crate::config::quantity::parse_duration;
 
 /// A route to store.
 #[derive(Clone)]
@@ -161,7 +161,7 @@ pub struct Retention {
 }
 
 fn duration<'de, D: Deserializer<'de>>(input: D) -> Result<Duration, D::Error> {
-    parse_duration_or_days(&String::deserialize(input)?).ok_or_else(|| de::Error::custom("invalid duration"))
+    parse_duration(&String::deserialize(input)?).ok_or_else(|| de::Error::custom("invalid duration"))
 }
 
 impl Client {

@@ -36,6 +36,8 @@ pub struct ReplyBuf {
     spliced_bytes: usize,
     marks: Vec<Mark>,
     written: Position,
+    /// [`Self::answer`] gives items 32-bit CAS uniques.
+    pub(crate) has_short_cas: bool,
 }
 
 /// A shared value that goes out before `bytes[before]`.
@@ -406,14 +408,18 @@ impl ReplyBuf {
         let (from, to) = (self.start(index), self.marks[index].end);
         let head = self.between(from, to).next().unwrap_or_default();
         let at = from;
-        item::read(head, |value_at| {
+        let mut answer = item::read(head, |value_at| {
             // A large remote reply is a single splice. For a local item, only the value is spliced.
             match self.splices.get(at.splices).filter(|_| at.splices < to.splices) {
                 Some(splice) if splice.before == at.bytes => Content::Shared(splice.value.slice(value_at..)),
                 Some(splice) => Content::Shared(splice.value.clone()),
                 None => Content::Copied(&head[value_at..]),
             }
-        })
+        });
+        if let (true, Answer::Item(item)) = (self.has_short_cas, &mut answer) {
+            item.marks.cas = std::num::NonZeroU64::new(crate::base::item::short_cas(item.cas_unique()));
+        }
+        answer
     }
 
     fn item(&mut self, reply: &ItemReply<ItemValue<'_>>) {

@@ -12,7 +12,9 @@ use super::{Mutated, OUT_OF_MEMORY, Target, error};
 use crate::base::encoding::is_reserved_cas;
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
-use crate::base::item::{ItemOpKind, ItemOptions, ItemOutcome, ItemReply, ItemValue, Mode, Precondition, cas_unique};
+use crate::base::item::{
+    ItemOpKind, ItemOptions, ItemOutcome, ItemReply, ItemValue, Mode, Precondition, cas_unique, short_cas,
+};
 use crate::base::metadata::ItemMetadata;
 use crate::base::number::{unsigned_prefix, unsigned_text};
 use crate::base::op::{Expiry, absolute};
@@ -59,7 +61,7 @@ impl State {
 
     fn is(&self, only: Precondition) -> bool {
         match only {
-            Precondition::Cas(cas) => cas == self.cas(),
+            Precondition::Cas(cas) => cas == self.cas() || cas == short_cas(self.cas()),
             Precondition::Version(version) => version == self.version,
         }
     }

@@ -8,7 +8,7 @@ use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::error::{Error, Result};
-use crate::config::quantity::parse_duration_or_days;
+use crate::config::quantity::parse_duration;
 use crate::config::secrets::BOM;
 use crate::protocol::jobs::endpoint::check_name;
 
@@ -117,7 +117,7 @@ pub(crate) fn required<T>(name: &str, value: Option<T>) -> Result<T> {
 }
 
 fn parse_ms(text: &str) -> Option<u64> {
-    parse_duration_or_days(text)?.as_millis().try_into().ok()
+    parse_duration(text)?.as_millis().try_into().ok()
 }
 
 /// Displays a duration in the largest unit that divides it.

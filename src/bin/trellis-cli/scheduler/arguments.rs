@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{ArgGroup, Args, Subcommand};
 use serde_json::value::RawValue;
 
-use trellis::config::quantity::parse_duration_or_days;
+use trellis::config::quantity::parse_duration;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum JobCommand {
@@ -172,7 +172,7 @@ fn time(text: &str) -> Result<u64, String> {
 }
 
 fn duration(text: &str) -> Result<String, &'static str> {
-    parse_duration_or_days(text).map(|_| text.to_owned()).ok_or("a duration is a whole number and ms, s, m, h or d")
+    parse_duration(text).map(|_| text.to_owned()).ok_or("a duration is a whole number and ms, s, m, h or d")
 }
 
 fn json(text: &str) -> Result<Box<RawValue>, String> {

@@ -1,5 +1,8 @@
 //! The server binary: loads settings, sets up logging, runs the node and handles signals.
 
+mod dev;
+mod memory;
+
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, Write};
 use std::net::SocketAddr;
@@ -44,6 +47,9 @@ const LOG_FLUSH_MAX: Duration = Duration::from_millis(200);
 static FAULT: OnceLock<Notify> = OnceLock::new();
 
 fn main() -> ExitCode {
+    if std::env::args_os().nth(1).is_some_and(|first| first == "dev") {
+        return dev::main();
+    }
     let mut warnings = Vec::new();
     let (mut config, mut services, only_check) = match options::from_process_with_warnings(&mut warnings) {
         Ok(read) => read,
@@ -76,6 +82,7 @@ fn main() -> ExitCode {
         telemetry::flush(LOG_FLUSH_MAX);
         return ExitCode::from(COULD_NOT_START);
     }
+    memory::warn_about_limit(&config);
     if config.refuses_large_values() {
         tracing::warn!(
             "max-memory divided by threads is less than max-value-size: values above the per-thread limit get OOM"

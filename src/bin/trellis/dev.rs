@@ -1,0 +1,164 @@
+//! `trellis dev`: runs a local cluster. Each node is a child process, so that the user can kill one.
+
+use std::io::{self, Write};
+use std::path::Path;
+use std::process::{ExitCode, Stdio};
+use std::time::Duration;
+
+use futures_util::future::{join_all, select_all};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
+use tokio::process::{Child, Command};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
+
+use trellis::client::Client;
+use trellis::options::dev::DevFlags;
+use trellis::options::{OptionsError, parse_redacted};
+
+use super::COULD_NOT_START;
+
+/// Warnings only, except the one about `--max-memory`.
+const LOG_FILTER: &str = "warn,trellis::memory=off";
+const JOIN_MAX: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// A node exits within 10 s of SIGTERM.
+const STOP_MAX: Duration = Duration::from_secs(12);
+
+struct Node {
+    name: String,
+    process: Child,
+    log: JoinHandle<()>,
+    /// The node's ready line.
+    ready: String,
+}
+
+impl Node {
+    /// Returns an address from the ready line.
+    fn address(&self, listener: &str) -> Option<&str> {
+        self.ready.split(' ').find_map(|word| word.strip_prefix(listener)?.strip_prefix('='))
+    }
+}
+
+/// Prints a line. A closed output must not prevent the cleanup.
+fn say(text: &str) {
+    let _ = writeln!(io::stdout(), "{text}");
+}
+
+pub(crate) fn main() -> ExitCode {
+    let flags: DevFlags = match parse_redacted(std::env::args_os().skip(1)) {
+        Ok(flags) => flags,
+        Err(error) => return ExitCode::from(OptionsError::from(error).report()),
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.and_then(|runtime| runtime.block_on(run(&flags))).map_or_else(
+        |error| {
+            let _ = writeln!(io::stderr(), "trellis dev: {error}");
+            ExitCode::from(COULD_NOT_START)
+        },
+        |()| ExitCode::SUCCESS,
+    )
+}
+
+async fn run(flags: &DevFlags) -> io::Result<()> {
+    let kinds = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
+    let mut signals = kinds.into_iter().map(signal).collect::<io::Result<Vec<_>>>()?;
+    // Strong keyspaces need data directories.
+    let temporary = tempfile::Builder::new().prefix("trellis-dev-").tempdir()?;
+    let mut nodes = Vec::new();
+    let result = tokio::select! {
+        result = supervise(flags, flags.data_dir.as_deref().unwrap_or(temporary.path()), &mut nodes) => result,
+        _ = select_all(signals.iter_mut().map(|signal| Box::pin(signal.recv()))) => Ok(()),
+    };
+    // Temporary data needs no orderly shutdown.
+    let signal = if flags.data_dir.is_some() { Signal::SIGTERM } else { Signal::SIGKILL };
+    join_all(nodes.into_iter().map(|node| stop(node, signal))).await;
+    temporary.close().and(result)
+}
+
+async fn stop(mut node: Node, signal: Signal) {
+    if let Some(pid) = node.process.id() {
+        let _ = kill(Pid::from_raw(pid.cast_signed()), signal);
+    }
+    if timeout(STOP_MAX, node.process.wait()).await.is_err() {
+        let _ = node.process.kill().await;
+    }
+    let _ = node.log.await;
+}
+
+/// Starts the nodes and reports those that exit. Returns only with an error.
+async fn supervise(flags: &DevFlags, dir: &Path, nodes: &mut Vec<Node>) -> io::Result<()> {
+    for index in 0..flags.nodes {
+        let seed = nodes.first().and_then(|first| first.address("main")).map(str::to_owned);
+        nodes.push(spawn(flags, index, seed, dir)?);
+        let node = nodes.last_mut().expect("a node was added");
+        let output = node.process.stdout.take().expect("it is piped");
+        let Some(ready) = BufReader::new(output).lines().next_line().await? else {
+            return Err(io::Error::other(format!("{} did not start; if a port is in use, change --port", node.name)));
+        };
+        node.ready = ready;
+    }
+    timeout(JOIN_MAX, join_all(nodes.iter().map(wait_until_ready)))
+        .await
+        .map_err(|_| io::Error::other("the nodes did not form a cluster"))?;
+    describe(flags, dir, nodes);
+    let exits = nodes.iter_mut().map(async |node| {
+        let status = node.process.wait().await;
+        say(&format!("{} has exited ({})", node.name, status.map_or_else(|it| it.to_string(), |it| it.to_string())));
+    });
+    join_all(exits).await;
+    Err(io::Error::other("all nodes have exited"))
+}
+
+fn spawn(flags: &DevFlags, index: u16, seed: Option<String>, dir: &Path) -> io::Result<Node> {
+    let name = format!("node{}", index + 1);
+    let port = |first: u16| if first == 0 { 0 } else { first + index }.to_string();
+    let mut command = Command::new(std::env::current_exe()?);
+    // The user's variables could connect these nodes to a real cluster.
+    for (variable, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("TRELLIS_")) {
+        command.env_remove(variable);
+    }
+    command.arg(port(flags.port)).args(seed).args(["--node-id", &name]).arg("--data-dir").arg(dir.join(&name));
+    command.args(flags.memcached_port.into_iter().flat_map(|first| ["--memcached-port".to_owned(), port(first)]));
+    command.args(&flags.options).env("TRELLIS_THREADS", "1");
+    command.env("RUST_LOG", std::env::var_os("RUST_LOG").unwrap_or(LOG_FILTER.into()));
+    // In its own process group, a node does not get the terminal's Ctrl-C before this process does.
+    command.process_group(0).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut process = command.spawn()?;
+    let log = tokio::spawn(forward_log(name.clone(), process.stderr.take().expect("it is piped")));
+    Ok(Node { name, process, log, ready: String::new() })
+}
+
+async fn forward_log(name: String, log: impl AsyncRead + Unpin) {
+    let mut lines = BufReader::new(log).lines();
+    while let Ok(Some(line)) = lines.next_line().await {
+        let _ = writeln!(io::stderr(), "{name} | {line}");
+    }
+}
+
+/// Returns at once if the node's options, such as a password, keep this process out.
+async fn wait_until_ready(node: &Node) {
+    let address = node.address("main").unwrap_or_default();
+    let Ok(client) = Client::connect([address]).await else { return };
+    while !matches!(client.admin(Some(address), "health").await, Ok((200, _))) {
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn describe(flags: &DevFlags, dir: &Path, nodes: &[Node]) {
+    let mut text = String::from("The cluster is ready.\n\n");
+    for node in nodes {
+        let (main, pid) = (node.address("main").unwrap_or_default(), node.process.id().unwrap_or_default());
+        let memcached = node.address("memcached").map(|address| format!("  memcached {address}")).unwrap_or_default();
+        text += &format!("  {}  {main}{memcached}  pid {pid}\n", node.name);
+    }
+    let [main, admin] = ["main", "admin"].map(|listener| nodes[0].address(listener).unwrap_or_default());
+    let fate = if flags.data_dir.is_some() { "" } else { " and deletes its data" };
+    say(&format!(
+        "{text}\n  Dashboard  http://{admin}/\n  Try        trellis-cli {main} set greeting hello\n  Data       {}\n\n\
+         Ctrl-C stops the cluster{fate}.",
+        dir.display()
+    ));
+}
