@@ -9,7 +9,7 @@
 //!
 //! The payload of a collection has version 0x55, its type in the place of the flags, and its encoding as the value.
 //!
-//! Redis's own payloads begin with the type of an object, all below 0x20, and end in a different checksum.
+//! Redis's own payloads begin with the type of an object, all below 0x40. The `rdb` module decodes them.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;

@@ -31,6 +31,8 @@ pub(crate) mod lua;
 pub mod memcached;
 pub mod native;
 pub(crate) mod patch;
+#[doc(hidden)]
+pub mod rdb;
 pub mod request;
 pub mod resp;
 pub(crate) mod steps;

@@ -63,6 +63,8 @@ mod table;
 mod tests;
 pub(crate) mod tracking;
 mod transaction;
+#[doc(hidden)]
+pub mod unsupported;
 
 use table::Handler;
 pub use table::{COMMANDS, Command, Keys, lookup, lookup_full};

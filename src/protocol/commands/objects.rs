@@ -161,6 +161,9 @@ fn restore(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
         _ => Expiry::Until(expiry_args::any(&args[2], form, "restore", context)?),
     };
     let (when, answer) = if replaces { (When::Always, SetReply::Done) } else { (When::Absent, SetReply::Restored) };
+    if let Some(converted) = restore::convert(&args[3], context.value_bytes_max)? {
+        args[3] = converted;
+    }
     if dump::collection_type(&args[3]).is_some() {
         if args[3].len() > dump::COLLECTION_BYTES_MAX {
             return Err(dump::TOO_LARGE.into());

@@ -9,11 +9,12 @@ use crate::base::database;
 use crate::base::notify::Classes;
 use crate::base::op::{Expiry, Op, SetReply, When, absolute};
 use crate::protocol::collection::{CollectionRef, CollectionType};
-use crate::protocol::dump;
 use crate::protocol::jobs::{decode, encode};
 use crate::protocol::resp::writer::ReplyWriter;
+use crate::protocol::{dump, rdb};
 
 pub(super) const BAD_PAYLOAD: &str = "ERR DUMP payload version or checksum are wrong";
+const BAD_FORMAT: &str = "ERR Bad data format";
 
 /// `options payload`
 pub(super) const RESTORE: Command = Command::generic("trellis.restore", 3, run).flags("write denyoom", "");
@@ -33,11 +34,26 @@ pub(crate) fn is_op(op: &Op) -> bool {
 
 /// Returns true for a native client's `RESTORE` of a collection.
 pub(crate) fn is_command(args: &[Bytes]) -> bool {
-    matches!(args, [name, _, _, payload, ..]
-        if is(database::split(name).1, "restore") && dump::collection_type(payload).is_some())
+    let is_collection = |payload: &[u8]| dump::collection_type(payload).is_some() || rdb::is_collection(payload);
+    matches!(args, [name, _, _, payload, ..] if is(database::split(name).1, "restore") && is_collection(payload))
 }
 
-fn is_valid(collection: CollectionRef<'_>) -> bool {
+/// Converts a payload of Redis or Valkey to one of Trellis. Returns `None` for any other payload.
+pub(super) fn convert(payload: &[u8], value_bytes_max: usize) -> Result<Option<Bytes>, ErrorText> {
+    let Some(value) = rdb::decode_dump(payload, value_bytes_max as u64) else { return Ok(None) };
+    let reason = match value {
+        Ok(rdb::Value::String(value)) if value.len() <= value_bytes_max => return Ok(Some(dump::pack(&value, 0))),
+        Ok(rdb::Value::String(_)) => format!("the string exceeds the limit of {value_bytes_max} bytes"),
+        Ok(rdb::Value::Collection(payload, None)) => return Ok(Some(payload)),
+        Ok(rdb::Value::Collection(_, Some(omitted))) => format!("{omitted} are not supported"),
+        Ok(rdb::Value::Empty) => return Err(BAD_FORMAT.into()),
+        Ok(rdb::Value::Unsupported(reason)) => reason,
+        Err(error) => error.to_string(),
+    };
+    Err(format!("{BAD_FORMAT}: {reason}").into())
+}
+
+pub(crate) fn is_valid(collection: CollectionRef<'_>) -> bool {
     let follows_layout = match collection.kind {
         CollectionType::Hash => hash::is_valid,
         CollectionType::List => list::is_valid,
@@ -56,7 +72,7 @@ fn run(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> R
         // Validation searches the collection, which takes linear time while it is encoded.
         let collection = dump::unpack_collection(args[2]).ok_or(BAD_PAYLOAD)?.to_collection();
         if !is_valid(collection.view()) {
-            return Err("ERR Bad data format".into());
+            return Err(BAD_FORMAT.into());
         }
         let expires_at = if let Expiry::Until(at) = expiry { Some(absolute(at, tx.now())) } else { None };
         tx.put_collection(&collection, expires_at)?;

@@ -359,6 +359,9 @@ pub(super) fn unknown_command(args: &Args) -> Bytes {
         shown.extend_from_slice(b"' ");
     }
     let name = c_text(args.first().map_or(&[], |name| name), SHOWN_BYTES_MAX);
+    if let Some(advice) = super::unsupported::alternative(name) {
+        return [b"ERR unknown command '", name, b"': ", advice.as_bytes()].concat().into();
+    }
     [b"ERR unknown command '", name, b"', with args beginning with: ", &shown].concat().into()
 }
 

@@ -12,7 +12,7 @@ use crate::protocol::collection::{CollectionRef, Editor, Pair, SECTIONS_MAX, Sec
 const BY_FIELD: usize = 2;
 const BY_TIME: usize = 3;
 /// The latest expiry time that Redis accepts.
-pub(super) const TIME_MAX: UnixMs = (1 << 46) - 1;
+pub(crate) const TIME_MAX: UnixMs = (1 << 46) - 1;
 
 fn time_in(bytes: &[u8]) -> Option<UnixMs> {
     bytes.first_chunk().copied().map(UnixMs::from_be_bytes)

@@ -46,7 +46,7 @@ fn require_group<'a>(stream: &Editor<'_>, args: &[&'a [u8]]) -> Result<Group<'a>
 }
 
 /// Finds or creates a consumer.
-pub(super) fn open_consumer<'a>(
+pub(crate) fn open_consumer<'a>(
     stream: &mut Editor<'_>,
     group: Group<'_>,
     name: &'a [u8],

@@ -10,21 +10,21 @@ const TEXT_BYTES_MAX: usize = 127;
 
 /// The milliseconds in the upper half, and the sequence number in the lower half.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Id(u128);
+pub(crate) struct Id(u128);
 
 impl Id {
     pub(super) const ZERO: Self = Self(0);
     pub(super) const MAX: Self = Self(u128::MAX);
 
-    pub(super) fn new(ms: u64, sequence: u64) -> Self {
+    pub(crate) fn new(ms: u64, sequence: u64) -> Self {
         Self(u128::from(ms) << 64 | u128::from(sequence))
     }
 
-    pub(super) fn ms(self) -> u64 {
+    pub(crate) fn ms(self) -> u64 {
         (self.0 >> 64) as u64
     }
 
-    pub(super) fn sequence(self) -> u64 {
+    pub(crate) fn sequence(self) -> u64 {
         self.0 as u64
     }
 

@@ -89,7 +89,7 @@ pub(super) fn fields<'a>(stream: CollectionRef<'a>, entry: &'a [u8]) -> impl Ite
 }
 
 /// Appends an entry. An entry that is added to an empty stream determines the shared field names.
-pub(super) fn append(stream: &mut Editor<'_>, id: Id, fields: &[&[u8]]) {
+pub(crate) fn append(stream: &mut Editor<'_>, id: Id, fields: &[&[u8]]) {
     let (fields, mut value) = (fields.iter().copied(), Buffer::new());
     let mut is_shared = shared_names(stream.view()).eq(fields.clone().step_by(2));
     if !is_shared && stream.section(ENTRIES).is_empty() {
@@ -141,11 +141,11 @@ pub(super) fn pending_id(pair: Pair<'_>) -> Id {
 
 /// The counters of a stream. Load them before removing entries, and save them afterwards.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Header {
-    pub(super) last_id: Id,
-    pub(super) max_deleted_id: Id,
-    pub(super) entries_added: u64,
-    pub(super) last_number: u64,
+pub(crate) struct Header {
+    pub(crate) last_id: Id,
+    pub(crate) max_deleted_id: Id,
+    pub(crate) entries_added: u64,
+    pub(crate) last_number: u64,
 }
 
 impl Header {
@@ -161,7 +161,7 @@ impl Header {
         }
     }
 
-    pub(super) fn save(self, stream: &mut Editor<'_>) {
+    pub(crate) fn save(self, stream: &mut Editor<'_>) {
         let Self { last_id: last, max_deleted_id: deleted, entries_added, last_number } = self;
         let removed = entries_added.saturating_sub(stream.section(ENTRIES).len() as u64);
         let value = pack([last.ms(), last.sequence(), deleted.ms(), deleted.sequence(), removed, last_number]);
@@ -170,7 +170,7 @@ impl Header {
 }
 
 /// Assigns a number to a new group or consumer. Creates the stream if it is absent.
-pub(super) fn assign_number(stream: &mut Editor<'_>) -> u64 {
+pub(crate) fn assign_number(stream: &mut Editor<'_>) -> u64 {
     let mut header = Header::load(stream.view());
     header.last_number = header.last_number.wrapping_add(1);
     header.save(stream);
@@ -178,11 +178,11 @@ pub(super) fn assign_number(stream: &mut Editor<'_>) -> u64 {
 }
 
 #[derive(Clone, Copy)]
-pub(super) struct Group<'a> {
-    pub(super) name: &'a [u8],
-    pub(super) number: u64,
-    pub(super) last_id: Id,
-    pub(super) entries_read: Option<u64>,
+pub(crate) struct Group<'a> {
+    pub(crate) name: &'a [u8],
+    pub(crate) number: u64,
+    pub(crate) last_id: Id,
+    pub(crate) entries_read: Option<u64>,
 }
 
 impl<'a> Group<'a> {
@@ -197,7 +197,7 @@ impl<'a> Group<'a> {
         Some(Self { name, number, last_id, entries_read })
     }
 
-    pub(super) fn save(self, stream: &mut Editor<'_>) {
+    pub(crate) fn save(self, stream: &mut Editor<'_>) {
         let read = self.entries_read.map_or(0, |read| read.saturating_add(1));
         stream.put(GROUPS, self.name, &pack([self.number, self.last_id.ms(), self.last_id.sequence(), read]));
     }
@@ -241,7 +241,7 @@ impl<'a> Group<'a> {
     }
 
     /// Adds or updates a pending entry, taking it from its previous consumer.
-    pub(super) fn put_pending(self, stream: &mut Editor<'_>, pending: Pending) {
+    pub(crate) fn put_pending(self, stream: &mut Editor<'_>, pending: Pending) {
         let Pending { id, consumer, delivered_at, deliveries } = pending;
         if let Some(old) = self.find_pending(stream.view(), id).filter(|old| old.consumer != consumer) {
             stream.delete(CONSUMER_PENDING, &pending_key(old.consumer, id));
@@ -259,13 +259,13 @@ impl<'a> Group<'a> {
 }
 
 #[derive(Clone, Copy)]
-pub(super) struct Consumer<'a> {
-    pub(super) name: &'a [u8],
-    pub(super) number: u64,
+pub(crate) struct Consumer<'a> {
+    pub(crate) name: &'a [u8],
+    pub(crate) number: u64,
     /// The last attempt to read or claim.
-    pub(super) seen_at: UnixMs,
+    pub(crate) seen_at: UnixMs,
     /// The last time that the consumer gained a pending entry.
-    pub(super) active_at: Option<UnixMs>,
+    pub(crate) active_at: Option<UnixMs>,
 }
 
 impl<'a> Consumer<'a> {
@@ -274,7 +274,7 @@ impl<'a> Consumer<'a> {
         Self { name, number, seen_at, active_at: (active_at != 0).then_some(active_at) }
     }
 
-    pub(super) fn save(self, stream: &mut Editor<'_>, group: Group<'_>) {
+    pub(crate) fn save(self, stream: &mut Editor<'_>, group: Group<'_>) {
         let value = pack([self.number, self.seen_at, self.active_at.unwrap_or(0)]);
         stream.put(CONSUMERS, &group.consumer_key(self.name), &value);
     }
@@ -286,11 +286,11 @@ impl<'a> Consumer<'a> {
 
 /// An entry that was delivered and is not yet acknowledged.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Pending {
-    pub(super) id: Id,
-    pub(super) consumer: u64,
-    pub(super) delivered_at: UnixMs,
-    pub(super) deliveries: u64,
+pub(crate) struct Pending {
+    pub(crate) id: Id,
+    pub(crate) consumer: u64,
+    pub(crate) delivered_at: UnixMs,
+    pub(crate) deliveries: u64,
 }
 
 impl Pending {

@@ -2,10 +2,10 @@
 
 mod add;
 mod entries;
-mod groups;
-mod id;
+pub(crate) mod groups;
+pub(crate) mod id;
 mod info;
-mod layout;
+pub(crate) mod layout;
 mod pending;
 mod progress;
 mod read;

@@ -1,0 +1,289 @@
+//! Decodes a value of each RDB type.
+
+use std::collections::BTreeMap;
+use std::io::Read;
+
+use bytes::Bytes;
+
+use super::input::Input;
+use super::packed::{Elements, Unpack, intset, listpack, ziplist};
+use super::{Error, Result, Value, stream};
+use crate::protocol::collection::CollectionType::{self, Hash, List, Set, SortedSet};
+use crate::protocol::collection::{Collection, Editor, dict};
+use crate::protocol::commands::hash::fields::{TIME_MAX, set_expiry};
+use crate::protocol::commands::{double, restore, sorted_set};
+use crate::protocol::dump::{self, COLLECTION_BYTES_MAX};
+
+/// The alphabet of module type names.
+const MODULE_LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+const BAD_SCORE: Error = Error::Damaged("a score is not a number");
+
+/// A collection under construction. It stops growing at the size limit, so that the rest of its input can be skipped.
+pub(super) struct Builder {
+    collection: Collection,
+    /// The members of a sorted set, which are added at the end.
+    scored: Vec<(f64, Bytes)>,
+    scored_bytes: usize,
+    /// A part of the value that cannot be stored.
+    pub(super) omitted: Option<&'static str>,
+}
+
+impl Builder {
+    pub(super) fn new(kind: CollectionType) -> Self {
+        Self { collection: Collection::new(kind), scored: Vec::new(), scored_bytes: 0, omitted: None }
+    }
+
+    fn has_room(&self) -> bool {
+        self.collection.memory() + self.scored_bytes <= 2 * COLLECTION_BYTES_MAX
+    }
+
+    pub(super) fn edit<T>(&mut self, change: impl FnOnce(&mut Editor<'_>) -> T) -> Option<T> {
+        self.has_room().then(|| change(&mut self.collection.edit(None)))
+    }
+
+    /// Adds an element of a list or set.
+    fn element(&mut self, element: &[u8]) {
+        self.edit(|editor| match editor.view().kind {
+            List => editor.push(0, element, b""),
+            _ => _ = dict::put(editor, element, b""),
+        });
+    }
+
+    /// Adds a field of a hash. An expiry time below 1 means none.
+    fn field(&mut self, field: &[u8], value: &[u8], expires_at: i64) {
+        self.edit(|hash| {
+            dict::put(hash, field, value);
+            if expires_at > 0 {
+                set_expiry(hash, field, expires_at.unsigned_abs().min(TIME_MAX));
+            }
+        });
+    }
+
+    fn member(&mut self, member: Bytes, score: f64) {
+        if self.has_room() {
+            self.scored_bytes += member.len() + size_of::<(f64, Bytes)>();
+            // Adding zero turns -0 into 0.
+            self.scored.push((score + 0.0, member));
+        }
+    }
+
+    pub(super) fn finish(mut self) -> Result<Value> {
+        let too_large = || Ok(Value::Unsupported("the collection is larger than 512 MiB".into()));
+        if !self.has_room() {
+            return too_large();
+        }
+        if !self.scored.is_empty() {
+            self.scored.sort_unstable_by(|a, b| a.0.total_cmp(&b.0).then_with(|| a.1.cmp(&b.1)));
+            let members: Vec<_> = self.scored.iter().map(|(score, member)| (*score, &member[..])).collect();
+            self.collection = sorted_set::build(&members);
+        }
+        match self.collection.view() {
+            view if view.is_empty() => Ok(Value::Empty),
+            view if !restore::is_valid(view) => Err(Error::Damaged("a collection is inconsistent")),
+            view => {
+                dump::pack_collection(view).map_or_else(|_| too_large(), |it| Ok(Value::Collection(it, self.omitted)))
+            }
+        }
+    }
+}
+
+pub(super) struct Decoder<R> {
+    pub(super) input: Input<R>,
+    pub(super) is_valkey: bool,
+    /// Field names that hashes of the file share, by ID.
+    templates: BTreeMap<u64, Vec<Bytes>>,
+}
+
+impl<R: Read> Decoder<R> {
+    pub(super) fn new(input: Input<R>, is_valkey: bool) -> Self {
+        Self { input, is_valkey, templates: BTreeMap::new() }
+    }
+
+    /// Reads a value. The types are those of `RDB_TYPE_*` in the servers' `rdb.h`.
+    pub(super) fn value(&mut self, kind: u8) -> Result<Value> {
+        let builder = match kind {
+            0 => return Ok(Value::String(self.input.string()?)),
+            1 => self.counted(List, |input, list| input.string().map(|element| list.element(&element)))?,
+            2 => self.counted(Set, |input, set| input.string().map(|member| set.element(&member)))?,
+            3 => self.counted(SortedSet, |input, set| add_member(input, set, text_score))?,
+            4 => self.counted(Hash, |input, hash| add_field(input, hash, 0))?,
+            5 => self.counted(SortedSet, |input, set| add_member(input, set, binary_score))?,
+            7 => return Ok(Value::Unsupported(format!("the module type {} is not supported", self.skip_module()?))),
+            10 => self.packed(List, ziplist)?,
+            11 => self.packed(Set, intset)?,
+            12 => self.packed(SortedSet, ziplist)?,
+            13 => self.packed(Hash, ziplist)?,
+            14 => self.counted(List, |input, list| add_all(ziplist(&input.string()?)?, list))?,
+            15 => stream::read(&mut self.input, 1)?,
+            16 => self.packed(Hash, listpack)?,
+            17 => self.packed(SortedSet, listpack)?,
+            18 => self.counted(List, add_quicklist_node)?,
+            19 => stream::read(&mut self.input, 2)?,
+            20 => self.packed(Set, listpack)?,
+            21 => stream::read(&mut self.input, 3)?,
+            22 if self.is_valkey => self.counted(Hash, |input, hash| {
+                let (field, value) = (input.string()?, input.string()?);
+                input.time().map(|expires_at| hash.field(&field, &value, expires_at))
+            })?,
+            _ if self.is_valkey => return Err(Error::UnknownType(kind)),
+            24 => self.hash_with_expiry()?,
+            25 => self.listpack_with_expiry()?,
+            26 => stream::read(&mut self.input, 4)?,
+            27 => stream::read(&mut self.input, 5)?,
+            28 => return self.skip_array().map(|()| Value::Unsupported("the array type is not supported".into())),
+            29..=32 => self.templated_hash(kind)?,
+            _ => return Err(Error::UnknownType(kind)),
+        };
+        builder.finish()
+    }
+
+    /// Reads a count, and then as many items.
+    fn counted(
+        &mut self,
+        kind: CollectionType,
+        item: impl Fn(&mut Input<R>, &mut Builder) -> Result<()>,
+    ) -> Result<Builder> {
+        let mut builder = Builder::new(kind);
+        (0..self.input.number()?).try_for_each(|_| item(&mut self.input, &mut builder))?;
+        Ok(builder)
+    }
+
+    /// Reads a whole collection from one string.
+    fn packed(&mut self, kind: CollectionType, unpack: Unpack) -> Result<Builder> {
+        let (mut elements, mut builder) = (unpack(&self.input.string()?)?, Builder::new(kind));
+        while let Some(element) = elements.next() {
+            match kind {
+                Hash => builder.field(&element, &elements.string()?, 0),
+                SortedSet => builder.member(element, double::parse(&elements.string()?).ok_or(BAD_SCORE)?),
+                _ => builder.element(&element),
+            }
+        }
+        Ok(builder)
+    }
+
+    /// Each field follows its distance from the earliest expiry time plus 1, or 0 if it does not expire.
+    fn hash_with_expiry(&mut self) -> Result<Builder> {
+        let earliest = self.input.time()?;
+        self.counted(Hash, |input, hash| {
+            let expires_at = input.number()?.checked_sub(1).map_or(0, |after| earliest.saturating_add_unsigned(after));
+            add_field(input, hash, expires_at)
+        })
+    }
+
+    fn listpack_with_expiry(&mut self) -> Result<Builder> {
+        let _earliest = self.input.time()?;
+        let (mut elements, mut hash) = (listpack(&self.input.string()?)?, Builder::new(Hash));
+        while let Some(field) = elements.next() {
+            hash.field(&field, &elements.string()?, elements.integer()?);
+        }
+        Ok(hash)
+    }
+
+    fn strings(&mut self, count: u64) -> Result<Vec<Bytes>> {
+        (0..count).map(|_| self.input.string()).collect()
+    }
+
+    /// Reads the field names of a template, which later hashes refer to.
+    pub(super) fn read_template(&mut self) -> Result<()> {
+        let [id, count] = self.input.numbers()?;
+        let fields = self.strings(count)?;
+        self.templates.insert(id, fields);
+        Ok(())
+    }
+
+    /// Types 29 and 31 include their field names; 30 and 32 refer to a template. Types 29 and 30 have the template's ID
+    /// and the values in a listpack.
+    fn templated_hash(&mut self, kind: u8) -> Result<Builder> {
+        let own_fields = match kind {
+            29 | 31 if self.input.number()? == 0 => Some(listpack(&self.input.string()?)?.collect()),
+            29 | 31 => Some(self.input.number().and_then(|count| self.strings(count))?),
+            _ => None,
+        };
+        let mut packed = if kind <= 30 { Some(listpack(&self.input.string()?)?) } else { None };
+        let id = match &mut packed {
+            Some(values) => values.integer()?.unsigned_abs(),
+            None if kind == 32 => self.input.number()?,
+            None => 0,
+        };
+        let fields = own_fields.as_ref().or(self.templates.get(&id));
+        let mut hash = Builder::new(Hash);
+        for field in fields.ok_or(Error::Damaged("a hash refers to an unknown template"))? {
+            hash.field(field, &packed.as_mut().map_or_else(|| self.input.string(), Elements::string)?, 0);
+        }
+        match packed.and_then(|mut values| values.next()) {
+            Some(_) => Err(Error::Damaged("a hash has more values than its template")),
+            None => Ok(hash),
+        }
+    }
+
+    /// Skips a module's ID and data, and returns the name of its type.
+    pub(super) fn skip_module(&mut self) -> Result<String> {
+        let id = self.input.number()?;
+        self.skip_module_data()?;
+        Ok((0..9).map(|n| char::from(MODULE_LETTERS[(id >> (58 - 6 * n)) as usize & 63])).collect())
+    }
+
+    /// Each item follows a tag for its type, and tag 0 ends the data.
+    pub(super) fn skip_module_data(&mut self) -> Result<()> {
+        loop {
+            match self.input.number()? {
+                0 => return Ok(()),
+                1 | 2 => _ = self.input.number()?,
+                3 => _ = self.input.array::<4>()?,
+                4 => _ = self.input.array::<8>()?,
+                5 => _ = self.input.string()?,
+                _ => return Err(Error::Damaged("a module's data is invalid")),
+            }
+        }
+    }
+
+    /// An array has a count, an optional insert position, and an index, a type tag and a value for each element.
+    fn skip_array(&mut self) -> Result<()> {
+        let [count, has_position] = self.input.numbers()?;
+        if has_position == 1 {
+            self.input.number()?;
+        }
+        (0..count).try_for_each(|_| match self.input.numbers()? {
+            [_, 0 | 3] => self.input.string().map(drop),
+            [_, 1 | 2] => self.input.array::<8>().map(drop),
+            _ => Err(Error::Damaged("an array is invalid")),
+        })
+    }
+}
+
+fn add_field<R: Read>(input: &mut Input<R>, hash: &mut Builder, expires_at: i64) -> Result<()> {
+    hash.field(&input.string()?, &input.string()?, expires_at);
+    Ok(())
+}
+
+fn add_member<R: Read>(input: &mut Input<R>, set: &mut Builder, score: fn(&mut Input<R>) -> Result<f64>) -> Result<()> {
+    set.member(input.string()?, score(input)?);
+    Ok(())
+}
+
+fn add_all(elements: Elements, list: &mut Builder) -> Result<()> {
+    elements.for_each(|element| list.element(&element));
+    Ok(())
+}
+
+/// A node holds one large element or a listpack.
+fn add_quicklist_node<R: Read>(input: &mut Input<R>, list: &mut Builder) -> Result<()> {
+    match input.number()? {
+        1 => input.string().map(|element| list.element(&element)),
+        2 => add_all(listpack(&input.string()?)?, list),
+        _ => Err(Error::Damaged("a list has an unknown kind of node")),
+    }
+}
+
+fn binary_score<R: Read>(input: &mut Input<R>) -> Result<f64> {
+    Some(f64::from_le_bytes(input.array()?)).filter(|score| !score.is_nan()).ok_or(BAD_SCORE)
+}
+
+fn text_score<R: Read>(input: &mut Input<R>) -> Result<f64> {
+    match input.byte()? {
+        253 => Err(BAD_SCORE),
+        254 => Ok(f64::INFINITY),
+        255 => Ok(f64::NEG_INFINITY),
+        len => double::parse(&input.bytes(len.into())?).ok_or(BAD_SCORE),
+    }
+}
