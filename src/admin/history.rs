@@ -14,7 +14,6 @@ use super::keys::{self, KeyRequest};
 use super::query::{self, Query};
 use super::response_body::ResponseBody;
 use crate::actors::connection::handles::Handles;
-use crate::base::database::DATABASES;
 use crate::protocol::commands::{ErrorText, history};
 use crate::protocol::history::{Chain, Data, NO_HISTORY, PAGE_ENTRIES_MAX, Position, Request, Write};
 use crate::protocol::jobs::decode;
@@ -107,8 +106,7 @@ async fn send<T: DeserializeOwned>(
     query: &Query,
     request: Request,
 ) -> Result<T, ApiError> {
-    let database = query.read("db", "a number from 0 to 15", |text| parse::<u8>(text).filter(|db| *db < DATABASES))?;
-    let op = history::op(database.unwrap_or(0), key, &request);
+    let op = history::op(query.database()?, key, &request);
     // Outside a keyspace, the coordinator may be too old to know the operation.
     if handles.view.load().keyspaces.of(&op.key).is_none() {
         return Err(ApiError::Node(NO_HISTORY.into()));

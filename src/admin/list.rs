@@ -17,6 +17,7 @@ use super::response_body::ResponseBody;
 use crate::actors::connection::handles::Handles;
 use crate::actors::connection::{HttpKeyRequest, HttpOperation};
 use crate::actors::router::cursor_at;
+use crate::base::database::stored_key;
 use crate::base::level::Level;
 use crate::base::limits::{COMMAND_BYTES_MAX, KEY_BYTES_MAX};
 use crate::base::reply::Wire;
@@ -25,6 +26,7 @@ use crate::protocol::request::ClusterOp;
 use crate::protocol::resp::read::ReplyReader;
 use crate::protocol::resp::value::Value;
 
+pub(super) const PARAMETERS: &[&str] = &["prefix", "cursor", "limit", "consistency", "db"];
 /// Default number of keys per page.
 const LIMIT_DEFAULT: usize = 1_000;
 /// Maximum number of keys per page.
@@ -41,6 +43,7 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'
 
 /// The parameters of a list request.
 struct ListParams {
+    database: u8,
     /// The requested prefix as a glob pattern.
     pattern: Option<Bytes>,
     cursor: u64,
@@ -50,7 +53,8 @@ struct ListParams {
 
 impl ListParams {
     fn read(request: &HttpRequest, handles: &Handles) -> Result<Self, ApiError> {
-        let query = Query::parse(request.query_string(), &["prefix", "cursor", "limit", "consistency"])?;
+        let query = Query::parse(request.query_string(), PARAMETERS)?;
+        let database = query.database()?;
         let prefix = query.value("prefix");
         if prefix.is_some_and(|prefix| prefix.len() > KEY_BYTES_MAX) {
             return Err(ApiError::LongKey);
@@ -65,11 +69,12 @@ impl ListParams {
             text => number(text, 16),
         })?;
         Ok(Self {
-            pattern: prefix.map(glob),
+            database,
+            pattern: prefix.or((database != 0).then_some(&[][..])).map(glob),
             cursor: cursor.unwrap_or(0),
             limit: limit.unwrap_or(LIMIT_DEFAULT),
             level: level(&query)?
-                .or_else(|| handles.view.load().keyspaces.level_of(prefix.unwrap_or_default()))
+                .or_else(|| handles.view.load().keyspaces.level_of(&stored_key(database, prefix.unwrap_or_default())))
                 .unwrap_or(handles.settings.consistency),
         })
     }
@@ -122,7 +127,15 @@ async fn page(handles: &Handles, budget: &BodyBudget, request: &HttpRequest) -> 
     }
     let next = cut(&mut keys, params.limit, PAGE_BYTES_MAX, cursor_at).unwrap_or(cursor);
     let cursor = (next != 0).then(|| format!("{next:x}"));
-    let keys: Vec<Json> = keys.iter().map(|key| key_json(key)).collect();
+    let describe = |key: &Bytes| match params.database {
+        0 => key_json(key),
+        database => {
+            // `/v1/kv/{key}` addresses only database 0.
+            let path = format!("{}?db={database}&key={}", super::inspect::PATH, percent_encode(key, ESCAPED));
+            json!({ "key": str::from_utf8(key).ok(), "path": path })
+        }
+    };
+    let keys: Vec<Json> = keys.iter().map(describe).collect();
     let body = json!({ "keys": keys, "cursor": cursor }).to_string();
     Ok(HttpResponse::Ok().content_type(ContentType::json()).body(ResponseBody::new(handles, body.into())))
 }
@@ -137,21 +150,31 @@ async fn step(
     let count = if params.pattern.is_some() { SEARCH_STEP_KEYS.max(wanted) } else { wanted };
     let scan = ClusterOp::Scan {
         cursor,
-        pattern: params.pattern.as_deref().map(|glob| KeyQuery::matching(glob).encode()),
+        pattern: params
+            .pattern
+            .as_deref()
+            .map(|glob| KeyQuery { database: params.database, ..KeyQuery::matching(glob) }.encode()),
         count: count as u64,
         nothing: false,
         replicas: false,
     };
     let request =
         HttpKeyRequest { wanted: HttpOperation::Scan(scan), name: "http_list", wire: Wire::Resp3, level: params.level };
-    let reply = handles.ask(b"", request).await.map_err(|_| ApiError::Gone)?;
+    decode_scan(ask_resp(handles, b"", request).await?).ok_or_else(unexpected)
+}
+
+pub(super) fn unexpected() -> ApiError {
+    ApiError::Node("ERR unexpected reply type".into())
+}
+
+/// Sends a request whose reply is in RESP, and decodes the reply.
+pub(super) async fn ask_resp(handles: &Handles, key: &[u8], request: HttpKeyRequest) -> Result<Value, ApiError> {
+    let reply = handles.ask(key, request).await.map_err(|_| ApiError::Gone)?;
     let mut encoded = BytesMut::new();
     reply.slices(0..reply.replies()).for_each(|piece| encoded.extend_from_slice(piece));
-    let unexpected = || ApiError::Node("ERR unexpected reply type".into());
-    let mut reader = ReplyReader::new(COMMAND_BYTES_MAX);
-    match reader.next(&mut encoded).ok().flatten().ok_or_else(unexpected)? {
+    match ReplyReader::new(COMMAND_BYTES_MAX).next(&mut encoded).ok().flatten().ok_or_else(unexpected)? {
         Value::Error(text) => Err(ApiError::Node(String::from_utf8_lossy(&text).into_owned())),
-        reply => decode_scan(reply).ok_or_else(unexpected),
+        reply => Ok(reply),
     }
 }
 

@@ -11,9 +11,9 @@ use actix_web::http::{Method, StatusCode};
 use actix_web::middleware::Next;
 use actix_web::{Error, HttpMessage, HttpResponse, web};
 
-use super::error_response;
 use super::keys::{LIST, PREFIX};
 use super::query::{self, Query};
+use super::{dashboard, error_response, inspect, list, slow_log};
 use crate::actors::connection::handles::Handles;
 use crate::actors::runtime::auth::{Authenticator, LoginError};
 use crate::base::counters::Counter;
@@ -39,15 +39,18 @@ pub(super) async fn require_auth<B: MessageBody + 'static>(
         let refusal = error_response(StatusCode::FORBIDDEN, "foreign_origin", why, "no");
         return Ok(request.into_response(refusal).map_into_right_body());
     }
-    let Some(authenticator) =
-        handles.identity.client_authenticator().filter(|_| !PUBLIC_PATHS.contains(&request.path()))
-    else {
+    let Some(authenticator) = handles.identity.client_authenticator().filter(|_| !is_public(request.path())) else {
         return next.call(request).await.map(ServiceResponse::map_into_left_body);
     };
     match admit(&handles, authenticator, &request).await {
         Ok(()) => next.call(request).await.map(ServiceResponse::map_into_left_body),
         Err(refusal) => Ok(request.into_response(refusal).map_into_right_body()),
     }
+}
+
+/// The dashboard's files hold no data. Its script logs in to the API.
+fn is_public(path: &str) -> bool {
+    PUBLIC_PATHS.contains(&path) || dashboard::has_file(path)
 }
 
 /// Returns true for a cross-origin request or possible DNS rebinding. Rebinding matters only when the endpoint listens
@@ -149,12 +152,20 @@ fn authorize(user: &User, request: &ServiceRequest) -> Result<(), Denied> {
         // The handler also rejects an invalid name.
         return endpoint.map_or(Ok(()), |endpoint| endpoint.authorize(user, request.method().as_str()));
     }
-    user.needs(if reads { Right::Read } else { Right::Admin })?;
-    // Compare the decoded path, so that percent-encoding cannot bypass the prefix check on key listings.
-    let params = Query::parse(request.query_string(), &["prefix", "cursor", "limit", "consistency"]);
-    let prefix = params.as_ref().ok().and_then(|params| params.value("prefix")).unwrap_or_default();
-    let lists = query::decoded(path).is_ok_and(|path| path == LIST.as_bytes());
-    if lists && !user.has(prefix) { Err(Denied::Key) } else { Ok(()) }
+    // Compare the decoded path, so that percent-encoding cannot bypass a check.
+    let is_path = |other: &str| query::decoded(path).is_ok_and(|path| path == other.as_bytes());
+    user.needs(if reads && !is_path(slow_log::PATH) { Right::Read } else { Right::Admin })?;
+    let (parameters, name) = match () {
+        () if is_path(LIST) => (list::PARAMETERS, "prefix"),
+        () if is_path(inspect::PATH) => (inspect::PARAMETERS, "key"),
+        () => return Ok(()),
+    };
+    let query = Query::parse(request.query_string(), parameters);
+    if user.has(query.as_ref().ok().and_then(|query| query.value(name)).unwrap_or_default()) {
+        Ok(())
+    } else {
+        Err(Denied::Key)
+    }
 }
 
 /// Extracts the user name and password from a header. A bearer token is `name:password`, or just the default user's

@@ -18,6 +18,7 @@ use crate::actors::runtime::job_metrics::JobMetrics;
 use crate::actors::runtime::latency::{BUCKETS, Histogram, Latencies};
 use crate::actors::runtime::process;
 use crate::actors::strong::{DISK_ERROR, LocalGroup};
+use crate::base::eviction::Eviction;
 use crate::base::id::NodeId;
 use crate::cluster::raft::survey::Survey;
 
@@ -37,6 +38,7 @@ pub(super) fn render(report: &Report, handles: &Handles, groups: &[LocalGroup], 
         page.counter(counter.metric(), counter.help(), report.counters.count(*counter));
     }
     page.gauge("memory_max_bytes", "Memory limit, or 0 if there is none", live.memory_bytes_max());
+    page.gauge("offloading_enabled", "1 if values move to disk at the memory limit", live.eviction() == Eviction::Disk);
     page.add_node(report);
     page.add_cluster(report);
     let is_safe = report.not_safe_to_stop().or_else(|| groups.iter().find_map(LocalGroup::not_safe_to_stop)).is_none();

@@ -1,4 +1,5 @@
-//! The HTTP endpoint (layer 5): the admin API that `trellis-cli` also uses, Prometheus metrics and the key API.
+//! The HTTP endpoint (layer 5): the admin API that `trellis-cli` also uses, Prometheus metrics, the key API and
+//! the dashboard.
 //!
 //! Handlers reach actors only through `Handles`. `openapi.json` documents the routes, and a test keeps the two in step.
 
@@ -6,10 +7,12 @@ mod blobs;
 mod body;
 mod causal;
 mod condition;
+mod dashboard;
 mod drain;
 mod error;
 mod grpc;
 mod history;
+mod inspect;
 mod jobs;
 mod keys;
 mod list;
@@ -17,6 +20,7 @@ mod login;
 mod metrics;
 mod query;
 mod response_body;
+mod slow_log;
 #[cfg(test)]
 mod tests;
 mod watch;
@@ -30,8 +34,11 @@ use actix_web::middleware::from_fn;
 use actix_web::{App, HttpMessage, HttpRequest, HttpResponse, HttpServer, Route, web};
 use percent_encoding::percent_decode_str;
 
+use self::error::ApiError;
+use self::query::Query;
 use crate::actors::connection::handles::Handles;
 use crate::actors::control::pages;
+use crate::base::database::stored_key;
 use crate::base::limits::CLIENT_STALL_TIMEOUT;
 use crate::base::user::User;
 use crate::net::{PlainListener, end_stalled, set_keepalive};
@@ -95,6 +102,8 @@ fn jobs_page(path: &'static str, methods: &[Method]) -> Page {
 fn pages() -> Vec<Page> {
     let json_of =
         |path: &'static str| web::to(async move |handles: web::Data<Handles>| page(&handles, path.as_bytes()).await);
+    let health =
+        |path, page| Page { path, routes: [Method::GET, Method::HEAD].map(|method| (method, json_of(page))).into() };
     let openapi = async || json(200, OPENAPI.to_owned());
     let key = vec![
         (Method::GET, web::to(keys::read)),
@@ -104,8 +113,13 @@ fn pages() -> Vec<Page> {
     ];
     vec![
         get("/openapi.json", web::to(openapi)),
-        get("/health/live", json_of("health/live")),
-        get("/health/ready", json_of("health")),
+        health("/health/live", "health/live"),
+        health("/health/ready", "health"),
+        Page { path: "/", routes: [Method::GET, Method::HEAD].map(|method| (method, web::to(dashboard::file))).into() },
+        get("/dashboard/{name}", web::to(dashboard::file)),
+        get(inspect::PATH, web::to(inspect::inspect)),
+        get(slow_log::PATH, web::to(slow_log::list)),
+        jobs_page("/v1/jobs", &[Method::GET]),
         get("/metrics", web::to(metrics_page)),
         get("/v1/status", json_of("v1/status")),
         get("/v1/members", json_of("v1/members")),
@@ -189,11 +203,15 @@ async fn page(handles: &Handles, path: &[u8]) -> HttpResponse {
 }
 
 /// Reads the key from the raw path, because actix-web's decoding would corrupt a key that is not UTF-8.
-async fn ring_of(handles: web::Data<Handles>, request: HttpRequest) -> HttpResponse {
-    let path: Vec<u8> = percent_decode_str(request.uri().path().trim_start_matches('/')).collect();
+async fn ring_of(handles: web::Data<Handles>, request: HttpRequest) -> Result<HttpResponse, ApiError> {
+    let key: Vec<u8> = percent_decode_str(request.uri().path().splitn(4, '/').last().unwrap_or_default()).collect();
+    // This route has always ignored unknown parameters.
+    let database = request.query_string().split('&').find(|part| part.starts_with("db="));
+    let database = Query::parse(database.unwrap_or_default(), &["db"])?.database()?;
     let user = request.extensions().get::<Arc<User>>().cloned();
+    let path = [b"v1/ring/", &stored_key(database, &key)[..]].concat();
     let (status, body) = handles.admin_as(user.as_deref(), &path).await;
-    json(status, body)
+    Ok(json(status, body))
 }
 
 async fn forget(handles: web::Data<Handles>, id: web::Path<String>) -> HttpResponse {

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::error::ApiError;
+use crate::base::database::DATABASES;
 use crate::base::limits::KEY_BYTES_MAX;
 
 /// Percent-decodes `text`. A `%` that is not followed by two hexadecimal digits is an error.
@@ -62,6 +63,12 @@ impl Query {
     pub(super) fn value(&self, name: &str) -> Option<&[u8]> {
         let found = self.0.iter().find(|(known, value)| *known == name && !value.is_empty());
         found.map(|(_, value)| value.as_slice())
+    }
+
+    /// Returns the parameter `db`, or 0 if it is absent.
+    pub(super) fn database(&self) -> Result<u8, ApiError> {
+        let database = self.read("db", "a number from 0 to 15", |text| text.parse().ok().filter(|db| *db < DATABASES));
+        Ok(database?.unwrap_or(0))
     }
 
     /// Parses a parameter with `read`, even if its value is empty. Fails if `read` returns `None`.

@@ -15,6 +15,7 @@ use crate::protocol::resp::settings::Change;
 use crate::protocol::resp::slowlog::{CapturedArgs, SlowEntry, SlowLogCommand, newest};
 use crate::protocol::resp::value::Value;
 
+use super::handles::Handles;
 use super::{ConnectionContext, ConnectionState, Connections};
 
 /// Requests the slow log of one arbiter.
@@ -40,6 +41,17 @@ impl Handler<ClearSlowLog> for Connections {
 
     fn handle(&mut self, _: ClearSlowLog, _: &mut Self::Context) {
         self.context.slow.borrow_mut().clear();
+    }
+}
+
+impl Handles {
+    /// The node's slow log, newest first.
+    pub(crate) async fn slow_log(&self) -> Vec<SlowEntry> {
+        let actors = self.connections.get().map_or(&[][..], |actors| actors);
+        let mut entries: Vec<SlowEntry> = ask(actors, || GetSlowLog).await.into_iter().flatten().collect();
+        entries.sort_unstable_by_key(|entry| std::cmp::Reverse(entry.id));
+        entries.truncate(self.live.slowlog_len());
+        entries
     }
 }
 
@@ -70,16 +82,13 @@ pub(super) fn record_slow(
 
 /// Answers `SLOWLOG`, over all arbiters.
 pub(super) async fn slow_log(context: &ConnectionContext, request: SlowLogCommand) -> Value {
-    let actors = context.actors();
-    if request == SlowLogCommand::Reset {
-        ask(actors, || ClearSlowLog).await;
-        return Value::OK;
-    }
-    let len_max = context.handles.live.slowlog_len();
-    let entries: Vec<SlowEntry> = ask(actors, || GetSlowLog).await.into_iter().flatten().collect();
     match request {
-        SlowLogCommand::Entries(count) => newest(entries, len_max, count),
-        SlowLogCommand::Len | SlowLogCommand::Reset => Value::Int(entries.len().min(len_max) as i64),
+        SlowLogCommand::Entries(count) => newest(context.handles.slow_log().await, usize::MAX, count),
+        SlowLogCommand::Len => Value::Int(context.handles.slow_log().await.len() as i64),
+        SlowLogCommand::Reset => {
+            ask(context.actors(), || ClearSlowLog).await;
+            Value::OK
+        }
     }
 }
 

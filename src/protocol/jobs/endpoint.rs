@@ -12,6 +12,8 @@ const NAME_BYTES_MAX: usize = 200;
 /// A path with its decoded names. A job has a collection and an ID.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Endpoint {
+    /// The jobs of every collection.
+    AllJobs,
     Jobs(String),
     Job(String, String),
     Retry(String, String),
@@ -37,6 +39,7 @@ impl Endpoint {
             name => Ok(name),
         };
         Ok(Some(match path.trim_start_matches('/').splitn(5, '/').collect::<Vec<_>>()[..] {
+            ["v1", "jobs"] => Self::AllJobs,
             ["v1", "jobs", name] => Self::Jobs(collection(name)?),
             ["v1", "jobs", name, id] => Self::Job(collection(name)?, decode_name("id", id)?),
             ["v1", "jobs", name, id, "retry"] => Self::Retry(collection(name)?, decode_name("id", id)?),
@@ -55,9 +58,13 @@ impl Endpoint {
     fn user_collection(&self) -> Option<&str> {
         match self {
             Self::Jobs(name) | Self::Job(name, _) | Self::Retry(name, _) => (name != hook::COLLECTION).then_some(name),
-            Self::Routes | Self::Route(_) | Self::Hooks | Self::Hook(_) | Self::Keyspaces(_) | Self::Recovery(_) => {
-                None
-            }
+            Self::AllJobs
+            | Self::Routes
+            | Self::Route(_)
+            | Self::Hooks
+            | Self::Hook(_)
+            | Self::Keyspaces(_)
+            | Self::Recovery(_) => None,
         }
     }
 

@@ -74,15 +74,16 @@ pub(super) async fn get(records: Records<'_>, collection: &str, id: &str) -> Res
     Ok(respond(200, &JobBody::new(collection, id, &job)))
 }
 
-pub(super) async fn list(records: Records<'_>, collection: &str, query: Query) -> Result<Response> {
+pub(super) async fn list(records: Records<'_>, collection: Option<&str>, query: Query) -> Result<Response> {
     #[derive(Serialize)]
     struct Body<'a> {
         jobs: Vec<JobBody<'a>>,
         cursor: Option<String>,
     }
-    let filter = Filter { collection: Some(collection.to_owned()), ..query.filter };
+    let filter = Filter { collection: collection.map(str::to_owned), ..query.filter };
     let page = records.list_jobs(filter, query.after, query.limit).await?;
-    let jobs = page.records.iter().map(|(position, job)| JobBody::new(collection, &position.id, job)).collect();
+    let jobs =
+        page.records.iter().map(|(position, job)| JobBody::new(&position.collection, &position.id, job)).collect();
     Ok(respond(200, &Body { jobs, cursor: page.next.map(cursor) }))
 }
 

@@ -55,7 +55,9 @@ async fn serve(handles: &Handles, user: Option<&User>, method: &str, target: &st
         return Err(body_error());
     }
     let (parameters, cost): (&[&str], _) = match (method, &endpoint) {
-        ("GET", Endpoint::Jobs(_)) => (&["cursor", "limit", "state", "from", "to"], LISTING_COST_BYTES),
+        ("GET", Endpoint::AllJobs | Endpoint::Jobs(_)) => {
+            (&["cursor", "limit", "state", "from", "to"], LISTING_COST_BYTES)
+        }
         ("GET", Endpoint::Routes | Endpoint::Hooks) => (&["cursor", "limit"], LISTING_COST_BYTES),
         _ => (&[], REQUEST_COST_BYTES),
     };
@@ -72,7 +74,8 @@ async fn serve(handles: &Handles, user: Option<&User>, method: &str, target: &st
     }
     let (records, query) = (Records(handles), Query::parse(target, parameters)?);
     match (method, &endpoint) {
-        ("GET", Endpoint::Jobs(collection)) => job::list(records, collection, query).await,
+        ("GET", Endpoint::AllJobs) => job::list(records, None, query).await,
+        ("GET", Endpoint::Jobs(collection)) => job::list(records, Some(collection), query).await,
         ("POST", Endpoint::Jobs(collection)) => create::create(records, collection, None, body).await,
         ("PUT", Endpoint::Job(collection, id)) => create::create(records, collection, Some(id), body).await,
         ("GET", Endpoint::Job(collection, id)) => job::get(records, collection, id).await,

@@ -1,0 +1,181 @@
+//! `GET /v1/inspect`: describes a key of any type, with one page of its content.
+//!
+//! It runs ordinary read commands one after another, so the fields may reflect different moments. The key is a query
+//! parameter, because browsers would alter the keys `.` and `..` in a path.
+
+use actix_web::http::header::{CACHE_CONTROL, ContentType};
+use actix_web::{HttpRequest, HttpResponse, web};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use serde_json::{Value as Json, json};
+
+use super::body::BodyBudget;
+use super::error::ApiError;
+use super::keys::{count_rejection, level};
+use super::list::{ask_resp, unexpected};
+use super::query::Query;
+use super::response_body::ResponseBody;
+use crate::actors::connection::handles::Handles;
+use crate::actors::connection::{HttpKeyRequest, HttpOperation};
+use crate::base::database::stored_key;
+use crate::base::level::Level;
+use crate::base::limits::KEY_BYTES_MAX;
+use crate::base::reply::Wire;
+use crate::protocol::commands::database::scope;
+use crate::protocol::commands::{self, Context, Parsed};
+use crate::protocol::request::Request;
+use crate::protocol::resp::Args;
+use crate::protocol::resp::value::Value;
+
+pub(super) const PATH: &str = "/v1/inspect";
+pub(super) const PARAMETERS: &[&str] = &["key", "db", "cursor", "consistency"];
+/// The size of a page of a collection, and of a string.
+const PAGE_ELEMENTS: u64 = 100;
+const PAGE_BYTES: u64 = 64 * 1024;
+/// A longer element of a collection is truncated.
+const ELEMENT_BYTES_MAX: usize = 4 * 1024;
+
+/// Bytes as text if they are UTF-8, otherwise as `{"base64": ...}`.
+pub(super) fn bytes_json(bytes: &[u8]) -> Json {
+    str::from_utf8(bytes).map_or_else(|_| json!({ "base64": STANDARD.encode(bytes) }), Json::from)
+}
+
+/// Removes a character that the end of `bytes` cuts in two, so that text stays text.
+fn whole_characters(bytes: &[u8]) -> &[u8] {
+    match str::from_utf8(bytes) {
+        Err(error) if error.error_len().is_none() && error.valid_up_to() > 0 => &bytes[..error.valid_up_to()],
+        _ => bytes,
+    }
+}
+
+/// Appends the scalars of a reply to a row.
+fn flatten(reply: &Value, row: &mut Vec<Json>) {
+    match reply {
+        Value::Array(values) => values.iter().for_each(|value| flatten(value, row)),
+        Value::Bulk(bytes) if bytes.len() > ELEMENT_BYTES_MAX => {
+            row.push(
+                json!({ "start": bytes_json(whole_characters(&bytes[..ELEMENT_BYTES_MAX])), "size": bytes.len() }),
+            );
+        }
+        Value::Bulk(bytes) => row.push(bytes_json(bytes)),
+        _ => {}
+    }
+}
+
+/// Makes a row of every `width` values.
+fn rows(values: &[Value], width: usize) -> Vec<Json> {
+    let row = |values: &[Value]| {
+        let mut row = Vec::new();
+        values.iter().for_each(|value| flatten(value, &mut row));
+        row.into()
+    };
+    values.chunks(width).map(row).collect()
+}
+
+/// Runs read commands on one key.
+struct KeyReader<'a> {
+    handles: &'a Handles,
+    database: u8,
+    key: Bytes,
+    level: Level,
+}
+
+impl KeyReader<'_> {
+    async fn call(&self, name: &str, options: &[&str]) -> Result<Value, ApiError> {
+        let owned = |text: &str| Bytes::copy_from_slice(text.as_bytes());
+        let mut args: Args =
+            [owned(name), self.key.clone()].into_iter().chain(options.iter().map(|it| owned(it))).collect();
+        let context =
+            Context { now: self.handles.clock.unix_ms(), value_bytes_max: self.handles.settings.value_bytes_max };
+        let parsed = commands::parse(&mut args, &context);
+        let parsed = parsed.map_err(|error| ApiError::malformed(String::from_utf8_lossy(&error.text)))?;
+        let (_, Parsed::Request(mut request)) = parsed else { return Err(unexpected()) };
+        scope(&mut request, self.database).map_err(|_| unexpected())?;
+        let Request::One(op) = request else { return Err(unexpected()) };
+        let wanted = HttpOperation::Key(op);
+        let request = HttpKeyRequest { wanted, name: "http_inspect", wire: Wire::Resp2, level: self.level };
+        ask_resp(self.handles, &self.key, request).await
+    }
+
+    async fn integer(&self, name: &str) -> Result<i64, ApiError> {
+        if let Value::Int(number) = self.call(name, &[]).await? { Ok(number) } else { Err(unexpected()) }
+    }
+
+    async fn array(&self, name: &str, options: &[&str]) -> Result<Vec<Value>, ApiError> {
+        if let Value::Array(values) = self.call(name, options).await? { Ok(values) } else { Err(unexpected()) }
+    }
+
+    /// Returns the rows from `cursor` onwards, and the next cursor.
+    async fn page(&self, kind: &str, length: u64, cursor: &str) -> Result<(Vec<Json>, Option<String>), ApiError> {
+        let (count, bad_cursor) = (PAGE_ELEMENTS.to_string(), || ApiError::malformed("`cursor` is invalid"));
+        let is_cursor = |number: &str| number.parse::<u64>().is_ok();
+        if kind == "stream" && cursor.splitn(2, '-').all(is_cursor) {
+            let entries = self.array("XRANGE", &[cursor, "+", "COUNT", &(PAGE_ELEMENTS + 1).to_string()]).await?;
+            let mut rows = rows(&entries, 1);
+            let next = rows.drain(rows.len().min(PAGE_ELEMENTS as usize)..).next();
+            return Ok((rows, next.and_then(|row| Some(row[0].as_str()?.to_owned()))));
+        }
+        let start = u64::from(cursor.parse::<u32>().map_err(|_| bad_cursor())?);
+        let last = |len: u64| (start + len - 1).to_string();
+        let (rows, len) = match kind {
+            "hash" | "set" => {
+                let (name, width) = if kind == "hash" { ("HSCAN", 2) } else { ("SSCAN", 1) };
+                let reply = self.array(name, &[cursor, "COUNT", &count]).await?;
+                let [Value::Bulk(next), Value::Array(values)] = &reply[..] else { return Err(unexpected()) };
+                return Ok((rows(values, width), (next != "0").then(|| String::from_utf8_lossy(next).into())));
+            }
+            "list" => (rows(&self.array("LRANGE", &[cursor, &last(PAGE_ELEMENTS)]).await?, 1), PAGE_ELEMENTS),
+            "zset" => {
+                let members = self.array("ZRANGE", &[cursor, &last(PAGE_ELEMENTS), "WITHSCORES"]).await?;
+                (rows(&members, 2), PAGE_ELEMENTS)
+            }
+            _ => {
+                let Value::Bulk(bytes) = self.call("GETRANGE", &[cursor, &last(PAGE_BYTES)]).await? else {
+                    return Err(unexpected());
+                };
+                let bytes = if start + PAGE_BYTES < length { whole_characters(&bytes) } else { &bytes };
+                (vec![json!([bytes_json(bytes)])], bytes.len().max(1) as u64)
+            }
+        };
+        Ok((rows, (start + len < length).then(|| (start + len).to_string())))
+    }
+}
+
+pub(super) async fn inspect(
+    handles: web::Data<Handles>,
+    budget: web::Data<BodyBudget>,
+    request: HttpRequest,
+) -> Result<HttpResponse, ApiError> {
+    let result = describe(&handles, &budget, &request).await;
+    count_rejection(&handles, result)
+}
+
+async fn describe(handles: &Handles, budget: &BodyBudget, request: &HttpRequest) -> Result<HttpResponse, ApiError> {
+    let query = Query::parse(request.query_string(), PARAMETERS)?;
+    let (key, database) = (Bytes::copy_from_slice(query.value("key").unwrap_or_default()), query.database()?);
+    if key.len() > KEY_BYTES_MAX {
+        return Err(ApiError::LongKey);
+    }
+    budget.check()?;
+    let level = level(&query)?.or_else(|| handles.view.load().keyspaces.level_of(&stored_key(database, &key)));
+    let reader = KeyReader { handles, database, key, level: level.unwrap_or(handles.settings.consistency) };
+    let Value::Simple(kind) = reader.call("TYPE", &[]).await? else { return Err(unexpected()) };
+    let kind = String::from_utf8_lossy(&kind);
+    let length_command = match &*kind {
+        "none" => return Err(ApiError::NoKey),
+        "hash" => "HLEN",
+        "list" => "LLEN",
+        "set" => "SCARD",
+        "zset" => "ZCARD",
+        "stream" => "XLEN",
+        _ => "STRLEN",
+    };
+    let length = reader.integer(length_command).await?.unsigned_abs();
+    let ttl_ms = Some(reader.integer("PTTL").await?).filter(|ttl| *ttl >= 0);
+    let (rows, cursor) =
+        reader.page(&kind, length, &String::from_utf8_lossy(query.value("cursor").unwrap_or(b"0"))).await?;
+    let body = json!({ "type": kind, "length": length, "ttl_ms": ttl_ms, "rows": rows, "cursor": cursor }).to_string();
+    let body = ResponseBody::new(handles, body.into());
+    Ok(HttpResponse::Ok().content_type(ContentType::json()).insert_header((CACHE_CONTROL, "no-store")).body(body))
+}
