@@ -183,7 +183,11 @@ impl Inner {
     }
 
     /// Installs a table and drops nodes that are neither members nor seeds.
-    fn adopt(&self, table: Table) {
+    fn adopt(&self, mut table: Table) {
+        // A client with only Unix sockets may be unable to reach any TCP address.
+        if self.seeds.iter().all(|seed| crate::net::is_socket_path(seed)) {
+            table.forget_members();
+        }
         let stays = |address: &Address| table.members().contains(address) || self.seeds.contains(address);
         self.nodes().retain(|address, _| stays(address));
         self.table.store(Arc::new(table));

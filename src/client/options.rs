@@ -106,7 +106,8 @@ impl Options {
         Self { in_flight_bytes_max: bytes.clamp(1024, u32::MAX as usize), ..self }
     }
 
-    /// Connects to the first seed that responds and discovers the other members from it.
+    /// Connects to the first seed that responds and discovers the other members from it. If every seed is the path of
+    /// a Unix socket, all requests go through those sockets.
     ///
     /// # Errors
     /// Returns `Unreachable` if no seed responds, or `Refused` if the handshake fails.

@@ -48,6 +48,11 @@ impl Table {
         })
     }
 
+    /// Removes the members, so that a seed relays every request.
+    pub(super) fn forget_members(&mut self) {
+        (self.members, self.serving) = Default::default();
+    }
+
     /// All members.
     pub(super) fn members(&self) -> &[Address] {
         &self.members

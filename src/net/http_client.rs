@@ -21,9 +21,10 @@ use hyper_util::client::legacy::connect::{HttpConnector, HttpInfo};
 use hyper_util::client::legacy::{self, Client};
 use hyper_util::rt::TokioTimer;
 use lru::LruCache;
-use rustls::{ClientConfig, RootCertStore};
+use rustls::RootCertStore;
 use tokio::sync::{OnceCell, Semaphore};
 
+use super::public_tls::system_roots;
 use crate::config::address_policy::AddressPolicy;
 
 /// Divided among a host's addresses, so that an unreachable one leaves time for the others.
@@ -114,8 +115,7 @@ impl HttpClient {
     }
 
     fn clients(&self, roots: RootCertStore) -> Result<Clients, HttpError> {
-        let tls = ClientConfig::builder_with_provider(super::tls::provider());
-        let tls = tls.with_safe_default_protocol_versions()?.with_root_certificates(roots).with_no_client_auth();
+        let tls = super::public_tls::builder(roots)?.with_no_client_auth();
         let mut tcp = HttpConnector::new_with_resolver(Resolver(self.policy.clone()));
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
@@ -152,17 +152,6 @@ fn endpoints(extensions: &Extensions) -> Option<[SocketAddr; 2]> {
 }
 
 /// Reads the system's CA certificates, or those that `SSL_CERT_FILE` and `SSL_CERT_DIR` name.
-fn system_roots() -> Result<RootCertStore, HttpError> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    if roots.is_empty() {
-        return Err(
-            "no CA certificates found: install the system's, or set SSL_CERT_FILE to a readable PEM file".into()
-        );
-    }
-    Ok(roots)
-}
-
 /// Resolves a name to its permitted addresses. The connector uses exactly these, so DNS rebinding has no effect.
 #[derive(Clone)]
 struct Resolver(Arc<AddressPolicy>);

@@ -4,6 +4,8 @@ pub mod client;
 pub mod descriptors;
 pub mod handshake;
 pub(crate) mod http_client;
+#[doc(hidden)]
+pub mod public_tls;
 pub(crate) mod shard_port;
 mod stream;
 pub mod tls;
@@ -114,11 +116,15 @@ impl Connector {
         secured.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
     }
 
-    /// Resolves `host:port` and tries each address in order, with `timeout` per attempt.
+    /// Resolves `host:port` and tries each address in order, with `timeout` per attempt. A path with a slash names a
+    /// Unix socket, which never uses TLS.
     ///
     /// # Errors
     /// The resolver's error, or that of the last attempt.
     pub async fn connect_by_name(&self, host_port: &str, timeout: Duration) -> io::Result<Stream> {
+        if is_socket_path(host_port) {
+            return tokio::time::timeout(timeout, UnixStream::connect(host_port)).await?.map(Stream::Unix);
+        }
         let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
         for address in self.net.resolve(host_port).await? {
             match self.connect(address, None, timeout).await {
@@ -128,6 +134,11 @@ impl Connector {
         }
         Err(failure)
     }
+}
+
+/// Returns true if a client's address is the path of a Unix socket.
+pub(crate) fn is_socket_path(address: &str) -> bool {
+    address.contains('/') && !address.contains("://")
 }
 
 /// A bound TCP or Unix listener.

@@ -94,14 +94,14 @@ fn certificates(name: &'static str, text: &str) -> Result<Vec<CertificateDer<'st
     found.ok().filter(|found| !found.is_empty()).ok_or(BadTls::Nothing { name, what: "certificate" })
 }
 
-fn identity(texts: &TlsTexts) -> Result<CertifiedKey, BadTls> {
+pub(super) fn identity(texts: &TlsTexts) -> Result<CertifiedKey, BadTls> {
     let chain = certificates("tls-cert", &texts.cert)?;
     let key = PrivateKeyDer::from_pem_slice(texts.key.reveal().as_bytes());
     let key = key.map_err(|_| BadTls::Nothing { name: "tls-key", what: "private key" })?;
     CertifiedKey::from_der(chain, key, &provider()).map_err(BadTls::Certificate)
 }
 
-fn roots(text: &str) -> Result<Arc<RootCertStore>, BadTls> {
+pub(super) fn roots(text: &str) -> Result<Arc<RootCertStore>, BadTls> {
     let mut roots = RootCertStore::empty();
     for authority in certificates("tls-ca", text)? {
         roots.add(authority).map_err(|error| BadTls::Authority(error.to_string()))?;

@@ -136,7 +136,10 @@ fn no_program_repeats_the_password_of_a_url() {
         format!("user:hunter2@{at}"),
     ] {
         let bench = program(assert_cmd::cargo::cargo_bin!("trellis-bench")).arg(&url).output().expect("it starts");
-        let mut outputs = vec![cli(&url, "status"), cli("status", &url), cli(at, &url), cli("certs", &url), bench];
+        let mut outputs = vec![cli("status", &url), cli(at, &url), cli("certs", &url), bench];
+        for output in [cli(&url, "status"), cli(&url, "ping"), cli(at, &format!("migrate {url}"))] {
+            assert!(!format!("{output:?}").contains("hunter2"), "{output:?}");
+        }
         outputs.extend([refused(&["0", &url]), refused(&[&url])]);
         outputs.extend(url.contains("://").then(|| cli(at, &format!("import {url}"))));
         for output in outputs {

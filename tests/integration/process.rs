@@ -394,6 +394,9 @@ fn deploy_files_use_existing_metrics_and_options() {
         assert_eq!(unknown, None, "{file}: no such option");
     }
     let text = |name: &str| files.iter().find(|(file, _)| file.ends_with(name)).map(|(_, text)| text.as_str());
+    for name in ["kubernetes.yaml", "compose.yaml", "Dockerfile"] {
+        assert!(text(name).expect("there").contains(concat!(" trellis:", env!("CARGO_PKG_VERSION"))), "{name}");
+    }
     let (rules, guide) = (text("prometheus-rules.yaml").expect("there"), text("OPERATIONS.md").expect("there"));
     let alerts = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: "));
     let undocumented: Vec<&str> = alerts.filter(|alert| !guide.contains(&format!("`{alert}`"))).collect();

@@ -4,58 +4,51 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::error::ErrorKind;
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{Parser, Subcommand};
 
 use super::blob::BlobCommand;
+use super::connect_options::ConnectOptions;
 use super::history::{self, History, WriteOptions};
 use super::keyspace::KeyspaceCommand;
+use super::migrate::Migrate;
 use trellis::base::id::{ClusterName, NodeId, Zone};
 use trellis::base::level::Level;
 use trellis::config::quantity::parse_duration;
-use trellis::config::redact::NOT_A_URL;
-use trellis::options::parse_redacted;
 
 use super::scheduler::arguments::{HookFields, JobCommand, Manage, RouteFields};
 
 /// Command-line client for Trellis. Any node serves any key.
 #[derive(Debug, Parser)]
-#[command(name = "trellis-cli", version, max_term_width = 110, arg_required_else_help = true, after_help = AFTER_HELP)]
+#[command(name = "trellis-cli", version, max_term_width = 110, after_help = AFTER_HELP)]
 pub(crate) struct Arguments {
-    /// Any node of the cluster
-    #[arg(value_name = "HOST:PORT", value_parser = server)]
-    pub(crate) server: String,
     /// Consistency level: one, quorum or all [default: the node's]
     #[arg(long, global = true, value_name = "LEVEL")]
     pub(crate) consistency: Option<Level>,
     /// Name of the cluster
     #[arg(long, global = true, value_name = "NAME", default_value = "trellis")]
     pub(crate) cluster_name: ClusterName,
-    /// User to log in as [default: default]
-    #[arg(long, global = true, value_name = "NAME", requires = "password_file")]
-    pub(crate) user: Option<String>,
-    /// File with the password
-    #[arg(long, global = true, value_name = "FILE")]
-    pub(crate) password_file: Option<PathBuf>,
-    /// CA certificate in PEM; enables TLS
-    #[arg(long, global = true, value_name = "FILE")]
-    pub(crate) tls_ca: Option<PathBuf>,
-    /// Certificate of this client, in PEM
-    #[arg(long, global = true, value_name = "FILE", requires_all = ["tls_ca", "tls_key"])]
-    pub(crate) tls_cert: Option<PathBuf>,
-    /// Private key for --tls-cert, in PEM
-    #[arg(long, global = true, value_name = "FILE", requires = "tls_cert")]
-    pub(crate) tls_key: Option<PathBuf>,
     /// Print results as JSON
     #[arg(long, global = true)]
     pub(crate) json: bool,
+    /// Print a Redis command's reply without quotes and types [default, unless on a terminal]
+    #[arg(long)]
+    pub(crate) raw: bool,
+    /// Print a Redis command's reply as on a terminal
+    #[arg(long, conflicts_with = "raw")]
+    pub(crate) no_raw: bool,
+    /// Read the last argument of a Redis command from standard input
+    #[arg(short = 'x')]
+    pub(crate) last_from_stdin: bool,
+    #[command(flatten)]
+    pub(crate) connect: ConnectOptions,
     #[command(subcommand)]
     pub(crate) command: Option<Command>,
 }
 
-const AFTER_HELP: &str = "Without a command, starts an interactive prompt that also accepts Redis commands.\n\
-Durations: 500ms 60s 10m 2h.\n\
-Offline commands, without HOST:PORT and each with --help: user, certs, keygen, history.\n\
+const AFTER_HELP: &str = "COMMAND can also be any Redis command, such as `set greeting hello`; its options come before it.\n\
+Without a command, starts an interactive prompt.\n\
+Durations: 500ms 60s 10m 2h 7d.\n\
+Offline commands, without ADDRESS and each with --help: user, certs, keygen, history, completions, man.\n\
 Exit codes: 0 success, 1 request failed or key not found, 2 usage error, 3 node unreachable.";
 
 #[derive(Debug, Subcommand)]
@@ -187,18 +180,30 @@ pub(crate) enum Command {
         /// Id of the member, as `status` shows it
         node: NodeId,
     },
-    /// Import JSON lines (as written by `export`) or Redis commands (as read by `redis-cli --pipe`)
+    /// Import an RDB file, JSON lines (as written by `export`) or Redis commands (as read by `redis-cli --pipe`)
     ///
-    /// A key's time to live (`ttl_ms`, `PX`) counts from the time of the import.
+    /// A damaged RDB file is refused before anything is written. In the other formats, a key's time to live (`ttl_ms`,
+    /// `PX`) counts from the time of the import.
     ///
     /// Invalid JSON lines and rejected commands are reported by number and skipped. A protocol error stops the import.
     /// Exits 1 if anything was not stored.
     Import {
         /// `-` reads standard input
         file: PathBuf,
-        /// Input format [default: JSON if the first entry starts with `{`]
+        /// Format of a text file [default: JSON if the first entry starts with `{`]
         #[arg(long)]
         format: Option<FileFormat>,
+    },
+    /// Copy a running Redis or Valkey server, with all its databases
+    ///
+    /// Connects to the source as a replica. Exits 1 if anything was not carried over, and names it.
+    Migrate(Migrate),
+    /// Run a Redis command; the word `redis` is optional
+    #[command(hide = true)]
+    Redis {
+        /// The command and its arguments
+        #[arg(required = true)]
+        args: Vec<OsString>,
     },
     /// Back up a running cluster to a new directory
     ///
@@ -234,6 +239,22 @@ pub(crate) enum Command {
         #[arg(long, default_value = "*", allow_hyphen_values = true)]
         pattern: OsString,
     },
+}
+
+impl Command {
+    /// Returns false for a command on keys that would ignore `-n` or the database in a URL.
+    pub(crate) fn supports_databases(&self) -> bool {
+        match self {
+            Self::Put { context, chain, .. } | Self::Delete { context, chain, .. } => {
+                context.is_none() && !chain.is_used()
+            }
+            Self::Get { siblings, context, height, .. } => !siblings && context.is_none() && height.is_none(),
+            Self::History(_) | Self::Watch { .. } | Self::Import { .. } | Self::Export { .. } | Self::Migrate(_) => {
+                false
+            }
+            _ => true,
+        }
+    }
 }
 
 /// A membership change to preview.
@@ -306,39 +327,6 @@ impl FileFormat {
     }
 }
 
-/// Parses a command line, including the program name. If the command precedes the address, the error shows the correct
-/// order.
-pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Arguments, clap::Error> {
-    let args: Vec<OsString> = args.into_iter().collect();
-    parse_redacted(args.clone()).map_err(|error| {
-        let swapped = match args.get(1..3) {
-            Some([command, node]) if error.use_stderr() => command.to_str().zip(node.to_str()),
-            _ => None,
-        };
-        match swapped.filter(|(command, node)| Command::has_subcommand(command) && server(node).is_ok()) {
-            Some((command, node)) => {
-                let message = format!("the node comes first: trellis-cli {node} {command}");
-                Arguments::command().error(ErrorKind::UnknownArgument, message)
-            }
-            None => error,
-        }
-    })
-}
-
-fn server(text: &str) -> Result<String, String> {
-    if text.contains(['@', '/']) {
-        return Err(NOT_A_URL.into());
-    }
-    let port = text
-        .rsplit_once(':')
-        .filter(|(host, _)| !host.is_empty() && !host.contains(char::is_control))
-        .map(|(_, port)| port);
-    match port.and_then(|port| port.parse::<u16>().ok()) {
-        Some(1..) => Ok(text.to_owned()),
-        _ => Err("expected host:port".into()),
-    }
-}
-
 /// Parses a zone. `-` becomes the empty string, which means no zone.
 fn zone(text: &str) -> Result<String, String> {
     match text {
@@ -351,16 +339,18 @@ fn lifetime(text: &str) -> Result<Duration, String> {
     match parse_duration(text) {
         Some(Duration::ZERO) => Err("the time to live must be positive".into()),
         Some(lifetime) if i64::try_from(lifetime.as_millis()).is_ok() => Ok(lifetime),
-        _ => Err("a duration is a whole number and ms, s, m or h".into()),
+        _ => Err("a duration is a whole number and ms, s, m, h or d".into()),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use clap::CommandFactory;
+
     use super::*;
 
     fn parse(line: &str) -> Result<Arguments, clap::Error> {
-        super::parse(["trellis-cli"].into_iter().chain(line.split(' ')).map(OsString::from))
+        super::super::invocation::parse(["trellis-cli"].into_iter().chain(line.split(' ')).map(OsString::from))
     }
 
     #[test]

@@ -1,20 +1,15 @@
 //! Connects to the cluster, sends admin requests and converts client errors.
 
-use std::path::PathBuf;
-
 use serde_json::Value as Json;
 
 use trellis::base::level::Level;
 use trellis::client::{Applied, Client, Error, ErrorKind, Options, Request, TIMEOUT_MAX};
-use trellis::config::secrets::TlsTexts;
-use trellis::net::tls::TlsClientConfig;
-use trellis::net::{Connector, Net};
-use trellis::options::{secrets, text};
 use trellis::protocol::access::NOAUTH;
 use trellis::protocol::native::OTHER_CLUSTER;
 
 use super::Failure;
 use super::arguments::Arguments;
+use super::resp::Endpoint;
 
 /// A connected client and the global options.
 #[derive(Clone)]
@@ -23,38 +18,29 @@ pub(crate) struct Cluster {
     pub(crate) server: String,
     pub(crate) level: Option<Level>,
     pub(crate) json: bool,
-    /// User name and password, if given.
-    pub(crate) login: Option<(String, String)>,
-    /// Network and TLS settings for additional connections.
-    pub(crate) connector: Connector,
+    /// The database that the command line selects.
+    pub(crate) database: u8,
+    /// For additional connections.
+    pub(crate) endpoint: Endpoint,
 }
 
 impl Cluster {
     pub(crate) async fn connect(arguments: &Arguments) -> Result<Self, Failure> {
-        let server = arguments.server.clone();
+        let (endpoint, database) = arguments.connect.resolve()?;
+        let server = endpoint.server.clone();
         let mut options = Options::default().cluster_name(arguments.cluster_name.clone()).timeout(TIMEOUT_MAX);
         if let Some(level) = arguments.consistency {
             options = options.consistency(level);
         }
-        let login = secrets::login(arguments.user.as_deref(), arguments.password_file.as_deref());
-        let login = login.map_err(|error| Failure::Usage(error.to_string()))?;
-        if let Some((user, password)) = &login {
+        if let Some((user, password)) = &endpoint.login {
             options = options.user(user, password);
         }
-        let tls = tls_config(arguments)?;
-        if let Some(tls) = &tls {
+        if let Some(tls) = &endpoint.connector.tls {
             options = options.tls(tls.clone());
         }
-        let password = login.as_ref().map(|(_, password)| password.as_str());
+        let password = endpoint.login.as_ref().map(|(_, password)| password.as_str());
         let client = options.connect([&server]).await.map_err(|error| not_connected(&server, &error, password))?;
-        Ok(Self {
-            client,
-            server,
-            level: arguments.consistency,
-            json: arguments.json,
-            login,
-            connector: Connector { net: Net::Os, tls },
-        })
+        Ok(Self { client, server, level: arguments.consistency, json: arguments.json, database, endpoint })
     }
 
     /// Applies the selected consistency level, which can differ for each line at the prompt.
@@ -107,17 +93,6 @@ impl Cluster {
     }
 }
 
-/// Builds the client TLS configuration from the command line.
-fn tls_config(arguments: &Arguments) -> Result<Option<TlsClientConfig>, Failure> {
-    let read = |path: &PathBuf| text::read(path).map_err(|error| Failure::Usage(error.to_string()));
-    let Some(ca) = arguments.tls_ca.as_ref().map(read).transpose()? else { return Ok(None) };
-    let own = match (&arguments.tls_cert, &arguments.tls_key) {
-        (Some(cert), Some(key)) => Some(TlsTexts { cert: read(cert)?, key: read(key)?.into(), ca: None }),
-        _ => None,
-    };
-    TlsClientConfig::new(&ca, own.as_ref()).map(Some).map_err(|error| Failure::Usage(error.to_string()))
-}
-
 fn not_connected(server: &str, error: &Error, password: Option<&str>) -> Failure {
     let text = error.to_string();
     let reason = text.strip_prefix(server).map_or(text.as_str(), |rest| rest.trim_start_matches([':', ' ']));
@@ -129,7 +104,7 @@ fn not_connected(server: &str, error: &Error, password: Option<&str>) -> Failure
                     NOAUTH => " Try --password-file, and --user",
                     _ if password == Some("") => " The password file is empty.",
                     _ if password.is_some_and(|text| text.trim() != text) => {
-                        " The password file has leading or trailing whitespace."
+                        " The password has leading or trailing whitespace."
                     }
                     _ => "",
                 };

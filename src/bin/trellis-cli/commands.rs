@@ -9,18 +9,23 @@ use bytes::Bytes;
 use futures_util::TryStreamExt;
 use serde_json::{Value as Json, json};
 
+use trellis::base::database::stored_key;
 use trellis::base::limits::VALUE_BYTES_MAX;
 use trellis::client::{Error, Value};
 
 use super::arguments::{Arguments, Command};
 use super::cluster::Cluster;
 use super::terminal::line;
-use super::{Failure, backup, changes, export, import, lines, members, show, terminal, watch};
+use super::{Failure, backup, changes, export, import, lines, members, redis, resp, show, terminal, watch};
 
 /// Runs the command in `arguments`.
 pub(crate) async fn run(arguments: Arguments) -> Result<(), Failure> {
     // Validate local input before connecting.
     let input = match &arguments.command {
+        Some(Command::Redis { args }) => return redis::run(&arguments, args).await,
+        _ if arguments.last_from_stdin => {
+            return Err(Failure::Usage("-x needs a Redis command; `put KEY -` also reads standard input".into()));
+        }
         Some(Command::Put { value, .. }) if value == "-" => Some(standard_input()?),
         Some(Command::Import { file, .. }) if file.as_os_str() != "-" => {
             let found = std::fs::metadata(file).map_err(|error| Failure::Usage(format!("{}: {error}", file.display())));
@@ -38,7 +43,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<(), Failure> {
     }
 }
 
-fn standard_input() -> Result<Vec<u8>, Failure> {
+pub(crate) fn standard_input() -> Result<Vec<u8>, Failure> {
     let mut value = Vec::new();
     let most = VALUE_BYTES_MAX as u64 + 1;
     let read = io::stdin().lock().take(most).read_to_end(&mut value);
@@ -52,6 +57,9 @@ fn standard_input() -> Result<Vec<u8>, Failure> {
 impl Cluster {
     /// Runs a command. `input` is the value of a `put` that reads standard input.
     pub(crate) async fn execute(&self, command: Command, input: Option<Vec<u8>>) -> Result<(), Failure> {
+        if self.database != 0 && !command.supports_databases() {
+            return Err(Failure::Usage(format!("this command cannot be limited to database {}", self.database)));
+        }
         match command {
             Command::Put { key, value, ttl, if_absent, context, chain } => {
                 let value = input.unwrap_or_else(|| value.as_bytes().to_vec());
@@ -94,6 +102,8 @@ impl Cluster {
             Command::Share { node, share } => members::share(self, &node, &share).await,
             Command::Forget { node } => members::forget(self, &node).await,
             Command::Import { file, format } => import::run(self, &file, format).await,
+            Command::Migrate(migrate) => migrate.run(self).await,
+            Command::Redis { .. } => unreachable!("it has its own connection"),
             Command::Backup { dir } => backup::save(self, &dir).await,
             Command::Restore { dir, replace } => backup::restore(self, &dir, replace).await,
             Command::Export { file, format, pattern } => export::run(self, &file, format, pattern.as_bytes()).await,
@@ -101,7 +111,7 @@ impl Cluster {
     }
 
     async fn put(&self, key: &[u8], value: Vec<u8>, ttl: Option<Duration>, if_absent: bool) -> Result<(), Failure> {
-        let mut set = self.client.set(key, value);
+        let mut set = self.client.set(stored_key(self.database, key), value);
         if let Some(level) = self.level {
             set = set.consistency(level);
         }
@@ -120,17 +130,27 @@ impl Cluster {
 
     async fn get(&self, key: &[u8], newline: bool) -> Result<(), Failure> {
         if self.json {
-            let item = self.at_level(self.client.get_item(key)).await.map_err(|error| self.failure(&error))?;
+            let item = self
+                .at_level(self.client.get_item(stored_key(self.database, key)))
+                .await
+                .map_err(|error| self.failure(&error))?;
             let item = item.ok_or_else(not_found)?;
             return line(&lines::of_item(key, &item));
         }
-        let value = self.at_level(self.client.get(key)).await.map_err(|error| self.failure(&error))?;
+        let value = self
+            .at_level(self.client.get(stored_key(self.database, key)))
+            .await
+            .map_err(|error| self.failure(&error))?;
         let value = value.ok_or_else(not_found)?;
         Ok(terminal::print(&value, newline)?)
     }
 
     async fn delete(&self, key: &[u8]) -> Result<(), Failure> {
-        match self.at_level(self.client.delete(key)).await.map_err(|error| self.failure(&error))? {
+        match self
+            .at_level(self.client.delete(stored_key(self.database, key)))
+            .await
+            .map_err(|error| self.failure(&error))?
+        {
             deleted if self.json => self.answer(&json!({ "deleted": deleted }), deleted),
             true => line("deleted"),
             false => Err(not_found()),
@@ -138,7 +158,10 @@ impl Cluster {
     }
 
     async fn keys(&self, pattern: &[u8]) -> Result<(), Failure> {
-        let keys: Result<Vec<Bytes>, Error> = self.client.scan(pattern).try_collect().await;
+        let keys: Result<Vec<Bytes>, Error> = match self.database {
+            0 => self.client.scan(pattern).try_collect().await,
+            database => self.client.command([&stored_key(database, b"KEYS"), pattern]).await.map(resp::strings),
+        };
         let mut keys = keys.map_err(|error| self.failure(&error))?;
         keys.sort_unstable();
         keys.dedup();
@@ -186,7 +209,7 @@ impl Cluster {
 
     async fn ring(&self, key: Option<&OsStr>) -> Result<(), Failure> {
         let page = match key {
-            Some(key) => self.admin_ok(&[b"v1/ring/", key.as_bytes()].concat()).await?,
+            Some(key) => self.admin_ok(&[b"v1/ring/", &stored_key(self.database, key.as_bytes())[..]].concat()).await?,
             None => self.admin_ok(b"v1/ring").await?,
         };
         line(&match key {

@@ -1,30 +1,28 @@
-//! The `import` command. Preserves the order of commands on each key and pipelines the rest, so that network latency
-//! does not limit throughput. Buffers `LANES` batches and a few chunks of the file, unless a single value is larger.
+//! The `import` command: reads a file of JSON lines, Redis commands or RDB, a few chunks ahead of the writes.
 
 use std::fs::File;
-use std::io::{self, BufRead, Write};
+use std::io::{self, BufRead, Cursor, Read};
 use std::path::Path;
 
 use bytes::Bytes;
-use futures_util::future::LocalBoxFuture;
-use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::mpsc;
 
 use trellis::base::database::{split, stored_key};
-use trellis::base::slot::Slot;
-use trellis::client::{Error, Value};
 use trellis::options::text::Text;
-use trellis::protocol::commands::lookup;
 use trellis::protocol::dump;
+use trellis::protocol::rdb::has_signature;
 
 use super::arguments::FileFormat;
 use super::cluster::Cluster;
 use super::progress::Progress;
-use super::terminal::line;
 use super::{Failure, lines};
+use loader::{Loader, Origin};
+use rdb::Verified;
 use session::Session;
 use source::Source;
 
+pub(crate) mod loader;
+pub(crate) mod rdb;
 mod session;
 mod source;
 
@@ -32,12 +30,8 @@ mod source;
 const CHUNK_BYTES: usize = 256 * 1024;
 /// Pieces read ahead.
 const CHUNKS_AHEAD: usize = 4;
-/// Keys are divided by slot into this many lanes, each with at most one batch in flight.
-const LANES: usize = 8;
-/// Maximum commands per batch.
-const BATCH_OPS: usize = 2000;
-/// A batch is sent when it reaches this size.
-const BATCH_BYTES: usize = 1024 * 1024;
+/// Bytes that suffice to recognise an RDB file.
+const SIGNATURE_BYTES: u64 = 9;
 
 /// A command or parse error, with its line or command number, counted from 1.
 #[derive(Debug, PartialEq, Eq)]
@@ -61,137 +55,33 @@ fn command(lines::Entry { key, value, ttl, flags, is_collection }: lines::Entry)
     vec![stored_key(database, b"RESTORE"), key, ttl_ms, payload, Bytes::from_static(b"REPLACE")]
 }
 
-/// Returns the lane of a single-key command. Other commands return `None` and must wait for all earlier ones.
-fn lane(command: &[Bytes]) -> Option<usize> {
-    let mut keys =
-        lookup(split(command.first()?).1).filter(|known| !known.has_movable_keys())?.key_indices(command.len());
-    let key = command.get(keys.next()?)?;
-    keys.next().is_none().then(|| usize::from(Slot::of(key).0) % LANES)
-}
-
-#[derive(Default)]
-struct Lane {
-    commands: Vec<Vec<Bytes>>,
-    numbers: Vec<u64>,
-    bytes: usize,
-    is_in_flight: bool,
-}
-
-/// A completed batch: its lane, command numbers and results.
-type Batch = (Option<usize>, Vec<u64>, Vec<Result<Value, Error>>);
-
-/// The state of a running import.
-struct Import<'a> {
-    cluster: &'a Cluster,
-    lanes: [Lane; LANES],
-    in_flight: FuturesUnordered<LocalBoxFuture<'a, Batch>>,
-    progress: Progress,
-    unit: &'static str,
-}
-
-impl Import<'_> {
-    /// Queues a command or reports its parse error. Fails only if the cluster is unreachable.
-    async fn take(&mut self, Parsed { number, command }: Parsed) -> Result<(), Failure> {
-        let command = match command {
-            Ok(command) => command,
-            Err(why) => {
-                self.fail(number, &why);
-                return Ok(());
-            }
-        };
-        let Some(n) = lane(&command) else {
-            self.flush().await?;
-            let results = self.cluster.client.pipeline(vec![command], self.cluster.level).await;
-            return self.record_batch((None, vec![number], results));
-        };
-        let lane = &mut self.lanes[n];
-        lane.bytes += command.iter().map(Bytes::len).sum::<usize>();
-        lane.commands.push(command);
-        lane.numbers.push(number);
-        if lane.commands.len() >= BATCH_OPS || lane.bytes >= BATCH_BYTES { self.send(n).await } else { Ok(()) }
-    }
-
-    /// Sends a lane's batch, once the one before it is done.
-    async fn send(&mut self, n: usize) -> Result<(), Failure> {
-        while self.lanes[n].is_in_flight {
-            self.await_batch().await?;
-        }
-        let Lane { commands, numbers, .. } = std::mem::take(&mut self.lanes[n]);
-        if !commands.is_empty() {
-            self.lanes[n].is_in_flight = true;
-            let (client, level) = (self.cluster.client.clone(), self.cluster.level);
-            let batch = async move { (Some(n), numbers, client.pipeline(commands, level).await) };
-            self.in_flight.push(Box::pin(batch));
-        }
-        Ok(())
-    }
-
-    async fn await_batch(&mut self) -> Result<(), Failure> {
-        match self.in_flight.next().await {
-            Some(batch) => self.record_batch(batch),
-            None => Ok(()),
-        }
-    }
-
-    async fn flush(&mut self) -> Result<(), Failure> {
-        for n in 0..LANES {
-            self.send(n).await?;
-        }
-        while !self.in_flight.is_empty() {
-            self.await_batch().await?;
-        }
-        Ok(())
-    }
-
-    fn record_batch(&mut self, (lane, numbers, results): Batch) -> Result<(), Failure> {
-        if let Some(n) = lane {
-            self.lanes[n].is_in_flight = false;
-        }
-        let mut lost = None;
-        for (number, result) in numbers.into_iter().zip(results) {
-            match result {
-                Ok(_) => self.progress.done += 1,
-                Err(error) => {
-                    self.fail(number, &error.to_string());
-                    let failure = self.cluster.failure(&error);
-                    lost = lost.or(matches!(failure, Failure::Unreachable(_)).then_some(failure));
-                }
-            }
-        }
-        self.progress.show();
-        lost.map_or(Ok(()), Err)
-    }
-
-    fn fail(&mut self, number: u64, why: &str) {
-        self.progress.fail(&format!("{} {number}: {why}", self.unit));
-    }
-}
-
 /// Imports a file, or standard input if that is `-`.
 pub(crate) async fn run(cluster: &Cluster, file: &Path, format: Option<FileFormat>) -> Result<(), Failure> {
     // A pipe may be slow, and the client must keep serving its connections.
     let path = file.to_owned();
     let opened = tokio::task::spawn_blocking(move || open(&path)).await.map_err(io::Error::other)?;
-    let (text, total) = opened.map_err(|error| Failure::Usage(format!("{}: {error}", file.display())))?;
+    let (text, total) = match opened.map_err(|error| Failure::Usage(format!("{}: {error}", file.display())))? {
+        Input::Text(text, total) => (text, total),
+        Input::Rdb(opened) => {
+            let verified = Verified::check(opened, &file.to_string_lossy()).await?;
+            let mut loader = Loader::new(cluster, Progress::of("imported", Some(verified.size), true));
+            let result = verified.load(&mut loader, |_| true).await;
+            return loader.progress.conclude(cluster.json, result);
+        }
+    };
     let detected = source::detect(text.head());
     let detected =
         detected.map_err(|why| Failure::Request(format!("{}: nothing was imported: {why}", file.display())))?;
     let format = format.unwrap_or(detected);
     let (sender, mut chunks) = mpsc::channel(CHUNKS_AHEAD);
     std::thread::spawn(move || read_ahead(Source::new(text.into_reader(), format), &sender));
-    let mut import = Import {
-        cluster,
-        lanes: Default::default(),
-        in_flight: FuturesUnordered::new(),
-        progress: Progress::of("imported", total, true),
-        unit: format.unit(),
-    };
+    let mut import = Loader::new(cluster, Progress::of("imported", total, true));
     let mut lost = Ok(());
     let broken = loop {
         let Some(chunk) = chunks.recv().await else { break Some("because the reader failed".into()) };
         for found in chunk.commands {
             if lost.is_ok() {
-                lost = import.take(found).await;
+                lost = import.take(Origin::Numbered(format.unit(), found.number), found.command).await;
             }
         }
         import.progress.step(chunk.bytes as u64);
@@ -202,38 +92,39 @@ pub(crate) async fn run(cluster: &Cluster, file: &Path, format: Option<FileForma
     if lost.is_ok() {
         lost = import.flush().await;
     }
-    conclude(cluster, import.progress, broken, lost)
+    let stopped = broken.map_or(Ok(()), |why| Err(Failure::Request(format!("stopped {why}"))));
+    import.progress.conclude(cluster.json, lost.and(stopped))
 }
 
-fn conclude(
-    cluster: &Cluster,
-    progress: Progress,
-    broken: Option<String>,
-    lost: Result<(), Failure>,
-) -> Result<(), Failure> {
-    let has_failed = progress.failed > 0;
-    let (summary, json) = progress.finish();
-    if cluster.json {
-        line(&json.to_string())?;
-    } else {
-        writeln!(io::stderr(), "{summary}")?;
-    }
-    lost?;
-    match broken {
-        Some(why) => Err(Failure::Request(format!("stopped {why}"))),
-        None if has_failed => Err(Failure::Reported),
-        None => Ok(()),
-    }
+enum Input {
+    /// The text and its size, if known.
+    Text(Text, Option<u64>),
+    Rdb(File),
 }
 
-/// Opens the input and returns its size, if known.
-fn open(file: &Path) -> io::Result<(Text, Option<u64>)> {
-    if file.as_os_str() == "-" {
-        return Ok((Text::new(io::stdin())?, None));
+fn open(path: &Path) -> io::Result<Input> {
+    let file = if path.as_os_str() == "-" { None } else { Some(File::open(path)?) };
+    let size = file.as_ref().map(File::metadata).transpose()?.filter(|it| it.is_file()).map(|it| it.len());
+    let mut input: Box<dyn Read + Send> = match &file {
+        Some(file) => Box::new(file.try_clone()?),
+        None => Box::new(io::stdin()),
+    };
+    // Decoding as text could alter binary data, so the signature is checked first.
+    let mut head = Vec::new();
+    if (input.by_ref().take(SIGNATURE_BYTES).read_to_end(&mut head)? as u64) < SIGNATURE_BYTES {
+        // A terminal reports the end of input only once.
+        input = Box::new(io::empty());
     }
-    let file = File::open(file)?;
-    let metadata = file.metadata()?;
-    Ok((Text::new(file)?, metadata.is_file().then_some(metadata.len())))
+    let (is_rdb, mut input) = (has_signature(&head), Cursor::new(head).chain(input));
+    match file.filter(|_| size.is_some()) {
+        _ if !is_rdb => Ok(Input::Text(Text::new(input)?, size)),
+        Some(file) => Ok(Input::Rdb(file)),
+        None => {
+            // An RDB file is read twice, which a pipe does not allow.
+            let mut copy = tempfile::tempfile()?;
+            io::copy(&mut input, &mut copy).map(|_| Input::Rdb(copy))
+        }
+    }
 }
 
 /// The commands in about `CHUNK_BYTES` of a file.
@@ -266,8 +157,10 @@ fn read_ahead(mut source: Source<impl BufRead>, chunks: &mpsc::Sender<Chunk>) {
 
 #[cfg(test)]
 mod tests {
+    use super::loader::lane;
     use super::*;
     use proptest::prelude::*;
+    use trellis::client::Value;
 
     /// Parses `file` in chunks of `chunk` bytes. Returns the commands and the final result.
     fn found(format: FileFormat, file: &[u8], chunk: usize) -> (Vec<Parsed>, Result<(), String>) {

@@ -2,6 +2,7 @@
 //!
 //! Exit codes: 0 success, 1 request failed or key not found, 2 usage error, 3 node unreachable.
 
+mod address;
 mod archive;
 mod arguments;
 mod backup;
@@ -11,18 +12,24 @@ mod certs;
 mod changes;
 mod cluster;
 mod commands;
+mod connect_options;
 mod export;
 mod history;
 mod import;
+mod invocation;
 mod items;
 mod keyspace;
 mod lines;
+mod manuals;
 mod members;
+mod migrate;
 mod offline;
 mod output;
 mod progress;
 mod prompt;
+mod redis;
 mod replies;
+mod resp;
 mod scheduler;
 mod show;
 mod signing;
@@ -68,7 +75,7 @@ fn main() -> ExitCode {
     let args: Vec<_> = std::env::args_os().collect();
     let done = match offline::parse(&args) {
         Some(command) => command.unwrap_or_else(|error| error.exit()).run(),
-        None => run_online(arguments::parse(args).unwrap_or_else(|error| error.exit())),
+        None => run_online(invocation::parse(args).unwrap_or_else(|error| error.exit())),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,

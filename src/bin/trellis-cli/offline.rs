@@ -16,7 +16,7 @@ use super::certs::Certs;
 use super::history::{self, Trust};
 use super::signing::SigningKey;
 use super::terminal::line;
-use super::{Failure, terminal};
+use super::{Failure, manuals, terminal};
 
 /// Creates and checks files without connecting to a node.
 #[derive(Debug, Parser)]
@@ -31,6 +31,18 @@ enum Command {
     /// Create a CA and TLS certificates for nodes and clients
     #[command(subcommand)]
     Certs(Certs),
+    /// Print a completion script for a shell
+    Completions {
+        shell: clap_complete::Shell,
+        /// Complete `trellis` instead of `trellis-cli`
+        #[arg(long)]
+        server: bool,
+    },
+    /// Write the man pages of `trellis` and `trellis-cli` to a directory
+    Man {
+        /// For example ~/.local/share/man/man1
+        dir: PathBuf,
+    },
     /// Create an Ed25519 key for signed writes, and print its public key
     Keygen {
         /// File for the private key; it must not exist
@@ -67,7 +79,9 @@ enum Command {
 /// Parses `args` if the first argument is an offline command.
 pub(crate) fn parse(args: &[OsString]) -> Option<Result<Offline, clap::Error>> {
     let named = args.get(1).and_then(|first| first.to_str())?;
-    Command::has_subcommand(named).then(|| parse_redacted(args.to_vec()))
+    // With the default address, `history KEY` needs a node. The offline form starts with an option.
+    let has_key = named == "history" && args.get(2).is_some_and(|next| !next.to_string_lossy().starts_with('-'));
+    (Command::has_subcommand(named) && !has_key).then(|| parse_redacted(args.to_vec()))
 }
 
 impl Offline {
@@ -75,6 +89,8 @@ impl Offline {
     pub(crate) fn run(self) -> Result<(), Failure> {
         match self.command {
             Command::Certs(certs) => certs.run(),
+            Command::Completions { shell, server } => manuals::completions(shell, server),
+            Command::Man { dir } => manuals::man_pages(&dir),
             Command::Keygen { file, show } => {
                 let key = if show { SigningKey::read(&file) } else { SigningKey::create(&file) };
                 line(&key?.public_key().to_string())

@@ -1,10 +1,17 @@
 //! Progress reporting for long operations: a bar on terminals and a final summary.
 
+use std::collections::BTreeMap;
 use std::io::IsTerminal;
+use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::{Value as Json, json};
 
+use super::Failure;
+use super::terminal::{line, report};
+
+/// Distinct reasons that the summary counts.
+const REASONS_MAX: usize = 100;
 /// Maximum failures printed. Further ones are only counted.
 const FAILURES_PRINTED_MAX: u64 = 20;
 
@@ -14,6 +21,11 @@ pub(crate) struct Progress {
     verb: &'static str,
     pub(crate) done: u64,
     pub(crate) failed: u64,
+    /// Keys that were skipped because they had expired.
+    pub(crate) expired: u64,
+    /// The number of lost items for each reason.
+    reasons: BTreeMap<String, u64>,
+    took: Option<Duration>,
 }
 
 impl Progress {
@@ -30,7 +42,7 @@ impl Progress {
             None => (ProgressBar::with_draw_target(None, target), format!("{{spinner}} {position}, {{msg}}")),
         };
         bar.set_style(ProgressStyle::with_template(&template).expect("the template is valid").progress_chars("=> "));
-        Self { bar, verb, done: 0, failed: 0 }
+        Self { bar, verb, done: 0, failed: 0, expired: 0, reasons: BTreeMap::new(), took: None }
     }
 
     /// Creates a bar for a transfer of `size` bytes, if known.
@@ -67,14 +79,54 @@ impl Progress {
         }
     }
 
+    /// Counts and names an item that cannot be carried over. Only a terminal limits the number of names.
+    pub(crate) fn lose(&mut self, name: &str, reason: &str) {
+        let is_listed = self.reasons.len() < REASONS_MAX || self.reasons.contains_key(reason);
+        *self.reasons.entry(if is_listed { reason } else { "other reasons" }.to_owned()).or_default() += 1;
+        if self.bar.is_hidden() {
+            self.failed += 1;
+            report(format_args!("{name}: {reason}"));
+        } else {
+            self.fail(&format!("{name}: {reason}"));
+        }
+    }
+
+    /// Replaces the bar with a status line. Without a terminal, the status is printed whenever it changes.
+    pub(crate) fn status(&self, text: String) {
+        if self.bar.is_hidden() && self.bar.message() != text {
+            report(&text);
+        }
+        self.bar.set_style(ProgressStyle::default_spinner());
+        self.bar.set_message(text);
+    }
+
+    /// Stops the clock of the summary, so that its rate covers only the work so far.
+    pub(crate) fn stop_clock(&mut self) {
+        self.took = Some(self.bar.elapsed());
+    }
+
+    /// Prints the summary. Returns `result`, or a failure if any item has failed.
+    pub(crate) fn conclude(mut self, as_json: bool, result: Result<(), Failure>) -> Result<(), Failure> {
+        let (failed, expired, reasons) = (self.failed, self.expired, std::mem::take(&mut self.reasons));
+        let (summary, mut json) = self.finish();
+        if as_json {
+            (json["expired"], json["reasons"]) = (expired.into(), json!(reasons));
+            line(&json.to_string())?;
+        } else {
+            report(if expired > 0 { format!("{summary}, {expired} had expired") } else { summary });
+            reasons.iter().for_each(|(reason, count)| report(format_args!("  {count} failed: {reason}")));
+        }
+        result.and(if failed > 0 { Err(Failure::Reported) } else { Ok(()) })
+    }
+
     /// Prints a message above the bar.
     pub(crate) fn print(&self, text: &str) {
-        self.bar.suspend(|| super::terminal::report(text));
+        self.bar.suspend(|| report(text));
     }
 
     /// Clears the bar and returns the summary as text and JSON.
     pub(crate) fn finish(self) -> (String, Json) {
-        let took = self.bar.elapsed();
+        let took = self.took.unwrap_or_else(|| self.bar.elapsed());
         self.bar.finish_and_clear();
         let rate = self.done as f64 / took.as_secs_f64().max(1e-3);
         let Self { verb, done, failed, .. } = self;

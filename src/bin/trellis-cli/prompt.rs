@@ -28,12 +28,12 @@ use trellis::options::text::BOM;
 use trellis::protocol::commands::{COMMANDS, lookup};
 use trellis::protocol::resp::inline;
 
-use super::arguments::{self, Arguments, Command};
+use super::arguments::{Arguments, Command};
 use super::cluster::Cluster;
 use super::replies::{json, quoted, show};
 use super::scheduler::arguments::JobCommand;
 use super::terminal::line;
-use super::{Failure, terminal};
+use super::{Failure, invocation, terminal};
 
 /// Lines of history kept.
 const HISTORY_LINES_MAX: usize = 1000;
@@ -55,7 +55,7 @@ pub(crate) fn run(runtime: Runtime, arguments: &Arguments) -> Result<(), Failure
     let handle = runtime.handle().clone();
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let driver = std::thread::spawn(move || runtime.block_on(async { stopped.await.is_ok() }));
-    let result = repl(Prompt { cluster, handle, database: 0 });
+    let result = repl(Prompt { cluster, handle });
     // These fail only if the driver panicked, which has already been reported.
     let _ = stop.send(());
     let _ = driver.join();
@@ -67,8 +67,6 @@ pub(crate) fn run(runtime: Runtime, arguments: &Arguments) -> Result<(), Failure
 struct Prompt {
     cluster: Cluster,
     handle: Handle,
-    /// The database that `SELECT` chose.
-    database: u8,
 }
 
 fn repl(mut prompt: Prompt) -> Result<(), Failure> {
@@ -89,7 +87,7 @@ fn repl(mut prompt: Prompt) -> Result<(), Failure> {
     }
     loop {
         editor.set_helper(Some(prompt.clone()));
-        let prompt_text = match prompt.database {
+        let prompt_text = match prompt.cluster.database {
             0 => format!("{}> ", prompt.cluster.server),
             database => format!("{}[{database}]> ", prompt.cluster.server),
         };
@@ -154,11 +152,6 @@ impl Prompt {
         match name.as_str() {
             "exit" | "quit" => return Ok(false),
             "help" => line(&help(args.get(1)))?,
-            "put" | "delete" | "import" | "history" if self.database != 0 => {
-                return Err(Failure::Usage(format!(
-                    "`{name}` does not use the selected database; run `select 0` first"
-                )));
-            }
             built_in if BUILT_IN.contains(&built_in) => self.built_in(args)?,
             _ => self.redis(args)?,
         }
@@ -169,7 +162,7 @@ impl Prompt {
     fn built_in(&self, args: Vec<Bytes>) -> Result<(), Failure> {
         let before = [OsString::from("trellis-cli"), self.cluster.server.clone().into()];
         let words = before.into_iter().chain(args.into_iter().map(|arg| OsString::from_vec(arg.to_vec())));
-        let parsed = match arguments::parse(words) {
+        let parsed = match invocation::parse(words) {
             Ok(parsed) => parsed,
             Err(error) => return line(error.to_string().trim_end()),
         };
@@ -194,7 +187,7 @@ impl Prompt {
 
     /// Runs a Redis command.
     fn redis(&mut self, mut args: Vec<Bytes>) -> Result<(), Failure> {
-        let mut database = self.database;
+        let mut database = self.cluster.database;
         if let [name, index] = &mut args[..]
             && name.eq_ignore_ascii_case(b"select")
             && let Ok(selected @ 0..DATABASES) = String::from_utf8_lossy(index).parse()
@@ -206,7 +199,7 @@ impl Prompt {
         let (client, level) = (&self.cluster.client, self.cluster.level);
         let result = self.handle.block_on(client.pipeline(vec![args], level)).pop();
         if matches!(result, Some(Ok(_))) {
-            self.database = database;
+            self.cluster.database = database;
         }
         match result {
             Some(Ok(reply)) if self.cluster.json => line(&json(&reply).to_string()),
@@ -294,7 +287,7 @@ impl Completer for Prompt {
             _ if before.is_empty() || before.eq_ignore_ascii_case("help") => commands(word),
             _ if ["job", "route", "hook", "keyspace", "blob"].contains(&before) => subcommands(before, word),
             // The client scans database 0.
-            _ if self.database != 0 => Vec::new(),
+            _ if self.cluster.database != 0 => Vec::new(),
             _ if word.starts_with(['"', '\'']) => Vec::new(),
             _ => self.keys(word),
         };

@@ -4,29 +4,22 @@
 use std::io::Write;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use serde_json::{Map, json};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
 
-use trellis::base::limits::KEY_BYTES_MAX;
 use trellis::base::notify::{Classes, KEYSPACE};
-use trellis::base::reply::Wire;
-use trellis::net::{Connector, Stream};
-use trellis::protocol::resp::read::ReplyReader;
 use trellis::protocol::resp::value::Value;
 
 use super::Failure;
 use super::cluster::Cluster;
 use super::lines::json_of;
 use super::replies::quoted;
+use super::resp::Connection;
 use super::terminal::line;
 
-/// Connection timeout.
-const CONNECT_MAX: Duration = Duration::from_secs(1);
 /// Idle time before the node is probed, and the timeout of that probe.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
-/// A reply is a key, a pattern and a few words.
-const REPLY_BYTES_MAX: usize = 2 * KEY_BYTES_MAX + 1024;
 /// Queries the enabled event classes. Also serves as the liveness probe.
 const GET_EVENT_CLASSES: [&[u8]; 3] = [b"CONFIG", b"GET", b"notify-keyspace-events"];
 /// Width of the event name column.
@@ -34,13 +27,9 @@ const WORD_WIDTH: usize = 8;
 
 /// Prints events for keys that match `pattern` until the connection or standard output closes.
 pub(crate) async fn run(cluster: &Cluster, pattern: &[u8]) -> Result<(), Failure> {
-    let mut node = Subscriber::connect(&cluster.server, &cluster.connector).await?;
+    let mut node = Subscriber { server: cluster.server.clone(), connection: cluster.endpoint.connect().await? };
     // RESP3 allows other commands while subscribed.
-    let mut hello: Vec<&[u8]> = vec![b"HELLO", b"3"];
-    if let Some((user, password)) = &cluster.login {
-        hello.extend([b"AUTH", user.as_bytes(), password.as_bytes()]);
-    }
-    let hello_reply = node.call(&hello).await?;
+    let hello_reply = node.call(&[b"HELLO", b"3"]).await?;
     if !matches!(hello_reply, Value::Map(_)) {
         return Err(node.reply_failure(&hello_reply));
     }
@@ -88,18 +77,10 @@ fn show(key: &Bytes, event: &Bytes, as_json: bool) -> Result<(), Failure> {
 /// A RESP connection.
 struct Subscriber {
     server: String,
-    stream: Stream,
-    buf: BytesMut,
-    replies: ReplyReader,
+    connection: Connection,
 }
 
 impl Subscriber {
-    async fn connect(server: &str, connector: &Connector) -> Result<Self, Failure> {
-        let stream = connector.connect_by_name(server, CONNECT_MAX).await;
-        let stream = stream.map_err(|error| Failure::Unreachable(format!("{server} cannot be reached: {error}")))?;
-        Ok(Self { server: server.to_owned(), stream, buf: BytesMut::new(), replies: ReplyReader::new(REPLY_BYTES_MAX) })
-    }
-
     /// Sends a command and reads its reply.
     async fn call(&mut self, command: &[&[u8]]) -> Result<Value, Failure> {
         self.send(command).await?;
@@ -107,33 +88,20 @@ impl Subscriber {
     }
 
     async fn send(&mut self, command: &[&[u8]]) -> Result<(), Failure> {
-        let mut bytes = Vec::new();
-        let words = command.iter().map(|word| Value::Bulk(Bytes::copy_from_slice(word)));
-        Value::Array(words.collect()).encode(Wire::Resp2, &mut bytes);
-        self.stream.write_all(&bytes).await.map_err(|error| self.lost(&error.to_string()))
+        self.connection.send([command.iter().map(|word| Bytes::copy_from_slice(word)).collect()]).await
     }
 
     /// Waits for the next message, probing the node while the connection is idle.
     async fn next(&mut self) -> Result<Value, Failure> {
-        let mut probe_sent = false;
-        loop {
-            match self.replies.next(&mut self.buf) {
-                Ok(Some(value)) => return Ok(value),
-                Ok(None) => {}
-                Err(error) => return Err(self.lost(&error.to_string())),
-            }
-            match tokio::time::timeout(PROBE_INTERVAL, self.stream.read_buf(&mut self.buf)).await {
-                Ok(Ok(0)) => return Err(self.lost("the node closed the connection")),
-                Ok(Ok(_)) => probe_sent = false,
-                Ok(Err(error)) => return Err(self.lost(&error.to_string())),
-                Err(_) if probe_sent => {
-                    return Err(self.lost("the node does not answer, or has paused clients (CLIENT PAUSE)"));
-                }
-                Err(_) => {
-                    self.send(&GET_EVENT_CLASSES).await?;
-                    probe_sent = true;
-                }
-            }
+        let mut message = timeout(PROBE_INTERVAL, self.connection.next()).await;
+        if message.is_err() {
+            self.send(&GET_EVENT_CLASSES).await?;
+            message = timeout(PROBE_INTERVAL, self.connection.next()).await;
+        }
+        match message {
+            Ok(Err(Failure::Unreachable(reason))) => Err(Failure::Unreachable(format!("{reason}; stopped watching"))),
+            Ok(message) => message,
+            Err(_) => Err(self.lost("the node does not answer, or has paused clients (CLIENT PAUSE)")),
         }
     }
 

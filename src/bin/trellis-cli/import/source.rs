@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use trellis::base::limits::{ARGS_MAX, COMMAND_BYTES_MAX, VALUE_BYTES_MAX};
 use trellis::options::text::{self, BINARY, BOM};
+use trellis::protocol::rdb::has_signature;
 use trellis::protocol::resp::inline;
 
 use super::{FileFormat, Parsed, command, lines};
@@ -27,8 +28,8 @@ const COMPRESSED: [&[u8]; 5] = [b"\x1f\x8b", b"PK\x03\x04", b"\x28\xb5\x2f\xfd",
 
 /// Detects the format from the start of a file, or says why the file cannot be imported.
 pub(super) fn detect(head: &[u8]) -> Result<FileFormat, &'static str> {
-    if head.starts_with(b"REDIS0") || head.starts_with(b"VALKEY0") {
-        return Err("RDB files cannot be imported; load the file into Redis and copy it with examples/from_redis.py");
+    if has_signature(head) {
+        return Err("the RDB file was saved as text, which has damaged it; copy it again as a binary file");
     }
     if COMPRESSED.iter().any(|magic| head.starts_with(magic)) {
         return Err("the file is compressed; decompress it first");

@@ -1,0 +1,131 @@
+//! Parses a command line. It first rewrites the habits of `redis-cli` that clap cannot express: `-h HOST`, command names
+//! in any case, and Redis commands whose arguments may look like options.
+
+use std::ffi::OsString;
+
+use clap::error::ErrorKind;
+use clap::{Arg, CommandFactory, Subcommand};
+
+use trellis::options::parse_redacted;
+use trellis::protocol::commands::{lookup, unsupported};
+
+use super::address::Address;
+use super::arguments::{Arguments, Command};
+use super::connect_options::{URL_VARIABLE, variable};
+
+/// Parses a command line, including the program name.
+pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Arguments, clap::Error> {
+    let args: Vec<OsString> = args.into_iter().collect();
+    if args.len() <= 1 && variable(URL_VARIABLE).is_none() {
+        return Err(Arguments::command()
+            .arg_required_else_help(true)
+            .try_get_matches_from(args)
+            .expect_err("no arguments"));
+    }
+    parse_redacted(rewrite(args.clone())?).map_err(|error| {
+        let swapped = match args.get(1..3) {
+            Some([command, node]) if error.use_stderr() => command.to_str().zip(node.to_str()),
+            _ => None,
+        };
+        let is_host_and_port = |node: &str| !node.contains('/') && Address::parse(node).is_ok();
+        match swapped.filter(|(command, node)| Command::has_subcommand(command) && is_host_and_port(node)) {
+            Some((command, node)) => usage(format!("the node comes first: trellis-cli {node} {command}")),
+            None => error,
+        }
+    })
+}
+
+fn usage(message: String) -> clap::Error {
+    Arguments::command().error(ErrorKind::UnknownArgument, message)
+}
+
+/// Finds the option that `word` names.
+fn option<'a>(root: &'a clap::Command, word: &str) -> Option<&'a Arg> {
+    root.get_arguments().find(|arg| match word.strip_prefix("--") {
+        Some(long) => arg.get_long() == Some(long) || arg.get_all_aliases().is_some_and(|all| all.contains(&long)),
+        None => arg.get_short().is_some_and(|short| word == format!("-{short}")),
+    })
+}
+
+fn rewrite(mut args: Vec<OsString>) -> Result<Vec<OsString>, clap::Error> {
+    let root = Arguments::command();
+    let (mut at, mut has_address, mut is_literal) = (1, false, false);
+    let name = loop {
+        let Some(word) = args.get(at).map(|word| word.to_string_lossy().into_owned()) else { return Ok(args) };
+        let has_value = args.get(at + 1).is_some_and(|next| !next.to_string_lossy().starts_with('-'));
+        match word.as_str() {
+            "--" => (is_literal, _) = (true, args.remove(at)),
+            "-h" if has_value && !has_address => args[at] = "--host".into(),
+            _ if word.starts_with('-') => {
+                at += 1 + usize::from(option(&root, &word).is_some_and(|arg| arg.get_action().takes_values()));
+            }
+            _ if !has_address && word.contains([':', '/']) => (has_address, at) = (true, at + 1),
+            _ => break word.to_ascii_lowercase(),
+        }
+    };
+    // The built-in `restore` takes a directory, and Redis's a key and a TTL.
+    let has_ttl = args.get(at + 2).is_some_and(|ttl| ttl.to_string_lossy().parse::<i64>().is_ok());
+    if Command::has_subcommand(&name) && !(name == "restore" && has_ttl) {
+        args[at] = name.into();
+        if is_literal {
+            args.insert(at + 1, "--".into());
+        }
+    } else if lookup(name.as_bytes()).is_some() || unsupported::alternative(name.as_bytes()).is_some() {
+        let mut words = args[at..].iter().filter_map(|word| word.to_str()).filter(|word| word.starts_with("--"));
+        let is_option =
+            |word: &&str| *word == "--help" || option(&root, word.split('=').next().unwrap_or(word)).is_some();
+        if let Some(word) = words.find(is_option).filter(|_| !is_literal).and_then(|word| word.split('=').next()) {
+            return Err(usage(format!("put {word} before `{name}`; to send it as data, put `--` before `{name}`")));
+        }
+        args.splice(at..at, ["redis".into(), "--".into()]);
+    }
+    Ok(args)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(line: &str) -> Result<Arguments, clap::Error> {
+        super::parse(["trellis-cli"].into_iter().chain(line.split(' ')).map(OsString::from))
+    }
+
+    #[test]
+    fn the_forms_of_redis_cli_select_a_node() {
+        for (line, server, database) in [
+            ("-h a -p 7 GET k", "a:7", 0),
+            ("--port 7 -n 2 get k", "localhost:7", 2),
+            ("-h ::1 get k", "[::1]:5000", 0),
+            ("-c -u redis://a/3 get k", "a:6379", 3),
+            ("-s t.sock get k", "./t.sock", 0),
+            ("/run/t.sock Get k", "/run/t.sock", 0),
+        ] {
+            let arguments = parse(line).unwrap();
+            let (endpoint, selected) = arguments.connect.resolve().unwrap();
+            assert_eq!((&*endpoint.server, selected), (server, database), "{line}");
+            assert!(matches!(arguments.command, Some(Command::Get { .. })), "{line}");
+        }
+        for line in ["-h", "a:1 -h", "a:1 put -h", "-h --json"] {
+            assert_eq!(parse(line).unwrap_err().kind(), ErrorKind::DisplayHelp, "{line}");
+        }
+        for line in ["-h a:1 get k", "-n 16 get k", "rediss://a get k"] {
+            assert!(parse(line).unwrap().connect.resolve().is_err(), "{line}");
+        }
+    }
+
+    #[test]
+    fn everything_after_a_redis_command_is_data() {
+        for (line, expected) in [
+            ("a:1 SET k -h", "SET k -h"),
+            ("-a set --json lrange a:b 0 -1", "lrange a:b 0 -1"),
+            ("a:1 -- rpush k --json --", "rpush k --json --"),
+            ("restore k 0 payload", "restore k 0 payload"),
+            ("BGSAVE", "BGSAVE"),
+        ] {
+            let Some(Command::Redis { args }) = parse(line).unwrap().command else { panic!("{line}") };
+            assert_eq!(args.join(" ".as_ref()), expected);
+        }
+        assert!(matches!(parse("restore dir --replace").unwrap().command, Some(Command::Restore { .. })));
+        assert!(parse("rpush k a --consistency=all").unwrap_err().to_string().contains("put --consistency before"));
+    }
+}

@@ -1,0 +1,134 @@
+//! A dedicated RESP connection to a Trellis node or a Redis server.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
+
+use trellis::base::limits::{COMMAND_BYTES_MAX, READ_CHUNK_BYTES};
+use trellis::base::reply::Wire;
+use trellis::base::user::DEFAULT_USER;
+use trellis::client::Value;
+use trellis::net::public_tls::HostTls;
+use trellis::net::{Connector, Stream};
+use trellis::protocol::resp::read::ReplyReader;
+
+use super::Failure;
+
+const CONNECT_MAX: Duration = Duration::from_secs(5);
+/// The longest wait for a command that does not block.
+pub(crate) const REPLY_MAX: Duration = Duration::from_secs(60);
+
+/// A command's name and arguments.
+pub(crate) type Args = Vec<Bytes>;
+
+/// Builds a command from anything that is a byte string.
+macro_rules! args {
+    ($($word:expr),*) => { vec![$(bytes::Bytes::copy_from_slice(AsRef::<[u8]>::as_ref(&$word))),*] };
+}
+pub(crate) use args;
+
+/// Returns the bulk strings in an array.
+pub(crate) fn strings(reply: Value) -> Vec<Bytes> {
+    let Value::Array(values) = reply else { return Vec::new() };
+    values.into_iter().filter_map(|value| if let Value::Bulk(bytes) = value { Some(bytes) } else { None }).collect()
+}
+
+/// How to reach and log in to a server.
+#[derive(Clone)]
+pub(crate) struct Endpoint {
+    pub(crate) server: String,
+    /// User name and password.
+    pub(crate) login: Option<(String, String)>,
+    pub(crate) connector: Connector,
+    /// TLS for a server that is not a Trellis node.
+    pub(crate) host_tls: Option<HostTls>,
+}
+
+impl Endpoint {
+    pub(crate) async fn connect(&self) -> Result<Connection, Failure> {
+        let open = async {
+            let stream = self.connector.connect_by_name(&self.server, CONNECT_MAX).await?;
+            let Some(tls) = &self.host_tls else { return Ok(stream) };
+            timeout(CONNECT_MAX, tls.secure(stream)).await?
+        };
+        let unreachable = |error| Failure::Unreachable(format!("{} cannot be reached: {error}", self.server));
+        let (stream, replies) = (open.await.map_err(unreachable)?, ReplyReader::new(COMMAND_BYTES_MAX));
+        let mut connection = Connection { server: self.server.clone(), stream, buf: BytesMut::new(), replies };
+        match &self.login {
+            // Redis 5 has no user names.
+            Some((user, password)) if user == DEFAULT_USER => _ = connection.call(args!["AUTH", password]).await?,
+            Some((user, password)) => _ = connection.call(args!["AUTH", user, password]).await?,
+            None => {}
+        }
+        Ok(connection)
+    }
+}
+
+pub(crate) struct Connection {
+    server: String,
+    stream: Stream,
+    /// Bytes that are received but not parsed.
+    pub(crate) buf: BytesMut,
+    replies: ReplyReader,
+}
+
+impl Connection {
+    pub(crate) fn lost(&self, reason: impl Display) -> Failure {
+        Failure::Unreachable(format!("{}: {reason}", self.server))
+    }
+
+    pub(crate) async fn send(&mut self, commands: impl IntoIterator<Item = Args>) -> Result<(), Failure> {
+        let mut bytes = Vec::new();
+        for command in commands {
+            Value::Array(command.into_iter().map(Value::Bulk).collect()).encode(Wire::Resp2, &mut bytes);
+        }
+        let written = timeout(REPLY_MAX, self.stream.write_all(&bytes)).await;
+        written.unwrap_or_else(|elapsed| Err(elapsed.into())).map_err(|error| self.lost(error))
+    }
+
+    /// Waits for more bytes, without a time limit. Cancelling it loses nothing.
+    pub(crate) async fn receive(&mut self) -> Result<(), Failure> {
+        self.buf.reserve(READ_CHUNK_BYTES);
+        match self.stream.read_buf(&mut self.buf).await {
+            Ok(0) => Err(self.lost("the server closed the connection")),
+            Ok(_) => Ok(()),
+            Err(error) => Err(self.lost(error)),
+        }
+    }
+
+    /// Waits for the next reply or message, without a time limit. Cancelling it loses nothing.
+    pub(crate) async fn next(&mut self) -> Result<Value, Failure> {
+        loop {
+            match self.replies.next(&mut self.buf) {
+                Ok(Some(value)) => return Ok(value),
+                Ok(None) => self.receive().await?,
+                Err(error) => return Err(self.lost(format_args!("not a Redis server, or it needs TLS: {error}"))),
+            }
+        }
+    }
+
+    /// Sends commands and returns their replies, including errors.
+    pub(crate) async fn pipeline(&mut self, commands: Vec<Args>) -> Result<Vec<Value>, Failure> {
+        let count = commands.len();
+        self.send(commands).await?;
+        let mut replies = Vec::with_capacity(count);
+        for _ in 0..count {
+            let reply = timeout(REPLY_MAX, self.next()).await;
+            replies.push(reply.map_err(|_| self.lost("the server does not answer"))??);
+        }
+        Ok(replies)
+    }
+
+    /// Runs one command. An error reply is a [`Failure::Request`].
+    pub(crate) async fn call(&mut self, command: Args) -> Result<Value, Failure> {
+        match self.pipeline(vec![command]).await?.remove(0) {
+            Value::Error(text) => {
+                Err(Failure::Request(format!("{} refused: {}", self.server, String::from_utf8_lossy(&text))))
+            }
+            reply => Ok(reply),
+        }
+    }
+}
