@@ -62,11 +62,11 @@ install_clients() {
     python3 -m venv "$TARGET/clients-venv"
     "$TARGET/clients-venv/bin/pip" install --quiet --disable-pip-version-check \
         'redis==8.*' 'pymemcache==4.*' 'pylibmc==1.6.*' 'standardwebhooks==1.*' 'grpcio==1.*' 'grpcio-tools==1.*' \
-        'cryptography==51.*' 'ruff==0.17.*' 'mypy==2.*' "$@"
+        'meta-memcache==4.3.*' 'cryptography==51.*' 'ruff==0.17.*' 'mypy==2.*' "$@"
     hash -r
     if command -v npm >/dev/null; then
         npm install --prefix "$TARGET/npm" --silent --no-audit --no-fund ioredis@5 redis@6 eslint@9 @eslint/js@9 \
-            rate-limiter-flexible@11 redlock@4 bullmq@6
+            rate-limiter-flexible@11 redlock@4 bullmq@6 globals@16 typescript@5 playwright-core@1
         export IOREDIS=$TARGET/npm NODE_PATH=$TARGET/npm/node_modules
     else
         skip 'ioredis and node-redis' 'Node.js is not installed'

@@ -55,8 +55,8 @@ spec:
       # Otherwise the `trellis` service sets TRELLIS_PORT to a value that is not a port number.
       enableServiceLinks: false
       automountServiceAccountToken: false
-      # 60 s for preStop and 15 s for the node, which exits within 10 s.
-      terminationGracePeriodSeconds: 75
+      # 70 s for preStop and 15 s for the node, which exits within 10 s.
+      terminationGracePeriodSeconds: 85
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -71,7 +71,8 @@ spec:
                 matchLabels: {app: trellis}
       containers:
         - name: trellis
-          image: trellis
+          # Build it with deploy/Dockerfile, push it to your registry, and put the registry before this name.
+          image: trellis:0.1.0
           env:
             - name: TRELLIS_NODE_ID
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
@@ -109,13 +110,15 @@ spec:
           lifecycle:
             preStop:
               exec:
-                # Wait up to a minute until the node is safe to stop. The previous pod being ready is not enough.
+                # Keep serving for 10 s, while the pod is removed from the service's endpoints. Then wait up to a minute
+                # until the node is safe to stop. The previous pod being ready is not enough.
                 command:
                   - timeout
-                  - "60"
+                  - "70"
                   - sh
                   - -c
                   - |
+                    sleep 10
                     until trellis-cli localhost:5000 --password-file /etc/trellis/password status --json |
                         grep -q '"safe_to_stop": *true'; do sleep 1; done
           securityContext:
