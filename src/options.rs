@@ -120,7 +120,7 @@ struct Flags {
     /// Failure domain; replicas are spread across zones
     #[arg(long, value_name = "ZONE", env = "TRELLIS_ZONE")]
     zone: Option<String>,
-    /// Gossip probe period [default: 1000]
+    /// Gossip interval; members are probed at least five times as often [default: 1000]
     #[arg(long, value_name = "MS", env = "TRELLIS_HEARTBEAT_INTERVAL")]
     heartbeat_interval: Option<String>,
     /// Maximum time before an unresponsive member is marked down [default: 5000]

@@ -155,10 +155,12 @@ fn authorize(user: &User, request: &ServiceRequest) -> Result<(), Denied> {
     // Compare the decoded path, so that percent-encoding cannot bypass a check.
     let is_path = |other: &str| query::decoded(path).is_ok_and(|path| path == other.as_bytes());
     user.needs(if reads && !is_path(slow_log::PATH) { Right::Read } else { Right::Admin })?;
-    let (parameters, name) = match () {
-        () if is_path(LIST) => (list::PARAMETERS, "prefix"),
-        () if is_path(inspect::PATH) => (inspect::PARAMETERS, "key"),
-        () => return Ok(()),
+    let (parameters, name) = if is_path(LIST) {
+        (list::PARAMETERS, "prefix")
+    } else if is_path(inspect::PATH) {
+        (inspect::PARAMETERS, "key")
+    } else {
+        return Ok(());
     };
     let query = Query::parse(request.query_string(), parameters);
     if user.has(query.as_ref().ok().and_then(|query| query.value(name)).unwrap_or_default()) {

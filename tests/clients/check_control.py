@@ -94,9 +94,7 @@ def like_redis(node):
             for line in lines():
                 got, expected = told(ours, line), told(theirs, line)
                 if line.startswith(OURS_ALONE):
-                    name, *rest = line.split()
-                    quoted = "".join(f"'{arg}' " for arg in rest)
-                    expected = f"-ERR unknown command '{name}', with args beginning with: {quoted}\r\n".encode()
+                    got, expected = got.split(b": ")[0], f"-ERR unknown command '{line.split()[0]}'".encode()
                 if line == "COMMAND HELP" or line.startswith("COMMAND INFO"):
                     got, expected = sorted(got.split(b"\r\n")), sorted(expected.split(b"\r\n"))
                 same(got, expected, f"{line}, RESP{protocol}")

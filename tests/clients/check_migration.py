@@ -65,9 +65,12 @@ def check_copies(program, node):
         same("key by key" in cli(node, "migrate", url), True, "without PSYNC")
         expect_equal(server, node, "migrate without PSYNC")
         same("needs the commands PSYNC" in cli(node, "migrate", url, "--follow", code=1), True, "follow without PSYNC")
+        source.ask("REPLICAOF", server.host, free_port())
+        same("NOMASTERLINK" in cli(node, "migrate", server.url, code=3), True, "a replica without its primary")
+        source.ask("REPLICAOF", "NO", "ONE")
         same("WRONGPASS" in cli(node, "migrate", url.replace("%2F", ""), code=1), True, "a wrong password")
 
-        same("leaving out database 0" in cli(node, "migrate", f"{server.url}/15"), True, "one database")
+        same("skipping database 0" in cli(node, "migrate", f"{server.url}/15"), True, "one database")
         same([cli(node, "-n", db, "dbsize") for db in ("0", "15")], ["0\n", "2\n"], "one database")
         target = Connection(node.host, node.port)
         execute(target, [["RESTORE", key, 0, source.ask("DUMP", key)] for key in source.ask("KEYS", "*")])
@@ -88,7 +91,9 @@ def check_losses(program, node):
             if has_command(source, words[0]):
                 source.ask(*words)
                 names.append(name)
-        for args in (["import", save(server)], ["migrate", server.url]):
+        source.ask("ACL", "SETUSER", "reader", "on", ">pw", "~*", "+@all", "-psync", "-sync")
+        without_psync = server.url.replace("//", "//reader:pw@")
+        for args in (["import", save(server)], ["migrate", server.url], ["migrate", without_psync]):
             output = cli(node, "--json", *args, code=1)
             same([name for name in names if name not in output], [], output)
             same(json.loads(output.splitlines()[0])["failed"], len(names), output)
@@ -126,12 +131,42 @@ def check_follow(program, node):
         expect_equal(server, node, "follow")
 
         cli(node, "set", "other", "1")
+        cli(node, "rpush", "conflict", "old")
         with Follower(node, server, "--merge") as follower:
             follower.wait_for("following")
+            execute(source, [["SELECT", 0], ["RPUSH", "conflict", "new"]])
+            eventually(lambda: cli(node, "lrange", "conflict", "0", "-1") == "new\n", "the key is replaced")
             source.ask("FLUSHALL")
             follower.wait_for("would delete")
             same((follower.process.wait(30), cli(node, "get", "other")), (1, "1"), "a flush with --merge")
         cli(node, "flushall")
+
+
+def check_limits(program, _):
+    limits = ["--threads", "1", "--max-memory", "2mb", "--max-value-size", "64kb"]
+    with redis_server(program) as server, cluster(1, *limits) as [node]:
+        source = server.connection
+        with Follower(node, server) as follower:
+            follower.wait_for("following")
+            execute(source, [["SET", "big", "x" * 70_000], ["RPUSH", "list", *["x" * 1000] * 100]])
+            execute(source, [["RPOPLPUSH", "list", "other"], ["SET", "after", 1]])
+            same((follower.cut_over(), 'key "big"' in follower.output()), (1, True), follower.output())
+        source.ask("DEL", "big")
+        expect_equal(server, node, "large values")
+
+        with Follower(node, server) as follower:
+            follower.wait_for("following")
+            follower.process.send_signal(signal.SIGINT)
+            eventually(lambda: source.ask("INCR", "n") and "waiting for" in follower.output(), "writes are noticed")
+            same(follower.process.wait(30), 0, follower.output())
+        expect_equal(server, node, "writes after Ctrl-C")
+
+        execute(source, [["SET", n, "x" * 1000] for n in range(5000)])
+        same("evicted during the copy" in cli(node, "migrate", server.url, code=1), True, "a cluster that evicts")
+        with Follower(node, server, "--merge") as follower:
+            follower.wait_for("following")
+            node.kill()
+            same(follower.process.wait(30), 3, follower.output())
 
 
 def check_tls(program, node):
@@ -157,6 +192,6 @@ def check_tls(program, node):
 
 with cluster(3, "--threads", "1") as nodes:
     for server_program in os.environ.get("REDIS_SERVERS", "redis-server").split(":"):
-        for check in (check_copies, check_losses, check_follow, check_tls):
+        for check in (check_copies, check_losses, check_follow, check_limits, check_tls):
             check(server_program, nodes[1])
 print(passed())

@@ -35,7 +35,12 @@ fn redis_commands_are_arguments() {
         assert_eq!(stdout_of(&cli(&node.main, line)), output, "{line}");
     }
     expect(&cli(&node.main, "incr k"), 1, "", "ERR value is not an integer or out of range\n");
-    expect(&cli(&node.main, "-n 3 export -"), 2, "", "trellis-cli: this command cannot be limited to database 3\n");
+    expect(
+        &cli(&node.main, "-n 3 export -"),
+        2,
+        "",
+        "trellis-cli: this command does not use the selected database; select database 0\n",
+    );
     // The payload of `DUMP` for the string 10, from Redis's documentation.
     let payload = b"\0\xc0\n\n\0n\x9fWE\x0e\xaec\xbb";
     expect(&cli_with(&node.main, &[b"-x", b"restore", b"ten", b"0"], payload), 0, "OK\n", "");

@@ -130,7 +130,7 @@ fn backups_and_exports_carry_the_database() {
 #[test]
 fn the_prompt_follows_select() {
     let node = Node::start(&["0"]);
-    let lines = b"set k 0\nselect 4\nselect 16\nrpush k 4\ndelete k\nselect 0\nappend k !\n";
+    let lines = b"set k 0\nselect 4\nselect 16\nput k old\ndelete k\nrpush k 4\nselect 0\nappend k !\n";
     assert_success(&cli_with(&node.main, &[], lines));
     check(&mut in_database(&node, 4, "one"), "LPOP k|SELECT 0|GET k", "4|+OK|0!");
 }

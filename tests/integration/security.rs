@@ -102,7 +102,9 @@ fn password_authenticates_members_and_clients() {
     assert_eq!(send_inline(&nodes[2].main, &format!("{login}GET k\r\n"), 3), "+OK\r\n$1\r\nv\r\n");
     let server = &nodes[0].main;
     expect(&cli(server, &format!("--password-file {password} get k --newline")), 0, "v\n", "");
-    let refused = format!("{server} refused: NOAUTH Authentication required. Try --password-file, and --user\n");
+    let refused = format!(
+        "{server} refused: NOAUTH Authentication required. Try --password-file, and --user; or set TRELLIS_PASSWORD\n"
+    );
     expect(&cli(server, "get k"), 1, "", &refused);
     runtime().block_on(async {
         let client =
@@ -216,7 +218,7 @@ fn unauthenticated_clients_have_size_and_time_limits() {
 }
 
 #[test]
-fn http_requires_authentication_except_health_and_openapi() {
+fn http_requires_authentication_except_for_public_pages() {
     let secrets = Secrets::new();
     let node = secrets.node();
     let (_, description) = node.http("GET", "/openapi.json");
@@ -235,13 +237,15 @@ fn http_requires_authentication_except_health_and_openapi() {
             // A read-only user cannot make changes.
             let reads = ["get", "head"].contains(&method.as_str());
             let (status, answer) = http(&node, "Authorization: Bearer auditor:auditor-pw\r\n", &request);
-            let is_for_admins = path.starts_with("/v1/routes") || path.starts_with("/v1/hooks");
+            let is_for_admins = path == "/v1/jobs"
+                || ["/v1/routes", "/v1/hooks", "/v1/slowlog"].iter().any(|start| path.starts_with(start));
             let is_for_writers = !reads || path.starts_with("/v1/uploads");
             assert_eq!(status == 403, is_for_writers || is_for_admins, "{request}: {answer}");
         }
     }
     open.sort();
-    assert_eq!(open, ["/health/live", "/health/ready", "/openapi.json"]);
+    open.dedup();
+    assert_eq!(open, ["/", "/health/live", "/health/ready", "/openapi.json"]);
     assert_eq!(http(&node, "Authorization: Basic ZGVmYXVsdDpodW50ZXIy\r\n", "GET /v1/status").0, 200);
     assert_eq!(http(&node, "Authorization: Bearer hunter3\r\n", "GET /v1/status").0, 401);
 }

@@ -18,6 +18,7 @@ export function jobs(root) {
   const state = el("select", {}, ...Object.entries(STATES).map(([value, label]) => el("option", { value }, label)));
   const [outcome, results] = [el("div", { role: "status" }), el("div", { class: "card" })];
   const load = loader(results);
+  let currentCursor = "";
 
   /** @param {Job} job */
   async function retry({ collection, id }) {
@@ -27,7 +28,7 @@ export function jobs(root) {
     } catch (error) {
       outcome.replaceChildren(failure(error));
     }
-    await list("");
+    await list(currentCursor);
   }
 
   /** @param {Job} job */
@@ -47,6 +48,7 @@ export function jobs(root) {
 
   /** @param {string} cursor */
   function list(cursor) {
+    currentCursor = cursor;
     return load(async () => {
       const path = collection.value ? `v1/jobs/${encodeURIComponent(collection.value)}` : "v1/jobs";
       /** @type {{jobs: Job[], cursor: ?string}} */

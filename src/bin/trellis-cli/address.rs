@@ -54,12 +54,8 @@ impl Address {
             }
             _ => return Err("expected redis://HOST, rediss://HOST or unix:///PATH".into()),
         }
-        let name = Some(decode(url.username())).filter(|name| !name.is_empty());
-        (address.user, address.password) = match url.password() {
-            Some(password) => (name, Some(decode(password).into())),
-            // As in redis-cli, a single word is the password.
-            None => (None, name.map(Secret::from)),
-        };
+        address.user = Some(decode(url.username())).filter(|name| !name.is_empty());
+        address.password = url.password().map(|password| decode(password).into());
         for (name, value) in url.query_pairs() {
             match &*name {
                 "db" => address.database = Some(database(&value)?),
@@ -71,11 +67,28 @@ impl Address {
         Ok(address)
     }
 
-    /// The user name and password, if there is a password.
-    pub(crate) fn login(&self) -> Option<(String, String)> {
-        let password = self.password.as_ref()?.reveal().to_owned();
-        Some((self.user.as_deref().unwrap_or(DEFAULT_USER).to_owned(), password))
+    /// The user name and password, if there is a password. `given` overrides the URL, which overrides `fallback`.
+    pub(crate) fn login(
+        &self,
+        given: Credentials,
+        fallback: Option<String>,
+    ) -> Result<Option<(String, String)>, String> {
+        let password = given.password.or(self.password.as_ref().map(|secret| secret.reveal().to_owned())).or(fallback);
+        match (given.user, self.user.clone(), password) {
+            (user, in_url, Some(password)) => Ok(Some((user.or(in_url).unwrap_or(DEFAULT_USER.into()), password))),
+            // As in redis-cli, a single word before the host is the password.
+            (user, Some(password), None) => Ok(Some((user.unwrap_or(DEFAULT_USER.into()), password))),
+            (Some(_), None, None) => Err("a user needs a password".into()),
+            (None, None, None) => Ok(None),
+        }
     }
+}
+
+/// The credentials in command-line options.
+#[derive(Default)]
+pub(crate) struct Credentials {
+    pub(crate) user: Option<String>,
+    pub(crate) password: Option<String>,
 }
 
 #[cfg(test)]
@@ -96,8 +109,14 @@ mod tests {
         ] {
             let address = Address::parse(text).unwrap();
             let login = login.map(|(user, password): (&str, &str)| (user.to_owned(), password.to_owned()));
-            assert_eq!((address.login(), &*address.server, address.database), (login, server, database), "{text}");
+            assert_eq!(
+                (address.login(Credentials::default(), None).unwrap(), &*address.server, address.database),
+                (login, server, database),
+                "{text}"
+            );
         }
+        let with_fallback = Address::parse("redis://ada@h").unwrap().login(Credentials::default(), Some("pw".into()));
+        assert_eq!(with_fallback, Ok(Some(("ada".into(), "pw".into()))));
         assert!(Address::parse("rediss://h").unwrap().needs_tls && !Address::parse("redis://h").unwrap().needs_tls);
     }
 

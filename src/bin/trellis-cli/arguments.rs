@@ -30,7 +30,7 @@ pub(crate) struct Arguments {
     /// Print results as JSON
     #[arg(long, global = true)]
     pub(crate) json: bool,
-    /// Print a Redis command's reply without quotes and types [default, unless on a terminal]
+    /// Print a Redis command's reply without quotes and types [default when output is not a terminal]
     #[arg(long)]
     pub(crate) raw: bool,
     /// Print a Redis command's reply as on a terminal
@@ -196,7 +196,7 @@ pub(crate) enum Command {
     },
     /// Copy a running Redis or Valkey server, with all its databases
     ///
-    /// Connects to the source as a replica. Exits 1 if anything was not carried over, and names it.
+    /// Connects to the source as a replica. Exits 1 if anything was not copied, and lists it.
     Migrate(Migrate),
     /// Run a Redis command; the word `redis` is optional
     #[command(hide = true)]
@@ -249,9 +249,15 @@ impl Command {
                 context.is_none() && !chain.is_used()
             }
             Self::Get { siblings, context, height, .. } => !siblings && context.is_none() && height.is_none(),
-            Self::History(_) | Self::Watch { .. } | Self::Import { .. } | Self::Export { .. } | Self::Migrate(_) => {
-                false
-            }
+            Self::History(_)
+            | Self::Watch { .. }
+            | Self::Import { .. }
+            | Self::Export { .. }
+            | Self::Migrate(_)
+            | Self::Backup { .. }
+            | Self::Restore { .. }
+            | Self::Hook(Manage::Put { .. })
+            | Self::Keyspace(KeyspaceCommand::Create { .. }) => false,
             _ => true,
         }
     }

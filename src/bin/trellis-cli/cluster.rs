@@ -11,6 +11,9 @@ use super::Failure;
 use super::arguments::Arguments;
 use super::resp::Endpoint;
 
+/// Follows the error for a missing login.
+pub(crate) const LOGIN_HINT: &str = " Try --password-file, and --user; or set TRELLIS_PASSWORD";
+
 /// A connected client and the global options.
 #[derive(Clone)]
 pub(crate) struct Cluster {
@@ -101,7 +104,7 @@ fn not_connected(server: &str, error: &Error, password: Option<&str>) -> Failure
             Some(reason) => {
                 let hint = match reason {
                     _ if reason.starts_with(OTHER_CLUSTER) => "; try --cluster-name",
-                    NOAUTH => " Try --password-file, and --user",
+                    NOAUTH => LOGIN_HINT,
                     _ if password == Some("") => " The password file is empty.",
                     _ if password.is_some_and(|text| text.trim() != text) => {
                         " The password has leading or trailing whitespace."

@@ -58,7 +58,7 @@ impl Cluster {
     /// Runs a command. `input` is the value of a `put` that reads standard input.
     pub(crate) async fn execute(&self, command: Command, input: Option<Vec<u8>>) -> Result<(), Failure> {
         if self.database != 0 && !command.supports_databases() {
-            return Err(Failure::Usage(format!("this command cannot be limited to database {}", self.database)));
+            return Err(Failure::Usage("this command does not use the selected database; select database 0".into()));
         }
         match command {
             Command::Put { key, value, ttl, if_absent, context, chain } => {

@@ -1,5 +1,6 @@
 //! The options that select a node and a login, including the short forms of `redis-cli`.
 
+use std::net::Ipv6Addr;
 use std::path::{Path, PathBuf};
 
 use trellis::base::database::DATABASES;
@@ -9,7 +10,7 @@ use trellis::net::{Connector, Net};
 use trellis::options::{secrets, text};
 
 use super::Failure;
-use super::address::Address;
+use super::address::{Address, Credentials};
 use super::resp::Endpoint;
 
 pub(crate) const URL_VARIABLE: &str = "TRELLIS_URL";
@@ -73,35 +74,30 @@ pub(crate) fn variable(name: &str) -> Option<String> {
 
 impl ConnectOptions {
     fn address(&self) -> Result<Address, String> {
-        let ipv6 = |host: &str| host.parse::<std::net::Ipv6Addr>().map_or_else(|_| host.into(), |ip| format!("[{ip}]"));
         match (self.address.as_ref().or(self.uri.as_ref()), &self.socket, variable(URL_VARIABLE)) {
             (Some(address), ..) => Ok(address.clone()),
             (_, Some(path), _) => Address::parse(&Path::new(".").join(path).to_string_lossy()),
             (_, _, Some(url)) if self.host.is_none() && self.port.is_none() => {
                 Address::parse(&url).map_err(|reason| format!("{URL_VARIABLE}: {reason}"))
             }
-            _ if self.host.as_ref().is_some_and(|host| ipv6(host) == *host && !is_host(host)) => {
-                Err("-h takes a host name or IP address; give the port with -p".into())
-            }
             _ => {
-                let host = ipv6(self.host.as_deref().unwrap_or(DEFAULT_HOST));
-                Address::parse(&format!("{host}:{}", self.port.unwrap_or(DEFAULT_PORT)))
+                let (host, port) = (self.host.as_deref().unwrap_or(DEFAULT_HOST), self.port.unwrap_or(DEFAULT_PORT));
+                match host.trim_matches(['[', ']']).parse::<Ipv6Addr>() {
+                    Ok(ip) => Address::parse(&format!("[{ip}]:{port}")),
+                    Err(_) if host.contains([':', '/']) => Err("-h takes only a host; give the port with -p".into()),
+                    Err(_) => Address::parse(&format!("{host}:{port}")),
+                }
             }
         }
     }
 
     /// Combines the options, the URL and the environment, in that order of precedence. Also returns the database.
     pub(crate) fn resolve(&self) -> Result<(Endpoint, u8), Failure> {
-        let mut address = self.address().map_err(Failure::Usage)?;
+        let address = self.address().map_err(Failure::Usage)?;
         let password = self.password_file.as_deref().map(read_password).transpose()?.or(self.pass.clone());
-        address.password =
-            password.map(Into::into).or(address.password).or(variable(PASSWORD_VARIABLE).map(Into::into));
-        address.user = self.user.clone().or(address.user);
-        if address.user.is_some() && address.password.is_none() {
-            return Err(Failure::Usage(format!(
-                "--user needs a password: give --password-file or {PASSWORD_VARIABLE}"
-            )));
-        }
+        let login = address.login(Credentials { user: self.user.clone(), password }, variable(PASSWORD_VARIABLE));
+        let login =
+            login.map_err(|reason| Failure::Usage(format!("{reason}: give --password-file or {PASSWORD_VARIABLE}")))?;
         let database = u8::try_from(self.database.or(address.database).unwrap_or(0)).ok().filter(|it| *it < DATABASES);
         let database = database.ok_or_else(|| Failure::Usage("the database must be from 0 to 15".into()))?;
         let tls = match self.tls_ca.as_deref().map(read).transpose()? {
@@ -114,13 +110,9 @@ impl ConnectOptions {
             }
             None => None,
         };
-        let (login, connector) = (address.login(), Connector { net: Net::Os, tls });
+        let connector = Connector { net: Net::Os, tls };
         Ok((Endpoint { server: address.server, login, connector, host_tls: None }, database))
     }
-}
-
-fn is_host(text: &str) -> bool {
-    !text.contains('/') && (text.starts_with('[') || !text.contains(':'))
 }
 
 pub(crate) fn read(path: &Path) -> Result<String, Failure> {

@@ -16,11 +16,13 @@ use super::arguments::FileFormat;
 use super::cluster::Cluster;
 use super::progress::Progress;
 use super::{Failure, lines};
+use evictions::Evictions;
 use loader::{Loader, Origin};
 use rdb::Verified;
 use session::Session;
 use source::Source;
 
+pub(crate) mod evictions;
 pub(crate) mod loader;
 pub(crate) mod rdb;
 mod session;
@@ -28,7 +30,7 @@ mod source;
 
 /// Bytes of the file read at once.
 const CHUNK_BYTES: usize = 256 * 1024;
-/// Pieces read ahead.
+/// Chunks read ahead.
 const CHUNKS_AHEAD: usize = 4;
 /// Bytes that suffice to recognise an RDB file.
 const SIGNATURE_BYTES: u64 = 9;
@@ -65,7 +67,9 @@ pub(crate) async fn run(cluster: &Cluster, file: &Path, format: Option<FileForma
         Input::Rdb(opened) => {
             let verified = Verified::check(opened, &file.to_string_lossy()).await?;
             let mut loader = Loader::new(cluster, Progress::of("imported", Some(verified.size), true));
+            let evictions = Evictions::read(cluster).await;
             let result = verified.load(&mut loader, |_| true).await;
+            evictions.report(cluster, &mut loader.progress).await;
             return loader.progress.conclude(cluster.json, result);
         }
     };
@@ -132,7 +136,7 @@ fn open(path: &Path) -> io::Result<Input> {
 struct Chunk {
     commands: Vec<Parsed>,
     bytes: usize,
-    /// Set in the last piece: why reading stopped.
+    /// Set in the last chunk: why reading stopped.
     end: Option<Result<(), String>>,
 }
 

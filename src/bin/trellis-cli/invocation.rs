@@ -1,4 +1,4 @@
-//! Parses a command line. It first rewrites the habits of `redis-cli` that clap cannot express: `-h HOST`, command names
+//! Parses a command line. It first rewrites the `redis-cli` syntax that clap cannot express: `-h HOST`, command names
 //! in any case, and Redis commands whose arguments may look like options.
 
 use std::ffi::OsString;
@@ -6,6 +6,7 @@ use std::ffi::OsString;
 use clap::error::ErrorKind;
 use clap::{Arg, CommandFactory, Subcommand};
 
+use trellis::config::redact;
 use trellis::options::parse_redacted;
 use trellis::protocol::commands::{lookup, unsupported};
 
@@ -43,7 +44,8 @@ fn usage(message: String) -> clap::Error {
 fn option<'a>(root: &'a clap::Command, word: &str) -> Option<&'a Arg> {
     root.get_arguments().find(|arg| match word.strip_prefix("--") {
         Some(long) => arg.get_long() == Some(long) || arg.get_all_aliases().is_some_and(|all| all.contains(&long)),
-        None => arg.get_short().is_some_and(|short| word == format!("-{short}")),
+        // `-c` takes no value, so it can precede another short option, as in `-cp 5000`.
+        None => arg.get_short().is_some_and(|short| word == format!("-{short}") || word == format!("-c{short}")),
     })
 }
 
@@ -54,30 +56,41 @@ fn rewrite(mut args: Vec<OsString>) -> Result<Vec<OsString>, clap::Error> {
         let Some(word) = args.get(at).map(|word| word.to_string_lossy().into_owned()) else { return Ok(args) };
         let has_value = args.get(at + 1).is_some_and(|next| !next.to_string_lossy().starts_with('-'));
         match word.as_str() {
-            "--" => (is_literal, _) = (true, args.remove(at)),
+            "--" => {
+                args.remove(at);
+                is_literal = true;
+            }
             "-h" if has_value && !has_address => args[at] = "--host".into(),
             _ if word.starts_with('-') => {
                 at += 1 + usize::from(option(&root, &word).is_some_and(|arg| arg.get_action().takes_values()));
             }
-            _ if !has_address && word.contains([':', '/']) => (has_address, at) = (true, at + 1),
+            _ if !has_address && word.contains([':', '/']) => {
+                has_address = true;
+                at += 1;
+            }
             _ => break word.to_ascii_lowercase(),
         }
     };
     // The built-in `restore` takes a directory, and Redis's a key and a TTL.
     let has_ttl = args.get(at + 2).is_some_and(|ttl| ttl.to_string_lossy().parse::<i64>().is_ok());
     if Command::has_subcommand(&name) && !(name == "restore" && has_ttl) {
-        args[at] = name.into();
-        if is_literal {
+        if is_literal && root.find_subcommand(&name).is_some_and(|command| !command.has_subcommands()) {
             args.insert(at + 1, "--".into());
         }
+        args[at] = name.into();
     } else if lookup(name.as_bytes()).is_some() || unsupported::alternative(name.as_bytes()).is_some() {
+        if !is_literal && args[at..].contains(&"--help".into()) {
+            return Err(usage(format!("`{name}` is a Redis command; `trellis-cli command docs {name}` describes it")));
+        }
         let mut words = args[at..].iter().filter_map(|word| word.to_str()).filter(|word| word.starts_with("--"));
-        let is_option =
-            |word: &&str| *word == "--help" || option(&root, word.split('=').next().unwrap_or(word)).is_some();
+        let is_option = |word: &&str| option(&root, word.split('=').next().unwrap_or(word)).is_some();
         if let Some(word) = words.find(is_option).filter(|_| !is_literal).and_then(|word| word.split('=').next()) {
             return Err(usage(format!("put {word} before `{name}`; to send it as data, put `--` before `{name}`")));
         }
         args.splice(at..at, ["redis".into(), "--".into()]);
+    } else if !has_address && name != "help" {
+        let name = redact::address(&name);
+        return Err(usage(format!("`{}` is neither a command nor an address with a port", name.escape_debug())));
     }
     Ok(args)
 }
@@ -96,7 +109,7 @@ mod tests {
             ("-h a -p 7 GET k", "a:7", 0),
             ("--port 7 -n 2 get k", "localhost:7", 2),
             ("-h ::1 get k", "[::1]:5000", 0),
-            ("-c -u redis://a/3 get k", "a:6379", 3),
+            ("-cu redis://a/3 get k", "a:6379", 3),
             ("-s t.sock get k", "./t.sock", 0),
             ("/run/t.sock Get k", "/run/t.sock", 0),
         ] {
@@ -125,6 +138,8 @@ mod tests {
             let Some(Command::Redis { args }) = parse(line).unwrap().command else { panic!("{line}") };
             assert_eq!(args.join(" ".as_ref()), expected);
         }
+        assert!(matches!(parse("-- a:1 keyspace list").unwrap().command, Some(Command::Keyspace(_))));
+        assert!(parse("gett k").unwrap_err().to_string().contains("`gett` is neither a command nor an address"));
         assert!(matches!(parse("restore dir --replace").unwrap().command, Some(Command::Restore { .. })));
         assert!(parse("rpush k a --consistency=all").unwrap_err().to_string().contains("put --consistency before"));
     }

@@ -52,7 +52,7 @@ enum Command {
         show: bool,
     },
     /// Verify an exported history; exits 1 at the first fault
-    #[command(override_usage = "trellis-cli history --verify FILE [OPTIONS]\n       trellis-cli HOST:PORT history KEY")]
+    #[command(override_usage = "trellis-cli history --verify FILE [OPTIONS]\n       trellis-cli [ADDRESS] history KEY")]
     History {
         /// File written by `history KEY --export`; `-` reads standard input
         #[arg(long, value_name = "FILE")]
@@ -79,8 +79,11 @@ enum Command {
 /// Parses `args` if the first argument is an offline command.
 pub(crate) fn parse(args: &[OsString]) -> Option<Result<Offline, clap::Error>> {
     let named = args.get(1).and_then(|first| first.to_str())?;
-    // With the default address, `history KEY` needs a node. The offline form starts with an option.
-    let has_key = named == "history" && args.get(2).is_some_and(|next| !next.to_string_lossy().starts_with('-'));
+    // With the default address, `history KEY` needs a node. Only the offline form has a file after `--verify`.
+    let is_file = |arg: &OsString| arg == "-" || !arg.to_string_lossy().starts_with('-');
+    let has_file = args.windows(2).any(|pair| pair[0] == "--verify" && is_file(&pair[1]))
+        || args.iter().any(|arg| arg.to_string_lossy().starts_with("--verify="));
+    let has_key = named == "history" && !has_file && args[2..].iter().any(is_file);
     (Command::has_subcommand(named) && !has_key).then(|| parse_redacted(args.to_vec()))
 }
 

@@ -113,7 +113,7 @@ impl Progress {
             (json["expired"], json["reasons"]) = (expired.into(), json!(reasons));
             line(&json.to_string())?;
         } else {
-            report(if expired > 0 { format!("{summary}, {expired} had expired") } else { summary });
+            report(if expired > 0 { format!("{summary}, {expired} expired keys skipped") } else { summary });
             reasons.iter().for_each(|(reason, count)| report(format_args!("  {count} failed: {reason}")));
         }
         result.and(if failed > 0 { Err(Failure::Reported) } else { Ok(()) })

@@ -172,6 +172,10 @@ impl Prompt {
             cluster.level = Some(level);
         }
         let Some(command) = parsed.command else { return Ok(()) };
+        if matches!(command, Command::Export { .. }) {
+            // An export covers all databases.
+            cluster.database = 0;
+        }
         if matches!(&command, Command::Put { value, .. } if value == "-") {
             let message = "cannot read a value from standard input at the prompt; `set KEY -` stores a `-`";
             return Err(Failure::Usage(message.into()));

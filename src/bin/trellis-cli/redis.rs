@@ -7,13 +7,14 @@ use std::os::unix::ffi::OsStrExt;
 use bytes::Bytes;
 
 use trellis::client::Value;
+use trellis::protocol::access::NOAUTH;
 use trellis::protocol::commands::{lookup, unsupported};
 
 use super::arguments::Arguments;
 use super::commands::standard_input;
 use super::resp::{Args, args};
 use super::terminal::{self, line};
-use super::{Failure, replies};
+use super::{Failure, cluster, replies};
 
 /// Commands that keep sending messages until the connection closes.
 const STREAMING: [&str; 4] = ["subscribe", "psubscribe", "ssubscribe", "monitor"];
@@ -54,6 +55,7 @@ pub(crate) async fn run(arguments: &Arguments, words: &[OsString]) -> Result<(),
 
 fn print(arguments: &Arguments, reply: &Value) -> Result<(), Failure> {
     match reply {
+        Value::Error(text) if text == NOAUTH => Err(Failure::Request(format!("{NOAUTH}{}", cluster::LOGIN_HINT))),
         Value::Error(text) => Err(Failure::Request(String::from_utf8_lossy(text).into_owned())),
         _ if arguments.json => line(&replies::json(reply).to_string()),
         _ if arguments.no_raw || io::stdout().is_terminal() && !arguments.raw => line(&replies::show(reply)),

@@ -1,5 +1,6 @@
 //! A dedicated RESP connection to a Trellis node or a Redis server.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::Duration;
 
@@ -9,7 +10,6 @@ use tokio::time::timeout;
 
 use trellis::base::limits::{COMMAND_BYTES_MAX, READ_CHUNK_BYTES};
 use trellis::base::reply::Wire;
-use trellis::base::user::DEFAULT_USER;
 use trellis::client::Value;
 use trellis::net::public_tls::HostTls;
 use trellis::net::{Connector, Stream};
@@ -29,6 +29,35 @@ macro_rules! args {
     ($($word:expr),*) => { vec![$(bytes::Bytes::copy_from_slice(AsRef::<[u8]>::as_ref(&$word))),*] };
 }
 pub(crate) use args;
+
+/// Returns a bulk string or an error as text.
+pub(crate) fn text(reply: &Value) -> String {
+    match reply {
+        Value::Bulk(bytes) | Value::Error(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+        _ => String::new(),
+    }
+}
+
+/// Parses the reply of `INFO`.
+pub(crate) fn info_fields(reply: &Value) -> BTreeMap<String, String> {
+    let field = |line: &str| line.split_once(':').map(|(name, value)| (name.to_owned(), value.to_owned()));
+    text(reply).lines().filter_map(field).collect()
+}
+
+/// The commands that read the page of a database's keys at `cursor`.
+pub(crate) fn scan_request(database: u64, cursor: &str) -> Vec<Args> {
+    vec![args!["SELECT", database.to_string()], args!["SCAN", cursor, "COUNT", "500"]]
+}
+
+/// Returns the next cursor, unless the page is the last, and the keys. An error is the server's reply.
+pub(crate) fn scan_page(replies: &[Value]) -> Result<(Option<String>, Vec<Bytes>), &Value> {
+    match replies {
+        [Value::Simple(_), Value::Array(page)] if page.len() == 2 => {
+            Ok((Some(text(&page[0])).filter(|cursor| cursor != "0"), strings(page[1].clone())))
+        }
+        _ => Err(replies.iter().find(|reply| !matches!(reply, Value::Simple(_))).unwrap_or(&Value::Null)),
+    }
+}
 
 /// Returns the bulk strings in an array.
 pub(crate) fn strings(reply: Value) -> Vec<Bytes> {
@@ -57,11 +86,9 @@ impl Endpoint {
         let unreachable = |error| Failure::Unreachable(format!("{} cannot be reached: {error}", self.server));
         let (stream, replies) = (open.await.map_err(unreachable)?, ReplyReader::new(COMMAND_BYTES_MAX));
         let mut connection = Connection { server: self.server.clone(), stream, buf: BytesMut::new(), replies };
-        match &self.login {
-            // Redis 5 has no user names.
-            Some((user, password)) if user == DEFAULT_USER => _ = connection.call(args!["AUTH", password]).await?,
-            Some((user, password)) => _ = connection.call(args!["AUTH", user, password]).await?,
-            None => {}
+        if let Some((user, password)) = &self.login {
+            // A server without a password accepts any for the user `default`, but only in this form.
+            connection.call(args!["AUTH", user, password]).await?;
         }
         Ok(connection)
     }

@@ -8,13 +8,13 @@ use std::time::Duration;
 use futures_util::future::{join_all, select_all};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use trellis::client::Client;
+use trellis::net::{Connector, Net};
 use trellis::options::dev::DevFlags;
 use trellis::options::{OptionsError, parse_redacted};
 
@@ -63,7 +63,7 @@ pub(crate) fn main() -> ExitCode {
 }
 
 async fn run(flags: &DevFlags) -> io::Result<()> {
-    let kinds = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
+    let kinds = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup(), SignalKind::quit()];
     let mut signals = kinds.into_iter().map(signal).collect::<io::Result<Vec<_>>>()?;
     // Strong keyspaces need data directories.
     let temporary = tempfile::Builder::new().prefix("trellis-dev-").tempdir()?;
@@ -72,15 +72,17 @@ async fn run(flags: &DevFlags) -> io::Result<()> {
         result = supervise(flags, flags.data_dir.as_deref().unwrap_or(temporary.path()), &mut nodes) => result,
         _ = select_all(signals.iter_mut().map(|signal| Box::pin(signal.recv()))) => Ok(()),
     };
-    // Temporary data needs no orderly shutdown.
-    let signal = if flags.data_dir.is_some() { Signal::SIGTERM } else { Signal::SIGKILL };
-    join_all(nodes.into_iter().map(|node| stop(node, signal))).await;
+    if result.is_ok() {
+        // Otherwise each node would warn that the others are down.
+        nodes.iter().for_each(|node| node.log.abort());
+    }
+    join_all(nodes.into_iter().map(stop)).await;
     temporary.close().and(result)
 }
 
-async fn stop(mut node: Node, signal: Signal) {
+async fn stop(mut node: Node) {
     if let Some(pid) = node.process.id() {
-        let _ = kill(Pid::from_raw(pid.cast_signed()), signal);
+        let _ = kill(Pid::from_raw(pid.cast_signed()), Signal::SIGTERM);
     }
     if timeout(STOP_MAX, node.process.wait()).await.is_err() {
         let _ = node.process.kill().await;
@@ -96,7 +98,10 @@ async fn supervise(flags: &DevFlags, dir: &Path, nodes: &mut Vec<Node>) -> io::R
         let node = nodes.last_mut().expect("a node was added");
         let output = node.process.stdout.take().expect("it is piped");
         let Some(ready) = BufReader::new(output).lines().next_line().await? else {
-            return Err(io::Error::other(format!("{} did not start; if a port is in use, change --port", node.name)));
+            return Err(io::Error::other(format!(
+                "{} did not start; see its error above. --port selects other ports",
+                node.name
+            )));
         };
         node.ready = ready;
     }
@@ -138,11 +143,14 @@ async fn forward_log(name: String, log: impl AsyncRead + Unpin) {
     }
 }
 
-/// Returns at once if the node's options, such as a password, keep this process out.
+/// Returns at once if the node's options have disabled plain HTTP.
 async fn wait_until_ready(node: &Node) {
-    let address = node.address("main").unwrap_or_default();
-    let Ok(client) = Client::connect([address]).await else { return };
-    while !matches!(client.admin(Some(address), "health").await, Ok((200, _))) {
+    let status = async || {
+        let mut stream = Connector::from(Net::Os).connect_by_name(node.address("admin")?, JOIN_MAX).await.ok()?;
+        stream.write_all(b"HEAD /health/ready HTTP/1.1\r\nHost: localhost\r\n\r\n").await.ok()?;
+        BufReader::new(stream).lines().next_line().await.ok()?
+    };
+    while status().await.is_some_and(|line| line.starts_with("HTTP/1.1 503")) {
         sleep(POLL_INTERVAL).await;
     }
 }
@@ -155,10 +163,10 @@ fn describe(flags: &DevFlags, dir: &Path, nodes: &[Node]) {
         text += &format!("  {}  {main}{memcached}  pid {pid}\n", node.name);
     }
     let [main, admin] = ["main", "admin"].map(|listener| nodes[0].address(listener).unwrap_or_default());
-    let fate = if flags.data_dir.is_some() { "" } else { " and deletes its data" };
+    let suffix = if flags.data_dir.is_some() { "" } else { " and deletes its data" };
     say(&format!(
         "{text}\n  Dashboard  http://{admin}/\n  Try        trellis-cli {main} set greeting hello\n  Data       {}\n\n\
-         Ctrl-C stops the cluster{fate}.",
+         Ctrl-C stops the cluster{suffix}.",
         dir.display()
     ));
 }

@@ -132,7 +132,9 @@ impl<R: Read> Reader<R> {
             return Err(Error::Damaged("the checksum is wrong"));
         }
         if !input.is_at_end()? {
-            return Err(Error::Damaged("there are bytes after its end, as in an append-only file"));
+            return Err(Error::Damaged(
+                "there are bytes after its end; instead of an append-only file, use one from BGSAVE",
+            ));
         }
         Ok(())
     }

@@ -161,7 +161,7 @@ impl<R: Read> Decoder<R> {
         Ok(builder)
     }
 
-    /// Each field follows its distance from the earliest expiry time plus 1, or 0 if it does not expire.
+    /// Each field is preceded by its offset from the earliest expiry time plus 1, or by 0 if it does not expire.
     fn hash_with_expiry(&mut self) -> Result<Builder> {
         let earliest = self.input.time()?;
         self.counted(Hash, |input, hash| {
@@ -223,7 +223,7 @@ impl<R: Read> Decoder<R> {
         Ok((0..9).map(|n| char::from(MODULE_LETTERS[(id >> (58 - 6 * n)) as usize & 63])).collect())
     }
 
-    /// Each item follows a tag for its type, and tag 0 ends the data.
+    /// Each item is preceded by a type tag, and tag 0 ends the data.
     pub(super) fn skip_module_data(&mut self) -> Result<()> {
         loop {
             match self.input.number()? {

@@ -40,7 +40,7 @@ pub(crate) fn command(key: &Key) -> Result<Args, String> {
 /// Describes the part of a key's value that its command does not store.
 pub(crate) fn omission(key: &Key) -> Option<String> {
     let Value::Collection(_, Some(omitted)) = key.value else { return None };
-    Some(format!("stored without its {omitted}"))
+    Some(format!("incomplete: {omitted} were not copied"))
 }
 
 impl Loader<'_> {

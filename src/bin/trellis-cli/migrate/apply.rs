@@ -6,29 +6,32 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
-use trellis::base::database::DATABASES;
-use trellis::base::limits::{COMMAND_BYTES_MAX, REQUEST_TIMEOUT};
+use trellis::base::database::{DATABASES, stored_key};
+use trellis::base::limits::{REQUEST_TIMEOUT, VALUE_BYTES_DEFAULT};
 use trellis::client::Value;
-use trellis::protocol::resp::read::ReplyReader;
+use trellis::protocol::rdb::Key;
 
 use super::super::cluster::Cluster;
 use super::super::import::loader::Origin;
 use super::super::import::rdb::{self, NO_DATABASE};
+use super::super::items::is_transient;
 use super::super::progress::Progress;
 use super::super::resp::{Args, Connection, args, strings};
-use super::source::{KeyCopy, KeyId, Source};
+use super::classify::{Kind, Write, classify};
+use super::source::{COPY_KEYS_MAX, KeyCopy, KeyId, Source};
 use super::spool::Spool;
-use super::stale::{ExpiringKeys, StaleKeys};
+use super::stale::{Filters, StaleKeys};
+use super::stream::Stream;
 use super::{Failure, Scope};
 
 const BATCH_COMMANDS: usize = 1000;
 const BATCH_BYTES: usize = 1 << 20;
-/// Commands that change no keys. The cluster has no clients yet, so transactions need no isolation.
-const IGNORED: [&str; 7] = ["ping", "replconf", "multi", "exec", "publish", "spublish", "script"];
-/// Commands whose effect does not depend on the state of their keys. `SET` is one unless it has `KEEPTTL` or `XX`.
-const OVERWRITING: [&str; 6] = ["del", "unlink", "mset", "setex", "psetex", "restore"];
+/// The source also sends these commands for its own expiry and eviction.
+const DELETES: [&str; 3] = ["del", "unlink", "hdel"];
+/// Beyond this many stale keys, a TTL that is too long by the lag is not corrected.
+const STALE_FOR_TTL_MAX: usize = 500_000;
 /// Errors after which a copy is tried again.
 const TRANSIENT: [&str; 3] = ["BUSY ", "NOQUORUM ", "TIMEOUT "];
 
@@ -41,10 +44,14 @@ enum Step {
         probes: usize,
     },
     Copy(KeyId),
-    Select,
+    /// A command that must succeed.
+    Control,
     /// The following steps have no reply.
     MarkStale(Vec<KeyId>),
     Lose(KeyId, String),
+    /// A copy that is too large for a RESP request. It is the last step.
+    LargeCopy(KeyId, Args),
+    Stop(String),
 }
 
 #[derive(Default)]
@@ -56,9 +63,13 @@ struct Batch {
 }
 
 impl Batch {
+    fn is_full(&self) -> bool {
+        self.bytes >= BATCH_BYTES || matches!(self.steps.last(), Some(Step::LargeCopy(..) | Step::Stop(_)))
+    }
+
     fn select(&mut self, database: u64) {
         if self.database.replace(database) != Some(database) {
-            self.push(args!["SELECT", database.to_string()], Step::Select);
+            self.push(args!["SELECT", database.to_string()], Step::Control);
         }
     }
 
@@ -69,39 +80,6 @@ impl Batch {
     }
 }
 
-/// Parses the commands in the spool.
-pub(super) struct Stream<'a> {
-    spool: &'a Spool,
-    buf: BytesMut,
-    reader: ReplyReader,
-    /// The offsets of the end of `buf` and of the last command.
-    buffered: u64,
-    offset: u64,
-    database: u64,
-}
-
-impl<'a> Stream<'a> {
-    pub(super) fn new(spool: &'a Spool, database: u64) -> Self {
-        let (offset, reader) = (spool.applied.get(), ReplyReader::new(COMMAND_BYTES_MAX));
-        Self { spool, buf: BytesMut::new(), reader, buffered: offset, offset, database }
-    }
-
-    fn next(&mut self) -> Result<Option<Args>, Failure> {
-        let invalid = |reason: String| Failure::Request(format!("the replication stream is invalid: {reason}"));
-        loop {
-            if let Some(value) = self.reader.next(&mut self.buf).map_err(|error| invalid(error.to_string()))? {
-                self.offset = self.buffered - self.buf.len() as u64;
-                let command = Some(strings(value)).filter(|command| !command.is_empty());
-                return command.map(Some).ok_or_else(|| invalid("expected a command".into()));
-            }
-            match self.spool.pop(&mut self.buf)? {
-                0 => return Ok(None),
-                len => self.buffered += len,
-            }
-        }
-    }
-}
-
 pub(super) struct Applier<'a> {
     pub(super) source: Source,
     pub(super) spool: &'a Spool,
@@ -109,12 +87,19 @@ pub(super) struct Applier<'a> {
     pub(super) stale: StaleKeys,
     /// The number of writes that the cluster has accepted.
     pub(super) writes: u64,
-    stream: Stream<'a>,
-    target: Connection,
-    scope: Scope,
-    expiring: ExpiringKeys,
+    /// The number of writes that a client of the source must have made.
+    pub(super) client_writes: u64,
+    /// Commands up to this offset have waited for more than a second.
+    pub(super) late_until: u64,
     /// Copies that wait for the stream to reach their offsets.
-    copies: VecDeque<KeyCopy>,
+    pub(super) copies: VecDeque<KeyCopy>,
+    stream: Stream<'a>,
+    cluster: &'a Cluster,
+    target: Connection,
+    /// The node disconnects a client that sends a longer argument.
+    argument_bytes_max: usize,
+    scope: Scope,
+    filters: Filters,
     /// The count and first error of refused commands, by name.
     refused: BTreeMap<String, (u64, String)>,
 }
@@ -123,17 +108,13 @@ fn error_in(reply: Option<Value>) -> Option<String> {
     if let Some(Value::Error(text)) = reply { Some(String::from_utf8_lossy(&text).into_owned()) } else { None }
 }
 
-fn number(arg: Option<&Bytes>) -> Option<u64> {
-    str::from_utf8(arg?).ok()?.parse().ok()
-}
-
 impl<'a> Applier<'a> {
     pub(super) async fn connect(
-        cluster: &Cluster,
+        cluster: &'a Cluster,
         source: Source,
         stream: Stream<'a>,
         scope: Scope,
-        expiring: ExpiringKeys,
+        filters: Filters,
         progress: &'a mut Progress,
     ) -> Result<Self, Failure> {
         let mut target = cluster.endpoint.connect().await?;
@@ -141,20 +122,34 @@ impl<'a> Applier<'a> {
         if let Some(level) = cluster.level {
             target.call(args!["TRELLIS", "CONSISTENCY", level.to_string()]).await?;
         }
-        let (spool, stale, copies, refused) = (stream.spool, StaleKeys::default(), VecDeque::new(), BTreeMap::new());
-        Ok(Self { source, spool, progress, stale, writes: 0, stream, target, scope, expiring, copies, refused })
+        let limit = target.call(args!["CONFIG", "GET", "proto-max-bulk-len"]).await.map(strings).unwrap_or_default();
+        let limit = limit.get(1).and_then(|limit| str::from_utf8(limit).ok()?.parse().ok());
+        Ok(Self {
+            source,
+            spool: stream.spool,
+            progress,
+            stale: StaleKeys::default(),
+            writes: 0,
+            client_writes: 0,
+            late_until: 0,
+            copies: VecDeque::new(),
+            stream,
+            cluster,
+            target,
+            argument_bytes_max: limit.unwrap_or(VALUE_BYTES_DEFAULT),
+            scope,
+            filters,
+            refused: BTreeMap::new(),
+        })
     }
 
-    pub(super) fn has_copies(&self) -> bool {
-        !self.copies.is_empty()
-    }
-
-    /// Reads up to `limit` stale keys from the source, unless earlier copies are waiting. Returns their size.
-    pub(super) async fn request_copies(&mut self, limit: usize) -> Result<usize, Failure> {
-        if self.has_copies() {
+    /// Reads some stale keys from the source, unless earlier copies are waiting. Returns their size.
+    pub(super) async fn request_copies(&mut self) -> Result<usize, Failure> {
+        if !self.copies.is_empty() {
             return Ok(0);
         }
-        self.copies = self.source.copy(self.stale.waiting.iter().take(limit).cloned().collect(), true).await?.into();
+        let keys: Vec<KeyId> = self.stale.waiting.iter().take(COPY_KEYS_MAX).cloned().collect();
+        self.copies = self.source.copy(&keys, true).await?.into();
         Ok(self.copies.iter().map(|copy| copy.size).sum())
     }
 
@@ -169,25 +164,36 @@ impl<'a> Applier<'a> {
             } else {
                 break;
             }
-            if batch.bytes >= BATCH_BYTES {
+            if batch.is_full() {
                 break;
             }
         }
         let has_advanced = !batch.steps.is_empty() || self.stream.offset > self.spool.applied.get();
+        if batch.steps.is_empty() {
+            // A node that has restarted may have lost the data.
+            batch.push(args!["PING"], Step::Control);
+        }
         let mut replies = self.target.pipeline(batch.commands).await?.into_iter();
-        batch.steps.into_iter().try_for_each(|step| self.complete(step, &mut replies))?;
+        for step in batch.steps {
+            self.complete(step, &mut replies).await?;
+        }
         self.spool.applied.set(self.stream.offset);
         Ok(has_advanced)
     }
 
-    fn add_copy(&mut self, key: &trellis::protocol::rdb::Key, batch: &mut Batch) {
+    fn is_too_large(&self, command: &[Bytes]) -> bool {
+        command.iter().any(|arg| arg.len() > self.argument_bytes_max)
+    }
+
+    fn add_copy(&mut self, key: &Key, batch: &mut Batch) {
         let id = (key.database, key.name.clone());
         if key.expires_at.is_some() {
-            self.expiring.insert(&key.name);
+            self.filters.expiring.insert(&key.name);
         }
+        batch.steps.extend(rdb::omission(key).map(|reason| Step::Lose(id.clone(), reason)));
         match rdb::command(key) {
+            Ok(command) if self.is_too_large(&command) => batch.steps.push(Step::LargeCopy(id, command)),
             Ok(command) => {
-                batch.steps.extend(rdb::omission(key).map(|reason| Step::Lose(id.clone(), reason)));
                 batch.select(key.database);
                 batch.push(command, Step::Copy(id));
             }
@@ -197,70 +203,66 @@ impl<'a> Applier<'a> {
 
     async fn add_command(&mut self, command: Args, batch: &mut Batch) -> Result<(), Failure> {
         let (name, database) = (String::from_utf8_lossy(&command[0]).to_lowercase(), self.stream.database);
-        let stop =
-            |reason: &str| Err(Failure::Request(format!("stopped: the source ran {}, {reason}", name.to_uppercase())));
-        let option_at =
-            |option: &str| command.iter().skip(3).position(|arg| arg.eq_ignore_ascii_case(option.as_bytes()));
-        match (name.as_str(), &command[1..]) {
-            (name, _) if IGNORED.contains(&name) => {}
-            ("select", _) => self.stream.database = number(command.get(1)).unwrap_or(0),
-            ("swapdb", _) => return stop("which is not supported"),
-            ("function", _) => self.progress.lose("a FUNCTION command", "functions are not supported"),
+        let stop = |reason: &str| Step::Stop(format!("stopped: the source ran {}, {reason}", name.to_uppercase()));
+        let (kind, scope) = (classify(&name, &command[1..]), self.scope);
+        match kind {
+            Kind::Ignored => {}
+            Kind::Select(selected) => self.stream.database = selected,
+            Kind::Swap([a, b]) if a == b || !scope.includes(a) && !scope.includes(b) => {}
+            Kind::Swap(_) => batch.steps.push(stop("which is not supported")),
+            Kind::LoadFunctions => self.progress.lose("a new function library", "functions are not supported"),
             // One of the two databases may be out of scope.
-            ("move", [key, to]) => {
-                batch
-                    .steps
-                    .push(Step::MarkStale(vec![(database, key.clone()), (number(Some(to)).unwrap_or(0), key.clone())]));
+            Kind::Transfer { key, to, deletes } => {
+                let databases = [to].into_iter().chain(deletes.then_some(database));
+                batch.steps.push(Step::MarkStale(databases.map(|database| (database, key.clone())).collect()));
             }
-            ("copy", [_, to, ..]) if let Some(at) = option_at("db") => {
-                batch.steps.push(Step::MarkStale(vec![(number(command.get(at + 4)).unwrap_or(0), to.clone())]));
+            Kind::FlushDatabase | Kind::Write(_) if !scope.includes(database) => {}
+            Kind::FlushAll | Kind::FlushDatabase if scope.is_shared => {
+                batch.steps.push(stop("which would delete the cluster's other keys"));
             }
-            (name, _) if name != "flushall" && !self.scope.includes(database) => {}
-            ("flushall" | "flushdb", _) if self.scope.is_shared => {
-                return stop("which would delete the cluster's other keys");
-            }
-            ("flushall", _) => batch.push(command, Step::Write { name, keys: Vec::new(), probes: 0 }),
-            _ => {
-                let is_blind_set =
-                    name == "set" && ["keepttl", "xx", "ifeq", "ifdeq"].iter().all(|it| option_at(it).is_none());
-                let overwrites = is_blind_set || OVERWRITING.contains(&name.as_str());
-                let keys = self.source.keys_of(&command).await?;
-                self.add_write(name, command, keys, overwrites, batch);
+            Kind::FlushAll => batch.push(command, Step::Write { name, keys: Vec::new(), probes: 0 }),
+            Kind::FlushDatabase => self.add_write(name, command, &[], Write::default(), batch),
+            Kind::Write(write) => {
+                self.client_writes += u64::from(!DELETES.contains(&name.as_str()));
+                let names = self.source.keys_of(&command).await?;
+                self.add_write(name, command, &names, write, batch);
             }
         }
         Ok(())
     }
 
-    fn add_write(&mut self, name: String, command: Args, names: Vec<Bytes>, overwrites: bool, batch: &mut Batch) {
+    fn add_write(&mut self, name: String, command: Args, names: &[Bytes], write: Write, batch: &mut Batch) {
         let database = self.stream.database;
         let keys: Vec<KeyId> = names.iter().map(|name| (database, name.clone())).collect();
-        if database >= DATABASES.into() {
+        if database >= DATABASES.into() || self.is_too_large(&command) {
             return batch.steps.push(Step::MarkStale(keys));
         }
         batch.select(database);
-        let probed: Vec<_> = names.iter().filter(|name| !overwrites && self.expiring.may_contain(name)).collect();
+        let Filters { expiring, existing } = &mut self.filters;
+        let inputs = if write.overwrites { &[] } else { names };
+        let probed: Vec<_> = inputs.iter().filter(|name| expiring.may_contain(name)).collect();
         batch.commands.extend(probed.iter().map(|name| args!["PTTL", name]));
-        let probes = probed.len();
         // `RENAME` and `COPY` pass an expiry time on.
-        let may_set_expiry = name.contains("expire") || name.ends_with("ex") || name == "restore";
-        if probes > 0 || may_set_expiry || name == "set" && command.len() > 3 {
-            names.iter().for_each(|name| self.expiring.insert(name));
+        if write.sets_expiry || !probed.is_empty() {
+            names.iter().for_each(|name| expiring.insert(name));
         }
-        // There is no probe for the expiry of hash fields.
-        let changes_field_expiry = name.starts_with('h') && (name.contains("expire") || name == "hpersist");
-        let stale = changes_field_expiry.then(|| Step::MarkStale(keys.clone()));
-        batch.push(command, Step::Write { name, keys, probes });
+        let is_late = write.is_relative && self.stream.offset <= self.late_until;
+        let is_stale = write.is_unverifiable
+            || inputs.iter().any(|name| existing.may_contain(name))
+            || is_late && self.stale.waiting.len() < STALE_FOR_TTL_MAX;
+        let stale = is_stale.then(|| Step::MarkStale(keys.clone()));
+        batch.push(command, Step::Write { name, keys, probes: probed.len() });
         batch.steps.extend(stale);
     }
 
-    fn complete(&mut self, step: Step, replies: &mut impl Iterator<Item = Value>) -> Result<(), Failure> {
+    async fn complete(&mut self, step: Step, replies: &mut impl Iterator<Item = Value>) -> Result<(), Failure> {
         match step {
-            Step::Select => error_in(replies.next()).map_or(Ok(()), |error| Err(Failure::Request(error)))?,
+            Step::Control => error_in(replies.next()).map_or(Ok(()), |error| Err(Failure::Request(error)))?,
             Step::Write { name, keys, probes } => {
-                // The key must have lasted until the write, which follows within the node's request timeout.
-                let lasts =
+                // The key must not expire before the write, which follows within the node's request timeout.
+                let outlives_write =
                     |ttl: &Value| matches!(*ttl, Value::Int(ms) if ms == -1 || ms > REQUEST_TIMEOUT.as_millis() as i64);
-                let may_have_expired = replies.by_ref().take(probes).filter(|ttl| !lasts(ttl)).count() > 0;
+                let may_have_expired = replies.by_ref().take(probes).filter(|ttl| !outlives_write(ttl)).count() > 0;
                 let error = error_in(replies.next());
                 if may_have_expired
                     || error.is_some()
@@ -271,10 +273,10 @@ impl<'a> Applier<'a> {
                 match error {
                     None => self.writes += 1,
                     Some(error) if keys.is_empty() => self.progress.lose(&name.to_uppercase(), &error),
-                    // An error on a key that was already different says nothing about the command.
                     Some(error) if error.starts_with("ERR unknown") || error.starts_with("CROSSSLOT") => {
                         self.refused.entry(name).or_insert((0, error)).0 += 1;
                     }
+                    // Other errors may come from a key that was already different.
                     Some(_) => {}
                 }
             }
@@ -283,6 +285,15 @@ impl<'a> Applier<'a> {
                 Some(error) if TRANSIENT.iter().any(|word| error.starts_with(word)) => {}
                 Some(error) => self.lose(&id, &error),
             },
+            Step::LargeCopy(id, mut command) => {
+                command[0] = stored_key(id.0 as u8, &command[0]);
+                match self.cluster.client.pipeline(vec![command], self.cluster.level).await.remove(0) {
+                    Ok(_) => self.stale.remove(&id),
+                    Err(error) if is_transient(&error) => {}
+                    Err(error) => self.lose(&id, &error.to_string()),
+                }
+            }
+            Step::Stop(reason) => return Err(Failure::Request(reason)),
             Step::MarkStale(keys) => self.mark_stale(&keys),
             Step::Lose(id, reason) => self.lose(&id, &reason),
         }
@@ -309,13 +320,11 @@ impl<'a> Applier<'a> {
     /// Reports the keys that are still stale, and the commands that the application will be unable to use.
     pub(super) fn finish(mut self) {
         for id in self.stale.waiting.clone() {
-            self.lose(&id, "may differ from the source, which was unreachable or still receiving writes");
+            self.lose(&id, "may differ from the source, and could not be copied again");
         }
         for (name, (count, error)) in &self.refused {
             let name = name.to_uppercase();
-            self.progress.print(&format!(
-                "warning: the cluster refused {count} {name} commands, so their keys were copied: {error}"
-            ));
+            self.progress.print(&format!("warning: the cluster refused {count} {name} commands: {error}"));
         }
         self.progress.print(&format!("applied {} writes, up to offset {}", self.writes, self.spool.applied.get()));
     }

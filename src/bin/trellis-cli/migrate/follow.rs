@@ -3,91 +3,135 @@
 use std::time::Duration;
 
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::super::resp::REPLY_MAX;
 use super::Failure;
 use super::apply::Applier;
+use super::source::COPY_KEYS_MAX;
 
 const TICK: Duration = Duration::from_secs(1);
-/// Keys that are copied again in one round.
-const ROUND_KEYS: usize = 500;
 /// Limits the load that copying large keys puts on the source.
 const COPIED_BYTES_PER_TICK: usize = 8 << 20;
-/// Passes over the stale keys at cut-over. One is enough once the source receives no writes.
-const FINAL_PASSES_MAX: usize = 5;
+/// The cut-over ends once the source has had no writes for this long. It waits for a limited number of such intervals.
+const QUIET_INTERVAL: Duration = Duration::from_millis(500);
+const INTERVALS_MAX: usize = 60;
 
-/// Applies the stream until a signal arrives or the source is lost.
-pub(super) async fn run(mut applier: Applier<'_>) -> Result<(), Failure> {
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-    let mut stop = async || tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {} };
-    applier.progress.stop_clock();
-    let keys = applier.progress.done;
-    applier
-        .progress
-        .print(&format!("copied {keys} keys; following. To cut over, stop writing to the source and press Ctrl-C"));
-    let (mut ticks, mut copied_bytes) = (interval(TICK), 0);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        let is_idle = !applier.apply_batch().await?;
-        if is_idle && applier.spool.failure.borrow().is_some() {
-            break;
+impl Applier<'_> {
+    /// Applies the stream until a signal arrives or the source is lost.
+    pub(super) async fn run(mut self) -> Result<(), Failure> {
+        let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+        let mut stop = async || tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {} };
+        self.progress.stop_clock();
+        let advice = "To cut over, stop writing to the source and press Ctrl-C";
+        self.progress.print(&format!("copied {} keys; following. {advice}", self.progress.done));
+        let mut result = self.follow(&mut stop).await;
+        if result.is_ok() {
+            result = tokio::select! {
+                result = self.cut_over() => result,
+                () = stop() => Err(Failure::Request("interrupted before the cluster had caught up".into())),
+            };
         }
-        let mut is_due = applier.stale.waiting.len() >= ROUND_KEYS;
-        tokio::select! {
-            biased;
-            () = stop() => break,
-            _ = ticks.tick() => {
-                (is_due, copied_bytes) = (true, usize::saturating_sub(copied_bytes, COPIED_BYTES_PER_TICK));
-                show_lag(&mut applier).await;
+        self.finish();
+        result
+    }
+
+    async fn follow(&mut self, stop: &mut impl AsyncFnMut()) -> Result<(), Failure> {
+        let (mut ticks, mut copied_bytes, mut last_error) = (interval(TICK), 0_usize, String::new());
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // The writes so far have waited for the whole copy.
+        let mut end = self.spool.received.get();
+        self.late_until = end;
+        loop {
+            let is_idle = !self.apply_batch().await?;
+            if is_idle && self.spool.failure.borrow().is_some() {
+                return Ok(());
             }
-            () = tokio::task::yield_now(), if !is_idle => {}
-            () = applier.spool.changed.notified() => {}
-        }
-        if is_due && copied_bytes < COPIED_BYTES_PER_TICK {
-            // After a failure, try again at the next tick. The cut-over reports it if it lasts.
-            copied_bytes += applier.request_copies(ROUND_KEYS).await.unwrap_or(COPIED_BYTES_PER_TICK);
-        }
-    }
-    let result = tokio::select! {
-        result = cut_over(&mut applier) => result,
-        () = stop() => Err(Failure::Request("interrupted before the cluster had caught up".into())),
-    };
-    applier.finish();
-    result
-}
-
-async fn show_lag(applier: &mut Applier<'_>) {
-    let (applied, stale) = (applier.writes, applier.stale.waiting.len());
-    let lag = match applier.source.offset().await {
-        Ok(end) => format!("lag {} bytes", end.saturating_sub(applier.spool.applied.get())),
-        Err(_) => "lag unknown".to_owned(),
-    };
-    applier.progress.status(format!("{lag}, {stale} keys to copy again, {applied} writes applied"));
-}
-
-/// Applies everything that the source has at this moment.
-async fn cut_over(applier: &mut Applier<'_>) -> Result<(), Failure> {
-    let end = applier.source.offset().await;
-    apply_up_to(applier, *end.as_ref().unwrap_or(&applier.spool.received.get())).await?;
-    applier.spool.failure.take().map_or(end, Err)?;
-    for _ in 0..FINAL_PASSES_MAX {
-        for _ in 0..applier.stale.waiting.len().div_ceil(ROUND_KEYS) {
-            applier.request_copies(ROUND_KEYS).await?;
-            apply_up_to(applier, 0).await?;
+            // Unlike a batch, this part can be cancelled.
+            let wait = async {
+                let is_tick = tokio::select! {
+                    biased;
+                    _ = ticks.tick() => true,
+                    () = tokio::task::yield_now(), if !is_idle => false,
+                    () = self.spool.changed.notified() => false,
+                };
+                if is_tick {
+                    copied_bytes = copied_bytes.saturating_sub(COPIED_BYTES_PER_TICK);
+                    self.late_until = end;
+                    end = self.show_lag().await.unwrap_or(end);
+                }
+                if (is_tick || self.stale.waiting.len() >= COPY_KEYS_MAX) && copied_bytes < COPIED_BYTES_PER_TICK {
+                    copied_bytes += self.request_copies().await.unwrap_or_else(|error| {
+                        if std::mem::replace(&mut last_error, error.to_string()) != last_error {
+                            self.progress.print(&format!("cannot copy keys again: {last_error}"));
+                        }
+                        // Wait for the next tick.
+                        COPIED_BYTES_PER_TICK
+                    });
+                }
+            };
+            tokio::select! {
+                biased;
+                () = stop() => return Ok(()),
+                () = wait => {}
+            }
         }
     }
-    Ok(())
-}
 
-/// Applies the stream up to at least `end`, and all requested copies.
-async fn apply_up_to(applier: &mut Applier<'_>, end: u64) -> Result<(), Failure> {
-    while applier.spool.applied.get() < end || applier.has_copies() {
-        if !applier.apply_batch().await? {
-            applier.spool.failure.take().map_or(Ok(()), Err)?;
-            let silent = |_| Failure::Unreachable("the source does not send its remaining writes".into());
-            timeout(REPLY_MAX, applier.spool.changed.notified()).await.map_err(silent)?;
+    /// Returns the end of the source's stream.
+    async fn show_lag(&mut self) -> Option<u64> {
+        let end = self.source.offset().await.ok();
+        let lag = end.map_or("unknown".into(), |end| format!("{} bytes", end.saturating_sub(self.spool.applied.get())));
+        let (stale, writes) = (self.stale.waiting.len(), self.writes);
+        self.progress.status(format!("lag {lag}, {stale} keys to copy again, {writes} writes applied"));
+        end
+    }
+
+    /// Applies everything that the source has, until it has no more writes.
+    async fn cut_over(&mut self) -> Result<(), Failure> {
+        for intervals in 0..INTERVALS_MAX {
+            let before = self.client_writes;
+            self.catch_up().await?;
+            if intervals > 0 && self.client_writes == before && self.stale.waiting.is_empty() {
+                return Ok(());
+            } else if intervals == 2 {
+                self.progress.print("waiting for the source's writes to stop; press Ctrl-C again to give up");
+            }
+            sleep(QUIET_INTERVAL).await;
+        }
+        Err(Failure::Request("the source still takes writes, and the cluster will lack the later ones".into()))
+    }
+
+    /// Applies the source's current stream, and copies the stale keys once.
+    async fn catch_up(&mut self) -> Result<(), Failure> {
+        let end = self.source.offset().await;
+        self.apply_up_to(*end.as_ref().unwrap_or(&self.spool.received.get())).await?;
+        self.check_stream()?;
+        end?;
+        let mut left = self.stale.waiting.len();
+        while left > 0 && !self.stale.waiting.is_empty() {
+            self.request_copies().await?;
+            left = left.saturating_sub(self.copies.len());
+            self.apply_up_to(0).await?;
+        }
+        Ok(())
+    }
+
+    fn check_stream(&self) -> Result<(), Failure> {
+        self.spool.failure.take().map_or(Ok(()), Err)
+    }
+
+    /// Applies the stream up to at least `end`, and all requested copies.
+    async fn apply_up_to(&mut self, end: u64) -> Result<(), Failure> {
+        loop {
+            let has_advanced = self.apply_batch().await?;
+            if self.spool.applied.get() >= end && self.copies.is_empty() {
+                return Ok(());
+            } else if !has_advanced {
+                self.check_stream()?;
+                let silent = |_| Failure::Unreachable("timed out waiting for the source's remaining writes".into());
+                timeout(REPLY_MAX, self.spool.changed.notified()).await.map_err(silent)?;
+            }
         }
     }
-    Ok(())
 }

@@ -94,13 +94,16 @@ async fn download(connection: &mut Connection) -> Result<File, Failure> {
 }
 
 impl Replica {
-    /// Downloads a snapshot to a temporary file. A refusal is a [`Failure::Request`].
+    /// Downloads a snapshot to a temporary file. A [`Failure::Request`] means that the source allows no replicas.
     pub(super) async fn start(endpoint: Endpoint, follow: bool) -> Result<(Self, File), Failure> {
         let (mut connection, reply) = handshake(&endpoint, follow, "?", "-1").await?;
         let position = reply.strip_prefix("+FULLRESYNC ").and_then(|rest| rest.split_once(' '));
         let Some((id, Ok(offset))) = position.map(|(id, offset)| (id, offset.parse())) else {
             let reason = reply.trim_start_matches('-');
-            return Err(Failure::Request(format!("{} refused to send a snapshot: {reason}", endpoint.server)));
+            let message = format!("{} refused to send a snapshot: {reason}", endpoint.server);
+            // Any other error means that the source has no complete data at the moment.
+            let is_disabled = reason.starts_with("ERR ") || reason.starts_with("NOPERM ");
+            return Err(if is_disabled { Failure::Request(message) } else { Failure::Unreachable(message) });
         };
         let file = download(&mut connection).await?;
         Ok((Self { endpoint, connection, replication_id: id.to_owned(), offset }, file))
@@ -129,7 +132,10 @@ impl Replica {
             spool.push(&self.connection.buf).map_err(temporary_file_failure)?;
             self.connection.buf.clear();
             tokio::select! {
-                received = self.connection.receive() => (silent_intervals, ()) = (0, received?),
+                received = self.connection.receive() => {
+                    received?;
+                    silent_intervals = 0;
+                }
                 _ = ticks.tick() => {
                     silent_intervals += 1;
                     self.connection.send([args!["REPLCONF", "ACK", spool.applied.get().to_string()]]).await?;

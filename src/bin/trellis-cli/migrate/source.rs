@@ -10,10 +10,12 @@ use trellis::protocol::commands::lookup;
 use trellis::protocol::rdb::{self, Key};
 
 use super::super::import::loader::Loader;
-use super::super::resp::{Args, Connection, Endpoint, args, strings};
+use super::super::resp::{Args, Connection, Endpoint, args, info_fields, scan_page, scan_request, strings, text};
 use super::Failure;
 
-const SCAN_COUNT: &str = "500";
+/// Limits of one request for copies. A single key may be larger.
+pub(super) const COPY_KEYS_MAX: usize = 500;
+const COPY_BYTES_MAX: i64 = 8 << 20;
 
 /// A database and a key in it.
 pub(super) type KeyId = (u64, Bytes);
@@ -28,21 +30,10 @@ pub(super) struct KeyCopy {
 
 pub(super) struct Source {
     pub(super) endpoint: Endpoint,
-    connection: Connection,
+    /// `None` after a request has failed or was cancelled.
+    connection: Option<Connection>,
     /// The server has `PEXPIRETIME`, which Redis 7 added.
     has_expire_time: bool,
-}
-
-fn text(reply: &Value) -> String {
-    match reply {
-        Value::Bulk(bytes) | Value::Error(bytes) => String::from_utf8_lossy(bytes).into_owned(),
-        _ => String::new(),
-    }
-}
-
-fn info_fields(reply: &Value) -> BTreeMap<String, String> {
-    let field = |line: &str| line.split_once(':').map(|(name, value)| (name.to_owned(), value.to_owned()));
-    text(reply).lines().filter_map(field).collect()
 }
 
 fn offset_in(info: &BTreeMap<String, String>) -> u64 {
@@ -53,16 +44,25 @@ impl Source {
     pub(super) async fn connect(endpoint: Endpoint) -> Result<Self, Failure> {
         let mut connection = endpoint.connect().await?;
         let reply = connection.pipeline(vec![args!["PEXPIRETIME", ""]]).await?;
-        Ok(Self { endpoint, connection, has_expire_time: !text(&reply[0]).starts_with("ERR unknown") })
+        Ok(Self {
+            endpoint,
+            connection: Some(connection),
+            has_expire_time: !text(&reply[0]).starts_with("ERR unknown"),
+        })
     }
 
     /// Reconnects once, because the source may have closed an idle connection. The commands must not write.
     async fn pipeline(&mut self, commands: Vec<Args>) -> Result<Vec<Value>, Failure> {
-        if let Ok(replies) = self.connection.pipeline(commands.clone()).await {
+        if let Some(mut connection) = self.connection.take()
+            && let Ok(replies) = connection.pipeline(commands.clone()).await
+        {
+            self.connection = Some(connection);
             return Ok(replies);
         }
-        self.connection = self.endpoint.connect().await?;
-        self.connection.pipeline(commands).await
+        let mut connection = self.endpoint.connect().await?;
+        let replies = connection.pipeline(commands).await?;
+        self.connection = Some(connection);
+        Ok(replies)
     }
 
     fn refusal(&self, reply: &Value) -> Failure {
@@ -101,24 +101,43 @@ impl Source {
         Ok(strings(self.pipeline(vec![[&args!["COMMAND", "GETKEYS"], command].concat()]).await?.remove(0)))
     }
 
-    /// Reads each key in a transaction, so that its value, expiry time and offset belong together.
-    pub(super) async fn copy(&mut self, keys: Vec<KeyId>, with_offsets: bool) -> Result<Vec<KeyCopy>, Failure> {
-        let (mut commands, mut results, mut selected) = (Vec::new(), Vec::new(), None);
-        for (database, name) in &keys {
-            commands
-                .extend((selected.replace(database) != Some(database)).then(|| args!["SELECT", database.to_string()]));
-            let expiry = if self.has_expire_time { "PEXPIRETIME" } else { "PTTL" };
-            commands.extend([args!["MULTI"], args!["DUMP", name], args![expiry, name], args!["TIME"]]);
-            commands.extend(with_offsets.then(|| args!["INFO", "replication"]));
-            results.push(commands.len());
-            commands.push(args!["EXEC"]);
+    /// Runs commands for each key in its database, and returns the last reply for each. The others must succeed.
+    async fn for_each_key(
+        &mut self,
+        keys: &[KeyId],
+        each: impl Fn(&Bytes) -> Vec<Args>,
+    ) -> Result<Vec<Value>, Failure> {
+        let (mut commands, mut last_indices, mut selected) = (Vec::new(), Vec::new(), None);
+        for (database, name) in keys {
+            if selected.replace(database) != Some(database) {
+                commands.push(args!["SELECT", database.to_string()]);
+            }
+            commands.extend(each(name));
+            last_indices.push(commands.len() - 1);
         }
-        let replies = self.pipeline(commands).await?;
-        if let Some(refusal) = replies.iter().find(|reply| matches!(reply, Value::Error(_))) {
-            return Err(self.refusal(refusal));
-        }
-        let copies = keys.into_iter().zip(results).map(|(id, at)| self.parse_copy(id, &replies[at]));
-        copies.collect::<Option<_>>().ok_or_else(|| self.connection.lost("unexpected reply to DUMP"))
+        let mut replies = self.pipeline(commands).await?;
+        let last = last_indices.into_iter().map(|index| std::mem::replace(&mut replies[index], Value::Null)).collect();
+        replies.iter().find(|reply| matches!(reply, Value::Error(_))).map_or(Ok(last), |error| Err(self.refusal(error)))
+    }
+
+    /// Reads as many of the first keys as fit in one request. Each is read in a transaction, so that its value, expiry
+    /// time and offset belong together.
+    pub(super) async fn copy(&mut self, keys: &[KeyId], with_offsets: bool) -> Result<Vec<KeyCopy>, Failure> {
+        let keys = &keys[..keys.len().min(COPY_KEYS_MAX)];
+        let (sizes, mut bytes) = (self.for_each_key(keys, |name| vec![args!["MEMORY", "USAGE", name]]).await?, 0);
+        let fitting = sizes.iter().take_while(|size| {
+            let has_room = bytes < COPY_BYTES_MAX;
+            bytes += if let Value::Int(size) = size { *size } else { 0 };
+            has_room
+        });
+        let (keys, expiry) = (&keys[..fitting.count()], if self.has_expire_time { "PEXPIRETIME" } else { "PTTL" });
+        let transaction = |name: &Bytes| {
+            let reads = [args!["MULTI"], args!["DUMP", name], args![expiry, name], args!["TIME"]];
+            reads.into_iter().chain(with_offsets.then(|| args!["INFO", "replication"])).chain([args!["EXEC"]]).collect()
+        };
+        let replies = self.for_each_key(keys, transaction).await?;
+        let copies = keys.iter().zip(&replies).map(|(id, reply)| self.parse_copy(id.clone(), reply).ok_or(reply));
+        copies.collect::<Result<_, _>>().map_err(|reply| self.refusal(reply))
     }
 
     fn parse_copy(&self, (database, name): KeyId, reply: &Value) -> Option<KeyCopy> {
@@ -147,25 +166,28 @@ impl Source {
         loader: &mut Loader<'_>,
     ) -> Result<(), Failure> {
         let now = loader.cluster_time().await?;
+        if let Value::Array(libraries) = self.pipeline(vec![args!["FUNCTION", "LIST"]]).await?.remove(0) {
+            for name in libraries.into_iter().filter_map(|library| strings(library).get(1).cloned()) {
+                loader
+                    .progress
+                    .lose(&format!("function library {}", name.escape_ascii()), "functions are not supported");
+            }
+        }
         for database in databases {
-            let mut cursor = "0".to_owned();
-            loop {
-                let scan = vec![args!["SELECT", database.to_string()], args!["SCAN", cursor, "COUNT", SCAN_COUNT]];
-                let names = match &self.pipeline(scan).await?[..] {
-                    [Value::Simple(_), Value::Array(page)] if page.len() == 2 => {
-                        cursor = text(&page[0]);
-                        strings(page[1].clone())
+            let mut next = Some("0".to_owned());
+            while let Some(cursor) = next {
+                let replies = self.pipeline(scan_request(database, &cursor)).await?;
+                let (cursor, names) = scan_page(&replies).map_err(|reply| self.refusal(reply))?;
+                let mut keys: Vec<KeyId> = names.into_iter().map(|name| (database, name)).collect();
+                while !keys.is_empty() {
+                    let copies = self.copy(&keys, false).await?;
+                    keys.drain(..copies.len());
+                    loader.progress.step(copies.len() as u64);
+                    for copy in copies {
+                        loader.take_key(copy.key, now).await?;
                     }
-                    [Value::Simple(_), refusal] | [refusal, ..] => return Err(self.refusal(refusal)),
-                    [] => unreachable!("every command has a reply"),
-                };
-                for copy in self.copy(names.into_iter().map(|name| (database, name)).collect(), false).await? {
-                    loader.take_key(copy.key, now).await?;
-                    loader.progress.step(1);
                 }
-                if cursor == "0" {
-                    break;
-                }
+                next = cursor;
             }
         }
         loader.flush().await

@@ -11,14 +11,20 @@ const FILTER_BYTES: usize = 8 << 20;
 const STALE_BYTES_MAX: usize = 128 << 20;
 const KEY_OVERHEAD_BYTES: usize = 96;
 
-/// A Bloom filter of the names of keys that have had an expiry time.
-pub(super) struct ExpiringKeys(Vec<u8>);
+/// The keys on which a command may have another effect than on the source.
+#[derive(Default)]
+pub(super) struct Filters {
+    /// Keys that have had an expiry time.
+    pub(super) expiring: NameFilter,
+    /// Keys that the cluster had before the migration.
+    pub(super) existing: NameFilter,
+}
 
-impl ExpiringKeys {
-    pub(super) fn new() -> Self {
-        Self(vec![0; FILTER_BYTES])
-    }
+/// A Bloom filter of key names. It allocates on first use.
+#[derive(Default)]
+pub(super) struct NameFilter(Vec<u8>);
 
+impl NameFilter {
     /// Two bits of one byte.
     fn position(name: &[u8]) -> (usize, u8) {
         let hash = xxh3_64(name);
@@ -27,12 +33,13 @@ impl ExpiringKeys {
 
     pub(super) fn insert(&mut self, name: &[u8]) {
         let (index, bits) = Self::position(name);
+        self.0.resize(FILTER_BYTES, 0);
         self.0[index] |= bits;
     }
 
     pub(super) fn may_contain(&self, name: &[u8]) -> bool {
         let (index, bits) = Self::position(name);
-        self.0[index] & bits == bits
+        self.0.get(index).is_some_and(|byte| byte & bits == bits)
     }
 }
 

@@ -245,9 +245,11 @@ const ABSENT: &str = "bgrewriteaof bgsave failover fcall fcall_ro function geoad
 fn unsupported_commands_are_unknown() {
     for name in ABSENT.split_whitespace() {
         for name in [name.to_owned(), name.to_uppercase()] {
-            let bare = format!("ERR unknown command '{name}', with args beginning with: ");
-            let with = format!("ERR unknown command '{name}', with args beginning with: 'k' 'v' ");
-            expect_errors(&[(&name, &bare), (&format!("{name} k v"), &with)]);
+            let error = |args: &str| match crate::protocol::commands::unsupported::alternative(name.as_bytes()) {
+                Some(advice) => format!("ERR unknown command '{name}': {advice}"),
+                None => format!("ERR unknown command '{name}', with args beginning with: {args}"),
+            };
+            expect_errors(&[(&name, &error("")), (&format!("{name} k v"), &error("'k' 'v' "))]);
         }
     }
 }
