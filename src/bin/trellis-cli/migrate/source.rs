@@ -98,7 +98,7 @@ impl Source {
         if let Some(known) = known.filter(|known| !known.has_movable_keys() && known.takes(command.len())) {
             return Ok(known.key_indices(command.len()).map(|index| command[index].clone()).collect());
         }
-        Ok(strings(self.pipeline(vec![[&args!["COMMAND", "GETKEYS"], command].concat()]).await?.remove(0)))
+        Ok(strings(self.pipeline(vec![[args!["COMMAND", "GETKEYS"], command.to_vec()].concat()]).await?.remove(0)))
     }
 
     /// Runs commands for each key in its database, and returns the last reply for each. The others must succeed.
