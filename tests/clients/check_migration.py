@@ -109,6 +109,8 @@ def check_follow(program, node):
             while follower.alive() and "following" not in follower.output():
                 pipeline(source, random_writes(rng, 20, 2000))
             pipeline(source, [*random_writes(rng, 2000, 2000), ["SELECT", 0]])
+            source.ask("SET", "marker", 1)
+            eventually(lambda: cli(node, "exists", "marker") == "1\n", "the writes are applied", 60)
             follower.wait_for("lag 0 bytes")
 
             # The copy expires in the cluster before the command that extends it arrives.

@@ -15,47 +15,47 @@ let authorization = "";
 
 /** An error response. */
 export class ApiError extends Error {
-  /** @param {number} status @param {string} message */
-  constructor(status, message) {
-    super(message);
-    this.status = status;
-  }
+    /** @param {number} status @param {string} message */
+    constructor(status, message) {
+        super(message);
+        this.status = status;
+    }
 }
 
 /** @param {string} user @param {string} password */
 export function setCredentials(user, password) {
-  authorization = `Basic ${btoa(String.fromCharCode(...new TextEncoder().encode(`${user}:${password}`)))}`;
+    authorization = `Basic ${btoa(String.fromCharCode(...new TextEncoder().encode(`${user}:${password}`)))}`;
 }
 
 export function clearCredentials() {
-  authorization = "";
+    authorization = "";
 }
 
 /** @returns {boolean} */
 export function hasCredentials() {
-  return authorization !== "";
+    return authorization !== "";
 }
 
 /** @param {string} path @param {string} [method] @returns {Promise<Response>} */
 export async function request(path, method = "GET") {
-  const response = await fetch(path, {
-    method,
-    headers: authorization ? { Authorization: authorization } : {},
-    // With "omit", the browser neither shows its own login dialog nor stores the password.
-    credentials: "omit",
-    cache: "no-store",
-    signal: AbortSignal.timeout(TIMEOUT_MS),
-  }).catch(() => {
-    throw new Error("This node does not respond.");
-  });
-  if (!response.ok) {
-    const body = await response.json().catch(() => null);
-    throw new ApiError(response.status, body?.error?.message ?? `HTTP status ${response.status}`);
-  }
-  return response;
+    const response = await fetch(path, {
+        method,
+        headers: authorization ? { Authorization: authorization } : {},
+        // With "omit", the browser neither shows its own login dialog nor stores the password.
+        credentials: "omit",
+        cache: "no-store",
+        signal: AbortSignal.timeout(TIMEOUT_MS),
+    }).catch(() => {
+        throw new Error("This node does not respond.");
+    });
+    if (!response.ok) {
+        const body = await response.json().catch(() => null);
+        throw new ApiError(response.status, body?.error?.message ?? `HTTP status ${response.status}`);
+    }
+    return response;
 }
 
 /** @template T @param {string} path @returns {Promise<T>} */
 export async function get(path) {
-  return (await request(path)).json();
+    return (await request(path)).json();
 }

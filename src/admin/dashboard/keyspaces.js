@@ -13,35 +13,45 @@ import { count, visible } from "./format.js";
 
 /** @param {Keyspace} keyspace */
 function keyspaceRow({ name, state, db, prefix, mode, consistency, evict, immutable, history, signers }) {
-  const options = [consistency, !evict && "no eviction", immutable && "immutable", history && "history", signers.length && "signed"];
-  const range = prefix ? code(visible(prefix)) : "all keys";
-  return [name, badge(state), mode, String(db), range, options.filter(Boolean).join(", ") || "–"];
+    const options = [
+        consistency,
+        !evict && "no eviction",
+        immutable && "immutable",
+        history && "history",
+        signers.length && "signed",
+    ];
+    const range = prefix ? code(visible(prefix)) : "all keys";
+    return [name, badge(state), mode, String(db), range, options.filter(Boolean).join(", ") || "–"];
 }
 
 /** @param {string} name @param {Group} group */
 function groupRow(name, { shard, leader, term, members }) {
-  const described = members.map(({ node, voter, lag, error }) => {
-    const remarks = [!voter && "learner", lag && `${count(lag)} behind`, error].filter(Boolean);
-    return remarks.length ? `${node} (${remarks.join(", ")})` : node;
-  });
-  return [name, String(shard), leader ?? badge("no leader"), String(term ?? "–"), described.join(", ")];
+    const described = members.map(({ node, voter, lag, error }) => {
+        const remarks = [!voter && "learner", lag && `${count(lag)} behind`, error].filter(Boolean);
+        return remarks.length ? `${node} (${remarks.join(", ")})` : node;
+    });
+    return [name, String(shard), leader ?? badge("no leader"), String(term ?? "–"), described.join(", ")];
 }
 
 /** @type {import("./main.js").View} */
 export function keyspaces(root) {
-  return async () => {
-    /** @type {{keyspaces: Keyspace[]}} */
-    const { keyspaces } = await get("v1/keyspaces");
-    if (!keyspaces.length) return update(root, note("There are no keyspaces. Create one with trellis-cli keyspace create."));
-    const strong = keyspaces.filter(({ mode, state }) => mode === "strong" && state === "active");
-    /** @type {Keyspace[]} */
-    const details = await Promise.all(strong.map(({ name }) => get(`v1/keyspaces/${encodeURIComponent(name)}`)));
-    const groups = details.flatMap(({ name, groups }) => (groups ?? []).map((group) => groupRow(name, group)));
-    const leaders = table("Raft groups", ["Keyspace", "Shard", "Leader", "Term", "Members"], groups);
-    update(
-      root,
-      card("Rules", table("Rules", ["Name", "State", "Mode", "Database", "Prefix", "Options"], keyspaces.map(keyspaceRow))),
-      card("Raft groups", groups.length ? leaders : note("Only strong keyspaces have Raft groups.")),
-    );
-  };
+    return async () => {
+        /** @type {{keyspaces: Keyspace[]}} */
+        const { keyspaces } = await get("v1/keyspaces");
+        if (!keyspaces.length)
+            return update(root, note("There are no keyspaces. Create one with trellis-cli keyspace create."));
+        const strong = keyspaces.filter(({ mode, state }) => mode === "strong" && state === "active");
+        /** @type {Keyspace[]} */
+        const details = await Promise.all(strong.map(({ name }) => get(`v1/keyspaces/${encodeURIComponent(name)}`)));
+        const groups = details.flatMap(({ name, groups }) => (groups ?? []).map((group) => groupRow(name, group)));
+        const leaders = table("Raft groups", ["Keyspace", "Shard", "Leader", "Term", "Members"], groups);
+        update(
+            root,
+            card(
+                "Rules",
+                table("Rules", ["Name", "State", "Mode", "Database", "Prefix", "Options"], keyspaces.map(keyspaceRow)),
+            ),
+            card("Raft groups", groups.length ? leaders : note("Only strong keyspaces have Raft groups.")),
+        );
+    };
 }

@@ -20,16 +20,16 @@ const REFRESH_MS = 2000;
 
 /** @type {Map<string, [string, View]>} */
 const VIEWS = new Map([
-  ["#overview", ["Overview", overview]],
-  ["#ring", ["Ring", ring]],
-  ["#keys", ["Keys", keys]],
-  ["#keyspaces", ["Keyspaces", keyspaces]],
-  ["#jobs", ["Jobs", jobs]],
-  ["#slowlog", ["Slow log", slowLog]],
+    ["#overview", ["Overview", overview]],
+    ["#ring", ["Ring", ring]],
+    ["#keys", ["Keys", keys]],
+    ["#keyspaces", ["Keyspaces", keyspaces]],
+    ["#jobs", ["Jobs", jobs]],
+    ["#slowlog", ["Slow log", slowLog]],
 ]);
 
 const [main, nav, node, logout, alert] = ["main", "nav", "node", "logout", "alert"].map(
-  (id) => /** @type {HTMLElement} */ (document.getElementById(id)),
+    (id) => /** @type {HTMLElement} */ (document.getElementById(id)),
 );
 // It keeps its text after a failed login.
 const user = el("input", { autocomplete: "username", autocapitalize: "off", value: "default", required: "" });
@@ -38,70 +38,72 @@ let status;
 let refreshView = async () => {};
 
 function showView() {
-  if (!status) return;
-  const hash = VIEWS.has(location.hash) ? location.hash : "#overview";
-  const [title, view] = /** @type {[string, View]} */ (VIEWS.get(hash));
-  const [heading, root] = [el("h1", { tabindex: -1 }, title), el("div", { class: "stack" })];
-  const link = (/** @type {string} */ href, /** @type {string} */ text) =>
-    el("a", href === hash ? { href, "aria-current": "page" } : { href }, text);
-  nav.replaceChildren(...[...VIEWS].map(([href, [text]]) => link(href, text)));
-  main.replaceChildren(heading, root);
-  document.title = `${title} · Trellis`;
-  heading.focus();
-  const refresh = view(root);
-  let isForbidden = false;
-  refreshView = async () => {
-    if (!refresh || !status || isForbidden) return;
-    await refresh(status).catch((error) => {
-      // Each refused request would add a line to the audit log.
-      isForbidden = error instanceof ApiError && error.status === 403;
-      root.replaceChildren(failure(error));
-    });
-  };
-  refreshView();
+    if (!status) return;
+    const hash = VIEWS.has(location.hash) ? location.hash : "#overview";
+    const [title, view] = /** @type {[string, View]} */ (VIEWS.get(hash));
+    const [heading, root] = [el("h1", { tabindex: -1 }, title), el("div", { class: "stack" })];
+    const link = (/** @type {string} */ href, /** @type {string} */ text) =>
+        el("a", href === hash ? { href, "aria-current": "page" } : { href }, text);
+    nav.replaceChildren(...[...VIEWS].map(([href, [text]]) => link(href, text)));
+    main.replaceChildren(heading, root);
+    document.title = `${title} · Trellis`;
+    heading.focus();
+    const refresh = view(root);
+    let isForbidden = false;
+    refreshView = async () => {
+        if (!refresh || !status || isForbidden) return;
+        await refresh(status).catch((error) => {
+            // Each refused request would add a line to the audit log.
+            isForbidden = error instanceof ApiError && error.status === 403;
+            root.replaceChildren(failure(error));
+        });
+    };
+    refreshView();
 }
 
 /** @param {string} message */
 function showLogin(message) {
-  const password = el("input", { type: "password", autocomplete: "current-password", required: "" });
-  const submit = () => {
-    setCredentials(user.value, password.value);
-    main.replaceChildren();
-    poll();
-  };
-  const fields = form(submit, "Log in", { User: user, Password: password });
-  main.replaceChildren(el("section", { class: "card login stack" }, el("h1", {}, "Log in"), failure(message), fields));
-  nav.hidden = logout.hidden = true;
-  password.focus();
+    const password = el("input", { type: "password", autocomplete: "current-password", required: "" });
+    const submit = () => {
+        setCredentials(user.value, password.value);
+        main.replaceChildren();
+        poll();
+    };
+    const fields = form(submit, "Log in", { User: user, Password: password });
+    main.replaceChildren(
+        el("section", { class: "card login stack" }, el("h1", {}, "Log in"), failure(message), fields),
+    );
+    nav.hidden = logout.hidden = true;
+    password.focus();
 }
 
 /** Refreshes the page until a login is needed. */
 async function poll() {
-  try {
-    const isFirst = !status;
-    /** @type {Status} */
-    const current = await get("v1/status");
-    // The node withholds its metrics while a component is unresponsive. The charts then have a gap.
-    await sample().catch(() => {});
-    status = current;
-    node.textContent = `${status.cluster} · ${status.node_id} · v${status.version}`;
-    alert.textContent = "";
-    nav.hidden = false;
-    logout.hidden = !hasCredentials();
-    if (isFirst) showView();
-    else await refreshView();
-  } catch (error) {
-    const message = error instanceof Error ? error.message : String(error);
-    if (error instanceof ApiError && [401, 429].includes(error.status)) {
-      alert.textContent = node.textContent = "";
-      showLogin(hasCredentials() ? message : "");
-      clearCredentials();
-      status = undefined;
-      return;
+    try {
+        const isFirst = !status;
+        /** @type {Status} */
+        const current = await get("v1/status");
+        // The node withholds its metrics while a component is unresponsive. The charts then have a gap.
+        await sample().catch(() => {});
+        status = current;
+        node.textContent = `${status.cluster} · ${status.node_id} · v${status.version}`;
+        alert.textContent = "";
+        nav.hidden = false;
+        logout.hidden = !hasCredentials();
+        if (isFirst) showView();
+        else await refreshView();
+    } catch (error) {
+        const message = error instanceof Error ? error.message : String(error);
+        if (error instanceof ApiError && [401, 429].includes(error.status)) {
+            alert.textContent = node.textContent = "";
+            showLogin(hasCredentials() ? message : "");
+            clearCredentials();
+            status = undefined;
+            return;
+        }
+        alert.textContent = status ? `${message} The page shows the last known state.` : message;
     }
-    alert.textContent = status ? `${message} The page shows the last known state.` : message;
-  }
-  setTimeout(poll, REFRESH_MS);
+    setTimeout(poll, REFRESH_MS);
 }
 
 addEventListener("hashchange", showView);

@@ -11,17 +11,22 @@ import { data, duration, time, visible } from "./format.js";
 
 /** @type {import("./main.js").View} */
 export function slowLog(root) {
-  return async () => {
-    /** @type {SlowLog} */
-    const { threshold_us: threshold, entries } = await get("v1/slowlog");
-    const rows = entries.map((entry) => [
-      time(entry.time_ms),
-      duration(entry.duration_us / 1000),
-      code(entry.command.map(data).join(" ")),
-      visible(`${entry.client} ${entry.client_name}`),
-    ]);
-    const title = threshold === null ? "The slow log is off" : `Redis commands slower than ${duration(threshold / 1000)} on this node`;
-    const list = rows.length ? table("Slow commands", ["Time", "Duration", "Command", "Client"], rows) : note("None.");
-    update(root, card(title, list, note("CONFIG SET slowlog-log-slower-than sets the threshold in microseconds.")));
-  };
+    return async () => {
+        /** @type {SlowLog} */
+        const { threshold_us: threshold, entries } = await get("v1/slowlog");
+        const rows = entries.map((entry) => [
+            duration(entry.duration_us / 1000),
+            code(entry.command.map(data).join(" ")),
+            time(entry.time_ms),
+            visible(`${entry.client} ${entry.client_name}`),
+        ]);
+        const title =
+            threshold === null
+                ? "The slow log is off"
+                : `Redis commands slower than ${duration(threshold / 1000)} on this node`;
+        const list = rows.length
+            ? table("Slow commands", ["Duration", "Command", "Time", "Client"], rows)
+            : note("None.");
+        update(root, card(title, list, note("CONFIG SET slowlog-log-slower-than sets the threshold in microseconds.")));
+    };
 }
