@@ -36,8 +36,10 @@ use super::{Failure, items};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Migrate {
-    /// The server to copy: redis://[USER:PASSWORD@]HOST[:PORT][/DB], rediss://..., HOST:PORT or a socket path
-    #[arg(value_parser = Address::parse)]
+    #[arg(
+        value_parser = Address::parse,
+        help = "The server to copy: redis://[USER:PASSWORD@]HOST[:PORT][/DB], rediss://..., HOST:PORT or a socket path"
+    )]
     source: Address,
     /// After the copy, apply the source's writes and show the lag, until Ctrl-C or SIGTERM
     #[arg(long)]
