@@ -70,6 +70,13 @@ fn refused_claims_do_not_block_repair() {
     check_seed(Scenario::Jobs, 167);
 }
 
+/// A process pause during shutdown can outlast the timeout for hung components.
+#[test]
+fn pause_during_shutdown_is_not_a_hang() {
+    check_seed(Scenario::Objects, 54);
+    check_seed(Scenario::Objects, 128);
+}
+
 /// The event of a transient key can be delivered before its write reaches a quorum.
 #[test]
 fn transient_key_is_deleted_although_its_write_is_late() {

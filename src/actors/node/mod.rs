@@ -4,6 +4,7 @@
 //! gossip, connections, accept loops, scheduler. Shutdown drains clients and deliveries, announces itself over gossip,
 //! drains the outboxes and closes the log.
 
+mod deadline;
 mod disk;
 mod groups;
 mod identity;
@@ -27,6 +28,7 @@ use arc_swap::ArcSwap;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
+use self::deadline::timeout_ignoring_pauses;
 use crate::actors::connection::handles::Handles;
 use crate::actors::connection::{Accepted, ConnectionTracker, Connections, Open, Port, drain, pause_until_connected};
 use crate::actors::control::keyspaces::resolve_abandoned;
@@ -517,13 +519,13 @@ async fn join(arbiters: Vec<Arbiter>) -> Vec<String> {
         let (ended, wait) = tokio::sync::oneshot::channel();
         // `join` may block forever, so run it on a detached thread.
         std::thread::spawn(move || ended.send(arbiter.join()));
-        match tokio::time::timeout(PART_STOP_MAX, wait).await {
-            Ok(Ok(Ok(()))) => None,
-            Ok(_) => {
+        match timeout_ignoring_pauses(PART_STOP_MAX, wait).await {
+            Some(Ok(Ok(()))) => None,
+            Some(_) => {
                 tracing::error!("an arbiter ended in a panic");
                 None
             }
-            Err(_) => Some(if n == liveness { "liveness arbiter".to_owned() } else { format!("data arbiter {n}") }),
+            None => Some(if n == liveness { "liveness arbiter".to_owned() } else { format!("data arbiter {n}") }),
         }
     });
     futures_util::future::join_all(joined).await.into_iter().flatten().collect()
@@ -548,10 +550,10 @@ impl Node {
         futures_util::future::join3(hand_over, drain(&self.handles, close_listeners), self.scheduler.stop()).await;
         // Deliver the writes acknowledged at `one` first: no member waits for those of a node that is down.
         let leaving = self.handles.local.hand_off(self.handles.clock, HAND_OFF_MAX);
-        if tokio::time::timeout(HAND_OFF_MAX + PART_STOP_MAX, leaving).await.is_err() {
+        if timeout_ignoring_pauses(HAND_OFF_MAX + PART_STOP_MAX, leaving).await.is_none() {
             parts.push("replication".to_owned());
         }
-        if tokio::time::timeout(PART_STOP_MAX, self.handles.gossip.send(SayGoodbye)).await.is_err() {
+        if timeout_ignoring_pauses(PART_STOP_MAX, self.handles.gossip.send(SayGoodbye)).await.is_none() {
             parts.push("gossip".to_owned());
         }
         let close = OptionFuture::from(self.handles.groups().map(|groups| groups.close()));
