@@ -151,7 +151,6 @@ fn endpoints(extensions: &Extensions) -> Option<[SocketAddr; 2]> {
     extensions.get::<HttpInfo>().map(|info| [info.local_addr(), info.remote_addr()])
 }
 
-/// Reads the system's CA certificates, or those that `SSL_CERT_FILE` and `SSL_CERT_DIR` name.
 /// Resolves a name to its permitted addresses. The connector uses exactly these, so DNS rebinding has no effect.
 #[derive(Clone)]
 struct Resolver(Arc<AddressPolicy>);

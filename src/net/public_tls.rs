@@ -12,6 +12,7 @@ use tokio_rustls::TlsConnector;
 use super::{Stream, tls};
 use crate::config::secrets::TlsTexts;
 
+/// Reads the system's CA certificates, or those that `SSL_CERT_FILE` and `SSL_CERT_DIR` name.
 pub(super) fn system_roots() -> io::Result<RootCertStore> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
