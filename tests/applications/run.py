@@ -1,4 +1,4 @@
-"""Runs applications built on common libraries against three-node clusters (TRELLIS_BIN) with default settings.
+"""Runs applications built on common libraries against Trellis (TRELLIS_BIN), by default on three default nodes.
 
 Each application is a program that finds three ports in REDIS_PORTS or MEMCACHED_PORTS, spreads its clients over them,
 and fails if its result is wrong. `.ci/full` installs the libraries; NODE_PATH locates those for Node.js.
@@ -39,19 +39,21 @@ APPLICATIONS = {
     "dramatiq": [sys.executable, "dramatiq_actors.py"],
     "django-channels": [sys.executable, "django_channels.py"],
 }
-# Each of these gets its own cluster, with a strong keyspace for the prefix. The others share one without keyspaces.
+# Each of these gets its own cluster, where --strong creates a keyspace for the prefix. The others share one cluster.
 STRONG_PREFIXES = {"bullmq": "bull:", "celery": "", "rq": "rq:", "dramatiq": "dramatiq", "django-channels": "asgi"}
 APPLICATION_SECONDS_MAX = 120
 
 
 @contextlib.contextmanager
-def trellis_servers(prefix):
+def trellis_servers(prefix, options):
+    flags = ["--memcached-port", "0", *(["--threads", options.threads] if options.threads else [])]
     with contextlib.ExitStack() as stack:
-        if prefix is None:
-            nodes = stack.enter_context(cluster(3, "--memcached-port", "0"))
+        if options.strong and prefix is not None:
+            nodes = stack.enter_context(strong_cluster(*flags, prefix=prefix)).nodes
         else:
-            nodes = stack.enter_context(strong_cluster("--memcached-port", "0", prefix=prefix)).nodes
-        yield [node.port for node in nodes], [node.memcached for node in nodes]
+            nodes = stack.enter_context(cluster(1 if options.one_node else 3, *flags))
+        entries = nodes * 3 if options.one_node else nodes
+        yield [node.port for node in entries], [node.memcached for node in entries]
         for node in nodes:
             assert node.alive(), f"a node stopped:\n{node.log_tail()}"
 
@@ -92,7 +94,11 @@ def run(name):
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("names", nargs="*", metavar="NAME", help=f"default: {', '.join(APPLICATIONS)}")
-    parser.add_argument("--reference", action="store_true", help="use Redis (REDIS_SERVER) and memcached instead")
+    target = parser.add_mutually_exclusive_group()
+    target.add_argument("--reference", action="store_true", help="use Redis (REDIS_SERVER) and memcached instead")
+    target.add_argument("--one-node", action="store_true", help="use one node instead of three")
+    target.add_argument("--strong", action="store_true", help=f"use strong keyspaces for {', '.join(STRONG_PREFIXES)}")
+    parser.add_argument("--threads", help="data threads per node")
     parser.add_argument("--skip", action="append", default=[], choices=APPLICATIONS, metavar="NAME", help="leave out")
     options = parser.parse_args()
     if unknown := [name for name in options.names if name not in APPLICATIONS]:
@@ -100,7 +106,8 @@ def main():
     selected = [name for name in options.names or APPLICATIONS if name not in options.skip]
     failed = []
     for prefix, names in itertools.groupby(selected, STRONG_PREFIXES.get):
-        with reference_servers() if options.reference else trellis_servers(prefix) as (redis_ports, memcached_ports):
+        servers = reference_servers() if options.reference else trellis_servers(prefix, options)
+        with servers as (redis_ports, memcached_ports):
             os.environ["REDIS_PORTS"] = " ".join(map(str, redis_ports))
             os.environ["MEMCACHED_PORTS"] = " ".join(map(str, memcached_ports))
             failed += [name for name in names if not run(name)]

@@ -13,15 +13,17 @@ sys.path.append(str(Path(__file__).resolve().parents[1] / "clients"))
 from checked import same
 from strong_cluster import strong_cluster
 
-from cluster import cluster, eventually, free_port
+from cluster import Node, cluster, eventually, free_port, met
 
 __all__ = [
+    "Node",
     "addresses",
     "background",
     "cluster",
     "eventually",
     "free_port",
     "in_parallel",
+    "met",
     "redis_urls",
     "same",
     "strong_cluster",
