@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 from redis import Redis
+from redis_lock import Lock
 from sitecustomize import refused
 
 FOLDER = Path(os.environ["SUITE_FOLDER"])
@@ -19,6 +20,11 @@ outcomes = {}
 def record(test, outcome):
     with (FOLDER / "results.jsonl").open("a") as results:
         print(json.dumps([test, outcome]), file=results)
+
+
+def pytest_sessionstart():
+    # Some tests of python-redis-lock rely on an earlier test to prepare the scripts. This does not connect.
+    Lock.register_scripts(Redis())
 
 
 def pytest_collection_modifyitems(config, items):
