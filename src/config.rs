@@ -26,7 +26,7 @@ mod tests;
 
 pub use memcached::Memcached;
 pub(crate) use services::{Commands, ServiceSettings};
-pub use services::{ReadFrom, Services};
+pub use services::{PipelineOrder, ReadFrom, Services};
 pub(crate) use settings::FileSettings;
 pub use settings::Settings;
 

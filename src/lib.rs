@@ -47,12 +47,15 @@
 //!
 //! The other modules are the layers of a node. `docs/ARCHITECTURE.md` describes them.
 
-/// Returns true if the simulator has enabled this deliberate bug, a variant of `base::plant::InjectedBug`.
-/// Without the `sim` feature it is the constant `false`.
+/// Returns true if the simulator has enabled this deliberate bug, a variant of `InjectedBug` or another type in
+/// `base::plant`. Without the `sim` feature it is the constant `false`.
 macro_rules! injected_bug {
-    ($bug:ident) => {{
+    ($bug:ident) => {
+        injected_bug!(InjectedBug::$bug)
+    };
+    ($kind:ident::$bug:ident) => {{
         #[cfg(feature = "sim")]
-        let enabled = $crate::base::plant::InjectedBug::$bug.is_enabled();
+        let enabled = $crate::base::plant::$kind::$bug.is_enabled();
         #[cfg(not(feature = "sim"))]
         let enabled = false;
         enabled

@@ -64,6 +64,9 @@ struct Flags {
     /// Where reads at level one are answered: coordinator, or local for this node's replica [default: coordinator]
     #[arg(long, value_name = "SOURCE", env = "TRELLIS_READ_FROM")]
     read_from: Option<String>,
+    /// Order of pipelined commands on different keys: relaxed, or strict for one after another [default: relaxed]
+    #[arg(long, value_name = "ORDER", env = "TRELLIS_PIPELINE_ORDER")]
+    pipeline_order: Option<String>,
     /// Hosts and networks that HTTP routes may call, such as api.example.com,10.0.0.0/8 [default: all except link-local
     /// addresses; loopback only if the node listens on loopback]
     #[arg(long, value_name = "LIST", env = "TRELLIS_WEBHOOK_ALLOW")]
@@ -292,6 +295,7 @@ fn from_flags(mut flags: Flags, cores: usize, warnings: &mut Vec<String>) -> Res
     services.grpc_port = flags.grpc_port.take().or(services.grpc_port);
     services.require_join = flags.require_join.take().or(services.require_join);
     services.read_from = flags.read_from.take().or(services.read_from);
+    services.pipeline_order = flags.pipeline_order.take().or(services.pipeline_order);
     services.memcached_cas_bits = flags.memcached_cas_bits.take().or(services.memcached_cas_bits);
     services.webhook_allow = flags.webhook_allow.take().or(services.webhook_allow);
     let settings = Settings::from(flags).over(file);

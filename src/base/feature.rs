@@ -20,6 +20,8 @@ pub(crate) enum Feature {
     Keyspaces = 5,
     /// `Ask::Slice`: a new owner copies whole partitions. Also `Ask::Delivered` and lease reuse.
     Slices = 6,
+    /// Lock requests and the operations of transactions across partitions.
+    Transactions = 7,
 }
 
 impl Feature {
@@ -32,6 +34,7 @@ impl Feature {
         (Self::Jobs, "jobs"),
         (Self::Keyspaces, "keyspaces"),
         (Self::Slices, "slices"),
+        (Self::Transactions, "transactions"),
     ];
 }
 

@@ -83,12 +83,18 @@ pub struct Hlc {
     last: u64,
     origin: u32,
     ahead_ms_max: u64,
+    pinned: Option<UnixMs>,
 }
 
 impl Hlc {
     /// A clock stamping as `origin`, refusing remote stamps more than `ahead_ms_max` milliseconds ahead.
     pub fn new(origin: u32, ahead_ms_max: u64) -> Self {
-        Self { last: 0, origin, ahead_ms_max }
+        Self { last: 0, origin, ahead_ms_max, pinned: None }
+    }
+
+    /// Makes [`Self::stamp`] use this time instead of its argument, while commands run at another node's time.
+    pub(crate) fn pin(&mut self, now: Option<UnixMs>) {
+        self.pinned = now;
     }
 
     /// The origin this clock stamps with.
@@ -98,7 +104,7 @@ impl Hlc {
 
     /// A version above `now`, above every earlier stamp and above `seen`, the version it replaces.
     pub fn stamp(&mut self, now: UnixMs, seen: Version) -> Version {
-        self.last = (now << COUNTER_BITS).max(self.last + 1).max(seen.time + 1);
+        self.last = (self.pinned.unwrap_or(now) << COUNTER_BITS).max(self.last + 1).max(seen.time + 1);
         Version { time: self.last, origin: self.origin }
     }
 

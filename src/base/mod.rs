@@ -17,6 +17,7 @@ pub mod id;
 pub mod item;
 pub mod level;
 pub mod limits;
+pub(crate) mod lock;
 pub mod metadata;
 pub mod notify;
 pub mod number;

@@ -112,6 +112,29 @@ impl InjectedBug {
     }
 }
 
+/// A further injected bug. Unlike [`InjectedBug`], this type can gain variants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+#[non_exhaustive]
+pub enum ExtraBug {
+    /// A transaction does not lock the last of its slots.
+    SkippedLock = 30,
+}
+
+impl ExtraBug {
+    /// All bugs with their names.
+    pub const ALL: &[(&str, Self)] = &[("skipped-lock", Self::SkippedLock)];
+
+    /// Enables the bug for the whole process.
+    pub fn enable(self) {
+        ENABLED.store(self as u8, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_enabled(self) -> bool {
+        ENABLED.load(Ordering::Relaxed) == self as u8
+    }
+}
+
 static ENABLED: AtomicU8 = AtomicU8::new(0);
 
 // Aliases for names of release 0.1.0.

@@ -17,6 +17,7 @@ use super::rules::RuleTable;
 use crate::base::feature::{Feature, Features};
 use crate::base::id::NodeId;
 use crate::base::level::Level;
+use crate::base::lock::LockActivity;
 use crate::base::slot::Partition;
 use crate::protocol::keyspace::Keyspaces;
 
@@ -183,6 +184,8 @@ pub struct View {
     pub lapses: u32,
     /// Whether this node is catching up. Mutable, and shared by all views of a node.
     pub(crate) standby: Arc<Standby>,
+    /// Mutable, and shared by all views of a node.
+    pub(crate) lock_activity: Arc<LockActivity>,
     /// The features that each member supports.
     pub(crate) features: Arc<FeatureTable>,
     pub(crate) rules: Arc<RuleTable>,
@@ -392,6 +395,7 @@ pub struct ViewBuilder {
     uses_format_4: Arc<AtomicBool>,
     me: NodeId,
     numbers: BTreeMap<NodeId, PeerIx>,
+    lock_activity: Arc<LockActivity>,
     standby: Arc<Standby>,
 }
 
@@ -402,6 +406,7 @@ impl ViewBuilder {
             numbers: BTreeMap::from([(me.clone(), PeerIx(0))]),
             me,
             standby: Arc::default(),
+            lock_activity: Arc::default(),
             uses_format_4: Arc::default(),
         }
     }
@@ -469,6 +474,7 @@ impl ViewBuilder {
             seeds_met: false,
             lapses: 0,
             standby: self.standby.clone(),
+            lock_activity: self.lock_activity.clone(),
             features: Arc::default(),
             rules: Arc::default(),
             keyspaces: Arc::default(),

@@ -1,4 +1,4 @@
-//! Settings for job delivery, gRPC, joining, local reads and memcached CAS tokens.
+//! Settings for job delivery, gRPC, joining, local reads, pipeline order and memcached CAS tokens.
 
 use std::collections::BTreeMap;
 
@@ -34,12 +34,37 @@ impl ReadFrom {
     }
 }
 
+/// The order in which the commands of a pipeline take effect.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum PipelineOrder {
+    /// Commands on different keys run at once, except that pushes, deletes and the like follow earlier writes.
+    #[default]
+    Relaxed,
+    /// Every command follows the previous one.
+    Strict,
+}
+
+impl PipelineOrder {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Relaxed => "relaxed",
+            Self::Strict => "strict",
+        }
+    }
+
+    pub(crate) fn parse(name: &[u8]) -> Option<Self> {
+        [Self::Relaxed, Self::Strict].into_iter().find(|order| name.eq_ignore_ascii_case(order.name().as_bytes()))
+    }
+}
+
 /// The unparsed form of [`Services`].
 #[derive(Debug)]
 pub(crate) struct ServiceSettings {
     pub(crate) grpc_port: Option<String>,
     pub(crate) require_join: Option<String>,
     pub(crate) read_from: Option<String>,
+    pub(crate) pipeline_order: Option<String>,
     pub(crate) memcached_cas_bits: Option<String>,
     pub(crate) webhook_allow: Option<Vec<String>>,
     pub(crate) commands: Commands,
@@ -58,6 +83,8 @@ pub struct Services {
     pub require_join: bool,
     /// The default for RESP and memcached connections.
     pub read_from: ReadFrom,
+    /// The default for RESP and memcached connections.
+    pub pipeline_order: PipelineOrder,
     /// Memcached clients get CAS tokens of 32 bits instead of 64.
     pub has_short_cas: bool,
     webhook_allow: Vec<Allowed>,
@@ -80,12 +107,16 @@ impl Services {
         let read_from = settings.read_from.map_or(Ok(ReadFrom::default()), |text| {
             ReadFrom::parse(text.as_bytes()).ok_or_else(|| bad("read-from", &text, "coordinator or local"))
         })?;
+        let pipeline_order = settings.pipeline_order.map_or(Ok(PipelineOrder::default()), |text| {
+            PipelineOrder::parse(text.as_bytes()).ok_or_else(|| bad("pipeline-order", &text, "relaxed or strict"))
+        })?;
         let has_short_cas = match settings.memcached_cas_bits.as_deref() {
             Some("32") => true,
             Some("64") | None => false,
             Some(text) => return Err(bad("memcached-cas-bits", text, "32 or 64")),
         };
-        let mut services = Self { grpc_port, require_join, read_from, has_short_cas, ..Self::default() };
+        let mut services =
+            Self { grpc_port, require_join, read_from, pipeline_order, has_short_cas, ..Self::default() };
         if let Some(lists) = settings.webhook_allow {
             services = services.allow_webhooks(&lists.join(","))?;
         }

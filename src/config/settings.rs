@@ -40,6 +40,8 @@ macro_rules! settings {
             #[serde(deserialize_with = "scalar")]
             read_from: Option<String>,
             #[serde(deserialize_with = "scalar")]
+            pipeline_order: Option<String>,
+            #[serde(deserialize_with = "scalar")]
             memcached_cas_bits: Option<String>,
             #[serde(deserialize_with = "list")]
             webhook_allow: Option<Vec<String>>,
@@ -48,9 +50,15 @@ macro_rules! settings {
 
         impl FileSettings {
             pub(crate) fn split(self) -> (Settings, ServiceSettings) {
-                let Self { grpc_port, require_join, read_from, memcached_cas_bits, webhook_allow, commands, .. } = self;
-                let services =
-                    ServiceSettings { grpc_port, require_join, read_from, memcached_cas_bits, webhook_allow, commands };
+                let services = ServiceSettings {
+                    grpc_port: self.grpc_port,
+                    require_join: self.require_join,
+                    read_from: self.read_from,
+                    pipeline_order: self.pipeline_order,
+                    memcached_cas_bits: self.memcached_cas_bits,
+                    webhook_allow: self.webhook_allow,
+                    commands: self.commands,
+                };
                 (Settings { $($field: self.$field,)* seeds: self.seeds }, services)
             }
         }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::commands::generic;
+use super::commands::store::CROSS_SLOT;
 use super::request::Request;
 use crate::base::database;
 use crate::base::hlc::Version;
@@ -246,6 +247,21 @@ impl Keyspaces {
 
     pub(crate) fn scope(&self, stored: &[u8]) -> Scope {
         self.group_of(stored).map_or_else(|| Scope::Partition(Partition::of(stored)), Scope::Group)
+    }
+
+    pub(crate) fn has_strong(&self) -> bool {
+        self.iter().any(|rule| rule.shards > 0)
+    }
+
+    /// The error for a write that spans scopes which cannot be isolated together.
+    pub(crate) fn cross_slot(&self, keys: impl IntoIterator<Item = impl AsRef<[u8]>>) -> String {
+        match keys.into_iter().find_map(|key| self.of(key.as_ref()).filter(|rule| rule.shards > 0)) {
+            Some(rule) => format!(
+                "CROSSSLOT a write cannot span a shard of the strong keyspace `{}` and other keys, nothing was done",
+                rule.name
+            ),
+            None => CROSS_SLOT.into(),
+        }
     }
 
     /// Returns true if the operation may access keys in several scopes.

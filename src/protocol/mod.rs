@@ -27,12 +27,14 @@ pub(crate) mod key_query;
 pub(crate) mod key_range;
 pub(crate) mod keyspace;
 pub(crate) mod levels;
+pub(crate) mod locks;
 pub(crate) mod lua;
 pub mod memcached;
 pub mod native;
 pub(crate) mod patch;
 #[doc(hidden)]
 pub mod rdb;
+pub(crate) mod replay;
 pub mod request;
 pub mod resp;
 pub(crate) mod steps;

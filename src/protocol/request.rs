@@ -5,6 +5,8 @@ use bytes::Bytes;
 use crate::base::op::{BitOp, Op};
 use crate::base::slot::{Partition, Slot};
 use crate::protocol::commands::generic;
+use crate::protocol::key_query::{Action, KeyQuery};
+use crate::protocol::lua::script::is_keyless;
 
 /// A request the router answers.
 #[derive(Clone, Debug, PartialEq)]
@@ -13,7 +15,7 @@ pub enum Request {
     One(Op),
     /// Operations on several keys, answered as one.
     Many(Gather, Vec<Op>),
-    /// A command whose result depends on multiple keys. Atomic if they share a partition.
+    /// A command whose result depends on multiple keys.
     Several(Box<MultiKeyCommand>),
     /// A cluster-wide operation. It observes all earlier writes on its connection and no later ones.
     Cluster(ClusterOp),
@@ -26,6 +28,30 @@ impl Request {
             Self::One(_) | Self::Cluster(_) => 1,
             Self::Many(_, ops) => ops.len(),
             Self::Several(command) => command.keys().len(),
+        }
+    }
+
+    /// The operations of a request that consists of nothing else.
+    #[inline]
+    pub(crate) fn plain_ops(&self) -> &[Op] {
+        match self {
+            Self::One(op) => std::slice::from_ref(op),
+            Self::Many(_, ops) => ops,
+            Self::Several(_) | Self::Cluster(_) => &[],
+        }
+    }
+
+    /// Visits the declared keys, in stored form.
+    pub(crate) fn for_each_key(&self, mut visit: impl FnMut(&Bytes)) {
+        match self {
+            Self::One(op) if is_keyless(op) => {}
+            Self::One(op) => {
+                visit(&op.key);
+                generic::other_stored_keys(op).for_each(|key| visit(&key));
+            }
+            Self::Many(_, ops) => ops.iter().for_each(|op| visit(&op.key)),
+            Self::Several(command) => command.keys().into_iter().for_each(visit),
+            Self::Cluster(_) => {}
         }
     }
 
@@ -181,6 +207,16 @@ pub enum ClusterOp {
         /// Maximum number of keys.
         count: u64,
     },
+}
+
+impl ClusterOp {
+    /// Returns true for `FLUSHALL` and `FLUSHDB`.
+    pub(crate) fn is_flush(&self) -> bool {
+        match self {
+            Self::Keys { pattern } => KeyQuery::decode(pattern).action == Action::Flush,
+            op => *op == Self::Flush,
+        }
+    }
 }
 
 // Aliases for names of release 0.1.0.

@@ -186,6 +186,15 @@ impl Store {
         has_observers && op.act.writes() && (matches!(op.act, OpKind::Command { .. }) || self.is_observed(&op.key))
     }
 
+    fn is_hooked(&self, key: &[u8]) -> bool {
+        self.observers.table.hooks.values().any(|hook| key.starts_with(hook.prefix.as_bytes()))
+    }
+
+    /// Returns true if a write to the key would need a hook event for which there is no memory.
+    pub(crate) fn lacks_event_memory(&self, key: &[u8]) -> bool {
+        self.is_hooked(key) && !self.has_system_room(key.len() + self.value_bytes(key))
+    }
+
     /// Prepares a write to an observed key and returns whether the key exists. Fails if there is no memory for the
     /// event, except for deletes, which must work when memory is full.
     pub(crate) fn begin_observed(&mut self, op: &Op, now: UnixMs) -> Result<bool, &'static str> {
@@ -198,10 +207,13 @@ impl Store {
                 | OpKind::Renaming(RenameStep::Delete | RenameStep::Depart)
                 | OpKind::System { .. }
         ) || generic::only_removes(op);
-        let hooks = &self.observers.table.hooks;
-        let is_hooked =
-            generic::stored_keys(op).any(|key| hooks.values().any(|hook| key.starts_with(hook.prefix.as_bytes())));
-        if is_hooked && !deletes && !self.has_system_room(op.key.len() + op.value.len()) {
+        let is_hooked = generic::stored_keys(op).any(|key| self.is_hooked(&key));
+        // The driver of a transaction has checked the memory before its commit.
+        if is_hooked
+            && !deletes
+            && !crate::protocol::replay::is_replay(op)
+            && !self.has_system_room(op.key.len() + op.value.len())
+        {
             if let OpKind::Unload { skip } | OpKind::Renaming(RenameStep::Unload { skip }) = op.act {
                 // A refused `RENAME` must keep its source.
                 self.skip = skip as usize;

@@ -6,6 +6,7 @@ use rand::rngs::SmallRng;
 
 use super::cold::Cold;
 use super::collections::{body_of, decode_large};
+use super::copies::ValueCopy;
 use super::entries::{Key, KeyHash};
 use super::events::EventQueue;
 use super::evicted::EvictionGuard;
@@ -35,6 +36,7 @@ use crate::base::notify::Classes;
 use crate::base::slot::{PARTITIONS, Partition};
 use crate::base::system_key::is_system;
 use crate::protocol::keyspace::Keyspaces;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Entries that a write evicts, in a few hundred microseconds, before deferring to background eviction.
@@ -120,6 +122,8 @@ pub struct Store {
     pub(super) observers: Observers,
     pub(super) expiring_sets: ExpiringSets,
     pub(crate) scripts: Scripts,
+    /// See [`Store::keep_for_commit`].
+    pub(super) kept: BTreeMap<Bytes, Option<ValueCopy>>,
     pub(crate) keyspaces: Arc<Keyspaces>,
     /// The clock's value when `keyspaces` last changed.
     pub(super) rules_changed_at: Version,
@@ -173,6 +177,7 @@ impl Store {
             observers: Observers::default(),
             expiring_sets: ExpiringSets::default(),
             scripts: Scripts::default(),
+            kept: BTreeMap::new(),
             keyspaces: Arc::default(),
             rules_changed_at: Version::ZERO,
             new_due: UnixMs::MAX,
@@ -182,6 +187,11 @@ impl Store {
     /// The partitions of this shard.
     pub fn partitions(&self) -> impl Iterator<Item = Partition> + use<> {
         (self.config.shard..PARTITIONS).step_by(usize::from(self.config.shards)).map(Partition)
+    }
+
+    /// Returns true if this store is the only one in the cluster.
+    pub(crate) fn has_all_keys(&self) -> bool {
+        !self.replicated && self.config.shards == 1
     }
 
     pub(super) fn index(&self, partition: Partition) -> usize {

@@ -110,11 +110,13 @@ impl<N: Copy + Ord> WaitQueues<N> {
     /// only the first of its keys that exists.
     #[inline]
     pub(crate) fn must_queue(&self, store: &Store, op: &Op) -> bool {
-        let is_reserved = |key: &[u8]| {
-            let (table, key) = store.find(key);
-            store.tables[table].peek(key).map(|entry| self.reserves(entry))
-        };
-        !self.is_empty() && find_in_popped_keys(op, is_reserved) == Some(true)
+        !self.is_empty() && find_in_popped_keys(op, |key| self.is_reserved(store, key)) == Some(true)
+    }
+
+    /// Returns whether blocked clients are entitled to all elements of a key, or `None` if it is absent.
+    pub(crate) fn is_reserved(&self, store: &Store, key: &[u8]) -> Option<bool> {
+        let (table, key) = store.find(key);
+        store.tables[table].peek(key).map(|entry| self.reserves(entry))
     }
 
     /// Returns true for a list or sorted set with no more elements than blocked clients.

@@ -29,13 +29,10 @@ fn replies_equal_those_within_one_partition() {
 }
 
 #[test]
-fn sort_follows_patterns_and_moves_are_refused() {
+fn sort_follows_patterns() {
     let node = Node::start(&["0"]);
     let mut client = Client::at(&node.main, "one");
-    client.pipeline(&["SELECT 3", "RPUSH l 1 2 3", "SADD s 1", "MSET w1 9 w2 5 w3 1", "HSET h3 name c"]);
-    for command in ["LMOVE l m LEFT LEFT", "RPOPLPUSH l m", "BRPOPLPUSH none m 0", "SMOVE s m 1"] {
-        assert!(client.ask(command).starts_with("-CROSSSLOT "), "{command}");
-    }
+    client.pipeline(&["SELECT 3", "RPUSH l 1 2 3", "MSET w1 9 w2 5 w3 1", "HSET h3 name c"]);
     assert_eq!(client.ask("SORT l BY w* LIMIT 0 2 GET # GET h*->name"), "[3 c 2 $-1]");
     assert_eq!(client.pipeline(&["SORT l BY w* STORE l", "LRANGE l 0 -1"]), [":3", "[3 2 1]"]);
     assert_eq!(client.ask("COMMAND GETKEYS ZUNIONSTORE d 2 a b WEIGHTS 1 2"), "[d a b]");

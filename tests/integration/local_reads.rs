@@ -51,7 +51,9 @@ fn a_connection_reads_its_writes_and_returns_to_local_reads() {
     let (node, client) = (&nodes[0], &mut Client::of(&nodes[0].main));
     assert_eq!(local_reads(node, || expect(client, "SET k# #;GET k#", "+OK;#")), 0);
     assert_eq!(client.ask("TRELLIS READFROM local"), "+OK");
-    expect_local(node, client, "MGET k# absent;SET other 1;EXISTS k# k#;GET other", "[# $-1];+OK;:2;1", 4);
+    expect_local(node, client, "MGET k# {k#}absent;SET other 1;EXISTS k# k#;GET other", "[# $-1];+OK;:2;1", 4);
+    // A replica may have half of an `MSET`.
+    expect_local(node, client, "GET k#;MGET k# absent", "#;[# $-1]", 1);
     for (write, written, read, value) in [
         ("SET k# a", "+OK", "GET k#", "a"),
         ("MSET x# b k# b", "+OK", "GET k#", "b"),
@@ -108,5 +110,5 @@ fn a_cache_that_has_evicted_keys_asks_the_coordinator_after_a_miss() {
     }
     assert!(counter(node, "evicted_keys") > 0);
     expect(client, "SET k# #", "+OK");
-    expect_local(node, client, "GET absent#;MGET k# absent;SET other 1;GET k#", "$-1;[# $-1];+OK;#", 2);
+    expect_local(node, client, "GET absent#;MGET k# {k#}absent;SET other 1;GET k#", "$-1;[# $-1];+OK;#", 2);
 }

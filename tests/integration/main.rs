@@ -33,6 +33,7 @@ mod hooks;
 mod immutable;
 mod imports;
 mod inputs;
+mod isolation;
 mod job_backup;
 mod job_clients;
 mod jobs;

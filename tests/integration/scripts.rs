@@ -77,7 +77,7 @@ fn a_stopped_script_leaves_nothing_in_memory_or_the_log() {
     let writes = "redis.call('hdel', '{t}h', 1) redis.call('append', '{t}s', 'y') redis.call('expire', '{t}s', 99) \
         redis.call('rename', '{t}d', '{t}n')";
     for (ending, error) in [
-        ("redis.pcall('get', 'elsewhere')", "CROSSSLOT"),
+        ("redis.call('set', 'elsewhere', 1) while true do end", "time limit"),
         ("local function f() while true do end end while true do xpcall(f, f) end", "time limit"),
         ("while true do coroutine.resume(coroutine.create(function() while true do end end)) end", "time limit"),
         ("pcall(string.find, ('a'):rep(99), ('a*'):rep(30) .. 'b')", "time limit"),

@@ -123,7 +123,7 @@ fn multi_key_commands_follow_scopes() {
     check(
         &nodes[0],
         "RPUSH s:l 1 2 3; LMOVE s:l s:{t} RIGHT LEFT => 3
-        LMOVE s:{t} {t} LEFT LEFT => -CROSSSLOT
+        LMOVE s:{t} {t} LEFT LEFT => -CROSSSLOT a write cannot span a shard of the strong keyspace `s`
         SADD s:{u} 1 2; SADD {u} 2 3; SINTERSTORE s:{u} s:{u} {u}; SMEMBERS s:{u} => [2]
         SUNIONSTORE {u}all s:{u} {u} => :2
         MSET s:w1 9 s:w2 8 w1 a w2 b; SORT s:l BY s:w* GET w* => [b a]
@@ -156,7 +156,7 @@ fn scripts_run_where_their_first_access_is() {
         MULTI; EVAL "return 7" 0; INCR s:a; EVAL "return redis.call('incr', 's:b')" 0; EXEC => [:7 :2 :2]
         MULTI; INCR s:a; EVAL "return redis.call('incr', 'plain')" 0; EXEC => -CROSSSLOT
         EVAL "return redis.call('scan', 0, 'match', 's:a*')" 0 => [0 [s:a]]
-        EVAL "return redis.call('keys', 's*')" 0 => -CROSSSLOT
+        EVAL "return redis.call('keys', 's*')" 0 => [s:a s:b]
         EVAL "return redis.call('del', unpack(redis.call('keys', 's:*')))" 0 => :2
         EVAL "redis.call('select', 2) return redis.call('mset', 'a', 1, 'b', 2)" 0 => +OK
         SELECT 2; EVAL "return {redis.call('dbsize'), redis.call('keys', '*b')}" 0 => [:2 [b]]

@@ -243,7 +243,7 @@ fn a_key_is_watched_across_a_change_of_its_coordinator() {
 }
 
 #[test]
-fn errors_are_reported_per_command() {
+fn a_transaction_without_its_replicas_fails_as_a_whole() {
     let mut nodes = Node::cluster(2);
     let mut other = nodes.pop().expect("two");
     other.signal("KILL");
@@ -253,8 +253,7 @@ fn errors_are_reported_per_command() {
         let replies = client.pipeline(&["MULTI", "INCR {k}a", "PING", "GET {k}a", "EXEC"]);
         replies[4].contains("-NOQUORUM").then(|| replies[4].clone())
     });
-    assert!(refused.starts_with("[-NOQUORUM ") && refused.contains(" +PONG -NOQUORUM "), "{refused}");
-    assert_eq!(refused.matches("applied: no").count(), 2, "{refused}");
+    assert!(refused.starts_with("-NOQUORUM ") && refused.ends_with("applied: no"), "{refused}");
     assert_eq!(client.ask("TRELLIS CONSISTENCY one"), "+OK");
     assert_eq!(client.ask("GET {k}a"), "$-1");
     assert_eq!(client.pipeline(&["MULTI", "INCR {k}a", "GET {k}a", "EXEC"])[3], "[:1 1]");

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::blocking::{self, Socket};
 use super::database;
 use super::scripts;
-use super::{monitor, statistics, tracking};
+use super::{monitor, order, statistics, tracking};
 use crate::actors::router::Batch;
 use crate::base::counters::Counter;
 use crate::base::level::Level;
@@ -40,7 +40,7 @@ pub(super) struct PendingBatch {
     pub(super) commands: SmallVec<[&'static Command; 4]>,
     /// Total size of the arguments.
     pub(super) bytes: usize,
-    /// Whether the requests form a single-partition transaction.
+    /// Whether the requests form a transaction.
     pub(super) together: bool,
     /// The consistency level at arrival, or `None` for the session's level. On a native connection, a later command can
     /// change the session while this one waits.
@@ -354,10 +354,11 @@ pub(super) async fn flush(
     let started = now.unwrap_or_else(|| context.handles.clock.monotonic());
     let tracked_writes = tracking::begin(context, entry, &requests, &commands);
     let batch = Batch { requests, together: atomic, wire, level, now: started, deadline: started + REQUEST_TIMEOUT };
+    let client = order::options(entry, names_level);
     let answered = if !atomic && batch.requests.iter().any(|request| multi_get::needs_parts(context, entry, request)) {
-        Box::pin(multi_get::answer(context, entry, batch, names_level)).await
+        Box::pin(multi_get::answer(context, entry, batch, client)).await
     } else {
-        local_reads::answer(context, entry, batch, names_level).await
+        local_reads::answer(context, entry, batch, client).await
     };
     match answered {
         Ok(replies) => out.append_all(replies),
@@ -424,6 +425,7 @@ pub(super) async fn session(
         pubsub::reset(context, entry, out).await;
         tracking::stop(context, entry);
         entry.local_reads.set(context.handles.live.read_from);
+        entry.order.set(context.handles.live.pipeline_order);
         monitor::stop(context, entry);
     }
     if let Err(refusal) = login::check_credentials(context, entry, &action).await {
@@ -496,6 +498,7 @@ async fn session_outcome(
             tracking::query(entry, command, &arguments(&action))
         }
         "trellis|readfrom" => local_reads::read_from(entry, &arguments(&action)),
+        "trellis|order" => order::show_or_set(entry, &arguments(&action)),
         "monitor" => monitor::start(context, entry),
         "lastsave" => Ok(statistics::last_save(context).await),
         _ => {

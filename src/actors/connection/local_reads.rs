@@ -11,7 +11,7 @@ use futures_util::future::{Either, join_all};
 use super::handles::Handles;
 use super::{ConnectionContext, ConnectionState};
 use crate::actors::replication::AwaitDelivery;
-use crate::actors::router::Batch;
+use crate::actors::router::{Batch, ClientOptions};
 use crate::cluster::own_writes::OwnWrites;
 use crate::cluster::partition_set::PartitionSet;
 use crate::config::ReadFrom;
@@ -69,22 +69,23 @@ pub(super) fn answer(
     context: &ConnectionContext,
     entry: &ConnectionState,
     batch: Batch,
-    names_level: bool,
+    client: ClientOptions,
 ) -> impl Future<Output = Result<ReplyBuf, MailboxError>> {
     let router = &context.router;
     // A native connection has several batches in flight, and its writes may use other connections.
     let Some(own) = entry.local_reads.0.borrow().clone().filter(|_| entry.is_stock_client()) else {
-        return Either::Left(router.answer_client(batch, names_level));
+        return Either::Left(router.answer_client(batch, client));
     };
     Either::Right(Box::pin(async move {
         // An invalidation can arrive before its write, so a tracking client would cache the old value for ever.
-        if entry.tracking.borrow().is_some() {
+        // Local reads also overtake the rest of their batch, and ignore locks on other nodes.
+        if entry.tracking.borrow().is_some() || client.is_strict || client.holder.is_some() {
             entry.local_reads.suspend();
         }
         let readable = router.begin_batch(&batch, &mut own.borrow_mut());
         let replies = match &readable {
-            Some(readable) => router.read_locally(batch, names_level, readable).await,
-            None => router.answer_client(batch, names_level).await,
+            Some(readable) => router.read_locally(batch, client.names_level, readable).await,
+            None => router.answer_client(batch, client).await,
         };
         router.finish_batch(&mut own.borrow_mut());
         replies

@@ -243,10 +243,11 @@ async fn answer(
     let level = entry.session.borrow().level();
     let now = context.handles.clock.monotonic();
     let batch = Batch { requests, together: false, wire: Wire::Item, level, now, deadline: now + REQUEST_TIMEOUT };
+    let client = super::order::options(entry, false);
     let mut answers = if count > entry.part_size.borrow().get() {
-        Box::pin(multi_get::in_parts(context, entry, batch, false, 0)).await
+        Box::pin(multi_get::in_parts(context, entry, batch, client, 0)).await
     } else {
-        let answers = super::local_reads::answer(context, entry, batch, false).await;
+        let answers = super::local_reads::answer(context, entry, batch, client).await;
         answers.unwrap_or_else(|_| refusals(context, Counter::Shutdown, STOPPING, count))
     };
     answers.has_short_cas = context.handles.live.has_short_cas;

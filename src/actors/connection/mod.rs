@@ -16,6 +16,7 @@ mod groups;
 pub mod handles;
 mod http;
 mod local_reads;
+mod locks;
 mod login;
 mod mailbox;
 mod memcached;
@@ -23,6 +24,7 @@ mod monitor;
 mod multi_get;
 mod native;
 mod observe;
+mod order;
 mod pause;
 mod peer;
 mod pubsub;
@@ -66,6 +68,7 @@ use crate::base::limits::{
     CLIENT_BYTES_PER_SEC_MIN, CLIENT_REQUEST_TIMEOUT, CLIENT_STALL_PRESSED, CLIENT_STALL_TIMEOUT,
     CONNECTIONS_BYTES_MAX, FIRST_BYTE_MAX, INFLIGHT_BYTES_MAX, INFLIGHT_OPS_MAX, LOGIN_MAX, PEER_INFLIGHT_OPS_MAX,
 };
+use crate::config::PipelineOrder;
 use crate::net::{Handover, Stream};
 use crate::protocol::native::PREFACE;
 use crate::protocol::resp::control::{ClientKind, KillFilter};
@@ -155,6 +158,7 @@ struct ConnectionState {
     session: RefCell<Session>,
     transaction: RefCell<Transaction>,
     local_reads: local_reads::LocalReads,
+    order: Cell<PipelineOrder>,
     subscriber: Subscriber,
     tracking: RefCell<Option<Box<tracking::TrackingClient>>>,
     mailbox: OnceCell<Arc<mailbox::Mailbox>>,
@@ -401,6 +405,7 @@ impl Handler<Accepted> for Connections {
             transaction: RefCell::default(),
             subscriber: Subscriber::default(),
             local_reads: local_reads::LocalReads::new(self.context.handles.live.read_from),
+            order: Cell::new(self.context.handles.live.pipeline_order),
             tracking: RefCell::default(),
             mailbox: OnceCell::new(),
             wait_state: Cell::new(WaitState::Idle),
@@ -492,7 +497,7 @@ impl Handler<Open> for Router {
     type Result = Addr<Connections>;
 
     fn handle(&mut self, Open(handles): Open, ctx: &mut Self::Context) -> Self::Result {
-        let router = RouterHandle::new(self, ctx, handles.live.eviction());
+        let router = RouterHandle::new(self, ctx, handles.live.eviction(), handles.settings.value_bytes_max);
         Connections::new(handles, router).start()
     }
 }

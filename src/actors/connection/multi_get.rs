@@ -3,7 +3,7 @@
 use actix::MailboxError;
 use bytes::Buf;
 
-use crate::actors::router::Batch;
+use crate::actors::router::{Batch, ClientOptions};
 use crate::base::counters::Counter;
 use crate::base::limits::{BATCH_REPLY_BYTES_MAX, REQUEST_TIMEOUT};
 use crate::base::reply::{ReplyKind, STOPPING};
@@ -15,12 +15,14 @@ use super::execute::refuse;
 use super::{Backlog, ConnectionContext, ConnectionState, local_reads};
 
 const TOO_LARGE: &str = "BUSY the replies are too large, ask for fewer keys at a time, nothing was done";
+/// An `MGET` of up to this many keys is never split, because parts need a lock. It copies at most 2 MiB.
+const UNSPLIT_KEYS_MAX: usize = 64;
 /// Array elements copied before other tasks get to run: at most 4 MiB, because large values are shared.
 const ELEMENTS_PER_YIELD: usize = 128;
 
 /// Returns true for an `MGET` that is too long for one part. Keys of a single scope are still read together.
 pub(super) fn needs_parts(context: &ConnectionContext, entry: &ConnectionState, request: &Request) -> bool {
-    matches!(request, Request::Many(Gather::Array, ops) if ops.len() > entry.part_size.borrow().get())
+    matches!(request, Request::Many(Gather::Array, ops) if ops.len() > entry.part_size.borrow().get().max(UNSPLIT_KEYS_MAX))
         && context.handles.view.load().keyspaces.request_scope(request).is_none()
 }
 
@@ -29,7 +31,7 @@ pub(super) async fn answer(
     context: &ConnectionContext,
     entry: &ConnectionState,
     batch: Batch,
-    names_level: bool,
+    client: ClientOptions,
 ) -> Result<ReplyBuf, MailboxError> {
     let Batch { requests, wire, level, .. } = batch;
     let batch_of = |requests| {
@@ -42,11 +44,15 @@ pub(super) async fn answer(
         let short: Vec<Request> =
             std::iter::from_fn(|| requests.next_if(|next| !needs_parts(context, entry, next))).collect();
         if !short.is_empty() {
-            out.append_all(local_reads::answer(context, entry, batch_of(short), names_level).await?);
+            out.append_all(local_reads::answer(context, entry, batch_of(short), client).await?);
         }
         let Some(Request::Many(_, ops)) = requests.next() else { return Ok(out) };
         let reads = batch_of(ops.into_iter().map(Request::One).collect());
-        push_array(&in_parts(context, entry, reads, names_level, out.remaining()).await, &mut out).await;
+        let read = async |reads, client| in_parts(context, entry, reads, client, out.remaining()).await;
+        match context.router.isolate_reads(reads, client, read).await {
+            Ok(values) => push_array(&values, &mut out).await,
+            Err(error) => out.push_error(&error.0),
+        }
     }
 }
 
@@ -70,7 +76,7 @@ pub(super) async fn in_parts(
     context: &ConnectionContext,
     entry: &ConnectionState,
     batch: Batch,
-    names_level: bool,
+    client: ClientOptions,
     held_bytes: usize,
 ) -> ReplyBuf {
     let backlog = Backlog::new(context.handles.census.replies.clone());
@@ -85,7 +91,7 @@ pub(super) async fn in_parts(
         let requests: Vec<Request> = left.by_ref().take(entry.part_size.borrow().get()).collect();
         let count = requests.len();
         let part = Batch { requests, now: context.handles.clock.monotonic(), ..batch };
-        match local_reads::answer(context, entry, part, names_level).await {
+        match local_reads::answer(context, entry, part, client).await {
             Ok(part) => {
                 entry.part_size.borrow_mut().adapt(count, part.remaining());
                 replies.append_all(part);

@@ -32,6 +32,7 @@ use crate::cluster::quorum_read::abbreviate;
 use crate::protocol::backup;
 use crate::protocol::blob_request;
 use crate::protocol::jobs;
+use crate::protocol::locks::HOLDER_MARKER;
 use crate::protocol::native::frame::{self, FrameError};
 use crate::protocol::native::{
     Answer, Ask, CATCHING_UP, CachedReply, Forward, Holding, Key, Message, Misdirected, Page, QuorumReadKey, Replies,
@@ -52,6 +53,12 @@ pub(super) fn handle_frame(
     payload: Bytes,
     answers: &Rc<ResponseQueue>,
 ) -> Result<(), FrameError> {
+    if let Some(decoded) = frame::decode_lock(&payload) {
+        if !entry.is_peer() || !entry.is_member.get() {
+            return Err(FrameError::PeersOnly);
+        }
+        return decoded.map(|(id, request)| super::locks::serve(context, id, request, answers.begin(0)));
+    }
     let (context, message) = (context.clone(), frame::decode(&payload)?);
     // Requests that wait for other nodes are bounded by permits instead. They must not block reading those nodes'
     // frames.
@@ -190,6 +197,10 @@ fn peer_batch(
         ops.push(Op { key, act: op.act, value });
         requests.push((*sequence != 0).then_some(RequestId { router, sequence: *sequence }));
     }
+    if let Some(&(sequence, _)) = forward.ops.last().filter(|(_, op)| *op == HOLDER_MARKER) {
+        ops.pop();
+        requests[ops.len()] = Some(RequestId { router: forward.router, sequence });
+    }
     let deadline = context.handles.clock.monotonic() + capped_timeout(forward.timeout_ms);
     let batch = PeerBatch {
         ops,
@@ -229,10 +240,13 @@ async fn coordinate(
         return Err(Misdirected { epoch: u64::MAX });
     }
     let room = if is_peer { &context.peer_admission } else { &context.admission };
-    let Some(_permit) = room.admit(count, bytes) else {
+    // Refusing a part of a commit would leave its transaction half done. The driver has admitted the whole.
+    let is_commit = batch.requests.len() > count && batch.ops.iter().any(|op| op.act.writes());
+    let permit = room.admit(count, bytes);
+    if permit.is_none() && !is_commit {
         context.count(Counter::Busy);
         return refused(BUSY);
-    };
+    }
     context.router.coordinate(batch).await
 }
 

@@ -125,8 +125,9 @@ async fn eval(
     let writes = may_write(command)
         && script.declares_writes != Some(false)
         && user.is_none_or(|user| user.right() >= Right::Write);
-    let keyspaces = &context.handles.view.load().keyspaces;
-    let (home, declared) = declared_keys(keyspaces, database, keys);
+    let view = context.handles.view.load();
+    let keyspaces = &view.keyspaces;
+    let (home, declared) = declared_keys(keyspaces, database, keys, view.supports(Feature::Transactions));
     let mut request = Request::One(script.to_op(&declared, (keys, values), user, writes));
     if user.is_some() && !keys.is_empty() {
         login::permitted(context, entry, Ok((command, Parsed::Request(request.clone()))))
@@ -150,11 +151,13 @@ async fn eval(
     scope(&mut request, database).map(|()| request)
 }
 
-/// Returns the scope of the first key, and the keys in it. The others are an error only if the script accesses them.
+/// Returns the scope of the first key, and the keys that can be isolated together with it. The others are an error only
+/// if the script accesses them.
 fn declared_keys<'a>(
     keyspaces: &Keyspaces,
     database: u8,
     keys: &'a [Bytes],
+    has_locks: bool,
 ) -> (Option<Scope>, SmallVec<[&'a Bytes; 8]>) {
     let scope_of = |key: &Bytes| {
         if database == 0 || keyspaces.is_empty() {
@@ -164,7 +167,9 @@ fn declared_keys<'a>(
         }
     };
     let home = keys.first().map(scope_of);
-    (home, keys.iter().filter(|key| Some(scope_of(key)) == home).collect())
+    let is_lockable = |scope| has_locks && matches!(scope, Some(Scope::Partition(_)));
+    let is_with_home = |scope| scope == home || is_lockable(scope) && is_lockable(home);
+    (home, keys.iter().filter(|key| is_with_home(Some(scope_of(key)))).collect())
 }
 
 async fn manage(

@@ -1,5 +1,5 @@
-//! Executes `MULTI`, `EXEC` and `WATCH` for one connection. A transaction runs as an atomic batch if all its keys are
-//! in one partition or Raft group. The queueing rules are in `resp::transaction`.
+//! Executes `MULTI`, `EXEC` and `WATCH` for one connection. The router isolates a transaction's key commands, and the
+//! connection answers the others afterwards. The queueing rules are in `resp::transaction`.
 
 use std::rc::Rc;
 
@@ -7,11 +7,12 @@ use bytes::{Buf, Bytes};
 
 use crate::actors::runtime::admission::Share;
 use crate::base::counters::Counter;
+use crate::base::feature::Feature;
 use crate::base::limits::{BATCH_OPS_MAX, BATCH_REPLY_BYTES_MAX};
 use crate::base::op::{Op, OpKind};
 use crate::base::reply::{BUSY, ReplyKind, ReplyRef, ReplySink};
 use crate::base::watch::WatchedVersion;
-use crate::protocol::commands::{Command, ParseError, Parsed};
+use crate::protocol::commands::{Command, ErrorText, ParseError, Parsed};
 use crate::protocol::keyspace::Scope;
 use crate::protocol::request::{ClusterOp, Request};
 use crate::protocol::resp::encode::ReplyBuf;
@@ -88,7 +89,7 @@ pub(super) async fn execute(
     let started = context.handles.clock.monotonic();
     let open = dispatch(context, entry, action, out).await.unwrap_or_else(|text| {
         context.count(Counter::CommandErrors);
-        out.push_error(text.as_bytes());
+        out.push_error(&text.0);
         true
     });
     entry.session.borrow_mut().note_queued(entry.transaction.borrow().queued());
@@ -102,7 +103,7 @@ async fn dispatch(
     entry: &ConnectionState,
     action: TransactionCommand,
     out: &mut ReplyBuf,
-) -> Result<bool, &'static str> {
+) -> Result<bool, ErrorText> {
     match action {
         TransactionCommand::Multi => entry.transaction.borrow_mut().open()?,
         TransactionCommand::Discard => entry.transaction.borrow_mut().discard()?,
@@ -191,8 +192,10 @@ async fn exec(
     taken: ReadyTransaction,
     out: &mut ReplyBuf,
 ) -> bool {
-    let keyspaces = context.handles.view.load().keyspaces.clone();
-    let scope = taken.scope(&keyspaces);
+    let view = context.handles.view.load_full();
+    let scope = taken.scope(&view.keyspaces);
+    let may_lock =
+        view.supports(Feature::Transactions) && !matches!(scope, Some(Scope::Group(_))) && !taken.changes_session();
     if let Err(text) = taken.check_atomic_size()
         && scope.is_some()
     {
@@ -200,7 +203,10 @@ async fn exec(
         out.push_error(text.as_bytes());
         return true;
     }
-    let (inside, before) = taken.conditions_in(scope, &keyspaces);
+    let (mut inside, mut before) = taken.conditions_in(scope, &view.keyspaces);
+    if may_lock {
+        inside.append(&mut before);
+    }
     let checks = read_watched(context, entry, before).await;
     match verdict(&checks, checks.replies()) {
         WatchResult::Unchanged => {}
@@ -211,10 +217,10 @@ async fn exec(
         }
     }
     let mut answers = ReplyBuf::new(entry.session.borrow().wire());
-    let (open, first) = if scope.is_some() {
+    let (open, first) = if scope.is_some() || may_lock {
         let conditions = inside.len();
         let (replies, local_commands) = execute_atomic(context, entry, taken, inside).await;
-        if matches!(scope, Some(Scope::Group(_))) && has_failed_as_a_whole(&replies) {
+        if (may_lock || matches!(scope, Some(Scope::Group(_)))) && has_failed_as_a_whole(&replies) {
             out.append(&replies, 0..1);
             return true;
         }
@@ -242,9 +248,10 @@ async fn exec(
 
 /// Returns true if the batch itself failed, as opposed to its commands.
 fn has_failed_as_a_whole(replies: &ReplyBuf) -> bool {
-    (0..replies.replies()).all(|n| {
+    let has_failed = |n| {
         replies.error(n).is_some_and(|error| error.kind.is_transient() || error.message.ends_with("nothing was done"))
-    })
+    };
+    replies.replies() > 0 && (0..replies.replies()).all(has_failed)
 }
 
 /// Replies to a transaction that was aborted because a watched key changed.
@@ -254,7 +261,7 @@ fn failed(context: &ConnectionContext, out: &mut ReplyBuf) -> bool {
     true
 }
 
-/// Executes the conditions and commands as one atomic batch. Also returns the connection-level commands, each with the
+/// Executes the conditions and commands as one batch. Also returns the connection-level commands, each with the
 /// index of the reply that it precedes.
 async fn execute_atomic(
     context: &Rc<ConnectionContext>,
@@ -267,7 +274,7 @@ async fn execute_atomic(
     let mut local_commands = Vec::new();
     for queued in taken.queue {
         if let Queued { command, parsed: Ok(Parsed::Request(request)) } = queued {
-            run.requests.push(request);
+            run.requests.push(non_blocking(request));
             run.commands.push(command);
         } else {
             local_commands.push((run.requests.len(), queued));
@@ -301,7 +308,8 @@ async fn interleave(
     (open, 0)
 }
 
-/// Executes commands in order, pipelining consecutive router requests. Returns false if the connection must close.
+/// Executes commands in order without isolation, as a cluster with a member of release 0.2.0 must. Returns false if the
+/// connection must close.
 async fn in_order(
     context: &Rc<ConnectionContext>,
     entry: &ConnectionState,

@@ -54,6 +54,7 @@ pub(super) fn live(config: &Config, services: Services, address: SocketAddr) -> 
     live.address_policy = services.address_policy(config);
     live.commands = services.commands;
     live.read_from = services.read_from;
+    live.pipeline_order = services.pipeline_order;
     live.has_short_cas = services.has_short_cas;
     live.deliveries_max = live.deliveries_max.min(services.deliveries_max.unwrap_or(usize::MAX));
     live.apply(Change::Notify(config.notify));

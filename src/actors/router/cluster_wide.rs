@@ -25,7 +25,7 @@ use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
 use crate::base::slot::{PARTITIONS, Partition, Slot};
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::PeerIx;
-use crate::protocol::key_query::POSITION_BITS;
+use crate::protocol::key_query::{KeyQuery, POSITION_BITS};
 use crate::protocol::native::CATCHING_UP;
 use crate::protocol::native::frame::{self, Call};
 use crate::protocol::native::{Answer, Ask, Key, Message as Native, Page};
@@ -154,6 +154,26 @@ pub(super) async fn answer(router: &Rc<RouterContext>, op: ClusterOp, options: R
     }
 }
 
+/// The stored keys that match.
+pub(super) async fn keys(
+    router: &Rc<RouterContext>,
+    query: KeyQuery<'_>,
+    options: RequestOptions,
+) -> Result<Vec<Bytes>, RequestError<'static>> {
+    combined::keys(router, query.encode(), options).await.map_err(|Unreachable| READ_UNREACHABLE)
+}
+
+/// The next cursor and the stored keys of one page of a scan.
+pub(super) async fn scan_page(
+    router: &Rc<RouterContext>,
+    cursor: u64,
+    query: KeyQuery<'_>,
+    count: u64,
+    options: RequestOptions,
+) -> Result<(u64, Vec<Bytes>), RequestError<'static>> {
+    scan(router, (cursor, false), query.encode(), count, options).await.map_err(|Unreachable| READ_UNREACHABLE)
+}
+
 fn refuse(router: &RouterContext, error: RequestError<'_>, out: &mut ReplyBuf) {
     router.count(Counter::NoQuorum, 1);
     out.reply(ReplyRef::Error(error.into()));
@@ -167,7 +187,7 @@ fn keys_of(found: Vec<QueryResult>) -> Vec<Bytes> {
     found.into_iter().flat_map(|found| if let QueryResult::Keys(keys) = found { keys } else { Vec::new() }).collect()
 }
 
-fn array(keys: &[Bytes], out: &mut ReplyBuf) {
+pub(super) fn array(keys: &[Bytes], out: &mut ReplyBuf) {
     let mut elements = ReplyBuf::new(out.wire());
     for key in keys {
         elements.reply(ReplyRef::Bulk(split(key).1));
@@ -177,7 +197,7 @@ fn array(keys: &[Bytes], out: &mut ReplyBuf) {
     out.close(ReplyKind::Value);
 }
 
-fn page(cursor: u64, keys: &[Bytes], out: &mut ReplyBuf) {
+pub(super) fn page(cursor: u64, keys: &[Bytes], out: &mut ReplyBuf) {
     let mut parts = ReplyBuf::new(out.wire());
     parts.reply(ReplyRef::Bulk(cursor.to_string().as_bytes()));
     array(keys, &mut parts);

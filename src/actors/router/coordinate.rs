@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::key_map::KeyMap;
 use super::{immutable, lease_reuse};
 use crate::actors::replication::{Committed, WATCH_EVERY};
-use crate::actors::store::{Execute, Executed, QuorumContext, Restamp, is_partial};
+use crate::actors::store::{Execute, Executed, QuorumContext, Restamp, RestampFor, is_partial};
 use crate::base::counters::Counter;
 use crate::base::error::{BUSY, Kind, RequestError};
 use crate::base::hlc::Version;
@@ -39,7 +39,7 @@ const PROPOSALS_MAX: usize = 3;
 const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(40)];
 /// How long to retry unresponsive replicas that are not marked down. This is enough to detect and replace a silently
 /// failed link, or to mark the peer down.
-const NO_RESPONSE_MAX: Duration = LINK_STALL_MAX
+pub(super) const NO_RESPONSE_MAX: Duration = LINK_STALL_MAX
     .saturating_add(WATCH_EVERY)
     .saturating_add(LINK_RETRY_AFTER)
     .saturating_add(DIAL_TIMEOUT)
@@ -156,6 +156,7 @@ pub(super) fn execute(ops: Ops, options: RequestOptions, quorum_context: Option<
         start_by: options.start_by,
         grounds: quorum_context.map(Box::new),
     }
+    .with_holder(options.holder)
 }
 
 /// The retry delay and deadlines of one request.
@@ -474,7 +475,9 @@ async fn propose_again(
                 let leased = vec![true; keys.len()];
                 let quorum_context = QuorumContext { routes, leased, ballot: found.ballot, settled: BTreeMap::new() };
                 let restamp = Restamp { keys, grounds: quorum_context, level: options.level };
-                let mut proposed = router.local.stores[shard].send(restamp).await.ok()?;
+                let (to, proposed) = tokio::sync::oneshot::channel();
+                router.local.stores[shard].do_send(RestampFor { holder: options.holder, restamp, to });
+                let mut proposed = proposed.await.ok()?;
                 let is_complete =
                     |done: &&[(u32, Version)]| by_op().any(|all| all[0].0 == done[0].0 && all.len() == done.len());
                 proposed.written =

@@ -1,23 +1,25 @@
-//! Executes generic commands whose keys span partitions or Raft groups, without isolation.
+//! Executes generic commands whose keys span partitions or Raft groups, as sequences of operations on one of them.
 //!
 //! Pops and stream reads go key by key. A command that combines its keys runs in the partition with the most data, on
-//! copies of the other keys. Any other command needs atomicity and is refused.
+//! copies of the other keys. Moves need a transaction, and are refused without one.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
 
 use bytes::Bytes;
 
-use super::{RequestOptions, RouterContext, gather, lcs};
+use super::gather::failed;
+use super::lcs;
+use super::multi_key::Executor;
 use crate::base::database;
 use crate::base::op::Op;
 use crate::base::reply::{ReplyKind, Wire};
 use crate::protocol::collection::CollectionType;
 use crate::protocol::commands::generic::{self, ArgRefs};
-use crate::protocol::commands::internal::{COMPUTE, FETCH, STORE, UPDATE};
+use crate::protocol::commands::internal::{COMPUTE, FETCH, RESUME, STORE, UPDATE};
+use crate::protocol::commands::moves::Move;
 use crate::protocol::commands::overlay::{COPIED_BYTES_MAX, Computed, Source, TOO_LARGE};
 use crate::protocol::commands::per_key::PerKey;
-use crate::protocol::commands::store::{CROSS_SLOT, send};
+use crate::protocol::commands::store::send;
 use crate::protocol::commands::{Command, ErrorText};
 use crate::protocol::jobs::{decode, encode};
 use crate::protocol::keyspace::{Keyspaces, Scope};
@@ -32,20 +34,27 @@ const HIGHEST_ID: &[u8] = b"18446744073709551615-18446744073709551613";
 const UNREADABLE: &str = "ERR unexpected reply from the key's coordinator";
 
 /// Appends the reply to an operation for which [`Keyspaces::spans_scopes`] is true.
-pub(super) async fn answer(router: &Rc<RouterContext>, op: &Op, options: RequestOptions, out: &mut ReplyBuf) {
+pub(super) async fn answer(executor: &mut Executor<'_, '_, '_>, op: &Op, out: &mut ReplyBuf) {
     let mut args = ArgRefs::new();
     let result = async {
-        let (command, _) = generic::resolve(op, &mut args)?;
+        let (mut command, _) = generic::resolve(op, &mut args)?;
+        if command.name == RESUME.name {
+            args.remove(0);
+            (command, _) = generic::find(&args)?;
+        }
         let (database, first_key) = database::split(&op.key);
         let keys: Vec<&[u8]> = std::iter::once(first_key).chain(generic::other_keys(&op.value)).collect();
         keys.iter().try_for_each(|key| generic::check_key(key))?;
-        let keyspaces = router.view.load().keyspaces.clone();
-        let call = Call { router, keyspaces: &keyspaces, options, database, command, args: &args };
+        let (keyspaces, is_isolated) = (executor.router.view.load().keyspaces.clone(), executor.draft.is_some());
+        let mut call = Call { executor, keyspaces: &keyspaces, database, command, args: &args };
         match PerKey::parse(command, &args).filter(|split| split.keys().len() == keys.len()) {
             Some(split) if split.kind == CollectionType::Stream => call.read_streams(&split, out).await,
             Some(split) => call.pop_first(&split, out).await,
             None if combines_keys(command) => call.combine(&keys, generic::pattern_prefixes(op).is_empty(), out).await,
-            None => Err(CROSS_SLOT.into()),
+            None => match Move::parse(command, &args)? {
+                Some(steps) if is_isolated => call.move_element(steps).await.map(|reply| out.append_all(reply)),
+                _ => Err(keyspaces.cross_slot(generic::stored_keys(op)).into()),
+            },
         }
     };
     if let Err(error) = result.await {
@@ -60,10 +69,9 @@ fn combines_keys(command: &Command) -> bool {
         || matches!(operation, "pfcount" | "pfmerge" | "sort" | "sort_ro")
 }
 
-struct Call<'a> {
-    router: &'a Rc<RouterContext>,
+struct Call<'a, 'e, 'd, 'l> {
+    executor: &'a mut Executor<'e, 'd, 'l>,
     keyspaces: &'a Keyspaces,
-    options: RequestOptions,
     database: u8,
     command: &'static Command,
     args: &'a [&'a [u8]],
@@ -72,14 +80,14 @@ struct Call<'a> {
 /// The source of each key, without database prefix.
 type Sources = BTreeMap<Bytes, Source>;
 
-impl Call<'_> {
+impl Call<'_, '_, '_, '_> {
     fn scope(&self, key: &[u8]) -> Scope {
         self.keyspaces.scope(&database::stored_key(self.database, key))
     }
 
     /// Executes operations, and fails if any of them fails.
-    async fn execute(&self, ops: Vec<Op>) -> Result<ReplyBuf, ErrorText> {
-        let replies = gather::execute(self.router, ops, self.options, 0).await;
+    async fn execute(&mut self, ops: Vec<Op>) -> Result<ReplyBuf, ErrorText> {
+        let replies = self.executor.execute(ops).await;
         ErrorText::check(&replies).map(|()| replies)
     }
 
@@ -91,7 +99,37 @@ impl Call<'_> {
         generic::build(self.database, self.command.writes(), &[split.keys()[n]], &split.args_for(n, id))
     }
 
-    async fn pop_first(&self, split: &PerKey<'_>, out: &mut ReplyBuf) -> Result<(), ErrorText> {
+    /// Executes a command whose first argument is its key.
+    async fn on_key(&mut self, writes: bool, words: &[&[u8]]) -> Result<ReplyBuf, ErrorText> {
+        self.execute(vec![generic::build(self.database, writes, &words[1..2], words)]).await
+    }
+
+    async fn move_element(&mut self, steps: Move<'_>) -> Result<ReplyBuf, ErrorText> {
+        let is_zero = |reply: &ReplyBuf| reply.kind(0) == Some(ReplyKind::Int(0));
+        match steps {
+            Move::Element { peek, push, pop } => {
+                let reply = self.on_key(false, &peek).await?;
+                let Some(element) = lcs::bulk(&reply, 0) else { return Ok(reply) };
+                self.on_key(true, &[&push[..], &[&element[..]]].concat()).await?;
+                self.on_key(true, &pop).await
+            }
+            Move::Member { from, to, member } => {
+                let size = self.on_key(false, &[b"scard", from]).await?;
+                if is_zero(&size) {
+                    return Ok(size);
+                }
+                // The destination must be a set even if nothing moves.
+                self.on_key(false, &[b"scard", to]).await?;
+                let removed = self.on_key(true, &[b"srem", from, member]).await?;
+                if !is_zero(&removed) {
+                    self.on_key(true, &[b"sadd", to, member]).await?;
+                }
+                Ok(removed)
+            }
+        }
+    }
+
+    async fn pop_first(&mut self, split: &PerKey<'_>, out: &mut ReplyBuf) -> Result<(), ErrorText> {
         for n in 0..split.keys().len() {
             let reply = self.execute(vec![self.for_key(split, n, None)]).await?;
             if reply.kind(0) != Some(ReplyKind::Null) || n + 1 == split.keys().len() {
@@ -103,20 +141,29 @@ impl Call<'_> {
     }
 
     /// Checks every stream before it takes new entries from any, so that a bad argument consumes nothing.
-    async fn read_streams(&self, split: &PerKey<'_>, out: &mut ReplyBuf) -> Result<(), ErrorText> {
+    async fn read_streams(&mut self, split: &PerKey<'_>, out: &mut ReplyBuf) -> Result<(), ErrorText> {
         let all = 0..split.keys().len();
         let consumes = |n: &usize| split.group.is_some() && split.id(*n) == Some(b">");
+        if let Some(group) = split.group {
+            // The checks below create the consumer. This finds a missing group first, without a write.
+            let probe = |key: &&[u8]| generic::build(self.database, false, &[key], &[b"xpending", key, group]);
+            let probed = self.executor.execute(split.keys().iter().map(probe).collect()).await;
+            if let Some(n) = failed(&probed, all.clone()) {
+                self.execute(vec![self.for_key(split, n, consumes(&n).then_some(HIGHEST_ID))]).await?;
+            }
+        }
         let checks = all.clone().map(|n| self.for_key(split, n, consumes(&n).then_some(HIGHEST_ID)));
-        let checked = self.execute(checks.collect()).await?;
+        let checks = checks.collect();
+        let checked = self.execute(checks).await?;
         let consuming: Vec<usize> = all.clone().filter(consumes).collect();
         let reads = consuming.iter().map(|n| self.for_key(split, *n, None)).collect();
-        let consumed = gather::execute(self.router, reads, self.options, 0).await;
+        let consumed = self.executor.execute(reads).await;
         let replies = all.map(|n| consuming.binary_search(&n).map_or((&checked, n), |at| (&consumed, at)));
         let found: Vec<_> = replies.filter(|(replies, n)| replies.kind(*n) == Some(ReplyKind::Value)).collect();
         if found.is_empty() {
             return ErrorText::check(&consumed).map(|()| out.push_null_array());
         }
-        let aggregate = if self.options.wire == Wire::Resp2 { '*' } else { '%' };
+        let aggregate = if self.executor.options.wire == Wire::Resp2 { '*' } else { '%' };
         out.write(format!("{aggregate}{}\r\n", found.len()).as_bytes());
         for (replies, n) in found {
             let reply = replies.slices(n..n + 1).collect::<Vec<_>>().concat();
@@ -126,7 +173,7 @@ impl Call<'_> {
         Ok(())
     }
 
-    async fn combine(&self, keys: &[&[u8]], declares_all: bool, out: &mut ReplyBuf) -> Result<(), ErrorText> {
+    async fn combine(&mut self, keys: &[&[u8]], declares_all: bool, out: &mut ReplyBuf) -> Result<(), ErrorText> {
         let stores = self.command.writes() && keys.len() > 1 && self.command.name != "pfcount";
         let first = Bytes::copy_from_slice(keys[0]);
         let mut inputs: BTreeSet<Bytes> =
@@ -171,7 +218,7 @@ impl Call<'_> {
 
     /// Returns the scope whose keys would cost most to copy. May move small keys from `inputs` to `sources`.
     async fn largest_scope(
-        &self,
+        &mut self,
         inputs: &mut BTreeSet<Bytes>,
         sources: &mut Sources,
     ) -> Result<Option<Scope>, ErrorText> {
@@ -189,7 +236,7 @@ impl Call<'_> {
 
     /// Copies the values up to `bytes_max` into `sources`, and returns the other keys with their sizes.
     async fn fetch(
-        &self,
+        &mut self,
         keys: BTreeSet<Bytes>,
         bytes_max: usize,
         sources: &mut Sources,

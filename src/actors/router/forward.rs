@@ -20,6 +20,8 @@ use crate::base::op::{Op, OpRef};
 use crate::base::reply::{ReplyRef, ReplySink, Wire};
 use crate::base::slot::Partition;
 use crate::cluster::view::{PeerIx, View};
+use crate::protocol::commands::generic;
+use crate::protocol::locks::HOLDER_MARKER;
 use crate::protocol::native::frame::{self, Call, OP_OVERHEAD_BYTES};
 use crate::protocol::native::{Forward, Message as Native, Replies};
 use crate::protocol::resp::encode::ReplyBuf;
@@ -43,6 +45,7 @@ const ATOMIC_BYTES_MAX: usize = FRAME_BYTES_MAX - 4 * 1024;
 pub(super) const ATOMIC_TOO_LARGE: RequestError<'_> =
     Kind::Command("ERR").error("the keys and values exceed the size limit of an atomic batch, nothing was done");
 
+const JOINED: RequestError<'_> = Kind::Timeout.not_applied("another node took over the key during the request");
 const IN_DOUBT: RequestError<'_> =
     Kind::NoQuorum.maybe_applied("the link broke, and too few replicas answered a second attempt");
 
@@ -208,6 +211,10 @@ async fn execute_group(
             let replies = coordinate::execute_local(router, view, group.clone(), options).await;
             vec![(AttemptOutcome::Replies(replies), group, indexes)]
         }
+        // Only the store of a single node accepts such an operation.
+        Some(_) if group.ops.iter().any(generic::spans_partitions) => {
+            vec![(AttemptOutcome::Replies(errors(options.wire, group.ops.len(), JOINED)), group, indexes)]
+        }
         Some(peer) => send_chunked(router, view, peer, (group, indexes), options).await,
     }
 }
@@ -319,7 +326,7 @@ async fn send(
 ) -> AttemptOutcome {
     let left = options.deadline.saturating_duration_since(router.clock.monotonic());
     let sequence = |request: &Option<RequestId>| request.map_or(0, |request| request.sequence);
-    let forward = Forward {
+    let mut forward = Forward {
         epoch: view.epoch,
         timeout_ms: u32::try_from(left.as_millis()).unwrap_or(u32::MAX),
         level: options.level,
@@ -330,6 +337,7 @@ async fn send(
         begun_ms: group.begun_ms,
         ops: group.ops.iter().zip(&group.requests).map(|(op, request)| (sequence(request), borrow(op))).collect(),
     };
+    forward.ops.extend(options.holder.map(|holder| (holder.sequence, HOLDER_MARKER)));
     router.count(Counter::OpsForwarded, group.ops.len() as u64);
     let sent = router.clock.monotonic();
     // Preserve a relayed request's start deadline, after which its sender may try another node.

@@ -96,7 +96,7 @@ fn is_stable(view: &View, partition: Partition) -> bool {
 }
 
 /// Returns the partitions in which this node has all the writes that `peer` has coordinated so far.
-async fn delivered(router: &RouterContext, view: &View, peer: PeerIx) -> Option<PartitionSet> {
+pub(super) async fn delivered(router: &RouterContext, view: &View, peer: PeerIx) -> Option<PartitionSet> {
     let call = Call::ask(&Ask::Delivered(view.peer(view.me)?.member.id.as_str()));
     let payload = router.replication.send(CallPeer { peer, call }).await.ok()?.ok()?;
     let Ok(Message::Answer { answer: Answer::Partitions(bits), .. }) = frame::decode(&payload) else { return None };

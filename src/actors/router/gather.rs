@@ -5,13 +5,16 @@ use std::rc::Rc;
 
 use bytes::Buf;
 
-use super::cross_partition;
+use super::multi_key::Executor;
+use super::transaction::{self, Units};
+use super::{cross_partition, pipeline};
 use crate::base::counters::Counter;
 use crate::base::error::{Kind, RequestError};
+use crate::base::feature::Feature;
 use crate::base::limits::{BATCH_INFLIGHT_OPS_MAX, BATCH_OPS_MAX, BATCH_REPLY_BYTES_MAX};
 use crate::base::op::Op;
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
-
+use crate::protocol::keyspace::Scope;
 use crate::protocol::request::{ClusterOp, Gather, MultiKeyCommand, Request};
 use crate::protocol::resp::encode::ReplyBuf;
 pub(super) use crate::protocol::steps::{failed, partial_failure};
@@ -28,7 +31,7 @@ const CHUNK_BYTES: usize = 4 * 1024 * 1024;
 /// Minimum operations per chunk. Large values are shared rather than copied, so they are cheap.
 const CHUNK_OPS_MIN: usize = 16;
 
-/// Executes the requests in order, as an atomic batch if they form a transaction.
+/// Executes the requests in order, as one transaction if they are `atomic`.
 pub(super) async fn answer(
     router: Rc<RouterContext>,
     requests: Vec<Request>,
@@ -38,8 +41,18 @@ pub(super) async fn answer(
     if !atomic {
         return one_by_one(router, requests, options).await;
     }
+    let view = router.view.load_full();
+    let has_one_store = pipeline::has_one_store(&router, &view);
+    let scope = pipeline::shared_scope(&view.keyspaces, &requests);
+    let is_plain = |request| pipeline::need(&view.keyspaces, has_one_store, request) == pipeline::Need::Store;
+    let is_on_one_store =
+        matches!(scope, Some(Scope::Group(_))) || (has_one_store || scope.is_some()) && requests.iter().all(is_plain);
+    // Without the feature, the connection sends only transactions that have a scope.
+    if !is_on_one_store && (scope.is_none() || view.supports(Feature::Transactions)) {
+        return transaction::execute(&router, Units::multi(requests), options).await;
+    }
     let mut out = ReplyBuf::new(options.wire);
-    transaction(&router, requests, options, &mut out).await;
+    atomically(&router, requests, options, &mut out).await;
     out
 }
 
@@ -52,19 +65,24 @@ async fn one_by_one(router: Rc<RouterContext>, requests: Vec<Request>, mut optio
             continue;
         };
         // A cluster-wide command must observe all earlier requests and no later ones.
-        answer_run(&router, std::mem::take(&mut run), options, &mut out).await;
+        Box::pin(pipeline::answer(&router, std::mem::take(&mut run), options, &mut out)).await;
         if reject_if_over_limit(&router, options, &mut out) {
             continue;
         }
         let begun = router.clock.monotonic();
         let waits = matches!(op, ClusterOp::Wait { .. });
-        cluster_wide::answer(&router, op, options, &mut out).await;
+        if op.is_flush() && options.holder.is_none() && router.view.load().supports(Feature::Transactions) {
+            let flush = Units::pipeline(vec![Request::Cluster(op)]);
+            out.append_all(Box::pin(transaction::execute(&router, flush, options)).await);
+        } else {
+            cluster_wide::answer(&router, op, options, &mut out).await;
+        }
         if waits {
             // Time spent in `WAIT` does not count against the batch deadline.
             options.deadline += router.clock.monotonic() - begun;
         }
     }
-    answer_run(&router, run, options, &mut out).await;
+    pipeline::answer(&router, run, options, &mut out).await;
     out
 }
 
@@ -82,57 +100,79 @@ pub(super) fn reject_if_over_limit(router: &RouterContext, options: RequestOptio
     true
 }
 
-/// Executes key requests and assembles their replies.
-async fn answer_run(router: &Rc<RouterContext>, requests: Vec<Request>, options: RequestOptions, out: &mut ReplyBuf) {
+/// Executes key requests without locks, each store's in order, and assembles their replies. `has_one_store` means that
+/// one store has all keys outside strong keyspaces.
+pub(super) async fn answer_at_once(
+    router: &Rc<RouterContext>,
+    requests: Vec<Request>,
+    has_one_store: bool,
+    options: RequestOptions,
+    out: &mut ReplyBuf,
+) {
     let mut work = Work { ops: Vec::with_capacity(requests.len()), shapes: Vec::with_capacity(requests.len()) };
     let keyspaces = router.view.load().keyspaces.clone();
+    let has_scope = |request: &Request| {
+        has_one_store && (keyspaces.is_empty() || pipeline::need(&keyspaces, true, request) != pipeline::Need::Group)
+            || keyspaces.request_scope(request).is_some()
+    };
     for request in requests {
         let runs_alone = match &request {
-            Request::One(op) => keyspaces.spans_scopes(op),
+            Request::One(op) => keyspaces.spans_scopes(op) && !has_scope(&request),
             Request::Many(Gather::SetAllIfAbsent, _) | Request::Several(_) | Request::Cluster(_) => true,
-            Request::Many(_, ops) => {
-                ops.len() > 1
-                    && keyspaces.group_of(&ops[0].key).is_some()
-                    && keyspaces.request_scope(&request).is_some()
+            Request::Many(gather, ops) => {
+                let may_fail_halfway = *gather == Gather::AllOk && options.holder.is_none();
+                ops.len() > 1 && (may_fail_halfway || keyspaces.group_of(&ops[0].key).is_some()) && has_scope(&request)
             }
         };
+        // The operations of one request must not fall into different chunks.
+        let overflows = request.ops() > 1 && work.ops.len() + request.ops() > BATCH_OPS_MAX && options.holder.is_none();
+        if runs_alone || overflows {
+            Box::pin(answer_work(router, std::mem::take(&mut work), options, out)).await;
+        }
         if !runs_alone {
             work.add(request);
-            continue;
-        }
-        // These rare commands run separately, because their reads must observe all earlier requests.
-        answer_work(router, std::mem::take(&mut work), options, out).await;
-        if reject_if_over_limit(router, options, out) {
-            continue;
-        }
-        match request {
-            request if keyspaces.request_scope(&request).is_some() => {
-                transaction(router, vec![request], options, out).await
-            }
-            Request::Many(_, sets) => multi_key::set_all_cross_partition(router, sets, options, out).await,
-            Request::Several(command) => multi_key::execute_cross_partition(router, *command, options, out).await,
-            Request::One(op) => Box::pin(cross_partition::answer(router, &op, options, out)).await,
-            Request::Cluster(_) => unreachable!("handled above"),
+        } else if !reject_if_over_limit(router, options, out) {
+            let is_atomic = has_scope(&request);
+            Box::pin(answer_alone(router, request, is_atomic, options, out)).await;
         }
     }
     answer_work(router, work, options, out).await;
 }
 
-async fn answer_work(router: &Rc<RouterContext>, work: Work, options: RequestOptions, out: &mut ReplyBuf) {
-    let replies = execute(router, work.ops, options, out.remaining()).await;
+/// Executes a request as an atomic batch, or else in steps that are not isolated. The latter remains for requests that
+/// span a strong shard and other keys, and for clusters with a member of release 0.2.0.
+async fn answer_alone(
+    router: &Rc<RouterContext>,
+    request: Request,
+    is_atomic: bool,
+    options: RequestOptions,
+    out: &mut ReplyBuf,
+) {
+    let executor = &mut Executor { router, options, draft: None };
+    match request {
+        request if is_atomic => atomically(router, vec![request], options, out).await,
+        Request::Many(_, sets) => multi_key::set_all_cross_partition(executor, sets, out).await,
+        Request::Several(command) => multi_key::execute_cross_partition(executor, *command, out).await,
+        Request::One(op) => cross_partition::answer(executor, &op, out).await,
+        Request::Cluster(_) => unreachable!("these requests run separately"),
+    }
+}
+
+async fn answer_work(router: &Rc<RouterContext>, mut work: Work, options: RequestOptions, out: &mut ReplyBuf) {
+    let replies = execute(router, work.take_ops(), options, out.remaining()).await;
     if out.replies() == 0 && work.shapes.iter().all(|shape| matches!(shape.assembly, Assembly::Plain)) {
         // Fast path: single-key replies need no assembly.
         return out.append_all(replies);
     }
-    assemble(router, &replies, &work.shapes, options, out).await;
+    work.assemble(router, &replies, options, out).await;
 }
 
-/// Answers a transaction.
-async fn transaction(router: &Rc<RouterContext>, requests: Vec<Request>, options: RequestOptions, out: &mut ReplyBuf) {
+/// Answers requests for one store as an atomic batch.
+async fn atomically(router: &Rc<RouterContext>, requests: Vec<Request>, options: RequestOptions, out: &mut ReplyBuf) {
     let mut work = Work::default();
     requests.into_iter().for_each(|request| work.add(request));
-    let ops = Ops { ops: work.ops, atomic: true, ..Ops::default() };
-    assemble(router, &scripts::execute(router, ops, options).await, &work.shapes, options, out).await;
+    let ops = Ops { ops: work.take_ops(), atomic: true, ..Ops::default() };
+    work.assemble(router, &scripts::execute(router, ops, options).await, options, out).await;
 }
 
 /// Executes operations in order, in chunks so that the store can serve other clients in between. Each chunk is sized
@@ -168,13 +208,43 @@ fn next_chunk_size(ops: usize, bytes: usize) -> usize {
 
 /// The operations of a list of requests, and how to assemble their replies.
 #[derive(Default)]
-struct Work {
+pub(super) struct Work {
     ops: Vec<Op>,
     shapes: Vec<Shape>,
 }
 
 impl Work {
-    fn add(&mut self, request: Request) {
+    pub(super) fn take_ops(&mut self) -> Vec<Op> {
+        std::mem::take(&mut self.ops)
+    }
+
+    /// Assembles one reply per request from the replies to its operations.
+    pub(super) async fn assemble(
+        &self,
+        router: &RouterContext,
+        replies: &ReplyBuf,
+        options: RequestOptions,
+        out: &mut ReplyBuf,
+    ) {
+        let (mut at, mut yielded_at) = (0, out.remaining());
+        for Shape { assembly, count } in &self.shapes {
+            maybe_yield(out, &mut yielded_at).await;
+            let range = at..at + count;
+            at = range.end;
+            match assembly {
+                Assembly::Plain => out.append(replies, range),
+                Assembly::Gathered { gather, writes } => {
+                    gathered(replies, range, (*gather, *writes), out, &mut yielded_at).await;
+                }
+                Assembly::MultiKey(command) => match &**command {
+                    MultiKeyCommand::Lcs { ask, .. } => lcs::reply(router, replies, range, *ask, options, out).await,
+                    command => multi_key::reply(replies, range, command, out),
+                },
+            }
+        }
+    }
+
+    pub(super) fn add(&mut self, request: Request) {
         let (gather, ops) = match request {
             Request::One(op) => {
                 self.ops.push(op);
@@ -212,32 +282,6 @@ enum Assembly {
     },
     /// The steps of a multi-key command.
     MultiKey(Box<MultiKeyCommand>),
-}
-
-/// Assembles one reply per request from the replies to its operations.
-async fn assemble(
-    router: &RouterContext,
-    replies: &ReplyBuf,
-    shapes: &[Shape],
-    options: RequestOptions,
-    out: &mut ReplyBuf,
-) {
-    let (mut at, mut yielded_at) = (0, out.remaining());
-    for Shape { assembly, count } in shapes {
-        maybe_yield(out, &mut yielded_at).await;
-        let range = at..at + count;
-        at = range.end;
-        match assembly {
-            Assembly::Plain => out.append(replies, range),
-            Assembly::Gathered { gather, writes } => {
-                gathered(replies, range, (*gather, *writes), out, &mut yielded_at).await;
-            }
-            Assembly::MultiKey(command) => match &**command {
-                MultiKeyCommand::Lcs { ask, .. } => lcs::reply(router, replies, range, *ask, options, out).await,
-                command => multi_key::reply(replies, range, command, out),
-            },
-        }
-    }
 }
 
 /// Yields if enough bytes have been copied since the last yield.

@@ -8,18 +8,18 @@ use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use super::lanes::{self, Destination};
-use super::levels::AtKeyspaceLevels;
-use super::scripts;
+use super::{ClientBatch, ClientOptions, pipeline, scripts, transaction};
 use crate::actors::store::{Answer, Execute};
 use crate::base::counters::Counter;
 use crate::base::eviction::Eviction;
+use crate::base::feature::Feature;
 use crate::base::level::Level;
 use crate::base::limits::BATCH_OPS_MAX;
 use crate::base::op::Op;
 use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::View;
-
+use crate::protocol::commands::{ErrorText, generic};
 use crate::protocol::lua::script::{is_keyless, is_script};
 use crate::protocol::native::Misdirected;
 use crate::protocol::request::Request;
@@ -37,8 +37,9 @@ pub struct RouterHandle {
 }
 
 impl RouterHandle {
-    pub(crate) fn new(actor: &Router, ctx: &Context<Router>, eviction: Eviction) -> Self {
+    pub(crate) fn new(actor: &Router, ctx: &Context<Router>, eviction: Eviction, value_bytes_max: usize) -> Self {
         actor.router.lanes.are_shared.set(eviction != Eviction::Disk);
+        actor.router.value_bytes_max.set(value_bytes_max);
         Self { context: actor.router.clone(), router: ctx.address() }
     }
 
@@ -47,33 +48,60 @@ impl RouterHandle {
     /// # Errors
     /// Fails if the node is stopping.
     pub async fn answer(&self, batch: Batch) -> Result<ReplyBuf, MailboxError> {
-        self.answer_client(batch, true).await
+        self.answer_client(batch, ClientOptions { names_level: true, ..ClientOptions::default() }).await
     }
 
-    /// Like [`Self::answer`]. Unless the client `names_level`, the levels of keyspaces override that of the batch.
-    pub(crate) async fn answer_client(&self, batch: Batch, names_level: bool) -> Result<ReplyBuf, MailboxError> {
-        let Some(destinations) = self.destinations(&batch) else {
-            return Box::pin(self.send(batch, names_level)).await;
+    /// Like [`Self::answer`], with the options of a connection.
+    pub(crate) async fn answer_client(&self, batch: Batch, client: ClientOptions) -> Result<ReplyBuf, MailboxError> {
+        let Some(destinations) = self.destinations(&batch).filter(|_| client.holder.is_none()) else {
+            return Box::pin(self.send(batch, client)).await;
         };
-        let options = RequestOptions { wire: batch.wire, level: batch.level, deadline: batch.deadline, start_by: None };
+        let options = RequestOptions::new(&batch, client);
         let has_scripts = batch.requests.iter().any(|request| matches!(request, Request::One(op) if is_script(op)));
+        let is_ordered =
+            || batch.requests.len() > 1 && (client.is_strict || pipeline::may_need_phases(&batch.requests));
         match self.only_shard(&destinations, batch.level) {
+            _ if batch.together && (has_scripts || !self.stays_on_one_store(&batch.requests)) => {
+                Box::pin(self.send(batch, client)).await
+            }
             Some(shard) if has_scripts => Box::pin(self.execute_scripts(shard, batch, options)).await,
             Some(shard) if shard == self.context.shard || batch.together => {
                 self.execute_local(shard, into_ops(batch.requests), batch.together, options).await
             }
-            _ if has_scripts || batch.together => Box::pin(self.send(batch, names_level)).await,
+            None if has_scripts || batch.together || is_ordered() => Box::pin(self.send(batch, client)).await,
             _ => Ok(lanes::execute(&self.context, into_ops(batch.requests), &destinations, options).await),
         }
     }
 
     /// Sends a batch to the router actor.
-    async fn send(&self, batch: Batch, names_level: bool) -> Result<ReplyBuf, MailboxError> {
-        if !names_level && self.context.view.load().keyspaces.sets_levels() {
-            self.router.send(AtKeyspaceLevels(batch)).await
-        } else {
-            self.router.send(batch).await
+    async fn send(&self, batch: Batch, client: ClientOptions) -> Result<ReplyBuf, MailboxError> {
+        self.router.send(ClientBatch(batch, client)).await
+    }
+
+    /// Returns true if requests that share a store now would also share one after a failover.
+    fn stays_on_one_store(&self, requests: &[Request]) -> bool {
+        let view = self.context.view.load();
+        view.is_standalone() || pipeline::shared_scope(&view.keyspaces, requests).is_some()
+    }
+
+    /// Runs `read` while no write can change the keys of `batch`. It must send its own batches with the options that it
+    /// gets.
+    ///
+    /// # Errors
+    /// The error reply, if the keys could not be locked.
+    pub(crate) async fn isolate_reads<T>(
+        &self,
+        batch: Batch,
+        client: ClientOptions,
+        read: impl AsyncFnOnce(Batch, ClientOptions) -> T,
+    ) -> Result<T, ErrorText> {
+        if !self.context.view.load().supports(Feature::Transactions) {
+            return Ok(read(batch, client).await);
         }
+        let (options, keyspaces) = (RequestOptions::new(&batch, client), self.context.view.load().keyspaces.clone());
+        let slots = transaction::slots_of(&keyspaces, &batch.requests);
+        let read = async |holder| read(batch, ClientOptions { holder, ..client }).await;
+        transaction::isolate_reads(&self.context, slots, options, read).await
     }
 
     /// Like [`Self::execute_local`], but keeps the operations in case a script must run again.
@@ -93,7 +121,7 @@ impl RouterHandle {
     /// # Errors
     /// Returns [`Misdirected`] if this node does not currently coordinate the keys and may not relay them. Nothing is
     /// applied.
-    pub async fn coordinate(&self, batch: PeerBatch) -> Result<ReplyBuf, Misdirected> {
+    pub async fn coordinate(&self, mut batch: PeerBatch) -> Result<ReplyBuf, Misdirected> {
         let router = &self.context;
         let view = router.view.load_full();
         router.refresh(&view, router.clock.monotonic());
@@ -106,8 +134,9 @@ impl RouterHandle {
             return Err(Misdirected { epoch: view.epoch });
         }
         router.count(Counter::OpsReceived, batch.ops.len() as u64);
-        let options =
-            RequestOptions { wire: batch.wire, level: batch.level, deadline: batch.deadline, start_by: batch.start_by };
+        let holder = (batch.requests.len() > batch.ops.len()).then(|| batch.requests.pop()).flatten().flatten();
+        let PeerBatch { wire, level, deadline, start_by, .. } = batch;
+        let options = RequestOptions { wire, level, deadline, start_by, holder, names_level: true, is_strict: false };
         let ops = Ops {
             ops: batch.ops,
             requests: batch.requests,
@@ -148,8 +177,12 @@ impl RouterHandle {
     #[inline]
     fn destination(&self, view: &View, request: &Request) -> Option<Destination> {
         let Request::One(op) = request else { return None };
-        if view.keyspaces.spans_scopes(op)
-            || is_keyless(op)
+        let has_all_keys = || {
+            view.keyspaces.is_empty()
+                && pipeline::has_one_store(&self.context, view)
+                && generic::pattern_prefixes(op).is_empty()
+        };
+        if (view.keyspaces.spans_scopes(op) || is_keyless(op)) && !has_all_keys()
             || view.keyspaces.uses_immutable(op)
             || view.keyspaces.of(&op.key).is_some()
         {

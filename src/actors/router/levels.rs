@@ -2,35 +2,19 @@
 
 use std::rc::Rc;
 
-use actix::prelude::*;
 use bytes::Bytes;
 
-use super::{Batch, RequestOptions, Router, RouterContext, gather};
+use super::{Batch, RequestOptions, RouterContext, gather};
 use crate::base::level::Level;
 use crate::protocol::commands::generic;
 use crate::protocol::keyspace::Keyspaces;
 use crate::protocol::request::Request;
 use crate::protocol::resp::encode::ReplyBuf;
 
-/// A batch whose level applies only to keys for which no keyspace sets one.
-#[derive(Message)]
-#[rtype(result = "ReplyBuf")]
-pub(super) struct AtKeyspaceLevels(pub(super) Batch);
-
-impl Handler<AtKeyspaceLevels> for Router {
-    type Result = ResponseFuture<ReplyBuf>;
-
-    fn handle(&mut self, AtKeyspaceLevels(batch): AtKeyspaceLevels, _: &mut Self::Context) -> Self::Result {
-        self.router.refresh(&self.router.view.load(), self.router.clock.monotonic());
-        Box::pin(answer(self.router.clone(), batch))
-    }
-}
-
 /// Executes each run of requests with the same level after the previous one, because they may share keys.
-async fn answer(router: Rc<RouterContext>, batch: Batch) -> ReplyBuf {
+pub(super) async fn answer(router: Rc<RouterContext>, batch: Batch, mut options: RequestOptions) -> ReplyBuf {
     let keyspaces = router.view.load().keyspaces.clone();
     let level_of = |request: &Request| level_of(&keyspaces, request, batch.level);
-    let mut options = RequestOptions { wire: batch.wire, level: batch.level, deadline: batch.deadline, start_by: None };
     if batch.together {
         options.level = strictest(batch.requests.iter().map(level_of)).unwrap_or(batch.level);
         return gather::answer(router, batch.requests, true, options).await;

@@ -4,8 +4,9 @@ use actix::MailboxError;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
-use super::{Batch, RouterHandle, freshness, gather, read_repair};
+use super::{Batch, ClientOptions, RouterHandle, freshness, gather, read_repair};
 use crate::actors::store::{ReadReplica, ReplicaReplies};
+use crate::base::feature::Feature;
 use crate::base::item::ItemOpKind;
 use crate::base::level::Level;
 use crate::base::limits::BATCH_OPS_MAX;
@@ -15,7 +16,7 @@ use crate::cluster::own_writes::OwnWrites;
 use crate::cluster::partition_set::PartitionSet;
 use crate::protocol::commands::generic::other_stored_keys;
 use crate::protocol::keyspace::{Keyspaces, Mode};
-use crate::protocol::lua::script::{is_keyless, is_script};
+use crate::protocol::lua::script::is_script;
 use crate::protocol::request::{Gather, Request};
 use crate::protocol::resp::encode::ReplyBuf;
 
@@ -63,13 +64,13 @@ fn is_eligible(keyspaces: &Keyspaces, op: &Op, names_level: bool) -> bool {
 /// Adds the partitions that a request may write. Returns true if it has a plain read.
 fn note_writes(request: &Request, written: &mut PartitionSet) -> bool {
     let ops = match request {
-        Request::One(op) if !is_keyless(op) => std::slice::from_ref(op),
+        Request::One(op) if !(is_script(op) && op.act.writes()) => std::slice::from_ref(op),
         Request::Many(_, ops) => ops,
         Request::Several(command) => {
             command.keys().into_iter().for_each(|key| _ = written.insert(Partition::of(key)));
             return false;
         }
-        // This includes `SCAN` and `KEYS`, so that the client can read the keys that they return.
+        // A script may write any key. `SCAN` and `KEYS` count too, so that the client can read what they return.
         Request::One(_) | Request::Cluster(_) => {
             *written = PartitionSet::FULL;
             return false;
@@ -121,12 +122,16 @@ impl RouterHandle {
         readable: &PartitionSet,
     ) -> Result<ReplyBuf, MailboxError> {
         let keyspaces = self.context.view.load().keyspaces.clone();
+        let has_transactions = self.context.view.load().supports(Feature::Transactions);
         let mut parts = Vec::with_capacity(batch.requests.len());
         for request in std::mem::take(&mut batch.requests) {
             let start = batch.requests.len();
+            // A replica may have only a part of a transaction across partitions.
+            let may_split = !has_transactions || request.partition().is_some();
             let gather = match request {
                 Request::Many(gather @ (Gather::Array | Gather::Sum), ops)
-                    if start + ops.len() <= SPLIT_OPS_MAX
+                    if may_split
+                        && start + ops.len() <= SPLIT_OPS_MAX
                         && ops.iter().all(|op| is_eligible(&keyspaces, op, names_level)) =>
                 {
                     batch.requests.extend(ops.into_iter().map(Request::One));
@@ -230,7 +235,8 @@ impl RouterHandle {
         let mut replies: Vec<_> = results.into_iter().map(|(_, result)| (result.replies, 0)).collect();
         if !rest.requests.is_empty() {
             rest.now = self.context.clock.monotonic();
-            replies.push((self.answer_client(rest, names_level).await?, 0));
+            replies
+                .push((self.answer_client(rest, ClientOptions { names_level, ..ClientOptions::default() }).await?, 0));
         }
         for run in sources.chunk_by(usize::eq) {
             let (replies, next) = &mut replies[run[0]];

@@ -24,9 +24,11 @@ mod levels;
 mod local_reads;
 mod multi_key;
 mod pauses;
+mod pipeline;
 mod quorum_read;
 mod read_repair;
 mod scripts;
+mod transaction;
 
 pub use cluster_wide::cursor_at;
 pub use handle::RouterHandle;
@@ -54,7 +56,7 @@ use crate::base::error::{Kind, LATE, RequestError, STOPPING};
 use crate::base::hlc::UnixMs;
 use crate::base::id::RequestId;
 use crate::base::level::Level;
-use crate::base::limits::{LINK_RETRY_AFTER, LINK_SILENCE_MAX};
+use crate::base::limits::{LINK_RETRY_AFTER, LINK_SILENCE_MAX, VALUE_BYTES_DEFAULT};
 use crate::base::op::Op;
 use crate::base::reply::{ReplyRef, ReplySink, Wire};
 use crate::base::slot::Partition;
@@ -72,8 +74,7 @@ const NO_QUORUM_BEFORE: RequestError<'_> = Kind::NoQuorum.not_applied("too few r
 pub struct Batch {
     /// The requests.
     pub requests: Vec<Request>,
-    /// Whether to execute the requests atomically. All keys must be in one partition, and no request may be
-    /// cluster-wide.
+    /// Whether to execute the requests as one isolated transaction.
     pub together: bool,
     /// How to encode the replies.
     pub wire: Wire,
@@ -90,7 +91,8 @@ pub struct Batch {
 pub struct PeerBatch {
     /// The operations.
     pub ops: Vec<Op>,
-    /// The request ID of each operation that needs deduplication. Empty if none does.
+    /// The request ID of each operation that needs deduplication. Empty if none does. A further ID is that of the
+    /// transaction whose locks the operations may pass.
     pub requests: Vec<Option<RequestId>>,
     /// Whether to execute the operations atomically.
     pub together: bool,
@@ -146,7 +148,35 @@ struct RequestOptions {
     level: Level,
     deadline: Instant,
     start_by: Option<Instant>,
+    /// The transaction whose locks the operations may pass.
+    holder: Option<RequestId>,
+    names_level: bool,
+    is_strict: bool,
 }
+
+impl RequestOptions {
+    #[inline]
+    fn new(batch: &Batch, ClientOptions { names_level, is_strict, holder }: ClientOptions) -> Self {
+        let &Batch { wire, level, deadline, .. } = batch;
+        Self { wire, level, deadline, start_by: None, holder, names_level, is_strict }
+    }
+}
+
+/// What a connection adds to a [`Batch`].
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ClientOptions {
+    /// The client chose the level. Otherwise the levels of keyspaces override that of the batch.
+    pub(crate) names_level: bool,
+    /// Every request must take effect after the previous one.
+    pub(crate) is_strict: bool,
+    /// See [`RouterHandle::isolate_reads`].
+    pub(crate) holder: Option<RequestId>,
+}
+
+/// A batch of a connection.
+#[derive(Message)]
+#[rtype(result = "ReplyBuf")]
+struct ClientBatch(Batch, ClientOptions);
 
 /// State shared by all requests of one router.
 struct RouterContext {
@@ -179,6 +209,9 @@ struct RouterContext {
     /// Set by `--require-join` until the node has joined.
     awaits_join: Cell<bool>,
     groups: std::cell::OnceCell<GroupClient>,
+    transactions: transaction::Groups,
+    workspaces: transaction::Workspaces,
+    value_bytes_max: Cell<usize>,
 }
 
 /// The request router actor.
@@ -218,6 +251,9 @@ impl Router {
             leased_reads: RefCell::default(),
             awaits_join: Cell::new(false),
             groups: Default::default(),
+            transactions: Default::default(),
+            workspaces: Default::default(),
+            value_bytes_max: Cell::new(VALUE_BYTES_DEFAULT),
             read_sampler: read_repair::ReadSampler::new(remix(id), clock.monotonic()),
         };
         Self { router: Rc::new(router) }
@@ -330,9 +366,20 @@ impl Actor for Router {
 impl Handler<Batch> for Router {
     type Result = ResponseFuture<ReplyBuf>;
 
-    fn handle(&mut self, batch: Batch, _: &mut Self::Context) -> Self::Result {
-        self.router.refresh(&self.router.view.load(), self.router.clock.monotonic());
-        let options = RequestOptions { wire: batch.wire, level: batch.level, deadline: batch.deadline, start_by: None };
+    fn handle(&mut self, batch: Batch, ctx: &mut Self::Context) -> Self::Result {
+        self.handle(ClientBatch(batch, ClientOptions { names_level: true, ..ClientOptions::default() }), ctx)
+    }
+}
+
+impl Handler<ClientBatch> for Router {
+    type Result = ResponseFuture<ReplyBuf>;
+
+    fn handle(&mut self, ClientBatch(batch, client): ClientBatch, _: &mut Self::Context) -> Self::Result {
+        let (view, options) = (self.router.view.load(), RequestOptions::new(&batch, client));
+        self.router.refresh(&view, self.router.clock.monotonic());
+        if !client.names_level && view.keyspaces.sets_levels() {
+            return Box::pin(levels::answer(self.router.clone(), batch, options));
+        }
         Box::pin(gather::answer(self.router.clone(), batch.requests, batch.together, options))
     }
 }

@@ -1,5 +1,4 @@
-//! Commands whose result depends on multiple keys. If all keys are in one partition, the command runs as one atomic
-//! batch. Otherwise its operations run in sequence, without isolation.
+//! Executes `MSETNX`, `COPY`, `RENAME`, `BITOP` and `LCS` across partitions, as sequences of single-key operations.
 
 use std::rc::Rc;
 
@@ -20,7 +19,8 @@ use crate::protocol::steps::NO_SUCH_KEY;
 pub(super) use crate::protocol::steps::{reply, set_all_reply, set_all_steps, steps};
 use crate::storage::combine;
 
-use super::gather::{execute, failed, partial_failure};
+use super::gather::{self, failed, partial_failure};
+use super::transaction::Draft;
 use super::{Ops, RequestOptions, RouterContext, forward, lcs};
 
 /// Maximum attempts to rename a key that is being modified concurrently.
@@ -30,15 +30,30 @@ const STILL_CHANGING: RequestError<'_> =
 const CONCURRENT_SET: RequestError<'_> =
     Kind::NoQuorum.maybe_applied("another client set some of the keys meanwhile, the others are set");
 
+/// Executes the steps of a multi-key command.
+pub(super) struct Executor<'e, 'd, 'a> {
+    pub(super) router: &'e Rc<RouterContext>,
+    pub(super) options: RequestOptions,
+    /// The transaction that isolates the steps. Without one, each takes effect at once.
+    pub(super) draft: Option<&'e mut Draft<'d, 'a>>,
+}
+
+impl Executor<'_, '_, '_> {
+    /// Returns one reply for each operation.
+    pub(super) async fn execute(&mut self, ops: Vec<Op>) -> ReplyBuf {
+        let Some(draft) = &mut self.draft else {
+            return Box::pin(gather::execute(self.router, ops, self.options, 0)).await;
+        };
+        let mut replies = ReplyBuf::new(self.options.wire);
+        Box::pin(draft.execute_all(ops, &mut replies)).await;
+        replies
+    }
+}
+
 /// Executes `MSETNX` across partitions: checks that all keys are absent, then sets them.
-pub(super) async fn set_all_cross_partition(
-    router: &Rc<RouterContext>,
-    sets: Vec<Op>,
-    options: RequestOptions,
-    out: &mut ReplyBuf,
-) {
+pub(super) async fn set_all_cross_partition(executor: &mut Executor<'_, '_, '_>, sets: Vec<Op>, out: &mut ReplyBuf) {
     let checks = sets.iter().map(|op| Op::new(op.key.clone(), OpKind::Absent { skip: 0 })).collect();
-    let found = execute(router, checks, options, 0).await;
+    let found = executor.execute(checks).await;
     if let Some(n) = failed(&found, 0..found.replies()) {
         return out.append(&found, n..n + 1);
     }
@@ -46,7 +61,7 @@ pub(super) async fn set_all_cross_partition(
         return out.reply(ReplyRef::Int(0));
     }
     let count = sets.len();
-    let done = execute(router, sets, options, 0).await;
+    let done = executor.execute(sets).await;
     let set = (0..count).filter(|n| done.kind(*n) == Some(ReplyKind::Int(1))).count();
     match failed(&done, 0..count) {
         Some(n) if set > 0 => partial_failure(&done, n, out),
@@ -57,26 +72,20 @@ pub(super) async fn set_all_cross_partition(
     }
 }
 
-/// Executes operations on one partition as an atomic batch.
-async fn execute_atomic(router: &Rc<RouterContext>, ops: Vec<Op>, options: RequestOptions) -> ReplyBuf {
-    forward::execute(router, Ops { ops, atomic: true, ..Ops::default() }, options).await
-}
-
 /// Executes a cross-partition command as a sequence of operations.
 pub(super) async fn execute_cross_partition(
-    router: &Rc<RouterContext>,
+    executor: &mut Executor<'_, '_, '_>,
     command: MultiKeyCommand,
-    options: RequestOptions,
     out: &mut ReplyBuf,
 ) {
     let done = match command {
-        MultiKeyCommand::Copy { from, to, replace } => copy(router, from, (to, replace), options).await,
-        MultiKeyCommand::Rename { from, to, if_absent } => rename(router, from, (to, if_absent), options).await,
-        MultiKeyCommand::BitOp { how, to, from } => bit_op(router, how, (to, from), options).await,
+        MultiKeyCommand::Copy { from, to, replace } => copy(executor, from, (to, replace)).await,
+        MultiKeyCommand::Rename { from, to, if_absent } => rename(executor, from, (to, if_absent)).await,
+        MultiKeyCommand::BitOp { how, to, from } => bit_op(executor, how, (to, from)).await,
         MultiKeyCommand::Lcs { keys, ask } => {
             let reads = keys.into_iter().map(|key| Op::new(key, OpKind::Get)).collect();
-            let replies = execute(router, reads, options, 0).await;
-            return lcs::reply(router, &replies, 0..replies.replies(), ask, options, out).await;
+            let replies = executor.execute(reads).await;
+            return lcs::reply(executor.router, &replies, 0..replies.replies(), ask, executor.options, out).await;
         }
     };
     match done {
@@ -88,25 +97,21 @@ pub(super) async fn execute_cross_partition(
 /// A command's reply, or the encoded error of one of its operations.
 type CommandResult = Result<ReplyRef<'static>, ReplyBuf>;
 
-async fn copy(
-    router: &Rc<RouterContext>,
-    from: Bytes,
-    (to, replace): (Bytes, bool),
-    options: RequestOptions,
-) -> CommandResult {
-    let Some(whole) = fetch(router, from, options).await? else { return Ok(ReplyRef::Int(0)) };
+async fn copy(executor: &mut Executor<'_, '_, '_>, from: Bytes, (to, replace): (Bytes, bool)) -> CommandResult {
+    let Some(whole) = fetch(executor, from).await? else { return Ok(ReplyRef::Int(0)) };
     let when = if replace { When::Always } else { When::Absent };
-    Ok(ReplyRef::Int(i64::from(put(router, to, whole, (when, SetReply::Copied), options).await?)))
+    Ok(ReplyRef::Int(i64::from(put(executor, to, whole, (when, SetReply::Copied)).await?)))
 }
 
 /// Copies the value, then deletes the source if it is unchanged, and retries otherwise. The value always exists under
 /// at least one of the two keys.
-async fn rename(
-    router: &Rc<RouterContext>,
-    from: Bytes,
-    (to, if_absent): (Bytes, bool),
-    options: RequestOptions,
-) -> CommandResult {
+async fn rename(executor: &mut Executor<'_, '_, '_>, from: Bytes, (to, if_absent): (Bytes, bool)) -> CommandResult {
+    let (router, options) = (executor.router, executor.options);
+    if from == to {
+        let exists = fetch(executor, from).await?.is_some();
+        let done = if if_absent { ReplyRef::Int(0) } else { ReplyRef::Ok };
+        return Ok(if exists { done } else { ReplyRef::Error(NO_SUCH_KEY.into()) });
+    }
     // The delete would be refused only after the copy has replaced the destination.
     if router.view.load().keyspaces.of(&from).is_some_and(|rule| !rule.signers.is_empty()) {
         return Ok(ReplyRef::Error(UNSIGNED.into()));
@@ -114,7 +119,7 @@ async fn rename(
     let mut when = if if_absent { When::Absent } else { When::Always };
     let done = if if_absent { ReplyRef::Int(1) } else { ReplyRef::Ok };
     for attempt in 0..RENAMES_MAX {
-        let fetched = match fetch(router, from.clone(), options).await {
+        let fetched = match fetch(executor, from.clone()).await {
             Ok(Some(fetched)) => fetched,
             // `MOVE` of a missing key.
             Ok(None) if attempt == 0 && split(&from).0 != split(&to).0 => return Ok(ReplyRef::Int(0)),
@@ -129,15 +134,19 @@ async fn rename(
             return Ok(ReplyRef::Error(IMMUTABLE.into()));
         }
         let since = fetched.whole.seen;
-        match put(router, to.clone(), fetched, (when, SetReply::Moved), options).await {
+        match put(executor, to.clone(), fetched, (when, SetReply::Moved)).await {
             Ok(true) => when = When::Always,
             Ok(false) => return Ok(ReplyRef::Int(0)),
             Err(error) if attempt == 0 => return Err(error),
             Err(error) => return Err(partial_error(&error, options)),
         }
         let depart = OpKind::Renaming(RenameStep::Depart);
+        if executor.draft.is_some() {
+            let reply = executor.execute(vec![Op::new(from, depart)]).await;
+            return if reply.kind(0) == Some(ReplyKind::Error) { Err(reply) } else { Ok(done) };
+        }
         let delete = vec![Op::new(from.clone(), OpKind::Unchanged { since }), Op::new(from.clone(), depart)];
-        let replies = execute_atomic(router, delete, options).await;
+        let replies = forward::execute(router, Ops { ops: delete, atomic: true, ..Ops::default() }, options).await;
         if failed(&replies, 0..2).is_some() {
             return Err(partial_error(&replies, options));
         }
@@ -148,16 +157,11 @@ async fn rename(
     Ok(ReplyRef::Error(STILL_CHANGING.into()))
 }
 
-async fn bit_op(
-    router: &Rc<RouterContext>,
-    how: BitOp,
-    (to, from): (Bytes, Vec<Bytes>),
-    options: RequestOptions,
-) -> CommandResult {
+async fn bit_op(executor: &mut Executor<'_, '_, '_>, how: BitOp, (to, from): (Bytes, Vec<Bytes>)) -> CommandResult {
     let mut accumulator = None;
     // Read the keys in sequence, so that only two values are in memory at a time.
     for key in from {
-        let replies = execute(router, vec![Op::new(key, OpKind::Get)], options, 0).await;
+        let replies = executor.execute(vec![Op::new(key, OpKind::Get)]).await;
         if replies.kind(0) == Some(ReplyKind::Error) {
             return Err(replies);
         }
@@ -167,7 +171,7 @@ async fn bit_op(
     let len = i64::try_from(result.len()).expect("values are bounded");
     let act = OpKind::Set { expiry: Expiry::Clear, when: When::Always, answer: SetReply::Done, flags: 0 };
     let write = if result.is_empty() { Op::new(to, OpKind::Delete) } else { Op { key: to, act, value: result } };
-    let replies = execute(router, vec![write], options, 0).await;
+    let replies = executor.execute(vec![write]).await;
     if replies.kind(0) == Some(ReplyKind::Error) { Err(replies) } else { Ok(ReplyRef::Int(len)) }
 }
 
@@ -178,8 +182,8 @@ struct Fetched {
 }
 
 /// Reads a value with its metadata.
-async fn fetch(router: &Rc<RouterContext>, key: Bytes, options: RequestOptions) -> Result<Option<Fetched>, ReplyBuf> {
-    let replies = execute(router, vec![Op::new(key, OpKind::Whole)], options, 0).await;
+async fn fetch(executor: &mut Executor<'_, '_, '_>, key: Bytes) -> Result<Option<Fetched>, ReplyBuf> {
+    let replies = executor.execute(vec![Op::new(key, OpKind::Whole)]).await;
     if replies.kind(0) == Some(ReplyKind::Error) {
         return Err(replies);
     }
@@ -192,11 +196,10 @@ async fn fetch(router: &Rc<RouterContext>, key: Bytes, options: RequestOptions) 
 
 /// Writes a value with its metadata. Returns true if it was stored.
 async fn put(
-    router: &Rc<RouterContext>,
+    executor: &mut Executor<'_, '_, '_>,
     key: Bytes,
     Fetched { whole, is_collection }: Fetched,
     (when, answer): (When, SetReply),
-    options: RequestOptions,
 ) -> Result<bool, ReplyBuf> {
     let at = |deadline| ExpiryTime::At(i64::try_from(deadline).unwrap_or(i64::MAX));
     let expiry = whole.deadline.map_or(Expiry::Clear, |deadline| Expiry::Until(at(deadline)));
@@ -205,7 +208,7 @@ async fn put(
     } else {
         Op { key, act: OpKind::Set { expiry, when, answer, flags: whole.flags }, value: whole.value }
     };
-    let replies = execute(router, vec![op], options, 0).await;
+    let replies = executor.execute(vec![op]).await;
     if replies.kind(0) == Some(ReplyKind::Error) {
         return Err(replies);
     }

@@ -10,7 +10,7 @@ use super::job_metrics::JobMetrics;
 use crate::base::counters::Counters;
 use crate::base::eviction::Eviction;
 use crate::config::address_policy::AddressPolicy;
-use crate::config::{Commands, ReadFrom};
+use crate::config::{Commands, PipelineOrder, ReadFrom};
 use crate::protocol::resp::settings::Change;
 
 use super::latency::Latencies;
@@ -57,6 +57,7 @@ pub struct RuntimeSettings {
     pub(crate) commands: Commands,
     pub(crate) deliveries_max: usize,
     pub(crate) read_from: ReadFrom,
+    pub(crate) pipeline_order: PipelineOrder,
     pub(crate) has_short_cas: bool,
 }
 
@@ -84,6 +85,7 @@ impl RuntimeSettings {
             commands: Commands::new(),
             deliveries_max: DELIVERIES_MAX,
             read_from: ReadFrom::default(),
+            pipeline_order: PipelineOrder::default(),
             has_short_cas: false,
         };
         live.show("timeout", timeout.as_secs());

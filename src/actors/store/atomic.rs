@@ -4,10 +4,12 @@
 use crate::base::counters::Counter;
 use crate::base::hlc::UnixMs;
 use crate::base::id::RequestId;
+use crate::base::op::{Op, OpKind};
 use crate::base::outcome::Outcome;
 use crate::base::reply::{ReplyRef, ReplySink};
+use crate::protocol::locks::{Growth, estimate_growth};
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::storage::{KeyLocation, PREFETCH_BATCH};
+use crate::storage::{KeyLocation, OUT_OF_MEMORY, PREFETCH_BATCH};
 
 use super::{Execute, Outbound, StoreActor};
 
@@ -19,6 +21,10 @@ impl StoreActor {
     pub(super) fn execute_atomic(&mut self, batch: &Execute, now: UnixMs, replies: &mut ReplyBuf, out: &mut Outbound) {
         if batch.requests.iter().flatten().any(|request| self.earlier_result(batch, request, now).is_some()) {
             return self.replay_replies(batch, now, replies);
+        }
+        if !self.has_room_for(batch) {
+            self.counters.inc(Counter::OutOfMemory);
+            return batch.ops.iter().for_each(|_| replies.reply(ReplyRef::Error(OUT_OF_MEMORY.into())));
         }
         // Clear the state left by earlier operations outside this batch.
         self.core.take_skip();
@@ -40,6 +46,18 @@ impl StoreActor {
             }
         }
         self.core.clear_register();
+    }
+
+    /// Returns false if memory could run out between two of the batch's writes.
+    fn has_room_for(&self, batch: &Execute) -> bool {
+        let room = self.core.room(false);
+        let writes = || batch.ops.iter().filter(|op| op.act.writes());
+        let estimate = |op: &Op| match op.act {
+            OpKind::Command { .. } | OpKind::Append => estimate_growth(op),
+            _ => (estimate_growth(op) - self.core.memory_of(&op.key) as i64).max(0),
+        };
+        let add = |growth: Growth, op| growth.with(estimate(op), self.core.keyspaces.protects(&op.key));
+        room.bytes == u64::MAX || writes().nth(1).is_none() || room.fits(writes().fold(Growth::default(), add))
     }
 
     /// Returns the earlier result of a request. At `quorum` or `all`, only the quorum read counts, because a local

@@ -9,8 +9,8 @@ use crate::base::entry::Entry;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::op::{Op, OpKind};
 use crate::base::reply::{ReplyRef, ReplySink};
-use crate::base::slot::Partition;
 use crate::protocol::commands::generic;
+use crate::protocol::locks::is_idle_op;
 use crate::protocol::lua::script::RERUN;
 use crate::protocol::native::{CachedReply, QuorumWriteMeta};
 use crate::protocol::resp::encode::ReplyBuf;
@@ -29,8 +29,11 @@ impl StoreActor {
         out: &mut Outbound,
     ) {
         let op = &batch.ops[n];
-        if self.core.scripts.postponed.iter().any(|partition| *partition == Partition::of(&op.key)) {
+        if self.core.scripts.is_postponed {
             return replies.reply(ReplyRef::Error(RERUN.into()));
+        }
+        if is_idle_op(op) {
+            return self.reply_idle(&op.key, replies);
         }
         if self.core.invalidated().is_enabled {
             self.invalidate_if_failed_over(op);
@@ -68,7 +71,7 @@ impl StoreActor {
         if self.read_only && op.act.writes() {
             return replies.reply(ReplyRef::Error(persistence::READ_ONLY.into()));
         }
-        if !batch.together && self.must_queue(op) {
+        if !batch.together && batch.holder().is_none() && self.must_queue(op) {
             return replies.push_null_array();
         }
         let is_observed = self.core.may_be_observed(op);

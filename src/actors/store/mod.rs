@@ -9,6 +9,8 @@ pub(crate) use self::immutable::ExecuteDecided;
 pub(crate) use self::key_range::SearchRange;
 pub(crate) use self::key_state::GetKeyState;
 pub(crate) use self::local_reads::{ReadReplica, ReplicaReplies};
+pub(crate) use self::locks::{CopyUnlocked, RestampFor};
+pub(crate) use self::node_locks::lock_in_order;
 pub(crate) use self::quorum::ExecuteLeased;
 pub(crate) use self::repair::SliceKeys;
 use crate::actors::replication::{Replicate, Replication};
@@ -49,9 +51,11 @@ pub(crate) mod jobs;
 mod key_range;
 mod key_state;
 mod local_reads;
+mod locks;
 mod merge;
 mod merge_frame;
 mod messages;
+mod node_locks;
 mod outbound;
 mod persistence;
 mod quorum;
@@ -81,6 +85,7 @@ pub(crate) use tokens::ReleaseTokens;
 pub(crate) use transfer::{MayHaveEvicted, ReadChunk, is_partial};
 
 use persistence::Persistence;
+pub(crate) use persistence::READ_ONLY;
 pub(crate) use persistence::stall::DiskStalled;
 use persistence::stall::OnStall;
 
@@ -98,6 +103,7 @@ pub struct StoreActor {
     view: SharedView,
     replication: Addr<Replication>,
     replicated: bool,
+    supports_transactions: bool,
     /// Whether the node was standalone in the last view.
     standalone: bool,
     /// [`View::lost_bootstrap`] of the last view.
@@ -127,6 +133,7 @@ pub struct StoreActor {
     blocked_waker: Option<Recipient<WakeWaits>>,
     transfers: transfer::Transfers,
     tokens: tokens::Tokens,
+    locks: locks::Locks,
 }
 
 /// The result of merging one record.
@@ -159,6 +166,7 @@ impl StoreActor {
             view,
             replication,
             replicated: false,
+            supports_transactions: false,
             standalone: false,
             lost_bootstrap: None,
             reloading: None,
@@ -179,6 +187,7 @@ impl StoreActor {
             blocked_waker: None,
             transfers: transfer::Transfers::default(),
             tokens: tokens::Tokens::default(),
+            locks: locks::Locks::default(),
         }
     }
 
@@ -239,6 +248,7 @@ impl Actor for StoreActor {
         ctx.run_interval(blocking::SWEEP_EVERY, Self::sweep_blocked);
         ctx.run_interval(eviction::TICK, Self::tick_transfers);
         ctx.run_interval(eviction::TICK, Self::tick_tokens);
+        ctx.run_interval(locks::TICK, Self::tick_locks);
         crate::storage::release_large_by(crate::actors::runtime::lazy_free::release);
         if self.persistence.is_some() {
             // Recovered data may have other replicas, so deletes must leave tombstones from the start.
@@ -258,7 +268,7 @@ impl Handler<Execute> for StoreActor {
 
 impl StoreActor {
     fn execute_batch(&mut self, batch: Execute, ctx: &mut Context<Self>) -> DeferredReply<Execute> {
-        let batch = match self.with_values(batch, ctx) {
+        let batch = match self.past_locks(batch).and_then(|batch| self.with_values(batch, ctx)) {
             Ok(batch) => batch,
             Err(deferred) => return deferred,
         };
@@ -363,6 +373,7 @@ impl StoreActor {
     /// Updates the replication mode and GC watermarks for a new view.
     fn apply_view(&mut self, view: &View) {
         self.core.set_keyspaces(self.view.load().keyspaces.clone(), self.clock.unix_ms());
+        self.supports_transactions = view.supports(Feature::Transactions);
         self.core.set_string_deltas(view.require_stored(Feature::Commands).is_ok());
         if self.replicated != view.is_replicated() {
             self.replicated = view.is_replicated();

@@ -28,7 +28,7 @@ use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::{SnapshotCursor, Store};
 
 /// The reply to writes while the disk has failed. The write was not applied.
-pub(super) const READ_ONLY: &str = "MISCONF the disk of this node has failed: writes are refused until it recovers";
+pub(crate) const READ_ONLY: &str = "MISCONF the disk of this node has failed: writes are refused until it recovers";
 pub(super) const IN_DOUBT: &str =
     "NOQUORUM the disk of this node failed before the write was persisted, applied: unknown";
 /// Pause between snapshot pages, which limits their CPU usage.

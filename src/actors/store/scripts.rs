@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use super::{Execute, StoreActor};
 use crate::base::channel::Kind;
 use crate::base::counters::Counter;
+use crate::base::feature::Feature;
 use crate::base::hlc::UnixMs;
 use crate::protocol::commands::store::send;
 use crate::protocol::lua::script::RERUN;
@@ -43,16 +44,33 @@ impl Handler<MessageSink> for StoreActor {
     }
 }
 
+/// Publishes the messages of a transaction's scripts, after its commit.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct PublishAll(pub(crate) Vec<PubSubCommand>);
+
+impl Handler<PublishAll> for StoreActor {
+    type Result = ();
+
+    fn handle(&mut self, PublishAll(messages): PublishAll, _: &mut Self::Context) {
+        self.core.scripts.messages = messages;
+        self.publish_script_messages();
+    }
+}
+
 impl StoreActor {
     /// A script must end while replicas still accept writes under its lease.
     pub(super) fn prepare_scripts(&mut self, batch: &Execute, monotonic: Instant, now: UnixMs) {
         let lease = batch.grounds.as_ref().filter(|quorum| quorum.leased.contains(&true));
         let timeout = || now + batch.deadline.saturating_duration_since(monotonic).as_millis() as u64;
+        // The router may have used a view whose `ViewChanged` is still queued.
+        let supports_locks = self.supports_transactions || self.view.load().supports(Feature::Transactions);
         let scripts = &mut self.core.scripts;
         scripts.deadline = Some(lease.map_or_else(timeout, |quorum| version_limit(quorum.ballot).unix_ms()));
         scripts.needs_quorum = batch.grounds.is_some();
         scripts.may_renew_lease = lease.is_some() && !batch.together;
-        scripts.postponed.clear();
+        scripts.may_need_locks = supports_locks && !batch.together;
+        scripts.is_postponed = false;
         scripts.trial_us = None;
     }
 

@@ -66,10 +66,11 @@ pub(super) struct Tokens {
     skipped: BTreeMap<PeerIx, PartitionSet>,
 }
 
-/// Returns true for a write that may depend on an earlier one.
+/// Returns true for a write that may depend on an earlier one, and for any part of a transaction across partitions.
 #[inline]
 pub(super) fn needs_token(batch: &Execute, op: &Op) -> bool {
-    op.act.writes() && (batch.together || op.act.reads()) && batch.grounds.is_none() && !is_keyless(op)
+    let depends = op.act.writes() && (batch.together || op.act.reads()) || batch.holder().is_some();
+    depends && batch.grounds.is_none() && !is_keyless(op)
 }
 
 fn needed(batch: &Execute) -> impl Iterator<Item = Partition> {

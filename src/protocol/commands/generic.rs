@@ -90,10 +90,16 @@ pub(crate) fn pattern_prefixes(op: &Op) -> Vec<&[u8]> {
 
 /// The command name in a generic operation, as the client wrote it.
 #[inline]
-pub(super) fn name(op: &Op) -> Option<&[u8]> {
+pub(crate) fn name(op: &Op) -> Option<&[u8]> {
+    args(op)?.next()
+}
+
+/// The name and arguments in a generic operation.
+#[inline]
+pub(crate) fn args(op: &Op) -> Option<impl Iterator<Item = &[u8]>> {
     let mut value = matches!(op.act, OpKind::Command { .. }).then_some(&op.value[..])?;
     let keys = take_varint(&mut value)?;
-    std::iter::from_fn(|| take_bytes(&mut value)).nth(keys)
+    Some(std::iter::from_fn(move || take_bytes(&mut value)).skip(keys))
 }
 
 /// Builds an operation on a node's own behalf. `keys` must not be empty.
@@ -133,7 +139,7 @@ pub(crate) fn resolve<'a>(op: &'a Op, args: &mut ArgRefs<'a>) -> Result<(&'stati
 
 /// Looks up the generic command that `args` starts with, and checks its arity.
 #[inline]
-pub(super) fn find(args: &[&[u8]]) -> Result<(&'static Command, Run), ErrorText> {
+pub(crate) fn find(args: &[&[u8]]) -> Result<(&'static Command, Run), ErrorText> {
     let command =
         table::lookup(args[0]).map(|command| args.get(1).and_then(|name| command.subcommand(name)).unwrap_or(command));
     let command = command.or_else(|| internal::lookup(args[0]));

@@ -16,7 +16,7 @@ use crate::protocol::collection::{CollectionRef, Editor, SECTIONS_MAX};
 use crate::protocol::resp::writer::ReplyWriter;
 
 pub(crate) const ELEMENTS: usize = 0;
-const ENDS: [&str; 2] = ["left", "right"];
+pub(super) const ENDS: [&str; 2] = ["left", "right"];
 const ZERO_RANK: &str = "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use \
     negative to start from the end of the list";
 
@@ -235,13 +235,7 @@ fn lmpop(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) ->
 
 /// `LMOVE`, `RPOPLPUSH` and their blocking forms: `source destination [from to] [timeout]`.
 fn lmove(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    let (from, to, rest) = match &args[3..] {
-        [from, to, rest @ ..] => (End::parse(from, ENDS)?, End::parse(to, ENDS)?, rest),
-        rest => (Back, Front, rest),
-    };
-    if let [timeout] = rest {
-        timeout_ms(timeout)?;
-    }
+    let (from, to) = super::moves::ends(args)?;
     let source = tx.read(List, Access::Update)?.section(ELEMENTS);
     // Push first: the push can fail, and a list that is rotated must not become empty and lose its expiry time.
     if let Some(element) = source.get(from.window(0..source.len(), 0, 1).start).map(|pair| pair.key.to_vec()) {

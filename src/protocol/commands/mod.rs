@@ -44,6 +44,7 @@ mod hyperloglog;
 pub(crate) mod internal;
 pub mod introspect;
 pub(crate) mod keys;
+pub(crate) mod moves;
 mod multi_key;
 pub(crate) mod numbers;
 pub(crate) mod objects;

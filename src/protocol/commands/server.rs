@@ -103,6 +103,9 @@ pub(super) const COMMANDS: &[Command] = &[
             Command::new("trellis|consistency", -2, trellis_consistency)
                 .flags("noscript loading stale fast", "@fast @connection")
                 .about("server", "7.0.0", "O(1)", "Show or set the acknowledgement level of the connection"),
+            Command::new("trellis|order", -2, super::tracking::defer)
+                .flags("noscript loading stale fast", "@fast @connection")
+                .about("server", "7.0.0", "O(1)", "Show or set the order in which the connection's pipelines run"),
             Command::new("trellis|readfrom", -2, super::tracking::defer)
                 .flags("noscript loading stale fast", "@fast @connection")
                 .about("server", "7.0.0", "O(1)", "Show or set the node that answers the connection's reads"),
@@ -267,6 +270,8 @@ fn trellis_help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
         &[
             "CONSISTENCY [ONE|QUORUM|ALL]",
             "    Show or set the consistency level of this connection.",
+            "ORDER [RELAXED|STRICT]",
+            "    Show or set the order in which pipelined commands take effect.",
             "READFROM [COORDINATOR|LOCAL]",
             "    Show or set the node that answers reads at level one.",
         ],

@@ -14,7 +14,7 @@ use crate::protocol::patch::Splice;
 
 pub(crate) const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 pub(crate) const CROSS_SLOT: &str =
-    "CROSSSLOT Keys in request don't hash to the same slot; give them a common {hash tag} or use a strong keyspace";
+    "CROSSSLOT Keys in request don't hash to the same slot, which needs every member to be upgraded, nothing was done";
 
 /// Exclusive access to one key for the duration of a command.
 ///
@@ -74,7 +74,7 @@ impl dyn Transaction + '_ {
         result.expect("the store calls the closure once")
     }
 
-    /// Runs part of a command on another key of the same database and partition.
+    /// Runs part of a command on another key of the same database and store.
     pub(crate) fn on<R>(
         &mut self,
         key: &[u8],

@@ -1,5 +1,6 @@
 //! Runs Lua scripts in a sandbox, against a [`Host`] that executes their commands. See `docs/adr/0029-scripts.md`.
 
+pub(crate) mod calls;
 mod escapes;
 mod json;
 pub(crate) mod listing;

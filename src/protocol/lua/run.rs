@@ -1,7 +1,7 @@
 //! One run of a script: the thread's interpreter, its compiled scripts, and the limits.
 
 use std::any::Any;
-use std::cell::Cell;
+use std::cell::RefCell;
 
 use super::script::{Call, SOURCE_BYTES_MAX};
 use super::state::{GLOBALS, REGISTRY, Stack, State, Value};
@@ -27,7 +27,8 @@ const STACK_LIMIT: &str = "ERR the script exceeded its stack limit, nothing was 
 const FFI_LITERAL: &str = "ERR Error compiling script (new function): user_script: malformed number";
 
 thread_local! {
-    static STATE: Cell<Option<State>> = const { Cell::new(None) };
+    /// The idle interpreters. A thread has several if scripts of transactions have been suspended at the same time.
+    static STATES: RefCell<Vec<State>> = const { RefCell::new(Vec::new()) };
 }
 
 /// The services that a script needs. An error stops the script.
@@ -125,7 +126,7 @@ pub(crate) fn execute<'a>(
     wire: Wire,
     out: &mut Vec<u8>,
 ) -> Result<(), Failure> {
-    let state = STATE.take();
+    let state = STATES.with_borrow_mut(Vec::pop);
     let mut run = Run {
         call,
         host,
@@ -154,7 +155,7 @@ pub(crate) fn execute<'a>(
         return Err(Failure::Stopped(if state.is_exhausted() { MEMORY_LIMIT } else { STACK_LIMIT }.into()));
     }
     if run.is_sandboxed && state.used_bytes() <= IDLE_BYTES_MAX {
-        STATE.set(Some(state));
+        STATES.with_borrow_mut(|idle| idle.push(state));
     }
     *out = run.buffer;
     match (run.stop, run.error) {

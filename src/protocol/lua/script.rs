@@ -17,10 +17,13 @@ use crate::protocol::commands::ErrorText;
 use crate::protocol::commands::generic::{self, ArgRefs};
 
 pub(super) const SOURCE_BYTES_MAX: usize = 1024 * 1024;
-const NAME: &[u8] = b"eval";
+pub(crate) const NAME: &[u8] = b"eval";
 /// Starts the internal error for an operation that had no effect and must be sent again. The [`RunInputs`] and the keys
 /// to declare may follow in Base64. A script cannot forge it, because its errors end at a NUL.
 pub(crate) const RERUN: &str = "RERUN \0";
+/// The internal error for a script that had no effect, because it needs more than its store. It must run again as a
+/// transaction.
+pub(crate) const NEEDS_LOCKS: &str = "RERUN \0!";
 
 /// A SHA-1 in lower-case hexadecimal.
 pub(crate) type Sha = [u8; 40];

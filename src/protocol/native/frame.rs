@@ -10,6 +10,7 @@ use crate::base::limits::{
     CHANNEL_BYTES_MAX, FRAME_BYTES_MAX, KEY_BYTES_MAX, LARGE_VALUE_BYTES, MEMBERSHIP_BYTES_MAX, VALUE_BYTES_MAX,
 };
 use crate::base::op::OpRef;
+use crate::protocol::locks::LockRequest;
 
 /// Bytes of the length that leads each frame.
 pub const LENGTH_BYTES: usize = 4;
@@ -61,11 +62,17 @@ const FORWARDED: u8 = 4;
 const ASK: u8 = 7;
 const ANSWER: u8 = 8;
 const RELAY: u8 = 9;
+/// The query number of a [`LockRequest`]. It is no variant of [`Ask`], because that released type cannot gain any.
+const LOCK: u8 = 64;
 
 impl Call {
     /// Encodes a query.
     pub fn ask(ask: &Ask<'_>) -> Self {
         Self { kind: ASK, body: encode_payload(ask), begun_before: None }
+    }
+
+    pub(crate) fn lock(request: &LockRequest) -> Self {
+        Self { kind: ASK, body: encode_payload(&(LOCK, request)), begun_before: None }
     }
 
     /// Operations to coordinate.
@@ -195,6 +202,18 @@ pub fn decode(payload: &[u8]) -> Result<Message<'_>, FrameError> {
         Ok((_, rest)) => Err(FrameError::Malformed(format!("{} bytes left over", rest.len()))),
         Err(error) => Err(FrameError::Malformed(error.to_string())),
     }
+}
+
+/// Decodes the ID and content of a lock request. Returns `None` for other frames.
+#[inline]
+pub(crate) fn decode_lock(payload: &[u8]) -> Option<Result<(u64, LockRequest), FrameError>> {
+    let (id, rest) = postcard::take_from_bytes(payload.strip_prefix(&[ASK])?).ok()?;
+    Some(super::decode_payload(rest.strip_prefix(&[LOCK])?).and_then(|request| {
+        if let LockRequest::Acquire(acquire) = &request {
+            acquire.keys.iter().try_for_each(|requested| key(requested))?;
+        }
+        Ok((id, request))
+    }))
 }
 
 /// Returns a response's request ID without decoding the rest, or `None` for other frames.

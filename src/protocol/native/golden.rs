@@ -2,6 +2,7 @@
 //! discriminant and an example, and the examples must match `docs/PROTOCOL.md`.
 
 mod auth;
+mod locks;
 mod numbers;
 mod operations;
 mod repair;
@@ -17,6 +18,7 @@ use crate::base::metadata::ItemMetadata;
 use crate::base::notify::Classes;
 use crate::base::op::OpKind;
 use auth::auth_messages;
+use locks::lock_requests;
 use numbers::*;
 use operations::*;
 use repair::*;
@@ -385,6 +387,7 @@ fn frames_keep_their_bytes() {
 
 #[test]
 fn query_encoding_is_stable() {
+    check(&lock_requests(), 3);
     check(&asks().into_iter().chain(asks_of_repair()).collect::<Vec<_>>(), ASKS);
 }
 
@@ -437,11 +440,12 @@ fn documented() -> BTreeSet<(usize, String, String)> {
 
 #[test]
 fn the_document_shows_these_bytes_and_no_others() {
-    let families: [fn() -> Vec<Pin>; 25] = [
+    let families: [fn() -> Vec<Pin>; 26] = [
         messages,
         auth_messages,
         asks,
         asks_of_repair,
+        lock_requests,
         answers,
         answers_of_repair,
         records,

@@ -31,8 +31,6 @@ const ABORTED: &str = "EXECABORT Transaction discarded because of previous error
 const TOO_LARGE: &str = "ERR the transaction is too large, send it in parts; this command was not queued";
 const ATOMIC_BATCH_TOO_LARGE: &str =
     "EXECABORT Transaction discarded because of: too many bytes under one hash tag, send it in parts";
-const LEAVES_SHARD: &str = "CROSSSLOT a transaction that writes to a strong keyspace must keep its commands and \
-    watched keys within one shard of it, nothing was done";
 const TOO_MANY_WATCHED: &str = "ERR too many keys are watched, none was added";
 
 /// A command about the transaction.
@@ -235,7 +233,7 @@ impl ReadyTransaction {
 
     /// Assigns listings and scripts without keys to the transaction's Raft group. Fails if the transaction writes to a
     /// group and is not atomic.
-    pub(crate) fn confine_to_group(&mut self, keyspaces: &Keyspaces) -> Result<(), &'static str> {
+    pub(crate) fn confine_to_group(&mut self, keyspaces: &Keyspaces) -> Result<(), String> {
         let Some(key) = self.strong_keys(keyspaces).map(|(key, _)| key).next() else { return Ok(()) };
         let writes = self.strong_keys(keyspaces).any(|(_, writes)| writes);
         let home = keyspaces.scope(&key);
@@ -252,7 +250,7 @@ impl ReadyTransaction {
         }
         let is_atomic =
             self.scope(keyspaces) == Some(home) && self.watched.keys().all(|key| keyspaces.scope(key) == home);
-        if writes && !is_atomic { Err(LEAVES_SHARD) } else { Ok(()) }
+        if writes && !is_atomic { Err(keyspaces.cross_slot([key])) } else { Ok(()) }
     }
 
     /// The commands' keys in strong keyspaces, and whether each command may write.
@@ -281,12 +279,18 @@ impl ReadyTransaction {
                         return None;
                     }
                 }
-                Ok(Parsed::Session(SessionCommand::Hello(hello))) if hello.wire.is_some() => return None,
-                Ok(Parsed::Session(SessionCommand::Consistency(Some(_)))) => return None,
                 Ok(Parsed::Session(_) | Parsed::Transaction(_) | Parsed::PubSub(_)) | Err(_) => {}
             }
         }
-        all
+        all.filter(|_| !self.changes_session())
+    }
+
+    /// Returns true if a command changes the protocol or the consistency level for those that follow it.
+    pub(crate) fn changes_session(&self) -> bool {
+        self.queue.iter().any(|queued| match &queued.parsed {
+            Ok(Parsed::Session(SessionCommand::Hello(hello))) => hello.wire.is_some(),
+            parsed => matches!(parsed, Ok(Parsed::Session(SessionCommand::Consistency(Some(_))))),
+        })
     }
 
     /// Returns the `WATCH` checks, split into those in `partition` and the rest.

@@ -18,7 +18,6 @@ use crate::protocol::commands::hash::expiry::purge_op;
 use crate::protocol::commands::{generic, restore};
 use crate::protocol::jobs::op::SystemOp;
 use crate::protocol::keyspace::IMMUTABLE;
-use crate::protocol::lua::script::is_script;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::prefetch::KeyLocation;
 use crate::storage::store::Store;
@@ -31,7 +30,7 @@ impl Store {
     pub(super) fn needs_guard(&self, op: &Op) -> bool {
         self.keyspaces.uses_immutable(op)
             && (op.act.writes() || matches!(op.act, OpKind::Renaming(_)))
-            && !is_script(op)
+            && !super::has_nested_commands(op)
             && *op != purge_op(op.key.clone())
     }
 

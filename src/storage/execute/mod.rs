@@ -4,6 +4,7 @@
 mod causal;
 mod immutable;
 mod item;
+mod replay;
 mod script;
 mod steps;
 mod transaction;
@@ -23,7 +24,7 @@ use crate::protocol::commands::store::WRONG_TYPE;
 use crate::protocol::commands::store::send;
 use crate::protocol::commands::strings::Set;
 use crate::protocol::commands::{bits, conditions, expiry, generic, keys, numbers, objects, strings};
-use crate::protocol::lua::script::is_script;
+use crate::protocol::lua;
 use crate::protocol::resp::writer::ReplyWriter;
 
 use super::entries::Key;
@@ -34,7 +35,7 @@ pub(super) use script::Scripts;
 pub(super) use steps::Register;
 use transaction::KeyTransaction;
 
-pub(super) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+pub(crate) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
 /// A callback that receives the key and its new entry after every change.
 pub(super) trait Mutated: FnMut(&[u8], EntryRef<'_>) {}
@@ -88,7 +89,7 @@ impl Store {
     ) {
         if !self.keyspaces.is_empty()
             && generic::stored_keys(op).any(|key| self.keyspaces.is_causal(&key))
-            && !is_script(op)
+            && !has_nested_commands(op)
         {
             self.execute_causal(op, now, sink, mutated);
         } else {
@@ -136,8 +137,11 @@ impl Store {
                     Err(OutOfMemory) => error(OUT_OF_MEMORY),
                 });
             }
-            OpKind::Command { .. } if is_script(op) => self.run_script(target, op, sink, mutated),
-            OpKind::Command { .. } => self.run_generic(target, op, sink, mutated),
+            OpKind::Command { .. } => match generic::name(op) {
+                Some(lua::script::NAME) => self.run_script(target, op, sink, mutated),
+                Some(crate::protocol::replay::NAME) => self.run_replay(target, op, sink, mutated),
+                _ => self.run_generic(target, op, sink, mutated),
+            },
             _ => self.run_command(target, op, sink, mutated),
         }
     }
@@ -292,6 +296,11 @@ impl Store {
         let version = self.delete(target.table, target.key, target.now);
         mutated(target.key.bytes, EntryRef { version, body: BodyRef::Tombstone });
     }
+}
+
+/// Returns true for a script or a replay. The rules of keyspaces apply to each of its commands instead.
+fn has_nested_commands(op: &Op) -> bool {
+    matches!(generic::name(op), Some(lua::script::NAME | crate::protocol::replay::NAME))
 }
 
 /// Returns true for operations that delete or replace an existing value but may do nothing if the key is absent.

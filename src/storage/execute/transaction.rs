@@ -11,11 +11,11 @@ use crate::base::hlc::UnixMs;
 use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::metadata::ItemMetadata;
 use crate::base::notify::Classes;
-
+use crate::base::slot::Partition;
 use crate::base::system_key::is_system;
 use crate::protocol::collection::{Collection, CollectionRef, CollectionType, Editor};
 use crate::protocol::commands::ErrorText;
-use crate::protocol::commands::store::{Access, CROSS_SLOT, Metadata, NewValue, Stored, Transaction, WRONG_TYPE};
+use crate::protocol::commands::store::{Access, Metadata, NewValue, Stored, Transaction, WRONG_TYPE};
 use crate::protocol::delta::{Delta, DeltaChange};
 use crate::protocol::patch::{self, Splice};
 use crate::storage::collections::collection_of;
@@ -240,8 +240,9 @@ impl<M: Mutated> Transaction for KeyTransaction<'_, M> {
         }
         let key = database::stored_key(database::split(self.target.key.bytes).0, key);
         self.store.scripts.visited.iter_mut().for_each(|visited| visited.push(key.clone()));
-        if self.store.keyspaces.scope(&key) != self.store.keyspaces.scope(self.target.key.bytes) {
-            return Err(CROSS_SLOT.into());
+        let (keyspaces, first) = (&self.store.keyspaces, self.target.key.bytes);
+        if keyspaces.group_of(&key) != keyspaces.group_of(first) || !self.store.has_partition(Partition::of(&key)) {
+            return Err(keyspaces.cross_slot([first, &key]).into());
         }
         if self.store.keyspaces.is_causal(&key)
             && self.store.peek(&key).is_some_and(|entry| entry.encoding() == Some(Encoding::Siblings))

@@ -98,7 +98,6 @@ impl StateMachine {
             return;
         }
         self.store.scripts.deadline = Some(now + SCRIPTS_MS_MAX);
-        self.store.scripts.postponed.clear();
         let (mut skip, mut buffer) = (0, [KeyLocation::default(); PREFETCH_BATCH]);
         for ops in ops.chunks(PREFETCH_BATCH) {
             for (op, location) in ops.iter().zip(self.store.prefetch_keys(ops.iter().map(|op| &op.key), &mut buffer)) {

@@ -16,6 +16,7 @@ use crate::actors::store::{DeferredReply, Execute, Executed, Merge, MergeResult,
 use crate::base::op::{Op, OpKind};
 use crate::base::slot::Partition;
 use crate::protocol::commands::generic::stored_keys;
+use crate::protocol::locks::is_idle_op;
 use crate::protocol::native::Refusal;
 
 /// Lookups of one key for one batch. The values of a batch may not fit in memory together.
@@ -41,7 +42,7 @@ pub(crate) fn is_partial(op: &Op) -> bool {
     matches!(
         op.act,
         OpKind::Command { .. } | OpKind::Append | OpKind::SetRange { .. } | OpKind::SetBit { .. } | OpKind::BitField
-    )
+    ) && !is_idle_op(op)
 }
 
 /// Asks whether this store may have evicted any of these keys.

@@ -13,45 +13,34 @@ use crate::base::database;
 use crate::base::entry::Entry;
 use crate::base::limits::ATOMIC_BATCH_BYTES_MAX;
 use crate::base::op::Op;
-use crate::base::reply::{ReplyKind, TOO_LONG, Wire};
+use crate::base::reply::{ReplyKind, Wire};
 use crate::base::slot::Partition;
 use crate::base::system_key::is_system;
-use crate::protocol::key_query::KeyQuery;
-
-use crate::protocol::commands::database::{scope, selected};
 use crate::protocol::commands::generic;
-use crate::protocol::commands::{Command, Context, ErrorText, Parsed, parse};
-use crate::protocol::lua::script::{Call, RERUN, RunInputs, is_keyless, rerun_with};
+use crate::protocol::commands::{Context, ErrorText};
+use crate::protocol::key_query::KeyQuery;
+use crate::protocol::lua::calls::{CHECKS_MAX, Called, Calls, TIME_LIMIT, TIME_MAX_MS, time_reply};
+use crate::protocol::lua::script::{Call, NEEDS_LOCKS, RERUN, RunInputs, is_keyless, rerun_with};
 use crate::protocol::lua::{Host, MEMORY_LIMIT};
 use crate::protocol::request::{ClusterOp, Gather, LcsOptions, MultiKeyCommand, Request};
 use crate::protocol::resp::Args;
 use crate::protocol::resp::encode::{ReplyBuf, header};
-use crate::protocol::resp::session::SessionCommand;
 use crate::protocol::resp::subscriptions::PubSubCommand;
 use crate::protocol::resp::value::Value;
-use crate::protocol::{access, steps};
+use crate::protocol::steps;
 use crate::storage::Lcs;
 use crate::storage::execute::{OUT_OF_MEMORY, Target};
 use crate::storage::store::Store;
 
-/// A script blocks its whole shard.
-const TIME_MAX_MS: u64 = 1_000;
 /// A script whose lease ends sooner than this runs again with a new one.
 const TIME_MIN_MS: u64 = 100;
-/// Bounds a script even if the clock stands still, as in the simulator.
-const CHECKS_MAX: u32 = 10_000_000;
 /// The memory for a script's undo log, its growth of the store and one command's reply.
 const HELD_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// Each undeclared key may need a lease.
 const UNDECLARED_MAX: usize = 16 * 1024;
 
-const TIME_LIMIT: &str = "ERR the script exceeded its time limit, nothing was done";
-const CROSS_SLOT: &str = "CROSSSLOT the script accessed keys that don't hash to the same slot, nothing was done; \
-    give them a common {hash tag} or use a strong keyspace";
-const CANNOT_LIST: &str = "CROSSSLOT a script cannot list or flush all keys, nothing was done; \
+const CANNOT_LIST: &str = "CROSSSLOT a script cannot list or flush all keys here, nothing was done; \
     it can list the keys under a prefix in one shard of a strong keyspace";
-const READ_ONLY: &str = "ERR Write commands are not allowed from read-only scripts.";
-const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
 
 pub(super) struct ScriptHost<'a> {
     pub(super) store: &'a mut Store,
@@ -61,12 +50,13 @@ pub(super) struct ScriptHost<'a> {
     /// Keys that the coordinator must read or lease first. The run continues, to find all of them at once.
     undeclared: BTreeSet<Bytes>,
     needs_new_lease: bool,
+    needs_locks: bool,
     target: Target<'a>,
     op: &'a Op,
     call: &'a Call<'a>,
     inputs: RunInputs,
     rng: SmallRng,
-    database: u8,
+    calls: Calls<'a>,
     /// Built on first use.
     declared: Option<BTreeSet<Bytes>>,
     /// The size of `writes` and `messages`.
@@ -78,9 +68,9 @@ pub(super) struct ScriptHost<'a> {
 
 impl Host for ScriptHost<'_> {
     fn call(&mut self, args: &mut Args, wire: Wire, reply: &mut Vec<u8>) -> Result<(), ErrorText> {
-        let value = match self.parse(args) {
-            Err(text) => Value::error(text),
-            Ok((_, Parsed::Request(request))) => {
+        let value = match self.calls.interpret(args) {
+            Called::Reply(value) => value,
+            Called::Request(request) => {
                 let mut replies = std::mem::take(&mut self.store.scripts.replies);
                 replies.set_wire(wire);
                 self.request(request, &mut replies, reply)?;
@@ -88,22 +78,23 @@ impl Host for ScriptHost<'_> {
                 self.store.scripts.replies = replies;
                 return Ok(());
             }
-            Ok((_, Parsed::PubSub(PubSubCommand::Publish { kind, channel, payload }))) => {
-                self.effect_bytes += channel.len() + payload.len() + size_of::<PubSubCommand>();
-                self.messages.push(PubSubCommand::Publish { kind, channel, payload });
+            Called::Publish(message, bytes) => {
+                self.effect_bytes += bytes;
+                self.messages.push(message);
                 Value::Int(0)
             }
-            Ok((command, Parsed::Session(action))) => self.session(command, action),
-            Ok((_, Parsed::PubSub(_) | Parsed::Transaction(_))) => Value::error(NOT_ALLOWED),
+            Called::Time => {
+                // As in Redis, the time stands still during a script.
+                let now = self.inputs.time_us.or(self.store.scripts.trial_us).unwrap_or_else(|| self.now_us());
+                time_reply(*self.inputs.time_us.insert(now))
+            }
         };
         value.encode(wire, reply);
         self.check_memory(0)
     }
 
     fn permits(&self, args: &mut Args) -> bool {
-        self.call.user.as_ref().is_none_or(|user| {
-            parse(args, &self.context()).is_ok_and(|(command, parsed)| access::command(user, command, &parsed).is_ok())
-        })
+        self.calls.permits(args)
     }
 
     fn check_time(&mut self) -> Result<(), ErrorText> {
@@ -129,6 +120,7 @@ impl Host for ScriptHost<'_> {
 impl<'a> ScriptHost<'a> {
     pub(super) fn new(store: &'a mut Store, target: Target<'a>, op: &'a Op, call: &'a Call<'a>) -> Self {
         let inputs = call.inputs.unwrap_or_else(|| RunInputs { seed: store.rng.random(), time_us: None });
+        let context = Context { now: target.now, value_bytes_max: store.config.value_bytes_max };
         Self {
             undo: UndoLog::new(store),
             initial_bytes: store.memory_bytes(),
@@ -137,12 +129,13 @@ impl<'a> ScriptHost<'a> {
             messages: Vec::new(),
             undeclared: BTreeSet::new(),
             needs_new_lease: false,
+            needs_locks: false,
             target,
             op,
             call,
             inputs,
             rng: SmallRng::seed_from_u64(inputs.seed),
-            database: database::split(&op.key).0,
+            calls: Calls::new(op, call, context),
             declared: None,
             effect_bytes: 0,
             started_ms: None,
@@ -152,60 +145,18 @@ impl<'a> ScriptHost<'a> {
 
     /// The error that asks for another run, if one is needed.
     pub(super) fn rerun(&self) -> Option<ErrorText> {
+        if self.needs_locks {
+            return Some(NEEDS_LOCKS.into());
+        }
         // Most key names do not depend on the time, so the second run still gets the current one.
         let inputs = RunInputs { time_us: self.call.inputs.and(self.inputs.time_us), ..self.inputs };
         (self.needs_new_lease || !self.undeclared.is_empty()).then(|| rerun_with(inputs, &self.undeclared))
     }
 
-    fn context(&self) -> Context {
-        Context { now: self.target.now, value_bytes_max: self.store.config.value_bytes_max }
-    }
-
-    /// Parses and authorizes a command, or returns its error reply.
-    fn parse(&self, args: &mut Args) -> Result<(&'static Command, Parsed), Bytes> {
-        let (count, context) = (args.len(), self.context());
-        if args.iter().any(|arg| arg.len() > context.value_bytes_max) {
-            return Err(TOO_LONG.into());
-        }
-        let (command, mut parsed) = parse(args, &context).map_err(|error| match error.command {
-            None => "ERR Unknown Redis command called from script".into(),
-            Some(command) if !command.takes(count) => {
-                "ERR Wrong number of args calling Redis command from script".into()
-            }
-            Some(command) if command.writes() && !self.op.act.writes() => READ_ONLY.into(),
-            Some(_) => error.text,
-        })?;
-        if let Some(user) = &self.call.user {
-            access::command(user, command, &parsed)
-                .map_err(|denied| access::text(denied, command.name).into_owned())?;
-        }
-        if !self.op.act.writes()
-            && (command.writes() || matches!(parsed, Parsed::PubSub(PubSubCommand::Publish { .. })))
-        {
-            return Err(READ_ONLY.into());
-        }
-        if let Parsed::Request(request) = &mut parsed {
-            scope(request, self.database).map_err(|text| text.0)?;
-        }
-        Ok((command, parsed))
-    }
-
-    fn session(&mut self, command: &Command, action: SessionCommand) -> Value {
-        if let Some(database) = selected(command, &action) {
-            self.database = database;
-            return Value::OK;
-        }
-        match action {
-            SessionCommand::Answer(value) if !command.has_flag("noscript") => value,
-            SessionCommand::Ping(text) => text.map_or(Value::simple("PONG"), Value::Bulk),
-            SessionCommand::Time => {
-                // As in Redis, the time stands still during a script.
-                let now = self.inputs.time_us.or(self.store.scripts.trial_us).unwrap_or_else(|| self.now_us());
-                self.inputs.time_us = Some(now);
-                Value::Array([now / 1_000_000, now % 1_000_000].map(|part| Value::Bulk(part.to_string().into())).into())
-            }
-            _ => Value::error(NOT_ALLOWED),
-        }
+    /// Stops a script that needs other stores. It fails with `error` unless the router can run it as a transaction.
+    fn leave_store(&mut self, error: String) -> ErrorText {
+        self.needs_locks = self.store.scripts.may_need_locks;
+        error.into()
     }
 
     fn request(&mut self, request: Request, replies: &mut ReplyBuf, out: &mut Vec<u8>) -> Result<(), ErrorText> {
@@ -234,11 +185,15 @@ impl<'a> ScriptHost<'a> {
     }
 
     fn list(&mut self, op: &ClusterOp) -> Result<Value, ErrorText> {
-        let query = KeyQuery::of_read(op).ok_or(CANNOT_LIST)?;
-        let prefix = query.literal_prefix();
-        self.store.keyspaces.group_of_prefix(query.database, &prefix).ok_or(CANNOT_LIST)?;
-        generic::check_key(&prefix)?;
-        self.admit(&database::stored_key(query.database, &prefix))?;
+        let Some(query) = KeyQuery::of_read(op) else { return Err(self.leave_store(CANNOT_LIST.into())) };
+        if !self.may_access_all() || self.store.keyspaces.has_strong() {
+            let prefix = query.literal_prefix();
+            if self.store.keyspaces.group_of_prefix(query.database, &prefix).is_none() {
+                return Err(self.leave_store(CANNOT_LIST.into()));
+            }
+            generic::check_key(&prefix)?;
+            self.admit(&database::stored_key(query.database, &prefix))?;
+        }
         self.check_time()?;
         Ok(listing::answer(self.store, op, query, self.rng.random(), self.target.now))
     }
@@ -306,21 +261,30 @@ impl<'a> ScriptHost<'a> {
         self.check_memory(replies.remaining())
     }
 
+    /// Returns true if this store has every key outside strong keyspaces.
+    fn may_access_all(&self) -> bool {
+        self.store.scripts.may_need_locks && self.store.has_all_keys()
+    }
+
     /// Checks that the script can access a stored key here.
     fn admit(&mut self, key: &Bytes) -> Result<(), ErrorText> {
         if is_system(key) {
             return Err(database::RESERVED_KEY.into());
         }
-        if is_keyless(self.op) {
+        let may_access = self.may_access_all() && self.store.keyspaces.group_of(key).is_none();
+        if may_access && !self.store.has_cold() {
+            return Ok(());
+        }
+        if !may_access && is_keyless(self.op) {
             self.undeclared.insert(key.clone());
-            return Err(RERUN.into());
+            return Err(self.leave_store(RERUN.into()));
         }
         if *key == self.op.key {
             return Ok(());
         }
         let (store, partition) = (&*self.store, Partition::of(key));
-        if store.keyspaces.scope(key) != store.keyspaces.scope(&self.op.key) {
-            return Err(CROSS_SLOT.into());
+        if !may_access && store.keyspaces.scope(key) != store.keyspaces.scope(&self.op.key) {
+            return Err(self.leave_store(store.keyspaces.cross_slot([&self.op.key, key])));
         }
         let is_cold = store.has_cold() && store.is_cold(key).is_some();
         let needs_quorum = store.scripts.needs_quorum || store.replicated && store.keyspaces.immutable(key).is_some();

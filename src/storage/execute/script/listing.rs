@@ -1,4 +1,4 @@
-//! Lists keys for a script. That is possible when one Raft group holds every key that can match.
+//! Lists keys for a script. That is possible when its store holds every key that can match.
 
 use bytes::Bytes;
 
@@ -10,7 +10,7 @@ use crate::protocol::request::ClusterOp;
 use crate::protocol::resp::value::Value;
 use crate::storage::Store;
 
-/// Answers from a group's store. `draw` is a random number.
+/// Answers from the store. `draw` is a random number.
 pub(super) fn answer(store: &Store, op: &ClusterOp, query: KeyQuery<'_>, draw: u64, now: UnixMs) -> Value {
     let name = |key: Bytes| Value::Bulk(key.slice_ref(database::split(&key).1));
     match (op, query.action) {

@@ -37,8 +37,10 @@ pub(crate) struct Scripts {
     pub(crate) needs_quorum: bool,
     /// The deadline is that of a lease, and the batch is not a transaction, so its rest can run under a new one.
     pub(crate) may_renew_lease: bool,
-    /// Partitions with a script that must run again. Their later operations in the batch must wait for it.
-    pub(crate) postponed: Vec<Partition>,
+    /// The router can run a script that needs other stores again as a transaction.
+    pub(crate) may_need_locks: bool,
+    /// A script must run again, and the later operations of the batch must wait for it.
+    pub(crate) is_postponed: bool,
     /// The time of the current batch's trial run, if it has one.
     pub(crate) trial_us: Option<u64>,
     /// The `PUBLISH` commands of committed scripts.
@@ -77,7 +79,7 @@ impl Store {
         }
         let (rerun, ScriptHost { undo, writes, messages, .. }) = (host.rerun(), host);
         if let Some(rerun) = rerun {
-            self.scripts.postponed.push(Partition::of(&op.key));
+            self.scripts.is_postponed = true;
             result = Err(Failure::Stopped(rerun));
         } else if bytes_max.is_some_and(|max| self.memory_bytes() > max) {
             self.counters.inc(Counter::OutOfMemory);
@@ -143,7 +145,7 @@ impl Store {
     }
 
     /// [`Store::execute`], compiled once for all uses in scripts.
-    fn execute_nested(
+    pub(in crate::storage) fn execute_nested(
         &mut self,
         op: &Op,
         now: UnixMs,

@@ -57,6 +57,10 @@ impl UndoLog {
         self.entries.insert(stored, (saved, watched));
     }
 
+    pub(in crate::storage::execute) fn is_used(&self) -> bool {
+        !self.entries.is_empty()
+    }
+
     /// Restores the saved entries with their versions, and discards the log records and events of the writes.
     pub(in crate::storage::execute) fn roll_back(self, store: &mut Store) {
         for (key, (saved, watched)) in self.entries {

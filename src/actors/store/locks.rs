@@ -1,0 +1,275 @@
+//! Grants transaction locks on one shard, and holds back the batches that they exclude. The rules are in
+//! `storage::locks`. Admission control bounds the waiters.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use actix::prelude::*;
+use bytes::Bytes;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::cold::NeedsValues;
+use super::persistence::{Persistence, ReplyState};
+use super::{DeferredReply, Execute, Executed, LATE, Restamp, StoreActor};
+use crate::base::id::RequestId;
+use crate::base::lock::{LockActivity, LockMode, SlotSet};
+use crate::base::op::Op;
+use crate::base::reply::{ReplyRef, ReplySink};
+use crate::base::slot::{Partition, SLOTS_PER_PARTITION, Slot};
+use crate::protocol::commands::generic;
+use crate::protocol::locks::{Acquire, KeyState, Room};
+use crate::protocol::lua::script::is_script;
+use crate::storage::ValueCopy;
+use crate::storage::locks::{Claim, ClaimKind, LockTable, TICK_MS, Waiter};
+
+pub(super) const TICK: Duration = Duration::from_millis(TICK_MS);
+const WAITED_TOO_LONG: &str = "TIMEOUT a transaction held the key for too long, applied: no";
+
+#[derive(Default)]
+pub(super) struct Locks {
+    table: LockTable<Work>,
+    /// The keys of each holder whose values the store keeps for the commit.
+    kept: BTreeMap<RequestId, Vec<Bytes>>,
+}
+
+enum Work {
+    Lock(Lock),
+    Execute(Execute, oneshot::Sender<Executed>),
+    Restamp(Restamp, oneshot::Sender<Executed>),
+}
+
+/// Locks slots of this shard. Drops `to` if it fails.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(super) struct Lock {
+    pub(super) request: Acquire,
+    /// The driver runs on this node, and gets copies of the values.
+    pub(super) is_local: bool,
+    pub(super) to: oneshot::Sender<Locked>,
+}
+
+/// The state of a shard under the locks.
+pub(super) struct Locked {
+    pub(super) keys: Vec<(KeyState, Option<ValueCopy>)>,
+    pub(super) room: Room,
+}
+
+/// Returns true if the holder still has these slots.
+#[derive(Message)]
+#[rtype(result = "bool")]
+pub(super) struct Renew(pub(super) RequestId, pub(super) SlotSet);
+
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(super) struct Release(pub(super) RequestId);
+
+/// Describes and copies a key without locking it.
+#[derive(Message)]
+#[rtype(result = "(KeyState, Option<ValueCopy>)")]
+pub(crate) struct CopyUnlocked(pub(crate) Bytes);
+
+/// A [`Restamp`] on behalf of a transaction, or of none.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct RestampFor {
+    pub(crate) holder: Option<RequestId>,
+    pub(crate) restamp: Restamp,
+    pub(crate) to: oneshot::Sender<Executed>,
+}
+
+impl Execute {
+    /// The transaction that the batch belongs to. Its ID follows those of the operations, because this released type
+    /// cannot gain a field.
+    pub(crate) fn holder(&self) -> Option<RequestId> {
+        *self.requests.get(self.ops.len())?
+    }
+
+    pub(crate) fn with_holder(mut self, holder: Option<RequestId>) -> Self {
+        if holder.is_some() {
+            self.requests.resize(self.ops.len(), None);
+            self.requests.push(holder);
+        }
+        self
+    }
+}
+
+impl Handler<Lock> for StoreActor {
+    type Result = ();
+
+    fn handle(&mut self, mut lock: Lock, _: &mut Self::Context) {
+        let Acquire { holder, mode, slots, waits, .. } = &mut lock.request;
+        let kind = if lock.is_local { ClaimKind::LocalLock } else { ClaimKind::RemoteLock };
+        let claim = Claim::new(Some(*holder), *mode, std::mem::take(slots), kind);
+        if self.locks.table.admits(&claim) {
+            self.grant(&claim, lock);
+        } else if *waits {
+            self.locks.table.wait(claim, Work::Lock(lock));
+        }
+    }
+}
+
+impl Handler<Renew> for StoreActor {
+    type Result = bool;
+
+    fn handle(&mut self, Renew(holder, slots): Renew, _: &mut Self::Context) -> bool {
+        self.locks.table.renew(holder, &slots)
+    }
+}
+
+impl Handler<Release> for StoreActor {
+    type Result = ();
+
+    fn handle(&mut self, Release(holder): Release, ctx: &mut Self::Context) {
+        self.release(holder);
+        self.resume_lock_waiters(Some(holder), None, ctx);
+    }
+}
+
+impl Handler<CopyUnlocked> for StoreActor {
+    type Result = MessageResult<CopyUnlocked>;
+
+    fn handle(&mut self, CopyUnlocked(key): CopyUnlocked, _: &mut Self::Context) -> Self::Result {
+        MessageResult(self.describe(&key, true, self.clock.unix_ms()))
+    }
+}
+
+impl Handler<RestampFor> for StoreActor {
+    type Result = ();
+
+    /// A new version of a locked key would make its transaction's commit fail.
+    fn handle(&mut self, RestampFor { holder, restamp, to }: RestampFor, ctx: &mut Self::Context) {
+        let slots = restamp.keys.iter().map(|(_, key, _)| Slot::of(key)).collect();
+        let claim = Claim::new(holder, LockMode::Write, slots, ClaimKind::Batch);
+        if self.locks.table.admits(&claim) {
+            self.resume(&claim, Work::Restamp(restamp, to), ctx);
+        } else {
+            self.locks.table.wait(claim, Work::Restamp(restamp, to));
+        }
+    }
+}
+
+impl StoreActor {
+    /// Returns the batch unless another transaction's lock excludes it. It waits as a whole, to keep its order.
+    #[inline]
+    pub(super) fn past_locks(&mut self, batch: Execute) -> Result<Execute, DeferredReply<Execute>> {
+        if self.locks.table.is_free_for(|| batch.holder()) { Ok(batch) } else { self.wait_if_locked(batch) }
+    }
+
+    #[inline(never)]
+    fn wait_if_locked(&mut self, batch: Execute) -> Result<Execute, DeferredReply<Execute>> {
+        let mode = if batch.ops.iter().any(|op| op.act.writes()) { LockMode::Write } else { LockMode::Read };
+        let claim = Claim::new(batch.holder(), mode, self.slots_of(&batch.ops), ClaimKind::Batch);
+        if self.locks.table.admits(&claim) {
+            return Ok(batch);
+        }
+        let (reply, executed) = oneshot::channel();
+        self.locks.table.wait(claim, Work::Execute(batch, reply));
+        Err(DeferredReply(ReplyState::Later(executed)))
+    }
+
+    /// The slots that operations may access on this store. For a script, those include undeclared keys.
+    fn slots_of(&self, ops: &[Op]) -> SlotSet {
+        let mut slots = Vec::with_capacity(ops.len());
+        for op in ops {
+            if !is_script(op) {
+                slots.push(Slot::of(&op.key));
+                slots.extend(generic::other_stored_keys(op).map(|key| Slot::of(&key)));
+            } else if self.core.has_all_keys() {
+                return SlotSet::all();
+            } else {
+                let Slot(first) = Partition::of(&op.key).first_slot();
+                slots.extend((first..first + SLOTS_PER_PARTITION).map(Slot));
+            }
+        }
+        slots.into()
+    }
+
+    fn grant(&mut self, claim: &Claim, Lock { request, is_local, to }: Lock) {
+        if to.is_closed() {
+            return;
+        }
+        let (view, now) = (self.view.load(), self.clock.unix_ms());
+        self.locks.table.grant(request.holder, claim);
+        if claim.mode != LockMode::Read {
+            view.lock_activity.set(&claim.slots, LockActivity::LOCKED);
+        }
+        let mut keys: Vec<_> = request.keys.iter().map(|key| self.describe(key, is_local, now)).collect();
+        for (key, (state, _)) in request.keys.into_iter().zip(&mut keys) {
+            let coordinates = view.route(Partition::of(&key)).serving.first() == Some(&view.me);
+            if coordinates && self.core.keep_for_commit(&key, now) {
+                state.must_be_read = self.core.is_cold(&key).is_some();
+                self.locks.kept.entry(request.holder).or_default().push(key);
+            }
+        }
+        let room = self.core.room(self.persistence.as_ref().is_some_and(Persistence::is_failed));
+        // A driver that has given up releases its locks.
+        let _ = to.send(Locked { keys, room });
+    }
+
+    fn describe(&mut self, key: &[u8], copies: bool, now: u64) -> (KeyState, Option<ValueCopy>) {
+        let version = self.core.live_version(key, now);
+        let state = KeyState {
+            latest: version.unwrap_or_else(|| self.core.version(key)),
+            is_live: version.is_some(),
+            is_reserved: self.blocked.is_reserved(&self.core, key) == Some(true),
+            lacks_event_memory: self.core.lacks_event_memory(key),
+            must_be_read: false,
+        };
+        (state, version.filter(|_| copies).and_then(|_| self.core.copy_value(key)))
+    }
+
+    fn release(&mut self, holder: RequestId) {
+        if let Some((LockMode::Write | LockMode::Flush, slots)) = self.locks.table.release(holder) {
+            self.view.load().lock_activity.set(&slots, self.clock.unix_us());
+        }
+        self.locks.kept.remove(&holder).iter().flatten().for_each(|key| self.core.drop_kept(key));
+    }
+
+    /// Continues the waiters that no longer have to wait. Drops the requests of a `released` holder, and
+    /// fails the batches whose deadline precedes `now`.
+    fn resume_lock_waiters(&mut self, released: Option<RequestId>, now: Option<Instant>, ctx: &mut Context<Self>) {
+        let mut queue = self.locks.table.take_queue();
+        // Batches take no time, and their leases are short, so they pass the waiting transactions.
+        let table = &self.locks.table;
+        let can_pass = |waiter: &mut Waiter<Work>| waiter.claim.kind == ClaimKind::Batch && table.admits(&waiter.claim);
+        let passing: Vec<_> = queue.extract_if(.., can_pass).collect();
+        for waiter in passing.into_iter().chain(queue) {
+            match waiter.work {
+                Work::Lock(_) if waiter.claim.holder == released || waiter.is_abandoned() => {}
+                Work::Execute(batch, reply) if now.is_some_and(|now| batch.deadline <= now) => {
+                    drop(reply.send(batch.refused(WAITED_TOO_LONG)));
+                }
+                work if self.locks.table.admits(&waiter.claim) => self.resume(&waiter.claim, work, ctx),
+                _ => self.locks.table.requeue(waiter),
+            }
+        }
+    }
+
+    fn resume(&mut self, claim: &Claim, work: Work, ctx: &mut Context<Self>) {
+        match work {
+            Work::Lock(lock) => self.grant(claim, lock),
+            // The batch has certainly not run, so its sender can repeat it as a first attempt.
+            Work::Execute(batch, to) if batch.start_by.is_some_and(|start_by| start_by <= self.clock.monotonic()) => {
+                drop(to.send(batch.refused(LATE)));
+            }
+            Work::Execute(batch, to) => self.fetch_and_execute(batch, ctx).deliver(|done| drop(to.send(done))),
+            Work::Restamp(restamp, to) => restamp.give(self, ctx).deliver(|done| drop(to.send(done))),
+        }
+    }
+
+    pub(super) fn tick_locks(&mut self, ctx: &mut Context<Self>) {
+        for holder in self.locks.table.tick() {
+            tracing::info!(router = holder.router, "transaction lock expired");
+            self.release(holder);
+        }
+        self.resume_lock_waiters(None, Some(self.clock.monotonic()), ctx);
+    }
+
+    /// Answers [`idle_op`](crate::protocol::locks::idle_op).
+    #[cold]
+    pub(super) fn reply_idle(&self, key: &[u8], sink: &mut impl ReplySink) {
+        let until_us = self.view.load().lock_activity.locked_until_us(Slot::of(key));
+        sink.reply(ReplyRef::Int(self.clock.unix_us().saturating_sub(until_us) as i64));
+    }
+}

@@ -1,0 +1,92 @@
+//! Locks slots on all shards of this node, in an order that rules out deadlocks.
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use tokio::sync::oneshot;
+
+use super::locks::{Lock, Release, Renew};
+use super::shards::Local;
+use crate::base::id::RequestId;
+use crate::base::lock::SlotSet;
+use crate::base::slot::Partition;
+use crate::protocol::locks::{Acquire, Grant, KeyState};
+use crate::storage::ValueCopy;
+
+/// Locks all `parts`, which are in an order that every transaction shares. `lock` gets a part and whether to wait.
+/// Returns `None` if it fails, and the caller must then release all parts.
+///
+/// All parts are tried at once. To wait for one, the transaction first releases the later ones, so no cycle of waiters
+/// can form. Each wait ends in a part that is never released again, so none starves.
+pub(crate) async fn lock_in_order<P, G>(
+    parts: &[P],
+    waits: bool,
+    lock: impl AsyncFn(&P, bool) -> Option<G>,
+    release: impl Fn(&P),
+) -> Option<Vec<G>> {
+    let mut granted = Vec::with_capacity(parts.len());
+    while granted.len() < parts.len() {
+        let rest = &parts[granted.len()..];
+        if rest.len() > 1 || !waits {
+            let tried = join_all(rest.iter().map(|part| lock(part, false))).await;
+            let failed = tried.iter().position(Option::is_none).unwrap_or(rest.len());
+            rest.iter()
+                .zip(&tried)
+                .skip(failed)
+                .filter(|(_, grant)| grant.is_some())
+                .for_each(|(part, _)| release(part));
+            granted.extend(tried.into_iter().map_while(|grant| grant));
+        }
+        if let Some(part) = parts.get(granted.len()) {
+            granted.push(if waits { lock(part, true).await? } else { return None });
+        }
+    }
+    Some(granted)
+}
+
+impl Local {
+    /// The slots of each shard that has any.
+    fn by_shard(&self, slots: &SlotSet) -> Vec<(usize, SlotSet)> {
+        let mut shards = vec![Vec::new(); self.stores.len()];
+        slots.iter().for_each(|slot| shards[self.shard_of(slot.partition())].push(slot));
+        shards.into_iter().map(SlotSet::from).enumerate().filter(|(_, slots)| !slots.is_empty()).collect()
+    }
+
+    /// Locks slots. A driver that `is_local` also gets a copy of each key's value, if that is in memory.
+    pub(crate) async fn lock(&self, request: &Acquire, is_local: bool) -> Option<(Grant, Vec<Option<ValueCopy>>)> {
+        let shard_of = |key: &Bytes| self.shard_of(Partition::of(key));
+        let (shards, key_shards) = (self.by_shard(&request.slots), Vec::from_iter(request.keys.iter().map(shard_of)));
+        let indexes_in =
+            |shard: usize| key_shards.iter().enumerate().filter(move |(_, of)| **of == shard).map(|(n, _)| n);
+        let lock = async |(shard, slots): &(usize, SlotSet), waits| {
+            let keys = indexes_in(*shard).map(|n| request.keys[n].clone()).collect();
+            let (request, (to, locked)) =
+                (Acquire { slots: slots.clone(), keys, waits, ..*request }, oneshot::channel());
+            self.stores[*shard].do_send(Lock { request, is_local, to });
+            locked.await.ok()
+        };
+        let release = |(shard, _): &(usize, SlotSet)| self.stores[*shard].do_send(Release(request.holder));
+        let Some(granted) = lock_in_order(&shards, request.waits, lock, release).await else {
+            shards.iter().for_each(release);
+            return None;
+        };
+        let mut grant =
+            Grant { keys: vec![KeyState::default(); key_shards.len()], rooms: vec![None; self.stores.len()] };
+        let mut copies = Vec::from_iter(key_shards.iter().map(|_| None));
+        for ((shard, _), locked) in shards.iter().zip(granted) {
+            grant.rooms[*shard] = Some(locked.room);
+            indexes_in(*shard).zip(locked.keys).for_each(|(n, found)| (grant.keys[n], copies[n]) = found);
+        }
+        Some((grant, copies))
+    }
+
+    /// Renews locks and requests. Returns true if the holder has all `slots`.
+    pub(crate) async fn renew_locks(&self, holder: RequestId, slots: &SlotSet) -> bool {
+        let shards =
+            self.by_shard(slots).into_iter().map(|(shard, slots)| self.stores[shard].send(Renew(holder, slots)));
+        join_all(shards).await.into_iter().all(|is_held| is_held == Ok(true))
+    }
+
+    pub(crate) fn release_locks(&self, holder: RequestId, slots: &SlotSet) {
+        self.by_shard(slots).into_iter().for_each(|(shard, _)| self.stores[shard].do_send(Release(holder)));
+    }
+}

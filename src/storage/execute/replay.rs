@@ -1,0 +1,102 @@
+//! Repeats the writes that a transaction's driver has executed on copies, and commits or undoes them.
+
+use bytes::Bytes;
+
+use super::script::UndoLog;
+use super::{Mutated, Target, error};
+use crate::base::hlc::{UnixMs, Version};
+use crate::base::op::Op;
+use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
+use crate::protocol::jobs::encode;
+use crate::protocol::replay::{Ending, Found, Replay};
+use crate::protocol::resp::encode::ReplyBuf;
+use crate::storage::store::Store;
+
+const CHANGED: &str = "NOQUORUM a locked key was changed through another replica, applied: no";
+
+impl Store {
+    #[inline(never)]
+    pub(super) fn run_replay(
+        &mut self,
+        target: Target<'_>,
+        op: &Op,
+        sink: &mut impl ReplySink,
+        mutated: &mut impl Mutated,
+    ) {
+        let Some(replay) = Replay::decode(op) else { return sink.reply(error("ERR malformed operation")) };
+        let mut replies = ReplyBuf::new(sink.encoding());
+        // Versions come from this node's clock. The driver has checked the memory limit for the whole transaction.
+        self.hlc.pin(Some(target.now));
+        let limit = std::mem::take(&mut self.config.memory_bytes_max);
+        self.replay_steps(target, &replay, &mut replies, &mut |key, entry| mutated(key, entry));
+        self.config.memory_bytes_max = limit;
+        self.hlc.pin(None);
+        self.stay_within_budget(target.table, target.key);
+        let reply = replies.slices(0..1).collect::<Vec<_>>().concat();
+        sink.reply_encoded(&reply, replies.kind(0).unwrap_or(ReplyKind::Value));
+    }
+
+    fn replay_steps(
+        &mut self,
+        target: Target<'_>,
+        Replay { bases, writes, ending }: &Replay,
+        replies: &mut ReplyBuf,
+        mutated: &mut dyn FnMut(&[u8], crate::base::entry::EntryRef<'_>),
+    ) {
+        if !bases.iter().all(|(key, base)| self.restore_base(key, *base, target.now)) {
+            return replies.reply(error(CHANGED));
+        }
+        let mut ignored = ReplyBuf::default();
+        if let Ending::Commit = ending {
+            bases.keys().for_each(|key| self.drop_kept(key));
+            writes.iter().for_each(|step| self.execute_step(step, &mut ignored, mutated));
+            return replies.reply(ReplyRef::Ok);
+        }
+        if self.kept.get(target.key.bytes).is_some_and(Option::is_none) {
+            self.keep_for_commit(&Bytes::copy_from_slice(target.key.bytes), target.now);
+        }
+        let mut undo = UndoLog::new(self);
+        if !writes.is_empty() || matches!(ending, Ending::Try(step) if step.op.act.writes()) {
+            // Each step has its own time, by which a value may not have expired yet.
+            bases.keys().for_each(|key| undo.save(self, Target { now: 0, ..target }, key.clone()));
+        }
+        writes.iter().for_each(|step| self.execute_step(step, &mut ignored, &mut |_, _| {}));
+        match ending {
+            Ending::Try(step) => self.execute_step(step, replies, &mut |_, _| {}),
+            Ending::Read { key, now, bytes_max } => {
+                self.read_whole(key, now.unwrap_or(target.now), *bytes_max, replies)
+            }
+            Ending::Commit => unreachable!("handled above"),
+        }
+        if undo.is_used() {
+            undo.roll_back(self);
+        }
+    }
+
+    /// Returns true if the key has the value that the transaction saw. Restores one that has expired or was evicted.
+    fn restore_base(&mut self, key: &Bytes, base: Option<Version>, now: UnixMs) -> bool {
+        let Some(base) = base else { return self.live_version(key, now).is_none() };
+        let (table, found) = self.find(key);
+        if let Some(entry) = self.tables[table].peek(found) {
+            return entry.version() == base;
+        }
+        let is_intact = self.version(key) <= base;
+        let kept = self.kept.get_mut(key).and_then(|kept| kept.take_if(|copy| is_intact && copy.version() == base));
+        let Some(copy) = kept else { return false };
+        self.insert_copy(&copy);
+        self.log_value(key);
+        self.kept.insert(key.clone(), Some(copy));
+        true
+    }
+
+    fn read_whole(&mut self, key: &[u8], now: UnixMs, bytes_max: usize, replies: &mut ReplyBuf) {
+        let Some(version) = self.live_version(key, now) else { return replies.reply(ReplyRef::Null) };
+        let bytes = self.memory_of(key);
+        let entry = (bytes <= bytes_max).then(|| self.whole_entry(key)).flatten();
+        replies.reply(ReplyRef::Bulk(&encode(&Found {
+            version,
+            bytes,
+            entry: entry.as_ref().map(|entry| entry.as_ref()),
+        })));
+    }
+}
