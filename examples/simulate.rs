@@ -18,7 +18,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 use clap::Parser;
 use trellis::base::level::Level;
-use trellis::base::plant::InjectedBug;
+use trellis::base::plant::{ExtraBug, InjectedBug};
 use world::{Losses, Outcome, Scenario, Task, checker, run};
 
 /// Simulate five-node clusters under load and faults.
@@ -44,7 +44,7 @@ struct Arguments {
     twice: bool,
     /// Enable an injected bug that the checks should detect.
     #[arg(long, value_parser = plant)]
-    plant: Option<InjectedBug>,
+    plant: Option<Bug>,
     /// Threads; each runs one seed at a time.
     #[arg(long, default_value_t = std::thread::available_parallelism().map_or(1, usize::from))]
     threads: usize,
@@ -56,11 +56,18 @@ struct Arguments {
 /// Failures printed per seed. One bug often causes many.
 const FAILURES_SHOWN: usize = 4;
 
-fn plant(name: &str) -> Result<InjectedBug, String> {
-    let found = InjectedBug::ALL.into_iter().find(|(known, _)| *known == name);
-    found
-        .map(|(_, plant)| plant)
-        .ok_or_else(|| format!("expected one of {}", InjectedBug::ALL.map(|(name, _)| name).join(", ")))
+#[derive(Clone, Copy)]
+enum Bug {
+    Injected(InjectedBug),
+    Extra(ExtraBug),
+}
+
+fn plant(name: &str) -> Result<Bug, String> {
+    let injected = InjectedBug::ALL.into_iter().map(|(name, bug)| (name, Bug::Injected(bug)));
+    let all: Vec<_> = injected.chain(ExtraBug::ALL.iter().map(|(name, bug)| (*name, Bug::Extra(*bug)))).collect();
+    let names = || all.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(", ");
+    let found = all.iter().find(|(known, _)| *known == name);
+    found.map(|(_, bug)| *bug).ok_or_else(|| format!("expected one of {}", names()))
 }
 
 fn scenario(name: &str) -> Result<Scenario, String> {
@@ -183,8 +190,10 @@ fn main() -> ExitCode {
         println!("FAILED {}: {error}", path.display());
         return ExitCode::FAILURE;
     }
-    if let Some(plant) = arguments.plant {
-        plant.enable();
+    match arguments.plant {
+        Some(Bug::Injected(bug)) => bug.enable(),
+        Some(Bug::Extra(bug)) => bug.enable(),
+        None => {}
     }
     if std::env::var_os("RUST_LOG").is_some() {
         tracing_subscriber::fmt()

@@ -22,9 +22,15 @@ fn assert_passed(scenario: Scenario, seed: u64, outcome: &Outcome) {
 
 #[test]
 fn runs_are_deterministic() {
-    for scenario in
-        [Scenario::Calm, Scenario::Crash, Scenario::Combined, Scenario::Jobs, Scenario::Collections, Scenario::Strong]
-    {
+    for scenario in [
+        Scenario::Calm,
+        Scenario::Crash,
+        Scenario::Combined,
+        Scenario::Jobs,
+        Scenario::Collections,
+        Scenario::Strong,
+        Scenario::Transactions,
+    ] {
         assert_eq!(run(scenario, 1).hash, run(scenario, 1).hash, "{scenario:?}");
     }
     assert_ne!(run(Scenario::Calm, 1).hash, run(Scenario::Calm, 2).hash);
@@ -56,6 +62,16 @@ scenarios! {
     collections_lose_no_elements => Collections,
     strong_keyspaces_are_linearizable => Strong,
     causal_keys_immutable_keys_and_blobs_survive_faults => Objects,
+    transactions_are_serializable => Transactions,
+}
+
+/// These seeds cover the other modes of the scenario, at both levels.
+#[test]
+fn transactions_survive_membership_changes_and_faults() {
+    for seed in [1, 2, 3, 4, 5, 7] {
+        let failures = run(Scenario::Transactions, seed).failures;
+        assert!(failures.is_empty(), "seed {seed}: {failures:#?}");
+    }
 }
 
 /// A quorum read must retry when the links to two live replicas fail silently.

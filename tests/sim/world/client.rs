@@ -19,6 +19,7 @@ use super::history::{Action, Event, History, Response};
 use super::jobs::JobHistory;
 use super::objects::ObjectHistory;
 use super::rng::SimRng;
+use super::transactions::TransactionHistory;
 
 /// Request timeout.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_millis(2_500);
@@ -31,6 +32,7 @@ pub(crate) struct Workload {
     pub(crate) collections: CollectionHistory,
     pub(crate) strong: StrongHistory,
     pub(crate) objects: ObjectHistory,
+    pub(crate) transactions: TransactionHistory,
     /// Nodes that clients may connect to.
     pub(crate) targets: RefCell<Vec<SocketAddr>>,
     /// Set to stop clients from starting operations.
@@ -65,11 +67,23 @@ impl Connection {
     }
 
     pub(super) async fn call(&mut self, parts: &[&str]) -> io::Result<Value> {
-        let mut command = format!("*{}\r\n", parts.len());
-        for part in parts {
-            command.push_str(&format!("${}\r\n{part}\r\n", part.len()));
+        self.send(&[parts.to_vec()]).await?;
+        self.receive().await
+    }
+
+    /// Sends the commands in one write.
+    pub(super) async fn send(&mut self, commands: &[Vec<impl AsRef<str>>]) -> io::Result<()> {
+        let mut text = String::new();
+        for parts in commands {
+            text.push_str(&format!("*{}\r\n", parts.len()));
+            for part in parts.iter().map(AsRef::as_ref) {
+                text.push_str(&format!("${}\r\n{part}\r\n", part.len()));
+            }
         }
-        self.stream.write_all(command.as_bytes()).await?;
+        self.stream.write_all(text.as_bytes()).await
+    }
+
+    pub(super) async fn receive(&mut self) -> io::Result<Value> {
         loop {
             if let Some(value) = self.reader.next(&mut self.buf).map_err(io::Error::other)? {
                 return Ok(value);

@@ -141,7 +141,7 @@ impl Host {
             left: Cell::new(false),
             is_gone: Cell::new(false),
             forget_after: plan.forget_after,
-            threads: rng.range(1..3) as usize,
+            threads: rng.range(1..plan.threads_max + 1) as usize,
             outbox_bytes_max: plan.outbox_bytes_max,
             hints_bytes_max: plan.hints_bytes_max,
             rounds: plan.periodic_repair,

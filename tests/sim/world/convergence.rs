@@ -35,7 +35,8 @@ impl Run {
         }
         let keys: BTreeSet<String> = self.load.history.events().into_iter().map(|event| event.key).collect();
         let keys: Vec<String> = keys.into_iter().collect();
-        if !self.await_convergence(CONVERGENCE_TIMEOUT, &[keys.clone(), self.collection_keys()].concat()) {
+        let all_keys = [keys.clone(), self.collection_keys(), self.transaction_keys()].concat();
+        if !self.await_convergence(CONVERGENCE_TIMEOUT, &all_keys) {
             return;
         }
         self.converged = self.sim.elapsed() - begun;
@@ -163,6 +164,9 @@ impl Run {
         }
         if self.plan.is_strong {
             self.check_strong();
+        }
+        if self.plan.has_transactions {
+            self.check_transactions();
         }
         if self.plan.has_collections {
             self.check_collections();

@@ -23,6 +23,8 @@ impl Run {
             Fault::CrashIfHealthy(n) => self.crash_if_healthy(n),
             Fault::Start(n, fresh) => self.restart(n, fresh),
             Fault::Restart(n) => self.hosts[n].restarts.set(true),
+            Fault::Planned(change) => self.apply_planned(*change),
+            Fault::KillDriver(n, is_silent) => self.kill_driver(n, is_silent),
             Fault::LoseDisk(n, fresh) => {
                 self.kill(n);
                 self.disks.erase(self.hosts[n].name.as_ref());

@@ -1,5 +1,5 @@
-//! The simulator: four or more nodes and their clients on a simulated network and clock, determined by one seed. Shared
-//! by `tests/sim` and `examples/simulate.rs`.
+//! The simulator: nodes and their clients on a simulated network and clock, determined by one seed. Shared by
+//! `tests/sim` and `examples/simulate.rs`.
 
 mod cache;
 pub(crate) mod checks;
@@ -19,6 +19,7 @@ mod rng;
 mod run;
 mod scenario;
 mod strong;
+mod transactions;
 
 pub(crate) use level_one::Losses;
 pub(crate) use run::{Outcome, Task, run};

@@ -144,6 +144,7 @@ impl Run {
             collections: Default::default(),
             strong: Default::default(),
             objects: Default::default(),
+            transactions: Default::default(),
             targets: RefCell::default(),
             stopped: Cell::new(false),
             running: Cell::new(0),
@@ -193,10 +194,12 @@ impl Run {
             operations: events.len()
                 + self.load.collections.operations()
                 + self.load.strong.operations()
+                + self.load.transactions.operations()
                 + self.load.objects.operations.get(),
             quorum_writes: events.iter().filter(written).count()
                 + self.load.collections.acknowledged_writes()
                 + self.load.strong.acknowledged_writes()
+                + self.load.transactions.quorum_writes(self.seed)
                 + self.load.objects.acknowledged_writes.get(),
             errors_one: one().filter(|e| is_error_reply(e)).count(),
             slowest_one: one().filter(|e| e.is_done()).map(latency).max().unwrap_or_default(),
@@ -279,6 +282,9 @@ impl Run {
         }
         if self.plan.is_strong {
             return self.begin_strong();
+        }
+        if self.plan.has_transactions {
+            return self.begin_transactions();
         }
         if self.plan.has_collections {
             return self.begin_collections();

@@ -61,10 +61,12 @@ pub(crate) enum Scenario {
     Strong,
     /// Causal keys, immutable keys and blobs, with faults as in `Strong`.
     Objects,
+    /// Transactions, scripts and moves across partitions. The seed selects the faults, if any, and the level.
+    Transactions,
 }
 
 impl Scenario {
-    pub(crate) const ALL: [Self; 20] = [
+    pub(crate) const ALL: [Self; 21] = [
         Self::Calm,
         Self::Form,
         Self::Crash,
@@ -85,6 +87,7 @@ impl Scenario {
         Self::Collections,
         Self::Strong,
         Self::Objects,
+        Self::Transactions,
     ];
 
     /// Returns the name used by `--scenario`.
@@ -106,6 +109,10 @@ pub(crate) enum Fault {
     Start(usize, bool),
     /// Stops a node gracefully and starts it again.
     Restart(usize),
+    /// Applies a `Start`, `Leave` or `Restart` as an operator would. Later faults wait until it has finished.
+    Planned(Box<Fault>),
+    /// A node dies while it drives all transactions, without closing its connections if the flag is set.
+    KillDriver(usize, bool),
     /// A node dies and loses its disk. It gets a new ID if the flag is set.
     LoseDisk(usize, bool),
     /// Moves the clock of a host and of its running node, in milliseconds.
@@ -182,6 +189,8 @@ pub(crate) struct Plan {
     pub(crate) copies: Replication,
     /// A node that starts with weight 0.
     pub(crate) gateway: Option<usize>,
+    /// Each node has between one and this many shards.
+    pub(crate) threads_max: u64,
     pub(crate) outbox_bytes_max: usize,
     pub(crate) hints_bytes_max: u64,
     /// Enables periodic anti-entropy. Without it, convergence depends on nodes tracking every missed write.
@@ -210,6 +219,8 @@ pub(crate) struct Plan {
     pub(crate) is_strong: bool,
     /// Nodes have disks, and clients use causal keys, immutable keys and blobs instead of the usual workload.
     pub(crate) has_objects: bool,
+    /// Clients use transactions instead of the usual workload.
+    pub(crate) has_transactions: bool,
 }
 
 impl Plan {
@@ -250,6 +261,7 @@ impl Plan {
             Scenario::Collections => plan.collections(&mut rng),
             Scenario::Strong => plan.strong(&mut rng),
             Scenario::Objects => plan.objects(&mut rng),
+            Scenario::Transactions => plan.transactions(seed, &mut rng),
         }
         plan.faults.push((plan.load_ms, Fault::HealNetwork));
         plan.faults.sort_by_key(|(at, _)| *at);
@@ -281,6 +293,7 @@ impl Plan {
             joiners: 0,
             copies: Replication::Copies(3),
             gateway: None,
+            threads_max: 2,
             outbox_bytes_max: OUTBOX_BYTES_MAX,
             hints_bytes_max: HINTS_BYTES_DEFAULT,
             periodic_repair: true,
@@ -296,6 +309,7 @@ impl Plan {
             has_collections: false,
             is_strong: false,
             has_objects: false,
+            has_transactions: false,
         }
     }
 
