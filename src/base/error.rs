@@ -137,6 +137,11 @@ impl<'a> RequestError<'a> {
         let is_uncertain = matches!(self.kind, Kind::NoQuorum | Kind::Timeout);
         self.outcome.unwrap_or(if is_uncertain { Applied::Unknown } else { Applied::No })
     }
+
+    /// Returns true if a script or transaction was stopped as a whole, without effects.
+    pub(crate) fn was_undone(self) -> bool {
+        self.message.ends_with("nothing was done")
+    }
 }
 
 impl fmt::Display for RequestError<'_> {

@@ -1,4 +1,4 @@
-//! The terms of transaction locks: their modes, the slots that they cover, and a node's record of recent write locks.
+//! Lock modes, slot sets, and a node's record of recent write locks.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

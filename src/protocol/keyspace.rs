@@ -257,7 +257,8 @@ impl Keyspaces {
     pub(crate) fn cross_slot(&self, keys: impl IntoIterator<Item = impl AsRef<[u8]>>) -> String {
         match keys.into_iter().find_map(|key| self.of(key.as_ref()).filter(|rule| rule.shards > 0)) {
             Some(rule) => format!(
-                "CROSSSLOT a write cannot span a shard of the strong keyspace `{}` and other keys, nothing was done",
+                "CROSSSLOT a request that writes cannot span a shard of the strong keyspace `{}` and other keys, \
+                nothing was done",
                 rule.name
             ),
             None => CROSS_SLOT.into(),

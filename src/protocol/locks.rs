@@ -15,9 +15,9 @@ use crate::base::op::{Op, OpKind, OpRef};
 pub(crate) enum LockRequest {
     /// Answered by an `Option<Grant>`. After `None`, the holder may have lost its other locks on that node.
     Acquire(Acquire),
-    /// Extends the holder's locks and waits. Answered by a `bool`: whether it has all these slots.
+    /// Renews the holder's locks and queued requests. Answered by a `bool`: whether it has all these slots.
     Renew(RequestId, SlotSet),
-    /// Ends the holder's locks and waits. It has no answer.
+    /// Releases the holder's locks and cancels its queued requests. It has no answer.
     Release(RequestId, SlotSet),
 }
 
@@ -39,7 +39,7 @@ pub(crate) struct Grant {
     /// One for each key of the request.
     pub(crate) keys: Vec<KeyState>,
     /// One for each shard of the node; `None` if it has none of the slots.
-    pub(crate) rooms: Vec<Option<Room>>,
+    pub(crate) capacities: Vec<Option<Capacity>>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -64,7 +64,7 @@ impl KeyState {
 
 /// The writes that a shard can take.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Room {
+pub(crate) struct Capacity {
     /// The bytes by which ordinary keys may grow.
     pub(crate) bytes: u64,
     /// The same for keys that are never evicted.
@@ -89,7 +89,7 @@ impl Growth {
     }
 }
 
-impl Room {
+impl Capacity {
     pub(crate) fn fits(&self, growth: Growth) -> bool {
         let bytes = if self.evicts { growth.largest } else { growth.total };
         bytes.max(0) as u64 <= self.bytes && growth.protected.max(0) as u64 <= self.protected_bytes

@@ -14,7 +14,7 @@ use crate::base::hlc::{Hlc, UnixMs, Version};
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::protocol::commands::generic;
 use crate::protocol::keyspace::Keyspaces;
-use crate::protocol::locks::Room;
+use crate::protocol::locks::Capacity;
 use crate::protocol::replay::Step;
 use crate::protocol::resp::encode::ReplyBuf;
 
@@ -90,7 +90,7 @@ impl Store {
     }
 
     /// The growth that the memory limit allows.
-    pub(crate) fn room(&self, has_failed_disk: bool) -> Room {
+    pub(crate) fn capacity(&self, has_failed_disk: bool) -> Capacity {
         let max = self.config.memory_bytes_max;
         let [bytes, protected_bytes] = match self.config.eviction {
             _ if max == 0 => [usize::MAX; 2],
@@ -99,7 +99,7 @@ impl Store {
             _ => [max.saturating_sub(self.memory_bytes()); 2],
         }
         .map(|bytes| bytes as u64);
-        Room { bytes, protected_bytes, evicts: self.config.eviction.evicts(), has_failed_disk }
+        Capacity { bytes, protected_bytes, evicts: self.config.eviction.evicts(), has_failed_disk }
     }
 
     /// Executes a step with its own time and random numbers.

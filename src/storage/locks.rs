@@ -252,7 +252,7 @@ mod tests {
                 .collect();
             let conflict = |a: &Claim, b: &Claim| a.conflicts_with(b.mode) && a.slots.iter().any(|s| b.slots.contains(s));
             let (mut table, mut holding, mut done) = (LockTable::default(), Vec::new(), Vec::new());
-            let mut queue: Vec<_> = (0..).zip(&claims).map(|(work, c)| Waiter { claim: c.clone(), work, age: 0 }).collect();
+            let mut queue: Vec<_> = (0..).zip(&claims).map(|(work, c)| Waiter { claim: c.clone(), work }).collect();
             while done.len() < claims.len() {
                 for waiter in queue {
                     let n: usize = waiter.work;

@@ -36,7 +36,7 @@ pub(super) fn free_collection(collection: Collection) {
             &[]
         }
     }
-    if let Some(release) = RELEASE.get().filter(|_| collection.memory() >= COLLECTION_BYTES_MIN) {
+    if let Some(release) = RELEASE.get().filter(|_| collection.frees_more_than(COLLECTION_BYTES_MIN)) {
         release(Bytes::from_owner(Owner { _collection: collection }));
     }
 }

@@ -104,11 +104,11 @@ def prepared(steps):
 
 
 class Generator:
-    """The commands of one sequence. Its keys share a hash tag, or with `--strong` a prefix, of their own."""
+    """The commands of one sequence. Its keys share a hash tag or a prefix of their own."""
 
-    def __init__(self, seed, families, redis, strong=False):
+    def __init__(self, seed, families, redis, strong=False, untagged=False):
         self.rng, self.redis, self.strong = random.Random(seed), redis, strong
-        self.tag = f"{'<' if strong else '{'}{seed}}}".encode()
+        self.tag = f"{'<' if strong or untagged else '{'}{seed}}}".encode()
         self.families = self.rng.sample(families, self.rng.randint(1, len(families)))
         self.keys = [self.tag + b"string0"]
         self.blocking = {name.decode() for name in redis.ask("ACL", "CAT", "blocking")}
@@ -260,7 +260,7 @@ def compare(ports, redis_port, options):
     redis, subscribers = Server(redis_port), subscribe(ports, redis_port) if options.events else []
     seen, differences, number = Counter(), 0, 0
     while seen.total() < options.commands and differences < options.differences_max:
-        generator = Generator(f"{options.seed}.{number}", families, redis, options.strong)
+        generator = Generator(f"{options.seed}.{number}", families, redis, options.strong, options.untagged)
         protocol, history = 2 + number % 2, []
         servers = [Server(ports[number % len(ports)], protocol), Server(redis_port, protocol)]
         servers[0].ask("TRELLIS", "CONSISTENCY", options.level)
@@ -312,13 +312,15 @@ def main():
     parser.add_argument("--commands", type=int, default=200_000)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--nodes", type=int, default=1)
+    parser.add_argument("--threads", default="1")
+    parser.add_argument("--untagged", action="store_true", help="use keys without a hash tag; excludes --events")
     parser.add_argument("--level", choices=["one", "quorum", "all"], default="one")
     parser.add_argument("--strong", action="store_true", help="use a strong keyspace on three nodes, and restart them")
     parser.add_argument("--events", action="store_true", help="also compare keyspace events")
     parser.add_argument("--differences-max", type=int, default=10, help="stop after this many")
     parser.add_argument("--context", type=int, default=4, help="earlier commands to show with a difference")
     options = parser.parse_args()
-    trellis = strong_nodes() if options.strong else cluster(options.nodes, "--threads", "1")
+    trellis = strong_nodes() if options.strong else cluster(options.nodes, "--threads", options.threads)
     with tempfile.TemporaryDirectory() as folder, trellis as nodes:
         port, ports = free_port(), [node.port for node in nodes]
         arguments = [os.environ.get("REDIS_SERVER", "redis-server"), "--bind", "127.0.0.1", "--port", str(port)]

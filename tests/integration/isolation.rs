@@ -89,8 +89,8 @@ fn one_msetnx_wins() {
         let (replies, mut client) = (concurrently(nodes, 3, set), Client::of(&nodes[0].main));
         for round in 0..30 {
             let values = numbers(&client.ask(&format!("MGET a{round} b{round} c{round}")));
-            let winners: Vec<i64> = (0..3).filter(|n| replies[*n as usize][round] == ":1").collect();
-            assert_eq!(values, winners.repeat(3));
+            let winners = (0..).zip(&replies).filter(|(_, own)| own[round] == ":1").map(|(n, _)| n);
+            assert_eq!(values, winners.collect::<Vec<i64>>().repeat(3));
         }
     });
 }
@@ -231,6 +231,8 @@ fn a_command_error_leaves_the_rest_of_the_transaction() {
         let mut client = Client::of(&nodes[0].main);
         client.pipeline(&["XGROUP CREATE a g 0 MKSTREAM", "MULTI", "SET k v", "XREADGROUP GROUP g c STREAMS a b > >"]);
         assert!(client.ask("EXEC").starts_with("[+OK -NOGROUP "));
+        let bad_id = ["MULTI", "XGROUP CREATE b g 0 MKSTREAM", "XREADGROUP GROUP g c STREAMS a b > x", "EXEC"];
+        assert!(client.pipeline(&bad_id)[3].starts_with("[+OK -ERR Invalid stream ID"));
         assert_eq!(client.pipeline(&["GET k", "XINFO CONSUMERS a g"]), ["v", "[]"]);
     });
 }

@@ -123,7 +123,7 @@ fn multi_key_commands_follow_scopes() {
     check(
         &nodes[0],
         "RPUSH s:l 1 2 3; LMOVE s:l s:{t} RIGHT LEFT => 3
-        LMOVE s:{t} {t} LEFT LEFT => -CROSSSLOT a write cannot span a shard of the strong keyspace `s`
+        LMOVE s:{t} {t} LEFT LEFT => -CROSSSLOT a request that writes cannot span a shard of the strong keyspace `s`
         SADD s:{u} 1 2; SADD {u} 2 3; SINTERSTORE s:{u} s:{u} {u}; SMEMBERS s:{u} => [2]
         SUNIONSTORE {u}all s:{u} {u} => :2
         MSET s:w1 9 s:w2 8 w1 a w2 b; SORT s:l BY s:w* GET w* => [b a]

@@ -248,9 +248,7 @@ async fn exec(
 
 /// Returns true if the batch itself failed, as opposed to its commands.
 fn has_failed_as_a_whole(replies: &ReplyBuf) -> bool {
-    let has_failed = |n| {
-        replies.error(n).is_some_and(|error| error.kind.is_transient() || error.message.ends_with("nothing was done"))
-    };
+    let has_failed = |n| replies.error(n).is_some_and(|error| error.kind.is_transient() || error.was_undone());
     replies.replies() > 0 && (0..replies.replies()).all(has_failed)
 }
 
@@ -308,8 +306,8 @@ async fn interleave(
     (open, 0)
 }
 
-/// Executes commands in order without isolation, as a cluster with a member of release 0.2.0 must. Returns false if the
-/// connection must close.
+/// Executes commands in order without isolation, because one changes the session or a member lacks the
+/// `transactions` feature. Returns false if the connection must close.
 async fn in_order(
     context: &Rc<ConnectionContext>,
     entry: &ConnectionState,

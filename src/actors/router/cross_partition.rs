@@ -7,8 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::gather::failed;
-use super::lcs;
 use super::multi_key::Executor;
 use crate::base::database;
 use crate::base::op::Op;
@@ -20,10 +18,12 @@ use crate::protocol::commands::moves::Move;
 use crate::protocol::commands::overlay::{COPIED_BYTES_MAX, Computed, Source, TOO_LARGE};
 use crate::protocol::commands::per_key::PerKey;
 use crate::protocol::commands::store::send;
+use crate::protocol::commands::stream::id::Id;
 use crate::protocol::commands::{Command, ErrorText};
 use crate::protocol::jobs::{decode, encode};
 use crate::protocol::keyspace::{Keyspaces, Scope};
 use crate::protocol::resp::encode::ReplyBuf;
+use crate::protocol::steps::bulk;
 
 /// Values up to this size are copied before it is known where the command runs, which saves a round trip.
 const SMALL_VALUE_BYTES: usize = 16 * 1024;
@@ -109,7 +109,7 @@ impl Call<'_, '_, '_, '_> {
         match steps {
             Move::Element { peek, push, pop } => {
                 let reply = self.on_key(false, &peek).await?;
-                let Some(element) = lcs::bulk(&reply, 0) else { return Ok(reply) };
+                let Some(element) = bulk(&reply, 0) else { return Ok(reply) };
                 self.on_key(true, &[&push[..], &[&element[..]]].concat()).await?;
                 self.on_key(true, &pop).await
             }
@@ -145,10 +145,11 @@ impl Call<'_, '_, '_, '_> {
         let all = 0..split.keys().len();
         let consumes = |n: &usize| split.group.is_some() && split.id(*n) == Some(b">");
         if let Some(group) = split.group {
-            // The checks below create the consumer. This finds a missing group first, without a write.
+            // The checks below create the consumer. This finds a missing group or a bad ID first, without a write.
             let probe = |key: &&[u8]| generic::build(self.database, false, &[key], &[b"xpending", key, group]);
             let probed = self.executor.execute(split.keys().iter().map(probe).collect()).await;
-            if let Some(n) = failed(&probed, all.clone()) {
+            let has_bad_id = |n: &usize| !consumes(n) && split.id(*n).is_some_and(|id| Id::parse(id).is_err());
+            if let Some(n) = all.clone().find(|n| probed.kind(*n) == Some(ReplyKind::Error) || has_bad_id(n)) {
                 self.execute(vec![self.for_key(split, n, consumes(&n).then_some(HIGHEST_ID))]).await?;
             }
         }
@@ -201,7 +202,7 @@ impl Call<'_, '_, '_, '_> {
             }
             let op =
                 self.internal(if writes { &UPDATE } else { &COMPUTE }, &local, &[&[&encoded[..]], self.args].concat());
-            let computed = lcs::bulk(&self.execute(vec![op]).await?, 0);
+            let computed = bulk(&self.execute(vec![op]).await?, 0);
             match computed.and_then(|bytes| decode(&bytes)).ok_or(UNREADABLE)? {
                 Computed::Needs(keys) => needed = keys,
                 Computed::Done { reply, kind, result } => {
@@ -252,7 +253,7 @@ impl Call<'_, '_, '_, '_> {
             if let Some(ReplyKind::Int(bytes)) = replies.kind(n) {
                 large.push((key, bytes));
             } else {
-                sources.insert(key, Source::Copy(lcs::bulk(&replies, n).unwrap_or_default()));
+                sources.insert(key, Source::Copy(bulk(&replies, n).unwrap_or_default()));
             }
         }
         Ok(large)

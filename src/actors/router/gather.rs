@@ -102,7 +102,7 @@ pub(super) fn reject_if_over_limit(router: &RouterContext, options: RequestOptio
 
 /// Executes key requests without locks, each store's in order, and assembles their replies. `has_one_store` means that
 /// one store has all keys outside strong keyspaces.
-pub(super) async fn answer_at_once(
+pub(super) async fn answer_without_locks(
     router: &Rc<RouterContext>,
     requests: Vec<Request>,
     has_one_store: bool,

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use actix::prelude::*;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::lanes::{self, Destination};
 use super::{ClientBatch, ClientOptions, pipeline, scripts, transaction};
@@ -15,7 +16,8 @@ use crate::base::eviction::Eviction;
 use crate::base::feature::Feature;
 use crate::base::level::Level;
 use crate::base::limits::BATCH_OPS_MAX;
-use crate::base::op::Op;
+use crate::base::op::{Op, OpKind};
+use crate::base::reply::Wire;
 use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::View;
@@ -53,10 +55,9 @@ impl RouterHandle {
 
     /// Like [`Self::answer`], with the options of a connection.
     pub(crate) async fn answer_client(&self, batch: Batch, client: ClientOptions) -> Result<ReplyBuf, MailboxError> {
-        let Some(destinations) = self.destinations(&batch).filter(|_| client.holder.is_none()) else {
+        let Some(destinations) = self.destinations(&batch, &client) else {
             return Box::pin(self.send(batch, client)).await;
         };
-        let options = RequestOptions::new(&batch, client);
         let has_scripts = batch.requests.iter().any(|request| matches!(request, Request::One(op) if is_script(op)));
         let is_ordered =
             || batch.requests.len() > 1 && (client.is_strict || pipeline::may_need_phases(&batch.requests));
@@ -64,12 +65,17 @@ impl RouterHandle {
             _ if batch.together && (has_scripts || !self.stays_on_one_store(&batch.requests)) => {
                 Box::pin(self.send(batch, client)).await
             }
-            Some(shard) if has_scripts => Box::pin(self.execute_scripts(shard, batch, options)).await,
+            Some(shard) if has_scripts => Box::pin(self.execute_scripts(shard, batch, client)).await,
             Some(shard) if shard == self.context.shard || batch.together => {
-                self.execute_local(shard, into_ops(batch.requests), batch.together, options).await
+                let ops = into_ops(batch.requests);
+                let replies = self.send_local(shard, ops, batch.together, batch.wire, batch.deadline);
+                replies.await.map_err(|_| MailboxError::Closed)
             }
             None if has_scripts || batch.together || is_ordered() => Box::pin(self.send(batch, client)).await,
-            _ => Ok(lanes::execute(&self.context, into_ops(batch.requests), &destinations, options).await),
+            _ => {
+                let options = RequestOptions::new(&batch, client);
+                Ok(lanes::execute(&self.context, into_ops(batch.requests), &destinations, options).await)
+            }
         }
     }
 
@@ -104,15 +110,17 @@ impl RouterHandle {
         transaction::isolate_reads(&self.context, slots, options, read).await
     }
 
-    /// Like [`Self::execute_local`], but keeps the operations in case a script must run again.
+    /// Executes a batch on a local store, and keeps the operations in case a script must run again.
     async fn execute_scripts(
         &self,
         shard: usize,
         batch: Batch,
-        options: RequestOptions,
+        client: ClientOptions,
     ) -> Result<ReplyBuf, MailboxError> {
+        let options = RequestOptions::new(&batch, client);
         let ops = Ops { ops: into_ops(batch.requests), atomic: batch.together, ..Ops::default() };
-        let replies = self.execute_local(shard, ops.ops.clone(), ops.atomic, options).await?;
+        let replies = self.send_local(shard, ops.ops.clone(), ops.atomic, options.wire, options.deadline);
+        let replies = replies.await.map_err(|_| MailboxError::Closed)?;
         Ok(scripts::finish(&self.context, ops, replies, options).await)
     }
 
@@ -158,31 +166,32 @@ impl RouterHandle {
     }
 
     /// Returns the destination of each request, or `None` if the batch needs the router actor.
-    fn destinations(&self, batch: &Batch) -> Option<Destinations> {
+    fn destinations(&self, batch: &Batch, client: &ClientOptions) -> Option<Destinations> {
         let router = &self.context;
         let view = router.view.load();
         router.refresh(&view, batch.now);
         // One key without a quorum fails its whole lane, so lanes are used only while all members are alive.
         let may_lack_quorum = batch.level != Level::One && !view.others().all(|(peer, _)| view.is_alive(peer));
-        if may_lack_quorum || router.awaits_join() || batch.requests.len() > BATCH_OPS_MAX && !batch.together {
+        let is_too_long = batch.requests.len() > BATCH_OPS_MAX && !batch.together;
+        if may_lack_quorum || router.awaits_join() || is_too_long || client.holder.is_some() {
             return None;
         }
+        let has_all_keys = view.keyspaces.is_empty() && pipeline::has_one_store(router, &view);
         let mut destinations = Destinations::with_capacity(batch.requests.len());
         for request in &batch.requests {
-            destinations.push(self.destination(&view, request)?);
+            destinations.push(self.destination(&view, request, has_all_keys)?);
         }
         Some(destinations)
     }
 
     #[inline]
-    fn destination(&self, view: &View, request: &Request) -> Option<Destination> {
+    fn destination(&self, view: &View, request: &Request, has_all_keys: bool) -> Option<Destination> {
         let Request::One(op) = request else { return None };
-        let has_all_keys = || {
-            view.keyspaces.is_empty()
-                && pipeline::has_one_store(&self.context, view)
-                && generic::pattern_prefixes(op).is_empty()
-        };
-        if (view.keyspaces.spans_scopes(op) || is_keyless(op)) && !has_all_keys()
+        if has_all_keys && (!matches!(op.act, OpKind::Command { .. }) || generic::pattern_prefixes(op).is_empty()) {
+            return Some(Destination::Shard(0));
+        }
+        if view.keyspaces.spans_scopes(op)
+            || is_keyless(op)
             || view.keyspaces.uses_immutable(op)
             || view.keyspaces.of(&op.key).is_some()
         {
@@ -203,14 +212,16 @@ impl RouterHandle {
         is_alone.then_some(usize::from(*shard))
     }
 
-    /// Executes operations on a local store. They are sent before the first await.
-    async fn execute_local(
+    /// Sends operations to a local store.
+    #[inline]
+    fn send_local(
         &self,
         shard: usize,
         ops: Vec<Op>,
         together: bool,
-        RequestOptions { wire, deadline, .. }: RequestOptions,
-    ) -> Result<ReplyBuf, MailboxError> {
+        wire: Wire,
+        deadline: Instant,
+    ) -> oneshot::Receiver<ReplyBuf> {
         let router = &self.context;
         router.count(Counter::OpsLocal, ops.len() as u64);
         if let Some(op) = router.read_sampler.choose(ops.len()).and_then(|at| ops.get(at)) {
@@ -229,11 +240,12 @@ impl RouterHandle {
         };
         // Admission control bounds these messages. A stopped store drops `to`, which fails the receiver.
         router.local.stores[shard].do_send(Answer { batch, to });
-        replies.await.map_err(|_| MailboxError::Closed)
+        replies
     }
 }
 
 /// Unwraps single-key requests.
+#[inline]
 fn into_ops(requests: Vec<Request>) -> Vec<Op> {
     requests.into_iter().filter_map(|request| if let Request::One(op) = request { Some(op) } else { None }).collect()
 }

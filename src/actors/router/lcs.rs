@@ -10,8 +10,7 @@ use crate::base::error::{Kind, RequestError};
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
 use crate::protocol::request::LcsOptions;
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::protocol::steps::LCS_WRONG_TYPE;
-pub(super) use crate::protocol::steps::bulk;
+use crate::protocol::steps::{LCS_WRONG_TYPE, bulk};
 use crate::storage::Lcs;
 
 use super::{RequestOptions, RouterContext};

@@ -127,7 +127,7 @@ pub struct RouterStats(pub Counters);
 struct Ops {
     ops: Vec<Op>,
     requests: Vec<Option<RequestId>>,
-    /// Whether the operations form a single-partition transaction.
+    /// Whether one store must execute the operations as an atomic batch.
     atomic: bool,
     retry: bool,
     /// The start of the first attempt on the originating router, in Unix milliseconds.

@@ -15,7 +15,7 @@ use crate::protocol::history::UNSIGNED;
 use crate::protocol::keyspace::IMMUTABLE;
 use crate::protocol::request::MultiKeyCommand;
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::protocol::steps::NO_SUCH_KEY;
+use crate::protocol::steps::{NO_SUCH_KEY, bulk};
 pub(super) use crate::protocol::steps::{reply, set_all_reply, set_all_steps, steps};
 use crate::storage::combine;
 
@@ -103,8 +103,8 @@ async fn copy(executor: &mut Executor<'_, '_, '_>, from: Bytes, (to, replace): (
     Ok(ReplyRef::Int(i64::from(put(executor, to, whole, (when, SetReply::Copied)).await?)))
 }
 
-/// Copies the value, then deletes the source if it is unchanged, and retries otherwise. The value always exists under
-/// at least one of the two keys.
+/// Copies the value, then deletes the source. Outside a transaction, it retries if the source has changed, so the value
+/// always exists under at least one key.
 async fn rename(executor: &mut Executor<'_, '_, '_>, from: Bytes, (to, if_absent): (Bytes, bool)) -> CommandResult {
     let (router, options) = (executor.router, executor.options);
     if from == to {
@@ -165,7 +165,7 @@ async fn bit_op(executor: &mut Executor<'_, '_, '_>, how: BitOp, (to, from): (By
         if replies.kind(0) == Some(ReplyKind::Error) {
             return Err(replies);
         }
-        accumulator = Some(combine(how, accumulator, &lcs::bulk(&replies, 0).unwrap_or_default()));
+        accumulator = Some(combine(how, accumulator, &bulk(&replies, 0).unwrap_or_default()));
     }
     let result = Bytes::from(accumulator.unwrap_or_default());
     let len = i64::try_from(result.len()).expect("values are bounded");
@@ -187,7 +187,7 @@ async fn fetch(executor: &mut Executor<'_, '_, '_>, key: Bytes) -> Result<Option
     if replies.kind(0) == Some(ReplyKind::Error) {
         return Err(replies);
     }
-    Ok(lcs::bulk(&replies, 0).and_then(|bytes| {
+    Ok(bulk(&replies, 0).and_then(|bytes| {
         let collection = bytes.strip_prefix(COLLECTION_PREFIX);
         let whole = FullValue::from_bytes(&bytes.slice_ref(collection.unwrap_or(&bytes)))?;
         Some(Fetched { whole, is_collection: collection.is_some() })

@@ -85,7 +85,7 @@ pub(super) async fn answer(
 ) {
     let view = router.view.load_full();
     if options.holder.is_some() || requests.is_empty() {
-        return gather::answer_at_once(router, requests, false, options, out).await;
+        return gather::answer_without_locks(router, requests, false, options, out).await;
     } else if !view.supports(Feature::Transactions) {
         return in_phases(router, requests, false, options, out).await;
     }
@@ -96,7 +96,7 @@ pub(super) async fn answer(
             && (has_one_store || shared_scope(keyspaces, requests).is_some())
     };
     if is_on_one_store(&requests, &needs) {
-        return gather::answer_at_once(router, requests, has_one_store, options, out).await;
+        return gather::answer_without_locks(router, requests, has_one_store, options, out).await;
     }
     // One transaction takes everything from the first request that may need locks to the last.
     let may_need_locks = |need: &Need| matches!(need, Need::Script | Need::Locks);
@@ -111,7 +111,7 @@ pub(super) async fn answer(
         let (part, needs) =
             (Vec::from_iter(requests.by_ref().take(count)), rest.split_off(..count).unwrap_or_default());
         if is_on_one_store(&part, needs) {
-            gather::answer_at_once(router, part, has_one_store, options, out).await;
+            gather::answer_without_locks(router, part, has_one_store, options, out).await;
         } else if may_need_locks(first) {
             out.append_all(transaction::execute(router, Units::pipeline(part), options).await);
         } else {
@@ -130,7 +130,7 @@ async fn in_phases(
     let view = router.view.load_full();
     let has_one_store = has_one_store(router, &view);
     if !options.is_strict && !may_need_phases(&requests) {
-        return gather::answer_at_once(router, requests, has_one_store, options, out).await;
+        return gather::answer_without_locks(router, requests, has_one_store, options, out).await;
     }
     let phase_of = phases(&view.keyspaces, &requests, options.is_strict);
     let count = phase_of.iter().max().map_or(0, |last| last + 1);
@@ -145,7 +145,7 @@ async fn in_phases(
     let (mut done, mut options) = (Vec::with_capacity(count), options);
     for (requests, indexes) in phases {
         let (mut replies, started) = (ReplyBuf::new(options.wire), router.clock.monotonic());
-        Box::pin(gather::answer_at_once(router, requests, has_one_store, options, &mut replies)).await;
+        Box::pin(gather::answer_without_locks(router, requests, has_one_store, options, &mut replies)).await;
         // A long pipeline must not time out while it makes progress.
         if replies.error(0).is_none() {
             options.deadline += router.clock.monotonic() - started;

@@ -46,8 +46,8 @@ fn again(op: &Op, replies: &ReplyBuf, n: usize) -> Option<Op> {
 fn needs_locks(router: &RouterContext, op: &Op, replies: &ReplyBuf, n: usize) -> bool {
     replies.error(n).is_some_and(|error| {
         let view = router.view.load();
-        let was_undone = error.kind.word() == "CROSSSLOT" && error.message.contains("nothing was done");
-        let has_left_group = was_undone && view.keyspaces.group_of(&op.key).is_some();
+        let has_left_group =
+            error.kind.word() == "CROSSSLOT" && error.was_undone() && view.keyspaces.group_of(&op.key).is_some();
         error == RequestError::parse(NEEDS_LOCKS.as_bytes())
             || has_left_group && is_script(op) && view.supports(Feature::Transactions)
     })

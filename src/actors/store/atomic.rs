@@ -22,7 +22,7 @@ impl StoreActor {
         if batch.requests.iter().flatten().any(|request| self.earlier_result(batch, request, now).is_some()) {
             return self.replay_replies(batch, now, replies);
         }
-        if !self.has_room_for(batch) {
+        if !self.has_capacity_for(batch) {
             self.counters.inc(Counter::OutOfMemory);
             return batch.ops.iter().for_each(|_| replies.reply(ReplyRef::Error(OUT_OF_MEMORY.into())));
         }
@@ -49,15 +49,15 @@ impl StoreActor {
     }
 
     /// Returns false if memory could run out between two of the batch's writes.
-    fn has_room_for(&self, batch: &Execute) -> bool {
-        let room = self.core.room(false);
+    fn has_capacity_for(&self, batch: &Execute) -> bool {
+        let capacity = self.core.capacity(false);
         let writes = || batch.ops.iter().filter(|op| op.act.writes());
         let estimate = |op: &Op| match op.act {
             OpKind::Command { .. } | OpKind::Append => estimate_growth(op),
             _ => (estimate_growth(op) - self.core.memory_of(&op.key) as i64).max(0),
         };
         let add = |growth: Growth, op| growth.with(estimate(op), self.core.keyspaces.protects(&op.key));
-        room.bytes == u64::MAX || writes().nth(1).is_none() || room.fits(writes().fold(Growth::default(), add))
+        capacity.bytes == u64::MAX || writes().nth(1).is_none() || capacity.fits(writes().fold(Growth::default(), add))
     }
 
     /// Returns the earlier result of a request. At `quorum` or `all`, only the quorum read counts, because a local

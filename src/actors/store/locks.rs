@@ -2,6 +2,7 @@
 //! `storage::locks`. Admission control bounds the waiters.
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use actix::prelude::*;
@@ -18,7 +19,7 @@ use crate::base::op::Op;
 use crate::base::reply::{ReplyRef, ReplySink};
 use crate::base::slot::{Partition, SLOTS_PER_PARTITION, Slot};
 use crate::protocol::commands::generic;
-use crate::protocol::locks::{Acquire, KeyState, Room};
+use crate::protocol::locks::{Acquire, Capacity, KeyState};
 use crate::protocol::lua::script::is_script;
 use crate::storage::ValueCopy;
 use crate::storage::locks::{Claim, ClaimKind, LockTable, TICK_MS, Waiter};
@@ -52,7 +53,7 @@ pub(super) struct Lock {
 /// The state of a shard under the locks.
 pub(super) struct Locked {
     pub(super) keys: Vec<(KeyState, Option<ValueCopy>)>,
-    pub(super) room: Room,
+    pub(super) capacity: Capacity,
 }
 
 /// Returns true if the holder still has these slots.
@@ -152,20 +153,24 @@ impl Handler<RestampFor> for StoreActor {
 impl StoreActor {
     /// Returns the batch unless another transaction's lock excludes it. It waits as a whole, to keep its order.
     #[inline]
-    pub(super) fn past_locks(&mut self, batch: Execute) -> Result<Execute, DeferredReply<Execute>> {
-        if self.locks.table.is_free_for(|| batch.holder()) { Ok(batch) } else { self.wait_if_locked(batch) }
+    pub(super) fn pass_locks(&mut self, batch: Execute) -> ControlFlow<DeferredReply<Execute>, Execute> {
+        if self.locks.table.is_free_for(|| batch.holder()) {
+            ControlFlow::Continue(batch)
+        } else {
+            self.wait_if_locked(batch)
+        }
     }
 
     #[inline(never)]
-    fn wait_if_locked(&mut self, batch: Execute) -> Result<Execute, DeferredReply<Execute>> {
+    fn wait_if_locked(&mut self, batch: Execute) -> ControlFlow<DeferredReply<Execute>, Execute> {
         let mode = if batch.ops.iter().any(|op| op.act.writes()) { LockMode::Write } else { LockMode::Read };
         let claim = Claim::new(batch.holder(), mode, self.slots_of(&batch.ops), ClaimKind::Batch);
         if self.locks.table.admits(&claim) {
-            return Ok(batch);
+            return ControlFlow::Continue(batch);
         }
         let (reply, executed) = oneshot::channel();
         self.locks.table.wait(claim, Work::Execute(batch, reply));
-        Err(DeferredReply(ReplyState::Later(executed)))
+        ControlFlow::Break(DeferredReply(ReplyState::Later(executed)))
     }
 
     /// The slots that operations may access on this store. For a script, those include undeclared keys.
@@ -202,9 +207,9 @@ impl StoreActor {
                 self.locks.kept.entry(request.holder).or_default().push(key);
             }
         }
-        let room = self.core.room(self.persistence.as_ref().is_some_and(Persistence::is_failed));
+        let capacity = self.core.capacity(self.persistence.as_ref().is_some_and(Persistence::is_failed));
         // A driver that has given up releases its locks.
-        let _ = to.send(Locked { keys, room });
+        let _ = to.send(Locked { keys, capacity });
     }
 
     fn describe(&mut self, key: &[u8], copies: bool, now: u64) -> (KeyState, Option<ValueCopy>) {
@@ -230,7 +235,7 @@ impl StoreActor {
     /// fails the batches whose deadline precedes `now`.
     fn resume_lock_waiters(&mut self, released: Option<RequestId>, now: Option<Instant>, ctx: &mut Context<Self>) {
         let mut queue = self.locks.table.take_queue();
-        // Batches take no time, and their leases are short, so they pass the waiting transactions.
+        // Batches finish at once and their leases are short, so they run before waiting transactions.
         let table = &self.locks.table;
         let can_pass = |waiter: &mut Waiter<Work>| waiter.claim.kind == ClaimKind::Batch && table.admits(&waiter.claim);
         let passing: Vec<_> = queue.extract_if(.., can_pass).collect();

@@ -1,6 +1,8 @@
 //! The store actor, one per data arbiter. It owns the data of its partitions, resolves conflicts by last writer wins
 //! and never blocks. The rules are in `storage`; `admission` bounds the requests in flight.
 
+use std::ops::ControlFlow;
+
 use actix::prelude::*;
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -268,7 +270,11 @@ impl Handler<Execute> for StoreActor {
 
 impl StoreActor {
     fn execute_batch(&mut self, batch: Execute, ctx: &mut Context<Self>) -> DeferredReply<Execute> {
-        let batch = match self.past_locks(batch).and_then(|batch| self.with_values(batch, ctx)) {
+        let batch = match self.pass_locks(batch) {
+            ControlFlow::Continue(batch) => batch,
+            ControlFlow::Break(deferred) => return deferred,
+        };
+        let batch = match self.with_values(batch, ctx) {
             Ok(batch) => batch,
             Err(deferred) => return deferred,
         };

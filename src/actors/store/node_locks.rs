@@ -70,10 +70,10 @@ impl Local {
             return None;
         };
         let mut grant =
-            Grant { keys: vec![KeyState::default(); key_shards.len()], rooms: vec![None; self.stores.len()] };
+            Grant { keys: vec![KeyState::default(); key_shards.len()], capacities: vec![None; self.stores.len()] };
         let mut copies = Vec::from_iter(key_shards.iter().map(|_| None));
         for ((shard, _), locked) in shards.iter().zip(granted) {
-            grant.rooms[*shard] = Some(locked.room);
+            grant.capacities[*shard] = Some(locked.capacity);
             indexes_in(*shard).zip(locked.keys).for_each(|(n, found)| (grant.keys[n], copies[n]) = found);
         }
         Some((grant, copies))

@@ -206,6 +206,13 @@ impl Collection {
         }
     }
 
+    /// Returns true if a drop would free more than `bytes`. It does not free what a clone shares.
+    pub(crate) fn frees_more_than(&self, bytes: usize) -> bool {
+        let Content::Trees(trees) = &self.content else { return self.memory() > bytes };
+        self.memory() > bytes
+            && trees.sections.iter().try_fold(bytes, |left, tree| tree.subtract_unshared(left)).is_none()
+    }
+
     /// Applies encoded edits. Returns `None`, possibly after applying some, if one is malformed or out of range.
     pub(crate) fn apply_encoded(&mut self, mut edits: &[u8]) -> Option<()> {
         while !edits.is_empty() {

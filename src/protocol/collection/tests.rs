@@ -102,3 +102,14 @@ fn arbitrary_bytes_are_refused_or_leave_a_well_formed_collection() {
         assert!(CollectionRef::decode(CollectionType::Set, &set.view().encode()).is_some(), "{bytes:?}");
     }
 }
+
+#[test]
+fn a_drop_frees_only_what_no_clone_shares() {
+    let mut list = Collection::new(CollectionType::List);
+    (0..2_000).for_each(|index| list.edit(None).insert(2, index, &[7; 100], b""));
+    let snapshot = list.clone();
+    list.edit(None).remove(2, 0..1);
+    assert!(snapshot.frees_more_than(0) && !snapshot.frees_more_than(10_000));
+    drop(list);
+    assert!(snapshot.frees_more_than(100_000));
+}

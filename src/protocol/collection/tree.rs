@@ -126,6 +126,15 @@ impl Tree {
         }
     }
 
+    /// Subtracts the memory that a drop would free from `bytes`. Returns `None` as soon as that exceeds `bytes`.
+    pub(super) fn subtract_unshared(&self, bytes: usize) -> Option<usize> {
+        match &*self.node {
+            _ if Arc::strong_count(&self.node) > 1 => Some(bytes),
+            Node::Leaf(_) => bytes.checked_sub(self.memory),
+            Node::Branch(children) => children.iter().try_fold(bytes, |bytes, child| child.subtract_unshared(bytes)),
+        }
+    }
+
     /// The encoded size of all pairs.
     pub(super) fn pair_bytes(&self) -> usize {
         match &*self.node {

@@ -13,8 +13,8 @@ use crate::protocol::collection::{Collection, CollectionRef, CollectionType, Edi
 use crate::protocol::patch::Splice;
 
 pub(crate) const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
-pub(crate) const CROSS_SLOT: &str =
-    "CROSSSLOT Keys in request don't hash to the same slot, which needs every member to be upgraded, nothing was done";
+pub(crate) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot; use a common {hash tag} or upgrade every member, \
+    nothing was done";
 
 /// Exclusive access to one key for the duration of a command.
 ///

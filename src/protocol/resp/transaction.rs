@@ -1,4 +1,4 @@
-//! `MULTI` and `WATCH` state: queues commands, enforces limits and determines whether a transaction can run atomically.
+//! `MULTI` and `WATCH` state: queues commands, enforces limits and finds the scope that a transaction's keys share.
 
 use std::collections::BTreeMap;
 
@@ -225,8 +225,8 @@ impl ReadyTransaction {
         if self.bytes > ATOMIC_BATCH_BYTES_MAX && self.queue.len() > 1 { Err(ATOMIC_BATCH_TOO_LARGE) } else { Ok(()) }
     }
 
-    /// Returns the common partition if the transaction can run atomically. Cluster-wide commands and changes of
-    /// protocol or consistency level prevent that.
+    /// Returns the partition that all keys share. Cluster-wide commands and changes of protocol or consistency level
+    /// give `None`.
     pub fn partition(&self) -> Option<Partition> {
         if let Scope::Partition(partition) = self.scope(&Keyspaces::default())? { Some(partition) } else { None }
     }

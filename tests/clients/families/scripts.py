@@ -101,5 +101,5 @@ def generate(rng, key):
 
 
 def accepts(args):
-    """A mutated key of a script could be in another partition, so only SCRIPT is mutated."""
+    """A mutated key of a script could be outside the sequence's keyspace, so only SCRIPT is mutated."""
     return args[0] == b"SCRIPT" and b"LOAD" not in args

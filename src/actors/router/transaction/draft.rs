@@ -15,7 +15,7 @@ use rand::{RngExt, SeedableRng};
 use tokio::sync::Semaphore;
 use tokio::time::timeout_at;
 
-use super::units::{Units, is_condition};
+use super::units::{Units, as_condition};
 use super::values::{Values, found};
 use super::{Abort, TOO_LATE, commit_error, listing, script};
 use crate::actors::router::multi_key::{self, Executor};
@@ -43,13 +43,13 @@ use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::resp::subscriptions::PubSubCommand;
 use crate::storage::Workspace;
 
-/// The transactions that a router runs at once. This also bounds its Lua interpreters.
+/// Maximum drafts that a router runs at once. This also bounds its Lua interpreters.
 const WORKSPACES_MAX: usize = 8;
-/// The time after which a pipeline commits what it has, and lets others have its keys.
+/// The time after which a pipeline commits its finished commands and releases its locks.
 const COMMIT_AFTER: Duration = Duration::from_millis(100);
 /// The runs under one set of locks that may read undeclared keys before locking them.
 const SPECULATIVE_RUNS_MAX: usize = 3;
-/// The cost of trying an operation on another node, as the bytes of a value that could be copied instead.
+/// The cost of one remote operation, in equivalent bytes copied.
 const TRY_COST_BYTES: usize = 16 * 1024;
 /// The writes of a partition must fit one operation.
 const LOG_BYTES_MAX: usize = VALUE_BYTES_MAX - 1024 * 1024;
@@ -72,9 +72,9 @@ impl Default for Workspaces {
 
 /// Where the current value of a key is.
 #[derive(Clone, Copy, PartialEq)]
-enum Place {
+enum Location {
     Workspace,
-    /// On its coordinator. It is copied once operations on it have cost as many bytes as that would.
+    /// On its coordinator. It is copied once the `cost` of remote operations reaches its size.
     Remote {
         bytes: usize,
         cost: usize,
@@ -99,7 +99,7 @@ pub(in crate::actors::router) struct Draft<'d, 'a> {
     pub(super) keyspaces: Arc<Keyspaces>,
     workspace: Workspace,
     pub(super) stack: Option<DefaultStack>,
-    places: BTreeMap<Bytes, Place>,
+    locations: BTreeMap<Bytes, Location>,
     copied_bytes: usize,
     pub(super) log: Log,
     pub(super) rng: SmallRng,
@@ -123,7 +123,7 @@ pub(super) async fn run_and_commit(values: &mut Values<'_>, units: &Units, seed:
             Err(restart) => return Err(restart),
         }
     };
-    locks.check_room(log.growth.iter().map(|(key, bytes)| (key, *bytes)))?;
+    locks.check_capacity(log.growth.iter().map(|(key, bytes)| (key, *bytes)))?;
     if log.growth.iter().any(|(key, bytes)| *bytes > 0 && values.bases[key].state.lacks_event_memory) {
         return Err(Abort::OutOfMemory);
     }
@@ -160,12 +160,12 @@ async fn run(values: &mut Values<'_>, units: &Units, seed: u64) -> Result<(Reply
     let (mut workspace, stack) = idle.unwrap_or_else(|| (Workspace::new(router.value_bytes_max.get(), seed), None));
     let keyspaces = router.view.load().keyspaces.clone();
     workspace.begin(keyspaces.clone());
-    let (places, log, rng) = (BTreeMap::new(), Log::default(), SmallRng::seed_from_u64(seed));
+    let (locations, log, rng) = (BTreeMap::new(), Log::default(), SmallRng::seed_from_u64(seed));
     let mut draft =
-        Draft { values, keyspaces, workspace, stack, places, copied_bytes: 0, log, rng, now: 0, abort: None };
+        Draft { values, keyspaces, workspace, stack, locations, copied_bytes: 0, log, rng, now: 0, abort: None };
     let replies = draft.run_units(units).await;
-    let Draft { mut workspace, stack, places, log, .. } = draft;
-    places.keys().for_each(|key| workspace.remove(key));
+    let Draft { mut workspace, stack, locations, log, .. } = draft;
+    locations.keys().for_each(|key| workspace.remove(key));
     router.workspaces.idle.borrow_mut().push((workspace, stack));
     Ok((replies?, log))
 }
@@ -185,7 +185,7 @@ impl Draft<'_, '_> {
             }
             for request in &units.requests[range] {
                 match request {
-                    _ if is_condition(request).is_some() => out.reply(ReplyRef::Int(1)),
+                    _ if as_condition(request).is_some() => out.reply(ReplyRef::Int(1)),
                     Request::One(op) if is_script(op) => {
                         has_script = true;
                         script::run(self, op, &mut out).await?;
@@ -200,8 +200,12 @@ impl Draft<'_, '_> {
         }
         // No lock protects a strong key, so a script's writes must not depend on one.
         let is_strong = |key: &Bytes| self.keyspaces.group_of(key).is_some();
-        if has_script && !self.log.keys.is_empty() && self.keyspaces.has_strong() && self.places.keys().any(is_strong) {
-            return Err(ErrorText::from(self.keyspaces.cross_slot(self.places.keys())).into());
+        if has_script
+            && !self.log.keys.is_empty()
+            && self.keyspaces.has_strong()
+            && self.locations.keys().any(is_strong)
+        {
+            return Err(ErrorText::from(self.keyspaces.cross_slot(self.locations.keys())).into());
         }
         Ok(out)
     }
@@ -263,14 +267,14 @@ impl Draft<'_, '_> {
         if !generic::pattern_prefixes(op).is_empty() || !keys.iter().all(is_plain) {
             return Ok(false);
         }
-        self.place(&keys).await?;
-        Ok(keys.iter().all(|key| self.places[key] == Place::Workspace))
+        self.locate(&keys).await?;
+        Ok(keys.iter().all(|key| self.locations[key] == Location::Workspace))
     }
 
     /// Executes operations for [`Executor`]. After an abort, they only get error replies.
     pub(in crate::actors::router) async fn execute_all(&mut self, ops: Vec<Op>, replies: &mut ReplyBuf) {
         if self.abort.is_none() {
-            self.abort = self.place(&Vec::from_iter(ops.iter().flat_map(generic::stored_keys))).await.err();
+            self.abort = self.locate(&Vec::from_iter(ops.iter().flat_map(generic::stored_keys))).await.err();
         }
         for (n, op) in (replies.replies()..).zip(ops) {
             if self.abort.is_none() {
@@ -285,9 +289,10 @@ impl Draft<'_, '_> {
     /// Executes an operation, and appends its reply. Unless its keys are in the workspace, they share a partition.
     pub(super) async fn execute(&mut self, op: Op, out: &mut ReplyBuf) -> Result<(), Abort> {
         let keys: smallvec::SmallVec<[Bytes; 2]> = generic::stored_keys(&op).collect();
-        let is_in_workspace = |draft: &Self| keys.iter().all(|key| draft.places.get(key) == Some(&Place::Workspace));
+        let is_in_workspace =
+            |draft: &Self| keys.iter().all(|key| draft.locations.get(key) == Some(&Location::Workspace));
         let is_local = is_in_workspace(self) || {
-            Box::pin(self.place(&keys)).await?;
+            Box::pin(self.locate(&keys)).await?;
             Box::pin(self.copy_if_cheaper(&keys)).await?;
             is_in_workspace(self)
         };
@@ -307,9 +312,9 @@ impl Draft<'_, '_> {
         if self.log.bytes > LOG_BYTES_MAX { Err(ErrorText::from(TOO_LARGE).into()) } else { Ok(()) }
     }
 
-    /// Gives each key a place, unless it has one.
-    pub(super) async fn place(&mut self, keys: &[Bytes]) -> Result<(), Abort> {
-        let new: BTreeSet<&Bytes> = keys.iter().filter(|key| !self.places.contains_key(*key)).collect();
+    /// Records where each new key is, and copies its value into the workspace if possible.
+    pub(super) async fn locate(&mut self, keys: &[Bytes]) -> Result<(), Abort> {
+        let new: BTreeSet<&Bytes> = keys.iter().filter(|key| !self.locations.contains_key(*key)).collect();
         if new.iter().any(|key| is_system(key)) {
             return Err(ErrorText::from(RESERVED_KEY).into());
         }
@@ -328,14 +333,14 @@ impl Draft<'_, '_> {
                 self.workspace.insert(copy);
             }
             self.copied_bytes += key.len() + ITEM_BYTES;
-            let remote = Place::Remote { bytes: base.bytes.unwrap_or(0), cost: 0 };
-            self.places.insert(key.clone(), if base.is_remote() { remote } else { Place::Workspace });
+            let remote = Location::Remote { bytes: base.bytes.unwrap_or(0), cost: 0 };
+            self.locations.insert(key.clone(), if base.is_remote() { remote } else { Location::Workspace });
         }
         if self.copied_bytes > TRANSACTION_BYTES_MAX { Err(ErrorText::from(TOO_LARGE).into()) } else { Ok(()) }
     }
 
     /// The logged writes that an operation on this key must follow.
-    fn writes_beside(&self, key: &[u8]) -> Vec<Step> {
+    fn earlier_writes(&self, key: &[u8]) -> Vec<Step> {
         let steps = self.log.steps.get(&Partition::of(key)).filter(|_| self.keyspaces.group_of(key).is_none());
         steps.cloned().unwrap_or_default()
     }
@@ -343,40 +348,40 @@ impl Draft<'_, '_> {
     /// Copies a remote value once that is cheaper than trying further operations there, each after all earlier writes.
     async fn copy_if_cheaper(&mut self, keys: &[Bytes]) -> Result<(), Abort> {
         for key in keys {
-            let Place::Remote { bytes, cost } = self.places[key] else { continue };
-            let writes = self.writes_beside(key);
+            let Location::Remote { bytes, cost } = self.locations[key] else { continue };
+            let writes = self.earlier_writes(key);
             let cost =
                 cost + TRY_COST_BYTES + writes.iter().map(|step| step.op.value.len() + 4 * ITEM_BYTES).sum::<usize>();
-            let mut place = Place::Remote { bytes, cost };
+            let mut location = Location::Remote { bytes, cost };
             if cost >= bytes && bytes <= COPIED_BYTES_MAX {
                 let ending = Ending::Read { key: key.clone(), now: Some(self.now), bytes_max: COPIED_BYTES_MAX };
                 let reply = self.values.send(vec![replay(self.values, writes, ending)], Wire::Resp2).await?;
                 ErrorText::check(&reply)?;
-                place = match found(key, &reply, 0)? {
-                    (Some(_), bytes, None) => Place::Remote { bytes, cost },
+                location = match found(key, &reply, 0)? {
+                    (Some(_), bytes, None) => Location::Remote { bytes, cost },
                     (_, bytes, copy) => {
                         self.copied_bytes += bytes;
                         copy.iter().for_each(|copy| self.workspace.insert(copy));
-                        Place::Workspace
+                        Location::Workspace
                     }
                 };
             }
-            self.places.insert(key.clone(), place);
+            self.locations.insert(key.clone(), location);
         }
         Ok(())
     }
 
     /// Tries a step on the coordinator. If it may have written, returns the estimated growth.
     async fn try_remote(&mut self, step: &Step, keys: &[Bytes], out: &mut ReplyBuf) -> Result<Option<i64>, Abort> {
-        let op = replay(self.values, self.writes_beside(&step.op.key), Ending::Try(step.clone()));
+        let op = replay(self.values, self.earlier_writes(&step.op.key), Ending::Try(step.clone()));
         let reply = self.values.send(vec![op], out.wire()).await?;
         let wrote = step.op.act.writes() && reply.kind(0) != Some(ReplyKind::Error);
         out.append_all(reply);
         for key in keys.iter().filter(|_| wrote) {
-            if self.places[key] == Place::Workspace {
+            if self.locations[key] == Location::Workspace {
                 // The copy lacks this write.
                 self.workspace.remove(key);
-                self.places.insert(key.clone(), Place::Remote { bytes: 0, cost: 0 });
+                self.locations.insert(key.clone(), Location::Remote { bytes: 0, cost: 0 });
             }
         }
         Ok(wrote.then(|| estimate_growth(&step.op)))

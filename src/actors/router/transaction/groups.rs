@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use tokio::sync::SetOnce;
 
-use super::units::{Units, is_condition, slots_of};
+use super::units::{Units, as_condition, slots_of};
 use crate::actors::router::{RequestOptions, RouterContext};
 use crate::base::limits::BATCH_OPS_MAX;
 use crate::base::lock::{LockMode, SlotSet};
@@ -30,8 +30,8 @@ struct Group {
 
 impl Group {
     fn accepts(&self, options: &RequestOptions) -> bool {
-        let terms = |options: &RequestOptions| (options.wire, options.level, options.names_level);
-        terms(&self.options) == terms(options)
+        let settings = |options: &RequestOptions| (options.wire, options.level, options.names_level);
+        settings(&self.options) == settings(options)
             && self.open.borrow().as_ref().is_some_and(|(units, _)| units.requests.len() < BATCH_OPS_MAX)
     }
 }
@@ -39,9 +39,9 @@ impl Group {
 /// Executes the units, together with others if one of their slots is busy.
 pub(super) async fn execute(router: &Rc<RouterContext>, units: Units, options: RequestOptions) -> ReplyBuf {
     let slots = slots_of(&router.view.load().keyspaces, &units.requests);
-    let has_conditions = units.requests.first().and_then(is_condition).is_some();
+    let has_conditions = units.requests.first().and_then(as_condition).is_some();
     if slots.len() > SLOTS_MAX || has_conditions || units.mode() != LockMode::Write {
-        return super::together(router, units, slots, options).await;
+        return super::execute_units(router, units, slots, options).await;
     }
     let latest = &router.transactions.0;
     let busy: Vec<Rc<Group>> = slots.iter().filter_map(|slot| latest.borrow().get(&slot).cloned()).collect();
@@ -65,7 +65,7 @@ pub(super) async fn execute(router: &Rc<RouterContext>, units: Units, options: R
         }
         drop(busy);
         let (units, slots) = group.open.take().expect("only the leader starts the group");
-        let replies = super::together(router, units, slots.clone(), options).await;
+        let replies = super::execute_units(router, units, slots.clone(), options).await;
         for slot in slots.iter() {
             let is_own = latest.borrow().get(&slot).is_some_and(|latest| Rc::ptr_eq(latest, &group));
             if is_own {

@@ -89,9 +89,8 @@ async fn matching(draft: &mut Draft<'_, '_>, keys: Vec<Bytes>, query: KeyQuery<'
         draft.execute(Op::new(key.clone(), OpKind::Type), &mut reply).await?;
         let is =
             |name: &str| reply.slices(0..1).next().is_some_and(|line| line[1..].trim_ascii_end() == name.as_bytes());
-        if if let Action::ListType(name) = query.action { is(name) } else { !is("none") } {
-            found.push(key);
-        }
+        let matches = if let Action::ListType(name) = query.action { is(name) } else { !is("none") };
+        found.extend(matches.then_some(key));
     }
     Ok(found)
 }
@@ -103,7 +102,7 @@ async fn flush(draft: &mut Draft<'_, '_>, op: &ClusterOp, options: RequestOption
         let mut keys = all_keys(draft, KeyQuery { database, ..KeyQuery::matching(b"*") }, options).await?;
         // A flush spares immutable keys.
         keys.retain(|key| draft.keyspaces.immutable(key).is_none());
-        draft.place(&keys).await?;
+        draft.locate(&keys).await?;
         for key in keys {
             // Unlike `DEL`, this emits no keyspace event.
             draft.execute(Op::new(key, OpKind::Renaming(RenameStep::Delete)), &mut ReplyBuf::default()).await?;

@@ -26,7 +26,7 @@ use crate::base::slot::{Partition, Slot};
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::{PeerIx, Route, View};
 use crate::protocol::commands::ErrorText;
-use crate::protocol::locks::{Acquire, Grant, Growth, KeyState, LockRequest, Room};
+use crate::protocol::locks::{Acquire, Capacity, Grant, Growth, KeyState, LockRequest};
 use crate::protocol::native::frame::{self, Call};
 use crate::protocol::native::{Answer, Message, decode_payload};
 use crate::storage::ValueCopy;
@@ -63,11 +63,11 @@ enum Outcome {
     Refused(RequestError<'static>),
 }
 
-/// The locks on one node. Its rooms are empty until it has granted them.
+/// The locks on one node. Its capacities are empty until it has granted them.
 #[derive(Default)]
 struct Held {
     slots: SlotSet,
-    rooms: Vec<Option<Room>>,
+    capacities: Vec<Option<Capacity>>,
 }
 
 /// Releases the locks when it is dropped.
@@ -179,13 +179,13 @@ impl<'a> Locks<'a> {
         match &outcome {
             Some(Outcome::Granted(grant, _)) => {
                 let mut nodes = self.nodes.borrow_mut();
-                let rooms = &mut nodes.entry(peer).or_default().rooms;
-                rooms.resize(grant.rooms.len(), None);
-                rooms.iter_mut().zip(&grant.rooms).for_each(|(known, room)| *known = room.or(*known));
+                let capacities = &mut nodes.entry(peer).or_default().capacities;
+                capacities.resize(grant.capacities.len(), None);
+                capacities.iter_mut().zip(&grant.capacities).for_each(|(known, capacity)| *known = capacity.or(*known));
             }
             Some(Outcome::Unreachable) => {
                 router.avoid(peer);
-                let had_granted = self.nodes.borrow().get(&peer).is_some_and(|held| !held.rooms.is_empty());
+                let had_granted = self.nodes.borrow().get(&peer).is_some_and(|held| !held.capacities.is_empty());
                 self.release(peer);
                 if had_granted {
                     // Its earlier locks may be lost.
@@ -238,29 +238,34 @@ impl<'a> Locks<'a> {
     }
 
     /// Fails if a coordinator could not store these writes. Each has its key, and the bytes by which that grows.
-    pub(super) fn check_room<'k>(&self, writes: impl Iterator<Item = (&'k Bytes, i64)> + Clone) -> Result<(), Abort> {
+    pub(super) fn check_capacity<'k>(
+        &self,
+        writes: impl Iterator<Item = (&'k Bytes, i64)> + Clone,
+    ) -> Result<(), Abort> {
         let (view, nodes) = (self.router.view.load(), self.nodes.borrow());
         let worst = writes.clone().fold(Growth::default(), |growth, (_, bytes)| growth.with(bytes.max(0), true));
-        let mut rooms = nodes.values().flat_map(|held| held.rooms.iter().flatten());
-        if rooms.all(|room| !room.has_failed_disk && room.fits(worst)) {
+        let mut capacities = nodes.values().flat_map(|held| held.capacities.iter().flatten());
+        if capacities.all(|capacity| !capacity.has_failed_disk && capacity.fits(worst)) {
             return Ok(());
         }
-        let mut shards: BTreeMap<(PeerIx, usize), (Room, Growth)> = BTreeMap::new();
+        let mut shards: BTreeMap<(PeerIx, usize), (Capacity, Growth)> = BTreeMap::new();
         for (key, bytes) in writes {
             let partition = Partition::of(key);
             let Some(peer) = self.router.coordinator(view.route(partition)) else { continue };
-            let Some(rooms) = nodes.get(&peer).map(|held| &held.rooms).filter(|rooms| !rooms.is_empty()) else {
+            let Some(capacities) =
+                nodes.get(&peer).map(|held| &held.capacities).filter(|capacities| !capacities.is_empty())
+            else {
                 continue;
             };
-            let shard = partition.index() % rooms.len();
-            let Some(room) = rooms[shard] else { continue };
-            let (_, growth) = shards.entry((peer, shard)).or_insert((room, Growth::default()));
+            let shard = partition.index() % capacities.len();
+            let Some(capacity) = capacities[shard] else { continue };
+            let (_, growth) = shards.entry((peer, shard)).or_insert((capacity, Growth::default()));
             *growth = growth.with(bytes, view.keyspaces.protects(key));
         }
-        for (room, growth) in shards.into_values() {
-            if room.has_failed_disk {
+        for (capacity, growth) in shards.into_values() {
+            if capacity.has_failed_disk {
                 return Err(ErrorText::from(READ_ONLY).into());
-            } else if !room.fits(growth) {
+            } else if !capacity.fits(growth) {
                 return Err(Abort::OutOfMemory);
             }
         }
@@ -298,7 +303,8 @@ impl<'a> Locks<'a> {
         let renewals = self.renewals();
         let renewed = join_all(renewals.iter().map(|(peer, request)| self.call::<bool>(*peer, request)));
         let renewed = timeout_at(self.commit_options().deadline, renewed).await;
-        renewed.is_ok_and(|nodes| nodes.iter().all(|is_held| *is_held == Ok(true))).then_some(()).ok_or(Abort::Restart)
+        let are_held = renewed.is_ok_and(|nodes| nodes.iter().all(|is_held| *is_held == Ok(true)));
+        if are_held { Ok(()) } else { Err(Abort::Restart) }
     }
 
     fn send(&self, peer: PeerIx, request: &LockRequest) {

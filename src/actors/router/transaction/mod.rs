@@ -20,7 +20,7 @@ pub(super) use self::draft::{Draft, Workspaces};
 pub(super) use self::groups::Groups;
 use self::locks::Locks;
 pub(super) use self::units::{Units, slots_of, writes};
-use self::units::{is_condition, is_independent};
+use self::units::{as_condition, is_independent};
 use self::values::Values;
 use super::{RequestOptions, RouterContext, gather};
 use crate::base::counters::Counter;
@@ -38,12 +38,12 @@ use crate::protocol::request::Request;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::OUT_OF_MEMORY;
 
-/// Restarts after which a transaction locks all slots, so that no further key can be locked by another.
+/// Restarts after which a transaction locks all slots, so that it cannot conflict again.
 const RESTARTS_MAX: usize = 4;
 /// The keys whose values are requested with the locks. Others are read on first use.
 const PREFETCHED_KEYS_MAX: usize = 4_096;
 
-const TOO_LATE: RequestError<'_> = Kind::Timeout.not_applied("the transaction did not reach its commit in time");
+const TOO_LATE: RequestError<'_> = Kind::Timeout.not_applied("the transaction timed out before its commit");
 
 /// Why an attempt has ended before its commit. Nothing was applied.
 enum Abort {
@@ -79,7 +79,7 @@ pub(super) async fn execute(router: &Rc<RouterContext>, units: Units, options: R
 }
 
 /// Runs all units as one transaction. If that fails, each runs alone, so that it does not fail because of another.
-async fn together(
+async fn execute_units(
     router: &Rc<RouterContext>,
     mut units: Units,
     slots: SlotSet,
@@ -108,7 +108,7 @@ async fn together(
     }
     for unit in units.split() {
         let slots = slots_of(&router.view.load().keyspaces, &unit.requests);
-        out.append_all(Box::pin(together(router, unit, slots, options)).await);
+        out.append_all(Box::pin(execute_units(router, unit, slots, options)).await);
     }
     out
 }
@@ -137,7 +137,7 @@ async fn retry(
             if let Some(replies) = check_conditions(&locks, &units.requests).await? {
                 return Ok(replies);
             } else if !needs_draft {
-                return send_as_they_are(&locks, units).await;
+                return commit_independent(&locks, units).await;
             }
             values.learn(observed).await?;
             Box::pin(draft::run_and_commit(&mut values, units, seed)).await
@@ -164,7 +164,7 @@ async fn retry(
 
 /// Checks the watched keys. If one has changed, returns the replies of the skipped transaction.
 async fn check_conditions(locks: &Locks<'_>, requests: &[Request]) -> Result<Option<ReplyBuf>, Abort> {
-    let conditions: Vec<Op> = requests.iter().map_while(is_condition).cloned().collect();
+    let conditions: Vec<Op> = requests.iter().map_while(as_condition).cloned().collect();
     if conditions.is_empty() {
         return Ok(None);
     }
@@ -177,11 +177,11 @@ async fn check_conditions(locks: &Locks<'_>, requests: &[Request]) -> Result<Opt
 }
 
 /// Commits independent requests by executing them at their coordinators.
-async fn send_as_they_are(locks: &Locks<'_>, units: &mut Units) -> Result<ReplyBuf, Abort> {
+async fn commit_independent(locks: &Locks<'_>, units: &mut Units) -> Result<ReplyBuf, Abort> {
     let writes = units.requests.iter().flat_map(Request::plain_ops).filter(|op| op.act.writes());
-    locks.check_room(writes.map(|op| (&op.key, estimate_growth(op))))?;
+    locks.check_capacity(writes.map(|op| (&op.key, estimate_growth(op))))?;
     locks.confirm().await?;
-    let conditions = units.requests.iter().map_while(is_condition).count();
+    let conditions = units.requests.iter().map_while(as_condition).count();
     let writes: Vec<bool> = units.requests.iter().map(self::writes).collect();
     let mut replies = ReplyBuf::new(locks.options.wire);
     (0..conditions).for_each(|_| replies.reply(ReplyRef::Int(1)));

@@ -55,8 +55,10 @@ pub(super) async fn read(router: &Rc<RouterContext>, units: &Units, options: Req
     let was_idle = |n| matches!(replies.kind(n), Some(ReplyKind::Int(idle_us)) if idle_us as u64 > elapsed_us);
     let is_valid = local.into_iter().all(|slot| view.lock_activity.locked_until_us(slot) < started_us)
         && (reads..replies.replies()).all(was_idle);
+    if !is_valid {
+        return None;
+    }
     let mut out = ReplyBuf::new(options.wire);
-    is_valid.then_some(())?;
     work.assemble(router, &replies, options, &mut out).await;
     Some(out)
 }

@@ -29,7 +29,7 @@ use crate::protocol::resp::writer::kind_of;
 /// Four times the stack that the interpreter allows itself. Only the used pages take memory.
 const STACK_BYTES: usize = 4 * 1024 * 1024;
 /// How long a script runs before other tasks get a turn.
-const TURN: Duration = Duration::from_millis(2);
+const TIME_SLICE: Duration = Duration::from_millis(2);
 /// The interpreter's checks of its limits between two readings of the clock.
 const CHECKS_PER_SUSPENSION: u32 = 16;
 
@@ -125,7 +125,7 @@ pub(super) async fn run(draft: &mut Draft<'_, '_>, op: &Op, out: &mut ReplyBuf) 
         }
     });
     let (mut resumption, mut abort, effect_bytes_max) = (None, None, draft.log.bytes + ATOMIC_BATCH_BYTES_MAX);
-    let (mut turn_ends, mut ran) = (clock.monotonic() + TURN, Duration::ZERO);
+    let (mut slice_ends, mut ran) = (clock.monotonic() + TIME_SLICE, Duration::ZERO);
     let result = loop {
         let step = match interpreter.resume(resumption) {
             CoroutineResult::Return(result) => break result,
@@ -140,11 +140,11 @@ pub(super) async fn run(draft: &mut Draft<'_, '_>, op: &Op, out: &mut ReplyBuf) 
             }
             CoroutineResult::Yield(Suspension::Check) => {
                 let now = clock.monotonic();
-                if now >= turn_ends {
-                    // Time beyond a turn was mostly spent waiting for keys.
-                    ran += TURN;
+                if now >= slice_ends {
+                    // Time beyond a slice was mostly spent waiting for keys.
+                    ran += TIME_SLICE;
                     tokio::task::yield_now().await;
-                    turn_ends = clock.monotonic() + TURN;
+                    slice_ends = clock.monotonic() + TIME_SLICE;
                 }
                 match () {
                     () if ran >= Duration::from_millis(TIME_MAX_MS) => Err(ErrorText::from(TIME_LIMIT).into()),

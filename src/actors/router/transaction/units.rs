@@ -84,7 +84,7 @@ pub(in crate::actors::router) fn slots_of(keyspaces: &Keyspaces, requests: &[Req
 }
 
 /// Returns the operation if it checks a watched key.
-pub(super) fn is_condition(request: &Request) -> Option<&Op> {
+pub(super) fn as_condition(request: &Request) -> Option<&Op> {
     if let Request::One(op @ Op { act: OpKind::Unchanged { .. }, .. }) = request { Some(op) } else { None }
 }
 

@@ -59,7 +59,7 @@ pub(super) struct Values<'a> {
     pub(super) bases: BTreeMap<Bytes, Base>,
     /// Keys that were read from this node's replica without a lock.
     speculated: Vec<Bytes>,
-    /// Whether further keys may be read so.
+    /// Whether further keys may be read without a lock.
     pub(super) may_speculate: bool,
 }
 
@@ -105,13 +105,14 @@ impl<'a> Values<'a> {
         }
         let (strong, keys): (Vec<_>, Vec<_>) = keys.into_iter().partition(|key| view.keyspaces.group_of(key).is_some());
         self.read(strong).await?;
-        // One round of messages can lock many keys later, whereas each one now would cost a round of its own.
+        // Locking these keys together at the end takes one round trip instead of one per key.
         let is_here = |key: &Bytes| view.route(Partition::of(key)).holders.contains(&view.me) && is_plain(&view, key);
         let speculates = self.may_speculate && view.is_replicated();
         let (local, mut others): (Vec<_>, Vec<_>) = keys.into_iter().partition(|key| speculates && is_here(key));
         for (key, (state, copy)) in local.iter().zip(self.copy_local(&local).await?) {
             let base = Base { version: state.version(), copy, ..Base::default() };
-            if base.is_remote() { &mut others } else { &mut self.speculated }.push(key.clone());
+            let list = if base.is_remote() { &mut others } else { &mut self.speculated };
+            list.push(key.clone());
             self.bases.insert(key.clone(), base);
         }
         if others.is_empty() {

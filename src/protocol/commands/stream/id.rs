@@ -37,7 +37,7 @@ impl Id {
     }
 
     /// Parses `ms` or `ms-sequence`.
-    pub(super) fn parse(text: &[u8]) -> Result<Self, ErrorText> {
+    pub(crate) fn parse(text: &[u8]) -> Result<Self, ErrorText> {
         Self::parse_with_default(text, 0)
     }
 

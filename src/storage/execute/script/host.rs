@@ -39,8 +39,8 @@ const HELD_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// Each undeclared key may need a lease.
 const UNDECLARED_MAX: usize = 16 * 1024;
 
-const CANNOT_LIST: &str = "CROSSSLOT a script cannot list or flush all keys here, nothing was done; \
-    it can list the keys under a prefix in one shard of a strong keyspace";
+const CANNOT_LIST: &str = "CROSSSLOT a script cannot list or flush all keys until every member is upgraded, or while \
+    it writes a strong keyspace, nothing was done";
 
 pub(super) struct ScriptHost<'a> {
     pub(super) store: &'a mut Store,
