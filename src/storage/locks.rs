@@ -26,7 +26,7 @@ pub(crate) struct Claim {
     pub(crate) kind: ClaimKind,
     /// Ticks since the last renewal. A lock starts with the age of its request, so that the queued requests of a dead
     /// driver do not each get the full time.
-    age: u32,
+    pub(crate) age: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -153,6 +153,17 @@ impl<W> LockTable<W> {
         let Some(lock) = self.locks.get_mut(&holder) else { return false };
         lock.age = lock.age.and(Some(0));
         slots.iter().all(|slot| lock.slots.contains(slot))
+    }
+
+    /// Returns the holders that have not renewed a lock which the claim needs. The caller must release them.
+    pub(crate) fn overdue(&self, claim: &Claim) -> Vec<RequestId> {
+        let is_overdue = |(holder, lock): &(&RequestId, &Lock)| {
+            lock.age >= Some(EXPIRY_TICKS)
+                && Some(**holder) != claim.holder
+                && claim.conflicts_with(lock.mode)
+                && claim.slots.iter().any(|slot| lock.slots.contains(slot))
+        };
+        self.locks.iter().filter(is_overdue).map(|(holder, _)| *holder).collect()
     }
 
     /// Returns the holders whose locks have expired. The caller must release them.

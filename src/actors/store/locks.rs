@@ -47,6 +47,8 @@ pub(super) struct Lock {
     pub(super) request: Acquire,
     /// The driver runs on this node, and gets copies of the values.
     pub(super) is_local: bool,
+    /// The age that the request has reached on other shards.
+    pub(super) age: u32,
     pub(super) to: oneshot::Sender<Locked>,
 }
 
@@ -54,6 +56,8 @@ pub(super) struct Lock {
 pub(super) struct Locked {
     pub(super) keys: Vec<(KeyState, Option<ValueCopy>)>,
     pub(super) capacity: Capacity,
+    /// See [`Claim::age`].
+    pub(super) age: u32,
 }
 
 /// Returns true if the holder still has these slots.
@@ -101,8 +105,14 @@ impl Handler<Lock> for StoreActor {
     fn handle(&mut self, mut lock: Lock, _: &mut Self::Context) {
         let Acquire { holder, mode, slots, waits, .. } = &mut lock.request;
         let kind = if lock.is_local { ClaimKind::LocalLock } else { ClaimKind::RemoteLock };
-        let claim = Claim::new(Some(*holder), *mode, std::mem::take(slots), kind);
-        if self.locks.table.admits(&claim) {
+        let mut claim = Claim::new(Some(*holder), *mode, std::mem::take(slots), kind);
+        claim.age = lock.age;
+        let is_admitted = self.locks.table.admits(&claim) || {
+            // Waiting for the next tick on each shard in turn would add up.
+            self.expire(self.locks.table.overdue(&claim));
+            self.locks.table.admits(&claim)
+        };
+        if is_admitted {
             self.grant(&claim, lock);
         } else if *waits {
             self.locks.table.wait(claim, Work::Lock(lock));
@@ -190,7 +200,7 @@ impl StoreActor {
         slots.into()
     }
 
-    fn grant(&mut self, claim: &Claim, Lock { request, is_local, to }: Lock) {
+    fn grant(&mut self, claim: &Claim, Lock { request, is_local, to, .. }: Lock) {
         if to.is_closed() {
             return;
         }
@@ -209,7 +219,7 @@ impl StoreActor {
         }
         let capacity = self.core.capacity(self.persistence.as_ref().is_some_and(Persistence::is_failed));
         // A driver that has given up releases its locks.
-        let _ = to.send(Locked { keys, capacity });
+        let _ = to.send(Locked { keys, capacity, age: claim.age });
     }
 
     fn describe(&mut self, key: &[u8], copies: bool, now: u64) -> (KeyState, Option<ValueCopy>) {
@@ -263,11 +273,16 @@ impl StoreActor {
         }
     }
 
-    pub(super) fn tick_locks(&mut self, ctx: &mut Context<Self>) {
-        for holder in self.locks.table.tick() {
+    fn expire(&mut self, holders: Vec<RequestId>) {
+        for holder in holders {
             tracing::info!(router = holder.router, "transaction lock expired");
             self.release(holder);
         }
+    }
+
+    pub(super) fn tick_locks(&mut self, ctx: &mut Context<Self>) {
+        let expired = self.locks.table.tick();
+        self.expire(expired);
         self.resume_lock_waiters(None, Some(self.clock.monotonic()), ctx);
     }
 

@@ -1,5 +1,7 @@
 //! Locks slots on all shards of this node, in an order that rules out deadlocks.
 
+use std::cell::Cell;
+
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::sync::oneshot;
@@ -57,12 +59,14 @@ impl Local {
         let (shards, key_shards) = (self.by_shard(&request.slots), Vec::from_iter(request.keys.iter().map(shard_of)));
         let indexes_in =
             |shard: usize| key_shards.iter().enumerate().filter(move |(_, of)| **of == shard).map(|(n, _)| n);
+        // A dead driver's request must not start afresh on each shard that it waits for.
+        let age = Cell::new(0);
         let lock = async |(shard, slots): &(usize, SlotSet), waits| {
             let keys = indexes_in(*shard).map(|n| request.keys[n].clone()).collect();
             let (request, (to, locked)) =
                 (Acquire { slots: slots.clone(), keys, waits, ..*request }, oneshot::channel());
-            self.stores[*shard].do_send(Lock { request, is_local, to });
-            locked.await.ok()
+            self.stores[*shard].do_send(Lock { request, is_local, age: age.get(), to });
+            locked.await.ok().inspect(|locked| age.set(locked.age))
         };
         let release = |(shard, _): &(usize, SlotSet)| self.stores[*shard].do_send(Release(request.holder));
         let Some(granted) = lock_in_order(&shards, request.waits, lock, release).await else {
