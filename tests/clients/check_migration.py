@@ -128,8 +128,11 @@ def check_follow(program, node):
                 source,
                 [words for db in range(3) for n in range(20) for words in (["SELECT", db], ["PERSIST", f"session{n}"])],
             )
+            search = ["GEOSEARCHSTORE", "near", "places", "FROMLONLAT", 0, 0, "BYRADIUS", 500, "km"]
+            execute(source, [["GEOADD", "places", 1, 1, "here"], search])
             same(follower.cut_over(), 0, follower.output())
-            same("RPOPLPUSH commands" in follower.output(), True, "the user learns of refused commands")
+            same("GEOSEARCHSTORE commands" in follower.output(), True, "the user learns of refused commands")
+            same("RPOPLPUSH" in follower.output(), False, "moves between any keys are accepted")
         expect_equal(server, node, "follow")
 
         cli(node, "set", "other", "1")

@@ -102,7 +102,7 @@ def fill_mixed(connection, count):
 
 
 def random_writes(rng, count, keys):
-    """Writes of every kind, among them some that Trellis refuses. Some fail on the source, which is harmless."""
+    """Writes of every kind. Some fail on the source, which is harmless."""
     commands = []
     for _ in range(count):
         n, a, b = rng.randrange(keys), rng.randrange(20), rng.randrange(20)
