@@ -73,7 +73,8 @@ pub(crate) async fn run(cluster: &Cluster, file: &Path, format: Option<FileForma
             return loader.progress.conclude(cluster.json, result);
         }
     };
-    let detected = source::detect(text.head());
+    let is_aof_base = file.to_string_lossy().ends_with(".base.aof");
+    let detected = if is_aof_base { Err(rdb::AOF_BASE) } else { source::detect(text.head()) };
     let detected =
         detected.map_err(|why| Failure::Request(format!("{}: nothing was imported: {why}", file.display())))?;
     let format = format.unwrap_or(detected);

@@ -105,6 +105,15 @@ impl Progress {
         self.took = Some(self.bar.elapsed());
     }
 
+    /// Adds the counts of another part of the same operation.
+    pub(crate) fn merged(mut self, other: Self) -> Self {
+        other.bar.finish_and_clear();
+        (self.done, self.failed) = (self.done + other.done, self.failed + other.failed);
+        (self.expired, self.took) = (self.expired + other.expired, self.took.max(other.took));
+        other.reasons.into_iter().for_each(|(reason, count)| *self.reasons.entry(reason).or_default() += count);
+        self
+    }
+
     /// Prints the summary. Returns `result`, or a failure if any item has failed.
     pub(crate) fn conclude(mut self, as_json: bool, result: Result<(), Failure>) -> Result<(), Failure> {
         let (failed, expired, reasons) = (self.failed, self.expired, std::mem::take(&mut self.reasons));

@@ -10,6 +10,7 @@ use tokio::time::timeout;
 
 use trellis::base::limits::{COMMAND_BYTES_MAX, READ_CHUNK_BYTES};
 use trellis::base::reply::Wire;
+use trellis::base::user::DEFAULT_USER;
 use trellis::client::Value;
 use trellis::net::public_tls::HostTls;
 use trellis::net::{Connector, Stream};
@@ -88,7 +89,13 @@ impl Endpoint {
         let mut connection = Connection { server: self.server.clone(), stream, buf: BytesMut::new(), replies };
         if let Some((user, password)) = &self.login {
             // A server without a password accepts any for the user `default`, but only in this form.
-            connection.call(args!["AUTH", user, password]).await?;
+            match connection.call(args!["AUTH", user, password]).await {
+                // Redis 5 has no users.
+                Err(Failure::Request(error)) if user == DEFAULT_USER && error.contains("wrong number of arguments") => {
+                    connection.call(args!["AUTH", password]).await?
+                }
+                result => result?,
+            };
         }
         Ok(connection)
     }

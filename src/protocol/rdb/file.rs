@@ -10,6 +10,7 @@ use super::{Error, Result, TYPES_END, Value};
 
 /// The first version whose files end with a checksum.
 const CHECKSUM_VERSION_MIN: u16 = 5;
+const MARK_BYTES: usize = 40;
 /// The longest name of a function library that is reported.
 const LIBRARY_NAME_BYTES_MAX: usize = 100;
 
@@ -51,6 +52,7 @@ pub struct Reader<R> {
     version: u16,
     database: u64,
     stream_database: u64,
+    is_aof_base: bool,
 }
 
 impl<R: Read> Reader<R> {
@@ -64,7 +66,13 @@ impl<R: Read> Reader<R> {
         let digits = header.strip_prefix(b"REDIS").or(header.strip_prefix(b"VALKEY"));
         let version = digits.and_then(|digits| str::from_utf8(digits).ok()?.parse().ok());
         let version = version.ok_or(Error::Damaged("it does not start with REDIS or VALKEY and a version"))?;
-        Ok(Self { decoder: Decoder::new(input, header[0] == b'V'), version, database: 0, stream_database: 0 })
+        Ok(Self {
+            decoder: Decoder::new(input, header[0] == b'V'),
+            version,
+            database: 0,
+            stream_database: 0,
+            is_aof_base: false,
+        })
     }
 
     /// The number of bytes read.
@@ -75,6 +83,11 @@ impl<R: Read> Reader<R> {
     /// The database in which the replication stream that follows the file starts.
     pub fn stream_database(&self) -> u64 {
         self.stream_database
+    }
+
+    /// Returns true if the file is the start of an append-only file or directory, which has the later writes too.
+    pub fn is_aof_base(&self) -> bool {
+        self.is_aof_base
     }
 
     /// Returns the next record, or `None` once the checksum has been verified. Do not call it again after that.
@@ -98,6 +111,7 @@ impl<R: Read> Reader<R> {
                     if name == "repl-stream-db" {
                         self.stream_database = String::from_utf8_lossy(&value).parse().unwrap_or(0);
                     }
+                    self.is_aof_base |= (name == "aof-base" || name == "aof-preamble") && value == "1";
                 }
                 // Access frequency and idle time.
                 249 => _ = input.byte()?,
@@ -131,7 +145,9 @@ impl<R: Read> Reader<R> {
         if self.version >= CHECKSUM_VERSION_MIN && ![0, computed].contains(&u64::from_le_bytes(input.array()?)) {
             return Err(Error::Damaged("the checksum is wrong"));
         }
-        if !input.is_at_end()? {
+        // `redis-cli --rdb -` leaves the mark that ends a diskless transfer.
+        let trailer = input.trailer(MARK_BYTES as u64 + 1)?;
+        if ![0, MARK_BYTES].contains(&trailer.len()) || !trailer.iter().all(u8::is_ascii_hexdigit) {
             return Err(Error::Damaged(
                 "there are bytes after its end; instead of an append-only file, use one from BGSAVE",
             ));

@@ -43,8 +43,11 @@ impl<R: Read> Input<R> {
         self.digest.clone().finalize()
     }
 
-    pub(super) fn is_at_end(&mut self) -> Result<bool> {
-        Ok(self.source.read(&mut [0])? == 0)
+    /// Reads what follows the data, up to `bytes_max`.
+    pub(super) fn trailer(&mut self, bytes_max: u64) -> Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        self.source.by_ref().take(bytes_max).read_to_end(&mut bytes)?;
+        Ok(bytes)
     }
 
     pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N]> {

@@ -1,8 +1,9 @@
-//! Decodes the compact encodings that RDB stores inside strings: listpacks, ziplists and integer sets.
+//! Decodes the compact encodings that RDB stores inside strings: listpacks, ziplists, zipmaps and integer sets.
 
 use bytes::{Buf, Bytes};
 
 use super::{Error, Result};
+use crate::protocol::collection::pair::{put_bytes, take_bytes};
 
 const END: u8 = 0xff;
 
@@ -123,6 +124,27 @@ fn ziplist_entry(blob: &Bytes, input: &mut &[u8]) -> Option<Bytes> {
         _ => return None,
     };
     Some(blob.slice_ref(input.split_off(..len)?))
+}
+
+/// The hashes of Redis 2.4 and earlier. A value's length is followed by the number of unused bytes after the value.
+pub(super) fn zipmap(blob: &Bytes) -> Result<Elements> {
+    fn length(input: &mut &[u8]) -> Option<usize> {
+        match take(input)? {
+            [0xfe] => Some(u32::from_le_bytes(take(input)?) as usize),
+            [len] => (len != END).then_some(len.into()),
+        }
+    }
+    let decode = || {
+        let (mut input, mut elements) = (blob.strip_suffix(&[END])?.get(1..)?, Vec::new());
+        while !input.is_empty() {
+            let len = length(&mut input)?;
+            put_bytes(&mut elements, input.split_off(..len)?);
+            let (len, [unused]) = (length(&mut input)?, take(&mut input)?);
+            put_bytes(&mut elements, &input.split_off(..len + usize::from(unused))?[..len]);
+        }
+        Some(Elements { rest: elements.into(), entry: |blob, input| Some(blob.slice_ref(take_bytes(input)?)) })
+    };
+    decode().ok_or(Error::Damaged("a zipmap is invalid"))
 }
 
 pub(super) fn intset(blob: &Bytes) -> Result<Elements> {

@@ -63,6 +63,21 @@ fn templates_supply_the_field_names_of_hashes() {
 }
 
 #[test]
+fn zipmaps_may_have_unused_bytes_after_a_value() {
+    let zipmap = b"\x02\x01a\x01\x02v??\x01b\x00\x00\xff";
+    let decode = |zipmap: &[u8]| decode_dump(&dump(&[&[9, zipmap.len() as u8], zipmap].concat()), 100).unwrap();
+    assert_eq!(json_of(&decode(zipmap).unwrap()), json!({ "a": "v", "b": "" }));
+    assert!(matches!(decode(&zipmap[..7]), Err(Error::Damaged(_))));
+}
+
+#[test]
+fn only_the_mark_of_a_diskless_transfer_may_follow_a_file() {
+    for (trailer, is_valid) in [("a1".repeat(20), true), ("a1".repeat(21), false), ("*1".repeat(20), false)] {
+        assert_eq!(read_all(&[FILES[1], trailer.as_bytes()].concat()).is_ok(), is_valid, "{trailer}");
+    }
+}
+
+#[test]
 fn a_payload_must_be_whole_consistent_and_within_the_limit() {
     let decode = |body: &[u8], limit| decode_dump(&dump(body), limit).unwrap();
     // One literal byte, then nine copies of it.

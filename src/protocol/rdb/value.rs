@@ -6,7 +6,7 @@ use std::io::Read;
 use bytes::Bytes;
 
 use super::input::Input;
-use super::packed::{Elements, Unpack, intset, listpack, ziplist};
+use super::packed::{Elements, Unpack, intset, listpack, ziplist, zipmap};
 use super::{Error, Result, Value, stream};
 use crate::protocol::collection::CollectionType::{self, Hash, List, Set, SortedSet};
 use crate::protocol::collection::{Collection, Editor, dict};
@@ -109,6 +109,7 @@ impl<R: Read> Decoder<R> {
             4 => self.counted(Hash, |input, hash| add_field(input, hash, 0))?,
             5 => self.counted(SortedSet, |input, set| add_member(input, set, binary_score))?,
             7 => return Ok(Value::Unsupported(format!("the module type {} is not supported", self.skip_module()?))),
+            9 => self.packed(Hash, zipmap)?,
             10 => self.packed(List, ziplist)?,
             11 => self.packed(Set, intset)?,
             12 => self.packed(SortedSet, ziplist)?,

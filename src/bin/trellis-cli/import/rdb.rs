@@ -17,6 +17,8 @@ use super::{CHUNK_BYTES, CHUNKS_AHEAD};
 
 /// A chunk also ends after this many records, because compressed values expand.
 const CHUNK_RECORDS: usize = 256;
+pub(super) const AOF_BASE: &str = "this is only the base of an append-only file or directory, without the later writes; \
+    start Redis on the directory, and migrate from it or import the file from its BGSAVE";
 pub(crate) const NO_DATABASE: &str = "only databases 0 to 15 exist";
 
 /// The command that makes a key equal to its copy from Redis, or the reason why there is none.
@@ -84,6 +86,9 @@ impl Verified {
         let check = move || {
             let mut reader = reader(&file).map_err(|error| error.to_string())?;
             while reader.read().map_err(|error| format!("{error} (at byte {})", reader.offset()))?.is_some() {}
+            if reader.is_aof_base() {
+                return Err(AOF_BASE.into());
+            }
             let (size, stream_database) = (reader.offset(), reader.stream_database());
             Ok(Self { file, size, stream_database })
         };

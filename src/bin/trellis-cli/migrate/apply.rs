@@ -210,6 +210,9 @@ impl<'a> Applier<'a> {
             Kind::Select(selected) => self.stream.database = selected,
             Kind::Swap([a, b]) if a == b || !scope.includes(a) && !scope.includes(b) => {}
             Kind::Swap(_) => batch.steps.push(stop("which is not supported")),
+            Kind::SlotMove => {
+                batch.steps.push(stop("which moves a key between shards; migrate again after resharding"))
+            }
             Kind::LoadFunctions => self.progress.lose("a new function library", "functions are not supported"),
             // One of the two databases may be out of scope.
             Kind::Transfer { key, to, deletes } => {
@@ -217,7 +220,7 @@ impl<'a> Applier<'a> {
                 batch.steps.push(Step::MarkStale(databases.map(|database| (database, key.clone())).collect()));
             }
             Kind::FlushDatabase | Kind::Write(_) if !scope.includes(database) => {}
-            Kind::FlushAll | Kind::FlushDatabase if scope.is_shared => {
+            Kind::FlushAll | Kind::FlushDatabase if scope.is_merge || scope.is_cluster => {
                 batch.steps.push(stop("which would delete the cluster's other keys"));
             }
             Kind::FlushAll => batch.push(command, Step::Write { name, keys: Vec::new(), probes: 0 }),

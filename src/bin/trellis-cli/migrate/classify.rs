@@ -23,6 +23,8 @@ pub(super) enum Kind {
     FlushAll,
     FlushDatabase,
     LoadFunctions,
+    /// A key arrives from another shard of a Redis Cluster.
+    SlotMove,
     /// Writes a key in another database. `MOVE` also deletes it in the current one.
     Transfer {
         key: Bytes,
@@ -46,6 +48,7 @@ pub(super) fn classify(name: &str, args: &[Bytes]) -> Kind {
         ("ping" | "replconf" | "multi" | "exec" | "publish" | "spublish" | "script" | "function", _) => {
             return Kind::Ignored;
         }
+        ("restore-asking", _) => return Kind::SlotMove,
         ("select", _) => return Kind::Select(number(0)),
         ("swapdb", _) => return Kind::Swap([number(0), number(1)]),
         ("flushall", _) => return Kind::FlushAll,

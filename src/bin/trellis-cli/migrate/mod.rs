@@ -8,10 +8,14 @@ mod source;
 mod spool;
 mod stale;
 mod stream;
+mod topology;
+mod verify;
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::PathBuf;
+
+use futures_util::future::try_join_all;
+use tokio::sync::Barrier;
 
 use trellis::base::database::DATABASES;
 use trellis::net::Net;
@@ -23,6 +27,8 @@ use self::source::Source;
 use self::spool::Spool;
 use self::stale::{Filters, NameFilter};
 use self::stream::Stream;
+use self::topology::Shards;
+use self::verify::verify;
 use super::address::{Address, Credentials};
 use super::cluster::Cluster;
 use super::connect_options::{client_certificate, read, read_password};
@@ -38,7 +44,7 @@ use super::{Failure, items};
 pub(crate) struct Migrate {
     #[arg(
         value_parser = Address::parse,
-        help = "The server to copy: redis://[USER:PASSWORD@]HOST[:PORT][/DB], rediss://..., HOST:PORT or a socket path"
+        help = "A server, Sentinel or member of a Redis Cluster: redis://[USER:PASSWORD@]HOST[:PORT][/DB], rediss://..., HOST:PORT or a socket path"
     )]
     source: Address,
     /// After the copy, apply the source's writes and show the lag, until Ctrl-C or SIGTERM
@@ -47,6 +53,9 @@ pub(crate) struct Migrate {
     /// Allow a cluster that has keys; those with the same name are replaced
     #[arg(long)]
     merge: bool,
+    /// The master to copy, if the source is a Sentinel that monitors several
+    #[arg(long, value_name = "NAME")]
+    source_master: Option<String>,
     /// User on the source [default: default]
     #[arg(long, value_name = "NAME")]
     source_user: Option<String>,
@@ -69,8 +78,11 @@ pub(crate) struct Migrate {
 struct Scope {
     /// The only database to copy.
     database: Option<u64>,
-    /// The cluster may hold keys from elsewhere, which a flush on the source must not delete.
-    is_shared: bool,
+    /// The cluster may hold keys from elsewhere.
+    is_merge: bool,
+    /// The source is a Redis Cluster, and whether only the addressed shard is copied.
+    is_cluster: bool,
+    is_one_shard: bool,
 }
 
 impl Scope {
@@ -79,92 +91,168 @@ impl Scope {
     }
 }
 
+/// What the copies of all shards share.
+struct Job<'a> {
+    cluster: &'a Cluster,
+    scope: Scope,
+    follow: bool,
+    /// No shard is followed before all are copied, so that one Ctrl-C cuts all of them over.
+    copied: Barrier,
+}
+
+/// A copy that has stopped. It has no progress if nothing was written.
+type Stopped = (Option<Progress>, Failure);
+
 impl Migrate {
-    fn endpoint(&self) -> Result<Endpoint, Failure> {
-        let address = self.source.clone();
+    /// How to reach `server`, which is the source or a server that the source names.
+    fn endpoint(&self, server: &str) -> Result<Endpoint, Failure> {
         let password = self.source_password_file.as_deref().map(read_password).transpose()?;
-        let login = address.login(Credentials { user: self.source_user.clone(), password }, None);
+        let login = self.source.login(Credentials { user: self.source_user.clone(), password }, None);
         let login = login.map_err(|reason| Failure::Usage(format!("{reason}: give --source-password-file")))?;
         let ca = self.source_tls_ca.as_deref().map(read).transpose()?;
         let own = client_certificate(self.source_tls_cert.as_deref(), self.source_tls_key.as_deref())?;
-        let host = address.server.rsplit_once(':').map_or("localhost", |(host, _)| host);
-        let uses_tls = address.needs_tls || ca.is_some() || own.is_some();
+        let host = server.rsplit_once(':').map_or("localhost", |(host, _)| host);
+        let uses_tls = self.source.needs_tls || ca.is_some() || own.is_some();
         let host_tls = uses_tls.then(|| HostTls::new(host, ca.as_deref(), own.as_ref())).transpose();
         let host_tls = host_tls.map_err(|error| Failure::Usage(format!("TLS for the source: {error}")))?;
-        Ok(Endpoint { login, server: address.server, connector: Net::Os.into(), host_tls })
+        Ok(Endpoint { login, server: server.to_owned(), connector: Net::Os.into(), host_tls })
+    }
+
+    /// Connects to the source, or to its master if it is a Sentinel.
+    async fn connect(&self) -> Result<Source, Failure> {
+        let mut source = Source::connect(self.endpoint(&self.source.server)?).await?;
+        let Some(master) = source.sentinel_master(self.source_master.as_deref()).await? else { return Ok(source) };
+        report(format_args!("the source is a Sentinel; copying its master {master}"));
+        Source::connect(self.endpoint(&master)?).await
+    }
+
+    /// Connects to every server that has a part of the data, and checks that it can be copied.
+    async fn connect_all(&self, servers: &[String], shards: &Option<Shards>) -> Result<Vec<Source>, Failure> {
+        let connect = async |server: &String| {
+            let mut source = Source::connect(self.endpoint(server)?).await?;
+            source.check_link().await?;
+            source.check_slots(shards).await?;
+            Ok(source)
+        };
+        try_join_all(servers.iter().map(connect)).await
     }
 
     pub(crate) async fn run(self, cluster: &Cluster) -> Result<(), Failure> {
-        let mut source = Source::connect(self.endpoint()?).await?;
+        let mut addressed = self.connect().await?;
         if !self.merge {
             require_empty(cluster).await?;
         }
-        let is_shard = source.info("cluster").await?.get("cluster_enabled").is_some_and(|enabled| enabled == "1");
-        if is_shard {
-            report("the source is one shard of a Redis Cluster: migrate every primary, each with --merge");
+        let (shards, addressed) = (addressed.shards().await?, vec![addressed.endpoint.server]);
+        let servers = shards.as_ref().map_or_else(|| addressed.clone(), |shards| shards.keys().cloned().collect());
+        // With these flags, earlier releases ran once for each primary. Each run would apply every write.
+        let is_one_shard = shards.is_some() && self.merge && self.follow;
+        if is_one_shard {
+            report("following one shard of a Redis Cluster: do so for every primary, or omit --merge to follow all");
+        } else if shards.is_some() {
+            report(format_args!("the source is a Redis Cluster; copying its {} primaries", servers.len()));
         }
-        let scope = Scope { database: self.source.database, is_shared: self.merge || is_shard };
-        let (databases, others): (BTreeMap<_, _>, _) =
-            source.databases().await?.into_iter().partition(|(database, _)| scope.includes(*database));
-        for (database, keys) in others {
+        if self.follow {
+            report("while it follows, this command counts as a replica towards WAIT on the source");
+        }
+        let scope =
+            Scope { database: self.source.database, is_merge: self.merge, is_cluster: shards.is_some(), is_one_shard };
+        let sources = self.connect_all(if is_one_shard { &addressed } else { &servers }, &shards).await?;
+        let job = Job { cluster, scope, follow: self.follow, copied: Barrier::new(sources.len()) };
+        let evictions = Evictions::read(cluster).await;
+        let (mut progress, mut result) = match try_join_all(sources.into_iter().map(|source| job.copy(source))).await {
+            Ok(parts) => (parts.into_iter().reduce(Progress::merged).ok_or_else(no_shards)?, Ok(())),
+            Err((Some(progress), failure)) => (progress, Err(failure)),
+            Err((None, failure)) => return Err(failure),
+        };
+        evictions.report(cluster, &mut progress).await;
+        if result.is_ok() && progress.failed == 0 {
+            result = async { verify(cluster, &mut self.connect_all(&servers, &shards).await?, scope).await }.await;
+        }
+        progress.conclude(cluster.json, result)
+    }
+}
+
+fn no_shards() -> Failure {
+    Failure::Request("the source is a Redis Cluster in which no primary has a slot".into())
+}
+
+impl Job<'_> {
+    /// Copies one server.
+    async fn copy(&self, mut source: Source) -> Result<Progress, Stopped> {
+        let before_writing = |failure| (None, failure);
+        let mut databases = source.databases().await.map_err(before_writing)?;
+        for (database, keys) in databases.iter_mut().flat_map(|all| all.extract_if(.., |n, _| !self.scope.includes(*n)))
+        {
             report(format_args!("skipping database {database} with {keys} keys: the URL selects another"));
         }
-        let evictions = Evictions::read(cluster).await;
+        if self.follow {
+            source.offset().await.map_err(before_writing)?;
+        }
         report(format_args!("requesting a snapshot from {}", source.endpoint.server));
-        let (mut progress, result) = match Replica::start(source.endpoint.clone(), self.follow).await {
+        let (progress, result) = match Replica::start(source.endpoint.clone(), self.follow).await {
             Ok((replica, file)) if self.follow => {
                 let spool = Spool::new(replica.offset);
                 // The stream is received from the start, because the source disconnects a replica that does not read.
                 tokio::select! {
-                    outcome = load(cluster, file, scope, Some((source, &spool))) => outcome?,
+                    outcome = self.load(file, Some((source, &spool))) => outcome.map_err(before_writing)?,
                     never = replica.receive_into(&spool) => match never {},
                 }
             }
             Ok((replica, file)) => {
                 drop(replica);
-                load(cluster, file, scope, None).await?
+                self.load(file, None).await.map_err(before_writing)?
             }
             Err(Failure::Request(reason)) if self.follow => {
-                return Err(Failure::Request(format!("{reason}; --follow needs the commands PSYNC and REPLCONF")));
+                return Err((
+                    None,
+                    Failure::Request(format!("{reason}; --follow needs the commands PSYNC and REPLCONF")),
+                ));
             }
             Err(Failure::Request(reason)) => {
+                let refused = || (None, Failure::Request(format!("{reason}; copying key by key needs INFO or DBSIZE")));
+                let databases = databases.ok_or_else(refused)?;
                 report(format_args!("{reason}; copying key by key instead, which is not a point-in-time copy"));
-                let mut loader = Loader::new(cluster, Progress::of("migrated", Some(databases.values().sum()), false));
+                let mut loader =
+                    Loader::new(self.cluster, Progress::of("migrated", Some(databases.values().sum()), false));
                 let result = source.scan(databases.into_keys(), &mut loader).await;
                 (loader.progress, result)
             }
-            Err(failure) => return Err(failure),
+            Err(failure) => return Err((None, failure)),
         };
-        evictions.report(cluster, &mut progress).await;
-        progress.conclude(cluster.json, result)
-    }
-}
-
-/// Loads the snapshot, and then follows the stream if one is given. The outer error means that nothing was written.
-async fn load(
-    cluster: &Cluster,
-    file: File,
-    scope: Scope,
-    stream: Option<(Source, &Spool)>,
-) -> Result<(Progress, Result<(), Failure>), Failure> {
-    let (snapshot, mut filters) = (Verified::check(file, "the source's snapshot").await?, Filters::default());
-    if scope.is_shared && stream.is_some() {
-        filters.existing = existing_keys(cluster).await?;
-    }
-    let mut loader = Loader::new(cluster, Progress::of("migrated", Some(snapshot.size), true));
-    let database = snapshot.stream_database;
-    let loading = snapshot.load(&mut loader, |key| {
-        if key.expires_at.is_some() {
-            filters.expiring.insert(&key.name);
+        match result {
+            Ok(()) => Ok(progress),
+            Err(failure) => Err((Some(progress), failure)),
         }
-        scope.includes(key.database)
-    });
-    let (mut result, mut progress) = (loading.await, loader.progress);
-    if let (Ok(()), Some((source, spool))) = (&result, stream) {
-        let applier = Applier::connect(cluster, source, Stream::new(spool, database), scope, filters, &mut progress);
-        result = async { applier.await?.run().await }.await;
     }
-    Ok((progress, result))
+
+    /// Loads the snapshot, and then follows the stream if one is given. The outer error means that nothing was written.
+    async fn load(
+        &self,
+        file: File,
+        stream: Option<(Source, &Spool)>,
+    ) -> Result<(Progress, Result<(), Failure>), Failure> {
+        let Self { cluster, scope, .. } = *self;
+        let (snapshot, mut filters) = (Verified::check(file, "the source's snapshot").await?, Filters::default());
+        if scope.is_merge && stream.is_some() {
+            filters.existing = existing_keys(cluster).await?;
+        }
+        let mut loader = Loader::new(cluster, Progress::of("migrated", Some(snapshot.size), true));
+        let database = snapshot.stream_database;
+        let loading = snapshot.load(&mut loader, |key| {
+            if key.expires_at.is_some() {
+                filters.expiring.insert(&key.name);
+            }
+            scope.includes(key.database)
+        });
+        let (mut result, mut progress) = (loading.await, loader.progress);
+        if let (Ok(()), Some((source, spool))) = (&result, stream) {
+            self.copied.wait().await;
+            let applier =
+                Applier::connect(cluster, source, Stream::new(spool, database), scope, filters, &mut progress);
+            result = async { applier.await?.run().await }.await;
+        }
+        Ok((progress, result))
+    }
 }
 
 async fn existing_keys(cluster: &Cluster) -> Result<NameFilter, Failure> {

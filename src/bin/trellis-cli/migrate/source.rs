@@ -16,6 +16,8 @@ use super::Failure;
 /// Limits of one request for copies. A single key may be larger.
 pub(super) const COPY_KEYS_MAX: usize = 500;
 const COPY_BYTES_MAX: i64 = 8 << 20;
+/// The databases that are counted one by one without `INFO`.
+const DATABASES_MAX: u64 = 65_536;
 
 /// A database and a key in it.
 pub(super) type KeyId = (u64, Bytes);
@@ -34,21 +36,37 @@ pub(super) struct Source {
     connection: Option<Connection>,
     /// The server has `PEXPIRETIME`, which Redis 7 added.
     has_expire_time: bool,
+    /// The user may run `INFO`.
+    has_info: bool,
 }
 
-fn offset_in(info: &BTreeMap<String, String>) -> u64 {
-    info.get("master_repl_offset").and_then(|offset| offset.parse().ok()).unwrap_or(0)
+/// The end of the replication stream, from the reply of `INFO replication` or of `ROLE`.
+fn offset_in(reply: &Value) -> Option<u64> {
+    match reply {
+        Value::Array(role) => match role[..] {
+            [_, Value::Int(offset), _] | [_, _, _, _, Value::Int(offset)] => offset.try_into().ok(),
+            _ => None,
+        },
+        info => info_fields(info).get("master_repl_offset")?.parse().ok(),
+    }
 }
 
 impl Source {
     pub(super) async fn connect(endpoint: Endpoint) -> Result<Self, Failure> {
         let mut connection = endpoint.connect().await?;
-        let reply = connection.pipeline(vec![args!["PEXPIRETIME", ""]]).await?;
-        Ok(Self {
+        let replies = connection.pipeline(vec![args!["PEXPIRETIME", ""], args!["INFO", "replication"]]).await?;
+        let source = Self {
             endpoint,
             connection: Some(connection),
-            has_expire_time: !text(&reply[0]).starts_with("ERR unknown"),
-        })
+            has_expire_time: !text(&replies[0]).starts_with("ERR unknown"),
+            has_info: !matches!(replies[1], Value::Error(_)),
+        };
+        if text(&replies[1]).starts_with("NOAUTH") { Err(source.refusal(&replies[1])) } else { Ok(source) }
+    }
+
+    /// Returns the reply to a command that does not write. It may be an error.
+    pub(super) async fn ask(&mut self, command: Args) -> Result<Value, Failure> {
+        Ok(self.pipeline(vec![command]).await?.remove(0))
     }
 
     /// Reconnects once, because the source may have closed an idle connection. The commands must not write.
@@ -65,30 +83,70 @@ impl Source {
         Ok(replies)
     }
 
-    fn refusal(&self, reply: &Value) -> Failure {
+    pub(super) fn refusal(&self, reply: &Value) -> Failure {
         let hint = if text(reply).starts_with("NOAUTH") { " Give --source-password-file" } else { "" };
         Failure::Request(format!("{} refused: {}{hint}", self.endpoint.server, text(reply)))
     }
 
-    pub(super) async fn info(&mut self, section: &str) -> Result<BTreeMap<String, String>, Failure> {
-        match &self.pipeline(vec![args!["INFO", section]]).await?[0] {
-            refusal @ Value::Error(_) => Err(self.refusal(refusal)),
-            reply => Ok(info_fields(reply)),
+    /// Returns `None` if the user may not run `INFO`.
+    pub(super) async fn info(&mut self, section: &str) -> Result<Option<BTreeMap<String, String>>, Failure> {
+        match self.ask(args!["INFO", section]).await? {
+            _ if !self.has_info => Ok(None),
+            refusal @ Value::Error(_) => Err(self.refusal(&refusal)),
+            reply => Ok(Some(info_fields(&reply))),
         }
+    }
+
+    pub(super) async fn field(&mut self, section: &str, name: &str) -> Result<Option<String>, Failure> {
+        Ok(self.info(section).await?.and_then(|mut fields| fields.remove(name)))
+    }
+
+    fn offset_command(&self) -> Args {
+        if self.has_info { args!["INFO", "replication"] } else { args!["ROLE"] }
     }
 
     /// The end of the source's replication stream.
     pub(super) async fn offset(&mut self) -> Result<u64, Failure> {
-        Ok(offset_in(&self.info("replication").await?))
+        let reply = self.ask(self.offset_command()).await?;
+        offset_in(&reply)
+            .ok_or_else(|| Failure::Request(format!("--follow needs INFO or ROLE: {}", self.refusal(&reply))))
     }
 
-    /// The number of keys in each database that has any.
-    pub(super) async fn databases(&mut self) -> Result<BTreeMap<u64, u64>, Failure> {
+    /// The number of keys in each database that has any, if the user may learn it.
+    pub(super) async fn databases(&mut self) -> Result<Option<BTreeMap<u64, u64>>, Failure> {
         let parse = |(name, fields): (String, String)| {
             let keys = fields.strip_prefix("keys=")?.split(',').next()?;
             Some((name.strip_prefix("db")?.parse().ok()?, keys.parse().ok()?))
         };
-        Ok(self.info("keyspace").await?.into_iter().filter_map(parse).collect())
+        if let Some(info) = self.info("keyspace").await? {
+            return Ok(Some(info.into_iter().filter_map(parse).collect()));
+        }
+        let mut counts = BTreeMap::new();
+        for database in 0..DATABASES_MAX {
+            match &self.pipeline(vec![args!["SELECT", database.to_string()], args!["DBSIZE"]]).await?[..] {
+                [Value::Simple(_), Value::Int(keys)] => {
+                    counts.extend((*keys > 0).then(|| (database, keys.unsigned_abs())))
+                }
+                [refusal, Value::Int(_)] if text(refusal).starts_with("ERR") && database > 0 => break,
+                _ => return Ok(None),
+            }
+        }
+        Ok(Some(counts))
+    }
+
+    /// Returns the next cursor, unless the page is the last, and the keys.
+    pub(super) async fn scan_page(
+        &mut self,
+        database: u64,
+        cursor: &str,
+    ) -> Result<(Option<String>, Vec<Bytes>), Failure> {
+        scan_page(&self.pipeline(scan_request(database, cursor)).await?).map_err(|reply| self.refusal(reply))
+    }
+
+    pub(super) async fn times_to_live(&mut self, database: u64, names: &[Bytes]) -> Result<Vec<Value>, Failure> {
+        let keys: Vec<KeyId> = names.iter().map(|name| (database, name.clone())).collect();
+        let ttls = self.for_each_key(&keys, |name| vec![args!["PTTL", name]]).await?;
+        ttls.iter().find(|ttl| matches!(ttl, Value::Error(_))).map(|error| self.refusal(error)).map_or(Ok(ttls), Err)
     }
 
     /// The keys of a command. The source is asked unless they are at fixed positions of a command that Trellis knows.
@@ -131,9 +189,10 @@ impl Source {
             has_room
         });
         let (keys, expiry) = (&keys[..fitting.count()], if self.has_expire_time { "PEXPIRETIME" } else { "PTTL" });
+        let offset_command = with_offsets.then(|| self.offset_command());
         let transaction = |name: &Bytes| {
             let reads = [args!["MULTI"], args!["DUMP", name], args![expiry, name], args!["TIME"]];
-            reads.into_iter().chain(with_offsets.then(|| args!["INFO", "replication"])).chain([args!["EXEC"]]).collect()
+            reads.into_iter().chain(offset_command.clone()).chain([args!["EXEC"]]).collect()
         };
         let replies = self.for_each_key(keys, transaction).await?;
         let copies = keys.iter().zip(&replies).map(|(id, reply)| self.parse_copy(id.clone(), reply).ok_or(reply));
@@ -156,7 +215,7 @@ impl Source {
             other => (rdb::Value::Unsupported(text(other)), 0),
         };
         let key = Key { database, name, expires_at: (*expiry >= 0).then(|| base.saturating_add(*expiry)), value };
-        Some(KeyCopy { offset: info.first().map_or(0, |info| offset_in(&info_fields(info))), key, size })
+        Some(KeyCopy { offset: info.first().and_then(offset_in).unwrap_or(0), key, size })
     }
 
     /// Copies databases key by key, for a server that does not allow replicas.
@@ -176,8 +235,7 @@ impl Source {
         for database in databases {
             let mut next = Some("0".to_owned());
             while let Some(cursor) = next {
-                let replies = self.pipeline(scan_request(database, &cursor)).await?;
-                let (cursor, names) = scan_page(&replies).map_err(|reply| self.refusal(reply))?;
+                let (cursor, names) = self.scan_page(database, &cursor).await?;
                 let mut keys: Vec<KeyId> = names.into_iter().map(|name| (database, name)).collect();
                 while !keys.is_empty() {
                     let copies = self.copy(&keys, false).await?;
