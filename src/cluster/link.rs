@@ -104,6 +104,13 @@ impl Link {
         self.stalled = false;
     }
 
+    /// Ends the retry delay, because the peer is known to be back.
+    pub(crate) fn allow_dial(&mut self) {
+        if let Phase::Closed { until } = &mut self.phase {
+            *until = Moment::ZERO;
+        }
+    }
+
     /// Records that the peer sent bytes or accepted blocked output.
     pub fn record_activity(&mut self, at: Moment) {
         if at > self.quiet_since {

@@ -127,6 +127,10 @@ impl PeerChannel {
         self.link.may_dial(now)
     }
 
+    pub(super) fn allow_dial(&mut self) {
+        self.link.allow_dial();
+    }
+
     pub(super) fn is_generation(&self, generation: u64) -> bool {
         self.link.is_current(generation)
     }

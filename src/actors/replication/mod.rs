@@ -416,13 +416,18 @@ impl Handler<view::ViewChanged> for Replication {
         let is_gone =
             |peer: &PeerIx| incarnation_of(&self.view, *peer) != incarnation_of(&view, *peer) || is_down(*peer);
         let gone: Vec<PeerIx> = self.channels.keys().copied().filter(is_gone).collect();
-        self.view = view;
+        let old = std::mem::replace(&mut self.view, view.clone());
         for peer in gone {
             self.break_link(peer, "the member is down, removed or restarted");
             if self.view.peer(peer).is_none() {
                 self.channels.remove(&peer);
                 self.hints.forget(peer);
             }
+        }
+        // A member that is back must be reachable at once, because its subscriptions are confirmed from now on.
+        let is_back = |peer| !old.may_answer(peer) || incarnation_of(&old, peer) != incarnation_of(&view, peer);
+        for (_, channel) in self.channels.iter_mut().filter(|(peer, _)| view.may_answer(**peer) && is_back(**peer)) {
+            channel.allow_dial();
         }
         // Start handoff at once for members that have returned.
         if self.hand_over(ctx) {
