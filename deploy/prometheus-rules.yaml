@@ -36,6 +36,15 @@ groups:
         expr: trellis_disk_failed == 1
         labels: {severity: critical}
         annotations: {summary: "{{ $labels.instance }} cannot write or offload values: its disk is full or has failed"}
+      - alert: TrellisDiskLow
+        expr: trellis_disk_low == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} has too little disk space for blobs"}
+      - alert: TrellisBlobsLost
+        expr: max by (job) (trellis_blobs_lost) > 0
+        labels: {severity: critical}
+        annotations: {summary: "{{ $value }} blobs have lost a chunk"}
       - alert: TrellisWritesRefused
         expr: rate(trellis_writes_refused_oom_total[5m]) > 0
         for: 1m

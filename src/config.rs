@@ -31,7 +31,7 @@ pub(crate) use settings::FileSettings;
 pub use settings::Settings;
 
 use address::{advertise, host};
-use quantity::{parse_duration, parse_duration_or_ms, parse_size};
+use quantity::{DURATION_SYNTAX as DURATION, parse_duration, parse_duration_or_ms, parse_size};
 use secrets::SecurityConfig;
 
 /// Offset of the default admin port from the main port.
@@ -268,6 +268,9 @@ impl Config {
         let s = settings;
         let port = number("port", s.port.as_deref().ok_or(ConfigError::NoPort)?, 0..=u16::MAX)?;
         refuse_unexpanded_paths(s)?;
+        let memory_bytes_max = Some(parse_or("max-memory", &s.max_memory, 0, SIZE, parse_size)?).filter(|n| *n > 0);
+        let hints_bytes =
+            memory_bytes_max.map_or(u64::MAX, |bytes| bytes / HINTS_SHARE).min(limits::HINTS_BYTES_DEFAULT);
         let config = Self {
             host: parse_or("host", &s.host, Ipv4Addr::LOCALHOST.into(), "an IP address", host)?,
             port,
@@ -284,12 +287,11 @@ impl Config {
                 replication,
             )?,
             consistency: parse_or("consistency", &s.consistency, Level::One, "one, quorum or all", |t| t.parse().ok())?,
-            memory_bytes_max: parse_or("max-memory", &s.max_memory, 0, SIZE, parse_size)
-                .map(|n| (n > 0).then_some(n))?,
+            memory_bytes_max,
             eviction: parse_or("eviction", &s.eviction, Eviction::Lru, EVICTION, |t| {
                 Eviction::named(&t.to_ascii_lowercase())
             })?,
-            hints_bytes_max: parse_or("max-hints", &s.max_hints, limits::HINTS_BYTES_DEFAULT, SIZE, parse_size)?,
+            hints_bytes_max: parse_or("max-hints", &s.max_hints, hints_bytes, SIZE, parse_size)?,
             value_bytes_max: value_bytes_max(s.max_value_size.as_deref())?,
             connections_max: number_or("max-connections", &s.max_connections, CONNECTIONS_DEFAULT, 1..=1_000_000)?,
             client_timeout: parse_or("client-timeout", &s.client_timeout, Duration::ZERO, DURATION, parse_duration)
@@ -326,9 +328,9 @@ impl Config {
         !self.host.is_loopback()
     }
 
-    /// Returns true if `value_bytes_max` exceeds one thread's share of `memory_bytes_max`.
+    /// Returns true if `value_bytes_max` exceeds `memory_bytes_max`.
     pub fn refuses_large_values(&self) -> bool {
-        self.memory_bytes_max.is_some_and(|bytes| bytes / (self.threads as u64) < self.value_bytes_max as u64)
+        self.memory_bytes_max.is_some_and(|bytes| bytes < self.value_bytes_max as u64)
     }
 
     /// Checks constraints between settings.
@@ -368,9 +370,11 @@ impl Config {
     }
 }
 
+/// By default, hints may use the memory limit divided by this.
+const HINTS_SHARE: u64 = 8;
+
 const NAME: &str = "a name: 1 to 64 of a-z A-Z 0-9 . _ -";
-const SIZE: &str = "a size: bytes, or a whole number with kb, mb, gb or tb (1024s), k, m or g (1000s), such as 1536mb";
-const DURATION: &str = "a duration: 0, or a whole number with ms, s, m, h or d";
+const SIZE: &str = "a size: bytes, or a number with kb, mb, gb or tb (1024s), k, m or g (1000s), such as 1.5gb";
 const EVICTION: &str = "lru, lfu, none or disk, by Redis's names allkeys-lru, allkeys-lfu or noeviction";
 const CLASSES: &str = "letters of Ag$lshzxeKEtmdn";
 const REPLICATION: &str = "a number of copies from 1 to 255, or `all`";
@@ -430,7 +434,7 @@ fn milliseconds(
     default_ms: u64,
     range_ms: RangeInclusive<u64>,
 ) -> Result<Duration, ConfigError> {
-    let expected = "milliseconds, or a whole number with ms, s, m, h or d";
+    let expected = "milliseconds, or a duration such as 500ms or 2s";
     let duration = parse_or(name, text, Duration::from_millis(default_ms), expected, parse_duration_or_ms)?;
     let value = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let (min, max) = (*range_ms.start(), *range_ms.end());

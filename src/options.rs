@@ -5,13 +5,14 @@ use std::ffi::OsString;
 use std::io::Write;
 use std::path::PathBuf;
 
-use clap::error::{ContextKind, ContextValue};
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, Parser};
 
 use crate::config::{Config, ConfigError, FileSettings, Services, Settings, redact};
 
 #[doc(hidden)]
 pub mod dev;
+mod redis_names;
 pub mod secrets;
 #[doc(hidden)]
 pub mod text;
@@ -83,14 +84,15 @@ struct Flags {
     /// Default consistency level: one, quorum or all [default: one]
     #[arg(long, value_name = "LEVEL", env = "TRELLIS_CONSISTENCY")]
     consistency: Option<String>,
-    /// Memory limit for data, split evenly among threads (at least 1mb each); 0 is unlimited [default: 0]
+    /// Memory limit for all data of the node, at least 1mb per thread; 0 is unlimited [default: 0]
     #[arg(long, value_name = "SIZE", env = "TRELLIS_MAX_MEMORY")]
     max_memory: Option<String>,
     /// Policy at the memory limit: `lru` or `lfu` evicts the least recently or least frequently used keys, `none`
     /// rejects writes, `disk` offloads cold values to disk [default: lru]
     #[arg(long, value_name = "POLICY", env = "TRELLIS_EVICTION")]
     eviction: Option<String>,
-    /// Memory limit for hinted handoff, split evenly among threads; 0 disables hints [default: 64mb]
+    /// Memory limit for hinted handoff, split evenly among threads; 0 disables hints [default: 64mb, or an eighth of
+    /// --max-memory if that is less]
     #[arg(long, value_name = "SIZE", env = "TRELLIS_MAX_HINTS")]
     max_hints: Option<String>,
     /// Maximum value size, 64kb to 512mb [default: 64mb]
@@ -167,7 +169,7 @@ struct Flags {
 }
 
 const AFTER_HELP: &str = "`trellis dev` runs a local three-node cluster.\n\nEach option is also an environment variable (--node-id: TRELLIS_NODE_ID) and a key of the --config file \
-(node-id = \"a\");\nflags come first, then the environment, then the file. Durations: 500ms 60s 10m 2h 7d. Sizes: bytes, 512kb 64mb 1gb.";
+(node-id = \"a\");\nflags come first, then the environment, then the file. Durations: 500ms 60s 1h30m 7d. Sizes: bytes, 512kb 64mb 1.5gb.";
 
 /// Limits on the number and length of unknown variable names that are reported.
 const UNKNOWN_MAX: usize = 8;
@@ -246,7 +248,7 @@ pub fn from_process() -> Result<(Config, bool), OptionsError> {
 pub fn from_process_with_warnings(warnings: &mut Vec<String>) -> Result<(Config, Services, bool), OptionsError> {
     // This respects the CPU affinity and the cgroup's CPU limit. One core is left to the kernel and the other threads.
     let default_threads = std::thread::available_parallelism().map_or(1, |cores| cores.get() - 1);
-    let flags: Flags = parse_redacted(std::env::args_os())?;
+    let flags = parse_flags(std::env::args_os())?;
     let only_check = flags.check_config;
     let (config, services) = from_flags(flags, default_threads, warnings)?;
     Ok((config, services, only_check))
@@ -275,12 +277,22 @@ pub fn parse_redacted<P: Parser>(args: impl IntoIterator<Item = OsString>) -> Re
     })
 }
 
+/// Like [`parse_redacted`], and names the equivalent of a flag of `redis-server`.
+fn parse_flags(args: impl IntoIterator<Item = OsString>) -> Result<Flags, clap::Error> {
+    parse_redacted(args).map_err(|error: clap::Error| match error.get(ContextKind::InvalidArg) {
+        Some(ContextValue::String(flag)) if let Some(advice) = redis_names::advice(flag) => {
+            clap::Error::raw(ErrorKind::UnknownArgument, advice + "\n")
+        }
+        _ => error,
+    })
+}
+
 /// Loads a configuration from the given arguments, which start with the program name.
 ///
 /// # Errors
 /// See [`from_process`].
 pub fn from_args(args: impl IntoIterator<Item = OsString>, cores: usize) -> Result<Config, OptionsError> {
-    from_flags(parse_redacted(args)?, cores, &mut Vec::new()).map(|(config, _)| config)
+    from_flags(parse_flags(args)?, cores, &mut Vec::new()).map(|(config, _)| config)
 }
 
 fn from_flags(mut flags: Flags, cores: usize, warnings: &mut Vec<String>) -> Result<(Config, Services), OptionsError> {
@@ -465,8 +477,8 @@ mod tests {
 
     #[test]
     fn unknown_setting_error_lists_valid_names() {
-        let error = with_file("maxmemory = 1", &["5000"]).unwrap_err().to_string();
-        assert!(error.contains("unknown field `maxmemory`, expected one of: port, host, "), "{error}");
+        let error = with_file("memory = 1", &["5000"]).unwrap_err().to_string();
+        assert!(error.contains("unknown field `memory`, expected one of: port, host, "), "{error}");
         assert!(error.contains("max-memory") && error.contains("seeds"), "{error}");
     }
 

@@ -40,7 +40,7 @@ pub(super) fn level(query: &Query) -> Result<Option<Level>, ApiError> {
 
 /// Returns the requested time to live in milliseconds.
 pub(super) fn ttl(query: &Query, handles: &Handles) -> Result<Option<i64>, ApiError> {
-    query.read("ttl", "a positive duration such as 500ms, 60s, 10m, 2h or 7d", |text| {
+    query.read("ttl", "a positive duration such as 500ms, 60s, 10m, 1h30m or 7d", |text| {
         let ms = parse_duration(text).filter(|ttl| *ttl > Duration::ZERO)?.as_millis();
         // As in Redis, the expiry time must fit in an `i64`.
         let ms = i64::try_from(ms).ok()?;

@@ -13,6 +13,7 @@ use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 
 use crate::actors::connection::handles::Handles;
+use crate::actors::control::health::HealthReport;
 use crate::actors::control::report::Report;
 use crate::actors::runtime::job_metrics::JobMetrics;
 use crate::actors::runtime::latency::{BUCKETS, Histogram, Latencies};
@@ -25,13 +26,19 @@ use crate::cluster::raft::survey::Survey;
 use crate::base::counters::Counter;
 use crate::cluster::sync::Moving;
 use crate::cluster::view::Liveness;
+use crate::disk::{Disk, Room};
 use crate::storage::jobs::JobStats;
 
 /// Maximum wait for the stores to count their jobs.
 pub(super) const JOB_STATS_WAIT: Duration = Duration::from_secs(1);
 
 /// Renders all metrics. The job counts are omitted if the stores did not report them.
-pub(super) fn render(report: &Report, handles: &Handles, groups: &[LocalGroup], jobs: Option<JobStats>) -> String {
+pub(super) fn render(
+    report: &Report,
+    handles: &Handles,
+    health_report: &HealthReport,
+    jobs: Option<JobStats>,
+) -> String {
     let live = &handles.live;
     let mut page = Page(Registry::with_prefix("trellis"));
     for counter in Counter::ALL {
@@ -41,10 +48,10 @@ pub(super) fn render(report: &Report, handles: &Handles, groups: &[LocalGroup], 
     page.gauge("offloading_enabled", "1 if values move to disk at the memory limit", live.eviction() == Eviction::Disk);
     page.add_node(report);
     page.add_cluster(report);
-    let is_safe = report.not_safe_to_stop().or_else(|| groups.iter().find_map(LocalGroup::not_safe_to_stop)).is_none();
-    page.gauge("safe_to_stop", "1 if this node can stop without data loss", is_safe);
-    page.add_groups(groups, &handles.identity.node);
-    page.add_disk(report);
+    page.add_memory(handles);
+    page.add_health(health_report);
+    page.add_groups(&health_report.groups, &handles.identity.node);
+    page.add_disk(report, handles);
     page.add_jobs(&live.jobs, jobs);
     page.add_latencies(report.connections.latencies.clone());
     page.encode()
@@ -72,7 +79,7 @@ impl Page {
         self.gauge("keys", "Keys stored on this node", store.keys);
         self.gauge("keys_with_deadline", "Keys with an expiry time", store.with_deadline);
         self.gauge("tombstones", "Tombstones stored on this node", store.tombstones);
-        self.gauge("memory_bytes", "Memory used by the store", store.memory_bytes);
+        self.gauge("memory_bytes", "Memory that counts towards the limit", store.memory_bytes);
         self.gauge("resident_bytes", "Resident memory of the process", process::usage().resident_bytes);
         self.gauge("subscriptions", "Pub/sub subscriptions on this node", report.hub.subscriptions);
         self.gauge("expiry_late_ms", "Longest delay in removing an expired key in the last tick", store.expiry_late_ms);
@@ -80,6 +87,24 @@ impl Page {
         self.gauge("inflight_ops", "Client operations in flight", connections.inflight_ops);
         self.gauge("client_bytes_in", "Bytes received from clients", connections.bytes_in);
         self.gauge("client_bytes_out", "Bytes sent to clients", connections.bytes_out);
+    }
+
+    fn add_memory(&mut self, handles: &Handles) {
+        let chunks = handles.census.blobs.get().map_or(0, |blobs| blobs.chunks.memory_bytes());
+        self.gauge("raft_log_bytes", "The part of memory_bytes in Raft logs", handles.live.memory.total().raft_logs);
+        self.gauge("blob_memory_bytes", "The part of memory_bytes in blob chunks", chunks);
+        self.gauge("unread_reply_bytes", "Replies that clients have yet to read", handles.census.replies.bytes());
+    }
+
+    fn add_health(&mut self, HealthReport { health, chunks, .. }: &HealthReport) {
+        self.gauge(
+            "under_replicated_partitions",
+            "Partitions missing a live, complete copy",
+            health.under_replicated(),
+        );
+        self.gauge("safe_to_stop", "1 if this node can stop without data loss", health.not_safe_to_stop.is_none());
+        self.gauge("blob_chunks_missing", "Blob chunks that this node has yet to copy", chunks.own.missing);
+        self.gauge("blobs_lost", "Blobs with a chunk that no member has", chunks.lost().len());
     }
 
     fn add_cluster(&mut self, report: &Report) {
@@ -90,7 +115,6 @@ impl Page {
         self.gauge("links", "Links to other members", replication.links.len());
         self.gauge("peer_calls", "Requests in flight to other members", replication.calls);
         self.gauge("partitions_syncing", "Owned partitions that are not yet complete", sync.syncing);
-        self.gauge("under_replicated_partitions", "Partitions missing a live, complete copy", view.under_replicated());
         self.gauge("ring_epoch", "Epoch of the ring", view.epoch);
 
         let moving = sync.moving.unwrap_or(Moving { left_ms: Some(0), ..Moving::default() });
@@ -136,12 +160,15 @@ impl Page {
         });
     }
 
-    fn add_disk(&mut self, report: &Report) {
-        let Some(disk) = &report.disk else { return };
+    fn add_disk(&mut self, report: &Report, handles: &Handles) {
+        let Some((disk, space)) = report.disk.as_ref().zip(handles.disk.as_ref().map(Disk::space)) else { return };
+        self.gauge("disk_free_bytes", "Free space for the data directory", space.free_bytes());
+        self.gauge("disk_reserve_bytes", "Free space that is kept for deletes", space.reserve_bytes(Room::Full));
+        self.gauge("disk_low", "1 if there is too little space for blobs", space.room() >= Room::NoUploads);
         self.gauge("disk_bytes", "Size of the data directory", disk.bytes);
         self.gauge("disk_unsynced_bytes", "Bytes not yet synced to disk", disk.unsynced_bytes);
         self.seconds("disk_lag_seconds", "Age of the oldest unsynced write", disk.lag_ms);
-        self.gauge("disk_failed", "1 if a disk failure is blocking writes", disk.error.is_some());
+        self.gauge("disk_failed", "1 if a full or failed disk is blocking writes", disk.error.is_some());
         self.counter("disk_syncs", "Syncs to disk", disk.syncs);
         self.counter("disk_errors", "Failed disk writes", disk.errors);
         // A counter's name must end in `_total`, so the names without it remain gauges.

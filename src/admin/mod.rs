@@ -3,6 +3,7 @@
 //!
 //! Handlers reach actors only through `Handles`. `openapi.json` documents the routes, and a test keeps the two in step.
 
+mod admission;
 mod blobs;
 mod body;
 mod causal;
@@ -48,8 +49,6 @@ pub use grpc::serve_grpc;
 
 /// One worker is enough for operators and scrapers, and can saturate several data arbiters with key requests.
 const WORKERS: usize = 1;
-/// Maximum number of concurrent connections.
-const CONNECTIONS_MAX: usize = 256;
 /// The OpenAPI description of the routes.
 const OPENAPI: &str = include_str!("openapi.json");
 
@@ -60,16 +59,21 @@ const OPENAPI: &str = include_str!("openapi.json");
 pub fn serve(listener: PlainListener, handles: Handles) -> io::Result<ServerHandle> {
     end_stalled(&listener, CLIENT_STALL_TIMEOUT)?;
     set_keepalive(&listener)?;
-    let data = web::Data::new(handles);
+    let (admit, data) = (admission::admit(&handles), web::Data::new(handles));
     let tls = data.identity.tls.clone();
     let app = move || {
         App::new()
             .app_data(data.clone())
             .wrap(from_fn(login::require_auth))
             .wrap(from_fn(drain::close_when_draining))
+            .wrap(from_fn(admission::refuse_over_limit))
             .configure(routes)
     };
-    let server = HttpServer::new(app).workers(WORKERS).max_connections(CONNECTIONS_MAX).disable_signals();
+    let server = HttpServer::new(app)
+        .workers(WORKERS)
+        .max_connections(admission::CONNECTIONS_MAX)
+        .on_connect(admit)
+        .disable_signals();
     let server = match tls {
         Some(tls) => server.listen_rustls_0_23(listener, tls.for_http())?,
         None => server.listen(listener)?,
@@ -241,8 +245,8 @@ async fn metrics_page(handles: web::Data<Handles>) -> HttpResponse {
     match report.not_live() {
         None => {
             let jobs = tokio::time::timeout(metrics::JOB_STATS_WAIT, handles.local.job_stats()).await;
-            let page =
-                metrics::render(&report, &handles, &handles.local_groups().await, jobs.ok().and_then(Result::ok));
+            let health_report = handles.check_health(&report).await;
+            let page = metrics::render(&report, &handles, &health_report, jobs.ok().and_then(Result::ok));
             HttpResponse::Ok().content_type("text/plain; version=0.0.4; charset=utf-8").body(page)
         }
         // Totals that omit an unresponsive actor would look like counter resets.

@@ -18,6 +18,7 @@ pub mod item;
 pub mod level;
 pub mod limits;
 pub(crate) mod lock;
+pub(crate) mod memory;
 pub mod metadata;
 pub mod notify;
 pub mod number;

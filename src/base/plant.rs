@@ -119,11 +119,13 @@ impl InjectedBug {
 pub enum ExtraBug {
     /// A transaction does not lock the last of its slots.
     SkippedLock = 30,
+    /// Readiness and `safe_to_stop` ignore missing blob chunks.
+    IgnoredChunks,
 }
 
 impl ExtraBug {
     /// All bugs with their names.
-    pub const ALL: &[(&str, Self)] = &[("skipped-lock", Self::SkippedLock)];
+    pub const ALL: &[(&str, Self)] = &[("skipped-lock", Self::SkippedLock), ("ignored-chunks", Self::IgnoredChunks)];
 
     /// Enables the bug for the whole process.
     pub fn enable(self) {

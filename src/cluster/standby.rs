@@ -18,8 +18,10 @@ pub(crate) struct Standby {
     begun: AtomicU64,
     /// Number of the latest standby that has ended.
     ended: AtomicU64,
-    /// The disk is stalled, so the standby cannot end.
+    /// The disk is stalled, full or failed, so the standby cannot end.
     held: AtomicBool,
+    /// The node is held only because it takes no more data from clients. It still stores the other replicas' writes.
+    is_current: AtomicBool,
     /// Peers that have reported that they are behind too.
     peers_behind: ArcSwap<BTreeSet<PeerIx>>,
 }
@@ -39,6 +41,14 @@ impl Standby {
             self.begin();
         }
         changed
+    }
+
+    pub(crate) fn set_current(&self, is_current: bool) {
+        self.is_current.store(is_current, Ordering::SeqCst);
+    }
+
+    pub(crate) fn has_peers_behind(&self) -> bool {
+        !self.peers_behind.load().is_empty()
     }
 
     pub(crate) fn is_held(&self) -> bool {
@@ -67,6 +77,7 @@ impl Standby {
     }
 
     /// Returns true if `me` must leave this route to another replica. If all of them are behind, the first one serves.
+    /// A replica that still has every write also serves then, because the first may yield to it.
     #[inline]
     pub(crate) fn yields(&self, me: PeerIx, route: &Route) -> bool {
         self.current().is_some() && !self.is_last_resort(me, route)
@@ -75,7 +86,8 @@ impl Standby {
     #[cold]
     fn is_last_resort(&self, me: PeerIx, route: &Route) -> bool {
         let behind = self.peers_behind.load();
-        route.serving.split_first().is_some_and(|(first, rest)| *first == me && rest.iter().all(|p| behind.contains(p)))
+        let may_serve = route.serving.first() == Some(&me) || self.is_current.load(Ordering::SeqCst);
+        may_serve && route.serving.iter().all(|peer| *peer == me || behind.contains(peer))
     }
 }
 
@@ -106,5 +118,7 @@ mod tests {
         assert_eq!(yielding(), [true; 3]);
         standby.set_peers_behind(peers.into());
         assert_eq!(yielding(), [false, true, true]);
+        standby.set_current(true);
+        assert_eq!(yielding(), [false; 3]);
     }
 }

@@ -384,8 +384,12 @@ impl View {
 
     /// The number of partitions with an owner that is not a live holder.
     pub fn under_replicated(&self) -> usize {
+        self.lacking_copies().count().into()
+    }
+
+    pub(crate) fn lacking_copies(&self) -> PartitionSet {
         let held_by = |route: &Route, owner: &PeerIx| self.is_alive(*owner) && route.holders.contains(owner);
-        self.routed(|route| route.owners.iter().any(|owner| !held_by(route, owner))).count().into()
+        self.routed(|route| route.owners.iter().any(|owner| !held_by(route, owner)))
     }
 }
 

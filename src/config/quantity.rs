@@ -1,50 +1,72 @@
-//! Parses durations (`500ms`, `60s`, `10m`, `2h`, `7d`) and sizes (`512kb`, `64mb`, `1gb` or bytes). Size units match
-//! `redis.conf`. Only whole numbers are accepted, to avoid ambiguity.
+//! Parses durations (`500ms`, `1.5s`, `1h30m`, `7d`) and sizes (`512kb`, `1.5gb`, `512Mi` or bytes). Size units match
+//! `redis.conf` and Kubernetes.
 
 use std::time::Duration;
 
 const DURATION_UNITS: [(&str, u64); 5] = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
 /// Redis's units (`k` is 1000, `kb` is 1024), plus `tb` and the IEC units.
-const SIZE_UNITS: [(&str, u64); 13] = [
-    ("", 1),
-    ("b", 1),
-    ("k", 1_000),
-    ("kb", 1 << 10),
-    ("m", 1_000_000),
-    ("mb", 1 << 20),
-    ("g", 1_000_000_000),
-    ("gb", 1 << 30),
-    ("tb", 1 << 40),
-    ("kib", 1 << 10),
-    ("mib", 1 << 20),
-    ("gib", 1 << 30),
-    ("tib", 1 << 40),
+const SIZE_UNITS: [(&[&str], u64); 8] = [
+    (&["", "b"], 1),
+    (&["k"], 1_000),
+    (&["m"], 1_000_000),
+    (&["g"], 1_000_000_000),
+    (&["kb", "kib", "ki"], 1 << 10),
+    (&["mb", "mib", "mi"], 1 << 20),
+    (&["gb", "gib", "gi"], 1 << 30),
+    (&["tb", "tib", "ti"], 1 << 40),
 ];
 
-/// Reads a duration. `0` needs no unit.
-pub fn parse_duration(text: &str) -> Option<Duration> {
+/// What [`parse_duration`] accepts, for error messages.
+#[doc(hidden)]
+pub const DURATION_SYNTAX: &str = "a number with ms, s, m, h or d, such as 90s or 1h30m (M is ambiguous: m is minutes)";
+
+/// Reads a duration of whole milliseconds. Its parts must have decreasing units. `0` needs no unit.
+pub fn parse_duration(mut text: &str) -> Option<Duration> {
     if text == "0" {
         return Some(Duration::ZERO);
     }
-    scaled(text, &DURATION_UNITS).map(Duration::from_millis)
+    let (mut total, mut last_factor) = (0u64, u64::MAX);
+    loop {
+        let (number, rest) = split_number(text);
+        let unit;
+        (unit, text) = rest.split_at(rest.bytes().take_while(u8::is_ascii_alphabetic).count());
+        // `M` often means months.
+        let (_, factor) = DURATION_UNITS.iter().find(|(name, _)| unit.eq_ignore_ascii_case(name) && unit != "M")?;
+        let (ms, _) = scale(number, *factor).filter(|(_, is_exact)| *is_exact && *factor < last_factor)?;
+        (total, last_factor) = (total.checked_add(ms)?, *factor);
+        if text.is_empty() {
+            return Some(Duration::from_millis(total));
+        }
+    }
 }
 
 /// Reads a duration whose unit may be left out for milliseconds, as in `--heartbeat-interval 500`.
 pub fn parse_duration_or_ms(text: &str) -> Option<Duration> {
-    scaled(text, &[("", 1)]).map(Duration::from_millis).or_else(|| parse_duration(text))
+    parse_duration(text)
+        .or_else(|| parse_duration(&format!("{text}ms")).filter(|_| text.bytes().all(|c| c.is_ascii_digit())))
 }
 
-/// Reads a size in bytes; `kb`, `mb`, `gb` and `tb` are powers of 1024, `k`, `m` and `g` of 1000, in either case.
+/// Reads a size in bytes, rounded down. `k`, `m` and `g` are powers of 1000 and other units of 1024, in either case.
 pub fn parse_size(text: &str) -> Option<u64> {
-    scaled(text, &SIZE_UNITS)
+    let (number, unit) = split_number(text);
+    let (_, factor) = SIZE_UNITS.iter().find(|(names, _)| names.iter().any(|name| unit.eq_ignore_ascii_case(name)))?;
+    // Refuse fractional bytes (`1.5`, `1.000`), and sizes that round down to 0, which means no limit.
+    let is_plausible =
+        |(bytes, is_exact): &(u64, bool)| !number.contains('.') || *factor > 1 && (*is_exact || *bytes > 0);
+    scale(number, *factor).filter(is_plausible).map(|(bytes, _)| bytes)
 }
 
-/// Parses digits followed by one of `units`. Returns `None` on invalid input or overflow.
-fn scaled(text: &str, units: &[(&str, u64)]) -> Option<u64> {
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = text.split_at(digits);
-    let (_, factor) = units.iter().find(|(name, _)| unit.eq_ignore_ascii_case(name))?;
-    number.parse::<u64>().ok()?.checked_mul(*factor)
+fn split_number(text: &str) -> (&str, &str) {
+    text.split_at(text.bytes().take_while(|c| c.is_ascii_digit() || *c == b'.').count())
+}
+
+/// Multiplies a decimal number by `factor`. Returns the whole part, and whether the product is exact.
+fn scale(number: &str, factor: u64) -> Option<(u64, bool)> {
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
+    let divisor = 10u128.checked_pow(fraction.len().try_into().ok()?)?;
+    let numerator = whole.parse::<u128>().ok()?.checked_mul(divisor)?.checked_add(fraction.parse().ok()?)?;
+    let product = numerator.checked_mul(factor.into())?;
+    Some(((product / divisor).try_into().ok()?, product % divisor == 0))
 }
 
 #[cfg(test)]
@@ -63,6 +85,9 @@ mod tests {
             ("0", 0),
             ("0s", 0),
             ("5S", 5_000),
+            ("1.5s", 1_500),
+            ("1h30m", 5_400_000),
+            ("1m500ms", 60_500),
         ] {
             assert_eq!(parse_duration(text), Some(Duration::from_millis(ms)), "{text}");
         }
@@ -71,7 +96,12 @@ mod tests {
             "5",
             "s",
             "-1s",
-            "1.5s",
+            "1M",
+            "1h30",
+            "30m1h",
+            "0.5ms",
+            "1.s",
+            "1.2.3s",
             "1 s",
             " 1s",
             "1s ",
@@ -108,10 +138,14 @@ mod tests {
             ("1GB", 1 << 30),
             ("2tb", 2 << 40),
             ("4GiB", 4 << 30),
+            ("512Mi", 512 << 20),
+            ("1.5gb", 3 << 29),
+            ("0.1kb", 102),
         ] {
             assert_eq!(parse_size(text), Some(bytes), "{text}");
         }
-        for bad in ["", "kb", "m", "1t", "1.5gb", "-1", "1 mb", "99999999999999999999", "99999999tb"] {
+        for bad in ["", "kb", "m", "1t", "1.5", "1.000", "0.0001kb", "-1", "1 mb", "99999999999999999999", "99999999tb"]
+        {
             assert_eq!(parse_size(bad), None, "{bad}");
         }
     }

@@ -8,6 +8,25 @@ use serde::de::{Deserializer, Error, Visitor};
 
 use super::{Commands, ServiceSettings};
 
+/// A name under `[commands]`. A setting that follows that header would silently become a command.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct CommandName(String);
+
+impl<'de> Deserialize<'de> for CommandName {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let name = String::deserialize(deserializer)?;
+        if NAMES.contains(&name.replace('_', "-").as_str()) {
+            return Err(Error::custom(format!("`{name}` is a setting, not a command: move it above [commands]")));
+        }
+        Ok(Self(name))
+    }
+}
+
+fn commands<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Commands, D::Error> {
+    let commands = std::collections::BTreeMap::<CommandName, Vec<String>>::deserialize(deserializer)?;
+    Ok(commands.into_iter().map(|(CommandName(name), argv)| (name, argv)).collect())
+}
+
 macro_rules! settings {
     ($($(#[$doc:meta])* $field:ident => $name:literal,)*) => {
         /// Unparsed settings. A field that is `None` takes its default.
@@ -45,8 +64,15 @@ macro_rules! settings {
             memcached_cas_bits: Option<String>,
             #[serde(deserialize_with = "list")]
             webhook_allow: Option<Vec<String>>,
+            #[serde(deserialize_with = "commands")]
             commands: Commands,
         }
+
+        /// The names of the file's settings.
+        const NAMES: &[&str] = &[
+            $($name,)*
+            "seeds", "grpc-port", "require-join", "read-from", "pipeline-order", "memcached-cas-bits", "webhook-allow",
+        ];
 
         impl FileSettings {
             pub(crate) fn split(self) -> (Settings, ServiceSettings) {

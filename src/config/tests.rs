@@ -160,7 +160,7 @@ fn memory_and_values_are_sizes() {
     let error = with(|s| (s.max_memory, s.threads) = (text("4mb"), text("5"))).unwrap_err().to_string();
     assert!(error.starts_with("max-memory (4194304 bytes) is less than 1mb for each of the threads (5)"), "{error}");
     assert!(with(|s| (s.max_memory, s.threads) = (text("4mb"), text("4"))).is_ok());
-    assert!(refuses("100mb", "2") && !refuses("128mb", "2") && !refuses("0", "2"));
+    assert!(refuses("63mb", "1") && !refuses("64mb", "8") && !refuses("0", "2"));
     for bad in ["0", "1", "65535", "513mb", "big"] {
         assert!(with(|s| s.max_value_size = text(bad)).is_err(), "{bad}");
     }

@@ -7,13 +7,18 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
-use super::FileSystem;
+use super::missing_chunks::MissingChunks;
+use super::{FileSystem, Room, Space};
+use crate::base::hlc::UnixMs;
+use crate::base::memory::{Account, MemoryUse, NodeMemory};
 use crate::config::Fsync;
 use crate::protocol::history::Hash;
 
 pub(crate) const DIRECTORY: &str = "chunks";
 /// Number of locks. Each is held during the I/O for its chunks.
 const STRIPES: usize = 256;
+/// Space for chunks on a node that has neither a data directory nor a memory limit.
+const MEMORY_BYTES_DEFAULT: usize = 1 << 30;
 
 #[derive(Default)]
 struct Chunk {
@@ -30,7 +35,10 @@ pub(crate) struct ChunkStore {
     fsync: Fsync,
     stripes: Vec<Mutex<Stripe>>,
     unsynced: Mutex<Vec<(Hash, u64)>>,
-    free_memory: AtomicU64,
+    space: Option<Arc<Space>>,
+    memory: Mutex<Account>,
+    /// Lock it after a stripe, not before.
+    missing: Mutex<MissingChunks>,
     count: AtomicU64,
 }
 
@@ -39,7 +47,12 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl ChunkStore {
-    pub(crate) fn open(files: Option<Arc<dyn FileSystem>>, fsync: Fsync, memory_bytes_max: u64) -> io::Result<Self> {
+    pub(crate) fn open(
+        files: Option<Arc<dyn FileSystem>>,
+        fsync: Fsync,
+        space: Option<Arc<Space>>,
+        memory: Arc<NodeMemory>,
+    ) -> io::Result<Self> {
         let names = files.as_ref().map(|files| files.names()).transpose()?.unwrap_or_default();
         let stripes = (0..STRIPES).map(|_| Mutex::default()).collect();
         let store = Self {
@@ -47,7 +60,9 @@ impl ChunkStore {
             fsync,
             stripes,
             unsynced: Mutex::default(),
-            free_memory: memory_bytes_max.into(),
+            space,
+            memory: Mutex::new(Account::new(memory)),
+            missing: Mutex::default(),
             count: 0.into(),
         };
         for hash in names.iter().filter_map(|name| name.parse().ok()) {
@@ -61,9 +76,37 @@ impl ChunkStore {
         lock(&self.stripes[usize::from(hash.0[0]) % STRIPES])
     }
 
-    /// Does not block.
+    /// The number of chunks. Does not block.
+    pub(crate) fn len(&self) -> u64 {
+        self.count.load(Relaxed)
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
-        self.count.load(Relaxed) == 0
+        self.len() == 0
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        lock(&self.memory).own().bytes
+    }
+
+    /// Returns false if a new chunk would probably be refused.
+    pub(crate) fn may_have_room(&self) -> bool {
+        let memory = lock(&self.memory);
+        let has_memory = || memory.own().bytes < memory.unevictable_max().unwrap_or(MEMORY_BYTES_DEFAULT);
+        self.space.as_ref().map_or_else(has_memory, |space| space.room() == Room::Ample)
+    }
+
+    pub(crate) fn missing(&self) -> MutexGuard<'_, MissingChunks> {
+        lock(&self.missing)
+    }
+
+    /// Notes a record of a chunk, written at `written_ms`. A chunk whose stripe is busy counts as missing until repair
+    /// has looked for it.
+    pub(crate) fn expect(&self, hash: Hash, written_ms: UnixMs) {
+        let stripe = self.stripes[usize::from(hash.0[0]) % STRIPES].try_lock();
+        if !stripe.as_ref().is_ok_and(|stripe| stripe.contains_key(&hash)) {
+            self.missing().insert(hash, written_ms);
+        }
     }
 
     /// Reads, verifies and unmarks a chunk. A corrupt copy is removed and reported as `InvalidData`.
@@ -79,6 +122,7 @@ impl ChunkStore {
         let Some(files) = &self.files else { return Ok(Some(chunk.data.clone())) };
         ignore_missing(files.open(&hash.to_string()).and_then(|mut file| file.read_to_end(&mut data)).map(drop))?;
         if Hash::of(&data) != hash {
+            self.missing().insert(hash, 0);
             self.remove(&mut stripe, hash)?;
             return Err(io::Error::new(io::ErrorKind::InvalidData, format!("chunk {hash} is corrupt")));
         }
@@ -97,13 +141,20 @@ impl ChunkStore {
             return Ok(());
         }
         if let Some(files) = &self.files {
+            let admitted = self.space.as_ref().map(|space| space.admit_upload(data.len() as u64));
+            let _admitted = admitted.map(|admitted| admitted.ok_or(io::ErrorKind::StorageFull)).transpose()?;
             self.write(&**files, hash, data).inspect_err(|_| drop(files.remove(&hash.to_string())))?;
         } else {
-            let reserved = self.free_memory.fetch_update(Relaxed, Relaxed, |free| free.checked_sub(data.len() as u64));
-            reserved.map_err(|_| io::ErrorKind::StorageFull)?;
+            let mut memory = lock(&self.memory);
+            let bytes = memory.own().bytes + data.len();
+            if bytes > memory.unevictable_max().unwrap_or(MEMORY_BYTES_DEFAULT) {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+            memory.report(MemoryUse::fixed(bytes));
             chunk.data = Bytes::copy_from_slice(data);
         }
         stripe.insert(hash, chunk);
+        self.missing().0.remove(&hash);
         self.count.fetch_add(1, Relaxed);
         Ok(())
     }
@@ -161,7 +212,9 @@ impl ChunkStore {
             ignore_missing(files.remove(&hash.to_string()))?;
         }
         if let Some(chunk) = stripe.remove(&hash) {
-            self.free_memory.fetch_add(chunk.data.len() as u64, Relaxed);
+            let mut memory = lock(&self.memory);
+            let bytes = memory.own().bytes - chunk.data.len();
+            memory.report(MemoryUse::fixed(bytes));
             self.count.fetch_sub(1, Relaxed);
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! An in-memory file system that models the page cache, power failures and I/O errors.
 
-#![cfg_attr(not(test), allow(dead_code, reason = "the simulator uses only power failures"))]
+#![cfg_attr(not(test), allow(dead_code, reason = "the simulator uses only some of the faults"))]
 
 use std::collections::BTreeMap;
 use std::io::{self, Cursor, Read};
@@ -35,6 +35,7 @@ struct State {
     done: u64,
     /// The fault, the first affected operation and the number of affected operations.
     fault: Option<(Fault, u64, u64)>,
+    space: Option<(u64, u64)>,
 }
 
 impl State {
@@ -67,6 +68,11 @@ impl FaultyFileSystem {
     pub(crate) fn fail(&self, fault: Fault, from: u64, count: u64) {
         let mut state = self.state();
         state.fault = Some((fault, state.done + 1 + from, count));
+    }
+
+    /// Sets the free space and size to report. Writes do not change them.
+    pub(crate) fn set_space(&self, space: Option<(u64, u64)>) {
+        self.state().space = space;
     }
 
     /// Returns true once the fault has triggered.
@@ -160,6 +166,10 @@ impl FileSystem for FaultyFileSystem {
 
     fn remove(&self, name: &str) -> io::Result<()> {
         self.state().names.remove(name).map(drop).ok_or(io::ErrorKind::NotFound.into())
+    }
+
+    fn space(&self) -> Option<(u64, u64)> {
+        self.state().space
     }
 
     fn sync_names(&self) -> io::Result<()> {

@@ -29,6 +29,16 @@ pub trait FileSystem: Send + Sync {
     }
     /// Syncs the directory entries.
     fn sync_names(&self) -> io::Result<()>;
+    /// The bytes that this user can still write, and the size of the file system, if they are known.
+    #[doc(hidden)]
+    fn space(&self) -> Option<(u64, u64)> {
+        None
+    }
+    /// Takes `bytes` of the free space until the result is dropped or the process ends.
+    #[doc(hidden)]
+    fn allocate(&self, _bytes: u64) -> io::Result<Box<dyn Send>> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 }
 
 /// An append-only file.
@@ -158,6 +168,22 @@ impl FileSystem for OsFileSystem {
 
     fn sync_names(&self) -> io::Result<()> {
         if self.is_unused()? { Ok(()) } else { File::open(&self.directory)?.sync_all() }
+    }
+
+    #[allow(clippy::useless_conversion, reason = "the types depend on the platform")]
+    fn space(&self) -> Option<(u64, u64)> {
+        let found = nix::sys::statvfs::fstatvfs(self.lock.as_ref()?).ok()?;
+        let bytes = |blocks| u64::from(blocks).saturating_mul(u64::from(found.fragment_size()));
+        // Some virtual file systems report no size.
+        (found.blocks() > 0).then(|| (bytes(found.blocks_available()), bytes(found.blocks())))
+    }
+
+    /// The file has no name, because older releases refuse a data directory with unknown entries.
+    #[cfg(target_os = "linux")]
+    fn allocate(&self, bytes: u64) -> io::Result<Box<dyn Send>> {
+        let (file, bytes) = (tempfile::tempfile_in(&self.directory)?, bytes.try_into().map_err(io::Error::other)?);
+        nix::fcntl::fallocate(&file, nix::fcntl::FallocateFlags::empty(), 0, bytes)?;
+        Ok(Box::new(file))
     }
 }
 

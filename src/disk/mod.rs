@@ -6,9 +6,11 @@ mod directory;
 #[cfg(any(test, feature = "sim"))]
 pub(crate) mod faulty_fs;
 mod file_system;
+pub(crate) mod missing_chunks;
 pub(crate) mod raft;
 #[cfg(feature = "sim")]
 mod simulated;
+mod space;
 mod state;
 mod syncer;
 mod tables;
@@ -24,6 +26,7 @@ pub(crate) use file_system::{lock_directory, subdirectory};
 #[cfg(feature = "sim")]
 #[doc(hidden)]
 pub use simulated::SimulatedDisks;
+pub(crate) use space::{Counted, Room, Space};
 pub use state::{Disk, PersistCallback, PersistError, Status};
 pub(crate) use watchdog::Watchdog;
 pub use writer::WriterConfig;

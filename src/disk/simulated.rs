@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::FileSystem;
-use super::faulty_fs::FaultyFileSystem;
+use super::faulty_fs::{Fault, FaultyFileSystem};
 
 thread_local! {
     static DIRECTORIES: RefCell<Option<BTreeMap<PathBuf, FaultyFileSystem>>> = const { RefCell::new(None) };
@@ -25,12 +25,33 @@ impl SimulatedDisks {
 
     /// Loses unsynced data of a stopped node. `draw` selects which part of it survives.
     pub fn cut_power(&self, data_dir: &Path, draw: u64) {
-        replace(data_dir, |files| files.after_power_cut(draw));
+        change(data_dir, |files| *files = files.after_power_cut(draw));
+    }
+
+    /// Makes a disk report no free space. With `fails`, its writes fail too.
+    pub fn fill(&self, data_dir: &Path, fails: bool) {
+        change(data_dir, |files| {
+            files.set_space(Some((0, 1 << 30)));
+            files.fail(Fault::Full, 0, if fails { u64::MAX / 2 } else { 0 });
+        });
+    }
+
+    /// Undoes [`Self::fill`].
+    pub fn free(&self, data_dir: &Path) {
+        change(data_dir, |files| {
+            files.set_space(None);
+            files.fail(Fault::Full, 0, 0);
+        });
+    }
+
+    /// The names of the blob chunks on a disk.
+    pub fn chunks(&self, data_dir: &Path) -> Vec<String> {
+        directory(&data_dir.join(super::chunks::DIRECTORY)).and_then(|files| files.names().ok()).unwrap_or_default()
     }
 
     /// Deletes all data of a stopped node.
     pub fn erase(&self, data_dir: &Path) {
-        replace(data_dir, |_| FaultyFileSystem::default());
+        change(data_dir, |files| *files = FaultyFileSystem::default());
     }
 }
 
@@ -40,10 +61,10 @@ impl Drop for SimulatedDisks {
     }
 }
 
-fn replace(data_dir: &Path, with: impl Fn(&FaultyFileSystem) -> FaultyFileSystem) {
+fn change(data_dir: &Path, how: impl Fn(&mut FaultyFileSystem)) {
     DIRECTORIES.with_borrow_mut(|directories| {
         for (_, files) in directories.iter_mut().flatten().filter(|(path, _)| path.starts_with(data_dir)) {
-            *files = with(files);
+            how(files);
         }
     });
 }

@@ -5,12 +5,14 @@ use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use super::cold::ColdStore;
+use super::space::{Room, Space};
 use crate::base::hlc::UnixMs;
 use crate::config::Fsync;
 use crate::protocol::change_batch::ChangeBatch;
 
 /// The status error when the log works but the cold store has failed.
 const COLD_FAILED: &str = "cannot offload values: see the server log";
+const FULL: &str = "the disk is full: only writes that remove data are accepted";
 const HUNG: &str = "the disk is not responding";
 
 /// Persisting failed. The changes may or may not survive a restart.
@@ -94,6 +96,7 @@ pub struct Disk {
     pub(super) to: Sender<WriterMessage>,
     pub(super) state: Arc<State>,
     pub(super) fsync: Fsync,
+    pub(super) space: Arc<Space>,
     /// The cold store, if any.
     pub cold: Option<ColdStore>,
 }
@@ -148,6 +151,10 @@ impl Disk {
         }
     }
 
+    pub(crate) fn space(&self) -> &Arc<Space> {
+        &self.space
+    }
+
     /// Whether writes are to be refused.
     pub fn is_failed(&self) -> bool {
         self.state.failed.load(Ordering::Relaxed) || self.state.hung.load(Ordering::Relaxed)
@@ -184,6 +191,8 @@ impl Disk {
                 Some(HUNG.to_owned())
             } else if self.is_failed() {
                 Some(reason())
+            } else if self.space.room() >= Room::Full {
+                Some(FULL.to_owned())
             } else {
                 cold_failed.then(|| COLD_FAILED.to_owned())
             },

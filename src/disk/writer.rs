@@ -2,7 +2,7 @@
 //!
 //! Two helper threads sync the log (for `everysec`) and snapshots. When the log outgrows the last snapshot, the writer
 //! starts a new log and requests a snapshot from the shards. Once that is durable, older files are removed. A snapshot
-//! is also the way to recover from a disk failure: writes are refused until one completes.
+//! is also the way to recover from a disk failure: writes are refused until one completes. `space` keeps room for it.
 //!
 //! Senders wait for acknowledgement, so client admission control and peer send queues bound the writer's queue. Each
 //! shard sends one snapshot page at a time.
@@ -17,6 +17,7 @@ use std::time::Duration;
 use super::cold::ColdStore;
 use super::directory::{Directory, NODE, OpenError, UNFINISHED, data_name, log_name};
 use super::file_system::{FileSystem, Sink};
+use super::space::{Counted, Room, Space};
 use super::state::{Disk, PersistCallback, PersistError, State, WriterMessage};
 use super::syncer::{Job, do_jobs};
 use crate::base::hlc::UnixMs;
@@ -38,6 +39,9 @@ const SYNC_LAG_MS_MAX: u64 = 2_000;
 const TIME_EVERY_MS: u64 = 1_000;
 /// Minimum delay between snapshot attempts, including after a disk error.
 const RETRY_AFTER_MS: u64 = 5_000;
+/// A disk with room for fewer minimum-size logs than this could fill during that delay, so it uses a shorter one.
+const SMALL_DISK_LOGS: u64 = 16;
+const SMALL_DISK_PAUSE_MS: u64 = 200;
 /// The log is compacted once it exceeds both this size and that of the last snapshot.
 pub(super) const LOG_BYTES_MIN: u64 = 64 * 1024 * 1024;
 /// The same with a cold store, where snapshots are small and the log duplicates the values on disk.
@@ -65,6 +69,7 @@ struct Snapshot {
     /// Shards that have not sent their last page.
     stores: usize,
     bytes: u64,
+    counted: Counted,
 }
 
 pub(super) struct Writer {
@@ -77,6 +82,7 @@ pub(super) struct Writer {
     /// Snapshots have their own queue, so that they do not delay log syncs.
     snapshot_jobs: Sender<Job>,
     state: Arc<State>,
+    space: Arc<Space>,
     log: Log,
     /// Earlier logs that may have unsynced data.
     unsynced: Vec<Arc<dyn Sink>>,
@@ -123,7 +129,8 @@ impl Directory {
         state.log_bytes.store(self.bytes() - self.data_bytes(), Ordering::Relaxed);
         let (to, from) = channel();
         let ((jobs, taken), (snapshot_jobs, snapshots)) = (channel(), channel());
-        let disk = Disk { to: to.clone(), state: state.clone(), fsync: config.fsync, cold: config.cold.clone() };
+        let (space, cold) = (Arc::new(Space::new(self.fs.clone())), config.cold.clone());
+        let disk = Disk { to: to.clone(), state: state.clone(), fsync: config.fsync, space: space.clone(), cold };
         let writer = Writer {
             fs: self.fs.clone(),
             config,
@@ -132,6 +139,7 @@ impl Directory {
             jobs,
             snapshot_jobs,
             state,
+            space,
             log,
             unsynced: Vec::new(),
             broken: false,
@@ -295,6 +303,7 @@ impl Writer {
             return Ok(());
         }
         let now = self.now();
+        self.space.prepare_write(self.block.len() as u64);
         close_block(&mut self.block, self.log.nonce, now, self.log.synced);
         self.log.sink.append(&self.block)?;
         let bytes = self.block.len() as u64;
@@ -384,7 +393,7 @@ impl Writer {
                 self.syncing_since_ms = Some(now);
             }
         }
-        if now >= self.next_time_ms && !self.broken {
+        if now >= self.next_time_ms && !self.broken && self.space.room() < Room::Critical {
             let was_quiet = self.log.is_quiet();
             match self.append() {
                 Ok(()) if was_quiet => self.log.quiet = self.log.written,
@@ -394,14 +403,24 @@ impl Writer {
             self.publish_unsynced();
             open_block(&mut self.block);
         }
+        self.compact_if_due(now);
+    }
+
+    fn compact_if_due(&mut self, now: UnixMs) {
         let count = |number: &AtomicU64| number.load(Ordering::Relaxed);
-        let has_grown = count(&self.state.log_bytes) > self.log_bytes_min.max(count(&self.state.data_bytes));
+        let (data_bytes, log_bytes) = (count(&self.state.data_bytes), count(&self.state.log_bytes));
         let memory_bytes = self.state.memory_bytes.iter().map(count).fold(0, u64::saturating_add);
-        let has_shrunk = count(&self.state.data_bytes).saturating_sub(SHRUNK_BYTES_MIN) / 2 > memory_bytes;
+        let has_grown = log_bytes > self.log_bytes_min.max(data_bytes);
+        let has_shrunk = data_bytes.saturating_sub(SHRUNK_BYTES_MIN) / 2 > memory_bytes;
+        let live_bytes = memory_bytes.min(data_bytes + log_bytes);
+        self.space.update(live_bytes);
+        let lacks_space = self.space.needs_compaction(data_bytes, log_bytes, memory_bytes);
+        // A snapshot that cannot fit would take the space that deletes need.
+        let is_due = (has_grown || has_shrunk || lacks_space) && self.space.fits(live_bytes);
         self.state
             .unfinished_bytes
             .store(self.snapshot.as_ref().map_or(0, |snapshot| snapshot.bytes), Ordering::Relaxed);
-        if (has_grown || has_shrunk || self.broken) && self.snapshot.is_none() && now >= self.snapshot_at_ms {
+        if (is_due || self.broken) && self.snapshot.is_none() && now >= self.snapshot_at_ms {
             self.snapshot_at_ms = now + RETRY_AFTER_MS;
             if let Err(error) = self.begin_snapshot() {
                 self.abort_snapshot(&error);
@@ -418,6 +437,7 @@ impl Writer {
     fn begin_snapshot(&mut self) -> io::Result<()> {
         let number = self.next;
         self.next += 1;
+        self.space.prepare_write(0);
         // Changes made while the log was broken are missing. Only a snapshot can cover the gap.
         let before = if self.broken { FileHead::GAP } else { self.log.written };
         let log = Log::begin(&*self.fs, number, (self.log.number, before, self.log.synced))?;
@@ -428,7 +448,8 @@ impl Writer {
         self.broken = false;
         let (sink, nonce) = (self.fs.create(&format!("{}{UNFINISHED}", data_name(number)))?, rand::random());
         sink.append(&FileHead::of(Kind::Data, nonce).encode())?;
-        self.snapshot = Some(Snapshot { number, nonce, sink, stores: self.config.stores, bytes: 0 });
+        let (stores, counted) = (self.config.stores, self.space.begin_snapshot());
+        self.snapshot = Some(Snapshot { number, nonce, sink, stores, bytes: 0, counted });
         self.state.snapshot.store(number, Ordering::Release);
         Ok(())
     }
@@ -440,6 +461,8 @@ impl Writer {
         open_block(&mut block);
         block.extend_from_slice(page);
         close_block(&mut block, snapshot.nonce, now, 0);
+        self.space.prepare_write(block.len() as u64);
+        snapshot.counted.add(block.len() as u64);
         if let Err(error) = snapshot.sink.append(&block) {
             return self.abort_snapshot(&error);
         }
@@ -474,6 +497,8 @@ impl Writer {
         if self.config.cold.is_some() {
             // During the usual pause between snapshots, the log could outgrow the whole cold store.
             self.snapshot_at_ms = 0;
+        } else if !self.space.fits(self.log_bytes_min * SMALL_DISK_LOGS) {
+            self.snapshot_at_ms = self.snapshot_at_ms.min(self.now() + SMALL_DISK_PAUSE_MS);
         }
         // Retry a failed write of the node record.
         if !self.broken && self.node_record_dirty && !self.save_node_record() {
@@ -528,6 +553,7 @@ impl Writer {
         if !self.broken && !self.state.failed.load(Ordering::Relaxed) {
             self.needed = (self.log.number, self.log.synced);
         }
+        self.space.prepare_write(self.node.len() as u64);
         let written = write_node(&*self.fs, &self.node, self.now(), self.needed, self.uses_format_4);
         self.node_record_dirty = written.is_err();
         if let Err(error) = &written {

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use serde::de::DeserializeOwned;
 
-use super::{OptionsError, text};
+use super::{OptionsError, redis_names, text};
 
 /// Reads and parses a file.
 pub(super) fn read<T: DeserializeOwned>(path: &Path) -> Result<T, OptionsError> {
@@ -22,7 +22,11 @@ pub(super) fn read<T: DeserializeOwned>(path: &Path) -> Result<T, OptionsError> 
 
 fn one_line(message: &str) -> String {
     match message.rsplit_once(", expected ") {
-        Some((unknown, names)) if unknown.starts_with("unknown field ") => {
+        Some((unknown, names)) if let Some(name) = unknown.strip_prefix("unknown field ") => {
+            if let Some(advice) = redis_names::advice(name.trim_matches('`')).filter(|_| names.contains("`max-memory`"))
+            {
+                return advice.replace("--", "");
+            }
             format!("{unknown}, expected one of: {}", names.trim_start_matches("one of ").replace('`', ""))
         }
         // A misplaced string may be a password.

@@ -44,6 +44,10 @@ impl Name {
         }
     }
 
+    pub(crate) fn chunk(self) -> Option<Hash> {
+        if let Self::Chunk(hash) = self { Some(hash) } else { None }
+    }
+
     pub(crate) fn key(self) -> Bytes {
         let text = self.text();
         system_key::new(Kind::Blob, Slot::of(text.as_bytes()), text.as_bytes())
@@ -85,8 +89,19 @@ pub(crate) enum ChunkRequest {
     Has(Hash),
     Get(Hash),
     Put(Hash, Bytes),
-    /// Schedules repair and garbage collection.
+    /// Schedules garbage collection.
     Sweep,
+    Status,
+}
+
+/// The chunks that a member should have and lacks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ChunkStatus {
+    /// The number of those that another member may have, and their partitions.
+    pub(crate) missing: u64,
+    pub(crate) partitions: BTreeSet<u16>,
+    /// The blobs that need a chunk which no member has.
+    pub(crate) lost: BTreeSet<Hash>,
 }
 
 /// Variants are encoded by position, so only append.
@@ -97,4 +112,5 @@ pub(crate) enum ChunkReply {
     Missing,
     NoSpace,
     Failed,
+    Status(ChunkStatus),
 }

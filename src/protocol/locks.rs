@@ -62,7 +62,7 @@ impl KeyState {
     }
 }
 
-/// The writes that a shard can take.
+/// The writes that a node can take, as one of its shards sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Capacity {
     /// The bytes by which ordinary keys may grow.
@@ -72,6 +72,8 @@ pub(crate) struct Capacity {
     /// Ordinary keys make room for each other, so `bytes` applies to each write.
     pub(crate) evicts: bool,
     pub(crate) has_failed_disk: bool,
+    /// The disk, not the memory limit, is what allows no growth.
+    pub(crate) has_full_disk: bool,
 }
 
 /// The bytes by which a transaction's writes grow their keys.

@@ -2,11 +2,9 @@
 //! freeing. Each tick does a bounded amount of work.
 
 use super::entries::Key;
-use super::eviction::EntryLocation;
 use super::segment::{Segment, Usage};
 use super::store::{Applied, Store};
 use crate::base::counters::Counter;
-use crate::base::eviction::Eviction;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::limits::EXPIRY_KEYS_PER_TICK;
 use crate::base::notify::Classes;
@@ -20,8 +18,6 @@ const DIGESTS_PER_TICK: usize = 2;
 const TICK_PAUSE_MS: u64 = 1;
 /// Maximum values expired per tick, in about half a millisecond.
 const EXPIRED_PER_TICK: usize = 500;
-/// Entries evicted per tick after a lowered limit or a large write, in a few hundred microseconds.
-const EVICTED_PER_TICK: usize = 200;
 /// A sweep visits every key of a segment, so it is delayed by 1 ms per two keys, up to this limit.
 const SWEEP_DELAY_MS_MAX: u64 = 500;
 
@@ -134,34 +130,6 @@ impl Store {
         self.tables[index].protect(&self.protection, &mut self.usage);
     }
 
-    /// Sets the memory limit (0 for none) and eviction policy. Eviction down to a lower limit runs in the background,
-    /// so that it does not block a write.
-    pub fn set_budget(&mut self, bytes_max: usize, eviction: Eviction) {
-        self.config.eviction = self.config.eviction.changed_to(eviction);
-        self.uses.set_order(self.config.eviction);
-        self.budget = bytes_max;
-        self.config.memory_bytes_max = if self.evicting_for(bytes_max) { self.memory_bytes() } else { bytes_max };
-    }
-
-    fn evicting_for(&self, budget: usize) -> bool {
-        self.config.eviction.evicts() && budget > 0 && self.memory_bytes() > budget
-    }
-
-    /// Evicts a batch of entries if above the limit. Returns true if work remains.
-    fn shrink(&mut self) -> bool {
-        if self.config.memory_bytes_max == self.budget {
-            return false;
-        }
-        for _ in 0..EVICTED_PER_TICK {
-            if !self.evicting_for(self.budget) || !self.evict_one(EntryLocation::NOWHERE) {
-                self.config.memory_bytes_max = self.budget;
-                return false;
-            }
-        }
-        self.config.memory_bytes_max = self.budget.max(self.memory_bytes());
-        true
-    }
-
     /// Does a bounded amount of background work.
     pub fn tick(&mut self, now: UnixMs) -> TickResult {
         self.free_slice(FREE_ENTRIES_PER_TICK);
@@ -169,7 +137,7 @@ impl Store {
         self.watched.tick(now);
         self.collect_sibling_sets(now);
         let unbuilt = self.build_digests();
-        let shrinks = self.count_protected() || self.shrink();
+        let shrinks = self.count_protected() || self.tick_budget() || self.drop_jobs_for_room();
         let collects = self.collect() || self.bound_tombstones() || self.sweep_system(EXPIRY_KEYS_PER_TICK, now);
         let mut tick = self.sweep(now);
         if unbuilt || shrinks || collects || !self.pending_free.is_empty() {

@@ -142,10 +142,11 @@ impl Store {
             // The journal still needs the values in memory.
             return Vec::new();
         }
-        let (max, mut offloaded, mut bytes) = (self.config.memory_bytes_max, Vec::new(), 0);
+        self.sync_memory_if_changed();
+        let (max, mut offloaded, mut bytes) = (self.offload_bytes_min(), Vec::new(), 0);
         let was_full = std::mem::take(&mut self.cold.is_full);
         let mut searches = if can_offload && !was_full { SEARCHES_MAX } else { 0 };
-        if self.config.eviction != Eviction::Disk || max == 0 || self.memory_bytes() <= max {
+        if self.config.eviction != Eviction::Disk || self.config.memory_bytes_max == 0 || self.memory_bytes() <= max {
             return offloaded;
         }
         self.free_slice(OFFLOAD_BATCH_MAX);

@@ -89,17 +89,19 @@ impl Store {
         self.kept.remove(key);
     }
 
-    /// The growth that the memory limit allows.
+    /// The growth that the memory limit and the disk allow.
     pub(crate) fn capacity(&self, has_failed_disk: bool) -> Capacity {
         let max = self.config.memory_bytes_max;
         let [bytes, protected_bytes] = match self.config.eviction {
+            _ if self.is_disk_full => [0; 2],
             _ if max == 0 => [usize::MAX; 2],
             Eviction::Disk => [if self.cold.is_full { 0 } else { usize::MAX }; 2],
             policy if policy.evicts() => [max.saturating_sub(self.unevictable_bytes()), self.unevictable_room()],
-            _ => [max.saturating_sub(self.memory_bytes()); 2],
+            _ => [max.saturating_sub(self.node_bytes()); 2],
         }
         .map(|bytes| bytes as u64);
-        Capacity { bytes, protected_bytes, evicts: self.config.eviction.evicts(), has_failed_disk }
+        let (evicts, has_full_disk) = (self.config.eviction.evicts(), self.is_disk_full);
+        Capacity { bytes, protected_bytes, evicts, has_failed_disk, has_full_disk }
     }
 
     /// Executes a step with its own time and random numbers.

@@ -35,6 +35,10 @@ pub(super) struct EntryLocation {
 impl EntryLocation {
     /// A location that matches no entry.
     pub(super) const NOWHERE: Self = Self { table: usize::MAX, segment: 0, slot: 0 };
+
+    pub(super) fn stamp(self, tables: &[Table]) -> Option<Stamp> {
+        Some(tables.get(self.table)?.segment(self.segment)?.live().slot(self.slot)?.stamp())
+    }
 }
 
 /// An eviction candidate. The stamp detects whether the slot was used after it was sampled.

@@ -105,7 +105,7 @@ impl Store {
         match self.budget {
             _ if injected_bug!(UnboundedTombstones) => usize::MAX,
             0 => TOMBSTONE_BYTES_MAX / usize::from(self.config.shards),
-            budget => budget / TOMBSTONE_SHARE,
+            budget => self.equal_share(budget) / TOMBSTONE_SHARE,
         }
     }
 
@@ -114,7 +114,7 @@ impl Store {
         if injected_bug!(UnboundedTombstones) {
             return usize::MAX;
         }
-        self.tombstone_bytes_max().min(self.budget.saturating_sub(self.unevictable_bytes()) / 2)
+        self.tombstone_bytes_max().min(self.equal_share(self.budget.saturating_sub(self.unevictable_bytes())) / 2)
     }
 
     /// The partitions that have tombstones, if this store is above the bound and cannot drop them by itself.

@@ -3,6 +3,7 @@
 //! Jobs are grouped into queues by collection, lane and route, and each queue is ordered by time. Separate queues keep
 //! the backlog of one route from hiding the due jobs of another.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -38,6 +39,9 @@ pub(super) struct QueueName {
 /// Times and job IDs.
 pub(super) type Queue = BTreeSet<(UnixMs, Box<str>)>;
 
+/// The times at which jobs ended, and their keys.
+pub(super) type Finished = BTreeSet<(UnixMs, Box<[u8]>)>;
+
 #[derive(Default)]
 pub(super) struct JobIndex {
     queues: BTreeMap<Arc<QueueName>, Queue>,
@@ -45,6 +49,8 @@ pub(super) struct JobIndex {
     heads: BTreeSet<(UnixMs, Arc<QueueName>)>,
     /// The first time in `heads`, cached because every poll reads it.
     next_due: Option<UnixMs>,
+    /// The finished jobs of each state and route.
+    finished: BTreeMap<(State, String), Finished>,
     routes: BTreeSet<String>,
     blobs: BTreeSet<String>,
     /// Jobs by [`State`].
@@ -72,6 +78,10 @@ impl JobIndex {
             self.blobs.insert(String::from_utf8_lossy(name).into_owned());
         } else if let Some(((collection, id), job)) = job::split_key(key).zip(decode::<Header<'_>>(record)) {
             self.counts[job.state as usize] += 1;
+            if let Some(ended_ms) = job.ended_ms(record) {
+                self.bytes += ENTRY_BYTES + size::allocation(key.len());
+                self.finished.entry((job.state, job.route.into())).or_default().insert((ended_ms, key.into()));
+            }
             for (lane, time) in lanes(job) {
                 self.bytes += ENTRY_BYTES + size::allocation(id.len());
                 self.change(collection, lane, job.route, |queue| queue.insert((time, id.into())));
@@ -87,6 +97,15 @@ impl JobIndex {
             self.blobs.remove(&*String::from_utf8_lossy(name));
         } else if let Some(((collection, id), job)) = job::split_key(key).zip(decode::<Header<'_>>(record)) {
             self.counts[job.state as usize] -= 1;
+            if let Some(ended_ms) = job.ended_ms(record)
+                && let Entry::Occupied(mut jobs) = self.finished.entry((job.state, job.route.into()))
+            {
+                self.bytes -= ENTRY_BYTES + size::allocation(key.len());
+                jobs.get_mut().remove(&(ended_ms, key.into()));
+                if jobs.get().is_empty() {
+                    jobs.remove();
+                }
+            }
             for (lane, time) in lanes(job) {
                 self.bytes -= ENTRY_BYTES + size::allocation(id.len());
                 self.change(collection, lane, job.route, |queue| queue.remove(&(time, id.into())));
@@ -115,6 +134,10 @@ impl JobIndex {
             self.heads.extend(new.map(|new| (new, name)));
             self.next_due = self.heads.first().map(|(time, _)| *time);
         }
+    }
+
+    pub(super) fn finished(&self) -> impl Iterator<Item = (State, &str, &Finished)> {
+        self.finished.iter().map(|((state, route), jobs)| (*state, route.as_str(), jobs))
     }
 
     pub(super) fn next_due(&self) -> Option<UnixMs> {

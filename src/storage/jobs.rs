@@ -54,7 +54,7 @@ impl JobStats {
 }
 
 impl Store {
-    fn job_indexes(&self) -> impl Iterator<Item = (Partition, &JobIndex)> {
+    pub(super) fn job_indexes(&self) -> impl Iterator<Item = (Partition, &JobIndex)> {
         self.partitions().zip(&self.tables).filter_map(|(partition, table)| Some((partition, table.job_index()?)))
     }
 

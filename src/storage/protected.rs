@@ -1,5 +1,4 @@
-//! Accounts for the memory that eviction cannot free: the *protected* keys of keyspaces with `evict: false`, and this
-//! shard's share of the node's strong data.
+//! Accounts for the memory of *protected* keys, those of keyspaces with `evict: false`.
 //!
 //! Protected keys share their tables with cached keys. Each segment counts them by its own copy of the rules, so that
 //! new rules can be counted in the background. Only `Store::keyspaces` decides whether a key may be dropped.
@@ -8,13 +7,11 @@ use std::sync::Arc;
 
 use super::entries::Key;
 use super::store::Store;
-use crate::base::eviction::Eviction;
+use crate::base::memory::unevictable_bytes_max;
 use crate::protocol::keyspace::{Keyspaces, Mode};
 
 /// Entries counted per tick, rounded up to whole partitions.
 const COUNTED_PER_TICK: usize = 8_000;
-/// The memory limit divided by this is left for cached keys, so that sampling still finds them.
-const CACHE_SHARE: usize = 16;
 
 /// The rules by which a segment counts its protected keys.
 #[derive(Clone, Default)]
@@ -58,37 +55,13 @@ impl Store {
         self.is_cache() && !self.keyspaces.protects(key)
     }
 
-    pub(super) fn unevictable_bytes(&self) -> usize {
-        self.usage.system_bytes + self.usage.protected_bytes + self.usage.protected_tombstone_bytes + self.strong_bytes
-    }
-
     /// The bytes by which unevictable data may still grow in a cache.
     pub(super) fn unevictable_room(&self) -> usize {
-        (self.budget - self.budget / CACHE_SHARE).saturating_sub(self.unevictable_bytes())
+        unevictable_bytes_max(self.budget).saturating_sub(self.unevictable_bytes())
     }
 
     /// Returns true if a protected key's entry may be replaced by one of `bytes`.
     pub(super) fn has_protected_room(&self, table: usize, key: Key<'_>, bytes: usize) -> bool {
         bytes <= self.entry_bytes(table, key) + self.unevictable_room()
-    }
-
-    /// The part of [`Store::memory_bytes`] that stands for strong data.
-    pub(crate) fn strong_bytes(&self) -> usize {
-        self.strong_bytes
-    }
-
-    /// Sets this shard's share of the strong data, which displaces cached keys. Returns the largest share that fits,
-    /// or `None` without a memory limit.
-    pub(crate) fn reserve_for_strong(&mut self, bytes: usize) -> Option<usize> {
-        if std::mem::replace(&mut self.strong_bytes, bytes) != bytes {
-            self.set_budget(self.budget, self.config.eviction);
-        }
-        let (limit, used) = match self.config.eviction {
-            policy if policy.evicts() || policy == Eviction::Disk && !self.cold.is_full => {
-                (self.budget - self.budget / CACHE_SHARE, self.unevictable_bytes())
-            }
-            _ => (self.budget, self.memory_bytes()),
-        };
-        (self.budget > 0).then(|| limit.saturating_sub(used - bytes))
     }
 }

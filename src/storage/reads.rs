@@ -59,7 +59,7 @@ impl Store {
     /// Returns true if the cache turns over so fast that the logged reads cannot wait for the next tick.
     pub(crate) fn reads_are_due(&self) -> bool {
         !self.reads.ends.is_empty()
-            && self.memory_bytes() > self.budget / 2
+            && self.node_bytes() > self.budget / 2
             && self.reads.since.age(self.uses.youngest()) >= PERIOD_TICKS
     }
 

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
+use super::budget::Sharing;
 use super::cold::Cold;
 use super::collections::{body_of, decode_large};
 use super::copies::ValueCopy;
@@ -35,12 +36,15 @@ use crate::base::limits::CLOCK_AHEAD_MAX;
 use crate::base::notify::Classes;
 use crate::base::slot::{PARTITIONS, Partition};
 use crate::base::system_key::is_system;
+use crate::protocol::history::Hash;
 use crate::protocol::keyspace::Keyspaces;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Entries that a write evicts, in a few hundred microseconds, before deferring to background eviction.
 const EVICTED_PER_WRITE: usize = 200;
+/// A growing value must leave 1/32 of the limit free, or the next write to another key would evict it.
+const HEADROOM_SHARE: usize = 32;
 
 /// Configuration of a [`Store`].
 #[derive(Clone, Copy, Debug)]
@@ -87,8 +91,15 @@ pub struct Store {
     pub(super) protection: Protection,
     /// The number of leading tables that still count by earlier rules than `protection`.
     pub(super) uncounted_tables: usize,
-    /// See [`Store::reserve_for_strong`].
-    pub(super) strong_bytes: usize,
+    pub(super) sharing: Sharing,
+    /// Scripts that add data are undone.
+    pub(crate) is_disk_full: bool,
+    /// Whether there may be done jobs, and dead ones.
+    pub(super) has_finished_jobs: [bool; 2],
+    /// The table that dropped a finished job last.
+    pub(super) finished_cursor: usize,
+    /// See [`Store::take_new_chunks`].
+    pub(super) new_chunks: Vec<(Hash, UnixMs)>,
     /// The target memory limit. `config.memory_bytes_max` exceeds it until background eviction catches up.
     pub(super) budget: usize,
     /// Dropped segments waiting to be freed incrementally.
@@ -155,7 +166,11 @@ impl Store {
             guard: EvictionGuard::default(),
             protection: Protection::default(),
             uncounted_tables: 0,
-            strong_bytes: 0,
+            sharing: Sharing::default(),
+            is_disk_full: false,
+            has_finished_jobs: [false; 2],
+            finished_cursor: 0,
+            new_chunks: Vec::new(),
             evictor: Evictor::new(config.hash_seed),
             budget: config.memory_bytes_max,
             pending_free: Vec::new(),
@@ -517,7 +532,7 @@ impl Store {
             return !self.cold.is_full;
         }
         let present = self.entry_bytes(table, key);
-        needed <= present || self.memory_bytes() + needed - present <= max
+        needed <= present || self.node_bytes() + needed - present <= max
     }
 
     pub(super) fn entry_bytes(&self, table: usize, key: Key<'_>) -> usize {
@@ -532,22 +547,29 @@ impl Store {
             Eviction::Disk => !self.cold.is_full,
             policy if policy.evicts() && self.keyspaces.protects(key.bytes) => bytes <= self.unevictable_room(),
             policy if policy.evicts() => {
-                self.tables[table].peek(key).map_or(0, PackedRef::memory) + bytes + self.unevictable_bytes() <= max
+                let grown = self.tables[table].peek(key).map_or(0, PackedRef::memory) + bytes;
+                grown + self.unevictable_bytes() <= max - max / HEADROOM_SHARE
             }
-            _ => self.memory_bytes() + bytes <= max,
+            _ => self.node_bytes() + bytes <= max,
         }
     }
 
     /// Evicts down to the memory limit, sparing the key just written. Work beyond [`EVICTED_PER_WRITE`] entries is left
-    /// to background ticks, so the store may temporarily exceed the limit by one value.
+    /// to background ticks, so the store may temporarily exceed the limit by one value. Other stores evict instead if
+    /// they have more keys.
     pub(super) fn stay_within_budget(&mut self, table: usize, key: Key<'_>) {
         let mut evicted = 0;
-        if self.scripts.is_running || self.journal.is_replaying() {
+        if self.budget == 0 || self.scripts.is_running || self.journal.is_replaying() {
             return;
         }
-        while self.evicting() && self.config.eviction.evicts() && self.memory_bytes() > self.config.memory_bytes_max {
-            if evicted >= EVICTED_PER_WRITE && self.memory_bytes() <= self.budget + self.config.value_bytes_max {
-                self.config.memory_bytes_max = self.memory_bytes();
+        self.sharing.was_written = true;
+        loop {
+            self.sync_memory_if_changed();
+            if !(self.evicting() && self.config.eviction.evicts() && self.node_bytes() > self.config.memory_bytes_max) {
+                break;
+            }
+            if evicted >= EVICTED_PER_WRITE && self.node_bytes() <= self.budget + self.config.value_bytes_max {
+                self.config.memory_bytes_max = self.node_bytes();
                 break;
             }
             evicted += 1;
@@ -555,7 +577,7 @@ impl Store {
                 continue;
             }
             let spared = self.tables[table].locate(key).map(|(segment, slot)| EntryLocation { table, segment, slot });
-            if !self.evict_one(spared.unwrap_or(EntryLocation::NOWHERE)) {
+            if !self.should_evict() || !self.evict_one(spared.unwrap_or(EntryLocation::NOWHERE)) {
                 break;
             }
         }
@@ -575,7 +597,9 @@ impl Store {
             // Unevictable data fills the memory. A search would visit every partition on each write.
             return false;
         }
-        let Some(oldest) = self.pick_victim(spared) else { return false };
+        let Some(oldest) = self.pick_victim(spared).filter(|victim| !self.is_large_and_in_use(*victim)) else {
+            return false;
+        };
         if self.evict_to_tombstone(oldest) {
             return true;
         }
@@ -592,7 +616,7 @@ impl Store {
 
     /// Memory used by entries, tombstones, hash tables and segments waiting to be freed.
     pub fn memory_bytes(&self) -> usize {
-        self.usage.bytes() + self.pending_free_usage.bytes() + self.strong_bytes
+        self.usage.bytes() + self.pending_free_usage.bytes()
     }
 
     /// Live keys, expired ones included until they are swept.

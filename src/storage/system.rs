@@ -2,6 +2,7 @@
 
 use super::entries::Key;
 use super::execute::{Mutated, OUT_OF_MEMORY};
+use super::finished_jobs::FINISHED;
 use super::packed::{ContentBody, Value};
 use super::store::Store;
 use crate::base::entry::{Body, BodyRef, Entry, EntryRef};
@@ -11,16 +12,17 @@ use crate::base::metadata::ItemMetadata;
 use crate::base::notify::Classes;
 use crate::base::op::Op;
 use crate::base::system_key::{self, Kind, is_system};
+use crate::protocol::blob::Name;
 use crate::protocol::commands::store::{CommandResult, Reply};
+use crate::protocol::history::Hash;
 use crate::protocol::jobs::op::{Effect, SystemOp};
 use crate::protocol::jobs::{decode, encode};
 
 impl Store {
     pub(super) fn execute_system(&mut self, op: &Op, now: UnixMs, mutated: &mut impl Mutated) -> CommandResult {
         let system_op: SystemOp = decode(&op.value).ok_or("ERR unknown system operation; upgrade every member")?;
-        if system_op.needs_memory() && !self.has_system_room(op.key.len() + op.value.len()) {
-            return Err(OUT_OF_MEMORY.into());
-        }
+        let lacks_room =
+            system_op.needs_memory() && (self.is_disk_full || !self.has_system_room(op.key.len() + op.value.len()));
         if let SystemOp::DeleteTransient(delivered) = system_op {
             self.delete_in_advance(&op.key, delivered, now, mutated);
         }
@@ -29,6 +31,9 @@ impl Store {
         let stored = stored.map(|entry| (entry.value(), entry.version()));
         let (effect, reply) = system_op.evaluate(stored, self.hlc.next(now), now);
         match effect {
+            Some(Effect::Put(record, _)) if lacks_room && stored.is_none_or(|(old, _)| record.len() > old.len()) => {
+                return Err(if self.is_disk_full { super::DISK_FULL } else { OUT_OF_MEMORY }.into());
+            }
             Some(Effect::Put(record, expires_at)) => {
                 mutated(&op.key, self.put_system(&op.key, &record, expires_at, now))
             }
@@ -75,9 +80,13 @@ impl Store {
         let fits = match self.config.eviction {
             Eviction::Disk => !self.cold.is_full,
             policy if policy.evicts() => self.unevictable_bytes() + bytes <= self.budget,
-            _ => self.memory_bytes() + bytes <= self.budget,
+            _ => self.node_bytes() + bytes <= self.budget,
         };
-        self.budget == 0 || fits && self.usage.system_bytes + bytes <= self.budget / 4 * 3
+        self.budget == 0 || fits && self.node_system_bytes() + bytes <= self.budget / 4 * 3
+    }
+
+    pub(super) fn node_system_bytes(&self) -> usize {
+        self.usage.system_bytes + self.sharing.others.system
     }
 
     /// Updates the state that depends on a record, after a write, a merge or a replay.
@@ -89,9 +98,21 @@ impl Store {
             && let Some(entry) = table.peek(key)
         {
             self.observers.adopt_hooks(entry.value());
-        } else if let Some(due) = table.job_index().and_then(|index| index.next_due()) {
-            self.new_due = self.new_due.min(due);
+        } else if let Some(name) = system_key::name(Kind::Blob, key.bytes) {
+            let chunk = str::from_utf8(name).ok().and_then(Name::parse).and_then(Name::chunk);
+            self.new_chunks.extend(chunk.zip(table.version(key).map(Version::unix_ms)));
+        } else if let Some(index) = table.job_index() {
+            self.new_due = self.new_due.min(index.next_due().unwrap_or(UnixMs::MAX));
+            for (has_jobs, (state, ..)) in self.has_finished_jobs.iter_mut().zip(FINISHED) {
+                *has_jobs |= index.counts[state as usize] > 0;
+            }
         }
+    }
+
+    /// Returns the blob chunks whose records were stored since the last call, with the times of those writes.
+    #[inline]
+    pub(crate) fn take_new_chunks(&mut self) -> Vec<(Hash, UnixMs)> {
+        std::mem::take(&mut self.new_chunks)
     }
 
     /// Returns a lower bound of the due times that were stored since the last call.

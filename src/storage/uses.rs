@@ -57,6 +57,11 @@ impl AccessClock {
         self.now.after(AHEAD_MAX)
     }
 
+    /// Returns true if the stamp is at most `ticks` old.
+    pub(super) fn is_within(&self, ticks: u16, stamp: Stamp) -> bool {
+        stamp.age(self.youngest()) <= AHEAD_MAX + ticks
+    }
+
     /// An access that may create an entry.
     pub(super) fn first(&mut self) -> Access {
         self.rng = self.rng.wrapping_add(WEYL_STEP);

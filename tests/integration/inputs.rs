@@ -44,6 +44,30 @@ fn settings_do_not_depend_on_encoding_or_case() {
 }
 
 #[test]
+fn quantities_may_have_fractions_and_several_units() {
+    let typed = "max-memory = '1.5gb'\nmax-hints = '512Mi'\nforget-after = '1h30m'";
+    assert_eq!(
+        config("config", typed),
+        config("config", "max-memory = '1536mb'\nmax-hints = '512mb'\nforget-after = '90m'")
+    );
+}
+
+#[test]
+fn flags_of_redis_server_name_their_equivalent() {
+    for (flag, equivalent) in [("--requirepass", "--password-file"), ("--appendonly", "--data-dir")] {
+        let message = String::from_utf8(refused(&[flag, "hunter2"]).stderr).expect("text");
+        assert!(message.contains(equivalent) && !message.contains("hunter2"), "{message}");
+    }
+}
+
+#[test]
+fn a_bit_beyond_the_value_size_limit_names_the_setting() {
+    let node = Node::start(&["0"]);
+    let replies = send_inline(&node.main, "SETBIT k 536870912 1\r\nGETBIT k 536870912\r\n", 2);
+    assert!(replies.contains("--max-value-size") && replies.ends_with(":0\r\n"), "{replies}");
+}
+
+#[test]
 fn mistakes_are_named_without_revealing_secrets() {
     let hash = trellis::access::users::hash(b"hunter2", [1; 16]);
     let glob = format!("[shop]\npassword = '{hash}'\nright = 'Write'\nkeys = ['shop:*']");
@@ -52,7 +76,9 @@ fn mistakes_are_named_without_revealing_secrets() {
         ("config", b"data-dir = '~/data'", 2, "`~/data` is not expanded"),
         ("config", b"unix = '$HOME/socket'", 2, "is not expanded"),
         ("config", b"port 5010\nmaxmemory 100mb\n", 2, "not a Redis configuration"),
-        ("config", b"max-memory = '1.5gb'", 2, "whole number"),
+        ("config", b"max-memory = '1,5gb'", 2, "max-memory"),
+        ("config", b"requirepass = 'hunter2'", 2, "use password-file"),
+        ("config", b"[commands]\nreport = ['/bin/true']\nwebhook-allow = ['a.example']", 2, "webhook-allow"),
         ("config", "port =\u{a0}5010".as_bytes(), 2, "no-break space"),
         ("config", "zone = “a”".as_bytes(), 2, "typographic quotes"),
         ("config", b"\n# caf\xe9", 2, "line 2: unsupported encoding"),

@@ -156,6 +156,49 @@ fn a_cron_job_repeats_and_its_body_can_be_stored_again() {
 }
 
 #[test]
+fn storing_an_unchanged_job_keeps_its_attempts() {
+    let (receiver, node) = Receiver::with_node();
+    let job = r#"{"route":"r","at":"2001-01-01T00:00:00Z","meta":1}"#;
+    assert_eq!(call(&node, "PUT /v1/jobs/c/a", job, 201)["unchanged"], false);
+    let first = receiver.accept();
+    assert_eq!(call(&node, "PUT /v1/jobs/c/a", job, 200)["unchanged"], true);
+    assert_eq!(first.respond(500).id, receiver.accept().respond(200).id);
+    wait_for(&node, "c/a", "done");
+    assert_eq!(column(&call(&node, "PUT /v1/jobs/c/a", job, 200)["attempts"], "status"), [500, 200]);
+
+    let daily = r#"{"route":"r","cron":"0 9 * * MONDAY"}"#;
+    let (first, again) = (call(&node, "PUT /v1/jobs/c/b", daily, 201), call(&node, "PUT /v1/jobs/c/b", daily, 200));
+    assert_eq!([&again["delivery_id"], &again["unchanged"]], [&first["delivery_id"], &json!(true)]);
+    assert_eq!(call(&node, "PUT /v1/jobs/c/b", daily.replace("MONDAY", "FRI-MON"), 200)["unchanged"], false);
+}
+
+#[test]
+fn status_410_ends_the_retries() {
+    let (receiver, node) = Receiver::with_node();
+    call(&node, "PUT /v1/jobs/c/a", NOW, 201);
+    receiver.accept().respond(410);
+    assert_eq!(column(&wait_for(&node, "c/a", "dead")["attempts"], "status"), [410]);
+}
+
+#[test]
+fn a_local_time_uses_its_time_zone() {
+    let job = r#"{"route":"r","at":"2030-01-31T09:00:00","timezone":"Europe/Paris"}"#;
+    assert_eq!(call(&start(PUBLISH), "PUT /v1/jobs/c/a", job, 201)["trigger_ms"], 1_896_076_800_000_u64);
+}
+
+#[test]
+fn a_prefix_that_looks_like_a_pattern_gets_a_warning() {
+    let node = start(PUBLISH);
+    for (path, body) in
+        [("hooks/a", r#"{"prefix":"order:*","route":"r"}"#), ("keyspaces/a", r#"{"prefix":"order:*","evict":false}"#)]
+    {
+        let reply = call(&node, &format!("PUT /v1/{path}"), body, 201);
+        assert!(reply["warning"].as_str().is_some_and(|warning| warning.contains("`order:`")), "{reply}");
+        call(&node, &format!("PUT /v1/{path}"), reply, 200);
+    }
+}
+
+#[test]
 fn bulk_jobs_are_listed_in_pages_on_a_node_that_has_just_joined() {
     const START: u64 = 100_000_000_000_000;
     let first = start(PUBLISH);
@@ -211,6 +254,9 @@ fn an_invalid_field_is_named_and_nothing_is_stored() {
         (job, r#""meta":1"#, "trigger_ms"),
         (job, r#""trigger_ms":-1"#, "trigger_ms"),
         (job, r#""trigger_ms":18446744073709551616"#, "trigger_ms"),
+        (job, r#""trigger_ms":1896080400"#, "trigger_ms"),
+        (job, r#""delay":"1M""#, "delay"),
+        (job, r#""delay":"1h","timezone":"UTC""#, "timezone"),
         (job, r#""trigger_ms":1,"delay":"1s""#, "delay"),
         (job, r#""delay":"999999999999d""#, "delay"),
         (job, r#""delay":5"#, "delay"),

@@ -63,6 +63,7 @@ scenarios! {
     strong_keyspaces_are_linearizable => Strong,
     causal_keys_immutable_keys_and_blobs_survive_faults => Objects,
     transactions_are_serializable => Transactions,
+    procedures_lose_no_kind_of_data => Operations,
 }
 
 /// These seeds cover the other modes of the scenario, at both levels.

@@ -1,22 +1,22 @@
 //! The blob service, independent of the protocol (ADR 0031). Callers check permissions.
 
+mod download;
 mod records;
+mod repair;
 mod replicas;
 mod requests;
 mod sweep;
 mod upload;
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures_util::stream::{self, LocalBoxStream, StreamExt};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::OwnedSemaphorePermit;
 
+pub(crate) use self::repair::ClusterChunks;
 use crate::actors::connection::handles::Handles;
 use crate::actors::ring::SetBlobState;
-use crate::actors::runtime::blob_state::BlobState;
+use crate::actors::runtime::blob_state::{BlobState, TransferPermits};
 use crate::actors::scheduler::records::Records;
 pub use crate::protocol::blob::UploadId;
 use crate::protocol::blob::{Name, State};
@@ -25,9 +25,7 @@ use crate::protocol::jobs::list::PAGE_MAX;
 
 /// Maximum size of a blob.
 pub const BLOB_BYTES_MAX: u64 = 16 << 30;
-/// Chunks that a download fetches at once.
-const PREFETCH_CHUNKS: usize = 3;
-/// Maximum wait for a transfer permit, or for the next bytes of an upload.
+/// Maximum wait for a permit, or for the next bytes of an upload.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// Attempts of a step that fails transiently. Together they outlast a failover.
 const ATTEMPTS_MAX: u32 = 8;
@@ -72,7 +70,7 @@ type Result<T> = std::result::Result<T, BlobError>;
 #[derive(Clone)]
 pub struct Blobs {
     handles: Arc<Handles>,
-    state: Arc<BlobState>,
+    pub(super) state: Arc<BlobState>,
 }
 
 /// Enables the service and starts its background task.
@@ -93,30 +91,6 @@ impl Blobs {
     /// Returns the size of a blob.
     pub async fn stat(&self, hash: Hash) -> Result<Option<u64>> {
         Ok(self.manifest(hash).await?.map(|manifest| manifest.size()))
-    }
-
-    /// Streams the part of a blob that lies in `range`.
-    pub async fn read(&self, hash: Hash, range: Range<u64>) -> Result<LocalBoxStream<'static, Result<Bytes>>> {
-        let manifest = self.manifest(hash).await?.ok_or(BlobError::NotFound)?;
-        self.read_chunks(manifest.chunks, range).await
-    }
-
-    async fn read_chunks(
-        &self,
-        chunks: Vec<(Hash, u64)>,
-        range: Range<u64>,
-    ) -> Result<LocalBoxStream<'static, Result<Bytes>>> {
-        let (permit, blobs, mut start) = (admit(&self.state.downloads).await?, self.clone(), 0);
-        let parts = chunks.into_iter().filter_map(move |(hash, size)| {
-            let [from, to] = [range.start, range.end].map(|offset| offset.saturating_sub(start).min(size) as usize);
-            start += size;
-            (from < to).then_some((hash, from..to))
-        });
-        let reads = stream::iter(parts).map(move |(hash, part)| {
-            let (_permit, blobs) = (&permit, blobs.clone());
-            async move { retry(|| blobs.fetch(hash)).await.map(|data| data.slice(part)) }
-        });
-        Ok(reads.buffered(PREFETCH_CHUNKS).boxed_local())
     }
 
     /// Returns hashes and sizes in hash order, and a cursor if more may follow.
@@ -168,11 +142,8 @@ impl Blobs {
     }
 }
 
-async fn admit(transfers: &Arc<Semaphore>) -> Result<OwnedSemaphorePermit> {
-    match tokio::time::timeout(WAIT_MAX, transfers.clone().acquire_owned()).await {
-        Ok(Ok(permit)) => Ok(permit),
-        _ => Err(BlobError::Busy),
-    }
+async fn admit(permits: &TransferPermits) -> Result<OwnedSemaphorePermit> {
+    tokio::time::timeout(WAIT_MAX, permits.take()).await.ok().flatten().ok_or(BlobError::Busy)
 }
 
 /// Repeats an idempotent step while replicas are unavailable.

@@ -10,11 +10,12 @@ use crate::protocol::blob::{Name, References, State, Upload, UploadId};
 use crate::protocol::jobs::list::{Position, Query, Subject};
 use crate::protocol::jobs::op::{SystemOp, SystemReply};
 use crate::protocol::jobs::{decode, encode};
+use crate::storage::DISK_FULL;
 
 impl From<RecordError> for BlobError {
     fn from(error: RecordError) -> Self {
         match error {
-            RecordError::Request(line) if line.starts_with("OOM") => Self::NoSpace,
+            RecordError::Request(line) if line.starts_with("OOM") || line == DISK_FULL => Self::NoSpace,
             error => Self::Unavailable(error.to_string()),
         }
     }

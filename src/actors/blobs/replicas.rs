@@ -18,8 +18,11 @@ use crate::protocol::native::frame::Call;
 impl Blobs {
     /// Handles `Ask::Blob`.
     pub(crate) async fn answer_peer(&self, request: &[u8]) -> Vec<u8> {
-        let Some(request) = decode(request) else { return encode(&ChunkReply::Failed) };
-        encode(&self.state.answer(request).await)
+        encode(&match decode(request) {
+            Some(ChunkRequest::Status) => ChunkReply::Status(self.own_chunks().own),
+            Some(request) => self.state.answer(request).await,
+            None => ChunkReply::Failed,
+        })
     }
 
     async fn ask(&self, peer: PeerIx, request: ChunkRequest) -> ChunkReply {
@@ -74,19 +77,34 @@ impl Blobs {
         }
     }
 
-    /// Returns a verified chunk. After its replicas it tries the other members, which may not have handed it over yet.
+    /// Returns a verified chunk.
     pub(super) async fn fetch(&self, hash: Hash) -> Result<Bytes> {
+        self.search(hash)
+            .await?
+            .ok_or_else(|| BlobError::Unavailable(format!("no member has an intact copy of chunk {hash}")))
+    }
+
+    /// Asks the chunk's replicas, and then the other members, which may not have handed it over yet. Returns `None` if
+    /// every member has answered that it has no copy.
+    pub(super) async fn search(&self, hash: Hash) -> Result<Option<Bytes>> {
         let view = self.handles.view.load_full();
         let route = view.route(Name::Chunk(hash).partition());
-        let mut peers: Vec<PeerIx> = view.peers().map(|(peer, _)| peer).collect();
+        let mut peers: Vec<PeerIx> = view.current_members().map(|(peer, _)| peer).collect();
         peers.sort_by_key(|peer| (*peer != view.me, !route.replicas().any(|replica| replica == *peer)));
+        let mut result = Ok(None);
         for peer in peers {
-            let ChunkReply::Data(data) = self.ask(peer, ChunkRequest::Get(hash)).await else { continue };
-            let received = data.clone();
-            if peer == view.me || self.state.run(move |_| Hash::of(&received)).await? == hash {
-                return Ok(data);
+            match self.ask(peer, ChunkRequest::Get(hash)).await {
+                ChunkReply::Missing => continue,
+                ChunkReply::Data(data) => {
+                    let received = data.clone();
+                    if peer == view.me || self.state.run(move |_| Hash::of(&received)).await? == hash {
+                        return Ok(Some(data));
+                    }
+                }
+                _ => {}
             }
+            result = Err(BlobError::Unavailable(format!("no reachable member has an intact copy of chunk {hash}")));
         }
-        Err(BlobError::Unavailable(format!("no reachable member has an intact copy of chunk {hash}")))
+        result
     }
 }

@@ -1,11 +1,11 @@
-//! The background task that repairs, moves and collects a node's chunks, and expires abandoned uploads.
+//! The background task that verifies, moves and collects a node's chunks, and expires abandoned uploads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{join, join_all, join3};
 use futures_util::stream::{self, StreamExt};
 use tokio::time::sleep;
 
@@ -27,7 +27,7 @@ const STEPS_IN_FLIGHT: usize = 8;
 impl Blobs {
     /// Runs until the node stops.
     pub(crate) async fn maintain(self) {
-        join(self.sync_periodically(), self.sweep_when_needed()).await;
+        join3(self.sync_periodically(), self.sweep_when_needed(), self.repair_continuously()).await;
     }
 
     async fn sync_periodically(&self) {
@@ -71,11 +71,22 @@ impl Blobs {
                 break;
             }
         }
+        self.forget_unrecorded(&names);
         if names.is_empty() && self.state.chunks.is_empty() {
             return Ok(());
         }
         let (records, chunks) = join(self.sweep_records(&names), self.sweep_chunks(&names)).await;
         records.and(chunks)
+    }
+
+    /// Stops expecting the chunks of other nodes' partitions once their records are gone.
+    fn forget_unrecorded(&self, names: &[Name]) {
+        let view = self.handles.view.load();
+        let recorded: BTreeSet<Hash> = names.iter().filter_map(|name| name.chunk()).collect();
+        let is_expected = |hash: &Hash, partition| {
+            recorded.contains(hash) || view.route(partition).replicas().any(|peer| peer == view.me)
+        };
+        self.state.chunks.missing().0.retain(|hash, chunk| is_expected(hash, chunk.partition));
     }
 
     /// Checks the records that this node coordinates against their uploads.
@@ -132,30 +143,21 @@ impl Blobs {
     async fn sweep_chunks(&self, names: &[Name]) -> Result<()> {
         let view = self.handles.view.load_full();
         let owned = names.iter().filter(|name| view.route(name.partition()).owners.contains(&view.me));
-        let wanted: BTreeSet<Hash> =
-            owned.filter_map(|name| if let Name::Chunk(hash) = name { Some(*hash) } else { None }).collect();
+        let wanted: BTreeSet<Hash> = owned.filter_map(|name| name.chunk()).collect();
         let stored = self.state.run(|state| state.chunks.mark_all()).await?;
+        // A repair that ended just as a new record arrived has stopped expecting its chunk.
+        wanted.iter().filter(|hash| !stored.contains_key(hash)).for_each(|hash| self.state.chunks.expect(*hash, 0));
         for hash in wanted.iter().filter(|hash| stored.get(hash) == Some(&false)).take(VERIFIED_MAX) {
             self.state.answer(ChunkRequest::Has(*hash)).await;
             self.state.needs_sweep.store(true, Ordering::Relaxed);
         }
-        let (_, released) =
-            run_all(stored.keys().filter(|hash| !wanted.contains(hash)).map(|hash| self.release(*hash))).await;
-        // A failed repair waits for the next sweep, because an interrupted upload may never have stored the chunk.
-        let _ = run_all(wanted.iter().filter(|hash| !stored.contains_key(hash)).map(|hash| self.repair(*hash))).await;
-        released
-    }
-
-    async fn repair(&self, hash: Hash) -> Result<()> {
-        if self.state.answer(ChunkRequest::Put(hash, self.fetch(hash).await?)).await == ChunkReply::Done {
-            self.state.count(Counter::BlobChunksRepaired);
-        }
-        Ok(())
+        run_all(stored.keys().filter(|hash| !wanted.contains(hash)).map(|hash| self.release(*hash))).await.1
     }
 
     /// Removes a chunk if nothing refers to it, or after copying it to all its owners.
     async fn release(&self, hash: Hash) -> Result<()> {
-        if !self.references(Name::Chunk(hash)).await?.is_empty() {
+        let is_needed = !self.references(Name::Chunk(hash)).await?.is_empty();
+        if is_needed {
             let view = self.handles.view.load_full();
             let owners = &view.route(Name::Chunk(hash).partition()).owners;
             if owners.is_empty() || owners.iter().any(|owner| *owner == view.me || !view.is_alive(*owner)) {
@@ -171,13 +173,17 @@ impl Blobs {
         if !self.state.run(move |state| state.chunks.remove_marked(hash)).await?? {
             return Err(BlobError::Busy);
         }
+        if is_needed {
+            // The node may own the partition again before it has dropped the record.
+            self.state.chunks.expect(hash, 0);
+        }
         self.state.count(Counter::BlobChunksCollected);
         Ok(())
     }
 }
 
 /// Runs every step even if some fail. Returns the values and the last error.
-async fn run_all<T>(steps: impl Iterator<Item = impl Future<Output = Result<T>>>) -> (Vec<T>, Result<()>) {
+pub(super) async fn run_all<T>(steps: impl Iterator<Item = impl Future<Output = Result<T>>>) -> (Vec<T>, Result<()>) {
     let (mut results, mut values, mut outcome) =
         (stream::iter(steps).buffer_unordered(STEPS_IN_FLIGHT), Vec::new(), Ok(()));
     while let Some(result) = results.next().await {

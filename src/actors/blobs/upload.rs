@@ -3,14 +3,18 @@
 use std::fmt::Display;
 use std::pin::pin;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use fastcdc::v2020::FastCDC;
 use futures_util::future::{try_join, try_join_all};
 use futures_util::{Stream, StreamExt};
 use ring::digest::{Context, SHA256};
+use tokio::time::sleep;
 
+use super::download::PREFETCH_CHUNKS;
 use super::{BLOB_BYTES_MAX, BlobError, Blobs, Hash, Result, WAIT_MAX, admit, retry};
+use crate::actors::runtime::blob_state::TransferPermits;
 use crate::disk::chunks::lock;
 use crate::protocol::blob::{Name, State, Upload, UploadId};
 use crate::protocol::history::Hex;
@@ -22,29 +26,64 @@ const SIMULATED_CHUNK_BYTES: usize = 1 << 10;
 const BATCH_CHUNKS: usize = 4;
 /// How often a long append records its progress.
 const CHECKPOINT_MS: u64 = 1_000;
-const HASHERS_MAX: usize = 1_024;
+const HASHERS_MAX: usize = 4_096;
+/// What an upload receives before it asks for a permit, so that an idle client holds none. This grows to a chunk as the
+/// upload does, which bounds the number of chunks.
+const START_BYTES_MIN: usize = 128 << 10;
+const START_SHARE: usize = 64;
+/// How long a permit waits for a batch while other uploads wait.
+const BATCH_WAIT: Duration = Duration::from_millis(200);
 
-/// Splits a request body into chunks.
-struct Splitter<S> {
-    body: S,
-    /// Received bytes that did not fit in the last batch.
+/// A request body.
+struct Body<S> {
+    stream: S,
+    /// Received bytes that are in no batch yet.
     unread: Bytes,
-    /// The start of the next chunk. `hasher` and `size` include it.
-    tail: Bytes,
-    hasher: Option<Context>,
-    size: u64,
     /// Set when the body has ended or failed.
     end: Option<Result<()>>,
 }
 
-impl<S: Stream<Item = Result<Bytes>> + Unpin> Splitter<S> {
-    /// Returns no chunks only at the end.
+impl<S: Stream<Item = Result<Bytes>> + Unpin> Body<S> {
+    /// Appends to `buffer` until it has `limit` bytes or the body ends. Cancelling it loses nothing.
+    async fn fill(&mut self, buffer: &mut Vec<u8>, limit: usize) {
+        while buffer.len() < limit && !self.is_used_up() {
+            if self.unread.is_empty() {
+                match tokio::time::timeout(WAIT_MAX, self.stream.next()).await {
+                    Ok(Some(Ok(bytes))) => self.unread = bytes,
+                    Ok(Some(Err(error))) => self.end = Some(Err(error)),
+                    Ok(None) => self.end = Some(Ok(())),
+                    Err(_) => self.end = Some(Err(BlobError::Interrupted(format!("no data for {WAIT_MAX:?}")))),
+                }
+            }
+            buffer.extend_from_slice(&self.unread.split_to(self.unread.len().min(limit - buffer.len())));
+        }
+    }
+
+    fn is_used_up(&self) -> bool {
+        self.end.is_some() && self.unread.is_empty()
+    }
+}
+
+/// Splits a request body into chunks, under one permit.
+struct Splitter<'a, S> {
+    body: &'a mut Body<S>,
+    /// The start of the next chunk. `hasher` and `size` include it.
+    tail: Bytes,
+    /// The bytes that were received before the permit.
+    start: Vec<u8>,
+    hasher: Option<Context>,
+    size: u64,
+    is_over: bool,
+}
+
+impl<S: Stream<Item = Result<Bytes>> + Unpin> Splitter<'_, S> {
+    /// Returns no chunks only when the permit should be released.
     async fn next_batch(&mut self, blobs: &Blobs) -> Result<Vec<Bytes>> {
-        if self.end.is_some() {
+        if self.is_over {
             return Ok(Vec::new());
         }
         let average = if blobs.state.is_simulated { SIMULATED_CHUNK_BYTES } else { CHUNK_BYTES };
-        let (hashed, buffer) = (self.tail.len(), self.receive(BATCH_CHUNKS * average).await);
+        let (hashed, buffer) = (self.tail.len(), self.receive(BATCH_CHUNKS * average, &blobs.state.uploads).await);
         self.size += (buffer.len() - hashed) as u64;
         if self.size > BLOB_BYTES_MAX {
             return Err(BlobError::TooLarge);
@@ -60,27 +99,28 @@ impl<S: Stream<Item = Result<Bytes>> + Unpin> Splitter<S> {
         });
         let (hasher, mut chunks) = split.await?;
         self.hasher = hasher;
-        if self.end.is_none() {
+        if !self.is_over {
             self.tail = chunks.pop().unwrap_or_default();
         }
         Ok(chunks)
     }
 
-    /// Returns the tail and what follows it, up to `limit` bytes.
-    async fn receive(&mut self, limit: usize) -> Bytes {
+    /// Returns the tail and what follows it, up to `limit` bytes. A slow client loses its permit if others wait.
+    async fn receive(&mut self, limit: usize, permits: &TransferPermits) -> Bytes {
         let mut buffer = Vec::with_capacity(limit);
         buffer.extend_from_slice(&self.tail);
-        while buffer.len() < limit && self.end.is_none() {
-            if self.unread.is_empty() {
-                match tokio::time::timeout(WAIT_MAX, self.body.next()).await {
-                    Ok(Some(Ok(bytes))) => self.unread = bytes,
-                    Ok(Some(Err(error))) => self.end = Some(Err(error)),
-                    Ok(None) => self.end = Some(Ok(())),
-                    Err(_) => self.end = Some(Err(BlobError::Interrupted(format!("no data for {WAIT_MAX:?}")))),
-                }
+        buffer.extend(std::mem::take(&mut self.start));
+        let is_displaced = async {
+            sleep(BATCH_WAIT).await;
+            while !permits.is_contended() {
+                sleep(BATCH_WAIT).await;
             }
-            buffer.extend_from_slice(&self.unread.split_to(self.unread.len().min(limit - buffer.len())));
-        }
+        };
+        self.is_over = tokio::select! {
+            biased;
+            () = self.body.fill(&mut buffer, limit) => self.body.is_used_up(),
+            () = is_displaced => true,
+        };
         buffer.into()
     }
 }
@@ -147,28 +187,41 @@ impl Blobs {
     async fn store_body(
         &self,
         id: UploadId,
-        offset: u64,
-        body: impl Stream<Item = Result<Bytes>> + Unpin,
+        mut offset: u64,
+        stream: impl Stream<Item = Result<Bytes>> + Unpin,
+    ) -> Result<u64> {
+        let mut body = Body { stream, unread: Bytes::new(), end: None };
+        let first = offset;
+        while !body.is_used_up() {
+            let mut start = Vec::new();
+            body.fill(&mut start, (offset as usize / START_SHARE).clamp(START_BYTES_MIN, CHUNK_BYTES)).await;
+            offset = self.store_with_permit(id, (offset, offset == first), start, &mut body).await?;
+        }
+        body.end.transpose().map(|_| offset)
+    }
+
+    /// Stores `start` and what follows it, and records the progress, so that only a permit holds memory.
+    async fn store_with_permit(
+        &self,
+        id: UploadId,
+        (offset, is_first): (u64, bool),
+        start: Vec<u8>,
+        body: &mut Body<impl Stream<Item = Result<Bytes>> + Unpin>,
     ) -> Result<u64> {
         let _permit = admit(&self.state.uploads).await?;
         let mut saved = self.open_upload(id).await?;
         if saved.size() != offset {
             return Err(BlobError::WrongOffset(saved.size()));
         }
-        // The last chunk is split again, so that boundaries depend only on the content.
+        // An earlier request's last chunk is split again, so that boundaries depend only on the content. Doing so for
+        // every permit would store the same bytes many times.
         let mut upload = saved.clone();
-        let tail = match upload.chunks.pop() {
+        let tail = match upload.chunks.pop_if(|_| is_first) {
             Some((hash, _)) => retry(|| self.fetch(hash)).await?,
             None => Bytes::new(),
         };
-        let mut splitter = Splitter {
-            body,
-            unread: Bytes::new(),
-            tail,
-            hasher: self.take_hasher(id, offset),
-            size: offset,
-            end: None,
-        };
+        let mut splitter =
+            Splitter { body, tail, start, hasher: self.take_hasher(id, offset), size: offset, is_over: false };
         let (mut batch, mut saved_ms) = (splitter.next_batch(self).await?, self.handles.clock.unix_ms());
         while !batch.is_empty() {
             let stores = try_join_all(batch.into_iter().map(|data| self.store_chunk(id, data)));
@@ -187,7 +240,6 @@ impl Blobs {
             hashers.push_front((id, splitter.size, hasher));
             hashers.truncate(HASHERS_MAX);
         }
-        splitter.end.transpose()?;
         Ok(splitter.size)
     }
 
@@ -216,7 +268,7 @@ impl Blobs {
             return Ok(finish(hasher));
         }
         let (mut hasher, mut parts) =
-            (Context::new(&SHA256), self.read_chunks(upload.chunks.clone(), 0..u64::MAX).await?);
+            (Context::new(&SHA256), self.read_chunks(upload.chunks[..].into(), 0..u64::MAX, PREFETCH_CHUNKS).await?);
         while let Some(part) = parts.next().await.transpose()? {
             let update = self.state.run(move |_| {
                 hasher.update(&part);

@@ -128,15 +128,8 @@ pub(super) async fn change(context: &ConnectionContext, changes: &[Change]) -> V
     let (handles, live) = (&context.handles, &context.handles.live);
     changes.iter().for_each(|change| live.apply(*change));
     if changes.iter().any(|change| matches!(change, Change::MaxMemory(_) | Change::Eviction(_))) {
-        let stores = &handles.local.stores;
-        let share = match live.memory_bytes_max() {
-            0 => 0,
-            bytes => usize::try_from(bytes / stores.len() as u64).unwrap_or(usize::MAX).max(1),
-        };
-        ask(stores, || SetBudget { bytes_max: share, eviction: live.eviction() }).await;
-        if let Some(groups) = handles.groups() {
-            groups.reserve_memory().await;
-        }
+        let bytes_max = live.memory.limit().unwrap_or(0);
+        ask(&handles.local.stores, || SetBudget { bytes_max, eviction: live.eviction() }).await;
     }
     for change in changes {
         if let Change::Notify(classes) = change {

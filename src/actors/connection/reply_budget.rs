@@ -10,10 +10,11 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use crate::base::limits::{BATCH_OPS_MAX, CLIENT_STALL_PRESSED, OUTPUT_BYTES_MAX, READ_CHUNK_BYTES};
+use crate::base::memory::NodeMemory;
 
-/// All clients together may leave as much unread as a single one.
+/// The soft limit is half of the memory limit, within these bounds. The hard limit is twice the soft one.
+const SOFT_BYTES_MIN: usize = 8 << 20;
 const SOFT_BYTES_MAX: usize = OUTPUT_BYTES_MAX;
-const HARD_BYTES_MAX: usize = 2 * SOFT_BYTES_MAX;
 /// Bytes per connection that are not counted, so that small replies never touch shared state.
 const FREE_BYTES: usize = READ_CHUNK_BYTES;
 /// How long a client may read nothing while the node is above the hard limit.
@@ -29,9 +30,26 @@ pub(crate) struct ReplyBudget {
     bytes: AtomicUsize,
     /// Connections that contribute to `bytes`.
     backlogs: AtomicUsize,
+    memory: Arc<NodeMemory>,
 }
 
 impl ReplyBudget {
+    pub(super) fn within(memory: Arc<NodeMemory>) -> Self {
+        Self { memory, ..Self::default() }
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes.load(Relaxed)
+    }
+
+    fn soft_limit(&self) -> usize {
+        self.memory.share(2, SOFT_BYTES_MIN, SOFT_BYTES_MAX)
+    }
+
+    fn hard_limit(&self) -> usize {
+        2 * self.soft_limit()
+    }
+
     /// Returns true if no connection has a backlog.
     pub(super) fn is_unused(&self) -> bool {
         self.bytes.load(Relaxed) == 0
@@ -82,7 +100,10 @@ impl Backlog {
             return true;
         }
         let total = self.budget.bytes.load(Relaxed);
-        total < SOFT_BYTES_MAX || (total < HARD_BYTES_MAX && !self.exceeds_equal_share())
+        // A client that sends a whole pipeline before it reads must not be stopped early, if it harms no other.
+        let is_alone = total == self.bytes.get();
+        total < self.budget.soft_limit()
+            || total < self.budget.hard_limit() && (is_alone || !self.exceeds_equal_share())
     }
 
     /// Records a tick at which the connection was waiting for its client to read. Returns true if the caller must drop
@@ -91,8 +112,8 @@ impl Backlog {
         self.stalled_for.set(self.stalled_for.get() + Self::TICK);
         let total = self.budget.bytes.load(Relaxed);
         // A single client is bounded by the limits per connection, which allow for the largest value.
-        let is_contended = total >= SOFT_BYTES_MAX && total > self.bytes.get();
-        let stall_max = if total < HARD_BYTES_MAX { CLIENT_STALL_PRESSED } else { HARD_STALL_MAX };
+        let is_contended = total >= self.budget.soft_limit() && total > self.bytes.get();
+        let stall_max = if total < self.budget.hard_limit() { CLIENT_STALL_PRESSED } else { HARD_STALL_MAX };
         let must_close = is_contended && self.exceeds_equal_share() && self.stalled_for.get() >= stall_max;
         if must_close {
             self.set(0);
@@ -102,11 +123,11 @@ impl Backlog {
 
     /// Returns true if the node is above the hard limit and this is one of the large backlogs.
     pub(super) fn exceeds_hard_limit(&self) -> bool {
-        self.is_counted() && self.budget.bytes.load(Relaxed) >= HARD_BYTES_MAX && self.exceeds_equal_share()
+        self.is_counted() && self.budget.bytes() >= self.budget.hard_limit() && self.exceeds_equal_share()
     }
 
     fn exceeds_equal_share(&self) -> bool {
-        self.bytes.get() >= SOFT_BYTES_MAX / self.budget.backlogs.load(Relaxed).max(1)
+        self.bytes.get() >= self.budget.soft_limit() / self.budget.backlogs.load(Relaxed).max(1)
     }
 }
 
@@ -175,6 +196,15 @@ mod tests {
         }
         assert_eq!(closed_after(&all[3]), Some(HARD_STALL_MAX));
         assert_eq!(closed_after(&backlogs([600])[0]), None);
+    }
+
+    #[test]
+    fn the_limits_follow_the_memory_limit() {
+        let all = backlogs([40, 0]);
+        all[0].budget.memory.set_limit(64 << 20, crate::base::eviction::Eviction::Lru);
+        assert!(all[0].has_room());
+        all[1].set(MIB);
+        assert_eq!(all.each_ref().map(Backlog::has_room), [false, true]);
     }
 
     #[test]

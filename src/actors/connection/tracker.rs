@@ -16,6 +16,7 @@ use super::waiters::BlockedClients;
 use crate::actors::runtime::blob_state::BlobState;
 use crate::base::limits::WATCHES_MAX;
 use crate::base::limits::{PEER_CONNECTIONS_MAX, UNDECIDED_CONNECTIONS_MAX};
+use crate::base::memory::NodeMemory;
 
 /// The role of the remote end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,6 +88,11 @@ impl ConnectionTracker {
             monitors: Monitors::default(),
             tickets: AtomicU64::new(0),
         }
+    }
+
+    /// Scales the bound on unread replies with the memory limit.
+    pub(crate) fn within(self, memory: Arc<NodeMemory>) -> Self {
+        Self { replies: Arc::new(ReplyBudget::within(memory)), ..self }
     }
 
     /// Counts a client connection until the result is dropped. Returns `None` at the limit.

@@ -3,6 +3,7 @@
 //! Connections call this module only through `Handles::report` and `Handles::admin`.
 
 mod groups;
+pub(crate) mod health;
 pub(crate) mod jobs;
 pub(crate) mod keyspaces;
 mod membership;

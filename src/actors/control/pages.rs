@@ -5,7 +5,6 @@ use serde_json::{Value, json};
 use super::versions::copy_on;
 use crate::actors::connection::handles::Handles;
 use crate::actors::control::groups;
-use crate::actors::strong::LocalGroup;
 use crate::base::error::Kind;
 use crate::base::feature::Feature;
 use crate::base::slot::{Partition, Slot};
@@ -14,10 +13,12 @@ use crate::base::user::User;
 use crate::cluster::leave::waits_for;
 use crate::cluster::membership::MemberState;
 use crate::cluster::view::{Liveness, Peer, PeerIx, View};
+use crate::disk::Room;
 use crate::protocol::access;
 use crate::protocol::jobs::endpoint::split_request;
 use futures_util::future::join_all;
 
+use super::health::HealthReport;
 use super::membership;
 use super::plan;
 use super::report::Report;
@@ -82,19 +83,16 @@ pub(crate) fn status_and_code(kind: Kind<'_>) -> (u16, &'static str) {
     }
 }
 
-async fn not_ready(handles: &Handles, report: &Report) -> Option<String> {
-    match report.not_ready() {
-        None => handles.groups()?.not_ready().await,
-        reason => reason,
-    }
-}
-
 /// `/health/ready`.
 async fn health(handles: &Handles, report: &Report) -> (u16, Value) {
-    match not_ready(handles, report).await {
-        None => (200, json!({ "ready": true, "state": report.state() })),
-        Some(reason) => (503, json!({ "ready": false, "state": report.state(), "reason": reason })),
+    let (not_ready, problems) = handles.check_readiness(report).await;
+    let mut page = json!({ "ready": not_ready.is_none(), "state": report.state() });
+    if !problems.is_empty() {
+        page["problems"] = problems.into();
     }
+    let Some(reason) = not_ready else { return (200, page) };
+    page["reason"] = reason.into();
+    (503, page)
 }
 
 /// `/health/live`.
@@ -108,8 +106,7 @@ fn live(report: &Report) -> (u16, Value) {
 /// `/v1/status`.
 async fn status(handles: &Handles, report: &Report) -> Value {
     let last_round = report.sync.last_round_age_ms;
-    let (local, not_ready) = tokio::join!(handles.local_groups(), not_ready(handles, report));
-    let not_safe_to_stop = report.not_safe_to_stop().or_else(|| local.iter().find_map(LocalGroup::not_safe_to_stop));
+    let HealthReport { health, groups: local, chunks } = handles.check_health(report).await;
     let rebalance = report.sync.moving.map(|moving| {
         json!({
             "partitions_left": moving.left,
@@ -118,16 +115,7 @@ async fn status(handles: &Handles, report: &Report) -> Value {
             "left_ms": moving.left_ms,
         })
     });
-    let disk = report.disk.as_ref().map(|disk| {
-        json!({
-            "fsync": disk.fsync,
-            "on_disk": disk.on_disk,
-            "unsynced_bytes": disk.unsynced_bytes,
-            "lag_ms": disk.lag_ms,
-            "bytes": disk.bytes,
-            "error": disk.error,
-        })
-    });
+    let (stored, lost) = (handles.blobs().state.chunks.len(), chunks.lost());
     json!({
         "node_id": handles.identity.node.as_str(),
         "cluster": handles.identity.cluster.as_str(),
@@ -136,7 +124,8 @@ async fn status(handles: &Handles, report: &Report) -> Value {
         "catching_up": report.view.standby.current().is_some(),
         "uptime_ms": report.uptime_ms,
         "state": report.state(),
-        "not_ready": not_ready,
+        "not_ready": health.not_ready,
+        "problems": health.problems,
         "ring_epoch": report.view.epoch,
         "members": members(&report.view),
         "keys": report.store.keys,
@@ -144,15 +133,31 @@ async fn status(handles: &Handles, report: &Report) -> Value {
         "tombstones": report.store.tombstones,
         "hints_pending": report.replication.hints_pending,
         "partitions_syncing": report.sync.syncing,
-        "under_replicated_partitions": report.view.under_replicated(),
+        "under_replicated_partitions": health.under_replicated(),
         "rebalance": rebalance,
-        "safe_to_stop": not_safe_to_stop.is_none(),
-        "not_safe_to_stop": not_safe_to_stop,
+        "safe_to_stop": health.not_safe_to_stop.is_none(),
+        "not_safe_to_stop": health.not_safe_to_stop,
         "silent": report.silent,
-        "disk": disk,
+        "disk": disk(handles, report),
+        "blobs": { "chunks": stored, "missing_chunks": chunks.own.missing, "lost": lost },
         "groups": local.iter().map(|group| groups::describe_local(group, &handles.identity.node)).collect::<Value>(),
         "anti_entropy": { "last_round_ms": last_round, "divergent_keys": report.sync.divergent_keys },
     })
+}
+
+fn disk(handles: &Handles, report: &Report) -> Option<Value> {
+    let (disk, space) = (report.disk.as_ref()?, handles.disk.as_ref()?.space());
+    Some(json!({
+        "fsync": disk.fsync,
+        "on_disk": disk.on_disk,
+        "unsynced_bytes": disk.unsynced_bytes,
+        "lag_ms": disk.lag_ms,
+        "bytes": disk.bytes,
+        "free_bytes": Some(space.free_bytes()).filter(|bytes| *bytes < u64::MAX),
+        "reserve_bytes": space.reserve_bytes(Room::Full),
+        "full": space.room() >= Room::Full,
+        "error": disk.error,
+    }))
 }
 
 /// Whether each feature of this release is enabled, and the reason if it is not.

@@ -78,7 +78,8 @@ impl Report {
         ];
         let silent = complete.iter().filter(|(_, complete)| !complete).map(|(name, _)| *name).collect();
         let mut counters = Counters::default();
-        let store = add_stores(stores.into_iter().chain(strong), &mut counters);
+        let mut store = add_stores(stores.into_iter().chain(strong), &mut counters);
+        store.memory_bytes += handles.live.memory.total().outside_stores;
         let replication = add_replications(replications.into_iter(), &mut counters);
         let connections = add_connections(connection_shards.into_iter(), &mut counters);
         let refused = ring.first().and_then(|stats| stats.refused.clone());

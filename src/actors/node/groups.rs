@@ -10,8 +10,9 @@ use crate::actors::runtime::identity::Identity;
 use crate::actors::runtime::view::SharedView;
 use crate::actors::store::shards::Local;
 use crate::actors::strong::{COMPACTION_BYTES, Groups, Running, Supervisor};
+use crate::base::memory::NodeMemory;
 use crate::config::Config;
-use crate::disk::{FileSystem, OpenError, raft, subdirectory};
+use crate::disk::{Disk, FileSystem, OpenError, raft, subdirectory};
 use crate::net::Net;
 use crate::protocol::keyspace::GroupId;
 
@@ -37,6 +38,7 @@ impl RaftDirectory {
     pub(super) fn start(
         self,
         (config, world, identity): (&Config, World, &Identity),
+        (memory, disk): (&Arc<NodeMemory>, Option<&Disk>),
         data: &[Placement],
         view: &SharedView,
         local: &Local,
@@ -48,6 +50,8 @@ impl RaftDirectory {
             view: view.clone(),
             local: local.clone(),
             files: self.files,
+            memory: memory.clone(),
+            space: disk.map(|disk| disk.space().clone()),
             fsync: config.fsync,
             compaction_bytes: if matches!(world.net, Net::Os) { COMPACTION_BYTES } else { SIMULATED_COMPACTION_BYTES },
             value_bytes_max: config.value_bytes_max,

@@ -21,6 +21,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use actix::WeakAddr;
 use actix::dev::ToEnvelope;
 use actix::prelude::*;
 use actix_rt::ArbiterHandle;
@@ -45,8 +46,8 @@ use crate::actors::runtime::identity::Identity;
 use crate::actors::runtime::settings::RuntimeSettings;
 use crate::actors::runtime::view::ViewChanged;
 use crate::actors::scheduler::delivery::{OsTransport, Transport};
-use crate::actors::store::StoreActor;
 use crate::actors::store::shards::Local;
+use crate::actors::store::{MakeRoom, StoreActor};
 use crate::actors::strong::Groups;
 use crate::base::notify::Classes;
 use crate::base::slot::Partition;
@@ -217,7 +218,7 @@ async fn start_actors<T: Transport + 'static>(
     let identity = identity::of(config, world, [address, reachable], recovered.as_ref()).await?;
     let incarnation = identity.incarnation;
     let draw = |salt: u64| identity::derive_seed(world, salt);
-    let blobs = BlobState::open(config, !matches!(world.net, Net::Os), draw(27)).map_err(DiskError::from)?;
+    let (require_join, live) = (services.require_join, Arc::new(settings::live(config, services, address)));
     let gossip = detector(config, &identity, reachable, draw(3))?;
     let threads = if world.threads { config.threads.max(1) } else { config.threads.clamp(1, SIMULATED_SHARDS_MAX) };
     let mut me = settings::member(config, &identity, &advertised, admin_port);
@@ -231,12 +232,14 @@ async fn start_actors<T: Transport + 'static>(
         .as_ref()
         .map_or_else(|| ring::initial_view(&me, Membership::default()), |disk| disk.initial_view(&me));
     let has_seeds = settings::seeds_name_others(config, world.net, [address, reachable]).await;
-    let mut cores = settings::stores(config, threads, &identity, &draw);
+    let mut cores = settings::stores((config, &live.memory), threads, &identity, &draw);
     let record = || ring::extended_record(&identity, &membership, &view);
     let disk = recovered
         .map(|recovered| recovered.load(&mut cores, world.clock, config, record()))
         .transpose()
         .map_err(DiskError::Open)?;
+    let blobs = BlobState::open((config, world.net, world.clock, draw(27)), &live.memory, disk.as_ref())
+        .map_err(DiskError::from)?;
     // Start the discovery period only now, because loading the data may have taken long.
     let planner = planner(config, world, has_seeds, held);
     let mut arbiters: Vec<Arbiter> = Vec::new();
@@ -261,26 +264,22 @@ async fn start_actors<T: Transport + 'static>(
     let shared = view.clone();
     let ring = liveness.start(move |_| RingActor::new(ring_config, membership, view_builder, shared));
     disk.iter().for_each(|disk| ring.do_send(PersistTo(disk.clone())));
-    let (require_join, live) = (services.require_join, Arc::new(settings::live(config, services, address)));
     let (local, sync) =
-        start_data(config, (world, &live), (&data, cores), &identity, (&view, planner, &disk), &ring, &draw);
-    let groups = raft.start((config, world, &identity), &data, &view, &local, &ring);
+        start_data(config, (world, &live), (&data, cores, &blobs), &identity, (&view, planner, &disk), &ring, &draw);
+    let groups = raft.start((config, world, &identity), (&live.memory, disk.as_ref()), &data, &view, &local, &ring);
     let routers = start_routers(&groups, require_join, &data, &ring, &|salt| draw(salt) ^ incarnation);
     let (seeds, to, time) = (config.seeds.clone(), ring.clone(), (world.clock, world.clock.monotonic()));
     let own = identity.clone();
     let gossip = liveness.start(move |_| GossipActor::new(gossip, time, own, udp, to, seeds));
     ring.do_send(AnnounceThrough(gossip.clone().recipient()));
-    for (shard, (replication, store)) in local.replications.iter().zip(&local.stores).enumerate() {
-        let (diverged, doubts) = (sync.clone().recipient(), gossip.clone().recipient());
-        let partitions = Partition::all().filter(|partition| local.shard_of(*partition) == shard).collect();
-        replication.do_send(ReportTo { diverged, doubts, store: store.clone().recipient(), partitions });
-    }
+    connect_replication(&local, &sync, &gossip);
 
     actix::spawn(time::track_cluster_time(identity.clone(), world.clock, view.clone(), local.replications.clone()));
     let broker = start_broker((world.clock, config.notify), &data, &identity, &view, &local, &ring);
     let handles = Handles {
         identity,
         settings: Arc::new(settings::settings(config, address, memcached.as_ref())),
+        census: Arc::new(ConnectionTracker::new(config.connections_max).within(live.memory.clone())),
         live,
         clock: world.clock,
         view,
@@ -293,7 +292,6 @@ async fn start_actors<T: Transport + 'static>(
         hub: broker,
         waiting: Waiting::default(),
         departed,
-        census: Arc::new(ConnectionTracker::new(config.connections_max)),
         disk,
     };
     handles.census.groups.get_or_init(|| groups);
@@ -303,6 +301,15 @@ async fn start_actors<T: Transport + 'static>(
         serve(&handles, [(Some(listener), Port::Main), (unix, Port::Main), (memcached, Port::Memcached)]).await;
     let scheduler = RunningScheduler::start(handles.clone(), world, transport);
     Ok(Node { handles, address, arbiters, scheduler, blob_task, acceptors, unix: file })
+}
+
+/// Tells each replication sender where to report.
+fn connect_replication(local: &Local, sync: &Addr<SyncActor>, gossip: &Addr<GossipActor>) {
+    for (shard, (replication, store)) in local.replications.iter().zip(&local.stores).enumerate() {
+        let (diverged, doubts) = (sync.clone().recipient(), gossip.clone().recipient());
+        let partitions = Partition::all().filter(|partition| local.shard_of(*partition) == shard).collect();
+        replication.do_send(ReportTo { diverged, doubts, store: store.clone().recipient(), partitions });
+    }
 }
 
 /// Starts the connection actors, and returns the accept loops and the task that resolves keyspace changes.
@@ -418,7 +425,7 @@ where
 fn start_data(
     config: &Config,
     (world, live): (World, &Arc<RuntimeSettings>),
-    (placements, cores): (&[Placement], Vec<Store>),
+    (placements, cores, blobs): (&[Placement], Vec<Store>, &BlobState),
     identity: &Identity,
     (view, planner, disk): (&Arc<ArcSwap<crate::cluster::view::View>>, Planner, &Option<Disk>),
     ring: &Addr<RingActor>,
@@ -430,19 +437,23 @@ fn start_data(
         let shard = Shard { index, count: placements.len() };
         let (identity, initial_view) = (identity.clone(), view.load_full());
         let hints = settings::hints(config, shards, draw(102));
+        let outbox_bytes = settings::outbox_bytes(&live.memory, placements.len(), world.outbox_bytes_max);
         let new = move |_: &mut _| {
-            Replication::new(identity, world.clock, initial_view, world.outbox_bytes_max, hints).for_shard(shard)
+            Replication::new(identity, world.clock, initial_view, outbox_bytes, hints).for_shard(shard)
         };
         local.replications.push(placement.start(new));
     }
     for ((shard, placement), core) in placements.iter().enumerate().zip(cores) {
-        let (clock, view, disk) = (world.clock, view.clone(), disk.clone());
+        let (clock, view, disk, chunks) = (world.clock, view.clone(), disk.clone(), blobs.chunks.clone());
         let (leases, replication) = (Leases::new(draw(101)), local.replications[shard].clone());
         let new = move |ctx: &mut actix::Context<StoreActor>| {
-            StoreActor::new(core, leases, clock, view, replication).with_disk(disk, ctx.address())
+            StoreActor::new(core, leases, clock, view, replication).with_chunks(chunks).with_disk(disk, ctx.address())
         };
         local.stores.push(placement.start(new));
     }
+    let stores: Vec<_> = local.stores.iter().map(Addr::downgrade).collect();
+    live.memory
+        .on_excess(move || stores.iter().filter_map(WeakAddr::upgrade).for_each(|store| store.do_send(MakeRoom)));
     let (initial_view, clock, own) = (view.load_full(), world.clock, local.clone());
     let (replication, to, live) = (local.replications[0].clone(), ring.clone(), live.clone());
     let disk = disk.clone();

@@ -1,6 +1,7 @@
 //! Converts the node's configuration into the settings of each component.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use crate::actors::connection::handles::{MemcachedSettings, Settings};
 use crate::actors::runtime::identity::Identity;
@@ -8,12 +9,17 @@ use crate::actors::runtime::settings::RuntimeSettings;
 use crate::base::hlc::Hlc;
 use crate::base::id::NodeId;
 use crate::base::limits::CLOCK_AHEAD_MAX;
+use crate::base::memory::NodeMemory;
 use crate::cluster::hints::Hints;
 use crate::cluster::membership::{Member, REPLICATE_TO_ALL};
 use crate::config::{Config, Fsync, Replication as Copies, Services};
 use crate::net::{Listener, Net};
 use crate::protocol::resp::settings::Change;
 use crate::storage::{Store, StoreConfig};
+
+/// The outboxes for one member may use the memory limit divided by this.
+const OUTBOX_SHARE: usize = 2;
+const OUTBOX_BYTES_MIN: usize = 16 << 20;
 
 pub(super) fn settings(config: &Config, address: SocketAddr, memcached: Option<&Listener>) -> Settings {
     Settings {
@@ -96,14 +102,24 @@ pub(super) fn member(config: &Config, identity: &Identity, advertised: &str, adm
     }
 }
 
+/// The capacity of one shard's outbox for one member: `bytes_max`, or less on a node with little memory.
+pub(super) fn outbox_bytes(memory: &NodeMemory, shards: usize, bytes_max: usize) -> usize {
+    memory.share(OUTBOX_SHARE * shards, OUTBOX_BYTES_MIN, bytes_max)
+}
+
 /// The empty stores of a node, one for each of its data arbiters.
-pub(super) fn stores(config: &Config, threads: usize, identity: &Identity, draw: &impl Fn(u64) -> u64) -> Vec<Store> {
+pub(super) fn stores(
+    (config, memory): (&Config, &Arc<NodeMemory>),
+    threads: usize,
+    identity: &Identity,
+    draw: &impl Fn(u64) -> u64,
+) -> Vec<Store> {
     let shards = u16::try_from(threads).expect("fewer threads than partitions");
     let store = |shard: u16| {
         let core = StoreConfig {
             shard,
             shards,
-            memory_bytes_max: config.memory_bytes_max.map_or(0, |bytes| (bytes / u64::from(shards)).max(1) as usize),
+            memory_bytes_max: memory.limit().unwrap_or(0),
             eviction: config.eviction,
             value_bytes_max: config.value_bytes_max,
             hash_seed: draw(100),
@@ -112,7 +128,9 @@ pub(super) fn stores(config: &Config, threads: usize, identity: &Identity, draw:
             identity.node.origin(identity.incarnation.wrapping_add(u64::from(shard) << 48)),
             CLOCK_AHEAD_MAX.as_millis() as u64,
         );
-        Store::new(core, hlc)
+        let mut store = Store::new(core, hlc);
+        store.share_memory(memory.clone());
+        store
     };
     (0..shards).map(store).collect()
 }

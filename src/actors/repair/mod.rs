@@ -198,7 +198,7 @@ impl SyncActor {
     }
 
     fn run_planner(&mut self, ctx: &mut Context<Self>) {
-        self.planner.set_keeps(self.disk.as_ref().is_none_or(|disk| !disk.is_failed()));
+        self.planner.set_keeps(self.can_persist());
         for step in self.planner.steps(&self.view, (&self.filled, &self.unsettled), self.clock.unix_ms()) {
             self.run_step(step, ctx);
         }

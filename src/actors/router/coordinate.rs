@@ -280,7 +280,7 @@ async fn prepare_and_execute(
     }
 }
 
-/// Returns true if the disk has stalled and another replica has taken over one of the keys.
+/// Returns true if the disk is stalled, full or failed, and another replica has taken over one of the keys.
 fn yields_for_disk(view: &View, ops: &Ops) -> bool {
     view.standby.is_held() && ops.ops.iter().any(|op| view.standby.yields(view.me, view.route(Partition::of(&op.key))))
 }

@@ -200,6 +200,8 @@ struct RouterContext {
     lcs_permit: Semaphore,
     /// When this arbiter last ran.
     last_run: Cell<Instant>,
+    /// Until then, a quorum read that finds a stale replica waits for all live ones.
+    avoids_repairs_until: Cell<Instant>,
     pauses: RefCell<pauses::Pauses>,
     freshness: freshness::Freshness,
     decisions: RefCell<immutable::Decisions>,
@@ -245,6 +247,7 @@ impl Router {
             counters: RefCell::default(),
             lcs_permit: Semaphore::new(1),
             last_run: Cell::new(clock.monotonic()),
+            avoids_repairs_until: Cell::new(clock.monotonic()),
             pauses: RefCell::default(),
             freshness: freshness::Freshness::default(),
             decisions: RefCell::default(),

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -41,6 +42,8 @@ use super::{NO_QUORUM_BEFORE, Router, RouterContext, STOPPING};
 
 /// Keys that one [`Refill`] fetches.
 const REFILL_KEYS_MAX: usize = 256;
+/// How long reads stop relying on repairs after one has failed.
+const AVOID_REPAIRS: Duration = Duration::from_secs(1);
 const NO_DISK: RequestError<'_> =
     Kind::NoQuorum.not_applied("the disk of this node has failed: cannot store replicated entries");
 const FAR_FUTURE: RequestError<'_> = Kind::NoQuorum.not_applied("a replica holds a version from the far future");
@@ -110,6 +113,10 @@ struct KeyState<'v> {
 impl KeyState<'_> {
     fn needs_value(&self) -> bool {
         self.query.is_partial && self.replies.newest().is_none_or(|entry| entry.body == Body::Tombstone)
+    }
+
+    fn needs_repair(&self) -> bool {
+        self.replies.full().is_some_and(|read| read.heard().any(|peer| read.lacks(peer)))
     }
 
     fn counted(&self, ballot: Version) -> Option<QuorumWriteMeta> {
@@ -255,12 +262,15 @@ async fn receive(
     }
     // A whole quorum may have evicted a value that another replica still has.
     let asks_all = may_have_evicted(router, keys).await?;
-    let mut awaited: Vec<PeerIx> = queried.keys().copied().filter(|peer| asks_all && view.is_alive(*peer)).collect();
+    // A replica with a full disk may always answer first, and refuse every repair.
+    let avoids_repairs = router.clock.monotonic() < router.avoids_repairs_until.get();
+    let needs_more = |key: &KeyState<'_>| asks_all && key.needs_value() || avoids_repairs && key.needs_repair();
+    let is_awaited = |peer: &PeerIx| (asks_all || avoids_repairs) && view.is_alive(*peer);
+    let mut awaited: Vec<PeerIx> = queried.keys().copied().filter(is_awaited).collect();
     let mut busy = false;
     let asks = queried.into_iter().map(|(peer, queried)| ask(router, peer, queried, &*keys, ballot));
     let mut asks: FuturesUnordered<_> = asks.collect::<Vec<_>>().into_iter().collect();
-    while keys.iter().any(|key| key.replies.progress() == Progress::Pending || !awaited.is_empty() && key.needs_value())
-    {
+    while keys.iter().any(|key| key.replies.progress() == Progress::Pending || !awaited.is_empty() && needs_more(key)) {
         let Some((peer, queried, payload)) = asks.next().await else { break };
         awaited.retain(|other| *other != peer);
         let answer = match payload.as_ref().map(|payload| frame::decode(payload)) {
@@ -438,7 +448,8 @@ async fn repair(
             pushed.iter().find(|(to, about, _)| *to == peer && about.binary_search(&n).is_ok()).map(|push| push.2)
         };
         if queried.replies.full().is_some_and(|read| !read.is_settled(view.me, took)) {
-            // A replica has granted another lease or is unreachable. The next round will determine which.
+            // A replica has granted another lease, is unreachable or cannot store the entry.
+            router.avoids_repairs_until.set(router.clock.monotonic() + AVOID_REPAIRS);
             return Err(QuorumError::Conflict(ballot));
         }
     }

@@ -6,30 +6,62 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use ring::digest::Context;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::clock::Clock;
 use crate::base::counters::{Counter, Counters};
+use crate::base::hlc::UnixMs;
+use crate::base::memory::NodeMemory;
 use crate::config::Config;
 use crate::disk::chunks::{self, ChunkStore, lock};
-use crate::disk::{OpenError, subdirectory};
+use crate::disk::{Disk, OpenError, subdirectory};
+use crate::net::Net;
 use crate::protocol::blob::{ChunkReply, ChunkRequest, UploadId};
 
-/// Concurrent transfers. Each buffers a few chunks, so these limits bound the memory of all transfers.
-const UPLOADS_MAX: usize = 16;
-const DOWNLOADS_MAX: usize = 64;
+/// The least and most permits for transfers, and the memory that one permit buffers.
+const UPLOADS: (usize, usize, usize) = (4, 16, 8 << 20);
+const DOWNLOADS: (usize, usize, usize) = (8, 64, 4 << 20);
+/// Within those bounds, each direction may use the memory limit divided by this.
+const TRANSFER_SHARE: usize = 4;
 /// Concurrent blocking tasks. The allocator retains memory for each thread that runs one.
 const WORKERS_MAX: usize = 4;
 /// Fits the largest chunk.
 const READ_BUFFER_BYTES: usize = 2 << 20;
-/// Space for chunks on a node that has neither a data directory nor a memory limit.
-const MEMORY_BYTES_DEFAULT: u64 = 1 << 30;
+
+/// Bounds the transfers that buffer whole chunks. A slow transfer releases its permit if others wait.
+pub(crate) struct TransferPermits {
+    permits: Arc<Semaphore>,
+    /// Each waiting transfer holds a clone.
+    waiting: Arc<()>,
+}
+
+impl TransferPermits {
+    fn new(memory: &NodeMemory, (min, max, bytes): (usize, usize, usize)) -> Self {
+        Self {
+            permits: Arc::new(Semaphore::new(memory.share(TRANSFER_SHARE * bytes, min, max))),
+            waiting: Arc::default(),
+        }
+    }
+
+    pub(crate) async fn take(&self) -> Option<OwnedSemaphorePermit> {
+        let _waiting = self.waiting.clone();
+        self.permits.clone().acquire_owned().await.ok()
+    }
+
+    pub(crate) fn is_contended(&self) -> bool {
+        Arc::strong_count(&self.waiting) > 1
+    }
+}
 
 pub(crate) struct BlobState {
-    pub(crate) chunks: ChunkStore,
+    pub(crate) chunks: Arc<ChunkStore>,
+    pub(crate) started_ms: UnixMs,
+    /// The node has tried to copy every chunk that it lacked when it started.
+    pub(crate) has_caught_up: AtomicBool,
     pub(crate) is_simulated: bool,
     pub(crate) next_upload: AtomicU64,
-    pub(crate) uploads: Arc<Semaphore>,
-    pub(crate) downloads: Arc<Semaphore>,
+    pub(crate) uploads: TransferPermits,
+    pub(crate) downloads: TransferPermits,
     /// The hash states of recent uploads, each with the number of bytes that it covers.
     pub(crate) hashers: Mutex<VecDeque<(UploadId, u64, Context)>>,
     pub(crate) needs_sweep: AtomicBool,
@@ -44,16 +76,22 @@ impl std::fmt::Debug for BlobState {
 }
 
 impl BlobState {
-    pub(crate) fn open(config: &Config, is_simulated: bool, seed: u64) -> Result<Arc<Self>, OpenError> {
+    pub(crate) fn open(
+        (config, net, clock, seed): (&Config, Net, Clock, u64),
+        memory: &Arc<NodeMemory>,
+        disk: Option<&Disk>,
+    ) -> Result<Arc<Self>, OpenError> {
         let files = config.data_dir.as_ref().map(|path| subdirectory(path.join(chunks::DIRECTORY)));
         let place = files.as_ref().map(|files| files.place()).unwrap_or_default();
-        let memory = config.memory_bytes_max.unwrap_or(MEMORY_BYTES_DEFAULT);
+        let chunks = ChunkStore::open(files, config.fsync, disk.map(|disk| disk.space().clone()), memory.clone());
         Ok(Arc::new(Self {
-            chunks: ChunkStore::open(files, config.fsync, memory).map_err(|error| OpenError::Io { place, error })?,
-            is_simulated,
+            chunks: Arc::new(chunks.map_err(|error| OpenError::Io { place, error })?),
+            started_ms: clock.unix_ms(),
+            has_caught_up: false.into(),
+            is_simulated: !matches!(net, Net::Os),
             next_upload: seed.into(),
-            uploads: Arc::new(Semaphore::new(UPLOADS_MAX)),
-            downloads: Arc::new(Semaphore::new(DOWNLOADS_MAX)),
+            uploads: TransferPermits::new(memory, UPLOADS),
+            downloads: TransferPermits::new(memory, DOWNLOADS),
             hashers: Mutex::default(),
             needs_sweep: false.into(),
             counters: Mutex::default(),
@@ -93,12 +131,14 @@ impl BlobState {
             Ok(Ok(reply)) => return reply,
             Ok(Err(error)) | Err(error) => error,
         };
-        tracing::warn!(%error, "cannot access a blob chunk");
+        // A full disk is reported once, not for each chunk.
+        if error.kind() != ErrorKind::StorageFull {
+            tracing::warn!(%error, "cannot access a blob chunk");
+        }
         match error.kind() {
             ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::FileTooLarge => ChunkReply::NoSpace,
             ErrorKind::InvalidData => {
                 self.count(Counter::BlobChunksCorrupt);
-                self.needs_sweep.store(true, Ordering::Relaxed);
                 ChunkReply::Missing
             }
             _ => ChunkReply::Failed,
@@ -118,6 +158,7 @@ impl BlobState {
                 self.count(Counter::BlobChunksStored);
             }
             ChunkRequest::Sweep => self.needs_sweep.store(true, Ordering::Relaxed),
+            ChunkRequest::Status => return Ok(ChunkReply::Failed),
         }
         Ok(ChunkReply::Done)
     }

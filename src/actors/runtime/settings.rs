@@ -9,6 +9,7 @@ use tokio::sync::Semaphore;
 use super::job_metrics::JobMetrics;
 use crate::base::counters::Counters;
 use crate::base::eviction::Eviction;
+use crate::base::memory::NodeMemory;
 use crate::config::address_policy::AddressPolicy;
 use crate::config::{Commands, PipelineOrder, ReadFrom};
 use crate::protocol::resp::settings::Change;
@@ -49,6 +50,7 @@ pub struct RuntimeSettings {
     slowlog_len: AtomicU64,
     slow_commands: AtomicU64,
     baseline: ArcSwap<Baseline>,
+    pub(crate) memory: std::sync::Arc<NodeMemory>,
     pub(crate) jobs: JobMetrics,
     /// The budget for requests in flight to the jobs API, with one permit per byte.
     pub(crate) job_requests: Semaphore,
@@ -79,6 +81,7 @@ impl RuntimeSettings {
             slowlog_len: AtomicU64::new(SLOWLOG_LEN),
             slow_commands: AtomicU64::new(0),
             baseline: ArcSwap::default(),
+            memory: Default::default(),
             jobs: JobMetrics::default(),
             job_requests: Semaphore::new(JOB_REQUESTS_BYTES_MAX),
             address_policy: AddressPolicy::default(),
@@ -117,11 +120,13 @@ impl RuntimeSettings {
         match change {
             Change::MaxMemory(bytes) => {
                 self.memory_bytes_max.store(bytes, Ordering::Relaxed);
+                self.memory.set_limit(bytes, self.eviction());
                 self.show("maxmemory", bytes);
             }
             Change::Eviction(eviction) => {
                 let eviction = self.eviction().changed_to(eviction);
                 self.eviction.store(eviction.into());
+                self.memory.set_limit(self.memory_bytes_max(), eviction);
                 self.show("maxmemory-policy", eviction.redis_name());
             }
             Change::Timeout(seconds) => {

@@ -22,6 +22,8 @@ const ROUTE_WAIT: Duration = Duration::from_millis(300);
 /// How long a job is skipped after a failed claim, while the local copy catches up.
 const CLAIM_PAUSE: Duration = Duration::from_millis(200);
 const RENEW_EVERY: Duration = Duration::from_millis(LEASE_MS / 3);
+/// The HTTP status by which a receiver asks for no further attempt.
+const GONE: u16 = 410;
 
 /// The route of an attempt.
 #[derive(Clone)]
@@ -158,6 +160,7 @@ impl Attempt {
         let next = if let Some(error) = &error {
             metrics.failed.inc();
             let delay_ms = policy.retry_delay_ms(job.failures + 1, retry_after_ms, self.token);
+            let delay_ms = delay_ms.filter(|_| status != Some(GONE));
             if delay_ms.is_none() {
                 metrics.exhausted.inc();
                 tracing::warn!(collection, id, route = self.route_id, error, "job failed its last attempt");

@@ -9,6 +9,7 @@ pub(crate) mod delivery;
 mod field_expiry;
 mod outbox;
 pub(crate) mod records;
+mod retention;
 mod slots;
 mod writer;
 
@@ -80,10 +81,11 @@ impl Actor for Scheduler {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         let handles = || self.shared.handles.clone();
-        let loops = futures_util::future::join3(
+        let loops = futures_util::future::join4(
             poll(self.shared.clone()),
             field_expiry::run(handles()),
             outbox::run(handles()),
+            retention::run(handles()),
         );
         self.polling = ctx.spawn(loops.into_actor(self).map(|_, _, _| ()));
         ctx.run_interval(PRUNE_EVERY, |scheduler, _| {

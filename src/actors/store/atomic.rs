@@ -9,7 +9,7 @@ use crate::base::outcome::Outcome;
 use crate::base::reply::{ReplyRef, ReplySink};
 use crate::protocol::locks::{Growth, estimate_growth};
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::storage::{KeyLocation, OUT_OF_MEMORY, PREFETCH_BATCH};
+use crate::storage::{DISK_FULL, KeyLocation, OUT_OF_MEMORY, PREFETCH_BATCH, adds_data};
 
 use super::{Execute, Outbound, StoreActor};
 
@@ -22,7 +22,11 @@ impl StoreActor {
         if batch.requests.iter().flatten().any(|request| self.earlier_result(batch, request, now).is_some()) {
             return self.replay_replies(batch, now, replies);
         }
-        if !self.has_capacity_for(batch) {
+        if self.core.is_disk_full {
+            if batch.holder().is_none() && batch.ops.iter().any(adds_data) {
+                return batch.ops.iter().for_each(|_| replies.reply(ReplyRef::Error(DISK_FULL.into())));
+            }
+        } else if !self.has_capacity_for(batch) {
             self.counters.inc(Counter::OutOfMemory);
             return batch.ops.iter().for_each(|_| replies.reply(ReplyRef::Error(OUT_OF_MEMORY.into())));
         }

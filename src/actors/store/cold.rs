@@ -314,16 +314,16 @@ impl StoreActor {
         Err(DeferredReply(ReplyState::Cold(Box::new(Fetch { message, wanted, bytes, kinds, from, me: ctx.address() }))))
     }
 
-    /// Offloads values if the store is over its memory budget.
-    pub(super) fn offload(&mut self) {
+    /// Offloads values if the store is over its memory budget. Returns true if there were any.
+    pub(super) fn offload(&mut self) -> bool {
         // Temporarily fetched values are released first.
-        if self.has_fetched_values {
-            return;
-        }
-        let Some(cold) = self.persistence.as_ref().and_then(|persistence| persistence.cold.as_ref()) else { return };
+        let cold = self.persistence.as_ref().and_then(|persistence| persistence.cold.as_ref());
+        let Some(cold) = cold.filter(|_| !self.has_fetched_values) else { return false };
         let offloaded = self.core.offload(!cold.is_failed());
-        if !offloaded.is_empty() {
+        let has_offloaded = !offloaded.is_empty();
+        if has_offloaded {
             cold.insert(offloaded.into_iter().map(|offloaded| (offloaded.key, offloaded.version, offloaded.value)));
         }
+        has_offloaded
     }
 }

@@ -1,4 +1,5 @@
-//! The store actor's messages for horizons and shared reads. The rules are in `storage::horizon` and `storage::reads`.
+//! The store actor's messages for eviction, horizons and shared reads. The rules are in `storage::budget`,
+//! `storage::horizon` and `storage::reads`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,6 +21,8 @@ use crate::protocol::native::{Ask, Key};
 
 /// How often reads are reported, and the allowance of the read log is renewed.
 pub(super) const TICK: Duration = Duration::from_millis(100);
+/// Leaves time for requests between the steps of [`MakeRoom`].
+const MAKE_ROOM_PAUSE: Duration = Duration::from_millis(1);
 
 /// Selects the copies of a peer that this store's horizon invalidates.
 #[derive(Message)]
@@ -40,10 +43,10 @@ pub(crate) struct Discard {
 #[rtype(result = "()")]
 pub(crate) struct RaiseHorizon(pub(crate) Partition, pub(crate) Version);
 
-/// See `Store::reserve_for_strong`.
+/// Evicts or offloads, because another part of the node has taken it above its memory limit.
 #[derive(Message)]
-#[rtype(result = "Option<usize>")]
-pub(crate) struct ReserveForStrong(pub(crate) usize);
+#[rtype(result = "()")]
+pub(crate) struct MakeRoom;
 
 /// Asks which partitions need a later GC watermark to stay within the tombstone bound.
 #[derive(Message)]
@@ -138,11 +141,14 @@ impl Handler<RaiseHorizon> for StoreActor {
     }
 }
 
-impl Handler<ReserveForStrong> for StoreActor {
-    type Result = Option<usize>;
+impl Handler<MakeRoom> for StoreActor {
+    type Result = ();
 
-    fn handle(&mut self, ReserveForStrong(bytes): ReserveForStrong, _: &mut Self::Context) -> Self::Result {
-        self.core.reserve_for_strong(bytes)
+    fn handle(&mut self, _: MakeRoom, ctx: &mut Self::Context) {
+        if self.core.make_room() | self.offload() {
+            ctx.notify_later(MakeRoom, MAKE_ROOM_PAUSE);
+        }
+        self.notify();
     }
 }
 

@@ -14,7 +14,7 @@ use crate::protocol::locks::is_idle_op;
 use crate::protocol::lua::script::RERUN;
 use crate::protocol::native::{CachedReply, QuorumWriteMeta};
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::storage::{Arena, KeyLocation};
+use crate::storage::{Arena, DISK_FULL, KeyLocation, adds_data};
 use std::collections::BTreeMap;
 
 impl StoreActor {
@@ -39,7 +39,8 @@ impl StoreActor {
             self.invalidate_if_failed_over(op);
         }
         let has_id = batch.requests.get(n).is_some_and(Option::is_some);
-        if has_id || self.must_queue(op) || batch.grounds.is_some() || self.read_only || self.core.may_be_observed(op) {
+        let may_refuse = self.read_only || self.core.is_disk_full;
+        if has_id || self.must_queue(op) || batch.grounds.is_some() || may_refuse || self.core.may_be_observed(op) {
             return self.execute_tracked((n, location), batch, now, replies, out);
         }
         self.core.execute_at(location, op, now, replies, &mut |key, entry| {
@@ -71,7 +72,11 @@ impl StoreActor {
         if self.read_only && op.act.writes() {
             return replies.reply(ReplyRef::Error(persistence::READ_ONLY.into()));
         }
-        if !batch.together && batch.holder().is_none() && self.must_queue(op) {
+        // A transaction was checked as a whole.
+        let is_single = !batch.together && batch.holder().is_none();
+        if is_single && self.core.is_disk_full && adds_data(op) {
+            return replies.reply(ReplyRef::Error(DISK_FULL.into()));
+        } else if is_single && self.must_queue(op) {
             return replies.push_null_array();
         }
         let is_observed = self.core.may_be_observed(op);

@@ -14,6 +14,7 @@ use crate::base::slot::Partition;
 use crate::cluster::view::View;
 use crate::protocol::jobs::list::{Position, Query};
 use crate::protocol::resp::encode::ReplyBuf;
+use crate::storage::finished_jobs::Policies;
 use crate::storage::jobs::{DueJob, DuePolicy, JobStats};
 use crate::storage::observers::Role;
 
@@ -35,6 +36,16 @@ struct ListJobs(Query);
 #[rtype(result = "JobStats")]
 struct CountJobs;
 
+/// Asks for the routes that have finished jobs.
+#[derive(Message)]
+#[rtype(result = "BTreeSet<String>")]
+pub(crate) struct FinishedRoutes;
+
+/// See `Store::apply_retention`.
+#[derive(Message)]
+#[rtype(result = "bool")]
+pub(crate) struct ApplyRetention(pub(crate) Arc<Policies>);
+
 /// This node's current part in a partition.
 pub(crate) fn role(view: &View, partition: Partition) -> Role {
     let route = view.route(partition);
@@ -54,17 +65,27 @@ pub(crate) fn role(view: &View, partition: Partition) -> Role {
 }
 
 impl StoreActor {
-    /// Reports expired keys and wakes watchers and the scheduler if necessary.
+    /// Follows up on writes: reports expired keys and new chunk records, makes room, and wakes waiting tasks.
     #[inline]
     pub(super) fn update_jobs(&mut self, now: UnixMs) {
         if self.core.has_expiries(now) {
             self.report_expiries(now);
         }
+        self.core.drop_jobs_for_room();
+        self.announce_chunks();
         self.wake_watchers();
         self.wake_blocked(now);
         let due = self.core.take_new_due();
         if let Some(Alarm(_, wake)) = self.scheduler_alarm.take_if(|Alarm(before, _)| due < *before) {
             wake.notify_one();
+        }
+    }
+
+    /// Tells the chunk store which chunks it should have.
+    #[inline]
+    pub(super) fn announce_chunks(&mut self) {
+        for (hash, written_ms) in self.core.take_new_chunks() {
+            self.chunks.iter().for_each(|chunks| chunks.expect(hash, written_ms));
         }
     }
 
@@ -91,6 +112,22 @@ impl Handler<ListJobs> for StoreActor {
 
     fn handle(&mut self, ListJobs(query): ListJobs, _: &mut Self::Context) -> Self::Result {
         MessageResult(self.core.list_jobs(&query))
+    }
+}
+
+impl Handler<FinishedRoutes> for StoreActor {
+    type Result = MessageResult<FinishedRoutes>;
+
+    fn handle(&mut self, _: FinishedRoutes, _: &mut Self::Context) -> Self::Result {
+        MessageResult(self.core.routes_with_finished_jobs())
+    }
+}
+
+impl Handler<ApplyRetention> for StoreActor {
+    type Result = bool;
+
+    fn handle(&mut self, ApplyRetention(policies): ApplyRetention, _: &mut Self::Context) -> bool {
+        self.core.apply_retention(&policies, self.clock.unix_ms())
     }
 }
 

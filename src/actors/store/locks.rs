@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::cold::NeedsValues;
-use super::persistence::{Persistence, ReplyState};
+use super::persistence::ReplyState;
 use super::{DeferredReply, Execute, Executed, LATE, Restamp, StoreActor};
 use crate::base::id::RequestId;
 use crate::base::lock::{LockActivity, LockMode, SlotSet};
@@ -217,7 +217,8 @@ impl StoreActor {
                 self.locks.kept.entry(request.holder).or_default().push(key);
             }
         }
-        let capacity = self.core.capacity(self.persistence.as_ref().is_some_and(Persistence::is_failed));
+        self.update_limits();
+        let capacity = self.core.capacity(self.read_only);
         // A driver that has given up releases its locks.
         let _ = to.send(Locked { keys, capacity, age: claim.age });
     }

@@ -3,10 +3,12 @@
 use actix::dev::{MessageResponse, OneshotSender};
 use actix::prelude::*;
 
-use super::persistence::Persistence;
 use super::{DeferredReply, Merge, MergeFrame, MergeResult, Merged, Record, StoreActor};
+use crate::base::entry::Body;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::limits::{CLOCK_AHEAD_MAX, LEASE_MAX};
+use crate::base::system_key::is_system;
+use crate::disk::Room;
 use crate::protocol::native::{CachedReply, QuorumWriteMeta, Refusal};
 use crate::storage::{Applied, Incoming, KeyLocation, PREFETCH_BATCH};
 
@@ -66,6 +68,15 @@ impl StoreActor {
         result
     }
 
+    /// Returns true if a nearly exhausted disk should store the record. A change that removes a part of a value looks
+    /// like any other, so it is stored only if another replica is out of space too, and the quorum may need this one.
+    fn may_be_delete(&self, record: &Record) -> bool {
+        let (Record::Entry { key, entry, .. } | Record::Known { key, entry, .. }) = record else { return true };
+        let Body::Live { value, .. } = &entry.body else { return true };
+        let present = self.core.memory_of(key);
+        self.view.load().standby.has_peers_behind() && present > 0 && (value.len() <= present || is_system(key))
+    }
+
     fn note_result(&self, number: u32, result: MergeResult, merged: &mut Merged) {
         match result {
             MergeResult::Accepted => {}
@@ -103,11 +114,15 @@ impl Handler<Merge> for StoreActor {
                 return self.after_persist(merged);
             }
         }
+        let only_deletes = self.persistence.as_ref().is_some_and(|persistence| persistence.room() == Room::Critical);
         let mut buffer = [KeyLocation::default(); PREFETCH_BATCH];
+        self.core.sync_memory();
         for records in records.chunks(PREFETCH_BATCH) {
             self.core.prefetch_keys(records.iter().filter_map(|(_, record)| record.key()), &mut buffer);
             for (n, record) in records {
-                let result = self.merge_or_fetch(record, now);
+                let is_refused = only_deletes && !self.may_be_delete(record);
+                let result =
+                    if is_refused { MergeResult::Refused(Refusal::Disk) } else { self.merge_or_fetch(record, now) };
                 self.note_result(*n, result, &mut merged);
             }
         }
@@ -121,7 +136,8 @@ impl Handler<MergeFrame> for StoreActor {
 
     fn handle(&mut self, frame: MergeFrame, ctx: &mut Self::Context) -> Self::Result {
         let is_fetching = self.merges.is_fetching || self.transfers.is_fetching();
-        if !frame.owned.is_empty() || is_fetching || self.persistence.as_ref().is_some_and(Persistence::is_failed) {
+        self.update_limits();
+        if !frame.owned.is_empty() || is_fetching || self.read_only || self.core.is_disk_full {
             return Handler::<Merge>::handle(self, frame.into_owned(), ctx);
         }
         let (now, payload) = (self.clock.unix_ms(), &frame.payload[..]);

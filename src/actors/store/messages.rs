@@ -401,7 +401,7 @@ pub struct PurgeStale {
 #[derive(Message, Debug, Clone, Copy)]
 #[rtype(result = "()")]
 pub struct SetBudget {
-    /// This store's limit; 0 means unlimited.
+    /// The limit, which the stores of a node share; 0 means unlimited.
     pub bytes_max: usize,
     /// The eviction policy.
     pub eviction: Eviction,

@@ -2,6 +2,7 @@
 //! and never blocks. The rules are in `storage`; `admission` bounds the requests in flight.
 
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use actix::prelude::*;
 use bytes::Bytes;
@@ -30,6 +31,7 @@ use crate::base::reply::{LATE, ReplyRef, ReplySink};
 use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::View;
+use crate::disk::chunks::ChunkStore;
 use crate::protocol::native::Refusal;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::{Applied, Arena, KeyLocation, Leases, PREFETCH_BATCH, RecentRequests, Store};
@@ -77,7 +79,7 @@ use defrag::Defrag;
 pub use defrag::enable_defrag;
 pub use events::{EventSink, KeyspaceEvents, Notify};
 pub(crate) use eviction::{
-    Ages, ApplyReads, Backfill, Discard, NeedingGc, RaiseHorizon, ReserveForStrong, SetAges, Superseded,
+    Ages, ApplyReads, Backfill, Discard, MakeRoom, NeedingGc, RaiseHorizon, SetAges, Superseded,
 };
 pub(crate) use merge_frame::MergeFrame;
 pub use messages::*;
@@ -121,6 +123,8 @@ pub struct StoreActor {
     persistence: Option<Persistence>,
     /// The disk has failed, so writes are rejected.
     read_only: bool,
+    /// Is told of each record of a blob chunk, so that it can fetch the chunk.
+    chunks: Option<Arc<ChunkStore>>,
     cold_gc: ColdGc,
     merges: cold::MergeQueue,
     defrag: Defrag,
@@ -178,6 +182,7 @@ impl StoreActor {
             message_sink: None,
             persistence: None,
             read_only: false,
+            chunks: None,
             cold_gc: ColdGc::default(),
             merges: cold::MergeQueue::default(),
             defrag: Defrag::default(),
@@ -191,6 +196,10 @@ impl StoreActor {
             tokens: tokens::Tokens::default(),
             locks: locks::Locks::default(),
         }
+    }
+
+    pub(crate) fn with_chunks(self, chunks: Arc<ChunkStore>) -> Self {
+        Self { chunks: Some(chunks), ..self }
     }
 
     /// Sends the batch's writes to the replicas. At `quorum` or `all`, the result has a receiver for the outcome.
@@ -256,6 +265,7 @@ impl Actor for StoreActor {
             // Recovered data may have other replicas, so deletes must leave tombstones from the start.
             self.apply_view(&self.view.load_full());
         }
+        self.announce_chunks();
         self.schedule_tick(ctx);
     }
 }
@@ -303,7 +313,10 @@ impl StoreActor {
             // The quorum read used the published view, whose `ViewChanged` may still be queued.
             self.apply_view(&self.view.load_full());
         }
-        self.read_only = self.persistence.as_ref().is_some_and(Persistence::is_failed);
+        self.update_limits();
+        if self.core.is_disk_full {
+            self.yield_for_full_disk(&batch.ops);
+        }
         let mut out = Outbound::for_ops(batch.ops.len());
         self.prepare_scripts(&batch, monotonic, now);
         if batch.together {
@@ -447,7 +460,7 @@ impl Handler<AskStats> for StoreActor {
             keys: self.core.len(),
             with_deadline: self.core.with_deadline(),
             tombstones: self.core.tombstones(),
-            memory_bytes: self.core.memory_bytes() - self.core.strong_bytes() + self.recent.bytes(),
+            memory_bytes: self.core.memory_bytes() + self.recent.bytes(),
             expiry_late_ms: self.expiry_late_ms,
             filled,
             unsettled: self.core.unsettled().collect(),

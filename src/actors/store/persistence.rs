@@ -20,8 +20,10 @@ use self::stall::OnStall;
 use super::cold::{Fetch, NeedsValues, Queue};
 use super::{Executed, Held, Merged, QuorumReadReply, StoreActor, Unread};
 use crate::base::hlc::UnixMs;
+use crate::base::op::Op;
 use crate::base::reply::{ReplyRef, ReplySink};
-use crate::disk::{ColdStore, Disk, PersistCallback, PersistError};
+use crate::base::slot::Partition;
+use crate::disk::{ColdStore, Disk, PersistCallback, PersistError, Room};
 use crate::protocol::change_batch::ChangeBatch;
 use crate::protocol::native::Refusal;
 use crate::protocol::resp::encode::ReplyBuf;
@@ -87,6 +89,10 @@ impl Persistence {
     /// Returns true if the disk rejects writes.
     pub(super) fn is_failed(&self) -> bool {
         self.disk.is_failed()
+    }
+
+    pub(super) fn room(&self) -> Room {
+        self.disk.space().room()
     }
 
     fn gather(&mut self, core: &mut Store) {
@@ -296,6 +302,24 @@ impl StoreActor {
         Self { persistence: disk.map(|disk| Persistence::new(disk, me)), ..self }
     }
 
+    /// Learns the state of the disk and of the node's memory, before a batch of writes.
+    #[inline]
+    pub(super) fn update_limits(&mut self) {
+        if let Some(persistence) = &self.persistence {
+            (self.read_only, self.core.is_disk_full) = (persistence.is_failed(), persistence.room() >= Room::Full);
+        }
+        self.core.sync_memory();
+    }
+
+    /// Hands coordination to the other replicas without waiting for the sync actor's tick. Operations that were routed
+    /// here before that still run, in the space that the reserve leaves.
+    #[cold]
+    pub(super) fn yield_for_full_disk(&mut self, ops: &[Op]) {
+        let view = self.view.load();
+        view.standby.set_held(true);
+        self.core.is_disk_full = !ops.iter().all(|op| view.standby.yields(view.me, view.route(Partition::of(&op.key))));
+    }
+
     /// Defers `answer` until all changes so far are persisted.
     pub(super) fn after_persist<M: NeedsValues>(&mut self, answer: M::Result) -> DeferredReply<M> {
         if self.core.uses_format_4() {
@@ -303,6 +327,7 @@ impl StoreActor {
         }
         let gate = self.persistence.as_mut().and_then(|persistence| persistence.gate(&mut self.core));
         self.offload();
+        self.core.sync_memory();
         DeferredReply(ReplyState::Answer(answer, gate))
     }
 }

@@ -4,6 +4,7 @@
 use actix::prelude::*;
 use tokio::sync::oneshot;
 
+use super::persistence::Persistence;
 use super::persistence::stall::OnStall;
 use super::{
     Ballot, DeferredReply, Execute, Executed, Held, KeyQuery, MergeResult, Outbound, QuorumContext, QuorumRead,
@@ -17,6 +18,7 @@ use crate::base::limits::CLOCK_AHEAD_MAX;
 use crate::base::outcome::Outcome;
 use crate::base::slot::Partition;
 use crate::cluster::view::View;
+use crate::disk::Room;
 use crate::protocol::commands::generic;
 use crate::protocol::native::{QuorumWriteMeta, Refusal};
 use crate::protocol::resp::encode::ReplyBuf;
@@ -155,6 +157,20 @@ impl Handler<ExecuteLeased> for StoreActor {
     }
 }
 
+impl StoreActor {
+    /// Returns true if the coordinator should form its quorum from other replicas: during a long fetch, and if the disk
+    /// would refuse the write that a lease is for.
+    #[inline]
+    fn should_abstain(&self, view: &View, question: &KeyQuery, now: UnixMs) -> bool {
+        let refuses_writes =
+            |disk: &Persistence| disk.is_failed() || disk.room() == Room::Critical && !view.standby.has_peers_behind();
+        self.transfers.is_slow(&question.key, now)
+            || question.lease
+                && self.persistence.as_ref().is_some_and(refuses_writes)
+                && view.route(Partition::of(&question.key)).replicas().all(|peer| view.is_alive(peer))
+    }
+}
+
 impl Handler<QuorumRead> for StoreActor {
     type Result = DeferredReply<QuorumRead>;
 
@@ -175,7 +191,6 @@ impl Handler<QuorumRead> for StoreActor {
             Ballot::Own { above } if leases => (self.core.ballot(above, now), above),
             Ballot::Own { above } => (None, above),
         };
-        // During a long fetch, the coordinator should form its quorum from other replicas.
         let is_remote = matches!(read_request.ballot, Ballot::Of(_));
         let (view, count) = (self.view.load_full(), read_request.questions.len());
         let (mut held, mut known) = (Vec::with_capacity(count), Vec::with_capacity(count));
@@ -184,7 +199,7 @@ impl Handler<QuorumRead> for StoreActor {
             self.leases.prefetch(questions.iter().map(|question| &question.key[..]));
             let locations = self.core.prefetch_keys(questions.iter().map(|question| &question.key), &mut buffer);
             for (question, location) in questions.iter().zip(locations) {
-                let found = match is_remote && self.transfers.is_slow(&question.key, now) {
+                let found = match is_remote && self.should_abstain(&view, question, now) {
                     true => Held::Leased(Version::ZERO),
                     false => self.read_and_lease(&view, (question, *location), (ballot, above), now),
                 };

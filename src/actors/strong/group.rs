@@ -23,6 +23,7 @@ use crate::actors::replication::SendToPeer;
 use crate::actors::store::WakeWaits;
 use crate::base::hlc::UnixMs;
 use crate::base::limits::VALUE_BYTES_MAX;
+use crate::base::memory::Account;
 use crate::cluster::raft::placement::Placement;
 use crate::cluster::raft::{Barrier, Replica, Reset, TICK};
 use crate::config::Fsync;
@@ -73,8 +74,7 @@ pub(super) struct Group {
     pub(super) machine: StateMachine,
     pub(super) files: ReplicaFiles,
     pub(super) snapshots: Snapshots,
-    /// This replica's part of the node's total memory.
-    pub(super) reported_bytes: Option<usize>,
+    pub(super) memory: Account,
     pub(super) blocked_waker: Option<actix::Recipient<WakeWaits>>,
     queue: VecDeque<(Arc<GroupRequest>, Respond)>,
     batches: VecDeque<Batch>,
@@ -104,13 +104,13 @@ impl Group {
         let clock = groups.clock;
         machine.store.scripts.clock = Some(Box::new(move || clock.unix_us()));
         Self {
+            memory: Account::new(groups.memory.clone()),
             groups,
             id,
             replica,
             machine,
             files,
             snapshots: Snapshots::default(),
-            reported_bytes: None,
             blocked_waker: None,
             queue: VecDeque::new(),
             batches: VecDeque::new(),
@@ -246,7 +246,7 @@ impl Group {
         if !self.replica.is_leader() {
             self.refuse_queued();
         } else if self.may_execute() && (!self.queue.is_empty() || self.expire_at == 0) {
-            self.report_memory();
+            self.apply_limits();
             self.execute_batch()?;
             self.advance()?;
         }
@@ -255,7 +255,7 @@ impl Group {
             self.wake_blocked();
         }
         self.announce_hook_jobs();
-        self.report_memory();
+        self.apply_limits();
         self.begin_snapshot_if_due();
         self.start_write();
         Ok(())
@@ -355,7 +355,10 @@ impl Group {
         let snapshot = self.snapshot_to_install();
         let Some(write) = self.replica.take_write() else { return };
         let (mut files, sync) = (self.files.clone(), write.must_sync || self.groups.fsync == Fsync::Always);
+        let (space, bytes) =
+            (self.groups.space.clone(), write.block.entries.iter().map(|entry| entry.data.len() as u64).sum());
         self.write = Some(self.groups.blocking(move || {
+            space.iter().for_each(|space| space.prepare_write(bytes));
             if write.starts_file { files.start_log(&write.block) } else { files.append(&write.block, sync) }?;
             snapshot.map_or(Ok(()), |snapshot| files.install_snapshot(&snapshot))?;
             Ok(files)

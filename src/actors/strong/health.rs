@@ -27,7 +27,7 @@ pub(crate) struct LocalGroup {
 }
 
 impl LocalGroup {
-    fn problem(&self, problem: &str) -> String {
+    pub(crate) fn problem(&self, problem: &str) -> String {
         format!("shard {} of keyspace `{}`: {problem}", self.id.shard, self.keyspace)
     }
 
@@ -35,11 +35,13 @@ impl LocalGroup {
         match self.survey.leader() {
             None => Some(self.problem("there is no leader")),
             Some(leader) if leader.voters.len() == 1 => Some(self.problem("there is only one voter")),
-            Some(_) => {
-                let behind = self.wanted.iter().find(|node| !self.survey.is_current(node))?;
-                Some(self.problem(&format!("`{behind}` has not caught up")))
-            }
+            Some(_) => Some(self.problem(&format!("`{}` has not caught up", self.behind()?))),
         }
+    }
+
+    /// A node that should have a current replica and does not.
+    pub(crate) fn behind(&self) -> Option<&NodeId> {
+        self.wanted.iter().find(|node| !self.survey.is_current(node))
     }
 
     /// A node does not wait for a group without a majority: the other voters may start only once it is ready.
@@ -97,17 +99,16 @@ impl Groups {
         join_all(surveys).await
     }
 
+    pub(crate) fn has_caught_up(&self) -> bool {
+        self.running.has_caught_up.load(Ordering::Relaxed)
+    }
+
     /// Why this node's replicas are not ready. Once all have caught up, the node stays ready, because an election or
     /// a failed group must not take every node out of a load balancer.
-    pub(crate) async fn not_ready(&self) -> Option<String> {
-        if self.running.has_caught_up.load(Ordering::Relaxed) {
-            return None;
-        }
-        let groups = self.local_groups().await;
-        if groups.iter().all(|group| group.survey.is_current(&self.node)) {
-            self.running.has_caught_up.store(true, Ordering::Relaxed);
-        }
-        groups.iter().find_map(|group| group.not_ready(&self.node))
+    pub(crate) fn not_ready(&self, groups: &[LocalGroup]) -> Option<String> {
+        let are_current = groups.iter().all(|group| group.survey.is_current(&self.node));
+        let had_caught_up = self.running.has_caught_up.fetch_or(are_current, Ordering::Relaxed);
+        groups.iter().find_map(|group| group.not_ready(&self.node)).filter(|_| !had_caught_up)
     }
 }
 

@@ -31,10 +31,11 @@ use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::view::{SharedView, ViewChanged};
 use crate::actors::store::shards::{Local, remix};
 use crate::base::id::NodeId;
+use crate::base::memory::NodeMemory;
 use crate::cluster::raft::TICK;
 use crate::cluster::raft::placement::wanted_nodes;
 use crate::config::Fsync;
-use crate::disk::FileSystem;
+use crate::disk::{FileSystem, Space};
 use crate::protocol::keyspace::GroupId;
 use crate::protocol::strong::call::{GroupRequest, GroupResponse};
 use crate::protocol::strong::message::Envelope;
@@ -54,6 +55,8 @@ pub(crate) struct Groups {
     pub(crate) local: Local,
     /// `None` without a data directory.
     pub(crate) files: Option<Arc<dyn FileSystem>>,
+    pub(crate) space: Option<Arc<Space>>,
+    pub(crate) memory: Arc<NodeMemory>,
     pub(crate) fsync: Fsync,
     pub(crate) compaction_bytes: u64,
     pub(crate) value_bytes_max: usize,
@@ -206,7 +209,6 @@ impl Actor for Supervisor {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         self.start_missing();
-        ctx.spawn(actix::fut::wrap_future(self.groups.clone().keep_memory_reserved()));
         ctx.run_interval(SUPERVISE_EVERY, |supervisor, _| supervisor.start_missing());
     }
 }

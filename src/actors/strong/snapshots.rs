@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
@@ -11,11 +12,15 @@ use super::group::{Group, Respond};
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::cluster::raft::SnapshotOffer;
 use crate::disk::raft::{BlockReader, BlockWriter};
+use crate::disk::{Counted, Room};
 use crate::protocol::keyspace::GroupId;
 use crate::protocol::native::{decode_payload, encode_payload};
 use crate::protocol::strong::call::{GroupRequest, GroupResponse};
 use crate::protocol::strong::log::{Checkpoint, ReplicaId};
 use crate::storage::SnapshotCursor;
+
+/// The least time between two compactions for lack of disk space.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 enum Stage {
@@ -42,6 +47,8 @@ struct Upload {
 #[derive(Default)]
 pub(super) struct Snapshots {
     stage: Stage,
+    begun_at: Option<Instant>,
+    written: Option<Counted>,
     uploads: BTreeMap<ReplicaId, Upload>,
     is_downloading: bool,
     pub(super) downloaded: Option<(SnapshotOffer, Arc<BlockWriter>)>,
@@ -55,12 +62,10 @@ impl Snapshots {
 
 impl Group {
     pub(super) fn begin_snapshot_if_due(&mut self) {
-        // Different thresholds keep the replicas of a group from compacting at the same time.
-        let threshold = self.groups.compaction_bytes + self.replica.id() % self.groups.compaction_bytes / 2;
-        if matches!(self.snapshots.stage, Stage::None)
-            && (self.replica.wants_snapshot() || self.files.needs_compaction(threshold))
-        {
+        if matches!(self.snapshots.stage, Stage::None) && (self.replica.wants_snapshot() || self.needs_compaction()) {
             self.snapshots.stage = Stage::Writing;
+            self.snapshots.begun_at = Some(self.groups.clock.monotonic());
+            self.snapshots.written = self.groups.space.as_ref().map(|space| space.begin_snapshot());
             let (at, (head, cursor)) = (self.replica.begin_snapshot(), self.machine.begin_snapshot());
             let (files, position) = (self.files.clone(), encode_payload(&at));
             let create = move || {
@@ -74,11 +79,28 @@ impl Group {
         }
     }
 
+    fn needs_compaction(&self) -> bool {
+        // Different thresholds keep the replicas of a group from compacting at the same time.
+        let threshold = self.groups.compaction_bytes + self.replica.id() % self.groups.compaction_bytes / 2;
+        let is_due = self.files.needs_compaction(threshold);
+        let Some(space) = &self.groups.space else { return is_due };
+        let ((snapshot, logs), live) = (self.files.sizes(), self.machine.store.memory_bytes() as u64);
+        let has_paused = || self.snapshots.begun_at.is_none_or(|at| self.groups.clock.monotonic() >= at + PAUSE_MIN);
+        (is_due || space.needs_compaction(snapshot, logs, live) && has_paused())
+            && space.fits(live.min(snapshot + logs))
+    }
+
     fn write_page(&mut self, at: Checkpoint, file: Arc<BlockWriter>, mut cursor: SnapshotCursor) {
         let mut page = Vec::new();
         self.machine.store.continue_snapshot(&mut cursor, &mut page);
         let (is_last, executed) = (page.is_empty(), self.replica.executed());
-        self.spawn(self.groups.blocking(move || append(&file, &page).map(|()| file)), move |group, file| {
+        self.snapshots.written.iter_mut().for_each(|written| written.add(page.len() as u64));
+        let space = self.groups.space.clone();
+        let write = move || {
+            space.iter().for_each(|space| space.prepare_write(page.len() as u64));
+            append(&file, &page).map(|()| file)
+        };
+        self.spawn(self.groups.blocking(write), move |group, file| {
             if is_last {
                 group.snapshots.stage = Stage::Written { at, file: file?, executed };
             } else {
@@ -103,7 +125,7 @@ impl Group {
             self.snapshots.stage = Stage::Writing;
             let files = self.files.clone();
             self.spawn(self.groups.blocking(move || files.remove_obsolete()), |group, result| {
-                group.snapshots.stage = Stage::None;
+                (group.snapshots.stage, group.snapshots.written) = (Stage::None, None);
                 Ok(result?)
             });
         }
@@ -139,7 +161,8 @@ impl Group {
     }
 
     pub(super) fn download(&mut self, offer: SnapshotOffer) {
-        if std::mem::replace(&mut self.snapshots.is_downloading, true) {
+        let lacks_space = self.groups.space.as_ref().is_some_and(|space| space.room() == Room::Critical);
+        if lacks_space || std::mem::replace(&mut self.snapshots.is_downloading, true) {
             return;
         }
         let (groups, id, reader, files) = (self.groups.clone(), self.id, self.replica.id(), self.files.clone());

@@ -7,7 +7,7 @@ const TIMEOUT_MS = 8000;
  *   weight: number, partitions: number, holds: number}} Member
  * @typedef {{node_id: string, cluster: string, version: string, uptime_ms: number, not_ready: ?string,
  *   members: Member[], keys: number, hints_pending: number, under_replicated_partitions: number,
- *   not_safe_to_stop: ?string, disk: ?{error: ?string},
+ *   not_safe_to_stop: ?string, problems: string[],
  *   rebalance: ?{partitions_left: number, partitions_moved: number, left_ms: ?number}}} Status
  */
 

@@ -24,7 +24,8 @@ export function overview(root) {
         const members = status.members.filter((member) => member.state !== "left");
         const alive = members.filter((member) => member.state === "alive").length;
         const lacking = status.under_replicated_partitions;
-        const problems = [status.not_ready && `Not ready: ${status.not_ready}`, status.disk?.error].filter(Boolean);
+        const problems = [...status.problems];
+        if (status.not_ready && !problems.includes(status.not_ready)) problems.push(`Not ready: ${status.not_ready}`);
         const headings = ["Node", "State", "Address", "Zone", "Partitions", "Dashboard"];
         const limit = latest("memory_max_bytes");
         update(

@@ -13,7 +13,7 @@ use super::keyspace::KeyspaceCommand;
 use super::migrate::Migrate;
 use trellis::base::id::{ClusterName, NodeId, Zone};
 use trellis::base::level::Level;
-use trellis::config::quantity::parse_duration;
+use trellis::config::quantity::{DURATION_SYNTAX, parse_duration};
 
 use super::scheduler::arguments::{HookFields, JobCommand, Manage, RouteFields};
 
@@ -345,7 +345,7 @@ fn lifetime(text: &str) -> Result<Duration, String> {
     match parse_duration(text) {
         Some(Duration::ZERO) => Err("the time to live must be positive".into()),
         Some(lifetime) if i64::try_from(lifetime.as_millis()).is_ok() => Ok(lifetime),
-        _ => Err("a duration is a whole number and ms, s, m, h or d".into()),
+        _ => Err(format!("a duration is {DURATION_SYNTAX}")),
     }
 }
 

@@ -15,7 +15,7 @@ use trellis::client::{Error, Value};
 
 use super::arguments::{Arguments, Command};
 use super::cluster::Cluster;
-use super::terminal::line;
+use super::terminal::{line, report};
 use super::{Failure, backup, changes, export, import, lines, members, redis, resp, show, terminal, watch};
 
 /// Runs the command in `arguments`.
@@ -182,6 +182,9 @@ impl Cluster {
         let (status, page) = self.page(b"health").await?;
         if self.json {
             line(&page.to_string())?;
+        }
+        for problem in show::list(&page["problems"]).iter().filter(|problem| **problem != page["reason"]) {
+            report(format_args!("warning: {}", show::text(problem)));
         }
         match page["reason"].as_str() {
             None if status == 200 && self.json => Ok(()),

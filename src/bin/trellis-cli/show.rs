@@ -20,10 +20,14 @@ pub(crate) fn status(page: &Json, keys: Option<i64>) -> String {
     fact("version", text(&page["version"]));
     let reason = page["not_ready"].as_str().map_or_else(String::new, |reason| format!(", {reason}"));
     fact("state", format!("{}{reason}", text(&page["state"])));
+    list(&page["problems"]).iter().for_each(|problem| fact("problem", text(problem)));
     fact("up", page["uptime_ms"].as_u64().map_or("-".into(), uptime));
     fact("ring epoch", text(&page["ring_epoch"]));
     fact("keys", format!("{} in the cluster, {} here", text(&keys.into()), text(&page["keys"])));
     fact("memory", format!("{} bytes", text(&page["memory_bytes"])));
+    if let Some(free) = page["disk"]["free_bytes"].as_u64() {
+        fact("disk", format!("{free} bytes free, {} of them kept for deletes", text(&page["disk"]["reserve_bytes"])));
+    }
     fact("hints", format!("{} pending", text(&page["hints_pending"])));
     fact("syncing", format!("{} partitions", text(&page["partitions_syncing"])));
     if let Some(left) = page["rebalance"]["partitions_left"].as_u64() {

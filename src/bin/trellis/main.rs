@@ -84,9 +84,7 @@ fn main() -> ExitCode {
     }
     memory::warn_about_limit(&config);
     if config.refuses_large_values() {
-        tracing::warn!(
-            "max-memory divided by threads is less than max-value-size: values above the per-thread limit get OOM"
-        );
+        tracing::warn!("max-memory is less than max-value-size: values above max-memory get OOM");
     }
     let fault = FAULT.get_or_init(Notify::new);
     std::panic::set_hook(Box::new(move |panic| {

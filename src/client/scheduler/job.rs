@@ -146,6 +146,9 @@ pub struct StoredJob {
     pub replaced: bool,
     /// Whether an attempt of the replaced job had already started.
     pub running: bool,
+    /// Whether an identical job already existed and was not changed.
+    #[serde(default)]
+    pub unchanged: bool,
 }
 
 /// The result of cancelling a job.

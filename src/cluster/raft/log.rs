@@ -24,7 +24,7 @@ pub(crate) struct Log {
     /// The index and term of the entry before `entries`.
     base: (u64, u64),
     entries: VecDeque<LogEntry>,
-    bytes: usize,
+    pub(super) bytes: usize,
 }
 
 fn size(entry: &LogEntry) -> usize {

@@ -51,6 +51,19 @@ pub(crate) enum Reset {
     Superseded,
 }
 
+/// What the node's memory and disk allow a replica.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Limits {
+    /// The memory for applied entries, and for entries that wait for the disk.
+    pub(crate) log_bytes_max: usize,
+    /// The same while a follower catches up. The log must outlast the transfer of a snapshot, or it needs another.
+    pub(crate) catch_up_bytes_max: usize,
+    /// Another voter should lead.
+    pub(crate) is_disk_full: bool,
+    /// A follower takes no entries.
+    pub(crate) is_disk_exhausted: bool,
+}
+
 /// The latest message from a node.
 struct Contact {
     id: ReplicaId,
@@ -77,6 +90,7 @@ pub(crate) struct Replica {
     placement: Placement,
     contacts: BTreeMap<NodeId, Contact>,
     writes: Writes,
+    limits: Limits,
     /// The messages to send, with their receivers.
     pub(crate) outbox: Vec<(NodeId, Envelope)>,
     /// The index and term of the last entry that this replica executed as leader.
@@ -117,6 +131,12 @@ impl Replica {
             placement,
             contacts: BTreeMap::new(),
             writes: Writes::default(),
+            limits: Limits {
+                log_bytes_max: usize::MAX,
+                catch_up_bytes_max: usize::MAX,
+                is_disk_full: false,
+                is_disk_exhausted: false,
+            },
             outbox: Vec::new(),
             executed: (0, 0),
             reads_started: 0,
@@ -178,6 +198,28 @@ impl Replica {
             self.placement = placement;
             self.wake();
         }
+    }
+
+    pub(crate) fn set_limits(&mut self, limits: Limits) {
+        if std::mem::replace(&mut self.limits, limits).is_disk_full != limits.is_disk_full {
+            self.wake();
+        }
+        if self.node.store().bytes > limits.log_bytes_max {
+            let bytes_max = if self.feeds_slowest_member() { limits.catch_up_bytes_max } else { limits.log_bytes_max };
+            self.node.mut_store().trim(0, bytes_max);
+        }
+    }
+
+    /// Returns true if this replica leads, and the member that is furthest behind is up and has a working disk.
+    fn feeds_slowest_member(&self) -> bool {
+        let slowest = self.node.raft.prs().iter().min_by_key(|(id, progress)| (progress.matched, **id));
+        let node = slowest.and_then(|(id, _)| self.members().nodes.get(id)).filter(|_| self.is_leader());
+        node.is_some_and(|node| self.placement.is_alive(node) && self.contacts.get(node).is_none_or(|it| it.may_lead))
+    }
+
+    /// The memory of the entries that the replica holds.
+    pub(crate) fn log_bytes(&self) -> usize {
+        self.node.store().bytes.max(self.writes.waiting_bytes())
     }
 
     /// Hands leadership over, and declines it from now on.

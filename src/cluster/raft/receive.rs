@@ -66,7 +66,7 @@ impl Replica {
         match message.msg_type {
             _ if message.term < self.term() => {}
             MsgTimeoutNow if !self.may_lead() => return Ok(None),
-            MsgAppend if self.is_backlogged() => return Ok(None),
+            MsgAppend if self.is_backlogged() || self.limits.is_disk_exhausted => return Ok(None),
             MsgAppend => {
                 self.check_entry(message.index, message.log_term)?;
                 message.entries.iter().try_for_each(|entry| self.check_entry(entry.index, entry.term))?;

@@ -10,7 +10,8 @@ use crate::protocol::strong::message::Body;
 /// The largest multiple of the election timeout.
 const BACKOFF_MAX: u64 = 8;
 const IDLE_AFTER_TICKS: u64 = 20;
-/// Applied entries kept for a member that is down, and by the leader for one that is catching up.
+/// Applied entries kept for a member that is down, and by the leader for one that is catching up. The memory
+/// limit can lower both.
 const KEPT_BYTES_MAX: usize = 32 << 20;
 const CATCH_UP_BYTES_MAX: usize = 512 << 20;
 

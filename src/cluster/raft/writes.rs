@@ -8,7 +8,8 @@ use crate::protocol::strong::log::{Checkpoint, HardState, LogBlock, LogEntry};
 
 /// A leader whose write takes longer hands its leadership over.
 const SLOW_WRITE_TICKS: u64 = 40;
-/// Bytes waiting for the disk at which a replica takes no more entries.
+/// Bounds of the bytes waiting for the disk at which a replica takes no more entries.
+const BACKLOG_BYTES_MIN: usize = 4 << 20;
 const BACKLOG_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Debug, Default)]
@@ -42,6 +43,10 @@ impl Writes {
         self.next.is_none() && self.in_flight.is_none()
     }
 
+    pub(super) fn waiting_bytes(&self) -> usize {
+        self.waiting.bytes
+    }
+
     pub(super) fn awaits_sync(&self) -> bool {
         self.waiting.must_sync || self.in_flight.as_ref().is_some_and(|write| write.must_sync)
     }
@@ -50,11 +55,12 @@ impl Writes {
 impl Replica {
     pub(super) fn may_lead(&self) -> bool {
         !self.is_stopping
+            && !self.limits.is_disk_full
             && self.writes.in_flight.as_ref().is_none_or(|write| self.ticks < write.started_at + SLOW_WRITE_TICKS)
     }
 
     pub(crate) fn is_backlogged(&self) -> bool {
-        self.writes.waiting.bytes >= BACKLOG_BYTES_MAX
+        self.writes.waiting.bytes >= self.limits.log_bytes_max.clamp(BACKLOG_BYTES_MIN, BACKLOG_BYTES_MAX)
     }
 
     /// Returns true until the replica has its first snapshot. It has no files and no vote until then.

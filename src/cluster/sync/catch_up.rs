@@ -121,7 +121,9 @@ impl Planner {
             source.failing_since.get_or_insert(now);
             return;
         };
-        (source.failing_since, source.behind) = (None, backlog.behind);
+        // A peer that has stored writes which this node cannot store is the better coordinator, whatever its state.
+        let is_ahead = !self.can_persist && !backlog.missed.is_empty();
+        (source.failing_since, source.behind) = (None, backlog.behind && !is_ahead);
         if source.drained != Some(true) {
             let missed = source.missed.union(&backlog.missed).intersection(&self.held.union(&self.recovered));
             (source.missed, source.drained) = (missed, Some(backlog.drained));

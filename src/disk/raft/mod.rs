@@ -119,10 +119,15 @@ impl ReplicaFiles {
         self.files.sync_names()
     }
 
+    /// The bytes of the snapshot, and of the logs after it.
+    pub(crate) fn sizes(&self) -> (u64, u64) {
+        (self.snapshot_bytes, self.earlier_log_bytes + self.log.as_ref().map_or(0, |log| log.len()))
+    }
+
     /// Returns true if the logs are larger than both the snapshot and `bytes_min`.
     pub(crate) fn needs_compaction(&self, bytes_min: u64) -> bool {
-        let bytes = self.earlier_log_bytes + self.log.as_ref().map_or(0, |log| log.len());
-        self.first > 0 && (bytes > self.snapshot_bytes.max(bytes_min) || self.last - self.first >= LOG_FILES_MAX)
+        let (snapshot, logs) = self.sizes();
+        self.first > 0 && (logs > snapshot.max(bytes_min) || self.last - self.first >= LOG_FILES_MAX)
     }
 
     pub(crate) fn open_snapshot(&self) -> io::Result<BlockReader> {

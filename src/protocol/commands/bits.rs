@@ -9,7 +9,7 @@ use super::store::{Access, CommandResult, Reply, Transaction};
 use super::table::{Command, c_text};
 use super::{Context, ErrorText, MALFORMED, Parsed, SYNTAX, bitmap, integer, is, one, take};
 use crate::base::bitfield::{self, Field, Overflow, Verb};
-use crate::base::limits::BITFIELD_OPS_MAX;
+use crate::base::limits::{BITFIELD_OPS_MAX, VALUE_BYTES_MAX};
 use crate::base::notify::Classes;
 use crate::base::number;
 use crate::base::op::{BitUnit, Op, OpKind};
@@ -66,19 +66,24 @@ pub(super) const COMMANDS: &[Command] =
             ),
     ];
 
-/// Parses a bit offset within the value size limit. For a field, `#n` means `n` times the field's width.
-fn offset(arg: &[u8], field_bits: Option<u8>, context: &Context) -> Result<u64, ErrorText> {
+/// Parses a bit offset. For a field, `#n` means `n` times the field's width. `bytes_max` is the size limit for a write,
+/// and `None` for a read.
+fn offset(arg: &[u8], field_bits: Option<u8>, bytes_max: Option<usize>) -> Result<u64, ErrorText> {
     let (digits, unit) = match (arg, field_bits) {
         ([b'#', digits @ ..], Some(bits)) => (digits, i64::from(bits)),
         _ => (arg, 1),
     };
     let bits = number::integer(digits).and_then(|number| number.checked_mul(unit));
     let bits = bits.and_then(|bits| u64::try_from(bits).ok());
-    bits.filter(|bits| bits / 8 < context.value_bytes_max as u64).ok_or(BAD_OFFSET.into())
+    let bits = bits.filter(|bits| bits / 8 < VALUE_BYTES_MAX as u64).ok_or(BAD_OFFSET)?;
+    match bytes_max.filter(|max| bits / 8 >= *max as u64) {
+        Some(max) => Err(format!("ERR bit offset is out of range: --max-value-size allows {max} bytes").into()),
+        None => Ok(bits),
+    }
 }
 
 fn setbit(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
-    let at = offset(&args[2], None, context)?;
+    let at = offset(&args[2], None, Some(context.value_bytes_max))?;
     let on = match number::integer(&args[3]) {
         Some(0) => false,
         Some(1) => true,
@@ -87,8 +92,8 @@ fn setbit(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
     Ok(one(take(args, 1), OpKind::SetBit { at, on }))
 }
 
-fn getbit(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
-    let at = offset(&args[2], None, context)?;
+fn getbit(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
+    let at = offset(&args[2], None, None)?;
     Ok(one(take(args, 1), OpKind::GetBit { at }))
 }
 
@@ -164,7 +169,7 @@ fn fields(args: &Args, context: &Context) -> Result<Vec<Field>, ErrorText> {
         };
         let reads = verb(0) == Verb::Get;
         let (signed, bits) = field_type(&args[at + 1]).ok_or(BAD_TYPE)?;
-        let offset = offset(&args[at + 2], Some(bits), context)?;
+        let offset = offset(&args[at + 2], Some(bits), (!reads).then_some(context.value_bytes_max))?;
         let verb = verb(if reads { 0 } else { integer(&args[at + 3])? });
         let field = Field { signed, bits, offset, verb, overflow };
         if fields.len() == BITFIELD_OPS_MAX {

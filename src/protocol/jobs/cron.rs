@@ -5,16 +5,16 @@
 
 use std::sync::LazyLock;
 
-use croner::parser::{CronParser, Year};
 use jiff::Timestamp;
+use jiff::civil::DateTime;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use serde::{Deserialize, Serialize};
 
+use super::cron_syntax::parse;
 use crate::base::hlc::UnixMs;
 
 /// The bundled database, so that the result does not depend on a node's operating system.
 static ZONES: LazyLock<TimeZoneDatabase> = LazyLock::new(TimeZoneDatabase::bundled);
-const EXPRESSION_MAX: usize = 512;
 /// A time in the year 4961. `croner` searches until 5000, so a search from here is short, yet covers the calendar's
 /// 28-year cycle.
 const PROBE_MS: UnixMs = 94_400_000_000_000;
@@ -45,11 +45,8 @@ impl Cron {
     /// Validates a schedule. An error has the name of the field and a message.
     pub(crate) fn new(expression: &str, timezone: &str, missed: Missed) -> Result<Self, (&'static str, String)> {
         parse(expression).map_err(|reason| ("cron", format!("invalid cron expression: {reason}")))?;
-        let zone = ZONES.get(timezone).ok();
-        let Some(name) = zone.as_ref().and_then(TimeZone::iana_name) else {
-            return Err(("timezone", "unknown time zone: use an IANA name such as Europe/London".into()));
-        };
-        let cron = Self { expression: expression.into(), timezone: name.into(), missed };
+        let timezone = find_zone(timezone)?.iana_name().unwrap_or_default().into();
+        let cron = Self { expression: expression.into(), timezone, missed };
         cron.next_after(PROBE_MS).map(|_| cron).ok_or_else(|| ("cron", "the cron expression never fires".into()))
     }
 
@@ -66,18 +63,9 @@ impl Cron {
     }
 }
 
-fn parse(expression: &str) -> Result<croner::Cron, String> {
-    if expression.len() > EXPRESSION_MAX {
-        return Err(format!("longer than {EXPRESSION_MAX} bytes"));
-    }
-    if expression.split_whitespace().any(|field| field.split(',').any(str::is_empty)) {
-        return Err("a list has an empty item".into());
-    }
-    let parser = CronParser::builder().year(Year::Disallowed).sloppy_ranges(true).build();
-    parser.parse(expression).map_err(|error| match expression.split_whitespace().count() {
-        5 | 6 => error.to_string(),
-        _ => "expected five fields, six with leading seconds, or a name such as @daily".into(),
-    })
+fn find_zone(name: &str) -> Result<TimeZone, (&'static str, String)> {
+    let zone = ZONES.get(name).ok().filter(|zone| zone.iana_name().is_some());
+    zone.ok_or_else(|| ("timezone", "unknown time zone: use an IANA name such as Europe/London".into()))
 }
 
 /// Searches in local time, because `croner` drops an occurrence in a gap that ends on another day.
@@ -99,7 +87,33 @@ fn next_fixed_time(schedule: &croner::Cron, zone: &TimeZone, start: Timestamp) -
 pub fn parse_rfc3339(text: &str) -> Result<UnixMs, String> {
     let time: Timestamp =
         text.parse().map_err(|_| "expected an RFC 3339 time with an offset, such as 2030-01-31T09:00:00Z")?;
-    Ok(u128::try_from(time.as_nanosecond()).map_or(0, |nanos| nanos.div_ceil(1_000_000) as UnixMs))
+    Ok(round_up(time))
+}
+
+fn round_up(time: Timestamp) -> UnixMs {
+    u128::try_from(time.as_nanosecond()).map_or(0, |nanos| nanos.div_ceil(1_000_000) as UnixMs)
+}
+
+/// Parses a time in a zone. A repeated time is its first pass, and a skipped one moves forward by the gap. An offset
+/// must be that of the zone. An error has the name of the field and a message.
+pub(crate) fn parse_local(text: &str, timezone: &str) -> Result<UnixMs, (&'static str, String)> {
+    let (zone, invalid) = (find_zone(timezone)?, |reason: &str| ("at", reason.to_owned()));
+    let local = text.trim_end_matches(['Z', 'z']).parse::<DateTime>();
+    let local = local.map_err(|_| invalid("expected a time such as 2030-01-31T09:00:00"))?;
+    match text.parse::<Timestamp>() {
+        Ok(time) if zone.to_datetime(time) == local => Ok(round_up(time)),
+        Ok(_) => Err(invalid("has an offset that is not that of `timezone`; give only one of them")),
+        Err(_) => zone.to_timestamp(local).map(round_up).map_err(|_| invalid("is out of range")),
+    }
+}
+
+/// Refuses a number that is probably Unix seconds: before 1974 as milliseconds, but after 2000 as seconds.
+pub(crate) fn check_milliseconds(time: UnixMs) -> Result<UnixMs, &'static str> {
+    if (1_000_000_000..100_000_000_000).contains(&time) {
+        Err("looks like seconds; give Unix milliseconds")
+    } else {
+        Ok(time)
+    }
 }
 
 #[cfg(test)]
@@ -120,6 +134,13 @@ mod tests {
             ("*/20 * * * * *", "UTC", "2026-01-01T00:00:00.5Z 2026-01-01T00:00:20Z 2026-01-01T00:00:40Z"),
             ("0 0 29 2 *", "UTC", "2095-01-01T00:00Z 2096-02-29T00:00Z 2104-02-29T00:00Z"),
             ("0 0 13 * fri", "UTC", "2026-01-08T00:00Z 2026-01-09T00:00Z 2026-01-13T00:00Z"),
+            ("0 9 * jan-February monday", "UTC", "2026-02-20T00:00Z 2026-02-23T09:00Z 2027-01-04T09:00Z"),
+            ("0 0 * * FRI-MON", "UTC", "2026-01-03T00:00Z 2026-01-04T00:00Z 2026-01-05T00:00Z 2026-01-09T00:00Z"),
+            ("0 0 * * sat-sun", "UTC", "2026-01-03T00:00Z 2026-01-04T00:00Z 2026-01-10T00:00Z"),
+            ("0 22-2/2 * * *", "UTC", "2026-01-01T22:00Z 2026-01-02T00:00Z 2026-01-02T02:00Z 2026-01-02T22:00Z"),
+            ("0 0 1 NOV-Feb *", "UTC", "2026-01-01T00:00Z 2026-02-01T00:00Z 2026-11-01T00:00Z"),
+            ("0 0 1-7 * */7", "UTC", "2026-01-01T00:00Z 2026-01-04T00:00Z 2026-02-01T00:00Z"),
+            ("0 0 */2 * MON", "UTC", "2026-01-01T00:00Z 2026-01-05T00:00Z 2026-01-19T00:00Z"),
             ("0,30 2 * * *", NEW_YORK, "2026-03-08T01:59:59-05 2026-03-08T03:00-04 2026-03-09T02:00-04"),
             ("30 1 * * *", NEW_YORK, "2026-11-01T00:00-04 2026-11-01T01:30-04 2026-11-02T01:30-05"),
             ("30 1 * * *", NEW_YORK, "2026-11-01T01:10-05 2026-11-02T01:30-05"),
@@ -171,8 +192,28 @@ mod tests {
         for expression in malformed.into_iter().chain(["0 0 30 2 *", "* 2 * 3 0#2"]) {
             assert_eq!(Cron::new(expression, NEW_YORK, Missed::Once).unwrap_err().0, "cron", "{expression}");
         }
+        let (_, message) = Cron::new("0 9 * * mondy", "UTC", Missed::Once).unwrap_err();
+        assert!(message.contains("the day of the week is `mondy`"), "{message}");
         for zone in ["", "Mars/Olympus", "+02:00", "Etc/Unknown"] {
             assert_eq!(Cron::new("@daily", zone, Missed::Once).unwrap_err().0, "timezone", "{zone}");
+        }
+    }
+
+    #[test]
+    fn local_times_follow_their_zone() {
+        for (local, expected) in [
+            ("2030-01-31T09:00:00", Some("2030-01-31T08:00Z")),
+            ("2030-01-31 09:00+01:00", Some("2030-01-31T08:00Z")),
+            ("2030-03-31T02:30", Some("2030-03-31T03:30+02")),
+            ("2030-10-27T02:30", Some("2030-10-27T02:30+02")),
+            ("2030-01-31T09:00:00Z", None),
+            ("tomorrow", None),
+        ] {
+            assert_eq!(
+                parse_local(local, "Europe/Paris").ok(),
+                expected.map(|it| parse_rfc3339(it).unwrap()),
+                "{local}"
+            );
         }
     }
 

@@ -49,6 +49,15 @@ pub(crate) struct Header<'a> {
     pub(crate) route: &'a str,
 }
 
+impl Header<'_> {
+    /// When the last attempt ended, if the job is finished. `record` is the whole job.
+    pub(crate) fn ended_ms(&self, record: &[u8]) -> Option<UnixMs> {
+        let job: Job = matches!(self.state, State::Done | State::Dead).then(|| super::decode(record))??;
+        let ended = |last: &Attempt| last.started_ms + last.result.as_ref().map_or(0, |result| result.duration_ms);
+        Some(job.history.last().map_or(job.trigger_ms, ended))
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Job {
     pub(crate) state: State,
@@ -117,6 +126,14 @@ impl Job {
             history: Vec::new(),
             transient: None,
         }
+    }
+
+    /// Returns true if `new` asks for what this job already does or has done. Time 0 means now, so it runs a finished
+    /// job again.
+    pub(crate) fn is_same_as(&self, new: &Self) -> bool {
+        let has_same_time = self.trigger_ms == new.trigger_ms && (new.trigger_ms > 0 || self.expires_at().is_none());
+        (&self.route, &self.payload, &self.cron) == (&new.route, &new.payload, &new.cron)
+            && if self.cron.is_some() { self.expires_at().is_none() } else { has_same_time }
     }
 
     /// The ID that all attempts of the current occurrence share.

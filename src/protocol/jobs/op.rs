@@ -18,7 +18,8 @@ pub(crate) enum SystemOp {
     PutRoute(Box<Route>),
     /// Returns the route.
     DeleteRoute,
-    /// Sets `created` unless the job has it already, as one from a backup does. Returns `(created, due_ms)`.
+    /// Sets `created` unless the job has it already, as one from a backup does. Returns `(created, due_ms)`. If an
+    /// identical job exists, keeps it and returns `(created, due_ms, job)`.
     PutJob(Box<Job>),
     CancelJob,
     /// Returns the job if it was dead.
@@ -75,6 +76,13 @@ pub(crate) struct SystemReply {
     pub(crate) changed: bool,
     /// The encoded record, for operations that return it.
     pub(crate) record: Option<Bytes>,
+}
+
+impl SystemReply {
+    /// The stored job, if [`SystemOp::PutJob`] left it unchanged.
+    pub(crate) fn unchanged_job(&self) -> Option<Job> {
+        decode::<(Version, UnixMs, Job)>(self.record.as_deref()?).map(|(.., job)| job)
+    }
 }
 
 /// The change that an operation makes to its key.
@@ -140,14 +148,7 @@ impl SystemOp {
                 value.map(|_| Effect::Delete)
             }
             Self::CancelJob => value.map(|_| Effect::Delete),
-            Self::PutJob(mut job) => {
-                if job.created == Version::ZERO {
-                    // A job created with a time in the past is not overdue yet.
-                    (job.created, job.due_ms) = (next_version, job.due_ms.max(now));
-                }
-                reply.record = Some(encode(&(job.created, job.due_ms)).into());
-                Some(Effect::put_job(&job, now))
-            }
+            Self::PutJob(job) => Some(put_job(value, *job, (next_version, now), &mut reply)),
             Self::RetryJob => update(value, now, |job| {
                 reply.record = job.retry(now).then(|| encode(job).into());
                 reply.record.is_some()
@@ -186,6 +187,20 @@ impl SystemOp {
         reply.changed = effect.is_some();
         (effect, reply)
     }
+}
+
+fn put_job(value: Option<&[u8]>, mut job: Job, (version, now): (Version, UnixMs), reply: &mut SystemReply) -> Effect {
+    if job.created == Version::ZERO {
+        if let Some(stored) = value.and_then(decode::<Job>).filter(|stored| stored.is_same_as(&job)) {
+            (reply.was_running, reply.record) = (false, Some(encode(&(stored.created, stored.due_ms, &stored)).into()));
+            // It is written again, because the earlier write may not have reached a quorum.
+            return Effect::put_job(&stored, now);
+        }
+        // A job created with a time in the past is not overdue yet.
+        (job.created, job.due_ms) = (version, job.due_ms.max(now));
+    }
+    reply.record = Some(encode(&(job.created, job.due_ms)).into());
+    Effect::put_job(&job, now)
 }
 
 fn swap(value: Option<&[u8]>, old: Option<u128>, new: Option<Bytes>) -> Option<Effect> {

@@ -36,6 +36,8 @@ pub(super) use steps::Register;
 use transaction::KeyTransaction;
 
 pub(crate) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+/// The reply to a write that would add data to a full disk.
+pub(crate) const DISK_FULL: &str = "MISCONF the disk of this node is full: only writes that remove data are accepted";
 
 /// A callback that receives the key and its new entry after every change.
 pub(super) trait Mutated: FnMut(&[u8], EntryRef<'_>) {}

@@ -1,14 +1,13 @@
-//! Refuses growing writes at the memory limit. Only the leader does so, and never for part of a transaction or script.
+//! Refuses growing writes at the memory limit and on a full disk. Only the leader does so, and never for part of a
+//! transaction or script.
 
 use super::StateMachine;
 use crate::base::counters::{Counter, Counters};
-use crate::base::item::ItemOpKind;
 use crate::base::op::{Op, OpKind};
 use crate::base::reply::{ReplyRef, ReplySink};
-use crate::protocol::commands::generic;
 use crate::protocol::lua::script::is_script;
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::storage::execute::OUT_OF_MEMORY;
+use crate::storage::{DISK_FULL, OUT_OF_MEMORY, adds_data};
 
 impl StateMachine {
     pub(crate) fn take_counters(&mut self) -> Counters {
@@ -22,8 +21,12 @@ impl StateMachine {
         fits
     }
 
-    /// Checks that operations fit in memory together. If they do not, answers each with an error.
+    /// Checks that operations fit together. If they do not, answers each with an error.
     pub(super) fn admit(&mut self, ops: &[Op], replies: &mut ReplyBuf) -> bool {
+        if self.store.is_disk_full && ops.iter().any(adds_data) {
+            ops.iter().for_each(|_| replies.reply(ReplyRef::Error(DISK_FULL.into())));
+            return false;
+        }
         // A script on its own can be undone, so one that frees memory still runs. History grows after that check.
         let is_undoable = matches!(ops, [op] if is_script(op) && !self.records_history(op));
         self.store.scripts.memory_bytes_max = self.memory_bytes_max.filter(|_| is_undoable);
@@ -49,23 +52,11 @@ impl StateMachine {
             _ if !op.act.writes() => return 0,
             SetRange { offset } => padding(offset as usize),
             SetBit { at, .. } => padding(at as usize / 8),
-            Command { .. } if is_script(op) || needs_memory(op) => 0,
-            Set { .. }
-            | SetIf { .. }
-            | Append
-            | Incr { .. }
-            | IncrFloat
-            | BitField
-            | Unload { .. }
-            | Item(ItemOpKind::Put | ItemOpKind::Store | ItemOpKind::Count) => 0,
+            _ if adds_data(op) || is_script(op) => 0,
             // A history stores the whole string again when its expiry time changes.
             Expire { .. } | Persist | GetEx { .. } if self.records_history(op) => 0,
             _ => return 0,
         };
         (op.key.len() + op.value.len() + extra).max(1)
     }
-}
-
-fn needs_memory(op: &Op) -> bool {
-    generic::resolve(op, &mut generic::ArgRefs::new()).is_ok_and(|(command, _)| command.needs_memory)
 }

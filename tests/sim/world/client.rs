@@ -18,6 +18,7 @@ use super::collections::CollectionHistory;
 use super::history::{Action, Event, History, Response};
 use super::jobs::JobHistory;
 use super::objects::ObjectHistory;
+use super::operations::KeptHistory;
 use super::rng::SimRng;
 use super::transactions::TransactionHistory;
 
@@ -33,6 +34,7 @@ pub(crate) struct Workload {
     pub(crate) strong: StrongHistory,
     pub(crate) objects: ObjectHistory,
     pub(crate) transactions: TransactionHistory,
+    pub(crate) kept: KeptHistory,
     /// Nodes that clients may connect to.
     pub(crate) targets: RefCell<Vec<SocketAddr>>,
     /// Set to stop clients from starting operations.

@@ -84,6 +84,9 @@ pub(crate) struct Host {
     pub(crate) copies_wanted: Cell<Replication>,
     /// The current `safe_to_stop` query, if any.
     pub(crate) may_stop: Cell<Option<StopQuery>>,
+    /// A pending request for `/v1/status`, and its answer.
+    pub(crate) wants_status: Cell<bool>,
+    pub(crate) status: Cell<Option<serde_json::Value>>,
     /// Pending requests to forget members.
     pub(crate) forgets: RefCell<Vec<String>>,
     /// Pending request to change the weight.
@@ -132,6 +135,8 @@ impl Host {
             copies: Cell::new(plan.copies),
             copies_wanted: Cell::new(plan.copies),
             may_stop: Cell::new(None),
+            wants_status: Cell::default(),
+            status: Cell::default(),
             forgets: RefCell::default(),
             reweighs: Cell::new(None),
             leaves: Cell::new(false),
@@ -263,6 +268,9 @@ impl Host {
             if self.may_stop.get() == Some(StopQuery::Pending) {
                 let (_, status) = node.handles.admin(b"v1/status").await;
                 self.may_stop.set(Some(StopQuery::Answered(status.contains("\"safe_to_stop\":true"))));
+            }
+            if self.wants_status.take() {
+                self.status.set(serde_json::from_str(&node.handles.admin(b"v1/status").await.1).ok());
             }
             if node.handles.departed.notified().now_or_never().is_some() {
                 node.stop().await?;

@@ -165,6 +165,9 @@ impl Run {
         if self.plan.is_strong {
             self.check_strong();
         }
+        if self.plan.runs_procedures {
+            self.check_operations();
+        }
         if self.plan.has_transactions {
             self.check_transactions();
         }

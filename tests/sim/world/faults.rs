@@ -24,6 +24,7 @@ impl Run {
             Fault::Start(n, fresh) => self.restart(n, fresh),
             Fault::Restart(n) => self.hosts[n].restarts.set(true),
             Fault::Planned(change) => self.apply_planned(*change),
+            Fault::Procedure(procedure) => self.run_procedure(procedure),
             Fault::KillDriver(n, is_silent) => self.kill_driver(n, is_silent),
             Fault::LoseDisk(n, fresh) => {
                 self.kill(n);

@@ -14,6 +14,7 @@ mod jobs;
 mod level_one;
 mod local_reads;
 mod objects;
+mod operations;
 mod replication_factor;
 mod rng;
 mod run;

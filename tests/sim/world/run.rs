@@ -145,6 +145,7 @@ impl Run {
             strong: Default::default(),
             objects: Default::default(),
             transactions: Default::default(),
+            kept: Default::default(),
             targets: RefCell::default(),
             stopped: Cell::new(false),
             running: Cell::new(0),
@@ -274,11 +275,14 @@ impl Run {
     }
 
     fn begin_load(&mut self) {
+        if self.plan.runs_procedures {
+            return self.begin_operations();
+        }
         if self.plan.has_jobs {
-            return self.begin_jobs();
+            return self.begin_jobs(super::jobs::PACE_MS);
         }
         if self.plan.has_objects {
-            return self.begin_objects();
+            return self.begin_objects(super::objects::CLIENTS);
         }
         if self.plan.is_strong {
             return self.begin_strong();

@@ -8,6 +8,7 @@ use trellis::base::limits::{HINTS_BYTES_DEFAULT, OUTBOX_BYTES_MAX};
 use trellis::config::Replication;
 
 use super::cluster::NODES;
+use super::operations::Procedure;
 use super::rng::SimRng;
 
 /// Longest pause of a client between two operations, unless the plan says otherwise.
@@ -63,10 +64,12 @@ pub(crate) enum Scenario {
     Objects,
     /// Transactions, scripts and moves across partitions. The seed selects the faults, if any, and the level.
     Transactions,
+    /// Every kind of data under a memory limit, while an operator restarts, replaces, adds and removes nodes.
+    Operations,
 }
 
 impl Scenario {
-    pub(crate) const ALL: [Self; 21] = [
+    pub(crate) const ALL: [Self; 22] = [
         Self::Calm,
         Self::Form,
         Self::Crash,
@@ -88,6 +91,7 @@ impl Scenario {
         Self::Strong,
         Self::Objects,
         Self::Transactions,
+        Self::Operations,
     ];
 
     /// Returns the name used by `--scenario`.
@@ -111,6 +115,8 @@ pub(crate) enum Fault {
     Restart(usize),
     /// Applies a `Start`, `Leave` or `Restart` as an operator would. Later faults wait until it has finished.
     Planned(Box<Fault>),
+    /// Runs a procedure of the manual. Later faults wait until it has finished.
+    Procedure(Procedure),
     /// A node dies while it drives all transactions, without closing its connections if the flag is set.
     KillDriver(usize, bool),
     /// A node dies and loses its disk. It gets a new ID if the flag is set.
@@ -221,6 +227,8 @@ pub(crate) struct Plan {
     pub(crate) has_objects: bool,
     /// Clients use transactions instead of the usual workload.
     pub(crate) has_transactions: bool,
+    /// The clients of jobs, objects and the strong keyspace all run, with others for keys that are not evicted.
+    pub(crate) runs_procedures: bool,
 }
 
 impl Plan {
@@ -262,6 +270,7 @@ impl Plan {
             Scenario::Strong => plan.strong(&mut rng),
             Scenario::Objects => plan.objects(&mut rng),
             Scenario::Transactions => plan.transactions(seed, &mut rng),
+            Scenario::Operations => plan.operations(&mut rng),
         }
         plan.faults.push((plan.load_ms, Fault::HealNetwork));
         plan.faults.sort_by_key(|(at, _)| *at);
@@ -310,6 +319,7 @@ impl Plan {
             is_strong: false,
             has_objects: false,
             has_transactions: false,
+            runs_procedures: false,
         }
     }
 

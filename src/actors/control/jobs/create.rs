@@ -14,9 +14,12 @@ use super::job::JobBody;
 use super::{Response, put_status, respond, route};
 use crate::actors::scheduler::records::Records;
 use crate::base::error::Applied;
+use crate::base::feature::Feature;
 use crate::base::hlc::UnixMs;
 use crate::base::op::Op;
-use crate::protocol::jobs::cron::{Cron, parse_rfc3339};
+use crate::cluster::view::View;
+use crate::protocol::jobs::cron::{Cron, check_milliseconds, parse_local, parse_rfc3339};
+use crate::protocol::jobs::cron_syntax::is_known_to_older_nodes;
 use crate::protocol::jobs::job::{self, Job};
 use crate::protocol::jobs::op::{SystemOp, SystemReply};
 use crate::protocol::jobs::{decode, hook};
@@ -37,7 +40,8 @@ const WINDOW_MAX: usize = 4 * BATCH_JOBS;
 /// reads of a large group would expire before its writes run.
 const QUEUE_DELAY_MAX: Duration = Duration::from_millis(40);
 /// Fields that are ignored when a response is sent back as a request.
-const OUTPUT_FIELDS: [&str; 6] = ["collection", "state", "next_attempt_ms", "attempts", "replaced", "running"];
+const OUTPUT_FIELDS: [&str; 7] =
+    ["collection", "state", "next_attempt_ms", "attempts", "replaced", "running", "unchanged"];
 
 /// A job in a response, with the result of storing it.
 #[derive(Serialize)]
@@ -48,6 +52,7 @@ enum Outcome<T> {
         job: T,
         replaced: bool,
         running: bool,
+        unchanged: bool,
     },
     Failed {
         #[serde(flatten)]
@@ -59,7 +64,10 @@ enum Outcome<T> {
 impl<T> Outcome<T> {
     fn new(job: T, result: Result<SystemReply>) -> Self {
         match result {
-            Ok(reply) => Self::Stored { job, replaced: reply.existed, running: reply.was_running },
+            Ok(reply) => {
+                let unchanged = reply.unchanged_job().is_some();
+                Self::Stored { job, replaced: reply.existed, running: reply.was_running, unchanged }
+            }
             Err(error) => Self::Failed { job, error },
         }
     }
@@ -87,10 +95,12 @@ pub(super) async fn create(records: Records<'_>, collection: &str, id: Option<&s
     if id.is_none() && body.get().starts_with('[') {
         return create_all(records, collection, body).await;
     }
-    let (id, mut job) = parse_job(body, id, records.0.clock.unix_ms())?;
+    let (id, mut job) = parse_job(body, id, &records.0.view.load(), records.0.clock.unix_ms())?;
     route::require(records, &job.route).await?;
     let reply = records.execute(job::key(collection, &id), &SystemOp::PutJob(Box::new(job.clone()))).await?;
-    if let Some(assigned) = reply.record.as_deref().and_then(decode) {
+    if let Some(stored) = reply.unchanged_job() {
+        job = stored;
+    } else if let Some(assigned) = reply.record.as_deref().and_then(decode) {
         (job.created, job.due_ms) = assigned;
     }
     Ok(respond(put_status(reply.existed), &Outcome::new(JobBody::new(collection, &id, &job), Ok(reply))))
@@ -101,7 +111,7 @@ async fn create_all(records: Records<'_>, collection: &str, array: &RawValue) ->
     let now = records.0.clock.unix_ms();
     let (mut summaries, mut ops, mut routes) = (Vec::new(), Vec::new(), BTreeSet::new());
     for (index, object) in objects.into_iter().enumerate() {
-        let (id, job) = parse_job(object, None, now).map_err(|error| error.at(index))?;
+        let (id, job) = parse_job(object, None, &records.0.view.load(), now).map_err(|error| error.at(index))?;
         if !routes.contains(&job.route) {
             route::require(records, &job.route).await.map_err(|error| error.at(index))?;
             routes.insert(job.route.clone());
@@ -117,7 +127,11 @@ async fn create_all(records: Records<'_>, collection: &str, array: &RawValue) ->
     let may_be_applied = results.iter().any(|result| result.as_ref().err().is_none_or(Error::may_be_applied));
     let applied = if may_be_applied { Applied::Unknown } else { Applied::No };
     let error = first_error(&results).map(|error| error.with_applied(applied));
-    let jobs = summaries.into_iter().zip(results).map(|(job, result)| Outcome::new(job, result)).collect();
+    let outcome = |(job, result): (Summary, Result<SystemReply>)| {
+        let stored = result.as_ref().ok().and_then(SystemReply::unchanged_job);
+        Outcome::new(Summary { trigger_ms: stored.map_or(job.trigger_ms, |stored| stored.trigger_ms), ..job }, result)
+    };
+    let jobs = summaries.into_iter().zip(results).map(outcome).collect();
     Ok(respond(error.as_ref().map_or(201, |error| error.status), &BulkBody { error, jobs }))
 }
 
@@ -147,7 +161,7 @@ fn first_error(results: &[Result<SystemReply>]) -> Option<Error> {
     results.iter().find_map(|result| result.as_ref().err()).cloned()
 }
 
-fn parse_job(object: &RawValue, path_id: Option<&str>, now: UnixMs) -> Result<(String, Job)> {
+fn parse_job(object: &RawValue, path_id: Option<&str>, view: &View, now: UnixMs) -> Result<(String, Job)> {
     let mut fields = Fields::new(object, None)?;
     let is_copy = fields.raw("delivery_id").is_some();
     for name in OUTPUT_FIELDS {
@@ -163,11 +177,12 @@ fn parse_job(object: &RawValue, path_id: Option<&str>, now: UnixMs) -> Result<(S
     if meta.len() > META_BYTES_MAX {
         return Err(Error::too_large("meta", META_BYTES_MAX, "bytes"));
     }
-    let cron = parse_cron(&mut fields)?;
+    let timezone = fields.text("timezone", SCHEDULE_BYTES_MAX)?;
+    let cron = parse_cron(&mut fields, timezone.as_deref(), view)?;
     if is_copy && cron.is_some() {
         fields.raw("trigger_ms");
     }
-    let trigger_ms = parse_trigger(&mut fields, cron.as_ref(), now)?;
+    let trigger_ms = parse_trigger(&mut fields, cron.as_ref(), timezone.as_deref(), now)?;
     fields.finish()?;
     let route = required("route", route)?;
     let trigger_ms = trigger_ms
@@ -175,24 +190,38 @@ fn parse_job(object: &RawValue, path_id: Option<&str>, now: UnixMs) -> Result<(S
     Ok((id, Job::new(route, Bytes::copy_from_slice(meta.as_bytes()), trigger_ms, cron)))
 }
 
-fn parse_cron(fields: &mut Fields<'_>) -> Result<Option<Cron>> {
-    let timezone = fields.text("timezone", SCHEDULE_BYTES_MAX)?;
+fn parse_cron(fields: &mut Fields<'_>, timezone: Option<&str>, view: &View) -> Result<Option<Cron>> {
     let missed = fields.read("missed", "once, all or skip", Some)?;
-    match fields.text("cron", SCHEDULE_BYTES_MAX)? {
-        Some(cron) => Ok(Some(Cron::new(&cron, timezone.as_deref().unwrap_or("UTC"), missed.unwrap_or_default())?)),
-        None if timezone.is_some() => Err(Error::invalid("timezone", "requires `cron`")),
-        None if missed.is_some() => Err(Error::invalid("missed", "requires `cron`")),
-        None => Ok(None),
+    let Some(text) = fields.text("cron", SCHEDULE_BYTES_MAX)? else {
+        return missed.map_or(Ok(None), |_| Err(Error::invalid("missed", "requires `cron`")));
+    };
+    let cron = Cron::new(&text, timezone.unwrap_or("UTC"), missed.unwrap_or_default())?;
+    // An older coordinator would end the job after its first run. Transactions are from the same release.
+    if !view.supports(Feature::Transactions) && !is_known_to_older_nodes(&text) {
+        return Err(Error::invalid("cron", "full names and ranges that wrap need every member to be upgraded"));
     }
+    Ok(Some(cron))
 }
 
 /// The time of the first occurrence, from whichever field gives it.
-fn parse_trigger(fields: &mut Fields<'_>, cron: Option<&Cron>, now: UnixMs) -> Result<Option<UnixMs>> {
-    let at = fields.text("at", SCHEDULE_BYTES_MAX)?.map(|text| parse_rfc3339(&text));
+fn parse_trigger(
+    fields: &mut Fields<'_>,
+    cron: Option<&Cron>,
+    zone: Option<&str>,
+    now: UnixMs,
+) -> Result<Option<UnixMs>> {
+    let at = fields.text("at", SCHEDULE_BYTES_MAX)?.map(|text| match zone {
+        Some(zone) => parse_local(&text, zone),
+        None => parse_rfc3339(&text).map_err(|reason| ("at", format!("{reason}, or a local time and `timezone`"))),
+    });
+    if zone.is_some() && at.is_none() && cron.is_none() {
+        return Err(Error::invalid("timezone", "requires `cron` or `at`"));
+    }
+    let trigger_ms = fields.integer("trigger_ms", 0..=TRIGGER_MS_MAX)?.map(check_milliseconds);
     let next = cron.map(|cron| cron.next_after(now).ok_or_else(|| Error::invalid("cron", "has no future occurrence")));
     let times = [
-        ("trigger_ms", fields.integer("trigger_ms", 0..=TRIGGER_MS_MAX)?),
-        ("at", at.transpose().map_err(|reason| Error::invalid("at", reason))?),
+        ("trigger_ms", trigger_ms.transpose().map_err(|reason| Error::invalid("trigger_ms", reason))?),
+        ("at", at.transpose()?),
         ("delay", fields.duration_ms("delay", 0..=DELAY_MS_MAX)?.map(|delay| now + delay)),
         ("cron", next.transpose()?),
     ];

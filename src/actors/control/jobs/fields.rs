@@ -8,7 +8,7 @@ use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::error::{Error, Result};
-use crate::config::quantity::parse_duration;
+use crate::config::quantity::{DURATION_SYNTAX, parse_duration};
 use crate::config::secrets::BOM;
 use crate::protocol::jobs::endpoint::check_name;
 
@@ -91,11 +91,9 @@ impl<'a> Fields<'a> {
 
     pub(crate) fn duration_ms(&mut self, name: &str, range: RangeInclusive<u64>) -> Result<Option<u64>> {
         let (min, max) = (Millis(*range.start()), Millis(*range.end()));
-        self.read(
-            name,
-            format_args!("a duration from \"{min}\" to \"{max}\": a whole number followed by ms, s, m, h or d"),
-            |text: String| parse_ms(&text).filter(|ms| range.contains(ms)),
-        )
+        self.read(name, format_args!("a duration from \"{min}\" to \"{max}\": {DURATION_SYNTAX}"), |text: String| {
+            parse_ms(&text).filter(|ms| range.contains(ms))
+        })
     }
 
     /// Takes a nested object, which is empty if the field is absent.
@@ -114,6 +112,15 @@ impl<'a> Fields<'a> {
 
 pub(crate) fn required<T>(name: &str, value: Option<T>) -> Result<T> {
     value.ok_or_else(|| Error::invalid(name, "is required"))
+}
+
+/// Adds a warning to the description of a hook or keyspace whose prefix looks like a pattern.
+pub(crate) fn warn_about_pattern(mut description: serde_json::Value) -> serde_json::Value {
+    if let Some((start, _)) = description["prefix"].as_str().and_then(|prefix| prefix.split_once('*')) {
+        let start = start.escape_debug();
+        description["warning"] = format!("`*` is not a wildcard in a prefix; you may want the prefix `{start}`").into();
+    }
+    description
 }
 
 fn parse_ms(text: &str) -> Option<u64> {

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::error::{Error, Result};
-use super::fields::{Fields, parse_body, required};
+use super::fields::{Fields, parse_body, required, warn_about_pattern};
 use super::query::{Query, cursor};
 use super::{Response, put_status, respond, route};
 use crate::actors::scheduler::records::Records;
@@ -56,6 +56,7 @@ pub(super) async fn delete(records: Records<'_>, id: &str) -> Result<Response> {
 fn parse(id: &str, body: &[u8], created_ms: UnixMs) -> Result<Hook> {
     let mut fields = Fields::new(parse_body(body)?, None)?;
     fields.same_as_path("id", id)?;
+    fields.raw("warning");
     let (prefix, route) = (fields.text("prefix", PREFIX_BYTES_MAX)?, fields.id("route")?);
     let events =
         fields.read("events", "an array with one or more of set, del and expired", |given: Vec<EventKind>| {
@@ -71,5 +72,6 @@ fn parse(id: &str, body: &[u8], created_ms: UnixMs) -> Result<Hook> {
 }
 
 fn to_json(id: &str, hook: &Hook) -> Value {
-    json!({ "id": id, "prefix": hook.prefix, "events": hook.events, "route": hook.route, "transient": hook.transient })
+    let Hook { prefix, events, route, transient, .. } = hook;
+    warn_about_pattern(json!({ "id": id, "prefix": prefix, "events": events, "route": route, "transient": transient }))
 }

@@ -5,7 +5,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use percent_encoding::percent_decode_str;
 
 use super::error::{Error, Result};
-use crate::protocol::jobs::cron::parse_rfc3339;
+use crate::protocol::jobs::cron::{check_milliseconds, parse_rfc3339};
 use crate::protocol::jobs::list::{Filter, Position};
 use crate::protocol::jobs::{decode, encode};
 
@@ -40,7 +40,10 @@ impl Query {
     }
 
     fn set(&mut self, name: &str, value: &str) -> std::result::Result<(), &'static str> {
-        let time = || value.parse().or_else(|_| parse_rfc3339(value)).or(Err("must be Unix milliseconds or RFC 3339"));
+        let time = || match value.parse() {
+            Ok(time) => check_milliseconds(time),
+            Err(_) => parse_rfc3339(value).or(Err("must be Unix milliseconds or RFC 3339")),
+        };
         match name {
             "cursor" => self.after = position(value).ok_or("must be the cursor of an earlier page")?,
             "limit" => self.limit = value.parse().ok().filter(|n| *n > 0).ok_or("must be a positive integer")?,

@@ -4,7 +4,7 @@ use hex::FromHex;
 use serde_json::{Value, json};
 
 use crate::actors::control::jobs::error::{Error, Result};
-use crate::actors::control::jobs::fields::{Fields, parse_body};
+use crate::actors::control::jobs::fields::{Fields, parse_body, warn_about_pattern};
 use crate::base::database::DATABASES;
 use crate::base::hlc::Version;
 use crate::cluster::view::View;
@@ -30,7 +30,7 @@ pub(super) fn parse(name: &str, body: &[u8]) -> Result<Keyspace> {
     let mut fields = Fields::new(parse_body(body)?, None)?;
     fields.same_as_path("name", name)?;
     // The response to a GET is a valid definition.
-    let _ = (fields.raw("state"), fields.raw("groups"));
+    let _ = (fields.raw("state"), fields.raw("groups"), fields.raw("warning"));
     let mode = fields.read("mode", "lww, causal or strong", Some)?.unwrap_or_default();
     let is_strong = mode == Mode::Strong;
     let is_immutable = fields.read("immutable", "true or false", Some)?.unwrap_or(false);
@@ -119,7 +119,7 @@ pub(super) fn check_update(old: &Keyspace, new: &Keyspace) -> Result<()> {
 }
 
 pub(super) fn to_json(rule: &Keyspace) -> Value {
-    json!({
+    warn_about_pattern(json!({
         "name": rule.name,
         "state": if rule.is_active { "active" } else { "pending" },
         "db": rule.database,
@@ -131,5 +131,5 @@ pub(super) fn to_json(rule: &Keyspace) -> Value {
         "shards": (rule.shards > 0).then_some(rule.shards),
         "history": if matches!(rule.history, 0 | u64::MAX) { json!(rule.history > 0) } else { json!(rule.history) },
         "signers": rule.signers.iter().map(hex::encode).collect::<Value>(),
-    })
+    }))
 }

@@ -29,6 +29,7 @@ use crate::protocol::commands::ErrorText;
 use crate::protocol::locks::{Acquire, Capacity, Grant, Growth, KeyState, LockRequest};
 use crate::protocol::native::frame::{self, Call};
 use crate::protocol::native::{Answer, Message, decode_payload};
+use crate::storage::DISK_FULL;
 use crate::storage::ValueCopy;
 
 /// The interval between renewals. A lock expires after 700 ms without one.
@@ -248,7 +249,7 @@ impl<'a> Locks<'a> {
         if capacities.all(|capacity| !capacity.has_failed_disk && capacity.fits(worst)) {
             return Ok(());
         }
-        let mut shards: BTreeMap<(PeerIx, usize), (Capacity, Growth)> = BTreeMap::new();
+        let mut growths: BTreeMap<PeerIx, (Capacity, Growth)> = BTreeMap::new();
         for (key, bytes) in writes {
             let partition = Partition::of(key);
             let Some(peer) = self.router.coordinator(view.route(partition)) else { continue };
@@ -257,16 +258,19 @@ impl<'a> Locks<'a> {
             else {
                 continue;
             };
-            let shard = partition.index() % capacities.len();
-            let Some(capacity) = capacities[shard] else { continue };
-            let (_, growth) = shards.entry((peer, shard)).or_insert((capacity, Growth::default()));
+            let Some(capacity) = capacities[partition.index() % capacities.len()] else { continue };
+            let (_, growth) = growths.entry(peer).or_insert((capacity, Growth::default()));
             *growth = growth.with(bytes, view.keyspaces.protects(key));
         }
-        for (capacity, growth) in shards.into_values() {
+        for (capacity, growth) in growths.into_values() {
             if capacity.has_failed_disk {
                 return Err(ErrorText::from(READ_ONLY).into());
             } else if !capacity.fits(growth) {
-                return Err(Abort::OutOfMemory);
+                return Err(if capacity.has_full_disk {
+                    ErrorText::from(DISK_FULL).into()
+                } else {
+                    Abort::OutOfMemory
+                });
             }
         }
         Ok(())

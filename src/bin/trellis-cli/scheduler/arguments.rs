@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{ArgGroup, Args, Subcommand};
 use serde_json::value::RawValue;
 
-use trellis::config::quantity::parse_duration;
+use trellis::config::quantity::{DURATION_SYNTAX, parse_duration};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum JobCommand {
@@ -55,17 +55,17 @@ pub(crate) struct PutJob {
     /// Route that delivers the job; with --file, the default for jobs that name none
     #[arg(long, required_unless_present = "file")]
     pub(super) route: Option<String>,
-    /// Deliver at this time, in RFC 3339 or Unix milliseconds
-    #[arg(long, alias = "trigger-ms", group = "when", value_name = "TIME", value_parser = time)]
-    pub(super) at: Option<u64>,
+    /// Deliver at this time: RFC 3339, Unix milliseconds, or a local time in --timezone
+    #[arg(long, alias = "trigger-ms", group = "when", value_name = "TIME", value_parser = time_or_local)]
+    pub(super) at: Option<String>,
     /// Deliver after this delay
     #[arg(long, group = "when", value_name = "DURATION", value_parser = duration)]
     pub(super) delay: Option<String>,
     /// Deliver repeatedly: five fields, six with leading seconds, or a name such as @daily
     #[arg(long, group = "when", value_name = "EXPRESSION")]
     pub(super) cron: Option<String>,
-    /// IANA time zone of --cron [default: UTC]
-    #[arg(long, conflicts_with_all = ["at", "delay", "file"])]
+    /// IANA time zone of --at or --cron [default for --cron: UTC]
+    #[arg(long, conflicts_with_all = ["delay", "file"])]
     pub(super) timezone: Option<String>,
     /// What to do with missed occurrences of --cron [default: once]
     #[arg(long, conflicts_with_all = ["at", "delay", "file"], value_parser = ["once", "all", "skip"])]
@@ -171,8 +171,13 @@ fn time(text: &str) -> Result<u64, String> {
     text.parse().or_else(|_| trellis::client::scheduler::parse_rfc3339(text))
 }
 
-fn duration(text: &str) -> Result<String, &'static str> {
-    parse_duration(text).map(|_| text.to_owned()).ok_or("a duration is a whole number and ms, s, m, h or d")
+/// The node checks the rest.
+fn time_or_local(text: &str) -> Result<String, String> {
+    time(text).or_else(|error| time(&format!("{text}Z")).map_err(|_| error)).map(|_| text.to_owned())
+}
+
+fn duration(text: &str) -> Result<String, String> {
+    parse_duration(text).map(|_| text.to_owned()).ok_or_else(|| format!("a duration is {DURATION_SYNTAX}"))
 }
 
 fn json(text: &str) -> Result<Box<RawValue>, String> {

@@ -22,8 +22,10 @@ pub(super) type Fields<'a> = BTreeMap<String, &'a RawValue>;
 pub(super) fn job(job: &PutJob) -> String {
     let PutJob { route, at, delay, cron, timezone, missed, .. } = job;
     let id = job.id.clone().unwrap_or_else(random_id);
+    let trigger_ms = at.as_ref().and_then(|at| at.parse::<u64>().ok());
     let fields = body(json!({
-        "id": id, "route": route, "trigger_ms": at, "delay": delay, "cron": cron, "timezone": timezone, "missed": missed
+        "id": id, "route": route, "trigger_ms": trigger_ms, "at": at.as_ref().filter(|_| trigger_ms.is_none()),
+        "delay": delay, "cron": cron, "timezone": timezone, "missed": missed
     }));
     match &job.meta {
         Some(meta) => format!("{{\"meta\":{meta},{}", &fields[1..]),

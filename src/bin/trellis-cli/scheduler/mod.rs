@@ -139,6 +139,11 @@ impl Cluster {
     ) -> Result<(), Failure> {
         let response = self.request(method, &target(path, &Json::Null), body).await?;
         let reply = parse(&response)?;
+        if let ("PUT", Ok(Json::String(warning))) =
+            (method, parse::<Json>(&response).map(|mut body| body["warning"].take()))
+        {
+            report(format_args!("warning: {warning}"));
+        }
         line(&if self.json { display::json(&response.body) } else { text(reply) })
     }
 

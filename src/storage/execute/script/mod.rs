@@ -69,6 +69,7 @@ impl Store {
         let Some(call) = Call::decode(op) else { return send(&Err("ERR malformed operation".into()), sink) };
         let mut buffer = std::mem::take(&mut self.scripts.buffer);
         let bytes_max = self.scripts.memory_bytes_max.map(|max| max.max(self.memory_bytes()));
+        let live_bytes = self.usage.live_bytes;
         self.scripts.is_running = true;
         let mut host = ScriptHost::new(self, target, op, &call);
         let mut result = lua::execute(&call, Some(&mut host), sink.encoding(), &mut buffer);
@@ -81,6 +82,8 @@ impl Store {
         if let Some(rerun) = rerun {
             self.scripts.is_postponed = true;
             result = Err(Failure::Stopped(rerun));
+        } else if self.is_disk_full && self.usage.live_bytes > live_bytes {
+            result = Err(Failure::Stopped(super::DISK_FULL.into()));
         } else if bytes_max.is_some_and(|max| self.memory_bytes() > max) {
             self.counters.inc(Counter::OutOfMemory);
             result = Err(Failure::Stopped(super::OUT_OF_MEMORY.into()));

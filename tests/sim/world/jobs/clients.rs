@@ -104,7 +104,7 @@ pub(super) async fn configure(load: Rc<Workload>) {
 }
 
 /// Starts clients for new job IDs and keys until the workload stops.
-pub(super) async fn work(load: Rc<Workload>) {
+pub(super) async fn work(load: Rc<Workload>, pace_ms: u64) {
     let mut clients = Vec::new();
     for number in (READER + 1..).take_while(|_| !load.stopped.get()) {
         let rng = SimRng::new(load.seed, &format!("script {number}"));
@@ -113,7 +113,7 @@ pub(super) async fn work(load: Rc<Workload>) {
             2 => spawn_local(write_transient(load.clone(), number, rng)),
             _ => spawn_local(manage_job(load.clone(), number, rng)),
         });
-        sleep_ms(60).await;
+        sleep_ms(pace_ms).await;
     }
     join_all(clients).await;
 }

@@ -22,6 +22,8 @@ use checks::Checker;
 /// Key prefixes of the ordinary and the transient hook. As in other workloads, `q` stands for the level.
 const HOOKED: &str = "wq";
 const TRANSIENT: &str = "tq";
+/// The interval at which clients start.
+pub(super) const PACE_MS: u64 = 60;
 /// Cron jobs are due at every multiple of this time.
 const CRON_PERIOD_MS: u64 = 2_000;
 /// The routes' timeout. It is long enough that a stalled attempt renews its lease.
@@ -79,14 +81,13 @@ impl Plan {
 
 impl Run {
     /// Creates the routes and hooks, then starts the clients.
-    pub(super) fn begin_jobs(&mut self) {
+    pub(super) fn begin_jobs(&mut self, pace_ms: u64) {
         receiver::WORKLOAD.set(Rc::downgrade(&self.load));
         if self.plan.memory.is_some() {
             self.spawn(cache::churn(self.load.clone(), None));
         }
-        self.spawn(counted(self.load.clone(), clients::configure(self.load.clone())));
-        while self.load.running.get() > 0 && self.step() {}
-        self.spawn(counted(self.load.clone(), clients::work(self.load.clone())));
+        self.run_client(clients::configure(self.load.clone()));
+        self.spawn(counted(self.load.clone(), clients::work(self.load.clone(), pace_ms)));
     }
 
     pub(super) fn flush(&mut self) {

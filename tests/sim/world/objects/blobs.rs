@@ -37,7 +37,7 @@ pub(super) async fn work(mut client: Client) {
     let mut deleted = None;
     while client.pause(PAUSE_MS_MAX).await {
         let content = deleted.take().unwrap_or_else(|| new_content(&mut client));
-        if upload(&mut client, &content).await.is_err() {
+        if upload(&mut client, &content, true).await.is_err() {
             continue;
         }
         // A read may fail during faults, but must not return other content.
@@ -50,14 +50,25 @@ pub(super) async fn work(mut client: Client) {
     }
 }
 
-/// Stores one more blob, and reads all of them. Nothing may fail.
-pub(super) async fn read_all(mut client: Client) {
-    let (mut blobs, last) = (client.load.objects.blobs.take(), new_content(&mut client));
-    match upload(&mut client, &last).await {
-        Ok(()) => blobs.push(last),
+/// Stores blobs on a healthy cluster.
+pub(super) async fn store(mut client: Client, count: usize) {
+    for _ in 0..count {
+        store_one(&mut client).await;
+    }
+}
+
+async fn store_one(client: &mut Client) {
+    let content = new_content(client);
+    match upload(client, &content, false).await {
+        Ok(()) => client.load.objects.blobs.borrow_mut().push(content),
         Err(error) => client.fail(format!("an upload failed on a healthy cluster: {error}")),
     }
-    for content in blobs {
+}
+
+/// Stores one more blob, and reads all of them. Nothing may fail.
+pub(super) async fn read_all(mut client: Client) {
+    store_one(&mut client).await;
+    for content in client.load.objects.blobs.take() {
         if let Err(error) = read(&mut client, &content).await {
             client.fail(format!("blob {}: a read failed on a healthy cluster: {error}", hash(&content)));
         }
@@ -68,11 +79,11 @@ fn new_content(client: &mut Client) -> Bytes {
     [part(client.rng.range(0..SHARED_PARTS), "shared"), part(client.load.history.next_id(), "own")].concat().into()
 }
 
-async fn upload(client: &mut Client, content: &Bytes) -> Result<(), String> {
+async fn upload(client: &mut Client, content: &Bytes, may_pause: bool) -> Result<(), String> {
     client.choose_node();
     let upload = send(client, "begin", Request::Begin { size: None }).await?;
     send::<u64>(client, "append", Request::Append { upload, offset: 0, data: content.clone() }).await?;
-    if !client.load.stopped.get() {
+    if may_pause && !client.load.stopped.get() {
         if client.rng.chance(10) {
             return Err("abandoned".to_owned());
         }

@@ -22,7 +22,7 @@ use super::scenario::{Fault, Plan};
 use super::strong::expect;
 
 /// Clients of each workload.
-const CLIENTS: usize = 4;
+pub(super) const CLIENTS: usize = 4;
 /// With the initial skew, clocks stay within the 500 ms that leaderless replication tolerates.
 const CLOCK_JUMP_MS: i64 = 350;
 
@@ -90,8 +90,12 @@ impl Run {
         Client { load: self.load.clone(), node: None, rng }
     }
 
+    pub(super) fn store_blobs(&mut self, count: usize) {
+        self.run_client(blobs::store(self.object_client(), count));
+    }
+
     /// Creates the keyspaces, then starts the clients.
-    pub(super) fn begin_objects(&mut self) {
+    pub(super) fn begin_objects(&mut self, clients: usize) {
         for (name, rule) in [
             ("causal", json!({ "prefix": causal::PREFIX, "mode": "causal" })),
             ("immutable", json!({ "prefix": immutable::PREFIX, "immutable": true })),
@@ -101,7 +105,7 @@ impl Run {
         // A lost disk may have held the only copy of a write at level one.
         let loses_disk = self.plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::LoseDisk(..)));
         let levels = [Level::Quorum, if loses_disk { Level::Quorum } else { Level::One }];
-        let clients = join_all((0..CLIENTS).map(|n| {
+        let clients = join_all((0..clients).map(|n| {
             let causal = causal::work(self.object_client(), levels[n % 2]);
             join3(causal, immutable::work(self.object_client()), blobs::work(self.object_client()))
         }));

@@ -126,8 +126,13 @@ impl Run {
     }
 
     pub(super) fn run_client(&mut self, client: impl Future<Output = ()> + 'static) {
-        self.spawn(counted(self.load.clone(), client));
-        while self.load.running.get() > 0 && self.step() {}
+        let is_running = Rc::new(());
+        let held = is_running.clone();
+        self.spawn(async move {
+            client.await;
+            drop(held);
+        });
+        while Rc::strong_count(&is_running) > 1 && self.step() {}
     }
 
     /// Checks that every group has a leader and three current voters, that service has resumed, and the history.

@@ -234,7 +234,7 @@ impl Run {
         self.await_condition(&name, |run| changes(run) > before && run.health_problem().is_none());
     }
 
-    fn await_condition(&mut self, name: &str, holds: impl Fn(&Self) -> bool) {
+    pub(super) fn await_condition(&mut self, name: &str, holds: impl Fn(&Self) -> bool) {
         let deadline = self.sim.elapsed() + CHANGE_TIMEOUT;
         while !holds(self) {
             if self.sim.elapsed() > deadline || !self.steps(CHANGE_POLL_INTERVAL) {

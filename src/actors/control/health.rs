@@ -1,0 +1,136 @@
+//! A node's health, combined from every kind of data. Readiness, `safe_to_stop`, status and the metrics all use it.
+//!
+//! Each kind answers the same questions in a [`Health`], so a new kind cannot be left out of one of them.
+
+use std::sync::atomic::Ordering;
+
+use super::report::Report;
+use crate::actors::blobs::ClusterChunks;
+use crate::actors::connection::handles::Handles;
+use crate::actors::strong::{DISK_ERROR, LocalGroup};
+use crate::base::slot::{PARTITIONS, Partition};
+use crate::cluster::partition_set::PartitionSet;
+use crate::disk::Room;
+
+/// The answers of one kind of data, or of all.
+pub(crate) struct Health {
+    /// Why the node should get no traffic.
+    pub(crate) not_ready: Option<String>,
+    /// Why stopping the node and losing its data could leave too few copies.
+    pub(crate) not_safe_to_stop: Option<String>,
+    /// The partitions, and the number of strong shards, that lack a complete copy.
+    lacking: PartitionSet,
+    lacking_shards: usize,
+    /// Faults that need an operator.
+    pub(crate) problems: Vec<String>,
+}
+
+impl Health {
+    fn merge(mut self, other: Self) -> Self {
+        self.problems.extend(other.problems);
+        Self {
+            not_ready: self.not_ready.or(other.not_ready),
+            not_safe_to_stop: self.not_safe_to_stop.or(other.not_safe_to_stop),
+            lacking: self.lacking.union(&other.lacking),
+            lacking_shards: self.lacking_shards + other.lacking_shards,
+            problems: self.problems,
+        }
+    }
+
+    /// A strong shard counts as one partition.
+    pub(crate) fn under_replicated(&self) -> usize {
+        (usize::from(self.lacking.count()) + self.lacking_shards).min(PARTITIONS.into())
+    }
+}
+
+/// A node's health, and the details that it was derived from.
+pub(crate) struct HealthReport {
+    pub(crate) health: Health,
+    pub(crate) groups: Vec<LocalGroup>,
+    pub(crate) chunks: ClusterChunks,
+}
+
+impl Handles {
+    /// Asks the other members about the strong shards and blobs that this node shares with them.
+    pub(crate) async fn check_health(&self, report: &Report) -> HealthReport {
+        let blobs = self.blobs();
+        let (groups, chunks) = tokio::join!(self.local_groups(), blobs.cluster_chunks());
+        HealthReport { health: self.evaluate(report, &groups, &chunks), groups, chunks }
+    }
+
+    /// The reason why the node is not ready, and its own problems. A node that has been ready asks no other member.
+    pub(crate) async fn check_readiness(&self, report: &Report) -> (Option<String>, Vec<String>) {
+        let has_caught_up = self.groups().is_none_or(|groups| groups.has_caught_up());
+        let groups = if has_caught_up { Vec::new() } else { self.local_groups().await };
+        let health = self.evaluate(report, &groups, &self.blobs().own_chunks());
+        (health.not_ready, health.problems)
+    }
+
+    fn evaluate(&self, report: &Report, groups: &[LocalGroup], chunks: &ClusterChunks) -> Health {
+        // Shards and chunks are known only once the node has its partitions.
+        let has_joined = report.not_ready().is_none();
+        self.key_health(report).merge(self.shard_health(groups, has_joined)).merge(self.blob_health(chunks, has_joined))
+    }
+
+    /// The keys outside strong keyspaces, jobs, routes and hooks, and the disk.
+    fn key_health(&self, report: &Report) -> Health {
+        let refuses_writes =
+            self.disk.as_ref().is_some_and(|disk| disk.is_failed() || disk.space().room() >= Room::Full);
+        let disk_error =
+            report.disk.as_ref().and_then(|disk| disk.error.as_ref()).map(|error| format!("disk: {error}"));
+        Health {
+            not_ready: report.not_ready().or(disk_error.clone().filter(|_| refuses_writes)),
+            not_safe_to_stop: report.not_safe_to_stop(),
+            lacking: report.view.lacking_copies(),
+            lacking_shards: 0,
+            problems: disk_error.into_iter().collect(),
+        }
+    }
+
+    fn shard_health(&self, groups: &[LocalGroup], has_joined: bool) -> Health {
+        let problem = |group: &LocalGroup| {
+            let error = group.survey.errors.get(&self.identity.node).filter(|error| error.starts_with(DISK_ERROR));
+            let leaderless = group.survey.leader().is_none().then_some("there is no leader");
+            Some(group.problem(error.map(String::as_str).or(leaderless)?))
+        };
+        Health {
+            not_ready: self.groups().filter(|_| has_joined).and_then(|all| all.not_ready(groups)),
+            not_safe_to_stop: groups.iter().find_map(LocalGroup::not_safe_to_stop),
+            lacking: PartitionSet::EMPTY,
+            lacking_shards: groups.iter().filter(|group| group.behind().is_some()).count(),
+            problems: groups.iter().filter_map(problem).collect(),
+        }
+    }
+
+    fn blob_health(&self, chunks: &ClusterChunks, has_joined: bool) -> Health {
+        let (blobs, me) = (self.blobs(), &self.identity.node);
+        // A chunk that goes missing later is served by its other replicas, so the node stays ready.
+        let has_caught_up = &blobs.state.has_caught_up;
+        has_caught_up.fetch_or(has_joined && !chunks.is_catching_up, Ordering::Relaxed);
+        let mut members =
+            chunks.others.iter().map(|(id, status)| (id, status.as_ref())).chain([(me, Some(&chunks.own))]);
+        let not_safe_to_stop = members.find_map(|(id, status)| match status {
+            Some(status) => (status.missing > 0).then(|| format!("`{id}` lacks {} blob chunks", status.missing)),
+            None => Some(format!("`{id}` does not report its blob chunks")),
+        });
+        let lost = chunks.lost();
+        let lost = lost.first().map(|first| format!("{} blobs have lost a chunk, such as {first}", lost.len()));
+        let lacks_room = self.disk.as_ref().is_some_and(|disk| disk.space().room() == Room::NoUploads);
+        let is_ignored = injected_bug!(ExtraBug::IgnoredChunks);
+        Health {
+            not_ready: (!has_caught_up.load(Ordering::Relaxed) && !is_ignored)
+                .then(|| format!("{} blob chunks are still being copied", chunks.own.missing)),
+            not_safe_to_stop: not_safe_to_stop.filter(|_| !is_ignored),
+            lacking: chunks
+                .statuses()
+                .flat_map(|status| &status.partitions)
+                .map(|p| Partition(p % PARTITIONS))
+                .collect(),
+            lacking_shards: 0,
+            problems: lost
+                .into_iter()
+                .chain(lacks_room.then(|| "disk: too little space for blobs".to_owned()))
+                .collect(),
+        }
+    }
+}

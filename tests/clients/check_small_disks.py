@@ -1,0 +1,129 @@
+"""Full disks, on real file systems of 64 MiB. It runs itself in a mount namespace, which needs `unshare`."""
+
+import contextlib
+import json
+import os
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from checked import passed, same
+from every_kind import EveryKind, errors, http, is_readable, send
+
+from cluster import Node, cli_bin, eventually, free_port, met
+
+MOUNT = ["mount", "-t", "tmpfs", "-o", "size=64m", "tmpfs"]
+
+
+@contextlib.contextmanager
+def small_cluster(size):
+    """Yields the nodes and their file systems."""
+    nodes = []
+    with tempfile.TemporaryDirectory(prefix="trellis-") as folder:
+        disks = [Path(folder, str(n)) for n in range(size)]
+        try:
+            for disk in disks:
+                disk.mkdir()
+                subprocess.run([*MOUNT, disk], check=True)
+                options = ["--data-dir", str(disk / "data"), "--threads", "2", "--max-memory", "128mb"]
+                nodes.append(Node([node.address for node in nodes[:1]], options, free_port()))
+            eventually(lambda: all(met(node, nodes) for node in nodes), "all nodes are ready", 30)
+            yield nodes, disks
+        finally:
+            for node in nodes:
+                node.kill()
+            subprocess.run(["umount", *disks], check=False)
+
+
+def fill(disk):
+    """Takes all free space, as another program might."""
+    with open(disk / "other", "wb", buffering=0) as file, contextlib.suppress(OSError):
+        while True:
+            file.write(b"x" * 65_536)
+
+
+def wait_until_full(node):
+    eventually(lambda: not node.ready(), "the node is not ready", 30, 0.1)
+    status = node.status()
+    same((status["disk"]["full"], "disk" in status["not_ready"]), (True, True), f"the status: {status['disk']}")
+    same(node.metrics()["trellis_disk_low"], 1, "the metric")
+    health = subprocess.run([cli_bin(), node.address, "health"], capture_output=True, text=True, check=False)
+    same((health.returncode, "disk" in health.stdout + health.stderr), (1, True), f"health: {health}")
+
+
+def check_one_full():
+    with small_cluster(3) as (nodes, disks):
+        data = EveryKind(nodes[0])
+        data.add(nodes[0], 20)
+        fill(disks[2])
+        wait_until_full(nodes[2])
+        for node in nodes:
+            data.add(node, 20, 100_000)
+            data.check(node, "with one disk full")
+        same(nodes[0].status(10)["safe_to_stop"], False, "another node is safe to stop")
+        (disks[2] / "other").unlink()
+        eventually(lambda: nodes[2].ready() and nodes[0].status(10)["safe_to_stop"], "the node catches up", 60, 0.1)
+        nodes[0].kill()
+        eventually(lambda: not errors(send(nodes[2], [read for read, _ in data.reads])), "the failover", 30, 0.1)
+        data.check(nodes[2], "after the disk was freed and another node failed")
+
+
+def upload_until_refused(node):
+    blobs = []
+    while (answer := http(node, "POST", "/v1/blobs", os.urandom(1 << 20)))[0] == 200:
+        blobs.append(json.loads(answer[1])["hash"])
+    same(answer[0], 507, f"an upload without room: {answer}")
+    return blobs
+
+
+def write_until_refused(node):
+    """Returns the acknowledged keys."""
+    keys = []
+    for start in range(0, 20_000, 20):
+        batch = [f"key:{n}" for n in range(start, start + 20)]
+        replies = send(node, [["SET", key, key.ljust(5000)] for key in batch])
+        keys += [key for key, reply in zip(batch, replies, strict=True) if reply == "OK"]
+        if refusals := errors(replies):
+            same({refusal.split()[0] for refusal in refusals}, {"MISCONF"}, f"writes without room: {refusals}")
+            return keys
+    raise AssertionError("the disk never filled up")
+
+
+def check_all_full(size, is_filled_by_others):
+    with small_cluster(size) as (nodes, disks):
+        job = ("PUT", "/v1/jobs/daily/report", {"route": "news", "cron": "@yearly"})
+        http(nodes[0], "PUT", "/v1/routes/news", {"type": "publish", "channel": "news"})
+        same(http(nodes[0], *job)[0], 201, "a new job")
+        blobs = upload_until_refused(nodes[0])
+        keys = write_until_refused(nodes[0])
+        same((len(blobs) > 30, len(keys) > 100), (True, True), f"{len(blobs)} blobs, and then {len(keys)} keys")
+        if is_filled_by_others:
+            for disk in disks:
+                fill(disk)
+        for node in nodes:
+            wait_until_full(node)
+        same(http(nodes[-1], *job)[0], 200, "storing an unchanged job")
+        same(send(nodes[-1], [["DEL", key] for key in keys[:50]]), [1] * 50, "deleting keys")
+        same({http(nodes[-1], "DELETE", f"/v1/blobs/{blob}")[0] for blob in blobs[1:]}, {204}, "deleting blobs")
+        eventually(lambda: all(node.ready() for node in nodes), "the nodes are ready again", 60, 0.1)
+        eventually(lambda: len(upload_until_refused(nodes[0])) > 0, "uploads work again", 60, 0.5)
+        for node in nodes:
+            node.kill()
+        nodes[:] = [node.again([nodes[0].address] if n else []) for n, node in enumerate(nodes)]
+        eventually(lambda: all(met(node, nodes) for node in nodes), "the nodes restart", 60, 0.1)
+        expected = [None] * 50 + [key.ljust(5000).encode() for key in keys[50:]]
+        same(send(nodes[0], [["GET", key] for key in keys]) == expected, True, "the keys after a crash")
+        same(is_readable(nodes[0], blobs[0]), True, "the remaining blob")
+
+
+if sys.argv[1:] != ["--inside"]:
+    if subprocess.run(["unshare", "-rm", *MOUNT, tempfile.gettempdir()], check=False).returncode:
+        print("skipped: this user cannot mount a file system in a namespace")
+        sys.exit()
+    os.execvp("unshare", ["unshare", "-rm", sys.executable, __file__, "--inside"])
+check_one_full()
+check_all_full(1, is_filled_by_others=True)
+check_all_full(3, is_filled_by_others=False)
+check_all_full(3, is_filled_by_others=True)
+print(passed())
