@@ -1,8 +1,12 @@
 """Migration from sources other than one healthy primary: every key arrives, or the command fails with the cause."""
 
 import contextlib
+import select
 import signal
+import socket
+import socketserver
 import subprocess
+import threading
 
 from checked import passed, same
 from redis_source import Follower, execute, redis_server
@@ -94,6 +98,19 @@ def check_files(node):
         expect_keys(node, 100, "a dump written to a pipe")
 
 
+class Redis5Login(socketserver.BaseRequestHandler):
+    """Forwards to a newer server, but refuses AUTH with a user name as Redis 5 does."""
+
+    def handle(self):
+        with socket.create_connection(self.server.upstream) as upstream:
+            peers = {self.request: upstream, upstream: self.request}
+            while data := (ready := select.select(list(peers), [], [])[0][0]).recv(65_536):
+                if data.startswith(b"*3\r\n$4\r\nAUTH"):
+                    ready.sendall(b"-ERR wrong number of arguments for 'auth' command\r\n")
+                else:
+                    peers[ready].sendall(data)
+
+
 def check_logins(node):
     with redis_server(REDIS) as server:
         fill(server, 100)
@@ -106,8 +123,12 @@ def check_logins(node):
         same("not compared by name" in output, True, output)
         expect_keys(node, 100, "a user without SCAN")
         server.connection.ask("CONFIG", "SET", "requirepass", "pw")
-        cli(node, "migrate", server.url.replace("//", "//:pw@"))
-        expect_keys(node, 100, "a password without a user")
+        with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Redis5Login) as old:
+            old.upstream = (server.host, server.port)
+            threading.Thread(target=old.serve_forever, daemon=True).start()
+            cli(node, "migrate", f"redis://:pw@127.0.0.1:{old.server_address[1]}")
+            old.shutdown()
+        expect_keys(node, 100, "the password of Redis 5")
 
 
 with cluster(1) as [target]:
