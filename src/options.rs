@@ -68,6 +68,9 @@ struct Flags {
     /// Order of pipelined commands on different keys: relaxed, or strict for one after another [default: relaxed]
     #[arg(long, value_name = "ORDER", env = "TRELLIS_PIPELINE_ORDER")]
     pipeline_order: Option<String>,
+    /// How long a Lua script may run before it is stopped and undone, at most 5m [default: 10s]
+    #[arg(long, value_name = "DURATION", env = "TRELLIS_SCRIPT_TIME_LIMIT")]
+    script_time_limit: Option<String>,
     /// Hosts and networks that HTTP routes may call, such as api.example.com,10.0.0.0/8 [default: all except link-local
     /// addresses; loopback only if the node listens on loopback]
     #[arg(long, value_name = "LIST", env = "TRELLIS_WEBHOOK_ALLOW")]
@@ -309,6 +312,7 @@ fn from_flags(mut flags: Flags, cores: usize, warnings: &mut Vec<String>) -> Res
     services.read_from = flags.read_from.take().or(services.read_from);
     services.pipeline_order = flags.pipeline_order.take().or(services.pipeline_order);
     services.memcached_cas_bits = flags.memcached_cas_bits.take().or(services.memcached_cas_bits);
+    services.script_time_limit = flags.script_time_limit.take().or(services.script_time_limit);
     services.webhook_allow = flags.webhook_allow.take().or(services.webhook_allow);
     let settings = Settings::from(flags).over(file);
     let mut config = Config::new(&settings, cores)?;

@@ -142,8 +142,8 @@ impl Page {
             }
             self.0.register(name, help, family);
         };
-        add("group_has_leader", "1 if the Raft group has a reachable leader", &|survey| {
-            Some(survey.leader().is_some().into())
+        add("group_has_leader", "1 if the Raft group has a leader that can commit", &|survey| {
+            Some(survey.can_commit().into())
         });
         add("group_is_leader", "1 if this node leads the Raft group", &|survey| {
             Some(survey.leader().is_some_and(|status| status.leader.as_ref() == Some(me)).into())

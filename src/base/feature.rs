@@ -22,6 +22,10 @@ pub(crate) enum Feature {
     Slices = 6,
     /// Lock requests and the operations of transactions across partitions.
     Transactions = 7,
+    /// Busy notices, `SCRIPT KILL`, scripts that omit a repeated source, and pipelined snapshot reads.
+    LongRequests = 8,
+    /// Rules that are being converted, and the requests that copy their keys.
+    Conversion = 9,
 }
 
 impl Feature {
@@ -35,6 +39,8 @@ impl Feature {
         (Self::Keyspaces, "keyspaces"),
         (Self::Slices, "slices"),
         (Self::Transactions, "transactions"),
+        (Self::LongRequests, "long-requests"),
+        (Self::Conversion, "conversion"),
     ];
 }
 

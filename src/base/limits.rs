@@ -178,8 +178,13 @@ pub const LINK_BYTES_MAX: u64 = 2 * OUTBOX_BYTES_MAX as u64;
 pub const DIAL_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long a peer is skipped after a failed dial or a broken link.
 pub const LINK_RETRY_AFTER: Duration = Duration::from_millis(250);
-/// A client's request is answered within this time, with `TIMEOUT` if need be.
+/// A client's request is answered within this time, with `TIMEOUT` if need be, unless a long request is running.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The default and the highest `--script-time-limit`.
+pub(crate) const SCRIPT_TIME_DEFAULT: Duration = Duration::from_secs(10);
+pub(crate) const SCRIPT_TIME_MAX: Duration = Duration::from_secs(300);
+/// A data thread that is blocked for longer counts as failed.
+pub(crate) const BLOCKED_MAX: Duration = Duration::from_secs(60);
 
 /// Time allowed to receive a request, plus one second per [`CLIENT_BYTES_PER_SEC_MIN`] bytes. The `client_timeout`
 /// setting covers idle connections.

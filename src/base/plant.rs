@@ -121,11 +121,20 @@ pub enum ExtraBug {
     SkippedLock = 30,
     /// Readiness and `safe_to_stop` ignore missing blob chunks.
     IgnoredChunks,
+    /// A Raft leader's snapshot waits for its uncommitted entries, even if they need the snapshot to commit.
+    StuckSnapshot,
+    /// The scripts of a strong transaction share 500 ms, and the transaction commits without those that run out of time.
+    PartialTransaction,
 }
 
 impl ExtraBug {
     /// All bugs with their names.
-    pub const ALL: &[(&str, Self)] = &[("skipped-lock", Self::SkippedLock), ("ignored-chunks", Self::IgnoredChunks)];
+    pub const ALL: &[(&str, Self)] = &[
+        ("skipped-lock", Self::SkippedLock),
+        ("ignored-chunks", Self::IgnoredChunks),
+        ("stuck-snapshot", Self::StuckSnapshot),
+        ("partial-transaction", Self::PartialTransaction),
+    ];
 
     /// Enables the bug for the whole process.
     pub fn enable(self) {

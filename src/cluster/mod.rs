@@ -3,6 +3,7 @@
 
 mod assignment;
 mod balance;
+pub(crate) mod busy;
 pub(crate) mod features;
 #[cfg(test)]
 pub(crate) mod fixtures;

@@ -1,9 +1,12 @@
-//! Settings for job delivery, gRPC, joining, local reads, pipeline order and memcached CAS tokens.
+//! Settings for job delivery, gRPC, joining, local reads, pipeline order, memcached CAS tokens and scripts.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::address_policy::{AddressPolicy, Allowed};
+use super::quantity::parse_duration;
 use super::{AdminPort, Config, ConfigError, bad, number};
+use crate::base::limits::SCRIPT_TIME_MAX;
 
 const ALLOWED: &str = "a host name, *.domain, IP address or network such as 10.0.0.0/8, without a scheme or port";
 
@@ -66,6 +69,7 @@ pub(crate) struct ServiceSettings {
     pub(crate) read_from: Option<String>,
     pub(crate) pipeline_order: Option<String>,
     pub(crate) memcached_cas_bits: Option<String>,
+    pub(crate) script_time_limit: Option<String>,
     pub(crate) webhook_allow: Option<Vec<String>>,
     pub(crate) commands: Commands,
 }
@@ -87,6 +91,8 @@ pub struct Services {
     pub pipeline_order: PipelineOrder,
     /// Memcached clients get CAS tokens of 32 bits instead of 64.
     pub has_short_cas: bool,
+    /// How long a script may run, if not the default of 10 s.
+    pub script_time_limit: Option<Duration>,
     webhook_allow: Vec<Allowed>,
     pub(crate) commands: Commands,
 }
@@ -115,8 +121,20 @@ impl Services {
             Some("64") | None => false,
             Some(text) => return Err(bad("memcached-cas-bits", text, "32 or 64")),
         };
-        let mut services =
-            Self { grpc_port, require_join, read_from, pipeline_order, has_short_cas, ..Self::default() };
+        let time_limit = |text: String| {
+            let limit = parse_duration(&text).filter(|limit| !limit.is_zero() && *limit <= SCRIPT_TIME_MAX);
+            limit.ok_or_else(|| bad("script-time-limit", &text, "a duration from 1ms to 5m, with its unit"))
+        };
+        let script_time_limit = settings.script_time_limit.map(time_limit).transpose()?;
+        let mut services = Self {
+            grpc_port,
+            require_join,
+            read_from,
+            pipeline_order,
+            has_short_cas,
+            script_time_limit,
+            ..Self::default()
+        };
         if let Some(lists) = settings.webhook_allow {
             services = services.allow_webhooks(&lists.join(","))?;
         }

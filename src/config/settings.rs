@@ -62,6 +62,8 @@ macro_rules! settings {
             pipeline_order: Option<String>,
             #[serde(deserialize_with = "scalar")]
             memcached_cas_bits: Option<String>,
+            #[serde(deserialize_with = "scalar")]
+            script_time_limit: Option<String>,
             #[serde(deserialize_with = "list")]
             webhook_allow: Option<Vec<String>>,
             #[serde(deserialize_with = "commands")]
@@ -72,6 +74,7 @@ macro_rules! settings {
         const NAMES: &[&str] = &[
             $($name,)*
             "seeds", "grpc-port", "require-join", "read-from", "pipeline-order", "memcached-cas-bits", "webhook-allow",
+            "script-time-limit",
         ];
 
         impl FileSettings {
@@ -82,6 +85,7 @@ macro_rules! settings {
                     read_from: self.read_from,
                     pipeline_order: self.pipeline_order,
                     memcached_cas_bits: self.memcached_cas_bits,
+                    script_time_limit: self.script_time_limit,
                     webhook_allow: self.webhook_allow,
                     commands: self.commands,
                 };

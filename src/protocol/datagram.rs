@@ -5,7 +5,7 @@
 //!      0      3  magic "TRG"
 //!      3      1  version, 1
 //!      4      8  cluster fingerprint, little endian (`ClusterName::fingerprint`)
-//!     12      1  kind: 0 packet, 1 announce, 2 challenge
+//!     12      1  kind: 0 packet, 1 announce, 2 challenge, 3 busy notice
 //!     13      8  digest of the sender's ring membership, little endian
 //!     21      8  epoch of the sender's ring, little endian
 //!     29      n  payload, n <= PAYLOAD_BYTES_MAX
@@ -14,6 +14,9 @@
 //! The fingerprint separates clusters but does not authenticate. With a cluster key, everything after it is sealed
 //! (version 2, see `access::seal`). [`SEAL_BYTES`] are reserved so that sealing does not reduce the payload limit.
 
+use serde::{Deserialize, Serialize};
+
+use crate::base::id::NodeId;
 use crate::base::limits::DATAGRAM_BYTES_MAX;
 
 const MAGIC: &[u8; 3] = b"TRG";
@@ -112,6 +115,33 @@ pub fn encode(stamp: Stamp, kind: Kind, payload: &[u8]) -> Vec<u8> {
     bytes.extend_from_slice(&stamp.epoch.to_le_bytes());
     bytes.extend_from_slice(payload);
     bytes
+}
+
+/// The kind byte of a [`BusyNotice`]. The released type [`Kind`] cannot gain a variant.
+const BUSY: u8 = 3;
+
+/// Tells a member that the sender is slow to answer but has not failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BusyNotice {
+    /// Pings and Raft heartbeats are delayed.
+    pub(crate) is_blocked: bool,
+    /// Other requests may be waiting for a long one.
+    pub(crate) has_long_request: bool,
+}
+
+impl BusyNotice {
+    pub(crate) fn encode(self, cluster: u64, sender: &NodeId) -> Vec<u8> {
+        let payload = postcard::to_stdvec(&(sender, self)).expect("writing to a Vec cannot fail");
+        let mut bytes = encode(Stamp { cluster, ..Stamp::default() }, Kind::Packet, &payload);
+        bytes[OPEN_BYTES] = BUSY;
+        bytes
+    }
+
+    /// Returns `None` for any other datagram.
+    pub(crate) fn decode(cluster: u64, bytes: &[u8]) -> Option<(NodeId, Self)> {
+        let rest = bytes.strip_prefix(MAGIC)?.strip_prefix(&[VERSION])?.strip_prefix(&cluster.to_le_bytes())?;
+        rest.starts_with(&[BUSY]).then(|| postcard::from_bytes(bytes.get(HEADER_BYTES..)?).ok())?
+    }
 }
 
 /// Opens an envelope addressed to `cluster`.

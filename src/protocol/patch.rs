@@ -64,6 +64,19 @@ pub(crate) fn inserted_bytes(patch: &[Splice<'_>]) -> usize {
     patch.iter().map(|splice| splice.insert.len()).sum()
 }
 
+/// The encoded patch that undoes `patch` of `old`. Returns `None` if a splice shifts bytes.
+pub(crate) fn inverse(old: &[u8], patch: &[Splice<'_>]) -> Option<Vec<u8>> {
+    let (mut inverse, mut len) = (Vec::new(), old.len());
+    for splice in patch {
+        (splice.remove == splice.insert.len() || splice.remove == 0 && splice.offset >= len).then_some(())?;
+        let end = splice.offset.saturating_add(splice.remove).min(old.len());
+        inverse.extend(old.get(splice.offset..end).map(|bytes| Splice::overwrite(splice.offset, bytes)));
+        len = splice.len_after(len);
+    }
+    inverse.push(Splice { offset: old.len(), remove: len - old.len(), insert: &[] });
+    Some(encode(&inverse))
+}
+
 /// Applies a patch. The buffer is reused unless it is shared or too small.
 pub(crate) fn apply(value: Bytes, patch: &[Splice<'_>]) -> Bytes {
     if patch.is_empty() {

@@ -119,6 +119,7 @@ impl Store {
 
     pub(super) fn detach_segments(&mut self, partition: Partition) {
         let index = self.index(partition);
+        self.undo.iter_mut().for_each(|undo| undo.is_complete = false);
         for segment in self.tables[index].take_segments() {
             let taken = segment.usage();
             self.usage.update(taken, Usage::default());
@@ -239,6 +240,7 @@ impl Store {
             notices.record(Classes::EXPIRED, "expired", entry.key());
             self.journal.invalidated.key(entry.key());
             self.observers.expired(entry);
+            self.undo.iter_mut().for_each(|undo| undo.save(entry));
             late_ms_max = late_ms_max.max(late_ms);
         });
         self.counters.add(Counter::Expired, expired as u64);

@@ -116,6 +116,7 @@ impl Store {
     ) {
         let Some(entry) = self.tables[table].at(at) else { return };
         if entry.large_collection().is_some() {
+            self.save_for_undo(table, key);
             self.tables[table].edit_collection(key, at, &mut self.usage, edit);
             if let Some(entry) = self.tables[table].at(at)
                 && let Some(packed) = entry.large_collection().and_then(Collection::repacked)

@@ -11,15 +11,15 @@ use super::store::{Store, StoreConfig};
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::eviction::Eviction;
 use crate::base::hlc::{Hlc, UnixMs, Version};
-use crate::base::limits::REQUEST_TIMEOUT;
+use crate::base::limits::{REQUEST_TIMEOUT, SCRIPT_TIME_MAX};
 use crate::protocol::commands::generic;
 use crate::protocol::keyspace::Keyspaces;
 use crate::protocol::locks::Capacity;
 use crate::protocol::replay::Step;
 use crate::protocol::resp::encode::ReplyBuf;
 
-/// A transaction has one request timeout to prepare, and another to commit.
-const TRANSACTION_MS_MAX: u64 = 2 * REQUEST_TIMEOUT.as_millis() as u64;
+/// A transaction has one request timeout to prepare and another to commit, and may run a long script.
+const TRANSACTION_MS_MAX: u64 = (2 * REQUEST_TIMEOUT.as_millis() + SCRIPT_TIME_MAX.as_millis()) as u64;
 
 /// A key with its value. A large value shares its memory with the original.
 pub(crate) struct ValueCopy(Packed);

@@ -94,12 +94,30 @@ pub struct Leases {
     hash: FixedState,
     /// Exclusive upper bound of the versions written under discarded leases.
     forgotten: Version,
+    /// Leases age by their own time, which lags by `suspended_ms` and stands still while this is set.
+    suspended_at: Option<UnixMs>,
+    suspended_ms: u64,
 }
 
 impl Leases {
     /// Creates an empty table. `seed` must be secret, so that clients cannot craft collisions.
     pub fn new(seed: u64) -> Self {
-        Self { held: FifoMap::new(ACTIVE_LEASES_MAX, 0), hash: FixedState::with_seed(!seed), forgotten: Version::ZERO }
+        let (held, hash) = (FifoMap::new(ACTIVE_LEASES_MAX, 0), FixedState::with_seed(!seed));
+        Self { held, hash, forgotten: Version::ZERO, suspended_at: None, suspended_ms: 0 }
+    }
+
+    /// Stops or resumes the ageing of all leases. A longer lease is always safe.
+    pub(crate) fn set_suspended(&mut self, is_suspended: bool, now: UnixMs) {
+        if is_suspended {
+            self.suspended_at.get_or_insert(now);
+        } else if let Some(since) = self.suspended_at.take() {
+            self.suspended_ms += now.saturating_sub(since);
+        }
+    }
+
+    #[inline]
+    fn own_time(&self, now: UnixMs) -> UnixMs {
+        self.suspended_at.unwrap_or(now).saturating_sub(self.suspended_ms)
     }
 
     /// Grants the lease on `key` to the ballot's coordinator, or renews it if uncontended.
@@ -107,7 +125,7 @@ impl Leases {
     /// # Errors
     /// [`Leased`] if another coordinator holds or awaits it, or `ballot` is below the previous lease's version bound.
     pub fn acquire(&mut self, key: &[u8], ballot: Version, now: UnixMs) -> Result<(), Leased> {
-        let id = self.hash.hash_one(key);
+        let (id, now) = (self.hash.hash_one(key), self.own_time(now));
         let Some(lease) = self.touch(id, now) else {
             if ballot < self.forgotten {
                 return Err(Leased { above: self.forgotten });
@@ -168,7 +186,7 @@ impl Leases {
             return true;
         }
         let lease = self.get(key);
-        lease.is_some_and(|l| l.since.origin == ballot.origin && l.since <= ballot && l.is_active(now))
+        lease.is_some_and(|l| l.since.origin == ballot.origin && l.since <= ballot && l.is_active(self.own_time(now)))
     }
 
     /// Checks whether a write without a lease may be accepted.
@@ -183,7 +201,7 @@ impl Leases {
         match self.get(key) {
             // The holder's writes from before the lease get no special treatment.
             Some(lease) if lease.since.origin == version.origin && version >= lease.since => Ok(()),
-            Some(lease) if lease.is_active(now) || version < lease.version_limit => {
+            Some(lease) if lease.is_active(self.own_time(now)) || version < lease.version_limit => {
                 Err(Leased { above: lease.version_limit })
             }
             None if version < self.forgotten => Err(Leased { above: self.forgotten }),
@@ -194,7 +212,7 @@ impl Leases {
     /// Returns true if the key is leased to a coordinator other than `origin`.
     pub fn is_held_by_other(&self, key: &[u8], origin: u32, now: UnixMs) -> bool {
         let lease = self.get(key);
-        lease.is_some_and(|lease| lease.since.origin != origin && lease.is_active(now))
+        lease.is_some_and(|lease| lease.since.origin != origin && lease.is_active(self.own_time(now)))
     }
 
     /// Prefetches the leases of up to [`PREFETCH_BATCH`] keys.

@@ -24,6 +24,7 @@ use super::segment::{Segment, Usage};
 use super::siblings::ExpiringSets;
 use super::table::Table;
 use super::transfer::is_well_formed;
+use super::undo::BatchUndo;
 use super::uses::AccessClock;
 use super::watched::Watched;
 use crate::base::counters::{Counter, Counters};
@@ -140,6 +141,8 @@ pub struct Store {
     pub(super) rules_changed_at: Version,
     /// See [`Store::take_new_due`].
     pub(super) new_due: UnixMs,
+    /// Present while a Raft leader executes a batch.
+    pub(super) undo: Option<Box<BatchUndo>>,
 }
 
 /// A write that did not fit the memory budget. Nothing was changed.
@@ -196,6 +199,7 @@ impl Store {
             keyspaces: Arc::default(),
             rules_changed_at: Version::ZERO,
             new_due: UnixMs::MAX,
+            undo: None,
         }
     }
 
@@ -304,6 +308,7 @@ impl Store {
 
     /// Removes a value, leaving a tombstone if another replica may still need it.
     pub(super) fn end(&mut self, table: usize, key: Key<'_>, version: Version) {
+        self.save_for_undo(table, key);
         if self.replicated && version > self.tables[table].gc.up_to {
             self.tables[table].insert_tombstone(key, version, &mut self.usage);
         } else {
@@ -323,6 +328,7 @@ impl Store {
             self.counters.inc(Counter::OutOfMemory);
             return Err(OutOfMemory);
         }
+        self.save_for_undo(table, key);
         let hlc = &mut self.hlc;
         let stamp = |seen| hlc.stamp(now, seen);
         let put = self.tables[table].put(key, self.uses.first(), body, stamp, &mut self.usage);
@@ -336,6 +342,7 @@ impl Store {
 
     /// Deletes as this node's own write. The tombstone is kept only while others may hold copies.
     pub(super) fn delete(&mut self, table: usize, key: Key<'_>, now: UnixMs) -> Version {
+        self.save_for_undo(table, key);
         let seen = self.tables[table].version(key).unwrap_or(Version::ZERO);
         let version = self.hlc.stamp(now, seen);
         self.journal.entry(key.bytes, EntryRef { version, body: BodyRef::Tombstone });
@@ -455,6 +462,7 @@ impl Store {
         self.journal.uses_format_4 |=
             matches!(body, ContentBody::Live { marks, .. } if marks.encoding() != Encoding::String);
         self.expiring_sets.track(key.bytes, body);
+        self.save_for_undo(table, key);
         let large = decode_large(body);
         let body = large.as_ref().map_or(body, |(collection, deadline)| body_of(collection, *deadline));
         let put = self.tables[table].put(key, self.uses.first(), body, |_| version, &mut self.usage);
@@ -617,6 +625,11 @@ impl Store {
     /// Memory used by entries, tombstones, hash tables and segments waiting to be freed.
     pub fn memory_bytes(&self) -> usize {
         self.usage.bytes() + self.pending_free_usage.bytes()
+    }
+
+    /// Like [`Self::memory_bytes`], without the segments waiting to be freed.
+    pub(crate) fn live_bytes(&self) -> usize {
+        self.usage.bytes()
     }
 
     /// Live keys, expired ones included until they are swept.

@@ -64,7 +64,9 @@ impl Store {
                     .then_some(Version::ZERO)
             }
         };
-        let value = if old.and_then(PackedRef::shared).is_some() {
+        let is_in_place = old.and_then(PackedRef::shared).is_some();
+        self.save_before_patch(table, key, patch);
+        let value = if is_in_place {
             // A change in place cannot be undone, so check the memory limit first.
             let growth = size::allocation(len).saturating_sub(size::allocation(old_len));
             (growth == 0 || self.may_grow(table, key, growth)).then(|| self.take_patched(table, key, patch))
@@ -88,7 +90,10 @@ impl Store {
             mutated(key.bytes, entry);
         }
         self.watched.written(key.hash, version);
+        // The earlier state is already saved, and may have been taken out of its entry.
+        let undo = self.undo.take();
         self.insert_versioned(table, key, ContentBody::Live { value: Value::Owned(&value), deadline, marks }, version);
+        self.undo = undo;
         Ok(version)
     }
 

@@ -30,7 +30,8 @@ pub(super) async fn answer(handles: &Handles, request: &[u8], reply: &impl Fn(An
     let (Some(groups), Ok((group, request))) = (handles.groups(), decode_payload(request)) else {
         return reply(Answer::Failed("ERR invalid group request"));
     };
-    let response = tokio::time::timeout(REQUEST_TIMEOUT, groups.ask_local(group, Arc::new(request))).await;
+    let deadline = handles.clock.monotonic() + REQUEST_TIMEOUT;
+    let response = handles.clock.timeout_at(deadline, groups.ask_local(group, Arc::new(request))).await;
     reply(Answer::Reply(&encode_payload(&response.unwrap_or(GroupResponse::Unknown))));
 }
 

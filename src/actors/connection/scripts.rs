@@ -25,7 +25,7 @@ use crate::protocol::commands::generic::TOO_LARGE;
 use crate::protocol::commands::scripting::{key_count, may_write, take_deferred};
 use crate::protocol::commands::{Command, ErrorText, ParseError, Parsed};
 use crate::protocol::keyspace::{Keyspaces, Scope};
-use crate::protocol::lua::script::{Script, Sha, sha1_hex};
+use crate::protocol::lua::script::{Script, Sha, Sources, sha1_hex};
 use crate::protocol::native::frame::Call;
 use crate::protocol::native::{Answer, Ask};
 use crate::protocol::request::Request;
@@ -39,11 +39,13 @@ use crate::storage::Store;
 /// A batch is sent early at this size, because each `EVALSHA` grows by the source of its script.
 const BATCH_BYTES_MAX: usize = 8 * 1024 * 1024;
 const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
+const NOT_BUSY: &str = "NOTBUSY No scripts in execution right now.";
 
 /// The first byte of `Ask::Script`. It precedes a source, a SHA-1 or nothing.
 const LOAD: u8 = 0;
 const FETCH: u8 = 1;
 const FLUSH: u8 = 2;
+const KILL: u8 = 3;
 
 /// Resolves a scripting command that follows the requests in `run`.
 pub(super) async fn resolve_next(
@@ -66,9 +68,15 @@ pub(super) async fn resolve_queued(
     entry: &ConnectionState,
     taken: &mut ReadyTransaction,
 ) -> Result<(), &'static str> {
+    // Commands that change the session split the transaction.
+    let omits_sources = context.handles.view.load().supports(Feature::LongRequests) && !taken.changes_session();
+    let mut sources = Sources::default();
     for queued in &mut taken.queue {
         if let Some(deferred) = queued.parsed.as_mut().ok().and_then(take_deferred) {
             queued.parsed = resolve(context, entry, queued.command, deferred, &mut taken.bytes).await;
+            if let (true, Ok(Parsed::Request(Request::One(op)))) = (omits_sources, &mut queued.parsed) {
+                taken.bytes = taken.bytes.saturating_sub(sources.omit(op));
+            }
         }
         if taken.bytes > TRANSACTION_BYTES_MAX {
             return Err("EXECABORT Transaction discarded because of: its scripts are too large, send it in parts");
@@ -195,14 +203,14 @@ async fn manage(
             }
             Ok(Value::Array(found))
         }
+        "kill" => {
+            require_all_writes(entry, "script|kill")?;
+            let was_here = context.handles.live.scripts.kill();
+            let answers: Vec<_> = ask_members(context, KILL, b"").collect().await;
+            if was_here || answers.iter().any(Option::is_some) { Ok(Value::OK) } else { Err(NOT_BUSY.into()) }
+        }
         _ => {
-            let allowed = entry
-                .session
-                .borrow()
-                .login()
-                .user()
-                .map_or(Ok(()), |user| user.needs(Right::Write).and(user.needs_all_keys()));
-            allowed.map_err(|_| access::text(Denied::Command, "script|flush").into_owned())?;
+            require_all_writes(entry, "script|flush")?;
             let answers: Vec<_> = ask_members(context, FLUSH, b"").collect().await;
             context.handles.census.scripts.flush();
             if answers.contains(&None) {
@@ -212,6 +220,13 @@ async fn manage(
             }
         }
     }
+}
+
+/// Fails unless the user may write every key, because the command affects the scripts of all users.
+fn require_all_writes(entry: &ConnectionState, command: &'static str) -> Result<(), ErrorText> {
+    let session = entry.session.borrow();
+    let allowed = session.login().user().map_or(Ok(()), |user| user.needs(Right::Write).and(user.needs_all_keys()));
+    allowed.map_err(|_| access::text(Denied::Command, command).into_owned().into())
 }
 
 fn parse_sha(arg: &[u8]) -> Option<Sha> {
@@ -280,6 +295,8 @@ pub(super) fn answer(
             let script = parse_sha(sha).and_then(|sha| cached(context, &sha));
             reply(script.as_ref().map_or(Answer::Failed(NO_SCRIPT), |script| Answer::Reply(&script.source)));
         }
+        [KILL] if context.handles.live.scripts.kill() => reply(Answer::Reply(b"")),
+        [KILL] => reply(Answer::Failed(NOT_BUSY)),
         [FLUSH] => {
             context.handles.census.scripts.flush();
             reply(Answer::Reply(b""));

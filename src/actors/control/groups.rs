@@ -32,6 +32,7 @@ pub(super) fn describe(id: GroupId, survey: &Survey) -> Value {
     json!({
         "shard": id.shard,
         "leader": survey.leader().and_then(|status| status.leader.as_ref()).map(NodeId::as_str),
+        "can_commit": survey.can_commit(),
         "term": status.map(|status| status.term),
         "commit_index": status.map(|status| status.commit_index),
         "idle": status.is_some_and(|status| status.is_idle),

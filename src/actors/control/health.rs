@@ -90,8 +90,7 @@ impl Handles {
     fn shard_health(&self, groups: &[LocalGroup], has_joined: bool) -> Health {
         let problem = |group: &LocalGroup| {
             let error = group.survey.errors.get(&self.identity.node).filter(|error| error.starts_with(DISK_ERROR));
-            let leaderless = group.survey.leader().is_none().then_some("there is no leader");
-            Some(group.problem(error.map(String::as_str).or(leaderless)?))
+            Some(group.problem(error.map(String::as_str).or(group.outage())?))
         };
         Health {
             not_ready: self.groups().filter(|_| has_joined).and_then(|all| all.not_ready(groups)),

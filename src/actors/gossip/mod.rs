@@ -3,6 +3,7 @@
 //!
 //! Datagrams are read only as fast as they are processed; the kernel drops the excess.
 
+mod busy;
 mod probe;
 
 use std::cell::Cell;
@@ -18,9 +19,11 @@ use crate::access::seal::{Refused, Seals};
 use crate::actors::ring::{LivenessChanged, OwnMembership, PullFrom, RingActor, SeedsMet};
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::identity::Identity;
+use crate::actors::runtime::view::SharedView;
 use crate::base::counters::{Counter, Counters};
 use crate::base::id::NodeId;
 use crate::base::limits::DATAGRAM_BYTES_MAX;
+use crate::cluster::busy::CHECK_EVERY;
 use crate::cluster::gossip::{Effect, Gossip, Member, MemberState, NamedSeed, Refusal, SeedWatch};
 use crate::cluster::view::{Liveness, LivenessReport};
 use crate::net::Udp;
@@ -97,6 +100,7 @@ pub struct GossipActor {
     unsent: Rc<Cell<u64>>,
     /// Seals datagrams, if the cluster has a key.
     seals: Option<Seals>,
+    view: Option<SharedView>,
 }
 
 impl GossipActor {
@@ -117,6 +121,7 @@ impl GossipActor {
             clock,
             started,
             seals,
+            view: None,
             identity,
             socket: Rc::new(socket),
             outgoing,
@@ -165,14 +170,7 @@ impl GossipActor {
 
     fn perform(&mut self, effect: Effect) {
         match effect {
-            Effect::Send { to, bytes } => {
-                self.counters.inc(Counter::DatagramsSent);
-                let bytes = match (&mut self.seals, &self.identity.guard) {
-                    (Some(seals), Some(guard)) => seals.seal(&guard.keys(), self.clock.unix_ms(), &bytes),
-                    _ => bytes,
-                };
-                let _ = self.outgoing.send((to, bytes));
-            }
+            Effect::Send { to, bytes } => self.send(to, bytes),
             Effect::SeedsMet => self.ring.do_send(SeedsMet),
             Effect::Member(member) => self.ring.do_send(liveness_update(member)),
             Effect::Forgotten(id) => self.ring.do_send(LivenessChanged { id, sighting: None }),
@@ -198,6 +196,15 @@ impl GossipActor {
                 self.duplicate = Some((address, self.clock.monotonic()));
             }
         }
+    }
+
+    fn send(&mut self, to: SocketAddr, bytes: Vec<u8>) {
+        self.counters.inc(Counter::DatagramsSent);
+        let bytes = match (&mut self.seals, &self.identity.guard) {
+            (Some(seals), Some(guard)) => seals.seal(&guard.keys(), self.clock.unix_ms(), &bytes),
+            _ => bytes,
+        };
+        let _ = self.outgoing.send((to, bytes));
     }
 
     /// Authenticates and unseals a datagram. Returns `None` if it is rejected.
@@ -296,6 +303,7 @@ impl Actor for GossipActor {
                 }
             }
         });
+        ctx.run_interval(CHECK_EVERY, |actor, _| actor.announce_if_busy());
         self.resolve(ctx);
         self.core.tick(self.now_ms());
         self.run_effects(ctx);
@@ -310,7 +318,7 @@ impl Handler<Datagrams> for GossipActor {
         // Tick first, so that a reply that was queued while this node was paused does not count as late.
         self.core.tick(self.now_ms());
         for (from, bytes) in batch {
-            if let Some(bytes) = self.opened(from, bytes) {
+            if let Some(bytes) = self.opened(from, bytes).filter(|bytes| !self.receive_notice(bytes)) {
                 self.core.receive(self.now_ms(), from, &bytes);
             }
         }

@@ -7,10 +7,10 @@ use actix::Addr;
 use super::{DiskError, Placement, World, identity, subscribe};
 use crate::actors::ring::{RingActor, SetGroupChecks};
 use crate::actors::runtime::identity::Identity;
+use crate::actors::runtime::settings::RuntimeSettings;
 use crate::actors::runtime::view::SharedView;
 use crate::actors::store::shards::Local;
 use crate::actors::strong::{COMPACTION_BYTES, Groups, Running, Supervisor};
-use crate::base::memory::NodeMemory;
 use crate::config::Config;
 use crate::disk::{Disk, FileSystem, OpenError, raft, subdirectory};
 use crate::net::Net;
@@ -38,7 +38,7 @@ impl RaftDirectory {
     pub(super) fn start(
         self,
         (config, world, identity): (&Config, World, &Identity),
-        (memory, disk): (&Arc<NodeMemory>, Option<&Disk>),
+        (live, disk): (&RuntimeSettings, Option<&Disk>),
         data: &[Placement],
         view: &SharedView,
         local: &Local,
@@ -50,7 +50,8 @@ impl RaftDirectory {
             view: view.clone(),
             local: local.clone(),
             files: self.files,
-            memory: memory.clone(),
+            memory: live.memory.clone(),
+            scripts: live.scripts.clone(),
             space: disk.map(|disk| disk.space().clone()),
             fsync: config.fsync,
             compaction_bytes: if matches!(world.net, Net::Os) { COMPACTION_BYTES } else { SIMULATED_COMPACTION_BYTES },

@@ -232,7 +232,7 @@ async fn start_actors<T: Transport + 'static>(
         .as_ref()
         .map_or_else(|| ring::initial_view(&me, Membership::default()), |disk| disk.initial_view(&me));
     let has_seeds = settings::seeds_name_others(config, world.net, [address, reachable]).await;
-    let mut cores = settings::stores((config, &live.memory), threads, &identity, &draw);
+    let mut cores = settings::stores((config, &live), threads, &identity, &draw);
     let record = || ring::extended_record(&identity, &membership, &view);
     let disk = recovered
         .map(|recovered| recovered.load(&mut cores, world.clock, config, record()))
@@ -266,11 +266,11 @@ async fn start_actors<T: Transport + 'static>(
     disk.iter().for_each(|disk| ring.do_send(PersistTo(disk.clone())));
     let (local, sync) =
         start_data(config, (world, &live), (&data, cores, &blobs), &identity, (&view, planner, &disk), &ring, &draw);
-    let groups = raft.start((config, world, &identity), (&live.memory, disk.as_ref()), &data, &view, &local, &ring);
+    let groups = raft.start((config, world, &identity), (&live, disk.as_ref()), &data, &view, &local, &ring);
     let routers = start_routers(&groups, require_join, &data, &ring, &|salt| draw(salt) ^ incarnation);
     let (seeds, to, time) = (config.seeds.clone(), ring.clone(), (world.clock, world.clock.monotonic()));
-    let own = identity.clone();
-    let gossip = liveness.start(move |_| GossipActor::new(gossip, time, own, udp, to, seeds));
+    let (own, shared) = (identity.clone(), view.clone());
+    let gossip = liveness.start(move |_| GossipActor::new(gossip, time, own, udp, to, seeds).with_view(shared));
     ring.do_send(AnnounceThrough(gossip.clone().recipient()));
     connect_replication(&local, &sync, &gossip);
 

@@ -14,6 +14,7 @@ use crate::cluster::hints::Hints;
 use crate::cluster::membership::{Member, REPLICATE_TO_ALL};
 use crate::config::{Config, Fsync, Replication as Copies, Services};
 use crate::net::{Listener, Net};
+use crate::protocol::lua::timer::ScriptControl;
 use crate::protocol::resp::settings::Change;
 use crate::storage::{Store, StoreConfig};
 
@@ -62,6 +63,7 @@ pub(super) fn live(config: &Config, services: Services, address: SocketAddr) -> 
     live.read_from = services.read_from;
     live.pipeline_order = services.pipeline_order;
     live.has_short_cas = services.has_short_cas;
+    live.scripts = Arc::new(services.script_time_limit.map(ScriptControl::new).unwrap_or_default());
     live.deliveries_max = live.deliveries_max.min(services.deliveries_max.unwrap_or(usize::MAX));
     live.apply(Change::Notify(config.notify));
     live
@@ -109,7 +111,7 @@ pub(super) fn outbox_bytes(memory: &NodeMemory, shards: usize, bytes_max: usize)
 
 /// The empty stores of a node, one for each of its data arbiters.
 pub(super) fn stores(
-    (config, memory): (&Config, &Arc<NodeMemory>),
+    (config, live): (&Config, &RuntimeSettings),
     threads: usize,
     identity: &Identity,
     draw: &impl Fn(u64) -> u64,
@@ -119,7 +121,7 @@ pub(super) fn stores(
         let core = StoreConfig {
             shard,
             shards,
-            memory_bytes_max: memory.limit().unwrap_or(0),
+            memory_bytes_max: live.memory.limit().unwrap_or(0),
             eviction: config.eviction,
             value_bytes_max: config.value_bytes_max,
             hash_seed: draw(100),
@@ -129,7 +131,8 @@ pub(super) fn stores(
             CLOCK_AHEAD_MAX.as_millis() as u64,
         );
         let mut store = Store::new(core, hlc);
-        store.share_memory(memory.clone());
+        store.share_memory(live.memory.clone());
+        store.scripts.control = live.scripts.clone();
         store
     };
     (0..shards).map(store).collect()

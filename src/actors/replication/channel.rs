@@ -167,6 +167,11 @@ impl PeerChannel {
         self.is_generation(generation)
     }
 
+    /// Records a sign of life that did not arrive over this link.
+    pub(super) fn note_alive(&mut self, at: Moment) {
+        self.link.record_activity(at);
+    }
+
     fn update_activity(&mut self) {
         self.link.record_activity(self.activity.alive_at());
     }

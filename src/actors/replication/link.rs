@@ -127,7 +127,13 @@ pub(super) async fn run(
     owner: Addr<Replication>,
 ) {
     let (peer, generation) = (dial.peer, dial.generation);
-    let opened = tokio::time::timeout(DIAL_TIMEOUT, open(&dial)).await.unwrap_or_else(|_| Err(timed_out()));
+    let mut opening = std::pin::pin!(open(&dial));
+    let opened = loop {
+        match tokio::time::timeout(DIAL_TIMEOUT, &mut opening).await {
+            Err(_) if dial.clock.busy.blocked_at(peer, dial.clock.uptime()).is_some() => {}
+            result => break result.unwrap_or_else(|_| Err(timed_out())),
+        }
+    };
     let (was_open, end) = match opened {
         Ok((stream, rest, their_ms)) => {
             if their_ms > dial.clock.unix_ms() + CLOCK_AHEAD_MAX.as_millis() as u64 {

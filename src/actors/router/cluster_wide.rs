@@ -368,7 +368,7 @@ async fn by_coordinator(
         if partitions.is_empty() {
             return Ok(found);
         }
-        if router.clock.monotonic() >= options.deadline {
+        if router.clock.is_past(options.deadline) {
             break;
         }
         tokio::time::sleep(RETRY_DELAY * attempt).await;
@@ -438,7 +438,7 @@ async fn query_peer(
         },
     };
     let call = CallPeer { peer, call: Call::ask(&ask) };
-    let answer = tokio::time::timeout_at(options.deadline, router.replication.send(call)).await.ok()?.ok()?;
+    let answer = router.clock.timeout_at(options.deadline, router.replication.send(call)).await.ok()?.ok()?;
     match answer {
         Ok(payload) => {
             if matches!(frame::decode(&payload), Ok(Native::Answer { answer: Answer::Failed(CATCHING_UP), .. })) {

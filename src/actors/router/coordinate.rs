@@ -168,14 +168,14 @@ struct Backoff {
 
 impl Backoff {
     fn new(router: &RouterContext, deadline: Instant) -> Self {
-        let response_deadline = deadline.min(router.clock.monotonic() + NO_RESPONSE_MAX);
+        let response_deadline = router.clock.extend(deadline).min(router.clock.monotonic() + NO_RESPONSE_MAX);
         Self { pause: RETRY_DELAYS[0], response_deadline, deadline }
     }
 
     /// Sleeps before the next attempt. Returns false if the error is permanent or no time remains.
     async fn wait_for_retry(&mut self, router: &RouterContext, error: &QuorumError) -> bool {
         let until = match error {
-            QuorumError::Conflict(_) => self.deadline,
+            QuorumError::Conflict(_) => router.clock.extend(self.deadline),
             QuorumError::NoResponse => self.response_deadline,
             QuorumError::Rejected(_) => return false,
         };
@@ -245,7 +245,7 @@ async fn prepare_and_execute(
         let key_queries = key_queries(&view, ops, all, retry);
         let with_quorum = !key_queries.is_empty();
         let pending_read = immutable::read_decided(router, &view, shard, key_queries, (options.level, above));
-        let found = match tokio::time::timeout_at(options.deadline, pending_read).await {
+        let found = match router.clock.timeout_at(options.deadline, pending_read).await {
             Ok(Ok(found)) => found,
             Ok(Err(error)) => {
                 router.leased_reads.borrow_mut().clear();
@@ -375,7 +375,7 @@ async fn await_commit(
     }
     for proposal in 0..PROPOSALS_MAX {
         let Some(commit) = executed.commit.take() else { break };
-        let Ok(Ok(Committed { short, newer, astray })) = tokio::time::timeout_at(options.deadline, commit).await else {
+        let Ok(Ok(Committed { short, newer, astray })) = router.clock.timeout_at(options.deadline, commit).await else {
             failed.extend(executed.written.iter().map(|(n, _)| (*n, TIMEOUT_AFTER)));
             break;
         };
@@ -391,7 +391,7 @@ async fn await_commit(
         if proposal + 1 < PROPOSALS_MAX {
             let above = newer.iter().map(|(_, version)| *version).max().unwrap_or(Version::ZERO);
             let proposed = propose_again(router, shard, ops, &again, (options, above));
-            let Ok(Some(proposed)) = tokio::time::timeout_at(options.deadline, proposed).await else { break };
+            let Ok(Some(proposed)) = router.clock.timeout_at(options.deadline, proposed).await else { break };
             failed.retain(|n, _| proposed.written.iter().all(|(written, _)| written != n));
             executed = proposed;
         }
@@ -443,7 +443,7 @@ async fn confirm_reads(
             }
         }
     };
-    tokio::time::timeout_at(options.deadline, reread).await.unwrap_or(false)
+    router.clock.timeout_at(options.deadline, reread).await.unwrap_or(false)
 }
 
 /// Proposes writes again, under a lease, if their version was too low or their route changed. Only writes that are

@@ -50,7 +50,9 @@ pub(super) async fn answer(executor: &mut Executor<'_, '_, '_>, op: &Op, out: &m
         match PerKey::parse(command, &args).filter(|split| split.keys().len() == keys.len()) {
             Some(split) if split.kind == CollectionType::Stream => call.read_streams(&split, out).await,
             Some(split) => call.pop_first(&split, out).await,
-            None if combines_keys(command) => call.combine(&keys, generic::pattern_prefixes(op).is_empty(), out).await,
+            None if generic::combines_keys(command.name.as_bytes()) => {
+                call.combine(&keys, generic::pattern_prefixes(op).is_empty(), out).await
+            }
             None => match Move::parse(command, &args)? {
                 Some(steps) if is_isolated => call.move_element(steps).await.map(|reply| out.append_all(reply)),
                 _ => Err(keyspaces.cross_slot(generic::stored_keys(op)).into()),
@@ -60,13 +62,6 @@ pub(super) async fn answer(executor: &mut Executor<'_, '_, '_>, op: &Op, out: &m
     if let Err(error) = result.await {
         send(&Err(error), out);
     }
-}
-
-/// Returns true if the command writes no key but its first.
-fn combines_keys(command: &Command) -> bool {
-    let operation = command.name.trim_end_matches("store").trim_end_matches("card");
-    matches!(operation, "sinter" | "sunion" | "sdiff" | "zinter" | "zunion" | "zdiff" | "zrange")
-        || matches!(operation, "pfcount" | "pfmerge" | "sort" | "sort_ro")
 }
 
 struct Call<'a, 'e, 'd, 'l> {

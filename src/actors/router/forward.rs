@@ -133,7 +133,7 @@ async fn execute_from(
             let is_retry = |index: &usize| relayed_retry || unknown[*index];
             execute_groups(router, &view, pending, is_retry, options).await
         };
-        let is_last = attempt + 1 == ATTEMPTS_MAX || router.clock.monotonic() + RETRY_DELAY >= options.deadline;
+        let is_last = attempt + 1 == ATTEMPTS_MAX || router.clock.is_due_within(options.deadline, RETRY_DELAY);
         for (outcome, mut group, mut group_indexes) in results.into_iter().flatten() {
             match outcome {
                 AttemptOutcome::Replies(replies) => {
@@ -173,7 +173,7 @@ async fn execute_from(
         if ops.retry && options.level != Level::One {
             // The link may have broken before the first attempt's start deadline. Wait for that deadline, after which
             // the first coordinator must check for other attempts.
-            tokio::time::sleep_until(begins_until.min(options.deadline)).await;
+            tokio::time::sleep_until(begins_until.min(router.clock.extend(options.deadline))).await;
         }
     }
     if !ops.ops.is_empty() {
@@ -324,7 +324,7 @@ async fn send(
     group: &Ops,
     options: RequestOptions,
 ) -> AttemptOutcome {
-    let left = options.deadline.saturating_duration_since(router.clock.monotonic());
+    let left = router.clock.extend(options.deadline).saturating_duration_since(router.clock.monotonic());
     let sequence = |request: &Option<RequestId>| request.map_or(0, |request| request.sequence);
     let mut forward = Forward {
         epoch: view.epoch,
@@ -344,7 +344,7 @@ async fn send(
     let wait = |start_by: Instant| start_by.saturating_duration_since(router.clock.monotonic());
     let begun_before = options.start_by.map(|start_by| router.clock.uptime() + wait(start_by));
     let call = CallPeer { peer, call: Call::forward(&forward).begun_before(begun_before) };
-    let answer = tokio::time::timeout_at(options.deadline, router.replication.send(call)).await;
+    let answer = router.clock.timeout_at(options.deadline, router.replication.send(call)).await;
     match answer {
         Ok(Ok(Ok(payload))) => {
             let outcome = read(router, view, peer, &payload, (group.ops.len(), options));
@@ -417,7 +417,7 @@ fn give_up(
     options: RequestOptions,
 ) -> (ReplyBuf, Vec<usize>) {
     let mut replies = ReplyBuf::new(options.wire);
-    let late = router.clock.monotonic() + RETRY_DELAY >= options.deadline;
+    let late = router.clock.is_due_within(options.deadline, RETRY_DELAY);
     router.count(if late { Counter::Timeout } else { Counter::NoQuorum }, ops.ops.len() as u64);
     for (op, index) in ops.ops.iter().zip(&indexes) {
         let kind = if late { Kind::Timeout } else { Kind::NoQuorum };

@@ -90,7 +90,7 @@ async fn one_by_one(router: Rc<RouterContext>, requests: Vec<Request>, mut optio
 pub(super) fn reject_if_over_limit(router: &RouterContext, options: RequestOptions, out: &mut ReplyBuf) -> bool {
     let (counter, text) = if out.remaining() > BATCH_REPLY_BYTES_MAX {
         (Counter::Busy, TOO_LARGE)
-    } else if router.clock.monotonic() >= options.deadline {
+    } else if router.clock.is_past(options.deadline) {
         (Counter::Timeout, TOO_LATE)
     } else {
         return false;

@@ -9,6 +9,7 @@ use super::{Ops, RequestOptions, RouterContext, STOPPING, errors, forward};
 use crate::actors::strong::CallError;
 use crate::base::error::{Kind, RequestError};
 use crate::protocol::keyspace::GroupId;
+use crate::protocol::lua::script::lacks_source;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::strong::call::Task;
 use std::time::Duration;
@@ -24,7 +25,7 @@ const UNREADABLE: RequestError<'_> = Kind::NoQuorum.maybe_applied("the leader's 
 pub(super) async fn execute(router: &Rc<RouterContext>, ops: Ops, options: RequestOptions) -> ReplyBuf {
     let (mut keyspaces, total) = (router.view.load().keyspaces.clone(), ops.ops.len());
     while ops.ops.iter().any(|op| keyspaces.of(&op.key).is_some_and(|rule| !rule.is_active)) {
-        if router.clock.monotonic() + PENDING_POLL_INTERVAL >= options.deadline {
+        if router.clock.is_due_within(options.deadline, PENDING_POLL_INTERVAL) {
             return errors(options.wire, total, PENDING);
         }
         tokio::time::sleep(PENDING_POLL_INTERVAL).await;
@@ -50,6 +51,9 @@ pub(super) async fn execute(router: &Rc<RouterContext>, ops: Ops, options: Reque
 }
 
 async fn execute_in(router: &Rc<RouterContext>, group: Option<GroupId>, ops: Ops, options: RequestOptions) -> ReplyBuf {
+    if group.is_none() && ops.atomic && ops.ops.iter().any(lacks_source) {
+        return errors(options.wire, ops.ops.len(), RULES_CHANGED);
+    }
     let Some(group) = group else { return Box::pin(forward::execute_leaderless(router, ops, options)).await };
     let Some(client) = router.groups.get() else { return errors(options.wire, ops.ops.len(), STOPPING) };
     if ops.atomic && !forward::fits_frame(&ops.ops) {

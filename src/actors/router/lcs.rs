@@ -41,7 +41,7 @@ pub(super) async fn reply(
     if Lcs::table_bytes(a.len(), b.len()).is_none_or(|bytes| bytes > ask.table_bytes_max) {
         return out.reply(ReplyRef::Error(TABLE_TOO_LARGE.into()));
     }
-    let Ok(Ok(_permit)) = tokio::time::timeout_at(options.deadline, router.lcs_permit.acquire()).await else {
+    let Ok(Ok(_permit)) = router.clock.timeout_at(options.deadline, router.lcs_permit.acquire()).await else {
         router.count(Counter::Timeout, 1);
         return out.reply(ReplyRef::Error(LATE.into()));
     };

@@ -60,8 +60,10 @@ use crate::base::limits::{LINK_RETRY_AFTER, LINK_SILENCE_MAX, VALUE_BYTES_DEFAUL
 use crate::base::op::Op;
 use crate::base::reply::{ReplyRef, ReplySink, Wire};
 use crate::base::slot::Partition;
+use crate::cluster::busy::SharedMoment;
 use crate::cluster::standby::Standby;
 use crate::cluster::view::{PeerIx, Route, View};
+use crate::protocol::lua::timer::ScriptControl;
 use crate::protocol::request::Request;
 use crate::protocol::resp::encode::ReplyBuf;
 
@@ -200,6 +202,8 @@ struct RouterContext {
     lcs_permit: Semaphore,
     /// When this arbiter last ran.
     last_run: Cell<Instant>,
+    /// The same, for the liveness thread.
+    heartbeat: Arc<SharedMoment>,
     /// Until then, a quorum read that finds a stale replica waits for all live ones.
     avoids_repairs_until: Cell<Instant>,
     pauses: RefCell<pauses::Pauses>,
@@ -247,6 +251,7 @@ impl Router {
             counters: RefCell::default(),
             lcs_permit: Semaphore::new(1),
             last_run: Cell::new(clock.monotonic()),
+            heartbeat: clock.busy.add_thread(clock.uptime()),
             avoids_repairs_until: Cell::new(clock.monotonic()),
             pauses: RefCell::default(),
             freshness: freshness::Freshness::default(),
@@ -303,11 +308,14 @@ impl RouterContext {
         self.avoided.borrow_mut().insert(peer, self.clock.monotonic() + LINK_RETRY_AFTER);
     }
 
-    /// Detects that this arbiter was suspended. After a pause longer than the link timeout, peers have failed over.
-    /// This node then avoids itself too until they retry it, so that two members do not coordinate the same keys.
+    /// Detects that this arbiter was suspended. After a pause longer than the link timeout, peers have failed over,
+    /// unless they were told that it was busy. This node then avoids itself too until they retry it, so that two members
+    /// do not coordinate the same keys.
     fn detect_pause(&self, view: &View, now: Instant) {
         let paused = now.saturating_duration_since(self.last_run.replace(now));
-        if paused > LINK_SILENCE_MAX && view.is_replicated() {
+        let uptime = self.clock.uptime_at(now);
+        self.heartbeat.advance_to(uptime);
+        if paused > LINK_SILENCE_MAX && view.is_replicated() && !self.clock.busy.was_announced(paused, uptime) {
             if let Some((pauses, longest)) = self.pauses.borrow_mut().record(now, paused) {
                 tracing::warn!(pauses, longest_ms = longest.as_millis() as u64, "process pause detected");
             }
@@ -330,6 +338,10 @@ impl RouterContext {
         if !avoided.is_empty() {
             avoided.retain(|_, until| *until > now);
         }
+    }
+
+    fn script_control(&self) -> Arc<ScriptControl> {
+        self.groups.get().map(|client| client.groups.scripts.clone()).unwrap_or_default()
     }
 
     fn request_id(&self) -> RequestId {

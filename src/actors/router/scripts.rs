@@ -87,7 +87,7 @@ pub(super) async fn finish(
             return forward::in_order(done, total, options);
         }
         indexes = pending;
-        replies = if attempts < ATTEMPTS_MAX && router.clock.monotonic() < options.deadline {
+        replies = if attempts < ATTEMPTS_MAX && !router.clock.is_past(options.deadline) {
             Box::pin(forward::execute(router, ops.clone(), options)).await
         } else {
             errors(options.wire, indexes.len(), UNSETTLED)

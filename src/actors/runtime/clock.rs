@@ -5,8 +5,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::sync::Notify;
 use tokio::time::Instant;
+use tokio::time::error::Elapsed;
 
 use crate::base::hlc::UnixMs;
+use crate::base::limits::{BLOCKED_MAX, SCRIPT_TIME_MAX};
+use crate::cluster::busy::Busy;
+
+/// The most that long requests add to a deadline. It exceeds the longest script and the longest blocked thread.
+const EXTENSION_MAX: Duration = SCRIPT_TIME_MAX.saturating_add(BLOCKED_MAX);
 
 /// Unix time, computed as the wall clock at startup plus elapsed monotonic time plus a correction from the cluster.
 /// Steps of the system clock therefore do not affect expiry times.
@@ -16,6 +22,8 @@ pub struct Clock {
     started_unix: Duration,
     /// Shared by all copies for the lifetime of the process.
     correction: &'static Correction,
+    /// Shared in the same way. Timeouts depend on it.
+    pub(crate) busy: &'static Busy,
 }
 
 #[derive(Debug, Default)]
@@ -41,7 +49,8 @@ impl Clock {
     }
 
     fn starting(started_unix: Duration) -> Self {
-        Self { started: Instant::now(), started_unix, correction: Box::leak(Box::default()) }
+        let (correction, busy) = (Box::leak(Box::default()), Box::leak(Box::default()));
+        Self { started: Instant::now(), started_unix, correction, busy }
     }
 
     /// Sets this clock and all its copies forward, or back.
@@ -96,6 +105,45 @@ impl Clock {
     /// Time since the start.
     pub fn uptime(&self) -> Duration {
         self.started.elapsed()
+    }
+
+    #[inline]
+    pub(crate) fn uptime_at(&self, instant: Instant) -> Duration {
+        instant.saturating_duration_since(self.started)
+    }
+
+    /// Extends a request's deadline past the long requests that it may be waiting for, or that it is one of.
+    #[inline]
+    pub(crate) fn extend(&self, deadline: Instant) -> Instant {
+        (self.started + self.busy.earliest_deadline()).clamp(deadline, deadline + EXTENSION_MAX)
+    }
+
+    /// Returns true if the extended deadline is at most `margin` away.
+    pub(crate) fn is_due_within(&self, deadline: Instant, margin: Duration) -> bool {
+        let end = self.monotonic() + margin;
+        end >= deadline && end >= self.extend(deadline)
+    }
+
+    /// Returns true if the extended deadline has passed.
+    pub(crate) fn is_past(&self, deadline: Instant) -> bool {
+        self.is_due_within(deadline, Duration::ZERO)
+    }
+
+    /// Awaits `work` until the extended deadline.
+    pub(crate) async fn timeout_at<T>(&self, deadline: Instant, work: impl Future<Output = T>) -> Result<T, Elapsed> {
+        let mut work = std::pin::pin!(work);
+        loop {
+            match tokio::time::timeout_at(self.extend(deadline), &mut work).await {
+                Err(_) if !self.is_past(deadline) => {}
+                result => return result,
+            }
+        }
+    }
+
+    /// Records progress of a request that began at `started`, so that neither it nor its waiters time out.
+    pub(crate) fn note_progress(&self, started: Instant) {
+        let now = self.monotonic();
+        self.busy.note_progress(now.saturating_duration_since(started), self.uptime_at(now));
     }
 }
 

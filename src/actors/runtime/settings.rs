@@ -12,6 +12,7 @@ use crate::base::eviction::Eviction;
 use crate::base::memory::NodeMemory;
 use crate::config::address_policy::AddressPolicy;
 use crate::config::{Commands, PipelineOrder, ReadFrom};
+use crate::protocol::lua::timer::ScriptControl;
 use crate::protocol::resp::settings::Change;
 
 use super::latency::Latencies;
@@ -61,6 +62,7 @@ pub struct RuntimeSettings {
     pub(crate) read_from: ReadFrom,
     pub(crate) pipeline_order: PipelineOrder,
     pub(crate) has_short_cas: bool,
+    pub(crate) scripts: std::sync::Arc<ScriptControl>,
 }
 
 impl RuntimeSettings {
@@ -90,6 +92,7 @@ impl RuntimeSettings {
             read_from: ReadFrom::default(),
             pipeline_order: PipelineOrder::default(),
             has_short_cas: false,
+            scripts: Default::default(),
         };
         live.show("timeout", timeout.as_secs());
         for change in [

@@ -253,7 +253,7 @@ impl StoreActor {
         for waiter in passing.into_iter().chain(queue) {
             match waiter.work {
                 Work::Lock(_) if waiter.claim.holder == released || waiter.is_abandoned() => {}
-                Work::Execute(batch, reply) if now.is_some_and(|now| batch.deadline <= now) => {
+                Work::Execute(batch, reply) if now.is_some_and(|now| self.clock.extend(batch.deadline) <= now) => {
                     drop(reply.send(batch.refused(WAITED_TOO_LONG)));
                 }
                 work if self.locks.table.admits(&waiter.claim) => self.resume(&waiter.claim, work, ctx),
@@ -281,9 +281,14 @@ impl StoreActor {
         }
     }
 
+    /// Locks and leases do not age while a member is blocked, because it may hold them and cannot renew them.
     pub(super) fn tick_locks(&mut self, ctx: &mut Context<Self>) {
-        let expired = self.locks.table.tick();
-        self.expire(expired);
+        let is_suspended = self.clock.busy.is_any_peer_blocked(self.clock.uptime());
+        self.leases.set_suspended(is_suspended, self.clock.unix_ms());
+        if !is_suspended {
+            let expired = self.locks.table.tick();
+            self.expire(expired);
+        }
         self.resume_lock_waiters(None, Some(self.clock.monotonic()), ctx);
     }
 

@@ -302,7 +302,7 @@ impl StoreActor {
         } else if self.is_misrouted(&batch.ops) {
             return self.after_persist(cold::NeedsValues::refused(&batch, LATE));
         }
-        if batch.deadline <= monotonic {
+        if batch.deadline <= monotonic && self.clock.is_past(batch.deadline) {
             self.counters.add(Counter::Abandoned, batch.ops.len() as u64);
             for _ in 0..batch.ops.len() {
                 replies.reply(ReplyRef::Error("TIMEOUT the request waited too long, applied: no".into()));
@@ -318,7 +318,7 @@ impl StoreActor {
             self.yield_for_full_disk(&batch.ops);
         }
         let mut out = Outbound::for_ops(batch.ops.len());
-        self.prepare_scripts(&batch, monotonic, now);
+        self.prepare_scripts(&batch, now);
         if batch.together {
             self.execute_atomic(&batch, now, &mut replies, &mut out);
         } else {

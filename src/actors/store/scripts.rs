@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use actix::{Handler, Message, Recipient};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::Instant;
 
 use super::{Execute, StoreActor};
 use crate::base::channel::Kind;
@@ -16,6 +15,9 @@ use crate::protocol::lua::script::RERUN;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::resp::subscriptions::PubSubCommand;
 use crate::storage::version_limit;
+
+/// The time after which the remaining scripts of a batch run as a transaction, which does not block the thread.
+const BATCH_MS_MAX: u64 = 1_000;
 
 /// A message that a script has published.
 #[derive(Message)]
@@ -60,13 +62,12 @@ impl Handler<PublishAll> for StoreActor {
 
 impl StoreActor {
     /// A script must end while replicas still accept writes under its lease.
-    pub(super) fn prepare_scripts(&mut self, batch: &Execute, monotonic: Instant, now: UnixMs) {
+    pub(super) fn prepare_scripts(&mut self, batch: &Execute, now: UnixMs) {
         let lease = batch.grounds.as_ref().filter(|quorum| quorum.leased.contains(&true));
-        let timeout = || now + batch.deadline.saturating_duration_since(monotonic).as_millis() as u64;
         // The router may have used a view whose `ViewChanged` is still queued.
         let supports_locks = self.supports_transactions || self.view.load().supports(Feature::Transactions);
         let scripts = &mut self.core.scripts;
-        scripts.deadline = Some(lease.map_or_else(timeout, |quorum| version_limit(quorum.ballot).unix_ms()));
+        scripts.deadline = Some(lease.map_or(now + BATCH_MS_MAX, |quorum| version_limit(quorum.ballot).unix_ms()));
         scripts.needs_quorum = batch.grounds.is_some();
         scripts.may_renew_lease = lease.is_some() && !batch.together;
         scripts.may_need_locks = supports_locks && !batch.together;

@@ -91,7 +91,7 @@ impl StoreActor {
         }
         view.supports(Feature::Commands)
             && needed(batch).any(|partition| !self.tokens.held.contains(partition))
-            && self.clock.monotonic() < batch.deadline
+            && !self.clock.is_past(batch.deadline)
     }
 
     pub(super) fn wait_for_tokens(&mut self, batch: Execute, ctx: &mut Context<Self>) -> DeferredReply<Execute> {
@@ -142,8 +142,9 @@ impl StoreActor {
         let call = Call::ask(&Ask::Release(&encode_payload(request))).begun_before(Some(Duration::ZERO));
         let answer = (view.may_answer(peer) && view.peer_supports(peer, Feature::Commands))
             .then(|| self.replication.send(CallPeer { peer, call }));
+        let (clock, deadline) = (self.clock, self.clock.monotonic() + RELEASE_MAX);
         async move {
-            let Ok(Ok(Ok(payload))) = tokio::time::timeout(RELEASE_MAX, answer.ok_or(peer)?).await else {
+            let Ok(Ok(Ok(payload))) = clock.timeout_at(deadline, answer.ok_or(peer)?).await else {
                 return Err(peer);
             };
             matches!(frame::decode(&payload), Ok(Native::Answer { answer: Answer::Done, .. })).then_some(()).ok_or(peer)
@@ -190,7 +191,7 @@ impl StoreActor {
 
     /// Fails expired batches, and asks skipped members again. Once one answers, neither side has the tokens.
     pub(super) fn tick_tokens(&mut self, ctx: &mut Context<Self>) {
-        if self.tokens.waiting.iter().any(|(batch, _)| batch.deadline <= self.clock.monotonic()) {
+        if self.tokens.waiting.iter().any(|(batch, _)| self.clock.is_past(batch.deadline)) {
             self.retry_batches(ctx);
         }
         let view = self.view.load_full();

@@ -24,7 +24,7 @@ impl Groups {
 
 impl Group {
     pub(super) fn wake_blocked(&mut self) {
-        let StateMachine { blocked, store, .. } = &mut self.machine;
+        let StateMachine { blocked, store, .. } = &mut *self.machine;
         let Some(waker) = self.blocked_waker.as_ref().filter(|_| !blocked.is_empty()) else { return };
         for (node, waits) in blocked.take_ready(self.groups.clock.unix_ms(), |key| store.describe_collection(key)) {
             waker.do_send(WakeWaits(PeerIx(node), waits));

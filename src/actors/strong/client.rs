@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::Addr;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep};
 
 use super::Groups;
 use crate::actors::replication::{CallPeer, LinkError, Replication};
@@ -155,7 +155,8 @@ impl GroupClient {
                 untried = self.candidates(group);
             }
             let Some(node) = next.take().or_else(|| untried.pop()) else { break };
-            match timeout_at(deadline, self.groups.ask_through(&self.links, &node, group, &request)).await {
+            let response = self.groups.ask_through(&self.links, &node, group, &request);
+            match self.groups.clock.timeout_at(deadline, response).await {
                 Ok(GroupResponse::Replies(replies)) => {
                     self.leaders.borrow_mut().insert(group, node);
                     return Ok(replies);
@@ -170,7 +171,7 @@ impl GroupClient {
                 }
                 _ => {}
             }
-            if self.groups.clock.monotonic() + ATTEMPT_MIN >= deadline {
+            if self.groups.clock.is_due_within(deadline, ATTEMPT_MIN) {
                 break;
             } else if attempt > 0 {
                 sleep(RETRY_DELAY_MAX.min(RETRY_STEP * attempt)).await;

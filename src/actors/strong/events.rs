@@ -64,8 +64,7 @@ impl Groups {
 }
 
 impl Group {
-    pub(super) fn hold_events(&mut self, now: UnixMs) -> Option<HeldEvents> {
-        let events = self.machine.take_events(now);
+    pub(super) fn hold_events(&self, events: BatchEvents) -> Option<HeldEvents> {
         (!events.is_empty()).then(|| HeldEvents { events, store: self.groups.event_store(self.id).clone() })
     }
 

@@ -1,9 +1,5 @@
 //! The event loop of a running replica.
-//!
-//! The leader executes the queued calls as one batch, proposes their effects as one log entry, and holds the replies
-//! until it commits.
 
-use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
@@ -16,16 +12,16 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
 use super::Groups;
-use super::events::HeldEvents;
+use super::batch::Calls;
 use super::lifecycle::Exit;
+use super::machine::Machine;
 use super::snapshots::Snapshots;
 use crate::actors::replication::SendToPeer;
 use crate::actors::store::WakeWaits;
 use crate::base::hlc::UnixMs;
-use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::memory::Account;
 use crate::cluster::raft::placement::Placement;
-use crate::cluster::raft::{Barrier, Replica, Reset, TICK};
+use crate::cluster::raft::{Replica, Reset, TICK};
 use crate::config::Fsync;
 use crate::disk::raft::ReplicaFiles;
 use crate::protocol::keyspace::GroupId;
@@ -38,59 +34,47 @@ use crate::storage::strong::StateMachine;
 use crate::storage::strong::events::Listeners;
 use arc_swap::ArcSwap;
 
-/// Uncommitted batches. Calls that arrive meanwhile form the next one.
-const BATCHES_MAX: usize = 2;
-/// A batch takes no further call after this many bytes of changes and replies, or this much time.
-const BATCH_BYTES_TARGET: usize = 1 << 20;
-const BATCH_MS_TARGET: u64 = 10;
 const INPUTS_PER_STEP: usize = 1_024;
 /// The interval of background syncs, and of an idle replica's timer.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
-const ENTRY_TOO_LARGE: &str =
-    "ERR a transaction may change 512 MiB of data and add 64 MiB of history, nothing was done";
 
 pub(super) type Respond = oneshot::Sender<GroupResponse>;
-type Continuation = Box<dyn FnOnce(&mut Group) -> Result<(), Exit>>;
+pub(super) type Continuation = Box<dyn FnOnce(&mut Group) -> Result<(), Exit>>;
+
+pub(super) type Visit = Box<dyn FnOnce(&mut Group) + Send>;
 
 pub(super) enum Input {
     Request(Arc<GroupRequest>, Respond),
     Message(Envelope),
-    Visit(Box<dyn FnOnce(&mut Group) + Send>),
+    Visit(Visit),
     ViewChanged,
     Close,
-}
-
-/// Executed calls that wait for their commit. Dropping a batch answers them with [`GroupResponse::Unknown`].
-struct Batch {
-    barrier: Barrier,
-    events: Option<HeldEvents>,
-    responses: Vec<(Respond, GroupResponse)>,
 }
 
 pub(super) struct Group {
     pub(super) groups: Arc<Groups>,
     pub(super) id: GroupId,
     pub(super) replica: Replica,
-    pub(super) machine: StateMachine,
+    pub(super) machine: Machine,
     pub(super) files: ReplicaFiles,
     pub(super) snapshots: Snapshots,
     pub(super) memory: Account,
     pub(super) blocked_waker: Option<actix::Recipient<WakeWaits>>,
-    queue: VecDeque<(Arc<GroupRequest>, Respond)>,
-    batches: VecDeque<Batch>,
+    pub(super) calls: Calls,
     /// The log write in flight. Only it changes `files`.
     write: Option<LocalBoxFuture<'static, io::Result<ReplicaFiles>>>,
     background: FuturesUnordered<LocalBoxFuture<'static, Continuation>>,
     ticked_at: Instant,
     swept_at: Instant,
-    is_syncing: bool,
-    listeners: Arc<ArcSwap<Listeners>>,
+    /// The background sync in flight.
+    sync: Option<LocalBoxFuture<'static, io::Result<()>>>,
+    pub(super) listeners: Arc<ArcSwap<Listeners>>,
     /// The last term in which this replica announced its hook jobs.
     pub(super) announced_term: u64,
     /// The term of the leader that was last logged, or `None` if there was no leader.
     logged_term: Option<u64>,
     /// When the leader next looks for expired keys.
-    expire_at: UnixMs,
+    pub(super) expire_at: UnixMs,
 }
 
 impl Group {
@@ -98,27 +82,25 @@ impl Group {
         groups: Arc<Groups>,
         id: GroupId,
         replica: Replica,
-        mut machine: StateMachine,
+        machine: StateMachine,
         files: ReplicaFiles,
     ) -> Self {
         let clock = groups.clock;
-        machine.store.scripts.clock = Some(Box::new(move || clock.unix_us()));
         Self {
             memory: Account::new(groups.memory.clone()),
+            machine: Machine::new(machine, &groups),
             groups,
             id,
             replica,
-            machine,
             files,
             snapshots: Snapshots::default(),
             blocked_waker: None,
-            queue: VecDeque::new(),
-            batches: VecDeque::new(),
+            calls: Calls::default(),
             write: None,
             background: FuturesUnordered::new(),
             ticked_at: clock.monotonic(),
             swept_at: clock.monotonic(),
-            is_syncing: false,
+            sync: None,
             listeners: Arc::default(),
             announced_term: 0,
             logged_term: None,
@@ -138,7 +120,7 @@ impl Group {
             if timer.deadline() != tick_at {
                 timer.as_mut().reset(tick_at);
             }
-            let has_work = self.may_execute() && (!self.queue.is_empty() || self.expire_at == 0);
+            let (has_work, is_lent) = (self.has_work(), self.machine.is_lent());
             tokio::select! {
                 biased;
                 Some(files) = OptionFuture::from(self.write.as_mut()) => {
@@ -147,8 +129,13 @@ impl Group {
                     self.replica.finish_write();
                     self.finish_snapshot();
                 }
+                Some(result) = OptionFuture::from(self.sync.as_mut()) => {
+                    self.sync = None;
+                    result?;
+                }
                 () = &mut timer => self.tick()?,
-                Some(then) = self.background.next() => then(self)?,
+                then = self.machine.returned(), if is_lent => self.take_back(then)?,
+                Some(then) = self.background.next(), if !is_lent => then(self)?,
                 count = inbox.recv_many(&mut inputs, INPUTS_PER_STEP) => {
                     inputs.extend((count == 0).then_some(Input::Close));
                     inputs.drain(..).try_for_each(|input| self.handle(input))?;
@@ -161,8 +148,7 @@ impl Group {
     /// Answers the remaining calls and waits for the log write.
     pub(super) async fn finish(&mut self) -> io::Result<()> {
         self.release_memory();
-        self.batches.clear();
-        self.refuse_queued();
+        self.abandon_calls();
         if let Some(write) = self.write.take() {
             self.files = write.await?;
         }
@@ -187,7 +173,7 @@ impl Group {
             Input::Request(request, respond) => match *request {
                 GroupRequest::Call(_) => {
                     self.replica.wake();
-                    self.queue.push_back((request, respond));
+                    self.calls.enqueue(request, respond);
                 }
                 GroupRequest::Bootstrap if self.replica.is_empty() && self.replica.term() == 0 => {
                     let members = Members::only(self.replica.id(), self.groups.node.clone());
@@ -198,6 +184,7 @@ impl Group {
                 }
                 GroupRequest::ReadSnapshot { reader, index, block } => self.upload(reader, (index, block), respond),
             },
+            Input::Visit(visit) if self.machine.is_lent() => self.machine.defer(visit),
             Input::Visit(visit) => visit(self),
             Input::ViewChanged => {
                 let view = self.groups.view.load();
@@ -205,7 +192,7 @@ impl Group {
                     self.report_dropped();
                     return Err(Reset::Removed.into());
                 }
-                self.machine.store.keyspaces = view.keyspaces.clone();
+                self.refresh_keyspaces();
                 self.replica.set_placement(Placement::new(&view, self.id));
             }
             Input::Close => return Err(Exit::Closed),
@@ -216,9 +203,14 @@ impl Group {
     fn tick(&mut self) -> Result<(), Exit> {
         let now;
         (self.ticked_at, now) = self.groups.clock.both();
-        self.replica.tick()?;
+        let (view, clock) = (self.groups.view.load(), self.groups.clock);
+        let uptime = clock.uptime_at(self.ticked_at);
+        self.replica
+            .tick(|node| view.find(node).is_some_and(|(peer, _)| clock.busy.blocked_at(peer, uptime).is_some()))?;
         self.log_leader_change();
-        if self.machine.free_flushed() {
+        if let Some(since) = self.machine.lent_at() {
+            clock.note_progress(since);
+        } else if self.machine.free_flushed() {
             self.replica.wake();
         }
         if !self.replica.is_leader() {
@@ -228,10 +220,11 @@ impl Group {
         }
         if self.ticked_at >= self.swept_at + SWEEP_EVERY {
             self.swept_at = self.ticked_at;
-            self.machine.sweep(now);
-            self.sweep_blocked(now);
-            self.snapshots.close_unused(self.ticked_at);
-            self.queue.retain(|(_, respond)| !respond.is_closed());
+            if !self.machine.is_lent() {
+                self.machine.sweep(now);
+                self.sweep_blocked(now);
+            }
+            self.calls.drop_abandoned();
             self.sync_in_background();
         }
         Ok(())
@@ -239,103 +232,53 @@ impl Group {
 
     fn step(&mut self) -> Result<(), Exit> {
         self.advance()?;
-        if let Some(start) = self.replica.begin_epoch(|effects| self.machine.apply(effects))? {
-            tracing::warn!(group = %self.id, index = start.index, "recovering the Raft group from this replica");
-            return Err(Exit::Bootstrap(start));
-        }
         if !self.replica.is_leader() {
-            self.refuse_queued();
-        } else if self.may_execute() && (!self.queue.is_empty() || self.expire_at == 0) {
+            self.refuse_calls();
+        } else if self.has_work() {
             self.apply_limits();
             self.execute_batch()?;
             self.advance()?;
         }
         self.send_messages();
+        if !self.machine.is_lent() {
+            self.maintain_data()?;
+        }
+        self.start_write();
+        Ok(())
+    }
+
+    fn maintain_data(&mut self) -> Result<(), Exit> {
+        if let Some(start) = self.replica.begin_epoch(|effects| self.machine.apply(effects))? {
+            tracing::warn!(group = %self.id, index = start.index, "recovering the Raft group from this replica");
+            return Err(Exit::Bootstrap(start));
+        }
         if self.replica.is_serving() {
             self.wake_blocked();
         }
         self.announce_hook_jobs();
         self.apply_limits();
         self.begin_snapshot_if_due();
-        self.start_write();
         Ok(())
     }
 
     /// Applies committed entries and releases their replies.
     fn advance(&mut self) -> Result<(), Reset> {
-        self.replica.advance(|effects| self.machine.apply(effects))?;
-        while let Some(batch) = self.batches.pop_front_if(|batch| self.replica.has_passed(batch.barrier) != Some(false))
-        {
-            if self.replica.has_passed(batch.barrier).is_some() {
-                batch.events.into_iter().for_each(HeldEvents::release);
-                batch.responses.into_iter().for_each(|(respond, response)| drop(respond.send(response)));
-            }
-        }
+        self.replica.advance()?;
+        self.update_data()?;
+        self.release_batches();
         Ok(())
     }
 
     fn log_leader_change(&mut self) {
         let term = self.replica.leader().map(|_| self.replica.term());
         if std::mem::replace(&mut self.logged_term, term) != term {
-            let keyspace = self.machine.store.keyspaces.get(self.id.keyspace).map(|rule| rule.name.as_str());
+            let view = self.groups.view.load();
+            let keyspace = view.keyspaces.get(self.id.keyspace).map(|rule| rule.name.as_str());
             match self.replica.leader() {
                 Some(leader) => tracing::info!(keyspace, group = %self.id, %leader, term, "Raft leader elected"),
                 None => tracing::info!(keyspace, group = %self.id, "Raft group has no leader"),
             }
         }
-    }
-
-    fn refuse_queued(&mut self) {
-        for (_, respond) in self.queue.drain(..) {
-            let _ = respond.send(GroupResponse::Refused(self.replica.leader().cloned()));
-        }
-    }
-
-    fn may_execute(&self) -> bool {
-        self.replica.is_serving() && self.batches.len() < BATCHES_MAX && !self.replica.is_backlogged()
-    }
-
-    fn execute_batch(&mut self) -> Result<(), Reset> {
-        let (clock, mut responses, mut reply_bytes) = (self.groups.clock, Vec::with_capacity(self.queue.len()), 0);
-        let now = clock.unix_ms();
-        self.machine.store.keyspaces = self.groups.view.load().keyspaces.clone();
-        self.machine.begin_events(&self.listeners.load(), now);
-        if self.expire_at == 0 {
-            let next = self.machine.expire(now).unwrap_or(UnixMs::MAX);
-            // A backlog of expired keys continues with the next batch.
-            self.expire_at = if next <= now + 1 && self.machine.batch_bytes() > 0 { 0 } else { next };
-        }
-        while let Some((request, respond)) = self.queue.pop_front() {
-            let (GroupRequest::Call(call), false) = (&*request, respond.is_closed()) else { continue };
-            let response = self.machine.execute(call, now);
-            if let GroupResponse::Replies(replies) = &response {
-                reply_bytes += replies.bytes.len();
-            }
-            if injected_bug!(UnconfirmedRead) && !call.task.writes() {
-                let _ = respond.send(response);
-                continue;
-            }
-            responses.push((respond, response));
-            if self.machine.is_incomplete
-                || self.machine.batch_bytes() + reply_bytes >= BATCH_BYTES_TARGET
-                || clock.unix_ms() >= now + BATCH_MS_TARGET
-            {
-                break;
-            }
-        }
-        let events = self.hold_events(now);
-        let effects = self.machine.take_effects();
-        if self.machine.is_incomplete || effects.as_ref().is_some_and(|effects| effects.len() > VALUE_BYTES_MAX) {
-            responses
-                .pop()
-                .into_iter()
-                .for_each(|(respond, _)| drop(respond.send(GroupResponse::Failed(ENTRY_TOO_LARGE.into()))));
-            return Err(Reset::Reload);
-        }
-        if effects.is_some() || !responses.is_empty() {
-            self.batches.push_back(Batch { barrier: self.replica.propose(effects)?, events, responses });
-        }
-        Ok(())
     }
 
     fn send_messages(&mut self) {
@@ -367,12 +310,9 @@ impl Group {
 
     fn sync_in_background(&mut self) {
         if let Some(log) = self.files.log.clone().filter(|log| !log.is_synced() && self.groups.fsync == Fsync::EverySec)
-            && !std::mem::replace(&mut self.is_syncing, true)
+            && self.sync.is_none()
         {
-            self.spawn(self.groups.blocking(move || log.sync()), |group, result| {
-                group.is_syncing = false;
-                Ok(result?)
-            });
+            self.sync = Some(self.groups.blocking(move || log.sync()));
         }
     }
 }

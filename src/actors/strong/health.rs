@@ -31,6 +31,14 @@ impl LocalGroup {
         format!("shard {} of keyspace `{}`: {problem}", self.id.shard, self.keyspace)
     }
 
+    /// Why the group serves no requests.
+    pub(crate) fn outage(&self) -> Option<&'static str> {
+        match self.survey.leader() {
+            None => Some("there is no leader"),
+            Some(_) => (!self.survey.can_commit()).then_some("the leader cannot commit: too few voters are up to date"),
+        }
+    }
+
     pub(crate) fn not_safe_to_stop(&self) -> Option<String> {
         match self.survey.leader() {
             None => Some(self.problem("there is no leader")),

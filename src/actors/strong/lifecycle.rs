@@ -135,11 +135,12 @@ impl Lifecycle {
     }
 
     async fn clean_up(&mut self, group: Group, exit: Exit) -> Result<(), Exit> {
-        let Group { mut files, mut machine, snapshots, replica, .. } = group;
+        let Group { mut files, machine, snapshots, replica, .. } = group;
+        let machine = machine.into_inner();
         let (id, replica, is_final) =
             (self.id, replica.id(), matches!(exit, Exit::Closed | Exit::Reset(Reset::Removed)));
         let download;
-        (self.installed, download) = snapshots.downloaded.unzip();
+        (self.installed, download) = snapshots.transfers.downloaded.unzip();
         // The closure also frees the data, which can take long.
         let work = move || match exit {
             Exit::Disk(error) => Err(error),
@@ -156,7 +157,7 @@ impl Lifecycle {
             Exit::Reset(Reset::Install(state)) => download.map_or(Ok(()), |file| install(&mut files, state, &file)),
             Exit::Bootstrap(at) => {
                 let file = files.create_snapshot()?;
-                write_snapshot(&file, &at, &mut machine)?;
+                write_snapshot(&file, &at, &mut machine.expect("a replica starts a group only with its data"))?;
                 install(&mut files, HardState { replica, term: at.term, vote: 0, commit: 0 }, &file)
             }
         };

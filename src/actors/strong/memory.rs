@@ -91,7 +91,9 @@ impl Group {
 
     /// Removes a stopping replica from the node's totals.
     pub(super) fn release_memory(&mut self) {
-        self.report_counters();
+        if !self.machine.is_lent() {
+            self.report_counters();
+        }
         self.report_memory(0, 0);
     }
 

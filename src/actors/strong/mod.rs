@@ -1,6 +1,7 @@
 //! Runs this node's replicas of the Raft groups behind strong keyspaces. Each replica is a task with a mailbox on one
 //! data arbiter. The rules are in `cluster::raft` and `storage::strong`.
 
+mod batch;
 mod blocking;
 mod client;
 mod counts;
@@ -8,8 +9,10 @@ mod events;
 mod group;
 mod health;
 mod lifecycle;
+mod machine;
 mod memory;
 mod snapshots;
+mod transfer;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -37,6 +40,7 @@ use crate::cluster::raft::placement::wanted_nodes;
 use crate::config::Fsync;
 use crate::disk::{FileSystem, Space};
 use crate::protocol::keyspace::GroupId;
+use crate::protocol::lua::timer::ScriptControl;
 use crate::protocol::strong::call::{GroupRequest, GroupResponse};
 use crate::protocol::strong::message::Envelope;
 
@@ -57,6 +61,7 @@ pub(crate) struct Groups {
     pub(crate) files: Option<Arc<dyn FileSystem>>,
     pub(crate) space: Option<Arc<Space>>,
     pub(crate) memory: Arc<NodeMemory>,
+    pub(crate) scripts: Arc<ScriptControl>,
     pub(crate) fsync: Fsync,
     pub(crate) compaction_bytes: u64,
     pub(crate) value_bytes_max: usize,
@@ -144,6 +149,8 @@ impl Groups {
 
     /// Stops the replicas and syncs their logs.
     pub(crate) async fn close(&self) {
+        // A script on another thread would keep its arbiter from stopping.
+        self.scripts.kill();
         let mailboxes = self.running.mailboxes.load_full();
         let closing = mailboxes.values().filter(|mailbox| mailbox.send(Input::Close).is_ok());
         if timeout(CLOSE_MAX, join_all(closing.map(|mailbox| mailbox.closed()))).await.is_err() {
@@ -151,7 +158,7 @@ impl Groups {
         }
     }
 
-    /// Starts disk work on another thread.
+    /// Starts disk work, or other slow work, on another thread.
     fn blocking<T: Send + 'static, F: FnOnce() -> io::Result<T> + Send + 'static>(
         &self,
         work: F,

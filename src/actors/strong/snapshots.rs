@@ -1,22 +1,17 @@
-//! Writes a replica's snapshots page by page, and copies them between replicas.
+//! Writes a replica's snapshots page by page, which compacts its log.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
-use super::Groups;
-use super::group::{Group, Respond};
-use crate::base::limits::REQUEST_TIMEOUT;
-use crate::cluster::raft::SnapshotOffer;
-use crate::disk::raft::{BlockReader, BlockWriter};
-use crate::disk::{Counted, Room};
-use crate::protocol::keyspace::GroupId;
-use crate::protocol::native::{decode_payload, encode_payload};
-use crate::protocol::strong::call::{GroupRequest, GroupResponse};
-use crate::protocol::strong::log::{Checkpoint, ReplicaId};
+use super::group::Group;
+use super::transfer::Transfers;
+use crate::disk::Counted;
+use crate::disk::raft::BlockWriter;
+use crate::protocol::native::encode_payload;
+use crate::protocol::strong::log::Checkpoint;
 use crate::storage::SnapshotCursor;
 
 /// The least time between two compactions for lack of disk space.
@@ -36,34 +31,38 @@ enum Stage {
     Installing(Checkpoint),
 }
 
-/// An open snapshot that another replica is downloading. It stays readable when a newer one replaces it.
-struct Upload {
-    file: BlockReader,
-    /// The snapshot's index and the number of the next block.
-    next: (u64, u64),
-    used_at: Instant,
-}
-
 #[derive(Default)]
 pub(super) struct Snapshots {
     stage: Stage,
     begun_at: Option<Instant>,
     written: Option<Counted>,
-    uploads: BTreeMap<ReplicaId, Upload>,
-    is_downloading: bool,
-    pub(super) downloaded: Option<(SnapshotOffer, Arc<BlockWriter>)>,
+    /// The snapshot that is being written may hold changes that were undone.
+    is_invalid: bool,
+    /// The largest size of the data since the last snapshot began. Until then, the files stand for it.
+    peak_bytes: Option<u64>,
+    pub(super) transfers: Transfers,
 }
 
 impl Snapshots {
-    pub(super) fn close_unused(&mut self, now: Instant) {
-        self.uploads.retain(|_, upload| now < upload.used_at + 2 * REQUEST_TIMEOUT);
+    pub(super) fn invalidate(&mut self) {
+        self.is_invalid = true;
     }
 }
 
 impl Group {
     pub(super) fn begin_snapshot_if_due(&mut self) {
-        if matches!(self.snapshots.stage, Stage::None) && (self.replica.wants_snapshot() || self.needs_compaction()) {
-            self.snapshots.stage = Stage::Writing;
+        if self.snapshots.is_invalid
+            && let Stage::Written { file, .. } = &self.snapshots.stage
+        {
+            self.discard_snapshot(file.clone());
+            (self.snapshots.stage, self.snapshots.written) = (Stage::None, None);
+        }
+        let has_shrunk = self.has_shrunk();
+        if matches!(self.snapshots.stage, Stage::None)
+            && (self.replica.wants_snapshot() || self.needs_compaction(has_shrunk))
+        {
+            (self.snapshots.stage, self.snapshots.is_invalid) = (Stage::Writing, false);
+            self.snapshots.peak_bytes = Some(0);
             self.snapshots.begun_at = Some(self.groups.clock.monotonic());
             self.snapshots.written = self.groups.space.as_ref().map(|space| space.begin_snapshot());
             let (at, (head, cursor)) = (self.replica.begin_snapshot(), self.machine.begin_snapshot());
@@ -79,12 +78,20 @@ impl Group {
         }
     }
 
-    fn needs_compaction(&self) -> bool {
+    /// Returns true if more than half of the data has been deleted since the last snapshot, and that is worth freeing.
+    fn has_shrunk(&mut self) -> bool {
+        let ((snapshot, logs), live) = (self.files.sizes(), self.machine.store.live_bytes() as u64);
+        let peak = self.snapshots.peak_bytes.get_or_insert(snapshot + logs);
+        *peak = live.max(*peak);
+        (*peak).min(snapshot + logs) > 2 * live + self.groups.compaction_bytes / 2
+    }
+
+    fn needs_compaction(&self, has_shrunk: bool) -> bool {
         // Different thresholds keep the replicas of a group from compacting at the same time.
         let threshold = self.groups.compaction_bytes + self.replica.id() % self.groups.compaction_bytes / 2;
-        let is_due = self.files.needs_compaction(threshold);
+        let is_due = has_shrunk || self.files.needs_compaction(threshold);
         let Some(space) = &self.groups.space else { return is_due };
-        let ((snapshot, logs), live) = (self.files.sizes(), self.machine.store.memory_bytes() as u64);
+        let ((snapshot, logs), live) = (self.files.sizes(), self.machine.store.live_bytes() as u64);
         let has_paused = || self.snapshots.begun_at.is_none_or(|at| self.groups.clock.monotonic() >= at + PAUSE_MIN);
         (is_due || space.needs_compaction(snapshot, logs, live) && has_paused())
             && space.fits(live.min(snapshot + logs))
@@ -92,7 +99,9 @@ impl Group {
 
     fn write_page(&mut self, at: Checkpoint, file: Arc<BlockWriter>, mut cursor: SnapshotCursor) {
         let mut page = Vec::new();
-        self.machine.store.continue_snapshot(&mut cursor, &mut page);
+        if !self.snapshots.is_invalid {
+            self.machine.store.continue_snapshot(&mut cursor, &mut page);
+        }
         let (is_last, executed) = (page.is_empty(), self.replica.executed());
         self.snapshots.written.iter_mut().for_each(|written| written.add(page.len() as u64));
         let space = self.groups.space.clone();
@@ -113,7 +122,9 @@ impl Group {
     /// Returns the snapshot that the next log write must install.
     pub(super) fn snapshot_to_install(&mut self) -> Option<Arc<BlockWriter>> {
         let Stage::Written { at, file, executed } = &self.snapshots.stage else { return None };
-        let file = (*executed <= self.replica.applied().index).then(|| file.clone())?;
+        // While the data is lent, an undo that invalidates the snapshot may be waiting.
+        let is_valid = !self.snapshots.is_invalid && !self.machine.is_lent();
+        let file = (is_valid && *executed <= self.replica.applied().index).then(|| file.clone())?;
         self.snapshots.stage = Stage::Installing(at.clone());
         self.replica.request_sync();
         Some(file)
@@ -131,84 +142,14 @@ impl Group {
         }
     }
 
-    /// Answers [`GroupRequest::ReadSnapshot`]. Dropping `respond` makes the reader wait for the next offer.
-    pub(super) fn upload(&mut self, reader: ReplicaId, (index, number): (u64, u64), respond: Respond) {
-        let open = self.snapshots.uploads.remove(&reader).filter(|upload| upload.next == (index, number));
-        if open.is_none() && number > 0 {
-            return;
-        }
+    pub(super) fn discard_snapshot(&mut self, file: Arc<BlockWriter>) {
         let files = self.files.clone();
-        let read = move || {
-            let mut file = open.map_or_else(|| files.open_snapshot(), |upload| Ok(upload.file))?;
-            Ok((file.expect_block()?, file))
-        };
-        self.spawn(self.groups.blocking(read), move |group, result| {
-            match result {
-                Ok((block, _))
-                    if number == 0 && !decode_payload(&block).is_ok_and(|at: Checkpoint| at.index == index) => {}
-                Ok((block, file)) => {
-                    let upload = Upload { file, next: (index, number + 1), used_at: group.groups.clock.monotonic() };
-                    group.snapshots.uploads.insert(reader, upload);
-                    let _ = respond.send(GroupResponse::Block(block.into()));
-                }
-                Err(error) => {
-                    tracing::warn!(group = %group.id, %error, "cannot read the Raft snapshot; writing a new one");
-                    group.replica.request_snapshot();
-                }
-            }
-            Ok(())
-        });
-    }
-
-    pub(super) fn download(&mut self, offer: SnapshotOffer) {
-        let lacks_space = self.groups.space.as_ref().is_some_and(|space| space.room() == Room::Critical);
-        if lacks_space || std::mem::replace(&mut self.snapshots.is_downloading, true) {
-            return;
-        }
-        let (groups, id, reader, files) = (self.groups.clone(), self.id, self.replica.id(), self.files.clone());
-        let work = async move {
-            let file = groups.blocking(move || files.create_snapshot()).await?;
-            io::Result::Ok((copy(&groups, id, reader, &offer, &file).await?.then_some(offer), file))
-        };
-        self.spawn(work, |group, result| {
-            let (offer, file) = result?;
-            if let Some(offer) = offer
-                && let Err(install) = group.replica.accept_snapshot(offer.clone())
-            {
-                group.snapshots.downloaded = Some((offer, file));
-                return Err(install.into());
-            }
-            group.snapshots.is_downloading = false;
-            let files = group.files.clone();
-            group.spawn(group.groups.blocking(move || files.discard_snapshot(&file)), |_, result| Ok(result?));
-            Ok(())
-        });
+        self.spawn(self.groups.blocking(move || files.discard_snapshot(&file)), |_, result| Ok(result?));
     }
 }
 
 /// Appends a block, and syncs the file after the empty block that ends it.
-fn append(file: &BlockWriter, block: &[u8]) -> io::Result<()> {
+pub(super) fn append(file: &BlockWriter, block: &[u8]) -> io::Result<()> {
     file.append(block)?;
     if block.is_empty() { file.sync() } else { Ok(()) }
-}
-
-/// Returns false if the sender stopped answering.
-async fn copy(
-    groups: &Groups,
-    id: GroupId,
-    reader: ReplicaId,
-    offer: &SnapshotOffer,
-    file: &Arc<BlockWriter>,
-) -> io::Result<bool> {
-    for block in 0.. {
-        let request = Arc::new(GroupRequest::ReadSnapshot { reader, index: offer.index, block });
-        let response = timeout(REQUEST_TIMEOUT, groups.ask(&offer.node, id, &request)).await;
-        let Ok(GroupResponse::Block(bytes)) = response else { return Ok(false) };
-        let (file, is_last) = (file.clone(), bytes.is_empty());
-        groups.blocking(move || append(&file, &bytes)).await?;
-        if is_last {
-            break;
-        }
-    }
-    Ok(true)
 }

@@ -6,15 +6,17 @@ mod members;
 pub(crate) mod placement;
 mod receive;
 mod recovery;
+mod rewind;
 pub(crate) mod survey;
 #[cfg(test)]
 mod tests;
 mod timer;
 mod writes;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
 use raft::{Config, RawNode, StateRole};
 
@@ -39,7 +41,7 @@ const INFLIGHT_MESSAGES_MAX: usize = 32;
 /// Why a replica cannot continue with its state in memory.
 #[derive(Debug)]
 pub(crate) enum Reset {
-    /// It executed entries that another leader has replaced, and must reload its data from disk.
+    /// Its data has changes that it cannot undo, and must be reloaded from disk.
     Reload,
     /// It must replace its files with the downloaded snapshot.
     Install(HardState),
@@ -49,6 +51,21 @@ pub(crate) enum Reset {
     Diverged,
     /// The group was recovered from another replica.
     Superseded,
+}
+
+/// A change that brings the data up to date with the log.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Update {
+    /// Apply committed effects that this replica did not execute.
+    Apply(Bytes),
+    /// Undo the executed entries after this index.
+    UndoAfter(u64),
+}
+
+impl Update {
+    pub(crate) fn bytes(&self) -> usize {
+        if let Self::Apply(effects) = self { effects.len() } else { 0 }
+    }
 }
 
 /// What the node's memory and disk allow a replica.
@@ -95,6 +112,15 @@ pub(crate) struct Replica {
     pub(crate) outbox: Vec<(NodeId, Envelope)>,
     /// The index and term of the last entry that this replica executed as leader.
     executed: (u64, u64),
+    /// What the data still lacks, in order. The other methods assume that it is done.
+    updates: VecDeque<Update>,
+    update_bytes: usize,
+    /// The index and term of the last entry that was undone but is still in the log.
+    rewound: (u64, u64),
+    /// The last tick at which an entry committed, or none waited.
+    committed_at: u64,
+    /// A call is running on another thread, and would be lost with the leadership.
+    pub(crate) is_executing: bool,
     reads_started: u64,
     reads_confirmed: u64,
     /// Every member has the log up to this index.
@@ -139,6 +165,11 @@ impl Replica {
             },
             outbox: Vec::new(),
             executed: (0, 0),
+            updates: VecDeque::new(),
+            update_bytes: 0,
+            rewound: (0, 0),
+            committed_at: 0,
+            is_executing: false,
             reads_started: 0,
             reads_confirmed: 0,
             replicated: 0,
@@ -250,12 +281,15 @@ impl Replica {
         (self.is_leader() && barrier.term == self.term()).then_some(is_committed)
     }
 
-    /// Collects the library's output. `apply` receives the committed effects that this replica did not execute.
-    pub(crate) fn advance(&mut self, mut apply: impl FnMut(&[u8]) -> Option<()>) -> Result<(), Reset> {
-        let (index, term) = self.executed;
-        if index > self.applied().index && !self.node.raft.raft_log.match_term(index, term) {
-            return Err(Reset::Reload);
-        }
+    /// Takes the changes that the data needs.
+    pub(crate) fn take_updates(&mut self) -> VecDeque<Update> {
+        self.update_bytes = 0;
+        std::mem::take(&mut self.updates)
+    }
+
+    /// Collects the library's output.
+    pub(crate) fn advance(&mut self) -> Result<(), Reset> {
+        self.undo_replaced_entries();
         while self.node.has_ready() {
             let mut ready = self.node.ready();
             self.queue_write(&mut ready);
@@ -276,7 +310,8 @@ impl Replica {
                     // A restart must not bring back voters that have deleted their data.
                     self.request_sync();
                 } else if entry.index > self.executed.0 {
-                    apply(&entry.data).ok_or(Reset::Reload)?;
+                    self.update_bytes += entry.data.len();
+                    self.updates.push_back(Update::Apply(entry.data));
                 }
             }
             self.node.advance_apply();

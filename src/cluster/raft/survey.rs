@@ -44,6 +44,18 @@ impl Survey {
         })
     }
 
+    /// Returns true if there is a leader, and a majority of voters that answer and have all committed entries.
+    pub(crate) fn can_commit(&self) -> bool {
+        let Some(leader) = self.leader() else { return false };
+        let can_append = |id: &&ReplicaId| {
+            let lag = leader.members.iter().find(|member| member.replica == **id).and_then(|member| member.lag);
+            lag.is_some_and(|lag| lag <= leader.last_index - leader.commit_index)
+                && self.replicas.values().any(|status| status.replica == **id)
+        };
+        let is_majority = |voters: &[ReplicaId]| 2 * voters.iter().filter(can_append).count() > voters.len();
+        is_majority(&leader.voters) && (leader.outgoing.is_empty() || is_majority(&leader.outgoing))
+    }
+
     /// Returns true if the node's replica votes and has nearly all of the leader's log.
     pub(crate) fn is_current(&self, node: &NodeId) -> bool {
         self.leader().zip(self.replicas.get(node)).is_some_and(|(leader, status)| {
@@ -57,6 +69,7 @@ impl Survey {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::strong::call::MemberStatus;
 
     /// Each replica is given by its ID and the term and index of its last entry. The voters are 1, 2 and 3.
     fn survey(replicas: &[(ReplicaId, u64, u64)], outgoing: &[ReplicaId]) -> Survey {
@@ -72,6 +85,19 @@ mod tests {
     #[test]
     fn best_log_has_the_latest_term_and_then_the_most_entries() {
         assert_eq!(survey(&[(1, 2, 90), (2, 3, 11), (3, 3, 10)], &[]).best().unwrap().1.replica, 2);
+    }
+
+    #[test]
+    fn leader_cannot_commit_while_its_only_live_follower_lacks_committed_entries() {
+        let can_commit = |lag_of_second| {
+            let mut survey = survey(&[(1, 1, 10), (2, 1, 2)], &[]);
+            let (node, leader) = survey.replicas.iter_mut().next().unwrap();
+            let member = |(replica, lag)| MemberStatus { replica, node: node.clone(), is_voter: true, lag: Some(lag) };
+            leader.members = [(1, 0), (2, lag_of_second), (3, 1)].map(member).into();
+            (leader.leader, leader.commit_index) = (Some(node.clone()), 9);
+            survey.can_commit()
+        };
+        assert!(can_commit(1) && !can_commit(8));
     }
 
     #[test]

@@ -23,7 +23,7 @@ fn run(voters: &[ReplicaId], outgoing: &[ReplicaId], write_ticks: u64) -> Vec<Re
             if tick.is_multiple_of(write_ticks) {
                 replica.finish_write();
             }
-            replica.tick().unwrap();
+            replica.tick(|_| false).unwrap();
         }
         while deliver(&mut replicas) {}
     }
@@ -34,7 +34,7 @@ fn run(voters: &[ReplicaId], outgoing: &[ReplicaId], write_ticks: u64) -> Vec<Re
 fn deliver(replicas: &mut Vec<Replica>) -> bool {
     let mut messages = Vec::new();
     for replica in replicas.iter_mut() {
-        replica.advance(|_| Some(())).unwrap();
+        replica.advance().unwrap();
         assert!(!replica.is_leader() || replica.members().is_voter(replica.id()));
         replica.take_write();
         messages.append(&mut replica.outbox);

@@ -5,6 +5,7 @@
 use raft::SnapshotStatus;
 
 use super::{ELECTION_TICKS, Replica, Reset};
+use crate::base::id::NodeId;
 use crate::protocol::strong::message::Body;
 
 /// The largest multiple of the election timeout.
@@ -28,7 +29,8 @@ impl Replica {
         }
     }
 
-    pub(crate) fn tick(&mut self) -> Result<(), Reset> {
+    /// The silence of a node for which `is_blocked` is true causes no election.
+    pub(crate) fn tick(&mut self, is_blocked: impl Fn(&NodeId) -> bool) -> Result<(), Reset> {
         if self.is_idle {
             return Ok(());
         } else if self.is_empty() && !self.is_wanted() {
@@ -41,6 +43,7 @@ impl Replica {
         // Repeated elections wait longer, because slow disks can delay every vote beyond the timeout.
         let backoff = self.term().saturating_sub(self.node.raft.raft_log.last_term() + 1).clamp(1, BACKOFF_MAX);
         self.node.raft.set_randomized_election_timeout(backoff as usize * (ELECTION_TICKS as usize + 2 * (rank + 1)));
+        self.excuse(is_blocked);
         // A candidate's log must be on disk.
         if self.is_leader() || self.writes.is_empty() && !self.is_fenced() {
             self.node.tick();
@@ -55,8 +58,20 @@ impl Replica {
             self.broadcast(&Body::Hello);
         }
         self.node.mut_store().trim(self.replicated, kept_bytes);
+        self.rewind_for_snapshot();
         self.commit_at_tick = self.node.raft.raft_log.committed;
         Ok(())
+    }
+
+    fn excuse(&mut self, is_blocked: impl Fn(&NodeId) -> bool) {
+        let blocked = self.members().nodes.iter().filter(|(_, node)| is_blocked(node)).map(|(id, _)| *id);
+        for id in Vec::from_iter(blocked) {
+            if id == self.node.raft.leader_id {
+                self.node.raft.election_elapsed = 0;
+            } else if let Some(progress) = self.node.raft.mut_prs().get_mut(id) {
+                progress.recent_active = true;
+            }
+        }
     }
 
     fn tick_leader(&mut self) {
@@ -66,6 +81,9 @@ impl Replica {
             for id in Vec::from_iter(self.members().nodes.keys().copied()) {
                 self.node.report_snapshot(id, SnapshotStatus::Failure);
             }
+        }
+        if self.is_executing {
+            return self.wake();
         }
         self.follow_placement();
         if self.ticks >= self.active_at + IDLE_AFTER_TICKS && self.has_nothing_to_do() {

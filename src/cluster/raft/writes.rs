@@ -6,9 +6,10 @@ use raft::eraftpb::{Message, MessageType};
 use super::Replica;
 use crate::protocol::strong::log::{Checkpoint, HardState, LogBlock, LogEntry};
 
-/// A leader whose write takes longer hands its leadership over.
+/// A leader whose write takes longer hands its leadership over. A large write gets a further tick per this many bytes.
 const SLOW_WRITE_TICKS: u64 = 40;
-/// Bounds of the bytes waiting for the disk at which a replica takes no more entries.
+const SLOW_BYTES_PER_TICK: usize = 1 << 20;
+/// Bounds of the bytes waiting for the disk, or to be applied, at which a replica takes no more entries.
 const BACKLOG_BYTES_MIN: usize = 4 << 20;
 const BACKLOG_BYTES_MAX: usize = 64 << 20;
 
@@ -54,13 +55,15 @@ impl Writes {
 
 impl Replica {
     pub(super) fn may_lead(&self) -> bool {
-        !self.is_stopping
-            && !self.limits.is_disk_full
-            && self.writes.in_flight.as_ref().is_none_or(|write| self.ticks < write.started_at + SLOW_WRITE_TICKS)
+        let is_slow = |write: &Waiting| {
+            self.ticks >= write.started_at + SLOW_WRITE_TICKS + (write.bytes / SLOW_BYTES_PER_TICK) as u64
+        };
+        !self.is_stopping && !self.limits.is_disk_full && !self.writes.in_flight.as_ref().is_some_and(is_slow)
     }
 
     pub(crate) fn is_backlogged(&self) -> bool {
-        self.writes.waiting.bytes >= self.limits.log_bytes_max.clamp(BACKLOG_BYTES_MIN, BACKLOG_BYTES_MAX)
+        self.writes.waiting.bytes.max(self.update_bytes)
+            >= self.limits.log_bytes_max.clamp(BACKLOG_BYTES_MIN, BACKLOG_BYTES_MAX)
     }
 
     /// Returns true until the replica has its first snapshot. It has no files and no vote until then.

@@ -88,6 +88,32 @@ pub(crate) fn pattern_prefixes(op: &Op) -> Vec<&[u8]> {
     if is_sort && resolve(op, &mut args).is_ok() { sort::pattern_prefixes(&args) } else { Vec::new() }
 }
 
+/// Returns true for the name of a command that computes its result from whole values, and writes only its first key.
+pub(crate) fn combines_keys(name: &[u8]) -> bool {
+    const NAMES: [&str; 19] = [
+        "pfcount",
+        "pfmerge",
+        "sdiff",
+        "sdiffstore",
+        "sinter",
+        "sintercard",
+        "sinterstore",
+        "sort",
+        "sort_ro",
+        "sunion",
+        "sunionstore",
+        "zdiff",
+        "zdiffstore",
+        "zinter",
+        "zintercard",
+        "zinterstore",
+        "zrangestore",
+        "zunion",
+        "zunionstore",
+    ];
+    NAMES.iter().any(|known| super::is(name, known))
+}
+
 /// The command name in a generic operation, as the client wrote it.
 #[inline]
 pub(crate) fn name(op: &Op) -> Option<&[u8]> {

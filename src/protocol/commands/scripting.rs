@@ -51,10 +51,10 @@ pub(super) const COMMANDS: &[Command] = &[
                 .flags("noscript", "@slow @scripting")
                 .tips("request_policy:all_nodes response_policy:all_succeeded")
                 .about(GROUP, "2.6.0", "O(N)", "Empty the script cache of all nodes"),
-            Command::new("script|kill", 2, kill)
+            Command::new("script|kill", 2, defer)
                 .flags("noscript allow_busy", "@slow @scripting")
                 .tips("request_policy:all_shards response_policy:one_succeeded")
-                .about(GROUP, "2.6.0", "O(1)", "Has no effect: scripts stop at their time limit"),
+                .about(GROUP, "2.6.0", "O(1)", "Stop and undo the long scripts on all nodes"),
             Command::new("script|debug", 3, debug).flags("noscript", "@slow @scripting").about(
                 GROUP,
                 "3.2.0",
@@ -117,10 +117,6 @@ fn flush(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
     defer(args, context)
 }
 
-fn kill(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Err("NOTBUSY No scripts in execution right now.".into())
-}
-
 fn debug(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     if is(&args[2], "no") { answer(Value::OK) } else { Err("ERR the Lua debugger is not supported".into()) }
 }
@@ -134,6 +130,8 @@ fn help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
         "    Check whether scripts are cached.",
         "FLUSH [ASYNC|SYNC]",
         "    Empty the script cache of all nodes.",
+        "KILL",
+        "    Stop and undo the long scripts on all nodes.",
     ];
     answer(Value::Array(lines.map(Value::simple).into()))
 }

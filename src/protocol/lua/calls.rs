@@ -15,12 +15,6 @@ use crate::protocol::resp::session::SessionCommand;
 use crate::protocol::resp::subscriptions::PubSubCommand;
 use crate::protocol::resp::value::Value;
 
-/// The running time of a script.
-pub(crate) const TIME_MAX_MS: u64 = 1_000;
-/// Bounds a script even if the clock stands still, as in the simulator.
-pub(crate) const CHECKS_MAX: u32 = 10_000_000;
-pub(crate) const TIME_LIMIT: &str = "ERR the script exceeded its time limit, nothing was done";
-
 const READ_ONLY: &str = "ERR Write commands are not allowed from read-only scripts.";
 const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
 

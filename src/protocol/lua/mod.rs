@@ -13,6 +13,7 @@ mod run;
 pub(crate) mod script;
 mod state;
 mod strings;
+pub(crate) mod timer;
 mod values;
 
 pub(crate) use run::{Failure, Host, MEMORY_LIMIT, execute};

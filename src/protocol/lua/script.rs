@@ -1,7 +1,11 @@
 //! A script, and the generic operation that takes it to a coordinator.
 //!
 //! The operation's arguments are `eval`, the optional [`RunInputs`], the SHA-1, the source, the user's rights, the number
-//! of `KEYS`, and then `KEYS` and `ARGV`. Only nodes build such operations, so the coordinator trusts them.
+//! of `KEYS`, and then `KEYS` and `ARGV`. Only nodes build such operations, so the coordinator trusts them. In a
+//! transaction, only the first use of a script has its source.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
@@ -24,6 +28,11 @@ pub(crate) const RERUN: &str = "RERUN \0";
 /// The internal error for a script that had no effect, because it needs more than its store. It must run again as a
 /// transaction.
 pub(crate) const NEEDS_LOCKS: &str = "RERUN \0!";
+
+/// The positions of two arguments after the name.
+const SHA_AT: usize = 1;
+const SOURCE_AT: usize = 2;
+const EMPTY_SHA: &[u8] = b"da39a3ee5e6b4b0d3255bfef95601890afd80709";
 
 /// A SHA-1 in lower-case hexadecimal.
 pub(crate) type Sha = [u8; 40];
@@ -157,7 +166,59 @@ impl<'a> Call<'a> {
         };
         let key_count = u32::from_le_bytes(rest.next()?.try_into().ok()?) as usize;
         Some(Self { inputs, sha, source, user, key_count, args: rest.collect() })
-            .filter(|call| key_count <= call.args.len())
+            .filter(|call| key_count <= call.args.len() && !is_omitted(sha, source))
+    }
+}
+
+fn is_omitted(sha: &[u8], source: &[u8]) -> bool {
+    source.is_empty() && sha != EMPTY_SHA
+}
+
+fn sha_and_source(op: &Op) -> Option<(&[u8], &[u8])> {
+    let mut rest = arguments(&op.value).filter(|_| matches!(op.act, OpKind::Command { .. }))?;
+    rest.nth(SHA_AT).zip(rest.next())
+}
+
+fn with_source(op: &Op, source: &[u8]) -> Option<Op> {
+    let mut rest = &op.value[..];
+    let declared = take_varint(&mut rest)?;
+    let mut all: ArgRefs<'_> = parts(rest).collect();
+    *all.get_mut(declared + 1 + SOURCE_AT)? = source;
+    Some(Op { value: encode(declared, &all), ..op.clone() })
+}
+
+/// Returns true for a script that relies on an earlier one for its source.
+pub(crate) fn lacks_source(op: &Op) -> bool {
+    sha_and_source(op).is_some_and(|(sha, source)| is_omitted(sha, source))
+}
+
+/// The sources of a transaction's scripts so far, by SHA-1.
+#[derive(Default)]
+pub(crate) struct Sources(BTreeMap<Bytes, Bytes>);
+
+impl Sources {
+    /// Returns the source if an earlier operation had it. Otherwise remembers it.
+    fn recall(&mut self, op: &Op) -> Option<&Bytes> {
+        let (sha, source) = sha_and_source(op)?;
+        if self.0.contains_key(sha) {
+            return self.0.get(sha);
+        } else if !source.is_empty() {
+            self.0.insert(op.value.slice_ref(sha), op.value.slice_ref(source));
+        }
+        None
+    }
+
+    /// Removes a source that an earlier operation had, and returns its length.
+    pub(crate) fn omit(&mut self, op: &mut Op) -> usize {
+        let Some(shorter) = self.recall(op).and_then(|_| with_source(op, b"")) else { return 0 };
+        std::mem::replace(op, shorter).value.len() - op.value.len()
+    }
+
+    /// The inverse of [`Self::omit`].
+    #[inline]
+    pub(crate) fn complete<'a>(&mut self, op: &'a Op) -> Cow<'a, Op> {
+        let source = self.recall(op).filter(|_| lacks_source(op));
+        source.and_then(|source| with_source(op, source)).map_or(Cow::Borrowed(op), Cow::Owned)
     }
 }
 

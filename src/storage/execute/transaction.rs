@@ -155,6 +155,7 @@ impl<M: Mutated> Transaction for KeyTransaction<'_, M> {
             return self.delete();
         }
         let Some(previous) = self.store.tables[table].peek(key).map(PackedRef::version) else { return };
+        self.store.save_before_patch(table, key, &[]);
         self.store.tables[table].restamp(key, self.store.hlc.stamp(now, previous), expires_at, &mut self.store.usage);
         self.store.record_expiry(table, key, previous, self.mutated);
     }

@@ -1,17 +1,21 @@
 //! Executes calls on the leader's state machine.
 
+use std::borrow::Cow;
+
 use bytes::Buf;
 
 use super::StateMachine;
 use crate::base::hlc::UnixMs;
-use crate::base::limits::{BATCH_REPLY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::base::limits::{BATCH_REPLY_BYTES_MAX, SCRIPT_TIME_MAX, VALUE_BYTES_MAX};
 use crate::base::op::Op;
 use crate::base::reply::{ReplyRef, ReplySink};
 use crate::protocol::commands::hash::expiry::purge_op;
 use crate::protocol::key_range::{KeyRange, Search, SearchCursor};
+use crate::protocol::lua::script::Sources;
 use crate::protocol::native::encode_payload;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::strong::call::{Call, EncodedReplies, GroupResponse, Task};
+use crate::protocol::strong::listing::KeysTask;
 use crate::protocol::strong::log::FinishedCall;
 use crate::storage::field_expiry::Cursor;
 use crate::storage::history::{BATCH_FULL, BYTES_MAX as HISTORY_BYTES_MAX};
@@ -19,37 +23,113 @@ use crate::storage::{KeyLocation, PREFETCH_BATCH};
 
 /// The replies to one call that are logged for a retry.
 const LOGGED_REPLY_BYTES_MAX: usize = 16 << 20;
-/// The scripts of one call must end before the followers start an election.
-const SCRIPTS_MS_MAX: u64 = 500;
+/// How long a call may block the data thread before it continues on another.
+const BLOCKING_MS_MAX: u64 = 25;
+/// Listing more keys than this takes about as long.
+const LISTED_KEYS_MAX: usize = 100_000;
+const ENTRY_TOO_LARGE: &str =
+    "ERR a transaction may change 512 MiB of data and add 64 MiB of history, nothing was done";
 const TOO_LARGE: &str = "BUSY the replies to one batch are too large, ask for fewer keys at a time, nothing was done";
 
+/// The state of a call between two of its operations.
+#[derive(Default)]
+pub(super) struct Progress {
+    replies: ReplyBuf,
+    next: usize,
+    /// The operations that a failed condition still skips.
+    skip: usize,
+    sources: Sources,
+}
+
+/// Why the operations of a call have stopped running.
+enum Ending {
+    Done,
+    NeedsThread,
+    /// The transaction has failed with this error after some of its changes.
+    Aborted(String),
+}
+
 impl StateMachine {
-    /// Adds a call to the current batch. Its response is valid only once the batch has committed.
-    pub(crate) fn execute(&mut self, call: &Call, now: UnixMs) -> GroupResponse {
+    /// Adds a call to the current batch. Its response is valid only once the batch has committed. Returns `None` if the
+    /// call is slow: it must then be passed to [`Self::finish`].
+    pub(crate) fn execute(&mut self, call: &Call, now: UnixMs) -> Option<GroupResponse> {
+        self.limit_time(true, now + BLOCKING_MS_MAX);
+        self.continue_call(call, now)
+    }
+
+    /// Completes a slow call. Use a thread that may block.
+    pub(crate) fn finish(&mut self, call: &Call, now: UnixMs) -> GroupResponse {
+        let limit_ms =
+            if injected_bug!(ExtraBug::PartialTransaction) { 500 } else { SCRIPT_TIME_MAX.as_millis() as u64 };
+        self.limit_time(false, now + limit_ms);
+        self.continue_call(call, now).expect("the call may not change its thread again")
+    }
+
+    fn limit_time(&mut self, may_change_thread: bool, deadline: UnixMs) {
+        let scripts = &mut self.store.scripts;
+        (scripts.may_change_thread, scripts.deadline) = (may_change_thread, Some(deadline));
+    }
+
+    /// Returns true if the call has failed after some of its changes, so that its batch must be discarded.
+    pub(crate) fn has_aborted(&self, call: &Call) -> bool {
+        self.aborted.as_ref().is_some_and(|(id, _)| *id == call.id)
+    }
+
+    /// Aborts a call that has made its batch too large for a log entry.
+    pub(crate) fn abort_oversized(&mut self, call: &Call) {
+        self.aborted = Some((call.id, ENTRY_TOO_LARGE.into()));
+    }
+
+    /// Takes the error of an aborted call.
+    pub(crate) fn take_abort(&mut self, call: &Call) -> Option<String> {
+        self.aborted.take_if(|(id, _)| *id == call.id).map(|(_, error)| error)
+    }
+
+    fn continue_call(&mut self, call: &Call, now: UnixMs) -> Option<GroupResponse> {
         if let Some(response) = self.sessions.recall(call.id) {
-            return response;
+            return Some(response);
         }
+        let aborted = self.take_abort(call);
         let replies = match &call.task {
+            Task::Ops { ops, wire, .. } if let Some(error) = &aborted => {
+                let mut replies = ReplyBuf::new(*wire);
+                ops.iter().for_each(|_| replies.push_error(error.as_bytes()));
+                replies
+            }
+            _ if let Some(error) = aborted => return Some(GroupResponse::Failed(error)),
+            Task::Keys(KeysTask::List(_))
+                if self.store.scripts.may_change_thread && self.store.len() > LISTED_KEYS_MAX =>
+            {
+                return None;
+            }
             Task::Keys(task) => self.execute_on_all_keys(task, now),
             Task::Search { range, from } => {
                 let mut reply = EncodedReplies::default();
                 reply.bytes = encode_payload(&self.search(range, *from, now)).into();
-                return GroupResponse::Replies(reply);
+                return Some(GroupResponse::Replies(reply));
             }
             Task::Backup(task) => match self.execute_backup_task(task, now) {
                 Ok(replies) => replies,
-                Err(error) => return GroupResponse::Failed(error.into()),
+                Err(error) => return Some(GroupResponse::Failed(error.into())),
             },
             Task::Hooks(task) => self.execute_hook_task(task, now),
-            Task::Ops { ops, .. } if !ops.iter().all(|op| self.holds(&op.key)) => return GroupResponse::Refused(None),
+            Task::Ops { ops, .. } if !ops.iter().all(|op| self.holds(&op.key)) => {
+                return Some(GroupResponse::Refused(None));
+            }
             Task::Ops { ops, is_transaction, wire } => {
-                let mut replies = ReplyBuf::with_room(*wire, ops.len());
-                self.execute_ops(ops, *is_transaction, now, &mut replies);
-                let is_refused = |n| replies.error(n).is_some_and(|error| error.to_string() == BATCH_FULL);
-                self.is_incomplete |= *is_transaction
-                    && self.store.observers.unlogged_history_bytes > HISTORY_BYTES_MAX
-                    && (0..ops.len()).any(is_refused);
-                replies
+                let start = || Progress { replies: ReplyBuf::with_room(*wire, ops.len()), ..Progress::default() };
+                let mut progress = self.progress.take().unwrap_or_else(start);
+                match self.execute_ops(ops, *is_transaction, now, &mut progress) {
+                    Ending::Done => progress.replies,
+                    Ending::NeedsThread => {
+                        self.progress = Some(progress);
+                        return None;
+                    }
+                    Ending::Aborted(error) => {
+                        self.aborted = Some((call.id, error));
+                        return Some(GroupResponse::Unknown);
+                    }
+                }
             }
         };
         let encoded = EncodedReplies::new(&replies, VALUE_BYTES_MAX);
@@ -63,7 +143,7 @@ impl StateMachine {
             self.sessions.record(finished.clone());
             self.calls.push(finished);
         }
-        GroupResponse::Replies(encoded)
+        Some(GroupResponse::Replies(encoded))
     }
 
     /// A search of the whole keyspace, which precedes a drop, also finds histories and waiting hook events.
@@ -83,7 +163,8 @@ impl StateMachine {
         if earliest <= now {
             let found = self.store.expired_fields(Cursor::default(), |_| true, now);
             let ops: Vec<Op> = found.keys.into_iter().map(purge_op).collect();
-            self.execute_ops(&ops, false, now, &mut ReplyBuf::default());
+            self.limit_time(false, UnixMs::MAX);
+            self.execute_ops(&ops, false, now, &mut Progress::default());
         }
         Some(earliest)
     }
@@ -93,31 +174,64 @@ impl StateMachine {
         self.store.keyspaces.group_of(key) == Some(self.group)
     }
 
-    fn execute_ops(&mut self, ops: &[Op], is_transaction: bool, now: UnixMs, replies: &mut ReplyBuf) {
-        if is_transaction && !self.admit(ops, replies) {
-            return;
+    fn execute_ops(&mut self, ops: &[Op], is_transaction: bool, now: UnixMs, progress: &mut Progress) -> Ending {
+        if is_transaction && progress.next == 0 && !self.admit(ops, &mut progress.replies) {
+            return Ending::Done;
         }
-        self.store.scripts.deadline = Some(now + SCRIPTS_MS_MAX);
-        let (mut skip, mut buffer) = (0, [KeyLocation::default(); PREFETCH_BATCH]);
-        for ops in ops.chunks(PREFETCH_BATCH) {
-            for (op, location) in ops.iter().zip(self.store.prefetch_keys(ops.iter().map(|op| &op.key), &mut buffer)) {
-                if is_transaction && skip > 0 {
-                    skip -= 1;
-                    replies.reply(ReplyRef::Null);
-                } else if !is_transaction && replies.remaining() > BATCH_REPLY_BYTES_MAX {
-                    replies.reply(ReplyRef::Error(TOO_LARGE.into()));
-                } else if !is_transaction && self.blocked.must_queue(&self.store, op) {
-                    replies.push_null_array();
-                } else if is_transaction || self.admit(std::slice::from_ref(op), replies) {
-                    self.execute_op(op, *location, now, replies);
-                    skip = self.store.take_skip();
+        let mut buffer = [KeyLocation::default(); PREFETCH_BATCH];
+        for chunk in ops[progress.next..].chunks(PREFETCH_BATCH) {
+            if progress.next > 0 && self.has_blocked_too_long() {
+                return Ending::NeedsThread;
+            }
+            for (op, location) in
+                chunk.iter().zip(self.store.prefetch_keys(chunk.iter().map(|op| &op.key), &mut buffer))
+            {
+                if !self.execute_op((op, *location), is_transaction, now, progress) {
+                    return Ending::NeedsThread;
                 }
+                let stopped = self.store.scripts.stopped.take().filter(|_| is_transaction && ops.len() > 1);
+                if let Some(error) = stopped.filter(|_| !injected_bug!(ExtraBug::PartialTransaction)) {
+                    return Ending::Aborted(String::from_utf8_lossy(&error.0).replace(['\r', '\n'], " "));
+                }
+                progress.next += 1;
             }
         }
         self.store.clear_register();
+        let is_refused = |n| progress.replies.error(n).is_some_and(|error| error.to_string() == BATCH_FULL);
+        let is_history_full = self.store.observers.unlogged_history_bytes > HISTORY_BYTES_MAX;
+        if is_transaction && is_history_full && (0..ops.len()).any(is_refused) {
+            return Ending::Aborted(ENTRY_TOO_LARGE.into());
+        }
+        Ending::Done
     }
 
-    fn execute_op(&mut self, op: &Op, location: KeyLocation, now: UnixMs, replies: &mut ReplyBuf) {
-        self.store.execute_with_history(location, op, now, replies, &mut |key, _| self.blocked.note_write(key));
+    fn has_blocked_too_long(&self) -> bool {
+        let scripts = &self.store.scripts;
+        scripts.may_change_thread && scripts.clock.as_ref().map(|clock| clock() / 1_000) >= scripts.deadline
+    }
+
+    /// Returns false, and has no effect, if the operation must run on another thread.
+    fn execute_op(
+        &mut self,
+        (op, location): (&Op, KeyLocation),
+        is_transaction: bool,
+        now: UnixMs,
+        Progress { replies, skip, sources, .. }: &mut Progress,
+    ) -> bool {
+        if is_transaction && *skip > 0 {
+            *skip -= 1;
+            replies.reply(ReplyRef::Null);
+        } else if !is_transaction && replies.remaining() > BATCH_REPLY_BYTES_MAX {
+            replies.reply(ReplyRef::Error(TOO_LARGE.into()));
+        } else if !is_transaction && self.blocked.must_queue(&self.store, op) {
+            replies.push_null_array();
+        } else if self.store.scripts.may_change_thread && self.store.is_slow(op) {
+            return false;
+        } else if is_transaction || self.admit(std::slice::from_ref(op), replies) {
+            let op = if is_transaction { sources.complete(op) } else { Cow::Borrowed(op) };
+            self.store.execute_with_history(location, &op, now, replies, &mut |key, _| self.blocked.note_write(key));
+            *skip = self.store.take_skip();
+        }
+        !std::mem::take(&mut self.store.scripts.needs_thread)
     }
 }

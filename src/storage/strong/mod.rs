@@ -10,16 +10,19 @@ pub(super) mod image;
 mod listing;
 mod memory;
 mod sessions;
+mod undo;
 
 use self::sessions::Sessions;
 use super::waiters::WaitQueues;
 use super::{SnapshotCursor, Store, StoreConfig};
 use crate::base::eviction::Eviction;
 use crate::base::hlc::{Hlc, UnixMs, Version};
+use crate::base::id::RequestId;
 use crate::protocol::journal::Change;
 use crate::protocol::keyspace::GroupId;
 use crate::protocol::native::{decode_payload, encode_payload};
 use crate::protocol::strong::log::{Effects, FinishedCall};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// Entries of flushed partitions that are freed per step.
@@ -38,8 +41,12 @@ pub(crate) struct StateMachine {
     /// The effects of the batch that is being executed.
     calls: Vec<FinishedCall>,
     changes: Vec<u8>,
-    /// A transaction ran into the size limit of histories, so the batch must be discarded.
-    pub(crate) is_incomplete: bool,
+    /// The call that is continued on another thread.
+    progress: Option<execute::Progress>,
+    /// A call that has failed after some of its changes, and its error. Its batch must be discarded, and the call then
+    /// gets the error without being executed again.
+    aborted: Option<(RequestId, String)>,
+    uncommitted: VecDeque<undo::Uncommitted>,
 }
 
 impl StateMachine {
@@ -67,7 +74,9 @@ impl StateMachine {
             listeners: Arc::default(),
             calls: Vec::new(),
             changes: Vec::new(),
-            is_incomplete: false,
+            progress: None,
+            aborted: None,
+            uncommitted: VecDeque::new(),
         }
     }
 
@@ -106,11 +115,10 @@ impl StateMachine {
         self.changes.len()
     }
 
-    /// Ends a batch, and returns its log entry if it had effects.
-    pub(crate) fn take_effects(&mut self) -> Option<Vec<u8>> {
-        let (calls, changes) = (std::mem::take(&mut self.calls), std::mem::take(&mut self.changes));
-        self.copies.record(&changes);
-        (!calls.is_empty() || !changes.is_empty()).then(|| encode_payload(&Effects { calls, changes: &changes }))
+    /// Returns the batch's log entry if it has effects.
+    pub(crate) fn encode_effects(&self) -> Option<Vec<u8>> {
+        let effects = || Effects { calls: self.calls.clone(), changes: &self.changes };
+        (!self.calls.is_empty() || !self.changes.is_empty()).then(|| encode_payload(&effects()))
     }
 
     /// Applies a committed log entry. Returns `None` if it is malformed.

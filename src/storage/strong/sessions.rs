@@ -57,6 +57,11 @@ impl Sessions {
         }
     }
 
+    /// Forgets the replies to a call that was undone.
+    pub(super) fn forget(&mut self, id: RequestId) {
+        self.by_router.get_mut(&id.router).and_then(|session| session.replies.remove(&id.sequence));
+    }
+
     pub(super) fn sweep(&mut self) {
         for session in self.by_router.values_mut() {
             session.sweeps = session.sweeps.saturating_add(1);

@@ -59,7 +59,7 @@ pub(super) async fn pages(
         if !pages.is_empty() {
             return Ok(pages);
         }
-        if router.clock.monotonic() >= options.deadline {
+        if router.clock.is_past(options.deadline) {
             break;
         }
         tokio::time::sleep(RETRY_DELAY * attempt).await;

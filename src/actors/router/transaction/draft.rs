@@ -13,7 +13,6 @@ use corosensei::stack::DefaultStack;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::Semaphore;
-use tokio::time::timeout_at;
 
 use super::units::{Units, as_condition};
 use super::values::{Values, found};
@@ -36,7 +35,7 @@ use crate::protocol::commands::overlay::COPIED_BYTES_MAX;
 use crate::protocol::commands::{ErrorText, generic};
 use crate::protocol::keyspace::Keyspaces;
 use crate::protocol::locks::estimate_growth;
-use crate::protocol::lua::script::is_script;
+use crate::protocol::lua::script::{Sources, is_script};
 use crate::protocol::replay::{Ending, Replay, Step};
 use crate::protocol::request::{Gather, Request};
 use crate::protocol::resp::encode::ReplyBuf;
@@ -105,6 +104,8 @@ pub(in crate::actors::router) struct Draft<'d, 'a> {
     pub(super) rng: SmallRng,
     /// The time of the current unit.
     pub(super) now: UnixMs,
+    /// Its index.
+    pub(super) unit: usize,
     /// Set once the run has failed. All later operations fail too.
     abort: Option<Abort>,
 }
@@ -155,14 +156,26 @@ fn replay(values: &Values<'_>, writes: Vec<Step>, ending: Ending) -> Op {
 
 async fn run(values: &mut Values<'_>, units: &Units, seed: u64) -> Result<(ReplyBuf, Log), Abort> {
     let (router, options): (&RouterContext, _) = (values.locks.router, values.locks.options);
-    let _permit = timeout_at(options.deadline, router.workspaces.permits.acquire()).await.map_err(|_| TOO_LATE)?;
+    let _permit =
+        router.clock.timeout_at(options.deadline, router.workspaces.permits.acquire()).await.map_err(|_| TOO_LATE)?;
     let idle = router.workspaces.idle.borrow_mut().pop();
     let (mut workspace, stack) = idle.unwrap_or_else(|| (Workspace::new(router.value_bytes_max.get(), seed), None));
     let keyspaces = router.view.load().keyspaces.clone();
     workspace.begin(keyspaces.clone());
     let (locations, log, rng) = (BTreeMap::new(), Log::default(), SmallRng::seed_from_u64(seed));
-    let mut draft =
-        Draft { values, keyspaces, workspace, stack, locations, copied_bytes: 0, log, rng, now: 0, abort: None };
+    let mut draft = Draft {
+        values,
+        keyspaces,
+        workspace,
+        stack,
+        locations,
+        copied_bytes: 0,
+        log,
+        rng,
+        now: 0,
+        unit: 0,
+        abort: None,
+    };
     let replies = draft.run_units(units).await;
     let Draft { mut workspace, stack, locations, log, .. } = draft;
     locations.keys().for_each(|key| workspace.remove(key));
@@ -174,11 +187,11 @@ impl Draft<'_, '_> {
     async fn run_units(&mut self, units: &Units) -> Result<ReplyBuf, Abort> {
         let locks = self.values.locks;
         let (mut out, mut has_script) = (ReplyBuf::new(locks.options.wire), false);
-        let started = locks.router.clock.monotonic();
+        let (started, mut sources) = (locks.router.clock.monotonic(), Sources::default());
         for (unit, range) in units.ranges().enumerate() {
             let monotonic;
-            (monotonic, self.now) = locks.router.clock.both();
-            if monotonic >= locks.options.deadline {
+            ((monotonic, self.now), self.unit) = (locks.router.clock.both(), unit);
+            if monotonic >= locks.router.clock.extend(locks.options.deadline) {
                 return Err(TOO_LATE.into());
             } else if unit > 0 && monotonic >= started + COMMIT_AFTER {
                 break;
@@ -188,7 +201,8 @@ impl Draft<'_, '_> {
                     _ if as_condition(request).is_some() => out.reply(ReplyRef::Int(1)),
                     Request::One(op) if is_script(op) => {
                         has_script = true;
-                        script::run(self, op, &mut out).await?;
+                        script::run(self, &sources.complete(op), &mut out).await?;
+                        locks.router.clock.note_progress(locks.started);
                     }
                     Request::One(op) if !units.is_multi(unit) && self.must_queue(op) => out.push_null_array(),
                     request => self.request(request.clone(), &mut out).await?,
@@ -321,7 +335,7 @@ impl Draft<'_, '_> {
         let unknown: Vec<Bytes> =
             new.iter().filter(|key| !self.values.bases.contains_key(**key)).map(|key| (*key).clone()).collect();
         if !unknown.is_empty() {
-            if self.values.locks.router.clock.monotonic() >= self.values.locks.options.deadline {
+            if self.values.locks.router.clock.is_past(self.values.locks.options.deadline) {
                 return Err(TOO_LATE.into());
             }
             self.values.load(unknown).await?;

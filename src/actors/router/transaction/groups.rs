@@ -61,7 +61,7 @@ pub(super) async fn execute(router: &Rc<RouterContext>, units: Units, options: R
     };
     if is_leader {
         if let Some(previous) = busy.first() {
-            let _ = tokio::time::timeout_at(options.deadline, previous.replies.wait()).await;
+            let _ = router.clock.timeout_at(options.deadline, previous.replies.wait()).await;
         }
         drop(busy);
         let (units, slots) = group.open.take().expect("only the leader starts the group");

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep};
 
 use super::Abort;
 use crate::actors::replication::{CallPeer, LinkError, SendToPeer};
@@ -78,7 +78,7 @@ pub(super) struct Locks<'a> {
     pub(super) options: RequestOptions,
     pub(super) mode: LockMode,
     holder: RequestId,
-    started: Instant,
+    pub(super) started: Instant,
     /// The nodes that may have locks or requests of this holder.
     nodes: RefCell<BTreeMap<PeerIx, Held>>,
     slots: RefCell<SlotSet>,
@@ -105,7 +105,8 @@ impl<'a> Locks<'a> {
         if self.router.awaits_join() {
             return Err(NOT_JOINED.into());
         }
-        let gives_up_at = self.options.deadline.min(self.started + NO_RESPONSE_MAX);
+        let gives_up_at =
+            self.router.clock.extend(self.options.deadline).min(self.router.clock.monotonic() + NO_RESPONSE_MAX);
         loop {
             match self.lock(slots, &keys, true).await {
                 Ok(observed) => return Ok(keys.into_iter().zip(observed).collect()),
@@ -128,8 +129,8 @@ impl<'a> Locks<'a> {
         let view = self.router.view.load_full();
         let parts = split(&view, slots, keys);
         let lock = async |part: &Part, waits| self.lock_part(part, keys, waits).await;
-        let locked =
-            timeout_at(self.options.deadline, lock_in_order(&parts, waits, lock, |part| self.release(part.peer)));
+        let locked = lock_in_order(&parts, waits, lock, |part| self.release(part.peer));
+        let locked = self.router.clock.timeout_at(self.options.deadline, locked);
         let outcomes =
             locked.await.map_err(|_| self.refuse(Counter::Timeout, WAITED_TOO_LONG))?.ok_or(Abort::Restart)?;
         let mut observed: Vec<Observed> = keys.iter().map(|_| Observed::default()).collect();
@@ -306,7 +307,7 @@ impl<'a> Locks<'a> {
         }
         let renewals = self.renewals();
         let renewed = join_all(renewals.iter().map(|(peer, request)| self.call::<bool>(*peer, request)));
-        let renewed = timeout_at(self.commit_options().deadline, renewed).await;
+        let renewed = self.router.clock.timeout_at(self.commit_options().deadline, renewed).await;
         let are_held = renewed.is_ok_and(|nodes| nodes.iter().all(|is_held| *is_held == Ok(true)));
         if are_held { Ok(()) } else { Err(Abort::Restart) }
     }

@@ -55,6 +55,11 @@ enum Abort {
     NeedsLevel(Level),
     OutOfMemory,
     Failed(ErrorText),
+    /// A script of this unit was killed or has used up its time. It must not run again.
+    Stopped {
+        unit: usize,
+        reason: ErrorText,
+    },
 }
 
 impl From<ErrorText> for Abort {
@@ -86,7 +91,7 @@ async fn execute_units(
     mut options: RequestOptions,
 ) -> ReplyBuf {
     let mut out = ReplyBuf::new(options.wire);
-    let error = loop {
+    let (error, culprit) = loop {
         let count = units.requests.len();
         match retry(router, &mut units, slots.clone(), options).await {
             Ok(replies) if replies.replies() < count => {
@@ -106,20 +111,25 @@ async fn execute_units(
         units.requests.iter().for_each(|_| out.push_error(&error.0));
         return out;
     }
-    for unit in units.split() {
+    for (n, unit) in units.split().into_iter().enumerate() {
+        if culprit == Some(n) {
+            unit.requests.iter().for_each(|_| out.push_error(&error.0));
+            continue;
+        }
         let slots = slots_of(&router.view.load().keyspaces, &unit.requests);
         out.append_all(Box::pin(execute_units(router, unit, slots, options)).await);
     }
     out
 }
 
-/// Makes attempts until one reaches its commit. After an error, nothing was applied.
+/// Makes attempts until one reaches its commit. After an error, nothing was applied. It comes with the unit that caused
+/// it, if that is known.
 async fn retry(
     router: &Rc<RouterContext>,
     units: &mut Units,
     mut slots: SlotSet,
     mut options: RequestOptions,
-) -> Result<ReplyBuf, ErrorText> {
+) -> Result<ReplyBuf, (ErrorText, Option<usize>)> {
     let keyspaces = router.view.load().keyspaces.clone();
     let mut needs_draft = !units.requests.iter().all(|request| is_independent(&keyspaces, request));
     let mut keys = BTreeSet::new();
@@ -144,14 +154,15 @@ async fn retry(
         };
         match locks.renewed_during(attempt).await {
             Ok(replies) => return Ok(replies),
-            Err(Abort::Failed(error)) => return Err(error),
+            Err(Abort::Failed(error)) => return Err((error, None)),
+            Err(Abort::Stopped { unit, reason }) => return Err((reason, Some(unit))),
             Err(Abort::OutOfMemory) if needs_draft => {
                 router.count(Counter::OutOfMemory, 1);
-                return Err(OUT_OF_MEMORY.into());
+                return Err((OUT_OF_MEMORY.into(), None));
             }
             // The estimate ignores overwrites and deletes. A draft measures the growth.
             Err(Abort::OutOfMemory) => needs_draft = true,
-            Err(_) if router.clock.monotonic() >= options.deadline => break,
+            Err(_) if router.clock.is_past(options.deadline) => break,
             Err(Abort::NeedsLevel(level)) => options.level = level,
             Err(Abort::Restart) if restarts < RESTARTS_MAX => {}
             Err(Abort::Restart | Abort::NeedsAllSlots) => slots = SlotSet::all(),
@@ -159,7 +170,7 @@ async fn retry(
         keys.extend(values.into_keys());
         slots.add(&keys.iter().map(|key| Slot::of(key)).collect());
     }
-    Err(TOO_LATE.to_string().into())
+    Err((TOO_LATE.to_string().into(), None))
 }
 
 /// Checks the watched keys. If one has changed, returns the replies of the skipped transaction.

@@ -1,6 +1,8 @@
 //! Runs a script as part of a transaction. The interpreter has its own stack, so that it can be suspended while a call
 //! waits for a key, and so that a long script lets the thread serve others and renew its locks.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::time::Duration;
 
 use corosensei::stack::DefaultStack;
@@ -16,8 +18,9 @@ use crate::base::op::Op;
 use crate::base::reply::{ReplySink, Wire};
 use crate::protocol::commands::store::send;
 use crate::protocol::commands::{Context, ErrorText};
-use crate::protocol::lua::calls::{CHECKS_MAX, Called, Calls, TIME_LIMIT, TIME_MAX_MS, time_reply};
+use crate::protocol::lua::calls::{Called, Calls, time_reply};
 use crate::protocol::lua::script::Call;
+use crate::protocol::lua::timer::{TIME_LIMIT, Timer};
 use crate::protocol::lua::{self, Failure, Host, MEMORY_LIMIT};
 use crate::protocol::request::Request;
 use crate::protocol::resp::Args;
@@ -88,12 +91,8 @@ impl Host for SuspendingHost<'_> {
     }
 
     fn check_time(&mut self) -> Result<(), ErrorText> {
-        self.checks += 1;
-        match self.checks {
-            CHECKS_MAX.. => Err(TIME_LIMIT.into()),
-            checks if checks.is_multiple_of(CHECKS_PER_SUSPENSION) => self.suspend(Suspension::Check).map(drop),
-            _ => Ok(()),
-        }
+        self.checks = (self.checks + 1) % CHECKS_PER_SUSPENSION;
+        if self.checks == 0 { self.suspend(Suspension::Check).map(drop) } else { Ok(()) }
     }
 
     fn now_us(&self) -> u64 {
@@ -103,6 +102,21 @@ impl Host for SuspendingHost<'_> {
     fn random_seed(&mut self) -> u64 {
         self.rng.random()
     }
+}
+
+/// Awaits `work`, and adds the time from its first wait to `waited`. Waiting for keys is not part of a script's time.
+async fn measure_wait<T>(clock: Clock, waited: &mut Duration, work: impl Future<Output = T>) -> T {
+    let (mut work, mut since) = (pin!(work), None);
+    let poll = poll_fn(|cx| {
+        let poll = work.as_mut().poll(cx);
+        if poll.is_pending() {
+            since.get_or_insert_with(|| clock.monotonic());
+        }
+        poll
+    });
+    let output = poll.await;
+    *waited += since.map_or(Duration::ZERO, |since| clock.monotonic() - since);
+    output
 }
 
 /// Runs a script and appends its reply. A script that exceeds a limit aborts the transaction.
@@ -125,13 +139,14 @@ pub(super) async fn run(draft: &mut Draft<'_, '_>, op: &Op, out: &mut ReplyBuf) 
         }
     });
     let (mut resumption, mut abort, effect_bytes_max) = (None, None, draft.log.bytes + ATOMIC_BATCH_BYTES_MAX);
-    let (mut slice_ends, mut ran) = (clock.monotonic() + TIME_SLICE, Duration::ZERO);
+    let (started, mut waited, mut timer) = (clock.monotonic(), Duration::ZERO, Timer::default());
+    let (control, mut slice_ends) = (router.script_control(), started + TIME_SLICE);
     let result = loop {
         let step = match interpreter.resume(resumption) {
             CoroutineResult::Return(result) => break result,
             CoroutineResult::Yield(_) if abort.is_some() => Ok(None),
             CoroutineResult::Yield(Suspension::Request(request, mut replies)) => {
-                draft.request(request, &mut replies).await.map(|()| Some(replies))
+                measure_wait(clock, &mut waited, draft.request(request, &mut replies)).await.map(|()| Some(replies))
             }
             CoroutineResult::Yield(Suspension::Publish(message, bytes)) => {
                 draft.log.bytes += bytes;
@@ -141,15 +156,14 @@ pub(super) async fn run(draft: &mut Draft<'_, '_>, op: &Op, out: &mut ReplyBuf) 
             CoroutineResult::Yield(Suspension::Check) => {
                 let now = clock.monotonic();
                 if now >= slice_ends {
-                    // Time beyond a slice was mostly spent waiting for keys.
-                    ran += TIME_SLICE;
+                    clock.note_progress(draft.values.locks.started);
                     tokio::task::yield_now().await;
                     slice_ends = clock.monotonic() + TIME_SLICE;
                 }
-                match () {
-                    () if ran >= Duration::from_millis(TIME_MAX_MS) => Err(ErrorText::from(TIME_LIMIT).into()),
-                    () if now >= deadline => Err(TOO_LATE.into()),
-                    () => Ok(Some(ReplyBuf::default())),
+                match timer.check(&control, (now - started).saturating_sub(waited)) {
+                    Err(reason) => Err(Abort::Stopped { unit: draft.unit, reason }),
+                    Ok(()) if now >= clock.extend(deadline) => Err(TOO_LATE.into()),
+                    Ok(()) => Ok(Some(ReplyBuf::default())),
                 }
             }
         };

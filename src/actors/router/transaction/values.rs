@@ -29,6 +29,8 @@ use crate::storage::ValueCopy;
 
 /// The largest value that is copied from another node as soon as it is used.
 const SMALL_VALUE_BYTES: usize = 16 * 1024;
+/// The keys after which even a single node reads further ones first and locks them together.
+const LOCKED_ONE_BY_ONE_MAX: usize = 256;
 const MALFORMED: RequestError<'_> = Kind::NoQuorum.not_applied("a coordinator sent a malformed value");
 
 /// A key as it was before the transaction.
@@ -107,7 +109,7 @@ impl<'a> Values<'a> {
         self.read(strong).await?;
         // Locking these keys together at the end takes one round trip instead of one per key.
         let is_here = |key: &Bytes| view.route(Partition::of(key)).holders.contains(&view.me) && is_plain(&view, key);
-        let speculates = self.may_speculate && view.is_replicated();
+        let speculates = self.may_speculate && (view.is_replicated() || self.bases.len() > LOCKED_ONE_BY_ONE_MAX);
         let (local, mut others): (Vec<_>, Vec<_>) = keys.into_iter().partition(|key| speculates && is_here(key));
         for (key, (state, copy)) in local.iter().zip(self.copy_local(&local).await?) {
             let base = Base { version: state.version(), copy, ..Base::default() };

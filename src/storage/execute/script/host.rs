@@ -1,6 +1,7 @@
 //! Executes the commands that a script calls, and holds their effects until it ends.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use rand::rngs::SmallRng;
@@ -19,8 +20,9 @@ use crate::base::system_key::is_system;
 use crate::protocol::commands::generic;
 use crate::protocol::commands::{Context, ErrorText};
 use crate::protocol::key_query::KeyQuery;
-use crate::protocol::lua::calls::{CHECKS_MAX, Called, Calls, TIME_LIMIT, TIME_MAX_MS, time_reply};
+use crate::protocol::lua::calls::{Called, Calls, time_reply};
 use crate::protocol::lua::script::{Call, NEEDS_LOCKS, RERUN, RunInputs, is_keyless, rerun_with};
+use crate::protocol::lua::timer::{TIME_LIMIT, Timer};
 use crate::protocol::lua::{Host, MEMORY_LIMIT};
 use crate::protocol::request::{ClusterOp, Gather, LcsOptions, MultiKeyCommand, Request};
 use crate::protocol::resp::Args;
@@ -32,8 +34,9 @@ use crate::storage::Lcs;
 use crate::storage::execute::{OUT_OF_MEMORY, Target};
 use crate::storage::store::Store;
 
-/// A script whose lease ends sooner than this runs again with a new one.
-const TIME_MIN_MS: u64 = 100;
+/// The time that a script gets inside the store, where it blocks the thread and cannot be killed. It then runs again as
+/// a transaction. If its lease ends sooner, it runs again with a new one.
+const BLOCKING_MS_MAX: u64 = 100;
 /// The memory for a script's undo log, its growth of the store and one command's reply.
 const HELD_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// Each undeclared key may need a lease.
@@ -51,6 +54,7 @@ pub(super) struct ScriptHost<'a> {
     undeclared: BTreeSet<Bytes>,
     needs_new_lease: bool,
     needs_locks: bool,
+    pub(super) needs_time: bool,
     target: Target<'a>,
     op: &'a Op,
     call: &'a Call<'a>,
@@ -63,7 +67,7 @@ pub(super) struct ScriptHost<'a> {
     effect_bytes: usize,
     initial_bytes: usize,
     started_ms: Option<u64>,
-    checks: u32,
+    timer: Timer,
 }
 
 impl Host for ScriptHost<'_> {
@@ -100,12 +104,15 @@ impl Host for ScriptHost<'_> {
     fn check_time(&mut self) -> Result<(), ErrorText> {
         let (now, scripts) = (self.now_us() / 1_000, &self.store.scripts);
         let started = *self.started_ms.get_or_insert(now);
-        self.checks += 1;
-        if let Some(deadline) = scripts.deadline.filter(|deadline| now >= *deadline) {
-            self.needs_new_lease = scripts.may_renew_lease && deadline < started + TIME_MIN_MS;
-            return Err(TIME_LIMIT.into());
+        self.timer.check(&scripts.control, Duration::from_millis(now.saturating_sub(started)))?;
+        let slice_ends = started + BLOCKING_MS_MAX;
+        let deadline = scripts.deadline.filter(|deadline| now >= *deadline);
+        if deadline.is_none() && (now < slice_ends || !scripts.may_need_locks) {
+            return Ok(());
         }
-        if now < started + TIME_MAX_MS && self.checks < CHECKS_MAX { Ok(()) } else { Err(TIME_LIMIT.into()) }
+        self.needs_new_lease = scripts.may_renew_lease && deadline.is_some_and(|deadline| deadline < slice_ends);
+        self.needs_time = !self.needs_new_lease;
+        Err(TIME_LIMIT.into())
     }
 
     fn now_us(&self) -> u64 {
@@ -121,7 +128,10 @@ impl<'a> ScriptHost<'a> {
     pub(super) fn new(store: &'a mut Store, target: Target<'a>, op: &'a Op, call: &'a Call<'a>) -> Self {
         let inputs = call.inputs.unwrap_or_else(|| RunInputs { seed: store.rng.random(), time_us: None });
         let context = Context { now: target.now, value_bytes_max: store.config.value_bytes_max };
+        // The first check may come only after a slow command has used up the lease.
+        let clock = store.scripts.clock.as_ref().filter(|_| store.scripts.needs_quorum);
         Self {
+            started_ms: clock.map(|clock| clock() / 1_000),
             undo: UndoLog::new(store),
             initial_bytes: store.memory_bytes(),
             store,
@@ -130,6 +140,7 @@ impl<'a> ScriptHost<'a> {
             undeclared: BTreeSet::new(),
             needs_new_lease: false,
             needs_locks: false,
+            needs_time: false,
             target,
             op,
             call,
@@ -138,14 +149,13 @@ impl<'a> ScriptHost<'a> {
             calls: Calls::new(op, call, context),
             declared: None,
             effect_bytes: 0,
-            started_ms: None,
-            checks: 0,
+            timer: Timer::default(),
         }
     }
 
     /// The error that asks for another run, if one is needed.
     pub(super) fn rerun(&self) -> Option<ErrorText> {
-        if self.needs_locks {
+        if self.needs_locks || self.needs_time && self.store.scripts.may_need_locks {
             return Some(NEEDS_LOCKS.into());
         }
         // Most key names do not depend on the time, so the second run still gets the current one.
@@ -230,6 +240,10 @@ impl<'a> ScriptHost<'a> {
     }
 
     fn execute(&mut self, op: &Op, replies: &mut ReplyBuf) -> Result<(), ErrorText> {
+        if self.store.scripts.may_change_thread && self.store.is_slow(op) {
+            self.needs_time = true;
+            return Err(TIME_LIMIT.into());
+        }
         for key in generic::stored_keys(op) {
             self.admit(&key)?;
             if op.act.writes() {

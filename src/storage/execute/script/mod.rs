@@ -5,6 +5,8 @@ mod listing;
 mod locate;
 mod undo;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::{Mutated, Target};
@@ -18,6 +20,7 @@ use crate::base::slot::Partition;
 use crate::protocol::commands::store::send;
 use crate::protocol::commands::{ErrorText, generic};
 use crate::protocol::lua::script::{Call, is_script};
+use crate::protocol::lua::timer::ScriptControl;
 use crate::protocol::lua::{self, Failure, Host};
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::resp::subscriptions::PubSubCommand;
@@ -31,13 +34,19 @@ pub(super) use undo::UndoLog;
 pub(crate) struct Scripts {
     /// Returns Unix microseconds. Without it, only the number of steps limits a script.
     pub(crate) clock: Option<Box<dyn Fn() -> u64 + Send + Sync>>,
-    /// When the scripts of the current batch must have finished.
+    pub(crate) control: Arc<ScriptControl>,
+    /// When the scripts of the current batch must leave this thread. One that cannot continue elsewhere fails.
     pub(crate) deadline: Option<UnixMs>,
+    /// A Raft group can run a script again on another thread. It then gets no reply, and `needs_thread` is set.
+    pub(in crate::storage) may_change_thread: bool,
+    pub(in crate::storage) needs_thread: bool,
+    /// Why the last script was stopped and undone, unless it will run again.
+    pub(in crate::storage) stopped: Option<ErrorText>,
     /// The batch follows a quorum read, so every key must be declared.
     pub(crate) needs_quorum: bool,
     /// The deadline is that of a lease, and the batch is not a transaction, so its rest can run under a new one.
     pub(crate) may_renew_lease: bool,
-    /// The router can run a script that needs other stores again as a transaction.
+    /// The router can run a script that needs other stores or more time again as a transaction.
     pub(crate) may_need_locks: bool,
     /// A script must run again, and the later operations of the batch must wait for it.
     pub(crate) is_postponed: bool,
@@ -78,7 +87,9 @@ impl Store {
         {
             result = Err(Failure::Stopped(late));
         }
-        let (rerun, ScriptHost { undo, writes, messages, .. }) = (host.rerun(), host);
+        let (rerun, ScriptHost { undo, writes, messages, needs_time, .. }) = (host.rerun(), host);
+        self.scripts.needs_thread = needs_time && self.scripts.may_change_thread;
+        let runs_again = rerun.is_some();
         if let Some(rerun) = rerun {
             self.scripts.is_postponed = true;
             result = Err(Failure::Stopped(rerun));
@@ -98,6 +109,11 @@ impl Store {
         self.stay_within_budget(target.table, target.key);
         match result {
             Ok(()) => sink.reply_encoded(&buffer, kind_of(&buffer)),
+            Err(_) if self.scripts.needs_thread => {}
+            Err(Failure::Stopped(text)) if !runs_again => {
+                self.scripts.stopped = Some(ErrorText(text.0.clone()));
+                send(&Err(text), sink);
+            }
             Err(Failure::Raised(text) | Failure::Stopped(text)) => send(&Err(text), sink),
         }
         if buffer.capacity() <= LARGE_VALUE_BYTES {

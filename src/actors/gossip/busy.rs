@@ -1,0 +1,35 @@
+//! Sends and receives busy notices. The rules are in `cluster::busy`.
+
+use super::GossipActor;
+use crate::actors::runtime::view::SharedView;
+use crate::base::feature::Feature;
+use crate::protocol::datagram::BusyNotice;
+
+impl GossipActor {
+    /// Enables busy notices between the members of `view`.
+    pub(crate) fn with_view(self, view: SharedView) -> Self {
+        Self { view: Some(view), ..self }
+    }
+
+    pub(super) fn announce_if_busy(&mut self) {
+        let Some(view) = self.view.as_ref().map(|view| view.load_full()) else { return };
+        let notice = self.clock.busy.check(view.supports(Feature::LongRequests), self.clock.uptime());
+        let Some(notice) = notice else { return };
+        let bytes = notice.encode(self.identity.cluster.fingerprint(), &self.identity.node);
+        let receivers = view
+            .others()
+            .filter(|(peer, _)| view.may_answer(*peer) && view.peer_supports(*peer, Feature::LongRequests));
+        receivers.filter_map(|(_, peer)| peer.address).for_each(|to| self.send(to, bytes.clone()));
+    }
+
+    /// Returns false if the datagram is no busy notice.
+    pub(super) fn receive_notice(&self, bytes: &[u8]) -> bool {
+        let Some((sender, notice)) = BusyNotice::decode(self.identity.cluster.fingerprint(), bytes) else {
+            return false;
+        };
+        if let Some(peer) = self.view.as_ref().and_then(|view| Some(view.load().find(&sender)?.0)) {
+            self.clock.busy.receive(peer, notice, self.clock.uptime());
+        }
+        true
+    }
+}

@@ -1,0 +1,187 @@
+//! The leader executes the queued calls as one batch, proposes their effects as one log entry, and holds the replies
+//! until it commits. A slow call ends its batch on another thread.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::events::HeldEvents;
+use super::group::{Group, Respond};
+use super::lifecycle::Exit;
+use crate::base::hlc::UnixMs;
+use crate::base::limits::{LINK_BYTES_PER_SEC_MIN, VALUE_BYTES_MAX};
+use crate::cluster::raft::{Barrier, Reset};
+use crate::protocol::strong::call::{Call, GroupRequest, GroupResponse};
+use crate::storage::strong::StateMachine;
+
+/// Uncommitted batches. Calls that arrive meanwhile form the next one.
+const BATCHES_MAX: usize = 2;
+/// A batch takes no further call after this many bytes of changes and replies, or this much time.
+const BATCH_BYTES_TARGET: usize = 1 << 20;
+const BATCH_MS_TARGET: u64 = 10;
+/// Sending a larger entry may delay the heartbeats behind it.
+const LARGE_ENTRY_BYTES: usize = 4 << 20;
+
+/// A call and its caller.
+struct Queued(Arc<GroupRequest>, Respond);
+
+/// Executed calls that wait for their commit. Dropping a batch answers them with [`GroupResponse::Unknown`].
+struct Proposed {
+    barrier: Barrier,
+    events: Option<HeldEvents>,
+    responses: Vec<(Respond, GroupResponse)>,
+}
+
+/// The calls that a replica has not answered yet.
+#[derive(Default)]
+pub(super) struct Calls {
+    queue: VecDeque<Queued>,
+    /// The batch that is being executed, and the responses so far.
+    executing: Vec<(Queued, GroupResponse)>,
+    proposed: VecDeque<Proposed>,
+}
+
+impl Calls {
+    pub(super) fn enqueue(&mut self, request: Arc<GroupRequest>, respond: Respond) {
+        self.queue.push_back(Queued(request, respond));
+    }
+
+    pub(super) fn drop_abandoned(&mut self) {
+        self.queue.retain(|Queued(_, respond)| !respond.is_closed());
+    }
+
+    fn last_executed(&self) -> Option<&Call> {
+        self.executing.last().and_then(|(Queued(request, _), _)| as_call(request))
+    }
+}
+
+fn as_call(request: &GroupRequest) -> Option<&Call> {
+    if let GroupRequest::Call(call) = request { Some(call) } else { None }
+}
+
+impl Group {
+    /// Returns true if a batch should be executed now.
+    pub(super) fn has_work(&self) -> bool {
+        (!self.calls.queue.is_empty() || self.expire_at == 0)
+            && self.calls.proposed.len() < BATCHES_MAX
+            && self.replica.is_serving()
+            && !(self.replica.is_backlogged() || self.replica.is_rewound() || self.machine.is_lent())
+    }
+
+    pub(super) fn execute_batch(&mut self) -> Result<(), Exit> {
+        let (clock, term, mut reply_bytes) = (self.groups.clock, self.replica.term(), 0);
+        let now = clock.unix_ms();
+        self.refresh_keyspaces();
+        self.machine.reset_simulated_time();
+        self.machine.begin_batch();
+        self.machine.begin_events(&self.listeners.load(), now);
+        if self.expire_at == 0 {
+            let next = self.machine.expire(now).unwrap_or(UnixMs::MAX);
+            // A backlog of expired keys continues with the next batch.
+            self.expire_at = if next <= now + 1 && self.machine.batch_bytes() > 0 { 0 } else { next };
+        }
+        while let Some(Queued(request, respond)) = self.calls.queue.pop_front() {
+            let Some(call) = as_call(&request).filter(|_| !respond.is_closed()) else { continue };
+            let Some(response) = self.machine.execute(call, now) else {
+                self.finish_on_other_thread(Queued(request, respond), term, now);
+                return Ok(());
+            };
+            if let GroupResponse::Replies(replies) = &response {
+                reply_bytes += replies.bytes.len();
+            }
+            if injected_bug!(UnconfirmedRead) && !call.task.writes() {
+                let _ = respond.send(response);
+                continue;
+            }
+            let is_last = self.machine.has_aborted(call)
+                || self.machine.batch_bytes() + reply_bytes >= BATCH_BYTES_TARGET
+                || clock.unix_ms() >= now + BATCH_MS_TARGET;
+            self.calls.executing.push((Queued(request, respond), response));
+            if is_last {
+                break;
+            }
+        }
+        self.propose_batch(now)
+    }
+
+    fn finish_on_other_thread(&mut self, queued: Queued, term: u64, now: UnixMs) {
+        let request = queued.0.clone();
+        self.calls.executing.push((queued, GroupResponse::Unknown));
+        self.replica.is_executing = true;
+        let work = move |machine: &mut _| as_call(&request).map(|call| StateMachine::finish(machine, call, now));
+        self.lend(work, move |group, response| {
+            group.replica.is_executing = false;
+            let still_leads = group.replica.is_serving() && group.replica.term() == term && !group.replica.is_rewound();
+            match (group.calls.executing.last_mut(), response) {
+                (Some((_, last)), Some(response)) if still_leads => *last = response,
+                _ => return group.discard_batch(now),
+            }
+            group.propose_batch(now)
+        });
+    }
+
+    fn propose_batch(&mut self, now: UnixMs) -> Result<(), Exit> {
+        if self.calls.last_executed().is_some_and(|call| self.machine.has_aborted(call)) {
+            return self.discard_batch(now);
+        }
+        let events = self.machine.take_events(now);
+        let effects = self.machine.encode_effects();
+        let bytes = effects.as_ref().map_or(0, Vec::len);
+        if bytes > VALUE_BYTES_MAX {
+            self.calls.last_executed().into_iter().for_each(|call| self.machine.abort_oversized(call));
+            return self.discard_batch(now);
+        } else if bytes > LARGE_ENTRY_BYTES {
+            let sent_bytes = bytes * self.replica.members().nodes.len();
+            let transfer = Duration::from_secs_f64(sent_bytes as f64 / LINK_BYTES_PER_SEC_MIN as f64);
+            self.groups.clock.busy.report_blocked_until(self.groups.clock.uptime() + transfer);
+        }
+        let responses: Vec<_> =
+            self.calls.executing.drain(..).map(|(Queued(_, respond), response)| (respond, response)).collect();
+        if effects.is_some() || !responses.is_empty() {
+            let events = self.hold_events(events);
+            self.calls.proposed.push_back(Proposed { barrier: self.replica.propose(effects)?, events, responses });
+        }
+        self.machine.end_batch(self.replica.executed());
+        Ok(())
+    }
+
+    /// Undoes the batch and queues its calls again.
+    fn discard_batch(&mut self, now: UnixMs) -> Result<(), Exit> {
+        if self.machine.discard_batch(now).is_some() {
+            self.calls.executing.drain(..).rev().for_each(|(queued, _)| self.calls.queue.push_front(queued));
+            return Ok(());
+        }
+        // The reload forgets why the call has failed.
+        if let Some((Queued(request, respond), _)) = self.calls.executing.pop()
+            && let Some(error) = as_call(&request).and_then(|call| self.machine.take_abort(call))
+        {
+            let _ = respond.send(GroupResponse::Failed(error));
+        }
+        Err(Reset::Reload.into())
+    }
+
+    /// Answers the batches that have committed, and drops those that another leader decides.
+    pub(super) fn release_batches(&mut self) {
+        let is_decided = |batch: &mut Proposed| self.replica.has_passed(batch.barrier) != Some(false);
+        while let Some(batch) = self.calls.proposed.pop_front_if(is_decided) {
+            if self.replica.has_passed(batch.barrier).is_some() {
+                batch.events.into_iter().for_each(HeldEvents::release);
+                batch.responses.into_iter().for_each(|(respond, response)| drop(respond.send(response)));
+            }
+        }
+    }
+
+    /// Refuses the calls that have not been proposed.
+    pub(super) fn refuse_calls(&mut self) {
+        let executing = self.calls.executing.drain(..).map(|(queued, _)| queued);
+        for Queued(_, respond) in executing.chain(self.calls.queue.drain(..)) {
+            let _ = respond.send(GroupResponse::Refused(self.replica.leader().cloned()));
+        }
+    }
+
+    /// Answers all calls, because the replica stops.
+    pub(super) fn abandon_calls(&mut self) {
+        self.calls.proposed.clear();
+        self.refuse_calls();
+    }
+}

@@ -1,0 +1,155 @@
+//! Lends a replica's data to another thread for slow work, so that its heartbeats and the node's other shards continue.
+
+use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use futures_util::future::LocalBoxFuture;
+use tokio::time::{Instant, sleep};
+
+use super::Groups;
+use super::group::{Continuation, Group, Visit};
+use super::lifecycle::Exit;
+use crate::cluster::raft::{Reset, Update};
+use crate::storage::strong::StateMachine;
+
+/// Entries larger than the compaction threshold divided by this are applied on another thread.
+const SLOW_ENTRY_SHARE: u64 = 16;
+/// The simulated clock stands still while a script runs, so each reading counts as this much work instead.
+const SIMULATED_US_PER_READING: u64 = 100;
+
+/// The state machine. It must not be used while it is lent.
+pub(super) struct Machine {
+    present: Option<Box<StateMachine>>,
+    loan: Option<Loan>,
+    simulated_us: Arc<AtomicU64>,
+}
+
+struct Loan {
+    since: Instant,
+    work: LocalBoxFuture<'static, Continuation>,
+    /// The requests for the data that have arrived meanwhile.
+    deferred: Vec<Visit>,
+}
+
+impl Deref for Machine {
+    type Target = StateMachine;
+
+    fn deref(&self) -> &StateMachine {
+        self.present.as_ref().expect("the state machine is not lent")
+    }
+}
+
+impl DerefMut for Machine {
+    fn deref_mut(&mut self) -> &mut StateMachine {
+        self.present.as_mut().expect("the state machine is not lent")
+    }
+}
+
+impl Machine {
+    pub(super) fn new(mut machine: StateMachine, groups: &Groups) -> Self {
+        let (clock, simulated_us) = (groups.clock, Arc::<AtomicU64>::default());
+        let (is_simulated, worked_us) = (groups.arbiters.is_empty(), simulated_us.clone());
+        let work_us = move || if is_simulated { worked_us.fetch_add(SIMULATED_US_PER_READING, Relaxed) } else { 0 };
+        machine.store.scripts.clock = Some(Box::new(move || clock.unix_us() + work_us()));
+        machine.store.scripts.control = groups.scripts.clone();
+        Self { present: Some(Box::new(machine)), loan: None, simulated_us }
+    }
+
+    /// `None` while it is lent.
+    pub(super) fn into_inner(self) -> Option<Box<StateMachine>> {
+        self.present
+    }
+
+    pub(super) fn is_lent(&self) -> bool {
+        self.present.is_none()
+    }
+
+    pub(super) fn lent_at(&self) -> Option<Instant> {
+        self.loan.as_ref().map(|loan| loan.since)
+    }
+
+    pub(super) fn reset_simulated_time(&self) {
+        self.simulated_us.store(0, Relaxed);
+    }
+
+    pub(super) fn defer(&mut self, visit: Visit) {
+        if let Some(loan) = &mut self.loan {
+            loan.deferred.push(visit);
+        }
+    }
+
+    /// Waits for the work on the other thread. Pass the result to [`Group::take_back`]. Safe to cancel.
+    pub(super) async fn returned(&mut self) -> Continuation {
+        match &mut self.loan {
+            Some(loan) => (&mut loan.work).await,
+            None => std::future::pending().await,
+        }
+    }
+}
+
+impl Group {
+    /// Runs `work` on another thread, and `then` once the data is back.
+    pub(super) fn lend<T: Send + 'static>(
+        &mut self,
+        work: impl FnOnce(&mut StateMachine) -> T + Send + 'static,
+        then: impl FnOnce(&mut Self, T) -> Result<(), Exit> + 'static,
+    ) {
+        let mut machine = self.machine.present.take().expect("the state machine is not lent");
+        let (done, simulated_us) =
+            (self.groups.blocking(move || Ok((work(&mut machine), machine))), self.machine.simulated_us.clone());
+        let work = async move {
+            let result = done.await;
+            if let us @ 1.. = simulated_us.swap(0, Relaxed) {
+                sleep(Duration::from_micros(us)).await;
+            }
+            Box::new(|group: &mut Self| {
+                let (output, machine) = result?;
+                group.machine.present = Some(machine);
+                then(group, output)
+            }) as Continuation
+        };
+        let since = self.groups.clock.monotonic();
+        self.machine.loan = Some(Loan { since, work: Box::pin(work), deferred: Vec::new() });
+    }
+
+    pub(super) fn take_back(&mut self, then: Continuation) -> Result<(), Exit> {
+        let deferred = self.machine.loan.take().into_iter().flat_map(|loan| loan.deferred);
+        then(self)?;
+        self.refresh_keyspaces();
+        deferred.for_each(|visit| visit(self));
+        Ok(())
+    }
+
+    pub(super) fn refresh_keyspaces(&mut self) {
+        if let Some(machine) = &mut self.machine.present {
+            machine.store.keyspaces = self.groups.view.load().keyspaces.clone();
+        }
+    }
+
+    /// Brings the data up to date with the log, unless it is lent.
+    pub(super) fn update_data(&mut self) -> Result<(), Reset> {
+        if self.machine.is_lent() {
+            return Ok(());
+        }
+        let (updates, applied) = (self.replica.take_updates(), self.replica.applied().index);
+        if updates.iter().any(|update| matches!(update, Update::UndoAfter(_))) {
+            self.snapshots.invalidate();
+        }
+        let bytes = updates.iter().map(Update::bytes).sum::<usize>() as u64;
+        let work = move |machine: &mut StateMachine| {
+            let updated = updates.into_iter().try_for_each(|update| match update {
+                Update::Apply(effects) => machine.apply(&effects),
+                Update::UndoAfter(index) => machine.undo_after(index),
+            });
+            machine.confirm(applied);
+            updated.ok_or(Reset::Reload)
+        };
+        if bytes < self.groups.compaction_bytes / SLOW_ENTRY_SHARE {
+            return work(&mut self.machine);
+        }
+        self.lend(work, |_, result| Ok(result?));
+        Ok(())
+    }
+}

@@ -1,0 +1,61 @@
+//! Begins and ends a leader's batches, and undoes those that will not commit.
+
+use super::StateMachine;
+use crate::base::hlc::UnixMs;
+use crate::base::id::RequestId;
+use crate::storage::undo::BatchUndo;
+
+/// A batch whose effects are in the data, but not yet committed.
+pub(super) struct Uncommitted {
+    /// Its log entry.
+    index: u64,
+    changes: Box<BatchUndo>,
+    calls: Vec<RequestId>,
+}
+
+impl StateMachine {
+    pub(crate) fn begin_batch(&mut self) {
+        self.store.begin_undo();
+    }
+
+    fn take_batch(&mut self, index: u64) -> Option<Uncommitted> {
+        self.changes = Vec::new();
+        let calls = self.calls.drain(..).map(|call| call.id).collect();
+        Some(Uncommitted { index, calls, changes: self.store.undo.take()? })
+    }
+
+    /// Ends the batch. Its effects, if any, are the log entry at `index`.
+    pub(crate) fn end_batch(&mut self, index: u64) {
+        self.copies.record(&self.changes);
+        let has_effects = !self.calls.is_empty() || !self.changes.is_empty();
+        let batch = self.take_batch(index).filter(|_| has_effects);
+        self.uncommitted.extend(batch);
+    }
+
+    /// Undoes the batch and drops its events. Returns `None` if the data must be reloaded instead.
+    pub(crate) fn discard_batch(&mut self, now: UnixMs) -> Option<()> {
+        self.take_events(now);
+        self.collect_changes();
+        self.store.clear_register();
+        self.take_batch(0).and_then(|batch| self.undo(batch))
+    }
+
+    /// Frees what would undo the entries up to `index`.
+    pub(crate) fn confirm(&mut self, index: u64) {
+        while self.uncommitted.pop_front_if(|batch| batch.index <= index).is_some() {}
+    }
+
+    /// Undoes the entries after `index`. Returns `None` if the data must be reloaded instead.
+    pub(crate) fn undo_after(&mut self, index: u64) -> Option<()> {
+        while let Some(batch) = self.uncommitted.pop_back_if(|batch| batch.index > index) {
+            self.undo(batch)?;
+        }
+        Some(())
+    }
+
+    fn undo(&mut self, batch: Uncommitted) -> Option<()> {
+        self.copies.clear();
+        batch.calls.into_iter().for_each(|id| self.sessions.forget(id));
+        self.store.roll_back(*batch.changes)
+    }
+}
