@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, Parser};
 
+use crate::actors::control::keyspaces::declared;
 use crate::config::{Config, ConfigError, FileSettings, Services, Settings, redact};
 
 #[doc(hidden)]
@@ -307,6 +308,9 @@ fn from_flags(mut flags: Flags, cores: usize, warnings: &mut Vec<String>) -> Res
     }
     let file: FileSettings = flags.config.as_deref().map(toml_file::read).transpose()?.unwrap_or_default();
     let (file, mut services) = file.split();
+    if let (Some(path), Err((index, reason))) = (&flags.config, declared::check(&services.keyspaces)) {
+        return Err(toml_file::invalid_keyspace(path, index, reason));
+    }
     services.grpc_port = flags.grpc_port.take().or(services.grpc_port);
     services.require_join = flags.require_join.take().or(services.require_join);
     services.read_from = flags.read_from.take().or(services.read_from);

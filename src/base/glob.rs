@@ -1,13 +1,19 @@
-//! Redis glob patterns (`KEYS`, `SCAN MATCH`). Linear in pattern times text, no recursion.
+//! Redis glob patterns (`KEYS`, `SCAN MATCH`). Matching does not recurse, and takes at most about one step per 64
+//! bytes of the pattern for each byte of the text.
 //!
 //! `*` any run, `?` any byte, `[abc]` `[^abc]` `[a-c]` one of a set, `\x` the byte itself. As in Redis's
 //! `stringmatchlen`, an unclosed set ends with the pattern.
+
+/// Steps of backtracking, per byte of the text and of the pattern, after which [`matches_in_parallel`] is faster.
+const STEPS_PER_TEXT_BYTE: usize = 4;
+const STEPS_PER_PATTERN_BYTE: usize = 256;
 
 /// Whether `text` matches `pattern`.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     // Backtracking to the last star is sufficient (Kirk Krauss, "Matching Wildcards", 2008).
     let (mut p, mut t) = (0, 0);
     let mut star: Option<(usize, usize)> = None;
+    let mut steps_left = STEPS_PER_TEXT_BYTE * text.len() + STEPS_PER_PATTERN_BYTE * pattern.len();
     while t < text.len() {
         let step = match pattern.get(p) {
             Some(b'*') => {
@@ -24,6 +30,10 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
                 t += 1;
             }
             (None, Some((after, taken))) => {
+                let Some(left) = steps_left.checked_sub(p + 1 - after) else {
+                    return matches_in_parallel(pattern, text);
+                };
+                steps_left = left;
                 star = Some((after, taken + 1));
                 p = after;
                 t = taken + 1;
@@ -32,6 +42,40 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
         }
     }
     pattern[p..].iter().all(|b| *b == b'*')
+}
+
+/// Tracks every position in the pattern at once, with one bit each (Baeza-Yates and Gonnet, "A new approach to text
+/// searching", 1992). Bit `n` is set while the text so far matches the first `n` elements that are not stars.
+#[cold]
+fn matches_in_parallel(pattern: &[u8], text: &[u8]) -> bool {
+    let words = pattern.len() / 64 + 1;
+    let set_bit = |bits: &mut [u64], n: usize| bits[n / 64] |= 1 << (n % 64);
+    // The positions that each byte may enter, and those that a star follows.
+    let (mut enters, mut stays) = (vec![0; 256 * words], vec![0; words]);
+    let (mut p, mut elements) = (0, 0);
+    while p < pattern.len() {
+        if pattern[p] == b'*' {
+            set_bit(&mut stays, elements);
+            p += 1;
+            continue;
+        }
+        elements += 1;
+        let mut next = None;
+        for (byte, bits) in (0..=u8::MAX).zip(enters.chunks_mut(words)) {
+            next = one(pattern, p, byte).inspect(|_| set_bit(bits, elements)).or(next);
+        }
+        let Some(next) = next else { return false };
+        p = next;
+    }
+    let mut positions = vec![0; words];
+    positions[0] = 1;
+    for byte in text {
+        let mut carry = 0;
+        for ((word, enters), stays) in positions.iter_mut().zip(&enters[usize::from(*byte) * words..]).zip(&stays) {
+            (*word, carry) = (((*word << 1 | carry) & enters) | (*word & stays), *word >> 63);
+        }
+    }
+    positions[elements / 64] >> (elements % 64) & 1 == 1
 }
 
 /// Matches one byte against the element at `p`. On success, returns the index after that element.
@@ -102,7 +146,23 @@ mod tests {
         }
     }
 
+    #[test]
+    fn heavy_backtracking_gives_the_same_result() {
+        for element in ["a", "?", "[a-c]"] {
+            let pattern = format!("*{}b", element.repeat(200));
+            let text = "a".repeat(5_000);
+            assert!(!matches(pattern.as_bytes(), text.as_bytes()));
+            assert!(matches(pattern.as_bytes(), format!("{text}b").as_bytes()));
+        }
+    }
+
     proptest! {
+        #[test]
+        fn both_algorithms_agree(pattern in r"[ab*?\[\]^\\-]{0,9}", text in "[ab*]{0,7}") {
+            let (pattern, text) = (pattern.as_bytes(), text.as_bytes());
+            prop_assert_eq!(matches_in_parallel(pattern, text), matches(pattern, text));
+        }
+
         #[test]
         fn any_bytes_terminate_without_a_panic(pattern: Vec<u8>, text: Vec<u8>) {
             matches(&pattern, &text);

@@ -18,6 +18,10 @@ pub const COMMAND_BYTES_MAX: usize = 1024 * 1024 * 1024;
 pub const LARGE_VALUE_BYTES: usize = 32 * 1024;
 /// Maximum subcommands per `BITFIELD`. They run atomically, in well under a millisecond.
 pub const BITFIELD_OPS_MAX: usize = 16 * 1024;
+/// Members that a union, intersection or difference may read, which takes up to half a minute.
+pub(crate) const COMBINED_MEMBERS_MAX: usize = 32 << 20;
+/// Total size of the sources of `BITOP`, which takes a few seconds.
+pub(crate) const BITOP_BYTES_MAX: u64 = 4 << 30;
 /// Maximum commands that a connection submits per batch, for fairness. The rest wait in its read buffer.
 pub const BATCH_OPS_MAX: usize = 1024;
 /// Size of one socket read.
@@ -52,7 +56,7 @@ pub const WATCHED_BYTES_MAX: usize = 1024 * 1024;
 
 /// Maximum channel name length. Fits the keyspace channel of the longest key.
 pub const CHANNEL_BYTES_MAX: usize = KEY_BYTES_MAX + 64;
-/// Maximum glob pattern length. Matching costs up to pattern length times name length.
+/// Maximum glob pattern length. Matching costs up to 16 steps per byte of the name.
 pub const PATTERN_BYTES_MAX: usize = 1024;
 /// Maximum length of a client or library name, which is stored until the connection closes.
 pub const CLIENT_NAME_BYTES_MAX: usize = 1024;

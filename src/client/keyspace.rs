@@ -50,6 +50,11 @@ impl NewKeyspace {
         self.with("immutable", true)
     }
 
+    /// Keeps the `lww` keys that the range already has. If the call times out, repeat it to wait for the conversion.
+    pub fn convert(self) -> Self {
+        self.with("convert", true)
+    }
+
     /// Sets the number of Raft groups of a strong keyspace.
     pub fn shards(self, shards: u16) -> Self {
         self.with("shards", shards)

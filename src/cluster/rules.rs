@@ -1,6 +1,6 @@
 //! The keyspace rules of a cluster: a CRDT that is exchanged and persisted with the membership.
 //!
-//! A rule only advances, from pending through prepared and active to dropped. It is activated once every member has
+//! A rule only advances, from copying (if it is converted) through pending, prepared and active to dropped. It is activated once every member has
 //! stored it as prepared, so a member that still has it as pending knows that it has never been used.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,13 +14,22 @@ use crate::protocol::native::encode_payload;
 /// A multiple of every number of voters.
 const ID_STEP: u64 = 840;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+/// Variants are encoded by position, so only append.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Stage {
     /// Requests for the rule's keys wait.
     Pending,
-    /// The range is empty and the groups run. Requests still wait.
+    /// The groups run and have all keys of the range. Requests still wait.
     Prepared,
     Active,
+    /// Precedes `Pending`. The range is still leaderless, and its keys are being copied into the groups.
+    Copying,
+}
+
+impl Stage {
+    fn later(self, other: Self) -> Self {
+        std::cmp::max_by_key(self, other, |stage| (*stage != Self::Copying, *stage as u8))
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,7 +49,7 @@ impl Rule {
         for (&shard, &theirs) in &other.keyspace.epochs {
             epochs.entry(shard).and_modify(|ours| *ours = theirs.max(*ours)).or_insert(theirs);
         }
-        self.stage = self.stage.max(other.stage);
+        self.stage = self.stage.later(other.stage);
         if order(other) > order(self) {
             (self.revision, self.keyspace) = (other.revision, other.keyspace.clone());
         }
@@ -74,7 +83,11 @@ impl RuleTable {
     }
 
     pub(crate) fn keyspaces(&self) -> Keyspaces {
-        let publish = |rule: &Rule| Keyspace { is_active: rule.stage == Stage::Active, ..rule.keyspace.clone() };
+        let publish = |rule: &Rule| Keyspace {
+            is_active: rule.stage == Stage::Active,
+            is_converting: rule.stage == Stage::Copying,
+            ..rule.keyspace.clone()
+        };
         Keyspaces::new(self.rules.values().map(publish), self.dropped.clone())
     }
 
@@ -83,18 +96,19 @@ impl RuleTable {
         self.rules.get(&id).map(|rule| rule.stage)
     }
 
-    /// Adds a pending rule and returns its ID, which continues the rotation of leaders. `origin` must be unique to the
+    /// Adds a rule at its first stage and returns its ID, which continues the rotation of leaders. `origin` must be unique to the
     /// node's incarnation.
     pub(crate) fn add(&mut self, keyspace: Keyspace, origin: &[u8]) -> u64 {
         let groups: u64 = self.rules.values().map(|rule| u64::from(rule.keyspace.shards)).sum();
         let id = (xxh3_64(&encode_payload(&(origin, self.len()))) >> 10) * ID_STEP + groups;
-        self.rules.insert(id, Rule { stage: Stage::Pending, revision: 0, keyspace: Keyspace { id, ..keyspace } });
+        let stage = if keyspace.is_converting { Stage::Copying } else { Stage::Pending };
+        self.rules.insert(id, Rule { stage, revision: 0, keyspace: Keyspace { id, is_converting: false, ..keyspace } });
         id
     }
 
     /// Returns false if the rule was dropped.
     pub(crate) fn advance(&mut self, id: u64, stage: Stage) -> bool {
-        self.rules.get_mut(&id).map(|rule| rule.stage = rule.stage.max(stage)).is_some()
+        self.rules.get_mut(&id).map(|rule| rule.stage = rule.stage.later(stage)).is_some()
     }
 
     /// Changes a rule's options. Of two concurrent changes, one wins. Returns false if the rule was dropped.
@@ -112,7 +126,7 @@ impl RuleTable {
 
     /// Drops a rule unless it may have been activated.
     pub(crate) fn abort(&mut self, id: u64) {
-        if self.stage(id) == Some(Stage::Pending) {
+        if matches!(self.stage(id), Some(Stage::Copying | Stage::Pending)) {
             self.remove(id);
         }
     }
@@ -146,7 +160,7 @@ mod tests {
                 let (before, other) = (tables[node].clone(), tables[choice % 3].clone());
                 let (table, id) = (&mut tables[node], before.rules.keys().nth(choice % 2).copied().unwrap_or(0));
                 match action {
-                    0 => _ = table.add(Keyspace::default(), &[node as u8]),
+                    0 => _ = table.add(Keyspace { is_converting: choice < 3, ..Keyspace::default() }, &[node as u8]),
                     1 => _ = table.advance(id, Stage::Prepared),
                     2 => _ = table.advance(id, Stage::Active),
                     3 | 4 => _ = table.update(id, |rule| rule.history = choice as u64),
@@ -155,7 +169,8 @@ mod tests {
                     _ => table.merge(&other),
                 }
                 prop_assert_eq!(&merged(table, &before), &*table, "an older table undid a change");
-                prop_assert!(action != 5 || before.stage(id) == Some(Stage::Pending) || *table == before);
+                let is_unused = matches!(before.stage(id), Some(Stage::Copying | Stage::Pending));
+                prop_assert!(action != 5 || is_unused || *table == before);
             }
             let [a, b, c] = &tables;
             prop_assert_eq!(merged(a, b), merged(b, a));

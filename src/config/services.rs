@@ -1,4 +1,4 @@
-//! Settings for job delivery, gRPC, joining, local reads, pipeline order, memcached CAS tokens and scripts.
+//! Settings for job delivery, gRPC, joining, local reads, pipeline order, memcached CAS tokens, scripts and keyspaces.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -72,6 +72,7 @@ pub(crate) struct ServiceSettings {
     pub(crate) script_time_limit: Option<String>,
     pub(crate) webhook_allow: Option<Vec<String>>,
     pub(crate) commands: Commands,
+    pub(crate) keyspaces: Vec<(String, String)>,
 }
 
 /// Validated settings that supplement [`Config`]. Unlike `Config`, this type can gain fields.
@@ -95,6 +96,8 @@ pub struct Services {
     pub script_time_limit: Option<Duration>,
     webhook_allow: Vec<Allowed>,
     pub(crate) commands: Commands,
+    /// The name and JSON definition of each keyspace that the node creates if it is missing.
+    pub(crate) keyspaces: Vec<(String, String)>,
 }
 
 impl Services {
@@ -135,6 +138,7 @@ impl Services {
             script_time_limit,
             ..Self::default()
         };
+        services.keyspaces = settings.keyspaces;
         if let Some(lists) = settings.webhook_allow {
             services = services.allow_webhooks(&lists.join(","))?;
         }

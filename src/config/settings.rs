@@ -27,6 +27,20 @@ fn commands<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Commands, D::E
     Ok(commands.into_iter().map(|(CommandName(name), argv)| (name, argv)).collect())
 }
 
+/// A `[[keyspace]]` table. Its other fields are those of the HTTP API.
+#[derive(Deserialize)]
+struct KeyspaceTable {
+    name: String,
+    #[serde(flatten)]
+    fields: serde_json::Map<String, serde_json::Value>,
+}
+
+impl KeyspaceTable {
+    fn into_json(self) -> (String, String) {
+        (self.name, serde_json::Value::Object(self.fields).to_string())
+    }
+}
+
 macro_rules! settings {
     ($($(#[$doc:meta])* $field:ident => $name:literal,)*) => {
         /// Unparsed settings. A field that is `None` takes its default.
@@ -68,6 +82,7 @@ macro_rules! settings {
             webhook_allow: Option<Vec<String>>,
             #[serde(deserialize_with = "commands")]
             commands: Commands,
+            keyspace: Vec<KeyspaceTable>,
         }
 
         /// The names of the file's settings.
@@ -88,6 +103,7 @@ macro_rules! settings {
                     script_time_limit: self.script_time_limit,
                     webhook_allow: self.webhook_allow,
                     commands: self.commands,
+                    keyspaces: self.keyspace.into_iter().map(KeyspaceTable::into_json).collect(),
                 };
                 (Settings { $($field: self.$field,)* seeds: self.seeds }, services)
             }

@@ -20,6 +20,22 @@ pub(super) fn read<T: DeserializeOwned>(path: &Path) -> Result<T, OptionsError> 
     })
 }
 
+/// An error in the `[[keyspace]]` table with this index.
+pub(super) fn invalid_keyspace(path: &Path, index: usize, reason: String) -> OptionsError {
+    #[derive(serde::Deserialize)]
+    struct Tables {
+        keyspace: Vec<toml::Spanned<toml::Table>>,
+    }
+    let content = text::read(path).unwrap_or_default();
+    let start =
+        toml::from_str::<Tables>(&content).ok().and_then(|tables| Some(tables.keyspace.get(index)?.span().start));
+    OptionsError::Malformed {
+        path: path.to_owned(),
+        line: text::line_at(content.as_bytes(), start.unwrap_or(0)),
+        reason,
+    }
+}
+
 fn one_line(message: &str) -> String {
     match message.rsplit_once(", expected ") {
         Some((unknown, names)) if let Some(name) = unknown.strip_prefix("unknown field ") => {

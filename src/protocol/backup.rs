@@ -134,7 +134,37 @@ impl Request {
     }
 }
 
-/// The reply to [`Request::Read`].
+/// Reads a large leaderless collection, part by part. Status 404 means that it must be read whole instead.
+#[doc(hidden)]
+#[derive(Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ReadPart {
+    pub(crate) key: Bytes,
+    /// Where the previous part ended.
+    pub(crate) position: Option<Bytes>,
+}
+
+impl ReadPart {
+    pub(crate) const PREFIX: &[u8] = b"backup-part\n";
+
+    /// Requests the first part.
+    pub fn first(key: Bytes) -> Self {
+        Self { key, position: None }
+    }
+
+    /// The payload of `Ask::Admin`.
+    pub fn encode(&self) -> Vec<u8> {
+        [Self::PREFIX, &encode_payload(self)].concat()
+    }
+
+    /// Decodes a reply into an encoded entry of the backup, and the request for the next part.
+    pub fn advance(self, body: &Json) -> Option<(Bytes, Option<Self>)> {
+        let Page { mut records, cursor } = Page::from_json(body)?;
+        Some((records.pop()?.1, cursor.map(|position| Self { position: Some(position), ..self })))
+    }
+}
+
+/// The reply to [`Request::Read`] and [`ReadPart`].
 #[derive(Default, Serialize, Deserialize)]
 pub struct Page {
     /// May be empty although more follow.

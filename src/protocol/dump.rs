@@ -9,9 +9,12 @@
 //!
 //! The payload of a collection has version 0x55, its type in the place of the flags, and its encoding as the value.
 //!
+//! A collection that is too large for one payload travels in [`Part`]s, which have version 0x56.
+//!
 //! Redis's own payloads begin with the type of an object, all below 0x40. The `rdb` module decodes them.
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::collection::{CollectionRef, CollectionType};
@@ -19,8 +22,14 @@ use crate::base::limits::VALUE_BYTES_MAX;
 
 const VERSION: u8 = 0x54;
 const COLLECTION_VERSION: u8 = 0x55;
+const PART_VERSION: u8 = 0x56;
+/// A part ends once it has this many bytes.
+pub(crate) const PART_BYTES: usize = 2 << 20;
 /// Longest payload of a collection. It leaves room for the rest of an operation.
 pub(crate) const COLLECTION_BYTES_MAX: usize = VALUE_BYTES_MAX - 1024;
+/// A backup holds a collection that uses more memory in parts.
+#[doc(hidden)]
+pub const WHOLE_BYTES_MAX: usize = 128 << 20;
 pub(crate) const TOO_LARGE: &str = "ERR a collection of 512 MiB or more cannot be serialized";
 const HEAD_BYTES: usize = 5;
 const SUM_BYTES: usize = 8;
@@ -51,15 +60,57 @@ pub fn unpack(payload: &Bytes) -> Option<(Bytes, u32)> {
     unpack_as(VERSION, payload).map(|(value, flags)| (payload.slice_ref(value), flags))
 }
 
-/// The type that the payload of a collection declares.
+/// The type that the payload of a collection, or of a part, declares.
 pub(crate) fn collection_type(payload: &[u8]) -> Option<CollectionType> {
-    let [COLLECTION_VERSION, kind, 0, 0, 0, ..] = *payload else { return None };
+    let [COLLECTION_VERSION | PART_VERSION, kind, 0, 0, 0, ..] = *payload else { return None };
     CollectionType::ALL.get(usize::from(kind)).copied()
 }
 
 /// Checks the checksum and the structure of a collection, but not the rules of its type.
 pub(crate) fn unpack_collection(payload: &[u8]) -> Option<CollectionRef<'_>> {
     CollectionRef::decode(collection_type(payload)?, unpack_as(COLLECTION_VERSION, payload)?.0)
+}
+
+/// Consecutive pairs of a collection. `RESTORE` takes the parts in order.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Part<'a> {
+    pub(crate) is_first: bool,
+    /// The checksum of the whole collection, in the last part.
+    pub(crate) checksum: Option<u64>,
+    /// Encoded edits that append the pairs.
+    #[serde(with = "serde_bytes")]
+    pub(crate) edits: &'a [u8],
+}
+
+impl<'a> Part<'a> {
+    pub(crate) fn pack(&self, kind: CollectionType) -> Bytes {
+        pack_as(PART_VERSION, &postcard::to_stdvec(self).expect("writing to a Vec cannot fail"), kind as u32)
+    }
+
+    pub(crate) fn unpack(payload: &'a [u8]) -> Option<(CollectionType, Self)> {
+        collection_type(payload).zip(postcard::from_bytes(unpack_as(PART_VERSION, payload)?.0).ok())
+    }
+}
+
+/// The payloads of a collection's parts.
+pub(crate) fn pack_parts(collection: CollectionRef<'_>) -> impl Iterator<Item = Bytes> {
+    let (mut rest, mut is_first) = (collection.edits_from(0, 0).peekable(), true);
+    std::iter::from_fn(move || {
+        rest.peek()?;
+        let mut edits = Vec::new();
+        while let Some(edit) = rest.next_if(|_| edits.len() < PART_BYTES) {
+            edit.encode(&mut edits);
+        }
+        let checksum = rest.peek().is_none().then(|| collection.checksum());
+        Some(Part { is_first: std::mem::take(&mut is_first), checksum, edits: &edits }.pack(collection.kind))
+    })
+}
+
+/// Returns `None` unless the payload is a part of a collection, and otherwise whether it is the last.
+#[doc(hidden)]
+pub fn is_last_part(payload: &[u8]) -> Option<bool> {
+    let (_, part) = Some(payload).filter(|payload| payload.first() == Some(&PART_VERSION)).and_then(Part::unpack)?;
+    Some(part.checksum.is_some())
 }
 
 fn unpack_as(version: u8, payload: &[u8]) -> Option<(&[u8], u32)> {

@@ -4,6 +4,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::keyspace::{Keyspace, Keyspaces};
+use crate::base::database;
+use crate::base::system_key::is_system;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct KeyRange {
@@ -18,6 +20,14 @@ impl KeyRange {
         let nested = all.active().filter(|other| rule.covers(other) && other.prefix != rule.prefix);
         let except = nested.map(|other| other.prefix.clone()).collect();
         Self { database: rule.database, prefix: rule.prefix.clone(), except }
+    }
+
+    pub(crate) fn contains(&self, stored: &[u8]) -> bool {
+        let (database, key) = database::split(stored);
+        database == self.database
+            && key.starts_with(&self.prefix)
+            && !is_system(stored)
+            && !self.except.iter().any(|prefix| key.starts_with(prefix))
     }
 }
 

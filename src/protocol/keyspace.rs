@@ -38,6 +38,9 @@ pub(crate) struct Keyspace {
     pub(crate) name: String,
     /// False while the keyspace is being created. Requests for its keys wait.
     pub(crate) is_active: bool,
+    /// The range is still leaderless, and its keys are being copied into the groups.
+    #[serde(skip)]
+    pub(crate) is_converting: bool,
     pub(crate) database: u8,
     pub(crate) prefix: Bytes,
     pub(crate) mode: Mode,
@@ -73,6 +76,12 @@ impl Keyspace {
     /// Returns true if the other rule's range is the same as this one's, or inside it.
     pub(crate) fn covers(&self, other: &Self) -> bool {
         self.database == other.database && other.prefix.starts_with(&self.prefix)
+    }
+
+    /// Returns true if the stored key has this rule's database and prefix.
+    fn includes(&self, stored: &[u8]) -> bool {
+        let (database, key) = database::split(stored);
+        database == self.database && key.starts_with(&self.prefix)
     }
 
     /// Keys with the same hash tag share a group.
@@ -119,15 +128,18 @@ pub(crate) enum Scope {
 pub(crate) struct Keyspaces {
     /// Longest prefix first. A pending rule precedes an active one, whose range it locks.
     rules: Vec<Arc<Keyspace>>,
+    /// These select no keys yet.
+    converting: Vec<Arc<Keyspace>>,
     has_immutable: bool,
     dropped: BTreeSet<u64>,
 }
 
 impl Keyspaces {
     pub(crate) fn new(rules: impl IntoIterator<Item = Keyspace>, dropped: BTreeSet<u64>) -> Self {
-        let mut rules: Vec<_> = rules.into_iter().map(Arc::new).collect();
+        let (converting, mut rules): (Vec<_>, Vec<_>) =
+            rules.into_iter().map(Arc::new).partition(|rule| rule.is_converting);
         rules.sort_by_key(|rule| (Reverse(rule.prefix.len()), rule.is_active, rule.id));
-        Self { has_immutable: rules.iter().any(|rule| rule.is_immutable()), rules, dropped }
+        Self { has_immutable: rules.iter().any(|rule| rule.is_immutable()), rules, converting, dropped }
     }
 
     #[inline]
@@ -139,8 +151,13 @@ impl Keyspaces {
         self.rules.iter()
     }
 
+    /// Like [`Self::iter`], with the rules that are being converted.
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Arc<Keyspace>> {
+        self.iter().chain(&self.converting)
+    }
+
     pub(crate) fn groups(&self) -> impl Iterator<Item = GroupId> {
-        self.iter().flat_map(|rule| rule.groups())
+        self.all().flat_map(|rule| rule.groups())
     }
 
     pub(crate) fn get(&self, id: u64) -> Option<&Arc<Keyspace>> {
@@ -148,7 +165,7 @@ impl Keyspaces {
     }
 
     pub(crate) fn named(&self, name: &str) -> Option<&Arc<Keyspace>> {
-        self.active().chain(self.iter()).find(|rule| rule.name == name)
+        self.active().chain(self.all()).find(|rule| rule.name == name)
     }
 
     pub(crate) fn active(&self) -> impl Iterator<Item = &Arc<Keyspace>> {
@@ -194,10 +211,19 @@ impl Keyspaces {
         !self.is_empty() && ops.iter().any(|op| self.of(&op.key).is_some())
     }
 
-    /// Returns true for keys that are never evicted: system keys, and those of keyspaces without eviction.
+    /// Returns true for keys that are never evicted: system keys, those of keyspaces without eviction, and those that
+    /// are being converted.
     #[inline]
     pub(crate) fn protects(&self, stored: &[u8]) -> bool {
-        is_system(stored) || self.of(stored).is_some_and(|rule| !rule.evict)
+        is_system(stored)
+            || self.of(stored).is_some_and(|rule| !rule.evict)
+            || self.converting.iter().any(|rule| rule.includes(stored))
+    }
+
+    /// Returns true if the key is in an active strong keyspace.
+    #[inline]
+    pub(crate) fn is_strong(&self, stored: &[u8]) -> bool {
+        self.of(stored).is_some_and(|rule| rule.is_active && rule.shards > 0)
     }
 
     /// Like [`Self::of`], but ignores pending rules.

@@ -12,6 +12,7 @@ use crate::protocol::request::MultiKeyCommand;
 use crate::protocol::resp::encode::ReplyBuf;
 
 pub(crate) const LCS_WRONG_TYPE: &str = "ERR The specified keys must contain string values";
+pub(crate) const BITOP_TOO_LARGE: &str = "ERR the sources of BITOP exceed 4 GiB together, nothing was done";
 pub(crate) const NO_SUCH_KEY: &str = "ERR no such key";
 
 /// Returns the transaction steps for `MSETNX`: one absence check per key, then the writes. A failed check skips all

@@ -138,7 +138,8 @@ impl Store {
         self.watched.tick(now);
         self.collect_sibling_sets(now);
         let unbuilt = self.build_digests();
-        let shrinks = self.count_protected() || self.tick_budget() || self.drop_jobs_for_room();
+        let shrinks =
+            self.drop_stale_copies() || self.count_protected() || self.tick_budget() || self.drop_jobs_for_room();
         let collects = self.collect() || self.bound_tombstones() || self.sweep_system(EXPIRY_KEYS_PER_TICK, now);
         let mut tick = self.sweep(now);
         if unbuilt || shrinks || collects || !self.pending_free.is_empty() {

@@ -104,7 +104,7 @@ impl Store {
     ) {
         let (table, key) = (location.table as usize, Key { bytes: &op.key, hash: location.hash });
         let before = self.key_state(table, key, now);
-        let folded = matches!(self.hand, Register::Folded(_));
+        let folded = matches!(self.hand, Register::Folded(..));
         self.execute_without_events(location, op, now, sink, mutated);
         let after = self.key_state(table, key, now);
         let emitted = std::mem::take(&mut self.notices.emitted);

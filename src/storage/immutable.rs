@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::collections::collection_of;
 use super::segment::Segment;
 use super::store::Store;
 use crate::base::entry::{Body, Entry};
@@ -14,6 +15,12 @@ impl Store {
         let (table, hashed) = self.find(key);
         self.keyspaces.immutable(key).is_some()
             && self.tables[table].peek(hashed).is_some_and(|entry| entry.is_visible(now))
+    }
+
+    /// Returns true for a collection whose last part is still missing.
+    pub(super) fn is_being_restored(&self, key: &[u8]) -> bool {
+        let (table, key) = self.find(key);
+        self.tables[table].peek(key).and_then(collection_of).is_some_and(|collection| collection.is_incomplete())
     }
 
     /// Returns true if a flush must examine each entry of the partition.
@@ -36,6 +43,7 @@ impl Store {
         if !old.iter().eq(new.iter()) {
             self.rules_changed_at = self.next_stamp(now);
         }
+        self.follow_conversions(&new);
         self.keyspaces = new;
     }
 

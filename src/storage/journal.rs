@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::cold::stub;
+use super::conversion::Trackers;
 use super::field_expiry::FieldExpiry;
 use super::invalidated::Invalidated;
 use super::packed::{ContentBody, Value};
@@ -56,6 +57,7 @@ pub(super) struct Journal {
     pub(super) recovery: Recovery,
     /// Collected with or without persistence.
     pub(super) invalidated: Invalidated,
+    pub(super) trackers: Trackers,
 }
 
 /// The state of a [`Journal`] before changes that may be undone.
@@ -76,6 +78,17 @@ impl Journal {
     }
 
     #[inline]
+    fn note_change(&mut self, key: &[u8]) {
+        self.invalidated.key(key);
+        self.trackers.note_change(key);
+    }
+
+    fn note_flush(&mut self, partition: Partition) {
+        self.invalidated.partition(partition);
+        self.trackers.note_flush();
+    }
+
+    #[inline]
     fn record(&mut self, change: impl FnOnce() -> Change<'static>) {
         if self.mode == Mode::On {
             change().encode(&mut self.bytes);
@@ -85,7 +98,7 @@ impl Journal {
     /// Records a key's new entry.
     #[inline]
     pub(super) fn entry(&mut self, key: &[u8], entry: EntryRef<'_>) {
-        self.invalidated.key(key);
+        self.note_change(key);
         if self.mode != Mode::On {
             return;
         }
@@ -125,13 +138,13 @@ impl Journal {
             };
             self.entry(key, EntryRef { version, body });
         } else {
-            self.invalidated.key(key);
+            self.note_change(key);
         }
     }
 
     /// Records that a stale entry was purged.
     pub(super) fn purged(&mut self, key: &[u8], version: Version) {
-        self.invalidated.key(key);
+        self.note_change(key);
         if self.mode == Mode::On {
             Change::Gone { key, version, evicted: false }.encode(&mut self.bytes);
         }
@@ -147,14 +160,14 @@ impl Journal {
 
     /// Records an eviction.
     pub(super) fn evicted(&mut self, key: &[u8], version: Version) {
-        self.invalidated.key(key);
+        self.note_change(key);
         if self.mode == Mode::On {
             Change::Gone { key, version, evicted: true }.encode(&mut self.bytes);
         }
     }
 
     pub(super) fn floor(&mut self, partition: Partition, version: Version) {
-        self.invalidated.partition(partition);
+        self.note_flush(partition);
         self.record(|| Change::Floor { partition: partition.0, version });
     }
 
@@ -163,7 +176,7 @@ impl Journal {
     }
 
     pub(super) fn dropped(&mut self, partition: Partition) {
-        self.invalidated.partition(partition);
+        self.note_flush(partition);
         self.record(|| Change::Given { partition: partition.0 });
     }
 }
@@ -245,7 +258,7 @@ impl Store {
 
     /// Logs the whole current value of `key`. This takes constant time for a collection of any size.
     pub(crate) fn log_value(&mut self, key: &[u8]) {
-        self.journal.invalidated.key(key);
+        self.journal.note_change(key);
         if self.journal.is_enabled() {
             self.journal.defer(key, self.version(key));
         }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::digest::PartitionDigest;
+use super::digest::{PartitionDigest, stable_hash};
 use super::packed::PackedRef;
 use super::segment::Segment;
 use super::store::Store;
@@ -26,6 +26,14 @@ pub struct KeyPage {
 
 /// Minimum keys examined per page, since every page costs a full segment scan.
 const SCAN_KEYS_MIN: usize = 128;
+
+/// The work of one [`Store::walk`], in keys. It takes a few milliseconds.
+const WALK_KEYS: usize = 16 * 1024;
+/// A key counts once more for each of these many bytes.
+const BYTES_PER_KEY: usize = 64;
+
+/// A partition and a key hash in it.
+pub(crate) type WalkCursor = (Partition, u64);
 
 fn selects(query: KeyQuery<'_>, entry: PackedRef<'_>) -> bool {
     let (database, key) = database::split(entry.key());
@@ -61,7 +69,7 @@ impl Store {
         );
         let live = page.held.iter().filter(|held| held.live && held.packed.is_visible(now));
         let keys = live.filter(|held| selects(query, held.packed)).map(|held| held.packed.key());
-        let keys = keys.map(Bytes::copy_from_slice).collect();
+        let keys = keys.filter(|key| !self.is_stale_copy(key)).map(Bytes::copy_from_slice).collect();
         KeyPage { keys, next: page.next.map(position_of), looked: page.held.len() }
     }
 
@@ -72,6 +80,48 @@ impl Store {
             let live = segment.iter().filter(|live| live.is_visible(now) && selects(query, *live));
             out.extend(live.map(PackedRef::key).map(Bytes::copy_from_slice));
         }
+    }
+
+    /// Visits some segments of the selected partitions, with their values and tombstones. Returns where to continue.
+    pub(super) fn walk<'s>(
+        &'s self,
+        among: impl Fn(Partition) -> bool,
+        (first, first_hash): WalkCursor,
+        mut visit: impl FnMut(PackedRef<'s>, bool),
+    ) -> Option<WalkCursor> {
+        let mut work = 0;
+        for partition in self.partitions().filter(|partition| *partition >= first && among(*partition)) {
+            let from = if partition == first { first_hash } else { 0 };
+            for (segment, lowest, _) in self.table(partition).segments_from(from) {
+                if work >= WALK_KEYS {
+                    return Some((partition, lowest));
+                }
+                // A flush may have joined the segments since the previous step.
+                let is_new = |entry: PackedRef<'_>| lowest >= from || stable_hash(entry.key()) >= from;
+                for (entry, is_live) in segment.iter_own().filter(|(entry, _)| is_new(*entry)) {
+                    work += 1 + entry.key().len() / BYTES_PER_KEY;
+                    visit(entry, is_live);
+                }
+            }
+        }
+        None
+    }
+
+    /// Like [`Self::keys`], for one step of a walk through several partitions.
+    pub(crate) fn keys_from(
+        &self,
+        among: impl Fn(Partition) -> bool,
+        (pattern, from): (&[u8], WalkCursor),
+        now: UnixMs,
+    ) -> (Vec<Bytes>, Option<WalkCursor>) {
+        let (query, mut keys) = (KeyQuery::decode(pattern), Vec::new());
+        let among = |partition| among(partition) && self.count_in(query.database, partition).keys > 0;
+        let next = self.walk(among, from, |entry, is_live| {
+            if is_live && entry.is_visible(now) && selects(query, entry) && !self.is_stale_copy(entry.key()) {
+                keys.push(Bytes::copy_from_slice(entry.key()));
+            }
+        });
+        (keys, next)
     }
 
     /// Picks a live key, about uniformly, from the partitions selected by `among`. `draw` is a random number.

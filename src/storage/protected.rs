@@ -31,9 +31,10 @@ impl Protection {
 impl Store {
     /// Counts the protected keys of a few partitions if the rules have changed. Returns true if work remains.
     pub(super) fn count_protected(&mut self) -> bool {
-        let is_needed = self.is_cache() && self.keyspaces.iter().any(|rule| !rule.evict && rule.mode != Mode::Strong);
+        let is_needed = self.is_cache()
+            && self.keyspaces.all().any(|rule| !rule.evict && rule.mode != Mode::Strong || rule.is_converting);
         let is_current = match &self.protection.0 {
-            Some(counted) => is_needed && counted.iter().eq(self.keyspaces.iter()),
+            Some(counted) => is_needed && counted.all().eq(self.keyspaces.all()),
             None => !is_needed,
         };
         if !is_current {

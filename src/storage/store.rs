@@ -17,6 +17,7 @@ use super::execute::Scripts;
 use super::journal::Journal;
 use super::observers::Observers;
 use super::packed::{ContentBody, PackedRef, Value};
+use super::pages::WalkCursor;
 use super::prefetch::Incoming;
 use super::protected::Protection;
 use super::reads::ReadLog;
@@ -141,6 +142,8 @@ pub struct Store {
     pub(super) rules_changed_at: Version,
     /// See [`Store::take_new_due`].
     pub(super) new_due: UnixMs,
+    /// Where the search for the copies of converted keys continues.
+    pub(super) stale_copies: Option<WalkCursor>,
     /// Present while a Raft leader executes a batch.
     pub(super) undo: Option<Box<BatchUndo>>,
 }
@@ -199,6 +202,7 @@ impl Store {
             keyspaces: Arc::default(),
             rules_changed_at: Version::ZERO,
             new_due: UnixMs::MAX,
+            stale_copies: None,
             undo: None,
         }
     }
@@ -384,6 +388,10 @@ impl Store {
         if self.hlc.observe(now, entry.version).is_err() {
             self.counters.inc(Counter::EntriesFarFuture);
             return Some(Applied::FarFuture);
+        }
+        if self.keyspaces.is_strong(key) {
+            // A hint or a repair from a node that still has its copy of a converted key.
+            return Some(Applied::Same);
         }
         let (table, key) = (location.table as usize, Key { bytes: key, hash: location.hash });
         let flushed = self.tables[table].flush_version_for(key.bytes, &self.keyspaces);

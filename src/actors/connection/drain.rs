@@ -111,7 +111,7 @@ pub(super) async fn linger(stream: &mut Stream) {
 }
 
 /// Returns the number of client operations in flight.
-async fn inflight_ops(handles: &Handles) -> usize {
+pub(in crate::actors) async fn inflight_ops(handles: &Handles) -> usize {
     let actors = handles.connections.get().map_or(&[][..], Vec::as_slice);
     ask(actors, || super::AskStats).await.iter().map(|stats| stats.inflight_ops).sum()
 }

@@ -9,7 +9,7 @@ mod blob_requests;
 mod blocking;
 mod database;
 mod direct;
-mod drain;
+pub(super) mod drain;
 mod execute;
 mod frame_limits;
 mod groups;

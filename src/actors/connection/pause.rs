@@ -80,6 +80,18 @@ impl Handles {
     pub(crate) fn is_paused(&self, writes: bool) -> bool {
         self.census.pause_state.blocks(writes, self.clock.unix_ms())
     }
+
+    /// Pauses this node's clients, or only their writes. Returns the time to pass to [`Self::resume_clients`].
+    pub(crate) fn pause_clients(&self, duration: Duration, writes_only: bool) -> UnixMs {
+        self.census
+            .pause_state
+            .begin(Pause { timeout_ms: duration.as_millis() as u64, writes_only }, self.clock.unix_ms())
+    }
+
+    /// Ends a pause early, unless another has extended it.
+    pub(crate) fn resume_clients(&self, paused_until: UnixMs) {
+        self.census.pause_state.end_if_unchanged(paused_until);
+    }
 }
 
 /// Waits until the pause no longer applies or the node stops.
@@ -118,8 +130,7 @@ const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Pauses clients at startup until the node reaches a replica of every partition. Otherwise reads would miss existing
 /// keys and writes would go to the wrong node.
 pub fn pause_until_connected(handles: &Handles) {
-    let everything = Pause { timeout_ms: STARTUP_PAUSE_MAX.as_millis() as u64, writes_only: false };
-    let until = handles.census.pause_state.begin(everything, handles.clock.unix_ms());
+    let until = handles.pause_clients(STARTUP_PAUSE_MAX, false);
     let (view, tracker) = (handles.view.clone(), handles.census.clone());
     actix::spawn(async move {
         let wait_for = async |condition: fn(&View) -> bool| {

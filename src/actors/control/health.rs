@@ -92,12 +92,13 @@ impl Handles {
             let error = group.survey.errors.get(&self.identity.node).filter(|error| error.starts_with(DISK_ERROR));
             Some(group.problem(error.map(String::as_str).or(group.outage())?))
         };
+        let declared = self.live.keyspaces.lock();
         Health {
-            not_ready: self.groups().filter(|_| has_joined).and_then(|all| all.not_ready(groups)),
+            not_ready: declared.missing.clone().or_else(|| self.groups().filter(|_| has_joined)?.not_ready(groups)),
             not_safe_to_stop: groups.iter().find_map(LocalGroup::not_safe_to_stop),
             lacking: PartitionSet::EMPTY,
             lacking_shards: groups.iter().filter(|group| group.behind().is_some()).count(),
-            problems: groups.iter().filter_map(problem).collect(),
+            problems: groups.iter().filter_map(problem).chain(declared.differences.iter().cloned()).collect(),
         }
     }
 

@@ -32,7 +32,7 @@ use tokio::task::JoinHandle;
 use self::deadline::timeout_ignoring_pauses;
 use crate::actors::connection::handles::Handles;
 use crate::actors::connection::{Accepted, ConnectionTracker, Connections, Open, Port, drain, pause_until_connected};
-use crate::actors::control::keyspaces::resolve_abandoned;
+use crate::actors::control::keyspaces::{declared, resolve_abandoned};
 use crate::actors::gossip::{GossipActor, SayGoodbye};
 use crate::actors::pubsub::{Broker, Waiting};
 use crate::actors::repair::SyncActor;
@@ -312,7 +312,7 @@ fn connect_replication(local: &Local, sync: &Addr<SyncActor>, gossip: &Addr<Goss
     }
 }
 
-/// Starts the connection actors, and returns the accept loops and the task that resolves keyspace changes.
+/// Starts the connection actors, and returns the accept loops and the tasks that change keyspaces.
 async fn serve(handles: &Handles, listeners: [(Option<Listener>, Port); 3]) -> Vec<JoinHandle<()>> {
     let mut connections = Vec::new();
     for router in &handles.routers {
@@ -320,10 +320,11 @@ async fn serve(handles: &Handles, listeners: [(Option<Listener>, Port); 3]) -> V
     }
     handles.connections.set(connections.clone()).unwrap_or_else(|_| unreachable!("the value is set only once"));
     pause_until_connected(handles);
+    let keyspaces = [actix::spawn(resolve_abandoned(handles.clone())), actix::spawn(declared::start(handles.clone()))];
     let spawn = |(listener, port): (Option<Listener>, Port)| {
         Some(actix::spawn(accept(listener?, port, connections.clone(), handles.census.clone())))
     };
-    listeners.into_iter().filter_map(spawn).chain([actix::spawn(resolve_abandoned(handles.clone()))]).collect()
+    listeners.into_iter().filter_map(spawn).chain(keyspaces).collect()
 }
 
 /// The repair planner of a starting node. `held` is its claim from the data directory.

@@ -60,6 +60,7 @@ pub(super) fn live(config: &Config, services: Services, address: SocketAddr) -> 
         RuntimeSettings::new(config.client_timeout, config.memory_bytes_max.unwrap_or(0), config.eviction, fixed);
     live.address_policy = services.address_policy(config);
     live.commands = services.commands;
+    live.declared_keyspaces = services.keyspaces;
     live.read_from = services.read_from;
     live.pipeline_order = services.pipeline_order;
     live.has_short_cas = services.has_short_cas;

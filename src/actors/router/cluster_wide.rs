@@ -30,7 +30,7 @@ use crate::protocol::native::CATCHING_UP;
 use crate::protocol::native::frame::{self, Call};
 use crate::protocol::native::{Answer, Ask, Key, Message as Native, Page};
 use crate::protocol::request::ClusterOp;
-use crate::protocol::resp::encode::ReplyBuf;
+use crate::protocol::resp::encode::{ReplyBuf, header};
 use crate::storage::position;
 use database::resolve;
 
@@ -188,12 +188,13 @@ fn keys_of(found: Vec<QueryResult>) -> Vec<Bytes> {
 }
 
 pub(super) fn array(keys: &[Bytes], out: &mut ReplyBuf) {
-    let mut elements = ReplyBuf::new(out.wire());
-    for key in keys {
-        elements.reply(ReplyRef::Bulk(split(key).1));
-    }
     out.open_array(keys.len());
-    (0..keys.len()).for_each(|n| out.element(&elements, n));
+    let mut element = Vec::new();
+    for key in keys.iter().map(|key| split(key).1) {
+        element.clear();
+        header(&mut element, b'$', key.len());
+        [&element, key, b"\r\n"].into_iter().for_each(|bytes| out.write(bytes));
+    }
     out.close(ReplyKind::Value);
 }
 

@@ -17,8 +17,8 @@ use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
 use crate::protocol::keyspace::Scope;
 use crate::protocol::request::{ClusterOp, Gather, MultiKeyCommand, Request};
 use crate::protocol::resp::encode::ReplyBuf;
+use crate::protocol::steps::{BITOP_TOO_LARGE, failed_read, mget_element};
 pub(super) use crate::protocol::steps::{failed, partial_failure};
-use crate::protocol::steps::{failed_read, mget_element};
 
 use super::{Ops, RequestOptions, RouterContext, cluster_wide, errors, lcs, multi_key, scripts};
 
@@ -149,6 +149,13 @@ async fn answer_alone(
     out: &mut ReplyBuf,
 ) {
     let executor = &mut Executor { router, options, draft: None };
+    if let Request::Several(command) = &request
+        && let MultiKeyCommand::BitOp { from, .. } = &**command
+        && is_atomic
+        && multi_key::are_too_large(executor, from).await
+    {
+        return out.push_error(BITOP_TOO_LARGE.as_bytes());
+    }
     match request {
         request if is_atomic => atomically(router, vec![request], options, out).await,
         Request::Many(_, sets) => multi_key::set_all_cross_partition(executor, sets, out).await,

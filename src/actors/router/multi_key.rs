@@ -8,6 +8,7 @@ use crate::base::counters::Counter;
 use crate::base::database::split;
 use crate::base::error::{Kind, RequestError};
 use crate::base::full_value::{COLLECTION_PREFIX, FullValue};
+use crate::base::limits::{BITOP_BYTES_MAX, LARGE_VALUE_BYTES};
 use crate::base::op::{BitOp, Expiry, ExpiryTime, Op, OpKind, RenameStep, SetReply, When};
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
 use crate::protocol::commands::restore;
@@ -15,7 +16,7 @@ use crate::protocol::history::UNSIGNED;
 use crate::protocol::keyspace::IMMUTABLE;
 use crate::protocol::request::MultiKeyCommand;
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::protocol::steps::{NO_SUCH_KEY, bulk};
+use crate::protocol::steps::{BITOP_TOO_LARGE, NO_SUCH_KEY, bulk};
 pub(super) use crate::protocol::steps::{reply, set_all_reply, set_all_steps, steps};
 use crate::storage::combine;
 
@@ -157,7 +158,21 @@ async fn rename(executor: &mut Executor<'_, '_, '_>, from: Bytes, (to, if_absent
     Ok(ReplyRef::Error(STILL_CHANGING.into()))
 }
 
+/// Returns true if `BITOP` must be refused before it starts.
+pub(super) async fn are_too_large(executor: &mut Executor<'_, '_, '_>, sources: &[Bytes]) -> bool {
+    if (sources.len() * executor.router.value_bytes_max.get()) as u64 <= BITOP_BYTES_MAX {
+        return false;
+    }
+    let lengths = executor.execute(sources.iter().map(|key| Op::new(key.clone(), OpKind::Strlen)).collect()).await;
+    let length = |n| if let Some(ReplyKind::Int(length)) = lengths.kind(n) { length.unsigned_abs() } else { 0 };
+    (0..sources.len()).map(length).sum::<u64>() > BITOP_BYTES_MAX
+}
+
 async fn bit_op(executor: &mut Executor<'_, '_, '_>, how: BitOp, (to, from): (Bytes, Vec<Bytes>)) -> CommandResult {
+    if are_too_large(executor, &from).await {
+        return Ok(ReplyRef::Error(BITOP_TOO_LARGE.into()));
+    }
+    let (clock, started) = (executor.router.clock, executor.router.clock.monotonic());
     let mut accumulator = None;
     // Read the keys in sequence, so that only two values are in memory at a time.
     for key in from {
@@ -165,7 +180,11 @@ async fn bit_op(executor: &mut Executor<'_, '_, '_>, how: BitOp, (to, from): (By
         if replies.kind(0) == Some(ReplyKind::Error) {
             return Err(replies);
         }
-        accumulator = Some(combine(how, accumulator, &bulk(&replies, 0).unwrap_or_default()));
+        let combined = combine(how, accumulator.take(), &bulk(&replies, 0).unwrap_or_default());
+        if accumulator.insert(combined).len() >= LARGE_VALUE_BYTES {
+            clock.note_progress(started);
+            tokio::task::yield_now().await;
+        }
     }
     let result = Bytes::from(accumulator.unwrap_or_default());
     let len = i64::try_from(result.len()).expect("values are bounded");

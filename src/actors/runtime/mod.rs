@@ -6,6 +6,7 @@ pub(crate) mod blob_state;
 pub mod clock;
 pub mod identity;
 pub(crate) mod job_metrics;
+pub(crate) mod keyspace_state;
 pub mod latency;
 pub mod lazy_free;
 pub mod process;

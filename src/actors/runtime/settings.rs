@@ -7,6 +7,7 @@ use arc_swap::ArcSwap;
 use tokio::sync::Semaphore;
 
 use super::job_metrics::JobMetrics;
+use super::keyspace_state::KeyspaceState;
 use crate::base::counters::Counters;
 use crate::base::eviction::Eviction;
 use crate::base::memory::NodeMemory;
@@ -62,6 +63,9 @@ pub struct RuntimeSettings {
     pub(crate) read_from: ReadFrom,
     pub(crate) pipeline_order: PipelineOrder,
     pub(crate) has_short_cas: bool,
+    /// The name and JSON definition of each keyspace in the configuration file.
+    pub(crate) declared_keyspaces: Vec<(String, String)>,
+    pub(crate) keyspaces: KeyspaceState,
     pub(crate) scripts: std::sync::Arc<ScriptControl>,
 }
 
@@ -92,6 +96,8 @@ impl RuntimeSettings {
             read_from: ReadFrom::default(),
             pipeline_order: PipelineOrder::default(),
             has_short_cas: false,
+            declared_keyspaces: Vec::new(),
+            keyspaces: KeyspaceState::default(),
             scripts: Default::default(),
         };
         live.show("timeout", timeout.as_secs());

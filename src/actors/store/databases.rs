@@ -2,14 +2,16 @@
 
 use actix::{Context, Handler, Message, MessageResult};
 use bytes::Bytes;
+use tokio::time::Instant;
 
 use super::cold::NeedsValues;
 use super::outbound::Outbound;
 use super::persistence::{FallibleReply, Persistence};
-use super::{DeferredReply, Executed, Flush, StoreActor};
+use super::{DeferredReply, Executed, Flush, Keys, StoreActor};
 use crate::base::database::KeyCount;
 use crate::cluster::partition_set::PartitionSet;
 use crate::protocol::resp::encode::ReplyBuf;
+use crate::storage::WalkCursor;
 
 /// The size of a database in these partitions.
 #[derive(Message)]
@@ -20,6 +22,28 @@ pub(super) struct CountIn(pub(super) u8, pub(super) PartitionSet);
 #[derive(Message)]
 #[rtype(result = "Option<Bytes>")]
 pub(super) struct RandomKeyIn(pub(super) u8, pub(super) PartitionSet, pub(super) u64);
+
+/// One step of `KEYS`. Returns the stored keys, and the next step.
+#[derive(Message)]
+#[rtype(result = "(Vec<Bytes>, Option<KeysFrom>)")]
+pub(super) struct KeysFrom {
+    pub(super) keys: Keys,
+    pub(super) from: WalkCursor,
+    /// When the first step ran.
+    pub(super) started: Option<Instant>,
+}
+
+impl Handler<KeysFrom> for StoreActor {
+    type Result = MessageResult<KeysFrom>;
+
+    fn handle(&mut self, KeysFrom { keys, from, started }: KeysFrom, _: &mut Self::Context) -> Self::Result {
+        let (monotonic, now) = self.clock.both();
+        let started = started.unwrap_or(monotonic);
+        self.clock.note_progress(started);
+        let (found, next) = self.core.keys_from(|p| keys.partitions.contains(p), (&keys.pattern, from), now);
+        MessageResult((found, next.map(|from| KeysFrom { keys, from, started: Some(started) })))
+    }
+}
 
 /// Flushes one database, or all.
 #[derive(Message)]

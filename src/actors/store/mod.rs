@@ -42,6 +42,7 @@ mod bootstrap;
 pub(crate) mod causal;
 mod cold;
 mod cold_gc;
+pub(crate) mod conversion;
 mod databases;
 mod defrag;
 mod events;

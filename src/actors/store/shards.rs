@@ -6,7 +6,8 @@ use actix::{Addr, Message};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 
-use super::databases::{CountIn, FlushIn, RandomKeyIn};
+use super::conversion::DropStaleCopies;
+use super::databases::{CountIn, FlushIn, KeysFrom, RandomKeyIn};
 use crate::actors::replication::{AwaitReplicas, HandOver, Replication};
 use crate::actors::runtime::clock::Clock;
 use crate::actors::store::{self, ScannedPage, StoreActor, within_scan_bytes};
@@ -91,7 +92,16 @@ impl Local {
 
     /// Live keys of one database in these partitions.
     pub(crate) async fn count_in(&self, database: u8, partitions: PartitionSet) -> Result<u64, Gone> {
+        self.drop_stale_copies().await?;
         Ok(self.ask_all(|| CountIn(database, partitions)).await?.iter().map(|count| count.keys as u64).sum())
+    }
+
+    /// Removes the leaderless copies of converted keys, if any are left.
+    pub(crate) async fn drop_stale_copies(&self) -> Result<(), Gone> {
+        while self.ask_all(|| DropStaleCopies).await?.contains(&true) {
+            tokio::task::yield_now().await;
+        }
+        Ok(())
     }
 
     /// The size of each database on this node.
@@ -130,10 +140,20 @@ impl Local {
         Ok(Ok(found))
     }
 
-    /// All keys of these partitions that match.
+    /// All keys of these partitions that match. Other requests run between its steps.
     pub async fn keys(&self, partitions: PartitionSet, pattern: &Bytes) -> Result<Vec<Bytes>, Gone> {
-        let ask = || store::Keys { partitions, pattern: pattern.clone() };
-        Ok(self.ask_all(ask).await?.into_iter().flatten().collect())
+        let lists = self.stores.iter().map(async |store| {
+            let (keys, mut all) = (store::Keys { partitions, pattern: pattern.clone() }, Vec::new());
+            let mut step = KeysFrom { keys, from: (Partition(0), 0), started: None };
+            loop {
+                let (found, next) = store.send(step).await?;
+                all.extend(found);
+                let Some(next) = next else { return Ok::<_, Gone>(all) };
+                step = next;
+                tokio::task::yield_now().await;
+            }
+        });
+        Ok(try_join_all(lists).await?.into_iter().flatten().collect())
     }
 
     /// Returns one page of keys per partition, in order. `from` applies to the first page, which is always returned.
@@ -167,6 +187,7 @@ impl Local {
         partitions: PartitionSet,
         draw: u64,
     ) -> Result<Option<Bytes>, Gone> {
+        self.drop_stale_copies().await?;
         let counts = self.ask_all(|| CountIn(database, partitions)).await?;
         let counts: Vec<u64> = counts.iter().map(|count| count.keys as u64).collect();
         let first = weighted(&counts, draw);

@@ -23,7 +23,9 @@ impl Groups {
     pub(crate) async fn add_database_sizes(&self, sizes: &mut [KeyCount]) {
         let count =
             |Group { machine, .. }: &mut Group| (machine.database(), machine.store.count_all(machine.database()));
-        let counts = join_all(self.hosted().into_iter().map(|group| self.with(group, count))).await;
+        let keyspaces = self.view.load().keyspaces.clone();
+        let is_active = |group: &GroupId| keyspaces.get(group.keyspace).is_some_and(|rule| rule.is_active);
+        let counts = join_all(self.hosted().into_iter().filter(is_active).map(|group| self.with(group, count))).await;
         for (database, count) in counts.into_iter().flatten() {
             if let Some(size) = sizes.get_mut(usize::from(database)) {
                 *size = [*size, count].into_iter().sum();

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! `entries` and `manifest` use the data directory's format, `protocol::journal`. Keys are never used as file names.
-//! The value of a collection is its `DUMP` payload.
+//! The value of a collection is its `DUMP` payload. A large one is in parts instead, with one entry in each block.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -22,10 +22,10 @@ use trellis::base::hlc::{UnixMs, Version};
 use trellis::base::metadata::ItemMetadata;
 use trellis::client::Item;
 use trellis::protocol::backup::{Record, Section};
-use trellis::protocol::export;
 use trellis::protocol::journal::{
     BLOCK_HEAD_BYTES, BlockHead, Change, FILE_HEAD_BYTES, FileHead, Kind, close_block, open_block,
 };
+use trellis::protocol::{dump, export};
 
 pub(crate) const BLOBS: &str = "blobs";
 const ENTRIES: &str = "entries";
@@ -139,7 +139,8 @@ impl Writer {
     }
 
     /// Appends a block of `count` encoded entries. An error discards the backup.
-    pub(crate) fn add_encoded(self, entries: &[u8], count: usize) -> io::Result<Self> {
+    pub(crate) fn add_encoded(mut self, entries: &[u8], count: usize) -> io::Result<Self> {
+        self.uses_format_4 = true;
         let mut block = Vec::new();
         open_block(&mut block);
         block.extend_from_slice(entries);
@@ -184,6 +185,11 @@ pub(crate) struct Entry {
     pub(crate) marks: ItemMetadata,
 }
 
+/// Returns `None` unless the block is a part of a collection, and otherwise whether it is the last.
+pub(crate) fn is_last_part(block: &[Entry]) -> Option<bool> {
+    block.first().filter(|entry| entry.marks.cas.is_some()).and_then(|entry| dump::is_last_part(&entry.value))
+}
+
 /// Reads a verified backup.
 pub(crate) struct Reader {
     path: PathBuf,
@@ -213,6 +219,7 @@ impl Reader {
             found += entries.len() as u64;
             match entries.first().and_then(|entry| Section::of(&entry.key)) {
                 Some(section) => reader.record_blocks.push((section, at)),
+                None if is_last_part(&entries) == Some(false) => {}
                 None => reader.keys += entries.len() as u64,
             }
         }

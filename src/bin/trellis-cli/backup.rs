@@ -2,6 +2,7 @@
 
 mod blobs;
 mod keyspaces;
+mod parts;
 mod records;
 mod siblings;
 
@@ -21,7 +22,7 @@ use trellis::protocol::backup::Section;
 use trellis::protocol::dump;
 
 use super::Failure;
-use super::archive::{Entry, Reader, Writer};
+use super::archive::{Entry, Reader, Writer, is_last_part};
 use super::cluster::Cluster;
 use super::items::{self, ATTEMPTS_MAX, Budget, GROUPS_AT_ONCE, RETRY_DELAY, is_transient};
 use super::progress::Progress;
@@ -83,9 +84,18 @@ async fn copy(
         .scan_databases(b"*", level)
         .try_filter(|key| std::future::ready(!keyspaces::is_saved(&saved, key)));
     let causal = CausalKeys::load(cluster).await?;
-    let mut groups = std::pin::pin!(items::of_keys(cluster, keys));
+    let mut groups = std::pin::pin!(items::of_keys(cluster, keys, dump::WHOLE_BYTES_MAX));
     while let Some(group) = groups.next().await {
         let mut group = group.map_err(|error| cluster.failure(&error))?;
+        if let Some(key) = group.too_large.take() {
+            let is_saved;
+            (to, is_saved) = parts::save(cluster, to, &key).await?;
+            if is_saved {
+                progress.advance(1);
+                continue;
+            }
+            group.read(cluster, vec![key]).await.map_err(|error| cluster.failure(&error))?;
+        }
         // Skip memcached placeholders: the client that was to fill one will not do so after a restore.
         group.items.retain(|(_, item)| !(item.is_promised && item.value.is_empty()));
         let count = group.items.len() + group.collections.len();
@@ -125,8 +135,13 @@ pub(crate) async fn restore(cluster: &Cluster, dir: &Path, replaces: bool) -> Re
     let has_histories = keyspaces::restore_histories(&cluster, &mut reader, &created, &mut progress).await?;
     let blocks = stream::try_unfold((reader.reopen(dir)?, Budget::new()), async |(mut reader, room)| {
         let Some(block) = reader.next_block()? else { return Ok(None) };
-        let taken = room.take(usize::try_from(block.length).unwrap_or(usize::MAX)).await;
+        let mut taken = room.take(usize::try_from(block.length).unwrap_or(usize::MAX)).await;
         let (entries, reader) = blocking(move || Ok((reader.read(&block)?, reader))).await?;
+        if is_last_part(&entries).is_some() {
+            // The whole budget keeps the parts in order.
+            drop(taken);
+            taken = room.take(usize::MAX).await;
+        }
         Ok(Some(((entries, taken), (reader, room))))
     });
     let stored = blocks
@@ -180,7 +195,7 @@ async fn store(
     replaces: bool,
 ) -> BlockResult {
     entries.retain(|entry| Section::of(&entry.key).is_none());
-    let all = entries.len();
+    let (all, is_key_complete) = (entries.len(), is_last_part(&entries) != Some(false));
     let is_live = |entry: &Entry| entry.deadline.is_none_or(|deadline| deadline > now);
     // The flag records whether an earlier attempt may have stored the entry.
     let mut left: Vec<(Entry, bool)> = entries.into_iter().filter(is_live).map(|entry| (entry, false)).collect();
@@ -214,7 +229,7 @@ async fn store(
             summary.failed.push((key, error));
         }
     }
-    summary
+    if is_key_complete { summary } else { BlockResult { failed: summary.failed, ..BlockResult::default() } }
 }
 
 /// Builds a `RESTORE`, which can carry flags and an absolute expiry time (0 for none).

@@ -28,7 +28,8 @@ pub(crate) async fn run(cluster: &Cluster, file: &Path, format: FileFormat, patt
     let total = if pattern == b"*" { items::count(cluster).await } else { None };
     let mut causal = Some(CausalKeys::load(cluster).await?);
     let mut progress = Progress::of("exported", total, false);
-    let mut groups = std::pin::pin!(items::of_keys(cluster, cluster.client.scan_databases(pattern, Level::One)));
+    let mut groups =
+        std::pin::pin!(items::of_keys(cluster, cluster.client.scan_databases(pattern, Level::One), usize::MAX));
     let (mut written, mut selected) = (Ok(()), 0);
     while let Some(group) = groups.next().await {
         match group {

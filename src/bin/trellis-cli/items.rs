@@ -58,19 +58,31 @@ pub(crate) struct Group {
     pub(crate) items: Vec<(Bytes, Item)>,
     /// Their values are `DUMP` payloads.
     pub(crate) collections: Vec<(Bytes, Item)>,
+    /// A key that is alone in its group and was not read.
+    pub(crate) too_large: Option<Bytes>,
     _permit: OwnedSemaphorePermit,
 }
 
-/// Fetches the items of `keys` in any order, skipping keys that no longer exist.
+/// Fetches the items of `keys` in any order, skipping keys that no longer exist. A value of more than `bytes_max`
+/// is left to the caller.
 pub(crate) fn of_keys(
     cluster: &Cluster,
     keys: impl Stream<Item = Result<Bytes, Error>>,
+    bytes_max: usize,
 ) -> impl Stream<Item = Result<Group, Error>> {
     let budget = Budget::new();
     let pages = keys.try_chunks(PAGE_KEYS).map_err(|error| error.1);
     let grouped = pages.map_ok(|keys| group_by_size(cluster, keys)).try_buffer_unordered(PAGES_AT_ONCE);
     let groups = grouped.map_ok(|groups| stream::iter(groups.into_iter().map(Ok))).try_flatten();
-    groups.map_ok(move |(keys, bytes)| read(cluster, budget.clone(), keys, bytes)).try_buffer_unordered(GROUPS_AT_ONCE)
+    let read = move |(mut keys, bytes): (Vec<Bytes>, usize)| {
+        let budget = budget.clone();
+        async move {
+            let (too_large, _permit) = (keys.pop_if(|_| bytes > bytes_max), budget.take(bytes).await);
+            let mut group = Group { at: 0, items: Vec::new(), collections: Vec::new(), too_large, _permit };
+            group.read(cluster, keys).await.map(|()| group)
+        }
+    };
+    groups.map_ok(read).try_buffer_unordered(GROUPS_AT_ONCE)
 }
 
 /// Splits keys into groups and estimates the size of each.
@@ -91,27 +103,27 @@ async fn group_by_size(cluster: &Cluster, keys: Vec<Bytes>) -> Result<Vec<(Vec<B
     Ok(groups)
 }
 
-async fn read(cluster: &Cluster, budget: Budget, keys: Vec<Bytes>, bytes: usize) -> Result<Group, Error> {
-    let budget = budget.take(bytes).await;
-    let mut attempt = 1;
-    let (at, found) = loop {
-        let at = cluster.client.time().await?;
-        match cluster.at_level(cluster.client.dump_items(&keys)).await {
-            Ok(found) => break (at, found),
-            Err(error) if attempt < ATTEMPTS_MAX && is_transient(&error) => tokio::time::sleep(RETRY_DELAY).await,
-            Err(error) => return Err(error),
+impl Group {
+    pub(crate) async fn read(&mut self, cluster: &Cluster, keys: Vec<Bytes>) -> Result<(), Error> {
+        let mut attempt = 1;
+        let found = loop {
+            self.at = cluster.client.time().await?;
+            match cluster.at_level(cluster.client.dump_items(&keys)).await {
+                Ok(found) => break found,
+                Err(error) if attempt < ATTEMPTS_MAX && is_transient(&error) => tokio::time::sleep(RETRY_DELAY).await,
+                Err(error) => return Err(error),
+            }
+            attempt += 1;
+        };
+        for (key, found) in keys.into_iter().zip(found) {
+            match found {
+                Some((item, false)) => self.items.push((key, item)),
+                Some((item, true)) => self.collections.push((key, item)),
+                None => {}
+            }
         }
-        attempt += 1;
-    };
-    let mut group = Group { at, items: Vec::new(), collections: Vec::new(), _permit: budget };
-    for (key, found) in keys.into_iter().zip(found) {
-        match found {
-            Some((item, false)) => group.items.push((key, item)),
-            Some((item, true)) => group.collections.push((key, item)),
-            None => {}
-        }
+        Ok(())
     }
-    Ok(group)
 }
 
 /// Returns the cluster's key count, if available.

@@ -17,7 +17,7 @@ use super::terminal::{line, report};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeyspaceCommand {
-    /// Create a keyspace for a range that has no keys, or replace the options of an existing one
+    /// Create a keyspace, or replace the options of an existing one
     ///
     /// --consistency sets the level of requests that name none.
     Create(Definition),
@@ -81,6 +81,9 @@ pub(crate) struct Definition {
     /// Accept only writes signed by this Ed25519 public key; repeatable; implies --history
     #[arg(long, value_name = "HEX")]
     signer: Vec<String>,
+    /// Keep the keys that the range already has, while applications go on using them
+    #[arg(long)]
+    convert: bool,
 }
 
 #[derive(Deserialize)]
@@ -92,7 +95,7 @@ impl Cluster {
     pub(crate) async fn keyspace(&self, command: KeyspaceCommand) -> Result<(), Failure> {
         match command {
             KeyspaceCommand::Create(rule) => {
-                let body = json!({
+                let mut body = json!({
                     "db": rule.db,
                     "prefix": rule.prefix,
                     "mode": rule.mode,
@@ -103,6 +106,11 @@ impl Cluster {
                     "history": rule.history_keep.map(|keep| json!(keep)).or(rule.history.then_some(Json::Bool(true))),
                     "signers": rule.signer,
                 });
+                if rule.convert {
+                    // Older nodes do not know this field.
+                    body["convert"] = true.into();
+                    return self.convert(&rule.name, &body).await;
+                }
                 self.print_reply("PUT", &["keyspaces", &rule.name], &body.to_string(), word("OK")).await
             }
             KeyspaceCommand::List => {
@@ -122,6 +130,19 @@ impl Cluster {
                 let target = target(&["keyspaces", &name], &json!({ "force": force }));
                 let reply: Box<RawValue> = parse(&self.request("DELETE", &target, "").await?)?;
                 line(if self.json { reply.get() } else { "dropped" })
+            }
+        }
+    }
+
+    /// Starts a conversion, and repeats the request for as long as it times out. A repeated request waits for the first.
+    async fn convert(&self, name: &str, body: &Json) -> Result<(), Failure> {
+        let (target, body) = (target(&["keyspaces", name], &Json::Null), body.to_string());
+        loop {
+            match self.client.json_request(Some(&self.server), "PUT", &target, &body).await {
+                Err(error) if error.is_client_timeout() => report("still converting"),
+                result => {
+                    return self.print_response("PUT", &result.map_err(|error| self.failure(&error))?, word("OK"));
+                }
             }
         }
     }

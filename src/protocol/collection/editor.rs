@@ -13,9 +13,9 @@ use crate::base::notify::Classes;
 pub(crate) struct Edit<'a> {
     pub(crate) section: usize,
     pub(crate) index: usize,
-    pub(super) remove: usize,
+    pub(crate) remove: usize,
     pub(super) insert: &'a [u8],
-    pub(super) inserted: usize,
+    pub(crate) inserted: usize,
 }
 
 impl<'a> Edit<'a> {
@@ -24,7 +24,7 @@ impl<'a> Edit<'a> {
         put_bytes(out, self.insert);
     }
 
-    pub(super) fn take(input: &mut &'a [u8]) -> Option<Self> {
+    pub(crate) fn take(input: &mut &'a [u8]) -> Option<Self> {
         let (section, index, remove, insert) =
             (take_varint(input)?, take_varint(input)?, take_varint(input)?, take_bytes(input)?);
         Some(Self { section, index, remove, insert, inserted: pair::count(insert)? })
@@ -111,6 +111,12 @@ impl Editor<'_> {
         }
         let edit =
             Edit { section, index: range.start, remove: range.len(), insert: &insert, inserted: pair.is_some().into() };
+        self.apply(edit);
+    }
+
+    /// Applies an edit that is within its section.
+    #[inline]
+    pub(crate) fn apply(&mut self, edit: Edit<'_>) {
         if let Some(log) = &mut self.log {
             edit.encode(log);
         }

@@ -25,6 +25,8 @@ pub(crate) use crate::base::encoding::CollectionType;
 /// Largest collection that is kept as one byte string.
 pub(crate) const PACKED_BYTES_MAX: usize = 2_048;
 pub(crate) const SECTIONS_MAX: usize = 8;
+/// No type uses this section. It has a pair while the collection is restored in parts.
+pub(crate) const INCOMPLETE: usize = SECTIONS_MAX - 1;
 
 /// An owned collection. Cloning takes constant time.
 #[derive(Clone, Debug)]
@@ -99,6 +101,12 @@ impl<'a> CollectionRef<'a> {
     #[inline]
     pub(crate) fn is_empty(self) -> bool {
         (0..SECTIONS_MAX).all(|number| self.section(number).is_empty())
+    }
+
+    /// Returns true while the collection is restored in parts. Its sections do not match each other until then.
+    #[inline]
+    pub(crate) fn is_incomplete(self) -> bool {
+        self.trees.is_some_and(|trees| trees.sections.get(INCOMPLETE).is_some_and(|tree| tree.len > 0))
     }
 
     /// A checksum of the pairs, regardless of their order. It is maintained incrementally for a large collection.

@@ -5,6 +5,7 @@ use rand::rngs::SmallRng;
 
 use super::{ErrorText, SYNTAX, check_length, integer, is};
 use crate::base::glob;
+use crate::base::limits::COMBINED_MEMBERS_MAX;
 use crate::base::limits::{PATTERN_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::protocol::collection::CollectionType;
 use crate::protocol::resp::writer::ReplyWriter;
@@ -88,6 +89,16 @@ pub(super) fn sample<T>(
     } else {
         Ok(std::iter::repeat_with(|| rng.random_range(0..len)).filter_map(at).take(size).collect())
     }
+}
+
+/// Fails if a command would read too many members of inputs with these sizes. An intersection reads only as many from
+/// each as the smallest has.
+pub(super) fn check_inputs(sizes: impl Iterator<Item = usize> + Clone, is_intersection: bool) -> Result<(), ErrorText> {
+    let each_max = sizes.clone().min().filter(|_| is_intersection).unwrap_or(usize::MAX);
+    if sizes.map(|size| size.min(each_max)).sum::<usize>() <= COMBINED_MEMBERS_MAX {
+        return Ok(());
+    }
+    Err(format!("ERR the command would read more than {COMBINED_MEMBERS_MAX} members, nothing was done").into())
 }
 
 /// Refuses a reply that repeats elements of these lengths until it is too large to send.

@@ -8,7 +8,7 @@ use super::causal;
 use super::hash::expiry::PURGE;
 use super::history;
 use super::overlay::{self, Copied, Source};
-use super::restore::RESTORE;
+use super::restore::{IMPORT, RESTORE};
 use super::store::{Access, Transaction};
 use super::{Command, ErrorText, MALFORMED, generic, integer};
 use crate::base::notify::Classes;
@@ -40,6 +40,7 @@ pub(super) fn lookup(name: &[u8]) -> Option<&'static Command> {
         &RESUME,
         &PURGE,
         &RESTORE,
+        &IMPORT,
         &history::READ,
         &history::SET,
         &history::DELETE,

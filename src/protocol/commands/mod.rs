@@ -53,6 +53,7 @@ pub(crate) mod overlay;
 pub(crate) mod per_key;
 mod pubsub;
 pub(crate) mod restore;
+pub(crate) mod restore_part;
 pub(crate) mod scripting;
 mod server;
 pub(crate) mod set;

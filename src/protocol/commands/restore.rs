@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::store::{Access, Transaction};
 use super::strings::BUSY_KEY;
-use super::{Command, ErrorText, MALFORMED, generic, hash, is, list, set, sorted_set, stream};
+use super::{Command, ErrorText, MALFORMED, generic, hash, is, list, restore_part, set, sorted_set, stream};
 use crate::base::database;
 use crate::base::notify::Classes;
 use crate::base::op::{Expiry, Op, SetReply, When, absolute};
@@ -14,16 +14,26 @@ use crate::protocol::resp::writer::ReplyWriter;
 use crate::protocol::{dump, rdb};
 
 pub(super) const BAD_PAYLOAD: &str = "ERR DUMP payload version or checksum are wrong";
-const BAD_FORMAT: &str = "ERR Bad data format";
+pub(super) const BAD_FORMAT: &str = "ERR Bad data format";
 
 /// `options payload`
-pub(super) const RESTORE: Command = Command::generic("trellis.restore", 3, run).flags("write denyoom", "");
+pub(super) const RESTORE: Command =
+    Command::generic("trellis.restore", 3, |tx, args, out| run(tx, args, false, out)).flags("write denyoom", "");
+/// The same for a payload that a node has produced. It skips the validation.
+pub(super) const IMPORT: Command =
+    Command::generic("trellis.import", 3, |tx, args, out| run(tx, args, true, out)).flags("write denyoom", "");
 
 /// These mean the same as in `OpKind::Set`.
 type Options = (Expiry, When, SetReply);
 
 pub(crate) fn op(key: Bytes, options: Options, payload: &[u8]) -> Op {
     Op { key, ..generic::build(0, true, &[b""], &[RESTORE.name.as_bytes(), &encode(&options), payload]) }
+}
+
+/// Replaces a key with a collection, or a part of one, that a node has packed.
+pub(crate) fn import(key: Bytes, expiry: Expiry, payload: &[u8]) -> Op {
+    let options: Options = (expiry, When::Always, SetReply::Done);
+    Op { key, ..generic::build(0, true, &[b""], &[IMPORT.name.as_bytes(), &encode(&options), payload]) }
 }
 
 /// Returns true for the result of [`op`]. It uses only its own key, so native clients may send it. The value size limit
@@ -64,17 +74,21 @@ pub(crate) fn is_valid(collection: CollectionRef<'_>) -> bool {
     !collection.is_empty() && follows_layout(collection)
 }
 
-fn run(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
+fn run(tx: &mut dyn Transaction, args: &[&[u8]], is_trusted: bool, out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
     let (expiry, when, answer): Options = decode(args[1]).ok_or(MALFORMED)?;
+    let expires_at = if let Expiry::Until(at) = expiry { Some(absolute(at, tx.now())) } else { None };
+    if let Some(part) = dump::Part::unpack(args[2]) {
+        let options = restore_part::Options { replaces: when == When::Always, expires_at, is_trusted };
+        return restore_part::run(tx, part, &options).map(|()| out.ok());
+    }
     let existed = tx.get(Access::Update).is_some();
     let stores = !existed || when == When::Always;
     if stores {
         // Validation searches the collection, which takes linear time while it is encoded.
         let collection = dump::unpack_collection(args[2]).ok_or(BAD_PAYLOAD)?.to_collection();
-        if !is_valid(collection.view()) {
+        if !is_trusted && !is_valid(collection.view()) {
             return Err(BAD_FORMAT.into());
         }
-        let expires_at = if let Expiry::Until(at) = expiry { Some(absolute(at, tx.now())) } else { None };
         tx.put_collection(&collection, expires_at)?;
         if expires_at.is_none_or(|at| at > tx.now()) {
             notify(tx, answer, existed);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use super::elements::{ScanOptions, check_reply_size, sample, sample_count, scan_cursor, scan_header};
+use super::elements::{ScanOptions, check_inputs, check_reply_size, sample, sample_count, scan_cursor, scan_header};
 use super::store::{Access, Transaction};
 use super::{Command, ErrorText, SYNTAX, is};
 use crate::base::notify::Classes;
@@ -286,36 +286,43 @@ impl Operands {
         Ok(Self { first, others: others.into_values().collect() })
     }
 
-    fn all(&self) -> impl Iterator<Item = Dict<'_>> {
+    fn all(&self) -> impl Iterator<Item = Dict<'_>> + Clone {
         std::iter::once(&self.first).chain(&self.others).map(|set| Dict::of(set.view()))
     }
 
-    fn members_of_all(&self) -> impl Iterator<Item = &[u8]> {
+    fn check_sizes(&self, is_intersection: bool) -> Result<(), ErrorText> {
+        check_inputs(self.all().map(|set| set.len()), is_intersection)
+    }
+
+    fn members_of_all(&self) -> Result<impl Iterator<Item = &[u8]>, ErrorText> {
+        self.check_sizes(true)?;
         let mut sets: Vec<_> = self.all().collect();
         sets.sort_by_key(|set| set.len());
-        members(sets[0]).filter(move |member| sets[1..].iter().all(|set| set.get(member).is_some()))
+        Ok(members(sets[0]).filter(move |member| sets[1..].iter().all(|set| set.get(member).is_some())))
     }
 }
 
-type Operation = fn(&Operands) -> Vec<&[u8]>;
+type Operation = fn(&Operands) -> Result<Vec<&[u8]>, ErrorText>;
 
-fn intersection(sets: &Operands) -> Vec<&[u8]> {
-    sets.members_of_all().collect()
+fn intersection(sets: &Operands) -> Result<Vec<&[u8]>, ErrorText> {
+    sets.members_of_all().map(Iterator::collect)
 }
 
-fn union(sets: &Operands) -> Vec<&[u8]> {
+fn union(sets: &Operands) -> Result<Vec<&[u8]>, ErrorText> {
+    sets.check_sizes(false)?;
     let mut seen = BTreeSet::new();
-    sets.all().flat_map(members).filter(|member| seen.insert(*member)).collect()
+    Ok(sets.all().flat_map(members).filter(|member| seen.insert(*member)).collect())
 }
 
-fn difference(sets: &Operands) -> Vec<&[u8]> {
+fn difference(sets: &Operands) -> Result<Vec<&[u8]>, ErrorText> {
     // Merging the smaller sets and probing the larger ones bounds the work by the total number of members.
     let first = Dict::of(sets.first.view());
+    check_inputs(sets.all().map(|set| set.len().min(first.len())), false)?;
     let (smaller, larger): (Vec<_>, Vec<_>) = sets.all().skip(1).partition(|set| set.len() < first.len());
     let excluded: BTreeSet<_> = smaller.into_iter().flat_map(members).collect();
-    members(first)
+    Ok(members(first)
         .filter(|member| !excluded.contains(member) && larger.iter().all(|set| set.get(member).is_none()))
-        .collect()
+        .collect())
 }
 
 fn combine(
@@ -324,7 +331,7 @@ fn combine(
     out: &mut ReplyWriter<'_>,
     operation: Operation,
 ) -> Result<(), ErrorText> {
-    Operands::read(tx, &args[1..]).map(|sets| write_set(out, operation(&sets)))
+    operation(&Operands::read(tx, &args[1..])?).map(|members| write_set(out, members))
 }
 
 fn store(
@@ -335,7 +342,7 @@ fn store(
     event: &'static str,
 ) -> Result<(), ErrorText> {
     let (sets, mut result) = (Operands::read(tx, &args[2..])?, Collection::new(Set));
-    let members = operation(&sets);
+    let members = operation(&sets)?;
     for member in &members {
         dict::put(&mut result.edit(None), member, &[]);
     }
@@ -367,5 +374,6 @@ fn sintercard_args(args: &[&[u8]]) -> Result<(Range<usize>, usize), ErrorText> {
 
 fn sintercard(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
     let (keys, limit) = sintercard_args(args)?;
-    Operands::read(tx, &args[keys]).map(|sets| out.int(sets.members_of_all().take(limit).count()))
+    out.int(Operands::read(tx, &args[keys])?.members_of_all()?.take(limit).count());
+    Ok(())
 }

@@ -53,6 +53,20 @@ pub(crate) trait Transaction {
     /// Replaces a value of any type. An empty collection deletes the key. Emits no event but `new`.
     fn put_collection(&mut self, collection: &Collection, expires_at: Option<UnixMs>) -> Result<(), ErrorText>;
 
+    /// The type of the collection that is being restored in parts, if there is one. [`Self::read`] refuses it.
+    fn incomplete_type(&mut self) -> Option<CollectionType> {
+        None
+    }
+
+    /// Like [`Self::update_with`], for such a collection.
+    fn update_incomplete(
+        &mut self,
+        kind: CollectionType,
+        edit: &mut dyn FnMut(&mut Editor<'_>),
+    ) -> Result<(), ErrorText> {
+        self.update_with(kind, edit)
+    }
+
     /// The object-safe form of `update`.
     fn update_with(&mut self, kind: CollectionType, edit: &mut dyn FnMut(&mut Editor<'_>)) -> Result<(), ErrorText>;
 

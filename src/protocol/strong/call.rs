@@ -57,6 +57,8 @@ pub(crate) enum Task {
     Hooks(HookTask),
     /// The reply is a postcard `ShardPage` for a read, and otherwise a number of keys.
     Backup(ShardTask),
+    /// Copies leaderless keys into a keyspace that is being converted. The replies are RESP2.
+    Import(Vec<Op>),
 }
 
 /// The reply is a bulk string that encodes a list of job keys and records. Only `ReadOutbox` fills it.
@@ -77,6 +79,7 @@ impl Task {
             Self::Backup(task) => matches!(task, ShardTask::Write(_)),
             Self::Keys(task) => matches!(task, KeysTask::Flush),
             Self::Search { .. } => false,
+            Self::Import(_) => true,
         }
     }
 }

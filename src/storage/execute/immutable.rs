@@ -63,7 +63,7 @@ impl Store {
         mutated: OnChange<'_>,
     ) -> Result<(), &'static str> {
         let existing: BTreeMap<Bytes, Entry> = generic::stored_keys(op)
-            .filter(|key| self.has_immutable_value(key, now))
+            .filter(|key| self.has_immutable_value(key, now) && !self.is_being_restored(key))
             .filter_map(|key| Some((key.clone(), self.whole_entry(&key)?)))
             .collect();
         match op.act {

@@ -7,12 +7,14 @@ use super::transaction::KeyTransaction;
 use super::{Mutated, OUT_OF_MEMORY, Target, error};
 use crate::base::full_value::{COLLECTION_PREFIX, FullValue};
 use crate::base::hlc::{UnixMs, Version};
+use crate::base::limits::BITOP_BYTES_MAX;
 use crate::base::op::BitOp;
 use crate::base::reply::{ReplyRef, ReplySink};
 use crate::base::watch::WatchedVersion;
 use crate::protocol::collection::Collection;
 use crate::protocol::commands::store::{Transaction, WRONG_TYPE};
 use crate::protocol::dump;
+use crate::protocol::steps::BITOP_TOO_LARGE;
 use crate::storage::bitop::combine;
 use crate::storage::collections::collection_of;
 use crate::storage::packed::Value;
@@ -28,10 +30,10 @@ pub(in crate::storage) enum Register {
         deadline: Option<UnixMs>,
         flags: u32,
     },
-    /// An intermediate result of `BITOP`.
-    Folded(Vec<u8>),
-    /// A source of `BITOP` was not a string, so nothing is stored.
-    WrongType,
+    /// An intermediate result of `BITOP`, and the bytes that it has processed.
+    Folded(Vec<u8>, u64),
+    /// A step of `BITOP` has failed with this error, so nothing is stored.
+    Failed(&'static str),
     /// A collection and its expiry time.
     Collection(Collection, Option<UnixMs>),
 }
@@ -102,20 +104,30 @@ impl Store {
     }
 
     pub(super) fn fold(&mut self, target: Target<'_>, operator: BitOp, sink: &mut impl ReplySink) {
-        if matches!(self.hand, Register::WrongType) || self.holds_collection(target) {
-            self.hand = Register::WrongType;
-            return sink.reply(error(WRONG_TYPE));
-        }
-        let accumulated = match std::mem::replace(&mut self.hand, Register::Empty) {
-            Register::Folded(bytes) => Some(bytes),
-            Register::Loaded { .. } | Register::Empty | Register::Collection(..) | Register::WrongType => None,
+        let (accumulated, processed) = match std::mem::replace(&mut self.hand, Register::Empty) {
+            Register::Failed(text) => return self.fail_fold(text, sink),
+            Register::Folded(bytes, processed) => (Some(bytes), processed),
+            Register::Loaded { .. } | Register::Empty | Register::Collection(..) => (None, 0),
         };
+        // `AND` also clears the bytes after a short source.
+        let cleared = accumulated.as_ref().filter(|_| operator == BitOp::And).map_or(0, Vec::len);
+        let processed = processed + self.value_bytes(target.key.bytes).max(cleared) as u64;
+        if self.holds_collection(target) {
+            return self.fail_fold(WRONG_TYPE, sink);
+        } else if processed > BITOP_BYTES_MAX {
+            return self.fail_fold(BITOP_TOO_LARGE, sink);
+        }
         let found = self.value(target);
         let exists = found.is_some();
         let folded = combine(operator, accumulated, found.map_or(&[][..], |live| live.value()));
         self.count_lookup(exists);
         sink.reply(ReplyRef::Int(folded.len() as i64));
-        self.hand = Register::Folded(folded);
+        self.hand = Register::Folded(folded, processed);
+    }
+
+    fn fail_fold(&mut self, text: &'static str, sink: &mut impl ReplySink) {
+        self.hand = Register::Failed(text);
+        sink.reply(error(text));
     }
 
     pub(super) fn unload(
@@ -127,8 +139,8 @@ impl Store {
     ) {
         let (value, deadline, flags) = match std::mem::replace(&mut self.hand, Register::Empty) {
             Register::Loaded { value, deadline, flags } => (value, deadline, flags),
-            Register::Folded(bytes) if !bytes.is_empty() => (Bytes::from(bytes), None, 0),
-            Register::Folded(_) => {
+            Register::Folded(bytes, _) if !bytes.is_empty() => (Bytes::from(bytes), None, 0),
+            Register::Folded(..) => {
                 if self.peek_value(target).is_some() {
                     self.remove(target, mutated);
                 }
@@ -139,7 +151,7 @@ impl Store {
                 let stored = tx.put_collection(&collection, deadline).map_err(|_| OutOfMemory);
                 return self.reply_unloaded(stored.map(|()| 1), skip, sink);
             }
-            Register::WrongType | Register::Empty => return sink.reply(ReplyRef::Null),
+            Register::Failed(_) | Register::Empty => return sink.reply(ReplyRef::Null),
         };
         let stored = self.store(target, Value::Owned(&value), deadline, flags, mutated);
         self.reply_unloaded(stored.map(|()| value.len()), skip, sink);

@@ -15,6 +15,7 @@ use crate::base::slot::Partition;
 use crate::base::system_key::is_system;
 use crate::protocol::collection::{Collection, CollectionRef, CollectionType, Editor};
 use crate::protocol::commands::ErrorText;
+use crate::protocol::commands::restore_part::IS_INCOMPLETE;
 use crate::protocol::commands::store::{Access, Metadata, NewValue, Stored, Transaction, WRONG_TYPE};
 use crate::protocol::delta::{Delta, DeltaChange};
 use crate::protocol::patch::{self, Splice};
@@ -86,12 +87,60 @@ impl<M: Mutated> KeyTransaction<'_, M> {
             events.into_iter().for_each(|(class, event)| self.notify(class, event));
         }
     }
+
+    #[inline]
+    fn update(
+        &mut self,
+        kind: CollectionType,
+        checks_type: bool,
+        edit: &mut dyn FnMut(&mut Editor<'_>),
+    ) -> Result<(), ErrorText> {
+        let Target { table, key, now } = self.target;
+        let found = self.store.locate(table, key, now, true);
+        let Some((at, entry)) = found.and_then(|at| Some((at, self.store.tables[table].at(at)?))) else {
+            self.create(kind, edit);
+            return Ok(());
+        };
+        if checks_type {
+            typed(entry, kind)?;
+        }
+        let (base, deadline) = (entry.version(), entry.deadline());
+        let version = self.store.hlc.stamp(now, base);
+        let mut log = self.store.records_changes().then(|| Vec::with_capacity(128));
+        let (mut changed, mut is_empty, mut events, mut checksum) = (false, false, Vec::new(), 0);
+        let has_listeners = self.store.notices.is_enabled();
+        self.store.edit_collection((table, key), at, |collection| {
+            let mut editor = collection.edit(log.as_mut());
+            edit(&mut editor);
+            changed = editor.changed;
+            if has_listeners {
+                events = editor.events.into_vec();
+            }
+            is_empty = collection.view().is_empty();
+            if changed && log.is_some() {
+                checksum = collection.view().checksum();
+            }
+            (changed && !is_empty).then_some(version)
+        });
+        events.into_iter().for_each(|(class, event)| self.notify(class, event));
+        if is_empty {
+            self.delete();
+            self.notify(Classes::GENERIC, "del");
+        } else if changed {
+            let delta = log.map_or_else(Vec::new, |edits| {
+                Delta { base, change: DeltaChange::Edits { edits: &edits, checksum } }.encode()
+            });
+            self.store.record_change(key.bytes, (version, deadline), (Encoding::Delta, &delta), self.mutated);
+        }
+        Ok(())
+    }
 }
 
 #[inline]
 fn typed(entry: PackedRef<'_>, kind: CollectionType) -> Result<CollectionRef<'_>, ErrorText> {
-    let error = || if entry.collection_type() == Some(kind) { ON_DISK } else { WRONG_TYPE }.into();
-    collection_of(entry).filter(|collection| collection.kind == kind).ok_or_else(error)
+    let error = || if entry.collection_type() == Some(kind) { ON_DISK } else { WRONG_TYPE };
+    let collection = collection_of(entry).filter(|collection| collection.kind == kind).ok_or_else(error)?;
+    if collection.is_incomplete() { Err(IS_INCOMPLETE.into()) } else { Ok(collection) }
 }
 
 impl<M: Mutated> Transaction for KeyTransaction<'_, M> {
@@ -193,43 +242,20 @@ impl<M: Mutated> Transaction for KeyTransaction<'_, M> {
         Ok(())
     }
 
+    fn incomplete_type(&mut self) -> Option<CollectionType> {
+        collection_of(self.lookup(Access::Update)?).filter(|collection| collection.is_incomplete()).map(|it| it.kind)
+    }
+
+    fn update_incomplete(
+        &mut self,
+        kind: CollectionType,
+        edit: &mut dyn FnMut(&mut Editor<'_>),
+    ) -> Result<(), ErrorText> {
+        self.update(kind, false, edit)
+    }
+
     fn update_with(&mut self, kind: CollectionType, edit: &mut dyn FnMut(&mut Editor<'_>)) -> Result<(), ErrorText> {
-        let Target { table, key, now } = self.target;
-        let found = self.store.locate(table, key, now, true);
-        let Some((at, entry)) = found.and_then(|at| Some((at, self.store.tables[table].at(at)?))) else {
-            self.create(kind, edit);
-            return Ok(());
-        };
-        typed(entry, kind)?;
-        let (base, deadline) = (entry.version(), entry.deadline());
-        let version = self.store.hlc.stamp(now, base);
-        let mut log = self.store.records_changes().then(|| Vec::with_capacity(128));
-        let (mut changed, mut is_empty, mut events, mut checksum) = (false, false, Vec::new(), 0);
-        let has_listeners = self.store.notices.is_enabled();
-        self.store.edit_collection((table, key), at, |collection| {
-            let mut editor = collection.edit(log.as_mut());
-            edit(&mut editor);
-            changed = editor.changed;
-            if has_listeners {
-                events = editor.events.into_vec();
-            }
-            is_empty = collection.view().is_empty();
-            if changed && log.is_some() {
-                checksum = collection.view().checksum();
-            }
-            (changed && !is_empty).then_some(version)
-        });
-        events.into_iter().for_each(|(class, event)| self.notify(class, event));
-        if is_empty {
-            self.delete();
-            self.notify(Classes::GENERIC, "del");
-        } else if changed {
-            let delta = log.map_or_else(Vec::new, |edits| {
-                Delta { base, change: DeltaChange::Edits { edits: &edits, checksum } }.encode()
-            });
-            self.store.record_change(key.bytes, (version, deadline), (Encoding::Delta, &delta), self.mutated);
-        }
-        Ok(())
+        self.update(kind, true, edit)
     }
 
     fn on_with(&mut self, key: &[u8], run: &mut dyn FnMut(&mut dyn Transaction)) -> Result<(), ErrorText> {

@@ -11,10 +11,13 @@ use super::StateMachine;
 use crate::base::encoding::Encoding;
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
+use crate::base::op::{Expiry, ExpiryTime, Op, SetReply, When};
 use crate::base::reply::ReplyKind;
 use crate::base::reply::{ReplyRef, ReplySink, Wire};
 use crate::base::system_key::{self, Kind};
 use crate::protocol::backup::{ShardPage, ShardTask};
+use crate::protocol::commands::restore;
+use crate::protocol::dump;
 use crate::protocol::journal::Change;
 use crate::protocol::native::encode_payload;
 use crate::protocol::resp::encode::ReplyBuf;
@@ -104,6 +107,16 @@ impl StateMachine {
         Ok(ShardPage { snapshot, is_aligned, changes, is_last })
     }
 
+    /// Executes operations without events, hooks or history, even if the group's rule is not active yet.
+    pub(super) fn import(&mut self, ops: &[Op], now: UnixMs) -> ReplyBuf {
+        let (mut replies, events) = (ReplyBuf::new(Wire::Resp2), self.store.notices.position());
+        if self.admit(ops, &mut replies) {
+            ops.iter().for_each(|op| self.store.execute_nested(op, now, &mut replies, &mut |_, _| {}));
+        }
+        self.store.notices.roll_back(events);
+        replies
+    }
+
     pub(super) fn has_history(&self) -> bool {
         let segments = self.store.tables.iter().flat_map(|table| table.segments());
         segments.flat_map(|segment| segment.iter_all()).any(|(entry, _)| is_history(entry.key()))
@@ -118,6 +131,13 @@ impl StateMachine {
         while !encoded.is_empty() {
             let Some(Change::Entry { key, entry }) = Change::take(&mut encoded) else { return Err(INVALID) };
             let BodyRef::Live { value, deadline, marks } = entry.body else { return Err(INVALID) };
+            if let Some(is_last) = dump::is_last_part(value).filter(|_| marks.encoding() != Encoding::String) {
+                // A part is alone in its block.
+                let expiry = deadline.map_or(Expiry::Clear, |at| Expiry::Until(ExpiryTime::At(at as i64)));
+                let op = restore::op(Bytes::copy_from_slice(key), (expiry, When::Absent, SetReply::Done), value);
+                let is_stored = self.holds(key) && self.import(&[op], now).error(0).is_none();
+                return if is_stored { Ok(is_last.into()) } else { Err(INVALID) };
+            }
             let is_valid = match marks.encoding() {
                 Encoding::String => self.holds(key) || is_history(key),
                 Encoding::Collection(_) => self.holds(key) && is_well_formed(entry),

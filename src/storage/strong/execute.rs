@@ -112,6 +112,7 @@ impl StateMachine {
                 Ok(replies) => replies,
                 Err(error) => return Some(GroupResponse::Failed(error.into())),
             },
+            Task::Import(ops) => self.import(ops, now),
             Task::Hooks(task) => self.execute_hook_task(task, now),
             Task::Ops { ops, .. } if !ops.iter().all(|op| self.holds(&op.key)) => {
                 return Some(GroupResponse::Refused(None));

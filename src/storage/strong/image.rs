@@ -5,16 +5,17 @@ use serde_json::Value as Json;
 
 use super::StateMachine;
 use super::backup::is_history;
-use crate::base::entry::{Body, Entry};
+use crate::base::entry::{Body, BodyRef, Entry, EntryRef};
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::system_key::is_system;
 use crate::protocol::backup::{Section, ShardPage};
 use crate::protocol::journal::Change;
 use crate::protocol::keyspace::GroupId;
 use crate::protocol::native::decode_payload;
-use crate::protocol::{base64, dump};
+use crate::protocol::{base64, dump, export};
 use crate::storage::Store;
 use crate::storage::collections::collection_of;
+use crate::storage::packed::PackedRef;
 
 /// A block ends once it has this many bytes or entries.
 const BLOCK_BYTES: usize = 1 << 20;
@@ -75,26 +76,42 @@ impl ShardImage {
         let segments = self.store.tables.iter().flat_map(|table| table.segments());
         let mut entries =
             segments.flat_map(|segment| segment.iter_all()).filter(move |(entry, _)| selects(entry.key()));
+        // The parts of a collection that is too large for one payload. Each is a block of its own.
+        let mut parts: Option<(PackedRef<'_>, Box<dyn Iterator<Item = Bytes>>)> = None;
         let mut next_block = move || {
             let (mut block, mut count) = (Vec::new(), 0);
-            while block.len() < BLOCK_BYTES
-                && count < BLOCK_ENTRIES
-                && let Some((stored, _)) = entries.next()
-            {
-                let Some(mut entry) = self.store.whole_entry(stored.key()) else { continue };
-                // Packing also refuses a collection that is too large to restore.
-                let payload = collection_of(stored).map(dump::pack_collection).transpose()?;
-                if !is_verbatim {
-                    prepare_for_restore(&mut entry, payload);
+            while block.len() < BLOCK_BYTES && count < BLOCK_ENTRIES {
+                if let Some((stored, payloads)) = &mut parts {
+                    if count > 0 {
+                        break;
+                    } else if let Some(payload) = payloads.next() {
+                        encode_part(*stored, &payload, &mut block);
+                        count = 1;
+                        break;
+                    }
+                    parts = None;
                 }
-                Change::Entry { key: stored.key(), entry: entry.as_ref() }.encode(&mut block);
-                count += 1;
+                let Some((stored, _)) = entries.next() else { break };
+                if let Some(collection) = stored.large_collection().filter(|it| it.memory() > dump::WHOLE_BYTES_MAX) {
+                    parts = Some((stored, Box::new(dump::pack_parts(collection.view()))));
+                } else if let Some(mut entry) = self.store.whole_entry(stored.key()) {
+                    if !is_verbatim {
+                        prepare_for_restore(&mut entry, collection_of(stored).map(dump::pack_collection).transpose()?);
+                    }
+                    Change::Entry { key: stored.key(), entry: entry.as_ref() }.encode(&mut block);
+                    count += 1;
+                }
             }
             let block = if is_verbatim { ImageBlock::Verbatim(block) } else { ImageBlock::Entries(block, count) };
             Ok((count > 0).then_some(block))
         };
         std::iter::from_fn(move || next_block().transpose())
     }
+}
+
+fn encode_part(stored: PackedRef<'_>, payload: &[u8], block: &mut Vec<u8>) {
+    let body = BodyRef::Live { value: payload, deadline: stored.deadline(), marks: export::metadata(payload) };
+    Change::Entry { key: stored.key(), entry: EntryRef { version: stored.version(), body } }.encode(block);
 }
 
 /// A backup holds a collection as its `DUMP` payload, and a string without its CAS unique.

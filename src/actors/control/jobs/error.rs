@@ -29,6 +29,12 @@ pub(crate) struct Error {
     index: Option<usize>,
 }
 
+impl Display for Error {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
 impl Error {
     pub(crate) fn new(status: u16, code: &'static str, message: impl Display) -> Self {
         Self { status, code, message: message.to_string(), applied: Applied::No.as_str(), field: None, index: None }

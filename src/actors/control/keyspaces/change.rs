@@ -3,7 +3,6 @@
 //! A pending rule on every member locks its range: requests wait, and so do changes of overlapping keyspaces. Of two
 //! concurrent changes at least one sees the other's rule. The higher ID then starts again, and the lower one waits.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +10,7 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::conversion::{self, Conversion};
 use super::definition::{check_new, check_update, to_json};
 use super::members::{change_rules, exchange, has_keys, push};
 use crate::actors::connection::handles::Handles;
@@ -23,28 +23,44 @@ use crate::cluster::rules::Stage;
 use crate::protocol::keyspace::{Keyspace, Mode};
 use crate::protocol::native::encode_payload;
 
-/// How long a change may keep a rule pending, and when other members take over.
-const CHANGE_MAX: Duration = Duration::from_secs(20);
-const ABANDONED_AFTER: Duration = Duration::from_secs(25);
-const RESOLVE_EVERY: Duration = Duration::from_secs(1);
+/// How long a change may take, apart from copying keys.
+pub(super) const CHANGE_MAX: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(super) async fn put(handles: Handles, rule: Keyspace) -> Result<(u16, Value)> {
-    handles.view.load().require(Feature::Keyspaces).map_err(|error| Error::new(503, "unsupported", error))?;
-    let change = Change::new(&handles);
     let body = to_json(&Keyspace { is_active: true, ..rule.clone() });
-    loop {
-        if let Some(old) = change.existing(&rule) {
-            if to_json(&old) != body {
-                update(&handles, &old, rule).await?;
-            }
-            return Ok((200, body));
-        }
-        match change.create(&rule).await {
-            Ok(()) => return Ok((201, body)),
-            Err(error) if error.status == 409 && change.existing(&rule).is_some() => {}
-            Err(error) => return Err(error),
-        }
+    let Some(old) = create_unless_present(&handles, &rule).await? else { return Ok((201, body)) };
+    if to_json(&old) != body {
+        update(&handles, &old, rule).await?;
+    }
+    Ok((200, body))
+}
+
+/// Creates the keyspace, or returns the one that has its name.
+pub(super) async fn create_unless_present(handles: &Handles, rule: &Keyspace) -> Result<Option<Arc<Keyspace>>> {
+    handles.view.load().require(Feature::Keyspaces).map_err(|error| Error::new(503, "unsupported", error))?;
+    await_conversion(handles, &rule.name).await?;
+    let change = Change::new(handles);
+    if let Some(old) = change.existing(rule) {
+        return Ok(Some(old));
+    }
+    match change.create(rule).await {
+        Ok(()) => Ok(None),
+        Err(error) => change.existing(rule).filter(|_| error.status == 409).map(Some).ok_or(error),
+    }
+}
+
+/// Waits for an earlier request that converts this keyspace, and returns its error. Its client may have timed out.
+async fn await_conversion(handles: &Handles, name: &str) -> Result<()> {
+    let Some(rule) = handles.view.load().keyspaces.named(name).filter(|rule| rule.is_converting).cloned() else {
+        return Ok(());
+    };
+    while handles.view.load().rules.stage(rule.id).is_some_and(|stage| stage != Stage::Active) {
+        sleep(POLL_INTERVAL).await;
+    }
+    match &handles.live.keyspaces.lock().failure {
+        Some((id, error)) if *id == rule.id => Err(Error::new(503, "unavailable", error)),
+        _ => Ok(()),
     }
 }
 
@@ -63,8 +79,9 @@ async fn update(handles: &Handles, old: &Keyspace, new: Keyspace) -> Result<()> 
 
 pub(super) async fn delete(handles: Handles, rule: Arc<Keyspace>, force: bool) -> Result<(u16, Value)> {
     let (change, id) = (Change::new(&handles), rule.id);
-    if force && (rule.mode == Mode::Strong || !rule.is_active) {
-        change_rules(&handles, move |rules| rules.remove(id)).await?;
+    if rule.is_converting || force && (rule.mode == Mode::Strong || !rule.is_active) {
+        // Without `force`, a conversion that has just completed must keep its keys.
+        change_rules(&handles, move |rules| if force { rules.remove(id) } else { rules.abort(id) }).await?;
     } else {
         change.check_droppable(&rule, force).await?;
         let lock = Keyspace { shards: 0, ..Keyspace::clone(&rule) };
@@ -100,13 +117,27 @@ impl<'a> Change<'a> {
     async fn create(&self, rule: &Keyspace) -> Result<()> {
         // The first check keeps a mistaken request from delaying the users of existing keys.
         self.check_creatable(rule).await?;
-        let prepare = async |rule: &Keyspace| {
-            self.check_creatable(rule).await?;
-            let groups = self.handles.groups().ok_or(STOPPING)?;
-            let bootstraps = join_all(rule.groups().map(|group| groups.bootstrap(group)));
-            self.in_time("starting the Raft groups", bootstraps).await.map(drop)
+        let copies_keys = rule.is_converting && rule.shards > 0;
+        if copies_keys {
+            self.await_convertible().await?;
+        }
+        let prepare = async |pending: &Keyspace| {
+            let start = async {
+                self.check_creatable(&Keyspace { is_converting: rule.is_converting, ..pending.clone() }).await?;
+                let groups = self.handles.groups().ok_or(STOPPING)?;
+                let bootstraps = join_all(pending.groups().map(|group| groups.bootstrap(group)));
+                self.in_time("starting the Raft groups", bootstraps).await.map(drop)
+            };
+            if !copies_keys {
+                return start.await;
+            }
+            tracing::info!(keyspace = rule.name, "converting keys");
+            Conversion::new(self.handles, pending).run(start).await.inspect_err(|error| {
+                tracing::warn!(keyspace = rule.name, %error, "conversion failed; the keys remain leaderless");
+                self.handles.live.keyspaces.lock().failure = Some((pending.id, error.to_string()));
+            })
         };
-        let mut pending = rule.clone();
+        let mut pending = Keyspace { is_converting: copies_keys, ..rule.clone() };
         if let Some(since) = &mut pending.immutable_since {
             if !self.handles.view.load().is_standalone() {
                 // Keys that were flushed from the range may have versions from a faster clock.
@@ -117,7 +148,20 @@ impl<'a> Change<'a> {
         let id = self.lock(pending, prepare).await?;
         advance(self.handles, id, Stage::Prepared).await?;
         activate(self.handles, id).await?;
+        if copies_keys {
+            conversion::drop_stale_copies(self.handles).await;
+        }
         tracing::info!(keyspace = rule.name, "keyspace created");
+        Ok(())
+    }
+
+    async fn await_convertible(&self) -> Result<()> {
+        self.handles.view.load().require(Feature::Conversion).map_err(|error| Error::new(503, "unsupported", error))?;
+        // This fails at once if a member is down.
+        push(self.handles).await?;
+        while !conversion::is_stable(&self.handles.view.load()) {
+            self.in_time("waiting for partitions to finish moving", sleep(POLL_INTERVAL)).await?;
+        }
         Ok(())
     }
 
@@ -126,7 +170,20 @@ impl<'a> Change<'a> {
             return Err(Error::conflict("the keyspace was created by another request"));
         }
         check_new(&self.handles.view.load(), rule)?;
-        self.require_empty(rule, "keys exist with this database and prefix; a keyspace must start empty").await
+        let keyspaces = self.handles.view.load().keyspaces.clone();
+        match keyspaces.active().find(|outer| outer.covers(rule)).filter(|outer| outer.owns_keys()) {
+            Some(outer) => {
+                let reason =
+                    format!("keys exist with this prefix in keyspace `{}`, and cannot be converted", outer.name);
+                self.require_empty(rule, &reason).await
+            }
+            None if rule.is_converting => Ok(()),
+            None => {
+                let reason = "keys exist with this database and prefix; a keyspace must start empty, unless it is \
+                              `lww` or `strong` and created with `convert`";
+                self.require_empty(rule, reason).await
+            }
+        }
     }
 
     async fn check_droppable(&self, rule: &Keyspace, force: bool) -> Result<()> {
@@ -183,7 +240,7 @@ impl<'a> Change<'a> {
         let conflicts = |other: &Keyspace| other.name == rule.name || other.covers(rule) || rule.covers(other);
         loop {
             let keyspaces = self.handles.view.load().keyspaces.clone();
-            let others = keyspaces.iter().filter(|other| !other.is_active && other.id != rule.id && conflicts(other));
+            let others = keyspaces.all().filter(|other| !other.is_active && other.id != rule.id && conflicts(other));
             let Some(first) = others.min_by_key(|other| other.id) else { return Ok(true) };
             if first.id < rule.id {
                 return Ok(false);
@@ -198,7 +255,7 @@ async fn advance(handles: &Handles, id: u64, stage: Stage) -> Result<()> {
 }
 
 /// Activates a prepared rule. A member that misses the last step delays its requests until gossip informs it.
-async fn activate(handles: &Handles, id: u64) -> Result<()> {
+pub(super) async fn activate(handles: &Handles, id: u64) -> Result<()> {
     push(handles).await.map_err(in_doubt)?;
     advance(handles, id, Stage::Active).await?;
     exchange(handles).await;
@@ -211,27 +268,4 @@ fn dropped() -> Error {
 
 fn in_doubt(error: Error) -> Error {
     error.with_applied(Applied::Unknown)
-}
-
-/// Completes or drops the rules of interrupted changes, for as long as the node runs.
-pub(crate) async fn resolve_abandoned(handles: Handles) {
-    let mut first_seen = BTreeMap::new();
-    loop {
-        sleep(RESOLVE_EVERY).await;
-        let (view, now) = (handles.view.load_full(), handles.clock.monotonic());
-        let inactive = view.keyspaces.iter().filter(|rule| !rule.is_active);
-        first_seen = inactive.map(|rule| (rule.id, *first_seen.get(&rule.id).unwrap_or(&now))).collect();
-        for (&id, &since) in &first_seen {
-            // A failed step is repeated in the next round.
-            if view.rules.stage(id) == Some(Stage::Prepared) {
-                let _ = activate(&handles, id).await;
-            } else if now >= since + ABANDONED_AFTER {
-                // A node that joined during the change may have missed its later steps, so it consults a majority.
-                let results = exchange(&handles).await;
-                if 2 * results.iter().flatten().count() > results.len() {
-                    let _ = change_rules(&handles, move |rules| rules.abort(id)).await;
-                }
-            }
-        }
-    }
 }

@@ -20,6 +20,7 @@ const GROUPS_MAX: usize = 1024;
 /// The IDs of dropped rules are kept, and must fit in a membership exchange.
 const RULE_IDS_MAX: usize = 100_000;
 
+/// `is_converting` in the result means that existing keys may be kept.
 pub(super) fn parse(name: &str, body: &[u8]) -> Result<Keyspace> {
     if name.len() > NAME_BYTES_MAX || !name.bytes().all(|c| c.is_ascii_alphanumeric() || b"-_.:".contains(&c)) {
         let reason = format!("must have at most {NAME_BYTES_MAX} ASCII letters, digits and characters of `-_.:`");
@@ -47,6 +48,7 @@ pub(super) fn parse(name: &str, body: &[u8]) -> Result<Keyspace> {
         shards: fields.integer("shards", 1..=SHARDS_MAX)?.unwrap_or(is_strong.into()) as u16,
         history: history.unwrap_or(if signers.is_empty() { 0 } else { u64::MAX }),
         signers,
+        is_converting: fields.read("convert", "true or false", Some)?.unwrap_or(false),
         immutable_since: is_immutable.then_some(Version::ZERO),
         ..Keyspace::default()
     };
@@ -65,6 +67,8 @@ pub(super) fn parse(name: &str, body: &[u8]) -> Result<Keyspace> {
         return Err(Error::invalid("evict", "the keys of a causal keyspace are never evicted"));
     } else if is_strong && rule.evict {
         return Err(Error::invalid("evict", "the keys of a strong keyspace are never evicted"));
+    } else if rule.is_converting && (mode == Mode::Causal || is_immutable || rule.history > 0) {
+        return Err(Error::invalid("convert", "a causal or immutable keyspace, or one with history, must start empty"));
     }
     Ok(rule)
 }
@@ -83,7 +87,7 @@ fn first_true(fields: impl IntoIterator<Item = (&'static str, bool)>) -> Option<
 
 /// Checks that a new keyspace fits beside the cluster's other rules.
 pub(super) fn check_new(view: &View, rule: &Keyspace) -> Result<()> {
-    let others = || view.keyspaces.iter().filter(|other| other.id != rule.id);
+    let others = || view.keyspaces.all().filter(|other| other.id != rule.id);
     let memory_only = view.current_members().find(|(_, peer)| peer.partitions > 0 && !peer.member.durable);
     let reason = if let Some(other) = view.keyspaces.active().find(|other| other.covers(rule) && rule.covers(other)) {
         format!("keyspace `{}` has the same database and prefix", other.name)
@@ -121,7 +125,7 @@ pub(super) fn check_update(old: &Keyspace, new: &Keyspace) -> Result<()> {
 pub(super) fn to_json(rule: &Keyspace) -> Value {
     warn_about_pattern(json!({
         "name": rule.name,
-        "state": if rule.is_active { "active" } else { "pending" },
+        "state": if rule.is_active { "active" } else if rule.is_converting { "converting" } else { "pending" },
         "db": rule.database,
         "prefix": String::from_utf8_lossy(&rule.prefix),
         "mode": rule.mode,

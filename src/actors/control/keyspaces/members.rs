@@ -8,7 +8,7 @@ use futures_util::future::{join_all, try_join_all};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::actors::connection::handles::Handles;
 use crate::actors::control::jobs::error::{Error, Result};
@@ -35,13 +35,19 @@ use bytes::Bytes;
 const RETRY_DELAY: Duration = Duration::from_millis(25);
 
 #[derive(Serialize, Deserialize)]
-enum Request {
+pub(super) enum Request {
     /// Answered with the merged rules, once they are on disk, and the IDs of the members.
     Merge(RuleTable),
     /// Answered with a [`Search`], or with `None` if there is no such store.
-    Search { range: KeyRange, store: usize, from: SearchCursor },
+    Search {
+        range: KeyRange,
+        store: usize,
+        from: SearchCursor,
+    },
     /// Answered with a [`KeyState`], or with `None` if the Raft replica is not running.
     KeyState(Bytes),
+    Values(super::values::Request),
+    Conversion(super::conversion::Request),
 }
 
 impl Handles {
@@ -65,6 +71,8 @@ impl Handles {
                     None => store.send(GetKeyState(key)).await.ok(),
                 }))
             }
+            Request::Values(request) => super::values::answer(self, request).await,
+            Request::Conversion(request) => super::conversion::answer(self, request).await,
             Request::Search { range, store, from } => Ok(encode_payload(&match self.local.stores.get(store) {
                 Some(store) => Some(store.send(SearchRange(range, from)).await.map_err(|_| STOPPING)?),
                 None => None,
@@ -81,17 +89,23 @@ pub(super) async fn change_rules<T: Send + 'static>(
     Ok(handles.ring.send(ChangeRules(Box::new(change))).await.map_err(|_| STOPPING)?)
 }
 
-fn members(handles: &Handles) -> BTreeSet<NodeId> {
+pub(super) fn members(handles: &Handles) -> BTreeSet<NodeId> {
     let view = handles.view.load();
     view.current_members().map(|(_, peer)| &peer.member).filter(|m| !m.is_tombstone()).map(|m| m.id.clone()).collect()
 }
 
-fn unavailable(node: &NodeId, reason: impl Display) -> Error {
+pub(super) fn unavailable(node: &NodeId, reason: impl Display) -> Error {
     Error::new(503, "unavailable", format!("changing a keyspace needs every member, but `{node}` {reason}"))
 }
 
 /// Sends a request until the member answers it or is known to be down.
-async fn ask<T: DeserializeOwned>(handles: &Handles, node: &NodeId, request: &Request) -> Result<T> {
+pub(super) async fn ask<T: DeserializeOwned>(handles: &Handles, node: &NodeId, request: &Request) -> Result<T> {
+    decode_payload(&ask_encoded(handles, node, request).await?)
+        .map_err(|_| unavailable(node, "sent an invalid response"))
+}
+
+/// Like [`ask`], without decoding the response.
+pub(super) async fn ask_encoded(handles: &Handles, node: &NodeId, request: &Request) -> Result<Vec<u8>> {
     let (request, failed) = (encode_payload(request), |line: &str| unavailable(node, format!("failed: {line}")));
     let attempts = async {
         if *node == handles.identity.node {
@@ -117,8 +131,8 @@ async fn ask<T: DeserializeOwned>(handles: &Handles, node: &NodeId, request: &Re
             sleep(RETRY_DELAY).await;
         }
     };
-    let reply = timeout(REQUEST_TIMEOUT, attempts).await.map_err(|_| unavailable(node, "does not answer"))??;
-    decode_payload(&reply).map_err(|_| failed("invalid response"))
+    let deadline = handles.clock.monotonic() + REQUEST_TIMEOUT;
+    handles.clock.timeout_at(deadline, attempts).await.map_err(|_| unavailable(node, "does not answer"))?
 }
 
 /// Merges the rules with each member, including those that only other members know yet. Returns a result for each.

@@ -1,16 +1,20 @@
 //! The JSON API for keyspaces, shared by HTTP and the native protocol.
 
+mod abandoned;
 mod change;
+mod conversion;
+pub(crate) mod declared;
 mod definition;
 mod members;
 mod recover;
+mod values;
 
 use std::sync::Arc;
 
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
-pub(crate) use self::change::resolve_abandoned;
+pub(crate) use self::abandoned::resolve_abandoned;
 use self::definition::to_json;
 pub(super) use self::members::key_state;
 use super::jobs::error::{Error, Result};
@@ -61,7 +65,7 @@ fn find(handles: &Handles, name: &str) -> Result<Arc<Keyspace>> {
 }
 
 fn list(handles: &Handles) -> Value {
-    let mut rules: Vec<_> = handles.view.load().keyspaces.iter().cloned().collect();
+    let mut rules: Vec<_> = handles.view.load().keyspaces.all().cloned().collect();
     rules.sort_by_key(|rule| (rule.name.clone(), !rule.is_active));
     rules.dedup_by(|a, b| a.name == b.name && !a.is_active);
     json!({ "keyspaces": rules.iter().map(|rule| to_json(rule)).collect::<Value>() })

@@ -45,6 +45,13 @@ pub(super) async fn flush(
     options: RequestOptions,
     out: &mut ReplyBuf,
 ) -> Result<(), Unreachable> {
+    // A flush must not fall between the last copy of a conversion and the activation of its groups.
+    while router.view.load().keyspaces.iter().any(|rule| !rule.is_active && rule.shards > 0) {
+        if router.clock.is_past(options.deadline) {
+            return Err(Unreachable);
+        }
+        tokio::time::sleep(super::RETRY_DELAY).await;
+    }
     let kept = Selection::of(router, database, options).flush().await?;
     let found = query_all(router, &Query::Flush(database), options).await?;
     if found.iter().any(|found| matches!(found, QueryResult::FlushUnconfirmed)) {

@@ -45,14 +45,17 @@ impl Counts {
 
 /// Sends a request to any node, and repeats it after a transient error.
 pub(super) async fn send(cluster: &Cluster, request: &Request) -> Result<(u16, Json), Failure> {
-    let request = request.encode();
-    let mut result = cluster.client.admin(None, &request).await;
+    send_encoded(cluster, &request.encode()).await
+}
+
+pub(super) async fn send_encoded(cluster: &Cluster, request: &[u8]) -> Result<(u16, Json), Failure> {
+    let mut result = cluster.client.admin(None, request).await;
     for _ in 1..ATTEMPTS_MAX {
         if !result.as_ref().map_or_else(is_transient, |(status, _)| *status == 503) {
             break;
         }
         tokio::time::sleep(RETRY_DELAY).await;
-        result = cluster.client.admin(None, &request).await;
+        result = cluster.client.admin(None, request).await;
     }
     result.map_err(|error| cluster.failure(&error))
 }

@@ -137,10 +137,18 @@ impl Cluster {
         body: &str,
         text: impl FnOnce(T) -> String,
     ) -> Result<(), Failure> {
-        let response = self.request(method, &target(path, &Json::Null), body).await?;
-        let reply = parse(&response)?;
+        self.print_response(method, &self.request(method, &target(path, &Json::Null), body).await?, text)
+    }
+
+    pub(crate) fn print_response<T: DeserializeOwned>(
+        &self,
+        method: &str,
+        response: &Response,
+        text: impl FnOnce(T) -> String,
+    ) -> Result<(), Failure> {
+        let reply = parse(response)?;
         if let ("PUT", Ok(Json::String(warning))) =
-            (method, parse::<Json>(&response).map(|mut body| body["warning"].take()))
+            (method, parse::<Json>(response).map(|mut body| body["warning"].take()))
         {
             report(format_args!("warning: {warning}"));
         }

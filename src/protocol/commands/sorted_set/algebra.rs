@@ -11,6 +11,7 @@ use crate::base::notify::Classes;
 use crate::protocol::collection::Collection;
 use crate::protocol::collection::CollectionType::{Set, SortedSet};
 use crate::protocol::collection::dict::Dict;
+use crate::protocol::commands::elements::check_inputs;
 use crate::protocol::commands::sequence::{at_least, store_result};
 use crate::protocol::commands::store::{Access, Transaction};
 use crate::protocol::commands::{ErrorText, SYNTAX, double, integer, is};
@@ -129,6 +130,9 @@ impl Query {
                 return Err(SYNTAX.into());
             }
         }
+        // A difference reads no more of an input than the first has.
+        let each_max = if combines_scores { usize::MAX } else { inputs[0].len() };
+        check_inputs(inputs.iter().map(|input| input.len().min(each_max)), operation == Operation::Intersection)?;
         if combines_scores {
             // This is the fastest order for an intersection, and it rounds sums as Redis does.
             inputs.sort_by_key(Input::len);

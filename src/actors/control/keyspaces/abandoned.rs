@@ -1,0 +1,48 @@
+//! Completes or drops the rules of changes whose node has failed.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::change::{CHANGE_MAX, activate};
+use super::members::{change_rules, exchange};
+use crate::actors::connection::handles::Handles;
+use crate::cluster::rules::Stage;
+
+const RESOLVE_EVERY: Duration = Duration::from_millis(500);
+/// How long a rule may stay inactive.
+const ABANDONED_AFTER: Duration = CHANGE_MAX.saturating_add(Duration::from_secs(5));
+/// The same after the last heartbeat of a conversion, or after a restart of this node. Requests for the range may be
+/// waiting, and time out after 5 s.
+const SILENCE_MAX: Duration = Duration::from_secs(3);
+
+/// Runs for as long as the node does.
+pub(crate) async fn resolve_abandoned(handles: Handles) {
+    let mut deadlines = next_deadlines(&handles, &BTreeMap::new(), SILENCE_MAX);
+    loop {
+        sleep(RESOLVE_EVERY).await;
+        deadlines = next_deadlines(&handles, &deadlines, ABANDONED_AFTER);
+        for (&id, &deadline) in &deadlines {
+            // A failed step is repeated in the next round.
+            if handles.view.load().rules.stage(id) == Some(Stage::Prepared) {
+                let _ = activate(&handles, id).await;
+            } else if handles.clock.is_past(deadline) {
+                // A node that joined during the change may have missed its later steps, so it consults a majority.
+                let results = exchange(&handles).await;
+                if 2 * results.iter().flatten().count() > results.len() {
+                    let _ = change_rules(&handles, move |rules| rules.abort(id)).await;
+                }
+            }
+        }
+    }
+}
+
+/// When each inactive rule counts as abandoned. One that is not in `known` gets `allowed`.
+fn next_deadlines(handles: &Handles, known: &BTreeMap<u64, Instant>, allowed: Duration) -> BTreeMap<u64, Instant> {
+    let (view, now) = (handles.view.load(), handles.clock.monotonic());
+    let heartbeats = std::mem::take(&mut handles.live.keyspaces.lock().heartbeats);
+    let deadline = |id| heartbeats.get(&id).map(|at| *at + SILENCE_MAX).or(known.get(&id).copied());
+    let inactive = view.keyspaces.all().filter(|rule| !rule.is_active);
+    inactive.map(|rule| (rule.id, deadline(rule.id).unwrap_or(now + allowed))).collect()
+}

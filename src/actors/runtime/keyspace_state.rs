@@ -1,0 +1,27 @@
+//! A node's own knowledge of keyspace changes, which is not part of the replicated rules.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use tokio::time::Instant;
+
+#[derive(Debug, Default)]
+pub(crate) struct KeyspaceState(Mutex<Facts>);
+
+#[derive(Debug, Default)]
+pub(crate) struct Facts {
+    /// When the node that converts each rule last reported.
+    pub(crate) heartbeats: BTreeMap<u64, Instant>,
+    /// The rule ID and the error of the last conversion that failed on this node.
+    pub(crate) failure: Option<(u64, String)>,
+    /// Why a keyspace of the configuration file is not active yet.
+    pub(crate) missing: Option<String>,
+    /// How existing keyspaces differ from the configuration file.
+    pub(crate) differences: Vec<String>,
+}
+
+impl KeyspaceState {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Facts> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

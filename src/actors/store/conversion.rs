@@ -1,0 +1,56 @@
+//! The store's messages for converting a range. The rules are in `storage::conversion`.
+
+use actix::prelude::*;
+
+use super::StoreActor;
+use crate::protocol::key_range::KeyRange;
+use crate::storage::conversion::KeysToCopy;
+
+/// Returns false if changes were missed.
+#[derive(Message)]
+#[rtype(result = "bool")]
+pub(crate) struct BeginRound {
+    pub(crate) rule: u64,
+    pub(crate) range: KeyRange,
+    pub(crate) round: u32,
+}
+
+/// Returns `None` if changes were missed.
+#[derive(Message)]
+#[rtype(result = "Option<KeysToCopy>")]
+pub(crate) struct NextKeys {
+    pub(crate) rule: u64,
+    pub(crate) page: u64,
+}
+
+/// Returns true if more may remain.
+#[derive(Message)]
+#[rtype(result = "bool")]
+pub(super) struct DropStaleCopies;
+
+impl Handler<BeginRound> for StoreActor {
+    type Result = bool;
+
+    fn handle(&mut self, BeginRound { rule, range, round }: BeginRound, _: &mut Self::Context) -> bool {
+        // The last round relies on the pending rule to refuse further writes, and its `ViewChanged` may still be queued.
+        self.apply_view(&self.view.load_full());
+        self.core.begin_round(rule, range, round)
+    }
+}
+
+impl Handler<NextKeys> for StoreActor {
+    type Result = Option<KeysToCopy>;
+
+    fn handle(&mut self, NextKeys { rule, page }: NextKeys, _: &mut Self::Context) -> Self::Result {
+        self.core.keys_to_copy(rule, page)
+    }
+}
+
+impl Handler<DropStaleCopies> for StoreActor {
+    type Result = bool;
+
+    fn handle(&mut self, _: DropStaleCopies, _: &mut Self::Context) -> bool {
+        self.core.set_keyspaces(self.view.load().keyspaces.clone(), self.clock.unix_ms());
+        self.core.drop_stale_copies()
+    }
+}

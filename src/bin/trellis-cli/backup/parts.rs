@@ -1,0 +1,28 @@
+//! Saves leaderless collections that are too large for one payload. Each part is a block of its own.
+
+use bytes::Bytes;
+use trellis::protocol::backup::ReadPart;
+
+use super::super::Failure;
+use super::super::archive::Writer;
+use super::super::cluster::Cluster;
+use super::super::replies::quoted;
+use super::blocking;
+use super::records::{reason, send_encoded};
+
+/// Returns false if the key must be read whole: it is no large collection, the user no admin, or the node too old.
+pub(super) async fn save(cluster: &Cluster, mut to: Writer, key: &Bytes) -> Result<(Writer, bool), Failure> {
+    let (mut next, mut has_begun) = (Some(ReadPart::first(key.clone())), false);
+    while let Some(request) = next {
+        let (status, body) = send_encoded(cluster, &request.encode()).await?;
+        let Some((entry, rest)) = request.advance(&body) else {
+            if !has_begun && matches!(status, 403 | 404 | 409) {
+                return Ok((to, false));
+            }
+            return Err(Failure::Request(format!("cannot save {}: {}", quoted(key), reason(status, &body))));
+        };
+        to = blocking(move || to.add_encoded(&entry, 1)).await?;
+        (next, has_begun) = (rest, true);
+    }
+    Ok((to, true))
+}
