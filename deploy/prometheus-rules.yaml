@@ -108,7 +108,7 @@ groups:
         expr: max by (job, keyspace, shard) (trellis_group_has_leader) == 0
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "Shard {{ $labels.shard }} of keyspace {{ $labels.keyspace }} has no leader"}
+        annotations: {summary: "Shard {{ $labels.shard }} of keyspace {{ $labels.keyspace }} cannot commit"}
       - alert: TrellisGroupDiskFailed
         expr: max_over_time(trellis_group_disk_failed[1m]) == 1
         labels: {severity: critical}

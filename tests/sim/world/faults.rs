@@ -25,6 +25,8 @@ impl Run {
             Fault::Restart(n) => self.hosts[n].restarts.set(true),
             Fault::Planned(change) => self.apply_planned(*change),
             Fault::Procedure(procedure) => self.run_procedure(procedure),
+            Fault::Convert(range) => self.convert(range),
+            Fault::KeepOnlyMajority => self.keep_only_majority(),
             Fault::KillDriver(n, is_silent) => self.kill_driver(n, is_silent),
             Fault::LoseDisk(n, fresh) => {
                 self.kill(n);

@@ -58,7 +58,7 @@ pub(crate) enum Scenario {
     Jobs,
     /// Collections, scripts and blocking pops at quorum, with faults as in `Jobs`.
     Collections,
-    /// A strong keyspace on nodes with disks, during overlapping faults of all kinds.
+    /// A strong keyspace on nodes with disks, with slow commands and conversions, during overlapping faults of all kinds.
     Strong,
     /// Causal keys, immutable keys and blobs, with faults as in `Strong`.
     Objects,
@@ -117,6 +117,10 @@ pub(crate) enum Fault {
     Planned(Box<Fault>),
     /// Runs a procedure of the manual. Later faults wait until it has finished.
     Procedure(Procedure),
+    /// Starts to convert the range with this number, and repeats the request until it succeeds.
+    Convert(usize),
+    /// Takes two nodes down in sequence, and checks that the rest serve. Later faults wait until it has finished.
+    KeepOnlyMajority,
     /// A node dies while it drives all transactions, without closing its connections if the flag is set.
     KillDriver(usize, bool),
     /// A node dies and loses its disk. It gets a new ID if the flag is set.
@@ -267,7 +271,11 @@ impl Plan {
             Scenario::Outage => plan.outage(&mut rng),
             Scenario::Jobs => plan.jobs(&mut rng),
             Scenario::Collections => plan.collections(&mut rng),
-            Scenario::Strong => plan.strong(&mut rng),
+            Scenario::Strong => {
+                plan.strong(&mut rng);
+                plan.add_conversions(&mut rng);
+                plan.faults.push((plan.load_ms, Fault::KeepOnlyMajority));
+            }
             Scenario::Objects => plan.objects(&mut rng),
             Scenario::Transactions => plan.transactions(seed, &mut rng),
             Scenario::Operations => plan.operations(&mut rng),

@@ -1,4 +1,4 @@
-//! Converts a range of leaderless keys into a strong keyspace, under live writes. See ADR 0037.
+//! Converts a range of leaderless keys into a strong keyspace, under live writes. See ADR 0038.
 //!
 //! The keys are copied into the new groups in rounds, each with those that changed during the previous one. Once a round
 //! is short, the rule becomes pending, which stops the writes, and a last round follows. Until the rule is prepared, the

@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use trellis::base::level::Level;
 use trellis::protocol::resp::value::Value;
 
@@ -25,6 +25,12 @@ const TIMEOUTS_MS: [u64; 4] = [400, 400, 1_500, 6_000];
 /// The receiving account is not declared as a key.
 const TRANSFER: &str = "return{redis.call('DECRBY',KEYS[1],ARGV[2]),redis.call('INCRBY',ARGV[1],ARGV[2])}";
 
+/// Runs for `ARGV[1]` seconds, and adds to a key. Commands are split at spaces, so it has tabs.
+const SLOW_ADD: &str =
+    "local\tt=os.clock()+ARGV[1]\trepeat\tuntil\tos.clock()>t\treturn\tredis.call('INCRBY',KEYS[1],ARGV[2])";
+/// The number of a set of accounts.
+const FIRST_ACCOUNTS: usize = 2;
+
 fn name(object: usize) -> String {
     format!("{PREFIX}{{{object}}}")
 }
@@ -33,15 +39,66 @@ fn read(object: usize) -> Action {
     [Action::Get, Action::Range, Action::Balances][object % 3]
 }
 
+/// The object that has replaced this one, or else itself.
+fn current(load: &Workload, mut object: usize) -> usize {
+    while load.strong.unknown.borrow().get(&object) >= Some(&UNKNOWN_MAX) {
+        object += OBJECTS;
+    }
+    object
+}
+
+/// Sends a slow transaction now and then, until the workload stops.
+pub(super) async fn work_slowly(load: Rc<Workload>) {
+    let mut client = Client::new(&load);
+    while !load.stopped.get() {
+        let script_ms = client.rng.pick(&[20, 300, 300, 700]);
+        client.transfer_slowly(script_ms).await;
+        sleep(Duration::from_millis(client.rng.range(1_000..6_000))).await;
+    }
+}
+
+/// Sends a transaction that outlasts every timeout for a silent node. It must succeed.
+pub(super) async fn transfer_slowly(load: Rc<Workload>) {
+    if let Some(error) = Client::new(&load).transfer_slowly(1_200).await {
+        load.strong.fail(format!("a slow transaction failed on a healthy cluster: {error:?}"));
+    }
+}
+
+/// Sends one write to every object that is in use.
+pub(super) async fn try_each_object(load: Rc<Workload>) {
+    let write = async |first| {
+        let (mut client, object) = (Client::new(&load), current(&load, first));
+        let action = client.choose_write(object);
+        client.execute(object, action, TIMEOUTS_MS[2]).await
+    };
+    join_all((0..OBJECTS).map(write)).await;
+}
+
+/// Writes to every object that is in use. Each must accept a write within `limit`.
+pub(super) async fn write_each_object(load: Rc<Workload>, limit: Duration, situation: &'static str) {
+    let write = async |first| {
+        let (mut client, deadline) = (Client::new(&load), Instant::now() + limit);
+        loop {
+            let object = current(&load, first);
+            let action = client.choose_write(object);
+            match client.execute(object, action, TIMEOUTS_MS[2]).await {
+                None => return,
+                Some(_) if Instant::now() < deadline => sleep(Duration::from_millis(100)).await,
+                Some(error) => {
+                    return load.strong.fail(format!("{} is unavailable {situation}: {error:?}", name(object)));
+                }
+            }
+        }
+    };
+    join_all((0..OBJECTS).map(write)).await;
+}
+
 /// Sends random requests until the workload stops.
 pub(super) async fn work(load: Rc<Workload>, pause_ms_max: u64) {
     let work = async |number| {
         let mut client = Client::new(&load);
         while !load.stopped.get() {
-            let mut object = client.rng.range(0..OBJECTS as u64) as usize;
-            while load.strong.unknown.borrow().get(&object) >= Some(&UNKNOWN_MAX) {
-                object += OBJECTS;
-            }
+            let object = current(&load, client.rng.range(0..OBJECTS as u64) as usize);
             let action = if number < WRITERS { client.choose_write(object) } else { read(object) };
             let timeout_ms = client.rng.pick(&TIMEOUTS_MS);
             client.execute(object, action, timeout_ms).await;
@@ -71,12 +128,21 @@ struct Client<'a> {
     connection: Option<Connection>,
     /// The command that makes the current operation take effect has been sent.
     is_sent: bool,
+    /// If not 0, a transfer is a transaction of two scripts that each take this long.
+    script_ms: u64,
 }
 
 impl<'a> Client<'a> {
     fn new(load: &'a Workload) -> Self {
         let rng = SimRng::new(load.seed, &format!("client {}", load.history.next_id()));
-        Self { load, rng, connection: None, is_sent: false }
+        Self { load, rng, connection: None, is_sent: false, script_ms: 0 }
+    }
+
+    async fn transfer_slowly(&mut self, script_ms: u64) -> Option<Response> {
+        self.script_ms = script_ms;
+        let object = current(self.load, FIRST_ACCOUNTS);
+        let action = self.choose_write(object);
+        self.execute(object, action, TIMEOUTS_MS[3]).await
     }
 
     fn choose_write(&mut self, object: usize) -> Action {
@@ -141,7 +207,11 @@ impl<'a> Client<'a> {
         amount: i64,
         watched: &mut Option<[i64; 2]>,
     ) -> Result<String, Response> {
+        let seconds = self.script_ms as f64 / 1_000.0;
         let [debit, credit] = match self.rng.range(0..3) {
+            _ if self.script_ms > 0 => {
+                [(from, -amount), (to, amount)].map(|(key, add)| format!("EVAL {SLOW_ADD} 1 {key} {seconds} {add}"))
+            }
             0 => return Ok(format!("EVAL {TRANSFER} 1 {from} {to} {amount}")),
             1 => [format!("DECRBY {from} {amount}"), format!("INCRBY {to} {amount}")],
             _ => {

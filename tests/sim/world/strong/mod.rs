@@ -2,6 +2,8 @@
 
 pub(crate) mod checker;
 mod clients;
+mod conversion;
+mod majority;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -30,6 +32,7 @@ pub(crate) struct StrongHistory {
     records: RefCell<Vec<Record>>,
     /// The number of unknown outcomes of each object that was used.
     unknown: RefCell<BTreeMap<usize, usize>>,
+    converted: RefCell<conversion::Expected>,
     pub(super) failures: RefCell<Vec<String>>,
 }
 
@@ -104,6 +107,10 @@ impl Plan {
     }
 }
 
+fn members(group: &Value) -> &[Value] {
+    group["members"].as_array().map_or(&[], Vec::as_slice)
+}
+
 /// Repeats an API request until its reply is as expected.
 pub(super) async fn expect(load: Rc<Workload>, line: String, is_expected: impl Fn(&Value) -> bool) {
     let (mut rng, mut reply) = (SimRng::new(load.seed, &line), Reply::Unknown);
@@ -123,6 +130,10 @@ impl Run {
         let rule = json!({ "prefix": PREFIX, "mode": "strong", "shards": 1 + self.seed % 3 });
         self.run_client(expect(self.load.clone(), format!("PUT {PATH}\n{rule}"), |_| true));
         self.spawn(counted(self.load.clone(), clients::work(self.load.clone(), self.plan.pace_ms)));
+        if !self.plan.runs_procedures {
+            self.spawn(counted(self.load.clone(), clients::work_slowly(self.load.clone())));
+            self.spawn(counted(self.load.clone(), conversion::work(self.load.clone())));
+        }
     }
 
     pub(super) fn run_client(&mut self, client: impl Future<Output = ()> + 'static) {
@@ -135,22 +146,33 @@ impl Run {
         while Rc::strong_count(&is_running) > 1 && self.step() {}
     }
 
-    /// Checks that every group has a leader and three current voters, that service has resumed, and the history.
-    pub(super) fn check_strong(&mut self) {
+    /// Waits until every group has a leader and three voters that are up, and satisfies `holds`. Returns the groups.
+    fn await_groups(&mut self, holds: fn(&Value) -> bool) -> Vec<Value> {
         let nodes: Vec<Value> = self.up().map(|host| host.id.borrow().as_str().into()).collect();
-        let is_current =
-            move |member: &Value| member["voter"] == true && member["lag"] == 0 && nodes.contains(&member["node"]);
-        let is_placed = move |group: &Value| {
-            // A group is idle only if its leader and voters are those that the ring chooses.
-            group["idle"] == true
-                && group["members"]
-                    .as_array()
-                    .is_some_and(|members| members.len() == 3 && members.iter().all(&is_current))
-        };
+        let is_voter = move |member: &Value| member["voter"] == true && nodes.contains(&member["node"]);
+        let is_placed = move |group: &Value| members(group).len() == 3 && members(group).iter().all(&is_voter);
+        let groups = Rc::new(RefCell::new(Vec::new()));
+        let found = groups.clone();
         self.run_client(expect(self.load.clone(), format!("GET {PATH}"), move |body| {
-            body["groups"].as_array().is_some_and(|groups| !groups.is_empty() && groups.iter().all(&is_placed))
+            found.replace(body["groups"].as_array().cloned().unwrap_or_default());
+            !found.borrow().is_empty() && found.borrow().iter().all(|group| is_placed(group) && holds(group))
         }));
+        groups.take()
+    }
+
+    /// Checks that service has resumed, that a slow command causes no election, and the history.
+    pub(super) fn check_strong(&mut self) {
+        // A group is idle only if its leader and voters are those that the ring chooses.
+        let is_idle = |group: &Value| group["idle"] == true && members(group).iter().all(|member| member["lag"] == 0);
+        let terms = |groups: Vec<Value>| Value::from_iter(groups.iter().map(|group| group["term"].clone()));
+        let before = terms(self.await_groups(is_idle));
         self.run_client(clients::use_each_object(self.load.clone()));
+        self.run_client(clients::transfer_slowly(self.load.clone()));
+        let after = terms(self.await_groups(is_idle));
+        if before != after {
+            self.failures.push(format!("an election on a healthy cluster: the terms were {before} and are {after}"));
+        }
+        self.run_client(conversion::check(self.load.clone()));
         self.failures.extend(checker::violations(&self.load.strong.records.borrow()));
         self.failures.extend(self.load.strong.failures.take());
     }
