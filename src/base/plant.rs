@@ -123,7 +123,7 @@ pub enum ExtraBug {
     IgnoredChunks,
     /// A Raft leader's snapshot waits for its uncommitted entries, even if they need the snapshot to commit.
     StuckSnapshot,
-    /// The scripts of a strong transaction share 500 ms, and the transaction commits without those that run out of time.
+    /// The scripts of a strong transaction share 500 ms, and it commits without those that run out of time.
     PartialTransaction,
 }
 

@@ -107,7 +107,8 @@ impl Client {
     /// Creates a keyspace, or replaces the options of an existing one. Returns once it is active.
     ///
     /// # Errors
-    /// Fails if the definition is invalid, the range has keys or a member is down.
+    /// Fails if the definition is invalid, a member is down, or the range has keys and [`NewKeyspace::convert`] is not
+    /// set.
     pub async fn create_keyspace(&self, name: &str, definition: &NewKeyspace) -> Result<Keyspace> {
         let target = target(&["keyspaces", name], &Json::Null);
         self.json_request(None, "PUT", &target, &definition.0.to_string()).await?.parse()

@@ -1,7 +1,8 @@
 //! The keyspace rules of a cluster: a CRDT that is exchanged and persisted with the membership.
 //!
-//! A rule only advances, from copying (if it is converted) through pending, prepared and active to dropped. It is activated once every member has
-//! stored it as prepared, so a member that still has it as pending knows that it has never been used.
+//! A rule only advances, from copying (if it is converted) through pending, prepared and active to dropped. It is
+//! activated once every member has stored it as prepared, so a member that still has it as pending knows that it has
+//! never been used.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -96,8 +97,8 @@ impl RuleTable {
         self.rules.get(&id).map(|rule| rule.stage)
     }
 
-    /// Adds a rule at its first stage and returns its ID, which continues the rotation of leaders. `origin` must be unique to the
-    /// node's incarnation.
+    /// Adds a rule at its first stage and returns its ID, which continues the rotation of leaders. `origin` must be
+    /// unique to the node's incarnation.
     pub(crate) fn add(&mut self, keyspace: Keyspace, origin: &[u8]) -> u64 {
         let groups: u64 = self.rules.values().map(|rule| u64::from(rule.keyspace.shards)).sum();
         let id = (xxh3_64(&encode_payload(&(origin, self.len()))) >> 10) * ID_STEP + groups;

@@ -128,7 +128,7 @@ pub(crate) enum Scope {
 pub(crate) struct Keyspaces {
     /// Longest prefix first. A pending rule precedes an active one, whose range it locks.
     rules: Vec<Arc<Keyspace>>,
-    /// These select no keys yet.
+    /// Rules whose keys are still being copied. Requests are not routed by them.
     converting: Vec<Arc<Keyspace>>,
     has_immutable: bool,
     dropped: BTreeSet<u64>,

@@ -116,7 +116,7 @@ impl Store {
         }
         let (mut keys, mut bytes) = (Vec::new(), 0);
         while let Some(key) = queue.pop_if(|_| keys.len() < PAGE_KEYS && bytes < PAGE_BYTES) {
-            bytes += self.memory_of(&key).max(self.value_bytes(&key));
+            bytes += self.stored_bytes(&key);
             keys.push(key);
         }
         KeysToCopy { keys, is_last: queue.is_empty() && walk.is_none() }

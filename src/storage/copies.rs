@@ -67,6 +67,11 @@ impl Store {
         self.entry_bytes(table, key)
     }
 
+    /// Like [`Self::memory_of`], but counts a value on disk too.
+    pub(super) fn stored_bytes(&self, key: &[u8]) -> usize {
+        self.memory_of(key).max(self.value_bytes(key))
+    }
+
     pub(super) fn insert_copy(&mut self, copy: &ValueCopy) {
         let entry = copy.0.get();
         let (table, key) = self.find(entry.key());

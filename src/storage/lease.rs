@@ -116,7 +116,7 @@ impl Leases {
     }
 
     #[inline]
-    fn own_time(&self, now: UnixMs) -> UnixMs {
+    fn lease_time(&self, now: UnixMs) -> UnixMs {
         self.suspended_at.unwrap_or(now).saturating_sub(self.suspended_ms)
     }
 
@@ -125,7 +125,7 @@ impl Leases {
     /// # Errors
     /// [`Leased`] if another coordinator holds or awaits it, or `ballot` is below the previous lease's version bound.
     pub fn acquire(&mut self, key: &[u8], ballot: Version, now: UnixMs) -> Result<(), Leased> {
-        let (id, now) = (self.hash.hash_one(key), self.own_time(now));
+        let (id, now) = (self.hash.hash_one(key), self.lease_time(now));
         let Some(lease) = self.touch(id, now) else {
             if ballot < self.forgotten {
                 return Err(Leased { above: self.forgotten });
@@ -186,7 +186,7 @@ impl Leases {
             return true;
         }
         let lease = self.get(key);
-        lease.is_some_and(|l| l.since.origin == ballot.origin && l.since <= ballot && l.is_active(self.own_time(now)))
+        lease.is_some_and(|l| l.since.origin == ballot.origin && l.since <= ballot && l.is_active(self.lease_time(now)))
     }
 
     /// Checks whether a write without a lease may be accepted.
@@ -201,7 +201,7 @@ impl Leases {
         match self.get(key) {
             // The holder's writes from before the lease get no special treatment.
             Some(lease) if lease.since.origin == version.origin && version >= lease.since => Ok(()),
-            Some(lease) if lease.is_active(self.own_time(now)) || version < lease.version_limit => {
+            Some(lease) if lease.is_active(self.lease_time(now)) || version < lease.version_limit => {
                 Err(Leased { above: lease.version_limit })
             }
             None if version < self.forgotten => Err(Leased { above: self.forgotten }),
@@ -212,7 +212,7 @@ impl Leases {
     /// Returns true if the key is leased to a coordinator other than `origin`.
     pub fn is_held_by_other(&self, key: &[u8], origin: u32, now: UnixMs) -> bool {
         let lease = self.get(key);
-        lease.is_some_and(|lease| lease.since.origin != origin && lease.is_active(self.own_time(now)))
+        lease.is_some_and(|lease| lease.since.origin != origin && lease.is_active(self.lease_time(now)))
     }
 
     /// Prefetches the leases of up to [`PREFETCH_BATCH`] keys.

@@ -29,7 +29,7 @@ const SCAN_KEYS_MIN: usize = 128;
 
 /// The work of one [`Store::walk`], in keys. It takes a few milliseconds.
 const WALK_KEYS: usize = 16 * 1024;
-/// A key counts once more for each of these many bytes.
+/// A key adds one unit of work per this many bytes of its name.
 const BYTES_PER_KEY: usize = 64;
 
 /// A partition and a key hash in it.

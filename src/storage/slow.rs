@@ -18,6 +18,6 @@ impl Store {
             _ => false,
         };
         let own_keys = || generic::stored_keys(op).filter(|key| self.has_partition(Partition::of(key)));
-        reads_all && own_keys().map(|key| self.memory_of(&key).max(self.value_bytes(&key))).sum::<usize>() >= SLOW_BYTES
+        reads_all && own_keys().map(|key| self.stored_bytes(&key)).sum::<usize>() >= SLOW_BYTES
     }
 }

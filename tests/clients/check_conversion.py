@@ -10,7 +10,7 @@ from pathlib import Path
 
 from checked import passed, same
 from every_kind import errors, http, send
-from resp import Connection
+from resp import Connection, command
 from strong_cluster import KEYSPACE, strong_cluster
 
 from cluster import eventually
@@ -64,11 +64,16 @@ def check_conversion_under_writes():
         before = send(node, READS)
         same(http(node, "PUT", KEYSPACE, {**CONVERT, "convert": False})[0], 409, "without `convert`")
         same(http(node, "PUT", KEYSPACE, {**CONVERT, "history": True})[0], 400, "with history")
+        watcher = Connection(node.host, node.port)
+        watcher.ask("WATCH", "app:absent")
+        send(node, [["SET", "app:absent", 1], ["DEL", "app:absent"]])
         writers = [pool.submit(write_until, each, stop, name) for name, each in enumerate(group.nodes)]
         try:
             group.create_keyspace(**CONVERT)
         finally:
             stop.set()
+        watcher.send(command("MULTI") + command("SET", "app:absent", 2) + command("EXEC"))
+        same([watcher.file.readline() for _ in range(3)][-1], b"*-1\r\n", "a transaction whose watched key has changed")
         for name, writer in enumerate(writers):
             same(send(node, [["LLEN", f"app:list:{name}"]]), [writer.result()], "the elements")
         same(send(node, READS), before, "the converted keys")
@@ -80,6 +85,21 @@ def check_conversion_under_writes():
         same(send(group.nodes[0], [["DBSIZE"], *READS]), size + before, "the keys after restarts")
         same(http(group.nodes[0], "DELETE", f"{KEYSPACE}?force=true")[0] < 300, True, "the drop")
         same(send(group.nodes[0], [["KEYS", "*"]]), [[b"outside"]], "the keys after the drop")
+
+
+def check_conversion_inside_a_strong_keyspace():
+    """Strong keys are not converted, so each attempt must either fail or precede all writes to its range."""
+    with strong_cluster(prefix="app:") as group, ThreadPoolExecutor() as pool:
+        node = group.nodes[0]
+        for attempt in range(5):
+            rule = {**CONVERT, "prefix": f"app:{attempt}:"}
+            created = pool.submit(http, node, "PUT", f"/v1/keyspaces/inner{attempt}", rule)
+            eventually(lambda attempt=attempt: f"inner{attempt}" in node.http("/v1/keyspaces"), "it starts", every=0)
+            keys = []
+            while not created.done() or not keys:
+                keys.append(f"app:{attempt}:{len(keys)}")
+                same(send(node, [["SET", keys[-1], 1]]), ["OK"], "a write")
+            same(send(node, [["EXISTS", *keys]]), [len(keys)], f"the keys after status {created.result()[0]}")
 
 
 def check_crash_of_the_converting_node():
@@ -126,6 +146,7 @@ def check_declared_keyspaces():
 
 
 check_conversion_under_writes()
+check_conversion_inside_a_strong_keyspace()
 check_crash_of_the_converting_node()
 check_declared_keyspaces()
 print(passed())

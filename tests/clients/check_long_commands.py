@@ -56,6 +56,8 @@ def check_script_kill(group):
         with ThreadPoolExecutor() as pool:
             endless = pool.submit(reply, connect(first, level), "EVAL", SLOW, 1, key, 1000)
             same(errors(send(second, [["SET", f"other:{n}", n] for n in range(300)])), set(), f"{key}: other keys")
+            for node in group.nodes:
+                same(b"# Keyspace" in connect(node).ask("INFO"), True, f"{key}: INFO")
             eventually(lambda other=other: reply(other, "SCRIPT", "KILL") == "OK", f"{key}: the script is killed")
             same("SCRIPT KILL" in str(endless.result()), True, f"{key}: {endless.result()}")
         same(other.ask("GET", key), None, f"{key}: the value")

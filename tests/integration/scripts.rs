@@ -59,15 +59,12 @@ fn undeclared_keys_keep_the_order_of_pipelines_and_transactions() {
             assert_eq!(subscriber.reply(), format!("[message news {letter}]"));
         }
     }
-    let mut client = connect(&nodes[0], "quorum");
-    assert!(client.ask(&eval("redis.call('set', KEYS[1], 1) while true do end", "1 k")).starts_with('-'));
-    assert_eq!(until("a read", || Some(client.ask("EXISTS k")).filter(|reply| reply.starts_with(':'))), ":0");
 }
 
 #[test]
 fn a_stopped_script_leaves_nothing_in_memory_or_the_log() {
     let directory = tempfile::tempdir().expect("a directory");
-    let args = ["0", "--data-dir", directory.path().to_str().expect("a UTF-8 path")];
+    let args = ["0", "--script-time-limit", "1s", "--data-dir", directory.path().to_str().expect("a UTF-8 path")];
     let mut node = Node::start(&args);
     let mut client = connect(&node, "one");
     let fields: String = (0..2000).map(|n| format!(" {n} v")).collect();

@@ -70,6 +70,7 @@ use crate::base::limits::{
 };
 use crate::config::PipelineOrder;
 use crate::net::{Handover, Stream};
+use crate::protocol::keyspace::Keyspaces;
 use crate::protocol::native::PREFACE;
 use crate::protocol::resp::control::{ClientKind, KillFilter};
 use crate::protocol::resp::session::Session;
@@ -157,6 +158,8 @@ enum WaitState {
 struct ConnectionState {
     session: RefCell<Session>,
     transaction: RefCell<Transaction>,
+    /// The keyspaces when the first of the watched keys was watched.
+    watched_in: Cell<Option<Arc<Keyspaces>>>,
     local_reads: local_reads::LocalReads,
     order: Cell<PipelineOrder>,
     subscriber: Subscriber,
@@ -403,6 +406,7 @@ impl Handler<Accepted> for Connections {
         let entry = Rc::new(ConnectionState {
             session: RefCell::new(session),
             transaction: RefCell::default(),
+            watched_in: Cell::default(),
             subscriber: Subscriber::default(),
             local_reads: local_reads::LocalReads::new(self.context.handles.live.read_from),
             order: Cell::new(self.context.handles.live.pipeline_order),

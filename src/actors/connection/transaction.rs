@@ -136,6 +136,9 @@ async fn dispatch(
 /// Records the current versions of `keys`. If any read fails, replies with an error and watches none of them.
 async fn watch(context: &Rc<ConnectionContext>, entry: &ConnectionState, keys: Vec<Bytes>, out: &mut ReplyBuf) {
     let reads = keys.iter().map(|key| Op::new(key.clone(), OpKind::Look)).collect();
+    if !entry.transaction.borrow().is_watching() {
+        entry.watched_in.set(Some(context.handles.view.load().keyspaces.clone()));
+    }
     // Later reads must not be older than the watched versions.
     entry.local_reads.suspend();
     let replies = read_watched(context, entry, reads).await;
@@ -193,6 +196,12 @@ async fn exec(
     out: &mut ReplyBuf,
 ) -> bool {
     let view = context.handles.view.load_full();
+    // A key that has moved to another store has left the record of its writes behind.
+    if let Some(old) = entry.watched_in.take()
+        && taken.watched.keys().any(|key| old.group_of(key) != view.keyspaces.group_of(key))
+    {
+        return failed(context, out);
+    }
     let scope = taken.scope(&view.keyspaces);
     let may_lock =
         view.supports(Feature::Transactions) && !matches!(scope, Some(Scope::Group(_))) && !taken.changes_session();

@@ -22,7 +22,7 @@ impl GossipActor {
         receivers.filter_map(|(_, peer)| peer.address).for_each(|to| self.send(to, bytes.clone()));
     }
 
-    /// Returns false if the datagram is no busy notice.
+    /// Returns false if the datagram is not a busy notice.
     pub(super) fn receive_notice(&self, bytes: &[u8]) -> bool {
         let Some((sender, notice)) = BusyNotice::decode(self.identity.cluster.fingerprint(), bytes) else {
             return false;

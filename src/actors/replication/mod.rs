@@ -235,7 +235,9 @@ impl Replication {
         let (mut silent, mut lost) = (Vec::new(), Vec::new());
         let mut outstanding = false;
         for (peer, channel) in &mut self.channels {
-            self.clock.busy.blocked_at(*peer, now).into_iter().for_each(|at| channel.note_alive(at));
+            if let Some(at) = self.clock.busy.blocked_at(*peer, now) {
+                channel.note_alive(at);
+            }
             match channel.check(now) {
                 LinkHealth::Silent => silent.push(*peer),
                 LinkHealth::Lost => lost.push(*peer),

@@ -152,7 +152,7 @@ async fn answer_alone(
     if let Request::Several(command) = &request
         && let MultiKeyCommand::BitOp { from, .. } = &**command
         && is_atomic
-        && multi_key::are_too_large(executor, from).await
+        && multi_key::exceeds_bitop_limit(executor, from).await
     {
         return out.push_error(BITOP_TOO_LARGE.as_bytes());
     }

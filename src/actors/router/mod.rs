@@ -202,7 +202,7 @@ struct RouterContext {
     lcs_permit: Semaphore,
     /// When this arbiter last ran.
     last_run: Cell<Instant>,
-    /// The same, for the liveness thread.
+    /// `last_run`, shared with the liveness thread.
     heartbeat: Arc<SharedMoment>,
     /// Until then, a quorum read that finds a stale replica waits for all live ones.
     avoids_repairs_until: Cell<Instant>,
@@ -309,8 +309,8 @@ impl RouterContext {
     }
 
     /// Detects that this arbiter was suspended. After a pause longer than the link timeout, peers have failed over,
-    /// unless they were told that it was busy. This node then avoids itself too until they retry it, so that two members
-    /// do not coordinate the same keys.
+    /// unless they were told that it was busy. This node then avoids itself too until they retry it, so that two
+    /// members do not coordinate the same keys.
     fn detect_pause(&self, view: &View, now: Instant) {
         let paused = now.saturating_duration_since(self.last_run.replace(now));
         let uptime = self.clock.uptime_at(now);

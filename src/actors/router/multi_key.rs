@@ -159,7 +159,7 @@ async fn rename(executor: &mut Executor<'_, '_, '_>, from: Bytes, (to, if_absent
 }
 
 /// Returns true if `BITOP` must be refused before it starts.
-pub(super) async fn are_too_large(executor: &mut Executor<'_, '_, '_>, sources: &[Bytes]) -> bool {
+pub(super) async fn exceeds_bitop_limit(executor: &mut Executor<'_, '_, '_>, sources: &[Bytes]) -> bool {
     if (sources.len() * executor.router.value_bytes_max.get()) as u64 <= BITOP_BYTES_MAX {
         return false;
     }
@@ -169,7 +169,7 @@ pub(super) async fn are_too_large(executor: &mut Executor<'_, '_, '_>, sources: 
 }
 
 async fn bit_op(executor: &mut Executor<'_, '_, '_>, how: BitOp, (to, from): (Bytes, Vec<Bytes>)) -> CommandResult {
-    if are_too_large(executor, &from).await {
+    if exceeds_bitop_limit(executor, &from).await {
         return Ok(ReplyRef::Error(BITOP_TOO_LARGE.into()));
     }
     let (clock, started) = (executor.router.clock, executor.router.clock.monotonic());

@@ -6,10 +6,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::time::Instant;
 
 #[derive(Debug, Default)]
-pub(crate) struct KeyspaceState(Mutex<Facts>);
+pub(crate) struct KeyspaceState(Mutex<KeyspaceStatus>);
 
 #[derive(Debug, Default)]
-pub(crate) struct Facts {
+pub(crate) struct KeyspaceStatus {
     /// When the node that converts each rule last reported.
     pub(crate) heartbeats: BTreeMap<u64, Instant>,
     /// The rule ID and the error of the last conversion that failed on this node.
@@ -21,7 +21,7 @@ pub(crate) struct Facts {
 }
 
 impl KeyspaceState {
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Facts> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, KeyspaceStatus> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

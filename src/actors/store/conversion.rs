@@ -32,7 +32,7 @@ impl Handler<BeginRound> for StoreActor {
     type Result = bool;
 
     fn handle(&mut self, BeginRound { rule, range, round }: BeginRound, _: &mut Self::Context) -> bool {
-        // The last round relies on the pending rule to refuse further writes, and its `ViewChanged` may still be queued.
+        // The last round relies on the pending rule to refuse writes, and its `ViewChanged` may still be queued.
         self.apply_view(&self.view.load_full());
         self.core.begin_round(rule, range, round)
     }

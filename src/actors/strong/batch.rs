@@ -128,7 +128,9 @@ impl Group {
         let effects = self.machine.encode_effects();
         let bytes = effects.as_ref().map_or(0, Vec::len);
         if bytes > VALUE_BYTES_MAX {
-            self.calls.last_executed().into_iter().for_each(|call| self.machine.abort_oversized(call));
+            if let Some(call) = self.calls.last_executed() {
+                self.machine.abort_oversized(call);
+            }
             return self.discard_batch(now);
         } else if bytes > LARGE_ENTRY_BYTES {
             let sent_bytes = bytes * self.replica.members().nodes.len();

@@ -7,7 +7,6 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Groups;
-use super::group::Group;
 use crate::base::database::KeyCount;
 use crate::base::id::NodeId;
 use crate::base::limits::LINK_STALL_MAX;
@@ -21,14 +20,11 @@ use bytes::Bytes;
 impl Groups {
     /// Adds the keys of this node's replicas to the size of each database.
     pub(crate) async fn add_database_sizes(&self, sizes: &mut [KeyCount]) {
-        let count =
-            |Group { machine, .. }: &mut Group| (machine.database(), machine.store.count_all(machine.database()));
         let keyspaces = self.view.load().keyspaces.clone();
         let is_active = |group: &GroupId| keyspaces.get(group.keyspace).is_some_and(|rule| rule.is_active);
-        let counts = join_all(self.hosted().into_iter().filter(is_active).map(|group| self.with(group, count))).await;
-        for (database, count) in counts.into_iter().flatten() {
-            if let Some(size) = sizes.get_mut(usize::from(database)) {
-                *size = [*size, count].into_iter().sum();
+        for counts in self.key_counts(self.hosted().into_iter().filter(is_active)).await {
+            if let Some(size) = sizes.get_mut(usize::from(counts.database)) {
+                *size = [*size, counts.in_database].into_iter().sum();
             }
         }
     }

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until};
 use super::Groups;
 use super::batch::Calls;
 use super::lifecycle::Exit;
-use super::machine::Machine;
+use super::machine::{KeyCounts, Machine};
 use super::snapshots::Snapshots;
 use crate::actors::replication::SendToPeer;
 use crate::actors::store::WakeWaits;
@@ -47,6 +47,8 @@ pub(super) enum Input {
     Request(Arc<GroupRequest>, Respond),
     Message(Envelope),
     Visit(Visit),
+    /// Unlike a visit, this does not wait for a slow call.
+    CountKeys(oneshot::Sender<KeyCounts>),
     ViewChanged,
     Close,
 }
@@ -186,6 +188,10 @@ impl Group {
             },
             Input::Visit(visit) if self.machine.is_lent() => self.machine.defer(visit),
             Input::Visit(visit) => visit(self),
+            Input::CountKeys(respond) => {
+                self.report_counters();
+                let _ = respond.send(self.machine.key_counts());
+            }
             Input::ViewChanged => {
                 let view = self.groups.view.load();
                 if view.keyspaces.is_dropped(self.id.keyspace) {

@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::Groups;
 use super::group::{Continuation, Group, Visit};
 use super::lifecycle::Exit;
+use crate::base::database::KeyCount;
 use crate::cluster::raft::{Reset, Update};
 use crate::storage::strong::StateMachine;
 
@@ -26,8 +27,17 @@ pub(super) struct Machine {
     simulated_us: Arc<AtomicU64>,
 }
 
+#[derive(Clone, Copy)]
+pub(super) struct KeyCounts {
+    pub(super) database: u8,
+    pub(super) in_database: KeyCount,
+    /// Includes system keys.
+    pub(super) all: KeyCount,
+}
+
 struct Loan {
     since: Instant,
+    counts: KeyCounts,
     work: LocalBoxFuture<'static, Continuation>,
     /// The requests for the data that have arrived meanwhile.
     deferred: Vec<Visit>,
@@ -37,13 +47,13 @@ impl Deref for Machine {
     type Target = StateMachine;
 
     fn deref(&self) -> &StateMachine {
-        self.present.as_ref().expect("the state machine is not lent")
+        self.present.as_ref().expect("no other thread may have the state machine")
     }
 }
 
 impl DerefMut for Machine {
     fn deref_mut(&mut self) -> &mut StateMachine {
-        self.present.as_mut().expect("the state machine is not lent")
+        self.present.as_mut().expect("no other thread may have the state machine")
     }
 }
 
@@ -68,6 +78,15 @@ impl Machine {
 
     pub(super) fn lent_at(&self) -> Option<Instant> {
         self.loan.as_ref().map(|loan| loan.since)
+    }
+
+    /// While the machine is lent, these are the counts from before.
+    pub(super) fn key_counts(&self) -> KeyCounts {
+        self.loan.as_ref().map(|loan| loan.counts).unwrap_or_else(|| {
+            let (store, database) = (&self.store, self.database());
+            let all = KeyCount { keys: store.len(), expiring: store.with_deadline() };
+            KeyCounts { database, in_database: store.count_all(database), all }
+        })
     }
 
     pub(super) fn reset_simulated_time(&self) {
@@ -96,7 +115,8 @@ impl Group {
         work: impl FnOnce(&mut StateMachine) -> T + Send + 'static,
         then: impl FnOnce(&mut Self, T) -> Result<(), Exit> + 'static,
     ) {
-        let mut machine = self.machine.present.take().expect("the state machine is not lent");
+        let counts = self.machine.key_counts();
+        let mut machine = self.machine.present.take().expect("no other thread may have the state machine");
         let (done, simulated_us) =
             (self.groups.blocking(move || Ok((work(&mut machine), machine))), self.machine.simulated_us.clone());
         let work = async move {
@@ -111,7 +131,7 @@ impl Group {
             }) as Continuation
         };
         let since = self.groups.clock.monotonic();
-        self.machine.loan = Some(Loan { since, work: Box::pin(work), deferred: Vec::new() });
+        self.machine.loan = Some(Loan { since, counts, work: Box::pin(work), deferred: Vec::new() });
     }
 
     pub(super) fn take_back(&mut self, then: Continuation) -> Result<(), Exit> {

@@ -4,16 +4,19 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::Groups;
-use super::group::Group;
+use super::group::{Group, Input};
+use super::machine::KeyCounts;
 use crate::actors::store::StoreStats;
 use crate::base::counters::Counters;
 use crate::base::database::KeyCount;
 use crate::base::memory::MemoryUse;
 use crate::cluster::raft::Limits;
 use crate::disk::Room;
+use crate::protocol::keyspace::GroupId;
 
 const STATS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The logs of all replicas may use the memory limit divided by this.
@@ -33,21 +36,18 @@ impl Totals {
 
 impl Groups {
     /// Omits replicas that are loading or do not answer in time.
-    async fn query_all<T: Send + 'static>(
-        &self,
-        query: impl FnOnce(&mut Group) -> T + Copy + Send + 'static,
-    ) -> Vec<T> {
-        let replies = self.hosted().into_iter().map(|group| timeout(STATS_TIMEOUT, self.with(group, query)));
+    pub(super) async fn key_counts(&self, groups: impl IntoIterator<Item = GroupId>) -> Vec<KeyCounts> {
+        let replies = groups.into_iter().map(|group| {
+            let (respond, response) = oneshot::channel();
+            self.post(group, Input::CountKeys(respond));
+            timeout(STATS_TIMEOUT, response)
+        });
         join_all(replies).await.into_iter().flatten().flatten().collect()
     }
 
     /// The keys and counters of all local replicas. The node's memory budget has their memory.
     pub(crate) async fn store_stats(&self) -> StoreStats {
-        let counts = self.query_all(|group| {
-            group.report_counters();
-            KeyCount { keys: group.machine.store.len(), expiring: group.machine.store.with_deadline() }
-        });
-        let count = counts.await.into_iter().sum::<KeyCount>();
+        let count: KeyCount = self.key_counts(self.hosted()).await.into_iter().map(|counts| counts.all).sum();
         StoreStats {
             counters: self.running.totals.counters().clone(),
             keys: count.keys,
@@ -91,13 +91,13 @@ impl Group {
 
     /// Removes a stopping replica from the node's totals.
     pub(super) fn release_memory(&mut self) {
-        if !self.machine.is_lent() {
-            self.report_counters();
-        }
+        self.report_counters();
         self.report_memory(0, 0);
     }
 
-    fn report_counters(&mut self) {
-        self.groups.running.totals.counters().merge(&self.machine.take_counters());
+    pub(super) fn report_counters(&mut self) {
+        if !self.machine.is_lent() {
+            self.groups.running.totals.counters().merge(&self.machine.take_counters());
+        }
     }
 }

@@ -38,7 +38,7 @@ pub(super) struct Snapshots {
     written: Option<Counted>,
     /// The snapshot that is being written may hold changes that were undone.
     is_invalid: bool,
-    /// The largest size of the data since the last snapshot began. Until then, the files stand for it.
+    /// The peak size of the data since the last snapshot began. Before the first, it starts at the size of the files.
     peak_bytes: Option<u64>,
     pub(super) transfers: Transfers,
 }

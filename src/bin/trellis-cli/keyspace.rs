@@ -134,7 +134,7 @@ impl Cluster {
         }
     }
 
-    /// Starts a conversion, and repeats the request for as long as it times out. A repeated request waits for the first.
+    /// Starts a conversion, and repeats the request while it times out. A repeated request waits for the first.
     async fn convert(&self, name: &str, body: &Json) -> Result<(), Failure> {
         let (target, body) = (target(&["keyspaces", name], &Json::Null), body.to_string());
         loop {

@@ -112,7 +112,7 @@ pub(crate) struct Replica {
     pub(crate) outbox: Vec<(NodeId, Envelope)>,
     /// The index and term of the last entry that this replica executed as leader.
     executed: (u64, u64),
-    /// What the data still lacks, in order. The other methods assume that it is done.
+    /// Updates that the state machine has yet to apply, in order. Other methods treat them as applied.
     updates: VecDeque<Update>,
     update_bytes: usize,
     /// The index and term of the last entry that was undone but is still in the log.

@@ -20,6 +20,7 @@ impl Replica {
             self.committed_at = self.ticks;
         } else if self.ticks >= self.committed_at + ELECTION_TICKS
             && self.wants_snapshot()
+            && !self.is_executing
             && !injected_bug!(ExtraBug::StuckSnapshot)
         {
             self.rewound = self.executed;
@@ -30,7 +31,7 @@ impl Replica {
     /// Returns true if the data lacks entries that this leader has proposed, so that it must execute no call.
     pub(crate) fn is_rewound(&self) -> bool {
         let (index, term) = self.rewound;
-        term == self.term() && self.applied().index < index
+        term == self.term() && (self.applied().index < index || !self.updates.is_empty())
     }
 
     fn undo_after(&mut self, index: u64) {

@@ -43,7 +43,7 @@ impl Replica {
         // Repeated elections wait longer, because slow disks can delay every vote beyond the timeout.
         let backoff = self.term().saturating_sub(self.node.raft.raft_log.last_term() + 1).clamp(1, BACKOFF_MAX);
         self.node.raft.set_randomized_election_timeout(backoff as usize * (ELECTION_TICKS as usize + 2 * (rank + 1)));
-        self.excuse(is_blocked);
+        self.mark_blocked_peers_active(is_blocked);
         // A candidate's log must be on disk.
         if self.is_leader() || self.writes.is_empty() && !self.is_fenced() {
             self.node.tick();
@@ -63,7 +63,7 @@ impl Replica {
         Ok(())
     }
 
-    fn excuse(&mut self, is_blocked: impl Fn(&NodeId) -> bool) {
+    fn mark_blocked_peers_active(&mut self, is_blocked: impl Fn(&NodeId) -> bool) {
         let blocked = self.members().nodes.iter().filter(|(_, node)| is_blocked(node)).map(|(id, _)| *id);
         for id in Vec::from_iter(blocked) {
             if id == self.node.raft.leader_id {

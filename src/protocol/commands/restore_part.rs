@@ -37,9 +37,9 @@ pub(super) fn run(
     } else if tx.incomplete_type() != Some(kind) {
         return Err("ERR the earlier parts of the collection are missing, nothing was done".into());
     }
-    let mut is_sound = false;
-    tx.update_incomplete(kind, &mut |editor| is_sound = append(editor, &part, options.is_trusted).is_some())?;
-    if !is_sound {
+    let mut is_appended = false;
+    tx.update_incomplete(kind, &mut |editor| is_appended = append(editor, &part, options.is_trusted).is_some())?;
+    if !is_appended {
         tx.delete();
         return Err(BAD_FORMAT.into());
     } else if part.checksum.is_some() && options.expires_at.is_some() {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::base::limits::SCRIPT_TIME_DEFAULT;
 use crate::protocol::commands::ErrorText;
 
-/// `SCRIPT KILL` spares scripts that have run for less, since a node runs many at once.
+/// `SCRIPT KILL` ignores scripts that have run for less than this, because a node runs many at once.
 const KILLABLE_AFTER: Duration = Duration::from_millis(20);
 /// Bounds a script even if the clock stands still, as in the simulator.
 const STALLED_CHECKS_MAX: u32 = 10_000_000;

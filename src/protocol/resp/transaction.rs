@@ -180,6 +180,10 @@ impl Transaction {
         }
     }
 
+    pub(crate) fn is_watching(&self) -> bool {
+        !self.watched.is_empty()
+    }
+
     /// `UNWATCH`.
     pub fn unwatch(&mut self) {
         self.watched.clear();

@@ -40,7 +40,7 @@ impl StateMachine {
         self.take_batch(0).and_then(|batch| self.undo(batch))
     }
 
-    /// Frees what would undo the entries up to `index`.
+    /// Frees the undo records of the entries up to `index`.
     pub(crate) fn confirm(&mut self, index: u64) {
         while self.uncommitted.pop_front_if(|batch| batch.index <= index).is_some() {}
     }

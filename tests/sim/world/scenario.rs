@@ -58,7 +58,7 @@ pub(crate) enum Scenario {
     Jobs,
     /// Collections, scripts and blocking pops at quorum, with faults as in `Jobs`.
     Collections,
-    /// A strong keyspace on nodes with disks, with slow commands and conversions, during overlapping faults of all kinds.
+    /// A strong keyspace on nodes with disks, with slow commands and conversions, during overlapping faults.
     Strong,
     /// Causal keys, immutable keys and blobs, with faults as in `Strong`.
     Objects,

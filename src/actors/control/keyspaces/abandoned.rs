@@ -13,8 +13,8 @@ use crate::cluster::rules::Stage;
 const RESOLVE_EVERY: Duration = Duration::from_millis(500);
 /// How long a rule may stay inactive.
 const ABANDONED_AFTER: Duration = CHANGE_MAX.saturating_add(Duration::from_secs(5));
-/// The same after the last heartbeat of a conversion, or after a restart of this node. Requests for the range may be
-/// waiting, and time out after 5 s.
+/// How long a rule may stay inactive after the last heartbeat of its conversion, or after this node restarts. Requests
+/// for the range may be waiting, and time out after 5 s.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 
 /// Runs for as long as the node does.
@@ -38,7 +38,7 @@ pub(crate) async fn resolve_abandoned(handles: Handles) {
     }
 }
 
-/// When each inactive rule counts as abandoned. One that is not in `known` gets `allowed`.
+/// Returns when each inactive rule counts as abandoned. A rule that is not in `known` gets `allowed` from now.
 fn next_deadlines(handles: &Handles, known: &BTreeMap<u64, Instant>, allowed: Duration) -> BTreeMap<u64, Instant> {
     let (view, now) = (handles.view.load(), handles.clock.monotonic());
     let heartbeats = std::mem::take(&mut handles.live.keyspaces.lock().heartbeats);

@@ -117,12 +117,15 @@ impl<'a> Change<'a> {
     async fn create(&self, rule: &Keyspace) -> Result<()> {
         // The first check keeps a mistaken request from delaying the users of existing keys.
         self.check_creatable(rule).await?;
-        let copies_keys = rule.is_converting && rule.shards > 0;
+        let copies_keys = rule.is_converting && rule.shards > 0 && self.owner_of_range(rule).is_none();
         if copies_keys {
             self.await_convertible().await?;
         }
         let prepare = async |pending: &Keyspace| {
             let start = async {
+                if copies_keys && self.owner_of_range(rule).is_some() {
+                    return Err(Error::conflict("an enclosing keyspace was created meanwhile; repeat the request"));
+                }
                 self.check_creatable(&Keyspace { is_converting: rule.is_converting, ..pending.clone() }).await?;
                 let groups = self.handles.groups().ok_or(STOPPING)?;
                 let bootstraps = join_all(pending.groups().map(|group| groups.bootstrap(group)));
@@ -165,13 +168,18 @@ impl<'a> Change<'a> {
         Ok(())
     }
 
+    /// The enclosing keyspace, if its keys cannot be converted.
+    fn owner_of_range(&self, rule: &Keyspace) -> Option<Arc<Keyspace>> {
+        let view = self.handles.view.load();
+        view.keyspaces.active().find(|outer| outer.covers(rule)).filter(|outer| outer.owns_keys()).cloned()
+    }
+
     async fn check_creatable(&self, rule: &Keyspace) -> Result<()> {
         if self.existing(rule).is_some() {
             return Err(Error::conflict("the keyspace was created by another request"));
         }
         check_new(&self.handles.view.load(), rule)?;
-        let keyspaces = self.handles.view.load().keyspaces.clone();
-        match keyspaces.active().find(|outer| outer.covers(rule)).filter(|outer| outer.owns_keys()) {
+        match self.owner_of_range(rule) {
             Some(outer) => {
                 let reason =
                     format!("keys exist with this prefix in keyspace `{}`, and cannot be converted", outer.name);

@@ -1,8 +1,8 @@
 //! Converts a range of leaderless keys into a strong keyspace, under live writes. See ADR 0038.
 //!
-//! The keys are copied into the new groups in rounds, each with those that changed during the previous one. Once a round
-//! is short, the rule becomes pending, which stops the writes, and a last round follows. Until the rule is prepared, the
-//! leaderless keys are the valid ones, so any failure just drops the rule.
+//! The keys are copied into the new groups in rounds, each with those that changed during the previous one. Once a
+//! round is short, the rule becomes pending, which stops the writes, and a last round follows. Until the rule is
+//! prepared, the leaderless keys are the valid ones, so any failure just drops the rule.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use foldhash::HashSet;
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::{TryFutureExt, join_all, try_join_all};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
@@ -47,7 +47,8 @@ use crate::storage::conversion::KeysToCopy;
 const SHORT_ROUND: Duration = Duration::from_millis(200);
 const ROUNDS_MAX: u32 = 24;
 const HEARTBEAT_EVERY: Duration = Duration::from_millis(200);
-/// The pause of all writes with each heartbeat. The next one applies when a round is not much shorter than the last.
+/// How long each heartbeat pauses writes, by throttle level. The level rises when a round takes over two thirds as long
+/// as the previous one.
 const THROTTLES_MS: [u64; 4] = [0, 100, 150, 180];
 /// How long clients are paused at most, and how long their requests in flight may take to finish.
 const PAUSE_MAX: Duration = Duration::from_millis(1_500);
@@ -80,7 +81,7 @@ pub(super) enum Request {
 }
 
 pub(super) async fn answer(handles: &Handles, request: Request) -> std::result::Result<Vec<u8>, &'static str> {
-    const MISSED_CHANGES: &str = "ERR it was restarted, or keys were flushed or moved during the conversion";
+    const MISSED_CHANGES: &str = "ERR the node restarted, or keys were flushed or moved, during the conversion";
     let local = &handles.local;
     match request {
         Request::Heartbeat { rule, pause_writes_ms } => {
@@ -153,9 +154,10 @@ impl<'a> Conversion<'a> {
                 let _ = tokio::join!(heartbeat, sleep(HEARTBEAT_EVERY));
             }
         }));
+        let work = start.and_then(|()| self.copy_all());
         tokio::select! {
             biased;
-            result = async { start.await?; self.copy_all().await } => result.map_err(|error| error.with_applied(Applied::No)),
+            result = work => result.map_err(|error| error.with_applied(Applied::No)),
             _ = heartbeats => unreachable!("heartbeats do not end"),
         }
     }
@@ -195,11 +197,11 @@ impl<'a> Conversion<'a> {
         Err(Error::new(503, "unavailable", "the members changed during the conversion; repeat it"))
     }
 
-    /// Makes the rule pending. Clients are paused meanwhile, so that no transaction sees the rules change. Returns false
-    /// if a request is still in flight, unless `insists` is set: that request may then fail.
-    async fn stop_writes(&self, insists: bool) -> Result<bool> {
+    /// Makes the rule pending. Clients are paused meanwhile, so that no transaction sees the rules change. Returns
+    /// false if a request is still in flight, unless `force` is set: that request may then fail.
+    async fn stop_writes(&self, force: bool) -> Result<bool> {
         let pauses: Vec<(UnixMs, bool)> = self.ask_all(Request::PauseClients).await?;
-        let (id, proceeds) = (self.rule.id, insists || pauses.iter().all(|(_, is_drained)| *is_drained));
+        let (id, proceeds) = (self.rule.id, force || pauses.iter().all(|(_, is_drained)| *is_drained));
         if proceeds {
             change_rules(self.handles, move |rules| rules.advance(id, Stage::Pending)).await?;
             push(self.handles).await?;

@@ -40,7 +40,7 @@ pub(crate) fn start(handles: Handles) -> impl Future<Output = ()> {
     rules.sort_by_key(|rule| (rule.is_converting, std::cmp::Reverse(rule.prefix.len())));
     let must_start_empty = |rule: &Keyspace| !rule.is_converting && active(&handles, rule).is_none();
     let mut pause = rules.iter().any(must_start_empty).then(|| handles.pause_clients(WRITES_WAIT_MAX, true));
-    report_missing(&handles, rules.first(), "is not active yet");
+    report_missing(&handles, rules.first().map(|rule| (rule, "is not active yet".into())));
     async move {
         while !rules.is_empty() {
             while handles.report().await.not_ready().is_some() {
@@ -48,14 +48,19 @@ pub(crate) fn start(handles: Handles) -> impl Future<Output = ()> {
             }
             let mut failures = Vec::new();
             for rule in rules {
-                pause.take_if(|_| rule.is_converting).into_iter().for_each(|until| handles.resume_clients(until));
+                if let Some(until) = pause.take_if(|_| rule.is_converting) {
+                    handles.resume_clients(until);
+                }
                 failures.extend(ensure(&handles, &rule).await.err().map(|error| (rule, error)));
             }
             // Waiting does not resolve a conflict.
-            let is_final = failures.iter().all(|(_, error)| error.status == 409);
-            pause.take_if(|_| is_final).into_iter().for_each(|until| handles.resume_clients(until));
-            let (rule, error) = failures.first().map(|(rule, error)| (rule, error.to_string())).unzip();
-            report_missing(&handles, rule, &format!("cannot be created: {}", error.unwrap_or_default()));
+            if let Some(until) = pause.take_if(|_| failures.iter().all(|(_, error)| error.status == 409)) {
+                handles.resume_clients(until);
+            }
+            report_missing(
+                &handles,
+                failures.first().map(|(rule, error)| (rule, format!("cannot be created: {error}"))),
+            );
             rules = failures.into_iter().map(|(rule, _)| rule).collect();
             if !rules.is_empty() {
                 sleep(RETRY_DELAY).await;
@@ -80,15 +85,15 @@ async fn ensure(handles: &Handles, rule: &Keyspace) -> Result<()> {
     };
     check_update(&existing, rule)?;
     if to_json(&existing) != to_json(&Keyspace { is_active: true, ..rule.clone() }) {
-        let difference = format!("keyspace `{}` has other options than in the configuration file", rule.name);
-        tracing::warn!("{difference}; `keyspace create` changes them");
+        let difference = format!("the options of keyspace `{}` differ from the configuration file", rule.name);
+        tracing::warn!("{difference}; run `keyspace create` to change them");
         handles.live.keyspaces.lock().differences.push(difference);
     }
     Ok(())
 }
 
-fn report_missing(handles: &Handles, rule: Option<&Keyspace>, reason: &str) {
-    let missing = rule.map(|rule| format!("keyspace `{}` of the configuration file {reason}", rule.name));
+fn report_missing(handles: &Handles, missing: Option<(&Keyspace, String)>) {
+    let missing = missing.map(|(rule, reason)| format!("keyspace `{}` of the configuration file {reason}", rule.name));
     let previous = std::mem::replace(&mut handles.live.keyspaces.lock().missing, missing.clone());
     if let Some(missing) = missing.filter(|missing| previous.is_some_and(|previous| previous != *missing)) {
         tracing::warn!("{missing}");

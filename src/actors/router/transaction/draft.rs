@@ -104,7 +104,7 @@ pub(in crate::actors::router) struct Draft<'d, 'a> {
     pub(super) rng: SmallRng,
     /// The time of the current unit.
     pub(super) now: UnixMs,
-    /// Its index.
+    /// The index of the current unit.
     pub(super) unit: usize,
     /// Set once the run has failed. All later operations fail too.
     abort: Option<Abort>,

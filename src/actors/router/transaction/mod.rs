@@ -91,7 +91,7 @@ async fn execute_units(
     mut options: RequestOptions,
 ) -> ReplyBuf {
     let mut out = ReplyBuf::new(options.wire);
-    let (error, culprit) = loop {
+    let (error, failed_unit) = loop {
         let count = units.requests.len();
         match retry(router, &mut units, slots.clone(), options).await {
             Ok(replies) if replies.replies() < count => {
@@ -112,7 +112,7 @@ async fn execute_units(
         return out;
     }
     for (n, unit) in units.split().into_iter().enumerate() {
-        if culprit == Some(n) {
+        if failed_unit == Some(n) {
             unit.requests.iter().for_each(|_| out.push_error(&error.0));
             continue;
         }

@@ -29,7 +29,7 @@ use crate::storage::ValueCopy;
 
 /// The largest value that is copied from another node as soon as it is used.
 const SMALL_VALUE_BYTES: usize = 16 * 1024;
-/// The keys after which even a single node reads further ones first and locks them together.
+/// Once a transaction has read this many keys, even a single node reads the rest without locks and locks them together.
 const LOCKED_ONE_BY_ONE_MAX: usize = 256;
 const MALFORMED: RequestError<'_> = Kind::NoQuorum.not_applied("a coordinator sent a malformed value");
 

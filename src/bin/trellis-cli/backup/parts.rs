@@ -10,7 +10,8 @@ use super::super::replies::quoted;
 use super::blocking;
 use super::records::{reason, send_encoded};
 
-/// Returns false if the key must be read whole: it is no large collection, the user no admin, or the node too old.
+/// Returns false if the key must be read whole: it is not a large collection, the user is not an admin, or the node is
+/// too old.
 pub(super) async fn save(cluster: &Cluster, mut to: Writer, key: &Bytes) -> Result<(Writer, bool), Failure> {
     let (mut next, mut has_begun) = (Some(ReadPart::first(key.clone())), false);
     while let Some(request) = next {

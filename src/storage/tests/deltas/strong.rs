@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use super::*;
 use crate::base::id::RequestId;
+use crate::base::op::{Expiry, SetReply, When};
 use crate::base::reply::Wire;
+use crate::protocol::commands::restore;
+use crate::protocol::dump;
 use crate::protocol::keyspace::{GroupId, Keyspace, Keyspaces, Mode};
 use crate::protocol::strong::call::{Call, GroupResponse, Task};
 use crate::storage::strong::StateMachine;
@@ -17,8 +20,78 @@ fn machine(origin: u32) -> StateMachine {
 }
 
 fn execute(machine: &mut StateMachine, call: &Call, now: UnixMs) -> Bytes {
-    let GroupResponse::Replies(replies) = machine.execute(call, now) else { panic!("the call was refused") };
+    let Some(GroupResponse::Replies(replies)) = machine.execute(call, now) else { panic!("the call was refused") };
     replies.bytes
+}
+
+fn call_of(ops: Vec<Op>, sequence: u64) -> Call {
+    let task = Task::Ops { ops, is_transaction: false, wire: Wire::Resp2 };
+    Call { id: RequestId { router: 1, sequence }, finished_below: 0, is_retry: true, task }
+}
+
+fn random_call(rng: &mut SmallRng, sequence: u64, now: UnixMs) -> Call {
+    let ops = (0..3).map(|_| {
+        let key = KEYS[rng.random_range(0..KEYS.len())];
+        parse(&random_command(rng, key), now)
+    });
+    call_of(ops.collect(), sequence)
+}
+
+/// At the initial time, so that expired keys count too.
+fn data(machine: &mut StateMachine) -> [Option<Content>; 6] {
+    contents(&mut machine.store, &ColdValues::new(), T0)
+}
+
+#[test]
+fn undoing_entries_restores_the_earlier_data() {
+    for seed in 0..40 {
+        let (mut rng, mut now) = (SmallRng::seed_from_u64(seed), T0);
+        let [mut leader, mut follower] = [1, 2].map(machine);
+        // Each entry of the log, and the data after it.
+        let mut log = vec![(Vec::new(), data(&mut leader))];
+        for sequence in 0..120 {
+            now += rng.random_range(0..12u64);
+            leader.begin_batch();
+            leader.expire(now);
+            execute(&mut leader, &random_call(&mut rng, sequence, now), now);
+            if rng.random_bool(0.1) {
+                leader.discard_batch(now).unwrap();
+            } else {
+                log.push((leader.encode_effects().unwrap(), data(&mut leader)));
+                leader.end_batch(log.len() as u64 - 1);
+            }
+            if rng.random_bool(0.1) {
+                log.truncate(log.len().saturating_sub(rng.random_range(1..6)).max(1));
+                leader.undo_after(log.len() as u64 - 1).unwrap();
+            }
+            assert!(data(&mut leader) == log[log.len() - 1].1, "seed {seed}, call {sequence}");
+        }
+        log.iter().for_each(|(entry, _)| follower.apply(entry).unwrap());
+        assert!(data(&mut follower) == data(&mut leader), "seed {seed}");
+    }
+}
+
+#[test]
+fn parts_restore_a_collection_only_if_none_is_missing() {
+    let (mut source, mut sequence) = (machine(1), 0..);
+    let mut run = |machine: &mut StateMachine, op| execute(machine, &call_of(vec![op], sequence.next().unwrap()), T0);
+    for n in 0..20 {
+        run(&mut source, parse(&format!("RPUSH {{a}}l {n}{}", "x".repeat(400_000)), T0));
+    }
+    let (table, key) = source.store.find(b"{a}l");
+    let list = source.store.tables[table].peek(key).and_then(collection_of).unwrap();
+    let (parts, expected): (Vec<_>, _) = (dump::pack_parts(list).collect(), list.encode());
+    assert_eq!(parts.len(), 4);
+    for (order, is_whole) in [(&[0, 1, 2, 3][..], true), (&[0, 1, 0, 1, 1, 2, 3], true), (&[0, 1, 3], false)] {
+        let mut target = machine(2);
+        for &n in order {
+            let options = (Expiry::Clear, When::Absent, SetReply::Done);
+            run(&mut target, restore::op("{a}l".into(), options, &parts[n]));
+            assert_eq!(run(&mut target, parse("LLEN {a}l", T0)).starts_with(b"-LOADING"), n < 3);
+        }
+        let restored = data(&mut target)[2].take().map(|(.., value)| value);
+        assert!(restored == is_whole.then(|| expected.clone()), "{order:?}");
+    }
 }
 
 #[test]
@@ -29,17 +102,14 @@ fn a_concurrent_snapshot_and_the_log_reproduce_the_leader() {
         let (mut log, mut answered, mut cursor) = (Vec::new(), Vec::new(), SnapshotCursor::default());
         for sequence in 0..100 {
             now += rng.random_range(0..12u64);
-            let ops = (0..3).map(|_| {
-                let key = KEYS[rng.random_range(0..KEYS.len())];
-                parse(&random_command(&mut rng, key), now)
-            });
-            let task = Task::Ops { ops: ops.collect(), is_transaction: false, wire: Wire::Resp2 };
-            let call = Call { id: RequestId { router: 1, sequence }, finished_below: 0, is_retry: true, task };
+            let call = random_call(&mut rng, sequence, now);
+            leader.begin_batch();
             answered.push((execute(&mut leader, &call, now), call));
             if rng.random_bool(0.2) {
                 leader.expire(now);
             }
-            log.push(leader.take_effects().unwrap());
+            log.push(leader.encode_effects().unwrap());
+            leader.end_batch(sequence);
             if sequence == 70 {
                 let head;
                 (head, cursor) = leader.begin_snapshot();

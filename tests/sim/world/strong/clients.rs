@@ -64,6 +64,10 @@ pub(super) async fn transfer_slowly(load: Rc<Workload>) {
     }
 }
 
+pub(super) async fn try_slow_transfer(load: Rc<Workload>) {
+    Client::new(&load).transfer_slowly(1_200).await;
+}
+
 /// Sends one write to every object that is in use.
 pub(super) async fn try_each_object(load: Rc<Workload>) {
     let write = async |first| {

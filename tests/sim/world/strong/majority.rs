@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use super::clients::{try_each_object, write_each_object};
+use super::clients::{try_each_object, try_slow_transfer, write_each_object};
 use crate::world::rng::SimRng;
 use crate::world::run::Run;
+use crate::world::scenario::Fault;
 
 /// How soon writes must succeed. It includes an election, a snapshot and the slow commands of other clients.
 const RESUMES_WITHIN: Duration = Duration::from_secs(10);
@@ -12,7 +13,7 @@ const RESUMES_WITHIN: Duration = Duration::from_secs(10);
 const ROUNDS_OF_WRITES: usize = 20;
 
 impl Run {
-    /// One node falls behind the logs. It returns just after another has died, so the groups need it to commit.
+    /// One node falls behind the logs. It returns just after another has stopped, so the groups need it to commit.
     pub(crate) fn keep_only_majority(&mut self) {
         // The earlier faults must be over, including a leave or a restart in progress.
         self.await_convergence(Duration::from_secs(90), &[]);
@@ -21,16 +22,27 @@ impl Run {
         let mut rng = SimRng::new(self.seed, "majority");
         let order = rng.permutation(up.len());
         let (behind, other) = (up[order[0]], up[order[1]]);
-        self.record(&format!("node {behind} falls behind, then node {other} dies"));
+        self.record(&format!("node {behind} falls behind, then node {other} stops"));
         self.kill(behind);
         for _ in 0..ROUNDS_OF_WRITES {
             self.await_writes("while one node is down");
         }
-        self.kill(other);
+        // The other node either dies, or is paused and returns while a slow transaction runs.
+        let is_paused = rng.chance(40);
+        self.apply_fault(if is_paused { Fault::Freeze(other) } else { Fault::Crash(other) });
         // These writes stay uncommitted.
         self.spawn(try_each_object(self.load.clone()));
-        self.steps(Duration::from_millis(rng.range(50..1_500)));
+        self.steps(Duration::from_millis(20));
+        if is_paused {
+            self.spawn(try_slow_transfer(self.load.clone()));
+        } else {
+            self.steps(Duration::from_millis(rng.range(0..1_500)));
+        }
         self.restart(behind, false);
+        if is_paused {
+            self.steps(Duration::from_millis(rng.range(500..2_000)));
+            self.apply_fault(Fault::Thaw(other));
+        }
         self.await_writes("while one node is down and another is behind");
         self.restart(other, false);
     }
