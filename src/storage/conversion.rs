@@ -2,6 +2,7 @@
 //! drops its copies.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -126,8 +127,13 @@ impl Store {
         !self.journal.trackers.0.is_empty()
     }
 
-    /// Call this before the rules change. A strong rule that is new to this store may cover keys that were converted,
-    /// even before a restart.
+    /// Sets the rules before the data is loaded. The log may have lost the removal of converted keys.
+    pub(crate) fn start_with_keyspaces(&mut self, keyspaces: Arc<Keyspaces>) {
+        self.follow_conversions(&keyspaces);
+        self.keyspaces = keyspaces;
+    }
+
+    /// Call this before the rules change. A strong rule that is new to this store may cover keys that were converted.
     pub(super) fn follow_conversions(&mut self, new: &Keyspaces) {
         self.journal.trackers.0.retain(|id, _| !new.is_dropped(*id) && new.get(*id).is_none_or(|rule| !rule.is_active));
         let was_active = |id| self.keyspaces.get(id).is_some_and(|rule| rule.is_active);

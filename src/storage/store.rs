@@ -388,8 +388,7 @@ impl Store {
         if self.hlc.observe(now, entry.version).is_err() {
             self.counters.inc(Counter::EntriesFarFuture);
             return Some(Applied::FarFuture);
-        }
-        if self.keyspaces.is_strong(key) {
+        } else if self.keyspaces.is_strong(key) {
             // A hint or a repair from a node that still has its copy of a converted key.
             return Some(Applied::Same);
         }

@@ -161,3 +161,9 @@ fn a_blocking_pop_of_a_strong_key_times_out_only_on_an_empty_list() {
 fn a_failover_does_not_duplicate_a_sibling() {
     check_seed(Scenario::Objects, 45);
 }
+
+/// A power failure loses the log records that removed the leaderless copies.
+#[test]
+fn copies_of_converted_keys_are_dropped_after_a_restart() {
+    check_seed(Scenario::Strong, 62);
+}

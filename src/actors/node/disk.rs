@@ -155,7 +155,7 @@ impl Recovered {
         let keyspaces = std::sync::Arc::new(rules.keyspaces());
         let read = |store: &mut Store| {
             // A logged flush must spare immutable keys.
-            store.keyspaces = keyspaces.clone();
+            store.start_with_keyspaces(keyspaces.clone());
             let (mut replay, mut lacks) = (Replay::begin(store, cold.as_ref()), false);
             directory.replay(|change| {
                 replay.apply(change, now);

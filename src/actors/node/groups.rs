@@ -18,6 +18,8 @@ use crate::protocol::keyspace::GroupId;
 
 /// Small, so that simulated faults often interrupt a snapshot.
 const SIMULATED_COMPACTION_BYTES: u64 = 2_048;
+/// So short that a simulated follower needs a snapshot after a brief outage.
+const SIMULATED_KEPT_LOG_BYTES: usize = 512;
 
 #[derive(Default)]
 pub(super) struct RaftDirectory {
@@ -55,6 +57,7 @@ impl RaftDirectory {
             space: disk.map(|disk| disk.space().clone()),
             fsync: config.fsync,
             compaction_bytes: if matches!(world.net, Net::Os) { COMPACTION_BYTES } else { SIMULATED_COMPACTION_BYTES },
+            kept_log_bytes_max: if matches!(world.net, Net::Os) { usize::MAX } else { SIMULATED_KEPT_LOG_BYTES },
             value_bytes_max: config.value_bytes_max,
             arbiters: data.iter().filter_map(|placement| placement.arbiter.clone()).collect(),
             running: Running::default(),

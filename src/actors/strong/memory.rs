@@ -65,7 +65,7 @@ impl Group {
         self.machine.store.is_disk_full = space.is_some_and(|space| space.room() >= Room::Full);
         let log_bytes_max = self.log_bytes_max(data);
         self.replica.set_limits(Limits {
-            log_bytes_max,
+            log_bytes_max: log_bytes_max.min(self.groups.kept_log_bytes_max),
             catch_up_bytes_max: log_bytes_max.max(data.min(self.memory.node.limit().unwrap_or(0) / 2)),
             is_disk_full: self.machine.store.is_disk_full,
             is_disk_exhausted: space.is_some_and(|space| space.is_exhausted()),

@@ -64,6 +64,8 @@ pub(crate) struct Groups {
     pub(crate) scripts: Arc<ScriptControl>,
     pub(crate) fsync: Fsync,
     pub(crate) compaction_bytes: u64,
+    /// A further bound of the log in memory, except while it feeds a member that is catching up.
+    pub(crate) kept_log_bytes_max: usize,
     pub(crate) value_bytes_max: usize,
     /// The data arbiters. Empty in the simulator, which has no threads.
     pub(crate) arbiters: Vec<ArbiterHandle>,

@@ -273,7 +273,11 @@ impl Plan {
             Scenario::Collections => plan.collections(&mut rng),
             Scenario::Strong => {
                 plan.strong(&mut rng);
-                plan.add_conversions(&mut rng);
+                // Leaderless keys do not tolerate the large clock jumps of the other seeds.
+                if seed.is_multiple_of(2) {
+                    plan.limit_clock_skew();
+                    plan.add_conversions(&mut rng);
+                }
                 plan.faults.push((plan.load_ms, Fault::KeepOnlyMajority));
             }
             Scenario::Objects => plan.objects(&mut rng),

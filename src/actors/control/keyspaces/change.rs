@@ -136,8 +136,10 @@ impl<'a> Change<'a> {
             }
             tracing::info!(keyspace = rule.name, "converting keys");
             Conversion::new(self.handles, pending).run(start).await.inspect_err(|error| {
-                tracing::warn!(keyspace = rule.name, %error, "conversion failed; the keys remain leaderless");
-                self.handles.live.keyspaces.lock().failure = Some((pending.id, error.to_string()));
+                if self.existing(rule).is_none() {
+                    tracing::warn!(keyspace = rule.name, %error, "conversion failed; the keys remain leaderless");
+                    self.handles.live.keyspaces.lock().failure = Some((pending.id, error.to_string()));
+                }
             })
         };
         let mut pending = Keyspace { is_converting: copies_keys, ..rule.clone() };

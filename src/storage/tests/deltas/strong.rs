@@ -80,7 +80,8 @@ fn parts_restore_a_collection_only_if_none_is_missing() {
     }
     let (table, key) = source.store.find(b"{a}l");
     let list = source.store.tables[table].peek(key).and_then(collection_of).unwrap();
-    let (parts, expected): (Vec<_>, _) = (dump::pack_parts(list).collect(), list.encode());
+    let (parts, read): (Vec<_>, _) = (dump::pack_parts(list).collect(), parse("LRANGE {a}l 0 -1", T0));
+    let elements = run(&mut source, read.clone());
     assert_eq!(parts.len(), 4);
     for (order, is_whole) in [(&[0, 1, 2, 3][..], true), (&[0, 1, 0, 1, 1, 2, 3], true), (&[0, 1, 3], false)] {
         let mut target = machine(2);
@@ -89,8 +90,8 @@ fn parts_restore_a_collection_only_if_none_is_missing() {
             run(&mut target, restore::op("{a}l".into(), options, &parts[n]));
             assert_eq!(run(&mut target, parse("LLEN {a}l", T0)).starts_with(b"-LOADING"), n < 3);
         }
-        let restored = data(&mut target)[2].take().map(|(.., value)| value);
-        assert!(restored == is_whole.then(|| expected.clone()), "{order:?}");
+        let expected = if is_whole { &elements[..] } else { b"*0\r\n" };
+        assert!(run(&mut target, read.clone()) == expected, "{order:?}");
     }
 }
 

@@ -54,6 +54,9 @@ async fn sleep_ms(ms: u64) {
 
 /// Sends an API request to a random node.
 pub(crate) async fn request(load: &Workload, rng: &mut SimRng, request: &str) -> Reply {
+    if load.targets.borrow().is_empty() {
+        return Reply::Refused;
+    }
     let (to, start_us) = (rng.pick(&load.targets.borrow()), now_us());
     let connect = Client::connect(Net::Sim, to, (AuthMethod::None, "trellis"), CONNECT_TIMEOUT);
     let Ok(Ok(mut client)) = timeout(CONNECT_TIMEOUT, connect).await else { return Reply::Refused };

@@ -41,6 +41,10 @@ impl Plan {
     pub(super) fn objects(&mut self, rng: &mut SimRng) {
         self.strong(rng);
         (self.is_strong, self.has_objects, self.tick_ms) = (false, true, 10);
+        self.limit_clock_skew();
+    }
+
+    pub(super) fn limit_clock_skew(&mut self) {
         for (_, fault) in &mut self.faults {
             match fault {
                 Fault::JumpClock(_, ms) => *ms = ms.signum() * CLOCK_JUMP_MS,

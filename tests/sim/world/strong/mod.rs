@@ -132,6 +132,8 @@ impl Run {
         self.spawn(counted(self.load.clone(), clients::work(self.load.clone(), self.plan.pace_ms)));
         if !self.plan.runs_procedures {
             self.spawn(counted(self.load.clone(), clients::work_slowly(self.load.clone())));
+        }
+        if self.plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::Convert(_))) {
             self.spawn(counted(self.load.clone(), conversion::work(self.load.clone())));
         }
     }
