@@ -35,6 +35,16 @@ struct KeyspaceTable {
     fields: serde_json::Map<String, serde_json::Value>,
 }
 
+fn keyspaces<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<KeyspaceTable>, D::Error> {
+    let tables = Vec::<KeyspaceTable>::deserialize(deserializer)?;
+    // `consistency` is both a setting and a field.
+    let is_setting = |name: &&String| *name != "consistency" && NAMES.contains(&name.replace('_', "-").as_str());
+    match tables.iter().flat_map(|table| table.fields.keys()).find(is_setting) {
+        Some(name) => Err(Error::custom(format!("`{name}` is a setting of the node: move it above [[keyspace]]"))),
+        None => Ok(tables),
+    }
+}
+
 impl KeyspaceTable {
     fn into_json(self) -> (String, String) {
         (self.name, serde_json::Value::Object(self.fields).to_string())
@@ -82,6 +92,7 @@ macro_rules! settings {
             webhook_allow: Option<Vec<String>>,
             #[serde(deserialize_with = "commands")]
             commands: Commands,
+            #[serde(deserialize_with = "keyspaces")]
             keyspace: Vec<KeyspaceTable>,
         }
 

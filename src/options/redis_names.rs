@@ -1,7 +1,7 @@
 //! Names the setting to use in place of one of `redis-server`.
 
 /// Settings of Redis, and what Trellis has instead.
-const EQUIVALENTS: [(&[&str], &str); 24] = [
+const EQUIVALENTS: [(&[&str], &str); 25] = [
     (&["requirepass"], "--password-file, with the password in a file"),
     (&["masterauth", "masteruser", "primaryauth"], "--cluster-key-file; members also accept a common --password-file"),
     (&["aclfile", "user"], "--users-file"),
@@ -16,6 +16,7 @@ const EQUIVALENTS: [(&[&str], &str); 24] = [
         &["dir", "dbfilename", "appendonly", "appendfilename", "appenddirname", "save"],
         "--data-dir, which enables persistence",
     ),
+    (&["lua-time-limit", "busy-reply-threshold"], "--script-time-limit, after which a script is stopped"),
     (&["appendfsync"], "--fsync"),
     (&["unixsocket"], "--unix"),
     (&["io-threads"], "--threads"),

@@ -13,8 +13,11 @@ pub(super) fn read<T: DeserializeOwned>(path: &Path) -> Result<T, OptionsError> 
         let line = text::line_at(content.as_bytes(), error.span().map_or(0, |span| span.start));
         let mut reason = one_line(error.message());
         let is_syntax_error = content.parse::<toml::Table>().is_err();
-        if is_syntax_error && let Some(hint) = content.lines().nth(line - 1).and_then(hint) {
+        let text = content.lines().nth(line - 1);
+        if is_syntax_error && let Some(hint) = text.and_then(hint) {
             reason = format!("{reason}; {hint}");
+        } else if text.is_some_and(|text| text.trim_start().starts_with("[keyspace")) {
+            reason = format!("{reason}; start each keyspace with the line [[keyspace]]");
         }
         OptionsError::Malformed { path: path.to_owned(), line, reason }
     })

@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import json
+import subprocess
 import tempfile
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -13,7 +14,7 @@ from every_kind import errors, http, send
 from resp import Connection, command
 from strong_cluster import KEYSPACE, strong_cluster
 
-from cluster import eventually
+from cluster import eventually, trellis_bin
 
 CONVERT = {"mode": "strong", "prefix": "app:", "convert": True}
 KEYS = 30_000
@@ -145,6 +146,22 @@ def check_declared_keyspaces():
             same(send(node, [["MGET", "app:1", "late:1"]]), [[b"1", b"1"]], "the keys")
 
 
+def check_invalid_declarations():
+    for text, reason in (
+        ('[keyspace]\nname = "a"', "start each keyspace with the line [[keyspace]]"),
+        ('[[keyspace]]\nname = ""', "`name`: must have 1 to 64"),
+        ('[[keyspace]]\nname = "a"\nmax-memory = "1gb"', "move it above [[keyspace]]"),
+        ('[[keyspace]]\nname = "a"\n[[keyspace]]\nname = "b"\nmode = "raft"', "line 3: keyspace `b`: `mode`"),
+        ('[[keyspace]]\nname = "a"\n[[keyspace]]\nname = "b"', "the same database and prefix, as `a`"),
+    ):
+        with tempfile.NamedTemporaryFile("w") as file:
+            print(text, file=file, flush=True)
+            start = [trellis_bin(), "0", "--config", file.name]
+            done = subprocess.run(start, capture_output=True, text=True, timeout=30, check=False)
+        same((done.returncode, reason in done.stderr), (2, True), done.stderr)
+
+
+check_invalid_declarations()
 check_conversion_under_writes()
 check_conversion_inside_a_strong_keyspace()
 check_crash_of_the_converting_node()

@@ -22,8 +22,9 @@ const RULE_IDS_MAX: usize = 100_000;
 
 /// `is_converting` in the result means that existing keys may be kept.
 pub(super) fn parse(name: &str, body: &[u8]) -> Result<Keyspace> {
-    if name.len() > NAME_BYTES_MAX || !name.bytes().all(|c| c.is_ascii_alphanumeric() || b"-_.:".contains(&c)) {
-        let reason = format!("must have at most {NAME_BYTES_MAX} ASCII letters, digits and characters of `-_.:`");
+    let is_allowed = |c: u8| c.is_ascii_alphanumeric() || b"-_.:".contains(&c);
+    if !(1..=NAME_BYTES_MAX).contains(&name.len()) || !name.bytes().all(is_allowed) {
+        let reason = format!("must have 1 to {NAME_BYTES_MAX} ASCII letters, digits and characters of `-_.:`");
         return Err(Error::invalid("name", reason));
     } else if body.len() > BODY_BYTES_MAX {
         return Err(Error::too_large("body", BODY_BYTES_MAX, "bytes"));
