@@ -9,8 +9,6 @@ COPY proto proto
 COPY benches benches
 COPY examples examples
 COPY src src
-# Keep function names for backtraces. Line tables would take up most of the image.
-ENV CARGO_PROFILE_RELEASE_STRIP=debuginfo
 # The binaries are statically linked and need no libraries from the image.
 RUN for program in trellis trellis-cli; do cargo rustc --release --locked --bin $program -- -C target-feature=+crt-static || exit; done
 
