@@ -9,7 +9,7 @@
 //!
 //! The payload of a collection has version 0x55, its type in the place of the flags, and its encoding as the value.
 //!
-//! A collection that is too large for one payload travels in [`Part`]s, which have version 0x56.
+//! A collection that is too large for one payload travels in parts, which have version 0x56.
 //!
 //! Redis's own payloads begin with the type of an object, all below 0x40. The `rdb` module decodes them.
 
