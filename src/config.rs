@@ -14,6 +14,7 @@ use crate::base::notify::Classes;
 
 mod address;
 pub(crate) mod address_policy;
+mod deprecated;
 mod memcached;
 pub mod quantity;
 #[doc(hidden)]

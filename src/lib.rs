@@ -62,6 +62,21 @@ macro_rules! injected_bug {
     }};
 }
 
+/// Defines deprecated methods that call their replacements: `Type { old = new(arguments) -> Result; }`.
+macro_rules! renamed_methods {
+    ($($owner:ident {
+        $($old:ident $(<$($life:lifetime),*>)? = $new:ident($($arg:ident: $kind:ty),*) $(-> $result:ty)?;)*
+    })*) => {$(
+        #[doc(hidden)]
+        impl $owner {$(
+            #[deprecated(note = concat!("renamed to `", stringify!($new), "`"))]
+            pub fn $old $(<$($life),*>)? ($($arg: $kind),*) $(-> $result)? {
+                Self::$new($($arg),*)
+            }
+        )*}
+    )*};
+}
+
 pub mod access;
 pub mod actors;
 pub mod admin;

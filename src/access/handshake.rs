@@ -160,10 +160,8 @@ pub fn welcome_member(
     Some(bytes)
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::{AuthMethod as Pass, Handshake as Greeting, HandshakeError as Unwelcome, HandshakeInfo as Welcomed};
+pub use super::deprecated::handshake::*;
 
 #[cfg(test)]
 mod tests {

@@ -2,13 +2,12 @@
 //! no I/O.
 
 pub mod budget;
+mod deprecated;
 pub mod handshake;
 pub mod keys;
 pub mod seal;
 pub mod throttle;
 pub mod users;
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::handshake as greeting;
+pub use self::deprecated::root::*;

@@ -88,15 +88,6 @@ impl Throttle {
     }
 }
 
-// Aliases for names of release 0.1.0.
-#[doc(hidden)]
-impl Throttle {
-    #[deprecated(note = "renamed to `reserve_attempt`")]
-    pub fn turn(&mut self, from: Origin, now_ms: u64) -> Result<Option<u64>, TooMany> {
-        Self::reserve_attempt(self, from, now_ms)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -210,15 +210,6 @@ pub fn hash(password: &[u8], salt: [u8; 16]) -> String {
     hashed.to_string()
 }
 
-// Aliases for names of release 0.1.0.
-#[doc(hidden)]
-impl Users {
-    #[deprecated(note = "renamed to `inherit_from`")]
-    pub fn succeed(self, before: &Self) -> Self {
-        Self::inherit_from(self, before)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

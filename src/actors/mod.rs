@@ -8,6 +8,7 @@
 pub mod blobs;
 pub mod connection;
 pub mod control;
+mod deprecated;
 pub mod gossip;
 pub mod node;
 pub mod pubsub;
@@ -24,44 +25,4 @@ pub(crate) mod strong;
 const MAILBOX: usize = 1024;
 
 #[doc(hidden)]
-#[deprecated(note = "moved to `actors::connection::handles`")]
-pub use self::connection::handles;
-#[doc(hidden)]
-#[deprecated(note = "moved to `actors::connection::topology`")]
-pub use self::connection::topology;
-#[doc(hidden)]
-#[deprecated(note = "moved to `actors::control::pages`")]
-pub use self::control::pages as views;
-#[doc(hidden)]
-#[deprecated(note = "moved to `actors::control::report`")]
-pub use self::control::report;
-#[doc(hidden)]
-#[deprecated(note = "moved to `actors::repair`")]
-pub use self::repair as sync;
-#[doc(hidden)]
-#[deprecated(note = "moved to `actors::runtime::admission`")]
-pub use self::runtime::admission;
-#[doc(hidden)]
-#[deprecated(note = "moved to `actors::runtime::auth`")]
-pub use self::runtime::auth as guard;
-#[doc(hidden)]
-#[deprecated(note = "moved to `actors::runtime::clock`")]
-pub use self::runtime::clock;
-#[doc(hidden)]
-#[deprecated(note = "moved to `actors::runtime::identity`")]
-pub use self::runtime::identity;
-#[doc(hidden)]
-#[deprecated(note = "moved to `actors::runtime::latency`")]
-pub use self::runtime::latency;
-#[doc(hidden)]
-#[deprecated(note = "moved to `actors::runtime::lazy_free`")]
-pub use self::runtime::lazy_free as release;
-#[doc(hidden)]
-#[deprecated(note = "moved to `actors::runtime::process`")]
-pub use self::runtime::process;
-#[doc(hidden)]
-#[deprecated(note = "moved to `actors::runtime::settings`")]
-pub use self::runtime::settings as live;
-#[doc(hidden)]
-#[deprecated(note = "moved to `actors::store::shards`")]
-pub use self::store::shards as local;
+pub use self::deprecated::root::*;

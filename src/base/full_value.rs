@@ -54,10 +54,8 @@ impl FullValue {
     }
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::FullValue as Whole;
+pub use super::deprecated::full_value::*;
 
 #[cfg(test)]
 mod tests {

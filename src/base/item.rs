@@ -367,12 +367,8 @@ pub fn cas_unique(version: Version, marks: ItemMetadata) -> u64 {
     marks.cas.map_or_else(|| version.cas_unique(), NonZeroU64::get)
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::{
-    ItemOpKind as ItemAct, ItemOptions as ItemTerms, OPTIONS_BYTES_MAX as TERMS_BYTES_MAX, Precondition as Only,
-};
+pub use super::deprecated::item::*;
 
 #[cfg(test)]
 mod tests {

@@ -214,13 +214,5 @@ pub(crate) const SLICE_BYTES_TARGET: usize = 256 * 1024;
 /// Maximum gossip datagram size. Fits an Ethernet frame with common tunnel headers.
 pub const DATAGRAM_BYTES_MAX: usize = 1_200;
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::{
-    ATOMIC_BATCH_BYTES_MAX as ONE_GO_BYTES_MAX, BATCH_INFLIGHT_OPS_MAX as OPS_UNDER_WAY_MAX,
-    CLIENT_INFLIGHT_FRAMES_MAX as CLIENT_FRAMES_UNDER_WAY_MAX, EXPIRY_KEYS_PER_TICK as EXPIRY_KEYS_PER_TURN,
-    KEYSPACE_EVENTS_MAX as NOTICES_MAX, QUORUM_READ_AGE_MAX as SURVEY_FRESH_MAX,
-    UNAUTHENTICATED_ARG_BYTES_MAX as STRANGER_ARG_BYTES_MAX, UNAUTHENTICATED_ARGS_MAX as STRANGER_ARGS_MAX,
-    UNAUTHENTICATED_OUTPUT_BYTES_MAX as STRANGER_OUTPUT_BYTES_MAX,
-};
+pub use super::deprecated::limits::*;

@@ -72,10 +72,8 @@ impl<'de> Deserialize<'de> for ItemMetadata {
     }
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::ItemMetadata as Marks;
+pub use super::deprecated::metadata::*;
 
 #[cfg(test)]
 mod tests {

@@ -5,6 +5,7 @@ pub mod channel;
 pub mod counters;
 #[doc(hidden)]
 pub mod database;
+mod deprecated;
 pub(crate) mod encoding;
 pub mod entry;
 pub(crate) mod error;
@@ -33,7 +34,5 @@ pub(crate) mod system_key;
 pub mod user;
 pub mod watch;
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::{full_value as whole, metadata as marks, watch as seen};
+pub use self::deprecated::root::*;

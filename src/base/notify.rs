@@ -124,15 +124,6 @@ impl fmt::Display for Classes {
     }
 }
 
-// Aliases for names of release 0.1.0.
-#[doc(hidden)]
-impl Classes {
-    #[deprecated(note = "renamed to `intersects`")]
-    pub fn meets(self, other: Self) -> bool {
-        Self::intersects(self, other)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

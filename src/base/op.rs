@@ -413,10 +413,8 @@ pub fn absolute(deadline: ExpiryTime, now: UnixMs) -> UnixMs {
     u64::try_from(at).unwrap_or(0)
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::{ExpiryTime as Deadline, OpKind as Act, RenameStep as Renaming, SetReply as SetAnswer};
+pub use super::deprecated::op::*;
 
 #[cfg(test)]
 mod tests {

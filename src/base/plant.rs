@@ -148,19 +148,5 @@ impl ExtraBug {
 
 static ENABLED: AtomicU8 = AtomicU8::new(0);
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::InjectedBug as Plant;
-
-#[doc(hidden)]
-impl InjectedBug {
-    #[deprecated(note = "renamed to `enable`")]
-    pub fn sow(self) {
-        Self::enable(self)
-    }
-    #[deprecated(note = "renamed to `is_enabled`")]
-    pub fn is_sown(self) -> bool {
-        Self::is_enabled(self)
-    }
-}
+pub use super::deprecated::plant::*;

@@ -56,18 +56,8 @@ impl WatchedVersion {
     }
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::WatchedVersion as Seen;
-
-#[doc(hidden)]
-impl WatchedVersion {
-    #[deprecated(note = "renamed to `is_unchanged`")]
-    pub fn still(self, now: Self) -> bool {
-        Self::is_unchanged(self, now)
-    }
-}
+pub use super::deprecated::watch::*;
 
 #[cfg(test)]
 mod tests {

@@ -88,19 +88,6 @@ fn sees_majority(view: &View) -> bool {
     away.is_empty() || here.len() > away.len()
 }
 
-// Aliases for names of release 0.1.0.
-#[doc(hidden)]
-impl Absences {
-    #[deprecated(note = "renamed to `record_liveness`")]
-    pub fn sighted(&mut self, id: &NodeId, is_alive: bool, uptime: Duration) {
-        Self::record_liveness(self, id, is_alive, uptime)
-    }
-    #[deprecated(note = "renamed to `tick`")]
-    pub fn look(&mut self, view: &View, uptime: Duration, wall_ms: UnixMs) {
-        Self::tick(self, view, uptime, wall_ms)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;

@@ -202,22 +202,8 @@ impl Hints {
     }
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::DroppedHints as GivenUp;
-
-#[doc(hidden)]
-impl Hints {
-    #[deprecated(note = "renamed to `store`")]
-    pub fn note(&mut self, peer: PeerIx, key: &[u8], version: Version, now: Moment) -> DroppedHints {
-        Self::store(self, peer, key, version, now)
-    }
-    #[deprecated(note = "renamed to `finish_page`")]
-    pub fn page_over(&mut self, peer: PeerIx, number: u64, delivered: &[Hint], dropped: &[Hint]) {
-        Self::finish_page(self, peer, number, delivered, dropped)
-    }
-}
+pub use super::deprecated::hints::*;
 
 #[cfg(test)]
 mod tests {

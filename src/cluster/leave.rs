@@ -89,10 +89,8 @@ fn holds_nothing(member: &Member) -> bool {
     member.weight == 0 && member.held_now().is_empty()
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::{LeaveError as Stays, has_successor as has_heir};
+pub use super::deprecated::leave::*;
 
 #[cfg(test)]
 mod tests {

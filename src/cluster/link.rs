@@ -170,26 +170,8 @@ pub fn begins_until(now: Moment, ahead_bytes: u64) -> Moment {
     now + CALL_BEGINS_MAX + Duration::from_millis(transfer_ms)
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::LinkHealth as Finding;
-
-#[doc(hidden)]
-impl Link {
-    #[deprecated(note = "renamed to `record_activity`")]
-    pub fn lives(&mut self, at: Moment) {
-        Self::record_activity(self, at)
-    }
-    #[deprecated(note = "renamed to `resume_after_pause`")]
-    pub fn excuse(&mut self, now: Moment) {
-        Self::resume_after_pause(self, now)
-    }
-    #[deprecated(note = "renamed to `check`")]
-    pub fn look(&mut self, waiting: bool, now: Moment) -> LinkHealth {
-        Self::check(self, waiting, now)
-    }
-}
+pub use super::deprecated::link::*;
 
 #[cfg(test)]
 mod tests {

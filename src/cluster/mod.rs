@@ -4,6 +4,7 @@
 mod assignment;
 mod balance;
 pub(crate) mod busy;
+mod deprecated;
 pub(crate) mod features;
 #[cfg(test)]
 pub(crate) mod fixtures;
@@ -31,7 +32,5 @@ pub mod tally;
 pub mod view;
 pub mod watermark;
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::{quorum_read as survey, watermark as settle};
+pub use self::deprecated::root::*;

@@ -200,15 +200,6 @@ impl Outbox {
     }
 }
 
-// Aliases for names of release 0.1.0.
-#[doc(hidden)]
-impl Outbox {
-    #[deprecated(note = "renamed to `should_flush`")]
-    pub fn is_ripe(&self) -> bool {
-        Self::should_flush(self)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -178,10 +178,8 @@ fn put(plan: &mut Plan, before: &[NodeId], after: &[NodeId], load: Load) {
     }
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::PlanError as Unplanned;
+pub use super::deprecated::plan::*;
 
 #[cfg(test)]
 mod tests {

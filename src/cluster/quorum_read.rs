@@ -241,15 +241,5 @@ impl KeyRead {
     }
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::KeyRead as Subject;
-
-#[doc(hidden)]
-impl KeyRead {
-    #[deprecated(note = "renamed to `is_retryable`")]
-    pub fn may_pass(&self) -> bool {
-        Self::is_retryable(self)
-    }
-}
+pub use super::deprecated::quorum_read::*;

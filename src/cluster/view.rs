@@ -569,28 +569,5 @@ fn mark(owners: &Peers, holders: &Peers, peers: &BTreeMap<PeerIx, Peer>) -> u32 
     xxh3_64(&bytes) as u32
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::{LivenessReport as Sighting, ViewBuilder as Cartographer};
-
-#[doc(hidden)]
-impl View {
-    #[deprecated(note = "renamed to `is_standalone`")]
-    pub fn is_sovereign(&self) -> bool {
-        Self::is_standalone(self)
-    }
-}
-
-#[doc(hidden)]
-impl ViewBuilder {
-    #[deprecated(note = "renamed to `build`")]
-    pub fn draw(
-        &mut self,
-        membership: &Membership,
-        ring: Arc<Ring>,
-        reports: &BTreeMap<NodeId, LivenessReport>,
-    ) -> View {
-        Self::build(self, membership, ring, reports)
-    }
-}
+pub use super::deprecated::view::*;

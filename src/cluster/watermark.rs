@@ -208,10 +208,8 @@ pub fn others(view: &View, route: &Route) -> impl Iterator<Item = PeerIx> {
     route.owners.clone().into_iter().filter(move |peer| *peer != me)
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::{UnsharedWrites as News, Watermarks as Standing};
+pub use super::deprecated::watermark::*;
 
 #[cfg(test)]
 mod tests {

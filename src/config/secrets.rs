@@ -158,19 +158,5 @@ impl SecurityConfig {
     }
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::SecurityConfig as Guarding;
-
-#[doc(hidden)]
-impl Secrets {
-    #[deprecated(note = "renamed to `requires_auth`")]
-    pub fn are_any(&self) -> bool {
-        Self::requires_auth(self)
-    }
-    #[deprecated(note = "renamed to `requires_client_auth`")]
-    pub fn ask_clients(&self) -> bool {
-        Self::requires_client_auth(self)
-    }
-}
+pub use super::deprecated::secrets::*;

@@ -373,19 +373,6 @@ fn bytes_of(values: &[(Vec<u8>, Bytes)]) -> u64 {
     values.iter().map(|(place, value)| (place.len() + value.len()) as u64).sum()
 }
 
-// Aliases for names of release 0.1.0.
-#[doc(hidden)]
-impl ColdStore {
-    #[deprecated(note = "renamed to `insert`")]
-    pub fn keep(&self, values: impl IntoIterator<Item = (Bytes, Version, Bytes)>) {
-        Self::insert(self, values)
-    }
-    #[deprecated(note = "renamed to `delete`")]
-    pub fn leave(&self, places: Vec<(Bytes, Version)>) {
-        Self::delete(self, places)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -2,6 +2,7 @@
 
 pub(crate) mod chunks;
 mod cold;
+mod deprecated;
 mod directory;
 #[cfg(any(test, feature = "sim"))]
 pub(crate) mod faulty_fs;
@@ -31,10 +32,5 @@ pub use state::{Disk, PersistCallback, PersistError, Status};
 pub(crate) use watchdog::Watchdog;
 pub use writer::WriterConfig;
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::{
-    FileSystem as Medium, OsFileSystem as OsMedium, PersistCallback as Then, PersistError as Unkept,
-    WriterConfig as Terms,
-};
+pub use self::deprecated::root::*;

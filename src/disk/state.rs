@@ -210,20 +210,3 @@ impl Disk {
         }
     }
 }
-
-// Aliases for names of release 0.1.0.
-#[doc(hidden)]
-impl Disk {
-    #[deprecated(note = "renamed to `save_node_record`")]
-    pub fn remember(&self, node: Vec<u8>) {
-        Self::save_node_record(self, node)
-    }
-    #[deprecated(note = "renamed to `snapshot`")]
-    pub fn picture(&self) -> u64 {
-        Self::snapshot(self)
-    }
-    #[deprecated(note = "renamed to `write_snapshot_page`")]
-    pub fn portray(&self, snapshot: u64, bytes: Vec<u8>, last: bool, taken: Arc<AtomicBool>) {
-        Self::write_snapshot_page(self, snapshot, bytes, last, taken)
-    }
-}

@@ -125,15 +125,6 @@ impl Client {
     }
 }
 
-// Aliases for names of release 0.1.0.
-#[doc(hidden)]
-impl Client {
-    #[deprecated(note = "renamed to `with_frame_limit`")]
-    pub fn taking_at_most(self, bytes: usize) -> Self {
-        Self::with_frame_limit(self, bytes)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -76,7 +76,5 @@ pub async fn handshake(
     }
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::{HandshakeFailure as NoWelcome, handshake as greet};
+pub use super::deprecated::handshake::*;

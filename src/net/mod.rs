@@ -1,6 +1,7 @@
 //! Sockets and TLS. Uses the operating system's network or, with the `sim` feature, a simulated one chosen at run time.
 
 pub mod client;
+mod deprecated;
 pub mod descriptors;
 pub mod handshake;
 pub(crate) mod http_client;
@@ -318,10 +319,8 @@ impl Listener {
     }
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::{Connector as Way, handshake as greet};
+pub use self::deprecated::root::*;
 
 #[cfg(test)]
 mod tests {

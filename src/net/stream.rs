@@ -221,12 +221,3 @@ impl AsyncWrite for Stream {
         each!(self, stream => Pin::new(stream).poll_shutdown(cx))
     }
 }
-
-// Aliases for names of release 0.1.0.
-#[doc(hidden)]
-impl Stream {
-    #[deprecated(note = "renamed to `peer_certificate`")]
-    pub fn shown(&self) -> Option<ParsedCertificate<'_>> {
-        Self::peer_certificate(self)
-    }
-}

@@ -325,15 +325,5 @@ impl TlsClientConfig {
     }
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::TlsClientConfig as Dials;
-
-#[doc(hidden)]
-impl Tls {
-    #[deprecated(note = "renamed to `client_config`")]
-    pub fn dials(&self) -> Option<&TlsClientConfig> {
-        Self::client_config(self)
-    }
-}
+pub use super::deprecated::tls::*;

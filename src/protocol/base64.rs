@@ -38,10 +38,8 @@ pub fn decode_lenient(text: &[u8]) -> Option<Vec<u8>> {
     decode(&symbols)
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::decode_lenient as decode_what_is;
+pub use super::deprecated::base64::*;
 
 #[cfg(test)]
 mod tests {

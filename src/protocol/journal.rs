@@ -329,15 +329,6 @@ impl NodeRecord {
     }
 }
 
-// Aliases for names of release 0.1.0.
-#[doc(hidden)]
-impl BlockHead {
-    #[deprecated(note = "renamed to `is_valid`")]
-    pub fn is_sound(&self, content: &[u8]) -> bool {
-        Self::is_valid(self, content)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

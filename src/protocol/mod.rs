@@ -15,6 +15,7 @@ pub(crate) mod collection;
 pub mod commands;
 pub mod datagram;
 pub(crate) mod delta;
+mod deprecated;
 pub mod dump;
 #[doc(hidden)]
 pub mod export;

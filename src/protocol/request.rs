@@ -219,7 +219,5 @@ impl ClusterOp {
     }
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::{LcsOptions as LcsAsk, LcsOutput as LcsWant, MultiKeyCommand as Several};
+pub use super::deprecated::request::*;

@@ -255,20 +255,3 @@ fn sweep_due(segment: &Segment) -> Option<UnixMs> {
     let delay_ms = (segment.len() as u64 / 2).min(SWEEP_DELAY_MS_MAX);
     (segment.usage().with_deadline > 0 && segment.earliest < UnixMs::MAX).then(|| segment.earliest + delay_ms)
 }
-
-// Aliases for names of release 0.1.0.
-#[doc(hidden)]
-impl Store {
-    #[deprecated(note = "renamed to `flush_version`")]
-    pub fn floor(&self, partition: Partition) -> Version {
-        Self::flush_version(self, partition)
-    }
-    #[deprecated(note = "renamed to `apply_flush`")]
-    pub fn apply_floor(&mut self, partition: Partition, floor: Version, now: UnixMs) -> Applied {
-        Self::apply_flush(self, partition, floor, now)
-    }
-    #[deprecated(note = "renamed to `tick`")]
-    pub fn turn(&mut self, now: UnixMs) -> TickResult {
-        Self::tick(self, now)
-    }
-}

@@ -265,24 +265,3 @@ impl Store {
         true
     }
 }
-
-// Aliases for names of release 0.1.0.
-#[doc(hidden)]
-impl Store {
-    #[deprecated(note = "renamed to `offload`")]
-    pub fn cool(&mut self, can_offload: bool) -> Vec<OffloadedValue> {
-        Self::offload(self, can_offload)
-    }
-    #[deprecated(note = "renamed to `load_value`")]
-    pub fn warm(&mut self, key: &[u8], version: Version, value: &Bytes) -> bool {
-        Self::load_value(self, key, version, value)
-    }
-    #[deprecated(note = "renamed to `unload_value`")]
-    pub fn chill(&mut self, key: &[u8], version: Version, may_stay: bool) {
-        Self::unload_value(self, key, version, may_stay)
-    }
-    #[deprecated(note = "renamed to `evict_missing`")]
-    pub fn lose(&mut self, key: &[u8], version: Version) {
-        Self::evict_missing(self, key, version)
-    }
-}

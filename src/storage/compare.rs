@@ -272,23 +272,3 @@ pub fn pair(page: &FingerprintPage, found: Unmatched) -> Vec<Differing> {
     let divergent = all.into_iter().filter(|(_, (ours, theirs))| ours != theirs);
     divergent.map(|(key, (ours, theirs))| Differing { key, ours, theirs }).collect()
 }
-
-// Aliases for names of release 0.1.0.
-#[doc(hidden)]
-impl Store {
-    #[deprecated(note = "renamed to `range_digests`")]
-    pub fn sums(&mut self, partition: Partition, scope: Scope, ranges: &Ranges, now: UnixMs) -> RangeDigests {
-        Self::range_digests(self, partition, scope, ranges, now)
-    }
-    #[deprecated(note = "renamed to `fingerprints`")]
-    pub fn prints(
-        &self,
-        partition: Partition,
-        scope: Scope,
-        ranges: &Ranges,
-        from: u64,
-        now: UnixMs,
-    ) -> FingerprintPage {
-        Self::fingerprints(self, partition, scope, ranges, from, now)
-    }
-}

@@ -221,16 +221,3 @@ fn item(kind: ItemOpKind, value: &Bytes, (before, after): (Option<KeyState>, Opt
         events.push((Classes::GENERIC, "expire"));
     }
 }
-
-// Aliases for names of release 0.1.0.
-#[doc(hidden)]
-impl Store {
-    #[deprecated(note = "renamed to `set_event_classes`")]
-    pub fn set_noticed(&mut self, enabled: Classes) {
-        Self::set_event_classes(self, enabled)
-    }
-    #[deprecated(note = "renamed to `take_events`")]
-    pub fn take_notices(&mut self) -> Vec<KeyspaceEvent> {
-        Self::take_events(self)
-    }
-}

@@ -409,20 +409,3 @@ impl Store {
         page.next
     }
 }
-
-// Aliases for names of release 0.1.0.
-#[doc(hidden)]
-impl Store {
-    #[deprecated(note = "renamed to `enable_journal`")]
-    pub fn keep_journal(&mut self) {
-        Self::enable_journal(self)
-    }
-    #[deprecated(note = "renamed to `snapshot_page`")]
-    pub fn portray(&self, from: (Partition, u64), out: &mut Vec<u8>) -> Option<(Partition, u64)> {
-        Self::snapshot_page(self, from, out)
-    }
-    #[deprecated(note = "renamed to `snapshot_start`")]
-    pub fn first_place(&self) -> (Partition, u64) {
-        Self::snapshot_start(self)
-    }
-}

@@ -268,20 +268,3 @@ impl Leases {
         }
     }
 }
-
-// Aliases for names of release 0.1.0.
-#[doc(hidden)]
-impl Leases {
-    #[deprecated(note = "renamed to `acquire`")]
-    pub fn ask(&mut self, key: &[u8], ballot: Version, now: UnixMs) -> Result<(), Leased> {
-        Self::acquire(self, key, ballot, now)
-    }
-    #[deprecated(note = "renamed to `record_write`")]
-    pub fn taken(&mut self, key: &[u8], base: Version, version: Version) {
-        Self::record_write(self, key, base, version)
-    }
-    #[deprecated(note = "renamed to `is_held_by_other`")]
-    pub fn is_anothers(&self, key: &[u8], origin: u32, now: UnixMs) -> bool {
-        Self::is_held_by_other(self, key, origin, now)
-    }
-}

@@ -12,6 +12,7 @@ mod copies;
 mod databases;
 mod defrag;
 pub(crate) mod demote;
+mod deprecated;
 mod digest;
 mod entries;
 mod events;
@@ -91,13 +92,8 @@ pub use table::position;
 pub(crate) use transfer::{Assembler, Snapshot};
 pub use walk::{Job, Stuck, Walk};
 
+#[doc(hidden)]
+pub use self::deprecated::root::*;
+
 #[cfg(test)]
 mod tests;
-
-// Aliases for names of release 0.1.0.
-#[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::{
-    FingerprintPage as Printed, KeyLocation as Aim, KeyspaceEvent as Notice, OffloadedValue as Cooled,
-    PREFETCH_BATCH as OPS_AHEAD, RangeDigests as Sums, TickResult as Turn, version_limit as stamps_below,
-};

@@ -91,16 +91,3 @@ impl Store {
         locations
     }
 }
-
-// Aliases for names of release 0.1.0.
-#[doc(hidden)]
-impl Store {
-    #[deprecated(note = "renamed to `prefetch_keys`")]
-    pub fn aim<'a, 'k>(
-        &self,
-        keys: impl Iterator<Item = &'k Bytes> + Clone,
-        buffer: &'a mut [KeyLocation; PREFETCH_BATCH],
-    ) -> &'a [KeyLocation] {
-        Self::prefetch_keys(self, keys, buffer)
-    }
-}

@@ -110,15 +110,6 @@ fn is_expired(cached: &CachedReply, now: UnixMs) -> bool {
     u128::from(now.saturating_sub(cached.at)) >= RECENT_REQUEST_TTL.as_millis()
 }
 
-// Aliases for names of release 0.1.0.
-#[doc(hidden)]
-impl RecentRequests {
-    #[deprecated(note = "renamed to `tick`")]
-    pub fn turn(&mut self, now: UnixMs) {
-        Self::tick(self, now)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -116,36 +116,3 @@ impl Store {
         false
     }
 }
-
-// Aliases for names of release 0.1.0.
-#[doc(hidden)]
-impl Store {
-    #[deprecated(note = "renamed to `advance_watermark`")]
-    pub fn settle(&mut self, partition: Partition, up_to: Version, now: UnixMs) {
-        Self::advance_watermark(self, partition, up_to, now)
-    }
-    #[deprecated(note = "renamed to `advance_all_watermarks`")]
-    pub fn settle_all(&mut self, now: UnixMs) {
-        Self::advance_all_watermarks(self, now)
-    }
-    #[deprecated(note = "renamed to `raise_write_fence`")]
-    pub fn guard(&mut self, partition: Partition, up_to: Version) {
-        Self::raise_write_fence(self, partition, up_to)
-    }
-    #[deprecated(note = "renamed to `mark_stale`")]
-    pub fn lapse(&mut self, partition: Partition, now: UnixMs) {
-        Self::mark_stale(self, partition, now)
-    }
-    #[deprecated(note = "renamed to `reset_watermark`")]
-    pub fn unsettle(&mut self, partition: Partition) {
-        Self::reset_watermark(self, partition)
-    }
-    #[deprecated(note = "renamed to `gc_watermark`")]
-    pub fn settled(&self, partition: Partition) -> Version {
-        Self::gc_watermark(self, partition)
-    }
-    #[deprecated(note = "renamed to `purge_stale`")]
-    pub fn outlive(&mut self, key: &[u8], ours: Version) {
-        Self::purge_stale(self, key, ours)
-    }
-}

@@ -520,10 +520,5 @@ impl Handles {
     }
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::{
-    ConnectionTracker as Census, HttpKeyRequest as Outside, HttpOperation as Wanted, IncrementCounter as Note,
-    pause_until_connected as hold_until_met,
-};
+pub use super::deprecated::connection::*;

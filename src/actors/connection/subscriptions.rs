@@ -70,7 +70,5 @@ async fn query_peers<T>(
         .collect()
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::MemberUnreachable as Unasked;
+pub use crate::actors::deprecated::connection_subscriptions::*;

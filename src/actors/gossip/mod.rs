@@ -408,7 +408,5 @@ impl Handler<Hang> for GossipActor {
     }
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::ProbeMember as Doubt;
+pub use super::deprecated::gossip::*;

@@ -106,7 +106,5 @@ pub struct BrokerStats {
     pub shard_channels: usize,
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::{BrokerStats as HubStats, UpdateInterest as Heed};
+pub use crate::actors::deprecated::pubsub_messages::*;

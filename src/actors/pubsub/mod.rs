@@ -363,10 +363,4 @@ impl Handler<AskStats> for Broker {
 }
 
 #[doc(hidden)]
-#[deprecated(note = "moved to `actors::connection::subscriptions`")]
-pub use crate::actors::connection::subscriptions::{MemberUnreachable, names, subscribers};
-
-// Aliases for names of release 0.1.0.
-#[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::{Broker as Hub, MemberUnreachable as Unasked};
+pub use super::deprecated::pubsub::*;

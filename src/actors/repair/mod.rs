@@ -343,7 +343,5 @@ impl Handler<AskStats> for SyncActor {
     }
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::{CommitWatermark as Settle, LockForRepair as Visit, ProposeWatermark as Settles};
+pub use super::deprecated::repair::*;

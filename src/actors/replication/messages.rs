@@ -212,7 +212,5 @@ pub struct Peek(pub Vec<Bytes>);
 #[error("values can't be fetched from disk now")]
 pub struct Unread;
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::ClockDrifted as Mistimed;
+pub use crate::actors::deprecated::replication_messages::*;

@@ -519,5 +519,4 @@ impl Handler<Push> for Replication {
 }
 
 #[doc(hidden)]
-#[deprecated(note = "moved to `actors::runtime::view::ViewChanged`")]
-pub use crate::actors::runtime::view::ViewChanged;
+pub use super::deprecated::replication::*;

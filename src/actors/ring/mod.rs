@@ -558,7 +558,5 @@ impl Handler<AskStats> for RingActor {
     }
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::{LivenessChanged as Sighted, PersistTo as KeepOn, initial_view as knowing};
+pub use super::deprecated::ring::*;

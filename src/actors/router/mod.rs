@@ -408,13 +408,4 @@ impl Handler<AskStats> for Router {
 }
 
 #[doc(hidden)]
-#[deprecated(note = "moved to `actors::connection::Open`")]
-pub use crate::actors::connection::Open;
-#[doc(hidden)]
-#[deprecated(note = "moved to `actors::runtime::view::SharedView`")]
-pub use crate::actors::runtime::view::SharedView;
-
-// Aliases for names of release 0.1.0.
-#[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::RouterHandle as Front;
+pub use super::deprecated::router::*;

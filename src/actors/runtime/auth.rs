@@ -234,26 +234,8 @@ impl Authenticator {
     }
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::{Authenticator as Guard, LoginError as NoEntry};
-
-#[doc(hidden)]
-impl Authenticator {
-    #[deprecated(note = "renamed to `requires_login`")]
-    pub fn asks_clients(&self) -> bool {
-        Self::requires_login(self)
-    }
-    #[deprecated(note = "renamed to `audit_refusal`")]
-    pub fn note_refusal(&self, clock: &Clock, from: &str, user: &[u8], reason: &str) {
-        Self::audit_refusal(self, clock, from, user, reason)
-    }
-    #[deprecated(note = "renamed to `audit_action`")]
-    pub fn note_action(&self, from: &str, user: &str, action: &str) {
-        Self::audit_action(self, from, user, action)
-    }
-}
+pub use crate::actors::deprecated::runtime_auth::*;
 
 #[cfg(test)]
 mod tests {

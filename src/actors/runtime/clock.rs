@@ -146,16 +146,3 @@ impl Clock {
         self.busy.note_progress(now.saturating_duration_since(started), self.uptime_at(now));
     }
 }
-
-// Aliases for names of release 0.1.0.
-#[doc(hidden)]
-impl Clock {
-    #[deprecated(note = "renamed to `request_check`")]
-    pub fn doubt(&self) {
-        Self::request_check(self)
-    }
-    #[deprecated(note = "renamed to `check_requested`")]
-    pub async fn doubted(&self) {
-        Self::check_requested(self).await
-    }
-}

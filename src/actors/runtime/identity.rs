@@ -53,16 +53,3 @@ impl Identity {
         Client::connect(self.connector(), to, (self.pass(), self.cluster.as_str()), DIAL_TIMEOUT).await
     }
 }
-
-// Aliases for names of release 0.1.0.
-#[doc(hidden)]
-impl Identity {
-    #[deprecated(note = "renamed to `client_authenticator`")]
-    pub fn client_guard(&self) -> Option<&Arc<Authenticator>> {
-        Self::client_authenticator(self)
-    }
-    #[deprecated(note = "renamed to `connector`")]
-    pub fn way(&self) -> Connector {
-        Self::connector(self)
-    }
-}

@@ -205,10 +205,8 @@ impl RuntimeSettings {
     }
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::RuntimeSettings as Live;
+pub use crate::actors::deprecated::runtime_settings::*;
 
 #[cfg(test)]
 mod tests {

@@ -433,14 +433,8 @@ pub struct StoreStats {
     pub unsettled: PartitionSet,
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::{
-    AdvanceWatermark as Settle, AskFingerprints as AskPrints, AskRangeDigests as AskSums, KeyQuery as Question,
-    MarkStale as Lapse, PurgeStale as Outlive, QuorumContext as Grounds, QuorumRead as Survey,
-    QuorumReadReply as Surveyed, ResetWatermarks as Unsettle, SetWriteFence as Guard,
-};
+pub use crate::actors::deprecated::store_messages::*;
 
 #[cfg(test)]
 mod tests {

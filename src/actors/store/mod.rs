@@ -529,7 +529,5 @@ impl Handler<RandomKey> for StoreActor {
     }
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::{DeferredReply as Kept, EventSink as Audience, KeyspaceEvents as Noticed};
+pub use super::deprecated::store::*;

@@ -331,12 +331,3 @@ impl StoreActor {
         DeferredReply(ReplyState::Answer(answer, gate))
     }
 }
-
-// Aliases for names of release 0.1.0.
-#[doc(hidden)]
-impl StoreActor {
-    #[deprecated(note = "renamed to `with_disk`")]
-    pub fn keeping(self, disk: Option<Disk>, me: Addr<Self>) -> Self {
-        Self::with_disk(self, disk, me)
-    }
-}

@@ -43,9 +43,5 @@ pub struct Change {
     pub removed: Vec<Name>,
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::{
-    AdvertisedSubscriptions as Ledger, PublishQueue as Mailbag, QueuedMessage as Parcel, SubscriptionTable as Roster,
-};
+pub use super::deprecated::pubsub::*;

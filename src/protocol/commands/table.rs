@@ -371,15 +371,6 @@ pub(super) fn c_text(text: &[u8], bytes_max: usize) -> &[u8] {
     &text[..memchr::memchr(0, &text[..end]).unwrap_or(end)]
 }
 
-// Aliases for names of release 0.1.0.
-#[doc(hidden)]
-impl Command {
-    #[deprecated(note = "renamed to `is_audited`")]
-    pub fn is_noted(&self) -> bool {
-        Self::is_audited(self)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -403,7 +403,5 @@ impl Meta {
     }
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::ReplyFormat as Dress;
+pub use crate::protocol::deprecated::memcached_encode::*;

@@ -57,10 +57,8 @@ fn words(line: &[u8]) -> impl Iterator<Item = &[u8]> {
     line.strip_suffix(b"\r").unwrap_or(line).split(|byte| *byte == b' ').filter(|word| !word.is_empty())
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::LoginInput as Said;
+pub use crate::protocol::deprecated::memcached_login::*;
 
 #[cfg(test)]
 mod tests {

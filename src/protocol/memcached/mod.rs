@@ -164,10 +164,8 @@ fn value_bytes_max(item_bytes_max: usize, key: usize, flags: u32) -> usize {
     item_bytes_max.saturating_sub(overhead)
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::{Action as Asked, encode as dress};
+pub use super::deprecated::memcached::*;
 
 #[cfg(test)]
 mod tests {

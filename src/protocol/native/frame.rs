@@ -299,10 +299,8 @@ pub fn lend(frame: &Bytes, part: &[u8]) -> Bytes {
     if part.len() < LARGE_VALUE_BYTES { frame.slice_ref(part) } else { share(frame, part) }
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::OP_OVERHEAD_BYTES as OP_BYTES_BESIDES;
+pub use crate::protocol::deprecated::native_frame::*;
 
 #[cfg(test)]
 mod tests {

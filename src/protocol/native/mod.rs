@@ -590,10 +590,5 @@ pub fn decode_payload<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, fram
     }
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::{
-    AuthMessage as Proving, CachedReply as Answered, EntryFingerprints as PrintsOf, QuorumReadKey as Surveyed,
-    QuorumWriteMeta as Counted, RangeDigests as SumsOf, SubscriptionUpdate as Wanted, divergent_indices as apart,
-};
+pub use super::deprecated::native::*;

@@ -438,12 +438,3 @@ fn make_room(bytes: &mut BytesMut, more: usize, whole: usize) {
         *bytes = larger;
     }
 }
-
-// Aliases for names of release 0.1.0.
-#[doc(hidden)]
-impl Decoder {
-    #[deprecated(note = "renamed to `set_unauthenticated`")]
-    pub fn distrust(&mut self, unauthenticated: bool) {
-        Self::set_unauthenticated(self, unauthenticated)
-    }
-}

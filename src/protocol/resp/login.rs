@@ -107,30 +107,8 @@ impl Login {
     }
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::Unauthorized as Barred;
-
-#[doc(hidden)]
-impl Login {
-    #[deprecated(note = "renamed to `needs_auth`")]
-    pub fn is_stranger(&self) -> bool {
-        Self::needs_auth(self)
-    }
-    #[deprecated(note = "renamed to `auth_expired`")]
-    pub fn outstays(&self, now: UnixMs, max_ms: u64, subscribed: bool) -> bool {
-        Self::auth_expired(self, now, max_ms, subscribed)
-    }
-    #[deprecated(note = "renamed to `log_out`")]
-    pub fn forget(&mut self, now: UnixMs) {
-        Self::log_out(self, now)
-    }
-    #[deprecated(note = "renamed to `check_access`")]
-    pub fn bars(&self, command: &'static Command, parsed: Option<&Parsed>) -> Option<(Unauthorized, ParseError)> {
-        Self::check_access(self, command, parsed)
-    }
-}
+pub use crate::protocol::deprecated::resp_login::*;
 
 #[cfg(test)]
 mod tests {

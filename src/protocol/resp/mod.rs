@@ -24,5 +24,4 @@ pub(crate) mod writer;
 pub type Args = SmallVec<[Bytes; 4]>;
 
 #[doc(hidden)]
-#[deprecated(note = "moved to `protocol::commands`")]
-pub use super::commands as command;
+pub use super::deprecated::resp::*;

@@ -505,20 +505,3 @@ fn version(wire: Wire) -> i64 {
         Wire::Resp3 | Wire::Item => 3,
     }
 }
-
-// Aliases for names of release 0.1.0.
-#[doc(hidden)]
-impl Session {
-    #[deprecated(note = "renamed to `auth_expired`")]
-    pub fn outstays(&self, now: UnixMs, max: Duration) -> bool {
-        Self::auth_expired(self, now, max)
-    }
-    #[deprecated(note = "renamed to `set_wire_and_level`")]
-    pub fn speak(&mut self, wire: Wire, level: Level) {
-        Self::set_wire_and_level(self, wire, level)
-    }
-    #[deprecated(note = "renamed to `is_subscribed`")]
-    pub fn listens(&self) -> bool {
-        Self::is_subscribed(self)
-    }
-}

@@ -131,10 +131,8 @@ pub fn newest(mut entries: Vec<SlowEntry>, len_max: usize, count: usize) -> Valu
     Value::Array(entries.iter().take(len_max.min(count)).map(SlowEntry::value).collect())
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::{CapturedArgs as Told, SlowLogCommand as SlowAsk};
+pub use crate::protocol::deprecated::resp_slowlog::*;
 
 #[cfg(test)]
 mod tests {

@@ -184,23 +184,6 @@ impl Subscriptions {
     }
 }
 
-// Aliases for names of release 0.1.0.
-#[doc(hidden)]
-impl PubSubCommand {
-    #[deprecated(note = "renamed to `replies_with_push`")]
-    pub fn is_heard(&self) -> bool {
-        Self::replies_with_push(self)
-    }
-}
-
-#[doc(hidden)]
-impl Subscriptions {
-    #[deprecated(note = "renamed to `new_names`")]
-    pub fn news(&self, kind: Kind, names: &[Bytes]) -> Result<Vec<Bytes>, &'static str> {
-        Self::new_names(self, kind, names)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -260,10 +260,8 @@ fn unknown_node(id: &[u8]) -> Value {
     Value::error([b"ERR Unknown node ", id].concat())
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::ClusterQuery as ClusterAsk;
+pub use crate::protocol::deprecated::resp_topology::*;
 
 #[cfg(test)]
 mod tests {

@@ -309,23 +309,5 @@ impl ReadyTransaction {
     }
 }
 
-// Aliases for names of release 0.1.0.
 #[doc(hidden)]
-#[deprecated(note = "renamed")]
-pub use self::ReadyTransaction as Taken;
-
-#[doc(hidden)]
-impl Transaction {
-    #[deprecated(note = "renamed to `mark_aborted`")]
-    pub fn spoil(&mut self) {
-        Self::mark_aborted(self)
-    }
-}
-
-#[doc(hidden)]
-impl ReadyTransaction {
-    #[deprecated(note = "renamed to `check_atomic_size`")]
-    pub fn fits_one_go(&self) -> Result<(), &'static str> {
-        Self::check_atomic_size(self)
-    }
-}
+pub use crate::protocol::deprecated::resp_transaction::*;

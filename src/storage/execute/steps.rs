@@ -179,12 +179,3 @@ impl Store {
         WatchedVersion::new(if live { version } else { self.watched.newest(target.key.hash, version) }, live)
     }
 }
-
-// Aliases for names of release 0.1.0.
-#[doc(hidden)]
-impl Store {
-    #[deprecated(note = "renamed to `clear_register`")]
-    pub fn let_go(&mut self) {
-        Self::clear_register(self)
-    }
-}
