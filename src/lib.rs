@@ -69,7 +69,7 @@ macro_rules! renamed_methods {
     })*) => {$(
         #[doc(hidden)]
         impl $owner {$(
-            #[deprecated(note = concat!("renamed to `", stringify!($new), "`"))]
+            #[deprecated(note = "renamed; `deprecated.rs` in this module has the new name")]
             pub fn $old $(<$($life),*>)? ($($arg: $kind),*) $(-> $result)? {
                 Self::$new($($arg),*)
             }

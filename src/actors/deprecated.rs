@@ -12,7 +12,8 @@ use crate::disk::Disk;
 use crate::net::Connector;
 
 pub(super) mod root {
-    pub use crate::actors::connection::{handles, topology};
+    pub use crate::actors::connection::handles;
+    pub use crate::actors::connection::redis::topology;
     pub use crate::actors::control::{pages as views, report};
     pub use crate::actors::repair as sync;
     pub use crate::actors::runtime::{
@@ -22,6 +23,8 @@ pub(super) mod root {
 }
 
 pub(super) mod connection {
+    pub use crate::actors::connection::push::subscriptions;
+    pub use crate::actors::connection::redis::topology;
     pub use crate::actors::connection::{
         ConnectionTracker as Census, HttpKeyRequest as Outside, HttpOperation as Wanted, IncrementCounter as Note,
         pause_until_connected as hold_until_met,
@@ -29,7 +32,7 @@ pub(super) mod connection {
 }
 
 pub(super) mod connection_subscriptions {
-    pub use crate::actors::connection::subscriptions::MemberUnreachable as Unasked;
+    pub use crate::actors::connection::push::subscriptions::MemberUnreachable as Unasked;
 }
 
 pub(super) mod gossip {
@@ -37,14 +40,11 @@ pub(super) mod gossip {
 }
 
 pub(super) mod pubsub {
-    pub use crate::actors::connection::subscriptions::{
+    pub use crate::actors::connection::push::subscriptions::{
         MemberUnreachable, MemberUnreachable as Unasked, names, subscribers,
     };
     pub use crate::actors::pubsub::Broker as Hub;
-}
-
-pub(super) mod pubsub_messages {
-    pub use crate::actors::pubsub::messages::{BrokerStats as HubStats, UpdateInterest as Heed};
+    pub use crate::actors::pubsub::{BrokerStats as HubStats, UpdateInterest as Heed};
 }
 
 pub(super) mod repair {
@@ -52,11 +52,8 @@ pub(super) mod repair {
 }
 
 pub(super) mod replication {
+    pub use crate::actors::replication::ClockDrifted as Mistimed;
     pub use crate::actors::runtime::view::ViewChanged;
-}
-
-pub(super) mod replication_messages {
-    pub use crate::actors::replication::messages::ClockDrifted as Mistimed;
 }
 
 pub(super) mod ring {
@@ -78,15 +75,12 @@ pub(super) mod runtime_settings {
 }
 
 pub(super) mod store {
-    pub use crate::actors::store::{DeferredReply as Kept, EventSink as Audience, KeyspaceEvents as Noticed};
-}
-
-pub(super) mod store_messages {
-    pub use crate::actors::store::messages::{
+    pub use crate::actors::store::{
         AdvanceWatermark as Settle, AskFingerprints as AskPrints, AskRangeDigests as AskSums, KeyQuery as Question,
         MarkStale as Lapse, PurgeStale as Outlive, QuorumContext as Grounds, QuorumRead as Survey,
         QuorumReadReply as Surveyed, ResetWatermarks as Unsettle, SetWriteFence as Guard,
     };
+    pub use crate::actors::store::{DeferredReply as Kept, EventSink as Audience, KeyspaceEvents as Noticed};
 }
 
 renamed_methods! {

@@ -1,9 +1,9 @@
 //! Partition-wide operations and background work: flushing, dropping, tombstone collection, active expiry and lazy
 //! freeing. Each tick does a bounded amount of work.
 
-use super::entries::Key;
-use super::segment::{Segment, Usage};
 use super::store::{Applied, Store};
+use super::table::entries::Key;
+use super::table::segment::{Segment, Usage};
 use crate::base::counters::Counter;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::limits::EXPIRY_KEYS_PER_TICK;

@@ -5,8 +5,8 @@
 
 use bytes::Bytes;
 
-use super::segment::Segment;
 use super::store::Store;
+use super::table::segment::Segment;
 use crate::base::database::{self, DATABASES, KeyCount};
 use crate::base::entry::EntryRef;
 use crate::base::hlc::{UnixMs, Version};

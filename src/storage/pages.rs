@@ -2,15 +2,14 @@
 
 use bytes::Bytes;
 
-use super::digest::{PartitionDigest, stable_hash};
-use super::packed::PackedRef;
-use super::segment::Segment;
 use super::store::Store;
+use super::table::digest::{PartitionDigest, stable_hash};
+use super::table::packed::PackedRef;
+use super::table::segment::Segment;
 use super::table::{Table, first_hash_at, position_of};
-use crate::base::database;
-use crate::base::glob;
 use crate::base::hlc::UnixMs;
 use crate::base::slot::Partition;
+use crate::base::{database, glob};
 use crate::protocol::key_query::{Action, KeyQuery};
 
 /// A page of keys.

@@ -4,7 +4,9 @@ use std::rc::Rc;
 
 use actix::prelude::*;
 
+use super::flow::pause;
 use super::handles::Handles;
+use super::{ConnectionContext, Connections};
 use crate::actors::router::Batch;
 use crate::actors::store::shards::Gone;
 use crate::base::counters::Counter;
@@ -15,8 +17,6 @@ use crate::base::reply::{BUSY, ReplyRef, ReplySink, STOPPING, Wire};
 use crate::base::slot::Partition;
 use crate::protocol::request::{ClusterOp, Request};
 use crate::protocol::resp::encode::ReplyBuf;
-
-use super::{ConnectionContext, Connections, pause};
 
 /// An HTTP API request that produces one reply.
 #[derive(Message, Debug)]

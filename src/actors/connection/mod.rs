@@ -4,45 +4,18 @@
 //! `Admission` bounds requests in flight. `connections_max` bounds clients across the node; peers have a separate pool.
 //! The limits for each phase of a connection are in `base::limits`.
 
-mod backup;
-mod blob_requests;
-mod blocking;
-mod database;
-mod direct;
-pub(super) mod drain;
-mod execute;
-mod frame_limits;
-mod groups;
+pub(super) mod flow;
 pub mod handles;
 mod http;
+mod io;
 mod local_reads;
-mod locks;
 mod login;
-mod mailbox;
 mod memcached;
-mod monitor;
 mod multi_get;
 mod native;
-mod observe;
-mod order;
-mod pause;
-mod peer;
-mod pubsub;
-mod repair;
-mod replica;
-mod reply_budget;
-mod resp;
-mod response_queue;
-mod script_cache;
-mod scripts;
-mod statistics;
-pub mod subscriptions;
-pub mod topology;
+pub(super) mod push;
+pub(super) mod redis;
 mod tracker;
-mod tracking;
-mod transaction;
-mod waiters;
-mod watch;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
@@ -58,34 +31,39 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
+use self::flow::reply_budget::BatchSize;
+use self::handles::Handles;
+use self::push::pubsub::{self, Subscriber};
+use self::push::{mailbox, monitor, tracking};
+use self::redis::{script_cache, statistics, waiters};
 use crate::actors::router::{Router, RouterHandle};
 use crate::actors::runtime::admission::{Admission, Budget};
 use crate::actors::runtime::latency::Latencies;
 use crate::actors::runtime::query::ask;
 use crate::base::counters::{Counter, Counters};
+use crate::base::feature::Feature;
 use crate::base::hlc::UnixMs;
 use crate::base::limits::{
     CLIENT_BYTES_PER_SEC_MIN, CLIENT_REQUEST_TIMEOUT, CLIENT_STALL_PRESSED, CLIENT_STALL_TIMEOUT,
     CONNECTIONS_BYTES_MAX, FIRST_BYTE_MAX, INFLIGHT_BYTES_MAX, INFLIGHT_OPS_MAX, LOGIN_MAX, PEER_INFLIGHT_OPS_MAX,
 };
+use crate::base::reply::{ReplyRef, ReplySink};
 use crate::config::PipelineOrder;
 use crate::net::{Handover, Stream};
+use crate::protocol::commands::{Command, ParseError, Parsed};
 use crate::protocol::keyspace::Keyspaces;
 use crate::protocol::native::PREFACE;
 use crate::protocol::resp::control::{ClientKind, KillFilter};
+use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::resp::session::Session;
 use crate::protocol::resp::slowlog::SlowLog;
 use crate::protocol::resp::transaction::Transaction;
 use std::sync::Arc;
 
-use self::handles::Handles;
-
-pub(super) use drain::drain;
+pub(super) use self::flow::drain::drain;
+pub use self::flow::pause::pause_until_connected;
+pub(crate) use self::flow::reply_budget::Backlog;
 pub use http::{HttpKeyRequest, HttpOperation, IncrementCounter};
-pub use pause::pause_until_connected;
-use pubsub::Subscriber;
-pub(crate) use reply_budget::Backlog;
-use reply_budget::BatchSize;
 pub use tracker::ConnectionTracker;
 use tracker::{ConnectionPermit, Role};
 
@@ -228,6 +206,22 @@ impl ConnectionContext {
         self.counters.borrow_mut().inc(counter);
     }
 
+    /// Answers `count` commands with an error.
+    fn refuse(&self, counter: Counter, text: &'static str, count: usize, out: &mut ReplyBuf) {
+        self.counters.borrow_mut().add(counter, count as u64);
+        for _ in 0..count {
+            out.reply(ReplyRef::Error(text.into()));
+        }
+    }
+
+    /// Records the batch latency for each command, since that is the latency the client observed.
+    fn record(&self, commands: &[&'static Command], latency: Duration) {
+        let mut latencies = self.latencies.borrow_mut();
+        for same in commands.chunk_by(|a, b| std::ptr::eq(*a, *b)) {
+            latencies.entry(same[0].name).or_default().record(latency, same.len() as u64);
+        }
+    }
+
     /// The connection actors of all arbiters.
     fn actors(&self) -> &[Addr<Connections>] {
         self.handles.connections.get().map_or(&[], Vec::as_slice)
@@ -336,7 +330,7 @@ async fn serve(context: Rc<ConnectionContext>, entry: Rc<ConnectionState>, mut s
     match first {
         Ok(0) | Err(_) => {}
         Ok(_) if buf[0] == PREFACE[0] => native::serve(&context, &entry, stream, buf).await,
-        Ok(_) if entry.permit.set_role(Role::Client) => resp::serve(&context, &entry, stream, buf).await,
+        Ok(_) if entry.permit.set_role(Role::Client) => redis::serve(&context, &entry, stream, buf).await,
         Ok(_) => refuse(&context, stream, Port::Main).await,
     }
 }
@@ -518,6 +512,15 @@ impl Handles {
         let connections = self.connections.get().map_or(&[][..], Vec::as_slice);
         ask(connections, || KillClients(filter.clone(), except_id)).await.into_iter().sum()
     }
+}
+
+/// The result of [`parse`](crate::protocol::commands::parse).
+pub(super) type Incoming = Result<(&'static Command, Parsed), ParseError>;
+
+/// Returns an error line unless every member supports [`OpKind::Command`].
+fn require_generic_commands(context: &ConnectionContext) -> Result<(), String> {
+    let supported = context.handles.view.load().require_stored(Feature::Commands);
+    supported.map_err(|reason| format!("ERR this command is disabled until every member supports it: {reason}"))
 }
 
 #[doc(hidden)]

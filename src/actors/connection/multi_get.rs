@@ -3,6 +3,7 @@
 use actix::MailboxError;
 use bytes::Buf;
 
+use super::{Backlog, ConnectionContext, ConnectionState, local_reads};
 use crate::actors::router::{Batch, ClientOptions};
 use crate::base::counters::Counter;
 use crate::base::limits::{BATCH_REPLY_BYTES_MAX, REQUEST_TIMEOUT};
@@ -10,9 +11,6 @@ use crate::base::reply::{ReplyKind, STOPPING};
 use crate::protocol::request::{Gather, Request};
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::steps::{failed_read, mget_element};
-
-use super::execute::refuse;
-use super::{Backlog, ConnectionContext, ConnectionState, local_reads};
 
 const TOO_LARGE: &str = "BUSY the replies are too large, ask for fewer keys at a time, nothing was done";
 /// An `MGET` of up to this many keys is never split, because parts need a lock. It copies at most 2 MiB.
@@ -85,7 +83,7 @@ pub(super) async fn in_parts(
     while left.len() > 0 {
         backlog.set(held_bytes + replies.remaining());
         if backlog.exceeds_hard_limit() || replies.copied_bytes() > BATCH_REPLY_BYTES_MAX {
-            refuse(context, Counter::Busy, TOO_LARGE, left.len(), &mut replies);
+            context.refuse(Counter::Busy, TOO_LARGE, left.len(), &mut replies);
             break;
         }
         let requests: Vec<Request> = left.by_ref().take(entry.part_size.borrow().get()).collect();
@@ -96,7 +94,7 @@ pub(super) async fn in_parts(
                 entry.part_size.borrow_mut().adapt(count, part.remaining());
                 replies.append_all(part);
             }
-            Err(_) => refuse(context, Counter::Shutdown, STOPPING, count, &mut replies),
+            Err(_) => context.refuse(Counter::Shutdown, STOPPING, count, &mut replies),
         }
     }
     replies

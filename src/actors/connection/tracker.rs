@@ -6,16 +6,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use tokio::sync::Semaphore;
 
-use super::drain::Drain;
-use super::monitor::Monitors;
-use super::pause::PauseState;
-use super::reply_budget::ReplyBudget;
-use super::script_cache::ScriptCache;
-use super::tracking::Tracking;
-use super::waiters::BlockedClients;
+use super::flow::drain::Drain;
+use super::flow::pause::PauseState;
+use super::flow::reply_budget::ReplyBudget;
+use super::push::monitor::Monitors;
+use super::push::tracking::Tracking;
+use super::redis::script_cache::ScriptCache;
+use super::redis::waiters::BlockedClients;
 use crate::actors::runtime::blob_state::BlobState;
-use crate::base::limits::WATCHES_MAX;
-use crate::base::limits::{PEER_CONNECTIONS_MAX, UNDECIDED_CONNECTIONS_MAX};
+use crate::base::limits::{PEER_CONNECTIONS_MAX, UNDECIDED_CONNECTIONS_MAX, WATCHES_MAX};
 use crate::base::memory::NodeMemory;
 
 /// The role of the remote end.

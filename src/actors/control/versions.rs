@@ -9,7 +9,7 @@ use crate::actors::connection::handles::Handles;
 use crate::base::feature::Feature;
 use crate::base::hlc::Version;
 use crate::cluster::view::{PeerIx, View};
-use crate::storage::key_state::KeyState;
+use crate::storage::repair::key_state::KeyState;
 
 /// A replica that takes longer is reported as unreachable.
 const ANSWER_MAX: Duration = Duration::from_secs(1);

@@ -105,6 +105,3 @@ pub struct BrokerStats {
     /// Shard channels (`SSUBSCRIBE`) with subscribers.
     pub shard_channels: usize,
 }
-
-#[doc(hidden)]
-pub use crate::actors::deprecated::pubsub_messages::*;

@@ -211,6 +211,3 @@ pub struct Peek(pub Vec<Bytes>);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("values can't be fetched from disk now")]
 pub struct Unread;
-
-#[doc(hidden)]
-pub use crate::actors::deprecated::replication_messages::*;

@@ -17,7 +17,7 @@ use crate::base::limits::REQUEST_TIMEOUT;
 use crate::base::reply::Wire;
 use crate::protocol::commands::hash::expiry::purge_op;
 use crate::protocol::request::Request;
-use crate::storage::field_expiry::Cursor;
+use crate::storage::values::field_expiry::Cursor;
 
 /// The pauses after each step of a search, and after a search that has caught up.
 const STEP_PAUSE: Duration = Duration::from_millis(1);

@@ -13,7 +13,7 @@ use crate::actors::store::shards::Gone;
 use crate::protocol::jobs::decode;
 use crate::protocol::jobs::op::SystemOp;
 use crate::protocol::jobs::route::{self, Route};
-use crate::storage::finished_jobs::Policies;
+use crate::storage::jobs::finished::Policies;
 
 /// The pause between rounds grows with the number of routes, because each is read at `quorum`.
 const PAUSE_MIN: Duration = Duration::from_secs(1);

@@ -7,8 +7,8 @@ use bytes::Bytes;
 
 use crate::base::slot::Partition;
 use crate::protocol::jobs::route::Route;
+use crate::storage::events::observers::Role;
 use crate::storage::jobs::DuePolicy;
-use crate::storage::observers::Role;
 
 /// How overdue a job must be before a replica other than its coordinator claims it. This covers a coordinator that has
 /// stalled or has missed the job.

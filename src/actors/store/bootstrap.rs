@@ -8,7 +8,7 @@ use crate::base::entry::Body;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::View;
 use crate::disk::ColdStore;
-use crate::storage::demote::Offloaded;
+use crate::storage::repair::demote::Offloaded;
 
 /// The reply to requests that reach the store between the loss and the withdrawal of this node's claim.
 pub(super) const JOINING: &str = "NOQUORUM the node is joining an existing cluster, applied: no";

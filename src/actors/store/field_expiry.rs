@@ -4,8 +4,8 @@ use actix::prelude::*;
 
 use super::StoreActor;
 use super::jobs::role;
-use crate::storage::field_expiry::{Cursor, ExpiredFields};
-use crate::storage::observers::Role;
+use crate::storage::events::observers::Role;
+use crate::storage::values::field_expiry::{Cursor, ExpiredFields};
 
 /// Continues a search of the partitions that this node coordinates.
 #[derive(Message)]

@@ -10,7 +10,7 @@ use crate::base::slot::Partition;
 use crate::base::system_key::is_system;
 use crate::cluster::view::View;
 use crate::protocol::commands::generic;
-use crate::storage::watch_log::WatchLog;
+use crate::storage::events::watch_log::WatchLog;
 
 #[derive(Default)]
 pub(super) struct Invalidations {

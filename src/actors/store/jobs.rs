@@ -14,9 +14,9 @@ use crate::base::slot::Partition;
 use crate::cluster::view::View;
 use crate::protocol::jobs::list::{Position, Query};
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::storage::finished_jobs::Policies;
+use crate::storage::events::observers::Role;
+use crate::storage::jobs::finished::Policies;
 use crate::storage::jobs::{DueJob, DuePolicy, JobStats};
-use crate::storage::observers::Role;
 
 /// Wakes the scheduler once, for a job that is due before the given time.
 pub(super) struct Alarm(UnixMs, Arc<Notify>);

@@ -4,7 +4,7 @@ use actix::prelude::*;
 use bytes::Bytes;
 
 use super::StoreActor;
-use crate::storage::key_state::KeyState;
+use crate::storage::repair::key_state::KeyState;
 
 #[derive(Message)]
 #[rtype(result = "KeyState")]

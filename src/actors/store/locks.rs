@@ -22,7 +22,7 @@ use crate::protocol::commands::generic;
 use crate::protocol::locks::{Acquire, Capacity, KeyState};
 use crate::protocol::lua::script::is_script;
 use crate::storage::ValueCopy;
-use crate::storage::locks::{Claim, ClaimKind, LockTable, TICK_MS, Waiter};
+use crate::storage::concurrency::locks::{Claim, ClaimKind, LockTable, TICK_MS, Waiter};
 
 pub(super) const TICK: Duration = Duration::from_millis(TICK_MS);
 const WAITED_TOO_LONG: &str = "TIMEOUT a transaction held the key for too long, applied: no";

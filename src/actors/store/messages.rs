@@ -433,9 +433,6 @@ pub struct StoreStats {
     pub unsettled: PartitionSet,
 }
 
-#[doc(hidden)]
-pub use crate::actors::deprecated::store_messages::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

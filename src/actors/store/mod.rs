@@ -24,16 +24,14 @@ use crate::base::feature::Feature;
 use crate::base::hlc::Version;
 use crate::base::level::Level;
 use crate::base::limits::SYNC_BYTES_PER_FRAME;
-use crate::cluster::view::PeerIx;
-use crate::storage::waiters::WaitQueues;
-
 use crate::base::reply::{LATE, ReplyRef, ReplySink};
 use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;
-use crate::cluster::view::View;
+use crate::cluster::view::{PeerIx, View};
 use crate::disk::chunks::ChunkStore;
 use crate::protocol::native::Refusal;
 use crate::protocol::resp::encode::ReplyBuf;
+use crate::storage::concurrency::waiters::WaitQueues;
 use crate::storage::{Applied, Arena, KeyLocation, Leases, PREFETCH_BATCH, RecentRequests, Store};
 
 mod atomic;

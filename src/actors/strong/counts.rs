@@ -14,7 +14,7 @@ use crate::cluster::raft::TICK;
 use crate::cluster::raft::placement::wanted_nodes;
 use crate::protocol::keyspace::GroupId;
 use crate::protocol::strong::call::{GroupRequest, GroupResponse, ReplicaStatus};
-use crate::storage::key_state::KeyState;
+use crate::storage::repair::key_state::KeyState;
 use bytes::Bytes;
 
 impl Groups {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::prefetch::KeyLocation;
 use super::script::UndoLog;
 use super::transaction::ON_DISK;
 use super::{Target, error};
@@ -19,7 +20,6 @@ use crate::protocol::commands::{generic, restore};
 use crate::protocol::jobs::op::SystemOp;
 use crate::protocol::keyspace::IMMUTABLE;
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::storage::prefetch::KeyLocation;
 use crate::storage::store::Store;
 
 type OnChange<'a> = &'a mut dyn FnMut(&[u8], EntryRef<'_>);

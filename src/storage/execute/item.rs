@@ -22,9 +22,9 @@ use crate::base::reply::{ReplyRef, ReplySink};
 use crate::protocol::commands::store::WRONG_TYPE;
 use crate::protocol::dump;
 use crate::protocol::patch::Splice;
-use crate::storage::collections::collection_of;
-use crate::storage::packed::{ContentBody, PackedRef, Value};
 use crate::storage::store::{OutOfMemory, Store};
+use crate::storage::table::packed::{ContentBody, PackedRef, Value};
+use crate::storage::values::collections::collection_of;
 
 const MALFORMED: &str = "ERR malformed item options";
 

@@ -4,6 +4,7 @@
 mod causal;
 mod immutable;
 mod item;
+pub(super) mod prefetch;
 mod replay;
 mod script;
 mod steps;
@@ -11,6 +12,10 @@ mod transaction;
 
 use std::borrow::Cow;
 
+use self::prefetch::KeyLocation;
+use super::store::{OutOfMemory, Store};
+use super::table::entries::Key;
+use super::table::packed::{ContentBody, PackedRef, Value};
 use crate::base::counters::Counter;
 use crate::base::database::RESERVED_KEY;
 use crate::base::entry::{BodyRef, EntryRef};
@@ -20,17 +25,12 @@ use crate::base::metadata::ItemMetadata;
 use crate::base::op::{Expiry, Op, OpKind, RenameStep, SetReply, When, absolute};
 use crate::base::reply::{ReplyRef, ReplySink};
 use crate::base::system_key::is_system;
-use crate::protocol::commands::store::WRONG_TYPE;
-use crate::protocol::commands::store::send;
-use crate::protocol::commands::strings::Set;
-use crate::protocol::commands::{bits, conditions, expiry, generic, keys, numbers, objects, strings};
+use crate::protocol::commands::store::{WRONG_TYPE, send};
+use crate::protocol::commands::strings::{self, Set};
+use crate::protocol::commands::{bits, conditions, expiry, generic, keys, numbers, objects};
 use crate::protocol::lua;
 use crate::protocol::resp::writer::ReplyWriter;
 
-use super::entries::Key;
-use super::packed::{ContentBody, PackedRef, Value};
-use super::prefetch::KeyLocation;
-use super::store::{OutOfMemory, Store};
 pub(super) use script::Scripts;
 pub(super) use steps::Register;
 use transaction::KeyTransaction;

@@ -15,10 +15,10 @@ use crate::protocol::collection::Collection;
 use crate::protocol::commands::store::{Transaction, WRONG_TYPE};
 use crate::protocol::dump;
 use crate::protocol::steps::BITOP_TOO_LARGE;
-use crate::storage::bitop::combine;
-use crate::storage::collections::collection_of;
-use crate::storage::packed::Value;
 use crate::storage::store::{OutOfMemory, Store};
+use crate::storage::table::packed::Value;
+use crate::storage::values::bitop::combine;
+use crate::storage::values::collections::collection_of;
 
 /// The register that holds a value between the steps of a multi-key command.
 #[derive(Debug)]

@@ -19,9 +19,9 @@ use crate::protocol::commands::restore_part::IS_INCOMPLETE;
 use crate::protocol::commands::store::{Access, Metadata, NewValue, Stored, Transaction, WRONG_TYPE};
 use crate::protocol::delta::{Delta, DeltaChange};
 use crate::protocol::patch::{self, Splice};
-use crate::storage::collections::collection_of;
-use crate::storage::packed::{PackedRef, Slot, Value};
 use crate::storage::store::{OutOfMemory, Store};
+use crate::storage::table::packed::{PackedRef, Slot, Value};
+use crate::storage::values::collections::collection_of;
 
 /// A transaction that applies each write immediately and reports the new entry to `mutated`.
 pub(super) struct KeyTransaction<'a, M> {

@@ -12,8 +12,7 @@ use crate::base::encoding::Encoding;
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::op::{Expiry, ExpiryTime, Op, SetReply, When};
-use crate::base::reply::ReplyKind;
-use crate::base::reply::{ReplyRef, ReplySink, Wire};
+use crate::base::reply::{ReplyKind, ReplyRef, ReplySink, Wire};
 use crate::base::system_key::{self, Kind};
 use crate::protocol::backup::{ShardPage, ShardTask};
 use crate::protocol::commands::restore;
@@ -23,8 +22,8 @@ use crate::protocol::native::encode_payload;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::SnapshotCursor;
 use crate::storage::execute::OUT_OF_MEMORY;
-use crate::storage::packed::{ContentBody, Value};
-use crate::storage::transfer::is_well_formed;
+use crate::storage::repair::transfer::is_well_formed;
+use crate::storage::table::packed::{ContentBody, Value};
 
 const COPIES_MAX: usize = 4;
 /// Limits each byte string of a page.

@@ -17,8 +17,8 @@ use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::strong::call::{Call, EncodedReplies, GroupResponse, Task};
 use crate::protocol::strong::listing::KeysTask;
 use crate::protocol::strong::log::FinishedCall;
-use crate::storage::field_expiry::Cursor;
-use crate::storage::history::{BATCH_FULL, BYTES_MAX as HISTORY_BYTES_MAX};
+use crate::storage::keyspaces::history::{BATCH_FULL, BYTES_MAX as HISTORY_BYTES_MAX};
+use crate::storage::values::field_expiry::Cursor;
 use crate::storage::{KeyLocation, PREFETCH_BATCH};
 
 /// The replies to one call that are logged for a retry.

@@ -14,8 +14,8 @@ use crate::protocol::keyspace::GroupId;
 use crate::protocol::native::decode_payload;
 use crate::protocol::{base64, dump, export};
 use crate::storage::Store;
-use crate::storage::collections::collection_of;
-use crate::storage::packed::PackedRef;
+use crate::storage::table::packed::PackedRef;
+use crate::storage::values::collections::collection_of;
 
 /// A block ends once it has this many bytes or entries.
 const BLOCK_BYTES: usize = 1 << 20;

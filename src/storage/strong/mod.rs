@@ -3,6 +3,7 @@
 //! The leader executes commands and logs their effects. Followers apply the effects and never read the clock.
 
 mod backup;
+pub(super) mod batch_undo;
 pub(crate) mod events;
 mod execute;
 mod hooks;
@@ -10,10 +11,11 @@ pub(super) mod image;
 mod listing;
 mod memory;
 mod sessions;
+mod slow;
 mod undo;
 
 use self::sessions::Sessions;
-use super::waiters::WaitQueues;
+use super::concurrency::waiters::WaitQueues;
 use super::{SnapshotCursor, Store, StoreConfig};
 use crate::base::eviction::Eviction;
 use crate::base::hlc::{Hlc, UnixMs, Version};

@@ -1,9 +1,9 @@
 //! Begins and ends a leader's batches, and undoes those that will not commit.
 
 use super::StateMachine;
+use super::batch_undo::BatchUndo;
 use crate::base::hlc::UnixMs;
 use crate::base::id::RequestId;
-use crate::storage::undo::BatchUndo;
 
 /// A batch whose effects are in the data, but not yet committed.
 pub(super) struct Uncommitted {

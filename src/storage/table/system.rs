@@ -1,15 +1,15 @@
 //! Changes to a partition's system keys, which also maintain the job index.
 
 use super::Table;
+use super::digest::{Digest, stable_hash};
+use super::entries::Key;
+use super::job_index::JobIndex;
+use super::packed::{Packed, PackedRef};
+use super::segment::{Segment, Usage};
 use crate::base::database::{self, DATABASES};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::system_key::is_system;
 use crate::protocol::keyspace::Keyspaces;
-use crate::storage::digest::{Digest, stable_hash};
-use crate::storage::entries::Key;
-use crate::storage::job_index::JobIndex;
-use crate::storage::packed::{Packed, PackedRef};
-use crate::storage::segment::{Segment, Usage};
 
 /// Expired records are invisible at once. Removing them later lets one scan of a segment find many.
 const SWEEP_DELAY_MS: u64 = 5_000;

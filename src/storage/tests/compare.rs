@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::protocol::native::{SUM_BYTES, Scope, divergent_indices};
-use crate::storage::digest::stable_hash;
+use crate::storage::table::digest::stable_hash;
 
 /// The result and cost of a comparison.
 #[derive(Debug, Default)]

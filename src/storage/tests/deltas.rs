@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use super::super::collections::collection_of;
-use super::super::journal::PAGE_BYTES;
 use super::*;
 use crate::protocol::commands::{self, Context, Parsed};
 use crate::protocol::journal::Change;
 use crate::protocol::request::Request;
+use crate::storage::persistence::journal::PAGE_BYTES;
+use crate::storage::values::collections::collection_of;
 
 const KEYS: [&str; 6] = ["{a}s", "{b}s", "{a}l", "{b}l", "{a}h", "{b}h"];
 

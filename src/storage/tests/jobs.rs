@@ -11,8 +11,8 @@ use crate::protocol::jobs::hook::{self, EventKind, Hook};
 use crate::protocol::jobs::job::{self, Job, State};
 use crate::protocol::jobs::list::{Filter, Position, Query, Subject};
 use crate::protocol::jobs::op::SystemOp;
+use crate::storage::events::observers::Role;
 use crate::storage::jobs::DuePolicy;
-use crate::storage::observers::Role;
 
 const STATES: [State; 4] = [State::Scheduled, State::Running, State::Done, State::Dead];
 const ROUTES: [&str; 2] = ["r", "s"];

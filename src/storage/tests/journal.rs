@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::super::journal::PAGE_BYTES;
 use super::*;
 use crate::protocol::journal::Change;
+use crate::storage::persistence::journal::PAGE_BYTES;
 
 const KEYS: u8 = 12;
 

@@ -4,9 +4,10 @@ use std::rc::Rc;
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::{answer, enforce_output_limit, record_latency, schedule_flush, statistics};
-use crate::actors::connection::resp::{IoState, StreamDecoder, finish, wait_for_io};
-use crate::actors::connection::{ConnectionContext, ConnectionState, WaitState, drain, login, pause};
+use super::{answer, auth, enforce_output_limit, record_latency, schedule_flush, statistics};
+use crate::actors::connection::flow::{drain, pause};
+use crate::actors::connection::io::{IoState, StreamDecoder, finish, wait_for_io};
+use crate::actors::connection::{ConnectionContext, ConnectionState, WaitState, login};
 use crate::base::counters::Counter;
 use crate::base::database::is_reserved;
 use crate::net::Stream;
@@ -92,7 +93,7 @@ fn decode_batch(context: &ConnectionContext, entry: &ConnectionState, state: &mu
     while !state.has_deferred
         && let Some(mut command) = state.decoder.decode(&mut state.buf, now, needs_login)
     {
-        if !login::permits_memcached(context, entry, command.name, |user| access::binary_item(user, &command.action)) {
+        if !auth::permits_memcached(context, entry, command.name, |user| access::binary_item(user, &command.action)) {
             command.action = Action::Refuse(Status::DENIED);
         } else if matches!(&command.action, Action::Key(op) if is_reserved(&op.key)) {
             command.action = Action::Refuse(Status::RESERVED_KEY);

@@ -18,7 +18,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::members::{self, ask, change_rules, members, push};
 use super::values::{Position, newest, read_part};
-use crate::actors::connection::drain::inflight_ops;
+use crate::actors::connection::flow::drain::inflight_ops;
 use crate::actors::connection::handles::Handles;
 use crate::actors::control::jobs::error::{Error, Result};
 use crate::actors::router::CallGroup;
@@ -41,7 +41,7 @@ use crate::protocol::key_range::KeyRange;
 use crate::protocol::keyspace::{GroupId, Keyspace};
 use crate::protocol::native::encode_payload;
 use crate::protocol::strong::call::Task;
-use crate::storage::conversion::KeysToCopy;
+use crate::storage::keyspaces::conversion::KeysToCopy;
 
 /// Writes stop after a round that takes at most this long, or after this many rounds.
 const SHORT_ROUND: Duration = Duration::from_millis(200);

@@ -14,8 +14,7 @@ use crate::actors::connection::handles::Handles;
 use crate::actors::control::jobs::error::{Error, Result};
 use crate::actors::replication::CallPeer;
 use crate::actors::ring::ChangeRules;
-use crate::actors::store::GetKeyState;
-use crate::actors::store::SearchRange;
+use crate::actors::store::{GetKeyState, SearchRange};
 use crate::actors::strong::GroupClient;
 use crate::base::error::{RequestError, STOPPING};
 use crate::base::feature::Feature;
@@ -29,7 +28,7 @@ use crate::protocol::keyspace::{GroupId, Keyspace};
 use crate::protocol::native::frame::{self, Call};
 use crate::protocol::native::{Answer, Ask, Message, decode_payload, encode_payload};
 use crate::protocol::strong::call::Task;
-use crate::storage::key_state::KeyState;
+use crate::storage::repair::key_state::KeyState;
 use bytes::Bytes;
 
 const RETRY_DELAY: Duration = Duration::from_millis(25);

@@ -6,9 +6,9 @@ use bytes::Bytes;
 
 use crate::base::hlc::Version;
 use crate::storage::execute::Target;
-use crate::storage::journal::Checkpoint;
-use crate::storage::packed::Packed;
+use crate::storage::persistence::journal::Checkpoint;
 use crate::storage::store::Store;
+use crate::storage::table::packed::Packed;
 
 enum Saved {
     Value(Packed),

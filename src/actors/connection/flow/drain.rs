@@ -1,0 +1,116 @@
+//! Takes clients off a node that is about to stop. Stock clients reconnect after a closed connection but do not retry
+//! an error reply, so their requests are answered until the connection closes between two of them.
+//!
+//! Peers are served until the clients are gone. If they were refused earlier, they would choose another coordinator for
+//! keys that this node still coordinates for its own clients. Tested in `tests/integration/stock_clients.rs`.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use actix::prelude::*;
+use tokio::io::AsyncReadExt;
+use tokio::time::{sleep, timeout};
+
+use crate::actors::connection::handles::Handles;
+use crate::actors::connection::{ConnectionContext, ConnectionState, Connections, READ_BYTES_FIRST};
+use crate::actors::runtime::query::ask;
+use crate::base::limits::REQUEST_TIMEOUT;
+use crate::net::Stream;
+
+/// How long the node serves as usual after readiness has begun to fail.
+const NOTICE: Duration = Duration::from_millis(400);
+/// Longest wait for clients to finish a request, pipeline or transaction, and later to read their last replies.
+const CLOSE_MAX: Duration = Duration::from_millis(500);
+const POLL_EVERY: Duration = Duration::from_millis(10);
+/// A half-closed connection is dropped once its client has sent nothing for this long.
+const LINGER: Duration = Duration::from_millis(100);
+
+/// The progress of draining, up to the point at which `ConnectionTracker::stopping` is set.
+#[derive(Debug, Default)]
+pub(crate) struct Drain {
+    begun: AtomicBool,
+    closing: AtomicBool,
+    http_requests: Arc<()>,
+}
+
+impl Drain {
+    /// Returns true once the node has been asked to stop.
+    pub(crate) fn has_begun(&self) -> bool {
+        self.begun.load(Relaxed)
+    }
+
+    /// Returns true once connections close between requests.
+    pub(in crate::actors::connection) fn is_closing(&self) -> bool {
+        self.closing.load(Relaxed)
+    }
+
+    /// Counts an HTTP request as in flight until the result is dropped.
+    pub(crate) fn track_http_request(&self) -> Arc<()> {
+        self.http_requests.clone()
+    }
+}
+
+/// Drains the node's clients, then the requests of its peers. Takes at most `NOTICE + CLOSE_MAX + REQUEST_TIMEOUT`.
+pub(in crate::actors) async fn drain(handles: &Handles, close_listeners: impl FnOnce()) {
+    let tracker = &handles.census;
+    tracker.drain.begun.store(true, Relaxed);
+    sleep(NOTICE).await;
+    close_listeners();
+    tracker.drain.closing.store(true, Relaxed);
+    wait_for_clients(handles).await;
+    tracker.stopping.store(true, Relaxed);
+    let finished = async {
+        while inflight_ops(handles).await > 0 {
+            sleep(POLL_EVERY).await;
+        }
+        wait_for_clients(handles).await;
+    };
+    let _ = timeout(REQUEST_TIMEOUT, finished).await;
+}
+
+async fn wait_for_clients(handles: &Handles) {
+    let actors = handles.connections.get().map_or(&[][..], Vec::as_slice);
+    let gone = async {
+        while ask(actors, || WakeClients).await.iter().any(|open| *open > 0)
+            || Arc::strong_count(&handles.census.drain.http_requests) > 1
+        {
+            sleep(POLL_EVERY).await;
+        }
+    };
+    let _ = timeout(CLOSE_MAX, gone).await;
+}
+
+/// Makes RESP and memcached connections check whether they should close. Returns how many are open.
+#[derive(Message)]
+#[rtype(result = "usize")]
+struct WakeClients;
+
+impl Handler<WakeClients> for Connections {
+    type Result = usize;
+
+    fn handle(&mut self, _: WakeClients, _: &mut Self::Context) -> usize {
+        let clients = self.context.clients.borrow();
+        clients.values().for_each(|entry| entry.wake());
+        clients.values().filter(|entry| entry.is_stock_client()).count()
+    }
+}
+
+/// Returns true if the connection must close instead of starting another request. Native clients get `SHUTDOWN`
+/// instead, which they retry on another node.
+pub(in crate::actors::connection) fn must_close(context: &ConnectionContext, entry: &ConnectionState) -> bool {
+    context.is_stopping() && entry.is_stock_client()
+}
+
+/// Discards input after the last reply, at the longest until the node stops. Closing a socket with unread input resets
+/// the connection, which can destroy replies that the client has not received yet.
+pub(in crate::actors::connection) async fn linger(stream: &mut Stream) {
+    let mut discarded = vec![0; READ_BYTES_FIRST];
+    while let Ok(Ok(1..)) = timeout(LINGER, stream.read(&mut discarded)).await {}
+}
+
+/// Returns the number of client operations in flight.
+pub(in crate::actors) async fn inflight_ops(handles: &Handles) -> usize {
+    let actors = handles.connections.get().map_or(&[][..], Vec::as_slice);
+    ask(actors, || crate::actors::connection::AskStats).await.iter().map(|stats| stats.inflight_ops).sum()
+}

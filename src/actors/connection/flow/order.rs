@@ -1,0 +1,27 @@
+//! A connection's pipeline order.
+
+use bytes::Bytes;
+
+use crate::actors::connection::ConnectionState;
+use crate::actors::router::ClientOptions;
+use crate::config::PipelineOrder;
+use crate::protocol::commands::ErrorText;
+use crate::protocol::resp::value::Value;
+
+/// The options for the connection's next batch.
+#[inline]
+pub(in crate::actors::connection) fn options(entry: &ConnectionState, names_level: bool) -> ClientOptions {
+    ClientOptions { names_level, is_strict: entry.order.get() == PipelineOrder::Strict, holder: None }
+}
+
+/// `TRELLIS ORDER [RELAXED|STRICT]`
+pub(in crate::actors::connection) fn show_or_set(entry: &ConnectionState, args: &[Bytes]) -> Result<Value, ErrorText> {
+    match args {
+        [] => Ok(Value::bulk(entry.order.get().name())),
+        [name] => {
+            entry.order.set(PipelineOrder::parse(name).ok_or("ERR ORDER must be relaxed or strict")?);
+            Ok(Value::OK)
+        }
+        _ => Err("ERR wrong number of arguments for 'trellis|order' command".into()),
+    }
+}

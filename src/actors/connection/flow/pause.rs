@@ -1,0 +1,187 @@
+//! Delays client commands during `CLIENT PAUSE` and at startup. A pause applies to all clients of the node, but not to
+//! peers.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::actors::connection::ConnectionContext;
+use crate::actors::connection::handles::Handles;
+use crate::base::counters::Counter;
+use crate::base::hlc::UnixMs;
+use crate::cluster::view::View;
+use crate::protocol::resp::control::Pause;
+
+/// Maximum pause in milliseconds, so that a forgotten pause eventually ends.
+pub(super) const PAUSE_MS_MAX: u64 = 60 * 60 * 1000;
+
+/// Node-wide pause state, checked before commands are executed.
+#[derive(Debug, Default)]
+pub(in crate::actors::connection) struct PauseState {
+    /// End of the pause in Unix milliseconds, or 0. The two fields need not change atomically: a race only shifts the
+    /// pause slightly for one command.
+    until: AtomicU64,
+    everything: AtomicBool,
+}
+
+impl PauseState {
+    /// Starts a pause. As in Redis, an existing pause can only get longer or stricter. Returns the requested end time.
+    pub(in crate::actors::connection) fn begin(&self, pause: Pause, now: UnixMs) -> UnixMs {
+        if !pause.writes_only {
+            self.everything.store(true, Ordering::Relaxed);
+        }
+        let until = now.saturating_add(pause.timeout_ms.min(PAUSE_MS_MAX));
+        self.until.fetch_max(until, Ordering::Relaxed);
+        until
+    }
+
+    /// Ends the pause if its end time is still `until`. An extended pause continues.
+    fn end_if_unchanged(&self, until: UnixMs) {
+        if self.until.compare_exchange(until, 0, Ordering::Relaxed, Ordering::Relaxed).is_ok() {
+            self.everything.store(false, Ordering::Relaxed);
+        }
+    }
+
+    /// Ends any pause.
+    pub(in crate::actors::connection) fn end(&self) {
+        self.until.store(0, Ordering::Relaxed);
+        self.everything.store(false, Ordering::Relaxed);
+    }
+
+    /// Returns true if a pause may be active. This fast path avoids reading the clock.
+    pub(in crate::actors::connection) fn is_set(&self) -> bool {
+        self.until.load(Ordering::Relaxed) != 0
+    }
+
+    /// Returns true if a command must wait. `writes` says whether it is a write.
+    pub(in crate::actors::connection) fn blocks(&self, writes: bool, now: UnixMs) -> bool {
+        let until = self.until.load(Ordering::Relaxed);
+        if until != 0 && until <= now {
+            self.end_if_unchanged(until);
+        }
+        now < until && (writes || self.everything.load(Ordering::Relaxed))
+    }
+}
+
+/// The error for a request whose deadline passes during a pause.
+const PAUSE_TIMEOUT: &str = "TIMEOUT clients are paused (CLIENT PAUSE), applied: no";
+/// Interval at which a delayed command rechecks the pause.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Returns true if a command must wait. `writes` says whether it is a write.
+pub(in crate::actors::connection) fn blocks(context: &ConnectionContext, writes: bool) -> bool {
+    context.handles.census.pause_state.blocks(writes, context.now())
+}
+
+impl Handles {
+    /// Returns true if a client's request must wait. `writes` says whether it is a write.
+    pub(crate) fn is_paused(&self, writes: bool) -> bool {
+        self.census.pause_state.blocks(writes, self.clock.unix_ms())
+    }
+
+    /// Pauses this node's clients, or only their writes. Returns the time to pass to [`Self::resume_clients`].
+    pub(crate) fn pause_clients(&self, duration: Duration, writes_only: bool) -> UnixMs {
+        self.census
+            .pause_state
+            .begin(Pause { timeout_ms: duration.as_millis() as u64, writes_only }, self.clock.unix_ms())
+    }
+
+    /// Ends a pause early, unless another has extended it.
+    pub(crate) fn resume_clients(&self, paused_until: UnixMs) {
+        self.census.pause_state.end_if_unchanged(paused_until);
+    }
+}
+
+/// Waits until the pause no longer applies or the node stops.
+pub(in crate::actors::connection) async fn wait_out(context: &ConnectionContext, writes: bool) {
+    while blocks(context, writes) && !context.is_stopping() {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Like [`wait_out`], with a deadline.
+///
+/// # Errors
+/// Returns [`PAUSE_TIMEOUT`] if the deadline passes. Nothing is applied.
+pub(in crate::actors::connection) async fn wait_out_until(
+    context: &ConnectionContext,
+    writes: bool,
+    deadline: Instant,
+) -> Result<(), &'static str> {
+    // Avoid creating a timer when there is no pause.
+    if !context.handles.census.pause_state.is_set() {
+        return Ok(());
+    }
+    tokio::time::timeout_at(deadline, wait_out(context, writes)).await.map_err(|_| {
+        context.count(Counter::Timeout);
+        PAUSE_TIMEOUT
+    })
+}
+
+/// Maximum startup delay for clients, many times the usual time to contact peers. The node then serves without them.
+const STARTUP_PAUSE_MAX: Duration = Duration::from_secs(2);
+/// How much longer clients wait for members that may be down. Pub/sub needs all members, not just one for each key.
+const REMAINING_MEMBERS_MAX: Duration = Duration::from_millis(300);
+/// Interval between checks for reachable peers at startup.
+const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Pauses clients at startup until the node reaches a replica of every partition. Otherwise reads would miss existing
+/// keys and writes would go to the wrong node.
+pub fn pause_until_connected(handles: &Handles) {
+    let until = handles.pause_clients(STARTUP_PAUSE_MAX, false);
+    let (view, tracker) = (handles.view.clone(), handles.census.clone());
+    actix::spawn(async move {
+        let wait_for = async |condition: fn(&View) -> bool| {
+            while !condition(&view.load()) {
+                tokio::time::sleep(STARTUP_POLL_INTERVAL).await;
+            }
+        };
+        let _ = tokio::time::timeout(STARTUP_PAUSE_MAX, wait_for(View::reaches_all)).await;
+        let all_alive = wait_for(|view| view.current_members().all(|(peer, _)| view.is_alive(peer)));
+        let _ = tokio::time::timeout(REMAINING_MEMBERS_MAX, all_alive).await;
+        tracker.pause_state.end_if_unchanged(until);
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn write_pause_allows_reads_and_expires() {
+        let state = PauseState::default();
+        assert!(!state.is_set() && !state.blocks(true, 0));
+        state.begin(Pause { timeout_ms: 10, writes_only: true }, 100);
+        assert!(state.blocks(true, 109) && !state.blocks(false, 109));
+        assert!(state.is_set() && !state.blocks(true, 110) && !state.is_set());
+    }
+
+    #[test]
+    fn a_second_pause_makes_the_first_no_shorter_and_no_milder() {
+        let state = PauseState::default();
+        state.begin(Pause { timeout_ms: 10, writes_only: false }, 100);
+        state.begin(Pause { timeout_ms: 5, writes_only: true }, 100);
+        assert!(state.blocks(false, 109));
+        state.end();
+        assert!(!state.blocks(true, 101));
+    }
+
+    #[test]
+    fn ending_the_original_pause_keeps_its_extension() {
+        let state = PauseState::default();
+        let until = state.begin(Pause { timeout_ms: 10, writes_only: false }, 100);
+        state.begin(Pause { timeout_ms: 50, writes_only: true }, 100);
+        state.end_if_unchanged(until);
+        assert!(state.blocks(true, 120));
+        state.end_if_unchanged(150);
+        assert!(!state.is_set());
+    }
+
+    #[test]
+    fn the_longest_pause_is_bounded() {
+        let state = PauseState::default();
+        state.begin(Pause { timeout_ms: u64::MAX, writes_only: false }, 100);
+        assert!(state.blocks(false, 99 + PAUSE_MS_MAX) && !state.blocks(false, 100 + PAUSE_MS_MAX));
+    }
+}

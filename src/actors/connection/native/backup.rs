@@ -1,0 +1,62 @@
+//! Authorizes and audits the requests that save and restore routes, jobs, hooks and strong data.
+
+use serde_json::{Value as Json, json};
+
+use crate::actors::connection::{ConnectionContext, ConnectionState};
+use crate::base::counters::Counter;
+use crate::base::user::{Right, User};
+use crate::protocol::backup::{ReadPart, Request, ShardTask};
+use crate::protocol::native::{Answer, decode_payload};
+
+/// An HTTP status and a JSON body.
+type Response = (u16, Json);
+
+pub(in crate::actors::connection) async fn answer(
+    context: &ConnectionContext,
+    entry: &ConnectionState,
+    request: &[u8],
+    reply: &impl Fn(Answer<'_>),
+) {
+    let (status, body) = serve(context, entry, request).await.unwrap_or_else(|refusal| refusal);
+    reply(Answer::Admin { status, body: body.to_string().as_bytes() });
+}
+
+async fn serve(context: &ConnectionContext, entry: &ConnectionState, request: &[u8]) -> Result<Response, Response> {
+    let invalid = || error(400, "invalid backup request");
+    if let Some(request) = request.strip_prefix(ReadPart::PREFIX) {
+        let request: ReadPart = decode_payload(request).map_err(|_| invalid())?;
+        authorize(context, entry, request.position.is_none().then_some("backup"))?;
+        return Ok(context.handles.backup_part(request).await);
+    }
+    let request = Request::decode(request).ok_or_else(invalid)?;
+    let action = match request {
+        Request::Shard(_, ShardTask::Read { page: 1.., .. }) => None,
+        Request::Read(..) | Request::Shard(_, ShardTask::Read { .. }) => Some("backup"),
+        Request::Write { .. } | Request::Shard(..) => Some("restore"),
+    };
+    authorize(context, entry, action)?;
+    Ok(context.handles.backup(request).await)
+}
+
+fn error(status: u16, message: &str) -> Response {
+    (status, json!({ "error": { "message": message } }))
+}
+
+/// Requires an admin, and audits the action unless it is `None`.
+fn authorize(
+    context: &ConnectionContext,
+    entry: &ConnectionState,
+    action: Option<&'static str>,
+) -> Result<(), Response> {
+    let session = entry.session.borrow();
+    let login = session.login();
+    let is_admin = |user: &User| user.needs(Right::Admin).and(user.needs_all_keys()).is_ok();
+    if login.needs_auth() || login.user().is_some_and(|user| !is_admin(user)) {
+        context.count(Counter::Denied);
+        return Err(error(403, "they need an admin with access to all keys"));
+    }
+    if let (Some(authenticator), Some(action)) = (&context.handles.identity.guard, action) {
+        authenticator.audit_action(session.address(), login.name(), action);
+    }
+    Ok(())
+}

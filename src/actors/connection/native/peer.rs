@@ -1,0 +1,610 @@
+//! Dispatches native protocol frames to their handlers and queues the responses.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::{Buf, Bytes};
+use futures_util::future::join_all;
+use tokio::task::spawn_local;
+
+use super::repair::{self, NOT_PARTITIONS, partitions};
+use super::response_queue::{InFlightFrame, ResponseQueue};
+use super::{auth, direct, frame_limits};
+use crate::actors::connection::push::pubsub;
+use crate::actors::connection::redis::execute;
+use crate::actors::connection::{ConnectionContext, ConnectionState};
+use crate::actors::repair::{AskBacklog, CommitWatermark, ProposeWatermark};
+use crate::actors::ring::Exchange;
+use crate::actors::router::PeerBatch;
+use crate::actors::runtime::admission::Permit;
+use crate::actors::store::shards::Gone;
+use crate::actors::store::{self, Held, KeyQuery};
+use crate::base::counters::Counter;
+use crate::base::database::DATABASES;
+use crate::base::entry::{Body, Entry as Stored};
+use crate::base::feature::Feature;
+use crate::base::hlc::Version;
+use crate::base::id::RequestId;
+use crate::base::level::Level;
+use crate::base::limits::REQUEST_TIMEOUT;
+use crate::base::op::{Op, OpKind};
+use crate::base::reply::{BUSY, ReplyRef, ReplySink, STOPPING, Wire};
+use crate::base::slot::Partition;
+use crate::cluster::features::NEEDS_FORMAT_4;
+use crate::cluster::partition_set::{PARTITION_SET_BYTES, PartitionSet};
+use crate::cluster::quorum_read::abbreviate;
+use crate::protocol::locks::HOLDER_MARKER;
+use crate::protocol::native::frame::{self, FrameError};
+use crate::protocol::native::{
+    Answer, Ask, CATCHING_UP, CachedReply, Forward, Holding, Key, Message, Misdirected, Page, QuorumReadKey, Replies,
+};
+use crate::protocol::resp::Args;
+use crate::protocol::resp::encode::ReplyBuf;
+use crate::protocol::{backup, blob_request, jobs};
+
+/// Decodes a frame and starts handling it.
+///
+/// # Errors
+/// Returns [`FrameError`] if the frame is malformed or not allowed from this sender. Nothing is applied.
+pub(super) fn handle_frame(
+    context: &Rc<ConnectionContext>,
+    entry: &Rc<ConnectionState>,
+    payload: Bytes,
+    answers: &Rc<ResponseQueue>,
+) -> Result<(), FrameError> {
+    if let Some(decoded) = frame::decode_lock(&payload) {
+        if !entry.is_peer() || !entry.is_member.get() {
+            return Err(FrameError::PeersOnly);
+        }
+        return decoded.map(|(id, request)| super::locks::serve(context, id, request, answers.begin(0)));
+    }
+    let (context, message) = (context.clone(), frame::decode(&payload)?);
+    // Requests that wait for other nodes are bounded by permits instead. They must not block reading those nodes'
+    // frames.
+    let work = answers.begin(if matches!(message, Message::Replicate { .. }) { payload.len() } else { 0 });
+    if !entry.is_member.get()
+        && let Some(text) = auth::frame_is_denied(&context, entry, &message)?
+    {
+        return refuse(&work, &message, &text);
+    }
+    match message {
+        Message::Replicate { .. }
+        | Message::Ask { ask: Ask::Raft(_) | Ask::Group(_) | Ask::Rules(_) | Ask::Blob(_), .. }
+            if !entry.is_peer() =>
+        {
+            return Err(FrameError::PeersOnly);
+        }
+        Message::Forward { ref forward, .. } | Message::Relay { ref forward, .. }
+            if !entry.is_peer()
+                && (forward.together || forward.ops.iter().any(|(_, op)| matches!(op.act, OpKind::System { .. }))) =>
+        {
+            return Err(FrameError::PeersOnly);
+        }
+        Message::Forward { id, start_by, ref forward } | Message::Relay { id, start_by, ref forward } => {
+            if forward.ops.len() > frame_limits::FORWARD_OPS_MAX {
+                return Err(FrameError::Malformed("too many operations".into()));
+            }
+            let writes: Vec<bool> = forward.ops.iter().map(|(_, op)| op.act.writes()).collect();
+            let (mut batch, bytes) = peer_batch(&context, entry, &payload, forward);
+            let left = Duration::from_millis(start_by.saturating_sub(context.now()));
+            batch.anywhere = matches!(message, Message::Relay { .. });
+            batch.start_by = Some(context.handles.clock.monotonic() + left);
+            let is_peer = entry.is_peer();
+            spawn_local(async move {
+                let result = coordinate(&context, is_peer, batch, bytes).await;
+                let limit = |all| frame_limits::replies(all, &writes, frame_limits::REPLIES_BYTES_MAX);
+                send_forwarded(&work, id, result.map(limit));
+            });
+        }
+        Message::Replicate { sequence, records } => super::replica::merge(context, &payload, sequence, &records, work)?,
+        Message::Ask { ask: Ask::Raft(message), id } => {
+            super::groups::deliver(&context.handles, message)?;
+            if id != 0 {
+                send(&work, &Message::Answer { id, answer: Answer::Done });
+            }
+        }
+        Message::Ask { ask: Ask::Ping, id } => send(&work, &Message::Answer { id, answer: Answer::Pong }),
+        Message::Ask { id, ask } => {
+            let Ok(permit) = admit(&context, entry, &ask, payload.len()) else {
+                context.count(Counter::Busy);
+                send(&work, &Message::Answer { id, answer: Answer::Failed(BUSY) });
+                return Ok(());
+            };
+            let entry = entry.clone();
+            spawn_local(async move {
+                let _permit = permit;
+                let Ok(Message::Ask { ask, .. }) = frame::decode(&payload) else { unreachable!("decoded above") };
+                answer(&context, &entry, id, ask, &payload, &work).await;
+            });
+        }
+        _ => return Err(FrameError::Malformed("unexpected frame type".into())),
+    }
+    Ok(())
+}
+
+/// Rejects a request with the error `text`.
+fn refuse(work: &InFlightFrame, message: &Message<'_>, text: &str) -> Result<(), FrameError> {
+    match message {
+        Message::Forward { id, forward, .. } | Message::Relay { id, forward, .. } => {
+            send_forwarded(work, *id, Ok(errors(text, forward.ops.len(), forward.wire)));
+        }
+        Message::Ask { id, .. } => send(work, &Message::Answer { id: *id, answer: Answer::Failed(text) }),
+        _ => return Err(FrameError::PeersOnly),
+    }
+    Ok(())
+}
+
+fn errors(text: &str, count: usize, wire: Wire) -> ReplyBuf {
+    let mut errors = ReplyBuf::new(wire);
+    (0..count).for_each(|_| errors.reply(ReplyRef::Error(text.to_owned().into())));
+    errors
+}
+
+/// Admission control rejected a query.
+struct Busy;
+
+/// Acquires an admission permit if the query needs one.
+fn admit(
+    context: &ConnectionContext,
+    entry: &ConnectionState,
+    ask: &Ask<'_>,
+    bytes: usize,
+) -> Result<Option<Permit>, Busy> {
+    let keys = match ask {
+        Ask::Admin(request) if request.starts_with(blob_request::PREFIX) => 1,
+        // Liveness, membership and admin queries must work under any load. A command acquires its own permit.
+        Ask::Ping | Ask::Membership(_) | Ask::Routes(_) | Ask::Interest(_) | Ask::Admin(_) | Ask::Command { .. } => {
+            return Ok(None);
+        }
+        // A refusal would leave two nodes with a write token. Each store has few of these requests in flight.
+        Ask::Release(_) if entry.is_peer() => return Ok(None),
+        Ask::Entries(keys) => keys.len(),
+        Ask::Survey { keys, .. } => keys.len(),
+        _ => 1,
+    };
+    let room = if entry.is_peer() { &context.query_admission } else { &context.admission };
+    room.admit(keys, bytes).map(Some).ok_or(Busy)
+}
+
+fn send(work: &InFlightFrame, message: &Message<'_>) {
+    match (frame::try_to_bytes(message), message) {
+        (Ok(frame), _) => work.send(frame),
+        (Err(_), Message::Answer { id, .. }) => {
+            work.send(frame::to_bytes(&Message::Answer { id: *id, answer: TOO_LARGE }));
+        }
+        // Forwarded replies are already limited to one frame. An oversized acknowledgement is dropped as if lost.
+        (Err(_), _) => {}
+    }
+}
+
+/// Caps the sender's timeout at the client request timeout, which bounds how long the permit is held.
+fn capped_timeout(timeout_ms: u32) -> Duration {
+    Duration::from_millis(u64::from(timeout_ms)).min(REQUEST_TIMEOUT)
+}
+
+fn peer_batch(
+    context: &ConnectionContext,
+    entry: &ConnectionState,
+    payload: &Bytes,
+    forward: &Forward<'_>,
+) -> (PeerBatch, usize) {
+    let mut ops = Vec::with_capacity(forward.ops.len());
+    let mut requests = Vec::with_capacity(forward.ops.len());
+    let router = auth::router_of(entry, forward.router);
+    for (sequence, op) in &forward.ops {
+        let (key, value) = (frame::lend(payload, op.key), frame::lend(payload, op.value));
+        ops.push(Op { key, act: op.act, value });
+        requests.push((*sequence != 0).then_some(RequestId { router, sequence: *sequence }));
+    }
+    if let Some(&(sequence, _)) = forward.ops.last().filter(|(_, op)| *op == HOLDER_MARKER) {
+        ops.pop();
+        requests[ops.len()] = Some(RequestId { router: forward.router, sequence });
+    }
+    let deadline = context.handles.clock.monotonic() + capped_timeout(forward.timeout_ms);
+    let batch = PeerBatch {
+        ops,
+        requests,
+        together: forward.together,
+        retry: forward.retry,
+        begun_ms: forward.begun_ms,
+        wire: forward.wire,
+        level: forward.level,
+        deadline,
+        start_by: None,
+        anywhere: false,
+    };
+    (batch, payload.len())
+}
+
+async fn coordinate(
+    context: &Rc<ConnectionContext>,
+    is_peer: bool,
+    batch: PeerBatch,
+    bytes: usize,
+) -> Result<ReplyBuf, Misdirected> {
+    let (count, wire) = (batch.ops.len(), batch.wire);
+    let refused = |text: &str| Ok(errors(text, count, wire));
+    if count == 0 {
+        return Ok(ReplyBuf::new(wire));
+    }
+    // Wait for a pause to end before acquiring a permit, so that paused clients do not block others.
+    if !is_peer && let Err(text) = direct::admit(context, &batch.ops, batch.deadline).await {
+        return refused(&text);
+    }
+    if context.is_stopping() {
+        // Make the sender try another replica instead of waiting for this node.
+        return Err(Misdirected { epoch: 0 });
+    } else if is_peer && !context.handles.view.load().keyspaces.are_leaderless(&batch.ops) {
+        // A higher epoch makes the sender exchange rules with this node and route again.
+        return Err(Misdirected { epoch: u64::MAX });
+    }
+    let room = if is_peer { &context.peer_admission } else { &context.admission };
+    // Refusing a part of a commit would leave its transaction half done. The driver has admitted the whole.
+    let is_commit = batch.requests.len() > count && batch.ops.iter().any(|op| op.act.writes());
+    let permit = room.admit(count, bytes);
+    if permit.is_none() && !is_commit {
+        context.count(Counter::Busy);
+        return refused(BUSY);
+    }
+    context.router.coordinate(batch).await
+}
+
+fn send_forwarded(work: &InFlightFrame, id: u64, result: Result<ReplyBuf, Misdirected>) {
+    let (marks, bytes) = match result {
+        Ok(replies) => replies.into_encoded(),
+        Err(misdirected) => return send(work, &Message::Forwarded { id, result: Err(misdirected) }),
+    };
+
+    send(work, &Message::Forwarded { id, result: Ok(Replies { marks, bytes: &bytes }) });
+}
+
+const TOO_LARGE: Answer<'static> = Answer::Failed("ERR the answer is too large for one frame, applied: unknown");
+
+async fn answer(
+    context: &Rc<ConnectionContext>,
+    entry: &Rc<ConnectionState>,
+    id: u64,
+    ask: Ask<'_>,
+    payload: &Bytes,
+    work: &InFlightFrame,
+) {
+    let reply = |answer: Answer<'_>| send(work, &Message::Answer { id, answer });
+    let handles = &context.handles;
+    match ask {
+        Ask::Ping => reply(Answer::Pong),
+        Ask::Membership(theirs) => match handles.ring.send(Exchange(theirs.to_vec())).await {
+            Ok(ours) if ours.is_empty() => send(work, &Message::Refused { reason: NEEDS_FORMAT_4 }),
+            Ok(ours) => reply(Answer::Membership(&ours)),
+            Err(_) => reply(Answer::Failed(STOPPING)),
+        },
+        Ask::Entries(keys) => entries(context, &keys, payload, &reply).await,
+        Ask::Survey { ballot, keys, requests } => {
+            match serve_quorum_read(context, payload, (ballot, &keys), &requests).await {
+                Ok(read) => reply(quorum_answer(context, &keys, &requests, &read)),
+                Err(Gone) => reply(Answer::Failed(STOPPING)),
+            }
+        }
+        Ask::Command { level, args } => {
+            let args = args.into_iter().map(|Key(arg)| frame::share(payload, arg)).collect();
+            let replies = command(context, entry, level, args).await;
+            reply(Answer::Reply(&replies));
+        }
+        Ask::Script(request) => crate::actors::connection::redis::scripts::answer(context, entry, request, &reply),
+        Ask::Group(request) => super::groups::answer(handles, request, &reply).await,
+        Ask::Rules(request) => super::groups::answer_rules(handles, request, &reply).await,
+        Ask::Blob(request) => reply(Answer::Reply(&handles.blobs().answer_peer(request).await)),
+        Ask::Jobs(query) => list_jobs(context, query, &reply).await,
+        Ask::Waiters(message) if entry.is_peer() => {
+            reply(crate::actors::connection::redis::waiters::answer(handles, message))
+        }
+        Ask::Watch(poll) => poll_watch(context, poll, &reply).await,
+        Ask::Admin(request) if request.starts_with(backup::PREFIX) || request.starts_with(backup::ReadPart::PREFIX) => {
+            super::backup::answer(context, entry, request, &reply).await;
+        }
+        Ask::Backlog(node) => backlog(context, node, &reply).await,
+        Ask::Routes(known) => direct::routes(&handles.view.load(), &handles.settings, known, &reply),
+        Ask::Admin(path) => admin(context, entry, path, &reply).await,
+        Ask::Interest(_) | Ask::Publish(_) | Ask::Channels { .. } | Ask::Subscribers { .. } => {
+            pubsub::answer(context, entry, ask, payload, &reply).await;
+        }
+        Ask::Settles { .. } | Ask::Settle { .. } => handle_gc_watermark(context, ask, &reply).await,
+        Ask::Roots(_)
+        | Ask::Digests(_)
+        | Ask::Sums(_)
+        | Ask::Prints(_)
+        | Ask::Slice { .. }
+        | Ask::Discard { .. }
+        | Ask::CheckClock(_)
+        | Ask::Reads(_)
+        | Ask::Chunk(_)
+        | Ask::Release(_)
+        | Ask::Delivered(_)
+        | Ask::Ages { .. } => {
+            repair::answer(context, entry, ask, payload, &reply).await;
+        }
+        about_keys => about(context, about_keys, payload, &reply).await,
+    }
+}
+
+/// Replies with the entries that differ from the asker's versions.
+async fn entries(
+    context: &ConnectionContext,
+    keys: &[(Key<'_>, Version)],
+    payload: &Bytes,
+    reply: &impl Fn(Answer<'_>),
+) {
+    let have: Vec<Version> = keys.iter().map(|(_, have)| *have).collect();
+    let key = |(Key(key), _): &(Key<'_>, Version)| frame::share(payload, key);
+    match context.handles.local.peek(keys.iter().map(key).collect()).await {
+        Ok(Ok(held)) => {
+            let mut holdings: Vec<_> = have.iter().zip(&held).map(holding).collect();
+            holdings.truncate(frame_limits::page(&holdings, frame_limits::ENTRIES_BYTES_TARGET));
+            reply(Answer::Entries(holdings));
+        }
+        Ok(Err(store::Unread)) => reply(Answer::Failed("ERR values can't be fetched from disk now")),
+        Err(Gone) => reply(Answer::Failed(STOPPING)),
+    }
+}
+
+async fn admin(context: &ConnectionContext, entry: &ConnectionState, path: &[u8], reply: &impl Fn(Answer<'_>)) {
+    let user = entry.session.borrow().login().user().cloned();
+    if path.starts_with(blob_request::PREFIX) {
+        return super::blob_requests::answer(context, entry, path, reply).await;
+    }
+    let (status, body) = match path.strip_prefix(b"GET v1/watch") {
+        Some([b'?', query @ ..] | query @ []) => context.handles.watch_batch(user, query).await,
+        _ => context.handles.admin_as(user.as_deref(), path).await,
+    };
+    reply(Answer::Admin { status, body: body.as_bytes() });
+}
+
+async fn list_jobs(context: &ConnectionContext, query: &[u8], reply: &impl Fn(Answer<'_>)) {
+    let Some(query) = jobs::decode(query) else { return reply(Answer::Failed("ERR invalid job query")) };
+    match context.handles.local.list_jobs(&query).await {
+        Ok(page) => reply(Answer::Reply(&jobs::encode(&page))),
+        Err(Gone) => reply(Answer::Failed(STOPPING)),
+    }
+}
+
+async fn poll_watch(context: &ConnectionContext, poll: &[u8], reply: &impl Fn(Answer<'_>)) {
+    let Some(poll) = jobs::decode(poll) else { return reply(Answer::Failed("ERR invalid watch poll")) };
+    match context.handles.local.poll_watch(&poll).await {
+        Ok(pages) => reply(Answer::Reply(&jobs::encode(&pages))),
+        Err(Gone) => reply(Answer::Failed(STOPPING)),
+    }
+}
+
+/// Tells a member which writes it has missed.
+async fn backlog(context: &ConnectionContext, node: &str, reply: &impl Fn(Answer<'_>)) {
+    let peer = node.parse().ok().and_then(|id| context.handles.view.load().find(&id).map(|(peer, _)| peer));
+    let Some(peer) = peer else { return reply(Answer::Failed("ERR unknown member")) };
+    match context.handles.sync.send(AskBacklog(peer)).await {
+        Ok(found) => {
+            reply(Answer::Backlog { missed: &found.missed.to_bytes(), drained: found.drained, behind: found.behind })
+        }
+        Err(_) => reply(Answer::Failed(STOPPING)),
+    }
+}
+
+/// Handles queries and updates of the GC watermark.
+async fn handle_gc_watermark(context: &ConnectionContext, ask: Ask<'_>, reply: &impl Fn(Answer<'_>)) {
+    let sync = &context.handles.sync;
+    match ask {
+        Ask::Settles { partitions, routes, up_to } => {
+            let Some(partitions) = with_fingerprints(partitions, &routes) else { return reply(NOT_PARTITIONS) };
+            match sync.send(ProposeWatermark { partitions, up_to }).await {
+                Ok(settles) => reply(Answer::Partitions(&settles.to_bytes())),
+                Err(_) => reply(Answer::Failed(STOPPING)),
+            }
+        }
+        Ask::Settle { partitions, routes, up_to } => {
+            let Some(partitions) = with_fingerprints(partitions, &routes) else { return reply(NOT_PARTITIONS) };
+            sync.do_send(CommitWatermark { partitions, up_to });
+            reply(Answer::Done);
+        }
+        _ => unreachable!("not a GC watermark request"),
+    }
+}
+
+/// Pairs partitions with their route fingerprints. Returns `None` if the set is malformed or the counts differ.
+fn with_fingerprints(bits: &[u8], routes: &[u32]) -> Option<Vec<(Partition, u32)>> {
+    let partitions = partitions(bits)?;
+    (usize::from(partitions.count()) == routes.len()).then(|| partitions.iter().zip(routes.iter().copied()).collect())
+}
+
+/// Handles queries over a set of partitions.
+async fn about(context: &Rc<ConnectionContext>, ask: Ask<'_>, payload: &Bytes, reply: &impl Fn(Answer<'_>)) {
+    let local = &context.handles.local;
+    let bits = match ask {
+        Ask::Count(bits) | Ask::RandomKey(bits) => bits,
+        Ask::Keys { partitions, .. }
+        | Ask::Scan { partitions, .. }
+        | Ask::Flush { partitions, .. }
+        | Ask::Wait { partitions, .. } => partitions,
+        _ => &PartitionSet::EMPTY.to_bytes(),
+    };
+    let (bits, database) = match bits.split_at_checked(PARTITION_SET_BYTES) {
+        Some((bits, [database @ 0..DATABASES])) => (bits, Some(*database)),
+        _ => (bits, None),
+    };
+    let Some(partitions) = partitions(bits) else { return reply(NOT_PARTITIONS) };
+    // Older releases would not turn to another replica after this refusal.
+    let reads = !matches!(ask, Ask::Flush { .. } | Ask::Wait { .. });
+    if reads && context.router.yields_any(&partitions) && context.handles.view.load().supports(Feature::Backlog) {
+        return reply(Answer::Failed(CATCHING_UP));
+    }
+    let done: Result<(), Gone> = async {
+        match ask {
+            Ask::Count(_) => reply(Answer::Count(local.count_in(database.unwrap_or(0), partitions).await?)),
+            Ask::RandomKey(_) => {
+                let draw = xxhash_rust::xxh3::xxh3_64(payload) ^ context.now();
+                let key = local.random_key_in(database.unwrap_or(0), partitions, draw).await?;
+                reply(Answer::Keys(key.iter().map(|key| Key(key)).collect()));
+            }
+            Ask::Keys { pattern, .. } => {
+                let keys = local.keys(partitions, &frame::share(payload, pattern)).await?;
+                reply(Answer::Keys(keys.iter().map(|key| Key(key)).collect()));
+            }
+            Ask::Scan { from, count, pattern, .. } => {
+                let pattern = frame::share(payload, pattern);
+                let pages = local.scan(partitions, from, count as usize, &pattern).await?;
+                let page = |page: &store::ScannedPage| (page.partition.0, page.next);
+                let pages = pages.iter().map(|p| {
+                    let (partition, next) = page(p);
+                    Page { partition, keys: p.keys.iter().map(|key| Key(key)).collect(), next }
+                });
+                reply(Answer::Scanned(pages.collect()));
+            }
+            Ask::Flush { level, begin_by, .. } => {
+                let met = local.flush_in(database, partitions, level, begin_by).await?;
+                reply(if met {
+                    Answer::Done
+                } else {
+                    Answer::Failed("NOQUORUM too few replicas took it, applied: unknown")
+                });
+            }
+            Ask::Wait { replicas, timeout_ms, .. } => {
+                let timeout = Duration::from_millis(u64::from(timeout_ms));
+                reply(Answer::Count(local.await_replicas(partitions, replicas as usize, timeout).await? as u64));
+            }
+            _ => reply(Answer::Failed("ERR unknown request")),
+        }
+        Ok(())
+    }
+    .await;
+    if done.is_err() {
+        reply(Answer::Failed(STOPPING));
+    }
+}
+
+/// Serves the replica side of a quorum read: returns each key's entry or lease conflict, and the known results of
+/// `requests`. Each request is paired with the index of its key.
+async fn serve_quorum_read(
+    context: &ConnectionContext,
+    payload: &Bytes,
+    (ballot, keys): (Version, &[QuorumReadKey<'_>]),
+    requests: &[(u32, RequestId)],
+) -> Result<store::QuorumReadReply, Gone> {
+    let local = &context.handles.local;
+    let shard = |key: &[u8]| local.shard_of(Partition::of(key));
+    let question = |asked: &QuorumReadKey<'_>| KeyQuery {
+        key: frame::lend(payload, asked.key.0),
+        route: asked.route,
+        lease: asked.lease,
+    };
+    let first = keys.first().map_or(0, |asked| shard(asked.key.0));
+    if local.stores.len() == 1 || keys.iter().all(|asked| shard(asked.key.0) == first) {
+        let (questions, requests) = (keys.iter().map(question).collect(), requests.iter().map(|(_, id)| *id).collect());
+        let read = store::QuorumRead { ballot: store::Ballot::Of(ballot), questions, requests };
+        return Ok(local.stores[first].send(read).await?);
+    }
+    let mut shards: Vec<(Vec<KeyQuery>, Vec<usize>, Vec<RequestId>)> = vec![Default::default(); local.stores.len()];
+    for (n, asked) in keys.iter().enumerate() {
+        let (questions, indexes, _) = &mut shards[shard(asked.key.0)];
+        questions.push(question(asked));
+        indexes.push(n);
+    }
+    for (n, request) in requests {
+        if let Some(QuorumReadKey { key: Key(key), .. }) = keys.get(*n as usize) {
+            shards[shard(key)].2.push(*request);
+        }
+    }
+    let asked = shards.into_iter().enumerate().filter(|(_, (asked, ..))| !asked.is_empty());
+    let found = join_all(asked.map(async |(shard, (questions, indexes, requests))| {
+        let serve_quorum_read = store::QuorumRead { ballot: store::Ballot::Of(ballot), questions, requests };
+        (local.stores[shard].send(serve_quorum_read).await, indexes)
+    }));
+    let mut all = store::QuorumReadReply {
+        ballot,
+        held: vec![Held::OtherRoute; keys.len()],
+        answered: Vec::new(),
+        known: vec![None; keys.len()],
+    };
+    for (read_reply, indexes) in found.await {
+        let read_reply = read_reply?;
+        for ((held, known), index) in read_reply.held.into_iter().zip(read_reply.known).zip(indexes) {
+            (all.held[index], all.known[index]) = (held, known);
+        }
+        all.answered.extend(read_reply.answered);
+    }
+    Ok(all)
+}
+
+fn quorum_answer<'a>(
+    context: &ConnectionContext,
+    keys: &[QuorumReadKey<'_>],
+    requests: &[(u32, RequestId)],
+    read: &'a store::QuorumReadReply,
+) -> Answer<'a> {
+    let store::QuorumReadReply { held, answered, known, .. } = read;
+    let answered = answered.iter().map(|(request, outcome)| {
+        let answered = CachedReply { request: *request, kind: outcome.kind, reply: &outcome.reply };
+        (answered, outcome.version)
+    });
+    let holdings = keys.iter().zip(held).map(|(asked, held)| match held {
+        Held::Entry(entry, _) => quorum_holding(context, asked, entry),
+        Held::Leased(above) => Holding::Leased { above: *above },
+        Held::OtherRoute => Holding::OtherRoute,
+    });
+    let mut holdings: Vec<_> = holdings.collect();
+    // Decline the keys that do not fit, so that they do not count towards the quorum.
+    let fitting = frame_limits::page(&holdings, frame_limits::QUORUM_READ_BYTES_TARGET);
+    holdings[fitting..].fill(Holding::OtherRoute);
+    // Only retried requests need this history.
+    let mut about: Vec<u32> = requests.iter().map(|(n, _)| *n).collect();
+    about.sort_unstable();
+    let asked = |n: u32| about.binary_search(&n).is_ok();
+    let known = (0u32..).zip(known).filter_map(|(n, since)| Some((n, (*since)?))).filter(|(n, _)| asked(*n));
+    Answer::Survey { holdings, answered: answered.collect(), known: known.collect() }
+}
+
+/// Describes the local entry to a peer that has the live version `have`.
+fn holding<'a>((have, held): (&Version, &'a Option<Stored>)) -> Holding<'a> {
+    match held {
+        Some(entry) if entry.version == *have && entry.body != Body::Tombstone => Holding::Same,
+        Some(entry) => Holding::Entry(entry.as_ref()),
+        None => Holding::Nothing,
+    }
+}
+
+/// Like [`holding`], but may leave out the value. No release stores an entry that is older than its own.
+fn quorum_holding<'a>(context: &ConnectionContext, asked: &QuorumReadKey<'_>, held: &'a Option<Stored>) -> Holding<'a> {
+    match holding((&asked.have, held)) {
+        Holding::Entry(entry) if entry.version < asked.have || context.handles.view.load().accepts_references() => {
+            Holding::Entry(abbreviate(asked.key.0, entry, asked.have))
+        }
+        holding => holding,
+    }
+}
+
+/// Executes a `trellis-cli` command and returns its RESP3 reply.
+async fn command(
+    context: &Rc<ConnectionContext>,
+    entry: &Rc<ConnectionState>,
+    level: Option<Level>,
+    args: Args,
+) -> Bytes {
+    let mut out = ReplyBuf::new(Wire::Resp3);
+    entry.session.borrow_mut().set_wire_and_level(Wire::Resp3, level.unwrap_or(context.handles.settings.consistency));
+    entry.session.borrow_mut().names_level = level.is_some();
+    let value_bytes_max = context.handles.settings.value_bytes_max;
+    if args.is_empty() {
+        out.push_error(b"ERR an empty command");
+    } else if args.iter().any(|arg| arg.len() > value_bytes_max) {
+        // Apply the same size limit as the RESP decoder.
+        out.push_error(format!("ERR a value may have at most {value_bytes_max} bytes, nothing was done").as_bytes());
+    } else {
+        execute::batch(context, entry, &mut vec![args], &mut out, None).await;
+    }
+    out.copy_to_bytes(out.remaining())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peer_keeps_its_permit_no_longer_than_a_client_waits() {
+        assert_eq!([0, 20, u32::MAX].map(capped_timeout), [Duration::ZERO, Duration::from_millis(20), REQUEST_TIMEOUT]);
+    }
+}

@@ -1,0 +1,87 @@
+//! `MONITOR`: copies the Redis commands of this node's clients to the connections that ask for them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use arc_swap::ArcSwapOption;
+use tokio::task::AbortHandle;
+
+use super::mailbox::Mailbox;
+use crate::actors::connection::{ConnectionContext, ConnectionState};
+use crate::protocol::commands::{Command, ErrorText};
+use crate::protocol::resp::slowlog::CapturedArgs;
+use crate::protocol::resp::value::Value;
+
+const MONITORS_MAX: usize = 32;
+/// A monitor that falls further behind is disconnected.
+const QUEUED_BYTES_MAX: usize = 4 << 20;
+
+type ById = BTreeMap<u64, (Arc<Mailbox>, AbortHandle)>;
+
+#[derive(Debug, Default)]
+pub(in crate::actors::connection) struct Monitors(ArcSwapOption<ById>);
+
+impl Monitors {
+    pub(in crate::actors::connection) fn any(&self) -> bool {
+        self.0.load().is_some()
+    }
+
+    fn update(&self, change: impl Fn(&mut ById)) {
+        self.0.rcu(|monitors| {
+            let mut monitors = monitors.as_deref().cloned().unwrap_or_default();
+            change(&mut monitors);
+            (!monitors.is_empty()).then(|| Arc::new(monitors))
+        });
+    }
+}
+
+pub(in crate::actors::connection) fn start(
+    context: &ConnectionContext,
+    entry: &ConnectionState,
+) -> Result<Value, ErrorText> {
+    let (monitors, mut session) = (&context.handles.census.monitors, entry.session.borrow_mut());
+    let monitor = Mailbox::of(entry).zip(entry.task.borrow().clone()).ok_or("ERR MONITOR needs a Redis connection")?;
+    if session.is_in_transaction() {
+        return Err("ERR MONITOR isn't allowed for DENY BLOCKING client".into());
+    } else if monitors.0.load().as_ref().is_some_and(|monitors| monitors.len() >= MONITORS_MAX) {
+        return Err(format!("ERR a node serves at most {MONITORS_MAX} monitors").into());
+    }
+    monitors.update(|monitors| drop(monitors.insert(session.id(), monitor.clone())));
+    session.is_monitor = true;
+    Ok(Value::OK)
+}
+
+pub(in crate::actors::connection) fn stop(context: &ConnectionContext, entry: &ConnectionState) {
+    let mut session = entry.session.borrow_mut();
+    if std::mem::take(&mut session.is_monitor) {
+        context.handles.census.monitors.update(|monitors| drop(monitors.remove(&session.id())));
+        entry.mailbox.get().into_iter().for_each(|mailbox| mailbox.post(|mail| mail.lines.clear()));
+    }
+}
+
+/// Shows a command to all monitors. As in Redis, admin commands are left out, because they may contain secrets.
+#[cold]
+pub(in crate::actors::connection) fn show(
+    context: &ConnectionContext,
+    entry: &ConnectionState,
+    command: &Command,
+    database: u8,
+    args: &CapturedArgs,
+) {
+    let Some(monitors) = context.handles.census.monitors.0.load_full().filter(|_| !command.has_flag("admin")) else {
+        return;
+    };
+    let (now, session) = (context.handles.clock.unix_us(), entry.session.borrow());
+    let quote = |arg: &[u8]| format!(" \"{}\"", arg.escape_ascii()).replace("\\'", "'");
+    let args: String = args.shown().iter().map(|arg| quote(arg)).collect();
+    let line = format!("+{}.{:06} [{database} {}]{args}\r\n", now / 1_000_000, now % 1_000_000, session.address());
+    for (mailbox, task) in monitors.values() {
+        mailbox.post(|mail| {
+            if mail.lines.len() < QUEUED_BYTES_MAX {
+                mail.lines.extend_from_slice(line.as_bytes())
+            } else {
+                task.abort()
+            }
+        });
+    }
+}

@@ -1,0 +1,269 @@
+//! `CLIENT TRACKING`. A connection enters its keys in the node's table before it reads them. The poller matches the
+//! cluster's changes against the table, and the connection sends the invalidations between batches. Only tracking
+//! connections lock the table.
+
+mod poller;
+mod table;
+
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
+
+use actix::prelude::*;
+use bytes::Bytes;
+
+use self::poller::Poller;
+use self::table::Table;
+use super::mailbox::{Mailbox, StaleKeys, lock};
+use crate::actors::connection::{self, ConnectionContext, ConnectionState, Connections};
+use crate::actors::runtime::query::ask;
+use crate::base::database;
+use crate::base::op::{Op, OpKind, SetReply};
+use crate::base::reply::{ReplyKind, Wire};
+use crate::protocol::commands::scripting::may_write;
+use crate::protocol::commands::tracking::Options;
+use crate::protocol::commands::{Command, ErrorText, generic, tracking as syntax};
+use crate::protocol::request::Request;
+use crate::protocol::resp::encode::ReplyBuf;
+use crate::protocol::resp::value::Value;
+
+/// The tracking state of a node.
+#[derive(Debug, Default)]
+pub(in crate::actors::connection) struct Tracking {
+    table: Mutex<Table>,
+    poller: tokio::sync::Mutex<Weak<Poller>>,
+}
+
+impl Tracking {
+    pub(in crate::actors::connection) fn table(&self) -> MutexGuard<'_, Table> {
+        lock(&self.table)
+    }
+}
+
+/// The commands to which `CLIENT CACHING` applies.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Caching {
+    None,
+    Next,
+    Transaction,
+}
+
+/// The state of a connection that has tracking on.
+pub(in crate::actors::connection) struct TrackingClient {
+    options: Options,
+    caching: Caching,
+    redirect: Option<Weak<Mailbox>>,
+    _poller: Arc<Poller>,
+}
+
+/// Finds the mailbox of the client with this ID and user name.
+#[derive(Message)]
+#[rtype(result = "Option<Weak<Mailbox>>")]
+struct FindMailbox(i64, String);
+
+impl Handler<FindMailbox> for Connections {
+    type Result = Option<Weak<Mailbox>>;
+
+    fn handle(&mut self, FindMailbox(id, user): FindMailbox, _: &mut Self::Context) -> Self::Result {
+        let clients = self.context.clients.borrow();
+        let entry = clients.get(&id.try_into().ok()?).filter(|entry| entry.session.borrow().login().name() == user)?;
+        Mailbox::of(entry).as_ref().map(Arc::downgrade)
+    }
+}
+
+/// Executes `CLIENT TRACKING`.
+pub(in crate::actors::connection) async fn switch(
+    context: &ConnectionContext,
+    entry: &ConnectionState,
+    args: &[Bytes],
+) -> Result<Value, ErrorText> {
+    let Some(options) = Options::parse(args)? else {
+        stop(context, entry);
+        return Ok(Value::OK);
+    };
+    let mailbox = Mailbox::of(entry).ok_or("ERR CLIENT TRACKING needs a Redis connection")?;
+    let mut redirect = None;
+    if let Some(id) = options.redirect {
+        let found = ask(context.actors(), || FindMailbox(id, entry.session.borrow().login().name().to_owned())).await;
+        redirect =
+            Some(found.into_iter().flatten().next().ok_or("ERR The client ID you want redirect to does not exist")?);
+    }
+    let options = options.merge(entry.tracking.borrow().as_ref().map(|client| &client.options))?;
+    connection::require_generic_commands(context)?;
+    let _poller = Poller::shared(&context.handles).await;
+    let mut session = entry.session.borrow_mut();
+    if session.is_in_transaction() {
+        // The reads of an atomic transaction have already run.
+        mailbox.post(|mail| mail.own.add_all());
+    }
+    session.redirect = Some(options.redirect.unwrap_or(0));
+    context.handles.census.tracking.table().add_client(session.id(), mailbox, &options);
+    entry.tracking.replace(Some(Box::new(TrackingClient { options, caching: Caching::None, redirect, _poller })));
+    Ok(Value::OK)
+}
+
+pub(in crate::actors::connection) fn stop(context: &ConnectionContext, entry: &ConnectionState) {
+    if entry.tracking.take().is_some() {
+        let mut session = entry.session.borrow_mut();
+        session.redirect = None;
+        context.handles.census.tracking.table().remove_client(session.id());
+    }
+}
+
+/// Executes `CLIENT CACHING`, `GETREDIR` or `TRACKINGINFO`.
+pub(in crate::actors::connection) fn query(
+    entry: &ConnectionState,
+    command: &Command,
+    args: &[Bytes],
+) -> Result<Value, ErrorText> {
+    let mut client = entry.tracking.borrow_mut();
+    let options = client.as_ref().map(|client| &client.options);
+    if let [arg] = args {
+        syntax::check_caching(options, arg)?;
+        client
+            .iter_mut()
+            .filter(|client| client.caching == Caching::None)
+            .for_each(|client| client.caching = Caching::Next);
+        Ok(Value::OK)
+    } else if command.name == "client|getredir" {
+        Ok(syntax::redirect(options))
+    } else {
+        let is_broken = client.iter().flat_map(|client| &client.redirect).any(|target| target.strong_count() == 0);
+        Ok(syntax::info(options, client.as_ref().is_some_and(|client| client.caching != Caching::None), is_broken))
+    }
+}
+
+/// Updates the scope of `CLIENT CACHING` after a command was queued or answered without the router.
+pub(in crate::actors::connection) fn after_local(entry: &ConnectionState, name: &str) {
+    if let Some(client) = &mut *entry.tracking.borrow_mut() {
+        let is_set = client.caching != Caching::None || name == "client|caching" && client.options.opt_in;
+        if is_set && entry.session.borrow().is_in_transaction() {
+            client.caching = Caching::Transaction;
+        } else if !name.starts_with("client|") {
+            client.caching = Caching::None;
+        }
+    }
+}
+
+/// A tracking client's write in flight.
+pub(in crate::actors::connection) struct Write {
+    command: &'static Command,
+    /// The position of the reply, counted from the end of the batch.
+    from_end: usize,
+    /// The reply is the old value, which does not show whether the key changed.
+    returns_old: bool,
+    /// Each key with the result of [`Table::begin_write`].
+    keys: Vec<(Bytes, bool)>,
+}
+
+fn keys_of(request: &Request) -> impl Iterator<Item = Bytes> {
+    let stored: Vec<Bytes> = match request {
+        Request::One(op) => generic::stored_keys(op).collect(),
+        Request::Many(_, ops) => ops.iter().flat_map(generic::stored_keys).collect(),
+        Request::Several(command) => command.keys().into_iter().cloned().collect(),
+        Request::Cluster(_) => Vec::new(),
+    };
+    stored.into_iter().map(|key| key.slice_ref(database::split(&key).1))
+}
+
+/// Tracks the keys of a batch that is about to run. `commands` belong to the last requests.
+#[inline]
+pub(in crate::actors::connection) fn begin(
+    context: &ConnectionContext,
+    entry: &ConnectionState,
+    requests: &[Request],
+    commands: &[&'static Command],
+) -> Vec<Write> {
+    let Some(client) = &mut *entry.tracking.borrow_mut() else { return Vec::new() };
+    let (id, mut table, mut writes) =
+        (entry.session.borrow().id(), context.handles.census.tracking.table(), Vec::new());
+    for (n, (request, command)) in
+        requests[requests.len().saturating_sub(commands.len())..].iter().zip(commands).enumerate()
+    {
+        let is_cached = !client.options.broadcast && client.options.opt_in == (client.caching != Caching::None);
+        if is_cached && !command.writes() {
+            keys_of(request).for_each(|key| table.begin_read(id, &key));
+        }
+        if may_write(command) {
+            let keys = keys_of(request).map(|key| (key.clone(), table.begin_write(id, &key))).collect();
+            let returns_old = matches!(
+                request,
+                Request::One(Op {
+                    act: OpKind::Set { answer: SetReply::Old, .. } | OpKind::SetIf { answer: SetReply::Old, .. },
+                    ..
+                })
+            );
+            writes.push(Write { command, returns_old, from_end: commands.len() - n, keys });
+        }
+        if client.caching == Caching::Next {
+            client.caching = Caching::None;
+        }
+    }
+    writes
+}
+
+/// Tracks the keys of a blocked read again, because an invalidation may have been sent during the wait.
+pub(in crate::actors::connection) fn repeat_read(context: &ConnectionContext, entry: &ConnectionState, op: &Op) {
+    if !op.act.writes() && entry.tracking.borrow().as_ref().is_some_and(|client| !client.options.broadcast) {
+        context.handles.census.tracking.table().begin_read(entry.session.borrow().id(), database::split(&op.key).1);
+    }
+}
+
+/// Invalidates the keys that a batch has written without waiting for the poller, so that a client with a pool of
+/// connections reads its own writes.
+pub(in crate::actors::connection) fn finish(
+    context: &ConnectionContext,
+    entry: &ConnectionState,
+    writes: Vec<Write>,
+    out: &ReplyBuf,
+) {
+    let no_loop = entry.tracking.borrow().as_ref().is_some_and(|client| client.options.no_loop);
+    let (id, mut table) = (entry.session.borrow().id(), context.handles.census.tracking.table());
+    for Write { command, from_end, returns_old, keys } in writes {
+        let reply = out.replies().checked_sub(from_end).and_then(|n| out.kind(n)).unwrap_or(ReplyKind::Error);
+        let has_changed = !returns_old && syntax::proves_change(command, keys.len(), reply);
+        if matches!(command.name, "flushall" | "flushdb") {
+            table.invalidate_all();
+        }
+        for (key, is_skipped) in keys {
+            if is_skipped && !has_changed {
+                table.cancel_write(id, &key);
+            } else if is_skipped && !no_loop {
+                table.notify(id, &key);
+            }
+            if reply != ReplyKind::Error {
+                table.notify_readers(&key, no_loop.then_some(id));
+            }
+        }
+    }
+}
+
+/// Sends a connection's own invalidations to their destination, and appends those that are meant for it.
+pub(in crate::actors::connection) fn deliver(
+    entry: &ConnectionState,
+    own: StaleKeys,
+    mut stale: StaleKeys,
+    out: &mut ReplyBuf,
+) {
+    let session = entry.session.borrow();
+    let is_resp3 = session.wire() == Wire::Resp3;
+    if let Some(client) = entry.tracking.borrow().as_ref().filter(|_| !own.is_empty()) {
+        match client.redirect.as_ref().map(Weak::upgrade) {
+            Some(Some(target)) => target.post(|mail| mail.redirected.merge(&own)),
+            _ if !is_resp3 => {}
+            Some(None) => {
+                out.push_value(&Value::Push(vec![
+                    Value::bulk("tracking-redir-broken"),
+                    syntax::redirect(Some(&client.options)),
+                ]));
+            }
+            None => stale.merge(&own),
+        }
+    }
+    let allowed = stale.keys.into_iter().filter(|key| session.login().user().is_none_or(|user| user.has(key)));
+    for keys in allowed.map(|key| Value::Array(vec![Value::Bulk(key)])).chain(stale.all.then_some(Value::Null)) {
+        if is_resp3 {
+            out.push_value(&Value::Push(vec![Value::bulk("invalidate"), keys]));
+        } else if session.is_subscribed() {
+            out.push_value(&Value::Array(vec![Value::bulk("message"), Value::bulk("__redis__:invalidate"), keys]));
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! Collects consecutive data requests, and sends them to the router together.
+
+use std::rc::Rc;
+
+use smallvec::SmallVec;
+use tokio::time::Instant;
+
+use super::{observe, statistics};
+use crate::actors::connection::flow::order;
+use crate::actors::connection::push::tracking;
+use crate::actors::connection::{ConnectionContext, ConnectionState, local_reads, multi_get};
+use crate::actors::router::Batch;
+use crate::base::counters::Counter;
+use crate::base::level::Level;
+use crate::base::limits::{BATCH_INFLIGHT_OPS_MAX, REQUEST_TIMEOUT};
+use crate::base::reply::{BUSY, STOPPING};
+use crate::protocol::commands::Command;
+use crate::protocol::request::Request;
+use crate::protocol::resp::Args;
+use crate::protocol::resp::encode::ReplyBuf;
+use crate::protocol::resp::slowlog::CapturedArgs;
+
+/// Requests waiting to go to the router together, and the commands they came from.
+#[derive(Default)]
+pub(in crate::actors::connection) struct PendingBatch {
+    pub(in crate::actors::connection) requests: Vec<Request>,
+    pub(in crate::actors::connection) commands: SmallVec<[&'static Command; 4]>,
+    /// Total size of the arguments.
+    pub(in crate::actors::connection) bytes: usize,
+    /// Whether the requests form a transaction.
+    pub(in crate::actors::connection) together: bool,
+    /// The consistency level at arrival, or `None` for the session's level. On a native connection, a later command can
+    /// change the session while this one waits.
+    pub(in crate::actors::connection) level: Option<Level>,
+    /// Whether the client chose `level`.
+    pub(in crate::actors::connection) names_level: bool,
+    /// Command summaries for the slow log.
+    pub(super) told: SmallVec<[CapturedArgs; 1]>,
+    /// The cached current time. Cleared before waiting.
+    pub(in crate::actors::connection) now: Option<Instant>,
+}
+
+/// Maximum slow log entries per batch. All its commands have the same latency, so a sample is enough.
+const SLOWLOG_SAMPLES_MAX: usize = 8;
+
+impl PendingBatch {
+    /// Creates an empty batch with capacity for `requests` requests.
+    pub(super) fn new(requests: usize, level: Level, now: Instant) -> Self {
+        Self {
+            level: Some(level),
+            // Reuse the time only for a single command. The process may be paused while it parses many.
+            now: (requests == 1).then_some(now),
+            requests: Vec::with_capacity(requests),
+            commands: SmallVec::with_capacity(requests),
+            ..Self::default()
+        }
+    }
+
+    /// Returns a slow log summary if one should be kept. `GET`, `SET` and short repeats of a constant-time command are
+    /// common and never slow on their own, so they are recorded only at the start of a batch.
+    pub(super) fn summarize(&self, args: &Args) -> Option<CapturedArgs> {
+        let repeats = |last: &&Command| last.is_fast && last.name.as_bytes().eq_ignore_ascii_case(&args[0]);
+        let plain =
+            args[0].len() == 3 && args.len() <= 3 || args.len() <= 5 && self.commands.last().is_some_and(repeats);
+        (self.told.is_empty() || !plain && self.told.len() < SLOWLOG_SAMPLES_MAX).then(|| CapturedArgs::of(args))
+    }
+
+    #[inline(always)]
+    pub(super) fn push(
+        &mut self,
+        request: Request,
+        (command, bytes): (&'static Command, usize),
+        summary: Option<CapturedArgs>,
+    ) {
+        self.requests.push(request);
+        self.commands.push(command);
+        self.bytes += bytes;
+        if let Some(summary) = summary {
+            self.told.push(summary);
+        }
+    }
+
+    /// Returns the number of operations that will be in flight at once.
+    fn ops(&self) -> usize {
+        self.requests.iter().map(Request::ops).sum::<usize>().min(BATCH_INFLIGHT_OPS_MAX)
+    }
+}
+
+/// Sends the pending requests to the router and appends their replies.
+pub(in crate::actors::connection) async fn flush(
+    context: &Rc<ConnectionContext>,
+    entry: &ConnectionState,
+    run: &mut PendingBatch,
+    out: &mut ReplyBuf,
+) {
+    let now = run.now.take();
+    if run.requests.is_empty() {
+        return;
+    }
+    let ops = run.ops();
+    let names_level = if run.level.is_some() { run.names_level } else { entry.session.borrow().names_level };
+    let PendingBatch { requests, commands, bytes, together: atomic, level, told: summary, .. } = std::mem::take(run);
+    let count = requests.len();
+    // A stock client's batch began before the node stopped taking requests, and is completed.
+    if context.is_stopping() && !entry.is_stock_client() {
+        return context.refuse(Counter::Shutdown, STOPPING, count, out);
+    }
+    let room = if context.budget.is_overdrawn() { None } else { context.admission.admit(ops, bytes) };
+    let Some(_permit) = room else {
+        context.refuse(Counter::Busy, BUSY, count, out);
+        tracking::after_local(entry, "");
+        return statistics::count_failures(context, &commands, out);
+    };
+    let (wire, level) = {
+        let session = entry.session.borrow();
+        (session.wire(), level.unwrap_or(session.level()))
+    };
+    let started = now.unwrap_or_else(|| context.handles.clock.monotonic());
+    let tracked_writes = tracking::begin(context, entry, &requests, &commands);
+    let batch = Batch { requests, together: atomic, wire, level, now: started, deadline: started + REQUEST_TIMEOUT };
+    let client = order::options(entry, names_level);
+    let answered = if !atomic && batch.requests.iter().any(|request| multi_get::needs_parts(context, entry, request)) {
+        Box::pin(multi_get::answer(context, entry, batch, client)).await
+    } else {
+        local_reads::answer(context, entry, batch, client).await
+    };
+    match answered {
+        Ok(replies) => out.append_all(replies),
+        Err(_) => context.refuse(Counter::Shutdown, STOPPING, count, out),
+    }
+    if !tracked_writes.is_empty() {
+        tracking::finish(context, entry, tracked_writes, out);
+    }
+    statistics::count_failures(context, &commands, out);
+    let took = started.elapsed();
+    context.record(&commands, took);
+    observe::record_slow(context, entry, &summary, took);
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::base::op::{Op, OpKind};
+    use crate::protocol::request::Gather;
+
+    #[test]
+    fn admission_counts_operations_in_flight() {
+        let op = || Op::new(Bytes::from_static(b"k"), OpKind::Exists);
+        let run = |ops: usize| PendingBatch {
+            requests: vec![Request::One(op()), Request::Many(Gather::Sum, (0..ops).map(|_| op()).collect())],
+            ..PendingBatch::default()
+        };
+        assert_eq!((run(99).ops(), run(1_000_000).ops()), (100, BATCH_INFLIGHT_OPS_MAX));
+    }
+}

@@ -1,0 +1,269 @@
+//! Executes decoded RESP commands in order. Connection-level commands run here; consecutive data requests go to the
+//! router as a batch.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+
+use super::batch::{PendingBatch, flush};
+use super::blocking::{self, Socket};
+use super::session::session;
+use super::{database, observe, scripts, statistics, transaction};
+use crate::actors::connection::flow::{drain, pause};
+use crate::actors::connection::push::{monitor, pubsub, tracking};
+use crate::actors::connection::{self, ConnectionContext, ConnectionState, Incoming, login};
+use crate::base::counters::Counter;
+use crate::base::limits::OUTPUT_BYTES_CUT;
+use crate::base::reply::ReplySink;
+use crate::protocol::commands::scripting::{may_write, take_deferred};
+use crate::protocol::commands::{Command, Context, ParseError, Parsed, parse, restore};
+use crate::protocol::request::Request;
+use crate::protocol::resp::Args;
+use crate::protocol::resp::control::Replies;
+use crate::protocol::resp::encode::ReplyBuf;
+use crate::protocol::resp::session::SessionCommand;
+use crate::protocol::resp::slowlog::CapturedArgs;
+
+/// Executes `commands` and appends their replies. Returns false if the connection must close.
+pub(in crate::actors::connection) async fn batch(
+    context: &Rc<ConnectionContext>,
+    entry: &Rc<ConnectionState>,
+    commands: &mut Vec<Args>,
+    out: &mut ReplyBuf,
+    mut socket: Option<Socket<'_>>,
+) -> bool {
+    let (begun, mut now) = context.handles.clock.both();
+    let parse_context = Context { now, value_bytes_max: context.handles.settings.value_bytes_max };
+    let mut run = PendingBatch::new(commands.len(), entry.session.borrow().level(), begun);
+    run.names_level = entry.session.borrow().names_level;
+    let slowlog_enabled = context.handles.live.slower_than().is_some();
+    let is_monitored = context.handles.census.monitors.any();
+    let mut replies = entry.session.borrow().replies();
+    // Collects the replies suppressed by `CLIENT REPLY`.
+    let mut suppressed = ReplyBuf::new(out.wire());
+    let mut was_replying = replies == Replies::On;
+    context.counters.borrow_mut().add(Counter::Commands, commands.len() as u64);
+    for mut args in commands.drain(..) {
+        let bytes: usize = args.iter().map(Bytes::len).sum();
+        let summary = if slowlog_enabled { run.summarize(&args) } else { None };
+        let parsed = parse_allowed(context, entry, &mut args, &parse_context, is_monitored);
+        if let Ok((command, Parsed::Request(_))) = parsed
+            && was_replying
+            && replies == Replies::On
+            && is_immediate(context, entry, command)
+            && let Ok((_, Parsed::Request(request))) = parsed
+        {
+            run.push(request, (command, bytes), summary);
+            entry.session.borrow_mut().note(command.name, now);
+            continue;
+        }
+        let is_replying = replies == Replies::On || unmutes(entry, &parsed);
+        if is_replying != std::mem::replace(&mut was_replying, is_replying) {
+            flush(context, entry, &mut run, if is_replying { &mut suppressed } else { &mut *out }).await;
+            suppressed.clear();
+        }
+        if let Some((command, op)) = blocking::of(entry, &parsed) {
+            flush(context, entry, &mut run, if is_replying { &mut *out } else { &mut suppressed }).await;
+            run.push(Request::One(op.clone()), (command, bytes), summary);
+            let client = blocking::Client { context, entry, socket: socket.as_mut(), out };
+            if !Box::pin(client.execute(command, op, &mut run)).await {
+                return false;
+            }
+            (replies, now) = (entry.session.borrow().replies(), context.now());
+            continue;
+        }
+        let out = if is_replying { &mut *out } else { &mut suppressed };
+        if let Some(writes) = paused(context, entry, &parsed) {
+            flush(context, entry, &mut run, out).await;
+            if !outlasts_pause(context, entry, writes).await {
+                return false;
+            }
+        }
+        match queue_or_resolve(context, entry, (parsed, bytes), &mut run, out).await {
+            None => {}
+            Some(Ok((command, Parsed::Request(request)))) => {
+                run.push(request, (command, bytes), summary);
+                entry.session.borrow_mut().note(command.name, now);
+            }
+            Some(other) => {
+                flush(context, entry, &mut run, out).await;
+                let skips = other.as_ref().is_ok_and(|(_, action)| skips_next(action, replies));
+                if !answer_locally(context, entry, other, (&args, summary), out).await {
+                    return false;
+                }
+                // The command may have changed the session's consistency level.
+                (run.level, replies) = (None, entry.session.borrow().replies());
+                if skips && replies == Replies::SkipNext {
+                    continue;
+                }
+            }
+        }
+        end_skip(entry, &mut replies);
+    }
+    flush(context, entry, &mut run, if was_replying { &mut *out } else { &mut suppressed }).await;
+    out.set_wire(entry.session.borrow().wire());
+    true
+}
+
+/// Queues a command if a transaction is open. Otherwise returns it, with its script looked up if it has one.
+async fn queue_or_resolve(
+    context: &Rc<ConnectionContext>,
+    entry: &Rc<ConnectionState>,
+    (parsed, bytes): (Incoming, usize),
+    run: &mut PendingBatch,
+    out: &mut ReplyBuf,
+) -> Option<Incoming> {
+    let is_open = entry.transaction.borrow().is_open();
+    let mut incoming = if is_open { transaction::queue(context, entry, parsed, bytes, out)? } else { parsed };
+    if let Ok((command, parsed)) = &mut incoming
+        && let Some(deferred) = take_deferred(parsed)
+    {
+        return Some(scripts::resolve_next(context, entry, (command, deferred), run, out).await);
+    }
+    Some(incoming)
+}
+
+/// Returns true in the common case that a request is not blocked, paused or queued in a transaction.
+#[inline]
+fn is_immediate(context: &ConnectionContext, entry: &ConnectionState, command: &Command) -> bool {
+    !command.may_block && !context.handles.census.pause_state.is_set() && !entry.transaction.borrow().is_open()
+}
+
+/// Answers a command that does not go to the router. Returns false if the connection must close.
+async fn answer_locally(
+    context: &Rc<ConnectionContext>,
+    entry: &ConnectionState,
+    parsed: Incoming,
+    (args, summary): (&Args, Option<CapturedArgs>),
+    out: &mut ReplyBuf,
+) -> bool {
+    let (command, action) = match parsed {
+        Ok((command, _)) if command.name == "client|unblock" => (command, blocking::unblock(context, args)),
+        Ok(parsed) => parsed,
+        Err(error) => {
+            context.count(Counter::CommandErrors);
+            transaction::refused(entry, &error);
+            statistics::count_parse_error(context, &error);
+            tracking::after_local(entry, "");
+            out.push_value(&error.reply());
+            return true;
+        }
+    };
+    let (started, now) = context.handles.clock.both();
+    entry.session.borrow_mut().note(command.name, now);
+    let before = out.replies();
+    let open = execute_local(context, entry, command, action, out).await && !enforce_output_limit(context, entry, out);
+    if out.replies() > before {
+        statistics::count_failures(context, &[command], out);
+    }
+    tracking::after_local(entry, command.name);
+    observe::record_slow(context, entry, summary.as_slice(), started.elapsed());
+    open
+}
+
+/// Waits until a pause ends. Returns false if the connection must close.
+async fn outlasts_pause(context: &ConnectionContext, entry: &ConnectionState, writes: bool) -> bool {
+    pause::wait_out(context, writes).await;
+    !drain::must_close(context, entry)
+}
+
+/// Turns replies on again after the one that `CLIENT REPLY SKIP` suppressed.
+fn end_skip(entry: &ConnectionState, replies: &mut Replies) {
+    if *replies == Replies::SkipNext {
+        *replies = Replies::On;
+        entry.session.borrow_mut().skipped();
+    }
+}
+
+/// Parses a command, and rejects it if the user lacks permission or if some member could not decode it.
+#[inline]
+fn parse_allowed(
+    context: &ConnectionContext,
+    entry: &ConnectionState,
+    args: &mut Args,
+    parse_context: &Context,
+    is_monitored: bool,
+) -> Incoming {
+    let database = database::take(entry, args);
+    let shown = is_monitored.then(|| Box::new(CapturedArgs::of(args)));
+    let mut parsed = login::permitted(context, entry, parse(args, parse_context));
+    if let (Some(args), Ok((command, _))) = (shown, &parsed) {
+        monitor::show(context, entry, command, database, &args);
+    }
+    database::apply(context, database, &mut parsed);
+    if let Ok((command, _)) = parsed
+        && (command.is_generic() || matches!(&parsed, Ok((_, Parsed::Request(Request::One(op)))) if restore::is_op(op)))
+        && let Err(text) = connection::require_generic_commands(context)
+    {
+        return Err(ParseError { command: Some(command), text: text.into(), is_late: false });
+    }
+    parsed
+}
+
+/// Returns true if the command replies even when replies are off. A command queued in a transaction has no effect yet.
+fn unmutes(entry: &ConnectionState, parsed: &Incoming) -> bool {
+    match parsed {
+        Ok((_, Parsed::Session(SessionCommand::Reset))) => true,
+        Ok((_, Parsed::Session(action))) => action.unmutes() && !entry.transaction.borrow().is_open(),
+        Ok((_, Parsed::PubSub(action))) => action.replies_with_push() && !entry.transaction.borrow().is_open(),
+        _ => false,
+    }
+}
+
+/// Returns true if a `CLIENT REPLY SKIP` executed by this command applies to the next reply. Within a transaction, it
+/// applies to the reply after `EXEC`.
+fn skips_next(action: &Parsed, before: Replies) -> bool {
+    match action {
+        Parsed::Session(action) => *action == SessionCommand::ClientReply(Replies::SkipNext),
+        Parsed::Transaction(_) => before == Replies::On,
+        Parsed::Request(_) | Parsed::PubSub(_) => false,
+    }
+}
+
+/// Executes a session, transaction or pub/sub command. Returns false if the connection must close.
+async fn execute_local(
+    context: &Rc<ConnectionContext>,
+    entry: &ConnectionState,
+    command: &'static Command,
+    action: Parsed,
+    out: &mut ReplyBuf,
+) -> bool {
+    match action {
+        _ if drain::must_close(context, entry) => false,
+        Parsed::Session(action) => session(context, entry, command, action, out).await,
+        Parsed::Transaction(action) => transaction::execute(context, entry, command, action, out).await,
+        Parsed::PubSub(action) => {
+            pubsub::execute(context, entry, command, action, out).await;
+            true
+        }
+        Parsed::Request(_) => unreachable!("the router handles these requests"),
+    }
+}
+
+/// If a pause delays this command, returns whether the command writes.
+fn paused(context: &ConnectionContext, entry: &ConnectionState, parsed: &Incoming) -> Option<bool> {
+    let (command, _) = parsed.as_ref().ok().filter(|_| context.handles.census.pause_state.is_set())?;
+    writes(entry, command).filter(|writes| pause::blocks(context, *writes))
+}
+
+/// Returns whether `CLIENT PAUSE` treats the command as a write, or `None` for `CLIENT UNPAUSE`, which is never paused.
+fn writes(entry: &ConnectionState, command: &Command) -> Option<bool> {
+    let writes = may_write(command) || command.name == "exec" && entry.transaction.borrow().writes();
+    (command.name != "client|unpause").then_some(writes)
+}
+
+/// Discards the output and returns true if it exceeds the memory limit. The caller must then close the connection.
+fn enforce_output_limit(context: &ConnectionContext, entry: &ConnectionState, out: &mut ReplyBuf) -> bool {
+    let bytes = out.copied_bytes();
+    let cut = bytes > OUTPUT_BYTES_CUT;
+    if cut {
+        context.count(Counter::ConnectionsOutput);
+        tracing::warn!(
+            client = entry.session.borrow().id(),
+            bytes,
+            "client disconnected: output buffer limit exceeded"
+        );
+        out.clear();
+    }
+    cut
+}

@@ -1,0 +1,93 @@
+//! The RESP connection loop: read, decode, execute, write.
+
+mod batch;
+mod blocking;
+pub(super) mod database;
+pub(super) mod execute;
+mod observe;
+pub(super) mod script_cache;
+pub(super) mod scripts;
+mod session;
+pub(super) mod statistics;
+pub mod topology;
+mod transaction;
+pub(super) mod waiters;
+
+use std::rc::Rc;
+
+use bytes::{Buf, BytesMut};
+
+use self::blocking::Socket;
+use super::flow::drain;
+use super::io::{IoState, finish, wait_for_io};
+use super::push::pubsub;
+use super::{ConnectionContext, ConnectionState, WaitState, login};
+use crate::base::counters::Counter;
+use crate::net::Stream;
+use crate::protocol::resp::decode::Decoder;
+use crate::protocol::resp::encode::ReplyBuf;
+
+/// Serves the connection until the client disconnects, violates the protocol or sends `QUIT`.
+pub(super) async fn serve(
+    context: &Rc<ConnectionContext>,
+    entry: &Rc<ConnectionState>,
+    mut stream: Stream,
+    buf: BytesMut,
+) {
+    entry.subscriber.allow();
+    let decoder = Decoder::new(context.handles.settings.value_bytes_max);
+    let out = ReplyBuf::new(entry.session.borrow().wire());
+    let mut state = IoState::new(context, entry, decoder, buf, out).await;
+    while process_input(context, entry, &mut stream, &mut state).await {
+        match wait_for_io(context, entry, &mut stream, &mut state).await {
+            Ok(true) => {}
+            Ok(false) => break,
+            Err(_) => return,
+        }
+    }
+    state.decoder = Decoder::new(0);
+    finish(context, entry, stream, state).await;
+}
+
+/// Executes the complete commands in the buffer. Returns false if the connection must close.
+async fn process_input(
+    context: &Rc<ConnectionContext>,
+    entry: &Rc<ConnectionState>,
+    stream: &mut Stream,
+    state: &mut IoState<Decoder>,
+) -> bool {
+    let mut commands = Vec::new();
+    if state.has_deferred && !state.has_room() {
+        return true;
+    }
+    loop {
+        if drain::must_close(context, entry) {
+            return false;
+        }
+        let ops_max = login::ops_max(entry, &mut state.decoder).min(state.batch_size.get());
+        let decoded = state.decoder.decode(&mut state.buf, ops_max, &mut commands);
+        let (found, buffered) = (commands.len(), state.buf.len());
+        if found > 0 {
+            entry.wait_state.set(WaitState::Processing);
+            let before = state.out.remaining();
+            let socket = Socket { stream, input: &mut state.buf, share: &state.share };
+            let open = execute::batch(context, entry, &mut commands, &mut state.out, Some(socket)).await;
+            state.batch_size.adapt(found, state.out.remaining().saturating_sub(before));
+            state.queued = entry.transaction.borrow().held_bytes() + entry.subscriber.held_bytes();
+            if !open {
+                return false;
+            }
+            pubsub::append_pending(entry, &mut state.out);
+        }
+        if let Err(error) = decoded {
+            context.count(Counter::RespErrors);
+            state.out.push_value(&error.reply());
+            return false;
+        }
+        // A blocking command may have read more input.
+        state.has_deferred = found == ops_max || state.buf.len() > buffered;
+        if !state.has_deferred || !state.has_room() {
+            return true;
+        }
+    }
+}

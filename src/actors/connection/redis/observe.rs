@@ -1,0 +1,156 @@
+//! Implements `SLOWLOG`, `LATENCY HISTOGRAM`, `CONFIG SET` and `CONFIG RESETSTAT`. The slow log format is in
+//! `protocol::resp::slowlog`.
+
+use std::time::Duration;
+
+use actix::prelude::*;
+use bytes::Bytes;
+
+use crate::actors::connection::handles::Handles;
+use crate::actors::connection::{ConnectionContext, ConnectionState, Connections};
+use crate::actors::pubsub::SetClasses;
+use crate::actors::runtime::latency::{BUCKETS, Histogram, Latencies};
+use crate::actors::runtime::query::ask;
+use crate::actors::runtime::settings::Baseline;
+use crate::actors::store::SetBudget;
+use crate::protocol::resp::settings::Change;
+use crate::protocol::resp::slowlog::{CapturedArgs, SlowEntry, SlowLogCommand, newest};
+use crate::protocol::resp::value::Value;
+
+/// Requests the slow log of one arbiter.
+#[derive(Message)]
+#[rtype(result = "Vec<SlowEntry>")]
+struct GetSlowLog;
+
+/// Clears the slow log of one arbiter.
+#[derive(Message)]
+#[rtype(result = "()")]
+struct ClearSlowLog;
+
+impl Handler<GetSlowLog> for Connections {
+    type Result = Vec<SlowEntry>;
+
+    fn handle(&mut self, _: GetSlowLog, _: &mut Self::Context) -> Self::Result {
+        self.context.slow.borrow().entries()
+    }
+}
+
+impl Handler<ClearSlowLog> for Connections {
+    type Result = ();
+
+    fn handle(&mut self, _: ClearSlowLog, _: &mut Self::Context) {
+        self.context.slow.borrow_mut().clear();
+    }
+}
+
+impl Handles {
+    /// The node's slow log, newest first.
+    pub(crate) async fn slow_log(&self) -> Vec<SlowEntry> {
+        let actors = self.connections.get().map_or(&[][..], |actors| actors);
+        let mut entries: Vec<SlowEntry> = ask(actors, || GetSlowLog).await.into_iter().flatten().collect();
+        entries.sort_unstable_by_key(|entry| std::cmp::Reverse(entry.id));
+        entries.truncate(self.live.slowlog_len());
+        entries
+    }
+}
+
+/// Adds a batch's commands to the slow log if its duration reaches the threshold.
+pub(super) fn record_slow(
+    context: &ConnectionContext,
+    entry: &ConnectionState,
+    summary: &[CapturedArgs],
+    took: Duration,
+) {
+    let live = &context.handles.live;
+    if live.slower_than().is_none_or(|limit| took < limit) || live.slowlog_len() == 0 {
+        return;
+    }
+    let (addr, name) = entry.session.borrow().client();
+    for summary in summary {
+        let slow = SlowEntry {
+            id: live.next_slow_command(),
+            unix_s: context.now() / 1000,
+            took_us: u64::try_from(took.as_micros()).unwrap_or(u64::MAX),
+            args: Vec::new(),
+            addr: addr.clone(),
+            name: name.clone(),
+        };
+        context.slow.borrow_mut().note(summary, slow, live.slowlog_len());
+    }
+}
+
+/// Answers `SLOWLOG`, over all arbiters.
+pub(super) async fn slow_log(context: &ConnectionContext, request: SlowLogCommand) -> Value {
+    match request {
+        SlowLogCommand::Entries(count) => newest(context.handles.slow_log().await, usize::MAX, count),
+        SlowLogCommand::Len => Value::Int(context.handles.slow_log().await.len() as i64),
+        SlowLogCommand::Reset => {
+            ask(context.actors(), || ClearSlowLog).await;
+            Value::OK
+        }
+    }
+}
+
+/// Answers `LATENCY HISTOGRAM`.
+pub(super) async fn histograms(context: &ConnectionContext, names: &[Bytes]) -> Value {
+    let report = context.handles.report().await;
+    let baseline = context.handles.live.baseline();
+    let since = |name: &&'static str, histogram: &Histogram| {
+        histogram.since(&baseline.latencies.get(name).copied().unwrap_or_default())
+    };
+    let latencies: Latencies = report.connections.latencies.iter().map(|(name, h)| (*name, since(name, h))).collect();
+    // A container command matches all its subcommands.
+    let is = |name: &str, wanted: &Bytes| {
+        let lower = wanted.to_ascii_lowercase();
+        name.as_bytes() == lower || name.split_once('|').is_some_and(|(container, _)| container.as_bytes() == lower)
+    };
+    let chosen = latencies.iter().filter(|(name, histogram)| {
+        histogram.count() > 0 && (names.is_empty() || names.iter().any(|wanted| is(name, wanted)))
+    });
+    Value::Map(chosen.map(|(name, histogram)| (Value::bulk(name), distribution(histogram))).collect())
+}
+
+/// Returns the cumulative call count at the upper bound of each non-empty bucket.
+fn distribution(histogram: &Histogram) -> Value {
+    let int = |n: u64| Value::Int(i64::try_from(n).unwrap_or(i64::MAX));
+    let mut calls = 0;
+    let mut buckets = Vec::new();
+    for (bucket, count) in histogram.buckets.iter().enumerate().filter(|(_, count)| **count > 0) {
+        calls += count;
+        buckets.push((int(Histogram::upper_us(bucket).unwrap_or(1 << BUCKETS)), int(calls)));
+    }
+    Value::Map(vec![(Value::bulk("calls"), int(calls)), (Value::bulk("histogram_usec"), Value::Map(buckets))])
+}
+
+/// Applies `CONFIG SET` changes.
+pub(in crate::actors::connection) async fn change(context: &ConnectionContext, changes: &[Change]) -> Value {
+    let (handles, live) = (&context.handles, &context.handles.live);
+    changes.iter().for_each(|change| live.apply(*change));
+    if changes.iter().any(|change| matches!(change, Change::MaxMemory(_) | Change::Eviction(_))) {
+        let bytes_max = live.memory.limit().unwrap_or(0);
+        ask(&handles.local.stores, || SetBudget { bytes_max, eviction: live.eviction() }).await;
+    }
+    for change in changes {
+        if let Change::Notify(classes) = change {
+            // Sending fails only if the node is shutting down.
+            let _ = handles.hub.send(SetClasses(*classes)).await;
+        }
+    }
+    for change in changes {
+        tracing::info!(?change, "setting changed by a client");
+    }
+    Value::OK
+}
+
+/// Resets the statistics reported by `INFO`.
+pub(super) async fn reset_statistics(context: &ConnectionContext) -> Value {
+    super::statistics::reset(context).await;
+    let report = context.handles.report().await;
+    context.handles.live.reset_statistics(Baseline {
+        counters: report.counters,
+        latencies: report.connections.latencies,
+        bytes_in: report.connections.bytes_in,
+        bytes_out: report.connections.bytes_out,
+    });
+    Value::OK
+}

@@ -1,0 +1,169 @@
+//! Executes the commands that concern the connection or the node, such as `HELLO`, `CLIENT` and `INFO`.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+
+use super::{observe, statistics, topology};
+use crate::actors::connection::flow::order;
+use crate::actors::connection::push::{monitor, pubsub, tracking};
+use crate::actors::connection::{ConnectionContext, ConnectionState, local_reads, login};
+use crate::base::counters::Counter;
+use crate::base::reply::ReplyKind;
+use crate::protocol::commands::Command;
+use crate::protocol::commands::database::selected;
+use crate::protocol::commands::tracking::arguments;
+use crate::protocol::resp::control::{ClientFilter, KillFilter};
+use crate::protocol::resp::encode::ReplyBuf;
+use crate::protocol::resp::session::{Facts, Outcome, SessionCommand};
+use crate::protocol::resp::value::Value;
+
+/// Executes a session command. Returns false if the connection must close.
+pub(in crate::actors::connection) async fn session(
+    context: &Rc<ConnectionContext>,
+    entry: &ConnectionState,
+    command: &'static Command,
+    action: SessionCommand,
+    out: &mut ReplyBuf,
+) -> bool {
+    let started = context.handles.clock.monotonic();
+    if action == SessionCommand::Reset {
+        entry.transaction.borrow_mut().reset();
+        entry.session.borrow_mut().note_queued(None);
+        pubsub::reset(context, entry, out).await;
+        tracking::stop(context, entry);
+        entry.local_reads.set(context.handles.live.read_from);
+        entry.order.set(context.handles.live.pipeline_order);
+        monitor::stop(context, entry);
+    }
+    if let Err(refusal) = login::check_credentials(context, entry, &action).await {
+        context.count(Counter::CommandErrors);
+        out.push_value(&refusal);
+        return true;
+    }
+    let outcome = session_outcome(context, entry, command, action).await;
+    out.set_wire(entry.session.borrow().wire());
+    let mut open = true;
+    let before = out.replies();
+    match outcome {
+        Outcome::Reply(value) => out.push_value(&value),
+        Outcome::Close(value) => {
+            out.push_value(&value);
+            open = false;
+        }
+        Outcome::Info(sections) => out.push_value(&statistics::info(context, sections).await),
+        Outcome::Clients(filter) => {
+            let lines = clients(context, &filter).await;
+            out.push_value(&Value::Verbatim(lines));
+        }
+        Outcome::Nothing => {}
+        Outcome::Pause(pause) => {
+            let pausing = &context.handles.census.pause_state;
+            match pause {
+                Some(pause) => _ = pausing.begin(pause, context.now()),
+                None => pausing.end(),
+            }
+            out.push_value(&Value::OK);
+        }
+        Outcome::Users { names } => out.push_value(&login::users(context, names)),
+        Outcome::Kill(filter) => open = kill(context, entry, &filter, out).await,
+        Outcome::Change(changes) => out.push_value(&observe::change(context, &changes).await),
+        Outcome::ResetStatistics => out.push_value(&observe::reset_statistics(context).await),
+        Outcome::SlowLog(ask) => out.push_value(&observe::slow_log(context, ask).await),
+        Outcome::Histograms(names) => out.push_value(&observe::histograms(context, &names).await),
+        Outcome::Cluster(ask) => {
+            let client = topology::Client::of(&entry.session.borrow());
+            out.push_value(&topology::answer(&context.handles, ask, client).await);
+        }
+    }
+    if out.kind(before) == Some(ReplyKind::Error) {
+        context.count(Counter::CommandErrors);
+    }
+    context.record(&[command], started.elapsed());
+    open
+}
+
+async fn session_outcome(
+    context: &ConnectionContext,
+    entry: &ConnectionState,
+    command: &Command,
+    action: SessionCommand,
+) -> Outcome {
+    if let Some(database) = selected(command, &action) {
+        entry.session.borrow_mut().select(database);
+        return Outcome::Reply(Value::OK);
+    }
+    if action.credentials().is_some()
+        && let Some(mailbox) = entry.mailbox.get()
+    {
+        // The new user may have other rights.
+        monitor::stop(context, entry);
+        mailbox.post(|mail| mail.own.add_all());
+    }
+    let reply = match command.name {
+        "client|tracking" => Box::pin(tracking::switch(context, entry, &arguments(&action))).await,
+        "client|caching" | "client|getredir" | "client|trackinginfo" => {
+            tracking::query(entry, command, &arguments(&action))
+        }
+        "trellis|readfrom" => local_reads::read_from(entry, &arguments(&action)),
+        "trellis|order" => order::show_or_set(entry, &arguments(&action)),
+        "monitor" => monitor::start(context, entry),
+        "lastsave" => Ok(statistics::last_save(context).await),
+        _ => {
+            let shown = context.handles.live.shown();
+            let facts = Facts { now_us: context.handles.clock.unix_us(), config: &shown };
+            return entry.session.borrow_mut().execute(action, &facts);
+        }
+    };
+    Outcome::Reply(reply.unwrap_or_else(|error| Value::error(error.0)))
+}
+
+/// Executes `CLIENT KILL`. Returns false if the calling connection is among those killed.
+async fn kill(context: &ConnectionContext, entry: &ConnectionState, filter: &KillFilter, out: &mut ReplyBuf) -> bool {
+    let (me, kills_self) = {
+        let session = entry.session.borrow();
+        (session.id(), !filter.skip_me && session.fits(filter))
+    };
+    let killed = context.handles.kill_clients(filter, me).await + u64::from(kills_self);
+    if kills_self {
+        context.count(Counter::ConnectionsKilled);
+    }
+    out.push_value(&match (filter.by_address, killed) {
+        (true, 0) => Value::error("ERR No such client"),
+        (true, _) => Value::OK,
+        (false, killed) => Value::Int(i64::try_from(killed).unwrap_or(i64::MAX)),
+    });
+    !kills_self
+}
+
+/// The lines of `CLIENT LIST`, over all arbiters.
+async fn clients(context: &ConnectionContext, filter: &ClientFilter) -> Bytes {
+    let kind = if let ClientFilter::Kind(kind) = filter { Some(*kind) } else { None };
+    let mut lines = context.handles.clients(kind).await;
+    lines.sort_by_key(|(id, _)| *id);
+    let chosen: Vec<&(u64, String)> = match filter {
+        ClientFilter::All | ClientFilter::Kind(_) => lines.iter().collect(),
+        ClientFilter::Ids(ids) => named(&lines, ids),
+    };
+    chosen.iter().flat_map(|(_, line)| [line.trim_end(), "\n"]).collect::<String>().into()
+}
+
+/// Selects lines in the order of `ids`, without duplicates. `lines` must be sorted by ID.
+fn named<'a>(lines: &'a [(u64, String)], ids: &[u64]) -> Vec<&'a (u64, String)> {
+    let mut left: Vec<Option<&(u64, String)>> = lines.iter().map(Some).collect();
+    let place = |id: &u64| lines.binary_search_by_key(id, |(known, _)| *known).ok();
+    ids.iter().filter_map(|id| left[place(id)?].take()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_client_is_listed_once_in_the_order_asked_for() {
+        let lines: Vec<(u64, String)> = (1..=20_000).map(|id| (id * 2, id.to_string())).collect();
+        let action: Vec<u64> = [8, 3, 2, 8].into_iter().chain((0..1_000_000).map(|n| n % 9)).collect();
+        let found: Vec<u64> = named(&lines, &action).iter().map(|(id, _)| *id).collect();
+        assert_eq!(found, [8, 2, 4, 6]);
+    }
+}

@@ -1,0 +1,145 @@
+//! Counts errors by command and code, and answers `INFO` and `LASTSAVE`.
+
+use std::collections::BTreeMap;
+
+use actix::prelude::*;
+use bytes::Bytes;
+
+use crate::actors::connection::{ConnectionContext, Connections};
+use crate::actors::runtime::latency::Latencies;
+use crate::actors::runtime::query::ask;
+use crate::base::reply::ReplyKind;
+use crate::protocol::commands::{Command, ParseError};
+use crate::protocol::resp::encode::ReplyBuf;
+use crate::protocol::resp::info::{self, Sections};
+use crate::protocol::resp::value::Value;
+
+/// Scripts can invent error codes. Those beyond these limits count as `ERR`.
+const CODES_MAX: usize = 128;
+const CODE_BYTES_MAX: usize = 32;
+
+#[derive(Clone, Default)]
+pub(in crate::actors::connection) struct ErrorCounts {
+    codes: BTreeMap<String, u64>,
+    rejected: BTreeMap<&'static str, u64>,
+    failed: BTreeMap<&'static str, u64>,
+}
+
+impl ErrorCounts {
+    fn count_code(&mut self, text: &[u8]) {
+        let code = text.split(u8::is_ascii_whitespace).next().and_then(|code| str::from_utf8(code).ok());
+        let code = code.filter(|code| {
+            (1..=CODE_BYTES_MAX).contains(&code.len())
+                && code.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+                && (self.codes.len() < CODES_MAX || self.codes.contains_key(*code))
+        });
+        *self.codes.entry(code.unwrap_or("ERR").to_owned()).or_default() += 1;
+    }
+
+    fn merge(mut self, other: Self) -> Self {
+        fn add<K: Ord>(sum: &mut BTreeMap<K, u64>, part: BTreeMap<K, u64>) {
+            part.into_iter().for_each(|(key, count)| *sum.entry(key).or_default() += count);
+        }
+        add(&mut self.codes, other.codes);
+        add(&mut self.rejected, other.rejected);
+        add(&mut self.failed, other.failed);
+        self
+    }
+}
+
+/// Counts the errors among the last replies in `out`, which belong to `commands`.
+#[inline]
+pub(super) fn count_failures(context: &ConnectionContext, commands: &[&'static Command], out: &ReplyBuf) {
+    for (command, n) in commands.iter().rev().zip((0..out.replies()).rev()) {
+        if out.kind(n) == Some(ReplyKind::Error) {
+            let mut errors = context.errors.borrow_mut();
+            // Pushed messages may precede the error line.
+            let reply = out.slices(n..n + 1).last().unwrap_or_default().trim_ascii_end();
+            errors.count_code(
+                reply.rsplit(|byte| *byte == b'\n').next().and_then(|line| line.get(1..)).unwrap_or_default(),
+            );
+            *errors.failed.entry(command.name).or_default() += 1;
+        }
+    }
+}
+
+pub(super) fn count_parse_error(context: &ConnectionContext, error: &ParseError) {
+    let mut errors = context.errors.borrow_mut();
+    errors.count_code(&error.text);
+    let Some(command) = error.command else { return };
+    if error.is_late {
+        context.record(&[command], std::time::Duration::ZERO);
+    }
+    let counts = if error.is_late { &mut errors.failed } else { &mut errors.rejected };
+    *counts.entry(command.name).or_default() += 1;
+}
+
+#[derive(Message)]
+#[rtype(result = "ErrorCounts")]
+struct GetErrors {
+    resets: bool,
+}
+
+impl Handler<GetErrors> for Connections {
+    type Result = MessageResult<GetErrors>;
+
+    fn handle(&mut self, GetErrors { resets }: GetErrors, _: &mut Self::Context) -> Self::Result {
+        MessageResult(if resets { self.context.errors.take() } else { self.context.errors.borrow().clone() })
+    }
+}
+
+pub(in crate::actors::connection) async fn reset(context: &ConnectionContext) {
+    ask(context.actors(), || GetErrors { resets: true }).await;
+}
+
+/// Answers `INFO` for the named sections.
+pub(in crate::actors::connection) async fn info(context: &ConnectionContext, sections: Sections) -> Value {
+    let handles = &context.handles;
+    let report = handles.report().await;
+    let mut databases = handles.local.database_sizes().await.unwrap_or_default();
+    if let Some(groups) = handles.groups() {
+        groups.add_database_sizes(&mut databases).await;
+    }
+    let errors = ask(context.actors(), || GetErrors { resets: false }).await;
+    let errors = errors.into_iter().fold(ErrorCounts::default(), ErrorCounts::merge);
+    let (clients, items) = handles.census.tracking.table().sizes();
+    let standard =
+        info::render_with_databases(report.info(handles), &databases, handles.census.blocked.count(), sections)
+            .replace("\nblocked_clients:", &format!("\ntracking_clients:{clients}\r\nblocked_clients:"))
+            .replace("\ntotal_error_replies:", &format!("\ntracking_total_items:{items}\r\ntotal_error_replies:"));
+    let mut parts = Vec::from_iter((!standard.is_empty()).then_some(standard));
+    if sections.commands {
+        parts.push(command_lines(report.connections.latencies, &handles.live.baseline().latencies, &errors));
+    }
+    if sections.errors {
+        let lines = errors.codes.iter().map(|(code, count)| format!("errorstat_{code}:count={count}\r\n"));
+        parts.push(lines.fold("# Errorstats\r\n".to_owned(), |text, line| text + &line));
+    }
+    Value::Verbatim(Bytes::from(parts.join("\r\n")))
+}
+
+fn command_lines(mut latencies: Latencies, baseline: &Latencies, errors: &ErrorCounts) -> String {
+    for name in errors.rejected.keys().chain(errors.failed.keys()) {
+        latencies.entry(name).or_default();
+    }
+    let mut text = "# Commandstats\r\n".to_owned();
+    for (name, total) in latencies {
+        let histogram = total.since(&baseline.get(name).copied().unwrap_or_default());
+        let (calls, usec) = (histogram.count(), histogram.sum_us);
+        let [rejected, failed] =
+            [&errors.rejected, &errors.failed].map(|counts| counts.get(name).copied().unwrap_or(0));
+        if calls + rejected + failed > 0 {
+            let mean = usec as f64 / calls.max(1) as f64;
+            text += &format!("cmdstat_{name}:calls={calls},usec={usec},usec_per_call={mean:.2},");
+            text += &format!("rejected_calls={rejected},failed_calls={failed}\r\n");
+        }
+    }
+    text
+}
+
+/// A working log saves continuously, so this is the current time. Otherwise it is the start time, as in Redis.
+pub(super) async fn last_save(context: &ConnectionContext) -> Value {
+    let report = context.handles.report().await;
+    let age_ms = if report.disk.as_ref().is_some_and(|disk| disk.error.is_none()) { 0 } else { report.uptime_ms };
+    Value::Int((context.now().saturating_sub(age_ms) / 1000) as i64)
+}

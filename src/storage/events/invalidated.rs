@@ -1,0 +1,45 @@
+//! Collects the keys that change for any reason, including replication, expiry and eviction, for `CLIENT TRACKING`.
+
+use bytes::Bytes;
+
+use crate::base::slot::Partition;
+use crate::base::system_key::is_system;
+use crate::storage::databases::flushed_by;
+use crate::storage::store::Store;
+
+/// The changes since the caller last took them. The work between two ticks bounds them.
+#[derive(Debug, Default)]
+pub(crate) struct Invalidated {
+    pub(crate) is_enabled: bool,
+    pub(crate) keys: Vec<Bytes>,
+    pub(crate) flushed: Vec<Partition>,
+}
+
+impl Invalidated {
+    #[inline]
+    pub(in crate::storage) fn key(&mut self, key: &[u8]) {
+        if self.is_enabled {
+            self.record(key);
+        }
+    }
+
+    #[cold]
+    fn record(&mut self, key: &[u8]) {
+        if is_system(key) {
+            self.flushed.extend(flushed_by(key).map(|(_, partition)| partition));
+        } else {
+            self.keys.push(Bytes::copy_from_slice(key));
+        }
+    }
+
+    pub(in crate::storage) fn partition(&mut self, partition: Partition) {
+        self.flushed.extend(self.is_enabled.then_some(partition));
+    }
+}
+
+impl Store {
+    #[inline]
+    pub(crate) fn invalidated(&mut self) -> &mut Invalidated {
+        &mut self.journal.invalidated
+    }
+}

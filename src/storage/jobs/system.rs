@@ -1,0 +1,139 @@
+//! Executes operations on system keys, and limits their memory.
+
+use super::finished::FINISHED;
+use crate::base::entry::{Body, BodyRef, Entry, EntryRef};
+use crate::base::eviction::Eviction;
+use crate::base::hlc::{UnixMs, Version};
+use crate::base::metadata::ItemMetadata;
+use crate::base::notify::Classes;
+use crate::base::op::Op;
+use crate::base::system_key::{self, Kind, is_system};
+use crate::protocol::blob::Name;
+use crate::protocol::commands::store::{CommandResult, Reply};
+use crate::protocol::history::Hash;
+use crate::protocol::jobs::op::{Effect, SystemOp};
+use crate::protocol::jobs::{decode, encode};
+use crate::storage::execute::{Mutated, OUT_OF_MEMORY};
+use crate::storage::store::Store;
+use crate::storage::table::entries::Key;
+use crate::storage::table::packed::{ContentBody, Value};
+
+impl Store {
+    pub(in crate::storage) fn execute_system(
+        &mut self,
+        op: &Op,
+        now: UnixMs,
+        mutated: &mut impl Mutated,
+    ) -> CommandResult {
+        let system_op: SystemOp = decode(&op.value).ok_or("ERR unknown system operation; upgrade every member")?;
+        let lacks_room =
+            system_op.needs_memory() && (self.is_disk_full || !self.has_system_room(op.key.len() + op.value.len()));
+        if let SystemOp::DeleteTransient(delivered) = system_op {
+            self.delete_in_advance(&op.key, delivered, now, mutated);
+        }
+        let (table, key) = self.find(&op.key);
+        let stored = self.tables[table].peek(key).filter(|entry| !entry.expired(now));
+        let stored = stored.map(|entry| (entry.value(), entry.version()));
+        let (effect, reply) = system_op.evaluate(stored, self.hlc.next(now), now);
+        match effect {
+            Some(Effect::Put(record, _)) if lacks_room && stored.is_none_or(|(old, _)| record.len() > old.len()) => {
+                return Err(if self.is_disk_full { crate::storage::DISK_FULL } else { OUT_OF_MEMORY }.into());
+            }
+            Some(Effect::Put(record, expires_at)) => {
+                mutated(&op.key, self.put_system(&op.key, &record, expires_at, now))
+            }
+            Some(Effect::Delete) => {
+                mutated(&op.key, EntryRef { version: self.delete(table, key, now), body: BodyRef::Tombstone });
+                if !is_system(&op.key) {
+                    self.notices.record(Classes::GENERIC, "del", &op.key);
+                }
+            }
+            None => {}
+        }
+        Ok(Reply::Bulk(encode(&reply).into()))
+    }
+
+    /// Deletes a write that has yet to arrive, and no later one. A hook's event can reach a quorum before its write.
+    fn delete_in_advance(&mut self, key: &[u8], version: Version, now: UnixMs, mutated: &mut impl Mutated) {
+        // A tombstone at the direct successor would mean an eviction, which repair does not spread.
+        let tombstone = Entry { version: version.successor().successor(), body: Body::Tombstone };
+        if self.replicated
+            && self.version(key) < version
+            && self.restore(key, &tombstone, now) == crate::storage::Applied::Newer
+        {
+            mutated(key, tombstone.as_ref());
+        }
+    }
+
+    /// Stores a record as this node's own write, regardless of the memory limit.
+    pub(in crate::storage) fn put_system<'a>(
+        &mut self,
+        key: &[u8],
+        record: &'a [u8],
+        deadline: Option<UnixMs>,
+        now: UnixMs,
+    ) -> EntryRef<'a> {
+        let (version, marks) = (self.hlc.stamp(now, self.version(key)), ItemMetadata::default());
+        let entry = EntryRef { version, body: BodyRef::Live { value: record, deadline, marks } };
+        self.journal.entry(key, entry);
+        let (table, key) = self.find(key);
+        self.insert_versioned(table, key, ContentBody::Live { value: Value::Copied(record), deadline, marks }, version);
+        entry
+    }
+
+    /// Returns true if a new record fits. Records displace cached keys up to three quarters of the memory limit. The
+    /// rest is left for attempt histories and for the cache.
+    pub(in crate::storage) fn has_system_room(&self, bytes: usize) -> bool {
+        let fits = match self.config.eviction {
+            Eviction::Disk => !self.cold.is_full,
+            policy if policy.evicts() => self.unevictable_bytes() + bytes <= self.budget,
+            _ => self.node_bytes() + bytes <= self.budget,
+        };
+        self.budget == 0 || fits && self.node_system_bytes() + bytes <= self.budget / 4 * 3
+    }
+
+    pub(super) fn node_system_bytes(&self) -> usize {
+        self.usage.system_bytes + self.sharing.others.system
+    }
+
+    /// Updates the state that depends on a record, after a write, a merge or a replay.
+    pub(in crate::storage) fn system_key_stored(&mut self, table: usize, key: Key<'_>) {
+        self.journal.uses_format_4 = true;
+        self.apply_database_flush(key.bytes);
+        let table = &self.tables[table];
+        if system_key::name(Kind::Hooks, key.bytes).is_some()
+            && let Some(entry) = table.peek(key)
+        {
+            self.observers.adopt_hooks(entry.value());
+        } else if let Some(name) = system_key::name(Kind::Blob, key.bytes) {
+            let chunk = str::from_utf8(name).ok().and_then(Name::parse).and_then(Name::chunk);
+            self.new_chunks.extend(chunk.zip(table.version(key).map(Version::unix_ms)));
+        } else if let Some(index) = table.job_index() {
+            self.new_due = self.new_due.min(index.next_due().unwrap_or(UnixMs::MAX));
+            for (has_jobs, (state, ..)) in self.has_finished_jobs.iter_mut().zip(FINISHED) {
+                *has_jobs |= index.counts[state as usize] > 0;
+            }
+        }
+    }
+
+    /// Returns the blob chunks whose records were stored since the last call, with the times of those writes.
+    #[inline]
+    pub(crate) fn take_new_chunks(&mut self) -> Vec<(Hash, UnixMs)> {
+        std::mem::take(&mut self.new_chunks)
+    }
+
+    /// Returns a lower bound of the due times that were stored since the last call.
+    pub(crate) fn take_new_due(&mut self) -> UnixMs {
+        std::mem::replace(&mut self.new_due, UnixMs::MAX)
+    }
+
+    /// Removes records whose retention has ended. Returns true if it reached `limit` examined records.
+    pub(in crate::storage) fn sweep_system(&mut self, limit: usize, now: UnixMs) -> bool {
+        let mut examined = 0;
+        self.usage.system_bytes > 0
+            && self.tables.iter_mut().any(|table| {
+                examined += table.sweep_system(now, self.replicated, &mut self.usage);
+                examined >= limit
+            })
+    }
+}

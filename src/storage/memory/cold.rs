@@ -1,0 +1,267 @@
+//! Selects values to offload to disk. Key, version and expiry time stay in memory, with a stub in place of the value.
+//!
+//! The caller must fetch a cold value before using it ([`Store::is_cold`], [`Store::load_value`]). Only one fetch in
+//! [`ADMITTED_ONE_IN`] keeps the value in memory, which favours frequently read values and limits rewrites ("q-LRU":
+//! Garetto, Leonardi and Martina, "A Unified Approach to the Performance Analysis of Caching Systems", 2016).
+
+use bytes::Bytes;
+
+use super::eviction::EntryLocation;
+use crate::base::counters::Counter;
+use crate::base::eviction::Eviction;
+use crate::base::hlc::Version;
+use crate::base::item::{ItemOpKind, ItemOptions};
+use crate::base::op::{Op, OpKind, SetReply};
+use crate::protocol::collection::{Collection, CollectionRef, CollectionType, PACKED_BYTES_MAX};
+use crate::storage::store::Store;
+use crate::storage::table::packed::{ContentBody, PackedRef, Value};
+use crate::storage::values::field_expiry::stub_with;
+
+/// Smallest value worth offloading.
+const COLD_BYTES_MIN: usize = 64;
+/// The cold store has 32-bit lengths, so a larger collection stays in memory.
+const COLD_BYTES_MAX: usize = 1 << 31;
+/// One in this many fetched values stays in memory.
+const ADMITTED_ONE_IN: u64 = 4;
+/// Candidates examined per search. Many old entries are already cold or too small.
+const CANDIDATES_MAX: usize = 256;
+/// Further searches of that length before writes are first refused: long runs of stubs occur by chance.
+const SEARCHES_MAX: usize = 32;
+/// Limits per offload batch, which takes a few hundred microseconds. The last value may exceed the byte limit.
+const OFFLOAD_BATCH_MAX: usize = 200;
+const OFFLOAD_BYTES_MAX: usize = 1024 * 1024;
+/// Writes are refused if memory exceeds the limit by `1 / ABOVE_PART` and no value can be offloaded.
+const OVERSHOOT_DIVISOR: usize = 16;
+/// Longest key that the cold store accepts. Values of longer keys stay in memory.
+const COLD_KEY_BYTES_MAX: usize = 32 * 1024;
+
+/// An offloaded value that must be written to disk.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OffloadedValue {
+    /// Its key.
+    pub key: Bytes,
+    /// The version. The cold store is indexed by key and version.
+    pub version: Version,
+    /// The value.
+    pub value: Bytes,
+}
+
+/// A value from the cold store, in the form in which a table holds it.
+pub(crate) enum LoadedValue {
+    Bytes(Bytes),
+    Collection(Collection),
+}
+
+impl LoadedValue {
+    /// `kind` is `None` for a string.
+    pub(crate) fn decode(kind: Option<CollectionType>, bytes: Bytes) -> Self {
+        match kind.filter(|_| bytes.len() > PACKED_BYTES_MAX) {
+            Some(kind) => Self::Collection(CollectionRef::packed(kind, &bytes).to_collection()),
+            None => Self::Bytes(bytes),
+        }
+    }
+}
+
+/// The size of a value that is in memory.
+fn loaded_bytes(live: PackedRef<'_>) -> usize {
+    live.large_collection().map_or(live.value().len(), Collection::memory)
+}
+
+/// The offloading state of a store.
+#[derive(Debug, Default)]
+pub(in crate::storage) struct Cold {
+    /// Cold values may exist.
+    pub(in crate::storage) any: bool,
+    /// Memory is well above the limit and no value can be offloaded.
+    pub(in crate::storage) is_full: bool,
+    /// The last search failed, so searching is paused until the next tick.
+    pub(in crate::storage) search_paused: bool,
+    rng: u64,
+}
+
+/// Encodes a value's length as its stub.
+pub(in crate::storage) fn stub(bytes: usize) -> [u8; 4] {
+    u32::try_from(bytes).expect("values are bounded").to_le_bytes()
+}
+
+/// Decodes the value length from a stub.
+pub(in crate::storage) fn stub_value_len(stub: &[u8]) -> u32 {
+    stub.first_chunk().map_or(0, |bytes| u32::from_le_bytes(*bytes))
+}
+
+/// Returns true if the operation does not need the key's current value.
+pub fn is_blind(op: &Op) -> bool {
+    match op.act {
+        OpKind::Set { answer, .. } => answer != SetReply::Old,
+        OpKind::Exists | OpKind::Touch | OpKind::Type | OpKind::Ttl { .. } | OpKind::Delete | OpKind::Strlen => true,
+        OpKind::Item(ItemOpKind::Peek) => ItemOptions::split(&op.value).is_some_and(|(_, options)| options.bare),
+        _ => false,
+    }
+}
+
+impl Store {
+    /// Returns true if any value may be offloaded.
+    pub fn has_cold(&self) -> bool {
+        self.cold.any
+    }
+
+    /// The version to fetch before reading `key`, or `None` if the value is in memory or absent.
+    pub fn is_cold(&self, key: &[u8]) -> Option<Version> {
+        let (table, key) = self.find(key);
+        self.tables[table].peek(key).filter(|live| live.is_cold()).map(PackedRef::version)
+    }
+
+    /// Whether `key` has a value of this version, in memory or on disk. A tombstone does not count.
+    pub(crate) fn holds_value(&self, key: &[u8], version: Version) -> bool {
+        let (table, key) = self.find(key);
+        self.tables[table].peek(key).is_some_and(|live| live.version() == version)
+    }
+
+    /// Length of the value of `key`, whether in memory or on disk.
+    pub fn value_bytes(&self, key: &[u8]) -> usize {
+        let (table, key) = self.find(key);
+        self.tables[table].peek(key).map_or(0, PackedRef::value_bytes)
+    }
+
+    /// Length of the shortest prefix of `keys` whose values total at least `bytes`, or else the number of keys.
+    pub fn fitting(&self, keys: &[Bytes], bytes: usize) -> usize {
+        let mut before = 0;
+        let fits = |key: &&Bytes| {
+            before < bytes && {
+                before += self.value_bytes(key);
+                true
+            }
+        };
+        keys.iter().take_while(fits).count()
+    }
+
+    /// Offloads one batch of least recently used values, stopping at the memory limit. The caller must store them on
+    /// disk. If offloading is disallowed or finds no candidate while well above the limit, later writes are refused.
+    pub fn offload(&mut self, can_offload: bool) -> Vec<OffloadedValue> {
+        if self.has_deferred_values() {
+            // The journal still needs the values in memory.
+            return Vec::new();
+        }
+        self.sync_memory_if_changed();
+        let (max, mut offloaded, mut bytes) = (self.offload_bytes_min(), Vec::new(), 0);
+        let was_full = std::mem::take(&mut self.cold.is_full);
+        let mut searches = if can_offload && !was_full { SEARCHES_MAX } else { 0 };
+        if self.config.eviction != Eviction::Disk || self.config.memory_bytes_max == 0 || self.memory_bytes() <= max {
+            return offloaded;
+        }
+        self.free_slice(OFFLOAD_BATCH_MAX);
+        let is_far_above = |store: &Self| store.memory_bytes() > max + max / OVERSHOOT_DIVISOR;
+        let mut examined =
+            if can_offload && (!self.cold.search_paused || is_far_above(self)) { 0 } else { CANDIDATES_MAX };
+        while self.memory_bytes() > max && offloaded.len() < OFFLOAD_BATCH_MAX && bytes < OFFLOAD_BYTES_MAX {
+            if examined == CANDIDATES_MAX && searches > 0 && is_far_above(self) {
+                (examined, searches) = (0, searches - 1);
+            }
+            let Some(oldest) = self.oldest().filter(|_| examined < CANDIDATES_MAX) else {
+                self.cold.search_paused = true;
+                self.cold.is_full = is_far_above(self);
+                break;
+            };
+            examined += 1;
+            if let Some(one) = self.offload_one(oldest) {
+                bytes += one.value.len();
+                examined = 0;
+                offloaded.push(one);
+            }
+        }
+        self.counters.add(Counter::Cooled, offloaded.len() as u64);
+        offloaded
+    }
+
+    /// Replaces one value with a stub. An ineligible entry returns `None` and is touched, so that other entries are
+    /// sampled first.
+    fn offload_one(&mut self, EntryLocation { table, segment, slot }: EntryLocation) -> Option<OffloadedValue> {
+        let live = self.tables[table].at((segment, slot))?;
+        if live.is_cold()
+            || !(COLD_BYTES_MIN..=COLD_BYTES_MAX).contains(&loaded_bytes(live))
+            || live.key().len() > COLD_KEY_BYTES_MAX
+            || live.last_sibling_expiry().is_some()
+        {
+            let access = self.uses.repeat_access();
+            let stamp_changed = self.tables[table].touch((segment, slot), access);
+            self.count_use(stamp_changed);
+            return None;
+        }
+        let value = match live.stored_value() {
+            Value::Collection(collection) => collection.view().encode().into(),
+            Value::Owned(bytes) => bytes.clone(),
+            Value::Copied(bytes) | Value::Cold(bytes) => Bytes::copy_from_slice(bytes),
+        };
+        let offloaded = OffloadedValue { key: Bytes::copy_from_slice(live.key()), version: live.version(), value };
+        let stub = stub_with(offloaded.value.len(), live.field_expiry());
+        self.replace_value(&offloaded.key, offloaded.version, Value::Cold(&stub));
+        Some(offloaded)
+    }
+
+    /// Restores a fetched value. Returns false and does nothing if the key has changed.
+    pub fn load_value(&mut self, key: &[u8], version: Version, value: &Bytes) -> bool {
+        self.is_cold(key) == Some(version)
+            && self.load_decoded(key, version, &LoadedValue::decode(self.stored_type(key), value.clone()))
+    }
+
+    /// Like [`Store::load_value`], for a value that another thread has decoded.
+    pub(crate) fn load_decoded(&mut self, key: &[u8], version: Version, value: &LoadedValue) -> bool {
+        let value = match value {
+            LoadedValue::Bytes(bytes) => Value::Owned(bytes),
+            LoadedValue::Collection(collection) => Value::Collection(collection),
+        };
+        self.is_cold(key) == Some(version) && self.replace_value(key, version, value)
+    }
+
+    /// The type of the key's collection, whether in memory or on disk.
+    pub(crate) fn stored_type(&self, key: &[u8]) -> Option<CollectionType> {
+        let (table, key) = self.find(key);
+        self.tables[table].peek(key)?.collection_type()
+    }
+
+    /// Drops a fetched value from memory again, unless it has changed, or `may_stay` is set and it is randomly
+    /// admitted. The copy on disk remains.
+    pub fn unload_value(&mut self, key: &[u8], version: Version, may_stay: bool) {
+        // Golden-ratio steps ensure that no read pattern excludes a key permanently.
+        self.cold.rng = self.cold.rng.wrapping_add(0x9E37_79B9_7F4A_7C15);
+        let (table, found) = self.find(key);
+        let stays = may_stay && self.config.eviction == Eviction::Disk;
+        if stays && (self.cold.rng ^ found.hash).wrapping_mul(0xBF58_476D_1CE4_E5B9) >> 32 & (ADMITTED_ONE_IN - 1) == 0
+        {
+            return;
+        }
+        let same = self.tables[table].peek(found).filter(|live| live.version() == version && !live.is_cold());
+        // Loading a large collection costs far more than the command that needed it, so it is always admitted.
+        let same = same.filter(|live| !stays || live.large_collection().is_none());
+        if let Some(stub) = same.map(|live| stub_with(loaded_bytes(live).min(COLD_BYTES_MAX), live.field_expiry())) {
+            self.replace_value(key, version, Value::Cold(&stub));
+        }
+    }
+
+    /// Evicts a key whose value is missing from disk. Other replicas may restore it.
+    pub fn evict_missing(&mut self, key: &[u8], version: Version) {
+        let (table, found) = self.find(key);
+        if self.is_cold(key) == Some(version)
+            && let Some(at) = self.tables[table].locate(found)
+        {
+            self.journal.evicted(key, version);
+            self.tables[table].evict(at, &mut self.usage, |_| {});
+        }
+    }
+
+    /// Swaps a value and its stub, preserving the entry's metadata.
+    pub(in crate::storage) fn replace_value(&mut self, key: &[u8], version: Version, value: Value<'_>) -> bool {
+        let (table, key) = self.find(key);
+        let Some(live) = self.tables[table].peek(key) else { return false };
+        let ContentBody::Live { deadline, marks, .. } = live.content().body else { return false };
+        let was_hit = live.was_hit();
+        self.cold.any |= matches!(value, Value::Cold(_));
+        let body = ContentBody::Live { value, deadline, marks };
+        let put = self.tables[table].put(key, self.uses.repeat_access(), body, |_| version, &mut self.usage);
+        self.count_use(put.stamp_changed);
+        if let Some(at) = self.tables[table].locate(key).filter(|_| was_hit) {
+            self.tables[table].mark_hit(at);
+        }
+        true
+    }
+}

@@ -1,0 +1,113 @@
+//! Shares the eviction order between replicas: a log of the keys read here, and the ages of entries for a replica that
+//! joins or restarts. Tested in `tests/integration/eviction.rs`.
+
+use bytes::Bytes;
+
+use super::eviction::AGE_MAX;
+use super::uses::Access;
+use crate::base::hlc::Version;
+use crate::base::slot::Partition;
+use crate::storage::store::Store;
+use crate::storage::table::digest::stable_hash;
+use crate::storage::table::packed::Stamp;
+
+/// A read is logged only if it moves the entry's stamp into another period of this many ticks, so a hot key is logged
+/// about 16 times per cache turnover with `lru` and twice with `lfu`, however often it is read.
+const PERIOD_TICKS: u16 = 8;
+/// Keys, and bytes of keys, logged between two calls of [`Store::open_read_log`]. Further reads are not shared.
+const LOGGED_KEYS_MAX: usize = 8_192;
+const LOGGED_BYTES_MAX: usize = 256 * 1024;
+/// An age is sent in these bits of the key's hash.
+const AGE_MASK: u64 = Stamp::COUNT as u64 - 1;
+
+/// Keys that were read and have not been reported to the other replicas.
+#[derive(Debug, Default)]
+pub(in crate::storage) struct ReadLog {
+    pub(in crate::storage) is_open: bool,
+    bytes: Vec<u8>,
+    ends: Vec<usize>,
+    /// The use clock when the first key was logged.
+    since: Stamp,
+    keys_left: usize,
+    bytes_left: usize,
+}
+
+impl Store {
+    /// Renews the allowance of the read log, or stops logging.
+    pub(crate) fn open_read_log(&mut self, enabled: bool) {
+        self.reads.is_open = enabled && self.is_cache();
+        (self.reads.keys_left, self.reads.bytes_left) = (LOGGED_KEYS_MAX, LOGGED_BYTES_MAX);
+    }
+
+    /// Logs a read of an entry whose stamp has not been updated yet.
+    pub(in crate::storage) fn log_read(&mut self, table: usize, (segment, slot): (usize, usize), key: &[u8]) {
+        let Some(slot) = self.tables[table].segments()[segment].live().slot(slot) else { return };
+        let period = |stamp| Stamp::default().age(stamp) / PERIOD_TICKS;
+        if period(slot.stamp()) == period(self.uses.repeat_access().repeat_access(slot.stamp())) {
+            return;
+        }
+        let log = &mut self.reads;
+        if log.ends.is_empty() {
+            log.since = self.uses.youngest();
+        }
+        log.bytes.extend_from_slice(key);
+        log.ends.push(log.bytes.len());
+        (log.keys_left, log.bytes_left) = (log.keys_left - 1, log.bytes_left.saturating_sub(key.len()));
+        log.is_open = log.keys_left > 0 && log.bytes_left > 0;
+    }
+
+    /// Returns true if the cache turns over so fast that the logged reads cannot wait for the next tick.
+    pub(crate) fn reads_are_due(&self) -> bool {
+        !self.reads.ends.is_empty()
+            && self.node_bytes() > self.budget / 2
+            && self.reads.since.age(self.uses.youngest()) >= PERIOD_TICKS
+    }
+
+    /// Empties the read log.
+    pub(crate) fn take_reads(&mut self) -> Vec<Bytes> {
+        let (bytes, mut start) = (Bytes::from(std::mem::take(&mut self.reads.bytes)), 0);
+        self.reads.ends.drain(..).map(|end| bytes.slice(std::mem::replace(&mut start, end)..end)).collect()
+    }
+
+    /// Counts a read on another replica as a use. Returns true if the value is missing here and may be fetched.
+    pub(crate) fn apply_read(&mut self, key: &[u8]) -> bool {
+        let (table, found) = self.find(key);
+        let Some(at) = self.tables[table].locate(found) else {
+            return self.is_cache() && !self.supersedes(key, Version::ZERO);
+        };
+        let changed = self.tables[table].touch(at, self.uses.repeat_access());
+        self.count_use(changed);
+        false
+    }
+
+    /// Stops or resumes the use clock. Copying a partition must not age the entries that were copied before it.
+    pub(crate) fn pause_use_clock(&mut self, paused: bool) {
+        self.uses.is_paused = paused;
+    }
+
+    /// The key hash and age of each value in one segment of a partition. Empty past the last segment that has values.
+    pub(crate) fn ages(&self, partition: Partition, page: usize) -> Vec<u64> {
+        let segment = self.table(partition).segments().iter().filter(|segment| segment.len() > 0).nth(page);
+        let slots = segment.into_iter().flat_map(|segment| segment.live().slots());
+        let now = self.uses.youngest();
+        slots
+            .filter_map(|slot| Some(stable_hash(slot.get()?.key()) & !AGE_MASK | u64::from(slot.stamp().age(now))))
+            .collect()
+    }
+
+    /// Gives entries the ages that another replica reported with [`Store::ages`].
+    pub(crate) fn set_ages(&mut self, partition: Partition, mut ages: Vec<u64>) {
+        ages.sort_unstable();
+        let (Some(first), Some(last)) = (ages.first(), ages.last()) else { return };
+        let (index, now) = (self.index(partition), self.uses.youngest());
+        let table = &mut self.tables[index];
+        let segments = table.segments_from(*first).take_while(|(_, start, _)| start <= last);
+        let found = segments.flat_map(|(segment, ..)| segment.iter()).filter_map(|entry| {
+            let at = ages.binary_search_by_key(&(stable_hash(entry.key()) & !AGE_MASK), |age| age & !AGE_MASK).ok()?;
+            Some((table.locate(self.hash.of(entry.key()))?, (ages[at] & AGE_MASK) as u16))
+        });
+        for (at, age) in found.collect::<Vec<_>>() {
+            table.touch(at, Access::at(now.after(Stamp::COUNT - age.min(AGE_MAX))));
+        }
+    }
+}

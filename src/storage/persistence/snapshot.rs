@@ -1,0 +1,98 @@
+//! Writes a snapshot page by page while the store keeps changing. A large collection spans several pages.
+
+use super::journal::PAGE_BYTES;
+use crate::base::entry::BodyRef;
+use crate::base::hlc::Version;
+use crate::base::slot::Partition;
+use crate::protocol::change_batch::CollectionEntry;
+use crate::protocol::journal::Change;
+use crate::storage::memory::cold::stub_value_len;
+use crate::storage::memory::release;
+use crate::storage::store::Store;
+use crate::storage::table::packed::PackedRef;
+use crate::storage::values::field_expiry::FieldExpiry;
+
+/// The progress of one shard's snapshot.
+#[derive(Default)]
+pub(crate) struct SnapshotCursor {
+    /// The partition and key hash at which the walk continues.
+    pub(in crate::storage) next: Option<(Partition, u64)>,
+    /// Clones of the large collections that the walk has passed. The last one is being written.
+    pub(in crate::storage) collections: Vec<CollectionEntry>,
+    /// The section and index at which the next part starts.
+    position: (usize, usize),
+    /// The newest offloaded version that the snapshot refers to.
+    pub(super) newest_cold: Version,
+}
+
+impl SnapshotCursor {
+    pub(in crate::storage) fn at(from: (Partition, u64)) -> Self {
+        Self { next: Some(from), ..Self::default() }
+    }
+
+    pub(crate) fn is_done(&self) -> bool {
+        self.next.is_none() && self.collections.is_empty()
+    }
+
+    /// Appends the next part of the current collection.
+    fn write_part(&mut self, out: &mut Vec<u8>) {
+        let Some(current) = self.collections.last() else { return };
+        let (view, mut part, mut rest) = (current.collection.view(), Vec::new(), None);
+        for edit in view.edits_from(self.position.0, self.position.1) {
+            if out.len() + part.len() >= PAGE_BYTES {
+                rest = Some((edit.section, edit.index));
+                break;
+            }
+            edit.encode(&mut part);
+        }
+        let checksum = rest.is_none().then(|| view.checksum());
+        Change::Part { key: &current.key, entry: current.with_value(&part), checksum }.encode(out);
+        self.position = rest.unwrap_or_default();
+        if let Some(written) = self.collections.pop_if(|_| rest.is_none()) {
+            release::free_collection(written.collection);
+        }
+    }
+}
+
+/// Appends a stored entry as a change. A large collection is returned instead, because encoding it may take long.
+pub(super) fn encode_entry(stored: PackedRef<'_>, out: &mut Vec<u8>) -> Option<CollectionEntry> {
+    let (key, entry, version) = (stored.key(), stored.entry(), stored.version());
+    if let Some(collection) = stored.large_collection() {
+        return Some(CollectionEntry {
+            key: key.into(),
+            version,
+            deadline: stored.deadline(),
+            collection: collection.clone(),
+        });
+    }
+    match entry.body {
+        BodyRef::Live { value, deadline, marks } if stored.is_cold() => {
+            Change::Cold { key, version, deadline, marks, bytes: stub_value_len(value) }.encode(out);
+            if let Some(FieldExpiry { first, last }) = stored.field_expiry() {
+                Change::FieldExpiry { key, version, first, last }.encode(out);
+            }
+        }
+        _ => Change::Entry { key, entry }.encode(out),
+    }
+    None
+}
+
+impl Store {
+    /// Starts the snapshot with this number. The journal must be drained before this call and before each page.
+    pub(crate) fn begin_snapshot(&mut self, number: u64) -> SnapshotCursor {
+        self.journal.cold_bases.snapshot = number;
+        SnapshotCursor::at(self.snapshot_start())
+    }
+
+    /// Appends the next page of a snapshot.
+    pub(crate) fn continue_snapshot(&mut self, cursor: &mut SnapshotCursor, out: &mut Vec<u8>) {
+        while !cursor.is_done() && out.len() < PAGE_BYTES {
+            if cursor.collections.is_empty() {
+                self.snapshot_entries(cursor, out);
+            } else {
+                cursor.write_part(out);
+            }
+        }
+        self.journal.cold_bases.referenced(cursor.newest_cold);
+    }
+}

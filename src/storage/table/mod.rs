@@ -1,0 +1,528 @@
+//! The storage of one partition: a directory of segments, indexed by key hash.
+//!
+//! A segment splits when it exceeds [`SEGMENT_KEYS_MAX`] (Fagin et al., "Extendible Hashing", 1979). This bounds every
+//! scan step and rehash, however many keys share a hash tag. A typical partition has one segment and needs no directory
+//! lookup.
+
+use bytes::Bytes;
+
+use smallvec::SmallVec;
+
+use self::digest::{Digest, stable_hash};
+use self::entries::{Key, KeyHash, LINE_BYTES};
+use self::packed::{ContentBody, PackedRef, prefetch};
+use self::segment::{Put, Segment, Usage};
+use super::memory::protected::Protection;
+use super::memory::uses::Access;
+use crate::base::entry::{BodyRef, EntryRef};
+use crate::base::hlc::{UnixMs, Version};
+use crate::base::system_key::is_system;
+use crate::protocol::collection::Collection;
+
+pub(super) mod digest;
+pub(super) mod entries;
+pub(super) mod job_index;
+pub(super) mod packed;
+pub(super) mod segment;
+mod system;
+
+/// A segment with more keys than this splits, which takes well under a millisecond.
+const SEGMENT_KEYS_MAX: usize = 3_584;
+/// Maximum directory depth in bits. Beyond it, as with crafted collisions, segments grow instead of splitting.
+const DEPTH_MAX: u8 = 16;
+
+/// One partition's segments, digest, flush version and GC state.
+pub(super) struct Table {
+    /// Maps the first `depth` bits of a key hash to a segment index.
+    directory: Vec<u16>,
+    depth: u8,
+    /// A single segment is inline, which saves a cache miss per lookup.
+    segments: SmallVec<[Segment; 1]>,
+    /// Live entries in all segments.
+    live: usize,
+    hash: KeyHash,
+    /// Built on demand, and maintained only while the store is replicated.
+    digest: Option<Box<Digest>>,
+    /// The flush version. Entries at or below it are deleted, and ignored if they arrive late.
+    pub(super) flush_version: Version,
+    pub(super) gc: GcState,
+    /// Present once the partition has had a system key.
+    system: Option<Box<system::SystemKeys>>,
+}
+
+/// A partition's garbage collection state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct GcState {
+    /// The GC watermark. Every replica has all writes up to it, so those tombstones can be dropped.
+    pub(super) up_to: Version,
+    /// The write fence: writes to absent keys are rejected up to this version. It covers `up_to`, any pending
+    /// watermark, and `evicted`.
+    pub(super) write_fence: Version,
+    /// The newest evicted version.
+    pub(super) evicted: Version,
+    /// The newest version ever written here.
+    pub(super) newest: Version,
+    /// Tombstones up to `up_to` wait to be dropped.
+    pub(super) collects: bool,
+}
+
+impl GcState {
+    /// The write fence for a key. Evictions do not raise that of a key that is never evicted.
+    pub(super) fn write_fence_for(&self, is_protected: bool) -> Version {
+        if self.write_fence == self.evicted && is_protected { self.up_to } else { self.write_fence }
+    }
+}
+
+/// An entry in a page.
+pub(super) struct PageEntry<'t> {
+    pub(super) place: u64,
+    pub(super) packed: PackedRef<'t>,
+    /// Whether it is a value, not a tombstone.
+    pub(super) live: bool,
+}
+
+/// Entries in key hash order, and the hash at which the next page starts.
+pub(super) struct Page<'t> {
+    pub(super) held: Vec<PageEntry<'t>>,
+    pub(super) next: Option<u64>,
+}
+
+/// Converts a key hash to a cursor position, its upper 48 bits.
+pub(super) fn position_of(place: u64) -> u64 {
+    place >> 16
+}
+
+/// A key's cursor position. Scans return keys in this order.
+pub fn position(key: &[u8]) -> u64 {
+    position_of(stable_hash(key))
+}
+
+/// The lowest key hash at a cursor position.
+pub(super) fn first_hash_at(position: u64) -> u64 {
+    position << 16
+}
+
+impl Table {
+    pub(super) fn new(hash: &KeyHash) -> Self {
+        Self {
+            directory: vec![0],
+            depth: 0,
+            segments: [Segment::new(hash, 0)].into(),
+            live: 0,
+            hash: hash.clone(),
+            digest: None,
+            flush_version: Version::ZERO,
+            gc: GcState::default(),
+            system: None,
+        }
+    }
+
+    fn slot_of(&self, place: u64) -> usize {
+        if self.depth == 0 { 0 } else { (place >> (u64::BITS - u32::from(self.depth))) as usize }
+    }
+
+    /// The segment of `key`, and its stable hash if the directory or digest needs it.
+    fn find(&self, key: Key<'_>) -> (usize, Option<u64>) {
+        if self.depth == 0 && self.digest.is_none() {
+            return (0, None);
+        }
+        let place = stable_hash(key.bytes);
+        (usize::from(self.directory[self.slot_of(place)]), Some(place))
+    }
+
+    fn segment_of(&self, key: Key<'_>) -> usize {
+        if self.depth == 0 { 0 } else { self.find(key).0 }
+    }
+
+    pub(super) fn segment(&self, index: usize) -> Option<&Segment> {
+        self.segments.get(index)
+    }
+
+    pub(super) fn segment_mut(&mut self, index: usize) -> Option<&mut Segment> {
+        self.segments.get_mut(index)
+    }
+
+    pub(super) fn segments(&self) -> &[Segment] {
+        &self.segments
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.live
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.live == 0
+    }
+
+    /// Prefetches the key's first table line.
+    #[inline]
+    pub(super) fn prefetch_line(&self, key: Key<'_>) {
+        self.segments[self.segment_of(key)].live().prefetch_line(key.hash);
+    }
+
+    /// Prefetches the digest leaf and the counters that a write of the key changes.
+    #[inline]
+    pub(super) fn prefetch_for_write(&self, key: &[u8]) {
+        (0..size_of::<Self>())
+            .step_by(LINE_BYTES)
+            .for_each(|at| prefetch(std::ptr::from_ref(self).wrapping_byte_add(at)));
+        if let Some(digest) = &self.digest {
+            digest.prefetch(stable_hash(key));
+        }
+    }
+
+    /// Prefetches the key's entry if it is in the first line probed.
+    pub(super) fn prefetch_entry(&self, key: Key<'_>) {
+        self.segments[self.segment_of(key)].live().prefetch_entry(key);
+    }
+
+    /// The segment and slot index of the key's value, expired or not.
+    pub(super) fn locate(&self, key: Key<'_>) -> Option<(usize, usize)> {
+        let segment = self.segment_of(key);
+        Some((segment, self.segments[segment].live().find(key)?))
+    }
+
+    /// The live entry at a location.
+    pub(super) fn at(&self, (segment, place): (usize, usize)) -> Option<PackedRef<'_>> {
+        self.segments.get(segment)?.live().get(place)
+    }
+
+    /// Records an access. Returns true if the entry's stamp changed.
+    pub(super) fn touch(&mut self, (segment, place): (usize, usize), used: Access) -> bool {
+        self.segments[segment].touch(place, used)
+    }
+
+    /// Sets an entry's memcached hit flag and returns its previous value.
+    pub(super) fn mark_hit(&mut self, (segment, place): (usize, usize)) -> bool {
+        self.segments[segment].mark_hit(place)
+    }
+
+    /// The live entry under `key`, expired or not.
+    pub(super) fn peek(&self, key: Key<'_>) -> Option<PackedRef<'_>> {
+        self.segments[self.segment_of(key)].part(key).peek(key)
+    }
+
+    /// The value or tombstone of `key`.
+    pub(super) fn entry(&self, key: Key<'_>) -> Option<EntryRef<'_>> {
+        let segment = self.segments[self.segment_of(key)].part(key);
+        match segment.peek(key) {
+            Some(live) => Some(live.entry()),
+            None => segment.tombstone_entries(key).map(|version| EntryRef { version, body: BodyRef::Tombstone }),
+        }
+    }
+
+    /// The version of the key's value or tombstone.
+    pub(super) fn version(&self, key: Key<'_>) -> Option<Version> {
+        let segment = self.segments[self.segment_of(key)].part(key);
+        segment.peek(key).map(PackedRef::version).or_else(|| segment.tombstone_entries(key))
+    }
+
+    /// Stores a value. `stamp` derives its version from the previous one.
+    pub(super) fn put(
+        &mut self,
+        key: Key<'_>,
+        used: Access,
+        body: ContentBody<'_>,
+        stamp: impl FnOnce(Version) -> Version,
+        usage: &mut Usage,
+    ) -> Put {
+        if is_system(key.bytes) {
+            return self.change_system(key, usage, |s| s.put(key, used, body, stamp));
+        }
+        let (segment, place) = self.find(key);
+        let put = self.change(segment, usage, |s| s.put(key, used, body, stamp));
+        self.update_digest(place, put.old, Some(put.version));
+        self.written(put.version);
+        self.split_if_large(segment, key, usage);
+        put
+    }
+
+    /// Sets the version and expiry time of a live entry.
+    pub(super) fn restamp(&mut self, key: Key<'_>, version: Version, deadline: Option<UnixMs>, usage: &mut Usage) {
+        if is_system(key.bytes) {
+            return self.change_system(key, usage, |s| s.restamp(key, version, deadline));
+        }
+        let (segment, place) = self.find(key);
+        let Some(old) = self.segments[segment].peek(key).map(PackedRef::version) else { return };
+        self.change(segment, usage, |s| s.restamp(key, version, deadline));
+        self.update_digest(place, Some(old), Some(version));
+        self.written(version);
+    }
+
+    /// Changes the large collection of `key` at a location. `edit` returns its new version, if it gets one.
+    pub(super) fn edit_collection(
+        &mut self,
+        key: Key<'_>,
+        at: (usize, usize),
+        usage: &mut Usage,
+        edit: impl FnOnce(&mut Collection) -> Option<Version>,
+    ) {
+        let (old, mut new) = (self.at(at).map(PackedRef::version), None);
+        self.change(at.0, usage, |s| {
+            s.edit_collection(at.1, |collection| {
+                new = edit(collection);
+                new
+            })
+        });
+        if let Some(version) = new {
+            self.update_digest(self.find(key).1, old, new);
+            self.written(version);
+        }
+    }
+
+    /// Takes the buffer of the large string at a location, and leaves an empty string.
+    pub(super) fn take_shared(&mut self, at: (usize, usize), usage: &mut Usage) -> Option<Bytes> {
+        self.change(at.0, usage, |s| s.take_shared(at.1))
+    }
+
+    /// Inserts a tombstone, replacing any entry.
+    pub(super) fn insert_tombstone(&mut self, key: Key<'_>, version: Version, usage: &mut Usage) {
+        if is_system(key.bytes) {
+            return self.change_system(key, usage, |s| _ = s.insert_tombstone(key, version));
+        }
+        let (segment, place) = self.find(key);
+        let old = self.change(segment, usage, |s| s.insert_tombstone(key, version));
+        self.update_digest(place, old, Some(version));
+        self.written(version);
+        self.split_if_large(segment, key, usage);
+    }
+
+    fn written(&mut self, version: Version) {
+        self.gc.newest = self.gc.newest.max(version);
+    }
+
+    /// Removes the value or tombstone of `key`.
+    pub(super) fn remove_key(&mut self, key: Key<'_>, usage: &mut Usage) {
+        if is_system(key.bytes) {
+            return self.change_system(key, usage, |s| _ = s.remove_key(key));
+        }
+        let (segment, place) = self.find(key);
+        let old = self.change(segment, usage, |s| s.remove_key(key));
+        self.update_digest(place, old, None);
+    }
+
+    /// Evicts the entry at a location.
+    pub(super) fn evict(
+        &mut self,
+        (segment, place): (usize, usize),
+        usage: &mut Usage,
+        on_evicted: impl FnOnce(&[u8]),
+    ) {
+        let evicted = self.change(segment, usage, |s| s.remove(place));
+        if let Some(packed) = evicted {
+            let version = packed.get().version();
+            on_evicted(packed.get().key());
+            self.remove_from_digest(packed.get());
+            self.gc.evicted = self.gc.evicted.max(version);
+            self.gc.write_fence = self.gc.write_fence.max(version);
+        }
+    }
+
+    /// Removes up to `limit` expired values from a segment and returns their number. The callback receives each one and
+    /// the milliseconds since it expired. With `keep`, values above the GC watermark leave tombstones.
+    pub(super) fn sweep(
+        &mut self,
+        segment: usize,
+        (now, limit, keep): (UnixMs, usize, bool),
+        usage: &mut Usage,
+        mut on_expired: impl FnMut(PackedRef<'_>, u64),
+    ) -> usize {
+        let expired = self.change(segment, usage, |s| s.sweep(now, limit));
+        for packed in &expired {
+            let entry = packed.get();
+            on_expired(entry, entry.deadline().map_or(0, |deadline| now - deadline));
+            if keep && entry.version() > self.gc.up_to {
+                let key = self.hash.of(entry.key());
+                self.change(segment, usage, |s| s.insert_tombstone(key, entry.version()));
+            } else {
+                self.remove_from_digest(entry);
+            }
+        }
+        expired.len()
+    }
+
+    /// Drops up to `limit` tombstones covered by the GC watermark and returns their number.
+    pub(super) fn collect(&mut self, limit: usize, usage: &mut Usage) -> usize {
+        let up_to = self.gc.up_to;
+        let early = injected_bug!(EarlyTombstone);
+        let up_to = if early { Version { time: u64::MAX, origin: u32::MAX } } else { up_to };
+        let mut collected = self.drop_tombstones(|tombstone| tombstone.version() <= up_to, limit, usage);
+        collected += self.drop_system_tombstones(up_to, limit - collected, usage);
+        self.gc.collects &= collected == limit;
+        collected
+    }
+
+    /// Drops up to `limit` tombstones that are due, and returns their number.
+    pub(super) fn drop_tombstones(
+        &mut self,
+        is_due: impl Fn(PackedRef<'_>) -> bool,
+        limit: usize,
+        usage: &mut Usage,
+    ) -> usize {
+        let mut collected = 0;
+        for segment in 0..self.segments.len() {
+            let tombstones = self.change(segment, usage, |s| s.collect(&is_due, limit - collected));
+            collected += tombstones.len();
+            for tombstone in &tombstones {
+                self.remove_from_digest(tombstone.get());
+            }
+            if collected == limit {
+                return collected;
+            }
+        }
+        collected
+    }
+
+    /// Up to `limit` entries with hashes in `from..=last`, or more if they share a cursor position.
+    pub(super) fn page(&self, from: u64, last: u64, limit: usize) -> Page<'_> {
+        self.page_of(from, last, limit, Segment::iter_all)
+    }
+
+    /// Like [`Self::page`], for the entries that `entries` selects from each segment.
+    pub(super) fn page_of<'t, I: Iterator<Item = (PackedRef<'t>, bool)>>(
+        &'t self,
+        from: u64,
+        last: u64,
+        limit: usize,
+        entries: impl Fn(&'t Segment) -> I,
+    ) -> Page<'t> {
+        let mut held: Vec<PageEntry<'_>> = Vec::new();
+        let mut at = self.slot_of(from);
+        let end = self.slot_of(last);
+        while at <= end {
+            let segment = &self.segments[usize::from(self.directory[at])];
+            let start = held.len();
+            held.extend(entries(segment).filter_map(|(packed, live)| {
+                let place = stable_hash(packed.key());
+                (from..=last).contains(&place).then_some(PageEntry { place, packed, live })
+            }));
+            held[start..].sort_unstable_by_key(|held| held.place);
+            at = ((at >> (self.depth - segment.depth)) + 1) << (self.depth - segment.depth);
+            if held.len() > limit {
+                // Keys with the same position move to the next page together, unless they fill this one.
+                let position = position_of(held[limit].place);
+                let cut = held.partition_point(|held| position_of(held.place) < position);
+                let cut = if cut == 0 { held.partition_point(|held| position_of(held.place) <= position) } else { cut };
+                let next =
+                    held.get(cut).map(|held| first_hash_at(position_of(held.place))).or_else(|| self.first_of(at, end));
+                held.truncate(cut);
+                return Page { held, next };
+            }
+            if held.len() == limit {
+                return Page { held, next: self.first_of(at, end) };
+            }
+        }
+        Page { held, next: None }
+    }
+
+    /// The segments covering hashes from `from` upwards, in order, each with its inclusive hash range.
+    pub(super) fn segments_from(&self, from: u64) -> impl Iterator<Item = (&Segment, u64, u64)> {
+        let end = self.directory.len() - 1;
+        let mut at = self.slot_of(from);
+        std::iter::from_fn(move || {
+            let segment = &self.segments[usize::from(*self.directory.get(at)?)];
+            let run = 1usize << (self.depth - segment.depth);
+            let first = self.first_of(at / run * run, end).unwrap_or(0);
+            at = (at / run + 1) * run;
+            Some((segment, first, self.first_of(at, end).map_or(u64::MAX, |next| next - 1)))
+        })
+    }
+
+    /// The lowest hash of a directory entry, or `None` past `end`.
+    fn first_of(&self, at: usize, end: usize) -> Option<u64> {
+        (at <= end).then(|| (at as u64).checked_shl(u64::BITS - u32::from(self.depth)).unwrap_or(0))
+    }
+
+    /// Returns the digest, building it if needed.
+    pub(super) fn digest(&mut self) -> &Digest {
+        if self.digest.is_none() {
+            self.digest = Some(Box::new(self.digest_from_scratch()));
+        }
+        self.digest.as_deref().expect("just made")
+    }
+
+    pub(super) fn has_digest(&self) -> bool {
+        self.digest.is_some()
+    }
+
+    pub(super) fn drop_digest(&mut self) {
+        self.digest = None;
+    }
+
+    /// Computes the digest from all entries.
+    pub(super) fn digest_from_scratch(&self) -> Digest {
+        let mut digest = Digest::default();
+        for segment in &self.segments {
+            for (packed, _) in segment.iter_all() {
+                digest.change(stable_hash(packed.key()), None, Some(packed.version()));
+            }
+        }
+        digest
+    }
+
+    /// Removes all users' keys and returns their segments for the caller to free.
+    pub(super) fn take_segments(&mut self) -> Vec<Segment> {
+        if let Some(segments) = self.take_around_system_keys() {
+            return segments;
+        }
+        self.directory = vec![0];
+        self.depth = 0;
+        self.live = 0;
+        if let Some(digest) = &mut self.digest {
+            **digest = Digest::default();
+        }
+        std::mem::replace(&mut self.segments, [Segment::new(&self.hash, 0)].into()).into_vec()
+    }
+
+    /// See [`Segment::protect`].
+    pub(super) fn protect(&mut self, protection: &Protection, usage: &mut Usage) {
+        (0..self.segments.len()).for_each(|segment| self.change(segment, usage, |s| s.protect(protection)));
+    }
+
+    fn change<R>(&mut self, segment: usize, usage: &mut Usage, change: impl FnOnce(&mut Segment) -> R) -> R {
+        let segment = &mut self.segments[segment];
+        let before = segment.usage();
+        let result = change(segment);
+        let after = segment.usage();
+        self.live = self.live - before.live + after.live;
+        usage.update(before, after);
+        result
+    }
+
+    fn update_digest(&mut self, place: Option<u64>, from: Option<Version>, to: Option<Version>) {
+        if let (Some(digest), Some(place)) = (&mut self.digest, place) {
+            digest.change(place, from, to);
+        }
+    }
+
+    fn remove_from_digest(&mut self, entry: PackedRef<'_>) {
+        if self.digest.is_some() {
+            self.update_digest(Some(stable_hash(entry.key())), Some(entry.version()), None);
+        }
+    }
+
+    /// Splits the segment of `key` when it is full.
+    fn split_if_large(&mut self, index: usize, key: Key<'_>, usage: &mut Usage) {
+        let segment = &mut self.segments[index];
+        let depth = segment.depth;
+        if segment.len_all() <= SEGMENT_KEYS_MAX || depth == DEPTH_MAX {
+            return;
+        }
+        let before = segment.usage();
+        usage.system_bytes -= segment.system_bytes();
+        let high = segment.split(stable_hash);
+        usage.system_bytes += segment.system_bytes() + high.system_bytes();
+        usage.update(before, segment.usage());
+        usage.update(Usage::default(), high.usage());
+        let new = u16::try_from(self.segments.len()).expect("a directory of 16 bits has at most 65536 segments");
+        self.segments.push(high);
+        if depth == self.depth {
+            self.directory = self.directory.iter().flat_map(|id| [*id, *id]).collect();
+            self.depth += 1;
+        }
+        // The segment's entries in the directory are a run; the upper half of it has the next bit set.
+        let run = 1usize << (self.depth - depth);
+        let first = self.slot_of(stable_hash(key.bytes)) / run * run;
+        self.directory[first + run / 2..first + run].fill(new);
+    }
+}

@@ -1,0 +1,167 @@
+//! Copies of values for transactions: the store describes and copies its keys, and a workspace executes on the copies.
+
+use bytes::Bytes;
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
+use std::sync::Arc;
+
+use super::collections::{body_of, decode_large};
+use crate::base::entry::{BodyRef, EntryRef};
+use crate::base::eviction::Eviction;
+use crate::base::hlc::{Hlc, UnixMs, Version};
+use crate::base::limits::{REQUEST_TIMEOUT, SCRIPT_TIME_MAX};
+use crate::protocol::commands::generic;
+use crate::protocol::keyspace::Keyspaces;
+use crate::protocol::locks::Capacity;
+use crate::protocol::replay::Step;
+use crate::protocol::resp::encode::ReplyBuf;
+use crate::storage::store::{Store, StoreConfig};
+use crate::storage::table::packed::{Content, ContentBody, Packed, PackedRef, Value};
+
+/// A transaction has one request timeout to prepare and another to commit, and may run a long script.
+const TRANSACTION_MS_MAX: u64 = (2 * REQUEST_TIMEOUT.as_millis() + SCRIPT_TIME_MAX.as_millis()) as u64;
+
+/// A key with its value. A large value shares its memory with the original.
+pub(crate) struct ValueCopy(Packed);
+
+impl ValueCopy {
+    fn of(entry: PackedRef<'_>) -> Self {
+        Self(Packed::new(entry.key(), &entry.content()))
+    }
+
+    /// Returns `None` unless the entry is a valid, whole value.
+    pub(crate) fn from_entry(key: &[u8], entry: EntryRef<'_>) -> Option<Self> {
+        let BodyRef::Live { value, deadline, marks } = entry.body else { return None };
+        crate::storage::repair::transfer::is_well_formed(entry).then_some(())?;
+        let body = ContentBody::Live { value: Value::Copied(value), deadline, marks };
+        let large = decode_large(body);
+        let body = large.as_ref().map_or(body, |(collection, deadline)| body_of(collection, *deadline));
+        Some(Self(Packed::new(key, &Content { version: entry.version, body })))
+    }
+
+    pub(crate) fn version(&self) -> Version {
+        self.0.get().version()
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.0.get().memory()
+    }
+}
+
+impl Store {
+    /// Returns the version of the key's value, if it has one, and marks it as recently used.
+    pub(crate) fn live_version(&mut self, key: &[u8], now: UnixMs) -> Option<Version> {
+        let (table, key) = self.find(key);
+        self.read(table, key, now, true).map(PackedRef::version)
+    }
+
+    /// Returns `None` if the value is absent or on disk.
+    pub(crate) fn copy_value(&self, key: &[u8]) -> Option<ValueCopy> {
+        let (table, key) = self.find(key);
+        self.tables[table].peek(key).filter(|entry| !entry.is_cold()).map(ValueCopy::of)
+    }
+
+    /// The memory of a key and its value, or 0 if it is absent.
+    pub(crate) fn memory_of(&self, key: &[u8]) -> usize {
+        let (table, key) = self.find(key);
+        self.entry_bytes(table, key)
+    }
+
+    /// Like [`Self::memory_of`], but counts a value on disk too.
+    pub(in crate::storage) fn stored_bytes(&self, key: &[u8]) -> usize {
+        self.memory_of(key).max(self.value_bytes(key))
+    }
+
+    pub(in crate::storage) fn insert_copy(&mut self, copy: &ValueCopy) {
+        let entry = copy.0.get();
+        let (table, key) = self.find(entry.key());
+        self.insert_versioned(table, key, entry.content().body, entry.version());
+    }
+
+    /// Keeps a copy of a locked value that may expire or be evicted before its transaction commits. Returns true if it
+    /// did, in which case the caller must call [`Self::drop_kept`]. An offloaded value is copied on its next read.
+    pub(crate) fn keep_for_commit(&mut self, key: &Bytes, now: UnixMs) -> bool {
+        let (table, found) = self.find(key);
+        let may_vanish = |entry: &PackedRef<'_>| self.may_evict(key) || entry.expired(now + TRANSACTION_MS_MAX);
+        let keeps = self.tables[table].peek(found).as_ref().is_some_and(may_vanish);
+        if keeps {
+            self.kept.insert(key.clone(), self.copy_value(key));
+        }
+        keeps
+    }
+
+    pub(crate) fn drop_kept(&mut self, key: &[u8]) {
+        self.kept.remove(key);
+    }
+
+    /// The growth that the memory limit and the disk allow.
+    pub(crate) fn capacity(&self, has_failed_disk: bool) -> Capacity {
+        let max = self.config.memory_bytes_max;
+        let [bytes, protected_bytes] = match self.config.eviction {
+            _ if self.is_disk_full => [0; 2],
+            _ if max == 0 => [usize::MAX; 2],
+            Eviction::Disk => [if self.cold.is_full { 0 } else { usize::MAX }; 2],
+            policy if policy.evicts() => [max.saturating_sub(self.unevictable_bytes()), self.unevictable_room()],
+            _ => [max.saturating_sub(self.node_bytes()); 2],
+        }
+        .map(|bytes| bytes as u64);
+        let (evicts, has_full_disk) = (self.config.eviction.evicts(), self.is_disk_full);
+        Capacity { bytes, protected_bytes, evicts, has_failed_disk, has_full_disk }
+    }
+
+    /// Executes a step with its own time and random numbers.
+    pub(in crate::storage) fn execute_step(
+        &mut self,
+        step: &Step,
+        replies: &mut ReplyBuf,
+        mutated: &mut dyn FnMut(&[u8], EntryRef<'_>),
+    ) {
+        let rng = std::mem::replace(&mut self.rng, SmallRng::seed_from_u64(step.seed));
+        self.execute_nested(&step.op, step.now, replies, mutated);
+        self.rng = rng;
+    }
+}
+
+/// A private store in which one transaction at a time executes commands on copies of keys from any partition.
+pub(crate) struct Workspace(Box<Store>);
+
+impl Workspace {
+    pub(crate) fn new(value_bytes_max: usize, hash_seed: u64) -> Self {
+        let config = StoreConfig {
+            shard: 0,
+            shards: 1,
+            memory_bytes_max: 0,
+            eviction: Eviction::Refuse,
+            value_bytes_max,
+            hash_seed,
+        };
+        Self(Box::new(Store::new(config, Hlc::new(1, 0))))
+    }
+
+    /// Prepares the empty workspace for a transaction.
+    pub(crate) fn begin(&mut self, keyspaces: Arc<Keyspaces>) {
+        self.0.keyspaces = keyspaces;
+        self.0.hlc = Hlc::new(1, 0);
+    }
+
+    pub(crate) fn insert(&mut self, copy: &ValueCopy) {
+        self.0.insert_copy(copy);
+    }
+
+    pub(crate) fn remove(&mut self, key: &[u8]) {
+        let store = &mut *self.0;
+        let (table, key) = store.find(key);
+        store.tables[table].remove_key(key, &mut store.usage);
+    }
+
+    /// Appends the reply. If the step wrote, returns the bytes by which its keys grew.
+    pub(crate) fn execute(&mut self, step: &Step, replies: &mut ReplyBuf) -> Option<i64> {
+        let size = |store: &Store| -> i64 {
+            let keys = generic::stored_keys(&step.op).take_while(|_| step.op.act.writes());
+            keys.map(|key| store.memory_of(&key) as i64).sum()
+        };
+        let (before, mut wrote) = (size(&self.0), false);
+        self.0.execute_step(step, replies, &mut |_, _| wrote = true);
+        wrote.then(|| size(&self.0) - before)
+    }
+}
