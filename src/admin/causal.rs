@@ -11,11 +11,10 @@ use super::keys::{self, KeyRequest, TTL_HEADER};
 use super::query::{self, Query};
 use super::response_body::ResponseBody;
 use crate::actors::connection::handles::Handles;
+use crate::commands::{ErrorText, steps};
 use crate::protocol::base64;
 use crate::protocol::causal::{Reply, Request, SET_BYTES_MAX, Sibling};
-use crate::protocol::commands::ErrorText;
 use crate::protocol::keyspace::Mode;
-use crate::protocol::steps;
 
 const CONTEXT: &str = "trellis-context";
 

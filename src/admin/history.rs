@@ -14,10 +14,9 @@ use super::keys::{self, KeyRequest};
 use super::query::{self, Query};
 use super::response_body::ResponseBody;
 use crate::actors::connection::handles::Handles;
-use crate::protocol::commands::{ErrorText, history};
+use crate::commands::{ErrorText, history, steps};
 use crate::protocol::history::{Chain, Data, NO_HISTORY, PAGE_ENTRIES_MAX, Position, Request, Write};
-use crate::protocol::jobs::decode;
-use crate::protocol::steps;
+use crate::protocol::record::decode;
 
 pub(super) const PREFIX: &str = "/v1/history/";
 

@@ -22,9 +22,9 @@ use crate::base::database::stored_key;
 use crate::base::level::Level;
 use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::reply::Wire;
-use crate::protocol::commands::database::scope;
-use crate::protocol::commands::{self, Context, Parsed};
-use crate::protocol::request::Request;
+use crate::commands::database::scope;
+use crate::commands::request::Request;
+use crate::commands::{self, Context, Parsed};
 use crate::protocol::resp::Args;
 use crate::protocol::resp::value::Value;
 

@@ -21,8 +21,8 @@ use crate::base::database::stored_key;
 use crate::base::level::Level;
 use crate::base::limits::{COMMAND_BYTES_MAX, KEY_BYTES_MAX};
 use crate::base::reply::Wire;
+use crate::commands::request::ClusterOp;
 use crate::protocol::key_query::KeyQuery;
-use crate::protocol::request::ClusterOp;
 use crate::protocol::resp::read::ReplyReader;
 use crate::protocol::resp::value::Value;
 

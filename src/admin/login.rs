@@ -19,9 +19,9 @@ use crate::actors::runtime::auth::{Authenticator, LoginError};
 use crate::base::counters::Counter;
 use crate::base::error::RequestError;
 use crate::base::user::{DEFAULT_USER, Denied, Right, User};
-use crate::protocol::access;
+use crate::commands::access;
+use crate::jobs::endpoint::Endpoint;
 use crate::protocol::base64;
-use crate::protocol::jobs::endpoint::Endpoint;
 
 /// Paths that need no authentication.
 const PUBLIC_PATHS: [&str; 3] = ["/health/live", "/health/ready", "/openapi.json"];

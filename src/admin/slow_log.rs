@@ -5,7 +5,7 @@ use serde_json::{Value as Json, json};
 
 use super::inspect::bytes_json;
 use crate::actors::connection::handles::Handles;
-use crate::protocol::resp::slowlog::SlowEntry;
+use crate::commands::session::slowlog::SlowEntry;
 
 pub(super) const PATH: &str = "/v1/slowlog";
 /// The most entries in a response, which then has a few megabytes at most.

@@ -3,6 +3,8 @@
 //! A coordinator sends its replies already encoded, so routers and clients recover the type with
 //! [`RequestError::parse`]. Nodes of different versions compare some messages, so the texts in this file are fixed.
 
+use bytes::Bytes;
+
 use std::borrow::Cow;
 use std::fmt;
 
@@ -157,6 +159,22 @@ impl fmt::Display for RequestError<'_> {
 impl From<RequestError<'_>> for Cow<'static, str> {
     fn from(error: RequestError<'_>) -> Self {
         error.to_string().into()
+    }
+}
+
+/// An error line, including its code.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct ErrorText(pub(crate) Bytes);
+
+impl From<&'static str> for ErrorText {
+    fn from(text: &'static str) -> Self {
+        Self(Bytes::from_static(text.as_bytes()))
+    }
+}
+
+impl From<String> for ErrorText {
+    fn from(text: String) -> Self {
+        Self(text.into())
     }
 }
 

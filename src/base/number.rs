@@ -64,6 +64,12 @@ pub fn unsigned_text(mut number: u64, digits: &mut [u8; 20]) -> &[u8] {
     }
 }
 
+/// Truncates `text` as C's `%.*s` does: at `bytes_max` bytes or at the first NUL.
+pub(crate) fn c_text(text: &[u8], bytes_max: usize) -> &[u8] {
+    let end = text.len().min(bytes_max);
+    &text[..memchr::memchr(0, &text[..end]).unwrap_or(end)]
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -6,27 +6,24 @@
 
 use bytes::Bytes;
 
+use super::error::{Applied, Error, ErrorKind};
+use super::reply::{self, Reply};
+use super::requests::RequestOverrides;
+use super::{Client, Result, check, clock};
 use crate::base::database;
 use crate::base::hlc::UnixMs;
 use crate::base::level::Level;
 use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::number::integer;
 use crate::base::op::Op;
-use crate::protocol::commands::database::{scope_command, selected};
-use crate::protocol::commands::restore;
-use crate::protocol::commands::{Context, Parsed, lookup, parse};
+use crate::commands::database::{scope_command, selected};
+use crate::commands::request::Request;
+use crate::commands::session::SessionCommand;
+use crate::commands::session::subscriptions::PubSubCommand;
+use crate::commands::{Context, Parsed, lookup, parse, restore};
 use crate::protocol::native::{Answer, Ask, Key};
-use crate::protocol::request::Request;
 use crate::protocol::resp::Args;
-use crate::protocol::resp::session::SessionCommand;
-use crate::protocol::resp::subscriptions::PubSubCommand;
 use crate::protocol::resp::value::Value;
-
-use super::clock;
-use super::error::{Applied, Error, ErrorKind};
-use super::reply::{self, Reply};
-use super::requests::RequestOverrides;
-use super::{Client, Result, check};
 
 /// Redis commands that take over their connection and are not in the command table.
 const CONNECTION_COMMANDS: [&str; 2] = ["monitor", "sync"];

@@ -100,7 +100,7 @@ pub use crate::base::id::ClusterName;
 pub use crate::base::level::Level;
 use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::op::{Op, OpKind};
-use crate::protocol::commands::restore;
+use crate::commands::restore;
 use crate::protocol::native::{Answer, Ask};
 pub use crate::protocol::resp::value::Value;
 pub use error::{Applied, Error, ErrorKind};

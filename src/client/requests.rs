@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::error::{Applied, Error, ErrorKind};
+use super::reply::{Item, Reply};
+use super::{Client, Result};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::item::{ItemOpKind, ItemOptions, ItemOutcome, Precondition};
 use crate::base::level::Level;
 use crate::base::op::{Expiry, ExpiryTime, Op, OpKind, SetReply, When};
+use crate::commands;
 use crate::protocol::resp::value::Value;
-use crate::protocol::{commands, history, jobs};
-
-use super::error::{Applied, Error, ErrorKind};
-use super::reply::{Item, Reply};
-use super::{Client, Result};
+use crate::protocol::{history, record};
 
 /// The boxed future of a request.
 type RequestFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -187,7 +187,7 @@ impl Client {
     ) -> Request<T> {
         Request::new(self, vec![commands::history::op(db, key, request)], |replies| {
             bulk(one(replies)?)?
-                .and_then(|bytes| jobs::decode(&bytes))
+                .and_then(|bytes| record::decode(&bytes))
                 .ok_or_else(|| Error::unexpected("malformed history"))
         })
     }

@@ -1,10 +1,10 @@
 //! Changes on their way to the log. Large collections travel as copy-on-write clones, which the log writer encodes.
 
-use super::collection::Collection;
 use super::journal::Change;
 use crate::base::encoding::Encoding;
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
+use crate::types::collection::Collection;
 
 /// One version of a collection, to be written to disk.
 #[derive(Debug)]

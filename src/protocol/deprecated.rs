@@ -1,5 +1,7 @@
 //! Paths and method names of earlier releases. Each module here is re-exported by the one that it is named after.
 
+#![allow(missing_docs)]
+
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,13 +10,21 @@ use crate::base::channel::Kind;
 use crate::base::hlc::UnixMs;
 use crate::base::level::Level;
 use crate::base::reply::Wire;
-use crate::protocol::commands::{Command, ParseError, Parsed};
+use crate::commands::session::Session;
+use crate::commands::session::login::{Login, Unauthorized};
+use crate::commands::session::subscriptions::{PubSubCommand, Subscriptions};
+use crate::commands::session::transaction::{ReadyTransaction, Transaction};
+use crate::commands::{Command, ParseError, Parsed};
 use crate::protocol::journal::BlockHead;
 use crate::protocol::resp::decode::Decoder;
-use crate::protocol::resp::login::{Login, Unauthorized};
-use crate::protocol::resp::session::Session;
-use crate::protocol::resp::subscriptions::{PubSubCommand, Subscriptions};
-use crate::protocol::resp::transaction::{ReadyTransaction, Transaction};
+
+pub(super) mod root {
+    pub use crate::commands::{self, access};
+
+    pub mod request {
+        pub use crate::commands::request::{LcsOptions as LcsAsk, LcsOutput as LcsWant, MultiKeyCommand as Several, *};
+    }
+}
 
 pub(super) mod base64 {
     pub use crate::protocol::base64::decode_lenient as decode_what_is;
@@ -43,28 +53,25 @@ pub(super) mod native_frame {
     pub use crate::protocol::native::frame::OP_OVERHEAD_BYTES as OP_BYTES_BESIDES;
 }
 
-pub(super) mod request {
-    pub use crate::protocol::request::{LcsOptions as LcsAsk, LcsOutput as LcsWant, MultiKeyCommand as Several};
-}
-
 pub(super) mod resp {
-    pub use crate::protocol::commands as command;
-}
+    pub use crate::commands as command;
+    pub use crate::commands::session::{self, control, info, settings, subscriptions};
 
-pub(super) mod resp_login {
-    pub use crate::protocol::resp::login::Unauthorized as Barred;
-}
+    pub mod login {
+        pub use crate::commands::session::login::{Unauthorized as Barred, *};
+    }
 
-pub(super) mod resp_slowlog {
-    pub use crate::protocol::resp::slowlog::{CapturedArgs as Told, SlowLogCommand as SlowAsk};
-}
+    pub mod slowlog {
+        pub use crate::commands::session::slowlog::{CapturedArgs as Told, SlowLogCommand as SlowAsk, *};
+    }
 
-pub(super) mod resp_topology {
-    pub use crate::protocol::resp::topology::ClusterQuery as ClusterAsk;
-}
+    pub mod topology {
+        pub use crate::commands::session::topology::{ClusterQuery as ClusterAsk, *};
+    }
 
-pub(super) mod resp_transaction {
-    pub use crate::protocol::resp::transaction::ReadyTransaction as Taken;
+    pub mod transaction {
+        pub use crate::commands::session::transaction::{ReadyTransaction as Taken, *};
+    }
 }
 
 renamed_methods! {

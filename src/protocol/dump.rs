@@ -17,8 +17,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::collection::{CollectionRef, CollectionType};
 use crate::base::limits::VALUE_BYTES_MAX;
+use crate::types::collection::{CollectionRef, CollectionType};
 
 const VERSION: u8 = 0x54;
 const COLLECTION_VERSION: u8 = 0x55;

@@ -9,17 +9,17 @@ use serde::Deserializer;
 use serde::de::{MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-use super::collection::CollectionType::{self, Hash, List, Set, SortedSet, Stream};
-use super::collection::dict::{self, Dict};
-use super::collection::{Collection, CollectionRef};
-use super::commands::double;
-use super::commands::hash::Fields;
-use super::commands::sorted_set::{self, Ranking};
 use super::dump;
 use crate::base::encoding::Encoding;
 use crate::base::hlc::UnixMs;
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::metadata::ItemMetadata;
+use crate::types::collection::CollectionType::{self, Hash, List, Set, SortedSet, Stream};
+use crate::types::collection::dict::{self, Dict};
+use crate::types::collection::{Collection, CollectionRef};
+use crate::types::double;
+use crate::types::hash::Fields;
+use crate::types::sorted_set::{self, Ranking};
 
 /// An exported command ends when its elements reach this size.
 const COMMAND_BYTES: usize = 64 * 1024;

@@ -126,7 +126,7 @@ pub fn read_shared(encoded: &Bytes) -> Answer<'_> {
 }
 
 /// Decodes a reply. For an item, `rest` receives the offset of the value and returns its content.
-pub(super) fn read<'a>(encoded: &'a [u8], rest: impl FnOnce(usize) -> Content<'a>) -> Answer<'a> {
+pub(crate) fn read<'a>(encoded: &'a [u8], rest: impl FnOnce(usize) -> Content<'a>) -> Answer<'a> {
     let line = |text: &'a [u8]| text.strip_suffix(b"\r\n").unwrap_or(text);
     match encoded {
         [ITEM, head @ ..] => read_item(head, rest).map_or(Answer::Strange, Answer::Item),

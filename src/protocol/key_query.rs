@@ -7,7 +7,6 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::native::encode_payload;
-use super::request::ClusterOp;
 use crate::base::database;
 
 /// The low bits of a `SCAN` cursor, which hold the position within a partition.
@@ -23,13 +22,6 @@ pub(crate) enum Action<'a> {
     Flush,
 }
 
-impl Action<'_> {
-    /// The request that applies the action to a whole database.
-    pub(crate) fn on(self, database: u8) -> ClusterOp {
-        ClusterOp::Keys { pattern: KeyQuery { database, action: self, glob: b"*" }.encode() }
-    }
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct KeyQuery<'a> {
     pub(crate) database: u8,
@@ -41,17 +33,6 @@ impl<'a> KeyQuery<'a> {
     /// Lists database 0. Every pattern from a user must pass through here, because it may look like an encoded query.
     pub(crate) fn matching(glob: &'a [u8]) -> Self {
         Self { database: 0, action: Action::List, glob }
-    }
-
-    /// The query of `KEYS`, `SCAN`, `DBSIZE` or `RANDOMKEY`.
-    pub(crate) fn of_read(op: &'a ClusterOp) -> Option<Self> {
-        match op {
-            ClusterOp::Keys { pattern } => Some(Self::decode(pattern)).filter(|query| query.action != Action::Flush),
-            ClusterOp::Scan { pattern, .. } => Some(Self::decode(pattern.as_deref().unwrap_or(b"*"))),
-            ClusterOp::DbSize => Some(Self { action: Action::Count, ..Self::matching(b"*") }),
-            ClusterOp::RandomKey => Some(Self { action: Action::RandomKey, ..Self::matching(b"*") }),
-            _ => None,
-        }
     }
 
     /// The text that every matching key starts with.

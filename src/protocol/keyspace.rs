@@ -8,9 +8,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::commands::generic;
-use super::commands::store::CROSS_SLOT;
-use super::request::Request;
 use crate::base::database;
 use crate::base::hlc::Version;
 use crate::base::level::Level;
@@ -130,7 +127,7 @@ pub(crate) struct Keyspaces {
     rules: Vec<Arc<Keyspace>>,
     /// Rules whose keys are still being copied. Requests are not routed by them.
     converting: Vec<Arc<Keyspace>>,
-    has_immutable: bool,
+    pub(crate) has_immutable: bool,
     dropped: BTreeSet<u64>,
 }
 
@@ -246,11 +243,6 @@ impl Keyspaces {
         self.active_of(stored).into_iter().chain(self.of(stored)).find(|rule| rule.is_immutable())
     }
 
-    #[inline]
-    pub(crate) fn uses_immutable(&self, op: &Op) -> bool {
-        self.has_immutable && generic::stored_keys(op).any(|key| self.immutable(&key).is_some())
-    }
-
     /// The version up to which a flush deletes a key. In an immutable keyspace it covers only entries that predate the
     /// keyspace, which the log may still have.
     #[inline]
@@ -277,43 +269,5 @@ impl Keyspaces {
 
     pub(crate) fn has_strong(&self) -> bool {
         self.iter().any(|rule| rule.shards > 0)
-    }
-
-    /// The error for a write that spans scopes which cannot be isolated together.
-    pub(crate) fn cross_slot(&self, keys: impl IntoIterator<Item = impl AsRef<[u8]>>) -> String {
-        match keys.into_iter().find_map(|key| self.of(key.as_ref()).filter(|rule| rule.shards > 0)) {
-            Some(rule) => format!(
-                "CROSSSLOT a request that writes cannot span a shard of the strong keyspace `{}` and other keys, \
-                nothing was done",
-                rule.name
-            ),
-            None => CROSS_SLOT.into(),
-        }
-    }
-
-    /// Returns true if the operation may access keys in several scopes.
-    #[inline]
-    pub(crate) fn spans_scopes(&self, op: &Op) -> bool {
-        if self.is_empty() {
-            return generic::spans_partitions(op);
-        }
-        generic::other_stored_keys(op).any(|key| self.scope(&key) != self.scope(&op.key))
-            || generic::pattern_prefixes(op).into_iter().any(|prefix| {
-                self.group_of_prefix(database::split(&op.key).0, prefix).map(Scope::Group) != Some(self.scope(&op.key))
-            })
-    }
-
-    /// The scope of a request, if all its keys share one.
-    pub(crate) fn request_scope(&self, request: &Request) -> Option<Scope> {
-        let scope_of = |keys: &mut dyn Iterator<Item = &Bytes>| {
-            let mut scopes = keys.map(|key| self.scope(key));
-            scopes.next().filter(|first| scopes.all(|scope| scope == *first))
-        };
-        match request {
-            Request::One(op) => (!self.spans_scopes(op)).then(|| self.scope(&op.key)),
-            Request::Many(_, ops) => scope_of(&mut ops.iter().map(|op| &op.key)),
-            Request::Several(command) => scope_of(&mut command.keys().into_iter()),
-            Request::Cluster(_) => None,
-        }
     }
 }

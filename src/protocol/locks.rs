@@ -4,11 +4,10 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::commands::generic;
 use crate::base::hlc::Version;
 use crate::base::id::RequestId;
 use crate::base::lock::{LockMode, SlotSet};
-use crate::base::op::{Op, OpKind, OpRef};
+use crate::base::op::{OpKind, OpRef};
 
 /// A request to one node. Append only.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -98,32 +97,5 @@ impl Capacity {
     }
 }
 
-/// Estimates the memory that a write needs, without knowing the value.
-pub(crate) fn estimate_growth(op: &Op) -> i64 {
-    const ENTRY_BYTES: usize = 96;
-    let only_removes = matches!(
-        op.act,
-        OpKind::Delete
-            | OpKind::GetDel
-            | OpKind::DeleteIf { .. }
-            | OpKind::Expire { .. }
-            | OpKind::Persist
-            | OpKind::GetEx { .. }
-    ) || generic::only_removes(op);
-    if only_removes || !op.act.writes() { 0 } else { (op.key.len() + op.value.len() + ENTRY_BYTES) as i64 }
-}
-
 /// Ends a `Forward` whose operations belong to a transaction, and has the holder's sequence number. It gets no reply.
 pub(crate) const HOLDER_MARKER: OpRef<'_> = OpRef { key: b"", act: OpKind::System { writes: false }, value: b"" };
-
-const IDLE: &[u8] = b"\x00\x0ctrellis.idle";
-
-/// The operation that returns the microseconds since a key's slot was last locked for writing.
-pub(crate) fn idle_op(key: Bytes) -> Op {
-    Op { key, act: OpKind::Command { writes: false }, value: Bytes::from_static(IDLE) }
-}
-
-#[inline]
-pub(crate) fn is_idle_op(op: &Op) -> bool {
-    op.value.len() == IDLE.len() && generic::name(op) == Some(&IDLE[2..])
-}

@@ -1,6 +1,5 @@
 //! Layer 1: encoders and decoders for network protocols and files. Validates all input and performs no I/O.
 
-pub mod access;
 #[doc(hidden)]
 pub mod backup;
 pub mod base64;
@@ -11,8 +10,6 @@ pub mod blob_request;
 pub mod causal;
 pub(crate) mod change_batch;
 pub(crate) mod chunk;
-pub(crate) mod collection;
-pub mod commands;
 pub mod datagram;
 pub(crate) mod delta;
 mod deprecated;
@@ -21,24 +18,24 @@ pub mod dump;
 pub mod export;
 #[doc(hidden)]
 pub mod history;
+pub(crate) mod hook;
 pub mod item;
-pub(crate) mod jobs;
 pub mod journal;
 pub(crate) mod key_query;
 pub(crate) mod key_range;
 pub(crate) mod keyspace;
 pub(crate) mod levels;
 pub(crate) mod locks;
-pub(crate) mod lua;
 pub mod memcached;
 pub mod native;
 pub(crate) mod patch;
 #[doc(hidden)]
 pub mod rdb;
-pub(crate) mod replay;
-pub mod request;
+pub(crate) mod record;
 pub mod resp;
-pub(crate) mod steps;
 pub(crate) mod strong;
 pub(crate) mod waiters;
 pub(crate) mod watch;
+
+#[doc(hidden)]
+pub use self::deprecated::root::*;

@@ -5,7 +5,7 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::collection::pair::{put_bytes, put_varint, take_bytes, take_varint};
+use crate::types::collection::pair::{put_bytes, put_varint, take_bytes, take_varint};
 
 /// [`diff`] compares strings in blocks of this size.
 const BLOCK_BYTES: usize = 16;

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::jobs::hook::{EventKind, KeyEvent};
-use super::jobs::{decode, encode};
+use super::hook::{EventKind, KeyEvent};
+use super::record::{decode, encode};
 use crate::base::encoding::CollectionType;
 use crate::base::hlc::{UnixMs, Version};
 

@@ -110,7 +110,6 @@ impl Store {
         self.reset_watermark(partition);
         let index = self.index(partition);
         for segment in self.tables[index].take_system_keys(&mut self.usage) {
-            self.pending_free_usage.update(Usage::default(), segment.usage());
             self.pending_free.push(segment);
         }
         self.detach_segments(partition);
@@ -124,7 +123,6 @@ impl Store {
             let taken = segment.usage();
             self.usage.update(taken, Usage::default());
             if taken.live + taken.tombstones > 0 {
-                self.pending_free_usage.update(Usage::default(), taken);
                 self.pending_free.push(segment);
             }
         }
@@ -133,7 +131,7 @@ impl Store {
 
     /// Does a bounded amount of background work.
     pub fn tick(&mut self, now: UnixMs) -> TickResult {
-        self.free_slice(FREE_ENTRIES_PER_TICK);
+        self.pending_free.free(FREE_ENTRIES_PER_TICK);
         self.cold.search_paused = false;
         self.watched.tick(now);
         self.collect_sibling_sets(now);
@@ -159,23 +157,6 @@ impl Store {
             table.digest();
         }
         missing.next().is_some()
-    }
-
-    /// Frees up to `count` entries of dropped segments and returns the number freed.
-    pub(super) fn free_slice(&mut self, count: usize) -> usize {
-        let mut freed = 0;
-        while freed < count {
-            let Some(segment) = self.pending_free.last_mut() else { break };
-            let before = segment.usage();
-            freed += segment.free_entries(count - freed);
-            let is_empty = segment.len() + segment.tombstone_count() == 0;
-            // Dropping an empty segment also frees its hash tables.
-            self.pending_free_usage.update(before, if is_empty { Usage::default() } else { segment.usage() });
-            if is_empty {
-                self.pending_free.pop();
-            }
-        }
-        freed
     }
 
     /// Removes an expired value, leaving a tombstone if needed.

@@ -9,10 +9,12 @@ use super::events::EventQueue;
 use super::events::observers::Observers;
 use super::execute::prefetch::Incoming;
 use super::execute::{Register, Scripts};
+use super::jobs::SystemChanges;
 use super::memory::budget::Sharing;
 use super::memory::cold::Cold;
 use super::memory::evicted::EvictionGuard;
 use super::memory::eviction::{EntryLocation, Evictor};
+use super::memory::free_queue::FreeQueue;
 use super::memory::protected::Protection;
 use super::memory::reads::ReadLog;
 use super::memory::uses::AccessClock;
@@ -37,7 +39,6 @@ use crate::base::limits::CLOCK_AHEAD_MAX;
 use crate::base::notify::Classes;
 use crate::base::slot::{PARTITIONS, Partition};
 use crate::base::system_key::is_system;
-use crate::protocol::history::Hash;
 use crate::protocol::keyspace::Keyspaces;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -95,17 +96,10 @@ pub struct Store {
     pub(super) sharing: Sharing,
     /// Scripts that add data are undone.
     pub(crate) is_disk_full: bool,
-    /// Whether there may be done jobs, and dead ones.
-    pub(super) has_finished_jobs: [bool; 2],
-    /// The table that dropped a finished job last.
-    pub(super) finished_cursor: usize,
-    /// See [`Store::take_new_chunks`].
-    pub(super) new_chunks: Vec<(Hash, UnixMs)>,
+    pub(crate) system: SystemChanges,
     /// The target memory limit. `config.memory_bytes_max` exceeds it until background eviction catches up.
     pub(super) budget: usize,
-    /// Dropped segments waiting to be freed incrementally.
-    pub(super) pending_free: Vec<Segment>,
-    pub(super) pending_free_usage: Usage,
+    pub(super) pending_free: FreeQueue,
     /// Whether other nodes may hold copies: then deletes leave tombstones, and digests are kept.
     pub(super) replicated: bool,
     /// The table at which the next expiry sweep starts.
@@ -126,7 +120,7 @@ pub struct Store {
     pub(super) eviction_tombstones: bool,
     /// The table whose tombstones were trimmed last.
     pub(super) trim_cursor: usize,
-    pub(super) reads: ReadLog,
+    pub(crate) reads: ReadLog,
     /// Reused for the replies of generic commands.
     pub(super) reply_buffer: Vec<u8>,
     /// For commands that pick random elements.
@@ -139,8 +133,6 @@ pub struct Store {
     pub(crate) keyspaces: Arc<Keyspaces>,
     /// The clock's value when `keyspaces` last changed.
     pub(super) rules_changed_at: Version,
-    /// See [`Store::take_new_due`].
-    pub(super) new_due: UnixMs,
     /// Where the search for the copies of converted keys continues.
     pub(super) stale_copies: Option<WalkCursor>,
     /// Present while a Raft leader executes a batch.
@@ -173,13 +165,10 @@ impl Store {
             uncounted_tables: 0,
             sharing: Sharing::default(),
             is_disk_full: false,
-            has_finished_jobs: [false; 2],
-            finished_cursor: 0,
-            new_chunks: Vec::new(),
+            system: SystemChanges::default(),
             evictor: Evictor::new(config.hash_seed),
             budget: config.memory_bytes_max,
-            pending_free: Vec::new(),
-            pending_free_usage: Usage::default(),
+            pending_free: FreeQueue::default(),
             replicated: false,
             expiry_cursor: 0,
             skip: 0,
@@ -200,7 +189,6 @@ impl Store {
             kept: BTreeMap::new(),
             keyspaces: Arc::default(),
             rules_changed_at: Version::ZERO,
-            new_due: UnixMs::MAX,
             stale_copies: None,
             undo: None,
         }
@@ -587,7 +575,7 @@ impl Store {
                 break;
             }
             evicted += 1;
-            if self.free_slice(1) > 0 {
+            if self.pending_free.free(1) > 0 {
                 continue;
             }
             let spared = self.tables[table].locate(key).map(|(segment, slot)| EntryLocation { table, segment, slot });
@@ -630,7 +618,7 @@ impl Store {
 
     /// Memory used by entries, tombstones, hash tables and segments waiting to be freed.
     pub fn memory_bytes(&self) -> usize {
-        self.usage.bytes() + self.pending_free_usage.bytes()
+        self.usage.bytes() + self.pending_free.bytes()
     }
 
     /// Like [`Self::memory_bytes`], without the segments waiting to be freed.

@@ -14,8 +14,8 @@ use crate::running::{DEADLINE, Node, connect, parse_metrics, send_inline, until}
 use trellis::access::handshake::{AuthMethod, Login};
 use trellis::access::users::hash;
 use trellis::client::{Client, ErrorKind, Options};
+use trellis::commands::COMMANDS;
 use trellis::net::{self, Net};
-use trellis::protocol::commands::COMMANDS;
 use trellis::protocol::datagram::{Kind, Stamp, encode};
 use trellis::protocol::native::frame::{cut, decode, to_bytes};
 use trellis::protocol::native::{Ask, AuthMessage, Hello, Key, Message, PREFACE, PeerHello};

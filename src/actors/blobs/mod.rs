@@ -18,10 +18,10 @@ use crate::actors::connection::handles::Handles;
 use crate::actors::ring::SetBlobState;
 use crate::actors::runtime::blob_state::{BlobState, TransferPermits};
 use crate::actors::scheduler::records::Records;
+use crate::jobs::list::PAGE_MAX;
 pub use crate::protocol::blob::UploadId;
 use crate::protocol::blob::{Name, State};
 pub use crate::protocol::history::Hash;
-use crate::protocol::jobs::list::PAGE_MAX;
 
 /// Maximum size of a blob.
 pub const BLOB_BYTES_MAX: u64 = 16 << 30;

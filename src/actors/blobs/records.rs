@@ -6,10 +6,10 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::{ATTEMPTS_MAX, BlobError, Blobs, Hash, Result, retry};
 use crate::actors::scheduler::records::{RecordError, Records};
 use crate::base::feature::Feature;
+use crate::jobs::list::{Position, Query, Subject};
+use crate::jobs::op::{SystemOp, SystemReply};
 use crate::protocol::blob::{Name, References, State, Upload, UploadId};
-use crate::protocol::jobs::list::{Position, Query, Subject};
-use crate::protocol::jobs::op::{SystemOp, SystemReply};
-use crate::protocol::jobs::{decode, encode};
+use crate::protocol::record::{decode, encode};
 use crate::storage::DISK_FULL;
 
 impl From<RecordError> for BlobError {

@@ -14,9 +14,9 @@ use crate::base::id::NodeId;
 use crate::cluster::view::View;
 use crate::disk::missing_chunks::{MissingChunk, Search};
 use crate::protocol::blob::{ChunkReply, ChunkRequest, ChunkStatus, Name, State};
-use crate::protocol::jobs::encode;
 use crate::protocol::native::Ask;
 use crate::protocol::native::frame::Call;
+use crate::protocol::record::encode;
 
 const TICK: Duration = Duration::from_millis(100);
 /// An upload stores a chunk's record first. The chunk itself counts as missing once the record is this old.

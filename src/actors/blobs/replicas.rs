@@ -11,9 +11,9 @@ use crate::base::feature::Feature;
 use crate::base::level::Level;
 use crate::cluster::view::PeerIx;
 use crate::protocol::blob::{ChunkReply, ChunkRequest, Name};
-use crate::protocol::jobs::{decode, encode};
 use crate::protocol::native::Ask;
 use crate::protocol::native::frame::Call;
+use crate::protocol::record::{decode, encode};
 
 impl Blobs {
     /// Handles `Ask::Blob`.

@@ -11,8 +11,8 @@ use tokio::time::sleep;
 
 use super::{BlobError, Blobs, Hash, Result, records};
 use crate::base::counters::Counter;
+use crate::jobs::list::PAGE_MAX;
 use crate::protocol::blob::{ChunkReply, ChunkRequest, Name, State, Upload, UploadId};
-use crate::protocol::jobs::list::PAGE_MAX;
 
 const TICK: Duration = Duration::from_secs(1);
 /// Interval of the sweeps that no event triggers.

@@ -15,7 +15,7 @@ use crate::base::limits::REQUEST_TIMEOUT;
 use crate::base::op::Op;
 use crate::base::reply::{BUSY, ReplyRef, ReplySink, STOPPING, Wire};
 use crate::base::slot::Partition;
-use crate::protocol::request::{ClusterOp, Request};
+use crate::commands::request::{ClusterOp, Request};
 use crate::protocol::resp::encode::ReplyBuf;
 
 /// An HTTP API request that produces one reply.

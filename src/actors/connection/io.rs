@@ -18,10 +18,10 @@ use super::{ConnectionContext, ConnectionState, READ_BYTES_FIRST, WaitState, pus
 use crate::actors::runtime::admission::Share;
 use crate::base::counters::Counter;
 use crate::base::limits::{OUTPUT_BYTES_MAX, PUSH_BYTES_AHEAD, READ_CHUNK_BYTES, UNAUTHENTICATED_OUTPUT_BYTES_MAX};
+use crate::commands::session::subscriptions::Pushed;
 use crate::net::Stream;
 use crate::protocol::resp::decode::Decoder;
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::protocol::resp::subscriptions::Pushed;
 
 /// The error for a command that exceeds the remaining input budget. The connection closes, because the rest of the
 /// command is still unread.

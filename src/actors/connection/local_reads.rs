@@ -14,8 +14,8 @@ use crate::actors::replication::AwaitDelivery;
 use crate::actors::router::{Batch, ClientOptions};
 use crate::cluster::own_writes::OwnWrites;
 use crate::cluster::partition_set::PartitionSet;
+use crate::commands::ErrorText;
 use crate::config::ReadFrom;
-use crate::protocol::commands::ErrorText;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::resp::value::Value;
 

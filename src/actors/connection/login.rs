@@ -8,13 +8,13 @@ use crate::actors::runtime::auth::{Authenticator, LoginError};
 use crate::base::counters::Counter;
 use crate::base::limits::BATCH_OPS_MAX;
 use crate::base::user::{DEFAULT_USER, User};
+use crate::commands::access::{self, TOO_MANY, WRONGPASS};
+use crate::commands::session::SessionCommand;
+use crate::commands::session::login::{Login, Unauthorized};
 use crate::net::Stream;
 use crate::net::tls::{USER, is_for};
-use crate::protocol::access::{self, TOO_MANY, WRONGPASS};
 use crate::protocol::native::Answer;
 use crate::protocol::resp::decode::Decoder;
-use crate::protocol::resp::login::{Login, Unauthorized};
-use crate::protocol::resp::session::SessionCommand;
 use crate::protocol::resp::value::Value;
 
 /// Marks a new connection as unauthenticated if authentication is required.

@@ -48,16 +48,16 @@ use crate::base::limits::{
     CONNECTIONS_BYTES_MAX, FIRST_BYTE_MAX, INFLIGHT_BYTES_MAX, INFLIGHT_OPS_MAX, LOGIN_MAX, PEER_INFLIGHT_OPS_MAX,
 };
 use crate::base::reply::{ReplyRef, ReplySink};
+use crate::commands::session::Session;
+use crate::commands::session::control::{ClientKind, KillFilter};
+use crate::commands::session::slowlog::SlowLog;
+use crate::commands::session::transaction::Transaction;
+use crate::commands::{Command, ParseError, Parsed};
 use crate::config::PipelineOrder;
 use crate::net::{Handover, Stream};
-use crate::protocol::commands::{Command, ParseError, Parsed};
 use crate::protocol::keyspace::Keyspaces;
 use crate::protocol::native::PREFACE;
-use crate::protocol::resp::control::{ClientKind, KillFilter};
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::protocol::resp::session::Session;
-use crate::protocol::resp::slowlog::SlowLog;
-use crate::protocol::resp::transaction::Transaction;
 use std::sync::Arc;
 
 pub(super) use self::flow::drain::drain;
@@ -514,7 +514,7 @@ impl Handles {
     }
 }
 
-/// The result of [`parse`](crate::protocol::commands::parse).
+/// The result of [`parse`](crate::commands::parse).
 pub(super) type Incoming = Result<(&'static Command, Parsed), ParseError>;
 
 /// Returns an error line unless every member supports [`OpKind::Command`].

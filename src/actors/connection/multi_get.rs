@@ -8,9 +8,9 @@ use crate::actors::router::{Batch, ClientOptions};
 use crate::base::counters::Counter;
 use crate::base::limits::{BATCH_REPLY_BYTES_MAX, REQUEST_TIMEOUT};
 use crate::base::reply::{ReplyKind, STOPPING};
-use crate::protocol::request::{Gather, Request};
-use crate::protocol::resp::encode::ReplyBuf;
-use crate::protocol::steps::{failed_read, mget_element};
+use crate::commands::request::{Gather, Request};
+use crate::commands::steps::mget_element;
+use crate::protocol::resp::encode::{ReplyBuf, failed_read};
 
 const TOO_LARGE: &str = "BUSY the replies are too large, ask for fewer keys at a time, nothing was done";
 /// An `MGET` of up to this many keys is never split, because parts need a lock. It copies at most 2 MiB.

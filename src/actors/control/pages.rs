@@ -2,7 +2,10 @@
 
 use serde_json::{Value, json};
 
+use super::health::HealthReport;
+use super::report::Report;
 use super::versions::copy_on;
+use super::{membership, plan};
 use crate::actors::connection::handles::Handles;
 use crate::actors::control::groups;
 use crate::base::error::Kind;
@@ -13,15 +16,10 @@ use crate::base::user::User;
 use crate::cluster::leave::waits_for;
 use crate::cluster::membership::MemberState;
 use crate::cluster::view::{Liveness, Peer, PeerIx, View};
+use crate::commands::access;
 use crate::disk::Room;
-use crate::protocol::access;
-use crate::protocol::jobs::endpoint::split_request;
+use crate::jobs::endpoint::split_request;
 use futures_util::future::join_all;
-
-use super::health::HealthReport;
-use super::membership;
-use super::plan;
-use super::report::Report;
 
 /// Answers a path such as `v1/status`, or a change such as `POST v1/members/ID/forget`.
 async fn answer(handles: &Handles, user: Option<&User>, request: &[u8]) -> (u16, String) {

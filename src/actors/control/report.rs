@@ -6,18 +6,18 @@ use std::sync::atomic::Ordering;
 use crate::actors::connection::handles::Handles;
 use crate::actors::connection::{self, ConnectionStats};
 use crate::actors::pubsub::{self, BrokerStats};
-use crate::actors::repair::SyncStats;
+use crate::actors::repair::{self, SyncStats};
 use crate::actors::replication::{self, ReplicationStats};
 use crate::actors::runtime::query::ask;
 use crate::actors::store::{self, StoreStats};
-use crate::actors::{gossip, repair, ring, router};
+use crate::actors::{gossip, ring, router};
 use crate::base::counters::{Counter, Counters};
 use crate::base::slot::Partition;
 use crate::cluster::membership::MemberState;
 use crate::cluster::safety::{Own, not_safe_to_stop};
 use crate::cluster::view::{Liveness, View};
+use crate::commands::session::info::InfoFacts;
 use crate::disk::Status;
-use crate::protocol::resp::info::InfoFacts;
 use futures_util::future::OptionFuture;
 
 /// The statistics and health of a node.

@@ -6,7 +6,7 @@ use futures_util::future::LocalBoxFuture;
 use super::{Bound, Node, StartError, World, start_actors};
 use crate::actors::scheduler::delivery::{Delivery, Response, Transport};
 use crate::config::{Config, Services};
-use crate::protocol::jobs::route::Target;
+use crate::jobs::route::Target;
 
 /// One attempt to deliver a job.
 #[doc(hidden)]

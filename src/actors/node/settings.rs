@@ -12,10 +12,10 @@ use crate::base::limits::CLOCK_AHEAD_MAX;
 use crate::base::memory::NodeMemory;
 use crate::cluster::hints::Hints;
 use crate::cluster::membership::{Member, REPLICATE_TO_ALL};
+use crate::commands::session::settings::Change;
 use crate::config::{Config, Fsync, Replication as Copies, Services};
 use crate::net::{Listener, Net};
-use crate::protocol::lua::timer::ScriptControl;
-use crate::protocol::resp::settings::Change;
+use crate::script::timer::ScriptControl;
 use crate::storage::{Store, StoreConfig};
 
 /// The outboxes for one member may use the memory limit divided by this.

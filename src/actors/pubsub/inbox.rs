@@ -10,7 +10,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::AbortHandle;
 
 use crate::base::limits::{PUSH_BYTES_KEPT, PUSH_BYTES_MAX, PUSHES_BYTES_MAX};
-use crate::protocol::resp::subscriptions::Pushed;
+use crate::commands::session::subscriptions::Pushed;
 
 /// Total bytes queued for all subscribers of a node.
 pub type Waiting = Arc<AtomicUsize>;

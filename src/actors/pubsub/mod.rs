@@ -38,7 +38,7 @@ use crate::cluster::pubsub::{
     AdvertisedSubscriptions, Interest, Name, Publications, PublishQueue, QueuedMessage, SubscriptionTable,
 };
 use crate::cluster::view::{PeerIx, View};
-use crate::protocol::resp::subscriptions::Pushed;
+use crate::commands::session::subscriptions::Pushed;
 
 pub use inbox::{Feed, Inbox, Waiting};
 pub use messages::*;

@@ -9,8 +9,8 @@ use crate::actors::store::causal::FindBehind;
 use crate::base::hlc::Version;
 use crate::base::level::Level;
 use crate::base::op::Op;
+use crate::commands::causal;
 use crate::protocol::causal::set::Context;
-use crate::protocol::commands::causal;
 
 const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 

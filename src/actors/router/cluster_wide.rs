@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 
+use super::{RequestOptions, RouterContext};
 use crate::actors::replication::{CallPeer, LinkError};
 use crate::actors::store::shards::Gone;
 use crate::actors::store::{SCAN_BYTES_MAX, ScannedPage};
@@ -25,16 +26,13 @@ use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
 use crate::base::slot::{PARTITIONS, Partition, Slot};
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::PeerIx;
+use crate::commands::request::ClusterOp;
 use crate::protocol::key_query::{KeyQuery, POSITION_BITS};
-use crate::protocol::native::CATCHING_UP;
 use crate::protocol::native::frame::{self, Call};
-use crate::protocol::native::{Answer, Ask, Key, Message as Native, Page};
-use crate::protocol::request::ClusterOp;
+use crate::protocol::native::{Answer, Ask, CATCHING_UP, Key, Message as Native, Page};
 use crate::protocol::resp::encode::{ReplyBuf, header};
 use crate::storage::position;
 use database::resolve;
-
-use super::{RequestOptions, RouterContext};
 
 const ATTEMPTS_MAX: u32 = 8;
 const RETRY_DELAY: Duration = Duration::from_millis(20);

@@ -14,7 +14,11 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::key_map::KeyMap;
-use super::{immutable, lease_reuse};
+use super::quorum_read::{self, QuorumError, QuorumReadResult, ReadRequest};
+use super::{
+    LATE, NO_QUORUM_BEFORE, Ops, RequestOptions, RouterContext, STOPPING, errors, forward, immutable, lease_reuse,
+    read_repair,
+};
 use crate::actors::replication::{Committed, WATCH_EVERY};
 use crate::actors::store::{Execute, Executed, QuorumContext, Restamp, RestampFor, is_partial};
 use crate::base::counters::Counter;
@@ -26,12 +30,9 @@ use crate::base::op::Op;
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
 use crate::base::slot::Partition;
 use crate::cluster::view::{Route, View};
-use crate::protocol::commands::generic;
+use crate::commands::generic;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::version_limit;
-
-use super::quorum_read::{self, QuorumError, QuorumReadResult, ReadRequest};
-use super::{LATE, NO_QUORUM_BEFORE, Ops, RequestOptions, RouterContext, STOPPING, errors, forward, read_repair};
 
 /// Maximum proposals of a write before its outcome is reported as unknown.
 const PROPOSALS_MAX: usize = 3;

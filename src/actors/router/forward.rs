@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
+use super::{LATE, Ops, RequestOptions, RouterContext, coordinate, errors};
 use crate::actors::replication::{CallPeer, ClockDrifted, LinkError};
 use crate::base::counters::Counter;
 use crate::base::error::{Applied, BUSY, Kind, RequestError};
@@ -20,13 +21,11 @@ use crate::base::op::{Op, OpRef};
 use crate::base::reply::{ReplyRef, ReplySink, Wire};
 use crate::base::slot::Partition;
 use crate::cluster::view::{PeerIx, View};
-use crate::protocol::commands::generic;
+use crate::commands::generic;
 use crate::protocol::locks::HOLDER_MARKER;
 use crate::protocol::native::frame::{self, Call, OP_OVERHEAD_BYTES};
 use crate::protocol::native::{Forward, Message as Native, Replies};
 use crate::protocol::resp::encode::ReplyBuf;
-
-use super::{LATE, Ops, RequestOptions, RouterContext, coordinate, errors};
 
 /// Maximum routing attempts. With their increasing delays, they outlast a replica failure and a ring change.
 const ATTEMPTS_MAX: u32 = 12;

@@ -5,22 +5,20 @@ use std::rc::Rc;
 
 use bytes::Buf;
 
-use super::multi_key::Executor;
+use super::multi_key::{self, Executor};
 use super::transaction::{self, Units};
-use super::{cross_partition, pipeline};
+use super::{Ops, RequestOptions, RouterContext, cluster_wide, cross_partition, errors, lcs, pipeline, scripts};
 use crate::base::counters::Counter;
 use crate::base::error::{Kind, RequestError};
 use crate::base::feature::Feature;
 use crate::base::limits::{BATCH_INFLIGHT_OPS_MAX, BATCH_OPS_MAX, BATCH_REPLY_BYTES_MAX};
 use crate::base::op::Op;
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
+use crate::commands::request::{ClusterOp, Gather, MultiKeyCommand, Request};
+use crate::commands::steps::{BITOP_TOO_LARGE, mget_element};
+pub(super) use crate::commands::steps::{failed, partial_failure};
 use crate::protocol::keyspace::Scope;
-use crate::protocol::request::{ClusterOp, Gather, MultiKeyCommand, Request};
-use crate::protocol::resp::encode::ReplyBuf;
-use crate::protocol::steps::{BITOP_TOO_LARGE, failed_read, mget_element};
-pub(super) use crate::protocol::steps::{failed, partial_failure};
-
-use super::{Ops, RequestOptions, RouterContext, cluster_wide, errors, lcs, multi_key, scripts};
+use crate::protocol::resp::encode::{ReplyBuf, failed_read};
 
 const TOO_LARGE: RequestError<'_> =
     Kind::Busy.error("the replies to one batch are too large, ask for fewer keys at a time, nothing was done");

@@ -9,7 +9,10 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::lanes::{self, Destination};
-use super::{ClientBatch, ClientOptions, pipeline, scripts, transaction};
+use super::{
+    Batch, ClientBatch, ClientOptions, Ops, PeerBatch, RequestOptions, Router, RouterContext, coordinate, forward,
+    pipeline, read_repair, scripts, transaction,
+};
 use crate::actors::store::{Answer, Execute};
 use crate::base::counters::Counter;
 use crate::base::eviction::Eviction;
@@ -21,13 +24,11 @@ use crate::base::reply::Wire;
 use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::View;
-use crate::protocol::commands::{ErrorText, generic};
-use crate::protocol::lua::script::{is_keyless, is_script};
+use crate::commands::eval::{is_keyless, is_script};
+use crate::commands::request::Request;
+use crate::commands::{ErrorText, generic};
 use crate::protocol::native::Misdirected;
-use crate::protocol::request::Request;
 use crate::protocol::resp::encode::ReplyBuf;
-
-use super::{Batch, Ops, PeerBatch, RequestOptions, Router, RouterContext, coordinate, forward, read_repair};
 
 /// The destination of each request of a batch.
 type Destinations = SmallVec<[Destination; 16]>;

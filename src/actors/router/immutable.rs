@@ -20,11 +20,10 @@ use crate::base::entry::Body;
 use crate::base::hlc::Version;
 use crate::base::level::Level;
 use crate::base::op::Op;
-
 use crate::base::slot::Partition;
 use crate::cluster::quorum_read::KeyRead;
 use crate::cluster::view::View;
-use crate::protocol::commands::generic;
+use crate::commands::generic;
 use crate::protocol::native::encode_payload;
 
 /// The decisions that a router remembers.

@@ -5,15 +5,14 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::{RequestOptions, RouterContext};
 use crate::base::counters::Counter;
 use crate::base::error::{Kind, RequestError};
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
-use crate::protocol::request::LcsOptions;
+use crate::commands::request::LcsOptions;
+use crate::commands::steps::{LCS_WRONG_TYPE, bulk};
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::protocol::steps::{LCS_WRONG_TYPE, bulk};
 use crate::storage::Lcs;
-
-use super::{RequestOptions, RouterContext};
 
 /// Byte pairs compared between yields, about half a millisecond of work.
 const PAIRS_PER_YIELD: usize = 512 * 1024;

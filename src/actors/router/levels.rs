@@ -6,9 +6,9 @@ use bytes::Bytes;
 
 use super::{Batch, RequestOptions, RouterContext, gather};
 use crate::base::level::Level;
-use crate::protocol::commands::generic;
+use crate::commands::generic;
+use crate::commands::request::Request;
 use crate::protocol::keyspace::Keyspaces;
-use crate::protocol::request::Request;
 use crate::protocol::resp::encode::ReplyBuf;
 
 /// Executes each run of requests with the same level after the previous one, because they may share keys.

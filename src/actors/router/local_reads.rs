@@ -14,10 +14,10 @@ use crate::base::op::{Op, OpKind};
 use crate::base::slot::Partition;
 use crate::cluster::own_writes::OwnWrites;
 use crate::cluster::partition_set::PartitionSet;
-use crate::protocol::commands::generic::other_stored_keys;
+use crate::commands::eval::is_script;
+use crate::commands::generic::other_stored_keys;
+use crate::commands::request::{Gather, Request};
 use crate::protocol::keyspace::{Keyspaces, Mode};
-use crate::protocol::lua::script::is_script;
-use crate::protocol::request::{Gather, Request};
 use crate::protocol::resp::encode::ReplyBuf;
 
 /// Multi-key reads are split only while their batch stays within this many operations, which bounds its replies.

@@ -63,9 +63,9 @@ use crate::base::slot::Partition;
 use crate::cluster::busy::SharedMoment;
 use crate::cluster::standby::Standby;
 use crate::cluster::view::{PeerIx, Route, View};
-use crate::protocol::lua::timer::ScriptControl;
-use crate::protocol::request::Request;
+use crate::commands::request::Request;
 use crate::protocol::resp::encode::ReplyBuf;
+use crate::script::timer::ScriptControl;
 
 const NOT_JOINED: RequestError<'_> = Kind::NoQuorum.not_applied("the node has not joined its cluster yet");
 const NO_QUORUM_BEFORE: RequestError<'_> = Kind::NoQuorum.not_applied("too few replicas of the key can be reached");

@@ -4,6 +4,9 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
+use super::gather::{self, failed, partial_failure};
+use super::transaction::Draft;
+use super::{Ops, RequestOptions, RouterContext, forward, lcs};
 use crate::base::counters::Counter;
 use crate::base::database::split;
 use crate::base::error::{Kind, RequestError};
@@ -11,18 +14,14 @@ use crate::base::full_value::{COLLECTION_PREFIX, FullValue};
 use crate::base::limits::{BITOP_BYTES_MAX, LARGE_VALUE_BYTES};
 use crate::base::op::{BitOp, Expiry, ExpiryTime, Op, OpKind, RenameStep, SetReply, When};
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
-use crate::protocol::commands::restore;
+use crate::commands::request::MultiKeyCommand;
+use crate::commands::restore;
+use crate::commands::steps::{BITOP_TOO_LARGE, NO_SUCH_KEY, bulk};
+pub(super) use crate::commands::steps::{reply, set_all_reply, set_all_steps, steps};
 use crate::protocol::history::UNSIGNED;
 use crate::protocol::keyspace::IMMUTABLE;
-use crate::protocol::request::MultiKeyCommand;
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::protocol::steps::{BITOP_TOO_LARGE, NO_SUCH_KEY, bulk};
-pub(super) use crate::protocol::steps::{reply, set_all_reply, set_all_steps, steps};
 use crate::storage::combine;
-
-use super::gather::{self, failed, partial_failure};
-use super::transaction::Draft;
-use super::{Ops, RequestOptions, RouterContext, forward, lcs};
 
 /// Maximum attempts to rename a key that is being modified concurrently.
 const RENAMES_MAX: usize = 8;

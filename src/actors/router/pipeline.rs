@@ -16,10 +16,10 @@ use crate::base::feature::Feature;
 use crate::base::limits::{ATOMIC_BATCH_BYTES_MAX, BATCH_OPS_MAX};
 use crate::base::op::{Op, OpKind};
 use crate::cluster::view::View;
-use crate::protocol::commands::{generic, lookup};
+use crate::commands::eval::{is_keyless, is_script};
+use crate::commands::request::{Gather, MultiKeyCommand, Request};
+use crate::commands::{generic, lookup};
 use crate::protocol::keyspace::{Keyspaces, Scope};
-use crate::protocol::lua::script::{is_keyless, is_script};
-use crate::protocol::request::{Gather, MultiKeyCommand, Request};
 use crate::protocol::resp::encode::ReplyBuf;
 
 /// A pipeline with more phases runs as one transaction, which takes fewer round trips.
@@ -240,7 +240,7 @@ fn phases(keyspaces: &Keyspaces, requests: &[Request], is_strict: bool) -> Vec<u
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::commands::{Context, Parsed, parse};
+    use crate::commands::{Context, Parsed, parse};
 
     fn requests(pipeline: &str) -> Vec<Request> {
         let request = |line: &str| {

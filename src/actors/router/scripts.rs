@@ -9,8 +9,8 @@ use crate::base::error::{Kind, RequestError};
 use crate::base::feature::Feature;
 use crate::base::op::Op;
 use crate::base::reply::ReplyKind;
-use crate::protocol::lua::script::{NEEDS_LOCKS, is_keyless, is_script, next_attempt};
-use crate::protocol::request::Request;
+use crate::commands::eval::{NEEDS_LOCKS, is_keyless, is_script, next_attempt};
+use crate::commands::request::Request;
 use crate::protocol::resp::encode::ReplyBuf;
 
 /// Attempts without any finished operation. Each one may find only a single offloaded key.

@@ -8,15 +8,14 @@ use tokio::sync::Semaphore;
 
 use super::job_metrics::JobMetrics;
 use super::keyspace_state::KeyspaceState;
+use super::latency::Latencies;
 use crate::base::counters::Counters;
 use crate::base::eviction::Eviction;
 use crate::base::memory::NodeMemory;
+use crate::commands::session::settings::Change;
 use crate::config::address_policy::AddressPolicy;
 use crate::config::{Commands, PipelineOrder, ReadFrom};
-use crate::protocol::lua::timer::ScriptControl;
-use crate::protocol::resp::settings::Change;
-
-use super::latency::Latencies;
+use crate::script::timer::ScriptControl;
 
 /// Default slow log threshold in microseconds, as in Redis.
 const SLOWER_THAN_US: i64 = 10_000;

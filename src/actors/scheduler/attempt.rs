@@ -11,10 +11,11 @@ use super::Shared;
 use super::delivery::{Delivery, Response};
 use super::records::Records;
 use crate::base::limits::CLOCK_AHEAD_MAX;
-use crate::protocol::jobs::job::{self, AttemptResult, Job, LEASE_MS, Next};
-use crate::protocol::jobs::op::SystemOp;
-use crate::protocol::jobs::route::Route;
-use crate::protocol::jobs::{decode, hook};
+use crate::jobs::hook;
+use crate::jobs::job::{self, AttemptResult, Job, LEASE_MS, Next};
+use crate::jobs::op::SystemOp;
+use crate::jobs::route::Route;
+use crate::protocol::record::decode;
 use crate::storage::jobs::DueJob;
 
 /// How long to wait for a route's current record before using the cached one.

@@ -10,18 +10,18 @@ use super::records::{RecordError, Records};
 use crate::actors::connection::handles::Handles;
 use crate::actors::router::CallGroup;
 use crate::base::op::Op;
-use crate::base::reply::ReplyKind;
-use crate::base::reply::{STOPPING, Wire};
+use crate::base::reply::{ReplyKind, STOPPING, Wire};
 use crate::base::slot::Slot;
 use crate::base::system_key::{self, Kind};
+use crate::jobs::hook;
+use crate::jobs::job::{self, Job};
+use crate::jobs::list::{PAGE_MAX, Position, Query, Subject};
+use crate::jobs::op::SystemOp;
+use crate::jobs::route::{self, Route};
 use crate::protocol::backup::{Page, Record, Request, Section, Shard, ShardTask};
 use crate::protocol::base64;
-use crate::protocol::jobs::hook::{self, Hook};
-use crate::protocol::jobs::job::{self, Job};
-use crate::protocol::jobs::list::{PAGE_MAX, Position, Query, Subject};
-use crate::protocol::jobs::op::SystemOp;
-use crate::protocol::jobs::route::{self, Route};
-use crate::protocol::jobs::{decode, encode};
+use crate::protocol::hook::Hook;
+use crate::protocol::record::{decode, encode};
 use crate::protocol::strong::call::Task;
 
 /// Transient keys that a restore looks up concurrently.

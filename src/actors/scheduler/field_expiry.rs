@@ -15,8 +15,8 @@ use crate::actors::store::field_expiry::FindExpiredFields;
 use crate::base::level::Level;
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::base::reply::Wire;
-use crate::protocol::commands::hash::expiry::purge_op;
-use crate::protocol::request::Request;
+use crate::commands::hash::expiry::purge_op;
+use crate::commands::request::Request;
 use crate::storage::values::field_expiry::Cursor;
 
 /// The pauses after each step of a search, and after a search that has caught up.

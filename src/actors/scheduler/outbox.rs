@@ -11,7 +11,7 @@ use futures_util::stream::FuturesUnordered;
 use super::records::{RecordResult, Records};
 use crate::actors::connection::handles::Handles;
 use crate::actors::strong::Groups;
-use crate::protocol::jobs::op::SystemOp;
+use crate::jobs::op::SystemOp;
 use crate::protocol::keyspace::GroupId;
 use crate::protocol::strong::call::HookTask;
 

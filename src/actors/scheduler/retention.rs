@@ -10,9 +10,9 @@ use super::records::Records;
 use crate::actors::connection::handles::Handles;
 use crate::actors::store::jobs::{ApplyRetention, FinishedRoutes};
 use crate::actors::store::shards::Gone;
-use crate::protocol::jobs::decode;
-use crate::protocol::jobs::op::SystemOp;
-use crate::protocol::jobs::route::{self, Route};
+use crate::jobs::op::SystemOp;
+use crate::jobs::route::{self, Route};
+use crate::protocol::record::decode;
 use crate::storage::jobs::finished::Policies;
 
 /// The pause between rounds grows with the number of routes, because each is read at `quorum`.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::base::slot::Partition;
-use crate::protocol::jobs::route::Route;
+use crate::jobs::route::Route;
 use crate::storage::events::observers::Role;
 use crate::storage::jobs::DuePolicy;
 
@@ -111,7 +111,7 @@ mod tests {
     use rand::{RngExt, SeedableRng};
 
     use super::*;
-    use crate::protocol::jobs::route::{Policy, Target};
+    use crate::jobs::route::{Policy, Target};
 
     const JOBS_MAX: usize = 4_096;
 

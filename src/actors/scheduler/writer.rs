@@ -9,8 +9,8 @@ use tokio::sync::{mpsc, oneshot};
 use super::records::Records;
 use crate::actors::connection::handles::Handles;
 use crate::base::op::Op;
-use crate::protocol::jobs::job::LEASE_MS;
-use crate::protocol::jobs::op::{SystemOp, SystemReply};
+use crate::jobs::job::LEASE_MS;
+use crate::jobs::op::{SystemOp, SystemReply};
 
 const BATCH_MAX: usize = 256;
 /// How long a batch holds back the next one. Under load this fills batches, without letting an unresponsive replica

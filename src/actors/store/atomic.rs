@@ -1,17 +1,17 @@
 //! Executes atomic batches, in which a failed condition can skip later operations. A retried batch is answered from the
 //! reply cache and never partly executed again.
 
+use super::{Execute, Outbound, StoreActor};
 use crate::base::counters::Counter;
 use crate::base::hlc::UnixMs;
 use crate::base::id::RequestId;
 use crate::base::op::{Op, OpKind};
 use crate::base::outcome::Outcome;
 use crate::base::reply::{ReplyRef, ReplySink};
-use crate::protocol::locks::{Growth, estimate_growth};
+use crate::commands::locking::estimate_growth;
+use crate::protocol::locks::Growth;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::{DISK_FULL, KeyLocation, OUT_OF_MEMORY, PREFETCH_BATCH, adds_data};
-
-use super::{Execute, Outbound, StoreActor};
 
 const REPLY_NOT_CACHED: &str =
     "NOQUORUM the link broke, and this part of the transaction was not kept for a second attempt, applied: unknown";

@@ -9,11 +9,10 @@ use std::rc::Rc;
 use actix::prelude::*;
 use bytes::Bytes;
 
-use super::Record;
 use super::persistence::{FallibleReply, ReplyState};
 use super::{
     DeferredReply, Execute, Executed, Flush, Held, Merge, Merged, Peek, PurgeStale, QuorumRead, QuorumReadReply,
-    Restamp, StoreActor, Unread,
+    Record, Restamp, StoreActor, Unread,
 };
 use crate::base::counters::Counter;
 use crate::base::encoding::{CollectionType, Encoding};
@@ -21,8 +20,8 @@ use crate::base::entry::Entry;
 use crate::base::hlc::Version;
 use crate::base::limits::BATCH_REPLY_BYTES_MAX;
 use crate::base::reply::{ReplyRef, ReplySink};
+use crate::commands::generic;
 use crate::disk::ColdStore;
-use crate::protocol::commands::generic;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::{LoadedValue, is_blind};
 

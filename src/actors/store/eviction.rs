@@ -90,7 +90,7 @@ impl StoreActor {
 
     /// Sends each live replica one message with its keys. A lost message is not repeated.
     fn share_reads(&mut self) {
-        let (keys, view) = (self.core.take_reads(), self.view.load());
+        let (keys, view) = (self.core.reads.take(), self.view.load());
         let mut by_peer: BTreeMap<PeerIx, Vec<Key<'_>>> = BTreeMap::new();
         for key in &keys {
             for peer in view.route(Partition::of(key)).replicas().filter(|peer| *peer != view.me) {

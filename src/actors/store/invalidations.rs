@@ -9,7 +9,7 @@ use crate::base::op::Op;
 use crate::base::slot::Partition;
 use crate::base::system_key::is_system;
 use crate::cluster::view::View;
-use crate::protocol::commands::generic;
+use crate::commands::generic;
 use crate::storage::events::watch_log::WatchLog;
 
 #[derive(Default)]

@@ -12,7 +12,7 @@ use crate::base::hlc::UnixMs;
 use crate::base::level::Level;
 use crate::base::slot::Partition;
 use crate::cluster::view::View;
-use crate::protocol::jobs::list::{Position, Query};
+use crate::jobs::list::{Position, Query};
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::events::observers::Role;
 use crate::storage::jobs::finished::Policies;
@@ -75,7 +75,7 @@ impl StoreActor {
         self.announce_chunks();
         self.wake_watchers();
         self.wake_blocked(now);
-        let due = self.core.take_new_due();
+        let due = self.core.system.take_new_due();
         if let Some(Alarm(_, wake)) = self.scheduler_alarm.take_if(|Alarm(before, _)| due < *before) {
             wake.notify_one();
         }
@@ -84,7 +84,7 @@ impl StoreActor {
     /// Tells the chunk store which chunks it should have.
     #[inline]
     pub(super) fn announce_chunks(&mut self) {
-        for (hash, written_ms) in self.core.take_new_chunks() {
+        for (hash, written_ms) in self.core.system.take_new_chunks() {
             self.chunks.iter().for_each(|chunks| chunks.expect(hash, written_ms));
         }
     }

@@ -4,9 +4,9 @@ use actix::prelude::*;
 
 use super::StoreActor;
 use crate::base::op::Op;
-use crate::protocol::commands::generic::other_stored_keys;
+use crate::commands::eval::is_script;
+use crate::commands::generic::other_stored_keys;
 use crate::protocol::key_range::{KeyRange, Search, SearchCursor};
-use crate::protocol::lua::script::is_script;
 
 #[derive(Message)]
 #[rtype(result = "Search")]

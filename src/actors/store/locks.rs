@@ -18,9 +18,9 @@ use crate::base::lock::{LockActivity, LockMode, SlotSet};
 use crate::base::op::Op;
 use crate::base::reply::{ReplyRef, ReplySink};
 use crate::base::slot::{Partition, SLOTS_PER_PARTITION, Slot};
-use crate::protocol::commands::generic;
+use crate::commands::eval::is_script;
+use crate::commands::generic;
 use crate::protocol::locks::{Acquire, Capacity, KeyState};
-use crate::protocol::lua::script::is_script;
 use crate::storage::ValueCopy;
 use crate::storage::concurrency::locks::{Claim, ClaimKind, LockTable, TICK_MS, Waiter};
 
@@ -292,7 +292,7 @@ impl StoreActor {
         self.resume_lock_waiters(None, Some(self.clock.monotonic()), ctx);
     }
 
-    /// Answers [`idle_op`](crate::protocol::locks::idle_op).
+    /// Answers [`idle_op`](crate::commands::locking::idle_op).
     #[cold]
     pub(super) fn reply_idle(&self, key: &[u8], sink: &mut impl ReplySink) {
         let until_us = self.view.load().lock_activity.locked_until_us(Slot::of(key));

@@ -10,10 +10,10 @@ use crate::base::channel::Kind;
 use crate::base::counters::Counter;
 use crate::base::feature::Feature;
 use crate::base::hlc::UnixMs;
-use crate::protocol::commands::store::send;
-use crate::protocol::lua::script::RERUN;
+use crate::commands::eval::RERUN;
+use crate::commands::session::subscriptions::PubSubCommand;
+use crate::commands::store::send;
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::protocol::resp::subscriptions::PubSubCommand;
 use crate::storage::version_limit;
 
 /// The time after which the remaining scripts of a batch run as a transaction, which does not block the thread.

@@ -22,7 +22,7 @@ use crate::base::reply::LATE;
 use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::{PeerIx, View};
-use crate::protocol::lua::script::is_keyless;
+use crate::commands::eval::is_keyless;
 use crate::protocol::native::frame::{self, Call};
 use crate::protocol::native::{Answer, Ask, Message as Native, encode_payload};
 

@@ -73,7 +73,7 @@ impl Group {
         let term = self.replica.term();
         if self.replica.is_serving()
             && (std::mem::replace(&mut self.announced_term, term) != term
-                || self.machine.store.take_new_due() < UnixMs::MAX)
+                || self.machine.store.system.take_new_due() < UnixMs::MAX)
         {
             let outboxes = &self.groups.running.outboxes;
             outboxes.filled.rcu(|filled| filled.iter().copied().chain([self.id]).collect::<BTreeSet<_>>());

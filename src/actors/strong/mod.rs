@@ -40,9 +40,9 @@ use crate::cluster::raft::placement::wanted_nodes;
 use crate::config::Fsync;
 use crate::disk::{FileSystem, Space};
 use crate::protocol::keyspace::GroupId;
-use crate::protocol::lua::timer::ScriptControl;
 use crate::protocol::strong::call::{GroupRequest, GroupResponse};
 use crate::protocol::strong::message::Envelope;
+use crate::script::timer::ScriptControl;
 
 /// The log size below which a group takes no snapshot.
 pub(crate) const COMPACTION_BYTES: u64 = 64 << 20;

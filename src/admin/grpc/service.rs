@@ -23,8 +23,8 @@ use crate::base::encoding::CollectionType;
 use crate::base::item::{ItemOpKind, ItemOptions, ItemOutcome};
 use crate::base::op::{Expiry, ExpiryTime, Op, OpKind};
 use crate::base::user::User;
-use crate::protocol::access;
-use crate::protocol::jobs::hook::EventKind;
+use crate::commands::access;
+use crate::protocol::hook::EventKind;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::watch::Event;
 

@@ -2,14 +2,13 @@
 
 use serde_json::Value as Json;
 
-use trellis::base::level::Level;
-use trellis::client::{Applied, Client, Error, ErrorKind, Options, Request, TIMEOUT_MAX};
-use trellis::protocol::access::NOAUTH;
-use trellis::protocol::native::OTHER_CLUSTER;
-
 use super::Failure;
 use super::arguments::Arguments;
 use super::resp::Endpoint;
+use trellis::base::level::Level;
+use trellis::client::{Applied, Client, Error, ErrorKind, Options, Request, TIMEOUT_MAX};
+use trellis::commands::access::NOAUTH;
+use trellis::protocol::native::OTHER_CLUSTER;
 
 /// Follows the error for a missing login.
 pub(crate) const LOGIN_HINT: &str = " Try --password-file, and --user; or set TRELLIS_PASSWORD";

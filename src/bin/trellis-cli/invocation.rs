@@ -4,15 +4,14 @@
 use std::ffi::OsString;
 
 use clap::error::ErrorKind;
-use clap::{Arg, CommandFactory, Subcommand};
-
-use trellis::config::redact;
-use trellis::options::parse_redacted;
-use trellis::protocol::commands::{lookup, unsupported};
+use clap::{Arg, CommandFactory};
 
 use super::address::Address;
 use super::arguments::{Arguments, Command};
 use super::connect_options::{URL_VARIABLE, variable};
+use trellis::commands::{lookup, unsupported};
+use trellis::config::redact;
+use trellis::options::parse_redacted;
 
 /// Parses a command line, including the program name.
 pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Arguments, clap::Error> {

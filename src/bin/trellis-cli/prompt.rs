@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
-use std::io::{IsTerminal, Write};
+use std::io::Write;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -21,19 +21,18 @@ use rustyline::validate::Validator;
 use rustyline::{CompletionType, Config, Editor, Helper};
 use tokio::runtime::{Handle, Runtime};
 
-use super::blob::BlobCommand;
-use trellis::base::database::{DATABASES, stored_key};
-use trellis::config::redact;
-use trellis::options::text::BOM;
-use trellis::protocol::commands::{COMMANDS, lookup};
-use trellis::protocol::resp::inline;
-
 use super::arguments::{Arguments, Command};
+use super::blob::BlobCommand;
 use super::cluster::Cluster;
 use super::replies::{json, quoted, show};
 use super::scheduler::arguments::JobCommand;
-use super::terminal::line;
-use super::{Failure, invocation, terminal};
+use super::terminal::{self, line};
+use super::{Failure, invocation};
+use trellis::base::database::{DATABASES, stored_key};
+use trellis::commands::{COMMANDS, lookup};
+use trellis::config::redact;
+use trellis::options::text::BOM;
+use trellis::protocol::resp::inline;
 
 /// Lines of history kept.
 const HISTORY_LINES_MAX: usize = 1000;

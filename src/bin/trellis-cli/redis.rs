@@ -1,20 +1,19 @@
 //! Runs a Redis command that is given on the command line, and prints its reply as `redis-cli` does.
 
 use std::ffi::OsString;
-use std::io::{self, IsTerminal};
+use std::io;
 use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
-
-use trellis::client::Value;
-use trellis::protocol::access::NOAUTH;
-use trellis::protocol::commands::{lookup, unsupported};
 
 use super::arguments::Arguments;
 use super::commands::standard_input;
 use super::resp::{Args, args};
 use super::terminal::{self, line};
 use super::{Failure, cluster, replies};
+use trellis::client::Value;
+use trellis::commands::access::NOAUTH;
+use trellis::commands::{lookup, unsupported};
 
 /// Commands that keep sending messages until the connection closes.
 const STREAMING: [&str; 4] = ["subscribe", "psubscribe", "ssubscribe", "monitor"];

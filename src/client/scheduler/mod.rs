@@ -33,7 +33,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
 #[doc(hidden)]
-pub use crate::protocol::jobs::cron::parse_rfc3339;
+pub use crate::jobs::cron::parse_rfc3339;
 pub use hook::{Hook, HookEvent, NewHook};
 pub use job::{Attempt, Cancelled, Job, JobFilter, JobState, Missed, NewJob, StoredJob};
 pub use route::{NewRoute, Retention, Retry, Route, RouteTarget};

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::base::hlc::{UnixMs, Version};
-use crate::base::op::Op;
 
 /// The most siblings that a write may leave. Merging the sets of several replicas can give more.
 pub const SIBLINGS_MAX: usize = 64;
@@ -29,11 +28,6 @@ impl Request {
     pub(crate) fn context(&self) -> Option<&str> {
         let (Self::Get { context } | Self::Put { context, .. } | Self::Delete { context }) = self;
         context.as_deref()
-    }
-
-    /// Builds the operation. Its reply is a bulk string for [`Reply::decode`].
-    pub fn op(&self, database: u8, key: &[u8]) -> Op {
-        super::commands::causal::op(database, key, self)
     }
 }
 
@@ -66,6 +60,6 @@ pub struct Reply {
 impl Reply {
     /// Decodes the content of the bulk string.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        super::jobs::decode(bytes)
+        super::record::decode(bytes)
     }
 }

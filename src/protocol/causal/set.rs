@@ -12,7 +12,7 @@ use crate::base::encoding::Encoding;
 use crate::base::entry::{Body, BodyRef, Entry, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::metadata::ItemMetadata;
-use crate::protocol::jobs::{decode, encode};
+use crate::protocol::record::{decode, encode};
 
 const CONTEXT_BYTES_MAX: usize = 16 * 1024;
 

@@ -10,8 +10,7 @@ use crate::base::error::{self, RequestError};
 use crate::base::item::ItemOutcome;
 use crate::base::reply::ReplyKind;
 use crate::protocol::item::{Answer, Content, Item};
-use crate::protocol::resp::encode::ReplyBuf;
-use crate::protocol::steps::failed_read;
+use crate::protocol::resp::encode::{ReplyBuf, failed_read};
 
 /// The reply format of a command.
 #[derive(Debug)]

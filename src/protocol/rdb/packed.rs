@@ -3,7 +3,7 @@
 use bytes::{Buf, Bytes};
 
 use super::{Error, Result};
-use crate::protocol::collection::pair::{put_bytes, take_bytes};
+use crate::types::collection::pair::{put_bytes, take_bytes};
 
 const END: u8 = 0xff;
 

@@ -7,10 +7,9 @@ use super::input::Input;
 use super::packed::listpack;
 use super::value::Builder;
 use super::{Error, Result};
-use crate::protocol::collection::CollectionType;
-use crate::protocol::commands::stream::groups::open_consumer;
-use crate::protocol::commands::stream::id::Id;
-use crate::protocol::commands::stream::layout::{self, Consumer, Group, Header, Pending};
+use crate::types::collection::CollectionType;
+use crate::types::stream::id::Id;
+use crate::types::stream::{self, Consumer, Group, Header, Pending, open_consumer};
 
 /// Flags of an entry.
 const DELETED: i64 = 1;
@@ -69,7 +68,7 @@ fn read_node<R: Read>(input: &mut Input<R>, stream: &mut Builder) -> Result<u64>
         let _element_count = elements.string()?;
         if flags & DELETED == 0 {
             let id = Id::new(base.ms().wrapping_add_signed(ms), base.sequence().wrapping_add_signed(sequence));
-            stream.edit(|stream| layout::append(stream, id, &fields.iter().map(|it| &it[..]).collect::<Vec<_>>()));
+            stream.edit(|stream| stream::append(stream, id, &fields.iter().map(|it| &it[..]).collect::<Vec<_>>()));
             found += 1;
         }
     }
@@ -79,7 +78,7 @@ fn read_node<R: Read>(input: &mut Input<R>, stream: &mut Builder) -> Result<u64>
 fn read_group<R: Read>(input: &mut Input<R>, revision: u8, stream: &mut Builder) -> Result<()> {
     let (name, [ms, sequence]) = (input.string()?, input.numbers()?);
     let entries_read = if revision >= 2 { Some(input.number()?).filter(|read| *read != u64::MAX) } else { None };
-    let number = stream.edit(layout::assign_number).unwrap_or_default();
+    let number = stream.edit(stream::assign_number).unwrap_or_default();
     let group = Group { name: &name, number, last_id: Id::new(ms, sequence), entries_read };
     stream.edit(|stream| group.save(stream));
     let mut unowned = BTreeMap::new();

@@ -8,11 +8,11 @@ use bytes::Bytes;
 use super::input::Input;
 use super::packed::{Elements, Unpack, intset, listpack, ziplist, zipmap};
 use super::{Error, Result, Value, stream};
-use crate::protocol::collection::CollectionType::{self, Hash, List, Set, SortedSet};
-use crate::protocol::collection::{Collection, Editor, dict};
-use crate::protocol::commands::hash::fields::{TIME_MAX, set_expiry};
-use crate::protocol::commands::{double, restore, sorted_set};
 use crate::protocol::dump::{self, COLLECTION_BYTES_MAX};
+use crate::types::collection::CollectionType::{self, Hash, List, Set, SortedSet};
+use crate::types::collection::{Collection, Editor, dict};
+use crate::types::hash::{TIME_MAX, set_expiry};
+use crate::types::{self, double, sorted_set};
 
 /// The alphabet of module type names.
 const MODULE_LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
@@ -79,7 +79,7 @@ impl Builder {
         }
         match self.collection.view() {
             view if view.is_empty() => Ok(Value::Empty),
-            view if !restore::is_valid(view) => Err(Error::Damaged("a collection is inconsistent")),
+            view if !types::is_valid(view) => Err(Error::Damaged("a collection is inconsistent")),
             view => {
                 dump::pack_collection(view).map_or_else(|_| too_large(), |it| Ok(Value::Collection(it, self.omitted)))
             }

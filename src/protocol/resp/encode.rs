@@ -558,3 +558,8 @@ pub(crate) fn line(out: &mut Vec<u8>, kind: u8, text: &[u8]) {
     out.extend_from_slice(text);
     out.extend_from_slice(b"\r\n");
 }
+
+/// Returns the index of the first error among reads that treat a collection as a missing key.
+pub(crate) fn failed_read(replies: &ReplyBuf, mut range: Range<usize>) -> Option<usize> {
+    range.find(|n| replies.kind(*n) == Some(ReplyKind::Error) && !replies.is_wrong_type(*n))
+}

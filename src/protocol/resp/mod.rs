@@ -3,20 +3,11 @@
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-pub mod control;
 pub mod decode;
 pub mod encode;
-pub mod info;
 pub mod inline;
-pub mod login;
 pub mod number;
 pub mod read;
-pub mod session;
-pub mod settings;
-pub mod slowlog;
-pub mod subscriptions;
-pub mod topology;
-pub mod transaction;
 pub mod value;
 pub(crate) mod writer;
 

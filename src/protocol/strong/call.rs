@@ -8,7 +8,7 @@ use crate::base::id::{NodeId, RequestId};
 use crate::base::op::Op;
 use crate::base::reply::{ReplyKind, Wire};
 use crate::protocol::backup::ShardTask;
-use crate::protocol::jobs::hook::HookTable;
+use crate::protocol::hook::HookTable;
 use crate::protocol::key_range::{KeyRange, SearchCursor};
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::strong::log::{Epoch, ReplicaId};

@@ -10,12 +10,12 @@ use bytes::Bytes;
 
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::op::Op;
-use crate::protocol::collection::{CollectionType, SECTIONS_MAX};
-use crate::protocol::commands::blocking::find_in_popped_keys;
+use crate::commands::blocking::find_in_popped_keys;
 use crate::protocol::waiters::{Ticket, Wait, WaitEvent, Wanted};
 use crate::storage::Store;
 use crate::storage::table::packed::PackedRef;
 use crate::storage::values::collections::collection_of;
+use crate::types::collection::{CollectionType, SECTIONS_MAX};
 
 /// A wait that its node has not renewed for this long is dropped.
 const LEASE_MS: u64 = 5_000;

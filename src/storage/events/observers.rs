@@ -18,9 +18,9 @@ use crate::base::op::{Op, OpKind, RenameStep};
 use crate::base::reply::{ReplyRef, ReplySink};
 use crate::base::slot::Partition;
 use crate::base::system_key::is_system;
-use crate::protocol::commands::generic;
-use crate::protocol::jobs::hook::{EventKind, HookTable, KeyEvent};
-use crate::protocol::jobs::{decode, encode};
+use crate::commands::generic;
+use crate::protocol::hook::{EventKind, HookTable, KeyEvent};
+use crate::protocol::record::{decode, encode};
 use crate::storage::KeyLocation;
 use crate::storage::execute::{Mutated, OUT_OF_MEMORY};
 use crate::storage::store::Store;
@@ -211,7 +211,7 @@ impl Store {
         // The driver of a transaction has checked the memory before its commit.
         if is_hooked
             && !deletes
-            && !crate::protocol::replay::is_replay(op)
+            && !crate::commands::replay::is_replay(op)
             && !self.has_system_room(op.key.len() + op.value.len())
         {
             if let OpKind::Unload { skip } | OpKind::Renaming(RenameStep::Unload { skip }) = op.act {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::base::database;
 use crate::base::hlc::{UnixMs, Version};
-use crate::protocol::jobs::hook::{EventKind, KeyEvent};
+use crate::protocol::hook::{EventKind, KeyEvent};
 use crate::protocol::watch::{Change, Gap, Page};
 use crate::storage::store::Store;
 
@@ -208,7 +208,7 @@ mod tests {
 
     use super::*;
     use crate::base::hlc::Version;
-    use crate::protocol::jobs::hook::EventKind;
+    use crate::protocol::hook::EventKind;
 
     fn write(log: &mut WatchLog, key: &str, time_ms: UnixMs) {
         let (kind, key, version) = (EventKind::Set, key.as_bytes(), Version::ZERO);

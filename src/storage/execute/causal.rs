@@ -14,11 +14,10 @@ use crate::base::metadata::ItemMetadata;
 use crate::base::notify::Classes;
 use crate::base::op::{Op, OpKind, RenameStep};
 use crate::base::reply::{ReplyRef, ReplySink};
-use crate::protocol::causal::SET_BYTES_MAX;
+use crate::commands::{causal, generic};
 use crate::protocol::causal::set::{Context, Item, SiblingSet};
-use crate::protocol::causal::{Reply, Request, SIBLINGS_MAX, Sibling};
-use crate::protocol::commands::{causal, generic};
-use crate::protocol::jobs::encode;
+use crate::protocol::causal::{Reply, Request, SET_BYTES_MAX, SIBLINGS_MAX, Sibling};
+use crate::protocol::record::encode;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::{KeyLocation, Store};
 

@@ -19,7 +19,7 @@ use crate::base::metadata::ItemMetadata;
 use crate::base::number::{unsigned_prefix, unsigned_text};
 use crate::base::op::{Expiry, absolute};
 use crate::base::reply::{ReplyRef, ReplySink};
-use crate::protocol::commands::store::WRONG_TYPE;
+use crate::commands::store::WRONG_TYPE;
 use crate::protocol::dump;
 use crate::protocol::patch::Splice;
 use crate::storage::store::{OutOfMemory, Store};

@@ -7,8 +7,8 @@ use super::{Mutated, Target, error};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::op::Op;
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
-use crate::protocol::jobs::encode;
-use crate::protocol::replay::{Ending, Found, Replay};
+use crate::commands::replay::{Ending, Found, Replay};
+use crate::protocol::record::encode;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::store::Store;
 

@@ -11,14 +11,14 @@ use crate::base::limits::BITOP_BYTES_MAX;
 use crate::base::op::BitOp;
 use crate::base::reply::{ReplyRef, ReplySink};
 use crate::base::watch::WatchedVersion;
-use crate::protocol::collection::Collection;
-use crate::protocol::commands::store::{Transaction, WRONG_TYPE};
+use crate::commands::steps::BITOP_TOO_LARGE;
+use crate::commands::store::{Transaction, WRONG_TYPE};
 use crate::protocol::dump;
-use crate::protocol::steps::BITOP_TOO_LARGE;
 use crate::storage::store::{OutOfMemory, Store};
 use crate::storage::table::packed::Value;
 use crate::storage::values::bitop::combine;
 use crate::storage::values::collections::collection_of;
+use crate::types::collection::Collection;
 
 /// The register that holds a value between the steps of a multi-key command.
 #[derive(Debug)]

@@ -13,15 +13,15 @@ use crate::base::metadata::ItemMetadata;
 use crate::base::notify::Classes;
 use crate::base::slot::Partition;
 use crate::base::system_key::is_system;
-use crate::protocol::collection::{Collection, CollectionRef, CollectionType, Editor};
-use crate::protocol::commands::ErrorText;
-use crate::protocol::commands::restore_part::IS_INCOMPLETE;
-use crate::protocol::commands::store::{Access, Metadata, NewValue, Stored, Transaction, WRONG_TYPE};
+use crate::commands::ErrorText;
+use crate::commands::restore_part::IS_INCOMPLETE;
+use crate::commands::store::{Access, Metadata, NewValue, Stored, Transaction, WRONG_TYPE};
 use crate::protocol::delta::{Delta, DeltaChange};
 use crate::protocol::patch::{self, Splice};
 use crate::storage::store::{OutOfMemory, Store};
 use crate::storage::table::packed::{PackedRef, Slot, Value};
 use crate::storage::values::collections::collection_of;
+use crate::types::collection::{Collection, CollectionRef, CollectionType, Editor};
 
 /// A transaction that applies each write immediately and reports the new entry to `mutated`.
 pub(super) struct KeyTransaction<'a, M> {

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::eviction::Eviction;
 use crate::base::hlc::UnixMs;
-use crate::protocol::jobs::job::State;
-use crate::protocol::jobs::route::Policy;
+use crate::jobs::job::State;
+use crate::jobs::route::Policy;
 use crate::storage::store::Store;
 
 /// Jobs removed per step, in about a millisecond.
@@ -25,7 +25,7 @@ impl Store {
     /// Removes the oldest finished jobs while memory is short. Returns true if work remains.
     #[inline]
     pub(crate) fn drop_jobs_for_room(&mut self) -> bool {
-        self.budget > 0 && (0..FINISHED.len()).any(|n| self.has_finished_jobs[n] && self.drop_oldest(n))
+        self.budget > 0 && (0..FINISHED.len()).any(|n| self.system.has_finished[n] && self.drop_oldest(n))
     }
 
     /// Visits the partitions in turn. Jobs are spread evenly, so their oldest are about the oldest of the node.
@@ -39,8 +39,9 @@ impl Store {
             if self.node_system_bytes() <= system_max * part && unevictable <= unevictable_max * part {
                 return false;
             }
-            self.finished_cursor = (self.finished_cursor + 1) % self.tables.len();
-            let queues = self.tables[self.finished_cursor].job_index().into_iter().flat_map(|index| index.finished());
+            self.system.finished_cursor = (self.system.finished_cursor + 1) % self.tables.len();
+            let queues =
+                self.tables[self.system.finished_cursor].job_index().into_iter().flat_map(|index| index.finished());
             match queues.filter(|(of, ..)| *of == state).filter_map(|(.., jobs)| jobs.first()).min().cloned() {
                 Some((_, key)) => {
                     self.drop_job(&key);
@@ -49,8 +50,8 @@ impl Store {
                 None => empty += 1,
             }
         }
-        self.has_finished_jobs[n] = dropped == DROPPED_MAX;
-        self.has_finished_jobs[n]
+        self.system.has_finished[n] = dropped == DROPPED_MAX;
+        self.system.has_finished[n]
     }
 
     /// The routes that have finished jobs here.

@@ -11,8 +11,9 @@ use super::store::Store;
 use super::table::job_index::JobIndex;
 use crate::base::hlc::UnixMs;
 use crate::base::slot::Partition;
-use crate::protocol::jobs::job;
-use crate::protocol::jobs::list::{Position, Query, Subject};
+use crate::jobs::job;
+use crate::jobs::list::{Position, Query, Subject};
+use crate::protocol::history::Hash;
 
 /// Overdue jobs counted per partition, which bounds the cost of a scrape.
 const OVERDUE_COUNTED_MAX: usize = 1_000;
@@ -53,6 +54,30 @@ impl JobStats {
             overdue: self.overdue + other.overdue,
             overdue_ms: self.overdue_ms.max(other.overdue_ms),
         }
+    }
+}
+
+/// The work that stored system keys have caused.
+#[derive(Default)]
+pub(crate) struct SystemChanges {
+    /// Whether there may be done jobs, and dead ones.
+    has_finished: [bool; 2],
+    /// The table that dropped a finished job last.
+    finished_cursor: usize,
+    new_chunks: Vec<(Hash, UnixMs)>,
+    new_due: Option<UnixMs>,
+}
+
+impl SystemChanges {
+    /// Returns the blob chunks whose records were stored since the last call, with the times of those writes.
+    #[inline]
+    pub(crate) fn take_new_chunks(&mut self) -> Vec<(Hash, UnixMs)> {
+        std::mem::take(&mut self.new_chunks)
+    }
+
+    /// Returns a lower bound of the due times that were stored since the last call.
+    pub(crate) fn take_new_due(&mut self) -> UnixMs {
+        self.new_due.take().unwrap_or(UnixMs::MAX)
     }
 }
 

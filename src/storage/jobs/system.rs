@@ -8,11 +8,10 @@ use crate::base::metadata::ItemMetadata;
 use crate::base::notify::Classes;
 use crate::base::op::Op;
 use crate::base::system_key::{self, Kind, is_system};
+use crate::commands::store::{CommandResult, Reply};
+use crate::jobs::op::{Effect, SystemOp};
 use crate::protocol::blob::Name;
-use crate::protocol::commands::store::{CommandResult, Reply};
-use crate::protocol::history::Hash;
-use crate::protocol::jobs::op::{Effect, SystemOp};
-use crate::protocol::jobs::{decode, encode};
+use crate::protocol::record::{decode, encode};
 use crate::storage::execute::{Mutated, OUT_OF_MEMORY};
 use crate::storage::store::Store;
 use crate::storage::table::entries::Key;
@@ -107,24 +106,13 @@ impl Store {
             self.observers.adopt_hooks(entry.value());
         } else if let Some(name) = system_key::name(Kind::Blob, key.bytes) {
             let chunk = str::from_utf8(name).ok().and_then(Name::parse).and_then(Name::chunk);
-            self.new_chunks.extend(chunk.zip(table.version(key).map(Version::unix_ms)));
+            self.system.new_chunks.extend(chunk.zip(table.version(key).map(Version::unix_ms)));
         } else if let Some(index) = table.job_index() {
-            self.new_due = self.new_due.min(index.next_due().unwrap_or(UnixMs::MAX));
-            for (has_jobs, (state, ..)) in self.has_finished_jobs.iter_mut().zip(FINISHED) {
+            self.system.new_due = self.system.new_due.into_iter().chain(index.next_due()).min();
+            for (has_jobs, (state, ..)) in self.system.has_finished.iter_mut().zip(FINISHED) {
                 *has_jobs |= index.counts[state as usize] > 0;
             }
         }
-    }
-
-    /// Returns the blob chunks whose records were stored since the last call, with the times of those writes.
-    #[inline]
-    pub(crate) fn take_new_chunks(&mut self) -> Vec<(Hash, UnixMs)> {
-        std::mem::take(&mut self.new_chunks)
-    }
-
-    /// Returns a lower bound of the due times that were stored since the last call.
-    pub(crate) fn take_new_due(&mut self) -> UnixMs {
-        std::mem::replace(&mut self.new_due, UnixMs::MAX)
     }
 
     /// Removes records whose retention has ended. Returns true if it reached `limit` examined records.

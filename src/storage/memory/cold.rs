@@ -12,10 +12,10 @@ use crate::base::eviction::Eviction;
 use crate::base::hlc::Version;
 use crate::base::item::{ItemOpKind, ItemOptions};
 use crate::base::op::{Op, OpKind, SetReply};
-use crate::protocol::collection::{Collection, CollectionRef, CollectionType, PACKED_BYTES_MAX};
 use crate::storage::store::Store;
 use crate::storage::table::packed::{ContentBody, PackedRef, Value};
 use crate::storage::values::field_expiry::stub_with;
+use crate::types::collection::{Collection, CollectionRef, CollectionType, PACKED_BYTES_MAX};
 
 /// Smallest value worth offloading.
 const COLD_BYTES_MIN: usize = 64;
@@ -149,7 +149,7 @@ impl Store {
         if self.config.eviction != Eviction::Disk || self.config.memory_bytes_max == 0 || self.memory_bytes() <= max {
             return offloaded;
         }
-        self.free_slice(OFFLOAD_BATCH_MAX);
+        self.pending_free.free(OFFLOAD_BATCH_MAX);
         let is_far_above = |store: &Self| store.memory_bytes() > max + max / OVERSHOOT_DIVISOR;
         let mut examined =
             if can_offload && (!self.cold.search_paused || is_far_above(self)) { 0 } else { CANDIDATES_MAX };

@@ -2,8 +2,8 @@
 
 use crate::base::item::ItemOpKind;
 use crate::base::op::{Op, OpKind};
-use crate::protocol::commands::generic;
-use crate::protocol::lua::script::is_script;
+use crate::commands::eval::is_script;
+use crate::commands::generic;
 
 /// Returns true for a write that Redis refuses at its memory limit. Scripts and system operations are judged by their
 /// effect instead.
@@ -12,7 +12,7 @@ pub(crate) fn adds_data(op: &Op) -> bool {
     match op.act {
         _ if !op.act.writes() => false,
         Command { .. } => {
-            let needs_memory = |(command, _): (&crate::protocol::commands::Command, _)| command.needs_memory;
+            let needs_memory = |(command, _): (&crate::commands::Command, _)| command.needs_memory;
             !is_script(op) && generic::resolve(op, &mut generic::ArgRefs::new()).is_ok_and(needs_memory)
         }
         Set { .. }

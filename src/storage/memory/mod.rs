@@ -5,6 +5,7 @@ pub(super) mod cold;
 pub(super) mod defrag;
 pub(super) mod evicted;
 pub(super) mod eviction;
+pub(super) mod free_queue;
 pub(super) mod growth;
 pub(super) mod protected;
 pub(super) mod reads;

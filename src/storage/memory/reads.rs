@@ -22,7 +22,7 @@ const AGE_MASK: u64 = Stamp::COUNT as u64 - 1;
 
 /// Keys that were read and have not been reported to the other replicas.
 #[derive(Debug, Default)]
-pub(in crate::storage) struct ReadLog {
+pub(crate) struct ReadLog {
     pub(in crate::storage) is_open: bool,
     bytes: Vec<u8>,
     ends: Vec<usize>,
@@ -30,6 +30,24 @@ pub(in crate::storage) struct ReadLog {
     since: Stamp,
     keys_left: usize,
     bytes_left: usize,
+}
+
+impl ReadLog {
+    /// Empties the log.
+    pub(crate) fn take(&mut self) -> Vec<Bytes> {
+        let (bytes, mut start) = (Bytes::from(std::mem::take(&mut self.bytes)), 0);
+        self.ends.drain(..).map(|end| bytes.slice(std::mem::replace(&mut start, end)..end)).collect()
+    }
+
+    fn push(&mut self, key: &[u8], clock: Stamp) {
+        if self.ends.is_empty() {
+            self.since = clock;
+        }
+        self.bytes.extend_from_slice(key);
+        self.ends.push(self.bytes.len());
+        (self.keys_left, self.bytes_left) = (self.keys_left - 1, self.bytes_left.saturating_sub(key.len()));
+        self.is_open = self.keys_left > 0 && self.bytes_left > 0;
+    }
 }
 
 impl Store {
@@ -43,17 +61,9 @@ impl Store {
     pub(in crate::storage) fn log_read(&mut self, table: usize, (segment, slot): (usize, usize), key: &[u8]) {
         let Some(slot) = self.tables[table].segments()[segment].live().slot(slot) else { return };
         let period = |stamp| Stamp::default().age(stamp) / PERIOD_TICKS;
-        if period(slot.stamp()) == period(self.uses.repeat_access().repeat_access(slot.stamp())) {
-            return;
+        if period(slot.stamp()) != period(self.uses.repeat_access().repeat_access(slot.stamp())) {
+            self.reads.push(key, self.uses.youngest());
         }
-        let log = &mut self.reads;
-        if log.ends.is_empty() {
-            log.since = self.uses.youngest();
-        }
-        log.bytes.extend_from_slice(key);
-        log.ends.push(log.bytes.len());
-        (log.keys_left, log.bytes_left) = (log.keys_left - 1, log.bytes_left.saturating_sub(key.len()));
-        log.is_open = log.keys_left > 0 && log.bytes_left > 0;
     }
 
     /// Returns true if the cache turns over so fast that the logged reads cannot wait for the next tick.
@@ -61,12 +71,6 @@ impl Store {
         !self.reads.ends.is_empty()
             && self.node_bytes() > self.budget / 2
             && self.reads.since.age(self.uses.youngest()) >= PERIOD_TICKS
-    }
-
-    /// Empties the read log.
-    pub(crate) fn take_reads(&mut self) -> Vec<Bytes> {
-        let (bytes, mut start) = (Bytes::from(std::mem::take(&mut self.reads.bytes)), 0);
-        self.reads.ends.drain(..).map(|end| bytes.slice(std::mem::replace(&mut start, end)..end)).collect()
     }
 
     /// Counts a read on another replica as a use. Returns true if the value is missing here and may be fetched.

@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 
 use bytes::Bytes;
 
-use crate::protocol::collection::Collection;
+use crate::types::collection::Collection;
 
 /// Smallest value passed to the hook.
 const LARGE_BYTES_MIN: usize = 1 << 20;

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use crate::base::encoding::Encoding;
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
-use crate::protocol::collection::Collection;
 use crate::protocol::delta::Delta;
 use crate::protocol::journal::Change;
 use crate::storage::store::Store;
 use crate::storage::table::entries::Key;
 use crate::storage::values::collections::body_of;
+use crate::types::collection::Collection;
 
 /// The version that an entry applies to, if it is a delta.
 fn base_of(entry: EntryRef<'_>) -> Option<Version> {

@@ -8,11 +8,11 @@ use crate::base::entry::{Body, BodyRef, Entry, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::protocol::chunk::{Chunk, Cursor};
-use crate::protocol::collection::{Collection, CollectionRef};
 use crate::protocol::native::encode_payload;
 use crate::storage::memory::release;
 use crate::storage::store::{Applied, Store};
 use crate::storage::values::collections::{body_of, collection_of};
+use crate::types::collection::{Collection, CollectionRef};
 
 /// The size of a chunk of a collection, and of the largest collection that repair and hints send whole.
 const COLLECTION_CHUNK_BYTES: usize = 64 * 1024;

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use super::StateMachine;
 use crate::base::hlc::UnixMs;
 use crate::base::notify::Classes;
-use crate::protocol::jobs::hook::HookTable;
-use crate::protocol::resp::subscriptions::PubSubCommand;
+use crate::commands::session::subscriptions::PubSubCommand;
+use crate::protocol::hook::HookTable;
 use crate::protocol::watch::{Change, Gap};
 use crate::storage::KeyspaceEvent;
 

@@ -5,7 +5,7 @@ use super::StateMachine;
 use crate::base::counters::{Counter, Counters};
 use crate::base::op::{Op, OpKind};
 use crate::base::reply::{ReplyRef, ReplySink};
-use crate::protocol::lua::script::is_script;
+use crate::commands::eval::is_script;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::{DISK_FULL, OUT_OF_MEMORY, adds_data};
 

@@ -92,7 +92,7 @@ impl StateMachine {
 
     /// Frees part of the flushed data. Returns true if it freed any.
     pub(crate) fn free_flushed(&mut self) -> bool {
-        self.store.free_slice(FREED_PER_STEP) > 0
+        self.store.pending_free.free(FREED_PER_STEP) > 0
     }
 
     /// Frees old replies. Call it about once a second.

@@ -2,7 +2,7 @@
 
 use crate::base::op::{Op, OpKind, RenameStep};
 use crate::base::slot::Partition;
-use crate::protocol::commands::generic;
+use crate::commands::generic;
 use crate::storage::store::Store;
 
 /// Combining or copying values of this size takes tens of milliseconds.

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use crate::base::hlc::UnixMs;
 use crate::base::size;
 use crate::base::system_key::{self, Kind};
-use crate::protocol::jobs::decode;
-use crate::protocol::jobs::job::{self, Header, State};
-use crate::protocol::jobs::list::{Filter, Position, Query, Subject};
+use crate::jobs::job::{self, Header, State};
+use crate::jobs::list::{Filter, Position, Query, Subject};
+use crate::protocol::record::decode;
 
 /// Estimated memory of a queue entry without its ID, in a half-full B-tree node.
 const ENTRY_BYTES: usize = 48;

@@ -17,7 +17,7 @@ use super::memory::uses::Access;
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::system_key::is_system;
-use crate::protocol::collection::Collection;
+use crate::types::collection::Collection;
 
 pub(super) mod digest;
 pub(super) mod entries;

@@ -8,11 +8,11 @@ use super::packed::{Content, ContentBody, Packed, PackedRef, Slot, Stamp};
 use crate::base::database::{self, DATABASES, KeyCount};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::system_key::is_system;
-use crate::protocol::collection::Collection;
 use crate::storage::memory::defrag::PageUsage;
 use crate::storage::memory::protected::Protection;
 use crate::storage::memory::uses::Access;
 use crate::storage::values::field_expiry::FieldExpiry;
+use crate::types::collection::Collection;
 
 /// Freeing this much of a collection takes about as long as freeing an entry.
 const COLLECTION_BYTES_PER_ENTRY: usize = 512;

@@ -8,9 +8,9 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
-use crate::protocol::commands::{self, Context, Parsed};
+use crate::commands::request::Request;
+use crate::commands::{self, Context, Parsed};
 use crate::protocol::journal::Change;
-use crate::protocol::request::Request;
 use crate::storage::persistence::journal::PAGE_BYTES;
 use crate::storage::values::collections::collection_of;
 

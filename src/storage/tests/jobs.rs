@@ -6,11 +6,12 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
-use crate::protocol::jobs::encode;
-use crate::protocol::jobs::hook::{self, EventKind, Hook};
-use crate::protocol::jobs::job::{self, Job, State};
-use crate::protocol::jobs::list::{Filter, Position, Query, Subject};
-use crate::protocol::jobs::op::SystemOp;
+use crate::jobs::hook;
+use crate::jobs::job::{self, Job, State};
+use crate::jobs::list::{Filter, Position, Query, Subject};
+use crate::jobs::op::SystemOp;
+use crate::protocol::hook::{EventKind, Hook};
+use crate::protocol::record::encode;
 use crate::storage::events::observers::Role;
 use crate::storage::jobs::DuePolicy;
 
@@ -120,7 +121,7 @@ fn index_matches_a_model_through_splits_flushes_and_expiry() {
         model.into_keys().for_each(|key| _ = run(&mut store, &SystemOp::CancelJob.on(key), now));
         assert_eq!(store.table(partition).job_index().unwrap().bytes(), 0);
         store.partitions().for_each(|partition| store.drop_partition(partition));
-        store.free_slice(usize::MAX);
+        store.pending_free.free(usize::MAX);
         assert_eq!(store.memory_bytes(), 0);
     }
 }

@@ -4,12 +4,12 @@ use crate::base::counters::Counter;
 use crate::base::encoding::Encoding;
 use crate::base::entry::{Body, BodyRef, Entry, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
-use crate::protocol::collection::{Collection, CollectionRef, PACKED_BYTES_MAX};
 use crate::protocol::delta::{Delta, DeltaChange};
 use crate::storage::execute::Mutated;
 use crate::storage::store::Store;
 use crate::storage::table::entries::Key;
 use crate::storage::table::packed::{ContentBody, PackedRef, Value};
+use crate::types::collection::{Collection, CollectionRef, PACKED_BYTES_MAX};
 
 /// The entry's collection, unless it is a string or on disk.
 #[inline]

@@ -9,13 +9,13 @@ use super::collections::collection_of;
 use crate::base::encoding::Encoding;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::slot::Partition;
-use crate::protocol::collection::CollectionRef;
-use crate::protocol::collection::CollectionType::Hash;
-use crate::protocol::commands::hash::fields::{Fields, first_expiry, last_expiry};
 use crate::storage::memory::cold::stub;
 use crate::storage::store::Store;
 use crate::storage::table::packed::{ContentBody, PackedRef, Value};
 use crate::storage::table::segment::Segment;
+use crate::types::collection::CollectionRef;
+use crate::types::collection::CollectionType::Hash;
+use crate::types::hash::{Fields, first_expiry, last_expiry};
 
 /// A search ends after examining this many entries, or finding this many expired fields.
 const EXAMINED_MAX: usize = 8_192;

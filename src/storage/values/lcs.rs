@@ -1,7 +1,7 @@
 //! Longest common subsequence, with the same tie-breaking and match ranges as Redis's `LCS`. The table uses one bit per
 //! pair of bytes and is filled incrementally.
 
-use crate::protocol::request::LcsOutput;
+use crate::commands::request::LcsOutput;
 use crate::protocol::resp::value::Value;
 
 /// A matching substring, as inclusive byte ranges.

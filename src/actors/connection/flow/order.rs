@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use crate::actors::connection::ConnectionState;
 use crate::actors::router::ClientOptions;
+use crate::commands::ErrorText;
 use crate::config::PipelineOrder;
-use crate::protocol::commands::ErrorText;
 use crate::protocol::resp::value::Value;
 
 /// The options for the connection's next batch.

@@ -11,7 +11,7 @@ use crate::actors::connection::handles::Handles;
 use crate::base::counters::Counter;
 use crate::base::hlc::UnixMs;
 use crate::cluster::view::View;
-use crate::protocol::resp::control::Pause;
+use crate::commands::session::control::Pause;
 
 /// Maximum pause in milliseconds, so that a forgotten pause eventually ends.
 pub(super) const PAUSE_MS_MAX: u64 = 60 * 60 * 1000;

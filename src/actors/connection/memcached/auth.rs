@@ -8,10 +8,10 @@ use crate::actors::connection::{ConnectionContext, ConnectionState};
 use crate::base::counters::Counter;
 use crate::base::reply::ReplyKind;
 use crate::base::user::{Denied, User};
-use crate::protocol::access;
+use crate::commands::access;
+use crate::commands::session::login::Unauthorized;
 use crate::protocol::memcached::login::LoginInput;
 use crate::protocol::memcached::{self, Action, login as items};
-use crate::protocol::resp::login::Unauthorized;
 
 /// Authenticates a memcached client from its first storage command. Returns false if the connection must close;
 /// otherwise the client has logged in or more input is needed.

@@ -10,12 +10,13 @@ use crate::actors::connection::io::{IoState, StreamDecoder, finish, wait_for_io}
 use crate::actors::connection::{ConnectionContext, ConnectionState, WaitState, login};
 use crate::base::counters::Counter;
 use crate::base::database::is_reserved;
+use crate::commands::access;
+use crate::commands::request::Request;
 use crate::net::Stream;
+use crate::protocol::key_query;
 use crate::protocol::memcached::binary::{Action, Command, Decoder, Responder, Status};
 use crate::protocol::memcached::stats::Stats;
-use crate::protocol::request::Request;
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::protocol::{access, key_query};
 
 impl StreamDecoder for Decoder {
     fn held_bytes(&self) -> usize {

@@ -17,6 +17,7 @@ use crate::base::database::is_reserved;
 use crate::base::limits::{BATCH_INFLIGHT_OPS_MAX, OUTPUT_BYTES_CUT, REQUEST_TIMEOUT};
 use crate::base::op::Op;
 use crate::base::reply::{BUSY, ReplyKind, ReplyRef, ReplySink, STOPPING, Wire};
+use crate::commands::request::Request;
 use crate::net::Stream;
 use crate::protocol::key_query;
 use crate::protocol::memcached::binary::{Decoder as BinaryDecoder, REQUEST_MAGIC};
@@ -24,7 +25,6 @@ use crate::protocol::memcached::decode::Decoder;
 use crate::protocol::memcached::encode::{ReplyFormat, put_error, put_line};
 use crate::protocol::memcached::stats::{Lines, Stats, StatsFacts, render_lines};
 use crate::protocol::memcached::{Action, Command};
-use crate::protocol::request::Request;
 use crate::protocol::resp::encode::ReplyBuf;
 
 mod auth;

@@ -7,13 +7,13 @@ use crate::actors::connection::login::{audit_rejection, count, log_in};
 use crate::actors::connection::{ConnectionContext, ConnectionState};
 use crate::base::counters::Counter;
 use crate::base::user::{Denied, Right, User};
+use crate::commands::access::{self, NOAUTH};
+use crate::commands::session::login::{Login, Unauthorized};
+use crate::jobs::endpoint::{Endpoint, split_request};
 use crate::net::Stream;
 use crate::net::tls::{MEMBER, is_for};
-use crate::protocol::access::{self, NOAUTH};
-use crate::protocol::jobs::endpoint::{Endpoint, split_request};
 use crate::protocol::native::frame::{self, FrameError};
 use crate::protocol::native::{Ask, AuthMessage, Forward, Message, Nonce, Welcome};
-use crate::protocol::resp::login::{Login, Unauthorized};
 
 /// Authenticates a native connection, by mutual proof for a member or by password for a client. Returns the bytes to
 /// send, or the reason for closing the connection.

@@ -2,7 +2,7 @@
 
 use crate::actors::connection::{ConnectionContext, ConnectionState, login};
 use crate::base::counters::Counter;
-use crate::protocol::access;
+use crate::commands::access;
 use crate::protocol::blob_request::Request;
 use crate::protocol::native::Answer;
 

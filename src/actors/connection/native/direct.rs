@@ -14,7 +14,7 @@ use crate::base::item::OPTIONS_BYTES_MAX;
 use crate::base::op::{Op, OpKind};
 use crate::base::slot::Partition;
 use crate::cluster::view::{PeerIx, View};
-use crate::protocol::commands::{causal, history, restore};
+use crate::commands::{causal, history, restore};
 use crate::protocol::levels::{HAS_LEVELS, Levels};
 use crate::protocol::native::{Answer, Routes, encode_payload};
 

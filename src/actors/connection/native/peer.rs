@@ -40,7 +40,7 @@ use crate::protocol::native::{
 };
 use crate::protocol::resp::Args;
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::protocol::{backup, blob_request, jobs};
+use crate::protocol::{backup, blob_request, record};
 
 /// Decodes a frame and starts handling it.
 ///
@@ -359,17 +359,17 @@ async fn admin(context: &ConnectionContext, entry: &ConnectionState, path: &[u8]
 }
 
 async fn list_jobs(context: &ConnectionContext, query: &[u8], reply: &impl Fn(Answer<'_>)) {
-    let Some(query) = jobs::decode(query) else { return reply(Answer::Failed("ERR invalid job query")) };
+    let Some(query) = record::decode(query) else { return reply(Answer::Failed("ERR invalid job query")) };
     match context.handles.local.list_jobs(&query).await {
-        Ok(page) => reply(Answer::Reply(&jobs::encode(&page))),
+        Ok(page) => reply(Answer::Reply(&record::encode(&page))),
         Err(Gone) => reply(Answer::Failed(STOPPING)),
     }
 }
 
 async fn poll_watch(context: &ConnectionContext, poll: &[u8], reply: &impl Fn(Answer<'_>)) {
-    let Some(poll) = jobs::decode(poll) else { return reply(Answer::Failed("ERR invalid watch poll")) };
+    let Some(poll) = record::decode(poll) else { return reply(Answer::Failed("ERR invalid watch poll")) };
     match context.handles.local.poll_watch(&poll).await {
-        Ok(pages) => reply(Answer::Reply(&jobs::encode(&pages))),
+        Ok(pages) => reply(Answer::Reply(&record::encode(&pages))),
         Err(Gone) => reply(Answer::Failed(STOPPING)),
     }
 }

@@ -8,9 +8,9 @@ use crate::actors::replication::CallPeer;
 use crate::base::feature::Feature;
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::cluster::view::PeerIx;
-use crate::protocol::jobs::{decode, encode};
 use crate::protocol::native::frame::{self, Call};
 use crate::protocol::native::{Answer, Ask, Message};
+use crate::protocol::record::{decode, encode};
 use crate::protocol::watch::{Page, Poll};
 
 impl Handles {

@@ -8,8 +8,8 @@ use tokio::task::AbortHandle;
 
 use super::mailbox::Mailbox;
 use crate::actors::connection::{ConnectionContext, ConnectionState};
-use crate::protocol::commands::{Command, ErrorText};
-use crate::protocol::resp::slowlog::CapturedArgs;
+use crate::commands::session::slowlog::CapturedArgs;
+use crate::commands::{Command, ErrorText};
 use crate::protocol::resp::value::Value;
 
 const MONITORS_MAX: usize = 32;

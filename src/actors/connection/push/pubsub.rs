@@ -15,11 +15,11 @@ use crate::base::counters::Counter;
 use crate::base::limits::PUSH_BYTES_AHEAD;
 use crate::base::reply::{BUSY, ReplyKind, STOPPING};
 use crate::cluster::pubsub::QueuedMessage;
-use crate::protocol::commands::Command;
+use crate::commands::Command;
+use crate::commands::session::control::Replies;
+use crate::commands::session::subscriptions::{PubSubCommand, Pushed, Subscriptions};
 use crate::protocol::native::{Answer, Ask, Key, frame};
-use crate::protocol::resp::control::Replies;
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::protocol::resp::subscriptions::{PubSubCommand, Pushed, Subscriptions};
 use crate::protocol::resp::value::Value;
 
 const NO_MESSAGES: &str = "ERR this connection does not support subscriptions, nothing was done";

@@ -14,11 +14,11 @@ use crate::base::counters::Counter;
 use crate::base::level::Level;
 use crate::base::limits::{BATCH_INFLIGHT_OPS_MAX, REQUEST_TIMEOUT};
 use crate::base::reply::{BUSY, STOPPING};
-use crate::protocol::commands::Command;
-use crate::protocol::request::Request;
+use crate::commands::Command;
+use crate::commands::request::Request;
+use crate::commands::session::slowlog::CapturedArgs;
 use crate::protocol::resp::Args;
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::protocol::resp::slowlog::CapturedArgs;
 
 /// Requests waiting to go to the router together, and the commands they came from.
 #[derive(Default)]
@@ -143,7 +143,7 @@ mod tests {
 
     use super::*;
     use crate::base::op::{Op, OpKind};
-    use crate::protocol::request::Gather;
+    use crate::commands::request::Gather;
 
     #[test]
     fn admission_counts_operations_in_flight() {

@@ -3,9 +3,9 @@
 use crate::actors::connection::{ConnectionContext, ConnectionState, Incoming};
 use crate::base::database::{DISABLED, RESERVED_KEY, is_reserved, split};
 use crate::base::op::Op;
-use crate::protocol::commands::database::{scope_command, selected};
-use crate::protocol::commands::{ParseError, Parsed};
-use crate::protocol::request::Request;
+use crate::commands::database::{scope_command, selected};
+use crate::commands::request::Request;
+use crate::commands::{ParseError, Parsed};
 use crate::protocol::resp::Args;
 
 /// Returns the database of a command. Native connections are shared, so their clients put the database's prefix before

@@ -15,14 +15,14 @@ use crate::actors::connection::{self, ConnectionContext, ConnectionState, Incomi
 use crate::base::counters::Counter;
 use crate::base::limits::OUTPUT_BYTES_CUT;
 use crate::base::reply::ReplySink;
-use crate::protocol::commands::scripting::{may_write, take_deferred};
-use crate::protocol::commands::{Command, Context, ParseError, Parsed, parse, restore};
-use crate::protocol::request::Request;
+use crate::commands::request::Request;
+use crate::commands::scripting::{may_write, take_deferred};
+use crate::commands::session::SessionCommand;
+use crate::commands::session::control::Replies;
+use crate::commands::session::slowlog::CapturedArgs;
+use crate::commands::{Command, Context, ParseError, Parsed, parse, restore};
 use crate::protocol::resp::Args;
-use crate::protocol::resp::control::Replies;
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::protocol::resp::session::SessionCommand;
-use crate::protocol::resp::slowlog::CapturedArgs;
 
 /// Executes `commands` and appends their replies. Returns false if the connection must close.
 pub(in crate::actors::connection) async fn batch(

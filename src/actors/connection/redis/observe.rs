@@ -13,8 +13,8 @@ use crate::actors::runtime::latency::{BUCKETS, Histogram, Latencies};
 use crate::actors::runtime::query::ask;
 use crate::actors::runtime::settings::Baseline;
 use crate::actors::store::SetBudget;
-use crate::protocol::resp::settings::Change;
-use crate::protocol::resp::slowlog::{CapturedArgs, SlowEntry, SlowLogCommand, newest};
+use crate::commands::session::settings::Change;
+use crate::commands::session::slowlog::{CapturedArgs, SlowEntry, SlowLogCommand, newest};
 use crate::protocol::resp::value::Value;
 
 /// Requests the slow log of one arbiter.

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use lru::LruCache;
 
-use crate::protocol::lua::script::{Script, Sha};
+use crate::commands::eval::{Script, Sha};
 
 const LOADED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The limit for scripts sent with `EVAL`, which applications may generate without end, and for an arbiter's scripts.

@@ -10,12 +10,12 @@ use crate::actors::connection::push::{monitor, pubsub, tracking};
 use crate::actors::connection::{ConnectionContext, ConnectionState, local_reads, login};
 use crate::base::counters::Counter;
 use crate::base::reply::ReplyKind;
-use crate::protocol::commands::Command;
-use crate::protocol::commands::database::selected;
-use crate::protocol::commands::tracking::arguments;
-use crate::protocol::resp::control::{ClientFilter, KillFilter};
+use crate::commands::Command;
+use crate::commands::database::selected;
+use crate::commands::session::control::{ClientFilter, KillFilter};
+use crate::commands::session::{Facts, Outcome, SessionCommand};
+use crate::commands::tracking::arguments;
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::protocol::resp::session::{Facts, Outcome, SessionCommand};
 use crate::protocol::resp::value::Value;
 
 /// Executes a session command. Returns false if the connection must close.

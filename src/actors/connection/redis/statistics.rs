@@ -9,9 +9,9 @@ use crate::actors::connection::{ConnectionContext, Connections};
 use crate::actors::runtime::latency::Latencies;
 use crate::actors::runtime::query::ask;
 use crate::base::reply::ReplyKind;
-use crate::protocol::commands::{Command, ParseError};
+use crate::commands::session::info::{self, Sections};
+use crate::commands::{Command, ParseError};
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::protocol::resp::info::{self, Sections};
 use crate::protocol::resp::value::Value;
 
 /// Scripts can invent error codes. Those beyond these limits count as `ERR`.

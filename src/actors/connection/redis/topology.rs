@@ -6,8 +6,8 @@ use crate::base::counters::Counter;
 use crate::base::id::NodeId;
 use crate::cluster::slots::{self, SlotRange};
 use crate::cluster::view::{Liveness, Peer, PeerIx, View};
-use crate::protocol::resp::session::Session;
-use crate::protocol::resp::topology::{ClusterQuery, Health, Link, Node, Range, Topology, links};
+use crate::commands::session::Session;
+use crate::commands::session::topology::{ClusterQuery, Health, Link, Node, Range, Topology, links};
 use crate::protocol::resp::value::Value;
 
 /// The client library that asks for `CLUSTER SLOTS`.

@@ -16,12 +16,12 @@ use crate::base::limits::{BATCH_OPS_MAX, BATCH_REPLY_BYTES_MAX};
 use crate::base::op::{Op, OpKind};
 use crate::base::reply::{BUSY, ReplyKind, ReplyRef, ReplySink};
 use crate::base::watch::WatchedVersion;
-use crate::protocol::commands::{Command, ErrorText, ParseError, Parsed};
+use crate::commands::request::{ClusterOp, Request};
+use crate::commands::session::SessionCommand;
+use crate::commands::session::transaction::{Queued, ReadyTransaction, TransactionCommand};
+use crate::commands::{Command, ErrorText, ParseError, Parsed};
 use crate::protocol::keyspace::Scope;
-use crate::protocol::request::{ClusterOp, Request};
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::protocol::resp::session::SessionCommand;
-use crate::protocol::resp::transaction::{Queued, ReadyTransaction, TransactionCommand};
 
 const WATCH_FAILED: &str = "ERR a key could not be watched";
 const TOO_LARGE: &str = "BUSY the replies to the transaction are too large, nothing was done with this command";

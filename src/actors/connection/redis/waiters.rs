@@ -15,10 +15,10 @@ use crate::actors::store::{UpdateWaits, WakeWaits};
 use crate::base::feature::Feature;
 use crate::cluster::raft::placement::wanted_nodes;
 use crate::cluster::view::PeerIx;
-use crate::protocol::jobs::{decode, encode};
 use crate::protocol::keyspace::{GroupId, Scope};
 use crate::protocol::native::frame::Call;
 use crate::protocol::native::{Answer, Ask};
+use crate::protocol::record::{decode, encode};
 use crate::protocol::waiters::{Ticket, Wait, WaitEvent, WaitMessage, Wanted};
 
 /// Renewals also reach new and restarted replicas, and make up for lost messages.

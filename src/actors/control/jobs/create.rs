@@ -18,11 +18,12 @@ use crate::base::feature::Feature;
 use crate::base::hlc::UnixMs;
 use crate::base::op::Op;
 use crate::cluster::view::View;
-use crate::protocol::jobs::cron::{Cron, check_milliseconds, parse_local, parse_rfc3339};
-use crate::protocol::jobs::cron_syntax::is_known_to_older_nodes;
-use crate::protocol::jobs::job::{self, Job};
-use crate::protocol::jobs::op::{SystemOp, SystemReply};
-use crate::protocol::jobs::{decode, hook};
+use crate::jobs::cron::{Cron, check_milliseconds, parse_local, parse_rfc3339};
+use crate::jobs::cron_syntax::is_known_to_older_nodes;
+use crate::jobs::hook;
+use crate::jobs::job::{self, Job};
+use crate::jobs::op::{SystemOp, SystemReply};
+use crate::protocol::record::decode;
 
 const JOBS_MAX: usize = 10_000;
 const META_BYTES_MAX: usize = 256 << 10;

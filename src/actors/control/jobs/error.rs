@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::actors::control::pages::status_and_code;
 use crate::actors::scheduler::records::RecordError;
 use crate::base::error::{Applied, RequestError};
-use crate::protocol::jobs::endpoint::FieldError;
+use crate::jobs::endpoint::FieldError;
 
 /// Longest field name that an error repeats.
 const FIELD_CHARS_MAX: usize = 64;

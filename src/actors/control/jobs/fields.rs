@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 use super::error::{Error, Result};
 use crate::config::quantity::{DURATION_SYNTAX, parse_duration};
 use crate::config::secrets::BOM;
-use crate::protocol::jobs::endpoint::check_name;
+use crate::jobs::endpoint::check_name;
 
 pub(crate) const HOUR_MS: u64 = 3_600_000;
 pub(crate) const DAY_MS: u64 = 24 * HOUR_MS;

@@ -8,8 +8,8 @@ use super::query::{Query, cursor};
 use super::{Response, put_status, respond, route};
 use crate::actors::scheduler::records::Records;
 use crate::base::hlc::UnixMs;
-use crate::protocol::jobs::hook::{EventKind, Hook};
-use crate::protocol::jobs::list::Position;
+use crate::jobs::list::Position;
+use crate::protocol::hook::{EventKind, Hook};
 
 /// Longest prefix. Every partition stores a copy of each hook.
 const PREFIX_BYTES_MAX: usize = 256;

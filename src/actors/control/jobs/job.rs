@@ -9,11 +9,11 @@ use super::query::{Query, cursor};
 use super::{Response, respond};
 use crate::actors::scheduler::records::Records;
 use crate::base::hlc::UnixMs;
-use crate::protocol::jobs::cron::Missed;
-use crate::protocol::jobs::decode;
-use crate::protocol::jobs::job::{self, Job, State};
-use crate::protocol::jobs::list::Filter;
-use crate::protocol::jobs::op::SystemOp;
+use crate::jobs::cron::Missed;
+use crate::jobs::job::{self, Job, State};
+use crate::jobs::list::Filter;
+use crate::jobs::op::SystemOp;
+use crate::protocol::record::decode;
 
 /// A job in a response. Passing it through a [`Value`] would alter the numbers and key order of `meta`.
 #[derive(Serialize)]

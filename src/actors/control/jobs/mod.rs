@@ -23,7 +23,7 @@ use crate::base::error::{BUSY, Kind};
 use crate::base::feature::Feature;
 use crate::base::user::User;
 use crate::cluster::features::Unsupported;
-use crate::protocol::jobs::endpoint::Endpoint;
+use crate::jobs::endpoint::Endpoint;
 
 /// Largest request body.
 pub(crate) const BODY_BYTES_MAX: usize = 32 << 20;

@@ -5,9 +5,9 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use percent_encoding::percent_decode_str;
 
 use super::error::{Error, Result};
-use crate::protocol::jobs::cron::{check_milliseconds, parse_rfc3339};
-use crate::protocol::jobs::list::{Filter, Position};
-use crate::protocol::jobs::{decode, encode};
+use crate::jobs::cron::{check_milliseconds, parse_rfc3339};
+use crate::jobs::list::{Filter, Position};
+use crate::protocol::record::{decode, encode};
 
 const DEFAULT_LIMIT: usize = 100;
 

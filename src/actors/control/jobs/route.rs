@@ -8,9 +8,9 @@ use super::query::{Query, cursor};
 use super::{Response, put_status, respond};
 use crate::actors::scheduler::delivery::{check_target, parse_secret};
 use crate::actors::scheduler::records::Records;
-use crate::protocol::jobs::hook::HookTable;
-use crate::protocol::jobs::op::SystemOp;
-use crate::protocol::jobs::route::{self, Policy, Route, Target};
+use crate::jobs::op::SystemOp;
+use crate::jobs::route::{self, Policy, Route, Target};
+use crate::protocol::hook::HookTable;
 
 /// Largest definition. The scheduler reads a route for every batch of jobs.
 const ROUTE_BYTES_MAX: usize = 64 << 10;

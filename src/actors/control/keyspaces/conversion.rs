@@ -34,14 +34,14 @@ use crate::base::slot::Partition;
 use crate::cluster::busy::CHECK_EVERY;
 use crate::cluster::rules::Stage;
 use crate::cluster::view::View;
-use crate::protocol::collection::CollectionRef;
-use crate::protocol::commands::restore;
+use crate::commands::restore;
 use crate::protocol::dump;
 use crate::protocol::key_range::KeyRange;
 use crate::protocol::keyspace::{GroupId, Keyspace};
 use crate::protocol::native::encode_payload;
 use crate::protocol::strong::call::Task;
 use crate::storage::keyspaces::conversion::KeysToCopy;
+use crate::types::collection::CollectionRef;
 
 /// Writes stop after a round that takes at most this long, or after this many rounds.
 const SHORT_ROUND: Duration = Duration::from_millis(200);

@@ -1,7 +1,7 @@
 //! Turns a [`KeyQuery`] into a cluster-wide operation that every member understands.
 
+use crate::commands::request::ClusterOp;
 use crate::protocol::key_query::{Action, KeyQuery};
-use crate::protocol::request::ClusterOp;
 
 /// Returns the operation, and its database unless the pattern names it. Without `has_databases`, the cluster holds only
 /// strings in database 0.

@@ -30,16 +30,16 @@ use crate::base::op::Op;
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink, Wire};
 use crate::base::slot::Partition;
 use crate::base::system_key::is_system;
-use crate::protocol::commands::blocking::find_in_popped_keys;
-use crate::protocol::commands::overlay::COPIED_BYTES_MAX;
-use crate::protocol::commands::{ErrorText, generic};
+use crate::commands::blocking::find_in_popped_keys;
+use crate::commands::eval::{Sources, is_script};
+use crate::commands::locking::estimate_growth;
+use crate::commands::overlay::COPIED_BYTES_MAX;
+use crate::commands::replay::{Ending, Replay, Step};
+use crate::commands::request::{Gather, Request};
+use crate::commands::session::subscriptions::PubSubCommand;
+use crate::commands::{ErrorText, generic};
 use crate::protocol::keyspace::Keyspaces;
-use crate::protocol::locks::estimate_growth;
-use crate::protocol::lua::script::{Sources, is_script};
-use crate::protocol::replay::{Ending, Replay, Step};
-use crate::protocol::request::{Gather, Request};
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::protocol::resp::subscriptions::PubSubCommand;
 use crate::storage::Workspace;
 
 /// Maximum drafts that a router runs at once. This also bounds its Lua interpreters.

@@ -11,8 +11,8 @@ use crate::base::database::{DATABASES, split};
 use crate::base::glob;
 use crate::base::op::{Op, OpKind, RenameStep};
 use crate::base::reply::{ReplyRef, ReplySink};
+use crate::commands::request::ClusterOp;
 use crate::protocol::key_query::{Action, KeyQuery};
-use crate::protocol::request::ClusterOp;
 use crate::protocol::resp::encode::ReplyBuf;
 
 /// Appends the reply.

@@ -25,12 +25,11 @@ use crate::base::lock::{LockMode, SlotSet};
 use crate::base::slot::{Partition, Slot};
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::{PeerIx, Route, View};
-use crate::protocol::commands::ErrorText;
+use crate::commands::ErrorText;
 use crate::protocol::locks::{Acquire, Capacity, Grant, Growth, KeyState, LockRequest};
 use crate::protocol::native::frame::{self, Call};
 use crate::protocol::native::{Answer, Message, decode_payload};
-use crate::storage::DISK_FULL;
-use crate::storage::ValueCopy;
+use crate::storage::{DISK_FULL, ValueCopy};
 
 /// The interval between renewals. A lock expires after 700 ms without one.
 const RENEW_EVERY: Duration = Duration::from_millis(200);

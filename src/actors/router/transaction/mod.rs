@@ -32,9 +32,9 @@ use crate::base::lock::{LockMode, SlotSet};
 use crate::base::op::Op;
 use crate::base::reply::{ReplyKind, ReplyRef, ReplySink};
 use crate::base::slot::Slot;
-use crate::protocol::commands::ErrorText;
-use crate::protocol::locks::estimate_growth;
-use crate::protocol::request::Request;
+use crate::commands::ErrorText;
+use crate::commands::locking::estimate_growth;
+use crate::commands::request::Request;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::OUT_OF_MEMORY;
 

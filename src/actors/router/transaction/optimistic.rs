@@ -10,9 +10,9 @@ use crate::actors::router::{Ops, RequestOptions, RouterContext, forward};
 use crate::base::limits::BATCH_OPS_MAX;
 use crate::base::reply::ReplyKind;
 use crate::base::slot::Slot;
-use crate::protocol::commands::generic;
-use crate::protocol::locks::idle_op;
-use crate::protocol::request::Request;
+use crate::commands::generic;
+use crate::commands::locking::idle_op;
+use crate::commands::request::Request;
 use crate::protocol::resp::encode::ReplyBuf;
 
 /// Returns `None` if the requests need locks.

@@ -16,18 +16,18 @@ use crate::actors::runtime::clock::Clock;
 use crate::base::limits::ATOMIC_BATCH_BYTES_MAX;
 use crate::base::op::Op;
 use crate::base::reply::{ReplySink, Wire};
-use crate::protocol::commands::store::send;
-use crate::protocol::commands::{Context, ErrorText};
-use crate::protocol::lua::calls::{Called, Calls, time_reply};
-use crate::protocol::lua::script::Call;
-use crate::protocol::lua::timer::{TIME_LIMIT, Timer};
-use crate::protocol::lua::{self, Failure, Host, MEMORY_LIMIT};
-use crate::protocol::request::Request;
+use crate::commands::eval::Call;
+use crate::commands::request::Request;
+use crate::commands::session::subscriptions::PubSubCommand;
+use crate::commands::store::send;
+use crate::commands::{Context, ErrorText};
 use crate::protocol::resp::Args;
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::protocol::resp::subscriptions::PubSubCommand;
 use crate::protocol::resp::value::Value;
 use crate::protocol::resp::writer::kind_of;
+use crate::script::calls::{Called, Calls, time_reply};
+use crate::script::timer::{TIME_LIMIT, Timer};
+use crate::script::{self, Failure, Host, MEMORY_LIMIT};
 
 /// Four times the stack that the interpreter allows itself. Only the used pages take memory.
 const STACK_BYTES: usize = 4 * 1024 * 1024;
@@ -130,7 +130,7 @@ pub(super) async fn run(draft: &mut Draft<'_, '_>, op: &Op, out: &mut ReplyBuf) 
         let call = Call::decode(&op).ok_or_else(|| Failure::Raised("ERR malformed operation".into()))?;
         let (calls, replies, mut reply) = (Calls::new(&op, &call, context), ReplyBuf::default(), Vec::new());
         let mut host = SuspendingHost { yielder, calls, clock, rng, replies, time_us: None, checks: 0 };
-        lua::execute(&call, Some(&mut host), wire, &mut reply).map(|()| reply)
+        script::execute(&call, Some(&mut host), wire, &mut reply).map(|()| reply)
     });
     let mut interpreter = scopeguard::guard(interpreter, |mut interpreter| {
         // A node that stops drops this future. Dropping a suspended coroutine unwinds it, which Lua does not allow.

@@ -5,9 +5,9 @@ use std::ops::Range;
 use crate::base::lock::{LockMode, SlotSet};
 use crate::base::op::{Op, OpKind};
 use crate::base::slot::Slot;
+use crate::commands::eval::is_script;
+use crate::commands::request::{ClusterOp, Gather, MultiKeyCommand, Request};
 use crate::protocol::keyspace::Keyspaces;
-use crate::protocol::lua::script::is_script;
-use crate::protocol::request::{ClusterOp, Gather, MultiKeyCommand, Request};
 
 /// Requests that run under one set of locks. A *unit* is a part of them that its client expects to be atomic: a
 /// `MULTI`, or one command of a pipeline.

@@ -18,13 +18,13 @@ use crate::base::op::Op;
 use crate::base::reply::Wire;
 use crate::base::slot::Partition;
 use crate::cluster::view::View;
-use crate::protocol::commands::ErrorText;
-use crate::protocol::jobs::decode;
+use crate::commands::ErrorText;
+use crate::commands::replay::{Ending, Found, Replay};
+use crate::commands::steps::bulk;
 use crate::protocol::keyspace::Mode;
 use crate::protocol::locks::KeyState;
-use crate::protocol::replay::{Ending, Found, Replay};
+use crate::protocol::record::decode;
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::protocol::steps::bulk;
 use crate::storage::ValueCopy;
 
 /// The largest value that is copied from another node as soon as it is used.

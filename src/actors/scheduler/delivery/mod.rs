@@ -11,8 +11,8 @@ use crate::actors::connection::handles::Handles;
 use crate::actors::pubsub::Publish;
 use crate::base::channel::Kind;
 use crate::base::hlc::UnixMs;
+use crate::jobs::route::Target;
 use crate::net::http_client::HttpClient;
-use crate::protocol::jobs::route::Target;
 
 const CHANNEL_BYTES_MAX: usize = 1024;
 const UNDECLARED: &str = "the command is not declared under [commands] in this node's configuration file";

@@ -20,10 +20,10 @@ use crate::base::limits::{LEASE_MAX, LINK_RETRY_AFTER, REQUEST_TIMEOUT};
 use crate::base::slot::Partition;
 use crate::cluster::view::{PeerIx, View};
 use crate::protocol::chunk::{Chunk, ChunkRequest, Cursor};
-use crate::protocol::collection::PACKED_BYTES_MAX;
 use crate::protocol::native::frame::{self, Call};
 use crate::protocol::native::{Answer, Ask, Holding, Key, Message, decode_payload, encode_payload};
 use crate::storage::{Assembler, Snapshot};
+use crate::types::collection::PACKED_BYTES_MAX;
 
 /// Keys per lookup. Its answers include the values that are smaller than a chunk.
 pub(super) const LOOKUP_KEYS_MAX: usize = 64;

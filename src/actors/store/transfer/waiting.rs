@@ -15,8 +15,8 @@ use crate::actors::store::tokens::needs_token;
 use crate::actors::store::{DeferredReply, Execute, Executed, Merge, MergeResult, Merged, Record, StoreActor};
 use crate::base::op::{Op, OpKind};
 use crate::base::slot::Partition;
-use crate::protocol::commands::generic::stored_keys;
-use crate::protocol::locks::is_idle_op;
+use crate::commands::generic::stored_keys;
+use crate::commands::locking::is_idle_op;
 use crate::protocol::native::Refusal;
 
 /// Lookups of one key for one batch. The values of a batch may not fit in memory together.

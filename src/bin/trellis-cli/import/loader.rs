@@ -7,15 +7,14 @@ use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
-use trellis::base::database::split;
-use trellis::base::slot::Slot;
-use trellis::client::{Error, Value};
-use trellis::protocol::commands::lookup;
-
 use super::super::Failure;
 use super::super::cluster::Cluster;
 use super::super::progress::Progress;
 use super::super::replies::quoted;
+use trellis::base::database::split;
+use trellis::base::slot::Slot;
+use trellis::client::{Error, Value};
+use trellis::commands::lookup;
 
 /// Keys are divided by slot into this many lanes, each with at most one batch in flight.
 const LANES: usize = 8;

@@ -5,11 +5,10 @@
 
 use bytes::Bytes;
 
+use super::Parsed;
 use trellis::base::database::{DATABASES, stored_key};
 use trellis::base::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPS_MAX};
-use trellis::protocol::commands::lookup;
-
-use super::Parsed;
+use trellis::commands::lookup;
 
 /// The connection state that the file has built up.
 #[derive(Default)]

@@ -4,14 +4,13 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use trellis::base::limits::COMMAND_BYTES_MAX;
-use trellis::client::Value;
-use trellis::protocol::commands::lookup;
-use trellis::protocol::rdb::{self, Key};
-
 use super::super::import::loader::Loader;
 use super::super::resp::{Args, Connection, Endpoint, args, info_fields, scan_page, scan_request, strings, text};
 use super::Failure;
+use trellis::base::limits::COMMAND_BYTES_MAX;
+use trellis::client::Value;
+use trellis::commands::lookup;
+use trellis::protocol::rdb::{self, Key};
 
 /// Limits of one request for copies. A single key may be larger.
 pub(super) const COPY_KEYS_MAX: usize = 500;

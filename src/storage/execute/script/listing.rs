@@ -5,8 +5,8 @@ use bytes::Bytes;
 use crate::base::database;
 use crate::base::hlc::UnixMs;
 use crate::base::slot::PARTITIONS;
+use crate::commands::request::ClusterOp;
 use crate::protocol::key_query::{Action, KeyQuery, POSITION_BITS};
-use crate::protocol::request::ClusterOp;
 use crate::protocol::resp::value::Value;
 use crate::storage::Store;
 

@@ -10,9 +10,9 @@ use crate::base::hlc::Hlc;
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::op::Op;
 use crate::base::slot::{PARTITIONS, Partition};
-use crate::protocol::commands::generic;
+use crate::commands::eval::next_attempt;
+use crate::commands::generic;
 use crate::protocol::keyspace::Keyspaces;
-use crate::protocol::lua::script::next_attempt;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::{Store, StoreConfig};
 

@@ -17,14 +17,14 @@ use crate::base::limits::LARGE_VALUE_BYTES;
 use crate::base::op::Op;
 use crate::base::reply::{ReplySink, Wire};
 use crate::base::slot::Partition;
-use crate::protocol::commands::store::send;
-use crate::protocol::commands::{ErrorText, generic};
-use crate::protocol::lua::script::{Call, is_script};
-use crate::protocol::lua::timer::ScriptControl;
-use crate::protocol::lua::{self, Failure, Host};
+use crate::commands::eval::{Call, is_script};
+use crate::commands::session::subscriptions::PubSubCommand;
+use crate::commands::store::send;
+use crate::commands::{ErrorText, generic};
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::protocol::resp::subscriptions::PubSubCommand;
 use crate::protocol::resp::writer::kind_of;
+use crate::script::timer::ScriptControl;
+use crate::script::{self, Failure, Host};
 use crate::storage::store::Store;
 use host::ScriptHost;
 pub(super) use undo::UndoLog;
@@ -81,7 +81,7 @@ impl Store {
         let live_bytes = self.usage.live_bytes;
         self.scripts.is_running = true;
         let mut host = ScriptHost::new(self, target, op, &call);
-        let mut result = lua::execute(&call, Some(&mut host), sink.encoding(), &mut buffer);
+        let mut result = script::execute(&call, Some(&mut host), sink.encoding(), &mut buffer);
         if host.store.scripts.needs_quorum
             && let Err(late) = host.check_time()
         {
@@ -141,7 +141,7 @@ impl Store {
                 && let Some(call) = Call::decode(op)
             {
                 let mut host = ScriptHost::new(self, target, op, &call);
-                let result = lua::execute(&call, Some(&mut host), Wire::Resp2, &mut Vec::new());
+                let result = script::execute(&call, Some(&mut host), Wire::Resp2, &mut Vec::new());
                 found = host.rerun().map(|error| (n, error));
                 if let Err(Failure::Stopped(_)) = result {
                     host.undo.roll_back(host.store);

@@ -9,8 +9,8 @@ use crate::base::hlc::UnixMs;
 use crate::base::slot::Slot;
 use crate::base::system_key::{self, Kind};
 use crate::protocol::history::{Chain, Data, Hash, Hex, Operation, Position, Transaction};
-use crate::protocol::jobs::{decode, encode};
 use crate::protocol::keyspace::Keyspace;
+use crate::protocol::record::{decode, encode};
 use crate::storage::Store;
 
 /// Bounds the work of a write after the retention has been lowered.

@@ -6,12 +6,12 @@ use super::OnChange;
 use super::chain::StoredChain;
 use crate::base::hlc::UnixMs;
 use crate::base::op::{Expiry, ExpiryTime, Op, OpKind, SetReply, When};
-use crate::protocol::commands::ErrorText;
+use crate::commands::ErrorText;
 use crate::protocol::history::{
     Chain, Data, Operation, PAGE_ENTRIES_MAX, Position, Request, Transaction, UNSIGNED, Write,
 };
-use crate::protocol::jobs::encode;
 use crate::protocol::keyspace::Keyspace;
+use crate::protocol::record::encode;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::Store;
 

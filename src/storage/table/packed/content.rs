@@ -25,7 +25,7 @@ use crate::base::hlc::{UnixMs, Version};
 use crate::base::limits::{KEY_BYTES_MAX, LARGE_VALUE_BYTES};
 use crate::base::metadata::ItemMetadata;
 use crate::base::size;
-use crate::protocol::collection::Collection;
+use crate::types::collection::Collection;
 
 pub(super) const WIDE_KEY: u8 = 1;
 pub(super) const DEADLINE: u8 = 2;

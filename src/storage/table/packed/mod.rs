@@ -20,9 +20,9 @@ use crate::base::hlc::{UnixMs, Version};
 use crate::base::metadata::ItemMetadata;
 use crate::base::size;
 use crate::protocol::causal::set::SiblingSet;
-use crate::protocol::collection::{Collection, CollectionType};
 use crate::storage::memory::cold::stub_value_len;
 use crate::storage::memory::release;
+use crate::types::collection::{Collection, CollectionType};
 use content::{
     ALIGN, CLIENT_FLAGS, COLD, DEADLINE, FLAGS_AT, HIT, KEY_LEN_AT, LARGE_COLLECTION, MARKED, MARKED_BYTES, SHARED,
     Shape, TOMBSTONE, WIDE_KEY,

@@ -18,8 +18,8 @@ use super::prefetch::prefetch;
 use super::{Packed, PackedRef, drop_shared, write_body, write_header};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::size;
-use crate::protocol::collection::Collection;
 use crate::storage::memory::defrag::PageUsage;
+use crate::types::collection::Collection;
 
 const TAG_MASK: usize = 0xff;
 const EXPIRY_BIT: usize = 1 << 8;

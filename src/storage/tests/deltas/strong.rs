@@ -6,7 +6,7 @@ use super::*;
 use crate::base::id::RequestId;
 use crate::base::op::{Expiry, SetReply, When};
 use crate::base::reply::Wire;
-use crate::protocol::commands::restore;
+use crate::commands::restore;
 use crate::protocol::dump;
 use crate::protocol::keyspace::{GroupId, Keyspace, Keyspaces, Mode};
 use crate::protocol::strong::call::{Call, GroupResponse, Task};

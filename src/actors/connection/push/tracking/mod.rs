@@ -18,10 +18,10 @@ use crate::actors::runtime::query::ask;
 use crate::base::database;
 use crate::base::op::{Op, OpKind, SetReply};
 use crate::base::reply::{ReplyKind, Wire};
-use crate::protocol::commands::scripting::may_write;
-use crate::protocol::commands::tracking::Options;
-use crate::protocol::commands::{Command, ErrorText, generic, tracking as syntax};
-use crate::protocol::request::Request;
+use crate::commands::request::Request;
+use crate::commands::scripting::may_write;
+use crate::commands::tracking::Options;
+use crate::commands::{Command, ErrorText, generic, tracking as syntax};
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::resp::value::Value;
 

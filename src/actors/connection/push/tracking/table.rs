@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::actors::connection::push::mailbox::{KEY_OVERHEAD, Mailbox};
-use crate::protocol::commands::tracking::Options;
+use crate::commands::tracking::Options;
 
 /// Beyond this size, keys are invalidated to make room.
 const TABLE_BYTES_MAX: usize = 64 << 20;

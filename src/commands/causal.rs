@@ -1,0 +1,49 @@
+//! The internal commands that carry causal requests. A causal keyspace intercepts them; elsewhere they fail.
+
+use serde::Serialize;
+
+use super::{Command, generic};
+use crate::base::op::Op;
+use crate::protocol::causal::Request;
+use crate::protocol::record::{decode, encode};
+
+const NOT_CAUSAL: &str = "NOTCAUSAL the key is not in a causal keyspace";
+
+pub(super) const GET: Command = Command::generic("trellis.causal.get", 2, |_, _, _| Err(NOT_CAUSAL.into()));
+pub(super) const PUT: Command =
+    Command::generic("trellis.causal.put", 2, |_, _, _| Err(NOT_CAUSAL.into())).flags("write denyoom", "");
+pub(super) const DELETE: Command =
+    Command::generic("trellis.causal.delete", 2, |_, _, _| Err(NOT_CAUSAL.into())).flags("write", "");
+
+fn command(request: &Request) -> &'static Command {
+    match request {
+        Request::Get { .. } => &GET,
+        Request::Put { .. } => &PUT,
+        Request::Delete { .. } => &DELETE,
+    }
+}
+
+pub(crate) fn op(database: u8, key: &[u8], request: &Request) -> Op {
+    let command = command(request);
+    generic::build(database, command.writes(), &[key], &[command.name.as_bytes(), &encode(request)])
+}
+
+/// Returns true for the result of [`op`]. It uses only its own key, so native clients may send it.
+pub(crate) fn is_op(op: &Op) -> bool {
+    generic::name(op).is_some_and(|name| name.starts_with(b"trellis.causal."))
+        && generic::other_keys(&op.value).next().is_none()
+}
+
+/// Decodes the result of [`op`]. The request must match the command, because permissions were checked against that.
+pub(crate) fn request(op: &Op) -> Option<Request> {
+    let mut args = is_op(op).then(generic::ArgRefs::new)?;
+    let (named, _) = generic::resolve(op, &mut args).ok()?;
+    decode(args[1]).filter(|request| command(request).name == named.name)
+}
+
+impl Request {
+    /// Builds the operation. Its reply is a bulk string for [`Reply::decode`].
+    pub fn op(&self, database: u8, key: &[u8]) -> Op {
+        self::op(database, key, self)
+    }
+}

@@ -1,0 +1,235 @@
+//! A script, and the generic operation that takes it to a coordinator.
+//!
+//! The operation's arguments are `eval`, the optional [`RunInputs`], the SHA-1, the source, the user's rights, the number
+//! of `KEYS`, and then `KEYS` and `ARGV`. Only nodes build such operations, so the coordinator trusts them. In a
+//! transaction, only the first use of a script has its source.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use bytes::Bytes;
+use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+
+use super::ErrorText;
+use super::generic::{self, ArgRefs};
+use crate::base::database;
+use crate::base::op::{Op, OpKind};
+use crate::base::user::{DEFAULT_USER, Right, User};
+use crate::protocol::native::{decode_payload, encode_payload};
+use crate::types::collection::pair::{put_bytes, put_varint, take_bytes, take_varint};
+
+pub(crate) const SOURCE_BYTES_MAX: usize = 1024 * 1024;
+pub(crate) const NAME: &[u8] = b"eval";
+/// Starts the internal error for an operation that had no effect and must be sent again. The [`RunInputs`] and the keys
+/// to declare may follow in Base64. A script cannot forge it, because its errors end at a NUL.
+pub(crate) const RERUN: &str = "RERUN \0";
+/// The internal error for a script that had no effect, because it needs more than its store. It must run again as a
+/// transaction.
+pub(crate) const NEEDS_LOCKS: &str = "RERUN \0!";
+
+/// The positions of two arguments after the name.
+const SHA_AT: usize = 1;
+const SOURCE_AT: usize = 2;
+const EMPTY_SHA: &[u8] = b"da39a3ee5e6b4b0d3255bfef95601890afd80709";
+
+/// A SHA-1 in lower-case hexadecimal.
+pub(crate) type Sha = [u8; 40];
+
+pub(crate) fn sha1_hex(bytes: &[u8]) -> Sha {
+    let sum = digest(&SHA1_FOR_LEGACY_USE_ONLY, bytes);
+    std::array::from_fn(|n| b"0123456789abcdef"[usize::from(sum.as_ref()[n / 2] >> (4 - n % 2 * 4) & 15)])
+}
+
+/// A script that is known to compile.
+#[derive(Debug)]
+pub(crate) struct Script {
+    pub(crate) sha: Sha,
+    pub(crate) source: Box<[u8]>,
+    /// Whether the flags allow writes, if there is a `#!` line.
+    pub(crate) declares_writes: Option<bool>,
+}
+
+impl Script {
+    /// Builds the operation, without database prefix. The first of the `declared` keys decides where it runs.
+    pub(crate) fn to_op(
+        &self,
+        declared: &[&Bytes],
+        (keys, args): (&[Bytes], &[Bytes]),
+        user: Option<&User>,
+        writes: bool,
+    ) -> Op {
+        let (key, others) = (declared.first().copied().cloned().unwrap_or_default(), declared.iter().skip(1));
+        let mut rights = Vec::new();
+        if let Some(user) = user {
+            rights.push(user.right() as u8);
+            user.prefixes().iter().for_each(|prefix| put_bytes(&mut rights, prefix));
+        }
+        let key_count = (keys.len() as u32).to_le_bytes();
+        let mut parts: ArgRefs<'_> = others.map(|key| &key[..]).collect();
+        let declared = parts.len();
+        parts.extend([NAME, &[], &self.sha, &self.source, &rights, &key_count]);
+        parts.extend(keys.iter().chain(args).map(|arg| &arg[..]));
+        Op { key, act: OpKind::Command { writes }, value: encode(declared, &parts) }
+    }
+}
+
+/// The value of an operation whose first `declared` parts are keys.
+fn encode(declared: usize, parts: &[&[u8]]) -> Bytes {
+    let mut value = Vec::with_capacity(parts.iter().map(|part| part.len() + 5).sum());
+    put_varint(&mut value, declared);
+    parts.iter().for_each(|part| put_bytes(&mut value, part));
+    value.into()
+}
+
+/// What a script keeps when it runs again, so that it derives the same key names.
+#[derive(Clone, Copy, serde::Serialize, serde::Deserialize)]
+pub(crate) struct RunInputs {
+    /// For `math.random` and commands such as `SPOP`.
+    pub(crate) seed: u64,
+    /// The reply of `TIME`.
+    pub(crate) time_us: Option<u64>,
+}
+
+/// A decoded script operation.
+pub(crate) struct Call<'a> {
+    /// `None` in the first run.
+    pub(crate) inputs: Option<RunInputs>,
+    pub(crate) sha: &'a [u8],
+    pub(crate) source: &'a [u8],
+    /// `None` if authentication is disabled.
+    pub(crate) user: Option<User>,
+    pub(crate) key_count: usize,
+    /// `KEYS`, then `ARGV`.
+    pub(crate) args: Vec<&'a [u8]>,
+}
+
+fn parts(mut encoded: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || take_bytes(&mut encoded))
+}
+
+/// The arguments after the name, if the value is that of a script operation.
+#[inline]
+fn arguments(mut value: &[u8]) -> Option<impl Iterator<Item = &[u8]>> {
+    let declared = take_varint(&mut value)?;
+    let mut rest = parts(value);
+    (rest.nth(declared)? == NAME).then_some(rest)
+}
+
+impl<'a> Call<'a> {
+    pub(crate) fn decode(op: &'a Op) -> Option<Self> {
+        let mut rest = arguments(&op.value)?;
+        let inputs = decode_payload(rest.next()?).ok();
+        let (sha, source) = (rest.next().filter(|sha| sha.len() == size_of::<Sha>())?, rest.next()?);
+        let user = match rest.next()? {
+            [] => None,
+            [right, prefixes @ ..] => {
+                let right = *[Right::Read, Right::Write, Right::Admin].get(usize::from(*right))?;
+                Some(User::new(DEFAULT_USER, right, parts(prefixes).map(<[u8]>::to_vec).collect()).ok()?)
+            }
+        };
+        let key_count = u32::from_le_bytes(rest.next()?.try_into().ok()?) as usize;
+        Some(Self { inputs, sha, source, user, key_count, args: rest.collect() })
+            .filter(|call| key_count <= call.args.len() && !is_omitted(sha, source))
+    }
+}
+
+fn is_omitted(sha: &[u8], source: &[u8]) -> bool {
+    source.is_empty() && sha != EMPTY_SHA
+}
+
+fn sha_and_source(op: &Op) -> Option<(&[u8], &[u8])> {
+    let mut rest = arguments(&op.value).filter(|_| matches!(op.act, OpKind::Command { .. }))?;
+    rest.nth(SHA_AT).zip(rest.next())
+}
+
+fn with_source(op: &Op, source: &[u8]) -> Option<Op> {
+    let mut rest = &op.value[..];
+    let declared = take_varint(&mut rest)?;
+    let mut all: ArgRefs<'_> = parts(rest).collect();
+    *all.get_mut(declared + 1 + SOURCE_AT)? = source;
+    Some(Op { value: encode(declared, &all), ..op.clone() })
+}
+
+/// Returns true for a script that relies on an earlier one for its source.
+pub(crate) fn lacks_source(op: &Op) -> bool {
+    sha_and_source(op).is_some_and(|(sha, source)| is_omitted(sha, source))
+}
+
+/// The sources of a transaction's scripts so far, by SHA-1.
+#[derive(Default)]
+pub(crate) struct Sources(BTreeMap<Bytes, Bytes>);
+
+impl Sources {
+    /// Returns the source if an earlier operation had it. Otherwise remembers it.
+    fn recall(&mut self, op: &Op) -> Option<&Bytes> {
+        let (sha, source) = sha_and_source(op)?;
+        if self.0.contains_key(sha) {
+            return self.0.get(sha);
+        } else if !source.is_empty() {
+            self.0.insert(op.value.slice_ref(sha), op.value.slice_ref(source));
+        }
+        None
+    }
+
+    /// Removes a source that an earlier operation had, and returns its length.
+    pub(crate) fn omit(&mut self, op: &mut Op) -> usize {
+        let Some(shorter) = self.recall(op).and_then(|_| with_source(op, b"")) else { return 0 };
+        std::mem::replace(op, shorter).value.len() - op.value.len()
+    }
+
+    /// The inverse of [`Self::omit`].
+    #[inline]
+    pub(crate) fn complete<'a>(&mut self, op: &'a Op) -> Cow<'a, Op> {
+        let source = self.recall(op).filter(|_| lacks_source(op));
+        source.and_then(|source| with_source(op, source)).map_or(Cow::Borrowed(op), Cow::Owned)
+    }
+}
+
+#[inline]
+pub(crate) fn is_script(op: &Op) -> bool {
+    matches!(op.act, OpKind::Command { .. }) && arguments(&op.value).is_some()
+}
+
+/// Returns true for a script that declares no key. The first key that it accesses selects its partition.
+#[inline]
+pub(crate) fn is_keyless(op: &Op) -> bool {
+    is_script(op) && database::split(&op.key).1.is_empty() && generic::other_keys(&op.value).next().is_none()
+}
+
+/// Makes a script without keys run in the scope of a stored key.
+pub(crate) fn run_beside(op: &mut Op, key: &Bytes) {
+    let (database, name) = database::split(key);
+    if is_keyless(op) && database == database::split(&op.key).0 {
+        let value = encode(1, &[name].into_iter().chain(parts(&op.value[1..])).collect::<ArgRefs<'_>>());
+        (op.key, op.value) = (key.clone(), value);
+    }
+}
+
+/// The error that asks the router to declare these stored keys.
+pub(crate) fn rerun_with<'k>(inputs: RunInputs, keys: impl IntoIterator<Item = &'k Bytes>) -> ErrorText {
+    let mut encoded = Vec::new();
+    put_bytes(&mut encoded, &encode_payload(&inputs));
+    for (database, key) in keys.into_iter().map(|key| database::split(key)) {
+        put_bytes(&mut encoded, &database::with_prefix(database, key));
+    }
+    format!("{RERUN}{}", BASE64_STANDARD.encode(encoded)).into()
+}
+
+/// Returns the operation to send again, if its encoded reply asks for that.
+pub(crate) fn next_attempt(op: &Op, reply: &[u8]) -> Option<Op> {
+    let encoded =
+        BASE64_STANDARD.decode(reply.strip_prefix(b"-")?.strip_prefix(RERUN.as_bytes())?.trim_ascii_end()).ok()?;
+    let mut found = parts(&encoded);
+    let (inputs, mut all) = (found.next(), found.collect::<Vec<_>>());
+    let Some((inputs, &first)) = inputs.zip(all.first()) else { return Some(op.clone()) };
+    let mut rest = &op.value[..];
+    let declared = all.len() + take_varint(&mut rest)?;
+    all.extend(parts(rest));
+    *all.get_mut(declared + 1)? = inputs;
+    let mut next = Op { value: encode(declared, &all), ..op.clone() };
+    if is_keyless(op) {
+        next.key = database::stored_key(database::split(&op.key).0, database::split(first).1);
+    }
+    Some(next)
+}

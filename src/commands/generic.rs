@@ -1,0 +1,180 @@
+//! Generic commands, which travel to the coordinator as a name and arguments in [`OpKind::Command`].
+//!
+//! The operation's key is the command's first key. Its value holds the number of further keys, those keys, and then
+//! every argument, starting with the name. Keys and arguments follow their lengths, and all numbers are varints. Keys
+//! in the value have no database prefix, except those that a script has reported.
+
+use smallvec::SmallVec;
+
+use super::request::Request;
+use super::table::{self, Command, Handler, Run};
+use super::{Context, ErrorText, MALFORMED, Parsed, internal, sort, take, wrong_arity};
+use crate::base::database::{self, RESERVED_KEY, is_reserved};
+use crate::base::limits::{ARGS_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::base::number::c_text;
+use crate::base::op::{Op, OpKind};
+use crate::base::slot::Partition;
+use crate::base::system_key::is_system;
+use crate::protocol::resp::Args;
+use crate::types::collection::pair::{put_bytes, put_varint, take_bytes, take_varint};
+use bytes::Bytes;
+
+pub(crate) type ArgRefs<'a> = SmallVec<[&'a [u8]; 8]>;
+
+pub(crate) const TOO_LARGE: &str = "ERR the arguments together exceed the maximum allowed size";
+
+/// Builds the operation.
+pub(super) fn encode(command: &Command, args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
+    let keys: SmallVec<[usize; 4]> = match command.find_keys {
+        Some(find) => find(&args.iter().map(|arg| &arg[..]).collect::<ArgRefs<'_>>())?.into(),
+        None => match command.keys {
+            Some(keys) if keys.last == keys.first as isize => SmallVec::from_buf_and_len([keys.first; 4], 1),
+            _ => command.key_indices(args.len()).collect(),
+        },
+    };
+    if keys.iter().any(|index| is_reserved(&args[*index])) {
+        return Err(RESERVED_KEY.into());
+    }
+    if keys.iter().any(|index| args[*index].len() > KEY_BYTES_MAX) {
+        return Err(format!("ERR key exceeds the limit of {KEY_BYTES_MAX} bytes").into());
+    }
+    let (first, others) = keys.split_first().ok_or(MALFORMED)?;
+    let parts = others.iter().map(|index| &args[*index]).chain(args.iter());
+    // Exact for short arguments, which lets `Bytes` take the buffer without another allocation.
+    let bytes = 1 + parts.clone().map(|part| part.len() + if part.len() < 0x80 { 1 } else { 5 }).sum::<usize>();
+    if bytes > VALUE_BYTES_MAX / 2 {
+        return Err(TOO_LARGE.into());
+    }
+    let mut value = Vec::with_capacity(bytes);
+    put_varint(&mut value, others.len());
+    parts.for_each(|part| put_bytes(&mut value, part));
+    let act = OpKind::Command { writes: command.writes() };
+    Ok(Parsed::Request(Request::One(Op { key: take(args, *first), act, value: value.into() })))
+}
+
+/// The keys after the first, given the value of a generic operation.
+pub(crate) fn other_keys(mut value: &[u8]) -> impl Iterator<Item = &[u8]> {
+    (0..take_varint(&mut value).unwrap_or(0)).map_while(move |_| take_bytes(&mut value))
+}
+
+/// Every key that an operation declares, in stored form, starting with its own. A key may repeat.
+pub(crate) fn stored_keys(op: &Op) -> impl Iterator<Item = Bytes> {
+    std::iter::once_with(|| op.key.clone()).chain(other_stored_keys(op))
+}
+
+/// Like [`stored_keys`], without the operation's own key.
+#[inline]
+pub(crate) fn other_stored_keys(op: &Op) -> impl Iterator<Item = Bytes> {
+    let value = if matches!(op.act, OpKind::Command { .. }) { &op.value[..] } else { &[] };
+    other_keys(value).map(|key| {
+        database::stored_key(database::split(if is_reserved(key) { key } else { &op.key }).0, database::split(key).1)
+    })
+}
+
+/// Returns true if the operation declares keys in several partitions, or finds keys through patterns.
+#[inline]
+pub(crate) fn spans_partitions(op: &Op) -> bool {
+    matches!(op.act, OpKind::Command { .. })
+        && (other_keys(&op.value).any(|key| Partition::of(key) != Partition::of(&op.key))
+            || !pattern_prefixes(op).is_empty())
+}
+
+/// The prefixes of the keys that `SORT` reads through `BY` and `GET`.
+#[inline]
+pub(crate) fn pattern_prefixes(op: &Op) -> Vec<&[u8]> {
+    let mut args = ArgRefs::new();
+    let is_sort = name(op).is_some_and(|name| super::is(name, "sort") || super::is(name, "sort_ro"));
+    if is_sort && resolve(op, &mut args).is_ok() { sort::pattern_prefixes(&args) } else { Vec::new() }
+}
+
+/// Returns true for the name of a command that computes its result from whole values, and writes only its first key.
+pub(crate) fn combines_keys(name: &[u8]) -> bool {
+    const NAMES: [&str; 19] = [
+        "pfcount",
+        "pfmerge",
+        "sdiff",
+        "sdiffstore",
+        "sinter",
+        "sintercard",
+        "sinterstore",
+        "sort",
+        "sort_ro",
+        "sunion",
+        "sunionstore",
+        "zdiff",
+        "zdiffstore",
+        "zinter",
+        "zintercard",
+        "zinterstore",
+        "zrangestore",
+        "zunion",
+        "zunionstore",
+    ];
+    NAMES.iter().any(|known| super::is(name, known))
+}
+
+/// The command name in a generic operation, as the client wrote it.
+#[inline]
+pub(crate) fn name(op: &Op) -> Option<&[u8]> {
+    args(op)?.next()
+}
+
+/// The name and arguments in a generic operation.
+#[inline]
+pub(crate) fn args(op: &Op) -> Option<impl Iterator<Item = &[u8]>> {
+    let mut value = matches!(op.act, OpKind::Command { .. }).then_some(&op.value[..])?;
+    let keys = take_varint(&mut value)?;
+    Some(std::iter::from_fn(move || take_bytes(&mut value)).skip(keys))
+}
+
+/// Builds an operation on a node's own behalf. `keys` must not be empty.
+pub(crate) fn build(database: u8, writes: bool, keys: &[&[u8]], args: &[&[u8]]) -> Op {
+    let mut value = Vec::new();
+    put_varint(&mut value, keys.len() - 1);
+    keys[1..].iter().chain(args).for_each(|part| put_bytes(&mut value, part));
+    Op { key: database::stored_key(database, keys[0]), act: OpKind::Command { writes }, value: value.into() }
+}
+
+/// Fails for a key that a client may not name.
+pub(crate) fn check_key(key: &[u8]) -> Result<(), ErrorText> {
+    if is_reserved(key) || is_system(key) { Err(RESERVED_KEY.into()) } else { Ok(()) }
+}
+
+/// Returns true for a generic write that is allowed when memory is full, such as `LPOP`.
+pub(crate) fn only_removes(op: &Op) -> bool {
+    op.act == OpKind::Command { writes: true }
+        && resolve(op, &mut ArgRefs::new())
+            .is_ok_and(|(command, _)| !command.needs_memory && command.group != "scripting")
+}
+
+/// Finds and validates the command in an operation, which may come from a newer node, and fills `args`.
+#[inline]
+pub(crate) fn resolve<'a>(op: &'a Op, args: &mut ArgRefs<'a>) -> Result<(&'static Command, Run), ErrorText> {
+    let mut value = &op.value[..];
+    for _ in 0..take_varint(&mut value).ok_or(MALFORMED)? {
+        take_bytes(&mut value).ok_or(MALFORMED)?;
+    }
+    while !value.is_empty() || args.is_empty() {
+        args.push(take_bytes(&mut value).filter(|_| args.len() < ARGS_MAX).ok_or(MALFORMED)?);
+    }
+    let (command, run) = find(args)?;
+    // Permissions and leases were checked against the operation's flag.
+    if command.writes() == op.act.writes() { Ok((command, run)) } else { Err(MALFORMED.into()) }
+}
+
+/// Looks up the generic command that `args` starts with, and checks its arity.
+#[inline]
+pub(crate) fn find(args: &[&[u8]]) -> Result<(&'static Command, Run), ErrorText> {
+    let command =
+        table::lookup(args[0]).map(|command| args.get(1).and_then(|name| command.subcommand(name)).unwrap_or(command));
+    let command = command.or_else(|| internal::lookup(args[0]));
+    let Some(command @ &Command { handler: Handler::Generic(run), .. }) = command else {
+        let name = String::from_utf8_lossy(c_text(args[0], 128));
+        return Err(format!("ERR unknown command '{name}' on the key's coordinator; upgrade every member").into());
+    };
+    if !command.takes(args.len()) {
+        return Err(wrong_arity(command.name));
+    }
+
+    Ok((command, run))
+}

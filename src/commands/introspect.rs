@@ -1,0 +1,200 @@
+//! Builds the replies to `COMMAND` subcommands and to `HELP` from the command table.
+
+use bytes::Bytes;
+
+use super::ErrorText;
+use super::table::{COMMANDS, Command, Keys, lookup, lookup_full};
+use crate::base::glob;
+use crate::protocol::resp::value::Value;
+
+/// The filter of `COMMAND LIST`.
+pub(super) enum Filter<'a> {
+    /// Matches every command.
+    None,
+    /// Matches no command, because modules are not supported.
+    Module,
+    /// Matches an ACL category.
+    Category(&'a [u8]),
+    /// Matches names against a glob pattern.
+    Pattern(&'a [u8]),
+}
+
+/// `COMMAND COUNT`.
+pub(crate) fn count() -> Value {
+    Value::Int(COMMANDS.len() as i64)
+}
+
+/// `COMMAND INFO`. Describes every command if `names` is empty.
+pub(super) fn info(names: &[Bytes]) -> Value {
+    if names.is_empty() {
+        return Value::Array(COMMANDS.iter().map(command_info).collect());
+    }
+    Value::Array(names.iter().map(|name| lookup_full(name).map_or(Value::Null, command_info)).collect())
+}
+
+/// `COMMAND DOCS`. Describes every command if `names` is empty, and omits unknown names.
+pub(super) fn docs(names: &[Bytes]) -> Value {
+    if names.is_empty() {
+        return Value::Map(COMMANDS.iter().map(command_docs).collect());
+    }
+    Value::Map(names.iter().filter_map(|name| lookup_full(name)).map(command_docs).collect())
+}
+
+/// `COMMAND LIST`. Includes subcommands, as in Redis.
+pub(super) fn list(filter: &Filter<'_>) -> Value {
+    let fits = |command: &Command| match filter {
+        Filter::None => true,
+        Filter::Module => false,
+        Filter::Category(wanted) => {
+            command.categories.split(' ').any(|category| category.as_bytes()[1..].eq_ignore_ascii_case(wanted))
+        }
+        Filter::Pattern(pattern) => glob::matches(&pattern.to_ascii_lowercase(), command.name.as_bytes()),
+    };
+    let with_subcommands = COMMANDS.iter().flat_map(|command| std::iter::once(command).chain(command.subcommands));
+    Value::Array(with_subcommands.filter(|command| fits(command)).map(|command| Value::bulk(command.name)).collect())
+}
+
+/// `COMMAND GETKEYS` for the command in `args`.
+pub(super) fn keys_of(args: &[Bytes]) -> Result<Value, ErrorText> {
+    let (_, indices) = command_with_keys(args)?;
+    Ok(Value::Array(indices.into_iter().map(|index| Value::Bulk(args[index].clone())).collect()))
+}
+
+/// `COMMAND GETKEYSANDFLAGS` for the command in `args`.
+pub(super) fn keys_and_flags_of(args: &[Bytes]) -> Result<Value, ErrorText> {
+    let (command, indices) = command_with_keys(args)?;
+    let key = |index: usize| {
+        let flags = match (command.name, index) {
+            // `SET` reads its key only with the `GET` option.
+            ("set", _) if args[3..].iter().any(|arg| arg.eq_ignore_ascii_case(b"get")) => "RW access update",
+            ("set", _) | ("copy" | "rename" | "bitop", 2) => "OW update",
+            ("renamenx", 2) => "OW insert",
+            ("rename" | "renamenx", _) => "RW access delete",
+            ("copy" | "bitop", _) => "RO access",
+            ("bitfield", _) if bitfield_reads(args) => "RO access",
+            ("sort" | "sort_ro", 1) | ("pfmerge", 2..) => "RO access",
+            ("sort", _) => "OW update",
+            (name, 2..) if name.ends_with("store") => "RO access",
+            ("lmove" | "blmove" | "rpoplpush" | "brpoplpush" | "smove", 2) => "RW insert",
+            (name, _) if name.ends_with("mpop") => "RW access delete",
+            _ => command.keys.map_or(
+                if matches!(command.name, "eval" | "evalsha") { "RW access update" } else { "RO access" },
+                |keys| keys.flags,
+            ),
+        };
+        // The flags are already resolved for these arguments.
+        let flags = words(flags).filter(|flag| *flag != "variable_flags").map(Value::simple).collect();
+        Value::Array(vec![Value::Bulk(args[index].clone()), Value::Set(flags)])
+    };
+    Ok(Value::Array(indices.into_iter().map(key).collect()))
+}
+
+/// Returns true if the well-formed operations of a `BITFIELD` are all `GET`.
+fn bitfield_reads(args: &[Bytes]) -> bool {
+    let mut rest = &args[2..];
+    while let [verb, operands @ ..] = rest {
+        let takes = match () {
+            () if verb.eq_ignore_ascii_case(b"get") => 2,
+            () if verb.eq_ignore_ascii_case(b"overflow") => 1,
+            () => return false,
+        };
+        let Some(after) = operands.get(takes..) else { return false };
+        rest = after;
+    }
+    true
+}
+
+/// Looks up the command in `args` and its key positions. Fails if it takes no keys.
+fn command_with_keys(args: &[Bytes]) -> Result<(&'static Command, Vec<usize>), ErrorText> {
+    let mut command = args.first().and_then(|name| lookup(name)).ok_or("ERR Invalid command specified")?;
+    if let Some(sub) = args.get(1).and_then(|name| command.subcommand(name)) {
+        command = sub;
+    }
+    if command.keys.is_none() && command.find_keys.is_none() {
+        return Err("ERR The command has no key arguments".into());
+    }
+    if !command.takes(args.len()) {
+        return Err("ERR Invalid number of arguments specified for command".into());
+    }
+    let args: Vec<&[u8]> = args.iter().map(|arg| &arg[..]).collect();
+    let mut indices = command.all_key_indices(&args).map_err(|_| "ERR Invalid arguments specified for command")?;
+    indices.sort_unstable();
+    Ok((command, indices))
+}
+
+/// Builds the `HELP` reply of a container command.
+pub(super) fn help(container: &str, lines: &[&'static str]) -> Value {
+    let title = format!("{container} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
+    let lines = lines.iter().chain(&["HELP", "    Prints this help."]).map(|line| Value::simple(line));
+    Value::Array(std::iter::once(Value::Simple(title.into())).chain(lines).collect())
+}
+
+/// The parts of a space-separated list.
+fn words(list: &'static str) -> impl Iterator<Item = &'static str> {
+    list.split(' ').filter(|word| !word.is_empty())
+}
+
+/// Returns the command's tips, except those for querying every shard: any node answers for the whole cluster.
+fn tips(command: &Command) -> impl Iterator<Item = &'static str> {
+    let asks_all = ["request_policy:all_shards", "request_policy:special"].iter().any(|tip| command.tips.contains(tip));
+    words(command.tips).filter(move |tip| !asks_all || !tip.contains("_policy:"))
+}
+
+fn command_info(command: &Command) -> Value {
+    let keys = command.keys;
+    let last = keys.map_or(0, |keys| keys.last as i64);
+    Value::Array(vec![
+        Value::bulk(command.name),
+        Value::Int(i64::from(command.arity)),
+        Value::Set(words(command.flags).map(Value::simple).collect()),
+        Value::Int(keys.map_or(0, |keys| keys.first as i64)),
+        Value::Int(last),
+        Value::Int(keys.map_or(0, |keys| keys.step as i64)),
+        Value::Set(words(command.categories).map(Value::simple).collect()),
+        Value::Set(tips(command).map(Value::bulk).collect()),
+        Value::Set(keys.as_ref().map(key_spec).into_iter().collect()),
+        // Redis sends an array if there are subcommands and an empty set otherwise. RESP3 exposes the difference.
+        match command.subcommands {
+            [] => Value::Set(Vec::new()),
+            subcommands => Value::Array(subcommands.iter().map(command_info).collect()),
+        },
+    ])
+}
+
+fn key_spec(keys: &Keys) -> Value {
+    let pair = |name, value| (Value::bulk(name), value);
+    let mut spec = Vec::new();
+    if !keys.notes.is_empty() {
+        spec.push(pair("notes", Value::bulk(keys.notes)));
+    }
+    spec.push(pair("flags", Value::Set(words(keys.flags).map(Value::simple).collect())));
+    let index = Value::Map(vec![pair("index", Value::Int(keys.first as i64))]);
+    spec.push(pair("begin_search", Value::Map(vec![pair("type", Value::bulk("index")), pair("spec", index)])));
+    // A key specification counts its last key from the first one, not from the command's name.
+    let last = if keys.last < 0 { keys.last as i64 } else { keys.last as i64 - keys.first as i64 };
+    let range = Value::Map(vec![
+        pair("lastkey", Value::Int(last)),
+        pair("keystep", Value::Int(keys.step as i64)),
+        pair("limit", Value::Int(0)),
+    ]);
+    spec.push(pair("find_keys", Value::Map(vec![pair("type", Value::bulk("range")), pair("spec", range)])));
+    Value::Map(spec)
+}
+
+fn command_docs(command: &Command) -> (Value, Value) {
+    let mut docs: Vec<_> = [
+        ("summary", command.summary),
+        ("since", command.since),
+        ("group", command.group),
+        ("complexity", command.complexity),
+    ]
+    .into_iter()
+    .filter(|(_, text)| !text.is_empty())
+    .map(|(name, text)| (Value::bulk(name), Value::bulk(text)))
+    .collect();
+    if !command.subcommands.is_empty() {
+        let subcommands = command.subcommands.iter().map(command_docs).collect();
+        docs.push((Value::bulk("subcommands"), Value::Map(subcommands)));
+    }
+    (Value::bulk(command.name), Value::Map(docs))
+}

@@ -1,0 +1,384 @@
+//! Commands that inspect or serialize a value: `OBJECT`, `MEMORY`, `DUMP` and `RESTORE`.
+
+use super::expiry_args::{self, ExpiryFormat};
+use super::request::Request;
+use super::restore::{self, BAD_PAYLOAD};
+use super::session::SessionCommand;
+use super::store::{Access, CommandResult, Reply, Transaction};
+use super::table::Command;
+use super::{Context, ErrorText, Parsed, SYNTAX, container, integer, introspect, is, one, take};
+use crate::base::eviction::Eviction;
+use crate::base::op::{Aspect, Expiry, Op, OpKind, SetReply, When};
+use crate::protocol::dump;
+use crate::protocol::resp::Args;
+use crate::types::collection::{CollectionRef, CollectionType};
+use crate::types::{hash, list, set, sorted_set, stream};
+
+/// Longest text that Redis keeps as a number.
+const INT_BYTES_MAX: usize = 20;
+/// Longest string that Redis keeps in one allocation with its header.
+const EMBEDDED_BYTES_MAX: usize = 44;
+const NO_FREQUENCY: &str = "ERR the access frequency of a key is not available";
+const NOT_LFU: &str = "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when switching between \
+                       policies at runtime LRU and LFU data will take some time to adjust.";
+const BAD_TTL: &str = "ERR Invalid TTL value, must be >= 0";
+const BAD_IDLE_TIME: &str = "ERR Invalid IDLETIME value, must be >= 0";
+const BAD_FREQUENCY: &str = "ERR Invalid FREQ value, must be >= 0 and <= 255";
+
+const fn of_key(name: &'static str, parse: super::table::Parse) -> Command {
+    Command::new(name, 3, parse)
+        .flags("readonly", "@keyspace @read @slow")
+        .keys(2, 2, 1, "RO")
+        .tips("nondeterministic_output")
+}
+
+pub(super) const COMMANDS: &[Command] =
+    &[
+        Command::new("dump", 2, dump_key)
+            .flags("readonly", "@keyspace @read @slow")
+            .keys(1, 1, 1, "RO access")
+            .tips("nondeterministic_output")
+            .about("generic", "2.6.0", "O(N)", "Return a serialized version of the value stored at the specified key."),
+        Command::new("restore", -4, restore)
+            .flags("write denyoom", "@keyspace @write @slow @dangerous")
+            .keys(1, 1, 1, "OW update")
+            .about(
+                "generic",
+                "2.6.0",
+                "O(N)",
+                "Create a key using the provided serialized value, previously obtained using DUMP.",
+            ),
+        Command::new("object", -2, container)
+            .flags("", "@slow")
+            .about("generic", "2.2.3", "Depends on subcommand.", "A container for object introspection commands")
+            .subcommands(&[
+                of_key("object|encoding", object_encoding).about(
+                    "generic",
+                    "2.2.3",
+                    "O(1)",
+                    "Inspect the internal encoding of a Redis object",
+                ),
+                of_key("object|freq", object_freq).about(
+                    "generic",
+                    "4.0.0",
+                    "O(1)",
+                    "Get the logarithmic access frequency counter of a Redis object",
+                ),
+                of_key("object|idletime", object_idletime).about(
+                    "generic",
+                    "2.2.3",
+                    "O(1)",
+                    "Get the time since a Redis object was last accessed",
+                ),
+                of_key("object|refcount", object_refcount).about(
+                    "generic",
+                    "2.2.3",
+                    "O(1)",
+                    "Get the number of references to the value of the key",
+                ),
+                Command::new("object|help", 2, object_help).flags("loading stale", "@keyspace @slow").about(
+                    "generic",
+                    "6.2.0",
+                    "O(1)",
+                    "Show helpful text about the different subcommands",
+                ),
+            ]),
+        Command::new("memory", -2, container)
+            .flags("", "@slow")
+            .about("server", "4.0.0", "Depends on subcommand.", "A container for memory diagnostics commands")
+            .subcommands(&[
+                Command::new("memory|usage", -3, memory_usage)
+                    .flags("readonly", "@read @slow")
+                    .keys(2, 2, 1, "RO")
+                    .about("server", "4.0.0", "O(1)", "Estimate the memory usage of a key"),
+                Command::new("memory|help", 2, memory_help).flags("loading stale", "@slow").about(
+                    "server",
+                    "4.0.0",
+                    "O(1)",
+                    "Show helpful text about the different subcommands",
+                ),
+                Command::new("memory|doctor", 2, memory_of_node).flags("", "@slow").about(
+                    "server",
+                    "4.0.0",
+                    "O(1)",
+                    "Refused: see INFO memory",
+                ),
+                Command::new("memory|malloc-stats", 2, memory_of_node).flags("", "@slow").about(
+                    "server",
+                    "4.0.0",
+                    "O(1)",
+                    "Refused: see INFO memory",
+                ),
+                Command::new("memory|purge", 2, memory_of_node).flags("", "@slow").about(
+                    "server",
+                    "4.0.0",
+                    "O(1)",
+                    "Refused: see INFO memory",
+                ),
+                Command::new("memory|stats", 2, memory_of_node).flags("", "@slow").about(
+                    "server",
+                    "4.0.0",
+                    "O(1)",
+                    "Refused: see INFO memory",
+                ),
+            ]),
+    ];
+
+fn aspect(args: &mut Args, key: usize, aspect: Aspect) -> Result<Parsed, ErrorText> {
+    Ok(one(take(args, key), OpKind::Describe { aspect }))
+}
+
+fn dump_key(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
+    aspect(args, 1, Aspect::Dump)
+}
+
+/// Unlike Redis, validates the TTL and payload before it looks up the key. `IDLETIME` and `FREQ` are validated and
+/// ignored.
+fn restore(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
+    let (mut replaces, mut form, mut idle, mut frequency) = (false, ExpiryFormat::PX, false, false);
+    let mut at = 4;
+    while let Some(option) = args.get(at) {
+        let more = at + 1 < args.len();
+        if is(option, "replace") {
+            replaces = true;
+        } else if is(option, "absttl") {
+            form = ExpiryFormat::PXAT;
+        } else if is(option, "idletime") && more && !frequency {
+            at += 1;
+            idle = integer(&args[at]).and_then(|idle| if idle < 0 { Err(BAD_IDLE_TIME.into()) } else { Ok(true) })?;
+        } else if is(option, "freq") && more && !idle {
+            at += 1;
+            let known = integer(&args[at])?;
+            frequency = (0..=255).contains(&known).then_some(true).ok_or(BAD_FREQUENCY)?;
+        } else {
+            return Err(SYNTAX.into());
+        }
+        at += 1;
+    }
+    let expiry = match integer(&args[2])? {
+        ..0 => return Err(BAD_TTL.into()),
+        0 => Expiry::Clear,
+        _ => Expiry::Until(expiry_args::any(&args[2], form, "restore", context)?),
+    };
+    let (when, answer) = if replaces { (When::Always, SetReply::Done) } else { (When::Absent, SetReply::Restored) };
+    if let Some(converted) = restore::convert(&args[3], context.value_bytes_max)? {
+        args[3] = converted;
+    }
+    if dump::collection_type(&args[3]).is_some() {
+        if args[3].len() > dump::COLLECTION_BYTES_MAX {
+            return Err(dump::TOO_LARGE.into());
+        }
+        let op = restore::op(take(args, 1), (expiry, when, SetReply::Restored), &args[3]);
+        return Ok(Parsed::Request(Request::One(op)));
+    }
+    let (value, flags) = dump::unpack(&args[3]).ok_or(BAD_PAYLOAD)?;
+    let act = OpKind::Set { expiry, when, answer, flags };
+    Ok(Parsed::Request(Request::One(Op { key: take(args, 1), act, value })))
+}
+
+fn object_encoding(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
+    aspect(args, 2, Aspect::Encoding)
+}
+
+fn object_freq(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
+    aspect(args, 2, Aspect::Frequency)
+}
+
+fn object_idletime(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
+    aspect(args, 2, Aspect::IdleSeconds)
+}
+
+fn object_refcount(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
+    aspect(args, 2, Aspect::References)
+}
+
+fn object_help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
+    Ok(Parsed::Session(SessionCommand::Answer(introspect::help(
+        "OBJECT",
+        &[
+            "ENCODING <key>",
+            "    Return the kind of internal representation used in order to store the value",
+            "    associated with a <key>.",
+            "FREQ <key>",
+            "    Return the access frequency index of the <key>. The returned integer is",
+            "    proportional to the logarithm of the recent access frequency of the key.",
+            "IDLETIME <key>",
+            "    Return the idle time of the <key>, that is the approximated number of",
+            "    seconds elapsed since the last access to the key.",
+            "REFCOUNT <key>",
+            "    Return the number of references of the value associated with the specified",
+            "    <key>.",
+        ],
+    ))))
+}
+
+/// `SAMPLES` is validated, but has no effect: sizes are known without sampling.
+fn memory_usage(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
+    for option in args[3..].chunks(2) {
+        match option {
+            [name, count] if is(name, "samples") => {
+                if integer(count)? < 0 {
+                    return Err(SYNTAX.into());
+                }
+            }
+            _ => return Err(SYNTAX.into()),
+        }
+    }
+    aspect(args, 2, Aspect::MemoryBytes)
+}
+
+fn memory_of_node(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
+    let name = String::from_utf8_lossy(&args[1]).to_uppercase();
+    Err(format!("ERR MEMORY {name} is not supported, see INFO memory").into())
+}
+
+fn memory_help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
+    Ok(Parsed::Session(SessionCommand::Answer(introspect::help(
+        "MEMORY",
+        &[
+            "USAGE <key> [SAMPLES <count>]",
+            "    Return memory in bytes used by <key> and its value. Nested values are",
+            "    sampled up to <count> times (default: 5, 0 means sample all).",
+        ],
+    ))))
+}
+
+pub(crate) fn run_describe(tx: &mut dyn Transaction, aspect: Aspect) -> CommandResult {
+    let (now, is_lfu) = (tx.now(), tx.eviction() == Eviction::Lfu);
+    let Some(stored) = tx.get(Access::Inspect) else { return Ok(Reply::Null) };
+    Ok(match aspect {
+        Aspect::Encoding => match stored.kind {
+            Some(kind) => Reply::Bulk(collection_encoding(tx.read(kind, Access::Update)?).into()),
+            None => Reply::Bulk(encoding(stored.value).into()),
+        },
+        Aspect::Frequency => return Err(if is_lfu { NO_FREQUENCY } else { NOT_LFU }.into()),
+        Aspect::IdleSeconds => Reply::Int((now.saturating_sub(stored.version.unix_ms()) / 1_000).cast_signed()),
+        Aspect::References => Reply::Int(1),
+        Aspect::MemoryBytes => Reply::Int(tx.memory_bytes() as i64),
+        Aspect::Dump => match stored.kind {
+            Some(kind) => Reply::Bulk(dump::pack_collection(tx.read(kind, Access::Update)?)?),
+            None => Reply::Bulk(dump::pack(stored.value, stored.metadata.flags)),
+        },
+    })
+}
+
+fn collection_encoding(collection: CollectionRef<'_>) -> &'static str {
+    match collection.kind {
+        CollectionType::Hash => hash::encoding_name(collection),
+        CollectionType::List => list::encoding_name(collection),
+        CollectionType::Set => set::encoding_name(collection),
+        CollectionType::SortedSet => sorted_set::encoding_name(collection),
+        CollectionType::Stream => stream::encoding_name(collection),
+    }
+}
+
+/// The encoding that Redis would report after a `SET` of this value.
+fn encoding(value: &[u8]) -> &'static str {
+    match value.len() {
+        ..=INT_BYTES_MAX if integer(value).is_ok() => "int",
+        ..=EMBEDDED_BYTES_MAX => "embstr",
+        _ => "raw",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::base::op::ExpiryTime;
+    use crate::commands::parse;
+
+    fn parsed(args: &[&[u8]]) -> Result<Parsed, Bytes> {
+        let context = Context { now: 1_700_000_000_000, value_bytes_max: 1 << 20 };
+        let mut args: Args = args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect();
+        parse(&mut args, &context).map(|(_, parsed)| parsed).map_err(|error| error.text)
+    }
+
+    fn words(line: &str) -> Result<Parsed, Bytes> {
+        parsed(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn errors_are_those_of_redis() {
+        const INTEGER: &str = "ERR value is not an integer or out of range";
+        for (line, text) in [
+            ("OBJECT", "ERR wrong number of arguments for 'object' command"),
+            ("OBJECT FOO k", "ERR unknown subcommand 'FOO'. Try OBJECT HELP."),
+            ("OBJECT FREQ", "ERR wrong number of arguments for 'object|freq' command"),
+            ("MEMORY USAGE", "ERR wrong number of arguments for 'memory|usage' command"),
+            ("MEMORY USAGE k SAMPLES", SYNTAX),
+            ("MEMORY USAGE k FOO 1", SYNTAX),
+            ("MEMORY USAGE k SAMPLES x", INTEGER),
+            ("MEMORY USAGE k SAMPLES 1 SAMPLES -1", SYNTAX),
+            ("MEMORY doctor", "ERR MEMORY DOCTOR is not supported, see INFO memory"),
+            ("RESTORE k 0", "ERR wrong number of arguments for 'restore' command"),
+            ("RESTORE k x p", INTEGER),
+            ("RESTORE k -1 p", BAD_TTL),
+            ("RESTORE k 0 p", BAD_PAYLOAD),
+            ("RESTORE k -1 p FOO", SYNTAX),
+            ("RESTORE k 0 p IDLETIME", SYNTAX),
+            ("RESTORE k 0 p IDLETIME x", INTEGER),
+            ("RESTORE k 0 p IDLETIME -1", BAD_IDLE_TIME),
+            ("RESTORE k 0 p FREQ 256", BAD_FREQUENCY),
+            ("RESTORE k 0 p FREQ 1 IDLETIME 1", SYNTAX),
+            ("RESTORE k 0 p IDLETIME 1 FREQ 1", SYNTAX),
+        ] {
+            assert_eq!(words(line), Err(Bytes::from(text)), "{line}");
+        }
+    }
+
+    #[test]
+    fn parses_describe_operations() {
+        for (line, aspect) in [
+            ("DUMP k", Aspect::Dump),
+            ("OBJECT ENCODING k", Aspect::Encoding),
+            ("object freq k", Aspect::Frequency),
+            ("OBJECT IDLETIME k", Aspect::IdleSeconds),
+            ("OBJECT REFCOUNT k", Aspect::References),
+            ("MEMORY USAGE k", Aspect::MemoryBytes),
+            ("MEMORY USAGE k SAMPLES 0 samples 5", Aspect::MemoryBytes),
+        ] {
+            let op = Op::new(Bytes::from_static(b"k"), OpKind::Describe { aspect });
+            assert_eq!(words(line), Ok(Parsed::Request(Request::One(op))), "{line}");
+        }
+    }
+
+    #[test]
+    fn a_dump_is_restored_as_a_set() {
+        let payload = dump::pack(b"value", 9);
+        let restored = |ttl: &str, options: &str| {
+            let mut args: Vec<&[u8]> = vec![b"RESTORE", b"k", ttl.as_bytes(), &payload];
+            args.extend(options.split(' ').filter(|option| !option.is_empty()).map(str::as_bytes));
+            parsed(&args)
+        };
+        let (absent, always) = ((When::Absent, SetReply::Restored), (When::Always, SetReply::Done));
+        for (ttl, options, expiry, (when, answer)) in [
+            ("0", "", Expiry::Clear, absent),
+            ("0", "ABSTTL REPLACE IDLETIME 5", Expiry::Clear, always),
+            ("500", "", Expiry::Until(ExpiryTime::In(500)), absent),
+            ("500", "absttl freq 255", Expiry::Until(ExpiryTime::At(500)), absent),
+        ] {
+            let act = OpKind::Set { expiry, when, answer, flags: 9 };
+            let op = Op { key: Bytes::from_static(b"k"), act, value: Bytes::from_static(b"value") };
+            assert_eq!(restored(ttl, options), Ok(Parsed::Request(Request::One(op))), "{ttl} {options}");
+        }
+        assert!(restored("9223372036854775807", "").unwrap_err().starts_with(b"ERR invalid expire time in 'restore'"));
+    }
+
+    #[test]
+    fn encodings_are_those_of_redis() {
+        for (value, expected) in [
+            ("", "embstr"),
+            ("0", "int"),
+            ("-9223372036854775808", "int"),
+            ("9223372036854775808", "embstr"),
+            ("01", "embstr"),
+            ("1.5", "embstr"),
+            (&"x".repeat(44), "embstr"),
+            (&"x".repeat(45), "raw"),
+        ] {
+            assert_eq!(encoding(value.as_bytes()), expected, "{value}");
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Splits commands that treat each of their keys separately, such as `BLPOP` and `XREAD`, into one command per key.
+
+use std::ops::Range;
+
+use super::generic::ArgRefs;
+use super::stream::ReadArgs;
+use super::{Command, blocking};
+use crate::base::number;
+use crate::types::collection::CollectionType;
+
+/// The arguments of such a command.
+pub(crate) struct PerKey<'a> {
+    args: &'a [&'a [u8]],
+    keys: Range<usize>,
+    /// Whether the number of keys precedes them.
+    is_counted: bool,
+    pub(crate) kind: CollectionType,
+    /// The timeout, if the command blocks.
+    pub(super) timeout_ms: Option<u64>,
+    /// The consumer group of `XREADGROUP`.
+    pub(crate) group: Option<&'a [u8]>,
+}
+
+impl<'a> PerKey<'a> {
+    /// Returns `None` for other commands and for malformed arguments. The only key of a move is its source.
+    pub(crate) fn parse(command: &Command, args: &'a [&'a [u8]]) -> Option<Self> {
+        let last = args.len() - 1;
+        let counted = |at: usize| {
+            let count = usize::try_from(number::integer(args.get(at)?)?).ok().filter(|count| *count <= last - at)?;
+            Some(at + 1..at + 1 + count)
+        };
+        let (keys, is_counted, timeout) = match command.name {
+            "blpop" | "brpop" | "bzpopmin" | "bzpopmax" => (1..last, false, Some(args[last])),
+            "blmove" | "brpoplpush" => (1..2, false, Some(args[last])),
+            "blmpop" | "bzmpop" => (counted(2)?, true, Some(args[1])),
+            "lmpop" | "zmpop" => (counted(1)?, true, None),
+            "xread" | "xreadgroup" => return Self::parse_streams(args),
+            _ => return None,
+        };
+        let kind = if command.group == "list" { CollectionType::List } else { CollectionType::SortedSet };
+        let timeout_ms = timeout.and_then(|seconds| blocking::timeout_ms(seconds).ok());
+        Some(Self { args, keys, is_counted, kind, timeout_ms, group: None })
+    }
+
+    fn parse_streams(args: &'a [&'a [u8]]) -> Option<Self> {
+        let ReadArgs { keys, block_ms, group, .. } = ReadArgs::parse(args).ok()?;
+        let group = group.map(|(group, _)| group);
+        Some(Self { args, keys, is_counted: false, kind: CollectionType::Stream, timeout_ms: block_ms, group })
+    }
+
+    pub(crate) fn keys(&self) -> &'a [&'a [u8]] {
+        &self.args[self.keys.clone()]
+    }
+
+    /// The entry ID that belongs to key `n`, if it is a stream.
+    pub(crate) fn id(&self, n: usize) -> Option<&'a [u8]> {
+        (self.kind == CollectionType::Stream).then(|| self.args[self.keys.end + n])
+    }
+
+    /// The command for key `n` alone. `id` replaces a stream's entry ID.
+    pub(crate) fn args_for(&self, n: usize, id: Option<&'a [u8]>) -> ArgRefs<'a> {
+        let mut args = ArgRefs::from_slice(&self.args[..self.keys.start]);
+        if self.is_counted {
+            args[self.keys.start - 1] = b"1";
+        }
+        args.push(self.keys()[n]);
+        match id.or(self.id(n)) {
+            Some(id) => args.push(id),
+            None => args.extend_from_slice(&self.args[self.keys.end..]),
+        }
+        args
+    }
+}

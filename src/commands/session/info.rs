@@ -1,0 +1,337 @@
+//! Renders `INFO`, with section selection as in Redis 7.
+
+use std::fmt::Write as _;
+
+use bytes::Bytes;
+
+use super::REDIS_VERSION;
+use crate::base::database::KeyCount;
+
+/// The values reported by `INFO`, in Redis's units.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct InfoFacts {
+    /// The Trellis version.
+    pub trellis_version: String,
+    /// This node's id.
+    pub trellis_node_id: String,
+    /// Live members as this node sees them.
+    pub trellis_members_alive: u64,
+    /// The epoch of the ring.
+    pub trellis_ring_epoch: u64,
+    /// Operating system and architecture.
+    pub os: String,
+    /// Process id.
+    pub process_id: u32,
+    /// Main port.
+    pub tcp_port: u16,
+    /// Wall clock, microseconds.
+    pub server_time_us: u64,
+    /// Uptime in seconds.
+    pub uptime_s: u64,
+    /// Path of the configuration file, if any.
+    pub config_file: String,
+    /// Client connections.
+    pub connected_clients: u64,
+    /// The connection limit.
+    pub maxclients: u64,
+    /// Bytes the store accounts for.
+    pub used_memory: u64,
+    /// Resident bytes of the process.
+    pub used_memory_rss: u64,
+    /// Peak resident bytes. Redis reports the peak of `used_memory`, which Trellis does not track.
+    pub used_memory_rss_peak: u64,
+    /// System memory in bytes.
+    pub total_system_memory: u64,
+    /// The store's budget; 0 = none.
+    pub maxmemory: u64,
+    /// `allkeys-lru`, `allkeys-lfu` or `noeviction`.
+    pub maxmemory_policy: &'static str,
+    /// Connections accepted.
+    pub total_connections_received: u64,
+    /// Commands from clients.
+    pub total_commands_processed: u64,
+    /// Recent commands per second.
+    pub instantaneous_ops_per_sec: u64,
+    /// Bytes from clients.
+    pub total_net_input_bytes: u64,
+    /// Bytes to clients.
+    pub total_net_output_bytes: u64,
+    /// Connections refused.
+    pub rejected_connections: u64,
+    /// Keys removed on expiry.
+    pub expired_keys: u64,
+    /// Keys evicted at the memory limit.
+    pub evicted_keys: u64,
+    /// Reads that found a value.
+    pub keyspace_hits: u64,
+    /// Reads that found none.
+    pub keyspace_misses: u64,
+    /// Channels that clients of this node subscribed to.
+    pub pubsub_channels: u64,
+    /// Patterns that they subscribed to.
+    pub pubsub_patterns: u64,
+    /// Channels of `SSUBSCRIBE` that they subscribed to.
+    pub pubsub_shard_channels: u64,
+    /// Errors for unknown, malformed or connection-level commands. Store and router errors are counted separately.
+    pub total_error_replies: u64,
+    /// System CPU time in seconds.
+    pub used_cpu_sys: f64,
+    /// User CPU time in seconds.
+    pub used_cpu_user: f64,
+    /// Whether data is kept on disk.
+    pub aof_enabled: bool,
+    /// Whether the last disk write succeeded.
+    pub aof_last_write_ok: bool,
+    /// Keys this node holds.
+    pub keys: u64,
+    /// Keys with an expiry time.
+    pub expires: u64,
+}
+
+/// Appends one section.
+type Section = fn(&InfoFacts, &mut String);
+
+/// Sections in output order. All are included by default.
+const SECTIONS: [(&str, Section); 9] = [
+    ("server", server),
+    ("clients", clients),
+    ("memory", memory),
+    ("persistence", persistence),
+    ("stats", stats),
+    ("replication", replication),
+    ("cpu", cpu),
+    ("cluster", cluster),
+    ("keyspace", keyspace),
+];
+
+/// A choice of sections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Sections {
+    standard: [bool; SECTIONS.len()],
+    /// `commandstats`, which the connection appends.
+    pub(crate) commands: bool,
+    /// `errorstats`, which the connection appends.
+    pub(crate) errors: bool,
+}
+
+impl Sections {
+    /// Selects sections by name, ignoring case and unknown names. `all` or `everything` selects all. An empty list or
+    /// `default` omits `commandstats`.
+    pub fn named(names: &[Bytes]) -> Self {
+        let has = |wanted: &str| names.iter().any(|name| name.eq_ignore_ascii_case(wanted.as_bytes()));
+        let all = has("all") || has("everything");
+        let default = all || names.is_empty() || has("default");
+        Self {
+            standard: SECTIONS.map(|(section, _)| default || has(section)),
+            commands: all || has("commandstats"),
+            errors: default || has("errorstats"),
+        }
+    }
+}
+
+/// Renders the sections, separated by empty lines.
+pub fn render(facts: &InfoFacts, sections: Sections) -> String {
+    let mut out = String::new();
+    for ((_, section), wanted) in SECTIONS.iter().zip(sections.standard) {
+        if wanted {
+            if !out.is_empty() {
+                out.push_str("\r\n");
+            }
+            section(facts, &mut out);
+        }
+    }
+    out
+}
+
+/// Writes `name:value` lines.
+macro_rules! lines {
+    ($out:ident, $title:literal, $($name:literal => $value:expr,)*) => {
+        $out.push_str(concat!("# ", $title, "\r\n"));
+        $(write!($out, concat!($name, ":{}\r\n"), $value).expect("writing to a String cannot fail");)*
+    };
+}
+
+fn server(facts: &InfoFacts, out: &mut String) {
+    lines!(out, "Server",
+        "redis_version" => REDIS_VERSION,
+        "redis_mode" => "standalone",
+        "trellis_version" => facts.trellis_version,
+        "trellis_node_id" => facts.trellis_node_id,
+        "trellis_members_alive" => facts.trellis_members_alive,
+        "trellis_ring_epoch" => facts.trellis_ring_epoch,
+        "os" => facts.os,
+        "arch_bits" => usize::BITS,
+        "process_id" => facts.process_id,
+        "tcp_port" => facts.tcp_port,
+        "server_time_usec" => facts.server_time_us,
+        "uptime_in_seconds" => facts.uptime_s,
+        "uptime_in_days" => facts.uptime_s / 86_400,
+        "config_file" => facts.config_file,
+    );
+}
+
+fn clients(facts: &InfoFacts, out: &mut String) {
+    lines!(out, "Clients",
+        "connected_clients" => facts.connected_clients,
+        "cluster_connections" => 0,
+        "maxclients" => facts.maxclients,
+        "blocked_clients" => 0,
+    );
+}
+
+fn memory(facts: &InfoFacts, out: &mut String) {
+    let ratio = facts.used_memory_rss as f64 / facts.used_memory.max(1) as f64;
+    lines!(out, "Memory",
+        "used_memory" => facts.used_memory,
+        "used_memory_human" => human(facts.used_memory),
+        "used_memory_rss" => facts.used_memory_rss,
+        "used_memory_rss_human" => human(facts.used_memory_rss),
+        "used_memory_rss_peak" => facts.used_memory_rss_peak,
+        "used_memory_rss_peak_human" => human(facts.used_memory_rss_peak),
+        "total_system_memory" => facts.total_system_memory,
+        "total_system_memory_human" => human(facts.total_system_memory),
+        "maxmemory" => facts.maxmemory,
+        "maxmemory_human" => human(facts.maxmemory),
+        "maxmemory_policy" => facts.maxmemory_policy,
+        "mem_fragmentation_ratio" => format_args!("{ratio:.2}"),
+        "mem_allocator" => "mimalloc",
+    );
+}
+
+fn persistence(facts: &InfoFacts, out: &mut String) {
+    lines!(out, "Persistence",
+        "loading" => 0,
+        "async_loading" => 0,
+        "rdb_changes_since_last_save" => 0,
+        "rdb_bgsave_in_progress" => 0,
+        "rdb_last_bgsave_status" => "ok",
+        "aof_enabled" => u8::from(facts.aof_enabled),
+        "aof_rewrite_in_progress" => 0,
+        "aof_last_write_status" => if facts.aof_last_write_ok { "ok" } else { "err" },
+    );
+}
+
+fn stats(facts: &InfoFacts, out: &mut String) {
+    lines!(out, "Stats",
+        "total_connections_received" => facts.total_connections_received,
+        "total_commands_processed" => facts.total_commands_processed,
+        "instantaneous_ops_per_sec" => facts.instantaneous_ops_per_sec,
+        "total_net_input_bytes" => facts.total_net_input_bytes,
+        "total_net_output_bytes" => facts.total_net_output_bytes,
+        "rejected_connections" => facts.rejected_connections,
+        "expired_keys" => facts.expired_keys,
+        "evicted_keys" => facts.evicted_keys,
+        "keyspace_hits" => facts.keyspace_hits,
+        "keyspace_misses" => facts.keyspace_misses,
+        "pubsub_channels" => facts.pubsub_channels,
+        "pubsub_patterns" => facts.pubsub_patterns,
+        "pubsubshard_channels" => facts.pubsub_shard_channels,
+        "total_error_replies" => facts.total_error_replies,
+    );
+}
+
+fn replication(_: &InfoFacts, out: &mut String) {
+    lines!(out, "Replication",
+        "role" => "master",
+        "connected_slaves" => 0,
+        "master_failover_state" => "no-failover",
+        "master_repl_offset" => 0,
+        "second_repl_offset" => -1,
+        "repl_backlog_active" => 0,
+    );
+}
+
+fn cpu(facts: &InfoFacts, out: &mut String) {
+    lines!(out, "CPU",
+        "used_cpu_sys" => format_args!("{:.6}", facts.used_cpu_sys),
+        "used_cpu_user" => format_args!("{:.6}", facts.used_cpu_user),
+    );
+}
+
+/// Reports cluster mode as disabled although `CLUSTER` works, because Redis Cluster's restrictions do not apply
+/// (docs/COMPATIBILITY.md).
+fn cluster(_: &InfoFacts, out: &mut String) {
+    lines!(out, "Cluster", "cluster_enabled" => 0,);
+}
+
+/// Like [`render`], with the blocked clients, and the size of each database in place of the totals in `facts`.
+pub(crate) fn render_with_databases(
+    facts: InfoFacts,
+    databases: &[KeyCount],
+    blocked_clients: usize,
+    sections: Sections,
+) -> String {
+    const HEADING: &str = "# Keyspace\r\n";
+    let mut section = HEADING.to_owned();
+    for (database, count) in databases.iter().enumerate() {
+        database_line(database, count.keys as u64, count.expiring as u64, &mut section);
+    }
+    render(&InfoFacts { keys: 0, ..facts }, sections)
+        .replace(HEADING, &section)
+        .replace("\nblocked_clients:0", &format!("\nblocked_clients:{blocked_clients}"))
+}
+
+fn keyspace(facts: &InfoFacts, out: &mut String) {
+    lines!(out, "Keyspace",);
+    database_line(0, facts.keys, facts.expires, out);
+}
+
+/// An empty database is omitted, as in Redis.
+fn database_line(database: usize, keys: u64, expires: u64, out: &mut String) {
+    if keys > 0 {
+        write!(out, "db{database}:keys={keys},expires={expires},avg_ttl=0\r\n")
+            .expect("writing to a String cannot fail");
+    }
+}
+
+/// Bytes as Redis's `bytesToHuman` writes them.
+fn human(bytes: u64) -> String {
+    const UNITS: [&str; 5] = ["K", "M", "G", "T", "P"];
+    if bytes < 1024 {
+        return format!("{bytes}B");
+    }
+    let mut number = bytes as f64 / 1024.0;
+    let mut unit = 0;
+    while number >= 1024.0 && unit + 1 < UNITS.len() {
+        number /= 1024.0;
+        unit += 1;
+    }
+    format!("{number:.2}{}", UNITS[unit])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn titles(names: &[&'static str]) -> Vec<String> {
+        let names: Vec<Bytes> = names.iter().map(|name| Bytes::from(*name)).collect();
+        let text = render(&InfoFacts::default(), Sections::named(&names));
+        text.split("\r\n").filter_map(|line| line.strip_prefix("# ").map(str::to_owned)).collect()
+    }
+
+    #[test]
+    fn sections_are_chosen_as_redis_chooses_them() {
+        let all = ["Server", "Clients", "Memory", "Persistence", "Stats", "Replication", "CPU", "Cluster", "Keyspace"];
+        for names in [&[][..], &["default"], &["ALL"], &["everything"], &["cpu", "all"], &["all", "nonsense"]] {
+            assert_eq!(titles(names), all);
+        }
+        assert_eq!(titles(&["keyspace", "SERVER", "nonsense"]), ["Server", "Keyspace"]);
+        assert_eq!(titles(&["nonsense"]), [""; 0]);
+    }
+
+    #[test]
+    fn sections_are_parted_by_an_empty_line() {
+        let facts = InfoFacts { keys: 3, expires: 1, ..InfoFacts::default() };
+        let text = render(&facts, Sections::named(&["cluster".into(), "keyspace".into()]));
+        assert_eq!(text, "# Cluster\r\ncluster_enabled:0\r\n\r\n# Keyspace\r\ndb0:keys=3,expires=1,avg_ttl=0\r\n");
+    }
+
+    #[test]
+    fn sizes_read_as_redis_writes_them() {
+        for (bytes, text) in
+            [(0, "0B"), (200, "200B"), (1_955_392, "1.86M"), (32_768, "32.00K"), (25_276_502_016, "23.54G")]
+        {
+            assert_eq!(human(bytes), text);
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! `XADD` and `XTRIM`, which share the trimming options.
+
+use crate::base::hlc::UnixMs;
+use crate::base::notify::Classes;
+use crate::commands::store::Transaction;
+use crate::commands::{ErrorText, SYNTAX, integer, is, wrong_arity};
+use crate::protocol::resp::writer::ReplyWriter;
+use crate::types::collection::CollectionType::Stream;
+use crate::types::collection::Editor;
+use crate::types::stream::id::Id;
+use crate::types::stream::{ENTRIES, Header, append, entry_key};
+
+/// Approximate trimming removes whole batches of at most this size, which is the default size of a Redis node.
+pub(super) const BATCH_ENTRIES: usize = 100;
+const BATCH_BYTES: usize = 4_096;
+const DEFAULT_LIMIT: usize = 100 * BATCH_ENTRIES;
+
+#[derive(Clone, Copy)]
+enum Threshold {
+    MaxLen(usize),
+    MinId(Id),
+}
+
+/// The ID argument of `XADD`.
+#[derive(Clone, Copy, Default, PartialEq)]
+enum NewId {
+    #[default]
+    Auto,
+    AutoSequence(u64),
+    Exact(Id),
+}
+
+impl NewId {
+    fn parse(text: &[u8]) -> Result<Self, ErrorText> {
+        Ok(match text {
+            b"*" => Self::Auto,
+            [ms @ .., b'-', b'*'] if !ms.contains(&b'-') => Self::AutoSequence(Id::parse(ms)?.ms()),
+            _ => Self::Exact(Id::parse(text)?),
+        })
+    }
+
+    fn resolve(self, last: Id, now: UnixMs) -> Result<Id, ErrorText> {
+        let next = last.next().ok_or("ERR The stream has exhausted the last possible ID, unable to add more items")?;
+        match self {
+            Self::Auto => Ok(next.max(Id::new(now, 0))),
+            Self::AutoSequence(ms) if ms >= next.ms() => Ok(next.max(Id::new(ms, 0))),
+            Self::Exact(id) if id >= next => Ok(id),
+            _ => Err("ERR The ID specified in XADD is equal or smaller than the target stream top item".into()),
+        }
+    }
+}
+
+#[derive(Default)]
+struct Options<'a> {
+    threshold: Option<Threshold>,
+    is_approximate: bool,
+    limit: Option<usize>,
+    must_exist: bool,
+    id: NewId,
+    fields: &'a [&'a [u8]],
+}
+
+fn non_negative(arg: &[u8], name: &str) -> Result<usize, ErrorText> {
+    usize::try_from(integer(arg)?).map_err(|_| format!("ERR The {name} argument must be >= 0.").into())
+}
+
+impl<'a> Options<'a> {
+    fn parse(mut rest: &'a [&'a [u8]], is_add: bool) -> Result<Self, ErrorText> {
+        let mut options = Self::default();
+        let fail = |reason| Err(format!("{SYNTAX}, {reason}").into());
+        while let Some(name) = rest.split_off_first() {
+            if (is(name, "maxlen") || is(name, "minid")) && !rest.is_empty() {
+                if options.threshold.is_some() {
+                    return fail("MAXLEN and MINID options at the same time are not compatible");
+                }
+                if let [b"~" | b"=", _, ..] = rest {
+                    (options.is_approximate, rest) = (rest[0] == b"~", &rest[1..]);
+                }
+                options.threshold = Some(if is(name, "maxlen") {
+                    Threshold::MaxLen(non_negative(rest[0], "MAXLEN")?)
+                } else {
+                    Threshold::MinId(Id::parse(rest[0])?)
+                });
+                rest = &rest[1..];
+            } else if is(name, "limit")
+                && let Some(limit) = rest.split_off_first()
+            {
+                options.limit = Some(non_negative(limit, "LIMIT")?);
+            } else if !is_add {
+                return Err(SYNTAX.into());
+            } else if is(name, "nomkstream") {
+                options.must_exist = true;
+            } else {
+                (options.id, options.fields) = (NewId::parse(name)?, rest);
+                break;
+            }
+        }
+        match (options.threshold, options.limit) {
+            (None, Some(1..)) => fail("LIMIT cannot be used without specifying a trimming strategy"),
+            (None, _) if !is_add => fail("XTRIM must be called with a trimming strategy"),
+            (_, Some(_)) if !options.is_approximate => fail("LIMIT cannot be used without the special ~ option"),
+            _ => Ok(options),
+        }
+    }
+
+    /// Returns the number of entries removed.
+    fn trim(&self, stream: &mut Editor<'_>) -> usize {
+        let entries = stream.section(ENTRIES);
+        let mut count = match self.threshold {
+            None => return 0,
+            Some(Threshold::MaxLen(len)) => entries.len().saturating_sub(len),
+            Some(Threshold::MinId(id)) => entries.search(&entry_key(id)).0,
+        };
+        if self.is_approximate {
+            if self.limit != Some(0) {
+                count = count.min(self.limit.unwrap_or(DEFAULT_LIMIT));
+            }
+            if count < entries.len() {
+                let entry_bytes = entries.get(0).unwrap_or_default().value.len().max(1);
+                count -= count % (BATCH_BYTES / entry_bytes).clamp(1, BATCH_ENTRIES);
+            }
+        }
+        if count > 0 {
+            let header = Header::load(stream.view());
+            stream.remove(ENTRIES, 0..count);
+            header.save(stream);
+            stream.notify(Classes::STREAM, "xtrim");
+        }
+        count
+    }
+}
+
+/// `XADD key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value [field value ...]`
+pub(super) fn xadd(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
+    let (options, now) = (Options::parse(&args[2..], true)?, tx.now());
+    if options.fields.is_empty() || options.fields.len() % 2 == 1 {
+        return Err(wrong_arity("xadd"));
+    }
+    if options.id == NewId::Exact(Id::ZERO) {
+        return Err("ERR The ID specified in XADD must be greater than 0-0".into());
+    }
+    tx.update(Stream, |stream| {
+        let header = Header::load(stream.view());
+        let id = options.id.resolve(header.last_id, now)?;
+        if stream.view().is_empty() {
+            if options.must_exist {
+                out.null();
+                return Ok(());
+            }
+            header.save(stream);
+        }
+        append(stream, id, options.fields);
+        stream.notify(Classes::STREAM, "xadd");
+        options.trim(stream);
+        id.write(out);
+        Ok(())
+    })
+}
+
+/// `XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count]`
+pub(super) fn xtrim(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
+    let options = Options::parse(&args[2..], false)?;
+    out.int(tx.update(Stream, |stream| Ok(options.trim(stream)))?);
+    Ok(())
+}

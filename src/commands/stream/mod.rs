@@ -1,0 +1,166 @@
+//! Streams and consumer groups. [`layout`] describes the stored format.
+
+mod add;
+mod entries;
+pub(crate) mod groups;
+mod info;
+mod pending;
+mod progress;
+mod read;
+
+pub(crate) use self::read::{ReadArgs, last_entry_id};
+use super::table::Command;
+use super::{Context, ErrorText, Parsed, answer, container, introspect};
+use crate::protocol::resp::Args;
+
+pub(super) const COMMANDS: &[Command] =
+    &[
+        Command::generic("xadd", -5, add::xadd)
+            .flags("write denyoom fast", "@write @stream @fast")
+            .keys(1, 1, 1, "RW update")
+            .tips("nondeterministic_output")
+            .about("stream", "5.0.0", "O(log N)", "Append an entry to a stream"),
+        Command::generic("xtrim", -4, add::xtrim)
+            .flags("write", "@write @stream @slow")
+            .keys(1, 1, 1, "RW delete")
+            .tips("nondeterministic_output")
+            .about("stream", "5.0.0", "O(log N + M) for M entries", "Remove the oldest entries"),
+        Command::generic("xdel", -3, entries::xdel)
+            .flags("write fast", "@write @stream @fast")
+            .keys(1, 1, 1, "RW delete")
+            .about("stream", "5.0.0", "O(M log N) for M entries", "Remove entries by ID"),
+        Command::generic("xlen", 2, entries::xlen)
+            .flags("readonly fast", "@read @stream @fast")
+            .keys(1, 1, 1, "RO")
+            .about("stream", "5.0.0", "O(1)", "Count the entries of a stream"),
+        Command::generic("xrange", -4, entries::xrange)
+            .flags("readonly", "@read @stream @slow")
+            .keys(1, 1, 1, "RO access")
+            .about("stream", "5.0.0", "O(log N + M) for M entries", "Get a range of entries, oldest first"),
+        Command::generic("xrevrange", -4, entries::xrange)
+            .flags("readonly", "@read @stream @slow")
+            .keys(1, 1, 1, "RO access")
+            .about("stream", "5.0.0", "O(log N + M) for M entries", "Get a range of entries, newest first"),
+        Command::generic("xsetid", -3, entries::xsetid)
+            .flags("write denyoom fast", "@write @stream @fast")
+            .keys(1, 1, 1, "RW update")
+            .about("stream", "5.0.0", "O(log N)", "Set the last ID and the counters of a stream"),
+        Command::generic("xread", -4, read::xread)
+            .flags("readonly blocking movablekeys", "@read @stream @slow @blocking")
+            .find_keys(read::find_keys)
+            .about("stream", "5.0.0", "O(log N + M) for M entries", "Get or wait for entries after an ID"),
+        Command::generic("xreadgroup", -7, read::xread)
+            .flags("write blocking movablekeys", "@write @stream @slow @blocking")
+            .find_keys(read::find_keys)
+            .about("stream", "5.0.0", "O(M log N) for M entries", "Get or wait for entries as a member of a group"),
+        Command::generic("xack", -4, pending::xack)
+            .flags("write fast", "@write @stream @fast")
+            .keys(1, 1, 1, "RW update")
+            .about("stream", "5.0.0", "O(M log N) for M entries", "Acknowledge pending entries"),
+        Command::generic("xpending", -3, pending::xpending)
+            .flags("readonly", "@read @stream @slow")
+            .keys(1, 1, 1, "RO access")
+            .tips("nondeterministic_output")
+            .about("stream", "5.0.0", "O(M log N) for M entries", "List the pending entries of a group"),
+        Command::generic("xclaim", -6, pending::xclaim)
+            .flags("write fast", "@write @stream @fast")
+            .keys(1, 1, 1, "RW update")
+            .tips("nondeterministic_output")
+            .about("stream", "5.0.0", "O(M log N) for M entries", "Move pending entries to a consumer"),
+        Command::generic("xautoclaim", -6, pending::xautoclaim)
+            .flags("write fast", "@write @stream @fast")
+            .keys(1, 1, 1, "RW delete")
+            .tips("nondeterministic_output")
+            .about("stream", "6.2.0", "O(M log N) for M entries", "Find idle pending entries and claim them"),
+        Command::new("xgroup", -2, container)
+            .flags("", "@slow")
+            .about("stream", "5.0.0", "Depends on subcommand.", "Manage consumer groups")
+            .subcommands(XGROUP),
+        Command::new("xinfo", -2, container)
+            .flags("", "@slow")
+            .about("stream", "5.0.0", "Depends on subcommand.", "Inspect a stream")
+            .subcommands(XINFO),
+    ];
+
+const XGROUP: &[Command] = &[
+    Command::generic("xgroup|create", -5, groups::create)
+        .flags("write denyoom", "@write @stream @slow")
+        .keys(2, 2, 1, "RW insert")
+        .about("stream", "5.0.0", "O(log N)", "Create a consumer group"),
+    Command::generic("xgroup|setid", -5, groups::set_id)
+        .flags("write", "@write @stream @slow")
+        .keys(2, 2, 1, "RW update")
+        .about("stream", "5.0.0", "O(log N)", "Set the position of a group"),
+    Command::generic("xgroup|destroy", 4, groups::destroy)
+        .flags("write", "@write @stream @slow")
+        .keys(2, 2, 1, "RW delete")
+        .about("stream", "5.0.0", "O(log N + M) for M entries", "Remove a group and its pending entries"),
+    Command::generic("xgroup|createconsumer", 5, groups::create_consumer)
+        .flags("write denyoom", "@write @stream @slow")
+        .keys(2, 2, 1, "RW insert")
+        .about("stream", "6.2.0", "O(log N)", "Add a consumer to a group"),
+    Command::generic("xgroup|delconsumer", 5, groups::delete_consumer)
+        .flags("write", "@write @stream @slow")
+        .keys(2, 2, 1, "RW delete")
+        .about("stream", "5.0.0", "O(M log N) for M entries", "Remove a consumer and its pending entries"),
+    Command::new("xgroup|help", 2, xgroup_help).flags("loading stale", "@stream @slow").about(
+        "stream",
+        "5.0.0",
+        "O(1)",
+        "List the subcommands",
+    ),
+];
+
+const XINFO: &[Command] = &[
+    Command::generic("xinfo|stream", -3, info::stream)
+        .flags("readonly", "@read @stream @slow")
+        .keys(2, 2, 1, "RO access")
+        .about("stream", "5.0.0", "O(log N)", "Describe a stream"),
+    Command::generic("xinfo|groups", 3, info::groups)
+        .flags("readonly", "@read @stream @slow")
+        .keys(2, 2, 1, "RO access")
+        .about("stream", "5.0.0", "O(log N) per group", "Describe the groups of a stream"),
+    Command::generic("xinfo|consumers", 4, info::consumers)
+        .flags("readonly", "@read @stream @slow")
+        .keys(2, 2, 1, "RO access")
+        .tips("nondeterministic_output")
+        .about("stream", "5.0.0", "O(log N) per consumer", "Describe the consumers of a group"),
+    Command::new("xinfo|help", 2, xinfo_help).flags("loading stale", "@stream @slow").about(
+        "stream",
+        "5.0.0",
+        "O(1)",
+        "List the subcommands",
+    ),
+];
+
+fn xgroup_help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
+    answer(introspect::help(
+        "XGROUP",
+        &[
+            "CREATE <key> <group> <id|$> [MKSTREAM] [ENTRIESREAD <count>]",
+            "    Create a group that reads after <id>. MKSTREAM creates a missing stream.",
+            "CREATECONSUMER <key> <group> <consumer>",
+            "    Add a consumer to a group.",
+            "DELCONSUMER <key> <group> <consumer>",
+            "    Remove a consumer and its pending entries.",
+            "DESTROY <key> <group>",
+            "    Remove a group and its pending entries.",
+            "SETID <key> <group> <id|$> [ENTRIESREAD <count>]",
+            "    Make a group read after <id>.",
+        ],
+    ))
+}
+
+fn xinfo_help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
+    answer(introspect::help(
+        "XINFO",
+        &[
+            "CONSUMERS <key> <group>",
+            "    Describe the consumers of a group.",
+            "GROUPS <key>",
+            "    Describe the groups of a stream.",
+            "STREAM <key> [FULL [COUNT <count>]]",
+            "    Describe a stream. FULL includes entries, groups and consumers.",
+        ],
+    ))
+}

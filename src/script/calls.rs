@@ -1,0 +1,108 @@
+//! Parses and authorizes the commands that a script calls, and answers those that need no data.
+
+use bytes::Bytes;
+
+use crate::base::database;
+use crate::base::op::Op;
+use crate::base::reply::TOO_LONG;
+use crate::commands::database::{scope_command, selected};
+use crate::commands::eval::Call;
+use crate::commands::request::Request;
+use crate::commands::session::SessionCommand;
+use crate::commands::session::subscriptions::PubSubCommand;
+use crate::commands::{Command, Context, Parsed, access, parse};
+use crate::protocol::resp::Args;
+use crate::protocol::resp::value::Value;
+
+const READ_ONLY: &str = "ERR Write commands are not allowed from read-only scripts.";
+const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
+
+/// What the host must do for a call.
+pub(crate) enum Called {
+    /// Execute a request, whose keys are in stored form.
+    Request(Request),
+    /// Send a message of this size after the commit, and reply 0.
+    Publish(PubSubCommand, usize),
+    /// Reply with [`time_reply`].
+    Time,
+    Reply(Value),
+}
+
+/// The connection state of one run.
+pub(crate) struct Calls<'a> {
+    call: &'a Call<'a>,
+    context: Context,
+    may_write: bool,
+    database: u8,
+}
+
+impl<'a> Calls<'a> {
+    pub(crate) fn new(op: &Op, call: &'a Call<'a>, context: Context) -> Self {
+        Self { call, context, may_write: op.act.writes(), database: database::split(&op.key).0 }
+    }
+
+    pub(crate) fn permits(&self, args: &mut Args) -> bool {
+        self.call.user.as_ref().is_none_or(|user| {
+            parse(args, &self.context).is_ok_and(|(command, parsed)| access::command(user, command, &parsed).is_ok())
+        })
+    }
+
+    #[inline]
+    pub(crate) fn interpret(&mut self, args: &mut Args) -> Called {
+        match self.parse(args) {
+            Err(text) => Called::Reply(Value::error(text)),
+            Ok((_, Parsed::Request(request))) => Called::Request(request),
+            Ok((_, Parsed::PubSub(PubSubCommand::Publish { kind, channel, payload }))) => {
+                let bytes = channel.len() + payload.len() + size_of::<PubSubCommand>();
+                Called::Publish(PubSubCommand::Publish { kind, channel, payload }, bytes)
+            }
+            Ok((command, Parsed::Session(action))) => self.session(command, action),
+            Ok((_, Parsed::PubSub(_) | Parsed::Transaction(_))) => Called::Reply(Value::error(NOT_ALLOWED)),
+        }
+    }
+
+    /// Parses and authorizes a command, or returns its error reply.
+    fn parse(&self, args: &mut Args) -> Result<(&'static Command, Parsed), Bytes> {
+        let count = args.len();
+        if args.iter().any(|arg| arg.len() > self.context.value_bytes_max) {
+            return Err(TOO_LONG.into());
+        }
+        let (command, mut parsed) = parse(args, &self.context).map_err(|error| match error.command {
+            None => "ERR Unknown Redis command called from script".into(),
+            Some(command) if !command.takes(count) => {
+                "ERR Wrong number of args calling Redis command from script".into()
+            }
+            Some(command) if command.writes() && !self.may_write => READ_ONLY.into(),
+            Some(_) => error.text,
+        })?;
+        if let Some(user) = &self.call.user {
+            access::command(user, command, &parsed)
+                .map_err(|denied| access::text(denied, command.name).into_owned())?;
+        }
+        if !self.may_write && (command.writes() || matches!(parsed, Parsed::PubSub(PubSubCommand::Publish { .. }))) {
+            return Err(READ_ONLY.into());
+        }
+        if let Parsed::Request(_) = parsed {
+            scope_command(command, &mut parsed, self.database).map_err(|error| error.text)?;
+        }
+        Ok((command, parsed))
+    }
+
+    fn session(&mut self, command: &Command, action: SessionCommand) -> Called {
+        if let Some(database) = selected(command, &action) {
+            self.database = database;
+            return Called::Reply(Value::OK);
+        }
+        Called::Reply(match action {
+            SessionCommand::Answer(value) if !command.has_flag("noscript") => value,
+            SessionCommand::Ping(text) => text.map_or(Value::simple("PONG"), Value::Bulk),
+            SessionCommand::Time => return Called::Time,
+            _ => Value::error(NOT_ALLOWED),
+        })
+    }
+}
+
+/// The reply to `TIME`.
+pub(crate) fn time_reply(unix_us: u64) -> Value {
+    Value::Array([unix_us / 1_000_000, unix_us % 1_000_000].map(|part| Value::Bulk(part.to_string().into())).into())
+}

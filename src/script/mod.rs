@@ -1,0 +1,44 @@
+//! Runs Lua scripts in a sandbox, against a [`Host`] that executes their commands. See `docs/adr/0029-scripts.md`.
+
+pub(crate) mod calls;
+mod compile;
+mod escapes;
+mod json;
+mod msgpack;
+mod pack;
+mod pattern;
+mod redis;
+mod reply;
+mod run;
+mod state;
+mod strings;
+pub(crate) mod timer;
+mod values;
+
+pub(crate) use run::{Failure, Host, MEMORY_LIMIT, execute};
+
+/// A Rust function that Lua can call.
+type Function = fn(&mut state::Stack<'_>) -> Returned;
+/// The number of results on top of the stack.
+type Returned = Result<state::Index, Error>;
+/// Functions and their names.
+type Library = &'static [(&'static str, Function)];
+
+/// The maximum nesting of replies, JSON and MessagePack.
+const DEPTH_MAX: usize = 1000;
+
+/// An error to raise in Lua.
+enum Error {
+    /// A message, which gets the script's position as a prefix.
+    Message(String),
+    /// The value on top of the stack.
+    Pushed,
+    /// The script must end, for the reason in `Run::stop`.
+    Stopped,
+}
+
+impl<T: Into<String>> From<T> for Error {
+    fn from(text: T) -> Self {
+        Self::Message(text.into())
+    }
+}
