@@ -1,14 +1,14 @@
 //! Nodes under resource pressure: blocked logs, few file descriptors, many clients and oversized replies.
 
 use std::cell::RefCell;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use crate::running::{
-    Node, connect, inject_fault, parse_metrics, refused_logging_to, refused_with_files, send_inline, until,
+    Client, Node, inject_fault, parse_metrics, refused_logging_to, refused_with_files, resp, send_inline, until,
 };
 
 /// The time a supervisor allows for shutdown.
@@ -98,16 +98,11 @@ fn too_few_open_files_are_refused_in_one_line() {
 #[test]
 fn client_limit_does_not_block_peers() {
     let first = Node::start(&["0", "--max-connections", "1"]);
-    let mut client = BufReader::new(connect(&first.main));
-    client.get_mut().write_all(b"PING\r\n").expect("the node reads");
-    let mut pong = String::new();
-    client.read_line(&mut pong).expect("the node answers");
-    assert_eq!(pong, "+PONG\r\n");
+    let mut client = Client::of(&first.main);
+    assert_eq!(client.ask("PING"), "+PONG");
     assert_eq!(send_inline(&first.main, "PING\r\n", 1), "-ERR max number of clients reached\r\n");
     // An idle connection is eventually treated as a client and gets the same error.
-    let mut silent = String::new();
-    connect(&first.main).read_to_string(&mut silent).expect("the node answers");
-    assert_eq!(silent, "-ERR max number of clients reached\r\n");
+    assert_eq!(Client::of(&first.main).raw.rest(), "-ERR max number of clients reached\r\n");
     let second = Node::start(&["0", &first.main]);
     until("both hold their share", || {
         let status = second.json("/v1/status");
@@ -121,13 +116,13 @@ fn the_replies_to_one_batch_are_bounded_and_the_rest_of_it_is_refused() {
     const REPLIES_BYTES_MAX: usize = 256 * 1024 * 1024;
     const KEY_BYTES: usize = 60_000;
     let node = Node::start(&["0"]);
-    let mut stream = connect(&node.main);
+    let mut stream = Client::of(&node.main).raw;
     let mut answered = |commands: &[u8], end: &[u8]| {
-        stream.write_all(commands).unwrap();
+        stream.write(commands);
         let (mut bytes, mut chunk) = (0, vec![0; 1 << 20]);
         let mut tail = Vec::new();
         while !tail.ends_with(end) {
-            let read = stream.read(&mut chunk).unwrap();
+            let read = stream.0.read(&mut chunk).unwrap();
             assert!(read > 0, "the node hung up");
             bytes += read;
             tail.extend_from_slice(&chunk[..read]);
@@ -135,10 +130,7 @@ fn the_replies_to_one_batch_are_bounded_and_the_rest_of_it_is_refused() {
         }
         (bytes, String::from_utf8_lossy(&tail).into_owned())
     };
-    let mut sets: Vec<u8> = Vec::new();
-    for n in 0..500 {
-        write!(sets, "*3\r\n$3\r\nSET\r\n${KEY_BYTES}\r\n{n:0KEY_BYTES$}\r\n$1\r\nv\r\n").unwrap();
-    }
+    let mut sets: Vec<u8> = (0..500).flat_map(|n| resp::encode(&["SET", &format!("{n:0KEY_BYTES$}"), "v"])).collect();
     sets.extend_from_slice(b"ECHO done\r\n");
     answered(&sets, b"done\r\n");
     // Small replies let the batch size grow, so that the next commands form one batch.
@@ -170,15 +162,11 @@ fn request_waiting_for_a_dead_coordinators_lease_gets_a_definite_reply() {
         (members.filter(|member| member["state"] == "alive").count() == 2).then_some(())
     });
     let ask = |key: &String| {
-        let mut client = BufReader::new(connect(at(0)));
-        write!(client.get_mut(), "SET {key} new GET\r\n").expect("the node reads");
+        let mut client = Client::of(at(0));
+        client.send(&[&format!("SET {key} new GET")]);
         client
     };
     for mut client in keys.iter().map(ask).collect::<Vec<_>>() {
-        let (mut length, mut value) = (String::new(), String::new());
-        client.read_line(&mut length).expect("the node answers");
-        assert_eq!(length, "$3\r\n");
-        client.read_line(&mut value).expect("the node answers");
-        assert_eq!(value, "old\r\n");
+        assert_eq!(client.reply(), "old");
     }
 }

@@ -1,7 +1,6 @@
 //! Blobs through HTTP, the Rust client, the CLI and backups.
 
 use std::fs;
-use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 
 use futures_util::TryStreamExt;
@@ -13,7 +12,8 @@ use tempfile::tempdir;
 use trellis::client::{Client, ErrorKind, Options};
 
 use crate::running::cli::{cli, cli_with, expect, stdout_of};
-use crate::running::{Node, connect, until};
+use crate::running::http::{self, Message};
+use crate::running::{Node, until};
 
 fn start(options: &[&str]) -> Node {
     let node = Node::start(&[&["0"], options, &["--threads", "1"]].concat());
@@ -29,28 +29,9 @@ fn content(size: usize) -> (Vec<u8>, String) {
     (bytes, hash)
 }
 
-/// Checks the status of a request, and returns the head and body of the response.
-#[track_caller]
-fn http(node: &Node, request: &str, headers: &str, body: &[u8], status: u16) -> (String, Vec<u8>) {
-    let mut stream = connect(&node.admin);
-    let length = if body.is_empty() { String::new() } else { format!("Content-Length: {}\r\n", body.len()) };
-    let head = format!("{request} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n{length}{headers}\r\n");
-    stream.write_all(&[head.as_bytes(), body].concat()).unwrap();
-    let mut head = Vec::new();
-    stream.read_to_end(&mut head).unwrap();
-    let body = head.split_off(head.windows(4).position(|bytes| bytes == b"\r\n\r\n").unwrap() + 4);
-    let head = String::from_utf8(head).unwrap();
-    assert!(
-        head.starts_with(&format!("HTTP/1.1 {status}")),
-        "{request}: {head}{:.200}",
-        String::from_utf8_lossy(&body)
-    );
-    (head, body)
-}
-
 #[track_caller]
 fn send(node: &Node, request: &str, body: &[u8], status: u16) -> Json {
-    serde_json::from_slice(&http(node, request, "", body, status).1).unwrap()
+    serde_json::from_slice(&http::expect(node, request, "", body, status).body).unwrap()
 }
 
 #[test]
@@ -61,16 +42,17 @@ fn http_stores_serves_and_deletes() {
         let (blob, get) = (json!({ "hash": hash, "size": size }), format!("GET /v1/blobs/{hash}"));
         assert_eq!(send(&node, "POST /v1/blobs", &bytes, 200), blob);
         assert_eq!(node.json("/v1/blobs")["blobs"], json!([blob]));
-        assert!(http(&node, &get, "", b"", 200).1 == bytes);
-        let (head, body) = http(&node, &format!("HEAD /v1/blobs/{hash}"), "", b"", 200);
-        assert!(body.is_empty() && head.contains(&format!("length: {size}\r")) && head.contains("nosniff"), "{head}");
-        http(&node, &get, &format!("If-None-Match: \"{hash}\"\r\n"), b"", 304);
-        http(&node, &get, &format!("Range: bytes={size}-\r\n"), b"", 416);
-        http(&node, &format!("DELETE /v1/blobs/{hash}"), "", b"", 204);
-        http(&node, &get, "", b"", 404);
+        assert!(http::expect(&node, &get, "", b"", 200).body == bytes);
+        let Message { headers, body, .. } = http::expect(&node, &format!("HEAD /v1/blobs/{hash}"), "", b"", 200);
+        assert!(body.is_empty() && headers["content-length"] == size.to_string(), "{headers:?}");
+        assert_eq!(headers["x-content-type-options"], "nosniff");
+        http::expect(&node, &get, &format!("If-None-Match: \"{hash}\"\r\n"), b"", 304);
+        http::expect(&node, &get, &format!("Range: bytes={size}-\r\n"), b"", 416);
+        http::expect(&node, &format!("DELETE /v1/blobs/{hash}"), "", b"", 204);
+        http::expect(&node, &get, "", b"", 404);
     }
-    http(&node, "GET /v1/blobs/abc", "", b"", 400);
-    http(&node, "POST /v1/blobs", "Content-Length: 1000000000000000\r\n", b"", 413);
+    http::expect(&node, "GET /v1/blobs/abc", "", b"", 400);
+    http::expect(&node, "POST /v1/blobs", "Content-Length: 1000000000000000\r\n", b"", 413);
 }
 
 #[test]
@@ -79,11 +61,11 @@ fn http_serves_ranges() {
     send(&node, "POST /v1/blobs", &bytes, 200);
     let get = format!("GET /v1/blobs/{hash}");
     for (text, range) in [("0-0", 0..1), ("10-", 10..1000), ("-5", 995..1000), ("990-2000", 990..1000)] {
-        let (head, body) = http(&node, &get, &format!("Range: bytes={text}\r\n"), b"", 206);
-        assert!(head.contains(&format!("bytes {}-{}/1000", range.start, range.end - 1)), "{head}");
+        let Message { headers, body, .. } = http::expect(&node, &get, &format!("Range: bytes={text}\r\n"), b"", 206);
+        assert_eq!(headers["content-range"], format!("bytes {}-{}/1000", range.start, range.end - 1));
         assert_eq!(body, bytes[range]);
     }
-    assert_eq!(http(&node, &get, "Range: bytes=1-2\r\nIf-Range: \"other\"\r\n", b"", 200).1, bytes);
+    assert_eq!(http::expect(&node, &get, "Range: bytes=1-2\r\nIf-Range: \"other\"\r\n", b"", 200).body, bytes);
 }
 
 #[test]
@@ -149,7 +131,7 @@ async fn restricted_users_neither_list_nor_delete() {
         ("shop", "GET /v1/%62lobs", 403),
         ("reader", "POST /v1/uploads", 403),
     ] {
-        http(&node, request, &format!("Authorization: Bearer {user}:pw\r\n"), b"", status);
+        http::expect(&node, request, &format!("Authorization: Bearer {user}:pw\r\n"), b"", status);
     }
 }
 
@@ -181,7 +163,7 @@ fn a_flipped_byte_is_repaired_and_never_served() {
     };
     let path = format!("/v1/blobs/{hash}");
     flip(1);
-    assert!(http(&b, &format!("GET {path}"), "", b"", 200).1 == bytes);
+    assert!(http::expect(&b, &format!("GET {path}"), "", b"", 200).body == bytes);
     // `flip` waits for the repair. After that, no intact copy is left.
     flip(1);
     flip(0);

@@ -1,7 +1,6 @@
 //! Blocking commands, on one node and across a cluster.
 
-use crate::running::{Node, until};
-use crate::transactions::Client;
+use crate::running::{Client, Node, until};
 
 fn connect(node: &Node) -> Client {
     Client::at(&node.main, "one")

@@ -1,14 +1,12 @@
 //! Causal keyspaces through each protocol and client, and the versions that `ring KEY` shows.
 
-use std::io::{Read, Write};
-
 use serde_json::Value as Json;
 use tempfile::tempdir;
 use trellis::client::Client;
 use trellis::client::keyspace::{Mode, NewKeyspace};
 
 use crate::running::cli::{cli, stdout_of};
-use crate::running::{Node, connect, send_inline, until};
+use crate::running::{Node, command, http, send_inline, until};
 
 const CREATE: &str = "keyspace create carts --prefix c: --mode causal";
 
@@ -20,13 +18,8 @@ fn run(node: &Node, line: &str) -> String {
 /// Returns the status, context and body.
 fn http(node: &Node, method: &str, key: &str, context: &str, body: &str) -> (u16, String, String) {
     let header = if context.is_empty() { String::new() } else { format!("Trellis-Context: {context}\r\n") };
-    let head = format!("{method} /v1/kv/{key} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n{header}");
-    let (mut stream, mut response) = (connect(&node.admin), String::new());
-    stream.write_all(format!("{head}Content-Length: {}\r\n\r\n{body}", body.len()).as_bytes()).unwrap();
-    stream.read_to_string(&mut response).unwrap();
-    let (head, body) = response.split_once("\r\n\r\n").unwrap();
-    let context = head.lines().find_map(|line| line.strip_prefix("trellis-context: "));
-    (head[9..12].parse().unwrap(), context.unwrap_or_default().into(), body.into())
+    let response = http::send(node, &format!("{method} /v1/kv/{key}"), &header, body);
+    (response.status(), response.headers.get("trellis-context").cloned().unwrap_or_default(), response.text().into())
 }
 
 fn siblings(node: &Node, key: &str) -> Vec<String> {
@@ -115,9 +108,9 @@ fn ring_shows_the_copy_of_each_replica() {
 fn commands_that_keep_the_value_drop_no_sibling() {
     let node = Node::start(&["0", "--threads", "1", "--memcached-port", "0"]);
     run(&node, CREATE);
-    let send = |command: &str| send_inline(&node.main, &format!("{command}\r\n"), 1);
+    let send = |line: &str| command(&node, line);
     http(&node, "PUT", "c:1", "", "a");
-    assert_eq!(send("EXPIRE c:1 1000"), ":1\r\n");
+    assert_eq!(send("EXPIRE c:1 1000"), ":1");
     http(&node, "PUT", "c:1", "", "b");
     for command in ["EXPIRE c:1 1000", "GETEX c:1 EX 1000", "RENAME c:1 c:{c:1}", "RENAME c:1 c:2"] {
         assert!(send(command).contains("SIBLINGS"), "{command}");

@@ -7,8 +7,7 @@ use trellis::base::op::{Op, OpKind};
 use trellis::base::reply::{ReplyRef, ReplySink};
 use trellis::storage::{Store, StoreConfig};
 
-use crate::running::{Node, until};
-use crate::transactions::Client;
+use crate::running::{Client, Node, until};
 
 #[test]
 fn generic_commands_work_through_every_node() {

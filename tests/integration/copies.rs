@@ -1,7 +1,6 @@
 //! Changing the replication factor by rolling restart under quorum writes, and `--replication-factor all`.
 
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -9,7 +8,7 @@ use std::thread::JoinHandle;
 
 use trellis::base::slot::Partition;
 
-use crate::running::{DEADLINE, Node, send_inline, until};
+use crate::running::{Client, Connection, Node, send_inline, until};
 
 /// Number of keys that the writer cycles through.
 const KEYS: usize = 500;
@@ -29,18 +28,9 @@ struct Written {
     attempted: usize,
 }
 
-fn open(target: &str) -> Option<BufReader<TcpStream>> {
-    let stream = TcpStream::connect(target).ok()?;
-    stream.set_read_timeout(Some(DEADLINE)).ok()?;
-    let mut client = BufReader::new(stream);
-    (ask(&mut client, "TRELLIS CONSISTENCY quorum")? == "+OK").then_some(client)
-}
-
-fn ask(client: &mut BufReader<TcpStream>, command: &str) -> Option<String> {
-    client.get_mut().write_all(format!("{command}\r\n").as_bytes()).ok()?;
-    let mut line = String::new();
-    client.read_line(&mut line).ok()?;
-    line.strip_suffix("\r\n").map(str::to_owned)
+fn open(target: &str) -> Option<Client> {
+    let mut client = Client { raw: Connection::over(TcpStream::connect(target).ok()?) };
+    (client.try_ask("TRELLIS CONSISTENCY quorum")? == "+OK").then_some(client)
 }
 
 impl Writer {
@@ -62,7 +52,7 @@ impl Writer {
                 let Some(connection) = &mut client else { continue };
                 let of = written.entry(n % KEYS).or_default();
                 of.attempted = n;
-                match ask(connection, &format!("SET key:{} {n}", n % KEYS)) {
+                match connection.try_ask(&format!("SET key:{} {n}", n % KEYS)) {
                     Some(answer) if answer == "+OK" => of.acknowledged = n,
                     Some(_) => {}
                     None => client = None,
@@ -136,13 +126,10 @@ fn assert_placed(nodes: &BTreeMap<&'static str, Node>, keys: &[String], copies: 
 
 /// Reads at quorum through a node and expects nothing to be lost.
 fn assert_no_lost_writes(node: &Node, written: &BTreeMap<usize, Written>) {
-    let mut client = open(&node.main).expect("the node accepts connections");
+    let mut client = Client::at(&node.main, "quorum");
     for (key, Written { acknowledged, attempted }) in written {
-        let length = ask(&mut client, &format!("GET key:{key}")).expect("an answer");
-        assert!(length.starts_with('$') && length != "$-1", "key:{key} of {acknowledged}: {length}");
-        let mut value = String::new();
-        client.read_line(&mut value).expect("the value");
-        let value: usize = value.trim_end().parse().expect("a number");
+        let reply = client.ask(&format!("GET key:{key}"));
+        let value: usize = reply.parse().unwrap_or_else(|_| panic!("key:{key} of {acknowledged}: {reply}"));
         assert!((*acknowledged..=*attempted).contains(&value), "key:{key}: {value}, not {acknowledged} to {attempted}");
     }
 }

@@ -1,8 +1,7 @@
 //! Collection commands whose keys are in different partitions.
 
 use crate::blocking::cluster;
-use crate::running::Node;
-use crate::transactions::Client;
+use crate::running::{Client, Node};
 
 /// `@` stands for a key prefix.
 const COMMANDS: &str = "SADD @a 1 2 3;SADD @b 2 3 4;ZADD @z 5 2 6 9;SET @text x;SINTER @a @b;SINTERCARD 2 @a @large;\

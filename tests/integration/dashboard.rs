@@ -3,7 +3,7 @@
 use serde_json::{Value as Json, json};
 
 use crate::running::cli::{cli, cli_with, stdout_of};
-use crate::running::{Node, send_inline};
+use crate::running::{Node, http};
 
 /// Reads all pages of a key, and returns their rows.
 fn rows(node: &Node, query: &str) -> Vec<Json> {
@@ -54,10 +54,10 @@ fn the_files_are_public_and_the_data_needs_rights() {
     let entry = cli_with("user", &[b"shop", b"--right", b"read", b"--keys", b"shop:"], b"secret\n");
     std::fs::write(&users, stdout_of(&entry)).expect("a file");
     let mut node = Node::start(&["0", "--users-file", &users]);
-    let head = send_inline(&node.admin, "GET / HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n", 12);
+    let page = http::send(&node, "GET /", "", "");
     assert!(
-        head.starts_with("HTTP/1.1 200") && head.contains("content-security-policy: default-src 'none';"),
-        "{head}"
+        page.status() == 200 && page.headers["content-security-policy"].starts_with("default-src 'none';"),
+        "{page}"
     );
     assert_eq!(["/dashboard/main.js", "/v1/inspect?key=shop:a"].map(|path| node.http("GET", path).0), [200, 401]);
     assert_eq!(node.http("HEAD", "/health/live"), (200, String::new()));

@@ -1,8 +1,7 @@
 //! Numbered databases: isolation, flushes, events and files.
 
 use crate::running::cli::{cli, cli_with};
-use crate::running::{Node, send_inline, until};
-use crate::transactions::Client;
+use crate::running::{Client, Node, send_inline, until};
 
 /// Pipelines commands and compares their replies. Both are separated by `|`.
 #[track_caller]

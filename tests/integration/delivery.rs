@@ -1,8 +1,7 @@
 //! Delivery to HTTP and HTTPS servers, channels and commands. Every route points at a server that its test owns.
 
-use std::collections::BTreeMap;
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 
@@ -13,7 +12,8 @@ use serde_json::{Value as Json, json};
 use tempfile::TempDir;
 use trellis::protocol::base64;
 
-use crate::running::{DEADLINE, Node, connect, parse_metrics, refused, until};
+use crate::running::http::{Message, create, send_json};
+use crate::running::{Client, DEADLINE, Node, connect, parse_metrics, refused, until};
 
 /// A server whose connections the test accepts and answers step by step.
 struct Server {
@@ -50,46 +50,22 @@ impl Server {
     }
 }
 
-struct Message {
-    line: String,
-    headers: BTreeMap<String, String>,
-    body: String,
-}
-
 fn read(stream: impl Read) -> Message {
-    let mut reader = BufReader::new(stream);
-    let mut lines = (&mut reader).lines().map(|line| line.expect("a line"));
-    let line = lines.next().expect("a message");
-    let headers: BTreeMap<String, String> =
-        lines.map_while(|line| line.split_once(": ").map(|(name, value)| (name.into(), value.into()))).collect();
-    let mut body = String::new();
-    reader.take(headers["content-length"].parse().expect("a length")).read_to_string(&mut body).expect("a body");
-    Message { line, headers, body }
+    Message::read(stream).expect("a request")
 }
 
 fn respond(mut stream: impl Write, status: &str) {
     stream.write_all(format!("HTTP/1.1 {status}\r\ncontent-length: 2\r\n\r\nok").as_bytes()).expect("the node reads");
 }
 
-fn put(node: &Node, path: &str, body: &Json) -> Message {
-    let (mut stream, body) = (connect(&node.admin), body.to_string());
-    let request = format!("PUT /v1/{path} HTTP/1.1\r\nHost: test\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-    stream.write_all(request.as_bytes()).expect("the node reads");
-    read(stream)
-}
-
-fn create(node: &Node, path: &str, body: &Json) {
-    let response = put(node, path, body);
-    assert!(response.line.contains("201"), "{path}: {}", response.body);
-}
-
 fn schedule(node: &Node, route: &str, id: &str) {
-    create(node, &format!("jobs/c/{id}"), &json!({"route": route, "trigger_ms": 1_700_000_000_000_u64, "meta": [1]}));
+    let job = json!({"route": route, "trigger_ms": 1_700_000_000_000_u64, "meta": [1]});
+    create(node, &format!("PUT /v1/jobs/c/{id}"), &job);
 }
 
 /// Creates a route and a due job, both named `id`.
 fn fire(node: &Node, id: &str, route: &Json) {
-    create(node, &format!("routes/{id}"), route);
+    create(node, &format!("PUT /v1/routes/{id}"), route);
     schedule(node, id, id);
 }
 
@@ -119,10 +95,11 @@ fn a_request_is_signed_labelled_and_counted() {
     let (server, proxy) = (Server::new(), Server::new());
     let node = Node::start_with_env(&[("http_proxy", &proxy.url())], &["0"]);
     let url = format!("http://me:p%40ss@127.0.0.1:{}/in?a=1", server.port);
-    create(&node, "routes/r", &json!({"type": "http", "url": url, "secret": "whsec_a2V5", "headers": {"X-A": "b"}}));
+    let route = json!({"type": "http", "url": url, "secret": "whsec_a2V5", "headers": {"X-A": "b"}});
+    create(&node, "PUT /v1/routes/r", &route);
     schedule(&node, "r", "%C3%A9%20x");
     let (stream, Message { line, headers, body }) = server.request();
-    assert_eq!([line, body], ["POST /in?a=1 HTTP/1.1", "[1]"]);
+    assert_eq!((&*line, &*body), ("POST /in?a=1 HTTP/1.1", &b"[1]"[..]));
     let signed = format!("{}.{}.[1]", headers["webhook-id"], headers["webhook-timestamp"]);
     let signature = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, b"key"), signed.as_bytes());
     assert_eq!(headers["webhook-signature"], format!("v1,{}", base64::encode(signature.as_ref())));
@@ -184,7 +161,8 @@ fn a_closed_connection_costs_an_attempt_only_if_it_was_new() {
 #[test]
 fn a_hanging_endpoint_delays_no_other_route() {
     let (server, node) = (Server::new(), Node::start(&["0"]));
-    create(&node, "routes/hangs", &json!({"type": "http", "url": server.url(), "timeout": "60s", "concurrency": 3}));
+    let route = json!({"type": "http", "url": server.url(), "timeout": "60s", "concurrency": 3});
+    create(&node, "PUT /v1/routes/hangs", &route);
     (0..20).for_each(|n| schedule(&node, "hangs", &n.to_string()));
     let _unanswered = [(); 3].map(|()| server.request());
     fire(&node, "other", &server.route());
@@ -218,7 +196,7 @@ fn https_verifies_the_server() {
         let mut stream =
             rustls::StreamOwned::new(rustls::ServerConnection::new(config.into()).unwrap(), server.accept());
         if is_valid {
-            assert_eq!(read(&mut stream).body, "[1]");
+            assert_eq!(read(&mut stream).text(), "[1]");
             respond(&mut stream, "200 OK");
             attempted(&node, id, "done");
         } else {
@@ -262,8 +240,9 @@ fn invalid_targets_are_refused() {
         ("channel", json!({"type": "publish", "channel": ""})),
         ("command", json!({"type": "exec", "command": "true"})),
     ] {
-        let Message { line, body, .. } = put(&node, "routes/r", &route);
-        assert!(line.contains("400") && body.contains(field) && !body.contains("hunter2"), "{route}: {body}");
+        let response = send_json(&node, "PUT /v1/routes/r", &route);
+        let (status, body) = (response.status(), response.text());
+        assert!(status == 400 && body.contains(field) && !body.contains("hunter2"), "{route}: {body}");
     }
     assert_eq!(node.http("GET", "/v1/routes/r").0, 404);
 }
@@ -275,14 +254,14 @@ fn the_allow_list_applies_to_new_and_stored_routes() {
     let data = dir.path().join("data");
     let args = ["0", "--config", &config, "--data-dir", data.to_str().unwrap()];
     let node = Node::start_with_env(&[("TRELLIS_WEBHOOK_ALLOW", "a.example, 127.0.0.1/32")], &args);
-    create(&node, "routes/stored", &server.route());
+    create(&node, "PUT /v1/routes/stored", &server.route());
     fire(&node, "named", &json!({"type": "http", "url": format!("http://localhost:{}", server.port)}));
     respond(server.request().0, "200 OK");
     attempted(&node, "named", "done");
     drop(node);
 
     let node = Node::start(&args);
-    assert!(put(&node, "routes/new", &server.route()).body.contains("--webhook-allow"));
+    assert!(send_json(&node, "PUT /v1/routes/new", &server.route()).text().contains("--webhook-allow"));
     schedule(&node, "stored", "refused");
     assert_dead(&node, "refused", "--webhook-allow");
     assert!(server.listener.accept().is_err());
@@ -309,12 +288,10 @@ fn invalid_settings_are_refused() {
 #[test]
 fn a_publish_route_reaches_subscribers() {
     let node = Node::start(&["0"]);
-    let mut stream = connect(&node.main);
-    stream.write_all(b"SUBSCRIBE news\r\n").unwrap();
-    let mut lines = BufReader::new(stream).lines().map(Result::unwrap);
-    assert_eq!(lines.nth(5).unwrap(), ":1");
+    let mut subscriber = Client::of(&node.main);
+    assert_eq!(subscriber.ask("SUBSCRIBE news"), "[subscribe news :1]");
     fire(&node, "p", &json!({"type": "publish", "channel": "news"}));
-    assert_eq!(lines.nth(6).unwrap(), "[1]");
+    assert_eq!(subscriber.reply(), "[message news [1]]");
     attempted(&node, "p", "done");
 }
 
@@ -362,11 +339,10 @@ fn a_stopping_node_finishes_deliveries_and_aborts_those_that_hang() {
     until("the command's start", || fs::read(&pid).unwrap().pop());
     fire(&node, "slow", &server.route());
     let (stream, _) = server.request();
-    let mut client = connect(&node.main);
-    client.write_all(b"PING\r\n").unwrap();
-    client.read_exact(&mut [0; b"+PONG\r\n".len()]).unwrap();
+    let mut client = Client::of(&node.main);
+    assert_eq!(client.ask("PING"), "+PONG");
     node.signal("TERM");
-    assert_eq!(client.read(&mut [0]).unwrap_or(0), 0, "clients are disconnected first");
+    assert_eq!(client.raw.rest_until_error(), b"", "clients are disconnected first");
     respond(stream, "200 OK");
     assert_eq!(node.wait().0, Some(0));
     wait_until_killed(&pid);

@@ -1,11 +1,10 @@
 //! Crash recovery from a data directory: acknowledged writes and deletes survive, and unusable directories are
 //! rejected.
 
-use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::running::{Node, connect, refused, send_inline, until};
+use crate::running::{Client, Node, refused, send_inline, until};
 
 const QUICK: [&str; 4] = ["--heartbeat-interval", "100", "--failure-timeout", "1000"];
 
@@ -113,22 +112,16 @@ struct Writer {
 impl Writer {
     /// Writes until the connection fails.
     fn write(&mut self, address: &str, acknowledged: &AtomicU64) {
-        let mut stream = BufReader::new(connect(address));
-        let mut ask = |command: String| {
-            let mut answer = String::new();
-            stream.get_mut().write_all(command.as_bytes()).ok()?;
-            stream.read_line(&mut answer).ok().filter(|bytes| *bytes > 0)?;
-            Some(answer)
-        };
-        if ask("TRELLIS CONSISTENCY quorum\r\n".into()).is_none() {
+        let mut client = Client::of(address);
+        if client.try_ask("TRELLIS CONSISTENCY quorum").is_none() {
             return;
         }
         for at in (0..self.keys.len()).cycle() {
             let (begun, done) = &mut self.keys[at];
             *begun += 1;
             let name = format!("w{}:{at}", self.number);
-            let command = if *begun % 5 == 0 { format!("DEL {name}\r\n") } else { format!("SET {name} {begun}\r\n") };
-            match ask(command) {
+            let command = if *begun % 5 == 0 { format!("DEL {name}") } else { format!("SET {name} {begun}") };
+            match client.try_ask(&command) {
                 Some(answer) if !answer.starts_with('-') => {
                     *done = *begun;
                     acknowledged.fetch_add(1, Ordering::Relaxed);

@@ -1,13 +1,12 @@
 //! Collections and string deltas in the log, in snapshots and in the cold store.
 
-use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::Command;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::running::{Node, connect, parse_metrics, send_inline, until};
+use crate::running::{Client, Node, parse_metrics, send_inline, until};
 
 const OFFLOADING: [&str; 4] = ["--eviction", "disk", "--max-memory", "1mb"];
 const KEYS_PER_TYPE: u32 = 3;
@@ -19,9 +18,9 @@ fn start(dir: &Path, more: &[&str]) -> Node {
 
 /// Sends inline commands, and returns the lines of the replies without array and string headers.
 fn call(node: &Node, commands: &str) -> String {
-    let mut stream = connect(&node.main);
-    stream.write_all(format!("{commands}\nPING\n").as_bytes()).expect("the node reads");
-    let lines = BufReader::new(stream).lines().map(|line| line.expect("a reply")).take_while(|line| line != "+PONG");
+    let mut client = Client::of(&node.main);
+    client.raw.write(format!("{commands}\nPING\n"));
+    let lines = std::iter::repeat_with(|| client.raw.line()).take_while(|line| line != "+PONG");
     let lines = lines.inspect(|line| assert!(!line.starts_with('-'), "{line}"));
     lines.filter(|line| !line.starts_with(['*', '$'])).collect::<Vec<_>>().join(" ")
 }

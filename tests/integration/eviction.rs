@@ -1,11 +1,10 @@
 //! Eviction and expiry in a replicated cache.
 
-use std::io::{BufRead, BufReader, Write};
 use std::ops::Range;
 
 use tempfile::TempDir;
 
-use crate::running::{Node, connect, until};
+use crate::running::{Client, Node, until};
 
 const KEYS: usize = 200;
 /// Values of 4 kB that replace the whole contents of a cache.
@@ -64,16 +63,13 @@ impl Cluster {
         self.nodes[n] = self.start(n, Some(&self.nodes[seed]));
     }
 
-    /// Runs a command for each number, which replaces `#`, and returns the last line of each reply. A batch with an
-    /// error is repeated.
+    /// Runs a command for each number, which replaces `#`, and returns the replies. A batch with an error is repeated.
     fn run(&self, n: usize, level: &str, command: &str, numbers: Range<usize>) -> Vec<String> {
         let commands: Vec<_> = numbers.map(|number| command.replace('#', &number.to_string())).collect();
         let send = |batch: &[String]| {
-            let mut stream = connect(&self.nodes[n].main);
-            stream.write_all(format!("TRELLIS CONSISTENCY {level}\r\n{}\r\n", batch.join("\r\n")).as_bytes()).ok()?;
-            let lines = BufReader::new(stream).lines().map(|line| line.expect("a reply")).skip(1);
-            let replies: Vec<_> =
-                lines.filter(|line| line == "$-1" || !line.starts_with('$')).take(batch.len()).collect();
+            let mut client = Client::of(&self.nodes[n].main);
+            client.send(&[&format!("TRELLIS CONSISTENCY {level}"), &batch.join("\r\n")]);
+            let replies: Vec<_> = (0..=batch.len()).map(|_| client.reply()).skip(1).collect();
             replies.iter().all(|reply| !reply.starts_with('-')).then_some(replies)
         };
         commands.chunks(50).flat_map(|batch| until(format!("{command:.20} succeeds"), || send(batch))).collect()

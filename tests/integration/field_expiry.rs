@@ -2,8 +2,7 @@
 
 use tempfile::TempDir;
 
-use crate::running::{Node, until};
-use crate::transactions::Client;
+use crate::running::{Client, Node, until};
 
 const QUICK: [&str; 6] = ["--threads", "1", "--heartbeat-interval", "100", "--failure-timeout", "1000"];
 

@@ -1,40 +1,32 @@
 //! Queues at level `one` while their coordinators change.
 
 use std::collections::BTreeSet;
-use std::io::{BufRead, BufReader, Write};
-use std::net::TcpStream;
 
 use crate::running::cli::{cli, expect};
-use crate::running::{Node, connect, parse_metrics, until};
+use crate::running::{Client, Node, Reply, parse_metrics, until};
 
 const OPTIONS: [&str; 4] = ["--threads", "2", "--failure-timeout", "5000"];
 const QUEUES: usize = 16;
 
 struct Worker {
-    stream: BufReader<TcpStream>,
+    client: Client,
     pushed: Vec<String>,
     popped: Vec<String>,
 }
 
 impl Worker {
     fn new(node: &Node) -> Self {
-        Self { stream: BufReader::new(connect(&node.main)), pushed: Vec::new(), popped: Vec::new() }
-    }
-
-    fn line(&mut self) -> String {
-        let mut line = String::new();
-        self.stream.read_line(&mut line).unwrap();
-        line.trim_end().to_owned()
+        Self { client: Client::of(&node.main), pushed: Vec::new(), popped: Vec::new() }
     }
 
     fn send_to_all(&mut self, command: impl Fn(usize) -> String) {
-        self.stream.get_mut().write_all((0..QUEUES).map(command).collect::<String>().as_bytes()).unwrap();
+        self.client.raw.write((0..QUEUES).map(command).collect::<String>());
     }
 
     fn push(&mut self, prefix: &str) {
         self.send_to_all(|queue| format!("RPUSH q{queue} {prefix}.{queue}\r\n"));
         for queue in 0..QUEUES {
-            if self.line().starts_with(':') {
+            if self.client.reply().starts_with(':') {
                 self.pushed.push(format!("{prefix}.{queue}"));
             }
         }
@@ -45,14 +37,10 @@ impl Worker {
         self.send_to_all(|queue| format!("LPOP q{queue}\r\n"));
         let mut empty = 0;
         for _ in 0..QUEUES {
-            let reply = self.line();
-            if reply == "$-1" {
-                empty += 1;
-            } else if reply.starts_with('$') {
-                let element = self.line();
-                self.popped.push(element);
-            } else {
-                assert!(reply.contains("applied:"), "{reply}");
+            match self.client.read().expect("the node answers") {
+                Reply::Line(line) if line == "$-1" => empty += 1,
+                element @ Reply::Bulk(_) => self.popped.push(element.to_string()),
+                reply => assert!(reply.to_string().contains("applied:"), "{reply}"),
             }
         }
         empty < QUEUES

@@ -1,36 +1,18 @@
 //! Write hooks, and the storage of jobs beside users' keys.
 
 use std::collections::BTreeSet;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::Write;
 use std::net::TcpListener;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::running::{DEADLINE, Node, connect, send_inline, until};
+use crate::running::http::{Message, create, send_json};
+use crate::running::{DEADLINE, Node, command, send_inline, until};
 
 fn start(args: &str) -> Node {
     Node::start(&["0", "--threads", "1"].into_iter().chain(args.split_whitespace()).collect::<Vec<_>>())
-}
-
-/// Sends a request with a body and returns the response without the protocol version.
-pub(crate) fn request(node: &Node, line: &str, body: &Value) -> String {
-    let (mut stream, body, mut response) = (connect(&node.admin), body.to_string(), String::new());
-    let headers = "Host: localhost\r\nContent-Type: application/json\r\nConnection: close";
-    write!(stream, "{line} HTTP/1.1\r\n{headers}\r\nContent-Length: {}\r\n\r\n{body}", body.len())
-        .expect("the node reads");
-    stream.read_to_string(&mut response).expect("the node answers");
-    response.split_off("HTTP/1.1 ".len())
-}
-
-pub(crate) fn create(node: &Node, line: &str, body: &Value) {
-    let response = request(node, line, body);
-    assert!(response.starts_with("201"), "{line}: {response}");
-}
-
-pub(crate) fn command(node: &Node, line: &str) -> String {
-    send_inline(&node.main, &format!("{line}\r\n"), 1).trim_end().to_owned()
 }
 
 /// The endpoint of the route `r`. It answers a delivery only when the test takes it.
@@ -44,9 +26,8 @@ impl Receiver {
         let (sender, bodies) = mpsc::sync_channel(0);
         std::thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
-                let mut reader = BufReader::new(&stream);
-                reader.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty()).for_each(drop);
-                let Some(Ok(body)) = serde_json::Deserializer::from_reader(reader).into_iter().next() else { continue };
+                let Ok(request) = Message::read(&stream) else { continue };
+                let Ok(body) = serde_json::from_slice(&request.body) else { continue };
                 if sender.send(body).is_err() {
                     return;
                 }
@@ -189,9 +170,9 @@ fn full_memory_refuses_jobs_and_hooked_writes_and_loses_nothing() {
         create(&node, "PUT /v1/hooks/h", &json!({"prefix": "h", "route": "r"}));
         assert_eq!(command(&node, "SET h v"), "+OK");
         let job = json!({"route": "r", "delay": "1h", "meta": "x".repeat(50_000)});
-        let put = |n| request(&node, &format!("PUT /v1/jobs/c/{n}"), &job);
-        let stored = (0..100).take_while(|n| put(*n).starts_with("201")).count();
-        assert!(put(100).starts_with("507"), "{}", put(100));
+        let put = |n| send_json(&node, &format!("PUT /v1/jobs/c/{n}"), &job);
+        let stored = (0..100).take_while(|n| put(*n).status() == 201).count();
+        assert_eq!(put(100).status(), 507, "{}", put(100));
         (0..1_000).find(|_| command(&node, "SET h v").starts_with("-OOM")).expect("events fill the rest");
 
         assert_eq!(command(&node, "SET {t} v"), "+OK");

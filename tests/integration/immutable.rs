@@ -6,7 +6,7 @@ use tempfile::tempdir;
 use trellis::client::Client;
 
 use crate::running::cli::{cli, stdout_of};
-use crate::running::{Node, send_inline, until};
+use crate::running::{Node, command, send_inline, until};
 
 fn start(directory: &Path) -> Node {
     Node::start(&[
@@ -24,10 +24,6 @@ fn start(directory: &Path) -> Node {
 
 fn create(node: &Node, mode: &str) {
     stdout_of(&cli(&node.main, &format!("keyspace create i --prefix i: --immutable --mode {mode}")));
-}
-
-fn command(node: &Node, line: &str) -> String {
-    send_inline(&node.main, &format!("{line}\r\n"), 1).trim_end().to_owned()
 }
 
 #[track_caller]

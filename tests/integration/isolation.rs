@@ -3,8 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::blocking::block;
-use crate::running::{Node, until};
-use crate::transactions::Client;
+use crate::running::{Client, Node, until};
 
 /// Starts a cluster, and waits until it has enabled transactions.
 fn cluster(count: usize, options: &[&str]) -> Vec<Node> {

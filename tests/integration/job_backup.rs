@@ -1,7 +1,5 @@
 //! Jobs, routes and hooks in backups and data directories, and their protection from older releases.
 
-use std::io::{Read, Write};
-use std::net::Shutdown;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
@@ -13,7 +11,7 @@ use trellis::cluster::membership::{Member, Membership};
 use trellis::protocol::native::{Ask, Hello, Message, PREFACE, PeerHello, encode_payload, frame};
 
 use crate::running::cli::cli;
-use crate::running::{Node, connect, send_inline, until};
+use crate::running::{Node, send_inline, send_raw, until};
 
 const FIXTURES: &str = "tests/data/format-4";
 const YEAR_2100_MS: u64 = 4_102_444_800_000;
@@ -191,11 +189,8 @@ fn features_stay_enabled_through_joins_and_restarts() {
 
 /// Sends messages and returns all replies as text.
 fn native(node: &Node, messages: &[Message<'_>]) -> String {
-    let (mut stream, mut replies) = (connect(&node.main), Vec::new());
     let bytes: Vec<u8> = PREFACE.into_iter().chain(messages.iter().flat_map(frame::to_bytes)).collect();
-    stream.write_all(&bytes).and_then(|()| stream.shutdown(Shutdown::Write)).expect("the node reads");
-    stream.read_to_end(&mut replies).expect("the node answers");
-    String::from_utf8_lossy(&replies).into_owned()
+    String::from_utf8_lossy(&send_raw(&node.main, bytes)).into_owned()
 }
 
 #[test]

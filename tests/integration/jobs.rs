@@ -1,13 +1,14 @@
 //! Jobs, routes and hooks through the JSON API, with a webhook receiver on loopback.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::Write;
 use std::net::{TcpListener, TcpStream};
 
 use serde_json::{Value, json};
 use trellis::access::users::hash;
 use trellis::client::{ErrorKind, Options};
 
-use crate::running::{DEADLINE, Node, connect, send_inline, until};
+use crate::running::http::{self, Message};
+use crate::running::{DEADLINE, Node, send_inline, until};
 
 const PUBLISH: &str = r#"{"type":"publish","channel":"news"}"#;
 const LATER: &str = r#"{"route":"r","delay":"7d"}"#;
@@ -15,16 +16,9 @@ const NOW: &str = r#"{"route":"r","delay":"0s"}"#;
 
 /// Sends a request as `curl -d` does.
 fn send(node: &Node, headers: &str, request: &str, body: &str) -> (u16, Value) {
-    let (mut stream, mut response) = (connect(&node.admin), String::new());
-    let text = format!(
-        "{request} HTTP/1.1\r\nHost: test\r\n{headers}Content-Type: application/x-www-form-urlencoded\r\n\
-         Content-Length: {}\r\nConnection: close\r\n\r\n{body}",
-        body.len()
-    );
-    stream.write_all(text.as_bytes()).expect("the node reads");
-    stream.read_to_string(&mut response).expect("the node answers");
-    let (head, body) = response.split_once("\r\n\r\n").expect("a head and a body");
-    (head[9..12].parse().expect("a status"), serde_json::from_str(body).expect("JSON"))
+    let headers = format!("{headers}Content-Type: application/x-www-form-urlencoded\r\n");
+    let response = http::send(node, request, &headers, body);
+    (response.status(), serde_json::from_slice(&response.body).expect("JSON"))
 }
 
 #[track_caller]
@@ -82,11 +76,8 @@ impl Receiver {
     fn accept(&self) -> Delivery {
         let (stream, _) = until("a delivery", || self.0.accept().ok());
         stream.set_nonblocking(false).and(stream.set_read_timeout(Some(DEADLINE))).expect("an open socket");
-        let (mut reader, mut body) = (BufReader::new(&stream), String::new());
-        let head: Vec<_> = reader.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
-        let header = |name: &str| head.iter().find_map(|line| line.strip_prefix(name)).expect(name);
-        reader.take(header("content-length: ").parse().expect("a length")).read_to_string(&mut body).expect("text");
-        Delivery { id: header("webhook-id: ").to_owned(), body, stream }
+        let request = Message::read(&stream).expect("a request");
+        Delivery { id: request.headers["webhook-id"].clone(), body: request.text().to_owned(), stream }
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tempfile::{TempDir, tempdir};
 
 use crate::running::cli::{cli, row, stdout_of};
-use crate::running::{Node, send_inline, until};
+use crate::running::{Node, command, until};
 
 fn start(directory: &TempDir, id: &str, seed: Option<&Node>) -> Node {
     let path = directory.path().join(id);
@@ -34,10 +34,6 @@ fn keyspace(node: &Node, line: &str) -> String {
 fn refused(node: &Node, line: &str, reason: &str) {
     let output = cli(&node.main, &format!("keyspace {line}"));
     assert!(output.status.code() == Some(1) && String::from_utf8_lossy(&output.stderr).contains(reason), "{output:?}");
-}
-
-fn command(node: &Node, line: &str) -> String {
-    send_inline(&node.main, &format!("{line}\r\n"), 1).trim_end().to_owned()
 }
 
 #[test]

@@ -1,13 +1,9 @@
 //! Counters at `quorum` whose coordinator skips the quorum read.
 
-use crate::running::{Node, parse_metrics, send_inline, until};
+use crate::running::{Node, command, parse_metrics, until};
 
 fn cluster() -> Vec<Node> {
     Node::cluster_with(3, &["--threads", "1", "--consistency", "quorum", "--failure-timeout", "5000"])
-}
-
-fn ask(node: &Node, command: &str) -> String {
-    send_inline(&node.main, &format!("{command}\r\n"), 1).trim_end().to_owned()
 }
 
 fn has_reused(node: &Node) -> bool {
@@ -20,7 +16,7 @@ fn count_until_reuse(nodes: &[Node]) -> (u64, usize) {
     until("a lease is reused", || {
         for node in nodes.iter().cycle().take(12) {
             count += 1;
-            assert_eq!(ask(node, "INCR n"), format!(":{count}"));
+            assert_eq!(command(node, "INCR n"), format!(":{count}"));
         }
         Some((count, nodes.iter().position(has_reused)?))
     })
@@ -32,9 +28,9 @@ fn increments_see_other_changes_to_the_key() {
     count_until_reuse(&nodes);
     let not_integer = "-ERR value is not an integer or out of range";
     for (change, expected) in [("SET n 100", ":101"), ("DEL n", ":1"), ("FLUSHALL", ":1"), ("SET n x", not_integer)] {
-        assert!(ask(&nodes[0], "INCR n").starts_with(':'));
-        assert!(!ask(&nodes[1], change).starts_with('-'), "{change}");
-        assert_eq!(ask(&nodes[2], "INCR n"), expected, "after {change}");
+        assert!(command(&nodes[0], "INCR n").starts_with(':'));
+        assert!(!command(&nodes[1], change).starts_with('-'), "{change}");
+        assert_eq!(command(&nodes[2], "INCR n"), expected, "after {change}");
     }
 }
 
@@ -45,7 +41,8 @@ fn increments_survive_the_coordinator() {
     let mut failed = nodes.remove(coordinator);
     failed.signal("KILL");
     failed.wait();
-    let value =
-        until("another node coordinates", || Some(ask(&nodes[0], "INCRBY n 0")).filter(|reply| reply.starts_with(':')));
+    let value = until("another node coordinates", || {
+        Some(command(&nodes[0], "INCRBY n 0")).filter(|reply| reply.starts_with(':'))
+    });
     assert_eq!(value, format!(":{count}"));
 }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::running::{Node, parse_metrics, send_inline, until};
+use crate::running::{Connection, Node, parse_metrics, resp, send_inline, until};
 
 const KEYS: usize = 3_000;
 const VALUE_BYTES: usize = 10_000;
@@ -19,9 +19,9 @@ fn value(key: usize, round: usize) -> String {
 }
 
 fn write(node: &Node, keys: impl Iterator<Item = usize>, round: usize) {
-    let set = |key| format!("*3\r\n$3\r\nSET\r\n$5\r\n{key:05}\r\n${VALUE_BYTES}\r\n{}\r\n", value(key, round));
+    let set = |key| resp::encode(&["SET", &format!("{key:05}"), &value(key, round)]);
     for batch in keys.map(set).collect::<Vec<_>>().chunks(100) {
-        assert_eq!(send_inline(&node.main, &batch.concat(), batch.len()), "+OK\r\n".repeat(batch.len()));
+        Connection::sending(&node.main, batch.concat()).expect(&"+OK\r\n".repeat(batch.len()));
     }
 }
 

@@ -1,9 +1,8 @@
 //! `--read-from local` and `TRELLIS READFROM`.
 
 use crate::keyspace_policy::create;
-use crate::running::{Node, parse_metrics, refused, send_inline, until};
+use crate::running::{Client, Node, parse_metrics, refused, send_inline, until};
 use crate::tracking::{read, tracker};
-use crate::transactions::Client;
 
 const KEYS: usize = 12;
 

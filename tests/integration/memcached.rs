@@ -1,41 +1,24 @@
 //! The memcached port: pipelines, `noreply`, errors and keys shared with the other protocols.
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpListener;
 
-use crate::running::{Node, connect, refused, until};
+use crate::running::{Connection, Node, command, refused, until};
 
 fn node(args: &[&str]) -> Node {
     Node::start(&[&["0", "--memcached-port", "0"], args].concat())
 }
 
-/// Sends `text` and reads `expected` bytes.
-fn answered(client: &mut TcpStream, text: &[u8], expected: usize) -> Vec<u8> {
-    client.write_all(text).expect("the node reads");
-    let mut answer = vec![0; expected];
-    client.read_exact(&mut answer).expect("the node answers");
-    answer
-}
-
-fn check(client: &mut TcpStream, text: &str, expected: &str) {
-    let answer = answered(client, text.as_bytes(), expected.len());
-    assert_eq!(String::from_utf8_lossy(&answer), expected, "{text:?}");
-}
-
-/// Sends `text` on a new connection and reads until the node closes it.
-fn until_the_end(address: &str, text: &str) -> String {
-    let mut client = connect(address);
-    client.write_all(text.as_bytes()).expect("the node reads");
-    let mut answer = String::new();
-    client.read_to_string(&mut answer).expect("the node answers and hangs up");
-    answer
+#[track_caller]
+fn check(client: &mut Connection, text: &str, expected: &str) {
+    client.write(text);
+    client.expect(expected);
 }
 
 #[test]
 fn mixed_pipeline_is_answered_in_order() {
     let node = node(&["--threads", "2"]);
     assert!(node.ready.contains(" memcached=127.0.0.1:"), "{}", node.ready);
-    let mut client = connect(&node.memcached);
+    let mut client = Connection::open(&node.memcached);
     check(
         &mut client,
         "set a 7 0 1\r\nx\r\nset b 0 0 1 noreply\r\ny\r\nget a b c\r\nbad\r\nmg a v f\r\nmg no q\r\nms a 1 q\r\nz\r\nmn\r\nincr a 1\r\nversion\r\n",
@@ -43,20 +26,23 @@ fn mixed_pipeline_is_answered_in_order() {
          CLIENT_ERROR cannot increment or decrement non-numeric value\r\nVERSION 1.6.45\r\n",
     );
     let many: String = (0..5_000).map(|n| format!("set k{n} 0 0 2\r\nvv\r\n")).collect();
-    assert_eq!(answered(&mut client, many.as_bytes(), 5_000 * 8), b"STORED\r\n".repeat(5_000));
+    check(&mut client, &many, &"STORED\r\n".repeat(5_000));
     let keys: String = (0..20_000).map(|n| format!(" k{n}")).collect();
     let values: String = (0..5_000).map(|n| format!("VALUE k{n} 0 2\r\nvv\r\n")).collect();
     check(&mut client, &format!("get{keys}\r\n"), &format!("{values}END\r\n"));
-    assert_eq!(until_the_end(&node.memcached, "get a\r\nquit\r\nget b\r\n"), "VALUE a 0 1\r\nz\r\nEND\r\n");
-    assert_eq!(until_the_end(&node.memcached, "GET / HTTP/1.0\r\n\r\n"), "");
-    assert!(until_the_end(&node.memcached, "stats\r\nquit\r\n").contains("STAT curr_items 5002\r\n"));
-    assert_eq!(until_the_end(&node.memcached, "stats slabs\r\nquit\r\n"), "END\r\n");
+    assert_eq!(
+        Connection::sending(&node.memcached, "get a\r\nquit\r\nget b\r\n").rest(),
+        "VALUE a 0 1\r\nz\r\nEND\r\n"
+    );
+    assert_eq!(Connection::sending(&node.memcached, "GET / HTTP/1.0\r\n\r\n").rest(), "");
+    assert!(Connection::sending(&node.memcached, "stats\r\nquit\r\n").rest().contains("STAT curr_items 5002\r\n"));
+    assert_eq!(Connection::sending(&node.memcached, "stats slabs\r\nquit\r\n").rest(), "END\r\n");
 }
 
 #[test]
 fn oversized_write_is_rejected_and_deletes_the_old_value() {
     let node = node(&["--memcached-max-item-size", "2kb"]);
-    let mut client = connect(&node.memcached);
+    let mut client = Connection::open(&node.memcached);
     let large = "x".repeat(2_048);
     check(&mut client, "set a 0 0 3\r\nold\r\n", "STORED\r\n");
     let refused = "SERVER_ERROR object too large for cache\r\n";
@@ -72,9 +58,9 @@ fn oversized_write_is_rejected_and_deletes_the_old_value() {
 #[test]
 fn later_flush_replaces_a_delayed_flush() {
     let node = node(&[]);
-    let mut client = connect(&node.memcached);
+    let mut client = Connection::open(&node.memcached);
     check(&mut client, "set a 0 0 1\r\nx\r\nflush_all 1\r\nget a\r\n", "STORED\r\nOK\r\nVALUE a 0 1\r\nx\r\nEND\r\n");
-    until("the flush", || (answered(&mut client, b"mg a\r\n", 4) == b"EN\r\n").then_some(()));
+    until("the flush", || (client.line_after("mg a\r\n").expect("an answer") == "EN").then_some(()));
     check(&mut client, "set a 0 0 1\r\nx\r\nflush_all 1000\r\nflush_all\r\nget a\r\n", "STORED\r\nOK\r\nOK\r\nEND\r\n");
 }
 
@@ -95,26 +81,17 @@ fn keys_are_shared_across_protocols_and_nodes() {
         });
     }
     let (quorum, other) = (&nodes[1], &nodes[2]);
-    let redis = |node: &Node, command: &str| {
-        let mut client = BufReader::new(connect(&node.main));
-        client.get_mut().write_all(command.as_bytes()).expect("the node reads");
-        let mut line = String::new();
-        client.read_line(&mut line).expect("the node answers");
-        line
-    };
-    let mut client = connect(&quorum.memcached);
+    let mut client = Connection::open(&quorum.memcached);
     for n in 0..40 {
         check(&mut client, &format!("set k{n} 5 100 1\r\nx\r\n"), "STORED\r\n");
-        assert_eq!(redis(other, &format!("STRLEN k{n}\r\n")), ":1\r\n");
-        assert_eq!(redis(other, &format!("APPEND k{n} y\r\n")), ":2\r\n");
+        assert_eq!(command(other, &format!("STRLEN k{n}")), ":1");
+        assert_eq!(command(other, &format!("APPEND k{n} y")), ":2");
         check(&mut client, &format!("get k{n}\r\n"), &format!("VALUE k{n} 5 2\r\nxy\r\nEND\r\n"));
-        assert_eq!(redis(other, &format!("TTL k{n}\r\n")), ":100\r\n");
+        assert_eq!(command(other, &format!("TTL k{n}")), ":100");
         // The CAS token is the same on every node.
-        let mut there = connect(&other.memcached);
-        let cas = |client: &mut TcpStream| {
-            client.write_all(format!("mg k{n} c\r\n").as_bytes()).expect("the node reads");
-            let mut line = String::new();
-            BufReader::new(client).read_line(&mut line).expect("the node answers");
+        let mut there = Connection::open(&other.memcached);
+        let cas = |client: &mut Connection| {
+            let line = client.line_after(&format!("mg k{n} c\r\n")).expect("an answer");
             line.trim_end().strip_prefix("HD c").expect("a hit").to_owned()
         };
         let seen = cas(&mut client);

@@ -1,7 +1,6 @@
 //! Lists, sorted sets and `SORT`.
 
-use crate::running::{Node, until};
-use crate::transactions::Client;
+use crate::running::{Client, Node, until};
 
 /// Sends each command through the next node of a cluster, and checks its reply.
 fn check(nodes: usize, steps: &[(&str, &str)]) {

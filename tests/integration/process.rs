@@ -1,14 +1,14 @@
 //! The `trellis` process: ready line, exit codes, signals, sockets and admin endpoints.
 
 use std::collections::BTreeSet;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::time::Duration;
 
 use crate::running::cli::{cli, stdout_of};
-use crate::running::{DEADLINE, Node, connect, inject_fault, parse_metrics, refused, send_inline, until};
+use crate::running::{Client, DEADLINE, Node, connect, inject_fault, parse_metrics, refused, send_inline, until};
 use serde_json::Value as Json;
 use trellis::base::id::NodeId;
 use trellis::base::slot::Slot;
@@ -134,11 +134,8 @@ fn signals_shut_down_cleanly_with_open_connections() {
     for signal in ["TERM", "INT"] {
         let mut node = Node::start(&["0"]);
         let idle = (connect(&node.main), connect(&node.admin));
-        let mut asking = BufReader::new(connect(&node.main));
-        asking.get_mut().write_all(b"PING\r\n").expect("the node reads");
-        let mut answer = String::new();
-        asking.read_line(&mut answer).expect("the node answers");
-        assert_eq!(answer, "+PONG\r\n");
+        let mut asking = Client::of(&node.main);
+        assert_eq!(asking.ask("PING"), "+PONG");
         node.signal(signal);
         let (code, took, said) = node.wait();
         assert_eq!((code, said), (Some(0), vec![]), "SIG{signal}");
@@ -341,10 +338,8 @@ fn standalone_node_advertises_every_slot() {
 #[test]
 fn every_line_of_the_metrics_page_is_valid() {
     let node = Node::start(&["0", "--max-memory", "256mb"]);
-    let mut client = BufReader::new(connect(&node.main));
-    client.get_mut().write_all(b"SET k v\r\nGET k\r\nNONSENSE\r\n").expect("the node reads");
-    let mut answers = client.lines().map_while(Result::ok);
-    assert!(answers.find(|line| line.starts_with("-ERR unknown command")).is_some());
+    let mut client = Client::of(&node.main);
+    assert!(client.pipeline(&["SET k v", "GET k", "NONSENSE"])[2].starts_with("-ERR unknown command"));
     let (status, page) = node.http("GET", "/metrics");
     assert_eq!(status, 200);
     let samples = parse_metrics(&page);

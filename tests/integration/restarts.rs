@@ -1,8 +1,6 @@
 //! Nodes that restart or resume after a pause.
 
-use std::io::{BufRead, BufReader, Write};
-
-use crate::running::{Node, connect, send_inline, until};
+use crate::running::{Client, Node, send_inline, until};
 
 const KEYS: usize = 60;
 
@@ -40,9 +38,8 @@ fn await_caught_up(node: &Node) {
 fn a_node_restarted_without_seeds_answers_from_the_cluster() {
     let mut nodes = Node::cluster_with(3, &["--consistency", "quorum"]);
     expect_all(&nodes[1], "SET key# 1000", "+OK");
-    let mut subscriber = BufReader::new(connect(&nodes[2].main));
-    subscriber.get_mut().write_all(b"SUBSCRIBE news\r\n").unwrap();
-    subscriber.read_line(&mut String::new()).unwrap();
+    let mut subscriber = Client::of(&nodes[2].main);
+    subscriber.ask("SUBSCRIBE news");
 
     let port = kill_first(&mut nodes);
     let first = Node::start(&[&port, "--admin-port", "0", "--consistency", "quorum"]);

@@ -1,7 +1,6 @@
 //! Lua scripts: the cluster-wide cache, undeclared keys, limits and the sandbox.
 
-use crate::running::{Node, until};
-use crate::transactions::Client;
+use crate::running::{Client, Node, until};
 
 fn eval(source: &str, rest: &str) -> String {
     format!("EVAL {source:?} {rest}")

@@ -3,14 +3,13 @@
 mod keys;
 mod users;
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpStream, UdpSocket};
+use std::net::UdpSocket;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::running::cli::{cli, expect};
-use crate::running::{DEADLINE, Node, connect, parse_metrics, send_inline, until};
+use crate::running::{Connection, DEADLINE, Node, http, parse_metrics, resp, send_inline, send_raw, until};
 use trellis::access::handshake::{AuthMethod, Login};
 use trellis::access::users::hash;
 use trellis::client::{Client, ErrorKind, Options};
@@ -63,23 +62,14 @@ impl Secrets {
     }
 }
 
-/// Sends `sent` and reads until the connection closes.
 fn exchange(address: &str, sent: &[u8]) -> String {
-    let mut stream = connect(address);
-    // Closing with unread input resets the connection, so errors are expected.
-    let _ = stream.write_all(sent);
-    let _ = stream.shutdown(std::net::Shutdown::Write);
-    let mut answer = Vec::new();
-    let _ = stream.read_to_end(&mut answer);
-    String::from_utf8_lossy(&answer).into_owned()
+    String::from_utf8_lossy(&send_raw(address, sent)).into_owned()
 }
 
-fn http(node: &Node, authorization: &str, request: &str) -> (u16, String) {
-    let head =
-        format!("{request} HTTP/1.1\r\nHost: a\r\n{authorization}Content-Length: 0\r\nConnection: close\r\n\r\n");
-    let answer = exchange(&node.admin, head.as_bytes());
-    let status = answer.split(' ').nth(1).and_then(|status| status.parse().ok());
-    (status.unwrap_or_else(|| panic!("{request}: {answer}")), answer)
+/// Returns the status and the whole response.
+fn http(node: &Node, headers: &str, request: &str) -> (u16, String) {
+    let response = http::send(node, request, headers, "");
+    (response.status(), response.to_string())
 }
 
 fn runtime() -> tokio::runtime::Runtime {
@@ -203,17 +193,12 @@ fn unauthenticated_clients_have_size_and_time_limits() {
     let head = format!("GET /v1/status HTTP/1.1\r\nHost: a\r\nX: {}", "a".repeat(1 << 20));
     let response = exchange(&node.admin, head.as_bytes());
     assert!(response.is_empty() || response.starts_with("HTTP/1.1 4"), "{response}");
-    let put =
-        format!("PUT /v1/kv/a HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n{}", 1u64 << 40, "a".repeat(1 << 20));
-    let response = exchange(&node.admin, put.as_bytes());
+    let put = http::encode("PUT /v1/kv/a", &format!("Content-Length: {}\r\n", 1u64 << 40), "a".repeat(1 << 20));
+    let response = exchange(&node.admin, &put);
     assert!(response.is_empty() || response.starts_with("HTTP/1.1 401 "), "{response}");
     // An idle unauthenticated connection times out.
-    let mut silent = connect(&node.main);
-    silent.write_all(b"PING\r\n").expect("the node reads");
-    let began = Instant::now();
-    let mut response = String::new();
-    let _ = silent.read_to_string(&mut response);
-    assert_eq!(response, "-NOAUTH Authentication required.\r\n");
+    let (silent, began) = (Connection::sending(&node.main, "PING\r\n"), Instant::now());
+    assert_eq!(silent.rest_until_error(), b"-NOAUTH Authentication required.\r\n");
     assert!((8..20).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
 }
 
@@ -306,7 +291,7 @@ fn every_protocol_enforces_key_prefixes() {
 }
 
 /// Connects from the loopback address `127.0.0.{last}`.
-fn connect_from(last: u8, to: &str) -> TcpStream {
+fn connect_from(last: u8, to: &str) -> resp::Client {
     let runtime = runtime();
     let stream = runtime.block_on(async {
         let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
@@ -315,8 +300,7 @@ fn connect_from(last: u8, to: &str) -> TcpStream {
     });
     let stream = stream.into_std().expect("a plain socket");
     stream.set_nonblocking(false).expect("it can wait");
-    stream.set_read_timeout(Some(DEADLINE)).expect("a nonzero timeout");
-    stream
+    resp::Client { raw: Connection::over(stream) }
 }
 
 #[test]
@@ -325,14 +309,10 @@ fn failed_logins_are_throttled_per_address() {
     let node = secrets.node();
     let began = Instant::now();
     let guess = |n: usize| {
-        let mut stream = BufReader::new(connect_from(2, &node.main));
-        let (mut wrong, mut unseen, mut line) = (0, 0, String::new());
+        let (mut client, mut wrong, mut unseen) = (connect_from(2, &node.main), 0, 0);
         for guess in 0..10 {
-            write!(stream.get_mut(), "AUTH shop guess-{n}-{guess}\r\n").expect("the node reads");
-            line.clear();
-            if stream.read_line(&mut line).unwrap_or(0) == 0 {
-                break;
-            }
+            client.send(&[&format!("AUTH shop guess-{n}-{guess}")]);
+            let Ok(line) = client.raw.try_line() else { break };
             match line.split(' ').next() {
                 Some("-WRONGPASS") => wrong += 1,
                 Some("-BUSY") => unseen += 1,
@@ -344,11 +324,8 @@ fn failed_logins_are_throttled_per_address() {
     let response: Vec<(u64, u64)> = std::thread::scope(|scope| {
         let guessers: Vec<_> = (0..40).map(|n| scope.spawn(move || guess(n))).collect();
         // A login from another address still succeeds.
-        let mut other = BufReader::new(connect_from(3, &node.main));
-        let (asked, mut line) = (Instant::now(), String::new());
-        other.get_mut().write_all(b"AUTH auditor auditor-pw\r\n").expect("the node reads");
-        other.read_line(&mut line).expect("the node answers");
-        assert_eq!(line, "+OK\r\n");
+        let (mut other, asked) = (connect_from(3, &node.main), Instant::now());
+        assert_eq!(other.ask("AUTH auditor auditor-pw"), "+OK");
         assert!(asked.elapsed() < Duration::from_secs(5), "{:?}", asked.elapsed());
         guessers.into_iter().map(|guesser| guesser.join().expect("the login thread finishes")).collect()
     });
@@ -361,15 +338,10 @@ fn failed_logins_are_throttled_per_address() {
 
 /// Sends a hello and further frames on a native connection, and returns the replies.
 fn native(node: &Node, hello: Hello<'_>, then: &[Message<'_>]) -> String {
-    let mut stream = connect(&node.main);
     let mut sent = PREFACE.to_vec();
     sent.extend_from_slice(&to_bytes(&Message::Hello(hello)));
     then.iter().for_each(|message| sent.extend_from_slice(&to_bytes(message)));
-    stream.write_all(&sent).expect("the node reads");
-    let _ = stream.shutdown(std::net::Shutdown::Write);
-    let (mut answer, mut response) = (Vec::new(), String::new());
-    let _ = stream.read_to_end(&mut answer);
-    let mut answer = bytes::BytesMut::from(&answer[..]);
+    let (mut answer, mut response) = (bytes::BytesMut::from(&send_raw(&node.main, sent)[..]), String::new());
     while let Ok(Some(payload)) = cut(&mut answer, 1 << 20) {
         response.push_str(&format!("{:?}\n", decode(&payload).expect("a frame")));
     }
@@ -481,16 +453,15 @@ fn cross_site_browser_requests_are_rejected() {
     assert_eq!(posted, "-ERR Protocol error: this port does not speak HTTP\r\n");
     assert_eq!(send_inline(&node.main, "EXISTS k\r\n", 1), ":0\r\n");
     for (headers, status) in [
-        ("Host: localhost:1", "200"),
-        ("Host: [::1]:1", "200"),
-        ("Host: lured.example:1", "403"),
-        ("Host: localhost:1\r\nOrigin: http://localhost:1", "200"),
-        ("Host: localhost:1\r\nOrigin: http://lured.example", "403"),
-        ("Host: localhost:1\r\nOrigin: null", "403"),
+        ("Host: localhost:1", 200),
+        ("Host: [::1]:1", 200),
+        ("Host: lured.example:1", 403),
+        ("Host: localhost:1\r\nOrigin: http://localhost:1", 200),
+        ("Host: localhost:1\r\nOrigin: http://lured.example", 403),
+        ("Host: localhost:1\r\nOrigin: null", 403),
     ] {
-        let request = format!("GET /v1/kv HTTP/1.1\r\n{headers}\r\nConnection: close\r\n\r\n");
-        let answer = exchange(&node.admin, request.as_bytes());
-        assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{headers}: {answer}");
+        let (found, answer) = http(&node, &format!("{headers}\r\n"), "GET /v1/kv");
+        assert_eq!(found, status, "{headers}: {answer}");
     }
 }
 

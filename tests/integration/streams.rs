@@ -1,7 +1,6 @@
 //! Streams and HyperLogLog. `tests/clients/differential_types.py` compares their replies with Redis's.
 
-use crate::running::{Node, until};
-use crate::transactions::Client;
+use crate::running::{Client, Node, until};
 
 fn connect(node: &Node) -> Client {
     let mut client = Client::at(&node.main, "quorum");

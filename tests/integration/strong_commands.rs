@@ -3,15 +3,14 @@
 use serde_json::{Value, json};
 
 use crate::blocking::block;
-use crate::hooks::request;
-use crate::running::{Node, send_inline, until};
+use crate::running::http::send_json;
+use crate::running::{Client, Node, send_inline, until};
 use crate::strong_events::cluster;
-use crate::transactions::Client;
 
 fn create(node: &Node, name: &str, mut rule: Value) {
     rule["mode"] = "strong".into();
     until("the keyspace exists", || {
-        request(node, &format!("PUT /v1/keyspaces/{name}"), &rule).starts_with('2').then_some(())
+        (send_json(node, &format!("PUT /v1/keyspaces/{name}"), &rule).status() / 100 == 2).then_some(())
     });
 }
 

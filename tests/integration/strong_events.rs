@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::hooks::{Receiver, command, create, request};
-use crate::running::{Node, send_inline, until};
+use crate::hooks::Receiver;
+use crate::running::http::{create, send_json};
+use crate::running::{Client, Node, command, send_inline, until};
 use crate::tracking::{read, tracker};
-use crate::transactions::Client;
 use crate::watch::Watch;
 
 pub(crate) fn cluster(size: usize) -> (TempDir, Vec<Node>) {
@@ -32,7 +32,9 @@ pub(crate) fn cluster(size: usize) -> (TempDir, Vec<Node>) {
 /// Makes the prefix `s:` strong, and moves its leader to the front.
 fn create_keyspace(nodes: &mut [Node]) {
     let rule = json!({"prefix": "s:", "mode": "strong", "shards": 1});
-    until("the keyspace exists", || request(&nodes[0], "PUT /v1/keyspaces/s", &rule).starts_with('2').then_some(()));
+    until("the keyspace exists", || {
+        (send_json(&nodes[0], "PUT /v1/keyspaces/s", &rule).status() / 100 == 2).then_some(())
+    });
     let leader = until("a leader", || nodes[0].json("/v1/keyspaces/s")["groups"][0]["leader"].as_str()?.parse().ok());
     nodes.swap(0, leader);
 }

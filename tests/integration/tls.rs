@@ -1,13 +1,12 @@
 //! TLS on every port, with certificates from `trellis-cli certs` and with invalid ones.
 //! `tests/clients/check_security.py` covers third-party clients.
 
-use std::io::{Read, Write};
 use std::path::PathBuf;
 use std::process::Output;
 use std::sync::Arc;
 
 use crate::running::cli::{cli_with, stdout_of};
-use crate::running::{DEADLINE, Node, connect, until};
+use crate::running::{Connection, DEADLINE, Node, until};
 use bytes::BytesMut;
 use trellis::access::handshake::AuthMethod;
 use trellis::access::keys::ClusterKeys;
@@ -126,11 +125,7 @@ fn members_with_certificates_form_a_cluster_and_serve_by_tls_alone() {
     let put = cli_with(&a.main, &[b"put", b"large", b"-", b"--tls-ca", ca.as_bytes()], &large);
     assert_eq!(stdout_of(&put), "OK\n");
     assert!(authority.ask(&b, "get large").stdout == large);
-    let mut plain = connect(&a.main);
-    plain.write_all(b"PING\r\n").expect("the node reads");
-    let mut response = String::new();
-    let _ = plain.read_to_string(&mut response);
-    assert_eq!(response, "-ERR this port speaks TLS\r\n");
+    assert_eq!(Connection::sending(&a.main, "PING\r\n").rest_until_error(), b"-ERR this port speaks TLS\r\n");
     assert_eq!(cli_with(&a.main, &[b"get", b"k"], b"").status.code(), Some(3));
 }
 

@@ -1,8 +1,7 @@
 //! `CLIENT TRACKING`, `MONITOR` and command statistics.
 
 use crate::blocking::cluster;
-use crate::running::{Node, until};
-use crate::transactions::Client;
+use crate::running::{Client, Node, until};
 
 const ALL: &str = "[invalidate _]";
 

@@ -1,64 +1,10 @@
 //! Concurrent transactions through any node: atomicity within one hash tag, and aborts when a watched key changes.
 //! `tests/clients` compares exact replies with redis-server.
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::running::{Node, connect, until};
-
-/// A connection that speaks RESP.
-pub(crate) struct Client(BufReader<TcpStream>);
-
-impl Client {
-    pub(crate) fn of(address: &str) -> Self {
-        Self(BufReader::new(connect(address)))
-    }
-
-    pub(crate) fn at(address: &str, level: &str) -> Self {
-        let mut client = Self::of(address);
-        assert_eq!(client.ask(&format!("TRELLIS CONSISTENCY {level}")), "+OK");
-        client
-    }
-
-    /// One inline command and its reply, on one line.
-    pub(crate) fn ask(&mut self, command: &str) -> String {
-        self.pipeline(&[command]).remove(0)
-    }
-
-    /// Pipelines the commands and returns their replies.
-    pub(crate) fn pipeline(&mut self, commands: &[&str]) -> Vec<String> {
-        self.send(commands);
-        commands.iter().map(|_| self.reply()).collect()
-    }
-
-    /// Writes the commands without waiting for replies.
-    pub(crate) fn send(&mut self, commands: &[&str]) {
-        let lines: String = commands.iter().map(|command| format!("{command}\r\n")).collect();
-        self.0.get_mut().write_all(lines.as_bytes()).expect("the node reads");
-    }
-
-    pub(crate) fn reply(&mut self) -> String {
-        let mut line = String::new();
-        self.0.read_line(&mut line).expect("the node answers");
-        let line = line.trim_end().to_owned();
-        let count = || line.get(1..)?.parse::<usize>().ok();
-        match (line.chars().next(), count()) {
-            (Some(kind @ ('*' | '>' | '~' | '%')), Some(count)) => {
-                let count = if kind == '%' { 2 * count } else { count };
-                let elements: Vec<String> = (0..count).map(|_| self.reply()).collect();
-                format!("[{}]", elements.join(" "))
-            }
-            (Some('$'), Some(bytes)) => {
-                let mut text = vec![0; bytes + 2];
-                self.0.read_exact(&mut text).expect("the node answers");
-                String::from_utf8_lossy(&text[..bytes]).into_owned()
-            }
-            _ => line,
-        }
-    }
-}
+use crate::running::{Client, Node, until};
 
 /// Returns true for the transient errors that a busy machine can cause. No other error is acceptable.
 fn is_transient(reply: &str) -> bool {

@@ -5,7 +5,7 @@ use std::process::Command;
 use trellis::client::Client;
 
 use crate::running::cli::cli;
-use crate::running::{Node, send_inline};
+use crate::running::{Node, resp, send_inline};
 
 const FIXTURES: &str = "tests/data/0.1.0";
 const PARTS: [&str; 2] = ["snapshot", "log"];
@@ -27,8 +27,8 @@ fn contents() -> Vec<(Vec<u8>, Vec<u8>)> {
 }
 
 fn number(node: &Node, command: &str) -> u64 {
-    let reply = send_inline(&node.main, &format!("{command}\r\n"), 1);
-    reply.trim_start_matches(':').trim_end().parse().unwrap_or_else(|_| panic!("{command}: {reply}"))
+    let reply = resp::Client::of(&node.main).ask(command);
+    reply.trim_start_matches(':').parse().unwrap_or_else(|_| panic!("{command}: {reply}"))
 }
 
 fn assert_complete(node: &Node) {

@@ -1,42 +1,44 @@
 //! The watch stream, over server-sent events and the native protocol.
 
 use std::collections::BTreeSet;
-use std::io::{BufRead, BufReader, Lines, Write};
-use std::net::TcpStream;
+use std::io::BufRead;
 use std::time::Instant;
 
 use serde_json::Value;
 use trellis::client::Client;
 
-use crate::running::{DEADLINE, Node, connect, send_inline, until};
+use crate::running::http::{self, Message};
+use crate::running::{Connection, DEADLINE, Node, send_inline, until};
 
 pub(crate) struct Watch {
-    lines: Lines<BufReader<TcpStream>>,
+    stream: Connection,
     last_id: String,
 }
 
 impl Watch {
     pub(crate) fn open(node: &Node, prefix: &str, last_id: &str) -> Self {
-        let mut stream = connect(&node.admin);
-        write!(stream, "GET /v1/watch?prefix={prefix} HTTP/1.1\r\nHost: test\r\nLast-Event-ID: {last_id}\r\n\r\n")
-            .unwrap();
-        let mut lines = BufReader::new(stream).lines();
-        assert_eq!(lines.next().unwrap().unwrap(), "HTTP/1.1 200 OK");
-        Self { lines, last_id: last_id.into() }
+        let headers = format!("Last-Event-ID: {last_id}\r\n");
+        let mut stream = http::begin(node, &format!("GET /v1/watch?prefix={prefix}"), &headers, "");
+        assert_eq!(Message::read_head(&mut stream.0).unwrap().line, "HTTP/1.1 200 OK");
+        Self { stream, last_id: last_id.into() }
     }
 
     /// The next event's name, followed by its key or reason.
     pub(crate) fn next(&mut self) -> String {
+        let event = self.next_event();
+        let subject = event["key"].as_str().or(event["reason"].as_str()).unwrap();
+        format!("{} {subject}", event["event"].as_str().unwrap())
+    }
+
+    pub(crate) fn next_event(&mut self) -> Value {
         let began = Instant::now();
         loop {
             assert!(began.elapsed() < DEADLINE, "no event");
-            let line = self.lines.next().unwrap().unwrap();
+            let line = (&mut self.stream.0).lines().next().unwrap().unwrap();
             if let Some(id) = line.strip_prefix("id: ") {
                 self.last_id = id.into();
             } else if let Some(data) = line.strip_prefix("data: ") {
-                let event: Value = serde_json::from_str(data).unwrap();
-                let subject = event["key"].as_str().or(event["reason"].as_str()).unwrap();
-                return format!("{} {subject}", event["event"].as_str().unwrap());
+                return serde_json::from_str(data).unwrap();
             }
         }
     }

@@ -1,10 +1,13 @@
 //! Test harness that runs nodes as processes on free ports. Every wait is for an event or condition and has a deadline.
 
 pub(crate) mod cli;
+mod connection;
+pub(crate) mod http;
+pub(crate) mod resp;
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, Read};
 use std::net::TcpStream;
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
@@ -12,7 +15,9 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use serde_json::Value as Json;
-use trellis::client::Client;
+
+pub(crate) use connection::{Connection, send_raw};
+pub(crate) use resp::{Client, Reply, command, send_inline};
 
 /// Time limit for any wait. Reaching it fails the test.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
@@ -139,18 +144,8 @@ impl Node {
 
     /// Sends a request to the admin endpoint. Returns the status and body.
     pub(crate) fn http(&self, method: &str, path: &str) -> (u16, String) {
-        let mut stream = connect(&self.admin);
-        write!(
-            stream,
-            "{method} {path} HTTP/1.1\r\nHost: test\r\n{}Content-Length: 0\r\nConnection: close\r\n\r\n",
-            self.authorization
-        )
-        .expect("the admin endpoint reads");
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).expect("the admin endpoint answers in text");
-        let (head, body) = answer.split_once("\r\n\r\n").expect("a head and a body");
-        let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("a status line");
-        (status, body.to_owned())
+        let response = http::send(self, &format!("{method} {path}"), &self.authorization, "");
+        (response.status(), response.text().to_owned())
     }
 
     /// Fetches `path`, expects status 200 and parses the body.
@@ -240,21 +235,10 @@ pub(crate) fn until<T>(what: impl Display, mut poll: impl FnMut() -> Option<T>) 
 pub(crate) fn inject_fault(node: &Node, request: &'static [u8]) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
-        let client = Client::connect([&node.main]).await.expect("the node answers");
+        let client = trellis::client::Client::connect([&node.main]).await.expect("the node answers");
         // The node may stop before it replies.
         let _ = client.admin(Some(&node.main), request).await;
     });
-}
-
-/// Sends inline commands and returns the first `lines` lines of the replies.
-pub(crate) fn send_inline(address: &str, commands: &str, lines: usize) -> String {
-    let mut client = BufReader::new(connect(address));
-    client.get_mut().write_all(commands.as_bytes()).expect("the node reads");
-    let mut answers = String::new();
-    for _ in 0..lines {
-        client.read_line(&mut answers).expect("the node answers");
-    }
-    answers
 }
 
 /// Parses the Prometheus text format (0.0.4). Checks that each family is declared once, before its samples, and that

@@ -1,7 +1,5 @@
 //! User permissions, reloading and isolation between users.
 
-use std::io::{BufRead, BufReader, Read, Write};
-
 use trellis::base::level::Level;
 use trellis::base::op::{OpKind, OpRef};
 use trellis::base::reply::Wire;
@@ -9,29 +7,23 @@ use trellis::protocol::native::{AuthMessage, Forward, Hello, Message};
 
 use super::{Secrets, native};
 use crate::running::cli::cli_with;
-use crate::running::{Node, connect, send_inline, until};
+use crate::running::{Client, Connection, Node, send_inline, until};
 
 #[test]
 fn reload_revokes_permissions_of_open_connections() {
     let secrets = Secrets::new();
     let mut node = secrets.node();
-    let mut shop = BufReader::new(connect(&node.main));
-    let mut ask = |line: &str| {
-        writeln!(shop.get_mut(), "{line}\r").expect("the node reads");
-        let mut answer = String::new();
-        shop.read_line(&mut answer).expect("the node answers");
-        answer
-    };
-    assert_eq!([ask("AUTH shop shop-pw"), ask("SET shop:1 a")], ["+OK\r\n", "+OK\r\n"]);
+    let mut shop = Client::of(&node.main);
+    assert_eq!([shop.ask("AUTH shop shop-pw"), shop.ask("SET shop:1 a")], ["+OK", "+OK"]);
     secrets.write("users", "[shop]\nnonsense");
     node.signal("HUP");
     secrets.write_users("read");
     until("the change", || {
         node.signal("HUP");
-        ask("SET shop:1 b").starts_with("-NOAUTH").then_some(())
+        shop.ask("SET shop:1 b").starts_with("-NOAUTH").then_some(())
     });
-    assert_eq!(ask("AUTH shop shop-pw"), "+OK\r\n");
-    assert_eq!(ask("SET shop:1 b"), "-NOPERM this user has no permissions to run the 'set' command\r\n");
+    assert_eq!(shop.ask("AUTH shop shop-pw"), "+OK");
+    assert_eq!(shop.ask("SET shop:1 b"), "-NOPERM this user has no permissions to run the 'set' command");
     node.signal("TERM");
     node.wait();
     let log = node.log();
@@ -60,26 +52,20 @@ fn an_entry_for_a_user_is_made_without_a_node() {
 fn user_revoked_mid_command_is_disconnected() {
     let secrets = Secrets::new();
     let mut node = secrets.node();
-    let mut items = BufReader::new(connect(&node.memcached));
     let login = "set x 0 0 12\r\nshop shop-pw\r\n";
     let begun = format!("{login}get shop:1\r\nget {}", "a".repeat(1_500));
-    items.get_mut().write_all(begun.as_bytes()).expect("the node reads");
-    let answers: Vec<String> = items.by_ref().lines().take(2).map(|line| line.expect("an answer")).collect();
-    assert_eq!(answers, ["STORED", "END"]);
-    let mut shop = BufReader::new(connect(&node.main));
-    shop.get_mut().write_all(b"AUTH shop shop-pw\r\n").expect("the node reads");
+    let mut items = Connection::sending(&node.memcached, begun);
+    items.expect("STORED\r\nEND\r\n");
+    let mut shop = Client::of(&node.main);
+    shop.send(&["AUTH shop shop-pw"]);
     secrets.write_users("read");
     until("the change", || {
         node.signal("HUP");
-        shop.get_mut().write_all(b"GET shop:1\r\n").expect("the node reads");
-        let mut answer = String::new();
-        shop.read_line(&mut answer).expect("the node answers");
-        answer.starts_with("-NOAUTH").then_some(())
+        shop.send(&["GET shop:1"]);
+        shop.reply().starts_with("-NOAUTH").then_some(())
     });
-    let _ = items.get_mut().write_all(format!("\r\n{login}get shop:1\r\n").as_bytes());
-    let mut rest = String::new();
-    let _ = items.read_to_string(&mut rest);
-    assert_eq!(rest, "");
+    let _ = items.try_write(format!("\r\n{login}get shop:1\r\n"));
+    assert_eq!(items.rest_until_error(), b"");
     // The node is still running and shuts down cleanly.
     node.signal("TERM");
     assert_eq!(node.wait().0, Some(0));
@@ -146,13 +132,12 @@ fn rights_cover_every_key_and_end_a_blocked_command() {
         let replies = send_inline(&node.main, &format!("AUTH shop shop-pw\r\n{command}\r\n"), 2);
         assert!(replies.contains("-NOPERM"), "{command}: {replies}");
     }
-    let (mut shop, mut replies) = (connect(&node.main), [0; 9]);
-    shop.write_all(b"AUTH shop shop-pw\r\nSORT shop:a GET shop:*\r\nBLPOP shop:a 0\r\n").expect("the node reads");
-    shop.read_exact(&mut replies).expect("the node answers");
-    assert_eq!(&replies, b"+OK\r\n*0\r\n");
+    let mut shop = Client::of(&node.main);
+    shop.send(&["AUTH shop shop-pw", "SORT shop:a GET shop:*", "BLPOP shop:a 0"]);
+    shop.raw.expect("+OK\r\n*0\r\n");
     secrets.write_users("read");
     node.signal("HUP");
-    assert_eq!(shop.read(&mut replies).ok(), Some(0));
+    assert_eq!(shop.raw.rest(), "");
 }
 
 #[test]
@@ -169,11 +154,8 @@ fn permissions_apply_to_every_call_of_a_script() {
             ("0 publish other x", "-NOPERM"),
             ("0 sort_ro shop:{t} get {t}*", "-NOPERM"),
         ] {
-            let replies = send_inline(
-                &node.main,
-                &format!("AUTH shop shop-pw\r\nEVAL 'return redis.call(unpack(ARGV))' {rest}\r\n"),
-                2,
-            );
+            let script = format!("EVAL 'return redis.call(unpack(ARGV))' {rest}");
+            let replies = Client::of(&node.main).pipeline(&["AUTH shop shop-pw", &script]).join(" ");
             assert!(replies.contains(expected), "{right}, {rest}: {replies}");
         }
     }
@@ -200,7 +182,7 @@ fn key_prefixes_apply_in_every_database() {
 fn tracking_and_monitor_respect_rights() {
     let secrets = Secrets::new();
     let node = secrets.node();
-    let [mut shop, mut admin] = [(); 2].map(|()| crate::transactions::Client::of(&node.main));
+    let [mut shop, mut admin] = [(); 2].map(|()| Client::of(&node.main));
     let id = admin.pipeline(&["AUTH hunter2", "GET k", "CLIENT ID"]).remove(2);
     shop.ask("HELLO 3 AUTH shop shop-pw");
     assert!(shop.ask("MONITOR").starts_with("-NOPERM"));
