@@ -122,7 +122,7 @@ fn backoff_doubles_up_to_an_hour_and_honours_retry_after() {
     }
 }
 
-fn pin<T: Serialize + DeserializeOwned + PartialEq + Debug>(record: T, bytes: &[u8]) {
+fn pin<T: serde::Serialize + DeserializeOwned + PartialEq + Debug>(record: T, bytes: &[u8]) {
     assert_eq!(encode(&record), bytes, "{record:?}");
     assert_eq!(decode(bytes), Some(record));
     assert!((0..bytes.len()).all(|length| decode::<T>(&bytes[..length]).is_none()));

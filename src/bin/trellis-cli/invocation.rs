@@ -4,7 +4,7 @@
 use std::ffi::OsString;
 
 use clap::error::ErrorKind;
-use clap::{Arg, CommandFactory};
+use clap::{Arg, CommandFactory, Subcommand};
 
 use super::address::Address;
 use super::arguments::{Arguments, Command};

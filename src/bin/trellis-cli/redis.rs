@@ -1,7 +1,7 @@
 //! Runs a Redis command that is given on the command line, and prints its reply as `redis-cli` does.
 
 use std::ffi::OsString;
-use std::io;
+use std::io::{self, IsTerminal};
 use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
