@@ -15,6 +15,7 @@ const RESPONSES: &[&str] = &[
     "ListRoutesResponse",
 ];
 
+#[cfg(feature = "server")]
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed=proto/trellis.proto");
     let descriptors = protox::compile(["trellis.proto"], ["proto"])?;
@@ -41,3 +42,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     Ok(builder.compile_fds(descriptors)?)
 }
+
+#[cfg(not(feature = "server"))]
+fn main() {}

@@ -72,7 +72,7 @@ spec:
       containers:
         - name: trellis
           # Build it with deploy/Dockerfile, push it to your registry, and put the registry before this name.
-          image: trellis:0.1.0
+          image: trellis:0.3.0
           env:
             - name: TRELLIS_NODE_ID
               valueFrom: {fieldRef: {fieldPath: metadata.name}}

@@ -1,8 +1,9 @@
-//! Trellis: a replicated cache and key-value store without a leader.
+//! Trellis: a replicated cache and key-value store for Redis and memcached clients.
 //!
 //! # Using a cluster
 //!
-//! [`client::Client`] discovers the cluster from any node and sends each request to the key's coordinator.
+//! [`client::Client`] discovers the cluster from any node and sends each request to the key's coordinator. With
+//! `default-features = false`, the crate builds only what the client needs.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), trellis::client::Error> {
@@ -16,7 +17,17 @@
 //! # Embedding a node
 //!
 //! [`actors::node`] runs a node inside your process. Set [`config::Config::seeds`] to join a cluster, and call
-//! [`admin::serve`] for the HTTP endpoint.
+//! [`admin::serve`] for the HTTP endpoint. This needs the default feature `server`.
+//!
+//! The `raft` crate generates code with a bundled `protoc`, which it lacks for some platforms, such as macOS on ARM.
+//! Trellis replaces that generator, but Cargo reads `[patch]` only in the root manifest. Add these lines to yours:
+//!
+//! ```toml
+//! [patch.crates-io]
+//! protobuf-build = { path = "path/to/trellis/proto/raft-build" }
+//! ```
+//!
+//! Then start a node:
 //!
 //! ```
 //! use trellis::actors::node::{self, World};
@@ -46,6 +57,9 @@
 //! ```
 //!
 //! The other modules are the layers of a node. `docs/ARCHITECTURE.md` describes them.
+
+// The client shares its lower layers with the server, and uses only part of them.
+#![cfg_attr(not(feature = "server"), allow(dead_code, unreachable_pub, unused_imports))]
 
 /// Returns true if the simulator has enabled this deliberate bug, a variant of `InjectedBug` or another type in
 /// `base::plant`. Without the `sim` feature it is the constant `false`.
@@ -78,19 +92,28 @@ macro_rules! renamed_methods {
 }
 
 pub mod access;
-pub mod actors;
-pub mod admin;
 pub mod base;
 pub mod client;
-pub mod cluster;
 pub mod commands;
 pub mod config;
-pub mod disk;
 mod jobs;
 pub mod net;
-pub mod options;
 pub mod protocol;
-mod script;
-pub mod storage;
-pub mod telemetry;
 mod types;
+
+#[cfg(feature = "server")]
+pub mod actors;
+#[cfg(feature = "server")]
+pub mod admin;
+#[cfg(feature = "server")]
+pub mod cluster;
+#[cfg(feature = "server")]
+pub mod disk;
+#[cfg(feature = "server")]
+pub mod options;
+#[cfg(feature = "server")]
+mod script;
+#[cfg(feature = "server")]
+pub mod storage;
+#[cfg(feature = "server")]
+pub mod telemetry;

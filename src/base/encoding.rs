@@ -43,7 +43,7 @@ impl CollectionType {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Encoding {
     String,
-    /// A whole collection (`protocol::collection`).
+    /// A whole collection (`types::collection`).
     Collection(CollectionType),
     /// A change to an earlier version (`protocol::delta`). Never stored in a table.
     Delta,

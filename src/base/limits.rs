@@ -1,4 +1,4 @@
-//! Fixed limits and the reasons for them. Configurable limits are in `config`.
+//! Fixed limits that several modules share, and the reasons for them. Configurable limits are in `config`.
 
 use std::time::Duration;
 
@@ -213,6 +213,15 @@ pub(crate) const SLICE_ENTRIES_MAX: u16 = 128;
 pub(crate) const SLICE_BYTES_TARGET: usize = 256 * 1024;
 /// Maximum gossip datagram size. Fits an Ethernet frame with common tunnel headers.
 pub const DATAGRAM_BYTES_MAX: usize = 1_200;
+
+/// Maximum number of joined or leaving members.
+pub const MEMBERS_MAX: usize = 1024;
+
+/// Maximum number of records of departed members.
+pub const TOMBSTONES_MAX: usize = 1024;
+
+/// Longest `host:port`: a DNS name of 253 bytes, a colon and a port.
+pub const ADDRESS_BYTES_MAX: usize = 260;
 
 #[doc(hidden)]
 pub use super::deprecated::limits::*;

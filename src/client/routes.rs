@@ -5,8 +5,8 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use crate::base::level::Level;
+use crate::base::limits::{ADDRESS_BYTES_MAX, MEMBERS_MAX, TOMBSTONES_MAX};
 use crate::base::slot::{PARTITIONS, Partition};
-use crate::cluster::membership::{ADDRESS_BYTES_MAX, MEMBERS_MAX, TOMBSTONES_MAX};
 use crate::protocol::levels::Levels;
 use crate::protocol::native::Routes;
 

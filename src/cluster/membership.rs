@@ -19,16 +19,11 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::partition_set::PartitionSet;
 use crate::base::id::{NAME_BYTES_MAX, NodeId};
+pub use crate::base::limits::{ADDRESS_BYTES_MAX, MEMBERS_MAX, TOMBSTONES_MAX};
 
 #[cfg(test)]
 mod tests;
 
-/// Maximum number of joined or leaving members.
-pub const MEMBERS_MAX: usize = 1024;
-/// Maximum number of records of departed members.
-pub const TOMBSTONES_MAX: usize = 1024;
-/// Longest `host:port`: a DNS name of 253 bytes, a colon and a port.
-pub const ADDRESS_BYTES_MAX: usize = 260;
 /// Longest zone name, in bytes.
 pub const ZONE_BYTES_MAX: usize = NAME_BYTES_MAX;
 /// Maximum revision. Keeps the sum over all members from overflowing.

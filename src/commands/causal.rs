@@ -1,7 +1,5 @@
 //! The internal commands that carry causal requests. A causal keyspace intercepts them; elsewhere they fail.
 
-use serde::Serialize;
-
 use super::{Command, generic};
 use crate::base::op::Op;
 use crate::protocol::causal::Request;

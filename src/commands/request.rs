@@ -1,7 +1,6 @@
 //! Protocol-independent client requests, produced by the parsers and executed by the router.
 
 use bytes::Bytes;
-use serde::Serialize;
 
 use super::eval::is_keyless;
 use super::generic;

@@ -1,4 +1,4 @@
-//! Set commands.
+//! Commands on sets, such as `SADD` and `SINTER`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! Parses `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH`. Their state is in `resp::transaction`.
+//! Parses `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH`. Their state is in `commands::session::transaction`.
 
 use super::session::transaction::TransactionCommand;
 use super::table::Command;

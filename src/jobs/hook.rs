@@ -1,4 +1,4 @@
-//! Write hooks and the key events that they deliver.
+//! Turns key events into the jobs of write hooks.
 //!
 //! Every partition stores a copy of the hook table, so a node that may coordinate a write always knows the hooks. An
 //! event is a job in its key's partition.

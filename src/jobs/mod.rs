@@ -1,4 +1,4 @@
-//! The stored records of the scheduler (jobs, routes and hooks) and the operations on them.
+//! Jobs, routes and hooks: their records, state machine and schedules. `actors::scheduler` delivers them.
 
 pub(crate) mod cron;
 pub(crate) mod cron_syntax;

@@ -7,13 +7,14 @@ use rand::{RngExt, SeedableRng};
 use serde::de::DeserializeOwned;
 
 use super::cron::{Cron, Missed};
+use super::hook;
 use super::job::{self, Attempt, AttemptResult, Job, LEASE_MS, Next, State};
 use super::op::{Effect, SystemOp};
 use super::route::{self, Policy, Route, Target};
-use super::{hook, *};
 use crate::base::hlc::Version;
 use crate::base::slot::Partition;
 use crate::protocol::hook::{EventKind, Hook, HookTable};
+use crate::protocol::record::{decode, encode};
 
 fn random_op(rng: &mut SmallRng, now: u64) -> SystemOp {
     let token = rng.random_range(1..4);

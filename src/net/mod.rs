@@ -4,7 +4,9 @@ pub mod client;
 mod deprecated;
 pub mod descriptors;
 pub mod handshake;
+#[cfg(feature = "server")]
 pub(crate) mod http_client;
+#[cfg(feature = "server")]
 #[doc(hidden)]
 pub mod public_tls;
 pub(crate) mod shard_port;

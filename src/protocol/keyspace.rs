@@ -14,7 +14,6 @@ use crate::base::level::Level;
 use crate::base::op::Op;
 use crate::base::slot::{Partition, Slot, hash_tag};
 use crate::base::system_key::is_system;
-use crate::protocol::strong::log::Epoch;
 
 pub(crate) const IMMUTABLE: &str = "IMMUTABLE the key is in an immutable keyspace and cannot be changed or deleted";
 
@@ -270,4 +269,16 @@ impl Keyspaces {
     pub(crate) fn has_strong(&self) -> bool {
         self.iter().any(|rule| rule.shards > 0)
     }
+}
+
+/// A replica's Raft ID. It is random and lasts as long as the replica's files, so a node that has lost them cannot
+/// vote under its former ID.
+pub(crate) type ReplicaId = u64;
+
+/// Identifies a recovery from a lost majority. Replicas of different epochs share no log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Epoch {
+    pub(crate) number: u64,
+    /// The survivor whose data the epoch starts with. It also orders concurrent recoveries.
+    pub(crate) first_voter: ReplicaId,
 }

@@ -1,4 +1,4 @@
-//! Layer 1: encoders and decoders for network protocols and files. Validates all input and performs no I/O.
+//! Wire and file formats: their encoders and decoders. Validates all input and performs no I/O.
 
 #[doc(hidden)]
 pub mod backup;
@@ -33,6 +33,7 @@ pub(crate) mod patch;
 pub mod rdb;
 pub(crate) mod record;
 pub mod resp;
+#[cfg(feature = "server")]
 pub(crate) mod strong;
 pub(crate) mod waiters;
 pub(crate) mod watch;

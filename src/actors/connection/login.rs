@@ -1,5 +1,5 @@
-//! Authenticates connections and authorizes their requests. In every protocol, an unauthenticated client can only log
-//! in. The permission rules are in `protocol::access`.
+//! Authenticates connections and authorizes Redis commands. In every protocol, an unauthenticated client can only log
+//! in. The permission rules are in `commands::access`.
 
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
 //! The scheduler actor, one per node. It polls the stores for due jobs and starts an attempt for each.
 //!
-//! It keeps no durable state. Jobs are replicated records, and the rules are in `protocol::jobs::job`, `storage::jobs`
+//! It keeps no durable state. Jobs are replicated records, and the rules are in `jobs::job`, `storage::jobs`
 //! and `slots`. It also runs the removal of expired hash fields.
 
 mod attempt;

@@ -16,10 +16,10 @@ use crate::base::limits::REQUEST_TIMEOUT;
 use crate::cluster::raft::SnapshotOffer;
 use crate::disk::Room;
 use crate::disk::raft::{BlockWriter, ReplicaFiles};
-use crate::protocol::keyspace::GroupId;
+use crate::protocol::keyspace::{GroupId, ReplicaId};
 use crate::protocol::native::decode_payload;
 use crate::protocol::strong::call::{GroupRequest, GroupResponse};
-use crate::protocol::strong::log::{Checkpoint, ReplicaId};
+use crate::protocol::strong::log::Checkpoint;
 
 /// The blocks in flight, and their size if they are all as large as the last one.
 const WINDOW_BLOCKS_MAX: usize = 128;

@@ -9,8 +9,9 @@ use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, Conf
 
 use super::{ELECTION_TICKS, Replica};
 use crate::base::id::NodeId;
+use crate::protocol::keyspace::ReplicaId;
 use crate::protocol::native::encode_payload;
-use crate::protocol::strong::log::{MemberChange, Members, ReplicaId};
+use crate::protocol::strong::log::{MemberChange, Members};
 use crate::protocol::strong::message::Body;
 
 /// How long a node must be responsive before leadership returns to it, and the pause between attempts.

@@ -23,11 +23,11 @@ use raft::{Config, RawNode, StateRole};
 pub(crate) use self::log::Log;
 use self::placement::Placement;
 pub(crate) use self::receive::SnapshotOffer;
-
 use self::writes::Writes;
 use crate::base::id::NodeId;
+use crate::protocol::keyspace::{Epoch, ReplicaId};
 use crate::protocol::strong::call::{MemberStatus, ReplicaStatus};
-use crate::protocol::strong::log::{Checkpoint, Epoch, HardState, LogEntry, Members, ReplicaId};
+use crate::protocol::strong::log::{Checkpoint, HardState, LogEntry, Members};
 use crate::protocol::strong::message::{Body, Envelope, RaftMessage};
 
 pub(crate) const TICK: Duration = Duration::from_millis(50);

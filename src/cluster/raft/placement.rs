@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use crate::base::id::NodeId;
 use crate::base::slot::{PARTITIONS, Partition};
 use crate::cluster::view::View;
-use crate::protocol::keyspace::GroupId;
-use crate::protocol::strong::log::Epoch;
+use crate::protocol::keyspace::{Epoch, GroupId};
 
 /// More voters would slow writes and add little safety.
 const VOTERS_MAX: usize = 7;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use crate::base::id::NodeId;
+use crate::protocol::keyspace::ReplicaId;
 use crate::protocol::strong::call::ReplicaStatus;
-use crate::protocol::strong::log::ReplicaId;
 
 /// A member that lacks at most this many log entries has caught up.
 const CURRENT_LAG_MAX: u64 = 16;

@@ -1,4 +1,4 @@
-//! Server side of RESP2 and RESP3: decoding, command parsing and reply encoding. Reply texts follow Redis 7.0.
+//! RESP2 and RESP3: decodes requests and replies, and encodes replies. Commands are parsed in `commands`.
 
 use bytes::Bytes;
 use smallvec::SmallVec;

@@ -10,8 +10,8 @@ use crate::base::reply::{ReplyKind, Wire};
 use crate::protocol::backup::ShardTask;
 use crate::protocol::hook::HookTable;
 use crate::protocol::key_range::{KeyRange, SearchCursor};
+use crate::protocol::keyspace::{Epoch, ReplicaId};
 use crate::protocol::resp::encode::ReplyBuf;
-use crate::protocol::strong::log::{Epoch, ReplicaId};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum GroupRequest {

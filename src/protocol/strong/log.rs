@@ -8,10 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::call::EncodedReplies;
 use crate::base::id::{NodeId, RequestId};
-
-/// A replica's Raft ID. It is random and lasts as long as the replica's files, so a node that has lost them cannot
-/// vote under its former ID.
-pub(crate) type ReplicaId = u64;
+use crate::protocol::keyspace::{Epoch, ReplicaId};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LogEntry {
@@ -62,14 +59,6 @@ pub(crate) struct FinishedCall {
     pub(crate) id: RequestId,
     pub(crate) finished_below: u64,
     pub(crate) replies: EncodedReplies,
-}
-
-/// Identifies a recovery from a lost majority. Replicas of different epochs share no log.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Epoch {
-    pub(crate) number: u64,
-    /// The survivor whose data the epoch starts with. It also orders concurrent recoveries.
-    pub(crate) first_voter: ReplicaId,
 }
 
 /// A group's configuration.

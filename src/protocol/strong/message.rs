@@ -5,8 +5,9 @@ use protobuf::ProtobufEnum;
 use raft::eraftpb::{Message, MessageType, Snapshot};
 use serde::{Deserialize, Serialize};
 
-use super::log::{Checkpoint, Epoch, LogEntry, ReplicaId};
+use super::log::{Checkpoint, LogEntry};
 use crate::base::id::NodeId;
+use crate::protocol::keyspace::{Epoch, ReplicaId};
 use crate::protocol::native::{decode_payload, encode_payload};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

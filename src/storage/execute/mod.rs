@@ -1,4 +1,4 @@
-//! Executes operations on the store. Redis commands are implemented in `protocol::commands` and run through
+//! Executes operations on the store. Redis commands are implemented in `commands` and run through
 //! `transaction`.
 
 mod causal;

@@ -1,7 +1,7 @@
 //! Entry IDs and their text form.
 
+use crate::base::error::ErrorText;
 use crate::base::number::{self, c_text};
-use crate::commands::ErrorText;
 
 const INVALID: &str = "ERR Invalid stream ID specified as stream command argument";
 const TEXT_BYTES_MAX: usize = 127;

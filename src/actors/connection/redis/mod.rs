@@ -1,4 +1,4 @@
-//! The RESP connection loop: read, decode, execute, write.
+//! Serves Redis clients. This file has the connection loop: read, decode, execute, write.
 
 mod batch;
 mod blocking;

@@ -1,5 +1,5 @@
 //! Implements `SLOWLOG`, `LATENCY HISTOGRAM`, `CONFIG SET` and `CONFIG RESETSTAT`. The slow log format is in
-//! `protocol::resp::slowlog`.
+//! `commands::session::slowlog`.
 
 use std::time::Duration;
 

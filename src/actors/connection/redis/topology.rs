@@ -1,4 +1,5 @@
-//! Serves `CLUSTER` commands by converting the view for `protocol::resp::topology`. `cluster::slots` assigns the slots.
+//! Serves `CLUSTER` commands by converting the view for `commands::session::topology`. `cluster::slots` assigns the
+//! slots.
 
 use crate::actors::connection::handles::Handles;
 use crate::actors::store::shards::remix;

@@ -1,5 +1,5 @@
 //! Executes `MULTI`, `EXEC` and `WATCH` for one connection. The router isolates a transaction's key commands, and the
-//! connection answers the others afterwards. The queueing rules are in `resp::transaction`.
+//! connection answers the others afterwards. The queueing rules are in `commands::session::transaction`.
 
 use std::rc::Rc;
 

@@ -14,8 +14,7 @@ use crate::base::error::{Applied, STOPPING};
 use crate::base::id::NodeId;
 use crate::cluster::raft::TICK;
 use crate::cluster::raft::survey::Survey;
-use crate::protocol::keyspace::{GroupId, Keyspace};
-use crate::protocol::strong::log::Epoch;
+use crate::protocol::keyspace::{Epoch, GroupId, Keyspace};
 
 /// How long the request waits for the survivors to write their snapshots and lead.
 const RESTART_MAX: Duration = Duration::from_secs(15);
