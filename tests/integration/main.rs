@@ -48,6 +48,7 @@ mod memcached_binary;
 mod options;
 mod ordered_types;
 mod process;
+mod released_paths;
 mod restarts;
 mod running;
 mod scripts;

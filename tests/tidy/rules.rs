@@ -10,19 +10,21 @@ fn violation(line: usize, why: impl Into<String>) -> Violation {
 }
 
 /// Top-level modules by layer, lowest first. A module may import only from lower layers.
-const LAYERS: [&[&str]; 8] = [
+const LAYERS: [&[&str]; 10] = [
     &["base"],
-    &["config"],
+    &["config", "types"],
     &["protocol"],
+    &["commands"],
+    &["script", "jobs"],
     &["storage", "cluster", "access"],
     &["net", "disk"],
     &["actors", "client"],
     &["admin", "options", "telemetry"],
     &["bin"],
 ];
-const CORES_TOP: usize = 3;
-const IO_LAYER: usize = 4;
-const INTERFACE_LAYER: usize = 6;
+const CORES_TOP: usize = 5;
+const IO_LAYER: usize = 6;
+const INTERFACE_LAYER: usize = 8;
 const FUNCTION_LINES_MAX: usize = 80;
 
 /// Returns the top-level module of a file in `src`, or `None` for `lib.rs`.
@@ -41,7 +43,7 @@ fn layer_of(source: &Source) -> Option<usize> {
 }
 
 pub(crate) fn imports_go_down(source: &Source) -> Vec<Violation> {
-    let Some(own) = top_module(&source.path) else { return vec![] };
+    let Some(own) = top_module(&source.path).filter(|_| !source.is_deprecated()) else { return vec![] };
     let Some(own_layer) = layer(own) else {
         return vec![violation(1, format!("module `{own}` has no layer: assign one in tests/tidy/rules.rs"))];
     };

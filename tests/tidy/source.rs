@@ -39,6 +39,11 @@ impl Source {
         paths.iter().map(|p| Self::new(&relative(p), &std::fs::read_to_string(p).expect("sources are UTF-8"))).collect()
     }
 
+    /// Returns true for the aliases of released paths, which may point anywhere.
+    pub(crate) fn is_deprecated(&self) -> bool {
+        self.path.ends_with("/deprecated.rs")
+    }
+
     /// Returns the 1-based numbers of the non-test lines that refer to `path`.
     pub(crate) fn naming<'a>(&'a self, path: &'a str) -> impl Iterator<Item = usize> + 'a {
         let lines = self.code.iter().enumerate().filter(|(i, _)| !self.is_test[*i]);
