@@ -53,13 +53,13 @@ def run_examples(programs, readme, folder):
     def shell(script):
         return subprocess.run(["bash", "-ec", script], check=True, timeout=120, **options).stdout
 
-    _, dev, *examples = re.findall(r"```sh\n(.*?)```", readme, re.DOTALL)
+    _, *examples = re.findall(r"```sh\n(.*?)```", readme, re.DOTALL)
     receiver = HTTPServer(("127.0.0.1", 8080), Receiver)
     receiver.bodies = []
     threading.Thread(target=receiver.serve_forever, daemon=True).start()
     servers = [subprocess.Popen(["redis-server", "--bind", "127.0.0.1", "--save", ""], **options)]
     try:
-        servers.append(subprocess.Popen(dev.split(), **options))
+        servers.append(subprocess.Popen(["trellis", "dev"], **options))
         assert any(line.startswith("Ctrl-C") for line in servers[1].stdout), "trellis dev did not start"
         shell("redis-cli -p 6379 rpush migrated a b")
         for example in examples:
