@@ -8,7 +8,7 @@ const PREFIX: [u8; 8] = *b"\xff\xf5TRL\0\xc0d";
 /// The bytes that a stored key may have in addition to the user's key.
 pub(crate) const PREFIX_BYTES: usize = PREFIX.len() + 1;
 pub(crate) const RESERVED_KEY: &str = "ERR the key starts with a prefix that is reserved for internal use";
-/// The start of the error for a cluster that has only database 0.
+/// The start of the error of a 0.2.0 node whose cluster has only database 0.
 pub(crate) const DISABLED: &str = "ERR databases 1 to 15 are disabled until every member supports them";
 
 /// The stored form of a user's key.

@@ -3,23 +3,9 @@
 
 use serde::{Deserialize, Serialize};
 
-/// An addition to peer protocol 5 or data directory format 3. The discriminant is its bit in [`Features`]: append only.
+/// An addition to the formats of release 0.2.0. The discriminant is its bit in [`Features`]: append only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Feature {
-    /// `Ask::Backlog`: a node asks its peers which writes it has missed.
-    Backlog = 0,
-    /// `Ask::Discard` and `Ask::CheckClock`, eviction tombstones, and GC watermarks set while a replica is down.
-    Horizons = 1,
-    /// `Ask::Reads` and `Ask::Ages`: replicas share their eviction order.
-    SharedReads = 2,
-    /// `OpKind::Command`: a command travels to its coordinator as a name and arguments.
-    Commands = 3,
-    /// System keys, `OpKind::System`, `Ask::Jobs` and `Ask::Watch`; format 4; feature tables in membership exchanges.
-    Jobs = 4,
-    /// Keyspace rules, `Ask::Raft` and `Ask::Group`.
-    Keyspaces = 5,
-    /// `Ask::Slice`: a new owner copies whole partitions. Also `Ask::Delivered` and lease reuse.
-    Slices = 6,
     /// Lock requests and the operations of transactions across partitions.
     Transactions = 7,
     /// Busy notices, `SCRIPT KILL`, scripts that omit a repeated source, and pipelined snapshot reads.
@@ -29,15 +15,8 @@ pub(crate) enum Feature {
 }
 
 impl Feature {
-    /// Every feature of this release, with its name in `/v1/status`.
+    /// Every optional feature of this release, with its name in `/v1/status`.
     pub(crate) const ALL: &[(Self, &str)] = &[
-        (Self::Backlog, "backlog"),
-        (Self::Horizons, "horizons"),
-        (Self::SharedReads, "shared-reads"),
-        (Self::Commands, "commands"),
-        (Self::Jobs, "jobs"),
-        (Self::Keyspaces, "keyspaces"),
-        (Self::Slices, "slices"),
         (Self::Transactions, "transactions"),
         (Self::LongRequests, "long-requests"),
         (Self::Conversion, "conversion"),
@@ -52,13 +31,22 @@ impl Features {
     /// Not a feature: the member knows that the cluster has stored records of format 4.
     pub(crate) const FORMAT_4_IN_USE: Self = Self(1 << 63);
 
+    /// The names of bits 0 to 6: the features of release 0.2.0, which every member must have.
+    pub(crate) const REQUIRED_NAMES: [&str; 7] =
+        ["backlog", "horizons", "shared-reads", "commands", "jobs", "keyspaces", "slices"];
+    const REQUIRED: Self = Self((1 << Self::REQUIRED_NAMES.len()) - 1);
+
     /// The features of this release.
     pub(crate) fn supported() -> Self {
-        Self(Feature::ALL.iter().fold(0, |bits, (feature, _)| bits | 1 << *feature as u32))
+        Self(Feature::ALL.iter().fold(Self::REQUIRED.0, |bits, (feature, _)| bits | 1 << *feature as u32))
     }
 
     pub(crate) fn contains(self, feature: Feature) -> bool {
         self.0 >> feature as u32 & 1 == 1
+    }
+
+    pub(crate) fn contains_required(self) -> bool {
+        self.intersection(Self::REQUIRED) == Self::REQUIRED
     }
 
     pub(crate) fn uses_format_4(self) -> bool {

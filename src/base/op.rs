@@ -209,12 +209,12 @@ pub enum OpKind {
     Item(ItemOpKind),
     /// A step of `RENAME`, which has its own keyspace events.
     Renaming(RenameStep),
-    /// A command given by name and arguments in `Op::value`. Requires the feature `commands` on every member.
+    /// A command given by name and arguments in `Op::value`.
     Command {
         /// Whether the command may change the key. The coordinator rejects a flag that differs from its own table.
         writes: bool,
     },
-    /// An operation of the scheduler, encoded in `Op::value`. Only members may send it. Requires the feature `jobs`.
+    /// An operation of the scheduler, encoded in `Op::value`. Only members may send it.
     System {
         /// Whether the operation may change the key.
         writes: bool,

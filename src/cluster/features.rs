@@ -8,9 +8,9 @@ use super::membership::{Member, Membership};
 use crate::base::feature::{Feature, Features};
 use crate::base::id::NodeId;
 
-/// Why a node of an older release is refused.
-pub(crate) const NEEDS_FORMAT_4: &str =
-    "the cluster stores format 4 records, such as jobs, which release 0.1.0 cannot read; upgrade the node";
+/// Why a node of release 0.1.0 is refused.
+pub(crate) const UPGRADE_PATH: &str =
+    "release 0.1.0 cannot share a cluster with this release; upgrade the cluster node by node to 0.2.0 first";
 
 /// The incarnation and features of each member. An entry holds for one incarnation, because a restart may be a
 /// rollback. The table is exchanged and persisted with the membership, so an entry arrives with its member.
@@ -37,7 +37,7 @@ impl FeatureTable {
         self.of_incarnation(&member.id, member.incarnation)
     }
 
-    pub(crate) fn of_incarnation(&self, id: &NodeId, incarnation: u64) -> Option<Features> {
+    fn of_incarnation(&self, id: &NodeId, incarnation: u64) -> Option<Features> {
         self.0.get(id).filter(|entry| entry.0 == incarnation).map(|entry| entry.1)
     }
 
@@ -46,9 +46,9 @@ impl FeatureTable {
         self.0.values().any(|(_, features)| features.uses_format_4())
     }
 
-    /// Returns true if this incarnation is known to read format 4.
-    pub(crate) fn reads_format_4(&self, id: &NodeId, incarnation: u64) -> bool {
-        self.of_incarnation(id, incarnation).is_some_and(|features| features.contains(Feature::Jobs))
+    /// Returns true if this incarnation is known to run release 0.2.0 or later.
+    pub(crate) fn admits(&self, id: &NodeId, incarnation: u64) -> bool {
+        self.of_incarnation(id, incarnation).is_some_and(Features::contains_required)
     }
 
     /// The entries of both tables that describe a current member.
@@ -81,14 +81,14 @@ mod tests {
         for (incarnation, upgraded) in [(1, false), (2, true), (3, false)] {
             let member = Member { incarnation, ..Member::new(id.clone(), "a:1".into()) };
             membership.join(member.clone()).unwrap();
-            assert_eq!(table.check(&member, Feature::Backlog), Err(Unsupported::Unknown(id.clone())));
+            assert_eq!(table.check(&member, Feature::Transactions), Err(Unsupported::Unknown(id.clone())));
 
             let features = if upgraded { Features::supported() } else { Features::default() };
             let outdated = table.clone();
             table = table.merged(&FeatureTable::of(id.clone(), incarnation, features), &membership);
             table = table.merged(&outdated, &membership);
             let expected = if upgraded { Ok(()) } else { Err(Unsupported::OlderRelease(id.clone())) };
-            assert_eq!(table.check(&member, Feature::Backlog), expected);
+            assert_eq!(table.check(&member, Feature::Transactions), expected);
         }
     }
 

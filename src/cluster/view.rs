@@ -241,17 +241,6 @@ impl View {
         errors.min_by_key(|error| matches!(error, Unsupported::Unknown(_))).map_or(Ok(()), Err)
     }
 
-    /// [`Self::require`] for the data path: success takes constant time. Restarts and joins do not interrupt it.
-    #[inline]
-    pub(crate) fn require_stored(&self, feature: Feature) -> Result<(), Unsupported> {
-        if self.common_features.contains(feature) { Ok(()) } else { self.require(feature) }
-    }
-
-    /// Fails only if no database but 0 can have keys, and a member may not support the others.
-    pub(crate) fn require_databases(&self) -> Result<(), Unsupported> {
-        if self.uses_format_4() { Ok(()) } else { self.require_stored(Feature::Commands) }
-    }
-
     pub(crate) fn set_rules(&mut self, rules: Arc<RuleTable>) {
         (self.keyspaces, self.rules) = (Arc::new(rules.keyspaces()), rules);
     }
@@ -262,14 +251,9 @@ impl View {
         self.features = table;
     }
 
-    /// Returns true if the cluster is known to have stored records of format 4. It then refuses older releases.
+    /// Returns true if the cluster is known to have stored records of format 4.
     pub(crate) fn uses_format_4(&self) -> bool {
         self.uses_format_4.load(Ordering::Relaxed)
-    }
-
-    /// Returns true if a string may be sent as a reference. An older release would store that as an empty value.
-    pub(crate) fn accepts_references(&self) -> bool {
-        self.uses_format_4() && self.supports(Feature::Commands)
     }
 
     /// Sets [`Self::uses_format_4`]. The ring actor informs the other members.

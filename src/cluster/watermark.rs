@@ -6,10 +6,8 @@
 //! The proposer rotates, so one wrong clock cannot block progress. While a replica is down, only `sync::quorum_gc`
 //! advances the watermark. Based on Garage's two-phase tombstone collection.
 
-use crate::base::feature::Feature;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::slot::Partition;
-use crate::cluster::features::Unsupported;
 
 use super::partition_set::PartitionSet;
 use super::view::{PeerIx, Route, View};
@@ -160,10 +158,6 @@ impl RepairRules {
 /// partition lacks keys that it never received, so it counts only if it restarted from disk and no majority of the
 /// replicas is available without it.
 pub(crate) fn is_witness(view: &View, partition: Partition, member: PeerIx) -> bool {
-    // An older release shares no reads and would store a horizon as a delete, which would cost the cache its hot keys.
-    if matches!(view.require(Feature::Horizons), Err(Unsupported::OlderRelease(_))) {
-        return false;
-    }
     let route = view.route(partition);
     let bootstrap = |peer| view.peer(peer).map(|peer| peer.member.held.founding);
     route.holders.contains(&member)

@@ -393,7 +393,7 @@ fn a_retry_on_a_strong_key_is_not_applied_again() {
 }
 
 /// Accepts a client connection and performs the node's side of the handshake.
-fn accept_handshake(listener: &TcpListener) -> Wire {
+pub(crate) fn accept_handshake(listener: &TcpListener) -> Wire {
     let (mut stream, _) = listener.accept().expect("a connection");
     stream.set_read_timeout(Some(crate::running::DEADLINE)).expect("a nonzero timeout");
     stream.read_exact(&mut [0; PREFACE.len()]).expect("a preface");

@@ -7,7 +7,7 @@ use trellis::base::op::{Op, OpKind};
 use trellis::base::reply::{ReplyRef, ReplySink};
 use trellis::storage::{Store, StoreConfig};
 
-use crate::running::{Client, Node, until};
+use crate::running::{Client, Node};
 
 #[test]
 fn generic_commands_work_through_every_node() {
@@ -15,7 +15,6 @@ fn generic_commands_work_through_every_node() {
     let mut clients: Vec<_> = nodes.iter().map(|node| Client::at(&node.main, "quorum")).collect();
     for client in &mut clients {
         assert_eq!(client.ask("CONFIG SET notify-keyspace-events Khn"), "+OK");
-        until("the feature is enabled", || (client.ask("HGET k f") == "$-1").then_some(()));
     }
     let mut subscriber = Client::at(&nodes[0].main, "one");
     subscriber.ask("SUBSCRIBE __keyspace@0__:k");

@@ -1,4 +1,4 @@
-//! Jobs, routes and hooks in backups and data directories, and their protection from older releases.
+//! Jobs, routes and hooks in backups and data directories.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -7,11 +7,9 @@ use std::process::Command;
 use serde_json::{Value as Json, json};
 use trellis::access::users::hash;
 use trellis::client::Client;
-use trellis::cluster::membership::{Member, Membership};
-use trellis::protocol::native::{Ask, Hello, Message, PREFACE, PeerHello, encode_payload, frame};
 
 use crate::running::cli::cli;
-use crate::running::{Node, send_inline, send_raw, until};
+use crate::running::{Node, send_inline, until};
 
 const FIXTURES: &str = "tests/data/format-4";
 const YEAR_2100_MS: u64 = 4_102_444_800_000;
@@ -164,7 +162,7 @@ fn assert_enabled_while_joining(nodes: &[Node]) {
     until("all members", || {
         let sees_all = |node: &&Node| {
             let status = node.json("/v1/status");
-            assert_eq!(status["features"]["jobs"], json!({ "enabled": true, "reason": null }));
+            assert_eq!(status["features"]["transactions"], json!({ "enabled": true, "reason": null }));
             let members = status["members"].as_array().expect("a list");
             nodes
                 .iter()
@@ -184,32 +182,5 @@ fn features_stay_enabled_through_joins_and_restarts() {
             nodes.push(start_in(dirs[n].path(), &[&nodes[0].main]));
             assert_enabled_while_joining(&nodes);
         }
-    }
-}
-
-/// Sends messages and returns all replies as text.
-fn native(node: &Node, messages: &[Message<'_>]) -> String {
-    let bytes: Vec<u8> = PREFACE.into_iter().chain(messages.iter().flat_map(frame::to_bytes)).collect();
-    String::from_utf8_lossy(&send_raw(&node.main, bytes)).into_owned()
-}
-
-#[test]
-fn a_cluster_with_records_refuses_an_older_release() {
-    let node = Node::start(&["0"]);
-    let gateway = Node::start(&["0", &node.main, "--weight", "0"]);
-    let hello = |peer| Message::Hello(Hello { cluster: "trellis", peer });
-    let link = [hello(Some(PeerHello { node: "old", incarnation: 1, expects: None }))];
-    assert!(!native(&node, &link).contains("format 4"));
-    put_route(&node);
-    let mut membership = Membership::default();
-    membership.join(Member::new("old".parse().expect("an ID"), node.admin.clone())).expect("a valid member");
-    let membership = encode_payload(&membership);
-    for node in [&node, &gateway] {
-        until("the refusal", || native(node, &link).contains("format 4").then_some(()));
-        assert!(
-            native(node, &[hello(None), Message::Ask { id: 1, ask: Ask::Membership(&membership) }])
-                .contains("format 4")
-        );
-        assert!(!node.http("GET", "/v1/members").1.contains("\"old\""));
     }
 }

@@ -101,5 +101,5 @@ fn a_resumed_node_coordinates_only_after_it_has_caught_up() {
         }
         (status["keys"] == KEYS && status["catching_up"] == false).then_some(())
     });
-    assert_eq!(nodes[2].json("/v1/status")["features"]["backlog"]["enabled"], true);
+    assert_eq!(nodes[2].json("/v1/status")["features"]["transactions"]["enabled"], true);
 }

@@ -176,7 +176,9 @@ fn member_id_must_match_its_certificate() {
             handshake(&mut stream, &mut BytesMut::new(), greeting, || ()).await.map(|welcomed| welcomed.node)
         })
     };
-    assert_eq!(welcome(Some("b"), "b").expect("it is b"), "a");
+    // The membership is checked after the certificate.
+    let unknown = welcome(Some("b"), "b").expect_err("b has not joined").to_string();
+    assert!(unknown.contains("has not reported its features"), "{unknown}");
     for (shows, says) in [(Some("b"), "c"), (Some("b"), "a"), (None, "b")] {
         let refused = welcome(shows, says).expect_err("identity mismatch").to_string();
         assert!(refused.contains("no member certificate for that node ID"), "{shows:?} as {says}: {refused}");

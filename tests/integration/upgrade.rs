@@ -1,11 +1,16 @@
-//! Files written by version 0.1.0 are read completely. `tests/show/rolling_upgrade.py` upgrades a running cluster.
+//! Files written by version 0.1.0 are read completely, and its nodes are refused. `tests/show/rolling_upgrade.py`
+//! upgrades a running cluster.
 
+use std::net::TcpListener;
 use std::process::Command;
 
 use trellis::client::Client;
+use trellis::cluster::membership::{Member, Membership};
+use trellis::protocol::native::{Answer, Ask, Hello, Message, PREFACE, PeerHello, encode_payload, frame};
 
+use crate::client::accept_handshake;
 use crate::running::cli::cli;
-use crate::running::{Node, resp, send_inline};
+use crate::running::{Node, refused, resp, send_inline, send_raw};
 
 const FIXTURES: &str = "tests/data/0.1.0";
 const PARTS: [&str; 2] = ["snapshot", "log"];
@@ -80,4 +85,49 @@ fn raft_files_open_with_their_keys_and_history() {
     assert_eq!(number(&node, "LLEN h:l"), 2);
     let head = "36375ee83721dcda988acd10cb5e50f96298c828baa431621687f99fbdb00705";
     assert!(cli(&node.main, &format!("history h:a --verify --head {head}")).status.success());
+}
+
+/// Accepts a connection and answers as version 0.1.0 does, which has no page `features`.
+fn answer_as_0_1_0(listener: &TcpListener) {
+    let mut wire = accept_handshake(listener);
+    if let Some(request) = wire.receive()
+        && let Ok(Message::Ask { id, ask: Ask::Admin(b"features") }) = frame::decode(&request)
+    {
+        wire.send(&Message::Answer { id, answer: Answer::Admin { status: 404, body: b"{}" } });
+    }
+}
+
+#[test]
+fn a_node_of_0_1_0_is_refused_with_the_upgrade_path() {
+    let assert_names_path = |text: &[u8]| {
+        let text = String::from_utf8_lossy(text);
+        assert!(text.contains("upgrade the cluster node by node to 0.2.0 first"), "{text}");
+    };
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let old = listener.local_addr().expect("a local address").to_string();
+
+    // The old node opens a link, and then sends a membership without a feature table.
+    let node = Node::start(&["0"]);
+    let mut membership = Membership::default();
+    membership.join(Member::new("old".parse().expect("an ID"), old.clone())).expect("a valid member");
+    let membership = encode_payload(&membership);
+    let hello = |peer| Message::Hello(Hello { cluster: "trellis", peer });
+    for messages in [
+        vec![hello(Some(PeerHello { node: "old", incarnation: 1, expects: None }))],
+        vec![hello(None), Message::Ask { id: 1, ask: Ask::Membership(&membership) }],
+    ] {
+        let bytes: Vec<u8> = PREFACE.into_iter().chain(messages.iter().flat_map(frame::to_bytes)).collect();
+        assert_names_path(&send_raw(&node.main, bytes));
+    }
+    assert!(!node.http("GET", "/v1/members").1.contains("\"old\""));
+
+    // A starting node connects to its seed twice: for the time and for the release.
+    let output = std::thread::scope(|scope| {
+        for _ in 0..2 {
+            scope.spawn(|| answer_as_0_1_0(&listener));
+        }
+        refused(&["0", &old])
+    });
+    assert!(!output.status.success());
+    assert_names_path(&output.stderr);
 }

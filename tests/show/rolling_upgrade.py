@@ -5,8 +5,7 @@ Each node restarts by its original command, so the first has no seed. Two nodes 
 three are upgraded. After each restart both versions of trellis-cli are run against every node. Any lost acknowledged
 write or increment fails the run.
 
-The first node is upgraded last by default. With `--order 0 1 2` the memory-only run can fail: members of version 0.1.0
-probe its address too rarely to find it before it bootstraps an empty cluster.
+The first node is upgraded last by default.
 """
 
 import argparse
@@ -29,7 +28,6 @@ from stage import say
 from cluster import Node, eventually, free_port, met
 
 COUNTERS = 20
-# The first node is not rolled back: without a seed or a data directory, version 0.1.0 serves before it has caught up.
 ROLLBACK = [(1, "new"), (2, "new"), (2, "old"), (1, "old")]
 
 

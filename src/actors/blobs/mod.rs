@@ -95,10 +95,6 @@ impl Blobs {
 
     /// Returns hashes and sizes in hash order, and a cursor if more may follow.
     pub async fn list(&self, after: Option<Hash>, limit: usize) -> Result<(Vec<(Hash, u64)>, Option<Hash>)> {
-        if self.require_support().is_err() && !self.handles.view.load().uses_format_4() {
-            return Ok((Vec::new(), None));
-        }
-        self.require_support()?;
         let limit = limit.clamp(1, PAGE_MAX);
         let positions = Records(&self.handles).positions(&records::query(after.map(Name::Blob), limit + 1)).await?;
         let (mut page, mut last) = (Vec::new(), None);

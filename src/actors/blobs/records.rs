@@ -5,7 +5,6 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::{ATTEMPTS_MAX, BlobError, Blobs, Hash, Result, retry};
 use crate::actors::scheduler::records::{RecordError, Records};
-use crate::base::feature::Feature;
 use crate::jobs::list::{Position, Query, Subject};
 use crate::jobs::op::{SystemOp, SystemReply};
 use crate::protocol::blob::{Name, References, State, Upload, UploadId};
@@ -27,16 +26,7 @@ pub(super) fn query(after: Option<Name>, limit: usize) -> Query {
 }
 
 impl Blobs {
-    pub(super) fn require_support(&self) -> Result<()> {
-        self.handles
-            .view
-            .load()
-            .require_stored(Feature::Keyspaces)
-            .map_err(|error| BlobError::Unsupported(error.to_string()))
-    }
-
     async fn execute(&self, name: Name, op: &SystemOp) -> Result<SystemReply> {
-        self.require_support()?;
         retry(|| async { Ok(Records(&self.handles).execute(name.key(), op).await?) }).await
     }
 

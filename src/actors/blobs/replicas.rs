@@ -7,7 +7,6 @@ use futures_util::future::join_all;
 
 use super::{BlobError, Blobs, Hash, Result};
 use crate::base::counters::Counter;
-use crate::base::feature::Feature;
 use crate::base::level::Level;
 use crate::cluster::view::PeerIx;
 use crate::protocol::blob::{ChunkReply, ChunkRequest, Name};
@@ -29,7 +28,7 @@ impl Blobs {
         let view = self.handles.view.load_full();
         if peer == view.me {
             return self.state.answer(request).await;
-        } else if !view.may_answer(peer) || !view.peer_supports(peer, Feature::Keyspaces) {
+        } else if !view.may_answer(peer) {
             return ChunkReply::Failed;
         }
         let call = Call::ask(&Ask::Blob(&encode(&request)));

@@ -41,7 +41,6 @@ use crate::actors::runtime::admission::{Admission, Budget};
 use crate::actors::runtime::latency::Latencies;
 use crate::actors::runtime::query::ask;
 use crate::base::counters::{Counter, Counters};
-use crate::base::feature::Feature;
 use crate::base::hlc::UnixMs;
 use crate::base::limits::{
     CLIENT_BYTES_PER_SEC_MIN, CLIENT_REQUEST_TIMEOUT, CLIENT_STALL_PRESSED, CLIENT_STALL_TIMEOUT,
@@ -516,12 +515,6 @@ impl Handles {
 
 /// The result of [`parse`](crate::commands::parse).
 pub(super) type Incoming = Result<(&'static Command, Parsed), ParseError>;
-
-/// Returns an error line unless every member supports [`OpKind::Command`].
-fn require_generic_commands(context: &ConnectionContext) -> Result<(), String> {
-    let supported = context.handles.view.load().require_stored(Feature::Commands);
-    supported.map_err(|reason| format!("ERR this command is disabled until every member supports it: {reason}"))
-}
 
 #[doc(hidden)]
 pub use super::deprecated::connection::*;

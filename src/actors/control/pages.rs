@@ -9,7 +9,7 @@ use super::{membership, plan};
 use crate::actors::connection::handles::Handles;
 use crate::actors::control::groups;
 use crate::base::error::Kind;
-use crate::base::feature::Feature;
+use crate::base::feature::{Feature, Features};
 use crate::base::slot::{Partition, Slot};
 use crate::base::system_key::is_system;
 use crate::base::user::User;
@@ -160,11 +160,10 @@ fn disk(handles: &Handles, report: &Report) -> Option<Value> {
 
 /// Whether each feature of this release is enabled, and the reason if it is not.
 fn features(view: &View) -> Value {
-    let state = |feature: Feature| {
-        let reason = view.require(feature).err().map(|error| error.to_string());
-        json!({ "enabled": reason.is_none(), "reason": reason })
-    };
-    Feature::ALL.iter().map(|(feature, name)| (*name, state(*feature))).collect()
+    let required = Features::REQUIRED_NAMES.into_iter().map(|name| (name, None));
+    let optional = Feature::ALL.iter().map(|(feature, name)| (*name, view.require(*feature).err()));
+    let state = |reason: Option<String>| json!({ "enabled": reason.is_none(), "reason": reason });
+    required.chain(optional).map(|(name, error)| (name, state(error.map(|error| error.to_string())))).collect()
 }
 
 fn members(view: &View) -> Vec<Value> {

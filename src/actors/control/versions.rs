@@ -6,7 +6,6 @@ use tokio::time::timeout;
 
 use super::keyspaces::key_state;
 use crate::actors::connection::handles::Handles;
-use crate::base::feature::Feature;
 use crate::base::hlc::Version;
 use crate::cluster::view::{PeerIx, View};
 use crate::storage::repair::key_state::KeyState;
@@ -17,9 +16,6 @@ const ANSWER_MAX: Duration = Duration::from_secs(1);
 /// Returns the state of a replica's copy and its version.
 pub(super) async fn copy_on(handles: &Handles, view: &View, ix: PeerIx, key: &[u8]) -> (&'static str, Option<Version>) {
     let Some(node) = view.peer(ix).map(|peer| &peer.member.id) else { return ("unknown", None) };
-    if *node != handles.identity.node && view.is_alive(ix) && !view.peer_supports(ix, Feature::Keyspaces) {
-        return ("unknown", None);
-    }
     match timeout(ANSWER_MAX, key_state(handles, node, key)).await {
         Ok(Ok(Some(KeyState::Present(version)))) => ("present", Some(version)),
         Ok(Ok(Some(KeyState::Deleted(version)))) => ("deleted", Some(version)),

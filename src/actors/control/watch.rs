@@ -18,10 +18,8 @@ use tokio::time::{sleep, sleep_until, timeout};
 use super::pages;
 use crate::actors::connection::handles::Handles;
 use crate::base::counters::Counter;
-use crate::base::feature::Feature;
 use crate::base::limits::{LINK_RETRY_AFTER, WATCHES_MAX};
 use crate::base::user::User;
-use crate::cluster::features::Unsupported;
 use crate::cluster::view::PeerIx;
 use crate::protocol::watch::{Cursor, Event, Gap, INVALIDATIONS, MemberCursor, PREFIX_BYTES_MAX, Page, Poll, Position};
 
@@ -80,9 +78,6 @@ impl Watcher {
         let is_new = cursor.is_empty();
         let cursor = if is_new { Some(Cursor::default()) } else { Cursor::parse(cursor) };
         let cursor = cursor.ok_or_else(|| refusal(400, "bad_request", "`cursor` must be the ID of a watch event"))?;
-        if let Err(error @ Unsupported::OlderRelease(_)) = handles.view.load().require(Feature::Jobs) {
-            return Err(refusal(503, "unavailable", &format!("watching is unavailable: {error}")));
-        }
         let Ok(_permit) = handles.census.watches.clone().try_acquire_owned() else {
             handles.note(Counter::Busy);
             return Err(refusal(503, "busy", &format!("a node serves at most {WATCHES_MAX} watches")));
@@ -154,13 +149,13 @@ impl Watcher {
         let (handles, poll) = (self.handles.clone(), Poll { prefix: self.prefix.clone(), from: position, waits });
         Box::pin(async move {
             let started = handles.clock.monotonic();
-            let mut pages = handles.poll_member(peer, &poll, Feature::Jobs).await;
+            let mut pages = handles.poll_member(peer, &poll).await;
             for _ in 0..RETRIES_MAX {
                 if pages.is_some() || is_unreachable || !handles.view.load().may_answer(peer) {
                     break;
                 }
                 sleep(LINK_RETRY_AFTER).await;
-                pages = handles.poll_member(peer, &poll, Feature::Jobs).await;
+                pages = handles.poll_member(peer, &poll).await;
             }
             if waits && pages.iter().flatten().all(Page::is_empty) {
                 sleep_until(started + POLL_INTERVAL).await;

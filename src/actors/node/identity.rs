@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use ring::hmac;
 
-use crate::actors::ring::known_incarnation;
+use crate::actors::ring::{is_unsupported_release, known_incarnation};
 use crate::actors::runtime::auth::Authenticator;
 use crate::actors::runtime::identity::Identity;
 use crate::config::Config;
 use crate::net::tls::Tls;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 
 use super::disk::Recovered;
 use super::{StartError, World, settings, time};
@@ -32,14 +32,9 @@ pub(super) async fn of(
     let cluster = config.cluster_name.clone();
     let mut identity = Identity { net: world.net, cluster, node, incarnation: 0, guard, tls };
     // Correct the clock before any timestamp is taken, including the incarnation.
-    time::adopt_cluster_time(
-        &identity,
-        world.clock,
-        &config.seeds,
-        own,
-        recovered.map(Recovered::last_run).unwrap_or_default(),
-    )
-    .await;
+    let last_run = recovered.map(Recovered::last_run).unwrap_or_default();
+    let adopt_time = time::adopt_cluster_time(&identity, world.clock, &config.seeds, own, last_run);
+    join(adopt_time, check_releases(&identity, &config.seeds, own)).await.1?;
     // The previous incarnation's clock may have been ahead.
     identity.incarnation = recovered.map_or(0, Recovered::next_incarnation).max(world.clock.unix_ms());
     if world.clock.moved_ms() < 0 && recovered.is_none_or(|disk| disk.id.is_none()) {
@@ -53,6 +48,17 @@ pub(super) async fn of(
             known.into_iter().flatten().flatten().map(|last| last + 1).fold(identity.incarnation, u64::max);
     }
     Ok(identity)
+}
+
+/// Fails if a seed runs release 0.1.0, before this node can serve its data apart from the cluster. The ring actor
+/// refuses a seed that answers only later.
+async fn check_releases(identity: &Identity, seeds: &[String], own: [SocketAddr; 2]) -> Result<(), StartError> {
+    let checks = seeds.iter().take(time::QUERIED_MAX).map(|seed| async move {
+        let address = time::resolve_seed(identity, own, seed).await?;
+        let ask = async { is_unsupported_release(&mut identity.dial(address).await?).await };
+        tokio::time::timeout(time::QUERY_TIMEOUT, ask).await.ok()?.ok()?.then(|| seed.clone())
+    });
+    join_all(checks).await.into_iter().flatten().next().map_or(Ok(()), |seed| Err(StartError::UnsupportedRelease(seed)))
 }
 
 /// Derives a number that reveals neither the seed nor other derived numbers. The node ID is public, but hash seeds must

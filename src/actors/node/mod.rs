@@ -51,6 +51,7 @@ use crate::actors::store::{MakeRoom, StoreActor};
 use crate::actors::strong::Groups;
 use crate::base::notify::Classes;
 use crate::base::slot::Partition;
+use crate::cluster::features::UPGRADE_PATH;
 use crate::cluster::gossip::{BadTiming, Gossip, GossipConfig};
 use crate::cluster::membership::{Held, Membership};
 use crate::cluster::sync::Planner;
@@ -118,6 +119,9 @@ pub enum StartError {
     /// A certificate is invalid.
     #[error(transparent)]
     Tls(#[from] BadTls),
+    /// The seed or stored member at this address runs release 0.1.0.
+    #[error("cannot join {0}: {UPGRADE_PATH}")]
+    UnsupportedRelease(String),
 }
 
 /// Shutdown timed out. The hung components run until the process exits.

@@ -22,7 +22,7 @@ use crate::net::Net;
 /// Timeout for resolving a seed, and again for reading its time.
 pub(super) const QUERY_TIMEOUT: Duration = Duration::from_millis(400);
 /// Maximum members queried per round.
-const QUERIED_MAX: usize = 16;
+pub(super) const QUERIED_MAX: usize = 16;
 /// Maximum tolerated clock skew.
 const SKEW_MS_MAX: u64 = CLOCK_AHEAD_MAX.as_millis() as u64;
 /// Drift at which links are reopened. Start deadlines are sent in the peer's time, using an offset measured at the
@@ -139,8 +139,13 @@ pub(super) async fn track_cluster_time(
 
 /// Returns a seed's node ID and clock offset, or `None` if it is this node or does not answer.
 async fn seed_ahead_ms(identity: &Identity, clock: Clock, own: [SocketAddr; 2], seed: &str) -> Option<(String, i64)> {
+    ahead_ms(identity, clock, resolve_seed(identity, own, seed).await?).await
+}
+
+/// Returns a seed's address, or `None` if it is this node or has none.
+pub(super) async fn resolve_seed(identity: &Identity, own: [SocketAddr; 2], seed: &str) -> Option<SocketAddr> {
     let found = tokio::time::timeout(QUERY_TIMEOUT, identity.net.resolve_for(own[0], seed)).await.ok()?.ok()?;
-    ahead_ms(identity, clock, found.into_iter().find(|address| !own.contains(address))?).await
+    found.into_iter().find(|address| !own.contains(address))
 }
 
 /// Returns the ID of the node at `to` and how far its clock is ahead.

@@ -9,7 +9,6 @@ use futures_util::future::join_all;
 use super::SyncActor;
 use super::client::RepairClient;
 use crate::actors::replication::Drain;
-use crate::base::feature::Feature;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::sync::Backlog;
 use crate::cluster::view::{PeerIx, View};
@@ -69,10 +68,6 @@ impl SyncActor {
 }
 
 async fn poll(client: &RepairClient, view: &View) -> Option<Backlog> {
-    if !view.peer_supports(client.peer(), Feature::Backlog) {
-        client.ask(&Ask::Ping).await.ok()?;
-        return Some(Backlog { missed: PartitionSet::FULL, drained: true, behind: false });
-    }
     let payload = client.ask(&Ask::Backlog(view.peer(view.me)?.member.id.as_str())).await.ok()?;
     match frame::decode(&payload).ok()? {
         Native::Answer { answer: Answer::Backlog { missed, drained, behind }, .. } => {

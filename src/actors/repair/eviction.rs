@@ -5,7 +5,6 @@ use bytes::Bytes;
 use super::client::RepairAborted;
 use super::session::Session;
 use crate::actors::store::{SetAges, Superseded};
-use crate::base::feature::Feature;
 use crate::base::hlc::Version;
 use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;
@@ -25,12 +24,10 @@ impl Session {
             return Ok(true);
         }
         let stale = self.local.store_of(partition).send(Superseded(copies)).await?;
-        let is_supported = self.view.peer_supports(self.client.peer(), Feature::Horizons);
-        // An older release adopts a GC watermark by itself, but never applies the horizon of a cache.
-        if stale.is_empty() || self.evicts && !is_supported {
+        if stale.is_empty() {
             return Ok(true);
         }
-        if !agreed || !is_supported {
+        if !agreed {
             return Ok(false);
         }
         let keys = stale.iter().map(|(key, version)| (Key(key), *version));
@@ -52,17 +49,14 @@ impl Session {
     }
 
     /// The partitions for which [`Self::is_first_copy`] holds. They are repaired even if their digests are equal,
-    /// because entries loaded from disk are evicted in the wrong order until they have their ages. Fails while it is
-    /// unknown whether the peer can send those.
-    pub(super) fn first_copies(&self, among: PartitionSet) -> Result<PartitionSet, RepairAborted> {
-        let partitions: PartitionSet = among.iter().filter(|partition| self.is_first_copy(*partition)).collect();
-        let features = self.view.peer(self.client.peer()).and_then(|peer| self.view.features.get(&peer.member));
-        if partitions.is_empty() || features.is_some() { Ok(partitions) } else { Err(RepairAborted) }
+    /// because entries loaded from disk are evicted in the wrong order until they have their ages.
+    pub(super) fn first_copies(&self, among: PartitionSet) -> PartitionSet {
+        among.iter().filter(|partition| self.is_first_copy(*partition)).collect()
     }
 
     /// Adopts the peer's eviction order of a partition.
     pub(super) async fn copy_ages(&self, partition: Partition) -> Result<(), RepairAborted> {
-        if !self.view.peer_supports(self.client.peer(), Feature::SharedReads) || injected_bug!(UnsharedReads) {
+        if injected_bug!(UnsharedReads) {
             return Ok(());
         }
         for page in 0..=u16::MAX {

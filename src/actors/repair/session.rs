@@ -22,7 +22,6 @@ use crate::actors::runtime::clock::Clock;
 use crate::actors::store::shards::{Local, remix};
 use crate::actors::store::{self, AskFingerprints, AskRangeDigests};
 use crate::base::counters::Counter;
-use crate::base::feature::Feature;
 use crate::base::hlc::Version;
 use crate::base::id::NodeId;
 use crate::base::slot::{PARTITIONS, Partition};
@@ -124,12 +123,11 @@ impl Session {
 
     /// The partitions that this session's peer can stream to this node.
     fn streamed(&self) -> PartitionSet {
-        let is_source = self.view.peer_supports(self.client.peer(), Feature::Slices);
-        if is_source { self.awaited.intersection(&self.holds) } else { PartitionSet::EMPTY }
+        self.awaited.intersection(&self.holds)
     }
 
     async fn repair(&self, partitions: PartitionSet, found: &mut Found) -> Result<(), RepairAborted> {
-        let first_copies = self.first_copies(partitions)?;
+        let first_copies = self.first_copies(partitions);
         let mut divergent = partitions;
         for width in WIDTHS {
             if !divergent.is_empty() && (width == WIDTHS[0] || divergent.count() > 1) {

@@ -11,7 +11,6 @@ use tokio::sync::Mutex;
 use super::client::RepairAborted;
 use super::reconcile::{Reconciler, UNPACED_MAX};
 use crate::actors::runtime::clock::Clock;
-use crate::base::feature::Feature;
 use crate::base::hlc::Version;
 use crate::base::limits::SLICE_ENTRIES_MAX;
 use crate::base::slot::Partition;
@@ -49,8 +48,7 @@ impl Streams {
         if unfinished.is_empty() {
             return unfinished;
         }
-        let peers = view.others().map(|(peer, _)| peer);
-        let sources = peers.filter(|peer| view.is_alive(*peer) && view.peer_supports(*peer, Feature::Slices));
+        let sources = view.others().map(|(peer, _)| peer).filter(|peer| view.is_alive(*peer));
         sources.fold(PartitionSet::EMPTY, |all, peer| all.union(&view.held_by(peer))).intersection(&unfinished)
     }
 

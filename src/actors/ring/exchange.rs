@@ -6,13 +6,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::base::feature::Features;
 use crate::base::id::NodeId;
 use crate::base::limits::MEMBERSHIP_BYTES_MAX;
-use crate::cluster::features::{FeatureTable, NEEDS_FORMAT_4};
+use crate::cluster::features::{FeatureTable, UPGRADE_PATH};
 use crate::cluster::membership::Membership;
 use crate::cluster::rules::RuleTable;
-use crate::net::client::ClientError;
+use crate::net::client::{Client, ClientError};
 use crate::protocol::native::{Answer, Ask, decode_extended, decode_payload, decode_prefix, encode_payload};
 
 use super::Identity;
@@ -70,13 +69,13 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Membership, String> {
     decode_payload(bytes).map_err(|error| error.to_string())
 }
 
-/// Decodes a membership and the tables that follow it, unless the sender runs an older release.
+/// Decodes a membership and the tables that follow it, unless the sender runs release 0.1.0.
 pub(super) fn decode_with_tables(bytes: &[u8]) -> Result<(Membership, Option<FeatureTable>, RuleTable), String> {
     let (membership, tables) = decode_prefix(bytes).map_err(|error| error.to_string())?;
     decode_tables(tables).map(|(features, rules)| (membership, features, rules))
 }
 
-/// Decodes the feature table and the keyspace rules. An older release has neither.
+/// Decodes the feature table and the keyspace rules. A data directory of release 0.1.0 has neither.
 pub(crate) fn decode_tables(bytes: &[u8]) -> Result<(Option<FeatureTable>, RuleTable), String> {
     if bytes.is_empty() {
         return Ok(Default::default());
@@ -92,6 +91,15 @@ pub(crate) async fn known_incarnation(identity: &Identity, to: SocketAddr) -> Op
     theirs.member(&identity.node).map(|me| me.incarnation.max(me.held.incarnation))
 }
 
+/// Returns true if the node runs release 0.1.0, which has no feature table.
+pub(crate) async fn is_unsupported_release(client: &mut Client) -> Result<bool, ClientError> {
+    let is_missing = |answer: Answer<'_>| match answer {
+        Answer::Admin { status: status @ (200 | 404), .. } => Some(status == 404),
+        _ => None,
+    };
+    client.ask(Ask::Admin(b"features"), is_missing).await
+}
+
 /// Sends `ours` to `to` and returns the peer's membership and tables. The peer may have merged `ours` even on error.
 pub(super) async fn exchange(
     identity: &Identity,
@@ -103,31 +111,16 @@ pub(super) async fn exchange(
     let exchange = async {
         let mut client = identity.dial(to).await?.with_frame_limit(MEMBERSHIP_BYTES_MAX);
         let id: NodeId = client.welcomed.node.parse().map_err(|_| ClientError::Protocol("invalid node ID".into()))?;
-        let incarnation = client.welcomed.incarnation;
-        let only_peer = |features| FeatureTable::of(id.clone(), incarnation, features);
-        let read_table = |answer: Answer<'_>| match answer {
-            Answer::Admin { status: 200, body } => serde_json::from_slice(body).ok(),
-            Answer::Admin { status: 404, .. } => Some(only_peer(Features::default())),
-            _ => None,
-        };
-        let reported = match features.of_incarnation(&id, incarnation) {
-            Some(known) => only_peer(known),
-            // An older release answers an unknown page with 404, but closes the connection on an unknown message.
-            None => client.ask(Ask::Admin(b"features"), read_table).await?,
-        };
-        let mut request = ours.to_vec();
-        if reported.reads_format_4(&id, incarnation) {
-            request.extend(encode_payload(features));
-            request.extend(rules.encode());
-        } else if features.uses_format_4() {
-            return Err(ClientError::Refused(format!("`{id}`: {NEEDS_FORMAT_4}")));
+        if !features.admits(&id, client.welcomed.incarnation) && is_unsupported_release(&mut client).await? {
+            return Err(ClientError::Refused(format!("`{id}`: {UPGRADE_PATH}")));
         }
+        let request = [ours, &encode_payload(features), &rules.encode()].concat();
         let read_membership = |answer: Answer<'_>| match answer {
             Answer::Membership(theirs) => decode_with_tables(theirs).ok(),
             _ => None,
         };
         let (membership, table, rules) = client.ask(Ask::Membership(&request), read_membership).await?;
-        Ok((membership, table.unwrap_or(reported), rules))
+        Ok((membership, table.unwrap_or_default(), rules))
     };
     tokio::time::timeout(EXCHANGE_TIMEOUT, exchange).await?
 }

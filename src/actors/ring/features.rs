@@ -1,6 +1,6 @@
-//! Maintains the feature table, and excludes older releases from a cluster that stores format 4.
+//! Maintains the feature table, and excludes the members that it does not admit.
 //!
-//! Features normally arrive with the membership. Members that were learned from an older release have to be asked.
+//! Features arrive with the membership, unless a node of release 0.2.0 has learned the member from one of 0.1.0.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -51,21 +51,25 @@ impl RingActor {
             self.publish(false);
         }
         let outdated = view.others().map(|(_, peer)| peer).filter(|peer| is_outdated(self.features.get(&peer.member)));
-        let addresses: Vec<SocketAddr> =
-            outdated.filter(|peer| peer.liveness == Liveness::Alive).filter_map(|peer| peer.address).collect();
+        // The view shows a member with unknown features as down.
+        let addresses: Vec<SocketAddr> = outdated
+            .filter_map(|peer| {
+                let report = self.liveness_reports.get(&peer.member.id)?;
+                let is_alive = report.liveness == Liveness::Alive && report.incarnation == peer.member.incarnation;
+                is_alive.then_some(report.address)
+            })
+            .collect();
         if !addresses.is_empty() {
             self.pull(addresses[round % addresses.len()], ctx);
         }
         ctx.run_later(CHECK_EVERY, move |ring, ctx| ring.negotiate_features(round.wrapping_add(1), ctx));
     }
 
-    /// The liveness reports of members that may receive data. An older release that joined just as the first format 4
-    /// record was stored has none, so it counts as down.
+    /// The liveness reports of members that may receive data. A node of release 0.1.0 can join through one of 0.2.0. It
+    /// counts as down, so that no other code has to check for the required features.
     pub(super) fn admitted_reports(&self) -> BTreeMap<NodeId, LivenessReport> {
         let mut reports = self.liveness_reports.clone();
-        if self.view.load().uses_format_4() {
-            reports.retain(|id, report| self.features.reads_format_4(id, report.incarnation));
-        }
+        reports.retain(|id, report| self.features.admits(id, report.incarnation));
         reports
     }
 }

@@ -40,8 +40,7 @@ use crate::net::client::ClientError;
 use crate::protocol::native::encode_payload;
 
 use self::exchange::Refusals;
-pub(crate) use self::exchange::decode_tables;
-pub(crate) use self::exchange::known_incarnation;
+pub(crate) use self::exchange::{decode_tables, is_unsupported_release, known_incarnation};
 pub(crate) use self::features::learn_features;
 pub(crate) use self::groups::{GroupChecks, SetGroupChecks};
 use self::leave::LeaveState;
@@ -446,17 +445,11 @@ impl Handler<Exchange> for RingActor {
 
     fn handle(&mut self, Exchange(bytes): Exchange, _: &mut Self::Context) -> Self::Result {
         match exchange::decode_with_tables(&bytes) {
-            Ok((theirs, Some(features), rules)) => {
-                self.merge(&theirs, &features, &rules, None);
-                return MessageResult(
-                    [encode_payload(&(&self.membership, &*self.features)), self.rules.encode()].concat(),
-                );
-            }
-            Ok((_, None, _)) if self.view.load().uses_format_4() => return MessageResult(Vec::new()),
-            Ok((theirs, None, rules)) => self.merge(&theirs, &FeatureTable::default(), &rules, None),
+            Ok((theirs, Some(features), rules)) => self.merge(&theirs, &features, &rules, None),
+            Ok((_, None, _)) => return MessageResult(Vec::new()),
             Err(reason) => self.log_refused(&reason, None),
         }
-        MessageResult(exchange::encode(&self.membership))
+        MessageResult([encode_payload(&(&self.membership, &*self.features)), self.rules.encode()].concat())
     }
 }
 

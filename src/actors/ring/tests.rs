@@ -28,7 +28,7 @@ fn new_incarnation_changes_weight_at_same_epoch() {
         for life in [former, later] {
             let mut theirs = Membership::default();
             theirs.join(life).expect("a valid member");
-            ring.send(Exchange(exchange::encode(&theirs))).await.expect("it runs");
+            ring.send(Exchange(encode_payload(&(&theirs, FeatureTable::default())))).await.expect("it runs");
             let view = view.load();
             assert_eq!(view.epoch, view.ring.epoch());
             seen.push((view.epoch, view.ring.members().iter().map(|member| member.weight).collect::<Vec<_>>()));

@@ -115,7 +115,7 @@ struct Unreachable;
 
 /// Answers one request.
 pub(super) async fn answer(router: &Rc<RouterContext>, op: ClusterOp, options: RequestOptions, out: &mut ReplyBuf) {
-    let (op, database) = resolve(op, router.view.load().require_databases().is_ok());
+    let (op, database) = resolve(op);
     let unreachable = if matches!(op, ClusterOp::Flush) { FLUSH_UNREACHABLE } else { READ_UNREACHABLE };
     let answered = match op {
         ClusterOp::DbSize => {

@@ -11,7 +11,6 @@ use tokio::time::Instant;
 
 use super::RouterContext;
 use crate::actors::replication::CallPeer;
-use crate::base::feature::Feature;
 use crate::base::slot::Partition;
 use crate::cluster::own_writes::OwnWrites;
 use crate::cluster::partition_set::PartitionSet;
@@ -77,7 +76,7 @@ async fn round(router: &RouterContext, number: u64) -> Option<Round> {
     let view = router.view.load_full();
     let (standby, expires) = (view.standby.latest(), router.clock.monotonic() + STALENESS_MAX);
     let mut confirmed: PartitionSet = view.owned().iter().filter(|partition| is_stable(&view, *partition)).collect();
-    if confirmed.is_empty() || view.standby.current().is_some() || !view.supports(Feature::Slices) {
+    if confirmed.is_empty() || view.standby.current().is_some() {
         return None;
     }
     // A member that is no longer a replica may still have writes to deliver.

@@ -14,7 +14,6 @@ use super::{Ops, RequestOptions, RouterContext, STOPPING, coordinate};
 use crate::actors::store::{ExecuteLeased, Executed, QuorumContext};
 use crate::base::counters::Counter;
 use crate::base::error::RequestError;
-use crate::base::feature::Feature;
 use crate::base::hlc::Version;
 use crate::base::level::Level;
 use crate::base::limits::LEASE_REUSE_MAX;
@@ -107,12 +106,9 @@ fn is_allowed(router: &RouterContext, view: &View, (ops, routes): (&Ops, &[&Rout
         !ops.retry && (options.start_by.is_some() || ops.requests.iter().flatten().all(|id| id.router == router.id));
     let is_stable = |route: &&Route| route.holders == route.owners && route.serving.first() == Some(&view.me);
     let is_plain = |op: &Op| view.keyspaces.immutable(&op.key).is_none() && !view.keyspaces.is_causal(&op.key);
-    // Release 0.1.0 acknowledges a flush without waiting for reuse to end.
-    let flushes_wait = view.supports(Feature::Slices);
     options.level == Level::Quorum
         && is_first
         && !ops.atomic
-        && flushes_wait
         && routes.iter().all(is_stable)
         && ops.ops.iter().all(is_plain)
 }

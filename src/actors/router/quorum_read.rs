@@ -424,7 +424,7 @@ async fn repair(
         for peer in subject.heard().filter(|peer| subject.lacks(*peer)) {
             let batch = batches.entry(peer).or_default();
             let theirs = subject.version_of(peer).unwrap_or_default();
-            let entry = if view.accepts_references() { abbreviate(key, entry, theirs) } else { entry };
+            let entry = abbreviate(key, entry, theirs);
             let behind = subject.behind_newest();
             let answered = behind.map(|(request, o)| CachedReply { request, kind: o.kind, reply: &o.reply });
             let counted = queried.counted(ballot);

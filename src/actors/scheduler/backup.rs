@@ -42,7 +42,7 @@ impl Handles {
     pub(crate) async fn backup(&self, request: Request) -> (u16, Json) {
         let result = match request {
             Request::Read(section, cursor) => match read(Records(self), section, cursor).await {
-                // A cluster without records can be saved during an upgrade, or without a quorum.
+                // A cluster without records can be saved without a quorum.
                 Err(BackupError::Record(_)) if !self.view.load().uses_format_4() => Ok(Page::default().to_json()),
                 page => page.map(|page| page.to_json()),
             },

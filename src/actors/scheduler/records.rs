@@ -9,13 +9,11 @@ use serde::de::DeserializeOwned;
 use crate::actors::connection::handles::Handles;
 use crate::actors::router::{Batch, CallGroup};
 use crate::base::error::{Kind, RequestError, STOPPING};
-use crate::base::feature::Feature;
 use crate::base::level::Level;
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::base::op::Op;
 use crate::base::reply::Wire;
 use crate::base::slot::Partition;
-use crate::cluster::features::Unsupported;
 use crate::cluster::view::PeerIx;
 use crate::commands::request::Request;
 use crate::jobs::hook::{self, HOOKS_MAX};
@@ -45,8 +43,6 @@ pub(crate) enum RecordError {
     /// An error line of the router or store, for [`RequestError::parse`].
     #[error("{0}")]
     Request(String),
-    #[error("jobs, routes and hooks are unavailable: {0}")]
-    Unsupported(#[from] Unsupported),
     #[error("a cluster can have at most {HOOKS_MAX} hooks")]
     TooManyHooks,
 }
@@ -73,9 +69,6 @@ impl Records<'_> {
     /// Executes operations built by [`SystemOp::on`], in order per key, and returns a result for each.
     pub(crate) async fn execute_all(self, ops: &[Op]) -> Vec<RecordResult> {
         let (handles, mut results) = (self.0, Vec::with_capacity(ops.len()));
-        if let Err(error) = handles.view.load().require_stored(Feature::Jobs) {
-            return vec![Err(error.into()); ops.len()];
-        }
         for ops in ops.chunks(BATCH_MAX) {
             let (requests, now) = (ops.iter().cloned().map(Request::One).collect(), handles.clock.monotonic());
             let batch = Batch {
@@ -196,7 +189,6 @@ impl Records<'_> {
     /// Merges the pages of all live members. Fails unless they include a quorum of every partition.
     pub(crate) async fn positions(self, query: &Query) -> RecordResult<Vec<Position>> {
         let view = self.0.view.load_full();
-        view.require_stored(Feature::Jobs)?;
         let members = view.peers().map(|(peer, _)| peer).filter(|peer| view.may_answer(*peer));
         let pages =
             join_all(members.map(|peer| async move { Some((peer, self.positions_on(peer, query).await?)) })).await;

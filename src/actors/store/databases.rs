@@ -110,8 +110,8 @@ impl StoreActor {
         {
             return None;
         }
-        // Flushing whole partitions keeps a rollback possible. That is safe only on a single node, because another
-        // replica may already have keys in other databases.
+        // Flushing whole partitions needs no records of format 4. That is safe only on a single node, because
+        // another replica may already have keys in other databases.
         let has_databases = self.replicated || self.core.uses_format_4() || self.view.load().uses_format_4();
         let database = database.filter(|database| has_databases || *database != 0);
         let mut out = Outbound::default();

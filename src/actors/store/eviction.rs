@@ -10,7 +10,6 @@ use bytes::Bytes;
 use super::{Merge, Merged, StoreActor};
 use crate::actors::replication::CallPeer;
 use crate::base::entry::{Body, Entry};
-use crate::base::feature::Feature;
 use crate::base::hlc::Version;
 use crate::base::slot::Partition;
 
@@ -74,11 +73,11 @@ pub(crate) struct SetAges(pub(crate) Partition, pub(crate) Vec<u64>);
 pub(crate) struct Backfill(pub(crate) Merge);
 
 impl StoreActor {
-    /// Reports logged reads, and follows the features of the cluster.
+    /// Reports logged reads, and follows the replication mode.
     pub(super) fn tick_eviction(&mut self, _: &mut Context<Self>) {
         self.share_reads();
         self.core.open_read_log(self.replicated && !injected_bug!(UnsharedReads));
-        self.core.set_eviction_tombstones(self.replicated && self.view.load().supports(Feature::Horizons));
+        self.core.set_eviction_tombstones(self.replicated);
     }
 
     /// Reports logged reads now if the replicas could evict their keys before the next tick.
@@ -98,7 +97,7 @@ impl StoreActor {
             }
         }
         for (peer, keys) in by_peer {
-            if view.may_answer(peer) && view.peer_supports(peer, Feature::SharedReads) {
+            if view.may_answer(peer) {
                 self.replication.do_send(CallPeer { peer, call: Call::ask(&Ask::Reads(keys)) });
             }
         }

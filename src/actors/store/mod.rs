@@ -362,9 +362,7 @@ impl Handler<Peek> for StoreActor {
     fn handle(&mut self, Peek(mut keys): Peek, ctx: &mut Self::Context) -> Self::Result {
         keys.truncate(self.core.fitting(&keys, SYNC_BYTES_PER_FRAME));
         match self.with_values(Peek(keys), ctx) {
-            Ok(Peek(keys)) => {
-                DeferredReply::now(Ok(self.core.entries_to_send(&keys, self.view.load().accepts_references())))
-            }
+            Ok(Peek(keys)) => DeferredReply::now(Ok(self.core.entries_to_send(&keys))),
             Err(deferred) => deferred,
         }
     }
@@ -392,7 +390,7 @@ impl StoreActor {
     fn apply_view(&mut self, view: &View) {
         self.core.set_keyspaces(self.view.load().keyspaces.clone(), self.clock.unix_ms());
         self.supports_transactions = view.supports(Feature::Transactions);
-        self.core.set_string_deltas(view.require_stored(Feature::Commands).is_ok());
+        self.core.set_string_deltas(true);
         if self.replicated != view.is_replicated() {
             self.replicated = view.is_replicated();
             self.core.set_replicated(self.replicated);

@@ -15,7 +15,6 @@ use super::cold::NeedsValues;
 use super::persistence::ReplyState;
 use super::{DeferredReply, Execute, Executed, StoreActor};
 use crate::actors::replication::{AwaitDelivery, CallPeer};
-use crate::base::feature::Feature;
 use crate::base::id::NodeId;
 use crate::base::op::Op;
 use crate::base::reply::LATE;
@@ -89,9 +88,7 @@ impl StoreActor {
         if std::mem::replace(&mut self.tokens.standby, standby) != standby {
             self.tokens.held = PartitionSet::EMPTY;
         }
-        view.supports(Feature::Commands)
-            && needed(batch).any(|partition| !self.tokens.held.contains(partition))
-            && !self.clock.is_past(batch.deadline)
+        needed(batch).any(|partition| !self.tokens.held.contains(partition)) && !self.clock.is_past(batch.deadline)
     }
 
     pub(super) fn wait_for_tokens(&mut self, batch: Execute, ctx: &mut Context<Self>) -> DeferredReply<Execute> {
@@ -140,8 +137,7 @@ impl StoreActor {
     ) -> impl Future<Output = Result<(), PeerIx>> + use<> {
         // A late release is harmless, so the call may fail as soon as the link is silent.
         let call = Call::ask(&Ask::Release(&encode_payload(request))).begun_before(Some(Duration::ZERO));
-        let answer = (view.may_answer(peer) && view.peer_supports(peer, Feature::Commands))
-            .then(|| self.replication.send(CallPeer { peer, call }));
+        let answer = view.may_answer(peer).then(|| self.replication.send(CallPeer { peer, call }));
         let (clock, deadline) = (self.clock, self.clock.monotonic() + RELEASE_MAX);
         async move {
             let Ok(Ok(Ok(payload))) = clock.timeout_at(deadline, answer.ok_or(peer)?).await else {

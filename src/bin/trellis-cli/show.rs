@@ -129,7 +129,6 @@ pub(crate) fn replicas(page: &Json) -> String {
         Some(group) => format!("shard {}, leader {}", text(&group["shard"]), text(&group["leader"])),
         None => format!("partition {}", text(&page["partition"])),
     };
-    // An older release reports no versions.
     let copies = page["replicas"][0].get("copy").map(|_| format!("\n\n{}", lines(&copies))).unwrap_or_default();
     format!("slot {}, {place}\n\n{}{copies}", text(&page["slot"]), lines(&table))
 }

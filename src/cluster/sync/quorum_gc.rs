@@ -5,7 +5,6 @@
 //! deleted or never acknowledged.
 
 use super::Planner;
-use crate::base::feature::Feature;
 use crate::base::slot::Partition;
 use crate::cluster::view::{PeerIx, Peers, View};
 
@@ -19,8 +18,7 @@ impl Planner {
             && route.replicas().any(|peer| !view.may_answer(peer))
             && 2 * live_holders().filter(|peer| route.owners.contains(peer)).count() > route.owners.len()
             && 2 * live_holders().count() >= route.holders.len() + route.returning.len()
-            && !view.is_in_minority()
-            && view.supports(Feature::Horizons);
+            && !view.is_in_minority();
         is_allowed.then(|| route.replicas().filter(|peer| *peer != view.me && view.is_alive(*peer)).collect())
     }
 

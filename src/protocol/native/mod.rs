@@ -217,7 +217,7 @@ pub enum Refusal {
     Route,
     /// The receiver could not persist the record.
     Disk,
-    /// The receiver lacks the base of a delta or the value of a reference. Requires the feature `commands`.
+    /// The receiver lacks the base of a delta or the value of a reference.
     Missing,
 }
 
@@ -360,9 +360,9 @@ pub enum Ask<'a> {
     },
     /// Compares digests of partition groups.
     Roots(#[serde(borrow)] Roots<'a>),
-    /// Asks which writes the member with this ID has missed. Requires the feature `backlog`.
+    /// Asks which writes the member with this ID has missed.
     Backlog(&'a str),
-    /// Drop these entries, which are below the sender's horizon. Requires the feature `horizons`.
+    /// Drop these entries, which are below the sender's horizon.
     Discard {
         /// Keys, and the versions to drop.
         #[serde(borrow)]
@@ -370,38 +370,38 @@ pub enum Ask<'a> {
         /// The sender does not evict, so the keys were deleted. If false, only a receiver that evicts drops them.
         deleted: bool,
     },
-    /// Fails if these Unix milliseconds are too far ahead of the receiver's clock. Requires the feature `horizons`.
+    /// Fails if these Unix milliseconds are too far ahead of the receiver's clock.
     CheckClock(u64),
-    /// Clients have read these keys on the sender. Requires the feature `shared-reads`.
+    /// Clients have read these keys on the sender.
     Reads(#[serde(borrow)] Vec<Key<'a>>),
-    /// Asks for the ages of a partition's values in the eviction order. Requires the feature `shared-reads`.
+    /// Asks for the ages of a partition's values in the eviction order.
     Ages {
         /// Partition number.
         partition: u16,
         /// Counts from 0 until a reply is empty.
         page: u16,
     },
-    /// Lists the receiver's jobs or routes. The query and `Answer::Reply` are postcard. Requires the feature `jobs`.
+    /// Lists the receiver's jobs or routes. The query and `Answer::Reply` are postcard.
     Jobs(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
-    /// Polls the receiver's watch logs. The poll and `Answer::Reply` are postcard. Requires the feature `jobs`.
+    /// Polls the receiver's watch logs. The poll and `Answer::Reply` are postcard.
     Watch(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
-    /// Asks for a part of a large value. The request and `Answer::Reply` are postcard. Requires the feature `commands`.
+    /// Asks for a part of a large value. The request and `Answer::Reply` are postcard.
     Chunk(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
-    /// Registers, ends or wakes the waits of blocked clients. The message is postcard. Requires the feature `commands`.
+    /// Registers, ends or wakes the waits of blocked clients. The message is postcard.
     Waiters(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
-    /// Loads, fetches or flushes scripts. Answered by `Answer::Reply`. Requires the feature `commands`.
+    /// Loads, fetches or flushes scripts. Answered by `Answer::Reply`.
     Script(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
-    /// Asks the receiver to give up write tokens. The request is postcard. Requires the feature `commands`.
+    /// Asks the receiver to give up write tokens. The request is postcard.
     Release(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
-    /// A postcard message between the replicas of a Raft group. ID 0 gets no answer. Requires the feature `keyspaces`.
+    /// A postcard message between the replicas of a Raft group. ID 0 gets no answer.
     Raft(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
-    /// A request to a Raft group. The request and `Answer::Reply` are postcard. Requires the feature `keyspaces`.
+    /// A request to a Raft group. The request and `Answer::Reply` are postcard.
     Group(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
-    /// Stores keyspace rules or searches their range. The request is postcard. Requires the feature `keyspaces`.
+    /// Stores keyspace rules or searches their range. The request is postcard.
     Rules(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
-    /// Checks, reads or stores a blob chunk. Answered by `Answer::Reply`. Requires the feature `keyspaces`.
+    /// Checks, reads or stores a blob chunk. Answered by `Answer::Reply`.
     Blob(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
-    /// Fetches the next entries of a partition, in the order of a scan. Requires the feature `slices`.
+    /// Fetches the next entries of a partition, in the order of a scan.
     Slice {
         /// The partition.
         partition: u16,
@@ -411,7 +411,7 @@ pub enum Ask<'a> {
         count: u16,
     },
     /// Waits until the member with this ID has the receiver's writes. `Answer::Partitions` lists the partitions in
-    /// which it does. Requires the feature `slices`.
+    /// which it does.
     Delivered(&'a str),
 }
 

@@ -24,7 +24,7 @@ const TOMBSTONE_BYTES_MAX: usize = 32 << 20;
 const TRIMMED_MAX: usize = 1_000;
 
 impl Store {
-    /// Sets whether evictions leave tombstones. Replicas without the feature `horizons` would keep sending the value.
+    /// Sets whether evictions leave tombstones. A store without replicas needs none.
     #[doc(hidden)]
     pub fn set_eviction_tombstones(&mut self, enabled: bool) {
         self.eviction_tombstones = enabled;

@@ -140,9 +140,8 @@ impl Store {
         }
     }
 
-    /// The entries of a prefix of `keys`, for repair and hints. Values larger than a chunk become references: strings
-    /// only with `string_references`.
-    pub(crate) fn entries_to_send(&self, keys: &[Bytes], string_references: bool) -> Vec<Option<Entry>> {
+    /// The entries of a prefix of `keys`, for repair and hints. Values larger than a chunk become references.
+    pub(crate) fn entries_to_send(&self, keys: &[Bytes]) -> Vec<Option<Entry>> {
         let (mut entries, mut encoded_bytes) = (Vec::new(), 0);
         for key in keys {
             let (table, found) = self.find(key);
@@ -152,7 +151,7 @@ impl Store {
                     encoded_bytes += collection.memory();
                     self.whole_entry(key)
                 }
-                Some((live, None)) if string_references && live.value().len() > STRING_CHUNK_BYTES => {
+                Some((live, None)) if live.value().len() > STRING_CHUNK_BYTES => {
                     Some(live.entry().to_reference().to_entry())
                 }
                 _ => self.peek_owned(key),

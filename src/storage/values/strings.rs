@@ -28,7 +28,7 @@ fn checked_patch(splices: &[u8], (old_len, len): (usize, usize), marks: ItemMeta
 }
 
 impl Store {
-    /// Sets whether changes to strings are recorded as deltas, which older releases cannot read. False initially.
+    /// Sets whether changes to strings are recorded as deltas. False initially.
     pub(crate) fn set_string_deltas(&mut self, enabled: bool) {
         self.string_deltas = enabled;
     }

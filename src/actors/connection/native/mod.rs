@@ -31,7 +31,7 @@ use super::{ConnectionContext, ConnectionState, Role, WaitState};
 use crate::base::counters::Counter;
 use crate::base::id::ClusterName;
 use crate::base::limits::{CLIENT_INFLIGHT_FRAMES_MAX, FRAME_BYTES_MAX, HELLO_MAX, LOGIN_MAX, PASSWORD_BYTES_MAX};
-use crate::cluster::features::NEEDS_FORMAT_4;
+use crate::cluster::features::UPGRADE_PATH;
 use crate::net::Stream;
 use crate::net::write::write_chunks_noting;
 use crate::protocol::native::assembly::Assembly;
@@ -170,19 +170,15 @@ async fn handshake(
     Ok(())
 }
 
-/// Rejects a peer that may misread the cluster's records.
+/// Rejects a peer unless it is known to run a supported release. Its `Hello` does not say.
 async fn check_release(context: &ConnectionContext, node: &str, incarnation: u64) -> Result<(), CloseReason> {
-    let is_admitted = || {
-        let view = context.handles.view.load();
-        !view.uses_format_4() || node.parse().is_ok_and(|id| view.features.reads_format_4(&id, incarnation))
-    };
+    let is_admitted = || node.parse().is_ok_and(|id| context.handles.view.load().features.admits(&id, incarnation));
     let admitted = async {
         while !is_admitted() {
             tokio::time::sleep(FEATURES_POLL_INTERVAL).await;
         }
     };
-    let rejected =
-        |_| CloseReason::Rejected(format!("the peer has not reported its features: {NEEDS_FORMAT_4}").into());
+    let rejected = |_| CloseReason::Rejected(format!("the peer has not reported its features: {UPGRADE_PATH}").into());
     tokio::time::timeout(FEATURES_WAIT_MAX, admitted).await.map_err(rejected)
 }
 

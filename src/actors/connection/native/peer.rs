@@ -22,7 +22,6 @@ use crate::actors::store::{self, Held, KeyQuery};
 use crate::base::counters::Counter;
 use crate::base::database::DATABASES;
 use crate::base::entry::{Body, Entry as Stored};
-use crate::base::feature::Feature;
 use crate::base::hlc::Version;
 use crate::base::id::RequestId;
 use crate::base::level::Level;
@@ -30,7 +29,7 @@ use crate::base::limits::REQUEST_TIMEOUT;
 use crate::base::op::{Op, OpKind};
 use crate::base::reply::{BUSY, ReplyRef, ReplySink, STOPPING, Wire};
 use crate::base::slot::Partition;
-use crate::cluster::features::NEEDS_FORMAT_4;
+use crate::cluster::features::UPGRADE_PATH;
 use crate::cluster::partition_set::{PARTITION_SET_BYTES, PartitionSet};
 use crate::cluster::quorum_read::abbreviate;
 use crate::protocol::locks::HOLDER_MARKER;
@@ -273,14 +272,14 @@ async fn answer(
     match ask {
         Ask::Ping => reply(Answer::Pong),
         Ask::Membership(theirs) => match handles.ring.send(Exchange(theirs.to_vec())).await {
-            Ok(ours) if ours.is_empty() => send(work, &Message::Refused { reason: NEEDS_FORMAT_4 }),
+            Ok(ours) if ours.is_empty() => send(work, &Message::Refused { reason: UPGRADE_PATH }),
             Ok(ours) => reply(Answer::Membership(&ours)),
             Err(_) => reply(Answer::Failed(STOPPING)),
         },
         Ask::Entries(keys) => entries(context, &keys, payload, &reply).await,
         Ask::Survey { ballot, keys, requests } => {
             match serve_quorum_read(context, payload, (ballot, &keys), &requests).await {
-                Ok(read) => reply(quorum_answer(context, &keys, &requests, &read)),
+                Ok(read) => reply(quorum_answer(&keys, &requests, &read)),
                 Err(Gone) => reply(Answer::Failed(STOPPING)),
             }
         }
@@ -428,9 +427,8 @@ async fn about(context: &Rc<ConnectionContext>, ask: Ask<'_>, payload: &Bytes, r
         _ => (bits, None),
     };
     let Some(partitions) = partitions(bits) else { return reply(NOT_PARTITIONS) };
-    // Older releases would not turn to another replica after this refusal.
     let reads = !matches!(ask, Ask::Flush { .. } | Ask::Wait { .. });
-    if reads && context.router.yields_any(&partitions) && context.handles.view.load().supports(Feature::Backlog) {
+    if reads && context.router.yields_any(&partitions) {
         return reply(Answer::Failed(CATCHING_UP));
     }
     let done: Result<(), Gone> = async {
@@ -531,7 +529,6 @@ async fn serve_quorum_read(
 }
 
 fn quorum_answer<'a>(
-    context: &ConnectionContext,
     keys: &[QuorumReadKey<'_>],
     requests: &[(u32, RequestId)],
     read: &'a store::QuorumReadReply,
@@ -542,7 +539,7 @@ fn quorum_answer<'a>(
         (answered, outcome.version)
     });
     let holdings = keys.iter().zip(held).map(|(asked, held)| match held {
-        Held::Entry(entry, _) => quorum_holding(context, asked, entry),
+        Held::Entry(entry, _) => quorum_holding(asked, entry),
         Held::Leased(above) => Holding::Leased { above: *above },
         Held::OtherRoute => Holding::OtherRoute,
     });
@@ -567,12 +564,10 @@ fn holding<'a>((have, held): (&Version, &'a Option<Stored>)) -> Holding<'a> {
     }
 }
 
-/// Like [`holding`], but may leave out the value. No release stores an entry that is older than its own.
-fn quorum_holding<'a>(context: &ConnectionContext, asked: &QuorumReadKey<'_>, held: &'a Option<Stored>) -> Holding<'a> {
+/// Like [`holding`], but may leave out the value.
+fn quorum_holding<'a>(asked: &QuorumReadKey<'_>, held: &'a Option<Stored>) -> Holding<'a> {
     match holding((&asked.have, held)) {
-        Holding::Entry(entry) if entry.version < asked.have || context.handles.view.load().accepts_references() => {
-            Holding::Entry(abbreviate(asked.key.0, entry, asked.have))
-        }
+        Holding::Entry(entry) => Holding::Entry(abbreviate(asked.key.0, entry, asked.have)),
         holding => holding,
     }
 }

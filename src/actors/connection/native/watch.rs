@@ -5,7 +5,6 @@ use tokio::time::timeout;
 
 use crate::actors::connection::handles::Handles;
 use crate::actors::replication::CallPeer;
-use crate::base::feature::Feature;
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::cluster::view::PeerIx;
 use crate::protocol::native::frame::{self, Call};
@@ -14,13 +13,13 @@ use crate::protocol::record::{decode, encode};
 use crate::protocol::watch::{Page, Poll};
 
 impl Handles {
-    /// Sends one poll. Returns at least one page, or `None` if it fails or the member lacks `feature`.
-    pub(crate) async fn poll_member(&self, peer: PeerIx, poll: &Poll, feature: Feature) -> Option<Vec<Page>> {
+    /// Sends one poll. Returns at least one page, or `None` if it fails.
+    pub(crate) async fn poll_member(&self, peer: PeerIx, poll: &Poll) -> Option<Vec<Page>> {
         let view = self.view.load_full();
         if peer == view.me {
             return self.local.poll_watch(poll).await.ok();
         }
-        if !view.may_answer(peer) || !view.peer_supports(peer, feature) {
+        if !view.may_answer(peer) {
             return None;
         }
         self.ask_peer::<Vec<Page>>(peer, Call::ask(&Ask::Watch(&encode(poll)))).await.filter(|pages| !pages.is_empty())

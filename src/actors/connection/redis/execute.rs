@@ -11,7 +11,7 @@ use super::session::session;
 use super::{database, observe, scripts, statistics, transaction};
 use crate::actors::connection::flow::{drain, pause};
 use crate::actors::connection::push::{monitor, pubsub, tracking};
-use crate::actors::connection::{self, ConnectionContext, ConnectionState, Incoming, login};
+use crate::actors::connection::{ConnectionContext, ConnectionState, Incoming, login};
 use crate::base::counters::Counter;
 use crate::base::limits::OUTPUT_BYTES_CUT;
 use crate::base::reply::ReplySink;
@@ -20,7 +20,7 @@ use crate::commands::scripting::{may_write, take_deferred};
 use crate::commands::session::SessionCommand;
 use crate::commands::session::control::Replies;
 use crate::commands::session::slowlog::CapturedArgs;
-use crate::commands::{Command, Context, ParseError, Parsed, parse, restore};
+use crate::commands::{Command, Context, Parsed, parse};
 use crate::protocol::resp::Args;
 use crate::protocol::resp::encode::ReplyBuf;
 
@@ -190,13 +190,7 @@ fn parse_allowed(
     if let (Some(args), Ok((command, _))) = (shown, &parsed) {
         monitor::show(context, entry, command, database, &args);
     }
-    database::apply(context, database, &mut parsed);
-    if let Ok((command, _)) = parsed
-        && (command.is_generic() || matches!(&parsed, Ok((_, Parsed::Request(Request::One(op)))) if restore::is_op(op)))
-        && let Err(text) = connection::require_generic_commands(context)
-    {
-        return Err(ParseError { command: Some(command), text: text.into(), is_late: false });
-    }
+    database::apply(database, &mut parsed);
     parsed
 }
 

@@ -9,7 +9,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use smallvec::SmallVec;
 
 use super::batch::{self, PendingBatch};
-use crate::actors::connection::{self, ConnectionContext, ConnectionState, Incoming, login};
+use crate::actors::connection::{ConnectionContext, ConnectionState, Incoming, login};
 use crate::actors::pubsub::{decode_response, members};
 use crate::actors::replication::CallPeer;
 use crate::actors::store::shards::remix;
@@ -107,7 +107,6 @@ async fn eval(
     (database, args): (u8, &[Bytes]),
     bytes: &mut usize,
 ) -> Result<Request, ErrorText> {
-    connection::require_generic_commands(context)?;
     let sha = command.name.starts_with("evalsha").then(|| parse_sha(&args[0]).ok_or(NO_SCRIPT)).transpose()?;
     let (keys, values) = args[2..].split_at(key_count(&args[1], args.len() - 2)?);
     if keys.iter().any(|key| key.len() > KEY_BYTES_MAX) {
@@ -265,7 +264,7 @@ fn ask_members(
     payload: &[u8],
 ) -> FuturesUnordered<impl Future<Output = Option<Vec<u8>>> + use<>> {
     let (view, call) = (context.handles.view.load(), Call::ask(&Ask::Script(&[&[action], payload].concat())));
-    let peers = members(&view).filter(|(peer, _, is_alive)| *is_alive && view.peer_supports(*peer, Feature::Commands));
+    let peers = members(&view).filter(|(.., is_alive)| *is_alive);
     let calls =
         peers.map(|(peer, ..)| context.handles.local.replications[0].send(CallPeer { peer, call: call.clone() }));
     calls

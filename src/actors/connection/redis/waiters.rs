@@ -12,7 +12,6 @@ use crate::actors::connection::handles::Handles;
 use crate::actors::connection::{ConnectionContext, ConnectionState, Connections};
 use crate::actors::replication::CallPeer;
 use crate::actors::store::{UpdateWaits, WakeWaits};
-use crate::base::feature::Feature;
 use crate::cluster::raft::placement::wanted_nodes;
 use crate::cluster::view::PeerIx;
 use crate::protocol::keyspace::{GroupId, Scope};
@@ -150,7 +149,7 @@ fn send(handles: &Handles, peer: PeerIx, event: WaitEvent, waits: &[Wait]) {
     for waits in waits.chunks(WAITS_PER_MESSAGE).map(<[Wait]>::to_vec) {
         if peer == view.me {
             receive(handles, peer, event, waits);
-        } else if view.may_answer(peer) && view.peer_supports(peer, Feature::Commands) {
+        } else if view.may_answer(peer) {
             let message = encode(&WaitMessage { sender: handles.identity.node.to_string(), event, waits });
             handles.local.replications[0].do_send(CallPeer { peer, call: Call::ask(&Ask::Waiters(&message)) });
         }

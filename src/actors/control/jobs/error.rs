@@ -103,7 +103,6 @@ impl From<RecordError> for Error {
     fn from(error: RecordError) -> Self {
         match &error {
             RecordError::Request(line) => RequestError::parse(line.as_bytes()).into(),
-            RecordError::Unsupported(_) => Self::new(503, "unsupported", error),
             RecordError::TooManyHooks => Self::conflict(error),
         }
     }

@@ -20,9 +20,7 @@ use crate::actors::connection::handles::Handles;
 use crate::actors::scheduler::records::Records;
 use crate::base::counters::Counter;
 use crate::base::error::{BUSY, Kind};
-use crate::base::feature::Feature;
 use crate::base::user::User;
-use crate::cluster::features::Unsupported;
 use crate::jobs::endpoint::Endpoint;
 
 /// Largest request body.
@@ -30,7 +28,7 @@ pub(crate) const BODY_BYTES_MAX: usize = 32 << 20;
 /// What a request takes from the budget for requests in flight, in addition to its body.
 const REQUEST_COST_BYTES: usize = 64 << 10;
 const LISTING_COST_BYTES: usize = 2 << 20;
-/// How long a request waits for the node to start, or for a new member to report its features.
+/// How long a request waits for the node to start.
 const READY_WAIT: Duration = Duration::from_secs(3);
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -93,11 +91,10 @@ async fn serve(handles: &Handles, user: Option<&User>, method: &str, target: &st
     }
 }
 
-/// Waits while clients are paused, as they are at startup, or while a member's features are unknown.
+/// Waits while clients are paused, as they are at startup.
 async fn wait_until_ready(handles: &Handles, writes: bool) -> Result<()> {
-    let is_unknown = || matches!(handles.view.load().require_stored(Feature::Jobs), Err(Unsupported::Unknown(_)));
     let deadline = handles.clock.monotonic() + READY_WAIT;
-    while (handles.is_paused(writes) || is_unknown()) && handles.clock.monotonic() < deadline {
+    while handles.is_paused(writes) && handles.clock.monotonic() < deadline {
         tokio::time::sleep(READY_POLL_INTERVAL).await;
     }
     if handles.is_paused(writes) {

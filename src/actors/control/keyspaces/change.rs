@@ -38,7 +38,6 @@ pub(super) async fn put(handles: Handles, rule: Keyspace) -> Result<(u16, Value)
 
 /// Creates the keyspace, or returns the one that has its name.
 pub(super) async fn create_unless_present(handles: &Handles, rule: &Keyspace) -> Result<Option<Arc<Keyspace>>> {
-    handles.view.load().require(Feature::Keyspaces).map_err(|error| Error::new(503, "unsupported", error))?;
     await_conversion(handles, &rule.name).await?;
     let change = Change::new(handles);
     if let Some(old) = change.existing(rule) {

@@ -17,7 +17,6 @@ use crate::actors::ring::ChangeRules;
 use crate::actors::store::{GetKeyState, SearchRange};
 use crate::actors::strong::GroupClient;
 use crate::base::error::{RequestError, STOPPING};
-use crate::base::feature::Feature;
 use crate::base::id::NodeId;
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::base::slot::Partition;
@@ -117,9 +116,7 @@ pub(super) async fn ask_encoded(handles: &Handles, node: &NodeId, request: &Requ
                     return Err(unavailable(node, "is down; start it or forget it"));
                 }
                 let call = CallPeer { peer, call: Call::ask(&Ask::Rules(&request)) };
-                if view.peer_supports(peer, Feature::Keyspaces)
-                    && let Ok(Ok(payload)) = handles.local.replications[0].send(call).await
-                {
+                if let Ok(Ok(payload)) = handles.local.replications[0].send(call).await {
                     match frame::decode(&payload) {
                         Ok(Message::Answer { answer: Answer::Reply(reply), .. }) => return Ok(reply.to_vec()),
                         Ok(Message::Answer { answer: Answer::Failed(line), .. }) => return Err(failed(line)),

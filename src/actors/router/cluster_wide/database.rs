@@ -3,26 +3,14 @@
 use crate::commands::request::ClusterOp;
 use crate::protocol::key_query::{Action, KeyQuery};
 
-/// Returns the operation, and its database unless the pattern names it. Without `has_databases`, the cluster holds only
-/// strings in database 0.
-pub(super) fn resolve(mut op: ClusterOp, has_databases: bool) -> (ClusterOp, Option<u8>) {
-    match &mut op {
-        ClusterOp::Keys { pattern } => {
-            let KeyQuery { database, action, .. } = KeyQuery::decode(pattern);
-            let op = match action {
-                Action::Count => ClusterOp::DbSize,
-                Action::RandomKey => ClusterOp::RandomKey,
-                Action::Flush => ClusterOp::Flush,
-                Action::List | Action::ListType(_) => return (op, None),
-            };
-            return (op, (has_databases || database != 0).then_some(database));
-        }
-        ClusterOp::Scan { pattern: Some(pattern), nothing, .. } if !has_databases => {
-            let query = KeyQuery::decode(pattern);
-            *nothing |= !matches!(query.action, Action::List | Action::ListType("string"));
-            *pattern = KeyQuery { action: Action::List, ..query }.encode();
-        }
-        _ => {}
+/// Returns the operation, and its database unless the pattern names it.
+pub(super) fn resolve(op: ClusterOp) -> (ClusterOp, Option<u8>) {
+    let ClusterOp::Keys { pattern } = &op else { return (op, None) };
+    let KeyQuery { database, action, .. } = KeyQuery::decode(pattern);
+    match action {
+        Action::Count => (ClusterOp::DbSize, Some(database)),
+        Action::RandomKey => (ClusterOp::RandomKey, Some(database)),
+        Action::Flush => (ClusterOp::Flush, Some(database)),
+        Action::List | Action::ListType(_) => (op, None),
     }
-    (op, None)
 }

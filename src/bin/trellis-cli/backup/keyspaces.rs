@@ -98,8 +98,6 @@ async fn definitions(cluster: &Cluster) -> Result<Vec<String>, Failure> {
             let all = list["keyspaces"].as_array().into_iter().flatten();
             Ok(all.filter(|definition| definition["state"] == "active").map(Json::to_string).collect())
         }
-        // A cluster with an older release has no keyspaces.
-        (404, _) => Ok(Vec::new()),
         (status, body) => Err(Failure::Request(format!("cannot list keyspaces: {}", reason(status, &body)))),
     }
 }

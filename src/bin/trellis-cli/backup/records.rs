@@ -74,10 +74,6 @@ pub(super) async fn save(cluster: &Cluster, mut to: Writer, counts: &mut Counts)
         while let Some(request) = next {
             let (status, body) = send(cluster, &request).await?;
             let reason = reason(status, &body);
-            if status == 404 {
-                // A cluster with an older release has no records.
-                return Ok(to);
-            }
             if status == 403 || status == 503 && cluster.level == Some(Level::One) {
                 terminal::report(format!("warning: this backup omits jobs, routes and hooks: {reason}"));
                 counts.omitted = true;

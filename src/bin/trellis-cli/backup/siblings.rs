@@ -24,7 +24,6 @@ const KEYS_AT_ONCE: usize = 8;
 pub(crate) struct CausalKeys(Vec<Keyspace>);
 
 impl CausalKeys {
-    /// A cluster with an older release has none.
     pub(crate) async fn load(cluster: &Cluster) -> Result<Self, Failure> {
         let (_, page) = cluster.page(b"v1/keyspaces").await?;
         let rules = Option::deserialize(&page["keyspaces"])

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use self::poller::Poller;
 use self::table::Table;
 use super::mailbox::{Mailbox, StaleKeys, lock};
-use crate::actors::connection::{self, ConnectionContext, ConnectionState, Connections};
+use crate::actors::connection::{ConnectionContext, ConnectionState, Connections};
 use crate::actors::runtime::query::ask;
 use crate::base::database;
 use crate::base::op::{Op, OpKind, SetReply};
@@ -87,7 +87,6 @@ pub(in crate::actors::connection) async fn switch(
             Some(found.into_iter().flatten().next().ok_or("ERR The client ID you want redirect to does not exist")?);
     }
     let options = options.merge(entry.tracking.borrow().as_ref().map(|client| &client.options))?;
-    connection::require_generic_commands(context)?;
     let _poller = Poller::shared(&context.handles).await;
     let mut session = entry.session.borrow_mut();
     if session.is_in_transaction() {

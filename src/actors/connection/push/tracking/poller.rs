@@ -11,7 +11,6 @@ use tokio::task::AbortHandle;
 use tokio::time::{sleep, sleep_until, timeout};
 
 use crate::actors::connection::handles::Handles;
-use crate::base::feature::Feature;
 use crate::cluster::view::PeerIx;
 use crate::protocol::watch::{INVALIDATIONS, MemberCursor, Page, Poll, Position};
 
@@ -76,7 +75,7 @@ async fn run(handles: Handles, cursors: Vec<(PeerIx, MemberCursor)>) {
 async fn poll(handles: &Handles, peer: PeerIx, cursor: MemberCursor) -> (PeerIx, MemberCursor) {
     let (started, tracking) = (handles.clock.monotonic(), &handles.census.tracking);
     let poll = Poll { prefix: Bytes::from_static(INVALIDATIONS), from: cursor.position, waits: true };
-    let Some(pages) = handles.poll_member(peer, &poll, Feature::Commands).await else {
+    let Some(pages) = handles.poll_member(peer, &poll).await else {
         // A member that is not down may still answer reads.
         if !cursor.is_unreachable || handles.view.load().may_answer(peer) {
             tracking.table().invalidate_all();
