@@ -1,4 +1,4 @@
-//! Prints ring balance, data movement and build times for `docs/adr/0002-placement.md`. Only the times vary between
+//! Prints ring balance, data movement and build times for ADR 0002. Only the times vary between
 //! runs.
 //!
 //! Run it with `cargo run --release --features experiments --example ring_figures`.

@@ -1,4 +1,4 @@
-//! Compares the hit ratio of each eviction policy with exact LRU, S3-FIFO and W-TinyLFU, for `docs/adr/0021-lfu.md`.
+//! Compares the hit ratio of each eviction policy with exact LRU, S3-FIFO and W-TinyLFU, for ADR 0021.
 //! `cargo run --release --features experiments --example hit_ratio` is deterministic and takes a few minutes.
 //!
 //! As a cross-check, Zipf workloads also show two theoretical ratios: LRU by Che's approximation ("Hierarchical Web
