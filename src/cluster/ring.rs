@@ -1,5 +1,5 @@
 //! The owners of the 1024 partitions, as a pure function of the membership. Liveness has no effect. See
-//! `docs/adr/0002-placement.md`.
+//! ADR 0002.
 
 use std::collections::BTreeMap;
 

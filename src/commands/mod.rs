@@ -2,7 +2,7 @@
 //!
 //! A family of key commands holds their syntax, key positions, flags, execution and keyspace events. Execution runs
 //! against `store::Transaction`, which `storage` implements. Error texts and the order of checks match Redis.
-//! `docs/adr/0026-commands.md` explains how to add a command.
+//! ADR 0026 explains how to add a command.
 
 use bytes::Bytes;
 

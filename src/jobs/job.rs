@@ -11,6 +11,7 @@ use super::hook;
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::slot::Slot;
 use crate::base::system_key::{self, Kind};
+use crate::protocol::record;
 
 /// How long a claim lasts unless it is renewed. A crashed node's attempts are repeated after this time.
 pub(crate) const LEASE_MS: u64 = 5_000;
@@ -52,8 +53,7 @@ pub(crate) struct Header<'a> {
 impl Header<'_> {
     /// When the last attempt ended, if the job is finished. `record` is the whole job.
     pub(crate) fn ended_ms(&self, record: &[u8]) -> Option<UnixMs> {
-        let job: Job =
-            matches!(self.state, State::Done | State::Dead).then(|| crate::protocol::record::decode(record))??;
+        let job: Job = matches!(self.state, State::Done | State::Dead).then(|| record::decode(record))??;
         let ended = |last: &Attempt| last.started_ms + last.result.as_ref().map_or(0, |result| result.duration_ms);
         Some(job.history.last().map_or(job.trigger_ms, ended))
     }
@@ -142,7 +142,7 @@ impl Job {
         if injected_bug!(UnstableDeliveryId) {
             return self.token.to_string();
         }
-        let identity = crate::protocol::record::encode(&(key, self.created, self.trigger_ms));
+        let identity = record::encode(&(key, self.created, self.trigger_ms));
         format!("msg_{:032x}", xxhash_rust::xxh3::xxh3_128(&identity))
     }
 

@@ -1,4 +1,4 @@
-//! Runs Lua scripts in a sandbox, against a [`Host`] that executes their commands. See `docs/adr/0029-scripts.md`.
+//! Runs Lua scripts in a sandbox, against a [`Host`] that executes their commands. See ADR 0029.
 
 pub(crate) mod calls;
 mod compile;

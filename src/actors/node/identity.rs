@@ -1,5 +1,6 @@
 //! Determines a starting node's ID, incarnation and credentials.
 
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -8,6 +9,7 @@ use ring::hmac;
 use crate::actors::ring::{is_unsupported_release, known_incarnation};
 use crate::actors::runtime::auth::Authenticator;
 use crate::actors::runtime::identity::Identity;
+use crate::cluster::features::UPGRADE_PATH;
 use crate::config::Config;
 use crate::net::tls::Tls;
 use futures_util::future::{join, join_all};
@@ -58,7 +60,21 @@ async fn check_releases(identity: &Identity, seeds: &[String], own: [SocketAddr;
         let ask = async { is_unsupported_release(&mut identity.dial(address).await?).await };
         tokio::time::timeout(time::QUERY_TIMEOUT, ask).await.ok()?.ok()?.then(|| seed.clone())
     });
-    join_all(checks).await.into_iter().flatten().next().map_or(Ok(()), |seed| Err(StartError::UnsupportedRelease(seed)))
+    match join_all(checks).await.into_iter().flatten().next() {
+        Some(what) => Err(StartError::Listen { what, error: io::Error::other(UnsupportedRelease) }),
+        None => Ok(()),
+    }
+}
+
+/// The cause in [`StartError::Listen`], because that released enum cannot gain a variant.
+#[derive(Debug, thiserror::Error)]
+#[error("{UPGRADE_PATH}")]
+pub(super) struct UnsupportedRelease;
+
+impl UnsupportedRelease {
+    pub(super) fn caused(error: &io::Error) -> bool {
+        error.get_ref().is_some_and(|cause| cause.is::<Self>())
+    }
 }
 
 /// Derives a number that reveals neither the seed nor other derived numbers. The node ID is public, but hash seeds must

@@ -30,6 +30,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 use self::deadline::timeout_ignoring_pauses;
+use self::identity::UnsupportedRelease;
 use crate::actors::connection::handles::Handles;
 use crate::actors::connection::{Accepted, ConnectionTracker, Connections, Open, Port, drain, pause_until_connected};
 use crate::actors::control::keyspaces::{declared, resolve_abandoned};
@@ -51,7 +52,6 @@ use crate::actors::store::{MakeRoom, StoreActor};
 use crate::actors::strong::Groups;
 use crate::base::notify::Classes;
 use crate::base::slot::Partition;
-use crate::cluster::features::UPGRADE_PATH;
 use crate::cluster::gossip::{BadTiming, Gossip, GossipConfig};
 use crate::cluster::membership::{Held, Membership};
 use crate::cluster::sync::Planner;
@@ -83,10 +83,10 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Why a node did not start. Nothing is left running.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// A listener could not be bound.
-    #[error("cannot listen on {what}: {error}")]
+    /// A listener could not be bound, or a seed or stored member runs an unsupported release.
+    #[error("cannot {} {what}: {error}", if UnsupportedRelease::caused(.error) { "join" } else { "listen on" })]
     Listen {
-        /// The protocol and address.
+        /// The listener's protocol and address, or the member's address.
         what: String,
         /// The cause.
         error: io::Error,
@@ -119,9 +119,6 @@ pub enum StartError {
     /// A certificate is invalid.
     #[error(transparent)]
     Tls(#[from] BadTls),
-    /// The seed or stored member at this address runs release 0.1.0.
-    #[error("cannot join {0}: {UPGRADE_PATH}")]
-    UnsupportedRelease(String),
 }
 
 /// Shutdown timed out. The hung components run until the process exits.

@@ -2,7 +2,7 @@
 //!
 //! foca implements the protocol. This module adds an envelope, continuous announcements to seeds and dead members,
 //! direct challenges to suspects, an immediate probe when a TCP link breaks, and timers that exclude local pauses. See
-//! `docs/adr/0003-failure-detection.md`.
+//! ADR 0003.
 
 mod config;
 mod effect;

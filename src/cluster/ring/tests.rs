@@ -46,7 +46,7 @@ fn any_cluster() -> impl Strategy<Value = (u64, Vec<(u16, Option<u8>)>, u16)> {
     (any::<u64>(), members, prop_oneof![1..6u16, Just(REPLICATE_TO_ALL)])
 }
 
-/// Each owner's upper bound according to `docs/adr/0002-placement.md`, and its actual load.
+/// Each owner's upper bound according to ADR 0002, and its actual load.
 fn promised_most(ring: &Ring) -> Vec<(u32, u16)> {
     let owning: Vec<&RingMember> = ring.members().iter().filter(|member| member.weight > 0).collect();
     let mut names: Vec<_> = owning.iter().map(|member| &member.zone).collect();

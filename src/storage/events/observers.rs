@@ -18,7 +18,7 @@ use crate::base::op::{Op, OpKind, RenameStep};
 use crate::base::reply::{ReplyRef, ReplySink};
 use crate::base::slot::Partition;
 use crate::base::system_key::is_system;
-use crate::commands::generic;
+use crate::commands::{generic, replay};
 use crate::protocol::hook::{EventKind, HookTable, KeyEvent};
 use crate::protocol::record::{decode, encode};
 use crate::storage::KeyLocation;
@@ -209,11 +209,7 @@ impl Store {
         ) || generic::only_removes(op);
         let is_hooked = generic::stored_keys(op).any(|key| self.is_hooked(&key));
         // The driver of a transaction has checked the memory before its commit.
-        if is_hooked
-            && !deletes
-            && !crate::commands::replay::is_replay(op)
-            && !self.has_system_room(op.key.len() + op.value.len())
-        {
+        if is_hooked && !deletes && !replay::is_replay(op) && !self.has_system_room(op.key.len() + op.value.len()) {
             if let OpKind::Unload { skip } | OpKind::Renaming(RenameStep::Unload { skip }) = op.act {
                 // A refused `RENAME` must keep its source.
                 self.skip = skip as usize;

@@ -25,6 +25,7 @@ use crate::base::metadata::ItemMetadata;
 use crate::base::op::{Expiry, Op, OpKind, RenameStep, SetReply, When, absolute};
 use crate::base::reply::{ReplyRef, ReplySink};
 use crate::base::system_key::is_system;
+use crate::commands::replay::NAME as REPLAY;
 use crate::commands::store::{WRONG_TYPE, send};
 use crate::commands::strings::{self, Set};
 use crate::commands::{self, bits, conditions, expiry, generic, keys, numbers, objects};
@@ -140,7 +141,7 @@ impl Store {
             }
             OpKind::Command { .. } => match generic::name(op) {
                 Some(commands::eval::NAME) => self.run_script(target, op, sink, mutated),
-                Some(crate::commands::replay::NAME) => self.run_replay(target, op, sink, mutated),
+                Some(REPLAY) => self.run_replay(target, op, sink, mutated),
                 _ => self.run_generic(target, op, sink, mutated),
             },
             _ => self.run_command(target, op, sink, mutated),
@@ -301,7 +302,7 @@ impl Store {
 
 /// Returns true for a script or a replay. The rules of keyspaces apply to each of its commands instead.
 fn has_nested_commands(op: &Op) -> bool {
-    matches!(generic::name(op), Some(commands::eval::NAME | crate::commands::replay::NAME))
+    matches!(generic::name(op), Some(commands::eval::NAME | REPLAY))
 }
 
 /// Returns true for operations that delete or replace an existing value but may do nothing if the key is absent.

@@ -15,6 +15,7 @@ use crate::commands::replay::Step;
 use crate::protocol::keyspace::Keyspaces;
 use crate::protocol::locks::Capacity;
 use crate::protocol::resp::encode::ReplyBuf;
+use crate::storage::repair::transfer;
 use crate::storage::store::{Store, StoreConfig};
 use crate::storage::table::packed::{Content, ContentBody, Packed, PackedRef, Value};
 
@@ -32,7 +33,7 @@ impl ValueCopy {
     /// Returns `None` unless the entry is a valid, whole value.
     pub(crate) fn from_entry(key: &[u8], entry: EntryRef<'_>) -> Option<Self> {
         let BodyRef::Live { value, deadline, marks } = entry.body else { return None };
-        crate::storage::repair::transfer::is_well_formed(entry).then_some(())?;
+        transfer::is_well_formed(entry).then_some(())?;
         let body = ContentBody::Live { value: Value::Copied(value), deadline, marks };
         let large = decode_large(body);
         let body = large.as_ref().map_or(body, |(collection, deadline)| body_of(collection, *deadline));

@@ -9,6 +9,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::actors::connection::ConnectionContext;
 use crate::actors::connection::flow::pause;
 use crate::actors::connection::handles::Settings;
+use crate::actors::connection::redis::database;
 use crate::base::counters::Counter;
 use crate::base::item::OPTIONS_BYTES_MAX;
 use crate::base::op::{Op, OpKind};
@@ -32,7 +33,7 @@ pub(in crate::actors::connection) async fn admit(
 ) -> Result<(), String> {
     context.counters.borrow_mut().add(Counter::Commands, ops.len() as u64);
     check_value_sizes(ops, context.handles.settings.value_bytes_max)?;
-    crate::actors::connection::redis::database::check_stored_keys(ops)?;
+    database::check_stored_keys(ops)?;
     for op in ops.iter().filter(|op| matches!(op.act, OpKind::Command { .. })) {
         if !restore::is_op(op) && !history::is_op(op) && !causal::is_op(op) {
             // Permissions and leases rely on the declared keys, which only a node may derive.

@@ -11,7 +11,7 @@ use super::repair::{self, NOT_PARTITIONS, partitions};
 use super::response_queue::{InFlightFrame, ResponseQueue};
 use super::{auth, direct, frame_limits};
 use crate::actors::connection::push::pubsub;
-use crate::actors::connection::redis::execute;
+use crate::actors::connection::redis::{execute, scripts, waiters};
 use crate::actors::connection::{ConnectionContext, ConnectionState};
 use crate::actors::repair::{AskBacklog, CommitWatermark, ProposeWatermark};
 use crate::actors::ring::Exchange;
@@ -288,14 +288,12 @@ async fn answer(
             let replies = command(context, entry, level, args).await;
             reply(Answer::Reply(&replies));
         }
-        Ask::Script(request) => crate::actors::connection::redis::scripts::answer(context, entry, request, &reply),
+        Ask::Script(request) => scripts::answer(context, entry, request, &reply),
         Ask::Group(request) => super::groups::answer(handles, request, &reply).await,
         Ask::Rules(request) => super::groups::answer_rules(handles, request, &reply).await,
         Ask::Blob(request) => reply(Answer::Reply(&handles.blobs().answer_peer(request).await)),
         Ask::Jobs(query) => list_jobs(context, query, &reply).await,
-        Ask::Waiters(message) if entry.is_peer() => {
-            reply(crate::actors::connection::redis::waiters::answer(handles, message))
-        }
+        Ask::Waiters(message) if entry.is_peer() => reply(waiters::answer(handles, message)),
         Ask::Watch(poll) => poll_watch(context, poll, &reply).await,
         Ask::Admin(request) if request.starts_with(backup::PREFIX) || request.starts_with(backup::ReadPart::PREFIX) => {
             super::backup::answer(context, entry, request, &reply).await;

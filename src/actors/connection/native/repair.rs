@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use crate::actors::connection::login::MEMBERS_ONLY;
-use crate::actors::connection::{ConnectionContext, ConnectionState};
+use crate::actors::connection::{ConnectionContext, ConnectionState, local_reads};
 use crate::actors::repair::LockForRepair;
 use crate::actors::router::Refill;
 use crate::actors::store::shards::{Gone, Local};
@@ -51,8 +51,7 @@ pub(in crate::actors::connection) async fn answer(
         Ask::Reads(keys) => reads(context, &keys, payload).await.map(|()| reply(Answer::Done)),
         Ask::Ages { partition, page } => ages(local, Partition(partition), page, reply).await,
         Ask::Delivered(node) => {
-            let partitions =
-                crate::actors::connection::local_reads::delivered(&context.handles, node).await.unwrap_or_default();
+            let partitions = local_reads::delivered(&context.handles, node).await.unwrap_or_default();
             return reply(Answer::Partitions(&partitions.to_bytes()));
         }
         Ask::Chunk(request) => chunk(local, request, reply).await,

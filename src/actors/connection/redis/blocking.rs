@@ -14,6 +14,7 @@ use tokio_util::io::{poll_read_buf, poll_write_buf};
 use super::batch::{self, PendingBatch};
 use super::waiters::{Signal, Waiter};
 use crate::actors::connection::flow::pause;
+use crate::actors::connection::push::{self, tracking};
 use crate::actors::connection::{ConnectionContext, ConnectionState, Incoming};
 use crate::actors::runtime::admission::Share;
 use crate::base::limits::PUSH_BYTES_AHEAD;
@@ -214,7 +215,7 @@ impl Client<'_, '_> {
     }
 
     async fn attempt(&self, op: Op) -> ReplyBuf {
-        crate::actors::connection::push::tracking::repeat_read(self.context, self.entry, &op);
+        tracking::repeat_read(self.context, self.entry, &op);
         self.flush(&mut PendingBatch { requests: vec![Request::One(op)], ..PendingBatch::default() }).await
     }
 
@@ -238,7 +239,7 @@ impl Client<'_, '_> {
                 cx.waker().wake_by_ref();
             }
             if self.out.remaining() < PUSH_BYTES_AHEAD {
-                crate::actors::connection::push::deliver(self.entry, self.out);
+                push::deliver(self.entry, self.out);
             }
             let is_open = self.context.clients.borrow().contains_key(&self.entry.session.borrow().id());
             match &mut self.socket {

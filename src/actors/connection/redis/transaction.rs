@@ -7,7 +7,7 @@ use bytes::{Buf, Bytes};
 
 use super::batch::{self, PendingBatch};
 use super::session;
-use crate::actors::connection::push::pubsub;
+use crate::actors::connection::push::{pubsub, tracking};
 use crate::actors::connection::{ConnectionContext, ConnectionState, Incoming};
 use crate::actors::runtime::admission::Share;
 use crate::base::counters::Counter;
@@ -45,7 +45,7 @@ pub(in crate::actors::connection) fn queue(
             None => return Some(parsed),
         },
     };
-    crate::actors::connection::push::tracking::after_local(entry, queued.command.name);
+    tracking::after_local(entry, queued.command.name);
     // Small transactions are exempt from the shared budget.
     let has_room = transaction.held_bytes() <= Share::FREE_BYTES || !context.budget.is_used_up();
     let mut session = entry.session.borrow_mut();
