@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use actix_web::body::{EitherBody, MessageBody};
 use actix_web::dev::{Extensions, ServiceRequest, ServiceResponse};
-use actix_web::http::{ConnectionType, StatusCode};
+use actix_web::http::ConnectionType;
 use actix_web::middleware::Next;
 
-use super::error_response;
+use super::refuse;
 use crate::actors::connection::handles::Handles;
+use crate::actors::control::error::Error;
 
 /// Connections that are always admitted. Further ones count towards `--max-connections`, which protects the file
 /// descriptors that members need.
@@ -42,7 +43,7 @@ pub(super) async fn refuse_over_limit<B: MessageBody>(
 ) -> Result<ServiceResponse<EitherBody<B>>, actix_web::Error> {
     let is_over_limit = request.conn_data::<OverLimit>().is_some();
     let mut response = if is_over_limit && !PROBES.contains(&request.path()) {
-        let refusal = error_response(StatusCode::SERVICE_UNAVAILABLE, "busy", "too many connections", "no");
+        let refusal = refuse(Error::new(503, "busy", "too many connections"));
         request.into_response(refusal).map_into_right_body()
     } else {
         next.call(request).await?.map_into_left_body()

@@ -4,6 +4,7 @@ use actix_web::http::StatusCode;
 use actix_web::{HttpResponse, ResponseError};
 
 use crate::actors::blobs::BlobError;
+use crate::actors::control::error::Error;
 use crate::actors::control::pages::status_and_code;
 use crate::base::error::{Applied, RequestError};
 use crate::base::limits::KEY_BYTES_MAX;
@@ -86,14 +87,20 @@ impl ApiError {
     }
 }
 
+impl From<&ApiError> for Error {
+    fn from(error: &ApiError) -> Self {
+        let (status, code) = error.status_and_code();
+        Self::new(status.as_u16(), code, error).with_applied(error.applied())
+    }
+}
+
 impl ResponseError for ApiError {
     fn status_code(&self) -> StatusCode {
         self.status_and_code().0
     }
 
     fn error_response(&self) -> HttpResponse {
-        let (status, code) = self.status_and_code();
-        super::error_response(status, code, &self.to_string(), self.applied().as_str())
+        super::refuse(self.into())
     }
 }
 

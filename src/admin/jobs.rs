@@ -21,8 +21,8 @@ pub(super) async fn serve(
     let target = request.uri().path_and_query().map_or("", |target| target.as_str());
     let announced = content_length(request.headers())?;
     let (status, body) = match budget.read(body, announced, BODY_BYTES_MAX, handles.clock.monotonic()).await {
-        Ok((body, _share)) => handles.jobs_api(None, request.method().as_str(), target, &body).await,
-        Err(ApiError::LargeValue(_)) => body_too_large(),
+        Ok((body, _share)) => handles.serve_json(request.method().as_str(), target, &body).await,
+        Err(ApiError::LargeValue(_)) => body_too_large().into_response(),
         Err(error) => return Err(error),
     };
     Ok(HttpResponse::build(StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR))

@@ -9,12 +9,13 @@ use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::http::header::{AUTHORIZATION, HOST, HeaderValue, ORIGIN, WWW_AUTHENTICATE};
 use actix_web::http::{Method, StatusCode};
 use actix_web::middleware::Next;
-use actix_web::{Error, HttpMessage, HttpResponse, web};
+use actix_web::{HttpMessage, HttpResponse, web};
 
 use super::keys::{LIST, PREFIX};
 use super::query::{self, Query};
-use super::{dashboard, error_response, inspect, list, slow_log};
+use super::{dashboard, inspect, list, refuse, slow_log};
 use crate::actors::connection::handles::Handles;
+use crate::actors::control::error::Error;
 use crate::actors::runtime::auth::{Authenticator, LoginError};
 use crate::base::counters::Counter;
 use crate::base::error::RequestError;
@@ -32,11 +33,11 @@ const CHALLENGE: HeaderValue = HeaderValue::from_static("Basic realm=\"trellis\"
 pub(super) async fn require_auth<B: MessageBody + 'static>(
     request: ServiceRequest,
     next: Next<B>,
-) -> Result<ServiceResponse<EitherBody<B>>, Error> {
+) -> Result<ServiceResponse<EitherBody<B>>, actix_web::Error> {
     let handles = request.app_data::<web::Data<Handles>>().expect("registered at startup").clone();
     if is_cross_origin(&request, handles.identity.client_authenticator().is_some()) {
         let why = "cross-origin request rejected; use this node's IP address or localhost";
-        let refusal = error_response(StatusCode::FORBIDDEN, "foreign_origin", why, "no");
+        let refusal = refuse(Error::new(403, "foreign_origin", why));
         return Ok(request.into_response(refusal).map_into_right_body());
     }
     let Some(authenticator) = handles.identity.client_authenticator().filter(|_| !is_public(request.path())) else {
@@ -44,7 +45,7 @@ pub(super) async fn require_auth<B: MessageBody + 'static>(
     };
     match admit(&handles, authenticator, &request).await {
         Ok(()) => next.call(request).await.map(ServiceResponse::map_into_left_body),
-        Err(refusal) => Ok(request.into_response(refusal).map_into_right_body()),
+        Err(error) => Ok(request.into_response(challenge(error)).map_into_right_body()),
     }
 }
 
@@ -73,13 +74,17 @@ pub(super) async fn authenticate(
     authenticator: &Arc<Authenticator>,
     peer: Option<SocketAddr>,
     header: Option<&HeaderValue>,
-) -> Result<Arc<User>, HttpResponse> {
+) -> Result<Arc<User>, Error> {
     let from = peer.map_or_else(String::new, |address| address.to_string());
     let note = |user: &[u8], reason: &str| authenticator.audit_refusal(&handles.clock, &from, user, reason);
     let Some((name, password)) = header.and_then(credentials) else {
         handles.note(Counter::Unauthenticated);
         note(b"", "HTTP request without credentials");
-        return Err(unauthorized("authentication required: send a user name and password, or a token"));
+        return Err(Error::new(
+            401,
+            "unauthorized",
+            "authentication required: send a user name and password, or a token",
+        ));
     };
     let found = authenticator.log_in(&handles.clock, peer.map(|peer| peer.ip()), (&name, &password)).await;
     found.map_err(|refused| {
@@ -87,21 +92,16 @@ pub(super) async fn authenticate(
         let reason = refused.to_string();
         note(&name, &reason);
         match refused {
-            LoginError::Wrong => unauthorized(&reason),
+            LoginError::Wrong => Error::new(401, "unauthorized", reason),
             LoginError::TooMany => {
-                let message = RequestError::parse(access::TOO_MANY.as_bytes()).message;
-                error_response(StatusCode::TOO_MANY_REQUESTS, "too_many_attempts", message, "no")
+                Error::new(429, "too_many_attempts", RequestError::parse(access::TOO_MANY.as_bytes()).message)
             }
         }
     })
 }
 
 /// Authenticates and authorizes a request, and stores its user in the request's extensions.
-async fn admit(
-    handles: &Handles,
-    authenticator: &Arc<Authenticator>,
-    request: &ServiceRequest,
-) -> Result<(), HttpResponse> {
+async fn admit(handles: &Handles, authenticator: &Arc<Authenticator>, request: &ServiceRequest) -> Result<(), Error> {
     let user = authenticate(handles, authenticator, request.peer_addr(), request.headers().get(AUTHORIZATION)).await?;
     request.extensions_mut().insert(user.clone());
     let from = request.peer_addr().map_or_else(String::new, |address| address.to_string());
@@ -113,7 +113,7 @@ async fn admit(
             user.name().as_bytes(),
             &format!("{} {}", request.method(), request.path()),
         );
-        error_response(StatusCode::FORBIDDEN, "forbidden", "permission denied", "no")
+        Error::forbidden()
     })?;
     if is_audited(request) {
         authenticator.audit_action(&from, user.name(), &format!("{} {}", request.method(), request.path()));
@@ -131,9 +131,12 @@ fn is_audited(request: &ServiceRequest) -> bool {
     endpoint.is_ok_and(|endpoint| endpoint.is_none_or(|endpoint| endpoint.is_audited(request.method().as_str())))
 }
 
-fn unauthorized(message: &str) -> HttpResponse {
-    let mut refusal = error_response(StatusCode::UNAUTHORIZED, "unauthorized", message, "no");
-    refusal.headers_mut().insert(WWW_AUTHENTICATE, CHALLENGE);
+/// The response to a refused request, which asks for credentials if they were missing or wrong.
+fn challenge(error: Error) -> HttpResponse {
+    let mut refusal = refuse(error);
+    if refusal.status() == StatusCode::UNAUTHORIZED {
+        refusal.headers_mut().insert(WWW_AUTHENTICATE, CHALLENGE);
+    }
     refusal
 }
 

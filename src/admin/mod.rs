@@ -38,6 +38,7 @@ use percent_encoding::percent_decode_str;
 use self::error::ApiError;
 use self::query::Query;
 use crate::actors::connection::handles::Handles;
+use crate::actors::control::error::Error;
 use crate::actors::control::pages;
 use crate::base::database::stored_key;
 use crate::base::limits::CLIENT_STALL_TIMEOUT;
@@ -177,13 +178,13 @@ fn routes(app: &mut web::ServiceConfig) {
         }
         app.service(resource);
     }
-    app.default_service(web::to(async || error_response(StatusCode::NOT_FOUND, "not_found", "no such page", "no")));
+    app.default_service(web::to(async || refuse(Error::new(404, "not_found", "no such page"))));
 }
 
 /// Builds a 405 response that lists the allowed methods.
 fn not_allowed(allowed: &str) -> HttpResponse {
     let message = format!("allowed methods: {allowed}");
-    let mut refusal = error_response(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", &message, "no");
+    let mut refusal = refuse(Error::new(405, "method_not_allowed", &message));
     let allowed = HeaderValue::from_str(allowed).expect("method names are ASCII");
     refusal.headers_mut().insert(ALLOW, allowed);
     refusal
@@ -195,10 +196,9 @@ fn json(status: u16, body: String) -> HttpResponse {
 }
 
 /// Builds an error response with the common JSON body.
-fn error_response(status: StatusCode, code: &str, message: &str, applied: &str) -> HttpResponse {
-    let mut body = pages::error(code, message);
-    body["error"]["applied"] = applied.into();
-    HttpResponse::build(status).content_type(ContentType::json()).body(body.to_string())
+fn refuse(error: Error) -> HttpResponse {
+    let (status, body) = error.into_response();
+    json(status, body)
 }
 
 async fn page(handles: &Handles, path: &[u8]) -> HttpResponse {

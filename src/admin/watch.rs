@@ -28,7 +28,7 @@ pub(super) async fn watch(handles: web::Data<Handles>, request: HttpRequest) -> 
             .insert_header((CACHE_CONTROL, "no-store"))
             .insert_header(("x-accel-buffering", "no"))
             .streaming(watcher.into_stream().map(|(event, cursor)| Ok::<_, Infallible>(encode(&event, &cursor)))),
-        Err((status, body)) => super::json(status, body),
+        Err(error) => super::refuse(error),
     })
 }
 

@@ -34,11 +34,8 @@ impl Endpoint {
     /// Parses a target such as `v1/jobs/mail?state=dead`. Returns `None` if the path is not part of the API.
     pub(crate) fn parse(target: &str) -> Result<Option<Self>, FieldError> {
         let path = target.split_once('?').map_or(target, |(path, _)| path);
-        let collection = |text| match decode_name("collection", text)? {
-            name if name.contains('/') => Err(("collection", "must not contain a slash".to_owned())),
-            name => Ok(name),
-        };
-        Ok(Some(match path.trim_start_matches('/').splitn(5, '/').collect::<Vec<_>>()[..] {
+        let collection = |text| decode_name("collection", text);
+        let endpoint = match path.trim_start_matches('/').splitn(5, '/').collect::<Vec<_>>()[..] {
             ["v1", "jobs"] => Self::AllJobs,
             ["v1", "jobs", name] => Self::Jobs(collection(name)?),
             ["v1", "jobs", name, id] => Self::Job(collection(name)?, decode_name("id", id)?),
@@ -51,7 +48,23 @@ impl Endpoint {
             ["v1", "keyspaces"] => Self::Keyspaces(None),
             ["v1", "keyspaces", name] => Self::Keyspaces(Some(decode_name("name", name)?)),
             _ => return Ok(None),
-        }))
+        };
+        endpoint.check_names().map(|()| Some(endpoint))
+    }
+
+    pub(crate) fn check_names(&self) -> Result<(), FieldError> {
+        let check = |field, name| check_name(name).map_err(|reason| (field, reason));
+        if let Self::Jobs(name) | Self::Job(name, _) | Self::Retry(name, _) = self {
+            check("collection", name)?;
+            if name.contains('/') {
+                return Err(("collection", "must not contain a slash".to_owned()));
+            }
+        }
+        match self {
+            Self::Job(_, id) | Self::Retry(_, id) | Self::Route(id) | Self::Hook(id) => check("id", id),
+            Self::Keyspaces(Some(name)) | Self::Recovery(name) => check("name", name),
+            Self::AllJobs | Self::Jobs(_) | Self::Routes | Self::Hooks | Self::Keyspaces(None) => Ok(()),
+        }
     }
 
     /// The collection, unless the endpoint is for admins only.
@@ -107,7 +120,5 @@ pub(crate) fn check_name(name: &str) -> Result<(), String> {
 fn decode_name(field: &'static str, text: &str) -> Result<String, FieldError> {
     let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
     let name = percent_decode_str(text).decode_utf8().ok().filter(|_| text.split('%').skip(1).all(is_escape));
-    let name = name.ok_or_else(|| (field, "must be percent-encoded UTF-8".to_owned()))?;
-    check_name(&name).map_err(|reason| (field, reason))?;
-    Ok(name.into_owned())
+    name.map(String::from).ok_or_else(|| (field, "must be percent-encoded UTF-8".to_owned()))
 }

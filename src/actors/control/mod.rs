@@ -2,9 +2,13 @@
 //!
 //! Connections call this module only through `Handles::report` and `Handles::admin`.
 
+pub(crate) mod error;
+mod fields;
 mod groups;
 pub(crate) mod health;
+pub(crate) mod input;
 pub(crate) mod jobs;
+mod json;
 pub(crate) mod keyspaces;
 mod membership;
 pub mod pages;

@@ -24,7 +24,7 @@ use futures_util::future::join_all;
 /// Answers a path such as `v1/status`, or a change such as `POST v1/members/ID/forget`.
 async fn answer(handles: &Handles, user: Option<&User>, request: &[u8]) -> (u16, String) {
     if let Some((method, target, body)) = split_request(request) {
-        return Box::pin(handles.jobs_api(None, method, target, body)).await;
+        return Box::pin(handles.serve_json(method, target, body)).await;
     }
     if let Some(key) = request.strip_prefix(b"v1/ring/") {
         return (200, replicas_of(handles, user, key).await.to_string());

@@ -15,7 +15,7 @@ use serde_json::json;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{sleep, sleep_until, timeout};
 
-use super::pages;
+use super::error::Error;
 use crate::actors::connection::handles::Handles;
 use crate::base::counters::Counter;
 use crate::base::limits::{LINK_RETRY_AFTER, WATCHES_MAX};
@@ -34,13 +34,11 @@ const RETRIES_MAX: usize = 4;
 /// How long a native request waits for an event.
 const BATCH_WAIT: Duration = Duration::from_secs(1);
 
-/// The HTTP status and JSON body of an error.
-type Refusal = (u16, String);
 /// A member's key in the cursor, and its pages unless it is unreachable.
 type Polled = (u32, Option<Vec<Page>>);
 
-fn refusal(status: u16, code: &str, message: &str) -> Refusal {
-    (status, pages::error(code, message).to_string())
+fn refusal(status: u16, code: &'static str, message: &str) -> Error {
+    Error::new(status, code, message)
 }
 
 /// One client's watch of a prefix.
@@ -64,7 +62,7 @@ impl Watcher {
         user: Option<Arc<User>>,
         prefix: &[u8],
         cursor: &[u8],
-    ) -> Result<Self, Refusal> {
+    ) -> Result<Self, Error> {
         if user.as_ref().is_some_and(|user| !user.has(prefix)) {
             handles.note(Counter::Denied);
             return Err(refusal(403, "forbidden", "permission denied for this prefix"));
@@ -198,13 +196,16 @@ impl Handles {
             match parameter.split_once('=') {
                 Some(("prefix", text)) => prefix = percent_decode_str(text).collect(),
                 Some(("cursor", text)) => cursor = percent_decode_str(text).collect(),
-                _ => return refusal(400, "bad_request", "unknown parameter; supported parameters: prefix, cursor"),
+                _ => {
+                    return refusal(400, "bad_request", "unknown parameter; supported parameters: prefix, cursor")
+                        .into_response();
+                }
             }
         }
         let deadline = self.clock.monotonic() + BATCH_WAIT;
         let mut watcher = match Watcher::open(Arc::new(self.clone()), user, &prefix, &cursor).await {
             Ok(watcher) => watcher,
-            Err(refusal) => return refusal,
+            Err(refusal) => return refusal.into_response(),
         };
         // Long polls would outlive this request and accumulate on idle members.
         while !cursor.is_empty() && watcher.ready.is_empty() && self.clock.monotonic() < deadline {

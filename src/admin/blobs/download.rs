@@ -11,8 +11,9 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::actors::blobs::BlobError;
 use crate::actors::connection::handles::Handles;
+use crate::actors::control::error::Error;
 use crate::admin::error::ApiError;
-use crate::admin::error_response;
+use crate::admin::refuse;
 
 pub(super) async fn serve(handles: web::Data<Handles>, request: HttpRequest) -> Result<HttpResponse, ApiError> {
     let (blobs, hash) = (handles.blobs(), super::hash_in_path(&request)?);
@@ -63,7 +64,7 @@ fn requested_range(request: &HttpRequest, etag: &EntityTag) -> Option<ByteRangeS
 
 fn unsatisfiable(size: u64) -> HttpResponse {
     let message = format!("the range is outside the blob, which has {size} bytes");
-    let mut response = error_response(StatusCode::RANGE_NOT_SATISFIABLE, "bad_range", &message, "no");
+    let mut response = refuse(Error::new(416, "bad_range", &message));
     response.headers_mut().insert(CONTENT_RANGE, format!("bytes */{size}").parse().expect("the text is ASCII"));
     response
 }

@@ -1,10 +1,11 @@
 //! Serves the dashboard, whose files are embedded in the binary. Its scripts use only the public API.
 
-use actix_web::http::StatusCode;
 use actix_web::http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS, X_FRAME_OPTIONS,
 };
 use actix_web::{HttpRequest, HttpResponse};
+
+use crate::actors::control::error::Error;
 
 /// Allows only this node's own files and API. Trusted Types makes browsers refuse any string that is used as HTML.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
@@ -37,7 +38,7 @@ pub(super) fn has_file(path: &str) -> bool {
 
 pub(super) async fn file(request: HttpRequest) -> HttpResponse {
     let Some((_, media_type, content)) = FILES.iter().find(|file| file.0 == request.path()) else {
-        return super::error_response(StatusCode::NOT_FOUND, "not_found", "no such file", "no");
+        return super::refuse(Error::new(404, "not_found", "no such file"));
     };
     HttpResponse::Ok()
         .content_type(*media_type)

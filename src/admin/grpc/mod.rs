@@ -1,6 +1,6 @@
 //! The gRPC endpoint: accepts HTTP/2 connections, and applies authentication and limits before a call is decoded.
 
-mod json;
+mod messages;
 mod service;
 
 /// The code generated from `proto/trellis.proto`.
@@ -152,8 +152,7 @@ impl Server {
             (None, _) => None,
             (_, Some(user)) if header.is_none() && !user.is_revoked() => Some(user.clone()),
             (Some(authenticator), _) => {
-                let user = login::authenticate(handles, authenticator, client.address, header.as_ref()).await;
-                Some(user.map_err(json::status_of_response)?)
+                Some(login::authenticate(handles, authenticator, client.address, header.as_ref()).await?)
             }
         };
         client.has_authenticated.set(true);

@@ -6,15 +6,19 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use serde::Serialize;
-use serde::de::{DeserializeOwned, IgnoredAny};
+use prost::Message;
 use tonic::{Code, Request, Response, Status};
 
+use super::messages::{decode_job, decode_route, encode_job, encode_route, encode_stored, given};
+use super::proto;
 use super::proto::trellis_server::Trellis;
-use super::{json, proto};
 use crate::actors::connection::handles::Handles;
-use crate::actors::control::pages;
+use crate::actors::control::error::Error;
+use crate::actors::control::jobs::create::{self, Collection, JOBS_MAX};
+use crate::actors::control::jobs::query::{Parameter, Query, Time};
+use crate::actors::control::jobs::{admit, job, route};
 use crate::actors::control::watch::Watcher;
+use crate::actors::scheduler::records::Records;
 use crate::admin::error::ApiError;
 use crate::admin::keys::{KeyRequest, item};
 use crate::admin::query;
@@ -24,6 +28,7 @@ use crate::base::item::{ItemOpKind, ItemOptions, ItemOutcome};
 use crate::base::op::{Expiry, ExpiryTime, Op, OpKind};
 use crate::base::user::User;
 use crate::commands::access;
+use crate::jobs::endpoint::Endpoint;
 use crate::protocol::hook::EventKind;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::watch::Event;
@@ -57,7 +62,7 @@ impl Service {
         if self.user.as_ref().is_some_and(|user| access::key(user, &op.key, op.act.writes()).is_err()) {
             self.handles.note(Counter::Denied);
             self.audit(true, name);
-            return Err(json::status(403, pages::error("forbidden", "permission denied").to_string().as_bytes()));
+            return Err(Error::forbidden().into());
         }
         let level = match consistency {
             "" => None,
@@ -66,20 +71,58 @@ impl Service {
         Ok(KeyRequest { name, op, level }.send(&self.handles).await?)
     }
 
-    /// Calls the JSON service for jobs and routes.
-    async fn call<T: DeserializeOwned>(&self, method: &'static str, target: String, body: Vec<u8>) -> Reply<T> {
-        let (handles, user, action) = (self.handles.clone(), self.user.clone(), format!("{method} {target}"));
-        let changes_route = method != "GET" && target.starts_with("v1/routes");
+    /// Admits a call for jobs or routes, runs `work` and writes the audit log.
+    async fn run<T: Send + 'static>(
+        &self,
+        Call { method, endpoint, body_bytes, action }: Call,
+        work: impl AsyncFnOnce(Records<'_>) -> Result<T, Error> + Send + 'static,
+    ) -> Reply<T> {
+        let (handles, user) = (self.handles.clone(), self.user.clone());
+        let changes_route = method != "GET" && matches!(endpoint, Endpoint::Route(_));
         // A separate task finishes the change even if the client cancels the call.
-        let task = async move { handles.jobs_api(user.as_deref(), method, &target, &body).await };
-        let (status, body) = tokio::task::spawn_local(task).await.map_err(|_| ApiError::Gone)?;
-        if status == 403 || changes_route {
-            self.audit(status == 403, &action);
+        let task = tokio::task::spawn_local(async move {
+            let _permit = admit(&handles, user.as_deref(), method, &endpoint, body_bytes).await?;
+            work(Records(&handles)).await
+        });
+        let result = task.await.map_err(|_| ApiError::Gone)?;
+        let is_refused = result.as_ref().is_err_and(|error| error.status == 403);
+        if is_refused || changes_route {
+            self.audit(is_refused, &action);
         }
-        if status >= 300 {
-            return Err(json::status(status, body.as_bytes()));
-        }
-        serde_json::from_str(&body).map(Response::new).map_err(|error| Status::internal(error.to_string()))
+        Ok(Response::new(result?))
+    }
+}
+
+/// What admission needs to know about a call for jobs or routes.
+struct Call {
+    method: &'static str,
+    endpoint: Endpoint,
+    body_bytes: usize,
+    /// The equivalent HTTP request, which names the call in the audit log.
+    action: String,
+}
+
+impl Call {
+    fn new(method: &'static str, endpoint: Endpoint, body_bytes: usize) -> Result<Self, ApiError> {
+        let name = |field, text: &str| match text {
+            "" => Err(ApiError::Malformed(format!("`{field}` is required"))),
+            _ => Ok(utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()),
+        };
+        let path = match &endpoint {
+            Endpoint::Jobs(jobs) => format!("jobs/{}", name("collection", jobs)?),
+            Endpoint::Job(jobs, id) => format!("jobs/{}/{}", name("collection", jobs)?, name("id", id)?),
+            Endpoint::Retry(jobs, id) => format!("jobs/{}/{}/retry", name("collection", jobs)?, name("id", id)?),
+            Endpoint::Route(id) => format!("routes/{}", name("id", id)?),
+            _ => "routes".to_owned(),
+        };
+        Ok(Self { method, endpoint, body_bytes, action: format!("{method} v1/{path}") })
+    }
+
+    fn list(endpoint: Endpoint, parameters: &[(&str, &str)]) -> Result<Self, ApiError> {
+        let given = parameters.iter().filter(|(_, value)| !value.is_empty());
+        let parts = given.map(|(name, value)| format!("{name}={}", utf8_percent_encode(value, NON_ALPHANUMERIC)));
+        let call = Self::new("GET", endpoint, 0)?;
+        Ok(Self { action: format!("{}?{}", call.action, parts.collect::<Vec<_>>().join("&")), ..call })
     }
 }
 
@@ -121,56 +164,82 @@ impl Trellis for Service {
 
     async fn watch(&self, request: Request<proto::WatchRequest>) -> Reply<Self::WatchStream> {
         let proto::WatchRequest { prefix, cursor } = request.into_inner();
-        let watcher = Watcher::open(self.handles.clone(), self.user.clone(), &prefix, cursor.as_bytes()).await;
-        let watcher = watcher.map_err(|(status, body)| json::status(status, body.as_bytes()))?;
+        let watcher = Watcher::open(self.handles.clone(), self.user.clone(), &prefix, cursor.as_bytes()).await?;
         let end = Status::unavailable("the node is stopping or the user has changed; resume from the last cursor");
         Ok(Response::new(watcher.into_stream().map(watch_event).map(Ok).chain(stream::iter([Err(end)])).boxed()))
     }
 
     async fn put_job(&self, request: Request<proto::PutJobRequest>) -> Reply<proto::PutJobResponse> {
-        let proto::PutJobRequest { collection, job } = request.into_inner();
-        self.call("POST", collection_path(&collection)?, body(&job.unwrap_or_default())?).await
+        let (bytes, proto::PutJobRequest { collection, job }) = (request.get_ref().encoded_len(), request.into_inner());
+        let call = Call::new("POST", Endpoint::Jobs(collection.clone()), bytes)?;
+        let spec = decode_job(job.unwrap_or_default())?;
+        let put = self.run(call, async move |records| create::put(records, Collection::new(&collection)?, spec).await);
+        Ok(put.await?.map(|outcome| encode_stored(outcome.job.id, outcome.job.trigger_ms, outcome.stored)))
     }
 
     async fn put_jobs(&self, request: Request<proto::PutJobsRequest>) -> Reply<proto::PutJobsResponse> {
-        let proto::PutJobsRequest { collection, jobs } = request.into_inner();
-        self.call("POST", collection_path(&collection)?, body(&jobs)?).await
+        let (bytes, proto::PutJobsRequest { collection, jobs }) =
+            (request.get_ref().encoded_len(), request.into_inner());
+        let call = Call::new("POST", Endpoint::Jobs(collection.clone()), bytes)?;
+        // One job too many is enough for the request to be refused.
+        let specs = jobs.into_iter().take(JOBS_MAX + 1).map(decode_job).collect::<Result<Vec<_>, _>>()?;
+        let put = async move |records: Records<'_>| {
+            let all = create::put_all(records, Collection::new(&collection)?, &mut specs.into_iter().map(Ok)).await?;
+            let jobs = all.jobs.into_iter().map(|it| encode_stored(it.job.id, it.job.trigger_ms, it.stored)).collect();
+            all.error.map_or(Ok(proto::PutJobsResponse { jobs }), Err)
+        };
+        self.run(call, put).await
     }
 
     async fn get_job(&self, request: Request<proto::JobRequest>) -> Reply<proto::Job> {
-        self.call("GET", job_path(request.get_ref())?, Vec::new()).await
+        let proto::JobRequest { collection, id } = request.into_inner();
+        let call = Call::new("GET", Endpoint::Job(collection.clone(), id.clone()), 0)?;
+        self.run(call, async move |records| job::get(records, &collection, &id).await.map(encode_job)).await
     }
 
     async fn cancel_job(&self, request: Request<proto::JobRequest>) -> Reply<proto::CancelJobResponse> {
-        self.call("DELETE", job_path(request.get_ref())?, Vec::new()).await
+        let proto::JobRequest { collection, id } = request.into_inner();
+        let call = Call::new("DELETE", Endpoint::Job(collection.clone(), id.clone()), 0)?;
+        let reply = self.run(call, async move |records| job::cancel(records, &collection, &id).await).await?;
+        Ok(reply.map(|running| proto::CancelJobResponse { running }))
     }
 
     async fn retry_job(&self, request: Request<proto::JobRequest>) -> Reply<proto::Job> {
-        self.call("POST", job_path(request.get_ref())? + "/retry", Vec::new()).await
+        let proto::JobRequest { collection, id } = request.into_inner();
+        let call = Call::new("POST", Endpoint::Retry(collection.clone(), id.clone()), 0)?;
+        self.run(call, async move |records| job::retry(records, &collection, &id).await.map(encode_job)).await
     }
 
     async fn list_jobs(&self, request: Request<proto::ListJobsRequest>) -> Reply<proto::ListJobsResponse> {
         let proto::ListJobsRequest { collection, state, from_ms, to_ms, cursor, limit } = request.into_inner();
-        let query = query_string(&[
-            ("state", state),
-            ("from", text(from_ms)),
-            ("to", text(to_ms)),
-            ("cursor", cursor),
-            ("limit", text(limit)),
-        ]);
-        self.call("GET", collection_path(&collection)? + &query, Vec::new()).await
+        let (from, to, count) = (text(from_ms), text(to_ms), text(limit));
+        let shown = [("state", &*state), ("from", &from), ("to", &to), ("cursor", &cursor), ("limit", &count)];
+        let call = Call::list(Endpoint::Jobs(collection.clone()), &shown)?;
+        let (from, to) = (from_ms.map(Time::Ms).map(Parameter::From), to_ms.map(Time::Ms).map(Parameter::To));
+        let query = decode_query(vec![given(state).map(Parameter::State), from, to], cursor, limit);
+        let page = self.run(call, async move |records| job::list(records, Some(collection), query?).await).await?;
+        Ok(page
+            .map(|(jobs, cursor)| proto::ListJobsResponse { jobs: jobs.into_iter().map(encode_job).collect(), cursor }))
     }
 
     async fn put_route(&self, request: Request<proto::Route>) -> Reply<proto::Route> {
-        self.call("PUT", route_path(&request.get_ref().id)?, body(request.get_ref())?).await
+        let (id, message) = (request.get_ref().id.clone(), request.into_inner());
+        let (call, spec) =
+            (Call::new("PUT", Endpoint::Route(id.clone()), message.encoded_len())?, decode_route(message));
+        self.run(call, async move |records| Ok(encode_route((id.clone(), route::put(records, &id, spec).await?.0))))
+            .await
     }
 
     async fn get_route(&self, request: Request<proto::RouteRequest>) -> Reply<proto::Route> {
-        self.call("GET", route_path(&request.get_ref().id)?, Vec::new()).await
+        let id = request.into_inner().id;
+        let call = Call::new("GET", Endpoint::Route(id.clone()), 0)?;
+        self.run(call, async move |records| route::get(records, &id).await.map(|it| encode_route((id, it)))).await
     }
 
     async fn delete_route(&self, request: Request<proto::RouteRequest>) -> Reply<proto::DeleteResponse> {
-        match self.call::<IgnoredAny>("DELETE", route_path(&request.get_ref().id)?, Vec::new()).await {
+        let id = request.into_inner().id;
+        let call = Call::new("DELETE", Endpoint::Route(id.clone()), 0)?;
+        match self.run(call, async move |records| route::delete(records, &id).await).await {
             Err(status) if status.code() != Code::NotFound => Err(status),
             result => Ok(Response::new(proto::DeleteResponse { deleted: result.is_ok() })),
         }
@@ -178,8 +247,11 @@ impl Trellis for Service {
 
     async fn list_routes(&self, request: Request<proto::ListRoutesRequest>) -> Reply<proto::ListRoutesResponse> {
         let proto::ListRoutesRequest { cursor, limit } = request.into_inner();
-        let query = query_string(&[("cursor", cursor), ("limit", text(limit))]);
-        self.call("GET", format!("v1/routes{query}"), Vec::new()).await
+        let call = Call::list(Endpoint::Routes, &[("cursor", &cursor), ("limit", &text(limit))])?;
+        let query = decode_query(Vec::new(), cursor, limit);
+        let (routes, cursor) =
+            self.run(call, async move |records| route::list(records, query?).await).await?.into_inner();
+        Ok(Response::new(proto::ListRoutesResponse { routes: routes.into_iter().map(encode_route).collect(), cursor }))
     }
 }
 
@@ -210,37 +282,11 @@ fn watch_event((event, cursor): (Event, String)) -> proto::WatchEvent {
     }
 }
 
-fn body(message: &impl Serialize) -> Result<Vec<u8>, ApiError> {
-    serde_json::to_vec(message).map_err(|error| ApiError::Malformed(error.to_string()))
-}
-
-/// Appends the value of a required field to a path.
-fn child_path(parent: &str, field: &str, value: &str) -> Result<String, ApiError> {
-    if value.is_empty() {
-        return Err(ApiError::Malformed(format!("`{field}` is required")));
-    }
-    Ok(format!("{parent}/{}", utf8_percent_encode(value, NON_ALPHANUMERIC)))
-}
-
-fn collection_path(collection: &str) -> Result<String, ApiError> {
-    child_path("v1/jobs", "collection", collection)
-}
-
-fn job_path(job: &proto::JobRequest) -> Result<String, ApiError> {
-    child_path(&collection_path(&job.collection)?, "id", &job.id)
-}
-
-fn route_path(id: &str) -> Result<String, ApiError> {
-    child_path("v1/routes", "id", id)
-}
-
 fn text(number: Option<impl ToString>) -> String {
     number.map_or_else(String::new, |number| number.to_string())
 }
 
-/// Encodes the parameters that are not empty.
-fn query_string(parameters: &[(&str, String)]) -> String {
-    let given = parameters.iter().filter(|(_, value)| !value.is_empty());
-    let encoded = given.map(|(name, value)| format!("{name}={}", utf8_percent_encode(value, NON_ALPHANUMERIC)));
-    format!("?{}", encoded.collect::<Vec<_>>().join("&"))
+fn decode_query(filters: Vec<Option<Parameter>>, cursor: String, limit: Option<u32>) -> Result<Query, Error> {
+    let page = [given(cursor).map(Parameter::Cursor), limit.map(|limit| Parameter::Limit(limit as usize))];
+    filters.into_iter().chain(page).flatten().try_fold(Query::first_page(), Query::with)
 }

@@ -5,27 +5,27 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use serde::{Deserializer, Serialize};
+use serde::Serialize;
 use serde_json::value::RawValue;
 
-use super::error::{Error, Result};
-use super::fields::{DAY_MS, Elements, Fields, parse_body, required};
-use super::job::JobBody;
-use super::{Response, put_status, respond, route};
+use super::job::{JobView, view};
+use super::route;
+use crate::actors::control::error::{Error, Result};
+use crate::actors::control::input::{DAY_MS, Input, refuse_unknown, required};
 use crate::actors::scheduler::records::Records;
 use crate::base::error::Applied;
 use crate::base::feature::Feature;
 use crate::base::hlc::UnixMs;
 use crate::base::op::Op;
 use crate::cluster::view::View;
-use crate::jobs::cron::{Cron, check_milliseconds, parse_local, parse_rfc3339};
+use crate::jobs::cron::{Cron, Missed, check_milliseconds, parse_local, parse_rfc3339};
 use crate::jobs::cron_syntax::is_known_to_older_nodes;
 use crate::jobs::hook;
 use crate::jobs::job::{self, Job};
 use crate::jobs::op::{SystemOp, SystemReply};
 use crate::protocol::record::decode;
 
-const JOBS_MAX: usize = 10_000;
+pub(crate) const JOBS_MAX: usize = 10_000;
 const META_BYTES_MAX: usize = 256 << 10;
 /// Longest timestamp, cron expression or time zone name.
 const SCHEDULE_BYTES_MAX: usize = 1_024;
@@ -40,84 +40,111 @@ const WINDOW_MAX: usize = 4 * BATCH_JOBS;
 /// The window shrinks when a group of jobs takes this much longer than the fastest one. On a slow node, the quorum
 /// reads of a large group would expire before its writes run.
 const QUEUE_DELAY_MAX: Duration = Duration::from_millis(40);
-/// Fields that are ignored when a response is sent back as a request.
-const OUTPUT_FIELDS: [&str; 7] =
-    ["collection", "state", "next_attempt_ms", "attempts", "replaced", "running", "unchanged"];
 
-/// A job in a response, with the result of storing it.
+/// A request to store a job.
+#[derive(Default)]
+pub(crate) struct JobSpec {
+    pub(crate) id: Input<String>,
+    pub(crate) route: Input<String>,
+    pub(crate) meta: Option<Box<RawValue>>,
+    pub(crate) trigger_ms: Input<u64>,
+    pub(crate) at: Input<String>,
+    pub(crate) delay: Input<String>,
+    pub(crate) cron: Input<String>,
+    pub(crate) timezone: Input<String>,
+    pub(crate) missed: Input<Missed>,
+    /// The first field that the decoder did not know.
+    pub(crate) unknown: Option<String>,
+}
+
+/// A job with the result of storing it.
 #[derive(Serialize)]
-#[serde(untagged)]
-enum Outcome<T> {
-    Stored {
-        #[serde(flatten)]
-        job: T,
-        replaced: bool,
-        running: bool,
-        unchanged: bool,
-    },
-    Failed {
-        #[serde(flatten)]
-        job: T,
-        error: Error,
-    },
+pub(crate) struct Outcome<T> {
+    #[serde(flatten)]
+    pub(crate) job: T,
+    #[serde(flatten)]
+    pub(crate) stored: Option<Stored>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<Error>,
+}
+
+#[derive(Clone, Copy, Default, Serialize)]
+pub(crate) struct Stored {
+    pub(crate) replaced: bool,
+    pub(crate) running: bool,
+    pub(crate) unchanged: bool,
 }
 
 impl<T> Outcome<T> {
     fn new(job: T, result: Result<SystemReply>) -> Self {
-        match result {
-            Ok(reply) => {
-                let unchanged = reply.unchanged_job().is_some();
-                Self::Stored { job, replaced: reply.existed, running: reply.was_running, unchanged }
-            }
-            Err(error) => Self::Failed { job, error },
-        }
+        let stored = result.as_ref().ok().map(|reply| Stored {
+            replaced: reply.existed,
+            running: reply.was_running,
+            unchanged: reply.unchanged_job().is_some(),
+        });
+        Self { job, stored, error: result.err() }
     }
 }
 
 #[derive(Serialize)]
-struct Summary {
-    id: String,
-    trigger_ms: UnixMs,
+pub(crate) struct Summary {
+    pub(crate) id: String,
+    pub(crate) trigger_ms: UnixMs,
 }
 
 #[derive(Serialize)]
-struct BulkBody {
+pub(crate) struct Outcomes {
+    /// The first failure, if a job was not stored.
     #[serde(skip_serializing_if = "Option::is_none")]
-    error: Option<Error>,
-    jobs: Vec<Outcome<Summary>>,
+    pub(crate) error: Option<Error>,
+    pub(crate) jobs: Vec<Outcome<Summary>>,
 }
 
-/// Serves `PUT`, which has an ID in its path, and `POST`.
-pub(super) async fn create(records: Records<'_>, collection: &str, id: Option<&str>, body: &[u8]) -> Result<Response> {
-    if collection == hook::COLLECTION {
-        return Err(Error::invalid("collection", "is reserved for hook events"));
+/// A collection in which clients may create jobs.
+pub(crate) struct Collection<'a>(&'a str);
+
+impl<'a> Collection<'a> {
+    pub(crate) fn new(name: &'a str) -> Result<Self> {
+        let reserved = || Error::invalid("collection", "is reserved for hook events");
+        (name != hook::COLLECTION).then_some(Self(name)).ok_or_else(reserved)
     }
-    let body = parse_body(body)?;
-    if id.is_none() && body.get().starts_with('[') {
-        return create_all(records, collection, body).await;
-    }
-    let (id, mut job) = parse_job(body, id, &records.0.view.load(), records.0.clock.unix_ms())?;
+}
+
+pub(crate) fn too_many_jobs() -> Error {
+    Error::too_large("body", JOBS_MAX, "jobs")
+}
+
+pub(crate) async fn put(records: Records<'_>, collection: Collection<'_>, spec: JobSpec) -> Result<Outcome<JobView>> {
+    let (id, mut job) = validate(spec, &records.0.view.load(), records.0.clock.unix_ms())?;
     route::require(records, &job.route).await?;
-    let reply = records.execute(job::key(collection, &id), &SystemOp::PutJob(Box::new(job.clone()))).await?;
+    let reply = records.execute(job::key(collection.0, &id), &SystemOp::PutJob(Box::new(job.clone()))).await?;
     if let Some(stored) = reply.unchanged_job() {
         job = stored;
     } else if let Some(assigned) = reply.record.as_deref().and_then(decode) {
         (job.created, job.due_ms) = assigned;
     }
-    Ok(respond(put_status(reply.existed), &Outcome::new(JobBody::new(collection, &id, &job), Ok(reply))))
+    Ok(Outcome::new(view(collection.0, &id, &job), Ok(reply)))
 }
 
-async fn create_all(records: Records<'_>, collection: &str, array: &RawValue) -> Result<Response> {
-    let objects = array.deserialize_seq(Elements(JOBS_MAX)).map_err(|_| Error::too_large("body", JOBS_MAX, "jobs"))?;
+/// Stores no job if one is invalid. `specs` may decode lazily, so that a large request does not block its thread.
+pub(crate) async fn put_all(
+    records: Records<'_>,
+    collection: Collection<'_>,
+    specs: &mut (dyn ExactSizeIterator<Item = Result<JobSpec>> + Send),
+) -> Result<Outcomes> {
+    if specs.len() > JOBS_MAX {
+        return Err(too_many_jobs());
+    }
     let now = records.0.clock.unix_ms();
     let (mut summaries, mut ops, mut routes) = (Vec::new(), Vec::new(), BTreeSet::new());
-    for (index, object) in objects.into_iter().enumerate() {
-        let (id, job) = parse_job(object, None, &records.0.view.load(), now).map_err(|error| error.at(index))?;
+    for (index, spec) in specs.enumerate() {
+        let (id, job) =
+            spec.and_then(|spec| validate(spec, &records.0.view.load(), now)).map_err(|error| error.at(index))?;
         if !routes.contains(&job.route) {
             route::require(records, &job.route).await.map_err(|error| error.at(index))?;
             routes.insert(job.route.clone());
         }
-        let key = job::key(collection, &id);
+        let key = job::key(collection.0, &id);
         summaries.push(Summary { id, trigger_ms: job.trigger_ms });
         ops.push(SystemOp::PutJob(Box::new(job)).on(key));
         if ops.len().is_multiple_of(BATCH_JOBS) {
@@ -132,8 +159,7 @@ async fn create_all(records: Records<'_>, collection: &str, array: &RawValue) ->
         let stored = result.as_ref().ok().and_then(SystemReply::unchanged_job);
         Outcome::new(Summary { trigger_ms: stored.map_or(job.trigger_ms, |stored| stored.trigger_ms), ..job }, result)
     };
-    let jobs = summaries.into_iter().zip(results).map(outcome).collect();
-    Ok(respond(error.as_ref().map_or(201, |error| error.status), &BulkBody { error, jobs }))
+    Ok(Outcomes { error, jobs: summaries.into_iter().zip(results).map(outcome).collect() })
 }
 
 /// Returns a result for each operation. After a failure it starts no more batches, since each could time out.
@@ -162,38 +188,46 @@ fn first_error(results: &[Result<SystemReply>]) -> Option<Error> {
     results.iter().find_map(|result| result.as_ref().err()).cloned()
 }
 
-fn parse_job(object: &RawValue, path_id: Option<&str>, view: &View, now: UnixMs) -> Result<(String, Job)> {
-    let mut fields = Fields::new(object, None)?;
-    let is_copy = fields.raw("delivery_id").is_some();
-    for name in OUTPUT_FIELDS {
-        fields.raw(name);
-    }
-    if let Some(id) = path_id.filter(|_| !is_copy) {
-        fields.same_as_path("id", id)?;
-    }
-    let id = path_id.map(str::to_owned).or(fields.id("id")?).unwrap_or_else(|| uuid::Uuid::new_v4().to_string());
-    let route = fields.id("route")?;
+fn validate(spec: JobSpec, view: &View, now: UnixMs) -> Result<(String, Job)> {
+    let id = spec.id.id("id")?.unwrap_or_else(|| uuid::Uuid::new_v4().to_string());
+    let route = spec.route.id("route")?;
     // Many web frameworks refuse a body that is empty or `null`.
-    let meta = fields.raw("meta").map_or("{}", RawValue::get);
+    let meta = spec.meta.as_deref().map_or("{}", RawValue::get);
     if meta.len() > META_BYTES_MAX {
         return Err(Error::too_large("meta", META_BYTES_MAX, "bytes"));
     }
-    let timezone = fields.text("timezone", SCHEDULE_BYTES_MAX)?;
-    let cron = parse_cron(&mut fields, timezone.as_deref(), view)?;
-    if is_copy && cron.is_some() {
-        fields.raw("trigger_ms");
+    let zone = spec.timezone.text("timezone", SCHEDULE_BYTES_MAX)?;
+    let cron = parse_cron(spec.cron, spec.missed, zone.as_deref(), view)?;
+    let at = spec.at.text("at", SCHEDULE_BYTES_MAX)?.map(|text| match &zone {
+        Some(zone) => parse_local(&text, zone),
+        None => parse_rfc3339(&text).map_err(|reason| ("at", format!("{reason}, or a local time and `timezone`"))),
+    });
+    if zone.is_some() && at.is_none() && cron.is_none() {
+        return Err(Error::invalid("timezone", "requires `cron` or `at`"));
     }
-    let trigger_ms = parse_trigger(&mut fields, cron.as_ref(), timezone.as_deref(), now)?;
-    fields.finish()?;
+    let trigger_ms = spec.trigger_ms.within("trigger_ms", 0..=TRIGGER_MS_MAX)?.map(check_milliseconds);
+    let next = |cron: &Cron| cron.next_after(now).ok_or_else(|| Error::invalid("cron", "has no future occurrence"));
+    let times = [
+        ("trigger_ms", trigger_ms.transpose().map_err(|reason| Error::invalid("trigger_ms", reason))?),
+        ("at", at.transpose()?),
+        ("delay", spec.delay.duration_ms("delay", 0..=DELAY_MS_MAX)?.map(|delay| now + delay)),
+        ("cron", cron.as_ref().map(next).transpose()?),
+    ];
+    let mut given = times.into_iter().filter_map(|(name, time)| Some((name, time?)));
+    let first = given.next();
+    if let Some(((first, _), (second, _))) = first.zip(given.next()) {
+        return Err(Error::invalid(second, format!("cannot be used with `{first}`")));
+    }
+    refuse_unknown(spec.unknown)?;
     let route = required("route", route)?;
-    let trigger_ms = trigger_ms
-        .ok_or_else(|| Error::invalid("trigger_ms", "is required unless `at`, `delay` or `cron` is given"))?;
+    let (_, trigger_ms) =
+        first.ok_or_else(|| Error::invalid("trigger_ms", "is required unless `at`, `delay` or `cron` is given"))?;
     Ok((id, Job::new(route, Bytes::copy_from_slice(meta.as_bytes()), trigger_ms, cron)))
 }
 
-fn parse_cron(fields: &mut Fields<'_>, timezone: Option<&str>, view: &View) -> Result<Option<Cron>> {
-    let missed = fields.read("missed", "once, all or skip", Some)?;
-    let Some(text) = fields.text("cron", SCHEDULE_BYTES_MAX)? else {
+fn parse_cron(text: Input<String>, missed: Input<Missed>, timezone: Option<&str>, view: &View) -> Result<Option<Cron>> {
+    let missed = missed.get("missed", &"once, all or skip")?;
+    let Some(text) = text.text("cron", SCHEDULE_BYTES_MAX)? else {
         return missed.map_or(Ok(None), |_| Err(Error::invalid("missed", "requires `cron`")));
     };
     let cron = Cron::new(&text, timezone.unwrap_or("UTC"), missed.unwrap_or_default())?;
@@ -202,33 +236,4 @@ fn parse_cron(fields: &mut Fields<'_>, timezone: Option<&str>, view: &View) -> R
         return Err(Error::invalid("cron", "full names and ranges that wrap need every member to be upgraded"));
     }
     Ok(Some(cron))
-}
-
-/// The time of the first occurrence, from whichever field gives it.
-fn parse_trigger(
-    fields: &mut Fields<'_>,
-    cron: Option<&Cron>,
-    zone: Option<&str>,
-    now: UnixMs,
-) -> Result<Option<UnixMs>> {
-    let at = fields.text("at", SCHEDULE_BYTES_MAX)?.map(|text| match zone {
-        Some(zone) => parse_local(&text, zone),
-        None => parse_rfc3339(&text).map_err(|reason| ("at", format!("{reason}, or a local time and `timezone`"))),
-    });
-    if zone.is_some() && at.is_none() && cron.is_none() {
-        return Err(Error::invalid("timezone", "requires `cron` or `at`"));
-    }
-    let trigger_ms = fields.integer("trigger_ms", 0..=TRIGGER_MS_MAX)?.map(check_milliseconds);
-    let next = cron.map(|cron| cron.next_after(now).ok_or_else(|| Error::invalid("cron", "has no future occurrence")));
-    let times = [
-        ("trigger_ms", trigger_ms.transpose().map_err(|reason| Error::invalid("trigger_ms", reason))?),
-        ("at", at.transpose()?),
-        ("delay", fields.duration_ms("delay", 0..=DELAY_MS_MAX)?.map(|delay| now + delay)),
-        ("cron", next.transpose()?),
-    ];
-    let mut given = times.into_iter().filter_map(|(name, time)| Some((name, time?)));
-    match (given.next(), given.next()) {
-        (Some((first, _)), Some((second, _))) => Err(Error::invalid(second, format!("cannot be used with `{first}`"))),
-        (first, _) => Ok(first.map(|(_, time)| time)),
-    }
 }

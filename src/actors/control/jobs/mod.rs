@@ -1,23 +1,19 @@
-//! The JSON API for jobs, routes and hooks, shared by HTTP, gRPC and the native protocol.
+//! The typed API for jobs, routes and hooks. A protocol calls [`admit`], then one function of a submodule.
 //!
 //! A request is validated completely before anything is stored. Bodies can hold secrets and are never logged.
 
-mod create;
-pub(super) mod error;
-pub(super) mod fields;
-mod hook;
-mod job;
-mod query;
-mod route;
+pub(crate) mod create;
+pub(super) mod hook;
+pub(crate) mod job;
+pub(crate) mod query;
+pub(crate) mod route;
 
 use std::time::Duration;
 
-use serde::Serialize;
+use tokio::sync::SemaphorePermit;
 
-use self::error::{Error, Result};
-use self::query::Query;
+use super::error::{Error, Result};
 use crate::actors::connection::handles::Handles;
-use crate::actors::scheduler::records::Records;
 use crate::base::counters::Counter;
 use crate::base::error::{BUSY, Kind};
 use crate::base::user::User;
@@ -25,6 +21,8 @@ use crate::jobs::endpoint::Endpoint;
 
 /// Largest request body.
 pub(crate) const BODY_BYTES_MAX: usize = 32 << 20;
+/// Largest definition of a route. The scheduler reads a route for every batch of jobs.
+const ROUTE_BYTES_MAX: usize = 64 << 10;
 /// What a request takes from the budget for requests in flight, in addition to its body.
 const REQUEST_COST_BYTES: usize = 64 << 10;
 const LISTING_COST_BYTES: usize = 2 << 20;
@@ -32,63 +30,36 @@ const LISTING_COST_BYTES: usize = 2 << 20;
 const READY_WAIT: Duration = Duration::from_secs(3);
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// An HTTP status and a JSON body.
-type Response = (u16, String);
-
-impl Handles {
-    /// Serves a request for a target such as `v1/jobs/mail?state=dead`. `user` is `None` if authentication is disabled
-    /// or the caller has already used [`Endpoint::authorize`].
-    pub(crate) async fn jobs_api(&self, user: Option<&User>, method: &str, target: &str, body: &[u8]) -> Response {
-        serve(self, user, method, target, body).await.unwrap_or_else(Error::into_response)
-    }
-}
-
-async fn serve(handles: &Handles, user: Option<&User>, method: &str, target: &str, body: &[u8]) -> Result<Response> {
-    let endpoint = Endpoint::parse(target)?.ok_or_else(|| Error::not_found("page"))?;
+/// Checks a request's names, permissions and size, and waits until the node can serve it. The permit is its share of
+/// the budget. `user` is `None` if authentication is disabled or the caller has already used [`Endpoint::authorize`].
+pub(crate) async fn admit<'a>(
+    handles: &'a Handles,
+    user: Option<&User>,
+    method: &str,
+    endpoint: &Endpoint,
+    body_bytes: usize,
+) -> Result<SemaphorePermit<'a>> {
+    endpoint.check_names()?;
     if user.is_some_and(|user| endpoint.authorize(user, method).is_err()) {
         handles.note(Counter::Denied);
-        return Err(Error::new(403, "forbidden", "permission denied"));
+        return Err(Error::forbidden());
     }
-    if body.len() > BODY_BYTES_MAX {
-        return Err(body_error());
+    if body_bytes > BODY_BYTES_MAX {
+        return Err(body_too_large());
     }
-    let (parameters, cost): (&[&str], _) = match (method, &endpoint) {
-        ("GET", Endpoint::AllJobs | Endpoint::Jobs(_)) => {
-            (&["cursor", "limit", "state", "from", "to"], LISTING_COST_BYTES)
-        }
-        ("GET", Endpoint::Routes | Endpoint::Hooks) => (&["cursor", "limit"], LISTING_COST_BYTES),
-        _ => (&[], REQUEST_COST_BYTES),
+    let cost = match (method, endpoint) {
+        ("GET", Endpoint::AllJobs | Endpoint::Jobs(_) | Endpoint::Routes | Endpoint::Hooks) => LISTING_COST_BYTES,
+        _ => REQUEST_COST_BYTES,
     };
-
-    let Ok(_permit) = handles.live.job_requests.try_acquire_many((cost + body.len()) as u32) else {
+    let Ok(permit) = handles.live.job_requests.try_acquire_many((cost + body_bytes) as u32) else {
         handles.note(Counter::Busy);
         return Err(BUSY.into());
     };
     wait_until_ready(handles, method != "GET").await?;
-    if let Endpoint::Keyspaces(name) = &endpoint {
-        return super::keyspaces::serve(handles, method, name.as_deref(), target, body).await;
-    } else if let ("POST", Endpoint::Recovery(name)) = (method, &endpoint) {
-        return super::keyspaces::serve_recovery(handles, name, target).await;
+    if matches!((method, endpoint), ("PUT", Endpoint::Route(_))) && body_bytes > ROUTE_BYTES_MAX {
+        return Err(Error::too_large("body", ROUTE_BYTES_MAX, "bytes"));
     }
-    let (records, query) = (Records(handles), Query::parse(target, parameters)?);
-    match (method, &endpoint) {
-        ("GET", Endpoint::AllJobs) => job::list(records, None, query).await,
-        ("GET", Endpoint::Jobs(collection)) => job::list(records, Some(collection), query).await,
-        ("POST", Endpoint::Jobs(collection)) => create::create(records, collection, None, body).await,
-        ("PUT", Endpoint::Job(collection, id)) => create::create(records, collection, Some(id), body).await,
-        ("GET", Endpoint::Job(collection, id)) => job::get(records, collection, id).await,
-        ("DELETE", Endpoint::Job(collection, id)) => job::cancel(records, collection, id).await,
-        ("POST", Endpoint::Retry(collection, id)) => job::retry(records, collection, id).await,
-        ("GET", Endpoint::Routes) => route::list(records, query).await,
-        ("PUT", Endpoint::Route(id)) => route::put(records, id, body).await,
-        ("GET", Endpoint::Route(id)) => route::get(records, id).await,
-        ("DELETE", Endpoint::Route(id)) => route::delete(records, id).await,
-        ("GET", Endpoint::Hooks) => hook::list(records, query).await,
-        ("PUT", Endpoint::Hook(id)) => hook::put(records, id, body).await,
-        ("GET", Endpoint::Hook(id)) => hook::get(records, id).await,
-        ("DELETE", Endpoint::Hook(id)) => hook::delete(records, id).await,
-        _ => Err(Error::new(405, "method_not_allowed", "the path does not support this method")),
-    }
+    Ok(permit)
 }
 
 /// Waits while clients are paused, as they are at startup.
@@ -103,19 +74,6 @@ async fn wait_until_ready(handles: &Handles, writes: bool) -> Result<()> {
     Ok(())
 }
 
-fn body_error() -> Error {
+pub(crate) fn body_too_large() -> Error {
     Error::too_large("body", BODY_BYTES_MAX, "bytes")
-}
-
-/// The response to a body of more than [`BODY_BYTES_MAX`] bytes.
-pub(crate) fn body_too_large() -> Response {
-    body_error().into_response()
-}
-
-fn respond(status: u16, body: &impl Serialize) -> Response {
-    (status, serde_json::to_string(body).expect("responses have only string keys"))
-}
-
-fn put_status(replaced: bool) -> u16 {
-    if replaced { 200 } else { 201 }
 }

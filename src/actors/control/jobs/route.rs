@@ -1,19 +1,16 @@
 //! Validates and stores routes, and shows them without their credentials.
 
-use serde_json::{Value, json};
+use std::collections::BTreeMap;
 
-use super::error::{Error, Result};
-use super::fields::{DAY_MS, Fields, HOUR_MS, Millis, parse_body, required};
-use super::query::{Query, cursor};
-use super::{Response, put_status, respond};
+use super::query::{Page, Query, cursor};
+use crate::actors::control::error::{Error, Result};
+use crate::actors::control::input::{DAY_MS, HOUR_MS, Input, refuse_unknown, required};
 use crate::actors::scheduler::delivery::{check_target, parse_secret};
 use crate::actors::scheduler::records::Records;
 use crate::jobs::op::SystemOp;
 use crate::jobs::route::{self, Policy, Route, Target};
 use crate::protocol::hook::HookTable;
 
-/// Largest definition. The scheduler reads a route for every batch of jobs.
-const ROUTE_BYTES_MAX: usize = 64 << 10;
 /// Longest URL, secret, channel or command name.
 const TEXT_BYTES_MAX: usize = 8 << 10;
 const TIMEOUT_MS_MAX: u64 = HOUR_MS;
@@ -24,37 +21,47 @@ const RETENTION_MS_MAX: u64 = 365 * DAY_MS;
 /// Replaces a value that may be a credential.
 const REDACTED: &str = "***";
 
-pub(super) async fn put(records: Records<'_>, id: &str, body: &[u8]) -> Result<Response> {
-    if body.len() > ROUTE_BYTES_MAX {
-        return Err(Error::too_large("body", ROUTE_BYTES_MAX, "bytes"));
-    }
-    let mut fields = Fields::new(parse_body(body)?, None)?;
-    fields.same_as_path("id", id)?;
-    if fields.raw("signed").is_some() {
-        return Err(Error::invalid("signed", "is read-only; send the whole route, including its credentials"));
-    }
-    let route = Route { target: parse_target(&mut fields)?, policy: parse_policy(&mut fields)? };
-    fields.finish()?;
+/// A request to store a route.
+pub(crate) struct RouteSpec {
+    pub(crate) kind: Input<String>,
+    pub(crate) url: Input<String>,
+    pub(crate) secret: Input<String>,
+    pub(crate) headers: Input<BTreeMap<String, String>>,
+    pub(crate) channel: Input<String>,
+    pub(crate) command: Input<String>,
+    pub(crate) timeout: Input<String>,
+    pub(crate) attempts: Input<u64>,
+    pub(crate) backoff: Input<String>,
+    pub(crate) concurrency: Input<u64>,
+    pub(crate) done: Input<String>,
+    pub(crate) dead: Input<String>,
+    /// The request has `signed`, so it is a copy of a response, which lacks the credentials.
+    pub(crate) is_copy: bool,
+    /// The first field that the decoder did not know.
+    pub(crate) unknown: Option<String>,
+}
+
+/// Returns the stored route, and whether it replaced one.
+pub(crate) async fn put(records: Records<'_>, id: &str, spec: RouteSpec) -> Result<(Route, bool)> {
+    let route = validate(spec)?;
     check_target(records.0, &route.target)?;
-    let body = to_json(id, &route);
-    let reply = records.execute(route::key(id), &SystemOp::PutRoute(Box::new(route))).await?;
-    Ok(respond(put_status(reply.existed), &body))
+    let reply = records.execute(route::key(id), &SystemOp::PutRoute(Box::new(route.clone()))).await?;
+    Ok((without_credentials(route), reply.existed))
 }
 
-pub(super) async fn get(records: Records<'_>, id: &str) -> Result<Response> {
-    let route = records.route(id).await?.ok_or_else(|| Error::not_found("route"))?;
-    Ok(respond(200, &to_json(id, &route)))
+pub(crate) async fn get(records: Records<'_>, id: &str) -> Result<Route> {
+    records.route(id).await?.map(without_credentials).ok_or_else(|| Error::not_found("route"))
 }
 
-pub(super) async fn list(records: Records<'_>, query: Query) -> Result<Response> {
+pub(crate) async fn list(records: Records<'_>, query: Query) -> Result<Page<(String, Route)>> {
     let page = records.list_routes(query.after, query.limit).await?;
-    let routes: Value = page.records.iter().map(|(position, route)| to_json(&position.id, route)).collect();
-    Ok(respond(200, &json!({ "routes": routes, "cursor": page.next.map(cursor) })))
+    let routes = page.records.into_iter().map(|(position, route)| (position.id, without_credentials(route)));
+    Ok((routes.collect(), page.next.map(cursor)))
 }
 
 /// Routes and hooks are in different partitions, so no operation covers both. Deleting a route and storing a hook each
 /// repeat their check after their write. If they race, at least one sees the other and undoes its own write.
-pub(super) async fn delete(records: Records<'_>, id: &str) -> Result<Response> {
+pub(crate) async fn delete(records: Records<'_>, id: &str) -> Result<()> {
     check_unused(&records.hooks().await.map_err(Error::before_write)?, id)?;
     let deleted = records.execute(route::key(id), &SystemOp::DeleteRoute).await?.record;
     let record = deleted.ok_or_else(|| Error::not_found("route"))?;
@@ -63,7 +70,7 @@ pub(super) async fn delete(records: Records<'_>, id: &str) -> Result<Response> {
         records.execute(route::key(id), &restore).await.map_err(Error::after_write)?;
         return Err(conflict);
     }
-    Ok(respond(200, &json!({ "deleted": true })))
+    Ok(())
 }
 
 fn check_unused(table: &HookTable, id: &str) -> Result<()> {
@@ -80,58 +87,53 @@ pub(super) async fn require(records: Records<'_>, id: &str) -> Result<()> {
     }
 }
 
-fn parse_target(fields: &mut Fields<'_>) -> Result<Target> {
-    let mut text = |name| required(name, fields.text(name, TEXT_BYTES_MAX)?);
-    match text("type")?.as_str() {
+fn validate(spec: RouteSpec) -> Result<Route> {
+    if spec.is_copy {
+        return Err(Error::invalid("signed", "is read-only; send the whole route, including its credentials"));
+    }
+    let target_fields = [
+        ("channel", "publish", spec.channel.is_present()),
+        ("command", "exec", spec.command.is_present()),
+        ("headers", "http", spec.headers.is_present()),
+        ("secret", "http", spec.secret.is_present()),
+        ("url", "http", spec.url.is_present()),
+    ];
+    let text = |name, input: Input<String>| required(name, input.text(name, TEXT_BYTES_MAX)?);
+    let target = match text("type", spec.kind)?.as_str() {
         "http" => {
-            let url = text("url")?;
-            let secret = fields.text("secret", TEXT_BYTES_MAX)?.map(|text| parse_secret(&text));
+            let url = text("url", spec.url)?;
+            let secret = spec.secret.text("secret", TEXT_BYTES_MAX)?.map(|text| parse_secret(&text));
             let secret = secret.transpose().map_err(|reason| Error::invalid("secret", reason))?;
-            let headers = fields.read("headers", "an object whose values are strings", Some)?.unwrap_or_default();
-            Ok(Target::Http { url, secret, headers })
+            let headers = spec.headers.get("headers", &"an object whose values are strings")?.unwrap_or_default();
+            Target::Http { url, secret, headers }
         }
-        "publish" => Ok(Target::Publish { channel: text("channel")? }),
-        "exec" => Ok(Target::Exec { command: text("command")? }),
-        _ => Err(Error::invalid("type", "must be http, publish or exec")),
-    }
-}
-
-fn parse_policy(fields: &mut Fields<'_>) -> Result<Policy> {
-    let (mut retry, mut retention) = (fields.object("retry")?, fields.object("retention")?);
-    let default = Policy::default();
-    let policy = Policy {
-        timeout_ms: fields.duration_ms("timeout", 1..=TIMEOUT_MS_MAX)?.unwrap_or(default.timeout_ms),
-        attempts: retry.integer("attempts", 1..=ATTEMPTS_MAX)?.map_or(default.attempts, |n| n as u32),
-        backoff_ms: retry.duration_ms("backoff", 0..=BACKOFF_MS_MAX)?.unwrap_or(default.backoff_ms),
-        concurrency: fields.integer("concurrency", 1..=CONCURRENCY_MAX)?.map_or(default.concurrency, |n| n as u32),
-        keep_done_ms: retention.duration_ms("done", 0..=RETENTION_MS_MAX)?.unwrap_or(default.keep_done_ms),
-        keep_dead_ms: retention.duration_ms("dead", 0..=RETENTION_MS_MAX)?.unwrap_or(default.keep_dead_ms),
+        "publish" => Target::Publish { channel: text("channel", spec.channel)? },
+        "exec" => Target::Exec { command: text("command", spec.command)? },
+        _ => return Err(Error::invalid("type", "must be http, publish or exec")),
     };
-    retry.finish()?;
-    retention.finish()?;
-    Ok(policy)
+    let default = Policy::default();
+    let count = |name, input: Input<u64>, max| input.within(name, 1..=max).map(|n| n.map(|n| n as u32));
+    let policy = Policy {
+        timeout_ms: spec.timeout.duration_ms("timeout", 1..=TIMEOUT_MS_MAX)?.unwrap_or(default.timeout_ms),
+        attempts: count("retry.attempts", spec.attempts, ATTEMPTS_MAX)?.unwrap_or(default.attempts),
+        backoff_ms: spec.backoff.duration_ms("retry.backoff", 0..=BACKOFF_MS_MAX)?.unwrap_or(default.backoff_ms),
+        concurrency: count("concurrency", spec.concurrency, CONCURRENCY_MAX)?.unwrap_or(default.concurrency),
+        keep_done_ms: spec.done.duration_ms("retention.done", 0..=RETENTION_MS_MAX)?.unwrap_or(default.keep_done_ms),
+        keep_dead_ms: spec.dead.duration_ms("retention.dead", 0..=RETENTION_MS_MAX)?.unwrap_or(default.keep_dead_ms),
+    };
+    let misplaced = target_fields.into_iter().find(|(_, kind, is_present)| *is_present && *kind != target.kind());
+    refuse_unknown(misplaced.map(|(name, ..)| name.to_owned()).into_iter().chain(spec.unknown).min())?;
+    Ok(Route { target, policy })
 }
 
-fn to_json(id: &str, Route { target, policy }: &Route) -> Value {
-    let duration = |ms| Millis(ms).to_string();
-    let mut body = json!({
-        "id": id,
-        "type": target.kind(),
-        "signed": matches!(target, Target::Http { secret: Some(_), .. }),
-        "timeout": duration(policy.timeout_ms),
-        "retry": { "attempts": policy.attempts, "backoff": duration(policy.backoff_ms) },
-        "concurrency": policy.concurrency,
-        "retention": { "done": duration(policy.keep_done_ms), "dead": duration(policy.keep_dead_ms) },
-    });
-    match target {
-        Target::Http { url, headers, .. } => {
-            body["url"] = redact(url).into();
-            body["headers"] = headers.keys().map(|name| (name, REDACTED)).collect();
-        }
-        Target::Publish { channel } => body["channel"] = channel.as_str().into(),
-        Target::Exec { command } => body["command"] = command.as_str().into(),
+/// A secret becomes empty, which still shows that there is one.
+fn without_credentials(mut route: Route) -> Route {
+    if let Target::Http { url, secret, headers } = &mut route.target {
+        *url = redact(url);
+        secret.iter_mut().for_each(Vec::clear);
+        headers.values_mut().for_each(|value| *value = REDACTED.into());
     }
-    body
+    route
 }
 
 /// Hides a URL's user information and query values, and removes its fragment.

@@ -7,14 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::conversion::{self, Conversion};
 use super::definition::{check_new, check_update, to_json};
 use super::members::{change_rules, exchange, has_keys, push};
 use crate::actors::connection::handles::Handles;
-use crate::actors::control::jobs::error::{Error, Result};
+use crate::actors::control::error::{Error, Result};
 use crate::base::error::{Applied, STOPPING};
 use crate::base::feature::Feature;
 use crate::base::hlc::Version;
@@ -27,13 +26,13 @@ use crate::protocol::native::encode_payload;
 pub(super) const CHANGE_MAX: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-pub(super) async fn put(handles: Handles, rule: Keyspace) -> Result<(u16, Value)> {
-    let body = to_json(&Keyspace { is_active: true, ..rule.clone() });
-    let Some(old) = create_unless_present(&handles, &rule).await? else { return Ok((201, body)) };
-    if to_json(&old) != body {
+/// Creates or updates the keyspace. Returns whether it existed.
+pub(super) async fn put(handles: Handles, rule: Keyspace) -> Result<bool> {
+    let Some(old) = create_unless_present(&handles, &rule).await? else { return Ok(false) };
+    if to_json(&old) != to_json(&Keyspace { is_active: true, ..rule.clone() }) {
         update(&handles, &old, rule).await?;
     }
-    Ok((200, body))
+    Ok(true)
 }
 
 /// Creates the keyspace, or returns the one that has its name.
@@ -76,7 +75,7 @@ async fn update(handles: &Handles, old: &Keyspace, new: Keyspace) -> Result<()> 
     push(handles).await.map_err(in_doubt)
 }
 
-pub(super) async fn delete(handles: Handles, rule: Arc<Keyspace>, force: bool) -> Result<(u16, Value)> {
+pub(super) async fn delete(handles: Handles, rule: Arc<Keyspace>, force: bool) -> Result<()> {
     let (change, id) = (Change::new(&handles), rule.id);
     if rule.is_converting || force && (rule.mode == Mode::Strong || !rule.is_active) {
         // Without `force`, a conversion that has just completed must keep its keys.
@@ -92,7 +91,7 @@ pub(super) async fn delete(handles: Handles, rule: Arc<Keyspace>, force: bool) -
     }
     exchange(&handles).await;
     tracing::info!(keyspace = rule.name, "keyspace dropped");
-    Ok((200, json!({ "deleted": true })))
+    Ok(())
 }
 
 struct Change<'a> {

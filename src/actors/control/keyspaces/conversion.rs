@@ -20,7 +20,7 @@ use super::members::{self, ask, change_rules, members, push};
 use super::values::{Position, newest, read_part};
 use crate::actors::connection::flow::drain::inflight_ops;
 use crate::actors::connection::handles::Handles;
-use crate::actors::control::jobs::error::{Error, Result};
+use crate::actors::control::error::{Error, Result};
 use crate::actors::router::CallGroup;
 use crate::actors::store::conversion::{BeginRound, NextKeys};
 use crate::base::encoding::Encoding;

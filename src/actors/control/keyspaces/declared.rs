@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use super::change;
 use super::definition::{self, check_update, to_json};
 use crate::actors::connection::handles::Handles;
-use crate::actors::control::jobs::error::Result;
+use crate::actors::control::error::Result;
 use crate::protocol::keyspace::Keyspace;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -3,8 +3,9 @@
 use hex::FromHex;
 use serde_json::{Value, json};
 
-use crate::actors::control::jobs::error::{Error, Result};
-use crate::actors::control::jobs::fields::{Fields, parse_body, warn_about_pattern};
+use crate::actors::control::error::{Error, Result};
+use crate::actors::control::fields::{Fields, parse_body, warn_about_pattern};
+use crate::actors::control::input::refuse_unknown;
 use crate::base::database::DATABASES;
 use crate::base::hlc::Version;
 use crate::cluster::view::View;
@@ -37,23 +38,23 @@ pub(super) fn parse(name: &str, body: &[u8]) -> Result<Keyspace> {
     let is_strong = mode == Mode::Strong;
     let is_immutable = fields.read("immutable", "true or false", Some)?.unwrap_or(false);
     let keys = format!("an array of at most {SIGNERS_MAX} Ed25519 public keys, each of 64 hexadecimal digits");
-    let signers = fields.read("signers", keys, public_keys)?.unwrap_or_default();
+    let signers = fields.read("signers", &keys, public_keys)?.unwrap_or_default();
     let history = fields.read("history", "true, false or the number of entries to keep", history)?;
     let rule = Keyspace {
         name: name.to_owned(),
-        database: fields.integer("db", 0..=u64::from(DATABASES - 1))?.unwrap_or(0) as u8,
-        prefix: fields.text("prefix", PREFIX_BYTES_MAX)?.unwrap_or_default().into(),
+        database: fields.integer("db").within("db", 0..=u64::from(DATABASES - 1))?.unwrap_or(0) as u8,
+        prefix: fields.take("prefix").text("prefix", PREFIX_BYTES_MAX)?.unwrap_or_default().into(),
         mode,
         consistency: fields.read("consistency", "one, quorum or all", |text: String| text.parse().ok())?,
         evict: fields.read("evict", "true or false", Some)?.unwrap_or(!is_immutable && mode == Mode::Lww),
-        shards: fields.integer("shards", 1..=SHARDS_MAX)?.unwrap_or(is_strong.into()) as u16,
+        shards: fields.integer("shards").within("shards", 1..=SHARDS_MAX)?.unwrap_or(is_strong.into()) as u16,
         history: history.unwrap_or(if signers.is_empty() { 0 } else { u64::MAX }),
         signers,
         is_converting: fields.read("convert", "true or false", Some)?.unwrap_or(false),
         immutable_since: is_immutable.then_some(Version::ZERO),
         ..Keyspace::default()
     };
-    fields.finish()?;
+    refuse_unknown(fields.unknown())?;
     if is_immutable && !is_strong && mode != Mode::Lww {
         return Err(Error::invalid("immutable", "requires the mode `lww` or `strong`"));
     } else if is_immutable && rule.evict {

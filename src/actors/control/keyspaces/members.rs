@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use crate::actors::connection::handles::Handles;
-use crate::actors::control::jobs::error::{Error, Result};
+use crate::actors::control::error::{Error, Result};
 use crate::actors::replication::CallPeer;
 use crate::actors::ring::ChangeRules;
 use crate::actors::store::{GetKeyState, SearchRange};

@@ -12,12 +12,12 @@ mod values;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use tokio::task::JoinHandle;
 
 pub(crate) use self::abandoned::resolve_abandoned;
 use self::definition::to_json;
 pub(super) use self::members::key_state;
-use super::jobs::error::{Error, Result};
+use super::error::{Error, Result};
+use super::json::{deleted, put_status};
 use crate::actors::connection::handles::Handles;
 use crate::base::error::{Applied, STOPPING};
 use crate::protocol::keyspace::Keyspace;
@@ -27,37 +27,44 @@ pub(super) async fn serve(
     handles: &Handles,
     method: &str,
     name: Option<&str>,
-    target: &str,
+    query: &str,
     body: &[u8],
 ) -> Result<(u16, String)> {
-    let force = match (method, target.split_once('?').map_or("", |(_, query)| query)) {
+    let force = match (method, query) {
         (_, "") | ("DELETE", "force=false") => false,
         ("DELETE", "force=true") => true,
         _ => return Err(Error::invalid("query", "the only parameter is `force=true` or `force=false`, for DELETE")),
     };
-    let task = match (method, name) {
-        ("GET", None) => return Ok((200, list(handles).to_string())),
-        ("GET", Some(name)) => actix::spawn(get(handles.clone(), find(handles, name)?)),
-        ("PUT", Some(name)) => actix::spawn(change::put(handles.clone(), definition::parse(name, body)?)),
-        ("DELETE", Some(name)) => actix::spawn(change::delete(handles.clone(), find(handles, name)?, force)),
+    Ok(match (method, name) {
+        ("GET", None) => (200, list(handles).to_string()),
+        ("GET", Some(name)) => (200, finish(get(handles.clone(), find(handles, name)?)).await?.to_string()),
+        ("PUT", Some(name)) => {
+            let rule = definition::parse(name, body)?;
+            let existed = finish(change::put(handles.clone(), rule.clone())).await?;
+            (put_status(existed), to_json(&Keyspace { is_active: true, ..rule }).to_string())
+        }
+        ("DELETE", Some(name)) => {
+            finish(change::delete(handles.clone(), find(handles, name)?, force)).await.map(deleted)?
+        }
         _ => return Err(Error::new(405, "method_not_allowed", "the path does not support this method")),
-    };
-    finish(task).await
+    })
 }
 
 /// Serves `POST /v1/keyspaces/{name}/recover`.
-pub(super) async fn serve_recovery(handles: &Handles, name: &str, target: &str) -> Result<(u16, String)> {
-    let allow_empty = match target.split_once('?').map_or("", |(_, query)| query) {
+pub(super) async fn serve_recovery(handles: &Handles, name: &str, query: &str) -> Result<(u16, String)> {
+    let allow_empty = match query {
         "" | "empty=false" => false,
         "empty=true" => true,
         _ => return Err(Error::invalid("query", "the only parameter is `empty=true` or `empty=false`")),
     };
-    finish(actix::spawn(recover::recover(handles.clone(), find(handles, name)?, allow_empty))).await
+    let restarts = finish(recover::recover(handles.clone(), find(handles, name)?, allow_empty)).await?;
+    let shards =
+        restarts.iter().map(|it| json!({ "shard": it.group.shard, "node": it.node.as_str(), "empty": it.is_empty }));
+    Ok((200, json!({ "recovered": shards.collect::<Value>() }).to_string()))
 }
 
-async fn finish(task: JoinHandle<Result<(u16, Value)>>) -> Result<(u16, String)> {
-    let (status, body) = task.await.map_err(|_| Error::from(STOPPING).with_applied(Applied::Unknown))??;
-    Ok((status, body.to_string()))
+async fn finish<T: 'static>(task: impl Future<Output = Result<T>> + 'static) -> Result<T> {
+    actix::spawn(task).await.map_err(|_| Error::from(STOPPING).with_applied(Applied::Unknown))?
 }
 
 fn find(handles: &Handles, name: &str) -> Result<Arc<Keyspace>> {
@@ -71,8 +78,8 @@ fn list(handles: &Handles) -> Value {
     json!({ "keyspaces": rules.iter().map(|rule| to_json(rule)).collect::<Value>() })
 }
 
-async fn get(handles: Handles, rule: Arc<Keyspace>) -> Result<(u16, Value)> {
+async fn get(handles: Handles, rule: Arc<Keyspace>) -> Result<Value> {
     let mut page = to_json(&rule);
     page["groups"] = handles.groups().ok_or(STOPPING)?.describe(&rule).await;
-    Ok((200, page))
+    Ok(page)
 }

@@ -4,12 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
 use super::members::{change_rules, push};
 use crate::actors::connection::handles::Handles;
-use crate::actors::control::jobs::error::{Error, Result};
+use crate::actors::control::error::{Error, Result};
 use crate::base::error::{Applied, STOPPING};
 use crate::base::id::NodeId;
 use crate::cluster::raft::TICK;
@@ -19,14 +18,14 @@ use crate::protocol::keyspace::{Epoch, GroupId, Keyspace};
 /// How long the request waits for the survivors to write their snapshots and lead.
 const RESTART_MAX: Duration = Duration::from_secs(15);
 
-struct Restart {
-    group: GroupId,
-    node: NodeId,
+pub(super) struct Restart {
+    pub(super) group: GroupId,
+    pub(super) node: NodeId,
     epoch: Epoch,
-    is_empty: bool,
+    pub(super) is_empty: bool,
 }
 
-pub(super) async fn recover(handles: Handles, rule: Arc<Keyspace>, allow_empty: bool) -> Result<(u16, Value)> {
+pub(super) async fn recover(handles: Handles, rule: Arc<Keyspace>, allow_empty: bool) -> Result<Vec<Restart>> {
     if rule.shards == 0 || !rule.is_active {
         return Err(Error::conflict("only an active strong keyspace can be recovered"));
     }
@@ -49,13 +48,12 @@ pub(super) async fn recover(handles: Handles, rule: Arc<Keyspace>, allow_empty: 
         while groups.survey(restart.group).await.leader().is_none_or(|leader| leader.epoch < restart.epoch) {
             sleep(TICK).await;
         }
-        json!({ "shard": restart.group.shard, "node": restart.node.as_str(), "empty": restart.is_empty })
     });
-    let recovered = timeout(RESTART_MAX, join_all(leaders)).await.map_err(|_| {
+    timeout(RESTART_MAX, join_all(leaders)).await.map_err(|_| {
         Error::new(504, "timeout", "the recovery has started, but a shard has no leader yet")
             .with_applied(Applied::Unknown)
     })?;
-    Ok((200, json!({ "recovered": recovered })))
+    Ok(restarts)
 }
 
 /// Returns `None` if the group needs no recovery.

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::members::{self, ask, ask_encoded, unavailable};
 use crate::actors::connection::handles::Handles;
-use crate::actors::control::jobs::error::{Error, Result};
+use crate::actors::control::error::{Error, Result};
 use crate::actors::store::ReadChunk;
 use crate::base::encoding::Encoding;
 use crate::base::entry::{Body, BodyRef, Entry, EntryRef};

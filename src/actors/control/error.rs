@@ -1,4 +1,4 @@
-//! Errors of the jobs API. A message may quote a name, but no other value from a request.
+//! Errors of the control API. A message may quote a name, but no other value from a request.
 
 use std::fmt::Display;
 
@@ -15,24 +15,19 @@ const FIELD_CHARS_MAX: usize = 64;
 
 pub(crate) type Result<T> = std::result::Result<T, Error>;
 
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, thiserror::Error)]
+#[error("{message}")]
 pub(crate) struct Error {
     #[serde(skip)]
     pub(crate) status: u16,
-    code: &'static str,
-    message: String,
-    applied: &'static str,
+    pub(crate) code: &'static str,
+    pub(crate) message: String,
+    pub(crate) applied: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
-    field: Option<String>,
+    pub(crate) field: Option<String>,
     /// The position of the job in an array.
     #[serde(skip_serializing_if = "Option::is_none")]
     index: Option<usize>,
-}
-
-impl Display for Error {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.message)
-    }
 }
 
 impl Error {
@@ -52,6 +47,10 @@ impl Error {
 
     pub(crate) fn not_found(what: &str) -> Self {
         Self::new(404, "not_found", format!("no such {what}"))
+    }
+
+    pub(crate) fn forbidden() -> Self {
+        Self::new(403, "forbidden", "permission denied")
     }
 
     pub(crate) fn conflict(message: impl Display) -> Self {
@@ -81,8 +80,8 @@ impl Error {
         Self::from(error).with_applied(Applied::Unknown)
     }
 
-    pub(crate) fn into_response(self) -> super::Response {
-        super::respond(self.status, &json!({ "error": self }))
+    pub(crate) fn into_response(self) -> (u16, String) {
+        (self.status, json!({ "error": self }).to_string())
     }
 }
 
