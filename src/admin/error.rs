@@ -1,4 +1,4 @@
-//! Errors of the HTTP key API, with their status codes and JSON bodies.
+//! Errors of key requests over HTTP and gRPC, with their status codes.
 
 use actix_web::http::StatusCode;
 use actix_web::{HttpResponse, ResponseError};

@@ -9,7 +9,7 @@ use super::error::{Error, Result};
 use super::fields::{Elements, Fields, parse_body, warn_about_pattern};
 use super::input::{Input, Millis};
 use super::jobs::create::{self, Collection, JOBS_MAX, JobSpec, too_many_jobs};
-use super::jobs::query::{Parameter, Query, Time};
+use super::jobs::query::Query;
 use super::jobs::route::{self, RouteSpec};
 use super::jobs::{admit, hook, job};
 use super::keyspaces;
@@ -110,19 +110,11 @@ fn decode_query(text: &str, names: &[&str]) -> Result<Query> {
         if seen.contains(&name) {
             return Err(Error::invalid(name, "is given twice"));
         }
+        if !names.contains(&name) {
+            return Err(Error::invalid(name, "unknown parameter"));
+        }
         seen.push(name);
-        let value = percent_decode_str(value).decode_utf8_lossy();
-        let time = || value.parse().map_or_else(|_| Time::Rfc3339(value.to_string()), Time::Ms);
-        let parameter = match name {
-            _ if !names.contains(&name) => return Err(Error::invalid(name, "unknown parameter")),
-            _ if value.is_empty() => continue,
-            "cursor" => Parameter::Cursor(value.into()),
-            "limit" => Parameter::Limit(value.parse().unwrap_or(0)),
-            "state" => Parameter::State(value.into()),
-            "from" => Parameter::From(time()),
-            _ => Parameter::To(time()),
-        };
-        query = query.with(parameter)?;
+        query = query.with((name, &percent_decode_str(value).decode_utf8_lossy()))?;
     }
     Ok(query)
 }

@@ -1,11 +1,12 @@
 //! Admin actions that change the membership: leave, stay, forget and share. All except forget are forwarded to the
 //! affected member. Replies are JSON on every transport.
 
+use actix::{Handler, Message};
 use serde_json::{Value, json};
 
 use crate::actors::connection::handles::Handles;
 use crate::actors::replication::{CallPeer, LinkError};
-use crate::actors::ring::{Forget, Leave, Reshare, Stay};
+use crate::actors::ring::{Forget, Leave, Reshare, RingActor, Stay};
 use crate::actors::runtime::query::ask;
 use crate::base::id::NodeId;
 use crate::base::limits::REQUEST_TIMEOUT;
@@ -41,40 +42,15 @@ pub(super) async fn change(handles: &Handles, path: &str) -> (u16, Value) {
     let view = handles.view.load_full();
     let Some((ix, peer)) = view.find(&id) else { return (404, error("not_found", "no such member")) };
     match action {
-        "forget" => forget(handles, id).await,
+        "forget" => ask_ring(handles, || Forget(id.clone()), (200, json!({ "forgotten": true }))).await,
         "share" if ix == view.me => reshare(handles, query).await,
-        "stay" if ix == view.me => stay(handles).await,
-        _ if ix == view.me => leave(handles).await,
+        "stay" if ix == view.me => ask_ring(handles, || Stay, (200, json!({ "leaving": false }))).await,
+        // The status is 202, because the node's data has yet to move.
+        _ if ix == view.me => ask_ring(handles, || Leave, (202, json!({ "leaving": true }))).await,
         _ if peer.liveness == Liveness::Down => {
             (409, error("conflict", &format!("`{id}` is down: `forget` takes it out of the ring")))
         }
         _ => forward(handles, ix, &format!("POST {path}")).await,
-    }
-}
-
-async fn forget(handles: &Handles, id: NodeId) -> (u16, Value) {
-    match ask(std::slice::from_ref(&handles.ring), || Forget(id.clone())).await.pop() {
-        Some(Ok(())) => (200, json!({ "forgotten": true })),
-        Some(Err(reason)) => (409, error("conflict", &reason)),
-        None => ring_timeout(),
-    }
-}
-
-/// Starts leaving. Returns 202, because the node's data has yet to move.
-async fn leave(handles: &Handles) -> (u16, Value) {
-    match ask(std::slice::from_ref(&handles.ring), || Leave).await.pop() {
-        Some(Ok(())) => (202, json!({ "leaving": true })),
-        Some(Err(reason)) => (409, error("conflict", &reason)),
-        None => ring_timeout(),
-    }
-}
-
-/// Cancels a leave in progress.
-async fn stay(handles: &Handles) -> (u16, Value) {
-    match ask(std::slice::from_ref(&handles.ring), || Stay).await.pop() {
-        Some(Ok(())) => (200, json!({ "leaving": false })),
-        Some(Err(reason)) => (409, error("conflict", &reason)),
-        None => ring_timeout(),
     }
 }
 
@@ -85,15 +61,20 @@ async fn reshare(handles: &Handles, query: &str) -> (u16, Value) {
         Ok(share) => share,
         Err(reason) => return (400, error("bad_request", &reason)),
     };
-    match ask(std::slice::from_ref(&handles.ring), || Reshare(share.clone())).await.pop() {
-        Some(Ok(())) => (200, json!({ "changed": true })),
-        Some(Err(reason)) => (409, error("conflict", &reason)),
-        None => ring_timeout(),
-    }
+    ask_ring(handles, || Reshare(share.clone()), (200, json!({ "changed": true }))).await
 }
 
-fn ring_timeout() -> (u16, Value) {
-    (503, unknown("no answer from: ring"))
+/// Sends a change to the ring actor, and returns `accepted` if it is made.
+async fn ask_ring<M>(handles: &Handles, change: impl Fn() -> M, accepted: (u16, Value)) -> (u16, Value)
+where
+    M: Message<Result = Result<(), String>> + Send + 'static,
+    RingActor: Handler<M>,
+{
+    match ask(std::slice::from_ref(&handles.ring), change).await.pop() {
+        Some(Ok(())) => accepted,
+        Some(Err(reason)) => (409, error("conflict", &reason)),
+        None => (503, unknown("no answer from: ring")),
+    }
 }
 
 /// Builds an error body for an action whose outcome is unknown.

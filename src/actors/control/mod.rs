@@ -1,6 +1,4 @@
-//! Statistics, health, admin pages and membership changes, for both HTTP and the native protocol.
-//!
-//! Connections call this module only through `Handles::report` and `Handles::admin`.
+//! Health, statistics, membership changes, keyspaces and jobs, for HTTP, gRPC and the native protocol.
 
 pub(crate) mod error;
 mod fields;

@@ -5,9 +5,8 @@ use serde_json::{Value, json};
 use super::health::HealthReport;
 use super::report::Report;
 use super::versions::copy_on;
-use super::{membership, plan};
+use super::{groups, membership, plan};
 use crate::actors::connection::handles::Handles;
-use crate::actors::control::groups;
 use crate::base::error::Kind;
 use crate::base::feature::{Feature, Features};
 use crate::base::slot::{Partition, Slot};
@@ -20,24 +19,6 @@ use crate::commands::access;
 use crate::disk::Room;
 use crate::jobs::endpoint::split_request;
 use futures_util::future::join_all;
-
-/// Answers a path such as `v1/status`, or a change such as `POST v1/members/ID/forget`.
-async fn answer(handles: &Handles, user: Option<&User>, request: &[u8]) -> (u16, String) {
-    if let Some((method, target, body)) = split_request(request) {
-        return Box::pin(handles.serve_json(method, target, body)).await;
-    }
-    if let Some(key) = request.strip_prefix(b"v1/ring/") {
-        return (200, replicas_of(handles, user, key).await.to_string());
-    }
-    let (status, body) = match std::str::from_utf8(request) {
-        Ok(text) => match text.strip_prefix("POST ") {
-            Some(path) => membership::change(handles, path).await,
-            None => page(handles, text).await,
-        },
-        Err(_) => (404, error("not_found", "no such page")),
-    };
-    (status, body.to_string())
-}
 
 async fn page(handles: &Handles, path: &str) -> (u16, Value) {
     match path {
@@ -249,11 +230,24 @@ async fn replicas_of(handles: &Handles, user: Option<&User>, key: &[u8]) -> Valu
 impl Handles {
     /// Serves an admin page (a path) or action (`POST` and a path). Returns the HTTP status and JSON body.
     pub async fn admin(&self, request: &[u8]) -> (u16, String) {
-        answer(self, None, request).await
+        self.admin_as(None, request).await
     }
 
     /// Like [`Self::admin`], but omits what `user` may not see.
     pub(crate) async fn admin_as(&self, user: Option<&User>, request: &[u8]) -> (u16, String) {
-        answer(self, user, request).await
+        if let Some((method, target, body)) = split_request(request) {
+            return Box::pin(self.serve_json(method, target, body)).await;
+        }
+        if let Some(key) = request.strip_prefix(b"v1/ring/") {
+            return (200, replicas_of(self, user, key).await.to_string());
+        }
+        let (status, body) = match std::str::from_utf8(request) {
+            Ok(text) => match text.strip_prefix("POST ") {
+                Some(path) => membership::change(self, path).await,
+                None => page(self, text).await,
+            },
+            Err(_) => (404, error("not_found", "no such page")),
+        };
+        (status, body.to_string())
     }
 }

@@ -37,10 +37,6 @@ const BATCH_WAIT: Duration = Duration::from_secs(1);
 /// A member's key in the cursor, and its pages unless it is unreachable.
 type Polled = (u32, Option<Vec<Page>>);
 
-fn refusal(status: u16, code: &'static str, message: &str) -> Error {
-    Error::new(status, code, message)
-}
-
 /// One client's watch of a prefix.
 pub(crate) struct Watcher {
     handles: Arc<Handles>,
@@ -65,20 +61,21 @@ impl Watcher {
     ) -> Result<Self, Error> {
         if user.as_ref().is_some_and(|user| !user.has(prefix)) {
             handles.note(Counter::Denied);
-            return Err(refusal(403, "forbidden", "permission denied for this prefix"));
+            return Err(Error::new(403, "forbidden", "permission denied for this prefix"));
         }
         if prefix.len() > PREFIX_BYTES_MAX {
-            return Err(refusal(400, "bad_request", &format!("`prefix` exceeds {PREFIX_BYTES_MAX} bytes")));
+            return Err(Error::new(400, "bad_request", format!("`prefix` exceeds {PREFIX_BYTES_MAX} bytes")));
         }
         if prefix == INVALIDATIONS {
-            return Err(refusal(400, "bad_request", "`prefix` is reserved for internal use"));
+            return Err(Error::new(400, "bad_request", "`prefix` is reserved for internal use"));
         }
         let is_new = cursor.is_empty();
         let cursor = if is_new { Some(Cursor::default()) } else { Cursor::parse(cursor) };
-        let cursor = cursor.ok_or_else(|| refusal(400, "bad_request", "`cursor` must be the ID of a watch event"))?;
+        let cursor =
+            cursor.ok_or_else(|| Error::new(400, "bad_request", "`cursor` must be the ID of a watch event"))?;
         let Ok(_permit) = handles.census.watches.clone().try_acquire_owned() else {
             handles.note(Counter::Busy);
-            return Err(refusal(503, "busy", &format!("a node serves at most {WATCHES_MAX} watches")));
+            return Err(Error::new(503, "busy", format!("a node serves at most {WATCHES_MAX} watches")));
         };
         let (prefix, (ready, polls, polling)) = (Bytes::copy_from_slice(prefix), Default::default());
         let mut watcher = Self { handles, user, prefix, cursor, ready, polls, polling, _permit };
@@ -197,7 +194,7 @@ impl Handles {
                 Some(("prefix", text)) => prefix = percent_decode_str(text).collect(),
                 Some(("cursor", text)) => cursor = percent_decode_str(text).collect(),
                 _ => {
-                    return refusal(400, "bad_request", "unknown parameter; supported parameters: prefix, cursor")
+                    return Error::new(400, "bad_request", "unknown parameter; supported parameters: prefix, cursor")
                         .into_response();
                 }
             }

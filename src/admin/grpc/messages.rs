@@ -48,7 +48,7 @@ impl From<ApiError> for Status {
 }
 
 /// A string without `optional` is absent if it is empty.
-pub(super) fn given(text: String) -> Option<String> {
+fn given(text: String) -> Option<String> {
     Some(text).filter(|text| !text.is_empty())
 }
 

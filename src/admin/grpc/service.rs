@@ -9,13 +9,13 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use prost::Message;
 use tonic::{Code, Request, Response, Status};
 
-use super::messages::{decode_job, decode_route, encode_job, encode_route, encode_stored, given};
+use super::messages::{decode_job, decode_route, encode_job, encode_route, encode_stored};
 use super::proto;
 use super::proto::trellis_server::Trellis;
 use crate::actors::connection::handles::Handles;
 use crate::actors::control::error::Error;
 use crate::actors::control::jobs::create::{self, Collection, JOBS_MAX};
-use crate::actors::control::jobs::query::{Parameter, Query, Time};
+use crate::actors::control::jobs::query::Query;
 use crate::actors::control::jobs::{admit, job, route};
 use crate::actors::control::watch::Watcher;
 use crate::actors::scheduler::records::Records;
@@ -213,10 +213,9 @@ impl Trellis for Service {
     async fn list_jobs(&self, request: Request<proto::ListJobsRequest>) -> Reply<proto::ListJobsResponse> {
         let proto::ListJobsRequest { collection, state, from_ms, to_ms, cursor, limit } = request.into_inner();
         let (from, to, count) = (text(from_ms), text(to_ms), text(limit));
-        let shown = [("state", &*state), ("from", &from), ("to", &to), ("cursor", &cursor), ("limit", &count)];
-        let call = Call::list(Endpoint::Jobs(collection.clone()), &shown)?;
-        let (from, to) = (from_ms.map(Time::Ms).map(Parameter::From), to_ms.map(Time::Ms).map(Parameter::To));
-        let query = decode_query(vec![given(state).map(Parameter::State), from, to], cursor, limit);
+        let parameters = [("state", &*state), ("from", &from), ("to", &to), ("cursor", &cursor), ("limit", &count)];
+        let call = Call::list(Endpoint::Jobs(collection.clone()), &parameters)?;
+        let query = parameters.into_iter().try_fold(Query::first_page(), Query::with);
         let page = self.run(call, async move |records| job::list(records, Some(collection), query?).await).await?;
         Ok(page
             .map(|(jobs, cursor)| proto::ListJobsResponse { jobs: jobs.into_iter().map(encode_job).collect(), cursor }))
@@ -247,8 +246,9 @@ impl Trellis for Service {
 
     async fn list_routes(&self, request: Request<proto::ListRoutesRequest>) -> Reply<proto::ListRoutesResponse> {
         let proto::ListRoutesRequest { cursor, limit } = request.into_inner();
-        let call = Call::list(Endpoint::Routes, &[("cursor", &cursor), ("limit", &text(limit))])?;
-        let query = decode_query(Vec::new(), cursor, limit);
+        let parameters = [("cursor", &*cursor), ("limit", &text(limit))];
+        let call = Call::list(Endpoint::Routes, &parameters)?;
+        let query = parameters.into_iter().try_fold(Query::first_page(), Query::with);
         let (routes, cursor) =
             self.run(call, async move |records| route::list(records, query?).await).await?.into_inner();
         Ok(Response::new(proto::ListRoutesResponse { routes: routes.into_iter().map(encode_route).collect(), cursor }))
@@ -284,9 +284,4 @@ fn watch_event((event, cursor): (Event, String)) -> proto::WatchEvent {
 
 fn text(number: Option<impl ToString>) -> String {
     number.map_or_else(String::new, |number| number.to_string())
-}
-
-fn decode_query(filters: Vec<Option<Parameter>>, cursor: String, limit: Option<u32>) -> Result<Query, Error> {
-    let page = [given(cursor).map(Parameter::Cursor), limit.map(|limit| Parameter::Limit(limit as usize))];
-    filters.into_iter().chain(page).flatten().try_fold(Query::first_page(), Query::with)
 }

@@ -4,25 +4,11 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
 use crate::actors::control::error::{Error, Result};
-use crate::base::hlc::UnixMs;
 use crate::jobs::cron::{check_milliseconds, parse_rfc3339};
 use crate::jobs::list::{Filter, Position};
 use crate::protocol::record::{decode, encode};
 
 const DEFAULT_LIMIT: usize = 100;
-
-pub(crate) enum Parameter {
-    Cursor(String),
-    Limit(usize),
-    State(String),
-    From(Time),
-    To(Time),
-}
-
-pub(crate) enum Time {
-    Ms(UnixMs),
-    Rfc3339(String),
-}
 
 pub(crate) struct Query {
     pub(super) filter: Filter,
@@ -38,27 +24,30 @@ impl Query {
         Self { filter: Filter::default(), after: Position::default(), limit: DEFAULT_LIMIT }
     }
 
-    pub(crate) fn with(mut self, parameter: Parameter) -> Result<Self> {
-        let time = |name, time| match time {
-            Time::Ms(ms) => check_milliseconds(ms).map_err(|reason| Error::invalid(name, reason)),
-            Time::Rfc3339(text) => {
-                parse_rfc3339(&text).map_err(|_| Error::invalid(name, "must be Unix milliseconds or RFC 3339"))
-            }
+    /// Checks and sets one parameter. An empty value counts as absent.
+    pub(crate) fn with(mut self, (name, value): (&str, &str)) -> Result<Self> {
+        let invalid = |reason| Error::invalid(name, reason);
+        let time = || match value.parse() {
+            Ok(ms) => check_milliseconds(ms).map_err(|reason| Error::invalid(name, reason)),
+            Err(_) => parse_rfc3339(value).map_err(|_| invalid("must be Unix milliseconds or RFC 3339")),
         };
-        match parameter {
-            Parameter::Cursor(text) => {
-                let position = URL_SAFE_NO_PAD.decode(text).ok().and_then(|bytes| decode(&bytes));
-                self.after =
-                    position.ok_or_else(|| Error::invalid("cursor", "must be the cursor of an earlier page"))?;
+        match name {
+            _ if value.is_empty() => {}
+            "cursor" => {
+                let position = URL_SAFE_NO_PAD.decode(value).ok().and_then(|bytes| decode(&bytes));
+                self.after = position.ok_or_else(|| invalid("must be the cursor of an earlier page"))?;
             }
-            Parameter::Limit(0) => return Err(Error::invalid("limit", "must be a positive integer")),
-            Parameter::Limit(limit) => self.limit = limit,
-            Parameter::State(name) => {
-                let unknown = |_| Error::invalid("state", "must be scheduled, running, done or dead");
-                self.filter.state = serde_json::from_value(name.into()).map_err(unknown)?;
+            "limit" => {
+                let limit = value.parse().ok().filter(|limit| *limit > 0);
+                self.limit = limit.ok_or_else(|| invalid("must be a positive integer"))?;
             }
-            Parameter::From(from) => self.filter.from = time("from", from)?,
-            Parameter::To(to) => self.filter.to = Some(time("to", to)?),
+            "state" => {
+                let state = serde_json::from_value(value.into());
+                self.filter.state = state.map_err(|_| invalid("must be scheduled, running, done or dead"))?;
+            }
+            "from" => self.filter.from = time()?,
+            "to" => self.filter.to = Some(time()?),
+            _ => return Err(invalid("unknown parameter")),
         }
         Ok(self)
     }
