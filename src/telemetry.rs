@@ -14,6 +14,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
 use crate::actors::runtime::process::LOG_LINES_DROPPED;
+use crate::base::mutex::lock;
 use crate::config::LogFormat;
 
 /// Maximum buffered log text. The writer thread can hold the same amount again.
@@ -97,7 +98,7 @@ struct Pending {
 impl Log {
     fn lock(&self) -> MutexGuard<'_, Pending> {
         // A panic under the lock cannot leave the state inconsistent.
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.pending)
     }
 
     /// Buffers lines, or drops them if the buffer is full.

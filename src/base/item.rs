@@ -268,7 +268,7 @@ fn put_expiry(data: &mut Vec<u8>, letter: u8, expiry: Expiry) {
     data.extend(ms.into_iter().flat_map(i64::to_le_bytes));
 }
 
-fn take<const N: usize>(from: &mut &[u8]) -> Option<[u8; N]> {
+pub(crate) fn take<const N: usize>(from: &mut &[u8]) -> Option<[u8; N]> {
     let (taken, rest) = from.split_first_chunk::<N>()?;
     *from = rest;
     Some(*taken)

@@ -21,6 +21,7 @@ pub mod limits;
 pub(crate) mod lock;
 pub(crate) mod memory;
 pub mod metadata;
+pub(crate) mod mutex;
 pub mod notify;
 pub mod number;
 pub mod op;

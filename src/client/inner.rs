@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -12,6 +12,7 @@ use rand::seq::SliceRandom;
 use tokio::sync::{AcquireError, Notify, Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
+use crate::base::mutex::lock;
 use crate::net::client::ClientError;
 use crate::protocol::levels::{HAS_LEVELS, Levels};
 use crate::protocol::native::decode_payload;
@@ -89,10 +90,6 @@ impl Inner {
         Ok(inner)
     }
 
-    fn nodes(&self) -> MutexGuard<'_, BTreeMap<Address, Arc<Node>>> {
-        self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn table(&self) -> Arc<Table> {
         self.table.load_full()
     }
@@ -103,17 +100,17 @@ impl Inner {
 
     /// Returns the state for `address`, creating it if necessary.
     pub(super) fn node(&self, address: &Address) -> Arc<Node> {
-        let mut nodes = self.nodes();
+        let mut nodes = lock(&self.nodes);
         nodes.entry(address.clone()).or_insert_with(|| Arc::new(Node::new(address.clone()))).clone()
     }
 
     pub(super) fn is_avoided(&self, address: &str) -> bool {
-        self.nodes().get(address).is_some_and(|node| node.is_avoided())
+        lock(&self.nodes).get(address).is_some_and(|node| node.is_avoided())
     }
 
     /// Returns true if a connection to any node is open.
     pub(super) fn is_linked(&self) -> bool {
-        self.nodes().values().any(|node| node.is_linked())
+        lock(&self.nodes).values().any(|node| node.is_linked())
     }
 
     /// Returns all members and seeds, those most likely to respond first. Ties are shuffled to spread clients over the
@@ -189,7 +186,7 @@ impl Inner {
             table.forget_members();
         }
         let stays = |address: &Address| table.members().contains(address) || self.seeds.contains(address);
-        self.nodes().retain(|address, _| stays(address));
+        lock(&self.nodes).retain(|address, _| stays(address));
         self.table.store(Arc::new(table));
     }
 
@@ -233,7 +230,7 @@ impl Inner {
         // The semaphore is fair, so later calls get no permit. Calls that hold one end within `TIMEOUT_MAX`.
         let _all = self.op_permits.acquire_many(all).await;
         self.op_permits.close();
-        self.nodes().clear();
+        lock(&self.nodes).clear();
         self.refresh.notify_one();
     }
 

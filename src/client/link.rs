@@ -3,7 +3,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use crate::access::handshake::AuthMethod;
 use crate::base::limits::{CLIENT_INFLIGHT_FRAMES_MAX, FRAME_BYTES_MAX, READ_CHUNK_BYTES};
+use crate::base::mutex::lock;
 use crate::net::client::ClientError;
 use crate::net::handshake::handshake;
 use crate::net::write::write_chunks_noting;
@@ -95,14 +96,10 @@ struct State {
 }
 
 impl Shared {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Closes the connection and fails all requests: queued ones as unsent, the others as possibly applied.
     fn close(&self) {
         self.permits.close();
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         state.is_closed = true;
         for (id, _) in std::mem::take(&mut state.queue) {
             if let Some(waiting) = state.waiting.remove(&id) {
@@ -117,7 +114,7 @@ impl Shared {
 
 impl Drop for Link {
     fn drop(&mut self) {
-        self.shared.state().is_leaving = true;
+        lock(&self.shared.state).is_leaving = true;
         self.shared.wake.notify_one();
     }
 }
@@ -148,12 +145,12 @@ impl Link {
 
     /// Whether requests can be sent.
     pub(super) fn is_open(&self) -> bool {
-        !self.shared.state().is_closed
+        !lock(&self.shared.state).is_closed
     }
 
     /// Returns the number of requests in flight.
     pub(super) fn in_flight(&self) -> usize {
-        self.shared.state().waiting.len()
+        lock(&self.shared.state).waiting.len()
     }
 
     /// Returns a lower bound on the node's clock at `moment`. The transit time of the handshake reply is unknown.
@@ -172,7 +169,7 @@ impl Link {
     /// Sends a request and returns the payload of the response frame.
     pub(super) async fn ask(&self, room: RequestPermit, call: &Call) -> Result<Bytes, Lost> {
         let (begins_until, answer) = {
-            let mut state = self.shared.state();
+            let mut state = lock(&self.shared.state);
             if state.is_closed {
                 return Err(Lost::Unsent);
             }
@@ -220,7 +217,7 @@ async fn write(mut to: impl AsyncWriteExt + Unpin, shared: &Shared, progress: &N
     let mut chunks = Vec::new();
     loop {
         let is_done = {
-            let mut state = shared.state();
+            let mut state = lock(&shared.state);
             state.queued_bytes = 0;
             for (id, frame) in std::mem::take(&mut state.queue) {
                 // Skip cancelled requests. Pings have no entry in `waiting` and are always sent.
@@ -275,13 +272,13 @@ async fn read(mut from: impl AsyncReadExt + Unpin, buf: BytesMut, shared: &Share
             },
             () = progress.notified() => silences = 0,
             () = tokio::time::sleep(PING_AFTER) => {
-                silences = if shared.state().waiting.is_empty() { 0 } else { silences + 1 };
+                silences = if lock(&shared.state).waiting.is_empty() { 0 } else { silences + 1 };
                 if silences >= SILENCES_MAX {
                     return;
                 }
                 if silences == 1 {
                     let ping = frame::to_bytes(&Message::Ask { id: PING_ID, ask: Ask::Ping });
-                    shared.state().queue.push_back((PING_ID, ping));
+                    lock(&shared.state).queue.push_back((PING_ID, ping));
                     shared.wake.notify_one();
                 }
             }
@@ -292,7 +289,7 @@ async fn read(mut from: impl AsyncReadExt + Unpin, buf: BytesMut, shared: &Share
 /// Delivers a response to its caller. Returns false if the frame is not a response.
 fn deliver_response(shared: &Shared, payload: Bytes) -> bool {
     let Some(id) = frame::answered_id(&payload) else { return false };
-    let waiting = shared.state().waiting.remove(&id);
+    let waiting = lock(&shared.state).waiting.remove(&id);
     if let Some(waiting) = waiting {
         let _ = waiting.answer.send(Ok(payload));
     }
@@ -445,7 +442,7 @@ mod tests {
     async fn a_cancelled_request_holds_its_permit_until_answered() {
         let link = Link::dial(&Net::Os.into(), &busy_node().await, (&AuthMethod::None, "trellis")).await.unwrap();
         let sent = async {
-            while link.in_flight() < REQUESTS_MAX || !link.shared.state().queue.is_empty() {
+            while link.in_flight() < REQUESTS_MAX || !lock(&link.shared.state).queue.is_empty() {
                 tokio::task::yield_now().await;
             }
         };

@@ -1,10 +1,11 @@
 //! The client's state for one node: its open connections and its dial backoff. The policy is in `pool`.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::base::mutex::lock;
 use crate::net::client::ClientError;
 
 use super::clock;
@@ -39,31 +40,27 @@ impl Node {
         Self { address, state: Mutex::default(), dialling: tokio::sync::Mutex::default() }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Avoids this node for `AVOID_DURATION`.
     pub(super) fn avoid(&self) {
-        self.state().avoided_until = Some(clock::now() + AVOID_DURATION);
+        lock(&self.state).avoided_until = Some(clock::now() + AVOID_DURATION);
     }
 
     /// Returns true if the node failed recently, or is disconnected and in backoff.
     pub(super) fn is_avoided(&self) -> bool {
         let now = clock::now();
-        let state = self.state();
+        let state = lock(&self.state);
         let has_link = state.links.iter().any(|link| link.is_open());
         state.avoided_until.is_some_and(|until| until > now) || !has_link && !state.backoff.is_over(now)
     }
 
     /// Returns true if a connection to the node is open.
     pub(super) fn is_linked(&self) -> bool {
-        self.state().links.iter().any(|link| link.is_open())
+        lock(&self.state).links.iter().any(|link| link.is_open())
     }
 
     /// Returns the error of the last dial, if it failed.
     pub(super) fn failure(&self) -> Option<Arc<ClientError>> {
-        self.state().failure.clone()
+        lock(&self.state).failure.clone()
     }
 
     /// Returns a connection for one request, dialling if necessary.
@@ -75,7 +72,7 @@ impl Node {
             (Choice::Use(_), Some(link)) => return Ok(link),
             // All connections are busy, so this request would wait anyway and can afford to dial.
             (Choice::UseAndDial(_), Some(link)) => match self.dialling.try_lock() {
-                Ok(_dialling) if self.state().backoff.is_over(clock::now()) => return self.dial(options).await,
+                Ok(_dialling) if lock(&self.state).backoff.is_over(clock::now()) => return self.dial(options).await,
                 _ => return Ok(link),
             },
             _ => {}
@@ -93,7 +90,7 @@ impl Node {
 
     /// Drops closed connections, then returns the pool's choice and the chosen connection.
     fn choose(&self, links_max: usize) -> (Choice, Option<Arc<Link>>) {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         state.links.retain(|link| link.is_open());
         let in_flight: Vec<usize> = state.links.iter().map(|link| link.in_flight()).collect();
         let choice = pool::choose(&in_flight, links_max);
@@ -105,7 +102,7 @@ impl Node {
     }
 
     fn may_dial(&self) -> Result<(), Arc<ClientError>> {
-        let state = self.state();
+        let state = lock(&self.state);
         match &state.failure {
             Some(failure) if !state.backoff.is_over(clock::now()) => Err(failure.clone()),
             _ => Ok(()),
@@ -115,7 +112,7 @@ impl Node {
     async fn dial(&self, options: &Options) -> Result<Arc<Link>, Arc<ClientError>> {
         let dialled =
             Link::dial(&options.connector, &self.address, (&options.credentials, options.cluster.as_str())).await;
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         match dialled {
             Ok(link) => {
                 let link = Arc::new(link);

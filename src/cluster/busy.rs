@@ -6,12 +6,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use super::link::Moment;
 use super::view::PeerIx;
 use crate::base::limits::{BLOCKED_MAX, LINK_SILENCE_MAX, REQUEST_TIMEOUT};
+use crate::base::mutex::lock;
 use crate::protocol::datagram::BusyNotice;
 
 /// The interval between calls of [`Busy::check`].
@@ -55,10 +56,6 @@ pub(crate) struct Busy {
     peers: Mutex<BTreeMap<PeerIx, Moment>>,
     any_peer_until: SharedMoment,
     deadlines_from: SharedMoment,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Busy {

@@ -21,18 +21,14 @@ fn command(request: &Request) -> &'static Command {
     }
 }
 
-pub(crate) fn op(database: u8, key: &[u8], request: &Request) -> Op {
-    let command = command(request);
-    generic::build(database, command.writes(), &[key], &[command.name.as_bytes(), &encode(request)])
-}
-
-/// Returns true for the result of [`op`]. It uses only its own key, so native clients may send it.
+/// Returns true for the result of [`Request::op`]. It uses only its own key, so native clients may send it.
 pub(crate) fn is_op(op: &Op) -> bool {
     generic::name(op).is_some_and(|name| name.starts_with(b"trellis.causal."))
         && generic::other_keys(&op.value).next().is_none()
 }
 
-/// Decodes the result of [`op`]. The request must match the command, because permissions were checked against that.
+/// Decodes the result of [`Request::op`]. The request must match the command, because permissions were checked against
+/// that.
 pub(crate) fn request(op: &Op) -> Option<Request> {
     let mut args = is_op(op).then(generic::ArgRefs::new)?;
     let (named, _) = generic::resolve(op, &mut args).ok()?;
@@ -42,6 +38,7 @@ pub(crate) fn request(op: &Op) -> Option<Request> {
 impl Request {
     /// Builds the operation. Its reply is a bulk string for [`Reply::decode`].
     pub fn op(&self, database: u8, key: &[u8]) -> Op {
-        self::op(database, key, self)
+        let command = command(self);
+        generic::build(database, command.writes(), &[key], &[command.name.as_bytes(), &encode(self)])
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 
@@ -11,6 +11,7 @@ use super::missing_chunks::MissingChunks;
 use super::{FileSystem, Room, Space};
 use crate::base::hlc::UnixMs;
 use crate::base::memory::{Account, MemoryUse, NodeMemory};
+use crate::base::mutex::lock;
 use crate::config::Fsync;
 use crate::protocol::history::Hash;
 
@@ -40,10 +41,6 @@ pub(crate) struct ChunkStore {
     /// Lock it after a stripe, not before.
     missing: Mutex<MissingChunks>,
     count: AtomicU64,
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl ChunkStore {

@@ -17,6 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::base::hlc::Version;
+use crate::base::mutex::lock;
 use crate::base::slot::Partition;
 
 use super::tables::{TABLE_BYTES, Tables, decode_storage_key, directory_bytes, place};
@@ -116,7 +117,7 @@ impl ColdStore {
 
     /// Queues values for writing. They are readable immediately.
     pub fn insert(&self, values: impl IntoIterator<Item = (Bytes, Version, Bytes)>) {
-        let mut waiting = self.shared.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = lock(&self.shared.waiting);
         let mut kept = Vec::new();
         for (key, version, value) in values {
             let place = place(&key, version);
@@ -229,8 +230,7 @@ impl Shared {
 
     fn value(&self, key: &[u8], version: Version) -> io::Result<Option<Bytes>> {
         let place = place(key, version);
-        let waiting =
-            self.waiting.lock().unwrap_or_else(PoisonError::into_inner).get(&place).map(|(value, _)| value.clone());
+        let waiting = lock(&self.waiting).get(&place).map(|(value, _)| value.clone());
         if waiting.is_some() {
             return Ok(waiting);
         }
@@ -263,7 +263,7 @@ impl Shared {
 
     /// Drops waiting values from memory, because they were written or are no longer needed.
     fn release(&self, kept: &[(Vec<u8>, Bytes)]) {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = lock(&self.waiting);
         for (place, value) in kept {
             self.waiting_bytes.fetch_sub(value.len(), Ordering::Relaxed);
             if let Some((_, times)) = waiting.get_mut(place) {
@@ -278,7 +278,7 @@ impl Shared {
 
 fn read(shared: &Shared, requests: &Mutex<Receiver<ReadRequest>>) {
     loop {
-        let next = requests.lock().unwrap_or_else(PoisonError::into_inner).recv();
+        let next = lock(requests).recv();
         match next {
             Ok(ReadRequest::Values(wanted, callback)) => {
                 callback(wanted.iter().map(|(key, version)| shared.value(key, *version)).collect());

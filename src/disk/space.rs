@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
 use super::FileSystem;
-use super::chunks::lock;
+use crate::base::mutex::lock;
 
 /// The margin is the size of the file system divided by this, within the two bounds.
 const MARGIN_SHARE: u64 = 32;

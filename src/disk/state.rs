@@ -2,11 +2,12 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use super::cold::ColdStore;
 use super::space::{Room, Space};
 use crate::base::hlc::UnixMs;
+use crate::base::mutex::lock;
 use crate::config::Fsync;
 use crate::protocol::change_batch::ChangeBatch;
 
@@ -175,7 +176,7 @@ impl Disk {
         let (state, count) = (&self.state, |number: &AtomicU64| number.load(Ordering::Relaxed));
         let since = count(&state.unsynced_since_ms);
         let cold_failed = self.cold.as_ref().is_some_and(ColdStore::is_failed);
-        let reason = || state.reason.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let reason = || lock(&state.reason).clone();
         Status {
             fsync: self.fsync.name(),
             on_disk: self.fsync.on_disk(),

@@ -9,9 +9,9 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use super::cold::ColdStore;
@@ -21,6 +21,7 @@ use super::space::{Counted, Room, Space};
 use super::state::{Disk, PersistCallback, PersistError, State, WriterMessage};
 use super::syncer::{Job, do_jobs};
 use crate::base::hlc::UnixMs;
+use crate::base::mutex::lock;
 use crate::config::Fsync;
 use crate::protocol::journal::{BLOCK_HEAD_BYTES, FileHead, Kind, NodeRecord, close_block, open_block};
 
@@ -566,7 +567,7 @@ impl Writer {
     fn fail(&mut self, error: &io::Error) {
         self.broken = true;
         self.discard_snapshot();
-        *self.state.reason.lock().unwrap_or_else(PoisonError::into_inner) = error.to_string();
+        *lock(&self.state.reason) = error.to_string();
         if !self.state.failed.swap(true, Ordering::Relaxed) {
             tracing::error!(%error, "the disk failed: writes are refused until it works again");
         }

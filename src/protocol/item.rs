@@ -24,6 +24,7 @@ use std::num::NonZeroU64;
 use bytes::Bytes;
 
 use crate::base::hlc::Version;
+use crate::base::item::take;
 use crate::base::item::{ItemOutcome, ItemReply, ItemValue};
 use crate::base::metadata::ItemMetadata;
 
@@ -165,12 +166,6 @@ fn read_item<'a>(head: &'a [u8], rest: impl FnOnce(usize) -> Content<'a>) -> Opt
         len,
         value: (bits & VALUE != 0).then(|| rest(length - from.len())),
     })
-}
-
-fn take<const N: usize>(from: &mut &[u8]) -> Option<[u8; N]> {
-    let (taken, rest) = from.split_first_chunk::<N>()?;
-    *from = rest;
-    Some(*taken)
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ pub mod base64;
 pub(crate) mod blob;
 #[doc(hidden)]
 pub mod blob_request;
+mod buffer;
 #[doc(hidden)]
 pub mod causal;
 pub(crate) mod change_batch;

@@ -80,14 +80,7 @@ mod tests {
 
     #[test]
     fn writes_and_flushes_converge_in_any_order() {
-        let config = StoreConfig {
-            shard: 0,
-            shards: 1,
-            memory_bytes_max: 0,
-            eviction: Eviction::Disk,
-            value_bytes_max: 64,
-            hash_seed: 1,
-        };
+        let config = StoreConfig { eviction: Eviction::Disk, ..StoreConfig::unlimited(64, 1) };
         let partition = Partition::of(b"t");
         let entry = |time, is_live| {
             let value = Body::Live { value: Bytes::new(), deadline: None, marks: Default::default() };

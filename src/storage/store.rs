@@ -66,6 +66,13 @@ pub struct StoreConfig {
     pub hash_seed: u64,
 }
 
+impl StoreConfig {
+    /// A store of all partitions, without a memory limit.
+    pub(crate) fn unlimited(value_bytes_max: usize, hash_seed: u64) -> Self {
+        Self { shard: 0, shards: 1, memory_bytes_max: 0, eviction: Eviction::Refuse, value_bytes_max, hash_seed }
+    }
+}
+
 /// The result of merging a replicated entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Applied {

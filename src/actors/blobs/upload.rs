@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use super::download::PREFETCH_CHUNKS;
 use super::{BLOB_BYTES_MAX, BlobError, Blobs, Hash, Result, WAIT_MAX, admit, retry};
 use crate::actors::runtime::blob_state::TransferPermits;
-use crate::disk::chunks::lock;
+use crate::base::mutex::lock;
 use crate::protocol::blob::{Name, State, Upload, UploadId};
 use crate::protocol::history::Hex;
 

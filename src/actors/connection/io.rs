@@ -30,11 +30,15 @@ const INPUT_BUDGET_EXCEEDED: &str = "BUSY input buffer limit reached, nothing wa
 /// The decoder interface that the I/O loop needs to handle partial commands.
 pub(super) trait StreamDecoder {
     /// Bytes held outside the read buffer.
-    fn held_bytes(&self) -> usize;
+    fn held_bytes(&self) -> usize {
+        0
+    }
     /// Returns true if no partial command is buffered.
     fn is_idle(&self, buf: &BytesMut) -> bool;
     /// Returns the buffer for the next read.
-    fn read_target<'a>(&'a mut self, buf: &'a mut BytesMut) -> &'a mut BytesMut;
+    fn read_target<'a>(&'a mut self, buf: &'a mut BytesMut) -> &'a mut BytesMut {
+        buf
+    }
     /// Appends a connection-level error.
     fn put_error(out: &mut ReplyBuf, text: &str);
 }

@@ -6,7 +6,7 @@ use bytes::Buf;
 use super::{Backlog, ConnectionContext, ConnectionState, local_reads};
 use crate::actors::router::{Batch, ClientOptions};
 use crate::base::counters::Counter;
-use crate::base::limits::{BATCH_REPLY_BYTES_MAX, REQUEST_TIMEOUT};
+use crate::base::limits::BATCH_REPLY_BYTES_MAX;
 use crate::base::reply::{ReplyKind, STOPPING};
 use crate::commands::request::{Gather, Request};
 use crate::commands::steps::mget_element;
@@ -32,10 +32,7 @@ pub(super) async fn answer(
     client: ClientOptions,
 ) -> Result<ReplyBuf, MailboxError> {
     let Batch { requests, wire, level, .. } = batch;
-    let batch_of = |requests| {
-        let now = context.handles.clock.monotonic();
-        Batch { requests, together: false, wire, level, now, deadline: now + REQUEST_TIMEOUT }
-    };
+    let batch_of = |requests| Batch::new(requests, wire, level, context.handles.clock.monotonic());
     let mut out = ReplyBuf::new(wire);
     let mut requests = requests.into_iter().peekable();
     loop {

@@ -13,7 +13,7 @@ use crate::base::limits::REQUEST_TIMEOUT;
 use crate::cluster::plan::Share;
 use crate::cluster::view::{Liveness, PeerIx};
 use crate::protocol::native::frame::{self, Call};
-use crate::protocol::native::{Answer, Ask, Message as Native};
+use crate::protocol::native::{Answer, Ask};
 
 use super::pages::error;
 use super::plan;
@@ -96,8 +96,8 @@ pub(super) async fn forward(handles: &Handles, peer: PeerIx, request: &str) -> (
         Ok(Ok(Err(broken @ LinkError::Broken { .. }))) => return (503, unknown(&broken.to_string())),
         Ok(Err(_)) | Err(_) => return (503, unknown("the member does not answer")),
     };
-    match frame::decode(&payload) {
-        Ok(Native::Answer { answer: Answer::Admin { status, body }, .. }) => match serde_json::from_slice(body) {
+    match frame::decode_answer(&payload) {
+        Some(Answer::Admin { status, body }) => match serde_json::from_slice(body) {
             Ok(body) => (status, body),
             Err(_) => (503, unknown("invalid response from the member")),
         },

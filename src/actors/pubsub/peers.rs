@@ -12,7 +12,7 @@ use crate::base::limits::FRAME_BYTES_TARGET;
 use crate::cluster::pubsub::{Change, Interest, Name};
 use crate::cluster::view::{Liveness, PeerIx, View};
 use crate::protocol::native::frame::{self, Call};
-use crate::protocol::native::{Answer, Ask, Key, Message as Native, Published, SubscriptionUpdate};
+use crate::protocol::native::{Answer, Ask, Key, Published, SubscriptionUpdate};
 
 use super::{Broker, UpdateInterest};
 use crate::actors::replication::{CallPeer, LinkError};
@@ -103,11 +103,7 @@ pub(crate) fn decode_response<T>(
     answer: Result<Result<Bytes, LinkError>, MailboxError>,
     read: impl FnOnce(Answer<'_>) -> Option<T>,
 ) -> Option<T> {
-    let payload = answer.ok()?.ok()?;
-    match frame::decode(&payload) {
-        Ok(Native::Answer { answer, .. }) => read(answer),
-        _ => None,
-    }
+    read(frame::decode_answer(&answer.ok()?.ok()?)?)
 }
 
 impl Handler<AdvertiseResult> for Broker {

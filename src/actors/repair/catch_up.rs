@@ -12,7 +12,7 @@ use crate::actors::replication::Drain;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::sync::Backlog;
 use crate::cluster::view::{PeerIx, View};
-use crate::protocol::native::{Answer, Ask, Message as Native, frame};
+use crate::protocol::native::{Answer, Ask, frame};
 
 /// How long a reply waits for the asker to acknowledge queued writes.
 const DRAIN_MAX: Duration = Duration::from_millis(250);
@@ -69,12 +69,8 @@ impl SyncActor {
 
 async fn poll(client: &RepairClient, view: &View) -> Option<Backlog> {
     let payload = client.ask(&Ask::Backlog(view.peer(view.me)?.member.id.as_str())).await.ok()?;
-    match frame::decode(&payload).ok()? {
-        Native::Answer { answer: Answer::Backlog { missed, drained, behind }, .. } => {
-            Some(Backlog { missed: PartitionSet::from_bytes(missed.try_into().ok()?), drained, behind })
-        }
-        _ => None,
-    }
+    let Answer::Backlog { missed, drained, behind } = frame::decode_answer(&payload)? else { return None };
+    Some(Backlog { missed: PartitionSet::from_bytes(missed.try_into().ok()?), drained, behind })
 }
 
 impl Handler<AskBacklog> for SyncActor {

@@ -11,7 +11,7 @@ use crate::base::counters::{Counter, Counters};
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::cluster::view::PeerIx;
 use crate::protocol::native::frame::{self, Call, LENGTH_BYTES};
-use crate::protocol::native::{Answer, Ask, Message as Native};
+use crate::protocol::native::{Answer, Ask};
 
 /// The peer timed out or sent an invalid reply, or this node is stopping. Entries already transferred are kept.
 #[derive(Debug)]
@@ -56,8 +56,8 @@ impl RepairClient {
 
     /// Sends a request that must be answered with `Done`.
     pub(super) async fn confirm(&self, ask: &Ask<'_>) -> Result<(), RepairAborted> {
-        match frame::decode(&self.ask(ask).await?)? {
-            Native::Answer { answer: Answer::Done, .. } => Ok(()),
+        match frame::decode_answer(&self.ask(ask).await?) {
+            Some(Answer::Done) => Ok(()),
             _ => Err(RepairAborted),
         }
     }

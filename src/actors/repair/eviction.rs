@@ -9,7 +9,7 @@ use crate::base::hlc::Version;
 use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::watermark::is_witness;
-use crate::protocol::native::{Answer, Ask, Key, Message, frame};
+use crate::protocol::native::{Answer, Ask, Key, frame};
 
 impl Session {
     /// Makes the peer drop those of its `copies` that the local horizon invalidates. Returns false if the partition
@@ -61,7 +61,7 @@ impl Session {
         }
         for page in 0..=u16::MAX {
             let payload = self.client.ask(&Ask::Ages { partition: partition.0, page }).await?;
-            let Message::Answer { answer: Answer::Counts(ages), .. } = frame::decode(&payload)? else {
+            let Some(Answer::Counts(ages)) = frame::decode_answer(&payload) else {
                 return Err(RepairAborted);
             };
             if ages.is_empty() {

@@ -23,7 +23,7 @@ use crate::cluster::sync::Compared;
 use crate::cluster::watermark::{Difference, RepairRules, UnsharedWrites};
 use crate::protocol::keyspace::Keyspaces;
 use crate::protocol::native::frame;
-use crate::protocol::native::{Answer, Ask, Holding, Key, Message as Native, RecordRef, Refusal};
+use crate::protocol::native::{Answer, Ask, Holding, Key, RecordRef, Refusal};
 use crate::storage::Differing;
 
 /// Replication lag that is considered normal.
@@ -153,7 +153,7 @@ impl Reconciler<'_> {
     async fn pull(&self, wanted: &[(Bytes, Version)]) -> Result<(usize, Compared), RepairAborted> {
         let keys = wanted.iter().map(|(key, have)| (Key(key), *have)).collect();
         let payload = self.client.ask(&Ask::Entries(keys)).await?;
-        let Native::Answer { answer: Answer::Entries(found), .. } = frame::decode(&payload)? else {
+        let Some(Answer::Entries(found)) = frame::decode_answer(&payload) else {
             return Err(RepairAborted);
         };
         if found.is_empty() || found.len() > wanted.len() {

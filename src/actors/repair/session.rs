@@ -31,8 +31,7 @@ use crate::cluster::view::View;
 use crate::cluster::watermark::{RepairRules, Watermarks, is_witness};
 use crate::protocol::native::frame;
 use crate::protocol::native::{
-    Answer, Ask, Digests, EntryFingerprints, Key, Message as Native, PartitionDigest, RangeDigests, Roots, SUM_BYTES,
-    Scope,
+    Answer, Ask, Digests, EntryFingerprints, Key, PartitionDigest, RangeDigests, Roots, SUM_BYTES, Scope,
 };
 use crate::storage::{Differing, Job, Ranges, Unmatched, Walk, pair};
 
@@ -209,10 +208,8 @@ impl Session {
 
     async fn ask_divergent(&self, ask: &Ask<'_>) -> Result<(usize, Vec<u32>, bool), RepairAborted> {
         let payload = self.client.ask(ask).await?;
-        match frame::decode(&payload)? {
-            Native::Answer { answer: Answer::Apart { compared, apart: divergent, agreed }, .. } => {
-                Ok((compared as usize, divergent, agreed))
-            }
+        match frame::decode_answer(&payload) {
+            Some(Answer::Apart { compared, apart: divergent, agreed }) => Ok((compared as usize, divergent, agreed)),
             _ => Err(RepairAborted),
         }
     }
@@ -221,8 +218,8 @@ impl Session {
         let (bits, node) = (partitions.to_bytes(), self.me.1.as_str());
         let ask = Ask::Digests(Digests { node, partitions: &bits, recent: self.evicts });
         let payload = self.client.ask(&ask).await?;
-        match frame::decode(&payload)? {
-            Native::Answer { answer: Answer::Digests(theirs), .. } => Ok(theirs),
+        match frame::decode_answer(&payload) {
+            Some(Answer::Digests(theirs)) => Ok(theirs),
             _ => Err(RepairAborted),
         }
     }
@@ -375,8 +372,7 @@ impl Session {
                 prints: &ours.prints,
             }))
             .await?;
-        let Native::Answer { answer: Answer::Unmatched { versions, lacking, end }, .. } = frame::decode(&payload)?
-        else {
+        let Some(Answer::Unmatched { versions, lacking, end }) = frame::decode_answer(&payload) else {
             return Err(RepairAborted);
         };
         // Copy the keys so that they do not keep the whole frame in memory.

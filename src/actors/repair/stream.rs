@@ -17,7 +17,7 @@ use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::sync::Compared;
 use crate::cluster::view::View;
-use crate::protocol::native::{Answer, Ask, Key, Message, frame};
+use crate::protocol::native::{Answer, Ask, Key, frame};
 
 /// Ratio of transfer time to pause. Sender and receiver work in turn, so each is busy for about a third of the time.
 const PAUSE_DIVISOR: u32 = 2;
@@ -111,7 +111,7 @@ async fn copy_slice(
 ) -> Result<(Compared, Option<u64>), RepairAborted> {
     let partition = reconciler.partition;
     let payload = reconciler.client.ask(&Ask::Slice { partition: partition.0, from, count }).await?;
-    let Message::Answer { answer: Answer::Slice { entries, next }, .. } = frame::decode(&payload)? else {
+    let Some(Answer::Slice { entries, next }) = frame::decode_answer(&payload) else {
         return Err(RepairAborted);
     };
     if next.is_some_and(|next| next <= from) || entries.iter().any(|(key, _)| Partition::of(key.0) != partition) {

@@ -21,7 +21,7 @@ use crate::cluster::partition_set::{PARTITION_SET_BYTES, PartitionSet};
 use crate::cluster::view::PeerIx;
 use crate::cluster::watermark;
 use crate::protocol::native::frame::{self, Call};
-use crate::protocol::native::{Answer, Ask, Message as Native};
+use crate::protocol::native::{Answer, Ask};
 
 /// Timeout for acknowledgements of writes sent before the proposal.
 const DRAIN_MAX: Duration = Duration::from_secs(2);
@@ -124,7 +124,7 @@ impl Round {
         let call = Call::ask(&Ask::Settles { partitions: &bits, routes, up_to: self.up_to });
         let answer = self.replication.send(CallPeer { peer, call });
         let payload = tokio::time::timeout(REQUEST_TIMEOUT, answer).await???;
-        let Native::Answer { answer: Answer::Partitions(bits), .. } = frame::decode(&payload)? else {
+        let Some(Answer::Partitions(bits)) = frame::decode_answer(&payload) else {
             return Err(RepairAborted);
         };
         <&[u8; PARTITION_SET_BYTES]>::try_from(bits).map(PartitionSet::from_bytes).map_err(|_| RepairAborted)

@@ -12,7 +12,7 @@ use crate::cluster::features::{FeatureTable, UPGRADE_PATH};
 use crate::cluster::membership::Membership;
 use crate::cluster::rules::RuleTable;
 use crate::net::client::{Client, ClientError};
-use crate::protocol::native::{Answer, Ask, decode_extended, decode_payload, decode_prefix, encode_payload};
+use crate::protocol::native::{Answer, Ask, decode_extended, decode_prefix, encode_payload};
 
 use super::Identity;
 
@@ -59,16 +59,6 @@ impl Refusals {
     }
 }
 
-/// Encodes a membership for the wire.
-pub(super) fn encode(membership: &Membership) -> Vec<u8> {
-    encode_payload(membership)
-}
-
-/// Decodes a membership. It is validated when merged.
-pub(super) fn decode(bytes: &[u8]) -> Result<Membership, String> {
-    decode_payload(bytes).map_err(|error| error.to_string())
-}
-
 /// Decodes a membership and the tables that follow it, unless the sender runs release 0.1.0.
 pub(super) fn decode_with_tables(bytes: &[u8]) -> Result<(Membership, Option<FeatureTable>, RuleTable), String> {
     let (membership, tables) = decode_prefix(bytes).map_err(|error| error.to_string())?;
@@ -86,7 +76,7 @@ pub(crate) fn decode_tables(bytes: &[u8]) -> Result<(Option<FeatureTable>, RuleT
 
 /// Asks the member at `to` for this node's latest incarnation.
 pub(crate) async fn known_incarnation(identity: &Identity, to: SocketAddr) -> Option<u64> {
-    let nothing = encode(&Membership::default());
+    let nothing = encode_payload(&Membership::default());
     let (theirs, ..) = exchange(identity, to, &nothing, &FeatureTable::default(), &RuleTable::default()).await.ok()?;
     theirs.member(&identity.node).map(|me| me.incarnation.max(me.held.incarnation))
 }

@@ -16,6 +16,7 @@ use crate::cluster::membership::{Member, MemberState};
 use crate::cluster::plan::Share;
 use crate::cluster::rules::RuleTable;
 use crate::config::{ConfigError, TOKENS_PER_MEMBER_MAX};
+use crate::protocol::native::encode_payload;
 
 /// Timeout for announcing the departure. Members that miss it learn of it from the others.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -104,7 +105,7 @@ impl RingActor {
     /// Tells every other member that this node is gone.
     fn announce_departure(&mut self, ctx: &mut Context<Self>) {
         let others: Vec<_> = self.view.load().others().filter_map(|(_, peer)| peer.address).collect();
-        let (identity, ours) = (self.config.identity.clone(), exchange::encode(&self.membership));
+        let (identity, ours) = (self.config.identity.clone(), encode_payload(&self.membership));
         let (me, features) = (ctx.address(), self.features.clone());
         actix::spawn(async move {
             let (identity, ours, features, notified) = (&identity, &ours, &features, &Cell::new(0));

@@ -310,7 +310,7 @@ impl RingActor {
         }
         self.pulling.insert(from);
         let identity = self.config.identity.clone();
-        let ours = exchange::encode(&self.membership);
+        let ours = encode_payload(&self.membership);
         let (me, features, rules) = (ctx.address(), self.features.clone(), self.rules.clone());
         actix::spawn(async move {
             me.do_send(Pulled {

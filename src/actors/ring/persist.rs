@@ -2,12 +2,13 @@
 
 use actix::prelude::*;
 
-use super::{RingActor, exchange};
+use super::RingActor;
 use crate::actors::runtime::identity::Identity;
 use crate::cluster::membership::Membership;
 use crate::cluster::view::View;
 use crate::disk::Disk;
 use crate::protocol::journal::NodeRecord;
+use crate::protocol::native::decode_payload;
 use crate::protocol::native::encode_payload;
 
 /// Persists the current and all later memberships to this disk.
@@ -20,7 +21,7 @@ pub fn record(identity: &Identity, membership: &Membership) -> Vec<u8> {
     encode_payload(&NodeRecord {
         id: identity.node.to_string(),
         cluster: identity.cluster.to_string(),
-        membership: exchange::encode(membership),
+        membership: encode_payload(membership),
     })
 }
 
@@ -34,7 +35,7 @@ pub(crate) fn extended_record(identity: &Identity, membership: &Membership, view
 /// # Errors
 /// Returns the reason why it is invalid.
 pub fn read_membership(bytes: &[u8]) -> Result<Membership, String> {
-    let membership = exchange::decode(bytes)?;
+    let membership: Membership = decode_payload(bytes).map_err(|error| error.to_string())?;
     membership.validate().map(|()| membership).map_err(|refused| refused.to_string())
 }
 

@@ -2,7 +2,6 @@
 //! results, failing over to the next replica if a coordinator is unreachable.
 
 mod combined;
-mod database;
 mod groups;
 mod replicas;
 
@@ -27,12 +26,11 @@ use crate::base::slot::{PARTITIONS, Partition, Slot};
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::PeerIx;
 use crate::commands::request::ClusterOp;
-use crate::protocol::key_query::{KeyQuery, POSITION_BITS};
+use crate::protocol::key_query::{Action, KeyQuery, POSITION_BITS};
 use crate::protocol::native::frame::{self, Call};
-use crate::protocol::native::{Answer, Ask, CATCHING_UP, Key, Message as Native, Page};
+use crate::protocol::native::{Answer, Ask, CATCHING_UP, Key, Page};
 use crate::protocol::resp::encode::{ReplyBuf, header};
 use crate::storage::position;
-use database::resolve;
 
 const ATTEMPTS_MAX: u32 = 8;
 const RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -112,6 +110,18 @@ impl QueryResult {
 /// A partition has no reachable coordinator.
 #[derive(Debug)]
 struct Unreachable;
+
+/// Returns the operation that a [`KeyQuery`] stands for, and its database unless the pattern names it.
+fn resolve(op: ClusterOp) -> (ClusterOp, Option<u8>) {
+    let ClusterOp::Keys { pattern } = &op else { return (op, None) };
+    let KeyQuery { database, action, .. } = KeyQuery::decode(pattern);
+    match action {
+        Action::Count => (ClusterOp::DbSize, Some(database)),
+        Action::RandomKey => (ClusterOp::RandomKey, Some(database)),
+        Action::Flush => (ClusterOp::Flush, Some(database)),
+        Action::List | Action::ListType(_) => (op, None),
+    }
+}
 
 /// Answers one request.
 pub(super) async fn answer(router: &Rc<RouterContext>, op: ClusterOp, options: RequestOptions, out: &mut ReplyBuf) {
@@ -440,7 +450,7 @@ async fn query_peer(
     let answer = router.clock.timeout_at(options.deadline, router.replication.send(call)).await.ok()?.ok()?;
     match answer {
         Ok(payload) => {
-            if matches!(frame::decode(&payload), Ok(Native::Answer { answer: Answer::Failed(CATCHING_UP), .. })) {
+            if matches!(frame::decode_answer(&payload), Some(Answer::Failed(CATCHING_UP))) {
                 router.avoid(peer);
             }
             decode_result(&payload)
@@ -465,8 +475,7 @@ fn unanswered(query: &Query, error: &LinkError) -> Option<QueryResult> {
 /// Decodes a peer's response. Returns `None` if the request must be retried.
 fn decode_result(payload: &Bytes) -> Option<QueryResult> {
     let own = |keys: Vec<Key<'_>>| keys.into_iter().map(|key| payload.slice_ref(key.0)).collect();
-    let Ok(Native::Answer { answer, .. }) = frame::decode(payload) else { return None };
-    match answer {
+    match frame::decode_answer(payload)? {
         Answer::Count(n) => Some(QueryResult::Count(n)),
         Answer::Keys(keys) => Some(QueryResult::Keys(own(keys))),
         Answer::Scanned(pages) => {
@@ -490,6 +499,7 @@ fn decode_result(payload: &Bytes) -> Option<QueryResult> {
 mod tests {
     use super::*;
     use crate::base::reply::STOPPING;
+    use crate::protocol::native::Message as Native;
 
     #[test]
     fn flush_is_retried_only_if_not_applied() {

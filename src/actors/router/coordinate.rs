@@ -102,9 +102,7 @@ pub(super) async fn on_shard(
     }
     let options = immutable::raise_level(view, &ops.ops, options);
     if options.level == Level::One || view.is_standalone() {
-        if let Some(op) = router.read_sampler.choose(ops.ops.len()).and_then(|at| ops.ops.get(at)) {
-            read_repair::check(router, op);
-        }
+        read_repair::sample(router, &ops.ops);
         let count = ops.ops.len();
         return match router.local.stores[shard].send(execute(ops, options, None)).await {
             Ok(executed) if executed.late => late(router, count, options),

@@ -16,7 +16,7 @@ use crate::cluster::own_writes::OwnWrites;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::{PeerIx, View};
 use crate::protocol::native::frame::{self, Call};
-use crate::protocol::native::{Answer, Ask, Message};
+use crate::protocol::native::{Answer, Ask};
 
 /// The pause between rounds.
 const ROUND_INTERVAL: Duration = Duration::from_millis(50);
@@ -98,6 +98,6 @@ fn is_stable(view: &View, partition: Partition) -> bool {
 pub(super) async fn delivered(router: &RouterContext, view: &View, peer: PeerIx) -> Option<PartitionSet> {
     let call = Call::ask(&Ask::Delivered(view.peer(view.me)?.member.id.as_str()));
     let payload = router.replication.send(CallPeer { peer, call }).await.ok()?.ok()?;
-    let Ok(Message::Answer { answer: Answer::Partitions(bits), .. }) = frame::decode(&payload) else { return None };
+    let Some(Answer::Partitions(bits)) = frame::decode_answer(&payload) else { return None };
     Some(PartitionSet::from_bytes(bits.try_into().ok()?))
 }

@@ -225,20 +225,9 @@ impl RouterHandle {
     ) -> oneshot::Receiver<ReplyBuf> {
         let router = &self.context;
         router.count(Counter::OpsLocal, ops.len() as u64);
-        if let Some(op) = router.read_sampler.choose(ops.len()).and_then(|at| ops.get(at)) {
-            read_repair::check(router, op);
-        }
+        read_repair::sample(router, &ops);
         let (to, replies) = oneshot::channel();
-        let batch = Execute {
-            ops,
-            requests: Vec::new(),
-            together,
-            wire,
-            level: Level::One,
-            deadline,
-            start_by: None,
-            grounds: None,
-        };
+        let batch = Execute::at_one(ops, together, wire, deadline);
         // Admission control bounds these messages. A stopped store drops `to`, which fails the receiver.
         router.local.stores[shard].do_send(Answer { batch, to });
         replies

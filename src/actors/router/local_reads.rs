@@ -201,9 +201,7 @@ impl RouterHandle {
 
     fn send_reads(&self, shard: u16, ops: Vec<Op>, batch: &Batch) -> oneshot::Receiver<ReplicaReplies> {
         let router = &self.context;
-        if let Some(op) = router.read_sampler.choose(ops.len()).and_then(|at| ops.get(at)) {
-            read_repair::check(router, op);
-        }
+        read_repair::sample(router, &ops);
         let (to, replies) = oneshot::channel();
         let reads = ReadReplica { ops, wire: batch.wire, deadline: batch.deadline, to };
         // Admission control bounds these messages.

@@ -56,7 +56,7 @@ use crate::base::error::{Kind, LATE, RequestError, STOPPING};
 use crate::base::hlc::UnixMs;
 use crate::base::id::RequestId;
 use crate::base::level::Level;
-use crate::base::limits::{LINK_RETRY_AFTER, LINK_SILENCE_MAX, VALUE_BYTES_DEFAULT};
+use crate::base::limits::{LINK_RETRY_AFTER, LINK_SILENCE_MAX, REQUEST_TIMEOUT, VALUE_BYTES_DEFAULT};
 use crate::base::op::Op;
 use crate::base::reply::{ReplyRef, ReplySink, Wire};
 use crate::base::slot::Partition;
@@ -86,6 +86,14 @@ pub struct Batch {
     pub now: Instant,
     /// The time at which the requests time out.
     pub deadline: Instant,
+}
+
+impl Batch {
+    /// Independent requests with the usual timeout.
+    #[inline]
+    pub(crate) fn new(requests: Vec<Request>, wire: Wire, level: Level, now: Instant) -> Self {
+        Self { requests, together: false, wire, level, now, deadline: now + REQUEST_TIMEOUT }
+    }
 }
 
 /// Operations forwarded to this node as their coordinator.

@@ -54,8 +54,15 @@ impl ReadSampler {
     }
 }
 
-/// Starts background read repair for `op`, which this node executes at `one`.
-pub(super) fn check(router: &Rc<RouterContext>, op: &Op) {
+/// Starts background read repair if one of `ops`, which this node executes at `one`, is sampled.
+#[inline]
+pub(super) fn sample(router: &Rc<RouterContext>, ops: &[Op]) {
+    if let Some(op) = router.read_sampler.choose(ops.len()).and_then(|at| ops.get(at)) {
+        check(router, op);
+    }
+}
+
+fn check(router: &Rc<RouterContext>, op: &Op) {
     let (view, partition) = (router.view.load_full(), Partition::of(&op.key));
     let route = view.route(partition);
     let others = || route.holders.iter().filter(|peer| **peer != view.me);

@@ -2,7 +2,7 @@
 //! the audit log. The rules are in `access`.
 
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -16,6 +16,7 @@ use crate::access::throttle::{Origin, Throttle, TooMany};
 use crate::access::users::{BadUsers, Credentials, Token, Users};
 use crate::base::counters::Counter;
 use crate::base::id::ClusterName;
+use crate::base::mutex::lock;
 use crate::base::user::{DEFAULT_USER, User};
 use crate::config::secrets::Secrets;
 
@@ -90,10 +91,6 @@ impl std::fmt::Debug for Authenticator {
 
 fn uptime_ms(clock: &Clock) -> u64 {
     u64::try_from(clock.uptime().as_millis()).unwrap_or(u64::MAX)
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Authenticator {
@@ -174,7 +171,7 @@ impl Authenticator {
         if let Some(user) = cached() {
             return Ok(user);
         }
-        let reservation = locked(&self.throttle)
+        let reservation = lock(&self.throttle)
             .reserve_attempt(from.into(), uptime_ms(clock))
             .map_err(|TooMany| LoginError::TooMany)?;
         if let Some(wait_ms) = reservation {
@@ -185,7 +182,7 @@ impl Authenticator {
         if let Some(user) = cached() {
             return Ok(user);
         }
-        if reservation.is_none() && !locked(&self.throttle).is_free(from.into(), uptime_ms(clock)) {
+        if reservation.is_none() && !lock(&self.throttle).is_free(from.into(), uptime_ms(clock)) {
             return Err(LoginError::TooMany);
         }
         let (authenticator, clock) = (self.clone(), *clock);
@@ -200,7 +197,7 @@ impl Authenticator {
     }
 
     fn cached(&self, from: Option<IpAddr>, credentials: &Credentials) -> Option<Arc<User>> {
-        locked(&self.cached).get(&(from.into(), credentials.token())).filter(|user| !user.is_revoked()).cloned()
+        lock(&self.cached).get(&(from.into(), credentials.token())).filter(|user| !user.is_revoked()).cloned()
     }
 
     /// Verifies a password, which is slow, and updates the cache or the throttle.
@@ -213,16 +210,16 @@ impl Authenticator {
         let users = self.users.load_full();
         let found = credentials.and_then(|credentials| Some((credentials.token(), users.verify(credentials)?)));
         let Some((token, user)) = found.filter(|(_, user)| !user.is_revoked()) else {
-            locked(&self.throttle).failed(from.into(), uptime_ms(clock));
+            lock(&self.throttle).failed(from.into(), uptime_ms(clock));
             return Err(LoginError::Wrong);
         };
-        locked(&self.cached).insert((from.into(), token), user.clone(), CACHE_TTL);
+        lock(&self.cached).insert((from.into(), token), user.clone(), CACHE_TTL);
         Ok(user)
     }
 
     /// Writes a refusal to the audit log. Lines are rate-limited, and each reports how many were omitted before it.
     pub fn audit_refusal(&self, clock: &Clock, from: &str, user: &[u8], reason: &str) {
-        let Some(left_out) = locked(&self.refusals).take(uptime_ms(clock)) else { return };
+        let Some(left_out) = lock(&self.refusals).take(uptime_ms(clock)) else { return };
         let user: String = String::from_utf8_lossy(user).chars().take(SHOWN_CHARS_MAX).collect();
         tracing::warn!(target: "trellis::audit", from, ?user, reason, left_out, "audit: refused");
     }

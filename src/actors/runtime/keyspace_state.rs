@@ -1,9 +1,11 @@
 //! A node's own knowledge of keyspace changes, which is not part of the replicated rules.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use tokio::time::Instant;
+
+use crate::base::mutex::lock;
 
 #[derive(Debug, Default)]
 pub(crate) struct KeyspaceState(Mutex<KeyspaceStatus>);
@@ -22,6 +24,6 @@ pub(crate) struct KeyspaceStatus {
 
 impl KeyspaceState {
     pub(crate) fn lock(&self) -> MutexGuard<'_, KeyspaceStatus> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }

@@ -13,7 +13,6 @@ use crate::actors::connection::handles::Handles;
 use crate::actors::router::Batch;
 use crate::actors::store::field_expiry::FindExpiredFields;
 use crate::base::level::Level;
-use crate::base::limits::REQUEST_TIMEOUT;
 use crate::base::reply::Wire;
 use crate::commands::hash::expiry::purge_op;
 use crate::commands::request::Request;
@@ -45,14 +44,7 @@ async fn run_shard(handles: &Handles, shard: usize) -> Result<(), MailboxError> 
 /// Returns true if any removal succeeded.
 async fn purge(handles: &Handles, shard: usize, keys: &[Bytes]) -> Result<bool, MailboxError> {
     let (requests, now) = (keys.iter().cloned().map(purge_op).map(Request::One).collect(), handles.clock.monotonic());
-    let batch = Batch {
-        requests,
-        together: false,
-        wire: Wire::Resp3,
-        level: Level::Quorum,
-        now,
-        deadline: now + REQUEST_TIMEOUT,
-    };
+    let batch = Batch::new(requests, Wire::Resp3, Level::Quorum, now);
     let replies = handles.routers[shard].send(batch).await?;
     Ok((0..keys.len()).any(|n| replies.error(n).is_none()))
 }

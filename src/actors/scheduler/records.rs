@@ -10,7 +10,6 @@ use crate::actors::connection::handles::Handles;
 use crate::actors::router::{Batch, CallGroup};
 use crate::base::error::{Kind, RequestError, STOPPING};
 use crate::base::level::Level;
-use crate::base::limits::REQUEST_TIMEOUT;
 use crate::base::op::Op;
 use crate::base::reply::Wire;
 use crate::base::slot::Partition;
@@ -71,14 +70,7 @@ impl Records<'_> {
         let (handles, mut results) = (self.0, Vec::with_capacity(ops.len()));
         for ops in ops.chunks(BATCH_MAX) {
             let (requests, now) = (ops.iter().cloned().map(Request::One).collect(), handles.clock.monotonic());
-            let batch = Batch {
-                requests,
-                together: false,
-                wire: Wire::Resp3,
-                level: Level::Quorum,
-                now,
-                deadline: now + REQUEST_TIMEOUT,
-            };
+            let batch = Batch::new(requests, Wire::Resp3, Level::Quorum, now);
             let replies = handles.routers[handles.local.shard_of(Partition::of(&ops[0].key))].send(batch).await;
             results.extend((0..ops.len()).map(|n| read_reply(replies.as_ref().map_err(|_| STOPPING)?, n)));
         }

@@ -30,8 +30,23 @@ const TOO_MUCH: &str = "BUSY too much is being read from disk, ask for fewer key
 /// Maximum bytes being fetched per store; messages beyond it are refused. A single value may exceed it.
 const FETCHED_BYTES_MAX: usize = BATCH_REPLY_BYTES_MAX;
 
+/// Lets generic code call a message's handler without repeating the bound on [`StoreActor`].
+pub trait Dispatch: Message + Sized {
+    /// Passes the message to its handler.
+    fn dispatch(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> DeferredReply<Self>;
+}
+
+impl<M: Message> Dispatch for M
+where
+    StoreActor: Handler<M, Result = DeferredReply<M>, Context = Context<StoreActor>>,
+{
+    fn dispatch(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> DeferredReply<Self> {
+        store.handle(self, ctx)
+    }
+}
+
 /// A message that may need offloaded values.
-pub trait NeedsValues: Message<Result: FallibleReply> + Send + 'static {
+pub trait NeedsValues: Dispatch + Message<Result: FallibleReply> + Send + 'static {
     /// Messages of this type wait in the [`MergeQueue`] while one of them fetches values.
     const IS_MERGE: bool = false;
 
@@ -47,10 +62,6 @@ pub trait NeedsValues: Message<Result: FallibleReply> + Send + 'static {
         std::iter::empty()
     }
 
-    /// Dispatches the message to its handler.
-    fn give(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> DeferredReply<Self>
-    where
-        Self: Sized;
     /// Builds the reply for when the values are unavailable.
     fn refused(&self, why: &'static str) -> Self::Result;
 }
@@ -68,10 +79,6 @@ impl NeedsValues for Execute {
         self.ops.iter().filter(|op| !is_blind(op)).map(|op| &op.key)
     }
 
-    fn give(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> DeferredReply<Self> {
-        store.handle(self, ctx)
-    }
-
     fn refused(&self, why: &'static str) -> Executed {
         let mut replies = ReplyBuf::with_room(self.wire, self.ops.len());
         self.ops.iter().for_each(|_| replies.reply(ReplyRef::Error(why.into())));
@@ -84,10 +91,6 @@ impl NeedsValues for Peek {
         self.0.iter()
     }
 
-    fn give(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> DeferredReply<Self> {
-        store.handle(self, ctx)
-    }
-
     fn refused(&self, _: &'static str) -> Result<Vec<Option<Entry>>, Unread> {
         Err(Unread)
     }
@@ -96,10 +99,6 @@ impl NeedsValues for Peek {
 impl NeedsValues for QuorumRead {
     fn keys(&self) -> impl Iterator<Item = &Bytes> {
         self.questions.iter().map(|question| &question.key)
-    }
-
-    fn give(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> DeferredReply<Self> {
-        store.handle(self, ctx)
     }
 
     fn refused(&self, _: &'static str) -> QuorumReadReply {
@@ -114,10 +113,6 @@ impl NeedsValues for Restamp {
         self.keys.iter().map(|(_, key, _)| key)
     }
 
-    fn give(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> DeferredReply<Self> {
-        store.handle(self, ctx)
-    }
-
     fn refused(&self, _: &'static str) -> Executed {
         // Report a missed consistency level: a write that was not restamped can still be lost.
         Executed::default().in_doubt()
@@ -127,10 +122,6 @@ impl NeedsValues for Restamp {
 impl NeedsValues for PurgeStale {
     fn keys(&self) -> impl Iterator<Item = &Bytes> {
         self.keys.iter().map(|(key, _)| key)
-    }
-
-    fn give(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> DeferredReply<Self> {
-        store.handle(self, ctx)
     }
 
     fn refused(&self, _: &'static str) -> Result<(), Unread> {
@@ -153,10 +144,6 @@ impl NeedsValues for Merge {
         })
     }
 
-    fn give(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> DeferredReply<Self> {
-        store.handle(self, ctx)
-    }
-
     fn refused(&self, _: &'static str) -> Merged {
         Merged { numbers: self.0.iter().map(|(n, _)| *n).collect(), ..Merged::default() }.in_doubt()
     }
@@ -165,10 +152,6 @@ impl NeedsValues for Merge {
 impl NeedsValues for Flush {
     fn keys(&self) -> impl Iterator<Item = &Bytes> {
         std::iter::empty()
-    }
-
-    fn give(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> DeferredReply<Self> {
-        store.handle(self, ctx)
     }
 
     fn refused(&self, _: &'static str) -> Executed {
@@ -231,7 +214,7 @@ impl<M: NeedsValues> Handler<Fetched<M>> for StoreActor {
         self.dispatch_fetched(fetched, ctx);
         while !self.merges.is_fetching {
             let Some((merge, respond)) = self.merges.waiting.borrow_mut().pop_front() else { break };
-            merge.give(self, ctx).deliver(respond);
+            merge.dispatch(self, ctx).deliver(respond);
         }
     }
 }
@@ -264,7 +247,7 @@ impl StoreActor {
             warm.drain(..).for_each(|(key, version)| self.core.unload_value(&key, version, false));
         }
         self.has_fetched_values = true;
-        message.give(self, ctx).deliver(respond);
+        message.dispatch(self, ctx).deliver(respond);
         self.has_fetched_values = false;
         let may_stay = self
             .persistence

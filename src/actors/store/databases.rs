@@ -1,6 +1,6 @@
 //! Counts, samples and flushes databases.
 
-use actix::{Context, Handler, Message, MessageResult};
+use actix::{Handler, Message, MessageResult};
 use bytes::Bytes;
 use tokio::time::Instant;
 
@@ -88,10 +88,6 @@ impl Handler<FlushIn> for StoreActor {
 impl NeedsValues for FlushIn {
     fn keys(&self) -> impl Iterator<Item = &Bytes> {
         std::iter::empty()
-    }
-
-    fn give(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> DeferredReply<Self> {
-        store.handle(self, ctx)
     }
 
     fn refused(&self, text: &'static str) -> Executed {

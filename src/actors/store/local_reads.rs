@@ -8,7 +8,6 @@ use tokio::time::Instant;
 
 use super::{Execute, StoreActor};
 use crate::base::counters::Counter;
-use crate::base::level::Level;
 use crate::base::op::Op;
 use crate::base::reply::Wire;
 use crate::base::slot::Partition;
@@ -38,16 +37,7 @@ impl Handler<ReadReplica> for StoreActor {
     fn handle(&mut self, ReadReplica { mut ops, wire, deadline, to }: ReadReplica, ctx: &mut Self::Context) {
         let declined = self.take_evicted(&mut ops);
         self.counters.add(Counter::LocalReads, ops.len() as u64);
-        let batch = Execute {
-            ops,
-            requests: Vec::new(),
-            together: false,
-            wire,
-            level: Level::One,
-            deadline,
-            start_by: None,
-            grounds: None,
-        };
+        let batch = Execute::at_one(ops, false, wire, deadline);
         self.watchers.invalidations.is_local_read = true;
         let executed = self.fetch_and_execute(batch, ctx);
         self.watchers.invalidations.is_local_read = false;

@@ -270,7 +270,7 @@ impl StoreActor {
                 drop(to.send(batch.refused(LATE)));
             }
             Work::Execute(batch, to) => self.fetch_and_execute(batch, ctx).deliver(|done| drop(to.send(done))),
-            Work::Restamp(restamp, to) => restamp.give(self, ctx).deliver(|done| drop(to.send(done))),
+            Work::Restamp(restamp, to) => self.handle(restamp, ctx).deliver(|done| drop(to.send(done))),
         }
     }
 

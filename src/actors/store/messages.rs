@@ -47,6 +47,14 @@ pub struct Execute {
     pub grounds: Option<Box<QuorumContext>>,
 }
 
+impl Execute {
+    /// Operations at `one`, without request IDs.
+    #[inline]
+    pub(crate) fn at_one(ops: Vec<Op>, together: bool, wire: Wire, deadline: Instant) -> Self {
+        Self { ops, requests: Vec::new(), together, wire, level: Level::One, deadline, start_by: None, grounds: None }
+    }
+}
+
 /// An [`Execute`] at `one` that returns only the replies. It runs even if the receiver is dropped.
 #[derive(Message, Debug)]
 #[rtype(result = "()")]

@@ -72,14 +72,7 @@ impl Fixture {
         };
         let (clock, hints) = (Clock::starting_at(NOW), Hints::new(0, 1));
         let replication = Replication::new(identity, clock, view.clone(), OUTBOX_BYTES_MAX, hints).start();
-        let core = StoreConfig {
-            shard: 0,
-            shards: 1,
-            memory_bytes_max: 0,
-            eviction: Eviction::Lru,
-            value_bytes_max: 1 << 26,
-            hash_seed: 1,
-        };
+        let core = StoreConfig { eviction: Eviction::Lru, ..StoreConfig::unlimited(1 << 26, 1) };
         let mut core = Store::new(core, Hlc::new(id("a").origin(10), 500));
         if disk.is_some() {
             core.enable_journal();
@@ -103,16 +96,8 @@ impl Fixture {
 
     async fn execute_as(&self, ops: Vec<Op>, requests: Vec<Option<RequestId>>, together: bool) -> Executed {
         self.store.do_send(ViewChanged(self.view.clone()));
-        let batch = Execute {
-            ops,
-            requests,
-            together,
-            wire: Wire::Resp2,
-            level: Level::One,
-            deadline: tokio::time::Instant::now() + Duration::from_secs(60),
-            start_by: None,
-            grounds: None,
-        };
+        let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
+        let batch = Execute { requests, ..Execute::at_one(ops, together, Wire::Resp2, deadline) };
         self.store.send(batch).await.expect("the store runs")
     }
 

@@ -23,7 +23,7 @@ use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::{PeerIx, View};
 use crate::commands::eval::is_keyless;
 use crate::protocol::native::frame::{self, Call};
-use crate::protocol::native::{Answer, Ask, Message as Native, encode_payload};
+use crate::protocol::native::{Answer, Ask, encode_payload};
 
 /// How long a store waits for its writes to reach the member that asked for its tokens.
 const DELIVERY_MAX: Duration = Duration::from_secs(1);
@@ -143,7 +143,7 @@ impl StoreActor {
             let Ok(Ok(Ok(payload))) = clock.timeout_at(deadline, answer.ok_or(peer)?).await else {
                 return Err(peer);
             };
-            matches!(frame::decode(&payload), Ok(Native::Answer { answer: Answer::Done, .. })).then_some(()).ok_or(peer)
+            matches!(frame::decode_answer(&payload), Some(Answer::Done)).then_some(()).ok_or(peer)
         }
     }
 

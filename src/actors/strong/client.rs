@@ -16,7 +16,7 @@ use crate::base::op::Op;
 use crate::cluster::raft::TICK;
 use crate::cluster::raft::placement::wanted_nodes;
 use crate::protocol::keyspace::GroupId;
-use crate::protocol::native::{Answer, Ask, Message, decode_payload, encode_payload, frame};
+use crate::protocol::native::{Answer, Ask, decode_payload, encode_payload, frame};
 use crate::protocol::strong::call::{Call, EncodedReplies, GroupRequest, GroupResponse, Task};
 
 /// The delay between attempts grows by one step each time.
@@ -47,13 +47,9 @@ impl Groups {
         let call =
             frame::Call::ask(&Ask::Group(&encode_payload(&(group, &**request)))).begun_before(Some(Duration::ZERO));
         match links.send(CallPeer { peer, call }).await {
-            Ok(Ok(payload)) => match frame::decode(&payload) {
-                Ok(Message::Answer { answer: Answer::Reply(reply), .. }) => {
-                    decode_payload(reply).unwrap_or(GroupResponse::Unknown)
-                }
-                Ok(Message::Answer { answer: Answer::Failed(crate::base::reply::BUSY), .. }) => {
-                    GroupResponse::Refused(None)
-                }
+            Ok(Ok(payload)) => match frame::decode_answer(&payload) {
+                Some(Answer::Reply(reply)) => decode_payload(reply).unwrap_or(GroupResponse::Unknown),
+                Some(Answer::Failed(crate::base::reply::BUSY)) => GroupResponse::Refused(None),
                 _ => GroupResponse::Unknown,
             },
             Ok(Err(LinkError::Unreachable | LinkError::Busy)) => GroupResponse::Refused(None),

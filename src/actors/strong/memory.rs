@@ -1,6 +1,6 @@
 //! Keeps a replica's data and log within the node's memory limit and disk space, and reports the replicas' statistics.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -14,6 +14,7 @@ use crate::actors::store::StoreStats;
 use crate::base::counters::Counters;
 use crate::base::database::KeyCount;
 use crate::base::memory::MemoryUse;
+use crate::base::mutex::lock;
 use crate::cluster::raft::Limits;
 use crate::disk::Room;
 use crate::protocol::keyspace::GroupId;
@@ -27,12 +28,6 @@ const LOG_BYTES_MIN: usize = 256 << 10;
 /// The counters of a node's replicas, kept here so that they outlive a replica.
 #[derive(Default)]
 pub(super) struct Totals(Mutex<Counters>);
-
-impl Totals {
-    fn counters(&self) -> MutexGuard<'_, Counters> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
 
 impl Groups {
     /// Omits replicas that are loading or do not answer in time.
@@ -49,7 +44,7 @@ impl Groups {
     pub(crate) async fn store_stats(&self) -> StoreStats {
         let count: KeyCount = self.key_counts(self.hosted()).await.into_iter().map(|counts| counts.all).sum();
         StoreStats {
-            counters: self.running.totals.counters().clone(),
+            counters: lock(&self.running.totals.0).clone(),
             keys: count.keys,
             with_deadline: count.expiring,
             ..StoreStats::default()
@@ -97,7 +92,7 @@ impl Group {
 
     pub(super) fn report_counters(&mut self) {
         if !self.machine.is_lent() {
-            self.groups.running.totals.counters().merge(&self.machine.take_counters());
+            lock(&self.groups.running.totals.0).merge(&self.machine.take_counters());
         }
     }
 }

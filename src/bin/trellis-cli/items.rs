@@ -35,6 +35,17 @@ pub(crate) fn is_transient(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::NoQuorum | ErrorKind::Busy | ErrorKind::Shutdown | ErrorKind::Timeout)
 }
 
+/// Repeats a request after a transient error.
+pub(crate) async fn with_retries<T>(attempt: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
+    for _ in 1..ATTEMPTS_MAX {
+        match attempt().await {
+            Err(error) if is_transient(&error) => tokio::time::sleep(RETRY_DELAY).await,
+            result => return result,
+        }
+    }
+    attempt().await
+}
+
 /// Limits the bytes in flight between a file and the cluster.
 #[derive(Clone)]
 pub(crate) struct Budget(Arc<Semaphore>);

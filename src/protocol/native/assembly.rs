@@ -5,10 +5,7 @@ use bytes::{Buf, Bytes, BytesMut};
 
 use super::frame::{self, FrameError, LENGTH_BYTES};
 use crate::base::limits::{LARGE_VALUE_BYTES, READ_CHUNK_BYTES};
-
-/// First allocation for a large frame, whatever length was announced. It grows fourfold, so at most a third of a frame
-/// is copied.
-const LARGE_START_BYTES: usize = 2 * LARGE_VALUE_BYTES;
+use crate::protocol::buffer::make_room;
 
 /// The frame reassembly buffer of one connection.
 #[derive(Debug, Default)]
@@ -72,20 +69,11 @@ impl Assembly {
     }
 }
 
-/// Reserves `more` bytes without growing beyond `whole`.
-fn make_room(bytes: &mut BytesMut, more: usize, whole: usize) {
-    if bytes.capacity() - bytes.len() < more {
-        let room = (bytes.capacity() * 4).max(LARGE_START_BYTES).max(bytes.len() + more).min(whole);
-        let mut larger = BytesMut::with_capacity(room);
-        larger.extend_from_slice(bytes);
-        *bytes = larger;
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::base::limits::FRAME_BYTES_MAX;
+    use crate::protocol::buffer::LARGE_START_BYTES;
     use bytes::BufMut;
     use proptest::prelude::*;
 

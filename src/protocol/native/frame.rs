@@ -204,6 +204,11 @@ pub fn decode(payload: &[u8]) -> Result<Message<'_>, FrameError> {
     }
 }
 
+/// Decodes the response to an `Ask`. Returns `None` for a malformed frame or another message.
+pub(crate) fn decode_answer(payload: &[u8]) -> Option<super::Answer<'_>> {
+    if let Ok(Message::Answer { answer, .. }) = decode(payload) { Some(answer) } else { None }
+}
+
 /// Decodes the ID and content of a lock request. Returns `None` for other frames.
 #[inline]
 pub(crate) fn decode_lock(payload: &[u8]) -> Option<Result<(u64, LockRequest), FrameError>> {

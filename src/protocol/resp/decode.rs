@@ -13,13 +13,11 @@ use crate::base::limits::{
     ARGS_MAX, COMMAND_BYTES_MAX, INLINE_BYTES_MAX, LARGE_VALUE_BYTES, UNAUTHENTICATED_ARG_BYTES_MAX,
     UNAUTHENTICATED_ARGS_MAX,
 };
+use crate::protocol::buffer::make_room;
 
 #[cfg(test)]
 mod tests;
 
-/// First allocation for a large value, whatever length was announced. It grows fourfold, so at most a third of a value
-/// is copied.
-const LARGE_VALUE_START_BYTES: usize = 2 * LARGE_VALUE_BYTES;
 /// Argument capacity retained between batches.
 const PARTS_KEPT: usize = 8 * 1024;
 /// After a value: CR LF.
@@ -426,15 +424,5 @@ impl Decoder {
         self.start = self.start.saturating_sub(cut);
         self.at -= cut;
         self.searched = self.searched.saturating_sub(cut);
-    }
-}
-
-/// Makes room for `more` bytes: fourfold, up to exactly `whole`.
-fn make_room(bytes: &mut BytesMut, more: usize, whole: usize) {
-    if bytes.capacity() - bytes.len() < more {
-        let room = (bytes.capacity() * 4).max(LARGE_VALUE_START_BYTES).max(bytes.len() + more).min(whole);
-        let mut larger = BytesMut::with_capacity(room);
-        larger.extend_from_slice(bytes);
-        *bytes = larger;
     }
 }

@@ -17,7 +17,6 @@ mod undo;
 use self::sessions::Sessions;
 use super::concurrency::waiters::WaitQueues;
 use super::{SnapshotCursor, Store, StoreConfig};
-use crate::base::eviction::Eviction;
 use crate::base::hlc::{Hlc, UnixMs, Version};
 use crate::base::id::RequestId;
 use crate::protocol::journal::Change;
@@ -53,16 +52,8 @@ pub(crate) struct StateMachine {
 
 impl StateMachine {
     pub(crate) fn new(group: GroupId, value_bytes_max: usize, hash_seed: u64, origin: u32) -> Self {
-        let config = StoreConfig {
-            shard: 0,
-            shards: 1,
-            memory_bytes_max: 0,
-            eviction: Eviction::Refuse,
-            value_bytes_max,
-            hash_seed,
-        };
         // Versions must rise along the log, however far ahead the clock of an earlier leader was.
-        let mut store = Store::new(config, Hlc::new(origin, u64::MAX));
+        let mut store = Store::new(StoreConfig::unlimited(value_bytes_max, hash_seed), Hlc::new(origin, u64::MAX));
         store.enable_journal();
         store.set_string_deltas(true);
         store.observers.unlogged_expiries = Some(Vec::new());

@@ -128,15 +128,7 @@ pub(crate) struct Workspace(Box<Store>);
 
 impl Workspace {
     pub(crate) fn new(value_bytes_max: usize, hash_seed: u64) -> Self {
-        let config = StoreConfig {
-            shard: 0,
-            shards: 1,
-            memory_bytes_max: 0,
-            eviction: Eviction::Refuse,
-            value_bytes_max,
-            hash_seed,
-        };
-        Self(Box::new(Store::new(config, Hlc::new(1, 0))))
+        Self(Box::new(Store::new(StoreConfig::unlimited(value_bytes_max, hash_seed), Hlc::new(1, 0))))
     }
 
     /// Prepares the empty workspace for a transaction.

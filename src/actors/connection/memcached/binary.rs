@@ -19,16 +19,8 @@ use crate::protocol::memcached::stats::Stats;
 use crate::protocol::resp::encode::ReplyBuf;
 
 impl StreamDecoder for Decoder {
-    fn held_bytes(&self) -> usize {
-        0
-    }
-
     fn is_idle(&self, buf: &BytesMut) -> bool {
         Self::is_idle(self, buf)
-    }
-
-    fn read_target<'a>(&'a mut self, buf: &'a mut BytesMut) -> &'a mut BytesMut {
-        buf
     }
 
     fn put_error(out: &mut ReplyBuf, text: &str) {

@@ -14,7 +14,7 @@ use crate::actors::router::Batch;
 use crate::actors::runtime::process;
 use crate::base::counters::Counter;
 use crate::base::database::is_reserved;
-use crate::base::limits::{BATCH_INFLIGHT_OPS_MAX, OUTPUT_BYTES_CUT, REQUEST_TIMEOUT};
+use crate::base::limits::{BATCH_INFLIGHT_OPS_MAX, OUTPUT_BYTES_CUT};
 use crate::base::op::Op;
 use crate::base::reply::{BUSY, ReplyKind, ReplyRef, ReplySink, STOPPING, Wire};
 use crate::commands::request::Request;
@@ -31,16 +31,8 @@ mod auth;
 mod binary;
 
 impl StreamDecoder for Decoder {
-    fn held_bytes(&self) -> usize {
-        0
-    }
-
     fn is_idle(&self, buf: &BytesMut) -> bool {
         Self::is_idle(self, buf)
-    }
-
-    fn read_target<'a>(&'a mut self, buf: &'a mut BytesMut) -> &'a mut BytesMut {
-        buf
     }
 
     fn put_error(out: &mut ReplyBuf, text: &str) {
@@ -243,7 +235,7 @@ async fn answer(
     let Some(_permit) = room else { return refusals(context, Counter::Busy, BUSY, count) };
     let level = entry.session.borrow().level();
     let now = context.handles.clock.monotonic();
-    let batch = Batch { requests, together: false, wire: Wire::Item, level, now, deadline: now + REQUEST_TIMEOUT };
+    let batch = Batch::new(requests, Wire::Item, level, now);
     let client = super::flow::order::options(entry, false);
     let mut answers = if count > entry.part_size.borrow().get() {
         Box::pin(multi_get::in_parts(context, entry, batch, client, 0)).await
@@ -302,7 +294,7 @@ fn schedule_flush(context: &Rc<ConnectionContext>, entry: &ConnectionState, afte
         }
         let now = task_context.handles.clock.monotonic();
         let requests = vec![Request::Cluster(key_query::Action::Flush.on(0))];
-        let batch = Batch { requests, together: false, wire: Wire::Item, level, now, deadline: now + REQUEST_TIMEOUT };
+        let batch = Batch::new(requests, Wire::Item, level, now);
         let done = task_context.router.answer(batch).await;
         if !done.is_ok_and(|replies| replies.kind(0) == Some(ReplyKind::Value)) {
             tracing::warn!("delayed flush_all did not complete on all nodes");

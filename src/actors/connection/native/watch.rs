@@ -8,7 +8,7 @@ use crate::actors::replication::CallPeer;
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::cluster::view::PeerIx;
 use crate::protocol::native::frame::{self, Call};
-use crate::protocol::native::{Answer, Ask, Message};
+use crate::protocol::native::{Answer, Ask};
 use crate::protocol::record::{decode, encode};
 use crate::protocol::watch::{Page, Poll};
 
@@ -29,7 +29,7 @@ impl Handles {
     pub(crate) async fn ask_peer<T: DeserializeOwned>(&self, peer: PeerIx, call: Call) -> Option<T> {
         let answer = self.local.replications[0].send(CallPeer { peer, call });
         let payload = timeout(REQUEST_TIMEOUT, answer).await.ok()?.ok()?.ok()?;
-        let Ok(Message::Answer { answer: Answer::Reply(reply), .. }) = frame::decode(&payload) else { return None };
+        let Some(Answer::Reply(reply)) = frame::decode_answer(&payload) else { return None };
         decode(reply)
     }
 }

@@ -1,21 +1,18 @@
 //! The bounded queue of invalidations and `MONITOR` lines for one connection.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::Waker;
 
 use bytes::Bytes;
 
 use crate::actors::connection::ConnectionState;
+use crate::base::mutex::lock;
 
 /// Beyond this size, queued keys are replaced by an invalidation of all keys.
 const KEY_BYTES_MAX: usize = 256 << 10;
 /// The approximate memory that a key needs in a set, apart from its text.
 pub(super) const KEY_OVERHEAD: usize = 80;
-
-pub(in crate::actors::connection) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// Keys that a client must remove from its cache.
 #[derive(Debug, Default)]

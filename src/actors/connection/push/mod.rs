@@ -6,8 +6,9 @@ pub(super) mod pubsub;
 pub mod subscriptions;
 pub(super) mod tracking;
 
-use self::mailbox::{Mail, lock};
+use self::mailbox::Mail;
 use super::ConnectionState;
+use crate::base::mutex::lock;
 use crate::protocol::resp::encode::ReplyBuf;
 
 /// Appends the queued messages. No read may be in flight, or an invalidation could overtake its reply.

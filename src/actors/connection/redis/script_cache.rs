@@ -1,10 +1,11 @@
 //! The scripts that a node knows. Each arbiter keeps those that it uses, so that `EVALSHA` normally takes no lock.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use lru::LruCache;
 
+use crate::base::mutex::lock;
 use crate::commands::eval::{Script, Sha};
 
 const LOADED_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -63,31 +64,27 @@ pub(in crate::actors::connection) struct LocalScripts {
 }
 
 impl ScriptCache {
-    fn pools(&self) -> MutexGuard<'_, Pools> {
-        self.pools.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(in crate::actors::connection) fn get(&self, local: &mut LocalScripts, sha: &Sha) -> Option<Arc<Script>> {
         let flushes = self.flushes.load(Ordering::Acquire);
         if local.flushes != flushes {
             *local = LocalScripts { flushes, ..LocalScripts::default() };
         }
         local.scripts.get(sha).or_else(|| {
-            let mut pools = self.pools();
+            let mut pools = lock(&self.pools);
             pools.loaded.get(sha).or_else(|| pools.evaluated.get(sha)).inspect(|script| local.scripts.insert(script))
         })
     }
 
     pub(super) fn add_loaded(&self, script: &Arc<Script>) {
-        self.pools().loaded.insert(script);
+        lock(&self.pools).loaded.insert(script);
     }
 
     pub(super) fn add_evaluated(&self, script: &Arc<Script>) {
-        self.pools().evaluated.insert(script);
+        lock(&self.pools).evaluated.insert(script);
     }
 
     pub(in crate::actors::connection) fn flush(&self) {
-        *self.pools() = Pools::default();
+        *lock(&self.pools) = Pools::default();
         self.flushes.fetch_add(1, Ordering::Release);
     }
 }

@@ -1,7 +1,7 @@
 //! Tracks this node's blocked clients, registers them with the replicas of their keys, and delivers their wake-ups.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use crate::actors::connection::handles::Handles;
 use crate::actors::connection::{ConnectionContext, ConnectionState, Connections};
 use crate::actors::replication::CallPeer;
 use crate::actors::store::{UpdateWaits, WakeWaits};
+use crate::base::mutex::lock;
 use crate::cluster::raft::placement::wanted_nodes;
 use crate::cluster::view::PeerIx;
 use crate::protocol::keyspace::{GroupId, Scope};
@@ -48,17 +49,13 @@ pub(super) enum Signal {
 }
 
 impl BlockedClients {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Ticket, Blocked>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(in crate::actors::connection) fn count(&self) -> usize {
-        self.lock().len()
+        lock(&self.0).len()
     }
 
     /// Ends a client's wait. Returns false if it is not blocked.
     pub(super) fn unblock(&self, client: u64, with_error: bool) -> bool {
-        let mut all = self.lock();
+        let mut all = lock(&self.0);
         let Some(blocked) = all.values_mut().find(|blocked| blocked.client == client) else { return false };
         blocked.waker.wake_by_ref();
         blocked.unblocked.replace(with_error).is_none()
@@ -66,7 +63,7 @@ impl BlockedClients {
 
     /// Returns false if the wait has ended.
     fn wake(&self, wait: &Wait) -> bool {
-        let mut all = self.lock();
+        let mut all = lock(&self.0);
         let Some(blocked) = all.get_mut(&wait.ticket) else { return false };
         blocked.ready.insert(wait.key.clone());
         blocked.waker.wake_by_ref();
@@ -85,14 +82,14 @@ impl<'a> Waiter<'a> {
     pub(super) fn register(handles: &'a Handles, entry: &'a ConnectionState, ticket: Ticket, waits: Vec<Wait>) -> Self {
         let (client, waker) = (entry.session.borrow().id(), Waker::noop().clone());
         let blocked = Blocked { client, waits: waits.clone(), ready: BTreeSet::new(), unblocked: None, waker };
-        handles.census.blocked.lock().insert(ticket, blocked);
+        lock(&handles.census.blocked.0).insert(ticket, blocked);
         entry.session.borrow_mut().is_blocked = true;
         tell_replicas(handles, WaitEvent::Waiting, waits);
         Self { handles, entry, ticket }
     }
 
     pub(in crate::actors::connection) fn poll(&self, waker: &Waker) -> Poll<Signal> {
-        let mut all = self.handles.census.blocked.lock();
+        let mut all = lock(&self.handles.census.blocked.0);
         let Some(blocked) = all.get_mut(&self.ticket) else { return Poll::Pending };
         blocked.waker.clone_from(waker);
         let unblocked = blocked.unblocked.map(|with_error| Signal::Unblocked { with_error });
@@ -113,7 +110,7 @@ impl<'a> Waiter<'a> {
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
         self.entry.session.borrow_mut().is_blocked = false;
-        let blocked = self.handles.census.blocked.lock().remove(&self.ticket);
+        let blocked = lock(&self.handles.census.blocked.0).remove(&self.ticket);
         tell_replicas(self.handles, WaitEvent::Ended, blocked.map(|blocked| blocked.waits).unwrap_or_default());
     }
 }
@@ -121,7 +118,7 @@ impl Drop for Waiter<'_> {
 /// Renews the waits of this arbiter's clients. Paused clients are left out, so that they do not delay other nodes.
 pub(in crate::actors::connection) fn renew(context: &ConnectionContext) {
     let (clients, is_paused) = (context.clients.borrow(), context.handles.is_paused(true));
-    let all = context.handles.census.blocked.lock();
+    let all = lock(&context.handles.census.blocked.0);
     let own = all.values().filter(|blocked| clients.contains_key(&blocked.client)).flat_map(|blocked| &blocked.waits);
     let waits = own.filter(|wait| !is_paused || matches!(wait.wanted, Wanted::StreamEntry(_))).cloned().collect();
     drop(all);

@@ -25,7 +25,7 @@ use crate::cluster::view::Liveness;
 use crate::protocol::key_range::{KeyRange, Search, SearchCursor};
 use crate::protocol::keyspace::{GroupId, Keyspace};
 use crate::protocol::native::frame::{self, Call};
-use crate::protocol::native::{Answer, Ask, Message, decode_payload, encode_payload};
+use crate::protocol::native::{Answer, Ask, decode_payload, encode_payload};
 use crate::protocol::strong::call::Task;
 use crate::storage::repair::key_state::KeyState;
 use bytes::Bytes;
@@ -117,9 +117,9 @@ pub(super) async fn ask_encoded(handles: &Handles, node: &NodeId, request: &Requ
                 }
                 let call = CallPeer { peer, call: Call::ask(&Ask::Rules(&request)) };
                 if let Ok(Ok(payload)) = handles.local.replications[0].send(call).await {
-                    match frame::decode(&payload) {
-                        Ok(Message::Answer { answer: Answer::Reply(reply), .. }) => return Ok(reply.to_vec()),
-                        Ok(Message::Answer { answer: Answer::Failed(line), .. }) => return Err(failed(line)),
+                    match frame::decode_answer(&payload) {
+                        Some(Answer::Reply(reply)) => return Ok(reply.to_vec()),
+                        Some(Answer::Failed(line)) => return Err(failed(line)),
                         _ => {}
                     }
                 }

@@ -28,7 +28,7 @@ use crate::cluster::view::{PeerIx, Route, View};
 use crate::commands::ErrorText;
 use crate::protocol::locks::{Acquire, Capacity, Grant, Growth, KeyState, LockRequest};
 use crate::protocol::native::frame::{self, Call};
-use crate::protocol::native::{Answer, Message, decode_payload};
+use crate::protocol::native::{Answer, decode_payload};
 use crate::storage::{DISK_FULL, ValueCopy};
 
 /// The interval between renewals. A lock expires after 700 ms without one.
@@ -203,9 +203,9 @@ impl<'a> Locks<'a> {
     async fn call<T: serde::de::DeserializeOwned>(&self, peer: PeerIx, request: &LockRequest) -> Result<T, LinkError> {
         let sent = self.router.replication.send(CallPeer { peer, call: Call::lock(request) });
         let payload = sent.await.unwrap_or(Err(LinkError::Unreachable))?;
-        match frame::decode(&payload) {
-            Ok(Message::Answer { answer: Answer::Reply(bytes), .. }) => decode_payload(bytes).ok(),
-            Ok(Message::Answer { answer: Answer::Failed(_), .. }) => return Err(LinkError::Busy),
+        match frame::decode_answer(&payload) {
+            Some(Answer::Reply(bytes)) => decode_payload(bytes).ok(),
+            Some(Answer::Failed(_)) => return Err(LinkError::Busy),
             _ => None,
         }
         .ok_or(LinkError::Unreachable)

@@ -21,7 +21,7 @@ use crate::base::slot::Partition;
 use crate::cluster::view::{PeerIx, View};
 use crate::protocol::chunk::{Chunk, ChunkRequest, Cursor};
 use crate::protocol::native::frame::{self, Call};
-use crate::protocol::native::{Answer, Ask, Holding, Key, Message, decode_payload, encode_payload};
+use crate::protocol::native::{Answer, Ask, Holding, Key, decode_payload, encode_payload};
 use crate::storage::{Assembler, Snapshot};
 use crate::types::collection::PACKED_BYTES_MAX;
 
@@ -119,7 +119,7 @@ impl Client {
         while !indexes.is_empty() {
             let keys = indexes.iter().map(|n| (Key(&wanted[*n].key), Version::ZERO)).collect();
             let Some(payload) = self.ask(peer, &Ask::Entries(keys)).await else { break };
-            let Ok(Message::Answer { answer: Answer::Entries(held), .. }) = frame::decode(&payload) else { break };
+            let Some(Answer::Entries(held)) = frame::decode_answer(&payload) else { break };
             for (n, holding) in indexes.drain(..held.len().clamp(1, indexes.len())).zip(held) {
                 if let Holding::Entry(entry) = holding {
                     found.insert(n, (peer, entry.to_entry_with(|value| frame::share(&payload, value))));
@@ -166,7 +166,7 @@ impl Client {
                 tokio::time::sleep(LINK_RETRY_AFTER).await;
                 continue;
             };
-            let Ok(Message::Answer { answer: Answer::Reply(chunk), .. }) = frame::decode(&payload) else {
+            let Some(Answer::Reply(chunk)) = frame::decode_answer(&payload) else {
                 return Err(Ending::Failed);
             };
             let chunk: Chunk<'_> = decode_payload(chunk).map_err(|_| Ending::Corrupt)?;

@@ -42,10 +42,6 @@ impl NeedsValues for ReadChunk {
         (self.cursor.snapshot == 0).then_some(&self.key).into_iter()
     }
 
-    fn give(self, store: &mut StoreActor, ctx: &mut Context<StoreActor>) -> DeferredReply<Self> {
-        store.handle(self, ctx)
-    }
-
     fn refused(&self, _: &'static str) -> Self::Result {
         Err(Unread)
     }

@@ -8,27 +8,16 @@ use futures_util::TryStreamExt;
 use super::super::archive::{BLOBS, Reader, Writer};
 use super::super::blob::{Checksum, file_error};
 use super::super::cluster::Cluster;
+use super::super::items::with_retries;
 use super::super::progress::Progress;
 use super::super::{Failure, terminal};
 use super::records::Counts;
-use super::{ATTEMPTS_MAX, RETRY_DELAY, is_transient};
-use trellis::client::blob::{Blob, BlobHash, UNSUPPORTED};
-use trellis::client::{Error, ErrorKind, Level};
+use trellis::client::blob::{BlobHash, UNSUPPORTED};
+use trellis::client::{ErrorKind, Level};
 use trellis::protocol::backup::{Section, blob_record};
 
 fn path_of(dir: &Path, hash: BlobHash) -> PathBuf {
     dir.join(BLOBS).join(hash.to_string())
-}
-
-/// Lists all blobs, and starts again after a transient error.
-async fn list(cluster: &Cluster) -> Result<Vec<Blob>, Error> {
-    for _ in 1..ATTEMPTS_MAX {
-        match cluster.client.list_blobs().try_collect::<Vec<_>>().await {
-            Err(error) if is_transient(&error) => tokio::time::sleep(RETRY_DELAY).await,
-            result => return result,
-        }
-    }
-    cluster.client.list_blobs().try_collect().await
 }
 
 pub(super) async fn save(
@@ -37,7 +26,7 @@ pub(super) async fn save(
     mut to: Writer,
     counts: &mut Counts,
 ) -> Result<Writer, Failure> {
-    let blobs = match list(cluster).await {
+    let blobs = match with_retries(|| cluster.client.list_blobs().try_collect::<Vec<_>>()).await {
         Ok(blobs) => blobs,
         Err(error) if error.to_string() == UNSUPPORTED => return Ok(to),
         Err(error) if error.kind() == ErrorKind::Denied || cluster.level == Some(Level::One) => {

@@ -15,7 +15,7 @@ use trellis::protocol::causal::{Reply, Request, Sibling};
 use super::super::Failure;
 use super::super::archive::{Entry, Writer};
 use super::super::cluster::Cluster;
-use super::super::items::{ATTEMPTS_MAX, GROUP_BYTES, RETRY_DELAY, is_transient};
+use super::super::items::{GROUP_BYTES, with_retries};
 use super::{BlockResult, blocking};
 
 const KEYS_AT_ONCE: usize = 8;
@@ -42,16 +42,6 @@ impl CausalKeys {
 async fn send(cluster: &Cluster, stored: &[u8], request: Request) -> Result<Reply, Error> {
     let (database, key) = split(stored);
     cluster.at_level(cluster.client.causal(database, key, &request)).await
-}
-
-async fn with_retries<T, F: Future<Output = Result<T, Error>>>(attempt: impl Fn() -> F) -> Result<T, Error> {
-    for _ in 1..ATTEMPTS_MAX {
-        match attempt().await {
-            Err(error) if is_transient(&error) => tokio::time::sleep(RETRY_DELAY).await,
-            result => return result,
-        }
-    }
-    attempt().await
 }
 
 /// Appends all siblings of `keys`.

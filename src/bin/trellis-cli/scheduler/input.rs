@@ -11,6 +11,7 @@ use serde_json::{Deserializer, Value as Json, json};
 use trellis::options::text::{self, BINARY, BOM, Text};
 
 use super::super::Failure;
+use super::super::connect_options::read;
 use super::arguments::{HookFields, PutJob, RouteFields};
 
 /// Largest file of jobs. The whole file is parsed before any job is sent.
@@ -77,10 +78,6 @@ fn headers(flags: &[String]) -> Result<Json, Failure> {
         }
     }
     Ok(headers)
-}
-
-fn read(path: &Path) -> Result<String, Failure> {
-    text::read(path).map_err(|error| Failure::Usage(error.to_string()))
 }
 
 /// Returns a line without its byte order mark, or an empty line in place of a comment.

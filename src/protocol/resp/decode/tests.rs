@@ -7,6 +7,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::base::limits::VALUE_BYTES_DEFAULT;
+use crate::protocol::buffer::LARGE_START_BYTES;
 
 fn owned(commands: &[Args]) -> Vec<Vec<Vec<u8>>> {
     commands.iter().map(|args| args.iter().map(|arg| arg.to_vec()).collect()).collect()
@@ -152,7 +153,7 @@ fn a_large_value_is_read_into_memory_of_its_own_that_grows_as_it_arrives() {
     let (mut buf, mut out) =
         (BytesMut::from(format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${len}\r\nabc").as_str()), Vec::new());
     decoder.decode(&mut buf, 1, &mut out).unwrap();
-    assert!(decoder.held_bytes() < 2 * LARGE_VALUE_START_BYTES);
+    assert!(decoder.held_bytes() < 2 * LARGE_START_BYTES);
     let mut sent = 3;
     while sent < len + LINE_END {
         let target = decoder.read_target(&mut buf);
@@ -160,7 +161,7 @@ fn a_large_value_is_read_into_memory_of_its_own_that_grows_as_it_arrives() {
         assert!(room > 0 && room <= len + LINE_END - sent);
         target.put_bytes(b'x', room);
         sent += room;
-        assert!(decoder.held_bytes() <= 4 * sent + LARGE_VALUE_START_BYTES);
+        assert!(decoder.held_bytes() <= 4 * sent + LARGE_START_BYTES);
         decoder.decode(&mut buf, 1, &mut out).unwrap();
     }
     assert_eq!((out[0][2].len(), &out[0][1][..]), (len, &b"k"[..]));

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
-use crate::base::eviction::Eviction;
 use crate::base::hlc::Hlc;
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::op::Op;
@@ -30,10 +29,7 @@ impl Store {
         let config = StoreConfig {
             shard: Partition::of(&op.key).0,
             shards: PARTITIONS,
-            memory_bytes_max: 0,
-            eviction: Eviction::Refuse,
-            value_bytes_max: VALUE_BYTES_MAX,
-            hash_seed: 0,
+            ..StoreConfig::unlimited(VALUE_BYTES_MAX, 0)
         };
         let (mut store, mut reply, now) = (Self::new(config, Hlc::new(1, 0)), ReplyBuf::default(), clock() / 1_000);
         (store.keyspaces, store.rng) = (keyspaces, SmallRng::seed_from_u64(seed));

@@ -12,10 +12,11 @@ use bytes::Bytes;
 
 use self::poller::Poller;
 use self::table::Table;
-use super::mailbox::{Mailbox, StaleKeys, lock};
+use super::mailbox::{Mailbox, StaleKeys};
 use crate::actors::connection::{ConnectionContext, ConnectionState, Connections};
 use crate::actors::runtime::query::ask;
 use crate::base::database;
+use crate::base::mutex::lock;
 use crate::base::op::{Op, OpKind, SetReply};
 use crate::base::reply::{ReplyKind, Wire};
 use crate::commands::request::Request;
