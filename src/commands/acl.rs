@@ -13,24 +13,15 @@ pub(super) const COMMANDS: &[Command] = &[Command::new("acl", -2, container)
     .flags("", "@slow")
     .about("server", "6.0.0", "Depends on subcommand.", "A container for Access List Control commands")
     .subcommands(&[
-        Command::new("acl|whoami", 2, whoami).flags("noscript loading stale", "@slow").about(
-            "server",
-            "6.0.0",
-            "O(1)",
-            "Return the name of the user associated to the current connection",
-        ),
-        Command::new("acl|list", 2, list).flags("admin noscript loading stale", "@admin @slow @dangerous").about(
-            "server",
-            "6.0.0",
-            "O(N)",
-            "List the current ACL rules in ACL config file format",
-        ),
-        Command::new("acl|users", 2, users).flags("admin noscript loading stale", "@admin @slow @dangerous").about(
-            "server",
-            "6.0.0",
-            "O(N)",
-            "List the username of all the configured ACL rules",
-        ),
+        Command::new("acl|whoami", 2, |_, _| for_session(SessionCommand::WhoAmI))
+            .flags("noscript loading stale", "@slow")
+            .about("server", "6.0.0", "O(1)", "Return the name of the user associated to the current connection"),
+        Command::new("acl|list", 2, |_, _| for_session(SessionCommand::Users { names: false }))
+            .flags("admin noscript loading stale", "@admin @slow @dangerous")
+            .about("server", "6.0.0", "O(N)", "List the current ACL rules in ACL config file format"),
+        Command::new("acl|users", 2, |_, _| for_session(SessionCommand::Users { names: true }))
+            .flags("admin noscript loading stale", "@admin @slow @dangerous")
+            .about("server", "6.0.0", "O(N)", "List the username of all the configured ACL rules"),
         Command::new("acl|cat", -2, cat).flags("noscript loading stale", "@slow").about(
             "server",
             "6.0.0",
@@ -50,18 +41,6 @@ pub(super) const COMMANDS: &[Command] = &[Command::new("acl", -2, container)
             "Show helpful text about the different subcommands",
         ),
     ])];
-
-fn whoami(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    for_session(SessionCommand::WhoAmI)
-}
-
-fn list(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    for_session(SessionCommand::Users { names: false })
-}
-
-fn users(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    for_session(SessionCommand::Users { names: true })
-}
 
 fn in_a_file(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     Err(IN_A_FILE.into())

@@ -21,22 +21,19 @@ pub(super) const COMMANDS: &[Command] =
         .flags("", "@slow")
         .about("connection", "2.4.0", "Depends on subcommand.", "A container for client connection commands")
         .subcommands(&[
-            Command::new("client|id", 2, client_id).flags("noscript loading stale", "@slow @connection").about(
-                "connection",
-                "5.0.0",
-                "O(1)",
-                "Returns the client ID for the current connection",
-            ),
+            Command::new("client|id", 2, |_, _| for_session(SessionCommand::ClientId))
+                .flags("noscript loading stale", "@slow @connection")
+                .about("connection", "5.0.0", "O(1)", "Returns the client ID for the current connection"),
             Command::new("client|setname", 3, client_setname)
                 .flags("noscript loading stale", "@slow @connection")
                 .about("connection", "2.6.9", "O(1)", "Set the current connection name"),
-            Command::new("client|getname", 2, client_getname)
+            Command::new("client|getname", 2, |_, _| for_session(SessionCommand::ClientName))
                 .flags("noscript loading stale", "@slow @connection")
                 .about("connection", "2.6.9", "O(1)", "Get the current connection name"),
             Command::new("client|setinfo", 4, client_setinfo)
                 .flags("noscript loading stale", "@slow @connection")
                 .about("connection", "7.2.0", "O(1)", "Sets information specific to the client or connection"),
-            Command::new("client|info", 2, client_info)
+            Command::new("client|info", 2, |_, _| for_session(SessionCommand::ClientInfo))
                 .flags("noscript loading stale", "@slow @connection")
                 .tips("nondeterministic_output")
                 .about("connection", "6.2.0", "O(1)", "Returns information about the current client connection."),
@@ -56,7 +53,7 @@ pub(super) const COMMANDS: &[Command] =
             admin_subcommand(
                 "client|unpause",
                 2,
-                client_unpause,
+                |_, _| for_session(SessionCommand::ClientUnpause),
                 "6.2.0",
                 "O(N)",
                 "Resume processing of clients that were paused",
@@ -167,14 +164,6 @@ const fn admin_subcommand(
     )
 }
 
-fn client_id(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    for_session(SessionCommand::ClientId)
-}
-
-fn client_getname(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    for_session(SessionCommand::ClientName)
-}
-
 fn client_setname(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     for_session(SessionCommand::ClientSetName(client_name(take(args, 2))?))
 }
@@ -191,10 +180,6 @@ fn client_setinfo(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
         return Err(format!("ERR {name} cannot contain spaces, newlines or special characters.").into());
     }
     for_session(if is_name { SessionCommand::ClientLibName(text) } else { SessionCommand::ClientLibVersion(text) })
-}
-
-fn client_info(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    for_session(SessionCommand::ClientInfo)
 }
 
 fn client_list(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
@@ -266,10 +251,6 @@ fn client_pause(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
 
 fn subcommand_error(name: &str) -> ErrorText {
     format!("ERR unknown subcommand or wrong number of arguments for '{name}'. Try CLIENT HELP.").into()
-}
-
-fn client_unpause(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    for_session(SessionCommand::ClientUnpause)
 }
 
 fn client_reply(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {

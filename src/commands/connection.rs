@@ -31,10 +31,10 @@ pub(super) const COMMANDS: &[Command] =
             "O(1)",
             "Change the selected database for the current connection",
         ),
-        Command::new("quit", -1, quit)
+        Command::new("quit", -1, |_, _| for_session(SessionCommand::Quit))
             .flags("noscript loading stale fast no_auth allow_busy", "@fast @connection")
             .about("connection", "1.0.0", "O(1)", "Close the connection"),
-        Command::new("reset", 1, reset)
+        Command::new("reset", 1, |_, _| for_session(SessionCommand::Reset))
             .flags("noscript loading stale fast no_auth allow_busy", "@fast @connection")
             .about("connection", "6.2.0", "O(1)", "Reset the connection"),
         Command::new("auth", -2, auth)
@@ -79,14 +79,6 @@ fn hello(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
         }
     }
     for_session(SessionCommand::Hello(hello))
-}
-
-fn quit(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    for_session(SessionCommand::Quit)
-}
-
-fn reset(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    for_session(SessionCommand::Reset)
 }
 
 fn auth(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {

@@ -10,47 +10,46 @@ use crate::base::number::c_text;
 use crate::base::op::{ExpireWhen, ExpiryTime, OpKind, absolute};
 use crate::protocol::resp::Args;
 
-pub(super) const COMMANDS: &[Command] =
-    &[
-        Command::new("expire", -3, expire)
-            .flags("write fast", "@keyspace @write @fast")
-            .keys(1, 1, 1, "RW update")
-            .about("generic", "1.0.0", "O(1)", "Set a key's time to live in seconds"),
-        Command::new("pexpire", -3, pexpire)
-            .flags("write fast", "@keyspace @write @fast")
-            .keys(1, 1, 1, "RW update")
-            .about("generic", "2.6.0", "O(1)", "Set a key's time to live in milliseconds"),
-        Command::new("expireat", -3, expireat)
-            .flags("write fast", "@keyspace @write @fast")
-            .keys(1, 1, 1, "RW update")
-            .about("generic", "1.2.0", "O(1)", "Set the expiration for a key as a UNIX timestamp"),
-        Command::new("pexpireat", -3, pexpireat)
-            .flags("write fast", "@keyspace @write @fast")
-            .keys(1, 1, 1, "RW update")
-            .about("generic", "2.6.0", "O(1)", "Set the expiration for a key as a UNIX timestamp in milliseconds"),
-        Command::new("ttl", 2, ttl)
-            .flags("readonly fast", "@keyspace @read @fast")
-            .keys(1, 1, 1, "RO access")
-            .tips("nondeterministic_output")
-            .about("generic", "1.0.0", "O(1)", "Get the time to live for a key in seconds"),
-        Command::new("pttl", 2, pttl)
-            .flags("readonly fast", "@keyspace @read @fast")
-            .keys(1, 1, 1, "RO access")
-            .tips("nondeterministic_output")
-            .about("generic", "2.6.0", "O(1)", "Get the time to live for a key in milliseconds"),
-        Command::new("expiretime", 2, expiretime)
-            .flags("readonly fast", "@keyspace @read @fast")
-            .keys(1, 1, 1, "RO access")
-            .about("generic", "7.0.0", "O(1)", "Get the expiration Unix timestamp for a key"),
-        Command::new("pexpiretime", 2, pexpiretime)
-            .flags("readonly fast", "@keyspace @read @fast")
-            .keys(1, 1, 1, "RO access")
-            .about("generic", "7.0.0", "O(1)", "Get the expiration Unix timestamp for a key in milliseconds"),
-        Command::new("persist", 2, persist)
-            .flags("write fast", "@keyspace @write @fast")
-            .keys(1, 1, 1, "RW update")
-            .about("generic", "2.2.0", "O(1)", "Remove the expiration from a key"),
-    ];
+pub(super) const COMMANDS: &[Command] = &[
+    Command::new("expire", -3, |args, context| expire_in(args, context, ExpiryFormat::EX, "expire"))
+        .flags("write fast", "@keyspace @write @fast")
+        .keys(1, 1, 1, "RW update")
+        .about("generic", "1.0.0", "O(1)", "Set a key's time to live in seconds"),
+    Command::new("pexpire", -3, |args, context| expire_in(args, context, ExpiryFormat::PX, "pexpire"))
+        .flags("write fast", "@keyspace @write @fast")
+        .keys(1, 1, 1, "RW update")
+        .about("generic", "2.6.0", "O(1)", "Set a key's time to live in milliseconds"),
+    Command::new("expireat", -3, |args, context| expire_in(args, context, ExpiryFormat::EXAT, "expireat"))
+        .flags("write fast", "@keyspace @write @fast")
+        .keys(1, 1, 1, "RW update")
+        .about("generic", "1.2.0", "O(1)", "Set the expiration for a key as a UNIX timestamp"),
+    Command::new("pexpireat", -3, |args, context| expire_in(args, context, ExpiryFormat::PXAT, "pexpireat"))
+        .flags("write fast", "@keyspace @write @fast")
+        .keys(1, 1, 1, "RW update")
+        .about("generic", "2.6.0", "O(1)", "Set the expiration for a key as a UNIX timestamp in milliseconds"),
+    Command::new("ttl", 2, |args, _| Ok(one(take(args, 1), OpKind::Ttl { ms: false, absolute: false })))
+        .flags("readonly fast", "@keyspace @read @fast")
+        .keys(1, 1, 1, "RO access")
+        .tips("nondeterministic_output")
+        .about("generic", "1.0.0", "O(1)", "Get the time to live for a key in seconds"),
+    Command::new("pttl", 2, |args, _| Ok(one(take(args, 1), OpKind::Ttl { ms: true, absolute: false })))
+        .flags("readonly fast", "@keyspace @read @fast")
+        .keys(1, 1, 1, "RO access")
+        .tips("nondeterministic_output")
+        .about("generic", "2.6.0", "O(1)", "Get the time to live for a key in milliseconds"),
+    Command::new("expiretime", 2, |args, _| Ok(one(take(args, 1), OpKind::Ttl { ms: false, absolute: true })))
+        .flags("readonly fast", "@keyspace @read @fast")
+        .keys(1, 1, 1, "RO access")
+        .about("generic", "7.0.0", "O(1)", "Get the expiration Unix timestamp for a key"),
+    Command::new("pexpiretime", 2, |args, _| Ok(one(take(args, 1), OpKind::Ttl { ms: true, absolute: true })))
+        .flags("readonly fast", "@keyspace @read @fast")
+        .keys(1, 1, 1, "RO access")
+        .about("generic", "7.0.0", "O(1)", "Get the expiration Unix timestamp for a key in milliseconds"),
+    Command::new("persist", 2, |args, _| Ok(one(take(args, 1), OpKind::Persist)))
+        .flags("write fast", "@keyspace @write @fast")
+        .keys(1, 1, 1, "RW update")
+        .about("generic", "2.2.0", "O(1)", "Remove the expiration from a key"),
+];
 
 fn expire_in(args: &mut Args, context: &Context, form: ExpiryFormat, command: &str) -> Result<Parsed, ErrorText> {
     let when = condition(&args[3..])?;
@@ -77,42 +76,6 @@ fn condition(options: &[bytes::Bytes]) -> Result<ExpireWhen, ErrorText> {
         return Err("ERR GT and LT options at the same time are not compatible".into());
     }
     Ok(when)
-}
-
-fn expire(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
-    expire_in(args, context, ExpiryFormat::EX, "expire")
-}
-
-fn pexpire(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
-    expire_in(args, context, ExpiryFormat::PX, "pexpire")
-}
-
-fn expireat(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
-    expire_in(args, context, ExpiryFormat::EXAT, "expireat")
-}
-
-fn pexpireat(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
-    expire_in(args, context, ExpiryFormat::PXAT, "pexpireat")
-}
-
-fn ttl(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(one(take(args, 1), OpKind::Ttl { ms: false, absolute: false }))
-}
-
-fn pttl(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(one(take(args, 1), OpKind::Ttl { ms: true, absolute: false }))
-}
-
-fn expiretime(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(one(take(args, 1), OpKind::Ttl { ms: false, absolute: true }))
-}
-
-fn pexpiretime(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(one(take(args, 1), OpKind::Ttl { ms: true, absolute: true }))
-}
-
-fn persist(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(one(take(args, 1), OpKind::Persist))
 }
 
 pub(crate) fn run_expire(tx: &mut dyn Transaction, at: ExpiryTime, when: ExpireWhen) -> CommandResult {

@@ -14,28 +14,26 @@ use crate::protocol::resp::{Args, number};
 const SCAN_COUNT_DEFAULT: u64 = 10;
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("del", -2, del)
+    Command::new("del", -2, |args, _| Ok(sum_over_keys(args, OpKind::Delete)))
         .flags("write", "@keyspace @write @slow")
         .keys(1, -1, 1, "RM delete")
         .tips("request_policy:multi_shard response_policy:agg_sum")
         .about("generic", "1.0.0", "O(N)", "Delete a key"),
-    Command::new("unlink", -2, unlink)
+    Command::new("unlink", -2, |args, _| Ok(sum_over_keys(args, OpKind::Delete)))
         .flags("write fast", "@keyspace @write @fast")
         .keys(1, -1, 1, "RM delete")
         .tips("request_policy:multi_shard response_policy:agg_sum")
         .about("generic", "4.0.0", "O(1)", "Delete a key asynchronously in another thread"),
-    Command::new("exists", -2, exists)
+    Command::new("exists", -2, |args, _| Ok(sum_over_keys(args, OpKind::Exists)))
         .flags("readonly fast", "@keyspace @read @fast")
         .keys(1, -1, 1, "RO")
         .tips("request_policy:multi_shard response_policy:agg_sum")
         .about("generic", "1.0.0", "O(N)", "Determine if a key exists"),
-    Command::new("type", 2, key_type).flags("readonly fast", "@keyspace @read @fast").keys(1, 1, 1, "RO").about(
-        "generic",
-        "1.0.0",
-        "O(1)",
-        "Determine the type stored at key",
-    ),
-    Command::new("touch", -2, touch)
+    Command::new("type", 2, |args, _| Ok(one(take(args, 1), OpKind::Type)))
+        .flags("readonly fast", "@keyspace @read @fast")
+        .keys(1, 1, 1, "RO")
+        .about("generic", "1.0.0", "O(1)", "Determine the type stored at key"),
+    Command::new("touch", -2, |args, _| Ok(sum_over_keys(args, OpKind::Touch)))
         .flags("readonly fast", "@keyspace @read @fast")
         .keys(1, -1, 1, "RO")
         .tips("request_policy:multi_shard response_policy:agg_sum")
@@ -48,7 +46,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags("readonly", "@keyspace @read @slow")
         .tips("nondeterministic_output request_policy:special")
         .about("generic", "2.8.0", "O(1)", "Incrementally iterate the keys space"),
-    Command::new("randomkey", 1, randomkey)
+    Command::new("randomkey", 1, |_, _| Ok(Parsed::Request(Request::Cluster(ClusterOp::RandomKey))))
         .flags("readonly", "@keyspace @read @slow")
         .tips("request_policy:all_shards nondeterministic_output")
         .about("generic", "1.0.0", "O(1)", "Return a random key from the keyspace"),
@@ -61,26 +59,6 @@ fn sum_over_keys(args: &mut Args, act: OpKind) -> Parsed {
     }
     let ops = args.drain(1..).map(|key| Op::new(key, act)).collect();
     Parsed::Request(Request::Many(Gather::Sum, ops))
-}
-
-fn del(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(sum_over_keys(args, OpKind::Delete))
-}
-
-fn unlink(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(sum_over_keys(args, OpKind::Delete))
-}
-
-fn exists(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(sum_over_keys(args, OpKind::Exists))
-}
-
-fn touch(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(sum_over_keys(args, OpKind::Touch))
-}
-
-fn key_type(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(one(take(args, 1), OpKind::Type))
 }
 
 fn keys_matching(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
@@ -117,10 +95,6 @@ fn scan(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     let query = KeyQuery { action, ..KeyQuery::matching(pattern.as_deref().unwrap_or(b"*")) };
     let pattern = Some(query.encode()).filter(|pattern| pattern != "*");
     Ok(Parsed::Request(Request::Cluster(ClusterOp::Scan { cursor, pattern, count, nothing, replicas })))
-}
-
-fn randomkey(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(Parsed::Request(Request::Cluster(ClusterOp::RandomKey)))
 }
 
 pub(crate) fn run_del(tx: &mut dyn Transaction) -> CommandResult {

@@ -14,11 +14,11 @@ pub(super) const NOT_A_FLOAT: &str = "ERR value is not a valid float";
 pub(super) const NOT_FINITE: &str = "ERR increment would produce NaN or Infinity";
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("incr", 2, incr)
+    Command::new("incr", 2, |args, _| Ok(one(take(args, 1), OpKind::Incr { by: 1 })))
         .flags("write denyoom fast", "@write @string @fast")
         .keys(1, 1, 1, "RW access update")
         .about("string", "1.0.0", "O(1)", "Increment the integer value of a key by one"),
-    Command::new("decr", 2, decr)
+    Command::new("decr", 2, |args, _| Ok(one(take(args, 1), OpKind::Incr { by: -1 })))
         .flags("write denyoom fast", "@write @string @fast")
         .keys(1, 1, 1, "RW access update")
         .about("string", "1.0.0", "O(1)", "Decrement the integer value of a key by one"),
@@ -35,14 +35,6 @@ pub(super) const COMMANDS: &[Command] = &[
         .keys(1, 1, 1, "RW access update")
         .about("string", "2.6.0", "O(1)", "Increment the float value of a key by the given amount"),
 ];
-
-fn incr(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(one(take(args, 1), OpKind::Incr { by: 1 }))
-}
-
-fn decr(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(one(take(args, 1), OpKind::Incr { by: -1 }))
-}
 
 fn incrby(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     let by = integer(&args[2])?;

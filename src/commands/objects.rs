@@ -34,7 +34,7 @@ const fn of_key(name: &'static str, parse: super::table::Parse) -> Command {
 
 pub(super) const COMMANDS: &[Command] =
     &[
-        Command::new("dump", 2, dump_key)
+        Command::new("dump", 2, |args, _| aspect(args, 1, Aspect::Dump))
             .flags("readonly", "@keyspace @read @slow")
             .keys(1, 1, 1, "RO access")
             .tips("nondeterministic_output")
@@ -52,25 +52,25 @@ pub(super) const COMMANDS: &[Command] =
             .flags("", "@slow")
             .about("generic", "2.2.3", "Depends on subcommand.", "A container for object introspection commands")
             .subcommands(&[
-                of_key("object|encoding", object_encoding).about(
+                of_key("object|encoding", |args, _| aspect(args, 2, Aspect::Encoding)).about(
                     "generic",
                     "2.2.3",
                     "O(1)",
                     "Inspect the internal encoding of a Redis object",
                 ),
-                of_key("object|freq", object_freq).about(
+                of_key("object|freq", |args, _| aspect(args, 2, Aspect::Frequency)).about(
                     "generic",
                     "4.0.0",
                     "O(1)",
                     "Get the logarithmic access frequency counter of a Redis object",
                 ),
-                of_key("object|idletime", object_idletime).about(
+                of_key("object|idletime", |args, _| aspect(args, 2, Aspect::IdleSeconds)).about(
                     "generic",
                     "2.2.3",
                     "O(1)",
                     "Get the time since a Redis object was last accessed",
                 ),
-                of_key("object|refcount", object_refcount).about(
+                of_key("object|refcount", |args, _| aspect(args, 2, Aspect::References)).about(
                     "generic",
                     "2.2.3",
                     "O(1)",
@@ -128,10 +128,6 @@ fn aspect(args: &mut Args, key: usize, aspect: Aspect) -> Result<Parsed, ErrorTe
     Ok(one(take(args, key), OpKind::Describe { aspect }))
 }
 
-fn dump_key(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    aspect(args, 1, Aspect::Dump)
-}
-
 /// Unlike Redis, validates the TTL and payload before it looks up the key. `IDLETIME` and `FREQ` are validated and
 /// ignored.
 fn restore(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
@@ -174,22 +170,6 @@ fn restore(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
     let (value, flags) = dump::unpack(&args[3]).ok_or(BAD_PAYLOAD)?;
     let act = OpKind::Set { expiry, when, answer, flags };
     Ok(Parsed::Request(Request::One(Op { key: take(args, 1), act, value })))
-}
-
-fn object_encoding(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    aspect(args, 2, Aspect::Encoding)
-}
-
-fn object_freq(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    aspect(args, 2, Aspect::Frequency)
-}
-
-fn object_idletime(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    aspect(args, 2, Aspect::IdleSeconds)
-}
-
-fn object_refcount(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    aspect(args, 2, Aspect::References)
 }
 
 fn object_help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {

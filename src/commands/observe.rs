@@ -41,11 +41,11 @@ pub(super) const COMMANDS: &[Command] = &[
                 .flags("admin loading stale", "@admin @slow @dangerous")
                 .tips("request_policy:all_nodes nondeterministic_output")
                 .about("server", "2.2.12", "O(N)", "Get the slow log's entries"),
-            Command::new("slowlog|len", 2, slowlog_len)
+            Command::new("slowlog|len", 2, |_, _| for_session(SessionCommand::SlowLog(SlowLogCommand::Len)))
                 .flags("admin loading stale", "@admin @slow @dangerous")
                 .tips("request_policy:all_nodes response_policy:agg_sum nondeterministic_output")
                 .about("server", "2.2.12", "O(1)", "Get the slow log's length"),
-            Command::new("slowlog|reset", 2, slowlog_reset)
+            Command::new("slowlog|reset", 2, |_, _| for_session(SessionCommand::SlowLog(SlowLogCommand::Reset)))
                 .flags("admin loading stale", "@admin @slow @dangerous")
                 .tips("request_policy:all_nodes response_policy:all_succeeded")
                 .about("server", "2.2.12", "O(N)", "Clear all entries from the slow log"),
@@ -57,19 +57,16 @@ pub(super) const COMMANDS: &[Command] = &[
         .subcommands(&[
             latency("latency|latest", 2, none, "Return the latest latency samples for all events."),
             latency("latency|history", 3, none, "Return timestamp-latency samples for the event."),
-            latency("latency|reset", -2, latency_reset, "Reset latency data for one or more events.")
+            latency("latency|reset", -2, |_, _| answer(Value::Int(0)), "Reset latency data for one or more events.")
                 .tips("request_policy:all_nodes response_policy:all_succeeded"),
             latency("latency|doctor", 2, doctor, "Return a human readable latency analysis report."),
             latency("latency|graph", 3, graph, "Return a latency graph for the event."),
             latency("latency|histogram", -2, histogram, "Return the cumulative distribution of latencies of commands."),
             help("latency|help", latency_help),
         ]),
-    Command::new("debug", -2, debug).flags("admin noscript loading stale", "@admin @slow @dangerous").about(
-        "server",
-        "1.0.0",
-        "Depends on subcommand.",
-        "Refused: a command for Redis's own developers",
-    ),
+    Command::new("debug", -2, |_, _| Err(NO_DEBUG.into()))
+        .flags("admin noscript loading stale", "@admin @slow @dangerous")
+        .about("server", "1.0.0", "Depends on subcommand.", "Refused: a command for Redis's own developers"),
     Command::new("swapdb", 3, swapdb).flags("write fast", "@keyspace @write @fast @dangerous").about(
         "server",
         "4.0.0",
@@ -114,21 +111,9 @@ fn slowlog_get(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     for_session(SessionCommand::SlowLog(SlowLogCommand::Entries(count)))
 }
 
-fn slowlog_len(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    for_session(SessionCommand::SlowLog(SlowLogCommand::Len))
-}
-
-fn slowlog_reset(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    for_session(SessionCommand::SlowLog(SlowLogCommand::Reset))
-}
-
 /// Latency events are not sampled, so the list is empty.
 fn none(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     answer(Value::Array(Vec::new()))
-}
-
-fn latency_reset(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    answer(Value::Int(0))
 }
 
 fn doctor(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
@@ -142,10 +127,6 @@ fn graph(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
 
 fn histogram(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     for_session(SessionCommand::Histograms(args.drain(2..).collect()))
-}
-
-fn debug(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Err(NO_DEBUG.into())
 }
 
 fn slowlog_help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {

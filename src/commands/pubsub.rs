@@ -14,37 +14,37 @@ const LISTENING: &str = "pubsub noscript loading stale";
 const PUBLISHING: &str = "pubsub loading stale fast";
 
 pub(super) const COMMANDS: &[Command] = &[
-    listening("subscribe", -2, subscribe).about(
+    listening("subscribe", -2, |args, _| listen(Kind::Channel, args)).about(
         "pubsub",
         "2.0.0",
         "O(N) where N is the number of channels to subscribe to.",
         "Listen for messages published to the given channels",
     ),
-    listening("unsubscribe", -1, unsubscribe).about(
+    listening("unsubscribe", -1, |args, _| leave(Kind::Channel, args)).about(
         "pubsub",
         "2.0.0",
         "O(N) where N is the number of clients already subscribed to a channel.",
         "Stop listening for messages posted to the given channels",
     ),
-    listening("psubscribe", -2, psubscribe).about(
+    listening("psubscribe", -2, |args, _| listen(Kind::Pattern, args)).about(
         "pubsub",
         "2.0.0",
         "O(N) where N is the number of patterns the client is already subscribed to.",
         "Listen for messages published to channels matching the given patterns",
     ),
-    listening("punsubscribe", -1, punsubscribe).about(
+    listening("punsubscribe", -1, |args, _| leave(Kind::Pattern, args)).about(
         "pubsub",
         "2.0.0",
         "O(N+M) where N is the number of patterns the client is already subscribed and M is the number of total patterns subscribed in the system (by any client).",
         "Stop listening for messages posted to channels matching the given patterns",
     ),
-    listening("ssubscribe", -2, ssubscribe).keys(1, -1, 1, "not_key").about(
+    listening("ssubscribe", -2, |args, _| listen(Kind::Shard, args)).keys(1, -1, 1, "not_key").about(
         "pubsub",
         "7.0.0",
         "O(N) where N is the number of shard channels to subscribe to.",
         "Listen for messages published to the given shard channels",
     ),
-    listening("sunsubscribe", -1, sunsubscribe).keys(1, -1, 1, "not_key").about(
+    listening("sunsubscribe", -1, |args, _| leave(Kind::Shard, args)).keys(1, -1, 1, "not_key").about(
         "pubsub",
         "7.0.0",
         "O(N) where N is the number of clients already subscribed to a shard channel.",
@@ -66,19 +66,19 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags("", "@slow")
         .about("pubsub", "2.8.0", "Depends on subcommand.", "A container for Pub/Sub commands")
         .subcommands(&[
-            asking("pubsub|shardchannels", -2, shard_channels).about(
+            asking("pubsub|shardchannels", -2, |args, _| list(Kind::Shard, args)).about(
                 "pubsub",
                 "7.0.0",
                 "O(N) where N is the number of active shard channels, and assuming constant time pattern matching (relatively short shard channels).",
                 "List active shard channels",
             ),
-            asking("pubsub|channels", -2, channels).about(
+            asking("pubsub|channels", -2, |args, _| list(Kind::Channel, args)).about(
                 "pubsub",
                 "2.8.0",
                 "O(N) where N is the number of active channels, and assuming constant time pattern matching (relatively short channels and patterns)",
                 "List active channels",
             ),
-            asking("pubsub|numpat", 2, patterns).about(
+            asking("pubsub|numpat", 2, |_, _| of(PubSubCommand::CountPatterns)).about(
                 "pubsub",
                 "2.8.0",
                 "O(1)",
@@ -90,13 +90,13 @@ pub(super) const COMMANDS: &[Command] = &[
                 "O(1)",
                 "Show helpful text about the different subcommands",
             ),
-            asking("pubsub|shardnumsub", -2, shard_subscribers).about(
+            asking("pubsub|shardnumsub", -2, |args, _| count(Kind::Shard, args)).about(
                 "pubsub",
                 "7.0.0",
                 "O(N) for the SHARDNUMSUB subcommand, where N is the number of requested shard channels",
                 "Get the count of subscribers for shard channels",
             ),
-            asking("pubsub|numsub", -2, subscribers).about(
+            asking("pubsub|numsub", -2, |args, _| count(Kind::Channel, args)).about(
                 "pubsub",
                 "2.8.0",
                 "O(N) for the NUMSUB subcommand, where N is the number of requested channels",
@@ -140,30 +140,6 @@ fn leave(kind: Kind, args: &mut Args) -> Result<Parsed, ErrorText> {
     of(PubSubCommand::Unsubscribe(kind, names(kind, args, 1)?))
 }
 
-fn subscribe(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    listen(Kind::Channel, args)
-}
-
-fn psubscribe(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    listen(Kind::Pattern, args)
-}
-
-fn ssubscribe(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    listen(Kind::Shard, args)
-}
-
-fn unsubscribe(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    leave(Kind::Channel, args)
-}
-
-fn punsubscribe(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    leave(Kind::Pattern, args)
-}
-
-fn sunsubscribe(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    leave(Kind::Shard, args)
-}
-
 fn post(kind: Kind, args: &mut Args) -> Result<Parsed, ErrorText> {
     let (channel, payload) = (take(args, 1), take(args, 2));
     bounded(kind, &channel)?;
@@ -189,18 +165,6 @@ fn list(kind: Kind, args: &mut Args) -> Result<Parsed, ErrorText> {
     of(PubSubCommand::Channels(kind, pattern))
 }
 
-fn channels(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    list(Kind::Channel, args)
-}
-
-fn shard_channels(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    list(Kind::Shard, args)
-}
-
-fn patterns(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    of(PubSubCommand::CountPatterns)
-}
-
 /// Parses a subscriber count query. It goes to every member, so the subscription limits apply to its names.
 fn count(kind: Kind, args: &mut Args) -> Result<Parsed, ErrorText> {
     let names = names(kind, args, 2)?;
@@ -209,14 +173,6 @@ fn count(kind: Kind, args: &mut Args) -> Result<Parsed, ErrorText> {
         return Err("ERR too many channels to ask about at once".to_owned().into());
     }
     of(PubSubCommand::Subscribers(kind, names))
-}
-
-fn subscribers(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    count(Kind::Channel, args)
-}
-
-fn shard_subscribers(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    count(Kind::Shard, args)
 }
 
 fn help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {

@@ -7,22 +7,19 @@ use super::{Context, ErrorText, Parsed, SYNTAX, answer, container, for_session, 
 use crate::protocol::resp::{Args, number};
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("command", -1, command)
+    Command::new("command", -1, |_, _| answer(introspect::info(&[])))
         .flags("loading stale", "@slow @connection")
         .tips("nondeterministic_output_order")
         .about("server", "2.8.13", "O(N)", "Get array of Redis command details")
         .subcommands(&[
-            Command::new("command|count", 2, command_count).flags("loading stale", "@slow @connection").about(
-                "server",
-                "2.8.13",
-                "O(1)",
-                "Get total number of Redis commands",
-            ),
-            Command::new("command|docs", -2, command_docs)
+            Command::new("command|count", 2, |_, _| answer(introspect::count()))
+                .flags("loading stale", "@slow @connection")
+                .about("server", "2.8.13", "O(1)", "Get total number of Redis commands"),
+            Command::new("command|docs", -2, |args, _| answer(introspect::docs(&args[2..])))
                 .flags("loading stale", "@slow @connection")
                 .tips("nondeterministic_output_order")
                 .about("server", "7.0.0", "O(N)", "Get array of specific Redis command documentation"),
-            Command::new("command|info", -2, command_info)
+            Command::new("command|info", -2, |args, _| answer(introspect::info(&args[2..])))
                 .flags("loading stale", "@slow @connection")
                 .tips("nondeterministic_output_order")
                 .about("server", "2.8.13", "O(N)", "Get array of specific Redis command details"),
@@ -46,7 +43,7 @@ pub(super) const COMMANDS: &[Command] = &[
                 "Show helpful text about the different subcommands",
             ),
         ]),
-    Command::new("info", -1, info)
+    Command::new("info", -1, |args, _| for_session(SessionCommand::Info(args.drain(1..).collect())))
         .flags("loading stale", "@slow @dangerous")
         .tips("nondeterministic_output request_policy:all_shards response_policy:special")
         .about("server", "1.0.0", "O(1)", "Get information and statistics about the server"),
@@ -54,14 +51,14 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags("", "@slow")
         .about("server", "2.0.0", "Depends on subcommand.", "A container for server configuration commands")
         .subcommands(&[
-            Command::new("config|get", -3, config_get)
+            Command::new("config|get", -3, |args, _| for_session(SessionCommand::ConfigGet(args.drain(2..).collect())))
                 .flags("admin noscript loading stale", "@admin @slow @dangerous")
                 .about("server", "2.0.0", "O(N)", "Get the values of configuration parameters"),
             Command::new("config|set", -4, config_set)
                 .flags("admin noscript loading stale", "@admin @slow @dangerous")
                 .tips("request_policy:all_nodes response_policy:all_succeeded")
                 .about("server", "2.0.0", "O(N)", "Set configuration parameters to the given values"),
-            Command::new("config|resetstat", 2, config_resetstat)
+            Command::new("config|resetstat", 2, |_, _| for_session(SessionCommand::ResetStatistics))
                 .flags("admin noscript loading stale", "@admin @slow @dangerous")
                 .about("server", "2.0.0", "O(1)", "Reset the stats returned by INFO"),
             Command::new("config|rewrite", 2, config_rewrite)
@@ -74,7 +71,7 @@ pub(super) const COMMANDS: &[Command] = &[
                 "Show helpful text about the different subcommands",
             ),
         ]),
-    Command::new("dbsize", 1, dbsize)
+    Command::new("dbsize", 1, |_, _| cluster(ClusterOp::DbSize))
         .flags("readonly fast", "@keyspace @read @fast")
         .tips("request_policy:all_shards response_policy:agg_sum")
         .about("server", "1.0.0", "O(1)", "Return the number of keys in the selected database"),
@@ -86,12 +83,10 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags("write", "@keyspace @write @slow @dangerous")
         .tips("request_policy:all_shards response_policy:all_succeeded")
         .about("server", "1.0.0", "O(N)", "Remove all keys from the current database"),
-    Command::new("time", 1, time).flags("loading stale fast", "@fast").tips("nondeterministic_output").about(
-        "server",
-        "2.6.0",
-        "O(1)",
-        "Return the current server time",
-    ),
+    Command::new("time", 1, |_, _| for_session(SessionCommand::Time))
+        .flags("loading stale fast", "@fast")
+        .tips("nondeterministic_output")
+        .about("server", "2.6.0", "O(1)", "Return the current server time"),
     Command::new("wait", 3, wait)
         .flags("noscript", "@slow @connection")
         .tips("request_policy:all_shards response_policy:agg_min")
@@ -120,22 +115,6 @@ pub(super) const COMMANDS: &[Command] = &[
 
 fn cluster(op: ClusterOp) -> Result<Parsed, ErrorText> {
     Ok(Parsed::Request(Request::Cluster(op)))
-}
-
-fn command(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    answer(introspect::info(&[]))
-}
-
-fn command_count(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    answer(introspect::count())
-}
-
-fn command_docs(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    answer(introspect::docs(&args[2..]))
-}
-
-fn command_info(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    answer(introspect::info(&args[2..]))
 }
 
 fn command_list(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
@@ -184,24 +163,12 @@ fn command_help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     ))
 }
 
-fn info(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    for_session(SessionCommand::Info(args.drain(1..).collect()))
-}
-
-fn config_get(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    for_session(SessionCommand::ConfigGet(args.drain(2..).collect()))
-}
-
 fn config_set(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     if !args.len().is_multiple_of(2) {
         return Err(SYNTAX.into());
     }
     let pairs = args[2..].chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone()));
     for_session(SessionCommand::ConfigSet(pairs.collect()))
-}
-
-fn config_resetstat(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    for_session(SessionCommand::ResetStatistics)
 }
 
 /// Always fails: changes made by `CONFIG SET` last only until the node stops.
@@ -225,10 +192,6 @@ fn config_help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     ))
 }
 
-fn dbsize(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    cluster(ClusterOp::DbSize)
-}
-
 fn flushall(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     match &args[1..] {
         [] => cluster(ClusterOp::Flush),
@@ -240,10 +203,6 @@ fn flushall(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
 /// `database::scope_command` narrows the request to the selected database.
 fn flushdb(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
     flushall(args, context)
-}
-
-fn time(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    for_session(SessionCommand::Time)
 }
 
 fn wait(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {

@@ -29,12 +29,10 @@ pub(super) const SET: usize = 1;
 
 pub(super) const COMMANDS: &[Command] =
     &[
-        Command::new("get", 2, get).flags("readonly fast", "@read @string @fast").keys(1, 1, 1, "RO access").about(
-            "string",
-            "1.0.0",
-            "O(1)",
-            "Get the value of a key",
-        ),
+        Command::new("get", 2, |args, _| Ok(one(take(args, 1), OpKind::Get)))
+            .flags("readonly fast", "@read @string @fast")
+            .keys(1, 1, 1, "RO access")
+            .about("string", "1.0.0", "O(1)", "Get the value of a key"),
         Command::new("set", -3, set_with_options)
             .flags("write denyoom", "@write @string @slow")
             .keys(1, 1, 1, "RW access update variable_flags")
@@ -56,7 +54,7 @@ pub(super) const COMMANDS: &[Command] =
             .flags("write denyoom fast", "@write @string @fast")
             .keys(1, 1, 1, "RW access update")
             .about("string", "1.0.0", "O(1)", "Set the string value of a key and return its old value"),
-        Command::new("getdel", 2, getdel)
+        Command::new("getdel", 2, |args, _| Ok(one(take(args, 1), OpKind::GetDel)))
             .flags("write fast", "@write @string @fast")
             .keys(1, 1, 1, "RW access delete")
             .about("string", "6.2.0", "O(1)", "Get the value of a key and delete the key"),
@@ -80,21 +78,19 @@ pub(super) const COMMANDS: &[Command] =
             .keys(1, -1, 2, "OW insert")
             .tips("request_policy:multi_shard response_policy:agg_min")
             .about("string", "1.0.1", "O(N)", "Set multiple keys to multiple values, only if none of the keys exist"),
-        Command::new("append", 3, append)
+        Command::new("append", 3, |args, _| Ok(one_with_value(args, OpKind::Append, 2)))
             .flags("write denyoom fast", "@write @string @fast")
             .keys(1, 1, 1, "RW insert")
             .about("string", "2.0.0", "O(1)", "Append a value to a key"),
-        Command::new("strlen", 2, strlen).flags("readonly fast", "@read @string @fast").keys(1, 1, 1, "RO").about(
-            "string",
-            "2.2.0",
-            "O(1)",
-            "Get the length of the value stored in a key",
-        ),
+        Command::new("strlen", 2, |args, _| Ok(one(take(args, 1), OpKind::Strlen)))
+            .flags("readonly fast", "@read @string @fast")
+            .keys(1, 1, 1, "RO")
+            .about("string", "2.2.0", "O(1)", "Get the length of the value stored in a key"),
         Command::new("getrange", 4, getrange)
             .flags("readonly", "@read @string @slow")
             .keys(1, 1, 1, "RO access")
             .about("string", "2.4.0", "O(N)", "Get a substring of the string stored at a key"),
-        Command::new("substr", 4, substr).flags("readonly", "@read @string @slow").keys(1, 1, 1, "RO access").about(
+        Command::new("substr", 4, getrange).flags("readonly", "@read @string @slow").keys(1, 1, 1, "RO access").about(
             "string",
             "1.0.0",
             "O(N)",
@@ -112,10 +108,6 @@ pub(crate) fn set(expiry: Expiry, when: When, answer: SetReply) -> OpKind {
 
 pub(super) fn one_with_value(args: &mut Args, act: OpKind, value: usize) -> Parsed {
     Parsed::Request(Request::One(Op { key: take(args, 1), act, value: take(args, value) }))
-}
-
-fn get(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(one(take(args, 1), OpKind::Get))
 }
 
 /// Options of `SET` and `GETEX`, which share a grammar in Redis.
@@ -223,10 +215,6 @@ fn getset(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     Ok(one_with_value(args, set(Expiry::Clear, When::Always, SetReply::Old), 2))
 }
 
-fn getdel(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(one(take(args, 1), OpKind::GetDel))
-}
-
 /// Unlike Redis, rejects an invalid expiry time even if the key is absent.
 fn getex(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
     let options = Options::parse(args, 2, false)?;
@@ -271,21 +259,9 @@ fn msetnx(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     Ok(Parsed::Request(Request::Many(Gather::SetAllIfAbsent, ops)))
 }
 
-fn append(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(one_with_value(args, OpKind::Append, 2))
-}
-
-fn strlen(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    Ok(one(take(args, 1), OpKind::Strlen))
-}
-
 fn getrange(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
     let (start, end) = (integer(&args[2])?, integer(&args[3])?);
     Ok(one(take(args, 1), OpKind::GetRange { start, end }))
-}
-
-fn substr(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
-    getrange(args, context)
 }
 
 fn setrange(args: &mut Args, context: &Context) -> Result<Parsed, ErrorText> {
