@@ -19,11 +19,10 @@ use crate::actors::runtime::job_metrics::JobMetrics;
 use crate::actors::runtime::latency::{BUCKETS, Histogram, Latencies};
 use crate::actors::runtime::process;
 use crate::actors::strong::{DISK_ERROR, LocalGroup};
+use crate::base::counters::Counter;
 use crate::base::eviction::Eviction;
 use crate::base::id::NodeId;
 use crate::cluster::raft::survey::Survey;
-
-use crate::base::counters::Counter;
 use crate::cluster::sync::Moving;
 use crate::cluster::view::Liveness;
 use crate::disk::{Disk, Room};

@@ -27,6 +27,7 @@ mod tests;
 mod watch;
 
 use std::io;
+use std::sync::Arc;
 
 use actix_web::dev::ServerHandle;
 use actix_web::http::header::{ALLOW, ContentType, HeaderValue};
@@ -44,7 +45,6 @@ use crate::base::database::stored_key;
 use crate::base::limits::CLIENT_STALL_TIMEOUT;
 use crate::base::user::User;
 use crate::net::{PlainListener, end_stalled, set_keepalive};
-use std::sync::Arc;
 
 pub use grpc::serve_grpc;
 

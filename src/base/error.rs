@@ -3,10 +3,10 @@
 //! A coordinator sends its replies already encoded, so routers and clients recover the type with
 //! [`RequestError::parse`]. Nodes of different versions compare some messages, so the texts in this file are fixed.
 
-use bytes::Bytes;
-
 use std::borrow::Cow;
 use std::fmt;
+
+use bytes::Bytes;
 
 // Peers and released clients match these three texts exactly. Do not reword them.
 

@@ -47,7 +47,7 @@ impl Version {
         Self { time: self.time.saturating_add(u64::from(carry)), origin }
     }
 
-    /// The last version with this time. It denotes a horizon (`storage::horizon`), not a write.
+    /// The last version with this time. It denotes a horizon (`storage::repair::horizon`), not a write.
     pub(crate) fn to_horizon(self) -> Self {
         Self { origin: u32::MAX, ..self }
     }

@@ -23,7 +23,7 @@ pub enum InjectedBug {
     DroppedHint = 7,
     /// A stored hint counts as an acknowledgement.
     CountedHint = 8,
-    /// Tombstones are dropped before all replicas are known to have them (`storage::watermark`).
+    /// Tombstones are dropped before all replicas are known to have them (`storage::repair::watermark`).
     EarlyTombstone = 9,
     /// A lagging clock is not corrected.
     StandingClock = 10,

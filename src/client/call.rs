@@ -8,13 +8,6 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
-use crate::base::level::Level;
-use crate::base::op::{Op, OpRef};
-use crate::base::reply::Wire;
-use crate::base::slot::Partition;
-use crate::protocol::native::frame::{self, Call, OP_OVERHEAD_BYTES};
-use crate::protocol::native::{Forward, Message, Misdirected, Replies};
-
 use super::clock;
 use super::error::{Applied, Error, ErrorKind};
 use super::inner::Inner;
@@ -23,6 +16,12 @@ use super::node::Node;
 use super::reply::Reply;
 use super::retry::{self, RetryDecision};
 use super::routes::{Address, Table};
+use crate::base::level::Level;
+use crate::base::op::{Op, OpRef};
+use crate::base::reply::Wire;
+use crate::base::slot::Partition;
+use crate::protocol::native::frame::{self, Call, OP_OVERHEAD_BYTES};
+use crate::protocol::native::{Forward, Message, Misdirected, Replies};
 
 /// Maximum size of one request, unless a single operation is larger.
 const REQUEST_BYTES_TARGET: usize = 1024 * 1024;

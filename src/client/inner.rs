@@ -12,13 +12,6 @@ use rand::seq::SliceRandom;
 use tokio::sync::{AcquireError, Notify, Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
-use crate::base::mutex::lock;
-use crate::net::client::ClientError;
-use crate::protocol::levels::{HAS_LEVELS, Levels};
-use crate::protocol::native::decode_payload;
-use crate::protocol::native::frame::{self, Call};
-use crate::protocol::native::{Answer, Ask, Message};
-
 use super::clock;
 use super::error::{Applied, Error, ErrorKind};
 use super::link::Lost;
@@ -26,6 +19,11 @@ use super::node::Node;
 use super::options::Options;
 use super::retry::{self, RetryDecision};
 use super::routes::{Address, Table};
+use crate::base::mutex::lock;
+use crate::net::client::ClientError;
+use crate::protocol::levels::{HAS_LEVELS, Levels};
+use crate::protocol::native::frame::{self, Call};
+use crate::protocol::native::{Answer, Ask, Message, decode_payload};
 
 /// Refresh interval of the routing table while the client is in use. Polling is how the client learns that a member has
 /// recovered.

@@ -11,6 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::Instant;
 
+use super::clock;
 use crate::access::handshake::AuthMethod;
 use crate::base::limits::{CLIENT_INFLIGHT_FRAMES_MAX, FRAME_BYTES_MAX, READ_CHUNK_BYTES};
 use crate::base::mutex::lock;
@@ -21,8 +22,6 @@ use crate::net::{Connector, Stream};
 use crate::protocol::native::assembly::Assembly;
 use crate::protocol::native::frame::{self, Call};
 use crate::protocol::native::{Ask, Message};
-
-use super::clock;
 
 /// Timeout for establishing a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);

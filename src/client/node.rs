@@ -5,14 +5,13 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::base::mutex::lock;
-use crate::net::client::ClientError;
-
 use super::clock;
 use super::link::Link;
 use super::options::Options;
 use super::pool::{self, Backoff, Choice};
 use super::routes::Address;
+use crate::base::mutex::lock;
+use crate::net::client::ClientError;
 
 /// How long an unreachable node is avoided. Routers use the same interval.
 const AVOID_DURATION: Duration = Duration::from_millis(250);

@@ -3,15 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::Client;
+use super::error::Error;
+use super::inner::Inner;
 use crate::access::handshake::{AuthMethod, Login};
 use crate::base::id::ClusterName;
 use crate::base::level::Level;
 use crate::net::tls::TlsClientConfig;
 use crate::net::{Connector, Net};
-
-use super::Client;
-use super::error::Error;
-use super::inner::Inner;
 
 /// The maximum timeout of a call. Nodes remember request IDs for 30 s, so a later retry could be applied twice.
 pub const TIMEOUT_MAX: Duration = Duration::from_secs(20);

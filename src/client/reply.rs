@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
+use super::error::Error;
 use crate::base::encoding::Encoding;
 use crate::base::hlc::Version;
 use crate::base::item::{ItemOutcome, ItemReply};
@@ -12,8 +13,6 @@ use crate::base::metadata::ItemMetadata;
 use crate::protocol::item::{self, Answer, Content};
 use crate::protocol::resp::read::ReplyReader;
 use crate::protocol::resp::value::Value;
-
-use super::error::Error;
 
 /// A value with its metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]

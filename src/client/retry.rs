@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use crate::base::error::LATE;
-
 use super::error::{Error, ErrorKind};
+use crate::base::error::LATE;
 
 /// Maximum number of attempts. The deadline usually ends a call first.
 pub(super) const ATTEMPTS_MAX: u32 = 64;

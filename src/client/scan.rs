@@ -5,16 +5,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, Stream};
+use futures_util::{StreamExt, TryStreamExt};
 
+use super::error::{Error, ErrorKind};
+use super::requests::RequestOverrides;
+use super::{Client, Result, clock};
 use crate::base::database::{DATABASES, DISABLED, stored_key};
 use crate::base::level::Level;
 use crate::protocol::resp::value::Value;
-use futures_util::{StreamExt, TryStreamExt};
-
-use super::clock;
-use super::error::{Error, ErrorKind};
-use super::requests::RequestOverrides;
-use super::{Client, Result};
 
 /// Approximate number of keys per page.
 const PAGE_KEYS: &str = "1000";

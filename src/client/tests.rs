@@ -6,14 +6,13 @@ use std::sync::{Arc, Mutex};
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use super::*;
 use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::op::OpRef;
 use crate::base::reply::{BUSY, LATE, ReplyKind};
 use crate::base::slot::PARTITIONS;
 use crate::net::{Listener, Net, Stream};
 use crate::protocol::native::{Forward, Message, PREFACE, Replies, Routes, Welcome, frame};
-
-use super::*;
 
 /// Maps a forwarded batch to its encoded replies.
 type Script = dyn FnMut(&Forward<'_>) -> Vec<String> + Send;

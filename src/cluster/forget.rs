@@ -4,12 +4,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::partition_set::PartitionSet;
+use super::view::{Liveness, PeerIx, Peers, View};
 use crate::base::hlc::UnixMs;
 use crate::base::id::NodeId;
 use crate::base::slot::Partition;
-
-use super::partition_set::PartitionSet;
-use super::view::{Liveness, PeerIx, Peers, View};
 
 /// A longer gap between ticks means that this node was paused. Twice the tick interval.
 const ABSENT_MS: u64 = 2_000;

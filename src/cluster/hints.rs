@@ -11,12 +11,11 @@ use bytes::Bytes;
 use foldhash::fast::FixedState;
 use lru::LruCache;
 
+use super::link::Moment;
+use super::view::PeerIx;
 use crate::base::counters::{Counter, Counters};
 use crate::base::hlc::Version;
 use crate::base::slot::Partition;
-
-use super::link::Moment;
-use super::view::PeerIx;
 
 /// Older hints are dropped in favour of repair.
 const HINT_AGE_MAX: Duration = Duration::from_secs(3_600);

@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::id::NodeId;
-
 use super::membership::{Member, MemberState, Membership};
 use super::partition_set::PartitionSet;
 use super::view::{Liveness, PeerIx, View};
+use crate::base::id::NodeId;
 
 /// Why a node may not leave. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -5,10 +5,9 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use super::partition_set::PartitionSet;
 use crate::base::limits::{FRAME_BYTES_MAX, FRAME_BYTES_TARGET};
 use crate::base::slot::Partition;
-
-use super::partition_set::PartitionSet;
 
 /// Maximum encoded record size, including value and reply. Leaves room for the frame header.
 const RECORD_BYTES_MAX: usize = FRAME_BYTES_MAX - 64;

@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::id::{NodeId, Zone};
-use crate::base::slot::Partition;
-
 use super::membership::{Member, MemberState, Membership, Refused};
 use super::ring::Ring;
 use super::view::{PeerIx, View};
+use crate::base::id::{NodeId, Zone};
+use crate::base::slot::Partition;
 
 /// A proposed membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use super::tally::{Progress, Tally};
+use super::view::{PeerIx, Required};
 use crate::base::entry::{Body, Entry, EntryRef};
 use crate::base::hlc::{UnixMs, Version};
 use crate::base::id::RequestId;
@@ -10,9 +12,6 @@ use crate::base::limits::{CLOCK_AHEAD_MAX, LARGE_VALUE_BYTES, RECENT_REQUEST_TTL
 use crate::base::outcome::Outcome;
 use crate::base::system_key::is_system;
 use crate::protocol::causal::set::join_entries;
-
-use super::tally::{Progress, Tally};
-use super::view::{PeerIx, Required};
 
 #[cfg(test)]
 mod tests;

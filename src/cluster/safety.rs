@@ -1,10 +1,9 @@
 //! Decides whether a node can stop without losing data: all partitions must be fully replicated, and no write may exist
 //! only on this node.
 
-use crate::base::slot::Partition;
-
 use super::membership::MemberState;
 use super::view::{Liveness, View};
+use crate::base::slot::Partition;
 
 /// This node's outstanding replication work.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -6,13 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::hlc::UnixMs;
-use crate::base::level::Level;
-use crate::base::slot::Partition;
-
 use super::partition_set::PartitionSet;
 use super::view::{Liveness, PeerIx, Peers, View};
 use super::watermark::{self, SETTLE_EVERY_MS};
+use crate::base::hlc::UnixMs;
+use crate::base::level::Level;
+use crate::base::slot::Partition;
 
 mod catch_up;
 mod locks;

@@ -1,8 +1,8 @@
 //! Counts acknowledgements against the requirements of a consistency level.
 
-use super::view::{PeerIx, Peers, Required};
-
 use smallvec::SmallVec;
+
+use super::view::{PeerIx, Peers, Required};
 
 /// Whether the requirement is met.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

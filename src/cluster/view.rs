@@ -13,19 +13,18 @@ use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
+use super::features::{FeatureTable, Unsupported};
+use super::membership::{Member, MemberState, Membership};
+use super::partition_set::PartitionSet;
+use super::ring::Ring;
 use super::rules::RuleTable;
+use super::standby::Standby;
 use crate::base::feature::{Feature, Features};
 use crate::base::id::NodeId;
 use crate::base::level::Level;
 use crate::base::lock::LockActivity;
 use crate::base::slot::Partition;
 use crate::protocol::keyspace::Keyspaces;
-
-use super::features::{FeatureTable, Unsupported};
-use super::membership::{Member, MemberState, Membership};
-use super::partition_set::PartitionSet;
-use super::ring::Ring;
-use super::standby::Standby;
 
 #[cfg(test)]
 mod tests;

@@ -6,11 +6,10 @@
 //! The proposer rotates, so one wrong clock cannot block progress. While a replica is down, only `sync::quorum_gc`
 //! advances the watermark. Based on Garage's two-phase tombstone collection.
 
-use crate::base::hlc::{UnixMs, Version};
-use crate::base::slot::Partition;
-
 use super::partition_set::PartitionSet;
 use super::view::{PeerIx, Route, View};
+use crate::base::hlc::{UnixMs, Version};
+use crate::base::slot::Partition;
 
 /// Interval between attempts to advance the watermark.
 pub const SETTLE_EVERY_MS: u64 = 5_000;
@@ -99,7 +98,7 @@ impl Watermarks {
     }
 }
 
-/// The rules of [`Watermarks`], extended by eviction tombstones and horizons (`storage::horizon`).
+/// The rules of [`Watermarks`], extended by eviction tombstones and horizons (`storage::repair::horizon`).
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct RepairRules {

@@ -4,6 +4,7 @@
 //! every argument, starting with the name. Keys and arguments follow their lengths, and all numbers are varints. Keys
 //! in the value have no database prefix, except those that a script has reported.
 
+use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::request::Request;
@@ -17,7 +18,6 @@ use crate::base::slot::Partition;
 use crate::base::system_key::is_system;
 use crate::protocol::resp::Args;
 use crate::types::collection::pair::{put_bytes, put_varint, take_bytes, take_varint};
-use bytes::Bytes;
 
 pub(crate) type ArgRefs<'a> = SmallVec<[&'a [u8]; 8]>;
 

@@ -1,4 +1,4 @@
-//! What the driver of a transaction asks about operations and locked slots.
+//! Estimates the memory that a transaction's write needs, and queries how long a slot has been idle.
 
 use bytes::Bytes;
 

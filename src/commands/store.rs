@@ -129,7 +129,7 @@ pub(crate) struct Metadata {
 /// A value borrowed from the store.
 #[derive(Clone, Copy)]
 pub(crate) struct Stored<'a> {
-    /// Not meaningful for operations that leave an offloaded value on disk (see `storage::cold`).
+    /// Not meaningful for operations that leave an offloaded value on disk (see `storage::memory::cold`).
     pub(crate) value: &'a [u8],
     /// The same bytes, if they are large enough to be reference-counted.
     pub(crate) shared: Option<&'a Bytes>,

@@ -16,11 +16,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::tables::{TABLE_BYTES, Tables, decode_storage_key, directory_bytes, place};
 use crate::base::hlc::Version;
 use crate::base::mutex::lock;
 use crate::base::slot::Partition;
-
-use super::tables::{TABLE_BYTES, Tables, decode_storage_key, directory_bytes, place};
 
 /// Name of the cold store's subdirectory.
 pub(super) const COLD: &str = "cold";

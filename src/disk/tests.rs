@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::channel;
 
+use super::faulty_fs::{Fault, FaultyFileSystem};
 use super::*;
 use crate::base::entry::{BodyRef, EntryRef};
 use crate::base::hlc::Version;
@@ -15,8 +16,6 @@ use crate::base::metadata::ItemMetadata;
 use crate::config::Fsync;
 use crate::protocol::journal::{Change, NodeRecord, close_block, open_block};
 use crate::protocol::native::encode_payload;
-
-use super::faulty_fs::{Fault, FaultyFileSystem};
 
 const KEYS: u64 = 7;
 /// Small enough to trigger frequent snapshots.

@@ -9,13 +9,12 @@ use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::error::Elapsed;
 
+use super::handshake::{HandshakeFailure, handshake};
+use super::{Connector, Stream};
 use crate::access::handshake::{AuthMethod, HandshakeError, HandshakeInfo};
 use crate::base::limits::{FRAME_BYTES_MAX, READ_CHUNK_BYTES};
 use crate::protocol::native::frame::{self, FrameError};
 use crate::protocol::native::{Answer, Ask, Message};
-
-use super::handshake::{HandshakeFailure, handshake};
-use super::{Connector, Stream};
 
 /// A request error. The connection is unusable after any variant except `Failed`.
 #[derive(Debug, thiserror::Error)]

@@ -5,11 +5,10 @@ use std::io;
 use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use super::Stream;
 use crate::access::handshake::{AuthMethod, Handshake, HandshakeError, HandshakeInfo, Step};
 use crate::protocol::native::PeerHello;
 use crate::protocol::native::frame::{self, FrameError};
-
-use super::Stream;
 
 /// Maximum size of a handshake frame.
 const WELCOME_BYTES_MAX: usize = 1024;

@@ -25,7 +25,6 @@ use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tokio::sync::oneshot;
 
 use crate::base::id::NodeId;
-
 use shard_port::Shard;
 pub use stream::{Handover, Stream};
 use tls::TlsClientConfig;

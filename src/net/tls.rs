@@ -1,10 +1,9 @@
 //! TLS 1.3 configuration, certificate checks and handshakes. A member's certificate names its node, so that members
 //! cannot impersonate each other.
 
-use std::fmt;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 use arc_swap::ArcSwap;
 use rustls::client::{ResolvesClientCert, verify_server_cert_signed_by_trust_anchor, verify_server_name};

@@ -24,8 +24,7 @@ use std::num::NonZeroU64;
 use bytes::Bytes;
 
 use crate::base::hlc::Version;
-use crate::base::item::take;
-use crate::base::item::{ItemOutcome, ItemReply, ItemValue};
+use crate::base::item::{ItemOutcome, ItemReply, ItemValue, take};
 use crate::base::metadata::ItemMetadata;
 
 const ITEM: u8 = b'I';

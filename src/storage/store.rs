@@ -1,5 +1,8 @@
 //! The core of a shard's store: reads, writes, merging of replicated entries and enforcement of the memory limit.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use bytes::Bytes;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
@@ -40,8 +43,6 @@ use crate::base::notify::Classes;
 use crate::base::slot::{PARTITIONS, Partition};
 use crate::base::system_key::is_system;
 use crate::protocol::keyspace::Keyspaces;
-use std::collections::BTreeMap;
-use std::sync::Arc;
 
 /// Entries that a write evicts, in a few hundred microseconds, before deferring to background eviction.
 const EVICTED_PER_WRITE: usize = 200;

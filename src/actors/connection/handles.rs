@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock};
 use actix::Addr;
 use tokio::sync::Notify;
 
+use super::{ConnectionTracker, Connections};
 use crate::actors::gossip::GossipActor;
 use crate::actors::pubsub::{Broker, Waiting};
 use crate::actors::repair::SyncActor;
@@ -21,8 +22,6 @@ use crate::actors::runtime::view::SharedView;
 use crate::actors::store::shards::Local;
 use crate::base::level::Level;
 use crate::disk::Disk;
-
-use super::{ConnectionTracker, Connections};
 
 /// Settings that connections need.
 #[derive(Debug, Clone)]

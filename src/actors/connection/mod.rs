@@ -21,6 +21,7 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Waker;
 use std::time::Duration;
@@ -57,7 +58,6 @@ use crate::net::{Handover, Stream};
 use crate::protocol::keyspace::Keyspaces;
 use crate::protocol::native::PREFACE;
 use crate::protocol::resp::encode::ReplyBuf;
-use std::sync::Arc;
 
 pub(super) use self::flow::drain::drain;
 pub use self::flow::pause::pause_until_connected;

@@ -4,6 +4,8 @@
 use actix::{Handler, Message};
 use serde_json::{Value, json};
 
+use super::pages::error;
+use super::plan;
 use crate::actors::connection::handles::Handles;
 use crate::actors::replication::{CallPeer, LinkError};
 use crate::actors::ring::{Forget, Leave, Reshare, RingActor, Stay};
@@ -14,9 +16,6 @@ use crate::cluster::plan::Share;
 use crate::cluster::view::{Liveness, PeerIx};
 use crate::protocol::native::frame::{self, Call};
 use crate::protocol::native::{Answer, Ask};
-
-use super::pages::error;
-use super::plan;
 
 /// Carries out `path`, such as `v1/members/ID/leave`.
 pub(super) async fn change(handles: &Handles, path: &str) -> (u16, Value) {

@@ -1,5 +1,6 @@
 //! Renders admin pages as JSON, for both HTTP and the native protocol.
 
+use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use super::health::HealthReport;
@@ -18,7 +19,6 @@ use crate::cluster::view::{Liveness, Peer, PeerIx, View};
 use crate::commands::access;
 use crate::disk::Room;
 use crate::jobs::endpoint::split_request;
-use futures_util::future::join_all;
 
 async fn page(handles: &Handles, path: &str) -> (u16, Value) {
     match path {

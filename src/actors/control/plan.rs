@@ -4,14 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
+use super::membership;
+use super::pages::error;
 use crate::actors::connection::handles::Handles;
 use crate::base::id::NodeId;
 use crate::cluster::plan::{Change, Load, Moves, Plan, PlanError, Share, Sizes, between, pending, ring_after};
 use crate::cluster::ring::Ring;
 use crate::cluster::view::View;
-
-use super::membership;
-use super::pages::error;
 
 /// Default node ID for a planned join.
 const JOINER: &str = "joiner";

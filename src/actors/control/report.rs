@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use futures_util::future::OptionFuture;
+
 use crate::actors::connection::handles::Handles;
 use crate::actors::connection::{self, ConnectionStats};
 use crate::actors::pubsub::{self, BrokerStats};
@@ -18,7 +20,6 @@ use crate::cluster::safety::{Own, not_safe_to_stop};
 use crate::cluster::view::{Liveness, View};
 use crate::commands::session::info::InfoFacts;
 use crate::disk::Status;
-use futures_util::future::OptionFuture;
 
 /// The statistics and health of a node.
 #[derive(Debug, Clone)]

@@ -14,7 +14,6 @@ use crate::cluster::view::{View, ViewBuilder};
 use crate::config::{Config, SEEDS_MAX};
 use crate::disk::{ColdStore, Directory, Disk, OpenError, WriterConfig, lock_directory};
 use crate::protocol::journal::Change;
-
 use crate::storage::Store;
 
 /// Maximum wait for the final sync. Acknowledged writes are already as durable as `--fsync` requires.

@@ -4,18 +4,17 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use futures_util::future::{join, join_all};
 use ring::hmac;
 
+use super::disk::Recovered;
+use super::{StartError, World, settings, time};
 use crate::actors::ring::{is_unsupported_release, known_incarnation};
 use crate::actors::runtime::auth::Authenticator;
 use crate::actors::runtime::identity::Identity;
 use crate::cluster::features::UPGRADE_PATH;
 use crate::config::Config;
 use crate::net::tls::Tls;
-use futures_util::future::{join, join_all};
-
-use super::disk::Recovered;
-use super::{StartError, World, settings, time};
 
 /// Builds the identity from `config` and any recovered state, and sets the clock to cluster time. `own` lists this
 /// node's addresses.

@@ -26,6 +26,7 @@ use actix::dev::ToEnvelope;
 use actix::prelude::*;
 use actix_rt::ArbiterHandle;
 use arc_swap::ArcSwap;
+use futures_util::future::OptionFuture;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
@@ -61,7 +62,6 @@ use crate::net::shard_port::{self, Shard};
 use crate::net::tls::BadTls;
 use crate::net::{self, Listener, Net, SocketFile, Udp};
 use crate::storage::{Leases, Store};
-use futures_util::future::OptionFuture;
 
 pub use disk::DiskError;
 use disk::Recovered;

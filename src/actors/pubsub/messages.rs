@@ -5,13 +5,12 @@ use std::sync::Arc;
 use actix::prelude::*;
 use bytes::Bytes;
 
+use super::inbox::Inbox;
 use crate::base::channel::Kind;
 use crate::base::counters::Counters;
 use crate::base::id::NodeId;
 use crate::base::notify::Classes;
 use crate::cluster::pubsub::{Change, QueuedMessage};
-
-use super::inbox::Inbox;
 
 /// The node's subscription limit was reached. No subscription was added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

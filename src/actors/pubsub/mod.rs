@@ -16,10 +16,8 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use bytes::Bytes;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::time::Instant;
-
-use tokio::sync::Semaphore;
 
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::identity::Identity;

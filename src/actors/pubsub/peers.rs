@@ -6,6 +6,8 @@ use std::time::Duration;
 use actix::prelude::*;
 use bytes::Bytes;
 
+use super::{Broker, UpdateInterest};
+use crate::actors::replication::{CallPeer, LinkError};
 use crate::base::channel::Kind;
 use crate::base::counters::Counter;
 use crate::base::limits::FRAME_BYTES_TARGET;
@@ -13,9 +15,6 @@ use crate::cluster::pubsub::{Change, Interest, Name};
 use crate::cluster::view::{Liveness, PeerIx, View};
 use crate::protocol::native::frame::{self, Call};
 use crate::protocol::native::{Answer, Ask, Key, Published, SubscriptionUpdate};
-
-use super::{Broker, UpdateInterest};
-use crate::actors::replication::{CallPeer, LinkError};
 
 /// Delay before retrying a failed subscription update.
 const ADVERTISE_RETRY_DELAY: Duration = Duration::from_millis(100);

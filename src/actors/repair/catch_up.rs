@@ -27,7 +27,7 @@ pub(crate) struct AskBacklog(pub(crate) PeerIx);
 
 impl SyncActor {
     /// How long repair must still wait. A returning cache may evict hot keys, and an early repair would make the other
-    /// replicas drop those keys too (see `storage::horizon`).
+    /// replicas drop those keys too (see `storage::repair::horizon`).
     pub(super) fn repair_delay(&self) -> Option<Duration> {
         self.view.standby.current().filter(|_| self.is_cache())?;
         REPAIR_DELAY

@@ -22,8 +22,7 @@ use crate::base::slot::Partition;
 use crate::cluster::sync::Compared;
 use crate::cluster::watermark::{Difference, RepairRules, UnsharedWrites};
 use crate::protocol::keyspace::Keyspaces;
-use crate::protocol::native::frame;
-use crate::protocol::native::{Answer, Ask, Holding, Key, RecordRef, Refusal};
+use crate::protocol::native::{Answer, Ask, Holding, Key, RecordRef, Refusal, frame};
 use crate::storage::Differing;
 
 /// Replication lag that is considered normal.

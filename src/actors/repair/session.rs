@@ -29,9 +29,8 @@ use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::sync::{Compared, SessionEnd};
 use crate::cluster::view::View;
 use crate::cluster::watermark::{RepairRules, Watermarks, is_witness};
-use crate::protocol::native::frame;
 use crate::protocol::native::{
-    Answer, Ask, Digests, EntryFingerprints, Key, PartitionDigest, RangeDigests, Roots, SUM_BYTES, Scope,
+    Answer, Ask, Digests, EntryFingerprints, Key, PartitionDigest, RangeDigests, Roots, SUM_BYTES, Scope, frame,
 };
 use crate::storage::{Differing, Job, Ranges, Unmatched, Walk, pair};
 

@@ -11,6 +11,9 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
+use super::link::LinkActivity;
+use super::missed::Missed;
+use super::{LinkError, OpenLink};
 use crate::base::hlc::Version;
 use crate::base::limits::LINK_BYTES_MAX;
 use crate::base::slot::Partition;
@@ -20,10 +23,6 @@ use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::PeerIx;
 use crate::protocol::native::frame::{self, Call};
 use crate::protocol::native::{Ask, Refusal};
-
-use super::link::LinkActivity;
-use super::missed::Missed;
-use super::{LinkError, OpenLink};
 
 /// Maximum calls in flight per peer and data arbiter.
 pub(super) const CALLS_MAX: usize = 16 * 1024;

@@ -15,8 +15,7 @@ use crate::base::entry::Entry;
 use crate::base::slot::Partition;
 use crate::cluster::hints::{DroppedHints, Hint, Page};
 use crate::cluster::view::{PeerIx, View};
-use crate::protocol::native::RecordRef;
-use crate::protocol::native::frame;
+use crate::protocol::native::{RecordRef, frame};
 
 /// Keys per page. One page per 40 ms is 25,000 keys/s per member and shard, which leaves capacity for clients.
 const PAGE_KEYS: usize = 1_024;

@@ -13,6 +13,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::sync::mpsc::UnboundedReceiver;
 
+use super::{Identity, Replication};
 use crate::access::handshake::HandshakeError;
 use crate::actors::runtime::clock::Clock;
 use crate::base::id::NodeId;
@@ -26,8 +27,6 @@ use crate::net::write::write_chunks;
 use crate::protocol::native::PeerHello;
 use crate::protocol::native::assembly::Assembly;
 use crate::protocol::native::frame::FrameError;
-
-use super::{Identity, Replication};
 
 /// Frames handed to the actor at once, and joined into one write.
 const FRAMES_PER_WRITE: usize = 256;

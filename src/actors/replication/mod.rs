@@ -21,6 +21,13 @@ use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
 use tokio::sync::oneshot;
 
+use self::channel::{Due, FRAME_INTERVAL, PeerChannel, Verdict};
+pub(crate) use self::drain::AwaitDelivery;
+pub use self::handoff::HandOver;
+use self::link::{LinkDown, LinkFrames, LinkUp};
+pub use self::messages::*;
+pub(crate) use self::missed::Repair;
+use self::pending::Pending;
 use crate::actors::gossip::ProbeMember;
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::identity::Identity;
@@ -34,16 +41,7 @@ use crate::cluster::outbox::{Posted, Ticket};
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::{Liveness, Peer, PeerIx, View};
 use crate::net::shard_port::Shard;
-use crate::protocol::native::Message as Native;
-use crate::protocol::native::frame;
-
-use self::channel::{Due, FRAME_INTERVAL, PeerChannel, Verdict};
-pub(crate) use self::drain::AwaitDelivery;
-pub use self::handoff::HandOver;
-use self::link::{LinkDown, LinkFrames, LinkUp};
-pub use self::messages::*;
-pub(crate) use self::missed::Repair;
-use self::pending::Pending;
+use crate::protocol::native::{Message as Native, frame};
 
 /// Minimum age of a link before clock drift may close it.
 const RECONNECT_AGE_MIN: Duration = Duration::from_secs(1);

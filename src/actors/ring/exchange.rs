@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::Identity;
 use crate::base::id::NodeId;
 use crate::base::limits::MEMBERSHIP_BYTES_MAX;
 use crate::cluster::features::{FeatureTable, UPGRADE_PATH};
@@ -13,8 +14,6 @@ use crate::cluster::membership::Membership;
 use crate::cluster::rules::RuleTable;
 use crate::net::client::{Client, ClientError};
 use crate::protocol::native::{Answer, Ask, decode_extended, decode_prefix, encode_payload};
-
-use super::Identity;
 
 /// Minimum interval between log lines about refusals, because exchanges are retried continually.
 const REFUSALS_EVERY: Duration = Duration::from_secs(60);

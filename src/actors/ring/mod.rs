@@ -19,6 +19,16 @@ use std::time::Duration;
 use actix::prelude::*;
 use tokio::sync::Notify;
 
+use self::exchange::Refusals;
+pub(crate) use self::exchange::{decode_tables, is_unsupported_release, known_incarnation};
+pub(crate) use self::features::learn_features;
+pub(crate) use self::groups::{GroupChecks, SetGroupChecks};
+use self::leave::LeaveState;
+pub(crate) use self::leave::SetBlobState;
+pub use self::leave::{Depart, Leave, Reshare, Stay};
+pub(crate) use self::persist::extended_record;
+pub use self::persist::{PersistTo, read_membership, record};
+pub(crate) use self::rules::ChangeRules;
 use crate::actors::runtime::blob_state::BlobState;
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::identity::Identity;
@@ -38,17 +48,6 @@ use crate::disk::Disk;
 use crate::net::Net;
 use crate::net::client::ClientError;
 use crate::protocol::native::encode_payload;
-
-use self::exchange::Refusals;
-pub(crate) use self::exchange::{decode_tables, is_unsupported_release, known_incarnation};
-pub(crate) use self::features::learn_features;
-pub(crate) use self::groups::{GroupChecks, SetGroupChecks};
-use self::leave::LeaveState;
-pub(crate) use self::leave::SetBlobState;
-pub use self::leave::{Depart, Leave, Reshare, Stay};
-pub(crate) use self::persist::extended_record;
-pub use self::persist::{PersistTo, read_membership, record};
-pub(crate) use self::rules::ChangeRules;
 
 /// Maximum concurrent exchanges. A skipped one is triggered again by the next datagram with a different digest.
 const PULLS_MAX: usize = 8;

@@ -8,8 +8,7 @@ use crate::cluster::membership::Membership;
 use crate::cluster::view::View;
 use crate::disk::Disk;
 use crate::protocol::journal::NodeRecord;
-use crate::protocol::native::decode_payload;
-use crate::protocol::native::encode_payload;
+use crate::protocol::native::{decode_payload, encode_payload};
 
 /// Persists the current and all later memberships to this disk.
 #[derive(Message)]

@@ -2,7 +2,7 @@
 //!
 //! At `one`, this takes a single message to the store. At `quorum` or `all`, the coordinator performs a quorum read if
 //! needed, executes the operations and waits for acknowledgements. See `cluster::tally` for the quorum rules and
-//! `storage::lease` for conflicts between coordinators.
+//! `storage::concurrency::lease` for conflicts between coordinators.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;

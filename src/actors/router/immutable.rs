@@ -1,4 +1,5 @@
-//! Decides the value of a leaderless immutable key by single-decree Paxos, with `storage::lease` as the acceptor.
+//! Decides the value of a leaderless immutable key by single-decree Paxos, with `storage::concurrency::lease` as the
+//! acceptor.
 //!
 //! A value is decided once a quorum has accepted it under one lease, or every replica has it. Finding it on a quorum
 //! proves nothing: repair may have copied it there, while another replica has a failed write with a higher version.

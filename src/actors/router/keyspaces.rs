@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 
@@ -12,7 +13,6 @@ use crate::commands::eval::lacks_source;
 use crate::protocol::keyspace::GroupId;
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::protocol::strong::call::Task;
-use std::time::Duration;
 
 const PENDING_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const RULES_CHANGED: RequestError<'_> =

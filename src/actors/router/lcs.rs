@@ -1,5 +1,5 @@
-//! Computes the reply to `LCS` with the algorithm in `storage::lcs`. Fills the table in steps, so that other tasks can
-//! run.
+//! Computes the reply to `LCS` with the algorithm in `storage::values::lcs`. Fills the table in steps, so that other
+//! tasks can run.
 
 use std::ops::Range;
 

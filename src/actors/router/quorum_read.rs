@@ -2,7 +2,7 @@
 //!
 //! The coordinator reads each key from enough replicas and acquires leases on the keys that it will modify. It then
 //! merges newer entries, repairs stale replicas and identifies requests that were already executed. The rules are in
-//! `storage::lease` and `cluster::quorum_read`.
+//! `storage::concurrency::lease` and `cluster::quorum_read`.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -17,6 +17,7 @@ use smallvec::SmallVec;
 use super::immutable::Candidate;
 use super::key_map::KeyMap;
 use super::key_replies::KeyReplies;
+use super::{NO_QUORUM_BEFORE, Router, RouterContext, STOPPING};
 use crate::actors::replication::{CallPeer, LinkError, Outgoing, Push};
 use crate::actors::store::{Ballot, Held, KeyQuery, MayHaveEvicted, Merge, QuorumRead, Record};
 use crate::base::counters::Counter;
@@ -37,8 +38,6 @@ use crate::protocol::native::{
     Answer, Ask, CachedReply, Holding, Key, Message as Native, QuorumReadKey as KeyAsked, QuorumWriteMeta, RecordRef,
     Refusal,
 };
-
-use super::{NO_QUORUM_BEFORE, Router, RouterContext, STOPPING};
 
 /// Keys that one [`Refill`] fetches.
 const REFILL_KEYS_MAX: usize = 256;

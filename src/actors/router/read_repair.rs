@@ -11,16 +11,15 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::Instant;
 
+use super::RouterContext;
+use super::key_map::KeyMap;
+use super::quorum_read::{self, ReadRequest};
 use crate::base::counters::Counter;
 use crate::base::hlc::Version;
 use crate::base::level::Level;
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::base::op::Op;
 use crate::base::slot::Partition;
-
-use super::RouterContext;
-use super::key_map::KeyMap;
-use super::quorum_read::{self, ReadRequest};
 
 /// Average number of operations per sample.
 const OPS_PER_CHECK: u64 = 100;

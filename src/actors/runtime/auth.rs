@@ -10,6 +10,7 @@ use ring::hmac;
 use tokio::sync::Semaphore;
 use ttl_cache::TtlCache;
 
+use super::clock::Clock;
 use crate::access::budget::Budget;
 use crate::access::keys::{BadKeys, ClusterKeys};
 use crate::access::throttle::{Origin, Throttle, TooMany};
@@ -19,8 +20,6 @@ use crate::base::id::ClusterName;
 use crate::base::mutex::lock;
 use crate::base::user::{DEFAULT_USER, User};
 use crate::config::secrets::Secrets;
-
-use super::clock::Clock;
 
 /// How long a verified password is cached.
 const CACHE_TTL: Duration = Duration::from_secs(300);

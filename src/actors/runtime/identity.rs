@@ -3,14 +3,13 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use super::auth::Authenticator;
 use crate::access::handshake::AuthMethod;
 use crate::base::id::{ClusterName, NodeId};
 use crate::base::limits::DIAL_TIMEOUT;
 use crate::net::client::{Client, ClientError};
 use crate::net::tls::Tls;
 use crate::net::{Connector, Net};
-
-use super::auth::Authenticator;
 
 /// A node's names, credentials and transport settings.
 #[derive(Clone, Debug)]

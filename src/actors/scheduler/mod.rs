@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
+use bytes::Bytes;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use tokio::sync::Notify;
@@ -33,7 +34,6 @@ use crate::actors::store::shards::Gone;
 use crate::base::hlc::UnixMs;
 use crate::base::slot::Partition;
 use crate::storage::jobs::{DueJob, DuePolicy};
-use bytes::Bytes;
 
 /// Bounds of the pause between polls. A new job or a freed slot ends the pause early. The maximum bounds the
 /// reaction to a change of the cluster view.

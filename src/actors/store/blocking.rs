@@ -1,4 +1,5 @@
-//! Registers and wakes the clients that are blocked on this shard's keys. The rules are in `storage::waiters`.
+//! Registers and wakes the clients that are blocked on this shard's keys. The rules are in
+//! `storage::concurrency::waiters`.
 
 use std::time::Duration;
 

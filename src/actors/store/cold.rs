@@ -1,5 +1,5 @@
 //! Offloads values to disk and fetches them on demand. A message that needs an offloaded value waits while the store
-//! serves others. The rules are in `storage::cold` and the I/O in `disk::cold`.
+//! serves others. The rules are in `storage::memory::cold` and the I/O in `disk::cold`.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;

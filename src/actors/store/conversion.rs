@@ -1,4 +1,4 @@
-//! The store's messages for converting a range. The rules are in `storage::conversion`.
+//! The store's messages for converting a range. The rules are in `storage::keyspaces::conversion`.
 
 use actix::prelude::*;
 

@@ -1,5 +1,5 @@
-//! The store actor's messages for eviction, horizons and shared reads. The rules are in `storage::budget`,
-//! `storage::horizon` and `storage::reads`.
+//! The store actor's messages for eviction, horizons and shared reads. The rules are in `storage::memory::budget`,
+//! `storage::repair::horizon` and `storage::memory::reads`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +12,6 @@ use crate::actors::replication::CallPeer;
 use crate::base::entry::{Body, Entry};
 use crate::base::hlc::Version;
 use crate::base::slot::Partition;
-
 use crate::cluster::view::PeerIx;
 use crate::cluster::watermark::is_witness;
 use crate::protocol::native::frame::Call;

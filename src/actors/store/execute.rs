@@ -1,5 +1,7 @@
 //! Executes one operation of a batch, and queues its writes, hook events and reply for replication.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use smallvec::SmallVec;
 
@@ -15,7 +17,6 @@ use crate::commands::locking::is_idle_op;
 use crate::protocol::native::{CachedReply, QuorumWriteMeta};
 use crate::protocol::resp::encode::ReplyBuf;
 use crate::storage::{Arena, DISK_FULL, KeyLocation, adds_data};
-use std::collections::BTreeMap;
 
 impl StoreActor {
     /// Executes operation `n` of `batch`.

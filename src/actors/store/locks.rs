@@ -1,5 +1,5 @@
 //! Grants transaction locks on one shard, and holds back the batches that they exclude. The rules are in
-//! `storage::locks`. Admission control bounds the waiters.
+//! `storage::concurrency::locks`. Admission control bounds the waiters.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;

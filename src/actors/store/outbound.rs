@@ -10,8 +10,7 @@ use crate::base::entry::EntryRef;
 use crate::base::hlc::Version;
 use crate::base::limits::{LARGE_VALUE_BYTES, OUTBOX_BYTES_MAX};
 use crate::base::slot::Partition;
-use crate::protocol::native::frame;
-use crate::protocol::native::{CachedReply, QuorumWriteMeta, RecordRef};
+use crate::protocol::native::{CachedReply, QuorumWriteMeta, RecordRef, frame};
 
 /// Typical size of a record without its key and value.
 const RECORD_HEAD_BYTES: usize = 64;

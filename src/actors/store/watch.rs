@@ -4,6 +4,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use actix::prelude::*;
+use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use tokio::sync::Notify;
@@ -14,7 +15,6 @@ use super::invalidations::Invalidations;
 use super::shards::{Gone, Local};
 use crate::protocol::watch::{Gap, INVALIDATIONS, Page, Poll};
 use crate::storage::strong::events::Listeners;
-use arc_swap::ArcSwap;
 
 /// Longest delay of an empty answer. Meanwhile, pings keep the sender's link from stalling.
 const WAIT_MAX: Duration = Duration::from_secs(1);

@@ -1,4 +1,5 @@
-//! Registers and wakes the clients that are blocked on a group's keys. The rules are in `storage::waiters`.
+//! Registers and wakes the clients that are blocked on a group's keys. The rules are in
+//! `storage::concurrency::waiters`.
 //!
 //! Waits bypass Raft, so they leave an idle group idle. A wake-up need not wait for a commit, because the client's next
 //! attempt does.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -15,7 +16,6 @@ use crate::cluster::raft::placement::wanted_nodes;
 use crate::protocol::keyspace::GroupId;
 use crate::protocol::strong::call::{GroupRequest, GroupResponse, ReplicaStatus};
 use crate::storage::repair::key_state::KeyState;
-use bytes::Bytes;
 
 impl Groups {
     /// Adds the keys of this node's replicas to the size of each database.

@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use futures_util::future::{LocalBoxFuture, OptionFuture};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
@@ -32,7 +33,6 @@ use crate::protocol::strong::log::{Checkpoint, Members};
 use crate::protocol::strong::message::{Body, Envelope};
 use crate::storage::strong::StateMachine;
 use crate::storage::strong::events::Listeners;
-use arc_swap::ArcSwap;
 
 const INPUTS_PER_STEP: usize = 1_024;
 /// The interval of background syncs, and of an idle replica's timer.

@@ -14,8 +14,9 @@
 //! Discarding a lease is safe: writes under unknown leases are rejected, as are ballots below those of discarded
 //! leases.
 
-use foldhash::fast::FixedState;
 use std::hash::BuildHasher;
+
+use foldhash::fast::FixedState;
 
 use super::fifo_map::FifoMap;
 use crate::base::hlc::{UnixMs, Version};

@@ -1,5 +1,4 @@
-//! Executes operations on the store. Redis commands are implemented in `commands` and run through
-//! `transaction`.
+//! Executes operations on the store. Redis commands are implemented in `commands` and run through `transaction`.
 
 mod causal;
 mod immutable;

@@ -14,6 +14,9 @@ mod sessions;
 mod slow;
 mod undo;
 
+use std::collections::VecDeque;
+use std::sync::Arc;
+
 use self::sessions::Sessions;
 use super::concurrency::waiters::WaitQueues;
 use super::{SnapshotCursor, Store, StoreConfig};
@@ -23,8 +26,6 @@ use crate::protocol::journal::Change;
 use crate::protocol::keyspace::GroupId;
 use crate::protocol::native::{decode_payload, encode_payload};
 use crate::protocol::strong::log::{Effects, FinishedCall};
-use std::collections::VecDeque;
-use std::sync::Arc;
 
 /// Entries of flushed partitions that are freed per step.
 const FREED_PER_STEP: usize = 10_000;

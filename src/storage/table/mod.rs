@@ -5,7 +5,6 @@
 //! lookup.
 
 use bytes::Bytes;
-
 use smallvec::SmallVec;
 
 use self::digest::{Digest, stable_hash};

@@ -1,9 +1,10 @@
 //! Checks conditional operations against redis-server 8.6.
 
-use super::acts::check;
-use super::*;
 use Comparison::{Differs, DigestDiffers, DigestEqual, Equal};
 use SetReply::{Done, Old};
+
+use super::acts::check;
+use super::*;
 
 fn set_if(expiry: Expiry, comparison: Comparison, answer: SetReply, operand: &str) -> OpKind {
     OpKind::SetIf { expiry, comparison, answer, operand_bytes: operand.len() as u32 }

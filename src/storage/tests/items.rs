@@ -1,8 +1,9 @@
 //! Checks item operations against memcached 1.6, and that they replicate.
 
+use std::num::NonZeroU64;
+
 use super::*;
 use crate::base::item::{ItemOpKind, ItemOptions, ItemOutcome, ItemValue, Mode, Precondition};
-use std::num::NonZeroU64;
 
 /// An owned reply.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -1,7 +1,6 @@
 //! Checks the names and order of keyspace events against redis-server 7.0.
 
 use super::*;
-
 use crate::base::item::{ItemOpKind, ItemOptions, Mode};
 use crate::base::notify::Classes;
 use crate::base::op::RenameStep;

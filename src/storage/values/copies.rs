@@ -1,9 +1,10 @@
 //! Copies of values for transactions: the store describes and copies its keys, and a workspace executes on the copies.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
-use std::sync::Arc;
 
 use super::collections::{body_of, decode_large};
 use crate::base::entry::{BodyRef, EntryRef};

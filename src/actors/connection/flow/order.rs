@@ -1,4 +1,4 @@
-//! A connection's pipeline order.
+//! Shows and sets the order in which a connection's pipelined commands are executed.
 
 use bytes::Bytes;
 

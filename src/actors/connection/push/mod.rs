@@ -13,7 +13,7 @@ use crate::protocol::resp::encode::ReplyBuf;
 
 /// Appends the queued messages. No read may be in flight, or an invalidation could overtake its reply.
 #[inline]
-pub(in crate::actors::connection) fn deliver(entry: &ConnectionState, out: &mut ReplyBuf) {
+pub(super) fn deliver(entry: &ConnectionState, out: &mut ReplyBuf) {
     if let Some(mailbox) = entry.mailbox.get() {
         let Mail { own, redirected, lines } = std::mem::take(&mut *lock(&mailbox.mail));
         if !entry.session.borrow().login().needs_auth() {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -28,7 +29,6 @@ use crate::protocol::native::frame::{self, Call};
 use crate::protocol::native::{Answer, Ask, decode_payload, encode_payload};
 use crate::protocol::strong::call::Task;
 use crate::storage::repair::key_state::KeyState;
-use bytes::Bytes;
 
 const RETRY_DELAY: Duration = Duration::from_millis(25);
 

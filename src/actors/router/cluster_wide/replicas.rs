@@ -7,16 +7,15 @@ use std::rc::Rc;
 use bytes::Bytes;
 use futures_util::future::join_all;
 
+use super::{
+    ATTEMPTS_MAX, Query, QueryResult, RETRY_DELAY, RequestOptions, RouterContext, Unreachable, query_local, query_peer,
+};
 use crate::actors::store::ScannedPage;
 use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::tally::{Progress, Tally};
 use crate::cluster::view::PeerIx;
 use crate::storage::position;
-
-use super::{
-    ATTEMPTS_MAX, Query, QueryResult, RETRY_DELAY, RequestOptions, RouterContext, Unreachable, query_local, query_peer,
-};
 
 /// Queries all live replicas of `partitions`. Returns pages in order, stopping before the first partition without a
 /// quorum.

@@ -1,7 +1,7 @@
 //! Runs a transaction without effects, and then commits the writes that it has logged.
 //!
 //! Operations run on copies in a workspace. One whose value is too large to copy from another node is tried there, and
-//! undone. The commit sends each partition's writes to its coordinator, which repeats them (`protocol::replay`).
+//! undone. The commit sends each partition's writes to its coordinator, which repeats them (`commands::replay`).
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,12 +1,13 @@
 //! Decoder and reply tests. Expected results come from memcached 1.6.45.
 
+use bytes::Buf;
+use proptest::prelude::*;
+
 use super::*;
 use crate::base::item::{ItemOpKind, ItemOptions, Precondition};
 use crate::base::op::{Expiry, ExpiryTime, When};
 use crate::base::reply::{ReplyRef, ReplySink, Wire};
 use crate::protocol::resp::encode::ReplyBuf;
-use bytes::Buf;
-use proptest::prelude::*;
 
 const NOW: UnixMs = 1_700_000_000_000;
 

@@ -1,10 +1,11 @@
 //! Replies encoded, reordered, and written in pieces of any size.
 
+use proptest::prelude::*;
+
 use super::*;
 use crate::base::hlc::Version;
 use crate::base::item::ItemOutcome;
 use crate::base::metadata::ItemMetadata;
-use proptest::prelude::*;
 
 fn written(replies: &ReplyBuf) -> Vec<u8> {
     replies.between(replies.written, replies.end()).flatten().copied().collect()

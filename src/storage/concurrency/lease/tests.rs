@@ -1,8 +1,9 @@
 //! Lease unit tests, and a randomised model of three replicas that update a shared list.
 
+use proptest::prelude::*;
+
 use super::*;
 use crate::base::hlc::Hlc;
-use proptest::prelude::*;
 
 const T0: UnixMs = 1_000_000;
 
