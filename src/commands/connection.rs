@@ -4,7 +4,7 @@ use super::client::client_name;
 use super::database::select;
 use super::session::{Hello, SessionCommand};
 use super::table::Command;
-use super::{Context, ErrorText, Parsed, SYNTAX, for_session, is, take, wrong_arity};
+use super::{Context, ErrorText, Parsed, SYNTAX, answer, for_session, is, take, wrong_arity};
 use crate::base::number::c_text;
 use crate::base::reply::Wire;
 use crate::protocol::resp::value::Value;
@@ -16,12 +16,9 @@ pub(super) const COMMANDS: &[Command] =
             .flags("fast", "@fast @connection")
             .tips("request_policy:all_shards response_policy:all_succeeded")
             .about("connection", "1.0.0", "O(1)", "Ping the server"),
-        Command::new("echo", 2, echo).flags("loading stale fast", "@fast @connection").about(
-            "connection",
-            "1.0.0",
-            "O(1)",
-            "Echo the given string",
-        ),
+        Command::new("echo", 2, |args, _| answer(Value::Bulk(take(args, 1))))
+            .flags("loading stale fast", "@fast @connection")
+            .about("connection", "1.0.0", "O(1)", "Echo the given string"),
         Command::new("hello", -1, hello)
             .flags("noscript loading stale fast no_auth allow_busy", "@fast @connection")
             .about("connection", "6.0.0", "O(1)", "Handshake with Redis"),
@@ -48,10 +45,6 @@ fn ping(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
         2 => for_session(SessionCommand::Ping(Some(take(args, 1)))),
         _ => Err(wrong_arity("ping")),
     }
-}
-
-fn echo(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    for_session(SessionCommand::Answer(Value::Bulk(take(args, 1))))
 }
 
 fn hello(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {

@@ -27,13 +27,10 @@ pub(super) const COMMANDS: &[Command] = &[
                 .flags("loading stale", "@slow @connection")
                 .tips("nondeterministic_output_order")
                 .about("server", "7.0.0", "O(N)", "Get an array of Redis command names"),
-            Command::new("command|getkeys", -4, command_getkeys).flags("loading stale", "@slow @connection").about(
-                "server",
-                "2.8.13",
-                "O(N)",
-                "Extract keys given a full Redis command",
-            ),
-            Command::new("command|getkeysandflags", -4, command_getkeysandflags)
+            Command::new("command|getkeys", -4, |args, _| answer(introspect::keys_of(&args[2..])?))
+                .flags("loading stale", "@slow @connection")
+                .about("server", "2.8.13", "O(N)", "Extract keys given a full Redis command"),
+            Command::new("command|getkeysandflags", -4, |args, _| answer(introspect::keys_and_flags_of(&args[2..])?))
                 .flags("loading stale", "@slow @connection")
                 .about("server", "7.0.0", "O(N)", "Extract keys and access flags given a full Redis command"),
             Command::new("command|help", 2, command_help).flags("loading stale", "@slow @connection").about(
@@ -127,14 +124,6 @@ fn command_list(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
         _ => return Err(SYNTAX.into()),
     };
     answer(introspect::list(&filter))
-}
-
-fn command_getkeys(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    answer(introspect::keys_of(&args[2..])?)
-}
-
-fn command_getkeysandflags(args: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {
-    answer(introspect::keys_and_flags_of(&args[2..])?)
 }
 
 fn command_help(_: &mut Args, _: &Context) -> Result<Parsed, ErrorText> {

@@ -14,88 +14,85 @@ use crate::types::collection::CollectionType::Set;
 use crate::types::collection::dict::{self, Dict};
 use crate::types::set::{INTSET_LEN_MAX, is_intset, members};
 
-pub(super) const COMMANDS: &[Command] =
-    &[
-        Command::generic("sadd", -3, sadd)
-            .flags("write denyoom fast", "@write @set @fast")
-            .keys(1, 1, 1, "RW insert")
-            .about("set", "1.0.0", "O(N)", "Add members"),
-        Command::generic("srem", -3, srem).flags("write fast", "@write @set @fast").keys(1, 1, 1, "RW delete").about(
-            "set",
-            "1.0.0",
-            "O(N)",
-            "Remove members",
-        ),
-        Command::generic("smove", 4, smove)
-            .flags("write fast", "@write @set @fast")
-            .keys(1, 2, 1, "RW access delete")
-            .about("set", "1.0.0", "O(1)", "Move a member to another set"),
-        Command::generic("spop", -2, spop)
-            .flags("write fast", "@write @set @fast")
-            .keys(1, 1, 1, "RW access delete")
-            .tips("nondeterministic_output")
-            .about("set", "1.0.0", "O(N)", "Remove and return random members"),
-        Command::generic("scard", 2, scard).flags("readonly fast", "@read @set @fast").keys(1, 1, 1, "RO").about(
-            "set",
-            "1.0.0",
-            "O(1)",
-            "Count the members",
-        ),
-        Command::generic("sismember", 3, sismember)
-            .flags("readonly fast", "@read @set @fast")
-            .keys(1, 1, 1, "RO")
-            .about("set", "1.0.0", "O(1)", "Test whether a set has a member"),
-        Command::generic("smismember", -3, smismember)
-            .flags("readonly fast", "@read @set @fast")
-            .keys(1, 1, 1, "RO access")
-            .about("set", "6.2.0", "O(N)", "Test whether a set has each of several members"),
-        Command::generic("smembers", 2, smembers)
-            .flags("readonly", "@read @set @slow")
-            .keys(1, 1, 1, "RO access")
-            .tips("nondeterministic_output_order")
-            .about("set", "1.0.0", "O(N)", "List the members"),
-        Command::generic("srandmember", -2, srandmember)
-            .flags("readonly", "@read @set @slow")
-            .keys(1, 1, 1, "RO access")
-            .tips("nondeterministic_output")
-            .about("set", "1.0.0", "O(N)", "Select random members"),
-        Command::generic("sscan", -3, sscan)
-            .flags("readonly", "@read @set @slow")
-            .keys(1, 1, 1, "RO access")
-            .tips("nondeterministic_output")
-            .about("set", "2.8.0", "O(1)", "List the members page by page"),
-        Command::generic("sinter", -2, |tx, args, out| combine(tx, args, out, intersection))
-            .flags("readonly", "@read @set @slow")
-            .keys(1, -1, 1, "RO access")
-            .tips("nondeterministic_output_order")
-            .about("set", "1.0.0", "O(N*M)", "List the members that every set has"),
-        Command::generic("sunion", -2, |tx, args, out| combine(tx, args, out, union))
-            .flags("readonly", "@read @set @slow")
-            .keys(1, -1, 1, "RO access")
-            .tips("nondeterministic_output_order")
-            .about("set", "1.0.0", "O(N)", "List the members that any set has"),
-        Command::generic("sdiff", -2, |tx, args, out| combine(tx, args, out, difference))
-            .flags("readonly", "@read @set @slow")
-            .keys(1, -1, 1, "RO access")
-            .tips("nondeterministic_output_order")
-            .about("set", "1.0.0", "O(N)", "List the members that only the first set has"),
-        Command::generic("sinterstore", -3, |tx, args, out| store(tx, args, out, intersection, "sinterstore"))
-            .flags("write denyoom", "@write @set @slow")
-            .keys(1, -1, 1, "OW update")
-            .about("set", "1.0.0", "O(N*M)", "Store the members that every set has"),
-        Command::generic("sunionstore", -3, |tx, args, out| store(tx, args, out, union, "sunionstore"))
-            .flags("write denyoom", "@write @set @slow")
-            .keys(1, -1, 1, "OW update")
-            .about("set", "1.0.0", "O(N)", "Store the members that any set has"),
-        Command::generic("sdiffstore", -3, |tx, args, out| store(tx, args, out, difference, "sdiffstore"))
-            .flags("write denyoom", "@write @set @slow")
-            .keys(1, -1, 1, "OW update")
-            .about("set", "1.0.0", "O(N)", "Store the members that only the first set has"),
-        Command::generic("sintercard", -3, sintercard)
-            .flags("readonly movablekeys", "@read @set @slow")
-            .find_keys(|args| Ok(sintercard_args(args)?.0.collect()))
-            .about("set", "7.0.0", "O(N*M)", "Count the members that every set has"),
-    ];
+pub(super) const COMMANDS: &[Command] = &[
+    Command::generic("sadd", -3, |tx, args, out| add(tx, &args[2..]).map(|added| out.int(added)))
+        .flags("write denyoom fast", "@write @set @fast")
+        .keys(1, 1, 1, "RW insert")
+        .about("set", "1.0.0", "O(N)", "Add members"),
+    Command::generic("srem", -3, |tx, args, out| remove(tx, &args[2..]).map(|removed| out.int(removed)))
+        .flags("write fast", "@write @set @fast")
+        .keys(1, 1, 1, "RW delete")
+        .about("set", "1.0.0", "O(N)", "Remove members"),
+    Command::generic("smove", 4, smove)
+        .flags("write fast", "@write @set @fast")
+        .keys(1, 2, 1, "RW access delete")
+        .about("set", "1.0.0", "O(1)", "Move a member to another set"),
+    Command::generic("spop", -2, spop)
+        .flags("write fast", "@write @set @fast")
+        .keys(1, 1, 1, "RW access delete")
+        .tips("nondeterministic_output")
+        .about("set", "1.0.0", "O(N)", "Remove and return random members"),
+    Command::generic("scard", 2, scard).flags("readonly fast", "@read @set @fast").keys(1, 1, 1, "RO").about(
+        "set",
+        "1.0.0",
+        "O(1)",
+        "Count the members",
+    ),
+    Command::generic("sismember", 3, |tx, args, out| read(tx).map(|set| out.int(set.get(args[2]).is_some())))
+        .flags("readonly fast", "@read @set @fast")
+        .keys(1, 1, 1, "RO")
+        .about("set", "1.0.0", "O(1)", "Test whether a set has a member"),
+    Command::generic("smismember", -3, smismember)
+        .flags("readonly fast", "@read @set @fast")
+        .keys(1, 1, 1, "RO access")
+        .about("set", "6.2.0", "O(N)", "Test whether a set has each of several members"),
+    Command::generic("smembers", 2, smembers)
+        .flags("readonly", "@read @set @slow")
+        .keys(1, 1, 1, "RO access")
+        .tips("nondeterministic_output_order")
+        .about("set", "1.0.0", "O(N)", "List the members"),
+    Command::generic("srandmember", -2, srandmember)
+        .flags("readonly", "@read @set @slow")
+        .keys(1, 1, 1, "RO access")
+        .tips("nondeterministic_output")
+        .about("set", "1.0.0", "O(N)", "Select random members"),
+    Command::generic("sscan", -3, sscan)
+        .flags("readonly", "@read @set @slow")
+        .keys(1, 1, 1, "RO access")
+        .tips("nondeterministic_output")
+        .about("set", "2.8.0", "O(1)", "List the members page by page"),
+    Command::generic("sinter", -2, |tx, args, out| combine(tx, args, out, intersection))
+        .flags("readonly", "@read @set @slow")
+        .keys(1, -1, 1, "RO access")
+        .tips("nondeterministic_output_order")
+        .about("set", "1.0.0", "O(N*M)", "List the members that every set has"),
+    Command::generic("sunion", -2, |tx, args, out| combine(tx, args, out, union))
+        .flags("readonly", "@read @set @slow")
+        .keys(1, -1, 1, "RO access")
+        .tips("nondeterministic_output_order")
+        .about("set", "1.0.0", "O(N)", "List the members that any set has"),
+    Command::generic("sdiff", -2, |tx, args, out| combine(tx, args, out, difference))
+        .flags("readonly", "@read @set @slow")
+        .keys(1, -1, 1, "RO access")
+        .tips("nondeterministic_output_order")
+        .about("set", "1.0.0", "O(N)", "List the members that only the first set has"),
+    Command::generic("sinterstore", -3, |tx, args, out| store(tx, args, out, intersection, "sinterstore"))
+        .flags("write denyoom", "@write @set @slow")
+        .keys(1, -1, 1, "OW update")
+        .about("set", "1.0.0", "O(N*M)", "Store the members that every set has"),
+    Command::generic("sunionstore", -3, |tx, args, out| store(tx, args, out, union, "sunionstore"))
+        .flags("write denyoom", "@write @set @slow")
+        .keys(1, -1, 1, "OW update")
+        .about("set", "1.0.0", "O(N)", "Store the members that any set has"),
+    Command::generic("sdiffstore", -3, |tx, args, out| store(tx, args, out, difference, "sdiffstore"))
+        .flags("write denyoom", "@write @set @slow")
+        .keys(1, -1, 1, "OW update")
+        .about("set", "1.0.0", "O(N)", "Store the members that only the first set has"),
+    Command::generic("sintercard", -3, sintercard)
+        .flags("readonly movablekeys", "@read @set @slow")
+        .find_keys(|args| Ok(sintercard_args(args)?.0.collect()))
+        .about("set", "7.0.0", "O(N*M)", "Count the members that every set has"),
+];
 
 /// Sorts the members if they are a small set of integers.
 pub(super) fn in_reply_order(mut members: Vec<&[u8]>) -> Vec<&[u8]> {
@@ -132,14 +129,6 @@ fn remove(tx: &mut dyn Transaction, members: &[&[u8]]) -> Result<usize, ErrorTex
         }
         Ok(removed)
     })
-}
-
-fn sadd(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    add(tx, &args[2..]).map(|added| out.int(added))
-}
-
-fn srem(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    remove(tx, &args[2..]).map(|removed| out.int(removed))
 }
 
 /// `SMOVE source destination member`
@@ -193,10 +182,6 @@ fn spop(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> 
 
 fn scard(tx: &mut dyn Transaction, _: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
     read(tx).map(|set| out.int(set.len()))
-}
-
-fn sismember(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    read(tx).map(|set| out.int(set.get(args[2]).is_some()))
 }
 
 fn smismember(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {

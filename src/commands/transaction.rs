@@ -2,8 +2,7 @@
 
 use super::session::transaction::TransactionCommand;
 use super::table::Command;
-use super::{Context, ErrorText, Parsed};
-use crate::protocol::resp::Args;
+use super::{ErrorText, Parsed};
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("multi", 1, |_, _| of(TransactionCommand::Multi))

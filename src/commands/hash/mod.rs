@@ -18,11 +18,11 @@ use crate::types::hash::{self, Fields};
 
 pub(super) const COMMANDS: &[Command] =
     &[
-        Command::generic("hset", -4, hset)
+        Command::generic("hset", -4, |tx, args, out| set_fields(tx, "hset", &args[2..]).map(|added| out.int(added)))
             .flags("write denyoom fast", "@write @hash @fast")
             .keys(1, 1, 1, "RW update")
             .about("hash", "2.0.0", "O(N)", "Set fields and count the new ones"),
-        Command::generic("hmset", -4, hmset)
+        Command::generic("hmset", -4, |tx, args, out| set_fields(tx, "hmset", &args[2..]).map(|_| out.ok()))
             .flags("write denyoom fast", "@write @hash @fast")
             .keys(1, 1, 1, "RW update")
             .about("hash", "2.0.0", "O(N)", "Set fields"),
@@ -44,22 +44,18 @@ pub(super) const COMMANDS: &[Command] =
             .flags("write denyoom fast", "@write @hash @fast")
             .keys(1, 1, 1, "RW access update")
             .about("hash", "2.6.0", "O(1)", "Add a decimal number to a field"),
-        Command::generic("hget", 3, hget).flags("readonly fast", "@read @hash @fast").keys(1, 1, 1, "RO access").about(
-            "hash",
-            "2.0.0",
-            "O(1)",
-            "Read a field",
-        ),
+        Command::generic("hget", 3, |tx, args, out| read(tx).map(|hash| out.bulk_or_null(hash.get(args[2]))))
+            .flags("readonly fast", "@read @hash @fast")
+            .keys(1, 1, 1, "RO access")
+            .about("hash", "2.0.0", "O(1)", "Read a field"),
         Command::generic("hmget", -3, hmget)
             .flags("readonly fast", "@read @hash @fast")
             .keys(1, 1, 1, "RO access")
             .about("hash", "2.0.0", "O(N)", "Read several fields"),
-        Command::generic("hexists", 3, hexists).flags("readonly fast", "@read @hash @fast").keys(1, 1, 1, "RO").about(
-            "hash",
-            "2.0.0",
-            "O(1)",
-            "Test whether a field exists",
-        ),
+        Command::generic("hexists", 3, |tx, args, out| read(tx).map(|hash| out.int(hash.get(args[2]).is_some())))
+            .flags("readonly fast", "@read @hash @fast")
+            .keys(1, 1, 1, "RO")
+            .about("hash", "2.0.0", "O(1)", "Test whether a field exists"),
         Command::generic("hstrlen", 3, hstrlen).flags("readonly fast", "@read @hash @fast").keys(1, 1, 1, "RO").about(
             "hash",
             "3.2.0",
@@ -137,14 +133,6 @@ fn set_fields(tx: &mut dyn Transaction, name: &str, pairs: &[&[u8]]) -> Result<u
     })
 }
 
-fn hset(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    set_fields(tx, "hset", &args[2..]).map(|added| out.int(added))
-}
-
-fn hmset(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    set_fields(tx, "hmset", &args[2..]).map(|_| out.ok())
-}
-
 fn hsetnx(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
     update(tx, [args[2]], |hash| {
         let is_new = dict::Dict::of(hash.view()).get(args[2]).is_none();
@@ -197,10 +185,6 @@ fn hincrbyfloat(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<
     })
 }
 
-fn hget(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    read(tx).map(|hash| out.bulk_or_null(hash.get(args[2])))
-}
-
 fn hmget(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
     let hash = read(tx)?;
     let values: SmallVec<[_; 16]> = args[2..].iter().map(|field| hash.get(field)).collect();
@@ -208,10 +192,6 @@ fn hmget(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) ->
     out.array(values.len());
     values.into_iter().for_each(|value| out.bulk_or_null(value));
     Ok(())
-}
-
-fn hexists(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
-    read(tx).map(|hash| out.int(hash.get(args[2]).is_some()))
 }
 
 fn hstrlen(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> Result<(), ErrorText> {
