@@ -4,7 +4,6 @@ use arc_swap::ArcSwap;
 
 use super::*;
 use crate::cluster::fixtures::{id, member};
-use crate::net::Net;
 
 /// A node may restart with a different weight before it learns of its previous incarnation.
 #[test]
@@ -13,14 +12,7 @@ fn new_incarnation_changes_weight_at_same_epoch() {
     let weights = actix::System::new().block_on(async move {
         let (membership, view_builder, view) = initial_view(&member("a"), Membership::default());
         let view: SharedView = Arc::new(ArcSwap::from_pointee(view));
-        let identity = Identity {
-            net: Net::Os,
-            cluster: "c".parse().expect("a name"),
-            node: id("a"),
-            incarnation: 10,
-            guard: None,
-            tls: None,
-        };
+        let identity = Identity::for_tests(id("a"), 10);
         let config =
             RingConfig { identity, clock: Clock::os(), me: member("a"), forget_after: None, departed: Arc::default() };
         let ring = RingActor::new(config, membership, view_builder, view.clone()).start();

@@ -29,6 +29,11 @@ pub struct Identity {
 }
 
 impl Identity {
+    #[cfg(test)]
+    pub(crate) fn for_tests(node: NodeId, incarnation: u64) -> Self {
+        Self { net: Net::Os, cluster: "c".parse().expect("a name"), node, incarnation, guard: None, tls: None }
+    }
+
     /// Returns the authenticator if clients must log in.
     pub fn client_authenticator(&self) -> Option<&Arc<Authenticator>> {
         self.guard.as_ref().filter(|guard| guard.requires_login())

@@ -29,7 +29,6 @@ use crate::cluster::watermark::UnsharedWrites;
 use crate::config::Fsync;
 use crate::disk::faulty_fs::{Fault, FaultyFileSystem};
 use crate::disk::{Directory, Disk, WriterConfig};
-use crate::net::Net;
 use crate::protocol::native::QuorumWriteMeta;
 use crate::storage::StoreConfig;
 
@@ -61,14 +60,7 @@ impl Fixture {
         let alive = LivenessReport { incarnation: 10, liveness: Liveness::Alive, address };
         let liveness_reports = BTreeMap::from([(id("b"), alive), (id("c"), alive)]);
         let view = Arc::new(ViewBuilder::new(id("a")).build(&membership, ring, &liveness_reports));
-        let identity = Identity {
-            net: Net::Os,
-            cluster: "c".parse().expect("a name"),
-            node: id("a"),
-            incarnation: 10,
-            guard: None,
-            tls: None,
-        };
+        let identity = Identity::for_tests(id("a"), 10);
         let (clock, hints) = (Clock::starting_at(NOW), Hints::new(0, 1));
         let replication = Replication::new(identity, clock, view.clone(), OUTBOX_BYTES_MAX, hints).start();
         let core = StoreConfig { eviction: Eviction::Lru, ..StoreConfig::unlimited(1 << 26, 1) };

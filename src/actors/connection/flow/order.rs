@@ -1,4 +1,4 @@
-//! Shows and sets the order in which a connection's pipelined commands are executed.
+//! Shows, sets and applies the order in which a connection's pipelined commands are executed.
 
 use bytes::Bytes;
 

@@ -14,7 +14,6 @@ use crate::actors::connection::push::{monitor, pubsub, tracking};
 use crate::actors::connection::{ConnectionContext, ConnectionState, Incoming, login};
 use crate::base::counters::Counter;
 use crate::base::limits::OUTPUT_BYTES_CUT;
-use crate::base::reply::ReplySink;
 use crate::commands::request::Request;
 use crate::commands::scripting::{may_write, take_deferred};
 use crate::commands::session::SessionCommand;
