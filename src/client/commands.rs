@@ -20,7 +20,7 @@ use crate::commands::database::{scope_command, selected};
 use crate::commands::request::Request;
 use crate::commands::session::SessionCommand;
 use crate::commands::session::subscriptions::PubSubCommand;
-use crate::commands::{Context, Parsed, lookup, parse};
+use crate::commands::{Context, Parsed, lookup, parse, restore};
 use crate::protocol::native::{Answer, Ask, Key};
 use crate::protocol::resp::Args;
 use crate::protocol::resp::value::Value;
@@ -30,6 +30,8 @@ const CONNECTION_COMMANDS: [&str; 2] = ["monitor", "sync"];
 /// Upper bounds on the encoding overhead of a frame and of each argument.
 const HEAD_BYTES: usize = 64;
 const ARG_OVERHEAD_BYTES: usize = 8;
+
+const NEEDS_UPGRADE: &str = "ERR databases and collections are disabled until every member supports them";
 
 /// Where a command is sent.
 #[derive(Debug)]
@@ -127,9 +129,21 @@ impl Client {
         let requested = RequestOverrides { level, timeout: None };
         let value_bytes_max = self.inner.table().value_bytes_max;
         let mut results: Vec<Result<Value>> = Vec::with_capacity(commands.len());
+        // A node of 0.1.0 would store a prefixed key in database 0, and cannot decode a collection.
+        let needs_upgrade = |args: &Vec<Bytes>| {
+            args.first().is_some_and(|name| database::is_reserved(name)) || restore::is_command(args)
+        };
+        let refusal = match commands.iter().any(needs_upgrade) {
+            true => self.databases().await.map_or_else(Some, |count| (count == 1).then(|| refused(NEEDS_UPGRADE))),
+            false => None,
+        };
         let mut run = Vec::new();
         let mut indices = Vec::new();
         for args in commands {
+            if let Some(error) = refusal.as_ref().filter(|_| needs_upgrade(&args)) {
+                results.push(Err(error.clone()));
+                continue;
+            }
             match dispatch(&args, value_bytes_max) {
                 Dispatch::Direct(op) => {
                     run.push(op);

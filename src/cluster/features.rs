@@ -51,6 +51,16 @@ impl FeatureTable {
         self.of_incarnation(id, incarnation).is_some_and(Features::contains_required)
     }
 
+    /// A member that is known to run release 0.1.0.
+    pub(crate) fn member_of_0_1_0(&self) -> Option<&NodeId> {
+        self.0.iter().find(|(_, (_, features))| !features.contains_required()).map(|(id, _)| id)
+    }
+
+    /// Returns true if the cluster stores format 4, or has a member that is newer than release 0.2.0.
+    pub(crate) fn excludes_0_1_0(&self) -> bool {
+        self.uses_format_4() || self.0.values().any(|(_, features)| features.contains(Feature::Transactions))
+    }
+
     /// The entries of both tables that describe a current member.
     pub(crate) fn merged(&self, other: &Self, membership: &Membership) -> Self {
         let entry = |member: &Member| {

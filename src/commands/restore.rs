@@ -4,7 +4,8 @@ use bytes::Bytes;
 
 use super::store::{Access, Transaction};
 use super::strings::BUSY_KEY;
-use super::{Command, ErrorText, MALFORMED, generic, restore_part};
+use super::{Command, ErrorText, MALFORMED, generic, is, restore_part};
+use crate::base::database;
 use crate::base::notify::Classes;
 use crate::base::op::{Expiry, Op, SetReply, When, absolute};
 use crate::protocol::record::{decode, encode};
@@ -39,6 +40,12 @@ pub(crate) fn import(key: Bytes, expiry: Expiry, payload: &[u8]) -> Op {
 /// does not apply, because a collection can grow beyond it.
 pub(crate) fn is_op(op: &Op) -> bool {
     generic::name(op) == Some(RESTORE.name.as_bytes()) && generic::other_keys(&op.value).next().is_none()
+}
+
+/// Returns true for a native client's `RESTORE` of a collection.
+pub(crate) fn is_command(args: &[Bytes]) -> bool {
+    let is_collection = |payload: &[u8]| dump::collection_type(payload).is_some() || rdb::is_collection(payload);
+    matches!(args, [name, _, _, payload, ..] if is(database::split(name).1, "restore") && is_collection(payload))
 }
 
 /// Converts a payload of Redis or Valkey to one of Trellis. Returns `None` for any other payload.

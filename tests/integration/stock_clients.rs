@@ -135,7 +135,7 @@ fn a_long_mget_keeps_its_order_and_is_refused_above_the_bound() {
 
 /// The ports of the primaries with a host in `CLUSTER SLOTS`, for a client that first sends `handshake`.
 fn primaries(node: &Node, handshake: &str) -> BTreeSet<String> {
-    let reply = Connection::sending(&node.main, &format!("{handshake}\r\nCLUSTER SLOTS\r\nQUIT\r\n")).rest();
+    let reply = Connection::sending(&node.main, format!("{handshake}\r\nCLUSTER SLOTS\r\nQUIT\r\n")).rest();
     let lines: Vec<&str> = reply.lines().collect();
     let primary = |lines: &[&str]| match lines {
         [last_slot, "*4", _, "127.0.0.1", port] if last_slot.starts_with(':') => Some((*port).to_owned()),

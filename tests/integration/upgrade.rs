@@ -87,13 +87,13 @@ fn raft_files_open_with_their_keys_and_history() {
     assert!(cli(&node.main, &format!("history h:a --verify --head {head}")).status.success());
 }
 
-/// Accepts a connection and answers as version 0.1.0 does, which has no page `features`.
-fn answer_as_0_1_0(listener: &TcpListener) {
+/// Accepts a connection and answers the request for the feature table.
+fn answer_features(listener: &TcpListener, (status, body): (u16, &str)) {
     let mut wire = accept_handshake(listener);
     if let Some(request) = wire.receive()
         && let Ok(Message::Ask { id, ask: Ask::Admin(b"features") }) = frame::decode(&request)
     {
-        wire.send(&Message::Answer { id, answer: Answer::Admin { status: 404, body: b"{}" } });
+        wire.send(&Message::Answer { id, answer: Answer::Admin { status, body: body.as_bytes() } });
     }
 }
 
@@ -121,13 +121,16 @@ fn a_node_of_0_1_0_is_refused_with_the_upgrade_path() {
     }
     assert!(!node.http("GET", "/v1/members").1.contains("\"old\""));
 
-    // A starting node connects to its seed twice: for the time and for the release.
-    let output = std::thread::scope(|scope| {
-        for _ in 0..2 {
-            scope.spawn(|| answer_as_0_1_0(&listener));
-        }
-        refused(&["0", &old])
-    });
-    assert!(!output.status.success());
-    assert_names_path(&output.stderr);
+    // The seed runs 0.1.0, or it runs 0.2.0 and has a member of 0.1.0.
+    for answer in [(404, "{}"), (200, r#"{"a":[1,127],"b":[1,0]}"#)] {
+        // A starting node connects to its seed twice: for the time and for the release.
+        let output = std::thread::scope(|scope| {
+            for _ in 0..2 {
+                scope.spawn(|| answer_features(&listener, answer));
+            }
+            refused(&["0", &old])
+        });
+        assert!(!output.status.success());
+        assert_names_path(&output.stderr);
+    }
 }

@@ -4,15 +4,16 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::join;
 use ring::hmac;
 
 use super::disk::Recovered;
 use super::{StartError, World, settings, time};
-use crate::actors::ring::{is_unsupported_release, known_incarnation};
+use crate::actors::ring::{feature_table, known_incarnation};
 use crate::actors::runtime::auth::Authenticator;
 use crate::actors::runtime::identity::Identity;
-use crate::cluster::features::UPGRADE_PATH;
+use crate::actors::runtime::task::join_all;
+use crate::cluster::features::{FeatureTable, UPGRADE_PATH};
 use crate::config::Config;
 use crate::net::tls::Tls;
 
@@ -51,15 +52,21 @@ pub(super) async fn of(
     Ok(identity)
 }
 
-/// Fails if a seed runs release 0.1.0, before this node can serve its data apart from the cluster. The ring actor
-/// refuses a seed that answers only later.
+/// Fails if a seed or one of its members runs release 0.1.0, because this node would split their cluster. A cluster
+/// that has moved on excludes such a node instead.
 async fn check_releases(identity: &Identity, seeds: &[String], own: [SocketAddr; 2]) -> Result<(), StartError> {
-    let checks = seeds.iter().take(time::QUERIED_MAX).map(|seed| async move {
+    let queries = seeds.iter().take(time::QUERIED_MAX).map(|seed| async move {
         let address = time::resolve_seed(identity, own, seed).await?;
-        let ask = async { is_unsupported_release(&mut identity.dial(address).await?).await };
-        tokio::time::timeout(time::QUERY_TIMEOUT, ask).await.ok()?.ok()?.then(|| seed.clone())
+        let ask = async { feature_table(&mut identity.dial(address).await?).await };
+        Some((seed, tokio::time::timeout(time::QUERY_TIMEOUT, ask).await.ok()?.ok()?))
     });
-    match join_all(checks).await.into_iter().flatten().next() {
+    let tables: Vec<_> = join_all(queries).await.into_iter().flatten().collect();
+    let has_moved_on = tables.iter().flat_map(|(_, table)| table).any(FeatureTable::excludes_0_1_0);
+    let outdated = tables.iter().find_map(|(seed, table)| match table {
+        Some(table) => table.member_of_0_1_0().map(|id| format!("the cluster of member `{id}`")),
+        None => Some((*seed).clone()),
+    });
+    match outdated.filter(|_| !has_moved_on) {
         Some(what) => Err(StartError::Listen { what, error: io::Error::other(UnsupportedRelease) }),
         None => Ok(()),
     }

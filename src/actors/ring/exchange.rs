@@ -80,13 +80,14 @@ pub(crate) async fn known_incarnation(identity: &Identity, to: SocketAddr) -> Op
     theirs.member(&identity.node).map(|me| me.incarnation.max(me.held.incarnation))
 }
 
-/// Returns true if the node runs release 0.1.0, which has no feature table.
-pub(crate) async fn is_unsupported_release(client: &mut Client) -> Result<bool, ClientError> {
-    let is_missing = |answer: Answer<'_>| match answer {
-        Answer::Admin { status: status @ (200 | 404), .. } => Some(status == 404),
+/// Returns the node's feature table, or `None` if it runs release 0.1.0.
+pub(crate) async fn feature_table(client: &mut Client) -> Result<Option<FeatureTable>, ClientError> {
+    let read = |answer: Answer<'_>| match answer {
+        Answer::Admin { status: 200, body } => serde_json::from_slice(body).ok().map(Some),
+        Answer::Admin { status: 404, .. } => Some(None),
         _ => None,
     };
-    client.ask(Ask::Admin(b"features"), is_missing).await
+    client.ask(Ask::Admin(b"features"), read).await
 }
 
 /// Sends `ours` to `to` and returns the peer's membership and tables. The peer may have merged `ours` even on error.
@@ -100,7 +101,7 @@ pub(super) async fn exchange(
     let exchange = async {
         let mut client = identity.dial(to).await?.with_frame_limit(MEMBERSHIP_BYTES_MAX);
         let id: NodeId = client.welcomed.node.parse().map_err(|_| ClientError::Protocol("invalid node ID".into()))?;
-        if !features.admits(&id, client.welcomed.incarnation) && is_unsupported_release(&mut client).await? {
+        if !features.admits(&id, client.welcomed.incarnation) && feature_table(&mut client).await?.is_none() {
             return Err(ClientError::Refused(format!("`{id}`: {UPGRADE_PATH}")));
         }
         let request = [ours, &encode_payload(features), &rules.encode()].concat();

@@ -20,7 +20,7 @@ use actix::prelude::*;
 use tokio::sync::Notify;
 
 use self::exchange::Refusals;
-pub(crate) use self::exchange::{decode_tables, is_unsupported_release, known_incarnation};
+pub(crate) use self::exchange::{decode_tables, feature_table, known_incarnation};
 pub(crate) use self::features::learn_features;
 pub(crate) use self::groups::{GroupChecks, SetGroupChecks};
 use self::leave::LeaveState;

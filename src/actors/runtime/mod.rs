@@ -12,4 +12,5 @@ pub mod lazy_free;
 pub mod process;
 pub(crate) mod query;
 pub mod settings;
+pub(crate) mod task;
 pub mod view;

@@ -1,10 +1,10 @@
 //! Queries a group of actors with a timeout.
 
+use super::task::join_all;
 use std::time::Duration;
 
 use actix::dev::ToEnvelope;
 use actix::{Actor, Addr, Handler, Message};
-use futures_util::future::join_all;
 
 /// Timeout for each actor's reply, equal to that of a Kubernetes probe. An arbiter blocked this long is not serving
 /// clients.

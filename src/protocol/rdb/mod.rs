@@ -61,6 +61,11 @@ impl From<io::Error> for Error {
 
 type Result<T> = std::result::Result<T, Error>;
 
+/// Returns true if a `DUMP` payload starts with an RDB type other than string.
+pub(crate) fn is_collection(payload: &[u8]) -> bool {
+    matches!(payload, [1..TYPES_END, ..])
+}
+
 /// Decodes a `DUMP` payload: a type, a value, a two-byte RDB version and a CRC-64. Returns `None` for any other
 /// payload, or a wrong checksum. Its compressed parts may expand to `expansion_max` bytes in total.
 pub fn decode_dump(payload: &[u8], expansion_max: u64) -> Option<Result<Value>> {

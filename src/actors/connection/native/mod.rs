@@ -178,7 +178,11 @@ async fn check_release(context: &ConnectionContext, node: &str, incarnation: u64
             tokio::time::sleep(FEATURES_POLL_INTERVAL).await;
         }
     };
-    let rejected = |_| CloseReason::Rejected(format!("the peer has not reported its features: {UPGRADE_PATH}").into());
+    let rejected = |_| {
+        CloseReason::Rejected(
+            format!("the peer has not reported its features yet. If this persists, {UPGRADE_PATH}").into(),
+        )
+    };
     tokio::time::timeout(FEATURES_WAIT_MAX, admitted).await.map_err(rejected)
 }
 
