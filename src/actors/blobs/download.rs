@@ -10,6 +10,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::{BlobError, Blobs, Hash, Result, admit, retry};
+use crate::actors::runtime::task::spawn;
 use crate::base::limits::READ_CHUNK_BYTES;
 
 /// Chunks that a download fetches at once.
@@ -29,7 +30,7 @@ impl Blobs {
         let manifest = self.manifest(hash).await?.ok_or(BlobError::NotFound)?;
         let (range, chunks) = (range.start..range.end.min(manifest.size()), manifest.chunks.into());
         let ((to, mut pieces), blobs) = (mpsc::channel(1), self.clone());
-        tokio::task::spawn_local(async move {
+        spawn(async move {
             if let Err(error) = blobs.send(chunks, range, &to).await {
                 // The client may have disconnected.
                 let _ = to.send(Err(error)).await;

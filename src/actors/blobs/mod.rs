@@ -17,6 +17,7 @@ pub(crate) use self::repair::ClusterChunks;
 use crate::actors::connection::handles::Handles;
 use crate::actors::ring::SetBlobState;
 use crate::actors::runtime::blob_state::{BlobState, TransferPermits};
+use crate::actors::runtime::task::spawn;
 use crate::actors::scheduler::records::Records;
 use crate::jobs::list::PAGE_MAX;
 pub use crate::protocol::blob::UploadId;
@@ -76,7 +77,7 @@ pub struct Blobs {
 /// Enables the service and starts its background task.
 pub(crate) fn start(handles: &Handles, state: Arc<BlobState>) -> tokio::task::JoinHandle<()> {
     handles.ring.do_send(SetBlobState(handles.census.blobs.get_or_init(|| state).clone()));
-    tokio::task::spawn_local(handles.blobs().maintain())
+    spawn(handles.blobs().maintain())
 }
 
 impl Handles {

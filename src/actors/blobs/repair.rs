@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
 use super::sweep::run_all;
 use super::{BlobError, Blobs, Hash, Result};
+use crate::actors::runtime::task::join_all;
 use crate::base::counters::Counter;
 use crate::base::hlc::UnixMs;
 use crate::base::id::NodeId;

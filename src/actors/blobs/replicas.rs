@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 
 use super::{BlobError, Blobs, Hash, Result};
+use crate::actors::runtime::task::join_all;
 use crate::base::counters::Counter;
 use crate::base::level::Level;
 use crate::cluster::view::PeerIx;

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all, join3};
+use futures_util::future::{join, join3};
 use futures_util::stream::{self, StreamExt};
 use tokio::time::sleep;
 
 use super::{BlobError, Blobs, Hash, Result, records};
+use crate::actors::runtime::task::join_all;
 use crate::base::counters::Counter;
 use crate::jobs::list::PAGE_MAX;
 use crate::protocol::blob::{ChunkReply, ChunkRequest, Name, State, Upload, UploadId};

@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use actix::MailboxError;
 use bytes::Bytes;
-use futures_util::future::{Either, join_all};
+use futures_util::future::Either;
 
 use super::handles::Handles;
 use super::{ConnectionContext, ConnectionState};
 use crate::actors::replication::AwaitDelivery;
 use crate::actors::router::{Batch, ClientOptions};
+use crate::actors::runtime::task::join_all;
 use crate::cluster::own_writes::OwnWrites;
 use crate::cluster::partition_set::PartitionSet;
 use crate::commands::ErrorText;

@@ -41,6 +41,7 @@ use crate::actors::router::{Router, RouterHandle};
 use crate::actors::runtime::admission::{Admission, Budget};
 use crate::actors::runtime::latency::Latencies;
 use crate::actors::runtime::query::ask;
+use crate::actors::runtime::task::spawn;
 use crate::base::counters::{Counter, Counters};
 use crate::base::hlc::UnixMs;
 use crate::base::limits::{
@@ -380,7 +381,7 @@ impl Handler<Accepted> for Connections {
         let tracker = &self.context.handles.census;
         let Some(permit) = ConnectionPermit::acquire(tracker.clone()) else {
             let context = self.context.clone();
-            actix::spawn(async move { refuse(&context, stream, port).await });
+            spawn(async move { refuse(&context, stream, port).await });
             return;
         };
         self.context.count(Counter::ConnectionsAccepted);
@@ -421,7 +422,7 @@ impl Handler<Accepted> for Connections {
         self.context.clients.borrow_mut().insert(id, entry.clone());
         let registration = Registration { context: self.context.clone(), id };
         let (context, served) = (self.context.clone(), entry.clone());
-        let task = tokio::task::spawn_local(async move {
+        let task = spawn(async move {
             let Some(stream) = login::accept_tls(&context, &served, stream).await else { return drop(registration) };
             match port {
                 Port::Main => serve(context, served, stream).await,

@@ -1,9 +1,9 @@
 //! Describes Raft groups for the admin pages.
 
-use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use crate::actors::connection::handles::Handles;
+use crate::actors::runtime::task::join_all;
 use crate::actors::strong::{Groups, LocalGroup};
 use crate::base::id::NodeId;
 use crate::cluster::raft::survey::Survey;

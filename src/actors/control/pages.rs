@@ -1,6 +1,5 @@
 //! Renders admin pages as JSON, for both HTTP and the native protocol.
 
-use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use super::health::HealthReport;
@@ -8,6 +7,7 @@ use super::report::Report;
 use super::versions::copy_on;
 use super::{groups, membership, plan};
 use crate::actors::connection::handles::Handles;
+use crate::actors::runtime::task::join_all;
 use crate::base::error::Kind;
 use crate::base::feature::{Feature, Features};
 use crate::base::slot::{Partition, Slot};

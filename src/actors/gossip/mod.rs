@@ -12,13 +12,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use actix::prelude::*;
-use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use crate::access::seal::{Refused, Seals};
 use crate::actors::ring::{LivenessChanged, OwnMembership, PullFrom, RingActor, SeedsMet};
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::identity::Identity;
+use crate::actors::runtime::task::{join_all, spawn};
 use crate::actors::runtime::view::SharedView;
 use crate::base::counters::{Counter, Counters};
 use crate::base::id::NodeId;
@@ -240,7 +240,7 @@ impl GossipActor {
         if seeds.is_empty() {
             return;
         }
-        actix::spawn(async move {
+        spawn(async move {
             // Resolve concurrently, because each lookup may have to time out.
             let found = join_all(seeds.into_iter().map(async |name| {
                 let found = net.resolve_for(own, &name).await.map_err(|error| error.to_string());
@@ -291,10 +291,10 @@ impl Actor for GossipActor {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        actix::spawn(receive(self.socket.clone(), ctx.address()));
+        spawn(receive(self.socket.clone(), ctx.address()));
         let mut to_send = self.to_send.take().expect("an actor starts once");
         let (socket, unsent) = (self.socket.clone(), self.unsent.clone());
-        actix::spawn(async move {
+        spawn(async move {
             while let Some((to, bytes)) = to_send.recv().await {
                 // The protocol tolerates lost datagrams.
                 if let Err(error) = socket.send(&bytes, to).await {
@@ -336,7 +336,7 @@ impl Handler<Resolved> for GossipActor {
         self.run_effects(ctx);
         if self.watch.look(now_ms, &seeds, self.core.address(), self.core.answered()) {
             let (identity, to_ask, me) = (self.identity.clone(), self.watch.to_ask(), ctx.address());
-            actix::spawn(async move {
+            spawn(async move {
                 let probes = to_ask.iter().map(async |address| (*address, probe::diagnose(&identity, *address).await));
                 me.do_send(SeedsProbed(join_all(probes).await));
             });

@@ -46,6 +46,7 @@ use crate::actors::runtime::blob_state::BlobState;
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::identity::Identity;
 use crate::actors::runtime::settings::RuntimeSettings;
+use crate::actors::runtime::task::{join_all, spawn};
 use crate::actors::runtime::view::ViewChanged;
 use crate::actors::scheduler::delivery::{OsTransport, Transport};
 use crate::actors::store::shards::Local;
@@ -275,7 +276,7 @@ async fn start_actors<T: Transport + 'static>(
     ring.do_send(AnnounceThrough(gossip.clone().recipient()));
     connect_replication(&local, &sync, &gossip);
 
-    actix::spawn(time::track_cluster_time(identity.clone(), world.clock, view.clone(), local.replications.clone()));
+    spawn(time::track_cluster_time(identity.clone(), world.clock, view.clone(), local.replications.clone()));
     let broker = start_broker((world.clock, config.notify), &data, &identity, &view, &local, &ring);
     let handles = Handles {
         identity,
@@ -321,9 +322,9 @@ async fn serve(handles: &Handles, listeners: [(Option<Listener>, Port); 3]) -> V
     }
     handles.connections.set(connections.clone()).unwrap_or_else(|_| unreachable!("the value is set only once"));
     pause_until_connected(handles);
-    let keyspaces = [actix::spawn(resolve_abandoned(handles.clone())), actix::spawn(declared::start(handles.clone()))];
+    let keyspaces = [spawn(resolve_abandoned(handles.clone())), spawn(declared::start(handles.clone()))];
     let spawn = |(listener, port): (Option<Listener>, Port)| {
-        Some(actix::spawn(accept(listener?, port, connections.clone(), handles.census.clone())))
+        Some(spawn(accept(listener?, port, connections.clone(), handles.census.clone())))
     };
     listeners.into_iter().filter_map(spawn).chain(keyspaces).collect()
 }
@@ -541,7 +542,7 @@ async fn join(arbiters: Vec<Arbiter>) -> Vec<String> {
             None => Some(if n == liveness { "liveness arbiter".to_owned() } else { format!("data arbiter {n}") }),
         }
     });
-    futures_util::future::join_all(joined).await.into_iter().flatten().collect()
+    join_all(joined).await.into_iter().flatten().collect()
 }
 
 impl Node {

@@ -8,11 +8,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use actix::Addr;
-use futures_util::future::join_all;
 
 use crate::actors::replication::{ClockDrifted, Replication};
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::identity::Identity;
+use crate::actors::runtime::task::join_all;
 use crate::actors::runtime::view::SharedView;
 use crate::base::hlc::UnixMs;
 use crate::base::limits::CLOCK_AHEAD_MAX;

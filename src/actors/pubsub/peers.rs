@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::{Broker, UpdateInterest};
 use crate::actors::replication::{CallPeer, LinkError};
+use crate::actors::runtime::task::spawn;
 use crate::base::channel::Kind;
 use crate::base::counters::Counter;
 use crate::base::limits::FRAME_BYTES_TARGET;
@@ -69,7 +70,7 @@ impl Broker {
         });
         let (request, broker) =
             (self.local.replications[0].send(CallPeer { peer, call: Call::ask(&ask) }), ctx.address());
-        actix::spawn(async move {
+        spawn(async move {
             let accepted =
                 decode_response(request.await, |answer| matches!(answer, Answer::Done).then_some(())).is_some();
             broker.do_send(AdvertiseResult { peer, incarnation, accepted });
@@ -87,7 +88,7 @@ impl Broker {
         });
         let call = Call::ask(&Ask::Publish(messages.collect()));
         let (request, broker) = (self.local.replications[0].send(CallPeer { peer, call }), ctx.address());
-        actix::spawn(async move {
+        spawn(async move {
             let counts = decode_response(request.await, |answer| match answer {
                 Answer::Counts(counts) => Some(counts),
                 _ => None,

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use actix::prelude::*;
-use futures_util::future::join_all;
 
 use super::SyncActor;
 use super::client::RepairClient;
 use crate::actors::replication::Drain;
+use crate::actors::runtime::task::join_all;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::sync::Backlog;
 use crate::cluster::view::{PeerIx, View};

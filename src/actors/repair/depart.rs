@@ -11,6 +11,7 @@ use super::SyncActor;
 use super::client::RepairAborted;
 use crate::actors::replication::Drain;
 use crate::actors::ring::Depart;
+use crate::actors::runtime::task::spawn;
 use crate::actors::store;
 use crate::actors::store::shards::Local;
 use crate::cluster::view::PeerIx;
@@ -33,7 +34,7 @@ impl SyncActor {
         }
         let peers = self.view.others().map(|(ix, _)| ix).filter(|ix| self.view.is_alive(*ix)).collect();
         let (local, me) = (self.local.clone(), ctx.address());
-        actix::spawn(async move {
+        spawn(async move {
             let is_empty = is_empty(&local, peers).await.unwrap_or(false);
             me.do_send(DepartureChecked { is_empty });
         });

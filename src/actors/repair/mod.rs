@@ -23,6 +23,7 @@ use crate::actors::replication::{Diverged, Repair, Replication};
 use crate::actors::ring::{Holds, RingActor};
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::settings::RuntimeSettings;
+use crate::actors::runtime::task::{join_all, spawn};
 use crate::actors::runtime::view::ViewChanged;
 use crate::actors::store;
 use crate::actors::store::shards::Local;
@@ -180,9 +181,8 @@ impl SyncActor {
         self.ticks = self.ticks.wrapping_add(1);
         if self.ticks.is_multiple_of(FILLED_EVERY_TICKS) {
             let (stores, me) = (self.local.stores.clone(), ctx.address());
-            actix::spawn(async move {
-                let stats =
-                    futures_util::future::join_all(stores.iter().map(|store| store.send(store::AskStats))).await;
+            spawn(async move {
+                let stats = join_all(stores.iter().map(|store| store.send(store::AskStats))).await;
                 let mut all = Filled { filled: PartitionSet::EMPTY, unsettled: PartitionSet::EMPTY };
                 for own in stats.into_iter().flatten() {
                     all.filled = all.filled.union(&own.filled);
@@ -239,7 +239,7 @@ impl SyncActor {
                     awaited: self.awaited(),
                 };
                 let (me, local, delay) = (ctx.address(), self.local.clone(), self.repair_delay());
-                actix::spawn(async move {
+                spawn(async move {
                     if let Some(delay) = delay {
                         tokio::time::sleep(delay).await;
                     }

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use actix::prelude::*;
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::try_join_all;
 
 use super::SyncActor;
 use super::client::RepairClient;
+use crate::actors::runtime::task::join_all;
 use crate::actors::store::{AdvanceWatermark, NeedingGc};
 use crate::base::hlc::Version;
 use crate::base::slot::Partition;

@@ -6,11 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use actix::prelude::*;
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::try_join_all;
 
 use super::SyncActor;
 use super::client::RepairAborted;
 use crate::actors::replication::{CallPeer, Drain, Replication};
+use crate::actors::runtime::task::{join_all, spawn};
 use crate::actors::store;
 use crate::actors::store::shards::Local;
 use crate::base::counters::Counter;
@@ -82,7 +83,7 @@ impl SyncActor {
             }
         }
         let counters = self.counters.clone();
-        actix::spawn(async move {
+        spawn(async move {
             // The next round retries after a failure.
             if let Ok(settled) = round.run().await {
                 counters.borrow_mut().add(Counter::PartitionsSettled, u64::from(settled));

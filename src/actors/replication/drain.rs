@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use actix::prelude::*;
-use futures_util::future::join_all;
 
 use super::channel::{self, PeerChannel};
 use super::missed::LacksWrites;
 use super::{AwaitReplicas, Diverged, Drain, Replication, WATCH_EVERY};
+use crate::actors::runtime::task::join_all;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::PeerIx;
 

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::{Outgoing, Peek, Push, Replication, Unread, WATCH_EVERY};
+use crate::actors::runtime::task::spawn;
 use crate::base::entry::Entry;
 use crate::base::slot::Partition;
 use crate::cluster::hints::{DroppedHints, Hint, Page};
@@ -126,7 +127,7 @@ impl Replication {
             && let Some((store, _)) = self.store.clone()
             && let Some(page) = self.hints.page(peer, PAGE_KEYS)
         {
-            actix::spawn(run(page, peer, (store, ctx.address()), self.view.clone()));
+            spawn(run(page, peer, (store, ctx.address()), self.view.clone()));
         }
     }
 

@@ -11,6 +11,7 @@ use futures_util::StreamExt;
 
 use super::{PULLS_MAX, RingActor, exchange};
 use crate::actors::runtime::blob_state::BlobState;
+use crate::actors::runtime::task::spawn;
 use crate::cluster::leave::{has_successor, may_give_up_share, may_leave};
 use crate::cluster::membership::{Member, MemberState};
 use crate::cluster::plan::Share;
@@ -107,7 +108,7 @@ impl RingActor {
         let others: Vec<_> = self.view.load().others().filter_map(|(_, peer)| peer.address).collect();
         let (identity, ours) = (self.config.identity.clone(), encode_payload(&self.membership));
         let (me, features) = (ctx.address(), self.features.clone());
-        actix::spawn(async move {
+        spawn(async move {
             let (identity, ours, features, notified) = (&identity, &ours, &features, &Cell::new(0));
             let announcements = others.into_iter().map(async |to| {
                 if exchange::exchange(identity, to, ours, features, &RuleTable::default()).await.is_ok() {

@@ -10,10 +10,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 
 use super::{RequestOptions, RouterContext};
 use crate::actors::replication::{CallPeer, LinkError};
+use crate::actors::runtime::task::join_all;
 use crate::actors::store::shards::Gone;
 use crate::actors::store::{SCAN_BYTES_MAX, ScannedPage};
 use crate::base::counters::Counter;

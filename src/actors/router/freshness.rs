@@ -6,11 +6,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::RouterContext;
 use crate::actors::replication::CallPeer;
+use crate::actors::runtime::task::{join_all, spawn};
 use crate::base::slot::Partition;
 use crate::cluster::own_writes::OwnWrites;
 use crate::cluster::partition_set::PartitionSet;
@@ -52,7 +52,7 @@ pub(super) fn readable(router: &Rc<RouterContext>, own: &mut OwnWrites, now: Ins
     }
     router.refresh(&view, now);
     if router.freshness.rounds_left.replace(IDLE_ROUNDS_MAX) == 0 {
-        actix::spawn(run(router.clone()));
+        spawn(run(router.clone()));
     }
     let latest = router.freshness.latest.borrow();
     let round = latest.as_ref().filter(|round| {

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-
 use super::{Ops, RequestOptions, RouterContext, STOPPING, errors, forward};
+use crate::actors::runtime::task::join_all;
 use crate::actors::strong::CallError;
 use crate::base::error::{Kind, RequestError};
 use crate::commands::eval::lacks_source;

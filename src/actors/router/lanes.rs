@@ -10,6 +10,7 @@ use smallvec::SmallVec;
 use tokio::sync::SetOnce;
 
 use super::{RequestOptions, RouterContext, forward};
+use crate::actors::runtime::task::spawn;
 use crate::base::error::{Applied, Kind, RequestError};
 use crate::base::limits::LARGE_VALUE_BYTES;
 use crate::base::op::{Op, OpKind, SetReply};
@@ -176,7 +177,7 @@ fn lane_for(router: &Rc<RouterContext>, to: Destination, class: Option<Class>, o
         let lane = Rc::new(Lane { to, class, options, queued, done: SetOnce::new() });
         open.extend(class.map(|_| lane.clone()));
         // The task runs after the connections that are already ready.
-        actix::spawn(run(router.clone(), lane.clone(), router.lanes.batches.get()));
+        spawn(run(router.clone(), lane.clone(), router.lanes.batches.get()));
         lane
     })
 }

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::RouterContext;
 use super::key_map::KeyMap;
 use super::quorum_read::{self, ReadRequest};
+use crate::actors::runtime::task::spawn;
 use crate::base::counters::Counter;
 use crate::base::hlc::Version;
 use crate::base::level::Level;
@@ -77,7 +78,7 @@ fn check(router: &Rc<RouterContext>, op: &Op) {
     router.read_sampler.next_check.set(None);
     router.count(Counter::ReadsChecked, 1);
     let router = router.clone();
-    actix::spawn(async move {
+    spawn(async move {
         let pending_read = quorum_read::run(&router, &view, shard, queries, (level, Version::ZERO));
         // Anti-entropy eventually repairs any replica that this check misses.
         let _ = tokio::time::timeout(REQUEST_TIMEOUT, pending_read).await;

@@ -10,6 +10,7 @@ use rand::RngExt;
 use super::Shared;
 use super::delivery::{Delivery, Response};
 use super::records::Records;
+use crate::actors::runtime::task::spawn;
 use crate::base::limits::CLOCK_AHEAD_MAX;
 use crate::jobs::hook;
 use crate::jobs::job::{self, AttemptResult, Job, LEASE_MS, Next};
@@ -39,9 +40,7 @@ pub(super) async fn start_all(shared: Rc<Shared>, route_id: String, jobs: Vec<Du
     let route = read_route(&shared, &route_id).await;
     for DueJob { key, .. } in jobs {
         let token = shared.rng.borrow_mut().random();
-        actix::spawn(
-            Attempt { shared: shared.clone(), key, token, route_id: route_id.clone(), route: route.clone() }.run(),
-        );
+        spawn(Attempt { shared: shared.clone(), key, token, route_id: route_id.clone(), route: route.clone() }.run());
     }
 }
 

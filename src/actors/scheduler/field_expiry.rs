@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use actix::MailboxError;
 use bytes::Bytes;
-use futures_util::future::join_all;
 
 use crate::actors::connection::handles::Handles;
 use crate::actors::router::Batch;
+use crate::actors::runtime::task::join_all;
 use crate::actors::store::field_expiry::FindExpiredFields;
 use crate::base::level::Level;
 use crate::base::reply::Wire;

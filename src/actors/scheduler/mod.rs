@@ -29,6 +29,7 @@ use self::delivery::Transport;
 use self::slots::Slots;
 use self::writer::Writer;
 use crate::actors::connection::handles::Handles;
+use crate::actors::runtime::task::spawn;
 use crate::actors::store::jobs::{PollJobs, role};
 use crate::actors::store::shards::Gone;
 use crate::base::hlc::UnixMs;
@@ -143,6 +144,6 @@ fn start_attempts(shared: &Rc<Shared>, route: String, mut jobs: Vec<DueJob>) {
     jobs.truncate(slots.capacity(&route));
     jobs.iter().for_each(|job| slots.reserve(&route, job.key.clone()));
     if !jobs.is_empty() {
-        actix::spawn(attempt::start_all(shared.clone(), route, jobs));
+        spawn(attempt::start_all(shared.clone(), route, jobs));
     }
 }

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 
 use crate::actors::connection::handles::Handles;
 use crate::actors::router::{Batch, CallGroup};
+use crate::actors::runtime::task::join_all;
 use crate::base::error::{Kind, RequestError, STOPPING};
 use crate::base::level::Level;
 use crate::base::op::Op;

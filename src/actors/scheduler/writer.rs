@@ -8,6 +8,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::records::Records;
 use crate::actors::connection::handles::Handles;
+use crate::actors::runtime::task::spawn;
 use crate::base::op::Op;
 use crate::jobs::job::LEASE_MS;
 use crate::jobs::op::{SystemOp, SystemReply};
@@ -24,12 +25,12 @@ impl Writer {
     pub(super) fn start(handles: Handles) -> Self {
         let (sender, mut receiver) = mpsc::channel::<(Op, oneshot::Sender<SystemReply>)>(BATCH_MAX);
         let handles = Rc::new(handles);
-        actix::spawn(async move {
+        spawn(async move {
             let mut batch = Vec::new();
             while receiver.recv_many(&mut batch, BATCH_MAX).await > 0 {
                 let (ops, waiters): (Vec<_>, Vec<_>) = batch.drain(..).unzip();
                 let handles = handles.clone();
-                let running = actix::spawn(async move {
+                let running = spawn(async move {
                     for (result, waiter) in Records(&handles).execute_all(&ops).await.into_iter().zip(waiters) {
                         match result {
                             Ok(reply) => _ = waiter.send(reply),

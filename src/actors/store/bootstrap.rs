@@ -4,6 +4,7 @@ use actix::{Addr, AsyncContext, Context};
 use tokio::sync::oneshot;
 
 use super::{Merge, Record, StoreActor};
+use crate::actors::runtime::task::spawn;
 use crate::base::entry::Body;
 use crate::cluster::partition_set::PartitionSet;
 use crate::cluster::view::View;
@@ -27,7 +28,7 @@ impl StoreActor {
         let now = self.clock.unix_ms();
         let offloaded = self.core.partitions().flat_map(|partition| self.core.demote(partition, now)).collect();
         if let Some(cold) = self.persistence.as_ref().and_then(|persistence| persistence.cold.clone()) {
-            self.reloading = Some(actix::spawn(reload(offloaded, cold, ctx.address())));
+            self.reloading = Some(spawn(reload(offloaded, cold, ctx.address())));
         }
     }
 }

@@ -3,11 +3,11 @@
 use std::cell::Cell;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use tokio::sync::oneshot;
 
 use super::locks::{Lock, Release, Renew};
 use super::shards::Local;
+use crate::actors::runtime::task::join_all;
 use crate::base::id::RequestId;
 use crate::base::lock::SlotSet;
 use crate::base::slot::Partition;

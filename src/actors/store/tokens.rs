@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use actix::prelude::*;
-use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
@@ -15,6 +14,7 @@ use super::cold::NeedsValues;
 use super::persistence::ReplyState;
 use super::{DeferredReply, Execute, Executed, StoreActor};
 use crate::actors::replication::{AwaitDelivery, CallPeer};
+use crate::actors::runtime::task::{join_all, spawn};
 use crate::base::id::NodeId;
 use crate::base::op::Op;
 use crate::base::reply::LATE;
@@ -179,7 +179,7 @@ impl StoreActor {
         // Open a link for asking the tokens back. A stopping node accepts no new one.
         self.replication.do_send(CallPeer { peer, call: Call::ask(&Ask::Ping) });
         let delivery = self.replication.send(AwaitDelivery { peers: vec![peer], partitions, timeout: DELIVERY_MAX });
-        actix::spawn(async move {
+        spawn(async move {
             let _ = delivery.await;
             drop(done);
         });

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Groups;
+use crate::actors::runtime::task::join_all;
 use crate::base::database::KeyCount;
 use crate::base::id::NodeId;
 use crate::base::limits::LINK_STALL_MAX;

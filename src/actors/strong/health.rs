@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::{LocalBoxFuture, join_all};
+use futures_util::future::LocalBoxFuture;
 use tokio::time::timeout;
 
 use super::Groups;
 use crate::actors::ring::GroupChecks;
+use crate::actors::runtime::task::join_all;
 use crate::base::id::NodeId;
 use crate::cluster::raft::placement::wanted_nodes;
 use crate::cluster::raft::survey::Survey;

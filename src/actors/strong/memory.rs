@@ -3,13 +3,13 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::Groups;
 use super::group::{Group, Input};
 use super::machine::KeyCounts;
+use crate::actors::runtime::task::join_all;
 use crate::actors::store::StoreStats;
 use crate::base::counters::Counters;
 use crate::base::database::KeyCount;

@@ -22,7 +22,6 @@ use std::time::Duration;
 
 use actix::{Actor, ArbiterHandle, AsyncContext, Context, Handler};
 use arc_swap::ArcSwap;
-use futures_util::future::join_all;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
@@ -31,6 +30,7 @@ use self::group::{Group, Input};
 pub(crate) use self::health::LocalGroup;
 pub(crate) use self::lifecycle::DISK_ERROR;
 use crate::actors::runtime::clock::Clock;
+use crate::actors::runtime::task::{join_all, spawn};
 use crate::actors::runtime::view::{SharedView, ViewChanged};
 use crate::actors::store::shards::{Local, remix};
 use crate::base::id::NodeId;
@@ -202,7 +202,7 @@ impl Supervisor {
             mailboxes.insert(id, mailbox);
             self.seed = remix(self.seed);
             let (shared, files, seed) = (groups.clone(), files.clone(), self.seed);
-            let start = move || drop(actix::spawn(lifecycle::run(shared, id, files, seed, inbox)));
+            let start = move || drop(spawn(lifecycle::run(shared, id, files, seed, inbox)));
             match groups.arbiters.get(id.spread(groups.arbiters.len())) {
                 Some(arbiter) => _ = arbiter.spawn_fn(start),
                 None => start(),

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use crate::actors::connection::ConnectionContext;
 use crate::actors::connection::handles::Handles;
+use crate::actors::runtime::task::spawn;
 use crate::base::counters::Counter;
 use crate::base::hlc::UnixMs;
 use crate::cluster::view::View;
@@ -131,7 +132,7 @@ const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(5);
 pub fn pause_until_connected(handles: &Handles) {
     let until = handles.pause_clients(STARTUP_PAUSE_MAX, false);
     let (view, tracker) = (handles.view.clone(), handles.census.clone());
-    actix::spawn(async move {
+    spawn(async move {
         let wait_for = async |condition: fn(&View) -> bool| {
             while !condition(&view.load()) {
                 tokio::time::sleep(STARTUP_POLL_INTERVAL).await;

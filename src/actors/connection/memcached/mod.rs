@@ -12,6 +12,7 @@ use super::io::{IoState, StreamDecoder, finish, wait_for_io};
 use super::{ConnectionContext, ConnectionState, WaitState, multi_get};
 use crate::actors::router::Batch;
 use crate::actors::runtime::process;
+use crate::actors::runtime::task::spawn;
 use crate::base::counters::Counter;
 use crate::base::database::is_reserved;
 use crate::base::limits::{BATCH_INFLIGHT_OPS_MAX, OUTPUT_BYTES_CUT};
@@ -287,7 +288,7 @@ fn schedule_flush(context: &Rc<ConnectionContext>, entry: &ConnectionState, afte
     }
     let level = entry.session.borrow().level();
     let task_context = context.clone();
-    let task = tokio::task::spawn_local(async move {
+    let task = spawn(async move {
         tokio::time::sleep(Duration::from_secs(after_s)).await;
         if !task_context.handles.census.is_last_flush(execute_buffered) || task_context.is_stopping() {
             return;

@@ -2,10 +2,9 @@
 
 use std::rc::Rc;
 
-use tokio::task::spawn_local;
-
 use super::response_queue::InFlightFrame;
 use crate::actors::connection::ConnectionContext;
+use crate::actors::runtime::task::spawn;
 use crate::base::counters::Counter;
 use crate::base::reply::BUSY;
 use crate::protocol::locks::LockRequest;
@@ -30,10 +29,10 @@ pub(in crate::actors::connection) fn serve(
             context.handles.local.release_locks(holder, &slots);
             reply(Answer::Done);
         }
-        LockRequest::Renew(holder, slots) => drop(spawn_local(async move {
+        LockRequest::Renew(holder, slots) => drop(spawn(async move {
             reply(Answer::Reply(&encode_payload(&context.handles.local.renew_locks(holder, &slots).await)));
         })),
-        LockRequest::Acquire(request) => drop(spawn_local(async move {
+        LockRequest::Acquire(request) => drop(spawn(async move {
             let Some(_permit) = context.query_admission.admit(1, request.keys.iter().map(|key| key.len()).sum()) else {
                 context.count(Counter::Busy);
                 return reply(Answer::Failed(BUSY));

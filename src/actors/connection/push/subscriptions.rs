@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 
 use crate::actors::connection::handles::Handles;
 use crate::actors::pubsub::{Counts, Names, decode_response, members};
 use crate::actors::replication::CallPeer;
+use crate::actors::runtime::task::join_all;
 use crate::base::channel::Kind;
 use crate::base::limits::REQUEST_TIMEOUT;
 use crate::protocol::native::frame::Call;

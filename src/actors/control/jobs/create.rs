@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
@@ -12,6 +11,7 @@ use super::job::{JobView, view};
 use super::route;
 use crate::actors::control::error::{Error, Result};
 use crate::actors::control::input::{DAY_MS, Input, refuse_unknown, required};
+use crate::actors::runtime::task::join_all;
 use crate::actors::scheduler::records::Records;
 use crate::base::error::Applied;
 use crate::base::feature::Feature;

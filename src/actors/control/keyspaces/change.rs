@@ -6,7 +6,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::conversion::{self, Conversion};
@@ -14,6 +13,7 @@ use super::definition::{check_new, check_update, to_json};
 use super::members::{change_rules, exchange, has_keys, push};
 use crate::actors::connection::handles::Handles;
 use crate::actors::control::error::{Error, Result};
+use crate::actors::runtime::task::join_all;
 use crate::base::error::{Applied, STOPPING};
 use crate::base::feature::Feature;
 use crate::base::hlc::Version;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use foldhash::HashSet;
-use futures_util::future::{TryFutureExt, join_all, try_join_all};
+use futures_util::future::{TryFutureExt, try_join_all};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
@@ -22,6 +22,7 @@ use crate::actors::connection::flow::drain::inflight_ops;
 use crate::actors::connection::handles::Handles;
 use crate::actors::control::error::{Error, Result};
 use crate::actors::router::CallGroup;
+use crate::actors::runtime::task::join_all;
 use crate::actors::store::conversion::{BeginRound, NextKeys};
 use crate::base::encoding::Encoding;
 use crate::base::entry::{Body, Entry};

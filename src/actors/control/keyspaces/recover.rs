@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
 use super::members::{change_rules, push};
 use crate::actors::connection::handles::Handles;
 use crate::actors::control::error::{Error, Result};
+use crate::actors::runtime::task::join_all;
 use crate::base::error::{Applied, STOPPING};
 use crate::base::id::NodeId;
 use crate::cluster::raft::TICK;

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::try_join_all;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::{Query, RequestOptions, RouterContext, Unreachable, replicas};
+use crate::actors::runtime::task::join_all;
 use crate::actors::store::ScannedPage;
 use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;

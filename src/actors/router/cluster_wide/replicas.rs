@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 
 use super::{
     ATTEMPTS_MAX, Query, QueryResult, RETRY_DELAY, RequestOptions, RouterContext, Unreachable, query_local, query_peer,
 };
+use crate::actors::runtime::task::join_all;
 use crate::actors::store::ScannedPage;
 use crate::base::slot::Partition;
 use crate::cluster::partition_set::PartitionSet;

@@ -7,13 +7,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use super::Abort;
 use crate::actors::replication::{CallPeer, LinkError, SendToPeer};
 use crate::actors::router::coordinate::NO_RESPONSE_MAX;
 use crate::actors::router::{NO_QUORUM_BEFORE, NOT_JOINED, RequestOptions, RouterContext, STOPPING};
+use crate::actors::runtime::task::join_all;
 use crate::actors::store::{READ_ONLY, lock_in_order};
 use crate::base::counters::Counter;
 use crate::base::error::{BUSY, Kind, RequestError};

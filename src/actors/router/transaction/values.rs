@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 
 use super::Abort;
 use super::locks::{Locks, Observed};
 use crate::actors::router::{RequestOptions, STOPPING, freshness, gather};
+use crate::actors::runtime::task::join_all;
 use crate::actors::store::CopyUnlocked;
 use crate::base::error::{Applied, Kind, RequestError};
 use crate::base::hlc::Version;

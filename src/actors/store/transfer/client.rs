@@ -13,6 +13,7 @@ use tokio::sync::Semaphore;
 
 use super::{Advance, Ending, Step, StoreActor};
 use crate::actors::replication::{CallPeer, Replication};
+use crate::actors::runtime::task::spawn;
 use crate::base::encoding::Encoding;
 use crate::base::entry::Entry;
 use crate::base::hlc::Version;
@@ -80,7 +81,7 @@ impl Client {
             let source = found.remove(&n);
             let is_large = source.as_ref().is_some_and(|(_, entry)| entry.as_ref().value_len() > PACKED_BYTES_MAX);
             let client = self.clone();
-            actix::spawn(async move {
+            spawn(async move {
                 let ending = client.complete(&wanted, source).await;
                 client.advance(&wanted, Step::End(ending)).await;
             });

@@ -15,6 +15,7 @@ use bytes::Bytes;
 pub(crate) use self::source::ReadChunk;
 pub(crate) use self::waiting::{MayHaveEvicted, is_partial};
 use super::{MergeResult, Persistence, Record, StoreActor};
+use crate::actors::runtime::task::spawn;
 use crate::base::counters::Counter;
 use crate::base::encoding::Encoding;
 use crate::base::entry::{Entry, EntryRef};
@@ -211,7 +212,7 @@ impl StoreActor {
                 view: self.view.load_full(),
                 permits: self.transfers.permits.clone(),
             };
-            actix::spawn(client.run(wanted.collect()));
+            spawn(client.run(wanted.collect()));
         }
     }
 

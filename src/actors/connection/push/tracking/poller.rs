@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, sleep_until, timeout};
 
 use crate::actors::connection::handles::Handles;
+use crate::actors::runtime::task::{join_all, spawn};
 use crate::cluster::view::PeerIx;
 use crate::protocol::watch::{INVALIDATIONS, MemberCursor, Page, Poll, Position};
 
@@ -36,7 +36,7 @@ impl Poller {
         }
         let first = members(handles).into_iter().map(|peer| poll(handles, peer, MemberCursor::default()));
         let cursors = join_all(first).await;
-        let poller = Arc::new(Self(actix::spawn(run(handles.clone(), cursors)).abort_handle()));
+        let poller = Arc::new(Self(spawn(run(handles.clone(), cursors)).abort_handle()));
         *shared = Arc::downgrade(&poller);
         poller
     }
