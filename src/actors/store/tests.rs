@@ -17,7 +17,7 @@ use crate::base::hlc::{Hlc, UnixMs};
 use crate::base::id::RequestId;
 use crate::base::limits::OUTBOX_BYTES_MAX;
 use crate::base::metadata::ItemMetadata;
-use crate::base::op::{ExpireWhen, ExpiryTime, Op, OpKind};
+use crate::base::op::{ExpireWhen, Expiry, ExpiryTime, Op, OpKind, SetReply, When};
 use crate::base::outcome::Outcome;
 use crate::base::reply::Wire;
 use crate::cluster::fixtures::{id, member};
@@ -237,15 +237,16 @@ fn batch_sends_only_last_version_of_large_value() {
     actix_rt::System::new().block_on(async {
         let fixture = Fixture::start();
         let op = |act| Op::new(Bytes::from_static(KEY), act);
-        let grow = Op { value: Bytes::from_static(b"x"), ..op(OpKind::SetRange { offset: 1 << 20 }) };
+        let set = OpKind::Set { expiry: Expiry::Clear, when: When::Always, answer: SetReply::Done, flags: 0 };
+        let large = Op { value: vec![7; 1 << 20].into(), ..op(set) };
         let forever = op(OpKind::Persist);
         let expire = op(OpKind::Expire { at: ExpiryTime::In(100_000), when: ExpireWhen::default() });
-        let mut ops = vec![grow];
+        let mut ops = vec![large.clone()];
         ops.extend((0..100).flat_map(|_| [expire.clone(), forever.clone()]));
         let executed = fixture.execute(ops).await;
         assert_eq!(executed.replies.replies(), 201);
         assert_eq!(fixture.posted().await, 2, "one for each of the others");
-        fixture.execute(vec![expire, op(OpKind::Delete)]).await;
+        fixture.execute(vec![large, op(OpKind::Delete)]).await;
         assert_eq!(fixture.posted().await, 4, "the tombstone alone");
     });
 }

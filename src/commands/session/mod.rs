@@ -154,7 +154,7 @@ pub enum Outcome {
     Reply(Value),
     /// Send this reply, then close.
     Close(Value),
-    /// Answer [`info::render`](self::info::render) of these sections, as [`Value::Verbatim`].
+    /// Answer [`info::render`] of these sections, as [`Value::Verbatim`].
     Info(Sections),
     /// Answer the [`Session::line`]s of these connections, as [`Value::Verbatim`].
     Clients(ClientFilter),

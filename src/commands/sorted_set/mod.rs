@@ -1,4 +1,4 @@
-//! Sorted set commands. [`layout`] describes the stored format.
+//! Sorted set commands. `types::sorted_set` describes the stored format.
 
 mod algebra;
 mod members;

@@ -1,4 +1,4 @@
-//! Streams and consumer groups. [`layout`] describes the stored format.
+//! Streams and consumer groups. `types::stream` describes the stored format.
 
 mod add;
 mod entries;
