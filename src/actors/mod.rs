@@ -2,10 +2,11 @@
 //! this layer uses actix.
 //!
 //! Each module imports only those before it: [`runtime`], [`ring`], [`gossip`], [`replication`], [`store`], `strong`,
-//! [`router`],  [`repair`], [`pubsub`], [`connection`], `scheduler`, `blobs`, [`control`], [`node`].
+//! [`router`],  [`repair`], [`pubsub`], [`connection`], `scheduler`, `blobs`, `catalog`, [`control`], [`node`].
 
 #[doc(hidden)]
 pub mod blobs;
+mod catalog;
 pub mod connection;
 pub mod control;
 mod deprecated;

@@ -12,6 +12,8 @@ pub(crate) enum Feature {
     LongRequests = 8,
     /// Rules that are being converted, and the requests that copy their keys.
     Conversion = 9,
+    /// The catalog of users and function libraries, and the requests that replicate it.
+    Catalog = 10,
 }
 
 impl Feature {
@@ -20,6 +22,7 @@ impl Feature {
         (Self::Transactions, "transactions"),
         (Self::LongRequests, "long-requests"),
         (Self::Conversion, "conversion"),
+        (Self::Catalog, "catalog"),
     ];
 }
 

@@ -24,6 +24,8 @@ pub(crate) enum Kind {
     History = b'c',
     /// A record of a blob, a chunk or an upload.
     Blob = b'b',
+    /// The latest catalog of users and function libraries.
+    Catalog = b'C',
     /// Only in backups: the definition of the named keyspace.
     Keyspace = b'k',
     /// Only in backups: entries of the named keyspace. The slot is the shard.

@@ -278,6 +278,11 @@ impl View {
         2 * holders().filter(|(ix, _)| self.is_alive(*ix)).count() < holders().count()
     }
 
+    /// The cluster's bootstrap ID, or `None` if no member is known to have data.
+    pub(crate) fn bootstrap(&self) -> Option<u64> {
+        winning_bootstrap(self.current_members().map(|(_, peer)| peer).filter(has_data))
+    }
+
     /// Makes a member the last choice as coordinator.
     pub(crate) fn ask_last(&mut self, id: &NodeId) {
         let last = self.find(id).map(|(ix, _)| ix);
@@ -500,9 +505,13 @@ fn winning_bootstrap<'a>(members: impl Iterator<Item = &'a Peer>) -> Option<u64>
     backing.into_iter().max_by_key(|(id, members)| (*members, std::cmp::Reverse(*id))).map(|(id, _)| id)
 }
 
-/// See [`View::lost_bootstrap`]. Members that are restarting from disk count, although they have no claim yet.
+/// Members that are restarting from disk count, although they have no claim yet.
+fn has_data(peer: &&Peer) -> bool {
+    !peer.member.held_now().union(&peer.member.held_before()).is_empty()
+}
+
+/// See [`View::lost_bootstrap`].
 fn lost_bootstrap(peers: &BTreeMap<PeerIx, Peer>, superseded: &BTreeSet<PeerIx>, me: PeerIx) -> Option<u64> {
-    let has_data = |peer: &&Peer| !peer.member.held_now().union(&peer.member.held_before()).is_empty();
     let own = peers.get(&me).filter(has_data)?.member.held.founding;
     let current = peers.iter().filter(|(ix, _)| !superseded.contains(ix)).map(|(_, peer)| peer);
     (winning_bootstrap(current.filter(has_data))? != own && !injected_bug!(EagerBootstrap)).then_some(own)

@@ -1,5 +1,6 @@
 //! Persistence: logs, snapshots, crash recovery and the cold store. Blocking I/O runs on dedicated threads.
 
+pub(crate) mod catalog;
 pub(crate) mod chunks;
 mod cold;
 mod deprecated;

@@ -7,6 +7,8 @@ pub(crate) mod blob;
 #[doc(hidden)]
 pub mod blob_request;
 mod buffer;
+#[cfg(feature = "server")]
+pub(crate) mod catalog;
 #[doc(hidden)]
 pub mod causal;
 pub(crate) mod change_batch;

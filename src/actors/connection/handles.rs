@@ -15,6 +15,7 @@ use crate::actors::pubsub::{Broker, Waiting};
 use crate::actors::repair::SyncActor;
 use crate::actors::ring::RingActor;
 use crate::actors::router::Router;
+use crate::actors::runtime::catalog::SharedCatalog;
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::identity::Identity;
 use crate::actors::runtime::settings::RuntimeSettings;
@@ -84,4 +85,11 @@ pub struct Handles {
     pub census: Arc<ConnectionTracker>,
     /// The log writer, if persistence is enabled.
     pub disk: Option<Disk>,
+}
+
+impl Handles {
+    /// This node's users and function libraries. It is not a field, because this released struct cannot gain one.
+    pub(crate) fn catalog(&self) -> &SharedCatalog {
+        &self.live.catalog
+    }
 }

@@ -69,7 +69,26 @@ impl Handles {
     fn evaluate(&self, report: &Report, groups: &[LocalGroup], chunks: &ClusterChunks) -> Health {
         // Shards and chunks are known only once the node has its partitions.
         let has_joined = report.not_ready().is_none();
-        self.key_health(report).merge(self.shard_health(groups, has_joined)).merge(self.blob_health(chunks, has_joined))
+        self.key_health(report)
+            .merge(self.shard_health(groups, has_joined))
+            .merge(self.blob_health(chunks, has_joined))
+            .merge(self.catalog_health(has_joined))
+    }
+
+    fn catalog_health(&self, has_joined: bool) -> Health {
+        let catalog = self.catalog();
+        let has_caught_up = catalog.has_caught_up(&self.view.load(), has_joined);
+        Health {
+            not_ready: (!has_caught_up).then(|| "users and function libraries are still being copied".to_owned()),
+            not_safe_to_stop: None,
+            lacking: PartitionSet::EMPTY,
+            lacking_shards: 0,
+            problems: catalog
+                .disk_error()
+                .map(|error| format!("disk: cannot write users and functions: {error}"))
+                .into_iter()
+                .collect(),
+        }
     }
 
     /// The keys outside strong keyspaces, jobs, routes and hooks, and the disk.

@@ -4,6 +4,7 @@
 //! gossip, connections, accept loops, scheduler. Shutdown drains clients and deliveries, announces itself over gossip,
 //! drains the outboxes and closes the log.
 
+mod catalog;
 mod deadline;
 mod disk;
 mod groups;
@@ -43,6 +44,7 @@ use crate::actors::ring::{self, AnnounceThrough, PersistTo, RingActor, RingConfi
 use crate::actors::router::Router;
 use crate::actors::runtime::auth::BadSecrets;
 use crate::actors::runtime::blob_state::BlobState;
+use crate::actors::runtime::catalog::SharedCatalog;
 use crate::actors::runtime::clock::Clock;
 use crate::actors::runtime::identity::Identity;
 use crate::actors::runtime::settings::RuntimeSettings;
@@ -213,14 +215,15 @@ async fn start_actors<T: Transport + 'static>(
     services: Services,
     transport: impl FnOnce(Handles) -> T + Send + 'static,
 ) -> Result<Node, StartError> {
-    let unix = bind_unix(config)?;
+    let (unix, file) = bind_unix(config)?.unzip();
     let (recovered, raft) = (Recovered::open(config)?, groups::RaftDirectory::open(config)?);
     let config = &recovered.as_ref().map_or_else(|| config.clone(), |recovered| recovered.seeded(config));
     let (advertised, reachable) = advertised(config, world.net, address).await?;
     let identity = identity::of(config, world, [address, reachable], recovered.as_ref()).await?;
-    let incarnation = identity.incarnation;
     let draw = |salt: u64| identity::derive_seed(world, salt);
-    let (require_join, live) = (services.require_join, Arc::new(settings::live(config, services, address)));
+    let (require_join, mut live) = (services.require_join, settings::live(config, services, address));
+    live.catalog = SharedCatalog::open(config, world.net).map_err(DiskError::Open)?;
+    let live = Arc::new(live);
     let gossip = detector(config, &identity, reachable, draw(3))?;
     let threads = if world.threads { config.threads.max(1) } else { config.threads.clamp(1, SIMULATED_SHARDS_MAX) };
     let mut me = settings::member(config, &identity, &advertised, admin_port);
@@ -228,7 +231,7 @@ async fn start_actors<T: Transport + 'static>(
     if held.is_none() && me.durable {
         // Override the previous incarnation's claim, whose data is not on this disk. Peers already assume this for
         // nodes without persistence.
-        me.held.incarnation = incarnation;
+        me.held.incarnation = identity.incarnation;
     }
     let (membership, view_builder, view) = recovered
         .as_ref()
@@ -269,7 +272,7 @@ async fn start_actors<T: Transport + 'static>(
     let (local, sync) =
         start_data(config, (world, &live), (&data, cores, &blobs), &identity, (&view, planner, &disk), &ring, &draw);
     let groups = raft.start((config, world, &identity), (&live, disk.as_ref()), &data, &view, &local, &ring);
-    let routers = start_routers(&groups, require_join, &data, &ring, &|salt| draw(salt) ^ incarnation);
+    let routers = start_routers(&groups, require_join, &data, &ring, &|salt| draw(salt) ^ identity.incarnation);
     let (seeds, to, time) = (config.seeds.clone(), ring.clone(), (world.clock, world.clock.monotonic()));
     let (own, shared) = (identity.clone(), view.clone());
     let gossip = liveness.start(move |_| GossipActor::new(gossip, time, own, udp, to, seeds).with_view(shared));
@@ -298,7 +301,6 @@ async fn start_actors<T: Transport + 'static>(
     };
     handles.census.groups.get_or_init(|| groups);
     let blob_task = crate::actors::blobs::start(&handles, blobs);
-    let (unix, file) = unix.unzip();
     let acceptors =
         serve(&handles, [(Some(listener), Port::Main), (unix, Port::Main), (memcached, Port::Memcached)]).await;
     let scheduler = RunningScheduler::start(handles.clone(), world, transport);
@@ -314,7 +316,7 @@ fn connect_replication(local: &Local, sync: &Addr<SyncActor>, gossip: &Addr<Goss
     }
 }
 
-/// Starts the connection actors, and returns the accept loops and the tasks that change keyspaces.
+/// Starts the connection actors, and returns the accept loops and the tasks that maintain keyspaces and the catalog.
 async fn serve(handles: &Handles, listeners: [(Option<Listener>, Port); 3]) -> Vec<JoinHandle<()>> {
     let mut connections = Vec::new();
     for router in &handles.routers {
@@ -322,11 +324,12 @@ async fn serve(handles: &Handles, listeners: [(Option<Listener>, Port); 3]) -> V
     }
     handles.connections.set(connections.clone()).unwrap_or_else(|_| unreachable!("the value is set only once"));
     pause_until_connected(handles);
-    let keyspaces = [spawn(resolve_abandoned(handles.clone())), spawn(declared::start(handles.clone()))];
+    let tasks =
+        [spawn(resolve_abandoned(handles.clone())), spawn(declared::start(handles.clone())), catalog::start(handles)];
     let spawn = |(listener, port): (Option<Listener>, Port)| {
         Some(spawn(accept(listener?, port, connections.clone(), handles.census.clone())))
     };
-    listeners.into_iter().filter_map(spawn).chain(keyspaces).collect()
+    listeners.into_iter().filter_map(spawn).chain(tasks).collect()
 }
 
 /// The repair planner of a starting node. `held` is its claim from the data directory.

@@ -3,6 +3,7 @@
 pub mod admission;
 pub mod auth;
 pub(crate) mod blob_state;
+pub(crate) mod catalog;
 pub mod clock;
 pub mod identity;
 pub(crate) mod job_metrics;

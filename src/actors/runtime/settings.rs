@@ -6,6 +6,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use tokio::sync::Semaphore;
 
+use super::catalog::SharedCatalog;
 use super::job_metrics::JobMetrics;
 use super::keyspace_state::KeyspaceState;
 use super::latency::Latencies;
@@ -65,6 +66,7 @@ pub struct RuntimeSettings {
     /// The name and JSON definition of each keyspace in the configuration file.
     pub(crate) declared_keyspaces: Vec<(String, String)>,
     pub(crate) keyspaces: KeyspaceState,
+    pub(crate) catalog: SharedCatalog,
     pub(crate) scripts: std::sync::Arc<ScriptControl>,
 }
 
@@ -97,6 +99,7 @@ impl RuntimeSettings {
             has_short_cas: false,
             declared_keyspaces: Vec::new(),
             keyspaces: KeyspaceState::default(),
+            catalog: SharedCatalog::default(),
             scripts: Default::default(),
         };
         live.show("timeout", timeout.as_secs());

@@ -25,8 +25,10 @@ impl Store {
         mutated: &mut impl Mutated,
     ) -> CommandResult {
         let system_op: SystemOp = decode(&op.value).ok_or("ERR unknown system operation; upgrade every member")?;
-        let lacks_room =
-            system_op.needs_memory() && (self.is_disk_full || !self.has_system_room(op.key.len() + op.value.len()));
+        // A password can be changed on a full node, as in Redis. The catalog has its own limit.
+        let lacks_room = system_op.needs_memory()
+            && system_key::name(Kind::Catalog, &op.key).is_none()
+            && (self.is_disk_full || !self.has_system_room(op.key.len() + op.value.len()));
         if let SystemOp::DeleteTransient(delivered) = system_op {
             self.delete_in_advance(&op.key, delivered, now, mutated);
         }

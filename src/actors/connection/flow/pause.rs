@@ -127,20 +127,21 @@ const REMAINING_MEMBERS_MAX: Duration = Duration::from_millis(300);
 /// Interval between checks for reachable peers at startup.
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Pauses clients at startup until the node reaches a replica of every partition. Otherwise reads would miss existing
-/// keys and writes would go to the wrong node.
+/// Pauses clients at startup until the node reaches a replica of every partition, and has the current catalog.
+/// Otherwise reads would miss existing keys, writes would go to the wrong node, and functions would be unknown.
 pub fn pause_until_connected(handles: &Handles) {
     let until = handles.pause_clients(STARTUP_PAUSE_MAX, false);
-    let (view, tracker) = (handles.view.clone(), handles.census.clone());
+    let (view, tracker, catalog) = (handles.view.clone(), handles.census.clone(), handles.catalog().clone());
     spawn(async move {
-        let wait_for = async |condition: fn(&View) -> bool| {
+        let wait_for = async |condition: &dyn Fn(&View) -> bool| {
             while !condition(&view.load()) {
                 tokio::time::sleep(STARTUP_POLL_INTERVAL).await;
             }
         };
-        let _ = tokio::time::timeout(STARTUP_PAUSE_MAX, wait_for(View::reaches_all)).await;
-        let all_alive = wait_for(|view| view.current_members().all(|(peer, _)| view.is_alive(peer)));
-        let _ = tokio::time::timeout(REMAINING_MEMBERS_MAX, all_alive).await;
+        let _ = tokio::time::timeout(STARTUP_PAUSE_MAX, wait_for(&View::reaches_all)).await;
+        let all_alive = |view: &View| view.current_members().all(|(peer, _)| view.is_alive(peer));
+        let _ = tokio::time::timeout(REMAINING_MEMBERS_MAX, wait_for(&all_alive)).await;
+        let _ = tokio::time::timeout(STARTUP_PAUSE_MAX, wait_for(&|view| catalog.uncompared(view).is_empty())).await;
         tracker.pause_state.end_if_unchanged(until);
     });
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::actors::connection::handles::Handles;
 use crate::actors::strong::Groups;
 use crate::base::limits::REQUEST_TIMEOUT;
+use crate::protocol::catalog;
 use crate::protocol::native::frame::FrameError;
 use crate::protocol::native::{Answer, decode_payload, encode_payload};
 use crate::protocol::strong::call::GroupResponse;
@@ -35,9 +36,14 @@ pub(in crate::actors::connection) async fn answer(handles: &Handles, request: &[
     reply(Answer::Reply(&encode_payload(&response.unwrap_or(GroupResponse::Unknown))));
 }
 
-/// Handles `Ask::Rules`.
+/// Handles `Ask::Rules`, which also carries the requests for the catalog.
 pub(super) async fn answer_rules(handles: &Handles, request: &[u8], reply: &impl Fn(Answer<'_>)) {
-    match handles.answer_rules(request).await {
+    let response = if request.starts_with(catalog::Request::PREFIX) {
+        handles.answer_catalog(request).await
+    } else {
+        handles.answer_rules(request).await
+    };
+    match response {
         Ok(response) => reply(Answer::Reply(&response)),
         Err(line) => reply(Answer::Failed(line)),
     }

@@ -1,0 +1,207 @@
+//! The catalog: the users and function libraries that every node has in full. See "Catalog" in `docs/PROTOCOL.md`.
+//!
+//! It is one value with a version. A later version replaces it whole, so deleted entries need no tombstones.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::native::{decode_payload, encode_payload};
+use crate::base::hlc::UnixMs;
+
+/// Maximum size of an encoded catalog.
+pub(crate) const CATALOG_BYTES_MAX: usize = 16 << 20;
+/// Maximum size of one entry's name, and of its value.
+pub(crate) const ENTRY_BYTES_MAX: usize = 1 << 20;
+
+/// Starts an encoded catalog. The last byte is the format.
+const MAGIC: [u8; 8] = *b"TRLSCAT\x01";
+
+/// A kind of entry. Variants are encoded by position, so only append.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Section {
+    /// The rules of each user that `ACL SETUSER` has created.
+    Users,
+    /// The source of each function library.
+    Libraries,
+}
+
+/// Sets an entry, or removes it if `value` is `None`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Change {
+    pub(crate) section: Section,
+    pub(crate) name: String,
+    pub(crate) value: Option<Bytes>,
+}
+
+/// Identifies a catalog. The default is that of a catalog that has never been changed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CatalogVersion {
+    /// The bootstrap ID of the cluster that made the last change.
+    bootstrap: u64,
+    /// The time of the last change in Unix milliseconds, raised above that of the previous one.
+    sequence: u64,
+    checksum: u64,
+}
+
+impl CatalogVersion {
+    /// Returns true if this version replaces `other` in the cluster with this bootstrap ID. The cluster's own catalog
+    /// wins over that of a node that was started separately, however recent.
+    pub(crate) fn supersedes(self, other: Self, bootstrap: Option<u64>) -> bool {
+        let rank = |of: Self| (of.sequence > 0 && Some(of.bootstrap) == bootstrap, of.sequence, of.checksum);
+        rank(self) > rank(other)
+    }
+}
+
+/// Why bytes are not a catalog.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum BadCatalog {
+    #[error("the catalog is truncated or corrupt")]
+    Corrupt,
+    #[error("the catalog was written by a later release")]
+    LaterFormat,
+}
+
+/// A change exceeds a limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum TooLarge {
+    #[error("a function library or user may have at most {ENTRY_BYTES_MAX} bytes")]
+    Entry,
+    #[error("function libraries and users may have at most {CATALOG_BYTES_MAX} bytes in total")]
+    Total,
+}
+
+/// The entries of each section, sorted by name.
+type Sections = [Vec<(String, Bytes)>; 2];
+
+/// An immutable snapshot of all entries.
+#[derive(Clone, Default)]
+pub(crate) struct Catalog {
+    version: CatalogVersion,
+    sections: Sections,
+    revisions: [u64; 2],
+    encoded: Bytes,
+}
+
+/// Omits the entries, which include password hashes.
+impl std::fmt::Debug for Catalog {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Catalog").field("version", &self.version).finish_non_exhaustive()
+    }
+}
+
+impl Catalog {
+    fn new(version: CatalogVersion, sections: Sections, encoded: Bytes) -> Self {
+        let revision = |entries: &Vec<_>| if entries.is_empty() { 0 } else { xxh3_64(&encode_payload(entries)) };
+        Self { version, revisions: sections.each_ref().map(revision), sections, encoded }
+    }
+
+    pub(crate) fn get(&self, section: Section, name: &str) -> Option<&Bytes> {
+        let entries = &self.sections[section as usize];
+        position(entries, name).ok().map(|at| &entries[at].1)
+    }
+
+    /// The entries of a section, sorted by name.
+    pub(crate) fn iter(&self, section: Section) -> impl Iterator<Item = (&str, &Bytes)> {
+        self.sections[section as usize].iter().map(|(name, value)| (name.as_str(), value))
+    }
+
+    /// A hash of the section's entries, or 0 if it has none.
+    pub(crate) fn revision(&self, section: Section) -> u64 {
+        self.revisions[section as usize]
+    }
+
+    pub(crate) fn version(&self) -> CatalogVersion {
+        self.version
+    }
+
+    /// The form that is stored and sent. It is empty if the catalog has never been changed.
+    pub(crate) fn encoded(&self) -> &Bytes {
+        &self.encoded
+    }
+
+    /// Applies the changes in order and returns the next version, or `None` if the entries stay the same.
+    pub(crate) fn apply(&self, changes: Vec<Change>, bootstrap: u64, now: UnixMs) -> Result<Option<Self>, TooLarge> {
+        let mut sections = self.sections.clone();
+        for Change { section, name, value } in changes {
+            let entries = &mut sections[section as usize];
+            match (position(entries, &name), value) {
+                (_, Some(value)) if name.len().max(value.len()) > ENTRY_BYTES_MAX => return Err(TooLarge::Entry),
+                // A copy does not keep the connection's read buffer alive.
+                (Ok(at), Some(value)) => entries[at].1 = Bytes::copy_from_slice(&value),
+                (Err(at), Some(value)) => entries.insert(at, (name, Bytes::copy_from_slice(&value))),
+                (Ok(at), None) => drop(entries.remove(at)),
+                (Err(_), None) => {}
+            }
+        }
+        if sections == self.sections {
+            return Ok(None);
+        }
+        let sequence = now.max(self.version.sequence.saturating_add(1));
+        let body = encode_payload(&(bootstrap, sequence, &sections));
+        let checksum = xxh3_64(&body);
+        let encoded = [&MAGIC[..], &checksum.to_le_bytes(), &body].concat();
+        if encoded.len() > CATALOG_BYTES_MAX {
+            return Err(TooLarge::Total);
+        }
+        Ok(Some(Self::new(CatalogVersion { bootstrap, sequence, checksum }, sections, encoded.into())))
+    }
+
+    /// The inverse of [`Self::encoded`] for a catalog that has been changed.
+    pub(crate) fn decode(encoded: Bytes) -> Result<Self, BadCatalog> {
+        let (magic, rest) = encoded.split_first_chunk::<8>().ok_or(BadCatalog::Corrupt)?;
+        if *magic != MAGIC {
+            let is_later = magic[..7] == MAGIC[..7] && magic[7] > MAGIC[7];
+            return Err(if is_later { BadCatalog::LaterFormat } else { BadCatalog::Corrupt });
+        }
+        let (checksum, body) = rest.split_first_chunk::<8>().ok_or(BadCatalog::Corrupt)?;
+        let checksum = u64::from_le_bytes(*checksum);
+        if encoded.len() > CATALOG_BYTES_MAX || xxh3_64(body) != checksum {
+            return Err(BadCatalog::Corrupt);
+        }
+        let (bootstrap, sequence, sections): (u64, u64, Sections) =
+            decode_payload(body).map_err(|_| BadCatalog::Corrupt)?;
+        if !sections.iter().all(|entries| entries.is_sorted_by(|a, b| a.0 < b.0)) {
+            return Err(BadCatalog::Corrupt);
+        }
+        Ok(Self::new(CatalogVersion { bootstrap, sequence, checksum }, sections, encoded))
+    }
+}
+
+fn position(entries: &[(String, Bytes)], name: &str) -> Result<usize, usize> {
+    entries.binary_search_by(|(known, _)| known.as_str().cmp(name))
+}
+
+/// A request between members, answered by a [`Status`]. Variants are encoded by position, so only append.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Request {
+    /// Asks only for the status.
+    Compare,
+    /// Asks for the encoded catalog too.
+    Fetch,
+    /// Applies and persists an encoded catalog, unless the receiver has a later one.
+    Store(Bytes),
+}
+
+impl Request {
+    /// Distinguishes these requests from the others in `Ask::Rules`.
+    pub(crate) const PREFIX: &[u8] = b"catalog\n";
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        [Self::PREFIX, &encode_payload(self)].concat()
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        decode_payload(bytes.strip_prefix(Self::PREFIX)?).ok()
+    }
+}
+
+/// The catalog that a member has applied.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Status {
+    pub(crate) version: CatalogVersion,
+    /// It is on disk, or the member has no data directory.
+    pub(crate) is_stored: bool,
+    /// Present in the answer to [`Request::Fetch`].
+    pub(crate) encoded: Option<Bytes>,
+}
