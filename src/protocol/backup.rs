@@ -1,5 +1,5 @@
-//! The requests with which `trellis-cli` saves and restores routes, jobs, hooks and strong data. They travel in
-//! `Ask::Admin`, and have no HTTP equivalent because routes hold secrets.
+//! The requests with which `trellis-cli` saves and restores routes, jobs, hooks, strong data and the catalog. They
+//! travel in `Ask::Admin`, and have no HTTP equivalent because routes hold secrets.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -164,7 +164,43 @@ impl ReadPart {
     }
 }
 
-/// The reply to [`Request::Read`] and [`ReadPart`].
+/// Saves or restores run-time users and function libraries. A reply has the numbers of `users` and `libraries`.
+#[doc(hidden)]
+#[derive(Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum CatalogRequest {
+    /// Reads a [`Page`] with one record, or with none if the catalog is empty.
+    Read,
+    /// Adds the entries of that record. The reply also has the number that were `skipped`.
+    Write {
+        /// The record's value.
+        catalog: Bytes,
+        /// Overwrites existing entries.
+        replace: bool,
+    },
+}
+
+impl CatalogRequest {
+    pub(crate) const PREFIX: &[u8] = b"backup-catalog\n";
+
+    /// The payload of `Ask::Admin`.
+    pub fn encode(&self) -> Vec<u8> {
+        [Self::PREFIX, &encode_payload(self)].concat()
+    }
+}
+
+/// Returns true for the key of the catalog's record, which belongs to no [`Section`].
+#[doc(hidden)]
+pub fn is_catalog(key: &[u8]) -> bool {
+    system_key::name(Kind::Catalog, key).is_some()
+}
+
+/// Returns true if the payload of an `Ask::Admin` is one of this module's requests.
+pub(crate) fn is_request(payload: &[u8]) -> bool {
+    [PREFIX, ReadPart::PREFIX, CatalogRequest::PREFIX].iter().any(|prefix| payload.starts_with(prefix))
+}
+
+/// The reply to [`Request::Read`], [`ReadPart`] and [`CatalogRequest::Read`].
 #[derive(Default, Serialize, Deserialize)]
 pub struct Page {
     /// May be empty although more follow.

@@ -205,3 +205,101 @@ pub(crate) struct Status {
     /// Present in the answer to [`Request::Fetch`].
     pub(crate) encoded: Option<Bytes>,
 }
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const SECTIONS: [Section; 2] = [Section::Users, Section::Libraries];
+
+    fn set(section: Section, name: &str, value: impl Into<Bytes>) -> Change {
+        Change { section, name: name.to_owned(), value: Some(value.into()) }
+    }
+
+    fn example(bootstrap: u64, now: UnixMs) -> Catalog {
+        let changes = vec![set(Section::Users, "u", "on"), set(Section::Libraries, "l", "s")];
+        Catalog::default().apply(changes, bootstrap, now).unwrap().unwrap()
+    }
+
+    fn entries(catalog: &Catalog, section: Section) -> Vec<(String, Bytes)> {
+        catalog.iter(section).map(|(name, value)| (name.to_owned(), value.clone())).collect()
+    }
+
+    proptest! {
+        #[test]
+        fn each_version_matches_a_map_and_supersedes_all_earlier_ones(
+            steps in prop::collection::vec(
+                (0..50u64, prop::collection::vec((0..2usize, "[a-c]", prop::option::of("[xy]?")), 0..4)),
+                0..20,
+            ),
+        ) {
+            let (mut catalog, mut model) = (Catalog::default(), [BTreeMap::new(), BTreeMap::new()]);
+            let mut versions = vec![catalog.version()];
+            for (now, edits) in steps {
+                let (before, mut changes) = (model.clone(), Vec::new());
+                for (section, name, value) in edits {
+                    let value = value.map(Bytes::from);
+                    model[section].remove(&name);
+                    model[section].extend(value.clone().map(|value| (name.clone(), value)));
+                    changes.push(Change { section: SECTIONS[section], name, value });
+                }
+                let next = catalog.apply(changes, 7, now).unwrap();
+                prop_assert_eq!(next.is_some(), model != before);
+                let Some(next) = next else { continue };
+                let decoded = Catalog::decode(next.encoded().clone()).unwrap();
+                prop_assert_eq!(decoded.version(), next.version());
+                for (n, section) in SECTIONS.into_iter().enumerate() {
+                    prop_assert_eq!(entries(&decoded, section), Vec::from_iter(model[n].clone()));
+                    prop_assert_eq!(decoded.get(section, "b"), model[n].get("b"));
+                    prop_assert_eq!(decoded.revision(section) == catalog.revision(section), model[n] == before[n]);
+                }
+                for bootstrap in [None, Some(0), Some(7), Some(8)] {
+                    prop_assert!(versions.iter().all(|earlier| next.version().supersedes(*earlier, bootstrap)));
+                    prop_assert!(!versions.iter().any(|earlier| earlier.supersedes(next.version(), bootstrap)));
+                }
+                versions.push(next.version());
+                catalog = next;
+            }
+        }
+    }
+
+    #[test]
+    fn the_catalog_of_a_separately_started_node_replaces_only_an_unchanged_one() {
+        let (own, separate) = (example(7, 100).version(), example(8, 200).version());
+        assert!(own.supersedes(separate, Some(7)) && !separate.supersedes(own, Some(7)));
+        assert!(separate.supersedes(CatalogVersion::default(), Some(7)));
+    }
+
+    #[test]
+    fn the_encoding_is_the_documented_one() {
+        let hex: Vec<String> = example(7, 300).encoded().iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = format!("`{}`", hex.join(" "));
+        assert!(include_str!("../../docs/PROTOCOL.md").contains(&hex), "{hex}");
+    }
+
+    #[test]
+    fn every_truncation_and_bit_flip_is_detected() {
+        let whole = example(7, 300).encoded().clone();
+        for bit in 0..whole.len() * 8 {
+            assert_eq!(Catalog::decode(whole.slice(..bit / 8)).unwrap_err(), BadCatalog::Corrupt);
+            let mut changed = whole.to_vec();
+            changed[bit / 8] ^= 1 << (bit % 8);
+            assert!(Catalog::decode(changed.into()).is_err(), "bit {bit}");
+        }
+    }
+
+    #[test]
+    fn changes_past_a_limit_are_refused() {
+        let apply = |count: usize, bytes: usize| {
+            let changes = (0..count).map(|n| set(Section::Libraries, &n.to_string(), vec![0; bytes])).collect();
+            Catalog::default().apply(changes, 7, 1).map(drop)
+        };
+        assert_eq!(apply(15, ENTRY_BYTES_MAX), Ok(()));
+        assert_eq!(apply(16, ENTRY_BYTES_MAX), Err(TooLarge::Total));
+        assert_eq!(apply(1, ENTRY_BYTES_MAX + 1), Err(TooLarge::Entry));
+    }
+}

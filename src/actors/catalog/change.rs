@@ -1,21 +1,19 @@
 //! Carries out a change of the catalog: reads the latest version, decides the next one, and sends it to every member.
 
 use std::fmt::Display;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{LocalBoxFuture, join};
 use tokio::time::{Instant, timeout_at};
-use xxhash_rust::xxh3::xxh3_128;
 
 use super::members::{ask_all, own_status, persist, pull};
-use super::{install, read_record, record_key};
+use super::record::Record;
 use crate::actors::connection::handles::Handles;
-use crate::actors::scheduler::records::Records;
 use crate::base::error::{Applied, Kind, RequestError};
 use crate::base::feature::Feature;
 use crate::cluster::view::{PeerIx, View};
-use crate::jobs::op::SystemOp;
 use crate::protocol::catalog::{Catalog, Change, Request, Status};
 
 /// How long a change may wait for concurrent ones.
@@ -59,7 +57,7 @@ async fn change(handles: &Handles, edit: Edit<'_>) -> Result<(), Bytes> {
 /// Stores the edited catalog in the record and installs it in memory. Returns false if the edit changes nothing.
 async fn decide(handles: &Handles, edit: Edit<'_>, bootstrap: u64, deadline: Instant) -> Result<bool, Bytes> {
     while handles.clock.monotonic() < deadline {
-        let record = match read_record(handles).await {
+        let record = match Record::read(handles).await {
             Ok(record) => record,
             Err(error) => {
                 let error = error.to_string();
@@ -67,37 +65,44 @@ async fn decide(handles: &Handles, edit: Edit<'_>, bootstrap: u64, deadline: Ins
                 return refuse(handles, edit, error).map(|()| false);
             }
         };
-        let Some(next) = edited(handles, edit, bootstrap)? else { return Ok(false) };
-        let swap = SystemOp::Swap { old: record.as_deref().map(xxh3_128), new: Some(next.encoded().clone()) };
-        if Records(handles).execute(record_key(), &swap).await.map_err(line)?.changed {
-            install(handles, next);
-            return Ok(true);
+        let latest = record.newer.clone().unwrap_or_else(|| handles.catalog().load());
+        let edited = apply(handles, &latest, edit, bootstrap);
+        // An edit that changes nothing, or fails, still depends on the version that it has seen.
+        let next = edited.clone().ok().flatten().or_else(|| record.newer.clone());
+        let is_decided = match next {
+            Some(next) => record.replace(handles, next).await.map_err(line)?,
+            None => true,
+        };
+        if is_decided {
+            return edited.map(|next| next.is_some());
         }
     }
     Err(line(CONTENDED))
 }
 
-/// Applies the edit to this node's catalog, without installing the result.
-fn edited(handles: &Handles, edit: Edit<'_>, bootstrap: u64) -> Result<Option<Catalog>, Bytes> {
-    let current = handles.catalog().load();
-    current.apply(edit(&current)?, bootstrap, handles.clock.unix_ms()).map_err(|error| format!("ERR {error}").into())
+/// Returns the next version of `catalog`, or `None` if the edit changes nothing.
+fn apply(handles: &Handles, catalog: &Catalog, edit: Edit<'_>, bootstrap: u64) -> Result<Option<Arc<Catalog>>, Bytes> {
+    let next = catalog.apply(edit(catalog)?, bootstrap, handles.clock.unix_ms());
+    Ok(next.map_err(|error| format!("ERR {error}"))?.map(Arc::new))
 }
 
-/// Fails with `error` unless the edit changes nothing.
+/// Fails with `error` unless the edit leaves this node's catalog unchanged.
 fn refuse(handles: &Handles, edit: Edit<'_>, error: impl Display) -> Result<(), Bytes> {
-    edited(handles, edit, 0)?.map_or(Ok(()), |_| Err(line(error)))
+    apply(handles, &handles.catalog().load(), edit, 0)?.map_or(Ok(()), |_| Err(line(error)))
 }
 
 /// Sends this node's catalog to the members that are not `known` to have it. Returns true if a majority has stored it.
 async fn spread(handles: &Handles, known: &[(PeerIx, Status)]) -> bool {
     let (catalog, view) = (handles.catalog().load(), handles.view.load_full());
+    if catalog.encoded().is_empty() {
+        return true;
+    }
     let bootstrap = view.bootstrap();
     let has_it = |status: &Status| status.is_stored && !catalog.version().supersedes(status.version, bootstrap);
     let (current, outdated): (Vec<_>, Vec<_>) =
         reachable(&view).into_iter().partition(|peer| known.iter().any(|(ix, status)| ix == peer && has_it(status)));
     let request = Request::Store(catalog.encoded().clone());
-    let outdated = if catalog.encoded().is_empty() { &[][..] } else { &outdated[..] };
-    let (answers, ()) = join(ask_all(handles, outdated, &request), persist(handles)).await;
+    let (answers, ()) = join(ask_all(handles, &outdated, &request), persist(handles)).await;
     let stored = answers.iter().filter(|(_, status)| has_it(status)).count();
     is_majority(&view, current.len() + stored + usize::from(has_it(&own_status(handles, false))))
 }

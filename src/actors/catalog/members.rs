@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::install;
 use crate::actors::connection::handles::Handles;
 use crate::actors::replication::CallPeer;
 use crate::actors::runtime::task::join_all;
@@ -32,12 +31,17 @@ impl Handles {
     }
 }
 
+fn install(handles: &Handles, catalog: Catalog) {
+    handles.catalog().install(catalog.into(), handles.view.load().bootstrap());
+}
+
 pub(super) fn own_status(handles: &Handles, includes_catalog: bool) -> Status {
     let catalog = handles.catalog().load();
     let (version, encoded) = (catalog.version(), includes_catalog.then(|| catalog.encoded().clone()));
     Status { version, is_stored: handles.catalog().is_stored(version), encoded }
 }
 
+/// Writes the catalog to the data directory, unless the disk has failed.
 pub(super) async fn persist(handles: &Handles) {
     if !handles.disk.as_ref().is_some_and(|disk| disk.is_failed()) {
         let _ = timeout(PERSIST_MAX, handles.catalog().persist()).await;

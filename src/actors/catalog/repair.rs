@@ -8,7 +8,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout_at;
 
 use super::members::{persist, pull};
-use super::{read_record, record_key};
+use super::record::{self, Record};
 use crate::actors::connection::handles::Handles;
 use crate::actors::runtime::view::ViewChanged;
 use crate::actors::store::GetKeyState;
@@ -84,14 +84,18 @@ impl Repair {
 
     /// Completes a change whose node failed after deciding it. The record's first replica does this for the cluster.
     async fn check_record(&mut self) {
-        let (handles, key) = (&self.handles, record_key());
+        let (handles, key) = (&self.handles, record::key());
         let (partition, view) = (Partition::of(&key), handles.view.load_full());
         if view.route(partition).serving.first() == Some(&view.me)
             && let Ok(KeyState::Present(version)) = handles.local.store_of(partition).send(GetKeyState(key)).await
             && version != self.record_version
-            && read_record(handles).await.is_ok()
+            && let Ok(record) = Record::read(handles).await
         {
-            self.record_version = version;
+            match record.newer.clone() {
+                // The next round checks whether this has succeeded.
+                Some(newer) => drop(record.replace(handles, newer).await),
+                None => self.record_version = version,
+            }
         }
     }
 }

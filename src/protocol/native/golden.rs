@@ -2,6 +2,7 @@
 //! discriminant and an example, and the examples must match `docs/PROTOCOL.md`.
 
 mod auth;
+mod catalog;
 mod locks;
 mod numbers;
 mod operations;
@@ -18,6 +19,7 @@ use crate::base::metadata::ItemMetadata;
 use crate::base::notify::Classes;
 use crate::base::op::OpKind;
 use auth::auth_messages;
+use catalog::catalog_requests;
 use locks::lock_requests;
 use numbers::*;
 use operations::*;
@@ -388,6 +390,7 @@ fn frames_keep_their_bytes() {
 #[test]
 fn query_encoding_is_stable() {
     check(&lock_requests(), 3);
+    check(&catalog_requests(), 3);
     check(&asks().into_iter().chain(asks_of_repair()).collect::<Vec<_>>(), ASKS);
 }
 
@@ -440,12 +443,13 @@ fn documented() -> BTreeSet<(usize, String, String)> {
 
 #[test]
 fn the_document_shows_these_bytes_and_no_others() {
-    let families: [fn() -> Vec<Pin>; 26] = [
+    let families: [fn() -> Vec<Pin>; 27] = [
         messages,
         auth_messages,
         asks,
         asks_of_repair,
         lock_requests,
+        catalog_requests,
         answers,
         answers_of_repair,
         records,

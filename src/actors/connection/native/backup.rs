@@ -1,11 +1,11 @@
-//! Authorizes and audits the requests that save and restore routes, jobs, hooks and strong data.
+//! Authorizes and audits the requests that save and restore routes, jobs, hooks, strong data and the catalog.
 
 use serde_json::{Value as Json, json};
 
 use crate::actors::connection::{ConnectionContext, ConnectionState};
 use crate::base::counters::Counter;
 use crate::base::user::{Right, User};
-use crate::protocol::backup::{ReadPart, Request, ShardTask};
+use crate::protocol::backup::{CatalogRequest, ReadPart, Request, ShardTask};
 use crate::protocol::native::{Answer, decode_payload};
 
 /// An HTTP status and a JSON body.
@@ -27,6 +27,11 @@ async fn serve(context: &ConnectionContext, entry: &ConnectionState, request: &[
         let request: ReadPart = decode_payload(request).map_err(|_| invalid())?;
         authorize(context, entry, request.position.is_none().then_some("backup"))?;
         return Ok(context.handles.backup_part(request).await);
+    }
+    if let Some(request) = request.strip_prefix(CatalogRequest::PREFIX) {
+        let request = decode_payload(request).map_err(|_| invalid())?;
+        authorize(context, entry, Some(if matches!(request, CatalogRequest::Read) { "backup" } else { "restore" }))?;
+        return Ok(context.handles.backup_catalog(request).await);
     }
     let request = Request::decode(request).ok_or_else(invalid)?;
     let action = match request {

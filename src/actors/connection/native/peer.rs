@@ -295,8 +295,8 @@ async fn answer(
         Ask::Jobs(query) => list_jobs(context, query, &reply).await,
         Ask::Waiters(message) if entry.is_peer() => reply(waiters::answer(handles, message)),
         Ask::Watch(poll) => poll_watch(context, poll, &reply).await,
-        Ask::Admin(request) if request.starts_with(backup::PREFIX) || request.starts_with(backup::ReadPart::PREFIX) => {
-            super::backup::answer(context, entry, request, &reply).await;
+        Ask::Admin(request) if backup::is_request(request) => {
+            super::backup::answer(context, entry, request, &reply).await
         }
         Ask::Backlog(node) => backlog(context, node, &reply).await,
         Ask::Routes(known) => direct::routes(&handles.view.load(), &handles.settings, known, &reply),

@@ -1,0 +1,66 @@
+//! Serves the requests that save and restore the catalog.
+
+use std::cell::Cell;
+
+use bytes::Bytes;
+use serde_json::{Value as Json, json};
+
+use super::record;
+use crate::actors::connection::handles::Handles;
+use crate::base::error::RequestError;
+use crate::protocol::backup::{CatalogRequest, Page};
+use crate::protocol::catalog::{Catalog, Change, Section};
+
+/// The sections, with their names in replies.
+const SECTIONS: [(Section, &str); 2] = [(Section::Users, "users"), (Section::Libraries, "libraries")];
+
+impl Handles {
+    /// Returns an HTTP status and a JSON body. The caller must have checked that the user is an admin.
+    pub(crate) async fn backup_catalog(&self, request: CatalogRequest) -> (u16, Json) {
+        let result = match request {
+            CatalogRequest::Read => read(self).await,
+            CatalogRequest::Write { catalog, replace } => write(self, catalog, replace).await,
+        };
+        result.map(|body| (200, body)).unwrap_or_else(|line| {
+            let status = if RequestError::parse(&line).kind.is_transient() { 503 } else { 409 };
+            (status, json!({ "error": { "message": String::from_utf8_lossy(&line).trim_start_matches("ERR ") } }))
+        })
+    }
+}
+
+async fn read(handles: &Handles) -> Result<Json, Bytes> {
+    // An empty change brings this node up to date.
+    handles.change_catalog(&|_| Ok(Vec::new())).await?;
+    let catalog = handles.catalog().load();
+    let has_entries = SECTIONS.iter().any(|(section, _)| catalog.iter(*section).next().is_some());
+    let records = has_entries.then(|| (record::key(), catalog.encoded().clone())).into_iter().collect();
+    let mut body = Page { records, cursor: None }.to_json();
+    for (section, name) in SECTIONS {
+        body[name] = catalog.iter(section).count().into();
+    }
+    Ok(body)
+}
+
+async fn write(handles: &Handles, saved: Bytes, replace: bool) -> Result<Json, Bytes> {
+    let saved = Catalog::decode(saved).map_err(|error| format!("ERR {error}"))?;
+    let body = Cell::new(Json::Null);
+    let edit = |current: &Catalog| {
+        let (mut changes, mut counts, mut skipped) = (Vec::new(), json!({}), 0);
+        for (section, section_name) in SECTIONS {
+            let before = changes.len();
+            for (name, value) in saved.iter(section) {
+                if replace || current.get(section, name).is_none() {
+                    changes.push(Change { section, name: name.to_owned(), value: Some(value.clone()) });
+                } else {
+                    skipped += 1;
+                }
+            }
+            counts[section_name] = (changes.len() - before).into();
+        }
+        counts["skipped"] = skipped.into();
+        body.set(counts);
+        Ok(changes)
+    };
+    handles.change_catalog(&edit).await?;
+    Ok(body.take())
+}
