@@ -20,12 +20,14 @@ pub mod quantity;
 #[doc(hidden)]
 pub mod redact;
 pub mod secrets;
+mod sentinel;
 mod services;
 mod settings;
 #[cfg(test)]
 mod tests;
 
 pub use memcached::Memcached;
+pub(crate) use sentinel::{Sentinel, SentinelSettings};
 pub(crate) use services::{Commands, ServiceSettings};
 pub use services::{PipelineOrder, ReadFrom, Services};
 pub(crate) use settings::FileSettings;

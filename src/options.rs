@@ -59,6 +59,15 @@ struct Flags {
     /// Port for gRPC clients; 0 picks a free port [default: none]
     #[arg(long, value_name = "PORT", env = "TRELLIS_GRPC_PORT")]
     grpc_port: Option<String>,
+    /// Port for Redis Sentinel clients, usually 26379; 0 picks a free port [default: none]
+    #[arg(long, value_name = "PORT", env = "TRELLIS_SENTINEL_PORT")]
+    sentinel_port: Option<String>,
+    /// Master name that Sentinel clients ask for; repeat it, or separate names with commas [default: mymaster]
+    #[arg(long, value_name = "NAME", env = "TRELLIS_SENTINEL_NAME")]
+    sentinel_name: Option<Vec<String>>,
+    /// Whether the node's passwords also apply to the Sentinel port: required or none [default: required]
+    #[arg(long, value_name = "MODE", env = "TRELLIS_SENTINEL_AUTH")]
+    sentinel_auth: Option<String>,
     /// Refuse key requests until a new node has joined its cluster; use it with keyspaces
     #[arg(long, value_name = "BOOL", env = "TRELLIS_REQUIRE_JOIN", num_args = 0..=1, require_equals = true,
           default_missing_value = "true")]
@@ -312,6 +321,13 @@ fn from_flags(mut flags: Flags, cores: usize, warnings: &mut Vec<String>) -> Res
         return Err(toml_file::invalid_keyspace(path, index, reason));
     }
     services.grpc_port = flags.grpc_port.take().or(services.grpc_port);
+    let sentinel = &mut services.sentinel;
+    sentinel.port = flags.sentinel_port.take().or(sentinel.port.take());
+    sentinel.names = flags.sentinel_name.take().or(sentinel.names.take());
+    sentinel.auth = flags.sentinel_auth.take().or(sentinel.auth.take());
+    if sentinel.port.is_none() && (sentinel.names.is_some() || sentinel.auth.is_some()) {
+        warnings.push("sentinel-name and sentinel-auth have no effect without sentinel-port".into());
+    }
     services.require_join = flags.require_join.take().or(services.require_join);
     services.read_from = flags.read_from.take().or(services.read_from);
     services.pipeline_order = flags.pipeline_order.take().or(services.pipeline_order);

@@ -14,6 +14,8 @@ pub(crate) enum Feature {
     Conversion = 9,
     /// The catalog of users and function libraries, and the requests that replicate it.
     Catalog = 10,
+    /// The statuses from which members choose the master for Sentinel clients.
+    Sentinel = 11,
 }
 
 impl Feature {
@@ -23,6 +25,7 @@ impl Feature {
         (Self::LongRequests, "long-requests"),
         (Self::Conversion, "conversion"),
         (Self::Catalog, "catalog"),
+        (Self::Sentinel, "sentinel"),
     ];
 }
 

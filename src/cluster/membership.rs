@@ -169,6 +169,12 @@ impl Member {
         }
     }
 
+    /// The parts of its address, which is validated to have both. An IPv6 host has no brackets.
+    pub(crate) fn host_and_port(&self) -> (&str, u16) {
+        let (host, port) = self.address.rsplit_once(':').unwrap_or((&self.address, ""));
+        (host.trim_start_matches('[').trim_end_matches(']'), port.parse().unwrap_or_default())
+    }
+
     /// Whether it has left or was forgotten.
     pub fn is_tombstone(&self) -> bool {
         matches!(self.state, MemberState::Left | MemberState::Forgotten)

@@ -25,6 +25,7 @@ pub(crate) mod raft;
 pub mod ring;
 pub(crate) mod rules;
 pub mod safety;
+pub(crate) mod sentinel;
 pub mod slots;
 pub(crate) mod standby;
 pub mod sync;

@@ -140,7 +140,7 @@ fn tips(command: &Command) -> impl Iterator<Item = &'static str> {
     words(command.tips).filter(move |tip| !asks_all || !tip.contains("_policy:"))
 }
 
-fn command_info(command: &Command) -> Value {
+pub(super) fn command_info(command: &Command) -> Value {
     let keys = command.keys;
     let last = keys.map_or(0, |keys| keys.last as i64);
     Value::Array(vec![
@@ -181,7 +181,7 @@ fn key_spec(keys: &Keys) -> Value {
     Value::Map(spec)
 }
 
-fn command_docs(command: &Command) -> (Value, Value) {
+pub(super) fn command_docs(command: &Command) -> (Value, Value) {
     let mut docs: Vec<_> = [
         ("summary", command.summary),
         ("since", command.since),

@@ -58,6 +58,7 @@ pub(crate) mod restore;
 pub(crate) mod restore_part;
 mod scope;
 pub(crate) mod scripting;
+pub(crate) mod sentinel;
 mod sequence;
 mod server;
 pub mod session;

@@ -1,11 +1,11 @@
-//! Settings for job delivery, gRPC, joining, local reads, pipeline order, memcached CAS tokens, scripts and keyspaces.
+//! The settings that [`Config`] lacks, such as those for job delivery, gRPC, Sentinel, scripts and keyspaces.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::address_policy::{AddressPolicy, Allowed};
 use super::quantity::parse_duration;
-use super::{AdminPort, Config, ConfigError, bad, number};
+use super::{AdminPort, Config, ConfigError, Sentinel, SentinelSettings, bad, number};
 use crate::base::limits::SCRIPT_TIME_MAX;
 
 const ALLOWED: &str = "a host name, *.domain, IP address or network such as 10.0.0.0/8, without a scheme or port";
@@ -65,6 +65,7 @@ impl PipelineOrder {
 #[derive(Debug)]
 pub(crate) struct ServiceSettings {
     pub(crate) grpc_port: Option<String>,
+    pub(crate) sentinel: SentinelSettings,
     pub(crate) require_join: Option<String>,
     pub(crate) read_from: Option<String>,
     pub(crate) pipeline_order: Option<String>,
@@ -94,6 +95,7 @@ pub struct Services {
     pub has_short_cas: bool,
     /// How long a script may run, if not the default of 10 s.
     pub script_time_limit: Option<Duration>,
+    pub(crate) sentinel: Option<Sentinel>,
     webhook_allow: Vec<Allowed>,
     pub(crate) commands: Commands,
     /// The name and JSON definition of each keyspace that the node creates if it is missing.
@@ -103,12 +105,21 @@ pub struct Services {
 impl Services {
     pub(crate) fn new(settings: ServiceSettings, config: &Config) -> Result<Self, ConfigError> {
         let grpc_port = settings.grpc_port.map(|text| number("grpc-port", &text, 0..=u16::MAX)).transpose()?;
-        if let Some(port @ 1..) = grpc_port
-            && (port == config.port
+        let is_taken = |port: u16| {
+            port == config.port
                 || config.admin == AdminPort::At(port)
-                || config.memcached.as_ref().is_some_and(|memcached| memcached.port == port))
+                || config.memcached.as_ref().is_some_and(|memcached| memcached.port == port)
+        };
+        if let Some(port @ 1..) = grpc_port
+            && is_taken(port)
         {
             return Err(ConfigError::SamePort { name: "grpc-port", port });
+        }
+        let sentinel = Sentinel::new(settings.sentinel)?;
+        if let Some(Sentinel { port: port @ 1.., .. }) = sentinel
+            && (is_taken(port) || grpc_port == Some(port))
+        {
+            return Err(ConfigError::SamePort { name: "sentinel-port", port });
         }
         let require_join = settings.require_join.map_or(Ok(false), |text| {
             text.to_ascii_lowercase().parse().map_err(|_| bad("require-join", &text, "true or false"))
@@ -131,6 +142,7 @@ impl Services {
         let script_time_limit = settings.script_time_limit.map(time_limit).transpose()?;
         let mut services = Self {
             grpc_port,
+            sentinel,
             require_join,
             read_from,
             pipeline_order,

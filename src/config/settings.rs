@@ -6,7 +6,7 @@ use std::fmt;
 use serde::Deserialize;
 use serde::de::{Deserializer, Error, Visitor};
 
-use super::{Commands, ServiceSettings};
+use super::{Commands, SentinelSettings, ServiceSettings};
 
 /// A name under `[commands]`. A setting that follows that header would silently become a command.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -79,6 +79,12 @@ macro_rules! settings {
             #[serde(deserialize_with = "scalar")]
             grpc_port: Option<String>,
             #[serde(deserialize_with = "scalar")]
+            sentinel_port: Option<String>,
+            #[serde(deserialize_with = "list")]
+            sentinel_name: Option<Vec<String>>,
+            #[serde(deserialize_with = "scalar")]
+            sentinel_auth: Option<String>,
+            #[serde(deserialize_with = "scalar")]
             require_join: Option<String>,
             #[serde(deserialize_with = "scalar")]
             read_from: Option<String>,
@@ -100,13 +106,18 @@ macro_rules! settings {
         const NAMES: &[&str] = &[
             $($name,)*
             "seeds", "grpc-port", "require-join", "read-from", "pipeline-order", "memcached-cas-bits", "webhook-allow",
-            "script-time-limit",
+            "script-time-limit", "sentinel-port", "sentinel-name", "sentinel-auth",
         ];
 
         impl FileSettings {
             pub(crate) fn split(self) -> (Settings, ServiceSettings) {
                 let services = ServiceSettings {
                     grpc_port: self.grpc_port,
+                    sentinel: SentinelSettings {
+                        port: self.sentinel_port,
+                        names: self.sentinel_name,
+                        auth: self.sentinel_auth,
+                    },
                     require_join: self.require_join,
                     read_from: self.read_from,
                     pipeline_order: self.pipeline_order,

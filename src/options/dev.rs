@@ -16,6 +16,12 @@ pub struct DevFlags {
     /// Memcached port of the first node; the others follow it. 0 picks free ports [default: none]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(..=65_000))]
     pub memcached_port: Option<u16>,
+    /// Sentinel port of the first node; the others follow it. 0 picks free ports [default: none]
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(..=65_000))]
+    pub sentinel_port: Option<u16>,
+    /// Master name that Sentinel clients ask for; repeatable [default: mymaster]
+    #[arg(long, value_name = "NAME", requires = "sentinel_port")]
+    pub sentinel_name: Vec<String>,
     /// Keep the data in this directory [default: a temporary one, which is deleted]
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,

@@ -1,7 +1,7 @@
 //! Names the setting to use in place of one of `redis-server`.
 
 /// Settings of Redis, and what Trellis has instead.
-const EQUIVALENTS: [(&[&str], &str); 25] = [
+const EQUIVALENTS: [(&[&str], &str); 26] = [
     (&["requirepass"], "--password-file, with the password in a file"),
     (&["masterauth", "masteruser", "primaryauth"], "--cluster-key-file; members also accept a common --password-file"),
     (&["aclfile", "user"], "--users-file"),
@@ -20,7 +20,8 @@ const EQUIVALENTS: [(&[&str], &str); 25] = [
     (&["appendfsync"], "--fsync"),
     (&["unixsocket"], "--unix"),
     (&["io-threads"], "--threads"),
-    (&["replicaof", "slaveof", "cluster-enabled", "cluster-config-file", "sentinel"], "seeds: trellis PORT HOST:PORT"),
+    (&["replicaof", "slaveof", "cluster-enabled", "cluster-config-file"], "seeds: trellis PORT HOST:PORT"),
+    (&["sentinel"], "--sentinel-port and --sentinel-name"),
     (&["cluster-node-timeout"], "--failure-timeout"),
     (&["cluster-announce-ip", "cluster-announce-port", "replica-announce-ip", "replica-announce-port"], "--advertise"),
     (&["min-replicas-to-write"], "--consistency quorum"),

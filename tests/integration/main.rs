@@ -53,6 +53,7 @@ mod restarts;
 mod running;
 mod scripts;
 mod security;
+mod sentinel;
 mod stock_clients;
 mod streams;
 mod strong_commands;

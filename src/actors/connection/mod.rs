@@ -15,6 +15,7 @@ mod multi_get;
 mod native;
 pub(super) mod push;
 pub(super) mod redis;
+pub(super) mod sentinel;
 mod tracker;
 
 use std::cell::{Cell, OnceCell, RefCell};
@@ -85,6 +86,19 @@ pub enum Port {
     Main,
     /// memcached clients.
     Memcached,
+}
+
+/// Like [`Accepted`], for any listener.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(super) struct Serve(pub(super) Handover, pub(super) Service);
+
+/// What a listener serves. [`Port`] is released and cannot gain a variant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Service {
+    Main,
+    Memcached,
+    Sentinel,
 }
 
 /// Requests client IDs and their `CLIENT LIST` lines, optionally for one kind of client.
@@ -159,6 +173,8 @@ struct ConnectionState {
     from: Option<IpAddr>,
     /// Whether member-only requests are allowed. Always true if authentication is disabled.
     is_member: Cell<bool>,
+    /// Whether the Sentinel port accepted it.
+    is_sentinel: bool,
     task: RefCell<Option<AbortHandle>>,
 }
 
@@ -325,22 +341,22 @@ async fn serve(context: Rc<ConnectionContext>, entry: Rc<ConnectionState>, mut s
     let first = match tokio::time::timeout(FIRST_BYTE_MAX, stream.read_buf(&mut buf)).await {
         Ok(read) => read,
         Err(_) if entry.permit.set_role(Role::Client) => stream.read_buf(&mut buf).await,
-        Err(_) => return refuse(&context, stream, Port::Main).await,
+        Err(_) => return refuse(&context, stream, Service::Main).await,
     };
     match first {
         Ok(0) | Err(_) => {}
         Ok(_) if buf[0] == PREFACE[0] => native::serve(&context, &entry, stream, buf).await,
         Ok(_) if entry.permit.set_role(Role::Client) => redis::serve(&context, &entry, stream, buf).await,
-        Ok(_) => refuse(&context, stream, Port::Main).await,
+        Ok(_) => refuse(&context, stream, Service::Main).await,
     }
 }
 
 /// Replies that the connection limit has been reached.
-async fn refuse(context: &ConnectionContext, mut stream: Stream, port: Port) {
+async fn refuse(context: &ConnectionContext, mut stream: Stream, service: Service) {
     context.count(Counter::ConnectionsRefused);
-    let refusal = stream.write_all(match port {
-        Port::Main => b"-ERR max number of clients reached\r\n".as_slice(),
-        Port::Memcached => b"ERROR Too many open connections\r\n",
+    let refusal = stream.write_all(match service {
+        Service::Main | Service::Sentinel => b"-ERR max number of clients reached\r\n".as_slice(),
+        Service::Memcached => b"ERROR Too many open connections\r\n",
     });
     let _ = tokio::time::timeout(TIMEOUT_CHECK_INTERVAL, refusal).await;
 }
@@ -376,12 +392,20 @@ impl Actor for Connections {
 impl Handler<Accepted> for Connections {
     type Result = ();
 
-    fn handle(&mut self, Accepted(stream, port): Accepted, _: &mut Self::Context) {
+    fn handle(&mut self, Accepted(stream, port): Accepted, ctx: &mut Self::Context) {
+        self.handle(Serve(stream, if port == Port::Main { Service::Main } else { Service::Memcached }), ctx);
+    }
+}
+
+impl Handler<Serve> for Connections {
+    type Result = ();
+
+    fn handle(&mut self, Serve(stream, service): Serve, _: &mut Self::Context) {
         let Ok(stream) = stream.take_over() else { return };
         let tracker = &self.context.handles.census;
         let Some(permit) = ConnectionPermit::acquire(tracker.clone()) else {
             let context = self.context.clone();
-            spawn(async move { refuse(&context, stream, port).await });
+            spawn(async move { refuse(&context, stream, service).await });
             return;
         };
         self.context.count(Counter::ConnectionsAccepted);
@@ -416,6 +440,7 @@ impl Handler<Accepted> for Connections {
             permit,
             from: stream.peer_address().map(|address| address.ip()),
             is_member: Cell::new(true),
+            is_sentinel: service == Service::Sentinel,
             task: RefCell::new(None),
         });
         login::require_authentication(&self.context, &entry);
@@ -424,12 +449,11 @@ impl Handler<Accepted> for Connections {
         let (context, served) = (self.context.clone(), entry.clone());
         let task = spawn(async move {
             let Some(stream) = login::accept_tls(&context, &served, stream).await else { return drop(registration) };
-            match port {
-                Port::Main => serve(context, served, stream).await,
-                Port::Memcached if served.permit.set_role(Role::Client) => {
-                    memcached::serve(&context, &served, stream).await
-                }
-                Port::Memcached => refuse(&context, stream, port).await,
+            match service {
+                Service::Main => serve(context, served, stream).await,
+                _ if !served.permit.set_role(Role::Client) => refuse(&context, stream, service).await,
+                Service::Memcached => memcached::serve(&context, &served, stream).await,
+                Service::Sentinel => redis::serve(&context, &served, stream, BytesMut::new()).await,
             }
             drop(registration);
         });

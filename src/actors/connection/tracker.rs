@@ -13,6 +13,7 @@ use super::push::monitor::Monitors;
 use super::push::tracking::Tracking;
 use super::redis::script_cache::ScriptCache;
 use super::redis::waiters::BlockedClients;
+use super::sentinel::SentinelState;
 use crate::actors::runtime::blob_state::BlobState;
 use crate::base::limits::{PEER_CONNECTIONS_MAX, UNDECIDED_CONNECTIONS_MAX, WATCHES_MAX};
 use crate::base::memory::NodeMemory;
@@ -43,6 +44,7 @@ pub struct ConnectionTracker {
     /// This node's Raft replicas.
     pub(crate) groups: std::sync::OnceLock<Arc<crate::actors::strong::Groups>>,
     pub(crate) blobs: std::sync::OnceLock<Arc<BlobState>>,
+    pub(crate) sentinel: SentinelState,
     /// Replies that clients have not read yet.
     pub(crate) replies: Arc<ReplyBudget>,
     /// A permit per watch stream.
@@ -78,6 +80,7 @@ impl ConnectionTracker {
             drain: Drain::default(),
             groups: Default::default(),
             blobs: Default::default(),
+            sentinel: SentinelState::default(),
             replies: Arc::default(),
             watches: Arc::new(Semaphore::new(WATCHES_MAX)),
             pause_state: PauseState::default(),

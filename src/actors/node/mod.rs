@@ -13,6 +13,7 @@ mod identity;
 mod receiver;
 mod replay;
 mod scheduler;
+mod sentinel;
 mod settings;
 mod time;
 
@@ -34,7 +35,7 @@ use tokio::task::JoinHandle;
 use self::deadline::timeout_ignoring_pauses;
 use self::identity::UnsupportedRelease;
 use crate::actors::connection::handles::Handles;
-use crate::actors::connection::{Accepted, ConnectionTracker, Connections, Open, Port, drain, pause_until_connected};
+use crate::actors::connection::{ConnectionTracker, Connections, Open, Serve, Service, drain, pause_until_connected};
 use crate::actors::control::keyspaces::{declared, resolve_abandoned};
 use crate::actors::gossip::{GossipActor, SayGoodbye};
 use crate::actors::pubsub::{Broker, Waiting};
@@ -71,6 +72,7 @@ use disk::Recovered;
 #[cfg(feature = "sim")]
 pub use receiver::{Delivered, start_with_receiver};
 use scheduler::RunningScheduler;
+use sentinel::BoundSentinel;
 
 /// Maximum wait at shutdown for outboxes and hints to reach live members.
 const HAND_OFF_MAX: Duration = Duration::from_millis(750);
@@ -215,7 +217,7 @@ async fn start_actors<T: Transport + 'static>(
     services: Services,
     transport: impl FnOnce(Handles) -> T + Send + 'static,
 ) -> Result<Node, StartError> {
-    let (unix, file) = bind_unix(config)?.unzip();
+    let (sentinel, (unix, file)) = (sentinel::bind(config, world.net, &services).await?, bind_unix(config)?.unzip());
     let (recovered, raft) = (Recovered::open(config)?, groups::RaftDirectory::open(config)?);
     let config = &recovered.as_ref().map_or_else(|| config.clone(), |recovered| recovered.seeded(config));
     let (advertised, reachable) = advertised(config, world.net, address).await?;
@@ -301,8 +303,8 @@ async fn start_actors<T: Transport + 'static>(
     };
     handles.census.groups.get_or_init(|| groups);
     let blob_task = crate::actors::blobs::start(&handles, blobs);
-    let acceptors =
-        serve(&handles, [(Some(listener), Port::Main), (unix, Port::Main), (memcached, Port::Memcached)]).await;
+    let listeners = [(Some(listener), Service::Main), (unix, Service::Main), (memcached, Service::Memcached)];
+    let acceptors = serve(&handles, listeners, sentinel).await;
     let scheduler = RunningScheduler::start(handles.clone(), world, transport);
     Ok(Node { handles, address, arbiters, scheduler, blob_task, acceptors, unix: file })
 }
@@ -316,20 +318,29 @@ fn connect_replication(local: &Local, sync: &Addr<SyncActor>, gossip: &Addr<Goss
     }
 }
 
-/// Starts the connection actors, and returns the accept loops and the tasks that maintain keyspaces and the catalog.
-async fn serve(handles: &Handles, listeners: [(Option<Listener>, Port); 3]) -> Vec<JoinHandle<()>> {
+/// Starts the connection actors, and returns the accept loops and the tasks for keyspaces, the catalog and Sentinel.
+async fn serve(
+    handles: &Handles,
+    listeners: [(Option<Listener>, Service); 3],
+    sentinel: BoundSentinel,
+) -> Vec<JoinHandle<()>> {
     let mut connections = Vec::new();
     for router in &handles.routers {
         connections.push(router.send(Open(handles.clone())).await.expect("it has just been started"));
     }
     handles.connections.set(connections.clone()).unwrap_or_else(|_| unreachable!("the value is set only once"));
     pause_until_connected(handles);
-    let tasks =
-        [spawn(resolve_abandoned(handles.clone())), spawn(declared::start(handles.clone())), catalog::start(handles)];
-    let spawn = |(listener, port): (Option<Listener>, Port)| {
-        Some(spawn(accept(listener?, port, connections.clone(), handles.census.clone())))
+    let (sentinel, port) = sentinel.unzip();
+    let tasks = [
+        spawn(resolve_abandoned(handles.clone())),
+        spawn(declared::start(handles.clone())),
+        catalog::start(handles),
+        spawn(sentinel::start(handles.clone(), port)),
+    ];
+    let spawn = |(listener, service): (Option<Listener>, Service)| {
+        Some(spawn(accept(listener?, service, connections.clone(), handles.clone())))
     };
-    listeners.into_iter().filter_map(spawn).chain(tasks).collect()
+    listeners.into_iter().chain([(sentinel, Service::Sentinel)]).filter_map(spawn).chain(tasks).collect()
 }
 
 /// The repair planner of a starting node. `held` is its claim from the data directory.
@@ -506,19 +517,22 @@ fn start_broker(
 }
 
 /// Hands connections to the data arbiter that their source port selects, or else to each in turn.
-async fn accept(listener: Listener, port: Port, connections: Vec<Addr<Connections>>, tracker: Arc<ConnectionTracker>) {
+async fn accept(listener: Listener, service: Service, connections: Vec<Addr<Connections>>, handles: Handles) {
+    if service == Service::Sentinel {
+        sentinel::wait_for_statuses(&handles).await;
+    }
     let mut next = 0;
     loop {
         match listener.accept().await.and_then(|stream| Ok((stream.peer_address(), stream.hand_over()?))) {
             Ok((from, stream)) => {
                 let selected = from.and_then(|from| shard_port::selected_by(from.port(), connections.len()));
-                connections[selected.unwrap_or(next)].do_send(Accepted(stream, port));
+                connections[selected.unwrap_or(next)].do_send(Serve(stream, service));
                 if selected.is_none() {
                     next = (next + 1) % connections.len();
                 }
             }
             Err(error) => {
-                tracker.accepts_failed.fetch_add(1, Ordering::Relaxed);
+                handles.census.accepts_failed.fetch_add(1, Ordering::Relaxed);
                 tracing::warn!(%error, "accept failed");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
@@ -549,6 +563,11 @@ async fn join(arbiters: Vec<Arbiter>) -> Vec<String> {
 }
 
 impl Node {
+    /// The listening address for Sentinel clients, if there is one.
+    pub fn sentinel_address(&self) -> Option<SocketAddr> {
+        self.handles.census.sentinel.port.get().map(|port| port.address)
+    }
+
     /// Stops gracefully: readiness fails, client connections close between requests, outboxes and hints have
     /// `HAND_OFF_MAX` to be sent, and the other nodes are informed. Takes less than 10 s, whatever hangs.
     ///
@@ -564,7 +583,8 @@ impl Node {
         };
         self.blob_task.abort();
         let hand_over = OptionFuture::from(self.handles.groups().map(|groups| groups.hand_over()));
-        futures_util::future::join3(hand_over, drain(&self.handles, close_listeners), self.scheduler.stop()).await;
+        let drained = drain(&self.handles, sentinel::announce_stop(&self.handles), close_listeners);
+        futures_util::future::join3(hand_over, drained, self.scheduler.stop()).await;
         // Deliver the writes acknowledged at `one` first: no member waits for those of a node that is down.
         let leaving = self.handles.local.hand_off(self.handles.clock, HAND_OFF_MAX);
         if timeout_ignoring_pauses(HAND_OFF_MAX + PART_STOP_MAX, leaving).await.is_none() {

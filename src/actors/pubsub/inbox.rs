@@ -32,7 +32,7 @@ pub struct Feed {
 
 /// The subscriber exceeded its queue limit and was disconnected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct TooSlow;
+pub(crate) struct TooSlow;
 
 impl fmt::Debug for Inbox {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -45,7 +45,7 @@ impl Inbox {
     ///
     /// # Errors
     /// Closes the connection and returns [`TooSlow`] if the queue limit is exceeded. Later calls return `Ok(0)`.
-    pub(super) fn push(&self, pushed: Pushed) -> Result<u64, TooSlow> {
+    pub(crate) fn push(&self, pushed: Pushed) -> Result<u64, TooSlow> {
         if self.is_closed.load(Ordering::Relaxed) {
             return Ok(0);
         }

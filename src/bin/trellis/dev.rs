@@ -127,6 +127,8 @@ fn spawn(flags: &DevFlags, index: u16, seed: Option<String>, dir: &Path) -> io::
     }
     command.arg(port(flags.port)).args(seed).args(["--node-id", &name]).arg("--data-dir").arg(dir.join(&name));
     command.args(flags.memcached_port.into_iter().flat_map(|first| ["--memcached-port".to_owned(), port(first)]));
+    command.args(flags.sentinel_port.into_iter().flat_map(|first| ["--sentinel-port".to_owned(), port(first)]));
+    command.args(flags.sentinel_name.iter().map(|name| format!("--sentinel-name={name}")));
     command.args(&flags.options).env("TRELLIS_THREADS", "1");
     command.env("RUST_LOG", std::env::var_os("RUST_LOG").unwrap_or(LOG_FILTER.into()));
     // In its own process group, a node does not get the terminal's Ctrl-C before this process does.
@@ -159,8 +161,10 @@ fn describe(flags: &DevFlags, dir: &Path, nodes: &[Node]) {
     let mut text = String::from("The cluster is ready.\n\n");
     for node in nodes {
         let (main, pid) = (node.address("main").unwrap_or_default(), node.process.id().unwrap_or_default());
-        let memcached = node.address("memcached").map(|address| format!("  memcached {address}")).unwrap_or_default();
-        text += &format!("  {}  {main}{memcached}  pid {pid}\n", node.name);
+        let optional = ["memcached", "sentinel"]
+            .map(|listener| node.address(listener).map(|at| format!("  {listener} {at}")).unwrap_or_default())
+            .concat();
+        text += &format!("  {}  {main}{optional}  pid {pid}\n", node.name);
     }
     let [main, admin] = ["main", "admin"].map(|listener| nodes[0].address(listener).unwrap_or_default());
     let suffix = if flags.data_dir.is_some() { "" } else { " and deletes its data" };

@@ -244,6 +244,9 @@ fn announce(config: &Config, node: &Node, admin_port: Option<u16>, grpc: Option<
     if let Some(address) = grpc {
         line.push_str(&format!(" grpc={address}"));
     }
+    if let Some(address) = node.sentinel_address() {
+        line.push_str(&format!(" sentinel={address}"));
+    }
     let print_ready = move || {
         let mut out = io::stdout().lock();
         // A closed standard output must not stop the node.

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use crate::base::channel::Kind;
+use crate::base::glob;
 use crate::base::limits::{LARGE_VALUE_BYTES, SUBSCRIPTIONS_BYTES_MAX, SUBSCRIPTIONS_MAX};
 use crate::base::reply::{ReplyKind, Wire};
 use crate::protocol::resp::encode::{ReplyBuf, bulk, header};
@@ -104,6 +105,13 @@ impl Subscriptions {
     /// Returns the subscription counts by kind.
     pub fn counts(&self) -> [usize; 3] {
         self.names.each_ref().map(BTreeSet::len)
+    }
+
+    /// Returns an entry for each subscription that a message on `channel` reaches: its pattern, if it has one.
+    pub(crate) fn matching(&self, channel: &[u8]) -> impl Iterator<Item = Option<Bytes>> {
+        let exact = self.names[Kind::Channel as usize].contains(channel).then_some(None);
+        let patterns = self.names[Kind::Pattern as usize].iter().filter(|pattern| glob::matches(pattern, channel));
+        exact.into_iter().chain(patterns.cloned().map(Some))
     }
 
     /// Bytes of all names.

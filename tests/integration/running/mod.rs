@@ -58,6 +58,8 @@ pub(crate) struct Node {
     pub(crate) admin: String,
     /// `host:port` for memcached clients, or empty.
     pub(crate) memcached: String,
+    /// `host:port` for Sentinel clients, or empty.
+    pub(crate) sentinel: String,
     /// The default user's `Authorization` header, including CRLF. Empty if no password is set.
     pub(crate) authorization: String,
     lines: std::sync::Mutex<Receiver<String>>,
@@ -111,6 +113,7 @@ impl Node {
             main: field("main"),
             admin: field("admin"),
             memcached: field("memcached"),
+            sentinel: field("sentinel"),
             authorization: authorization(args),
             child,
             ready,

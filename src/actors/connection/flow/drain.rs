@@ -51,10 +51,16 @@ impl Drain {
     }
 }
 
-/// Drains the node's clients, then the requests of its peers. Takes at most `NOTICE + CLOSE_MAX + REQUEST_TIMEOUT`.
-pub(in crate::actors) async fn drain(handles: &Handles, close_listeners: impl FnOnce()) {
+/// Drains the node's clients, then the requests of its peers. After `announce`, which tells clients where else to go,
+/// this takes at most `NOTICE + CLOSE_MAX + REQUEST_TIMEOUT`.
+pub(in crate::actors) async fn drain(
+    handles: &Handles,
+    announce: impl Future<Output = ()>,
+    close_listeners: impl FnOnce(),
+) {
     let tracker = &handles.census;
     tracker.drain.begun.store(true, Relaxed);
+    announce.await;
     sleep(NOTICE).await;
     close_listeners();
     tracker.drain.closing.store(true, Relaxed);

@@ -12,7 +12,7 @@ use super::response_queue::{InFlightFrame, ResponseQueue};
 use super::{auth, direct, frame_limits};
 use crate::actors::connection::push::pubsub;
 use crate::actors::connection::redis::{execute, scripts, waiters};
-use crate::actors::connection::{ConnectionContext, ConnectionState};
+use crate::actors::connection::{ConnectionContext, ConnectionState, sentinel};
 use crate::actors::repair::{AskBacklog, CommitWatermark, ProposeWatermark};
 use crate::actors::ring::Exchange;
 use crate::actors::router::PeerBatch;
@@ -297,6 +297,9 @@ async fn answer(
         Ask::Watch(poll) => poll_watch(context, poll, &reply).await,
         Ask::Admin(request) if backup::is_request(request) => {
             super::backup::answer(context, entry, request, &reply).await
+        }
+        Ask::Admin(request) if entry.is_peer() && request.starts_with(sentinel::PREFIX) => {
+            sentinel::answer(handles, &request[sentinel::PREFIX.len()..], &reply);
         }
         Ask::Backlog(node) => backlog(context, node, &reply).await,
         Ask::Routes(known) => direct::routes(&handles.view.load(), &handles.settings, known, &reply),

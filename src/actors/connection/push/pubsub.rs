@@ -44,6 +44,16 @@ impl Subscriber {
         self.subscriptions.borrow().held_bytes()
     }
 
+    /// Queues a message that does not pass through the broker, for each subscription that matches it.
+    pub(in crate::actors::connection) fn deliver(&self, channel: &'static str, payload: &Bytes) {
+        let Some(inbox) = self.feed.get().map(Feed::inbox) else { return };
+        for pattern in self.subscriptions.borrow().matching(channel.as_bytes()) {
+            // A full queue closes the connection.
+            let _ =
+                inbox.push(Pushed { kind: Kind::Channel, pattern, channel: channel.into(), payload: payload.clone() });
+        }
+    }
+
     /// Waits for the next message. Never completes without a subscription.
     pub(in crate::actors::connection) async fn next(&self) -> Pushed {
         match self.feed.get() {
@@ -76,7 +86,7 @@ fn ending(entry: &ConnectionState) -> Option<Unsubscribe> {
     let mut session = entry.session.borrow_mut();
     session.note_subscribed([0; 3]);
     let names = Kind::ALL.map(|kind| subscriptions.known(kind, &[]));
-    (subscriptions.counts() != [0; 3]).then(|| Unsubscribe { id: session.id(), names })
+    (subscriptions.counts() != [0; 3] && !entry.is_sentinel).then(|| Unsubscribe { id: session.id(), names })
 }
 
 /// Removes all subscriptions of a closed connection.
@@ -185,7 +195,9 @@ async fn subscribe(
         // Record the subscriptions locally first, so that they are removed even if the task is aborted while waiting.
         let mut confirmations = ReplyBuf::new(out.wire());
         subscriber.subscriptions.borrow_mut().subscribe(kind, names, new_names.clone(), &mut confirmations);
-        let refused = match context.handles.hub.send(request).await {
+        // The broker does not know the subscribers on the Sentinel port, so no user's message can reach them.
+        let registered = if entry.is_sentinel { Ok(Ok(())) } else { context.handles.hub.send(request).await };
+        let refused = match registered {
             Ok(Ok(())) => None,
             Ok(Err(full)) => Some(full.to_string()),
             Err(_) => Some(STOPPING.to_owned()),

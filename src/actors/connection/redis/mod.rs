@@ -7,6 +7,7 @@ pub(super) mod execute;
 mod observe;
 pub(super) mod script_cache;
 pub(super) mod scripts;
+mod sentinel;
 mod session;
 pub(super) mod statistics;
 pub mod topology;
@@ -35,7 +36,11 @@ pub(super) async fn serve(
     buf: BytesMut,
 ) {
     entry.subscriber.allow();
-    let decoder = Decoder::new(context.handles.settings.value_bytes_max);
+    let mut decoder = Decoder::new(context.handles.settings.value_bytes_max);
+    if entry.is_sentinel {
+        decoder = Decoder::new(sentinel::ARGUMENT_BYTES_MAX);
+        sentinel::admit(context, entry);
+    }
     let out = ReplyBuf::new(entry.session.borrow().wire());
     let mut state = IoState::new(context, entry, decoder, buf, out).await;
     while process_input(context, entry, &mut stream, &mut state).await {
@@ -71,7 +76,11 @@ async fn process_input(
             entry.wait_state.set(WaitState::Processing);
             let before = state.out.remaining();
             let socket = Socket { stream, input: &mut state.buf, share: &state.share };
-            let open = execute::batch(context, entry, &mut commands, &mut state.out, Some(socket)).await;
+            let open = if entry.is_sentinel {
+                Box::pin(sentinel::batch(context, entry, &mut commands, &mut state.out)).await
+            } else {
+                execute::batch(context, entry, &mut commands, &mut state.out, Some(socket)).await
+            };
             state.batch_size.adapt(found, state.out.remaining().saturating_sub(before));
             state.queued = entry.transaction.borrow().held_bytes() + entry.subscriber.held_bytes();
             if !open {

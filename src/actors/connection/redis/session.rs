@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use super::{observe, statistics, topology};
+use super::{observe, sentinel, statistics, topology};
 use crate::actors::connection::flow::order;
 use crate::actors::connection::push::{monitor, pubsub, tracking};
 use crate::actors::connection::{ConnectionContext, ConnectionState, local_reads, login};
@@ -51,7 +51,9 @@ pub(in crate::actors::connection) async fn session(
             out.push_value(&value);
             open = false;
         }
-        Outcome::Info(sections) => out.push_value(&statistics::info(context, sections).await),
+        Outcome::Info(sections) => {
+            out.push_value(&sentinel::with_role(context, entry, statistics::info(context, sections).await));
+        }
         Outcome::Clients(filter) => {
             let lines = clients(context, &filter).await;
             out.push_value(&Value::Verbatim(lines));

@@ -94,20 +94,13 @@ fn topology(view: &View, ranges: Vec<SlotRange>) -> Topology {
 }
 
 fn node(peer: &Peer, leads: Vec<(u16, u16)>) -> Node {
-    // Member addresses are validated to have a port.
-    let (host, port) = peer.member.address.rsplit_once(':').unwrap_or((&peer.member.address, ""));
+    let (host, port) = peer.member.host_and_port();
     let health = match peer.liveness {
         Liveness::Alive => Health::Online,
         Liveness::Suspect => Health::Suspected,
         Liveness::Down => Health::Failed,
     };
-    Node {
-        id: peer.member.id.cluster_id(),
-        host: host.trim_start_matches('[').trim_end_matches(']').to_owned(),
-        port: port.parse().unwrap_or_default(),
-        health,
-        leads,
-    }
+    Node { id: peer.member.id.cluster_id(), host: host.to_owned(), port, health, leads }
 }
 
 /// Lists the outgoing links of all data arbiters.

@@ -1,0 +1,122 @@
+//! The Sentinel state that a node's threads share, and the publication of its changes to subscribers.
+
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use actix::prelude::*;
+use arc_swap::ArcSwapOption;
+use bytes::Bytes;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout};
+
+use super::Connections;
+use super::handles::Handles;
+use crate::actors::replication::CallPeer;
+use crate::base::mutex::lock;
+use crate::cluster::sentinel::Statuses;
+use crate::cluster::view::View;
+use crate::commands::sentinel::topology::Topology;
+use crate::config::Sentinel;
+use crate::protocol::native::frame::Call;
+use crate::protocol::native::{Answer, Ask, decode_payload, encode_payload};
+
+/// Precedes an announcement in `Ask::Admin`.
+pub(crate) const PREFIX: &[u8] = b"sentinel\n";
+
+/// Longest wait for each step of [`confirm_master`]. Clients often give a Sentinel only 100 ms.
+const CONFIRM_MAX: Duration = Duration::from_millis(30);
+
+/// The settings of a bound Sentinel port.
+#[derive(Debug)]
+pub(crate) struct SentinelPort {
+    pub(crate) config: Sentinel,
+    pub(crate) address: SocketAddr,
+    pub(crate) failure_timeout_ms: u64,
+}
+
+/// A node without a Sentinel port has this state too, because it can be named as the master.
+#[derive(Debug, Default)]
+pub(crate) struct SentinelState {
+    pub(crate) port: OnceLock<SentinelPort>,
+    /// Notified when a member asks for this node's status.
+    pub(crate) asked: Notify,
+    statuses: Mutex<Statuses>,
+    /// When [`confirm_master`] last began. Locked while it runs.
+    confirmed_at: tokio::sync::Mutex<Option<Instant>>,
+    /// Always set by the time that the port accepts connections.
+    pub(super) topology: ArcSwapOption<Topology>,
+}
+
+impl Handles {
+    /// Reads or changes the members' statuses, and publishes the events that result.
+    pub(crate) fn update_sentinel<T>(&self, change: impl FnOnce(&mut Statuses, &View) -> T) -> T {
+        // The lock keeps the events in order.
+        let mut statuses = lock(&self.census.sentinel.statuses);
+        let view = self.view.load();
+        let result = change(&mut statuses, &view);
+        self.publish_topology(&statuses, &view);
+        result
+    }
+
+    fn publish_topology(&self, statuses: &Statuses, view: &View) {
+        let state = &self.census.sentinel;
+        let Some(port) = state.port.get() else { return };
+        let Some(new) = statuses.topology(view).map(Arc::new) else { return };
+        let Some(old) = state.topology.swap(Some(new.clone())).filter(|old| *old != new) else { return };
+        if !new.master.has_address_of(&old.master) {
+            tracing::info!(host = new.master.host, port = new.master.port, "sentinel names a new master");
+        }
+        let events = port.config.names.iter().flat_map(|name| new.events_since(&old, name));
+        let events = Events(events.map(|(channel, message)| (channel, message.into())).collect());
+        self.connections.get().into_iter().flatten().for_each(|actor| actor.do_send(events.clone()));
+    }
+}
+
+/// Replaces a master whose process has ended, without waiting for gossip. Its clients ask for the master at once, and
+/// many retry only a few times, or after seconds. Concurrent callers share one check.
+pub(super) async fn confirm_master(handles: &Handles) {
+    let (state, asked_at) = (&handles.census.sentinel, handles.clock.monotonic());
+    let mut confirmed_at = state.confirmed_at.lock().await;
+    if *confirmed_at > Some(asked_at) {
+        return;
+    }
+    *confirmed_at = Some(handles.clock.monotonic());
+    let view = handles.view.load_full();
+    let master = lock(&state.statuses).master(&view).filter(|(peer, _)| *peer != view.me);
+    let Some((peer, Some(address))) = master.map(|(peer, known)| (peer, known.address)) else { return };
+    let ping = handles.local.replications[0].send(CallPeer { peer, call: Call::ask(&Ask::Ping) });
+    // A link also fails if the member is only busy, but then its port is still open.
+    if let Ok(Ok(Err(_))) = timeout(CONFIRM_MAX, ping).await
+        && let Err(error) = handles.identity.net.connect(address, CONFIRM_MAX).await
+        && error.kind() == ErrorKind::ConnectionRefused
+    {
+        handles.update_sentinel(|statuses, _| statuses.mark_failed(peer));
+    }
+}
+
+/// Handles another member's announcement.
+pub(super) fn answer(handles: &Handles, request: &[u8], reply: &impl Fn(Answer<'_>)) {
+    let Ok(announcement) = decode_payload(request) else { return reply(Answer::Failed("ERR invalid announcement")) };
+    handles.census.sentinel.asked.notify_one();
+    match handles.update_sentinel(|statuses, view| statuses.receive(view, &announcement, handles.clock.unix_ms())) {
+        Some(status) => reply(Answer::Reply(&encode_payload(&status))),
+        None => reply(Answer::Failed("ERR unknown member")),
+    }
+}
+
+/// Channels and messages for the subscribers on the Sentinel port.
+#[derive(Clone, Message)]
+#[rtype(result = "()")]
+struct Events(Arc<[(&'static str, Bytes)]>);
+
+impl Handler<Events> for Connections {
+    type Result = ();
+
+    fn handle(&mut self, Events(events): Events, _: &mut Self::Context) {
+        for entry in self.context.clients.borrow().values().filter(|entry| entry.is_sentinel) {
+            events.iter().for_each(|(channel, message)| entry.subscriber.deliver(channel, message));
+        }
+    }
+}

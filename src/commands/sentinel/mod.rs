@@ -1,0 +1,214 @@
+//! The commands of the Sentinel port: `SENTINEL`, its own `ROLE`, `INFO` and `COMMAND`, and the connection and
+//! subscription commands of the main port. No other command is parsed here, so the port cannot reach data.
+
+pub(crate) mod topology;
+
+use bytes::Bytes;
+
+use self::topology::Topology;
+use super::session::REDIS_VERSION;
+use super::table::{self, Command};
+use super::{Context, ParseError, Parsed, container, introspect, is, unknown_subcommand, wrong_arity};
+use crate::protocol::resp::Args;
+use crate::protocol::resp::encode::ReplyBuf;
+use crate::protocol::resp::value::Value;
+
+/// The commands of the main port that also exist on this one.
+const SHARED: [&str; 13] = [
+    "auth",
+    "client",
+    "command",
+    "hello",
+    "info",
+    "ping",
+    "psubscribe",
+    "punsubscribe",
+    "quit",
+    "reset",
+    "role",
+    "subscribe",
+    "unsubscribe",
+];
+/// Their subcommands that exist here. None of them affects or reveals another connection.
+const SHARED_SUBCOMMANDS: [&str; 9] = [
+    "client|getname",
+    "client|id",
+    "client|info",
+    "client|setinfo",
+    "client|setname",
+    "command|count",
+    "command|docs",
+    "command|info",
+    "command|list",
+];
+
+/// Subcommands that configure Redis Sentinel or take part in its elections.
+const ADMINISTRATIVE: [&str; 13] = [
+    "config",
+    "debug",
+    "failover",
+    "flushconfig",
+    "info-cache",
+    "is-master-down-by-addr",
+    "is-primary-down-by-addr",
+    "monitor",
+    "pending-scripts",
+    "remove",
+    "reset",
+    "set",
+    "simulate-failure",
+];
+
+static SENTINEL: Command = query("sentinel", -2, "A container for Sentinel commands").subcommands(&[
+    query("sentinel|ckquorum", 3, "Check that this Sentinel can name a master"),
+    query("sentinel|get-master-addr-by-name", 3, "Get the address of the master"),
+    query("sentinel|get-primary-addr-by-name", 3, "Get the address of the master"),
+    query("sentinel|help", 2, "Show helpful text about the different subcommands"),
+    query("sentinel|master", 3, "Get the state of the master"),
+    query("sentinel|masters", 2, "Get the state of the master under each name"),
+    query("sentinel|myid", 2, "Get the ID of this Sentinel"),
+    query("sentinel|primaries", 2, "Get the state of the master under each name"),
+    query("sentinel|primary", 3, "Get the state of the master"),
+    query("sentinel|replicas", 3, "List the other members"),
+    query("sentinel|sentinels", 3, "List the other Sentinels"),
+    query("sentinel|slaves", 3, "List the other members"),
+]);
+
+const HELP: [&str; 14] = [
+    "CKQUORUM <master-name>",
+    "    Check that this Sentinel can name a master.",
+    "GET-MASTER-ADDR-BY-NAME <master-name>",
+    "    Return the host and port of the master.",
+    "MASTER <master-name>",
+    "    Show the state of the master.",
+    "MASTERS",
+    "    Show the state of the master under each name.",
+    "MYID",
+    "    Return the ID of this Sentinel.",
+    "REPLICAS <master-name>",
+    "    Show the other members of the cluster.",
+    "SENTINELS <master-name>",
+    "    Show the other members that have a Sentinel port.",
+];
+
+/// Defines a command that [`answer`] executes. Its parser is never called.
+const fn query(name: &'static str, arity: i32, summary: &'static str) -> Command {
+    Command::new(name, arity, container).flags("loading stale", "@slow").about("sentinel", "2.8.4", "O(N)", summary)
+}
+
+/// The node's state, apart from the topology, that replies depend on.
+pub(crate) struct Facts<'a> {
+    pub(crate) names: &'a [String],
+    pub(crate) port: u16,
+    pub(crate) uptime_s: u64,
+    pub(crate) failure_timeout_ms: u64,
+}
+
+fn lookup(name: &[u8]) -> Option<&'static Command> {
+    if is(name, SENTINEL.name) { Some(&SENTINEL) } else { table::lookup(name).filter(|it| SHARED.contains(&it.name)) }
+}
+
+/// Parses a command. The result has no [`Parsed`] if [`answer`] executes the command.
+pub(crate) fn parse(args: &mut Args, context: &Context) -> Result<(&'static Command, Option<Parsed>), ParseError> {
+    let fail = |command, text| Err(ParseError { command, text, is_late: false });
+    let Some(mut command) = lookup(&args[0]) else { return fail(None, table::unknown_command(args)) };
+    let is_query = matches!(command.name, "sentinel" | "role" | "info" | "command");
+    if let Some(name) = args.get(1).filter(|_| !command.subcommands.is_empty()) {
+        let is_own = command.name == SENTINEL.name;
+        command = match command.subcommand(name) {
+            Some(sub) if is_own || SHARED_SUBCOMMANDS.contains(&sub.name) => sub,
+            Some(sub) => {
+                let text = format!("ERR '{}' is not available on the Sentinel port", sub.name);
+                return fail(Some(command), text.into());
+            }
+            None if is_own && let Some(known) = ADMINISTRATIVE.iter().find(|known| is(name, known)) => {
+                let text = format!(
+                    "ERR SENTINEL {} is not supported: Trellis chooses the master itself. Set the names with \
+                     --sentinel-name, and restart the master to move its clients",
+                    known.to_uppercase()
+                );
+                return fail(Some(command), text.into());
+            }
+            None => return fail(Some(command), unknown_subcommand(command, name)),
+        };
+    }
+    if !command.takes(args.len()) {
+        return fail(Some(command), wrong_arity(command.name).0);
+    }
+    if is_query { Ok((command, None)) } else { super::parse(args, context).map(|(it, parsed)| (it, Some(parsed))) }
+}
+
+/// Appends the reply to a command that [`parse`] left unparsed.
+pub(crate) fn answer(command: &Command, args: &[Bytes], topology: &Topology, facts: &Facts<'_>, out: &mut ReplyBuf) {
+    let names = facts.names.iter();
+    let name = args.get(2).and_then(|wanted| facts.names.iter().find(|name| name.as_bytes() == wanted));
+    let reply = match (command.name.strip_prefix("sentinel|").unwrap_or(command.name), name) {
+        ("role", _) => Value::Array(vec![Value::bulk("sentinel"), Value::Array(names.map(text).collect())]),
+        ("info", _) => Value::Verbatim(info(&args[1..], topology, facts).into()),
+        (subcommand, _) if subcommand.starts_with("command") => describe(command, args.get(2..).unwrap_or_default()),
+        ("help", _) => introspect::help("SENTINEL", &HELP),
+        ("myid", _) => text(&topology.my_id),
+        ("masters" | "primaries", _) => Value::Array(names.map(|name| topology.master_state(name, facts)).collect()),
+        // After a null, clients ask their next Sentinel.
+        ("get-master-addr-by-name" | "get-primary-addr-by-name", _) if name.is_none() || !topology.master.is_up => {
+            return out.push_null_array();
+        }
+        (_, None) => Value::error("ERR No such master with that name"),
+        ("master" | "primary", Some(name)) => topology.master_state(name, facts),
+        ("replicas" | "slaves", _) => topology.replica_states(facts),
+        ("sentinels", _) => topology.sentinel_states(facts),
+        ("ckquorum", _) => topology.check_quorum(),
+        _ => Value::Array(vec![text(&topology.master.host), text(topology.master.port)]),
+    };
+    out.push_value(&reply);
+}
+
+/// Turns the main port's reply to `HELLO` into that of a Sentinel, which has no role.
+pub(crate) fn adapt_hello(reply: &mut Value) {
+    let Value::Map(fields) = reply else { return };
+    fields.retain(|(name, _)| *name != Value::bulk("role"));
+    for (_, mode) in fields.iter_mut().filter(|(name, _)| *name == Value::bulk("mode")) {
+        *mode = Value::bulk("sentinel");
+    }
+}
+
+fn text(value: impl ToString) -> Value {
+    Value::Bulk(value.to_string().into())
+}
+
+/// Answers `COMMAND` and its subcommands.
+fn describe(command: &Command, names: &[Bytes]) -> Value {
+    let commands: Vec<Option<&Command>> = match names {
+        [] => SHARED.iter().map(|name| lookup(name.as_bytes())).chain([Some(&SENTINEL)]).collect(),
+        names => names.iter().map(|name| lookup(name)).collect(),
+    };
+    let known = commands.iter().flatten();
+    match command.name {
+        "command|count" => Value::Int(commands.len() as i64),
+        "command|list" if names.is_empty() => Value::Array(known.map(|command| Value::bulk(command.name)).collect()),
+        "command|list" => Value::error("ERR FILTERBY is not available on the Sentinel port"),
+        "command|docs" => Value::Map(known.map(|command| introspect::command_docs(command)).collect()),
+        _ => Value::Array(commands.iter().map(|it| it.map_or(Value::Null, introspect::command_info)).collect()),
+    }
+}
+
+fn info(sections: &[Bytes], topology: &Topology, facts: &Facts<'_>) -> String {
+    let has = |wanted: &str| sections.iter().any(|section| is(section, wanted));
+    let all = sections.is_empty() || has("default") || has("all") || has("everything");
+    let mut parts = Vec::new();
+    if all || has("server") {
+        parts.push(format!(
+            "# Server\r\nredis_version:{REDIS_VERSION}\r\nredis_mode:sentinel\r\ntrellis_version:{}\r\nrun_id:{}\r\n\
+             tcp_port:{}\r\nuptime_in_seconds:{}\r\nuptime_in_days:{}\r\n",
+            env!("CARGO_PKG_VERSION"),
+            topology.my_id,
+            facts.port,
+            facts.uptime_s,
+            facts.uptime_s / 86_400,
+        ));
+    }
+    if all || has("sentinel") {
+        parts.push(topology.info_section(facts.names));
+    }
+    parts.join("\r\n")
+}
