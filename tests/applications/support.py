@@ -23,6 +23,7 @@ __all__ = [
     "eventually",
     "free_port",
     "in_parallel",
+    "is_listening",
     "met",
     "redis_urls",
     "same",
