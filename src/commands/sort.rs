@@ -3,6 +3,8 @@
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
+use bytes::Bytes;
+
 use super::sequence::{End, store_result};
 use super::store::{Access, Transaction};
 use super::table::Command;
@@ -10,6 +12,7 @@ use super::{ErrorText, integer, is};
 use crate::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::base::notify::Classes;
 use crate::base::number::c_text;
+use crate::protocol::resp::Args;
 use crate::protocol::resp::writer::ReplyWriter;
 use crate::types::collection::CollectionType::{Hash, List, Set, SortedSet};
 use crate::types::collection::dict::Dict;
@@ -21,6 +24,8 @@ use crate::types::sorted_set::Ranking;
 
 /// Patterns can repeat values, so the size of the source does not bound the work.
 const LOOKUPS_MAX: usize = 1 << 24;
+/// The constant `BY` pattern with which [`mark_scripted`] marks a command.
+const SCRIPTED: &[u8] = b"\0script";
 const NOT_A_SCORE: &str = "ERR One or more scores can't be converted into double";
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -93,6 +98,16 @@ impl<'a> Options<'a> {
 
 fn wildcard(pattern: &[u8]) -> Option<usize> {
     memchr::memchr(b'*', c_text(pattern, usize::MAX))
+}
+
+/// Marks a script's `SORT` that asks for no order, because it must still sort a set. Leaves other commands unchanged.
+pub(crate) fn mark_scripted(args: &mut Args) {
+    if args.first().is_some_and(|name| is(name, "sort") || is(name, "sort_ro")) {
+        let words: Vec<&[u8]> = args.iter().map(|arg| &arg[..]).collect();
+        if Options::parse(&words).is_ok_and(|options| !options.sorts) {
+            args.extend([b"by", SCRIPTED].map(Bytes::from_static));
+        }
+    }
 }
 
 fn keys(args: &[&[u8]]) -> Result<Vec<usize>, ErrorText> {
@@ -202,8 +217,8 @@ fn sort(tx: &mut dyn Transaction, args: &[&[u8]], out: &mut ReplyWriter<'_>) -> 
         Ok(tx.read(kind.unwrap_or(List), Access::Read)?.to_collection())
     })?;
     let source = snapshot.view();
-    if !options.sorts && source.kind == Set && options.store.is_some() {
-        // A set has no order of its own, so Redis sorts it to make the stored list deterministic.
+    if !options.sorts && source.kind == Set && (options.store.is_some() || args.ends_with(&[SCRIPTED])) {
+        // A set has no order of its own, so Redis sorts it to make stored lists and scripts deterministic.
         (options.sorts, options.alpha) = (true, true);
     }
     let selected = if options.sorts {

@@ -10,7 +10,7 @@ use crate::commands::eval::Call;
 use crate::commands::request::Request;
 use crate::commands::session::SessionCommand;
 use crate::commands::session::subscriptions::PubSubCommand;
-use crate::commands::{Command, Context, Parsed, access, parse};
+use crate::commands::{Command, Context, Parsed, access, parse, sort};
 use crate::protocol::resp::Args;
 use crate::protocol::resp::value::Value;
 
@@ -49,6 +49,7 @@ impl<'a> Calls<'a> {
 
     #[inline]
     pub(crate) fn interpret(&mut self, args: &mut Args) -> Called {
+        sort::mark_scripted(args);
         match self.parse(args) {
             Err(text) => Called::Reply(Value::error(text)),
             Ok((_, Parsed::Request(request))) => Called::Request(request),
