@@ -1,8 +1,6 @@
 # Image with `trellis` and `trellis-cli`. From the repository root: docker build -f deploy/Dockerfile -t trellis:0.3.0 .
 # To run it, set TRELLIS_ADVERTISE, and either provide certificates or set TRELLIS_INSECURE=true.
 FROM rust:1.95-slim-trixie AS build
-# LuaJIT is built with make.
-RUN apt-get update && apt-get install -y --no-install-recommends make
 WORKDIR /trellis
 COPY Cargo.toml Cargo.lock build.rs ./
 COPY proto proto

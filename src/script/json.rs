@@ -1,73 +1,15 @@
 //! The `cjson` library. Its strings are arbitrary bytes, which rules out a standard JSON parser.
 
-use super::state::{Index, Stack, Value};
+use super::json_settings::{NonFinite, Settings};
+use super::state::{Stack, Value};
 use super::values::bad_argument;
-use super::{DEPTH_MAX, Error, Library, Returned};
+use super::{DEPTH_MAX, Error, Library, Returned, numbers};
 
-/// The digits with which Lua prints a number.
-const PRECISION_MAX: usize = 14;
 /// Characters with a short escape, and the letter of each.
 const ESCAPES: [(u8, u8); 8] =
     [(b'"', b'"'), (b'\\', b'\\'), (b'/', b'/'), (8, b'b'), (12, b'f'), (b'\n', b'n'), (b'\r', b'r'), (b'\t', b't')];
 
-pub(super) const LIBRARY: Library = &[
-    ("encode", encode),
-    ("decode", decode),
-    ("encode_max_depth", |stack| set_number(stack, 1, DEPTH_MAX, |all| &mut all.encode_depth)),
-    ("decode_max_depth", |stack| set_number(stack, 1, DEPTH_MAX, |all| &mut all.decode_depth)),
-    ("encode_number_precision", |stack| set_number(stack, 1, PRECISION_MAX, |all| &mut all.precision)),
-    ("encode_invalid_numbers", |stack| set_flag(stack, |all| &mut all.encodes_non_finite)),
-    ("encode_keep_buffer", |stack| stack.result(Value::Bool(false))),
-    ("encode_sparse_array", |stack| {
-        Ok(set_flag(stack, |all| &mut all.converts_sparse)?
-            + set_number(stack, 2, usize::MAX, |all| &mut all.sparse_ratio)?
-            + set_number(stack, 3, usize::MAX, |all| &mut all.sparse_safe)?)
-    }),
-];
-
-/// The options that a script can change for its own run.
-pub(super) struct Settings {
-    encode_depth: usize,
-    decode_depth: usize,
-    precision: usize,
-    encodes_non_finite: bool,
-    converts_sparse: bool,
-    sparse_ratio: usize,
-    sparse_safe: usize,
-}
-
-impl Default for Settings {
-    fn default() -> Self {
-        Self {
-            encode_depth: DEPTH_MAX,
-            decode_depth: DEPTH_MAX,
-            precision: PRECISION_MAX,
-            encodes_non_finite: false,
-            converts_sparse: false,
-            sparse_ratio: 2,
-            sparse_safe: 10,
-        }
-    }
-}
-
-fn set_number(stack: &mut Stack<'_>, at: Index, max: usize, field: fn(&mut Settings) -> &mut usize) -> Returned {
-    if stack.arg(at) != Value::Nil {
-        *field(&mut stack.run().json) = max.min(stack.number_arg(at, "cjson")? as usize);
-    }
-    let value = *field(&mut stack.run().json);
-    stack.result(Value::Number(value as f64))
-}
-
-fn set_flag(stack: &mut Stack<'_>, field: fn(&mut Settings) -> &mut bool) -> Returned {
-    let value = match stack.arg(1) {
-        Value::Nil => *field(&mut stack.run().json),
-        Value::Bool(true) | Value::String(b"on") => true,
-        Value::Bool(false) | Value::String(b"off") => false,
-        _ => return Err(bad_argument(1, "cjson", "invalid option")),
-    };
-    *field(&mut stack.run().json) = value;
-    stack.result(Value::Bool(value))
-}
+pub(super) const LIBRARY: Library = &[("encode", encode), ("decode", decode)];
 
 fn encode(stack: &mut Stack<'_>) -> Returned {
     if stack.args() != 1 {
@@ -97,21 +39,20 @@ fn cannot_encode(value: Value<'_>, reason: &str) -> Error {
     format!("Cannot serialise {}: {reason}", value.type_name()).into()
 }
 
-fn write_number(stack: &mut Stack<'_>, mut number: f64, out: &mut Vec<u8>) -> Result<(), Error> {
-    let Settings { precision, encodes_non_finite, .. } = stack.run().json;
-    if !number.is_finite() && !encodes_non_finite {
-        return Err(cannot_encode(Value::Number(number), "must not be NaN or Inf"));
+fn write_number(stack: &mut Stack<'_>, number: f64, out: &mut Vec<u8>) -> Result<(), Error> {
+    let Settings { precision, non_finite, .. } = stack.run().json;
+    match non_finite {
+        NonFinite::Refuse if !number.is_finite() => {
+            return Err(cannot_encode(Value::Number(number), "must not be NaN or Inf"));
+        }
+        NonFinite::Null if !number.is_finite() => out.extend_from_slice(b"null"),
+        _ if number.is_nan() => out.extend_from_slice(b"nan"),
+        _ => numbers::write(out, number, precision),
     }
-    if precision < PRECISION_MAX {
-        number = format!("{number:.*e}", precision.saturating_sub(1)).parse().unwrap_or(number);
-    }
-    stack.push(Value::Number(number));
-    out.extend_from_slice(stack.text(-1).unwrap_or_default());
-    stack.pop(1);
     Ok(())
 }
 
-/// Appends the string or number on top as a string.
+/// Appends the string on top.
 fn write_string(stack: &mut Stack<'_>, out: &mut Vec<u8>) -> Result<(), Error> {
     const CHUNK_BYTES: usize = 256;
     out.push(b'"');
@@ -133,11 +74,18 @@ fn write_string(stack: &mut Stack<'_>, out: &mut Vec<u8>) -> Result<(), Error> {
 /// The length of the table on top, or 0 if it is encoded as an object.
 fn array_len(stack: &mut Stack<'_>, depth: usize) -> Result<usize, Error> {
     let Settings { encode_depth, converts_sparse, sparse_ratio, sparse_safe, .. } = stack.run().json;
-    if depth > encode_depth {
+    if depth > DEPTH_MAX.min(encode_depth as usize) {
         return Err(format!("Cannot serialise, excessive nesting ({depth})").into());
     }
-    let (count, len) = stack.array_shape()?.unwrap_or_default();
-    match sparse_ratio > 0 && len > count.saturating_mul(sparse_ratio).max(sparse_safe) {
+    // Redis keeps the highest key in 32 bits, so a table with larger keys, such as times in milliseconds, is an object.
+    let mut highest = 0;
+    let count = stack.array_keys(|key| {
+        if key > f64::from(highest) {
+            highest = i32::try_from(key as i64).unwrap_or(i32::MIN);
+        }
+    })?;
+    let (Some(count), Ok(len)) = (count, usize::try_from(highest)) else { return Ok(0) };
+    match sparse_ratio > 0 && len > count.saturating_mul(sparse_ratio as usize).max(sparse_safe as usize) {
         false => Ok(len),
         true if converts_sparse => Ok(0),
         true => Err(cannot_encode(Value::Table, "excessively sparse array")),
@@ -153,16 +101,22 @@ fn write_table(stack: &mut Stack<'_>, out: &mut Vec<u8>, depth: usize) -> Result
     }
     if len == 0 {
         out.push(b'{');
-        let members = stack.encode_pairs(out, |stack, out| {
-            if stack.text(-1).is_none() {
-                return Err(cannot_encode(stack.get(-1), "table key must be a number or string"));
+        let start = out.len();
+        stack.for_each_pair(|stack| {
+            out.extend((out.len() > start).then_some(b','));
+            match stack.get(-1) {
+                Value::String(_) => write_string(stack, out)?,
+                Value::Number(number) => {
+                    out.push(b'"');
+                    write_number(stack, number, out)?;
+                    out.push(b'"');
+                }
+                other => return Err(cannot_encode(other, "table key must be a number or string")),
             }
-            write_string(stack, out)?;
             stack.pop(1);
             out.push(b':');
             write_value(stack, out, depth + 1)
         })?;
-        out.extend(members.join(&b','));
     }
     out.push(if len == 0 { b'}' } else { b']' });
     Ok(())
@@ -173,7 +127,11 @@ fn decode(stack: &mut Stack<'_>) -> Returned {
         return Err(bad_argument(1, "decode", "expected 1 argument"));
     }
     let text = stack.string_arg(1, "decode")?;
-    let mut parser = Parser { text, at: 0, token: Token::End, token_at: 0, string: Vec::new() };
+    if text.len() >= 2 && text[..2].contains(&0) {
+        return Err("JSON parser does not support UTF-16 or UTF-32".into());
+    }
+    let is_lenient = stack.run().json.decodes_invalid_numbers;
+    let mut parser = Parser { text, is_lenient, at: 0, token: Token::End, token_at: 0, string: Vec::new() };
     parser.advance();
     parser.value(stack, 1)?;
     parser.consume(Token::End, "the end")?;
@@ -192,6 +150,8 @@ enum Token {
 
 struct Parser<'a> {
     text: &'a [u8],
+    /// Whether numbers that are not valid JSON are accepted.
+    is_lenient: bool,
     at: usize,
     token: Token,
     token_at: usize,
@@ -205,7 +165,7 @@ impl Parser<'_> {
         match self.token {
             Token::Scalar(value) => stack.push(value),
             Token::String => stack.push_bytes(&self.string),
-            Token::Symbol(b'[' | b'{') if depth > stack.run().json.decode_depth => {
+            Token::Symbol(b'[' | b'{') if depth > DEPTH_MAX.min(stack.run().json.decode_depth as usize) => {
                 return Err(format!("Found too many nested data structures ({depth}) at character {}", self.at).into());
             }
             Token::Symbol(b'[') => self.members(stack, b']', depth)?,
@@ -283,13 +243,26 @@ impl Parser<'_> {
             rest if rest.starts_with(b"true") => (Token::Scalar(Value::Bool(true)), 4),
             rest if rest.starts_with(b"false") => (Token::Scalar(Value::Bool(false)), 5),
             rest if rest.starts_with(b"null") => (Token::Scalar(Value::Null), 4),
-            rest => match leading_number(rest).filter(|_| rest[0] != b'.') {
-                Some((number, len)) => (Token::Scalar(Value::Number(number)), len),
-                None => (Token::Invalid(if b"+-".contains(&rest[0]) { "invalid number" } else { "invalid token" }), 0),
-            },
+            rest => self.number(rest),
         };
         self.token = token;
         self.at += len;
+    }
+
+    /// The number at the start, and its length.
+    fn number(&self, text: &[u8]) -> (Token, usize) {
+        let is_invalid = match text.strip_prefix(b"-").unwrap_or(text) {
+            [b'0', b'x' | b'X' | b'0'..=b'9', ..] => true,
+            [a, b, c, ..] if matches!(&[a, b, c].map(u8::to_ascii_lowercase), b"inf" | b"nan") => true,
+            _ => text[0] == b'+',
+        };
+        if !(matches!(text[0], b'-' | b'0'..=b'9') || is_invalid && self.is_lenient) {
+            return (Token::Invalid("invalid token"), 0);
+        }
+        match numbers::parse_prefix(text).filter(|_| self.is_lenient || !is_invalid) {
+            Some((number, len)) => (Token::Scalar(Value::Number(number)), len),
+            None => (Token::Invalid("invalid number"), 0),
+        }
     }
 
     /// Reads up to the closing quote.
@@ -324,15 +297,4 @@ impl Parser<'_> {
             };
         }
     }
-}
-
-/// The longest prefix that is a number, including `inf` and `nan`, and its length.
-fn leading_number(text: &[u8]) -> Option<(f64, usize)> {
-    const NUMBER_BYTES_MAX: usize = 1024;
-    let len = text
-        .iter()
-        .take(NUMBER_BYTES_MAX)
-        .take_while(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(byte))
-        .count();
-    (1..=len).rev().find_map(|len| Some((str::from_utf8(&text[..len]).ok()?.parse().ok()?, len)))
 }

@@ -1,11 +1,15 @@
 //! Runs Lua scripts in a sandbox, against a [`Host`] that executes their commands. See ADR 0029.
 
+mod base;
+mod bit;
 pub(crate) mod calls;
 mod compile;
-mod escapes;
 mod json;
+mod json_settings;
 mod msgpack;
+mod numbers;
 mod pack;
+mod patches;
 mod pattern;
 mod redis;
 mod reply;

@@ -4,7 +4,7 @@ use rmp::{Marker, encode};
 
 use super::state::{Index, Stack, Value};
 use super::values::bad_argument;
-use super::{DEPTH_MAX, Error, Library, Returned};
+use super::{DEPTH_MAX, Error, Library, Returned, numbers};
 
 /// As in Redis, deeper tables are encoded as nil.
 const PACK_DEPTH_MAX: usize = 16;
@@ -15,7 +15,11 @@ pub(super) const LIBRARY: Library = &[
     ("unpack", |stack| unpack(stack, 0, 0)),
     ("unpack_one", |stack| unpack(stack, 1, stack.integer_arg_or(2, "unpack_one", 0)?)),
     ("unpack_limit", |stack| {
-        unpack(stack, stack.number_arg(2, "unpack_limit")? as i64, stack.integer_arg_or(3, "unpack_limit", 0)?)
+        unpack(
+            stack,
+            numbers::to_long(stack.number_arg(2, "unpack_limit")?),
+            stack.integer_arg_or(3, "unpack_limit", 0)?,
+        )
     }),
 ];
 
@@ -42,25 +46,24 @@ fn write(stack: &mut Stack<'_>, out: &mut Vec<u8>, depth: usize) -> Result<(), E
             _ = encode::write_str_len(out, text.len() as u32);
             out.extend_from_slice(text);
         }
-        Value::Table if depth < PACK_DEPTH_MAX => match stack.array_shape()? {
-            Some((count, len)) if count == len => {
-                _ = encode::write_array_len(out, len as u32);
-                for n in 1..=len {
-                    stack.push_element(-1, n);
-                    write(stack, out, depth + 1)?;
-                }
-            }
-            _ => {
-                let pairs =
-                    stack.encode_pairs(out, |stack, out| (0..2).try_for_each(|_| write(stack, out, depth + 1)))?;
-                _ = encode::write_map_len(out, pairs.len() as u32);
-                out.extend(pairs.concat());
-            }
-        },
+        Value::Table if depth < PACK_DEPTH_MAX => write_table(stack, out, depth + 1)?,
         _ => _ = encode::write_nil(out),
     }
     stack.pop(1);
     stack.check_buffer(out.len())
+}
+
+fn write_table(stack: &mut Stack<'_>, out: &mut Vec<u8>, depth: usize) -> Result<(), Error> {
+    let mut highest = 0.0;
+    if let Some(len) = stack.array_keys(|key| highest = key.max(highest))?.filter(|len| *len as f64 == highest) {
+        _ = encode::write_array_len(out, len as u32);
+        return (1..=len).try_for_each(|n| {
+            stack.push_element(-1, n);
+            write(stack, out, depth)
+        });
+    }
+    _ = encode::write_map_len(out, stack.count_pairs()? as u32);
+    stack.for_each_pair(|stack| (0..2).try_for_each(|_| write(stack, out, depth)))
 }
 
 /// Returns the next offset, or -1 at the end, and up to `limit` values. If both arguments are 0, returns all values only.
@@ -81,7 +84,7 @@ fn unpack(stack: &mut Stack<'_>, limit: i64, offset: i64) -> Returned {
         return Ok(count);
     }
     stack.push(Value::Number(if rest.is_empty() { -1.0 } else { (text.len() - rest.len()) as f64 }));
-    (1..=count).for_each(|n| stack.push_copy(stack.args() + n));
+    stack.move_below(count);
     Ok(count + 1)
 }
 
@@ -108,12 +111,13 @@ fn read(stack: &mut Stack<'_>, input: &mut &[u8], depth: usize) -> Result<(), Er
         _ if depth > DEPTH_MAX => return Err("Too many nested data structures in input.".into()),
         Null => Value::Nil,
         True | False => Value::Bool(marker == True),
-        FixPos(_) | U8 | U16 | U32 | U64 => Value::Number(n as f64),
+        FixPos(_) | U8 | U16 | U32 => Value::Number(n as f64),
         FixNeg(n) => Value::Number(n.into()),
         I8 => Value::Number((n as i8).into()),
         I16 => Value::Number((n as i16).into()),
         I32 => Value::Number((n as i32).into()),
-        I64 => Value::Number(n as i64 as f64),
+        // Redis also reads an unsigned integer of this size as signed.
+        I64 | U64 => Value::Number(n as i64 as f64),
         F32 => Value::Number(f32::from_bits(n as u32).into()),
         F64 => Value::Number(f64::from_bits(n)),
         FixStr(_) | Str8 | Str16 | Str32 => Value::String(input.split_off(..n as usize).ok_or(TRUNCATED)?),

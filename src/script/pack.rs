@@ -2,7 +2,8 @@
 
 use super::state::{Stack, Value};
 use super::values::bad_argument;
-use super::{Error, Library, Returned};
+use super::{Error, Library, Returned, numbers};
+use crate::base::number::c_text;
 
 const INTEGER_BYTES_MAX: usize = 32;
 
@@ -26,7 +27,8 @@ struct Field {
 
 impl<'a> Format<'a> {
     fn new(stack: &mut Stack<'a>, function: &'static str) -> Result<Self, Error> {
-        Ok(Self { rest: stack.string_arg(1, function)?, function, is_big_endian: false, alignment: 1 })
+        let rest = c_text(stack.string_arg(1, function)?, usize::MAX);
+        Ok(Self { rest, function, is_big_endian: false, alignment: 1 })
     }
 
     fn number_or(&mut self, default: usize) -> Result<usize, Error> {
@@ -50,6 +52,7 @@ impl<'a> Format<'a> {
                 b'l' | b'L' | b'T' | b'd' => 8,
                 b'i' | b'I' => self.number_or(4)?,
                 b'c' => return Ok(Some(Field { code, start: offset, size: self.number_or(1)? })),
+                _ if self.function == "size" && code.is_ascii_alphanumeric() => continue,
                 _ => {
                     self.set_mode(code)?;
                     continue;
@@ -59,7 +62,7 @@ impl<'a> Format<'a> {
                 return Err(format!("integral size {size} is larger than limit of {INTEGER_BYTES_MAX}").into());
             }
             let mask = size.clamp(1, self.alignment) - 1;
-            return Ok(Some(Field { code, start: offset + ((mask + 1 - (offset & mask)) & mask), size }));
+            return Ok(Some(Field { code, start: offset.saturating_add((mask + 1 - (offset & mask)) & mask), size }));
         }
         Ok(None)
     }
@@ -96,7 +99,7 @@ fn pack(stack: &mut Stack<'_>) -> Returned {
                 let bits = match (code, stack.number_arg(arg, "pack")?) {
                     (b'f', number) => (number as f32).to_bits().into(),
                     (b'd', number) => number.to_bits(),
-                    (_, number) => number as i128 as u64,
+                    (_, number) => numbers::to_unsigned_long(number),
                 };
                 out.extend(bits.to_le_bytes());
                 out.resize(start + size, 0);
@@ -112,8 +115,8 @@ fn pack(stack: &mut Stack<'_>) -> Returned {
 
 fn unpack(stack: &mut Stack<'_>) -> Returned {
     let (mut format, data) = (Format::new(stack, "unpack")?, stack.string_arg(2, "unpack")?);
-    let offset = usize::try_from(stack.integer_arg_or(3, "unpack", 1)?.saturating_sub(1));
-    let mut offset = offset.map_err(|_| bad_argument(3, "unpack", "offset must be 1 or greater"))?;
+    let position = stack.integer_arg_or(3, "unpack", 1)? as usize;
+    let mut offset = position.checked_sub(1).ok_or_else(|| bad_argument(3, "unpack", "offset must be 1 or greater"))?;
     let too_short = || bad_argument(2, "unpack", "data string too short");
     while let Some(Field { code, start, mut size }) = format.field(stack, offset)? {
         let rest = data.get(start..).ok_or_else(too_short)?;
@@ -133,7 +136,7 @@ fn unpack(stack: &mut Stack<'_>) -> Returned {
         }
         offset = start + size;
     }
-    stack.push(Value::Number((offset + 1) as f64));
+    stack.push(Value::Number((offset + 1) as i64 as f64));
     Ok(stack.top() - stack.args())
 }
 

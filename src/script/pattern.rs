@@ -1,4 +1,4 @@
-//! Lua 5.1 patterns. LuaJIT's own matcher can backtrack for hours and cannot be interrupted; this one counts its work.
+//! Lua 5.1 patterns. Lua's own matcher can backtrack for hours and cannot be interrupted; this one counts its work.
 
 use std::ops::Range;
 

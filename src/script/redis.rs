@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::state::{Stack, Value};
 use super::values::bad_argument;
-use super::{Error, Library, Returned, reply};
+use super::{Error, Library, Returned, numbers, reply};
 use crate::base::reply::Wire;
 use crate::commands::eval::sha1_hex;
 use crate::commands::lookup;
@@ -39,7 +39,7 @@ pub(super) const LIBRARY: Library = &[
 pub(super) const MATH: Library = &[
     ("random", random),
     ("randomseed", |stack| {
-        stack.run().random = Some((stack.number_arg(1, "randomseed")? as i64 as u64) << 16 | 0x330e);
+        stack.run().random = Some((stack.int_arg(1, "randomseed")? as u64) << 16 | 0x330e);
         Ok(0)
     }),
 ];
@@ -62,6 +62,7 @@ fn command(stack: &mut Stack<'_>) -> Result<Args, Error> {
     for at in 1..=stack.args() {
         let arg = match stack.arg(at) {
             Value::String(text) => Bytes::copy_from_slice(text),
+            Value::Number(number) if number.is_nan() && number.is_sign_negative() => Bytes::from_static(b"-nan"),
             // The addition turns -0 into 0.
             Value::Number(number) => Bytes::copy_from_slice(&double::format(number + 0.0)),
             _ => return fail(stack, "ERR Lua redis lib command arguments must be strings or integers"),
@@ -95,7 +96,7 @@ fn call(stack: &mut Stack<'_>) -> Returned {
 
 fn error_reply(stack: &mut Stack<'_>) -> Returned {
     let text = match (stack.args(), stack.arg(1)) {
-        (1, Value::String(text)) => text.strip_prefix(b"-").unwrap_or(text),
+        (1, Value::String(text)) => reply::error_text(text.strip_prefix(b"-").unwrap_or(text)),
         _ => WRONG_ARGUMENTS,
     };
     let code: &[u8] = if text.contains(&b' ') { b"" } else { b"ERR " };
@@ -131,7 +132,7 @@ fn log(stack: &mut Stack<'_>) -> Returned {
     let text = String::from_utf8_lossy(line.trim_ascii_end());
     stack.run().log_lines += 1;
     let is_within_limit = stack.run().log_lines <= LOG_LINES_MAX;
-    match stack.number(1).map(|level| level as i64) {
+    match stack.number(1).map(numbers::to_long) {
         Some(2) if is_within_limit => tracing::info!(?text, "script log"),
         Some(3) if is_within_limit => tracing::warn!(?text, "script log"),
         Some(0..=3) => tracing::debug!(?text, "script log"),
@@ -153,7 +154,7 @@ fn setresp(stack: &mut Stack<'_>) -> Returned {
 
 /// Only checks its argument: repair would replicate a write anyway.
 fn set_repl(stack: &mut Stack<'_>) -> Returned {
-    match (stack.args(), stack.number(1).unwrap_or(0.0) as i64) {
+    match (stack.args(), stack.number(1).map_or(0, numbers::to_long)) {
         (1, 0..=3) => Ok(0),
         (1, _) => fail(stack, "ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE."),
         _ => fail(stack, "ERR redis.set_repl() requires one argument."),
@@ -184,15 +185,15 @@ fn random(stack: &mut Stack<'_>) -> Returned {
     };
     let state = *run.random.insert(seed.wrapping_mul(0x5_deec_e66d).wrapping_add(11));
     let fraction = ((state >> 17 & RANGE) % RANGE) as f64 / RANGE as f64;
-    let bound = |at| stack.number_arg(at, "random").map(f64::trunc);
+    let bound = |at| stack.int_arg(at, "random");
     let (low, high) = match stack.args() {
         0 => return stack.result(Value::Number(fraction)),
-        1 => (1.0, bound(1)?),
+        1 => (1, bound(1)?),
         2 => (bound(1)?, bound(2)?),
         _ => return Err("wrong number of arguments".into()),
     };
     if low > high {
         return Err(bad_argument(stack.args(), "random", "interval is empty"));
     }
-    stack.result(Value::Number((fraction * (high - low + 1.0)).floor() + low))
+    stack.result(Value::Number((fraction * f64::from(high.wrapping_sub(low).wrapping_add(1))).floor() + f64::from(low)))
 }

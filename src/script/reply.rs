@@ -1,8 +1,8 @@
 //! Converts between RESP replies and Lua values, by Redis's rules.
 
 use super::state::{Stack, Value};
-use super::{DEPTH_MAX, Error};
-use crate::base::number;
+use super::{DEPTH_MAX, Error, numbers};
+use crate::base::number::{self, c_text};
 use crate::base::reply::Wire;
 use crate::protocol::resp::encode::{bulk, header, integer, line, null};
 use crate::types::double;
@@ -14,7 +14,11 @@ pub(crate) fn push(stack: &mut Stack<'_>, input: &mut &[u8]) -> Option<()> {
     let len = || usize::try_from(number::integer(text)?).ok();
     match kind {
         b'+' => stack.push_record("ok", Value::String(text)),
-        b'-' => stack.push_record("err", Value::String(text)),
+        b'-' => {
+            stack.push_record("err", Value::String(text));
+            // Scripts can see this field in Redis, for example when they encode the error.
+            stack.set_field("ignore_error_stats_update", Value::Bool(true));
+        }
         b':' => stack.push(Value::Number(number::integer(text)? as f64)),
         b',' => stack.push_record("double", Value::Number(str::from_utf8(text).ok()?.parse().ok()?)),
         b'#' => stack.push(Value::Bool(text == b"t")),
@@ -22,7 +26,9 @@ pub(crate) fn push(stack: &mut Stack<'_>, input: &mut &[u8]) -> Option<()> {
         b'$' | b'*' if text == b"-1" => stack.push(Value::Bool(false)),
         b'$' => stack.push_bytes(input.split_off(..len()? + 2)?.strip_suffix(b"\r\n")?),
         b'*' => {
-            stack.push_array(len()?);
+            // A RESP3 array can contain nil, which makes a table grow differently.
+            let len_hint = if stack.run().script_wire == Wire::Resp2 { len()? } else { 0 };
+            stack.push_sequence(len_hint);
             for n in 1..=len()? {
                 push(stack, input)?;
                 stack.set_element(n);
@@ -53,8 +59,7 @@ pub(crate) fn encode(stack: &mut Stack<'_>, out: &mut Vec<u8>, depth: usize) -> 
     let (wire, has_booleans) = (stack.run().client_wire, stack.run().script_wire == Wire::Resp3);
     match stack.get(-1) {
         Value::String(text) => bulk(out, text),
-        // Redis's conversion gives the minimum for every number that is out of range.
-        Value::Number(number) => integer(out, if number < i64::MAX as f64 { number as i64 } else { i64::MIN }),
+        Value::Number(number) => integer(out, numbers::to_long(number)),
         Value::Bool(truth) if has_booleans && wire != Wire::Resp2 => line(out, b'#', if truth { b"t" } else { b"f" }),
         Value::Bool(truth) if has_booleans || truth => integer(out, truth.into()),
         Value::Table if depth == DEPTH_MAX => {
@@ -90,15 +95,21 @@ fn encode_tagged(stack: &mut Stack<'_>, out: &mut Vec<u8>, depth: usize) -> Resu
     for tag in ["err", "ok", "double", "big_number", "verbatim_string", "map", "set"] {
         match (tag, stack.push_field(table, tag.as_bytes())) {
             (_, Value::Nil) => {}
-            ("err", Value::String(text)) => line(out, b'-', &one_line(text)),
-            ("ok", Value::String(text)) => line(out, b'+', &one_line(text)),
+            ("err", Value::String(text)) => line(out, b'-', &one_line(error_text(text))),
+            ("ok", Value::String(text)) => line(out, b'+', &one_line(c_text(text, usize::MAX))),
             ("double", Value::Number(number)) if resp3 => line(out, b',', &double::format(number)),
             ("double", Value::Number(number)) => bulk(out, &double::format(number)),
             ("big_number", Value::String(text)) if resp3 => line(out, b'(', &one_line(text)),
             ("big_number", Value::String(text)) => bulk(out, &one_line(text)),
             ("verbatim_string", Value::Table) => encode_verbatim(stack, out, resp3),
             ("map" | "set", Value::Table) => {
-                let pairs = stack.encode_pairs(out, |stack, out| {
+                let (count, (kind, width)) = (stack.count_pairs()?, if tag == "map" { (b'%', 2) } else { (b'~', 1) });
+                if resp3 {
+                    header(out, kind, count)
+                } else {
+                    header(out, b'*', width * count)
+                }
+                stack.for_each_pair(|stack| {
                     encode(stack, out, depth + 1)?;
                     if tag == "map" {
                         return encode(stack, out, depth + 1);
@@ -106,13 +117,6 @@ fn encode_tagged(stack: &mut Stack<'_>, out: &mut Vec<u8>, depth: usize) -> Resu
                     stack.pop(1);
                     Ok(())
                 })?;
-                let (kind, width) = if tag == "map" { (b'%', 2) } else { (b'~', 1) };
-                if resp3 {
-                    header(out, kind, pairs.len())
-                } else {
-                    header(out, b'*', width * pairs.len())
-                }
-                out.extend(pairs.concat());
             }
             _ => {}
         }
@@ -140,7 +144,13 @@ fn encode_verbatim(stack: &mut Stack<'_>, out: &mut Vec<u8>, resp3: bool) {
     stack.pop(2);
 }
 
-/// Cuts text at a NUL and replaces line ends, so that it cannot forge another reply.
+/// Cuts an error at a NUL, and removes line ends from its end.
+pub(super) fn error_text(text: &[u8]) -> &[u8] {
+    let text = c_text(text, usize::MAX);
+    &text[..text.iter().rposition(|byte| !b"\r\n".contains(byte)).map_or(0, |last| last + 1)]
+}
+
+/// Replaces line ends, so that the text cannot forge another reply.
 fn one_line(text: &[u8]) -> Vec<u8> {
-    text.iter().take_while(|byte| **byte != 0).map(|byte| if b"\r\n".contains(byte) { b' ' } else { *byte }).collect()
+    text.iter().map(|byte| if b"\r\n".contains(byte) { b' ' } else { *byte }).collect()
 }

@@ -4,10 +4,10 @@ use std::any::Any;
 use std::cell::RefCell;
 
 use super::state::{GLOBALS, REGISTRY, Stack, State, Value};
-use super::{Error, Library, Returned, escapes, json, msgpack, pack, redis, reply, strings};
+use super::{Error, Returned, base, bit, json, json_settings, msgpack, pack, redis, reply, strings};
 use crate::base::reply::Wire;
 use crate::commands::ErrorText;
-use crate::commands::eval::{Call, SOURCE_BYTES_MAX};
+use crate::commands::eval::Call;
 use crate::commands::session::REDIS_VERSION;
 use crate::protocol::resp::Args;
 
@@ -15,7 +15,7 @@ use crate::protocol::resp::Args;
 pub(super) const MEMORY_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// An interpreter that is larger after a run is replaced. This bounds the compiled scripts.
 const IDLE_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// The native stack that a script may use. LuaJIT does not limit recursion through coroutines and callbacks.
+/// The native stack that a script may use. Lua limits only the number of nested native calls.
 const STACK_BYTES_MAX: usize = 1024 * 1024;
 /// Steps of library code between two checks of the limits.
 const WORK_PER_CHECK: usize = 256;
@@ -24,7 +24,6 @@ const ERROR_BYTES_MAX: usize = 64 * 1024;
 
 pub(crate) const MEMORY_LIMIT: &str = "ERR the script exceeded its memory limit, nothing was done";
 const STACK_LIMIT: &str = "ERR the script exceeded its stack limit, nothing was done";
-const FFI_LITERAL: &str = "ERR Error compiling script (new function): user_script: malformed number";
 
 thread_local! {
     /// The idle interpreters. A thread has several if scripts of transactions have been suspended at the same time.
@@ -62,7 +61,7 @@ pub(super) struct Run<'a> {
     pub(super) client_wire: Wire,
     /// Set by `redis.setresp`.
     pub(super) script_wire: Wire,
-    pub(super) json: json::Settings,
+    pub(super) json: json_settings::Settings,
     pub(crate) random: Option<u64>,
     pub(super) log_lines: usize,
     pub(super) stop: Option<ErrorText>,
@@ -133,7 +132,7 @@ pub(crate) fn execute<'a>(
         buffer: std::mem::take(out),
         client_wire: wire,
         script_wire: Wire::Resp2,
-        json: json::Settings::default(),
+        json: json_settings::Settings::default(),
         random: None,
         log_lines: 0,
         stop: None,
@@ -150,7 +149,7 @@ pub(crate) fn execute<'a>(
     if let Some(panic) = run.panic {
         std::panic::resume_unwind(panic);
     }
-    // LuaJIT bypasses the error handler only when it is out of memory or stack.
+    // Lua bypasses the error handler only when it is out of memory or stack.
     if state.is_exhausted() || !returned && run.error.is_none() && run.stop.is_none() {
         return Err(Failure::Stopped(if state.is_exhausted() { MEMORY_LIMIT } else { STACK_LIMIT }.into()));
     }
@@ -186,7 +185,7 @@ fn enter(stack: &mut Stack<'_>) -> Returned {
     let (keys, args) = call.args.split_at(call.key_count);
     for (name, values) in [(b"KEYS", keys), (b"ARGV", args)] {
         stack.push_bytes(name);
-        stack.push_array(values.len());
+        stack.push_sequence(values.len());
         for (n, value) in (1..).zip(values) {
             stack.push_bytes(value);
             stack.set_element(n);
@@ -204,44 +203,21 @@ fn enter(stack: &mut Stack<'_>) -> Returned {
 
 /// Pushes a user's function, or pushes a message and returns false.
 fn compile(stack: &mut Stack<'_>, source: &[u8]) -> Result<bool, Error> {
-    if source.len() > SOURCE_BYTES_MAX {
-        return Err(stack.run().out_of_memory());
-    }
-    let is_valid = stack.compile(&escapes::normalize(source), true);
-    // A literal such as `1LL`, which is not Lua 5.1, makes LuaJIT load its FFI.
-    stack.push_field(REGISTRY, b"_LOADED");
-    if stack.push_field(stack.top(), b"ffi") != Value::Nil {
-        stack.run().is_sandboxed = false;
-        return Err(stack.run().stop(FFI_LITERAL));
-    }
-    stack.pop(2);
+    let is_valid = stack.compile(source, true);
     stack.check_limits().map(|()| is_valid)
 }
 
-/// Functions for `sandbox.lua`.
-const INTERNAL: Library = &[
-    ("fail", |stack| Err(String::from_utf8_lossy(stack.string_arg(1, "error")?).into())),
-    ("is_stopped", |stack| {
-        let is_stopped = stack.check_limits().is_err();
-        stack.result(Value::Bool(is_stopped))
-    }),
-    ("out_of_memory", |stack| Err(stack.run().out_of_memory())),
-    ("loadstring", |stack| {
-        let source = stack.string_arg(1, "loadstring")?;
-        stack.push(Value::Nil);
-        Ok(if compile(stack, source)? { 1 } else { 2 })
-    }),
-    ("next_match", strings::next_match),
-];
-
 fn build_sandbox(stack: &mut Stack<'_>) -> Result<(), Error> {
     for (name, library) in [
-        ("internal", INTERNAL),
+        ("_G", base::LIBRARY),
+        ("internal", base::INTERNAL),
+        ("bit", bit::LIBRARY),
         ("redis", redis::LIBRARY),
         ("math", redis::MATH),
         ("os", redis::OS),
         ("string", strings::LIBRARY),
         ("cjson", json::LIBRARY),
+        ("cjson", json_settings::LIBRARY),
         ("cmsgpack", msgpack::LIBRARY),
         ("struct", pack::LIBRARY),
     ] {

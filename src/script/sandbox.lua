@@ -1,155 +1,56 @@
--- Builds the read-only environment of scripts, and returns the table behind it, which receives KEYS and ARGV.
---
--- Limits are checked between Lua instructions. A built-in function that could loop or recurse without executing any
--- gets a wrapper here.
+-- Makes the globals and libraries read-only, and returns the table of globals, which receives KEYS and ARGV.
 
 local version, null = ...
-local fail, is_stopped, next_match = internal.fail, internal.is_stopped, internal.next_match
-local type, select, pcall, pairs, tostring = type, select, pcall, pairs, tostring
-local insert, sort, rep = table.insert, table.sort, string.rep
+local check_limits, missing_global, read_only = internal.check_limits, internal.missing_global, internal.read_only
+local collect, concat = collectgarbage, table.concat
 
-local function pick(from, names)
-  local picked = {}
-  names:gsub("%S+", function(name) picked[name] = from[name] end)
-  return picked
+for _, name in ipairs({ "dofile", "getfenv", "internal", "loadfile", "newproxy", "print", "setfenv" }) do
+  _G[name] = nil
 end
 
--- Maps each read-only proxy to its contents.
-local contents = {}
-
-local READ_ONLY = "Attempt to modify a readonly table"
-
-local function refuse_write()
-  fail(READ_ONLY)
-end
-
-local function read_only(t)
-  local proxy = setmetatable({}, { __index = t, __newindex = refuse_write, __metatable = false })
-  contents[proxy] = t
-  return proxy
-end
-
-local globals = pick(_G, "_VERSION assert error gcinfo getmetatable ipairs next rawequal select tonumber type unpack")
-globals.loadstring = internal.loadstring
-
-for name, write in pairs(pick(_G, "rawset setmetatable")) do
-  globals[name] = function(t, ...)
-    if contents[t] then error(READ_ONLY, 0) end
-    return write(t, ...)
-  end
-end
-
-function globals.rawget(t, key)
-  return rawget(contents[t] or t, key)
-end
-
-local function next_in_proxy(proxy, key)
-  return next(contents[proxy], key)
-end
-
-function globals.pairs(t)
-  if contents[t] then return next_in_proxy, t, nil end
-  return pairs(t)
-end
-
-function globals.tostring(...)
-  return tostring(...)
-end
-
-function globals.load(read)
+local function read_all(read)
   local parts = {}
   for part in read do
     if part == "" then break end
-    insert(parts, part)
+    if type(part) ~= "string" and type(part) ~= "number" then error("reader function must return a string", 0) end
+    parts[#parts + 1] = part
   end
-  return internal.loadstring(table.concat(parts))
+  return concat(parts)
 end
 
-function globals.collectgarbage(option)
-  if is_stopped() then return 0 end
-  if option == nil or option == "collect" or option == "count" or option == "step" then
-    return collectgarbage(option)
+-- No script code runs while the parser does.
+function load(read, name)
+  if type(read) ~= "function" then
+    error("bad argument #1 to 'load' (function expected, got " .. type(read) .. ")", 2)
   end
-  return 0
+  local ok, source = pcall(read_all, read)
+  if not ok then return nil, source end
+  return loadstring(source, name == nil and "=(load)" or name)
 end
 
--- As in Redis, pcall returns the text of a command's error.
-local function unwrap_error(ok, ...)
-  if not ok and type((...)) == "table" and type((...).err) == "string" then return false, (...).err end
-  return ok, ...
+-- The collector's settings would outlast the script, so these options only return their usual results.
+local IGNORED = { stop = 0, restart = 0, setpause = 200, setstepmul = 200 }
+
+function collectgarbage(option, size)
+  check_limits()
+  return IGNORED[option] or collect(option, size)
 end
 
-function globals.pcall(...)
-  return unwrap_error(pcall(...))
-end
-
--- The handler of an error from a limit check would run with the checks suspended.
-function globals.xpcall(body, handler)
-  return xpcall(body, function(problem)
-    if not is_stopped() then return handler(problem) end
-  end)
-end
-
-for name, create in pairs(pick(coroutine, "create wrap")) do
-  coroutine[name] = function(body)
-    if type(body) ~= "function" then fail("bad argument #1 to '" .. name .. "' (Lua function expected)") end
-    return create(function(...) return body(...) end)
-  end
-end
-
-function table.insert(t, ...)
-  if contents[t] then error(READ_ONLY, 0) end
-  if select("#", ...) == 2 then
-    local position = tonumber((...)) or 0
-    if not (position >= 0 and position < 2 ^ 31) then fail("bad argument #2 to 'insert' (position out of bounds)") end
-    -- The length of a sparse table can exceed what fits in memory.
-    if type(t) == "table" and #t - position > 2 ^ 25 then internal.out_of_memory() end
-  end
-  return insert(t, ...)
-end
-
-local function less(a, b)
-  return a < b
-end
-
-function table.sort(t, compare)
-  return sort(t, compare and function(a, b) return compare(a, b) end or less)
-end
-
-function string.rep(text, count)
-  if #tostring(text) * (tonumber(count) or 0) >= 2 ^ 30 then internal.out_of_memory() end
-  return rep(text, count)
-end
-
-function string.gmatch(text, pattern)
-  local from = 1
-  local function advance(position, ...)
-    from = position or from
-    return ...
-  end
-  return function() return advance(next_match(text, pattern, from)) end
-end
-
-string.gfind, string.dump, math.mod, cjson.null = string.gmatch, nil, math.fmod, null
+string.gfind = string.gmatch
+cjson.null, cjson._NAME, cjson._VERSION = null, "cjson", "2.1.0"
+cmsgpack._NAME, cmsgpack._VERSION = "cmsgpack", "lua-cmsgpack 0.4.0"
 
 local major, minor, patch = version:match("(%d+)%.(%d+)%.(%d+)")
 redis.REDIS_VERSION, redis.REDIS_VERSION_NUM = version, major * 65536 + minor * 256 + patch
 redis.LOG_DEBUG, redis.LOG_VERBOSE, redis.LOG_NOTICE, redis.LOG_WARNING = 0, 1, 2, 3
 redis.REPL_NONE, redis.REPL_AOF, redis.REPL_SLAVE, redis.REPL_REPLICA, redis.REPL_ALL = 0, 1, 2, 2, 3
+server = redis
 
-for name, library in pairs(pick(_G, "bit cjson cmsgpack coroutine math os redis string struct")) do
-  globals[name] = read_only(library)
+read_only(getmetatable(""))
+setmetatable(_G, read_only({ __index = missing_global }))
+-- This includes _G itself.
+for _, value in pairs(_G) do
+  if type(value) == "table" then read_only(value) end
 end
-globals.table = read_only(pick(table, "concat foreach foreachi getn insert maxn remove sort"))
-globals.server = globals.redis
-globals._G = read_only(globals)
-getmetatable("").__metatable = read_only({ __index = globals.string })
 
--- Functions compiled from now on get this environment.
-setfenv(0, globals._G)
-
-return setmetatable(globals, {
-  __index = function(_, name)
-    fail("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'")
-  end,
-})
+return _G

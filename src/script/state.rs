@@ -1,6 +1,6 @@
-//! The boundary to LuaJIT: owns the interpreter, and gives Rust functions checked access to its stack.
+//! The boundary to Lua: owns the interpreter, and gives Rust functions checked access to its stack.
 //!
-//! Any method of [`Stack`] may raise a Lua error. LuaJIT uses the system unwinder, so Rust destructors run.
+//! Any method of [`Stack`] may raise a Lua error. Errors unwind the stack, so Rust destructors run.
 #![allow(unsafe_code)]
 
 use std::alloc::{self, Layout};
@@ -12,12 +12,15 @@ use std::rc::Rc;
 use mlua::ffi::{self, lua_State};
 
 use super::run::{MEMORY_BYTES_MAX, Run};
-use super::{Error, Function};
+use super::{Error, Function, Returned, patches};
+use crate::base::number::c_text;
 
 /// Instructions between two checks of the limits. It is small because one instruction can copy a long string.
 const CHECK_INTERVAL: c_int = 100;
 const ALIGN: usize = 16;
 const SCRIPT_NAME: &CStr = c"@user_script";
+/// The stack slots that any one method may need.
+const SLOTS_PER_PUSH: c_int = 4;
 /// The call frames searched for the script's current line.
 const FRAMES_MAX: c_int = 8;
 
@@ -42,20 +45,19 @@ pub(super) struct State {
 }
 
 impl State {
-    /// Opens the libraries that cannot reach the system. The compiler stays off because `jit` is not among them.
+    /// Opens the libraries that cannot reach the system.
     pub(crate) fn new(entry: Function, on_error: Function) -> Option<Self> {
         let shared = Rc::<Shared>::default();
         // SAFETY: `shared` outlives the interpreter. These calls stay far below the memory limit, so they cannot raise.
         unsafe {
             let lua = NonNull::new(ffi::lua_newstate(allocate, Rc::as_ptr(&shared).cast_mut().cast()))?;
-            for open in
-                [ffi::luaopen_base, ffi::luaopen_table, ffi::luaopen_string, ffi::luaopen_math, ffi::luaopen_bit]
-            {
+            ffi::lua_atpanic(lua.as_ptr(), patches::on_unprotected_error);
+            for open in [ffi::luaopen_base, ffi::luaopen_table, ffi::luaopen_string, ffi::luaopen_math] {
                 ffi::lua_pushcfunction(lua.as_ptr(), open);
                 ffi::lua_call(lua.as_ptr(), 0, 0);
             }
-            push_function(lua.as_ptr(), on_error);
-            push_function(lua.as_ptr(), entry);
+            push_function(lua.as_ptr(), on_error, 0);
+            push_function(lua.as_ptr(), entry, 0);
             set_hook(lua.as_ptr(), CHECK_INTERVAL);
             Some(Self { lua, shared })
         }
@@ -68,7 +70,10 @@ impl State {
         // SAFETY: the call is protected, and callbacks run only during it, while `run` is borrowed.
         unsafe {
             ffi::lua_pushvalue(lua, 2);
-            let status = ffi::lua_pcall(lua, 0, 0, 1);
+            let mut status = ffi::LUA_ERRMEM;
+            if !patches::protect(|| status = ffi::lua_pcall(lua, 0, 0, 1)) {
+                return false;
+            }
             ffi::lua_settop(lua, 2);
             if run.stop.is_some() {
                 set_hook(lua, CHECK_INTERVAL);
@@ -95,7 +100,7 @@ impl Drop for State {
 }
 
 unsafe extern "C" fn allocate(shared: *mut c_void, block: *mut c_void, old: usize, new: usize) -> *mut c_void {
-    // SAFETY: LuaJIT passes the pointer given to `lua_newstate`, and a block of this allocator with its size.
+    // SAFETY: Lua passes the pointer given to `lua_newstate`, and a block of this allocator with its size.
     unsafe {
         let shared = &*shared.cast::<Shared>();
         let used = (shared.used_bytes.get() - old).saturating_add(new);
@@ -127,7 +132,8 @@ unsafe fn set_hook(lua: *mut lua_State, interval: c_int) {
     unsafe { ffi::lua_sethook(lua, Some(hook), ffi::LUA_MASKCOUNT, interval) };
 }
 
-unsafe fn push_function(lua: *mut lua_State, function: Function) {
+/// Pops `captured` values, which become the upvalues from 2 on.
+unsafe fn push_function(lua: *mut lua_State, function: Function, captured: c_int) {
     unsafe extern "C-unwind" fn call(lua: *mut lua_State) -> c_int {
         // SAFETY: the upvalue is written below, and scripts have no `debug` library to change it.
         unsafe { invoke(lua, ffi::lua_touserdata(lua, ffi::lua_upvalueindex(1)).cast::<Function>().read()) }
@@ -135,12 +141,13 @@ unsafe fn push_function(lua: *mut lua_State, function: Function) {
     // SAFETY: the caller passes a live interpreter, and user data is aligned for a pointer.
     unsafe {
         ffi::lua_newuserdata(lua, size_of::<Function>()).cast::<Function>().write(function);
-        ffi::lua_pushcclosure(lua, call, 1);
+        ffi::lua_insert(lua, -1 - captured);
+        ffi::lua_pushcclosure(lua, call, 1 + captured);
     }
 }
 
 /// Runs a callback, and raises its error in Lua.
-unsafe fn invoke(lua: *mut lua_State, function: Function) -> c_int {
+pub(super) unsafe fn invoke(lua: *mut lua_State, function: impl FnOnce(&mut Stack<'_>) -> Returned) -> c_int {
     // SAFETY: the caller is a callback of `lua`, whose allocator data is a `Shared`.
     unsafe {
         let mut shared = ptr::null_mut();
@@ -150,13 +157,16 @@ unsafe fn invoke(lua: *mut lua_State, function: Function) -> c_int {
             Ok(results) => return results.clamp(0, stack.top()),
             Err(Error::Pushed) => _ = stack.checked(-1),
             Err(Error::Message(text)) => {
-                let position = stack.line().map(|line| format!("user_script:{line}: ")).unwrap_or_default();
-                stack.push_bytes((position + &text).as_bytes());
+                // The error may be that the stack is full.
+                ffi::lua_settop(lua, stack.args);
+                ffi::luaL_where(lua, 1);
+                stack.push_bytes(text.as_bytes());
+                ffi::lua_concat(lua, 2);
             }
             Err(Error::Stopped) => {
                 // Every further instruction fails too, so the script cannot continue by catching the error.
                 set_hook(lua, 1);
-                stack.push(Value::Nil);
+                patches::interrupt(lua);
             }
         }
         ffi::lua_error(lua)
@@ -178,7 +188,7 @@ pub(super) enum Value<'a> {
     Thread,
 }
 
-/// The stack frame of a Rust function. LuaJIT grows it as needed. The arguments cannot be popped, so they live for `'a`.
+/// The stack frame of a Rust function, which grows to 8,000 values. Arguments cannot be popped, so they live for `'a`.
 pub(super) struct Stack<'a> {
     lua: *mut lua_State,
     shared: &'a Shared,
@@ -207,8 +217,19 @@ impl<'a> Stack<'a> {
     }
 
     fn checked(&self, at: Index) -> Index {
-        assert!(at > 0 || at == REGISTRY || at == GLOBALS || (-self.top()..0).contains(&at));
+        assert!(
+            at == REGISTRY || at == GLOBALS || at != 0 && (-self.top()..=self.top() + SLOTS_PER_PUSH).contains(&at)
+        );
         at
+    }
+
+    /// Makes room for the values that a method pushes. Lua does not check.
+    #[inline]
+    fn reserve(&mut self) {
+        if self.top() - self.args + SLOTS_PER_PUSH >= ffi::LUA_MINSTACK {
+            // SAFETY: the previous call left room for an error message.
+            unsafe { ffi::luaL_checkstack_(self.lua, 2 * SLOTS_PER_PUSH, c"too many values".as_ptr()) }
+        }
     }
 
     /// Checks that `at` is a table, and that `operands` values can be popped.
@@ -264,6 +285,7 @@ impl<'a> Stack<'a> {
     /// Pushes a value. The view of a function or thread becomes nil.
     #[inline]
     pub(crate) fn push(&mut self, value: Value<'_>) {
+        self.reserve();
         // SAFETY: these calls have no operands on the stack, and strings are copied.
         unsafe {
             match value {
@@ -278,18 +300,41 @@ impl<'a> Stack<'a> {
     }
 
     pub(super) fn push_array(&mut self, capacity: usize) {
+        self.reserve();
         // SAFETY: the call has no operands on the stack.
         unsafe { ffi::lua_createtable(self.lua, capacity.try_into().unwrap_or(0), 0) }
     }
 
     pub(super) fn push_copy(&mut self, at: Index) {
+        self.reserve();
         // SAFETY: the index is checked.
         unsafe { ffi::lua_pushvalue(self.lua, self.checked(at)) }
     }
 
     pub(super) fn push_function(&mut self, function: Function) {
-        // SAFETY: the interpreter is live.
-        unsafe { push_function(self.lua, function) }
+        self.push_closure(function, 0);
+    }
+
+    /// Replaces `captured` values with a function that can read them with [`Self::captured`].
+    pub(super) fn push_closure(&mut self, function: Function, captured: u8) {
+        assert!(self.top() - Index::from(captured) >= self.args);
+        self.reserve();
+        // SAFETY: the operands are checked.
+        unsafe { push_function(self.lua, function, captured.into()) }
+    }
+
+    /// A value of the running closure, from 0 on.
+    pub(super) fn captured(&self, n: u8) -> Value<'a> {
+        // SAFETY: a missing upvalue reads as nil. The closure keeps its strings, because only numbers are replaced.
+        unsafe { self.view(ffi::lua_upvalueindex(2 + Index::from(n))) }
+    }
+
+    /// Replaces a number of the running closure.
+    pub(super) fn set_captured(&mut self, n: u8, number: f64) {
+        assert!(matches!(self.captured(n), Value::Number(_)));
+        self.push(Value::Number(number));
+        // SAFETY: the upvalue exists.
+        unsafe { ffi::lua_replace(self.lua, ffi::lua_upvalueindex(2 + Index::from(n))) }
     }
 
     pub(super) fn pop(&mut self, count: u8) {
@@ -297,6 +342,19 @@ impl<'a> Stack<'a> {
         assert!(top >= self.args);
         // SAFETY: the new top is within the frame.
         unsafe { ffi::lua_settop(self.lua, top) }
+    }
+
+    /// Moves the value on top below the `count` values under it.
+    pub(super) fn move_below(&mut self, count: Index) {
+        assert!(count >= 0 && self.top() - count > self.args);
+        // SAFETY: the position is within the frame.
+        unsafe { ffi::lua_insert(self.lua, -1 - count) }
+    }
+
+    /// Makes a table read-only for scripts. The methods here can still change it.
+    pub(super) fn freeze(&mut self, table: Index) {
+        // SAFETY: the table is checked.
+        unsafe { patches::freeze(ffi::lua_topointer(self.lua, self.table(table, 0))) }
     }
 
     /// Replaces the key on top with its value in a table, ignoring metamethods.
@@ -318,6 +376,7 @@ impl<'a> Stack<'a> {
     }
 
     pub(super) fn push_element(&mut self, table: Index, n: usize) {
+        self.reserve();
         // SAFETY: the table is checked.
         unsafe { ffi::lua_rawgeti_(self.lua, self.table(table, 0), n as c_int) }
     }
@@ -330,6 +389,7 @@ impl<'a> Stack<'a> {
 
     /// Pops a key, and pushes the table's next key and value if there is one.
     pub(super) fn next_pair(&mut self, table: Index) -> bool {
+        self.reserve();
         // SAFETY: the table and operands are checked.
         unsafe { ffi::lua_next(self.lua, self.table(table, 1)) != 0 }
     }
@@ -341,34 +401,49 @@ impl<'a> Stack<'a> {
         unsafe { ffi::lua_call(self.lua, args, 1) }
     }
 
-    /// Compiles source text, never bytecode. Pushes the function, or pushes a message and returns false.
-    pub(crate) fn compile(&mut self, source: &[u8], is_users: bool) -> bool {
-        unsafe extern "C-unwind" {
-            // The binding of this name emulates the mode, and misses bytecode that follows a `#` line.
-            fn luaL_loadbufferx(
-                lua: *mut lua_State,
-                source: *const u8,
-                len: usize,
-                name: *const u8,
-                mode: *const u8,
-            ) -> c_int;
-        }
-        let name = if is_users { SCRIPT_NAME } else { c"=library" };
-        // SAFETY: the pointers are valid during the call.
+    /// Calls the first argument with the others. Replaces the frame with true and the results, or false and the error.
+    pub(super) fn call_arguments(&mut self) -> bool {
+        assert!(self.args > 0 && self.top() == self.args);
+        // SAFETY: the operands are checked. The only caller, `pcall`, holds no view of an argument.
         unsafe {
-            luaL_loadbufferx(self.lua, source.as_ptr(), source.len(), name.as_ptr().cast(), c"t".as_ptr().cast()) == 0
+            ffi::lua_pushboolean(self.lua, 1);
+            ffi::lua_insert(self.lua, 1);
+            let is_ok = ffi::lua_pcall(self.lua, std::mem::take(&mut self.args) - 1, ffi::LUA_MULTRET, 0) == 0;
+            if !is_ok {
+                ffi::lua_pushboolean(self.lua, 0);
+                ffi::lua_replace(self.lua, 1);
+            }
+            is_ok
+        }
+    }
+
+    /// Like [`Self::load`], for a whole script. A `#!` line is skipped, but counts in line numbers.
+    pub(crate) fn compile(&mut self, source: &[u8], is_users: bool) -> bool {
+        let start = if source.starts_with(b"#!") { memchr::memchr(b'\n', source).unwrap_or(0) } else { 0 };
+        self.load(&source[start..], if is_users { SCRIPT_NAME } else { c"=library" }.to_bytes())
+    }
+
+    /// Compiles source text, never bytecode. Pushes the function, or pushes a message and returns false.
+    pub(super) fn load(&mut self, source: &[u8], name: &[u8]) -> bool {
+        // The parser does not keep the name from being collected (CVE-2025-49844), so it stays on the stack.
+        self.push_bytes(c_text(name, usize::MAX));
+        // SAFETY: the pointers are valid during the call, and Lua's strings end with a NUL.
+        unsafe {
+            let name = ffi::lua_tostring(self.lua, -1);
+            let status = ffi::luaL_loadbuffer(self.lua, source.as_ptr().cast(), source.len(), name);
+            ffi::lua_remove(self.lua, -2);
+            status == ffi::LUA_OK
         }
     }
 
     /// The line that the script is executing. It can be unknown after a tail call, which replaces the caller's frame.
     pub(crate) fn line(&mut self) -> Option<c_int> {
         // SAFETY: zero is valid for all fields, and `lua_getinfo` sets `source` to a C string.
-        let line = (0..FRAMES_MAX).find_map(|level| unsafe {
+        (0..FRAMES_MAX).find_map(|level| unsafe {
             let mut frame: ffi::lua_Debug = std::mem::zeroed();
             let found = ffi::lua_getstack(self.lua, level, &raw mut frame) != 0
                 && ffi::lua_getinfo(self.lua, c"Sl".as_ptr(), &raw mut frame) != 0;
             (found && CStr::from_ptr(frame.source) == SCRIPT_NAME).then_some(frame.currentline)
-        });
-        line.or_else(|| (!self.run().call.source.trim_ascii_end().contains(&b'\n')).then_some(1))
+        })
     }
 }

@@ -1,11 +1,21 @@
-//! The functions of the `string` library that search for patterns.
+//! The functions of the `string` library whose originals could run for long without a check of the limits.
 
 use super::pattern::{Capture, Matcher};
 use super::state::{Index, Stack, Value};
 use super::values::bad_argument;
 use super::{Error, Library, Returned};
+use crate::base::number::c_text;
 
-pub(super) const LIBRARY: Library = &[("find", find), ("match", first_match), ("gsub", gsub)];
+pub(super) const LIBRARY: Library =
+    &[("find", find), ("match", first_match), ("gmatch", gmatch), ("gsub", gsub), ("rep", rep)];
+
+fn rep(stack: &mut Stack<'_>) -> Returned {
+    let (text, count) = (stack.string_arg(1, "rep")?, stack.int_arg(2, "rep")?.max(0) as usize);
+    let bytes = text.len().saturating_mul(count);
+    stack.check_buffer(bytes)?;
+    stack.run().work(bytes)?;
+    stack.result(Value::String(&text.repeat(count)))
+}
 
 /// The text, the pattern and the starting offset.
 fn search_args<'a>(stack: &mut Stack<'a>, name: &str) -> Result<(&'a [u8], &'a [u8], usize), Error> {
@@ -14,7 +24,13 @@ fn search_args<'a>(stack: &mut Stack<'a>, name: &str) -> Result<(&'a [u8], &'a [
     Ok((text, pattern, if position < 0 { len + position } else { position - 1 }.clamp(0, len) as usize))
 }
 
+/// In Lua 5.1, a pattern ends at a NUL.
+fn until_nul(pattern: &[u8]) -> &[u8] {
+    c_text(pattern, usize::MAX)
+}
+
 fn strip_anchor(pattern: &[u8]) -> (&[u8], bool) {
+    let pattern = until_nul(pattern);
     pattern.strip_prefix(b"^").map_or((pattern, false), |rest| (rest, true))
 }
 
@@ -40,7 +56,7 @@ fn captures_or<'m, 'a>(matcher: &'m mut Matcher<'a>, whole: &'a [u8]) -> &'m [Ca
 fn find(stack: &mut Stack<'_>) -> Returned {
     let (text, pattern, from) = search_args(stack, "find")?;
     let mut matcher = Matcher::new(text);
-    let found = if stack.arg(4).is_true() || !pattern.iter().any(|byte| b"^$*+?.([%-".contains(byte)) {
+    let found = if stack.arg(4).is_true() || !until_nul(pattern).iter().any(|byte| b"^$*+?.([%-".contains(byte)) {
         stack.run().work(text.len() + pattern.len())?;
         memchr::memmem::find(&text[from..], pattern).map(|at| from + at..from + at + pattern.len())
     } else {
@@ -62,18 +78,33 @@ fn first_match(stack: &mut Stack<'_>) -> Returned {
     }
 }
 
-/// One step of `gmatch`: returns the position of the next search, and the captures.
-pub(super) fn next_match(stack: &mut Stack<'_>) -> Returned {
-    let (text, pattern) = (stack.string_arg(1, "gmatch")?, stack.string_arg(2, "gmatch")?);
-    let (mut matcher, from) = (Matcher::new(text), stack.number_arg(3, "gmatch")? as usize - 1);
-    let Some(found) = matcher.find(stack.run(), pattern, from, false)? else { return Ok(0) };
-    stack.push(Value::Number((found.end + 1 + usize::from(found.is_empty())) as f64));
-    Ok(1 + push_captures(stack, captures_or(&mut matcher, &text[found]))?)
+fn gmatch(stack: &mut Stack<'_>) -> Returned {
+    for at in 1..=2 {
+        stack.string_arg(at, "gmatch")?;
+    }
+    stack.push_copy(1);
+    stack.push_copy(2);
+    stack.push(Value::Number(0.0));
+    stack.push_closure(next_match, 3);
+    Ok(1)
+}
+
+/// The iterator that `gmatch` returns.
+fn next_match(stack: &mut Stack<'_>) -> Returned {
+    let [Value::String(text), Value::String(pattern), Value::Number(from)] = [0, 1, 2].map(|n| stack.captured(n))
+    else {
+        unreachable!("gmatch captures these values");
+    };
+    let mut matcher = Matcher::new(text);
+    let Some(found) = matcher.find(stack.run(), until_nul(pattern), from as usize, false)? else { return Ok(0) };
+    stack.set_captured(2, (found.end + usize::from(found.is_empty())) as f64);
+    push_captures(stack, captures_or(&mut matcher, &text[found]))
 }
 
 fn gsub(stack: &mut Stack<'_>) -> Returned {
     let (text, (pattern, is_anchored)) = (stack.string_arg(1, "gsub")?, strip_anchor(stack.string_arg(2, "gsub")?));
-    let count_max = stack.integer_arg_or(4, "gsub", i64::MAX)?.min(if is_anchored { 1 } else { i64::MAX });
+    let count_max =
+        (stack.integer_arg_or(4, "gsub", i32::MAX.into())? as i32).min(if is_anchored { 1 } else { i32::MAX });
     if stack.text(3).is_none() && !matches!(stack.arg(3), Value::Table | Value::Function) {
         return Err(bad_argument(3, "gsub", "string/function/table expected"));
     }
@@ -102,7 +133,7 @@ fn gsub(stack: &mut Stack<'_>) -> Returned {
     result.extend_from_slice(&text[copied..]);
     stack.run().work(result.len())?;
     stack.push_bytes(&result);
-    stack.push(Value::Number(count as f64));
+    stack.push(Value::Number(count.into()));
     Ok(2)
 }
 

@@ -1,7 +1,7 @@
 //! Argument checks and table traversals that the libraries share.
 
 use super::state::{Index, Stack, Value};
-use super::{Error, Returned};
+use super::{Error, Returned, numbers};
 
 /// The maximum size of a reply, an encoded value or a command's arguments.
 const BUFFER_BYTES_MAX: usize = 128 * 1024 * 1024;
@@ -54,6 +54,12 @@ impl<'a> Stack<'a> {
         self.raw_set(-3);
     }
 
+    /// Pushes an empty table with the capacity that appending `len` elements would give it. Once a table has holes,
+    /// its capacity affects its length.
+    pub(super) fn push_sequence(&mut self, len: usize) {
+        self.push_array(if len == 0 { 0 } else { len.next_power_of_two() });
+    }
+
     /// Pushes a table with one field.
     pub(super) fn push_record(&mut self, name: &str, value: Value<'_>) {
         self.push(Value::Table);
@@ -73,11 +79,16 @@ impl<'a> Stack<'a> {
     }
 
     pub(super) fn number_arg(&self, at: Index, function: &str) -> Result<f64, Error> {
-        self.number(at).filter(|_| at <= self.args()).ok_or_else(|| self.wrong_type(at, function, "number"))
+        (at <= self.args()).then(|| self.number(at)).flatten().ok_or_else(|| self.wrong_type(at, function, "number"))
+    }
+
+    /// The low 32 bits of an integer argument, which is all that many of Lua's functions read.
+    pub(super) fn int_arg(&self, at: Index, function: &str) -> Result<i32, Error> {
+        Ok(numbers::to_long(self.number_arg(at, function)?) as i32)
     }
 
     pub(super) fn integer_arg_or(&self, at: Index, function: &str, default: i64) -> Result<i64, Error> {
-        if self.arg(at) == Value::Nil { Ok(default) } else { Ok(self.number_arg(at, function)? as i64) }
+        if self.arg(at) == Value::Nil { Ok(default) } else { self.number_arg(at, function).map(numbers::to_long) }
     }
 
     /// Counts a step of work on a buffer outside the Lua heap, and stops the script if the buffer is too large.
@@ -85,16 +96,16 @@ impl<'a> Stack<'a> {
         if bytes > BUFFER_BYTES_MAX { Err(self.run().out_of_memory()) } else { self.run().work(1) }
     }
 
-    /// The number of keys and the highest key of the table on top, if all keys are positive integers.
-    pub(super) fn array_shape(&mut self) -> Result<Option<(usize, usize)>, Error> {
-        let (mut count, mut highest) = (0, 0);
+    /// Visits and counts the keys of the table on top. Returns `None` at a key that is not a positive integer.
+    pub(super) fn array_keys(&mut self, mut visit: impl FnMut(f64)) -> Result<Option<usize>, Error> {
+        let mut count = 0;
         // Finding a key can take long in a table that was once large.
         self.check_limits()?;
         self.push(Value::Nil);
         while self.next_pair(-2) {
             self.pop(1);
             match self.get(-1) {
-                Value::Number(key) if key >= 1.0 && key.fract() == 0.0 => highest = highest.max(key as usize),
+                Value::Number(key) if key >= 1.0 && key.floor() == key => visit(key),
                 _ => {
                     self.pop(1);
                     return Ok(None);
@@ -102,26 +113,27 @@ impl<'a> Stack<'a> {
             }
             count += 1;
         }
-        Ok(Some((count, highest)))
+        Ok(Some(count))
     }
 
-    /// Encodes each pair of the table on top. `encode` finds the key on top and the value below it, and pops both.
-    /// The result is sorted, because LuaJIT's order varies between runs and scripts compare encoded values.
-    pub(super) fn encode_pairs(
-        &mut self,
-        out: &mut Vec<u8>,
-        mut encode: impl FnMut(&mut Self, &mut Vec<u8>) -> Result<(), Error>,
-    ) -> Result<Vec<Vec<u8>>, Error> {
-        let mut starts = Vec::new();
+    /// Counts the pairs of the table on top.
+    pub(super) fn count_pairs(&mut self) -> Result<usize, Error> {
+        let mut count = 0;
+        self.for_each_pair(|stack| {
+            count += 1;
+            stack.pop(2);
+            Ok(())
+        })?;
+        Ok(count)
+    }
+
+    /// Visits the table on top in the order of `pairs`. `visit` finds the key on top and the value below it, and pops both.
+    pub(super) fn for_each_pair(&mut self, mut visit: impl FnMut(&mut Self) -> Result<(), Error>) -> Result<(), Error> {
         self.push(Value::Nil);
         while self.next_pair(-2) {
-            starts.push(out.len());
             self.push_copy(-2);
-            encode(self, out)?;
+            visit(self)?;
         }
-        let mut pairs: Vec<_> = starts.into_iter().rev().map(|start| out.split_off(start)).collect();
-        pairs.sort_unstable();
-        self.check_limits()?;
-        Ok(pairs)
+        self.check_limits()
     }
 }

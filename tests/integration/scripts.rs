@@ -77,11 +77,15 @@ fn a_stopped_script_leaves_nothing_in_memory_or_the_log() {
         ("local function f() while true do end end while true do xpcall(f, f) end", "time limit"),
         ("while true do coroutine.resume(coroutine.create(function() while true do end end)) end", "time limit"),
         ("pcall(string.find, ('a'):rep(99), ('a*'):rep(30) .. 'b')", "time limit"),
-        ("tostring(setmetatable({}, {__tostring = tostring}))", "time limit"),
+        ("local s = ('x'):rep(1e7) while true do local _ = s:upper(), s:sub(2), s .. 'y' end", "time limit"),
+        ("pcall(table.insert, {}, -2^31, 1)", "time limit"),
+        (
+            "local function f(n) if n > 0 then coroutine.wrap(f)(n - 1) coroutine.wrap(f)(n - 1) end end f(90)",
+            "time limit",
+        ),
         ("pcall(string.rep, 'x', 5e8)", "memory limit"),
         ("pcall(string.rep, 'xx', 2^31 - 1)", "memory limit"),
-        ("local function f() coroutine.wrap(f)() end pcall(f)", "stack limit"),
-        ("local function f() string.gsub('a', 'a', f) end pcall(f)", "stack limit"),
+        ("pcall(loadstring('local s = ... return s' .. ('..s'):rep(150)), ('x'):rep(2e6))", "memory limit"),
         ("local t = {} t[1] = t return t", "stack limit"),
     ] {
         let reply = client.ask(&eval(&format!("{writes} {ending}"), "1 {t}"));
@@ -109,10 +113,16 @@ fn scripts_cannot_leave_or_change_the_sandbox() {
         ("getmetatable('').__index.len = nil", "readonly"),
         ("table.insert(math, 1)", "readonly"),
         ("select(2, pairs(redis)).call = nil", "readonly"),
-        ("string.dump(pairs)", "nil value"),
-        (r"assert(loadstring('#\n\27LJ'))", "-ERR"),
-        (r"assert(loadstring('\27LJ'))", "wrong mode"),
-        ("return 1LL", "malformed number"),
+        ("rawset(getmetatable(_G), '__index', {})", "readonly"),
+        ("setmetatable(getmetatable(''), {})", "readonly"),
+        ("collectgarbage() collectgarbage() bit.band = nil", "readonly"),
+        ("assert(loadstring(string.dump(function() end)))", "unexpected symbol"),
+        ("unpack({}, -2^31, 2^31 - 1)", "too many results"),
+        ("unpack({}, 0, 2^31 - 1)", "too many results"),
+        ("tostring(setmetatable({}, {__tostring = tostring}))", "stack overflow"),
+        ("local function f() coroutine.wrap(f)() end f()", "stack overflow"),
+        ("local function f() string.gsub('a', 'a', f) end f()", "stack overflow"),
+        ("assert(loadstring(('('):rep(1e5)))", "too many syntax levels"),
         ("cjson.decode(('['):rep(1e5))", "too many nested"),
         ("local t = {} t.t = t cjson.encode(t)", "-ERR"),
         (r"cmsgpack.unpack(('\145'):rep(1e5))", "Too many nested"),
@@ -124,6 +134,73 @@ fn scripts_cannot_leave_or_change_the_sandbox() {
     }
     client.ask(&eval("cjson.encode_number_precision(1)", "0"));
     assert_eq!(client.ask(&eval("return cjson.encode({b = 1.25, a = {}})", "0")), r#"{"a":{},"b":1.25}"#);
+}
+
+#[test]
+fn a_chunk_keeps_its_name_while_the_collector_runs() {
+    // The name ends at the NUL, so no argument refers to it.
+    let source = r#"
+        local parts = {}
+        for n = 1, 20000 do parts[n] = "_ = 'text" .. n .. "'" end
+        local chunk = table.concat(parts, ' ') .. ' ('
+        for n = 1, 20 do
+          local _, problem = loadstring(chunk, '=name' .. n .. '\0')
+          assert(problem:find('name' .. n .. ':1:', 1, true) == 1, problem)
+        end
+        return 1"#;
+    let node = Node::start(&["0"]);
+    assert_eq!(connect(&node, "one").ask(&eval(source, "0")), ":1");
+}
+
+/// The expected values are those of Redis 7.4.
+#[test]
+fn lua_gives_the_results_of_redis() {
+    let node = Node::start(&["0"]);
+    let mut client = connect(&node, "one");
+    for (expression, expected) in [
+        ("select(3, unpack({'x', nil, 'z'}))", "z"),
+        ("#{cmsgpack.unpack(cmsgpack.pack(1, nil, 3))}", ":3"),
+        ("(function(...) return #{...} end)(1, nil, 3)", ":3"),
+        ("(function(...) return arg.n end)(1, nil)", ":2"),
+        ("('abc'):sub(2, 9999999999)", "bc"),
+        ("('ab'):rep(2^32 + 2)", "abab"),
+        ("bit.tohex(255, -2^31)", "000000FF"),
+        ("{bit.tobit(2^32 + 1.5), bit.arshift(-8, 33), bit.ror(1, 1)}", "[:2 :-4 :-2147483648]"),
+        ("{tonumber('0b11') or 'none', math.log(1, 2), ('a'):rep(2, ',')}", "[none :0 aa]"),
+        (r"{'\x41', [[a[[b]], ('a'):match('a\0b')}", "[x41 a[[b a]"),
+        ("cjson.encode({[1700000000123] = 1})", r#"{"1700000000123":1}"#),
+        (r"cmsgpack.unpack('\207' .. ('\255'):rep(8))", ":-1"),
+        ("struct.unpack('L', struct.pack('L', 1e100))", ":0"),
+        ("cjson.decode('[0x1f]')", "[:31]"),
+        ("cjson.encode_number_precision(2) and cjson.encode(1234)", "1.2e+03"),
+        ("math.randomseed(2^32 + 7) or math.random(2^32 + 1000)", ":267"),
+        (
+            "(function(t, order) for n = 1, 9 do t[('a'):rep(40) .. n .. 'b'] = n end \
+             for _, n in pairs(t) do order = order .. n end return order end)({}, '')",
+            "926478531",
+        ),
+    ] {
+        assert_eq!(client.ask(&eval(&format!("return {expression}"), "0")), expected, "{expression}");
+    }
+}
+
+#[test]
+fn sort_by_a_constant_orders_a_set_in_scripts_and_when_stored() {
+    let nodes = Node::cluster(3);
+    let mut client = connect(&nodes[0], "quorum");
+    client.pipeline(&["SADD s b c a 10 9", "RPUSH l b c a"]);
+    let source = "return redis.call(unpack(ARGV))";
+    // Keys in different partitions make the script run on copies.
+    for keys in ["0", "1 s", "2 s l"] {
+        for (command, expected) in [
+            ("SORT s BY nosort", "[10 9 a b c]"),
+            ("SORT_RO s BY nosort DESC LIMIT 1 2", "[b a]"),
+            ("SORT l BY nosort", "[b c a]"),
+        ] {
+            assert_eq!(client.ask(&eval(source, &format!("{keys} {command}"))), expected, "{keys} {command}");
+        }
+    }
+    assert_eq!(client.pipeline(&["SORT s BY nosort STORE d", "LRANGE d 0 -1"]), [":5", "[10 9 a b c]"]);
 }
 
 #[test]
