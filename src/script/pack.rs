@@ -62,7 +62,7 @@ impl<'a> Format<'a> {
                 return Err(format!("integral size {size} is larger than limit of {INTEGER_BYTES_MAX}").into());
             }
             let mask = size.clamp(1, self.alignment) - 1;
-            return Ok(Some(Field { code, start: offset.saturating_add((mask + 1 - (offset & mask)) & mask), size }));
+            return Ok(Some(Field { code, start: offset + ((mask + 1 - (offset & mask)) & mask), size }));
         }
         Ok(None)
     }
@@ -118,6 +118,9 @@ fn unpack(stack: &mut Stack<'_>) -> Returned {
     let position = stack.integer_arg_or(3, "unpack", 1)? as usize;
     let mut offset = position.checked_sub(1).ok_or_else(|| bad_argument(3, "unpack", "offset must be 1 or greater"))?;
     let too_short = || bad_argument(2, "unpack", "data string too short");
+    if offset > data.len() && !format.rest.is_empty() {
+        return Err(too_short());
+    }
     while let Some(Field { code, start, mut size }) = format.field(stack, offset)? {
         let rest = data.get(start..).ok_or_else(too_short)?;
         if code == b's' {
