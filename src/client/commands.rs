@@ -18,6 +18,7 @@ use crate::base::number::integer;
 use crate::base::op::Op;
 use crate::commands::database::{scope_command, selected};
 use crate::commands::request::Request;
+use crate::commands::scripting::may_write;
 use crate::commands::session::SessionCommand;
 use crate::commands::session::subscriptions::PubSubCommand;
 use crate::commands::{Context, Parsed, lookup, parse, restore};
@@ -75,7 +76,7 @@ fn dispatch(args: &[Bytes], value_bytes_max: usize) -> Dispatch {
         {
             Dispatch::Refused(connection_command_error(name))
         }
-        Ok((_, Parsed::Session(_))) => Dispatch::Any { is_retryable: !command.writes() },
+        Ok((_, Parsed::Session(_))) => Dispatch::Any { is_retryable: !may_write(command) },
         Ok((_, Parsed::PubSub(requested))) if requested.replies_with_push() => {
             Dispatch::Refused(connection_command_error(name))
         }
